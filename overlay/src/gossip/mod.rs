@@ -21,6 +21,7 @@ mod appeal;
 mod claim;
 mod codec;
 mod counters;
+mod departure;
 mod entry_sync;
 mod envelope;
 mod event;
@@ -28,6 +29,7 @@ mod event;
 mod hostile;
 mod identity;
 mod origin;
+mod persistence;
 mod pod_store;
 mod pod_sync;
 mod publish;
@@ -98,6 +100,8 @@ pub use self::UnauthenticatedPeer as Stranger;
 
 #[doc(hidden)]
 pub use self::PersistedState as Memory;
+use self::departure::Departure;
+use self::persistence::Persistence;
 
 /// Settings shared by all nodes of a network.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -191,17 +195,9 @@ pub struct Gossip {
     seeds: Seeds,
     counters: Counters,
 
-    /// Version of the local record, and the highest version usable without a new reservation on
-    /// disk.
+    /// Version of the local record.
     version: u64,
-    reserved: u64,
-    /// Highest counter reserved on disk. No higher value is ever sent.
-    on_disk: u64,
-    /// Whether there are unsaved changes, and the state currently being saved.
-    unsaved: bool,
-    saving: Option<PersistedState>,
-    /// Retry state while saves are failing.
-    save_backoff: Option<SaveBackoff>,
+    persistence: Persistence,
 
     pull: Option<Pull>,
     synced: bool,
@@ -234,7 +230,6 @@ pub struct Gossip {
     /// A sample of members, persisted as seeds for the next start.
     peers: Vec<SocketAddr>,
     departure: Option<Departure>,
-    leave_targets: Vec<SocketAddr>,
 
     map: Arc<SubnetMap>,
     dirty: bool,
@@ -246,24 +241,6 @@ pub struct Gossip {
     outbox: VecDeque<(SocketAddr, Outgoing)>,
     events: VecDeque<Event>,
 }
-
-/// Progress of a graceful leave.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-struct Departure {
-    repeats: u32,
-    next: Instant,
-}
-
-/// Backoff state after a failed save.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-struct SaveBackoff {
-    retry_at: Instant,
-    pause: Duration,
-}
-
-/// Initial and maximum backoff for retrying a failed save.
-const SAVE_RETRY: Duration = Duration::from_secs(1);
-const SAVE_RETRY_MAX: Duration = Duration::from_secs(10);
 
 /// Maximum number of queued outgoing datagrams.
 const OUTBOX_MAX: usize = 8192;
@@ -279,13 +256,6 @@ const DIAL_PAUSE_MIN: Duration = Duration::from_millis(100);
 
 /// Shortest clock gap that is treated as a suspend.
 const SLEEP_MIN: Duration = Duration::from_secs(5);
-
-/// Number of times the leave message is sent, and the interval between sends.
-const LEAVE_REPEATS: u32 = 3;
-const LEAVE_INTERVAL: Duration = Duration::from_millis(80);
-
-/// Number of members that receive each leave message.
-const LEAVE_FANOUT: usize = 8;
 
 impl fmt::Debug for Gossip {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -342,11 +312,7 @@ impl Gossip {
             seeds: Seeds::default(),
             counters: Counters::default(),
             version,
-            reserved: version + publish::RESERVE,
-            on_disk: local.memory.counter,
-            unsaved: true,
-            saving: None,
-            save_backoff: None,
+            persistence: Persistence::new(version + publish::RESERVE, local.memory.counter),
             pull: None,
             synced: false,
             newcomers: BTreeSet::new(),
@@ -368,7 +334,6 @@ impl Gossip {
             candidates: BTreeMap::new(),
             peers: Vec::new(),
             departure: None,
-            leave_targets: Vec::new(),
             map: Arc::new(SubnetMap::default()),
             dirty: true,
             viewed: now,
@@ -419,7 +384,7 @@ impl Gossip {
         self.config.lease = lease.clone();
         self.unpublished = true;
         let changes = self.claims.configure(lease);
-        self.unsaved |= !changes.is_empty();
+        self.persistence.unsaved |= !changes.is_empty();
         self.apply_changes(changes);
         self.claims_evaluated = (false, false);
         self.settle();
@@ -472,7 +437,7 @@ impl Gossip {
             |prefix: &IpNetwork| holdings.pods.iter().any(|address| prefix.contains(*address));
         let former = self.retained.len();
         self.retained.retain(is_in);
-        self.unsaved |= self.retained.len() != former;
+        self.persistence.unsaved |= self.retained.len() != former;
         self.holdings = holdings;
         self.unpublished = true;
         self.settle();
@@ -486,7 +451,7 @@ impl Gossip {
             if self.retained.len() > RETAINED_MAX {
                 self.retained.remove(0);
             }
-            self.unsaved = true;
+            self.persistence.unsaved = true;
         }
     }
 
@@ -494,7 +459,7 @@ impl Gossip {
     pub fn leave(&mut self, now: Instant) {
         self.advance(now);
         if self.departure.is_none() {
-            self.departure = Some(Departure { repeats: LEAVE_REPEATS, next: now });
+            self.departure = Some(Departure::new(now));
             self.publish();
             self.send_leave();
             self.swim.leave(now);
@@ -505,8 +470,8 @@ impl Gossip {
     /// Returns whether all leave messages have been sent.
     pub fn has_left(&self) -> bool {
         // A node that cannot send because saves are failing would never drain its outbox.
-        let is_silent = self.save_backoff.is_some() && !self.may_send();
-        self.departure.is_some_and(|departure| departure.repeats == 0)
+        let is_silent = self.persistence.is_failing() && !self.may_send();
+        self.departure.as_ref().is_some_and(|departure| departure.poll_timeout().is_none())
             && (self.outbox.is_empty() || is_silent)
     }
 
@@ -556,8 +521,8 @@ impl Gossip {
     pub fn handle_timeout(&mut self, now: Instant) {
         let gap = now.saturating_duration_since(self.now);
         self.advance(now);
-        if let Some(departure) = self.departure {
-            if departure.repeats > 0 && departure.next <= now {
+        if let Some(departure) = &self.departure {
+            if departure.poll_timeout().is_some_and(|at| at <= now) {
                 self.send_leave();
             }
             return;
@@ -593,8 +558,8 @@ impl Gossip {
 
     /// Returns the deadline for the next call to [`Gossip::handle_timeout`].
     pub fn poll_timeout(&self) -> Option<Instant> {
-        if let Some(departure) = self.departure {
-            return (departure.repeats > 0).then_some(departure.next);
+        if let Some(departure) = &self.departure {
+            return departure.poll_timeout();
         }
         self.timers().into_iter().filter_map(|(_, at)| at).min()
     }
@@ -603,11 +568,11 @@ impl Gossip {
     fn timers(&self) -> [(&'static str, Option<Instant>); 12] {
         let (was_informed, could_claim) = self.claims_evaluated;
         let waits = (!was_informed && self.claims.is_returning())
-            || (!could_claim && self.save_backoff.is_none());
+            || (!could_claim && !self.persistence.is_failing());
         // A node suspended for a duplicate ID does not claim.
         let waits = waits && !self.synced && !self.suspended;
         let claim_at = waits.then(|| self.claim_deadline());
-        let save_at = self.save_backoff.filter(|_| self.unsaved).map(|trouble| trouble.retry_at);
+        let save_at = self.persistence.poll_timeout();
         let dirty = self.dirty || self.pod_sync.is_dirty();
         let view_at = dirty.then(|| self.viewed + self.config.timing.view);
         [
@@ -650,13 +615,11 @@ impl Gossip {
     ///
     /// Sending need not wait for the save: anything that must be durable first is held back.
     pub fn poll_memory(&mut self) -> Option<PersistedState> {
-        let early = self.save_backoff.is_some_and(|trouble| self.now < trouble.retry_at);
-        if !self.unsaved || self.saving.is_some() || early {
+        if !self.persistence.is_due(self.now) {
             return None;
         }
-        self.unsaved = false;
         let memory = self.memory();
-        self.saving = Some(memory.clone());
+        self.persistence.begin(memory.clone());
         Some(memory)
     }
 
@@ -664,14 +627,12 @@ impl Gossip {
     /// counters usable.
     pub fn handle_saved(&mut self, now: Instant) {
         self.advance(now);
-        let Some(saved) = self.saving.take() else { return };
-        self.save_backoff = None;
-        self.on_disk = saved.counter;
+        let Some(saved) = self.persistence.succeed() else { return };
         if saved.leases == self.claims.to_save() {
             let changes = self.claims.saved(&self.store);
             self.apply_changes(changes);
         } else {
-            self.unsaved = true;
+            self.persistence.unsaved = true;
         }
         self.settle();
     }
@@ -683,11 +644,7 @@ impl Gossip {
     /// reserved on disk. Everything else continues, so a node with a full disk stays alive.
     pub fn handle_save_failed(&mut self, now: Instant) {
         self.advance(now);
-        self.saving = None;
-        self.unsaved = true;
-        let pause =
-            self.save_backoff.map_or(SAVE_RETRY, |trouble| (trouble.pause * 2).min(SAVE_RETRY_MAX));
-        self.save_backoff = Some(SaveBackoff { retry_at: self.now + pause, pause });
+        self.persistence.fail(self.now);
         if !self.may_send() {
             // These responses would be stale by the time they could be sent.
             self.counters.overflowed += self.outbox.len() as u64;
@@ -701,7 +658,7 @@ impl Gossip {
     /// It recovers in the same way, from the versions that peers report. New leases are still not
     /// claimed until a save succeeds.
     pub(crate) fn waive_reservation(&mut self) {
-        self.on_disk = COUNTER_MAX;
+        self.persistence.on_disk = COUNTER_MAX;
     }
 
     /// Returns the current subnet map.
@@ -803,7 +760,7 @@ impl Gossip {
         self.begins |= !self.newcomers.is_empty() && self.now >= self.claim_deadline();
         let is_informed = self.is_informed();
         // A lease that cannot be saved cannot be held.
-        let may_claim = is_informed && self.save_backoff.is_none();
+        let may_claim = is_informed && !self.persistence.is_failing();
         let looked = (is_informed, may_claim);
         let changed = looked != self.claims_evaluated || changed.iter().any(|id| self.matters(*id));
         let due = self.claims.poll_timeout().is_some_and(|at| at <= self.now);
@@ -890,7 +847,7 @@ impl Gossip {
             self.dirty = true;
             let event = match change {
                 Change::Save => {
-                    self.unsaved = true;
+                    self.persistence.unsaved = true;
                     continue;
                 }
                 Change::Claimed(prefix) => Event::LeaseClaimed { prefix },
@@ -899,14 +856,14 @@ impl Gossip {
                     if held {
                         self.retain(prefix);
                     }
-                    self.unsaved = true;
+                    self.persistence.unsaved = true;
                     Event::LeaseLost { prefix, winner, held }
                 }
                 Change::Exhausted { v6 } => Event::LeaseExhausted { v6 },
                 Change::Unproven(prefix) => Event::LeaseUnproven { prefix },
                 Change::Released { prefix, why } => {
                     self.retain(prefix);
-                    self.unsaved = true;
+                    self.persistence.unsaved = true;
                     Event::LeaseReleased { prefix, why }
                 }
                 Change::Blocked { prefix, by } => Event::LeaseBlocked { prefix, by },

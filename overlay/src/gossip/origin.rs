@@ -63,6 +63,6 @@ impl Gossip {
 
     fn adopt_origin(&mut self, origin: NodeId) {
         self.origin = Origin { own: Some(origin), since: Some(self.now) };
-        self.unsaved = true;
+        self.persistence.unsaved = true;
     }
 }

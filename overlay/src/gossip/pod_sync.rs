@@ -150,7 +150,7 @@ impl Gossip {
             self.pod_sync.life = Life { counter: self.version, nonce: self.rng.random() };
         }
         let (id, life) = (self.local.id, self.pod_sync.life);
-        if life.counter > self.on_disk || self.store.get(id).is_none() {
+        if life.counter > self.persistence.on_disk || self.store.get(id).is_none() {
             return;
         }
         self.pod_sync.told = true;

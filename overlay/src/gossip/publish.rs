@@ -5,13 +5,14 @@ use std::net::IpAddr;
 
 use ipnetwork::IpNetwork;
 
+use super::Gossip;
 use super::addresses::{ADDRESSES_MAX, Addresses};
 use super::codec::{self, RecordItem};
+use super::departure::LEAVE_FANOUT;
 use super::event::{Event, PersistedState};
 use super::identity::COUNTER_MAX;
 use super::record::{GRANTS_MAX, Grant, LeaseRecord, Prefix, RECORD_LEN_MAX, Record};
 use super::timing::FANOUT;
-use super::{Gossip, LEAVE_FANOUT, LEAVE_INTERVAL};
 use crate::config::{RANGES_MAX, covers};
 use crate::node_id::NodeId;
 
@@ -70,7 +71,7 @@ impl Gossip {
         }
         self.reserve(record.version);
         // The first record is exempt: nothing is sent until the initial reservation is saved.
-        if record.version > self.on_disk && self.store.get(id).is_some() {
+        if record.version > self.persistence.on_disk && self.store.get(id).is_some() {
             return;
         }
         self.version = record.version;
@@ -159,9 +160,9 @@ impl Gossip {
     /// Extends the reservation on disk so that no version or incarnation is reused after a restart.
     fn reserve(&mut self, version: u64) {
         let used = version.max(self.swim.identity().incarnation);
-        if used + RESERVE / 4 > self.reserved {
-            self.reserved = used + RESERVE;
-            self.unsaved = true;
+        if used + RESERVE / 4 > self.persistence.reserved {
+            self.persistence.reserved = used + RESERVE;
+            self.persistence.unsaved = true;
         }
     }
 
@@ -171,12 +172,12 @@ impl Gossip {
         // While suspended, the stored record belongs to the other node with this ID.
         let own = self.store.get(self.local.id).filter(|_| !self.suspended);
         own.map_or(0, |own| own.record.version).max(self.swim.identity().incarnation)
-            <= self.on_disk
+            <= self.persistence.on_disk
     }
 
     pub(super) fn memory(&self) -> PersistedState {
         PersistedState {
-            counter: self.reserved,
+            counter: self.persistence.reserved,
             clock: self.claims.clock(),
             leases: self.claims.to_save(),
             retained: self.retained.clone(),
@@ -196,7 +197,7 @@ impl Gossip {
         if alive.count() < PEERS_MAX.min(self.swim.len() - 1).div_ceil(2) {
             self.peers = self.some_members(PEERS_MAX);
             self.peers.sort_unstable();
-            self.unsaved = true;
+            self.persistence.unsaved = true;
         }
     }
 
@@ -278,12 +279,11 @@ impl Gossip {
     }
 
     pub(super) fn send_leave(&mut self) {
-        let Some(departure) = &mut self.departure else { return };
-        departure.repeats = departure.repeats.saturating_sub(1);
-        departure.next = self.now + LEAVE_INTERVAL;
-        let members = match self.leave_targets.is_empty() {
-            true => self.some_members(LEAVE_FANOUT),
-            false => self.leave_targets.clone(),
+        let Some(departure) = &self.departure else { return };
+        let members = if departure.targets.is_empty() {
+            self.some_members(LEAVE_FANOUT)
+        } else {
+            departure.targets.clone()
         };
         let items: Vec<_> = self.record_item(self.local.id).into_iter().collect();
         for message in self.pack_records(items) {
@@ -291,7 +291,9 @@ impl Gossip {
                 self.send(*member, message.clone());
             }
         }
-        self.leave_targets = members;
+        if let Some(departure) = &mut self.departure {
+            departure.note_sent(members, self.now);
+        }
     }
 }
 

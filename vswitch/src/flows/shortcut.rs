@@ -1,4 +1,4 @@
-//! Cached egress for the established-flow fast path.
+//! Cached egress of established flows.
 //!
 //! When a packet has passed the whole pipeline, its flow caches the table snapshot, the ingress and
 //! the egress. Later packets with the same snapshot and ingress reuse that egress. The entry is one

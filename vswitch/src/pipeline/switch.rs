@@ -5,7 +5,7 @@
 //! ```
 //!
 //! Any stage may drop a frame, some with an ICMP error, and the neighbor stage may answer it. After
-//! that stage, packets of established flows may skip the rest: see `fast_path`.
+//! that stage, packets of established flows may skip the rest: see `forward_cached`.
 //!
 //! [`Switch::forward`] drains a batch and updates the counters, and `decide` runs the stages for
 //! one frame. Nothing here allocates or logs, only captures read the clock, and only flow table
@@ -13,24 +13,32 @@
 //!
 //! Per-frame functions are always inlined, because the call overhead would equal their work.
 
+mod replies;
+mod routing;
+mod sender;
+
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Instant;
 
+use self::replies::speaker;
+use self::routing::{Next, RouteResult, is_hop, route, route_translated, waits_for_node};
+use self::sender::{
+    Sender, admit, check_link, find_sender, is_for_tunnel, is_group, is_link_local,
+    is_link_local_request, is_tunnel,
+};
 use crate::config::Config;
 use crate::flows::{self, Entrance, FlowTable, Hit, Ticks};
-use crate::frame::{BATCH_MAX, Batch, Frame, GsoKind, Ingress, Meta};
+use crate::frame::{BATCH_MAX, Batch, Frame, GsoKind, Ingress};
 use crate::mac::Mac;
 use crate::observe::Record;
-use crate::pipeline::icmp_error::{self, Ends, Error, ErrorBudget};
-use crate::pipeline::service::{Rejection, Served, Stage, Translated};
-use crate::pipeline::{autoconf, dhcp, fragment, nat, neighbor, policy, reset};
+use crate::pipeline::icmp_error::{Error, ErrorBudget};
+use crate::pipeline::service::{Rejection, Served, Stage};
+use crate::pipeline::{autoconf, dhcp, fragment, nat, neighbor, policy};
 use crate::port::{Context, NodeIx, PortIx};
-use crate::tables::{
-    Awaited, Gate, OBSERVERS_MAX, Port, PortEntry, PortKind, ROUTER_V4, ROUTER_V6, Route, Tables,
-};
+use crate::tables::{Awaited, Gate, OBSERVERS_MAX, Port, PortEntry, PortKind, Tables};
 use crate::verdict::{Egress, Reason, Verdict};
-use crate::wire::{self, ETHERNET_LEN, Fragment, Headers, Ip, Network, Transport, checksum, udp};
+use crate::wire::{self, ETHERNET_LEN, Fragment, Ip, Network, Transport, udp};
 
 /// The switch of one worker.
 #[derive(Debug)]
@@ -170,10 +178,10 @@ impl Switch {
         // Strip link-layer padding, which could make a short packet exceed the MTU.
         frame.set_len(ETHERNET_LEN + ip.len);
 
-        // Fast path: use the cached egress of an established flow.
+        // Shortcut: use the cached egress of an established flow.
         let found = self.flows.find_packet(ip, round.ticks);
         if let Some(hit) = &found
-            && let Some(egress) = self.fast_path(round, sender, frame, ip, hit)
+            && let Some(egress) = self.forward_cached(round, sender, frame, ip, hit)
         {
             return Verdict::Forward(egress);
         }
@@ -304,13 +312,13 @@ impl Switch {
         Verdict::Forward(egress)
     }
 
-    /// The established-flow fast path: forwards an ordinary packet to its flow's cached egress.
+    /// Forwards an ordinary packet to its flow's cached egress.
     ///
     /// The stages from admit to gate depend only on the tables, the ingress and the flow, all of
     /// which match the cache entry. Per-packet conditions are checked here. This never drops a
     /// packet; it returns `None` to run the full pipeline instead.
     #[inline(always)]
-    fn fast_path(
+    fn forward_cached(
         &self,
         round: &Round<'_, '_>,
         sender: Sender<'_>,
@@ -337,7 +345,7 @@ impl Switch {
         Some(egress)
     }
 
-    /// Caches the egress of a packet that passed every stage, for the [fast path](Self::fast_path).
+    /// Caches the egress of a packet that passed every stage, for [`Self::forward_cached`].
     #[inline(never)]
     fn cache_egress(
         &self,
@@ -411,161 +419,6 @@ impl Switch {
         let stage =
             policy::Stage { tables: round.context.tables, flows: &self.flows, now: round.ticks };
         stage.admit(packet)
-    }
-
-    /// Rejects the packet with a TCP reset or ICMP port unreachable from its original destination.
-    fn reject(
-        &mut self,
-        round: &mut Round<'_, '_>,
-        frame: &Frame,
-        headers: &Headers,
-        ip: &Ip,
-        reason: Reason,
-    ) -> Verdict {
-        if matches!(ip.transport, Transport::Tcp { .. }) {
-            self.reset(round, frame, ip);
-            return Verdict::Drop(reason);
-        }
-        let speaker = Some(ip.destination);
-        self.refuse_as(round, frame, headers, reason, Error::PortUnreachable, speaker)
-    }
-
-    /// Handles a translated packet whose destination no longer exists.
-    fn lose(
-        &mut self,
-        round: &mut Round<'_, '_>,
-        frame: &Frame,
-        headers: &Headers,
-        written: &Ip,
-        translated: &Translated,
-    ) -> Verdict {
-        if translated.is_original() && matches!(written.transport, Transport::Tcp { .. }) {
-            // The pod keeps running while its node's daemon is down, so the client retransmits.
-            if translated.hit().is_some_and(Hit::is_established)
-                && round.context.tables.is_absent(translated.destination().0)
-            {
-                return Verdict::Drop(Reason::Awaited);
-            }
-            if let Some(hit) = translated.hit() {
-                self.flows.remove(hit);
-            }
-            self.reset(round, frame, written);
-            return Verdict::Drop(Reason::EndpointGone);
-        }
-        let speaker = speaker(Some(translated), written);
-        let error = Error::HostUnreachable;
-        self.refuse_as(round, frame, headers, Reason::NoSuchAddress, error, speaker)
-    }
-
-    /// Sends a reset for the segment in `frame`, from its original destination.
-    fn reset(&mut self, round: &mut Round<'_, '_>, frame: &Frame, ip: &Ip) {
-        let egress = return_egress(round.context.tables, ip.source);
-        let Ok(next) = Next::find(round.context.tables, egress) else { return };
-        if !icmp_error::may_answer(ip) || !self.errors.take(ip.source, round.now) {
-            return;
-        }
-        let Some(mut reply) = round.context.pool.take() else { return };
-        if reset::write(&mut reply, frame, ip) {
-            next.address(reply.data_mut());
-            round.context.counters.originated.add(1);
-            round.out.push((egress, reply));
-        } else {
-            round.context.pool.put(reply);
-        }
-    }
-
-    /// Handles a packet addressed to the switch. Echo requests and DHCP get a reply, and other TCP
-    /// and UDP packets get an ICMP error.
-    fn answer(
-        &mut self,
-        round: &mut Round<'_, '_>,
-        frame: &mut Frame,
-        headers: &Headers,
-        ip: &Ip,
-        sender: Sender<'_>,
-    ) -> Verdict {
-        match ip.transport {
-            Transport::Icmp { .. } if is_echo_request(ip) => match write_echo_reply(frame, ip) {
-                Ok(()) => Verdict::Answered,
-                Err(reason) => Verdict::Drop(reason),
-            },
-            Transport::Tcp { .. } | Transport::Udp { .. } => {
-                if let Sender::Port(asker) = sender
-                    && dhcp::is_question(asker, ip)
-                {
-                    return dhcp::answer(round.context.tables, asker, ip, frame);
-                }
-                self.refuse(round, frame, headers, Reason::NoService, Error::PortUnreachable)
-            }
-            Transport::Sctp { .. } | Transport::Icmp { .. } | Transport::Other => {
-                Verdict::Drop(Reason::NoService)
-            }
-        }
-    }
-
-    /// Drops the packet and sends an ICMP error if allowed. `frame` must be unmodified.
-    fn refuse(
-        &mut self,
-        round: &mut Round<'_, '_>,
-        frame: &Frame,
-        headers: &Headers,
-        reason: Reason,
-        error: Error,
-    ) -> Verdict {
-        self.refuse_as(round, frame, headers, reason, error, None)
-    }
-
-    /// Like `refuse`, with `speaker` as the error's source address.
-    fn refuse_as(
-        &mut self,
-        round: &mut Round<'_, '_>,
-        frame: &Frame,
-        headers: &Headers,
-        reason: Reason,
-        error: Error,
-        speaker: Option<IpAddr>,
-    ) -> Verdict {
-        if let Some((egress, reply)) = self.make_error(round, frame, headers, error, speaker) {
-            round.context.counters.originated.add(1);
-            round.out.push((egress, reply));
-        }
-        Verdict::Drop(reason)
-    }
-
-    fn make_error(
-        &mut self,
-        round: &mut Round<'_, '_>,
-        frame: &Frame,
-        headers: &Headers,
-        error: Error,
-        speaker: Option<IpAddr>,
-    ) -> Option<(Egress, Frame)> {
-        let (tables, pool) = (round.context.tables, &mut *round.context.pool);
-        let Network::Ip(ip) = &headers.network else { return None };
-        if !icmp_error::may_answer(ip) {
-            return None;
-        }
-        let egress = return_egress(tables, ip.source);
-        let next = Next::find(tables, egress).ok()?;
-        let ends = match speaker {
-            Some(speaker) => Ends::new(speaker, ip.source)?,
-            None => error_ends(tables, egress, ip.source)?,
-        };
-        if !self.errors.take(ip.source, round.now) {
-            return None;
-        }
-        let mut quote = pool.take()?;
-        let reply = match icmp_error::copy_first_packet(frame, headers, &mut quote) {
-            Ok(()) => pool.take(),
-            Err(_) => None,
-        };
-        let reply = reply.map(|mut reply| {
-            icmp_error::write(&mut reply, error, ends, &quote.data()[ETHERNET_LEN..]);
-            next.address(reply.data_mut());
-            (egress, reply)
-        });
-        pool.put(quote);
-        reply
     }
 
     fn note_foreign(&mut self, node: NodeIx, reason: Reason) {
@@ -672,351 +525,6 @@ struct Round<'r, 'c> {
     out: &'r mut Vec<(Egress, Frame)>,
 }
 
-/// The frame's sender, according to its ingress.
-#[derive(Debug, Clone, Copy)]
-enum Sender<'a> {
-    Port(&'a Port),
-    Node(NodeIx),
-}
-
-impl Sender<'_> {
-    fn is_pod(self) -> bool {
-        matches!(self, Sender::Port(port) if port.entry.kind == PortKind::Pod)
-    }
-
-    fn is_host(self) -> bool {
-        matches!(self, Sender::Port(port) if port.entry.kind == PortKind::Host)
-    }
-
-    fn gate(self) -> Gate {
-        match self {
-            Sender::Port(port) => port.gate,
-            Sender::Node(_) => Gate::OPEN,
-        }
-    }
-}
-
-fn find_sender(tables: &Tables, ingress: Ingress) -> Result<Sender<'_>, Reason> {
-    match ingress {
-        Ingress::Port(port) => tables.gated_port(port).map(Sender::Port).ok_or(Reason::PortGone),
-        Ingress::Node(node) => {
-            tables.peer(node).map(|_| Sender::Node(node)).ok_or(Reason::NodeGone)
-        }
-        // Frames generated by the switch never re-enter the pipeline.
-        Ingress::Switch => Err(Reason::PortGone),
-    }
-}
-
-/// Whether to decrement the TTL. The switch and the host count as one router.
-#[inline(always)]
-fn is_hop(sender: Sender<'_>, egress: Egress) -> bool {
-    !sender.is_host() && egress != Egress::Port(PortIx::HOST)
-}
-
-fn check_link(tables: &Tables, sender: Sender<'_>, headers: &Headers) -> Result<(), Reason> {
-    let destination = headers.destination;
-    match sender {
-        Sender::Node(node) if destination != tables.node.vtep_mac => check_other_vtep(tables, node),
-        Sender::Node(_) => Ok(()),
-        Sender::Port(entry) if entry.kind == PortKind::Pod && headers.source != entry.mac => {
-            Err(Reason::Spoofed)
-        }
-        Sender::Port(_) if destination == Mac::ROUTER || destination.is_multicast() => Ok(()),
-        Sender::Port(_) => Err(Reason::NotForRouter),
-    }
-}
-
-/// A peer that does not run Weft cannot learn that a reinstalled node has a new MAC address.
-#[cold]
-#[inline(never)]
-fn check_other_vtep(tables: &Tables, node: NodeIx) -> Result<(), Reason> {
-    let is_foreign =
-        tables.peer(node).is_some_and(|peer| tables.is_foreign_node(peer.underlay.ip()));
-    if is_foreign { Ok(()) } else { Err(Reason::VxlanVtep) }
-}
-
-/// Admits a source address that is not the port's own, if it is routed to the port.
-#[cold]
-#[inline(never)]
-fn admit_routed(tables: &Tables, entry: &PortEntry, ip: &Ip) -> Result<(), Reason> {
-    if tables.is_behind(entry, ip.source) { Ok(()) } else { Err(Reason::Spoofed) }
-}
-
-/// Whether the sender may use the packet's source address.
-#[inline(always)]
-fn admit(tables: &Tables, sender: Sender<'_>, ip: &Ip) -> Result<(), Reason> {
-    match sender {
-        Sender::Node(node) if tables.route(ip.source) == Route::Node(node) => Ok(()),
-        Sender::Node(_) => Err(Reason::VxlanSource),
-        Sender::Port(_) if is_to_router_on_link(ip) => Ok(()),
-        Sender::Port(entry) => match entry.kind {
-            PortKind::Pod if entry.addresses.contains(&ip.source) => Ok(()),
-            PortKind::Pod => admit_routed(tables, entry, ip),
-            PortKind::Host if is_martian(tables, ip.source) => Err(Reason::Martian),
-            PortKind::Host if !tables.host_validates_sources() && is_of_pods(tables, ip.source) => {
-                Err(Reason::Spoofed)
-            }
-            PortKind::Host => Ok(()),
-        },
-    }
-}
-
-/// Whether `address` is a local pod's, or in another node's subnet.
-#[cold]
-fn is_of_pods(tables: &Tables, address: IpAddr) -> bool {
-    matches!(tables.route(address), Route::Port(_) | Route::Node(_)) && !tables.is_node(address)
-}
-
-/// Whether the packet is from a link-local address to the switch's own, as in `ping fe80::1`.
-fn is_to_router_on_link(ip: &Ip) -> bool {
-    ip.destination == ROUTER_V6 && is_link_local(ip.source)
-}
-
-/// Whether the packet is from the host to a local pod, with an IPv4 link-local source. Service
-/// meshes SNAT health probes to such an address without assigning it to the node. The flow is
-/// tracked, so that the pod can reply but cannot open a connection to that address.
-#[cold]
-fn is_link_local_request(tables: &Tables, sender: Sender<'_>, ip: &Ip) -> bool {
-    sender.is_host()
-        && ip.source.is_ipv4()
-        && is_link_local(ip.source)
-        && matches!(tables.route(ip.destination), Route::Port(_))
-}
-
-/// Whether the address is unroutable. An assigned address is always routable, since pods may use a
-/// link-local address of the node, such as a DNS cache at 169.254.20.10.
-fn is_martian(tables: &Tables, address: IpAddr) -> bool {
-    let never = match address {
-        IpAddr::V4(v4) => {
-            v4.octets()[0] == 0
-                || v4.octets()[0] >= 240
-                || v4.is_loopback()
-                || v4.is_link_local()
-                || v4.is_multicast()
-        }
-        IpAddr::V6(v6) => {
-            v6.is_unspecified()
-                || v6.is_loopback()
-                || v6.is_unicast_link_local()
-                || v6.is_multicast()
-                || v6.to_ipv4_mapped().is_some()
-        }
-    };
-    never && tables.route(address) == Route::Outside && !tables.routes_link_local(address)
-}
-
-fn is_link_local(address: IpAddr) -> bool {
-    match address {
-        IpAddr::V4(v4) => v4.is_link_local(),
-        IpAddr::V6(v6) => v6.is_unicast_link_local(),
-    }
-}
-
-fn is_group(address: IpAddr) -> bool {
-    match address {
-        IpAddr::V4(v4) => v4.is_multicast() || v4.is_broadcast(),
-        IpAddr::V6(v6) => v6.is_multicast(),
-    }
-}
-
-/// Whether the packet is, or may turn out to be, for a node's VXLAN or gossip port.
-///
-/// Later fragments pass, because they are harmless without the first fragment, which has the ports.
-/// A first fragment that is too short for its ports is blocked. ([`wire::parse`] already rejects
-/// those for IPv6, as well as truncated extension header chains.)
-#[inline(always)]
-fn is_for_tunnel(tables: &Tables, ip: &Ip) -> bool {
-    let port = if let Transport::Udp { destination, .. } = ip.transport { destination } else { 0 };
-    is_tunnel(tables, ip, ip.destination, port)
-}
-
-/// Like `is_for_tunnel`, for the destination after DNAT.
-#[inline(always)]
-fn is_tunnel(tables: &Tables, ip: &Ip, address: IpAddr, port: u16) -> bool {
-    let suspicious = match ip.transport {
-        Transport::Udp { .. } => {
-            port == tables.node.vxlan_port
-                || port == tables.node.gossip_port
-                || port == tables.segment_port
-        }
-        Transport::Other => ip.protocol == udp::PROTOCOL && ip.fragment != Fragment::Later,
-        Transport::Tcp { .. } | Transport::Sctp { .. } | Transport::Icmp { .. } => false,
-    };
-    // An external address may belong to a node that is not known yet. The host would masquerade the
-    // packet, and that node would accept it as coming from this node.
-    suspicious && may_be_node(tables, address)
-}
-
-#[inline(never)]
-fn may_be_node(tables: &Tables, address: IpAddr) -> bool {
-    match tables.route(address) {
-        Route::Host | Route::Outside => true,
-        Route::Node(_) => tables.is_node(address),
-        Route::Port(_) | Route::Router | Route::Nobody => false,
-    }
-}
-
-/// The result of the route stage.
-enum RouteResult {
-    Out(Egress),
-    /// To the switch itself.
-    Router,
-    /// Drop silently.
-    Nowhere(Reason),
-    /// Drop with an ICMP error.
-    Unreachable(Error),
-}
-
-#[inline(always)]
-fn route(tables: &Tables, sender: Sender<'_>, ip: &Ip) -> RouteResult {
-    match (tables.route(ip.destination), sender) {
-        (Route::Port(port), _) => RouteResult::Out(Egress::Port(port)),
-        (Route::Node(node), Sender::Port(entry)) if entry.kind == PortKind::Pod => {
-            RouteResult::Out(Egress::Node(node))
-        }
-        (route, sender) => route_uncommon(tables, sender, ip, route),
-    }
-}
-
-/// The less common cases of `route`.
-#[inline(never)]
-fn route_uncommon(tables: &Tables, sender: Sender<'_>, ip: &Ip, route: Route) -> RouteResult {
-    const HOST: Egress = Egress::Port(PortIx::HOST);
-    match (route, sender) {
-        (Route::Port(port), _) => RouteResult::Out(Egress::Port(port)),
-        // The host steers NodePort traffic here. Until Services are loaded, returning it would make
-        // the host reject the connection.
-        (Route::Host, Sender::Port(entry))
-            if entry.kind == PortKind::Host && tables.who_is_awaited() == Awaited::All =>
-        {
-            RouteResult::Nowhere(Reason::Awaited)
-        }
-        (Route::Host, _) => RouteResult::Out(HOST),
-        (Route::Nobody, _) => route_unassigned(tables),
-
-        // Tunnel traffic is never forwarded through this node.
-        (Route::Node(_) | Route::Router | Route::Outside, Sender::Node(_)) => {
-            RouteResult::Nowhere(Reason::NotForUs)
-        }
-
-        (Route::Node(node), Sender::Port(entry)) => match entry.kind {
-            PortKind::Pod => RouteResult::Out(Egress::Node(node)),
-            // Peers drop tunnel packets whose inner source does not belong to this node.
-            PortKind::Host => match tables.route(ip.source) {
-                Route::Host | Route::Port(_) => RouteResult::Out(Egress::Node(node)),
-                Route::Node(_) | Route::Router | Route::Nobody | Route::Outside => {
-                    RouteResult::Nowhere(Reason::ForeignSource)
-                }
-            },
-        },
-        (Route::Router, Sender::Port(_)) => RouteResult::Router,
-        (Route::Outside, Sender::Port(_)) if is_martian(tables, ip.destination) => {
-            RouteResult::Nowhere(Reason::Martian)
-        }
-        (Route::Outside, Sender::Port(entry)) => match entry.kind {
-            PortKind::Pod if tables.port(PortIx::HOST).is_some() => RouteResult::Out(HOST),
-            // The host is the only external route, so do not loop its own packets back to it.
-            PortKind::Pod | PortKind::Host => RouteResult::Unreachable(Error::NetUnreachable),
-        },
-    }
-}
-
-/// Whether a pod's untracked packet has to wait for the tunnel to an absent node. The host would
-/// masquerade it, and the node would reset the connection. New TCP connections are tracked and pass.
-/// Other protocols show no beginning, so they wait only during the restart grace period.
-#[inline]
-fn waits_for_node(tables: &Tables, ip: &Ip) -> bool {
-    tables.is_absent_node(ip.destination)
-        && (matches!(ip.transport, Transport::Tcp { .. })
-            || tables.who_is_awaited() != Awaited::Nobody)
-}
-
-fn route_unassigned(tables: &Tables) -> RouteResult {
-    match tables.who_is_awaited() {
-        Awaited::Nobody => RouteResult::Unreachable(Error::HostUnreachable),
-        Awaited::Nodes | Awaited::All => RouteResult::Nowhere(Reason::Awaited),
-    }
-}
-
-/// Routes a translated packet, whose destination was chosen by the switch.
-#[inline(always)]
-fn route_translated(tables: &Tables, destination: IpAddr) -> RouteResult {
-    const HOST: Egress = Egress::Port(PortIx::HOST);
-    match tables.route(destination) {
-        Route::Port(port) => RouteResult::Out(Egress::Port(port)),
-        Route::Node(node) => RouteResult::Out(Egress::Node(node)),
-        Route::Host => RouteResult::Out(HOST),
-        Route::Outside if tables.port(PortIx::HOST).is_some() => RouteResult::Out(HOST),
-        Route::Nobody => route_unassigned(tables),
-        Route::Outside => RouteResult::Unreachable(Error::HostUnreachable),
-        Route::Router => RouteResult::Nowhere(Reason::NoService),
-    }
-}
-
-/// The source for an ICMP error to a Service's client: the Service address, since the client does
-/// not know the endpoint.
-fn speaker(translated: Option<&Translated>, written: &Ip) -> Option<IpAddr> {
-    translated.filter(|translated| translated.is_original()).map(|_| written.destination)
-}
-
-/// The egress for an error to `sender`.
-fn return_egress(tables: &Tables, sender: IpAddr) -> Egress {
-    match tables.route(sender) {
-        Route::Port(port) => Egress::Port(port),
-        Route::Node(node) => Egress::Node(node),
-        Route::Host | Route::Router | Route::Nobody | Route::Outside => Egress::Port(PortIx::HOST),
-    }
-}
-
-/// Returns the addresses for an ICMP error, or `None` if the switch has none in that family.
-///
-/// The gateway address belongs to the host, which drops packets from its own address. Errors to the
-/// host therefore use the switch's next-hop address.
-fn error_ends(tables: &Tables, egress: Egress, sender: IpAddr) -> Option<Ends> {
-    let to_host = egress == Egress::Port(PortIx::HOST);
-    Some(match sender {
-        IpAddr::V4(target) => {
-            let source = if to_host { ROUTER_V4 } else { tables.node.gateway_v4? };
-            Ends::V4 { source, target }
-        }
-        IpAddr::V6(target) => {
-            let source = if to_host { ROUTER_V6 } else { tables.node.gateway_v6? };
-            Ends::V6 { source, target }
-        }
-    })
-}
-
-/// Properties of the egress that the last stages need.
-struct Next {
-    mtu: u16,
-    source: Mac,
-    destination: Mac,
-    gate: Gate,
-}
-
-impl Next {
-    #[inline(always)]
-    fn find(tables: &Tables, egress: Egress) -> Result<Self, Reason> {
-        match egress {
-            Egress::Port(port) => {
-                let Port { entry, gate } = tables.gated_port(port).ok_or(Reason::PortGone)?;
-                let (source, destination) = (Mac::ROUTER, entry.mac);
-                Ok(Self { mtu: entry.mtu, source, destination, gate: *gate })
-            }
-            Egress::Node(node) => {
-                let peer = tables.peer(node).ok_or(Reason::NodeGone)?;
-                let source = tables.node.vtep_mac;
-                let (destination, gate) = (peer.vtep_mac, Gate::OPEN);
-                Ok(Self { mtu: peer.mtu, source, destination, gate })
-            }
-        }
-    }
-
-    fn address(&self, frame: &mut [u8]) {
-        wire::set_macs(frame, self.destination, self.source);
-    }
-}
-
 /// Length of the IP packet or, for a GSO frame, of its longest segment.
 #[inline(always)]
 fn packet_len_max(frame: &Frame, ip: &Ip) -> Result<usize, Reason> {
@@ -1035,51 +543,3 @@ fn packet_len_max(frame: &Frame, ip: &Ip) -> Result<usize, Reason> {
     let headers_len = ip.transport_offset - ETHERNET_LEN + header_len;
     Ok(ip.len.min(headers_len + usize::from(gso.size)))
 }
-
-fn is_echo_request(ip: &Ip) -> bool {
-    let request = if ip.source.is_ipv4() { V4_ECHO_REQUEST } else { V6_ECHO_REQUEST };
-    ip.fragment == Fragment::Whole
-        && matches!(ip.transport, Transport::Icmp { kind, code: 0 } if kind == request)
-}
-
-/// Turns an echo request into its reply in place (RFC 792 p. 14, RFC 4443 §4.2).
-fn write_echo_reply(frame: &mut Frame, ip: &Ip) -> Result<(), Reason> {
-    checksum::complete(frame)?;
-    let data = frame.data_mut();
-    data.copy_within(6..12, 0);
-    data[6..12].copy_from_slice(&Mac::ROUTER.0);
-    let (header, message) = data[ETHERNET_LEN..].split_at_mut(ip.transport_offset - ETHERNET_LEN);
-    let reply = match ip.source {
-        IpAddr::V4(_) => {
-            let (source, destination) = header[12..20].split_at_mut(4);
-            source.swap_with_slice(destination);
-            header[8] = REPLY_TTL;
-            checksum::set_ipv4_header(header);
-            V4_ECHO_REPLY
-        }
-        IpAddr::V6(_) => {
-            let (source, destination) = header[8..40].split_at_mut(16);
-            source.swap_with_slice(destination);
-            header[7] = REPLY_TTL;
-            V6_ECHO_REPLY
-        }
-    };
-    // Update the checksum incrementally, so that a corrupt request does not get a valid reply.
-    let before = u16::from_be_bytes([message[0], message[1]]);
-    message[0] = reply;
-    let after = u16::from_be_bytes([message[0], message[1]]);
-    let sum = checksum::update(u16::from_be_bytes([message[2], message[3]]), before, after);
-    message[2..4].copy_from_slice(&sum.to_be_bytes());
-    frame.meta = Meta { ingress: Ingress::Switch, gso: None, checksum: frame.meta.checksum };
-    Ok(())
-}
-
-// RFC 792.
-const V4_ECHO_REQUEST: u8 = 8;
-const V4_ECHO_REPLY: u8 = 0;
-
-// RFC 4443 §4.
-const V6_ECHO_REQUEST: u8 = 128;
-const V6_ECHO_REPLY: u8 = 129;
-
-const REPLY_TTL: u8 = 64;

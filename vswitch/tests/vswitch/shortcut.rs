@@ -1,4 +1,4 @@
-//! Differential test of the established-flow fast path against the full pipeline.
+//! Differential test of cached forwarding against the full pipeline.
 //!
 //! Two switches receive the same random frames, interleaved with random changes to Services,
 //! policies and ports. One gets an equivalent but newly built `Tables` for every frame, which
@@ -244,7 +244,7 @@ struct Node {
     policies: Arc<vswitch::policy::PolicyTable>,
     /// Rule counters from every configuration applied so far.
     names: Vec<Arc<RuleName>>,
-    /// Whether tables are rebuilt for every frame, which defeats the fast path.
+    /// Whether tables are rebuilt for every frame, which defeats the cache.
     rebuilds_tables: bool,
 }
 
@@ -417,7 +417,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(600))]
 
     #[test]
-    fn fast_path_matches_full_pipeline(setup in setups(), steps in steps()) {
+    fn cached_forwarding_matches_full_pipeline(setup in setups(), steps in steps()) {
         let mut nodes = [false, true].map(|rebuilds_tables| Node::new(&setup, rebuilds_tables));
         let mut generation = 1;
         // Flow directions that later steps can continue.

@@ -1,0 +1,213 @@
+//! A lab's nodes and the links between them.
+
+use super::teardown::Errors;
+use super::{BRIDGE, Lab, NODE_LINK, UNDERLAY, WORLD};
+use crate::lab::config::{NODES_MAX, Plan};
+use crate::lab::namespace::{self, Namespace};
+use crate::lab::netlink::{self, End};
+use crate::lab::state::NodeState;
+use crate::lab::{daemon, hosts, plugin};
+use anyhow::{Context, Result, bail};
+use overlay::seal::{ClusterKey, KeyFile};
+use std::fs::{self};
+use std::os::unix::fs::symlink;
+
+/// The bridge for partitioned nodes.
+const SECOND_BRIDGE: &str = "divided";
+
+impl Lab {
+    /// Creates the lab's files, the underlay bridge and router, and the external network.
+    pub(super) fn lay_out(&self) -> Result<()> {
+        for name in ["ns", "bin", "nodes"] {
+            fs::create_dir(self.dir.join(name))?;
+        }
+        let key = ClusterKey::generate()?;
+        KeyFile::new(key, "made for this lab").save(&self.dir.join(daemon::KEYS))?;
+        let program = match &self.state.config.program {
+            Some(program) => program.clone(),
+            None => std::env::current_exe().context("locating the current executable")?,
+        };
+        for name in ["weft", "weftd", "weft-cni"] {
+            symlink(&program, self.dir.join("bin").join(name))?;
+        }
+        hosts::write_resolv_conf(&self.dir, &self.state.config, plugin::NAMESPACE)
+            .context("writing pods' resolv.conf")?;
+        namespace::make_private(&self.dir.join("ns"))
+            .context("mounting the namespace directory")?;
+        let mtu = self.state.config.underlay_mtu;
+        let underlay = self.make_namespace(UNDERLAY)?;
+        netlink::enable_forwarding(&underlay)?;
+        netlink::add_bridge(&underlay, BRIDGE, mtu)?;
+        let world = self.make_namespace(WORLD)?;
+        let near = End { namespace: &underlay, name: WORLD };
+        netlink::add_veth(&near, &End { namespace: &world, name: NODE_LINK }, mtu)?;
+        for family in Self::families()? {
+            netlink::add_address(&underlay, BRIDGE, Plan::router(family))?;
+            netlink::add_address(&underlay, WORLD, Plan::world_router(family))?;
+            netlink::add_address(&world, NODE_LINK, Plan::world(family))?;
+            let gateway = Plan::world_router(family).ip();
+            netlink::add_route(&world, NODE_LINK, Plan::router(family), gateway)?;
+        }
+        Ok(())
+    }
+
+    /// Adds `count` nodes and waits until their daemons are ready for pods.
+    ///
+    /// # Errors
+    /// Fails if a node cannot be created or its daemon does not become ready.
+    pub fn add_nodes(&mut self, count: u8) -> Result<Vec<String>> {
+        let mut names = Vec::new();
+        for _ in 0..count {
+            names.push(self.add_node_link()?);
+        }
+        for name in &names {
+            self.launch(name)?;
+        }
+        for name in &names {
+            self.wait_until_ready(name)?;
+        }
+        Ok(names)
+    }
+
+    /// Adds one node; see [`Lab::add_nodes`].
+    ///
+    /// # Errors
+    /// See [`Lab::add_nodes`].
+    pub fn add_node(&mut self) -> Result<String> {
+        let names = self.add_nodes(1)?;
+        names.into_iter().next().context("no node was added")
+    }
+
+    /// Adds an underlay host without a daemon, for running other software. [`Lab::start`] turns it
+    /// into a regular node.
+    ///
+    /// # Errors
+    /// Fails if the node cannot be created.
+    pub fn add_idle_node(&mut self) -> Result<String> {
+        self.add_node_link()
+    }
+
+    /// Creates a node without starting its daemon.
+    fn add_node_link(&mut self) -> Result<String> {
+        let number = self.state.next_number;
+        if number > NODES_MAX {
+            bail!("cannot add a node: this lab has used all {NODES_MAX} node numbers");
+        }
+        self.interrupt.check()?;
+        let name = format!("n{number}");
+        let config = &self.state.config;
+        let mtu = config.underlay_mtu;
+        self.state.next_number += 1;
+        self.state.nodes.push(NodeState {
+            name: name.clone(),
+            number,
+            underlay: Plan::node(config.underlay, number).ip(),
+            mtu,
+            cut: false,
+            daemon: None,
+            next_pod: 1,
+            pods: Vec::new(),
+        });
+        self.save()?;
+
+        let underlay = self.namespace(UNDERLAY)?;
+        let node = self.make_namespace(&name)?;
+        let near = End { namespace: &underlay, name: &name };
+        netlink::add_veth(&near, &End { namespace: &node, name: NODE_LINK }, mtu)?;
+        netlink::join_bridge(&underlay, &name, BRIDGE)?;
+        for family in Self::families()? {
+            netlink::add_address(&node, NODE_LINK, Plan::node(family, number))?;
+            let gateway = Plan::router(family).ip();
+            netlink::add_route(&node, NODE_LINK, Plan::anywhere(family), gateway)?;
+        }
+        self.impair(|_| ())?;
+        Ok(name)
+    }
+
+    /// Removes a node and its pods abruptly, as in a power failure.
+    ///
+    /// # Errors
+    /// Fails if there is no such node or a part cannot be removed. Other parts are still removed.
+    pub fn remove_node(&mut self, name: &str) -> Result<()> {
+        let node = self.state.node(name)?.clone();
+        let mut errors = Errors::default();
+        errors.note(self.kill(name));
+        for pod in &node.pods {
+            errors.note(self.tear_down_namespace(&pod.name));
+        }
+        errors.note(self.tear_down_namespace(name));
+        errors.note(netlink::remove_link(&self.namespace(UNDERLAY)?, name));
+        errors.note(fs::remove_dir_all(daemon::dir(&self.dir, name)).map_err(Into::into));
+        self.state.nodes.retain(|node| node.name != name);
+        errors.note(self.save());
+        errors.into_result()
+    }
+
+    /// Disconnects a node from the underlay. Both ends of the link lose carrier.
+    ///
+    /// # Errors
+    /// When there is no such node.
+    pub fn cut(&mut self, node: &str) -> Result<()> {
+        self.set_cut(node, true)
+    }
+
+    /// Restores a link after [`Lab::cut`].
+    ///
+    /// # Errors
+    /// When there is no such node.
+    pub fn heal(&mut self, node: &str) -> Result<()> {
+        self.set_cut(node, false)
+    }
+
+    fn set_cut(&mut self, node: &str, cut: bool) -> Result<()> {
+        self.state.node_mut(node)?.cut = cut;
+        netlink::set_up(&self.namespace(UNDERLAY)?, node, !cut)?;
+        self.save()
+    }
+
+    /// Partitions the underlay: `nodes` reach each other, but not the other nodes or the router.
+    /// Their links stay up.
+    ///
+    /// # Errors
+    /// Fails if there is no such node or the underlay is already partitioned.
+    pub fn divide(&self, nodes: &[&str]) -> Result<()> {
+        self.require_bridge()?;
+        let underlay = self.namespace(UNDERLAY)?;
+        netlink::add_bridge(&underlay, SECOND_BRIDGE, self.state.config.underlay_mtu)?;
+        self.move_to(&underlay, nodes, SECOND_BRIDGE)
+    }
+
+    /// Ends a partition created by [`Lab::divide`].
+    ///
+    /// # Errors
+    /// When a link cannot be moved.
+    pub fn unite(&self) -> Result<()> {
+        let underlay = self.namespace(UNDERLAY)?;
+        let nodes: Vec<_> = self.state.nodes.iter().map(|node| node.name.as_str()).collect();
+        self.move_to(&underlay, &nodes, BRIDGE)?;
+        netlink::remove_link(&underlay, SECOND_BRIDGE)
+    }
+
+    fn move_to(&self, underlay: &Namespace, nodes: &[&str], bridge: &str) -> Result<()> {
+        for node in nodes {
+            self.state.node(node)?;
+            netlink::join_bridge(underlay, node, bridge)
+                .with_context(|| format!("moving {node} to {bridge}"))?;
+        }
+        Ok(())
+    }
+
+    /// Sets the MTU on both ends of a node's link. The router and other nodes are unaffected.
+    ///
+    /// # Errors
+    /// When there is no such node, or the kernel refuses the MTU.
+    pub fn set_mtu(&mut self, node: &str, mtu: u16) -> Result<()> {
+        self.state.node_mut(node)?.mtu = mtu;
+        netlink::set_mtu(&self.namespace(node)?, NODE_LINK, mtu)?;
+        let underlay = self.namespace(UNDERLAY)?;
+        netlink::set_mtu(&underlay, node, mtu)?;
+        // Unless set explicitly, a bridge's MTU follows the smallest port MTU.
+        netlink::set_mtu(&underlay, BRIDGE, self.state.config.underlay_mtu)?;
+        self.save()
+    }
+}

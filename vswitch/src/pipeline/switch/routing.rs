@@ -1,0 +1,144 @@
+//! The route stage, and the properties of the egress that it selects.
+
+use super::sender::{Sender, is_martian};
+use crate::mac::Mac;
+use crate::pipeline::icmp_error::Error;
+use crate::port::PortIx;
+use crate::tables::{Awaited, Gate, Port, PortKind, Route, Tables};
+use crate::verdict::{Egress, Reason};
+use crate::wire::{self, Ip, Transport};
+use std::net::IpAddr;
+
+/// The result of the route stage.
+pub(super) enum RouteResult {
+    Out(Egress),
+    /// To the switch itself.
+    Router,
+    /// Drop silently.
+    Nowhere(Reason),
+    /// Drop with an ICMP error.
+    Unreachable(Error),
+}
+
+#[inline(always)]
+pub(super) fn route(tables: &Tables, sender: Sender<'_>, ip: &Ip) -> RouteResult {
+    match (tables.route(ip.destination), sender) {
+        (Route::Port(port), _) => RouteResult::Out(Egress::Port(port)),
+        (Route::Node(node), Sender::Port(entry)) if entry.kind == PortKind::Pod => {
+            RouteResult::Out(Egress::Node(node))
+        }
+        (route, sender) => route_uncommon(tables, sender, ip, route),
+    }
+}
+
+/// The less common cases of `route`.
+#[inline(never)]
+fn route_uncommon(tables: &Tables, sender: Sender<'_>, ip: &Ip, route: Route) -> RouteResult {
+    const HOST: Egress = Egress::Port(PortIx::HOST);
+    match (route, sender) {
+        (Route::Port(port), _) => RouteResult::Out(Egress::Port(port)),
+        // The host steers NodePort traffic here. Until Services are loaded, returning it would make
+        // the host reject the connection.
+        (Route::Host, Sender::Port(entry))
+            if entry.kind == PortKind::Host && tables.who_is_awaited() == Awaited::All =>
+        {
+            RouteResult::Nowhere(Reason::Awaited)
+        }
+        (Route::Host, _) => RouteResult::Out(HOST),
+        (Route::Nobody, _) => route_unassigned(tables),
+
+        // Tunnel traffic is never forwarded through this node.
+        (Route::Node(_) | Route::Router | Route::Outside, Sender::Node(_)) => {
+            RouteResult::Nowhere(Reason::NotForUs)
+        }
+
+        (Route::Node(node), Sender::Port(entry)) => match entry.kind {
+            PortKind::Pod => RouteResult::Out(Egress::Node(node)),
+            // Peers drop tunnel packets whose inner source does not belong to this node.
+            PortKind::Host => match tables.route(ip.source) {
+                Route::Host | Route::Port(_) => RouteResult::Out(Egress::Node(node)),
+                Route::Node(_) | Route::Router | Route::Nobody | Route::Outside => {
+                    RouteResult::Nowhere(Reason::ForeignSource)
+                }
+            },
+        },
+        (Route::Router, Sender::Port(_)) => RouteResult::Router,
+        (Route::Outside, Sender::Port(_)) if is_martian(tables, ip.destination) => {
+            RouteResult::Nowhere(Reason::Martian)
+        }
+        (Route::Outside, Sender::Port(entry)) => match entry.kind {
+            PortKind::Pod if tables.port(PortIx::HOST).is_some() => RouteResult::Out(HOST),
+            // The host is the only external route, so do not loop its own packets back to it.
+            PortKind::Pod | PortKind::Host => RouteResult::Unreachable(Error::NetUnreachable),
+        },
+    }
+}
+
+/// Whether a pod's untracked packet has to wait for the tunnel to an absent node. The host would
+/// masquerade it, and the node would reset the connection. New TCP connections are tracked and pass.
+/// Other protocols show no beginning, so they wait only during the restart grace period.
+#[inline]
+pub(super) fn waits_for_node(tables: &Tables, ip: &Ip) -> bool {
+    tables.is_absent_node(ip.destination)
+        && (matches!(ip.transport, Transport::Tcp { .. })
+            || tables.who_is_awaited() != Awaited::Nobody)
+}
+
+fn route_unassigned(tables: &Tables) -> RouteResult {
+    match tables.who_is_awaited() {
+        Awaited::Nobody => RouteResult::Unreachable(Error::HostUnreachable),
+        Awaited::Nodes | Awaited::All => RouteResult::Nowhere(Reason::Awaited),
+    }
+}
+
+/// Routes a translated packet, whose destination was chosen by the switch.
+#[inline(always)]
+pub(super) fn route_translated(tables: &Tables, destination: IpAddr) -> RouteResult {
+    const HOST: Egress = Egress::Port(PortIx::HOST);
+    match tables.route(destination) {
+        Route::Port(port) => RouteResult::Out(Egress::Port(port)),
+        Route::Node(node) => RouteResult::Out(Egress::Node(node)),
+        Route::Host => RouteResult::Out(HOST),
+        Route::Outside if tables.port(PortIx::HOST).is_some() => RouteResult::Out(HOST),
+        Route::Nobody => route_unassigned(tables),
+        Route::Outside => RouteResult::Unreachable(Error::HostUnreachable),
+        Route::Router => RouteResult::Nowhere(Reason::NoService),
+    }
+}
+
+/// Whether to decrement the TTL. The switch and the host count as one router.
+#[inline(always)]
+pub(super) fn is_hop(sender: Sender<'_>, egress: Egress) -> bool {
+    !sender.is_host() && egress != Egress::Port(PortIx::HOST)
+}
+
+/// Properties of the egress that the last stages need.
+pub(super) struct Next {
+    pub(super) mtu: u16,
+    source: Mac,
+    destination: Mac,
+    pub(super) gate: Gate,
+}
+
+impl Next {
+    #[inline(always)]
+    pub(super) fn find(tables: &Tables, egress: Egress) -> Result<Self, Reason> {
+        match egress {
+            Egress::Port(port) => {
+                let Port { entry, gate } = tables.gated_port(port).ok_or(Reason::PortGone)?;
+                let (source, destination) = (Mac::ROUTER, entry.mac);
+                Ok(Self { mtu: entry.mtu, source, destination, gate: *gate })
+            }
+            Egress::Node(node) => {
+                let peer = tables.peer(node).ok_or(Reason::NodeGone)?;
+                let source = tables.node.vtep_mac;
+                let (destination, gate) = (peer.vtep_mac, Gate::OPEN);
+                Ok(Self { mtu: peer.mtu, source, destination, gate })
+            }
+        }
+    }
+
+    pub(super) fn address(&self, frame: &mut [u8]) {
+        wire::set_macs(frame, self.destination, self.source);
+    }
+}
