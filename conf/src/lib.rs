@@ -25,19 +25,31 @@ pub mod text;
 use std::path::Path;
 
 pub use error::{Errors, Problem};
-pub use node::dns::{DnsConfig, DomainName, PodRecords, StaticRecord, Stub, Upstream};
-pub use node::peers::{BgpConfig, BgpRouter, Community, PeersConfig, StaticPeer};
-pub use node::settings::{
-    AdvertiseConfig, Bypass, DnsRecursionConfig, EncryptionConfig, EncryptionMode, FastPathConfig,
-    FastPathMode, FirewallConfig, LinkLocalConfig, NodePortsConfig, ReclaimConfig, RoutingConfig,
-    SegmentsConfig, Settings,
-};
-pub use node::{
-    ApiServer, Balancing, HostConfig, IpamConfig, LogConfig, LogLevel, MetricsConfig,
-    MetricsListen, NodeConfig, NodeName, ObjectSource, ObjectsConfig, PathsConfig, PodCidrs,
-    PolicyConfig, PortRange, Seed, ServicesConfig, UnderlayConfig,
-};
-pub use node::{reference, schema};
+pub use node::sections::advertise::AdvertiseConfig;
+pub use node::sections::bgp::{BgpConfig, BgpRouter, Community};
+pub use node::sections::dns::{DnsConfig, DomainName, PodRecords, StaticRecord, Stub, Upstream};
+pub use node::sections::dns_recursion::DnsRecursionConfig;
+pub use node::sections::encryption::{EncryptionConfig, EncryptionMode};
+pub use node::sections::fast_path::{Bypass, FastPathConfig, FastPathMode};
+pub use node::sections::firewall::FirewallConfig;
+pub use node::sections::host::HostConfig;
+pub use node::sections::ipam::IpamConfig;
+pub use node::sections::link_local::LinkLocalConfig;
+pub use node::sections::log::{LogConfig, LogLevel};
+pub use node::sections::metrics::{MetricsConfig, MetricsListen};
+pub use node::sections::node_ports::NodePortsConfig;
+pub use node::sections::objects::{ApiServer, ObjectSource, ObjectsConfig, PodCidrs};
+pub use node::sections::paths::PathsConfig;
+pub use node::sections::peers::{PeersConfig, StaticPeer};
+pub use node::sections::policy::PolicyConfig;
+pub use node::sections::reclaim::ReclaimConfig;
+pub use node::sections::routing::RoutingConfig;
+pub use node::sections::segments::SegmentsConfig;
+pub use node::sections::services::{Balancing, PortRange, ServicesConfig};
+pub use node::sections::top::{NodeName, Seed};
+pub use node::sections::underlay::UnderlayConfig;
+pub use node::settings::Settings;
+pub use node::{NodeConfig, reference, schema};
 
 /// Default path of the configuration file.
 pub const DEFAULT_PATH: &str = "/etc/weft/weft.toml";

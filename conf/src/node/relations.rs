@@ -6,10 +6,13 @@ use ipnetwork::IpNetwork;
 use overlay::config::{covers, overlaps};
 use overlay::underlay::UnderlaySelector;
 
+use crate::node::NodeConfig;
 use crate::node::document::Findings;
 use crate::node::schema::Section;
-use crate::node::settings::{EncryptionMode, FastPathMode, Settings};
-use crate::node::{NodeConfig, ObjectSource};
+use crate::node::sections::encryption::EncryptionMode;
+use crate::node::sections::fast_path::FastPathMode;
+use crate::node::sections::objects::ObjectSource;
+use crate::node::settings::Settings;
 
 pub(crate) fn check(config: &Settings, findings: &mut Findings) {
     advertise(config, findings);

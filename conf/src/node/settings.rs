@@ -3,14 +3,23 @@
 //! [`NodeConfig`] and its sections have only public fields, so adding a key to them would break
 //! callers. New keys go into new `#[non_exhaustive]` sections of [`Settings`].
 
-use std::net::IpAddr;
 use std::ops::Deref;
 
-use ipnetwork::IpNetwork;
 use serde::{Deserialize, Serialize};
 
 use super::NodeConfig;
-use super::peers::{BgpConfig, PeersConfig};
+use super::sections::advertise::AdvertiseConfig;
+use super::sections::bgp::BgpConfig;
+use super::sections::dns_recursion::DnsRecursionConfig;
+use super::sections::encryption::EncryptionConfig;
+use super::sections::fast_path::FastPathConfig;
+use super::sections::firewall::FirewallConfig;
+use super::sections::link_local::LinkLocalConfig;
+use super::sections::node_ports::NodePortsConfig;
+use super::sections::peers::PeersConfig;
+use super::sections::reclaim::ReclaimConfig;
+use super::sections::routing::RoutingConfig;
+use super::sections::segments::SegmentsConfig;
 
 /// Every section of `weft.toml`. Dereferences to the sections in [`NodeConfig`].
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -86,183 +95,11 @@ impl Deref for Settings {
     }
 }
 
-/// The `[fast_path]` section.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields, default)]
-#[non_exhaustive]
-pub struct FastPathConfig {
-    /// Whether eBPF programs forward packets.
-    pub mode: FastPathMode,
-    /// Whether their packets to and from other nodes skip the host's IP stack.
-    pub bypass: Bypass,
-}
-
-/// When the fast path skips the host's firewall and routing rules.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "lowercase")]
-#[non_exhaustive]
-pub enum Bypass {
-    /// While the host has no rule that could apply.
-    #[default]
-    Auto,
-    /// Even if it has.
-    Always,
-    /// Never.
-    Never,
-}
-
-/// Whether the kernel fast path is used.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "lowercase")]
-#[non_exhaustive]
-pub enum FastPathMode {
-    /// The switch forwards every packet.
-    #[default]
-    Off,
-    /// The fast path is used where it is available.
-    Auto,
-    /// The daemon does not start without it.
-    #[serde(alias = "require")]
-    Required,
-}
-
-impl FastPathMode {
-    /// The names in the configuration file.
-    pub const NAMES: [&str; 3] = ["off", "auto", "required"];
-
-    /// Returns the name in the configuration file.
-    pub fn name(self) -> &'static str {
-        Self::NAMES[self as usize]
-    }
-
-    /// Looks up a mode by its name.
-    pub fn of_name(name: &str) -> Option<Self> {
-        [Self::Off, Self::Auto, Self::Required].into_iter().find(|mode| mode.name() == name)
-    }
-}
-
-/// The `[encryption]` section.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields, default)]
-#[non_exhaustive]
-pub struct EncryptionConfig {
-    /// Whether the tunnel is encrypted.
-    pub mode: EncryptionMode,
-    /// Ranges that pods reach as external hosts, even if a node has a further address in them.
-    pub external: Vec<IpNetwork>,
-}
-
-/// Whether the tunnel is encrypted.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "lowercase")]
-#[non_exhaustive]
-pub enum EncryptionMode {
-    /// All traffic is plaintext.
-    #[default]
-    Off,
-    /// Traffic to nodes that support it is encrypted. Plaintext is accepted.
-    Prefer,
-    /// Plaintext is neither sent nor accepted.
-    #[serde(alias = "required")]
-    Require,
-}
-
-/// The `[routing]` section.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields, default)]
-#[non_exhaustive]
-pub struct RoutingConfig {
-    /// Whether nodes on one subnet exchange pod traffic without encapsulation.
-    pub direct: bool,
-    /// External ranges that see the pods' own addresses.
-    pub no_masquerade: Vec<IpNetwork>,
-}
-
-/// The `[segments]` section.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields, default)]
-#[non_exhaustive]
-pub struct SegmentsConfig {
-    /// The UDP port that carries L2 segments.
-    pub port: u16,
-}
-
-impl Default for SegmentsConfig {
-    fn default() -> Self {
-        Self { port: 4788 }
-    }
-}
-
-/// The `[advertise]` section.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields, default)]
-#[non_exhaustive]
-pub struct AdvertiseConfig {
-    /// The public address of a node behind 1:1 NAT. `None` advertises the underlay address.
-    pub address: Option<IpAddr>,
-}
-
-/// The `[link_local]` section.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields, default)]
-#[non_exhaustive]
-pub struct LinkLocalConfig {
-    /// Whether pods may reach addresses in 169.254.0.0/16 beyond their own node.
-    pub forward: bool,
-}
-
-/// The `[dns_recursion]` section.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields, default)]
-#[non_exhaustive]
-pub struct DnsRecursionConfig {
-    /// Client ranges that may resolve external names, in addition to pods and nodes.
-    pub clients: Vec<IpNetwork>,
-}
-
-/// The `[node_ports]` section.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields, default)]
-#[non_exhaustive]
-pub struct NodePortsConfig {
-    /// The host's addresses in these ranges serve them, besides the primary ones.
-    pub addresses: Vec<IpNetwork>,
-}
-
-/// The `[reclaim]` section.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields, default)]
-#[non_exhaustive]
-pub struct ReclaimConfig {
-    /// How long a node must have been absent, in seconds, before this node takes its subnet for
-    /// lack of a free one.
-    pub after_s: u32,
-}
-
-impl Default for ReclaimConfig {
-    fn default() -> Self {
-        Self { after_s: 900 }
-    }
-}
-
-/// The `[firewall]` section.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields, default)]
-#[non_exhaustive]
-pub struct FirewallConfig {
-    /// Whether Weft adds accept rules for its traffic to iptables chains that drop by default.
-    pub accept_rules: bool,
-}
-
-impl Default for FirewallConfig {
-    fn default() -> Self {
-        Self { accept_rules: true }
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::EncryptionMode;
+    use crate::FastPathMode;
 
     #[test]
     fn both_modes_take_both_spellings() {

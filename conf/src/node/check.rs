@@ -88,6 +88,57 @@ fn parse_prefix(text: &str) -> Result<IpNetwork, String> {
     Ok(range)
 }
 
+/// Validates a Linux interface name (`dev_valid_name` in net/core/dev.c): 1 to 15 bytes, neither
+/// `.` nor `..`, without `/`, `:` or whitespace. The name is also written into nftables and
+/// iptables rules, so their quoting and wildcard characters are rejected.
+pub(super) fn check_interface(name: &str) -> Result<(), String> {
+    if name.is_empty() || name.len() > 15 || name == "." || name == ".." {
+        return Err("an interface name must be 1 to 15 bytes long".into());
+    }
+    if name.chars().any(|c| c == '/' || c == ':' || c.is_whitespace() || c.is_control()) {
+        return Err("an interface name must not contain /, : or whitespace".into());
+    }
+    if name.contains(['"', '\'', '\\', '*', '%']) || name.starts_with('!') || name.ends_with('+') {
+        return Err("quotes, \\, *, %, a leading ! and a trailing + have a special meaning to \
+                    nftables, iptables or the kernel"
+            .into());
+    }
+    Ok(())
+}
+
+/// Validates a network name.
+pub(super) fn check_network(name: &str) -> Result<(), String> {
+    let good = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'-';
+    if (1..=63).contains(&name.len()) && name.bytes().all(good) {
+        return Ok(());
+    }
+    Err("a name must be 1 to 63 lower-case letters, digits and -".into())
+}
+
+/// Validates an IPv4 address or a DNS name (RFC 1123 §2.1).
+pub(super) fn check_host(host: &str) -> Result<(), String> {
+    if host.parse::<IpAddr>().is_ok() {
+        return Ok(());
+    }
+    if host.bytes().all(|byte| byte.is_ascii_digit() || byte == b'.') {
+        return Err("invalid IPv4 address".into());
+    }
+    let good = |byte: u8| byte.is_ascii_alphanumeric() || byte == b'-' || byte == b'_';
+    let label = |label: &str| (1..=63).contains(&label.len()) && label.bytes().all(good);
+    let name = host.strip_suffix('.').unwrap_or(host);
+    if name.len() <= 253 && name.split('.').all(label) {
+        return Ok(());
+    }
+    Err("expected an IP address or a hostname".into())
+}
+
+pub(super) fn port_of(text: &str) -> Result<u16, String> {
+    match text.parse() {
+        Ok(0) | Err(_) => Err("a port is a number from 1 to 65535".into()),
+        Ok(port) => Ok(port),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

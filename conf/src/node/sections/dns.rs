@@ -1,4 +1,4 @@
-//! Validated types for the `[dns]` section.
+//! The `[dns]` section.
 
 use std::fmt;
 use std::net::{IpAddr, SocketAddr};
@@ -9,7 +9,8 @@ use hickory_proto::rr::{Name, Record};
 use hickory_proto::serialize::txt::Parser;
 use serde::{Deserialize, Serialize};
 
-use crate::node::as_text;
+use crate::node::check::parses;
+use crate::node::field::{Default as Omitted, Field, Kind, PATH, Section, as_text};
 
 /// The `[dns]` section, which configures the node-local cluster DNS server.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -229,6 +230,135 @@ impl fmt::Display for StaticRecord {
 }
 
 as_text!(DomainName, Upstream, Stub, StaticRecord);
+
+pub(crate) const SCHEMA: Section = Section {
+    name: "dns",
+    doc: "The node-local DNS server for pods. It answers cluster names from the cluster state and \
+          forwards other queries to upstream resolvers. See [dns.md](dns.md).",
+    fields: &[
+        Field {
+            name: "enabled",
+            kind: Kind::Switch,
+            default: Omitted::Fixed,
+            doc: "Run the DNS server. Set to `false` if another server, such as CoreDNS behind \
+                  kube-proxy, serves `addresses`.",
+        },
+        Field {
+            name: "domain",
+            kind: Kind::Text { form: "a domain like cluster.local", check: parses::<DomainName> },
+            default: Omitted::Fixed,
+            doc: "The cluster domain. Must be the same on all nodes and match the search path of \
+                  pods.",
+        },
+        Field {
+            name: "addresses",
+            kind: Kind::List {
+                form: "IP addresses",
+                check: parses::<IpAddr>,
+                count_min: 1,
+                count_max: 2,
+            },
+            default: Omitted::Fixed,
+            doc: "Addresses that pods send queries to, at most one per IP family. Each node \
+                  answers on them locally. They must be outside the pod ranges. If the Service \
+                  `kube-system/kube-dns` exists, the server uses its ClusterIPs.",
+        },
+        Field {
+            name: "ttl_s",
+            kind: Kind::Whole { min: 0, max: 3600, unit: "seconds" },
+            default: Omitted::Fixed,
+            doc: "TTL of cluster records and of negative responses for cluster names. The server \
+                  does not cache these, so its responses always reflect the current state.",
+        },
+        Field {
+            name: "pods",
+            kind: Kind::Choice(&["disabled", "insecure", "verified"]),
+            default: Omitted::Fixed,
+            doc: "Which names of the form `10-244-1-7.NAMESPACE.pod.DOMAIN` resolve: none \
+                  (`disabled`), any address in an existing namespace (`insecure`), or only \
+                  addresses of existing pods (`verified`).",
+        },
+        Field {
+            name: "autopath",
+            kind: Kind::Switch,
+            default: Omitted::Fixed,
+            doc: "Prefetch the external names in the querying pod's search path concurrently. \
+                  Responses are never altered.",
+        },
+        Field {
+            name: "upstreams",
+            kind: Kind::List {
+                form: "addresses, with or without a port",
+                check: parses::<Upstream>,
+                count_min: 0,
+                count_max: 15,
+            },
+            default: Omitted::Fixed,
+            doc: "Upstream resolvers for all other names. Healthy resolvers are tried in this \
+                  order. If empty, the resolvers in `resolv_conf` are used.",
+        },
+        Field {
+            name: "resolv_conf",
+            kind: PATH,
+            default: Omitted::Fixed,
+            doc: "File with the node's resolvers and search domains, reloaded when it changes. \
+                  With systemd-resolved, `/run/systemd/resolve/resolv.conf` lists the real \
+                  resolvers.",
+        },
+        Field {
+            name: "stubs",
+            kind: Kind::List {
+                form: "ZONE=SERVER[,SERVER...]",
+                check: parses::<Stub>,
+                count_min: 0,
+                count_max: 64,
+            },
+            default: Omitted::Fixed,
+            doc: "Zones to forward to specific resolvers, such as `corp.example=10.0.0.53`. The \
+                  longest matching zone is used.",
+        },
+        Field {
+            name: "zones",
+            kind: Kind::List {
+                form: "domains",
+                check: parses::<DomainName>,
+                count_min: 0,
+                count_max: 64,
+            },
+            default: Omitted::Fixed,
+            doc: "Zones for which this server is authoritative. Names in them that are not in \
+                  `records` get NXDOMAIN.",
+        },
+        Field {
+            name: "records",
+            kind: Kind::List {
+                form: "NAME [TTL] TYPE DATA",
+                check: parses::<StaticRecord>,
+                count_min: 0,
+                count_max: 10_000,
+            },
+            default: Omitted::Fixed,
+            doc: "Static records in zone file syntax, such as `db.lab.example A 192.0.2.7`. The \
+                  default TTL is 60 seconds. A first label of `*` is a wildcard for names that do \
+                  not otherwise exist.",
+        },
+        Field {
+            name: "cache_entries",
+            kind: Kind::Whole { min: 0, max: 1_000_000, unit: "responses" },
+            default: Omitted::Fixed,
+            doc: "Maximum number of cached upstream responses. A response counts once for every \
+                  started kilobyte, and uses at most 1.5 kB per count. The client with the most \
+                  entries loses its least recently used one first. Cluster names are not cached.",
+        },
+        Field {
+            name: "serve_stale_s",
+            kind: Kind::Whole { min: 0, max: 86_400, unit: "seconds" },
+            default: Omitted::Fixed,
+            doc: "How long an expired response may be served while no upstream resolver responds \
+                  (RFC 8767).",
+        },
+    ],
+};
 
 #[cfg(test)]
 mod tests {

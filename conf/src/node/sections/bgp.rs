@@ -1,4 +1,4 @@
-//! The settings that name other systems: BGP routers and plain VXLAN endpoints.
+//! The `[bgp]` section.
 
 use std::fmt;
 use std::net::{IpAddr, SocketAddr};
@@ -8,10 +8,11 @@ use std::str::FromStr;
 use arrayvec::ArrayString;
 use ipnetwork::IpNetwork;
 use serde::{Deserialize, Serialize};
-use vswitch::mac::Mac;
 
 use crate::cluster::Labels;
 use crate::cluster::names::{label_value, qualified_name, reachable_address};
+use crate::node::check::parses;
+use crate::node::field::{Default as Omitted, Field, Kind, PATH, Section, as_text};
 
 /// The longest label key, an equals sign and the longest value.
 const SELECTOR_LEN_MAX: usize = 317 + 1 + 63;
@@ -247,55 +248,7 @@ impl fmt::Display for Community {
     }
 }
 
-/// The `[peers]` section.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields, default)]
-#[non_exhaustive]
-pub struct PeersConfig {
-    /// The VXLAN endpoints that do not run Weft.
-    pub vxlan: Vec<StaticPeer>,
-}
-
-/// A subnet behind a VXLAN endpoint, written as `SUBNET via ADDRESS mac MAC`.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(try_from = "String", into = "String")]
-#[non_exhaustive]
-pub struct StaticPeer {
-    /// The addresses behind the endpoint.
-    pub subnet: IpNetwork,
-    /// Its underlay address.
-    pub address: IpAddr,
-    /// Its UDP port. `None` means this node's.
-    pub port: Option<u16>,
-    /// The MAC address of its vxlan device.
-    pub mac: Mac,
-}
-
-impl FromStr for StaticPeer {
-    type Err = String;
-
-    fn from_str(text: &str) -> Result<Self, String> {
-        let [prefix, "via", address, "mac", mac] = Vec::from_iter(text.split_whitespace())[..]
-        else {
-            return Err("it does not have the expected words".into());
-        };
-        let (subnet, (address, port)) = (subnet(prefix)?, endpoint(address)?);
-        let mac = mac.parse().ok().filter(|mac: &Mac| mac.is_unicast());
-        Ok(Self { subnet, address, port, mac: mac.ok_or("expected a unicast MAC address")? })
-    }
-}
-
-impl fmt::Display for StaticPeer {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { subnet, address, port, mac } = *self;
-        match port {
-            Some(port) => write!(f, "{subnet} via {} mac {mac}", SocketAddr::new(address, port)),
-            None => write!(f, "{subnet} via {address} mac {mac}"),
-        }
-    }
-}
-
-fn subnet(text: &str) -> Result<IpNetwork, String> {
+pub(super) fn subnet(text: &str) -> Result<IpNetwork, String> {
     let subnet = text
         .parse()
         .ok()
@@ -303,13 +256,94 @@ fn subnet(text: &str) -> Result<IpNetwork, String> {
     subnet.ok_or_else(|| "expected a subnet without host bits, like 10.0.1.0/24".into())
 }
 
-fn endpoint(text: &str) -> Result<(IpAddr, Option<u16>), String> {
+pub(super) fn endpoint(text: &str) -> Result<(IpAddr, Option<u16>), String> {
     match text.parse::<SocketAddr>() {
         Ok(at) if at.port() == 0 => Err("the port must not be 0".into()),
         Ok(at) => Ok((reachable_address(&at.ip().to_string())?, Some(at.port()))),
         Err(_) => Ok((reachable_address(text)?, None)),
     }
 }
+
+as_text!(BgpRouter, Community);
+
+pub(crate) const SCHEMA: Section = Section {
+    name: "bgp",
+    doc: "[BGP announcements](bgp.md) of the node's pod subnets and LoadBalancer IPs.",
+    fields: &[
+        Field {
+            name: "asn",
+            kind: Kind::Whole { min: 1, max: 4_294_967_294, unit: "" },
+            default: Omitted::Found("none"),
+            doc: "This node's AS number. Required with `routers`.",
+        },
+        Field {
+            name: "routers",
+            kind: Kind::List {
+                form: "routers like \"10.0.1.1 as 65001\" or \"10.0.1.1 as 65001 for 10.0.1.0/24\"",
+                check: parses::<BgpRouter>,
+                count_min: 0,
+                count_max: 256,
+            },
+            default: Omitted::Fixed,
+            doc: "The routers to connect to, on port 179 unless the address has one. `for RANGE`, \
+                  `for node NAME` or `for LABEL=VALUE` [selects the nodes](bgp.md#choose-routers-and-addresses) \
+                  that connect, so all racks can share one file. A final `from RANGE` selects the source \
+                  address.",
+        },
+        Field {
+            name: "password_file",
+            kind: PATH,
+            default: Omitted::Found("none"),
+            doc: "File with the TCP MD5 password (RFC 2385) of all sessions, at most 80 bytes. It is \
+                  read for each connection. No session starts while it is unreadable.",
+        },
+        Field {
+            name: "ttl_security",
+            kind: Kind::Switch,
+            default: Omitted::Fixed,
+            doc: "Accept only packets with a TTL of 255 (RFC 5082), which the routers must then send. \
+                  Weft's own packets always have it.",
+        },
+        Field {
+            name: "communities",
+            kind: Kind::List {
+                form: "communities like 65000:100, 65000:1:2, no-export or no-advertise",
+                check: parses::<Community>,
+                count_min: 0,
+                count_max: 16,
+            },
+            default: Omitted::Fixed,
+            doc: "Standard and large communities of every route.",
+        },
+        Field {
+            name: "announce_pods",
+            kind: Kind::Switch,
+            default: Omitted::Fixed,
+            doc: "Announce the node's pod subnets. With `false`, only LoadBalancer IPs are announced.",
+        },
+        Field {
+            name: "hold_time_s",
+            kind: Kind::Whole { min: 3, max: 65_535, unit: "seconds" },
+            default: Omitted::Fixed,
+            doc: "Routers withdraw the routes of a node that is silent for this long. A session \
+                  uses the lower value of its two sides.",
+        },
+        Field {
+            name: "restart_time_s",
+            kind: Kind::Whole { min: 0, max: 4095, unit: "seconds" },
+            default: Omitted::Fixed,
+            doc: "How long routers keep the routes after weftd exits (graceful restart, RFC 4724). \
+                  With 0, each restart withdraws them.",
+        },
+        Field {
+            name: "kernel_table",
+            kind: Kind::Whole { min: 1, max: 252, unit: "" },
+            default: Omitted::Found("none"),
+            doc: "Keep the same prefixes in this kernel routing table, for BIRD or FRR on the host \
+                  to announce.",
+        },
+    ],
+};
 
 #[cfg(test)]
 mod tests {

@@ -1,0 +1,61 @@
+//! The `[encryption]` section.
+
+use ipnetwork::IpNetwork;
+use serde::{Deserialize, Serialize};
+
+use crate::node::check::check_prefix;
+use crate::node::field::{Default as Omitted, Field, Kind, Section};
+
+/// The `[encryption]` section.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields, default)]
+#[non_exhaustive]
+pub struct EncryptionConfig {
+    /// Whether the tunnel is encrypted.
+    pub mode: EncryptionMode,
+    /// Ranges that pods reach as external hosts, even if a node has a further address in them.
+    pub external: Vec<IpNetwork>,
+}
+
+/// Whether the tunnel is encrypted.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+#[non_exhaustive]
+pub enum EncryptionMode {
+    /// All traffic is plaintext.
+    #[default]
+    Off,
+    /// Traffic to nodes that support it is encrypted. Plaintext is accepted.
+    Prefer,
+    /// Plaintext is neither sent nor accepted.
+    #[serde(alias = "required")]
+    Require,
+}
+
+pub(crate) const SCHEMA: Section = Section {
+    name: "encryption",
+    doc: "[Encryption](encryption.md) of the traffic between nodes with the WireGuard protocol.",
+    fields: &[
+        Field {
+            name: "mode",
+            kind: Kind::Choice(&["off", "prefer", "require", "required"]),
+            default: Omitted::Fixed,
+            doc: "`prefer` encrypts traffic to the nodes that support it and also accepts plaintext. \
+              `require` or `required` neither sends nor accepts plaintext. Both lower the pod MTU by 32 bytes and \
+              disable the fast path. In a running cluster, set `prefer` on all nodes before \
+              `require` on any.",
+        },
+        Field {
+            name: "external",
+            kind: Kind::List {
+                form: "ranges like 10.0.0.0/8",
+                check: check_prefix,
+                count_min: 0,
+                count_max: 64,
+            },
+            default: Omitted::Fixed,
+            doc: "Ranges that this node's pods reach as external hosts, without encryption, even if another \
+              node has a [further address](encryption.md#the-addresses-of-nodes) in them.",
+        },
+    ],
+};
