@@ -34,8 +34,7 @@ pub(crate) struct Args {
     #[arg(long)]
     pub(crate) quick: bool,
 
-    /// Also measure Open vSwitch's userspace datapath and wireguard-go, if installed, and a plain
-    /// forwarder that makes one system call per frame.
+    /// Also measure wireguard-go, if installed.
     #[arg(long)]
     pub(crate) all: bool,
 

@@ -171,7 +171,7 @@ fn draw_bar(text: &mut String, bar: &Bar, y: usize, largest: f64) {
         | Contestant::WeftOverV4
         | Contestant::OtherWeft(_) => "weft",
         Contestant::Kernel => "kernel",
-        Contestant::Plain | Contestant::Ovs | Contestant::WireguardGo => "other",
+        Contestant::WireguardGo => "other",
     };
     let _ = writeln!(
         text,

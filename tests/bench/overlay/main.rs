@@ -45,12 +45,10 @@ fn main() -> ExitCode {
 
 fn run() -> Result<ExitCode> {
     let own_arguments: Vec<String> = std::env::args().skip(1).collect();
-    match &own_arguments[..] {
-        [what, cpu] if what == cpu::ARGUMENT => return cpu::spin(cpu).map(|()| ExitCode::SUCCESS),
-        [what, pods @ ..] if what == topology::PLAIN_ARGUMENT => {
-            return topology::plain_main(pods).map(|()| ExitCode::SUCCESS);
-        }
-        _ => {}
+    if let [what, cpu] = &own_arguments[..]
+        && what == cpu::ARGUMENT
+    {
+        return cpu::spin(cpu).map(|()| ExitCode::SUCCESS);
     }
     let args = Args::parse();
     if !args.join.is_empty() {

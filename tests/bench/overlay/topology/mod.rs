@@ -9,10 +9,7 @@
 //!
 //! The sets exist side by side; an idle one costs nothing.
 
-mod flat;
 mod kernel;
-mod ovs;
-mod plain;
 mod policies;
 mod service;
 mod weft;
@@ -33,7 +30,6 @@ use rustix::process::Signal;
 use super::tools;
 use super::wire::Wire;
 
-pub(crate) use plain::{ARGUMENT as PLAIN_ARGUMENT, main as plain_main};
 pub(crate) use service::Service;
 
 /// A node's device on the wire.
@@ -56,17 +52,13 @@ pub(crate) enum Contestant {
     WeftOverV4,
     /// Another build of Weft.
     OtherWeft(PathBuf),
-    /// A forwarder that makes one system call per frame.
-    Plain,
-    /// Open vSwitch's userspace datapath with TAP ports.
-    Ovs,
     /// wireguard-go between the nodes, bridges in them.
     WireguardGo,
 }
 
 impl Contestant {
     /// The contestants that `--all` adds.
-    pub(crate) const OTHERS: [Self; 3] = [Self::Plain, Self::Ovs, Self::WireguardGo];
+    pub(crate) const OTHERS: [Self; 1] = [Self::WireguardGo];
 
     /// Its name in tables, files and arguments.
     pub(crate) fn name(&self) -> &'static str {
@@ -78,8 +70,6 @@ impl Contestant {
             Self::WeftPolicies => "weft-policies",
             Self::WeftOverV4 => "weft-over-v4",
             Self::OtherWeft(_) => "other-weft",
-            Self::Plain => "plain",
-            Self::Ovs => "ovs",
             Self::WireguardGo => "wireguard-go",
         }
     }
@@ -112,11 +102,6 @@ impl Contestant {
             }
             Self::WeftOverV4 => "this tree's daemon with an IPv4 underlay".to_owned(),
             Self::OtherWeft(path) => format!("the Weft at {}", path.display()),
-            Self::Plain => {
-                "a VXLAN forwarder of this benchmark's own, one frame a system call, no offloads"
-                    .to_owned()
-            }
-            Self::Ovs => "Open vSwitch's userspace datapath, pods on TAP ports".to_owned(),
             Self::WireguardGo => {
                 "wireguard-go as installed (it encrypts), pods on bridges".to_owned()
             }
@@ -132,9 +117,7 @@ impl Contestant {
             | Self::WeftDirect
             | Self::WeftPolicies
             | Self::WeftOverV4
-            | Self::OtherWeft(_)
-            | Self::Plain => None,
-            Self::Ovs => tools::missing(&ovs::PROGRAMS),
+            | Self::OtherWeft(_) => None,
             Self::WireguardGo => wireguard::missing(),
         }
     }
@@ -150,12 +133,9 @@ impl Contestant {
         match self {
             Self::Weft | Self::WeftPolicies | Self::WeftOverV4 => fast_path.to_owned(),
             Self::WeftDirect => format!("{fast_path}[routing]\ndirect = true\n"),
-            Self::WeftUserspace
-            | Self::OtherWeft(_)
-            | Self::Kernel
-            | Self::Plain
-            | Self::Ovs
-            | Self::WireguardGo => String::new(),
+            Self::WeftUserspace | Self::OtherWeft(_) | Self::Kernel | Self::WireguardGo => {
+                String::new()
+            }
         }
     }
 
@@ -173,8 +153,6 @@ impl Contestant {
                 weft::join(ground)?;
                 policies::apply(ground, interrupt)
             }
-            Self::Plain => plain::join(ground),
-            Self::Ovs => ovs::join(ground),
             Self::WireguardGo => wireguard::join(ground),
         }
     }

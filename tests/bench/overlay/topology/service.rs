@@ -52,10 +52,9 @@ impl<'s> Service<'s> {
             | Contestant::OtherWeft(_) => {
                 service.declare(address)?;
             }
-            other @ (Contestant::WeftOverV4
-            | Contestant::Plain
-            | Contestant::Ovs
-            | Contestant::WireguardGo) => bail!("{other} is not measured with Services"),
+            other @ (Contestant::WeftOverV4 | Contestant::WireguardGo) => {
+                bail!("{other} is not measured with Services")
+            }
         }
         Ok(service)
     }
