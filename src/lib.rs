@@ -55,6 +55,7 @@ pub mod kubernetes;
 pub mod lab;
 mod membership;
 pub mod networks;
+mod peer_capabilities;
 pub mod policy;
 pub mod reload;
 mod segments;

@@ -6,7 +6,7 @@ use axum::response::Response;
 use axum::routing::{get, post};
 use axum::{Json, Router};
 
-use super::{blocking, failure, read, run_blocking};
+use super::{blocking, failure, run_blocking};
 use crate::api::applied::{self, AppliedList, ApplyRequest, DeleteRequest, ListQuery, Outcome};
 use crate::applied::prepare;
 use crate::control::{Control, SharedControl};
@@ -17,7 +17,9 @@ pub(super) fn routes() -> Router<SharedControl> {
         .route(applied::DELETE_PATH, post(delete))
         .route(
             applied::NODES_PATH,
-            get(async |State(control)| read(control, Control::replication).await),
+            get(async |State(control)| {
+                blocking(control, |control| control.applied().replication()).await.map(Json)
+            }),
         )
         // JSON escapes enlarge the files.
         .layer(DefaultBodyLimit::max(2 * applied::BYTES_MAX))
@@ -37,7 +39,7 @@ async fn list(
     State(control): State<SharedControl>,
     Query(query): Query<ListQuery>,
 ) -> Result<Json<AppliedList>, Response> {
-    respond(control, move |control| control.applied_objects(&query)).await
+    respond(control, move |control| control.applied().list(&query)).await
 }
 
 async fn apply(
@@ -48,12 +50,16 @@ async fn apply(
     let objects = run_blocking(move || prepare(&request))
         .await?
         .map_err(|why| failure(StatusCode::BAD_REQUEST, why))?;
-    respond(control, move |control| control.apply_objects(objects, dry_run)).await
+    respond(control, move |control| {
+        control.update(|control| control.applied().apply(objects, dry_run))
+    })
+    .await
 }
 
 async fn delete(
     State(control): State<SharedControl>,
     Json(request): Json<DeleteRequest>,
 ) -> Result<Json<Vec<Outcome>>, Response> {
-    respond(control, move |control| control.delete_objects(request)).await
+    respond(control, move |control| control.update(|control| control.applied().delete(request)))
+        .await
 }

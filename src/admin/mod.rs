@@ -141,12 +141,24 @@ pub async fn serve(
             get(move |State(control), query| observe::capture(control, query, captured)),
         )
         .route("/v1/trace", post(observe::trace))
-        .route("/v1/segments", get(async |State(control)| read(control, Control::segments).await))
+        .route(
+            "/v1/segments",
+            get(async |State(control)| {
+                blocking(control, |control| control.ports().segments()).await.map(Json)
+            }),
+        )
         .route(
             api::encryption::PATH,
-            get(async |State(control)| read(control, Control::encryption_status).await),
+            get(async |State(control)| {
+                blocking(control, |control| control.encryption().status()).await.map(Json)
+            }),
         )
-        .route(api::bgp::PATH, get(async |State(control)| read(control, Control::bgp_status).await))
+        .route(
+            api::bgp::PATH,
+            get(async |State(control)| {
+                blocking(control, |control| control.bgp().status()).await.map(Json)
+            }),
+        )
         .route("/v1/ports", post(add_port))
         .route("/v1/ports/{device}", delete(remove_port))
         .route("/v1/cni", post(cni))
@@ -155,7 +167,9 @@ pub async fn serve(
         .route(api::containers::DRAIN_PATH, post(drain_container))
         .route(
             api::containers::UNREADY_PATH,
-            get(async |State(control)| read(control, Control::unready).await),
+            get(async |State(control)| {
+                blocking(control, |control| control.probes().unready()).await.map(Json)
+            }),
         )
         .merge(applied::routes())
         .merge(crate::docker::driver::routes())
@@ -236,7 +250,7 @@ async fn request_handover(
     hand_over: Arc<Notify>,
 ) -> Result<Json<()>, Response> {
     if !query.keep_fast_path {
-        blocking(control, Control::stop_fast_path).await?;
+        blocking(control, |control| control.data_path().stop_fast_path()).await?;
     }
     hand_over.notify_one();
     Ok(Json(()))
@@ -341,7 +355,9 @@ async fn drain_container(
     State(control): State<SharedControl>,
     Json(id): Json<String>,
 ) -> Result<Json<()>, Response> {
-    let is_found = blocking(control, move |control| control.drain(&id)).await?;
+    let is_found =
+        blocking(control, move |control| control.update(|control| control.probes().drain(&id)))
+            .await?;
     is_found
         .then_some(Json(()))
         .ok_or_else(|| failure(StatusCode::NOT_FOUND, "no such container".to_owned()))
@@ -370,7 +386,7 @@ async fn add_port(
     State(control): State<SharedControl>,
     Json(spec): Json<PortSpec>,
 ) -> Result<Json<AddedPort>, Response> {
-    let added = blocking(control, move |control| control.add_port(spec)).await?;
+    let added = blocking(control, move |control| control.ports().add_port(spec)).await?;
     added.map(Json).map_err(|error| failure(StatusCode::CONFLICT, format!("{error:#}")))
 }
 
@@ -378,7 +394,7 @@ async fn remove_port(
     State(control): State<SharedControl>,
     UrlPath(device): UrlPath<String>,
 ) -> Result<StatusCode, Response> {
-    let removed = blocking(control, move |control| control.remove_port(&device)).await?;
+    let removed = blocking(control, move |control| control.ports().remove_port(&device)).await?;
     removed
         .map(|()| StatusCode::NO_CONTENT)
         .map_err(|error| failure(StatusCode::NOT_FOUND, format!("{error:#}")))

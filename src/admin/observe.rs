@@ -52,7 +52,10 @@ pub(super) async fn capture(
     Query(query): Query<CaptureQuery>,
     stop: watch::Receiver<bool>,
 ) -> Result<Response, Response> {
-    let started = blocking(control.clone(), move |control| control.start_capture(&query)).await?;
+    let started = blocking(control.clone(), move |control| {
+        control.update(|control| control.observation().start_capture(&query))
+    })
+    .await?;
     let (observer, token) = started.map_err(|why| failure(StatusCode::BAD_REQUEST, why))?;
     let capture = Capture {
         control,
@@ -76,7 +79,7 @@ impl Capture {
         while chunk.is_empty() && !*self.stop.borrow() {
             let is_due = self.reported.is_none_or(|at| at.elapsed() >= REPORT_INTERVAL);
             if is_due {
-                self.names = self.control.with(|control| control.names()).await?;
+                self.names = self.control.with(|control| control.observation().names()).await?;
                 self.reported = Some(Instant::now());
             }
             let missed = self.observer.missed();
@@ -124,8 +127,10 @@ pub(super) async fn trace(
     probe.ends[0] = source;
     let ask = async || {
         let probe = probe.clone();
-        let is_complete =
-            blocking(control.clone(), move |control| control.watch_probe(&probe)).await?;
+        let is_complete = blocking(control.clone(), move |control| {
+            control.update(|control| control.observation().watch_probe(&probe))
+        })
+        .await?;
         sleep(ASK_INTERVAL).await;
         is_complete.map_err(bad_request)
     };
@@ -139,10 +144,12 @@ pub(super) async fn trace(
     for _ in 0..ASKS_AFTER {
         ask().await?;
     }
-    blocking(control, move |control| control.finish_probe(probe, result))
-        .await?
-        .map(Json)
-        .map_err(bad_request)
+    blocking(control, move |control| {
+        control.update(|control| control.observation().finish_probe(probe, result))
+    })
+    .await?
+    .map(Json)
+    .map_err(bad_request)
 }
 
 /// Binds a socket in the pod's network namespace.

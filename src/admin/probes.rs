@@ -37,7 +37,7 @@ struct Snapshot {
     report: Report,
     /// Why allocations cannot be saved, which makes every ADD fail.
     storage: Option<String>,
-    extras: metrics::Extras,
+    samples: Vec<metrics::Sample>,
     /// The encoded metrics, shared by all requests for this snapshot.
     metrics: OnceLock<Result<Bytes, String>>,
 }
@@ -76,14 +76,7 @@ impl Snapshots {
                 health: control.health(),
                 report: control.report(),
                 storage: control.flush_allocations(),
-                extras: metrics::Extras {
-                    host_repairs: control.host_repairs(),
-                    fast_path: control.fast_path_status(),
-                    encryption: control.encryption_status(),
-                    bgp: control.bgp_status().sessions,
-                    segments: control.segments(),
-                    segment_strays: control.segment_strays(),
-                },
+                samples: metrics::sample(Some(control)),
                 metrics: OnceLock::new(),
             });
             let snapshot = match taken.await {
@@ -117,7 +110,7 @@ impl Snapshots {
 async fn metrics_text(State(snapshots): State<Arc<Snapshots>>) -> Result<Response, Response> {
     let (snapshot, _) = snapshots.get().await?;
     let encoded = snapshot.metrics.get_or_init(|| {
-        let text = metrics::encode_with(snapshot.report.clone(), snapshot.extras.clone());
+        let text = metrics::encode_with(snapshot.report.clone(), snapshot.samples.clone());
         text.map(Bytes::from).map_err(|error| error.to_string())
     });
     let text = encoded

@@ -19,13 +19,17 @@ use overlay::state_file;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use super::{Control, Topic};
+use super::cluster::ClusterView;
+use super::context::Context;
+use super::diagnostics::Subject;
+use super::node::NodeState;
 use crate::api::applied::{
     Action, AppliedList, AppliedObject, BYTES_MAX, DeleteRequest, ListQuery, ObjectId, Outcome,
     Replication,
 };
 use crate::applied::{Submitted, pin_addresses, redacted};
 use crate::events::ExtraCode;
+use overlay::subnet::SubnetMap;
 
 const FILE: &str = "applied.json";
 const FORMAT: u32 = 1;
@@ -84,9 +88,18 @@ fn as_file(entry: &Entry) -> Option<Found> {
     })
 }
 
-impl Control {
+/// The applied objects, with the parts that they use.
+pub(crate) struct AppliedObjects<'a> {
+    pub(super) applied: &'a mut Applied,
+    pub(super) cx: &'a mut Context,
+    pub(super) cluster: &'a mut ClusterView,
+    pub(super) node: &'a NodeState,
+    pub(super) gossip: &'a SubnetMap,
+}
+
+impl AppliedObjects<'_> {
     /// Reads the stored objects. Without them policies would be missing, so an error is fatal.
-    pub(super) fn load_applied(&mut self) -> Result<()> {
+    pub(super) fn load(&mut self, has_pods: bool) -> Result<()> {
         let path = self.cx.config.paths.state.join(FILE);
         let mut objects = self.applied.objects.clone();
         let mut read = || {
@@ -106,8 +119,7 @@ impl Control {
                 format!("cannot read {} (another node's copy can replace it)", path.display())
             })?;
         // A node that is upgraded from release 0.1.0 must keep its pods connected.
-        let is_complete =
-            exists || !self.applies_objects() || self.pods.ipam().iter().next().is_some();
+        let is_complete = exists || !self.applies_objects() || has_pods;
         self.use_objects(objects, is_complete);
         Ok(())
     }
@@ -116,7 +128,7 @@ impl Control {
         self.cx.config.objects.source == ObjectSource::Manifests
     }
 
-    fn save_applied(&self, objects: &Entries) -> Result<()> {
+    fn save(&self, objects: &Entries) -> Result<()> {
         let objects = objects.iter().map(|entry| Entry::clone(entry)).collect();
         let bytes = serde_json::to_vec(&Document { format: FORMAT, objects })?;
         Ok(state_file::write_with_mode(&self.cx.config.paths.state.join(FILE), &bytes, 0o600)?)
@@ -135,18 +147,18 @@ impl Control {
             .filter(is_changed)
             .filter_map(|entry| as_file(entry))
             .collect();
-        self.cluster.update_applied(&mut self.cx, files, was_synced);
+        self.cluster.update_applied(self.cx, files, was_synced);
         self.cx.attributes.channels.own.send_modify(|own| {
             (own.objects, own.was_synced) = (objects, was_synced);
         });
         if !self.applied.is_unsaved {
             self.cx.attributes.edit(|own| own.objects = digest);
         }
-        self.select_probes();
+        self.cx.dirty.probes = true;
     }
 
-    /// Merges the objects that gossip has received.
-    pub(super) fn receive_applied(&mut self, replica: &Replica) {
+    /// Merges the objects that gossip has received. Call [`Self::flush`] once they are in effect.
+    pub(super) fn receive(&mut self, replica: &Replica) {
         let (known, is_first) =
             (self.applied.objects.clone(), replica.is_synced && !self.applied.is_complete);
         if !self.applies_objects()
@@ -171,7 +183,7 @@ impl Control {
                 let what = if new.value().is_some() { "write" } else { "deletion" };
                 let text =
                     format!("the change made on {loser} lost to a concurrent {what} on {winner}");
-                self.events().emit_extra(
+                self.cx.diagnostics.events.emit_extra(
                     ExtraCode::ObjectConflict,
                     format!("{key}: {text}"),
                     &[("object", key)],
@@ -183,25 +195,23 @@ impl Control {
             // A policy must take effect even if the disk is full.
             self.applied.is_unsaved = true;
             self.use_objects(objects, replica.is_synced);
-            self.reconcile();
-            self.flush_applied();
         }
     }
 
     /// Stores received objects. An existing file means that they were complete.
-    fn flush_applied(&mut self) {
+    pub(super) fn flush(&mut self) {
         if !self.applied.is_unsaved || !self.applied.is_complete {
             return;
         }
-        let error = self.save_applied(&self.applied.objects).err();
+        let error = self.save(&self.applied.objects).err();
         self.applied.is_unsaved = error.is_some();
         if error.is_none() {
             let digest = self.applied.objects.objects_digest();
             self.cx.attributes.edit(|own| own.objects = digest);
         }
         let error = error.filter(|_| !self.applied.objects.is_empty());
-        self.set_problem(
-            Topic::Services("applied-file"),
+        self.cx.diagnostics.set_problem(
+            Subject::AppliedFile,
             error.map(|error| format!("cannot store the applied objects: {error}. Retrying")),
         );
     }
@@ -224,11 +234,7 @@ impl Control {
     }
 
     /// Applies all objects or none.
-    pub(crate) fn apply_objects(
-        &mut self,
-        mut all: Vec<Submitted>,
-        dry_run: bool,
-    ) -> Result<Vec<Outcome>> {
+    pub(crate) fn apply(&mut self, mut all: Vec<Submitted>, dry_run: bool) -> Result<Vec<Outcome>> {
         self.check_writable()?;
         // Assigning addresses takes long, so do not try it for a request that cannot fit.
         check_limit(
@@ -257,7 +263,7 @@ impl Control {
     }
 
     /// Deletes all objects or none.
-    pub(crate) fn delete_objects(&mut self, request: DeleteRequest) -> Result<Vec<Outcome>> {
+    pub(crate) fn delete(&mut self, request: DeleteRequest) -> Result<Vec<Outcome>> {
         self.check_writable()?;
         let mut outcomes = Vec::new();
         for id in std::collections::BTreeSet::from_iter(request.objects) {
@@ -316,17 +322,16 @@ impl Control {
             }
         }
         if !dry_run && !is_empty {
-            self.save_applied(&objects)?;
+            self.save(&objects)?;
             for entry in objects.differing(&self.applied.objects) {
                 self.applied.conflicts.remove(entry.key());
             }
             self.use_objects(objects, true);
-            self.reconcile();
         }
         Ok(())
     }
 
-    pub(crate) fn applied_objects(&self, query: &ListQuery) -> Result<AppliedList> {
+    pub(crate) fn list(&self, query: &ListQuery) -> Result<AppliedList> {
         let digest = format!("{:016x}", self.applied.objects.objects_digest());
         let mut objects = Vec::new();
         for entry in
@@ -348,7 +353,7 @@ impl Control {
     /// Returns whether each node, by name, has stored this node's objects.
     pub(crate) fn replication(&self) -> BTreeMap<String, Replication> {
         let (attributes, own) = (&self.cx.attributes, self.cx.identity.id);
-        let mut members = Vec::from_iter(self.foreign.gossip.members.values());
+        let mut members = Vec::from_iter(self.gossip.members.values());
         // An active node replaces an absent one of the same name.
         members.sort_by_key(|member| member.state.is_active());
         let states = members.into_iter().map(|member| {
@@ -374,11 +379,11 @@ impl Control {
     }
 
     /// Retries storing the objects, and reports the nodes whose objects differ.
-    pub(super) fn maintain_applied(&mut self) {
+    pub(super) fn maintain(&mut self) {
         if !self.applies_objects() {
             return;
         }
-        self.flush_applied();
+        self.flush();
         let mut found = Vec::from_iter(self.replication().into_iter().filter_map(
             |(name, state)| match state {
                 Replication::Differs => Some((name, "has other applied objects")),
@@ -409,6 +414,8 @@ impl Control {
             Vec::from_iter(lasting.take(10).map(|((name, how), _)| format!("{name} {how}")));
         let problem =
             format!("Services and policies may differ between nodes: {}", lasting.join("; "));
-        self.set_problem(Topic::Services("applied"), (!lasting.is_empty()).then_some(problem));
+        self.cx
+            .diagnostics
+            .set_problem(Subject::Replication, (!lasting.is_empty()).then_some(problem));
     }
 }

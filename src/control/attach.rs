@@ -252,7 +252,9 @@ impl Control {
             // is harmless.
             let applied = match known {
                 true => self.detach(&attachment).map_err(|error| error.to_string()),
-                false => self.leave_segment(&attachment).map_err(|error| format!("{error:#}")),
+                false => {
+                    self.ports().leave_segment(&attachment).map_err(|error| format!("{error:#}"))
+                }
             };
             match applied.and_then(|()| journal.done(&deletion).map_err(|e| e.to_string())) {
                 Ok(()) if known => {
@@ -438,10 +440,11 @@ impl Control {
         if let Some(problem) = self.node.mtu_problem() {
             return Err(AttachError::MtuTooSmall(problem));
         }
-        let why = || match self.cx.diagnostics.problems.get(&Topic::Node(ProblemTopic::Lease)) {
-            Some(problem) => problem.clone(),
-            None => format!("its lease is {}; try again later", self.node.phase().name()),
-        };
+        let why =
+            || match self.cx.diagnostics.problems.get(&Topic::Node(ProblemTopic::Lease).into()) {
+                Some(problem) => problem.clone(),
+                None => format!("its lease is {}; try again later", self.node.phase().name()),
+            };
         match self.node.phase() {
             LeasePhase::Held => Ok(()),
             LeasePhase::Exhausted => Err(AttachError::RangeExhausted(why())),

@@ -5,12 +5,11 @@ use std::net::IpAddr;
 
 use ipnetwork::IpNetwork;
 use overlay::agent::Sharing;
-use overlay::entries::{Entries, Key, Replica};
+use overlay::entries::{Entries, Key};
 use overlay::node_id::NodeId;
 use overlay::subnet::{Member, SubnetMap};
 use serde::{Deserialize, Serialize};
 
-use super::{Control, node_addresses};
 use crate::host::detour::HostPortRange;
 use crate::host::private_link::PrivateLink;
 
@@ -77,7 +76,7 @@ impl NodeAttributes {
     }
 
     /// Returns whether the reach of any node has changed.
-    fn update(&mut self, entries: &Entries) -> bool {
+    pub(super) fn update(&mut self, entries: &Entries) -> bool {
         let mut has_changed = false;
         self.others.retain(|id, _| entries.get(&Key::Node(*id)).is_some());
         for entry in entries.differing(&self.seen) {
@@ -97,29 +96,5 @@ impl NodeAttributes {
         }
         self.seen = entries.clone();
         has_changed
-    }
-}
-
-impl Control {
-    /// Returns the channels for the gossip agent.
-    pub(crate) fn sharing(&self) -> Sharing {
-        self.cx.attributes.channels.clone()
-    }
-
-    /// Applies gossip's view of the replicated table.
-    pub(crate) fn set_replica(&mut self, replica: &Replica) {
-        let routed = |control: &Self| {
-            let are_known = node_addresses::are_known(&control.cx, control.node.map());
-            (control.remote_prefixes(), control.peer_addresses(), are_known)
-        };
-        let before = routed(self);
-        self.cx.dirty.announcements |= self.cx.attributes.update(&replica.entries);
-        self.cx.dirty.tables |= before != routed(self);
-        self.update_node_addresses();
-        self.update_links();
-        self.configure_segments();
-        self.receive_applied(replica);
-        self.apply_readiness();
-        self.reconcile();
     }
 }

@@ -9,19 +9,29 @@ use cni::link::{Netlink, Route};
 use ipnetwork::IpNetwork;
 use vswitch::tables::{ROUTER_V4, ROUTER_V6};
 
-use super::Control;
-use super::repairs::Subject;
+use super::cluster::ClusterView;
+use super::context::Context;
+use super::diagnostics::Subject;
+use super::node::NodeState;
 use crate::api::LeasePhase;
 use crate::api::bgp::BgpStatus;
 use crate::bgp::{Routes, Speaker};
 
-impl Control {
+/// The BGP speaker, with the parts that decide what it announces.
+pub(crate) struct Bgp<'a> {
+    pub(super) speaker: &'a Speaker,
+    pub(super) cx: &'a mut Context,
+    pub(super) node: &'a NodeState,
+    pub(super) cluster: &'a ClusterView,
+}
+
+impl Bgp<'_> {
     pub(crate) fn speaker(&self) -> Speaker {
         self.speaker.clone()
     }
 
     /// Recomputes the prefixes. Those of the previous run stay in effect until this one is ready.
-    pub(super) fn reconcile_bgp(&mut self) {
+    pub(super) fn reconcile(&mut self) {
         let config = &self.cx.config.bgp;
         let Some(underlay) = self.node.underlay_address().filter(|_| config.is_enabled()) else {
             return;
@@ -45,7 +55,7 @@ impl Control {
                 prefixes.extend(is_announced.then_some(prefix));
             }
         }
-        let (name, cluster) = (&self.cx.identity.name, self.cluster());
+        let (name, cluster) = (&self.cx.identity.name, self.cluster.shared());
         let node = cluster.read().node(name).cloned();
         let labels = node.as_ref().map(|node| &node.labels);
         let mut routers = BTreeSet::<usize>::new();
@@ -57,17 +67,17 @@ impl Control {
         let routes = Some(Routes { underlay, prefixes, routers });
         if *self.speaker.routes.borrow() != routes {
             self.speaker.routes.send_replace(routes);
-            self.maintain_bgp(true);
+            self.maintain(true);
         }
     }
 
     /// Reports sessions that are down. Also repairs the kernel table if it `may_differ`.
-    pub(super) fn maintain_bgp(&mut self, may_differ: bool) {
-        if may_differ || self.cx.diagnostics.host_problems.contains_key(&Subject::BgpTable) {
+    pub(super) fn maintain(&mut self, may_differ: bool) {
+        if may_differ || self.cx.diagnostics.is_open(Subject::BgpTable) {
             let error = self.export_routes().err();
             let problem =
                 error.map(|why| format!("cannot export the BGP routes: {why:#}. Retrying"));
-            self.cx.diagnostics.set_host_problem(Subject::BgpTable, problem);
+            self.cx.diagnostics.set_problem(Subject::BgpTable, problem);
         }
         let mut problems = self.speaker.problems();
         let config = &self.cx.config.bgp;
@@ -85,12 +95,13 @@ impl Control {
             }));
         }
         let problem = (!problems.is_empty()).then(|| problems.join("; "));
-        self.cx.diagnostics.set_host_problem(Subject::BgpSessions, problem);
+        self.cx.diagnostics.set_problem(Subject::BgpSessions, problem);
     }
 
     /// Returns a routed LoadBalancer IP that this node serves, and none that has a router.
     fn address_without_router(&self) -> Option<IpAddr> {
-        let (cluster, plan) = (self.cluster(), Arc::clone(&self.plans().borrow()));
+        let (cluster, plan) =
+            (self.cluster.shared(), Arc::clone(&self.cluster.balancers().plans().borrow()));
         let state = cluster.read();
         let peering = self.node.map().members.values().filter(|member| {
             let labels = state.node(&member.name).map(|node| &node.labels);
@@ -127,7 +138,7 @@ impl Control {
         Ok(netlink.replace_routes(table, index, &routes.prefixes.iter().map(route).collect())?)
     }
 
-    pub(crate) fn bgp_status(&self) -> BgpStatus {
+    pub(crate) fn status(&self) -> BgpStatus {
         let routes = self.speaker.routes.borrow();
         BgpStatus {
             sessions: self.speaker.sessions(),

@@ -29,10 +29,10 @@ impl Control {
         let is_segment = !request.config["segment"].is_null();
         let done = handler::interpret(request).and_then(|verb| match verb {
             Verb::Add(attach) if is_segment => {
-                self.add_to_segment(&attach, &request.config).map(Some)
+                self.ports().add_to_segment(&attach, &request.config).map(Some)
             }
             Verb::Check(check) if is_segment => {
-                match self.is_in_segment(&attachment(&check.attach)) {
+                match self.ports().is_in_segment(&attachment(&check.attach)) {
                     true => Ok(None),
                     false => {
                         Err(CniError::new(Code::CHECK_FAILED, "the interface is not in a segment"))
@@ -157,7 +157,8 @@ impl Control {
             let about: [(&str, &dyn ToString); 1] = [("attachment", &attachment)];
             self.cx.diagnostics.events.emit(EventCode::PodDetached, "pod detached", &about);
         }
-        self.leave_segment(&attachment)
+        self.ports()
+            .leave_segment(&attachment)
             .map_err(|error| CniError::new(Code::IO_FAILURE, format!("{error:#}")))
     }
 
@@ -175,12 +176,14 @@ impl Control {
         let gone: Vec<_> = gone.map(|held| held.attachment.clone()).collect();
         let mut faults = Vec::new();
         for attachment in self
+            .ports()
             .segment_attachments(&collect.network)
             .iter()
             .filter(|attachment| !valid.contains(attachment))
         {
             faults.extend(
-                self.leave_segment(attachment)
+                self.ports()
+                    .leave_segment(attachment)
                     .err()
                     .map(|error| format!("{attachment}: {error:#}")),
             );

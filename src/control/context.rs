@@ -8,7 +8,7 @@ use conf::cluster::Delta;
 use overlay::node_id::NodeId;
 
 use super::attributes::NodeAttributes;
-use super::problems::Diagnostics;
+use super::diagnostics::Diagnostics;
 use crate::fast_path::FastPath;
 
 /// The identity of this node, fixed for the lifetime of the daemon.
@@ -53,6 +53,12 @@ impl Context {
 /// The work that the next `reconcile` has to do.
 #[derive(Debug, Default)]
 pub(super) struct Dirty {
+    /// Gossip's map or the foreign peers changed.
+    pub(super) map: bool,
+    /// The peers or their attributes changed.
+    pub(super) peers: bool,
+    /// The declared readiness probes may have changed.
+    pub(super) probes: bool,
     /// The cluster objects that changed.
     pub(super) objects: Delta,
     /// The initial sync of the cluster objects has completed.

@@ -17,39 +17,21 @@ use overlay::wireguard::{Key, Links, Rejection};
 use rand::TryRng as _;
 use rand::rngs::SysRng;
 
-use super::Control;
 use super::context::Context;
+use super::node::NodeState;
 use crate::api::encryption::{EncryptionStatus, LinkState, LinkStatus};
+use crate::peer_capabilities::PeerCapabilities;
 
 /// The private key's file in the run directory. It outlasts a restart, so peers need not wait for
 /// a new public key, and it does not reach a disk. Session keys are never stored.
 pub(crate) const KEY_FILE: &str = "tunnel-key";
 
-/// Suffixes of the advertised software version. Unlike the key, which is an attribute, they arrive
-/// together with the node itself, and vanish when it is rolled back to an older release.
-pub(super) const ENCRYPTS: &str = "+wg";
-const REQUIRES: &str = "+wg.only";
-pub(super) const REMOVED: &str = ".removed";
-
-/// Returns the software version with which an uninstalled node says that it will not return.
-pub(crate) fn removed_software() -> String {
-    format!("weft/{}{REQUIRES}{REMOVED}", env!("CARGO_PKG_VERSION"))
-}
-
-pub(super) fn software_suffix(mode: EncryptionMode) -> &'static str {
-    match mode {
-        EncryptionMode::Off => "",
-        EncryptionMode::Prefer => ENCRYPTS,
-        EncryptionMode::Require | _ => REQUIRES,
-    }
-}
-
 /// Whether one of this node and `peer` requires encryption and the other has none.
 pub(super) fn is_mismatch(mode: EncryptionMode, peer: &Member) -> bool {
     match mode {
-        EncryptionMode::Off => peer.software.contains(REQUIRES),
+        EncryptionMode::Off => PeerCapabilities::of(peer).requires_encryption,
         EncryptionMode::Prefer => false,
-        EncryptionMode::Require | _ => !peer.software.contains(ENCRYPTS),
+        EncryptionMode::Require | _ => !PeerCapabilities::of(peer).encrypts,
     }
 }
 
@@ -59,7 +41,8 @@ pub(super) fn refusing_peers<'a>(
     map: &'a SubnetMap,
 ) -> impl Iterator<Item = &'a Member> + use<'a> {
     let is_off = cx.config.encryption.mode == EncryptionMode::Off;
-    map.reachable(cx.identity.id).filter(move |peer| is_off && peer.software.contains(REQUIRES))
+    map.reachable(cx.identity.id)
+        .filter(move |peer| is_off && PeerCapabilities::of(peer).requires_encryption)
 }
 
 /// Loads or generates the private key, unless encryption is off.
@@ -81,7 +64,13 @@ pub(super) fn open_links(config: &Settings) -> Result<Option<Arc<Links>>> {
     Ok(Some(Arc::new(Links::new(key, mode == EncryptionMode::Require))))
 }
 
-impl Control {
+/// The encrypted links, with the parts that they follow.
+pub(crate) struct Encryption<'a> {
+    pub(super) cx: &'a mut Context,
+    pub(super) node: &'a NodeState,
+}
+
+impl Encryption<'_> {
     pub(crate) fn links(&self) -> Option<Arc<Links>> {
         self.node.links().cloned()
     }
@@ -95,13 +84,13 @@ impl Control {
             BASE64_STANDARD.decode(text).ok()?.try_into().ok()
         };
         let peers = self.node.map().reachable(self.cx.identity.id);
-        let peers = peers.filter(|peer| peer.software.contains(ENCRYPTS));
+        let peers = peers.filter(|peer| PeerCapabilities::of(peer).encrypts);
         let peers =
             peers.map(|peer| (SocketAddr::new(peer.underlay, peer.vxlan_port), key_of(peer)));
         links.set_peers(peers, Instant::now());
     }
 
-    pub(crate) fn encryption_status(&self) -> EncryptionStatus {
+    pub(crate) fn status(&self) -> EncryptionStatus {
         let (mode, links) = (self.cx.config.encryption.mode, self.node.links());
         let paths = self.node.paths().reports();
         let link = |peer: &Member| {

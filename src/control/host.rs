@@ -16,9 +16,8 @@ use vswitch::tables::LinkLocal;
 
 use super::cluster::ClusterView;
 use super::context::Context;
+use super::diagnostics::{Repaired, Subject, Topic};
 use super::node::NodeState;
-use super::problems::Topic;
-use super::repairs::Subject;
 use crate::api::ProblemTopic;
 use crate::compile::exposure::Exposed;
 use crate::compile::ranges;
@@ -177,7 +176,7 @@ impl HostNetwork {
         let problem = found.as_ref().err().map(|error| {
             format!("pods cannot reach this node's link-local addresses: {error}. Retrying")
         });
-        cx.diagnostics.set_problem(Topic::Services("link-local"), problem);
+        cx.diagnostics.set_problem(Subject::LinkLocal, problem);
         let link_local = match (&found, cx.config.link_local.forward) {
             (_, true) => LinkLocal::All,
             (Ok(addresses), false) => LinkLocal::Assigned(link_local::assigned(addresses)),
@@ -295,7 +294,7 @@ impl HostNetwork {
         }
         let overlap =
             node.underlay_address().and_then(|own| ranges::underlay_problem(service_ranges, own));
-        cx.diagnostics.set_problem(Topic::Services("underlay"), overlap);
+        cx.diagnostics.set_problem(Subject::UnderlayOverlap, overlap);
         let mtu_problem = node.mtu_problem();
         // Below its minimum MTU, the kernel removes IPv6 from an interface. Keep IPv4 working.
         let is_usable = |address: IpAddr| address.is_ipv4() || mtu_problem.is_none();
@@ -303,7 +302,7 @@ impl HostNetwork {
             node.gateways().into_iter().filter(|ip| is_usable(*ip)).collect();
         let dns: Vec<IpAddr> =
             cluster.dns_addresses().borrow().iter().copied().filter(|ip| is_usable(*ip)).collect();
-        cx.diagnostics.set_host_problem(Subject::Mtu, mtu_problem.clone());
+        cx.diagnostics.set_problem(Subject::Mtu, mtu_problem.clone());
         if gateways.is_empty() {
             return;
         }
@@ -365,19 +364,16 @@ impl HostNetwork {
                     raise_unusable(cx, error);
                     continue;
                 }
-                (Part::Interface, None) => INTERFACE,
-                (Part::Routes, _) => Topic::Services("routes"),
-                (Part::Sysctls, _) => Topic::Sysctl("host"),
-                (Part::Table, _) => Topic::Node(ProblemTopic::Masquerade),
-                (Part::Conflicts | Part::AcceptRules | Part::Firewall, _) => {
-                    cx.diagnostics.set_host_problem(Subject::Part(*part), problem.clone());
-                    continue;
-                }
+                (Part::Interface, None) => INTERFACE.into(),
+                (Part::Routes, _) => Subject::BalancerRoutes,
+                (Part::Sysctls, _) => Topic::Sysctl("host").into(),
+                (Part::Table, _) => Topic::Node(ProblemTopic::Masquerade).into(),
+                (Part::Conflicts | Part::AcceptRules | Part::Firewall, _) => Subject::Part(*part),
             };
             cx.diagnostics.set_problem(topic, problem.clone());
         }
         for (part, drift) in &outcome.repairs {
-            cx.diagnostics.repaired(Subject::Part(*part), drift, Instant::now());
+            cx.diagnostics.repaired(Repaired::Part(*part), drift, Instant::now());
         }
         let validates = self.reconciler.validates_sources();
         cx.dirty.tables |= mem::replace(&mut self.validates_sources, validates) != validates;
@@ -395,7 +391,7 @@ impl HostNetwork {
 
     /// Returns whether new pods would reach the host.
     pub(super) fn is_ready(&self, cx: &Context) -> bool {
-        self.is_open(cx) && !cx.diagnostics.problems.contains_key(&INTERFACE)
+        self.is_open(cx) && !cx.diagnostics.is_open(INTERFACE)
     }
 
     /// Returns whether `weft0` is open, or not needed.

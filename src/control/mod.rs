@@ -13,6 +13,8 @@
 //! value, and then calls `reconcile`. That publishes tables and applies the change to the host.
 //! Periodic maintenance also repairs the host and updates BGP and the fast path.
 //!
+//! A feature, such as BGP or `weft apply`, is a struct that borrows the parts it needs.
+//!
 //! Methods sync files and call the kernel, so they must run on threads that may block.
 
 mod applied;
@@ -23,9 +25,10 @@ mod cluster;
 mod cni_verbs;
 mod containers;
 mod context;
+mod data_path;
 mod departures;
+mod diagnostics;
 mod encryption;
-mod fast_path;
 mod foreign;
 mod host;
 mod node;
@@ -33,11 +36,9 @@ mod node_addresses;
 mod observe;
 mod pods;
 mod ports;
-mod problems;
+mod prefixes;
 mod readiness;
 mod reconcile;
-mod refused;
-mod repairs;
 mod report;
 mod saved_flows;
 mod shared;
@@ -55,6 +56,8 @@ use conf::source::{Listing, SharedDirectory, Update};
 use conf::{NodeConfig, Settings};
 use ipam::{Ipam, Policy};
 use ipnetwork::IpNetwork;
+use overlay::agent::Sharing;
+use overlay::entries::Replica;
 use overlay::gossip::{Ages, Holdings, UnauthenticatedPeer};
 use overlay::node_id::NodeId;
 use overlay::path::monitor::PathMonitor;
@@ -77,7 +80,9 @@ pub(crate) use self::containers::{
 use self::context::Context;
 pub use self::context::Identity;
 pub(crate) use self::context::now_unix_s;
-pub(crate) use self::encryption::{KEY_FILE as TUNNEL_KEY_FILE, removed_software};
+pub(crate) use self::diagnostics::Subject;
+pub use self::diagnostics::Topic;
+pub(crate) use self::encryption::KEY_FILE as TUNNEL_KEY_FILE;
 use self::host::HostNetwork;
 pub use self::node::HeldLease;
 use self::node::NodeState;
@@ -86,7 +91,6 @@ pub(crate) use self::observe::{Names, Probe};
 use self::pods::LocalPods;
 pub use self::pods::{AttachError, MapPods, PodNumbers, ReleaseError, device};
 pub(crate) use self::ports::remove_all as remove_ports;
-pub use self::problems::Topic;
 pub(crate) use self::readiness::Target;
 use self::report::View;
 pub use self::report::{Report, ServiceViews};
@@ -94,6 +98,7 @@ pub use self::saved_flows::SavedFlows;
 pub use self::shared::SharedControl;
 use self::startup::Stage;
 use crate::announce;
+use crate::api::fast_path::FastPathStatus;
 use crate::api::ipam::IpamReport;
 use crate::api::policy::PolicyStatus;
 use crate::api::{
@@ -300,14 +305,31 @@ impl Control {
     pub fn set_map(&mut self, map: Arc<SubnetMap>) {
         self.departures.set_nodes(&self.foreign.gossip, &map, Instant::now());
         self.foreign.gossip = map;
-        let map = self.map_with_foreign_peers();
-        self.cluster.set_nodes(&mut self.cx, &map);
-        self.node.set_map(&mut self.cx, map, self.pods.ipam());
-        self.update_links();
-        self.update_node_addresses();
-        self.configure_segments();
-        self.apply_readiness();
+        self.cx.dirty.map = true;
         self.reconcile();
+    }
+
+    /// Applies gossip's view of the replicated table.
+    pub(crate) fn set_replica(&mut self, replica: &Replica) {
+        let routed = |control: &mut Self| {
+            let are_known = node_addresses::are_known(&control.cx, control.node.map());
+            (control.prefixes().of_peers(), control.node_addresses().peer_addresses(), are_known)
+        };
+        let before = routed(self);
+        self.cx.dirty.announcements |= self.cx.attributes.update(&replica.entries);
+        self.cx.dirty.tables |= before != routed(self);
+        self.cx.dirty.peers = true;
+        self.update(|control| control.applied().receive(replica));
+        self.applied().flush();
+    }
+
+    /// Handles another node's direct message.
+    pub(crate) fn receive_message(&mut self, from: NodeId, text: &str) {
+        if let Some(response) =
+            self.update(|control| control.observation().receive_message(from, text))
+        {
+            self.observation().send_message(from, &response);
+        }
     }
 
     /// Applies a lease that this node holds. Pods keep addresses from an earlier lease.
@@ -318,7 +340,7 @@ impl Control {
             self.pods.schedule_all(&mut self.cx, &self.node);
             self.configure_due();
         }
-        self.maintain_ports();
+        self.ports().maintain();
         self.reconcile();
     }
 
@@ -403,14 +425,14 @@ impl Control {
     /// Sets a manifest directory as the source of objects and applies its initial contents.
     pub fn set_directory(&mut self, directory: SharedDirectory, first: Update) {
         self.cluster.set_directory(&mut self.cx, directory, first, self.applied.files());
-        self.select_probes();
+        self.probes().select();
         self.reconcile();
     }
 
     /// Applies changes in the manifest directory.
     pub fn update_objects(&mut self, update: Update) {
         self.cluster.update_objects(&mut self.cx, update);
-        self.select_probes();
+        self.probes().select();
         self.reconcile();
     }
 
@@ -440,7 +462,7 @@ impl Control {
     fn apply_pods(&mut self) {
         let pods = self.departures.pods();
         self.pods.set_pods(Arc::clone(&pods));
-        self.apply_readiness();
+        self.probes().apply();
         self.set_pod_map(pods);
     }
 
@@ -452,9 +474,9 @@ impl Control {
 
     /// Applies the local pods to DNS, policies and Services, and passes them to gossip.
     pub fn advertise_pods(&mut self) {
-        self.select_probes();
+        self.probes().select();
         if self.readiness.health.failures().next().is_some() {
-            self.apply_readiness();
+            self.probes().apply();
         }
         self.pods.advertise(&mut self.cx, &mut self.cluster);
         let routable = containers::routable(&self.cx.config, self.pods.ipam());
@@ -495,17 +517,118 @@ impl Control {
 
     /// Closes the problem with this topic, if there is one.
     pub fn clear(&mut self, topic: &Topic) {
-        self.cx.diagnostics.clear(topic);
+        self.cx.diagnostics.clear(topic.clone());
+    }
+
+    /// Like [`Control::set_problem`], for any subject.
+    pub(crate) fn report_problem(&mut self, subject: Subject, problem: Option<String>) {
+        self.cx.diagnostics.set_problem(subject, problem);
     }
 
     /// Raises `problem`, or clears the topic if it is `None`.
     pub fn set_problem(&mut self, topic: Topic, problem: Option<String>) {
         self.cx.diagnostics.set_problem(topic, problem);
     }
+}
 
-    /// Reports that the metrics port cannot be bound, or that it is.
-    pub(crate) fn set_metrics_problem(&mut self, problem: Option<String>) {
-        self.cx.diagnostics.set_host_problem(repairs::Subject::MetricsPort, problem);
+/// Features. Change one inside [`Control::update`].
+impl Control {
+    /// Runs `change`, and then does the work that it has recorded.
+    pub(crate) fn update<T>(&mut self, change: impl FnOnce(&mut Self) -> T) -> T {
+        let result = change(self);
+        self.reconcile();
+        result
+    }
+
+    pub(crate) fn applied(&mut self) -> applied::AppliedObjects<'_> {
+        applied::AppliedObjects {
+            applied: &mut self.applied,
+            cx: &mut self.cx,
+            cluster: &mut self.cluster,
+            node: &self.node,
+            gossip: &self.foreign.gossip,
+        }
+    }
+
+    pub(crate) fn bgp(&mut self) -> bgp::Bgp<'_> {
+        bgp::Bgp {
+            speaker: &self.speaker,
+            cx: &mut self.cx,
+            node: &self.node,
+            cluster: &self.cluster,
+        }
+    }
+
+    pub(crate) fn probes(&mut self) -> readiness::Probes<'_> {
+        readiness::Probes {
+            readiness: &mut self.readiness,
+            cx: &mut self.cx,
+            cluster: &self.cluster,
+            node: &self.node,
+            pods: &self.pods,
+            departures: &self.departures,
+        }
+    }
+
+    pub(crate) fn encryption(&mut self) -> encryption::Encryption<'_> {
+        encryption::Encryption { cx: &mut self.cx, node: &self.node }
+    }
+
+    pub(crate) fn data_path(&mut self) -> data_path::DataPath<'_> {
+        data_path::DataPath {
+            cx: &mut self.cx,
+            node: &mut self.node,
+            pods: &self.pods,
+            engine: &self.engine,
+            observers: &self.observers,
+        }
+    }
+
+    pub(crate) fn foreign(&mut self) -> foreign::Foreign<'_> {
+        foreign::Foreign {
+            foreign: &mut self.foreign,
+            cx: &mut self.cx,
+            node: &self.node,
+            cluster: &self.cluster,
+            host: &self.host,
+            started: &self.started,
+        }
+    }
+
+    pub(crate) fn observation(&mut self) -> observe::Observation<'_> {
+        observe::Observation {
+            observers: &mut self.observers,
+            cx: &mut self.cx,
+            node: &self.node,
+            pods: &self.pods,
+        }
+    }
+
+    fn prefixes(&self) -> prefixes::Prefixes<'_> {
+        prefixes::Prefixes { cx: &self.cx, node: &self.node, cluster: &self.cluster }
+    }
+
+    fn node_addresses(&mut self) -> node_addresses::NodeAddresses<'_> {
+        node_addresses::NodeAddresses {
+            withheld: &mut self.withheld,
+            cx: &mut self.cx,
+            node: &self.node,
+            cluster: &self.cluster,
+            host: &self.host,
+            gossip: &self.foreign.gossip,
+        }
+    }
+
+    pub(crate) fn ports(&mut self) -> ports::HostDevices<'_> {
+        ports::HostDevices(self)
+    }
+
+    pub(crate) fn containers(&mut self) -> containers::Containers<'_> {
+        containers::Containers(self)
+    }
+
+    pub(crate) fn docker(&mut self) -> containers::Docker<'_> {
+        containers::Docker(self)
     }
 }
 
@@ -514,6 +637,21 @@ impl Control {
     /// Returns the identity of this node.
     pub fn identity(&self) -> &Identity {
         &self.cx.identity
+    }
+
+    /// Returns the channels for the gossip agent.
+    pub(crate) fn sharing(&self) -> Sharing {
+        self.cx.attributes.channels.clone()
+    }
+
+    /// Returns the state of the kernel fast path.
+    pub fn fast_path_status(&self) -> FastPathStatus {
+        self.cx.fast_path_status()
+    }
+
+    /// Resolves the ends of a trace, and the nodes that its probe may reach.
+    pub(crate) fn plan_probe(&self, query: &Query, id: u64) -> Result<Probe, String> {
+        self.view().plan_probe(query, id)
     }
 
     /// Returns the event log.

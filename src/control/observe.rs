@@ -16,9 +16,13 @@ use vswitch::observe::{Filter, Observer, Place, Record};
 use vswitch::port::PortIx;
 use vswitch::tables::{OBSERVERS_MAX, Route, Tables};
 
-use super::Control;
+use super::context::Context;
+use super::node::NodeState;
+use super::pods::LocalPods;
+use super::report::View;
 use crate::api::observe::{CaptureQuery, Hop, Trace};
 use crate::explain::Query;
+use crate::peer_capabilities::PeerCapabilities;
 
 /// Memory for the unread packets of one capture.
 const BUFFER_BYTES: usize = 16 << 20;
@@ -52,7 +56,7 @@ struct Watch {
 type Hops = [Option<Hop>; 2];
 
 #[derive(Debug, Serialize, Deserialize)]
-enum Message {
+pub(super) enum Message {
     Watch { id: u64, port: u16, pod: Vec<IpAddr> },
     Seen { id: u64, hops: Box<Hops> },
 }
@@ -128,7 +132,58 @@ impl Observers {
     }
 }
 
-impl Control {
+impl View<'_> {
+    /// Resolves the ends of a trace, and the nodes that its probe may reach.
+    pub(super) fn plan_probe(&self, query: &Query, id: u64) -> Result<Probe, String> {
+        let (protocol, ends) = self.resolve(query)?;
+        let explained = self.explain(query)?;
+        let Some(holder) = self.pods.ipam().holder(ends[0].ip()) else {
+            let hint = explained.details.node.map(|node| format!(": run the trace on {node}"));
+            return Err(format!(
+                "{} is not a pod of this node{}",
+                query.from,
+                hint.unwrap_or_default()
+            ));
+        };
+        let netns = holder
+            .record
+            .port
+            .netns()
+            .ok_or("Weft cannot send from a virtual machine: use `weft capture`")?;
+        let candidates = explained.details.candidates.iter().map(|candidate| &candidate.endpoint);
+        let candidates = candidates.filter_map(|text| text.parse::<SocketAddr>().ok());
+        let endpoints = Vec::from_iter(candidates.chain([ends[1]]).map(|endpoint| endpoint.ip()));
+        let peers = self.node.map().reachable(self.cx.identity.id).filter(|node| {
+            PeerCapabilities::of(node).runs_weft
+                && endpoints.iter().any(|ip| {
+                    *ip == node.underlay || node.prefixes().any(|prefix| prefix.contains(*ip))
+                })
+        });
+        let sides = [("egress", explained.answer.egress), ("ingress", explained.answer.ingress)];
+        Ok(Probe {
+            id,
+            netns: netns.path.clone(),
+            protocol,
+            ends,
+            nodes: peers.take(WATCHERS_MAX).map(|node| (node.id, node.name.clone())).collect(),
+            endpoints: if endpoints.len() > ADDRESSES_MAX { Vec::new() } else { endpoints },
+            policies: sides
+                .into_iter()
+                .filter_map(|(name, side)| Some((name.to_owned(), side?.reason)))
+                .collect(),
+        })
+    }
+}
+
+/// The captures and traces, with the parts that name what they see.
+pub(crate) struct Observation<'a> {
+    pub(super) observers: &'a mut Observers,
+    pub(super) cx: &'a mut Context,
+    pub(super) node: &'a NodeState,
+    pub(super) pods: &'a LocalPods,
+}
+
+impl Observation<'_> {
     /// Starts a capture, which lasts until the token is dropped.
     pub(crate) fn start_capture(
         &mut self,
@@ -147,7 +202,6 @@ impl Control {
             self.new_observer(filter, snap_len, (BUFFER_BYTES / snap_len).min(RECORDS_MAX))?;
         let token = Arc::new(());
         self.observers.captures.push((Arc::clone(&observer), Arc::downgrade(&token)));
-        self.reconcile();
         Ok((observer, token))
     }
 
@@ -157,7 +211,7 @@ impl Control {
         snap_len: usize,
         records: usize,
     ) -> Result<Arc<Observer>, String> {
-        self.expire_observers();
+        self.expire();
         if self.observers.running().len() >= OBSERVERS_MAX {
             return Err(format!("this node already runs {OBSERVERS_MAX} captures and traces"));
         }
@@ -165,7 +219,7 @@ impl Control {
         Ok(Arc::new(Observer::new(filter, snap_len, records)))
     }
 
-    pub(super) fn expire_observers(&mut self) {
+    pub(super) fn expire(&mut self) {
         let (before, now) = (self.observers.running().len(), Instant::now());
         self.observers.captures.retain(|(_, token)| token.strong_count() > 0);
         self.observers.watches.retain(|_, watch| now < watch.until);
@@ -202,47 +256,6 @@ impl Control {
             .reachable(self.cx.identity.id)
             .map(|peer| (peer.underlay, peer.name.clone()));
         Names { ports: ports.collect(), nodes: nodes.collect() }
-    }
-
-    /// Resolves the ends of a trace, and the nodes that its probe may reach.
-    pub(crate) fn plan_probe(&self, query: &Query, id: u64) -> Result<Probe, String> {
-        let (protocol, ends) = self.view().resolve(query)?;
-        let explained = self.explain(query)?;
-        let Some(holder) = self.pods.ipam().holder(ends[0].ip()) else {
-            let hint = explained.details.node.map(|node| format!(": run the trace on {node}"));
-            return Err(format!(
-                "{} is not a pod of this node{}",
-                query.from,
-                hint.unwrap_or_default()
-            ));
-        };
-        let netns = holder
-            .record
-            .port
-            .netns()
-            .ok_or("Weft cannot send from a virtual machine: use `weft capture`")?;
-        let candidates = explained.details.candidates.iter().map(|candidate| &candidate.endpoint);
-        let candidates = candidates.filter_map(|text| text.parse::<SocketAddr>().ok());
-        let endpoints = Vec::from_iter(candidates.chain([ends[1]]).map(|endpoint| endpoint.ip()));
-        let peers = self.node.map().reachable(self.cx.identity.id).filter(|node| {
-            !node.software.is_empty()
-                && endpoints.iter().any(|ip| {
-                    *ip == node.underlay || node.prefixes().any(|prefix| prefix.contains(*ip))
-                })
-        });
-        let sides = [("egress", explained.answer.egress), ("ingress", explained.answer.ingress)];
-        Ok(Probe {
-            id,
-            netns: netns.path.clone(),
-            protocol,
-            ends,
-            nodes: peers.take(WATCHERS_MAX).map(|node| (node.id, node.name.clone())).collect(),
-            endpoints: if endpoints.len() > ADDRESSES_MAX { Vec::new() } else { endpoints },
-            policies: sides
-                .into_iter()
-                .filter_map(|(name, side)| Some((name.to_owned(), side?.reason)))
-                .collect(),
-        })
     }
 
     /// Watches a probe here, and asks the other nodes for their hops. Returns whether all have
@@ -293,13 +306,14 @@ impl Control {
         })
     }
 
-    /// Handles another node's direct message.
-    pub(crate) fn receive_message(&mut self, from: NodeId, text: &str) {
+    /// Handles another node's direct message. Returns the response, which must wait until the new
+    /// tables are published, because the origin then sends its probe.
+    pub(super) fn receive_message(&mut self, from: NodeId, text: &str) -> Option<Message> {
         match serde_json::from_str(text) {
             Ok(Message::Watch { id, port, pod }) => match self.watch(id, port, pod) {
                 Ok(watch) => {
                     let hops = Box::new(watch.own.clone());
-                    self.send_message(from, &Message::Seen { id, hops });
+                    return Some(Message::Seen { id, hops });
                 }
                 // The origin reports this node as silent.
                 Err(why) => tracing::debug!(%from, "cannot watch a probe: {why}"),
@@ -311,9 +325,10 @@ impl Control {
             }
             Err(error) => tracing::debug!(%from, "ignoring an unknown message: {error}"),
         }
+        None
     }
 
-    fn send_message(&self, to: NodeId, message: &Message) {
+    pub(super) fn send_message(&self, to: NodeId, message: &Message) {
         let text = serde_json::to_string(message).expect("a message has no maps");
         // Without gossip, the node does not respond.
         _ = self.cx.attributes.channels.outgoing.send((to, text));
@@ -329,7 +344,6 @@ impl Control {
             self.observers
                 .watches
                 .insert(id, Watch { observer, until, own: [None, None], others: BTreeMap::new() });
-            self.reconcile();
         }
         let names = self.names();
         let watch = self.observers.watches.get_mut(&id).ok_or("the trace has expired")?;

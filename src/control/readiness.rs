@@ -7,7 +7,12 @@ use conf::cluster::parse::probe::Probe;
 use conf::cluster::{Labels, ObjectName};
 use tokio::sync::watch;
 
-use super::{Control, containers, now_unix_s};
+use super::cluster::ClusterView;
+use super::context::Context;
+use super::departures::Departures;
+use super::node::NodeState;
+use super::pods::LocalPods;
+use super::{containers, now_unix_s};
 
 /// Number of failing pods that are advertised with their reason, which bounds the attributes' size.
 const REASONS_MAX: usize = 100;
@@ -38,20 +43,29 @@ fn identity(held: &ipam::Allocation) -> Option<(IpAddr, u64)> {
     Some((held.addresses().next()?, held.record.created_unix_s))
 }
 
-impl Control {
+/// The readiness of pods, with the parts that it uses.
+pub(crate) struct Probes<'a> {
+    pub(super) readiness: &'a mut Readiness,
+    pub(super) cx: &'a mut Context,
+    pub(super) cluster: &'a ClusterView,
+    pub(super) node: &'a NodeState,
+    pub(super) pods: &'a LocalPods,
+    pub(super) departures: &'a Departures,
+}
+
+impl Probes<'_> {
     /// Subscribes to the probes that have to run.
-    pub(crate) fn probe_targets(&self) -> watch::Receiver<BTreeSet<Target>> {
+    pub(crate) fn targets(&self) -> watch::Receiver<BTreeSet<Target>> {
         self.readiness.targets.subscribe()
     }
 
     /// Records that a probe passes, or why it fails.
-    pub(crate) fn set_probe_result(&mut self, target: Target, failure: Option<String>) {
+    pub(crate) fn set_result(&mut self, target: Target, failure: Option<String>) {
         match failure.filter(|_| self.readiness.targets.borrow().contains(&target)) {
             Some(why) => self.readiness.failing.insert(target, why),
             None => self.readiness.failing.remove(&target),
         };
-        self.apply_readiness();
-        self.reconcile();
+        self.apply();
     }
 
     /// Removes a container from its Services. Returns whether it is attached.
@@ -59,16 +73,15 @@ impl Control {
         let attached = self.pods.ipam().iter().filter(|held| held.attachment.container_id == id);
         let found = Vec::from_iter(attached.filter_map(identity));
         self.readiness.draining.extend(&found);
-        self.apply_readiness();
-        self.reconcile();
+        self.apply();
         !found.is_empty()
     }
 
     /// Matches the declared probes with the local pods.
-    pub(super) fn select_probes(&mut self) {
+    pub(super) fn select(&mut self) {
         let is_gone = |pod: &_| !self.pods.ipam().iter().any(|held| identity(held) == Some(*pod));
         if self.readiness.draining.extract_if(.., is_gone).count() > 0 {
-            self.apply_readiness();
+            self.apply();
         }
         let Some(directory) = self.cluster.directory() else { return };
         let rules = Vec::from_iter(directory.lock().probes().cloned());
@@ -107,11 +120,11 @@ impl Control {
             failing.insert(new.clone(), "it has not passed yet".to_owned());
         }
         running.send_replace(targets);
-        self.apply_readiness();
+        self.apply();
     }
 
     /// Advertises the local results, and removes the failing pods of all nodes from their Services.
-    pub(super) fn apply_readiness(&mut self) {
+    pub(super) fn apply(&mut self) {
         let own = self.readiness.failing.iter().enumerate();
         let own = own.map(|(ix, (target, why))| {
             (target.address, if ix < REASONS_MAX { why.clone() } else { String::new() })
@@ -127,7 +140,7 @@ impl Control {
             .collect();
         self.cx.attributes.edit(|own| own.unready = unready);
         let all = self.unready();
-        self.cluster.set_unready(&mut self.cx, all);
+        self.cluster.set_unready(self.cx, all);
     }
 
     /// Returns why the pod at each address fails its probe, for all nodes.

@@ -10,8 +10,9 @@ use vswitch::verdict::Reason;
 
 use super::cluster::log_denials;
 use super::containers::unidentified;
+use super::diagnostics::refused::REJECTED_LINES_MAX;
+use super::diagnostics::{Repaired, Subject};
 use super::node_addresses::{self, is_unmasqueraded};
-use super::repairs::Subject;
 use super::startup::Stage;
 use super::{Control, Topic};
 use crate::api::ProblemTopic;
@@ -21,13 +22,11 @@ use crate::host::reconciler::Part;
 /// Interval between attempts to enlarge socket buffers that the kernel limited.
 const GROWTH_INTERVAL: Duration = Duration::from_secs(60);
 
-/// Maximum number of log lines about new senders of rejected tunnel packets, per collection.
-pub(super) const REJECTED_LINES_MAX: u32 = 3;
-
 impl Control {
     /// Does the work that the parts recorded as dirty, in this order: DNS, policies, Services, the
     /// switch's tables, the host, announcements.
     pub(super) fn reconcile(&mut self) {
+        self.reconcile_features();
         if !self.cx.dirty.objects.pods.is_empty() {
             self.pod_changes.send_replace(());
         }
@@ -66,7 +65,26 @@ impl Control {
                 self.host.subnets(),
                 self.host.device().is_some(),
             );
-            self.reconcile_bgp();
+            self.bgp().reconcile();
+        }
+    }
+
+    /// Passes changes of the peers and the objects to the features that follow them.
+    fn reconcile_features(&mut self) {
+        if mem::take(&mut self.cx.dirty.map) {
+            let map = self.foreign().map_with_foreign_peers();
+            self.cluster.set_nodes(&mut self.cx, &map);
+            self.node.set_map(&mut self.cx, map, self.pods.ipam());
+            self.cx.dirty.peers = true;
+        }
+        if mem::take(&mut self.cx.dirty.peers) {
+            self.encryption().update_links();
+            self.node_addresses().update();
+            self.ports().configure_segments();
+            self.probes().apply();
+        }
+        if mem::take(&mut self.cx.dirty.probes) {
+            self.probes().select();
         }
     }
 
@@ -79,8 +97,8 @@ impl Control {
         let absent = self.node.absent(Instant::now());
         let mut blocked = self.node.cut_off().clone();
         blocked.extend(unidentified(self.pods.ipam()).flat_map(ipam::Allocation::addresses));
-        let of_peers = self.peer_addresses();
-        let withheld = [self.withheld(&absent), of_peers.refusing].concat();
+        let of_peers = self.node_addresses().peer_addresses();
+        let withheld = [self.node_addresses().withheld(&absent), of_peers.refusing].concat();
         let (tables, left_out) = compile::compile(compile::Inputs {
             generation: self.generation,
             node: self.node.table_entry(&self.cx),
@@ -117,13 +135,16 @@ impl Control {
         let tables = tables.with_node_port_aliases(of_peers.with_node_ports);
         let nat = self.node.nat(self.cx.identity.id);
         let tables = tables.with_nat(nat.map(|nat| nat.public));
-        let detour = self.detour();
+        let detour = self.node_addresses().detour();
         self.host.set_node_addresses(&mut self.cx, detour, nat);
-        let tables = self.with_ports(tables).with_observers(self.observers.running());
+        let tables = self.ports().with_ports(tables).with_observers(self.observers.running());
         self.pods.adopt_connections(&tables, self.engine.flows());
         let tables = Arc::new(tables);
         self.engine.publish(Arc::clone(&tables));
-        self.publish_to_kernel(tables);
+        // The previous daemon's routes stay until its pods are back.
+        if self.is_reattached {
+            self.data_path().publish_to_kernel(tables);
+        }
         let problem =
             (left_out > 0).then(|| format!("{left_out} nodes exceed the tables' limit of 65536"));
         self.set_problem(Topic::Node(ProblemTopic::Tables), problem);
@@ -141,17 +162,17 @@ impl Control {
             self.apply_pods();
         }
         self.check_host();
-        self.update_node_addresses();
-        self.check_private_addresses();
+        self.node_addresses().update();
+        self.node_addresses().check_private_addresses();
         let problem = self.foreign.problem(&self.cx, &self.cluster.shared().read(), Instant::now());
-        self.cx.diagnostics.set_problem(Topic::Services("foreign traffic"), problem);
+        self.cx.diagnostics.set_problem(Subject::ForeignTraffic, problem);
         self.node.report_other_network(&mut self.cx, self.host.subnets());
         self.reconcile();
         self.apply_deletions();
         self.scan_for_gone_pods();
-        self.maintain_ports();
-        self.expire_observers();
-        self.maintain_applied();
+        self.ports().maintain();
+        self.observation().expire();
+        self.applied().maintain();
         self.containers().maintain();
         self.plug_missing();
         self.configure_due();
@@ -177,8 +198,8 @@ impl Control {
         if outcome.interface_lost {
             self.recreate_host_interface();
         }
-        self.maintain_fast_path(outcome.links_checked);
-        self.maintain_bgp(outcome.links_checked);
+        self.data_path().maintain(outcome.links_checked);
+        self.bgp().maintain(outcome.links_checked);
         if outcome.links_checked {
             for port in self.pods.ports_without_pair(&mut self.cx) {
                 self.lose_port(port, "its veth pair was deleted");
@@ -193,7 +214,7 @@ impl Control {
         }
         if self.host.device().is_some() {
             let drift = format!("{} was deleted, renamed or moved", self.cx.config.host.interface);
-            self.cx.diagnostics.repaired(Subject::Part(Part::Interface), &drift, Instant::now());
+            self.cx.diagnostics.repaired(Repaired::Part(Part::Interface), &drift, Instant::now());
         }
         self.host.close(&mut self.cx);
     }

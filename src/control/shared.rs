@@ -37,6 +37,14 @@ impl SharedControl {
             .context("the control plane panicked")
     }
 
+    /// Like [`SharedControl::with`], inside [`Control::update`].
+    pub(crate) async fn update<T: Send + 'static>(
+        &self,
+        change: impl FnOnce(&mut Control) -> T + Send + 'static,
+    ) -> anyhow::Result<T> {
+        self.with(|control| control.update(change)).await
+    }
+
     /// Returns the control plane if this is the last handle.
     pub fn into_inner(self) -> Option<Control> {
         Some(Arc::into_inner(self.0)?.into_inner().unwrap_or_else(PoisonError::into_inner))

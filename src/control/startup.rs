@@ -53,10 +53,10 @@ impl Control {
             // The other daemon may have stored objects meanwhile.
             self.load_applied()?;
         }
-        self.start_fast_path(programs)?;
+        self.data_path().start_fast_path(programs)?;
         self.node.restart(lease_of(self.pods.ipam()));
-        self.update_links();
-        self.update_node_addresses();
+        self.encryption().update_links();
+        self.node_addresses().update();
         self.release_previous();
         for attachment in loaded {
             let held = self.pods.ipam().get(&attachment);
@@ -69,7 +69,7 @@ impl Control {
         if let Err(why) = self.readiness.health.load(&self.cx.config.paths.run, Instant::now()) {
             tracing::warn!("containers count as healthy until their next report: {why:#}");
         }
-        self.load_ports();
+        self.ports().load();
         self.advertise_pods();
         Ok(())
     }
@@ -99,6 +99,11 @@ impl Control {
         self.recover_allocations()
     }
 
+    fn load_applied(&mut self) -> anyhow::Result<()> {
+        let has_pods = self.pods.ipam().iter().next().is_some();
+        self.applied().load(has_pods)
+    }
+
     fn release_previous(&mut self) {
         self.apply_deletions();
         for gone in self.pods.recover_allocations(&self.cx.identity.boot_id) {
@@ -110,7 +115,7 @@ impl Control {
     /// Reattaches the pods of the previous run.
     pub fn reattach(&mut self) {
         self.advertise_pods();
-        self.maintain_ports();
+        self.ports().maintain();
         self.plug_missing();
         self.is_reattached = true;
         self.cx.dirty.tables = true;

@@ -11,7 +11,7 @@ use conf::source::kubernetes::{Access, Api, SharedObjects, Source, Timing};
 use rand::TryRng as _;
 use rand::rngs::SysRng;
 
-use crate::control::{Control, SharedControl, Topic, now_unix_s};
+use crate::control::{Control, SharedControl, Subject, Topic, now_unix_s};
 use crate::kubernetes::memory::{self, SnapshotWriter};
 use crate::kubernetes::placement::{self, Decision, Placement, decide};
 
@@ -180,7 +180,7 @@ impl Cluster {
         let cluster = control.cluster();
         let decision = decide(&self.config, &self.name, &cluster.read(), waited);
         let shared = placement::shared_address(&self.config, &self.name, &cluster.read());
-        control.set_problem(Topic::Services("node address"), shared);
+        control.report_problem(Subject::NodeAddress, shared);
         let topic = Topic::PodCidrs;
         let new = match (decision, &self.placement) {
             (Decision::Placed(new), _) => new,

@@ -10,7 +10,7 @@ use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
 use crate::compile::container_view::InterfaceView;
-use crate::control::{SharedControl, Topic};
+use crate::control::{SharedControl, Subject};
 use crate::host::container_networks;
 
 /// The bounds of the interval between attempts. A container's process starts soon after its namespace exists.
@@ -33,9 +33,7 @@ pub(super) async fn run(control: SharedControl) -> Result<()> {
             if problem != reported {
                 reported.clone_from(&problem);
                 control
-                    .with(|control| {
-                        control.set_problem(Topic::Services("container networks"), problem)
-                    })
+                    .with(|control| control.report_problem(Subject::ContainerNetworks, problem))
                     .await?;
             }
             let pause = match outcome {

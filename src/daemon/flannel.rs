@@ -19,7 +19,7 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::mpsc;
 
 use super::recovery;
-use crate::control::{SharedControl, Topic};
+use crate::control::{SharedControl, Subject};
 use crate::flannel::{self, Endpoint, Mark};
 use crate::host::flannel_rules;
 
@@ -68,9 +68,9 @@ pub(super) async fn take_over(settings: &Settings, control: &SharedControl) -> R
     let matters = !settings.host.masquerade || !settings.routing.no_masquerade.is_empty();
     let error = removed.err().filter(|why| matters || why.kind() != ErrorKind::NotFound);
     let problem = error.map(|why| format!("cannot remove flannel's firewall rules (FLANNEL-POSTRTG): {why}. Remove them, and restart weftd"));
-    control.with(|control| control.set_problem(Topic::Services("flannel rules"), problem)).await?;
+    control.with(|control| control.report_problem(Subject::FlannelRules, problem)).await?;
     let nodes = saved_nodes(settings);
-    control.with(|control| control.set_flannel_nodes(nodes)).await
+    control.update(|control| control.foreign().set_flannel_nodes(nodes)).await
 }
 
 /// Returns the flannel nodes of the last run with `--flannel`.
@@ -180,7 +180,7 @@ impl Nodes {
         if self.applied.replace(nodes.clone()).is_some_and(|before| before == nodes) {
             return Ok(());
         }
-        self.control.with(|control| control.set_flannel_nodes(nodes)).await
+        self.control.update(|control| control.foreign().set_flannel_nodes(nodes)).await
     }
 
     async fn publish_and_report(&mut self) -> Result<()> {
@@ -192,7 +192,7 @@ impl Nodes {
             failed.into_iter().chain(self.interface_problem()).chain(unusable).take(5),
         );
         let problem = (!problems.is_empty()).then(|| problems.join("; "));
-        self.control.with(|control| control.set_problem(Topic::Services("flannel"), problem)).await
+        self.control.with(|control| control.report_problem(Subject::Flannel, problem)).await
     }
 
     /// flannel and the kubelet may have chosen different interfaces, and Weft follows the kubelet.
@@ -234,7 +234,8 @@ impl Nodes {
             Netlink::open()?.delete_blackhole(subnet.into())?;
             self.cleared = Some(subnet.into());
         }
-        let prescribed = self.control.with(|control| control.prescribed_address()).await?;
+        let prescribed =
+            self.control.with(|control| control.foreign().prescribed_address()).await?;
         // The underlay follows a prescribed address shortly, unless the configuration selects it.
         let local = overlay::interfaces::interfaces()?;
         let prescribed = prescribed.filter(|address| {

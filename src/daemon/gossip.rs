@@ -66,8 +66,9 @@ impl Gossip {
         selected: &Selected,
     ) -> Result<Self> {
         let underlay = &selected.underlay;
-        let (identity, software) =
-            control.with(|control| (control.identity().clone(), control.software())).await?;
+        let (identity, software) = control
+            .with(|control| (control.identity().clone(), control.data_path().software()))
+            .await?;
         let mut gossip = GossipConfig::new(&config.network, config.lease.clone());
         gossip.nodes_max = usize::try_from(config.overlay.nodes_max)?;
         gossip.pods_max = usize::try_from(config.overlay.pods_max)?;
@@ -142,7 +143,7 @@ impl Gossip {
         config: &NodeConfig,
         control: &SharedControl,
     ) -> Result<()> {
-        let migrated = control.with(|control| control.migrated_nodes()).await?;
+        let migrated = control.with(|control| control.foreign().migrated_nodes()).await?;
         if migrated != self.migrated {
             self.migrated = migrated;
             self.configure(config).await;

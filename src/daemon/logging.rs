@@ -8,9 +8,10 @@ use conf::text::escape_line;
 use tracing_subscriber::EnvFilter;
 use tracing_subscriber::filter::LevelFilter;
 
-/// Log targets of release 0.1.0 and their current names. A target is a module path, so moving a
+/// Log targets of earlier releases and their current names. A target is a module path, so moving a
 /// module that logs requires an entry here.
-const MOVED: [(&str, &str); 6] = [
+const MOVED: [(&str, &str); 7] = [
+    ("weft::control::fast_path", "weft::control::data_path"),
     ("weft::control::kernel_drops", "weft::host::tx_drops"),
     ("weft::control::services", "weft::compile::services"),
     ("weft::host::long_frames", "weft::host::big_tcp"),

@@ -22,7 +22,7 @@ const FIRST_INTERVAL: Duration = Duration::from_secs(1);
 const REDIRECTS_MAX: usize = 10;
 
 pub(super) async fn run(control: SharedControl) -> Result<()> {
-    let mut targets = control.with(|control| control.probe_targets()).await?;
+    let mut targets = control.with(|control| control.probes().targets()).await?;
     let (mut tasks, mut running) = (JoinSet::new(), BTreeMap::<Target, AbortHandle>::new());
     loop {
         let wanted = targets.borrow_and_update().clone();
@@ -62,7 +62,7 @@ async fn watch(control: SharedControl, target: Target) -> Result<()> {
             let failure =
                 result.err().map(|why| format!("port {}: {:.80}", probe.port, why.to_string()));
             let target = target.clone();
-            control.with(move |control| control.set_probe_result(target, failure)).await?;
+            control.update(move |control| control.probes().set_result(target, failure)).await?;
         }
         sleep(if has_passed { probe.period } else { FIRST_INTERVAL }).await;
     }

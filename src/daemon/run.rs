@@ -155,7 +155,7 @@ impl Daemon {
             flannel::take_over(&settings, &control).await?;
         } else {
             let former = flannel::saved_nodes(&settings);
-            control.with(|control| control.set_former_flannel_nodes(former)).await?;
+            control.with(|control| control.foreign().set_former_flannel_nodes(former)).await?;
         }
         let config = Arc::new(settings.node.clone());
         let placed = match &cluster {
@@ -196,7 +196,7 @@ impl Daemon {
             .context("the path monitor was already taken")?;
         tasks.spawn(endless("path monitor", monitor.run()));
         tasks.spawn(sharing::run(control.clone()));
-        if let Some(links) = control.with(|control| control.links()).await? {
+        if let Some(links) = control.with(|control| control.encryption().links()).await? {
             tasks.spawn(async move {
                 loop {
                     tokio::time::sleep(SESSION_TICK).await;

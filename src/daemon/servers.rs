@@ -16,6 +16,7 @@ use tokio::time::{Instant, timeout_at};
 use super::STOP_TIMEOUT;
 use crate::admin;
 use crate::control::SharedControl;
+use crate::control::Subject;
 use crate::networks::Footprint;
 
 /// Interval between attempts to bind the metrics port.
@@ -88,7 +89,8 @@ async fn serve_metrics(
                  program that uses the port (`ss -lpn`), or change listen under [metrics]"
             )
         });
-        let report = control.with(move |control| control.set_metrics_problem(problem));
+        let report =
+            control.with(move |control| control.report_problem(Subject::MetricsPort, problem));
         report.await.map_err(io::Error::other)?;
         if let Ok(listener) = bound {
             return admin::serve_metrics(listener, control, stop).await;

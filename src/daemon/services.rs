@@ -10,7 +10,7 @@ use tokio::task::JoinSet;
 
 use super::run::endless;
 use crate::announce::{self, Report};
-use crate::control::{SharedControl, Topic};
+use crate::control::{SharedControl, Subject};
 use crate::health_check;
 
 /// Starts both tasks and forwards their reports to the control plane.
@@ -33,9 +33,8 @@ pub(super) async fn start(control: &SharedControl, tasks: &mut JoinSet<Result<()
     let shared = control.clone();
     tasks.spawn(async move {
         while problems.changed().await.is_ok() {
-            let (topic, problem) =
-                (Topic::Services("health checks"), problems.borrow_and_update().clone());
-            shared.with(move |control| control.set_problem(topic, problem)).await?;
+            let (topic, problem) = (Subject::HealthChecks, problems.borrow_and_update().clone());
+            shared.with(move |control| control.report_problem(topic, problem)).await?;
         }
         Ok(())
     });
@@ -49,7 +48,7 @@ pub(super) async fn start_bgp(
     tasks: &mut JoinSet<Result<()>>,
 ) -> Result<()> {
     let (speaker, NodeId([.., a, b, c, d])) =
-        control.with(|control| (control.speaker(), control.identity().id)).await?;
+        control.with(|control| (control.bgp().speaker(), control.identity().id)).await?;
     if config.kernel_table.is_some() {
         tasks.spawn(endless("BGP interface check", speaker.clone().watch_host()));
     }

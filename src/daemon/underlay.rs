@@ -153,7 +153,10 @@ impl UnderlayAddress {
 
     /// Reads the address that the Node object prescribes. It applies from the next check.
     pub(super) async fn follow_node(&mut self, control: &SharedControl) -> Result<()> {
-        self.prescribed = match control.with(|control| control.prescribed_address()).await? {
+        self.prescribed = match control
+            .with(|control| control.foreign().prescribed_address())
+            .await?
+        {
             None => None,
             Some(address) if interfaces()?.iter().any(|interface| interface.address == address) => {
                 Some(Prescribed::Local(address))

@@ -12,7 +12,7 @@ use http::Method;
 use jiff::Timestamp;
 use serde_json::Value;
 
-use crate::control::{SharedControl, Topic, WriteBack};
+use crate::control::{SharedControl, Subject, WriteBack};
 use crate::kubernetes::election::{Election, RENEW_PAUSE, Turn};
 use crate::kubernetes::writes::{self, LEASE, Notice, Write};
 
@@ -53,8 +53,7 @@ pub async fn run(api: Api, control: SharedControl, node: String) {
         let problem = writer.forbidden.values().next().map(|message| {
             format!("the API server forbids a status update: {message}. Check Weft's ClusterRole and admission policy")
         });
-        let report =
-            control.with(|control| control.set_problem(Topic::Services("writes"), problem));
+        let report = control.with(|control| control.report_problem(Subject::ApiWrites, problem));
         if report.await.is_err() {
             return;
         }

@@ -24,7 +24,7 @@ use tokio::process::Command;
 use tokio::time::sleep;
 
 use super::driver::{self, CALLS, START_TIMEOUT};
-use crate::control::{SharedControl, Topic};
+use crate::control::{SharedControl, Subject};
 
 const SPECS: &str = "/etc/docker/plugins";
 const SOCKETS: &str = "/run/docker/plugins";
@@ -99,9 +99,7 @@ pub(crate) async fn supervise(control: SharedControl, admin: PathBuf) -> Result<
         let problem = start_missing(&admin).await;
         if problem != reported {
             reported.clone_from(&problem);
-            control
-                .with(|control| control.set_problem(Topic::Services("docker relay"), problem))
-                .await?;
+            control.with(|control| control.report_problem(Subject::DockerRelay, problem)).await?;
         }
         sleep(CHECK_INTERVAL).await;
     }

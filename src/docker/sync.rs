@@ -8,7 +8,7 @@ use tokio::time::timeout;
 
 use super::engine::{Engine, Listed};
 use crate::api::containers::HealthReport;
-use crate::control::{DockerEndpoint, SharedControl, Topic};
+use crate::control::{DockerEndpoint, SharedControl, Subject};
 
 const INTERVAL: Duration = Duration::from_secs(1);
 
@@ -32,9 +32,7 @@ pub(crate) async fn run(control: SharedControl) -> Result<()> {
             .map(|why| {
                 format!("the names and health of Docker containers are not updated: {why:#}")
             });
-        control
-            .with(|control| control.set_problem(Topic::Services("docker engine"), problem))
-            .await?;
+        control.with(|control| control.report_problem(Subject::DockerEngine, problem)).await?;
         if all.is_empty() {
             endpoints.changed().await?;
         } else if let Ok(changed) = timeout(INTERVAL, endpoints.changed()).await {

@@ -14,7 +14,7 @@ use overlay::underlay::{UnderlaySelector, select, source_towards};
 use overlay::underlay_pin::{self, Pin};
 use tokio::time::timeout;
 
-use crate::control::removed_software;
+use crate::peer_capabilities::removed_software;
 
 /// Name of the node ID's file in the state directory.
 pub(crate) const NODE_ID: &str = "node-id";

@@ -17,7 +17,7 @@ struct Layers {
 const WEFT: Layers = Layers {
     source: "src",
     modules: &[
-        "membership share",
+        "membership peer_capabilities share",
         "announce api bench dns events flannel health_check kubernetes networks reload",
         "applied bgp compile segments",
         "host policy",
@@ -181,4 +181,18 @@ fn the_scan_finds_every_form_of_import() {
     assert!(WEFT.allows("cli", "lab") && VSWITCH.allows("flows", "service"));
     assert!(!WEFT.allows("control", "admin") && !WEFT.allows("host", "policy"));
     assert!(!VSWITCH.allows("device", "pipeline") && !VSWITCH.allows("runtime", "engine"));
+}
+
+/// A feature is a struct that borrows what it needs. A method of `Control` can reach everything.
+#[test]
+fn control_has_methods_in_five_files() {
+    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("src");
+    let mut files = source_files(&root);
+    // The benchmark has an unrelated type of that name.
+    files.retain(|file| {
+        !file.starts_with(root.join("bench"))
+            && fs::read_to_string(file).unwrap().contains("impl Control {")
+    });
+    let allowed = ["attach", "cni_verbs", "mod", "reconcile", "startup"];
+    assert_eq!(files, allowed.map(|name| root.join(format!("control/{name}.rs"))).into());
 }

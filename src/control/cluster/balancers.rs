@@ -21,21 +21,14 @@ use crate::announce::{Plan, Report, Wanted};
 use crate::api::LeasePhase;
 use crate::compile::reserved;
 use crate::control::context::Context;
+use crate::control::diagnostics::Subject;
 use crate::control::node::NodeState;
-use crate::control::problems::Topic;
 use crate::health_check::{HealthCheck, HealthChecks, NodeHealth};
 use crate::host::subnets::Subnet;
+use crate::peer_capabilities::PeerCapabilities;
 
 /// Node label that disables announcements, whatever its value (Kubernetes, "Well-Known Labels").
 const EXCLUDED: &str = "node.kubernetes.io/exclude-from-external-load-balancers";
-
-/// The release that cannot match a shortened gossip name with a Node object or an endpoint.
-const WITHOUT_LONG_NAMES: &str = "weft/0.1.0";
-
-/// The releases that elect an announcer whether or not it can serve the address.
-const WITHOUT_SERVING: [&str; 2] = ["weft/0.1.0", "weft/0.1.1"];
-
-const OWN_SOFTWARE: &str = concat!("weft/", env!("CARGO_PKG_VERSION"));
 
 /// The external addresses and health check of a Service.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -182,10 +175,8 @@ impl Balancers {
             return;
         }
         let mut plan = self.make_plan(cx, node, state);
-        cx.diagnostics.set_problem(
-            Topic::Services("foreign endpoints"),
-            self.served_only_by_foreign_nodes(node.map()),
-        );
+        cx.diagnostics
+            .set_problem(Subject::ForeignEndpoints, self.served_only_by_foreign_nodes(node.map()));
         pool_link::select_interface(cx, subnets, &mut plan);
         let serving = Serving::new(cx, node, state, tables, &self.leaving);
         self.restrict(cx, node, &serving, &mut plan);
@@ -225,7 +216,7 @@ impl Balancers {
 
     /// Describes a Service with the policy `Local` whose endpoints are all on nodes that cannot announce.
     fn served_only_by_foreign_nodes(&self, map: &SubnetMap) -> Option<String> {
-        let foreign = map.members.values().filter(|member| member.software.is_empty());
+        let foreign = map.members.values().filter(|member| !PeerCapabilities::of(member).runs_weft);
         let foreign = BTreeSet::from_iter(foreign.map(|member| &*member.name));
         self.services.iter().find_map(|(id, balancer)| {
             let (address, nodes) = (balancer.addresses.first()?, balancer.nodes.as_ref()?);
@@ -241,10 +232,10 @@ impl Balancers {
     /// Removes the candidates that cannot serve an address, and records whether this node can.
     fn restrict(&mut self, cx: &Context, node: &NodeState, serving: &Serving<'_>, plan: &mut Plan) {
         let own = cx.identity.id;
-        let is_older = |software: &str| {
-            WITHOUT_SERVING.iter().any(|release| software.split('+').next() == Some(release))
-        };
-        let is_agreed = !node.map().reachable(own).any(|member| is_older(&member.software));
+        let is_agreed = !node
+            .map()
+            .reachable(own)
+            .any(|member| PeerCapabilities::of(member).elects_any_announcer);
         self.candidacies.clear();
         for balancer in self.services.values() {
             for address in &balancer.addresses {
@@ -282,7 +273,7 @@ impl Balancers {
         let has_old_peer = node
             .map()
             .reachable(cx.identity.id)
-            .any(|member| member.software == WITHOUT_LONG_NAMES && member.software != OWN_SOFTWARE);
+            .any(|member| PeerCapabilities::of(member).lacks_long_names);
         let is_excluded = |name: &str| {
             is_known_to_all(name, has_old_peer)
                 && state.node(name).is_some_and(|node| node.labels.get(EXCLUDED).is_some())
@@ -291,7 +282,7 @@ impl Balancers {
         let mut by_name: BTreeMap<&str, BTreeSet<NodeId>> = BTreeMap::new();
         // Nodes without a Weft daemon cannot announce.
         let others = node.map().reachable(cx.identity.id);
-        let others = others.filter(|member| !member.software.is_empty());
+        let others = others.filter(|member| PeerCapabilities::of(member).runs_weft);
         let others = others.map(|member| (member.id, member.name.as_str(), member.underlay));
         let own = (cx.identity.id, cx.identity.name.as_str(), underlay.address);
         // A node without a subnet is not a candidate: it may not have joined the cluster.
@@ -318,7 +309,7 @@ impl Balancers {
 
     /// Records the announcer's report and logs changes.
     fn set_announced(&mut self, cx: &mut Context, map: &SubnetMap, report: Report) {
-        cx.diagnostics.set_problem(Topic::Services("announcing"), report.problem.clone());
+        cx.diagnostics.set_problem(Subject::Announcing, report.problem.clone());
         for (address, holder) in &report.holders {
             if self.announced.holders.get(address) != Some(holder) {
                 let holder = holder_name(cx, map, *holder);

@@ -8,7 +8,7 @@ use vswitch::flows::FlowTable;
 use vswitch::policy::denial::Denial;
 use vswitch::policy::{Direction, RuleName};
 
-use crate::control::problems::Diagnostics;
+use crate::control::diagnostics::Diagnostics;
 use crate::events::{Code, EventLog};
 
 /// Maximum number of denials logged individually per collection.

@@ -30,7 +30,7 @@ pub use self::shared::SharedCluster;
 use self::source::SourceState;
 pub use self::write_back::WriteBack;
 use super::context::Context;
-use super::problems::Topic;
+use super::diagnostics::Subject;
 use crate::compile::endpoints::NodeContext;
 use crate::compile::exposure::Exposure;
 use crate::compile::facts::Facts;
@@ -275,7 +275,7 @@ impl ClusterView {
         let servers = servers.filter(|ip| in_cluster.is_some_and(|ips| !ips.contains(ip)));
         let hosts: Vec<IpAddr> = nodes.keys().copied().chain(servers).collect();
         let (ranges, problem) = ranges::of_services_beside(&cx.config, state, &hosts);
-        cx.diagnostics.set_problem(Topic::Services("ranges"), problem);
+        cx.diagnostics.set_problem(Subject::Ranges, problem);
         let pods = &cx.config.lease.ranges;
         let Some(table) = self.service_tables.set_ranges(state, ranges.clone(), pods) else {
             return;

@@ -8,7 +8,7 @@ use overlay::node_id::NodeId;
 
 use crate::announce::Plan;
 use crate::control::context::Context;
-use crate::control::problems::Topic;
+use crate::control::diagnostics::Subject;
 use crate::host::subnets::Subnet;
 
 /// Maximum number of subnets that a node advertises.
@@ -39,7 +39,7 @@ pub(super) fn select_interface(cx: &mut Context, subnets: &[Subnet], plan: &mut 
     let own = with_pool().filter(|subnet| subnet.interface == *interface);
     let own = own.map(|subnet| subnet.address).take(SUBNETS_MAX).collect();
     cx.attributes.edit(|attributes| attributes.pool_subnets = own);
-    cx.diagnostics.set_problem(Topic::Services("pool link"), problem);
+    cx.diagnostics.set_problem(Subject::PoolLink, problem);
 }
 
 /// Leaves each address to the candidates on its subnet, if there are any. They are probed there too.

@@ -13,8 +13,8 @@ use vswitch::tables::{Route, Tables};
 
 use crate::api::ProblemTopic;
 use crate::control::context::Context;
+use crate::control::diagnostics::Topic;
 use crate::control::node::NodeState;
-use crate::control::problems::Topic;
 
 /// The state that decides it.
 pub(super) struct Serving<'a> {
@@ -50,7 +50,7 @@ impl<'a> Serving<'a> {
                 .node(&member.name)
                 .map_or_else(|| were_leaving.contains(&member.id), |node| node.leaving)
         });
-        let is_cut_off = cx.diagnostics.problems.contains_key(&Topic::Node(ProblemTopic::Underlay));
+        let is_cut_off = cx.diagnostics.is_open(Topic::Node(ProblemTopic::Underlay));
         Self {
             cut_off: members().filter(|_| is_cut_off).map(|member| member.underlay).collect(),
             cx,

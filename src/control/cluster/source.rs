@@ -15,7 +15,7 @@ use overlay::subnet::SubnetMap;
 use super::ClusterView;
 use crate::api::ProblemTopic;
 use crate::control::context::{Context, now_unix_s};
-use crate::control::problems::Topic;
+use crate::control::diagnostics::Topic;
 
 /// Maximum number of rejected objects logged per change.
 const LINES_MAX: usize = 20;
@@ -168,7 +168,7 @@ impl ClusterView {
         }
         self.source.reported_problem = trouble;
         let Some(reason) = &health.reason else {
-            return cx.diagnostics.clear(&topic);
+            return cx.diagnostics.clear(topic);
         };
         let known = match (health.complete, remembered) {
             (true, _) => {
@@ -289,7 +289,7 @@ impl ClusterView {
                 };
                 cx.diagnostics.raise(topic, format!("{problem}. {effect}"));
             }
-            (_, 0) => cx.diagnostics.clear(&topic),
+            (_, 0) => cx.diagnostics.clear(topic),
             (_, count) => {
                 let denying = match closed {
                     0 => String::new(),

@@ -6,9 +6,10 @@ use overlay::subnet::SubnetMap;
 
 use super::ClusterView;
 use crate::control::context::Context;
-use crate::control::problems::Topic;
+use crate::control::diagnostics::{Subject, Topic};
 use crate::kubernetes::election::CANDIDATES;
 use crate::kubernetes::writes::{Notice, Write, ingress};
+use crate::peer_capabilities::PeerCapabilities;
 
 /// The desired writes to the API server.
 #[derive(Debug, Clone, Default)]
@@ -48,7 +49,7 @@ impl ClusterView {
             ..WriteBack::default()
         };
         for (topic, text) in &cx.diagnostics.problems {
-            let Topic::CutOff(address) = topic else { continue };
+            let Subject::Released(Topic::CutOff(address)) = topic else { continue };
             for pod in state.pods_at(*address) {
                 let (kind, id) = (ObjectKind::Pod.as_str().to_owned(), &pod.id);
                 let (namespace, name) = (id.namespace.to_string(), id.name.to_string());
@@ -100,7 +101,7 @@ fn is_candidate(cx: &Context, map: &SubnetMap) -> bool {
     let active = map
         .members
         .values()
-        .filter(|member| member.state.is_active() && !member.software.is_empty());
+        .filter(|member| member.state.is_active() && PeerCapabilities::of(member).runs_weft);
     let before = active.filter(|member| member.name < cx.identity.name);
     before.count() < CANDIDATES
 }

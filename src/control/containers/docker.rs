@@ -25,9 +25,10 @@ use super::UNIDENTIFIED;
 use super::published::{PortRequest, Reservations, drop_spare_ipv6};
 use super::restarts::{Candidates, Restarts};
 use crate::api::containers::Container;
+use crate::control::diagnostics::Subject;
 use crate::control::pods::device::{self, DOCKER};
 use crate::control::pods::{LocalPods, gateways_of, host_ports};
-use crate::control::{Control, Topic, now_unix_s};
+use crate::control::{Control, now_unix_s};
 use crate::host::iptables::UserRules;
 use crate::membership::{self, Membership};
 
@@ -140,7 +141,7 @@ fn request(addresses: Vec<IpAddr>) -> AddressRequest {
 
 /// The operations of the Docker driver.
 #[derive(Debug)]
-pub(crate) struct Docker<'c>(pub(super) &'c mut Control);
+pub(crate) struct Docker<'c>(pub(in crate::control) &'c mut Control);
 
 impl Docker<'_> {
     pub(crate) fn subscribe(&self) -> watch::Receiver<Vec<DockerEndpoint>> {
@@ -453,7 +454,7 @@ impl Docker<'_> {
                 path.display()
             )
         });
-        self.0.set_problem(Topic::Services("docker namespaces"), problem);
+        self.0.report_problem(Subject::DockerNamespaces, problem);
         stale.iter().try_for_each(|endpoint| self.delete(endpoint))
     }
 
@@ -468,6 +469,6 @@ impl Docker<'_> {
                 "a Docker container cannot resolve Services or containers on other hosts: {why}"
             )
         });
-        self.0.set_problem(Topic::Services("docker dns"), problem);
+        self.0.report_problem(Subject::DockerDns, problem);
     }
 }

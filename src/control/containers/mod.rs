@@ -21,15 +21,16 @@ use ipam::{AddressRequest, Allocation, Ipam, Record};
 use ipnetwork::IpNetwork;
 use tokio::sync::watch;
 
-use self::docker::Docker;
+pub(super) use self::docker::Docker;
 pub(super) use self::docker::DockerState;
 pub(crate) use self::docker::{DockerEndpoint, docker_peer};
 pub(crate) use self::health::FILE as HEALTH_FILE;
 pub(super) use self::health::HealthStates;
 pub(crate) use self::published::PortRequest;
 pub(crate) use self::restarts::Candidates;
+use super::diagnostics::Subject;
 use super::pods::{AttachError, LocalPods, host_ports};
-use super::{Control, Topic, now_unix_s};
+use super::{Control, now_unix_s};
 use crate::api::containers::{Container, Health, HealthReport, PODMAN};
 use crate::compile::container_view::{self, InterfaceView};
 use crate::compile::pod_parts::{self, PART};
@@ -79,19 +80,9 @@ fn is_routed(config: &Settings, network: &str) -> bool {
         || (config.bgp.is_enabled() && config.bgp.announce_pods)
 }
 
-impl Control {
-    pub(crate) fn containers(&mut self) -> Containers<'_> {
-        Containers(self)
-    }
-
-    pub(crate) fn docker(&mut self) -> Docker<'_> {
-        Docker(self)
-    }
-}
-
 /// The operations that both runtimes need.
 #[derive(Debug)]
-pub(crate) struct Containers<'c>(&'c mut Control);
+pub(crate) struct Containers<'c>(pub(super) &'c mut Control);
 
 impl Containers<'_> {
     /// Subscribes to the changes that may affect [`Containers::views`].
@@ -273,7 +264,7 @@ impl Containers<'_> {
             }
         }
         if has_changed {
-            self.0.apply_readiness();
+            self.0.probes().apply();
             self.0.reconcile();
         }
         is_attached
@@ -312,22 +303,22 @@ impl Containers<'_> {
     pub(super) fn maintain(&mut self) {
         let failure = self.0.docker().release_stale().and_then(|()| Ok(self.yield_name()?)).err();
         let problem = failure.map(|why| format!("cannot release or rename a container: {why:#}"));
-        self.0.set_problem(Topic::Services("docker"), problem);
+        self.0.report_problem(Subject::ContainerRelease, problem);
         self.0.docker.update(self.0.pods.ipam());
         let problem = docker::firewall_problem(
             self.0.pods.ipam(),
             self.0.host.docker_user_rules(),
             &self.0.cx.config.host.interface,
         );
-        self.0.set_problem(Topic::Services("docker firewall"), problem);
+        self.0.report_problem(Subject::DockerFirewall, problem);
         if let Err(why) = self.0.readiness.health.save(&self.0.cx.config.paths.run) {
             tracing::warn!("cannot save the health of the containers for the next daemon: {why:#}");
         }
         if self.0.readiness.health.expire(Instant::now()) {
-            self.0.apply_readiness();
+            self.0.probes().apply();
         }
         let problem = self.0.readiness.health.dns_problem();
-        self.0.set_problem(Topic::Services("podman dns"), problem);
+        self.0.report_problem(Subject::PodmanDns, problem);
         let blocked = unidentified(self.0.pods.ipam())
             .find(|held| held.record.created_unix_s + BLOCKED_MAX_S < now_unix_s());
         let problem = blocked.map(|held| {
@@ -337,7 +328,7 @@ impl Containers<'_> {
                 held.attachment
             )
         });
-        self.0.set_problem(Topic::Services("containers"), problem);
+        self.0.report_problem(Subject::BlockedContainer, problem);
     }
 }
 

@@ -13,7 +13,11 @@ use overlay::config::overlaps;
 use overlay::node_id::NodeId;
 use overlay::subnet::{Claim, Lease, Member, MemberState, Profile, SubnetMap};
 
-use super::{Control, Topic};
+use super::cluster::ClusterView;
+use super::context::Context;
+use super::diagnostics::Subject;
+use super::host::HostNetwork;
+use super::node::NodeState;
 use crate::flannel::Endpoint;
 
 const STATIC: &str = "static peer";
@@ -59,14 +63,24 @@ fn static_peers(config: &Settings) -> impl Iterator<Item = Endpoint> {
     peers.into_values()
 }
 
-impl Control {
+/// The foreign peers, with the parts that decide which of them are usable.
+pub(crate) struct Foreign<'a> {
+    pub(super) foreign: &'a mut ForeignPeers,
+    pub(super) cx: &'a mut Context,
+    pub(super) node: &'a NodeState,
+    pub(super) cluster: &'a ClusterView,
+    pub(super) host: &'a HostNetwork,
+    pub(super) started: &'a Instant,
+}
+
+impl Foreign<'_> {
     /// Replaces the nodes that have flannel's annotations.
     pub(crate) fn set_flannel_nodes(&mut self, nodes: Vec<Endpoint>) {
         if let Some(own) = nodes.iter().find(|node| node.name == self.cx.identity.name) {
             self.foreign.own_choice = own.chosen;
         }
         self.foreign.flannel = nodes;
-        self.set_map(Arc::clone(&self.foreign.gossip));
+        self.cx.dirty.map = true;
     }
 
     /// Returns the other nodes that have moved from flannel. The usual seeds may all still run it.
@@ -82,7 +96,8 @@ impl Control {
     /// Returns the address that this node's Node object prescribes, by its label or through flannel.
     pub(crate) fn prescribed_address(&self) -> Option<IpAddr> {
         let name = &self.cx.identity.name;
-        let labelled = self.cluster().read().node(name).and_then(|node| node.labelled_address());
+        let labelled =
+            self.cluster.shared().read().node(name).and_then(|node| node.labelled_address());
         labelled.or_else(|| {
             let chosen = self.foreign.own_choice?;
             // Another address in one of the host's subnets is its former one, and not a NAT gateway's.
@@ -102,7 +117,7 @@ impl Control {
     pub(super) fn map_with_foreign_peers(&mut self) -> Arc<SubnetMap> {
         let (peers, conflicts) = self.usable_peers();
         let problem = (!conflicts.is_empty()).then(|| conflicts.join("; "));
-        self.cx.diagnostics.set_problem(Topic::Services("foreign peers"), problem);
+        self.cx.diagnostics.set_problem(Subject::ForeignPeers, problem);
         self.foreign.addresses = peers.iter().map(|peer| peer.address.ip()).collect();
         let of_flannel = self.foreign.flannel.iter().filter(|node| node.weft.is_none());
         let of_flannel = BTreeSet::from_iter(of_flannel.map(|node| node.address.ip()));
@@ -205,7 +220,7 @@ impl Control {
             leases: subnets.into_iter().map(lease).collect(),
             exceptions: Vec::new(),
             state: MemberState::Alive,
-            since: self.started,
+            since: *self.started,
             shadowed: false,
         }
     }

@@ -15,7 +15,7 @@ use overlay::node_id::NodeId;
 use super::NodeState;
 use crate::api::LeasePhase;
 use crate::control::context::Context;
-use crate::control::problems::Topic;
+use crate::control::diagnostics::Topic;
 
 /// The state of conflicting and granted addresses.
 #[derive(Debug, Default)]
@@ -74,7 +74,7 @@ impl NodeState {
             return;
         }
         match ipam.lend(&wanted) {
-            Ok(_) => cx.diagnostics.clear(&Topic::Lending),
+            Ok(_) => cx.diagnostics.clear(Topic::Lending),
             Err(error) => {
                 let problem = format!(
                     "cannot grant addresses to pods on other nodes, which stay unreachable: \
@@ -96,7 +96,7 @@ impl NodeState {
         let former = std::mem::replace(&mut self.exceptions.cut_off, cut_off);
         let solved: BTreeSet<_> = former.difference(&self.exceptions.cut_off).copied().collect();
         for address in solved {
-            cx.diagnostics.clear(&Topic::CutOff(address));
+            cx.diagnostics.clear(Topic::CutOff(address));
         }
         for address in self.exceptions.cut_off.clone() {
             let Some(held) = ipam.holder(address) else { continue };

@@ -9,7 +9,7 @@ use overlay::node_id::NodeId;
 use super::NodeState;
 use crate::api::{LeasePhase, ProblemTopic};
 use crate::control::context::Context;
-use crate::control::problems::Topic;
+use crate::control::diagnostics::Topic;
 use crate::events::Code;
 
 /// The node's share of the cluster ranges.
@@ -73,7 +73,7 @@ impl NodeState {
         let changed = self.lease.held != lease;
         self.lease = OwnLease { held: lease, phase: LeasePhase::Held, unsaved: None };
         self.update_cut_off(cx, ipam);
-        cx.diagnostics.clear(&Topic::Node(ProblemTopic::Lease));
+        cx.diagnostics.clear(Topic::Node(ProblemTopic::Lease));
         cx.dirty.tables = true;
         cx.dirty.host = true;
         cx.dirty.announcements = true;

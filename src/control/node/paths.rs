@@ -19,10 +19,11 @@ use super::NodeState;
 use super::tunnel::before_encryption;
 use crate::api::PathStatus;
 use crate::control::context::Context;
+use crate::control::diagnostics::{Subject, Topic};
 use crate::control::encryption::is_mismatch;
-use crate::control::problems::Topic;
 use crate::events::Code;
 use crate::host::subnets::Subnet;
+use crate::peer_capabilities::PeerCapabilities;
 
 /// Maximum number of unreachable nodes that a node advertises by name.
 const UNREACHABLE_MAX: usize = 32;
@@ -71,7 +72,9 @@ impl NodeState {
 
     /// Reports an automatically selected underlay if all peers are on another of the host's networks.
     pub(in crate::control) fn report_other_network(&self, cx: &mut Context, subnets: &[Subnet]) {
-        let peers = || self.map.reachable(cx.identity.id).filter(|peer| !peer.software.is_empty());
+        let peers = || {
+            self.map.reachable(cx.identity.id).filter(|peer| PeerCapabilities::of(peer).runs_weft)
+        };
         let is_open =
             cx.config.underlay.address == UnderlaySelector::Auto && peers().next().is_some();
         let problem = self.underlay.as_ref().filter(|_| is_open).and_then(|own| {
@@ -83,7 +86,7 @@ impl NodeState {
                 own.interface
             ))
         });
-        cx.diagnostics.set_problem(Topic::Services("other network"), problem);
+        cx.diagnostics.set_problem(Subject::OtherNetwork, problem);
     }
 
     /// The bytes that encryption adds to packets for `member`. Path MTUs exclude them.
@@ -124,7 +127,8 @@ impl NodeState {
                 .edit(|own| (own.unreachable, own.is_isolated) = (unreachable, is_isolated));
             cx.dirty.announcements = true;
         }
-        cx.diagnostics.problems.retain(|topic, _| {
+        cx.diagnostics.problems.retain(|subject, _| {
+            let Subject::Released(topic) = subject else { return true };
             if let Topic::Data(to) = topic {
                 return down.contains(to);
             }
@@ -180,7 +184,7 @@ fn target(member: &Member, own_mtu: u16, is_encrypted: bool) -> PathTarget {
         vtep_mac: member.vtep_mac,
         max: if is_encrypted { before_encryption(max) } else { max },
         // A VXLAN endpoint that is not a Weft daemon does not answer probes.
-        answers: !member.software.is_empty(),
+        answers: PeerCapabilities::of(member).runs_weft,
     }
 }
 

@@ -13,7 +13,7 @@ use vswitch::runtime::engine::{Engine, TunnelPort};
 use super::NodeState;
 use crate::api::ProblemTopic;
 use crate::control::context::Context;
-use crate::control::problems::Topic;
+use crate::control::diagnostics::Topic;
 
 impl NodeState {
     /// Moves the tunnel to `underlay`. If opening fails, [`NodeState::reopen_tunnel`] retries.
@@ -28,7 +28,7 @@ impl NodeState {
         self.forget_tunnel();
         let address = underlay.address;
         self.underlay = Some(underlay);
-        cx.diagnostics.clear(&Topic::Node(ProblemTopic::Underlay));
+        cx.diagnostics.clear(Topic::Node(ProblemTopic::Underlay));
         cx.dirty.tables = true;
         cx.dirty.host = true;
         cx.dirty.announcements = true;
@@ -67,7 +67,7 @@ impl NodeState {
             Ok(status) => {
                 self.paths.set_port(Some(status.probes().clone()));
                 self.tunnel = Some(status);
-                cx.diagnostics.clear(&Topic::Node(ProblemTopic::Tunnel));
+                cx.diagnostics.clear(Topic::Node(ProblemTopic::Tunnel));
                 Ok(())
             }
             Err(error) => {

@@ -21,12 +21,17 @@ use vswitch::tables::Awaited;
 pub(super) use self::withheld::Withheld;
 use self::withheld::{ADVERTISED_MAX, Nodes, PORT_RANGES_MAX, is_external};
 use super::attributes::Attributes;
+use super::cluster::ClusterView;
 use super::context::Context;
-use super::encryption::{ENCRYPTS, refusing_peers};
-use super::{Control, Topic};
+use super::diagnostics::Subject;
+use super::encryption::refusing_peers;
+use super::host::HostNetwork;
+use super::node::NodeState;
+use super::prefixes::Prefixes;
 use crate::compile::exposure::Exposed;
 use crate::host::detour::{Detour, HostPortRange};
 use crate::host::private_link::{self, PrivateLink};
+use crate::peer_capabilities::PeerCapabilities;
 
 /// What the live peers say about their addresses.
 #[derive(Debug, PartialEq, Eq)]
@@ -53,7 +58,7 @@ pub(super) fn is_unmasqueraded(config: &Settings, address: IpAddr) -> bool {
 /// Whether every live peer that encrypts has advertised its addresses. They arrive after the peer.
 pub(super) fn are_known(cx: &Context, map: &SubnetMap) -> bool {
     let mut encrypting =
-        map.reachable(cx.identity.id).filter(|peer| peer.software.contains(ENCRYPTS));
+        map.reachable(cx.identity.id).filter(|peer| PeerCapabilities::of(peer).encrypts);
     encrypting.all(|peer| cx.attributes.others.contains_key(&peer.id))
 }
 
@@ -85,16 +90,26 @@ fn tunnelled(
     attributes: &Attributes,
 ) -> impl Iterator<Item = IpAddr> {
     let encrypts =
-        config.encryption.mode != EncryptionMode::Off && peer.software.contains(ENCRYPTS);
+        config.encryption.mode != EncryptionMode::Off && PeerCapabilities::of(peer).encrypts;
     let all = attributes.addresses.iter().copied().take(ADVERTISED_MAX);
     all.filter(move |address| {
         (encrypts && !is_external(config, *address)) || is_unmasqueraded(config, *address)
     })
 }
 
-impl Control {
+/// The further addresses of nodes, with the parts that they come from.
+pub(super) struct NodeAddresses<'a> {
+    pub(super) withheld: &'a mut Withheld,
+    pub(super) cx: &'a mut Context,
+    pub(super) node: &'a NodeState,
+    pub(super) cluster: &'a ClusterView,
+    pub(super) host: &'a HostNetwork,
+    pub(super) gossip: &'a SubnetMap,
+}
+
+impl NodeAddresses<'_> {
     /// Advertises the host's addresses, and tracks those that pods may reach only through the tunnel.
-    pub(super) fn update_node_addresses(&mut self) {
+    pub(super) fn update(&mut self) {
         if !are_advertised(&self.cx.config) {
             return;
         }
@@ -120,14 +135,14 @@ impl Control {
             attributes.host_ports = host_ports;
         });
         if self.cx.config.encryption.mode == EncryptionMode::Require {
-            let mut withheld = std::mem::take(&mut self.withheld);
-            let before = (withheld.list(self.host.addresses()), withheld.host_ports());
-            problem = self.update_withheld(&mut withheld).or(problem);
-            self.cx.dirty.tables |=
-                (withheld.list(self.host.addresses()), withheld.host_ports()) != before;
-            self.withheld = withheld;
+            let summary = |this: &Self| {
+                (this.withheld.list(this.host.addresses()), this.withheld.host_ports())
+            };
+            let before = summary(self);
+            problem = self.update_withheld().or(problem);
+            self.cx.dirty.tables |= summary(self) != before;
         }
-        self.cx.diagnostics.set_problem(Topic::Services("encrypted nodes"), problem);
+        self.cx.diagnostics.set_problem(Subject::EncryptedNodes, problem);
     }
 
     /// Returns the host ports that other hosts may reach through the tunnel.
@@ -175,7 +190,7 @@ impl Control {
             }),
             Err(why) => Some(format!("cannot check the private addresses of nodes: {why:#}")),
         };
-        self.cx.diagnostics.set_problem(Topic::Services("private addresses"), problem);
+        self.cx.diagnostics.set_problem(Subject::PrivateAddresses, problem);
     }
 
     fn find_private_conflict(&mut self) -> anyhow::Result<Option<IpAddr>> {
@@ -194,20 +209,21 @@ impl Control {
     }
 
     /// Returns a problem, if there is any.
-    fn update_withheld(&self, withheld: &mut Withheld) -> Option<String> {
-        let (config, cluster) = (&self.cx.config, self.cluster());
+    fn update_withheld(&mut self) -> Option<String> {
+        let (config, cluster) = (&self.cx.config, self.cluster.shared());
         let state = cluster.read();
         let nodes = Nodes {
             config,
             own: self.cx.identity.id,
-            map: &self.foreign.gossip,
+            map: self.gossip,
             attributes: &self.cx.attributes,
             state: &state,
             are_listed: config.objects.source == ObjectSource::Kubernetes
                 && self.cluster.is_synced(),
-            have_attributes: are_known(&self.cx, &self.foreign.gossip),
+            have_attributes: are_known(self.cx, self.gossip),
         };
-        withheld.update(&nodes, |prefix| self.prefix_fault(prefix).is_none(), Instant::now())
+        let prefixes = Prefixes { cx: self.cx, node: self.node, cluster: self.cluster };
+        self.withheld.update(&nodes, |prefix| prefixes.fault(prefix).is_none(), Instant::now())
     }
 
     /// Returns the host's addresses that other nodes' pods must not reach beside the tunnel.
@@ -215,8 +231,7 @@ impl Control {
         let config = &self.cx.config;
         let ranges = [&config.lease.ranges, self.cluster.service_tables().ranges()].concat();
         // Behind NAT, the record in gossip does not have the underlay address.
-        let known =
-            self.foreign.gossip.members.get(&self.cx.identity.id).map(|member| member.underlay);
+        let known = self.gossip.members.get(&self.cx.identity.id).map(|member| member.underlay);
         let is_alias = |address: &IpAddr| {
             reachable_address(&address.to_string()).is_ok()
                 && Some(*address) != known.or_else(|| self.node.underlay_address())
@@ -239,7 +254,7 @@ impl Control {
         });
         let with_node_ports = peers()
             .flat_map(|(_, attributes)| attributes.node_port_addresses.iter().take(ADVERTISED_MAX));
-        let refusing = refusing_peers(&self.cx, self.node.map()).flat_map(|peer| {
+        let refusing = refusing_peers(self.cx, self.node.map()).flat_map(|peer| {
             let further = self
                 .cx
                 .attributes

@@ -14,8 +14,8 @@ use overlay::subnet::SubnetMap;
 use super::ledger::{self, KnownNode, Ledger};
 use super::saved::{self, SavedAddresses};
 use crate::control::attributes::NodeAttributes;
-use crate::control::encryption::{ENCRYPTS, REMOVED};
 use crate::host::detour::HostPortRange;
+use crate::peer_capabilities::PeerCapabilities;
 
 /// Maximum number of addresses that a node advertises besides its underlay address.
 pub(super) const ADVERTISED_MAX: usize = 256;
@@ -29,9 +29,6 @@ const LINGER: Duration = Duration::from_secs(15);
 
 /// Maximum number of addresses and prefixes that stay withheld for longer, because a node is down.
 const KEPT_MAX: usize = 65_536;
-
-/// The release that encrypts and advertises no addresses.
-const WITHOUT_ADDRESSES: &str = "weft/0.1.1+";
 
 /// Maximum number of nodes that a problem names.
 const NODES_NAMED: usize = 5;
@@ -147,7 +144,7 @@ impl Withheld {
             .map(|(id, _)| *id)
             .collect();
         let is_removed = |(id, node): &(&NodeId, &KnownNode)| {
-            nodes.map.members.get(id).is_some_and(|member| member.software.ends_with(REMOVED))
+            nodes.map.members.get(id).is_some_and(|member| PeerCapabilities::of(member).is_removed)
                 || self.superseded.contains(id)
                 || is_external(nodes.config, node.underlay)
                 || (nodes.are_listed && nodes.state.node(&node.name).is_none())
@@ -156,7 +153,7 @@ impl Withheld {
         self.known.retain(|id, _| !removed.contains(id));
         let others = self.known.keys().copied().filter(|id| *id != nodes.own);
         self.down = others
-            .filter(|id| live(id).is_none_or(|member| !member.software.contains(ENCRYPTS)))
+            .filter(|id| live(id).is_none_or(|member| !PeerCapabilities::of(member).encrypts))
             .collect();
         // An address may have moved to a node that cannot say so.
         if !self.down.is_empty() && self.advertised.len() < KEPT_MAX {
@@ -182,8 +179,7 @@ impl Withheld {
                 .map(|address| IpNetwork::from(*address))
                 .chain(prefixes.filter(|prefix| is_routable(*prefix)));
             self.advertised.extend(all.map(|prefix| ((member.id, prefix), now + LINGER)));
-            if !attributes.tunnel_key.is_empty() && !member.software.starts_with(WITHOUT_ADDRESSES)
-            {
+            if !attributes.tunnel_key.is_empty() && !PeerCapabilities::of(member).hides_addresses {
                 complete.insert(&*member.name);
             }
         }

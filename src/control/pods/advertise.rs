@@ -16,8 +16,8 @@ use crate::api::MapPod;
 use crate::compile::pod_parts;
 use crate::control::cluster::ClusterView;
 use crate::control::context::{Context, now_unix_s};
+use crate::control::diagnostics::Topic;
 use crate::control::node::NodeState;
-use crate::control::problems::Topic;
 use crate::membership;
 
 /// The pod state that is exchanged with gossip.
@@ -96,7 +96,7 @@ impl LocalPods {
                 });
             match parts {
                 Ok(parts) => {
-                    cx.diagnostics.clear(&Topic::Told(attachment));
+                    cx.diagnostics.clear(Topic::Told(attachment));
                     advertised.extend(parts);
                 }
                 Err(error) => faults.push((attachment, error)),

@@ -13,9 +13,8 @@ use super::{AttachError, LocalPods, device, wiring};
 use crate::api::containers::PODMAN;
 use crate::control::cluster::ClusterView;
 use crate::control::context::Context;
+use crate::control::diagnostics::{Repaired, Subject, Topic};
 use crate::control::node::NodeState;
-use crate::control::problems::Topic;
-use crate::control::repairs::Subject;
 use crate::membership;
 
 /// Bounds of the backoff after configuring an interface fails. An attempt can take a second.
@@ -78,7 +77,7 @@ impl LocalPods {
             } else {
                 (port.configure_at, port.backoff) = (None, Duration::ZERO);
                 self.check_overlap(cx, &attachment);
-                cx.diagnostics.clear(&Topic::Pod(attachment));
+                cx.diagnostics.clear(Topic::Pod(attachment));
             }
         }
     }
@@ -116,7 +115,7 @@ impl LocalPods {
                  under [lease] to a range that no other network uses"
             )
         });
-        cx.diagnostics.set_problem(Topic::Services("overlap"), problem);
+        cx.diagnostics.set_problem(Subject::NetworkOverlap, problem);
     }
 
     /// Updates the interface of a running pod and keeps what the pod changed. Only a new device, or
@@ -201,7 +200,7 @@ impl LocalPods {
             }
             match wiring::repair_host_side(cx, held) {
                 Ok(Some(drift)) => {
-                    cx.diagnostics.repaired(Subject::PodDevices, &drift, Instant::now());
+                    cx.diagnostics.repaired(Repaired::PodDevices, &drift, Instant::now());
                 }
                 Ok(None) => {}
                 Err(error) => {
@@ -212,7 +211,7 @@ impl LocalPods {
                 }
             }
         }
-        cx.diagnostics.set_host_problem(Subject::PodDevices, problem);
+        cx.diagnostics.set_problem(Subject::PodDevices, problem);
     }
 }
 

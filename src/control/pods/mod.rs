@@ -24,7 +24,7 @@ pub(super) use self::interfaces::gateways_of;
 use self::numbers::PortNumbers;
 pub(super) use self::ports::{Attached, PortCounts};
 use super::context::{Context, now_unix_s};
-use super::problems::Topic;
+use super::diagnostics::Topic;
 use crate::api::ProblemTopic;
 use crate::host::big_tcp::{self, Probed};
 
@@ -121,7 +121,7 @@ impl LocalPods {
         });
         let texts: Vec<_> = texts.collect();
         if texts.is_empty() {
-            cx.diagnostics.clear(&topic);
+            cx.diagnostics.clear(topic);
             return;
         }
         let fix = "See `weft ipam` for the allocations, or use a larger subnet (`prefix_len_v4` under \

@@ -4,23 +4,21 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail, ensure};
 use ipam::{AddressRequest, PortKind};
-use ipnetwork::IpNetwork;
 use vswitch::frame::Frame;
 use vswitch::pipeline::autoconf;
 use vswitch::tables::{Guest, Tables};
 use vswitch::verdict::Egress;
 
+use super::HostDevices;
 use super::file::SavedPort;
 use crate::api::PodStatus;
 use crate::api::ports::PortSpec;
 use crate::control::attach::device_attachment;
+use crate::control::device;
 use crate::control::pods::device::Device;
-use crate::control::{Control, device};
+use crate::control::prefixes::PREFIXES_MAX;
 use crate::dns;
 
-/// Maximum number of routed prefixes per node.
-const PREFIXES_MAX: usize = 256;
-const PREFIX_LEN_MIN: u8 = 8;
 /// Interval between unsolicited router advertisements.
 const ADVERTISEMENT_INTERVAL: Duration = Duration::from_secs(60);
 
@@ -29,14 +27,15 @@ fn pod_of(spec: &PortSpec) -> Option<ipam::Pod> {
     Some(ipam::Pod { namespace, name: spec.name.clone()?, uid: None })
 }
 
-impl Control {
+impl HostDevices<'_> {
     pub(super) fn check_guest(&self, spec: &PortSpec) -> Result<()> {
         ensure!(spec.mac.is_some(), "pass the MAC address of the guest's interface");
         if let Some(ipam::Pod { namespace, name, .. }) = pod_of(spec) {
             let is_this = |held: &ipam::Allocation| held.record.pod == pod_of(spec);
             let is_own =
-                self.pods.ipam().get(&device_attachment(&spec.device)).is_some_and(is_this);
+                self.0.pods.ipam().get(&device_attachment(&spec.device)).is_some_and(is_this);
             let holder = self
+                .0
                 .cluster
                 .shared()
                 .read()
@@ -47,15 +46,15 @@ impl Control {
                 bail!("the name {namespace}/{name} is in use on {node}");
             }
         }
-        let others = self.ports.saved.values().filter(|port| port.spec.device != spec.device);
+        let others = self.0.ports.saved.values().filter(|port| port.spec.device != spec.device);
         let mut taken = Vec::from_iter(others.flat_map(|port| &port.spec.prefixes).copied());
         ensure!(
             taken.len() + spec.prefixes.len() <= PREFIXES_MAX,
             "a node has at most {PREFIXES_MAX} prefixes"
         );
-        taken.extend(self.remote_prefixes().into_iter().map(|(prefix, _)| prefix));
+        taken.extend(self.0.prefixes().of_peers().into_iter().map(|(prefix, _)| prefix));
         for prefix in &spec.prefixes {
-            if let Some(why) = self.prefix_fault(*prefix) {
+            if let Some(why) = self.0.prefixes().fault(*prefix) {
                 bail!("the prefix {prefix} {why}");
             }
             ensure!(
@@ -66,64 +65,37 @@ impl Control {
         Ok(())
     }
 
-    pub(in crate::control) fn prefix_fault(&self, prefix: IpNetwork) -> Option<&'static str> {
-        let ranges =
-            self.cx.config.lease.ranges.iter().chain(self.cluster.service_tables().ranges());
-        let overlaps = |range: &IpNetwork| {
-            range.contains(prefix.network()) || prefix.contains(range.network())
-        };
-        let mut nodes = self
-            .node
-            .map()
-            .members
-            .values()
-            .map(|member| member.underlay)
-            .chain(self.node.underlay_address());
-        let is_special = match prefix {
-            IpNetwork::V4(v4) => matches!(v4.ip().octets(), [0 | 127 | 224.., ..] | [169, 254, ..]),
-            IpNetwork::V6(v6) => matches!(v6.ip().octets(), [0 | 0xfe.., ..]),
-        };
-        let faults = [
-            (prefix.ip() != prefix.network(), "has host bits set"),
-            (prefix.prefix() < PREFIX_LEN_MIN, "is shorter than /8"),
-            (is_special, "is not routable"),
-            (ranges.into_iter().any(overlaps), "overlaps the pod or Service range"),
-            (nodes.any(|node| prefix.contains(node)), "contains the address of a node"),
-        ];
-        faults.into_iter().find_map(|(applies, why)| applies.then_some(why))
-    }
-
     pub(super) fn attach_guest(
         &mut self,
         spec: &PortSpec,
         request: &AddressRequest,
     ) -> Result<PodStatus> {
         let mac = spec.mac.context("the port has no MAC address")?;
-        let allocation = self.allocate_device(
+        let allocation = self.0.allocate_device(
             &spec.device,
             mac,
             (pod_of(spec), spec.labels.clone()),
             request,
             true,
         )?;
-        Ok(self.plug_device(&allocation)?)
+        Ok(self.0.plug_device(&allocation)?)
     }
 
     /// Allocates a saved port's addresses again after a reboot. Its device may not exist yet.
     pub(super) fn restore_guest(&mut self, port: &mut SavedPort) -> Result<()> {
         let spec = &mut port.spec;
-        if self.pods.ipam().get(&device_attachment(&spec.device)).is_some()
-            || self.check_ready().is_err()
+        if self.0.pods.ipam().get(&device_attachment(&spec.device)).is_some()
+            || self.0.check_ready().is_err()
         {
             return Ok(());
         }
-        let leases = self.node.leases();
+        let leases = self.0.node.leases();
         let mut request =
             AddressRequest { addresses: spec.addresses.clone(), ..AddressRequest::default() };
         // After the node has lost its subnet, the guest needs other addresses.
         request.addresses.retain(|address| leases.iter().any(|lease| lease.contains(*address)));
         let mac = spec.mac.context("the port has no MAC address")?;
-        let allocation = self.allocate_device(
+        let allocation = self.0.allocate_device(
             &spec.device,
             mac,
             (pod_of(spec), spec.labels.clone()),
@@ -136,26 +108,17 @@ impl Control {
 
     pub(super) fn advertise_prefixes(&mut self) {
         let prefixes =
-            self.ports.saved.values().flat_map(|port| &port.spec.prefixes).copied().collect();
-        self.cx.attributes.edit(|own| own.prefixes = prefixes);
-        self.cx.dirty.tables = true;
-    }
-
-    /// Returns the valid prefixes of other nodes, each with its node's underlay address.
-    pub(in crate::control) fn remote_prefixes(&self) -> Vec<(IpNetwork, std::net::IpAddr)> {
-        let peers = self.cx.attributes.peers(self.node.map(), self.cx.identity.id);
-        let all = peers.flat_map(|(node, attributes)| {
-            attributes.prefixes.iter().take(PREFIXES_MAX).map(|prefix| (*prefix, node.underlay))
-        });
-        all.filter(|(prefix, _)| self.prefix_fault(*prefix).is_none()).collect()
+            self.0.ports.saved.values().flat_map(|port| &port.spec.prefixes).copied().collect();
+        self.0.cx.attributes.edit(|own| own.prefixes = prefixes);
+        self.0.cx.dirty.tables = true;
     }
 
     /// Adds the guests' settings and all routed prefixes to the tables.
     pub(in crate::control) fn with_ports(&self, tables: Tables) -> Tables {
         let (mut guests, mut prefixes) = (Vec::new(), Vec::new());
-        for held in self.pods.ipam().iter() {
+        for held in self.0.pods.ipam().iter() {
             let PortKind::AfPacket { device, .. } = &held.record.port else { continue };
-            let Some(attached) = self.pods.attached().get(&held.attachment) else { continue };
+            let Some(attached) = self.0.pods.attached().get(&held.attachment) else { continue };
             // Docker fails to start a container that already has an advertised default route.
             if device::is_docker(held) {
                 continue;
@@ -164,26 +127,27 @@ impl Control {
                 held.record.pod.as_ref().map_or(("default", ""), |pod| (&pod.namespace, &pod.name));
             guests.push((
                 attached.port,
-                Guest::new(name, &dns::search_domains(&self.cx.config, namespace)),
+                Guest::new(name, &dns::search_domains(&self.0.cx.config, namespace)),
             ));
-            let own = self.ports.saved.get(device).into_iter().flat_map(|port| &port.spec.prefixes);
+            let own =
+                self.0.ports.saved.get(device).into_iter().flat_map(|port| &port.spec.prefixes);
             prefixes.extend(own.map(|prefix| (*prefix, Egress::Port(attached.port))));
         }
-        for (prefix, node) in self.remote_prefixes() {
+        for (prefix, node) in self.0.prefixes().of_peers() {
             prefixes.extend(tables.peer_by_underlay(node).map(|ix| (prefix, Egress::Node(ix))));
         }
-        let segment_port = self.ports.segments.as_ref().map(|_| self.cx.config.segments.port);
+        let segment_port = self.0.ports.segments.as_ref().map(|_| self.0.cx.config.segments.port);
         tables.with_guests(guests).with_prefixes(prefixes).with_segment_port(segment_port)
     }
 
     /// Renews the guests' IPv6 default routes.
     pub(super) fn advertise_routers(&mut self) {
-        if self.ports.advertised.is_some_and(|at| at.elapsed() < ADVERTISEMENT_INTERVAL) {
+        if self.0.ports.advertised.is_some_and(|at| at.elapsed() < ADVERTISEMENT_INTERVAL) {
             return;
         }
-        self.ports.advertised = Some(Instant::now());
-        let (tables, mut frame) = (self.engine.tables(), Frame::new());
-        for attached in self.pods.attached().values() {
+        self.0.ports.advertised = Some(Instant::now());
+        let (tables, mut frame) = (self.0.engine.tables(), Frame::new());
+        for attached in self.0.pods.attached().values() {
             if let (Device::Veth { veth, .. }, Some(port)) =
                 (&attached.device, tables.port(attached.port))
                 && autoconf::advertise(&tables, port, &mut frame)

@@ -23,7 +23,7 @@ pub(crate) use self::file::remove_all;
 use self::file::{SavedPort, SavedPorts};
 use super::Control;
 use super::attach::device_attachment;
-use super::repairs::Subject;
+use super::diagnostics::Subject;
 use crate::api::ports::{AddedPort, PortSpec};
 use crate::segments::Segments;
 
@@ -45,11 +45,14 @@ pub(super) struct Ports {
     advertised: Option<Instant>,
 }
 
-impl Control {
+/// The operations on ports. They attach and detach pods, which involves every part.
+pub(crate) struct HostDevices<'c>(pub(super) &'c mut Control);
+
+impl HostDevices<'_> {
     /// Attaches a host device. Repeating the call changes the labels and prefixes.
     pub(crate) fn add_port(&mut self, mut spec: PortSpec) -> Result<AddedPort> {
         let device = spec.device.clone();
-        let known = self.ports.saved.get(&device).cloned();
+        let known = self.0.ports.saved.get(&device).cloned();
         if let Some(SavedPort { spec: old, .. }) = &known {
             let is_same = spec.mac.is_none_or(|mac| old.mac == Some(mac))
                 && spec.addresses.iter().all(|address| old.addresses.contains(address))
@@ -70,7 +73,8 @@ impl Control {
             spec.mac = Some(Mac([0x52, 0x54, 0, a, b, c]));
         }
         self.check_port(&spec)?;
-        let is_new = known.is_none() && self.pods.ipam().get(&device_attachment(&device)).is_none();
+        let is_new =
+            known.is_none() && self.0.pods.ipam().get(&device_attachment(&device)).is_none();
         let mut port =
             known.unwrap_or_else(|| SavedPort { spec: spec.clone(), pod: None, had_ipv6: false });
         port.spec = spec;
@@ -97,10 +101,10 @@ impl Control {
 
     /// Detaches a host device, and deletes it if Weft created it.
     pub(crate) fn remove_port(&mut self, device: &str) -> Result<()> {
-        let Some(port) = self.ports.saved.get(device).cloned() else {
-            return Ok(self.detach_device(device)?);
+        let Some(port) = self.0.ports.saved.get(device).cloned() else {
+            return Ok(self.0.detach_device(device)?);
         };
-        let mut rest = self.ports.saved.clone();
+        let mut rest = self.0.ports.saved.clone();
         rest.remove(device);
         self.save_ports(rest)?;
         self.close_saved(&port)
@@ -138,16 +142,16 @@ impl Control {
             AddressRequest { addresses: port.spec.addresses.clone(), ..AddressRequest::default() };
         let status = self.attach_guest(&port.spec, &request)?;
         port.spec.addresses.clone_from(&status.addresses);
-        self.ports.advertised = None;
+        self.0.ports.advertised = None;
         Ok(AddedPort::Routed(Box::new(status)))
     }
 
     fn close_saved(&mut self, port: &SavedPort) -> Result<()> {
         let attachment = device_attachment(&port.spec.device);
-        if self.pods.ipam().get(&attachment).is_some() {
-            self.detach(&attachment)?;
+        if self.0.pods.ipam().get(&attachment).is_some() {
+            self.0.detach(&attachment)?;
         }
-        self.ports.members.remove(&port.spec.device);
+        self.0.ports.members.remove(&port.spec.device);
         self.configure_segments();
         port.release_device()
     }
@@ -160,7 +164,7 @@ impl Control {
             released.with_context(|| format!("cannot give {} to the user {owner}", spec.device))?;
             keep_host_off(&spec.device)?;
             let index = netlink.link(&spec.device)?.index;
-            netlink.set_mtu(index, self.node.pod_mtu().max(ETHERNET_MTU).into())?;
+            netlink.set_mtu(index, self.0.node.pod_mtu().max(ETHERNET_MTU).into())?;
             netlink.set_up(index)?;
         }
         Ok(())
@@ -172,7 +176,7 @@ impl Control {
         let PortSpec { device, create_for, name, prefixes, segment, .. } = &port.spec;
         let is_lasting =
             create_for.is_some() || name.is_some() || segment.is_some() || !prefixes.is_empty();
-        let (mut ports, device) = (self.ports.saved.clone(), device.clone());
+        let (mut ports, device) = (self.0.ports.saved.clone(), device.clone());
         if is_lasting || ports.contains_key(&device) {
             ports.insert(device, port);
         }
@@ -181,43 +185,43 @@ impl Control {
     }
 
     fn save_ports(&mut self, ports: SavedPorts) -> Result<()> {
-        if ports != self.ports.saved {
-            if let Some(why) = &self.ports.unreadable {
+        if ports != self.0.ports.saved {
+            if let Some(why) = &self.0.ports.unreadable {
                 bail!("{why}");
             }
-            file::save(&self.cx.config.paths.state, &ports)?;
-            self.ports.saved = ports;
+            file::save(&self.0.cx.config.paths.state, &ports)?;
+            self.0.ports.saved = ports;
             self.advertise_prefixes();
             self.configure_segments();
-            self.reconcile();
+            self.0.reconcile();
         }
         Ok(())
     }
 
     /// Reads the saved ports. Call this once this daemon owns the node.
-    pub(super) fn load_ports(&mut self) {
-        match file::load(&self.cx.config.paths.state) {
-            Ok(ports) => self.ports.saved = ports,
+    pub(super) fn load(&mut self) {
+        match file::load(&self.0.cx.config.paths.state) {
+            Ok(ports) => self.0.ports.saved = ports,
             Err(error) => {
                 let advice = "Repair or remove it, and restart weftd";
-                self.ports.unreadable =
+                self.0.ports.unreadable =
                     Some(format!("{error:#}. Its ports are not restored. {advice}"));
             }
         }
         self.advertise_prefixes();
-        self.maintain_ports();
+        self.maintain();
     }
 
     /// Restores the saved ports' devices and addresses. Call this once a second, and before pods
     /// can take addresses of a new lease.
-    pub(super) fn maintain_ports(&mut self) {
-        let mut problems = Vec::from_iter(self.ports.unreadable.clone());
+    pub(super) fn maintain(&mut self) {
+        let mut problems = Vec::from_iter(self.0.ports.unreadable.clone());
         self.close_removed_members();
         let is_open = |device: &String| {
-            self.ports.members.contains_key(device)
-                || self.pods.attached().contains_key(&device_attachment(device))
+            self.0.ports.members.contains_key(device)
+                || self.0.pods.attached().contains_key(&device_attachment(device))
         };
-        let closed = self.ports.saved.iter().filter(|(device, _)| !is_open(device));
+        let closed = self.0.ports.saved.iter().filter(|(device, _)| !is_open(device));
         for mut port in Vec::from_iter(closed.map(|(_, port)| port.clone())) {
             let restored = self.create_tap(&port.spec).and_then(|()| match port.spec.segment {
                 Some(_) => self.reopen_member(&mut port),
@@ -229,8 +233,9 @@ impl Control {
         }
         self.configure_segments();
         self.advertise_routers();
-        self.cx
+        self.0
+            .cx
             .diagnostics
-            .set_host_problem(Subject::Ports, (!problems.is_empty()).then(|| problems.join("; ")));
+            .set_problem(Subject::Ports, (!problems.is_empty()).then(|| problems.join("; ")));
     }
 }

@@ -13,15 +13,15 @@ use serde_json::{Value, json};
 use vswitch::mac::Mac;
 
 use super::ETHERNET_MTU;
+use super::HostDevices;
 use super::file::SavedPort;
 use crate::api::ports::PortSpec;
-use crate::control::Control;
 use crate::control::pods::device;
 
 /// The maximum for a veth. Only the pod's own MTU limits its frames, and the pod may raise that.
 const HOST_END_MTU: u32 = 65_535;
 
-impl Control {
+impl HostDevices<'_> {
     /// Handles an ADD whose configuration has the key `segment`.
     pub(in crate::control) fn add_to_segment(
         &mut self,
@@ -72,21 +72,21 @@ impl Control {
     /// Removes a pod's interface from its segment, if it is in one.
     pub(in crate::control) fn leave_segment(&mut self, attachment: &Attachment) -> Result<()> {
         let device = self.host_end(attachment);
-        if self.ports.saved.contains_key(&device) { self.remove_port(&device) } else { Ok(()) }
+        if self.0.ports.saved.contains_key(&device) { self.remove_port(&device) } else { Ok(()) }
     }
 
     pub(in crate::control) fn is_in_segment(&self, attachment: &Attachment) -> bool {
-        self.ports.members.contains_key(&self.host_end(attachment))
+        self.0.ports.members.contains_key(&self.host_end(attachment))
     }
 
     /// Lists the interfaces in segments that belong to a CNI network.
     pub(in crate::control) fn segment_attachments(&self, network: &str) -> Vec<Attachment> {
-        let pods = self.ports.saved.values().filter_map(|port| port.pod.as_ref());
+        let pods = self.0.ports.saved.values().filter_map(|port| port.pod.as_ref());
         pods.filter(|(name, _)| name == network).map(|(_, attachment)| attachment.clone()).collect()
     }
 
     fn host_end(&self, attachment: &Attachment) -> String {
-        let id = device::pair_id(&self.cx.config.network, attachment);
+        let id = device::pair_id(&self.0.cx.config.network, attachment);
         id.iter().fold("weftS".to_owned(), |name, byte| format!("{name}{byte:02x}"))
     }
 }

@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use conf::cluster::Protocol;
 
 use super::View;
-use crate::control::problems::Topic;
+use crate::control::diagnostics::Topic;
 use crate::explain::world::Topology;
 use crate::explain::{self, Explained, Known, Query, Verdict};
 
@@ -54,11 +54,7 @@ impl View<'_> {
         })?;
         let other =
             [(source, target), (target, source)].into_iter().find(|(one, _)| one.id == own)?.1;
-        self.cx
-            .diagnostics
-            .problems
-            .contains_key(&Topic::Data(other.underlay))
-            .then_some(&other.name)
+        self.cx.diagnostics.is_open(Topic::Data(other.underlay)).then_some(&other.name)
     }
 
     fn with_known<T>(&self, evaluate: impl FnOnce(&Known<'_>) -> T) -> T {

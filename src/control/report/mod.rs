@@ -22,10 +22,10 @@ use vswitch::verdict::Reason;
 pub use self::services::ServiceViews;
 use super::cluster::ClusterView;
 use super::context::{Context, now_unix_s};
+use super::diagnostics::Topic;
 use super::host::HostNetwork;
 use super::node::{NodeState, path_status};
 use super::pods::{LocalPods, PodNumbers, gateways_of, host_ports};
-use super::problems::Topic;
 use crate::api::PoliciesReport;
 use crate::api::ipam::IpamReport;
 use crate::api::{
@@ -33,6 +33,7 @@ use crate::api::{
     PoolStatus, ProbesReport, Problem, ProblemTopic, Status,
 };
 use crate::dns::report::DnsStatus;
+use crate::peer_capabilities::PeerCapabilities;
 
 /// Maximum number of unauthenticated senders listed as problems.
 const UNAUTHENTICATED_SHOWN: usize = 8;
@@ -83,12 +84,7 @@ impl View<'_> {
             self.node.map().members.values().filter(|member| member.state.is_active()).count();
         let own =
             self.cx.diagnostics.problems.iter().map(|(topic, text)| (topic.kind(), text.clone()));
-        let diagnostics = &self.cx.diagnostics;
-        let host = diagnostics
-            .host_problems
-            .values()
-            .cloned()
-            .chain(diagnostics.repairs.fights(Instant::now()));
+        let host = self.cx.diagnostics.repairs.fights(Instant::now());
         let own = own.chain(host.map(|text| (ProblemTopic::Host, text)));
         let conflicts = self.node.map().conflicts.iter();
         let conflicts =
@@ -142,7 +138,7 @@ impl View<'_> {
             && self.host.is_ready(self.cx)
             && self.node.mtu_problem().is_none()
             && self.cluster.is_synced()
-            && !self.cx.diagnostics.problems.contains_key(&Topic::Node(ProblemTopic::Underlay))
+            && !self.cx.diagnostics.is_open(Topic::Node(ProblemTopic::Underlay))
     }
 
     /// Reports that gossip is plaintext, or that other senders use a different key.
@@ -169,7 +165,9 @@ impl View<'_> {
         let others =
             self.node.map().members.values().filter(|member| member.id != self.cx.identity.id);
         let mut others = others
-            .filter(|member| member.state != MemberState::Left && !member.software.is_empty())
+            .filter(|member| {
+                member.state != MemberState::Left && PeerCapabilities::of(member).runs_weft
+            })
             .peekable();
         others.peek()?;
         let port = self.cx.config.overlay.gossip_port;

@@ -7,23 +7,30 @@ use std::time::Instant;
 use anyhow::Result;
 use conf::{Bypass, FastPathMode};
 use vswitch::mac::Mac;
+use vswitch::runtime::engine::Engine;
 use vswitch::tables::Tables;
 
-use super::Control;
 use super::context::Context;
+use super::diagnostics::refused::REJECTED_LINES_MAX;
+use super::diagnostics::{Repaired, Subject};
+use super::node::NodeState;
+use super::observe::Observers;
+use super::pods::LocalPods;
 use super::pods::device;
-use super::repairs::Subject;
 use crate::api::fast_path::FastPathStatus;
 use crate::fast_path::{self, FastPath, Links, Loaded};
+use crate::peer_capabilities::{PeerCapabilities, fast_path_software, userspace_software};
 
-/// Suffixes of the advertised software version, which is the one field that all releases relay.
-const FAST: &str = "+ebpf";
-const DIRECT: &str = ".direct";
+/// The fast path, with the parts whose state it caches.
+pub(crate) struct DataPath<'a> {
+    pub(super) cx: &'a mut Context,
+    pub(super) node: &'a mut NodeState,
+    pub(super) pods: &'a LocalPods,
+    pub(super) engine: &'a Engine,
+    pub(super) observers: &'a Observers,
+}
 
-/// The release whose programs answer only unencapsulated UDP probes.
-const WITH_FEWER_PROBES: &str = "weft/0.1.1+";
-
-impl Control {
+impl DataPath<'_> {
     /// Starts the fast path with `programs`, or removes that of a previous daemon.
     ///
     /// # Errors
@@ -67,32 +74,28 @@ impl Control {
                     .to_owned()
             }),
         };
-        self.cx.diagnostics.set_host_problem(Subject::FastPath, problem);
+        self.cx.diagnostics.set_problem(Subject::FastPath, problem);
     }
 
     /// Returns the software version to advertise, which includes this node's data path.
     pub(crate) fn software(&self) -> String {
-        let suffix = match (&self.cx.fast_path, self.cx.config.routing.direct) {
-            (None, _) => {
-                super::encryption::software_suffix(self.cx.config.encryption.mode).to_owned()
-            }
-            (Some(_), false) => FAST.to_owned(),
-            (Some(_), true) => format!("{FAST}{DIRECT}"),
-        };
-        format!("weft/{}{suffix}", env!("CARGO_PKG_VERSION"))
+        match self.cx.fast_path {
+            Some(_) => fast_path_software(self.cx.config.routing.direct),
+            None => userspace_software(self.cx.config.encryption.mode),
+        }
     }
 
-    /// Passes tables on to the kernel. The previous daemon's routes stay until its pods are back.
+    /// Passes tables on to the kernel.
     pub(super) fn publish_to_kernel(&mut self, tables: Arc<Tables>) {
-        let refusing_peers = super::encryption::refusing_peers(&self.cx, self.node.map())
+        let refusing_peers = super::encryption::refusing_peers(self.cx, self.node.map())
             .map(|peer| peer.vtep_mac)
             .collect();
-        let Some(fast_path) = self.cx.fast_path.as_mut().filter(|_| self.is_reattached) else {
+        let Some(fast_path) = self.cx.fast_path.as_mut() else {
             return;
         };
-        let peers_with = |has: fn(&str) -> bool| -> BTreeSet<Mac> {
+        let peers_with = |has: fn(PeerCapabilities) -> bool| -> BTreeSet<Mac> {
             let peers = self.node.map().reachable(self.cx.identity.id);
-            peers.filter(|peer| has(&peer.software)).map(|peer| peer.vtep_mac).collect()
+            peers.filter(|peer| has(PeerCapabilities::of(peer))).map(|peer| peer.vtep_mac).collect()
         };
         let blocked_peers = match self.cx.config.fast_path.bypass {
             Bypass::Always => BTreeSet::new(),
@@ -100,36 +103,33 @@ impl Control {
         };
         let links = Links {
             veths: self.observers.without_observed(&tables, self.pods.fast_veths()),
-            fast_peers: peers_with(|software| software.contains(FAST)),
-            direct_peers: &peers_with(|software| software.contains(DIRECT)) - &blocked_peers,
+            fast_peers: peers_with(|peer| peer.has_fast_path),
+            direct_peers: &peers_with(|peer| peer.routes_directly) - &blocked_peers,
             blocked_peers,
             refusing_peers,
-            answering_peers: peers_with(|software| {
-                software.contains(FAST) && !software.starts_with(WITH_FEWER_PROBES)
-            }),
+            answering_peers: peers_with(|peer| peer.answers_all_probes),
             subnets: self.node.leases(),
         };
         let published = fast_path.publish(tables, links);
-        report(&mut self.cx, Subject::FastPathRoutes, published);
+        report(self.cx, Subject::FastPathRoutes, published);
     }
 
     /// Runs the fast path's periodic work. Also restores its devices if links have changed.
-    pub(super) fn maintain_fast_path(&mut self, have_links_changed: bool) {
+    pub(super) fn maintain(&mut self, have_links_changed: bool) {
         let Some(fast_path) = &mut self.cx.fast_path else { return };
         let diagnostics = &mut self.cx.diagnostics;
         let tables = self.engine.tables();
-        let may_differ =
-            have_links_changed || diagnostics.host_problems.contains_key(&Subject::FastPath);
+        let may_differ = have_links_changed || diagnostics.is_open(Subject::FastPath);
         let mut maintain = || {
             // This comes first, because a failed repair must not keep a new firewall rule from applying.
             let activity = self.node.tunnel().map(|tunnel| &*tunnel.probes().activity);
             let ticked = fast_path.tick(&tables, activity);
             if may_differ && let Some(drift) = fast_path.repair_tunnel()? {
-                diagnostics.repaired(Subject::FastPath, &drift, Instant::now());
+                diagnostics.repaired(Repaired::FastPath, &drift, Instant::now());
             }
             self.cx.dirty.tables |= ticked?;
-            diagnostics.set_host_problem(Subject::DirectRouting, fast_path.direct_problem(&tables));
-            let mut lines = super::reconcile::REJECTED_LINES_MAX;
+            diagnostics.set_problem(Subject::DirectRouting, fast_path.direct_problem(&tables));
+            let mut lines = REJECTED_LINES_MAX;
             for rejected in fast_path.take_rejected()? {
                 diagnostics.refused.note(&rejected, &mut lines, &diagnostics.events);
             }
@@ -138,22 +138,22 @@ impl Control {
             fast_path.take_cache_error()
         };
         let maintained = maintain();
-        report(&mut self.cx, Subject::FastPath, maintained);
-    }
-
-    /// Returns the state of the kernel fast path.
-    pub fn fast_path_status(&self) -> FastPathStatus {
-        let mut status = FastPathStatus {
-            mode: self.cx.config.fast_path.mode,
-            reason: self.cx.fallback_reason.clone(),
-            ..FastPathStatus::default()
-        };
-        self.cx.read_fast_path(|fast_path| fast_path.describe(&mut status));
-        status
+        report(self.cx, Subject::FastPath, maintained);
     }
 }
 
 impl Context {
+    /// Returns the state of the kernel fast path.
+    pub(super) fn fast_path_status(&self) -> FastPathStatus {
+        let mut status = FastPathStatus {
+            mode: self.config.fast_path.mode,
+            reason: self.fallback_reason.clone(),
+            ..FastPathStatus::default()
+        };
+        self.read_fast_path(|fast_path| fast_path.describe(&mut status));
+        status
+    }
+
     /// Reads counters of the fast path, if it is running. A report is still useful without them.
     pub(super) fn read_fast_path(&self, read: impl FnOnce(&FastPath) -> Result<()>) {
         if let Some(Err(error)) = self.fast_path.as_ref().map(read) {
@@ -166,5 +166,5 @@ fn report(cx: &mut Context, subject: Subject, result: Result<()>) {
     let problem = result
         .err()
         .map(|error| format!("the fast path may not forward correctly: {error:#}. Retrying"));
-    cx.diagnostics.set_host_problem(subject, problem);
+    cx.diagnostics.set_problem(subject, problem);
 }

@@ -11,48 +11,36 @@ const SERIES_GAP: Duration = Duration::from_secs(10);
 /// Length of a series with the same cause from which it counts as a fight with another program.
 const FIGHT_MIN: u32 = 5;
 
-/// What a host problem or repair is about.
+/// What a repair is about.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Subject {
+pub(in crate::control) enum Repaired {
     Part(Part),
     /// The host's devices for veth pods and `weft port add`.
     PodDevices,
-    /// The underlay's MTU.
-    Mtu,
-    MetricsPort,
     /// The fast path's tunnel devices and flow map.
     FastPath,
-    FastPathRoutes,
-    DirectRouting,
-    /// The saved ports, and the bridges of L2 segments.
-    Ports,
-    Segments,
-    BgpSessions,
-    BgpTable,
 }
 
-impl Subject {
+impl Repaired {
     /// Returns the value of the metric's `part` label.
     fn label(self) -> &'static str {
         match self {
-            Self::Part(Part::Interface) | Self::Mtu | Self::MetricsPort => "interface",
-            Self::Part(Part::Routes | Part::Conflicts) | Self::BgpSessions | Self::BgpTable => {
-                "routes"
-            }
+            Self::Part(Part::Interface) => "interface",
+            Self::Part(Part::Routes | Part::Conflicts) => "routes",
             Self::Part(Part::Sysctls) => "sysctls",
             Self::Part(Part::Table) => "nftables",
             Self::Part(Part::AcceptRules | Part::Firewall) => "iptables",
-            Self::PodDevices | Self::Ports | Self::Segments => "pod_devices",
-            Self::FastPath | Self::FastPathRoutes | Self::DirectRouting => "fast_path",
+            Self::PodDevices => "pod_devices",
+            Self::FastPath => "fast_path",
         }
     }
 }
 
 /// The repairs since startup.
 #[derive(Debug)]
-pub(super) struct Repairs {
+pub(in crate::control) struct Repairs {
     counts: BTreeMap<&'static str, u64>,
-    series: BTreeMap<Subject, Series>,
+    series: BTreeMap<Repaired, Series>,
 }
 
 #[derive(Debug)]
@@ -65,7 +53,7 @@ struct Series {
 impl Default for Repairs {
     fn default() -> Self {
         let parts = [Part::Interface, Part::Routes, Part::Sysctls, Part::Table, Part::AcceptRules];
-        let subjects = parts.into_iter().map(Subject::Part).chain([Subject::PodDevices]);
+        let subjects = parts.into_iter().map(Repaired::Part).chain([Repaired::PodDevices]);
         Self {
             counts: subjects.map(|subject| (subject.label(), 0)).collect(),
             series: BTreeMap::new(),
@@ -75,7 +63,12 @@ impl Default for Repairs {
 
 impl Repairs {
     /// Counts a repair. Returns whether it starts a series and should be logged.
-    pub(super) fn record(&mut self, subject: Subject, drift: &str, now: Instant) -> bool {
+    pub(in crate::control) fn record(
+        &mut self,
+        subject: Repaired,
+        drift: &str,
+        now: Instant,
+    ) -> bool {
         *self.counts.entry(subject.label()).or_default() += 1;
         let series = self
             .series
@@ -87,7 +80,7 @@ impl Repairs {
     }
 
     /// Describes the changes that another program keeps making.
-    pub(super) fn fights(&self, now: Instant) -> impl Iterator<Item = String> {
+    pub(in crate::control) fn fights(&self, now: Instant) -> impl Iterator<Item = String> {
         let fights = self
             .series
             .values()
@@ -97,7 +90,7 @@ impl Repairs {
         })
     }
 
-    pub(super) fn counts(&self) -> &BTreeMap<&'static str, u64> {
+    pub(in crate::control) fn counts(&self) -> &BTreeMap<&'static str, u64> {
         &self.counts
     }
 }
@@ -109,7 +102,7 @@ mod tests {
     #[test]
     fn repeated_drift_is_logged_once_counted_always_and_reported_while_it_lasts() {
         let (mut repairs, now) = (Repairs::default(), Instant::now());
-        let subject = Subject::Part(Part::Sysctls);
+        let subject = Repaired::Part(Part::Sysctls);
         let logged = (0..FIGHT_MIN).filter(|_| repairs.record(subject, "ip_forward was 0", now));
         assert_eq!(logged.count(), 1);
         assert_eq!(repairs.counts()["sysctls"], u64::from(FIGHT_MIN));

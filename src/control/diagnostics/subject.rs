@@ -1,17 +1,102 @@
-//! The node's problems. Each is logged once when it is raised and once when it is cleared.
+//! What a problem can be about, with its topic in the admin API and its event codes.
 
-use std::collections::BTreeMap;
 use std::net::IpAddr;
-use std::time::Instant;
 
 use ipam::Attachment;
 
-use super::refused::Refused;
-use super::repairs::{Repairs, Subject};
 use crate::api::ProblemTopic;
-use crate::events::{Code, EventLog, ExtraCode};
+use crate::events::Code;
+use crate::host::reconciler::Part;
 
-/// The subject of a problem. Each topic has at most one open problem.
+/// Declares [`Subject`], with the variants grouped by their [`ProblemTopic`].
+macro_rules! subjects {
+    ($($topic:ident: [$($name:ident),* $(,)?])*) => {
+        /// The subject of a problem. Each has at most one open problem.
+        #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+        pub(crate) enum Subject {
+            /// [`Topic`] is public and cannot grow.
+            Released(Topic),
+            Part(Part),
+            $($($name,)*)*
+        }
+
+        impl Subject {
+            /// Returns the topic as reported by the admin API.
+            pub(in crate::control) fn kind(&self) -> ProblemTopic {
+                match self {
+                    Self::Released(topic) => topic.kind(),
+                    Self::Part(_) => ProblemTopic::Host,
+                    $($(Self::$name)|* => ProblemTopic::$topic,)*
+                }
+            }
+        }
+    };
+}
+
+subjects! {
+    Objects: [
+        Announcing,
+        ApiWrites,
+        AppliedFile,
+        BalancerRoutes,
+        BlockedContainer,
+        ContainerNetworks,
+        ContainerRelease,
+        DockerDns,
+        DockerEngine,
+        DockerFirewall,
+        DockerNamespaces,
+        DockerRelay,
+        EncryptedNodes,
+        Flannel,
+        FlannelRules,
+        ForeignEndpoints,
+        ForeignPeers,
+        ForeignTraffic,
+        HealthChecks,
+        LinkLocal,
+        NetworkOverlap,
+        NodeAddress,
+        OtherNetwork,
+        PodmanDns,
+        PoolLink,
+        PrivateAddresses,
+        Ranges,
+        Replication,
+        UnderlayOverlap,
+    ]
+    Host: [
+        PodDevices,
+        Mtu,
+        MetricsPort,
+        FastPath,
+        FastPathRoutes,
+        DirectRouting,
+        Ports,
+        Segments,
+        BgpSessions,
+        BgpTable,
+    ]
+}
+
+impl Subject {
+    /// Returns the event codes for raising and for clearing the problem.
+    pub(super) fn codes(&self) -> (Code, Code) {
+        if let Self::Released(topic) = self {
+            topic.codes()
+        } else {
+            Topic::Node(self.kind()).codes()
+        }
+    }
+}
+
+impl From<Topic> for Subject {
+    fn from(topic: Topic) -> Self {
+        Self::Released(topic)
+    }
+}
+
+/// The subjects of problems that release 0.1.0 had. Each has at most one open problem.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Topic {
     /// A node-wide problem.
@@ -79,7 +164,7 @@ impl Topic {
     }
 
     /// Returns the topic as reported by the admin API.
-    pub(super) fn kind(&self) -> ProblemTopic {
+    fn kind(&self) -> ProblemTopic {
         match self {
             Self::Node(topic) => *topic,
             Self::Sysctl(_) | Self::Priority => ProblemTopic::Sysctl,
@@ -93,78 +178,17 @@ impl Topic {
     }
 }
 
-/// The node's events, open problems and rejected traffic.
-#[derive(Debug)]
-pub(super) struct Diagnostics {
-    pub(super) events: EventLog,
-    pub(super) problems: BTreeMap<Topic, String>,
-    /// Host problems without a [`Topic`] of their own.
-    pub(super) host_problems: BTreeMap<Subject, String>,
-    pub(super) repairs: Repairs,
-    pub(super) refused: Refused,
-    /// Policy denials that were counted but not logged individually.
-    pub(super) denials_suppressed: u64,
-}
+#[cfg(test)]
+mod tests {
+    use super::*;
 
-impl Diagnostics {
-    pub(super) fn new(node: &str) -> Self {
-        Self {
-            events: EventLog::new(node),
-            problems: BTreeMap::new(),
-            host_problems: BTreeMap::new(),
-            repairs: Repairs::default(),
-            refused: Refused::default(),
-            denials_suppressed: 0,
-        }
-    }
-
-    /// Records a problem and logs it, unless it is already open with the same text.
-    pub(super) fn raise(&mut self, topic: Topic, problem: String) {
-        if self.problems.get(&topic) != Some(&problem) {
-            self.events.emit(topic.codes().0, problem.as_str(), &[]);
-            self.problems.insert(topic, problem);
-        }
-    }
-
-    /// Closes the problem with this topic, if there is one.
-    pub(super) fn clear(&mut self, topic: &Topic) {
-        if let Some(problem) = self.problems.remove(topic) {
-            self.events.emit(topic.codes().1, format!("solved: {problem}"), &[]);
-        }
-    }
-
-    /// Like [`Diagnostics::set_problem`], for a problem of the host.
-    pub(super) fn set_host_problem(&mut self, subject: Subject, problem: Option<String>) {
-        match problem {
-            Some(problem) if self.host_problems.get(&subject) != Some(&problem) => {
-                self.events.emit(Code::ProblemHost, problem.as_str(), &[]);
-                self.host_problems.insert(subject, problem);
-            }
-            Some(_) => {}
-            None => {
-                if let Some(problem) = self.host_problems.remove(&subject) {
-                    self.events.emit(Code::ProblemSolved, format!("solved: {problem}"), &[]);
-                }
-            }
-        }
-    }
-
-    /// Counts and logs that a change by another program was reverted.
-    pub(super) fn repaired(&mut self, subject: Subject, drift: &str, now: Instant) {
-        if self.repairs.record(subject, drift, now) {
-            self.events.emit_extra(
-                ExtraCode::HostRepaired,
-                format!("host state restored: {drift}"),
-                &[],
-            );
-        }
-    }
-
-    /// Raises `problem`, or clears the topic if it is `None`.
-    pub(super) fn set_problem(&mut self, topic: Topic, problem: Option<String>) {
-        match problem {
-            Some(problem) => self.raise(topic, problem),
-            None => self.clear(&topic),
-        }
+    #[test]
+    fn a_subject_has_the_codes_of_its_topic() {
+        assert_eq!(Subject::BgpTable.codes(), (Code::ProblemHost, Code::ProblemSolved));
+        assert_eq!(Subject::Flannel.codes(), Topic::Services("flannel").codes());
+        assert_eq!(
+            Subject::from(Topic::Data([192, 0, 2, 1].into())).codes(),
+            (Code::PathDown, Code::PathUp)
+        );
     }
 }

@@ -9,24 +9,32 @@ use overlay::gossip::UnauthenticatedPeer;
 use crate::api::RejectedSender;
 use crate::events::{Code, EventLog};
 
+/// Maximum number of log lines about new senders of rejected tunnel packets, per collection.
+pub(in crate::control) const REJECTED_LINES_MAX: u32 = 3;
+
 /// Maximum number of tracked senders of rejected tunnel packets.
 const SENDERS_MAX: usize = 64;
 
 /// The record of rejected traffic.
 #[derive(Debug, Default)]
-pub(super) struct Refused {
+pub(in crate::control) struct Refused {
     /// Senders of rejected tunnel packets with the time of the last, most recent first.
-    pub(super) senders: VecDeque<(RejectedSender, Instant)>,
+    pub(in crate::control) senders: VecDeque<(RejectedSender, Instant)>,
     /// Rejected gossip messages, by reason.
-    pub(super) gossip: BTreeMap<String, u64>,
+    pub(in crate::control) gossip: BTreeMap<String, u64>,
     /// Gossip senders that use a wrong key or none.
-    pub(super) unauthenticated: Vec<UnauthenticatedPeer>,
+    pub(in crate::control) unauthenticated: Vec<UnauthenticatedPeer>,
 }
 
 impl Refused {
     /// Records a rejected datagram. Logs a new sender only while the `lines` budget lasts, so that
     /// spoofed sources cannot flood the log.
-    pub(super) fn note(&mut self, datagram: &RejectedDatagram, lines: &mut u32, events: &EventLog) {
+    pub(in crate::control) fn note(
+        &mut self,
+        datagram: &RejectedDatagram,
+        lines: &mut u32,
+        events: &EventLog,
+    ) {
         let address = datagram.from.ip();
         let reason = datagram.reason.to_string();
         let known =

@@ -1,0 +1,102 @@
+//! What a peer can do, according to the software version that it advertises. No I/O.
+//!
+//! That is the one field that all releases relay. Unlike an attribute, it arrives together with the node
+//! itself, and changes when the node is rolled back. Release 0.1.1 searches it for the suffixes below.
+
+use conf::EncryptionMode;
+use overlay::subnet::Member;
+
+const OWN: &str = concat!("weft/", env!("CARGO_PKG_VERSION"));
+const ENCRYPTS: &str = "+wg";
+const REQUIRES: &str = "+wg.only";
+const REMOVED: &str = ".removed";
+const FAST: &str = "+ebpf";
+const DIRECT: &str = ".direct";
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct PeerCapabilities {
+    /// Static peers and flannel nodes do not.
+    pub(crate) runs_weft: bool,
+    /// It was uninstalled and will not return.
+    pub(crate) is_removed: bool,
+    pub(crate) encrypts: bool,
+    pub(crate) requires_encryption: bool,
+    pub(crate) has_fast_path: bool,
+    pub(crate) routes_directly: bool,
+    /// The programs of 0.1.1 answer only unencapsulated UDP probes.
+    pub(crate) answers_all_probes: bool,
+    /// Release 0.1.1 encrypts, but advertises none of its host's further addresses.
+    pub(crate) hides_addresses: bool,
+    /// Releases up to 0.1.1 elect an announcer whether or not it can serve the address.
+    pub(crate) elects_any_announcer: bool,
+    /// Release 0.1.0 cannot match a shortened gossip name with a Node object or an endpoint.
+    pub(crate) lacks_long_names: bool,
+}
+
+impl PeerCapabilities {
+    pub(crate) fn of(peer: &Member) -> Self {
+        Self::parse(&peer.software)
+    }
+
+    pub(crate) fn parse(software: &str) -> Self {
+        let (release, suffix) = software.split_at(software.find('+').unwrap_or(software.len()));
+        let (is_first, is_second) = (release == "weft/0.1.0", release == "weft/0.1.1");
+        Self {
+            runs_weft: !software.is_empty(),
+            is_removed: suffix.ends_with(REMOVED),
+            encrypts: suffix.contains(ENCRYPTS),
+            requires_encryption: suffix.contains(REQUIRES),
+            has_fast_path: suffix.contains(FAST),
+            routes_directly: suffix.contains(DIRECT),
+            answers_all_probes: suffix.contains(FAST) && !is_second,
+            hides_addresses: is_second,
+            elects_any_announcer: is_first || is_second,
+            lacks_long_names: is_first,
+        }
+    }
+}
+
+/// Returns the software version of a node that forwards in userspace.
+pub(crate) fn userspace_software(mode: EncryptionMode) -> String {
+    let suffix = match mode {
+        EncryptionMode::Off => "",
+        EncryptionMode::Prefer => ENCRYPTS,
+        EncryptionMode::Require | _ => REQUIRES,
+    };
+    format!("{OWN}{suffix}")
+}
+
+pub(crate) fn fast_path_software(is_direct: bool) -> String {
+    format!("{OWN}{FAST}{}", if is_direct { DIRECT } else { "" })
+}
+
+/// Returns the software version with which an uninstalled node says that it will not return.
+pub(crate) fn removed_software() -> String {
+    format!("{OWN}{REQUIRES}{REMOVED}")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_versions_of_the_releases_are_understood() {
+        let [foreign, first, strict, direct] =
+            ["", "weft/0.1.0", "weft/0.1.1+wg.only", "weft/0.1.1+ebpf.direct"]
+                .map(PeerCapabilities::parse);
+        assert!(!foreign.runs_weft && !foreign.elects_any_announcer);
+        assert!(first.runs_weft && first.lacks_long_names && !first.encrypts);
+        assert!(strict.encrypts && strict.requires_encryption && strict.hides_addresses);
+        assert!(direct.has_fast_path && direct.routes_directly && !direct.answers_all_probes);
+        assert!(!PeerCapabilities::parse("weft/0.1.10").elects_any_announcer);
+    }
+
+    #[test]
+    fn own_versions_round_trip() {
+        let lenient = PeerCapabilities::parse(&userspace_software(EncryptionMode::Prefer));
+        assert!(lenient.encrypts && !lenient.requires_encryption && !lenient.hides_addresses);
+        let fast = PeerCapabilities::parse(&fast_path_software(false));
+        assert!(fast.answers_all_probes && !fast.routes_directly);
+        assert!(PeerCapabilities::parse(&removed_software()).is_removed);
+    }
+}
