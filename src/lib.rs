@@ -18,7 +18,6 @@
 //! | [`health_check`] | health check endpoints for external load balancers |
 //! | [`kubernetes`] | node placement, object snapshots, leader election, API server writes |
 //! | `ingress` | the Ingress controller and its HTTP proxy, a separate process |
-//! | `share` | fair sharing of queues, caches and listeners among clients |
 //! | [`events`] | coded events for the log and `weft watch` |
 //! | [`admin`], [`api`] | the admin socket and metrics servers; the admin API's types |
 //! | [`cli`] | the `weft` command |
@@ -32,14 +31,12 @@ pub mod admin;
 pub mod announce;
 pub mod api;
 mod applied;
-pub mod bench;
 #[doc(hidden)]
 pub mod bgp;
 pub mod cli;
 pub mod compile;
 pub mod control;
 pub mod daemon;
-pub mod dns;
 mod docker;
 pub mod events;
 pub mod explain;
@@ -59,6 +56,8 @@ mod peer_capabilities;
 pub mod policy;
 pub mod reload;
 mod segments;
-mod share;
 pub mod sim;
 pub mod uninstall;
+
+#[doc(inline)]
+pub use {::bench, dns};

@@ -1,14 +1,9 @@
-//! The labels that record a container's networks, names and published ports. No I/O.
+//! The labels of a container with all its interfaces, besides those of [`objects::membership`]. No I/O.
 //!
 //! They travel with the pod, so every node derives the same DNS names and isolation from them.
 //!
 //! | label | value |
 //! | --- | --- |
-//! | `network.weft.io/NETWORK` | `member`, or `internal` for a network without external access |
-//! | `N.alias.weft.io/NETWORK` | a name in that network; number 0 is the container's own |
-//! | `N.address.weft.io/NETWORK` | its address in that network, if it has several networks |
-//! | `N.fixed.weft.io/NETWORK` | an address outside the pod ranges that it has asked for |
-//! | `N.subnet.weft.io/NETWORK` | a subnet outside the pod ranges that the network declares |
 //! | `port.weft.io/PROTOCOL-FIRST-LAST` | empty; these container ports are published |
 //! | `weft.io/isolation` | a digest of the networks and ports |
 
@@ -19,101 +14,18 @@ use std::ops::RangeInclusive;
 use aws_lc_rs::digest::{SHA256, digest};
 use conf::cluster::{Labels, names};
 use ipam::Allocation;
-use ipnetwork::IpNetwork;
-use serde::{Deserialize, Serialize};
+use objects::membership::{INTERNAL, address_labels, is_membership_label};
+pub(crate) use objects::membership::{Membership, NETWORK};
 
 /// The network that `weft containers setup` creates by default.
 pub(crate) const DEFAULT_NETWORK: &str = "weft";
 
-pub(crate) const NETWORK: &str = "network.weft.io/";
 pub(crate) const ISOLATION: &str = "weft.io/isolation";
-const ALIAS: &str = ".alias.weft.io/";
-const ADDRESS: &str = ".address.weft.io/";
-const FIXED: &str = ".fixed.weft.io/";
-const SUBNET: &str = ".subnet.weft.io/";
 /// Only for policies: the network of the address that a connection goes to.
 pub(crate) const ADDRESS_IN: &str = "weft.io/address-in";
 const PORT: &str = "port.weft.io/";
 /// Only in the node's own records: the order in which a container got its interfaces.
 pub(crate) const RANK: &str = "weft.io/interface";
-const INTERNAL: &str = "internal";
-
-/// A container's place in one network of its runtime.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
-pub(crate) struct Membership {
-    pub(crate) network: String,
-    pub(crate) is_internal: bool,
-    pub(crate) aliases: Vec<String>,
-    /// Empty if all of the container's addresses are in this network.
-    pub(crate) addresses: Vec<IpAddr>,
-    pub(crate) fixed: Vec<IpAddr>,
-    pub(crate) subnets: Vec<IpNetwork>,
-}
-
-impl Membership {
-    /// Returns the labels of the container `name`. A name that is no label value is left out.
-    pub(crate) fn labels(&self, name: &str) -> BTreeMap<String, String> {
-        let network = label_name(&self.network);
-        let mut seen = BTreeSet::new();
-        let all = [name].into_iter().chain(self.aliases.iter().map(String::as_str));
-        let valid = all.map(str::to_ascii_lowercase).filter(|alias| {
-            !alias.is_empty() && names::label_value(alias).is_ok() && seen.insert(alias.clone())
-        });
-        let aliases = valid.enumerate().map(|(ix, alias)| (format!("{ix}{ALIAS}{network}"), alias));
-        let kind = if self.is_internal { INTERNAL } else { "member" };
-        let mut labels = BTreeMap::from_iter(aliases);
-        labels.insert(format!("{NETWORK}{network}"), kind.to_owned());
-        labels.extend(prefix_labels(ADDRESS, &network, self.addresses.iter().copied()));
-        labels.extend(prefix_labels(FIXED, &network, self.fixed.iter().copied()));
-        labels.extend(prefix_labels(SUBNET, &network, self.subnets.iter().copied()));
-        labels
-    }
-
-    /// Returns the addresses in this network of a container that has `all`.
-    pub(crate) fn addresses_among<'a>(&'a self, all: &'a [IpAddr]) -> impl Iterator<Item = IpAddr> {
-        all.iter()
-            .copied()
-            .filter(|address| self.addresses.is_empty() || self.addresses.contains(address))
-    }
-
-    /// Returns all memberships in a pod's labels.
-    pub(crate) fn all(labels: &Labels) -> Vec<Self> {
-        let read = |network: &str, kind: &str| {
-            let values = |list: &'static str| {
-                (0..).map_while(move |ix| labels.get(&format!("{ix}{list}{network}")))
-            };
-            let prefixes = |list| values(list).filter_map(|value| parse_prefix(value));
-            Self {
-                network: network.to_owned(),
-                is_internal: kind == INTERNAL,
-                aliases: values(ALIAS).map(ToString::to_string).collect(),
-                addresses: prefixes(ADDRESS).map(|prefix| prefix.ip()).collect(),
-                fixed: prefixes(FIXED).map(|prefix| prefix.ip()).collect(),
-                subnets: prefixes(SUBNET).collect(),
-            }
-        };
-        labels
-            .iter()
-            .filter_map(|(key, kind)| Some(read(key.strip_prefix(NETWORK)?, kind)))
-            .collect()
-    }
-}
-
-/// Returns numbered labels. A value cannot contain `/` or `:`, so `fd00::/64` is `ip-fd00--_64`.
-fn prefix_labels(
-    list: &str,
-    network: &str,
-    prefixes: impl Iterator<Item: Into<IpNetwork>>,
-) -> Vec<(String, String)> {
-    let values =
-        prefixes.map(|prefix| format!("ip-{}", prefix.into()).replace(':', "-").replace('/', "_"));
-    values.enumerate().map(|(ix, value)| (format!("{ix}{list}{network}"), value)).collect()
-}
-
-fn parse_prefix(value: &str) -> Option<IpNetwork> {
-    value.strip_prefix("ip-")?.replace('-', ":").replace('_', "/").parse().ok()
-}
 
 /// Returns the labels that policies see at each address of a container with several networks.
 pub(crate) fn labels_by_address(labels: &Labels) -> Vec<(IpAddr, Labels)> {
@@ -134,8 +46,8 @@ pub(crate) fn network_of(interface: &Allocation) -> Option<&str> {
 /// Whether only Weft may set this label. An image must not be able to join a network.
 pub(crate) fn is_reserved(key: &str) -> bool {
     [ADDRESS_IN, ISOLATION, RANK].contains(&key)
-        || [ADDRESS, ALIAS, FIXED, SUBNET].iter().any(|list| key.contains(list))
-        || [NETWORK, PORT].iter().any(|prefix| key.starts_with(prefix))
+        || is_membership_label(key)
+        || key.starts_with(PORT)
 }
 
 /// Whether the network of this interface has no external access.
@@ -166,7 +78,7 @@ pub(crate) fn merged_labels(interfaces: &[&Allocation]) -> BTreeMap<String, Stri
     if interfaces.len() > 1 {
         for interface in interfaces {
             let Some(network) = network_of(interface) else { continue };
-            labels.extend(prefix_labels(ADDRESS, network, interface.addresses()));
+            labels.extend(address_labels(network, interface.addresses()));
         }
     }
     let ports = interfaces.iter().flat_map(|held| &held.record.extras.host_ports);
@@ -201,7 +113,7 @@ pub(crate) fn short_digest(text: &str) -> String {
 }
 
 /// Returns a network's name as it is used in label keys. Different networks stay different.
-fn label_name(network: &str) -> String {
+pub(crate) fn label_name(network: &str) -> String {
     if !network.is_empty() && names::label_value(network).is_ok() {
         return network.to_owned();
     }
@@ -214,33 +126,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_round_trip_without_duplicates_and_invalid_ones() {
-        let aliases = ["DB", "db", "my_db.example.org", "*", ""].map(str::to_owned).into();
-        let given = Membership {
-            network: "shop_back".to_owned(),
-            is_internal: true,
-            aliases,
-            addresses: vec![[10, 244, 1, 2].into(), "fd00::".parse().unwrap()],
-            fixed: vec![[172, 22, 1, 9].into()],
-            subnets: vec!["fd01::/64".parse().unwrap()],
-        };
-        let labels = given.labels("shop-db-1");
-        assert!(
-            labels.iter().all(|(key, value)| is_reserved(key) && names::label_value(value).is_ok())
-        );
-        let aliases = ["shop-db-1", "db", "my_db.example.org"].map(str::to_owned).into();
-        assert_eq!(
-            Membership::all(&labels.into_iter().collect()),
-            [Membership { aliases, ..given }]
-        );
-    }
-
-    #[test]
     fn any_network_name_gives_valid_and_distinct_labels() {
         let long = "x".repeat(70);
         let networks = ["a b", "a/b", "ab", "ab_", "", &long, &long[1..]];
         let all = networks.map(|network| {
-            Membership { network: network.to_owned(), ..Membership::default() }.labels("c")
+            Membership { network: label_name(network), ..Membership::default() }.labels("c")
         });
         for (key, value) in all.iter().flatten() {
             assert_eq!(overlay::pods::label_fault(key, value), None);

@@ -8,9 +8,6 @@
 // Clippy's test exemption covers only `#[test]` functions, not their helpers.
 #![allow(clippy::unwrap_used)]
 
-#[path = "common/cpu_time.rs"]
-mod cpu_time;
-
 use std::collections::BTreeSet;
 use std::fmt::Write as _;
 use std::fs;
@@ -21,6 +18,7 @@ use std::time::Duration;
 use conf::cluster::parse::parse;
 use conf::cluster::{Change, ClusterState, Delta, ObjectName, PodFact};
 use cpu_time::CpuTime;
+use test_support::cpu_time;
 use vswitch::mac::Mac;
 use vswitch::policy::{Established, PolicyTable};
 use vswitch::service::{Family, ServiceTable};

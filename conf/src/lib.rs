@@ -15,12 +15,8 @@
 //! [mod@reference] generates `docs/configuration.md` and `conf/examples/full.toml` from the same
 //! schema, which keeps the documentation in sync with the parser.
 
-pub mod cluster;
 mod error;
 mod node;
-pub mod source;
-mod suggest;
-pub mod text;
 
 use std::path::Path;
 
@@ -50,6 +46,8 @@ pub use node::sections::top::{NodeName, Seed};
 pub use node::sections::underlay::UnderlayConfig;
 pub use node::settings::Settings;
 pub use node::{NodeConfig, reference, schema};
+#[doc(inline)]
+pub use objects::{cluster, source, text};
 
 /// Default path of the configuration file.
 pub const DEFAULT_PATH: &str = "/etc/weft/weft.toml";
@@ -126,7 +124,7 @@ fn read(path: &Path) -> Result<String, Problem> {
             "check that this is the right file",
         ));
     }
-    text::decode(&bytes).map_err(|text::InvalidText { line, encoding }| {
+    text::decode(&bytes).map_err(|text::InvalidText { line, encoding, .. }| {
         let what = format!("is not {encoding}");
         Problem::at(line, what, "this line contains invalid bytes", "save the file as UTF-8")
     })

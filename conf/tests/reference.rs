@@ -12,7 +12,7 @@ fn assert_file_is(path: &str, expected: &str) {
     let found = std::fs::read_to_string(&path).unwrap_or_default();
     assert!(
         found == expected,
-        "{} does not match conf/src/node/schema.rs: run\n\
+        "{} does not match conf/src/node/sections: run\n\
          WEFT_WRITE_DOCS=1 cargo test -p conf --test reference\nand commit the result",
         path.display()
     );

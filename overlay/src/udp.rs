@@ -21,10 +21,8 @@ mod receive;
 mod send;
 mod sys;
 
-use std::hash::BuildHasher;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
-use std::os::fd::{AsFd, AsRawFd};
 
 use socket2::{SockAddr, Socket};
 
@@ -92,10 +90,11 @@ fn probe_segments(socket: &Socket) -> io::Result<usize> {
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
+    use std::net::Ipv4Addr;
+    use std::time::{Duration, Instant};
 
     use super::*;
-    use crate::send_offload::PAUSE_MIN;
+    use crate::send_offload::{PAUSE_MIN, SendOffload};
 
     const LOOPBACK: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);
 

@@ -1,57 +1,21 @@
 //! Test that the tunnel does not allocate after warm-up.
 
 #![allow(clippy::unwrap_used, clippy::cast_possible_truncation, reason = "test code")]
-#![allow(unsafe_code, reason = "counting allocations needs an unsafe `GlobalAlloc` impl")]
 
 mod common;
 
-use std::alloc::{GlobalAlloc, Layout, System};
-use std::cell::Cell;
 use std::net::SocketAddr;
 
 use common::{Bench, Flow, Kind, NODES, frame_of};
+use harness::{Counting, allocations};
 use overlay::encap::Transmit;
 use overlay::tunnel::source_of;
 use vswitch::frame::{Batch, Frame};
 use vswitch::port::{Context, NodeIx};
 use vswitch::wire;
 
-struct Counting;
-
-thread_local! {
-    static ALLOCATIONS: Cell<u64> = const { Cell::new(0) };
-}
-
-fn count() {
-    ALLOCATIONS.with(|allocations| allocations.set(allocations.get() + 1));
-}
-
-// SAFETY: every call is forwarded unchanged to the system allocator.
-unsafe impl GlobalAlloc for Counting {
-    unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
-        count();
-        // SAFETY: the caller upholds the same contract that `System` requires.
-        unsafe { System.alloc(layout) }
-    }
-
-    unsafe fn dealloc(&self, pointer: *mut u8, layout: Layout) {
-        // SAFETY: the caller upholds the same contract that `System` requires.
-        unsafe { System.dealloc(pointer, layout) }
-    }
-
-    unsafe fn realloc(&self, pointer: *mut u8, layout: Layout, size: usize) -> *mut u8 {
-        count();
-        // SAFETY: the caller upholds the same contract that `System` requires.
-        unsafe { System.realloc(pointer, layout, size) }
-    }
-}
-
 #[global_allocator]
 static ALLOCATOR: Counting = Counting;
-
-fn allocations() -> u64 {
-    ALLOCATIONS.with(Cell::get)
-}
 
 #[test]
 fn ten_thousand_frames_allocate_nothing() {

@@ -8,6 +8,8 @@ use std::time::Duration;
 use anyhow::Result;
 use cni::rpc::{Client, ClientError};
 use conf::source::Listing;
+use dns::report::{DnsAnswer, DnsStatus};
+use dns::stats::LogLine;
 use ipnetwork::IpNetwork;
 
 use crate::api::applied::{self, AppliedList, ApplyRequest, DeleteRequest, Outcome, Replication};
@@ -24,8 +26,6 @@ use crate::api::{
     CountersReport, LeasesReport, MapPod, NodeStatus, PodStatus, PoliciesReport, PortRequest,
     Status,
 };
-use crate::dns::report::{DnsAnswer, DnsStatus};
-use crate::dns::stats::LogLine;
 use crate::events::EventRecord;
 use crate::explain::{Explained, Query};
 use crate::policy::matrix::{Matrix, Probe};

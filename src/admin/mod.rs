@@ -20,8 +20,12 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::{delete, get, post};
 use axum::{Json, Router};
 use cni::rpc::{CniRequest, CniResponse};
+use dns::report::DnsAnswer;
+use dns::resolver::Resolver;
+use dns::stats::{LogLine, QueryLine};
 use futures_util::stream;
 use serde::Deserialize;
+use share::{LimitedListener, Limiter, Limits};
 use tokio::net::{TcpListener, UnixListener};
 use tokio::sync::broadcast::error::RecvError;
 use tokio::sync::{Notify, watch};
@@ -39,14 +43,10 @@ use crate::dns;
 use crate::api::policy::PolicyStatus;
 #[doc(hidden)]
 pub use crate::api::{self, capability, ipam, services};
-use crate::dns::report::DnsAnswer;
-use crate::dns::resolver::Resolver;
-use crate::dns::stats::{LogLine, QueryLine};
 use crate::explain::{self, Explained};
 use crate::networks::Footprint;
 use crate::policy::Evaluator;
 use crate::policy::matrix::{Matrix, Probe, ProbePort};
-use crate::share::{LimitedListener, Limiter, Limits};
 
 /// Limit on the connections to the metrics port, which every local user can reach.
 const METRICS_CONNECTIONS: Limits = Limits { all: 128, each: 128 };

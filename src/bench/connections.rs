@@ -13,7 +13,7 @@ const GREETING_LEN: usize = size_of::<Token>() + 1;
 
 /// The sending side of a connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Sender {
+pub(crate) enum Sender {
     Client,
     Server,
 }
@@ -28,7 +28,7 @@ impl Sender {
 }
 
 /// Connects to `address` for the measurement that `token` belongs to.
-pub(super) fn connect(address: SocketAddr, token: Token, sender: Sender) -> io::Result<TcpStream> {
+pub(crate) fn connect(address: SocketAddr, token: Token, sender: Sender) -> io::Result<TcpStream> {
     let mut stream = TcpStream::connect_timeout(&address, MESSAGE_LIMIT)?;
     stream.set_nodelay(true)?;
     let mut greeting = [0; GREETING_LEN];
@@ -39,7 +39,7 @@ pub(super) fn connect(address: SocketAddr, token: Token, sender: Sender) -> io::
 }
 
 /// Accepts the `wanted` number of connections per sender from the peer of `control`.
-pub(super) fn accept(
+pub(crate) fn accept(
     listener: &TcpListener,
     control: &Control,
     token: Token,
@@ -77,7 +77,7 @@ pub(super) fn accept(
 }
 
 /// Returns whether accept(2) can be retried: it also reports errors of pending connections.
-pub(super) fn is_transient(error: &io::Error) -> bool {
+pub(crate) fn is_transient(error: &io::Error) -> bool {
     matches!(
         error.kind(),
         io::ErrorKind::WouldBlock | io::ErrorKind::Interrupted | io::ErrorKind::ConnectionAborted

@@ -17,7 +17,7 @@ const CONNECT_LIMIT: Duration = Duration::from_millis(500);
 const BACKLOG: i32 = 4096;
 
 /// Starts a thread that repeatedly connects to `address` and closes the connection.
-pub(super) fn connect(group: &mut ThreadGroup, address: SocketAddr) -> io::Result<()> {
+pub(crate) fn connect(group: &mut ThreadGroup, address: SocketAddr) -> io::Result<()> {
     group.start(None, move |state| {
         while !state.is_stopped() {
             let counter = match connect_once(address) {
@@ -40,7 +40,7 @@ fn connect_once(address: SocketAddr) -> io::Result<()> {
 }
 
 /// Opens a listener on a free port of `local`.
-pub(super) fn listen(local: SocketAddr) -> io::Result<TcpListener> {
+pub(crate) fn listen(local: SocketAddr) -> io::Result<TcpListener> {
     let socket = Socket::new(Domain::for_address(local), Type::STREAM, None)?;
     socket.bind(&local.into())?;
     socket.listen(BACKLOG)?;
@@ -48,7 +48,7 @@ pub(super) fn listen(local: SocketAddr) -> io::Result<TcpListener> {
 }
 
 /// Starts a thread that accepts connections and closes them.
-pub(super) fn accept(group: &mut ThreadGroup, listener: TcpListener) -> io::Result<()> {
+pub(crate) fn accept(group: &mut ThreadGroup, listener: TcpListener) -> io::Result<()> {
     // The read timeout also applies to accept(2); see socket(7).
     SockRef::from(&listener).set_read_timeout(Some(STOP_CHECK_INTERVAL))?;
     group.start(None, move |state| {

@@ -29,38 +29,38 @@ use super::group::Sample;
 use super::{Plan, nanoseconds};
 
 /// Version of the control protocol and the traffic format.
-pub(super) const VERSION: u32 = 1;
+pub(crate) const VERSION: u32 = 1;
 
 /// Maximum message length. A [`Ready`](Answer::Ready) with all ports is under 1 KiB.
 const MESSAGE_LEN_MAX: usize = 4096;
 
 /// Timeout for a message that is due immediately. A saturated tunnel can delay it by seconds.
-pub(super) const MESSAGE_LIMIT: Duration = Duration::from_secs(10);
+pub(crate) const MESSAGE_LIMIT: Duration = Duration::from_secs(10);
 
 /// Proves that traffic belongs to a measurement.
-pub(super) type Token = [u8; 16];
+pub(crate) type Token = [u8; 16];
 
 /// The part of a request that is the same in all protocol versions.
 #[derive(Debug, Deserialize)]
-pub(super) struct Hello {
-    pub(super) version: u32,
+pub(crate) struct Hello {
+    pub(crate) version: u32,
 }
 
 /// The client's request for a measurement.
 #[derive(Debug, Serialize, Deserialize)]
-pub(super) struct Request {
-    pub(super) version: u32,
-    pub(super) plan: Plan,
+pub(crate) struct Request {
+    pub(crate) version: u32,
+    pub(crate) plan: Plan,
 }
 
 /// Sent by the client when it has finished measuring.
 #[derive(Debug, Serialize, Deserialize)]
-pub(super) struct Done {}
+pub(crate) struct Done {}
 
 /// A message from the server.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(tag = "answer", rename_all = "snake_case")]
-pub(super) enum Answer {
+pub(crate) enum Answer {
     /// The request is rejected. The format is the same in all protocol versions.
     Refused { why: String },
     /// The server is ready for traffic on these ports.
@@ -78,27 +78,27 @@ pub(super) enum Answer {
 
 /// The server's results. Fields that do not apply to a test are zero.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Report {
+pub(crate) struct Report {
     /// Bytes, or datagrams, received.
-    pub(super) received: u64,
+    pub(crate) received: u64,
     /// Length of the measured period.
     #[serde(rename = "elapsed_ns", with = "nanoseconds")]
-    pub(super) elapsed: Duration,
-    pub(super) retransmits: u64,
-    pub(super) out_of_order: u64,
+    pub(crate) elapsed: Duration,
+    pub(crate) retransmits: u64,
+    pub(crate) out_of_order: u64,
 }
 
 /// A cancellation signal that wakes all waiters.
 #[derive(Debug, Clone)]
-pub(super) struct Stop(Arc<OwnedFd>);
+pub(crate) struct Stop(Arc<OwnedFd>);
 
 impl Stop {
-    pub(super) fn new() -> io::Result<Self> {
+    pub(crate) fn new() -> io::Result<Self> {
         Ok(Self(Arc::new(eventfd(0, EventfdFlags::CLOEXEC | EventfdFlags::NONBLOCK)?)))
     }
 
     /// Sets the signal permanently.
-    pub(super) fn set(&self) {
+    pub(crate) fn set(&self) {
         // Fails only if the counter is full, in which case the signal is already set.
         let _ = rustix::io::write(&self.0, &1_u64.to_ne_bytes());
     }
@@ -106,7 +106,7 @@ impl Stop {
 
 /// The reason a wait ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Wake {
+pub(crate) enum Wake {
     /// The descriptor at this index is ready.
     Ready(usize),
     TimedOut,
@@ -114,7 +114,7 @@ pub(super) enum Wake {
 }
 
 /// Waits for one of `sources`, for `stop`, or for `until`.
-pub(super) fn wait(
+pub(crate) fn wait(
     sources: &[(&dyn AsFd, PollFlags)],
     stop: Option<&Stop>,
     until: Instant,
@@ -144,27 +144,27 @@ pub(super) fn wait(
 
 /// One end of a control connection. Every operation has a deadline.
 #[derive(Debug)]
-pub(super) struct Control {
+pub(crate) struct Control {
     stream: TcpStream,
     stop: Option<Stop>,
 }
 
 impl Control {
-    pub(super) fn new(stream: TcpStream, stop: Option<Stop>) -> io::Result<Self> {
+    pub(crate) fn new(stream: TcpStream, stop: Option<Stop>) -> io::Result<Self> {
         stream.set_nonblocking(true)?;
         stream.set_nodelay(true)?;
         Ok(Self { stream, stop })
     }
 
-    pub(super) fn stream(&self) -> &TcpStream {
+    pub(crate) fn stream(&self) -> &TcpStream {
         &self.stream
     }
 
-    pub(super) fn peer(&self) -> io::Result<IpAddr> {
+    pub(crate) fn peer(&self) -> io::Result<IpAddr> {
         Ok(self.stream.peer_addr()?.ip().to_canonical())
     }
 
-    pub(super) fn send(&mut self, message: &impl Serialize) -> io::Result<()> {
+    pub(crate) fn send(&mut self, message: &impl Serialize) -> io::Result<()> {
         let text = serde_json::to_vec(message)?;
         let len = u32::try_from(text.len()).map_err(io::Error::other)?;
         let bytes = [&len.to_be_bytes()[..], &text].concat();
@@ -179,12 +179,12 @@ impl Control {
         Ok(())
     }
 
-    pub(super) fn receive<T: DeserializeOwned>(&mut self, until: Instant) -> io::Result<T> {
+    pub(crate) fn receive<T: DeserializeOwned>(&mut self, until: Instant) -> io::Result<T> {
         parse(&self.receive_bytes(until)?)
     }
 
     /// Receives one message without parsing it.
-    pub(super) fn receive_bytes(&mut self, until: Instant) -> io::Result<Vec<u8>> {
+    pub(crate) fn receive_bytes(&mut self, until: Instant) -> io::Result<Vec<u8>> {
         let mut len = [0; 4];
         self.read_exact(&mut len, until)?;
         let len = usize::try_from(u32::from_be_bytes(len)).map_err(io::Error::other)?;
@@ -225,7 +225,7 @@ impl Control {
 
     /// Waits out the warm-up that began at `start`, then returns the increase of `sample` over the
     /// measured period and the length of that period.
-    pub(super) fn measure(
+    pub(crate) fn measure(
         &self,
         start: Instant,
         plan: &Plan,
@@ -240,12 +240,12 @@ impl Control {
     }
 
     /// Waits for `until`. Fails if the peer disconnects first.
-    pub(super) fn idle_until(&self, until: Instant) -> io::Result<()> {
+    pub(crate) fn idle_until(&self, until: Instant) -> io::Result<()> {
         self.wait_for(None, until).map(drop)
     }
 
     /// Returns whether the peer sends data or disconnects before `until`.
-    pub(super) fn has_message(&self, until: Instant) -> io::Result<bool> {
+    pub(crate) fn has_message(&self, until: Instant) -> io::Result<bool> {
         match wait(&[(&self.stream, PollFlags::IN)], self.stop.as_ref(), until)? {
             Wake::Ready(_) => Ok(true),
             Wake::TimedOut => Ok(false),
@@ -255,7 +255,7 @@ impl Control {
 
     /// Returns whether `source` becomes readable before `until`. Fails if the peer disconnects
     /// first.
-    pub(super) fn wait_for(&self, source: Option<&dyn AsFd>, until: Instant) -> io::Result<bool> {
+    pub(crate) fn wait_for(&self, source: Option<&dyn AsFd>, until: Instant) -> io::Result<bool> {
         // Check the deadline first: unrelated traffic can keep `source` readable forever.
         if Instant::now() >= until {
             return Ok(false);
@@ -272,7 +272,7 @@ impl Control {
     }
 }
 
-pub(super) fn parse<T: DeserializeOwned>(message: &[u8]) -> io::Result<T> {
+pub(crate) fn parse<T: DeserializeOwned>(message: &[u8]) -> io::Result<T> {
     serde_json::from_slice(message).map_err(|error| {
         io::Error::new(io::ErrorKind::InvalidData, format!("cannot parse message: {error}"))
     })

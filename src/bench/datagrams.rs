@@ -17,7 +17,7 @@ const RECEIVE_BUFFER: usize = 4 << 20;
 const GREETING_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Binds `count` receiving sockets to `local`.
-pub(super) fn bind(local: SocketAddr, count: u16) -> io::Result<Vec<UdpSocket>> {
+pub(crate) fn bind(local: SocketAddr, count: u16) -> io::Result<Vec<UdpSocket>> {
     let bind = |_| {
         let socket = UdpSocket::bind(local)?;
         let len = RECEIVE_BUFFER / usize::from(count.max(1));
@@ -31,7 +31,7 @@ pub(super) fn bind(local: SocketAddr, count: u16) -> io::Result<Vec<UdpSocket>> 
 }
 
 /// Opens a socket for datagrams to each of `addresses`.
-pub(super) fn open(addresses: &[SocketAddr]) -> io::Result<Vec<UdpSocket>> {
+pub(crate) fn open(addresses: &[SocketAddr]) -> io::Result<Vec<UdpSocket>> {
     let open = |address: &SocketAddr| {
         let any = match address {
             SocketAddr::V4(_) => SocketAddr::from(([0; 4], 0)),
@@ -45,7 +45,7 @@ pub(super) fn open(addresses: &[SocketAddr]) -> io::Result<Vec<UdpSocket>> {
 }
 
 /// Sends the token from each socket until the server responds, so that it learns their addresses.
-pub(super) fn greet(control: &Control, sockets: &[UdpSocket], token: Token) -> io::Result<()> {
+pub(crate) fn greet(control: &Control, sockets: &[UdpSocket], token: Token) -> io::Result<()> {
     let until = Instant::now() + MESSAGE_LIMIT;
     while Instant::now() < until {
         for socket in sockets {
@@ -64,7 +64,7 @@ pub(super) fn greet(control: &Control, sockets: &[UdpSocket], token: Token) -> i
 
 /// Waits for a greeting from the peer of `control` on every socket, and connects the socket to the
 /// greeting's source.
-pub(super) fn await_greetings(
+pub(crate) fn await_greetings(
     control: &Control,
     sockets: &[UdpSocket],
     token: Token,
@@ -97,7 +97,7 @@ pub(super) fn await_greetings(
 }
 
 /// Starts a thread that sends datagrams with `payload` bytes through `socket`.
-pub(super) fn send(group: &mut ThreadGroup, socket: UdpSocket, payload: u16) -> io::Result<()> {
+pub(crate) fn send(group: &mut ThreadGroup, socket: UdpSocket, payload: u16) -> io::Result<()> {
     socket.set_write_timeout(Some(STOP_CHECK_INTERVAL))?;
     group.start(None, move |state| {
         let mut burst = Burst::new(payload.into());
@@ -113,7 +113,7 @@ pub(super) fn send(group: &mut ThreadGroup, socket: UdpSocket, payload: u16) -> 
 }
 
 /// Starts a thread that counts the datagrams with up to `payload` bytes that `socket` receives.
-pub(super) fn receive(group: &mut ThreadGroup, socket: UdpSocket, payload: u16) -> io::Result<()> {
+pub(crate) fn receive(group: &mut ThreadGroup, socket: UdpSocket, payload: u16) -> io::Result<()> {
     socket.set_read_timeout(Some(STOP_CHECK_INTERVAL))?;
     group.start(None, move |state| {
         let mut burst = Burst::new(payload.into());
@@ -130,7 +130,7 @@ pub(super) fn receive(group: &mut ThreadGroup, socket: UdpSocket, payload: u16) 
 
 /// Returns whether the call can be retried: a queue is full or empty, or the kernel is reporting an
 /// ICMP error for an earlier datagram (ip(7), udp(7)).
-pub(super) fn is_retryable(error: &io::Error) -> bool {
+pub(crate) fn is_retryable(error: &io::Error) -> bool {
     matches!(
         error.kind(),
         io::ErrorKind::WouldBlock

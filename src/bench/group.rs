@@ -10,42 +10,42 @@ use std::time::Duration;
 use crossbeam::utils::CachePadded;
 
 /// Maximum time a thread may block before checking its stop flag.
-pub(super) const STOP_CHECK_INTERVAL: Duration = Duration::from_millis(100);
+pub(crate) const STOP_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 /// State shared between a thread and its owner.
 #[derive(Debug, Default)]
-pub(super) struct ThreadState {
+pub(crate) struct ThreadState {
     /// Bytes, datagrams or connections so far.
-    pub(super) done: AtomicU64,
+    pub(crate) done: AtomicU64,
     /// Failed operations so far.
-    pub(super) failed: AtomicU64,
+    pub(crate) failed: AtomicU64,
     stop: AtomicBool,
 }
 
 impl ThreadState {
     /// Returns whether the thread should exit.
-    pub(super) fn is_stopped(&self) -> bool {
+    pub(crate) fn is_stopped(&self) -> bool {
         self.stop.load(Ordering::Relaxed)
     }
 }
 
 /// A snapshot of the counters, summed over all threads.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(super) struct Sample {
-    pub(super) done: u64,
-    pub(super) failed: u64,
+pub(crate) struct Sample {
+    pub(crate) done: u64,
+    pub(crate) failed: u64,
 }
 
 impl Sample {
     /// Returns the increase since `earlier`.
-    pub(super) fn since(self, earlier: Self) -> Self {
+    pub(crate) fn since(self, earlier: Self) -> Self {
         Self { done: self.done - earlier.done, failed: self.failed - earlier.failed }
     }
 }
 
 /// A group of threads with the same role. Dropping it stops them.
 #[derive(Debug, Default)]
-pub(super) struct ThreadGroup {
+pub(crate) struct ThreadGroup {
     members: Vec<Member>,
 }
 
@@ -60,7 +60,7 @@ struct Member {
 impl ThreadGroup {
     /// Starts a thread for `work`, which must check [`ThreadState::is_stopped`] at least every
     /// [`STOP_CHECK_INTERVAL`] unless it is blocked on `stream`.
-    pub(super) fn start(
+    pub(crate) fn start(
         &mut self,
         stream: Option<Arc<TcpStream>>,
         work: impl FnOnce(&ThreadState) -> io::Result<()> + Send + 'static,
@@ -73,7 +73,7 @@ impl ThreadGroup {
         Ok(())
     }
 
-    pub(super) fn sample(&self) -> Sample {
+    pub(crate) fn sample(&self) -> Sample {
         self.members.iter().fold(Sample::default(), |sum, member| Sample {
             done: sum.done + member.state.done.load(Ordering::Relaxed),
             failed: sum.failed + member.state.failed.load(Ordering::Relaxed),
@@ -81,12 +81,12 @@ impl ThreadGroup {
     }
 
     /// Returns the connections of all threads.
-    pub(super) fn streams(&self) -> impl Iterator<Item = &TcpStream> {
+    pub(crate) fn streams(&self) -> impl Iterator<Item = &TcpStream> {
         self.members.iter().filter_map(|member| member.stream.as_deref())
     }
 
     /// Fails if a thread has exited before being stopped.
-    pub(super) fn check(&mut self) -> io::Result<()> {
+    pub(crate) fn check(&mut self) -> io::Result<()> {
         let Some(ix) = self.members.iter().position(|member| member.thread.is_finished()) else {
             return Ok(());
         };

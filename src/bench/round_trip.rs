@@ -30,7 +30,7 @@ const TIME_NS_MAX: u64 = 60_000_000_000;
 const DIGITS: u8 = 3;
 
 /// Measures over a TCP connection.
-pub(super) fn measure_tcp(
+pub(crate) fn measure_tcp(
     mut stream: &TcpStream,
     payload: u16,
     plan: &Plan,
@@ -52,7 +52,7 @@ pub(super) fn measure_tcp(
 }
 
 /// Measures with datagrams from a connected socket.
-pub(super) fn measure_udp(socket: &UdpSocket, payload: u16, plan: &Plan) -> io::Result<Outcome> {
+pub(crate) fn measure_udp(socket: &UdpSocket, payload: u16, plan: &Plan) -> io::Result<Outcome> {
     socket.set_read_timeout(Some(DATAGRAM_LIMIT))?;
     socket.set_write_timeout(Some(DATAGRAM_LIMIT))?;
     let mut request = vec![0x5a; payload.into()];
@@ -120,7 +120,7 @@ fn write_number(request: &mut [u8], number: u64) {
 }
 
 /// Starts a thread that echoes messages of `payload` bytes on `stream`.
-pub(super) fn echo_tcp(group: &mut ThreadGroup, stream: TcpStream, payload: u16) -> io::Result<()> {
+pub(crate) fn echo_tcp(group: &mut ThreadGroup, stream: TcpStream, payload: u16) -> io::Result<()> {
     stream.set_nodelay(true)?;
     let stream = prepare(stream)?;
     group.start(Some(Arc::clone(&stream)), move |state| {
@@ -134,7 +134,7 @@ pub(super) fn echo_tcp(group: &mut ThreadGroup, stream: TcpStream, payload: u16)
 }
 
 /// Starts a thread that echoes datagrams to the peer that `socket` is connected to.
-pub(super) fn echo_udp(group: &mut ThreadGroup, socket: UdpSocket) -> io::Result<()> {
+pub(crate) fn echo_udp(group: &mut ThreadGroup, socket: UdpSocket) -> io::Result<()> {
     socket.set_read_timeout(Some(STOP_CHECK_INTERVAL))?;
     socket.set_write_timeout(Some(STOP_CHECK_INTERVAL))?;
     group.start(None, move |state| {

@@ -15,7 +15,7 @@ use super::group::ThreadGroup;
 const CHUNK_LEN: usize = 128 * 1024;
 
 /// Starts a thread that writes to `stream` continuously.
-pub(super) fn send(group: &mut ThreadGroup, stream: TcpStream) -> io::Result<()> {
+pub(crate) fn send(group: &mut ThreadGroup, stream: TcpStream) -> io::Result<()> {
     let stream = prepare(stream)?;
     group.start(Some(Arc::clone(&stream)), move |state| {
         let chunk = vec![0x5a; CHUNK_LEN];
@@ -27,7 +27,7 @@ pub(super) fn send(group: &mut ThreadGroup, stream: TcpStream) -> io::Result<()>
 }
 
 /// Starts a thread that reads and discards data from `stream`.
-pub(super) fn receive(group: &mut ThreadGroup, stream: TcpStream) -> io::Result<()> {
+pub(crate) fn receive(group: &mut ThreadGroup, stream: TcpStream) -> io::Result<()> {
     let stream = prepare(stream)?;
     group.start(Some(Arc::clone(&stream)), move |state| {
         let mut chunk = vec![0; CHUNK_LEN];
@@ -43,7 +43,7 @@ pub(super) fn receive(group: &mut ThreadGroup, stream: TcpStream) -> io::Result<
 
 /// Makes `stream` blocking with no timeout, since its [`ThreadGroup`] shuts it down. Queued data is
 /// discarded on close so that it cannot disturb the next measurement.
-pub(super) fn prepare(stream: TcpStream) -> io::Result<Arc<TcpStream>> {
+pub(crate) fn prepare(stream: TcpStream) -> io::Result<Arc<TcpStream>> {
     stream.set_nonblocking(false)?;
     stream.set_read_timeout(None)?;
     stream.set_write_timeout(None)?;

@@ -10,15 +10,15 @@ use std::ptr;
 
 /// TCP counters over the lifetime of a set of connections.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(super) struct TcpCounts {
+pub(crate) struct TcpCounts {
     /// Retransmitted segments (`tcpi_total_retrans`).
-    pub(super) retransmits: u64,
+    pub(crate) retransmits: u64,
     /// Segments received out of order (`tcpi_rcv_ooopack`, Linux 5.4; 0 before).
-    pub(super) out_of_order: u64,
+    pub(crate) out_of_order: u64,
 }
 
 /// Sums the counters of `streams`.
-pub(super) fn tcp_counts<'a>(
+pub(crate) fn tcp_counts<'a>(
     streams: impl IntoIterator<Item = &'a TcpStream>,
 ) -> io::Result<TcpCounts> {
     let mut sum = TcpCounts::default();
@@ -56,7 +56,7 @@ fn tcp_info(stream: &TcpStream) -> io::Result<libc::tcp_info> {
 const BURST: libc::c_uint = 64;
 
 /// A batch of equally sized datagrams with arbitrary content, for one system call.
-pub(super) struct Burst {
+pub(crate) struct Burst {
     headers: Vec<libc::mmsghdr>,
     /// The iovec shared by all headers. Moving a `Vec` does not move its elements.
     _iovec: Vec<libc::iovec>,
@@ -65,7 +65,7 @@ pub(super) struct Burst {
 }
 
 impl Burst {
-    pub(super) fn new(len: usize) -> Self {
+    pub(crate) fn new(len: usize) -> Self {
         let mut buffer = vec![0x5a; len];
         let mut iovec =
             vec![libc::iovec { iov_base: buffer.as_mut_ptr().cast(), iov_len: buffer.len() }];
@@ -81,7 +81,7 @@ impl Burst {
     }
 
     /// Sends the batch on a connected socket and returns how many datagrams the kernel accepted.
-    pub(super) fn send(&mut self, socket: &UdpSocket) -> io::Result<u64> {
+    pub(crate) fn send(&mut self, socket: &UdpSocket) -> io::Result<u64> {
         // SAFETY: `headers` has `BURST` elements, and what they point to lives in `self`. The
         // kernel only reads that data and writes the headers.
         let sent =
@@ -90,7 +90,7 @@ impl Burst {
     }
 
     /// Waits for a datagram, reads all available ones into the same buffer and returns their count.
-    pub(super) fn receive(&mut self, socket: &UdpSocket) -> io::Result<u64> {
+    pub(crate) fn receive(&mut self, socket: &UdpSocket) -> io::Result<u64> {
         // SAFETY: as in `send`. The kernel writes at most `iov_len` bytes to the buffer, to which
         // no reference exists.
         let received = unsafe {

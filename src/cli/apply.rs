@@ -220,7 +220,7 @@ fn report(
 ) -> Result<()> {
     for Outcome { id, warnings, .. } in outcomes {
         warnings.iter().for_each(|warning| {
-            eprintln!("{}", escape_lines(&format!("warning: {id}: {warning}")))
+            eprintln!("{}", escape_lines(&format!("warning: {id}: {warning}")));
         });
     }
     let deadline = Instant::now() + Duration::from_secs(wait.timeout.into());

@@ -5,6 +5,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, bail};
+use bench::{self, DEFAULT_PORT, Direction, Outcome, Plan, Protocol, Server, Test};
 use clap::{Args, Subcommand, ValueEnum};
 use ipnetwork::IpNetwork;
 use serde::Serialize;
@@ -13,7 +14,6 @@ use super::args::{OutputArgs, TargetArgs};
 use super::table::Table;
 use super::text::join;
 use crate::api::NodeStatus;
-use crate::bench::{self, DEFAULT_PORT, Direction, Outcome, Plan, Protocol, Server, Test};
 use crate::lab::{self, Labs};
 
 /// Time before measurement starts, so that TCP leaves slow start and caches and neighbour tables

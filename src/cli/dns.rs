@@ -5,6 +5,8 @@ use std::path::Path;
 
 use anyhow::{Context, Result};
 use clap::{Args, Subcommand};
+use dns::report::{DnsAnswer, DnsRecord, DnsStatus};
+use dns::stats::{LogLine, Part, QueryLine};
 use jiff::tz::TimeZone;
 
 use super::args::{OutputArgs, TargetArgs, ViewArgs};
@@ -13,8 +15,6 @@ use super::offline::{OfflineArgs, configuration, warn_of_refused};
 use super::table::{Table, sanitize};
 use super::text::join;
 use crate::dns;
-use crate::dns::report::{DnsAnswer, DnsRecord, DnsStatus};
-use crate::dns::stats::{LogLine, Part, QueryLine};
 use crate::policy::{Manifests, read_with_replicas};
 
 /// Inspect and query the node's DNS server

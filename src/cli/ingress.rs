@@ -7,13 +7,13 @@ use std::process::ExitCode;
 
 use anyhow::{Context as _, Result};
 use clap::{Args, Subcommand};
+use proxy::explain::{Explanation, UrlQuery, Verdict};
+use proxy::report::{Finding, Report, Support};
 
 use super::args::OutputArgs;
 use super::offline::configuration;
 use super::table::{Table, sanitize};
-use crate::ingress::explain::{Explanation, UrlQuery, Verdict};
 use crate::ingress::process::{self, ServeArgs};
-use crate::ingress::report::{Finding, Report, Support};
 use crate::ingress::{Offline, RouteArgs, admin};
 
 /// Route HTTP and HTTPS requests to Services, and check Ingress manifests

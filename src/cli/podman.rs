@@ -20,12 +20,12 @@ use anyhow::{Context as _, Result, bail, ensure};
 use cni::error::Code;
 use cni::link::Netlink;
 use cni::plugin::{self, Outcome};
+use dns::upstream::ResolvConf;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
 use crate::admin::client::Admin;
 use crate::api::containers::{Container, PODMAN};
-use crate::dns::upstream::ResolvConf;
 use crate::host::{container_dns, nft};
 use crate::membership::Membership;
 

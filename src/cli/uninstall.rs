@@ -28,7 +28,7 @@ pub(super) fn run(arguments: &UninstallArgs, out: &mut impl Write) -> Result<()>
     let config = conf::load_settings(&arguments.config).map_err(|errors| anyhow!("{errors}"))?;
     let mut warnings = Vec::new();
     let problems = crate::uninstall::uninstall_node(&config, arguments.files, |warning| {
-        warnings.push(warning)
+        warnings.push(warning);
     });
     warnings.iter().try_for_each(|warning| writeln!(out, "warning: {warning}"))?;
     if problems.is_empty() {

@@ -11,6 +11,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
 use conf::cluster::{ClusterState, ObjectName, ServiceView};
+use dns::place;
 use ipnetwork::IpNetwork;
 use vswitch::service::{
     Family, Frontend, Protocol, ServiceError, ServicePort, ServiceTable, ServiceTableBuilder,
@@ -20,7 +21,6 @@ use super::endpoints::{NodeContext, service_ports};
 use super::exposure::{Exposed, Exposure};
 use super::host_ports::{Everywhere, HostPort, HostPortError, HostPorts, Owner, Reserved};
 use super::reserved::{self, Dependencies};
-use crate::dns::place;
 
 /// Identifies a frontend. Node ports have no address.
 type FrontendKey = (Option<IpAddr>, Family, Protocol, u16);

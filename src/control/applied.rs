@@ -419,3 +419,33 @@ impl AppliedObjects<'_> {
             .set_problem(Subject::Replication, (!lasting.is_empty()).then_some(problem));
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::control::test_parts::Parts;
+
+    #[test]
+    fn a_write_is_stored_and_advertised_unless_it_is_a_dry_run() {
+        let Parts { cx, node, cluster, .. } = &mut Parts::new("");
+        let mut objects = AppliedObjects {
+            applied: &mut Applied::default(),
+            cx,
+            cluster,
+            node,
+            gossip: node.map(),
+        };
+        for (dry_run, stored) in [(true, 0), (false, 1)] {
+            objects
+                .write_objects(vec![("Namespace//shop".to_owned(), Some("{}".to_owned()))], dry_run)
+                .unwrap();
+            assert_eq!(objects.cx.attributes.own.objects != 0, !dry_run);
+            *objects.applied = Applied::default();
+            objects.load(false).unwrap();
+            assert_eq!(
+                (objects.applied.files().len(), objects.applied.is_complete),
+                (stored, !dry_run)
+            );
+        }
+    }
+}

@@ -147,3 +147,26 @@ impl Bgp<'_> {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::control::test_parts::Parts;
+
+    #[test]
+    fn a_node_that_no_router_is_for_reports_it() {
+        let Parts { cx, node, cluster, .. } =
+            &mut Parts::new("[bgp]\nasn = 65000\nrouters = ['192.0.2.9 as 65001 for node n2']");
+        let mut bgp = Bgp { speaker: &Speaker::default(), cx, node, cluster };
+        bgp.maintain(false);
+        assert!(!bgp.cx.diagnostics.is_open(Subject::BgpSessions));
+        let routes = Routes {
+            underlay: [192, 0, 2, 1].into(),
+            prefixes: BTreeSet::new(),
+            routers: BTreeSet::new(),
+        };
+        bgp.speaker.routes.send_replace(Some(routes));
+        bgp.maintain(false);
+        assert!(bgp.cx.diagnostics.is_open(Subject::BgpSessions));
+    }
+}

@@ -43,6 +43,8 @@ mod report;
 mod saved_flows;
 mod shared;
 mod startup;
+#[cfg(test)]
+mod test_parts;
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -54,6 +56,8 @@ use conf::source::kubernetes::SharedObjects;
 use conf::source::kubernetes::snapshot::Snapshot;
 use conf::source::{Listing, SharedDirectory, Update};
 use conf::{NodeConfig, Settings};
+use dns::report::DnsStatus;
+use dns::resolver::Resolver;
 use ipam::{Ipam, Policy};
 use ipnetwork::IpNetwork;
 use overlay::agent::Sharing;
@@ -110,8 +114,6 @@ use crate::api::{
 pub use crate::compile::{
     self, endpoints, exposure, facts, host_ports, policies, ranges, services,
 };
-use crate::dns::report::DnsStatus;
-use crate::dns::resolver::Resolver;
 use crate::events::EventLog;
 use crate::explain::{Explained, Query};
 use crate::health_check::HealthChecks;

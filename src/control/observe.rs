@@ -355,3 +355,27 @@ impl Observation<'_> {
         Ok(watch)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::control::test_parts::Parts;
+
+    #[test]
+    fn a_node_watches_a_limited_number_of_probes() {
+        let Parts { cx, node, pods, .. } = &mut Parts::new("");
+        let origin = cx.identity.id;
+        let mut observation = Observation { observers: &mut Observers::default(), cx, node, pods };
+        let request = r#"{"Watch": {"id": 7, "port": 80, "pod": []}}"#;
+        let query = serde_json::from_str("{}").unwrap();
+        let captures =
+            Vec::from_iter((0..OBSERVERS_MAX).map(|_| observation.start_capture(&query).unwrap()));
+        assert!(observation.receive_message(origin, request).is_none());
+        drop(captures);
+        assert!(matches!(
+            observation.receive_message(origin, request),
+            Some(Message::Seen { id: 7, .. })
+        ));
+        assert!(observation.cx.dirty.tables);
+    }
+}

@@ -55,3 +55,24 @@ impl Prefixes<'_> {
         all.filter(|(prefix, _)| self.fault(*prefix).is_none()).collect()
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::control::test_parts::Parts;
+
+    #[test]
+    fn a_prefix_must_be_routable_and_outside_the_cluster() {
+        let Parts { cx, node, cluster, .. } = &Parts::new("");
+        let fault = |text: &str| Prefixes { cx, node, cluster }.fault(text.parse().unwrap());
+        assert_eq!(fault("192.0.2.0/24"), None);
+        for (prefix, why) in [
+            ("192.0.2.1/24", "host bits"),
+            ("64.0.0.0/7", "shorter"),
+            ("169.254.0.0/16", "not routable"),
+            ("10.244.1.0/24", "overlaps"),
+        ] {
+            assert!(fault(prefix).unwrap().contains(why), "{prefix}");
+        }
+    }
+}

@@ -161,3 +161,22 @@ impl Probes<'_> {
         all
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::control::test_parts::Parts;
+
+    #[test]
+    fn a_draining_pod_is_advertised_until_it_is_gone() {
+        let Parts { cx, node, cluster, pods, .. } = &mut Parts::new("");
+        let address = IpAddr::from([10, 244, 1, 2]);
+        let readiness = &mut Readiness { draining: [(address, 0)].into(), ..Readiness::default() };
+        let mut probes =
+            Probes { readiness, cx, cluster, node, pods, departures: &Departures::default() };
+        probes.apply();
+        assert_eq!(probes.cx.attributes.own.unready[&address], "it is stopping");
+        probes.select();
+        assert!(probes.unready().is_empty());
+    }
+}

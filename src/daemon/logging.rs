@@ -10,12 +10,17 @@ use tracing_subscriber::filter::LevelFilter;
 
 /// Log targets of earlier releases and their current names. A target is a module path, so moving a
 /// module that logs requires an entry here.
-const MOVED: [(&str, &str); 7] = [
+const MOVED: [(&str, &str); 12] = [
+    ("conf::source", "objects::source"),
+    ("weft::bench", "bench"),
     ("weft::control::fast_path", "weft::control::data_path"),
     ("weft::control::kernel_drops", "weft::host::tx_drops"),
     ("weft::control::services", "weft::compile::services"),
+    ("weft::dns", "dns"),
     ("weft::host::long_frames", "weft::host::big_tcp"),
     ("weft::host::ways", "weft::host::steering"),
+    ("weft::ingress::live", "proxy::live"),
+    ("weft::ingress::proxy", "proxy::server"),
     ("weft::kubernetes::cluster", "weft::daemon::cluster"),
     ("weft::kubernetes::writer", "weft::daemon::writer"),
 ];
@@ -78,7 +83,7 @@ impl<W: io::Write> io::Write for OneLine<W> {
     }
 }
 
-/// Appends directives so that a filter written for release 0.1.0 still selects the same messages.
+/// Appends directives so that a filter written for an earlier release still selects the same messages.
 fn with_current_targets(filter: &str) -> String {
     let directives: Vec<_> = filter.split(',').filter_map(parse_directive).collect();
     // As in `EnvFilter`, the longest matching prefix wins.
@@ -95,6 +100,12 @@ fn with_current_targets(filter: &str) -> String {
             && !is_explicit
         {
             let _ = write!(filter, ",{new}={level}");
+        }
+        for (target, level) in &directives {
+            if let Some(submodule) = target.strip_prefix(old).filter(|rest| rest.starts_with("::"))
+            {
+                let _ = write!(filter, ",{new}{submodule}={level}");
+            }
         }
     }
     // This mapping widens the target, so it only adds messages: silencing one former submodule
@@ -127,7 +138,12 @@ mod tests {
     fn released_targets_select_the_moved_modules() {
         let cases = [
             ("", ""),
-            ("info,overlay=debug,weft=trace", ""),
+            (
+                "info,overlay=debug,weft=trace",
+                ",bench=trace,dns=trace,proxy::live=trace,proxy::server=trace",
+            ),
+            ("info,weft::dns::udp=debug", ",dns::udp=debug"),
+            ("conf=debug", ",objects::source=debug"),
             ("weft::host=debug", ""),
             ("info,weft::host::ways=debug", ",weft::host::steering=debug"),
             ("info,weft::host::long_frames=off", ",weft::host::big_tcp=off"),
@@ -153,7 +169,12 @@ mod tests {
     #[test]
     fn every_current_target_is_a_module() {
         for (_, new) in MOVED {
-            let path = new.replacen("weft", "src", 1).replace("::", "/");
+            let path = match new.split_once("::") {
+                Some(("weft", module)) => format!("src/{module}"),
+                Some(("objects", module)) => format!("conf/objects/src/{module}"),
+                Some(_) | None => format!("src/{new}"),
+            }
+            .replace("::", "/");
             let path = Path::new(env!("CARGO_MANIFEST_DIR")).join(path);
             assert!(path.is_dir() || path.with_extension("rs").is_file(), "{new} has moved");
         }

@@ -8,12 +8,12 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result};
 use conf::DnsConfig;
+use dns::{self, Dns};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
 use crate::api::ProblemTopic;
 use crate::control::{SharedControl, Topic};
-use crate::dns::{self, Dns};
 use crate::host::local_sockets::DNS_PORT;
 
 /// Interval between attempts to bind a port that is in use.

@@ -49,10 +49,10 @@ impl Answer {
 
 /// An answer and its DNSSEC status.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Reply {
-    pub(super) answer: Answer,
+pub(crate) struct Reply {
+    pub(crate) answer: Answer,
     /// Whether an upstream validated every record (the AD bit).
-    pub(super) authentic: bool,
+    pub(crate) authentic: bool,
 }
 
 impl From<Answer> for Reply {

@@ -6,9 +6,9 @@ use std::time::{Duration, Instant};
 
 use hickory_proto::op::{Message, MessageType, OpCode, ResponseCode};
 use hickory_proto::rr::{Name, RData, Record, RecordType};
+use share::{Ledger, Ticket};
 
 use super::answer::{Answer, Reply};
-use crate::share::{Ledger, Ticket};
 
 /// Size of one unit of capacity, in bytes. A larger answer counts as several entries.
 const ENTRY_BYTES: usize = 1024;
@@ -89,7 +89,7 @@ impl Cache {
 
     /// Like [`Self::get`], and also returns the AD bit. A stale answer never has it, because its
     /// signatures may have expired.
-    pub(super) fn get_with_ad(&mut self, key: &Key, now: Instant) -> (Hit, bool) {
+    pub(crate) fn get_with_ad(&mut self, key: &Key, now: Instant) -> (Hit, bool) {
         let Some(entry) = self.entries.get_mut(key) else { return (Hit::Miss, false) };
         let age = now.saturating_duration_since(entry.stored);
         let Some(answer) = decode(&entry.encoded).filter(|_| age < entry.ttl + self.stale) else {
@@ -119,7 +119,7 @@ impl Cache {
     }
 
     /// Like [`Self::put`], with the AD bit and the client that the entry is charged to.
-    pub(super) fn put_for(&mut self, client: IpAddr, key: Key, reply: &Reply, now: Instant) {
+    pub(crate) fn put_for(&mut self, client: IpAddr, key: Key, reply: &Reply, now: Instant) {
         if ![ResponseCode::NoError, ResponseCode::NXDomain].contains(&reply.answer.rcode) {
             return;
         }
@@ -148,7 +148,7 @@ impl Cache {
     }
 
     /// Whether the cache is enabled and has no fresh answer for `key`. Does not count as a hit.
-    pub(super) fn lacks(&self, key: &Key, now: Instant) -> bool {
+    pub(crate) fn lacks(&self, key: &Key, now: Instant) -> bool {
         let expired = |entry: &Entry| now.saturating_duration_since(entry.stored) >= entry.ttl;
         self.capacity > 0 && self.entries.get(key).is_none_or(expired)
     }
@@ -195,7 +195,7 @@ fn decode(encoded: &[u8]) -> Option<Answer> {
 
 /// Limits the TTLs of an answer to a query of type `kind`, so that clients do not cache it for
 /// longer than this server would.
-pub(super) fn capped(answer: &Answer, kind: RecordType) -> Answer {
+pub(crate) fn capped(answer: &Answer, kind: RecordType) -> Answer {
     let mut answer = with_ttls(answer.clone(), |ttl| ttl.min(TTL_MAX_S));
     if is_negative(&answer, kind) {
         let limit =

@@ -54,7 +54,7 @@ pub enum Found {
 }
 
 impl ClusterZones {
-    pub(super) fn ttl(&self) -> u32 {
+    pub(crate) fn ttl(&self) -> u32 {
         self.ttl
     }
 

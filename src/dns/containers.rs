@@ -5,8 +5,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use conf::cluster::{ObjectName, PodView};
-
-use crate::membership::Membership;
+use objects::membership::Membership;
 
 /// The label in which Compose records a container's project.
 const PROJECT: &str = "com.docker.compose.project";
@@ -19,7 +18,7 @@ struct Container {
 }
 
 #[derive(Debug, Clone, Default)]
-pub(super) struct ContainerNames {
+pub(crate) struct ContainerNames {
     containers: HashMap<ObjectName, Container>,
     /// The containers with each network and name.
     named: HashMap<(String, String), BTreeMap<ObjectName, IpAddr>>,
@@ -45,7 +44,7 @@ impl Container {
 
 impl ContainerNames {
     /// Replaces or removes a pod.
-    pub(super) fn set(&mut self, id: &ObjectName, pod: Option<&PodView>) {
+    pub(crate) fn set(&mut self, id: &ObjectName, pod: Option<&PodView>) {
         for (name, _) in self.containers.remove(id).iter().flat_map(Container::names) {
             let holders = self.named.entry(name.clone()).or_default();
             holders.remove(id);
@@ -60,27 +59,27 @@ impl ContainerNames {
         self.containers.insert(id.clone(), container);
     }
 
-    pub(super) fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.containers.is_empty()
     }
 
-    pub(super) fn contains(&self, id: &ObjectName) -> bool {
+    pub(crate) fn contains(&self, id: &ObjectName) -> bool {
         self.containers.contains_key(id)
     }
 
-    pub(super) fn has_several_networks(&self, id: &ObjectName) -> bool {
+    pub(crate) fn has_several_networks(&self, id: &ObjectName) -> bool {
         self.containers.get(id).is_some_and(|container| container.networks.len() > 1)
     }
 
     /// Whether the pod is a container whose networks are all internal.
-    pub(super) fn is_confined(&self, id: &ObjectName) -> bool {
+    pub(crate) fn is_confined(&self, id: &ObjectName) -> bool {
         self.containers
             .get(id)
             .is_some_and(|container| container.networks.iter().all(|network| network.is_internal))
     }
 
     /// Whether both pods are containers, and share no network.
-    pub(super) fn are_apart(&self, one: &ObjectName, other: &ObjectName) -> bool {
+    pub(crate) fn are_apart(&self, one: &ObjectName, other: &ObjectName) -> bool {
         let (Some(one), Some(other)) = (self.containers.get(one), self.containers.get(other))
         else {
             return false;
@@ -94,7 +93,7 @@ impl ContainerNames {
     ///
     /// Containers of the client's own project hide those of others, and ready containers hide unready
     /// ones. Without any ready one the name still resolves, because a health check may depend on it.
-    pub(super) fn resolve(
+    pub(crate) fn resolve(
         &self,
         client: &ObjectName,
         name: &str,
@@ -124,7 +123,7 @@ impl ContainerNames {
     }
 
     /// Returns `NAME.NETWORK` for a container that shares a network with `client`.
-    pub(super) fn name_of(&self, client: &ObjectName, id: &ObjectName) -> Option<String> {
+    pub(crate) fn name_of(&self, client: &ObjectName, id: &ObjectName) -> Option<String> {
         let own = &self.containers.get(client)?.networks;
         let mut theirs = self.containers.get(id)?.networks.iter();
         let shared = theirs.find(|theirs| own.iter().any(|own| own.network == theirs.network))?;

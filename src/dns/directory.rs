@@ -92,12 +92,12 @@ pub struct Directory {
     /// Cluster IPs of the DNS Service.
     servers: Vec<IpAddr>,
     /// Whether pods resolve by name, which Kubernetes does not specify.
-    pub(super) has_pod_names: bool,
-    pub(super) containers: ContainerNames,
+    pub(crate) has_pod_names: bool,
+    pub(crate) containers: ContainerNames,
 }
 
 impl Directory {
-    pub(super) fn named_pod(&self, namespace: &str, name: &str) -> Option<&Pod> {
+    pub(crate) fn named_pod(&self, namespace: &str, name: &str) -> Option<&Pod> {
         self.pod(namespace, name).filter(|pod| self.has_pod_names && !pod.addresses.is_empty())
     }
 
@@ -146,13 +146,13 @@ impl Directory {
     }
 
     /// Publishes the endpoints of a Service that has a cluster IP, until it is next set.
-    pub(super) fn set_endpoints(&mut self, namespace: &str, name: &str, endpoints: Vec<Endpoint>) {
+    pub(crate) fn set_endpoints(&mut self, namespace: &str, name: &str, endpoints: Vec<Endpoint>) {
         let id = (namespace.to_ascii_lowercase(), name.to_ascii_lowercase());
         self.endpoints.insert(id, endpoints);
     }
 
     /// Returns the published endpoints of a Service. Both arguments must be lowercase.
-    pub(super) fn endpoints(&self, namespace: &str, name: &str) -> &[Endpoint] {
+    pub(crate) fn endpoints(&self, namespace: &str, name: &str) -> &[Endpoint] {
         if let Some(Target::Headless(endpoints)) = self.service(namespace, name) {
             return endpoints;
         }

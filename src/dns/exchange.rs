@@ -27,7 +27,7 @@ const RECEIVE_MAX: usize = 4096;
 ///
 /// # Errors
 /// If no response arrives in time, or if the response says nothing about the name.
-pub(super) async fn ask(
+pub(crate) async fn ask(
     server: SocketAddr,
     question: &Key,
     deadline: Instant,

@@ -23,7 +23,7 @@ const ATTEMPTS_MAX: usize = 3;
 
 /// Queries `servers` in order and returns the first answer with its source. Calls `failed` for each
 /// server that fails or is overtaken by a later one.
-pub(super) async fn ask(
+pub(crate) async fn ask(
     servers: Vec<SocketAddr>,
     question: &Key,
     mut failed: impl FnMut(SocketAddr, Fault),

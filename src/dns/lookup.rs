@@ -10,16 +10,16 @@ use super::failover;
 
 /// The cluster's DNS.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
-pub(crate) struct Resolver {
-    pub(crate) name_servers: Vec<SocketAddr>,
+pub struct Resolver {
+    pub name_servers: Vec<SocketAddr>,
     /// The cluster's domain. A proxy supervisor of release 0.1.1 leaves it out.
     #[serde(default)]
-    pub(crate) domain: Option<String>,
+    pub domain: Option<String>,
 }
 
 impl Resolver {
     /// Returns the addresses of a name, which may be `SERVICE.NAMESPACE` or end with `.svc`.
-    pub(crate) async fn addresses(&self, host: &str) -> Vec<IpAddr> {
+    pub async fn addresses(&self, host: &str) -> Vec<IpAddr> {
         for name in self.full_names(host) {
             let found = addresses(&name, &self.name_servers).await;
             if !found.is_empty() {

@@ -108,14 +108,14 @@ pub fn parse(bytes: &[u8]) -> Result<Request, Unanswerable> {
 }
 
 /// Whether the response to `request`, parsed from `bytes`, may have the AD bit (RFC 6840 §5.8).
-pub(super) fn accepts_ad(request: &Request, bytes: &[u8]) -> bool {
+pub(crate) fn accepts_ad(request: &Request, bytes: &[u8]) -> bool {
     let (at, mask) = AD_BIT;
     request.edns.is_some_and(|edns| edns.dnssec_ok)
         || bytes.get(at).is_some_and(|flags| flags & mask != 0)
 }
 
 /// Sets the AD bit in an encoded response.
-pub(super) fn set_ad(response: &mut [u8]) {
+pub(crate) fn set_ad(response: &mut [u8]) {
     let (at, mask) = AD_BIT;
     if let Some(flags) = response.get_mut(at) {
         *flags |= mask;

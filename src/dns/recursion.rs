@@ -7,13 +7,13 @@ use ipnetwork::IpNetwork;
 
 /// An allowlist of client addresses.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct Clients {
-    pub(crate) ranges: Vec<IpNetwork>,
-    pub(crate) hosts: HashSet<IpAddr>,
+pub struct Clients {
+    pub ranges: Vec<IpNetwork>,
+    pub hosts: HashSet<IpAddr>,
 }
 
 impl Clients {
-    pub(super) fn contains(&self, client: IpAddr) -> bool {
+    pub(crate) fn contains(&self, client: IpAddr) -> bool {
         client.is_loopback()
             || self.ranges.iter().any(|range| range.contains(client))
             || self.hosts.contains(&client)

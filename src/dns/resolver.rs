@@ -13,6 +13,7 @@ use hickory_proto::op::ResponseCode;
 use hickory_proto::rr::{Name, RecordType};
 use ipnetwork::IpNetwork;
 use jiff::Timestamp;
+use share::{Limiter, Limits, Permit};
 use tokio::sync::watch;
 use tokio::time::timeout;
 
@@ -26,7 +27,6 @@ use super::recursion::Clients;
 use super::stats::{CountedZone, Part, QueryLine, Stats, code_name, count};
 use super::upstream::{Fault, ServerStatus, Upstreams};
 use super::{exchange, failover};
-use crate::share::{Limiter, Limits, Permit};
 
 /// Maximum length of a CNAME chain.
 const ALIASES_MAX: usize = 8;
@@ -123,7 +123,8 @@ impl Resolver {
     }
 
     /// Restricts external names to `clients`. Other clients get only the local zones.
-    pub(crate) fn restrict_recursion(&self, clients: Clients) {
+    #[doc(hidden)]
+    pub fn restrict_recursion(&self, clients: Clients) {
         self.recursion.store(Some(Arc::new(clients)));
     }
 
@@ -176,7 +177,7 @@ impl Resolver {
     }
 
     /// Like [`Self::answer_now`], with the AD bit.
-    pub(super) fn reply_now(
+    pub(crate) fn reply_now(
         self: &Arc<Self>,
         request: &Request,
         client: IpAddr,
@@ -225,7 +226,7 @@ impl Resolver {
     }
 
     /// Like [`Self::answer`], with the AD bit.
-    pub(super) async fn reply(
+    pub(crate) async fn reply(
         self: &Arc<Self>,
         request: &Request,
         client: IpAddr,

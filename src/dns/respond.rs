@@ -8,10 +8,10 @@ use super::resolver::Resolver;
 use super::stats::count;
 
 /// Maximum request size in bytes, enough for a name and some EDNS options.
-pub(super) const REQUEST_MAX: usize = 4096;
+pub(crate) const REQUEST_MAX: usize = 4096;
 
 /// Encodes a reply with the transport's `respond` function.
-pub(super) fn encode(
+pub(crate) fn encode(
     respond: fn(&Request, &Answer) -> Vec<u8>,
     request: &Request,
     reply: &Reply,
@@ -25,7 +25,7 @@ pub(super) fn encode(
 }
 
 /// Counts an invalid request and returns the error response, if one is due.
-pub(super) fn refusal(resolver: &Resolver, why: &Unanswerable, began: Instant) -> Option<Vec<u8>> {
+pub(crate) fn refusal(resolver: &Resolver, why: &Unanswerable, began: Instant) -> Option<Vec<u8>> {
     match why {
         Unanswerable::Silent => {
             count(&resolver.stats().ignored);
@@ -39,7 +39,7 @@ pub(super) fn refusal(resolver: &Resolver, why: &Unanswerable, began: Instant) -
 }
 
 /// Rotates address records to spread the load from clients that use the first one.
-pub(super) fn rotated(mut answer: Answer, by: u16) -> Answer {
+pub(crate) fn rotated(mut answer: Answer, by: u16) -> Answer {
     let first = answer.answers.first().map(|record| (record.record_type(), record.name.clone()));
     let alike = |record: &hickory_proto::rr::Record| {
         first.as_ref().is_some_and(|(kind, name)| {

@@ -17,7 +17,7 @@ use super::{tcp, udp};
 const RECEIVE_BUFFER: usize = 8 << 20;
 
 /// Serves UDP and TCP on `at` until `stop` is set.
-pub(super) fn serve(
+pub(crate) fn serve(
     at: SocketAddr,
     resolver: &Arc<Resolver>,
     stop: &watch::Receiver<bool>,

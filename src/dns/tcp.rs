@@ -5,6 +5,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use share::{Limiter, Limits, Permit, Revocation};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::tcp::{ReadHalf, WriteHalf};
 use tokio::net::{TcpListener, TcpStream};
@@ -16,7 +17,6 @@ use super::message;
 use super::resolver::Resolver;
 use super::respond::{REQUEST_MAX, encode, refusal};
 use super::stats::count;
-use crate::share::{Limiter, Limits, Permit, Revocation};
 
 /// Idle timeout (RFC 7766 §6.2.3 leaves the value to the server).
 const IDLE_MAX: Duration = Duration::from_secs(10);
@@ -37,7 +37,7 @@ const PIPELINE_MAX: usize = 16;
 /// An encoded response with its share of [`UNREAD`], or `None` if it did not get one.
 type Response = Option<(Vec<u8>, Permit)>;
 
-pub(super) async fn serve(
+pub(crate) async fn serve(
     listener: TcpListener,
     resolver: Arc<Resolver>,
     mut stop: watch::Receiver<bool>,

@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 
 use hickory_proto::op::ResponseCode;
 use rustix::net::{RecvFlags, SendFlags};
+use share::{Ledger, Limiter, Limits};
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 
@@ -18,7 +19,6 @@ use super::message::{self, Request};
 use super::resolver::Resolver;
 use super::respond::{REQUEST_MAX, encode, refusal};
 use super::stats::{Part, count};
-use crate::share::{Ledger, Limiter, Limits};
 
 /// Limits on queued requests, in bytes.
 const QUEUE: Limits = Limits { all: 4 << 20, each: 1 << 20 };
@@ -43,7 +43,7 @@ struct Datagram {
 }
 
 /// Serves on the calling thread. Only queries that need an upstream move to the runtime.
-pub(super) fn serve(
+pub(crate) fn serve(
     socket: &Arc<UdpSocket>,
     resolver: &Arc<Resolver>,
     runtime: &Handle,

@@ -44,7 +44,7 @@ impl Server {
 
 /// The reason a query to one server failed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Fault {
+pub(crate) enum Fault {
     /// No response arrived in time.
     Timeout,
     /// The response was an error, such as SERVFAIL or REFUSED, or was unusable.
@@ -132,7 +132,7 @@ impl Upstreams {
     }
 
     /// Records a failed query for `name`.
-    pub(super) fn failed_for(
+    pub(crate) fn failed_for(
         &mut self,
         address: SocketAddr,
         name: &Name,

@@ -12,6 +12,10 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use cni::netns;
+use dns::answer::Answer;
+use dns::message::{self, Request};
+use dns::resolver::Resolver;
+use dns::{PORT, stats};
 use hickory_proto::op::{Message, ResponseCode};
 use socket2::{Domain, Socket, Type};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -22,10 +26,6 @@ use tokio::time::{MissedTickBehavior, interval, timeout};
 
 use super::engine::Engine;
 use crate::control::{DockerEndpoint, SharedControl};
-use crate::dns::answer::Answer;
-use crate::dns::message::{self, Request};
-use crate::dns::resolver::Resolver;
-use crate::dns::{PORT, stats};
 use crate::host::container_dns::{self, EMBEDDED, FORWARDER, INTERCEPTION_TIMEOUT};
 
 /// Maximum number of queries and connections in progress per container.

@@ -9,6 +9,7 @@ use std::sync::Arc;
 
 use conf::NodeConfig;
 use conf::cluster::{ClusterState, ObjectName, PodView, ServiceView};
+use dns::place;
 use ipnetwork::IpNetwork;
 use overlay::pods::PodMap;
 use overlay::subnet::SubnetMap;
@@ -22,7 +23,6 @@ use crate::compile::primary_addresses;
 use crate::compile::services::ServiceTables;
 use crate::compile::{self, Inputs, Pod};
 use crate::compile::{ranges, reserved};
-use crate::dns::place;
 
 #[doc(hidden)]
 pub use self::Topology as World;

@@ -18,13 +18,12 @@ use axum::http::{HeaderName, StatusCode, Uri, header};
 use axum::response::{IntoResponse, Response};
 use conf::cluster::ObjectName;
 use jiff::Timestamp;
+use share::{LimitedListener, Limiter, Limits};
 use socket2::{Domain, Protocol, Socket, Type};
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::sleep;
-
-use crate::share::{LimitedListener, Limiter, Limits};
 
 /// The state reported on one Service's health check port.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -31,7 +31,7 @@ impl HostPortRange {
                 Some(Self(at, of, _, last))
                     if (*at, *of) == (address, protocol) && port - *last == 1 =>
                 {
-                    *last = port
+                    *last = port;
                 }
                 Some(_) | None => ranges.push(Self(address, protocol, port, port)),
             }

@@ -159,7 +159,7 @@ impl Ruleset<'_> {
                 let _ = writeln!(
                     text,
                     "\t\t{family} {dns_end}addr {address} udp {dns_end}port {} notrack",
-                    crate::dns::PORT
+                    dns::PORT
                 );
                 // Every node has this address and lists it in its multihomed SCTP associations. A
                 // peer's packet to it would reach the wrong node, which would abort the

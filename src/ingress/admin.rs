@@ -15,11 +15,11 @@ use prometheus_client::collector::Collector;
 use prometheus_client::encoding::{DescriptorEncoder, NoLabelSet};
 use prometheus_client::metrics::MetricType;
 use prometheus_client::registry::Registry;
+use proxy::explain::{self, Explanation, UrlQuery};
+use proxy::live::Live;
+use proxy::report::Report;
+use proxy::server::stats::{DURATION_BOUNDS_MS, FAILURES, Stats};
 
-use super::explain::{self, Explanation, UrlQuery};
-use super::live::Live;
-use super::proxy::stats::{DURATION_BOUNDS_MS, FAILURES, Stats};
-use super::report::Report;
 use crate::admin::metrics::Writer;
 
 pub(crate) const DEFAULT_SOCKET: &str = "/run/weft-ingress/admin.sock";
@@ -109,14 +109,11 @@ impl Collector for Metrics {
         let labels = |route: &str, class: usize| {
             [("route", route.to_owned()), ("status", format!("{}xx", class + 1))]
         };
-        let policies = compiled.served().map(|served| served.source.policy());
-        let fallback = compiled.table.fallback.iter().map(|route| &route.policy);
-        let routed = policies.chain(fallback).flat_map(|policy| {
-            let counts =
-                policy.responses.iter().map(|count| count.load(Ordering::Relaxed)).enumerate();
+        let routed = compiled.responses().flat_map(|(route, responses)| {
+            let counts = responses.iter().map(|count| count.load(Ordering::Relaxed)).enumerate();
             counts
                 .filter(|(_, count)| *count > 0)
-                .map(|(class, count)| (labels(&policy.name, class), count))
+                .map(|(class, count)| (labels(route, class), count))
         });
         let unrouted =
             (1..5).map(|class| (labels("", class), self.sum(|stats| &stats.unrouted[class])));
@@ -148,7 +145,7 @@ impl Collector for Metrics {
         out.gauge(
             "weft_ingress_routes",
             "Routes in the table",
-            compiled.table.routes().count() as f64,
+            compiled.table.route_count() as f64,
         )?;
         out.gauges(
             "weft_ingress_certificate_expiry_timestamp_seconds",

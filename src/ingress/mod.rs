@@ -1,26 +1,14 @@
-//! The Ingress controller and its HTTP proxy, which run as `weft ingress serve`.
+//! `weft ingress serve`: the process around the [`proxy`] crate.
 //!
 //! | module | purpose |
 //! | --- | --- |
-//! | [`message`] | HTTP messages and their HTTP/1 encoding |
-//! | [`routing`] | the route table and the decisions for a request |
-//! | [`translate`] | Ingress objects and annotations, compiled into that table |
-//! | [`live`] | the current table |
 //! | [`source`] | objects from manifests or from the API server |
-//! | [`proxy`] | connections, requests and backends |
-//! | [`report`], [`explain`], [`admin`] | `check`, `list`, `explain --url` and metrics |
+//! | [`admin`] | the admin socket and metrics |
 //! | [`process`] | startup, the supervisor and shutdown |
 
 pub(crate) mod admin;
-pub(crate) mod explain;
-mod live;
-mod message;
 pub(crate) mod process;
-mod proxy;
-pub(crate) mod report;
-mod routing;
 mod source;
-mod translate;
 
 use std::path::Path;
 
@@ -28,15 +16,15 @@ use conf::NodeConfig;
 use conf::cluster::ClusterState;
 use conf::source::scan::Found;
 use conf::source::scan_loop::Scan;
+use proxy::explain::{self, Explanation, UrlQuery};
+use proxy::report::Report;
+use proxy::translate::{Compiled, Compiler, NO_ENDPOINT, Options};
 
-use self::explain::{Explanation, UrlQuery};
-#[doc(hidden)]
-pub use self::message::check::check_parsers;
 pub(crate) use self::process::RouteArgs;
-use self::report::Report;
 use self::source::manifests::Manifests;
-use self::translate::{Compiled, Compiler, NO_ENDPOINT, Options};
 use crate::policy::{Pods, read_manifests};
+#[doc(hidden)]
+pub use proxy::check_parsers;
 
 /// The routes of a manifest directory, without a running proxy.
 #[derive(Debug)]

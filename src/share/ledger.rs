@@ -5,7 +5,7 @@ use std::net::IpAddr;
 
 /// The items that clients hold, such as queued requests, cache entries or connections.
 #[derive(Debug)]
-pub(crate) struct Ledger<T> {
+pub struct Ledger<T> {
     accounts: HashMap<IpAddr, Account<T>>,
     /// The clients, ordered by [`Account::rank`].
     ranking: BTreeSet<(Rank, IpAddr)>,
@@ -31,8 +31,9 @@ impl<T> Account<T> {
 
 /// Identifies an item in a [`Ledger`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Ticket {
-    pub(crate) client: IpAddr,
+pub struct Ticket {
+    /// The client that holds it.
+    pub client: IpAddr,
     serial: u64,
 }
 
@@ -44,7 +45,7 @@ impl<T> Default for Ledger<T> {
 
 impl<T> Ledger<T> {
     /// Adds the newest item of `client`.
-    pub(crate) fn push(&mut self, client: IpAddr, weight: usize, item: T) -> Ticket {
+    pub fn push(&mut self, client: IpAddr, weight: usize, item: T) -> Ticket {
         let serial = self.next_serial;
         self.next_serial += 1;
         self.total += weight;
@@ -56,7 +57,7 @@ impl<T> Ledger<T> {
     }
 
     /// Removes an item, unless it is already gone.
-    pub(crate) fn remove(&mut self, ticket: Ticket) -> Option<T> {
+    pub fn remove(&mut self, ticket: Ticket) -> Option<T> {
         let (weight, item) = self.edit(ticket.client, |account| {
             account.items.remove(&ticket.serial).inspect(|(weight, _)| account.weight -= weight)
         })?;
@@ -65,28 +66,30 @@ impl<T> Ledger<T> {
     }
 
     /// Removes the oldest item of the lightest client: the next one to serve.
-    pub(crate) fn pop_lightest(&mut self) -> Option<T> {
+    pub fn pop_lightest(&mut self) -> Option<T> {
         let ((_, serial), client) = *self.ranking.first()?;
         self.remove(Ticket { client, serial })
     }
 
     /// Removes the oldest item of the heaviest client: the next one to evict.
-    pub(crate) fn pop_heaviest(&mut self) -> Option<T> {
+    pub fn pop_heaviest(&mut self) -> Option<T> {
         let lowest = ((self.heaviest_weight(), 0), IpAddr::from([0; 4]));
         let ((_, serial), client) = *self.ranking.range(lowest..).next()?;
         self.remove(Ticket { client, serial })
     }
 
     /// Returns the weight of all items.
-    pub(crate) fn total(&self) -> usize {
+    pub fn total(&self) -> usize {
         self.total
     }
 
-    pub(crate) fn weight_of(&self, client: IpAddr) -> usize {
+    /// Returns how much of the resource `client` holds.
+    pub fn weight_of(&self, client: IpAddr) -> usize {
         self.accounts.get(&client).map_or(0, |account| account.weight)
     }
 
-    pub(crate) fn heaviest_weight(&self) -> usize {
+    /// Returns the most that any client holds.
+    pub fn heaviest_weight(&self) -> usize {
         self.ranking.last().map_or(0, |((weight, _), _)| *weight)
     }
 

@@ -9,20 +9,20 @@ use super::ledger::{Ledger, Ticket};
 
 /// Maximum weights, in a unit of the caller's choice.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Limits {
+pub struct Limits {
     /// For all clients together.
-    pub(crate) all: usize,
+    pub all: usize,
     /// For one client.
-    pub(crate) each: usize,
+    pub each: usize,
 }
 
 /// The signal that one of a task's permits was revoked. The task must then release its resources.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Revocation(watch::Sender<bool>);
+pub struct Revocation(watch::Sender<bool>);
 
 impl Revocation {
     /// Completes when a permit is revoked.
-    pub(crate) fn wait(&self) -> impl Future<Output = ()> + Send + use<> {
+    pub fn wait(&self) -> impl Future<Output = ()> + Send + use<> {
         let signal = self.0.clone();
         async move {
             // This cannot fail while `signal` exists.
@@ -33,32 +33,34 @@ impl Revocation {
 
 /// Tracks the permits of each client.
 #[derive(Debug)]
-pub(crate) struct Limiter {
+pub struct Limiter {
     limits: Limits,
     permits: Mutex<Ledger<Revocation>>,
 }
 
 /// A share of the resource, released on drop.
 #[derive(Debug)]
-pub(crate) struct Permit {
+pub struct Permit {
     limiter: Arc<Limiter>,
     ticket: Ticket,
-    pub(crate) revocation: Revocation,
+    /// Tells the holder when a lighter client has taken its place.
+    pub revocation: Revocation,
 }
 
 impl Limiter {
-    pub(crate) fn new(limits: Limits) -> Arc<Self> {
+    /// Creates a limiter without permits.
+    pub fn new(limits: Limits) -> Arc<Self> {
         Arc::new(Self { limits, permits: Mutex::default() })
     }
 
     /// Acquires one unit for a new task; see [`Limiter::take_for`].
-    pub(crate) fn take(self: &Arc<Self>, client: IpAddr) -> Option<Permit> {
+    pub fn take(self: &Arc<Self>, client: IpAddr) -> Option<Permit> {
         self.take_for(client, 1, Revocation::default)
     }
 
     /// Acquires `weight` units, revoking permits of heavier clients if necessary. Returns `None` if
     /// the client is at its own limit, or if it is the heaviest and there is no room.
-    pub(crate) fn take_for(
+    pub fn take_for(
         self: &Arc<Self>,
         client: IpAddr,
         weight: usize,
@@ -73,12 +75,12 @@ impl Limiter {
 
     /// Acquires one unit in any case, revoking the heaviest client's oldest permit if necessary.
     /// This suits clients that share an address: idle ones cannot lock out a new one.
-    pub(crate) fn displace(self: &Arc<Self>, client: IpAddr) -> Permit {
+    pub fn displace(self: &Arc<Self>, client: IpAddr) -> Permit {
         self.grant(self.permits(), client, 1, Revocation::default())
     }
 
     /// Returns the weight of all permits.
-    pub(crate) fn total(&self) -> usize {
+    pub fn total(&self) -> usize {
         self.permits().total()
     }
 
@@ -105,7 +107,8 @@ impl Limiter {
 }
 
 impl Permit {
-    pub(crate) fn client(&self) -> IpAddr {
+    /// Returns the client that holds the permit.
+    pub fn client(&self) -> IpAddr {
         self.ticket.client
     }
 }

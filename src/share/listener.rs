@@ -25,7 +25,7 @@ const REQUEST_MAX: usize = 16 << 10;
 
 /// A listener that always accepts. At the limit it closes the heaviest client's oldest connection.
 #[derive(Debug)]
-pub(crate) struct LimitedListener {
+pub struct LimitedListener {
     listener: TcpListener,
     connections: Arc<Limiter>,
     idle_max: Duration,
@@ -33,7 +33,7 @@ pub(crate) struct LimitedListener {
 
 impl LimitedListener {
     /// Several listeners may share `connections`.
-    pub(crate) fn new(listener: TcpListener, connections: Arc<Limiter>) -> Self {
+    pub fn new(listener: TcpListener, connections: Arc<Limiter>) -> Self {
         Self { listener, connections, idle_max: IDLE_MAX }
     }
 }
@@ -64,7 +64,8 @@ impl Listener for LimitedListener {
 }
 
 /// A connection whose reads and writes fail once it exceeds a limit, so that the server closes it.
-pub(crate) struct Connection {
+#[expect(missing_debug_implementations, reason = "a boxed future has none")]
+pub struct Connection {
     stream: TcpStream,
     idle_max: Duration,
     deadline: Pin<Box<Sleep>>,
@@ -133,7 +134,7 @@ mod tests {
     use tokio::time::timeout;
 
     use super::*;
-    use crate::share::Limits;
+    use crate::Limits;
 
     async fn serve(idle_max: Duration) -> SocketAddr {
         let listener = TcpListener::bind(("127.0.0.1", 0)).await.unwrap();

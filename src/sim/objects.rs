@@ -6,6 +6,8 @@ use std::time::Instant;
 
 use conf::NodeConfig;
 use conf::cluster::{Change, ClusterState};
+use dns::resolver::Resolver;
+use dns::{self, message, names};
 use ipnetwork::IpNetwork;
 use overlay::gossip::Gossip;
 use overlay::pods::LocalPod;
@@ -17,8 +19,6 @@ use crate::compile::facts::Facts;
 use crate::compile::policies::{PolicyTables, Scope};
 use crate::compile::services::ServiceTables;
 use crate::compile::{policy_mode, primary_addresses};
-use crate::dns::resolver::Resolver;
-use crate::dns::{self, message, names};
 
 #[derive(Debug)]
 pub(super) struct Objects {

@@ -8,8 +8,8 @@ use std::io::{BufRead, BufReader};
 use std::os::unix::fs::symlink;
 use std::path::Path;
 use std::process::{Child, Command, Output, Stdio};
-use std::time::{Duration, Instant};
 
+use harness::eventually;
 use harness::{Missing, find, skip};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
@@ -59,21 +59,6 @@ fn processes_of(labs: &Path) -> Vec<String> {
         .map(|bytes| String::from_utf8_lossy(&bytes).replace('\0', " "))
         .filter(|line| line.contains(&text))
         .collect()
-}
-
-#[track_caller]
-fn eventually(what: &str, mut holds: impl FnMut() -> bool) {
-    let deadline = Instant::now() + Duration::from_secs(20);
-    while !holds() {
-        assert!(Instant::now() < deadline, "not within 20 s: {what}");
-        pause();
-    }
-}
-
-/// Sleeps between polls of another process's state.
-#[allow(clippy::disallowed_methods)]
-fn pause() {
-    std::thread::sleep(Duration::from_millis(20));
 }
 
 fn stdout(output: &Output) -> String {

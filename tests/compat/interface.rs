@@ -144,7 +144,7 @@ fn admin_responses_load_completely() {
     // The remaining functions only select the response type.
     check::<Footprint>("/v1/network", |_| unreachable!());
     check::<admin::services::FlowsReport>("/v1/flows", |_| unreachable!());
-    check::<weft::dns::report::DnsAnswer>("/v1/dns/query", |_| unreachable!());
+    check::<dns::report::DnsAnswer>("/v1/dns/query", |_| unreachable!());
     check::<weft::explain::Explained>("/v1/explain", |_| unreachable!());
     check::<weft::policy::matrix::Matrix>("/v1/policy/matrix", |_| unreachable!());
 }

@@ -17,7 +17,7 @@ struct Layers {
 const WEFT: Layers = Layers {
     source: "src",
     modules: &[
-        "membership peer_capabilities share",
+        "membership peer_capabilities",
         "announce api bench dns events flannel health_check kubernetes networks reload",
         "applied bgp compile segments",
         "host policy",
@@ -29,6 +29,12 @@ const WEFT: Layers = Layers {
         "ingress",
         "cli",
     ],
+    mutual: 0,
+};
+
+const PROXY: Layers = Layers {
+    source: "src/proxy",
+    modules: &["message", "routing", "translate", "live report", "explain server"],
     mutual: 0,
 };
 
@@ -62,7 +68,9 @@ impl Layers {
             let mut module: Vec<_> = path.iter().map(|part| part.to_str().unwrap()).collect();
             module.pop_if(|name| *name == "mod");
             let (from, file_name) = (module[0], relative.display());
-            if ["lib", "bin"].contains(&from) || module.contains(&"tests") {
+            // Cargo checks the dependencies between crates.
+            let is_crate = root.join(from).join("Cargo.toml").exists();
+            if is_crate || ["lib", "bin"].contains(&from) || module.contains(&"tests") {
                 continue;
             }
             if self.of(from).is_none() {
@@ -76,7 +84,7 @@ impl Layers {
                 }
             }
         }
-        assert!(import_count > 50, "the scan found only {import_count} imports");
+        assert!(import_count > 30, "the scan found only {import_count} imports");
         violations
     }
 }
@@ -158,6 +166,12 @@ fn imports(source: &str, depth: usize) -> BTreeSet<String> {
 #[test]
 fn weft_imports_only_lower_layers() {
     let violations = WEFT.violations();
+    assert!(violations.is_empty(), "{violations:#?}");
+}
+
+#[test]
+fn the_proxy_imports_only_lower_layers() {
+    let violations = PROXY.violations();
     assert!(violations.is_empty(), "{violations:#?}");
 }
 

@@ -9,9 +9,6 @@
 #[macro_use]
 extern crate harness;
 
-#[path = "../common/mod.rs"]
-mod common;
-
 mod api;
 mod config;
 mod ebpf;
@@ -26,6 +23,8 @@ mod serde_names;
 mod state;
 mod support;
 mod table;
+
+use test_support::common;
 
 fn main() -> std::process::ExitCode {
     harness::run()

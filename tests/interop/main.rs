@@ -6,11 +6,6 @@
 #[macro_use]
 extern crate harness;
 
-#[path = "../common/mod.rs"]
-mod common;
-#[path = "../common/group.rs"]
-mod group;
-
 mod bgp;
 mod capture;
 mod chain;
@@ -24,6 +19,8 @@ mod sizes;
 mod static_peers;
 mod tutorial;
 mod vxlan;
+
+use test_support::{common, group};
 
 fn main() -> std::process::ExitCode {
     harness::run()

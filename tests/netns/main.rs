@@ -6,20 +6,6 @@
 #[macro_use]
 extern crate harness;
 
-// Shared with other test binaries, which use more of these helpers.
-#[allow(dead_code)]
-#[path = "../common/apiserver.rs"]
-mod apiserver;
-#[allow(dead_code)]
-#[path = "../common/certificates.rs"]
-mod certificates;
-#[path = "../common/mod.rs"]
-mod common;
-#[path = "../common/group.rs"]
-mod group;
-#[path = "../common/role.rs"]
-mod role;
-
 mod applied;
 mod changes;
 mod cni;
@@ -67,6 +53,8 @@ mod traffic;
 mod tutorial;
 mod underlay;
 mod veth;
+
+use test_support::{apiserver, certificates, common, group, role};
 
 fn main() -> std::process::ExitCode {
     harness::run()

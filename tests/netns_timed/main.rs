@@ -6,16 +6,13 @@
 #[macro_use]
 extern crate harness;
 
-#[path = "../common/mod.rs"]
-mod common;
-#[path = "../common/group.rs"]
-mod group;
-
 mod bandwidth;
 mod bench;
 mod cluster_soak;
 mod services_changes;
 mod soak;
+
+use test_support::{common, group};
 
 fn main() -> std::process::ExitCode {
     harness::run_serially()

@@ -3,11 +3,6 @@
 // Clippy's test exemption covers only `#[test]` functions, not their helpers.
 #![allow(clippy::unwrap_used)]
 
-#[path = "../common/group.rs"]
-mod group;
-#[path = "../common/role.rs"]
-mod role;
-
 use std::collections::BTreeSet;
 use std::fs;
 use std::path::Path;
@@ -17,6 +12,7 @@ use std::time::{Duration, Instant, SystemTime};
 use conf::ObjectSource;
 use conf::source::kubernetes::resource::WATCHED;
 use group::Group;
+use harness::eventually;
 use k8s_openapi::api::admissionregistration::v1::{
     ValidatingAdmissionPolicy, ValidatingAdmissionPolicyBinding,
 };
@@ -26,19 +22,12 @@ use k8s_openapi::api::rbac::v1::{ClusterRole, ClusterRoleBinding, Role, RoleBind
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
+use test_support::{group, role};
 
 const FILE: &str = "conf/kubernetes/weft.yaml";
 
 /// The cleanup DaemonSet, which replaces the daemon on uninstall.
 const REMOVE: &str = "conf/kubernetes/remove.yaml";
-
-fn eventually(what: &str, mut holds: impl FnMut() -> bool) {
-    let deadline = Instant::now() + Duration::from_secs(30);
-    while !holds() {
-        assert!(Instant::now() < deadline, "timed out waiting until {what}");
-        std::thread::yield_now();
-    }
-}
 
 struct Shipped(Vec<Value>);
 

@@ -1,16 +1,14 @@
 //! Test that the switch does not allocate after warm-up.
 
 #![allow(clippy::unwrap_used, clippy::cast_possible_truncation, reason = "test code")]
-#![allow(unsafe_code, reason = "counting allocations needs an unsafe `GlobalAlloc` impl")]
 
 mod common;
 
-use std::alloc::{GlobalAlloc, Layout, System};
-use std::cell::Cell;
 use std::sync::Arc;
 use std::time::Duration;
 
 use common::*;
+use harness::{Counting, allocations};
 use vswitch::frame::{BATCH_MAX, Frame, Ingress};
 use vswitch::mac::Mac;
 use vswitch::port::{Context, PortIx};
@@ -21,42 +19,8 @@ use vswitch::service::{
 use vswitch::tables::{Masquerade, Tables};
 use vswitch::verdict::Egress;
 
-struct Counting;
-
-thread_local! {
-    static ALLOCATIONS: Cell<u64> = const { Cell::new(0) };
-}
-
-fn count() {
-    ALLOCATIONS.with(|allocations| allocations.set(allocations.get() + 1));
-}
-
-// SAFETY: every call is forwarded unchanged to the system allocator.
-unsafe impl GlobalAlloc for Counting {
-    unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
-        count();
-        // SAFETY: the caller upholds the same contract that `System` requires.
-        unsafe { System.alloc(layout) }
-    }
-
-    unsafe fn dealloc(&self, pointer: *mut u8, layout: Layout) {
-        // SAFETY: the caller upholds the same contract that `System` requires.
-        unsafe { System.dealloc(pointer, layout) }
-    }
-
-    unsafe fn realloc(&self, pointer: *mut u8, layout: Layout, size: usize) -> *mut u8 {
-        count();
-        // SAFETY: the caller upholds the same contract that `System` requires.
-        unsafe { System.realloc(pointer, layout, size) }
-    }
-}
-
 #[global_allocator]
 static ALLOCATOR: Counting = Counting;
-
-fn allocations() -> u64 {
-    ALLOCATIONS.with(Cell::get)
-}
 
 /// Builds the shared test node's tables with one Service for each outcome.
 fn serving() -> Tables {

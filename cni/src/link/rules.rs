@@ -157,7 +157,7 @@ impl std::fmt::Display for Rule {
         match &self.matched {
             Matched::From(address) => write!(f, "from {address}")?,
             Matched::To(range) | Matched::Peer(range) | Matched::Prefix(range) => {
-                write!(f, "to {range}")?
+                write!(f, "to {range}")?;
             }
             Matched::Between(address, range) => write!(f, "from {address} to {range}")?,
             Matched::Interface { name, is_ipv4 } => {

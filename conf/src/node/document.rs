@@ -12,7 +12,7 @@ use crate::error::Problem;
 use crate::node::relations;
 use crate::node::schema::{Check, Default, Field, Kind, SECTIONS, Section, TWO_LINES};
 use crate::node::settings::Settings;
-use crate::suggest::nearest;
+use objects::suggest::nearest;
 
 /// Maximum number of problems to report. More usually means that the wrong file was given.
 const PROBLEMS_MAX: usize = 100;

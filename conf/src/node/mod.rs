@@ -10,7 +10,6 @@ pub(crate) mod sections;
 pub(crate) mod settings;
 
 use std::net::{IpAddr, Ipv4Addr};
-use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 

@@ -10,7 +10,7 @@ use crate::node::settings::Settings;
 pub fn markdown() -> String {
     let mut out = String::from(
         "# Configuration\n\n\
-         <!-- Generated from conf/src/node/schema.rs. Edit that file, then run\n     \
+         <!-- Generated from conf/src/node/sections. Edit those files, then run\n     \
          WEFT_WRITE_DOCS=1 cargo test -p conf --test reference -->\n\n\
          `weftd --config FILE` reads one TOML file, by default `/etc/weft/weft.toml`. Only two fields \
          are required:\n\n\

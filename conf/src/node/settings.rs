@@ -97,7 +97,7 @@ impl Deref for Settings {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
+
     use crate::EncryptionMode;
     use crate::FastPathMode;
 

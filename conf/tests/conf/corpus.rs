@@ -4,8 +4,7 @@
 #[allow(unreachable_pub, reason = "in the fuzz package the same file is a public module")]
 mod targets;
 
-use std::fs;
-use std::path::Path;
+use harness::replay;
 
 #[test]
 fn node_file() {
@@ -15,16 +14,4 @@ fn node_file() {
 #[test]
 fn manifests() {
     replay("manifests", targets::manifests);
-}
-
-fn replay(target: &str, run: fn(&[u8])) {
-    let corpus = Path::new(env!("CARGO_MANIFEST_DIR")).join("../tests/fuzz/corpus").join(target);
-    let mut inputs = 0;
-    for entry in fs::read_dir(&corpus).expect("the corpus is committed") {
-        let path = entry.expect("the corpus is readable").path();
-        eprintln!("{}", path.display());
-        run(&fs::read(path).expect("the input is readable"));
-        inputs += 1;
-    }
-    assert!(inputs > 0, "{} is empty", corpus.display());
 }

@@ -4,12 +4,6 @@
 // Clippy's test exemption covers only `#[test]` functions, not their helpers.
 #![allow(clippy::unwrap_used)]
 
-#[allow(dead_code)]
-#[path = "../../../tests/common/apiserver.rs"]
-mod apiserver;
-#[path = "../../../tests/common/certificates.rs"]
-mod certificates;
-
 mod access;
 mod failover;
 
@@ -28,6 +22,7 @@ use conf::source::kubernetes::{Access, Api, Source, Timing};
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 use serde_json::{Value, json};
+use test_support::{apiserver, certificates};
 use tokio::time::timeout;
 
 use self::apiserver::{ApiServer, Faults, Store};

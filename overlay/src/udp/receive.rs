@@ -10,7 +10,6 @@ use super::sys::{
 use crate::buffers::grow_receive_buffer;
 use libc::c_int;
 use socket2::{SockAddr, Socket};
-use std::hash::BuildHasher;
 use std::io;
 use std::mem::{self, MaybeUninit};
 use std::net::SocketAddr;
@@ -67,7 +66,7 @@ struct Message {
 /// A socket on which VXLAN arrives.
 #[derive(Debug)]
 pub struct ReceiveSocket {
-    socket: Arc<Socket>,
+    pub(super) socket: Arc<Socket>,
     buffers: Box<[u8]>,
     /// Messages from the last system call, in order of arrival.
     messages: [Message; RECEIVE_BATCH],

@@ -13,7 +13,7 @@ use std::hash::{BuildHasher, RandomState};
 use std::io;
 use std::mem::{self};
 use std::net::{IpAddr, SocketAddr};
-use std::os::fd::{AsFd, AsRawFd};
+use std::os::fd::AsRawFd;
 use std::sync::{Arc, Weak};
 use std::time::Instant;
 use vswitch::counters::WorkerCounters;
@@ -36,7 +36,7 @@ const RETRIES_MAX: usize = 4;
 /// A socket that sends VXLAN, with a source port of its own.
 #[derive(Debug)]
 pub struct SendSocket {
-    socket: Arc<Socket>,
+    pub(super) socket: Arc<Socket>,
     source_port: u16,
 }
 

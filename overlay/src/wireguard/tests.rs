@@ -33,7 +33,7 @@ impl Node {
     fn open(&self, from: &Self, message: &[u8]) -> Option<Vec<u8>> {
         let (mut opened, run) = (None, (message.len(), &mut message.to_vec()[..]));
         self.links.open(from.address, run, &mut Scratch::default(), |plaintext| {
-            opened = Some(plaintext.to_vec())
+            opened = Some(plaintext.to_vec());
         });
         opened
     }
@@ -75,7 +75,7 @@ fn a_run_keeps_its_stride() {
     let (mut sealed, mut opened) = (sealed.to_vec(), Vec::new());
     assert_eq!(sealed.len(), 250 + 3 * usize::from(OVERHEAD));
     b.links.open(a.address, (132, &mut sealed), &mut scratch, |plaintext| {
-        opened.extend_from_slice(plaintext)
+        opened.extend_from_slice(plaintext);
     });
     assert_eq!(opened, run);
 }

@@ -1,7 +1,7 @@
 //! The encoding of metrics.
 
-use crate::dns::report::DnsStatus;
-use crate::dns::stats::LATENCY_BOUNDS_US;
+use dns::report::DnsStatus;
+use dns::stats::LATENCY_BOUNDS_US;
 use overlay::gossip::Ages;
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric, MetricEncoder, NoLabelSet};

@@ -154,7 +154,7 @@ fn look_up(namespace: &Namespace, server: IpAddr, name: &str) -> Result<Option<I
     let mut buffer = [0; 1500];
     let answer = namespace.run(|| {
         let socket = UdpSocket::bind(("0.0.0.0", 0))?;
-        socket.connect((server, crate::dns::PORT))?;
+        socket.connect((server, dns::PORT))?;
         socket.set_read_timeout(Some(QUERY_TIMEOUT))?;
         socket.send(&request)?;
         socket.recv(&mut buffer)

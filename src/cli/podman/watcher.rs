@@ -10,13 +10,13 @@ use std::time::Duration;
 
 use anyhow::Result;
 use cni::link::Netlink;
+use dns::upstream::ResolvConf;
 use serde::Deserialize as _;
 use serde_json::Value;
 
 use super::{host_servers, query};
 use crate::admin::client::Admin;
 use crate::api::containers::{Container, Health, HealthReport};
-use crate::dns::upstream::ResolvConf;
 use crate::host::container_dns::{self, Names};
 use crate::host::nft;
 

@@ -18,6 +18,9 @@ use std::time::Instant;
 use conf::ObjectSource;
 use conf::cluster::names::reachable_address;
 use conf::cluster::{Change, ClusterState, Delta};
+use dns::recursion::Clients;
+use dns::resolver::Resolver;
+use dns::{self, names, place as dns_place};
 use overlay::pods::{LocalPod, PodMap};
 use overlay::subnet::SubnetMap;
 use tokio::sync::watch;
@@ -39,9 +42,6 @@ use crate::compile::policies::{PolicyTables, Scope};
 use crate::compile::reserved::{self, Dependencies};
 use crate::compile::services::ServiceTables;
 use crate::compile::{policy_mode, primary_addresses, ranges};
-use crate::dns::recursion::Clients;
-use crate::dns::resolver::Resolver;
-use crate::dns::{self, names, place as dns_place};
 
 /// Maximum number of addresses that serve NodePorts besides the primary ones.
 const SELECTED_MAX: usize = 256;

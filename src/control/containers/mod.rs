@@ -17,6 +17,7 @@ use cni::handler::{Attach, PodIdentity};
 use cni::result::Dns;
 use conf::Settings;
 use conf::cluster::{Labels, names};
+use dns::search_domains;
 use ipam::{AddressRequest, Allocation, Ipam, Record};
 use ipnetwork::IpNetwork;
 use tokio::sync::watch;
@@ -34,7 +35,6 @@ use super::{Control, now_unix_s};
 use crate::api::containers::{Container, Health, HealthReport, PODMAN};
 use crate::compile::container_view::{self, InterfaceView};
 use crate::compile::pod_parts::{self, PART};
-use crate::dns::search_domains;
 use crate::membership::{self, DEFAULT_NETWORK, ISOLATION, RANK};
 
 /// The marker label. Its value is for the runtime's driver.
@@ -121,6 +121,7 @@ impl Containers<'_> {
         });
         labels.insert(Labels::CONTAINER.to_owned(), "true".to_owned());
         if let Some(mut own) = container.membership.clone() {
+            own.network = membership::label_name(&own.network);
             own.fixed.retain(|address| self.is_translated((*address).into()));
             own.subnets.retain(|subnet| self.is_translated(*subnet));
             labels.extend(own.labels(&container.name));

@@ -10,6 +10,7 @@ mod services;
 use std::time::Instant;
 
 use ::ipam::{Allocation, PortKind};
+use dns::report::DnsStatus;
 use overlay::gossip::{Refused, UnauthenticatedPeer};
 use overlay::path::peers::ProbeCounters;
 use overlay::subnet::{Claim, MemberState};
@@ -32,7 +33,6 @@ use crate::api::{
     ApiServerStatus, CountersReport, INSECURE, KernelDropped, LeasePhase, NodeStatus, PodStatus,
     PoolStatus, ProbesReport, Problem, ProblemTopic, Status,
 };
-use crate::dns::report::DnsStatus;
 use crate::peer_capabilities::PeerCapabilities;
 
 /// Maximum number of unauthenticated senders listed as problems.

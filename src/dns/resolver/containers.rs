@@ -11,14 +11,15 @@ use hickory_proto::rr::rdata::PTR;
 use hickory_proto::rr::{Name, RData, Record, RecordType};
 
 use super::{Resolver, with_domain};
-use crate::dns::answer::{Answer, soa};
-use crate::dns::cluster::Found;
-use crate::dns::message::Request;
-use crate::dns::respond::rotated;
+use crate::answer::{Answer, soa};
+use crate::cluster::Found;
+use crate::message::Request;
+use crate::respond::rotated;
 
 impl Resolver {
     /// Replaces the addresses of the pods that are not ready.
-    pub(crate) fn set_unready(&self, addresses: BTreeSet<IpAddr>) {
+    #[doc(hidden)]
+    pub fn set_unready(&self, addresses: BTreeSet<IpAddr>) {
         self.unready.store(Arc::new(addresses));
     }
 
@@ -86,7 +87,8 @@ impl Resolver {
 
     /// Answers a Docker container, which has no search domains of the cluster. Returns `None` for a
     /// name that is Docker's to resolve.
-    pub(crate) async fn answer_for_docker(
+    #[doc(hidden)]
+    pub async fn answer_for_docker(
         self: &Arc<Self>,
         request: &Request,
         client: IpAddr,

@@ -5,7 +5,7 @@ use hickory_proto::op::ResponseCode;
 use hickory_proto::rr::RecordType::{self, A, AAAA, ANY, CNAME, MX, NS, PTR, SOA, SRV, TXT};
 
 use super::*;
-use crate::dns::directory::Pod;
+use crate::directory::Pod;
 
 fn port(name: &str, protocol: Protocol, number: u16) -> Port {
     Port { name: name.into(), protocol, number }

@@ -9,10 +9,10 @@ use hickory_proto::rr::{RData, Record};
 use tokio::net::{TcpListener, UdpSocket};
 
 use super::*;
-use crate::dns::answer::soa;
-use crate::dns::cluster::PodNames;
-use crate::dns::directory::{Pod, Target};
-use crate::dns::message::ClientEdns;
+use crate::answer::soa;
+use crate::cluster::PodNames;
+use crate::directory::{Pod, Target};
+use crate::message::ClientEdns;
 
 #[path = "autopath.rs"]
 mod autopath;
@@ -379,7 +379,7 @@ async fn forwarding_loop_is_detected() {
     };
     let resolver = resolver();
     let (stop, stopped) = watch::channel(false);
-    let mut dns = crate::dns::Dns::start(&config, &resolver, 5300, &stopped);
+    let mut dns = crate::Dns::start(&config, &resolver, 5300, &stopped);
     dns.listen(&config.addresses).unwrap();
     let itself: SocketAddr = "127.53.1.1:5300".parse().unwrap();
     assert_eq!(resolver.upstreams().len(), 1, "upstreams load before the first query");
@@ -403,7 +403,7 @@ async fn serves_udp_and_tcp() {
     };
     let resolver = resolver();
     let (stop, stopped) = watch::channel(false);
-    let mut dns = crate::dns::Dns::start(&config, &resolver, 5300, &stopped);
+    let mut dns = crate::Dns::start(&config, &resolver, 5300, &stopped);
     dns.listen(&config.addresses).unwrap();
     let mut log = resolver.stats().watch();
     let mut request = Message::new(77, MessageType::Query, OpCode::Query);

@@ -17,6 +17,8 @@ use cni::rpc::{Client, ClientError, CniRequest, CniResponse};
 use conf::NodeConfig;
 use conf::source::manifests::APPLIED;
 use conf::source::scan::Found;
+use dns::lookup::Resolver;
+use dns::report::DnsStatus;
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 use serde::de::DeserializeOwned;
 use serde_json::json;
@@ -25,8 +27,6 @@ use tokio::sync::watch;
 use crate::api::applied::{self, AppliedList};
 use crate::api::containers::{DRAIN_PATH, UNREADY_PATH};
 use crate::api::{MapPod, Status};
-use crate::dns::lookup::Resolver;
-use crate::dns::report::DnsStatus;
 
 /// The pod's namespace, its container ID and the value of its label.
 const NAME: &str = "weft-ingress";

@@ -17,6 +17,8 @@ use anyhow::{Context as _, Result, ensure};
 use conf::cluster::{Change, ObjectName, PodFact};
 use conf::source::scan::Found;
 use conf::source::scan_loop::Scan;
+use dns::lookup::Resolver;
+use proxy::live::Publisher;
 use rustix::net::{
     RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, SendAncillaryBuffer,
     SendAncillaryMessage, SendFlags, recvmsg, sendmsg,
@@ -27,8 +29,6 @@ use serde::{Deserialize, Serialize};
 use super::listeners::{Listeners, Role};
 use super::memory;
 use crate::api::MapPod;
-use crate::dns::lookup::Resolver;
-use crate::ingress::live::Publisher;
 use crate::ingress::source::manifests::Manifests;
 
 const LISTENERS_MAX: usize = 8;

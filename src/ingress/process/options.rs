@@ -8,9 +8,9 @@ use clap::{ArgGroup, Args, ValueEnum};
 use conf::cluster::{ObjectName, names};
 use conf::{NodeConfig, ObjectSource};
 use ipnetwork::IpNetwork;
+use proxy::translate::Options;
 
 use crate::ingress::admin::DEFAULT_SOCKET;
-use crate::ingress::translate::Options;
 
 /// The flags that decide what Ingresses mean, which checking them offline needs too.
 #[derive(Debug, Args)]

@@ -12,11 +12,16 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, Result};
 use conf::NodeConfig;
 use conf::source::kubernetes::{Access, Api};
+use dns::lookup::Resolver;
 use futures_util::FutureExt as _;
 use futures_util::future::select_all;
+use proxy::live::{Live, Publisher};
+use proxy::server::{Proxy, Settings};
+use proxy::translate::Compiler;
 use rustix::io::Errno;
 use rustix::process::{Gid, Uid, geteuid};
 use rustix::thread::{self as kernel, CapabilitySet, CapabilitySets};
+use share::{LimitedListener, Limiter, Limits};
 use tokio::net::{TcpListener, UnixListener};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::oneshot;
@@ -25,14 +30,9 @@ use tokio::task::JoinSet;
 use super::feed::Feed;
 use super::listeners::{self, Listeners, Role};
 use super::options::{Nginx, ServeArgs};
-use crate::dns::lookup::Resolver;
 use crate::ingress::admin;
-use crate::ingress::live::{Live, Publisher};
-use crate::ingress::proxy::{Proxy, Settings};
 use crate::ingress::source::kubernetes::{self, Publish};
 use crate::ingress::source::manifests::Manifests;
-use crate::ingress::translate::Compiler;
-use crate::share::{LimitedListener, Limiter, Limits};
 
 /// The conventional unprivileged user and group ID.
 const NOBODY: u32 = 65534;
@@ -159,7 +159,7 @@ async fn serve(
         if !arguments.child {
             loaded.await;
         }
-        tracing::info!(routes = live.compiled.load().table.routes().count(), threads, "serving");
+        tracing::info!(routes = live.compiled.load().table.route_count(), threads, "serving");
         on_ready()?;
         let loops = ports
             .into_iter()

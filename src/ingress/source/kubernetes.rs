@@ -11,12 +11,12 @@ use conf::cluster::{Authority, Change, ClusterState, ObjectKey, ObjectKind, Serv
 use conf::source::kubernetes::Api;
 use conf::source::kubernetes::mirror::{self, Event};
 use conf::source::kubernetes::reflector::Failure;
+use proxy::live::Publisher;
+use proxy::translate::{Objects, Options, USUAL_NAME};
 use tokio::sync::{mpsc, watch};
 
 pub(crate) use super::write_back::Publish;
 use super::{pending, write_back};
-use crate::ingress::live::Publisher;
-use crate::ingress::translate::{Objects, Options, USUAL_NAME};
 
 /// Leaves out the types of Secret that are large or sensitive and that no Ingress uses.
 const SECRETS: &str = "fieldSelector=type!%3Dhelm.sh/release.v1,type!%3Dkubernetes.io/service-account-token,\

@@ -10,10 +10,10 @@ use conf::cluster::{Change, ClusterState, Delta, ObjectName};
 use conf::source::SharedDirectory;
 use conf::source::scan::Found;
 use conf::source::scan_loop::Scan;
+use proxy::translate::Objects;
 
 use super::definitions::Definitions;
 use super::unreadable;
-use crate::ingress::translate::Objects;
 
 /// The other kinds that routes depend on.
 const REFERENCED: [&str; 5] = ["ConfigMap", "Service", "Endpoints", "EndpointSlice", "Secret"];
@@ -146,8 +146,8 @@ mod tests {
     use rand::{RngExt as _, SeedableRng as _};
 
     use super::*;
-    use crate::ingress::report::Report;
-    use crate::ingress::translate::{Compiler, Options};
+    use proxy::report::Report;
+    use proxy::translate::{Compiler, Options};
 
     /// Returns a valid object from a small set of names, so that objects often meet.
     fn random_object(rng: &mut StdRng) -> String {
@@ -191,7 +191,7 @@ mod tests {
     fn report((manifests, compiler): &mut (Manifests, Compiler), found: Vec<Found>) -> String {
         compiler.notice(&manifests.apply(Scan::Found(found)).unwrap_or_default());
         let compiled = compiler.compile(&mut manifests.objects);
-        let mut names: Vec<_> = compiled.table.hosts.keys().collect();
+        let mut names: Vec<_> = compiled.table.host_names().collect();
         names.sort();
         format!("{names:?} {} {:?}", compiled.table.serves_nginx, Report::new(&compiled))
     }

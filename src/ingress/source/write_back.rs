@@ -12,12 +12,12 @@ use conf::source::kubernetes::Api;
 use conf::source::kubernetes::reflector::Failure;
 use http::Method;
 use jiff::Timestamp;
+use proxy::live::Live;
+use proxy::translate::Compiled;
 use serde_json::json;
 use tokio::sync::watch;
 use vswitch::service::stable_hash;
 
-use crate::ingress::live::Live;
-use crate::ingress::translate::Compiled;
 use crate::kubernetes::writes::{self, Notice};
 
 /// Minimum interval between rounds of writes. It limits a conflict with another controller.
@@ -119,9 +119,9 @@ impl Writer {
     ) -> Option<Failure> {
         let (wanted, mut failure) = (wanted?, None);
         let mut released = std::mem::take(&mut self.owned);
-        for source in compiled.served().map(|served| served.source) {
-            let ingress = &source.ingress;
-            if !source.flavor.is_nginx() || self.owns_nginx {
+        for served in compiled.served() {
+            let ingress = served.ingress();
+            if !served.is_nginx() || self.owns_nginx {
                 released.remove(&ingress.id);
                 self.owned.insert(ingress.id.clone());
                 if !ingress.addresses.iter().map(|address| &**address).eq(wanted) {
@@ -175,7 +175,7 @@ impl Writer {
     async fn write_events(&mut self, compiled: &Compiled) -> Option<Failure> {
         let (previous, mut failure) = (std::mem::take(&mut self.reported), None);
         for served in compiled.served().collect::<Vec<_>>() {
-            let ingress = &served.source.ingress;
+            let ingress = served.ingress();
             for (reason, note) in served.complaints().into_iter().take(EVENTS_MAX) {
                 let words: Vec<u64> = format!("{} {} {note}", ingress.id, ingress.uid)
                     .bytes()

@@ -11,6 +11,7 @@ use rustix::net::sockopt::{
 };
 use serde::Serialize;
 use socket2::{Domain, Protocol, SockAddr, Socket, Type};
+use vswitch::wire::checksum;
 
 use crate::lab::namespace::Namespace;
 
@@ -152,7 +153,7 @@ impl Ping {
         }
         // The kernel computes the ICMPv6 checksum (RFC 3542 §3.1), which covers the addresses.
         if self.target.is_ipv4() {
-            let checksum = internet_checksum(&message);
+            let checksum = checksum::internet(&message);
             message[2..4].copy_from_slice(&checksum.to_be_bytes());
         }
         message
@@ -262,18 +263,6 @@ fn skip_ipv4_header(packet: &[u8]) -> Option<&[u8]> {
 
 fn u16_at(bytes: &[u8], at: usize) -> Option<u16> {
     Some(u16::from_be_bytes(bytes.get(at..at + 2)?.try_into().ok()?))
-}
-
-/// RFC 1071.
-fn internet_checksum(bytes: &[u8]) -> u16 {
-    let words = bytes
-        .chunks(2)
-        .map(|pair| u64::from(u16::from_be_bytes([pair[0], pair.get(1).copied().unwrap_or(0)])));
-    let mut sum: u64 = words.sum();
-    while sum > 0xffff {
-        sum = (sum & 0xffff) + (sum >> 16);
-    }
-    !u16::try_from(sum).unwrap_or(0)
 }
 
 fn describe_refusal(error: &io::Error) -> String {

@@ -18,15 +18,21 @@
 //! namespace, which the kernel refuses to a process with several threads, and daemons that die
 //! with the thread that started them live as long as the test.
 
+mod allocator;
+mod corpus;
 mod prerequisites;
 mod process;
 mod runner;
+mod wait;
 
+pub use allocator::{Counting, allocations};
+pub use corpus::replay;
 pub use harness_macros::test;
 #[doc(hidden)]
 pub use inventory;
 pub use prerequisites::{Missing, Program, find, require_namespaces, require_programs, skip};
 pub use runner::{run, run_serially};
+pub use wait::{eventually, within};
 
 /// A test, as `#[test]` registers it.
 #[doc(hidden)]

@@ -11,6 +11,10 @@ use crate::{Test, process};
 const OPTIONS_WITH_VALUE: [&str; 6] =
     ["--test-threads", "--logfile", "--skip", "--color", "--format", "-Z"];
 
+/// The slowest tests mostly wait for their nodes, so a small machine runs several per CPU, up to a total.
+const TESTS_PER_CPU: usize = 3;
+const SHARED_THREADS_MAX: usize = 12;
+
 /// Runs the tests that the command line selects, in parallel.
 pub fn run() -> ExitCode {
     run_on(None)
@@ -34,6 +38,10 @@ fn run_on(threads: Option<usize>) -> ExitCode {
         let threads = env::var("RUST_TEST_THREADS").ok()?.parse().ok().filter(|count| *count > 0);
         Some(threads.expect("RUST_TEST_THREADS must be a positive number"))
     });
+    let cpus = std::thread::available_parallelism().map_or(1, usize::from);
+    arguments
+        .test_threads
+        .get_or_insert_with(|| cpus.max(SHARED_THREADS_MAX.min(TESTS_PER_CPU * cpus)));
     let capture =
         !arguments.nocapture && env::var_os("RUST_TEST_NOCAPTURE").is_none_or(|value| value == "0");
     let trials = tests.into_iter().map(|test| {

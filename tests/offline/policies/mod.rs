@@ -1,8 +1,8 @@
 //! Network policies from manifests to verdicts.
 
-#[path = "../../common/cpu_time.rs"]
-mod cpu_time;
 mod random;
 mod reference;
 mod scale;
 mod sentences;
+
+use test_support::cpu_time;

@@ -4,10 +4,11 @@ use std::io::{Read, Write};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener, TcpStream, UdpSocket};
 use std::os::fd::{AsFd, AsRawFd};
 use std::path::PathBuf;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use cni::link::{Netlink, PodInterface, Sysctl, configure_pod, set_sysctl};
 use cni::netns::Netns;
+pub use harness::eventually;
 use harness::{Missing, require_namespaces, skip};
 use ipnetwork::IpNetwork;
 use vswitch::counters::Totals;
@@ -226,16 +227,6 @@ pub fn tables(
         assert!(builder.peer(peer).is_some());
     }
     builder.build()
-}
-
-/// Polls until `holds` returns true; panics after `DEADLINE`.
-#[track_caller]
-pub fn eventually(what: &str, mut holds: impl FnMut() -> bool) {
-    let deadline = Instant::now() + DEADLINE;
-    while !holds() {
-        assert!(Instant::now() < deadline, "not within {DEADLINE:?}: {what}");
-        std::thread::yield_now();
-    }
 }
 
 /// Asserts that every packet is accounted for and that only unsolicited kernel traffic (router

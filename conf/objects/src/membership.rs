@@ -1,0 +1,153 @@
+//! The labels that record a container's networks and its names in them. No I/O.
+//!
+//! They travel with the pod, so every node derives the same DNS names and isolation from them.
+//!
+//! | label | value |
+//! | --- | --- |
+//! | `network.weft.io/NETWORK` | `member`, or `internal` for a network without external access |
+//! | `N.alias.weft.io/NETWORK` | a name in that network; number 0 is the container's own |
+//! | `N.address.weft.io/NETWORK` | its address in that network, if it has several networks |
+//! | `N.fixed.weft.io/NETWORK` | an address outside the pod ranges that it has asked for |
+//! | `N.subnet.weft.io/NETWORK` | a subnet outside the pod ranges that the network declares |
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+
+use ipnetwork::IpNetwork;
+use serde::{Deserialize, Serialize};
+
+use crate::cluster::{Labels, names};
+
+/// The prefix of the label that names a container's network.
+pub const NETWORK: &str = "network.weft.io/";
+const ALIAS: &str = ".alias.weft.io/";
+const ADDRESS: &str = ".address.weft.io/";
+const FIXED: &str = ".fixed.weft.io/";
+const SUBNET: &str = ".subnet.weft.io/";
+/// Its value for a network without external access.
+pub const INTERNAL: &str = "internal";
+
+/// A container's place in one network of its runtime.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Membership {
+    /// The network's name. For [`Membership::labels`], it must be a valid label value.
+    pub network: String,
+    /// Whether the network has no external access.
+    pub is_internal: bool,
+    /// The container's names in it.
+    pub aliases: Vec<String>,
+    /// Empty if all of the container's addresses are in this network.
+    pub addresses: Vec<IpAddr>,
+    /// The addresses that the container has asked for.
+    pub fixed: Vec<IpAddr>,
+    /// The subnets that the network declares.
+    pub subnets: Vec<IpNetwork>,
+}
+
+impl Membership {
+    /// Returns the labels of the container `name`. A name that is no label value is left out.
+    pub fn labels(&self, name: &str) -> BTreeMap<String, String> {
+        let network = &self.network;
+        let mut seen = BTreeSet::new();
+        let all = [name].into_iter().chain(self.aliases.iter().map(String::as_str));
+        let valid = all.map(str::to_ascii_lowercase).filter(|alias| {
+            !alias.is_empty() && names::label_value(alias).is_ok() && seen.insert(alias.clone())
+        });
+        let aliases = valid.enumerate().map(|(ix, alias)| (format!("{ix}{ALIAS}{network}"), alias));
+        let kind = if self.is_internal { INTERNAL } else { "member" };
+        let mut labels = BTreeMap::from_iter(aliases);
+        labels.insert(format!("{NETWORK}{network}"), kind.to_owned());
+        labels.extend(address_labels(network, self.addresses.iter().copied()));
+        labels.extend(prefix_labels(FIXED, network, self.fixed.iter().copied()));
+        labels.extend(prefix_labels(SUBNET, network, self.subnets.iter().copied()));
+        labels
+    }
+
+    /// Returns the addresses in this network of a container that has `all`.
+    pub fn addresses_among<'a>(&'a self, all: &'a [IpAddr]) -> impl Iterator<Item = IpAddr> {
+        all.iter()
+            .copied()
+            .filter(|address| self.addresses.is_empty() || self.addresses.contains(address))
+    }
+
+    /// Returns all memberships in a pod's labels.
+    pub fn all(labels: &Labels) -> Vec<Self> {
+        let read = |network: &str, kind: &str| {
+            let values = |list: &'static str| {
+                (0..).map_while(move |ix| labels.get(&format!("{ix}{list}{network}")))
+            };
+            let prefixes = |list| values(list).filter_map(|value| parse_prefix(value));
+            Self {
+                network: network.to_owned(),
+                is_internal: kind == INTERNAL,
+                aliases: values(ALIAS).map(ToString::to_string).collect(),
+                addresses: prefixes(ADDRESS).map(|prefix| prefix.ip()).collect(),
+                fixed: prefixes(FIXED).map(|prefix| prefix.ip()).collect(),
+                subnets: prefixes(SUBNET).collect(),
+            }
+        };
+        labels
+            .iter()
+            .filter_map(|(key, kind)| Some(read(key.strip_prefix(NETWORK)?, kind)))
+            .collect()
+    }
+}
+
+/// Whether `key` is one of this module's labels.
+pub fn is_membership_label(key: &str) -> bool {
+    key.starts_with(NETWORK)
+        || [ADDRESS, ALIAS, FIXED, SUBNET].iter().any(|list| key.contains(list))
+}
+
+/// Returns the labels that record [`Membership::addresses`].
+pub fn address_labels(
+    network: &str,
+    addresses: impl Iterator<Item = IpAddr>,
+) -> Vec<(String, String)> {
+    prefix_labels(ADDRESS, network, addresses)
+}
+
+/// Returns numbered labels. A value cannot contain `/` or `:`, so `fd00::/64` is `ip-fd00--_64`.
+fn prefix_labels(
+    list: &str,
+    network: &str,
+    prefixes: impl Iterator<Item: Into<IpNetwork>>,
+) -> Vec<(String, String)> {
+    let values =
+        prefixes.map(|prefix| format!("ip-{}", prefix.into()).replace(':', "-").replace('/', "_"));
+    values.enumerate().map(|(ix, value)| (format!("{ix}{list}{network}"), value)).collect()
+}
+
+fn parse_prefix(value: &str) -> Option<IpNetwork> {
+    value.strip_prefix("ip-")?.replace('-', ":").replace('_', "/").parse().ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn names_round_trip_without_duplicates_and_invalid_ones() {
+        let aliases = ["DB", "db", "my_db.example.org", "*", ""].map(str::to_owned).into();
+        let given = Membership {
+            network: "shop_back".to_owned(),
+            is_internal: true,
+            aliases,
+            addresses: vec![[10, 244, 1, 2].into(), "fd00::".parse().unwrap()],
+            fixed: vec![[172, 22, 1, 9].into()],
+            subnets: vec!["fd01::/64".parse().unwrap()],
+        };
+        let labels = given.labels("shop-db-1");
+        assert!(
+            labels
+                .iter()
+                .all(|(key, value)| is_membership_label(key) && names::label_value(value).is_ok())
+        );
+        let aliases = ["shop-db-1", "db", "my_db.example.org"].map(str::to_owned).into();
+        assert_eq!(
+            Membership::all(&labels.into_iter().collect()),
+            [Membership { aliases, ..given }]
+        );
+    }
+}

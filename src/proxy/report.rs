@@ -1,0 +1,168 @@
+//! The output of `weft ingress check` and `weft ingress list`.
+
+use std::net::SocketAddr;
+
+use jiff::Timestamp;
+use serde::{Deserialize, Serialize};
+
+use super::routing::backend::{Backend, Targets};
+use super::routing::table::{Route, Table};
+use super::translate::{Compiled, Served};
+pub use super::translate::{Finding, Support};
+
+/// The result of a compilation, as `weft ingress check` and `list` show it.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct Report {
+    /// The served Ingresses, by name.
+    pub ingresses: Vec<IngressReport>,
+    /// By host, in order of precedence.
+    pub routes: Vec<RouteReport>,
+    /// The keys of ingress-nginx's ConfigMap. A proxy of release 0.1.1 leaves this out.
+    #[serde(default)]
+    pub configmap: Vec<Finding>,
+    /// The Ingresses of other controllers.
+    pub skipped: Vec<Skipped>,
+    /// Errors that belong to no served Ingress, such as invalid YAML.
+    pub errors: Vec<String>,
+    /// Warnings that belong to no served Ingress.
+    pub warnings: Vec<String>,
+}
+
+/// A served Ingress.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct IngressReport {
+    /// As `namespace/name`.
+    pub name: String,
+    /// Its class.
+    pub class: String,
+    /// What became of each annotation.
+    pub annotations: Vec<Finding>,
+    /// Errors in the object itself.
+    pub errors: Vec<String>,
+    /// Missing Services and Secrets, and lost conflicts.
+    pub warnings: Vec<String>,
+}
+
+/// An Ingress of another controller.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct Skipped {
+    /// As `namespace/name`.
+    pub name: String,
+    /// Its class.
+    pub class: String,
+}
+
+/// One path of one host.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct RouteReport {
+    /// Empty for all hosts.
+    pub host: String,
+    /// The path or the regular expression.
+    pub path: String,
+    /// How it is matched.
+    #[serde(rename = "match")]
+    pub kind: String,
+    /// The Ingress that declares it.
+    pub route: String,
+    /// The backend's Service.
+    pub service: String,
+    /// The addresses that get requests.
+    pub endpoints: Vec<String>,
+    /// The endpoints that are avoided after failures.
+    pub ejected: Vec<SocketAddr>,
+    /// The canary that gets a share of the requests.
+    pub canary: Option<String>,
+    /// Whether the host has a certificate.
+    pub tls: bool,
+    /// Why all requests are rejected.
+    pub error: Option<String>,
+}
+
+impl Report {
+    /// Describes `compiled`.
+    pub fn new(compiled: &Compiled) -> Self {
+        let mut ingresses: Vec<_> = compiled.served().map(ingress).collect();
+        ingresses.sort_by(|a, b| a.name.cmp(&b.name));
+        let mut routes: Vec<_> =
+            compiled.table.routes().map(|found| route(&compiled.table, found)).collect();
+        routes.sort_by(|a, b| a.host.cmp(&b.host));
+        let skipped = compiled.foreign().map(|(ingress, class)| Skipped {
+            name: ingress.id.to_string(),
+            class: class.to_owned(),
+        });
+        let mut skipped: Vec<_> = skipped.collect();
+        skipped.sort_by(|a, b| a.name.cmp(&b.name));
+        Self {
+            ingresses,
+            routes,
+            configmap: compiled.config_map.to_vec(),
+            skipped,
+            errors: compiled.errors.clone(),
+            warnings: [compiled.warnings.clone(), compiled.table.expired(Timestamp::now())]
+                .concat(),
+        }
+    }
+
+    /// Whether an annotation or an object is rejected.
+    pub fn has_rejections(&self) -> bool {
+        let is_rejected = |finding: &Finding| finding.status == Support::Rejected;
+        !self.errors.is_empty()
+            || self.configmap.iter().any(is_rejected)
+            || self.ingresses.iter().any(|ingress| {
+                !ingress.errors.is_empty() || ingress.annotations.iter().any(is_rejected)
+            })
+    }
+}
+
+fn ingress(Served { source, warnings }: Served<'_>) -> IngressReport {
+    IngressReport {
+        name: source.ingress.id.to_string(),
+        class: source.flavor.name().to_owned(),
+        annotations: source.findings().to_vec(),
+        errors: source.errors.clone(),
+        warnings: source
+            .ingress
+            .notes
+            .iter()
+            .map(ToString::to_string)
+            .chain(warnings.into_iter().map(str::to_owned))
+            .collect(),
+    }
+}
+
+fn route(table: &Table, route: &Route) -> RouteReport {
+    let unavailable =
+        || if let Targets::None(why) = &route.backend.targets { Some(why.clone()) } else { None };
+    RouteReport {
+        host: route.host.to_string(),
+        path: route.matcher.text().to_owned(),
+        kind: route.matcher.kind().to_owned(),
+        route: route.policy.name.to_string(),
+        service: route.backend.name.to_string(),
+        endpoints: endpoints(&route.backend),
+        ejected: route
+            .backend
+            .endpoints()
+            .iter()
+            .filter(|endpoint| endpoint.is_ejected())
+            .map(|endpoint| endpoint.address)
+            .collect(),
+        canary: route.canary.as_ref().map(|other| other.backend.name.to_string()),
+        tls: table.certificate(&route.host).is_some(),
+        error: route
+            .fault
+            .as_deref()
+            .or_else(|| table.fault_of(route))
+            .map(str::to_owned)
+            .or_else(unavailable),
+    }
+}
+
+pub(crate) fn endpoints(backend: &Backend) -> Vec<String> {
+    match &backend.targets {
+        Targets::Host(host, port) => vec![format!("{host}:{port}")],
+        Targets::Endpoints(_) | Targets::None(_) | Targets::NotFound => {
+            backend.endpoints().iter().map(|endpoint| endpoint.address.to_string()).collect()
+        }
+    }
+}

@@ -1,0 +1,176 @@
+//! The HTTP proxy: listeners, and worker threads that each own their connections and pools.
+
+mod access_log;
+mod auth;
+mod connection;
+mod convert;
+mod encoders;
+mod exchange;
+mod executor;
+mod handle;
+mod http1;
+mod http2;
+mod key;
+mod link;
+mod names;
+mod passthrough;
+mod pool;
+mod replay;
+mod response;
+mod spool;
+pub mod stats;
+mod tls;
+mod tunnel;
+mod upload;
+mod upstream;
+mod wire;
+mod worker;
+
+use std::io;
+use std::net::SocketAddr;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::thread::{self, JoinHandle};
+use std::time::{Duration, Instant, SystemTime};
+
+use anyhow::{Context as _, Result};
+use share::{Limiter, Limits};
+use tokio::net::TcpListener;
+use tokio::runtime::{Builder, LocalOptions};
+use tokio::sync::{Semaphore, mpsc};
+use tokio::task::spawn_local;
+
+use self::access_log::AccessLog;
+use self::connection::Accepted;
+use self::spool::DiskUse;
+use self::stats::{Failure, Stats};
+pub use self::worker::Settings;
+use self::worker::{Shared, Worker};
+use super::live::Live;
+
+/// Maximum number of client connections.
+const CONNECTIONS_MAX: usize = 10_000;
+
+/// Interval at which a worker writes its access log and closes idle backend connections.
+const UPKEEP: Duration = Duration::from_millis(200);
+
+/// The running workers.
+#[expect(missing_debug_implementations, reason = "its state includes private keys")]
+pub struct Proxy {
+    shared: Arc<Shared>,
+    connections: Arc<Limiter>,
+    queues: Vec<mpsc::UnboundedSender<Accepted>>,
+    next: AtomicUsize,
+    stats: Vec<Arc<Stats>>,
+    threads: Vec<JoinHandle<()>>,
+}
+
+impl Proxy {
+    /// Starts the worker threads.
+    pub fn start(settings: Settings, live: Arc<Live>) -> Result<Self> {
+        let (log, log_thread) =
+            settings.has_access_log.then(access_log::start).transpose()?.unzip();
+        let tls = tls::Configs::new(Arc::clone(&live))?;
+        let hashing = Arc::new(Semaphore::new(settings.threads.div_ceil(2)));
+        let (disk, is_draining) = (DiskUse::default(), AtomicBool::new(false));
+        let shared = Arc::new(Shared { settings, live, tls, hashing, disk, is_draining });
+        let (mut queues, mut all_stats, mut threads) = (Vec::new(), Vec::new(), Vec::new());
+        for _ in 0..shared.settings.threads {
+            let (queue, accepted) = mpsc::unbounded_channel();
+            let (shared, stats, log) = (Arc::clone(&shared), Arc::<Stats>::default(), log.clone());
+            queues.push(queue);
+            all_stats.push(Arc::clone(&stats));
+            let run = move || {
+                let worker = Worker::new(shared, stats, log.map(AccessLog::new));
+                if let Err(error) = work(&Rc::new(worker), accepted) {
+                    tracing::error!(%error, "cannot start a proxy thread");
+                }
+            };
+            threads.push(
+                thread::Builder::new()
+                    .name("weft-proxy".into())
+                    .spawn(run)
+                    .context("cannot start a thread")?,
+            );
+        }
+        threads.extend(log_thread);
+        let connections = Limiter::new(Limits { all: CONNECTIONS_MAX, each: CONNECTIONS_MAX });
+        Ok(Self {
+            shared,
+            connections,
+            queues,
+            next: AtomicUsize::new(0),
+            stats: all_stats,
+            threads,
+        })
+    }
+
+    /// Returns each worker's counters.
+    pub fn stats(&self) -> Vec<Arc<Stats>> {
+        self.stats.clone()
+    }
+
+    /// Accepts connections. Returns only if a worker has failed.
+    pub async fn accept(&self, listener: TcpListener, is_tls: bool) -> anyhow::Error {
+        loop {
+            let accepted =
+                listener.accept().await.and_then(|(stream, peer)| Ok((stream.into_std()?, peer)));
+            let Ok((stream, peer)) = accepted else {
+                self.stats[0].fail(Failure::Accept);
+                // The usual cause, a lack of file descriptors, persists for a while.
+                tokio::time::sleep(Duration::from_millis(10)).await;
+                continue;
+            };
+            let peer = SocketAddr::new(peer.ip().to_canonical(), peer.port());
+            let permit = self.connections.displace(super::routing::rate::owner(peer.ip()));
+            let queue = &self.queues[self.next.fetch_add(1, Ordering::Relaxed) % self.queues.len()];
+            if queue.send(Accepted { stream, peer, is_tls, permit }).is_err() {
+                return anyhow::anyhow!("a proxy thread has stopped");
+            }
+        }
+    }
+
+    /// Asks clients to close their connections after the current request.
+    pub fn start_draining(&self) {
+        self.shared.is_draining.store(true, Ordering::Relaxed);
+    }
+
+    /// Whether all connections have ended.
+    pub fn is_drained(&self) -> bool {
+        self.connections.total() == 0
+    }
+
+    /// Closes the remaining connections and writes the rest of the access log.
+    pub async fn stop(self) {
+        drop(self.queues);
+        // The log's thread may be blocked on its output.
+        let deadline = Instant::now() + Duration::from_secs(2);
+        while Instant::now() < deadline && !self.threads.iter().all(JoinHandle::is_finished) {
+            tokio::time::sleep(Duration::from_millis(5)).await;
+        }
+    }
+}
+
+fn work(worker: &Rc<Worker>, mut queue: mpsc::UnboundedReceiver<Accepted>) -> io::Result<()> {
+    let runtime = Builder::new_current_thread().enable_all().build_local(LocalOptions::default())?;
+    runtime.block_on(async {
+        let mut upkeep = tokio::time::interval(UPKEEP);
+        loop {
+            tokio::select! {
+                accepted = queue.recv() => match accepted {
+                    Some(accepted) => drop(spawn_local(connection::supervise(Rc::clone(worker), accepted))),
+                    None => return,
+                },
+                now = upkeep.tick() => {
+                    worker.date.replace(httpdate::fmt_http_date(SystemTime::now()));
+                    worker.pool.close_idle(now.into_std());
+                    worker.log.iter().for_each(|log| log.flush(&worker.stats));
+                }
+            }
+        }
+    });
+    drop(runtime);
+    worker.log.iter().for_each(|log| log.flush(&worker.stats));
+    Ok(())
+}

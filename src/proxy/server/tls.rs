@@ -1,0 +1,297 @@
+//! The rustls configurations toward clients and backends.
+
+use std::sync::{Arc, LazyLock};
+
+use anyhow::{Context as _, Result};
+use tokio_rustls::TlsConnector;
+use tokio_rustls::rustls::client::danger::{
+    HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier,
+};
+use tokio_rustls::rustls::client::{Resumption, WantsClientCert};
+use tokio_rustls::rustls::crypto::aws_lc_rs::{Ticketer, default_provider};
+use tokio_rustls::rustls::crypto::{CryptoProvider, verify_tls13_signature_with_raw_key};
+use tokio_rustls::rustls::pki_types::{CertificateDer, ServerName, UnixTime};
+use tokio_rustls::rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
+use tokio_rustls::rustls::server::{
+    ClientHello, NoServerSessionStorage, ProducesTickets, ResolvesServerCert,
+};
+use tokio_rustls::rustls::sign::{CertifiedKey, SingleCertAndKey};
+use tokio_rustls::rustls::{
+    CertificateError, ClientConfig, ConfigBuilder, DigitallySignedStruct, DistinguishedName, Error,
+    ServerConfig, SignatureScheme, SupportedCipherSuite, SupportedProtocolVersion, version,
+};
+use webpki::RawPublicKeyEntity;
+
+use super::key::Key;
+use crate::live::Live;
+use crate::routing::access::Demand;
+use crate::routing::certificates::{Certificate, Identity};
+use crate::routing::table::Server;
+use crate::routing::tls::{BackendTls, Handshake, Verification, Versions};
+use crate::routing::trust::{Trust, Usage};
+
+/// The system's certificate authorities, loaded on first use.
+static SYSTEM: LazyLock<Trust> = LazyLock::new(|| {
+    let (found, mut trust) = (rustls_native_certs::load_native_certs(), Trust::default());
+    if found.certs.iter().filter(|der| trust.add(der).is_ok()).count() == 0 {
+        tracing::warn!(errors = ?found.errors, "no certificate authority found; set SSL_CERT_FILE");
+    }
+    trust
+});
+
+/// The usual configurations. Others are built for each connection, which costs little beside its
+/// handshake.
+pub(super) struct Configs {
+    certificates: Arc<Certificates>,
+    tickets: Arc<dyn ProducesTickets>,
+    server: Arc<ServerConfig>,
+    /// For HTTP/1 and for HTTP/2.
+    unverified: [Arc<ClientConfig>; 2],
+}
+
+impl Configs {
+    pub(super) fn new(live: Arc<Live>) -> Result<Self> {
+        let own = rcgen::generate_simple_self_signed(["ingress.invalid".to_owned()])
+            .context("cannot create a certificate")?;
+        let fallback =
+            Identity::parse(own.cert.pem().as_bytes(), own.signing_key.serialize_pem().as_bytes());
+        let fallback = fallback.map_err(anyhow::Error::msg)?.key;
+        let (certificates, tickets) = (Arc::new(Certificates { live, fallback }), Ticketer::new()?);
+        let server = server_config(&Handshake::default(), None, (&certificates, &tickets))?;
+        let unverified =
+            |is_http2| client_config(&BackendTls::default(), true, is_http2).map(Arc::new);
+        Ok(Self {
+            certificates,
+            tickets,
+            server,
+            unverified: [unverified(false)?, unverified(true)?],
+        })
+    }
+
+    pub(super) fn server_config(
+        &self,
+        server: Option<&Server>,
+    ) -> Result<Arc<ServerConfig>, Error> {
+        let Some(Server { class, settings, .. }) = server else {
+            return Ok(Arc::clone(&self.server));
+        };
+        let handshake =
+            settings.as_ref().and_then(|own| own.handshake.as_ref()).unwrap_or(&class.handshake);
+        let client_auth = settings.as_ref().and_then(|own| own.client_auth.as_ref());
+        let client_auth = client_auth.filter(|(auth, _)| auth.demand != Demand::Off);
+        let trust = client_auth.and_then(|(_, trust)| trust.as_deref().ok());
+        if trust.is_none() && *handshake == Handshake::default() {
+            return Ok(Arc::clone(&self.server));
+        }
+        server_config(handshake, trust, (&self.certificates, &self.tickets))
+    }
+
+    /// Returns the connector for a backend, and the name that it expects.
+    pub(super) fn connector(&self, key: &Key) -> Result<(TlsConnector, ServerName<'static>)> {
+        let name = match &key.name {
+            Some(name) => ServerName::try_from(name.to_string())?,
+            None => key.address.ip().into(),
+        };
+        let config = match &key.tls {
+            None => Arc::clone(&self.unverified[usize::from(key.protocol.is_http2)]),
+            Some(tls) => {
+                let mut config = client_config(tls, tls.sends_name, key.protocol.is_http2)?;
+                config.resumption = Resumption::disabled();
+                Arc::new(config)
+            }
+        };
+        Ok((config.into(), name))
+    }
+}
+
+fn provider(versions: &Versions) -> (Arc<CryptoProvider>, Vec<&'static SupportedProtocolVersion>) {
+    let mut provider = default_provider();
+    let rank = |suite: &SupportedCipherSuite| match suite {
+        SupportedCipherSuite::Tls13(_) => Some(0),
+        SupportedCipherSuite::Tls12(_) => versions.rank(suite.suite()).map(|rank| rank + 1),
+    };
+    provider.cipher_suites.retain(|suite| rank(suite).is_some());
+    provider.cipher_suites.sort_by_key(rank);
+    let all = [(versions.has_tls12, &version::TLS12), (versions.has_tls13, &version::TLS13)];
+    (
+        Arc::new(provider),
+        all.into_iter().filter_map(|(is_on, version)| is_on.then_some(version)).collect(),
+    )
+}
+
+fn server_config(
+    handshake: &Handshake,
+    trust: Option<&Trust>,
+    (certificates, tickets): (&Arc<Certificates>, &Arc<dyn ProducesTickets>),
+) -> Result<Arc<ServerConfig>, Error> {
+    let (provider, versions) = provider(&handshake.versions);
+    let builder =
+        ServerConfig::builder_with_provider(provider).with_protocol_versions(&versions)?;
+    let builder = match trust {
+        None => builder.with_no_client_auth(),
+        Some(trust) => {
+            let subjects =
+                trust.anchors.iter().map(|anchor| DistinguishedName::in_sequence(&anchor.subject));
+            builder.with_client_cert_verifier(Arc::new(ClientKeyCheck(subjects.collect())))
+        }
+    };
+    let mut config = builder.with_cert_resolver(certificates.clone());
+    let protocols =
+        ["h2", "http/1.1", "http/1.0"].into_iter().skip(usize::from(handshake.lacks_http2));
+    config.alpn_protocols = protocols.map(Vec::from).collect();
+    config.ignore_client_order =
+        handshake.versions.ciphers.is_some() && !handshake.follows_client_order;
+    // A ticket from a handshake that asked for no certificate would keep a client from sending one.
+    if trust.is_none() {
+        config.ticketer = Arc::clone(tickets);
+    } else {
+        (config.session_storage, config.send_tls13_tickets) =
+            (Arc::new(NoServerSessionStorage {}), 0);
+    }
+    Ok(Arc::new(config))
+}
+
+fn client_config(
+    tls: &BackendTls,
+    sends_name: bool,
+    is_http2: bool,
+) -> Result<ClientConfig, Error> {
+    let (provider, versions) = provider(&tls.versions);
+    let builder =
+        ClientConfig::builder_with_provider(provider).with_protocol_versions(&versions)?;
+    let builder: ConfigBuilder<_, WantsClientCert> = builder
+        .dangerous()
+        .with_custom_certificate_verifier(Arc::new(BackendCheck(tls.verification.clone())));
+    let mut config = match &tls.identity {
+        Some(identity) => builder
+            .with_client_cert_resolver(Arc::new(SingleCertAndKey::from(identity.0.key.clone()))),
+        None => builder.with_no_client_auth(),
+    };
+    config.enable_sni = sends_name;
+    config.alpn_protocols.extend(is_http2.then(|| b"h2".to_vec()));
+    Ok(config)
+}
+
+/// Chooses the certificate by SNI from the current table.
+#[derive(Debug)]
+struct Certificates {
+    live: Arc<Live>,
+    fallback: Arc<CertifiedKey>,
+}
+
+impl ResolvesServerCert for Certificates {
+    fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
+        let host = hello.server_name().unwrap_or_default().trim_end_matches('.');
+        let table = &self.live.compiled.load().table;
+        let key = table.certificate(host).map_or(&self.fallback, |identity| &identity.key);
+        (!table.rejects_unknown_names || table.knows(host)).then(|| Arc::clone(key))
+    }
+}
+
+/// Checks that the peer has the key of its certificate. Unlike rustls's own functions, this accepts
+/// any version of X.509.
+fn check_signature(
+    (message, signature): (&[u8], &DigitallySignedStruct),
+    certificate: &CertificateDer<'_>,
+    is_tls13: bool,
+) -> Result<HandshakeSignatureValid, Error> {
+    let key =
+        Certificate::parse(certificate).map_err(|_| CertificateError::BadEncoding)?.public_key();
+    let algorithms = default_provider().signature_verification_algorithms;
+    if is_tls13 {
+        return verify_tls13_signature_with_raw_key(message, &key, signature, &algorithms);
+    }
+    let key = RawPublicKeyEntity::try_from(&key).map_err(|_| CertificateError::BadEncoding)?;
+    let of_scheme = algorithms.mapping.iter().filter(|(scheme, _)| *scheme == signature.scheme);
+    let mut candidates = of_scheme.flat_map(|(_, candidates)| *candidates);
+    if candidates
+        .any(|candidate| key.verify_signature(*candidate, message, signature.signature()).is_ok())
+    {
+        Ok(HandshakeSignatureValid::assertion())
+    } else {
+        Err(CertificateError::BadSignature.into())
+    }
+}
+
+/// Implements the methods that both kinds of verifier have.
+macro_rules! signature_checks {
+    () => {
+        fn verify_tls12_signature(
+            &self,
+            message: &[u8],
+            certificate: &CertificateDer<'_>,
+            signature: &DigitallySignedStruct,
+        ) -> Result<HandshakeSignatureValid, Error> {
+            check_signature((message, signature), certificate, false)
+        }
+
+        fn verify_tls13_signature(
+            &self,
+            message: &[u8],
+            certificate: &CertificateDer<'_>,
+            signature: &DigitallySignedStruct,
+        ) -> Result<HandshakeSignatureValid, Error> {
+            check_signature((message, signature), certificate, true)
+        }
+
+        fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+            default_provider().signature_verification_algorithms.supported_schemes()
+        }
+    };
+}
+
+/// Asks for a certificate from these authorities, and accepts any. Each request is then checked by
+/// [`ClientAuth`](crate::routing::access::ClientAuth).
+#[derive(Debug)]
+struct ClientKeyCheck(Vec<DistinguishedName>);
+
+impl ClientCertVerifier for ClientKeyCheck {
+    fn client_auth_mandatory(&self) -> bool {
+        false
+    }
+
+    fn root_hint_subjects(&self) -> &[DistinguishedName] {
+        &self.0
+    }
+
+    fn verify_client_cert(
+        &self,
+        _: &CertificateDer<'_>,
+        _: &[CertificateDer<'_>],
+        _: UnixTime,
+    ) -> Result<ClientCertVerified, Error> {
+        Ok(ClientCertVerified::assertion())
+    }
+
+    signature_checks!();
+}
+
+#[derive(Debug)]
+struct BackendCheck(Verification);
+
+impl ServerCertVerifier for BackendCheck {
+    fn verify_server_cert(
+        &self,
+        leaf: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        name: &ServerName<'_>,
+        _: &[u8],
+        now: UnixTime,
+    ) -> Result<ServerCertVerified, Error> {
+        let (trust, depth) = match &self.0 {
+            Verification::None => return Ok(ServerCertVerified::assertion()),
+            Verification::System => (&*SYSTEM, usize::MAX),
+            Verification::Trust(trust, depth) => (&*trust.0, *depth),
+        };
+        let invalid = |why: String| Error::General(format!("invalid backend certificate: {why}"));
+        let verified = trust.verify((leaf, intermediates), Usage::Server, depth, now);
+        verified.map_err(|why| invalid(why.to_string()))?;
+        let name = name.to_str().to_ascii_lowercase();
+        if !Certificate::parse(leaf).map_err(invalid)?.names().cover(&name) {
+            return Err(invalid(format!("it is not for {name}")));
+        }
+        Ok(ServerCertVerified::assertion())
+    }
+
+    signature_checks!();
+}

@@ -1,0 +1,232 @@
+//! A request to a backend: the choice of endpoints, and retries.
+
+use std::io::ErrorKind;
+use std::net::SocketAddr;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+use std::time::Instant;
+
+use http::StatusCode;
+
+use super::key::Key;
+use super::link::LinkError;
+use super::names::Endpoints;
+use super::pool::Link;
+use super::upload::Upload;
+use super::wire::Wire;
+use super::worker::Worker;
+use crate::message::body::Part;
+use crate::message::head::{Framing, RequestHead, ResponseHead};
+use crate::routing::backend::{Backend, Choice, Endpoint, Protocol, Targets};
+use crate::routing::policy::{Retries, Timeouts};
+use crate::routing::reply::Reply;
+use crate::routing::tls::BackendTls;
+
+/// Size in bytes up to which a request body fits into any receive window.
+const SMALL_BODY_MAX: u64 = 16 << 10;
+
+/// Where and how to send a request.
+pub(super) struct Destination<'a> {
+    pub(super) backend: &'a Backend,
+    pub(super) choice: Choice,
+    pub(super) protocol: Protocol,
+    pub(super) tls: Option<&'a Arc<BackendTls>>,
+    /// The name for TLS, if it is not the backend's host name.
+    pub(super) tls_name: Option<Arc<str>>,
+    pub(super) timeouts: Timeouts,
+    pub(super) retries: &'a Retries,
+}
+
+/// A response body, with the connection that delivers it.
+pub(super) struct Download {
+    /// The address and the ID of the endpoint.
+    pub(super) endpoint: (SocketAddr, u64),
+    link: Option<Link>,
+    worker: Rc<Worker>,
+    timeouts: Timeouts,
+}
+
+impl Download {
+    pub(super) fn poll_part(
+        &mut self,
+        context: &mut Context<'_>,
+    ) -> Poll<Result<Option<Part>, LinkError>> {
+        match &mut self.link {
+            Some(Link::Http1(pooled)) => pooled.link.poll_part(context, &self.timeouts),
+            Some(Link::Http2(link)) => link.poll_part(context, &self.timeouts),
+            None => Poll::Ready(Ok(None)),
+        }
+    }
+
+    pub(super) fn is_done(&self) -> bool {
+        match &self.link {
+            Some(Link::Http1(pooled)) => pooled.link.wire.decoder.is_done(),
+            Some(Link::Http2(link)) => link.is_done(),
+            None => true,
+        }
+    }
+
+    /// Returns the connection after a switch of protocols.
+    pub(super) fn into_wire(mut self) -> Option<Wire> {
+        if let Link::Http1(pooled) = self.link.take()? { Some(pooled.link.wire) } else { None }
+    }
+}
+
+impl Drop for Download {
+    fn drop(&mut self) {
+        if let Some(Link::Http1(pooled)) = self.link.take() {
+            self.worker.pool.give_back(pooled);
+        }
+    }
+}
+
+/// Returns a backend's endpoints. `resolved` holds those of a host name.
+pub(super) async fn endpoints<'b>(
+    worker: &Worker,
+    backend: &'b Backend,
+    resolved: &'b mut Option<Endpoints>,
+) -> Result<&'b [Arc<Endpoint>], Reply> {
+    let Targets::Host(host, port) = &backend.targets else {
+        return backend.refusal().map_or_else(|| Ok(backend.endpoints()), Err);
+    };
+    let found = Box::pin(worker.names.resolve(host, *port, &worker.shared.settings.resolver));
+    Ok(resolved.insert(found.await?))
+}
+
+/// An attempt without a response.
+struct Failed {
+    error: LinkError,
+    /// The body, if the backend has not processed the request.
+    unsent: Option<Upload>,
+    /// Whether the connection came from the pool, so that the backend may have closed it as idle.
+    was_pooled: bool,
+}
+
+/// Sends a request, and repeats it on other endpoints as the route allows.
+pub(super) async fn send(
+    worker: &Rc<Worker>,
+    to: &Destination<'_>,
+    (head, mut body): (&RequestHead, Upload),
+    started: Instant,
+) -> Result<(ResponseHead, Download), Reply> {
+    let (mut resolved, retries) = (None, to.retries);
+    let endpoints = endpoints(worker, to.backend, &mut resolved).await?;
+    let is_idempotent = head.method.is_idempotent();
+    let (mut tried, mut may_reuse, mut now) = (Vec::new(), true, started);
+    let mut endpoint = to.backend.pick(endpoints, to.choice, &tried, now);
+    while let Some(current) = endpoint {
+        let key = key(to, current, (head, body.framing));
+        let copy = body.try_clone().filter(|_| is_idempotent || retries.repeats_any_method);
+        let pooled = may_reuse.then(|| worker.pool.take(&key, copy.is_some(), now)).flatten();
+        let result = attempt(worker, (to, &key), pooled, (head, body)).await;
+        let sent_at = now;
+        let mut next = || {
+            now = Instant::now();
+            tried.push(current.address);
+            let has_time = retries.within.is_none_or(|within| now < started + within);
+            let has_tries = tried.len() < retries.tries as usize;
+            (has_time && has_tries)
+                .then(|| to.backend.pick(endpoints, to.choice, &tried, now))
+                .flatten()
+        };
+        let failed = match result {
+            Ok((response, link)) => {
+                current.succeeded();
+                if to.choice == Choice::Fastest {
+                    current.record_latency(sent_at.elapsed(), Instant::now());
+                }
+                let is_retried = retries.on_statuses.contains(&response.status.as_u16());
+                if let Some(copy) = copy.filter(|_| is_retried)
+                    && let Some(other) = next()
+                {
+                    (endpoint, body) = (Some(other), copy);
+                    continue;
+                }
+                let (endpoint, worker) = ((current.address, current.id), Rc::clone(worker));
+                return Ok((
+                    response,
+                    Download { endpoint, link: Some(link), worker, timeouts: to.timeouts },
+                ));
+            }
+            Err(failed) => failed,
+        };
+        let (status, is_retried) = match &failed.error {
+            LinkError::Client(fault) => return Err((*fault).into()),
+            LinkError::Timeout(_) => (StatusCode::GATEWAY_TIMEOUT, retries.on_timeout),
+            LinkError::Io(error) if error.kind() == ErrorKind::TimedOut => {
+                (StatusCode::GATEWAY_TIMEOUT, retries.on_timeout)
+            }
+            LinkError::Io(_) => (StatusCode::BAD_GATEWAY, retries.on_error),
+            LinkError::InvalidHead(_) => (StatusCode::BAD_GATEWAY, retries.on_invalid_head),
+        };
+        let again = failed.unsent.or(copy);
+        let is_stale = failed.was_pooled
+            && again.is_some()
+            && matches!(&failed.error, LinkError::Io(error) if error.kind() != ErrorKind::TimedOut);
+        may_reuse = !is_stale;
+        if !is_stale {
+            worker.record_failure(current);
+            endpoint = is_retried.then(&mut next).flatten();
+        }
+        match again.filter(|_| endpoint.is_some()) {
+            Some(again) => body = again,
+            None => {
+                return Err(Reply::new(status, format!("{}: {}", current.address, failed.error)));
+            }
+        }
+    }
+    Err(Reply::unavailable("the backend has no address"))
+}
+
+fn key(to: &Destination<'_>, endpoint: &Endpoint, (head, framing): (&RequestHead, Framing)) -> Key {
+    let is_small = matches!(framing, Framing::None | Framing::Length(..=SMALL_BODY_MAX));
+    let host = if let Targets::Host(host, _) = &to.backend.targets { Some(host) } else { None };
+    Key {
+        address: endpoint.address,
+        protocol: to.protocol,
+        name: to.tls_name.as_ref().or(host).filter(|_| to.protocol.is_tls).cloned(),
+        tls: to.tls.filter(|_| to.protocol.is_tls).cloned(),
+        is_bulk: !to.protocol.is_http2 && (!is_small || head.fields.contains("upgrade")),
+    }
+}
+
+async fn attempt(
+    worker: &Worker,
+    (to, key): (&Destination<'_>, &Key),
+    pooled: Option<Link>,
+    (head, body): (&RequestHead, Upload),
+) -> Result<(ResponseHead, Link), Failed> {
+    let was_pooled = pooled.is_some();
+    let failed = |error, unsent| Failed { error, unsent, was_pooled };
+    let mut link = match pooled {
+        Some(link) => link,
+        None => match Box::pin(connect(worker, key, &to.timeouts)).await {
+            Ok(link) => link,
+            Err(error) => return Err(failed(error, Some(body))),
+        },
+    };
+    let response = match &mut link {
+        Link::Http1(pooled) => pooled
+            .link
+            .exchange((head, body), &to.timeouts)
+            .await
+            .map_err(|error| failed(error, None)),
+        Link::Http2(link) => {
+            let response =
+                Box::pin(link.exchange((head, body), key.protocol.is_tls, &to.timeouts)).await;
+            if let Err((LinkError::Io(_), _)) = &response {
+                worker.pool.retire(key, link);
+            }
+            response.map_err(|(error, unsent)| failed(error, unsent))
+        }
+    };
+    Ok((response?, link))
+}
+
+async fn connect(worker: &Worker, key: &Key, timeouts: &Timeouts) -> Result<Link, LinkError> {
+    let connected =
+        tokio::time::timeout(timeouts.connect, worker.pool.connect(key, &worker.shared.tls));
+    let late = "no connection within proxy-connect-timeout; check NetworkPolicies";
+    Ok(connected.await.map_err(|_| std::io::Error::new(ErrorKind::TimedOut, late))??)
+}

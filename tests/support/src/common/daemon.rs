@@ -1,0 +1,49 @@
+//! Daemons that a test manages itself, outside the lab's control.
+
+use std::fs::{self, File};
+use std::path::PathBuf;
+use std::process::{Child, Stdio};
+
+use rustix::process::{Pid, Signal, kill_process};
+use weft::lab::Lab;
+
+/// Starts a daemon on a lab node after applying `change` to the node's configuration.
+#[track_caller]
+pub fn start(
+    lab: &Lab,
+    node: &str,
+    arguments: &[&str],
+    change: impl Fn(String) -> String,
+) -> Child {
+    let dir = lab.dir().join("nodes").join(node);
+    let text = fs::read_to_string(dir.join("weft.toml")).unwrap();
+    let config = dir.join("beside.toml");
+    fs::write(&config, change(text)).unwrap();
+    let program = lab.dir().join("bin/weftd");
+    let mut command = lab.command(node, &program.to_string_lossy()).unwrap();
+    command.args(arguments).arg("--config").arg(config);
+    let log = File::create(log(lab, node)).unwrap();
+    command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(log).spawn().unwrap()
+}
+
+/// Waits until a daemon from [`start`] is ready for pods.
+#[track_caller]
+pub fn wait_until_ready(lab: &Lab, node: &str) {
+    let admin = lab.admin(node).unwrap();
+    super::eventually(&format!("{node} is ready"), || {
+        admin.status().is_ok_and(|status| status.ready)
+    });
+}
+
+/// Returns the log of the daemon most recently started on a node.
+pub fn log(lab: &Lab, node: &str) -> PathBuf {
+    lab.dir().join("nodes").join(node).join("beside.log")
+}
+
+/// Stops a daemon gracefully.
+#[track_caller]
+pub fn stop(mut daemon: Child) {
+    let pid = Pid::from_raw(i32::try_from(daemon.id()).unwrap()).unwrap();
+    kill_process(pid, Signal::TERM).unwrap();
+    assert!(daemon.wait().unwrap().success());
+}

@@ -1,0 +1,223 @@
+//! Shared helpers for tests that use the real kernel: isolated labs, prerequisite checks and
+//! commands in namespaces.
+
+pub mod capture;
+pub mod container;
+pub mod daemon;
+pub mod damage;
+pub mod foreign;
+pub mod frames;
+pub mod manual;
+pub mod ovs;
+pub mod place;
+pub mod service;
+pub mod traffic;
+pub mod wire;
+
+use std::fs;
+use std::ops::{Deref, DerefMut};
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Instant;
+
+use harness::Program;
+pub use harness::{Missing, eventually, find, require_programs, skip, within};
+use tempfile::TempDir;
+use vswitch::flows::FlowTable;
+use vswitch::service::Protocol;
+use vswitch::verdict::Reason;
+use weft::api::{Problem, ProblemTopic};
+use weft::fast_path::DryRun;
+use weft::lab::{Lab, LabConfig, Labs, Namespace, sandbox};
+
+pub const DNSMASQ: Program = ("dnsmasq", "dnsmasq-base");
+pub const IP: Program = ("ip", "iproute2");
+pub const IPTABLES: Program = ("iptables", "iptables");
+pub const NFT: Program = ("nft", "nftables");
+pub const PING: Program = ("ping", "iputils-ping");
+pub const SOCAT: Program = ("socat", "socat");
+
+/// Returns the directory with the programs of this build. Cargo puts tests in its subdirectory `deps`.
+fn programs() -> PathBuf {
+    std::env::current_exe().unwrap().ancestors().nth(2).unwrap().to_owned()
+}
+
+/// A private lab that is removed on drop.
+pub struct TestLab {
+    lab: Lab,
+    _place: TempDir,
+}
+
+impl TestLab {
+    /// Creates a lab that runs the binaries of this build.
+    #[track_caller]
+    pub fn up(config: LabConfig) -> Self {
+        // Avoid $TMPDIR, which may be long: Unix socket paths are limited to 107 bytes.
+        Self::up_in(Path::new("/tmp"), config)
+    }
+
+    /// Creates a lab with all its files under `directory`.
+    #[track_caller]
+    pub fn up_in(directory: &Path, mut config: LabConfig) -> Self {
+        // CI repeats the traffic, Service and policy tests with the kernel fast path.
+        if let Ok(mode) = std::env::var("WEFT_TEST_FAST_PATH") {
+            config.extra += &format!("\n[fast_path]\nmode = \"{mode}\"\n");
+        }
+        let place = tempfile::Builder::new().prefix("weft-test-").tempdir_in(directory).unwrap();
+        let program = Some(programs().join("weft"));
+        let lab = Lab::up(&Labs::under(place.path()), LabConfig { program, ..config });
+        Self { lab: lab.unwrap_or_else(|error| panic!("{error:#}")), _place: place }
+    }
+
+    /// Checks on every daemon that each received or originated packet was delivered, answered or
+    /// dropped with a reason.
+    #[track_caller]
+    pub fn assert_conserved(&self) {
+        for node in self.lab.nodes().iter().filter(|node| node.daemon.is_some()) {
+            let admin = self.lab.admin(&node.name).unwrap();
+            let what = format!("{} has accounted for every packet", node.name);
+            eventually(&what, || admin.counters().unwrap().queued == 0);
+        }
+    }
+
+    /// Returns the node's drop count for this reason.
+    #[track_caller]
+    pub fn dropped(&self, node: &str, reason: Reason) -> u64 {
+        let counters = self.lab.admin(node).unwrap().counters().unwrap();
+        counters.dropped.get(reason.as_str()).copied().unwrap_or(0)
+    }
+
+    /// Final check of every test: all packets are accounted for, and teardown leaves no processes,
+    /// mounts or files.
+    #[track_caller]
+    pub fn finish(self) {
+        self.assert_conserved();
+        let Self { lab, _place: place } = self;
+        lab.down().unwrap_or_else(|error| panic!("{error:#}"));
+        let path = place.path().to_string_lossy().into_owned();
+        let mounts = fs::read_to_string("/proc/self/mounts").unwrap();
+        assert!(!mounts.contains(&path), "{mounts}");
+        let commands = fs::read_dir("/proc").unwrap().flatten();
+        let commands = commands.filter_map(|entry| fs::read(entry.path().join("cmdline")).ok());
+        let commands = commands.map(|bytes| String::from_utf8_lossy(&bytes).replace('\0', " "));
+        let left: Vec<_> = commands.filter(|command| command.contains(&path)).collect();
+        assert!(left.is_empty(), "{left:?}");
+        // Removing the last lab also removes the parent directory.
+        assert!(!place.path().exists(), "{path} is left");
+    }
+}
+
+impl Deref for TestLab {
+    type Target = Lab;
+
+    fn deref(&self) -> &Lab {
+        &self.lab
+    }
+}
+
+impl DerefMut for TestLab {
+    fn deref_mut(&mut self) -> &mut Lab {
+        &mut self.lab
+    }
+}
+
+/// Skips the test unless it can create labs. Without root it enters a user namespace, so call it
+/// before starting a thread.
+#[track_caller]
+pub fn require_labs() {
+    let is_privileged = sandbox::is_privileged();
+    let usable = if is_privileged { sandbox::check_tun() } else { sandbox::enter_own() };
+    if let Err(error) = usable {
+        skip(Missing::Privilege, &format!("{error:#}"));
+    }
+    if !is_privileged && let Some(nft) = find("nft") {
+        // Recent kernels refuse such rules in a user namespace, and every node would need one.
+        let rules = "add table ip t; add chain ip t c; add rule ip t c ip daddr set 192.0.2.1";
+        if !Command::new(nft).args(["--check", rules]).output().unwrap().status.success() {
+            let reason = "nft cannot rewrite packets in a user namespace here; run as root";
+            skip(Missing::Privilege, reason);
+        }
+    }
+}
+
+/// Returns why the kernel fast path cannot run here, if it cannot.
+pub fn fast_path_obstacle() -> Option<String> {
+    let flows = Arc::new(FlowTable::new(1, 0, Instant::now()));
+    DryRun::new(&flows).err().map(|error| format!("{error:#}"))
+}
+
+/// Like [`require_labs`], for labs with the kernel fast path.
+#[track_caller]
+pub fn require_fast_path() {
+    require_labs();
+    if let Some(obstacle) = fast_path_obstacle() {
+        skip(Missing::Privilege, &obstacle);
+    }
+}
+
+/// Skips the test unless the kernel has SCTP sockets.
+pub fn require_sctp() {
+    if !weft::lab::probe::protocols().contains(&Protocol::Sctp) {
+        skip(Missing::KernelFeature, "this kernel has no SCTP sockets");
+    }
+}
+
+/// A node's problems, except those that every node has on this machine; see [`is_expected`].
+#[track_caller]
+pub fn unexpected_problems(lab: &Lab, node: &str) -> Vec<Problem> {
+    let mut problems = lab.admin(node).unwrap().status().unwrap().problems;
+    problems.retain(|problem| !is_expected(problem));
+    // Shown only if the test fails.
+    problems.iter().for_each(|problem| eprintln!("{node}: {}", problem.text));
+    problems
+}
+
+/// Whether `problem` only reports that `nft` is not installed or that this user cannot raise the
+/// workers' priority.
+pub fn is_expected(problem: &Problem) -> bool {
+    // On Linux the nice value belongs to the thread.
+    let raise_priority = || rustix::process::setpriority_process(None, -10);
+    (problem.topic == ProblemTopic::Masquerade && find("nft").is_none())
+        || (problem.text.contains("CAP_SYS_NICE")
+            && std::thread::spawn(raise_priority).join().unwrap().is_err())
+}
+
+/// Runs a whitespace-separated command line (no quoting) in `namespace` and returns its output.
+#[track_caller]
+pub fn run(namespace: &Namespace, line: &str) -> String {
+    let mut words = line.split_whitespace();
+    let program = words.next().unwrap();
+    let mut command = Command::new(find(program).unwrap_or_else(|| program.into()));
+    namespace.start_inside(command.args(words), false).unwrap();
+    let output = command.output().unwrap();
+    assert!(output.status.success(), "{line}: {}", String::from_utf8_lossy(&output.stderr));
+    String::from_utf8_lossy(&output.stdout).into_owned()
+}
+
+/// Runs `script` with `nft` in `namespace`.
+#[track_caller]
+pub fn nft(namespace: &Namespace, script: &str) {
+    let mut command = Command::new(find("nft").unwrap());
+    namespace.start_inside(command.arg(script), false).unwrap();
+    let output = command.output().unwrap();
+    assert!(output.status.success(), "{script}: {}", String::from_utf8_lossy(&output.stderr));
+}
+
+/// Returns the sum of the packet counters in an nftables chain, given as `FAMILY TABLE CHAIN`.
+#[track_caller]
+pub fn counted(namespace: &Namespace, chain: &str) -> u64 {
+    let rules = run(namespace, &format!("nft list chain {chain}"));
+    let counts = rules.split("packets ").skip(1);
+    counts.map(|rest| rest.split(' ').next().unwrap().parse::<u64>().unwrap()).sum()
+}
+
+/// Sets a flag when it is dropped, so that a background thread also ends after a panic.
+pub struct StopOnDrop<'a>(pub &'a AtomicBool);
+
+impl Drop for StopOnDrop<'_> {
+    fn drop(&mut self) {
+        self.0.store(true, Ordering::Relaxed);
+    }
+}
