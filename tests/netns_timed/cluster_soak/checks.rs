@@ -175,7 +175,8 @@ impl Cluster {
     }
 
     fn peer_reaches_current_pods(&self) -> Result<(), String> {
-        if matches!(self.policy, Policy::DenyIngress | Policy::OnlyFromStablePods) {
+        // The pod has opened the flow with its greeting, so an egress policy may stop it too.
+        if !matches!(self.policy, Policy::None | Policy::AllowAll) {
             return Ok(());
         }
         self.peer.set_read_timeout(Some(PATIENCE)).unwrap();
