@@ -90,7 +90,7 @@ impl SendSocket {
     /// one GSO send if `offload` allows it. `clock` is called only for destinations in fallback.
     ///
     /// `bytes` must not be empty, and hold at most [`PAYLOAD_MAX`] bytes and
-    /// [`Capabilities::segments_max`] datagrams.
+    /// [`super::Capabilities::segments_max`] datagrams.
     pub fn send(
         &self,
         offload: &mut SendOffload,

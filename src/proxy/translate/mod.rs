@@ -1,6 +1,6 @@
 //! Translation of Ingress objects into the route table. No I/O.
 //!
-//! Each Ingress is [parsed](parsed) once. The table has one [entry](site) per host name, which is
+//! Each Ingress is [parsed] once. The table has one [entry](site) per host name, which is
 //! rebuilt when one of its Ingresses changes, or an object that they refer to.
 
 mod annotations;

@@ -156,7 +156,7 @@ pub(super) fn is_group(address: IpAddr) -> bool {
 /// Whether the packet is, or may turn out to be, for a node's VXLAN or gossip port.
 ///
 /// Later fragments pass, because they are harmless without the first fragment, which has the ports.
-/// A first fragment that is too short for its ports is blocked. ([`wire::parse`] already rejects
+/// A first fragment that is too short for its ports is blocked. ([`crate::wire::parse`] already rejects
 /// those for IPv6, as well as truncated extension header chains.)
 #[inline(always)]
 pub(super) fn is_for_tunnel(tables: &Tables, ip: &Ip) -> bool {
