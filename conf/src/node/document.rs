@@ -10,7 +10,9 @@ use toml::de::{DeArray, DeInteger, DeTable, DeValue};
 
 use crate::error::Problem;
 use crate::node::relations;
-use crate::node::schema::{Check, Default, Field, Kind, SECTIONS, Section, TWO_LINES};
+use crate::node::schema::{
+    ALIASES, Alias, Check, Default, Field, Kind, SECTIONS, Section, TWO_LINES,
+};
 use crate::node::settings::Settings;
 use objects::suggest::nearest;
 
@@ -128,7 +130,31 @@ impl Findings {
     }
 }
 
+/// Moves the value of an alias to its field. An invalid one is reported as it was written.
+fn resolve(alias: &Alias, document: &mut DeTable<'_>, findings: &mut Findings) {
+    let Alias { written: (from, key), target: (to, name) } = *alias;
+    let Some(DeValue::Table(source)) = document.get_mut(from).map(Spanned::get_mut) else { return };
+    let Some(value) = source.remove(key) else { return };
+    let (path, span, before) = (format!("{from}.{key}"), value.span(), findings.problems.len());
+    let field = Section::find(to).and_then(|section| section.field(name));
+    check_value(&path, field.expect("an alias names a field"), &value, findings);
+    if findings.problems.len() > before {
+        return;
+    }
+    let empty = Spanned::new(span.clone(), DeValue::Table(DeTable::new()));
+    let section = document.entry(Spanned::new(span.clone(), to.into())).or_insert(empty);
+    // A section that is no table is reported later.
+    let DeValue::Table(target) = section.get_mut() else { return };
+    if target.insert(Spanned::new(span.clone(), name.into()), value).is_some() {
+        let what = format!("{path} and {to}.{name} are both set");
+        findings.wrong(span, what, "they are the same setting".into(), "remove one".into());
+    }
+}
+
 fn walk(document: &mut DeTable<'_>, findings: &mut Findings) {
+    for alias in ALIASES {
+        resolve(alias, document, findings);
+    }
     for section in SECTIONS {
         if section.name.is_empty() {
             check_fields(section, document, findings);
@@ -201,7 +227,9 @@ fn unknown(section: &Section, name: &str, span: Range<usize>, findings: &mut Fin
         format!("{}.{}", section.name, shorten(name))
     };
     let owner = SECTIONS.iter().find(|other| other.field(name).is_some());
-    let here = section.fields.iter().map(|field| field.name);
+    let aliases = ALIASES.iter().filter(|alias| alias.written.0 == section.name);
+    let here =
+        section.fields.iter().map(|field| field.name).chain(aliases.map(|alias| alias.written.1));
     let sections = SECTIONS.iter().map(|section| section.name).filter(|_| section.name.is_empty());
     let fix = if let Some(guess) = nearest(name, here.chain(sections)) {
         format!("did you mean {guess}?")
@@ -469,6 +497,25 @@ mod tests {
             "w:11: hots is unknown, there is no such field or section, did you mean host?",
         ];
         assert_eq!(errors_in(text), expected);
+    }
+
+    #[test]
+    fn an_alias_sets_its_field() {
+        for (alias, field, value) in [
+            ("underlay.advertise", "advertise.address", "'192.0.2.1'"),
+            ("dns.recursion_clients", "dns_recursion.clients", "['192.0.2.0/24']"),
+        ] {
+            let with = |key| parse(&format!("{START}{key} = {value}")).unwrap();
+            assert_eq!(with(alias), with(field));
+            assert!(
+                errors(&format!("{alias} = 1"))[0]
+                    .starts_with(&format!("w:3: {alias} is an integer"))
+            );
+            assert!(
+                errors(&format!("{alias} = {value}\n{field} = {value}"))[0].contains("both set")
+            );
+            assert!(errors(&format!("{alias}x = {value}"))[0].contains("did you mean"));
+        }
     }
 
     #[test]

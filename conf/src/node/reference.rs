@@ -3,7 +3,7 @@
 use std::fmt::Write as _;
 
 use crate::node::NodeConfig;
-use crate::node::schema::{Default, Field, Kind, SECTIONS, Section, TWO_LINES};
+use crate::node::schema::{ALIASES, Default, Field, Kind, SECTIONS, Section, TWO_LINES};
 use crate::node::settings::Settings;
 
 /// Renders `docs/configuration.md`.
@@ -44,6 +44,10 @@ pub fn markdown() -> String {
                 "\n### `{}`\n\n{doc}\n\n- Values: {values}\n- Default: {default}\n",
                 section.path(name)
             );
+            for alias in ALIASES.iter().filter(|alias| alias.target == (section.name, name)) {
+                let (section, key) = alias.written;
+                let _infallible = writeln!(out, "- Also accepted as: `{section}.{key}`");
+            }
         }
     }
     out

@@ -40,6 +40,20 @@ pub static SECTIONS: &[Section] = &[
     sections::log::SCHEMA,
 ];
 
+/// A second spelling of a key. It puts a new key into a section whose struct cannot gain a field.
+#[derive(Debug)]
+pub(crate) struct Alias {
+    /// The section and key as they are written.
+    pub(crate) written: (&'static str, &'static str),
+    /// The section and field that they set.
+    pub(crate) target: (&'static str, &'static str),
+}
+
+pub(crate) static ALIASES: &[Alias] = &[
+    Alias { written: ("underlay", "advertise"), target: ("advertise", "address") },
+    Alias { written: ("dns", "recursion_clients"), target: ("dns_recursion", "clients") },
+];
+
 impl Section {
     /// Looks up a section by name.
     pub fn find(name: &str) -> Option<&'static Self> {
