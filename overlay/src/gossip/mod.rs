@@ -22,12 +22,14 @@ mod claim;
 mod codec;
 mod counters;
 mod departure;
+mod dialing;
 mod entry_sync;
 mod envelope;
 mod event;
 #[cfg(test)]
 mod hostile;
 mod identity;
+mod leasing;
 mod origin;
 mod persistence;
 mod pod_store;
@@ -56,15 +58,14 @@ use std::time::{Duration, Instant};
 
 use ipnetwork::IpNetwork;
 use rand::rngs::StdRng;
-use rand::seq::IteratorRandom;
 use rand::{RngExt, SeedableRng};
 
 use self::appeal::ConfirmationProbes;
-use self::claim::{Change, Claims, Summary};
+use self::claim::Claims;
 pub use self::claim::{Release, RememberedLease};
 pub use self::codec::DATAGRAM_MAX;
 pub(crate) use self::codec::pod_len;
-use self::codec::{Envelope, Message, View};
+use self::codec::{Envelope, Message};
 pub use self::counters::{Ages, Counters, Refused};
 use self::entry_sync::EntrySync;
 pub use self::entry_sync::{MESSAGE_LEN_MAX, replicates_entries};
@@ -85,7 +86,7 @@ use self::seeds::Seeds;
 use self::store::Store;
 pub use self::strangers::UnauthenticatedPeer;
 use self::strangers::UnauthenticatedPeers;
-use self::swim::{News, Swim};
+use self::swim::Swim;
 use self::sync::{Limiter, Pull};
 use self::timing::Size;
 pub use self::timing::Timing;
@@ -247,12 +248,6 @@ const OUTBOX_MAX: usize = 8192;
 
 /// Maximum number of queued events.
 const EVENTS_MAX: usize = 1024;
-
-/// Maximum number of former subnets to retain.
-const RETAINED_MAX: usize = 4;
-
-/// Interval between dials while dead members keep recovering.
-const DIAL_PAUSE_MIN: Duration = Duration::from_millis(100);
 
 /// Shortest clock gap that is treated as a suspend.
 const SLEEP_MIN: Duration = Duration::from_secs(5);
@@ -441,18 +436,6 @@ impl Gossip {
         self.holdings = holdings;
         self.unpublished = true;
         self.settle();
-    }
-
-    /// Retains a former subnet for the pods that still have addresses in it.
-    fn retain(&mut self, prefix: IpNetwork) {
-        if !self.retained.contains(&prefix) {
-            self.retained.push(prefix);
-            self.unpublished = true;
-            if self.retained.len() > RETAINED_MAX {
-                self.retained.remove(0);
-            }
-            self.persistence.unsaved = true;
-        }
     }
 
     /// Starts a graceful leave. Keep driving the state machine until [`Gossip::has_left`].
@@ -666,32 +649,6 @@ impl Gossip {
         &self.map
     }
 
-    /// Returns the state of the local leases.
-    pub fn lease_state(&self) -> LeaseState {
-        if self.departure.is_some() {
-            return LeaseState::Left;
-        }
-        if let (true, Some(twin)) = (self.suspended, self.twin) {
-            return LeaseState::Suspended { other: twin.address };
-        }
-        let Summary { held, returning, claiming, exhausted, blocked } = self.claims.summary();
-        if self.claims.is_complete() {
-            LeaseState::Held { prefixes: held }
-        } else if !returning.is_empty() {
-            LeaseState::Returning { prefixes: returning }
-        } else if !claiming.is_empty() {
-            LeaseState::Claiming { held, claiming }
-        } else if let Some((prefix, by)) = blocked {
-            LeaseState::Blocked { held, prefix, by }
-        } else if !exhausted.is_empty() {
-            LeaseState::Exhausted { held, ranges: exhausted }
-        } else if held.is_empty() {
-            LeaseState::Waiting
-        } else {
-            LeaseState::Claiming { held, claiming }
-        }
-    }
-
     /// Returns the counters accumulated since startup.
     pub fn counters(&self) -> &Counters {
         &self.counters
@@ -754,216 +711,9 @@ impl Gossip {
         }
     }
 
-    /// Re-evaluates the leases if any input to the decision has changed.
-    fn tend_claims(&mut self, changed: &BTreeSet<NodeId>) {
-        // Latched: nodes that join later do not undo the decision.
-        self.begins |= !self.newcomers.is_empty() && self.now >= self.claim_deadline();
-        let is_informed = self.is_informed();
-        // A lease that cannot be saved cannot be held.
-        let may_claim = is_informed && !self.persistence.is_failing();
-        let looked = (is_informed, may_claim);
-        let changed = looked != self.claims_evaluated || changed.iter().any(|id| self.matters(*id));
-        let due = self.claims.poll_timeout().is_some_and(|at| at <= self.now);
-        if changed {
-            self.update_origin(is_informed);
-        }
-        if changed || due || (may_claim && self.claims.is_seeking()) {
-            self.claims_evaluated = looked;
-            let changes = self.claims.tick(&self.store, is_informed, may_claim, self.now);
-            self.has_rivals = self.store.iter().any(|other| self.claims.is_rival(other));
-            self.apply_changes(changes);
-        }
-    }
-
-    /// Returns whether an update to node `id` can affect the local leases or origin.
-    ///
-    /// Evaluation scans all records, so irrelevant updates are filtered out. While there is a
-    /// rival, every update is relevant: the rival may win or lose against a third node.
-    fn matters(&self, id: NodeId) -> bool {
-        id == self.local.id
-            || self.has_rivals
-            || self.store.get(id).is_some_and(|other| {
-                let origin = other.record.origin;
-                self.claims.is_rival(other) || (origin.is_some() && origin < self.origin.get())
-            })
-    }
-
-    fn handle_swim_events(&mut self) {
-        for news in self.swim.take_news() {
-            self.dirty = true;
-            let member = match news {
-                News::Changed(member) => member,
-                News::ReportedDead(member, asked) => {
-                    self.hear(member, asked);
-                    continue;
-                }
-                News::Renewed => continue,
-            };
-            let alive = self.swim.state(member.id, member.address);
-            let alive = alive.is_some_and(|(_, state)| state != foca::State::Down);
-            let outdated = self.store.get(member.id).is_none_or(|stored| {
-                stored.record.left || stored.record.incarnation < member.incarnation
-            });
-            if alive && outdated && member.id != self.local.id {
-                self.send(member.address, Message::Request { ids: vec![member.id] });
-            }
-        }
-    }
-
-    /// Probes a routed member that peers reported dead. `asked` probes have already gone
-    /// unanswered.
-    fn hear(&mut self, member: Identity, asked: u32) {
-        let (id, address) = (member.id, member.address);
-        let is_routed = self.map.members.get(&id).is_some_and(|known| {
-            known.state.is_active() && SocketAddr::new(known.underlay, known.gossip_port) == address
-        });
-        let time = self.config.timing.appeal;
-        if is_routed && self.appeals.open((id, address), time, asked, self.now) {
-            let view = self.view_of(id, address);
-            let hello = self.hello(Some(view));
-            self.send(address, hello);
-        }
-    }
-
-    fn tend_appeals(&mut self) {
-        if self.appeals.poll_timeout().is_none_or(|at| at > self.now) {
-            return;
-        }
-        let swim = &self.swim;
-        let lives = |(id, address)| {
-            swim.state(id, address).is_none_or(|(_, state)| state != foca::State::Down)
-        };
-        let (due, ended) = self.appeals.tend(self.config.timing.appeal, self.now, lives);
-        self.dirty |= ended;
-        for (id, address) in due {
-            let view = self.view_of(id, address);
-            let hello = self.hello(Some(view));
-            self.send(address, hello);
-        }
-    }
-
-    fn apply_changes(&mut self, changes: Vec<Change>) {
-        for change in changes {
-            self.dirty = true;
-            let event = match change {
-                Change::Save => {
-                    self.persistence.unsaved = true;
-                    continue;
-                }
-                Change::Claimed(prefix) => Event::LeaseClaimed { prefix },
-                Change::Held(prefix) => Event::LeaseHeld { prefix },
-                Change::Lost { prefix, winner, held } => {
-                    if held {
-                        self.retain(prefix);
-                    }
-                    self.persistence.unsaved = true;
-                    Event::LeaseLost { prefix, winner, held }
-                }
-                Change::Exhausted { v6 } => Event::LeaseExhausted { v6 },
-                Change::Unproven(prefix) => Event::LeaseUnproven { prefix },
-                Change::Released { prefix, why } => {
-                    self.retain(prefix);
-                    self.persistence.unsaved = true;
-                    Event::LeaseReleased { prefix, why }
-                }
-                Change::Blocked { prefix, by } => Event::LeaseBlocked { prefix, by },
-            };
-            self.event(event);
-        }
-    }
-
-    /// Returns whether the initial sync has completed or timed out.
-    fn is_informed(&self) -> bool {
-        self.synced || self.now >= self.claim_deadline()
-    }
-
-    /// Returns when this node stops waiting for the initial sync and decides on its leases alone.
-    fn claim_deadline(&self) -> Instant {
-        let knows_others = !self.seeds.is_empty() || self.swim.active().next().is_some();
-        if self.begins || (!self.local.has_seeds && !knows_others) {
-            return self.asking_since;
-        }
-        let wait = Duration::from_millis(u64::from(self.config.lease.claim_wait_ms));
-        let may_know = |address: &SocketAddr| !self.newcomers.contains(address);
-        let own = self.swim.identity().address;
-        let mut members = self.swim.active().map(|member| member.address);
-        let waits = if self.newcomers.len() >= sync::NEWCOMERS_ENOUGH {
-            wait / 4
-        } else if self.seeds.answered().any(|seed| may_know(&seed)) {
-            // The seed is reachable, so the sync will complete unless packet loss is severe.
-            wait * 4
-        } else if self.newcomers.is_empty()
-            || self.seeds.silent().any(|seed| may_know(&seed))
-            || members.any(|address| address != own && may_know(&address))
-        {
-            wait
-        } else {
-            // Every reachable peer has also just started.
-            wait / 4
-        };
-        self.asking_since + waits
-    }
-
-    fn dial_seeds(&mut self) {
-        if self.seeds.poll_timeout().is_none_or(|at| at > self.now) {
-            return;
-        }
-        let members: BTreeSet<_> = self.swim.active().map(|member| member.address).collect();
-        let timing = &self.config.timing;
-        let alone = members.is_empty();
-        let due = self.seeds.due(timing, self.now, alone, |seed| members.contains(&seed));
-        for (address, unanswered) in due {
-            if unanswered == 2 || (unanswered > 0 && unanswered % 10 == 0) {
-                self.event(Event::SeedUnreachable { address, unanswered });
-            }
-            let hello = self.hello(None);
-            self.send(address, hello);
-        }
-    }
-
-    /// Resets the dial backoff: if one dead member has recovered, others may have too.
-    fn expect_returns(&mut self) {
-        self.dial_pause = DIAL_PAUSE_MIN;
-        self.next_dial = self.next_dial.min(self.now + DIAL_PAUSE_MIN);
-    }
-
-    /// Dials a random dead member, which may only have been partitioned.
-    fn dial_dead(&mut self) {
-        let own = self.local.id;
-        let dead = self.store.iter().filter(|stored| {
-            stored.dead_since.is_some() && !stored.record.left && stored.record.id != own
-        });
-        let dead: Vec<_> = dead.map(|dead| (dead.record.id, dead.record.address())).collect();
-        let chosen = dead.into_iter().choose(&mut self.rng);
-        if let Some((id, address)) = chosen {
-            let view = self.view_of(id, address);
-            let hello = self.hello(Some(view));
-            self.send(address, hello);
-        }
-        if let (true, Some(twin)) = (self.suspended, self.twin) {
-            let hello = self.hello(None);
-            self.send(twin.address, hello);
-        }
-    }
-
-    /// Returns the local view of node `id` at `address`.
-    fn view_of(&self, id: NodeId, address: SocketAddr) -> View {
-        let state = self.swim.state(id, address);
-        let incarnation =
-            state.map(|(known, state)| (known.incarnation, state == foca::State::Down));
-        let known = self.store.get(id).map(|stored| stored.record.version);
-        let version = known.or_else(|| self.store.tombstone(id));
-        View { id, incarnation, version, buried: known.is_none() && version.is_some() }
-    }
-
     fn send(&mut self, to: SocketAddr, message: Message) {
         let envelope = Envelope { from: self.swim.identity(), clock: self.claims.clock(), message };
         self.push_out(to, Outgoing::Message(codec::encode(&envelope)));
-    }
-
-    /// Builds a `Hello` that carries the local view of the receiver.
-    fn hello(&self, you: Option<View>) -> Message {
-        Message::Hello { you, keys: self.envelopes.keys() }
     }
 
     fn push_out(&mut self, to: SocketAddr, what: Outgoing) {
