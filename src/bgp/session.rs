@@ -48,6 +48,7 @@ pub(super) struct Progress {
     pub(super) interface_problem: Option<String>,
 }
 
+/// The states after the TCP connection is up. The caller handles the earlier ones.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum State {
     OpenSent,
@@ -72,6 +73,7 @@ pub struct Session {
     last_keepalive: Instant,
     /// What the router has, once it has received the initial routes.
     announced: Option<BTreeSet<IpNetwork>>,
+    /// Whether the next update repeats the routes that the router already has.
     needs_refresh: bool,
     has_graceful_restart: bool,
 }
@@ -206,14 +208,15 @@ impl Session {
         Ok(())
     }
 
+    /// Checks the router's OPEN (RFC 4271 §6.2), and keeps the families that both sides support.
     fn accept(&mut self, open: &BgpOpenMessage) -> Result<()> {
         let (capabilities, value) = (open.capabilities(), Box::default());
         let families = Vec::from_iter(capabilities.iter().filter_map(|capability| {
-            let BgpCapability::MultiProtocolExtensions(it) = capability else { return None };
-            Some(it.address_type())
+            let BgpCapability::MultiProtocolExtensions(extension) = capability else { return None };
+            Some(extension.address_type())
         }));
         let takes_ipv6_hops = capabilities.iter().any(|capability| {
-            matches!(capability, BgpCapability::ExtendedNextHopEncoding(it) if it.encodings().contains(&IPV4_VIA_IPV6))
+            matches!(capability, BgpCapability::ExtendedNextHopEncoding(hops) if hops.encodings().contains(&IPV4_VIA_IPV6))
         });
         self.local.next_hops.retain(|hop| *hop != VIA_IPV6 || takes_ipv6_hops);
         // A router without the multiprotocol extensions has IPv4.
@@ -261,6 +264,7 @@ impl Session {
                     self.fail(Notification::HoldTimerExpiredError(error), "the hold timer expired")
                 );
             }
+            // RFC 4271 §4.4 suggests a third of the hold time.
             if self.state != State::OpenSent && now >= self.last_keepalive + self.hold_time / 3 {
                 self.last_keepalive = now;
                 self.send(BgpMessage::KeepAlive)?;
@@ -269,6 +273,7 @@ impl Session {
         if self.state == State::Established { self.update(wanted) } else { Ok(()) }
     }
 
+    /// Sends the difference between the router's routes and `wanted`.
     fn update(&mut self, wanted: &BTreeSet<IpNetwork>) -> Result<()> {
         let (is_first, is_internal) = (self.announced.is_none(), self.peer_asn == self.local.asn());
         let mut announced = self.announced.take().unwrap_or_default();
@@ -289,6 +294,8 @@ impl Session {
                 self.send(self.local.announce(is_internal, hop, prefixes)?)?;
             }
             if is_first {
+                // The End-of-RIB marker lets the router drop the previous run's routes (RFC 4724
+                // §2).
                 self.send(messages::withdraw(hop, &[])?)?;
             }
         }

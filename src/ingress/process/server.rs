@@ -41,6 +41,7 @@ const NOBODY: u32 = 65534;
 pub(super) fn drop_privileges() -> rustix::io::Result<()> {
     let (uid, gid) = (Uid::from_raw(NOBODY), Gid::from_raw(NOBODY));
     if geteuid().is_root() {
+        // The groups come first, because changing them needs root.
         match kernel::set_thread_res_gid(gid, gid, gid) {
             // A user namespace with a single ID, whose root is an ordinary user of the host.
             Err(Errno::INVAL) => {}
@@ -59,6 +60,7 @@ pub(super) fn drop_privileges() -> rustix::io::Result<()> {
     kernel::set_no_new_privs(true)
 }
 
+/// Serves under a supervisor, which sends the listeners and the manifests on standard input.
 pub(super) async fn run_child(arguments: &ServeArgs, config: &NodeConfig) -> Result<()> {
     let socket = UnixStream::from(io::stdin().as_fd().try_clone_to_owned()?);
     let (feed, listeners, resolver) =
@@ -81,6 +83,7 @@ pub(super) async fn run_child(arguments: &ServeArgs, config: &NodeConfig) -> Res
     serve(arguments, (live, listeners, resolver), || (&socket).write_all(b"\n"), stop).await
 }
 
+/// Serves the objects of the Kubernetes API server.
 pub(super) async fn run_in_cluster(arguments: &ServeArgs) -> Result<()> {
     let termination = super::termination()?;
     // There is no supervisor to upgrade, and the default action would end all requests.
@@ -156,6 +159,7 @@ async fn serve(
         }
     }
     let accept = async {
+        // Until the routes are known, clients wait in the backlog instead of getting 404.
         if !arguments.child {
             loaded.await;
         }
@@ -164,11 +168,13 @@ async fn serve(
         let loops = ports
             .into_iter()
             .map(|(listener, is_tls)| proxy.accept(listener, is_tls).boxed_local());
+        // `select_all` panics without any future.
         Err(select_all(loops.chain([std::future::pending().boxed_local()])).await.0)
     };
     let stopped = async {
         stop.await;
         proxy.start_draining();
+        // New connections keep arriving until all nodes have removed this endpoint.
         tokio::time::sleep(Duration::from_secs(arguments.shutdown_delay.into())).await;
     };
     let result: Result<()> = tokio::select! {

@@ -1,4 +1,7 @@
 //! The path of a request through the proxy, whichever version of HTTP it came with.
+//!
+//! A request is admitted, rate-limited, authenticated and forwarded, in that order. The futures of
+//! rare steps are boxed, which keeps that of an ordinary request small and cheap to move.
 
 use std::rc::Rc;
 use std::time::Instant;
@@ -28,6 +31,7 @@ use crate::routing::{accel, forward, respond, select};
 pub(super) async fn respond(exchange: &mut Exchange, body: Upload) -> Response {
     exchange.upload = body.progress();
     let Exchange { client, head, random_id, started, record, .. } = exchange;
+    // The request keeps one table to its end, however the routes change meanwhile.
     let compiled = client.worker.shared.live.compiled.load_full();
     let random_id = str::from_utf8(random_id).expect("it has only hexadecimal digits");
     let request = match head.method {
@@ -53,6 +57,7 @@ pub(super) async fn respond(exchange: &mut Exchange, body: Upload) -> Response {
     let result = match handler.error_page(&result) {
         Some(page) => match Box::pin(handler.fetch_error_page(page)).await {
             Ok((head, body)) => Ok((with_challenges(head, &result), body)),
+            // The original error says more than the failure of its page would.
             Err(_) => result,
         },
         None => result,
@@ -69,8 +74,10 @@ pub(super) fn refuse(reply: &Reply, record: &mut Record) -> Response {
     Response { head, body: Body::Text(text.into()) }
 }
 
+/// A backend's response, or one that the proxy generates.
 type Answer = Result<(ResponseHead, Download), Reply>;
 
+/// The state of one request.
 struct Handler<'a> {
     worker: &'a Rc<Worker>,
     request: Request<'a>,
@@ -78,17 +85,20 @@ struct Handler<'a> {
     record: &'a mut Record,
     /// The response of the authentication service.
     granted: Option<ResponseHead>,
+    /// The time at which the last wait ended. It saves reading the clock at each step.
     now: Instant,
 }
 
 impl<'a> Handler<'a> {
     async fn forward(&mut self, table: &'a Table, mut body: Upload) -> Answer {
         let admitted = decide::admit(table, &mut self.request, &mut self.matched);
+        // A refused request is logged with what it has matched.
         self.record.policy = self.matched.policy.cloned();
         self.record.is_health_check = self.matched.is_health_check;
         (self.record.client, self.record.is_https) = (self.request.client, self.request.is_https);
         let Admitted { route, needs_auth } = admitted?;
         let policy = &route.policy;
+        // The limit comes first, so that it also protects the password check.
         self.limit_rate(policy)?;
         if needs_auth {
             let (matched, request) = ((route, &self.matched), &mut self.request);
@@ -115,9 +125,10 @@ impl<'a> Handler<'a> {
         };
         if let Some(standby) = route.standby(selected.backend) {
             forward::ask_for_error_page(&mut head, &self.request, StatusCode::SERVICE_UNAVAILABLE);
-            to = plainly(standby, policy);
+            to = default_destination(standby, policy);
         }
         self.record.service = Some(to.backend.name.clone()).filter(|name| !name.is_empty());
+        // HTTP/2 has no connection-specific headers (RFC 9113 §8.2.2).
         let upgrade = forward::upgrade(self.request.head).filter(|_| !to.protocol.is_http2);
         set_connection(
             &mut head,
@@ -125,6 +136,7 @@ impl<'a> Handler<'a> {
             policy.upstream.connection.filter(|_| !to.protocol.is_http2),
         );
         body.allow(policy.body_max);
+        // HTTP/1.0 has no chunked encoding, so the length must be known.
         let buffers = policy.upstream.buffers_requests || policy.upstream.is_http10;
         if buffers && !to.protocol.is_http2 && to.backend.is_usable() && body.gains_from_buffering()
         {
@@ -134,6 +146,7 @@ impl<'a> Handler<'a> {
         let (mut response, download) =
             upstream::send(self.worker, &to, (&head, body), self.now).await?;
         self.record.endpoint = Some(download.endpoint.0);
+        // After a switch, the client's bytes reach the backend without any check.
         if response.status == StatusCode::SWITCHING_PROTOCOLS {
             let unasked =
                 || Reply::new(StatusCode::BAD_GATEWAY, "the backend switched protocols unasked");
@@ -164,6 +177,7 @@ impl<'a> Handler<'a> {
         self.request.is_redirected = true;
         (self.matched, self.granted, self.now) = (Matched::default(), None, Instant::now());
         let (mut last, download) = self.forward(table, Upload::default()).await?;
+        // Following only one redirect rules out a loop.
         if accel::is_asked(&last, &self.matched) {
             return Err(Reply::new(StatusCode::BAD_GATEWAY, "a second X-Accel-Redirect"));
         }
@@ -219,7 +233,7 @@ impl<'a> Handler<'a> {
         let mut head = forward::to_backend((route, &self.matched), &self.request, None);
         forward::ask_for_error_page(&mut head, &self.request, status);
         head.target = with_query("/", self.request.target.split_once('?').map(|(_, query)| query));
-        let to = plainly(backend, &route.policy);
+        let to = default_destination(backend, &route.policy);
         let answer =
             upstream::send(self.worker, &to, (&head, Upload::default()), Instant::now()).await?;
         if answer.0.status.is_informational() {
@@ -230,6 +244,7 @@ impl<'a> Handler<'a> {
         Ok(answer)
     }
 
+    /// Applies the route's response headers and compression, to generated responses too.
     fn finish(mut self, answer: Answer) -> Response {
         let is_from_backend = answer.is_ok();
         let (mut head, mut body) = match answer {
@@ -243,6 +258,7 @@ impl<'a> Handler<'a> {
         self.record.status = head.status.as_u16();
         respond::edit(&mut head, (&mut self.request, &self.matched), is_from_backend);
         let Some(Route { policy, .. }) = self.matched.route else { return Response { head, body } };
+        // The authentication service may have renewed the session's cookie.
         if let Some((auth, granted)) = policy.access.external.as_ref().zip(self.granted.as_ref())
             && (auth.always_sets_cookies || respond::SUCCESSFUL.contains(&head.status.as_u16()))
         {
@@ -276,7 +292,7 @@ fn with_challenges(mut page: ResponseHead, replaced: &Answer) -> ResponseHead {
 }
 
 /// Returns the destination for a backend that the route's own settings are not meant for.
-fn plainly<'a>(backend: &'a Backend, policy: &Policy) -> Destination<'a> {
+fn default_destination<'a>(backend: &'a Backend, policy: &Policy) -> Destination<'a> {
     Destination {
         backend,
         choice: Choice::RoundRobin,

@@ -45,6 +45,7 @@ impl Body {
         }
     }
 
+    /// Whether no further part follows.
     pub(super) fn is_done(&self) -> bool {
         match self {
             Self::Empty => true,
@@ -68,17 +69,20 @@ impl Body {
     }
 }
 
+/// A body that is compressed as it streams.
 pub(super) struct Encoder {
     plain: Body,
     gzip: GzEncoder<Vec<u8>>,
     /// Whether some input is not in the output yet.
     holds_data: bool,
     is_finished: bool,
+    /// Counts this encoder against the worker's limit.
     _slot: Rc<()>,
 }
 
 impl Encoder {
     fn poll_part(&mut self, context: &mut Context<'_>) -> Poll<Result<Option<Part>, LinkError>> {
+        // gzip may consume several parts before it produces any output.
         while self.gzip.get_ref().is_empty() {
             if self.is_finished {
                 return Poll::Ready(Ok(None));

@@ -43,6 +43,7 @@ static SYSTEM: LazyLock<Trust> = LazyLock::new(|| {
 /// handshake.
 pub(super) struct Configs {
     certificates: Arc<Certificates>,
+    /// Shared by all configurations, so that a session resumes on any of them.
     tickets: Arc<dyn ProducesTickets>,
     server: Arc<ServerConfig>,
     /// For HTTP/1 and for HTTP/2.
@@ -51,6 +52,7 @@ pub(super) struct Configs {
 
 impl Configs {
     pub(super) fn new(live: Arc<Live>) -> Result<Self> {
+        // As in ingress-nginx, a host without a certificate gets a self-signed one.
         let own = rcgen::generate_simple_self_signed(["ingress.invalid".to_owned()])
             .context("cannot create a certificate")?;
         let fallback =
@@ -96,6 +98,8 @@ impl Configs {
             None => Arc::clone(&self.unverified[usize::from(key.protocol.is_http2)]),
             Some(tls) => {
                 let mut config = client_config(tls, tls.sends_name, key.protocol.is_http2)?;
+                // This configuration serves one connection, so its session cache would never be
+                // used.
                 config.resumption = Resumption::disabled();
                 Arc::new(config)
             }
@@ -106,6 +110,7 @@ impl Configs {
 
 fn provider(versions: &Versions) -> (Arc<CryptoProvider>, Vec<&'static SupportedProtocolVersion>) {
     let mut provider = default_provider();
+    // As in OpenSSL, a cipher list does not apply to TLS 1.3.
     let rank = |suite: &SupportedCipherSuite| match suite {
         SupportedCipherSuite::Tls13(_) => Some(0),
         SupportedCipherSuite::Tls12(_) => versions.rank(suite.suite()).map(|rank| rank + 1),
@@ -202,6 +207,7 @@ fn check_signature(
         return verify_tls13_signature_with_raw_key(message, &key, signature, &algorithms);
     }
     let key = RawPublicKeyEntity::try_from(&key).map_err(|_| CertificateError::BadEncoding)?;
+    // In TLS 1.2 a scheme does not name the curve, so several algorithms may fit.
     let of_scheme = algorithms.mapping.iter().filter(|(scheme, _)| *scheme == signature.scheme);
     let mut candidates = of_scheme.flat_map(|(_, candidates)| *candidates);
     if candidates
@@ -266,6 +272,7 @@ impl ClientCertVerifier for ClientKeyCheck {
     signature_checks!();
 }
 
+/// Verifies a backend's certificate as the route asks. As in nginx, the default is not to.
 #[derive(Debug)]
 struct BackendCheck(Verification);
 

@@ -117,6 +117,7 @@ pub(super) async fn send(
     let mut endpoint = to.backend.pick(endpoints, to.choice, &tried, now);
     while let Some(current) = endpoint {
         let key = key(to, current, (head, body.framing));
+        // A request that the backend may have processed is repeated only with this copy.
         let copy = body.try_clone().filter(|_| is_idempotent || retries.repeats_any_method);
         let pooled = may_reuse.then(|| worker.pool.take(&key, copy.is_some(), now)).flatten();
         let result = attempt(worker, (to, &key), pooled, (head, body)).await;
@@ -152,6 +153,7 @@ pub(super) async fn send(
             Err(failed) => failed,
         };
         let (status, is_retried) = match &failed.error {
+            // That is not the endpoint's fault, and another would do no better.
             LinkError::Client(fault) => return Err((*fault).into()),
             LinkError::Timeout(_) => (StatusCode::GATEWAY_TIMEOUT, retries.on_timeout),
             LinkError::Io(error) if error.kind() == ErrorKind::TimedOut => {
@@ -161,6 +163,8 @@ pub(super) async fn send(
             LinkError::InvalidHead(_) => (StatusCode::BAD_GATEWAY, retries.on_invalid_head),
         };
         let again = failed.unsent.or(copy);
+        // The backend may close an idle connection just as it is reused. That counts neither as a
+        // try nor as a failure, and the same endpoint gets a new connection.
         let is_stale = failed.was_pooled
             && again.is_some()
             && matches!(&failed.error, LinkError::Io(error) if error.kind() != ErrorKind::TimedOut);
@@ -179,6 +183,7 @@ pub(super) async fn send(
     Err(Reply::unavailable("the backend has no address"))
 }
 
+/// Returns the pool key, which has everything that two requests must share to share a connection.
 fn key(to: &Destination<'_>, endpoint: &Endpoint, (head, framing): (&RequestHead, Framing)) -> Key {
     let is_small = matches!(framing, Framing::None | Framing::Length(..=SMALL_BODY_MAX));
     let host = if let Targets::Host(host, _) = &to.backend.targets { Some(host) } else { None };
@@ -191,6 +196,7 @@ fn key(to: &Destination<'_>, endpoint: &Endpoint, (head, framing): (&RequestHead
     }
 }
 
+/// Sends the request once, on `pooled` or on a new connection.
 async fn attempt(
     worker: &Worker,
     (to, key): (&Destination<'_>, &Key),
