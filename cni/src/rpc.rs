@@ -278,6 +278,12 @@ impl Client {
         path: &str,
         body: Bytes,
     ) -> Result<T, ClientError> {
+        let body = self.fetch(method, path, body).await?;
+        serde_json::from_slice(&body).map_err(|error| self.unreadable(&error))
+    }
+
+    /// The part of a request that does not depend on the response's type, and so is compiled once.
+    async fn fetch(&self, method: Method, path: &str, body: Bytes) -> Result<Bytes, ClientError> {
         let stream = self.connect().await?;
         let (status, body) =
             self.within(self.answer_timeout, self.exchange(stream, method, path, body)).await??;
@@ -285,8 +291,7 @@ impl Client {
             return Err(self.refused(status, &body));
         }
         // Treat 204 No Content as JSON null.
-        let body = if body.is_empty() { Bytes::from_static(b"null") } else { body };
-        serde_json::from_slice(&body).map_err(|error| self.unreadable(&error))
+        Ok(if body.is_empty() { Bytes::from_static(b"null") } else { body })
     }
 
     async fn exchange(

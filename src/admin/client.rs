@@ -410,6 +410,5 @@ fn escaped(text: &str) -> String {
 }
 
 fn wait<T>(answer: impl Future<Output = Result<T, ClientError>>) -> Result<T> {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    Ok(runtime.block_on(answer)?)
+    Ok(crate::tasks::block_on(answer)??)
 }

@@ -219,7 +219,7 @@ async fn blocking<T: Send + 'static>(
 async fn run_blocking<T: Send + 'static>(
     work: impl FnOnce() -> T + Send + 'static,
 ) -> Result<T, Response> {
-    tokio::task::spawn_blocking(work).await.map_err(|panic| {
+    crate::tasks::run_blocking(work).await.map_err(|panic| {
         let error = format!("internal error in the daemon: {panic}; see its log");
         failure(StatusCode::INTERNAL_SERVER_ERROR, error)
     })
@@ -340,7 +340,10 @@ async fn identify_container(
     State(control): State<SharedControl>,
     Json(container): Json<api::containers::Container>,
 ) -> Result<Json<()>, Response> {
-    let done = blocking(control, move |control| control.containers().identify(&container)).await?;
+    let done = blocking(control, move |control| {
+        control.update(|control| control.containers().identify(&container))
+    })
+    .await?;
     done.map(Json).map_err(|error| failure(StatusCode::CONFLICT, error.to_string()))
 }
 
@@ -348,7 +351,11 @@ async fn report_health(
     State(control): State<SharedControl>,
     Json(report): Json<api::containers::HealthReport>,
 ) -> Result<Json<bool>, Response> {
-    blocking(control, move |control| control.containers().set_health(&[report])).await.map(Json)
+    blocking(control, move |control| {
+        control.update(|control| control.containers().set_health(&[report]))
+    })
+    .await
+    .map(Json)
 }
 
 async fn drain_container(
@@ -386,7 +393,10 @@ async fn add_port(
     State(control): State<SharedControl>,
     Json(spec): Json<PortSpec>,
 ) -> Result<Json<AddedPort>, Response> {
-    let added = blocking(control, move |control| control.ports().add_port(spec)).await?;
+    let added = blocking(control, move |control| {
+        control.update(|control| control.devices().add_port(spec))
+    })
+    .await?;
     added.map(Json).map_err(|error| failure(StatusCode::CONFLICT, format!("{error:#}")))
 }
 
@@ -394,7 +404,10 @@ async fn remove_port(
     State(control): State<SharedControl>,
     UrlPath(device): UrlPath<String>,
 ) -> Result<StatusCode, Response> {
-    let removed = blocking(control, move |control| control.ports().remove_port(&device)).await?;
+    let removed = blocking(control, move |control| {
+        control.update(|control| control.devices().remove_port(&device))
+    })
+    .await?;
     removed
         .map(|()| StatusCode::NO_CONTENT)
         .map_err(|error| failure(StatusCode::NOT_FOUND, format!("{error:#}")))
@@ -487,7 +500,7 @@ async fn policy_matrix(
     };
     let probe = Probe { protocol, port: ProbePort::parse(&query.port) };
     let cluster = blocking(control, |control| control.cluster()).await?;
-    let made = tokio::task::spawn_blocking(move || {
+    let made = crate::tasks::run_blocking(move || {
         let state = cluster.read().clone();
         Evaluator::new(state, Scope::All).matrix(&probe)
     });

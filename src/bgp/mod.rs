@@ -33,6 +33,7 @@ use self::session::Progress;
 pub use self::session::Session;
 pub(crate) use self::withdrawal::withdraw_all;
 use crate::api::bgp::BgpSession;
+use crate::tasks::run_blocking;
 
 const TICK: Duration = Duration::from_millis(250);
 
@@ -110,7 +111,7 @@ impl Speaker {
 
     /// Checks the interfaces on which the host's routing daemon has sessions.
     pub(crate) async fn watch_host(self) {
-        while let Ok(found) = tokio::task::spawn_blocking(host_sessions::problem).await {
+        while let Ok(found) = run_blocking(host_sessions::problem).await {
             let failed = |why| Some(format!("cannot check the host's BGP sessions: {why:#}"));
             self.host_problem.send_replace(found.unwrap_or_else(failed));
             tokio::time::sleep(HOST_INTERVAL).await;

@@ -13,20 +13,19 @@ use ipnetwork::IpNetwork;
 use vswitch::mac::Mac;
 use vswitch::port::PortIx;
 
+use super::containers::{Docker, EndpointHost};
 use super::context::now_unix_s;
-use super::pods::device::{self, Device};
+use super::pods::device::{self, Device, device_attachment};
 use super::pods::{AttachError, LocalPods, ReleaseError, host_ports};
+use super::ports::{DeviceHost, GuestRequest, PortTable};
 use super::{Control, Topic};
+use crate::api::PodStatus;
 use crate::api::ipam::Released;
-use crate::api::{LeasePhase, PodStatus, ProblemTopic};
 use crate::events::Code;
 
-/// The `container_id` of a host device's attachment, whose `ifname` names the device.
-const DEVICE_CONTAINER: &str = "host-device";
-
 /// The addresses of a host device.
-pub(super) struct DeviceAllocation {
-    pub(super) allocation: Allocation,
+struct DeviceAllocation {
+    allocation: Allocation,
     is_new: bool,
 }
 
@@ -41,7 +40,7 @@ impl Control {
         (pod, labels): (Option<ipam::Pod>, BTreeMap<String, String>),
         (request, extras): (&AddressRequest, Extras),
     ) -> Result<(Allocation, Vec<(IpNetwork, IpAddr)>), AttachError> {
-        self.check_ready()?;
+        self.node.check_ready(&self.cx)?;
         if let Some(mac) = request.mac {
             check_mac(Mac(mac.0))?;
         }
@@ -149,7 +148,7 @@ impl Control {
         pod: Option<ipam::Pod>,
         request: &AddressRequest,
     ) -> Result<Allocation, AttachError> {
-        self.check_ready()?;
+        self.node.check_ready(&self.cx)?;
         let record = Record {
             network: network.to_owned(),
             pod,
@@ -253,7 +252,7 @@ impl Control {
             let applied = match known {
                 true => self.detach(&attachment).map_err(|error| error.to_string()),
                 false => {
-                    self.ports().leave_segment(&attachment).map_err(|error| format!("{error:#}"))
+                    self.devices().leave_segment(&attachment).map_err(|error| format!("{error:#}"))
                 }
             };
             match applied.and_then(|()| journal.done(&deletion).map_err(|e| e.to_string())) {
@@ -352,7 +351,7 @@ impl Control {
 
     /// Allocates the addresses of a host device, or updates its name and labels. Unless it
     /// `must_exist`, the device may appear later.
-    pub(super) fn allocate_device(
+    fn allocate_device(
         &mut self,
         device: &str,
         mac: Mac,
@@ -360,7 +359,7 @@ impl Control {
         request: &AddressRequest,
         must_exist: bool,
     ) -> Result<DeviceAllocation, AttachError> {
-        self.check_ready()?;
+        self.node.check_ready(&self.cx)?;
         check_mac(mac)?;
         let attachment = device_attachment(device);
         let known = self.pods.ipam().get(&attachment).cloned();
@@ -373,7 +372,7 @@ impl Control {
             }
             Some(known) => Record { pod, labels, ..known.record.clone() },
             None => {
-                let had_ipv6 = must_exist && self.check_host_device(device)?;
+                let had_ipv6 = must_exist && self.node.check_host_device(&self.cx, device)?;
                 Record {
                     network: self.cx.config.network.clone(),
                     pod,
@@ -405,19 +404,9 @@ impl Control {
         Ok(DeviceAllocation { allocation, is_new: known.is_none() })
     }
 
-    pub(super) fn plug_device(
-        &mut self,
-        device: &DeviceAllocation,
-    ) -> Result<PodStatus, AttachError> {
+    fn plug_device(&mut self, device: &DeviceAllocation) -> Result<PodStatus, AttachError> {
         self.plug_or_release(device.is_new, &device.allocation)?;
         Ok(self.view().pod(&device.allocation))
-    }
-
-    /// Checks that the host does not use `device`. Returns whether IPv6 is enabled on it.
-    pub(super) fn check_host_device(&self, device: &str) -> Result<bool, AttachError> {
-        let underlay = self.node.underlay().into_iter().map(|underlay| underlay.interface.as_str());
-        let own: Vec<_> = underlay.chain([self.cx.config.host.interface.as_str()]).collect();
-        Ok(device::check_host_device(device, &own)?)
     }
 
     /// Detaches a host device from the switch.
@@ -430,31 +419,6 @@ impl Control {
             return Err(AttachError::UnknownDevice(device.to_owned()));
         }
         self.detach(&attachment)
-    }
-
-    /// Checks that addresses can be allocated. A lost lease must not be used for new pods.
-    pub(super) fn check_ready(&self) -> Result<(), AttachError> {
-        if self.node.underlay().is_none() {
-            return Err(AttachError::NoUnderlay);
-        }
-        if let Some(problem) = self.node.mtu_problem() {
-            return Err(AttachError::MtuTooSmall(problem));
-        }
-        let why =
-            || match self.cx.diagnostics.problems.get(&Topic::Node(ProblemTopic::Lease).into()) {
-                Some(problem) => problem.clone(),
-                None => format!("its lease is {}; try again later", self.node.phase().name()),
-            };
-        match self.node.phase() {
-            LeasePhase::Held => Ok(()),
-            LeasePhase::Exhausted => Err(AttachError::RangeExhausted(why())),
-            LeasePhase::Waiting
-            | LeasePhase::Claiming
-            | LeasePhase::Returning
-            | LeasePhase::Blocked
-            | LeasePhase::Suspended
-            | LeasePhase::Left => Err(AttachError::NoLease(why())),
-        }
     }
 
     /// Opens the device and the switch port of an allocation, unless it has them.
@@ -485,7 +449,7 @@ impl Control {
     }
 
     /// Opens the port and configures the interface. Releases a new allocation on failure.
-    pub(super) fn plug_or_release(
+    fn plug_or_release(
         &mut self,
         is_new: bool,
         allocation: &Allocation,
@@ -521,6 +485,45 @@ impl Control {
     }
 }
 
+impl EndpointHost for Control {
+    fn records(&mut self) -> Docker<'_> {
+        self.docker()
+    }
+
+    fn open(&mut self, held: &Allocation) -> Result<(), AttachError> {
+        self.plug_or_release(false, held).map(drop)
+    }
+
+    fn close(&mut self, attachment: &Attachment) -> Result<(), AttachError> {
+        self.detach(attachment)
+    }
+
+    fn configure(&mut self) {
+        self.configure_due();
+    }
+}
+
+impl DeviceHost for Control {
+    fn table(&mut self) -> PortTable<'_> {
+        self.ports()
+    }
+
+    fn attach_guest(&mut self, guest: GuestRequest<'_>) -> Result<PodStatus, AttachError> {
+        let GuestRequest { device, mac, identity, addresses } = guest;
+        let allocation = self.allocate_device(device, mac, identity, &addresses, true)?;
+        self.plug_device(&allocation)
+    }
+
+    fn reserve_guest(&mut self, guest: GuestRequest<'_>) -> Result<Allocation, AttachError> {
+        let GuestRequest { device, mac, identity, addresses } = guest;
+        Ok(self.allocate_device(device, mac, identity, &addresses, false)?.allocation)
+    }
+
+    fn detach_guest(&mut self, device: &str) -> Result<(), AttachError> {
+        self.detach_device(device)
+    }
+}
+
 /// Checks that `mac` is unicast and differs from the addresses of the interface's next hops.
 fn check_mac(mac: Mac) -> Result<(), AttachError> {
     match mac {
@@ -528,8 +531,4 @@ fn check_mac(mac: Mac) -> Result<(), AttachError> {
         mac if !mac.is_unicast() => Err(AttachError::NotUnicast(mac)),
         _ => Ok(()),
     }
-}
-
-pub(super) fn device_attachment(device: &str) -> Attachment {
-    Attachment { container_id: DEVICE_CONTAINER.to_owned(), ifname: device.to_owned() }
 }

@@ -29,7 +29,7 @@ impl Control {
         let is_segment = !request.config["segment"].is_null();
         let done = handler::interpret(request).and_then(|verb| match verb {
             Verb::Add(attach) if is_segment => {
-                self.ports().add_to_segment(&attach, &request.config).map(Some)
+                self.devices().add_to_segment(&attach, &request.config).map(Some)
             }
             Verb::Check(check) if is_segment => {
                 match self.ports().is_in_segment(&attachment(&check.attach)) {
@@ -45,6 +45,8 @@ impl Control {
                         CniError::new(Code::INVALID_CONFIG, format!("invalid `args.weft`: {why}"))
                     })?;
                 if let Some(container) = container {
+                    // A container that vanished without a DEL must not keep its name from its successor.
+                    self.release_gone();
                     self.containers().complete_attach(&mut attach, &container);
                 }
                 self.add(&attach, !request.config["device"].is_null()).map(Some)
@@ -54,6 +56,7 @@ impl Control {
             Verb::Gc(collect) => self.collect(&collect).map(|()| None),
             Verb::Status(conf) => self.available(&conf).map(|()| None),
         });
+        self.reconcile();
         match done {
             Ok(result) => CniResponse::Result(result),
             Err(error) => {
@@ -157,7 +160,7 @@ impl Control {
             let about: [(&str, &dyn ToString); 1] = [("attachment", &attachment)];
             self.cx.diagnostics.events.emit(EventCode::PodDetached, "pod detached", &about);
         }
-        self.ports()
+        self.devices()
             .leave_segment(&attachment)
             .map_err(|error| CniError::new(Code::IO_FAILURE, format!("{error:#}")))
     }
@@ -182,7 +185,7 @@ impl Control {
             .filter(|attachment| !valid.contains(attachment))
         {
             faults.extend(
-                self.ports()
+                self.devices()
                     .leave_segment(attachment)
                     .err()
                     .map(|error| format!("{attachment}: {error:#}")),

@@ -59,6 +59,10 @@ pub(super) struct Dirty {
     pub(super) peers: bool,
     /// The declared readiness probes may have changed.
     pub(super) probes: bool,
+    /// The health of a container changed.
+    pub(super) readiness: bool,
+    /// The name, labels or host ports of a local pod changed.
+    pub(super) pods: bool,
     /// The cluster objects that changed.
     pub(super) objects: Delta,
     /// The initial sync of the cluster objects has completed.

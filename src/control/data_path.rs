@@ -1,18 +1,20 @@
 //! The control plane's use of the kernel fast path.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Instant;
 
 use anyhow::Result;
 use conf::{Bypass, FastPathMode};
 use vswitch::mac::Mac;
+use vswitch::port::PortIx;
 use vswitch::runtime::engine::Engine;
 use vswitch::tables::Tables;
 
 use super::context::Context;
 use super::diagnostics::refused::REJECTED_LINES_MAX;
 use super::diagnostics::{Repaired, Subject};
+use super::encryption::refusing_peers;
 use super::node::NodeState;
 use super::observe::Observers;
 use super::pods::LocalPods;
@@ -87,31 +89,17 @@ impl DataPath<'_> {
 
     /// Passes tables on to the kernel.
     pub(super) fn publish_to_kernel(&mut self, tables: Arc<Tables>) {
-        let refusing_peers = super::encryption::refusing_peers(self.cx, self.node.map())
-            .map(|peer| peer.vtep_mac)
-            .collect();
-        let Some(fast_path) = self.cx.fast_path.as_mut() else {
-            return;
-        };
-        let peers_with = |has: fn(PeerCapabilities) -> bool| -> BTreeSet<Mac> {
-            let peers = self.node.map().reachable(self.cx.identity.id);
-            peers.filter(|peer| has(PeerCapabilities::of(peer))).map(|peer| peer.vtep_mac).collect()
-        };
-        let blocked_peers = match self.cx.config.fast_path.bypass {
-            Bypass::Always => BTreeSet::new(),
-            Bypass::Auto | Bypass::Never | _ => self.node.peers_with_path_down(self.cx.identity.id),
-        };
-        let links = Links {
-            veths: self.observers.without_observed(&tables, self.pods.fast_veths()),
-            fast_peers: peers_with(|peer| peer.has_fast_path),
-            direct_peers: &peers_with(|peer| peer.routes_directly) - &blocked_peers,
-            blocked_peers,
-            refusing_peers,
-            answering_peers: peers_with(|peer| peer.answers_all_probes),
-            subnets: self.node.leases(),
-        };
-        let published = fast_path.publish(tables, links);
-        report(self.cx, Subject::FastPathRoutes, published);
+        let links = self.cx.fast_path.is_some().then(|| {
+            links(
+                self.cx,
+                self.node,
+                self.observers.without_observed(&tables, self.pods.fast_veths()),
+            )
+        });
+        if let Some((fast_path, links)) = self.cx.fast_path.as_mut().zip(links) {
+            let published = fast_path.publish(tables, links);
+            report(self.cx, Subject::FastPathRoutes, published);
+        }
     }
 
     /// Runs the fast path's periodic work. Also restores its devices if links have changed.
@@ -142,6 +130,27 @@ impl DataPath<'_> {
     }
 }
 
+/// Decides how the kernel reaches each peer.
+fn links(cx: &Context, node: &NodeState, veths: BTreeMap<PortIx, u32>) -> Links {
+    let peers_with = |has: fn(PeerCapabilities) -> bool| -> BTreeSet<Mac> {
+        let peers = node.map().reachable(cx.identity.id);
+        peers.filter(|peer| has(PeerCapabilities::of(peer))).map(|peer| peer.vtep_mac).collect()
+    };
+    let blocked_peers = match cx.config.fast_path.bypass {
+        Bypass::Always => BTreeSet::new(),
+        Bypass::Auto | Bypass::Never | _ => node.peers_with_path_down(cx.identity.id),
+    };
+    Links {
+        veths,
+        fast_peers: peers_with(|peer| peer.has_fast_path),
+        direct_peers: &peers_with(|peer| peer.routes_directly) - &blocked_peers,
+        blocked_peers,
+        refusing_peers: refusing_peers(cx, node.map()).map(|peer| peer.vtep_mac).collect(),
+        answering_peers: peers_with(|peer| peer.answers_all_probes),
+        subnets: node.leases(),
+    }
+}
+
 impl Context {
     /// Returns the state of the kernel fast path.
     pub(super) fn fast_path_status(&self) -> FastPathStatus {
@@ -167,4 +176,28 @@ fn report(cx: &mut Context, subject: Subject, result: Result<()>) {
         .err()
         .map(|error| format!("the fast path may not forward correctly: {error:#}. Retrying"));
     cx.diagnostics.set_problem(subject, problem);
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::control::test_parts::Parts;
+
+    #[test]
+    fn peers_are_reached_as_they_advertise() {
+        for (software, expected) in [
+            ("weft/0.1.0", [0, 0, 0]),
+            ("weft/0.1.1+ebpf", [1, 0, 0]),
+            ("weft/0.1.1+ebpf.direct", [1, 1, 0]),
+            ("weft/0.1.1+wg.only", [0, 0, 1]),
+        ] {
+            let Parts { cx, node, .. } = &Parts::new("").with_peer(software);
+            let Links { fast_peers, direct_peers, refusing_peers, .. } = links(cx, node, [].into());
+            assert_eq!(
+                [fast_peers.len(), direct_peers.len(), refusing_peers.len()],
+                expected,
+                "{software}"
+            );
+        }
+    }
 }

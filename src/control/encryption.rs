@@ -117,3 +117,27 @@ impl Encryption<'_> {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::control::test_parts::Parts;
+
+    #[test]
+    fn a_link_follows_the_modes_of_both_ends() {
+        for (mode, peer, expected) in [
+            ("off", "weft/0.1.1+wg", LinkState::Plaintext),
+            ("off", "weft/0.1.1+wg.only", LinkState::Blocked),
+            ("prefer", "weft/0.1.1", LinkState::Plaintext),
+            ("prefer", "weft/0.1.1+wg", LinkState::Handshake),
+            ("require", "weft/0.1.1", LinkState::Blocked),
+        ] {
+            let Parts { cx, node, .. } =
+                &mut Parts::new(&format!("encryption.mode = '{mode}'")).with_peer(peer);
+            let mut encryption = Encryption { cx, node };
+            encryption.update_links();
+            let states = encryption.status().links.into_values().map(|link| link.state);
+            assert_eq!(Vec::from_iter(states), [expected], "{mode} with {peer}");
+        }
+    }
+}

@@ -49,32 +49,26 @@ mod test_parts;
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
-use anyhow::Context as _;
+use conf::NodeConfig;
 use conf::source::kubernetes::SharedObjects;
 use conf::source::kubernetes::snapshot::Snapshot;
 use conf::source::{Listing, SharedDirectory, Update};
-use conf::{NodeConfig, Settings};
 use dns::report::DnsStatus;
 use dns::resolver::Resolver;
-use ipam::{Ipam, Policy};
 use ipnetwork::IpNetwork;
 use overlay::agent::Sharing;
 use overlay::entries::Replica;
 use overlay::gossip::{Ages, Holdings, UnauthenticatedPeer};
 use overlay::node_id::NodeId;
-use overlay::path::monitor::PathMonitor;
 use overlay::path::probe::PathEvent;
 use overlay::pods::{LocalPod, PodMap};
 use overlay::subnet::SubnetMap;
 use overlay::underlay::Underlay;
-use rand::TryRng;
-use rand::rngs::SysRng;
-use tokio::sync::{mpsc, watch};
+use tokio::sync::watch;
 use vswitch::runtime::engine::Engine;
 use vswitch::service::ServiceTable;
-use vswitch::tables::{Node, TablesBuilder};
 
 use self::cluster::ClusterView;
 pub use self::cluster::{SharedCluster, WriteBack};
@@ -123,9 +117,6 @@ pub mod ipam_report {
     pub use super::ReleaseError;
 }
 
-/// A worker without a heartbeat for this long is hung. Idle workers send one every second.
-const HEARTBEAT_TIMEOUT: Duration = Duration::from_secs(10);
-
 /// The control plane of one node.
 #[derive(Debug)]
 pub struct Control {
@@ -155,150 +146,6 @@ pub struct Control {
     generation: u64,
     /// When socket buffers that are too small are next resized.
     next_growth: Instant,
-}
-
-/// Lifecycle.
-impl Control {
-    /// Like [`Control::with_settings`], with defaults for the sections outside [`NodeConfig`].
-    ///
-    /// # Errors
-    /// Fails if the workers cannot be started.
-    pub fn new(config: Arc<NodeConfig>, identity: Identity, ipam: Ipam) -> anyhow::Result<Self> {
-        Self::with_settings(Arc::unwrap_or_clone(config).into(), identity, ipam)
-    }
-
-    /// Starts the switch without ports. [`Control::reattach`] restores the previous run's pods.
-    ///
-    /// # Errors
-    /// Fails if the workers cannot be started.
-    pub fn with_settings(
-        config: Settings,
-        identity: Identity,
-        mut ipam: Ipam,
-    ) -> anyhow::Result<Self> {
-        configure_ipam(&mut ipam, &config);
-        let held = lease_of(&ipam);
-        let node = Node {
-            vtep_mac: identity.id.vtep_mac(),
-            gateway_v4: None,
-            gateway_v6: None,
-            underlay: None,
-            vxlan_port: config.overlay.vxlan_port,
-            gossip_port: config.overlay.gossip_port,
-        };
-        let empty = TablesBuilder::new(0, node, &config.lease.ranges).build();
-        let engine = Engine::start(&config.switch, Arc::new(empty))?;
-        let started = Instant::now();
-        let random = || SysRng.try_next_u64().context("cannot get a random number from the kernel");
-        let paths = PathMonitor::new(
-            identity.id.vtep_mac(),
-            engine.prober_counters(),
-            config.overlay.idle_probes_per_s,
-            random()?,
-        );
-        let mut cx = Context::new(config, identity);
-        Ok(Self {
-            node: NodeState::new(held, paths, encryption::open_links(&cx.config)?, started),
-            cluster: ClusterView::new(&cx, random()?, started),
-            pods: LocalPods::new(ipam, cx.config.switch.ports_max, started),
-            host: HostNetwork::new(&mut cx, started),
-            ports: ports::Ports::default(),
-            observers: observe::Observers::default(),
-            applied: applied::Applied::default(),
-            readiness: readiness::Readiness::default(),
-            docker: containers::DockerState::default(),
-            pod_changes: watch::Sender::default(),
-            speaker: crate::bgp::Speaker::default(),
-            foreign: foreign::ForeignPeers::default(),
-            departures: departures::Departures::default(),
-            withheld: node_addresses::Withheld::default(),
-            cx,
-            engine,
-            started,
-            stage: Stage::Running,
-            is_reattached: false,
-            generation: 0,
-            next_growth: started,
-        })
-    }
-
-    /// Returns the path monitor and its events, for the task that runs it. Succeeds once.
-    pub fn take_paths(&mut self) -> Option<(PathMonitor, mpsc::Receiver<(NodeId, PathEvent)>)> {
-        self.node.take_paths()
-    }
-
-    /// Returns a handle that saves the flow table to a file.
-    pub fn saved_flows(&self) -> SavedFlows {
-        let flows = Arc::clone(self.engine.flows());
-        SavedFlows::new(flows, &self.cx.config.paths.run, &self.cx.identity.boot_id)
-    }
-
-    /// Restores the previous daemon's flows. Call this after the Services are loaded and before the
-    /// pods are reattached.
-    pub fn resume_flows(&self) {
-        match self.saved_flows().resume() {
-            Ok(0) => {}
-            Ok(flows) => tracing::info!(flows, "flows restored"),
-            Err(error) => tracing::info!("cannot restore the previous daemon's flows: {error}"),
-        }
-    }
-
-    /// Frees expired flows. Call this about once a second.
-    pub fn tidy_flows(&self) {
-        self.engine.flows().tidy(Instant::now());
-    }
-
-    /// Checks that the workers are running.
-    ///
-    /// # Errors
-    /// Describes the first worker that has exited or hung.
-    pub fn health(&mut self) -> Result<(), String> {
-        if self.cx.fast_path.as_ref().is_some_and(|fast_path| !fast_path.is_healthy()) {
-            return Err("the flow cache thread has exited".to_owned());
-        }
-        for (ix, worker) in self.engine.health().into_iter().enumerate() {
-            if let Some(why) = worker.ended {
-                return Err(format!("worker {ix} has exited: {why}"));
-            }
-            if worker.last_breath > HEARTBEAT_TIMEOUT {
-                return Err(format!("worker {ix} has hung for {:?}", worker.last_breath));
-            }
-            if let Some(why) = worker.slice_refused {
-                let problem = format!(
-                    "cannot set the workers' time slice and priority: {why}; latency rises \
-                     while the CPUs are busy. Allow weftd a nice value of {} (systemd's \
-                     `LimitNICE=`, or the capability CAP_SYS_NICE), and allow `sched_setattr` \
-                     in any seccomp filter",
-                    vswitch::runtime::slice::URGENT_NICE
-                );
-                self.raise(Topic::Priority, problem);
-            }
-        }
-        Ok(())
-    }
-
-    /// Stops the data path. Pods keep their interfaces and addresses. Returns the IPAM store, which
-    /// holds the lock that the next daemon waits for.
-    ///
-    /// # Errors
-    /// Fails if a worker does not stop.
-    pub fn stop(self) -> anyhow::Result<Ipam> {
-        self.engine.stop()?;
-        Ok(self.pods.into_ipam())
-    }
-}
-
-fn configure_ipam(ipam: &mut Ipam, config: &NodeConfig) {
-    ipam.set_policy_deferred(Policy {
-        reuse_delay_s: config.ipam.reuse_delay_s.into(),
-        excluded: config.ipam.exclude.clone(),
-        sticky: config.ipam.sticky,
-    });
-}
-
-fn lease_of(ipam: &Ipam) -> HeldLease {
-    let (v4, v6) = ipam.lease();
-    HeldLease { v4, v6 }
 }
 
 /// Inputs.
@@ -342,7 +189,7 @@ impl Control {
             self.pods.schedule_all(&mut self.cx, &self.node);
             self.configure_due();
         }
-        self.ports().maintain();
+        self.devices().maintain();
         self.reconcile();
     }
 
@@ -476,6 +323,7 @@ impl Control {
 
     /// Applies the local pods to DNS, policies and Services, and passes them to gossip.
     pub fn advertise_pods(&mut self) {
+        self.cx.dirty.pods = false;
         self.probes().select();
         if self.readiness.health.failures().next().is_some() {
             self.probes().apply();
@@ -621,16 +469,37 @@ impl Control {
         }
     }
 
-    pub(crate) fn ports(&mut self) -> ports::HostDevices<'_> {
-        ports::HostDevices(self)
+    pub(crate) fn ports(&mut self) -> ports::PortTable<'_> {
+        ports::PortTable {
+            ports: &mut self.ports,
+            cx: &mut self.cx,
+            node: &self.node,
+            cluster: &self.cluster,
+            pods: &self.pods,
+        }
+    }
+
+    pub(crate) fn devices(&mut self) -> ports::HostDevices<'_> {
+        ports::HostDevices { host: self }
     }
 
     pub(crate) fn containers(&mut self) -> containers::Containers<'_> {
-        containers::Containers(self)
+        containers::Containers {
+            docker: &mut self.docker,
+            health: &mut self.readiness.health,
+            cx: &mut self.cx,
+            pods: &mut self.pods,
+            cluster: &mut self.cluster,
+            node: &self.node,
+        }
     }
 
     pub(crate) fn docker(&mut self) -> containers::Docker<'_> {
-        containers::Docker(self)
+        containers::Docker(self.containers())
+    }
+
+    pub(crate) fn endpoints(&mut self) -> containers::Endpoints<'_> {
+        containers::Endpoints { host: self }
     }
 }
 
@@ -654,6 +523,11 @@ impl Control {
     /// Resolves the ends of a trace, and the nodes that its probe may reach.
     pub(crate) fn plan_probe(&self, query: &Query, id: u64) -> Result<Probe, String> {
         self.view().plan_probe(query, id)
+    }
+
+    /// Subscribes to the changes of pods on any node.
+    pub(crate) fn pod_changes(&self) -> watch::Receiver<()> {
+        self.pod_changes.subscribe()
     }
 
     /// Returns the event log.

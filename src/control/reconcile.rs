@@ -26,6 +26,10 @@ impl Control {
     /// Does the work that the parts recorded as dirty, in this order: DNS, policies, Services, the
     /// switch's tables, the host, announcements.
     pub(super) fn reconcile(&mut self) {
+        if self.cx.dirty.pods {
+            // That clears the flag and returns here.
+            return self.advertise_pods();
+        }
         self.reconcile_features();
         if !self.cx.dirty.objects.pods.is_empty() {
             self.pod_changes.send_replace(());
@@ -81,6 +85,9 @@ impl Control {
             self.encryption().update_links();
             self.node_addresses().update();
             self.ports().configure_segments();
+            self.cx.dirty.readiness = true;
+        }
+        if mem::take(&mut self.cx.dirty.readiness) {
             self.probes().apply();
         }
         if mem::take(&mut self.cx.dirty.probes) {
@@ -170,10 +177,14 @@ impl Control {
         self.reconcile();
         self.apply_deletions();
         self.scan_for_gone_pods();
-        self.ports().maintain();
+        self.devices().maintain();
+        let tables = self.engine.tables();
+        self.ports().advertise_routers(&tables);
         self.observation().expire();
         self.applied().maintain();
-        self.containers().maintain();
+        let released = self.endpoints().release_stale();
+        let rules = self.host.docker_user_rules().clone();
+        self.containers().maintain(released, &rules);
         self.plug_missing();
         self.configure_due();
         let spoofed = self.engine.counters().sum().dropped(Reason::Spoofed);

@@ -12,6 +12,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use crate::tasks::run_blocking;
 use rustix::time::{ClockId, clock_gettime};
 use vswitch::flows::{FlowTable, SavedAffinity, SavedFlow};
 use zerocopy::{FromBytes, Immutable, IntoBytes};
@@ -46,7 +47,7 @@ impl SavedFlows {
         loop {
             let saved = self.clone();
             let save = move || with_cpu_time(|| saved.write());
-            let (written, cost) = match tokio::task::spawn_blocking(save).await {
+            let (written, cost) = match run_blocking(save).await {
                 Ok(done) => done,
                 Err(panic) => (Err(io::Error::other(panic)), Duration::ZERO),
             };

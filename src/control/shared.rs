@@ -5,6 +5,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use anyhow::Context as _;
 
 use super::Control;
+use crate::tasks::run_blocking;
 
 /// A cloneable handle to the control plane.
 #[derive(Debug, Clone)]
@@ -32,9 +33,7 @@ impl SharedControl {
         work: impl FnOnce(&mut Control) -> T + Send + 'static,
     ) -> anyhow::Result<T> {
         let control = self.clone();
-        tokio::task::spawn_blocking(move || work(&mut control.lock()))
-            .await
-            .context("the control plane panicked")
+        run_blocking(move || work(&mut control.lock())).await.context("the control plane panicked")
     }
 
     /// Like [`SharedControl::with`], inside [`Control::update`].

@@ -1,14 +1,35 @@
-//! The stages of startup. They keep slow work out of the pause between two daemons: objects are
+//! Construction, startup and shutdown.
+//!
+//! The stages of startup keep slow work out of the pause between two daemons: objects are
 //! compiled before it, and the host is compared with its desired state after it.
 
 use std::mem;
-use std::time::Instant;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
 
-use conf::Settings;
-use ipam::{Attachment, Ipam};
+use anyhow::Context as _;
+use conf::{NodeConfig, Settings};
+use ipam::{Attachment, Ipam, Policy};
+use overlay::node_id::NodeId;
+use overlay::path::monitor::PathMonitor;
+use overlay::path::probe::PathEvent;
+use rand::TryRng;
+use rand::rngs::SysRng;
+use tokio::sync::{mpsc, watch};
+use vswitch::runtime::engine::Engine;
+use vswitch::tables::{Node, TablesBuilder};
 
-use super::pods::{AttachError, host_ports};
-use super::{Control, Identity, configure_ipam, lease_of};
+use super::cluster::ClusterView;
+use super::context::{Context, Identity};
+use super::diagnostics::Topic;
+use super::host::HostNetwork;
+use super::node::{HeldLease, NodeState};
+use super::pods::{AttachError, LocalPods, host_ports};
+use super::saved_flows::SavedFlows;
+use super::{
+    Control, applied, containers, departures, encryption, foreign, node_addresses, observe, ports,
+    readiness,
+};
 use crate::fast_path::Loaded;
 
 /// How much of its work `reconcile` does.
@@ -21,6 +42,154 @@ pub(super) enum Stage {
     Running,
 }
 
+/// A worker without a heartbeat for this long is hung. Idle workers send one every second.
+const HEARTBEAT_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Lifecycle.
+impl Control {
+    /// Like [`Control::with_settings`], with defaults for the sections outside [`NodeConfig`].
+    ///
+    /// # Errors
+    /// Fails if the workers cannot be started.
+    pub fn new(config: Arc<NodeConfig>, identity: Identity, ipam: Ipam) -> anyhow::Result<Self> {
+        Self::with_settings(Arc::unwrap_or_clone(config).into(), identity, ipam)
+    }
+
+    /// Starts the switch without ports. [`Control::reattach`] restores the previous run's pods.
+    ///
+    /// # Errors
+    /// Fails if the workers cannot be started.
+    pub fn with_settings(
+        config: Settings,
+        identity: Identity,
+        mut ipam: Ipam,
+    ) -> anyhow::Result<Self> {
+        configure_ipam(&mut ipam, &config);
+        let held = lease_of(&ipam);
+        let node = Node {
+            vtep_mac: identity.id.vtep_mac(),
+            gateway_v4: None,
+            gateway_v6: None,
+            underlay: None,
+            vxlan_port: config.overlay.vxlan_port,
+            gossip_port: config.overlay.gossip_port,
+        };
+        let empty = TablesBuilder::new(0, node, &config.lease.ranges).build();
+        let engine = Engine::start(&config.switch, Arc::new(empty))?;
+        let started = Instant::now();
+        let random = || SysRng.try_next_u64().context("cannot get a random number from the kernel");
+        let paths = PathMonitor::new(
+            identity.id.vtep_mac(),
+            engine.prober_counters(),
+            config.overlay.idle_probes_per_s,
+            random()?,
+        );
+        let mut cx = Context::new(config, identity);
+        Ok(Self {
+            node: NodeState::new(held, paths, encryption::open_links(&cx.config)?, started),
+            cluster: ClusterView::new(&cx, random()?, started),
+            pods: LocalPods::new(ipam, cx.config.switch.ports_max, started),
+            host: HostNetwork::new(&mut cx, started),
+            ports: ports::Ports::default(),
+            observers: observe::Observers::default(),
+            applied: applied::Applied::default(),
+            readiness: readiness::Readiness::default(),
+            docker: containers::DockerState::default(),
+            pod_changes: watch::Sender::default(),
+            speaker: crate::bgp::Speaker::default(),
+            foreign: foreign::ForeignPeers::default(),
+            departures: departures::Departures::default(),
+            withheld: node_addresses::Withheld::default(),
+            cx,
+            engine,
+            started,
+            stage: Stage::Running,
+            is_reattached: false,
+            generation: 0,
+            next_growth: started,
+        })
+    }
+
+    /// Returns the path monitor and its events, for the task that runs it. Succeeds once.
+    pub fn take_paths(&mut self) -> Option<(PathMonitor, mpsc::Receiver<(NodeId, PathEvent)>)> {
+        self.node.take_paths()
+    }
+
+    /// Returns a handle that saves the flow table to a file.
+    pub fn saved_flows(&self) -> SavedFlows {
+        let flows = Arc::clone(self.engine.flows());
+        SavedFlows::new(flows, &self.cx.config.paths.run, &self.cx.identity.boot_id)
+    }
+
+    /// Restores the previous daemon's flows. Call this after the Services are loaded and before the
+    /// pods are reattached.
+    pub fn resume_flows(&self) {
+        match self.saved_flows().resume() {
+            Ok(0) => {}
+            Ok(flows) => tracing::info!(flows, "flows restored"),
+            Err(error) => tracing::info!("cannot restore the previous daemon's flows: {error}"),
+        }
+    }
+
+    /// Frees expired flows. Call this about once a second.
+    pub fn tidy_flows(&self) {
+        self.engine.flows().tidy(Instant::now());
+    }
+
+    /// Checks that the workers are running.
+    ///
+    /// # Errors
+    /// Describes the first worker that has exited or hung.
+    pub fn health(&mut self) -> Result<(), String> {
+        if self.cx.fast_path.as_ref().is_some_and(|fast_path| !fast_path.is_healthy()) {
+            return Err("the flow cache thread has exited".to_owned());
+        }
+        for (ix, worker) in self.engine.health().into_iter().enumerate() {
+            if let Some(why) = worker.ended {
+                return Err(format!("worker {ix} has exited: {why}"));
+            }
+            if worker.last_breath > HEARTBEAT_TIMEOUT {
+                return Err(format!("worker {ix} has hung for {:?}", worker.last_breath));
+            }
+            if let Some(why) = worker.slice_refused {
+                let problem = format!(
+                    "cannot set the workers' time slice and priority: {why}; latency rises \
+                     while the CPUs are busy. Allow weftd a nice value of {} (systemd's \
+                     `LimitNICE=`, or the capability CAP_SYS_NICE), and allow `sched_setattr` \
+                     in any seccomp filter",
+                    vswitch::runtime::slice::URGENT_NICE
+                );
+                self.raise(Topic::Priority, problem);
+            }
+        }
+        Ok(())
+    }
+
+    /// Stops the data path. Pods keep their interfaces and addresses. Returns the IPAM store, which
+    /// holds the lock that the next daemon waits for.
+    ///
+    /// # Errors
+    /// Fails if a worker does not stop.
+    pub fn stop(self) -> anyhow::Result<Ipam> {
+        self.engine.stop()?;
+        Ok(self.pods.into_ipam())
+    }
+}
+
+fn configure_ipam(ipam: &mut Ipam, config: &NodeConfig) {
+    ipam.set_policy_deferred(Policy {
+        reuse_delay_s: config.ipam.reuse_delay_s.into(),
+        excluded: config.ipam.exclude.clone(),
+        sticky: config.ipam.sticky,
+    });
+}
+
+fn lease_of(ipam: &Ipam) -> HeldLease {
+    let (v4, v6) = ipam.lease();
+    HeldLease { v4, v6 }
+}
+
+/// Stages.
 impl Control {
     /// Like [`Control::with_settings`], but leaves the node alone until [`Control::activate`].
     /// `ipam` may be read-only.
@@ -70,6 +239,7 @@ impl Control {
             tracing::warn!("containers count as healthy until their next report: {why:#}");
         }
         self.ports().load();
+        self.devices().maintain();
         self.advertise_pods();
         Ok(())
     }
@@ -115,7 +285,7 @@ impl Control {
     /// Reattaches the pods of the previous run.
     pub fn reattach(&mut self) {
         self.advertise_pods();
-        self.ports().maintain();
+        self.devices().maintain();
         self.plug_missing();
         self.is_reattached = true;
         self.cx.dirty.tables = true;

@@ -1,15 +1,19 @@
 //! The parts of a node without workers or privileges, for the unit tests of features.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Instant;
 
 use ipam::Ipam;
+use overlay::node_id::NodeId;
 use overlay::path::monitor::PathMonitor;
+use overlay::subnet::{Member, MemberState, Profile, SubnetMap};
 use tempfile::TempDir;
 use vswitch::counters::WorkerCounters;
 
 use super::cluster::ClusterView;
 use super::context::Context;
+use super::encryption::open_links;
 use super::node::{HeldLease, NodeState};
 use super::pods::LocalPods;
 
@@ -27,6 +31,7 @@ impl Parts {
         let (state, now) = (tempfile::tempdir().expect("a temporary directory"), Instant::now());
         let text = format!("network = 'test'\nseeds = []\n{settings}");
         let mut config = conf::parse_settings("weft.toml".as_ref(), &text).expect("valid settings");
+        config.node.paths.run = state.path().to_owned();
         config.node.paths.state = state.path().to_owned();
         let cx = Context { config: Arc::new(config), ..Context::for_test() };
         let paths = PathMonitor::new(
@@ -36,7 +41,12 @@ impl Parts {
             0,
         );
         Self {
-            node: NodeState::new(HeldLease { v4: None, v6: None }, paths, None, now),
+            node: NodeState::new(
+                HeldLease { v4: None, v6: None },
+                paths,
+                open_links(&cx.config).expect("a writable directory"),
+                now,
+            ),
             cluster: ClusterView::new(&cx, 0, now),
             pods: LocalPods::new(
                 Ipam::open(&state.path().join("pods.json")).expect("an empty directory"),
@@ -46,5 +56,37 @@ impl Parts {
             cx,
             _state: state,
         }
+    }
+
+    /// Adds the live node `n2` at 192.0.2.2, which advertises `software`.
+    pub(super) fn with_peer(mut self, software: &str) -> Self {
+        let id = NodeId([2; 16]);
+        let profile = Profile {
+            id,
+            name: "n2".to_owned(),
+            underlay: [192, 0, 2, 2].into(),
+            vxlan_port: 4789,
+            gossip_port: 7946,
+            vtep_mac: id.vtep_mac(),
+            underlay_mtu: 1500,
+            software: software.to_owned(),
+            origin: None,
+            keys: Vec::new(),
+            asked: Vec::new(),
+            grants: BTreeMap::new(),
+            version: 0,
+        };
+        let member = Member {
+            profile: Arc::new(profile),
+            leases: Arc::default(),
+            exceptions: Vec::new(),
+            state: MemberState::Alive,
+            since: Instant::now(),
+            shadowed: false,
+        };
+        let mut map = SubnetMap::default();
+        map.members.insert(id, member);
+        self.node.set_map(&mut self.cx, Arc::new(map), self.pods.ipam());
+        self
     }
 }

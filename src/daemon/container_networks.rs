@@ -6,27 +6,26 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result};
 use cni::netns;
-use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
 use crate::compile::container_view::InterfaceView;
 use crate::control::{SharedControl, Subject};
 use crate::host::container_networks;
+use crate::tasks::run_blocking;
 
 /// The bounds of the interval between attempts. A container's process starts soon after its namespace exists.
 const POLL_MIN: Duration = Duration::from_millis(5);
 const POLL_MAX: Duration = Duration::from_secs(5);
 
 pub(super) async fn run(control: SharedControl) -> Result<()> {
-    let mut changes = control.with(|control| control.containers().subscribe()).await?;
+    let mut changes = control.with(|control| control.pod_changes()).await?;
     let (mut namespaces, mut reported) = (Namespaces::default(), None);
     loop {
         namespaces.want(control.with(|control| control.containers().views()).await?);
         let since = Instant::now();
         loop {
             let outcome;
-            (outcome, namespaces) =
-                spawn_blocking(move || (namespaces.apply(), namespaces)).await?;
+            (outcome, namespaces) = run_blocking(move || (namespaces.apply(), namespaces)).await?;
             let problem = outcome.as_ref().err().map(|why| {
                 format!("a container lacks its networks' fixed addresses, or may send from a wrong address: {why:#}")
             });

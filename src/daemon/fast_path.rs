@@ -6,6 +6,7 @@ use conf::{EncryptionMode, FastPathMode, Settings};
 
 use crate::api::fast_path::{FastPathStatus, PATH};
 use crate::fast_path::Loaded;
+use crate::tasks::run_blocking;
 
 /// Loads the programs without attaching them, or returns `None` if the fast path is off.
 ///
@@ -35,5 +36,5 @@ async fn load(settings: &Settings) -> Result<Loaded> {
          kernel held the tunnel's port. Restart weftd once that daemon is gone"
     );
     let ports_max = settings.switch.ports_max;
-    tokio::task::spawn_blocking(move || Loaded::new(ports_max)).await?
+    run_blocking(move || Loaded::new(ports_max)).await?
 }

@@ -22,6 +22,7 @@ use super::recovery;
 use crate::control::{SharedControl, Subject};
 use crate::flannel::{self, Endpoint, Mark};
 use crate::host::flannel_rules;
+use crate::tasks::run_blocking;
 
 /// The flannel nodes in the state directory, for a start without the API server.
 const FILE: &str = "flannel-nodes.json";
@@ -63,7 +64,7 @@ pub(super) fn delete_device(settings: &Settings) -> Result<()> {
 /// Deletes flannel's firewall rules, and restores the saved peers.
 pub(super) async fn take_over(settings: &Settings, control: &SharedControl) -> Result<()> {
     let ranges = settings.lease.ranges.clone();
-    let removed = tokio::task::spawn_blocking(move || flannel_rules::remove(&ranges)).await?;
+    let removed = run_blocking(move || flannel_rules::remove(&ranges)).await?;
     // The rules do what Weft's own do, unless some traffic is exempt.
     let matters = !settings.host.masquerade || !settings.routing.no_masquerade.is_empty();
     let error = removed.err().filter(|why| matters || why.kind() != ErrorKind::NotFound);
@@ -273,7 +274,7 @@ impl Nodes {
             let Some(nodes) = unsaved else { return Ok(()) };
             Ok(state_file::write(&file, &serde_json::to_vec(&Saved { version: 1, nodes })?)?)
         };
-        tokio::task::spawn_blocking(write).await??;
+        run_blocking(write).await??;
         self.saved = nodes;
         Ok(())
     }

@@ -14,6 +14,7 @@ use tokio::time::timeout;
 use super::cluster::Cluster;
 use super::recovery;
 use crate::control::{Control, Identity, SharedControl};
+use crate::tasks::run_blocking;
 use crate::uninstall::ALLOCATIONS;
 
 /// How long a handover waits for the API server's objects before it falls back to the snapshot.
@@ -78,7 +79,7 @@ fn build(config: &Settings, ipam: Ipam) -> Result<Control> {
 /// Loads the manifests and starts to watch them.
 async fn watch_objects(config: &NodeConfig, control: &SharedControl) -> Result<Watcher> {
     let (dir, shared) = (config.objects.dir.clone(), control.clone());
-    tokio::task::spawn_blocking(move || {
+    run_blocking(move || {
         let changed = shared.clone();
         let deliver = move |update| changed.lock().update_objects(update);
         let (watcher, first) = Watcher::start(&dir, deliver)

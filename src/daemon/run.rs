@@ -12,6 +12,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, Result, bail};
 use conf::source::{Update, Watcher};
 use conf::{NodeConfig, Settings};
+use futures_util::FutureExt as _;
 use overlay::node_id::NodeId;
 use overlay::path::probe::PathEvent;
 use overlay::seal::KeyFile;
@@ -37,6 +38,7 @@ use crate::daemon::cluster::{Cluster, Place};
 use crate::daemon::writer;
 use crate::events::{Code, EventLog};
 use crate::reload::Reload;
+use crate::tasks::run_blocking;
 use crate::{docker, networks};
 
 /// Interval for checking health, collecting reports and feeding the watchdog.
@@ -141,7 +143,7 @@ struct Daemon {
     gossip: Option<Gossip>,
     /// The path monitor's events.
     path_events: mpsc::Receiver<(NodeId, PathEvent)>,
-    /// Background tasks that run for the daemon's lifetime.
+    /// Background tasks that run for the daemon's lifetime. Boxing them shortens the build.
     tasks: JoinSet<Result<()>>,
     flows: SavedFlows,
     dns: Option<DnsServer>,
@@ -194,25 +196,28 @@ impl Daemon {
             .with(Control::take_paths)
             .await?
             .context("the path monitor was already taken")?;
-        tasks.spawn(endless("path monitor", monitor.run()));
-        tasks.spawn(sharing::run(control.clone()));
+        tasks.spawn(endless("path monitor", monitor.run()).boxed());
+        tasks.spawn(sharing::run(control.clone()).boxed());
         if let Some(links) = control.with(|control| control.encryption().links()).await? {
-            tasks.spawn(async move {
-                loop {
-                    tokio::time::sleep(SESSION_TICK).await;
-                    links.tick(Instant::now());
+            tasks.spawn(
+                async move {
+                    loop {
+                        tokio::time::sleep(SESSION_TICK).await;
+                        links.tick(Instant::now());
+                    }
                 }
-            });
+                .boxed(),
+            );
         }
-        tasks.spawn(super::probes::run(control.clone()));
-        tasks.spawn(docker::relay::supervise(control.clone(), config.paths.socket()));
-        tasks.spawn(docker::sandbox::run(control.clone()));
-        tasks.spawn(super::container_networks::run(control.clone()));
-        tasks.spawn(docker::sync::run(control.clone()));
+        tasks.spawn(super::probes::run(control.clone()).boxed());
+        tasks.spawn(docker::relay::supervise(control.clone(), config.paths.socket()).boxed());
+        tasks.spawn(docker::sandbox::run(control.clone()).boxed());
+        tasks.spawn(super::container_networks::run(control.clone()).boxed());
+        tasks.spawn(docker::sync::run(control.clone()).boxed());
         services::start(&control, &mut tasks).await?;
         services::start_bgp(&settings.bgp, &control, &mut tasks).await?;
         let flows = control.with(|control| control.saved_flows()).await?;
-        tasks.spawn(endless("flow saver", flows.clone().run()));
+        tasks.spawn(endless("flow saver", flows.clone().run()).boxed());
         let servers = Servers::start(&config, &control).await?;
         sd_notify::notify(&[NotifyState::Ready])
             .context("cannot notify systemd that weftd is ready")?;
@@ -224,9 +229,11 @@ impl Daemon {
         if let Some(cluster) = &cluster {
             let name = control.with(|control| control.identity().name.clone()).await?;
             let writer = writer::run(cluster.api().clone(), control.clone(), name);
-            tasks.spawn(endless("API server writer", writer));
+            tasks.spawn(endless("API server writer", writer).boxed());
             if source.flannel.is_some() {
-                tasks.spawn(flannel::run(settings.clone(), cluster.api().clone(), control.clone()));
+                tasks.spawn(
+                    flannel::run(settings.clone(), cluster.api().clone(), control.clone()).boxed(),
+                );
             }
         }
         Ok(Self {
@@ -364,7 +371,7 @@ impl Daemon {
     async fn check_placement(&mut self) -> Result<()> {
         let Some(mut cluster) = self.cluster.take() else { return Ok(()) };
         let control = self.control.clone();
-        let checked = tokio::task::spawn_blocking(move || {
+        let checked = run_blocking(move || {
             let place = cluster.look(&control, Instant::now());
             (cluster, place)
         });
@@ -411,9 +418,7 @@ impl Daemon {
         self.underlay.flush().await;
         self.tasks.abort_all();
         let flows = self.flows;
-        tokio::task::spawn_blocking(move || flows.finish())
-            .await
-            .context("the flow saver panicked")?;
+        run_blocking(move || flows.finish()).await.context("the flow saver panicked")?;
         succession::stand_by(&self.settings, &self.source, health_file)
             .context("cannot stand by for the next daemon")
     }
@@ -430,7 +435,7 @@ impl Daemon {
         self.servers.stop().await;
         // Dropping joins the watcher's thread, which may be delivering a change.
         let watcher = self.watcher;
-        tokio::task::spawn_blocking(move || drop(watcher)).await.context("the watcher panicked")?;
+        run_blocking(move || drop(watcher)).await.context("the watcher panicked")?;
         let dns = match self.dns {
             Some(server) => Some(server.detach().await?),
             None => None,
@@ -441,14 +446,14 @@ impl Daemon {
             dns.stopped().await;
         }
         let flows = self.flows;
-        tokio::task::spawn_blocking(move || flows.finish()).await.context("the flow saver panicked")
+        run_blocking(move || flows.finish()).await.context("the flow saver panicked")
     }
 }
 
 /// Saves the cluster's objects for the next daemon, with a timeout in case the disk hangs.
 async fn save_objects(cluster: Option<Cluster>) {
     let Some(cluster) = cluster else { return };
-    let why = match timeout(STOP_TIMEOUT, tokio::task::spawn_blocking(|| cluster.finish())).await {
+    let why = match timeout(STOP_TIMEOUT, run_blocking(|| cluster.finish())).await {
         Ok(Ok(Ok(()))) => return,
         Ok(Ok(Err(why))) => why,
         Ok(Err(panic)) => panic.to_string(),

@@ -4,6 +4,7 @@ use std::net::Ipv4Addr;
 
 use anyhow::Result;
 use conf::BgpConfig;
+use futures_util::FutureExt as _;
 use overlay::node_id::NodeId;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
@@ -19,25 +20,32 @@ pub(super) async fn start(control: &SharedControl, tasks: &mut JoinSet<Result<()
         .with(|control| (control.identity().id, control.plans(), control.health_checks()))
         .await?;
     let (report, mut reports) = watch::channel(Report::default());
-    tasks.spawn(endless("LoadBalancer IP announcer", announce::run(me, plans, report)));
+    tasks.spawn(endless("LoadBalancer IP announcer", announce::run(me, plans, report)).boxed());
     let shared = control.clone();
-    tasks.spawn(async move {
-        while reports.changed().await.is_ok() {
-            let report = reports.borrow_and_update().clone();
-            shared.with(|control| control.set_announced(report)).await?;
+    tasks.spawn(
+        async move {
+            while reports.changed().await.is_ok() {
+                let report = reports.borrow_and_update().clone();
+                shared.with(|control| control.set_announced(report)).await?;
+            }
+            Ok(())
         }
-        Ok(())
-    });
+        .boxed(),
+    );
     let (problem, mut problems) = watch::channel(None);
-    tasks.spawn(endless("health check server", health_check::run(checks, problem)));
+    tasks.spawn(endless("health check server", health_check::run(checks, problem)).boxed());
     let shared = control.clone();
-    tasks.spawn(async move {
-        while problems.changed().await.is_ok() {
-            let (topic, problem) = (Subject::HealthChecks, problems.borrow_and_update().clone());
-            shared.with(move |control| control.report_problem(topic, problem)).await?;
+    tasks.spawn(
+        async move {
+            while problems.changed().await.is_ok() {
+                let (topic, problem) =
+                    (Subject::HealthChecks, problems.borrow_and_update().clone());
+                shared.with(move |control| control.report_problem(topic, problem)).await?;
+            }
+            Ok(())
         }
-        Ok(())
-    });
+        .boxed(),
+    );
     Ok(())
 }
 
@@ -50,12 +58,12 @@ pub(super) async fn start_bgp(
     let (speaker, NodeId([.., a, b, c, d])) =
         control.with(|control| (control.bgp().speaker(), control.identity().id)).await?;
     if config.kernel_table.is_some() {
-        tasks.spawn(endless("BGP interface check", speaker.clone().watch_host()));
+        tasks.spawn(endless("BGP interface check", speaker.clone().watch_host()).boxed());
     }
     for ix in 0..config.routers.len() {
         // Some routers reject an identifier that is not a unicast address.
         let id = Ipv4Addr::new(1 + a % 126, b, c, d);
-        tasks.spawn(endless("BGP session", speaker.clone().run(config.clone(), ix, id)));
+        tasks.spawn(endless("BGP session", speaker.clone().run(config.clone(), ix, id)).boxed());
     }
     Ok(())
 }

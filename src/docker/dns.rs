@@ -21,12 +21,13 @@ use socket2::{Domain, Socket, Type};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpSocket, TcpStream, UdpSocket};
 use tokio::sync::{OnceCell, watch};
-use tokio::task::{JoinSet, spawn_blocking};
+use tokio::task::JoinSet;
 use tokio::time::{MissedTickBehavior, interval, timeout};
 
 use super::engine::Engine;
 use crate::control::{DockerEndpoint, SharedControl};
 use crate::host::container_dns::{self, EMBEDDED, FORWARDER, INTERCEPTION_TIMEOUT};
+use crate::tasks::run_blocking;
 
 /// Maximum number of queries and connections in progress per container.
 const TASKS_MAX: usize = 256;
@@ -218,7 +219,7 @@ async fn inside<T: Send + 'static>(
     work: impl FnOnce() -> Result<T> + Send + 'static,
 ) -> Result<T> {
     let sandbox = sandbox.to_owned();
-    spawn_blocking(move || netns::run_in(&sandbox, work)).await??
+    run_blocking(move || netns::run_in(&sandbox, work)).await??
 }
 
 /// Binds any free port, even while the loopback interface is still down.

@@ -108,6 +108,7 @@ pub(crate) fn routes() -> Router<SharedControl> {
     })
 }
 
+/// The two protocols name the error differently.
 pub(super) fn error_field(path: &str) -> &'static str {
     if path.starts_with("/Ipam") { "Error" } else { "Err" }
 }
@@ -126,15 +127,15 @@ async fn respond(control: &SharedControl, call: Call, body: &[u8]) -> Result<Val
         Call::CreateNetwork => create_network(control, request).await?,
         Call::Publish => {
             let (endpoint, ports) = (id(request, "EndpointID")?, ports(request)?);
-            control.with(move |control| control.docker().publish(&endpoint, &ports)).await??;
+            control.update(move |control| control.docker().publish(&endpoint, &ports)).await??;
         }
         Call::Revoke => {
             let endpoint = id(request, "EndpointID")?;
-            control.with(move |control| control.docker().revoke(&endpoint)).await??;
+            control.update(move |control| control.docker().revoke(&endpoint)).await??;
         }
         Call::DeleteEndpoint => {
             let endpoint = id(request, "EndpointID")?;
-            control.with(move |control| control.docker().delete(&endpoint)).await??;
+            control.update(move |control| control.endpoints().delete(&endpoint)).await??;
         }
         Call::Activate | Call::Capabilities | Call::AddressSpaces | Call::Ignored => {}
     }
@@ -196,7 +197,7 @@ async fn request_address(control: &SharedControl, request: &Value) -> Result<Val
         }
     }
     let offered = control
-        .with(move |control| control.docker().offer_address(wanted, is_ipv4, &candidates))
+        .update(move |control| control.endpoints().offer_address(wanted, is_ipv4, &candidates))
         .await??;
     Ok(json!({ "Address": IpNetwork::from(offered) }))
 }
@@ -215,8 +216,8 @@ async fn create_endpoint(control: &SharedControl, request: &Value) -> Result<Val
         .transpose()?;
     await_node(control).await?;
     let wanted = (given.clone(), mac.map(|mac| ipam::Mac(mac.0)));
-    let created =
-        control.with(move |control| control.docker().create((&network, &endpoint), wanted, ports));
+    let created = control
+        .update(move |control| control.endpoints().create((&network, &endpoint), wanted, ports));
     let DockerEndpoint { mac: own, mut addresses, .. } = created.await??;
     // Docker rejects a value that it has supplied itself.
     addresses.retain(|address| !given.contains(address));
@@ -229,6 +230,7 @@ async fn join(control: &SharedControl, request: &Value) -> Result<Value> {
     let (network, endpoint) = (id(request, "NetworkID")?, id(request, "EndpointID")?);
     let sandbox = PathBuf::from(text(&request["SandboxKey"]).context("SandboxKey is missing")?);
     let container = Engine::of(control).await?.identify(&network, &endpoint).await;
+    // The container starts nevertheless, and the comparison with the Engine unblocks it later.
     let container = container.inspect_err(|why| {
         tracing::info!(
             endpoint,
@@ -239,9 +241,11 @@ async fn join(control: &SharedControl, request: &Value) -> Result<Value> {
     let delay = control.with(move |control| control.docker().join_delay(&id, owner.as_deref()));
     tokio::time::sleep(delay.await?).await;
     let name = json!({ "SrcName": docker_peer(&endpoint), "DstPrefix": "eth" });
-    let joined = control
-        .with(move |control| control.docker().join(&endpoint, sandbox, container.ok().as_ref()));
+    let joined = control.update(move |control| {
+        control.endpoints().join(&endpoint, sandbox, container.ok().as_ref())
+    });
     let gateways = joined.await??;
+    // The container has host addresses, so each gateway needs an on-link route (type 1).
     let routes = gateways
         .iter()
         .map(|gateway| json!({ "Destination": IpNetwork::from(*gateway), "RouteType": 1 }));
@@ -251,6 +255,7 @@ async fn join(control: &SharedControl, request: &Value) -> Result<Value> {
         "Gateway": v4,
         "GatewayIPv6": v6,
         "StaticRoutes": Vec::from_iter(routes),
+        // Without a gateway, Docker would also attach the container to `docker_gwbridge`.
         "DisableGatewayService": gateways.is_empty(),
     }))
 }
@@ -268,10 +273,12 @@ async fn await_node(control: &SharedControl) -> Result<()> {
     }
 }
 
+/// Docker sends an empty string for a value that is not set.
 fn text(value: &Value) -> Option<&str> {
     value.as_str().filter(|text| !text.is_empty())
 }
 
+/// IDs become part of interface names and of Engine URLs, so only the usual form is accepted.
 fn id(request: &Value, name: &str) -> Result<String> {
     let id = text(&request[name])
         .filter(|id| id.len() == 64 && id.bytes().all(|byte| byte.is_ascii_hexdigit()));

@@ -13,12 +13,13 @@ use anyhow::Result;
 use cni::link::ExistingInterface;
 use cni::netns;
 use tokio::sync::watch;
-use tokio::task::{JoinSet, spawn_blocking};
+use tokio::task::JoinSet;
 use tokio::time::sleep;
 
 use super::dns;
 use crate::control::{DockerEndpoint, SharedControl};
 use crate::dns::resolver::Resolver;
+use crate::tasks::run_blocking;
 
 const POLL_MIN: Duration = Duration::from_millis(2);
 const RETRY_INTERVAL: Duration = Duration::from_secs(5);
@@ -118,11 +119,11 @@ impl Sandbox {
             for DockerEndpoint { id, mac, .. } in awaited {
                 let path = self.path.clone();
                 // The first one that is placed gets the routes.
-                if !spawn_blocking(move || is_up(&path, mac)).await? {
+                if !run_blocking(move || is_up(&path, mac)).await? {
                     break;
                 }
                 if let Err(why) =
-                    self.control.with(move |control| control.docker().place(&id)).await?
+                    self.control.update(move |control| control.endpoints().place(&id)).await?
                 {
                     tracing::warn!(
                         "cannot take over an interface in {}: {why:#}",

@@ -18,6 +18,7 @@ const FAILING_MAX: Duration = Duration::from_secs(10);
 /// The container's names and whether it was on a bridge, when each endpoint was last inspected.
 type Inspected = BTreeMap<String, Option<(Vec<String>, bool)>>;
 
+/// Polls the Engine, because Docker tells a network driver nothing of renames or health checks.
 pub(crate) async fn run(control: SharedControl) -> Result<()> {
     let mut endpoints = control.with(|control| control.docker().subscribe()).await?;
     let (mut inspected, mut failing_since) = (Inspected::new(), None);
@@ -33,6 +34,7 @@ pub(crate) async fn run(control: SharedControl) -> Result<()> {
                 format!("the names and health of Docker containers are not updated: {why:#}")
             });
         control.with(|control| control.report_problem(Subject::DockerEngine, problem)).await?;
+        // A node without Docker containers does not poll.
         if all.is_empty() {
             endpoints.changed().await?;
         } else if let Ok(changed) = timeout(INTERVAL, endpoints.changed()).await {
@@ -55,11 +57,12 @@ async fn compare(
         dns_failure: None,
     });
     let reports = Vec::from_iter(reports);
-    control.with(move |control| control.containers().set_health(&reports)).await?;
+    control.update(move |control| control.containers().set_health(&reports)).await?;
     for endpoint in all.iter().filter(|endpoint| endpoint.is_placed) {
         let listed = running.iter().find(|listed| listed.has_endpoint(&endpoint.id));
         let is_bridged = listed.is_some_and(Listed::is_bridged);
         let seen = listed.map(|listed| (listed.names.clone(), is_bridged));
+        // Inspecting costs one request per container, so the listing decides whether it is needed.
         if seen.is_some() && inspected.get(&endpoint.id) == Some(&seen) {
             continue;
         }
@@ -74,6 +77,8 @@ async fn compare(
     result
 }
 
+/// Applies what the Engine says of an endpoint's container, or deletes the endpoint if that is
+/// gone.
 async fn update(
     control: &SharedControl,
     engine: &Engine,
@@ -86,12 +91,12 @@ async fn update(
         (None, Some(container)) => engine.inspect(container, &id).await?,
         (None, None) => return Ok(()),
     };
-    let updated = control.with(move |control| match container {
+    let updated = control.update(move |control| match container {
         Some(container) => {
-            control.docker().identify(&id, &container)?;
+            control.endpoints().identify(&id, &container)?;
             if is_bridged { control.docker().route_beside_bridge(&id) } else { Ok(()) }
         }
-        None => control.docker().delete(&id),
+        None => control.endpoints().delete(&id),
     });
     updated.await?
 }

@@ -21,6 +21,7 @@ use proxy::report::Report;
 use proxy::server::stats::{DURATION_BOUNDS_MS, FAILURES, Stats};
 
 use crate::admin::metrics::Writer;
+use crate::tasks::run_blocking;
 
 pub(crate) const DEFAULT_SOCKET: &str = "/run/weft-ingress/admin.sock";
 
@@ -28,9 +29,8 @@ pub(super) fn admin_router(live: Arc<Live>) -> Router {
     let explained = Arc::clone(&live);
     let explain = async move |Json(query): Json<UrlQuery>| {
         // It may hash a password.
-        let answer = tokio::task::spawn_blocking(move || {
-            explain::explain(&explained.compiled.load().table, &query)
-        });
+        let answer =
+            run_blocking(move || explain::explain(&explained.compiled.load().table, &query));
         Json(answer.await.unwrap_or_else(|error| Err(error.to_string())))
     };
     let list = async move || Json(Report::new(&live.compiled.load()));

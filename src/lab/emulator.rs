@@ -175,8 +175,7 @@ impl Lab {
 
     fn apply_settings(&self, mut settings: Settings) -> Result<()> {
         settings.version += 1;
-        let (path, new) = (self.dir().join(SETTINGS), self.dir().join("emulator.new"));
-        fs::write(&new, serde_json::to_vec(&settings)?).and_then(|()| fs::rename(new, path))?;
+        overlay::state_file::write(&self.dir().join(SETTINGS), &serde_json::to_vec(&settings)?)?;
         Interrupt::default().wait_for(START_TIMEOUT, || {
             if !settings.process.is_some_and(ProcessId::is_alive) {
                 bail!("the link emulator has exited:\n{}", daemon::log_tail(&self.dir().join(LOG)));

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::fs::{self, DirBuilder, File};
-use std::io::{self, Write};
+use std::io::{self};
 use std::net::IpAddr;
 use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 use std::path::{Path, PathBuf};
@@ -184,12 +184,7 @@ impl Labs {
 impl LabState {
     /// Writes the state to `dir` atomically.
     pub(super) fn write(&self, dir: &Path) -> Result<()> {
-        let (path, temporary) = (dir.join("lab.json"), dir.join("lab.json.new"));
-        let context = || format!("writing {}", path.display());
-        let text = serde_json::to_vec_pretty(self).with_context(context)?;
-        let mut file = File::create(&temporary).with_context(context)?;
-        file.write_all(&text).with_context(context)?;
-        fs::rename(&temporary, &path).with_context(context)
+        Ok(overlay::state_file::write(&dir.join("lab.json"), &serde_json::to_vec_pretty(self)?)?)
     }
 
     /// Whether the owning process exited without removing the lab.

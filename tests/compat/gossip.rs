@@ -59,7 +59,7 @@ pub(crate) fn address(node: u8) -> SocketAddr {
 
 fn leases(node: u8) -> [ipnetwork::IpNetwork; 2] {
     [format!("10.244.{node}.0/24"), format!("fd00:10:244:{node}::/64")]
-        .map(|it| it.parse().unwrap())
+        .map(|address| address.parse().unwrap())
 }
 
 /// A pod address of `node` outside its subnets.

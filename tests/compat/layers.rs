@@ -17,7 +17,7 @@ struct Layers {
 const WEFT: Layers = Layers {
     source: "src",
     modules: &[
-        "membership peer_capabilities",
+        "membership peer_capabilities tasks",
         "announce api bench dns events flannel health_check kubernetes networks reload",
         "applied bgp compile segments",
         "host policy",

@@ -103,7 +103,8 @@ fn pods_json_loads_completely() {
         ifname: "eth0".into(),
         released_unix_s: NOW,
     };
-    let sticky: BTreeMap<_, _> = deleted.addresses().map(|it| (it, sticky.clone())).collect();
+    let sticky: BTreeMap<_, _> =
+        deleted.addresses().map(|address| (address, sticky.clone())).collect();
     assert_eq!(*ipam.kept(), sticky);
 
     // Host number 2 is free, but the stored cursor is past it.

@@ -304,7 +304,9 @@ impl Traffic {
             for server in NODES {
                 let addresses = &lab.state().pod(&format!("{server}-p1"))?.1.addresses;
                 paths.extend(
-                    addresses.iter().map(|it| (client.clone(), (*it, ALLOWED_PORT).into())),
+                    addresses
+                        .iter()
+                        .map(|address| (client.clone(), (*address, ALLOWED_PORT).into())),
                 );
             }
             paths.push((client.clone(), SocketAddr::from((CLUSTER_IP, ALLOWED_PORT))));

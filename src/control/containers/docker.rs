@@ -21,14 +21,14 @@ use ipnetwork::IpNetwork;
 use overlay::state_file;
 use tokio::sync::watch;
 
-use super::UNIDENTIFIED;
 use super::published::{PortRequest, Reservations, drop_spare_ipv6};
 use super::restarts::{Candidates, Restarts};
+use super::{Containers, UNIDENTIFIED};
 use crate::api::containers::Container;
+use crate::control::context::now_unix_s;
 use crate::control::diagnostics::Subject;
 use crate::control::pods::device::{self, DOCKER};
 use crate::control::pods::{LocalPods, gateways_of, host_ports};
-use crate::control::{Control, now_unix_s};
 use crate::host::iptables::UserRules;
 use crate::membership::{self, Membership};
 
@@ -56,7 +56,7 @@ pub(crate) struct DockerEndpoint {
 }
 
 impl DockerEndpoint {
-    fn of(held: &Allocation) -> Self {
+    pub(super) fn of(held: &Allocation) -> Self {
         let id = held.attachment.container_id.clone();
         let uid = held.record.pod.as_ref().and_then(|pod| pod.uid.clone());
         Self {
@@ -139,9 +139,8 @@ fn request(addresses: Vec<IpAddr>) -> AddressRequest {
     AddressRequest { is_delegated: !addresses.is_empty(), addresses, ..AddressRequest::default() }
 }
 
-/// The operations of the Docker driver.
-#[derive(Debug)]
-pub(crate) struct Docker<'c>(pub(in crate::control) &'c mut Control);
+/// The operations of the Docker driver that only change records.
+pub(crate) struct Docker<'a>(pub(in crate::control) Containers<'a>);
 
 impl Docker<'_> {
     pub(crate) fn subscribe(&self) -> watch::Receiver<Vec<DockerEndpoint>> {
@@ -162,7 +161,7 @@ impl Docker<'_> {
     }
 
     pub(crate) fn check_ready(&self) -> Result<()> {
-        self.0.check_ready()?;
+        self.0.node.check_ready(self.0.cx)?;
         ensure!(
             self.0.cluster.is_synced(),
             "the cluster's Services and policies are not loaded yet"
@@ -170,7 +169,7 @@ impl Docker<'_> {
         Ok(())
     }
 
-    /// Whether a container has stopped recently, so that [`Docker::offer_address`] needs candidates.
+    /// Whether a container has stopped recently, so that the offer of an address needs candidates.
     pub(crate) fn expects_restart(&self) -> bool {
         self.0.docker.restarts.has_any(Instant::now())
     }
@@ -186,16 +185,15 @@ impl Docker<'_> {
     ///
     /// The address is allocated and released again. The reuse delay keeps it from other pods, and
     /// nothing leaks if the endpoint is never created.
-    pub(crate) fn offer_address(
+    pub(super) fn offer_address(
         &mut self,
         wanted: Option<IpAddr>,
         is_ipv4: bool,
         candidates: &Candidates,
     ) -> Result<IpAddr> {
-        self.release_stale()?;
         // The endpoint's creation checks it. Docker also requests a network's auxiliary addresses so.
         if let Some(wanted) = wanted
-            && !self.0.containers().is_translated(wanted.into())
+            && !self.0.is_translated(wanted.into())
         {
             return Ok(wanted);
         }
@@ -230,7 +228,7 @@ impl Docker<'_> {
         PortKind::Pair { netns, id: device::fast_pair_id(&self.0.cx.config.network, attachment) }
     }
 
-    fn find(&self, endpoint: &str) -> Option<Allocation> {
+    pub(super) fn find(&self, endpoint: &str) -> Option<Allocation> {
         endpoints(self.0.pods.ipam()).find(|held| held.attachment.container_id == endpoint).cloned()
     }
 
@@ -250,75 +248,64 @@ impl Docker<'_> {
         )?)
     }
 
-    /// Creates a blocked endpoint on the Docker network `network`.
-    pub(crate) fn create(
+    /// Allocates the addresses of a blocked endpoint on the Docker network `network`.
+    pub(super) fn allocate(
         &mut self,
         (network, endpoint): (&str, &str),
         (addresses, mac): (Vec<IpAddr>, Option<ipam::Mac>),
         ports: Vec<PortRequest>,
-    ) -> Result<DockerEndpoint> {
-        self.delete(endpoint)?;
+    ) -> Result<Allocation> {
         let attachment = attachment(endpoint);
         let record = self.record(network, &attachment);
-        let control = &mut *self.0;
-        control.pods.check_advertisable(&control.node, &attachment, &record)?;
-        let held = control.pods.ipam_mut().allocate(
-            &attachment,
-            record,
-            &AddressRequest { mac, ..request(addresses) },
-        )?;
-        control.docker.requested_ports.insert(endpoint.to_owned(), ports);
-        let mut plug = || {
-            let mut netlink = Netlink::open()?;
-            let pair = Pair::new(device::fast_pair_id(&control.cx.config.network, &attachment));
-            netlink.create_veth(&pair.veth, &attachment.ifname, None)?;
-            let peer = netlink.link(&attachment.ifname)?.index;
-            netlink.set_mtu(peer, control.node.pod_mtu().into())?;
-            netlink.set_mac(peer, held.mac.0)?;
-            control.plug_or_release(false, &held)?;
-            control.pods.report_free_addresses(&mut control.cx);
-            Ok(DockerEndpoint::of(&held))
-        };
-        plug().or_else(|error| self.delete(endpoint).and(Err(error)))
+        let Containers { docker, cx, pods, node, .. } = &mut self.0;
+        pods.check_advertisable(node, &attachment, &record)?;
+        let request = AddressRequest { mac, ..request(addresses) };
+        let held = pods.ipam_mut().allocate(&attachment, record, &request)?;
+        docker.requested_ports.insert(endpoint.to_owned(), ports);
+        pods.report_free_addresses(cx);
+        Ok(held)
     }
 
-    /// Records an endpoint's namespace and container. Returns the gateways for Docker to configure,
-    /// which it can do only once per container.
-    pub(crate) fn join(
-        &mut self,
-        endpoint: &str,
-        sandbox: PathBuf,
-        container: Option<&Container>,
-    ) -> Result<Vec<IpAddr>> {
+    pub(super) fn create_veth(&self, held: &Allocation) -> Result<()> {
+        let mut netlink = Netlink::open()?;
+        let pair = Pair::new(device::fast_pair_id(&self.0.cx.config.network, &held.attachment));
+        netlink.create_veth(&pair.veth, &held.attachment.ifname, None)?;
+        let peer = netlink.link(&held.attachment.ifname)?.index;
+        netlink.set_mtu(peer, self.0.node.pod_mtu().into())?;
+        Ok(netlink.set_mac(peer, held.mac.0)?)
+    }
+
+    /// Records the path that an endpoint's namespace will have, and its rank there.
+    pub(super) fn start_join(&mut self, endpoint: &str, sandbox: PathBuf) -> Result<Allocation> {
         let mut held = self.find(endpoint).context("unknown endpoint")?;
         held.record.port = self.port(&held.attachment, device::awaited_netns(sandbox));
         let rank = membership::rank_after(self.beside(&held).iter());
         held.record.labels.extend(rank);
-        let held = self.save(held)?;
-        container.map_or(Ok(()), |container| self.identify(endpoint, container))?;
+        self.save(held)
+    }
+
+    /// Publishes the ports. Returns the gateways if this is the container's first endpoint.
+    pub(super) fn finish_join(&mut self, held: &Allocation) -> Result<Vec<IpAddr>> {
+        let endpoint = &held.attachment.container_id;
         // Docker asks again later, but only on the network that it takes for the default route.
         let ports = self.0.docker.requested_ports.remove(endpoint).unwrap_or_default();
         self.publish(endpoint, &ports)?;
-        self.0.docker.update(self.0.pods.ipam());
-        Ok(if self.beside(&held).len() == 1 {
-            gateways_of(&self.0.node, &held)
-        } else {
-            Vec::new()
-        })
+        self.notify();
+        Ok(if self.beside(held).len() == 1 { gateways_of(self.0.node, held) } else { Vec::new() })
     }
 
-    /// Applies a container's name, labels and aliases, and releases the endpoints of its earlier runs.
-    pub(crate) fn identify(&mut self, endpoint: &str, container: &Container) -> Result<()> {
-        let Some(held) = self.find(endpoint) else { return Ok(()) };
-        if held.record.pod.is_none() {
-            let all = endpoints(self.0.pods.ipam())
-                .filter(|other| sandbox_of(other) != sandbox_of(&held));
-            let earlier = all
-                .map(DockerEndpoint::of)
-                .filter(|other| other.container.as_ref() == Some(&container.id));
-            Vec::from_iter(earlier).iter().try_for_each(|other| self.delete(&other.id))?;
-        }
-        Ok(self.0.containers().name(held, container)?)
+    pub(super) fn notify(&mut self) {
+        self.0.docker.update(self.0.pods.ipam());
+    }
+
+    /// Returns the endpoints that `container` has in other namespaces than that of `held`.
+    pub(super) fn of_earlier_runs(&self, held: &Allocation, container: &Container) -> Vec<String> {
+        endpoints(self.0.pods.ipam())
+            .filter(|other| sandbox_of(other) != sandbox_of(held))
+            .map(DockerEndpoint::of)
+            .filter(|other| other.container.as_ref() == Some(&container.id))
+            .map(|other| other.id)
+            .collect()
     }
 
     /// Publishes a container's ports at its first endpoint, unless that already has them.
@@ -360,24 +347,21 @@ impl Docker<'_> {
 
     fn set_ports(&mut self, mut held: Allocation, ports: Vec<HostPort>) -> Result<()> {
         held.record.extras.host_ports = ports;
-        let Control { pods, cx, node, cluster, .. } = &mut *self.0;
+        let Containers { pods, cx, node, cluster, .. } = &mut self.0;
         pods.check_host_ports(cx, node, cluster, &held.attachment, &held.record)?;
         let held = self.save(held)?;
-        host_ports::apply(&mut self.0.cx, &mut self.0.cluster, &held)?;
-        self.0.advertise_pods();
+        host_ports::apply(self.0.cx, self.0.cluster, &held)?;
+        self.0.cx.dirty.pods = true;
         Ok(())
     }
 
-    /// Takes over an interface that Docker has moved into its container.
-    pub(crate) fn place(&mut self, endpoint: &str) -> Result<()> {
+    /// Records the namespace into which Docker has moved an interface.
+    pub(super) fn place(&mut self, endpoint: &str) -> Result<()> {
         let Some(mut held) = self.find(endpoint) else { return Ok(()) };
         let netns = device::identify(sandbox_of(&held).context("the endpoint has not joined")?)?;
         held.record.port = self.port(&held.attachment, netns);
         let held = self.save(held)?;
-        let entered = self.0.pods.enter_netns(&held);
-        self.0.configure_due();
-        self.0.docker.update(self.0.pods.ipam());
-        Ok(entered?)
+        Ok(self.0.pods.enter_netns(&held)?)
     }
 
     /// Keeps an endpoint's replies off the bridge that its container is also on.
@@ -386,12 +370,19 @@ impl Docker<'_> {
         Ok(LocalPods::route_replies(&held)?)
     }
 
-    /// Releases an endpoint, if it exists. Another endpoint of its container inherits its ports.
-    pub(crate) fn delete(&mut self, endpoint: &str) -> Result<()> {
+    /// Forgets an endpoint's pending requests. Returns its allocation, with any revoked ports.
+    pub(super) fn start_delete(&mut self, endpoint: &str) -> Option<Allocation> {
         self.0.docker.requested_ports.remove(endpoint);
         let revoked = self.0.docker.revoked_ports.remove(endpoint);
-        let Some(held) = self.find(endpoint) else { return Ok(()) };
-        self.0.detach(&held.attachment)?;
+        let mut held = self.find(endpoint)?;
+        if let Some(revoked) = revoked {
+            held.record.extras.host_ports = revoked;
+        }
+        Some(held)
+    }
+
+    /// Remembers a detached endpoint's addresses for a restart, and passes its ports on.
+    pub(super) fn finish_delete(&mut self, held: Allocation) -> Result<()> {
         let memberships = Membership::all(&held.record.labels.clone().into_iter().collect());
         if let Some(name) = memberships.first().and_then(|own| own.aliases.first()) {
             for address in held.addresses() {
@@ -414,16 +405,16 @@ impl Docker<'_> {
                 others.into_iter().find(|other| !other.record.extras.host_ports.is_empty());
             return publisher.map_or(Ok(()), |first| self.set_ports(first, Vec::new()));
         };
-        let ports = revoked.unwrap_or(held.record.extras.host_ports).into_iter();
+        let ports = held.record.extras.host_ports.into_iter();
         let requests = ports.map(|first| PortRequest { first, last: first.host_port });
         // A bridge of the container may be serving them.
         let free = Vec::from_iter(requests.filter(|request| request.choose(&[]).is_ok()));
         self.publish(&heir.attachment.container_id, &free)
     }
 
-    /// Releases the endpoints whose namespace is gone, or whose interface is gone or back on the host.
+    /// Returns the endpoints whose namespace is gone, or whose interface is gone or back on the host.
     /// Also reports those that stay in a namespace that this daemon cannot see.
-    pub(super) fn release_stale(&mut self) -> Result<()> {
+    pub(super) fn stale(&mut self) -> Result<Vec<String>> {
         let (mut stale, mut hidden) = (Vec::new(), None);
         let mut all = endpoints(self.0.pods.ipam()).peekable();
         if all.peek().is_some() {
@@ -454,8 +445,8 @@ impl Docker<'_> {
                 path.display()
             )
         });
-        self.0.report_problem(Subject::DockerNamespaces, problem);
-        stale.iter().try_for_each(|endpoint| self.delete(endpoint))
+        self.0.cx.diagnostics.set_problem(Subject::DockerNamespaces, problem);
+        Ok(stale)
     }
 
     pub(crate) fn set_dns_failure(&mut self, sandbox: PathBuf, failure: Option<String>) {
@@ -469,6 +460,6 @@ impl Docker<'_> {
                 "a Docker container cannot resolve Services or containers on other hosts: {why}"
             )
         });
-        self.0.report_problem(Subject::DockerDns, problem);
+        self.0.cx.diagnostics.set_problem(Subject::DockerDns, problem);
     }
 }

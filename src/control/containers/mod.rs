@@ -4,6 +4,7 @@
 //! with a marker label, which blocks its traffic until its labels, and thus its policies, are known.
 
 mod docker;
+mod endpoints;
 mod health;
 mod published;
 mod restarts;
@@ -20,21 +21,24 @@ use conf::cluster::{Labels, names};
 use dns::search_domains;
 use ipam::{AddressRequest, Allocation, Ipam, Record};
 use ipnetwork::IpNetwork;
-use tokio::sync::watch;
 
 pub(super) use self::docker::Docker;
 pub(super) use self::docker::DockerState;
 pub(crate) use self::docker::{DockerEndpoint, docker_peer};
+pub(super) use self::endpoints::{EndpointHost, Endpoints};
 pub(crate) use self::health::FILE as HEALTH_FILE;
 pub(super) use self::health::HealthStates;
 pub(crate) use self::published::PortRequest;
 pub(crate) use self::restarts::Candidates;
+use super::cluster::ClusterView;
+use super::context::{Context, now_unix_s};
 use super::diagnostics::Subject;
+use super::node::NodeState;
 use super::pods::{AttachError, LocalPods, host_ports};
-use super::{Control, now_unix_s};
 use crate::api::containers::{Container, Health, HealthReport, PODMAN};
 use crate::compile::container_view::{self, InterfaceView};
 use crate::compile::pod_parts::{self, PART};
+use crate::host::iptables::UserRules;
 use crate::membership::{self, DEFAULT_NETWORK, ISOLATION, RANK};
 
 /// The marker label. Its value is for the runtime's driver.
@@ -80,28 +84,29 @@ fn is_routed(config: &Settings, network: &str) -> bool {
         || (config.bgp.is_enabled() && config.bgp.announce_pods)
 }
 
-/// The operations that both runtimes need.
-#[derive(Debug)]
-pub(crate) struct Containers<'c>(pub(super) &'c mut Control);
+/// The containers of both runtimes, with the parts that record them.
+pub(crate) struct Containers<'a> {
+    pub(super) docker: &'a mut DockerState,
+    pub(super) health: &'a mut HealthStates,
+    pub(super) cx: &'a mut Context,
+    pub(super) pods: &'a mut LocalPods,
+    pub(super) cluster: &'a mut ClusterView,
+    pub(super) node: &'a NodeState,
+}
 
 impl Containers<'_> {
-    /// Subscribes to the changes that may affect [`Containers::views`].
-    pub(crate) fn subscribe(&self) -> watch::Receiver<()> {
-        self.0.pod_changes.subscribe()
-    }
-
     pub(crate) fn views(&self) -> BTreeMap<PathBuf, Vec<InterfaceView>> {
         container_view::compile(
-            self.0.pods.ipam(),
-            &self.0.cluster.shared().read(),
-            &self.0.node.gateways(),
+            self.pods.ipam(),
+            &self.cluster.shared().read(),
+            &self.node.gateways(),
         )
     }
 
     /// Whether a network can have `prefix` for its fixed addresses. IPAM decides on all others.
     fn is_translated(&self, prefix: IpNetwork) -> bool {
-        let of_pods = &self.0.cx.config.lease.ranges;
-        let mut ranges = of_pods.iter().chain(self.0.cluster.service_tables().ranges());
+        let of_pods = &self.cx.config.lease.ranges;
+        let mut ranges = of_pods.iter().chain(self.cluster.service_tables().ranges());
         of_pods.iter().any(|range| range.is_ipv4() == prefix.is_ipv4())
             && !ranges
                 .any(|range| range.contains(prefix.network()) || prefix.contains(range.network()))
@@ -127,9 +132,9 @@ impl Containers<'_> {
             labels.extend(own.labels(&container.name));
         }
         let known =
-            interfaces(self.0.pods.ipam(), &container.id).find_map(|held| held.record.pod.clone());
+            interfaces(self.pods.ipam(), &container.id).find_map(|held| held.record.pod.clone());
         if known.is_none() && container.membership.is_some() {
-            self.0.readiness.health.set(&container.id, Health::Starting, Instant::now());
+            self.health.set(&container.id, Health::Starting, Instant::now());
         }
         let pod = ipam::Pod {
             namespace,
@@ -141,7 +146,7 @@ impl Containers<'_> {
 
     /// Runtimes keep names unique only on one host, and only before they are normalized.
     fn with_free_name(&self, pod: ipam::Pod) -> ipam::Pod {
-        let (pods, node) = (&self.0.pods, &self.0.cx.identity);
+        let (pods, node) = (&self.pods, &self.cx.identity);
         let is_free = |name: &String| {
             let mut own = pods.ipam().iter().filter_map(|held| held.record.pod.as_ref());
             pods.pod_map().by_name(&pod.namespace, name).all(|entry| entry.node == node.id)
@@ -157,14 +162,12 @@ impl Containers<'_> {
 
     /// Completes a request of the podman plugin with the container's identity and the cluster DNS.
     pub(super) fn complete_attach(&mut self, attach: &mut Attach, container: &Container) {
-        // A container that vanished without a DEL must not keep its name from its successor.
-        self.0.release_gone();
         let (pod, labels) = self.identity_of(container).unzip();
         let fixed = container.membership.as_ref().map_or(&[][..], |own| &own.fixed);
         attach
             .ips
             .retain(|address| !fixed.contains(address) || !self.is_translated((*address).into()));
-        let Control { cx, cluster, pods, .. } = &*self.0;
+        let Self { cx, cluster, pods, .. } = &*self;
         let namespace = pod.as_ref().map_or("default", |pod| &pod.namespace);
         if cx.config.dns.enabled && attach.conf.dns.nameservers.is_empty() {
             attach.conf.dns = Dns {
@@ -206,26 +209,24 @@ impl Containers<'_> {
     /// Moves the routes and published ports of an interface that is `gone` to the next one of its
     /// podman container.
     pub(super) fn replace_interface(&mut self, gone: Allocation) -> Result<(), AttachError> {
-        let others = self.0.pods.ipam().iter().filter(|held| {
+        let others = self.pods.ipam().iter().filter(|held| {
             held.record.network == PODMAN
                 && held.attachment.container_id == gone.attachment.container_id
         });
         let Some(mut heir) = others.min_by_key(|held| membership::rank(held)).cloned() else {
             return Ok(());
         };
-        LocalPods::configure(&self.0.cx, &self.0.node, &self.0.cluster, &heir)?;
+        LocalPods::configure(self.cx, self.node, self.cluster, &heir)?;
         if gone.record.extras.host_ports.is_empty() || membership::is_internal(&heir) {
             return Ok(());
         }
         heir.record.extras.host_ports = gone.record.extras.host_ports;
-        let saved = self.save(heir);
-        self.0.advertise_pods();
-        saved
+        self.save(heir)
     }
 
     /// Names and unblocks a podman container. Does nothing if it is gone or already identified.
     pub(crate) fn identify(&mut self, container: &Container) -> Result<(), AttachError> {
-        let held = unidentified(self.0.pods.ipam()).find(|held| {
+        let held = unidentified(self.pods.ipam()).find(|held| {
             held.attachment.container_id == container.id
                 && container.interface.as_ref().is_none_or(|name| *name == held.attachment.ifname)
         });
@@ -239,13 +240,12 @@ impl Containers<'_> {
         if record == held.record {
             return Ok(());
         }
-        let saved = self.save(Allocation { record, ..held });
-        self.0.advertise_pods();
-        saved
+        self.save(Allocation { record, ..held })
     }
 
     fn save(&mut self, held: Allocation) -> Result<(), AttachError> {
-        let Control { cx, cluster, pods, node, .. } = &mut *self.0;
+        let Self { cx, cluster, pods, node, .. } = self;
+        cx.dirty.pods = true;
         pods.check_advertisable(node, &held.attachment, &held.record)?;
         let held =
             pods.ipam_mut().allocate(&held.attachment, held.record, &AddressRequest::default())?;
@@ -256,25 +256,22 @@ impl Containers<'_> {
     /// Applies the results of health checks. Returns whether any of the containers is attached.
     pub(crate) fn set_health(&mut self, reports: &[HealthReport]) -> bool {
         let (mut is_attached, mut has_changed) = (false, false);
-        let known = &mut self.0.readiness.health;
+        let known = &mut self.health;
         for HealthReport { id, health, dns_failure } in reports {
-            if interfaces(self.0.pods.ipam(), id).next().is_some() {
+            if interfaces(self.pods.ipam(), id).next().is_some() {
                 has_changed |= known.set(id, *health, Instant::now());
                 known.set_dns_failure(id, dns_failure.clone(), Instant::now());
                 is_attached = true;
             }
         }
-        if has_changed {
-            self.0.probes().apply();
-            self.0.reconcile();
-        }
+        self.cx.dirty.readiness |= has_changed;
         is_attached
     }
 
     /// Renames a container whose name another node has taken at the same time, or in a partition.
     /// Of two such containers, the one on the node with the lower ID keeps it.
     fn yield_name(&mut self) -> Result<(), AttachError> {
-        let (ipam, map, own) = (self.0.pods.ipam(), self.0.pods.pod_map(), self.0.cx.identity.id);
+        let (ipam, map, own) = (self.pods.ipam(), self.pods.pod_map(), self.cx.identity.id);
         let has_lost = |pod: &&ipam::Pod| {
             map.by_name(&pod.namespace, &pod.name).filter(|entry| entry.node != own).any(|other| {
                 other.node < own
@@ -292,35 +289,29 @@ impl Containers<'_> {
         let all = Vec::from_iter(
             ipam.iter().filter(|held| held.record.pod.as_ref() == Some(old)).cloned(),
         );
-        let saved = all.into_iter().try_for_each(|mut held| {
+        all.into_iter().try_for_each(|mut held| {
             held.record.pod = Some(new.clone());
             self.save(held)
-        });
-        self.0.advertise_pods();
-        saved
+        })
     }
 
-    /// Releases the Docker endpoints that are gone, and reports blocked containers.
-    pub(super) fn maintain(&mut self) {
-        let failure = self.0.docker().release_stale().and_then(|()| Ok(self.yield_name()?)).err();
+    /// Resolves name conflicts and reports problems. `released` is the result of
+    /// [`Endpoints::release_stale`].
+    pub(super) fn maintain(&mut self, released: anyhow::Result<()>, rules: &UserRules) {
+        let failure = released.and_then(|()| Ok(self.yield_name()?)).err();
         let problem = failure.map(|why| format!("cannot release or rename a container: {why:#}"));
-        self.0.report_problem(Subject::ContainerRelease, problem);
-        self.0.docker.update(self.0.pods.ipam());
-        let problem = docker::firewall_problem(
-            self.0.pods.ipam(),
-            self.0.host.docker_user_rules(),
-            &self.0.cx.config.host.interface,
-        );
-        self.0.report_problem(Subject::DockerFirewall, problem);
-        if let Err(why) = self.0.readiness.health.save(&self.0.cx.config.paths.run) {
+        self.cx.diagnostics.set_problem(Subject::ContainerRelease, problem);
+        self.docker.update(self.pods.ipam());
+        let problem =
+            docker::firewall_problem(self.pods.ipam(), rules, &self.cx.config.host.interface);
+        self.cx.diagnostics.set_problem(Subject::DockerFirewall, problem);
+        if let Err(why) = self.health.save(&self.cx.config.paths.run) {
             tracing::warn!("cannot save the health of the containers for the next daemon: {why:#}");
         }
-        if self.0.readiness.health.expire(Instant::now()) {
-            self.0.probes().apply();
-        }
-        let problem = self.0.readiness.health.dns_problem();
-        self.0.report_problem(Subject::PodmanDns, problem);
-        let blocked = unidentified(self.0.pods.ipam())
+        self.cx.dirty.readiness |= self.health.expire(Instant::now());
+        let problem = self.health.dns_problem();
+        self.cx.diagnostics.set_problem(Subject::PodmanDns, problem);
+        let blocked = unidentified(self.pods.ipam())
             .find(|held| held.record.created_unix_s + BLOCKED_MAX_S < now_unix_s());
         let problem = blocked.map(|held| {
             format!(
@@ -329,7 +320,7 @@ impl Containers<'_> {
                 held.attachment
             )
         });
-        self.0.report_problem(Subject::BlockedContainer, problem);
+        self.cx.diagnostics.set_problem(Subject::BlockedContainer, problem);
     }
 }
 
@@ -344,6 +335,7 @@ fn dns_label(name: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::control::test_parts::Parts;
 
     #[test]
     fn named_networks_are_routed_only_if_pods_are() {
@@ -364,5 +356,23 @@ mod tests {
             ),
             [true, false]
         );
+    }
+
+    fn container(name: &str, labels: serde_json::Value) -> Container {
+        let json = serde_json::json!({ "id": "c0ffee", "name": name, "labels": labels });
+        serde_json::from_value(json).unwrap()
+    }
+
+    #[test]
+    fn a_container_gets_a_valid_name_and_cannot_set_internal_labels() {
+        let Parts { cx, node, cluster, pods, .. } = &mut Parts::new("");
+        let (docker, health) = &mut Default::default();
+        let mut containers = Containers { docker, health, cx, pods, cluster, node };
+        let labels =
+            serde_json::json!({ NAMESPACE: "Shop", UNIDENTIFIED: "", "note": "two words" });
+        let (pod, labels) = containers.identity_of(&container("/Web_1", labels)).unwrap();
+        assert_eq!((&*pod.namespace, &*pod.name), ("shop", "web-1"));
+        assert_eq!(Vec::from_iter(labels.into_keys()), [Labels::CONTAINER, NAMESPACE]);
+        assert_eq!(containers.identity_of(&container("web", serde_json::Value::Null)), None);
     }
 }

@@ -225,3 +225,26 @@ impl Foreign<'_> {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::control::test_parts::Parts;
+
+    #[test]
+    fn a_live_node_takes_precedence_over_a_static_peer() {
+        let settings = "peers.vxlan = ['10.244.8.0/24 via 192.0.2.2 mac 02:00:00:00:00:08', \
+                        '10.244.9.0/24 via 192.0.2.9 mac 02:00:00:00:00:09']";
+        let Parts { cx, node, cluster, .. } = &mut Parts::new(settings).with_peer("weft/0.1.1");
+        let started = &Instant::now();
+        let host = &HostNetwork::new(cx, *started);
+        let foreign = &mut ForeignPeers {
+            gossip: Arc::new(SubnetMap::clone(node.map())),
+            ..ForeignPeers::default()
+        };
+        let map = Foreign { foreign, cx, node, cluster, host, started }.map_with_foreign_peers();
+        let names = BTreeSet::from_iter(map.members.values().map(|member| &*member.name));
+        assert_eq!(names, ["192.0.2.9", "n2"].into());
+        assert!(cx.diagnostics.is_open(Subject::ForeignPeers));
+    }
+}

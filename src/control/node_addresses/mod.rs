@@ -301,6 +301,7 @@ fn owners(
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::control::test_parts::Parts;
 
     #[test]
     fn shared_addresses_have_an_owner_only_if_they_must() {
@@ -308,5 +309,22 @@ mod tests {
         let claims = [(shared, two), (own, two), (shared, one)];
         assert_eq!(owners(claims.into_iter(), false), [(own, two)].into());
         assert_eq!(owners(claims.into_iter(), true), [(own, two), (shared, one)].into());
+    }
+
+    #[test]
+    fn only_required_encryption_withholds_an_absent_node() {
+        let absent: IpNetwork = "192.0.2.7/32".parse().unwrap();
+        for (settings, expected) in [
+            ("mode = 'prefer'", false),
+            ("mode = 'require'", true),
+            ("mode = 'require'\nexternal = ['192.0.2.0/24']", false),
+        ] {
+            let Parts { cx, node, cluster, .. } =
+                &mut Parts::new(&format!("[encryption]\n{settings}"));
+            let (host, withheld) =
+                (&HostNetwork::new(cx, Instant::now()), &mut Withheld::default());
+            let addresses = NodeAddresses { withheld, cx, node, cluster, host, gossip: node.map() };
+            assert_eq!(addresses.withheld(&[absent]).contains(&absent), expected, "{settings}");
+        }
     }
 }

@@ -371,3 +371,10 @@ pub(in crate::control) fn check_host_device(
 fn is_automatic(address: IpAddr) -> bool {
     matches!(address, IpAddr::V6(v6) if v6.is_unicast_link_local())
 }
+
+/// The `container_id` of a host device's attachment, whose `ifname` names the device.
+const DEVICE_CONTAINER: &str = "host-device";
+
+pub(in crate::control) fn device_attachment(device: &str) -> Attachment {
+    Attachment { container_id: DEVICE_CONTAINER.to_owned(), ifname: device.to_owned() }
+}

@@ -1,5 +1,6 @@
 //! The pods and host devices that are attached to this node: addresses, devices and switch ports.
 
+mod admission;
 mod advertise;
 mod connections;
 mod deletions;

@@ -1,21 +1,21 @@
 //! Ports on the routed network: addresses, DHCP settings and routed prefixes.
 
+use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail, ensure};
 use ipam::{AddressRequest, PortKind};
 use vswitch::frame::Frame;
+use vswitch::mac::Mac;
 use vswitch::pipeline::autoconf;
 use vswitch::tables::{Guest, Tables};
 use vswitch::verdict::Egress;
 
-use super::HostDevices;
-use super::file::SavedPort;
-use crate::api::PodStatus;
+use super::PortTable;
 use crate::api::ports::PortSpec;
-use crate::control::attach::device_attachment;
 use crate::control::device;
 use crate::control::pods::device::Device;
+use crate::control::pods::device::device_attachment;
 use crate::control::prefixes::PREFIXES_MAX;
 use crate::dns;
 
@@ -27,15 +27,37 @@ fn pod_of(spec: &PortSpec) -> Option<ipam::Pod> {
     Some(ipam::Pod { namespace, name: spec.name.clone()?, uid: None })
 }
 
-impl HostDevices<'_> {
+/// What the node needs to give a guest its addresses.
+pub(in crate::control) struct GuestRequest<'a> {
+    pub(in crate::control) device: &'a str,
+    pub(in crate::control) mac: Mac,
+    /// The name and labels.
+    pub(in crate::control) identity: (Option<ipam::Pod>, BTreeMap<String, String>),
+    pub(in crate::control) addresses: AddressRequest,
+}
+
+impl<'a> GuestRequest<'a> {
+    pub(super) fn of(spec: &'a PortSpec) -> Result<Self> {
+        Ok(Self {
+            device: &spec.device,
+            mac: spec.mac.context("the port has no MAC address")?,
+            identity: (pod_of(spec), spec.labels.clone()),
+            addresses: AddressRequest {
+                addresses: spec.addresses.clone(),
+                ..AddressRequest::default()
+            },
+        })
+    }
+}
+
+impl PortTable<'_> {
     pub(super) fn check_guest(&self, spec: &PortSpec) -> Result<()> {
         ensure!(spec.mac.is_some(), "pass the MAC address of the guest's interface");
         if let Some(ipam::Pod { namespace, name, .. }) = pod_of(spec) {
             let is_this = |held: &ipam::Allocation| held.record.pod == pod_of(spec);
             let is_own =
-                self.0.pods.ipam().get(&device_attachment(&spec.device)).is_some_and(is_this);
+                self.pods.ipam().get(&device_attachment(&spec.device)).is_some_and(is_this);
             let holder = self
-                .0
                 .cluster
                 .shared()
                 .read()
@@ -46,15 +68,15 @@ impl HostDevices<'_> {
                 bail!("the name {namespace}/{name} is in use on {node}");
             }
         }
-        let others = self.0.ports.saved.values().filter(|port| port.spec.device != spec.device);
+        let others = self.ports.saved.values().filter(|port| port.spec.device != spec.device);
         let mut taken = Vec::from_iter(others.flat_map(|port| &port.spec.prefixes).copied());
         ensure!(
             taken.len() + spec.prefixes.len() <= PREFIXES_MAX,
             "a node has at most {PREFIXES_MAX} prefixes"
         );
-        taken.extend(self.0.prefixes().of_peers().into_iter().map(|(prefix, _)| prefix));
+        taken.extend(self.prefixes().of_peers().into_iter().map(|(prefix, _)| prefix));
         for prefix in &spec.prefixes {
-            if let Some(why) = self.0.prefixes().fault(*prefix) {
+            if let Some(why) = self.prefixes().fault(*prefix) {
                 bail!("the prefix {prefix} {why}");
             }
             ensure!(
@@ -65,60 +87,19 @@ impl HostDevices<'_> {
         Ok(())
     }
 
-    pub(super) fn attach_guest(
-        &mut self,
-        spec: &PortSpec,
-        request: &AddressRequest,
-    ) -> Result<PodStatus> {
-        let mac = spec.mac.context("the port has no MAC address")?;
-        let allocation = self.0.allocate_device(
-            &spec.device,
-            mac,
-            (pod_of(spec), spec.labels.clone()),
-            request,
-            true,
-        )?;
-        Ok(self.0.plug_device(&allocation)?)
-    }
-
-    /// Allocates a saved port's addresses again after a reboot. Its device may not exist yet.
-    pub(super) fn restore_guest(&mut self, port: &mut SavedPort) -> Result<()> {
-        let spec = &mut port.spec;
-        if self.0.pods.ipam().get(&device_attachment(&spec.device)).is_some()
-            || self.0.check_ready().is_err()
-        {
-            return Ok(());
-        }
-        let leases = self.0.node.leases();
-        let mut request =
-            AddressRequest { addresses: spec.addresses.clone(), ..AddressRequest::default() };
-        // After the node has lost its subnet, the guest needs other addresses.
-        request.addresses.retain(|address| leases.iter().any(|lease| lease.contains(*address)));
-        let mac = spec.mac.context("the port has no MAC address")?;
-        let allocation = self.0.allocate_device(
-            &spec.device,
-            mac,
-            (pod_of(spec), spec.labels.clone()),
-            &request,
-            false,
-        )?;
-        spec.addresses = allocation.allocation.addresses().collect();
-        self.save_port(port.clone())
-    }
-
     pub(super) fn advertise_prefixes(&mut self) {
         let prefixes =
-            self.0.ports.saved.values().flat_map(|port| &port.spec.prefixes).copied().collect();
-        self.0.cx.attributes.edit(|own| own.prefixes = prefixes);
-        self.0.cx.dirty.tables = true;
+            self.ports.saved.values().flat_map(|port| &port.spec.prefixes).copied().collect();
+        self.cx.attributes.edit(|own| own.prefixes = prefixes);
+        self.cx.dirty.tables = true;
     }
 
     /// Adds the guests' settings and all routed prefixes to the tables.
     pub(in crate::control) fn with_ports(&self, tables: Tables) -> Tables {
         let (mut guests, mut prefixes) = (Vec::new(), Vec::new());
-        for held in self.0.pods.ipam().iter() {
+        for held in self.pods.ipam().iter() {
             let PortKind::AfPacket { device, .. } = &held.record.port else { continue };
-            let Some(attached) = self.0.pods.attached().get(&held.attachment) else { continue };
+            let Some(attached) = self.pods.attached().get(&held.attachment) else { continue };
             // Docker fails to start a container that already has an advertised default route.
             if device::is_docker(held) {
                 continue;
@@ -127,30 +108,29 @@ impl HostDevices<'_> {
                 held.record.pod.as_ref().map_or(("default", ""), |pod| (&pod.namespace, &pod.name));
             guests.push((
                 attached.port,
-                Guest::new(name, &dns::search_domains(&self.0.cx.config, namespace)),
+                Guest::new(name, &dns::search_domains(&self.cx.config, namespace)),
             ));
-            let own =
-                self.0.ports.saved.get(device).into_iter().flat_map(|port| &port.spec.prefixes);
+            let own = self.ports.saved.get(device).into_iter().flat_map(|port| &port.spec.prefixes);
             prefixes.extend(own.map(|prefix| (*prefix, Egress::Port(attached.port))));
         }
-        for (prefix, node) in self.0.prefixes().of_peers() {
+        for (prefix, node) in self.prefixes().of_peers() {
             prefixes.extend(tables.peer_by_underlay(node).map(|ix| (prefix, Egress::Node(ix))));
         }
-        let segment_port = self.0.ports.segments.as_ref().map(|_| self.0.cx.config.segments.port);
+        let segment_port = self.ports.segments.as_ref().map(|_| self.cx.config.segments.port);
         tables.with_guests(guests).with_prefixes(prefixes).with_segment_port(segment_port)
     }
 
     /// Renews the guests' IPv6 default routes.
-    pub(super) fn advertise_routers(&mut self) {
-        if self.0.ports.advertised.is_some_and(|at| at.elapsed() < ADVERTISEMENT_INTERVAL) {
+    pub(in crate::control) fn advertise_routers(&mut self, tables: &Tables) {
+        if self.ports.advertised.is_some_and(|at| at.elapsed() < ADVERTISEMENT_INTERVAL) {
             return;
         }
-        self.0.ports.advertised = Some(Instant::now());
-        let (tables, mut frame) = (self.0.engine.tables(), Frame::new());
-        for attached in self.0.pods.attached().values() {
+        self.ports.advertised = Some(Instant::now());
+        let mut frame = Frame::new();
+        for attached in self.pods.attached().values() {
             if let (Device::Veth { veth, .. }, Some(port)) =
                 (&attached.device, tables.port(attached.port))
-                && autoconf::advertise(&tables, port, &mut frame)
+                && autoconf::advertise(tables, port, &mut frame)
                 && let Err(error) = veth.write(frame.data())
             {
                 // The guest may be powered off.

@@ -12,9 +12,9 @@ use ipnetwork::IpNetwork;
 use serde_json::{Value, json};
 use vswitch::mac::Mac;
 
-use super::ETHERNET_MTU;
-use super::HostDevices;
+use super::devices::HostDevices;
 use super::file::SavedPort;
+use super::{ETHERNET_MTU, PortTable};
 use crate::api::ports::PortSpec;
 use crate::control::pods::device;
 
@@ -41,11 +41,14 @@ impl HostDevices<'_> {
         let attachment =
             Attachment { container_id: attach.container_id.clone(), ifname: attach.ifname.clone() };
         let spec = PortSpec {
-            device: self.host_end(&attachment),
+            device: self.host.table().host_end(&attachment),
             segment: Some(segment.to_owned()),
             ..PortSpec::default()
         };
-        self.check_member(&spec, segment).map_err(|error| invalid(error.to_string()))?;
+        self.host
+            .table()
+            .check_member(&spec, segment)
+            .map_err(|error| invalid(error.to_string()))?;
 
         let failed =
             |error: anyhow::Error| CniError::new(Code::ATTACH_FAILED, format!("{error:#}"));
@@ -53,8 +56,8 @@ impl HostDevices<'_> {
         let mut port =
             SavedPort { spec, pod: Some((conf.name.clone(), attachment)), had_ipv6: false };
         let joined = create_pair(&port.spec.device, attach, &addresses).and_then(|mac| {
-            self.open_member(&mut port)?;
-            self.save_port(port.clone()).map(|()| mac)
+            self.host.table().open_member(&mut port)?;
+            self.host.table().save_port(port.clone()).map(|()| mac)
         });
         if joined.is_err() {
             self.close_saved(&port).map_err(failed)?;
@@ -71,22 +74,28 @@ impl HostDevices<'_> {
 
     /// Removes a pod's interface from its segment, if it is in one.
     pub(in crate::control) fn leave_segment(&mut self, attachment: &Attachment) -> Result<()> {
-        let device = self.host_end(attachment);
-        if self.0.ports.saved.contains_key(&device) { self.remove_port(&device) } else { Ok(()) }
+        let device = self.host.table().host_end(attachment);
+        if self.host.table().ports.saved.contains_key(&device) {
+            self.remove_port(&device)
+        } else {
+            Ok(())
+        }
     }
+}
 
+impl PortTable<'_> {
     pub(in crate::control) fn is_in_segment(&self, attachment: &Attachment) -> bool {
-        self.0.ports.members.contains_key(&self.host_end(attachment))
+        self.ports.members.contains_key(&self.host_end(attachment))
     }
 
     /// Lists the interfaces in segments that belong to a CNI network.
     pub(in crate::control) fn segment_attachments(&self, network: &str) -> Vec<Attachment> {
-        let pods = self.0.ports.saved.values().filter_map(|port| port.pod.as_ref());
+        let pods = self.ports.saved.values().filter_map(|port| port.pod.as_ref());
         pods.filter(|(name, _)| name == network).map(|(_, attachment)| attachment.clone()).collect()
     }
 
     fn host_end(&self, attachment: &Attachment) -> String {
-        let id = device::pair_id(&self.0.cx.config.network, attachment);
+        let id = device::pair_id(&self.cx.config.network, attachment);
         id.iter().fold("weftS".to_owned(), |name, byte| format!("{name}{byte:02x}"))
     }
 }

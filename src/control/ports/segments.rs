@@ -6,24 +6,22 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use anyhow::{Context as _, Result, anyhow, ensure};
-use cni::link::{Netlink, keep_host_off};
+use cni::link::keep_host_off;
 use conf::cluster::names;
 use vswitch::device::veth::Veth;
 use vswitch::port::{PortIx, Source as _};
 
-use super::HostDevices;
+use super::PortTable;
 use super::file::SavedPort;
 use crate::api::ports::{PortSpec, SegmentStatus};
-use crate::control::attach::device_attachment;
 use crate::control::diagnostics::Subject;
 use crate::control::encryption::is_mismatch;
 use crate::segments::{Members, SEGMENTS_MAX, Segments, vni_of};
 
-impl HostDevices<'_> {
+impl PortTable<'_> {
     /// Lists the segments that have members on this node.
     pub(crate) fn segments(&self) -> Vec<SegmentStatus> {
-        self.0
-            .ports
+        self.ports
             .segments
             .as_ref()
             .map(|segments| segments.status(Instant::now()))
@@ -32,13 +30,13 @@ impl HostDevices<'_> {
 
     /// Number of received datagrams that belong to no local segment.
     pub(crate) fn segment_strays(&self) -> u64 {
-        self.0.ports.segments.as_ref().map_or(0, Segments::strays)
+        self.ports.segments.as_ref().map_or(0, Segments::strays)
     }
 
     pub(super) fn check_member(&self, spec: &PortSpec, segment: &str) -> Result<()> {
         names::dns1123_label(segment).map_err(|why| anyhow!("invalid segment name: {why}"))?;
         ensure!(
-            !self.0.cx.config.secondary,
+            !self.cx.config.secondary,
             "a secondary network has no segments: use the primary network's daemon"
         );
         let is_bare = spec.mac.is_none()
@@ -49,14 +47,14 @@ impl HostDevices<'_> {
             is_bare,
             "Weft assigns no name or address in a segment, and learns its MAC addresses"
         );
-        let is_routed = self.0.pods.ipam().get(&device_attachment(&spec.device)).is_some();
+
         ensure!(
-            !is_routed,
+            !self.is_routed(&spec.device),
             "{0} is a port of the routed network: run `weft port remove {0}` first",
             spec.device
         );
         let all: BTreeSet<_> =
-            self.0.ports.saved.values().filter_map(|port| port.spec.segment.as_deref()).collect();
+            self.ports.saved.values().filter_map(|port| port.spec.segment.as_deref()).collect();
         ensure!(
             all.contains(segment) || all.len() < SEGMENTS_MAX,
             "a node has at most {SEGMENTS_MAX} segments"
@@ -70,26 +68,18 @@ impl HostDevices<'_> {
 
     pub(super) fn open_member(&mut self, port: &mut SavedPort) -> Result<()> {
         let device = port.spec.device.clone();
-        if !self.0.ports.members.contains_key(&device) {
-            port.had_ipv6 |= self.0.check_host_device(&device)?;
+        if !self.ports.members.contains_key(&device) {
+            port.had_ipv6 |= self.node.check_host_device(self.cx, &device)?;
             let veth = Veth::open(&device)?;
             keep_host_off(&device)?;
-            self.0.ports.members.insert(device, Arc::new(veth));
+            self.ports.members.insert(device, Arc::new(veth));
         }
         self.configure_members(Some(port));
         Ok(())
     }
 
-    /// Opens a saved member. The interface of a pod that is gone is forgotten.
-    pub(super) fn reopen_member(&mut self, port: &mut SavedPort) -> Result<()> {
-        match port.pod.is_some() && Netlink::open()?.find_link(&port.spec.device)?.is_none() {
-            true => self.remove_port(&port.spec.device),
-            false => self.open_member(port),
-        }
-    }
-
     pub(super) fn close_removed_members(&mut self) {
-        self.0.ports.members.retain(|_, veth| veth.source(PortIx::HOST).check().is_ok());
+        self.ports.members.retain(|_, veth| veth.source(PortIx::HOST).check().is_ok());
     }
 
     /// Passes the members to the bridges and to the other nodes.
@@ -100,15 +90,15 @@ impl HostDevices<'_> {
     /// The same, including a member that is not saved yet.
     fn configure_members(&mut self, new: Option<&SavedPort>) {
         let mut wanted = BTreeMap::<String, Members>::new();
-        for (device, veth) in &self.0.ports.members {
-            let port = self.0.ports.saved.get(device).or(new);
+        for (device, veth) in &self.ports.members {
+            let port = self.ports.saved.get(device).or(new);
             if let Some(segment) = port.and_then(|port| port.spec.segment.clone()) {
                 wanted.entry(segment).or_default().devices.push(Arc::clone(veth));
             }
         }
-        let peers = self.0.cx.attributes.peers(self.0.node.map(), self.0.cx.identity.id);
+        let peers = self.cx.attributes.peers(self.node.map(), self.cx.identity.id);
         for (node, attributes) in
-            peers.filter(|(node, _)| !is_mismatch(self.0.cx.config.encryption.mode, node))
+            peers.filter(|(node, _)| !is_mismatch(self.cx.config.encryption.mode, node))
         {
             for (_, members) in
                 wanted.iter_mut().filter(|(name, _)| attributes.segments.contains(*name))
@@ -116,29 +106,29 @@ impl HostDevices<'_> {
                 members.nodes.insert(node.underlay, (attributes.segment_port, node.name.clone()));
             }
         }
-        let port = if wanted.is_empty() { 0 } else { self.0.cx.config.segments.port };
-        self.0.cx.attributes.edit(|own| {
+        let port = if wanted.is_empty() { 0 } else { self.cx.config.segments.port };
+        self.cx.attributes.edit(|own| {
             (own.segments, own.segment_port) = (wanted.keys().cloned().collect(), port);
         });
-        self.0.cx.dirty.tables |= wanted.is_empty() == self.0.ports.segments.is_some();
+        self.cx.dirty.tables |= wanted.is_empty() == self.ports.segments.is_some();
         let problem = self
             .run_segments(wanted)
             .err()
             .map(|error| format!("L2 segments do not work: {error:#}. Retrying"));
-        self.0.cx.diagnostics.set_problem(Subject::Segments, problem);
+        self.cx.diagnostics.set_problem(Subject::Segments, problem);
     }
 
     fn run_segments(&mut self, wanted: BTreeMap<String, Members>) -> Result<()> {
-        let running = self.0.ports.segments.take().filter(Segments::is_running);
+        let running = self.ports.segments.take().filter(Segments::is_running);
         if wanted.is_empty() {
             return Ok(());
         }
-        let running = running.map_or_else(|| Segments::start(self.0.node.links().cloned()), Ok)?;
-        let segments = self.0.ports.segments.insert(running);
+        let running = running.map_or_else(|| Segments::start(self.node.links().cloned()), Ok)?;
+        let segments = self.ports.segments.insert(running);
         segments.configure(wanted, Instant::now())?;
-        let Some(underlay) = self.0.node.underlay_address() else { return Ok(()) };
-        let address = SocketAddr::new(underlay, self.0.cx.config.segments.port);
-        let bound = segments.bind(address, self.0.node.tunnel_device());
+        let Some(underlay) = self.node.underlay_address() else { return Ok(()) };
+        let address = SocketAddr::new(underlay, self.cx.config.segments.port);
+        let bound = segments.bind(address, self.node.tunnel_device());
         bound.with_context(|| format!("cannot bind {address} (`port` under [segments])"))
     }
 }
