@@ -32,8 +32,6 @@ struct Level<K, V> {
     len: usize,
     /// The length is a power of two.
     places: Box<[Option<(K, V)>]>,
-    /// Right shift that turns a hash into an index.
-    shift: u32,
 }
 
 /// An address as a number.
@@ -98,9 +96,7 @@ impl<K: Address, V: Copy> PrefixMap<K, V> {
 
 impl<K: Address, V: Copy> Level<K, V> {
     fn new(mask: K) -> Self {
-        let places: Box<[_]> = vec![None; PLACES_MIN].into();
-        let shift = u64::BITS - places.len().ilog2();
-        Self { mask, len: 0, places, shift }
+        Self { mask, len: 0, places: vec![None; PLACES_MIN].into() }
     }
 
     fn get_or_insert(&mut self, keys: [u64; 3], key: K, value: V) -> &mut V {
@@ -128,7 +124,7 @@ impl<K: Address, V: Copy> Level<K, V> {
     fn grow(&mut self, keys: [u64; 3]) {
         let places = vec![None; 2 * self.places.len()].into();
         let before = std::mem::replace(&mut self.places, places);
-        self.shift -= 1;
+
         for (key, value) in before.into_iter().flatten() {
             let place = self.find(keys, key);
             self.places[place] = Some((key, value));
@@ -143,7 +139,7 @@ impl<K: Address, V: Copy> Level<K, V> {
         let [first, second] = key.halves();
         let hash = fold(fold(first ^ keys[0], second ^ keys[1]), keys[2]);
         // The result is a table index, so it fits in `usize`.
-        usize::try_from(hash >> self.shift).unwrap_or(0)
+        usize::try_from(hash & (self.places.len() as u64 - 1)).unwrap_or(0)
     }
 
     #[inline]

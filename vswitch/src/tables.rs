@@ -433,7 +433,7 @@ impl Tables {
 
     /// Whether `address` may belong to a Service. False positives are rare, and there are no false
     /// negatives.
-    #[inline]
+    #[inline(always)]
     pub fn may_be_service(&self, address: IpAddr) -> bool {
         self.has_service_addresses
             && (self.service_filter.may_hold(address) || self.services.is_in_range(address))

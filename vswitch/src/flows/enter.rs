@@ -64,9 +64,10 @@ impl FlowTable {
                 adopted = Some((port, holder));
                 break;
             }
-            if let Some(it) = self.slots.get(ix_of(holder.ix)).and_then(|slot| self.candidate(slot))
+            if let Some(candidate) =
+                self.slots.get(ix_of(holder.ix)).and_then(|slot| self.candidate(slot))
             {
-                holders.add(it, (port, holder));
+                holders.add(candidate, (port, holder));
             }
         }
         let victim = adopted.or_else(|| self.victim(holders, new.original.source.0));

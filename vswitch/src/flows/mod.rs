@@ -424,7 +424,7 @@ impl FlowTable {
     }
 
     /// Like [`Self::find`], for a packed tuple.
-    #[inline]
+    #[inline(always)]
     pub fn find_packed(&self, tuple: &Packed, now: Ticks) -> Option<Hit> {
         let (bucket, tag) = self.bucket_of(self.keys.hash(tuple));
         let candidates = equal_bytes(self.tags[bucket].load(Ordering::Acquire), tag);

@@ -52,7 +52,12 @@ fn translate_summed<const OFFSET: usize>(frame: &mut Frame, ip: &Ip, to: &Packed
     if is_partial {
         write_at(segment, OFFSET, |sum| addresses.update_sum(sum));
     } else {
-        write_at(segment, OFFSET, |field| update(change, is_udp, field));
+        write_at(
+            segment,
+            OFFSET,
+            #[inline(always)]
+            |field| update(change, is_udp, field),
+        );
     }
 }
 

@@ -442,6 +442,10 @@ impl Switch {
         match (verdict, ingress) {
             (Verdict::Forward(egress), _) => {
                 round.out.push((egress, frame));
+                // Even an empty drain costs several instructions.
+                if self.later_fragments.is_empty() {
+                    return;
+                }
                 for fragment in self.later_fragments.drain(..) {
                     counters.originated.add(1);
                     round.out.push((egress, fragment));
