@@ -59,9 +59,11 @@ fn events_page_is_current() {
         "## Event codes\n\nEvery event is logged with its code and streamed by `weft watch`.\n\n\
                     | code | level | meaning | what to do |\n|---|---|---|---|\n"
             .to_owned();
-    let codes = Code::ALL.iter().map(|it| (it.as_str(), it.level(), it.meaning(), it.remedy()));
-    let extra =
-        ExtraCode::ALL.iter().map(|it| (it.as_str(), it.level(), it.meaning(), it.remedy()));
+    let codes =
+        Code::ALL.iter().map(|code| (code.as_str(), code.level(), code.meaning(), code.remedy()));
+    let extra = ExtraCode::ALL
+        .iter()
+        .map(|code| (code.as_str(), code.level(), code.meaning(), code.remedy()));
     for (code, level, meaning, remedy) in codes.chain(extra) {
         writeln!(page, "| `{code}` | {} | {meaning} | {remedy} |", level.name()).unwrap();
     }

@@ -199,8 +199,9 @@ fn routes_follow_endpoints_upgrades_and_failures(software: Software) {
     let exempt = "[routing]\nno_masquerade = ['203.0.113.0/24']\n";
     let mut lab = cluster("bgp", &format!("{exempt}{SPEAKER}{more}"));
     let router = software.route(&lab, Some("secret"));
-    let is_reported =
-        |lab: &Lab| unexpected_problems(lab, "n1").iter().any(|it| it.text.contains("BGP session"));
+    let is_reported = |lab: &Lab| {
+        unexpected_problems(lab, "n1").iter().any(|problem| problem.text.contains("BGP session"))
+    };
     eventually("the wrong password is reported", || is_reported(&lab));
     fs::write(&password, "secret\n").unwrap();
     wait_for_hops(&lab, &leases(&lab, "n1"), &[1]);
@@ -251,7 +252,9 @@ fn routes_follow_endpoints_upgrades_and_failures(software: Software) {
     let is_up = |lab: &Lab| {
         let status = lab.admin("n1").unwrap().bgp();
         status.is_ok_and(|it| {
-            it.sessions.iter().any(|it| it.graceful_restart && it.announced == 4 && it.since_s > 0)
+            it.sessions.iter().any(|session| {
+                session.graceful_restart && session.announced == 4 && session.since_s > 0
+            })
         })
     };
     mark("192.0.2.1");
@@ -270,7 +273,7 @@ fn routes_follow_endpoints_upgrades_and_failures(software: Software) {
     let is_harmless = |line: &str| {
         line.contains("blackhole")
             || !(line.starts_with("Deleted")
-                || BALANCED.iter().any(|it| line.contains(it) && line.contains("via")))
+                || BALANCED.iter().any(|address| line.contains(address) && line.contains("via")))
     };
     assert!(changes.lines().all(is_harmless), "{changes}");
 
@@ -478,7 +481,8 @@ fn sessions_start_with_link_local_routers_other_sources_and_ttl_security() {
     for (node, count) in [("n1", 1), ("n2", 2)] {
         within(PATIENCE, || {
             let sessions = lab.admin(node).unwrap().bgp().unwrap().sessions;
-            let is_right = sessions.len() == count && sessions.iter().all(|it| it.announced == 2);
+            let is_right =
+                sessions.len() == count && sessions.iter().all(|session| session.announced == 2);
             if is_right { Ok(()) } else { Err(format!("{node}: {sessions:?}")) }
         });
     }
@@ -495,7 +499,7 @@ fn next_hops_follow_the_addresses_and_uninstall_withdraws_at_once() {
     wait_for_hops(&lab, &subnets, &[1]);
     run(&node, "ip -6 address flush dev eth0 scope global");
     eventually("the missing family is reported", || {
-        unexpected_problems(&lab, "n1").iter().any(|it| it.text.contains("IPv6 prefixes"))
+        unexpected_problems(&lab, "n1").iter().any(|problem| problem.text.contains("IPv6 prefixes"))
     });
     run(&node, "ip address add fd00:77::7/128 dev eth0 nodad");
     wait_for_hops(&lab, &subnets[1..], &[7]);
@@ -531,7 +535,9 @@ fn a_node_without_a_router_is_reported() {
     let lab =
         cluster("unselected", "[bgp]\nasn = 1\nrouters = ['192.168.77.254 as 2 for node n2']\n");
     eventually("n1 reports it", || {
-        unexpected_problems(&lab, "n1").iter().any(|it| it.text.contains("is for this node"))
+        unexpected_problems(&lab, "n1")
+            .iter()
+            .any(|problem| problem.text.contains("is for this node"))
     });
     lab.finish();
 }
@@ -621,11 +627,15 @@ fn an_unnumbered_link_carries_ipv4_and_its_strict_filter_is_reported() {
             .unwrap();
     }
     eventually("the filter is reported", || {
-        unexpected_problems(&lab, "n1").iter().any(|it| it.text.contains("eth1/rp_filter=2"))
+        unexpected_problems(&lab, "n1")
+            .iter()
+            .any(|problem| problem.text.contains("eth1/rp_filter=2"))
     });
     node.run(|| fs::write("/proc/sys/net/ipv4/conf/eth1/forwarding", "0")).unwrap().unwrap();
     eventually("so is forwarding", || {
-        unexpected_problems(&lab, "n1").iter().any(|it| it.text.contains("eth1/forwarding=1"))
+        unexpected_problems(&lab, "n1")
+            .iter()
+            .any(|problem| problem.text.contains("eth1/forwarding=1"))
     });
     drop(router);
     lab.finish();
@@ -659,7 +669,7 @@ fn a_local_service_on_a_node_without_a_router_is_reported() {
     eventually("n1 reports it", || {
         unexpected_problems(&lab, "n1")
             .iter()
-            .any(|it| it.text.contains("198.51.100.1 is not announced"))
+            .any(|problem| problem.text.contains("198.51.100.1 is not announced"))
     });
     lab.finish();
 }
@@ -686,7 +696,9 @@ fn a_strict_filter_on_the_session_of_the_hosts_daemon_is_reported() {
     serve(&lab, UNDERLAY, 179);
     let _session = within(PATIENCE, || Connection::open(&node, ([172, 20, 0, 254], 179).into()));
     eventually("the filter is reported", || {
-        unexpected_problems(&lab, "n1").iter().any(|it| it.text.contains("eth1/rp_filter=2"))
+        unexpected_problems(&lab, "n1")
+            .iter()
+            .any(|problem| problem.text.contains("eth1/rp_filter=2"))
     });
     lab.finish();
 }

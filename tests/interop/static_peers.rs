@@ -54,7 +54,7 @@ fn pods_reach_a_static_peer_also_after_a_restart() {
     }
     eventually("a workload reaches the node", || {
         tcp(&peer.namespace, ([192, 168, 77, 1], 80).into())
-            .is_ok_and(|it| it.seen.to_canonical() == peer.addresses[0])
+            .is_ok_and(|reply| reply.seen.to_canonical() == peer.addresses[0])
     });
 
     // After a reinstallation, the peer's entries have the node's former MAC address.
@@ -74,7 +74,9 @@ fn pods_reach_a_static_peer_also_after_a_restart() {
         socket
             .send_to(&[&[8, 0, 0, 0, 0, 0, 2, 0][..], &[0; 60]].concat(), "192.168.77.1:4789")
             .unwrap();
-        unexpected_problems(&lab, "n1").iter().any(|it| it.text.contains("set its VNI to 1"))
+        unexpected_problems(&lab, "n1")
+            .iter()
+            .any(|problem| problem.text.contains("set its VNI to 1"))
     });
     lab.finish();
 }

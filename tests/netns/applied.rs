@@ -216,7 +216,8 @@ END
     serve(&lab, "n2-p1", 80);
     let (client, service) =
         (lab.namespace("n1-p1").unwrap(), SocketAddr::from(([10, 96, 0, 80], 80)));
-    let works = || (0..20).all(|_| tcp(&client, service).is_ok_and(|it| it.server == "n2-p1"));
+    let works =
+        || (0..20).all(|_| tcp(&client, service).is_ok_and(|reply| reply.server == "n2-p1"));
     eventually("only the ready pod gets requests", works);
     run(&lab, "has 'port named http' weft services --node n1");
     lab.kill("n1").unwrap();

@@ -94,7 +94,8 @@ fn range_is_added_without_restart() {
     lab.wait_for_map(&["n1", "n2"], LIMIT).unwrap();
     let third = lab.add_idle_node().unwrap();
     lab.launch(&third).unwrap();
-    let phase = |lab: &TestLab| lab.admin(&third).unwrap().status().map(|it| it.lease_state).ok();
+    let phase =
+        |lab: &TestLab| lab.admin(&third).unwrap().status().map(|status| status.lease_state).ok();
     eventually("no subnet is left for the third", || phase(&lab) == Some(LeasePhase::Exhausted));
 
     let before = [leases(&lab, "n1"), leases(&lab, "n2")];

@@ -212,7 +212,8 @@ impl Work {
         for name in &self.nodes {
             let number = name.trim_start_matches('n');
             let addresses = [format!("192.168.77.{number}"), format!("fd00:77::{number}")];
-            let addresses = addresses.map(|it| json!({"type": "InternalIP", "address": it}));
+            let addresses =
+                addresses.map(|address| json!({"type": "InternalIP", "address": address}));
             add(json!({"apiVersion": "v1", "kind": "Node", "metadata": {"name": name},
                        "status": {"addresses": addresses}}))?;
         }

@@ -40,7 +40,8 @@ fn cluster(name: &str, underlay: Family, extra: &str) -> TestLab {
 }
 
 fn states(lab: &Lab, node: &str) -> Vec<LinkState> {
-    let links = lab.admin(node).unwrap().encryption().map(|it| it.links).unwrap_or_default();
+    let links =
+        lab.admin(node).unwrap().encryption().map(|status| status.links).unwrap_or_default();
     links.values().map(|link| link.state).collect()
 }
 
@@ -213,7 +214,7 @@ fn a_node_without_encryption_or_without_the_gossip_key_is_cut_off() {
     for node in NODES {
         let problems = || lab.admin(node).unwrap().status().unwrap().problems;
         eventually("it is reported", || {
-            problems().iter().any(|it| it.text.contains("requires encryption"))
+            problems().iter().any(|problem| problem.text.contains("requires encryption"))
         });
     }
     assert!(!reaches(&lab));
@@ -248,7 +249,7 @@ fn every_address_of_a_node_is_reached_through_the_tunnel() {
         // Beside the tunnel, the node would see n1's address.
         eventually("the node sees the pod's address", || {
             tcp(&client.namespace, target.parse().unwrap())
-                .is_ok_and(|it| it.seen.to_canonical() == own)
+                .is_ok_and(|reply| reply.seen.to_canonical() == own)
         });
     }
     lab.stop("n2").unwrap();
@@ -283,7 +284,8 @@ fn the_host_routes_no_pod_traffic_beside_the_tunnel() {
     serve(&lab, "n2", 80);
     run(&n2, "ip address add 192.168.77.102/32 dev eth0");
     let is_tunnelled = || {
-        tcp(&client.namespace, alias).is_ok_and(|it| it.seen.to_canonical() == client.addresses[0])
+        tcp(&client.namespace, alias)
+            .is_ok_and(|reply| reply.seen.to_canonical() == client.addresses[0])
     };
     eventually("the address is advertised", is_tunnelled);
     let leaks = count_bare(&lab, "n2", client.addresses[0]);
@@ -415,7 +417,8 @@ fn a_node_that_was_once_reinstalled_is_released_when_it_is_uninstalled() {
     lab.start("n2").unwrap();
     wait_for(&lab, LinkState::Encrypted);
     let file = lab.config_file("n1").with_file_name("state/node-addresses");
-    let is_withheld = || fs::read_to_string(&file).unwrap().lines().any(|it| it == "192.168.77.2");
+    let is_withheld =
+        || fs::read_to_string(&file).unwrap().lines().any(|address| address == "192.168.77.2");
     lab.stop("n2").unwrap();
     lab.wait_for_map(&["n1"], PATIENCE).unwrap();
     assert!(is_withheld());
@@ -490,7 +493,8 @@ fn connections_to_a_further_address_wait_for_its_daemon() {
     serve(&lab, "n2", 80);
     let (client, to) = (pod(&lab, "n1-p1"), ([192, 168, 77, 102], 80).into());
     eventually("the address is advertised", || {
-        tcp(&client.namespace, to).is_ok_and(|it| it.seen.to_canonical() == client.addresses[0])
+        tcp(&client.namespace, to)
+            .is_ok_and(|reply| reply.seen.to_canonical() == client.addresses[0])
     });
     let mut connection = Connection::open(&client.namespace, to).unwrap();
     lab.stop("n2").unwrap();
@@ -515,7 +519,7 @@ fn a_connection_that_the_host_redirects_to_a_node_takes_the_tunnel() {
         // Beside the tunnel, the server would see n1's address.
         eventually("n2 sees the pod's address", || {
             tcp(&client.namespace, to.parse().unwrap())
-                .is_ok_and(|it| it.seen.to_canonical() == *own)
+                .is_ok_and(|reply| reply.seen.to_canonical() == *own)
         });
     }
     lab.finish();

@@ -131,7 +131,7 @@ fn a_router_forwards_only_for_its_prefixes() {
         serve(&lab, name, 80);
         let to = SocketAddr::new(pod(&lab, name).addresses[0], 80);
         eventually("the pod sees the prefix", || {
-            tcp(&guest, to).is_ok_and(|it| it.seen == IpAddr::from([172, 20, 0, 1]))
+            tcp(&guest, to).is_ok_and(|reply| reply.seen == IpAddr::from([172, 20, 0, 1]))
         });
     }
     // The first addresses of a prefix are not those of a node, which policies would admit.

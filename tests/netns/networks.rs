@@ -45,7 +45,10 @@ fn networks_with_the_same_range_are_isolated() {
     both_networks_forward(&pods);
     networks_are_isolated(one, other);
     let problems = Admin::new(&blue[0].socket).status().unwrap().problems;
-    assert!(problems.iter().any(|it| it.text.contains("overlaps another network")), "{problems:?}");
+    assert!(
+        problems.iter().any(|problem| problem.text.contains("overlaps another network")),
+        "{problems:?}"
+    );
     pod_can_join_only_the_second_network(&lab, one);
 
     // The networks fail independently.

@@ -41,7 +41,9 @@ fn the_attached_node_announces_shared_addresses() {
     }
     run(&node, "ip address add 172.21.0.1/24 dev eth0");
     eventually("a pool on two links is reported", || {
-        unexpected_problems(&lab, "n1").iter().any(|it| it.text.contains("announces only on eth0"))
+        unexpected_problems(&lab, "n1")
+            .iter()
+            .any(|problem| problem.text.contains("announces only on eth0"))
     });
     lab.finish();
 }

@@ -48,7 +48,8 @@ fn check_full_connectivity(underlay: Family) {
     nodes_reach_each_other(&lab);
     assert_eq!(unexpected_problems(&lab, "n1"), []);
     let problems = lab.admin("n1").unwrap().status().unwrap().problems;
-    let lacks_masquerading = problems.iter().any(|it| it.topic == ProblemTopic::Masquerade);
+    let lacks_masquerading =
+        problems.iter().any(|problem| problem.topic == ProblemTopic::Masquerade);
     assert_eq!(lacks_masquerading, find("nft").is_none(), "{problems:?}");
     lab.finish();
 }

@@ -1,7 +1,7 @@
 //! Nanoseconds per frame in a small cluster and in a large one, and the ratio of both.
 //!
 //! Cache effects make the ratio larger than the instruction count ratio, which
-//! `tests/bench/instructions.rs` limits to 1.10. It is also sensitive to other load, so it is only
+//! `tests/bench/instructions/` limits to 1.10. It is also sensitive to other load, so it is only
 //! printed, not asserted.
 
 #![allow(clippy::print_stdout, reason = "benchmarks print their results")]

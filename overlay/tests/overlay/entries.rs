@@ -105,10 +105,10 @@ fn new_nodes_count_as_synced_only_with_all_objects() {
         }
         let all_synced = network.run_until(secs(60), |network| {
             assert!(
-                replicas(network).all(|it| !it.is_synced || it.entries.len() == 200),
+                replicas(network).all(|replica| !replica.is_synced || replica.entries.len() == 200),
                 "seed {seed}"
             );
-            replicas(network).all(|it| it.is_synced)
+            replicas(network).all(|replica| replica.is_synced)
         });
         assert!(all_synced, "seed {seed}");
     }

@@ -46,6 +46,10 @@ pub(crate) struct Args {
     #[arg(long)]
     pub(crate) direct: bool,
 
+    /// Also measure this build with encrypted tunnels.
+    #[arg(long)]
+    pub(crate) encrypted: bool,
+
     /// Also measure another build of Weft in userspace, given the path of its `weft` binary.
     #[arg(long, value_name = "PROGRAM")]
     pub(crate) against: Option<PathBuf>,
@@ -56,7 +60,7 @@ pub(crate) struct Args {
 
     /// Merge and print results saved with `--json` instead of measuring, for machines that are only
     /// idle for short periods. If several files have a figure, the last one wins.
-    #[arg(long, value_delimiter = ',', value_name = "FILE,...", conflicts_with_all = ["only", "quick", "all", "policies", "direct", "against"])]
+    #[arg(long, value_delimiter = ',', value_name = "FILE,...", conflicts_with_all = ["only", "quick", "all", "policies", "direct", "encrypted", "against"])]
     pub(crate) join: Vec<PathBuf>,
 
     /// Write all values to this file.

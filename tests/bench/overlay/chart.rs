@@ -169,6 +169,7 @@ fn draw_bar(text: &mut String, bar: &Bar, y: usize, largest: f64) {
         | Contestant::WeftDirect
         | Contestant::WeftPolicies
         | Contestant::WeftOverV4
+        | Contestant::WeftEncrypted
         | Contestant::OtherWeft(_) => "weft",
         Contestant::Kernel => "kernel",
         Contestant::WireguardGo => "other",

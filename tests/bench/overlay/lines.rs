@@ -120,6 +120,7 @@ impl Job {
                 | Contestant::WeftUserspace
                 | Contestant::WeftDirect
                 | Contestant::WeftPolicies
+                | Contestant::WeftEncrypted
                 | Contestant::OtherWeft(_)
         );
         if matches!(self, Self::Idle | Self::Full) {

@@ -107,6 +107,7 @@ fn contestants(args: &Args, results: &mut Results) -> Vec<Contestant> {
     let mut contestants = vec![Contestant::Kernel, Contestant::Weft, Contestant::WeftUserspace];
     contestants.extend(args.direct.then_some(Contestant::WeftDirect));
     contestants.extend(args.policies.then_some(Contestant::WeftPolicies));
+    contestants.extend(args.encrypted.then_some(Contestant::WeftEncrypted));
     contestants.extend(args.against.clone().map(Contestant::OtherWeft));
     if args.all {
         contestants.extend(Contestant::OTHERS);

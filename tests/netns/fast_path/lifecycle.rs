@@ -28,7 +28,7 @@ fn cached_flows(lab: &Lab) -> Vec<UdpSocket> {
     for node in ["n1", "n2"] {
         let file = lab.config_file(node).with_file_name("run/flows");
         eventually("the flows are saved", || {
-            fs::metadata(&file).is_ok_and(|it| it.modified().unwrap() > since)
+            fs::metadata(&file).is_ok_and(|metadata| metadata.modified().unwrap() > since)
         });
     }
     sockets
@@ -103,8 +103,9 @@ fn a_handover_and_its_rollback_lose_no_packet() {
     allow_only(&lab, "n1-p1");
     let sockets = cached_flows(&lab);
     let admin = lab.admin("n1").unwrap();
-    let runs_with =
-        |mode: &str| admin.fast_path().is_ok_and(|it| it.mode.name() == mode && it.flows >= 4);
+    let runs_with = |mode: &str| {
+        admin.fast_path().is_ok_and(|status| status.mode.name() == mode && status.flows >= 4)
+    };
     without_loss(&sockets, || {
         let mut new = daemon::start(&lab, "n1", &["--take-over", "--fast-path=auto"], |text| text);
         eventually("the new daemon has the flows", || runs_with("auto"));
@@ -121,7 +122,7 @@ fn a_userspace_daemon_continues_after_a_failed_upgrade() {
     let mut lab = start(LabConfig { nodes: 2, extra: RANGES.into(), ..LabConfig::new("failed") });
     let admin = lab.admin("n1").unwrap();
     let mut new = daemon::start(&lab, "n1", &["--take-over", "--fast-path=required"], |text| text);
-    eventually("the fast path runs", || admin.fast_path().is_ok_and(|it| it.active));
+    eventually("the fast path runs", || admin.fast_path().is_ok_and(|status| status.active));
     lab.wait_until_ready("n1").unwrap();
     let fast = lab.add_pod("n1").unwrap();
     assert_eq!(status(&lab, "n1").pods, 1);
@@ -130,7 +131,7 @@ fn a_userspace_daemon_continues_after_a_failed_upgrade() {
     }
     new.kill().unwrap();
     new.wait().unwrap();
-    eventually("the old daemon is back", || admin.fast_path().is_ok_and(|it| !it.active));
+    eventually("the old daemon is back", || admin.fast_path().is_ok_and(|status| !status.active));
     assert_eq!(leftovers(&lab), [""; 0]);
     for client in ["n1-p1", &fast] {
         eventually("the pods work in userspace", || reaches(&lab, client, "n2-p1"));

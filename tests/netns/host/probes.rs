@@ -28,7 +28,7 @@ fn probes_answer_while_nft_hangs_and_nft_is_killed() {
     let weftd =
         command.stdout(Stdio::null()).stderr(fs::File::create(&log).unwrap()).spawn().unwrap();
     eventually("the daemon is ready", || {
-        lab.admin("n1").unwrap().status().is_ok_and(|it| it.ready)
+        lab.admin("n1").unwrap().status().is_ok_and(|status| status.ready)
     });
     eventually("the probe is ready", || http_status(&lab, "/readyz") == 200);
 

@@ -26,8 +26,9 @@ fn load_balancer_status_takes_only_the_ports_of_the_service() {
              status: {{loadBalancer: {{ingress: [{{ip: {ip}}}]}}}}}}"
         );
         fs::write(lab.manifests().join("lb.yaml"), service).unwrap();
-        let server =
-            |from, port| tcp(from, SocketAddr::new(ip.parse().unwrap(), port)).map(|it| it.server);
+        let server = |from, port| {
+            tcp(from, SocketAddr::new(ip.parse().unwrap(), port)).map(|reply| reply.server)
+        };
         for from in [&node, &quiet] {
             eventually("the Service is served", || server(from, 443).is_ok_and(|it| it == SERVER));
             assert_eq!(server(from, PORT).unwrap(), owner);

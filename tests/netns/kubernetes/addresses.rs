@@ -28,8 +28,9 @@ fn nodes_follow_corrected_node_addresses() {
     });
     let daemons = daemons.map(|name| {
         daemon::start(&cluster.lab, &name, &[], |text| {
-            let lines = text.lines().filter(|it| !it.starts_with("address"));
-            let lines = lines.map(|it| if it.starts_with("seeds") { "seeds = []" } else { it });
+            let lines = text.lines().filter(|line| !line.starts_with("address"));
+            let lines =
+                lines.map(|line| if line.starts_with("seeds") { "seeds = []" } else { line });
             lines.collect::<Vec<_>>().join("\n")
         })
     });
@@ -37,7 +38,8 @@ fn nodes_follow_corrected_node_addresses() {
         for name in &names {
             eventually(&format!("{name} {what}"), || {
                 cluster.lab.admin(name).unwrap().status().is_ok_and(|status| {
-                    let names_fix = status.problems.iter().any(|it| it.text.contains("--node-ip"));
+                    let names_fix =
+                        status.problems.iter().any(|problem| problem.text.contains("--node-ip"));
                     status.ready && (status.nodes_alive, names_fix) == (alive, is_reported)
                 })
             });
@@ -71,7 +73,9 @@ fn a_node_that_tunnels_over_another_network_than_its_peers_is_reported() {
     let n2 = daemon::start(lab, "n2", &[], |text| text.replace("address = \"192.168.77.2\"\n", ""));
     daemon::wait_until_ready(lab, "n2");
     eventually("n2 names the peers' network", || {
-        unexpected_problems(lab, "n2").iter().any(|it| it.text.contains("over the network of eth0"))
+        unexpected_problems(lab, "n2")
+            .iter()
+            .any(|problem| problem.text.contains("over the network of eth0"))
     });
     daemon::stop(n2);
     cluster.lab.finish();

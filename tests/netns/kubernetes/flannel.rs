@@ -137,7 +137,7 @@ fn a_migrated_node_works_with_flannel_nodes() {
 
     cluster.store.set("endpointslices", &slice([10, 244, 102, 2].into(), 80));
     eventually("the node uses its own NodePort", || {
-        tcp(&n1, ([192, 168, 77, 1], 30_080).into()).is_ok_and(|it| it.server == "n2")
+        tcp(&n1, ([192, 168, 77, 1], 30_080).into()).is_ok_and(|reply| reply.server == "n2")
     });
 
     let mut on_host = slice([192, 168, 77, 2].into(), 80);
@@ -151,7 +151,9 @@ fn a_migrated_node_works_with_flannel_nodes() {
         });
     }
 
-    let names = |text: &str| unexpected_problems(lab, "n1").iter().any(|it| it.text.contains(text));
+    let names = |text: &str| {
+        unexpected_problems(lab, "n1").iter().any(|problem| problem.text.contains(text))
+    };
     eventually("the leftover is reported", || names("flannel node n0 is unreachable"));
     cluster.store.delete("nodes", "", "n0");
     eventually("it no longer is", || !names("flannel"));
@@ -190,7 +192,7 @@ fn a_migrated_node_works_with_flannel_nodes() {
     };
     annotate(1, "public-ip-overwrite", json!("203.0.113.7"));
     eventually("flannel's public address is kept", || {
-        advertised().is_some_and(|it| it == "203.0.113.7")
+        advertised().is_some_and(|address| address == "203.0.113.7")
     });
     let current = || cluster.store.get("nodes", "", "n1").unwrap();
     eventually("it is published", || {
@@ -203,13 +205,13 @@ fn a_migrated_node_works_with_flannel_nodes() {
         .remove(&format!("{PREFIX}/public-ip-overwrite"));
     cluster.store.set("nodes", &object);
     eventually("it ends with the annotation", || {
-        advertised().is_some_and(|it| it == "192.168.77.1")
+        advertised().is_some_and(|address| address == "192.168.77.1")
     });
     annotate(1, "public-ip-overwrite", json!("203.0.113.8"));
-    eventually("another is used", || advertised().is_some_and(|it| it == "203.0.113.8"));
+    eventually("another is used", || advertised().is_some_and(|address| address == "203.0.113.8"));
     annotate(1, "public-ip", json!("192.168.77.201"));
     eventually("an address that the host has lost is not", || {
-        advertised().is_some_and(|it| it == "192.168.77.1")
+        advertised().is_some_and(|address| address == "192.168.77.1")
     });
     run(&n1, "ip address add 192.168.77.101/24 dev eth0");
     let mut labelled = annotated(1, 1);
@@ -235,7 +237,9 @@ fn what_cannot_work_beside_flannel_nodes_is_reported() {
     let (cluster, daemon, own) =
         half_migrated("flannel-limits", "[services]\nload_balancer_pool = ['192.168.77.240/32']\n");
     let (lab, store) = (&cluster.lab, &cluster.store);
-    let names = |text: &str| unexpected_problems(lab, "n1").iter().any(|it| it.text.contains(text));
+    let names = |text: &str| {
+        unexpected_problems(lab, "n1").iter().any(|problem| problem.text.contains(text))
+    };
     store.delete("nodes", "", "n0");
 
     let (mut web, mut remote) =
@@ -291,7 +295,7 @@ fn unmasqueraded_flannel_pods_reach_a_migrated_host() {
     serve(&cluster.lab, "n1", 80);
     eventually("the host sees the pod's address", || {
         tcp(&hosts[1], ([192, 168, 77, 1], 80).into())
-            .is_ok_and(|it| it.seen.to_canonical() == IpAddr::from([10, 244, 102, 2]))
+            .is_ok_and(|reply| reply.seen.to_canonical() == IpAddr::from([10, 244, 102, 2]))
     });
     daemon::stop(daemon);
     cluster.lab.finish();

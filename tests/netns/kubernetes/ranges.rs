@@ -50,7 +50,7 @@ fn nodes_route_service_cidrs() {
     cluster.store.set("servicecidrs", &cidr(&["10.244.0.0/20"]));
     let problems = || unexpected_problems(&cluster.lab, "n1");
     eventually("the invalid range is reported", || {
-        problems().iter().any(|it| it.text.contains("10.244.0.0/20 overlaps pod range"))
+        problems().iter().any(|problem| problem.text.contains("10.244.0.0/20 overlaps pod range"))
     });
     cluster.store.delete("servicecidrs", "", "more");
     eventually("no problems are reported", || problems().is_empty());

@@ -26,7 +26,7 @@ fn subnet_change_waits_for_pods_to_leave() {
     cluster.store.set("nodes", &moved);
     let problems = |cluster: &Cluster| unexpected_problems(&cluster.lab, "n1");
     eventually("the problem is reported with a fix", || {
-        problems(&cluster).iter().any(|it| it.text.contains("drain the node"))
+        problems(&cluster).iter().any(|problem| problem.text.contains("drain the node"))
     });
     let second = cluster.lab.add_pod("n1").unwrap();
     for name in [&first, &second] {

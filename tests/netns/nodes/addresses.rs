@@ -23,7 +23,8 @@ fn start_as_guest(lab: &mut Lab, node: &str, hosts: &str) -> Child {
     run(&namespace, "ip route replace default via 10.0.2.2");
     let config = lab.config_file(node);
     let text = fs::read_to_string(&config).unwrap();
-    let lines = text.lines().filter(|it| !it.starts_with("seeds") && !it.starts_with("address"));
+    let lines =
+        text.lines().filter(|line| !line.starts_with("seeds") && !line.starts_with("address"));
     let text = lines.fold("seeds = [\"seed.test\"]".to_owned(), |text, line| text + "\n" + line);
     fs::write(&config, text).unwrap();
     fs::write(config.with_file_name("hosts"), hosts).unwrap();

@@ -86,7 +86,7 @@ fn a_stopped_daemons_pod_gets_new_connections_only_as_a_last_resort() {
     let admin = lab.admin("n1").unwrap();
     for server in &servers {
         eventually("the pod answers", || {
-            tcp(&client, service).is_ok_and(|it| it.server == *server)
+            tcp(&client, service).is_ok_and(|reply| reply.server == *server)
         });
     }
 

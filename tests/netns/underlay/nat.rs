@@ -102,7 +102,7 @@ fn a_node_behind_nat_is_diagnosed_and_joins_with_an_advertised_address() {
     ] {
         eventually(&format!("{from} reaches {to}"), || {
             tcp(&lab.namespace(from).unwrap(), to.parse().unwrap())
-                .is_ok_and(|it| it.server == server)
+                .is_ok_and(|reply| reply.server == server)
         });
     }
     eventually("both problems are cleared", || {

@@ -234,7 +234,7 @@ impl Cluster {
         let since = Instant::now();
         if [Dependency::Membership, Dependency::Announcer]
             .iter()
-            .any(|it| self.disturbed.contains(it))
+            .any(|dependency| self.disturbed.contains(dependency))
         {
             self.failback = Some(since + FAILBACK_MAX);
         }
@@ -244,7 +244,8 @@ impl Cluster {
         }
         let mut former = std::mem::take(&mut self.exchanges).into_iter();
         for route in self.routes() {
-            let is_disturbed = route.dependencies.iter().any(|it| self.disturbed.contains(it));
+            let is_disturbed =
+                route.dependencies.iter().any(|dependency| self.disturbed.contains(dependency));
             let namespace = self.namespace(&route.from);
             let open = || within(STALL_MAX, || Exchange::open(&namespace, route.clone()));
             self.exchanges.push(former.next().filter(|_| !is_disturbed).unwrap_or_else(open));
@@ -264,7 +265,8 @@ impl Cluster {
     /// Checks that no cluster address has left a node whose rules were in place.
     fn check_leaks(&mut self) {
         let leaks = counted(&self.namespace(UNDERLAY), "inet soak leaks");
-        let is_damaged = self.disturbed.iter().any(|it| matches!(it, Dependency::Kernel(_)));
+        let is_damaged =
+            self.disturbed.iter().any(|dependency| matches!(dependency, Dependency::Kernel(_)));
         assert!(is_damaged || leaks == self.leaks, "{} packets leaked", leaks - self.leaks);
         self.leaks = leaks;
     }

@@ -296,7 +296,12 @@ impl Cluster {
         );
         let admin = self.lab.admin(node).unwrap();
         eventually("the status reports the session", || {
-            admin.status().unwrap().problems.iter().any(|it| it.text.contains("BGP session"))
+            admin
+                .status()
+                .unwrap()
+                .problems
+                .iter()
+                .any(|problem| problem.text.contains("BGP session"))
         });
         nft(&wire, "delete table ip block");
         self.bgp_blocked_at = Some(Instant::now());
@@ -414,7 +419,7 @@ impl Cluster {
         let file = self.lab.config_file(node).with_file_name("run/flows");
         let since = SystemTime::now() + Duration::from_millis(100);
         eventually("the flows are saved", || {
-            fs::metadata(&file).is_ok_and(|it| it.modified().unwrap() > since)
+            fs::metadata(&file).is_ok_and(|metadata| metadata.modified().unwrap() > since)
         });
         let mut daemon = self.node(node).daemon.take().unwrap();
         daemon.kill().unwrap();
@@ -489,7 +494,12 @@ impl Cluster {
         nft(&wire, &block);
         let admin = self.lab.admin(node).unwrap();
         eventually("the status reports the blocked tunnel", || {
-            admin.status().unwrap().problems.iter().any(|it| it.text.contains("data path"))
+            admin
+                .status()
+                .unwrap()
+                .problems
+                .iter()
+                .any(|problem| problem.text.contains("data path"))
         });
         nft(&wire, "delete table netdev block");
     }

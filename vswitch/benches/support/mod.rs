@@ -1,5 +1,5 @@
 //! Workloads shared by the criterion benchmarks in the parent directory and the instruction counts
-//! in `tests/bench/instructions.rs`.
+//! in `tests/bench/instructions/`.
 //!
 //! | module | measures |
 //! |---|---|

@@ -50,6 +50,8 @@ pub(crate) enum Contestant {
     WeftPolicies,
     /// [`Self::Weft`] over IPv4 where the others run over IPv6.
     WeftOverV4,
+    /// [`Self::Weft`] with encrypted tunnels.
+    WeftEncrypted,
     /// Another build of Weft.
     OtherWeft(PathBuf),
     /// wireguard-go between the nodes, bridges in them.
@@ -69,6 +71,7 @@ impl Contestant {
             Self::WeftDirect => "weft-direct",
             Self::WeftPolicies => "weft-policies",
             Self::WeftOverV4 => "weft-over-v4",
+            Self::WeftEncrypted => "weft-encrypted",
             Self::OtherWeft(_) => "other-weft",
             Self::WireguardGo => "wireguard-go",
         }
@@ -83,6 +86,7 @@ impl Contestant {
             Self::WeftDirect,
             Self::WeftPolicies,
             Self::WeftOverV4,
+            Self::WeftEncrypted,
             Self::OtherWeft(PathBuf::new()),
         ];
         others.into_iter().chain(Self::OTHERS).find(|one| one.name() == name)
@@ -101,6 +105,7 @@ impl Contestant {
                 "the fast path, every pod isolated both ways by policies".to_owned()
             }
             Self::WeftOverV4 => "this tree's daemon with an IPv4 underlay".to_owned(),
+            Self::WeftEncrypted => "this tree's daemon with encrypted tunnels".to_owned(),
             Self::OtherWeft(path) => format!("the Weft at {}", path.display()),
             Self::WireguardGo => {
                 "wireguard-go as installed (it encrypts), pods on bridges".to_owned()
@@ -117,6 +122,7 @@ impl Contestant {
             | Self::WeftDirect
             | Self::WeftPolicies
             | Self::WeftOverV4
+            | Self::WeftEncrypted
             | Self::OtherWeft(_) => None,
             Self::WireguardGo => wireguard::missing(),
         }
@@ -132,6 +138,7 @@ impl Contestant {
         let fast_path = "\n[fast_path]\nmode = \"required\"\n";
         match self {
             Self::Weft | Self::WeftPolicies | Self::WeftOverV4 => fast_path.to_owned(),
+            Self::WeftEncrypted => "\n[encryption]\nmode = \"require\"\n".to_owned(),
             Self::WeftDirect => format!("{fast_path}[routing]\ndirect = true\n"),
             Self::WeftUserspace | Self::OtherWeft(_) | Self::Kernel | Self::WireguardGo => {
                 String::new()
@@ -142,9 +149,11 @@ impl Contestant {
     fn join_pods(&self, ground: &mut Ground, interrupt: &Interrupt) -> Result<()> {
         match self {
             Self::Kernel => kernel::join(ground),
-            Self::Weft | Self::WeftUserspace | Self::WeftOverV4 | Self::OtherWeft(_) => {
-                weft::join(ground)
-            }
+            Self::Weft
+            | Self::WeftUserspace
+            | Self::WeftOverV4
+            | Self::WeftEncrypted
+            | Self::OtherWeft(_) => weft::join(ground),
             Self::WeftDirect => {
                 weft::join(ground)?;
                 weft::wait_for_direct_routing(ground, interrupt)

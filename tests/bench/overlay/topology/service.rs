@@ -49,6 +49,7 @@ impl<'s> Service<'s> {
             | Contestant::WeftUserspace
             | Contestant::WeftDirect
             | Contestant::WeftPolicies
+            | Contestant::WeftEncrypted
             | Contestant::OtherWeft(_) => {
                 service.declare(address)?;
             }

@@ -25,13 +25,11 @@
 
 #![allow(clippy::print_stdout, reason = "a benchmark prints its results")]
 
-#[path = "instructions/baseline.rs"]
 mod baseline;
-#[path = "instructions/callgrind.rs"]
 mod callgrind;
-#[path = "../../vswitch/benches/support/mod.rs"]
+#[path = "../../../vswitch/benches/support/mod.rs"]
 mod support;
-#[path = "../../overlay/benches/support/tunnel.rs"]
+#[path = "../../../overlay/benches/support/tunnel.rs"]
 mod tunnel;
 
 use std::collections::BTreeMap;

@@ -14,9 +14,7 @@
 
 #![allow(clippy::print_stdout, reason = "a benchmark prints its results")]
 
-#[path = "primitives/path.rs"]
 mod path;
-#[path = "primitives/tcp.rs"]
 mod tcp;
 
 use std::hint::black_box;
