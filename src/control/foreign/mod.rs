@@ -233,7 +233,8 @@ mod tests {
 
     #[test]
     fn a_live_node_takes_precedence_over_a_static_peer() {
-        let settings = "peers.vxlan = ['10.244.8.0/24 via 192.0.2.2 mac 02:00:00:00:00:08', \
+        let settings = "lease.reserved = ['10.244.8.0/23']\n\
+                        peers.vxlan = ['10.244.8.0/24 via 192.0.2.2 mac 02:00:00:00:00:08', \
                         '10.244.9.0/24 via 192.0.2.9 mac 02:00:00:00:00:09']";
         let Parts { cx, node, cluster, .. } = &mut Parts::new(settings).with_peer("weft/0.1.1");
         let started = &Instant::now();
