@@ -2,7 +2,8 @@
 //! or a daemon.
 
 use std::fs;
-use std::net::{IpAddr, SocketAddr};
+use std::io::Read as _;
+use std::net::{IpAddr, SocketAddr, TcpListener};
 use std::time::Duration;
 
 use etherparse::TcpHeader;
@@ -63,6 +64,36 @@ fn at(address: &str) -> SocketAddr {
 
 fn address(lab: &Lab, name: &str) -> IpAddr {
     pod(lab, name).addresses[0]
+}
+
+#[test]
+fn a_closed_direct_connection_costs_a_service_connection_no_retransmission() {
+    require_programs(&[IP]);
+    let lab = cluster("closed");
+    let [client, server] = [CLIENT, SERVER].map(|pod| lab.namespace(pod).unwrap());
+    let service = "{apiVersion: v1, kind: Service, metadata: {name: short, namespace: lab}, \
+                   spec: {clusterIP: 10.96.0.81, selector: {app: web}, ports: [{port: 81}]}}";
+    fs::write(lab.manifests().join("short.yaml"), service).unwrap();
+    let listener = server.run(|| TcpListener::bind("0.0.0.0:81")).unwrap().unwrap();
+    // The endpoint closes first, and so stays in TIME-WAIT. Returns the source port that it saw.
+    let exchange = |port: u16, to: SocketAddr| {
+        let mut socket = client.run(|| Socket::new(Domain::IPV4, Type::STREAM, None)).unwrap()?;
+        socket.bind(&SocketAddr::from(([0; 4], port)).into())?;
+        socket.connect_timeout(&to.into(), LIMIT)?;
+        let seen = listener.accept()?.1.port();
+        socket.read_to_end(&mut Vec::new()).map(|_| seen)
+    };
+    let resets =
+        || run(&client, "nstat -asz TcpOutRsts").split_whitespace().nth(2).unwrap().to_owned();
+    assert_eq!(within(LIMIT, || exchange(20_000, at("10.96.0.81:81"))), 20_000);
+    // A client resets the acknowledgment that an endpoint in TIME-WAIT sends instead of accepting.
+    let before = resets();
+    for port in 41_000..41_020 {
+        exchange(port, SocketAddr::new(address(&lab, SERVER), 81)).unwrap();
+        assert_ne!(within(LIMIT, || exchange(port, at("10.96.0.81:81"))), port);
+    }
+    assert_eq!(resets(), before);
+    lab.finish();
 }
 
 #[test]

@@ -9,9 +9,11 @@
 //! so collisions cannot be predicted from the prefixes.
 
 use std::hash::BuildHasher as _;
+use std::net::IpAddr;
 use std::ops::BitAnd;
 
 use foldhash::fast::FixedState;
+use ipnetwork::IpNetwork;
 
 use crate::service::{fold, halves};
 
@@ -54,6 +56,16 @@ impl Address for u128 {
     }
 }
 
+/// Converts pairs of a first address and a mask.
+pub(crate) fn networks(
+    v4: impl Iterator<Item = (u32, u32)>,
+    v6: impl Iterator<Item = (u128, u128)>,
+) -> impl Iterator<Item = IpNetwork> {
+    let v4 = v4.map(|(first, mask)| (IpAddr::V4(first.into()), mask.count_ones()));
+    let v6 = v6.map(|(first, mask)| (IpAddr::V6(first.into()), mask.count_ones()));
+    v4.chain(v6).filter_map(|(first, len)| IpNetwork::new(first, len.try_into().ok()?).ok())
+}
+
 /// Initial table size.
 const PLACES_MIN: usize = 4;
 
@@ -79,6 +91,13 @@ impl<K: Address, V: Copy> PrefixMap<K, V> {
             }
         }
         None
+    }
+
+    /// Returns all prefixes, each as its first address and its mask.
+    pub(crate) fn prefixes(&self) -> impl Iterator<Item = (K, K)> {
+        self.levels
+            .iter()
+            .flat_map(|level| level.places.iter().flatten().map(|(first, _)| (*first, level.mask)))
     }
 
     /// Returns the value of the prefix `address & mask`, inserting `value` if there is none.

@@ -325,6 +325,27 @@ impl Tables {
         self
     }
 
+    /// All prefixes that have a route or are absent, and the host's addresses.
+    pub(crate) fn prefixes(&self) -> impl Iterator<Item = IpNetwork> {
+        let v4 = self.routes_v4.prefixes().chain(self.absent_v4.prefixes());
+        let v6 = self.routes_v6.prefixes().chain(self.absent_v6.prefixes());
+        crate::prefix_map::networks(v4, v6).chain(self.host_addresses().map(IpNetwork::from))
+    }
+
+    pub(crate) fn host_addresses(&self) -> impl Iterator<Item = IpAddr> {
+        self.host_addresses.iter().copied()
+    }
+
+    /// Whether the daemon has just restarted, so that other nodes and their pods may be missing.
+    pub fn is_incomplete(&self) -> bool {
+        self.awaited == Awaited::All
+    }
+
+    /// The UDP ports of nodes that pods cannot reach.
+    pub fn guarded_ports(&self) -> [u16; 3] {
+        [self.node.vxlan_port, self.node.gossip_port, self.segment_port]
+    }
+
     pub(crate) fn is_host_address(&self, address: IpAddr) -> bool {
         self.host_addresses.contains(&address)
     }

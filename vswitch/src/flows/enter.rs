@@ -10,8 +10,8 @@ use crate::flows::slot::{
 use crate::flows::state::Seen;
 use crate::flows::tuple::Packed;
 use crate::flows::{
-    Direction, FlowProtocol, FlowTable, Hit, NewFlow, PLAIN, Refused, Shard, Ticks, Tuple,
-    equal_bytes, ix_of, lock, scale,
+    Direction, FlowProtocol, FlowTable, Hit, NewFlow, PLAIN, Refused, SERVICE_MIN, Shard, Ticks,
+    Tuple, equal_bytes, ix_of, lock, scale,
 };
 use crate::service::stable_hash;
 use crate::sync::{AtomicU32, MutexGuard, Ordering};
@@ -22,6 +22,9 @@ pub(super) const VICTIMS_MAX: usize = 64;
 const PORTS_TRIED: u64 = 128;
 /// Lowest allocated source port. Lower ports imply a privileged sender.
 pub(super) const PORT_MIN: u16 = 1024;
+
+/// The first of Linux's default ephemeral ports.
+const EPHEMERAL_MIN: u16 = 32_768;
 
 pub(super) enum Attempt {
     Done(Hit),
@@ -40,6 +43,17 @@ impl FlowTable {
     /// # Errors
     /// If no slot or port is available.
     pub fn insert(&self, new: &NewFlow, now: Ticks) -> Result<Hit, Refused> {
+        self.insert_with(new, new.opens, now)
+    }
+
+    /// Like [`Self::insert`]. A flow that `may_move` also avoids the ports of closed direct connections.
+    /// A connection in progress may not.
+    pub(crate) fn insert_with(
+        &self,
+        new: &NewFlow,
+        may_move: bool,
+        now: Ticks,
+    ) -> Result<Hit, Refused> {
         let original = new.original.packed();
         let hash = self.keys.hash(&original);
         let address = new.masquerade.unwrap_or(new.original.source.0);
@@ -50,14 +64,21 @@ impl FlowTable {
             destination: (address, port),
             protocol: new.original.protocol,
         };
+        // No direct connection has the SNAT address.
+        let avoids_closed = new.service >= SERVICE_MIN && new.masquerade.is_none() && may_move;
         let (mut holders, mut adopted) = (Sample::new(), None);
         for turn in 0..turns {
             let Some(port) = self.port(new, turn, hash) else { continue };
-            let holder = match self.try_insert(new, &original, hash, &reply(port).packed(), now) {
-                Attempt::Done(hit) => return Ok(hit),
-                Attempt::Full => return Err(Refused::Full),
-                Attempt::Taken(holder) => holder,
-            };
+            if turn == 0 && avoids_closed && self.was_closed(&reply(port), now) {
+                continue;
+            }
+            let holder =
+                match self.try_insert(new, &original, hash, &reply(port).packed(), Seen::LIVE, now)
+                {
+                    Attempt::Done(hit) => return Ok(hit),
+                    Attempt::Full => return Err(Refused::Full),
+                    Attempt::Taken(holder) => holder,
+                };
             if new.service != PLAIN && holder.is_plain() && !holder.was_admitted() {
                 // The holder is the endpoint's side of this same flow, adopted as an untranslated
                 // connection.
@@ -73,7 +94,7 @@ impl FlowTable {
         let victim = adopted.or_else(|| self.victim(holders, new.original.source.0));
         let (port, holder) = victim.filter(|_| turns > 1).ok_or(Refused::NoPort)?;
         self.remove(&holder);
-        match self.try_insert(new, &original, hash, &reply(port).packed(), now) {
+        match self.try_insert(new, &original, hash, &reply(port).packed(), Seen::LIVE, now) {
             Attempt::Done(hit) => Ok(hit),
             Attempt::Full => Err(Refused::Full),
             Attempt::Taken(_) => Err(Refused::NoPort),
@@ -90,8 +111,10 @@ impl FlowTable {
         let packed = new.original.packed();
         let [meta, addresses @ ..] = packed.words();
         let start = stable_hash(*meta, addresses);
+        // A client's own address has its other connections in the ephemeral range.
+        let last = if new.masquerade.is_none() && turn == 1 { EPHEMERAL_MIN - 1 } else { u16::MAX };
         // Switch to a hashed stride halfway, because linear probes of nearby flows collide.
-        let ports = u64::from(u16::MAX - PORT_MIN) + 1;
+        let ports = u64::from(last - PORT_MIN) + 1;
         let jump = if turn < PORTS_TRIED / 2 { turn } else { turn.wrapping_mul(hash | 1) };
         let offset = start.wrapping_add(jump) % ports;
         Some(PORT_MIN + u16::try_from(offset).unwrap_or(0))
@@ -103,6 +126,7 @@ impl FlowTable {
         original: &Packed,
         hash: u64,
         reply: &Packed,
+        mut seen: Seen,
         now: Ticks,
     ) -> Attempt {
         let places = [self.bucket_of(hash), self.bucket_of(self.keys.hash(reply))];
@@ -128,7 +152,7 @@ impl FlowTable {
         let slot = &self.slots[ix_of(ix)];
         let epoch = slot.names.write(&join_names(original, reply, new.service));
         let is_counted = new.service != PLAIN;
-        let mut seen = Seen::LIVE;
+
         if is_counted {
             seen = seen.with(Seen::COUNTED);
         }
@@ -144,11 +168,8 @@ impl FlowTable {
         self.client_count(new.original.source.0).fetch_add(1, Ordering::Relaxed);
         if is_counted {
             self.count_of(new.endpoint).fetch_add(1, Ordering::Relaxed);
-            if let Some(observer) = self.observer.get() {
-                observer.note(&new.original);
-                observer.note(&reply.unpacked());
-            }
         }
+        self.report(original, reply, new.service, seen);
         self.set(own, way, own_tag, Position { ix, epoch, direction: Direction::Original });
         self.set(other, other_way, other_tag, Position { ix, epoch, direction: Direction::Reply });
         match self.find_locked(own, own_tag, original, now) {

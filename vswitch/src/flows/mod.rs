@@ -27,7 +27,9 @@
 //! [`Hit::is_admitted`].
 
 mod affinity;
+mod cached;
 mod cell;
+mod closed;
 mod enter;
 mod evict;
 mod fragments;
@@ -48,6 +50,7 @@ use std::time::{Duration, Instant};
 use crossbeam::utils::CachePadded;
 
 pub use affinity::{Affinity, Last, SavedAffinity};
+pub use cached::{Connection, FlowHandle, Progress};
 use cell::Words;
 use enter::VICTIMS_MAX;
 pub use fragments::{FragmentKey, Fragments};
@@ -121,6 +124,8 @@ pub struct FlowTable {
     connections: Zeroed<AtomicU32>,
     /// Flow counts, indexed by client hash.
     clients: Zeroed<AtomicU32>,
+    /// By tuple hash, the time until which an untranslated connection may be in TIME-WAIT.
+    closed: Zeroed<AtomicU32>,
     affinity: Affinity,
     fragments: Fragments,
     admitted_fragments: Fragments,
@@ -350,6 +355,7 @@ impl FlowTable {
             live: CachePadded::new(AtomicU32::new(0)),
             connections: zeroed::counts(COUNT_PLACES.min(slots.next_power_of_two())),
             clients: zeroed::counts(COUNT_PLACES.min(slots.next_power_of_two())),
+            closed: zeroed::counts(closed::PLACES_MAX.min(slots.next_power_of_two())),
             affinity: Affinity::new(slots.div_ceil(FLOWS_PER_CLIENT)),
             fragments: Fragments::new(),
             admitted_fragments: Fragments::new(),
@@ -586,7 +592,9 @@ impl FlowTable {
     /// Removes a flow. The next packet starts a new one.
     pub fn remove(&self, hit: &Hit) {
         self.kill(hit.ix, hit.epoch);
-        if let Some(observer) = self.observer.get().filter(|_| !hit.seen.is_over()) {
+        if let Some(observer) =
+            self.observer.get().filter(|_| hit.seen.has(Seen::CACHED) || !hit.seen.is_over())
+        {
             observer.note_removal();
         }
     }

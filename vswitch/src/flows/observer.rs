@@ -2,9 +2,11 @@
 
 use std::fmt;
 use std::sync::Arc;
+use std::time::Instant;
 
 use crate::flows::slot::{SERVICE, split};
-use crate::flows::{Direction, FlowTable, Hit, PLAIN, Tuple, ix_of, lock};
+use crate::flows::state::Seen;
+use crate::flows::{Direction, FlowProtocol, FlowTable, Hit, PLAIN, Packed, Tuple, ix_of, lock};
 use crate::sync::Ordering;
 
 /// A receiver of the tuples whose packets need NAT, although they may look like ordinary traffic
@@ -16,6 +18,15 @@ pub trait NatObserver: Send + Sync + fmt::Debug {
 
     /// Called when a packet removes or replaces an open flow. The same restrictions apply.
     fn note_removal(&self);
+
+    /// Passes the connections that the cache has opened or changed on to `flows`. Called before each
+    /// batch, so it must be quick if there are none.
+    fn catch_up(&self, _flows: &FlowTable, _now: Instant) {}
+
+    /// Whether the cache has recently forwarded the end of an untranslated connection with `tuple`.
+    fn was_closed(&self, _tuple: &Tuple) -> bool {
+        false
+    }
 }
 
 impl FlowTable {
@@ -28,19 +39,37 @@ impl FlowTable {
 
     /// Reports every translated flow to the observer again.
     pub fn report_translated(&self) {
-        let Some(observer) = self.observer.get() else { return };
         for (number, shard) in self.shards.iter().enumerate() {
             let used = lock(shard).used;
             for slot in &self.slots[number * self.slots_per_shard..][..used] {
                 if let Some((epoch, names)) = slot.names.read()
-                    && names[SERVICE] != PLAIN
-                    && slot.live(epoch).is_some()
+                    && let Some(seen) = slot.live(epoch)
                 {
                     let (original, reply) = split(&names);
-                    observer.note(&original.unpacked());
-                    observer.note(&reply.unpacked());
+                    self.report(&original, &reply, names[SERVICE], seen);
                 }
             }
+        }
+    }
+
+    /// Tells the observer of a flow that only the switch has. An untranslated UDP flow counts too,
+    /// because its replies look like the start of another flow.
+    #[inline]
+    pub(super) fn report(&self, original: &Packed, reply: &Packed, service: u64, seen: Seen) {
+        if let Some(observer) = self.observer.get()
+            && !seen.has(Seen::CACHED)
+            && (service != PLAIN || original.protocol() == FlowProtocol::Udp)
+        {
+            observer.note(&original.unpacked());
+            observer.note(&reply.unpacked());
+        }
+    }
+
+    /// See [`NatObserver::catch_up`].
+    #[inline]
+    pub(crate) fn catch_up(&self, now: Instant) {
+        if let Some(observer) = self.observer.get() {
+            observer.catch_up(self, now);
         }
     }
 
@@ -52,6 +81,11 @@ impl FlowTable {
 }
 
 impl Hit {
+    /// Whether the connection is closed or reset.
+    pub(crate) fn is_over(&self) -> bool {
+        self.seen.is_over()
+    }
+
     /// Whether the connection is open and the client's ordinary packets leave its state unchanged.
     pub(crate) fn is_settled(&self) -> bool {
         self.seen.is_steady(Direction::Original) && !self.seen.is_over()

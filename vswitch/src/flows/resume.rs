@@ -24,11 +24,12 @@ pub struct SavedFlow {
 }
 
 /// A generation that no table has, which forces re-evaluation on the flow's next packet.
-const BEFORE: u64 = u32::MAX as u64 - 1;
+pub(super) const BEFORE: u64 = u32::MAX as u64 - 1;
 
 impl FlowTable {
     /// Returns all flows that are still open. Workers keep running meanwhile.
     pub fn save(&self, now: Instant) -> Vec<SavedFlow> {
+        self.catch_up(now);
         let now = self.ticks(now);
         let used = self.shards.iter().enumerate().flat_map(|(number, shard)| {
             let first = number * self.slots_per_shard;
@@ -103,7 +104,9 @@ impl FlowTable {
     fn go_on(&self, new: &NewFlow, reply: &Tuple, seen: Seen, now: Ticks) -> Option<()> {
         let original = new.original.packed();
         let hash = self.keys.hash(&original);
-        let Attempt::Done(hit) = self.try_insert(new, &original, hash, &reply.packed(), now) else {
+        let Attempt::Done(hit) =
+            self.try_insert(new, &original, hash, &reply.packed(), Seen::LIVE, now)
+        else {
             return None;
         };
         let slot = self.slots.get(super::ix_of(hit.ix))?;

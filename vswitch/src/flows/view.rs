@@ -68,6 +68,7 @@ impl FlowTable {
         flows_max: usize,
         is_wanted: impl Fn(&FlowView) -> bool,
     ) -> Vec<FlowView> {
+        self.catch_up(now);
         let now = self.ticks(now);
         let all = (0..self.slots.len()).filter_map(|ix| self.view_slot(ix, now));
         all.filter(is_wanted).take(flows_max).collect()

@@ -2,6 +2,10 @@
 //!
 //! The answers come from the Service and policy stages, so that a cache needs no logic of its own.
 
+pub mod frontends;
+pub mod verdicts;
+pub mod zones;
+
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Instant;
@@ -17,7 +21,7 @@ use crate::tables::{PortKind, Route, Tables};
 /// Number of packets from which a flow is worth caching.
 const PACKETS_MIN: u64 = 6;
 
-/// A flow between two pods.
+/// A flow in a cache.
 #[derive(Debug, Clone)]
 pub struct CachedFlow {
     /// The tuple of the client's packets before NAT.
@@ -55,6 +59,11 @@ impl Checker<'_> {
     /// Returns the flow of a packet with `tuple` if it may be cached, and whether that includes its
     /// replies. The first reply must reach the switch.
     pub fn admit(&self, tuple: &Tuple) -> Option<(CachedFlow, bool)> {
+        self.admit_any(tuple).filter(|(flow, _)| self.is_between_pods(flow))
+    }
+
+    /// Like [`Checker::admit`], also for the flows of nodes and external hosts.
+    pub fn admit_any(&self, tuple: &Tuple) -> Option<(CachedFlow, bool)> {
         let found = self.find(tuple)?;
         let original = match found.direction {
             Direction::Original => *tuple,
@@ -63,26 +72,26 @@ impl Checker<'_> {
         let hit = self.find(&original)?;
         let mut flow = CachedFlow::inherited(original, hit.to());
         let is_worthwhile = hit.is_settled() && self.flows.packets(&hit) >= PACKETS_MIN;
-        (is_worthwhile && self.is_valid(&mut flow)).then_some((flow, hit.is_established()))
+        (is_worthwhile && self.holds(&mut flow)).then_some((flow, hit.is_established()))
+    }
+
+    /// Like [`Checker::holds`], only for an established flow between two pods.
+    pub fn is_valid(&self, flow: &mut CachedFlow) -> bool {
+        self.is_between_pods(flow)
+            && self.find_cached(flow).is_some_and(|hit| hit.is_settled())
+            && self.holds(flow)
     }
 
     /// Whether the switch would still forward the flow's packets in the same way.
-    pub fn is_valid(&self, flow: &mut CachedFlow) -> bool {
+    pub fn holds(&self, flow: &mut CachedFlow) -> bool {
         let Some(hit) = self.find_cached(flow) else { return false };
-        let [client, endpoint] = flow.ends();
-        let is_pod = |address| match self.tables.route(address) {
-            Route::Port(port) => !self.is_shut(port),
-            Route::Node(_) => !self.tables.is_node(address),
-            Route::Host | Route::Router | Route::Nobody | Route::Outside => false,
-        };
         let policy = policy::Stage { tables: self.tables, flows: self.flows, now: self.ticks() };
-        let is_valid = is_pod(client)
-            && is_pod(endpoint)
-            && self.service_stage(client).keeps(&hit, &flow.original)
+        let is_valid = flow.ends().into_iter().all(|end| zones::is_end(self.tables, end))
+            && self.service_stage(flow).keeps(&hit, &flow.original)
             && (self.tables.policies().enforcement() == Enforcement::Off
                 || policy.allows(&hit, &flow.original));
         if is_valid {
-            flow.subjects = Some(self.subjects(flow));
+            flow.subjects = Some(self.subjects(flow.ends()));
         }
         is_valid
     }
@@ -92,14 +101,19 @@ impl Checker<'_> {
     /// another endpoint, if there is one, unless it `has_replies`.
     pub fn survives_absence(&self, flow: &mut CachedFlow, has_replies: bool) -> bool {
         let Some(hit) = self.find_cached(flow) else { return false };
-        let [client, _] = flow.ends();
-        let is_local = |address| matches!(self.tables.route(address), Route::Port(port) if !self.is_shut(port));
+
+        let is_local = |address| match self.tables.route(address) {
+            Route::Port(port) => !self.is_shut(port),
+            Route::Host | Route::Outside => true,
+            Route::Node(_) | Route::Router | Route::Nobody => false,
+        };
         let moves = flow.original.protocol == FlowProtocol::Udp
             && !has_replies
             && !hit.is_plain()
-            && !self.service_stage(client).keeps(&hit, &flow.original)
-            && self.service_stage(client).has_endpoint(&flow.original);
-        let (current, has_local_end) = (self.subjects(flow), flow.ends().into_iter().any(is_local));
+            && !self.service_stage(flow).keeps(&hit, &flow.original)
+            && self.service_stage(flow).has_endpoint(&flow.original);
+        let (current, has_local_end) =
+            (self.subjects(flow.ends()), flow.ends().into_iter().any(is_local));
         let before = flow.subjects.get_or_insert_with(|| current.clone());
         has_local_end
             && !moves
@@ -113,6 +127,21 @@ impl Checker<'_> {
         }
     }
 
+    /// Whether the client is another node's host, whose packets and replies pass through this host.
+    pub fn is_beside_tunnel(&self, flow: &CachedFlow) -> bool {
+        self.tables.is_other_host(flow.original.source.0)
+            && self
+                .find(&flow.translated.inverse())
+                .is_some_and(|reply| service::is_for_host(self.tables, &reply))
+    }
+
+    fn is_between_pods(&self, flow: &CachedFlow) -> bool {
+        flow.ends().into_iter().all(|end| {
+            matches!(self.tables.route(end), Route::Port(_) | Route::Node(_))
+                && !self.tables.is_node(end)
+        })
+    }
+
     fn ticks(&self) -> Ticks {
         self.flows.ticks(self.now)
     }
@@ -121,12 +150,12 @@ impl Checker<'_> {
         self.flows.find(tuple, self.ticks())
     }
 
-    /// Finds a flow, unless it was closed, has another translation or passes through the host.
+    /// Finds a flow, unless it has another translation or takes an unusual path.
     fn find_cached(&self, flow: &CachedFlow) -> Option<Hit> {
         self.find(&flow.original).filter(|hit| {
             hit.direction == Direction::Original
                 && hit.to() == flow.translated
-                && hit.is_settled()
+                && !hit.is_tunnelled()
                 && !matches!(hit.service, VIA_HOST | BESIDE_TUNNEL)
         })
     }
@@ -135,14 +164,20 @@ impl Checker<'_> {
         self.tables.gated_port(port).is_none_or(|port| port.gate.is_shut())
     }
 
-    fn service_stage(&self, client: IpAddr) -> service::Stage<'_> {
-        let client = matches!(self.tables.route(client), Route::Port(_)).then_some(PortKind::Pod);
+    fn service_stage(&self, flow: &CachedFlow) -> service::Stage<'_> {
+        let client = match self.tables.route(flow.original.source.0) {
+            Route::Port(_) => Some(PortKind::Pod),
+            Route::Host | Route::Outside => Some(PortKind::Host),
+            Route::Node(_) | Route::Router | Route::Nobody => {
+                self.is_beside_tunnel(flow).then_some(PortKind::Host)
+            }
+        };
         let Self { tables, flows, .. } = *self;
         service::Stage { tables, flows, now: self.ticks(), client, chance: 0 }
     }
 
-    fn subjects(&self, flow: &CachedFlow) -> [Option<Arc<Subject>>; 2] {
-        flow.ends().map(|address| {
+    fn subjects(&self, ends: [IpAddr; 2]) -> [Option<Arc<Subject>>; 2] {
+        ends.map(|address| {
             let is_local = matches!(self.tables.route(address), Route::Port(_));
             self.tables.policies().subject(address).filter(|_| is_local).cloned()
         })

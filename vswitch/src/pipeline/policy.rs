@@ -68,16 +68,16 @@ pub(crate) struct Packet<'p> {
 
 /// The real source and destination: before SNAT and after DNAT.
 #[derive(Debug, Clone, Copy)]
-struct Ends {
-    from: IpAddr,
-    to: IpAddr,
-    protocol: FlowProtocol,
+pub(super) struct Ends {
+    pub(super) from: IpAddr,
+    pub(super) to: IpAddr,
+    pub(super) protocol: FlowProtocol,
     /// The destination port.
-    port: u16,
+    pub(super) port: u16,
     /// Whether this node translated the packet.
-    is_translated: bool,
+    pub(super) is_translated: bool,
     /// Whether this node applies SNAT.
-    is_masqueraded: bool,
+    pub(super) is_masqueraded: bool,
 }
 
 /// The verdicts for the directions that this node enforces.
@@ -138,10 +138,18 @@ impl<'t> Stage<'t> {
         let sides = self.sides(&ends);
         let passes = sides.verdict().is_ok();
         if passes {
-            self.report(&ends, &sides, 1);
+            // A closed connection has no next packet to count.
+            if !(hit.is_over() && hit.was_admitted()) {
+                self.report(&ends, &sides, 1);
+            }
             self.flows.set_admitted(hit, self.policies().generation());
         }
         passes
+    }
+
+    /// Whether a new connection would pass. Nothing is counted.
+    pub(super) fn would_allow(&self, ends: &Ends) -> bool {
+        self.sides(ends).verdict().is_ok()
     }
 
     /// Whether the packet can only be a reply in a tracked flow, or an ICMP error for one. Later

@@ -186,7 +186,16 @@ impl<'t> Stage<'t> {
     #[inline(always)]
     fn may_be_about_flow(&self, frame: &Frame, ip: &Ip) -> bool {
         let opens = match ip.transport {
-            Transport::Tcp { .. } => flows::mark(frame, ip) & tcp::flag::SYN != 0,
+            Transport::Tcp { .. } => {
+                match flows::mark(frame, ip) & (tcp::flag::SYN | tcp::flag::FIN) {
+                    0 => false,
+                    tcp::flag::FIN => {
+                        self.flows.note_closed(ip, self.now);
+                        false
+                    }
+                    _ => true,
+                }
+            }
             Transport::Sctp { .. } => flows::mark(frame, ip) == sctp::chunk::INIT,
             Transport::Udp { .. } | Transport::Icmp { .. } | Transport::Other => false,
         };
@@ -333,13 +342,15 @@ impl<'t> Stage<'t> {
             // The address now belongs to a Service.
             self.flows.remove(&hit);
         }
-        let found = found.filter(|hit| !hit.is_plain()).and_then(|hit| {
-            if is_for_older_connection(&hit, &tuple, mark) {
-                self.track_direct(&hit, &tuple)
-            } else {
-                Some(hit)
+        let mut found = found.filter(|hit| !hit.is_plain());
+        if let Some(hit) = found.take_if(|hit| is_for_older_connection(hit, &tuple, mark)) {
+            found = self.track_direct(&hit, &tuple);
+            // Given the acknowledgment, the client repeats its request at once instead of after a
+            // second. The direct connection loses no data by that.
+            if found.is_some() && is_bare_ack(ip, mark) {
+                return Served::Translated(Translated::Packet(hit));
             }
-        });
+        }
         let found = found.filter(|hit| {
             let is_right = match hit.direction {
                 Direction::Reply => true,
@@ -352,7 +363,7 @@ impl<'t> Stage<'t> {
         });
         let hit = match found {
             Some(hit) => hit,
-            None => match self.begin(&tuple, flows::opens(tuple.protocol, mark), former) {
+            None => match self.begin(&tuple, mark, former) {
                 Ok(Some(hit)) => hit,
                 Ok(None) => return Served::Plain(None),
                 Err(rejection) => return Served::Refused(rejection),
@@ -436,15 +447,15 @@ impl<'t> Stage<'t> {
         service.is_member(pool, address, port) || (!opens && (lives_on || serves()))
     }
 
-    /// Inserts the flow for a client's first packet, or returns `None` if it needs no NAT. `opens`
-    /// is whether the packet opens a connection. `former` is the translated tuple of the flow that
-    /// it replaces.
+    /// Inserts the flow for a client's first packet, or returns `None` if it needs no NAT. `former`
+    /// is the translated tuple of the flow that it replaces.
     fn begin(
         &self,
         tuple: &Tuple,
-        opens: bool,
+        mark: u8,
         former: Option<Tuple>,
     ) -> Result<Option<Hit>, Rejection> {
+        let opens = flows::opens(tuple.protocol, mark);
         let class = self.class(tuple.source.0);
         let client = tuple.source.0;
         let may_be_first = opens || tuple.protocol == FlowProtocol::Udp;
@@ -494,6 +505,8 @@ impl<'t> Stage<'t> {
         // With the former flow's reply tuple, a stray reply is a late one of that flow. With any
         // other, it reveals a direct connection.
         let is_repeated = former == Some(Tuple { destination: endpoint, ..*tuple });
+        // A stray reset, like a request, must not take the ports of a direct connection.
+        let is_reset = tuple.protocol == FlowProtocol::Tcp && mark & tcp::flag::RST != 0;
         let new = NewFlow {
             original: *tuple,
             endpoint,
@@ -503,10 +516,13 @@ impl<'t> Stage<'t> {
             generation: self.tables.services().generation(),
             admitted: None,
         };
-        let mut hit = self.flows.insert(&new, self.now).map_err(|refused| match refused {
-            Refused::Full => drop(Reason::FlowsFull),
-            Refused::NoPort => drop(Reason::NatPorts),
-        })?;
+        let mut hit =
+            self.flows.insert_with(&new, new.opens || is_reset, self.now).map_err(|refused| {
+                match refused {
+                    Refused::Full => drop(Reason::FlowsFull),
+                    Refused::NoPort => drop(Reason::NatPorts),
+                }
+            })?;
         if self.is_tunnelled_host(client) {
             self.flows.set_tunnelled(&mut hit);
         }
@@ -650,10 +666,15 @@ fn is_for_older_connection(hit: &Hit, tuple: &Tuple, mark: u8) -> bool {
     is_tcp && is_asked && !answers && !is_masqueraded
 }
 
+fn is_bare_ack(ip: &Ip, mark: u8) -> bool {
+    let Transport::Tcp { header_len, .. } = ip.transport else { return false };
+    mark == tcp::flag::ACK && ip.transport_offset + header_len == wire::ETHERNET_LEN + ip.len
+}
+
 /// Unless it encrypts, another node's host reaches NodePorts beside the tunnel. Replies take the path
 /// of the requests, because conntrack, reverse path filters and NAT gateways need both.
 #[inline(always)]
-fn is_for_host(tables: &Tables, hit: &Hit) -> bool {
+pub(super) fn is_for_host(tables: &Tables, hit: &Hit) -> bool {
     match hit.direction {
         Direction::Original => {
             hit.service == BESIDE_TUNNEL

@@ -15,7 +15,7 @@
 
 mod replies;
 mod routing;
-mod sender;
+pub(super) mod sender;
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -84,6 +84,7 @@ impl Switch {
         out: &mut Vec<(Egress, Frame)>,
     ) {
         self.foreign.clear();
+        self.flows.catch_up(now);
         let ticks = self.flows.ticks(now);
         let mut round = Round { context, now, ticks, out };
         if !round.context.tables.observers.is_empty() {

@@ -3,6 +3,8 @@
 use std::net::IpAddr;
 use std::sync::Arc;
 
+use ipnetwork::IpNetwork;
+
 use super::index::Index;
 use super::{Action, BitSet, Peers, PolicyName, Rule, RuleSetSpec, Traffic};
 
@@ -66,6 +68,17 @@ impl RuleSet {
             Peers::Everybody => false,
             Peers::Some { selectors, .. } => !selectors.is_empty(),
         })
+    }
+
+    /// All address ranges that the rules mention.
+    pub(crate) fn ranges(&self) -> impl Iterator<Item = &IpNetwork> {
+        let rules =
+            [&self.admin, &self.namespace, &self.baseline].into_iter().flat_map(|tier| &tier.rules);
+        let blocks = rules.flat_map(|rule| match &rule.peers {
+            Peers::Everybody => &[][..],
+            Peers::Some { blocks, .. } => blocks,
+        });
+        blocks.flat_map(|block| block.except.iter().chain([&block.cidr]))
     }
 
     /// Finds the deciding match for `traffic` and a peer with this address and these selectors.

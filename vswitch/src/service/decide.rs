@@ -206,7 +206,7 @@ fn is_node_address(tables: &Tables, class: Class, address: IpAddr) -> bool {
 }
 
 /// Whether `address` is a NodePort address of this node.
-fn is_own_address(tables: &Tables, address: IpAddr) -> bool {
+pub(crate) fn is_own_address(tables: &Tables, address: IpAddr) -> bool {
     tables.node.underlay == Some(address)
         || tables.public_address == Some(address)
         || tables.services().node_addresses().contains(&address)

@@ -46,6 +46,15 @@ impl Maglev {
         }
     }
 
+    /// The member of each slot.
+    pub(super) fn places(&self) -> Vec<u16> {
+        match &self.places {
+            Places::Single => Vec::new(),
+            Places::Few(places) => places.iter().copied().map(u16::from).collect(),
+            Places::Many(places) => places.to_vec(),
+        }
+    }
+
     /// Memory used by the table, in bytes.
     pub fn size(&self) -> usize {
         match &self.places {

@@ -53,6 +53,11 @@ impl Pool {
         self.members.len()
     }
 
+    /// The Maglev table, as positions among the pool's members. It is empty if none is needed.
+    pub fn places(&self) -> Vec<u16> {
+        self.maglev.places()
+    }
+
     /// Memory used by the pool, in bytes.
     pub fn size(&self) -> usize {
         2 * self.members.len() + self.maglev.size()

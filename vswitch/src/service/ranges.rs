@@ -24,6 +24,10 @@ impl Ranges {
         Self { v4: v4.collect(), v6: v6.collect() }
     }
 
+    pub(crate) fn networks(&self) -> impl Iterator<Item = IpNetwork> {
+        crate::prefix_map::networks(self.v4.iter().copied(), self.v6.iter().copied())
+    }
+
     pub(crate) fn is_empty(&self) -> bool {
         self.v4.is_empty() && self.v6.is_empty()
     }

@@ -334,10 +334,17 @@ impl ServiceTable {
     }
 
     /// Whether Services own all ports of `address`.
-    pub(super) fn owns(&self, address: IpAddr) -> bool {
+    pub(crate) fn owns(&self, address: IpAddr) -> bool {
         self.owned.contains_key(&address)
             && (self.pool.as_ref())
                 .is_none_or(|pool| pool.contain(address) || self.ranges.contain(address))
+    }
+
+    /// The cluster IP ranges, and all other addresses that are special to this table.
+    pub(crate) fn prefixes(&self) -> impl Iterator<Item = IpNetwork> {
+        let owned = self.owned.keys().filter(|address| !self.ranges.contain(**address));
+        let singles = owned.chain(&self.answered).chain(&self.node_addresses);
+        singles.map(|address| IpNetwork::from(*address)).chain(self.ranges.networks())
     }
 
     /// The addresses of all frontends except NodePorts, with repetitions.

@@ -625,6 +625,9 @@ fn service_flow_colliding_with_direct_connection_is_remapped() {
             assert_eq!(bench.goes(from, &back(40_000, answer)).1, end(endpoint, 8080));
         }
         assert_eq!(bench.goes(FROM_A, &served(SYN)).1, end(A, 40_000));
+        // The endpoint's acknowledgment makes the client retry, and its reset misses the direct connection.
+        assert_eq!(bench.goes(from, &back(40_000, ACK)).1, end(VIP, 80));
+        assert_ne!(bench.goes(FROM_A, &served(RST)).1, end(A, 40_000));
         for _ in 0..3 {
             let translated = (Egress::Port(POD_A), end(endpoint, 8080), end(A, 40_000));
             assert_eq!(bench.goes(from, &back(40_000, ACK)), translated);

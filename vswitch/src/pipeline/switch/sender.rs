@@ -98,7 +98,12 @@ fn admit_routed(tables: &Tables, entry: &PortEntry, ip: &Ip) -> Result<(), Reaso
 /// Whether `address` is a local pod's, or in another node's subnet.
 #[cold]
 fn is_of_pods(tables: &Tables, address: IpAddr) -> bool {
-    matches!(tables.route(address), Route::Port(_) | Route::Node(_)) && !tables.is_node(address)
+    match tables.route(address) {
+        Route::Port(_) | Route::Node(_) => !tables.is_node(address),
+        // Policies may still trust the pods of a node whose daemon is down.
+        Route::Nobody => tables.is_absent(address) && !tables.is_other_host(address),
+        Route::Host | Route::Router | Route::Outside => false,
+    }
 }
 
 /// Whether the packet is from a link-local address to the switch's own, as in `ping fe80::1`.
@@ -119,7 +124,7 @@ pub(super) fn is_link_local_request(tables: &Tables, sender: Sender<'_>, ip: &Ip
 
 /// Whether the address is unroutable. An assigned address is always routable, since pods may use a
 /// link-local address of the node, such as a DNS cache at 169.254.20.10.
-pub(super) fn is_martian(tables: &Tables, address: IpAddr) -> bool {
+pub(in crate::pipeline) fn is_martian(tables: &Tables, address: IpAddr) -> bool {
     let never = match address {
         IpAddr::V4(v4) => {
             v4.octets()[0] == 0

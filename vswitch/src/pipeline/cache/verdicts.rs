@@ -1,0 +1,136 @@
+//! The policy stage's verdicts on connections that have yet to be opened.
+
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use ipnetwork::IpNetwork;
+
+use super::{Checker, has_same_rules, zones};
+use crate::flows::FlowProtocol;
+use crate::pipeline::policy::{Ends, Stage};
+use crate::policy::{Direction, Enforcement, Subject};
+use crate::tables::Route;
+
+/// A connection without its source port, which no policy looks at.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Attempt {
+    /// The source before SNAT.
+    pub client: IpAddr,
+    /// The destination after DNAT.
+    pub endpoint: (IpAddr, u16),
+    /// The protocol.
+    pub protocol: FlowProtocol,
+    /// Whether this node translates it for a pod of another node.
+    pub is_translated: bool,
+    /// Whether this node applies SNAT.
+    pub is_masqueraded: bool,
+}
+
+/// The local ends' policies when a verdict was last confirmed.
+#[derive(Debug, Clone, Default)]
+pub struct Basis(Option<[Option<Arc<Subject>>; 2]>);
+
+impl Checker<'_> {
+    /// Whether the switch would let `attempt` pass, in which case `basis` is updated. Nothing is counted.
+    pub fn would_allow(&self, attempt: &Attempt, basis: &mut Basis) -> bool {
+        let ends = [attempt.client, attempt.endpoint.0];
+        let allows = ends.into_iter().all(|end| zones::is_end(self.tables, end))
+            && self.rules_allow(attempt);
+        if allows {
+            basis.0 = Some(self.subjects(ends));
+        }
+        allows
+    }
+
+    /// Whether a verdict between a local pod and the `absent` one holds although that pod's node has no
+    /// daemon. If its labels are unknown, the verdict stays as long as the local pod's rules do.
+    pub fn still_allows(&self, attempt: &Attempt, absent: IpAddr, basis: &Basis) -> bool {
+        let ends = [attempt.client, attempt.endpoint.0];
+        let has_local_pod = ends
+            .into_iter()
+            .any(|end| matches!(self.tables.route(end), Route::Port(port) if !self.is_shut(port)));
+        // With NAT, this node may have to apply the absent pod's rules too.
+        if !has_local_pod || attempt.is_translated || attempt.is_masqueraded {
+            return false;
+        }
+        if self.tables.policies().subject(absent).is_some() {
+            return self.rules_allow(attempt);
+        }
+        basis.0.as_ref().is_some_and(|before| {
+            before
+                .iter()
+                .zip(self.subjects(ends))
+                .all(|(old, new)| has_same_rules(old.as_deref(), new.as_deref()))
+        })
+    }
+
+    fn rules_allow(&self, attempt: &Attempt) -> bool {
+        let Attempt { client: from, endpoint: (to, port), protocol, is_translated, is_masqueraded } =
+            *attempt;
+        let stage = Stage { tables: self.tables, flows: self.flows, now: self.ticks() };
+        self.tables.policies().enforcement() == Enforcement::Off
+            || stage.would_allow(&Ends { from, to, protocol, port, is_translated, is_masqueraded })
+    }
+
+    /// Returns the largest prefix around `peer` whose external addresses the rules of `pod` treat
+    /// like `peer`. It keeps the host bits.
+    pub fn scope(&self, pod: IpAddr, direction: Direction, peer: IpAddr) -> IpNetwork {
+        let policies = self.tables.policies();
+        let rules = policies.subject(pod).and_then(|subject| subject.rules(direction));
+        // A pod of another network may have an external address, and its labels then matter.
+        let is_anonymous = self.tables.route(peer) == Route::Outside
+            && !self.tables.is_own(peer)
+            && policies.subject(peer).is_none()
+            && !rules.is_some_and(|rules| rules.needs_labels());
+        let ranges = rules.into_iter().flat_map(|rules| rules.ranges());
+        is_anonymous.then(|| largest_prefix(peer, ranges)).flatten().unwrap_or_else(|| peer.into())
+    }
+
+    /// Whether `pod` accepts every client on every port.
+    pub fn is_unguarded(&self, pod: IpAddr) -> bool {
+        let policies = self.tables.policies();
+        policies.enforcement() == Enforcement::Off
+            || policies.subject(pod).is_some_and(|subject| subject.ingress.is_none())
+    }
+}
+
+/// Returns the largest prefix around `address` that is entirely inside or outside each range.
+fn largest_prefix<'r>(
+    address: IpAddr,
+    ranges: impl Iterator<Item = &'r IpNetwork>,
+) -> Option<IpNetwork> {
+    let needed = |range: &IpNetwork| {
+        let common = match (address, range.ip()) {
+            (IpAddr::V4(one), IpAddr::V4(other)) => {
+                (one.to_bits() ^ other.to_bits()).leading_zeros()
+            }
+            (IpAddr::V6(one), IpAddr::V6(other)) => {
+                (one.to_bits() ^ other.to_bits()).leading_zeros()
+            }
+            _ => return 0,
+        };
+        (common + 1).min(range.prefix().into())
+    };
+    IpNetwork::new(address, ranges.map(needed).max().unwrap_or(0).try_into().ok()?).ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_scope_ends_at_the_nearest_boundary() {
+        let ranges = ["10.0.0.0/8", "10.1.0.0/16", "fd00::/64"].map(|range| range.parse().unwrap());
+        for expected in [
+            "192.0.2.1/1",
+            "11.0.0.1/8",
+            "10.200.0.1/9",
+            "10.0.0.1/16",
+            "10.1.2.3/16",
+            "fd00::1/64",
+        ] {
+            let expected: IpNetwork = expected.parse().unwrap();
+            assert_eq!(largest_prefix(expected.ip(), ranges.iter()), Some(expected));
+        }
+    }
+}
