@@ -454,6 +454,7 @@ impl Control {
         is_new: bool,
         allocation: &Allocation,
     ) -> Result<Vec<(IpNetwork, IpAddr)>, AttachError> {
+        self.host.prepare_for(allocation.addresses());
         let done = self
             .plug(allocation)
             .and_then(|()| LocalPods::configure(&self.cx, &self.node, &self.cluster, allocation));

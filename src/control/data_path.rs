@@ -82,19 +82,24 @@ impl DataPath<'_> {
     /// Returns the software version to advertise, which includes this node's data path.
     pub(crate) fn software(&self) -> String {
         match self.cx.fast_path {
-            Some(_) => fast_path_software(self.cx.config.routing.direct),
-            None => userspace_software(self.cx.config.encryption.mode),
+            // To its peers, a node that encrypts has no fast path.
+            Some(_) if self.node.links().is_none() => {
+                fast_path_software(self.cx.config.routing.direct)
+            }
+            Some(_) | None => userspace_software(self.cx.config.encryption.mode),
         }
     }
 
     /// Passes tables on to the kernel.
     pub(super) fn publish_to_kernel(&mut self, tables: Arc<Tables>) {
         let links = self.cx.fast_path.is_some().then(|| {
-            links(
-                self.cx,
-                self.node,
-                self.observers.without_observed(&tables, self.pods.fast_veths()),
-            )
+            let is_observed = |port| self.observers.needs_in_switch(&tables, port);
+            let mut veths = self.pods.fast_veths();
+            veths.retain(|port, _| !is_observed(*port));
+            Links {
+                is_host_observed: is_observed(PortIx::HOST),
+                ..links(self.cx, self.node, veths)
+            }
         });
         if let Some((fast_path, links)) = self.cx.fast_path.as_mut().zip(links) {
             let published = fast_path.publish(tables, links);
@@ -115,6 +120,7 @@ impl DataPath<'_> {
             if may_differ && let Some(drift) = fast_path.repair_tunnel()? {
                 diagnostics.repaired(Repaired::FastPath, &drift, Instant::now());
             }
+            self.cx.dirty.tables |= may_differ && fast_path.open_host(&tables)?;
             self.cx.dirty.tables |= ticked?;
             diagnostics.set_problem(Subject::DirectRouting, fast_path.direct_problem(&tables));
             let mut lines = REJECTED_LINES_MAX;
@@ -142,6 +148,7 @@ fn links(cx: &Context, node: &NodeState, veths: BTreeMap<PortIx, u32>) -> Links 
     };
     Links {
         veths,
+        is_host_observed: false,
         fast_peers: peers_with(|peer| peer.has_fast_path),
         direct_peers: &peers_with(|peer| peer.routes_directly) - &blocked_peers,
         blocked_peers,

@@ -279,6 +279,11 @@ impl HostNetwork {
         }
     }
 
+    /// Completes [`HostNetwork::forget`] for addresses that a pod is about to use.
+    pub(super) fn prepare_for(&mut self, addresses: impl Iterator<Item = IpAddr>) {
+        self.conntrack.remove(Stale { assigned: addresses.collect(), ..Stale::default() });
+    }
+
     fn update_desired(&mut self, cx: &mut Context, node: &NodeState, cluster: &ClusterView) {
         let service_ranges = cluster.service_tables().ranges();
         let overlay = &cx.config.overlay;
@@ -324,6 +329,7 @@ impl HostNetwork {
                 service_ranges: service_ranges.to_vec(),
                 dns: dns.clone(),
                 gateways: gateways.clone(),
+                has_fast_path: cx.fast_path.is_some(),
                 detour: self.detour.clone(),
                 nat: self.nat,
                 routable: self.routable.clone(),

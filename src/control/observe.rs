@@ -116,19 +116,14 @@ impl Observers {
         captures.chain(self.watches.values().map(|watch| &watch.observer)).cloned().collect()
     }
 
-    /// Removes the pods whose packets may be captured, so that the kernel passes them to the switch.
-    pub(super) fn without_observed(
-        &self,
-        tables: &Tables,
-        mut veths: BTreeMap<PortIx, u32>,
-    ) -> BTreeMap<PortIx, u32> {
+    /// Whether a capture may want packets of `port`, which the fast path must then leave to the switch.
+    pub(super) fn needs_in_switch(&self, tables: &Tables, port: PortIx) -> bool {
         // The kernel passes every packet that would be dropped to the switch anyway.
-        for observer in self.running().iter().filter(|observer| !observer.filter().is_dropped) {
+        self.running().iter().filter(|observer| !observer.filter().is_dropped).any(|observer| {
             let routes = Vec::from_iter(observer.filter().pod.iter().map(|ip| tables.route(*ip)));
             let is_local = routes.iter().any(|route| matches!(route, Route::Port(_)));
-            veths.retain(|port, _| is_local && !routes.contains(&Route::Port(*port)));
-        }
-        veths
+            !is_local || routes.contains(&Route::Port(port))
+        })
     }
 }
 

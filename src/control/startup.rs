@@ -129,6 +129,13 @@ impl Control {
             Ok(flows) => tracing::info!(flows, "flows restored"),
             Err(error) => tracing::info!("cannot restore the previous daemon's flows: {error}"),
         }
+        if let Some(Err(error)) =
+            self.cx.fast_path.as_ref().map(|fast_path| fast_path.resume_flows(self.engine.flows()))
+        {
+            tracing::warn!(
+                "the previous daemon's flows pass the switch until they are cached again: {error:#}"
+            );
+        }
     }
 
     /// Frees expired flows. Call this about once a second.

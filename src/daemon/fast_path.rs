@@ -2,7 +2,7 @@
 
 use anyhow::{Context as _, Result, ensure};
 use cni::rpc::{Client, ClientError};
-use conf::{EncryptionMode, FastPathMode, Settings};
+use conf::{FastPathMode, Settings};
 
 use crate::api::fast_path::{FastPathStatus, PATH};
 use crate::fast_path::Loaded;
@@ -25,16 +25,12 @@ pub(super) async fn prepare(settings: &Settings) -> Result<Option<Result<Loaded>
 }
 
 async fn load(settings: &Settings) -> Result<Loaded> {
-    ensure!(
-        settings.encryption.mode == EncryptionMode::Off,
-        "the fast path does not support encryption"
-    );
     let running = Client::new(settings.paths.socket()).get::<FastPathStatus>(PATH).await;
     ensure!(
         !matches!(running, Err(ClientError::Refused { status: 404, .. })),
         "the previous daemon is of release 0.1.0, which could not resume after this one if the \
          kernel held the tunnel's port. Restart weftd once that daemon is gone"
     );
-    let ports_max = settings.switch.ports_max;
-    run_blocking(move || Loaded::new(ports_max)).await?
+    let settings = settings.clone();
+    run_blocking(move || crate::fast_path::load(&settings)).await?
 }

@@ -4,21 +4,30 @@
 #![allow(unsafe_code)]
 
 use std::net::{IpAddr, Ipv6Addr};
+use std::time::Duration;
 
 use aya::maps::lpm_trie::Key;
 use ipnetwork::IpNetwork;
+use rustix::time::{ClockId, clock_gettime};
 use vswitch::flows::{FlowProtocol, Tuple};
+use vswitch::pipeline::cache::frontends::NodePorts;
 use vswitch::wire::{tcp, udp};
-use zerocopy::{FromBytes, IntoBytes};
+use zerocopy::{FromBytes, Immutable, IntoBytes};
 
 pub(super) const MARK_WORDS: usize = 1 << 17;
 pub(super) const PEERS_MAX: usize = 8192;
 /// Capacity of the flow map, in directions.
 pub(super) const FLOWS_MAX: usize = 65_536;
 
+pub(super) const CONNECTIONS_MAX: usize = FLOWS_MAX / 2;
+pub(super) const OWNERS: usize = 4096;
+pub(super) const CLOSED_WORDS: usize = 1 << 16;
+pub(super) const CHUNK_LEN: usize = 432;
+pub(super) const HIGH_BYTES: u64 = 1024;
+
 macro_rules! layouts {
     ($($name:ident { $($field:ident: $kind:ty),+ $(,)? })+) => {$(
-        #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, FromBytes, IntoBytes)]
+        #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash, FromBytes, IntoBytes, Immutable)]
         #[repr(C)]
         pub(super) struct $name { $(pub(super) $field: $kind),+ }
 
@@ -37,13 +46,26 @@ layouts! {
     Limits { bypass_until: u64, accept_until: u64, bound_index: u32, pad: u32 }
     Route {
         underlay: Address, veth: u32, mac: [u8; 6], mtu: u16, index: u16, port: [u8; 2],
-        kind: u8, flags: u8, pad: [u8; 2],
+        kind: u8, flags: u8, traits: u8, client: u8,
     }
     FlowKey { source: Address, destination: Address, ports: [[u8; 2]; 2], protocol: u32 }
     Flow { to: FlowKey, slot: u32 }
     Traffic { packets: u64, bytes: u64 }
     PortTraffic { received: Traffic, delivered: Traffic }
     Notice { address: Address, statistic: u32 }
+    Host {
+        route: Route, snat: [Address; 2], dns_peers: [Address; 8], guarded_ports: [[u8; 2]; 3],
+        dns_port: [u8; 2], requires_encryption: u32,
+    }
+    Connection {
+        state: u64, original: FlowKey, translated: FlowKey, service: u64, last_packet: u32, owner: u32,
+    }
+    FrontendKey { address: Address, port: [u8; 2], protocol: u8, node_ports: u8 }
+    Pool { id: u64, members: u32, places: u32 }
+    Frontend { service: u64, pools: [Pool; 2], answers: [u8; 5], selection: u8, pad: [u8; 2] }
+    PoolKey { id: u64, index: u64 }
+    Endpoint { address: Address, port: [u8; 2], pad: [u8; 2] }
+    Question { subject: Address, port: [u8; 2], protocol: u8, form: u8, peer: Address }
 }
 
 pub(super) mod kind {
@@ -51,6 +73,47 @@ pub(super) mod kind {
     pub(in crate::fast_path) const POD: u8 = 2;
     pub(in crate::fast_path) const PEER: u8 = 3;
     pub(in crate::fast_path) const NODE: u8 = 4;
+    pub(in crate::fast_path) const HOST: u8 = 5;
+    pub(in crate::fast_path) const OUTSIDE: u8 = 6;
+    pub(in crate::fast_path) const RESERVED: u8 = 7;
+}
+
+pub(super) mod traits {
+    pub(in crate::fast_path) const KNOWN: u8 = 1;
+    pub(in crate::fast_path) const OWN_NODE: u8 = 2;
+    pub(in crate::fast_path) const IS_NODE: u8 = 4;
+    pub(in crate::fast_path) const NEEDS_SNAT: u8 = 8;
+    pub(in crate::fast_path) const ABSENT: u8 = 16;
+    pub(in crate::fast_path) const IS_DNS: u8 = 32;
+    pub(in crate::fast_path) const OWN_NODE_PORTS: u8 = 64;
+    pub(in crate::fast_path) const PEER_NODE_PORTS: u8 = 128;
+}
+
+pub(super) mod state {
+    pub(in crate::fast_path) const LIVE: u64 = 1;
+    pub(in crate::fast_path) const PAUSED: u64 = 512;
+    pub(in crate::fast_path) const BESIDE_TUNNEL: u64 = 1024;
+}
+
+pub(super) mod answer {
+    pub(in crate::fast_path) const ASK_SWITCH: u8 = 0;
+    pub(in crate::fast_path) const NO_SERVICE: u8 = 1;
+    pub(in crate::fast_path) const CLUSTER_POOL: u8 = 2;
+    pub(in crate::fast_path) const LOCAL_POOL: u8 = 3;
+}
+
+pub(super) mod selection {
+    pub(in crate::fast_path) const BY_CONNECTION: u8 = 0;
+    pub(in crate::fast_path) const BY_CLIENT: u8 = 1;
+    pub(in crate::fast_path) const APPROXIMATE: u8 = 2;
+}
+
+pub(super) mod form {
+    pub(in crate::fast_path) const FROM_OUTSIDE: u8 = 1;
+    pub(in crate::fast_path) const TO_OUTSIDE: u8 = 2;
+    pub(in crate::fast_path) const MASQUERADED: u8 = 4;
+    pub(in crate::fast_path) const TRANSLATED_FOR_PEER: u8 = 8;
+    pub(in crate::fast_path) const UNGUARDED: u8 = 16;
 }
 
 pub(super) mod flag {
@@ -100,6 +163,19 @@ impl Finding {
         ];
         Some((ip(notice.address), *all.get(notice.statistic as usize)?))
     }
+}
+
+pub(super) fn node_ports(group: NodePorts) -> u8 {
+    match group {
+        NodePorts::Own => traits::OWN_NODE_PORTS,
+        NodePorts::Peer => traits::PEER_NODE_PORTS,
+    }
+}
+
+/// Returns what the programs' clock will show after `time`.
+pub(super) fn clock_after(time: Duration) -> u64 {
+    let now = Duration::try_from(clock_gettime(ClockId::Monotonic)).unwrap_or_default();
+    (now + time).as_nanos().try_into().unwrap_or(u64::MAX)
 }
 
 pub(super) fn address(ip: IpAddr) -> Address {

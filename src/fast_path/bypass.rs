@@ -5,9 +5,8 @@ use std::time::{Duration, Instant};
 use anyhow::Result;
 use conf::Bypass;
 use ipnetwork::IpNetwork;
-use rustix::time::{ClockId, clock_gettime};
 
-use super::abi::Limits;
+use super::abi::{Limits, clock_after};
 use super::devices::Devices;
 use crate::host::bypass::HostRules;
 use crate::host::ipsec::IpsecPolicies;
@@ -98,12 +97,10 @@ impl BypassCheck {
 
     /// Sets until when a decision made now holds, in the programs' clock.
     pub(super) fn set_deadlines(&self, limits: &mut Limits, may_bypass: bool) {
-        let now = Duration::try_from(clock_gettime(ClockId::Monotonic)).unwrap_or_default();
-        let after = |time: Duration| (now + time).as_nanos().try_into().unwrap_or(u64::MAX);
         (limits.bypass_until, limits.accept_until) = match (may_bypass, self.setting) {
-            (false, _) => (0, limits.accept_until.min(after(DRAIN_TIME))),
+            (false, _) => (0, limits.accept_until.min(clock_after(DRAIN_TIME))),
             (true, Bypass::Always) => (u64::MAX, u64::MAX),
-            (true, _) => (after(LEASE), after(LEASE + DRAIN_TIME)),
+            (true, _) => (clock_after(LEASE), clock_after(LEASE + DRAIN_TIME)),
         };
     }
 }

@@ -1,6 +1,7 @@
 //! The fast path's interfaces and tc filters on the host.
 
 use std::collections::BTreeMap;
+use std::net::IpAddr;
 use std::path::Path;
 
 use anyhow::{Context as _, Result, anyhow, ensure};
@@ -8,6 +9,7 @@ use aws_lc_rs::digest::{SHA256, digest};
 use aya::programs::LinkOrder;
 use cni::link::{Difference, Link, LinkError, Netlink, Pair, is_host_off, keep_host_off};
 use conf::NodeConfig;
+use vswitch::mac::Mac;
 
 use super::programs::{Hook, Programs};
 use super::tcx::{self, TcxLink};
@@ -45,6 +47,8 @@ pub(super) struct Devices {
     stem: String,
     vxlan: String,
     pub(super) tap: String,
+    /// The host's interface. A secondary network has none.
+    host: Option<String>,
     /// The devices on which the program must run first, by index.
     own: BTreeMap<u32, OwnDevice>,
     /// The program of the underlay interface, unless that is a filter.
@@ -71,6 +75,7 @@ impl Devices {
             stem: format!("weftX{id}"),
             vxlan: format!("weftX{id}{port:04x}"),
             tap: format!("weftU{id}"),
+            host: (!config.secondary).then(|| config.host.interface.clone()),
             own: BTreeMap::new(),
             underlay_link: None,
         })
@@ -86,6 +91,53 @@ impl Devices {
         }
         let vxlan = self.vxlan_index()?;
         Ok(self.netlink.attached_program(vxlan, self.filter)?)
+    }
+
+    /// Returns the same ID without changing anything.
+    pub(super) fn predecessor(&mut self) -> Result<Option<u32>> {
+        let Some(vxlan) = self.netlink.find_link(&self.vxlan)? else { return Ok(None) };
+        Ok(self.netlink.attached_program(vxlan.index, self.filter)?)
+    }
+
+    /// Leaves the tunnel's port to the switch. A vxlan device that is down holds the maps for the next daemon.
+    pub(super) fn close_tunnel(&mut self, programs: &Programs) -> Result<()> {
+        self.detach_from_underlays(None)?;
+        for name in [&self.vxlan, &self.tap] {
+            if let Some(link) = self.netlink.find_link(name)?.filter(|link| link.is_up) {
+                self.netlink.delete_link(link.index)?;
+            }
+        }
+        let vxlan = self.vxlan_index()?;
+        self.attach(programs, vxlan, Hook::Vxlan)
+    }
+
+    /// Attaches the program of the host's interface, and returns its index if it exists. The `routers` get
+    /// permanent neighbor entries, because nothing answers for them without the daemon.
+    pub(super) fn open_host(
+        &mut self,
+        programs: &Programs,
+        routers: impl Iterator<Item = IpAddr>,
+    ) -> Result<Option<u32>> {
+        let Some(Link { index, is_up, .. }) = self.find_host()? else { return Ok(None) };
+        let hook = Hook::Host;
+        if self.netlink.attached_egress_program(index, self.filter)? != Some(programs.id(hook)) {
+            self.netlink.attach_egress_program(
+                index,
+                self.filter,
+                hook.name(),
+                programs.fd(hook)?,
+            )?;
+        }
+        if is_up {
+            for router in routers {
+                self.netlink.pin_neighbor(index, router, Mac::ROUTER.0)?;
+            }
+        }
+        Ok(Some(index))
+    }
+
+    fn find_host(&mut self) -> Result<Option<Link>, LinkError> {
+        self.host.as_ref().map_or(Ok(None), |name| self.netlink.find_link(name))
     }
 
     /// Takes the steps that a host may refuse, so that the daemon can still choose userspace. The
@@ -373,6 +425,9 @@ pub(crate) fn remove(config: &NodeConfig, pairs: impl IntoIterator<Item = Pair>)
         if let Some(link) = devices.netlink.find_link(&name)? {
             devices.netlink.detach_program(link.index, devices.filter)?;
         }
+    }
+    if let Some(host) = devices.find_host()? {
+        devices.netlink.detach_egress_program(host.index, devices.filter)?;
     }
     let mut links = devices.netlink.links()?;
     links.retain(|link| link.name.starts_with(&devices.stem) || link.name == devices.tap);

@@ -4,18 +4,19 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use anyhow::{Context as _, Result};
-use aya::maps::{MapData, RingBuf};
 use aya::programs::{TestRun as _, TestRunOptions};
 use vswitch::flows::FlowTable;
 use vswitch::port::PortIx;
 use vswitch::tables::Tables;
 
 use super::abi::{self, Config, Limits};
-use super::cache_thread::read_requests;
-use super::flows::{FlowCache, View};
-use super::marks::Marks;
+use super::cache::{Cache, Update};
+use super::host_routes;
+use super::observer::Observer;
 use super::programs::{Hook, Loaded, Maps, Programs};
 use super::routes::{Links, Paths, Routes};
+use super::shared::Answers;
+use crate::host::source_validation::VALIDATED;
 
 /// The interface index of a test run: that of the loopback device.
 const LOOPBACK: u32 = 1;
@@ -25,10 +26,9 @@ pub struct DryRun {
     programs: Programs,
     maps: Maps,
     routes: Routes,
-    cache: FlowCache,
-    requests: RingBuf<MapData>,
-    marks: Arc<Marks>,
-    view: Option<View>,
+    cache: Cache,
+    observer: Arc<Observer>,
+    flows: Arc<FlowTable>,
 }
 
 impl std::fmt::Debug for DryRun {
@@ -43,18 +43,9 @@ impl DryRun {
     /// # Errors
     /// Fails if the kernel or the privileges do not allow it.
     pub fn new(flows: &Arc<FlowTable>) -> Result<Self> {
-        let Loaded { programs, maps, state, requests } = Loaded::new(64)?;
-        flows.set_observer(Arc::clone(&state.marks) as _);
-        let cache = FlowCache::new(state.flows, state.usage, Arc::clone(flows));
-        Ok(Self {
-            programs,
-            maps,
-            routes: Routes::new(state.routes),
-            cache,
-            requests,
-            marks: state.marks,
-            view: None,
-        })
+        let Loaded { programs, maps, routes, cache, observer, .. } = Loaded::new(64, None)?;
+        flows.set_observer(Arc::clone(&observer) as _);
+        Ok(Self { programs, maps, routes, cache, observer, flows: Arc::clone(flows) })
     }
 
     /// Applies tables for VNI 1. The pod at `sender` is the ingress of [`DryRun::receive_from_pod`].
@@ -68,10 +59,15 @@ impl DryRun {
             vtep: tables.node.vtep_mac.0,
             port: tables.node.vxlan_port.to_be_bytes(),
             may_bypass: 1,
+            vxlan_index: LOOPBACK,
             ..Config::default()
         };
         self.maps.config.set(0, config, 0)?;
-        self.maps.limits.set(0, Limits { bypass_until: u64::MAX, ..Limits::default() }, 0)?;
+        self.maps.limits.set(
+            0,
+            Limits { bypass_until: u64::MAX, accept_until: u64::MAX, ..Limits::default() },
+            0,
+        )?;
         self.maps.partners.insert(LOOPBACK, LOOPBACK, 0)?;
         let pods = tables.ports().map(|(ix, _)| ix).filter(|ix| *ix != PortIx::HOST);
         let veths = pods.map(|ix| (ix, LOOPBACK + u32::from(ix != sender))).collect();
@@ -81,13 +77,13 @@ impl DryRun {
             &Paths::default(),
             now,
         )?;
-        let view = self.view.insert(View {
-            tables,
-            pods: self.routes.pods(),
-            absent: Vec::new(),
-            returned: Vec::new(),
-        });
-        self.cache.check(view, now)
+        let host = tables.port(PortIx::HOST).map(|_| LOOPBACK);
+        self.maps.host.set(0, host_routes::settings(&tables, host, Vec::new()), 0)?;
+        let view = self.routes.view(tables, host.is_some(), &Paths::default());
+        let [frontends, verdicts] = [Answers::Frontends, Answers::Verdicts]
+            .map(|answers| self.cache.shared.wanted(answers, true));
+        self.cache.set(Update { view, frontends, verdicts }, &self.flows, now);
+        self.cache.check(&self.flows, now)
     }
 
     /// Serves the programs' requests for flows, and returns the number of cached flows.
@@ -95,15 +91,13 @@ impl DryRun {
     /// # Errors
     /// Fails if a map cannot be written.
     pub fn serve_requests(&mut self, now: Instant) -> Result<usize> {
-        let view = self.view.as_ref().context("no tables were published")?;
-        if self.marks.has_removal() {
-            self.marks.clear_removal();
-            self.cache.check(view, now)?;
+        self.cache.current.as_ref().context("no tables were published")?;
+        self.cache.shared.beat();
+        if self.observer.has_removal() {
+            self.cache.check(&self.flows, now)?;
         }
-        read_requests(&mut self.requests)
-            .iter()
-            .try_for_each(|tuple| self.cache.request(view, tuple, now))?;
-        Ok(self.cache.len())
+        self.cache.serve_requests(&self.flows, now)?;
+        Ok(self.cache.connections.len())
     }
 
     /// Returns a pod's frame as the program leaves it. An unchanged frame goes to the switch.
@@ -122,9 +116,20 @@ impl DryRun {
         self.run(Hook::Underlay, frame)
     }
 
+    /// The same for a frame of the host.
+    ///
+    /// # Errors
+    /// Fails if the kernel rejects the frame.
+    pub fn receive_from_host(&self, frame: &[u8]) -> Result<Vec<u8>> {
+        self.run(Hook::Host, frame)
+    }
+
     fn run(&self, hook: Hook, frame: &[u8]) -> Result<Vec<u8>> {
         let mut out = vec![0; frame.len() + 128];
+        // `struct __sk_buff` up to its priority.
+        let context = [&[0; 32][..], &VALIDATED.to_ne_bytes()].concat();
         let options = TestRunOptions {
+            ctx_in: Some(&context),
             data_in: Some(frame),
             data_out: Some(&mut out),
             ..TestRunOptions::new()

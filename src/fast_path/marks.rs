@@ -1,4 +1,4 @@
-//! A filter of the connections that the switch translates.
+//! A filter of the connections that the switch translates and the kernel does not have.
 //!
 //! The replies of a Service look like ordinary traffic between pods, but need reverse NAT. The
 //! workers therefore set a bit for each translated flow before they forward its first packet. A
@@ -9,13 +9,11 @@
 //! flow always has a bit, and a stale bit lasts for at most two sweeps.
 
 use std::net::IpAddr;
-use std::os::fd::{AsFd as _, BorrowedFd, OwnedFd};
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::Ordering;
 
 use anyhow::Result;
 use aya::maps::MapData;
-use rustix::event::{EventfdFlags, eventfd};
-use vswitch::flows::{FlowTable, NatObserver, Tuple};
+use vswitch::flows::{FlowTable, Tuple};
 
 use super::abi::{FlowKey, MARK_WORDS};
 use super::mapped::Mapped;
@@ -25,30 +23,11 @@ const GOLDEN: u64 = 0x9e37_79b9_7f4a_7c15;
 #[derive(Debug)]
 pub(super) struct Marks {
     words: Mapped,
-    /// Whether the switch has removed a flow, which may be cached.
-    has_removal: AtomicBool,
-    /// Wakes the cache thread.
-    wake: OwnedFd,
 }
 
 impl Marks {
     pub(super) fn new(map: &MapData) -> Result<Self> {
-        let wake = eventfd(0, EventfdFlags::CLOEXEC | EventfdFlags::NONBLOCK)?;
-        Ok(Self { words: Mapped::new(map, MARK_WORDS)?, has_removal: false.into(), wake })
-    }
-
-    /// The eventfd that the cache thread waits for.
-    pub(super) fn wake(&self) -> BorrowedFd<'_> {
-        self.wake.as_fd()
-    }
-
-    pub(super) fn has_removal(&self) -> bool {
-        self.has_removal.load(Ordering::SeqCst)
-    }
-
-    /// Call this before checking all cached flows.
-    pub(super) fn clear_removal(&self) {
-        self.has_removal.store(false, Ordering::SeqCst);
+        Ok(Self { words: Mapped::new(map, MARK_WORDS)? })
     }
 
     /// Adds the marks of a previous daemon.
@@ -66,27 +45,17 @@ impl Marks {
         }
         flows.report_translated();
     }
-}
 
-impl NatObserver for Marks {
-    fn note(&self, tuple: &Tuple) {
-        let Some(key) = FlowKey::of(tuple) else { return };
-        let hash = hash(tuple, key.protocol);
-        if let Some(word) = usize::try_from(hash >> 5).ok().and_then(|ix| self.words.get(ix)) {
-            word.fetch_or(0x1_0000_0001 << (hash & 31), Ordering::SeqCst);
-        }
-    }
-
-    fn note_removal(&self) {
-        if !self.has_removal.swap(true, Ordering::SeqCst) {
-            // This fails only if the counter is full, in which case the thread is awake.
-            _ = rustix::io::write(&self.wake, &1_u64.to_ne_bytes());
+    pub(super) fn note(&self, tuple: &Tuple) {
+        if let Some(hash) = hash(tuple) {
+            self.words[hash >> 5].fetch_or(0x1_0000_0001 << (hash & 31), Ordering::SeqCst);
         }
     }
 }
 
-/// Must equal `hash_tuple` in `bpf/programs.c`.
-fn hash(tuple: &Tuple, protocol: u32) -> u64 {
+/// Must equal `hash_tuple` in `bpf/lookups.h`. The programs track only TCP and UDP.
+pub(super) fn hash(tuple: &Tuple) -> Option<usize> {
+    let protocol = FlowKey::of(tuple)?.protocol;
     let end = |(ip, port): (IpAddr, u16)| {
         let address = super::abi::address(ip);
         let words = address.as_chunks().0.iter().copied().map(u32::from_be_bytes);
@@ -95,5 +64,5 @@ fn hash(tuple: &Tuple, protocol: u32) -> u64 {
         hash ^ hash >> 29
     };
     let ends = end(tuple.source).wrapping_add(end(tuple.destination));
-    ends.wrapping_add(protocol.into()).wrapping_mul(GOLDEN) >> 42
+    (ends.wrapping_add(protocol.into()).wrapping_mul(GOLDEN) >> 42).try_into().ok()
 }

@@ -7,24 +7,36 @@
 //!                  TAP ◄──► switch ◄── TAP ◄─ weft_vxlan ◄─ vxlan device ◄─ weft_underlay
 //! ```
 //!
-//! The programs contain no policy or Service logic. They read a route map that mirrors the switch's
-//! tables ([`routes`]) and a map of flows that the switch has admitted ([`flows`]). Programs, maps
-//! and devices outlive the daemon, whose successor copies the maps and replaces the programs.
+//! `weft_host` does for the host's interface what `weft_pod` does for a pod.
+//!
+//! The programs evaluate no policy and no Service. They read the switch's [`routes`], [`frontends`] and
+//! [`verdicts`], and open [`connections`] from them, which the switch then adopts. Programs, maps and
+//! devices outlive the daemon, whose successor takes over the maps and replaces the programs.
 
 mod abi;
 mod bypass;
+mod cache;
 mod cache_thread;
+mod connections;
 mod counters;
 mod devices;
 mod direct;
 mod dry_run;
 mod flows;
+mod frontends;
+mod host_routes;
 mod mapped;
 mod marks;
+mod observer;
+mod pools;
+mod predecessor;
 mod probes;
 mod programs;
 mod routes;
+mod shared;
 mod tcx;
+mod verdicts;
+mod view;
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -35,31 +47,34 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
 use cni::link::{Difference, LinkError, Pair};
-use conf::{Bypass, Settings};
+use conf::{Bypass, EncryptionMode, Settings};
 use overlay::decap::RejectedDatagram;
 use overlay::path::activity::Activity;
 use overlay::underlay::Underlay;
 use vswitch::counters::{PortTotals, Totals};
 use vswitch::device::tap::Tap;
-use vswitch::flows::FlowTable;
+use vswitch::flows::{FlowTable, Tuple};
 use vswitch::mac::Mac;
 use vswitch::offload::LongFrames;
+use vswitch::pipeline::cache::zones;
 use vswitch::port::{NodeIx, PortIx, Source, Uplink};
-use vswitch::tables::{Peer, Tables};
+use vswitch::tables::{Peer, ROUTER_V4, ROUTER_V6, Tables};
 
 use self::abi::{Config, Finding, Limits, Statistic};
 use self::bypass::{BypassCheck, UnderlayDevice};
+use self::cache::Update;
 use self::cache_thread::CacheThread;
 use self::devices::{Attachment, Devices};
 pub(crate) use self::devices::{Wiring, remove};
 use self::direct::{DirectNodes, DirectUplink};
 pub use self::dry_run::DryRun;
-use self::flows::{FlowCache, View};
+use self::predecessor::Predecessor;
 use self::probes::{DirectProber, Findings, TunnelForm, TunnelProber};
 pub(crate) use self::programs::Loaded;
-use self::programs::{Maps, Programs, State, drain};
+use self::programs::{Hook, Maps, Programs, drain};
 pub(crate) use self::routes::Links;
 use self::routes::{Paths, Routes};
+use self::shared::{Answers, Shared};
 use crate::api::fast_path::FastPathStatus;
 
 /// The port index of the tunnel's TAP. It is above any real port's, so it has no counters.
@@ -79,6 +94,13 @@ pub(crate) struct FastPath {
     devices: Devices,
     routes: Routes,
     cache: CacheThread,
+    shared: Arc<Shared>,
+    /// The generation of the Services that were last published.
+    services: u64,
+    /// The host's interface, once it has the program.
+    host_index: Option<u32>,
+    requires_encryption: bool,
+    inherited_flows: Vec<Tuple>,
     config: Config,
     limits: Limits,
     /// The tunnel's TAP and the underlay interface, once the tunnel is open.
@@ -103,8 +125,13 @@ pub(crate) struct FastPath {
     lost: u64,
 }
 
+/// Loads the programs for a network without attaching them.
+pub(crate) fn load(settings: &Settings) -> Result<Loaded> {
+    Loaded::new(settings.switch.ports_max, Devices::new(settings)?.predecessor()?)
+}
+
 impl FastPath {
-    /// Copies the state of the programs that are attached, if any. They keep running until the
+    /// Takes over the state of the programs that are attached, if any. They keep running until the
     /// tunnel and the pods are opened.
     pub(crate) fn start(
         loaded: Loaded,
@@ -112,16 +139,24 @@ impl FastPath {
         vtep: Mac,
         flows: &Arc<FlowTable>,
     ) -> Result<Self> {
-        let Loaded { programs, maps, state, requests } = loaded;
-        let mut devices = Devices::new(settings)?;
-        let mut routes = Routes::new(state.routes);
-        let mut cache = FlowCache::new(state.flows, state.usage, Arc::clone(flows));
-        if let Some(id) = devices.create()? {
-            let inherited = State::of_program(id).and_then(|previous| {
+        let Loaded { programs, mut maps, mut routes, cache, observer, shares_maps } = loaded;
+        let (mut devices, mut inherited_flows) = (Devices::new(settings)?, Vec::new());
+        let is_encrypted = settings.encryption.mode != EncryptionMode::Off;
+        if is_encrypted {
+            // The previous daemon's routes may lack the addresses that must now be encrypted.
+            maps.host.set(0, abi::Host::default(), 0)?;
+        }
+        let predecessor = devices.create()?;
+        if shares_maps {
+            routes.inherit(None, Instant::now())?;
+            observer.connections.inherit(flows, Instant::now());
+        } else if let Some(id) = predecessor {
+            let inherited = Predecessor::open(id).and_then(|previous| {
                 // Routes without marks would forward the replies of Services without NAT.
-                state.marks.inherit(&previous.marks);
-                routes.inherit(&previous.routes, Instant::now())?;
-                cache.inherit(&previous.flows, &previous.usage, Instant::now())
+                observer.marks.inherit(&previous.marks()?);
+                routes.inherit(Some(&previous.routes()?), Instant::now())?;
+                inherited_flows = previous.flows()?;
+                Ok(())
             });
             if let Err(error) = inherited {
                 tracing::warn!(
@@ -131,11 +166,11 @@ impl FastPath {
         } else {
             devices.try_out(&programs)?;
         }
+        if is_encrypted {
+            devices.close_tunnel(&programs)?;
+        }
         let bypass = BypassCheck::new(settings.fast_path.bypass)?;
-        ensure!(
-            flows.set_observer(Arc::clone(&state.marks) as _),
-            "the fast path is already running"
-        );
+        ensure!(flows.set_observer(Arc::clone(&observer) as _), "the fast path is already running");
         let config = Config {
             vni: settings.overlay.vni,
             vtep: vtep.0,
@@ -145,7 +180,12 @@ impl FastPath {
             ..Config::default()
         };
         Ok(Self {
-            cache: CacheThread::start(cache, requests, state.marks, Arc::clone(flows))?,
+            shared: Arc::clone(&cache.shared),
+            services: 0,
+            host_index: None,
+            requires_encryption: settings.encryption.mode == EncryptionMode::Require,
+            inherited_flows,
+            cache: CacheThread::start(cache, observer, Arc::clone(flows))?,
             lost: devices.lost_packets()?,
             bypass,
             programs,
@@ -161,7 +201,7 @@ impl FastPath {
             direct_prober: DirectProber::default(),
             header_prober: TunnelProber::new(TunnelForm::OwnHeader),
             device_prober: TunnelProber::new(TunnelForm::Device),
-            paths: Paths::default(),
+            paths: Paths { is_encrypted, ..Paths::default() },
             checksum_names: Vec::new(),
             userspace_names: Vec::new(),
             direct_nodes: DirectNodes::new(),
@@ -297,8 +337,14 @@ impl FastPath {
         Ok(!self.devices.has_link(&pair.veth)?)
     }
 
-    /// Applies new tables. Routes are updated on return, and flows within milliseconds.
+    /// Applies new tables. They hold for new connections on return, and for others within milliseconds.
     pub(crate) fn publish(&mut self, tables: Arc<Tables>, links: Links) -> Result<()> {
+        let services = tables.services().generation();
+        let has_changed = std::mem::replace(&mut self.services, services) != services;
+        // Just after a restart, the kernel knows more endpoints than the switch.
+        let frontends =
+            self.shared.wanted(Answers::Frontends, has_changed && !tables.is_incomplete());
+        let verdicts = self.shared.wanted(Answers::Verdicts, true);
         self.paths = self.current_paths(&tables);
         let updated = self.routes.update(&tables, &links, &self.paths, Instant::now());
         self.is_stale = updated.is_err();
@@ -313,13 +359,52 @@ impl FastPath {
             self.bypass.set_direct_subnets(&links.subnets);
         }
         self.links = links;
-        self.cache.publish(View {
-            tables,
-            pods: self.routes.pods(),
-            absent: self.routes.absent(),
-            returned: self.routes.returned(),
-        })?;
-        updated
+        let opened =
+            if self.host_index.is_none() { self.open_host(&tables).map(drop) } else { Ok(()) };
+        // A missing route would leave its addresses to the default route.
+        let is_usable =
+            updated.is_ok() && zones::trusts_host(&tables) && !self.links.is_host_observed;
+        let interface = self.host_index.filter(|_| is_usable);
+        let described = self.describe_host(&tables, interface);
+        self.is_stale |= opened.is_err() || described.is_err();
+        let view = self.routes.view(tables, interface.is_some(), &self.paths);
+        self.cache.publish(Update { view, frontends, verdicts })?;
+        updated.and(opened).and(described)
+    }
+
+    fn describe_host(&mut self, tables: &Tables, interface: Option<u32>) -> Result<()> {
+        let Links { answering_peers, blocked_peers, .. } = &self.links;
+        let answers = |peer: &&Peer| {
+            answering_peers.contains(&peer.vtep_mac) && !blocked_peers.contains(&peer.vtep_mac)
+        };
+        let dns_peers =
+            tables.peers().iter().filter(answers).map(|peer| peer.underlay.ip()).collect();
+        let mut host = host_routes::settings(tables, interface, dns_peers);
+        host.requires_encryption = self.requires_encryption.into();
+        if tables.is_incomplete() && answering_peers.is_empty() {
+            host.dns_peers = self.maps.host.get(&0, 0)?.dns_peers;
+        }
+        Ok(self.maps.host.set(0, host, 0)?)
+    }
+
+    /// Sets up or repairs the host's interface. Returns whether the tables have to be published again.
+    pub(crate) fn open_host(&mut self, tables: &Tables) -> Result<bool> {
+        let v4 = tables.node.gateway_v4.map(|_| ROUTER_V4.into());
+        let routers = v4.into_iter().chain(tables.node.gateway_v6.map(|_| ROUTER_V6.into()));
+        // Without the port, an interface of that name may be another program's.
+        let index = match tables.port(PortIx::HOST) {
+            Some(_) => self.devices.open_host(&self.programs, routers)?,
+            None => None,
+        };
+        Ok(std::mem::replace(&mut self.host_index, index) != index)
+    }
+
+    /// Caches the flows that a daemon with other maps had cached. Call this once the switch has them.
+    pub(crate) fn resume_flows(&self, flows: &FlowTable) -> Result<()> {
+        let (installer, now) = (self.programs.get(Hook::Install)?, Instant::now());
+        let mut connections =
+            self.inherited_flows.iter().filter_map(|tuple| flows.connection(tuple, now));
+        connections.try_for_each(|connection| flows::install(installer, &connection, false))
     }
 
     /// Checks the host, probes the paths and passes on which peers are in use. Returns whether the
@@ -369,6 +454,7 @@ impl FastPath {
     fn current_paths(&self, tables: &Tables) -> Paths {
         let by_owner = tables.peers().iter().filter(|_| self.bypass.needs_socket);
         Paths {
+            is_encrypted: self.paths.is_encrypted,
             is_bound: self.limits.bound_index != 0,
             direct: self.direct_prober.up(),
             distrusted: self.direct_prober.distrusted(Instant::now()),

@@ -1,25 +1,31 @@
-//! Loading of the eBPF object, and access to the maps of a previous daemon.
+//! Loading of the eBPF object.
 
-use std::collections::BTreeMap;
 use std::os::fd::{AsFd as _, BorrowedFd};
 use std::sync::Arc;
 use std::{fmt, io};
 
 use anyhow::{Context as _, Result, anyhow, bail, ensure};
-use aya::maps::{Array, HashMap, LpmTrie, Map, MapData, MapInfo, PerCpuArray, RingBuf};
-use aya::programs::{SchedClassifier, loaded_programs};
+use aya::maps::{Array, HashMap, Map, MapData, PerCpuArray};
+use aya::programs::SchedClassifier;
 use aya::util::KernelVersion;
 use aya::{Ebpf, EbpfLoader, VerifierLogLevel};
 
 use super::abi::{
-    Address, Config, FLOWS_MAX, Flow, FlowKey, Limits, Notice, PEERS_MAX, PortTraffic, Route,
+    CLOSED_WORDS, CONNECTIONS_MAX, Config, FLOWS_MAX, Host, Limits, Notice, PEERS_MAX, PortTraffic,
     Traffic,
 };
+use super::cache::Cache;
+use super::connections::{CONNECTION_WORDS, Connections, USAGE_WORDS};
+use super::flows::FlowCache;
+use super::frontends::Frontends;
 use super::mapped::Mapped;
 use super::marks::Marks;
-
-/// Words per element of the usage array.
-pub(super) const USAGE_WORDS: usize = 4;
+use super::observer::Observer;
+use super::pools::Pools;
+use super::predecessor::Predecessor;
+use super::routes::Routes;
+use super::shared::Shared;
+use super::verdicts::Verdicts;
 
 /// A program of `bpf/programs.c`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -29,13 +35,31 @@ pub(super) enum Hook {
     Vxlan,
     Underlay,
     Send,
+    Host,
+    Install,
 }
 
 impl Hook {
-    const ALL: [Self; 5] = [Self::Pod, Self::Deliver, Self::Vxlan, Self::Underlay, Self::Send];
+    const ALL: [Self; 7] = [
+        Self::Pod,
+        Self::Deliver,
+        Self::Vxlan,
+        Self::Underlay,
+        Self::Send,
+        Self::Host,
+        Self::Install,
+    ];
 
     pub(super) fn name(self) -> &'static str {
-        ["weft_pod", "weft_deliver", "weft_vxlan", "weft_underlay", "weft_send"][self as usize]
+        [
+            "weft_pod",
+            "weft_deliver",
+            "weft_vxlan",
+            "weft_underlay",
+            "weft_send",
+            "weft_host",
+            "weft_install",
+        ][self as usize]
     }
 }
 
@@ -51,6 +75,7 @@ pub(super) struct Programs {
 pub(super) struct Maps {
     pub(super) config: Array<MapData, Config>,
     pub(super) limits: Array<MapData, Limits>,
+    pub(super) host: Array<MapData, Host>,
     pub(super) partners: HashMap<MapData, u32, u32>,
     pub(super) activity: Mapped,
     pub(super) ports: PerCpuArray<MapData, PortTraffic>,
@@ -65,31 +90,26 @@ impl fmt::Debug for Maps {
     }
 }
 
-/// The maps whose contents a daemon copies from its predecessor.
-#[derive(Debug)]
-pub(super) struct State {
-    pub(super) routes: LpmTrie<MapData, Address, Route>,
-    pub(super) flows: HashMap<MapData, FlowKey, Flow>,
-    pub(super) usage: Mapped,
-    pub(super) marks: Arc<Marks>,
-}
-
-/// Programs and empty maps that are not attached to anything yet.
+/// Programs that are not attached to anything yet.
 pub(crate) struct Loaded {
     pub(super) programs: Programs,
     pub(super) maps: Maps,
-    pub(super) state: State,
-    pub(super) requests: RingBuf<MapData>,
+    pub(super) routes: Routes,
+    pub(super) cache: Cache,
+    pub(super) observer: Arc<Observer>,
+    /// Whether the maps are those of the programs that are attached.
+    pub(super) shares_maps: bool,
 }
 
 impl Loaded {
-    /// Creates the maps and passes the programs through the kernel's verifier.
-    pub(crate) fn new(ports_max: u16) -> Result<Self> {
+    /// Creates the maps and passes the programs through the kernel's verifier. They share what they
+    /// can with the attached program `predecessor`, without changing it.
+    pub(super) fn new(ports_max: u16, predecessor: Option<u32>) -> Result<Self> {
         ensure!(cfg!(target_endian = "little"), "the eBPF programs need a little-endian CPU");
         // Older kernels do not report the outer destination address of a tunnel packet.
         let version = KernelVersion::current().map_err(|error| anyhow!("{error}"))?;
         ensure!(version >= KernelVersion::new(5, 19, 0), "the kernel is older than Linux 5.19");
-        Self::load(ports_max.into()).map_err(|error| {
+        Self::load(ports_max.into(), predecessor).map_err(|error| {
             let mut causes = error.chain().filter_map(|cause| cause.downcast_ref::<io::Error>());
             match causes.any(|cause| cause.raw_os_error() == Some(libc::EPERM)) {
                 true => anyhow!("loading eBPF programs is not permitted: it needs CAP_SYS_ADMIN outside user namespaces, and the bpf system call"),
@@ -98,13 +118,15 @@ impl Loaded {
         })
     }
 
-    fn load(ports_max: u32) -> Result<Self> {
+    fn load(ports_max: u32, predecessor: Option<u32>) -> Result<Self> {
         let mut object = EbpfLoader::new()
             .btf(None)
             .verifier_log_level(VerifierLogLevel::DEBUG)
             .map_max_entries("ports_1", ports_max)
             .map_max_entries("partners_1", 2 * ports_max)
             .load(aya::include_bytes_aligned!("bpf/programs.o"))?;
+        let shares_maps =
+            predecessor.map_or(Ok(false), |id| Predecessor::open(id)?.share_with(&object))?;
         let mut ids = Vec::new();
         for name in Hook::ALL.map(Hook::name) {
             let program: &mut SchedClassifier =
@@ -112,10 +134,13 @@ impl Loaded {
             program.load().context(name)?;
             ids.push(program.info()?.id());
         }
+        let installer = object.program(Hook::Install.name()).context("no installer")?.info()?;
+        let installer = SchedClassifier::from_program_info(installer, Hook::Install.name().into())?;
         let mut take = |name: &'static str| object.take_map(name).context(name);
         let maps = Maps {
             config: take("config_1")?.try_into()?,
             limits: take("limits_1")?.try_into()?,
+            host: take("host_1")?.try_into()?,
             partners: take("partners_1")?.try_into()?,
             activity: Mapped::new(&array(take("activity_1")?)?, PEERS_MAX)?,
             ports: take("ports_1")?.try_into()?,
@@ -123,34 +148,27 @@ impl Loaded {
             rejected: take("rejected_1")?.try_into()?,
             answered: take("answered_1")?.try_into()?,
         };
-        let requests = take("requests_1")?.try_into()?;
-        let state = State::new(take)?;
-        Ok(Self { programs: Programs { object, ids }, maps, state, requests })
-    }
-}
-
-impl State {
-    fn new(mut take: impl FnMut(&'static str) -> Result<Map>) -> Result<Self> {
-        Ok(Self {
-            routes: take("routes_1")?.try_into()?,
-            flows: take("flows_1")?.try_into()?,
-            usage: Mapped::new(&array(take("usage_1")?)?, USAGE_WORDS * FLOWS_MAX)?,
-            marks: Arc::new(Marks::new(&array(take("marks_1")?)?)?),
-        })
-    }
-
-    /// Opens the maps of the attached program `id`. Fails if they have another layout version.
-    pub(super) fn of_program(id: u32) -> Result<Self> {
-        // Programs of other processes may disappear during the scan.
-        let program = loaded_programs().flatten().find(|program| program.id() == id);
-        let mut ids = BTreeMap::new();
-        for id in program.context("the program is gone")?.map_ids()?.unwrap_or_default() {
-            ids.insert(MapInfo::from_id(id)?.name().to_vec(), id);
-        }
-        Self::new(|name| {
-            let id = ids.get(name.as_bytes()).with_context(|| format!("there is no map {name}"))?;
-            Ok(Map::from_map_data(MapData::from_id(*id)?)?)
-        })
+        let shared = Arc::new(Shared::new(&array(take("shared_1")?)?)?);
+        let marks = Marks::new(&array(take("marks_1")?)?)?;
+        let mut map = |name, len| Mapped::new(&array(take(name)?)?, len);
+        let connections = Connections::new(
+            map("connections_1", CONNECTION_WORDS * CONNECTIONS_MAX)?,
+            map("usage_1", USAGE_WORDS * FLOWS_MAX)?,
+            Arc::clone(&shared),
+        );
+        let observer = Arc::new(Observer::new(marks, connections, map("closed_1", CLOSED_WORDS)?)?);
+        let pools = Pools::new(take("endpoints_1")?.try_into()?, take("maglev_1")?.try_into()?);
+        let cache = Cache {
+            connections: FlowCache::new(Arc::clone(&observer), installer),
+            frontends: Frontends::new(take("frontends_1")?.try_into()?, pools),
+            verdicts: Verdicts::new(take("verdicts_1")?.try_into()?),
+            requests: take("requests_1")?.try_into()?,
+            shared,
+            current: None,
+            is_applied: false,
+        };
+        let routes = Routes::new(take("routes_1")?.try_into()?);
+        Ok(Self { programs: Programs { object, ids }, maps, routes, cache, observer, shares_maps })
     }
 }
 

@@ -1,17 +1,22 @@
 //! The route map: the switch's addresses and peers, in the form that the programs look up.
 
-use std::collections::{BTreeMap, BTreeSet, HashSet};
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result};
 use aya::maps::{LpmTrie, MapData};
 use ipnetwork::IpNetwork;
 use vswitch::mac::Mac;
+use vswitch::pipeline::cache::frontends::NodePorts;
+use vswitch::pipeline::cache::zones;
 use vswitch::port::PortIx;
 use vswitch::tables::{self, Tables};
 
-use super::abi::{self, Address, Route, flag, kind};
+use super::abi::{self, Address, Route, flag, kind, traits};
+use super::host_routes;
+use super::view::View;
 
 /// How long the routes to a node that forwards without its daemon outlast its membership.
 const GRACE: Duration = Duration::from_secs(60);
@@ -35,6 +40,8 @@ pub(crate) struct Links {
     pub(crate) blocked_peers: BTreeSet<Mac>,
     /// The peers that now require encryption. Their routes get no grace period.
     pub(crate) refusing_peers: BTreeSet<Mac>,
+    /// Whether a capture needs the host's traffic in the switch.
+    pub(crate) is_host_observed: bool,
     /// This node's subnets.
     pub(crate) subnets: Vec<IpNetwork>,
 }
@@ -42,6 +49,8 @@ pub(crate) struct Links {
 /// The packet forms that work for each peer.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Paths {
+    /// Whether the tunnel is encrypted, so that only the switch reaches other nodes.
+    pub(super) is_encrypted: bool,
     /// Whether tunnel packets must leave through a VPN device.
     pub(super) is_bound: bool,
     /// The subnets whose direct path works.
@@ -71,26 +80,38 @@ pub(super) struct Routes {
     retained: BTreeMap<IpNetwork, Instant>,
     /// The end of the settling time of each retained route that is back with the same node.
     returned: BTreeMap<IpNetwork, Instant>,
+    /// Whether the previous daemon has left the routes of the nodes that it knew.
+    has_inherited_nodes: bool,
 }
 
 impl Routes {
     pub(super) fn new(map: LpmTrie<MapData, Address, Route>) -> Self {
-        Self { map, entries: Entries::new(), retained: BTreeMap::new(), returned: BTreeMap::new() }
+        Self {
+            map,
+            entries: Entries::new(),
+            retained: BTreeMap::new(),
+            returned: BTreeMap::new(),
+            has_inherited_nodes: false,
+        }
     }
 
-    /// Copies the routes of a previous daemon. Its peers are retained until gossip knows them.
+    /// Takes over the routes of a previous daemon, from its own map if it had one. Its peers are retained
+    /// until gossip knows them.
     pub(super) fn inherit(
         &mut self,
-        previous: &LpmTrie<MapData, Address, Route>,
+        previous: Option<&LpmTrie<MapData, Address, Route>>,
         now: Instant,
     ) -> Result<()> {
-        for entry in previous.iter() {
+        for entry in Vec::from_iter(previous.unwrap_or(&self.map).iter()) {
             let (key, route) = entry?;
             let prefix = abi::prefix(&key).context("a route has an invalid prefix")?;
-            self.map.insert(&key, route, 0)?;
+            if previous.is_some() {
+                self.map.insert(&key, route, 0)?;
+            }
             self.entries.insert(prefix, route);
             if matches!(route.kind, kind::PEER | kind::NODE) {
                 self.retained.insert(prefix, now + GRACE);
+                self.has_inherited_nodes = true;
             }
         }
         Ok(())
@@ -119,7 +140,7 @@ impl Routes {
                 .entries
                 .get(prefix)
                 .is_some_and(|entry| links.refusing_peers.contains(&Mac(entry.mac)));
-            !wanted.contains_key(prefix) && !is_refused
+            !wanted.contains_key(prefix) && !is_refused && !paths.is_encrypted
         });
         wanted.extend(self.retained.keys().filter_map(|prefix| {
             // A node without its daemon soon stops accepting unencapsulated packets.
@@ -129,13 +150,25 @@ impl Routes {
             if route.port == tables.node.vxlan_port.to_be_bytes() && !paths.has_owner_rules {
                 flags |= paths.device_flag();
             }
-            Some((*prefix, Route { flags, ..*route }))
+            // Until gossip has caught up, it is this node's daemon that was away.
+            let traits = if self.has_inherited_nodes && tables.is_incomplete() {
+                route.traits
+            } else {
+                route.traits & !traits::PEER_NODE_PORTS | traits::ABSENT
+            };
+            Some((*prefix, Route { flags, traits, ..*route }))
         }));
+        let has_all_nodes =
+            self.has_inherited_nodes && tables.is_incomplete() && !paths.is_encrypted;
+        host_routes::complete(&mut wanted, tables, has_all_nodes);
 
         let mut result = Ok(());
         let mut stale: Vec<_> =
             self.entries.keys().filter(|prefix| !wanted.contains_key(prefix)).copied().collect();
-        for (prefix, route) in wanted {
+        // A default route must not come before its exceptions.
+        let (defaults, others): (Vec<_>, _) =
+            wanted.into_iter().partition(|(prefix, _)| prefix.prefix() == 0);
+        for (prefix, route) in others.into_iter().chain(defaults) {
             if self.entries.get(&prefix) == Some(&route) {
                 continue;
             }
@@ -161,25 +194,28 @@ impl Routes {
         result
     }
 
+    /// Describes the routes for the checks of the cache.
+    pub(super) fn view(&self, tables: Arc<Tables>, has_host: bool, paths: &Paths) -> View {
+        let pods = self.entries.iter().filter(|(_, route)| route.kind == kind::POD);
+        let live = self.entries.iter().filter(|(prefix, _)| !self.retained.contains_key(prefix));
+        let node_ports = live.filter_map(|(prefix, route)| {
+            let is_its = |group: &NodePorts| route.traits & abi::node_ports(*group) != 0;
+            Some(([NodePorts::Own, NodePorts::Peer].into_iter().find(is_its)?, prefix.ip()))
+        });
+        View {
+            tables,
+            pods: pods.map(|(prefix, _)| prefix.ip()).collect(),
+            absent: self.retained.keys().copied().collect(),
+            returned: self.returned.keys().copied().collect(),
+            has_host,
+            has_tunnel: !paths.is_encrypted,
+            node_ports: node_ports.collect(),
+        }
+    }
+
     /// Whether a grace period has ended since the last update.
     pub(super) fn is_due(&self, now: Instant) -> bool {
         self.retained.values().chain(self.returned.values()).any(|end| *end <= now)
-    }
-
-    /// The addresses of the nodes that are in their grace period.
-    pub(super) fn absent(&self) -> Vec<IpNetwork> {
-        self.retained.keys().copied().collect()
-    }
-
-    /// The addresses of the nodes that have just returned.
-    pub(super) fn returned(&self) -> Vec<IpNetwork> {
-        self.returned.keys().copied().collect()
-    }
-
-    /// The addresses of the local pods that the programs forward for.
-    pub(super) fn pods(&self) -> HashSet<IpAddr> {
-        let pods = self.entries.iter().filter(|(_, route)| route.kind == kind::POD);
-        pods.map(|(prefix, _)| prefix.ip()).collect()
     }
 }
 
@@ -205,7 +241,8 @@ fn retain(
 fn compile(tables: &Tables, links: &Links, paths: &Paths) -> Entries {
     let mut entries = Entries::new();
     let mut peers = Vec::new();
-    for (index, peer) in (0..=u16::MAX).zip(tables.peers()) {
+    let reached = if paths.is_encrypted { &[] } else { tables.peers() };
+    for (index, peer) in (0..=u16::MAX).zip(reached) {
         let is_fast = links.fast_peers.contains(&peer.vtep_mac);
         // IPv6 routers may drop UDP packets without a checksum.
         let needs_checksum =
@@ -228,6 +265,7 @@ fn compile(tables: &Tables, links: &Links, paths: &Paths) -> Entries {
             index,
             port: peer.underlay.port().to_be_bytes(),
             kind: kind::PEER,
+            traits: traits::KNOWN,
             flags: flags.into_iter().filter_map(|(flag, is_set)| is_set.then_some(flag)).sum(),
             ..Route::default()
         };
@@ -235,7 +273,7 @@ fn compile(tables: &Tables, links: &Links, paths: &Paths) -> Entries {
             let direct = if paths.direct.contains(lease) { flag::DIRECT } else { 0 };
             entries.insert(*lease, Route { flags: route.flags | direct, ..route });
         }
-        entries.insert(peer.underlay.ip().into(), Route { kind: kind::NODE, ..route });
+        entries.insert(peer.underlay.ip().into(), Route { kind: kind::NODE, traits: 0, ..route });
         peers.push(route);
     }
     // The switch answers for unassigned addresses, also if a packet comes without encapsulation.
@@ -249,6 +287,7 @@ fn compile(tables: &Tables, links: &Links, paths: &Paths) -> Entries {
     }
     for (ix, port) in tables.ports() {
         let veth = links.veths.get(&ix).copied();
+        let is_known = veth.is_some() && port.addresses.iter().all(|ip| zones::is_end(tables, *ip));
         let route = Route {
             veth: veth.unwrap_or(0),
             mac: port.mac.0,
@@ -256,6 +295,7 @@ fn compile(tables: &Tables, links: &Links, paths: &Paths) -> Entries {
             index: ix.0,
             kind: if veth.is_some() { kind::POD } else { kind::LOCAL },
             flags: if tables.is_gated(ix) { flag::GATED } else { 0 },
+            traits: if is_known { traits::KNOWN } else { 0 },
             ..Route::default()
         };
         let own = if ix == PortIx::HOST { tables::Route::Host } else { tables::Route::Port(ix) };
@@ -264,6 +304,9 @@ fn compile(tables: &Tables, links: &Links, paths: &Paths) -> Entries {
             |ip: &&IpAddr| tables.route(**ip) == own && Some(**ip) != tables.node.underlay;
         entries.extend(port.addresses.iter().filter(is_routed).map(|ip| ((*ip).into(), route)));
     }
+    entries.extend(zones::special(tables).filter_map(|(prefix, node)| {
+        Some((prefix, host_routes::of_node(tables, prefix.ip(), &node?, &peers)?))
+    }));
     // An external IP of a Service can be any address, even that of a pod.
     for address in tables.services().addresses() {
         let route = match tables.route(address) {
@@ -276,7 +319,10 @@ fn compile(tables: &Tables, links: &Links, paths: &Paths) -> Entries {
             | tables::Route::Outside => None,
         };
         if let Some(route) = route.copied() {
-            entries.insert(address.into(), Route { flags: route.flags | flag::GATED, ..route });
+            entries.insert(
+                address.into(),
+                Route { flags: route.flags | flag::GATED, traits: 0, ..route },
+            );
         }
     }
     entries

@@ -8,6 +8,7 @@ use std::io;
 use std::net::IpAddr;
 use std::sync::mpsc;
 use std::thread;
+use std::time::{Duration, Instant};
 
 use netlink_packet_core::{NLA_F_NESTED, NLM_F_ACK, NLM_F_DUMP};
 use rustix::net::netlink::NETFILTER;
@@ -32,6 +33,10 @@ const CTA_PROTO_DST_PORT: u16 = 3;
 /// Maximum number of queued requests. A full queue blocks the caller.
 const QUEUE_MAX: usize = 1024;
 
+/// Listing even an empty table costs as much as attaching a pod, so deleted pods share one listing per
+/// interval.
+const DUMP_INTERVAL: Duration = Duration::from_secs(1);
+
 /// The entries to remove.
 #[derive(Debug, Default)]
 pub(crate) struct Stale {
@@ -39,6 +44,8 @@ pub(crate) struct Stale {
     pub(crate) addresses: BTreeSet<IpAddr>,
     /// Newly steered UDP ports. Matches entries whose replies arrive at one of them.
     pub(crate) udp_ports: BTreeSet<(IpAddr, u16)>,
+    /// The addresses of a new pod. Their removal cannot wait, or it would hit that pod's connections.
+    pub(crate) assigned: BTreeSet<IpAddr>,
 }
 
 /// Removes entries on a background thread, because a large table takes long to list.
@@ -47,7 +54,7 @@ pub(crate) struct Cleaner(Option<mpsc::SyncSender<Stale>>);
 
 impl Cleaner {
     pub(crate) fn remove(&mut self, stale: Stale) {
-        if stale.addresses.is_empty() && stale.udp_ports.is_empty() {
+        if stale.is_empty() && (stale.assigned.is_empty() || self.0.is_none()) {
             return;
         }
         if self.0.is_none() {
@@ -63,14 +70,31 @@ impl Cleaner {
 }
 
 fn serve(requests: &mpsc::Receiver<Stale>) {
-    for mut stale in requests {
-        for more in requests.try_iter() {
-            stale.addresses.extend(more.addresses);
-            stale.udp_ports.extend(more.udp_ports);
-        }
+    let mut next_dump = Instant::now();
+    while let Some(stale) = collect(requests, next_dump) {
         if let Err(error) = remove(&stale) {
             warn(&error);
         }
+        next_dump = Instant::now() + DUMP_INTERVAL;
+    }
+}
+
+/// Merges the requests that arrive until `deadline`, or until one is urgent.
+fn collect(requests: &mpsc::Receiver<Stale>, mut deadline: Instant) -> Option<Stale> {
+    let mut stale = requests.iter().find(|stale| !stale.is_empty())?;
+    loop {
+        if !stale.udp_ports.is_empty() {
+            deadline = Instant::now();
+        }
+        let Ok(more) = requests.recv_timeout(deadline.saturating_duration_since(Instant::now()))
+        else {
+            return Some(stale);
+        };
+        if !more.assigned.is_disjoint(&stale.addresses) {
+            deadline = Instant::now();
+        }
+        stale.addresses.extend(more.addresses);
+        stale.udp_ports.extend(more.udp_ports);
     }
 }
 
@@ -100,6 +124,10 @@ fn remove(stale: &Stale) -> io::Result<()> {
 }
 
 impl Stale {
+    fn is_empty(&self) -> bool {
+        self.addresses.is_empty() && self.udp_ports.is_empty()
+    }
+
     fn matches(&self, entry: &[u8]) -> Option<bool> {
         let (original, reply) =
             (attribute(entry, CTA_TUPLE_ORIG)?, attribute(entry, CTA_TUPLE_REPLY)?);
@@ -139,4 +167,22 @@ fn udp_destination(tuple: &[u8]) -> Option<u16> {
     let port = attribute(transport, CTA_PROTO_DST_PORT)?.try_into().ok()?;
     let is_udp = attribute(transport, CTA_PROTO_NUM)? == [vswitch::wire::udp::PROTOCOL];
     is_udp.then(|| u16::from_be_bytes(port))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn deletions_share_a_listing_until_an_address_is_reused() {
+        let [first, second] = [2, 3].map(|host| IpAddr::from([10, 244, 1, host]));
+        let (sender, requests) = mpsc::channel();
+        for released in [first, second] {
+            sender.send(Stale { addresses: [released].into(), ..Stale::default() }).unwrap();
+        }
+        sender.send(Stale { assigned: [first].into(), ..Stale::default() }).unwrap();
+        let deadline = Instant::now() + Duration::from_secs(60);
+        assert_eq!(collect(&requests, deadline).unwrap().addresses, [first, second].into());
+        assert!(Instant::now() < deadline);
+    }
 }

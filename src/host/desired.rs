@@ -72,6 +72,7 @@ pub(crate) struct TableHost {
     pub(crate) beside_tunnel: Vec<(IpNetwork, IpAddr)>,
     /// The node's subnets, if packets for all others must be encrypted.
     pub(crate) encrypted_beyond: Option<Vec<IpNetwork>>,
+    pub(crate) has_fast_path: bool,
     pub(crate) detour: Detour,
     pub(crate) nat: Option<Nat>,
     /// The pods that other machines may connect to directly, unless that is all of them.
@@ -131,6 +132,9 @@ impl Table {
                 &host.beside_tunnel,
             ) + &source_validation::keep_sources(&host.interface, &host.subnets, &host.ranges)
         });
+        let is_tagged =
+            sources.is_some() && self.host.as_ref().is_some_and(|host| host.has_fast_path);
+        let tag = if is_tagged { source_validation::tag(name) } else { String::new() };
         let sources = sources.unwrap_or_default();
         let plaintext = String::from_iter(self.host.iter().filter_map(|host| {
             let own = host.encrypted_beyond.as_ref()?;
@@ -165,7 +169,7 @@ impl Table {
         }));
         format!(
             "{script}table inet {name} {{\n\
-             {sockets}{counters}{link_local}{sources}{plaintext}{nat}{unpublished}{replies}{invalid}}}\n{exempt}"
+             {sockets}{counters}{link_local}{sources}{plaintext}{nat}{unpublished}{replies}{invalid}}}\n{exempt}{tag}"
         )
     }
 

@@ -23,7 +23,7 @@ mod owner_rules;
 mod plaintext_guard;
 pub(crate) mod private_link;
 pub(crate) mod reconciler;
-mod source_validation;
+pub(crate) mod source_validation;
 pub mod steering;
 pub(crate) mod subnets;
 pub mod sysctl;

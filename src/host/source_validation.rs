@@ -12,6 +12,14 @@ use ipnetwork::IpNetwork;
 
 use super::nft::family;
 
+/// The packet priority that tells the fast path's program that these rules are in place.
+pub(crate) const VALIDATED: u32 = 0x7765 << 16;
+
+/// Returns the command that sets that priority on the packets for the switch in the table `name`.
+pub(super) fn tag(name: &str) -> String {
+    format!("add rule inet {name} services_back meta priority set {:x}:0\n", VALIDATED >> 16)
+}
+
 /// Returns the chains, as part of a table's body. They need the kernel's `fib` expression. The sources
 /// in `beside_tunnel` may reach the host itself at the given address, but no pod or Service.
 pub(super) fn rules<'a>(

@@ -622,7 +622,7 @@ fn audit_mode_allows_and_logs_denials() {
     let before = counted();
     let question = [(client.name, server.name, 80, Protocol::Tcp)];
     assert_eq!(world.ask(&question), [true]);
-    assert!(counted() > before, "audited denials are counted");
+    eventually("audited denials are counted", || counted() > before);
     let expected = [
         "policy-audited".to_owned(),
         format!("z/{}", client.lab_name),

@@ -1,4 +1,4 @@
-//! eBPF filters on the ingress hook of an interface (tc-bpf(8)).
+//! eBPF filters on the hooks of an interface (tc-bpf(8)).
 //!
 //! Filters that are attached through netlink outlive the process, unlike tcx links.
 
@@ -36,6 +36,30 @@ impl Netlink {
         name: &str,
         program: BorrowedFd<'_>,
     ) -> Result<(), LinkError> {
+        self.attach_at(filter(index, INGRESS, id), name, program)
+    }
+
+    /// Like [`Netlink::attach_program`], for the egress.
+    ///
+    /// # Errors
+    /// Fails if the kernel rejects a request.
+    pub fn attach_egress_program(
+        &mut self,
+        index: u32,
+        id: u16,
+        name: &str,
+        program: BorrowedFd<'_>,
+    ) -> Result<(), LinkError> {
+        self.attach_at(filter(index, EGRESS, id), name, program)
+    }
+
+    fn attach_at(
+        &mut self,
+        mut filter: TcMessage,
+        name: &str,
+        program: BorrowedFd<'_>,
+    ) -> Result<(), LinkError> {
+        let index = filter.header.index.cast_unsigned();
         let what = || {
             format!(
                 "attach {name} to interface {index}, which takes the modules sch_ingress and cls_bpf"
@@ -47,7 +71,7 @@ impl Netlink {
             TcFilterBpfOption::ProgName(name.to_owned()),
             TcFilterBpfOption::Flags(TcBpfFlags::DirectAction),
         ];
-        let mut filter = filter(index, id);
+
         filter.attributes.push(TcAttribute::Options(options.map(TcOption::Bpf).into()));
         self.execute(
             RouteNetlinkMessage::NewTrafficFilter(filter),
@@ -61,8 +85,29 @@ impl Netlink {
     /// # Errors
     /// Fails if the netlink query fails.
     pub fn attached_program(&mut self, index: u32, id: u16) -> Result<Option<u32>, LinkError> {
-        let wanted = filter(index, id).header;
-        let filters = self.filters(index, INGRESS)?.into_iter();
+        self.program_at(index, INGRESS, id)
+    }
+
+    /// Like [`Netlink::attached_program`], for the egress.
+    ///
+    /// # Errors
+    /// Fails if the netlink query fails.
+    pub fn attached_egress_program(
+        &mut self,
+        index: u32,
+        id: u16,
+    ) -> Result<Option<u32>, LinkError> {
+        self.program_at(index, EGRESS, id)
+    }
+
+    fn program_at(
+        &mut self,
+        index: u32,
+        hook: TcHandle,
+        id: u16,
+    ) -> Result<Option<u32>, LinkError> {
+        let wanted = filter(index, hook, id).header;
+        let filters = self.filters(index, hook)?.into_iter();
         let own = filters.filter(|filter| {
             (filter.header.handle, filter.header.info) == (wanted.handle, wanted.info)
         });
@@ -92,10 +137,22 @@ impl Netlink {
     /// # Errors
     /// Fails if the kernel rejects a request.
     pub fn detach_program(&mut self, index: u32, id: u16) -> Result<(), LinkError> {
-        if self.attached_program(index, id)?.is_none() {
+        self.detach_at(index, INGRESS, id)
+    }
+
+    /// Like [`Netlink::detach_program`], for the egress.
+    ///
+    /// # Errors
+    /// Fails if the kernel rejects a request.
+    pub fn detach_egress_program(&mut self, index: u32, id: u16) -> Result<(), LinkError> {
+        self.detach_at(index, EGRESS, id)
+    }
+
+    fn detach_at(&mut self, index: u32, hook: TcHandle, id: u16) -> Result<(), LinkError> {
+        if self.program_at(index, hook, id)?.is_none() {
             return Ok(());
         }
-        let request = RouteNetlinkMessage::DelTrafficFilter(filter(index, id));
+        let request = RouteNetlinkMessage::DelTrafficFilter(filter(index, hook, id));
         unless(
             self.execute(request, 0, || format!("detach the program of interface {index}")),
             libc::ENODEV,
@@ -117,8 +174,8 @@ impl Netlink {
     }
 }
 
-fn filter(index: u32, id: u16) -> TcMessage {
-    let mut filter = message(index, INGRESS, TcHandle { major: 0, minor: id });
+fn filter(index: u32, hook: TcHandle, id: u16) -> TcMessage {
+    let mut filter = message(index, hook, TcHandle { major: 0, minor: id });
     filter.header.info = PRIORITY.into();
     filter.attributes.push(TcAttribute::Kind(TcFilterBpf::KIND.to_owned()));
     filter

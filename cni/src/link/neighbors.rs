@@ -38,7 +38,10 @@ impl Netlink {
     }
 
     /// Adds or replaces a neighbour entry that never expires.
-    pub(super) fn pin_neighbor(
+    ///
+    /// # Errors
+    /// Fails if the kernel rejects the request.
+    pub fn pin_neighbor(
         &mut self,
         index: u32,
         neighbor: IpAddr,

@@ -10,7 +10,6 @@ use crate::node::NodeConfig;
 use crate::node::document::Findings;
 use crate::node::schema::Section;
 use crate::node::sections::encryption::EncryptionMode;
-use crate::node::sections::fast_path::FastPathMode;
 use crate::node::sections::objects::ObjectSource;
 use crate::node::settings::Settings;
 
@@ -42,11 +41,9 @@ pub(crate) fn check(config: &Settings, findings: &mut Findings) {
 }
 
 fn encryption(config: &Settings, findings: &mut Findings) {
-    const IN_KERNEL: &str = "the kernel fast path does not encrypt";
     let conflicts = [
         ("overlay.insecure", config.overlay.insecure, "the nodes exchange their keys by gossip"),
-        ("fast_path.mode", config.fast_path.mode == FastPathMode::Required, IN_KERNEL),
-        ("routing.direct", config.routing.direct, IN_KERNEL),
+        ("routing.direct", config.routing.direct, "the kernel fast path does not encrypt"),
     ];
     if config.encryption.mode == EncryptionMode::Require && !config.peers.vxlan.is_empty() {
         let what = "peers.vxlan conflicts with encryption.mode = \"require\"";

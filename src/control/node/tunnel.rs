@@ -84,7 +84,9 @@ impl NodeState {
         config: &TunnelConfig,
     ) -> anyhow::Result<TunnelStatus> {
         let mut transport = self.links.clone().map_or(Transport::Plain, Transport::Encrypted);
-        if let (Some(fast_path), Some(underlay)) = (&mut cx.fast_path, &self.underlay) {
+        if let (Some(fast_path), Some(underlay)) = (&mut cx.fast_path, &self.underlay)
+            && self.links.is_none()
+        {
             // After a failure, the workers may still hold the tunnel's TAP.
             engine.set_tunnel(None)?;
             let is_bound = self.tunnel_device.is_some();

@@ -11,6 +11,10 @@
 
 #define SECTION(name) __attribute__((section(name), used))
 #define INLINE static inline __attribute__((always_inline))
+// A separate function shares its stack space with the caller's other calls.
+#define OUTLINE static __attribute__((noinline))
+// Hides what the compiler knows of a value, so that it keeps the form that the verifier needs.
+#define OPAQUE(value) asm volatile("" : "+r"(value))
 #define HELPER(result, name, ...) static result (*const bpf_##name)(__VA_ARGS__) = (void *)BPF_FUNC_##name
 #define be16(value) __builtin_bswap16(value)
 #define be32(value) __builtin_bswap32(value)
@@ -20,6 +24,9 @@ typedef struct __sk_buff skb_t;
 
 HELPER(void *, map_lookup_elem, void *, const void *);
 HELPER(long, map_update_elem, void *, const void *, const void *, __u64);
+HELPER(long, map_delete_elem, void *, const void *);
+HELPER(struct bpf_sock *, sk_lookup_udp, skb_t *, struct bpf_sock_tuple *, __u32, __u64, __u64);
+HELPER(long, sk_release, struct bpf_sock *);
 HELPER(long, ringbuf_output, void *, void *, __u64, __u64);
 HELPER(long, skb_load_bytes, skb_t *, __u32, void *, __u32);
 HELPER(long, skb_store_bytes, skb_t *, __u32, const void *, __u32, __u64);

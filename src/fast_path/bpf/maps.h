@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: BSD-2-Clause OR GPL-2.0-only
 //
-// The maps and their layouts, which ../abi.rs mirrors. A daemon copies maps from its predecessor by
+// The maps and their layouts, which ../abi.rs mirrors. A daemon takes maps from its predecessor by
 // name, so change the version suffix in the names whenever a layout or a meaning changes.
 
 // An IPv6 address, or an IPv4 address in mapped form (::ffff:a.b.c.d).
@@ -57,7 +57,6 @@ struct route {
 
 struct tuple { struct address source, destination; __be16 ports[2]; __u32 protocol; };
 struct flow { struct tuple to; __u32 slot; };
-// `is_open` is cleared by a segment that opens or closes a connection, and by the daemon.
 struct usage { __u64 packets, bytes, is_open, pad; };
 struct traffic { __u64 packets, bytes; };
 struct port_traffic { struct traffic received, delivered; };
@@ -106,5 +105,113 @@ MAP(statistics_1, PERCPU_ARRAY, __u32, struct traffic, STATISTICS, 0);
 // Sets that the daemon empties: senders of rejected packets, and the results of probes.
 MAP(rejected_1, HASH, struct notice, __u8, 64, 0);
 MAP(answered_1, HASH, struct notice, __u8, 1024, 0);
-// Tuples that are worth caching.
+// Tuples that are worth caching, questions without a verdict, and wake-ups. Their lengths differ.
 struct map requests_1 SECTION("maps") = { BPF_MAP_TYPE_RINGBUF, 0, 0, 1 << 18, 0 };
+
+// Release 0.1.1 has none of what follows. It treats the further kinds of routes like LOCAL.
+
+enum later_kind {
+    HOST = 5,  // An address of this host that other nodes reach through the tunnel.
+    OUTSIDE,   // Any other address that is reached through this host.
+    RESERVED,  // An address that only the switch handles, apart from the frontends at it.
+};
+// The two padding bytes of a route.
+#define traits(route) ((route)->pad[0])
+#define client_class(route) ((route)->pad[1])
+enum trait {
+    KNOWN = 1,              // The published answers cover this address.
+    OWN_NODE = 2,           // Policies always allow it for the local pods.
+    IS_NODE = 4,            // It is a node's address outside the pod subnets.
+    NEEDS_SNAT = 8,         // Other nodes do not accept it as a source.
+    ABSENT = 16,            // Its node has no daemon.
+    IS_DNS = 32,            // It is the cluster DNS address.
+    OWN_NODE_PORTS = 64,    // It has this node's NodePorts.
+    PEER_NODE_PORTS = 128,  // It has another node's NodePorts.
+};
+
+#define DNS_PEERS_MAX 8
+struct host {
+    struct route route;                       // `veth` is the host's interface, or zero if it is not used.
+    struct address snat[2];                   // For IPv4 and IPv6.
+    struct address dns_peers[DNS_PEERS_MAX];  // The nodes that answer while this one cannot.
+    __be16 guarded_ports[3];                  // The UDP ports of nodes that pods must not reach.
+    __be16 dns_port;                          // The port that the DNS server uses instead of 53.
+    __u32 requires_encryption;
+};
+
+// Connection `n` has the usage slots 2n and 2n + 1, for the client's packets and the replies.
+#define CONNECTIONS_MAX (FLOWS_MAX / 2)
+enum state {
+    LIVE = 1,
+    BUSY = 2,  // A program is writing the slot.
+    // These equal the switch's flags.
+    REPLIED = 4, CONFIRMED = 8, CLIENT_FINISHED = 16, SERVER_FINISHED = 32, RESET = 64, REQUESTED = 256,
+    PAUSED = 512,          // The switch decides whether the connection continues.
+    BESIDE_TUNNEL = 1024,  // The client is another node's host, and is reached through this one.
+};
+// The Service IDs of a connection without NAT, and of a direct one with another source port.
+enum pseudo_service { PLAIN = 0, APART = 2 };
+struct connection {
+    __u64 state;  // The upper half counts the uses of the slot.
+    struct tuple original, translated;
+    __u64 service;
+    __u32 last_packet;  // In ticks.
+    __u32 owner;
+};
+
+// The programs use a kind of answer only while the daemon has applied its latest version.
+struct versions { __u64 wanted, applied; };
+#define OWNERS 4096
+struct shared {
+    __u64 alive_until;  // The daemon renews this every second.
+    struct versions frontends, verdicts;
+    __u64 dns_until;  // Until when other nodes may answer DNS queries.
+    __u64 pad[2];
+    __u64 opened;                           // Counts the searches for a slot.
+    __u64 changes;                          // Counts the updates of `changed`.
+    __u64 changed[CONNECTIONS_MAX / 64];    // One bit per connection whose state the switch lacks.
+    __u64 owned[OWNERS];                    // The number of slots by a hash of their client.
+};
+
+enum client { POD_CLIENT, NODE_CLIENT, OWN_ADDRESS_CLIENT, EXTERNAL_CLIENT, PEER_CLIENT, CLIENTS };
+enum answer { ASK_SWITCH, NO_SERVICE, CLUSTER_POOL, LOCAL_POOL };
+enum selection {
+    BY_CONNECTION,
+    // The switch decides by its own state, so these apply only while there is no daemon.
+    BY_CLIENT, APPROXIMATE,
+};
+// A NodePort has the unspecified address of its family, and one of the traits in `node_ports`.
+struct frontend_key { struct address address; __be16 port; __u8 protocol, node_ports; };
+// `id` is a hash of the endpoints, so a pool never changes. `places` is the length of its Maglev table.
+struct pool { __u64 id; __u32 members, places; };
+struct frontend { __u64 service; struct pool pools[2]; __u8 answers[CLIENTS], selection, pad[2]; };
+struct pool_key { __u64 id, index; };
+struct endpoint { struct address address; __be16 port, pad; };
+// A Maglev table is stored in chunks of its low bytes and, above 256 members, of its high bytes.
+#define CHUNK_LEN 432
+#define HIGH_BYTES 1024
+struct chunk { __u8 bytes[CHUNK_LEN]; };
+
+enum form {
+    FROM_OUTSIDE = 1,
+    TO_OUTSIDE = 2,  // `subject` is the client. Otherwise it is the endpoint.
+    MASQUERADED = 4,
+    TRANSLATED_FOR_PEER = 8,
+    UNGUARDED = 16,  // `subject` is a pod of another node that accepts every client on every port.
+};
+// A connection as policies see it. An entry may cover a whole prefix of `peer`.
+struct question { struct address subject; __be16 port; __u8 protocol, form; struct address peer; };
+struct verdict_key { __u32 bits; struct question question; };
+
+#define CLOSED_WORDS (1 << 16)
+
+MAP(host_1, ARRAY, __u32, struct host, 1, 0);
+MAP(shared_1, ARRAY, __u32, struct shared, 1, BPF_F_MMAPABLE);
+MAP(connections_1, ARRAY, __u32, struct connection, CONNECTIONS_MAX, BPF_F_MMAPABLE);
+// By a hash of its tuple, the time until which a direct connection may be in TIME-WAIT.
+MAP(closed_1, ARRAY, __u32, __u64, CLOSED_WORDS, BPF_F_MMAPABLE);
+MAP(frontends_1, HASH, struct frontend_key, struct frontend, 65536, BPF_F_NO_PREALLOC);
+MAP(endpoints_1, HASH, struct pool_key, struct endpoint, 131072, BPF_F_NO_PREALLOC);
+MAP(maglev_1, HASH, struct pool_key, struct chunk, 65536, BPF_F_NO_PREALLOC);
+// The connections that policies allow.
+MAP(verdicts_1, LPM_TRIE, struct verdict_key, __u8, 262144, BPF_F_NO_PREALLOC);

@@ -1,10 +1,11 @@
 // SPDX-License-Identifier: BSD-2-Clause OR GPL-2.0-only
 //
-// Parsing and rewriting of frames. Headers are copied to the stack and written back.
+// Parsing and rewriting of frames. Headers are copied out and written back.
 
-enum { FIN = 1, FIN_SYN_RST = 7, FRAME_MIN = 60, DONT_FRAGMENT = 0x4000, FRAGMENT_BITS = 0x3fff };
+enum { FIN = 1, SYN = 2, RST = 4, ACK = 16 };
+enum { FRAME_MIN = 60, DONT_FRAGMENT = 0x4000, FRAGMENT_BITS = 0x3fff };
 
-struct packet {
+struct __attribute__((aligned(8))) packet {
     __u16 pad;  // Aligns the IP header.
     struct ethhdr eth;
     union { struct iphdr v4; struct ipv6hdr v6; };
@@ -12,8 +13,40 @@ struct packet {
     __u32 ip_len;
     __u32 longest;  // The IP length of the longest segment.
     __u32 packets;
-    __u8 is_ipv6, traffic_class, has_ports, changes_state;
+    __u8 is_ipv6, traffic_class, has_ports, tcp_flags, is_bare_ack;
 };
+
+// The stack has no room for a packet beside a new connection, so each CPU has buffers. It needs more
+// than one only on real-time kernels, where programs preempt each other.
+#define BUFFERS 4
+struct buffer { __u64 is_taken; struct packet packet; struct connection new; };
+MAP(buffers_1, PERCPU_ARRAY, __u32, struct buffer, BUFFERS, 0);
+
+INLINE struct buffer *take_buffer(void) {
+    for (__u32 i = 0; i < BUFFERS; i++) {
+        __u32 index = i;
+        struct buffer *buffer = bpf_map_lookup_elem(&buffers_1, &index);
+        if (buffer && !__sync_lock_test_and_set(&buffer->is_taken, 1)) return buffer;
+    }
+    return 0;
+}
+
+// Returns the room for the connection that a packet in a buffer opens.
+INLINE struct connection *new_connection(const struct packet *p) { return (void *)(p + 1); }
+_Static_assert(sizeof(struct packet) % 8 == 0, "a buffer has no padding");
+
+// Defines a program whose body has an empty packet `p`. Without a buffer, it returns `fallback`.
+#define PROGRAM(name, fallback)                           \
+    INLINE int name##_body(skb_t *skb, struct packet *p); \
+    SECTION("classifier") int name(skb_t *skb) {          \
+        struct buffer *buffer = take_buffer();            \
+        if (!buffer) return fallback;                     \
+        buffer->packet = (struct packet){};               \
+        int action = name##_body(skb, &buffer->packet);   \
+        buffer->is_taken = 0;                             \
+        return action;                                    \
+    }                                                     \
+    INLINE int name##_body(skb_t *skb, struct packet *p)
 
 INLINE int is_same_mac(const void *one, const void *other) {
     const __u16 *a = one, *b = other;
@@ -82,7 +115,8 @@ INLINE int read_transport(skb_t *skb, __u32 at, struct packet *p, int may_be_pad
         if (bpf_skb_load_bytes(skb, transport, &l4, 14)) return 0;
         header = (l4.offset >> 4) * 4;
         if (header < 20) return 0;
-        p->changes_state = l4.flags & FIN_SYN_RST;
+        p->tcp_flags = l4.flags;
+        p->is_bare_ack = l4.flags == ACK && ip_header + header == p->ip_len;
     } else if (bpf_skb_load_bytes(skb, transport, &l4, 8)) {
         return 0;
     } else if (p->tuple.protocol == UDP) {
@@ -143,19 +177,27 @@ INLINE void translate(skb_t *skb, __u32 at, struct packet *p, const struct tuple
     }
 }
 
-// Decrements the TTL and stores the Ethernet and IP headers at `at`.
-INLINE void rewrite(skb_t *skb, __u32 at, struct packet *p, const void *destination, const void *source) {
+INLINE void set_macs(struct packet *p, const void *destination, const void *source) {
     copy(p->eth.h_dest, (const __u16 *)destination, 6);
     copy(p->eth.h_source, (const __u16 *)source, 6);
+}
+
+// Reduces the TTL by `hops`, and stores the Ethernet and IP headers at `at`.
+INLINE void store_headers(skb_t *skb, __u32 at, struct packet *p, int hops) {
     if (p->is_ipv6) {
-        p->v6.hop_limit--;
+        p->v6.hop_limit -= hops;
         bpf_skb_store_bytes(skb, at, &p->eth, ETH_HLEN, 0);
         // A checksum of the whole packet, as some NICs provide, covers this header.
         bpf_skb_store_bytes(skb, at + ETH_HLEN, &p->v6, 40, BPF_F_RECOMPUTE_CSUM);
     } else {
-        p->v4.ttl--;
+        p->v4.ttl -= hops;
         p->v4.check = 0;
         p->v4.check = header_checksum(&p->v4);
         bpf_skb_store_bytes(skb, at, &p->eth, ETH_HLEN + 20, 0);
     }
+}
+
+INLINE void rewrite(skb_t *skb, __u32 at, struct packet *p, const void *destination, const void *source) {
+    set_macs(p, destination, source);
+    store_headers(skb, at, p, 1);
 }

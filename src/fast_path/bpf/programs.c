@@ -6,138 +6,59 @@
 #include "helpers.h"
 #include "maps.h"
 #include "packet.h"
+#include "lookups.h"
+#include "connections.h"
+#include "answers.h"
+#include "decide.h"
 
 enum { OVERHEAD = 50, OVERHEAD_IPV6 = 70, VXLAN_FLAGS = 1 << 27, ECN = 3, PROBE_PORT = 7, REPLY_PORT = 9 };
 // No route has a lower MTU than this (`min_pmtu`).
 enum { PATH_MTU_MIN = 552 };
-// One miss in this many is reported to the daemon.
-enum { MISSES_PER_REQUEST = 4 };
+enum { HOST_PORT = 0 };
+// The priority that Weft's nftables table gives the packets whose source it has validated. Release
+// 0.1.1 does not remove `weft_host` after a rollback, but its table makes that program pass everything.
+enum { VALIDATED = 0x7765 << 16 };
 #define ROUTER_MAC { 2, 'W', 'E', 'F', 'T', 1 }
 
 // The headers between the outer and the inner Ethernet header.
 struct outer { struct iphdr ip; struct udphdr udp; __be32 flags, vni; };
-// Where a packet goes, and its cached flow if it needs one.
-struct decision { struct route *to; struct flow *flow; struct usage *usage; };
 
-INLINE void *element(void *array, __u32 index) { return bpf_map_lookup_elem(array, &index); }
-
-INLINE struct route *find_route(const struct address *address) {
-    struct prefix key = { 128, *address };
-    return bpf_map_lookup_elem(&routes_1, &key);
-}
-
-INLINE void add(struct traffic *traffic, __u32 packets, __u32 bytes) {
-    traffic->packets += packets;
-    traffic->bytes += bytes;
-}
-
-INLINE void count(enum statistic statistic, __u32 packets, __u32 bytes) {
-    struct traffic *traffic = element(&statistics_1, statistic);
-    if (traffic) add(traffic, packets, bytes);
-}
-
-INLINE int drop(skb_t *skb, enum statistic reason) {
-    count(reason, skb->gso_segs ?: 1, skb->len);
-    return TC_ACT_SHOT;
-}
-
-INLINE void notify(void *set, const struct address *address, __u32 what) {
-    struct notice notice = { *address, what };
-    __u8 present = 1;
-    if (!bpf_map_lookup_elem(set, &notice)) bpf_map_update_elem(set, &notice, &present, BPF_ANY);
-}
-
-// Must equal `hash` in ../marks.rs.
-INLINE __u64 hash_end(const struct address *a, __be16 port) {
-    __u64 folded = be32(a->word[0] ^ a->word[1] ^ a->word[2] ^ a->word[3]);
-    __u64 hash = (folded << 16 | be16(port)) * 0x9e3779b97f4a7c15;
-    return hash ^ hash >> 29;
-}
-
-// The same for both directions of a connection.
-INLINE __u32 hash_tuple(const struct tuple *t) {
-    __u64 ends = hash_end(&t->source, t->ports[0]) + hash_end(&t->destination, t->ports[1]);
-    return (ends + t->protocol) * 0x9e3779b97f4a7c15 >> 42;
-}
-
-INLINE int is_marked(__u32 hash) {
-    __u64 *word = element(&marks_1, hash >> 5);
-    return word && *word & 0x100000001ULL << (hash & 31);
-}
-
-INLINE void close_inverse(const struct tuple *t) {
-    struct tuple inverse = { t->destination, t->source, { t->ports[1], t->ports[0] }, t->protocol };
-    const struct flow *flow = bpf_map_lookup_elem(&flows_1, &inverse);
-    struct usage *usage = flow ? element(&usage_1, flow->slot) : 0;
-    if (usage) usage->is_open = 0;
-}
-
-// Looks up the cached flow of a packet that needs one.
-INLINE int find_flow(struct packet *p, __u32 hash, struct decision *d) {
-    if (!p->has_ports) return 0;
-    d->flow = bpf_map_lookup_elem(&flows_1, &p->tuple);
-    d->usage = d->flow ? element(&usage_1, d->flow->slot) : 0;
-    if (p->changes_state) {
-        // The switch may bind the tuple to another endpoint, so both directions stop.
-        if (d->flow && d->usage) {
-            d->usage->is_open = 0;
-            close_inverse(&d->flow->to);
-        }
-        return 0;
-    }
-    if (d->usage && d->usage->is_open) return 1;
-    struct misses *misses = element(&misses_1, 0);
-    if (misses && ++misses->count[hash % MISS_COUNTS] % MISSES_PER_REQUEST == 0) {
-        bpf_ringbuf_output(&requests_1, &p->tuple, sizeof p->tuple, 0);
-    }
-    return 0;
-}
-
-// Decides on an ordinary packet with a valid source. Returns 0 if the switch has to.
-INLINE int decide(struct packet *p, const struct route *from, struct decision *d) {
-    __u32 hash = hash_tuple(&p->tuple);
-    int needs_flow = from->flags & GATED || (p->has_ports && is_marked(hash));
-    if (!needs_flow) {
-        d->to = find_route(&p->tuple.destination);
-        if (!d->to) return 0;
-        needs_flow = d->to->flags & GATED;
-    }
-    if (needs_flow) {
-        if (!find_flow(p, hash, d) || !d->flow) return 0;
-        d->to = find_route(&d->flow->to.destination);
-    }
-    return d->to && p->longest <= d->to->mtu;
-}
-
-// Applies NAT and the hop to the frame at `at`, and counts it.
-INLINE void forward(skb_t *skb, __u32 at, struct packet *p, const struct route *from, const struct decision *d,
-                    const void *destination, const void *source) {
+// Applies NAT and the hop to the frame at `at`, and counts it. `p->eth` has the new addresses.
+OUTLINE void forward(skb_t *skb, __u32 at, struct packet *p, const struct decision *d) {
     __u32 bytes = ETH_HLEN + p->ip_len;
-    if (d->flow && d->usage) {
-        __sync_fetch_and_add(&d->usage->packets, p->packets);
-        __sync_fetch_and_add(&d->usage->bytes, bytes);
-        translate(skb, at, p, &d->flow->to);
-    }
-    rewrite(skb, at, p, destination, source);
     count(FORWARDED, p->packets, bytes);
     struct port_traffic *port;
-    if (from->kind == POD && (port = element(&ports_1, from->index))) add(&port->received, p->packets, bytes);
-    if (d->to->kind == POD) {
-        if ((port = element(&ports_1, d->to->index))) add(&port->delivered, p->packets, bytes);
-    } else {
+    if (d->ingress != FROM_TUNNEL && (port = element(&ports_1, d->ingress == FROM_POD ? d->from->index : HOST_PORT))) {
+        add(&port->received, p->packets, bytes);
+    }
+    if (is_remote(d->to)) {
         __u64 *is_active = element(&activity_1, d->to->index);
         if (is_active && !*is_active) *is_active = 1;
+    } else if ((port = element(&ports_1, d->to->index))) {
+        add(&port->delivered, p->packets, bytes);
     }
+    struct usage *usage;
+    if (d->flow && (usage = element(&usage_1, d->flow->slot))) {
+        __sync_fetch_and_add(&usage->packets, p->packets);
+        __sync_fetch_and_add(&usage->bytes, bytes);
+        translate(skb, at, p, &d->flow->to);
+    }
+    // The switch and the host count as one router.
+    store_headers(skb, at, p, d->ingress != FROM_HOST && !is_via_host(d->to));
+    // Firewall marks do not pass the switch either.
+    skb->mark = 0;
 }
 
-INLINE int to_pod(skb_t *skb, struct packet *p, const struct route *from, const struct decision *d) {
+// Delivers a packet to a pod or to the host.
+INLINE int to_port(skb_t *skb, struct packet *p, const struct decision *d) {
     const __u8 router[6] __attribute__((aligned(2))) = ROUTER_MAC;
-    forward(skb, 0, p, from, d, d->to->mac, router);
-    // The host's firewall marks mean nothing in the pod.
-    skb->mark = 0;
+    set_macs(p, d->to->mac, router);
+    forward(skb, 0, p, d);
     // The type was set by the MAC address of the device that received the frame.
     bpf_skb_change_type(skb, TYPE_HOST);
-    return bpf_redirect_peer(d->to->veth, 0);
+    if (d->to->kind != POD) return bpf_redirect(d->host->route.veth, BPF_F_INGRESS);
+    // The shortcut into the pod's namespace exists only at ingress.
+    return d->ingress == FROM_HOST ? bpf_redirect(d->to->veth, 0) : bpf_redirect_peer(d->to->veth, 0);
 }
 
 // Passes a frame of another node to the switch. The destination MAC address names the sender.
@@ -236,51 +157,76 @@ INLINE int encapsulate(skb_t *skb, const struct config *c, const struct route *p
     return 1;
 }
 
-// Sends a pod's packet to another node. Returns TC_ACT_UNSPEC if the switch has to.
-INLINE int to_peer(skb_t *skb, const struct config *c, struct packet *p, const struct route *from,
-                   const struct decision *d) {
+// Whether the peer accepts the packet without encapsulation. Only TCP and UDP are probed, and
+// networks may drop other protocols.
+INLINE int may_be_direct(const struct packet *p, const struct decision *d) {
+    return d->to->flags & DIRECT && p->has_ports && is_in_subnet(d->flow ? find_route(&d->flow->to.source) : d->from);
+}
+
+// Chooses the form of a packet for another node, and adds any outer headers. Returns the device, or 0
+// if the switch has to send it.
+OUTLINE __u32 prepare_for_peer(skb_t *skb, const struct config *c, struct packet *p, const struct decision *d) {
     const struct route *peer = d->to;
     struct bpf_fib_lookup hop = {};
     int has_hop = peer->flags & (OWN_HEADER | DIRECT) && may_skip_host(c) && find_next_hop(skb, c, peer, &hop);
-    __u32 at = 0, device = c->underlay_index;
-    __u16 destination[3], source[3];
-    copy(destination, peer->mac, 6);
-    copy(source, c->vtep, 6);
-    // Only TCP and UDP are probed, and networks may drop other protocols.
-    if (has_hop && peer->flags & DIRECT && p->has_ports && reaches_pods(c, peer, &hop)) {
-        copy(destination, hop.dmac, 6);
-        copy(source, hop.smac, 6);
+    set_macs(p, peer->mac, c->vtep);
+    if (has_hop && may_be_direct(p, d) && reaches_pods(c, peer, &hop)) {
+        set_macs(p, hop.dmac, hop.smac);
         count(SENT_DIRECT, p->packets, skb->len);
-    } else if (has_hop && peer->flags & OWN_HEADER) {
-        if (!encapsulate(skb, c, peer, p, &hop)) return TC_ACT_UNSPEC;
-        at = OVERHEAD;
-    } else {
-        // Over a link with offloads, a socket would receive a UDP GSO frame as one datagram.
-        int is_udp_gso = skb->gso_size && p->tuple.protocol == UDP;
-        if (is_udp_gso || !takes_device(peer) || !set_tunnel_key(skb, c, peer, p, &hop)) return TC_ACT_UNSPEC;
-        device = c->vxlan_index;
+        return c->underlay_index;
     }
-    forward(skb, at, p, from, d, destination, source);
+    if (has_hop && peer->flags & OWN_HEADER) return encapsulate(skb, c, peer, p, &hop) ? c->underlay_index : 0;
+    // Over a link with offloads, a socket would receive a UDP GSO frame as one datagram.
+    int is_udp_gso = skb->gso_size && p->tuple.protocol == UDP;
+    return !is_udp_gso && takes_device(peer) && set_tunnel_key(skb, c, peer, p, &hop) ? c->vxlan_index : 0;
+}
+
+// Sends a packet of a pod or of the host. Returns TC_ACT_UNSPEC if the switch has to.
+INLINE int send(skb_t *skb, struct packet *p, const struct decision *d) {
+    if (!is_remote(d->to)) return to_port(skb, p, d);
+    const struct config *c = element(&config_1, 0);
+    __u32 device = c && c->vxlan_index ? prepare_for_peer(skb, c, p, d) : 0;
+    if (!device) return TC_ACT_UNSPEC;
+    forward(skb, skb->len - ETH_HLEN - p->ip_len, p, d);
     return bpf_redirect(device, 0);
 }
 
-// Ingress of the host end of a pod's veth pair.
-SECTION("classifier") int weft_pod(skb_t *skb) {
+// Returns the route of the source of an ordinary packet for the switch.
+INLINE const struct route *read_from_port(skb_t *skb, struct packet *p) {
     const __u8 router[6] __attribute__((aligned(2))) = ROUTER_MAC;
-    const struct config *c = element(&config_1, 0);
-    struct packet p = {};
-    struct decision d = {};
-    if (c && read_addresses(skb, 0, &p) && is_same_mac(p.eth.h_dest, router) && read_transport(skb, 0, &p, 0)) {
-        const struct route *from = find_route(&p.tuple.source);
-        if (from && from->kind == POD && from->veth == skb->ifindex && is_same_mac(p.eth.h_source, from->mac) &&
-            decide(&p, from, &d)) {
-            if (d.to->kind == POD) return to_pod(skb, &p, from, &d);
-            int action = d.to->kind == PEER ? to_peer(skb, c, &p, from, &d) : TC_ACT_UNSPEC;
-            if (action != TC_ACT_UNSPEC) return action;
-        }
+    int is_ordinary = read_addresses(skb, 0, p) && is_same_mac(p->eth.h_dest, router) && read_transport(skb, 0, p, 0);
+    return is_ordinary ? find_route(&p->tuple.source) : 0;
+}
+
+// Ingress of the host end of a pod's veth pair.
+PROGRAM(weft_pod, drop(skb, UNSENT)) {
+    const struct route *from = read_from_port(skb, p);
+    struct decision d = { .from = from, .ingress = FROM_POD };
+    if (from && from->kind == POD && from->veth == skb->ifindex && is_same_mac(p->eth.h_source, from->mac) && decide(p, &d)) {
+        int is_query = traits(d.to) & IS_DNS && p->tuple.ports[1] == be16(DNS_PORT);
+        int action = !is_query || divert_query(skb, p, &d) ? send(skb, p, &d) : TC_ACT_UNSPEC;
+        if (action != TC_ACT_UNSPEC) return action;
     }
     __u32 *tap = element(&partners_1, skb->ifindex);
     return tap ? bpf_redirect(*tap, 0) : drop(skb, PORT_GONE);
+}
+
+// Egress of the host's interface. TC_ACT_UNSPEC lets a packet continue to the switch.
+PROGRAM(weft_host, TC_ACT_UNSPEC) {
+    if (skb->priority != VALIDATED) return TC_ACT_UNSPEC;
+    skb->priority = 0;
+    const struct route *from = read_from_port(skb, p);
+    struct decision d = { .from = from, .ingress = FROM_HOST };
+    return from && !is_pod(from) && decide(p, &d) ? send(skb, p, &d) : TC_ACT_UNSPEC;
+}
+
+// Inserts the connection that follows an Ethernet header. The daemon runs this for the switch's flows.
+SECTION("classifier") int weft_install(skb_t *skb) {
+    struct shared *s = element(&shared_1, 0);
+    struct connection new;
+    if (!s || bpf_skb_load_bytes(skb, ETH_HLEN, &new, sizeof new)) return 0;
+    const struct route *client = find_route(&new.original.source);
+    return client && !connection_of(bpf_map_lookup_elem(&flows_1, &new.original)) && open_connection(s, &new, client);
 }
 
 // Ingress of a pod's TAP: the frames that the switch delivers.
@@ -291,14 +237,16 @@ SECTION("classifier") int weft_deliver(skb_t *skb) {
     return bpf_redirect_peer(*veth, 0);
 }
 
-// Decides on the tunnelled frame at `at`. One lookup shows both that `sender` is a member and that
-// it owns the inner source. Returns that route if the frame goes to a pod.
-INLINE const struct route *decide_tunnel(skb_t *skb, __u32 at, const struct config *c, const struct address *sender,
-                                         struct packet *p, struct decision *d) {
+// Reads the tunnelled frame at `at`, and returns the route of its source if that is valid. One lookup
+// shows both that `sender` is a member and that it owns the inner source.
+INLINE const struct route *read_from_tunnel(skb_t *skb, __u32 at, const struct config *c, const struct address *sender,
+                                            struct packet *p) {
     if (!read_addresses(skb, at, p) || !is_same_mac(p->eth.h_dest, c->vtep) || !read_transport(skb, at, p, 0)) return 0;
     const struct route *from = find_route(&p->tuple.source);
-    if (!from || from->kind != PEER || !is_same_address(&from->underlay, sender)) return 0;
-    return decide(p, from, d) && d->to->kind == POD ? from : 0;
+    if (!from) return 0;
+    int is_valid = is_remote(from) ? is_same_address(&from->underlay, sender)
+                                   : traits(from) & IS_DNS && is_diverted_response(p, sender);
+    return is_valid ? from : 0;
 }
 
 INLINE int reject(skb_t *skb, const struct address *sender, enum statistic reason) {
@@ -324,13 +272,12 @@ INLINE int take_reply(const struct packet *p, enum finding form) {
 
 // Turns a probe into its reply. Swapping fields leaves the checksums valid.
 INLINE void reflect(skb_t *skb, struct packet *p, const void *destination, const void *source) {
-    const struct tuple *t = &p->tuple;
-    struct tuple reply = { t->destination, t->source, { t->ports[1], t->ports[0] }, t->protocol };
+    struct tuple reply = inverse(&p->tuple);
     translate(skb, 0, p, &reply);
     rewrite(skb, 0, p, destination, source);
 }
 
-INLINE int answer_tunnel_probe(skb_t *skb, const struct config *c, const struct route *node, struct packet *p) {
+OUTLINE int answer_tunnel_probe(skb_t *skb, const struct config *c, const struct route *node, struct packet *p) {
     struct bpf_fib_lookup hop;
     enum finding form = p->tuple.protocol == UDP ? TUNNEL : DEVICE;
     if (take_reply(p, form) || !set_tunnel_key(skb, c, node, p, &hop)) return TC_ACT_SHOT;
@@ -339,7 +286,7 @@ INLINE int answer_tunnel_probe(skb_t *skb, const struct config *c, const struct 
 }
 
 // Ingress of the vxlan device, which has removed the outer headers.
-SECTION("classifier") int weft_vxlan(skb_t *skb) {
+PROGRAM(weft_vxlan, drop(skb, UNSENT)) {
     const struct config *c = element(&config_1, 0);
     struct bpf_tunnel_key key = {};
     struct address sender, receiver;
@@ -356,74 +303,79 @@ SECTION("classifier") int weft_vxlan(skb_t *skb) {
     // The device listens on every address of the node.
     if (!is_same_address(&receiver, &c->underlay)) return drop(skb, NOT_FOR_US);
 
-    struct packet p = {};
-    struct decision d = {};
-    const struct route *from = key.tunnel_id == c->vni ? decide_tunnel(skb, 0, c, &sender, &p, &d) : 0;
-    if (from) return to_pod(skb, &p, from, &d);
+    struct decision d = { .ingress = FROM_TUNNEL };
+    d.from = key.tunnel_id == c->vni ? read_from_tunnel(skb, 0, c, &sender, p) : 0;
+    if (d.from && decide(p, &d) && !is_remote(d.to)) return to_port(skb, p, &d);
 
     const struct route *node = find_route(&sender);
-    if (!node || node->kind != NODE) return reject(skb, &sender, NOT_MEMBER);
+    if (!node || node->kind != NODE || !is_same_address(&node->underlay, &sender)) return reject(skb, &sender, NOT_MEMBER);
     if (key.tunnel_id != c->vni) return reject(skb, &sender, WRONG_VNI);
-    if (bpf_skb_load_bytes(skb, 0, &p.eth, ETH_HLEN) || !(node->flags & ANY_VTEP || is_same_mac(p.eth.h_dest, c->vtep))) {
+    if (bpf_skb_load_bytes(skb, 0, &p->eth, ETH_HLEN) || !(node->flags & ANY_VTEP || is_same_mac(p->eth.h_dest, c->vtep))) {
         return reject(skb, &sender, WRONG_VTEP);
     }
-    if (p.has_ports && is_probe(&p, find_route(&p.tuple.destination))) {
-        const struct route *source = find_route(&p.tuple.source);
-        if (source && is_same_address(&source->underlay, &sender)) return answer_tunnel_probe(skb, c, node, &p);
+    if (p->has_ports && is_probe(p, find_route(&p->tuple.destination))) {
+        const struct route *source = find_route(&p->tuple.source);
+        if (source && is_same_address(&source->underlay, &sender)) return answer_tunnel_probe(skb, c, node, p);
     }
     return to_switch(skb, c, node);
 }
 
 // Delivers a VXLAN packet without the host's IP stack. The vxlan device gets those with an outer
-// checksum or a congestion mark, and UDP GSO frames, which would keep their tunnel GSO type.
-INLINE int from_tunnel(skb_t *skb, const struct config *c, const struct outer *o) {
+// checksum or a congestion mark, and UDP GSO frames, which would keep their tunnel GSO type. So it
+// does the packets for the host, which may have to segment them.
+INLINE int from_tunnel(skb_t *skb, const struct config *c, const struct outer *o, struct packet *p) {
     int is_plain = *(__u8 *)&o->ip == 0x45 && !(o->ip.frag_off & be16(FRAGMENT_BITS)) && !o->udp.check &&
                    o->flags == be32(VXLAN_FLAGS) && o->vni == be32(c->vni << 8) && !header_checksum(&o->ip);
     if (!is_plain) return TC_ACT_UNSPEC;
     struct address sender = mapped(o->ip.saddr);
-    struct packet p = {};
-    struct decision d = {};
-    const struct route *from = decide_tunnel(skb, OVERHEAD, c, &sender, &p, &d);
-    if (!from || (o->ip.tos ^ p.traffic_class) & ECN || (skb->gso_size && p.tuple.protocol != TCP)) return TC_ACT_UNSPEC;
-    __u64 flags = BPF_F_ADJ_ROOM_FIXED_GSO | (p.is_ipv6 ? DECAP_L3_IPV6 : 0);
+    struct decision d = { .from = read_from_tunnel(skb, OVERHEAD, c, &sender, p), .ingress = FROM_TUNNEL };
+    if (!d.from || (o->ip.tos ^ p->traffic_class) & ECN || (skb->gso_size && p->tuple.protocol != TCP)) return TC_ACT_UNSPEC;
+    if (!decide(p, &d) || d.to->kind != POD) return TC_ACT_UNSPEC;
+    __u64 flags = BPF_F_ADJ_ROOM_FIXED_GSO | (p->is_ipv6 ? DECAP_L3_IPV6 : 0);
     if (bpf_skb_adjust_room(skb, -OVERHEAD, BPF_ADJ_ROOM_MAC, flags)) return TC_ACT_UNSPEC;
-    return to_pod(skb, &p, from, &d);
+    return to_port(skb, p, &d);
 }
 
-INLINE int answer_direct_probe(skb_t *skb, const struct config *c, const struct route *from, struct packet *p) {
+OUTLINE int answer_direct_probe(skb_t *skb, const struct config *c, const struct route *from, struct packet *p) {
     struct ethhdr eth __attribute__((aligned(2))) = p->eth;
-    enum finding form = p->tuple.protocol == UDP ? DIRECT_UDP : p->changes_state == FIN ? DIRECT_STRAY : DIRECT_TCP;
+    enum finding form = p->tuple.protocol == UDP ? DIRECT_UDP : (p->tcp_flags & (FIN | SYN | RST)) == FIN ? DIRECT_STRAY : DIRECT_TCP;
     if (take_reply(p, form) || !may_skip_host(c) || from->flags & DISTRUSTED) return TC_ACT_SHOT;
     reflect(skb, p, eth.h_source, eth.h_dest);
     return bpf_redirect(skb->ifindex, 0);
 }
 
-// Accepts an unencapsulated packet whose source MAC address is that of the next hop to its source.
-INLINE int from_link(skb_t *skb, const struct config *c) {
-    struct packet p = {};
-    struct decision d = {};
+// Returns 1 if the frame comes from the next hop to `peer`, or -1 if that is not known.
+OUTLINE int is_from_next_hop(skb_t *skb, const struct config *c, const struct route *peer, const struct packet *p) {
     struct bpf_fib_lookup hop = {};
-    if (!read_addresses(skb, 0, &p)) return TC_ACT_UNSPEC;
-    const struct route *from = find_route(&p.tuple.source);
+    long found = look_up(skb, c, peer, &hop);
+    if (found == BPF_FIB_LKUP_RET_NO_NEIGH) return -1;
+    return !found && hop.ifindex == c->underlay_index && reaches_pods(c, peer, &hop) && is_same_mac(hop.dmac, p->eth.h_source);
+}
+
+// Accepts an unencapsulated packet whose source MAC address is that of the next hop to its source.
+INLINE int from_link(skb_t *skb, const struct config *c, struct packet *p) {
+    if (!read_addresses(skb, 0, p)) return TC_ACT_UNSPEC;
+    const struct route *from = find_route(&p->tuple.source);
     if (!from || from->kind != PEER) return TC_ACT_UNSPEC;
-    const struct route *own = find_route(&p.tuple.destination);
-    if (!own || (own->kind != POD && own->kind != LOCAL)) return TC_ACT_UNSPEC;
-    int is_ordinary = read_transport(skb, 0, &p, 1), probes = is_ordinary && is_probe(&p, own);
-    long found = look_up(skb, c, from, &hop);
+    const struct route *own = find_route(&p->tuple.destination);
+    if (!is_in_subnet(own)) return TC_ACT_UNSPEC;
+    int is_ordinary = read_transport(skb, 0, p, 1), probes = is_ordinary && is_probe(p, own);
+    int is_valid = is_from_next_hop(skb, c, from, p);
     // The neighbor cache was flushed, which says nothing about the sender.
-    if (found == BPF_FIB_LKUP_RET_NO_NEIGH) return drop(skb, NOT_MEMBER);
-    if (found || hop.ifindex != c->underlay_index || !reaches_pods(c, from, &hop) || !is_same_mac(hop.dmac, p.eth.h_source)) {
+    if (is_valid < 0) return drop(skb, NOT_MEMBER);
+    if (!is_valid) {
         // Probes may pass where other packets do not, as through a bond or several routers.
         if (!probes) notify(&answered_1, &from->underlay, REJECTED);
-        return reject(skb, &p.tuple.source, NOT_MEMBER);
+        return reject(skb, &p->tuple.source, NOT_MEMBER);
     }
-    if (probes) return answer_direct_probe(skb, c, from, &p);
-    if (is_ordinary && decide(&p, from, &d) && d.to->kind == POD) return to_pod(skb, &p, from, &d);
+    if (probes) return answer_direct_probe(skb, c, from, p);
+    struct decision d = { .from = from, .ingress = FROM_TUNNEL };
+    if (is_ordinary && decide(p, &d) && !is_remote(d.to)) return to_port(skb, p, &d);
     return to_switch(skb, c, from);
 }
 
 // Ingress of the underlay interface. TC_ACT_UNSPEC leaves a packet to other filters and the host.
-SECTION("classifier") int weft_underlay(skb_t *skb) {
+PROGRAM(weft_underlay, TC_ACT_UNSPEC) {
     const struct config *c = element(&config_1, 0);
     struct outer o;
     if (!c || skb->pkt_type != TYPE_HOST || skb->vlan_present) return TC_ACT_UNSPEC;
@@ -433,9 +385,9 @@ SECTION("classifier") int weft_underlay(skb_t *skb) {
     if (!c->is_ipv6 && skb->protocol == be16(ETH_P_IP) && !bpf_skb_load_bytes(skb, ETH_HLEN, &o, sizeof o) &&
         o.ip.daddr == c->underlay.word[3]) {
         int is_tunnel = o.ip.protocol == UDP && o.udp.dest == c->port;
-        return is_tunnel && c->may_bypass && now < limits->bypass_until ? from_tunnel(skb, c, &o) : TC_ACT_UNSPEC;
+        return is_tunnel && c->may_bypass && now < limits->bypass_until ? from_tunnel(skb, c, &o, p) : TC_ACT_UNSPEC;
     }
-    return c->is_direct ? from_link(skb, c) : TC_ACT_UNSPEC;
+    return c->is_direct ? from_link(skb, c, p) : TC_ACT_UNSPEC;
 }
 
 // Ingress of the tunnel's TAP: frames of the switch for directly reachable nodes, and probes. These

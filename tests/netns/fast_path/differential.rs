@@ -30,7 +30,7 @@ use weft::fast_path::DryRun;
 
 use crate::common::require_fast_path;
 
-const VTEP: Mac = Mac([2, 0, 0, 0, 0, 1]);
+pub(super) const VTEP: Mac = Mac([2, 0, 0, 0, 0, 1]);
 /// Subnet and host numbers: two local pods, a remote pod, an unassigned address, and a Service.
 const SENDER: (u8, u8) = (1, 2);
 const NEIGHBOR: (u8, u8) = (1, 3);
@@ -39,14 +39,14 @@ const UNASSIGNED: (u8, u8) = (9, 2);
 const SERVICE: (u8, u8) = (96, 1);
 const SNAT: (u8, u8) = (1, 0);
 
-fn ip((subnet, host): (u8, u8), is_ipv4: bool) -> IpAddr {
+pub(super) fn ip((subnet, host): (u8, u8), is_ipv4: bool) -> IpAddr {
     match is_ipv4 {
         true => [10, 244, subnet, host].into(),
         false => [0xfd00, 0, 0, subnet.into(), 0, 0, 0, host.into()].into(),
     }
 }
 
-fn mac((subnet, host): (u8, u8)) -> Mac {
+pub(super) fn mac((subnet, host): (u8, u8)) -> Mac {
     Mac([0x0a, 0x58, 10, 244, subnet, host])
 }
 
@@ -199,7 +199,7 @@ fn frame(rng: &mut StdRng, from: (u8, u8), macs: [Mac; 2]) -> Vec<u8> {
 }
 
 /// Wraps a frame as a peer with the fast path does.
-fn encapsulated(from: [u8; 4], frame: &[u8]) -> Vec<u8> {
+pub(super) fn encapsulated(from: [u8; 4], frame: &[u8]) -> Vec<u8> {
     let builder =
         PacketBuilder::ethernet2([2; 6], [0; 6]).ipv4(from, [192, 0, 2, 1], 64).udp(50_000, 4789);
     let mut bytes = Vec::new();
@@ -258,7 +258,7 @@ fn compare(seed: u64) -> (usize, usize) {
     (forwarded, translated)
 }
 
-fn ends(frame: &[u8]) -> Option<[SocketAddr; 2]> {
+pub(super) fn ends(frame: &[u8]) -> Option<[SocketAddr; 2]> {
     let vswitch::wire::Network::Ip(ip) = vswitch::wire::parse(frame).ok()?.network else {
         return None;
     };

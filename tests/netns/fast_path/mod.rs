@@ -1,11 +1,13 @@
 //! The kernel fast path with real pods. CI also repeats the traffic, Service and policy tests with it.
 
+mod daemon_down;
 mod differential;
 mod direct;
 mod forwarding;
 mod host;
 mod lifecycle;
 mod nested;
+mod setup;
 
 use std::fs;
 use std::net::SocketAddr;

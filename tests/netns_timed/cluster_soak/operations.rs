@@ -94,7 +94,8 @@ impl Mode {
             Self::Encrypted => ("encryption", "prefer".to_owned()),
             Self::AlwaysEncrypted => ("encryption", std::env::var("WEFT_SOAK_ENCRYPTION").unwrap()),
         };
-        format!("[{section}]\nmode = \"{mode}\"\n")
+        let fast_path = if section == "encryption" { "[fast_path]\nmode = \"auto\"\n" } else { "" };
+        format!("{fast_path}[{section}]\nmode = \"{mode}\"\n")
     }
 
     pub(super) fn overhead(self) -> u16 {

@@ -42,7 +42,7 @@ pub(crate) const SCHEMA: Section = Section {
             default: Omitted::Fixed,
             doc: "`prefer` encrypts traffic to the nodes that support it and also accepts plaintext. \
               `require` or `required` neither sends nor accepts plaintext. Both lower the pod MTU by 32 bytes and \
-              disable the fast path. In a running cluster, set `prefer` on all nodes before \
+              keep traffic between nodes out of the fast path. In a running cluster, set `prefer` on all nodes before \
               `require` on any.",
         },
         Field {

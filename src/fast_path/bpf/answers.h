@@ -1,0 +1,83 @@
+// SPDX-License-Identifier: BSD-2-Clause OR GPL-2.0-only
+//
+// Lookups of the answers that the daemon publishes: endpoints and policy verdicts.
+
+#define CONNECTION_SEED 0x636f6e6e65637400
+
+INLINE const struct frontend *find_frontend(const struct address *address, __be16 port, const struct packet *p,
+                                            const struct route *route) {
+    struct frontend_key key = { *address, port, p->tuple.protocol };
+    const struct frontend *found = bpf_map_lookup_elem(&frontends_1, &key);
+    key.node_ports = traits(route) & (OWN_NODE_PORTS | PEER_NODE_PORTS);
+    if (found || !key.node_ports) return found;
+    key.address = (struct address){ { 0, 0, p->is_ipv6 ? 0 : be32(0xffff) } };
+    return bpf_map_lookup_elem(&frontends_1, &key);
+}
+
+// One step of `stable_hash` in the switch.
+INLINE __u64 mix(__u64 value) {
+    value += 0x9e3779b97f4a7c15;
+    value = (value ^ value >> 30) * 0xbf58476d1ce4e5b9;
+    value = (value ^ value >> 27) * 0x94d049bb133111eb;
+    return value ^ value >> 31;
+}
+
+INLINE __u64 mix_address(__u64 hash, const struct address *a) {
+    __u64 upper = (__u64)be32(a->word[0]) << 32 | be32(a->word[1]);
+    __u64 lower = (is_mapped(a) ? 0 : (__u64)be32(a->word[2]) << 32) | be32(a->word[3]);
+    return mix(mix(hash ^ upper) ^ lower);
+}
+
+// Sets the destination of `t` to the endpoint that the switch would select.
+OUTLINE int select_endpoint(const struct frontend *frontend, const struct pool *pool, struct tuple *t) {
+    __u64 hash = mix_address(mix(CONNECTION_SEED), &t->source);
+    hash = frontend->selection == BY_CLIENT
+               ? mix(mix(mix(hash)))
+               : mix(mix_address(hash, &t->destination) ^ ((__u64)be16(t->ports[0]) << 16 | be16(t->ports[1])));
+    struct pool_key key = { pool->id, hash % pool->members };
+    if (pool->places) {
+        // The upper half of the 128-bit product.
+        __u64 place = ((hash >> 32) * pool->places + ((hash & 0xffffffff) * pool->places >> 32)) >> 32;
+        __u64 offset = place % CHUNK_LEN;
+        key.index = place / CHUNK_LEN;
+        const struct chunk *low = bpf_map_lookup_elem(&maglev_1, &key);
+        key.index += HIGH_BYTES;
+        const struct chunk *high = pool->members > 256 ? bpf_map_lookup_elem(&maglev_1, &key) : 0;
+        OPAQUE(offset);
+        if (!low || offset >= CHUNK_LEN) return 0;
+        key.index = low->bytes[offset] | (high ? high->bytes[offset] << 8 : 0);
+    }
+    const struct endpoint *endpoint = bpf_map_lookup_elem(&endpoints_1, &key);
+    if (!endpoint) return 0;
+    t->destination = endpoint->address;
+    t->ports[1] = endpoint->port;
+    return 1;
+}
+
+// Whether the switch has allowed such a connection. If that is not known, the daemon is asked.
+OUTLINE int is_allowed(const struct shared *s, const struct connection *new, const struct route *from,
+                       const struct route *to) {
+    int is_masqueraded = !is_same_address(&new->original.source, &new->translated.source);
+    int is_for_peer = from->kind == PEER && new->service != PLAIN;
+    int has_rules = is_for_peer || ((from->flags | to->flags) & GATED && !((traits(from) | traits(to)) & OWN_NODE));
+    // After SNAT, only this node can apply the rules of a remote endpoint.
+    if (!has_rules && !(is_masqueraded && to->kind == PEER)) return 1;
+    if (s->verdicts.applied != s->verdicts.wanted) return 0;
+    struct verdict_key key = { 8 * sizeof key.question, { new->translated.destination, .form = UNGUARDED } };
+    if (!has_rules && bpf_map_lookup_elem(&verdicts_1, &key)) return 1;
+    struct question *q = &key.question;
+    q->port = new->translated.ports[1];
+    q->protocol = new->translated.protocol;
+    q->form = (is_masqueraded ? MASQUERADED : 0) | (is_for_peer ? TRANSLATED_FOR_PEER : 0);
+    q->peer = new->original.source;
+    if (to->kind == OUTSIDE) {
+        q->form |= TO_OUTSIDE;
+        q->subject = new->original.source;
+        q->peer = new->translated.destination;
+    } else if (from->kind == OUTSIDE) {
+        q->form |= FROM_OUTSIDE;
+    }
+    if (bpf_map_lookup_elem(&verdicts_1, &key)) return 1;
+    bpf_ringbuf_output(&requests_1, q, sizeof *q, 0);
+    return 0;
+}

@@ -1,0 +1,286 @@
+// SPDX-License-Identifier: BSD-2-Clause OR GPL-2.0-only
+//
+// The decision on an ordinary packet with a valid source. It has the result that the switch's
+// pipeline would have, or leaves the packet to the switch.
+
+// One miss in this many is reported to the daemon.
+enum { MISSES_PER_REQUEST = 4 };
+// A source port that is in use is replaced by one below Linux's ephemeral range.
+enum { PORTS_TRIED = 6, PORT_MIN = 1024, PORT_COUNT = 32768 - PORT_MIN, PORT_STRIDE = 7919 };
+enum { DNS_PORT = 53 };
+#define DNS_REPLY_NS (30 * NS_PER_S)
+
+enum ingress { FROM_POD, FROM_HOST, FROM_TUNNEL };
+enum outcome {
+    TO_SWITCH,
+    UNCACHED,  // The same, but the switch may have a flow that is worth caching.
+    NEW,       // The packet needs a new connection.
+    UNTRACKED,
+    TRACKED,
+};
+
+struct decision {
+    struct shared *shared;
+    const struct host *host;
+    const struct route *from, *to;
+    const struct flow *flow;  // Set if the packet is tracked.
+    enum ingress ingress;
+};
+
+INLINE int is_request(const struct packet *p) { return (p->tcp_flags & (SYN | ACK | RST)) == SYN; }
+
+// Whether the programs forward from and to such an address.
+INLINE int is_carried(const struct decision *d, const struct route *route) {
+    return is_pod(route) || (traits(route) & KNOWN && d->host->route.veth && d->shared->frontends.applied);
+}
+
+// Whether a pod addresses the tunnel or gossip port of what may be a node.
+INLINE int is_guarded(const struct decision *d, const struct tuple *t) {
+    const __be16 port = t->ports[1], *guarded = d->host->guarded_ports;
+    return d->ingress == FROM_POD && t->protocol == UDP && !is_pod(d->to) &&
+           (port == guarded[0] || port == guarded[1] || port == guarded[2]);
+}
+
+// Whether the switch routes between the two addresses without a flow.
+INLINE int is_routed(const struct packet *p, const struct decision *d) {
+    const struct route *from = d->from, *to = d->to;
+    // The DNS server also answers the pods of a node without a daemon.
+    if (d->ingress == FROM_TUNNEL) {
+        int is_query = traits(to) & IS_DNS && from->kind == PEER && p->tuple.ports[1] == be16(DNS_PORT);
+        return to->kind == POD || to->kind == HOST || is_query;
+    }
+    if (d->ingress == FROM_HOST) {
+        int is_response = traits(from) & IS_DNS && p->tuple.ports[0] == be16(DNS_PORT);
+        return to->kind == POD ? from->kind != NODE : to->kind == PEER && (from->kind == HOST || is_response);
+    }
+    return 1;
+}
+
+// Follows `must_masquerade` of the switch.
+INLINE int needs_snat(const struct decision *d) {
+    const struct route *from = d->from, *to = d->to;
+    if (d->ingress == FROM_POD) return to->kind == POD && to->index == from->index;
+    if (to->kind == POD) return 0;
+    return is_remote(from) || !is_remote(to) || traits(from) & NEEDS_SNAT || traits(from) & traits(to) & IS_NODE;
+}
+
+// Applies a packet to its connection. Returns UNTRACKED if it has none.
+OUTLINE enum outcome follow(const struct packet *p, struct decision *d) {
+    const struct flow *flow = bpf_map_lookup_elem(&flows_1, &p->tuple);
+    struct connection *c = connection_of(flow);
+    if (!c || !flow) return UNTRACKED;
+    struct shared *s = d->shared;
+    __u64 state = c->state;
+    __u32 slot = flow->slot / 2, is_reply = flow->slot % 2;
+    int is_beside_tunnel = d->ingress == FROM_HOST && d->from->kind == NODE;
+    int is_unusual = is_beside_tunnel != (!is_reply && state & BESIDE_TUNNEL);
+    if (is_request(p)) {
+        int is_closing = state & (CLIENT_FINISHED | SERVER_FINISHED) && !is_reply && c->service != PLAIN;
+        if (is_over(state) || is_closing) goto ended;
+        if (is_reply) return TO_SWITCH;
+        // The client may have forgotten the connection, and the switch may select another endpoint.
+        if (state & CONFIRMED && c->service != PLAIN && is_daemon_alive(s)) is_unusual = 1;
+    }
+    if (is_unusual) {
+        __sync_fetch_and_or(&c->state, PAUSED);
+        return TO_SWITCH;
+    }
+    if (is_daemon_alive(s)) {
+        if (state & PAUSED) return TO_SWITCH;
+    } else if (is_expired(c)) {
+        goto ended;
+    }
+    if (is_reply && (state & (REQUESTED | REPLIED)) == REQUESTED && !(p->tcp_flags & (SYN | RST))) {
+        // The endpoint has an older connection on these ports. A client that gets its acknowledgment
+        // repeats the request at once, which then takes another port.
+        note_closed(&p->tuple);
+        if (!p->is_bare_ack) goto ended;
+        end_connection(s, c, slot);
+    } else {
+        advance(s, c, flow->slot, p->tcp_flags);
+    }
+    if (p->tcp_flags & FIN && c->service == PLAIN) note_closed(&p->tuple);
+    d->flow = flow;
+    d->to = is_reply && state & BESIDE_TUNNEL ? &d->host->route : find_route(&flow->to.destination);
+    return TRACKED;
+ended:
+    end_connection(s, c, slot);
+    return UNTRACKED;
+}
+
+// Returns the entry that the replies to `t` would match.
+INLINE const struct flow *find_replies(const struct tuple *t) {
+    struct tuple reply = inverse(t);
+    return bpf_map_lookup_elem(&flows_1, &reply);
+}
+
+OUTLINE int is_port_free(const struct tuple *t, int avoids_closed) {
+    __u32 hash = hash_tuple(t);
+    const __u64 *until = closed_until(hash);
+    if (!until || (avoids_closed && t->protocol == TCP && bpf_ktime_get_coarse_ns() < *until)) return 0;
+    return !is_marked(hash) && !connection_of(find_replies(t));
+}
+
+// Gives `t` a source port whose replies belong to no other connection.
+OUTLINE int choose_port(const struct shared *s, struct tuple *t, int is_masqueraded) {
+    __u32 first = hash_tuple(t);
+    // A mark may be a collision, and the switch knows whether the client can keep its port.
+    if (is_marked(first) && is_daemon_alive(s)) return 0;
+    if (is_masqueraded && be16(t->ports[0]) < PORT_MIN) t->ports[0] = be16(PORT_MIN + first % PORT_COUNT);
+    for (int i = 1; i <= PORTS_TRIED; i++) {
+        // The filter of closed connections may be saturated, so it is ignored for the later ports.
+        if (is_port_free(t, i <= PORTS_TRIED / 2)) return 1;
+        t->ports[0] = be16(PORT_MIN + (first + i * PORT_STRIDE) % PORT_COUNT);
+    }
+    return 0;
+}
+
+// Sets the Service and the endpoint of `new`, if the packet is for a frontend.
+INLINE int balance(const struct packet *p, struct decision *d, struct connection *new) {
+    if (is_pod(d->to) || !p->has_ports) return 1;
+    const struct frontend *frontend = find_frontend(&p->tuple.destination, p->tuple.ports[1], p, d->to);
+    if (!frontend) return 1;
+    __u64 client = d->ingress == FROM_POD ? POD_CLIENT : d->ingress == FROM_TUNNEL ? PEER_CLIENT : client_class(d->from);
+    OPAQUE(client);
+    enum answer answer = client < CLIENTS ? frontend->answers[client] : ASK_SWITCH;
+    if (answer == NO_SERVICE) return 1;
+    const struct versions *versions = &d->shared->frontends;
+    int is_exact = frontend->selection == BY_CONNECTION && versions->applied == versions->wanted;
+    if (answer == ASK_SWITCH || !versions->applied || (!is_exact && is_daemon_alive(d->shared))) return 0;
+    if (d->from->kind == NODE) {
+        if (d->ingress == FROM_TUNNEL) return 0;
+        new->state = BESIDE_TUNNEL;
+    }
+    if (!select_endpoint(frontend, &frontend->pools[answer % 2], &new->translated)) return 0;
+    new->service = frontend->service;
+    d->to = find_route(&new->translated.destination);
+    return 1;
+}
+
+// Decides whether the first packet of a direct connection needs a flow to tell its replies apart.
+OUTLINE enum outcome check_replies(const struct packet *p, const struct decision *d) {
+    const struct tuple *t = &p->tuple;
+    if (!is_pod(d->from) && find_frontend(&t->source, t->ports[0], p, d->from)) return UNCACHED;
+    const struct flow *flow = find_replies(t);
+    if (!connection_of(flow) || !flow) return UNTRACKED;
+    return flow->slot % 2 ? TRACKED : TO_SWITCH;
+}
+
+// Decides on a packet without a connection. It needs one for NAT, or if a policy applies.
+OUTLINE enum outcome begin(const struct packet *p, struct decision *d) {
+    int may_open = p->tuple.protocol == UDP || is_request(p);
+    // The switch may have a flow with this tuple. Without it, the connection needs an entry, which
+    // takes precedence over the mark.
+    int needs_entry = p->has_ports && is_marked(hash_tuple(&p->tuple));
+    if (needs_entry && (!may_open || is_daemon_alive(d->shared))) return UNCACHED;
+    d->to = find_route(&p->tuple.destination);
+    if (!d->to || is_guarded(d, &p->tuple)) return TO_SWITCH;
+    struct connection *new = new_connection(p);
+    new->state = 0;
+    new->service = PLAIN;
+    new->original = new->translated = p->tuple;
+    if (!balance(p, d, new)) return UNCACHED;
+    const struct route *from = d->from, *to = d->to;
+    if (!to || !is_carried(d, to)) return TO_SWITCH;
+    // Without the daemon, an external address may have become a node's, and must then be encrypted.
+    if (d->host->requires_encryption && to->kind == OUTSIDE && client_class(to) == EXTERNAL_CLIENT && !is_daemon_alive(d->shared)) {
+        return TO_SWITCH;
+    }
+    // Peers without Weft have their own rules for SNAT, and absent nodes are reached beside the tunnel.
+    if ((to->flags & ANY_VTEP && d->ingress != FROM_POD) || (to->kind == NODE && traits(to) & ABSENT && may_open)) {
+        return UNCACHED;
+    }
+    if (new->service == PLAIN) {
+        if (!is_routed(p, d)) return UNCACHED;
+        enum outcome outcome = may_open ? check_replies(p, d) : UNTRACKED;
+        // Without an entry, the replies to an absent node's datagram would look like requests.
+        needs_entry = is_request(p) ? needs_entry : may_open && from->kind == NODE && traits(from) & ABSENT;
+        if (outcome == TRACKED) new->service = APART;
+        else if (outcome != UNTRACKED) return outcome;
+        else if (!((from->flags | to->flags) & GATED) && !needs_entry) return UNTRACKED;
+    } else if (needs_snat(d)) {
+        new->translated.source = d->host->snat[p->is_ipv6 % 2];
+        if (!new->translated.source.word[0] && !new->translated.source.word[3]) return TO_SWITCH;
+    }
+    if (!may_open || !(traits(from) & traits(to) & KNOWN) || is_guarded(d, &new->translated)) return UNCACHED;
+    // A DNS response of another node cannot open a connection.
+    if (d->ingress == FROM_TUNNEL && !is_remote(from)) return TO_SWITCH;
+    return NEW;
+}
+
+// Opens the connection that `begin` has described, if policies allow it.
+INLINE enum outcome admit(const struct packet *p, struct decision *d) {
+    struct connection *new = new_connection(p);
+    if (!d->to) return TO_SWITCH;
+    if (!is_allowed(d->shared, new, d->from, d->to)) return UNCACHED;
+    if (new->service != PLAIN) {
+        int is_masqueraded = !is_same_address(&new->original.source, &new->translated.source);
+        if (!choose_port(d->shared, &new->translated, is_masqueraded)) return TO_SWITCH;
+        // No direct connection has the SNAT address.
+        if (is_request(p) && !is_masqueraded) new->state |= REQUESTED;
+    }
+    if (!open_connection(d->shared, new, d->from)) return TO_SWITCH;
+    d->flow = bpf_map_lookup_elem(&flows_1, &p->tuple);
+    return d->flow ? TRACKED : TO_SWITCH;
+}
+
+INLINE void request_flow(const struct packet *p) {
+    struct misses *misses = element(&misses_1, 0);
+    if (!misses || !p->has_ports || p->tcp_flags & (FIN | SYN | RST)) return;
+    if (++misses->count[hash_tuple(&p->tuple) % MISS_COUNTS] % MISSES_PER_REQUEST == 0) {
+        bpf_ringbuf_output(&requests_1, (void *)&p->tuple, sizeof p->tuple, 0);
+    }
+}
+
+// Sets where a packet from `d->from` goes. Returns 0 if the switch has to decide.
+INLINE int decide(const struct packet *p, struct decision *d) {
+    d->shared = element(&shared_1, 0);
+    d->host = element(&host_1, 0);
+    if (!d->shared || !d->host || !is_carried(d, d->from)) return 0;
+    enum outcome outcome = p->has_ports ? follow(p, d) : UNTRACKED;
+    if (outcome == UNTRACKED) {
+        if (p->tcp_flags & FIN) note_closed(&p->tuple);
+        outcome = begin(p, d);
+        if (outcome == NEW) outcome = admit(p, d);
+    }
+    if (outcome == UNCACHED) request_flow(p);
+    return outcome >= UNTRACKED && d->to && is_carried(d, d->to) && p->longest <= d->to->mtu;
+}
+
+INLINE int has_socket(skb_t *skb, const struct packet *p, __be16 port) {
+    const struct tuple *t = &p->tuple;
+    struct bpf_sock_tuple ends = { .ipv6 = { .sport = t->ports[0], .dport = port } };
+    // The kernel looks mapped addresses up only among IPv6 sockets.
+    __u32 len = p->is_ipv6 ? sizeof ends.ipv6 : sizeof ends.ipv4;
+    if (p->is_ipv6) {
+        copy(&ends, t, 32);
+    } else {
+        ends.ipv4 = (typeof(ends.ipv4)){ t->source.word[3], t->destination.word[3], t->ports[0], port };
+    }
+    // The server has both protocols, so its UDP socket stands for its TCP listener.
+    struct bpf_sock *socket = bpf_sk_lookup_udp(skb, &ends, len, BPF_F_CURRENT_NETNS, 0);
+    if (!socket) return 0;
+    // Another program's server may be on the wildcard address.
+    __u32 v4 = socket->src_ip4, v6 = socket->src_ip6[0];
+    bpf_sk_release(socket);
+    return p->is_ipv6 ? v6 : v4;
+}
+
+// Sends a pod's query to another node if this one has no DNS server. That node has the same address.
+// Returns 0 if there is none: the host would refuse the query, and resolvers retry only after a timeout.
+OUTLINE int divert_query(skb_t *skb, const struct packet *p, struct decision *d) {
+    if (has_socket(skb, p, d->host->dns_port) || has_socket(skb, p, be16(DNS_PORT))) return 1;
+    const struct route *peer = find_route(&d->host->dns_peers[hash_tuple(&p->tuple) % DNS_PEERS_MAX]);
+    if (!peer || peer->kind != NODE) return 0;
+    d->shared->dns_until = bpf_ktime_get_coarse_ns() + DNS_REPLY_NS;
+    d->to = peer;
+    return 1;
+}
+
+// Whether a packet with the DNS address as its source may answer a diverted query.
+INLINE int is_diverted_response(const struct packet *p, const struct address *sender) {
+    const struct shared *s = element(&shared_1, 0);
+    const struct route *node = find_route(sender);
+    return s && bpf_ktime_get_coarse_ns() < s->dns_until && p->tuple.ports[0] == be16(DNS_PORT) && !is_request(p) &&
+           node && node->kind == NODE && traits(node) & KNOWN;
+}

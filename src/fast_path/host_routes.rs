@@ -1,0 +1,96 @@
+//! The routes of everything that is not a pod, and the programs' description of the host.
+
+use std::collections::BTreeMap;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+
+use ipnetwork::IpNetwork;
+use vswitch::mac::Mac;
+use vswitch::pipeline::cache::frontends::Client;
+use vswitch::pipeline::cache::zones::{self, NodeAddress};
+use vswitch::port::PortIx;
+use vswitch::tables::{self, Tables};
+
+use super::abi::{self, Host, Route, kind, traits};
+use crate::host::local_sockets::DNS_PORT;
+
+/// Returns the route of an external address.
+fn external(tables: &Tables) -> Route {
+    Route {
+        mac: Mac::HOST.0,
+        mtu: tables.port(PortIx::HOST).map_or(0, |port| port.mtu),
+        index: PortIx::HOST.0,
+        kind: kind::OUTSIDE,
+        traits: traits::KNOWN | traits::NEEDS_SNAT,
+        client: Client::External as u8,
+        ..Route::default()
+    }
+}
+
+/// Returns the route of a node's address. `peers` are the routes of the nodes that the programs reach.
+pub(super) fn of_node(
+    tables: &Tables,
+    address: IpAddr,
+    node: &NodeAddress,
+    peers: &[Route],
+) -> Option<Route> {
+    let route = if let tables::Route::Node(ix) = node.route {
+        Route { kind: kind::NODE, ..*peers.get(ix.ix())? }
+    } else if node.route == tables::Route::Host {
+        Route { kind: kind::HOST, ..external(tables) }
+    } else {
+        external(tables)
+    };
+    let all = [
+        (traits::KNOWN, true),
+        (traits::OWN_NODE, node.is_own),
+        (traits::IS_NODE, tables.is_node(address)),
+        (traits::NEEDS_SNAT, node.needs_snat),
+        (traits::IS_DNS, node.is_dns),
+    ];
+    let set = all.into_iter().filter_map(|(bit, is_set)| is_set.then_some(bit));
+    Some(Route {
+        traits: set.chain(node.node_ports.map(abi::node_ports)).sum(),
+        client: node.client as u8,
+        ..route
+    })
+}
+
+/// Covers the rest of the address space. After a restart the switch may hold back all addresses, because
+/// any may be a node's. That is not necessary if `entries` still `has_all_nodes`.
+pub(super) fn complete(
+    entries: &mut BTreeMap<IpNetwork, Route>,
+    tables: &Tables,
+    has_all_nodes: bool,
+) {
+    for (prefix, _) in
+        zones::special(tables).filter(|(prefix, _)| prefix.prefix() > 0 || !has_all_nodes)
+    {
+        entries.entry(prefix).or_insert_with(|| Route { kind: kind::RESERVED, ..Route::default() });
+    }
+    for any in [IpAddr::V4(Ipv4Addr::UNSPECIFIED), IpAddr::V6(Ipv6Addr::UNSPECIFIED)] {
+        entries
+            .entry(IpNetwork::new(any, 0).expect("0 is a prefix length"))
+            .or_insert_with(|| external(tables));
+    }
+}
+
+/// Describes the host, whose `interface` is `None` if the switch has to see its traffic. `dns_peers`
+/// are the nodes that can answer for it.
+pub(super) fn settings(
+    tables: &Tables,
+    interface: Option<u32>,
+    mut dns_peers: Vec<IpAddr>,
+) -> Host {
+    let snat = [tables.masquerade().v4.map(IpAddr::V4), tables.masquerade().v6.map(IpAddr::V6)];
+    // The nodes with the next addresses are likely to be near, and differ for each node.
+    dns_peers.sort_by_key(|peer| (Some(*peer) < tables.node.underlay, *peer));
+    let mut dns_peers = dns_peers.into_iter().map(abi::address).cycle();
+    Host {
+        route: Route { veth: interface.unwrap_or(0), ..external(tables) },
+        snat: snat.map(|address| address.map(abi::address).unwrap_or_default()),
+        dns_peers: std::array::from_fn(|_| dns_peers.next().unwrap_or_default()),
+        guarded_ports: tables.guarded_ports().map(u16::to_be_bytes),
+        dns_port: DNS_PORT.to_be_bytes(),
+        requires_encryption: 0,
+    }
+}

@@ -1,0 +1,183 @@
+//! The verdict map: the connections that policies allow, without their source port.
+//!
+//! The programs ask for a verdict when they lack it, so the first connection between two ends goes to the
+//! switch. Denials are not stored, because the switch counts and reports each.
+
+use std::collections::{HashMap, HashSet, VecDeque};
+use std::mem::offset_of;
+use std::net::IpAddr;
+
+use anyhow::Result;
+use aya::maps::lpm_trie::Key;
+use aya::maps::{LpmTrie, MapData};
+use ipnetwork::IpNetwork;
+use vswitch::flows::FlowProtocol;
+use vswitch::pipeline::cache::Checker;
+use vswitch::pipeline::cache::verdicts::{Attempt, Basis};
+use vswitch::policy::Direction;
+use vswitch::wire::tcp;
+
+use super::abi::{self, Address, Question, form};
+use super::view::View;
+
+/// Maximum number of verdicts. Beyond it, the pod with the most loses its oldest.
+const VERDICTS_MAX: usize = 32_768;
+/// Maximum number of endpoints that are listed as accepting every client.
+const UNGUARDED_MAX: usize = 131_072;
+
+#[derive(Debug)]
+pub(super) struct Verdicts {
+    map: LpmTrie<MapData, Question, u8>,
+    /// The questions with their prefix lengths by subject, oldest first.
+    learned: HashMap<Address, VecDeque<(Question, u32, Basis)>>,
+    learned_count: usize,
+    unguarded: HashSet<IpAddr>,
+    /// Whether the fields match the map, which they do not at first and after an error.
+    is_read: bool,
+}
+
+/// Returns the length of a key that covers the prefix `peers`.
+fn key_len(peers: IpNetwork) -> u32 {
+    const BITS_BEFORE_PEER: u32 = 160;
+    const { assert!(offset_of!(Question, peer) * 8 == BITS_BEFORE_PEER as usize) };
+    BITS_BEFORE_PEER + abi::key(peers).prefix_len()
+}
+
+fn unguarded_key(pod: IpAddr) -> Key<Question> {
+    Key::new(
+        key_len(pod.into()),
+        Question { subject: abi::address(pod), form: form::UNGUARDED, ..Question::default() },
+    )
+}
+
+/// Returns the length of the key for which the answer is yes, if it is.
+fn allowed_len(
+    view: &View,
+    checker: &Checker<'_>,
+    question: &Question,
+    basis: &mut Basis,
+) -> Option<u32> {
+    let (subject, peer) = (abi::ip(question.subject), abi::ip(question.peer));
+    let has = |form| question.form & form != 0;
+    let (client, endpoint) = if has(form::TO_OUTSIDE) { (subject, peer) } else { (peer, subject) };
+    let attempt = Attempt {
+        client,
+        endpoint: (endpoint, u16::from_be_bytes(question.port)),
+        protocol: if question.protocol == tcp::PROTOCOL {
+            FlowProtocol::Tcp
+        } else {
+            FlowProtocol::Udp
+        },
+        is_translated: has(form::TRANSLATED_FOR_PEER),
+        is_masqueraded: has(form::MASQUERADED),
+    };
+    let peers = if has(form::TO_OUTSIDE) {
+        checker.scope(subject, Direction::Egress, peer)
+    } else if has(form::FROM_OUTSIDE) {
+        checker.scope(subject, Direction::Ingress, peer)
+    } else {
+        peer.into()
+    };
+    let is_allowed = checker.would_allow(&attempt, basis)
+        || [subject, peer]
+            .into_iter()
+            .any(|end| view.is_unknown(end) && checker.still_allows(&attempt, end, basis));
+    is_allowed.then(|| key_len(peers))
+}
+
+impl Verdicts {
+    pub(super) fn new(map: LpmTrie<MapData, Question, u8>) -> Self {
+        Self {
+            map,
+            learned: HashMap::new(),
+            learned_count: 0,
+            unguarded: HashSet::new(),
+            is_read: false,
+        }
+    }
+
+    /// Stores the answer to a question of the programs, if it is yes.
+    pub(super) fn learn(
+        &mut self,
+        view: &View,
+        checker: &Checker<'_>,
+        question: Question,
+    ) -> Result<()> {
+        let mut basis = Basis::default();
+        let Some(len) = allowed_len(view, checker, &question, &mut basis) else { return Ok(()) };
+        let key = Key::new(len, question);
+        if !self.is_read || self.map.get(&key, 0).is_ok() {
+            return Ok(());
+        }
+        self.is_read = false;
+        if self.learned_count >= VERDICTS_MAX {
+            let heaviest = self.learned.values_mut().max_by_key(|questions| questions.len());
+            if let Some((oldest, len, _)) = heaviest.and_then(VecDeque::pop_front) {
+                self.map.remove(&Key::new(len, oldest))?;
+                self.learned_count -= 1;
+            }
+        }
+        self.map.insert(&key, 1, 0)?;
+        self.learned.entry(question.subject).or_default().push_back((question, len, basis));
+        self.learned_count += 1;
+        self.is_read = true;
+        Ok(())
+    }
+
+    /// Removes the verdicts that no longer hold, and lists the `exposed` endpoints that need none.
+    pub(super) fn update(
+        &mut self,
+        view: &View,
+        checker: &Checker<'_>,
+        exposed: &HashSet<IpAddr>,
+    ) -> Result<()> {
+        if !std::mem::take(&mut self.is_read) {
+            self.read()?;
+        }
+        let mut revoked = Vec::new();
+        self.learned.retain(|_, questions| {
+            questions.retain_mut(|(question, len, basis)| {
+                let holds = allowed_len(view, checker, question, basis)
+                    .is_some_and(|needed| needed <= *len);
+                revoked.extend((!holds).then(|| Key::new(*len, *question)));
+                holds
+            });
+            !questions.is_empty()
+        });
+        self.learned_count = self.learned.values().map(VecDeque::len).sum();
+        let stays = |pod: &IpAddr| {
+            let is_awaited =
+                checker.tables.is_incomplete() && checker.tables.policies().subject(*pod).is_none();
+            is_awaited || (exposed.contains(pod) && checker.is_unguarded(*pod))
+        };
+        revoked.extend(self.unguarded.extract_if(|pod| !stays(pod)).map(unguarded_key));
+        revoked.iter().try_for_each(|key| self.map.remove(key))?;
+        for pod in exposed {
+            if self.unguarded.len() < UNGUARDED_MAX
+                && checker.is_unguarded(*pod)
+                && self.unguarded.insert(*pod)
+            {
+                self.map.insert(&unguarded_key(*pod), 1, 0)?;
+            }
+        }
+        self.is_read = true;
+        Ok(())
+    }
+
+    fn read(&mut self) -> Result<()> {
+        (self.learned, self.unguarded) = Default::default();
+        for key in self.map.keys() {
+            let (question, len) = key.map(|key| (key.data(), key.prefix_len()))?;
+            if question.form == form::UNGUARDED {
+                self.unguarded.insert(abi::ip(question.subject));
+            } else {
+                self.learned.entry(question.subject).or_default().push_back((
+                    question,
+                    len,
+                    Basis::default(),
+                ));
+            }
+        }
+        Ok(())
+    }
+}

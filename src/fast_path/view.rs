@@ -1,0 +1,46 @@
+//! The state against which everything in the kernel's cache is checked.
+
+use std::collections::HashSet;
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use ipnetwork::IpNetwork;
+use vswitch::pipeline::cache::CachedFlow;
+use vswitch::pipeline::cache::frontends::NodePorts;
+use vswitch::tables::{Route, Tables};
+
+#[derive(Debug)]
+pub(super) struct View {
+    pub(super) tables: Arc<Tables>,
+    /// The local pods that the programs forward for.
+    pub(super) pods: HashSet<IpAddr>,
+    /// The subnets of nodes that may be forwarding without their daemon.
+    pub(super) absent: Vec<IpNetwork>,
+    /// The subnets of nodes that have just returned, whose pods may not be known yet.
+    pub(super) returned: Vec<IpNetwork>,
+    /// Whether the programs forward to and from the host.
+    pub(super) has_host: bool,
+    /// The same for other nodes.
+    pub(super) has_tunnel: bool,
+    /// The addresses that have NodePorts.
+    pub(super) node_ports: Vec<(NodePorts, IpAddr)>,
+}
+
+impl View {
+    /// Whether the programs forward for both ends of the flow.
+    pub(super) fn carries(&self, flow: &CachedFlow) -> bool {
+        flow.ends().into_iter().all(|end| match self.tables.route(end) {
+            Route::Port(_) => self.pods.contains(&end),
+            Route::Node(_) | Route::Nobody => self.has_tunnel,
+            Route::Host | Route::Outside => self.has_host,
+            Route::Router => false,
+        })
+    }
+
+    /// Whether `address` is on a node that forwards although its pods may be unknown.
+    pub(super) fn is_unknown(&self, address: IpAddr) -> bool {
+        let subnets =
+            if self.tables.route(address) == Route::Nobody { &self.absent } else { &self.returned };
+        subnets.iter().any(|subnet| subnet.contains(address))
+    }
+}

@@ -1,0 +1,156 @@
+//! New connections on a node whose daemon is down.
+
+use std::net::{SocketAddr, UdpSocket};
+use std::time::Duration;
+
+use weft::lab::{Family, Lab, Plan, WORLD};
+
+use super::{PATIENCE, PORT, SERVICE, allow_only, cluster, connect, server, status, write};
+use crate::common::service::{Connection, ask, serve, udp_socket};
+use crate::common::{NFT, eventually, require_programs, run, within};
+
+fn is_blocked(lab: &Lab, from: &str, to: SocketAddr) -> bool {
+    Connection::open_within(&lab.namespace(from).unwrap(), to, Duration::from_secs(1)).is_err()
+}
+
+/// Waits until the kernel of `node` forwards a connection from its first packet.
+fn until_opened_in_kernel(lab: &Lab, node: &str, from: &str, to: SocketAddr) {
+    let mut open = Vec::new();
+    eventually("the kernel opens the connection", || {
+        let before = status(lab, node).packets;
+        open.push(connect(lab, from, to));
+        status(lab, node).packets >= before + 5
+    });
+}
+
+fn kill(lab: &mut Lab, node: &str, other: &str) {
+    lab.kill(node).unwrap();
+    lab.wait_for_map(&[other], PATIENCE).unwrap();
+}
+
+#[test]
+fn every_path_works_and_the_next_daemon_adopts_its_connections() {
+    require_programs(&[NFT, ("dig", "bind9-dnsutils")]);
+    let mut lab = cluster("paths", "[dns]\naddresses = [\"10.96.0.10\", \"fd00:10:96::a\"]\n");
+    let node = Plan::node(Family::V4, 1).ip();
+    let mut paths = vec![("n1-p2", SocketAddr::new(node, PORT), "n1")];
+    for (pod, port) in [("n1-p1", 30_001), ("n2-p1", 30_002)] {
+        let ports = ["TCP", "UDP"].map(|protocol| {
+            format!(
+                "{{name: {}, protocol: {protocol}, port: {PORT}, nodePort: {port}}}",
+                protocol.to_lowercase()
+            )
+        });
+        let service = format!(
+            "{{apiVersion: v1, kind: Service, metadata: {{name: {pod}, namespace: lab}}, \
+             spec: {{type: NodePort, selector: {{lab/pod: {pod}}}, ports: [{}]}}}}",
+            ports.join(", ")
+        );
+        write(&lab, &format!("{pod}.yaml"), &service);
+        until_opened_in_kernel(&lab, "n1", WORLD, (node, port).into());
+        paths.extend([WORLD, "n1", "n2", "n1-p1"].map(|from| (from, (node, port).into(), pod)));
+    }
+    for (family, service) in Family::ALL.into_iter().zip(SERVICE) {
+        paths.push(("n1-p2", (Plan::world(family).ip(), PORT).into(), WORLD));
+        paths.extend(
+            ["n1-p2", "n2-p2"].map(|pod| ("n1", server(&lab, pod, family == Family::V4), pod)),
+        );
+        paths.extend(["n1", "n1-p2"].map(|from| (from, service.parse().unwrap(), "n2-p1")));
+    }
+    for host in ["n1", WORLD] {
+        serve(&lab, host, PORT);
+    }
+
+    kill(&mut lab, "n1", "n2");
+    let mut connections = Vec::new();
+    for (from, to, expected) in paths {
+        let client = lab.namespace(from).unwrap();
+        let connection = within(PATIENCE, || {
+            Connection::open(&client, to).map_err(|error| format!("{from} to {to}: {error}"))
+        });
+        let answer = within(PATIENCE, || {
+            ask(&udp_socket(&client, to).unwrap())
+                .map_err(|error| format!("{from} to {to}: {error}"))
+        });
+        assert_eq!([&connection.first.server, &answer.server], [expected; 2], "{from} to {to}");
+        connections.push(connection);
+    }
+    for server in ["@10.96.0.10", "+tcp @10.96.0.10", "@fd00:10:96::a"] {
+        let dig = format!("dig +short {server} web.lab.svc.cluster.local");
+        assert_eq!(run(&lab.namespace("n1-p2").unwrap(), &dig).trim(), "10.96.0.80", "{dig}");
+    }
+
+    // In the end only the switch forwards, so it must have learned the translations.
+    lab.start("n1").unwrap();
+    lab.wait_for_map(&["n1", "n2"], PATIENCE).unwrap();
+    lab.restart_with("n1", super::RANGES).unwrap();
+    lab.wait_for_map(&["n1", "n2"], PATIENCE).unwrap();
+    for mut connection in connections {
+        assert_eq!(connection.again().unwrap().seen, connection.first.seen);
+    }
+    lab.finish();
+}
+
+#[test]
+fn only_known_verdicts_and_the_own_node_pass_a_policy() {
+    require_programs(&[NFT]);
+    let mut lab = cluster("known", "");
+    let [known, unknown] = [true, false].map(|is_ipv4| server(&lab, "n2-p2", is_ipv4));
+    for client in ["n1-p2", "n1-p1"] {
+        allow_only(&lab, client);
+        until_opened_in_kernel(&lab, "n2", client, known);
+    }
+    kill(&mut lab, "n2", "n1");
+    connect(&lab, "n1-p1", known);
+    connect(&lab, "n2", unknown);
+    assert!(is_blocked(&lab, "n1-p1", unknown));
+    assert!(is_blocked(&lab, "n1-p2", known), "a revoked verdict has survived");
+    lab.finish();
+}
+
+#[test]
+fn a_flood_neither_evicts_nor_blocks_another_pod() {
+    let mut lab = cluster("flood", "");
+    let services = SERVICE.map(|service| service.parse::<SocketAddr>().unwrap());
+    until_opened_in_kernel(&lab, "n1", "n1-p1", services[0]);
+    kill(&mut lab, "n1", "n2");
+    let open = || Vec::from_iter((0..20).map(|_| connect(&lab, "n1-p1", services[0])));
+    let earlier = open();
+    // That is almost twice the capacity.
+    let flood = || {
+        for port in 9000..u16::MAX {
+            UdpSocket::bind(("0.0.0.0", port)).unwrap().send_to(b"x", services[0]).unwrap();
+        }
+    };
+    lab.namespace("n1-p2").unwrap().run(flood).unwrap();
+    for mut connection in earlier.into_iter().chain(open()) {
+        assert_eq!(connection.again().unwrap().server, "n2-p1");
+    }
+    lab.finish();
+}
+
+#[test]
+fn with_required_encryption_only_local_traffic_continues() {
+    require_programs(&[NFT]);
+    let mut lab = cluster("sealed", "[encryption]\nmode = \"require\"\n");
+    let [world, other_node] = [Plan::world(Family::V4), Plan::node(Family::V4, 1)]
+        .map(|host| SocketAddr::new(host.ip(), PORT));
+    for host in ["n1", WORLD] {
+        serve(&lab, host, PORT);
+    }
+    let local = [world, server(&lab, "n2-p1", true), SERVICE[0].parse().unwrap()];
+    let remote = [other_node, server(&lab, "n1-p1", true)];
+    for to in remote {
+        connect(&lab, "n2-p2", to);
+    }
+    for to in local {
+        until_opened_in_kernel(&lab, "n2", "n2-p2", to);
+    }
+    lab.kill("n2").unwrap();
+    eventually("external hosts are withheld", || is_blocked(&lab, "n2-p2", world));
+    for to in &local[1..] {
+        connect(&lab, "n2-p2", *to);
+    }
+    assert_eq!(remote.map(|to| is_blocked(&lab, "n2-p2", to)), [true; 2]);
+    lab.finish();
+}
