@@ -34,6 +34,22 @@ pub(crate) enum Job {
     ServiceUdp64,
     /// TCP round trip to a Service's address.
     ServiceRtt,
+    /// One stream from an external host to a NodePort with a local endpoint.
+    NodePortTcp1,
+    /// Connection rate on that path.
+    NodePortConnect,
+    /// TCP round trip on that path.
+    NodePortRtt,
+    /// One stream to a NodePort whose endpoint is on the other node.
+    NodePortRemote,
+    /// One stream from a pod to an external host.
+    EgressTcp1,
+    /// Connection rate on that path.
+    EgressConnect,
+    /// TCP round trip on that path.
+    EgressRtt,
+    /// One stream from a node to a pod of the other node.
+    NodeTcp1,
     /// Round trip of other pods on the same nodes while one stream runs.
     Fair,
     /// One stream between pods of one node.
@@ -53,10 +69,12 @@ pub(crate) enum Job {
     Idle,
     /// The same with 250 pods.
     Full,
+    /// The same with 250 pods and 10,000 Services.
+    Large,
 }
 
 impl Job {
-    pub(crate) const PAIR: [Self; 19] = [
+    pub(crate) const PAIR: [Self; 27] = [
         Self::Tcp1,
         Self::Tcp4,
         Self::Bidir,
@@ -70,6 +88,14 @@ impl Job {
         Self::ServiceTcp1,
         Self::ServiceUdp64,
         Self::ServiceRtt,
+        Self::NodePortTcp1,
+        Self::NodePortConnect,
+        Self::NodePortRtt,
+        Self::NodePortRemote,
+        Self::EgressTcp1,
+        Self::EgressConnect,
+        Self::EgressRtt,
+        Self::NodeTcp1,
         Self::Fair,
         Self::LocalTcp1,
         Self::LocalUdp64,
@@ -91,7 +117,17 @@ impl Job {
             Self::LocalTcp1 | Self::LocalUdp64 | Self::LocalRtt | Self::Tcp1V6 | Self::RttV6 => {
                 wire == Wire::Ideal
             }
-            Self::Idle | Self::Full => wire == Wire::Ideal,
+            Self::Idle
+            | Self::Full
+            | Self::Large
+            | Self::NodePortTcp1
+            | Self::NodePortConnect
+            | Self::NodePortRtt
+            | Self::NodePortRemote
+            | Self::EgressTcp1
+            | Self::EgressConnect
+            | Self::EgressRtt
+            | Self::NodeTcp1 => wire == Wire::Ideal,
             Self::Mesh => matches!(wire, Wire::Ideal | Wire::Mtu1500),
             Self::Tcp1 | Self::Udp64 | Self::RttTcp => true,
             Self::Tcp4 | Self::Connect | Self::ServiceConnect => wire != Wire::V6,
@@ -108,7 +144,7 @@ impl Job {
 
     /// Whether the job needs its own stage, which excludes it from the quick run.
     pub(crate) fn is_long(self) -> bool {
-        matches!(self, Self::Mesh | Self::Idle | Self::Full)
+        matches!(self, Self::Mesh | Self::Idle | Self::Full | Self::Large)
     }
 
     /// Whether a contestant supports the job. Only Weft and the kernel have IPv6, Services and
@@ -123,8 +159,23 @@ impl Job {
                 | Contestant::WeftEncrypted
                 | Contestant::OtherWeft(_)
         );
-        if matches!(self, Self::Idle | Self::Full) {
+        if matches!(self, Self::Idle | Self::Full | Self::Large) {
             return is_weft;
+        }
+        // The benchmark's policies allow only traffic between pods.
+        if matches!(
+            self,
+            Self::NodePortTcp1
+                | Self::NodePortConnect
+                | Self::NodePortRtt
+                | Self::NodePortRemote
+                | Self::EgressTcp1
+                | Self::EgressConnect
+                | Self::EgressRtt
+                | Self::NodeTcp1
+        ) {
+            return (is_weft || *contestant == Contestant::Kernel)
+                && *contestant != Contestant::WeftPolicies;
         }
         let is_for_all = !matches!(
             self,
@@ -238,7 +289,7 @@ fn on_main(wire: Wire, target: Option<Target>) -> Option<Target> {
 }
 
 /// All rows, in table order.
-pub(crate) const LINES: [Line; 40] = [
+pub(crate) const LINES: [Line; 50] = [
     line("tcp1", "TCP 1 stream", "Gbit/s", |wire| {
         by_wire(wire, at_least(1.1, 1.5), at_least(0.85, 1.1))
     }),
@@ -269,7 +320,7 @@ pub(crate) const LINES: [Line; 40] = [
     }),
     line("connect", "TCP connections", "1000/s", |wire| on_main(wire, at_least(1.2, 2.0))),
     line("service-connect", "TCP connections, to a Service", "1000/s", |wire| {
-        on_main(wire, at_least(0.5, 1.2))
+        on_main(wire, at_least(1.1, 1.5))
     }),
     Line {
         baseline: Baseline::Own("connect"),
@@ -292,6 +343,16 @@ pub(crate) const LINES: [Line; 40] = [
         baseline: Baseline::Own("rtt-tcp-p50"),
         ..line("service-rtt-p50", "round trip TCP, Service to plain", "µs", |_| at_most(1.05, 1.0))
     },
+    line("node-port-tcp1", "NodePort: TCP 1 stream", "Gbit/s", |_| at_least(0.85, 1.1)),
+    line("node-port-connect", "NodePort: TCP connections", "1000/s", |_| at_least(0.85, 1.1)),
+    line("node-port-rtt-p50", "NodePort: round trip TCP, p50", "µs", |_| at_most(1.25, 1.0)),
+    line("node-port-remote", "NodePort, remote endpoint: 1 stream", "Gbit/s", |_| {
+        at_least(0.85, 1.2)
+    }),
+    line("egress-tcp1", "egress: TCP 1 stream", "Gbit/s", |_| at_least(0.85, 1.0)),
+    line("egress-connect", "egress: TCP connections", "1000/s", |_| at_least(0.85, 1.0)),
+    line("egress-rtt-p50", "egress: round trip TCP, p50", "µs", |_| at_most(1.25, 1.0)),
+    line("node-tcp1", "node to remote pod: TCP 1 stream", "Gbit/s", |_| at_least(0.85, 1.2)),
     line("local-tcp1", "same node: TCP 1 stream", "Gbit/s", |wire| {
         on_main(wire, at_least(1.0, 1.2))
     }),
@@ -337,6 +398,8 @@ pub(crate) const LINES: [Line; 40] = [
     alone("idle-memory", "idle daemon, 10 pods: memory", "MB", |_| absolute(40.0, None)),
     alone("full-cpu", "idle daemon, 250 pods: CPU", "%", |_| None),
     alone("full-memory", "idle daemon, 250 pods: memory", "MB", |_| absolute(100.0, Some(60.0))),
+    alone("large-cpu", "with 10,000 Services: CPU", "%", |_| None),
+    alone("large-memory", "with 10,000 Services: memory", "MB", |_| absolute(200.0, Some(120.0))),
 ];
 
 const fn line(

@@ -10,7 +10,7 @@ use weft::lab::{Family, Interrupt, Wait};
 use super::cpu::{self, OtherWork, Window};
 use super::lines::Job;
 use super::mesh;
-use super::topology::{Pod, Service, Stage};
+use super::topology::{Frontend, Pod, Service, Stage, add_many_services};
 
 /// A measurement's figures, with the names and units of [`super::lines::LINES`].
 pub(crate) type Figures = Vec<(&'static str, f64)>;
@@ -50,6 +50,13 @@ pub(crate) fn measure(
     let tcp = |streams, direction| Test::TcpThroughput { streams, direction };
     let round_trip = |protocol| Test::RoundTrip { protocol, payload: SMALL_LEN };
     let flood = Test::UdpRate { payload: SMALL_LEN, flows: 1 };
+    let (stream, connect) =
+        (tcp(1, Direction::Send), Test::ConnectRate { parallel: CONNECTING_THREADS });
+    let egress = |test| Route::between(&stage.pods(0)[0], &stage.external).run(test, timing);
+    let node_port = |node, test| {
+        let route = Route::between(&stage.external, &stage.pods(node)[0]);
+        route.run_through(&Service::make(stage, node, Frontend::NodePort)?, test, timing, interrupt)
+    };
     match job {
         Job::Tcp1 => tcp_with_costs(&remote()?, timing),
         Job::Tcp4 => throughput("tcp4", &remote()?.run(tcp(4, Direction::Send), timing)?),
@@ -73,13 +80,9 @@ pub(crate) fn measure(
             let outcome = remote()?.run(round_trip(Protocol::Udp), timing)?;
             percentiles(["busy-udp-p50", "busy-udp-p99"], &outcome)
         }
-        Job::Connect => {
-            let test = Test::ConnectRate { parallel: CONNECTING_THREADS };
-            connects("connect", &remote()?.run(test, timing)?)
-        }
+        Job::Connect => connects("connect", &remote()?.run(connect, timing)?),
         Job::ServiceConnect => {
-            let test = Test::ConnectRate { parallel: CONNECTING_THREADS };
-            connects("service-connect", &through_a_service(stage, test, timing, interrupt)?)
+            connects("service-connect", &through_a_service(stage, connect, timing, interrupt)?)
         }
         Job::ServiceTcp1 => {
             let outcome = through_a_service(stage, tcp(1, Direction::Send), timing, interrupt)?;
@@ -92,6 +95,26 @@ pub(crate) fn measure(
             let test = round_trip(Protocol::Tcp);
             let outcome = through_a_service(stage, test, timing, interrupt)?;
             percentiles(["service-rtt-p50", "service-rtt-p99"], &outcome)
+        }
+        Job::NodePortTcp1 => throughput("node-port-tcp1", &node_port(0, stream)?),
+        Job::NodePortConnect => connects("node-port-connect", &node_port(0, connect)?),
+        Job::NodePortRtt => percentiles(
+            ["node-port-rtt-p50", "node-port-rtt-p99"],
+            &node_port(0, round_trip(Protocol::Tcp))?,
+        ),
+        Job::NodePortRemote => throughput("node-port-remote", &node_port(1, stream)?),
+        Job::EgressTcp1 => throughput("egress-tcp1", &egress(stream)?),
+        Job::EgressConnect => connects("egress-connect", &egress(connect)?),
+        Job::EgressRtt => {
+            percentiles(["egress-rtt-p50", "egress-rtt-p99"], &egress(round_trip(Protocol::Tcp))?)
+        }
+        Job::NodeTcp1 => {
+            let node = Pod { namespace: stage.node(0)?, addresses: Vec::new() };
+            throughput("node-tcp1", &Route::between(&node, &stage.pods(1)[0]).run(stream, timing)?)
+        }
+        Job::Large => {
+            add_many_services(stage, interrupt)?;
+            idle(["large-cpu", "large-memory"], stage, interrupt)
         }
         Job::Fair => beside_a_stream(stage, timing),
         Job::LocalTcp1 => throughput("local-tcp1", &local()?.run(tcp(1, Direction::Send), timing)?),
@@ -180,6 +203,17 @@ impl<'a> Route<'a> {
         self.run_against(server.address(), test, timing)
     }
 
+    fn run_through(
+        &self,
+        service: &Service<'_>,
+        test: Test,
+        timing: Timing,
+        interrupt: &Interrupt,
+    ) -> Result<Outcome> {
+        let server = self.server()?;
+        self.run_against(service.wait_for(self.source, server.address(), interrupt)?, test, timing)
+    }
+
     fn run_against(&self, server: SocketAddr, test: Test, timing: Timing) -> Result<Outcome> {
         let plan = Plan { test, warm_up: timing.warm_up, duration: timing.duration };
         self.source.namespace.run(|| bench::run(server, &plan))?
@@ -212,10 +246,7 @@ fn through_a_service(
     interrupt: &Interrupt,
 ) -> Result<Outcome> {
     let route = Route::between(&stage.pods(0)[0], &stage.pods(1)[0]);
-    let service = Service::make(stage, route.target)?;
-    let server = route.server()?;
-    let address = service.wait_for(route.source, server.address(), interrupt)?;
-    route.run_against(address, test, timing)
+    route.run_through(&Service::make(stage, 1, Frontend::ClusterIp)?, test, timing, interrupt)
 }
 
 /// Measures the round trip between the nodes' second pods while their first pods run a stream.

@@ -66,9 +66,12 @@ impl Schedule {
             let layout = Layout { nodes: 2, pods_per_node: 2 };
             self.scenes.push(Scene { wire, layout, contestants, jobs, rounds: self.rounds });
         }
-        for (job, nodes, pods_per_node, rounds) in
-            [(Job::Mesh, 3, 8, self.rounds), (Job::Idle, 2, 10, 1), (Job::Full, 1, 250, 1)]
-        {
+        for (job, nodes, pods_per_node, rounds) in [
+            (Job::Mesh, 3, 8, self.rounds),
+            (Job::Idle, 2, 10, 1),
+            (Job::Full, 1, 250, 1),
+            (Job::Large, 1, 250, 1),
+        ] {
             if wanted(&job) {
                 let layout = Layout { nodes, pods_per_node };
                 let mut contestants = everybody.to_vec();
@@ -240,6 +243,7 @@ impl Scene {
     fn length_of_one(&self, timing: Timing) -> Duration {
         match self.jobs[..] {
             [Job::Idle | Job::Full] => measure::IDLE_TIME,
+            [Job::Large] => 2 * measure::IDLE_TIME,
             _ => timing.warm_up + timing.duration + OVERHEAD,
         }
     }

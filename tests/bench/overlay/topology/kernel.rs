@@ -8,6 +8,7 @@ use std::fmt::Write as _;
 use std::fs;
 use std::net::IpAddr;
 
+use ::weft::lab::Namespace;
 use anyhow::{Context, Result};
 
 use super::super::tools;
@@ -111,8 +112,12 @@ fn add_rules(ground: &Ground, node: usize) -> Result<()> {
     }
     let node = ground.node(node)?;
     tools::run_with_input(&node, tools::NFT.0, &["-f", "-"], &rules)?;
-    // Reset connections stay in conntrack for ten seconds, which would fill the table during a long
-    // measurement.
+    forget_reset_connections(&node)
+}
+
+/// Reset connections stay in conntrack for ten seconds, which would fill the table during a long
+/// measurement.
+pub(super) fn forget_reset_connections(node: &Namespace) -> Result<()> {
     let path = "/proc/sys/net/netfilter/nf_conntrack_tcp_timeout_close";
     node.run(|| fs::write(path, "1"))?.with_context(|| format!("writing {path}"))
 }

@@ -30,7 +30,7 @@ use rustix::process::Signal;
 use super::tools;
 use super::wire::Wire;
 
-pub(crate) use service::Service;
+pub(crate) use service::{Frontend, Service, add_many_services};
 
 /// A node's device on the wire.
 pub(crate) const LINK: &str = "eth0";
@@ -138,7 +138,7 @@ impl Contestant {
         let fast_path = "\n[fast_path]\nmode = \"required\"\n";
         match self {
             Self::Weft | Self::WeftPolicies | Self::WeftOverV4 => fast_path.to_owned(),
-            Self::WeftEncrypted => "\n[encryption]\nmode = \"require\"\n".to_owned(),
+            Self::WeftEncrypted => format!("{fast_path}[encryption]\nmode = \"require\"\n"),
             Self::WeftDirect => format!("{fast_path}[routing]\ndirect = true\n"),
             Self::WeftUserspace | Self::OtherWeft(_) | Self::Kernel | Self::WireguardGo => {
                 String::new()
@@ -204,6 +204,8 @@ impl Pod {
 #[derive(Debug)]
 pub(crate) struct Stage {
     pub(crate) contestant: Contestant,
+    /// A host outside the cluster, on another link of the first node.
+    pub(crate) external: Pod,
     ground: Ground,
 }
 
@@ -219,7 +221,7 @@ impl Stage {
         let what = || format!("building {contestant} on wire {}", wire.name());
         let mut ground = Ground::lay(&contestant, wire, layout, site).with_context(what)?;
         contestant.join_pods(&mut ground, &site.interrupt).with_context(what)?;
-        Ok(Self { contestant, ground })
+        Ok(Self { external: ground.add_external_host().with_context(what)?, contestant, ground })
     }
 
     /// The pods of the node with this index.
@@ -316,6 +318,22 @@ impl Ground {
             tools::ip(namespace, &addresses)?;
         }
         Ok(())
+    }
+
+    fn add_external_host(&self) -> Result<Pod> {
+        let (node, namespace) =
+            (self.node(0)?, Namespace::create(self.lab.dir().join("ns/external"))?);
+        let link = format!(
+            "link add eth1 up type veth peer name eth0 netns {}",
+            namespace.path().display()
+        );
+        tools::ip(&node, &format!("{link}\naddress add 198.18.0.1/24 dev eth1\n"))?;
+        tools::ip(
+            &namespace,
+            "link set eth0 up\naddress add 198.18.0.2/24 dev eth0\nroute add default via 198.18.0.1\n",
+        )?;
+        kernel::forget_reset_connections(&node)?;
+        Ok(Pod { namespace, addresses: vec![[198, 18, 0, 2].into()] })
     }
 
     fn prepare_wires(&self) -> Result<()> {

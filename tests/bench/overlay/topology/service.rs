@@ -18,8 +18,8 @@ use super::{Contestant, Pod, Stage};
 /// The Service's address.
 const ADDRESS: IpAddr = IpAddr::V4(std::net::Ipv4Addr::new(10, 96, 0, 7));
 
-/// The pod's ephemeral ports, which are also the Service's ports.
-const PORTS: std::ops::RangeInclusive<u16> = 20_000..=20_063;
+/// The pod's ephemeral ports, which are also the Service's ports and NodePorts.
+const PORTS: std::ops::RangeInclusive<u16> = 30_000..=30_063;
 
 /// The protocols of each port.
 const PROTOCOLS: [&str; 2] = ["tcp", "udp"];
@@ -27,21 +27,30 @@ const PROTOCOLS: [&str; 2] = ["tcp", "udp"];
 /// Timeout for the Service to become active.
 const LIMIT: Duration = Duration::from_secs(10);
 
+/// How clients address a Service.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Frontend {
+    ClusterIp,
+    NodePort,
+}
+
 /// A Service that exists until this is dropped.
 #[derive(Debug)]
 pub(crate) struct Service<'s> {
     stage: &'s Stage,
     target: &'s Pod,
+    frontend: Frontend,
     /// The pod's previous ephemeral port range.
     ports_before: String,
 }
 
 impl<'s> Service<'s> {
-    /// Creates a Service for `target`, a pod of the second node, with clients on the first.
-    pub(crate) fn make(stage: &'s Stage, target: &'s Pod) -> Result<Self> {
+    /// Creates a Service for the first pod of `node`, which clients reach through the first node.
+    pub(crate) fn make(stage: &'s Stage, node: usize, frontend: Frontend) -> Result<Self> {
+        let target = &stage.pods(node)[0];
         let ports = format!("{} {}", PORTS.start(), PORTS.end());
         let ports_before = set_local_ports(&target.namespace, &ports)?;
-        let service = Self { stage, target, ports_before };
+        let service = Self { stage, target, frontend, ports_before };
         let address = target.address(Family::V4)?;
         match &stage.contestant {
             Contestant::Kernel => service.translate(address)?,
@@ -51,7 +60,7 @@ impl<'s> Service<'s> {
             | Contestant::WeftPolicies
             | Contestant::WeftEncrypted
             | Contestant::OtherWeft(_) => {
-                service.declare(address)?;
+                service.declare(node, address)?;
             }
             other @ (Contestant::WeftOverV4 | Contestant::WireguardGo) => {
                 bail!("{other} is not measured with Services")
@@ -67,7 +76,11 @@ impl<'s> Service<'s> {
         server: SocketAddr,
         interrupt: &Interrupt,
     ) -> Result<SocketAddr> {
-        let at = SocketAddr::new(ADDRESS, server.port());
+        let address = match self.frontend {
+            Frontend::ClusterIp => ADDRESS,
+            Frontend::NodePort => self.stage.lab().nodes()[0].underlay,
+        };
+        let at = SocketAddr::new(address, server.port());
         interrupt.wait_for(LIMIT, || {
             let connect = || TcpStream::connect_timeout(&at, Duration::from_millis(200));
             Ok(match client.namespace.run(connect)? {
@@ -126,23 +139,46 @@ impl<'s> Service<'s> {
              }}\n\
              }}\n"
         );
-        let node = self.stage.node(0)?;
-        tools::run_with_input(&node, tools::NFT.0, &["-f", "-"], &rules).map(drop)
+        let rules = if self.frontend == Frontend::NodePort {
+            rules + &self.node_port_rules()
+        } else {
+            rules
+        };
+        tools::run_with_input(&self.stage.node(0)?, tools::NFT.0, &["-f", "-"], &rules).map(drop)
     }
 
-    fn declare(&self, address: IpAddr) -> Result<()> {
+    fn node_port_rules(&self) -> String {
+        let node = self.stage.lab().nodes()[0].underlay;
+        let chains = String::from_iter(PORTS.map(|port| {
+            format!(
+                "chain external-{port} {{ jump mark-for-masquerade; goto service-tcp-{port}; }}\n"
+            )
+        }));
+        let ports =
+            Vec::from_iter(PORTS.map(|port| format!("{port} : goto external-{port}"))).join(", ");
+        format!(
+            "table ip kube-proxy {{\n{chains}chain services {{ ip daddr {node} tcp dport vmap {{ {ports} }}; }}\n}}\n"
+        )
+    }
+
+    fn declare(&self, node: usize, address: IpAddr) -> Result<()> {
         let lab = self.stage.lab();
-        let node = lab.nodes().get(1).context("there is no second node")?;
-        let ports = PROTOCOLS.iter().flat_map(|protocol| {
-            let named = protocol.to_uppercase();
-            PORTS.map(move |port| {
-                format!("{{name: {protocol}-{port}, port: {port}, protocol: {named}}}")
-            })
-        });
-        let ports = ports.collect::<Vec<_>>().join(", ");
+        let node = lab.nodes().get(node).context("there is no such node")?;
+        let kind = if self.frontend == Frontend::NodePort { "NodePort" } else { "ClusterIP" };
+        let list = |has_node_ports: bool| {
+            let ports =
+                PROTOCOLS.iter().flat_map(|protocol| {
+                    let named = protocol.to_uppercase();
+                    PORTS.map(move |port| {
+let node_port = if has_node_ports { format!(", nodePort: {port}") } else { String::new() };
+format!("{{name: {protocol}-{port}, port: {port}, protocol: {named}{node_port}}}") })
+                });
+            ports.collect::<Vec<_>>().join(", ")
+        };
+        let (frontends, ports) = (list(self.frontend == Frontend::NodePort), list(false));
         let manifest = format!(
             "apiVersion: v1\nkind: Service\nmetadata: {{name: bench, namespace: lab}}\n\
-             spec: {{clusterIP: {ADDRESS}, ports: [{ports}]}}\n---\n\
+             spec: {{type: {kind}, clusterIP: {ADDRESS}, ports: [{frontends}]}}\n---\n\
              apiVersion: discovery.k8s.io/v1\nkind: EndpointSlice\n\
              metadata: {{name: bench, namespace: lab, labels: {{kubernetes.io/service-name: bench}}}}\n\
              addressType: IPv4\nports: [{ports}]\n\
@@ -181,4 +217,27 @@ fn set_local_ports(namespace: &Namespace, ports: &str) -> Result<String> {
         fs::write(PATH, ports).map(|()| before)
     };
     namespace.run(set)?.with_context(|| format!("setting {PATH}"))
+}
+
+/// Adds 10,000 Services that each have three endpoints of their own.
+pub(crate) fn add_many_services(stage: &Stage, interrupt: &Interrupt) -> Result<()> {
+    let service = |number: u32| {
+        format!(
+            "{{apiVersion: v1, kind: Service, metadata: {{name: s{number}}}, spec: {{ports: [{{port: 80}}]}}}}\n---\n\
+         {{apiVersion: discovery.k8s.io/v1, kind: EndpointSlice, addressType: IPv4, \
+         metadata: {{name: s{number}, labels: {{kubernetes.io/service-name: s{number}}}}}, ports: [{{port: {number}}}], \
+         endpoints: [{{addresses: [10.9.0.1]}}, {{addresses: [10.9.0.2]}}, {{addresses: [10.9.0.3]}}]}}\n---\n"
+        )
+    };
+    for file in 0..100 {
+        let text = String::from_iter((1..=100).map(|number| service(100 * file + number)));
+        fs::write(stage.lab().manifests().join(format!("{file}.yaml")), text)?;
+    }
+    let (last, client) = ("s10000.default.svc.cluster.local", &stage.pods(0)[0].namespace);
+    interrupt.wait_for(3 * LIMIT, || {
+        Ok(match tools::run(client, "dig", &["+short", "@10.96.0.10", last]) {
+            Ok(answer) if !answer.trim().is_empty() => Wait::Done(()),
+            other => Wait::NotYet(format!("{last} does not resolve: {other:?}")),
+        })
+    })
 }
