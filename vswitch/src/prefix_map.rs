@@ -5,7 +5,7 @@
 //! of prefixes.
 //!
 //! Lookups run for every frame, so a probe is just two multiplications, a load and a comparison.
-//! The tables use open addressing with linear probing and are at most half full. The hash is keyed,
+//! The tables use open addressing with linear probing and are at most a quarter full. The hash is keyed,
 //! so collisions cannot be predicted from the prefixes.
 
 use std::hash::BuildHasher as _;
@@ -66,8 +66,8 @@ pub(crate) fn networks(
     v4.chain(v6).filter_map(|(first, len)| IpNetwork::new(first, len.try_into().ok()?).ok())
 }
 
-/// Initial table size.
-const PLACES_MIN: usize = 4;
+/// Initial table size. Most lookups miss some levels, and a sparse table ends those at once.
+const PLACES_MIN: usize = 64;
 
 impl<K: Address, V: Copy> PrefixMap<K, V> {
     /// Creates an empty map with hash keys derived from `seed`.
@@ -82,7 +82,7 @@ impl<K: Address, V: Copy> PrefixMap<K, V> {
         for level in &self.levels {
             let key = address & level.mask;
             let mut at = level.first_place(self.keys, key);
-            // The table is at least half empty, so probing terminates.
+            // The table is never full, so probing terminates.
             while let Some(Some((own, value))) = level.places.get(at) {
                 if *own == key {
                     return Some(value);
@@ -121,7 +121,7 @@ impl<K: Address, V: Copy> Level<K, V> {
     fn get_or_insert(&mut self, keys: [u64; 3], key: K, value: V) -> &mut V {
         let mut place = self.find(keys, key);
         if self.places[place].is_none() {
-            if 2 * (self.len + 1) > self.places.len() {
+            if 4 * (self.len + 1) > self.places.len() {
                 self.grow(keys);
                 place = self.find(keys, key);
             }

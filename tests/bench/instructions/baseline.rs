@@ -25,7 +25,7 @@ const LESS_MIN: f64 = 0.95;
 
 const HEADER: &str = "\
 # Instructions per frame, packet, sum or lookup, and what they were counted with.
-# Written by `cargo bench --bench instructions -- --bless`; see instructions.rs.
+# Written by `cargo bench --bench instructions -- --bless`; see instructions/main.rs.
 
 ";
 

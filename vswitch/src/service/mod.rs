@@ -275,8 +275,9 @@ pub(crate) fn fold(a: u64, b: u64) -> u64 {
 /// The upper and the lower half.
 #[inline]
 pub(crate) fn halves(bits: u128) -> [u64; 2] {
-    // Both halves fit in 64 bits.
-    [bits >> 64, bits & u128::from(u64::MAX)].map(|half| u64::try_from(half).unwrap_or(0))
+    // Both halves fit in 64 bits. `array::map` would not be inlined across codegen units.
+    let narrow = |half| u64::try_from(half).unwrap_or(0);
+    [narrow(bits >> 64), narrow(bits & u128::from(u64::MAX))]
 }
 
 #[cfg(test)]
