@@ -131,16 +131,16 @@ impl Connections {
                     !has_flow || entry.state & state::PAUSED != 0 || !stays(entry)
                 };
                 if let Some(entry) = place.take_if(leaves) {
-                    self.release(slot, &entry, flows);
+                    self.release(slot, &entry, flows, now);
                 }
             }
         }
     }
 
-    fn release(&self, slot: usize, entry: &Entry, flows: &FlowTable) {
+    fn release(&self, slot: usize, entry: &Entry, flows: &FlowTable, now: Instant) {
         // The flow's marks must come first, or its replies would pass without NAT.
         if let Some(handle) = entry.handle {
-            flows.release_cached(handle);
+            flows.release_cached(handle, now);
         }
         let end = |state| continues(state, entry.state).then_some(state & !state::LIVE);
         if self.words(slot)[0].fetch_update(Ordering::SeqCst, Ordering::SeqCst, end).is_ok() {

@@ -137,12 +137,17 @@ impl FlowTable {
     }
 
     /// Returns a flow to the switch. Call this before the cache forgets it.
-    pub fn release_cached(&self, flow: FlowHandle) {
+    pub fn release_cached(&self, flow: FlowHandle, now: Instant) {
         if self.change(flow, |seen| seen.without(Seen::CACHED)).is_some()
             && let Some((_, names)) = self.slots[ix_of(flow.ix)].names.read()
         {
             let (original, reply) = split(&names);
-            self.report(&original, &reply, names[SERVICE], Seen::LIVE);
+            // Most flows leave the cache because they have expired, and need no report.
+            if self.find_packed(&original, self.ticks(now)).is_some() {
+                self.report(&original, &reply, names[SERVICE], Seen::LIVE);
+            } else {
+                self.end_cached(flow);
+            }
         }
     }
 
