@@ -7,7 +7,7 @@ use weft::lab::{Family, Lab, Plan, WORLD};
 
 use super::{PATIENCE, PORT, SERVICE, allow_only, cluster, connect, server, status, write};
 use crate::common::service::{Connection, ask, serve, udp_socket};
-use crate::common::{NFT, eventually, require_programs, run, within};
+use crate::common::{NFT, daemon, eventually, require_programs, run, within};
 
 fn is_blocked(lab: &Lab, from: &str, to: SocketAddr) -> bool {
     Connection::open_within(&lab.namespace(from).unwrap(), to, Duration::from_secs(1)).is_err()
@@ -83,11 +83,16 @@ fn every_path_works_and_the_next_daemon_adopts_its_connections() {
     // In the end only the switch forwards, so it must have learned the translations.
     lab.start("n1").unwrap();
     lab.wait_for_map(&["n1", "n2"], PATIENCE).unwrap();
-    lab.restart_with("n1", super::RANGES).unwrap();
-    lab.wait_for_map(&["n1", "n2"], PATIENCE).unwrap();
+    lab.stop("n1").unwrap();
+    let userspace = daemon::start(&lab, "n1", &["--fast-path", "off"], |text| text);
+    daemon::wait_until_ready(&lab, "n1");
+    connect(&lab, "n1-p2", SERVICE[0].parse().unwrap());
+    connect(&lab, "n2-p2", server(&lab, "n1-p2", true));
+    assert!(!status(&lab, "n1").active);
     for mut connection in connections {
         assert_eq!(connection.again().unwrap().seen, connection.first.seen);
     }
+    daemon::stop(userspace);
     lab.finish();
 }
 
