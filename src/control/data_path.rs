@@ -107,6 +107,16 @@ impl DataPath<'_> {
         }
     }
 
+    /// Restores the permanent neighbors of the host's interface, which configuring it may have flushed.
+    /// The daemon may be killed before the next [`DataPath::maintain`].
+    pub(super) fn open_host(&mut self) {
+        let Some(fast_path) = &mut self.cx.fast_path else { return };
+        match fast_path.open_host(&self.engine.tables()) {
+            Ok(has_changed) => self.cx.dirty.tables |= has_changed,
+            Err(error) => report(self.cx, Subject::FastPath, Err(error)),
+        }
+    }
+
     /// Runs the fast path's periodic work. Also restores its devices if links have changed.
     pub(super) fn maintain(&mut self, have_links_changed: bool) {
         let Some(fast_path) = &mut self.cx.fast_path else { return };

@@ -56,7 +56,11 @@ impl Control {
         if self.stage == Stage::Attaching {
             return;
         }
+        let configures_host = self.cx.dirty.host;
         self.host.reconcile(&mut self.cx, &self.node, &mut self.cluster);
+        if configures_host && self.is_reattached {
+            self.data_path().open_host();
+        }
         // The host may have lost or gained its source validation.
         if mem::take(&mut self.cx.dirty.tables) {
             self.publish();

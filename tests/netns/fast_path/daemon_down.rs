@@ -3,11 +3,15 @@
 use std::net::{SocketAddr, UdpSocket};
 use std::time::Duration;
 
-use weft::lab::{Family, Lab, Plan, WORLD};
+use weft::lab::{Family, Lab, LabConfig, Plan, WORLD};
 
-use super::{PATIENCE, PORT, SERVICE, allow_only, cluster, connect, server, status, write};
+use super::{
+    PATIENCE, PORT, REQUIRED, SERVICE, allow_only, cluster, connect, reaches, server, status, write,
+};
 use crate::common::service::{Connection, ask, serve, udp_socket};
-use crate::common::{NFT, daemon, eventually, require_programs, run, within};
+use crate::common::{
+    IP, NFT, TestLab, daemon, eventually, require_fast_path, require_programs, run, within,
+};
 
 fn is_blocked(lab: &Lab, from: &str, to: SocketAddr) -> bool {
     Connection::open_within(&lab.namespace(from).unwrap(), to, Duration::from_secs(1)).is_err()
@@ -26,6 +30,24 @@ fn until_opened_in_kernel(lab: &Lab, node: &str, from: &str, to: SocketAddr) {
 fn kill(lab: &mut Lab, node: &str, other: &str) {
     lab.kill(node).unwrap();
     lab.wait_for_map(&[other], PATIENCE).unwrap();
+}
+
+#[test]
+fn the_host_reaches_a_pod_if_the_daemon_dies_right_after_its_start() {
+    require_fast_path();
+    require_programs(&[NFT, IP]);
+    let config = LabConfig {
+        nodes: 1,
+        pods_per_node: 1,
+        extra: REQUIRED.to_owned(),
+        ..LabConfig::new("early")
+    };
+    let mut lab = TestLab::up(config);
+    lab.kill("n1").unwrap();
+    let neighbors = run(&lab.namespace("n1").unwrap(), "ip neighbor show dev weft0 nud permanent");
+    assert_eq!(neighbors.lines().count(), 2, "{neighbors}");
+    assert!(reaches(&lab, "n1", "n1-p1"));
+    lab.finish();
 }
 
 #[test]
