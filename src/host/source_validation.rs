@@ -12,7 +12,7 @@ use ipnetwork::IpNetwork;
 
 use super::nft::family;
 
-/// The packet priority that tells the fast path's program that these rules are in place.
+/// The packet priority that signals to the fast path that these rules are in place.
 pub(crate) const VALIDATED: u32 = 0x7765 << 16;
 
 /// Returns the command that sets that priority on the packets for the switch in the table `name`.

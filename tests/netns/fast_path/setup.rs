@@ -49,7 +49,7 @@ const NODE: Place = (100, 1);
 const OTHER_ADDRESS: Place = (101, 1);
 const OTHER_NODE: Place = (100, 2);
 const BALANCER: Place = (150, 1);
-/// Policies tell these apart.
+/// Policies distinguish these.
 const EXTERNAL: [Place; 3] = [(200, 1), (200, 2), (201, 1)];
 const PEER_VTEP: Mac = Mac([2, 0, 0, 0, 0, 2]);
 

@@ -1,7 +1,7 @@
 //! A filter of the direct TCP connections that have closed recently.
 //!
 //! An endpoint in TIME-WAIT ignores a request that reuses such a connection's ports through a Service,
-//! because the client's sequence numbers and timestamps start anew for another address. That request
+//! because the client's sequence numbers and timestamps depend on the destination. That request
 //! therefore gets another source port. A collision in the filter has only the same effect.
 
 use crate::flows::{FlowProtocol, FlowTable, Packed, Ticks, Tuple, scale};

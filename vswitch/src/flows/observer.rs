@@ -52,7 +52,7 @@ impl FlowTable {
         }
     }
 
-    /// Tells the observer of a flow that only the switch has. An untranslated UDP flow counts too,
+    /// Reports a flow that only the switch has. An untranslated UDP flow counts too,
     /// because its replies look like the start of another flow.
     #[inline]
     pub(super) fn report(&self, original: &Packed, reply: &Packed, service: u64, seen: Seen) {

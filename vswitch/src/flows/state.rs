@@ -35,7 +35,7 @@ impl Seen {
     pub(super) const REQUESTED: Self = Self(1 << 8);
     /// The client is another node's host, and sends through the tunnel.
     pub(super) const TUNNELLED: Self = Self(1 << 9);
-    /// A cache outside the switch has the flow, so its observer need not be told of it.
+    /// A cache outside the switch has the flow, so it is not reported to the observer.
     pub(super) const CACHED: Self = Self(1 << 10);
 
     pub(super) fn has(self, all: Self) -> bool {

@@ -8,8 +8,8 @@
 //! that stage, packets of established flows may skip the rest: see `forward_cached`.
 //!
 //! [`Switch::forward`] drains a batch and updates the counters, and `decide` runs the stages for
-//! one frame. Nothing here allocates or logs, only captures read the clock, and only flow table
-//! updates and fragment or affinity lookups take a lock.
+//! one frame. Nothing here allocates or logs, and only captures and new connections read the clock.
+//! Only flow table updates, including those from a cache, and fragment or affinity lookups take a lock.
 //!
 //! Per-frame functions are always inlined, because the call overhead would equal their work.
 

@@ -5,7 +5,7 @@ use std::net::{IpAddr, Ipv4Addr};
 use crate::service::{Class, Decision, Family, Frontend, Service, Target, TrafficPolicy, decide};
 use crate::tables::Tables;
 
-/// The clients that Services tell apart.
+/// The clients that Services distinguish.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Client {
     /// A local pod.
