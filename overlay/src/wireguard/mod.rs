@@ -4,10 +4,13 @@
 //! sockets and ports. The first byte distinguishes the two: VXLAN sets the bit 0x08, and WireGuard's
 //! message types are 1 to 4. Datagrams of equal length stay equal, so UDP GSO and GRO still apply.
 //!
-//! The library needs exclusive access to a session and allocates each message that it encrypts.
-//! Unlike the plaintext path, this one therefore takes a peer's lock once per run of datagrams.
+//! Workers encrypt and decrypt without a lock or an allocation, also several for one peer. Only
+//! handshakes take the peer's lock.
 
+mod cookies;
+mod handshake;
 mod session;
+mod transport;
 
 use std::collections::HashMap;
 use std::fmt;
@@ -17,10 +20,11 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use arc_swap::ArcSwap;
-use bytes::BytesMut;
 use foldhash::fast::RandomState;
 
-use self::session::{Identity, Opened, Session};
+use self::handshake::{INITIATION, Identity};
+use self::session::Session;
+use self::transport::TRANSPORT;
 
 /// The bytes that encryption adds to a datagram: a header and an authentication tag.
 pub const OVERHEAD: u16 = 32;
@@ -64,10 +68,9 @@ pub enum Sealed<'a> {
     Dropped,
 }
 
-/// One thread's reusable buffers.
+/// One thread's reusable buffer.
 #[derive(Debug, Default)]
 pub struct Scratch {
-    input: BytesMut,
     output: Vec<u8>,
 }
 
@@ -87,7 +90,7 @@ struct Link {
     to: SocketAddr,
     key: Option<Key>,
     /// `None` until the key is known.
-    session: Option<Mutex<Session>>,
+    session: Option<Session>,
 }
 
 impl fmt::Debug for Links {
@@ -115,7 +118,7 @@ impl Links {
 
     /// This node's public key.
     pub fn public_key(&self) -> Key {
-        self.identity.public_key()
+        self.identity.public_key
     }
 
     /// Whether plaintext is refused.
@@ -135,7 +138,7 @@ impl Links {
         let links = peers.map(|(to, key)| {
             let same = old.get(&to.ip()).filter(|link| (link.to, link.key) == (to, key));
             let link = same.cloned().unwrap_or_else(|| {
-                let session = key.map(|key| Mutex::new(Session::new(&self.identity, key, now)));
+                let session = key.map(|key| Session::new(&self.identity, key, now));
                 let link = Arc::new(Link { to, key, session });
                 added.push(Arc::clone(&link));
                 link
@@ -152,8 +155,11 @@ impl Links {
     }
 
     fn poll(&self, link: &Link, now: Instant) {
-        if let Some(message) = link.session.as_ref().and_then(|session| lock(session).poll(now)) {
-            lock(&self.output)(link.to, &message);
+        let Some(session) = &link.session else { return };
+        match session.poll(&self.identity, now) {
+            Ok(Some(message)) => lock(&self.output)(link.to, &message),
+            Ok(None) => {}
+            Err(error) => tracing::warn!(peer = %link.to, "cannot start a handshake: {error}"),
         }
     }
 
@@ -164,7 +170,7 @@ impl Links {
 
     /// The age of the session with `peer`, if there is one.
     pub fn session_age(&self, peer: IpAddr) -> Option<Duration> {
-        lock(self.links.load().get(&peer)?.session.as_ref()?).age()
+        Some(self.links.load().get(&peer)?.session.as_ref()?.established()?.elapsed())
     }
 
     /// The number of datagrams that were dropped for `reason`.
@@ -183,52 +189,66 @@ impl Links {
         (stride, bytes): (usize, &[u8]),
         scratch: &'a mut Scratch,
     ) -> Sealed<'a> {
-        let (links, mut datagrams) = (self.links.load(), bytes.chunks(stride.max(1)));
+        let (links, datagrams) = (self.links.load(), bytes.chunks(stride.max(1)));
         let (link, count) = (links.get(&to), datagrams.len());
         if link.is_none() && !self.is_required {
             return Sealed::Plaintext;
         }
-        let Scratch { input, output } = scratch;
-        output.clear();
-        if let Some(mut session) = link.and_then(|link| link.session.as_ref()).map(lock)
-            && datagrams.all(|datagram| session.seal(datagram, input, output))
-        {
+        let len = bytes.len() + count * usize::from(OVERHEAD);
+        scratch.output.resize(scratch.output.len().max(len), 0);
+        let output = &mut scratch.output[..len];
+        if link.and_then(|link| link.session.as_ref()?.seal(datagrams, output)).is_some() {
             return Sealed::Encrypted(output);
         }
         self.count(if link.is_some() { Rejection::NoSession } else { Rejection::Plaintext }, count);
         Sealed::Dropped
     }
 
-    /// Passes each acceptable datagram in `bytes` to `each`, decrypted if necessary. Answers
+    /// Passes each acceptable datagram in `bytes` to `each`, decrypted in place if necessary. Answers
     /// handshakes, and counts all other datagrams as dropped.
     pub fn open(
         &self,
         from: SocketAddr,
         (stride, bytes): (usize, &mut [u8]),
-        scratch: &mut Scratch,
+        _scratch: &mut Scratch,
         mut each: impl FnMut(&mut [u8]),
     ) {
         let links = self.links.load();
         let link = links.get(&from.ip().to_canonical());
-        let mut session = link.and_then(|link| Some((link.to, lock(link.session.as_ref()?))));
         for datagram in bytes.chunks_mut(stride.max(1)) {
-            let opened = match (datagram[0], &mut session) {
-                (1..=4, Some((to, session))) => session
-                    .open(&self.identity, from, datagram, &mut scratch.input)
-                    .map(|sealed| (*to, sealed)),
-                (1..=4, None) => Err(Rejection::NoSession),
+            let payload = match (datagram[0], link) {
+                (INITIATION..=TRANSPORT, Some(link)) => self.receive(link, from, datagram),
+                (INITIATION..=TRANSPORT, None) => Err(Rejection::NoSession),
                 _ if self.is_required => Err(Rejection::Plaintext),
-                _ => {
-                    each(datagram);
-                    continue;
-                }
+                _ => Ok(datagram),
             };
-            match opened {
-                Ok((_, Opened::Payload(mut payload))) => each(payload.buf_mut()),
-                Ok((to, Opened::Reply(message))) => lock(&self.output)(to, &message),
-                Ok((_, Opened::Nothing)) => {}
+            match payload {
+                Ok([]) => {}
+                Ok(payload) => each(payload),
                 Err(reason) => self.count(reason, 1),
             }
+        }
+    }
+
+    /// Returns the payload of a WireGuard message, which is empty unless it carries a datagram.
+    fn receive<'a>(
+        &self,
+        link: &Link,
+        from: SocketAddr,
+        message: &'a mut [u8],
+    ) -> Result<&'a mut [u8], Rejection> {
+        let session = link.session.as_ref().ok_or(Rejection::NoSession)?;
+        match message {
+            [TRANSPORT, 0, 0, 0, ..] => session.open(message),
+            [_, 0, 0, 0, ..] => {
+                if let Some(reply) =
+                    session.negotiate(&self.identity, from, message, Instant::now())?
+                {
+                    lock(&self.output)(link.to, &reply);
+                }
+                Ok(&mut [])
+            }
+            _ => Err(Rejection::Unauthentic),
         }
     }
 }

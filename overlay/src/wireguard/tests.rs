@@ -1,6 +1,11 @@
 use std::sync::mpsc::{Receiver, channel};
 
-use super::session::RENEW_AFTER;
+use gotatun::noise::index_table::IndexTable;
+use gotatun::noise::rate_limiter::RateLimiter;
+use gotatun::noise::{Tunn, TunnResult};
+use gotatun::packet::Packet;
+use gotatun::x25519::{PublicKey, StaticSecret};
+
 use super::*;
 
 struct Node {
@@ -49,6 +54,10 @@ impl Node {
 }
 
 const DATA: &[u8] = b"\x08 a VXLAN datagram";
+
+fn after(seconds: u64) -> Instant {
+    Instant::now() + Duration::from_secs(seconds)
+}
 
 fn settle(a: &Node, b: &Node) {
     while a.step(b) | b.step(a) {}
@@ -104,7 +113,7 @@ fn rekeying_loses_nothing() {
     let (before, late) = (index(a.seal(&b, DATA).unwrap()), a.seal(&b, DATA).unwrap());
     a.links.tick(Instant::now());
     assert!(!a.step(&b), "the session is fresh");
-    a.links.tick(Instant::now() + RENEW_AFTER * 2);
+    a.links.tick(after(140));
     while a.step(&b) || b.step(&a) {
         assert!(b.reaches(&a) && a.reaches(&b));
     }
@@ -161,4 +170,160 @@ fn a_peer_whose_clock_was_set_back_gets_a_handshake() {
     a.links.tick(Instant::now() + Duration::from_secs(3));
     settle(&a, &restarted);
     assert!(restarted.reaches(&a) && a.reaches(&restarted));
+}
+
+#[test]
+fn timers_have_the_values_of_the_paper() {
+    let (a, b) = connected();
+    let sent_at = |node: &Node, seconds| {
+        node.links.tick(after(seconds));
+        node.sent.try_recv().ok().map(|message| message[0])
+    };
+    assert_eq!(
+        [0, 5, 10, 25].map(|at| sent_at(&b, at)),
+        [None, None, Some(4), None],
+        "one keepalive"
+    );
+    assert_eq!([110, 120].map(|at| sent_at(&b, at)), [None, Some(1)], "renewal");
+    a.links.tick(after(0));
+    let unanswered = a.seal(&b, DATA).unwrap();
+    assert_eq!([0, 10, 15].map(|at| sent_at(&a, at)), [None, None, Some(1)]);
+    b.links.tick(after(170));
+    assert!(b.reaches(&a));
+    b.links.tick(after(180));
+    assert_eq!((b.seal(&a, DATA), b.open(&a, &unanswered)), (None, None), "the keys have expired");
+}
+
+#[test]
+fn a_responder_sends_nothing_before_the_initiator_proves_its_keys() {
+    let (a, b) = (Node::new(1, true), Node::new(2, true));
+    a.learn(&b);
+    b.learn(&a);
+    b.sent.try_recv().unwrap();
+    assert!(a.step(&b));
+    assert_eq!(b.seal(&a, DATA), None);
+    // Anyone with the public key can give a modified response valid MACs.
+    let response = b.sent.try_recv().unwrap();
+    let mut forged = response[..60].to_vec();
+    forged[20] ^= 1;
+    let mut signer = cookies::Cookies::new([0; 32], a.links.public_key(), Instant::now());
+    for message in [&signer.sign(forged, Instant::now()), &response, &response] {
+        assert_eq!(a.open(&b, message), None);
+    }
+    assert_eq!(Rejection::ALL.map(|reason| a.links.dropped(reason)), [1, 0, 0, 1]);
+    assert!(a.step(&b) && b.reaches(&a));
+}
+
+#[test]
+fn concurrent_workers_use_and_accept_each_counter_once() {
+    fn on_four_threads<T: Send>(work: impl Fn() -> T + Sync) -> [T; 4] {
+        std::thread::scope(|scope| {
+            [(); 4].map(|()| scope.spawn(&work)).map(|thread| thread.join().unwrap())
+        })
+    }
+    let (a, b) = connected();
+    let sealed = on_four_threads(|| {
+        let (mut scratch, mut sealed) = (Scratch::default(), Vec::new());
+        for _ in 0..500 {
+            let Sealed::Encrypted(run) = a.links.seal(b.address.ip(), (8, &[8; 32]), &mut scratch)
+            else {
+                panic!("not encrypted")
+            };
+            sealed.extend_from_slice(run);
+        }
+        sealed
+    });
+    let accepted = on_four_threads(|| {
+        let mut count = 0;
+        b.links
+            .open(a.address, (40, &mut sealed.concat()), &mut Scratch::default(), |_| count += 1);
+        count
+    });
+    assert_eq!(accepted.iter().sum::<u32>(), 4 * 500 * 4);
+}
+
+/// Node 2 as an independent implementation, which release 0.1.1 also uses.
+struct Gotatun {
+    tunnel: Tunn,
+    limiter: Arc<RateLimiter>,
+    /// Has the same address and key.
+    twin: Node,
+}
+
+impl Gotatun {
+    /// Returns it with node 1, which has sent an initiation.
+    fn with_peer(handshakes_per_s: u64) -> (Self, Node) {
+        let (peer, twin, secret) =
+            (Node::new(1, true), Node::new(2, true), StaticSecret::from([2; 32]));
+        let limiter = Arc::new(RateLimiter::new(&PublicKey::from(&secret), handshakes_per_s));
+        let (key, indexes) = (peer.links.public_key().into(), IndexTable::from_os_rng());
+        let tunnel = Tunn::new(secret, key, None, None, indexes, Arc::clone(&limiter));
+        peer.learn(&twin);
+        (Self { tunnel, limiter, twin }, peer)
+    }
+
+    fn receive(&mut self, from: &Node, message: &[u8]) -> TunnResult {
+        match self.limiter.verify_packet(from.address, Packet::from_bytes(message.into())) {
+            Ok(message) => self.tunnel.handle_incoming_packet(message),
+            Err(cookie_or_error) => cookie_or_error,
+        }
+    }
+
+    /// Exchanges all pending messages, and returns their types.
+    fn settle(&mut self, peer: &Node) -> Vec<u8> {
+        let mut kinds = Vec::new();
+        while let Ok(message) = peer.sent.try_recv() {
+            kinds.push(message[0]);
+            match self.receive(peer, &message) {
+                TunnResult::WriteToNetwork(reply) => {
+                    let reply = Packet::from(reply);
+                    kinds.push(reply[0]);
+                    peer.open(&self.twin, &reply);
+                }
+                TunnResult::Done | TunnResult::WriteToTunnel(_) => {}
+                TunnResult::Err(error) => panic!("{error:?}"),
+            }
+        }
+        kinds
+    }
+
+    fn initiate(&mut self, peer: &Node) -> Vec<u8> {
+        peer.open(&self.twin, &self.tunnel.format_handshake_initiation(true).unwrap().into_bytes());
+        self.settle(peer)
+    }
+
+    fn assert_connected(&mut self, peer: &Node) {
+        let opened = self.receive(peer, &peer.seal(&self.twin, DATA).unwrap());
+        assert!(matches!(opened, TunnResult::WriteToTunnel(payload) if *payload == *DATA));
+        let sealed = self.tunnel.encapsulate_with_session(Packet::from_bytes(DATA.into())).unwrap();
+        assert_eq!(peer.open(&self.twin, &sealed.into_bytes()).as_deref(), Some(DATA));
+    }
+}
+
+#[test]
+fn gotatun_accepts_an_initiation_with_its_cookie() {
+    let (mut gotatun, node) = Gotatun::with_peer(0);
+    assert_eq!(gotatun.settle(&node), [1, 3]);
+    node.links.tick(after(1));
+    assert_eq!(gotatun.settle(&node), [1, 2, 4]);
+    gotatun.assert_connected(&node);
+}
+
+#[test]
+fn gotatun_connects_as_the_initiator_and_needs_a_cookie_during_a_flood() {
+    let (mut gotatun, node) = Gotatun::with_peer(u64::MAX);
+    node.sent.try_recv().unwrap();
+    assert_eq!(gotatun.initiate(&node), [2, 4]);
+    gotatun.assert_connected(&node);
+    let mut signer = cookies::Cookies::new([0; 32], node.links.public_key(), Instant::now());
+    let forged = signer.sign(vec![1, 0, 0, 0, 0, 0, 0, 0], Instant::now());
+    // The load is counted per second, which may end just after a flood.
+    let rounds = [(); 4].map(|()| {
+        (0..11).for_each(|_| drop(node.open(&gotatun.twin, &forged)));
+        assert!(node.sent.try_iter().all(|reply| reply[0] == 3));
+        gotatun.initiate(&node)
+    });
+    assert_eq!(rounds.iter().filter(|kinds| **kinds == [3]).count(), 1, "{rounds:?}");
+    assert_eq!(rounds[3], [2, 4]);
+    gotatun.assert_connected(&node);
 }

@@ -40,3 +40,8 @@ fn node_id() {
 fn underlay_pin() {
     replay("underlay_pin", targets::underlay_pin);
 }
+
+#[test]
+fn wireguard_messages() {
+    replay("wireguard", targets::wireguard);
+}

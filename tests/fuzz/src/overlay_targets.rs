@@ -14,6 +14,54 @@ use overlay::path::message::{self, Kind, REPLY_LEN};
 use overlay::seal::{KeyFile, KeyRing, Secrets};
 use overlay::underlay_pin::Pin;
 use overlay::vxlan::{self, Vni};
+use overlay::wireguard::{Links, Scratch, Sealed};
+
+/// Modifies the messages of a new WireGuard session: each three bytes are a message's number, an offset
+/// and a mask, and the mask 0 truncates. No modified message may have a payload or break the session.
+pub fn wireguard(input: &[u8]) {
+    const DATAGRAM: &[u8] = b"\x08 datagram";
+    let (address, mut scratch) = (SocketAddr::from(([192, 0, 2, 1], 4789)), Scratch::default());
+    let nodes = [1, 2].map(|key| Links::new([key; 32], true));
+    let (output, sent) = std::sync::mpsc::channel();
+    for (node, peer) in nodes.iter().zip([1, 0]) {
+        let output = output.clone();
+        node.set_output(move |_, message| {
+            output.send((peer, message.to_vec())).expect("it is open")
+        });
+        node.set_peers([(address, Some(nodes[peer].public_key()))].into_iter(), Instant::now());
+    }
+    let open = |to: usize, mut message: Vec<u8>| {
+        let mut payloads = Vec::new();
+        let run = (message.len(), &mut message[..]);
+        nodes[to]
+            .open(address, run, &mut Scratch::default(), |payload| payloads.push(payload.to_vec()));
+        payloads
+    };
+    let mut numbers = 0..=u8::MAX;
+    let mut deliver = |to: usize, message: Vec<u8>| {
+        let (number, mut modified) = (numbers.next(), message.clone());
+        for [_, at, mask] in
+            input.as_chunks::<3>().0.iter().filter(|[of, ..]| Some(of % 8) == number)
+        {
+            match modified.get_mut(usize::from(*at)) {
+                Some(byte) if *mask != 0 => *byte ^= mask,
+                Some(_) | None => modified.resize(usize::from(*at), 0),
+            }
+        }
+        assert!(modified == message || open(to, modified).is_empty());
+        open(to, message)
+    };
+    for (to, message) in sent.try_iter() {
+        assert!(deliver(to, message).is_empty());
+    }
+    assert!(open(1, input.to_vec()).is_empty());
+    let Sealed::Encrypted(data) =
+        nodes[0].seal(address.ip(), (DATAGRAM.len(), DATAGRAM), &mut scratch)
+    else {
+        panic!("there is no session")
+    };
+    assert_eq!(deliver(1, data.to_vec()), [DATAGRAM]);
+}
 
 /// A VXLAN datagram.
 pub fn vxlan(datagram: &[u8]) {
