@@ -120,8 +120,7 @@ impl Table {
         let mut script = Ruleset { table: name, untracked: &self.untracked, host }.text();
         script.extend(self.guard.as_ref().map(|guard| guard.script(name)));
         let Some(host) = host else { return script };
-        let (sockets, counters) =
-            (local_sockets::rules(&host, features.udp_replies), firewall_drops::rules(&host));
+        let sockets = local_sockets::rules(&host, features.udp_replies);
         let confined = self.host.as_ref().filter(|host| !host.forwards_link_local);
         let link_local =
             confined.map(|host| link_local::rules(&host.interface)).unwrap_or_default();
@@ -154,8 +153,9 @@ impl Table {
                 host.routable.as_ref()?,
             ))
         }));
-        let replies = features.conntrack_labels.then(|| steering::reply_rules(host.interface));
+        let replies = features.conntrack_labels.then(|| steering::reply_rules(name));
         let (replies, invalid) = (replies.unwrap_or_default(), invalid_packets::rules(&host));
+        let checks = firewall_drops::rules(&host, &[link_local, sources, invalid].concat());
         let exempt = self
             .host
             .iter()
@@ -169,7 +169,7 @@ impl Table {
         }));
         format!(
             "{script}table inet {name} {{\n\
-             {sockets}{counters}{link_local}{sources}{plaintext}{nat}{unpublished}{replies}{invalid}}}\n{exempt}{tag}"
+             {sockets}{checks}{plaintext}{nat}{unpublished}}}\n{replies}{exempt}{tag}"
         )
     }
 

@@ -92,11 +92,16 @@ const PATHS: [Path; 9] = [
     },
 ];
 
-/// Each hook with the priority of its first counter, and a rule that skips other traffic early.
-/// In `output`, the counter follows Weft's own drop rules; in `prerouting`, it precedes `raw`.
+/// The chain for Weft's own checks of forwarded packets. Its counters come last, so that the checks'
+/// drops are not blamed on a firewall.
+pub(super) const FORWARD_CHECKS: &str = "forward_seen";
+
+/// Each hook with the priority of its first counter, and rules that skip most traffic early: a
+/// connection's handshake stands for the rest of it. In `output`, the counter follows Weft's own drop
+/// rules; in `prerouting`, it precedes `raw`.
 const HOOKS: [(&str, i32, &str); 4] = [
-    ("prerouting", -350, "iifname != WEFT accept\n"),
-    ("forward", -350, ""),
+    ("prerouting", -350, "tcp flags & syn == 0 accept\niifname != WEFT accept\n"),
+    ("forward", -350, "tcp flags & syn == 0 accept\n"),
     ("input", -350, ""),
     ("output", -199, ""),
 ];
@@ -104,25 +109,26 @@ const HOOKS: [(&str, i32, &str); 4] = [
 /// The priority of the counters that follow all filter chains.
 const LAST: i32 = 2_000_000_000;
 
-/// Returns the counters and chains, as part of a table's body.
-pub(super) fn rules(host: &HostRules<'_>) -> String {
-    let mut text = String::new();
+/// Returns the counters and chains, as part of a table's body. `checks` may add to [`FORWARD_CHECKS`].
+pub(super) fn rules(host: &HostRules<'_>, checks: &str) -> String {
+    let (mut declarations, mut counting) = (String::new(), String::new());
     for (hook, first, guard) in HOOKS {
         for (stage, priority) in [("seen", first), ("passed", LAST)] {
             let mut rules = guard.to_owned();
             for Path { name, matches, .. } in PATHS.iter().filter(|path| path.hook == hook) {
-                let _ = writeln!(text, "counter {name}_{stage} {{ }}");
+                let _ = writeln!(declarations, "counter {name}_{stage} {{ }}");
                 for test in *matches {
                     let _ = writeln!(rules, "{test} counter name {name}_{stage}");
                 }
             }
             let _ = writeln!(
-                text,
-                "chain {hook}_{stage} {{\ntype filter hook {hook} priority {priority}; policy accept;\n{rules}}}"
+                declarations,
+                "chain {hook}_{stage} {{\ntype filter hook {hook} priority {priority}; policy accept;\n}}"
             );
+            let _ = writeln!(counting, "chain {hook}_{stage} {{\n{rules}}}");
         }
     }
-    text.replace("WEFT", &format!("\"{}\"", host.interface))
+    declarations + checks + &counting.replace("WEFT", &format!("\"{}\"", host.interface))
 }
 
 /// The state of all paths, in the order of [`PATHS`].

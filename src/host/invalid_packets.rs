@@ -7,6 +7,7 @@
 
 use std::fmt::Write as _;
 
+use super::firewall_drops::FORWARD_CHECKS;
 use super::nft::{HostRules, family};
 
 /// Returns the chains, as part of a table's body.
@@ -25,7 +26,7 @@ pub(super) fn rules(host: &HostRules<'_>) -> String {
     }
     format!(
         "chain unmasqueraded {{\n{forward}}}\n\
-         chain invalid_forward {{\ntype filter hook forward priority raw; policy accept;\n\
+         chain {FORWARD_CHECKS} {{\n\
          ct state invalid oifname != \"{interface}\" jump unmasqueraded\n}}\n\
          chain invalid_out {{\ntype filter hook output priority mangle; policy accept;\n\
          ct state invalid tcp flags rst oifname != {{ \"lo\", \"{interface}\" }} counter drop\n}}\n"

@@ -6,6 +6,8 @@
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr};
 
+use super::firewall_drops::FORWARD_CHECKS;
+
 /// Maximum number of addresses that pods can reach. Further ones stay blocked.
 const ASSIGNED_MAX: usize = 1024;
 
@@ -18,11 +20,10 @@ pub(crate) fn assigned(addresses: &BTreeSet<IpAddr>) -> BTreeSet<Ipv4Addr> {
     link_local.take(ASSIGNED_MAX).collect()
 }
 
-/// Returns the chain that blocks forwarding, as part of a table's body. It runs before the counters
-/// of [`super::firewall_drops`], so that its drops are not reported as a firewall problem.
+/// Returns the rules that block forwarding, as part of a table's body.
 pub(super) fn rules(interface: &str) -> String {
     format!(
-        "chain link_local {{\ntype filter hook forward priority raw; policy accept;\n\
+        "chain {FORWARD_CHECKS} {{\n\
          iifname \"{interface}\" ip daddr 169.254.0.0/16 counter drop\n\
          oifname \"{interface}\" ip saddr 169.254.0.0/16 counter drop\n}}\n"
     )

@@ -7,6 +7,9 @@
 //! Untracked packets are never masqueraded. A forwarded packet for another node's tunnel port thus
 //! cannot acquire this node's source address, which the peer trusts. Otherwise, pods of another
 //! network could inject traffic into this one.
+//!
+//! Each base chain costs every packet time, so features share those that forwarded packets pass. A
+//! script appends rules to a chain by declaring it again.
 
 use std::fmt::Write as _;
 use std::net::IpAddr;
@@ -138,54 +141,51 @@ impl Ruleset<'_> {
         if let Some(host) = host {
             text.push_str(&host.masquerade());
         }
-        for (chain, hook, dns_end) in
-            [("untracked_in", "prerouting", "d"), ("untracked_out", "output", "s")]
-        {
-            let _ = write!(
-                text,
-                "\tchain {chain} {{\n\
-                 \t\ttype filter hook {hook} priority raw; policy accept;\n"
-            );
-            // A pod's broadcasts also reach the host end of its veth pair, and `rp_filter` accepts
-            // those from 0.0.0.0.
-            if hook == "prerouting" {
-                let _ = writeln!(text, "\t\tiifname \"{}*\" counter drop", Pair::VETH_PREFIX);
-            }
-            for port in *untracked {
-                let _ = writeln!(text, "\t\tudp dport {port} notrack");
-            }
-            for address in host.iter().flat_map(|host| host.dns) {
-                let family = family(&IpNetwork::from(*address));
-                let _ = writeln!(
-                    text,
-                    "\t\t{family} {dns_end}addr {address} udp {dns_end}port {} notrack",
-                    dns::PORT
-                );
-                // Every node has this address and lists it in its multihomed SCTP associations. A
-                // peer's packet to it would reach the wrong node, which would abort the
-                // association.
-                if hook == "prerouting" {
-                    let _ = writeln!(
-                        text,
-                        "\t\t{family} daddr {address} meta l4proto sctp counter drop"
-                    );
-                } else {
-                    // Nothing listens during a daemon restart. Local resolvers retry on a timeout
-                    // but give up on port unreachable.
-                    let icmp = if address.is_ipv4() { "icmp" } else { "icmpv6" };
-                    let _ = writeln!(
-                        text,
-                        "\t\t{family} saddr {address} {icmp} type destination-unreachable {icmp} code port-unreachable counter drop"
-                    );
-                }
-            }
-            text.push_str("\t}\n");
-        }
+        text.push_str(&self.raw_chains());
         if let Some(host) = host {
             text.push_str(&host.ways.ruleset(host.interface, host.gateways, untracked));
         }
         text.push_str("}\n");
         text
+    }
+
+    /// Renders the chains that run before conntrack.
+    fn raw_chains(&self) -> String {
+        let tunnel = String::from_iter(
+            self.untracked.iter().map(|port| format!("\t\tudp dport {port} notrack\n")),
+        );
+        let (mut incoming, mut outgoing, port) = (tunnel.clone(), tunnel, dns::PORT);
+        for address in self.host.iter().flat_map(|host| host.dns) {
+            let (ip, icmp) = if address.is_ipv4() { ("ip", "icmp") } else { ("ip6", "icmpv6") };
+            // Every node has this address and lists it in its multihomed SCTP associations. A peer's
+            // packet to it would reach the wrong node, which would abort the association.
+            let _ = write!(
+                incoming,
+                "\t\t{ip} daddr {address} udp dport {port} notrack\n\
+                 \t\t{ip} daddr {address} meta l4proto sctp counter drop\n"
+            );
+            // Nothing listens during a daemon restart. Resolvers retry on a timeout but give up on a
+            // refusal. Only the reset that answers a SYN has the sequence number 0 (RFC 9293 §3.5.2).
+            let _ = write!(
+                outgoing,
+                "\t\t{ip} saddr {address} udp sport {port} notrack\n\
+                 \t\t{ip} saddr {address} {icmp} type destination-unreachable {icmp} code port-unreachable counter drop\n\
+                 \t\t{ip} saddr {address} tcp sport {port} tcp flags rst tcp sequence 0 counter drop\n"
+            );
+        }
+        // A pod's broadcasts also reach the host end of its veth pair, and `rp_filter` accepts those
+        // from 0.0.0.0.
+        let veths = Pair::VETH_PREFIX;
+        format!(
+            "\tchain untracked_ports {{\n{incoming}\t}}\n\
+             \tchain untracked_in {{\n\
+             \t\ttype filter hook prerouting priority raw; policy accept;\n\
+             \t\tiifname \"{veths}*\" counter drop\n\
+             \t\tmeta l4proto != tcp jump untracked_ports\n\
+             \t}}\n\
+             \tchain untracked_out {{\n\
+             \t\ttype filter hook output priority raw; policy accept;\n{outgoing}\t}}\n"
+        )
     }
 }
 
@@ -273,22 +273,27 @@ mod tests {
              \t\tip saddr 10.244.1.0/24 masquerade\n\
              \t\tip6 saddr fd00:10:244:1::/64 masquerade\n\
              \t}\n\
-             \tchain untracked_in {\n\
-             \t\ttype filter hook prerouting priority raw; policy accept;\n\
-             \t\tiifname \"weftV*\" counter drop\n\
+             \tchain untracked_ports {\n\
              \t\tudp dport 4789 notrack\n\
              \t\tip daddr 10.96.0.10 udp dport 53 notrack\n\
              \t\tip daddr 10.96.0.10 meta l4proto sctp counter drop\n\
              \t\tip6 daddr fd00:10:96::a udp dport 53 notrack\n\
              \t\tip6 daddr fd00:10:96::a meta l4proto sctp counter drop\n\
              \t}\n\
+             \tchain untracked_in {\n\
+             \t\ttype filter hook prerouting priority raw; policy accept;\n\
+             \t\tiifname \"weftV*\" counter drop\n\
+             \t\tmeta l4proto != tcp jump untracked_ports\n\
+             \t}\n\
              \tchain untracked_out {\n\
              \t\ttype filter hook output priority raw; policy accept;\n\
              \t\tudp dport 4789 notrack\n\
              \t\tip saddr 10.96.0.10 udp sport 53 notrack\n\
              \t\tip saddr 10.96.0.10 icmp type destination-unreachable icmp code port-unreachable counter drop\n\
+             \t\tip saddr 10.96.0.10 tcp sport 53 tcp flags rst tcp sequence 0 counter drop\n\
              \t\tip6 saddr fd00:10:96::a udp sport 53 notrack\n\
              \t\tip6 saddr fd00:10:96::a icmpv6 type destination-unreachable icmpv6 code port-unreachable counter drop\n\
+             \t\tip6 saddr fd00:10:96::a tcp sport 53 tcp flags rst tcp sequence 0 counter drop\n\
              \t}\n"
         );
         let plain = HostRules { masqueraded: &[], ..host };
@@ -303,11 +308,14 @@ mod tests {
             "table inet weft-blue\n\
              delete table inet weft-blue\n\
              table inet weft-blue {\n\
+             \tchain untracked_ports {\n\
+             \t\tudp dport 20004 notrack\n\
+             \t\tudp dport 20005 notrack\n\
+             \t}\n\
              \tchain untracked_in {\n\
              \t\ttype filter hook prerouting priority raw; policy accept;\n\
              \t\tiifname \"weftV*\" counter drop\n\
-             \t\tudp dport 20004 notrack\n\
-             \t\tudp dport 20005 notrack\n\
+             \t\tmeta l4proto != tcp jump untracked_ports\n\
              \t}\n\
              \tchain untracked_out {\n\
              \t\ttype filter hook output priority raw; policy accept;\n\

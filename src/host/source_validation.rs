@@ -10,6 +10,7 @@ use std::net::IpAddr;
 
 use ipnetwork::IpNetwork;
 
+use super::firewall_drops::FORWARD_CHECKS;
 use super::nft::family;
 
 /// The packet priority that signals to the fast path that these rules are in place.
@@ -20,7 +21,7 @@ pub(super) fn tag(name: &str) -> String {
     format!("add rule inet {name} services_back meta priority set {:x}:0\n", VALIDATED >> 16)
 }
 
-/// Returns the chains, as part of a table's body. They need the kernel's `fib` expression. The sources
+/// Returns the rules, as part of a table's body. They need the kernel's `fib` expression. The sources
 /// in `beside_tunnel` may reach the host itself at the given address, but no pod or Service.
 pub(super) fn rules<'a>(
     interface: &str,
@@ -43,8 +44,8 @@ pub(super) fn rules<'a>(
     );
     let repeated = if exempt.is_empty() { "" } else { &checks };
     format!(
-        "chain sources_in {{\ntype filter hook prerouting priority raw; policy accept;\n{exempt}{checks}}}\n\
-         chain sources_forward {{\ntype filter hook forward priority raw; policy accept;\n{repeated}\
+        "chain untracked_in {{\n{exempt}{checks}}}\n\
+         chain {FORWARD_CHECKS} {{\n{repeated}\
          oifname \"{interface}\" iifname != \"{interface}\" fib saddr type local counter drop\n}}\n"
     )
 }

@@ -207,13 +207,13 @@ impl SteeringRules {
                 text.push_str("\t}\n");
             }
         }
-        text + &chains(interface, tunnel) + &loopback_chains(interface, gateways)
+        text + &loopback_chains(interface, gateways) + &chains(interface, tunnel)
     }
 }
 
-/// Returns the rules that exempt replies from steering, as part of a table's body. They need the
+/// Returns the commands that exempt replies from steering in the table `name`. They need the
 /// kernel's conntrack labels.
-pub(super) fn reply_rules(interface: &str) -> String {
+pub(super) fn reply_rules(name: &str) -> String {
     let mut labels = String::new();
     for (digit, ip) in [("4", "ip"), ("6", "ip6")] {
         let _ = write!(
@@ -224,10 +224,9 @@ pub(super) fn reply_rules(interface: &str) -> String {
         );
     }
     format!(
-        "chain replies {{\nct direction reply ct label ! {REVERSED_LABEL} accept\n}}\n\
-         chain label_reversed {{\n{labels}}}\n\
-         chain reversed {{\ntype filter hook prerouting priority mangle; policy accept;\n\
-         iifname \"{interface}\" ct state new jump label_reversed\n}}\n"
+        "table inet {name} {{\nchain label_reversed {{\n{labels}}}\n}}\n\
+         insert rule inet {name} own_routed ct state new jump label_reversed\n\
+         insert rule inet {name} divert ct direction reply ct label ! {REVERSED_LABEL} accept\n"
     )
 }
 
@@ -269,16 +268,17 @@ fn chains(interface: &str, tunnel: &[u16]) -> String {
     let [v4, v6] = ranges();
     format!(
         "{ways}\
-         \tchain replies {{\n\t}}\n\
-         \tchain divert {{\n\t\tjump replies\n{divert}\t}}\n\
+         \tchain tunnel_ports {{\n{passes}\t}}\n\
+         \tchain divert {{\n\t\tmeta l4proto udp jump tunnel_ports\n{divert}\t}}\n\
          \tchain services_in {{\n\
          \t\ttype filter hook prerouting priority mangle; policy accept;\n\
          \t\tip daddr {v4} counter drop\n\
-         \t\tip6 daddr {v6} counter drop\n{passes}\
-         \t\tiifname != \"{interface}\" jump divert\n\
+         \t\tip6 daddr {v6} counter drop\n\
+         \t\tiifname != \"{interface}\" goto divert\n\
+         \t\tgoto own_routed\n\
          \t}}\n\
          \tchain services_out {{\n\
-         \t\ttype route hook output priority mangle; policy accept;\n{passes}\
+         \t\ttype route hook output priority mangle; policy accept;\n\
          \t\tjump divert\n\
          \t\tct direction original jump own\n\
          \t}}\n\
@@ -293,8 +293,7 @@ fn chains(interface: &str, tunnel: &[u16]) -> String {
 fn loopback_chains(interface: &str, gateways: &[IpAddr]) -> String {
     let (mut own, mut ways, mut restored) = (String::new(), String::new(), String::new());
     let mut routed = String::new();
-    let others = format!("\t\tiifname != \"{interface}\" accept\n");
-    for one in &LOOPBACKS {
+    for (one, range) in LOOPBACKS.iter().zip(ranges()) {
         let (ip, digit) = if one.address.is_ipv4() { ("ip", "4") } else { ("ip6", "6") };
         let of_family = |gateway: &&IpAddr| gateway.is_ipv4() == one.address.is_ipv4();
         // Without a subnet of the family, no pod can answer.
@@ -315,12 +314,14 @@ fn loopback_chains(interface: &str, gateways: &[IpAddr]) -> String {
         );
         let _ = write!(
             restored,
-            "\t\t{ip} saddr {for_others} {ip} saddr set {address}\n\
+            "\t\t{ip} saddr != {range} accept\n\
+             \t\t{ip} saddr {for_others} {ip} saddr set {address}\n\
              \t\t{ip} saddr {for_itself} {ip} saddr set {address} {ip} daddr set {address}\n"
         );
         let _ = write!(
             routed,
-            "\t\t{ip} saddr {address} {ip} daddr {address} \
+            "\t\t{ip} saddr != {address} accept\n\
+             \t\t{ip} saddr {address} {ip} daddr {address} \
              {ip} saddr set {for_itself} {ip} daddr set {gateway}\n\
              \t\t{ip} saddr {address} {ip} saddr set {for_others}\n"
         );
@@ -328,12 +329,13 @@ fn loopback_chains(interface: &str, gateways: &[IpAddr]) -> String {
     format!(
         "{ways}\
          \tchain own {{\n{own}\t}}\n\
-         \tchain own_tracked {{\n\
-         \t\ttype filter hook prerouting priority raw; policy accept;\n{others}{restored}\t}}\n\
-         \tchain own_routed {{\n\
-         \t\ttype filter hook prerouting priority mangle; policy accept;\n{others}{routed}\t}}\n\
+         \tchain own_restored {{\n{restored}\t}}\n\
+         \tchain own_routed {{\n{routed}\t}}\n\
+         \tchain untracked_in {{\n\t\tiifname \"{interface}\" goto own_restored\n\t}}\n\
          \tchain own_in {{\n\
-         \t\ttype filter hook input priority mangle; policy accept;\n{others}{restored}\t}}\n"
+         \t\ttype filter hook input priority mangle; policy accept;\n\
+         \t\tiifname \"{interface}\" goto own_restored\n\
+         \t}}\n"
     )
 }
 

@@ -80,8 +80,8 @@ fn switch_blocks_addresses_beyond_the_node_by_default() {
     assert_eq!((server(&lab), explain(&lab)), (None, Verdict::Drop));
     // The packets do not reach the host, so this does not depend on nftables.
     assert!(lab.dropped("n1", Reason::Martian) > 0);
-    let chain = run(&lab.namespace("n1").unwrap(), "nft list chain inet weft link_local");
-    assert_eq!(chain.matches("counter packets 0 ").count(), 2, "{chain}");
+    let chain = run(&lab.namespace("n1").unwrap(), "nft list chain inet weft forward_seen");
+    assert_eq!(chain.matches("169.254.0.0/16 counter packets 0 ").count(), 2, "{chain}");
     assert!(unexpected_problems(&lab, "n1").is_empty());
     lab.finish();
 }

@@ -122,6 +122,9 @@ fn dns_queries_are_not_refused_during_handover() {
             }
         });
         lab.stop("n1").unwrap();
+        // The node's own connections reach the closed port on either data path.
+        let attempt = on_node.run(|| TcpStream::connect_timeout(&server, 20 * patience)).unwrap();
+        assert_eq!(attempt.unwrap_err().kind(), ErrorKind::TimedOut);
         lab.start("n1").unwrap();
         let health = lab.dir().join("next-health");
         let arguments = ["--take-over", "--health-file", &health.to_string_lossy()];
