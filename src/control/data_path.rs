@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use anyhow::Result;
 use conf::{Bypass, FastPathMode};
@@ -90,6 +90,11 @@ impl DataPath<'_> {
         }
     }
 
+    /// Has other nodes answer the pods' DNS queries for a time, and returns whether that is possible.
+    pub(crate) fn divert_dns(&self, length: Duration) -> Result<bool> {
+        self.cx.fast_path.as_ref().map_or(Ok(false), |fast_path| fast_path.divert_dns(length))
+    }
+
     /// Passes tables on to the kernel.
     pub(super) fn publish_to_kernel(&mut self, tables: Arc<Tables>) {
         let links = self.cx.fast_path.is_some().then(|| {
@@ -131,6 +136,7 @@ impl DataPath<'_> {
                 diagnostics.repaired(Repaired::FastPath, &drift, Instant::now());
             }
             self.cx.dirty.tables |= may_differ && fast_path.open_host(&tables)?;
+            self.cx.dirty.tables |= self.node.unattended.set_answering(fast_path.answering_nodes());
             self.cx.dirty.tables |= ticked?;
             diagnostics.set_problem(Subject::DirectRouting, fast_path.direct_problem(&tables));
             let mut lines = REJECTED_LINES_MAX;
@@ -162,6 +168,7 @@ fn links(cx: &Context, node: &NodeState, veths: BTreeMap<PortIx, u32>) -> Links 
         fast_peers: peers_with(|peer| peer.has_fast_path),
         direct_peers: &peers_with(|peer| peer.routes_directly) - &blocked_peers,
         blocked_peers,
+        watched_nodes: node.unattended.watched().clone(),
         refusing_peers: refusing_peers(cx, node.map()).map(|peer| peer.vtep_mac).collect(),
         answering_peers: peers_with(|peer| peer.answers_all_probes),
         subnets: node.leases(),

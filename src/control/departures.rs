@@ -2,7 +2,8 @@
 //!
 //! Gossip drops a node's pods as soon as it leaves. Most such nodes are only restarting, and their
 //! pods keep running, so the pods stay known for a few seconds. Otherwise every restart would empty
-//! the Services and DNS names that have no pod elsewhere.
+//! the Services and DNS names that have no pod elsewhere. With the fast path, they stay for as long as
+//! the node forwards without its daemon.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -14,6 +15,7 @@ use overlay::pods::PodMap;
 use overlay::subnet::{MemberState, SubnetMap};
 
 use super::node::GRACE_PERIOD;
+use crate::peer_capabilities::PeerCapabilities;
 
 /// Adds the pods of the nodes that left within [`GRACE_PERIOD`] to gossip's pod map.
 #[derive(Debug, Default)]
@@ -35,7 +37,9 @@ impl Departures {
     pub(super) fn set_nodes(&mut self, before: &SubnetMap, after: &SubnetMap, now: Instant) {
         let was_active = |id| before.members.get(id).is_some_and(|member| member.state.is_active());
         for (id, member) in &after.members {
-            if member.state == MemberState::Left && was_active(id) {
+            let may_forward = member.state == MemberState::Dead
+                && PeerCapabilities::of(member).answers_all_probes;
+            if (member.state == MemberState::Left || may_forward) && was_active(id) {
                 let pods = Arc::clone(&self.live);
                 self.departed.insert(*id, Departed { pods, until: now + GRACE_PERIOD });
             }
@@ -51,8 +55,29 @@ impl Departures {
         self.live = live;
     }
 
-    /// Forgets the nodes whose grace period has ended. Returns whether there were any.
-    pub(super) fn expire(&mut self, now: Instant) -> bool {
+    /// Returns `map` with all departed nodes marked as having left, because a dead node's pods do not count.
+    pub(super) fn mark(&self, mut map: Arc<SubnetMap>) -> Arc<SubnetMap> {
+        for id in self.departed.keys() {
+            if map.members.get(id).is_some_and(|member| member.state == MemberState::Dead) {
+                Arc::make_mut(&mut map)
+                    .members
+                    .entry(*id)
+                    .and_modify(|member| member.state = MemberState::Left);
+            }
+        }
+        map
+    }
+
+    /// Renews the grace period of the `forwarding` nodes, and forgets those whose period has ended.
+    /// Returns whether there were any.
+    pub(super) fn expire(
+        &mut self,
+        forwarding: impl Iterator<Item = NodeId>,
+        now: Instant,
+    ) -> bool {
+        for id in forwarding {
+            self.departed.entry(id).and_modify(|departed| departed.until = now + GRACE_PERIOD);
+        }
         let before = self.departed.len();
         self.departed.retain(|_, departed| now < departed.until);
         self.departed.len() < before

@@ -81,7 +81,7 @@ impl Control {
     fn reconcile_features(&mut self) {
         if mem::take(&mut self.cx.dirty.map) {
             let map = self.foreign().map_with_foreign_peers();
-            self.cluster.set_nodes(&mut self.cx, &map);
+            self.cluster.set_nodes(&mut self.cx, &self.departures.mark(Arc::clone(&map)));
             self.node.set_map(&mut self.cx, map, self.pods.ipam());
             self.cx.dirty.peers = true;
         }
@@ -169,7 +169,7 @@ impl Control {
         self.cx.dirty.tables |= !mem::replace(&mut self.is_reattached, true);
         self.node.reopen_tunnel(&mut self.cx, &self.engine);
         self.node.expire_grace(&mut self.cx, Instant::now());
-        if self.departures.expire(Instant::now()) {
+        if self.departures.expire(self.node.unattended.peers().map(|(id, _)| id), Instant::now()) {
             self.apply_pods();
         }
         self.check_host();

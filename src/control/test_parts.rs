@@ -60,33 +60,38 @@ impl Parts {
 
     /// Adds the live node `n2` at 192.0.2.2, which advertises `software`.
     pub(super) fn with_peer(mut self, software: &str) -> Self {
-        let id = NodeId([2; 16]);
-        let profile = Profile {
-            id,
-            name: "n2".to_owned(),
-            underlay: [192, 0, 2, 2].into(),
-            vxlan_port: 4789,
-            gossip_port: 7946,
-            vtep_mac: id.vtep_mac(),
-            underlay_mtu: 1500,
-            software: software.to_owned(),
-            origin: None,
-            keys: Vec::new(),
-            asked: Vec::new(),
-            grants: BTreeMap::new(),
-            version: 0,
-        };
-        let member = Member {
-            profile: Arc::new(profile),
-            leases: Arc::default(),
-            exceptions: Vec::new(),
-            state: MemberState::Alive,
-            since: Instant::now(),
-            shadowed: false,
-        };
+        let peer = member(2, software);
         let mut map = SubnetMap::default();
-        map.members.insert(id, member);
+        map.members.insert(peer.id, peer);
         self.node.set_map(&mut self.cx, Arc::new(map), self.pods.ipam());
         self
+    }
+}
+
+/// Returns a live node without a subnet.
+pub(super) fn member(number: u8, software: &str) -> Member {
+    let id = NodeId([number; 16]);
+    let profile = Profile {
+        id,
+        name: format!("n{number}"),
+        underlay: [192, 0, 2, number].into(),
+        vxlan_port: 4789,
+        gossip_port: 7946,
+        vtep_mac: id.vtep_mac(),
+        underlay_mtu: 1500,
+        software: software.to_owned(),
+        origin: None,
+        keys: Vec::new(),
+        asked: Vec::new(),
+        grants: BTreeMap::new(),
+        version: 0,
+    };
+    Member {
+        profile: Arc::new(profile),
+        leases: Arc::default(),
+        exceptions: Vec::new(),
+        state: MemberState::Alive,
+        since: Instant::now(),
+        shadowed: false,
     }
 }

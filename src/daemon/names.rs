@@ -4,7 +4,7 @@
 //! retries after a timeout, but gives up at once on ICMP port unreachable.
 
 use std::net::IpAddr;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result};
 use conf::DnsConfig;
@@ -18,6 +18,29 @@ use crate::host::local_sockets::DNS_PORT;
 
 /// Interval between attempts to bind a port that is in use.
 const RETRY: Duration = Duration::from_secs(2);
+
+/// How long other nodes answer for a restarted daemon, which has yet to learn their pods.
+const WARM_UP: Duration = Duration::from_secs(2);
+/// The same for one that is stopping. They continue once its sockets are closed.
+const WIND_DOWN: Duration = Duration::from_secs(30);
+/// How long a stopping daemon waits for the queries in its socket, and at most for upstreams.
+const DRAIN_STEP: Duration = Duration::from_millis(100);
+const DRAIN_MAX: Duration = Duration::from_secs(2);
+
+/// With the fast path, passes new queries to other nodes and finishes those that have arrived.
+pub(super) async fn drain(control: &SharedControl) -> Result<()> {
+    let (resolver, is_diverted) = control
+        .with(|control| (control.dns().cloned(), control.data_path().divert_dns(WIND_DOWN)))
+        .await?;
+    let (Some(resolver), true) = (resolver, is_diverted?) else { return Ok(()) };
+    let end = Instant::now() + DRAIN_MAX;
+    loop {
+        tokio::time::sleep(DRAIN_STEP).await;
+        if !resolver.is_waiting() || Instant::now() >= end {
+            return Ok(());
+        }
+    }
+}
 
 /// A DNS server that follows the addresses that the control plane assigns to it.
 pub(super) struct DnsServer {
@@ -34,6 +57,7 @@ impl DnsServer {
             })
             .await?;
         let Some(resolver) = resolver else { return Ok(None) };
+        control.with(|control| control.data_path().divert_dns(WARM_UP)).await??;
         let (stop, mut stopped) = watch::channel(false);
         let mut dns = Dns::start(config, &resolver, DNS_PORT, &stopped);
         let mut is_listening = listen(&mut dns, &mut addresses, &mut on_53, control).await?;

@@ -97,7 +97,9 @@ pub(super) async fn run(
     }
     let loaded = acquired.activate(&config, programs).await?;
     let mut daemon = Daemon::start(config, source, loaded).await?;
-    match daemon.main_loop(&mut signals, &watchdog, &status).await? {
+    let end = daemon.main_loop(&mut signals, &watchdog, &status).await?;
+    super::names::drain(&daemon.control).await?;
+    match end {
         End::Stop => daemon.stop().await,
         End::HandOver => daemon.hand_over(health_file.as_deref()).await,
     }

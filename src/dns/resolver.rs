@@ -128,6 +128,11 @@ impl Resolver {
         self.recursion.store(Some(Arc::new(clients)));
     }
 
+    /// Whether any query is waiting for an upstream.
+    pub fn is_waiting(&self) -> bool {
+        self.waiting.total() > 0
+    }
+
     /// Applies a change to the cluster names, effective immediately. The first call marks the
     /// initial sync complete.
     pub fn update(&self, change: impl FnOnce(&mut Directory)) {

@@ -38,7 +38,7 @@ mod tcx;
 mod verdicts;
 mod view;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::Arc;
@@ -69,7 +69,7 @@ pub(crate) use self::devices::{Wiring, remove};
 use self::direct::{DirectNodes, DirectUplink};
 pub use self::dry_run::DryRun;
 use self::predecessor::Predecessor;
-use self::probes::{DirectProber, Findings, TunnelForm, TunnelProber};
+use self::probes::{DirectProber, Findings, KernelProber, TunnelForm, TunnelProber};
 pub(crate) use self::programs::Loaded;
 use self::programs::{Hook, Maps, Programs, drain};
 pub(crate) use self::routes::Links;
@@ -113,6 +113,7 @@ pub(crate) struct FastPath {
     direct_prober: DirectProber,
     header_prober: TunnelProber,
     device_prober: TunnelProber,
+    kernel_prober: KernelProber,
     /// What the route map was last built from.
     paths: Paths,
     checksum_names: Vec<String>,
@@ -201,6 +202,7 @@ impl FastPath {
             direct_prober: DirectProber::default(),
             header_prober: TunnelProber::new(TunnelForm::OwnHeader),
             device_prober: TunnelProber::new(TunnelForm::Device),
+            kernel_prober: KernelProber::default(),
             paths: Paths { is_encrypted, ..Paths::default() },
             checksum_names: Vec::new(),
             userspace_names: Vec::new(),
@@ -387,6 +389,13 @@ impl FastPath {
         Ok(self.maps.host.set(0, host, 0)?)
     }
 
+    /// Sends the pods' DNS queries over UDP to other nodes for a time. Returns whether there are any.
+    pub(crate) fn divert_dns(&self, length: Duration) -> Result<bool> {
+        let has_peers = self.maps.host.get(&0, 0)?.dns_peers[0] != abi::Address::default();
+        self.shared.divert_dns(if has_peers { length } else { Duration::ZERO });
+        Ok(has_peers)
+    }
+
     /// Sets up or repairs the host's interface. Returns whether the tables have to be published again.
     pub(crate) fn open_host(&mut self, tables: &Tables) -> Result<bool> {
         let v4 = tables.node.gateway_v4.map(|_| ROUTER_V4.into());
@@ -433,6 +442,8 @@ impl FastPath {
             drain(&mut self.maps.answered)?.iter().filter_map(Finding::of).collect();
         let Some((tap, _)) = &self.tunnel else { return Ok(()) };
         let mut probes = self.device_prober.round(tables, &self.links, &findings, active);
+        let watched = self.routes.probe_targets(&self.links.watched_nodes);
+        probes.extend(self.kernel_prober.round(tables, &watched, &findings));
         if self.obstacle.is_some() {
             self.direct_prober.reset();
             self.header_prober = TunnelProber::new(TunnelForm::OwnHeader);
@@ -449,6 +460,11 @@ impl FastPath {
             }
         }
         Ok(())
+    }
+
+    /// Returns those of [`Links::watched_nodes`] whose programs answer, with their path MTUs.
+    pub(crate) fn answering_nodes(&self) -> BTreeMap<Mac, u16> {
+        self.kernel_prober.answering()
     }
 
     fn current_paths(&self, tables: &Tables) -> Paths {

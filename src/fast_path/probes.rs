@@ -217,6 +217,38 @@ impl TunnelProber {
     }
 }
 
+/// Whether the programs of a node still run although its daemon does not answer.
+#[derive(Debug, Default)]
+pub(super) struct KernelProber {
+    /// The path MTU of each node that answers, and the rounds since its last answer.
+    answering: BTreeMap<Mac, (u16, usize)>,
+    next: usize,
+}
+
+impl KernelProber {
+    /// Like [`DirectProber::round`]. Each target is an address with its node and path MTU.
+    pub(super) fn round(
+        &mut self,
+        tables: &Tables,
+        targets: &[(IpAddr, Mac, u16)],
+        findings: &Findings,
+    ) -> Vec<Vec<u8>> {
+        let rounds_max = usize::from(MISSES_MAX) * targets.len().div_ceil(PROBES_MAX);
+        self.answering.retain(|_, (_, rounds)| {
+            *rounds += 1;
+            *rounds < rounds_max
+        });
+        let answered = targets.iter().filter(|(to, ..)| findings.contains(&(*to, Finding::Device)));
+        self.answering.extend(answered.map(|(_, node, mtu)| (*node, (*mtu, 0))));
+        let turn = take_turn(targets, &mut self.next).into_iter();
+        turn.filter_map(|(to, ..)| probe(tables, FOR_TUNNEL, Segment::Syn, to)).collect()
+    }
+
+    pub(super) fn answering(&self) -> BTreeMap<Mac, u16> {
+        self.answering.iter().map(|(node, (mtu, _))| (*node, *mtu)).collect()
+    }
+}
+
 /// Returns the targets of one round, starting at `next`, and advances that.
 fn take_turn<T: Copy>(all: &[T], next: &mut usize) -> Vec<T> {
     let turn: Vec<T> =

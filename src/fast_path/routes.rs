@@ -18,7 +18,7 @@ use super::abi::{self, Address, Route, flag, kind, traits};
 use super::host_routes;
 use super::view::View;
 
-/// How long the routes to a node that forwards without its daemon outlast its membership.
+/// How long the routes to a node with the fast path outlast its place in the switch's tables.
 const GRACE: Duration = Duration::from_secs(60);
 /// How long gossip may take to list the pods of a node that has returned.
 const SETTLING: Duration = Duration::from_secs(2);
@@ -38,6 +38,8 @@ pub(crate) struct Links {
     pub(crate) answering_peers: BTreeSet<Mac>,
     /// The peers whose path through the host's stack is down. An unknown rule may be the reason.
     pub(crate) blocked_peers: BTreeSet<Mac>,
+    /// The nodes that may be forwarding without their daemon.
+    pub(crate) watched_nodes: BTreeSet<Mac>,
     /// The peers that now require encryption. Their routes get no grace period.
     pub(crate) refusing_peers: BTreeSet<Mac>,
     /// Whether a capture needs the host's traffic in the switch.
@@ -213,6 +215,16 @@ impl Routes {
         }
     }
 
+    /// Returns the SNAT addresses of those `nodes` that have routes, each with its node and path MTU.
+    pub(super) fn probe_targets(&self, nodes: &BTreeSet<Mac>) -> Vec<(IpAddr, Mac, u16)> {
+        let subnets = self.entries.iter().filter(|(prefix, route)| {
+            route.kind == kind::PEER
+                && nodes.contains(&Mac(route.mac))
+                && **prefix != prefix.ip().into()
+        });
+        subnets.map(|(subnet, route)| (subnet.network(), Mac(route.mac), route.mtu)).collect()
+    }
+
     /// Whether a grace period has ended since the last update.
     pub(super) fn is_due(&self, now: Instant) -> bool {
         self.retained.values().chain(self.returned.values()).any(|end| *end <= now)
@@ -255,7 +267,7 @@ fn compile(tables: &Tables, links: &Links, paths: &Paths) -> Entries {
             (paths.device_flag(), has_same_port && !paths.need_socket.contains(&peer.vtep_mac)),
             (flag::OWN_HEADER, may_bypass && is_fast && !needs_checksum),
             (flag::DISTRUSTED, paths.distrusted.contains(&peer.vtep_mac)),
-            (flag::OUTLIVES, is_fast),
+            (flag::OUTLIVES, is_fast || links.watched_nodes.contains(&peer.vtep_mac)),
             (flag::ANY_VTEP, tables.is_foreign_node(peer.underlay.ip())),
         ];
         let route = Route {

@@ -72,6 +72,7 @@ subjects! {
         FastPath,
         FastPathRoutes,
         DirectRouting,
+        Unattended,
         Ports,
         Segments,
         BgpSessions,

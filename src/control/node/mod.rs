@@ -5,6 +5,7 @@ mod lease;
 mod paths;
 mod restart_grace;
 mod tunnel;
+mod unattended;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -29,7 +30,9 @@ pub(crate) use self::paths::is_up;
 pub(super) use self::paths::path_status;
 pub(super) use self::restart_grace::GRACE_PERIOD;
 use self::restart_grace::RestartGrace;
+use self::unattended::Unattended;
 use super::context::Context;
+use super::diagnostics::Subject;
 use super::encryption::refusing_peers;
 use crate::api::LeasePhase;
 use crate::host::nat::Nat;
@@ -47,6 +50,7 @@ pub(super) struct NodeState {
     reclaim: Option<NodeId>,
     map: Arc<SubnetMap>,
     grace: RestartGrace,
+    pub(super) unattended: Unattended,
     /// When the first of the absent nodes has been gone for [`ABSENCE_MAX`].
     absence_ends: Option<Instant>,
     /// The underlay addresses of current and recent peers, with the time since which each is none.
@@ -83,6 +87,7 @@ impl NodeState {
             reclaim: None,
             map: Arc::default(),
             grace: RestartGrace::new(held != HeldLease::default(), now),
+            unattended: Unattended::default(),
             underlay: None,
             tunnel: None,
             links,
@@ -103,6 +108,7 @@ impl NodeState {
     }
 
     pub(super) fn set_map(&mut self, cx: &mut Context, map: Arc<SubnetMap>, ipam: &ipam::Ipam) {
+        self.unattended.set_map(&map, cx.identity.id, Instant::now());
         self.map = map;
         self.update_cut_off(cx, ipam);
         cx.dirty.tables = true;
@@ -178,6 +184,10 @@ impl NodeState {
         let mut peers = self.apply_path_mtus(cx, peers, own_mtu);
         let refusing = BTreeSet::from_iter(refusing_peers(cx, &self.map).map(|peer| peer.vtep_mac));
         peers.retain(|peer| !refusing.contains(&peer.vtep_mac));
+        if may_reach_peers && self.underlay.is_some() {
+            peers.extend(self.unattended.peers().map(|(_, peer)| peer));
+        }
+        cx.diagnostics.set_problem(Subject::Unattended, self.unattended.problem());
         self.grace.set_peers(peers.len(), now);
         self.peer_addresses.retain(|_, since| now < *since.get_or_insert(now) + ABSENCE_MAX);
         self.peer_addresses.extend(peers.iter().map(|peer| (peer.underlay.ip(), None)));

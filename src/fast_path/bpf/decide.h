@@ -269,9 +269,10 @@ INLINE int has_socket(skb_t *skb, const struct packet *p, __be16 port) {
 // Sends a pod's query to another node if this one has no DNS server. That node has the same address.
 // Returns 0 if there is none: the host would refuse the query, and resolvers retry only after a timeout.
 OUTLINE int divert_query(skb_t *skb, const struct packet *p, struct decision *d) {
-    if (has_socket(skb, p, d->host->dns_port) || has_socket(skb, p, be16(DNS_PORT))) return 1;
+    int has_server = has_socket(skb, p, d->host->dns_port) || has_socket(skb, p, be16(DNS_PORT));
+    if (has_server && (p->tuple.protocol != UDP || bpf_ktime_get_coarse_ns() >= d->shared->divert_until)) return 1;
     const struct route *peer = find_route(&d->host->dns_peers[hash_tuple(&p->tuple) % DNS_PEERS_MAX]);
-    if (!peer || peer->kind != NODE) return 0;
+    if (!peer || peer->kind != NODE) return has_server;
     d->shared->dns_until = bpf_ktime_get_coarse_ns() + DNS_REPLY_NS;
     d->to = peer;
     return 1;

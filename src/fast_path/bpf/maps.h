@@ -166,7 +166,8 @@ struct shared {
     __u64 alive_until;  // The daemon renews this every second.
     struct versions frontends, verdicts;
     __u64 dns_until;  // Until when other nodes may answer DNS queries.
-    __u64 pad[2];
+    __u64 divert_until;  // Until when they get the UDP queries even if this node has a server.
+    __u64 pad;
     __u64 opened;                           // Counts the searches for a slot.
     __u64 changes;                          // Counts the updates of `changed`.
     __u64 changed[CONNECTIONS_MAX / 64];    // One bit per connection whose state the switch lacks.

@@ -6,26 +6,14 @@ use std::time::Duration;
 use weft::lab::{Family, Lab, LabConfig, Plan, WORLD};
 
 use super::{
-    PATIENCE, PORT, REQUIRED, SERVICE, allow_only, cluster, connect, reaches, server, status, write,
+    PATIENCE, PORT, REQUIRED, SERVICE, allow_only, cluster, connect, filter_wire, is_blocked,
+    reaches, server, status, until_cached, until_opened_in_kernel, write,
 };
 use crate::common::service::{Connection, ask, serve, udp_socket};
 use crate::common::{
-    IP, NFT, TestLab, daemon, eventually, require_fast_path, require_programs, run, within,
+    IP, NFT, TestLab, daemon, eventually, require_fast_path, require_programs, run,
+    unexpected_problems, within,
 };
-
-fn is_blocked(lab: &Lab, from: &str, to: SocketAddr) -> bool {
-    Connection::open_within(&lab.namespace(from).unwrap(), to, Duration::from_secs(1)).is_err()
-}
-
-/// Waits until the kernel of `node` forwards a connection from its first packet.
-fn until_opened_in_kernel(lab: &Lab, node: &str, from: &str, to: SocketAddr) {
-    let mut open = Vec::new();
-    eventually("the kernel opens the connection", || {
-        let before = status(lab, node).packets;
-        open.push(connect(lab, from, to));
-        status(lab, node).packets >= before + 5
-    });
-}
 
 fn kill(lab: &mut Lab, node: &str, other: &str) {
     lab.kill(node).unwrap();
@@ -179,5 +167,65 @@ fn with_required_encryption_only_local_traffic_continues() {
         connect(&lab, "n2-p2", *to);
     }
     assert_eq!(remote.map(|to| is_blocked(&lab, "n2-p2", to)), [true; 2]);
+    lab.finish();
+}
+
+#[test]
+fn peers_keep_a_node_and_its_endpoints_while_its_kernel_answers() {
+    let mut lab = cluster("kept", "");
+    let service = SERVICE[0].parse().unwrap();
+    kill(&mut lab, "n2", "n1");
+    let is_reported =
+        || format!("{:?}", unexpected_problems(&lab, "n1")).contains("weftd does not answer on n2");
+    eventually("the status names the node", is_reported);
+    eventually("the grace period of its pods is over", || {
+        lab.admin("n1")
+            .unwrap()
+            .nodes()
+            .unwrap()
+            .iter()
+            .any(|node| node.name == "n2" && node.since_s > 7)
+    });
+    assert_eq!(connect(&lab, "n1-p2", service).first.server, "n2-p1");
+    // A new policy still knows the labels of that node's pods.
+    let policy = "{apiVersion: networking.k8s.io/v1, kind: NetworkPolicy, metadata: {name: only, namespace: lab}, \
+        spec: {podSelector: {}, ingress: [{from: [{podSelector: {matchLabels: {lab/pod: n2-p2}}}]}]}}";
+    write(&lab, "policy.yaml", policy);
+    let guarded = server(&lab, "n1-p1", true);
+    eventually("the policy applies", || is_blocked(&lab, "n2-p1", guarded));
+    connect(&lab, "n2-p2", guarded);
+
+    filter_wire(&lab, "udp dport 4789 drop");
+    eventually("the Service has no endpoint", || {
+        let attempt = Connection::open_within(
+            &lab.namespace("n1-p2").unwrap(),
+            service,
+            Duration::from_secs(1),
+        );
+        attempt.is_err_and(|error| error.kind() == std::io::ErrorKind::ConnectionRefused)
+    });
+    assert!(!is_reported());
+    lab.finish();
+}
+
+#[test]
+fn a_client_with_session_affinity_stays_with_one_endpoint() {
+    let mut lab = cluster("sticky", "");
+    let [one, two] = ["n2-p1", "n2-p2"].map(|pod| server(&lab, pod, true).ip());
+    let service = format!(
+        "{{apiVersion: v1, kind: Service, metadata: {{name: sticky, namespace: lab}}, spec: {{clusterIP: 10.96.0.81, \
+         sessionAffinity: ClientIP, ports: [{{port: 80}}]}}}}\n---\n\
+         {{apiVersion: v1, kind: Endpoints, metadata: {{name: sticky, namespace: lab}}, \
+         subsets: [{{addresses: [{{ip: {one}}}, {{ip: {two}}}], ports: [{{port: {PORT}}}]}}]}}"
+    );
+    write(&lab, "sticky.yaml", &service);
+    let to = "10.96.0.81:80".parse().unwrap();
+    let mut first = connect(&lab, "n1-p1", to);
+    until_cached(&lab, &["n1"], || drop(first.again().unwrap()));
+    kill(&mut lab, "n1", "n2");
+    for client in ["n1-p1", "n1-p2"] {
+        let servers = Vec::from_iter((0..20).map(|_| connect(&lab, client, to).first.server));
+        assert!(servers.iter().all(|server| *server == servers[0]), "{servers:?}");
+    }
     lab.finish();
 }

@@ -4,8 +4,10 @@ mod daemon_down;
 mod differential;
 mod direct;
 mod forwarding;
+mod handover;
 mod host;
 mod lifecycle;
+mod limits;
 mod nested;
 mod setup;
 
@@ -120,5 +122,19 @@ fn until_cached(lab: &Lab, nodes: &[&str], mut exchange: impl FnMut()) {
             .iter()
             .zip(before)
             .all(|(node, before)| status(lab, node).packets >= before + 2 * ROUNDS)
+    });
+}
+
+fn is_blocked(lab: &Lab, from: &str, to: SocketAddr) -> bool {
+    Connection::open_within(&lab.namespace(from).unwrap(), to, Duration::from_secs(1)).is_err()
+}
+
+/// Waits until the kernel of `node` forwards a connection from its first packet.
+fn until_opened_in_kernel(lab: &Lab, node: &str, from: &str, to: SocketAddr) {
+    let mut open = Vec::new();
+    eventually("the kernel opens the connection", || {
+        let before = status(lab, node).packets;
+        open.push(connect(lab, from, to));
+        status(lab, node).packets >= before + 5
     });
 }
