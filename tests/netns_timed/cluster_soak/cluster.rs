@@ -11,7 +11,7 @@ use std::time::Instant;
 use weft::lab::{Family, LabConfig, Namespace, Plan, UNDERLAY, WORLD};
 
 use super::exchange::{Dependency, Exchange, Route, Transport, serve_http};
-use super::operations::{Mode, Policy, SecondHost};
+use super::operations::{Mode, Operation, Policy, SecondHost};
 use super::router;
 use crate::common::place::{add_pod_with_host_port, pod};
 use crate::common::service::{address, serve};
@@ -124,9 +124,9 @@ pub(super) struct Cluster {
 
 impl Cluster {
     pub(super) fn start() -> Self {
-        let mode_of =
-            |node| if node == "n2" { Mode::Userspace } else { Mode::Kernel }.or_possible();
-        let extra_of_node = NODES.map(|node| (node.to_owned(), mode_of(node).config())).into();
+        // The stable pods can use the fast path only if it is on when they are created.
+        let mode = Mode::Kernel.or_possible();
+        let extra_of_node = NODES.map(|node| (node.to_owned(), mode.config())).into();
         let config = LabConfig {
             pods_per_node: 0,
             extra: [CONFIG, router::CONFIG].concat(),
@@ -150,10 +150,7 @@ impl Cluster {
             });
             run(&lab.namespace(name).unwrap(), "ip link add bystander type bridge");
             let address = lab.state().node(name).unwrap().underlay;
-            nodes.insert(
-                name,
-                Node { daemon: None, address, mtu: 1500, mode: mode_of(name), pod: None },
-            );
+            nodes.insert(name, Node { daemon: None, address, mtu: 1500, mode, pod: None });
         }
         let proxy = Some(start_proxy(&lab));
         let bind = || UdpSocket::bind(("0.0.0.0", PEER_PORT));
@@ -181,6 +178,7 @@ impl Cluster {
             fs::write(file, text).unwrap();
             cluster.launch(name, &[]);
         }
+        cluster.apply(Operation::ChangeMode("n2", Mode::Userspace.or_possible()));
         cluster.write_service(false, false);
         cluster
     }

@@ -8,6 +8,7 @@ mod checks;
 mod cluster;
 mod exchange;
 mod operations;
+mod outage;
 mod router;
 
 use std::time::Instant;

@@ -14,6 +14,7 @@ use weft::lab::{Family, Plan, UNDERLAY, WORLD};
 
 use super::cluster::{Cluster, HOST_PORT, NODE_PORTS, NODES, PEER_PORT, PORT, SINGLE};
 use super::exchange::{Dependency, STALL_MAX};
+use super::outage::is_outage_possible;
 use crate::common::damage::DAMAGES;
 use crate::common::manual::shell;
 use crate::common::place::add_labelled_pod_with_host_port;
@@ -38,6 +39,8 @@ pub(super) enum Operation {
     ChangeIngress(SecondHost),
     Restart(&'static str),
     Kill(&'static str),
+    /// Kills the daemon and leaves the node to its kernel for over a minute.
+    LeaveDown(&'static str),
     HandOver(&'static str),
     /// Moves `n3` to its other address.
     Renumber,
@@ -158,6 +161,7 @@ impl Operation {
             5..=7 => Self::ChangePolicy(*policies.choose(rng).unwrap()),
             8 | 20 => Self::ChangeIngress(*SecondHost::ALL.choose(rng).unwrap()),
             9 => Self::Restart(node),
+            10 if is_outage_possible() && rng.random() => Self::LeaveDown(node),
             10 => Self::Kill(node),
             11 | 12 => Self::HandOver(node),
             13 => Self::Renumber,
@@ -207,7 +211,11 @@ impl Cluster {
                 self.launch(node, &[]);
                 self.disturbed.push(Dependency::Membership);
             }
-            Operation::Kill(node) => self.kill(node),
+            Operation::Kill(node) => {
+                self.kill(node);
+                self.launch(node, &[]);
+            }
+            Operation::LeaveDown(node) => self.leave_down(node),
             Operation::HandOver(node) => self.hand_over(node),
             Operation::Renumber => self.renumber(),
             Operation::SetMtu(node, mtu) => {
@@ -415,7 +423,7 @@ impl Cluster {
         self.write("ingress.yaml", &manifests);
     }
 
-    fn kill(&mut self, node: &'static str) {
+    pub(super) fn kill(&mut self, node: &'static str) {
         // A crash loses the flows that are younger than the last save.
         let file = self.lab.config_file(node).with_file_name("run/flows");
         let since = SystemTime::now() + Duration::from_millis(100);
@@ -425,7 +433,6 @@ impl Cluster {
         let mut daemon = self.node(node).daemon.take().unwrap();
         daemon.kill().unwrap();
         daemon.wait().unwrap();
-        self.launch(node, &[]);
         self.disturbed.push(Dependency::Announcer);
     }
 
