@@ -71,9 +71,13 @@ fn cached_flows_survive_crashes_and_the_peers_verdict() {
         for (dead, alive) in [("n2", "n1"), ("n1", "n2")] {
             lab.kill(dead).unwrap();
             lab.wait_for_map(&[alive], PATIENCE).unwrap();
-            // A new connection needs a decision.
+            // A new connection needs a decision of the server's node.
             let (client, to) = (lab.namespace("n1-p1").unwrap(), server(&lab, "n2-p2", true));
-            assert!(Connection::open_within(&client, to, Duration::from_secs(1)).is_err());
+            if dead == "n2" {
+                assert!(Connection::open_within(&client, to, Duration::from_secs(1)).is_err());
+            } else {
+                connect(&lab, "n1-p1", to);
+            }
             lab.start(dead).unwrap();
             lab.wait_for_map(&["n1", "n2"], PATIENCE).unwrap();
             connect(&lab, "n1-p1", SERVICE[0].parse().unwrap());

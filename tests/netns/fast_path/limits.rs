@@ -3,17 +3,41 @@
 use std::net::{SocketAddr, TcpListener, TcpStream, UdpSocket};
 use std::time::Duration;
 
-use weft::lab::UNDERLAY;
+use weft::lab::{LabConfig, UNDERLAY};
 
 use super::{
-    PATIENCE, SERVICE, allow_only, cluster, connect, is_blocked, server, until_opened_in_kernel,
-    write,
+    PATIENCE, PORT, RANGES, REQUIRED, SERVICE, allow_only, cluster, connect, is_blocked, select,
+    server, until_opened_in_kernel, write,
 };
 use crate::common::service::serve;
-use crate::common::{NFT, require_programs, run, unexpected_problems, within};
+use crate::common::{
+    IP, NFT, TestLab, require_fast_path, require_programs, run, unexpected_problems, within,
+};
 
 /// An unoptimized daemon on a busy machine needs long for this many objects.
 const LOADING_MAX: Duration = Duration::from_secs(180);
+
+/// One node without Maglev tables, which keeps the load on other tests low.
+fn single_node(name: &str) -> TestLab {
+    require_fast_path();
+    let extra = format!("{REQUIRED}{RANGES}balancing = \"random\"\n");
+    let lab = TestLab::up(LabConfig { nodes: 1, extra, ..LabConfig::new(name) });
+    serve(&lab, "n1-p2", PORT);
+    select(&lab, "n1-p2");
+    until_service_is_in_kernel(&lab);
+    lab
+}
+
+/// Like [`until_opened_in_kernel`], for a daemon that may still be loading.
+fn until_service_is_in_kernel(lab: &TestLab) {
+    within(LOADING_MAX, || {
+        let before = lab.admin("n1")?.fast_path()?.packets;
+        let _open = connect(lab, "n1-p1", SERVICE[0].parse()?);
+        let packets = lab.admin("n1")?.fast_path()?.packets - before;
+        anyhow::ensure!(packets >= 5, "the kernel has forwarded {packets} packets");
+        Ok(())
+    });
+}
 
 fn ports(numbers: std::ops::Range<u16>) -> String {
     Vec::from_iter(numbers.map(|port| format!("{{name: p{port}, port: {port}}}"))).join(", ")
@@ -45,8 +69,8 @@ fn a_port_scan_displaces_only_the_verdicts_of_its_target() {
 
 #[test]
 fn services_work_beyond_the_limit_of_endpoints() {
-    require_programs(&[NFT]);
-    let lab = cluster("pools", "");
+    require_programs(&[IP, NFT]);
+    let lab = single_node("pools");
     let (router, client) = (lab.namespace(UNDERLAY).unwrap(), lab.namespace("n1-p1").unwrap());
     run(&router, "ip route add local 198.18.0.0/22 dev lo");
     let addresses =
@@ -67,14 +91,14 @@ fn services_work_beyond_the_limit_of_endpoints() {
             within(LOADING_MAX, || client.run(open).unwrap());
         }
     }
-    until_opened_in_kernel(&lab, "n1", "n1-p1", SERVICE[0].parse().unwrap());
+    until_service_is_in_kernel(&lab);
     assert!(unexpected_problems(&lab, "n1").is_empty());
     lab.finish();
 }
 
 #[test]
 fn too_many_frontends_are_reported_and_left_to_the_switch() {
-    let lab = cluster("fronts", "");
+    let lab = single_node("fronts");
     let ports = ports(1..101);
     let services = String::from_iter((0..328).map(|n| {
         format!(
@@ -92,8 +116,8 @@ fn too_many_frontends_are_reported_and_left_to_the_switch() {
             );
             Ok(())
         });
-        assert_eq!(connect(&lab, "n1-p1", SERVICE[0].parse().unwrap()).first.server, "n2-p1");
+        assert_eq!(connect(&lab, "n1-p1", SERVICE[0].parse().unwrap()).first.server, "n1-p2");
     }
-    until_opened_in_kernel(&lab, "n1", "n1-p1", SERVICE[0].parse().unwrap());
+    until_service_is_in_kernel(&lab);
     lab.finish();
 }
