@@ -26,7 +26,7 @@ pub fn wireguard(input: &[u8]) {
     for (node, peer) in nodes.iter().zip([1, 0]) {
         let output = output.clone();
         node.set_output(move |_, message| {
-            output.send((peer, message.to_vec())).expect("it is open")
+            output.send((peer, message.to_vec())).expect("it is open");
         });
         node.set_peers([(address, Some(nodes[peer].public_key()))].into_iter(), Instant::now());
     }
