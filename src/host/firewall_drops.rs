@@ -97,7 +97,7 @@ const PATHS: [Path; 9] = [
 pub(super) const FORWARD_CHECKS: &str = "forward_seen";
 
 /// Each hook with the priority of its first counter, and rules that skip most traffic early: a
-/// connection's handshake stands for the rest of it. In `output`, the counter follows Weft's own drop
+/// TCP connection is counted only by its handshake. In `output`, the counter follows Weft's own drop
 /// rules; in `prerouting`, it precedes `raw`.
 const HOOKS: [(&str, i32, &str); 4] = [
     ("prerouting", -350, "tcp flags & syn == 0 accept\niifname != WEFT accept\n"),
