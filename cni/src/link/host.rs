@@ -10,7 +10,7 @@
 //! reverse path to the source. IPv6 link-local addresses have one on every interface.
 
 use std::collections::BTreeSet;
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv6Addr};
 use std::path::Path;
 
 use ipnetwork::IpNetwork;
@@ -23,6 +23,10 @@ use crate::netns::Netns;
 
 /// Maximum route MTU (`ip_metrics_convert` in linux/net/ipv4/metrics.c).
 const ROUTE_MTU_MAX: u32 = 65_520;
+
+/// Assigned if the interface has no IPv6 link-local address, as after `ip address flush`. Without one,
+/// the kernel sends no neighbor solicitation for a packet that it forwards.
+const LINK_LOCAL: Ipv6Addr = Ipv6Addr::new(0xfe80, 0, 0, 0, 0, 0, 0, 2);
 
 /// Desired configuration of the host interface.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -44,6 +48,11 @@ pub struct HostInterface {
 }
 
 impl HostInterface {
+    fn lacks_link_local(&self, mut held: impl Iterator<Item = IpAddr>) -> bool {
+        self.addresses.iter().any(IpAddr::is_ipv6)
+            && !held.any(|ip| ip.is_ipv6() && is_link_local(ip))
+    }
+
     fn routes(&self, index: u32) -> impl Iterator<Item = Route> + '_ {
         let of_family = |list: &[IpAddr], range: &IpNetwork| {
             list.iter().copied().find(|address| address.is_ipv4() == range.is_ipv4())
@@ -107,6 +116,10 @@ pub fn configure_host(
             netlink.add_address(link.index, IpNetwork::from(*address))?;
         }
         netlink.set_up(link.index)?;
+        let held = netlink.addresses(Some(link.index))?;
+        if wanted.lacks_link_local(held.iter().map(|held| held.address.ip())) {
+            netlink.add_address(link.index, IpAddr::V6(LINK_LOCAL).into())?;
+        }
         let known = netlink.routes()?;
         check_route_conflicts(&mut netlink, link.index, wanted, &known)?;
         for route in wanted.routes(link.index).filter(|route| !known.contains(route)) {
@@ -147,6 +160,9 @@ pub fn check_host(
         if !wanted.addresses.contains(&address.ip()) && !is_link_local(address.ip()) {
             unexpected("address", address.to_string());
         }
+    }
+    if wanted.lacks_link_local(addresses.iter().map(|held| held.address.ip())) {
+        differences.extend(compare_address(LINK_LOCAL.into(), &addresses));
     }
     differences.extend(wanted.addresses.iter().filter_map(|ip| compare_address(*ip, &addresses)));
     differences.extend(wanted.routes(link.index).filter_map(|route| compare_route(&route, routes)));

@@ -2,7 +2,7 @@
 //! LoadBalancer IP `192.168.77.240` and a bridge named `bystander`.
 
 /// Each damage, and the part under which its repair is counted.
-pub const DAMAGES: [(&str, &str); 24] = [
+pub const DAMAGES: [(&str, &str); 25] = [
     ("nft flush ruleset", "nftables"),
     ("nft flush chain inet weft postrouting", "nftables"),
     ("nft flush set inet weft node_ports4", "nftables"),
@@ -16,6 +16,7 @@ pub const DAMAGES: [(&str, &str); 24] = [
     ("ip link set weft0 down; ip link set weft0 name renamed", "interface"),
     ("ip link del weft0", "interface"),
     ("ip addr flush dev weft0", "interface"),
+    ("ip -6 addr flush dev weft0 scope link", "interface"),
     ("ip addr del 10.96.0.10/32 dev weft0", "interface"),
     ("ip route del 10.96.0.0/12", "interface"),
     ("ip route replace 10.244.0.0/16 dev weft0", "interface"),
