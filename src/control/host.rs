@@ -288,13 +288,19 @@ impl HostNetwork {
         let service_ranges = cluster.service_tables().ranges();
         let overlay = &cx.config.overlay;
         let bound = node.tunnel_device().zip(node.underlay_address());
-        let guard = bound.filter(|_| cx.fast_path.is_some()).map(|(device, address)| TunnelGuard {
+        let guard = bound.map(|(device, address)| TunnelGuard {
             address: (address, overlay.vxlan_port).into(),
             device: device.to_owned(),
+            vni: overlay.vni,
+            has_fast_path: cx.fast_path.is_some(),
         });
+        // The guard has to stay while the node has no address.
+        let may_replace_table = node.underlay().is_some() || !self.reconciler.has_table();
         if cx.config.secondary {
             let untracked = vec![overlay.vxlan_port, overlay.gossip_port];
-            self.desired.table = Some(Table { untracked, guard, host: None });
+            if may_replace_table {
+                self.desired.table = Some(Table { untracked, guard, host: None });
+            }
             return;
         }
         let overlap =
@@ -314,7 +320,7 @@ impl HostNetwork {
         let config = &cx.config;
         let interface = &config.host.interface;
         // Until all of its inputs are known, the table of the previous run keeps connections alive.
-        if cluster.is_synced() && (node.underlay().is_some() || !self.reconciler.has_table()) {
+        if cluster.is_synced() && may_replace_table {
             let of_flannel = config.lease.ranges.iter().filter(|_| self.expects_flannel_pods);
             let foreign = config.peers.vxlan.iter().map(|peer| &peer.subnet).chain(of_flannel);
             let host = TableHost {

@@ -175,7 +175,7 @@ impl Table {
 
     /// Returns whether any feature is lost if `nft` is not installed.
     pub(super) fn is_needed(&self, steering: &SteeringRules) -> bool {
-        self.guard.is_some()
+        self.guard.as_ref().is_some_and(|guard| guard.has_fast_path)
             || self
                 .host
                 .as_ref()

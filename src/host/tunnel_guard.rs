@@ -1,17 +1,23 @@
 //! nftables rules that keep tunnel packets on a VPN device.
 //!
 //! The switch binds its sockets to the device. The kernel's vxlan device cannot be bound, so the
-//! fast path needs these rules instead.
+//! fast path needs these rules instead. In both cases, a host that has just lost its address would
+//! forward the packets that peers still send to it along its default route.
 
 use std::net::SocketAddr;
 
 use super::nft::family;
+
+/// The distance in bits from the UDP header to the VNI.
+const VNI_OFFSET: u32 = 96;
 
 /// The tunnel's address and the only device that may carry it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct TunnelGuard {
     pub(crate) address: SocketAddr,
     pub(crate) device: String,
+    pub(crate) vni: u32,
+    pub(crate) has_fast_path: bool,
 }
 
 impl TunnelGuard {
@@ -19,15 +25,28 @@ impl TunnelGuard {
     pub(super) fn script(&self, table: &str) -> String {
         let (address, port, device) = (self.address.ip(), self.address.port(), &self.device);
         let ip = family(&address.into());
-        let chain = |hook: &str, end: &str, interface: &str| {
+        let mut chains = vec![(
+            "forward",
+            format!(
+                "udp dport {port} @th,{VNI_OFFSET},24 {} iifname \"{device}\" oifname != \"{device}\"",
+                self.vni
+            ),
+        )];
+        if self.has_fast_path {
+            let elsewhere = |end: &str, interface: &str| {
+                format!(
+                    "{ip} {end} {address} udp dport {port} {interface} != {{ \"lo\", \"{device}\" }}"
+                )
+            };
+            chains.push(("input", elsewhere("daddr", "iifname")));
+            chains.push(("postrouting", elsewhere("saddr", "oifname")));
+        }
+        let chains = String::from_iter(chains.iter().map(|(hook, packets)| {
             format!(
                 "chain tunnel_{hook} {{\ntype filter hook {hook} priority raw; policy accept;\n\
-                 {ip} {end} {address} udp dport {port} {interface} != {{ \"lo\", \"{device}\" }} \
-                 counter drop\n}}\n"
+                 {packets} counter drop\n}}\n"
             )
-        };
-        let (inbound, outbound) =
-            (chain("input", "daddr", "iifname"), chain("postrouting", "saddr", "oifname"));
-        format!("table inet {table} {{\n{inbound}{outbound}}}\n")
+        }));
+        format!("table inet {table} {{\n{chains}}}\n")
     }
 }

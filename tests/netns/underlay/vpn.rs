@@ -144,7 +144,12 @@ fn packets_do_not_follow_the_default_route_when_vpn_routes_vanish() {
 fn a_node_follows_renumbering_and_moves_only_on_request() {
     let (lab, _vpns, [n1, n2]) = cluster("vpn-move");
     let underlay = || lab.admin("n2").unwrap().status().ok().and_then(|status| status.underlay);
-    on(&lab, "n2", &["ip address flush dev vpn0", "ip address add 100.64.0.9/24 dev vpn0"]);
+    let table = || run(&lab.namespace("n2").unwrap(), "nft list table inet weft");
+    eventually("the guard is loaded", || table().contains("tunnel_forward"));
+    // Without the address, n2 is a router for the packets that n1 still sends to it.
+    on(&lab, "n2", &["ip address flush dev vpn0"]);
+    assert!(!pings(&lab, "n1-p1", "n2-p1"));
+    on(&lab, "n2", &["ip address add 100.64.0.9/24 dev vpn0"]);
     eventually("n2 uses the new address", || underlay() == Some([100, 64, 0, 9].into()));
     wait_for_traffic(&lab);
     assert_no_leak(&lab);
