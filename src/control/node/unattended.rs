@@ -18,6 +18,9 @@ use crate::peer_capabilities::PeerCapabilities;
 /// How long after the removal of its key a node may still be reported as alive.
 const EVICTION_MAX: Duration = Duration::from_secs(60);
 
+/// Maximum number of nodes that are kept. Each is compared with all others whenever the map changes.
+const WATCHED_MAX: usize = 500;
+
 /// Maximum number of nodes that the problem names.
 const NAMED_MAX: usize = 5;
 
@@ -41,13 +44,17 @@ impl Unattended {
             }
             self.own_keys.clone_from(keys);
         }
-        let watched = Vec::from_iter(map.members.values().filter(|member| {
+        let silent = map.members.values().filter(|member| {
             member.id != own
                 && member.state != MemberState::Alive
                 && PeerCapabilities::of(member).answers_all_probes
                 && !self.may_be_evicted(member)
-                && !map.members.values().any(|other| replaces(other, member))
-        }));
+        });
+        let watched = Vec::from_iter(
+            silent
+                .take(WATCHED_MAX)
+                .filter(|member| !map.members.values().any(|other| replaces(other, member))),
+        );
         self.watched = watched.iter().map(|member| member.vtep_mac).collect();
         let gone = watched.into_iter().filter(|member| !member.state.is_active());
         self.gone = gone.map(|member| (member.id, peer(member))).collect();
