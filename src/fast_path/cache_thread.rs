@@ -38,6 +38,8 @@ struct Mailbox {
     is_stopping: bool,
     flows: usize,
     error: Option<String>,
+    /// Why the latest check of the cache failed.
+    check_error: Option<String>,
 }
 
 impl Link {
@@ -78,9 +80,12 @@ impl CacheThread {
         self.thread.as_ref().is_some_and(|thread| !thread.is_finished())
     }
 
-    /// Fails if a map operation has failed since the last call.
+    /// Fails if a map operation has failed since the last call, or while the cache is incomplete.
     pub(super) fn take_error(&self) -> Result<()> {
-        let Some(error) = self.link.lock().error.take() else { return Ok(()) };
+        let mut mailbox = self.link.lock();
+        let Some(error) = mailbox.error.take().or_else(|| mailbox.check_error.clone()) else {
+            return Ok(());
+        };
         bail!("cannot update the kernel's cache: {error}")
     }
 }
@@ -121,6 +126,8 @@ impl Worker {
                     self.cache.set(update, &self.flows, now);
                 }
                 result = self.cache.check(&self.flows, now);
+                self.link.lock().check_error =
+                    result.as_ref().err().map(|error| format!("{error:#}"));
             }
             let served = self.cache.serve_requests(&self.flows, now);
             if now >= next_sweep && self.cache.current.is_some() {
