@@ -5,11 +5,14 @@
 mod common;
 
 use std::net::SocketAddr;
+use std::sync::mpsc::channel;
+use std::time::Instant;
 
 use common::{Bench, Flow, Kind, NODES, frame_of};
 use harness::{Counting, allocations};
 use overlay::encap::Transmit;
 use overlay::tunnel::source_of;
+use overlay::wireguard::{Links, OVERHEAD, Scratch, Sealed};
 use vswitch::frame::{Batch, Frame};
 use vswitch::port::{Context, NodeIx};
 use vswitch::wire;
@@ -53,6 +56,40 @@ fn ten_thousand_frames_allocate_nothing() {
     assert_eq!(totals.dropped_total(), 0);
     let packets: u64 = frames.iter().map(|(_, frame)| frame.packets()).sum();
     assert_eq!(totals.received, packets * (sent / frames.len()) as u64);
+}
+
+#[test]
+fn encryption_allocates_nothing() {
+    const STRIDE: usize = 1400;
+    let nodes = [1, 2].map(|key| Links::new([key; 32], true));
+    let addresses = [1, 2].map(|host| SocketAddr::from(([10, 0, 0, host], 4789)));
+    let (mut scratch, (output, handshake)) = (Scratch::default(), channel());
+    for (own, peer) in [(0, 1), (1, 0)] {
+        let output = output.clone();
+        nodes[own]
+            .set_output(move |_, message| output.send((own, peer, message.to_vec())).unwrap());
+        let peers = [(addresses[peer], Some(nodes[peer].public_key()))];
+        nodes[own].set_peers(peers.into_iter(), Instant::now());
+    }
+    for (from, to, mut message) in handshake.try_iter() {
+        nodes[to].open(addresses[from], (message.len(), &mut message), &mut scratch, |_| {});
+    }
+
+    let (run, mut wire, mut opened) = (vec![8; 10 * STRIDE], Vec::new(), 0);
+    let mut carry = || {
+        let Sealed::Encrypted(sealed) =
+            nodes[0].seal(addresses[1].ip(), (STRIDE, &run), &mut scratch)
+        else {
+            panic!("not encrypted")
+        };
+        sealed.clone_into(&mut wire);
+        let stride = STRIDE + usize::from(OVERHEAD);
+        nodes[1].open(addresses[0], (stride, &mut wire), &mut scratch, |_| opened += 1);
+    };
+    carry();
+    let before = allocations();
+    (1..100).for_each(|_| carry());
+    assert_eq!((allocations() - before, opened), (0, 1000));
 }
 
 /// Encapsulates and decapsulates all frames, and returns how many were sent.

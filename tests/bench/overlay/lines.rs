@@ -147,6 +147,11 @@ impl Job {
         matches!(self, Self::Mesh | Self::Idle | Self::Full | Self::Large)
     }
 
+    /// Whether one end is a node or an external host.
+    fn involves_host(self) -> bool {
+        (Self::NodePortTcp1..=Self::NodeTcp1).contains(&self)
+    }
+
     /// Whether a contestant supports the job. Only Weft and the kernel have IPv6, Services and
     /// three nodes, and only Weft has a daemon.
     pub(crate) fn suits(self, contestant: &Contestant) -> bool {
@@ -163,17 +168,7 @@ impl Job {
             return is_weft;
         }
         // The benchmark's policies allow only traffic between pods.
-        if matches!(
-            self,
-            Self::NodePortTcp1
-                | Self::NodePortConnect
-                | Self::NodePortRtt
-                | Self::NodePortRemote
-                | Self::EgressTcp1
-                | Self::EgressConnect
-                | Self::EgressRtt
-                | Self::NodeTcp1
-        ) {
+        if self.involves_host() {
             return (is_weft || *contestant == Contestant::Kernel)
                 && *contestant != Contestant::WeftPolicies;
         }
