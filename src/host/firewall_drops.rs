@@ -10,7 +10,8 @@ use std::time::{Duration, Instant};
 
 use serde::Deserialize;
 
-use super::nft::{self, HostRules};
+use super::nft::{self, HostRules, family};
+use super::steering::FROM_SWITCH;
 
 /// Number of packets in a row that must be dropped before a path counts as blocked.
 const DROPS_MIN: u64 = 3;
@@ -29,7 +30,8 @@ const CHAINS_NAMED: usize = 4;
 struct Path {
     name: &'static str,
     hook: &'static str,
-    /// Alternative matches, in which `WEFT` stands for the name of Weft's interface.
+    /// Alternative matches, in which `WEFT` stands for the name of Weft's interface. In `prerouting` and
+    /// `input`, they see only the packets from it.
     matches: &'static [&'static str],
     description: &'static str,
 }
@@ -38,13 +40,13 @@ const PATHS: [Path; 9] = [
     Path {
         name: "egress",
         hook: "forward",
-        matches: &["iifname WEFT ct state new"],
+        matches: &["ct state new iifname WEFT"],
         description: "connections from pods to external hosts",
     },
     Path {
         name: "ingress",
         hook: "forward",
-        matches: &["oifname WEFT ct state new"],
+        matches: &["ct state new oifname WEFT"],
         description: "external connections to NodePorts, LoadBalancer IPs and host ports",
     },
     Path {
@@ -56,13 +58,13 @@ const PATHS: [Path; 9] = [
     Path {
         name: "dns",
         hook: "input",
-        matches: &["iifname WEFT udp dport 53"],
+        matches: &["udp dport 53"],
         description: "DNS queries from pods",
     },
     Path {
         name: "host",
         hook: "input",
-        matches: &["iifname WEFT tcp dport != 53 tcp flags == syn"],
+        matches: &["tcp dport != 53 tcp flags == syn"],
         description: "connections from pod addresses to this host",
     },
     Path {
@@ -72,7 +74,7 @@ const PATHS: [Path; 9] = [
         description: "packets from this node to pods",
     },
     Path {
-        name: "pods",
+        name: ALL_OF_PODS,
         hook: "prerouting",
         matches: &["meta l4proto { tcp, udp }"],
         description: "all packets from pods",
@@ -96,15 +98,18 @@ const PATHS: [Path; 9] = [
 /// drops are not blamed on a firewall.
 pub(super) const FORWARD_CHECKS: &str = "forward_seen";
 
-/// Each hook with the priority of its first counter, and rules that skip most traffic early: a
+/// Each hook with the priority of its first counter, and a rule that skips most traffic early: a
 /// TCP connection is counted only by its handshake. In `output`, the counter follows Weft's own drop
-/// rules; in `prerouting`, it precedes `raw`.
-const HOOKS: [(&str, i32, &str); 4] = [
-    ("prerouting", -350, "tcp flags & syn == 0 accept\niifname != WEFT accept\n"),
-    ("forward", -350, "tcp flags & syn == 0 accept\n"),
-    ("input", -350, ""),
-    ("output", -199, ""),
+/// rules; in `prerouting`, it is in [`FROM_SWITCH`].
+const HOOKS: [(&str, Option<i32>, &str); 4] = [
+    ("prerouting", None, "tcp flags & syn == 0 return\n"),
+    ("forward", Some(-350), "tcp flags & syn == 0 return\n"),
+    ("input", Some(-350), ""),
+    ("output", Some(-199), ""),
 ];
+
+/// The only path that overlaps others. Those do not have a pod's address as their source.
+const ALL_OF_PODS: &str = "pods";
 
 /// The priority of the counters that follow all filter chains.
 const LAST: i32 = 2_000_000_000;
@@ -112,20 +117,31 @@ const LAST: i32 = 2_000_000_000;
 /// Returns the counters and chains, as part of a table's body. `checks` may add to [`FORWARD_CHECKS`].
 pub(super) fn rules(host: &HostRules<'_>, checks: &str) -> String {
     let (mut declarations, mut counting) = (String::new(), String::new());
+    let skip_pods = String::from_iter(
+        host.ranges.iter().map(|range| format!("\n{} saddr {range} return", family(range))),
+    );
     for (hook, first, guard) in HOOKS {
-        for (stage, priority) in [("seen", first), ("passed", LAST)] {
-            let mut rules = guard.to_owned();
-            for Path { name, matches, .. } in PATHS.iter().filter(|path| path.hook == hook) {
-                let _ = writeln!(declarations, "counter {name}_{stage} {{ }}");
-                for test in *matches {
-                    let _ = writeln!(rules, "{test} counter name {name}_{stage}");
+        for (stage, priority) in [("seen", first), ("passed", Some(LAST))] {
+            let (mut chain, mut rules) = (FROM_SWITCH.to_owned(), String::new());
+            if let Some(priority) = priority {
+                chain = format!("{hook}_{stage}");
+                let _ = writeln!(
+                    declarations,
+                    "chain {chain} {{\ntype filter hook {hook} priority {priority}; policy accept;\n}}"
+                );
+                if matches!(hook, "prerouting" | "input") {
+                    rules += "iifname != WEFT return\n";
                 }
             }
-            let _ = writeln!(
-                declarations,
-                "chain {hook}_{stage} {{\ntype filter hook {hook} priority {priority}; policy accept;\n}}"
-            );
-            let _ = writeln!(counting, "chain {hook}_{stage} {{\n{rules}}}");
+            rules += guard;
+            for Path { name, matches, .. } in PATHS.iter().filter(|path| path.hook == hook) {
+                let _ = writeln!(declarations, "counter {name}_{stage} {{ }}");
+                let then = if *name == ALL_OF_PODS { &skip_pods } else { " return" };
+                for test in *matches {
+                    let _ = writeln!(rules, "{test} counter name {name}_{stage}{then}");
+                }
+            }
+            let _ = writeln!(counting, "chain {chain} {{\n{rules}}}");
         }
     }
     declarations + checks + &counting.replace("WEFT", &format!("\"{}\"", host.interface))

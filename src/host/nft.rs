@@ -149,7 +149,7 @@ impl Ruleset<'_> {
         text
     }
 
-    /// Renders the chains that run before conntrack.
+    /// Renders the chains that run before conntrack. The incoming one also precedes firewalls.
     fn raw_chains(&self) -> String {
         let tunnel = String::from_iter(
             self.untracked.iter().map(|port| format!("\t\tudp dport {port} notrack\n")),
@@ -179,7 +179,7 @@ impl Ruleset<'_> {
         format!(
             "\tchain untracked_ports {{\n{incoming}\t}}\n\
              \tchain untracked_in {{\n\
-             \t\ttype filter hook prerouting priority raw; policy accept;\n\
+             \t\ttype filter hook prerouting priority raw - 50; policy accept;\n\
              \t\tiifname \"{veths}*\" counter drop\n\
              \t\tmeta l4proto != tcp jump untracked_ports\n\
              \t}}\n\
@@ -281,7 +281,7 @@ mod tests {
              \t\tip6 daddr fd00:10:96::a meta l4proto sctp counter drop\n\
              \t}\n\
              \tchain untracked_in {\n\
-             \t\ttype filter hook prerouting priority raw; policy accept;\n\
+             \t\ttype filter hook prerouting priority raw - 50; policy accept;\n\
              \t\tiifname \"weftV*\" counter drop\n\
              \t\tmeta l4proto != tcp jump untracked_ports\n\
              \t}\n\
@@ -313,7 +313,7 @@ mod tests {
              \t\tudp dport 20005 notrack\n\
              \t}\n\
              \tchain untracked_in {\n\
-             \t\ttype filter hook prerouting priority raw; policy accept;\n\
+             \t\ttype filter hook prerouting priority raw - 50; policy accept;\n\
              \t\tiifname \"weftV*\" counter drop\n\
              \t\tmeta l4proto != tcp jump untracked_ports\n\
              \t}\n\

@@ -49,6 +49,9 @@ const STEERING_MAX: u16 = 60_000;
 /// The conntrack label of a Service connection whose entry began with a reply.
 const REVERSED_LABEL: u8 = 119;
 
+/// The chain that sees the switch's packets before any other does.
+pub(super) const FROM_SWITCH: &str = "prerouting_seen";
+
 /// Returns the steering address ranges, which must be routed to the switch.
 pub fn ranges() -> [IpNetwork; 2] {
     [
@@ -233,31 +236,29 @@ pub(super) fn reply_rules(name: &str) -> String {
 fn chains(interface: &str, tunnel: &[u16]) -> String {
     let mut divert = String::new();
     let mut passes = String::new();
-    let mut ways = String::new();
     let mut back = String::new();
-    for (digit, ip, errors) in [
-        ("4", "ip", "icmp type { destination-unreachable, time-exceeded, parameter-problem }"),
+    let [v4, v6] = ranges();
+    for (digit, ip, range, errors) in [
+        ("4", "ip", v4, "icmp type { destination-unreachable, time-exceeded, parameter-problem }"),
         (
             "6",
             "ip6",
+            v6,
             "icmpv6 type { destination-unreachable, packet-too-big, time-exceeded, parameter-problem }",
         ),
     ] {
+        let steer = format!("{ip} daddr set {ip} daddr map @ways{digit} accept");
         // ICMP errors about replies to a client are also addressed to the node.
         let _ = write!(
             divert,
-            "\t\t{ip} daddr . meta l4proto . th dport @ports{digit} goto way{digit}\n\
-             \t\t{ip} daddr @nodes{digit} meta l4proto . th dport @node_ports{digit} goto way{digit}\n\
+            "\t\t{ip} daddr @nodes{digit} meta l4proto . th dport @node_ports{digit} {steer}\n\
+             \t\t{ip} daddr . meta l4proto . th dport @ports{digit} {steer}\n\
              \t\t{errors} ct state related ct original {ip} daddr . ct original protocol . ct original proto-dst \
-             @ports{digit} goto way{digit}\n\
+             @ports{digit} {steer}\n\
              \t\t{errors} ct state related ct original {ip} daddr @nodes{digit} \
-             ct original protocol . ct original proto-dst @node_ports{digit} goto way{digit}\n"
+             ct original protocol . ct original proto-dst @node_ports{digit} {steer}\n"
         );
-        let _ = write!(
-            ways,
-            "\tchain way{digit} {{\n\t\t{ip} daddr set {ip} daddr map @ways{digit}\n\t}}\n"
-        );
-        let _ = writeln!(back, "\t\t{ip} daddr set {ip} daddr map @back{digit}");
+        let _ = writeln!(back, "\t\t{ip} daddr {range} {ip} daddr set {ip} daddr map @back{digit}");
         for port in tunnel {
             let _ = writeln!(
                 passes,
@@ -265,10 +266,8 @@ fn chains(interface: &str, tunnel: &[u16]) -> String {
             );
         }
     }
-    let [v4, v6] = ranges();
     format!(
-        "{ways}\
-         \tchain tunnel_ports {{\n{passes}\t}}\n\
+        "\tchain tunnel_ports {{\n{passes}\t}}\n\
          \tchain divert {{\n\t\tmeta l4proto udp jump tunnel_ports\n{divert}\t}}\n\
          \tchain services_in {{\n\
          \t\ttype filter hook prerouting priority mangle; policy accept;\n\
@@ -331,7 +330,9 @@ fn loopback_chains(interface: &str, gateways: &[IpAddr]) -> String {
          \tchain own {{\n{own}\t}}\n\
          \tchain own_restored {{\n{restored}\t}}\n\
          \tchain own_routed {{\n{routed}\t}}\n\
-         \tchain untracked_in {{\n\t\tiifname \"{interface}\" goto own_restored\n\t}}\n\
+         \tchain {FROM_SWITCH} {{\n\t}}\n\
+         \tchain from_switch {{\n\t\tjump {FROM_SWITCH}\n\t\tgoto own_restored\n\t}}\n\
+         \tchain untracked_in {{\n\t\tiifname \"{interface}\" goto from_switch\n\t}}\n\
          \tchain own_in {{\n\
          \t\ttype filter hook input priority mangle; policy accept;\n\
          \t\tiifname \"{interface}\" goto own_restored\n\
