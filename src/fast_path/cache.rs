@@ -55,7 +55,7 @@ impl Cache {
         let Some(update @ Update { view, .. }) = &self.current else { return Ok(()) };
         self.shared.beat();
         let checker = Checker { tables: &view.tables, flows, now };
-        self.connections.check_all(view, &checker);
+        self.connections.check_all(view, &checker, !self.is_applied);
         if self.is_applied {
             return Ok(());
         }

@@ -89,16 +89,16 @@ impl FlowCache {
 
     /// Checks the connections that are new. That also counts them for their policies.
     pub(super) fn check_new(&mut self, view: &View, checker: &Checker<'_>) {
-        self.check(view, checker, |entry| !entry.is_checked, &HashMap::new());
+        self.check(view, checker, |entry| !entry.is_checked, false, &HashMap::new());
     }
 
     /// Updates the switch's counters and timeouts, and removes the connections that are no longer valid.
-    pub(super) fn check_all(&mut self, view: &View, checker: &Checker<'_>) {
+    pub(super) fn check_all(&mut self, view: &View, checker: &Checker<'_>, is_view_new: bool) {
         self.observer.clear_removal();
         let (total, mut heavy) = (self.len(), std::mem::take(&mut self.open));
         let owners = heavy.len();
         heavy.retain(|_, count| total >= CROWDED && *count >= total / owners);
-        self.check(view, checker, |_| true, &heavy);
+        self.check(view, checker, |_| true, is_view_new, &heavy);
     }
 
     /// The `heavy` owners lose their idle connections.
@@ -107,10 +107,15 @@ impl FlowCache {
         view: &View,
         checker: &Checker<'_>,
         is_due: fn(&Entry) -> bool,
+        is_view_new: bool,
         heavy: &HashMap<u32, usize>,
     ) {
         let now = checker.now;
         self.observer.connections.retain(checker.flows, now, is_due, |entry| {
+            // On a busy node, most entries are closed and only wait for their slot to be reused.
+            if entry.is_checked && entry.is_over() && !is_view_new {
+                return true;
+            }
             let is_recent = |last: Option<Instant>, age| last.is_some_and(|last| now < last + age);
             let (is_open, Entry { flow, last_packets, owner, is_checked, .. }) =
                 (!entry.is_over(), entry);
