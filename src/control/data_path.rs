@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use anyhow::Result;
 use conf::{Bypass, FastPathMode};
@@ -90,21 +90,23 @@ impl DataPath<'_> {
         }
     }
 
-    /// Has other nodes answer the pods' DNS queries for a time, and returns whether that is possible.
-    pub(crate) fn divert_dns(&self, length: Duration) -> Result<bool> {
-        self.cx.fast_path.as_ref().map_or(Ok(false), |fast_path| fast_path.divert_dns(length))
+    /// Prepares the fast path for the daemon's exit. Returns whether there is one.
+    pub(crate) fn wind_down(&mut self) -> bool {
+        let Some(fast_path) = &mut self.cx.fast_path else { return false };
+        if let Err(error) = fast_path.wind_down(&self.engine.tables(), self.engine.flows()) {
+            tracing::warn!("some connections pause until the next daemon runs: {error:#}");
+        }
+        true
     }
 
     /// Passes tables on to the kernel.
     pub(super) fn publish_to_kernel(&mut self, tables: Arc<Tables>) {
         let links = self.cx.fast_path.is_some().then(|| {
-            let is_observed = |port| self.observers.needs_in_switch(&tables, port);
-            let mut veths = self.pods.fast_veths();
-            veths.retain(|port, _| !is_observed(*port));
-            Links {
-                is_host_observed: is_observed(PortIx::HOST),
-                ..links(self.cx, self.node, veths)
-            }
+            let veths = self.pods.fast_veths();
+            let ports = veths.keys().copied().chain([PortIx::HOST]);
+            let observed =
+                ports.filter(|port| self.observers.needs_in_switch(&tables, *port)).collect();
+            Links { observed, ..links(self.cx, self.node, veths) }
         });
         if let Some((fast_path, links)) = self.cx.fast_path.as_mut().zip(links) {
             let published = fast_path.publish(tables, links);
@@ -135,8 +137,10 @@ impl DataPath<'_> {
             if may_differ && let Some(drift) = fast_path.repair_tunnel()? {
                 diagnostics.repaired(Repaired::FastPath, &drift, Instant::now());
             }
-            self.cx.dirty.tables |= may_differ && fast_path.open_host(&tables)?;
-            self.cx.dirty.tables |= self.node.unattended.set_answering(fast_path.answering_nodes());
+            // No notification reports that its permanent neighbors were flushed.
+            self.cx.dirty.tables |= fast_path.open_host(&tables)?;
+            self.cx.dirty.tables |=
+                self.node.unattended.set_answering(fast_path.answering_nodes(), Instant::now());
             self.cx.dirty.tables |= ticked?;
             diagnostics.set_problem(Subject::DirectRouting, fast_path.direct_problem(&tables));
             let mut lines = REJECTED_LINES_MAX;
@@ -164,7 +168,7 @@ fn links(cx: &Context, node: &NodeState, veths: BTreeMap<PortIx, u32>) -> Links 
     };
     Links {
         veths,
-        is_host_observed: false,
+        observed: BTreeSet::new(),
         fast_peers: peers_with(|peer| peer.has_fast_path),
         direct_peers: &peers_with(|peer| peer.routes_directly) - &blocked_peers,
         blocked_peers,

@@ -6,16 +6,32 @@
 //! the node forwards without its daemon.
 
 use std::collections::BTreeMap;
+use std::fs;
+use std::io::ErrorKind;
 use std::net::IpAddr;
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Instant;
 
+use anyhow::{Result, ensure};
 use overlay::node_id::NodeId;
-use overlay::pods::PodMap;
+use overlay::pods::{Pod, PodMap};
+use overlay::state_file;
 use overlay::subnet::{MemberState, SubnetMap};
+use serde::{Deserialize, Serialize};
 
 use super::node::GRACE_PERIOD;
 use crate::peer_capabilities::PeerCapabilities;
+
+/// The file in the run directory for the next daemon, which cannot learn these pods from gossip.
+pub(crate) const FILE: &str = "departed-pods.json";
+const VERSION: u32 = 1;
+
+#[derive(Serialize, Deserialize)]
+struct Document {
+    version: u32,
+    nodes: BTreeMap<NodeId, Vec<Pod>>,
+}
 
 /// Adds the pods of the nodes that left within [`GRACE_PERIOD`] to gossip's pod map.
 #[derive(Debug, Default)]
@@ -23,6 +39,12 @@ pub(super) struct Departures {
     /// The latest map from gossip.
     live: Arc<PodMap>,
     departed: BTreeMap<NodeId, Departed>,
+    /// The previous daemon's departed nodes, until gossip says whether they are still gone.
+    inherited: BTreeMap<NodeId, Vec<Pod>>,
+    /// Whether some of them have become departed since the last [`Departures::expire`].
+    has_restored: bool,
+    /// The departed nodes in [`FILE`]. `None` if it lists any that have returned.
+    saved: Option<Vec<NodeId>>,
 }
 
 #[derive(Debug)]
@@ -33,10 +55,42 @@ struct Departed {
 }
 
 impl Departures {
+    pub(super) fn load(&mut self, dir: &Path) -> Result<()> {
+        self.saved = Some(Vec::new());
+        let Document { version, nodes } = match fs::read(dir.join(FILE)) {
+            Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),
+            bytes => serde_json::from_slice(&bytes?)?,
+        };
+        ensure!(version == VERSION, "{FILE} has version {version}");
+        self.inherited = nodes;
+        Ok(())
+    }
+
+    /// Writes the file once after each change of the departed nodes.
+    pub(super) fn save(&mut self, dir: &Path) -> Result<()> {
+        let ids = Vec::from_iter(self.departed.keys().copied());
+        if self.saved.replace(ids) == self.saved {
+            return Ok(());
+        }
+        let nodes = self.departed.iter().map(|(id, departed)| {
+            (*id, departed.pods.of_node(*id).map(|entry| Pod::clone(&entry.pod)).collect())
+        });
+        let document = Document { version: VERSION, nodes: nodes.collect() };
+        Ok(state_file::write(&dir.join(FILE), &serde_json::to_vec(&document)?)?)
+    }
+
     /// Records the nodes that left between two node maps. Call this before their pods disappear.
     pub(super) fn set_nodes(&mut self, before: &SubnetMap, after: &SubnetMap, now: Instant) {
         let was_active = |id| before.members.get(id).is_some_and(|member| member.state.is_active());
         for (id, member) in &after.members {
+            if let Some(pods) = self.inherited.remove(id) {
+                self.saved = None;
+                if !member.state.is_active() {
+                    let pods = Arc::new(PodMap::of_saved(*id, pods, now));
+                    self.departed.insert(*id, Departed { pods, until: now + GRACE_PERIOD });
+                    self.has_restored = true;
+                }
+            }
             let may_forward = member.state == MemberState::Dead
                 && PeerCapabilities::of(member).answers_all_probes;
             if (member.state == MemberState::Left || may_forward) && was_active(id) {
@@ -69,7 +123,7 @@ impl Departures {
     }
 
     /// Renews the grace period of the `forwarding` nodes, and forgets those whose period has ended.
-    /// Returns whether there were any.
+    /// Returns whether the pods have changed.
     pub(super) fn expire(
         &mut self,
         forwarding: impl Iterator<Item = NodeId>,
@@ -80,7 +134,7 @@ impl Departures {
         }
         let before = self.departed.len();
         self.departed.retain(|_, departed| now < departed.until);
-        self.departed.len() < before
+        std::mem::take(&mut self.has_restored) || self.departed.len() < before
     }
 
     /// Returns the pods of the live and the departed nodes.

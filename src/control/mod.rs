@@ -78,6 +78,7 @@ pub(crate) use self::containers::{
 use self::context::Context;
 pub use self::context::Identity;
 pub(crate) use self::context::now_unix_s;
+pub(crate) use self::departures::FILE as DEPARTED_PODS_FILE;
 pub(crate) use self::diagnostics::Subject;
 pub use self::diagnostics::Topic;
 pub(crate) use self::encryption::KEY_FILE as TUNNEL_KEY_FILE;

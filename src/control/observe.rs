@@ -221,6 +221,11 @@ impl Observation<'_> {
         self.cx.dirty.tables |= self.observers.running().len() != before;
     }
 
+    /// Ends all captures and traces, which returns their pods to the fast path.
+    pub(crate) fn end_all(&mut self) {
+        self.cx.dirty.tables |= !std::mem::take(self.observers).running().is_empty();
+    }
+
     /// Resolves `NAMESPACE/NAME`, or a name that only one pod has.
     fn addresses_of(&self, name: &str) -> Result<Vec<IpAddr>, String> {
         let pods = self.pods.pod_map().iter().map(|entry| &entry.pod);

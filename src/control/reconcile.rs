@@ -172,6 +172,11 @@ impl Control {
         if self.departures.expire(self.node.unattended.peers().map(|(id, _)| id), Instant::now()) {
             self.apply_pods();
         }
+        if self.cx.fast_path.is_some()
+            && let Err(why) = self.departures.save(&self.cx.config.paths.run)
+        {
+            tracing::warn!("a restart would forget the pods of nodes without a daemon: {why:#}");
+        }
         self.check_host();
         self.node_addresses().update();
         self.node_addresses().check_private_addresses();

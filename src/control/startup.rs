@@ -245,6 +245,13 @@ impl Control {
         if let Err(why) = self.readiness.health.load(&self.cx.config.paths.run, Instant::now()) {
             tracing::warn!("containers count as healthy until their next report: {why:#}");
         }
+        if self.cx.fast_path.is_some()
+            && let Err(why) = self.departures.load(&self.cx.config.paths.run)
+        {
+            tracing::warn!(
+                "the pods of nodes without a daemon are unknown until it returns: {why:#}"
+            );
+        }
         self.ports().load();
         self.devices().maintain();
         self.advertise_pods();
@@ -256,6 +263,10 @@ impl Control {
         if mem::replace(&mut self.stage, Stage::Running) != Stage::Running {
             self.reconcile();
             self.configure_due();
+            self.node.finish_startup();
+            if let Some(fast_path) = &self.cx.fast_path {
+                fast_path.finish_startup();
+            }
         }
     }
 

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result};
 use conf::DnsConfig;
-use dns::{self, Dns};
+use dns::{self, Dns, ReservedSockets};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
@@ -19,20 +19,24 @@ use crate::host::local_sockets::DNS_PORT;
 /// Interval between attempts to bind a port that is in use.
 const RETRY: Duration = Duration::from_secs(2);
 
-/// How long other nodes answer for a restarted daemon, which has yet to learn their pods.
-const WARM_UP: Duration = Duration::from_secs(2);
-/// The same for one that is stopping. They continue once its sockets are closed.
-const WIND_DOWN: Duration = Duration::from_secs(30);
 /// How long a stopping daemon waits for the queries in its socket, and at most for upstreams.
 const DRAIN_STEP: Duration = Duration::from_millis(100);
 const DRAIN_MAX: Duration = Duration::from_secs(2);
 
-/// With the fast path, passes new queries to other nodes and finishes those that have arrived.
+/// Takes over the queries of a daemon that has agreed to hand over.
+pub(super) async fn reserve(control: &SharedControl) -> Result<ReservedSockets> {
+    let addresses = control.with(|control| control.dns_addresses().borrow().clone()).await?;
+    Ok(ReservedSockets::bind(&addresses, DNS_PORT).unwrap_or_else(|error| {
+        tracing::info!("the running daemon does not share its DNS port: {error}");
+        ReservedSockets::default()
+    }))
+}
+
+/// With the fast path, leaves new queries to other nodes or a successor, and finishes those that have arrived.
 pub(super) async fn drain(control: &SharedControl) -> Result<()> {
-    let (resolver, is_diverted) = control
-        .with(|control| (control.dns().cloned(), control.data_path().divert_dns(WIND_DOWN)))
-        .await?;
-    let (Some(resolver), true) = (resolver, is_diverted?) else { return Ok(()) };
+    let (resolver, has_fast_path) =
+        control.with(|control| (control.dns().cloned(), control.data_path().wind_down())).await?;
+    let (Some(resolver), true) = (resolver, has_fast_path) else { return Ok(()) };
     let end = Instant::now() + DRAIN_MAX;
     loop {
         tokio::time::sleep(DRAIN_STEP).await;
@@ -50,16 +54,20 @@ pub(super) struct DnsServer {
 
 impl DnsServer {
     /// Starts the server, unless cluster DNS is disabled. A port in use is reported and retried.
-    pub(super) async fn start(config: &DnsConfig, control: &SharedControl) -> Result<Option<Self>> {
+    pub(super) async fn start(
+        config: &DnsConfig,
+        control: &SharedControl,
+        sockets: ReservedSockets,
+    ) -> Result<Option<Self>> {
         let (resolver, mut addresses, mut on_53) = control
             .with(|control| {
                 (control.dns().cloned(), control.dns_addresses(), control.dns_on_port_53())
             })
             .await?;
         let Some(resolver) = resolver else { return Ok(None) };
-        control.with(|control| control.data_path().divert_dns(WARM_UP)).await??;
         let (stop, mut stopped) = watch::channel(false);
         let mut dns = Dns::start(config, &resolver, DNS_PORT, &stopped);
+        dns.adopt(sockets);
         let mut is_listening = listen(&mut dns, &mut addresses, &mut on_53, control).await?;
         let control = control.clone();
         let task = tokio::spawn(async move {

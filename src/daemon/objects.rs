@@ -7,6 +7,7 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, ensure};
 use conf::source::Watcher;
 use conf::{NodeConfig, ObjectSource, Settings};
+use dns::ReservedSockets;
 use ipam::Ipam;
 use overlay::node_id::NodeId;
 use tokio::time::timeout;
@@ -27,6 +28,8 @@ pub(super) struct Loaded {
     pub(super) watcher: Option<Watcher>,
     /// The API server connection, if objects come from Kubernetes.
     pub(super) cluster: Option<Cluster>,
+    /// Holds the queries that arrive during a handover.
+    pub(super) dns_sockets: ReservedSockets,
 }
 
 impl Loaded {
@@ -58,7 +61,7 @@ impl Loaded {
             ObjectSource::Manifests => (Some(watch_objects(&config, &control).await?), None),
             ObjectSource::Kubernetes => (None, Some(Cluster::open(&config, &control).await?)),
         };
-        Ok(Self { control, watcher, cluster })
+        Ok(Self { control, watcher, cluster, dns_sockets: ReservedSockets::default() })
     }
 }
 

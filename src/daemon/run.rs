@@ -98,6 +98,10 @@ pub(super) async fn run(
     let loaded = acquired.activate(&config, programs).await?;
     let mut daemon = Daemon::start(config, source, loaded).await?;
     let end = daemon.main_loop(&mut signals, &watchdog, &status).await?;
+    daemon
+        .control
+        .with(|control| control.update(|control| control.observation().end_all()))
+        .await?;
     super::names::drain(&daemon.control).await?;
     match end {
         End::Stop => daemon.stop().await,
@@ -154,7 +158,7 @@ struct Daemon {
 
 impl Daemon {
     async fn start(settings: Settings, source: Source, loaded: Loaded) -> Result<Self> {
-        let Loaded { control, watcher, cluster } = loaded;
+        let Loaded { control, watcher, cluster, dns_sockets } = loaded;
         if source.flannel.is_some() {
             flannel::take_over(&settings, &control).await?;
         } else {
@@ -186,7 +190,7 @@ impl Daemon {
         };
         // Restore flows before existing pods get their ports.
         control.with(|control| control.resume_flows()).await?;
-        let dns = DnsServer::start(&config.dns, &control).await?;
+        let dns = DnsServer::start(&config.dns, &control, dns_sockets).await?;
         control.with(Control::reattach).await?;
         if let Some(gossip) = &mut gossip {
             await_lease(gossip, &control).await?;

@@ -71,13 +71,13 @@ impl Handover {
             });
             loaded = early.ok();
         }
-        let ipam = self.lock(settings).await?;
+        let ipam = self.lock(settings, loaded.as_mut()).await?;
         recovery::repair(settings)?;
         Ok(Acquired { ipam, loaded })
     }
 
     /// Opens the IPAM store, whose lock makes this the active daemon.
-    async fn lock(self, config: &NodeConfig) -> Result<Ipam> {
+    async fn lock(self, config: &NodeConfig, mut early: Option<&mut Loaded>) -> Result<Ipam> {
         if self == Self::StandBy {
             tracing::info!("standing by for the running daemon");
             sleep(HEAD_START).await;
@@ -88,8 +88,11 @@ impl Handover {
                 Err(_locked) if self != Self::Refuse => {}
                 opened => return Ok(opened?),
             }
-            if self == Self::TakeOver {
-                request.repeat(config).await;
+            if self == Self::TakeOver
+                && request.repeat(config).await
+                && let Some(loaded) = early.take()
+            {
+                loaded.dns_sockets = super::names::reserve(&loaded.control).await?;
             }
             sleep(if self == Self::TakeOver { TAKEOVER_POLL } else { STANDBY_POLL }).await;
         }
@@ -126,17 +129,17 @@ struct Request {
 }
 
 impl Request {
-    /// Sends the request if it is due.
-    async fn repeat(&mut self, config: &NodeConfig) {
+    /// Sends the request if it is due, and returns whether it was accepted.
+    async fn repeat(&mut self, config: &NodeConfig) -> bool {
         if self.asked.is_some_and(|asked| asked.elapsed() < REQUEST_INTERVAL) {
-            return;
+            return false;
         }
         let client = Client::new(config.paths.socket());
         // This daemon adopts or removes the eBPF programs itself.
         let path = format!("{HAND_OVER_PATH}?keep_fast_path=true");
         let answer = client.post::<()>(&path, &()).await;
         if self.asked.replace(Instant::now()).is_none() {
-            match answer {
+            match &answer {
                 Ok(()) => tracing::info!("taking over from the running daemon"),
                 Err(error) => tracing::warn!(
                     "handover request failed; retrying until the running daemon hands over or \
@@ -144,6 +147,7 @@ impl Request {
                 ),
             }
         }
+        answer.is_ok()
     }
 }
 

@@ -61,6 +61,7 @@ use self::message::Request;
 use self::records::StaticZones;
 use self::report::DnsAnswer;
 use self::resolver::{Resolver, Settings};
+pub use self::server::ReservedSockets;
 use self::upstream::ResolvConf;
 
 /// The UDP and TCP port of DNS.
@@ -176,6 +177,7 @@ pub struct Dns {
     resolver: Arc<Resolver>,
     port: u16,
     servers: BTreeMap<SocketAddr, Server>,
+    reserved: ReservedSockets,
     /// The listen addresses, which must not be used as upstreams.
     own: watch::Sender<Vec<IpAddr>>,
     upstreams: JoinHandle<()>,
@@ -215,7 +217,20 @@ impl Dns {
         // Load the upstreams before the first query arrives.
         upstreams.reload(resolver, true);
         let upstreams = tokio::spawn(upstreams.run(Arc::clone(resolver), stop.clone()));
-        Self { resolver: Arc::clone(resolver), port, servers: BTreeMap::new(), own, upstreams }
+        Self {
+            resolver: Arc::clone(resolver),
+            port,
+            servers: BTreeMap::new(),
+            reserved: ReservedSockets::default(),
+            own,
+            upstreams,
+        }
+    }
+
+    /// Supplies sockets for the next call of [`Dns::listen`].
+    #[doc(hidden)]
+    pub fn adopt(&mut self, sockets: ReservedSockets) {
+        self.reserved = sockets;
     }
 
     /// Sets the listen addresses, which need not be assigned to an interface yet. Listeners on
@@ -242,13 +257,13 @@ impl Dns {
         if *self.own.borrow() != addresses {
             self.own.send_replace(addresses.to_vec());
         }
-        let mut first_error = None;
+        let (mut reserved, mut first_error) = (std::mem::take(&mut self.reserved), None);
         for address in &wanted {
             if self.servers.contains_key(address) {
                 continue;
             }
             let (stop, stopped) = watch::channel(false);
-            match server::serve(*address, &self.resolver, &stopped) {
+            match server::serve(*address, &mut reserved, &self.resolver, &stopped) {
                 Ok(tasks) => drop(self.servers.insert(*address, Server { stop, tasks })),
                 Err(error) => {
                     first_error.get_or_insert_with(|| {

@@ -1,7 +1,8 @@
 //! The sockets of the DNS server.
 
+use std::collections::BTreeMap;
 use std::io;
-use std::net::{Shutdown, SocketAddr, UdpSocket};
+use std::net::{IpAddr, Shutdown, SocketAddr, UdpSocket};
 use std::sync::Arc;
 
 use socket2::{Domain, Protocol, Socket, Type};
@@ -16,13 +17,31 @@ use super::{tcp, udp};
 /// UDP receive buffer size in bytes, enough for a burst of 10,000 requests.
 const RECEIVE_BUFFER: usize = 8 << 20;
 
+/// UDP sockets that hold queries until a server starts. Linux delivers to the socket that was bound
+/// last, so they take over from a running server without a gap.
+#[doc(hidden)]
+#[derive(Debug, Default)]
+pub struct ReservedSockets(BTreeMap<SocketAddr, UdpSocket>);
+
+impl ReservedSockets {
+    /// Binds `port` of each address.
+    ///
+    /// # Errors
+    /// Fails if the port is held by a socket that does not share it.
+    pub fn bind(addresses: &[IpAddr], port: u16) -> io::Result<Self> {
+        let places = addresses.iter().map(|ip| SocketAddr::new(*ip, port));
+        places.map(|at| Ok((at, bind_udp(at)?))).collect::<io::Result<_>>().map(Self)
+    }
+}
+
 /// Serves UDP and TCP on `at` until `stop` is set.
 pub(crate) fn serve(
     at: SocketAddr,
+    reserved: &mut ReservedSockets,
     resolver: &Arc<Resolver>,
     stop: &watch::Receiver<bool>,
 ) -> io::Result<Vec<JoinHandle<()>>> {
-    let udp = Arc::new(bind_udp(at)?);
+    let udp = Arc::new(reserved.0.remove(&at).map_or_else(|| bind_udp(at), Ok)?);
     let listener = bind_tcp(at)?;
     let runtime = Handle::current();
     let (answering, ending) = (Arc::clone(resolver), stop.clone());
@@ -57,7 +76,9 @@ fn socket(at: SocketAddr, kind: Type, protocol: Protocol) -> io::Result<Socket> 
             socket.set_only_v6(true)?;
         }
     }
-    socket.set_reuse_address(kind == Type::STREAM)?;
+    // Any user could take over an unprivileged port, and other DNS servers would take over port 53.
+    let is_private = at.port() != super::PORT && (1..1024).contains(&at.port());
+    socket.set_reuse_address(kind == Type::STREAM || is_private)?;
     socket.bind(&at.into())?;
     Ok(socket)
 }

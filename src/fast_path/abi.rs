@@ -55,14 +55,16 @@ layouts! {
     Notice { address: Address, statistic: u32 }
     Host {
         route: Route, snat: [Address; 2], dns_peers: [Address; 8], guarded_ports: [[u8; 2]; 3],
-        dns_port: [u8; 2], requires_encryption: u32,
+        dns_port: [u8; 2], requires_encryption: u16, is_encrypted: u16,
     }
     Connection {
         state: u64, original: FlowKey, translated: FlowKey, service: u64, last_packet: u32, owner: u32,
     }
     FrontendKey { address: Address, port: [u8; 2], protocol: u8, node_ports: u8 }
     Pool { id: u64, members: u32, places: u32 }
-    Frontend { service: u64, pools: [Pool; 2], answers: [u8; 5], selection: u8, pad: [u8; 2] }
+    Frontend { service: u64, pools: [Pool; 2], answers: [u8; 5], selection: u8, has_ranges: u16 }
+    SourceKey { frontend: FrontendKey, client: Address }
+    SessionKey { service: u64, answer: u64, client: Address }
     PoolKey { id: u64, index: u64 }
     Endpoint { address: Address, port: [u8; 2], pad: [u8; 2] }
     Question { subject: Address, port: [u8; 2], protocol: u8, form: u8, peer: Address }

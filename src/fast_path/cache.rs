@@ -12,6 +12,7 @@ use vswitch::pipeline::cache::Checker;
 use zerocopy::FromBytes as _;
 
 use super::abi::{FlowKey, Question};
+use super::affinity::Sessions;
 use super::flows::FlowCache;
 use super::frontends::Frontends;
 use super::shared::{Answers, Shared};
@@ -32,6 +33,7 @@ pub(super) struct Update {
 pub(super) struct Cache {
     pub(super) connections: FlowCache,
     pub(super) frontends: Frontends,
+    pub(super) sessions: Sessions,
     pub(super) verdicts: Verdicts,
     pub(super) shared: Arc<Shared>,
     pub(super) requests: RingBuf<MapData>,
@@ -56,14 +58,16 @@ impl Cache {
         self.shared.beat();
         let checker = Checker { tables: &view.tables, flows, now };
         self.connections.check_all(view, &checker, !self.is_applied);
-        if self.is_applied {
-            return Ok(());
+        if !self.is_applied {
+            let frontends = self.frontends.update(view);
+            self.shared
+                .set_applied(Answers::Frontends, frontends.is_ok().then_some(update.frontends));
+            let verdicts = self.verdicts.update(view, &checker, &self.frontends.exposed);
+            self.shared.set_applied(Answers::Verdicts, verdicts.is_ok().then_some(update.verdicts));
+            frontends.and(verdicts)?;
+            self.is_applied = true;
         }
-        let frontends = self.frontends.update(view);
-        self.shared.set_applied(Answers::Frontends, frontends.is_ok().then_some(update.frontends));
-        let verdicts = self.verdicts.update(view, &checker, &self.frontends.exposed);
-        self.shared.set_applied(Answers::Verdicts, verdicts.is_ok().then_some(update.verdicts));
-        frontends.and(verdicts).inspect(|()| self.is_applied = true)
+        self.sessions.update(&checker).and(self.connections.cache_idle(view, &checker))
     }
 
     /// Serves a batch of the programs' requests, and returns whether there were any.

@@ -3,14 +3,14 @@
 //! The programs open most connections themselves, and request the others after a few misses. [`Checker`]
 //! decides on each again after every change of the tables, so unrelated ones stay in the kernel.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::Result;
 use aya::programs::{SchedClassifier, TestRun as _, TestRunOptions};
-use vswitch::flows::{Connection, Tuple};
-use vswitch::pipeline::cache::Checker;
+use vswitch::flows::{Connection, FlowProtocol, FlowView, Tuple};
+use vswitch::pipeline::cache::{CachedFlow, Checker};
 use vswitch::wire::ETHERNET_LEN;
 use zerocopy::IntoBytes as _;
 
@@ -23,6 +23,8 @@ use super::view::View;
 const REPLY_AGE_MAX: Duration = Duration::from_secs(3);
 /// In a crowded table, flows that were idle for this long make room for others.
 const IDLE_MAX: Duration = Duration::from_secs(5);
+/// Time for a connection to complete its handshake. Short ones are over by then.
+const DEFERRAL: Duration = Duration::from_millis(500);
 /// The number of open connections from which the programs often find no slot.
 const CROWDED: usize = CONNECTIONS_MAX / 4 * 3;
 
@@ -32,6 +34,10 @@ pub(super) struct FlowCache {
     installer: SchedClassifier,
     /// The number of open connections by owner, as of their last check.
     open: HashMap<u32, usize>,
+    /// How many of them are TCP.
+    open_streams: usize,
+    /// The requests to consider again, and when.
+    deferred: VecDeque<(Instant, Tuple)>,
 }
 
 /// Puts a flow of the switch into the kernel, unless it is there or the table is full.
@@ -60,9 +66,30 @@ pub(super) fn install(
     Ok(())
 }
 
+/// Puts all of the switch's valid flows into the kernel, as far as they fit.
+pub(super) fn install_all(installer: &SchedClassifier, checker: &Checker<'_>) -> Result<()> {
+    for FlowView { protocol, client, frontend, .. } in
+        checker.flows.view(checker.now, 2 * CONNECTIONS_MAX, |_| true)
+    {
+        let tuple = Tuple { protocol, source: client, destination: frontend };
+        if let Some((flow, _)) = checker.admit_idle(&tuple)
+            && let Some(connection) = checker.flows.connection(&tuple, checker.now)
+        {
+            install(installer, &connection, checker.is_beside_tunnel(&flow))?;
+        }
+    }
+    Ok(())
+}
+
 impl FlowCache {
     pub(super) fn new(observer: Arc<Observer>, installer: SchedClassifier) -> Self {
-        Self { observer, installer, open: HashMap::new() }
+        Self {
+            observer,
+            installer,
+            open: HashMap::new(),
+            open_streams: 0,
+            deferred: VecDeque::new(),
+        }
     }
 
     /// Number of open connections.
@@ -72,24 +99,44 @@ impl FlowCache {
 
     /// Caches the flow of a packet that missed, if the switch allows it. Returns whether it does.
     pub(super) fn request(
-        &self,
+        &mut self,
         view: &View,
         checker: &Checker<'_>,
         tuple: &Tuple,
     ) -> Result<bool> {
-        let Some((flow, _)) = checker.admit_any(tuple).filter(|(flow, _)| view.carries(flow))
-        else {
+        if let Some((flow, _)) = checker.admit_any(tuple) {
+            return self.cache(view, checker, &flow);
+        }
+        if tuple.protocol == FlowProtocol::Tcp && self.deferred.len() < CONNECTIONS_MAX {
+            self.deferred.push_back((checker.now + DEFERRAL, *tuple));
+        }
+        Ok(false)
+    }
+
+    /// Caches the requested connections that had too few packets and are still open, so that they
+    /// outlive the daemon.
+    pub(super) fn cache_idle(&mut self, view: &View, checker: &Checker<'_>) -> Result<()> {
+        while let Some((_, tuple)) = self.deferred.pop_front_if(|(due, _)| *due <= checker.now) {
+            if let Some((flow, _)) = checker.admit_idle(&tuple) {
+                self.cache(view, checker, &flow)?;
+            }
+        }
+        Ok(())
+    }
+
+    fn cache(&self, view: &View, checker: &Checker<'_>, flow: &CachedFlow) -> Result<bool> {
+        if !view.carries(flow) {
             return Ok(false);
-        };
+        }
         let Some(connection) = checker.flows.connection(&flow.original, checker.now) else {
             return Ok(false);
         };
-        install(&self.installer, &connection, checker.is_beside_tunnel(&flow)).map(|()| true)
+        install(&self.installer, &connection, checker.is_beside_tunnel(flow)).map(|()| true)
     }
 
     /// Checks the connections that are new. That also counts them for their policies.
     pub(super) fn check_new(&mut self, view: &View, checker: &Checker<'_>) {
-        self.check(view, checker, |entry| !entry.is_checked, false, &HashMap::new());
+        self.check(view, checker, |entry| !entry.is_checked, false, |_| false);
     }
 
     /// Updates the switch's counters and timeouts, and removes the connections that are no longer valid.
@@ -98,17 +145,23 @@ impl FlowCache {
         let (total, mut heavy) = (self.len(), std::mem::take(&mut self.open));
         let owners = heavy.len();
         heavy.retain(|_, count| total >= CROWDED && *count >= total / owners);
-        self.check(view, checker, |_| true, is_view_new, &heavy);
+        // A UDP flow can be opened again without the daemon, so those go first.
+        let evicts_streams = std::mem::take(&mut self.open_streams) >= CROWDED;
+        let may_evict = |entry: &Entry| {
+            heavy.contains_key(&entry.owner)
+                && (evicts_streams || entry.flow.original.protocol != FlowProtocol::Tcp)
+        };
+        self.check(view, checker, |_| true, is_view_new, may_evict);
     }
 
-    /// The `heavy` owners lose their idle connections.
+    /// The idle connections that it `may_evict` return to the switch.
     fn check(
         &mut self,
         view: &View,
         checker: &Checker<'_>,
         is_due: fn(&Entry) -> bool,
         is_view_new: bool,
-        heavy: &HashMap<u32, usize>,
+        may_evict: impl Fn(&Entry) -> bool,
     ) {
         let now = checker.now;
         self.observer.connections.retain(checker.flows, now, is_due, |entry| {
@@ -116,18 +169,19 @@ impl FlowCache {
             if entry.is_checked && entry.is_over() && !is_view_new {
                 return true;
             }
+            let may_evict = may_evict(entry);
             let is_recent = |last: Option<Instant>, age| last.is_some_and(|last| now < last + age);
             let (is_open, Entry { flow, last_packets, owner, is_checked, .. }) =
                 (!entry.is_over(), entry);
             let is_valid = checker.holds(flow)
                 || (flow.ends().into_iter().any(|end| view.is_unknown(end))
                     && checker.survives_absence(flow, is_recent(last_packets[1], REPLY_AGE_MAX)));
-            let makes_room = is_open
-                && heavy.contains_key(owner)
-                && !last_packets.iter().any(|last| is_recent(*last, IDLE_MAX));
+            let makes_room =
+                is_open && may_evict && !last_packets.iter().any(|last| is_recent(*last, IDLE_MAX));
             let stays = is_valid && view.carries(flow) && !makes_room;
             if stays && is_open {
                 *self.open.entry(*owner).or_default() += 1;
+                self.open_streams += usize::from(flow.original.protocol == FlowProtocol::Tcp);
             }
             *is_checked = true;
             stays

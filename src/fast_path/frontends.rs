@@ -10,6 +10,7 @@ use vswitch::service::{Algorithm, Family, FrontendKind, Protocol, Service, Traff
 
 use super::abi::{self, Frontend, FrontendKey, Pool, answer, selection};
 use super::pools::Pools;
+use super::source_ranges::SourceRanges;
 use super::view::View;
 
 /// The capacity of the map.
@@ -19,6 +20,7 @@ const FRONTENDS_MAX: usize = 65_536;
 pub(super) struct Frontends {
     map: maps::HashMap<MapData, FrontendKey, Frontend>,
     pools: Pools,
+    ranges: SourceRanges,
     entries: HashMap<FrontendKey, Frontend>,
     /// What the maps were built from. `None` at first and after an error: they must be read then.
     inputs: Option<Inputs>,
@@ -34,8 +36,12 @@ struct Inputs {
 }
 
 impl Frontends {
-    pub(super) fn new(map: maps::HashMap<MapData, FrontendKey, Frontend>, pools: Pools) -> Self {
-        Self { map, pools, entries: HashMap::new(), inputs: None, exposed: HashSet::new() }
+    pub(super) fn new(
+        map: maps::HashMap<MapData, FrontendKey, Frontend>,
+        pools: Pools,
+        ranges: SourceRanges,
+    ) -> Self {
+        Self { map, pools, ranges, entries: HashMap::new(), inputs: None, exposed: HashSet::new() }
     }
 
     /// Makes the maps match the Services of `view`.
@@ -79,9 +85,10 @@ impl Frontends {
         pools.map(|pool| (pool.id, pool)).collect()
     }
 
-    /// Returns the entries for `view`, and writes their pools.
+    /// Returns the entries for `view`, and writes their pools and source ranges.
     fn compile(&mut self, view: &View) -> Result<HashMap<FrontendKey, Frontend>> {
         let mut wanted = HashMap::with_capacity(self.entries.len());
+        let mut ranges = Vec::new();
         self.exposed.clear();
         for service in view
             .tables
@@ -93,12 +100,19 @@ impl Frontends {
             let may_lack_endpoints = view.tables.is_incomplete() && spec.endpoints.is_empty();
             for answers in frontends::of(&view.tables, service, &view.node_ports) {
                 let key = key(service, &answers);
+                let of_family = answers
+                    .source_ranges
+                    .iter()
+                    .filter(|range| Family::of(range.ip()) == spec.family);
+                ranges.extend(of_family.map(|range| (key, *range)));
+                let has_ranges = (!answers.source_ranges.is_empty()).into();
                 let inherited = self
                     .entries
                     .get(&key)
                     .filter(|old| may_lack_endpoints && old.service == service.id())
                     .copied();
-                wanted.insert(key, inherited.map_or_else(|| self.frontend(service, &answers), Ok)?);
+                let frontend = inherited.map_or_else(|| self.frontend(service, &answers), Ok)?;
+                wanted.insert(key, Frontend { has_ranges, ..frontend });
             }
             if spec.frontends.iter().any(|frontend| frontend.kind() != FrontendKind::ClusterIp) {
                 let remote =
@@ -106,10 +120,11 @@ impl Frontends {
                 self.exposed.extend(remote.map(|endpoint| endpoint.address));
             }
         }
+        self.ranges.set(&ranges)?;
         Ok(wanted)
     }
 
-    fn frontend(&mut self, service: &Service, answers: &Answers) -> Result<Frontend> {
+    fn frontend(&mut self, service: &Service, answers: &Answers<'_>) -> Result<Frontend> {
         let mut pool_for = |policy, pool| {
             let is_used = answers.by_client.contains(&Answer::Pool(policy));
             if is_used { self.pools.add(service, pool) } else { Ok(None) }
@@ -131,11 +146,11 @@ impl Frontends {
             selection::APPROXIMATE
         };
         let pools = [cluster, local].map(Option::unwrap_or_default);
-        Ok(Frontend { service: service.id(), pools, answers, selection, pad: [0; 2] })
+        Ok(Frontend { service: service.id(), pools, answers, selection, has_ranges: 0 })
     }
 }
 
-fn key(service: &Service, answers: &Answers) -> FrontendKey {
+fn key(service: &Service, answers: &Answers<'_>) -> FrontendKey {
     let (address, node_ports) = match (answers.place, service.spec().family) {
         (Place::Address(address), _) => (address, 0),
         (Place::NodePorts(group), Family::V4) => {

@@ -91,6 +91,6 @@ pub(super) fn settings(
         dns_peers: std::array::from_fn(|_| dns_peers.next().unwrap_or_default()),
         guarded_ports: tables.guarded_ports().map(u16::to_be_bytes),
         dns_port: DNS_PORT.to_be_bytes(),
-        requires_encryption: 0,
+        ..Host::default()
     }
 }

@@ -14,6 +14,7 @@
 //! devices outlive the daemon, whose successor takes over the maps and replaces the programs.
 
 mod abi;
+mod affinity;
 mod bypass;
 mod cache;
 mod cache_thread;
@@ -34,6 +35,7 @@ mod probes;
 mod programs;
 mod routes;
 mod shared;
+mod source_ranges;
 mod tcx;
 mod verdicts;
 mod view;
@@ -56,7 +58,7 @@ use vswitch::device::tap::Tap;
 use vswitch::flows::{FlowTable, Tuple};
 use vswitch::mac::Mac;
 use vswitch::offload::LongFrames;
-use vswitch::pipeline::cache::zones;
+use vswitch::pipeline::cache::{Checker, zones};
 use vswitch::port::{NodeIx, PortIx, Source, Uplink};
 use vswitch::tables::{Peer, ROUTER_V4, ROUTER_V6, Tables};
 
@@ -83,6 +85,11 @@ const NO_PORT: PortIx = PortIx(u16::MAX);
 /// Interval between searches for tcx programs on Weft's devices.
 const TCX_INTERVAL: Duration = Duration::from_secs(3);
 
+/// How long the programs and other nodes stand in for a daemon that is stopping or starting.
+const WIND_DOWN: Duration = Duration::from_secs(30);
+/// The same once it has its pods back, and has yet to learn those of other nodes.
+const WARM_UP: Duration = Duration::from_secs(2);
+
 /// Maximum number of nodes that a problem names.
 const NODES_NAMED: usize = 5;
 
@@ -100,6 +107,9 @@ pub(crate) struct FastPath {
     /// The host's interface, once it has the program.
     host_index: Option<u32>,
     requires_encryption: bool,
+    /// Whether the maps are those of a previous daemon.
+    has_predecessor: bool,
+    is_stopping: bool,
     inherited_flows: Vec<Tuple>,
     config: Config,
     limits: Limits,
@@ -143,12 +153,17 @@ impl FastPath {
         let Loaded { programs, mut maps, mut routes, cache, observer, shares_maps } = loaded;
         let (mut devices, mut inherited_flows) = (Devices::new(settings)?, Vec::new());
         let is_encrypted = settings.encryption.mode != EncryptionMode::Off;
-        if is_encrypted {
+        let requires_encryption = settings.encryption.mode == EncryptionMode::Require;
+        let previous = maps.host.get(&0, 0)?;
+        if (is_encrypted && previous.is_encrypted == 0)
+            || (requires_encryption && previous.requires_encryption == 0)
+        {
             // The previous daemon's routes may lack the addresses that must now be encrypted.
             maps.host.set(0, abi::Host::default(), 0)?;
         }
         let predecessor = devices.create()?;
         if shares_maps {
+            cache.shared.expect_handover(WIND_DOWN);
             routes.inherit(None, Instant::now())?;
             observer.connections.inherit(flows, Instant::now());
         } else if let Some(id) = predecessor {
@@ -184,7 +199,9 @@ impl FastPath {
             shared: Arc::clone(&cache.shared),
             services: 0,
             host_index: None,
-            requires_encryption: settings.encryption.mode == EncryptionMode::Require,
+            requires_encryption,
+            has_predecessor: shares_maps,
+            is_stopping: false,
             inherited_flows,
             cache: CacheThread::start(cache, observer, Arc::clone(flows))?,
             lost: devices.lost_packets()?,
@@ -343,10 +360,12 @@ impl FastPath {
     pub(crate) fn publish(&mut self, tables: Arc<Tables>, links: Links) -> Result<()> {
         let services = tables.services().generation();
         let has_changed = std::mem::replace(&mut self.services, services) != services;
-        // Just after a restart, the kernel knows more endpoints than the switch.
+        // Just after a restart, the kernel knows more endpoints and clients than the switch.
         let frontends =
             self.shared.wanted(Answers::Frontends, has_changed && !tables.is_incomplete());
-        let verdicts = self.shared.wanted(Answers::Verdicts, true);
+        let is_behind = tables.is_incomplete() && self.routes.awaits_nodes();
+        // If the daemon exited before it had confirmed them, no verdict would hold without it.
+        let verdicts = self.shared.wanted(Answers::Verdicts, !is_behind && !self.is_stopping);
         self.paths = self.current_paths(&tables);
         let updated = self.routes.update(&tables, &links, &self.paths, Instant::now());
         self.is_stale = updated.is_err();
@@ -364,8 +383,7 @@ impl FastPath {
         let opened =
             if self.host_index.is_none() { self.open_host(&tables).map(drop) } else { Ok(()) };
         // A missing route would leave its addresses to the default route.
-        let is_usable =
-            updated.is_ok() && zones::trusts_host(&tables) && !self.links.is_host_observed;
+        let is_usable = updated.is_ok() && zones::trusts_host(&tables);
         let interface = self.host_index.filter(|_| is_usable);
         let described = self.describe_host(&tables, interface);
         self.is_stale |= opened.is_err() || described.is_err();
@@ -382,6 +400,8 @@ impl FastPath {
         let dns_peers =
             tables.peers().iter().filter(answers).map(|peer| peer.underlay.ip()).collect();
         let mut host = host_routes::settings(tables, interface, dns_peers);
+        host.route.port = self.links.observation(PortIx::HOST);
+        host.is_encrypted = self.paths.is_encrypted.into();
         host.requires_encryption = self.requires_encryption.into();
         if tables.is_incomplete() && answering_peers.is_empty() {
             host.dns_peers = self.maps.host.get(&0, 0)?.dns_peers;
@@ -389,11 +409,22 @@ impl FastPath {
         Ok(self.maps.host.set(0, host, 0)?)
     }
 
-    /// Sends the pods' DNS queries over UDP to other nodes for a time. Returns whether there are any.
-    pub(crate) fn divert_dns(&self, length: Duration) -> Result<bool> {
-        let has_peers = self.maps.host.get(&0, 0)?.dns_peers[0] != abi::Address::default();
-        self.shared.divert_dns(if has_peers { length } else { Duration::ZERO });
-        Ok(has_peers)
+    /// Lets the programs select all endpoints, and send the pods' DNS queries over UDP to other nodes.
+    /// They also get the flows that only the switch has.
+    pub(crate) fn wind_down(&mut self, tables: &Tables, flows: &FlowTable) -> Result<()> {
+        self.is_stopping = true;
+        self.shared.expect_handover(WIND_DOWN);
+        flows::install_all(
+            self.programs.get(Hook::Install)?,
+            &Checker { tables, flows, now: Instant::now() },
+        )
+    }
+
+    /// Returns that work to the daemon once it has had time to learn its peers.
+    pub(crate) fn finish_startup(&self) {
+        if self.has_predecessor {
+            self.shared.expect_handover(WARM_UP);
+        }
     }
 
     /// Sets up or repairs the host's interface. Returns whether the tables have to be published again.
@@ -555,7 +586,8 @@ impl FastPath {
 
     pub(crate) fn describe(&self, status: &mut FastPathStatus) -> Result<()> {
         status.active = true;
-        status.pods = self.links.veths.len();
+        status.pods =
+            self.links.veths.keys().filter(|port| !self.links.observed.contains(port)).count();
         status.flows = self.cache.flows();
         status.bypass = self.config.may_bypass != 0;
         status.bypass_obstacle.clone_from(&self.obstacle);

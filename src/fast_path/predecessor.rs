@@ -21,7 +21,7 @@ use super::marks::Marks;
 
 /// The programs are replaced one device at a time, and both versions open connections meanwhile. They
 /// therefore use the same maps for them.
-const SHARED: [&str; 12] = [
+const SHARED: [&str; 14] = [
     "routes_1",
     "flows_1",
     "usage_1",
@@ -33,6 +33,8 @@ const SHARED: [&str; 12] = [
     "frontends_1",
     "endpoints_1",
     "maglev_1",
+    "sessions_1",
+    "sources_1",
     "verdicts_1",
 ];
 

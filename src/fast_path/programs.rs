@@ -14,6 +14,7 @@ use super::abi::{
     CLOSED_WORDS, CONNECTIONS_MAX, Config, FLOWS_MAX, Host, Limits, Notice, PEERS_MAX, PortTraffic,
     Traffic,
 };
+use super::affinity::Sessions;
 use super::cache::Cache;
 use super::connections::{CONNECTION_WORDS, Connections, USAGE_WORDS};
 use super::flows::FlowCache;
@@ -25,6 +26,7 @@ use super::pools::Pools;
 use super::predecessor::Predecessor;
 use super::routes::Routes;
 use super::shared::Shared;
+use super::source_ranges::SourceRanges;
 use super::verdicts::Verdicts;
 
 /// A program of `bpf/programs.c`.
@@ -158,9 +160,11 @@ impl Loaded {
         );
         let observer = Arc::new(Observer::new(marks, connections, map("closed_1", CLOSED_WORDS)?)?);
         let pools = Pools::new(take("endpoints_1")?.try_into()?, take("maglev_1")?.try_into()?);
+        let ranges = SourceRanges::new(take("sources_1")?.try_into()?);
         let cache = Cache {
             connections: FlowCache::new(Arc::clone(&observer), installer),
-            frontends: Frontends::new(take("frontends_1")?.try_into()?, pools),
+            frontends: Frontends::new(take("frontends_1")?.try_into()?, pools, ranges),
+            sessions: Sessions::new(take("sessions_1")?.try_into()?),
             verdicts: Verdicts::new(take("verdicts_1")?.try_into()?),
             requests: take("requests_1")?.try_into()?,
             shared,

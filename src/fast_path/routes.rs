@@ -42,10 +42,17 @@ pub(crate) struct Links {
     pub(crate) watched_nodes: BTreeSet<Mac>,
     /// The peers that now require encryption. Their routes get no grace period.
     pub(crate) refusing_peers: BTreeSet<Mac>,
-    /// Whether a capture needs the host's traffic in the switch.
-    pub(crate) is_host_observed: bool,
+    /// The ports whose traffic a capture needs in the switch, for as long as the daemon runs.
+    pub(crate) observed: BTreeSet<PortIx>,
     /// This node's subnets.
     pub(crate) subnets: Vec<IpNetwork>,
+}
+
+impl Links {
+    /// Returns the `port` field for the route of a local port: see `is_observed` in `bpf/maps.h`.
+    pub(super) fn observation(&self, port: PortIx) -> [u8; 2] {
+        [self.observed.contains(&port).into(), 0]
+    }
 }
 
 /// The packet forms that work for each peer.
@@ -225,6 +232,11 @@ impl Routes {
         subnets.map(|(subnet, route)| (subnet.network(), Mac(route.mac), route.mtu)).collect()
     }
 
+    /// Whether there are routes to nodes whose pods may be unknown.
+    pub(super) fn awaits_nodes(&self) -> bool {
+        !(self.retained.is_empty() && self.returned.is_empty())
+    }
+
     /// Whether a grace period has ended since the last update.
     pub(super) fn is_due(&self, now: Instant) -> bool {
         self.retained.values().chain(self.returned.values()).any(|end| *end <= now)
@@ -305,6 +317,7 @@ fn compile(tables: &Tables, links: &Links, paths: &Paths) -> Entries {
             mac: port.mac.0,
             mtu: port.mtu,
             index: ix.0,
+            port: links.observation(ix),
             kind: if veth.is_some() { kind::POD } else { kind::LOCAL },
             flags: if tables.is_gated(ix) { flag::GATED } else { 0 },
             traits: if is_known { traits::KNOWN } else { 0 },

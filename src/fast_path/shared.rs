@@ -13,7 +13,7 @@ use super::mapped::Mapped;
 const HEARTBEAT_TIMEOUT: Duration = Duration::from_secs(3);
 
 const ALIVE_UNTIL: usize = 0;
-const DIVERT_UNTIL: usize = 6;
+const HANDOVER_UNTIL: usize = 6;
 const CHANGES: usize = 9;
 const CHANGED: usize = 10;
 const OWNED: usize = CHANGED + CONNECTIONS_MAX / 64;
@@ -37,8 +37,8 @@ impl Shared {
         self.0[ALIVE_UNTIL].store(clock_after(HEARTBEAT_TIMEOUT), Ordering::Relaxed);
     }
 
-    pub(super) fn divert_dns(&self, length: Duration) {
-        self.0[DIVERT_UNTIL].store(clock_after(length), Ordering::Relaxed);
+    pub(super) fn expect_handover(&self, length: Duration) {
+        self.0[HANDOVER_UNTIL].store(clock_after(length), Ordering::Relaxed);
     }
 
     /// Returns the version that the programs wait for, which is never zero. If the answers

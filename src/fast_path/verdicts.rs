@@ -145,10 +145,11 @@ impl Verdicts {
             !questions.is_empty()
         });
         self.learned_count = self.learned.values().map(VecDeque::len).sum();
+        // After a restart, a pod may be unknown, or not yet be an endpoint.
+        let is_incomplete = checker.tables.is_incomplete();
         let stays = |pod: &IpAddr| {
-            let is_awaited =
-                checker.tables.is_incomplete() && checker.tables.policies().subject(*pod).is_none();
-            is_awaited || (exposed.contains(pod) && checker.is_unguarded(*pod))
+            (is_incomplete && checker.tables.policies().subject(*pod).is_none())
+                || ((is_incomplete || exposed.contains(pod)) && checker.is_unguarded(*pod))
         };
         revoked.extend(self.unguarded.extract_if(|pod| !stays(pod)).map(unguarded_key));
         revoked.iter().try_for_each(|key| self.map.remove(key))?;

@@ -133,7 +133,7 @@ impl Table {
         });
         let is_tagged =
             sources.is_some() && self.host.as_ref().is_some_and(|host| host.has_fast_path);
-        let tag = if is_tagged { source_validation::tag(name) } else { String::new() };
+        let tag = if is_tagged { source_validation::tag(host.interface) } else { String::new() };
         let sources = sources.unwrap_or_default();
         let plaintext = String::from_iter(self.host.iter().filter_map(|host| {
             let own = host.encrypted_beyond.as_ref()?;
@@ -169,7 +169,7 @@ impl Table {
         }));
         format!(
             "{script}table inet {name} {{\n\
-             {sockets}{checks}{plaintext}{nat}{unpublished}}}\n{replies}{exempt}{tag}"
+             {sockets}{checks}{plaintext}{nat}{unpublished}{tag}}}\n{replies}{exempt}"
         )
     }
 

@@ -112,7 +112,7 @@ const HOOKS: [(&str, Option<i32>, &str); 4] = [
 const ALL_OF_PODS: &str = "pods";
 
 /// The priority of the counters that follow all filter chains.
-const LAST: i32 = 2_000_000_000;
+pub(super) const LAST: i32 = 2_000_000_000;
 
 /// Returns the counters and chains, as part of a table's body. `checks` may add to [`FORWARD_CHECKS`].
 pub(super) fn rules(host: &HostRules<'_>, checks: &str) -> String {

@@ -10,15 +10,20 @@ use std::net::IpAddr;
 
 use ipnetwork::IpNetwork;
 
-use super::firewall_drops::FORWARD_CHECKS;
+use super::firewall_drops::{FORWARD_CHECKS, LAST};
 use super::nft::family;
 
 /// The packet priority that signals to the fast path that these rules are in place.
 pub(crate) const VALIDATED: u32 = 0x7765 << 16;
 
-/// Returns the command that sets that priority on the packets for the switch in the table `name`.
-pub(super) fn tag(name: &str) -> String {
-    format!("add rule inet {name} services_back meta priority set {:x}:0\n", VALIDATED >> 16)
+/// Returns the chain that sets that priority, as part of a table's body. It is the last one, because
+/// the host's traffic classification sets priorities too.
+pub(super) fn tag(interface: &str) -> String {
+    format!(
+        "chain validated {{\ntype filter hook postrouting priority {LAST}; policy accept;\n\
+         oifname \"{interface}\" meta priority set {:x}:0\n}}\n",
+        VALIDATED >> 16
+    )
 }
 
 /// Returns the rules, as part of a table's body. They need the kernel's `fib` expression. The sources

@@ -11,7 +11,9 @@ use conf::{NodeConfig, Settings};
 use ipam::Ipam;
 
 pub(crate) use self::farewell::{GOSSIP_STATE, NODE_ID};
-use crate::control::{HEALTH_FILE, TUNNEL_KEY_FILE, device, now_unix_s, remove_ports};
+use crate::control::{
+    DEPARTED_PODS_FILE, HEALTH_FILE, TUNNEL_KEY_FILE, device, now_unix_s, remove_ports,
+};
 use crate::docker::relay::Plugin;
 use crate::host::iptables::FORWARDING_MARKER;
 use crate::{fast_path, host};
@@ -70,7 +72,15 @@ fn remove(config: &NodeConfig, files: bool, prepare: impl FnOnce()) -> Vec<Strin
     {
         note(&mut problems, &path, fs::remove_file(&path));
     }
-    let saved = ["flows", "flows.new", "affinity", "affinity.new", HEALTH_FILE, FORWARDING_MARKER];
+    let saved = [
+        "flows",
+        "flows.new",
+        "affinity",
+        "affinity.new",
+        HEALTH_FILE,
+        DEPARTED_PODS_FILE,
+        FORWARDING_MARKER,
+    ];
     for name in [PODS_MARKER, "deletions", FORMER_CONFIG, TUNNEL_KEY_FILE].into_iter().chain(saved)
     {
         let path = socket.with_file_name(name);

@@ -179,6 +179,14 @@ impl PodMap {
         !remove.is_empty() || !insert.is_empty()
     }
 
+    /// Returns a map with the saved pods of one node, for [`PodMap::restore_node`].
+    pub fn of_saved(node: NodeId, pods: Vec<Pod>, since: Instant) -> Self {
+        let entry = |(key, pod)| PodEntry { node, key, pod: Arc::new(pod), since };
+        let mut map = Self::default();
+        map.set_node(node, &Vec::from_iter((0..).zip(pods).map(entry)));
+        map
+    }
+
     fn take_out(&mut self, entry: &Arc<PodEntry>) {
         self.pods.remove_mut(&(entry.node, entry.key));
         self.by_name.remove_mut(&ByName(Arc::clone(entry)));

@@ -105,6 +105,12 @@ impl NodeState {
     pub(super) fn restart(&mut self, held: HeldLease) {
         self.lease = OwnLease::of_last_run(held);
         self.grace = RestartGrace::new(held != HeldLease::default(), Instant::now());
+        self.grace.set_starting(true, Instant::now());
+    }
+
+    /// Starts the clock of that grace period.
+    pub(super) fn finish_startup(&mut self) {
+        self.grace.set_starting(false, Instant::now());
     }
 
     pub(super) fn set_map(&mut self, cx: &mut Context, map: Arc<SubnetMap>, ipam: &ipam::Ipam) {
@@ -184,6 +190,9 @@ impl NodeState {
         let mut peers = self.apply_path_mtus(cx, peers, own_mtu);
         let refusing = BTreeSet::from_iter(refusing_peers(cx, &self.map).map(|peer| peer.vtep_mac));
         peers.retain(|peer| !refusing.contains(&peer.vtep_mac));
+        if cx.fast_path.is_some() && self.links.is_none() {
+            self.unattended.set_peers(&peers);
+        }
         if may_reach_peers && self.underlay.is_some() {
             peers.extend(self.unattended.peers().map(|(_, peer)| peer));
         }

@@ -15,6 +15,7 @@ pub(super) struct RestartGrace {
     /// When this daemon was started.
     started: Instant,
     is_restart: bool,
+    is_starting: bool,
     /// The end of the current grace period, if any.
     until: Option<Instant>,
     /// The number of peers in the tables.
@@ -24,7 +25,19 @@ pub(super) struct RestartGrace {
 impl RestartGrace {
     /// Creates the state at daemon startup. A restart begins a grace period.
     pub(super) fn new(is_restart: bool, now: Instant) -> Self {
-        Self { started: now, is_restart, until: is_restart.then(|| now + GRACE_PERIOD), peers: 0 }
+        Self {
+            started: now,
+            is_restart,
+            is_starting: false,
+            until: is_restart.then(|| now + GRACE_PERIOD),
+            peers: 0,
+        }
+    }
+
+    /// Stops or restarts the clock. Restoring many pods may take longer than the grace period, and
+    /// gossip is not read meanwhile.
+    pub(super) fn set_starting(&mut self, is_starting: bool, now: Instant) {
+        *self = Self { is_starting, peers: self.peers, ..Self::new(self.is_restart, now) };
     }
 
     /// Returns when this daemon was started, unless it is the node's first.
@@ -42,13 +55,13 @@ impl RestartGrace {
 
     /// Returns `true` once when the grace period has ended.
     pub(super) fn ends(&mut self, now: Instant) -> bool {
-        self.until.take_if(|until| *until <= now).is_some()
+        self.until.take_if(|until| *until <= now && !self.is_starting).is_some()
     }
 
     /// Returns the destinations in their grace period. Without a lease, that includes all nodes.
     pub(super) fn awaited(&self, may_reach_peers: bool, now: Instant) -> Awaited {
         let is_awaited = self.until.is_some();
-        if is_awaited && now.duration_since(self.started) < GRACE_PERIOD {
+        if is_awaited && (self.is_starting || now.duration_since(self.started) < GRACE_PERIOD) {
             Awaited::All
         } else if is_awaited || !may_reach_peers {
             Awaited::Nodes
@@ -61,6 +74,17 @@ impl RestartGrace {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_slow_startup_does_not_use_up_the_grace_period() {
+        let start = Instant::now();
+        let at = |seconds| start + Duration::from_secs(seconds);
+        let mut grace = RestartGrace::new(true, start);
+        grace.set_starting(true, start);
+        assert!(!grace.ends(at(9)) && grace.awaited(true, at(9)) == Awaited::All);
+        grace.set_starting(false, at(10));
+        assert!(grace.awaited(true, at(14)) == Awaited::All && grace.ends(at(15)));
+    }
 
     #[test]
     fn grace_covers_pods_after_restart_and_nodes_after_loss() {

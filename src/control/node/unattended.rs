@@ -18,6 +18,9 @@ use crate::peer_capabilities::PeerCapabilities;
 /// How long after the removal of its key a node may still be reported as alive.
 const EVICTION_MAX: Duration = Duration::from_secs(60);
 
+/// Time for the first probes of a node that leaves. One that dies is probed while it is suspected.
+const FIRST_ANSWER_MAX: Duration = Duration::from_secs(3);
+
 /// Maximum number of nodes that are kept. Each is compared with all others whenever the map changes.
 const WATCHED_MAX: usize = 500;
 
@@ -28,6 +31,10 @@ const NAMED_MAX: usize = 5;
 pub(in crate::control) struct Unattended {
     /// The path MTUs of the watched nodes that answer.
     answering: BTreeMap<Mac, u16>,
+    /// The path MTUs of the peers whose kernels can be probed, as of the last tables.
+    mtus: BTreeMap<Mac, u16>,
+    /// The nodes that have just left, with their path MTUs and the time by which they have to answer.
+    presumed: BTreeMap<Mac, (u16, Instant)>,
     own_keys: Vec<KeyId>,
     key_removed: Option<Instant>,
     /// The nodes that are suspected or gone, and that may be kept.
@@ -56,8 +63,18 @@ impl Unattended {
                 .filter(|member| !map.members.values().any(|other| replaces(other, member))),
         );
         self.watched = watched.iter().map(|member| member.vtep_mac).collect();
+        for member in watched.iter().filter(|member| member.state == MemberState::Left) {
+            if let Some(mtu) = self.mtus.remove(&member.vtep_mac) {
+                self.presumed.insert(member.vtep_mac, (mtu, now + FIRST_ANSWER_MAX));
+            }
+        }
         let gone = watched.into_iter().filter(|member| !member.state.is_active());
         self.gone = gone.map(|member| (member.id, peer(member))).collect();
+    }
+
+    /// Records the live peers. Call this only if this node can probe their kernels.
+    pub(super) fn set_peers(&mut self, peers: &[Peer]) {
+        self.mtus = peers.iter().map(|peer| (peer.vtep_mac, peer.mtu)).collect();
     }
 
     fn may_be_evicted(&self, member: &Member) -> bool {
@@ -72,23 +89,35 @@ impl Unattended {
     }
 
     /// Returns whether that is a change.
-    pub(in crate::control) fn set_answering(&mut self, answering: BTreeMap<Mac, u16>) -> bool {
-        std::mem::replace(&mut self.answering, answering) != self.answering
+    pub(in crate::control) fn set_answering(
+        &mut self,
+        answering: BTreeMap<Mac, u16>,
+        now: Instant,
+    ) -> bool {
+        let expired = self.presumed.extract_if(.., |_, (_, end)| *end <= now).count();
+        std::mem::replace(&mut self.answering, answering) != self.answering || expired > 0
     }
 
     /// Returns the nodes that are kept.
     pub(in crate::control) fn peers(&self) -> impl Iterator<Item = (NodeId, Peer)> {
         self.gone.iter().filter_map(|(id, peer)| {
-            Some((*id, Peer { mtu: *self.answering.get(&peer.vtep_mac)?, ..peer.clone() }))
+            let presumed = self.presumed.get(&peer.vtep_mac).map(|(mtu, _)| mtu);
+            Some((
+                *id,
+                Peer { mtu: *self.answering.get(&peer.vtep_mac).or(presumed)?, ..peer.clone() },
+            ))
         })
     }
 
     pub(super) fn problem(&self) -> Option<String> {
-        let names = Vec::from_iter(self.peers().take(NAMED_MAX).map(|(_, peer)| peer.name));
+        let answering =
+            self.peers().filter(|(_, peer)| self.answering.contains_key(&peer.vtep_mac));
+        let names = Vec::from_iter(answering.take(NAMED_MAX).map(|(_, peer)| peer.name));
         (!names.is_empty()).then(|| {
             format!(
                 "weftd does not answer on {}, where the kernel still forwards by the last known \
-                 Services and policies: start weftd there, or remove the node with `weft uninstall`",
+                 Services and policies, but no LoadBalancer IP is announced. Start weftd there, check that \
+                 its gossip port is open, or remove the node with `weft uninstall`",
                 names.join(", ")
             )
         })
@@ -153,7 +182,7 @@ mod tests {
                 unattended.set_map(&map, own.id, Instant::now());
             }
             assert_eq!(unattended.problem(), None, "it has not answered yet");
-            unattended.set_answering([(dead.vtep_mac, 1400)].into());
+            unattended.set_answering([(dead.vtep_mac, 1400)].into(), Instant::now());
             unattended.peers().map(|(id, peer)| (id, peer.mtu)).eq([(dead.id, 1400)])
         };
         let (only_old, only_new, both) = (&[old][..], &[new][..], &[old, new][..]);

@@ -170,6 +170,10 @@ impl View<'_> {
             })
             .peekable();
         others.peek()?;
+        // A kernel that answers shows that the link works, and has a problem of its own.
+        if self.node.unattended.peers().next().is_some() {
+            return None;
+        }
         let port = self.cx.config.overlay.gossip_port;
         (!others.any(|member| member.state.is_active())).then(|| {
             let text = format!(

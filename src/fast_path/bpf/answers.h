@@ -14,6 +14,12 @@ INLINE const struct frontend *find_frontend(const struct address *address, __be1
     return bpf_map_lookup_elem(&frontends_1, &key);
 }
 
+// Whether the source ranges of the frontend that `t` addresses include the client.
+OUTLINE int is_in_source_ranges(const struct tuple *t) {
+    struct source_key key = { 8 * (sizeof key - sizeof key.bits), { t->destination, t->ports[1], t->protocol }, t->source };
+    return !!bpf_map_lookup_elem(&sources_1, &key);
+}
+
 // One step of `stable_hash` in the switch.
 INLINE __u64 mix(__u64 value) {
     value += 0x9e3779b97f4a7c15;
@@ -26,6 +32,19 @@ INLINE __u64 mix_address(__u64 hash, const struct address *a) {
     __u64 upper = (__u64)be32(a->word[0]) << 32 | be32(a->word[1]);
     __u64 lower = (is_mapped(a) ? 0 : (__u64)be32(a->word[2]) << 32) | be32(a->word[3]);
     return mix(mix(hash ^ upper) ^ lower);
+}
+
+INLINE int set_endpoint(struct tuple *t, const struct endpoint *endpoint) {
+    if (!endpoint) return 0;
+    t->destination = endpoint->address;
+    t->ports[1] = endpoint->port;
+    return 1;
+}
+
+// Sets the destination of `t` to the client's last endpoint, if it has one.
+OUTLINE int resume_session(const struct frontend *frontend, enum answer answer, struct tuple *t) {
+    struct session_key key = { frontend->service, answer, t->source };
+    return set_endpoint(t, bpf_map_lookup_elem(&sessions_1, &key));
 }
 
 // Sets the destination of `t` to the endpoint that the switch would select.
@@ -47,11 +66,7 @@ OUTLINE int select_endpoint(const struct frontend *frontend, const struct pool *
         if (!low || offset >= CHUNK_LEN) return 0;
         key.index = low->bytes[offset] | (high ? high->bytes[offset] << 8 : 0);
     }
-    const struct endpoint *endpoint = bpf_map_lookup_elem(&endpoints_1, &key);
-    if (!endpoint) return 0;
-    t->destination = endpoint->address;
-    t->ports[1] = endpoint->port;
-    return 1;
+    return set_endpoint(t, bpf_map_lookup_elem(&endpoints_1, &key));
 }
 
 // Whether the switch has allowed such a connection. If that is not known, the daemon is asked.

@@ -7,7 +7,8 @@
 enum { MISSES_PER_REQUEST = 4 };
 // A source port that is in use is replaced by one below Linux's ephemeral range.
 enum { PORTS_TRIED = 6, PORT_MIN = 1024, PORT_COUNT = 32768 - PORT_MIN, PORT_STRIDE = 7919 };
-enum { DNS_PORT = 53 };
+// Most resolvers wait at least a second before they repeat a query.
+enum { DNS_PORT = 53, DNS_PATIENCE_TICKS = TICKS_PER_S * 4 / 5 };
 #define DNS_REPLY_NS (30 * NS_PER_S)
 
 enum ingress { FROM_POD, FROM_HOST, FROM_TUNNEL };
@@ -30,8 +31,11 @@ struct decision {
 INLINE int is_request(const struct packet *p) { return (p->tcp_flags & (SYN | ACK | RST)) == SYN; }
 
 // Whether the programs forward from and to such an address.
-INLINE int is_carried(const struct decision *d, const struct route *route) {
-    return is_pod(route) || (traits(route) & KNOWN && d->host->route.veth && d->shared->frontends.applied);
+OUTLINE int is_carried(const struct decision *d, const struct route *route) {
+    if (route->kind == PEER) return 1;
+    if (route->kind == POD) return !is_observed(route) || !is_daemon_alive(d->shared);
+    if (is_observed(&d->host->route) && is_daemon_alive(d->shared)) return 0;
+    return traits(route) & KNOWN && d->host->route.veth && d->shared->frontends.applied;
 }
 
 // Whether a pod addresses the tunnel or gossip port of what may be a node.
@@ -108,6 +112,29 @@ ended:
     return UNTRACKED;
 }
 
+// Whether a pod's packet must not leave through the host. Without the daemon, an external address
+// may have become a node's, and must then be encrypted.
+INLINE int is_withheld(const struct decision *d) {
+    return d->host->requires_encryption && d->to->kind == OUTSIDE && client_class(d->to) == EXTERNAL_CLIENT &&
+           !is_daemon_alive(d->shared);
+}
+
+// Sends an ICMP error the way of the packets that it relates to.
+OUTLINE enum outcome follow_error(const struct packet *p, struct decision *d) {
+    // Pods are no routers, so they report only on the packets for themselves.
+    if (d->ingress != FROM_HOST && !is_same_address(&related(p)->source, &p->tuple.source)) return TO_SWITCH;
+    const struct flow *flow = bpf_map_lookup_elem(&flows_1, related(p));
+    const struct connection *c = connection_of(flow);
+    if (c && flow) {
+        d->flow = flow;
+        d->to = flow->slot % 2 && c->state & BESIDE_TUNNEL ? &d->host->route : find_route(&flow->to.destination);
+        return TRACKED;
+    }
+    d->to = find_route(&p->tuple.destination);
+    if (!d->to || (d->from->flags | d->to->flags) & GATED || is_marked(hash_tuple(related(p)))) return TO_SWITCH;
+    return is_routed(p, d) && !is_withheld(d) ? UNTRACKED : TO_SWITCH;
+}
+
 // Returns the entry that the replies to `t` would match.
 INLINE const struct flow *find_replies(const struct tuple *t) {
     struct tuple reply = inverse(t);
@@ -125,7 +152,7 @@ OUTLINE int is_port_free(const struct tuple *t, int avoids_closed) {
 OUTLINE int choose_port(const struct shared *s, struct tuple *t, int is_masqueraded) {
     __u32 first = hash_tuple(t);
     // A mark may be a collision, and the switch knows whether the client can keep its port.
-    if (is_marked(first) && is_daemon_alive(s)) return 0;
+    if (is_marked(first) && is_switch_ready(s)) return 0;
     if (is_masqueraded && be16(t->ports[0]) < PORT_MIN) t->ports[0] = be16(PORT_MIN + first % PORT_COUNT);
     for (int i = 1; i <= PORTS_TRIED; i++) {
         // The filter of closed connections may be saturated, so it is ignored for the later ports.
@@ -144,14 +171,16 @@ INLINE int balance(const struct packet *p, struct decision *d, struct connection
     OPAQUE(client);
     enum answer answer = client < CLIENTS ? frontend->answers[client] : ASK_SWITCH;
     if (answer == NO_SERVICE) return 1;
+    if (frontend->has_ranges && !is_in_source_ranges(&p->tuple)) return 0;
     const struct versions *versions = &d->shared->frontends;
     int is_exact = frontend->selection == BY_CONNECTION && versions->applied == versions->wanted;
-    if (answer == ASK_SWITCH || !versions->applied || (!is_exact && is_daemon_alive(d->shared))) return 0;
+    if (answer == ASK_SWITCH || !versions->applied || (!is_exact && is_switch_ready(d->shared))) return 0;
     if (d->from->kind == NODE) {
         if (d->ingress == FROM_TUNNEL) return 0;
         new->state = BESIDE_TUNNEL;
     }
-    if (!select_endpoint(frontend, &frontend->pools[answer % 2], &new->translated)) return 0;
+    int has_session = frontend->selection == BY_CLIENT && resume_session(frontend, answer, &new->translated);
+    if (!has_session && !select_endpoint(frontend, &frontend->pools[answer % 2], &new->translated)) return 0;
     new->service = frontend->service;
     d->to = find_route(&new->translated.destination);
     return 1;
@@ -181,11 +210,7 @@ OUTLINE enum outcome begin(const struct packet *p, struct decision *d) {
     new->original = new->translated = p->tuple;
     if (!balance(p, d, new)) return UNCACHED;
     const struct route *from = d->from, *to = d->to;
-    if (!to || !is_carried(d, to)) return TO_SWITCH;
-    // Without the daemon, an external address may have become a node's, and must then be encrypted.
-    if (d->host->requires_encryption && to->kind == OUTSIDE && client_class(to) == EXTERNAL_CLIENT && !is_daemon_alive(d->shared)) {
-        return TO_SWITCH;
-    }
+    if (!to || !is_carried(d, to) || is_withheld(d)) return TO_SWITCH;
     // Peers without Weft have their own rules for SNAT, and absent nodes are reached beside the tunnel.
     if ((to->flags & ANY_VTEP && d->ingress != FROM_POD) || (to->kind == NODE && traits(to) & ABSENT && may_open)) {
         return UNCACHED;
@@ -226,8 +251,9 @@ INLINE enum outcome admit(const struct packet *p, struct decision *d) {
 
 INLINE void request_flow(const struct packet *p) {
     struct misses *misses = element(&misses_1, 0);
-    if (!misses || !p->has_ports || p->tcp_flags & (FIN | SYN | RST)) return;
-    if (++misses->count[hash_tuple(&p->tuple) % MISS_COUNTS] % MISSES_PER_REQUEST == 0) {
+    if (!misses || !p->has_ports || p->tcp_flags & (FIN | RST) || is_request(p)) return;
+    // The handshake is reported, because an idle connection has to outlive the daemon too.
+    if (p->tcp_flags & SYN || ++misses->count[hash_tuple(&p->tuple) % MISS_COUNTS] % MISSES_PER_REQUEST == 0) {
         bpf_ringbuf_output(&requests_1, (void *)&p->tuple, sizeof p->tuple, 0);
     }
 }
@@ -238,7 +264,9 @@ INLINE int decide(const struct packet *p, struct decision *d) {
     d->host = element(&host_1, 0);
     if (!d->shared || !d->host || !is_carried(d, d->from)) return 0;
     enum outcome outcome = p->has_ports ? follow(p, d) : UNTRACKED;
-    if (outcome == UNTRACKED) {
+    if (p->shape == ICMP_ERROR) {
+        outcome = follow_error(p, d);
+    } else if (outcome == UNTRACKED) {
         if (p->tcp_flags & FIN) note_closed(&p->tuple);
         outcome = begin(p, d);
         if (outcome == NEW) outcome = admit(p, d);
@@ -266,12 +294,23 @@ INLINE int has_socket(skb_t *skb, const struct packet *p, __be16 port) {
     return p->is_ipv6 ? v6 : v4;
 }
 
+// One node gets all queries until it falls silent. The resolvers' retries then reach the next.
+INLINE __u32 choose_dns_peer(struct shared *s, const struct packet *p) {
+    __u32 now = ticks(), asked = s->dns_asked;
+    int is_silent = asked && (__s32)(now - asked) > DNS_PATIENCE_TICKS;
+    int expects_response = p->tuple.protocol == UDP || is_request(p);
+    if (expects_response && (!asked || is_silent) && __sync_val_compare_and_swap(&s->dns_asked, asked, now) == asked) {
+        s->dns_peer += is_silent;
+    }
+    return s->dns_peer;
+}
+
 // Sends a pod's query to another node if this one has no DNS server. That node has the same address.
 // Returns 0 if there is none: the host would refuse the query, and resolvers retry only after a timeout.
 OUTLINE int divert_query(skb_t *skb, const struct packet *p, struct decision *d) {
     int has_server = has_socket(skb, p, d->host->dns_port) || has_socket(skb, p, be16(DNS_PORT));
-    if (has_server && (p->tuple.protocol != UDP || bpf_ktime_get_coarse_ns() >= d->shared->divert_until)) return 1;
-    const struct route *peer = find_route(&d->host->dns_peers[hash_tuple(&p->tuple) % DNS_PEERS_MAX]);
+    if (has_server && (p->tuple.protocol != UDP || is_switch_ready(d->shared))) return 1;
+    const struct route *peer = find_route(&d->host->dns_peers[choose_dns_peer(d->shared, p) % DNS_PEERS_MAX]);
     if (!peer || peer->kind != NODE) return has_server;
     d->shared->dns_until = bpf_ktime_get_coarse_ns() + DNS_REPLY_NS;
     d->to = peer;
@@ -280,8 +319,10 @@ OUTLINE int divert_query(skb_t *skb, const struct packet *p, struct decision *d)
 
 // Whether a packet with the DNS address as its source may answer a diverted query.
 INLINE int is_diverted_response(const struct packet *p, const struct address *sender) {
-    const struct shared *s = element(&shared_1, 0);
+    struct shared *s = element(&shared_1, 0);
     const struct route *node = find_route(sender);
-    return s && bpf_ktime_get_coarse_ns() < s->dns_until && p->tuple.ports[0] == be16(DNS_PORT) && !is_request(p) &&
-           node && node->kind == NODE && traits(node) & KNOWN;
+    if (!s || bpf_ktime_get_coarse_ns() >= s->dns_until || p->tuple.ports[0] != be16(DNS_PORT) || is_request(p)) return 0;
+    if (!node || node->kind != NODE || !(traits(node) & KNOWN)) return 0;
+    s->dns_asked = 0;
+    return 1;
 }

@@ -50,6 +50,12 @@ INLINE int is_marked(__u32 hash) {
 
 INLINE int is_daemon_alive(const struct shared *s) { return bpf_ktime_get_coarse_ns() < s->alive_until; }
 
+// Whether the daemon is running, and neither stopping nor starting.
+INLINE int is_switch_ready(const struct shared *s) {
+    __u64 now = bpf_ktime_get_coarse_ns();
+    return s->handover_until <= now && now < s->alive_until;
+}
+
 INLINE int is_pod(const struct route *route) { return route->kind == POD || route->kind == PEER; }
 
 INLINE int is_remote(const struct route *route) { return route->kind == PEER || route->kind == NODE; }

@@ -118,6 +118,8 @@ enum later_kind {
 // The two padding bytes of a route.
 #define traits(route) ((route)->pad[0])
 #define client_class(route) ((route)->pad[1])
+// Only the routes of other nodes have a port. In the others, it says that a capture is running.
+#define is_observed(route) ((route)->port)
 enum trait {
     KNOWN = 1,              // The published answers cover this address.
     OWN_NODE = 2,           // Policies always allow it for the local pods.
@@ -136,7 +138,8 @@ struct host {
     struct address dns_peers[DNS_PEERS_MAX];  // The nodes that answer while this one cannot.
     __be16 guarded_ports[3];                  // The UDP ports of nodes that pods must not reach.
     __be16 dns_port;                          // The port that the DNS server uses instead of 53.
-    __u32 requires_encryption;
+    __u16 requires_encryption;
+    __u16 is_encrypted;                       // Only the next daemon reads this.
 };
 
 // Connection `n` has the usage slots 2n and 2n + 1, for the client's packets and the replies.
@@ -165,9 +168,10 @@ struct versions { __u64 wanted, applied; };
 struct shared {
     __u64 alive_until;  // The daemon renews this every second.
     struct versions frontends, verdicts;
-    __u64 dns_until;  // Until when other nodes may answer DNS queries.
-    __u64 divert_until;  // Until when they get the UDP queries even if this node has a server.
-    __u64 pad;
+    __u64 dns_until;       // Until when other nodes may answer DNS queries.
+    __u64 handover_until;  // Until when the daemon may be stopping, or may not know its peers.
+    __u32 dns_peer;        // The index of the node that gets the queries.
+    __u32 dns_asked;       // The tick of the first query since its last response, or zero.
     __u64 opened;                           // Counts the searches for a slot.
     __u64 changes;                          // Counts the updates of `changed`.
     __u64 changed[CONNECTIONS_MAX / 64];    // One bit per connection whose state the switch lacks.
@@ -178,16 +182,18 @@ enum client { POD_CLIENT, NODE_CLIENT, OWN_ADDRESS_CLIENT, EXTERNAL_CLIENT, PEER
 enum answer { ASK_SWITCH, NO_SERVICE, CLUSTER_POOL, LOCAL_POOL };
 enum selection {
     BY_CONNECTION,
-    // The switch decides by its own state, so these apply only while there is no daemon.
+    // The switch decides by its own state, so these apply only while it is not ready.
     BY_CLIENT, APPROXIMATE,
 };
 // A NodePort has the unspecified address of its family, and one of the traits in `node_ports`.
 struct frontend_key { struct address address; __be16 port; __u8 protocol, node_ports; };
 // `id` is a hash of the endpoints, so a pool never changes. `places` is the length of its Maglev table.
 struct pool { __u64 id; __u32 members, places; };
-struct frontend { __u64 service; struct pool pools[2]; __u8 answers[CLIENTS], selection, pad[2]; };
+struct frontend { __u64 service; struct pool pools[2]; __u8 answers[CLIENTS], selection; __u16 has_ranges; };
+struct source_key { __u32 bits; struct frontend_key frontend; struct address client; };
 struct pool_key { __u64 id, index; };
 struct endpoint { struct address address; __be16 port, pad; };
+struct session_key { __u64 service, answer; struct address client; };
 // A Maglev table is stored in chunks of its low bytes and, above 256 members, of its high bytes.
 #define CHUNK_LEN 432
 #define HIGH_BYTES 1024
@@ -214,5 +220,8 @@ MAP(closed_1, ARRAY, __u32, __u64, CLOSED_WORDS, BPF_F_MMAPABLE);
 MAP(frontends_1, HASH, struct frontend_key, struct frontend, 65536, BPF_F_NO_PREALLOC);
 MAP(endpoints_1, HASH, struct pool_key, struct endpoint, 131072, BPF_F_NO_PREALLOC);
 MAP(maglev_1, HASH, struct pool_key, struct chunk, 65536, BPF_F_NO_PREALLOC);
+MAP(sources_1, LPM_TRIE, struct source_key, __u8, 65536, BPF_F_NO_PREALLOC);
+// The switch's session affinity.
+MAP(sessions_1, HASH, struct session_key, struct endpoint, 32768, BPF_F_NO_PREALLOC);
 // The connections that policies allow.
 MAP(verdicts_1, LPM_TRIE, struct verdict_key, __u8, 262144, BPF_F_NO_PREALLOC);

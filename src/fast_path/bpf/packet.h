@@ -5,6 +5,8 @@
 enum { FIN = 1, SYN = 2, RST = 4, ACK = 16 };
 enum { FRAME_MIN = 60, DONT_FRAGMENT = 0x4000, FRAGMENT_BITS = 0x3fff };
 
+enum shape { WHOLE, FIRST_FRAGMENT, LATER_FRAGMENT, ICMP_ERROR };
+
 struct __attribute__((aligned(8))) packet {
     __u16 pad;  // Aligns the IP header.
     struct ethhdr eth;
@@ -13,7 +15,7 @@ struct __attribute__((aligned(8))) packet {
     __u32 ip_len;
     __u32 longest;  // The IP length of the longest segment.
     __u32 packets;
-    __u8 is_ipv6, traffic_class, has_ports, tcp_flags, is_bare_ack;
+    __u8 is_ipv6, traffic_class, has_ports, tcp_flags, is_bare_ack, shape;
 };
 
 // The stack has no room for a packet beside a new connection, so each CPU has buffers. It needs more
@@ -95,18 +97,23 @@ INLINE int read_addresses(skb_t *skb, __u32 at, struct packet *p) {
     return !is_mapped(&p->tuple.source) && !is_mapped(&p->tuple.destination);
 }
 
+// Whether the IP header is valid, has no options and allows another hop.
+INLINE int may_take_hop(const struct packet *p) {
+    if (p->is_ipv6) return p->v6.version == 6 && p->v6.hop_limit > 1;
+    return *(__u8 *)&p->v4 == 0x45 && p->v4.ttl > 1 && !header_checksum(&p->v4);
+}
+
+// The distance from the Ethernet header to the transport header.
+INLINE __u32 transport_offset(const struct packet *p) {
+    return ETH_HLEN + (!p->is_ipv6 ? 20 : p->shape == FIRST_FRAGMENT ? 48 : 40);
+}
+
 // Reads the rest after `read_addresses`. Returns whether the packet is ordinary: a whole TCP, UDP or
 // echo packet without options that can take another hop. A batch of several VXLAN datagrams fails
 // the length check.
 INLINE int read_transport(skb_t *skb, __u32 at, struct packet *p, int may_be_padded) {
-    __u32 ip_header = 20, header = 8;
-    if (p->is_ipv6) {
-        if (p->v6.version != 6 || p->v6.hop_limit <= 1) return 0;
-        ip_header = 40;
-    } else if (*(__u8 *)&p->v4 != 0x45 || p->v4.frag_off & be16(FRAGMENT_BITS) || p->v4.ttl <= 1 ||
-               header_checksum(&p->v4)) {
-        return 0;
-    }
+    __u32 ip_header = p->is_ipv6 ? 40 : 20, header = 8;
+    if (!may_take_hop(p) || (!p->is_ipv6 && p->v4.frag_off & be16(FRAGMENT_BITS))) return 0;
     __u32 end = at + ETH_HLEN + p->ip_len, transport = at + ETH_HLEN + ip_header;
     if (end != skb->len && !(may_be_padded && skb->len == FRAME_MIN && end < FRAME_MIN)) return 0;
 
@@ -157,10 +164,11 @@ INLINE int translate_final_udp(skb_t *skb, __u32 transport, const struct tuple *
 // Gives the frame at `at` the addresses and ports of `to`. `rewrite` stores the addresses.
 INLINE void translate(skb_t *skb, __u32 at, struct packet *p, const struct tuple *to) {
     int is_udp = p->tuple.protocol == UDP;
-    __u32 transport = at + ETH_HLEN + (p->is_ipv6 ? 40 : 20), checksum = transport + (is_udp ? 6 : 16);
+    __u32 transport = at + transport_offset(p), checksum = transport + (is_udp ? 6 : 16);
     __u64 flags = (is_udp ? BPF_F_MARK_MANGLED_0 : 0) | 4;
     const __u32 *old = (const void *)&p->tuple, *new = (const void *)to;
-    if (!is_udp || !translate_final_udp(skb, transport, &p->tuple, to)) {
+    int has_header = p->shape <= FIRST_FRAGMENT;
+    if (has_header && (!is_udp || !translate_final_udp(skb, transport, &p->tuple, to))) {
         for (int i = 0; i < 8; i++) {
             if (old[i] != new[i]) bpf_l4_csum_replace(skb, checksum, old[i], new[i], flags | BPF_F_PSEUDO_HDR);
         }

@@ -8,6 +8,7 @@
 #include "packet.h"
 #include "lookups.h"
 #include "connections.h"
+#include "unusual.h"
 #include "answers.h"
 #include "decide.h"
 
@@ -41,6 +42,7 @@ OUTLINE void forward(skb_t *skb, __u32 at, struct packet *p, const struct decisi
     if (d->flow && (usage = element(&usage_1, d->flow->slot))) {
         __sync_fetch_and_add(&usage->packets, p->packets);
         __sync_fetch_and_add(&usage->bytes, bytes);
+        if (p->shape == ICMP_ERROR) translate_error(skb, at, p, &d->flow->to);
         translate(skb, at, p, &d->flow->to);
     }
     // The switch and the host count as one router.
@@ -160,7 +162,8 @@ INLINE int encapsulate(skb_t *skb, const struct config *c, const struct route *p
 // Whether the peer accepts the packet without encapsulation. Only TCP and UDP are probed, and
 // networks may drop other protocols.
 INLINE int may_be_direct(const struct packet *p, const struct decision *d) {
-    return d->to->flags & DIRECT && p->has_ports && is_in_subnet(d->flow ? find_route(&d->flow->to.source) : d->from);
+    return d->to->flags & DIRECT && p->has_ports && p->shape == WHOLE &&
+           is_in_subnet(d->flow ? find_route(&d->flow->to.source) : d->from);
 }
 
 // Chooses the form of a packet for another node, and adds any outer headers. Returns the device, or 0
@@ -194,8 +197,8 @@ INLINE int send(skb_t *skb, struct packet *p, const struct decision *d) {
 // Returns the route of the source of an ordinary packet for the switch.
 INLINE const struct route *read_from_port(skb_t *skb, struct packet *p) {
     const __u8 router[6] __attribute__((aligned(2))) = ROUTER_MAC;
-    int is_ordinary = read_addresses(skb, 0, p) && is_same_mac(p->eth.h_dest, router) && read_transport(skb, 0, p, 0);
-    return is_ordinary ? find_route(&p->tuple.source) : 0;
+    if (!read_addresses(skb, 0, p) || !is_same_mac(p->eth.h_dest, router)) return 0;
+    return read_transport(skb, 0, p, 0) || read_unusual(skb, p) ? find_route(&p->tuple.source) : 0;
 }
 
 // Ingress of the host end of a pod's veth pair.
@@ -241,7 +244,9 @@ SECTION("classifier") int weft_deliver(skb_t *skb) {
 // shows both that `sender` is a member and that it owns the inner source.
 INLINE const struct route *read_from_tunnel(skb_t *skb, __u32 at, const struct config *c, const struct address *sender,
                                             struct packet *p) {
-    if (!read_addresses(skb, at, p) || !is_same_mac(p->eth.h_dest, c->vtep) || !read_transport(skb, at, p, 0)) return 0;
+    if (!read_addresses(skb, at, p) || !is_same_mac(p->eth.h_dest, c->vtep)) return 0;
+    // Unusual packets take the vxlan device.
+    if (!read_transport(skb, at, p, 0) && (at || !read_unusual(skb, p))) return 0;
     const struct route *from = find_route(&p->tuple.source);
     if (!from) return 0;
     int is_valid = is_remote(from) ? is_same_address(&from->underlay, sender)

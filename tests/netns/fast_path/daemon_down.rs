@@ -1,17 +1,18 @@
 //! New connections on a node whose daemon is down.
 
-use std::net::{SocketAddr, UdpSocket};
+use std::net::{SocketAddr, TcpStream, UdpSocket};
+use std::process::Command;
 use std::time::Duration;
 
-use weft::lab::{Family, Lab, LabConfig, Plan, WORLD};
+use weft::lab::{Family, Lab, LabConfig, Plan, WORLD, socket};
 
 use super::{
-    PATIENCE, PORT, REQUIRED, SERVICE, allow_only, cluster, connect, filter_wire, is_blocked,
-    reaches, server, status, until_cached, until_opened_in_kernel, write,
+    PATIENCE, PORT, RANGES, REQUIRED, SERVICE, allow_only, cluster, connect, filter_wire,
+    is_blocked, reaches, server, start, status, sticky_service, until_opened_in_kernel, write,
 };
-use crate::common::service::{Connection, ask, serve, udp_socket};
+use crate::common::service::{Connection, ask, ask_at_length, serve, silent, udp_socket};
 use crate::common::{
-    IP, NFT, TestLab, daemon, eventually, require_fast_path, require_programs, run,
+    IP, NFT, TestLab, daemon, eventually, nft, require_fast_path, require_programs, run,
     unexpected_problems, within,
 };
 
@@ -71,6 +72,15 @@ fn every_path_works_and_the_next_daemon_adopts_its_connections() {
         serve(&lab, host, PORT);
     }
 
+    let host = lab.namespace("n1").unwrap();
+    nft(
+        &host,
+        "table inet qos { chain c { type filter hook postrouting priority 0; meta priority set 1:10 ; }; }",
+    );
+    run(&host, "ip neighbor flush dev weft0 nud all");
+    eventually("the neighbors are restored", || {
+        run(&host, "ip neighbor show dev weft0 nud permanent").lines().count() == 2
+    });
     kill(&mut lab, "n1", "n2");
     let mut connections = Vec::new();
     for (from, to, expected) in paths {
@@ -115,11 +125,18 @@ fn only_known_verdicts_and_the_own_node_pass_a_policy() {
         allow_only(&lab, client);
         until_opened_in_kernel(&lab, "n2", client, known);
     }
+    // The verdicts outlive a daemon that has only inherited them.
+    lab.stop("n2").unwrap();
+    lab.start("n2").unwrap();
+    lab.wait_for_map(&["n1", "n2"], PATIENCE).unwrap();
     kill(&mut lab, "n2", "n1");
     connect(&lab, "n1-p1", known);
     connect(&lab, "n2", unknown);
     assert!(is_blocked(&lab, "n1-p1", unknown));
     assert!(is_blocked(&lab, "n1-p2", known), "a revoked verdict has survived");
+    let socket = udp_socket(&lab.namespace("n1-p2").unwrap(), known).unwrap();
+    socket.set_read_timeout(Some(Duration::from_secs(1))).unwrap();
+    silent("fragments", &ask_at_length(&socket, 4000));
     lab.finish();
 }
 
@@ -128,16 +145,27 @@ fn a_flood_neither_evicts_nor_blocks_another_pod() {
     let mut lab = cluster("flood", "");
     let services = SERVICE.map(|service| service.parse::<SocketAddr>().unwrap());
     until_opened_in_kernel(&lab, "n1", "n1-p1", services[0]);
+    let mut idle = connect(&lab, "n1-p2", services[0]);
+    let flood = |lab: &Lab, ports: std::ops::Range<u16>| {
+        let send = |port| {
+            UdpSocket::bind(("0.0.0.0", port))
+                .unwrap()
+                .send_to(b"x", services[0])
+                .map(drop)
+                .unwrap()
+        };
+        lab.namespace("n1-p2").unwrap().run(|| ports.for_each(send)).unwrap();
+    };
+    // The daemon makes room once three quarters of the table are in use.
+    flood(&lab, 9000..35_000);
+    eventually("the table is crowded", || status(&lab, "n1").flows > 24_576);
+    eventually("idle flows are evicted", || status(&lab, "n1").flows < 24_576);
     kill(&mut lab, "n1", "n2");
+    idle.again().unwrap();
     let open = || Vec::from_iter((0..20).map(|_| connect(&lab, "n1-p1", services[0])));
     let earlier = open();
     // That is almost twice the capacity.
-    let flood = || {
-        for port in 9000..u16::MAX {
-            UdpSocket::bind(("0.0.0.0", port)).unwrap().send_to(b"x", services[0]).unwrap();
-        }
-    };
-    lab.namespace("n1-p2").unwrap().run(flood).unwrap();
+    flood(&lab, 9000..u16::MAX);
     for mut connection in earlier.into_iter().chain(open()) {
         assert_eq!(connection.again().unwrap().server, "n2-p1");
     }
@@ -172,12 +200,26 @@ fn with_required_encryption_only_local_traffic_continues() {
 
 #[test]
 fn peers_keep_a_node_and_its_endpoints_while_its_kernel_answers() {
-    let mut lab = cluster("kept", "");
+    let mut lab = start(LabConfig {
+        nodes: 3,
+        extra: format!("{REQUIRED}{RANGES}"),
+        ..LabConfig::new("kept")
+    });
     let service = SERVICE[0].parse().unwrap();
-    kill(&mut lab, "n2", "n1");
-    let is_reported =
-        || format!("{:?}", unexpected_problems(&lab, "n1")).contains("weftd does not answer on n2");
-    eventually("the status names the node", is_reported);
+    lab.kill("n2").unwrap();
+    let is_reported_in = |lab: &Lab| {
+        format!("{:?}", unexpected_problems(lab, "n1")).contains("weftd does not answer on n2")
+    };
+    eventually("the status names the node", || is_reported_in(&lab));
+    eventually("its pods are saved", || {
+        socket(lab.dir(), "n1").with_file_name("departed-pods.json").exists()
+    });
+    lab.stop("n1").unwrap();
+    lab.start("n1").unwrap();
+    let is_reported = || is_reported_in(&lab);
+    eventually("the next daemon has outlasted its own grace period", || {
+        lab.admin("n1").unwrap().status().unwrap().uptime_s > 7
+    });
     eventually("the grace period of its pods is over", || {
         lab.admin("n1")
             .unwrap()
@@ -195,7 +237,7 @@ fn peers_keep_a_node_and_its_endpoints_while_its_kernel_answers() {
     eventually("the policy applies", || is_blocked(&lab, "n2-p1", guarded));
     connect(&lab, "n2-p2", guarded);
 
-    filter_wire(&lab, "udp dport 4789 drop");
+    filter_wire(&lab, &format!("ip daddr {} drop", Plan::node(Family::V4, 2).ip()));
     eventually("the Service has no endpoint", || {
         let attempt = Connection::open_within(
             &lab.namespace("n1-p2").unwrap(),
@@ -209,23 +251,108 @@ fn peers_keep_a_node_and_its_endpoints_while_its_kernel_answers() {
 }
 
 #[test]
-fn a_client_with_session_affinity_stays_with_one_endpoint() {
+fn sessions_and_idle_connections_of_the_switch_survive() {
     let mut lab = cluster("sticky", "");
-    let [one, two] = ["n2-p1", "n2-p2"].map(|pod| server(&lab, pod, true).ip());
-    let service = format!(
-        "{{apiVersion: v1, kind: Service, metadata: {{name: sticky, namespace: lab}}, spec: {{clusterIP: 10.96.0.81, \
-         sessionAffinity: ClientIP, ports: [{{port: 80}}]}}}}\n---\n\
-         {{apiVersion: v1, kind: Endpoints, metadata: {{name: sticky, namespace: lab}}, \
-         subsets: [{{addresses: [{{ip: {one}}}, {{ip: {two}}}], ports: [{{port: {PORT}}}]}}]}}"
-    );
-    write(&lab, "sticky.yaml", &service);
-    let to = "10.96.0.81:80".parse().unwrap();
-    let mut first = connect(&lab, "n1-p1", to);
-    until_cached(&lab, &["n1"], || drop(first.again().unwrap()));
+    let clients = ["n1", "n1-p1", "n1-p2"];
+    let to = sticky_service(&lab, &["n2-p1"]);
+    // These are too short to be cached for their traffic.
+    let open = |client| {
+        within(PATIENCE, || {
+            lab.namespace(client)
+                .unwrap()
+                .run(|| TcpStream::connect_timeout(&to, Duration::from_secs(1)))
+                .unwrap()
+        })
+    };
+    let idle = clients.map(open);
+    sticky_service(&lab, &["n2-p1", "n2-p2", "n1-p1", "n1-p2"]);
+    let started = lab.admin("n1").unwrap().status().unwrap().uptime_s;
+    eventually("the kernel has the connections and the new endpoints", || {
+        status(&lab, "n1").flows >= idle.len()
+            && lab.admin("n1").unwrap().status().unwrap().uptime_s > started + 2
+    });
     kill(&mut lab, "n1", "n2");
-    for client in ["n1-p1", "n1-p2"] {
-        let servers = Vec::from_iter((0..20).map(|_| connect(&lab, client, to).first.server));
-        assert!(servers.iter().all(|server| *server == servers[0]), "{servers:?}");
+    for (client, stream) in clients.into_iter().zip(idle) {
+        stream.set_read_timeout(Some(PATIENCE)).unwrap();
+        assert_eq!(Connection::of(stream).unwrap().again().unwrap().server, "n2-p1");
+        assert_eq!(connect(&lab, client, to).first.server, "n2-p1", "{client}");
     }
+    lab.finish();
+}
+
+#[test]
+fn fragments_and_icmp_errors_pass_also_after_a_capture() {
+    require_programs(&[NFT]);
+    let mut lab = cluster("unusual", "");
+    serve(&lab, WORLD, PORT);
+    let capture = ["capture", "--port", "9", "--socket"];
+    let mut capture = Command::new(env!("CARGO_BIN_EXE_weft"))
+        .args(capture)
+        .arg(socket(lab.dir(), "n1"))
+        .spawn()
+        .unwrap();
+    eventually("the pods are in the switch", || status(&lab, "n1").pods == 0);
+    kill(&mut lab, "n1", "n2");
+    capture.wait().unwrap();
+
+    let client = lab.namespace("n1-p1").unwrap();
+    let mut targets = Vec::from(SERVICE.map(|service| service.parse().unwrap()));
+    for family in Family::ALL {
+        targets.extend(["n1-p2", "n2-p1"].map(|pod| server(&lab, pod, family == Family::V4)));
+        targets.push((Plan::world(family).ip(), PORT).into());
+    }
+    let request = |to, len| {
+        let socket = udp_socket(&client, to).unwrap();
+        socket.set_read_timeout(Some(Duration::from_secs(1))).unwrap();
+        ask_at_length(&socket, len)
+    };
+    for to in &targets {
+        eventually(&format!("{to} gets a large datagram"), || request(*to, 4000).is_ok());
+    }
+    let reject = format!(
+        "table inet t {{ chain c {{ type filter hook input priority 0; udp dport {PORT} reject; }}; }}"
+    );
+    for place in ["n1-p2", "n2-p1", WORLD] {
+        nft(&lab.namespace(place).unwrap(), &reject);
+    }
+    for to in targets {
+        eventually(&format!("{to} refuses"), || {
+            request(to, 1).is_err_and(|error| error.kind() == std::io::ErrorKind::ConnectionRefused)
+        });
+    }
+    lab.finish();
+}
+
+#[test]
+fn lookups_move_on_from_a_silent_node() {
+    require_programs(&[NFT, ("dig", "bind9-dnsutils")]);
+    let extra = format!("{REQUIRED}{RANGES}");
+    let mut lab =
+        start(LabConfig { nodes: 3, pods_per_node: 1, extra, ..LabConfig::new("silent") });
+    lab.kill("n1").unwrap();
+    lab.kill("n2").unwrap();
+    for _ in 0..10 {
+        let dig = "dig +short +time=2 +tries=3 @10.96.0.10 web.lab.svc.cluster.local";
+        assert!(run(&lab.namespace("n1-p1").unwrap(), dig).ends_with("10.96.0.80\n"));
+    }
+    lab.finish();
+}
+
+#[test]
+fn source_ranges_still_apply() {
+    let mut lab = cluster("ranges", "load_balancer_pool = [\"198.18.0.1/32\"]\n");
+    let to = "198.18.0.1:80".parse().unwrap();
+    for client in ["n1-p2", "n1-p1"] {
+        let service = format!(
+            "{{apiVersion: v1, kind: Service, metadata: {{name: ranges, namespace: lab}}, spec: {{type: LoadBalancer, \
+             loadBalancerSourceRanges: [{}/32], selector: {{lab/pod: n2-p1}}, ports: [{{port: 80, targetPort: {PORT}}}]}}}}",
+            server(&lab, client, true).ip()
+        );
+        write(&lab, "ranges.yaml", &service);
+        until_opened_in_kernel(&lab, "n1", client, to);
+    }
+    lab.kill("n1").unwrap();
+    connect(&lab, "n1-p1", to);
+    assert!(is_blocked(&lab, "n1-p2", to));
     lab.finish();
 }

@@ -1,15 +1,22 @@
 //! A handover loses no packet and no lookup. `WEFT_TEST_PODS` sets the number of pods on the node.
 
-use std::net::SocketAddr;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use std::{fs, thread};
 
-use weft::lab::{Family, Plan, WORLD};
+use weft::lab::{Family, LabConfig, Plan, WORLD};
 
-use super::{PATIENCE, PORT, SERVICE, cluster, server, until_cached};
+use super::{
+    PATIENCE, PORT, RANGES, REQUIRED, SERVICE, cluster, connect, select, server, sticky_service,
+    until_cached, write,
+};
 use crate::common::service::{ask, serve, udp_socket};
-use crate::common::{NFT, StopOnDrop, daemon, eventually, require_programs};
+use crate::common::{
+    NFT, StopOnDrop, TestLab, daemon, eventually, require_fast_path, require_programs, within,
+};
+
+const DNS: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::new(10, 96, 0, 10)), 53);
 
 /// A query for the A record of the Service.
 const QUERY: &[u8] =
@@ -23,7 +30,13 @@ fn no_datagram_and_no_lookup_is_lost() {
     let last = Vec::from_iter((2..pods).map(|_| lab.add_pod("n1").unwrap())).pop().unwrap();
     serve(&lab, &last, PORT);
     serve(&lab, WORLD, PORT);
+    let policy = "{apiVersion: networking.k8s.io/v1, kind: NetworkPolicy, metadata: {name: only, namespace: lab}, \
+        spec: {podSelector: {matchLabels: {lab/pod: n1-p2}}, ingress: [{from: [{podSelector: {}}]}]}}";
+    write(&lab, "policy.yaml", policy);
     let paths = [
+        ("n1-p1", sticky_service(&lab, &["n2-p1"])),
+        (WORLD, (Plan::node(Family::V4, 1).ip(), 30_081).into()),
+        ("n2-p2", server(&lab, "n1-p2", true)),
         ("n2-p2", server(&lab, "n1-p1", false)),
         ("n2-p2", server(&lab, &last, true)),
         ("n1", server(&lab, &last, true)),
@@ -32,12 +45,33 @@ fn no_datagram_and_no_lookup_is_lost() {
     ];
     for (from, to) in paths {
         let socket = udp_socket(&lab.namespace(from).unwrap(), to).unwrap();
+        within(PATIENCE, || ask(&socket));
         until_cached(&lab, &["n1"], || drop(ask(&socket).unwrap()));
     }
-    let (dns, is_done) = (SocketAddr::from(([10, 96, 0, 10], 53)), &AtomicBool::new(false));
+    hand_over_under_traffic(lab, &[&paths[..], &[("n1-p1", DNS), (&last, DNS)]].concat());
+}
+
+#[test]
+fn a_single_node_loses_no_lookup() {
+    require_fast_path();
+    require_programs(&[NFT]);
+    let lab = TestLab::up(LabConfig {
+        nodes: 1,
+        extra: format!("{REQUIRED}{RANGES}"),
+        ..LabConfig::new("single")
+    });
+    serve(&lab, "n1-p2", PORT);
+    select(&lab, "n1-p2");
+    connect(&lab, "n1-p1", SERVICE[0].parse().unwrap());
+    hand_over_under_traffic(lab, &[("n1-p1", DNS), ("n1", DNS)]);
+}
+
+/// Replaces the daemon of `n1` while each client sends requests over UDP, which must all be answered.
+fn hand_over_under_traffic(mut lab: TestLab, paths: &[(&str, SocketAddr)]) {
+    let is_done = &AtomicBool::new(false);
     let next = thread::scope(|scope| {
         let _stop = StopOnDrop(is_done);
-        for (from, to) in paths.into_iter().chain([("n1-p1", dns), (&last, dns)]) {
+        for &(from, to) in paths {
             let namespace = lab.namespace(from).unwrap();
             scope.spawn(move || {
                 // Each socket is a new flow, and nothing is sent twice.
@@ -45,12 +79,12 @@ fn no_datagram_and_no_lookup_is_lost() {
                     let (socket, mut answer) = (udp_socket(&namespace, to).unwrap(), [0; 512]);
                     socket.set_read_timeout(Some(PATIENCE)).unwrap();
                     for _ in 0..3 {
-                        socket.send(if to == dns { QUERY } else { b"?" }).unwrap();
+                        socket.send(if to == DNS { QUERY } else { b"?" }).unwrap();
                         let len = socket
                             .recv(&mut answer)
                             .unwrap_or_else(|error| panic!("{from} to {to}: {error}"));
                         assert!(
-                            to != dns || answer[..len].ends_with(&[10, 96, 0, 80]),
+                            to != DNS || answer[..len].ends_with(&[10, 96, 0, 80]),
                             "{:?}",
                             &answer[..len]
                         );

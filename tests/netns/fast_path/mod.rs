@@ -66,6 +66,25 @@ fn select(lab: &Lab, endpoint: &str) {
     write(lab, "service.yaml", &service);
 }
 
+/// Writes a Service with session affinity and the NodePort 30081, and returns its address.
+fn sticky_service(lab: &Lab, pods: &[&str]) -> SocketAddr {
+    let addresses =
+        Vec::from_iter(pods.iter().map(|pod| format!("{{ip: {}}}", server(lab, pod, true).ip())))
+            .join(", ");
+    let ports =
+        |port: &str| format!("[{{name: tcp, {port}}}, {{name: udp, protocol: UDP, {port}}}]");
+    let service = format!(
+        "{{apiVersion: v1, kind: Service, metadata: {{name: sticky, namespace: lab}}, spec: {{type: NodePort, \
+         clusterIP: 10.96.0.81, sessionAffinity: ClientIP, ports: {}}}}}\n---\n\
+         {{apiVersion: v1, kind: Endpoints, metadata: {{name: sticky, namespace: lab}}, \
+         subsets: [{{addresses: [{addresses}], ports: {}}}]}}",
+        ports("port: 80, nodePort: 30081"),
+        ports(&format!("port: {PORT}"))
+    );
+    write(lab, "sticky.yaml", &service);
+    ([10, 96, 0, 81], 80).into()
+}
+
 /// Isolates every pod, and allows connections from `client` only.
 fn allow_only(lab: &Lab, client: &str) {
     let policy = format!(

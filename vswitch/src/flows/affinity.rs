@@ -89,6 +89,21 @@ impl Affinity {
         self.insert(Entry { service, client, endpoint, since: now, idle_before: Ticks(0) });
     }
 
+    /// Returns the Service, client and endpoint of each entry within the `timeout` of its Service.
+    pub fn sessions(
+        &self,
+        timeout: impl Fn(u64) -> Option<Duration>,
+        now: Ticks,
+    ) -> impl Iterator<Item = (u64, IpAddr, (IpAddr, u16))> {
+        let entries = self.buckets.iter().flat_map(|bucket| *lock(bucket)).flatten();
+        entries
+            .filter(move |entry| {
+                timeout(entry.service)
+                    .is_some_and(|timeout| entry.idle(now) < Ticks::from_duration(timeout))
+            })
+            .map(|entry| (entry.service, entry.client, entry.endpoint))
+    }
+
     /// Returns all entries. Expired ones are included, because they differ from unknown clients.
     pub fn save(&self, now: Ticks) -> Vec<SavedAffinity> {
         let octets = |address| match address {

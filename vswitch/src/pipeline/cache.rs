@@ -64,6 +64,15 @@ impl Checker<'_> {
 
     /// Like [`Checker::admit`], also for the flows of nodes and external hosts.
     pub fn admit_any(&self, tuple: &Tuple) -> Option<(CachedFlow, bool)> {
+        self.admit_from(tuple, PACKETS_MIN)
+    }
+
+    /// Like [`Checker::admit_any`], however few packets the flow has had.
+    pub fn admit_idle(&self, tuple: &Tuple) -> Option<(CachedFlow, bool)> {
+        self.admit_from(tuple, 0)
+    }
+
+    fn admit_from(&self, tuple: &Tuple, packets_min: u64) -> Option<(CachedFlow, bool)> {
         let found = self.find(tuple)?;
         let original = match found.direction {
             Direction::Original => *tuple,
@@ -71,7 +80,7 @@ impl Checker<'_> {
         };
         let hit = self.find(&original)?;
         let mut flow = CachedFlow::inherited(original, hit.to());
-        let is_worthwhile = hit.is_settled() && self.flows.packets(&hit) >= PACKETS_MIN;
+        let is_worthwhile = hit.is_settled() && self.flows.packets(&hit) >= packets_min;
         (is_worthwhile && self.holds(&mut flow)).then_some((flow, hit.is_established()))
     }
 

@@ -2,6 +2,8 @@
 
 use std::net::{IpAddr, Ipv4Addr};
 
+use ipnetwork::IpNetwork;
+
 use crate::service::{Class, Decision, Family, Frontend, Service, Target, TrafficPolicy, decide};
 use crate::tables::Tables;
 
@@ -55,7 +57,7 @@ pub enum Place {
 /// What happens to a new connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Answer {
-    /// It is rejected, or the client's address matters.
+    /// It is rejected, or needs more than an endpoint.
     AskSwitch,
     /// It is routed as if there were no frontend.
     NoService,
@@ -66,31 +68,35 @@ pub enum Answer {
 /// One frontend of a Service.
 #[derive(Debug, Clone, Copy)]
 #[non_exhaustive]
-pub struct Answers {
+pub struct Answers<'s> {
     /// Its addresses.
     pub place: Place,
     /// Its port.
     pub port: u16,
     /// Indexed by [`Client`].
     pub by_client: [Answer; 5],
+    /// If there are any, the answers hold only for the clients in them.
+    pub source_ranges: &'s [IpNetwork],
 }
 
 /// Returns the frontends of `service`. `node_addresses` are the members of both groups.
-pub fn of(
+pub fn of<'s>(
     tables: &Tables,
-    service: &Service,
+    service: &'s Service,
     node_addresses: &[(NodePorts, IpAddr)],
-) -> Vec<Answers> {
+) -> Vec<Answers<'s>> {
     let (spec, mut all) = (service.spec(), Vec::new());
     for frontend in &spec.frontends {
         let (address, port) = frontend.place();
-        let has_ranges = matches!(frontend, Frontend::LoadBalancer { source_ranges, .. } if !source_ranges.is_empty());
+        let source_ranges = if let Frontend::LoadBalancer { source_ranges, .. } = frontend {
+            &source_ranges[..]
+        } else {
+            &[]
+        };
         let mut add = |place, address| {
             let target = Target { address, port: Some((spec.protocol, port)) };
-            let by_client = Client::ALL.map(|client| {
-                if has_ranges { Answer::AskSwitch } else { answer(tables, client, target) }
-            });
-            all.push(Answers { place, port, by_client });
+            let by_client = Client::ALL.map(|client| answer(tables, client, target, source_ranges));
+            all.push(Answers { place, port, by_client, source_ranges });
         };
         if let Some(address) = address {
             add(Place::Address(address), address);
@@ -110,15 +116,21 @@ pub fn of(
     all
 }
 
-fn answer(tables: &Tables, client: Client, target: Target) -> Answer {
-    let anyone = IpAddr::V4(Ipv4Addr::UNSPECIFIED);
+fn answer(tables: &Tables, client: Client, target: Target, ranges: &[IpNetwork]) -> Answer {
+    // Any admitted address stands for all of its kind.
+    let is_admitted =
+        |source: &IpAddr| ranges.is_empty() || ranges.iter().any(|range| range.contains(*source));
+    let mut samples = ranges.iter().map(IpNetwork::network).chain([Ipv4Addr::UNSPECIFIED.into()]);
     let (class, source) = match client {
-        Client::Pod => (Class::Pod, anyone),
-        Client::Node => (Class::Node, anyone),
-        Client::OwnAddress => (Class::Outside, tables.host_addresses().next().unwrap_or(anyone)),
-        Client::External => (Class::Outside, anyone),
-        Client::Peer => (Class::Peer, anyone),
+        Client::Pod => (Class::Pod, samples.next()),
+        Client::Node => (Class::Node, samples.next()),
+        Client::OwnAddress => (Class::Outside, tables.host_addresses().find(is_admitted)),
+        Client::External => {
+            (Class::Outside, samples.find(|source| !tables.is_host_address(*source)))
+        }
+        Client::Peer => (Class::Peer, samples.next()),
     };
+    let Some(source) = source else { return Answer::AskSwitch };
     match decide(tables, class, source, target) {
         Decision::Pass => Answer::NoService,
         Decision::Choose(choice) => Answer::Pool(choice.policy),

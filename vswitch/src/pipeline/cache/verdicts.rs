@@ -46,6 +46,12 @@ impl Checker<'_> {
     /// daemon. If its labels are unknown, the verdict stays as long as the local pod's rules do.
     pub fn still_allows(&self, attempt: &Attempt, absent: IpAddr, basis: &Basis) -> bool {
         let ends = [attempt.client, attempt.endpoint.0];
+        let is_known = self.tables.policies().subject(absent).is_some();
+        // The previous daemon knew that pod, and this one is about to.
+        if basis.0.is_none() && self.tables.is_incomplete() {
+            let is_present = |end| end == absent || zones::is_end(self.tables, end);
+            return ends.into_iter().all(is_present) && (!is_known || self.rules_allow(attempt));
+        }
         let has_local_pod = ends
             .into_iter()
             .any(|end| matches!(self.tables.route(end), Route::Port(port) if !self.is_shut(port)));
@@ -53,7 +59,7 @@ impl Checker<'_> {
         if !has_local_pod || attempt.is_translated || attempt.is_masqueraded {
             return false;
         }
-        if self.tables.policies().subject(absent).is_some() {
+        if is_known {
             return self.rules_allow(attempt);
         }
         basis.0.as_ref().is_some_and(|before| {

@@ -1,0 +1,72 @@
+//! A copy of the switch's session affinity, which the programs use while the switch is away.
+
+use std::collections::HashMap;
+
+use anyhow::Result;
+use aya::maps::{self, MapData};
+use vswitch::pipeline::cache::Checker;
+
+use super::abi::{self, Endpoint, SessionKey, answer};
+
+/// The capacity of the map. Further clients are balanced by a hash of their address.
+const SESSIONS_MAX: usize = 32_768;
+
+#[derive(Debug)]
+pub(super) struct Sessions {
+    map: maps::HashMap<MapData, SessionKey, Endpoint>,
+    /// The map's contents. `None` at first and after an error.
+    entries: Option<HashMap<SessionKey, Endpoint>>,
+}
+
+impl Sessions {
+    pub(super) fn new(map: maps::HashMap<MapData, SessionKey, Endpoint>) -> Self {
+        Self { map, entries: None }
+    }
+
+    /// Makes the map match the switch, unless that has yet to learn the endpoints of other nodes.
+    pub(super) fn update(&mut self, checker: &Checker<'_>) -> Result<()> {
+        if checker.tables.is_incomplete() {
+            return Ok(());
+        }
+        let before = self.entries.take().map_or_else(|| self.map.iter().collect(), Ok)?;
+        let wanted = compile(checker);
+        for key in before.keys().filter(|key| !wanted.contains_key(key)) {
+            self.map.remove(key)?;
+        }
+        for (key, endpoint) in &wanted {
+            if before.get(key) != Some(endpoint) {
+                self.map.insert(key, endpoint, 0)?;
+            }
+        }
+        self.entries = Some(wanted);
+        Ok(())
+    }
+}
+
+/// Returns an entry for each client and for each pool that still has its endpoint.
+fn compile(checker: &Checker<'_>) -> HashMap<SessionKey, Endpoint> {
+    let services = checker.tables.services().services();
+    let sticky: HashMap<_, _> = services
+        .filter_map(|service| Some((service.id(), (service, service.spec().affinity?))))
+        .collect();
+    if sticky.is_empty() {
+        return HashMap::new();
+    }
+    let timeout = |id| sticky.get(&id).map(|(_, timeout)| *timeout);
+    let sessions = checker.flows.affinity().sessions(timeout, checker.flows.ticks(checker.now));
+    let entries = sessions.flat_map(|(id, client, (address, port))| {
+        let (service, _) = sticky[&id];
+        let endpoint =
+            Endpoint { address: abi::address(address), port: port.to_be_bytes(), pad: [0; 2] };
+        [(answer::CLUSTER_POOL, service.cluster()), (answer::LOCAL_POOL, service.local())]
+            .into_iter()
+            .filter(move |(_, pool)| service.is_member(pool, address, port))
+            .map(move |(answer, _)| {
+                (
+                    SessionKey { service: id, answer: answer.into(), client: abi::address(client) },
+                    endpoint,
+                )
+            })
+    });
+    entries.take(SESSIONS_MAX).collect()
+}

@@ -1,0 +1,48 @@
+//! The clients that each LoadBalancer frontend with source ranges admits.
+
+use std::collections::HashSet;
+
+use anyhow::Result;
+use aya::maps::lpm_trie::Key;
+use aya::maps::{LpmTrie, MapData};
+use ipnetwork::IpNetwork;
+
+use super::abi::{self, FrontendKey, SourceKey};
+
+/// The capacity of the map. The clients in further ranges start their connections in the switch.
+const RANGES_MAX: usize = 65_536;
+const FRONTEND_BITS: u32 = 160;
+const _: () = assert!(size_of::<FrontendKey>() * 8 == FRONTEND_BITS as usize);
+
+#[derive(Debug)]
+pub(super) struct SourceRanges {
+    map: LpmTrie<MapData, SourceKey, u8>,
+    /// The map's keys with their lengths. `None` at first and after an error.
+    keys: Option<HashSet<(u32, SourceKey)>>,
+}
+
+impl SourceRanges {
+    pub(super) fn new(map: LpmTrie<MapData, SourceKey, u8>) -> Self {
+        Self { map, keys: None }
+    }
+
+    /// Replaces all ranges.
+    pub(super) fn set(&mut self, ranges: &[(FrontendKey, IpNetwork)]) -> Result<()> {
+        let read =
+            || self.map.keys().map(|key| key.map(|key| (key.prefix_len(), key.data()))).collect();
+        let before = self.keys.take().map_or_else(read, Ok)?;
+        let wanted =
+            HashSet::from_iter(ranges.iter().take(RANGES_MAX).map(|&(frontend, range)| {
+                let client = abi::address(range.network());
+                (FRONTEND_BITS + abi::key(range).prefix_len(), SourceKey { frontend, client })
+            }));
+        for (len, key) in before.difference(&wanted) {
+            self.map.remove(&Key::new(*len, *key))?;
+        }
+        for (len, key) in wanted.difference(&before) {
+            self.map.insert(&Key::new(*len, *key), 1, 0)?;
+        }
+        self.keys = Some(wanted);
+        Ok(())
+    }
+}
