@@ -284,7 +284,7 @@ fn on_main(wire: Wire, target: Option<Target>) -> Option<Target> {
 }
 
 /// All rows, in table order.
-pub(crate) const LINES: [Line; 50] = [
+pub(crate) const LINES: [Line; 53] = [
     line("tcp1", "TCP 1 stream", "Gbit/s", |wire| {
         by_wire(wire, at_least(1.1, 1.5), at_least(0.85, 1.1))
     }),
@@ -334,6 +334,7 @@ pub(crate) const LINES: [Line; 50] = [
         ..line("service-udp64", "UDP 64 B, Service to plain", "kpps", |_| at_least(0.95, 1.0))
     },
     line("service-rtt-p50", "round trip TCP, to a Service, p50", "µs", |_| None),
+    line("service-rtt-p99", "round trip TCP, to a Service, p99", "µs", |_| None),
     Line {
         baseline: Baseline::Own("rtt-tcp-p50"),
         ..line("service-rtt-p50", "round trip TCP, Service to plain", "µs", |_| at_most(1.05, 1.0))
@@ -341,12 +342,14 @@ pub(crate) const LINES: [Line; 50] = [
     line("node-port-tcp1", "NodePort: TCP 1 stream", "Gbit/s", |_| at_least(0.85, 1.1)),
     line("node-port-connect", "NodePort: TCP connections", "1000/s", |_| at_least(0.85, 1.1)),
     line("node-port-rtt-p50", "NodePort: round trip TCP, p50", "µs", |_| at_most(1.25, 1.0)),
+    line("node-port-rtt-p99", "NodePort: round trip TCP, p99", "µs", |_| None),
     line("node-port-remote", "NodePort, remote endpoint: 1 stream", "Gbit/s", |_| {
         at_least(0.85, 1.2)
     }),
     line("egress-tcp1", "egress: TCP 1 stream", "Gbit/s", |_| at_least(0.85, 1.0)),
     line("egress-connect", "egress: TCP connections", "1000/s", |_| at_least(0.85, 1.0)),
     line("egress-rtt-p50", "egress: round trip TCP, p50", "µs", |_| at_most(1.25, 1.0)),
+    line("egress-rtt-p99", "egress: round trip TCP, p99", "µs", |_| None),
     line("node-tcp1", "node to remote pod: TCP 1 stream", "Gbit/s", |_| at_least(0.85, 1.2)),
     line("local-tcp1", "same node: TCP 1 stream", "Gbit/s", |wire| {
         on_main(wire, at_least(1.0, 1.2))

@@ -114,6 +114,8 @@ pub(crate) fn measure(
         }
         Job::Large => {
             add_many_services(stage, interrupt)?;
+            // The daemon reads files that it found just written once more.
+            pass(2 * IDLE_TIME, interrupt)?;
             idle(["large-cpu", "large-memory"], stage, interrupt)
         }
         Job::Fair => beside_a_stream(stage, timing),

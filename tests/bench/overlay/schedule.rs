@@ -243,7 +243,7 @@ impl Scene {
     fn length_of_one(&self, timing: Timing) -> Duration {
         match self.jobs[..] {
             [Job::Idle | Job::Full] => measure::IDLE_TIME,
-            [Job::Large] => 2 * measure::IDLE_TIME,
+            [Job::Large] => 4 * measure::IDLE_TIME,
             _ => timing.warm_up + timing.duration + OVERHEAD,
         }
     }
