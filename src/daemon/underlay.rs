@@ -11,6 +11,7 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, ensure};
 use cni::link::Netlink;
 use conf::{NodeConfig, Settings};
+use ipnetwork::IpNetwork;
 use overlay::interfaces::{InterfaceAddress, interfaces};
 use overlay::underlay::{Underlay, UnderlaySelector, select, source_towards};
 use overlay::underlay_pin::{self, Pin, routed_elsewhere};
@@ -429,18 +430,34 @@ fn find(
             (loaded.clone(), loaded)
         }
     };
-    let all = interfaces()?;
+    let (mut all, mut expiring) = (interfaces()?, Netlink::open()?.expiring_addresses()?);
+    expiring.retain(IpAddr::is_ipv6);
+    all.sort_by_key(|found| expiring.contains(&found.address));
+    let source = |target| source_towards(target).map(|source| lasting(source, &all, &expiring));
     let underlay = match pin {
-        Some(pin) => pin.select(&seeds.addresses, &all, source_towards).with_context(|| {
+        Some(pin) => pin.select(&seeds.addresses, &all, source).with_context(|| {
             let name = pin.interface();
             format!("the underlay interface {name} is down or has no address: {}", pin_hint(name))
         })?,
         None => {
-            let found = select(&config.underlay.address, &seeds.addresses, &all, source_towards)?;
+            let found = select(&config.underlay.address, &seeds.addresses, &all, source)?;
             seeds.review(found, &all)?
         }
     };
     Ok((Selected::new(underlay, config, public)?, loaded))
+}
+
+/// Replaces an `expiring` address, which the kernel prefers with IPv6 privacy extensions, by a stable one
+/// in its /64.
+fn lasting(source: IpAddr, all: &[InterfaceAddress], expiring: &[IpAddr]) -> IpAddr {
+    let subnet = IpNetwork::new(source, 64).ok().filter(|_| expiring.contains(&source));
+    let interface = all.iter().find(|found| found.address == source).map(|found| &found.interface);
+    let stable = all.iter().find(|found| {
+        Some(&found.interface) == interface
+            && subnet.is_some_and(|subnet| subnet.contains(found.address))
+            && !expiring.contains(&found.address)
+    });
+    stable.map_or(source, |found| found.address)
 }
 
 fn pin_hint(interface: &str) -> String {
@@ -510,4 +527,25 @@ fn check(
     }
     found.apply(control)?;
     Ok(AddressState::Changed(found))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_privacy_address_gives_way_to_the_stable_one_of_its_subnet() {
+        let addresses = ["fd01::1", "fd02::abcd", "fd02::1", "fd02::2", "fd03::abcd"]
+            .map(|text| text.parse().unwrap());
+        let [_, temporary, stable, second, lone] = addresses;
+        let all = addresses.map(|address| InterfaceAddress {
+            address,
+            interface: "eth0".into(),
+            mtu: 1500,
+            is_up: true,
+        });
+        let chosen =
+            [temporary, second, lone].map(|source| lasting(source, &all, &[temporary, lone]));
+        assert_eq!(chosen, [stable, second, lone]);
+    }
 }
