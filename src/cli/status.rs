@@ -60,8 +60,8 @@ pub(super) fn data_path(fast_path: &FastPathStatus) -> String {
 fn tunnel_route(fast_path: &FastPathStatus) -> Option<String> {
     if !fast_path.userspace_nodes.is_empty() {
         return Some(format!(
-            "in userspace to {}: a rule matches an owner or a cgroup, or the probes of the vxlan device \
-             get no answer",
+            "in userspace to {}: a rule matches an owner or a cgroup, the route has a small MTU, or the \
+             probes of the vxlan device get no answer",
             join(&fast_path.userspace_nodes)
         ));
     }

@@ -42,6 +42,8 @@ pub(super) struct Attributes {
     pub(super) is_isolated: bool,
     /// Its addresses in the subnets on which it can announce LoadBalancer IPs.
     pub(super) pool_subnets: Vec<IpNetwork>,
+    /// Whether its daemon is being replaced, so that ARP requests go unanswered for a moment.
+    pub(super) is_handing_over: bool,
 }
 
 /// This node's attributes and those of the others.
@@ -90,9 +92,11 @@ impl NodeAttributes {
                 attributes.unreachable.clone(),
                 attributes.is_isolated,
                 attributes.pool_subnets.clone(),
+                attributes.is_handing_over,
             );
             let old = self.others.insert(*id, attributes).unwrap_or_default();
-            has_changed |= reach != (old.unreachable, old.is_isolated, old.pool_subnets);
+            has_changed |=
+                reach != (old.unreachable, old.is_isolated, old.pool_subnets, old.is_handing_over);
         }
         self.seen = entries.clone();
         has_changed

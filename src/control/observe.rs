@@ -222,7 +222,7 @@ impl Observation<'_> {
     }
 
     /// Ends all captures and traces, which returns their pods to the fast path.
-    pub(crate) fn end_all(&mut self) {
+    pub(super) fn end_all(&mut self) {
         self.cx.dirty.tables |= !std::mem::take(self.observers).running().is_empty();
     }
 

@@ -172,6 +172,12 @@ impl Control {
         Ok(())
     }
 
+    /// Returns captured pods to the fast path, and tells the peers if a successor is waiting.
+    pub(crate) fn prepare_exit(&mut self, is_handover: bool) {
+        self.cx.attributes.edit(|own| own.is_handing_over = is_handover);
+        self.update(|control| control.observation().end_all());
+    }
+
     /// Stops the data path. Pods keep their interfaces and addresses. Returns the IPAM store, which
     /// holds the lock that the next daemon waits for.
     ///
@@ -225,6 +231,10 @@ impl Control {
             self.pods.ipam().iter().map(|held| held.attachment.clone()).collect();
         if let Some(mut ipam) = locked {
             configure_ipam(&mut ipam, &self.cx.config);
+            // The end of the grace period clears this, and a node without a lease has none.
+            self.cx
+                .attributes
+                .edit(|own| own.is_handing_over = lease_of(&ipam) != HeldLease::default());
             *self.pods.ipam_mut() = ipam;
             // The other daemon may have stored objects meanwhile.
             self.load_applied()?;

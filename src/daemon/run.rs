@@ -98,10 +98,8 @@ pub(super) async fn run(
     let loaded = acquired.activate(&config, programs).await?;
     let mut daemon = Daemon::start(config, source, loaded).await?;
     let end = daemon.main_loop(&mut signals, &watchdog, &status).await?;
-    daemon
-        .control
-        .with(|control| control.update(|control| control.observation().end_all()))
-        .await?;
+    let is_handover = matches!(end, End::HandOver);
+    daemon.control.with(move |control| control.prepare_exit(is_handover)).await?;
     super::names::drain(&daemon.control).await?;
     match end {
         End::Stop => daemon.stop().await,

@@ -33,6 +33,7 @@ mod pools;
 mod predecessor;
 mod probes;
 mod programs;
+mod route_mtus;
 mod routes;
 mod shared;
 mod source_ranges;
@@ -74,6 +75,7 @@ use self::predecessor::Predecessor;
 use self::probes::{DirectProber, Findings, KernelProber, TunnelForm, TunnelProber};
 pub(crate) use self::programs::Loaded;
 use self::programs::{Hook, Maps, Programs, drain};
+use self::route_mtus::RouteMtus;
 pub(crate) use self::routes::Links;
 use self::routes::{Paths, Routes};
 use self::shared::{Answers, Shared};
@@ -124,6 +126,7 @@ pub(crate) struct FastPath {
     header_prober: TunnelProber,
     device_prober: TunnelProber,
     kernel_prober: KernelProber,
+    route_mtus: RouteMtus,
     /// What the route map was last built from.
     paths: Paths,
     checksum_names: Vec<String>,
@@ -155,9 +158,9 @@ impl FastPath {
         let is_encrypted = settings.encryption.mode != EncryptionMode::Off;
         let requires_encryption = settings.encryption.mode == EncryptionMode::Require;
         let previous = maps.host.get(&0, 0)?;
-        if (is_encrypted && previous.is_encrypted == 0)
-            || (requires_encryption && previous.requires_encryption == 0)
-        {
+        let is_stricter = (is_encrypted && previous.is_encrypted == 0)
+            || (requires_encryption && previous.requires_encryption == 0);
+        if is_stricter {
             // The previous daemon's routes may lack the addresses that must now be encrypted.
             maps.host.set(0, abi::Host::default(), 0)?;
         }
@@ -165,6 +168,10 @@ impl FastPath {
         if shares_maps {
             cache.shared.expect_handover(WIND_DOWN);
             routes.inherit(None, Instant::now())?;
+            // After a longer absence, an external address may have become a node's.
+            if is_encrypted && !is_stricter && (!requires_encryption || cache.shared.is_alive()) {
+                routes.keep_reserved();
+            }
             observer.connections.inherit(flows, Instant::now());
         } else if let Some(id) = predecessor {
             let inherited = Predecessor::open(id).and_then(|previous| {
@@ -220,6 +227,7 @@ impl FastPath {
             header_prober: TunnelProber::new(TunnelForm::OwnHeader),
             device_prober: TunnelProber::new(TunnelForm::Device),
             kernel_prober: KernelProber::default(),
+            route_mtus: RouteMtus::default(),
             paths: Paths { is_encrypted, ..Paths::default() },
             checksum_names: Vec::new(),
             userspace_names: Vec::new(),
@@ -461,6 +469,7 @@ impl FastPath {
         }
         if let Some(device) = self.tunnel.as_ref().map(|(_, device)| device.clone()) {
             self.decide_bypass(&device)?;
+            self.route_mtus.round(tables, &active);
             self.probe(tables, &active)?;
         }
         Ok(self.is_stale
@@ -510,6 +519,7 @@ impl FastPath {
             need_socket: by_owner
                 .map(|peer| peer.vtep_mac)
                 .chain(self.device_prober.failing())
+                .chain(self.route_mtus.too_small.iter().copied())
                 .collect(),
         }
     }

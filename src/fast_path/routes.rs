@@ -91,6 +91,8 @@ pub(super) struct Routes {
     returned: BTreeMap<IpNetwork, Instant>,
     /// Whether the previous daemon has left the routes of the nodes that it knew.
     has_inherited_nodes: bool,
+    /// With encryption, what that daemon left to the switch. This includes those nodes.
+    inherited_reserved: Entries,
 }
 
 impl Routes {
@@ -101,6 +103,7 @@ impl Routes {
             retained: BTreeMap::new(),
             returned: BTreeMap::new(),
             has_inherited_nodes: false,
+            inherited_reserved: Entries::new(),
         }
     }
 
@@ -124,6 +127,12 @@ impl Routes {
             }
         }
         Ok(())
+    }
+
+    /// Trusts the inherited routes to tell external hosts from nodes until gossip has caught up.
+    pub(super) fn keep_reserved(&mut self) {
+        self.inherited_reserved.clone_from(&self.entries);
+        self.inherited_reserved.retain(|_, route| route.kind == kind::RESERVED);
     }
 
     /// Makes the map match `tables`. Continues after an error, and the next call retries.
@@ -167,8 +176,14 @@ impl Routes {
             };
             Some((*prefix, Route { flags, traits, ..*route }))
         }));
-        let has_all_nodes =
-            self.has_inherited_nodes && tables.is_incomplete() && !paths.is_encrypted;
+        if !tables.is_incomplete() {
+            self.inherited_reserved.clear();
+        }
+        for (prefix, route) in &self.inherited_reserved {
+            wanted.entry(*prefix).or_insert(*route);
+        }
+        let has_all_nodes = !self.inherited_reserved.is_empty()
+            || (self.has_inherited_nodes && tables.is_incomplete() && !paths.is_encrypted);
         host_routes::complete(&mut wanted, tables, has_all_nodes);
 
         let mut result = Ok(());

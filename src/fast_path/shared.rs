@@ -37,6 +37,11 @@ impl Shared {
         self.0[ALIVE_UNTIL].store(clock_after(HEARTBEAT_TIMEOUT), Ordering::Relaxed);
     }
 
+    /// Whether any daemon has sent a heartbeat recently.
+    pub(super) fn is_alive(&self) -> bool {
+        clock_after(Duration::ZERO) < self.0[ALIVE_UNTIL].load(Ordering::Relaxed)
+    }
+
     pub(super) fn expect_handover(&self, length: Duration) {
         self.0[HANDOVER_UNTIL].store(clock_after(length), Ordering::Relaxed);
     }

@@ -182,6 +182,10 @@ impl Balancers {
         self.restrict(cx, node, &serving, &mut plan);
         self.leaving = serving.leaving;
         self.candidacies.values_mut().for_each(|can_serve| *can_serve &= has_host);
+        // The announcer does not probe a node that it lacks, so that one keeps its addresses.
+        let is_handing_over =
+            |id: &NodeId| cx.attributes.others.get(id).is_some_and(|node| node.is_handing_over);
+        plan.wanted.nodes.retain(|id, _| *id == cx.identity.id || !is_handing_over(id));
         let plan = Arc::new(plan);
         self.plans.send_if_modified(|old| {
             let is_new = *old != plan;

@@ -124,6 +124,9 @@ impl NodeState {
     /// Marks the tables dirty when the restart grace period ends.
     pub(super) fn expire_grace(&mut self, cx: &mut Context, now: Instant) {
         let has_ended = self.grace.ends(now);
+        if has_ended {
+            cx.attributes.edit(|own| own.is_handing_over = false);
+        }
         cx.dirty.tables |= has_ended;
         cx.dirty.announcements |= has_ended;
         cx.dirty.tables |= self.absence_ends.take_if(|end| *end <= now).is_some();

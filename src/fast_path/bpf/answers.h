@@ -77,9 +77,9 @@ OUTLINE int is_allowed(const struct shared *s, const struct connection *new, con
     int has_rules = is_for_peer || ((from->flags | to->flags) & GATED && !((traits(from) | traits(to)) & OWN_NODE));
     // After SNAT, only this node can apply the rules of a remote endpoint.
     if (!has_rules && !(is_masqueraded && to->kind == PEER)) return 1;
-    if (s->verdicts.applied != s->verdicts.wanted) return 0;
+    int is_current = s->verdicts.applied == s->verdicts.wanted;
     struct verdict_key key = { 8 * sizeof key.question, { new->translated.destination, .form = UNGUARDED } };
-    if (!has_rules && bpf_map_lookup_elem(&verdicts_1, &key)) return 1;
+    if (!has_rules && bpf_map_lookup_elem(&verdicts_1, &key)) return is_current;
     struct question *q = &key.question;
     q->port = new->translated.ports[1];
     q->protocol = new->translated.protocol;
@@ -92,7 +92,7 @@ OUTLINE int is_allowed(const struct shared *s, const struct connection *new, con
     } else if (from->kind == OUTSIDE) {
         q->form |= FROM_OUTSIDE;
     }
-    if (bpf_map_lookup_elem(&verdicts_1, &key)) return 1;
+    if (bpf_map_lookup_elem(&verdicts_1, &key)) return is_current;
     bpf_ringbuf_output(&requests_1, q, sizeof *q, 0);
     return 0;
 }

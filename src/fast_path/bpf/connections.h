@@ -7,12 +7,14 @@
 enum { TICK_SHIFT = 26, TICKS_PER_S = 15 };
 // A closed connection keeps its slot for this long at least, for its last acknowledgment.
 enum { LINGER_TICKS = 2 };
+// Data may be retransmitted after both FINs, so for this long, any older closed connection goes first.
+enum { RETRANSMISSION_TICKS = 4 * TICKS_PER_S };
 // The timeouts without a daemon, in seconds.
 enum { ESTABLISHED_S = 86400, OTHER_S = 120 };
 // The slots that are tried for a connection, and their distance.
 enum { SLOTS_TRIED = 16, SLOT_STRIDE = 20251 };
-// A free slot ranks above any that can be evicted.
-enum { FREE_RANK = 4 * CONNECTIONS_MAX };
+// A free slot ranks above one that was just closed, and that above any that can be evicted.
+enum { CLOSED_RANK = 3 * CONNECTIONS_MAX, FREE_RANK = 4 * CONNECTIONS_MAX };
 // The daemon is woken after this many connections, long before their slots are recycled.
 enum { CONNECTIONS_PER_WAKE = 2048 };
 #define NS_PER_S 1000000000ULL
@@ -108,8 +110,11 @@ OUTLINE int choose_slot(struct shared *s, __u32 owner, __u64 *state) {
         __u64 is_closed = has_all(found, RESET) | has_all(found, CLIENT_FINISHED | SERVER_FINISHED);
         __u64 is_established = has_all(found, CONFIRMED) & has_all(c->original.protocol, TCP) & ~is_closed;
         __u64 timeout = (OTHER_S + is_established * (ESTABLISHED_S - OTHER_S)) * TICKS_PER_S;
-        __u64 is_free = has_all(~found, LIVE) | (is_closed & is_less(LINGER_TICKS, age)) | (is_alone & is_less(timeout, age));
-        __u64 rank = is_free * FREE_RANK + is_alone * (2 * s->owned[c->owner % OWNERS] + 1 - is_established);
+        __u64 is_done = is_closed & is_less(LINGER_TICKS, age);
+        __u64 is_forgotten = is_done & (has_all(found, RESET) | is_less(RETRANSMISSION_TICKS, age));
+        __u64 is_free = has_all(~found, LIVE) | is_forgotten | (is_alone & is_less(timeout, age));
+        __u64 weight = 2 * s->owned[c->owner % OWNERS] + 1 - is_established;
+        __u64 rank = is_free * FREE_RANK + is_done * (CLOSED_RANK + age) + (is_alone & ~is_done) * weight;
         __u64 is_better = is_less(best_rank, rank) & has_all(~found, BUSY);
         OPAQUE(is_better);
         best_rank += is_better * (rank - best_rank);

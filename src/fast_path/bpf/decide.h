@@ -174,11 +174,12 @@ INLINE int balance(const struct packet *p, struct decision *d, struct connection
     if (frontend->has_ranges && !is_in_source_ranges(&p->tuple)) return 0;
     const struct versions *versions = &d->shared->frontends;
     int is_exact = frontend->selection == BY_CONNECTION && versions->applied == versions->wanted;
-    if (answer == ASK_SWITCH || !versions->applied || (!is_exact && is_switch_ready(d->shared))) return 0;
+    if (answer == ASK_SWITCH || !versions->applied) return 0;
     if (d->from->kind == NODE) {
         if (d->ingress == FROM_TUNNEL) return 0;
         new->state = BESIDE_TUNNEL;
     }
+    if (!is_exact && is_switch_ready(d->shared)) new->state |= PAUSED;
     int has_session = frontend->selection == BY_CLIENT && resume_session(frontend, answer, &new->translated);
     if (!has_session && !select_endpoint(frontend, &frontend->pools[answer % 2], &new->translated)) return 0;
     new->service = frontend->service;
@@ -211,10 +212,10 @@ OUTLINE enum outcome begin(const struct packet *p, struct decision *d) {
     if (!balance(p, d, new)) return UNCACHED;
     const struct route *from = d->from, *to = d->to;
     if (!to || !is_carried(d, to) || is_withheld(d)) return TO_SWITCH;
-    // Peers without Weft have their own rules for SNAT, and absent nodes are reached beside the tunnel.
-    if ((to->flags & ANY_VTEP && d->ingress != FROM_POD) || (to->kind == NODE && traits(to) & ABSENT && may_open)) {
-        return UNCACHED;
-    }
+    // Peers without Weft have their own rules for SNAT.
+    if (to->flags & ANY_VTEP && d->ingress != FROM_POD) return UNCACHED;
+    // The switch reaches absent nodes beside the tunnel. Without it, they may have returned.
+    if (to->kind == NODE && traits(to) & ABSENT && may_open && is_daemon_alive(d->shared)) return UNCACHED;
     if (new->service == PLAIN) {
         if (!is_routed(p, d)) return UNCACHED;
         enum outcome outcome = may_open ? check_replies(p, d) : UNTRACKED;
@@ -237,7 +238,8 @@ OUTLINE enum outcome begin(const struct packet *p, struct decision *d) {
 INLINE enum outcome admit(const struct packet *p, struct decision *d) {
     struct connection *new = new_connection(p);
     if (!d->to) return TO_SWITCH;
-    if (!is_allowed(d->shared, new, d->from, d->to)) return UNCACHED;
+    // Even if the switch selects the endpoint now, the verdict is needed once it is away.
+    if (!is_allowed(d->shared, new, d->from, d->to) || new->state & PAUSED) return UNCACHED;
     if (new->service != PLAIN) {
         int is_masqueraded = !is_same_address(&new->original.source, &new->translated.source);
         if (!choose_port(d->shared, &new->translated, is_masqueraded)) return TO_SWITCH;

@@ -70,10 +70,10 @@ OUTLINE int read_error(skb_t *skb, struct packet *p) {
     return is_same_address(&t->destination, &p->tuple.destination);
 }
 
-// Reads a packet that `read_transport` has refused, if there is no daemon to pass it to.
+// Reads a packet that `read_transport` has refused, unless the switch is there to take it.
 INLINE int read_unusual(skb_t *skb, struct packet *p) {
     const struct shared *s = element(&shared_1, 0);
-    if (!s || is_daemon_alive(s) || skb->gso_size || ETH_HLEN + p->ip_len != skb->len || !may_take_hop(p)) return 0;
+    if (!s || is_switch_ready(s) || skb->gso_size || ETH_HLEN + p->ip_len != skb->len || !may_take_hop(p)) return 0;
     p->longest = p->ip_len;
     p->packets = 1;
     int is_fragment = p->is_ipv6 ? p->tuple.protocol == FRAGMENT_HEADER : p->v4.frag_off & be16(FRAGMENT_BITS);

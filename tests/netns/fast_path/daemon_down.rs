@@ -254,6 +254,9 @@ fn peers_keep_a_node_and_its_endpoints_while_its_kernel_answers() {
 fn sessions_and_idle_connections_of_the_switch_survive() {
     let mut lab = cluster("sticky", "");
     let clients = ["n1", "n1-p1", "n1-p2"];
+    let policy = "{apiVersion: networking.k8s.io/v1, kind: NetworkPolicy, metadata: {name: out, namespace: lab}, \
+        spec: {podSelector: {}, policyTypes: [Egress], egress: [{to: [{podSelector: {}}]}]}}";
+    write(&lab, "policy.yaml", policy);
     let to = sticky_service(&lab, &["n2-p1"]);
     // These are too short to be cached for their traffic.
     let open = |client| {

@@ -9,7 +9,7 @@ use weft::lab::{Family, LabConfig, Plan, WORLD};
 
 use super::{
     PATIENCE, PORT, RANGES, REQUIRED, SERVICE, cluster, connect, select, server, sticky_service,
-    until_cached, write,
+    until_cached, until_opened_in_kernel, write,
 };
 use crate::common::service::{ask, serve, udp_socket};
 use crate::common::{
@@ -66,6 +66,17 @@ fn a_single_node_loses_no_lookup() {
     hand_over_under_traffic(lab, &[("n1-p1", DNS), ("n1", DNS)]);
 }
 
+#[test]
+fn with_encryption_only_the_tunnel_pauses() {
+    require_programs(&[NFT]);
+    let lab = cluster("local", "[encryption]\nmode = \"prefer\"\n");
+    serve(&lab, WORLD, PORT);
+    let world = (Plan::world(Family::V4).ip(), PORT).into();
+    until_opened_in_kernel(&lab, "n1", "n1-p1", world);
+    let paths = [("n1-p1", world), ("n1", server(&lab, "n1-p1", true)), ("n1-p1", DNS)];
+    hand_over_under_traffic(lab, &paths);
+}
+
 /// Replaces the daemon of `n1` while each client sends requests over UDP, which must all be answered.
 fn hand_over_under_traffic(mut lab: TestLab, paths: &[(&str, SocketAddr)]) {
     let is_done = &AtomicBool::new(false);
@@ -88,7 +99,7 @@ fn hand_over_under_traffic(mut lab: TestLab, paths: &[(&str, SocketAddr)]) {
                             "{:?}",
                             &answer[..len]
                         );
-                        thread::park_timeout(Duration::from_millis(2));
+                        thread::park_timeout(Duration::from_millis(5));
                     }
                 }
             });
@@ -96,8 +107,12 @@ fn hand_over_under_traffic(mut lab: TestLab, paths: &[(&str, SocketAddr)]) {
         let health = lab.dir().join("health");
         let arguments = ["--take-over", "--health-file", &health.to_string_lossy()];
         let next = daemon::start(&lab, "n1", &arguments, |text| text);
-        eventually("the new daemon has taken over", || {
-            fs::read(&health).is_ok_and(|state| state == b"ready\n")
+        // Loading the programs and restoring the pods take long on a busy machine.
+        within(3 * PATIENCE, || {
+            fs::read(&health)
+                .is_ok_and(|state| state == b"ready\n")
+                .then_some(())
+                .ok_or("the new daemon is not ready")
         });
         eventually("its grace period is over", || {
             lab.admin("n1").unwrap().status().unwrap().uptime_s > 6

@@ -3,7 +3,7 @@
 use std::net::UdpSocket;
 
 use weft::lab::probe::Ping;
-use weft::lab::{Lab, LabConfig, UNDERLAY};
+use weft::lab::{Family, Lab, LabConfig, UNDERLAY};
 
 use super::{
     RANGES, REQUIRED, SERVICE, TC, allow_only, cluster, connect, filter_wire, reaches, server,
@@ -306,6 +306,22 @@ fn tunnel_packets_of_the_vxlan_device_are_not_fragmented() {
     };
     eventually("large packets pass", || ping.run(&pod(&lab, "n1-p1").namespace).unwrap().is_ok());
     assert_eq!(counted(&lab.namespace(UNDERLAY).unwrap(), "netdev wire in"), 0);
+    lab.finish();
+}
+
+#[test]
+fn the_switch_sends_while_an_ipv6_route_has_a_small_mtu() {
+    let extra = format!("{REQUIRED}{RANGES}");
+    let lab = start(LabConfig { nodes: 2, underlay: Family::V6, extra, ..LabConfig::new("small") });
+    on_n1(&lab, "ip route add fd00:77::2 dev eth0 mtu 1300");
+    let mut connection = connect(&lab, "n1-p1", server(&lab, "n2-p1", true));
+    eventually("the switch sends", || {
+        connection.again().unwrap();
+        status(&lab, "n1").userspace_nodes == ["n2"]
+    });
+    connection.many(1000).unwrap();
+    on_n1(&lab, "ip route del fd00:77::2");
+    eventually("the kernel sends again", || status(&lab, "n1").userspace_nodes.is_empty());
     lab.finish();
 }
 
