@@ -67,7 +67,8 @@ impl Cache {
             frontends.and(verdicts)?;
             self.is_applied = true;
         }
-        self.sessions.update(&checker).and(self.connections.cache_idle(view, &checker))
+        self.sessions.update(&checker)?;
+        self.connections.cache_idle(view, &checker)
     }
 
     /// Serves a batch of the programs' requests, and returns whether there were any.

@@ -68,7 +68,7 @@ fn query(id: u16, of: &str) -> Message {
 fn listen(resolver: &Arc<Resolver>, last: u8) -> (SocketAddr, watch::Sender<bool>) {
     let at = SocketAddr::from(([127, 53, 2, last], 5300));
     let (stop, stopped) = watch::channel(false);
-    crate::server::serve(at, resolver, &stopped).unwrap();
+    crate::server::serve(at, &mut crate::ReservedSockets::default(), resolver, &stopped).unwrap();
     (at, stop)
 }
 

@@ -148,11 +148,7 @@ fn a_flood_neither_evicts_nor_blocks_another_pod() {
     let mut idle = connect(&lab, "n1-p2", services[0]);
     let flood = |lab: &Lab, ports: std::ops::Range<u16>| {
         let send = |port| {
-            UdpSocket::bind(("0.0.0.0", port))
-                .unwrap()
-                .send_to(b"x", services[0])
-                .map(drop)
-                .unwrap()
+            UdpSocket::bind(("0.0.0.0", port)).unwrap().send_to(b"x", services[0]).unwrap();
         };
         lab.namespace("n1-p2").unwrap().run(|| ports.for_each(send)).unwrap();
     };
