@@ -175,7 +175,7 @@ impl Verdicts {
                 self.learned.entry(question.subject).or_default().push_back((
                     question,
                     len,
-                    Basis::default(),
+                    Basis::INHERITED,
                 ));
             }
         }

@@ -137,6 +137,15 @@ fn only_known_verdicts_and_the_own_node_pass_a_policy() {
     let socket = udp_socket(&lab.namespace("n1-p2").unwrap(), known).unwrap();
     socket.set_read_timeout(Some(Duration::from_secs(1))).unwrap();
     silent("fragments", &ask_at_length(&socket, 4000));
+
+    // A daemon that does not know the client yet must not give it a verdict.
+    lab.kill("n1").unwrap();
+    lab.launch("n2").unwrap();
+    within(2 * PATIENCE, || {
+        assert!(is_blocked(&lab, "n1-p2", known), "an unknown pod has passed");
+        let status = lab.admin("n2").unwrap().status().ok();
+        status.filter(|status| status.uptime_s > 4).ok_or("the daemon is starting")
+    });
     lab.finish();
 }
 

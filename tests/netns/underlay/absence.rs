@@ -122,7 +122,10 @@ fn connections_to_a_node_survive_the_absence_of_either_daemon() {
     let admin = lab.admin("n1").unwrap();
     eventually("n1 sees n2 leave", || admin.status().unwrap().nodes_alive == 1);
     let mut masqueraded = open().unwrap();
-    assert_eq!(masqueraded.first.seen, IpAddr::from([192, 168, 77, 1]));
+    // With the fast path, the tunnel outlives the daemon.
+    let has_tunnel = admin.fast_path().unwrap().active;
+    let source = if has_tunnel { client.addresses[0] } else { IpAddr::from([192, 168, 77, 1]) };
+    assert_eq!(masqueraded.first.seen, source);
     let before = lab.dropped("n1", Reason::Awaited);
     let request = thread::spawn(move || tunneled.again().map(|_| tunneled));
     eventually("n1 drops the request", || {

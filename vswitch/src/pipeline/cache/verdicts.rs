@@ -26,9 +26,18 @@ pub struct Attempt {
     pub is_masqueraded: bool,
 }
 
-/// The local ends' policies when a verdict was last confirmed.
+/// What a verdict rests on. The default is that of a question that has yet to be answered.
 #[derive(Debug, Clone, Default)]
-pub struct Basis(Option<[Option<Arc<Subject>>; 2]>);
+pub struct Basis {
+    /// The local ends' policies when it was last confirmed.
+    subjects: Option<[Option<Arc<Subject>>; 2]>,
+    is_inherited: bool,
+}
+
+impl Basis {
+    /// The basis of a verdict that a previous daemon gave.
+    pub const INHERITED: Self = Self { subjects: None, is_inherited: true };
+}
 
 impl Checker<'_> {
     /// Whether the switch would let `attempt` pass, in which case `basis` is updated. Nothing is counted.
@@ -37,7 +46,7 @@ impl Checker<'_> {
         let allows = ends.into_iter().all(|end| zones::is_end(self.tables, end))
             && self.rules_allow(attempt);
         if allows {
-            basis.0 = Some(self.subjects(ends));
+            *basis = Basis { subjects: Some(self.subjects(ends)), is_inherited: false };
         }
         allows
     }
@@ -48,7 +57,7 @@ impl Checker<'_> {
         let ends = [attempt.client, attempt.endpoint.0];
         let is_known = self.tables.policies().subject(absent).is_some();
         // The previous daemon knew that pod, and this one is about to.
-        if basis.0.is_none() && self.tables.is_incomplete() {
+        if basis.is_inherited && self.tables.is_incomplete() {
             let is_present = |end| end == absent || zones::is_end(self.tables, end);
             return ends.into_iter().all(is_present) && (!is_known || self.rules_allow(attempt));
         }
@@ -62,7 +71,7 @@ impl Checker<'_> {
         if is_known {
             return self.rules_allow(attempt);
         }
-        basis.0.as_ref().is_some_and(|before| {
+        basis.subjects.as_ref().is_some_and(|before| {
             before
                 .iter()
                 .zip(self.subjects(ends))
