@@ -84,10 +84,17 @@ impl NodeAttributes {
         for entry in entries.differing(&self.seen) {
             let Key::Node(id) = entry.key() else { continue };
             let text = entry.value().filter(|text| !text.is_empty()).unwrap_or("{}");
-            let attributes: Attributes = serde_json::from_str(text).unwrap_or_else(|error| {
+            let mut attributes: Attributes = serde_json::from_str(text).unwrap_or_else(|error| {
                 tracing::warn!(node = %id, "ignoring a node's attributes: {error}");
                 Attributes::default()
             });
+            // A successor advertises before it has looked at its links.
+            if attributes.is_handing_over
+                && attributes.pool_subnets.is_empty()
+                && let Some(old) = self.others.get(id)
+            {
+                attributes.pool_subnets.clone_from(&old.pool_subnets);
+            }
             let reach = (
                 attributes.unreachable.clone(),
                 attributes.is_isolated,
