@@ -24,7 +24,7 @@ pub(crate) fn assigned(addresses: &BTreeSet<IpAddr>) -> BTreeSet<Ipv4Addr> {
 pub(super) fn rules(interface: &str) -> String {
     format!(
         "chain {FORWARD_CHECKS} {{\n\
-         ip daddr 169.254.0.0/16 iifname \"{interface}\" counter drop\n\
-         ip saddr 169.254.0.0/16 oifname \"{interface}\" counter drop\n}}\n"
+         iifname \"{interface}\" ip daddr 169.254.0.0/16 counter drop\n\
+         oifname \"{interface}\" ip saddr 169.254.0.0/16 counter drop\n}}\n"
     )
 }
