@@ -172,7 +172,7 @@ impl Control {
         Ok(())
     }
 
-    /// Returns captured pods to the fast path, and tells the peers if a successor is waiting.
+    /// Returns captured pods to the fast path, and notifies the peers if a successor is waiting.
     pub(crate) fn prepare_exit(&mut self, is_handover: bool) {
         self.cx.attributes.edit(|own| own.is_handing_over = is_handover);
         self.update(|control| control.observation().end_all());

@@ -129,7 +129,7 @@ impl Routes {
         Ok(())
     }
 
-    /// Trusts the inherited routes to tell external hosts from nodes until gossip has caught up.
+    /// Trusts the inherited routes to distinguish external hosts from nodes until gossip has caught up.
     pub(super) fn keep_reserved(&mut self) {
         self.inherited_reserved.clone_from(&self.entries);
         self.inherited_reserved.retain(|_, route| route.kind == kind::RESERVED);

@@ -42,6 +42,7 @@ impl Shared {
         clock_after(Duration::ZERO) < self.0[ALIVE_UNTIL].load(Ordering::Relaxed)
     }
 
+    /// Makes the programs treat the switch as not ready for `length`.
     pub(super) fn expect_handover(&self, length: Duration) {
         self.0[HANDOVER_UNTIL].store(clock_after(length), Ordering::Relaxed);
     }
