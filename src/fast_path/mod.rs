@@ -29,6 +29,7 @@ mod host_routes;
 mod mapped;
 mod marks;
 mod observer;
+mod path_monitor;
 mod pools;
 mod predecessor;
 mod probes;
@@ -71,11 +72,11 @@ use self::devices::{Attachment, Devices};
 pub(crate) use self::devices::{Wiring, remove};
 use self::direct::{DirectNodes, DirectUplink};
 pub use self::dry_run::DryRun;
+use self::path_monitor::{PathMonitor, Round};
 use self::predecessor::Predecessor;
-use self::probes::{DirectProber, Findings, KernelProber, TunnelForm, TunnelProber};
+use self::probes::Findings;
 pub(crate) use self::programs::Loaded;
 use self::programs::{Hook, Maps, Programs, drain};
-use self::route_mtus::RouteMtus;
 pub(crate) use self::routes::Links;
 use self::routes::{Paths, Routes};
 use self::shared::{Answers, Shared};
@@ -91,9 +92,6 @@ const TCX_INTERVAL: Duration = Duration::from_secs(3);
 const WIND_DOWN: Duration = Duration::from_secs(30);
 /// The same once it has its pods back, and has yet to learn those of other nodes.
 const WARM_UP: Duration = Duration::from_secs(2);
-
-/// Maximum number of nodes that a problem names.
-const NODES_NAMED: usize = 5;
 
 /// The running fast path of a network.
 #[derive(Debug)]
@@ -122,11 +120,7 @@ pub(crate) struct FastPath {
     obstacle: Option<String>,
     next_tcx_search: Instant,
     links: Links,
-    direct_prober: DirectProber,
-    header_prober: TunnelProber,
-    device_prober: TunnelProber,
-    kernel_prober: KernelProber,
-    route_mtus: RouteMtus,
+    monitor: PathMonitor,
     /// What the route map was last built from.
     paths: Paths,
     checksum_names: Vec<String>,
@@ -223,11 +217,7 @@ impl FastPath {
             limits: Limits::default(),
             obstacle: None,
             next_tcx_search: Instant::now(),
-            direct_prober: DirectProber::default(),
-            header_prober: TunnelProber::new(TunnelForm::OwnHeader),
-            device_prober: TunnelProber::new(TunnelForm::Device),
-            kernel_prober: KernelProber::default(),
-            route_mtus: RouteMtus::default(),
+            monitor: PathMonitor::new(settings.routing.direct),
             paths: Paths { is_encrypted, ..Paths::default() },
             checksum_names: Vec::new(),
             userspace_names: Vec::new(),
@@ -469,7 +459,6 @@ impl FastPath {
         }
         if let Some(device) = self.tunnel.as_ref().map(|(_, device)| device.clone()) {
             self.decide_bypass(&device)?;
-            self.route_mtus.round(tables, &active);
             self.probe(tables, &active)?;
         }
         Ok(self.is_stale
@@ -481,19 +470,16 @@ impl FastPath {
         let findings: Findings =
             drain(&mut self.maps.answered)?.iter().filter_map(Finding::of).collect();
         let Some((tap, _)) = &self.tunnel else { return Ok(()) };
-        let mut probes = self.device_prober.round(tables, &self.links, &findings, active);
         let watched = self.routes.probe_targets(&self.links.watched_nodes);
-        probes.extend(self.kernel_prober.round(tables, &watched, &findings));
-        if self.obstacle.is_some() {
-            self.direct_prober.reset();
-            self.header_prober = TunnelProber::new(TunnelForm::OwnHeader);
-        } else {
-            probes.extend(self.header_prober.round(tables, &self.links, &findings, active));
-        }
-        if self.obstacle.is_none() && self.config.is_direct != 0 {
-            probes.extend(self.direct_prober.round(tables, &self.links, &findings, Instant::now()));
-        }
-        for probe in probes {
+        let round = Round {
+            tables,
+            links: &self.links,
+            findings: &findings,
+            active,
+            watched: &watched,
+            may_bypass: self.obstacle.is_none(),
+        };
+        for probe in self.monitor.round(round, Instant::now()) {
             if let Err(error) = tap.write(&probe) {
                 // It counts as unanswered, and the TAP is repaired separately.
                 tracing::debug!("cannot send a probe: {error}");
@@ -504,55 +490,20 @@ impl FastPath {
 
     /// Returns those of [`Links::watched_nodes`] whose programs answer, with their path MTUs.
     pub(crate) fn answering_nodes(&self) -> BTreeMap<Mac, u16> {
-        self.kernel_prober.answering()
+        self.monitor.answering_nodes()
     }
 
     fn current_paths(&self, tables: &Tables) -> Paths {
-        let by_owner = tables.peers().iter().filter(|_| self.bypass.needs_socket);
         Paths {
             is_encrypted: self.paths.is_encrypted,
             is_bound: self.limits.bound_index != 0,
-            direct: self.direct_prober.up(),
-            distrusted: self.direct_prober.distrusted(Instant::now()),
-            has_owner_rules: self.bypass.needs_socket,
-            need_checksum: self.header_prober.failing(),
-            need_socket: by_owner
-                .map(|peer| peer.vtep_mac)
-                .chain(self.device_prober.failing())
-                .chain(self.route_mtus.too_small.iter().copied())
-                .collect(),
+            ..self.monitor.paths(tables, self.bypass.needs_socket, Instant::now())
         }
     }
 
     /// Describes why direct routing is enabled and not in use.
     pub(crate) fn direct_problem(&self, tables: &Tables) -> Option<String> {
-        if self.config.is_direct == 0 {
-            return None;
-        } else if let Some(obstacle) = &self.obstacle {
-            return Some(format!(
-                "direct routing would bypass the host's configuration, so VXLAN is used: {obstacle}. See \
-                 `bypass` under [fast_path], or remove `direct` under [routing]"
-            ));
-        }
-        let names = |is_named: &dyn Fn(&Peer) -> bool| {
-            let peers = tables.peers().iter().filter(|peer| is_named(peer)).take(NODES_NAMED);
-            Some(Vec::from_iter(peers.map(|peer| &*peer.name)).join(", "))
-                .filter(|names| !names.is_empty())
-        };
-        if let Some(names) = names(&|peer| self.paths.distrusted.contains(&peer.vtep_mac)) {
-            return Some(format!(
-                "direct routing with {names} is suspended, and VXLAN is used: packets with their pods' \
-                 addresses came from another MAC address than the next hop's, as with a balancing \
-                 bond, several routers or a spoofing host"
-            ));
-        }
-        let names = names(&|peer| self.direct_prober.is_silent(peer))?;
-        Some(format!(
-            "the probes of direct routing to {names} get no answer, so VXLAN is used. The network may \
-             filter pod addresses, TCP or UDP or track connections, the route may use another interface \
-             than the underlay, or an underlay may be a bridge with `bridge-nf-call-iptables`. \
-             See also `weft status` there"
-        ))
+        self.monitor.direct_problem(tables, &self.paths, self.obstacle.as_deref())
     }
 
     /// Fails if the flow map could not be updated since the last call.
