@@ -61,8 +61,11 @@ fn cluster_with(name: &str, extra: &str) -> (TestLab, [Vpn; 2], [Child; 2]) {
     require_programs(&[IP, NFT, SOCAT]);
     let mut lab = TestLab::up(LabConfig { extra: extra.to_owned(), ..config(name, 2) });
     let vpns = [1, 2].map(|number| Vpn::start(&lab, number));
+    // A stopped node's kernel answers probes over the old underlay until its peer has stopped too.
     for node in ["n1", "n2"] {
         lab.stop(node).unwrap();
+    }
+    for node in ["n1", "n2"] {
         std::fs::remove_file(state_dir(&lab, node).join("underlay.json")).unwrap();
         let rules = [
             "nft add table ip watch",
