@@ -19,7 +19,7 @@ use vswitch::tables::Peer;
 use vswitch::verdict::Reason;
 use vswitch::wire::{Headers, Network};
 
-use crate::udp::{PAYLOAD_MAX, SEGMENTS_MAX};
+use crate::udp::PAYLOAD_MAX;
 use crate::vxlan::{self, HEADER_LEN, Vni, marks};
 
 /// The datagrams of one send call.
@@ -50,6 +50,8 @@ impl Transmit<'_> {
 pub struct Encapsulator {
     header: [u8; HEADER_LEN],
     segments_max: usize,
+    /// The bytes by which each datagram grows before it is sent.
+    overhead: usize,
     buffer: Box<[u8]>,
     run: Option<Run>,
 }
@@ -73,6 +75,7 @@ impl Encapsulator {
         Self {
             header: vxlan::encode(vni),
             segments_max: segments_max.max(1),
+            overhead: 0,
             buffer: vec![0; PAYLOAD_MAX].into_boxed_slice(),
             run: None,
         }
@@ -81,9 +84,7 @@ impl Encapsulator {
     /// Like [`Encapsulator::new`], but a run still fits one send after each datagram has grown by
     /// `overhead` bytes.
     pub(crate) fn with_overhead(vni: Vni, segments_max: usize, overhead: usize) -> Self {
-        let segments_max = segments_max.clamp(1, SEGMENTS_MAX[0]);
-        let buffer = vec![0; PAYLOAD_MAX - segments_max * overhead].into_boxed_slice();
-        Self { buffer, ..Self::new(vni, segments_max) }
+        Self { overhead, ..Self::new(vni, segments_max) }
     }
 
     /// Encapsulates `frame`, with its parsed `headers`, for `peer`. Segments GSO frames and
@@ -101,7 +102,7 @@ impl Encapsulator {
     ) -> Result<(), Reason> {
         let cut = Segmenter::new(frame, headers)?;
         // No segment is longer than the first.
-        if HEADER_LEN + cut.segment_len(0) > self.buffer.len() {
+        if HEADER_LEN + cut.segment_len(0) + self.overhead > PAYLOAD_MAX {
             return Err(Reason::TooBig);
         }
         let traffic_class = match &headers.network {
@@ -145,7 +146,7 @@ impl Encapsulator {
                 && run.traffic_class == traffic_class
                 && len <= run.segment_len
                 && run.datagrams < self.segments_max
-                && run.len + len <= self.buffer.len()
+                && run.len + len + (run.datagrams + 1) * self.overhead <= PAYLOAD_MAX
         });
         if !continues {
             self.flush(transmit);
@@ -246,6 +247,15 @@ mod tests {
         let mut frame = Frame::new();
         assert!(frame.append(&bytes));
         frame
+    }
+
+    #[test]
+    fn runs_that_will_be_encrypted_fill_one_send() {
+        let encapsulator = Encapsulator::with_overhead(Vni::WEFT, 64, 32);
+        let mut bench = Bench { encapsulator, sent: Vec::new() };
+        // A UDP payload has room for 44 messages of 1472 bytes.
+        assert_eq!(bench.runs(&[(1, 0, 1432); 45]), [44, 1]);
+        assert_eq!(bench.push(1, 0, &frame(65_468)), Err(Reason::TooBig));
     }
 
     #[test]

@@ -325,10 +325,17 @@ fn configure(
 pub(super) const GSO_SIZE_MAX: u32 = 65_536;
 
 /// Returns the number of segments that fit in one tunnel send; a larger GSO frame would need a
-/// second, short send. The UDP payload limit is 65 507 bytes, and each segment adds an Ethernet and
-/// a VXLAN header.
+/// second, short send. Segments are assumed to be encrypted if the MTU leaves room for that on
+/// standard Ethernet.
 pub(super) fn gso_max_segments(mtu: u32) -> u32 {
-    (65_507 / (mtu + 14 + 8)).max(1)
+    const UDP_PAYLOAD_MAX: u32 = 65_507;
+    const ETHERNET_UDP_PAYLOAD_MAX: u32 = 1472;
+    const ETHERNET_AND_VXLAN_LEN: u32 = 14 + 8;
+    const WIREGUARD_LEN: u32 = 32;
+    let plain = mtu + ETHERNET_AND_VXLAN_LEN;
+    let encrypted = plain + WIREGUARD_LEN;
+    let datagram = if encrypted <= ETHERNET_UDP_PAYLOAD_MAX { encrypted } else { plain };
+    (UDP_PAYLOAD_MAX / datagram).max(1)
 }
 
 pub(super) fn compare_link(link: &Link, mac: [u8; 6], mtu: u32) -> Vec<Difference> {
@@ -396,6 +403,13 @@ mod tests {
             gateways: vec!["10.244.1.1".parse().unwrap()],
             ..PodInterface::default()
         }
+    }
+
+    #[test]
+    fn a_gso_frame_fills_one_send_with_and_without_encryption() {
+        // The pod MTUs of IPv4 and IPv6 underlays with 1500 bytes, and of one with 9000.
+        assert_eq!([1450, 1430, 8950].map(gso_max_segments), [44, 45, 7]);
+        assert_eq!([1418, 1398, 8918].map(gso_max_segments), [44, 45, 7]);
     }
 
     #[test]
