@@ -23,7 +23,7 @@ use arc_swap::ArcSwap;
 use foldhash::fast::RandomState;
 
 use self::handshake::{INITIATION, Identity};
-use self::session::Session;
+use self::session::{LoadedKeys, Session};
 use self::transport::TRANSPORT;
 
 /// The bytes that encryption adds to a datagram: a header and an authentication tag.
@@ -215,9 +215,12 @@ impl Links {
     ) {
         let links = self.links.load();
         let link = links.get(&from.ip().to_canonical());
+        let mut keys = LoadedKeys::default();
         for datagram in bytes.chunks_mut(stride.max(1)) {
             let payload = match (datagram[0], link) {
-                (INITIATION..=TRANSPORT, Some(link)) => self.receive(link, from, datagram),
+                (INITIATION..=TRANSPORT, Some(link)) => {
+                    self.receive(link, &mut keys, from, datagram)
+                }
                 (INITIATION..=TRANSPORT, None) => Err(Rejection::NoSession),
                 _ if self.is_required => Err(Rejection::Plaintext),
                 _ => Ok(datagram),
@@ -234,13 +237,15 @@ impl Links {
     fn receive<'a>(
         &self,
         link: &Link,
+        keys: &mut LoadedKeys,
         from: SocketAddr,
         message: &'a mut [u8],
     ) -> Result<&'a mut [u8], Rejection> {
         let session = link.session.as_ref().ok_or(Rejection::NoSession)?;
         match message {
-            [TRANSPORT, 0, 0, 0, ..] => session.open(message),
+            [TRANSPORT, 0, 0, 0, ..] => session.open(keys, message),
             [_, 0, 0, 0, ..] => {
+                *keys = LoadedKeys::default();
                 if let Some(reply) =
                     session.negotiate(&self.identity, from, message, Instant::now())?
                 {

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicU8, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-use arc_swap::ArcSwap;
+use arc_swap::{ArcSwap, Guard};
 use zerocopy::FromBytes as _;
 
 use super::cookies::{COOKIE_REPLY, Checked, Cookies};
@@ -52,6 +52,10 @@ struct Keyring {
     offered: Vec<Arc<Keys>>,
 }
 
+/// A session's keys, which are loaded once for a run of messages.
+#[derive(Default)]
+pub(super) struct LoadedKeys(Option<Guard<Arc<Keyring>>>);
+
 struct Negotiation {
     handshakes: Handshakes,
     cookies: Cookies,
@@ -97,10 +101,14 @@ impl Session {
     }
 
     /// Decrypts a transport message in place. A keepalive has an empty payload.
-    pub(super) fn open<'a>(&self, message: &'a mut [u8]) -> Result<&'a mut [u8], Rejection> {
+    pub(super) fn open<'a>(
+        &self,
+        loaded: &mut LoadedKeys,
+        message: &'a mut [u8],
+    ) -> Result<&'a mut [u8], Rejection> {
         let (header, body) =
             Header::mut_from_prefix(message).map_err(|_short| Rejection::Unauthentic)?;
-        let keyring = self.keyring.load();
+        let keyring = loaded.0.get_or_insert_with(|| self.keyring.load());
         let mut all = keyring.confirmed.iter().chain(&keyring.offered).enumerate();
         let (at, keys) = all
             .find(|(_, keys)| keys.indexes.own == header.receiver)
@@ -108,6 +116,7 @@ impl Session {
         let payload = keys.open(header, body)?;
         if at >= keyring.confirmed.len() {
             self.confirm(&mut lock(&self.negotiation), keys, RESPONDER_RENEWS);
+            *loaded = LoadedKeys::default();
         }
         self.note(if payload.is_empty() { RECEIVED_KEEPALIVE } else { RECEIVED_DATA });
         Ok(payload)
