@@ -311,6 +311,25 @@ fn the_host_routes_no_pod_traffic_beside_the_tunnel() {
 }
 
 #[test]
+fn packets_for_the_hosts_own_pods_do_not_follow_the_default_route() {
+    require_programs(&[IP, NFT]);
+    let mut lab = cluster("own-pods", Family::V4, REQUIRE);
+    let (n1, own) = (lab.namespace("n1").unwrap(), pod(&lab, "n1-p1").addresses);
+    eventually("the guard is loaded", || run(&n1, "nft list ruleset").contains("plaintext_out"));
+    lab.kill("n1").unwrap();
+    run(&n1, "ip link set weft0 down");
+    // Another CNI plugin routes its pods to a bridge like this one.
+    run(&n1, "ip link add cni0 up type bridge");
+    for address in own {
+        let send = || udp_socket(&n1, (address, 9).into()).unwrap().send(SECRET);
+        assert_eq!(send().unwrap_err().kind(), ErrorKind::PermissionDenied, "{address}");
+        run(&n1, &format!("ip route add {address} dev cni0"));
+        send().unwrap();
+    }
+    lab.finish();
+}
+
+#[test]
 fn a_host_that_has_booted_uses_node_ports_before_its_daemon_runs() {
     require_programs(&[IP, NFT]);
     let services = "[services]\nranges = ['10.96.0.0/12']\n";
