@@ -13,25 +13,18 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Instant;
 
-use anyhow::{Result, ensure};
+use anyhow::{Context as _, Result};
 use overlay::node_id::NodeId;
+use overlay::pods::saved::{self, SavedPods};
 use overlay::pods::{Pod, PodMap};
 use overlay::state_file;
 use overlay::subnet::{MemberState, SubnetMap};
-use serde::{Deserialize, Serialize};
 
 use super::node::GRACE_PERIOD;
 use crate::peer_capabilities::PeerCapabilities;
 
 /// The file in the run directory for the next daemon, which cannot learn these pods from gossip.
 pub(crate) const FILE: &str = "departed-pods.json";
-const VERSION: u32 = 1;
-
-#[derive(Serialize, Deserialize)]
-struct Document {
-    version: u32,
-    nodes: BTreeMap<NodeId, Vec<Pod>>,
-}
 
 /// Adds the pods of the nodes that left within [`GRACE_PERIOD`] to gossip's pod map.
 #[derive(Debug, Default)]
@@ -40,7 +33,7 @@ pub(super) struct Departures {
     live: Arc<PodMap>,
     departed: BTreeMap<NodeId, Departed>,
     /// The previous daemon's departed nodes, until gossip says whether they are still gone.
-    inherited: BTreeMap<NodeId, Vec<Pod>>,
+    inherited: SavedPods,
     /// Whether some of them have become departed since the last [`Departures::expire`].
     has_restored: bool,
     /// The departed nodes in [`FILE`]. `None` if it lists any that have returned.
@@ -57,12 +50,10 @@ struct Departed {
 impl Departures {
     pub(super) fn load(&mut self, dir: &Path) -> Result<()> {
         self.saved = Some(Vec::new());
-        let Document { version, nodes } = match fs::read(dir.join(FILE)) {
+        self.inherited = match fs::read(dir.join(FILE)) {
             Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),
-            bytes => serde_json::from_slice(&bytes?)?,
+            bytes => bytes.and_then(|bytes| saved::decode(&bytes)).context(FILE)?,
         };
-        ensure!(version == VERSION, "{FILE} has version {version}");
-        self.inherited = nodes;
         Ok(())
     }
 
@@ -75,8 +66,7 @@ impl Departures {
         let nodes = self.departed.iter().map(|(id, departed)| {
             (*id, departed.pods.of_node(*id).map(|entry| Pod::clone(&entry.pod)).collect())
         });
-        let document = Document { version: VERSION, nodes: nodes.collect() };
-        Ok(state_file::write(&dir.join(FILE), &serde_json::to_vec(&document)?)?)
+        Ok(state_file::write(&dir.join(FILE), &saved::encode(&nodes.collect())?)?)
     }
 
     /// Records the nodes that left between two node maps. Call this before their pods disappear.

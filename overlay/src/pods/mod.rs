@@ -5,6 +5,7 @@
 //! adding one pod to 30 000 takes microseconds.
 
 mod map;
+pub mod saved;
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;

@@ -37,6 +37,11 @@ fn node_id() {
 }
 
 #[test]
+fn saved_pods() {
+    replay("saved_pods", targets::saved_pods);
+}
+
+#[test]
 fn underlay_pin() {
     replay("underlay_pin", targets::underlay_pin);
 }

@@ -11,6 +11,7 @@ use overlay::gossip::{Gossip, GossipConfig, LocalNode, PersistedState, Protectio
 use overlay::memory_file;
 use overlay::node_id::NodeId;
 use overlay::path::message::{self, Kind, REPLY_LEN};
+use overlay::pods::{PodMap, saved};
 use overlay::seal::{KeyFile, KeyRing, Secrets};
 use overlay::underlay_pin::Pin;
 use overlay::vxlan::{self, Vni};
@@ -116,6 +117,19 @@ pub fn state(input: &[u8]) {
 pub fn underlay_pin(input: &[u8]) {
     if let Ok(pin) = Pin::decode(input) {
         assert_eq!(Pin::decode(&pin.encode()).ok(), Some(pin));
+    }
+}
+
+/// `departed-pods.json`. Accepted pods must survive a round trip and fit a pod map.
+pub fn saved_pods(input: &[u8]) {
+    let Ok(nodes) = saved::decode(input) else { return };
+    let bytes = saved::encode(&nodes).expect("decoded pods encode");
+    assert_eq!(saved::decode(&bytes).expect("encoded pods decode"), nodes);
+    let mut map = PodMap::default();
+    for (node, pods) in nodes {
+        let count = pods.len();
+        map.restore_node(node, &PodMap::of_saved(node, pods, Instant::now()));
+        assert_eq!(map.of_node(node).count(), count);
     }
 }
 
