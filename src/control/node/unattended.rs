@@ -171,6 +171,24 @@ mod tests {
     }
 
     #[test]
+    fn at_most_500_nodes_are_watched() {
+        let members = (0..501_u16).map(|number| {
+            let [high, low] = number.to_be_bytes();
+            let mut dead = node(2, MemberState::Dead, &format!("10.{high}.{low}.0/24"), &[]);
+            let profile = Arc::make_mut(&mut dead.profile);
+            profile.id = NodeId(u128::from(number).to_be_bytes());
+            profile.vtep_mac = Mac([2, 0, 0, 0, high, low]);
+            profile.underlay = [198, 18, high, low].into();
+            (dead.id, dead)
+        });
+        let mut map = SubnetMap::default();
+        map.members.extend(members);
+        let mut unattended = Unattended::default();
+        unattended.set_map(&map, NodeId([1; 16]), Instant::now());
+        assert_eq!(unattended.watched().len(), 500);
+    }
+
+    #[test]
     fn an_answering_node_is_kept_unless_it_is_evicted_or_replaced() {
         let (old, new) = (KeyId([1; 8]), KeyId([2; 8]));
         // This node's subnet, its keys in two maps, and the dead node's keys.

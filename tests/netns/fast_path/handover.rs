@@ -1,6 +1,7 @@
 //! A handover loses no packet and no lookup. `WEFT_TEST_PODS` sets the number of pods on the node.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::process::Child;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use std::{fs, thread};
@@ -11,7 +12,7 @@ use super::{
     PATIENCE, PORT, RANGES, REQUIRED, SERVICE, cluster, connect, select, server, sticky_service,
     until_cached, until_opened_in_kernel, write,
 };
-use crate::common::service::{ask, serve, udp_socket};
+use crate::common::service::{Connection, ask, serve, udp_socket};
 use crate::common::{
     NFT, StopOnDrop, TestLab, daemon, eventually, require_fast_path, require_programs, within,
 };
@@ -77,6 +78,39 @@ fn with_encryption_only_the_tunnel_pauses() {
     hand_over_under_traffic(lab, &paths);
 }
 
+#[test]
+fn a_connection_to_a_load_balancer_ip_survives() {
+    require_programs(&[NFT]);
+    let mut lab = cluster("balancer", "load_balancer_pool = [\"192.168.77.240/32\"]\n");
+    let service = format!(
+        "{{apiVersion: v1, kind: Service, metadata: {{name: public, namespace: lab}}, spec: {{type: LoadBalancer, \
+         selector: {{lab/pod: n2-p1}}, ports: [{{port: 80, targetPort: {PORT}}}]}}}}"
+    );
+    write(&lab, "public.yaml", &service);
+    let (world, to) = (lab.namespace(WORLD).unwrap(), ([192, 168, 77, 240], 80).into());
+    eventually("both nodes have stood for election", || {
+        lab.admin("n2").unwrap().status().unwrap().uptime_s > 6
+    });
+    let mut held = within(PATIENCE, || Connection::open_within(&world, to, PATIENCE));
+    let is_done = &AtomicBool::new(false);
+    let successors = thread::scope(|scope| {
+        let _stop = StopOnDrop(is_done);
+        scope.spawn(move || {
+            // The other node would reset the connection if the address moved to it.
+            while !is_done.load(Ordering::Relaxed) {
+                held.again().unwrap();
+                thread::park_timeout(Duration::from_millis(5));
+            }
+        });
+        ["n1", "n2"].map(|node| (node, hand_over(&lab, node)))
+    });
+    for (node, successor) in successors {
+        lab.kill(node).unwrap();
+        daemon::stop(successor);
+    }
+    lab.finish();
+}
+
 /// Replaces the daemon of `n1` while each client sends requests over UDP, which must all be answered.
 fn hand_over_under_traffic(mut lab: TestLab, paths: &[(&str, SocketAddr)]) {
     let is_done = &AtomicBool::new(false);
@@ -104,22 +138,27 @@ fn hand_over_under_traffic(mut lab: TestLab, paths: &[(&str, SocketAddr)]) {
                 }
             });
         }
-        let health = lab.dir().join("health");
-        let arguments = ["--take-over", "--health-file", &health.to_string_lossy()];
-        let next = daemon::start(&lab, "n1", &arguments, |text| text);
-        // Loading the programs and restoring the pods take long on a busy machine.
-        within(3 * PATIENCE, || {
-            fs::read(&health)
-                .is_ok_and(|state| state == b"ready\n")
-                .then_some(())
-                .ok_or("the new daemon is not ready")
-        });
-        eventually("its grace period is over", || {
-            lab.admin("n1").unwrap().status().unwrap().uptime_s > 6
-        });
-        next
+        hand_over(&lab, "n1")
     });
     lab.kill("n1").unwrap();
     daemon::stop(next);
     lab.finish();
+}
+
+/// Starts the next daemon of `node`, and returns it once it has settled.
+fn hand_over(lab: &TestLab, node: &str) -> Child {
+    let health = lab.dir().join(format!("{node}-health"));
+    let arguments = ["--take-over", "--health-file", &health.to_string_lossy()];
+    let next = daemon::start(lab, node, &arguments, |text| text);
+    // Loading the programs and restoring the pods take long on a busy machine.
+    within(3 * PATIENCE, || {
+        fs::read(&health)
+            .is_ok_and(|state| state == b"ready\n")
+            .then_some(())
+            .ok_or("the new daemon is not ready")
+    });
+    eventually("its grace period is over", || {
+        lab.admin(node).unwrap().status().unwrap().uptime_s > 6
+    });
+    next
 }
