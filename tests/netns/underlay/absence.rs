@@ -108,18 +108,36 @@ fn a_stopped_daemons_pod_gets_new_connections_only_as_a_last_resort() {
 
 #[test]
 fn connections_to_a_node_survive_the_absence_of_either_daemon() {
+    survive_absences("to-node", ([192, 168, 77, 2], 6443).into());
+}
+
+#[test]
+fn connections_to_a_node_survive_through_a_service_too() {
+    survive_absences("to-api", ([10, 96, 0, 80], 443).into());
+}
+
+/// Stops each daemon while a pod is connected to the host of `n2` by the address `server`.
+fn survive_absences(name: &str, server: SocketAddr) {
     require_labs();
     require_programs(&[NFT]);
-    let mut lab = TestLab::up(config("to-node", 2));
+    let mut lab = TestLab::up(config(name, 2));
+    let service = "{apiVersion: v1, kind: Service, metadata: {name: api}, \
+        spec: {clusterIP: 10.96.0.80, ports: [{port: 443}]}}\n---\n\
+        {apiVersion: v1, kind: Endpoints, metadata: {name: api}, \
+        subsets: [{addresses: [{ip: 192.168.77.2}], ports: [{port: 6443}]}]}";
+    fs::write(lab.manifests().join("api.yaml"), service).unwrap();
+    let admin = lab.admin("n1").unwrap();
+    eventually("n1 has the Service", || {
+        admin.services().unwrap().iter().any(|service| service.ready == 1)
+    });
     serve(&lab, "n2", 6443);
-    let (client, server) = (pod(&lab, "n1-p1"), SocketAddr::from(([192, 168, 77, 2], 6443)));
+    let client = pod(&lab, "n1-p1");
     let open = || Connection::open_within(&client.namespace, server, Duration::from_secs(60));
     super::wait_for_traffic(&lab);
     let mut tunneled = open().unwrap();
     assert_eq!(tunneled.first.seen, client.addresses[0]);
 
     lab.stop("n2").unwrap();
-    let admin = lab.admin("n1").unwrap();
     eventually("n1 sees n2 leave", || admin.status().unwrap().nodes_alive == 1);
     let mut masqueraded = open().unwrap();
     // With the fast path, the tunnel outlives the daemon.

@@ -252,6 +252,12 @@ impl Hit {
         self.seen.has(Seen::TUNNELLED)
     }
 
+    /// Whether the client's packets reach another node through the host instead of the tunnel.
+    #[inline(always)]
+    pub(crate) fn is_detoured(&self) -> bool {
+        self.service == BESIDE_TUNNEL || self.seen.has(Seen::DETOURED)
+    }
+
     /// Whether one side has begun to close.
     pub fn is_closing(&self) -> bool {
         self.seen.is_closing()
@@ -562,12 +568,23 @@ impl FlowTable {
     /// Records that the client of a new flow is another node's host that sends through the tunnel.
     #[cold]
     pub(crate) fn set_tunnelled(&self, hit: &mut Hit) {
+        self.set_flag(hit, Seen::TUNNELLED);
+    }
+
+    /// Records that a new flow reaches its endpoint, an absent node, through the host.
+    #[cold]
+    pub(crate) fn set_detoured(&self, hit: &mut Hit) {
+        self.set_flag(hit, Seen::DETOURED);
+    }
+
+    fn set_flag(&self, hit: &mut Hit, flag: Seen) {
         let Some(slot) = self.slots.get(ix_of(hit.ix)) else { return };
-        let seen = hit.seen.with(Seen::TUNNELLED);
-        let (old, new) = (join(hit.epoch, hit.seen.0), join(hit.epoch, seen.0));
-        // After a lost race, the client's next packet replaces the flow.
-        if slot.state.compare_exchange(old, new, Ordering::AcqRel, Ordering::Relaxed).is_ok() {
-            hit.seen = seen;
+        let add = |state| {
+            (upper_32(state) == hit.epoch && Seen(lower_32(state)).has(Seen::LIVE))
+                .then_some(state | u64::from(flag.0))
+        };
+        if slot.state.fetch_update(Ordering::AcqRel, Ordering::Relaxed, add).is_ok() {
+            hit.seen = hit.seen.with(flag);
         }
     }
 

@@ -37,6 +37,8 @@ impl Seen {
     pub(super) const TUNNELLED: Self = Self(1 << 9);
     /// A cache outside the switch has the flow, so it is not reported to the observer.
     pub(super) const CACHED: Self = Self(1 << 10);
+    /// The endpoint was the address of an absent node, so the connection began through the host.
+    pub(super) const DETOURED: Self = Self(1 << 11);
 
     pub(super) fn has(self, all: Self) -> bool {
         self.0 & all.0 == all.0
@@ -54,7 +56,7 @@ impl Seen {
 
     /// The flags that describe the connection, without the table's bookkeeping flags.
     pub(super) fn progress(self) -> Self {
-        let all = Self::REPLIED.with(Self::CONFIRMED).with(Self::TUNNELLED);
+        let all = Self::REPLIED.with(Self::CONFIRMED).with(Self::TUNNELLED).with(Self::DETOURED);
         Self(self.0 & all.with(Self::FINISHED_ORIGINAL).with(Self::FINISHED_REPLY).0)
     }
 

@@ -10,9 +10,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Instant;
 
-use crate::flows::{
-    BESIDE_TUNNEL, Direction, FlowProtocol, FlowTable, Hit, Ticks, Tuple, VIA_HOST,
-};
+use crate::flows::{Direction, FlowProtocol, FlowTable, Hit, Ticks, Tuple, VIA_HOST};
 use crate::ix::PortIx;
 use crate::pipeline::{policy, service};
 use crate::policy::{Enforcement, Subject};
@@ -165,7 +163,8 @@ impl Checker<'_> {
             hit.direction == Direction::Original
                 && hit.to() == flow.translated
                 && !hit.is_tunnelled()
-                && !matches!(hit.service, VIA_HOST | BESIDE_TUNNEL)
+                && !hit.is_detoured()
+                && hit.service != VIA_HOST
         })
     }
 

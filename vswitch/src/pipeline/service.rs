@@ -526,6 +526,9 @@ impl<'t> Stage<'t> {
         if self.is_tunnelled_host(client) {
             self.flows.set_tunnelled(&mut hit);
         }
+        if opens && self.tables.is_absent_node(endpoint.0) {
+            self.flows.set_detoured(&mut hit);
+        }
         Ok(Some(hit))
     }
 
@@ -677,7 +680,7 @@ fn is_bare_ack(ip: &Ip, mark: u8) -> bool {
 pub(super) fn is_for_host(tables: &Tables, hit: &Hit) -> bool {
     match hit.direction {
         Direction::Original => {
-            hit.service == BESIDE_TUNNEL
+            (hit.is_detoured() && !tables.is_withheld_host(hit.packed().destination()))
                 || (tables.has_flannel_nodes() && is_datagram_to_flannel_node(tables, &hit.to()))
         }
         Direction::Reply => {

@@ -231,7 +231,7 @@ impl Switch {
         };
         let egress = match routed {
             RouteResult::Out(Egress::Port(PortIx::HOST))
-                if translated.is_none() && sender.is_pod() && waits_for_node(tables, ip) =>
+                if waits_for_node(tables, sender, ip, translated) =>
             {
                 return Verdict::Drop(Reason::Awaited);
             }

@@ -3,6 +3,7 @@
 use super::sender::{Sender, is_martian};
 use crate::mac::Mac;
 use crate::pipeline::icmp_error::Error;
+use crate::pipeline::service::Translated;
 use crate::port::PortIx;
 use crate::tables::{Awaited, Gate, Port, PortKind, Route, Tables};
 use crate::verdict::{Egress, Reason};
@@ -74,14 +75,30 @@ fn route_uncommon(tables: &Tables, sender: Sender<'_>, ip: &Ip, route: Route) ->
     }
 }
 
-/// Whether a pod's untracked packet has to wait for the tunnel to an absent node. The host would
-/// masquerade it, and the node would reset the connection. New TCP connections are tracked and pass.
-/// Other protocols show no beginning, so they wait only during the restart grace period.
+/// Whether a client's packet has to wait for the tunnel to an absent node. The host would masquerade
+/// it, and the node would reset the connection. New TCP connections are tracked as detoured and pass.
+/// Untracked packets of other protocols show no beginning, so they wait only during the grace period.
 #[inline]
-pub(super) fn waits_for_node(tables: &Tables, ip: &Ip) -> bool {
-    tables.is_absent_node(ip.destination)
-        && (matches!(ip.transport, Transport::Tcp { .. })
-            || tables.who_is_awaited() != Awaited::Nobody)
+pub(super) fn waits_for_node(
+    tables: &Tables,
+    sender: Sender<'_>,
+    ip: &Ip,
+    translated: Option<&Translated>,
+) -> bool {
+    let is_tcp = matches!(ip.transport, Transport::Tcp { .. });
+    match translated {
+        None => {
+            sender.is_pod()
+                && tables.is_absent_node(ip.destination)
+                && (is_tcp || tables.who_is_awaited() != Awaited::Nobody)
+        }
+        Some(translated) => {
+            is_tcp
+                && translated.is_original()
+                && tables.is_absent_node(translated.destination().0)
+                && !translated.is_for_host(tables)
+        }
+    }
 }
 
 fn route_unassigned(tables: &Tables) -> RouteResult {

@@ -265,6 +265,45 @@ fn only_established_connections_wait_for_an_absent_node() {
 }
 
 #[test]
+fn a_connection_to_a_node_keeps_its_path_while_that_node_comes_and_goes() {
+    const OTHER: &str = "192.0.2.77";
+    let tables = |is_present: bool| {
+        let mut table = ServiceTableBuilder::new(vec!["10.96.0.0/16".parse().unwrap()]);
+        table.set(service(Protocol::Tcp, ready(&[OTHER]))).unwrap();
+        let mut builder = tables_builder();
+        builder.port(PortIx::HOST, host_port());
+        builder.services(Arc::new(table.build(1)));
+        if is_present {
+            let mut peer = tables_builder().build().peer(PEER).unwrap().clone();
+            peer.underlay.set_ip(ip(OTHER));
+            peer.leases = vec!["10.244.77.0/24".parse().unwrap()];
+            builder.peer(peer);
+        }
+        builder.build().with_absent((!is_present).then(|| ip(OTHER).into()))
+    };
+    let (tunnel, host) = (Egress::Node(vswitch::port::NodeIx(2)), Egress::Port(PortIx::HOST));
+    for to in [(VIP, 80), (OTHER, 8080)] {
+        let from = |port, flags| tcp(FROM_A, (A, port), to, flags);
+        let mut bench = Bench::with_tables(tables(true));
+        assert_eq!(bench.goes(FROM_A, &from(1000, SYN)).0, tunnel);
+
+        bench.tables = tables(false);
+        assert_eq!(bench.reason_for(FROM_A, &from(1000, ACK)).0, Some(Reason::Awaited));
+        for flags in [SYN, ACK] {
+            assert_eq!(bench.goes(FROM_A, &from(1001, flags)).0, host);
+        }
+
+        bench.tables = tables(true);
+        assert_eq!(bench.goes(FROM_A, &from(1000, ACK)).0, tunnel);
+        assert_eq!(bench.goes(FROM_A, &from(1001, ACK)).0, host);
+
+        // Required encryption ends the detour.
+        bench.tables = tables(true).with_withheld_hosts([ip(OTHER)].into());
+        assert_eq!(bench.goes(FROM_A, &from(1001, ACK)).0, tunnel);
+    }
+}
+
+#[test]
 fn connection_to_unassigned_endpoint_is_reset() {
     // 10.244.1.77 is in the cluster range but unassigned.
     let mut bench = Bench::with_tables(serving(
