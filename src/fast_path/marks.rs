@@ -37,6 +37,11 @@ impl Marks {
         }
     }
 
+    /// Marks every connection.
+    pub(super) fn set_all(&self) {
+        self.words.iter().for_each(|word| word.store(u64::MAX, Ordering::Relaxed));
+    }
+
     /// Runs sweep number `round`.
     pub(super) fn sweep(&self, round: u64, flows: &FlowTable) {
         let kept = u64::from(u32::MAX) << (round % 2 * 32);

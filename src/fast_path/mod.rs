@@ -362,7 +362,7 @@ impl FastPath {
         let frontends =
             self.shared.wanted(Answers::Frontends, has_changed && !tables.is_incomplete());
         let is_behind = tables.is_incomplete() && self.routes.awaits_nodes();
-        // If the daemon exited before it had confirmed them, no verdict would hold without it.
+        // If the daemon exited before it had confirmed them, no verdict would hold until its heartbeat expires.
         let verdicts = self.shared.wanted(Answers::Verdicts, !is_behind && !self.is_stopping);
         self.paths = self.current_paths(&tables);
         let updated = self.routes.update(&tables, &links, &self.paths, Instant::now());

@@ -25,7 +25,7 @@ const SHARED: [&str; 14] = [
     "routes_1",
     "flows_1",
     "usage_1",
-    "marks_1",
+    "marks_2",
     "host_1",
     "shared_1",
     "connections_1",

@@ -151,7 +151,8 @@ impl Loaded {
             answered: take("answered_1")?.try_into()?,
         };
         let shared = Arc::new(Shared::new(&array(take("shared_1")?)?)?);
-        let marks = Marks::new(&array(take("marks_1")?)?)?;
+        Marks::new(&array(take("marks_1")?)?)?.set_all();
+        let marks = Marks::new(&array(take("marks_2")?)?)?;
         let mut map = |name, len| Mapped::new(&array(take(name)?)?, len);
         let connections = Connections::new(
             map("connections_1", CONNECTION_WORDS * CONNECTIONS_MAX)?,

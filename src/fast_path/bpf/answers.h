@@ -69,6 +69,11 @@ OUTLINE int select_endpoint(const struct frontend *frontend, const struct pool *
     return set_endpoint(t, bpf_map_lookup_elem(&endpoints_1, &key));
 }
 
+// A daemon that dies during an update leaves verdicts that held before it or hold after it.
+INLINE int do_verdicts_hold(const struct shared *s) {
+    return s->verdicts.applied == s->verdicts.wanted || (s->verdicts.applied && !is_daemon_alive(s));
+}
+
 // Whether the switch has allowed such a connection. If that is not known, the daemon is asked.
 OUTLINE int is_allowed(const struct shared *s, const struct connection *new, const struct route *from,
                        const struct route *to) {
@@ -77,9 +82,8 @@ OUTLINE int is_allowed(const struct shared *s, const struct connection *new, con
     int has_rules = is_for_peer || ((from->flags | to->flags) & GATED && !((traits(from) | traits(to)) & OWN_NODE));
     // After SNAT, only this node can apply the rules of a remote endpoint.
     if (!has_rules && !(is_masqueraded && to->kind == PEER)) return 1;
-    int is_current = s->verdicts.applied == s->verdicts.wanted;
     struct verdict_key key = { 8 * sizeof key.question, { new->translated.destination, .form = UNGUARDED } };
-    if (!has_rules && bpf_map_lookup_elem(&verdicts_1, &key)) return is_current;
+    if (!has_rules && bpf_map_lookup_elem(&verdicts_1, &key)) return do_verdicts_hold(s);
     struct question *q = &key.question;
     q->port = new->translated.ports[1];
     q->protocol = new->translated.protocol;
@@ -92,7 +96,7 @@ OUTLINE int is_allowed(const struct shared *s, const struct connection *new, con
     } else if (from->kind == OUTSIDE) {
         q->form |= FROM_OUTSIDE;
     }
-    if (bpf_map_lookup_elem(&verdicts_1, &key)) return is_current;
+    if (bpf_map_lookup_elem(&verdicts_1, &key)) return do_verdicts_hold(s);
     bpf_ringbuf_output(&requests_1, q, sizeof *q, 0);
     return 0;
 }

@@ -44,7 +44,7 @@ INLINE __u32 hash_tuple(const struct tuple *t) {
 }
 
 INLINE int is_marked(__u32 hash) {
-    __u64 *word = element(&marks_1, hash >> 5);
+    __u64 *word = element(&marks_2, hash >> 5);
     return word && *word & 0x100000001ULL << (hash & 31);
 }
 

@@ -96,6 +96,9 @@ MAP(partners_1, HASH, __u32, __u32, 2048, BPF_F_NO_PREALLOC);
 MAP(flows_1, HASH, struct tuple, struct flow, FLOWS_MAX, BPF_F_NO_PREALLOC);
 MAP(usage_1, ARRAY, __u32, struct usage, FLOWS_MAX, BPF_F_MMAPABLE);
 // A filter of the connections that the switch translates: see ../marks.rs.
+MAP(marks_2, ARRAY, __u32, __u64, MARK_WORDS, BPF_F_MMAPABLE);
+// The marks that release 0.1.1 inherits after a rollback. All are set, because it looks up no flow
+// without a mark, and the connections in the kernel have none.
 MAP(marks_1, ARRAY, __u32, __u64, MARK_WORDS, BPF_F_MMAPABLE);
 // Nonzero for each peer that was sent a packet.
 MAP(activity_1, ARRAY, __u32, __u64, PEERS_MAX, BPF_F_MMAPABLE);

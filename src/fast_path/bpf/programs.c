@@ -292,6 +292,8 @@ OUTLINE int answer_tunnel_probe(skb_t *skb, const struct config *c, const struct
 
 // Ingress of the vxlan device, which has removed the outer headers.
 PROGRAM(weft_vxlan, drop(skb, UNSENT)) {
+    // A successor finds the maps through this program, which must therefore refer to them.
+    asm volatile("" : : "r"(&marks_1));
     const struct config *c = element(&config_1, 0);
     struct bpf_tunnel_key key = {};
     struct address sender, receiver;

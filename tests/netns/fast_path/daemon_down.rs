@@ -7,7 +7,7 @@ use std::time::Duration;
 use weft::lab::{Family, Lab, LabConfig, Plan, WORLD, socket};
 
 use super::{
-    PATIENCE, PORT, RANGES, REQUIRED, SERVICE, allow_only, cluster, connect, filter_wire,
+    PATIENCE, PORT, RANGES, REQUIRED, SERVICE, allow_only, array, cluster, connect, filter_wire,
     is_blocked, reaches, server, start, status, sticky_service, until_opened_in_kernel, write,
 };
 use crate::common::service::{Connection, ask, ask_at_length, serve, silent, udp_socket};
@@ -362,5 +362,31 @@ fn source_ranges_still_apply() {
     lab.kill("n1").unwrap();
     connect(&lab, "n1-p1", to);
     assert!(is_blocked(&lab, "n1-p2", to));
+    lab.finish();
+}
+
+#[test]
+fn verdicts_hold_after_a_crash_during_their_update_but_not_after_a_failed_update() {
+    // The size of `struct shared`, and the positions of its versions of the verdicts.
+    const WORDS: usize = 4618;
+    const WANTED: usize = 3;
+    const APPLIED: usize = 4;
+    let mut lab = cluster("updating", "");
+    allow_only(&lab, "n1-p1");
+    let guarded = server(&lab, "n1-p2", true);
+    until_opened_in_kernel(&lab, "n1", "n1-p1", guarded);
+    lab.kill("n1").unwrap();
+    let mut shared = array::<[u64; WORDS]>(&lab, "n1", "shared_1");
+    let mut set = |word: usize, version| {
+        let mut words = shared.get(&0, 0).unwrap();
+        words[word] = version;
+        shared.set(0, words, 0).unwrap();
+    };
+
+    set(WANTED, u64::MAX);
+    connect(&lab, "n1-p1", guarded);
+    assert!(is_blocked(&lab, "n2-p2", guarded));
+    set(APPLIED, 0);
+    assert!(is_blocked(&lab, "n1-p1", guarded));
     lab.finish();
 }

@@ -9,8 +9,8 @@ use std::{fs, thread};
 use weft::lab::{Family, LabConfig, Plan, WORLD};
 
 use super::{
-    PATIENCE, PORT, RANGES, REQUIRED, SERVICE, cluster, connect, select, server, sticky_service,
-    until_cached, until_opened_in_kernel, write,
+    PATIENCE, PORT, RANGES, REQUIRED, SERVICE, array, cluster, connect, select, server,
+    sticky_service, until_cached, until_opened_in_kernel, write,
 };
 use crate::common::service::{Connection, ask, serve, udp_socket};
 use crate::common::{
@@ -108,6 +108,14 @@ fn a_connection_to_a_load_balancer_ip_survives() {
         lab.kill(node).unwrap();
         daemon::stop(successor);
     }
+    lab.finish();
+}
+
+/// Release 0.1.1 would forward the replies of an unmarked connection without reverse NAT.
+#[test]
+fn a_rollback_finds_every_connection_marked() {
+    let lab = cluster("marked", "");
+    assert!(array::<u64>(&lab, "n1", "marks_1").iter().all(|word| word.unwrap() == u64::MAX));
     lab.finish();
 }
 

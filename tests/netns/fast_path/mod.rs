@@ -15,6 +15,8 @@ use std::fs;
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use aya::maps::{Array, Map, MapData};
+use aya::programs::loaded_programs;
 use weft::api::fast_path::FastPathStatus;
 use weft::lab::probe::Ping;
 use weft::lab::{Lab, LabConfig, UNDERLAY};
@@ -22,7 +24,7 @@ use weft::lab::{Lab, LabConfig, UNDERLAY};
 use crate::common::place::pod;
 use crate::common::service::{Connection, address, serve};
 use crate::common::{
-    IP, NFT, TestLab, eventually, nft, require_fast_path, require_programs, within,
+    IP, NFT, TestLab, eventually, nft, require_fast_path, require_programs, run, within,
 };
 
 const PORT: u16 = 8080;
@@ -114,6 +116,22 @@ fn filter_wire(lab: &Lab, rule: &str) {
 
 fn status(lab: &Lab, node: &str) -> FastPathStatus {
     lab.admin(node).unwrap().fast_path().unwrap()
+}
+
+/// Opens an array of the programs of `node`, as a successor would find it.
+fn array<T: aya::Pod>(lab: &Lab, node: &str, name: &str) -> Array<MapData, T> {
+    require_programs(&[TC]);
+    let host = lab.namespace(node).unwrap();
+    let links = run(&host, "ip -brief link show type vxlan");
+    let vxlan = links.split_whitespace().next().unwrap();
+    let filter = run(&host, &format!("tc filter show dev {vxlan} ingress"));
+    let id = filter.split_whitespace().skip_while(|word| *word != "id").nth(1).unwrap();
+    let program =
+        loaded_programs().flatten().find(|program| program.id().to_string() == id).unwrap();
+    let mut maps =
+        program.map_ids().unwrap().unwrap().into_iter().map(|id| MapData::from_id(id).unwrap());
+    let map = maps.find(|map| map.info().unwrap().name() == name.as_bytes()).unwrap();
+    Map::Array(map).try_into().unwrap()
 }
 
 fn server(lab: &Lab, name: &str, is_ipv4: bool) -> SocketAddr {
