@@ -128,7 +128,7 @@ fn features_have_values_that_combine_with_extra_settings() {
     assert!(settings.routing.direct);
     let bgp = settings.bgp;
     assert_eq!((bgp.asn, bgp.routers.len(), bgp.hold_time_s), (Some(4_200_000_000), 1, 30));
-    let settings = config(&render(&["encryption=require"]));
+    let settings = config(&render(&["encryption=require,fastPath=required"]));
     assert_eq!(settings.encryption.mode, conf::EncryptionMode::Require);
 }
 

@@ -23,8 +23,8 @@
   {{- $_ := set $own "routing" "direct = true" }}
 {{- end }}
 {{- if ne ($values.encryption | default "off") "off" }}
-  {{- if or $values.directRouting (eq ($values.fastPath | default "") "required") }}
-    {{- fail "encryption excludes directRouting and fastPath=required" }}
+  {{- if $values.directRouting }}
+    {{- fail "encryption excludes directRouting" }}
   {{- end }}
   {{- $_ := set $own "encryption" (printf "mode = %q" $values.encryption) }}
 {{- end }}
