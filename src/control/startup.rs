@@ -20,7 +20,7 @@ use vswitch::runtime::engine::Engine;
 use vswitch::tables::{Node, TablesBuilder};
 
 use super::cluster::ClusterView;
-use super::context::{Context, Identity};
+use super::context::{Context, Identity, now_unix_s};
 use super::diagnostics::Topic;
 use super::host::HostNetwork;
 use super::node::{HeldLease, NodeState};
@@ -273,6 +273,9 @@ impl Control {
         if mem::replace(&mut self.stage, Stage::Running) != Stage::Running {
             self.reconcile();
             self.configure_due();
+            // The previous daemon may have died before it removed their conntrack entries.
+            let released = self.pods.ipam().resting(now_unix_s()).map(|(address, ..)| address);
+            self.host.forget(&self.cx, released);
             self.node.finish_startup();
             if let Some(fast_path) = &self.cx.fast_path {
                 fast_path.finish_startup();

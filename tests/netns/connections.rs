@@ -131,6 +131,29 @@ fn an_oversized_datagram_to_a_node_port_leaves_the_tunnel_mtu() {
 }
 
 #[test]
+fn a_crash_after_a_deletion_leaves_no_conntrack_entry() {
+    require_programs(&[NFT]);
+    let mut lab = cluster("forgotten");
+    let last = lab.add_pod("n1").unwrap();
+    let port = 5060;
+    let peer = udp_socket_from(&lab.namespace(WORLD).unwrap(), port, at("192.168.77.1:5060"));
+    let socket = udp_socket_from(&lab.namespace(&last).unwrap(), port, peer.local_addr().unwrap());
+    within(LIMIT, || socket.send(b"hello").and_then(|_| peer.recv(&mut [0; 8])));
+    // The second deletion waits for the next listing of the table.
+    for pod in [CLIENT, &last] {
+        lab.remove_pod(pod).unwrap();
+    }
+    lab.kill("n1").unwrap();
+    lab.start("n1").unwrap();
+    // While the entry exists, it takes the peer's datagrams away from the node, and they renew it.
+    serve(&lab, "n1", port);
+    eventually("the peer reaches the node", || {
+        ask(&peer).is_ok_and(|answer| answer.server == "n1")
+    });
+    lab.finish();
+}
+
+#[test]
 fn a_udp_peer_reaches_whatever_has_the_host_port_now() {
     require_programs(&[NFT]);
     let mut lab = cluster("replaced");
