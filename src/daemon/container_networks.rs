@@ -22,6 +22,10 @@ pub(super) async fn run(control: SharedControl) -> Result<()> {
     let (mut namespaces, mut reported) = (Namespaces::default(), None);
     loop {
         namespaces.want(control.with(|control| control.containers().views()).await?);
+        if namespaces.0.is_empty() && reported.is_none() {
+            changes.changed().await?;
+            continue;
+        }
         let since = Instant::now();
         loop {
             let outcome;

@@ -58,6 +58,25 @@ impl ExistingInterface {
     /// Fails if the namespace cannot be entered or its interfaces cannot be listed.
     pub fn find(netns: &Path, mac: [u8; 6]) -> Result<Option<Self>, LinkError> {
         let mut netlink = Netlink::open_in(netns)?;
+        let found = Self::search(&mut netlink, mac)?;
+        Ok(found.map(|(link, assignment)| Self { netlink, link, assignment }))
+    }
+
+    /// Deletes the interface that was assigned `mac` in the namespace of `netlink`, if it exists.
+    ///
+    /// # Errors
+    /// Fails if a netlink request fails.
+    pub fn delete(netlink: &mut Netlink, mac: [u8; 6]) -> Result<(), LinkError> {
+        if let Some((link, _)) = Self::search(netlink, mac)? {
+            netlink.delete_link(link.index)?;
+        }
+        Ok(())
+    }
+
+    fn search(
+        netlink: &mut Netlink,
+        mac: [u8; 6],
+    ) -> Result<Option<(Link, Option<Assignment>)>, LinkError> {
         let (mut marked, mut unmarked) = (None, None);
         for (link, alias) in netlink.links_with_aliases()? {
             match alias.as_deref().and_then(Assignment::parse) {
@@ -71,7 +90,7 @@ impl ExistingInterface {
                 Some(_) | None => {}
             }
         }
-        Ok(marked.or(unmarked).map(|(link, assignment)| Self { netlink, link, assignment }))
+        Ok(marked.or(unmarked))
     }
 
     /// Returns the interface as it is now.

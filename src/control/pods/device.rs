@@ -239,9 +239,7 @@ pub(crate) fn remove_leftover(allocation: &Allocation) -> Result<(), DeviceError
     match &allocation.record.port {
         PortKind::Tap { netns } | PortKind::Pair { netns, .. } if is_same(netns) => {
             let mut netlink = Netlink::open_in(&netns.path)?;
-            if let Some(existing) = ExistingInterface::find(&netns.path, allocation.mac.0)? {
-                netlink.delete_link(existing.link().index)?;
-            }
+            ExistingInterface::delete(&mut netlink, allocation.mac.0)?;
             if let Err(error) = netlink.tidy_rules() {
                 // Leftover rules are harmless, and the pod may have more rules than the scan limit.
                 tracing::debug!("cannot remove routing rules in {}: {error}", netns.path.display());
