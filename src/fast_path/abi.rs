@@ -55,7 +55,7 @@ layouts! {
     Notice { address: Address, statistic: u32 }
     Host {
         route: Route, snat: [Address; 2], dns_peers: [Address; 8], guarded_ports: [[u8; 2]; 3],
-        dns_port: [u8; 2], requires_encryption: u16, is_encrypted: u16,
+        dns_port: [u8; 2], requires_encryption: u16, is_encrypted: u16, routes_version: u32,
     }
     Connection {
         state: u64, original: FlowKey, translated: FlowKey, service: u64, last_packet: u32, owner: u32,

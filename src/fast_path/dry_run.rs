@@ -78,7 +78,7 @@ impl DryRun {
             now,
         )?;
         let host = tables.port(PortIx::HOST).map(|_| LOOPBACK);
-        self.maps.host.set(0, host_routes::settings(&tables, host, Vec::new()), 0)?;
+        self.maps.set_host(host_routes::settings(&tables, host, Vec::new()))?;
         let view = self.routes.view(tables, host.is_some(), &Paths::default());
         let [frontends, verdicts] = [Answers::Frontends, Answers::Verdicts]
             .map(|answers| self.cache.shared.wanted(answers, true));

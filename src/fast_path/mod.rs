@@ -156,7 +156,7 @@ impl FastPath {
             || (requires_encryption && previous.requires_encryption == 0);
         if is_stricter {
             // The previous daemon's routes may lack the addresses that must now be encrypted.
-            maps.host.set(0, abi::Host::default(), 0)?;
+            maps.set_host(abi::Host::default())?;
         }
         let predecessor = devices.create()?;
         if shares_maps {
@@ -404,7 +404,7 @@ impl FastPath {
         if tables.is_incomplete() && answering_peers.is_empty() {
             host.dns_peers = self.maps.host.get(&0, 0)?.dns_peers;
         }
-        Ok(self.maps.host.set(0, host, 0)?)
+        self.maps.set_host(host)
     }
 
     /// Lets the programs select all endpoints, and send the pods' DNS queries over UDP to other nodes.

@@ -86,6 +86,15 @@ pub(super) struct Maps {
     pub(super) answered: HashMap<MapData, Notice, u8>,
 }
 
+impl Maps {
+    /// Describes the host, and makes the programs discard their copies of routes. Call this after each
+    /// update of the route map.
+    pub(super) fn set_host(&mut self, host: Host) -> Result<()> {
+        let routes_version = self.host.get(&0, 0)?.routes_version.wrapping_add(1);
+        Ok(self.host.set(0, Host { routes_version, ..host }, 0)?)
+    }
+}
+
 impl fmt::Debug for Maps {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Maps").finish_non_exhaustive()

@@ -105,7 +105,7 @@ OUTLINE enum outcome follow(const struct packet *p, struct decision *d) {
     }
     if (p->tcp_flags & FIN && c->service == PLAIN) note_closed(&p->tuple);
     d->flow = flow;
-    d->to = is_reply && state & BESIDE_TUNNEL ? &d->host->route : find_route(&flow->to.destination);
+    d->to = is_reply && state & BESIDE_TUNNEL ? &d->host->route : route_of(p, DESTINATION, &flow->to.destination);
     return TRACKED;
 ended:
     end_connection(s, c, slot);
@@ -183,7 +183,7 @@ INLINE int balance(const struct packet *p, struct decision *d, struct connection
     int has_session = frontend->selection == BY_CLIENT && resume_session(frontend, answer, &new->translated);
     if (!has_session && !select_endpoint(frontend, &frontend->pools[answer % 2], &new->translated)) return 0;
     new->service = frontend->service;
-    d->to = find_route(&new->translated.destination);
+    d->to = route_of(p, DESTINATION, &new->translated.destination);
     return 1;
 }
 
@@ -203,7 +203,7 @@ OUTLINE enum outcome begin(const struct packet *p, struct decision *d) {
     // takes precedence over the mark.
     int needs_entry = p->has_ports && is_marked(hash_tuple(&p->tuple));
     if (needs_entry && (!may_open || is_daemon_alive(d->shared))) return UNCACHED;
-    d->to = find_route(&p->tuple.destination);
+    d->to = route_of(p, DESTINATION, &p->tuple.destination);
     if (!d->to || is_guarded(d, &p->tuple)) return TO_SWITCH;
     struct connection *new = new_connection(p);
     new->state = 0;

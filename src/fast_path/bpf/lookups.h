@@ -9,6 +9,26 @@ INLINE struct route *find_route(const struct address *address) {
     return bpf_map_lookup_elem(&routes_1, &key);
 }
 
+// Like `find_route` for a packet in a buffer, but without walking the trie for a recent address. The
+// result is valid until the next call for the same `end`.
+INLINE const struct route *route_of(const struct packet *p, enum end end, const struct address *address) {
+    struct buffer *buffer = (void *)p;
+    __u32 hash = be32(address->word[1] ^ address->word[3]) * 0x9e3779b1;
+    __u64 index = hash >> (32 - RECENT_BITS);
+    OPAQUE(index);
+    struct recent_route *recent = &buffer->routes[end][index % (1 << RECENT_BITS)];
+    if (recent->version != buffer->routes_version || !is_same_address(&recent->key.address, address)) {
+        recent->version = 0;
+        recent->key.bits = 128;
+        recent->key.address = *address;
+        const struct route *route = bpf_map_lookup_elem(&routes_1, &recent->key);
+        if (!route) return 0;
+        recent->route = *route;
+        recent->version = buffer->routes_version;
+    }
+    return &recent->route;
+}
+
 INLINE void add(struct traffic *traffic, __u32 packets, __u32 bytes) {
     traffic->packets += packets;
     traffic->bytes += bytes;

@@ -143,6 +143,7 @@ struct host {
     __be16 dns_port;                          // The port that the DNS server uses instead of 53.
     __u16 requires_encryption;
     __u16 is_encrypted;                       // Only the next daemon reads this.
+    __u32 routes_version;                     // Advances after each update of the route map.
 };
 
 // Connection `n` has the usage slots 2n and 2n + 1, for the client's packets and the replies.

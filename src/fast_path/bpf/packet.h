@@ -18,17 +18,36 @@ struct __attribute__((aligned(8))) packet {
     __u8 is_ipv6, traffic_class, has_ports, tcp_flags, is_bare_ack, shape;
 };
 
+// The result of a route lookup, which holds while the route map has that version.
+struct recent_route { __u64 version; struct prefix key; struct route route; };
+enum { RECENT_BITS = 6 };
+// A packet needs the routes of both ends at once, so each end has its own entries.
+enum end { SOURCE, DESTINATION };
+
 // The stack has no room for a packet beside a new connection, so each CPU has buffers. It needs more
 // than one only on real-time kernels, where programs preempt each other.
 #define BUFFERS 4
-struct buffer { __u64 is_taken; struct packet packet; struct connection new; };
+struct buffer {
+    struct packet packet;
+    struct connection new;
+    __u64 is_taken;
+    __u64 routes_version;  // Never zero, which is the version of an unused entry.
+    struct recent_route routes[2][1 << RECENT_BITS];
+};
 MAP(buffers_1, PERCPU_ARRAY, __u32, struct buffer, BUFFERS, 0);
 
 INLINE struct buffer *take_buffer(void) {
-    for (__u32 i = 0; i < BUFFERS; i++) {
-        __u32 index = i;
+    __u32 index = 0;
+    const struct host *host = bpf_map_lookup_elem(&host_1, &index);
+    for (__u32 i = 0; host && i < BUFFERS; i++) {
+        index = i;
         struct buffer *buffer = bpf_map_lookup_elem(&buffers_1, &index);
-        if (buffer && !__sync_lock_test_and_set(&buffer->is_taken, 1)) return buffer;
+        if (!buffer) return 0;
+        // The exchange also orders this read before those of the routes.
+        __u64 version = host->routes_version + 1ULL;
+        if (__sync_lock_test_and_set(&buffer->is_taken, 1)) continue;
+        buffer->routes_version = version;
+        return buffer;
     }
     return 0;
 }

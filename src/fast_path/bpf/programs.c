@@ -198,7 +198,7 @@ INLINE int send(skb_t *skb, struct packet *p, const struct decision *d) {
 INLINE const struct route *read_from_port(skb_t *skb, struct packet *p) {
     const __u8 router[6] __attribute__((aligned(2))) = ROUTER_MAC;
     if (!read_addresses(skb, 0, p) || !is_same_mac(p->eth.h_dest, router)) return 0;
-    return read_transport(skb, 0, p, 0) || read_unusual(skb, p) ? find_route(&p->tuple.source) : 0;
+    return read_transport(skb, 0, p, 0) || read_unusual(skb, p) ? route_of(p, SOURCE, &p->tuple.source) : 0;
 }
 
 // Ingress of the host end of a pod's veth pair.
@@ -247,7 +247,7 @@ INLINE const struct route *read_from_tunnel(skb_t *skb, __u32 at, const struct c
     if (!read_addresses(skb, at, p) || !is_same_mac(p->eth.h_dest, c->vtep)) return 0;
     // Unusual packets take the vxlan device.
     if (!read_transport(skb, at, p, 0) && (at || !read_unusual(skb, p))) return 0;
-    const struct route *from = find_route(&p->tuple.source);
+    const struct route *from = route_of(p, SOURCE, &p->tuple.source);
     if (!from) return 0;
     int is_valid = is_remote(from) ? is_same_address(&from->underlay, sender)
                                    : traits(from) & IS_DNS && is_diverted_response(p, sender);

@@ -31,11 +31,10 @@ use weft::fast_path::DryRun;
 use crate::common::require_fast_path;
 
 pub(super) const VTEP: Mac = Mac([2, 0, 0, 0, 0, 1]);
-/// Subnet and host numbers: two local pods, a remote pod, an unassigned address, and a Service.
+/// Subnet and host numbers: two local pods, a remote pod, a Service and the SNAT address.
 const SENDER: (u8, u8) = (1, 2);
 const NEIGHBOR: (u8, u8) = (1, 3);
 const REMOTE: (u8, u8) = (2, 2);
-const UNASSIGNED: (u8, u8) = (9, 2);
 const SERVICE: (u8, u8) = (96, 1);
 const SNAT: (u8, u8) = (1, 0);
 
@@ -148,6 +147,8 @@ fn tables(generation: u64, rng: &mut StdRng) -> Tables {
 /// Builds a frame of one of a few flows, so that they become established. Some frames are unusual.
 fn frame(rng: &mut StdRng, from: (u8, u8), macs: [Mac; 2]) -> Vec<u8> {
     let is_ipv4 = rng.random();
+    // These addresses outnumber the programs' copies of routes, so they collide with all others.
+    let unassigned = (9, rng.random());
     let (to, ports) = match from {
         SENDER => *[
             (NEIGHBOR, (5000, 8080)),
@@ -156,7 +157,7 @@ fn frame(rng: &mut StdRng, from: (u8, u8), macs: [Mac; 2]) -> Vec<u8> {
             (SERVICE, (5000, 80)),
             (SERVICE, (5002, 80)),
             (SNAT, (8080, 5002)),
-            (UNASSIGNED, (1, 2)),
+            (unassigned, (1, 2)),
         ]
         .choose(rng)
         .unwrap(),
@@ -170,7 +171,7 @@ fn frame(rng: &mut StdRng, from: (u8, u8), macs: [Mac; 2]) -> Vec<u8> {
         .unwrap(),
     };
     let from =
-        if rng.random_bool(0.03) { *[NEIGHBOR, UNASSIGNED].choose(rng).unwrap() } else { from };
+        if rng.random_bool(0.03) { *[NEIGHBOR, unassigned].choose(rng).unwrap() } else { from };
     let ttl = *[1, 2, 64, 64, 64, 64, 64, 64].choose(rng).unwrap();
     let ethernet = PacketBuilder::ethernet2(macs[0].0, macs[1].0);
     let packet = match (ip(from, is_ipv4), ip(to, is_ipv4)) {
