@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use conf::cluster::parse::probe::probes;
-use conf::cluster::parse::{documents, parse, parse_for_proxy};
+use conf::cluster::parse::{ProxyObjects, documents, parse, parse_for_proxy};
 use conf::cluster::{Change, ClusterState, Object, ObjectKind};
 use overlay::entries::VALUE_LEN_MAX;
 use serde_json::{Value, json};
@@ -28,7 +28,7 @@ pub(crate) struct Submitted {
 
 pub(crate) fn is_namespaced(kind: &str) -> bool {
     let known = ObjectKind::ALL.into_iter().find(|known| known.as_str() == kind);
-    known.map_or(kind != "IngressClass", ObjectKind::is_namespaced)
+    known.map_or(!matches!(kind, "IngressClass" | "GatewayClass"), ObjectKind::is_namespaced)
 }
 
 /// Returns the identity of an object. `namespace` is the default, which it must not contradict.
@@ -82,11 +82,11 @@ fn submit(mut object: Value, namespace: Option<&str>) -> Result<Submitted, Strin
         annotations.remove("kubectl.kubernetes.io/last-applied-configuration");
     }
     let text = object.to_string();
-    let (manifests, http, config_maps) = parse_for_proxy(&text);
+    let (manifests, ProxyObjects { http, config_maps, gateway, .. }) = parse_for_proxy(&text);
     if let Some(problem) = manifests.refused.iter().flat_map(|refusal| &refusal.problems).next() {
         return Err(problem.to_string());
     }
-    let is_proxied = !http.is_empty() || !config_maps.is_empty();
+    let is_proxied = !http.is_empty() || !config_maps.is_empty() || !gateway.is_empty();
     if let Some(unused) =
         manifests.ignored.iter().find(|ignored| ignored.pod.is_none() && !is_proxied)
     {

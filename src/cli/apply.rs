@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, anyhow, bail, ensure};
 use clap::Args;
+use conf::cluster::gateway::Kind;
 use conf::cluster::parse::{documents, parse};
 use conf::source::scan::Found;
 use conf::text::{decode, escape_lines};
@@ -138,14 +139,15 @@ pub(super) fn apply(arguments: &ApplyArgs, out: &mut impl Write) -> Result<()> {
     report(&admin, (&outcomes, suffix), (&arguments.wait, replaced), &arguments.view, out)
 }
 
-/// Checks the request's Ingresses and ConfigMaps together with the objects that are already applied.
+/// Checks the request's objects for the proxy together with those that are already applied.
 fn add_ingress_warnings(
     admin: &Admin,
     request: &ApplyRequest,
     outcomes: &mut [Outcome],
 ) -> Result<()> {
-    if !outcomes.iter().any(|outcome| ["Ingress", "ConfigMap"].contains(&outcome.id.kind.as_str()))
-    {
+    let is_checked =
+        |kind: &str| ["Ingress", "ConfigMap"].contains(&kind) || Kind::named(kind).is_some();
+    if !outcomes.iter().any(|outcome| is_checked(&outcome.id.kind)) {
         return Ok(());
     }
     let mut objects = BTreeMap::from_iter(
@@ -164,8 +166,15 @@ fn add_ingress_warnings(
     let checked =
         crate::ingress::check(objects.iter().map(|(id, object)| (id.key(), object.to_string())));
     for Outcome { id, warnings, .. } in outcomes {
-        if id.kind == "Ingress" {
-            warnings.extend(complaints(&checked, &format!("{}/{}", id.namespace, id.name)));
+        let name =
+            conf::cluster::ObjectName::new(id.namespace.as_str(), id.name.as_str()).to_string();
+        if let Some(own) =
+            checked.gateway_api.iter().find(|own| own.kind == id.kind && own.name == name)
+        {
+            warnings.extend(own.status.faults());
+            warnings.extend(own.status.warnings.iter().chain(&own.status.skipped).cloned());
+        } else if id.kind == "Ingress" {
+            warnings.extend(complaints(&checked, &name));
         } else if let Some(object) = objects.get(id).filter(|_| id.kind == "ConfigMap") {
             let own = checked
                 .configmap

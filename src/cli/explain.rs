@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, ensure};
 use clap::Args;
+use proxy::explain::UrlQuery;
 
 use super::args::{OutputArgs, admin_of};
 use super::ingress::{self, Routes};
@@ -39,7 +40,7 @@ pub(super) struct ExplainArgs {
     #[arg(long, value_name = "WHO", required_unless_present = "url")]
     from: Option<String>,
 
-    /// Explain a GET request to the Ingress proxy instead of a connection
+    /// Explain a request to an Ingress or a Gateway instead of a connection
     ///
     /// Queries the running proxy, unless --manifests is given. --socket then names its admin socket.
     #[arg(long, value_name = "URL")]
@@ -49,6 +50,14 @@ pub(super) struct ExplainArgs {
     /// With --url: a request header (repeatable)
     #[arg(short = 'H', long, value_name = "NAME: VALUE", conflicts_with = "to")]
     header: Vec<String>,
+
+    /// With --url: the request method [default: GET]
+    #[arg(short = 'X', long, value_name = "METHOD", conflicts_with = "to")]
+    method: Option<String>,
+
+    /// With --url: the Gateway that gets the request [default: one with a route for the host]
+    #[arg(long, value_name = "NAMESPACE/NAME", conflicts_with = "to")]
+    gateway: Option<String>,
 
     /// Destination: an address, NAMESPACE/SERVICE, NAMESPACE/POD or a node name
     ///
@@ -113,7 +122,14 @@ pub(super) fn run(arguments: &ExplainArgs, out: &mut impl Write) -> Result<()> {
             None if is_default => Routes::Socket(Path::new(crate::ingress::admin::DEFAULT_SOCKET)),
             None => Routes::Socket(&arguments.socket),
         };
-        let answer = ingress::explain(&routes, url, &arguments.header, arguments.from.as_deref())?;
+        let query = UrlQuery {
+            url: url.clone(),
+            headers: arguments.header.clone(),
+            from: None,
+            method: arguments.method.clone(),
+            gateway: arguments.gateway.clone(),
+        };
+        let answer = ingress::explain(&routes, query, arguments.from.as_deref())?;
         return arguments.output.print(&answer, out, |out| ingress::show_explanation(&answer, out));
     }
     let query = Query {

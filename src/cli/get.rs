@@ -12,11 +12,21 @@ use crate::api::applied::ObjectId;
 use crate::applied::is_namespaced;
 
 /// The kinds that can be applied, with their short names.
-const KINDS: [(&str, &str); 22] = [
+const KINDS: [(&str, &str); 32] = [
     ("Service", "svc"),
     ("NetworkPolicy", "netpol"),
     ("Ingress", "ing"),
     ("IngressClass", ""),
+    ("GatewayClass", "gc"),
+    ("Gateway", "gtw"),
+    ("ListenerSet", "lset"),
+    ("HTTPRoute", ""),
+    ("GRPCRoute", ""),
+    ("TLSRoute", ""),
+    ("TCPRoute", ""),
+    ("UDPRoute", ""),
+    ("ReferenceGrant", "refgrant"),
+    ("BackendTLSPolicy", "btlspolicy"),
     ("Secret", ""),
     ("ConfigMap", "cm"),
     ("Pod", "po"),

@@ -8,7 +8,7 @@ use std::process::ExitCode;
 use anyhow::{Context as _, Result};
 use clap::{Args, Subcommand};
 use proxy::explain::{Explanation, UrlQuery, Verdict};
-use proxy::report::{Finding, Report, Support};
+use proxy::report::{Finding, ObjectReport, Report, RouteReport, Support};
 
 use super::args::OutputArgs;
 use super::offline::configuration;
@@ -16,7 +16,7 @@ use super::table::{Table, sanitize};
 use crate::ingress::process::{self, ServeArgs};
 use crate::ingress::{Offline, RouteArgs, admin};
 
-/// Route HTTP and HTTPS requests to Services, and check Ingress manifests
+/// Serve Ingresses and Gateway API routes, and check their manifests
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
@@ -31,13 +31,13 @@ pub(super) struct IngressArgs {
 #[derive(Debug, Subcommand)]
 enum IngressCommand {
     Serve(Box<ServeArgs>),
-    /// Report what Weft does with each annotation of the Ingresses in a directory, and with each key of ingress-nginx's ConfigMap
+    /// Report what Weft does with each Gateway API object, each annotation of an Ingress, and each key of ingress-nginx's ConfigMap
     #[command(after_help = "\
 Examples:
   weft ingress check manifests/
   kubectl get ingress,ingressclass,configmap -A -o yaml > all.yaml && weft ingress check all.yaml
 
-Exit codes: 0 nothing is rejected, 1 an annotation, a key or an Ingress is rejected, 2 usage error.")]
+Exit codes: 0 nothing is rejected, 1 an annotation, a key or an object is rejected, 2 usage error.")]
     Check {
         /// A directory of manifests, or one file
         #[arg(value_name = "DIR")]
@@ -106,12 +106,38 @@ fn show_findings(
             .iter()
             .try_for_each(|warning| line(format!("{name}: warning: {warning}")))?;
     }
+    for ObjectReport { kind, name, status } in &report.gateway_api {
+        let faults = status.faults();
+        if faults.is_empty()
+            && is_shown(Support::Supported)
+            && !(status.conditions.is_empty() && status.parents.is_empty())
+        {
+            line(format!("{kind} {name}: accepted"))?;
+        }
+        for (level, texts) in [
+            ("error", &faults[..]),
+            ("warning", &status.warnings),
+            ("skipped", status.skipped.as_slice()),
+        ] {
+            texts.iter().try_for_each(|text| line(format!("{kind} {name}: {level}: {text}")))?;
+        }
+    }
     report.skipped.iter().try_for_each(|skipped| {
         line(format!("{}: skipped: the class {} is not served", skipped.name, skipped.class))
     })?;
     report.errors.iter().try_for_each(|error| line(format!("error: {error}")))?;
     report.warnings.iter().try_for_each(|warning| line(format!("warning: {warning}")))?;
-    line(format!("Ingresses: {}, routes: {}", report.ingresses.len(), report.routes.len()))
+    let is_gateway =
+        |object: &&ObjectReport| object.kind == "Gateway" && object.status.skipped.is_none();
+    let gateways = match &report.gateway_api[..] {
+        [] => String::new(),
+        all => format!(", Gateways: {}", all.iter().filter(is_gateway).count()),
+    };
+    line(format!(
+        "Ingresses: {}{gateways}, routes: {}",
+        report.ingresses.len(),
+        report.routes.len()
+    ))
 }
 
 /// Returns what `weft ingress check` has against the Ingress `NAMESPACE/NAME`.
@@ -144,12 +170,8 @@ fn describe(finding: &Finding, closed: &str) -> String {
 
 fn show_routes(report: &Report, out: &mut impl Write) -> io::Result<()> {
     let mut table = Table::new(["HOST", "PATH", "MATCH", "TLS", "INGRESS", "SERVICE", "ENDPOINTS"]);
-    for route in &report.routes {
-        let endpoints = match (&route.error, route.ejected.len()) {
-            (Some(_), _) => "none: 503".to_owned(),
-            (None, 0) => route.endpoints.len().to_string(),
-            (None, ejected) => format!("{} ({ejected} ejected)", route.endpoints.len()),
-        };
+    for route in report.routes.iter().filter(|route| route.gateway.is_none()) {
+        let endpoints = endpoints(route, "none: 503");
         let host = if route.host.is_empty() { "*" } else { &route.host };
         let tls = if route.tls { "yes" } else { "no" };
         table.row(
@@ -158,8 +180,57 @@ fn show_routes(report: &Report, out: &mut impl Write) -> io::Result<()> {
         );
         route.canary.iter().for_each(|canary| table.below(5, format!("{canary} (canary)")));
     }
-    writeln!(out, "{table}")?;
+    if !report.ingresses.is_empty() || report.gateway_api.is_empty() {
+        writeln!(out, "{table}")?;
+    }
+    if !report.gateway_api.is_empty() {
+        show_rules(report, out)?;
+    }
     show_findings(report, |status| status == Support::Rejected, out)
+}
+
+fn endpoints(route: &RouteReport, if_closed: &str) -> String {
+    match (&route.error, route.ejected.len()) {
+        (Some(_), _) => if_closed.to_owned(),
+        (None, 0) => route.endpoints.len().to_string(),
+        (None, ejected) => format!("{} ({ejected} ejected)", route.endpoints.len()),
+    }
+}
+
+fn show_rules(report: &Report, out: &mut impl Write) -> io::Result<()> {
+    let mut table =
+        Table::new(["LISTENER", "PORT", "HOST", "MATCH", "ROUTE", "RULE", "SERVICE", "ENDPOINTS"]);
+    for (route, rule) in
+        report.routes.iter().filter_map(|route| Some((route, route.gateway.as_ref()?)))
+    {
+        let service = match (route.service.as_str(), rule.weight) {
+            ("", _) => "-".to_owned(),
+            (name, (weight, total)) if weight < total => format!("{name} ({weight} of {total})"),
+            (name, _) => name.to_owned(),
+        };
+        let host = if route.host.is_empty() { "*" } else { &route.host };
+        let path = if route.path.is_empty() {
+            "all".to_owned()
+        } else {
+            format!("{} {}", route.kind, route.path)
+        };
+        let endpoints = match &route.error {
+            None if route.service.is_empty() => "redirect".to_owned(),
+            why => endpoints(route, &format!("none: {}", why.as_deref().unwrap_or_default())),
+        };
+        table.row([
+            rule.listener.clone(),
+            rule.port.to_string(),
+            host.into(),
+            path,
+            route.route.clone(),
+            rule.rule.clone(),
+            service,
+            endpoints,
+        ]);
+        rule.conditions.iter().for_each(|condition| table.below(3, condition.clone()));
+    }
+    writeln!(out, "{table}")
 }
 
 /// Where `weft explain --url` takes the routes from.
@@ -170,8 +241,7 @@ pub(super) enum Routes<'a> {
 
 pub(super) fn explain(
     routes: &Routes<'_>,
-    url: &str,
-    headers: &[String],
+    query: UrlQuery,
     from: Option<&str>,
 ) -> Result<Explanation> {
     let query = |pod_address: &dyn Fn(&str) -> Option<IpAddr>| -> Result<UrlQuery> {
@@ -180,7 +250,7 @@ pub(super) fn explain(
             address(from)
                 .context("--from must be an IP address, or with --manifests a NAMESPACE/POD")
         });
-        Ok(UrlQuery { url: url.to_owned(), headers: headers.to_vec(), from: from.transpose()? })
+        Ok(UrlQuery { from: from.transpose()?, ..query })
     };
     let (path, config, flags) = match routes {
         Routes::Socket(socket) => return admin::explain(socket, &query(&|_| None)?),
@@ -212,7 +282,9 @@ pub(super) fn show_explanation(answer: &Explanation, out: &mut impl Write) -> io
         ("status", status.as_slice()),
         ("location", answer.location.as_slice()),
         ("why", answer.reason.as_slice()),
+        ("listener", answer.listener.as_slice()),
         ("route", answer.route.as_slice()),
+        ("rule", answer.rule.as_slice()),
         ("service", answer.service.as_slice()),
         ("path", answer.path.as_slice()),
         ("endpoint", &answer.endpoints),

@@ -88,7 +88,7 @@ enum Command {
     Services(services::ServicesArgs),
     Endpoints(services::EndpointsArgs),
     Flows(services::FlowsArgs),
-    Explain(explain::ExplainArgs),
+    Explain(Box<explain::ExplainArgs>),
     Trace(trace::TraceArgs),
     Capture(capture::CaptureArgs),
     Dns(dns::DnsArgs),

@@ -29,8 +29,7 @@ pub(super) fn admin_router(live: Arc<Live>) -> Router {
     let explained = Arc::clone(&live);
     let explain = async move |Json(query): Json<UrlQuery>| {
         // It may hash a password.
-        let answer =
-            run_blocking(move || explain::explain(&explained.compiled.load().table, &query));
+        let answer = run_blocking(move || explain::explain(&explained.compiled.load(), &query));
         Json(answer.await.unwrap_or_else(|error| Err(error.to_string())))
     };
     let list = async move || Json(Report::new(&live.compiled.load()));
@@ -119,7 +118,7 @@ impl Collector for Metrics {
             (1..5).map(|class| (labels("", class), self.sum(|stats| &stats.unrouted[class])));
         out.counters(
             "weft_ingress_requests",
-            "Requests by Ingress and status class",
+            "Requests by route and status class",
             unrouted.chain(routed),
         )?;
         let failures = FAILURES.iter().enumerate().map(|(ix, reason)| {

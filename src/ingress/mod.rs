@@ -3,10 +3,12 @@
 //! | module | purpose |
 //! | --- | --- |
 //! | [`source`] | objects from manifests or from the API server |
+//! | [`gateway`] | the Services and statuses of Gateways in a cluster |
 //! | [`admin`] | the admin socket and metrics |
 //! | [`process`] | startup, the supervisor and shutdown |
 
 pub(crate) mod admin;
+mod gateway;
 pub(crate) mod process;
 mod source;
 
@@ -18,7 +20,7 @@ use conf::source::scan::Found;
 use conf::source::scan_loop::Scan;
 use proxy::explain::{self, Explanation, UrlQuery};
 use proxy::report::Report;
-use proxy::translate::{Compiled, Compiler, NO_ENDPOINT, Options};
+use proxy::translate::{Binding, Compiled, Compiler, NO_ENDPOINT, Options};
 
 pub(crate) use self::process::RouteArgs;
 use self::source::manifests::Manifests;
@@ -56,21 +58,24 @@ impl Offline {
     }
 
     pub(crate) fn explain(&self, query: &UrlQuery) -> Result<Explanation, String> {
-        explain::explain(&self.compiled.table, query)
+        explain::explain(&self.compiled, query)
     }
 }
 
-/// Checks the Ingresses among `objects`, which are JSON texts, as `weft ingress check` does by default.
+/// Checks `objects`, which are JSON texts, for a proxy on a node with the default flags.
 pub(crate) fn check(objects: impl Iterator<Item = (String, String)>) -> Report {
     let mut source = Manifests::new(&NodeConfig::new("", Vec::new()));
     source.apply(Scan::Found(objects.map(|(file, text)| Found::Text { file, text }).collect()));
-    let options = Options { serves_nginx: true, ..Options::default() };
+    let binding = Binding::Node { http: Some(80), https: Some(443) };
+    let options = Options { serves_nginx: true, binding, ..Options::default() };
     let mut report = Report::new(&Compiler::new(options).compile(&mut source.objects));
     // The objects say nothing about running containers.
-    report
-        .ingresses
-        .iter_mut()
-        .for_each(|ingress| ingress.warnings.retain(|warning| !warning.ends_with(NO_ENDPOINT)));
+    let of_ingresses = report.ingresses.iter_mut().map(|ingress| &mut ingress.warnings);
+    for warnings in
+        of_ingresses.chain(report.gateway_api.iter_mut().map(|object| &mut object.status.warnings))
+    {
+        warnings.retain(|warning| !warning.ends_with(NO_ENDPOINT));
+    }
     report
 }
 
@@ -80,10 +85,8 @@ pub fn forwarded_path(manifests: &str, url: &str) -> Option<String> {
     source
         .apply(Scan::Found(vec![Found::Text { file: String::new(), text: manifests.to_owned() }]));
     let options = Options { serves_nginx: true, allows_snippets: true, ..Options::default() };
-    let table = Compiler::new(options).compile(&mut source.objects).table;
-    explain::explain(&table, &UrlQuery { url: url.to_owned(), headers: Vec::new(), from: None })
-        .ok()?
-        .path
+    let compiled = Compiler::new(options).compile(&mut source.objects);
+    explain::explain(&compiled, &UrlQuery { url: url.to_owned(), ..UrlQuery::default() }).ok()?.path
 }
 
 #[cfg(test)]

@@ -1,21 +1,29 @@
-//! What the proxy would do with a GET request.
+//! What the proxy would do with a request.
 
+use std::cmp::Reverse;
 use std::net::IpAddr;
 
 use http::{HeaderName, HeaderValue, Uri};
+use objects::cluster::gateway::{ListenerProtocol, Spec};
 use serde::{Deserialize, Serialize};
 
 use super::message::head::RequestHead;
 use super::report;
 use super::routing::backend::{Backend, Choice};
-use super::routing::decide::{self, Admitted, Matched};
+use super::routing::decide::{self, Admitted};
+use super::routing::filters::Step;
+use super::routing::listener::{Rule, covering_keys};
+use super::routing::matched::Matched;
+use super::routing::port::{Entrance, GatewayPort, Port};
 use super::routing::reply::Reply;
-use super::routing::request::{Peer, Request};
-use super::routing::table::{Route, Table};
+use super::routing::request::{Peer, Request, host_of};
+use super::routing::route::Route;
+use super::routing::table::{Table, host_key};
 use super::routing::{respond, select};
+use super::translate::Compiled;
 
 /// A request to route without sending it.
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Debug, Default, Serialize, Deserialize)]
 pub struct UrlQuery {
     /// Its absolute URL.
     pub url: String,
@@ -23,6 +31,10 @@ pub struct UrlQuery {
     pub headers: Vec<String>,
     /// The client's address.
     pub from: Option<IpAddr>,
+    /// The default is GET.
+    pub method: Option<String>,
+    /// The Gateway that gets it, as `namespace/name`. The default is one with a route for its host.
+    pub gateway: Option<String>,
 }
 
 /// What the proxy does with a request.
@@ -49,7 +61,13 @@ pub struct Explanation {
     pub location: Option<String>,
     /// Why it is not forwarded.
     pub reason: Option<String>,
-    /// The Ingress, as `namespace/name`.
+    /// The Gateway listener, as `namespace/owner/listener`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub listener: Option<String>,
+    /// The name or index of the rule in a Gateway API route.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub rule: Option<String>,
+    /// An Ingress as `namespace/name`, or a route as `kind/namespace/name`.
     pub route: Option<String>,
     /// The backend's Service.
     pub service: Option<String>,
@@ -61,10 +79,15 @@ pub struct Explanation {
     pub notes: Vec<String>,
 }
 
-/// Routes `query` through `table`. Fails if its URL or a header is invalid.
-pub fn explain(table: &Table, query: &UrlQuery) -> Result<Explanation, String> {
-    let (head, peer) = parse(query)?;
+/// Routes `query` through the table. Fails if its URL or a header is invalid.
+pub fn explain(compiled: &Compiled, query: &UrlQuery) -> Result<Explanation, String> {
+    let (table, (head, mut peer, port)) = (&compiled.table, parse(query)?);
+    peer.is_imagined = true;
     let (mut answer, mut matched) = (Explanation::default(), Matched::default());
+    let host = head.fields.text("host").and_then(host_of).unwrap_or_default();
+    peer.server_name = peer.is_tls.then(|| host.to_string());
+    peer.entrance = entrance(compiled, query, (&host, port, peer.is_tls), &mut answer.notes)?;
+    answer.notes.extend(unattached(compiled, &host));
     let (request, result) = match Request::new(&head, &peer, "", jiff::Timestamp::now()) {
         Ok(mut request) => {
             let result = follow(table, (&mut request, &mut matched), &mut answer);
@@ -84,7 +107,85 @@ pub fn explain(table: &Table, query: &UrlQuery) -> Result<Explanation, String> {
     Ok(answer)
 }
 
-fn parse(query: &UrlQuery) -> Result<(RequestHead, Peer), String> {
+/// Chooses between the Ingresses and the Gateways, which in a cluster the address would do.
+fn entrance(
+    compiled: &Compiled,
+    query: &UrlQuery,
+    (host, port, is_tls): (&str, Port, bool),
+    notes: &mut Vec<String>,
+) -> Result<Entrance, String> {
+    let (table, gateways) = (&compiled.table, &compiled.table.gateways);
+    let fits = |at: &&GatewayPort| {
+        at.port == port
+            && gateways
+                .protocol(at)
+                .is_some_and(|own| own.is_tls() == is_tls || own == ListenerProtocol::Tcp)
+    };
+    let mut all = Vec::from_iter(gateways.listeners.keys().filter(fits));
+    if let Some(name) = &query.gateway {
+        let at = all.into_iter().find(|at| at.gateway.to_string() == *name);
+        let at = at
+            .ok_or_else(|| format!("no Gateway {name} has a listener for this scheme on {port}"))?;
+        return Ok(Entrance::Gateway(at.clone()));
+    }
+    // The length of the most specific name with a route.
+    let fit = |at: &GatewayPort| {
+        let listener = gateways.listener(at, host)?;
+        Some(covering_keys(host).find(|key| listener.hosts.contains_key(*key)).map(str::len))
+    };
+    all.sort_by_key(|&at| (Reverse(fit(at)), at));
+    let may_be_shared = !compiled.ports.contains(&port)
+        && (gateways.local.contains_key(&port) || [80, 443].contains(&port.number));
+    let chosen = all.first().filter(|at| {
+        gateways
+            .listener(at, host)
+            .is_some_and(|listener| !(may_be_shared && table.prefers_ingress(listener, host)))
+    });
+    let others =
+        all.iter().skip(usize::from(chosen.is_some())).filter(|at| fit(at).flatten().is_some());
+    notes.extend(
+        others.map(|at| {
+            format!("Gateway {} has routes for this host too; see --gateway", at.gateway)
+        }),
+    );
+    if !table.knows(host)
+        && compiled.outcomes.iter().next().is_some()
+        && all.iter().all(|at| fit(at).is_none())
+    {
+        notes.push(format!("no Gateway serves this scheme and host on {port}"));
+    }
+    Ok(chosen.map(|&at| Entrance::Gateway(at.clone())).unwrap_or_default())
+}
+
+/// Says why routes for `host` are not attached.
+fn unattached(compiled: &Compiled, host: &str) -> Vec<String> {
+    const NOTES_MAX: usize = 20;
+    let mut notes = Vec::new();
+    for outcome in compiled.outcomes.iter() {
+        let (Spec::Route(route), status) = (&outcome.object.spec, &outcome.status) else {
+            continue;
+        };
+        if !route.hostnames.iter().any(|name| covering_keys(host).any(|key| key == host_key(name)))
+        {
+            continue;
+        }
+        let mut conditions = status.parents.iter().flat_map(|parent| &parent.conditions);
+        let causes =
+            if conditions.any(|condition| condition.kind == "Accepted" && !condition.status) {
+                status.faults()
+            } else if status.parents.len() < route.parents.len().max(1) {
+                status.warnings.iter().chain(&status.skipped).cloned().collect()
+            } else {
+                continue;
+            };
+        notes.extend(causes.iter().map(|cause| format!("{}: {cause}", outcome.object.key)));
+    }
+    notes.sort();
+    notes.truncate(NOTES_MAX);
+    notes
+}
+
+fn parse(query: &UrlQuery) -> Result<(RequestHead, Peer, Port), String> {
     let invalid = |why: &str| format!("invalid URL {:?}: {why}", query.url);
     let uri: Uri =
         query.url.parse().map_err(|error: http::uri::InvalidUri| invalid(&error.to_string()))?;
@@ -94,7 +195,9 @@ fn parse(query: &UrlQuery) -> Result<(RequestHead, Peer), String> {
         Some(_) | None => return Err(invalid("it must start with http:// or https://")),
     };
     let target = super::routing::request::with_query(uri.path(), uri.query());
-    let mut head = RequestHead { target, ..RequestHead::default() };
+    let method = query.method.as_deref().unwrap_or("GET");
+    let method = method.parse().map_err(|_| format!("invalid method {method:?}"))?;
+    let mut head = RequestHead { method, target, ..RequestHead::default() };
     for line in &query.headers {
         let is_valid = |(name, value): &(&str, &str)| {
             name.parse::<HeaderName>().is_ok() && value.parse::<HeaderValue>().is_ok()
@@ -108,7 +211,8 @@ fn parse(query: &UrlQuery) -> Result<(RequestHead, Peer), String> {
     if !head.fields.contains("host") {
         head.fields.append("Host", uri.authority().map_or("", |authority| authority.as_str()));
     }
-    Ok((head, Peer::new(query.from.map(|from| from.to_canonical()), is_tls)))
+    let port = Port::tcp(uri.port_u16().unwrap_or(if is_tls { 443 } else { 80 }));
+    Ok((head, Peer::new(query.from.map(|from| from.to_canonical()), is_tls), port))
 }
 
 fn follow<'t>(
@@ -116,6 +220,9 @@ fn follow<'t>(
     (request, matched): (&mut Request<'t>, &mut Matched<'t>),
     answer: &mut Explanation,
 ) -> Result<(), Reply> {
+    if let Entrance::Gateway(_) = request.peer.entrance {
+        return follow_gateway(table, (request, matched), answer);
+    }
     let server = table.server(&request.host).filter(|_| request.peer.is_tls);
     if let Some((route, verdict)) =
         server.and_then(|server| decide::pass_through(server, request.client))
@@ -170,6 +277,66 @@ fn follow<'t>(
         );
     }
     show_backend(route, selected.backend, request, answer)
+}
+
+fn follow_gateway<'t>(
+    table: &'t Table,
+    (request, matched): (&mut Request<'t>, &mut Matched<'t>),
+    answer: &mut Explanation,
+) -> Result<(), Reply> {
+    let listener = table.listener(&request.peer.entrance, &request.host);
+    answer.listener = listener.map(|listener| listener.settings.name.clone());
+    if let Some(listener) = listener
+        && !matches!(listener.settings.protocol, ListenerProtocol::Http | ListenerProtocol::Https)
+    {
+        answer.notes.push("the connection is relayed to the backend".into());
+        let route = show_rule(listener.stream_rule(&request.host)?, answer);
+        route.fault.as_deref().map_or(Ok(()), |why| Err(Reply::unavailable(why.to_owned())))?;
+        return show_backend(route, &route.backend, request, answer);
+    }
+    let admitted = decide::admit(table, request, matched);
+    if matched.settings().is_some() {
+        answer.notes.push("the listener asks for a client certificate".into());
+    }
+    if let Some(rule) = matched.rule {
+        show_rule(rule, answer);
+    }
+    let route = admitted?.route;
+    let mut head = RequestHead { target: request.forwarded_target(), ..RequestHead::default() };
+    if let Some(filters) = route.filters() {
+        for step in &filters.steps {
+            if let Step::Auth(_, service) = step {
+                answer.notes.push(format!("only if {} allows it", service.backend.name));
+            }
+        }
+        filters.change_url(request, &mut head)?;
+        answer.notes.extend(
+            head.fields.text("host").map(|host| format!("the backend gets the host {host}")),
+        );
+        answer.notes.extend(
+            filters
+                .mirrors
+                .iter()
+                .map(|(_, service)| format!("mirrored to {}", service.backend.name)),
+        );
+    }
+    let tls = route.resources.service.as_ref().and_then(|service| service.tls.as_ref());
+    answer.notes.extend(tls.map(|(_, name)| format!("sent over TLS with the server name {name}")));
+    show_backend(route, &route.backend, request, answer)?;
+    answer.path = Some(head.target);
+    Ok(())
+}
+
+/// Returns the rule's first backend, and adds a note for each other one.
+fn show_rule<'r>(rule: &'r Rule, answer: &mut Explanation) -> &'r Route {
+    let (first, total) = (rule.pick(|| 0), rule.total_weight());
+    (answer.route, answer.rule) =
+        (Some(first.policy.name.to_string()), Some(rule.name.to_string()));
+    answer.notes.extend(rule.shares[1..].iter().map(|(weight, route)| match &route.fault {
+        Some(why) => format!("{weight} of {total} such requests are rejected: {why}"),
+        None => format!("{weight} of {total} such requests go to {}", route.backend.name),
+    }));
+    first
 }
 
 fn show_backend(

@@ -3,10 +3,14 @@
 use std::net::SocketAddr;
 
 use jiff::Timestamp;
+use objects::cluster::gateway::ListenerProtocol;
 use serde::{Deserialize, Serialize};
 
 use super::routing::backend::{Backend, Targets};
-use super::routing::table::{Route, Table};
+use super::routing::listener::{Entry, Listener, name_of_key};
+use super::routing::route::Route;
+use super::routing::table::Table;
+use super::translate::gateway::{Outcome, Status};
 use super::translate::{Compiled, Served};
 pub use super::translate::{Finding, Support};
 
@@ -20,6 +24,9 @@ pub struct Report {
     /// The keys of ingress-nginx's ConfigMap. A proxy of release 0.1.1 leaves this out.
     #[serde(default)]
     pub configmap: Vec<Finding>,
+    /// The Gateway API objects, by kind and name.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub gateway_api: Vec<ObjectReport>,
     /// The Ingresses of other controllers.
     pub skipped: Vec<Skipped>,
     /// Errors that belong to no served Ingress, such as invalid YAML.
@@ -43,6 +50,33 @@ pub struct IngressReport {
     pub warnings: Vec<String>,
 }
 
+/// A Gateway API object.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct ObjectReport {
+    /// Its kind.
+    pub kind: String,
+    /// As `namespace/name`.
+    pub name: String,
+    /// Its status.
+    #[serde(flatten)]
+    pub status: Status,
+}
+
+/// The place of a route in Gateway API.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct RuleReport {
+    /// As `namespace/owner/listener`.
+    pub listener: String,
+    /// The listener's port.
+    pub port: u16,
+    /// The name or index of the rule.
+    pub rule: String,
+    /// What a request needs apart from its host and path.
+    pub conditions: Vec<String>,
+    /// The backend's weight, and the sum of the rule's weights.
+    pub weight: (u32, u32),
+}
+
 /// An Ingress of another controller.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct Skipped {
@@ -62,7 +96,7 @@ pub struct RouteReport {
     /// How it is matched.
     #[serde(rename = "match")]
     pub kind: String,
-    /// The Ingress that declares it.
+    /// The object that declares it.
     pub route: String,
     /// The backend's Service.
     pub service: String,
@@ -76,6 +110,9 @@ pub struct RouteReport {
     pub tls: bool,
     /// Why all requests are rejected.
     pub error: Option<String>,
+    /// `None` for the route of an Ingress.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub gateway: Option<RuleReport>,
 }
 
 impl Report {
@@ -86,6 +123,11 @@ impl Report {
         let mut routes: Vec<_> =
             compiled.table.routes().map(|found| route(&compiled.table, found)).collect();
         routes.sort_by(|a, b| a.host.cmp(&b.host));
+        let mut listeners = Vec::from_iter(compiled.table.gateways.all_listeners());
+        listeners.sort_by_key(|listener| &listener.settings.name);
+        routes.extend(listeners.into_iter().flat_map(listener_routes));
+        let mut outcomes = Vec::from_iter(compiled.outcomes.iter());
+        outcomes.sort_by_key(|outcome| &outcome.object.key);
         let skipped = compiled.foreign().map(|(ingress, class)| Skipped {
             name: ingress.id.to_string(),
             class: class.to_owned(),
@@ -95,11 +137,16 @@ impl Report {
         Self {
             ingresses,
             routes,
+            gateway_api: outcomes.into_iter().map(|outcome| object(outcome)).collect(),
             configmap: compiled.config_map.to_vec(),
             skipped,
             errors: compiled.errors.clone(),
-            warnings: [compiled.warnings.clone(), compiled.table.expired(Timestamp::now())]
-                .concat(),
+            warnings: [
+                compiled.warnings.clone(),
+                compiled.shadowed_hosts(),
+                compiled.table.expired(Timestamp::now()),
+            ]
+            .concat(),
         }
     }
 
@@ -107,6 +154,7 @@ impl Report {
     pub fn has_rejections(&self) -> bool {
         let is_rejected = |finding: &Finding| finding.status == Support::Rejected;
         !self.errors.is_empty()
+            || self.gateway_api.iter().any(|object| !object.status.faults().is_empty())
             || self.configmap.iter().any(is_rejected)
             || self.ingresses.iter().any(|ingress| {
                 !ingress.errors.is_empty() || ingress.annotations.iter().any(is_rejected)
@@ -130,7 +178,60 @@ fn ingress(Served { source, warnings }: Served<'_>) -> IngressReport {
     }
 }
 
+fn object(Outcome { object, status, .. }: &Outcome) -> ObjectReport {
+    ObjectReport {
+        kind: object.key.kind.as_str().into(),
+        name: object.key.id.to_string(),
+        status: status.clone(),
+    }
+}
+
+/// Returns a report for each backend of each match.
+fn listener_routes(Listener { settings, hosts }: &Listener) -> Vec<RouteReport> {
+    let is_http = matches!(settings.protocol, ListenerProtocol::Http | ListenerProtocol::Https);
+    let mut all = Vec::new();
+    for (key, entries) in hosts {
+        for (ix, Entry { selector, rule }) in entries.iter().enumerate() {
+            for (weight, share) in &rule.shares {
+                let basic = basic_route(share);
+                let outranked =
+                    (!is_http && ix > 0).then(|| "an older route gets the traffic".to_owned());
+                let place = RuleReport {
+                    listener: settings.name.clone(),
+                    port: settings.port,
+                    rule: rule.name.to_string(),
+                    conditions: selector.conditions.describe(),
+                    weight: (*weight, rule.total_weight()),
+                };
+                let matcher = if is_http { &selector.path } else { &share.matcher };
+                all.push(RouteReport {
+                    host: name_of_key(key),
+                    path: matcher.text().into(),
+                    kind: matcher.kind().into(),
+                    tls: settings.protocol.is_tls(),
+                    error: settings.fault.clone().or(outranked).or(basic.error),
+                    gateway: Some(place),
+                    ..basic
+                });
+            }
+        }
+    }
+    all.sort_by(|a, b| a.host.cmp(&b.host));
+    all
+}
+
 fn route(table: &Table, route: &Route) -> RouteReport {
+    let basic = basic_route(route);
+    let of_host = table.fault_of(route).filter(|_| route.fault.is_none()).map(str::to_owned);
+    RouteReport {
+        tls: table.certificate(&route.host).is_some(),
+        error: of_host.or(basic.error),
+        ..basic
+    }
+}
+
+/// Describes a route apart from its host's settings.
+fn basic_route(route: &Route) -> RouteReport {
     let unavailable =
         || if let Targets::None(why) = &route.backend.targets { Some(why.clone()) } else { None };
     RouteReport {
@@ -148,13 +249,9 @@ fn route(table: &Table, route: &Route) -> RouteReport {
             .map(|endpoint| endpoint.address)
             .collect(),
         canary: route.canary.as_ref().map(|other| other.backend.name.to_string()),
-        tls: table.certificate(&route.host).is_some(),
-        error: route
-            .fault
-            .as_deref()
-            .or_else(|| table.fault_of(route))
-            .map(str::to_owned)
-            .or_else(unavailable),
+        tls: false,
+        error: route.fault.as_deref().map(str::to_owned).or_else(unavailable),
+        gateway: None,
     }
 }
 

@@ -1,4 +1,4 @@
-//! The Ingress step: HTTPS requests routed by host and path.
+//! The Ingress step: HTTPS requests routed by an Ingress and by an HTTPRoute.
 
 use std::fs;
 use std::io::{self, BufRead as _, BufReader, Read as _, Write as _};
@@ -23,12 +23,17 @@ use crate::lab::{Interrupt, Lab, Namespace, ProcessId, Wait};
 const ROUTES: [(&str, &str, usize); 3] =
     [("shop.example", "/", 0), ("shop.example", "/api", 1), ("api.example", "/", 1)];
 
+/// The host that a Gateway serves. An Ingress has the others.
+const GATEWAY_HOST: &str = ROUTES[2].0;
+
 const PORT: u16 = 8080;
 
 /// A request, and the pod that answered it.
 #[derive(Debug, Clone, Serialize)]
 pub(super) struct Routed {
     pub(super) url: String,
+    /// The kind of its route.
+    pub(super) kind: &'static str,
     pub(super) pod: String,
 }
 
@@ -43,19 +48,27 @@ pub(super) fn show(
     let backends = backends.into_iter().collect::<Result<Vec<_>>>()?;
     let certified = rcgen::generate_simple_self_signed(ROUTES.map(|(host, ..)| host.to_owned()))?;
     let object = |version, kind, name: &str, field: &str, value| json!({"apiVersion": version, "kind": kind, "metadata": {"name": name, "namespace": "lab"}, field: value});
-    let rules = ROUTES.map(|(host, path, ix)| {
+    let rules = ROUTES.into_iter().filter(|(host, ..)| *host != GATEWAY_HOST).map(|(host, path, ix)| {
         let backend = json!({"service": {"name": backends[ix].name, "port": {"number": PORT}}});
         json!({"host": host, "http": {"paths": [{"path": path, "pathType": "Prefix", "backend": backend}]}})
     });
     let pem =
         json!({"tls.crt": certified.cert.pem(), "tls.key": certified.signing_key.serialize_pem()});
+    let listener = json!({"name": "https", "port": 443, "protocol": "HTTPS", "tls": {"certificateRefs": [{"name": "shop"}]}});
+    let rule = json!({"backendRefs": [{"name": backends[ROUTES[2].2].name, "port": PORT}]});
+    let of_gateway = |kind, spec| object("gateway.networking.k8s.io/v1", kind, "api", "spec", spec);
     let mut objects = vec![
+        of_gateway("Gateway", json!({"gatewayClassName": "weft", "listeners": [listener]})),
+        of_gateway(
+            "HTTPRoute",
+            json!({"parentRefs": [{"name": "api"}], "hostnames": [GATEWAY_HOST], "rules": [rule]}),
+        ),
         object(
             "networking.k8s.io/v1",
             "Ingress",
             "shop",
             "spec",
-            json!({"tls": [{"secretName": "shop"}], "rules": rules}),
+            json!({"tls": [{"secretName": "shop"}], "rules": Vec::from_iter(rules)}),
         ),
         object("v1", "Secret", "shop", "stringData", pem),
     ];
@@ -106,7 +119,8 @@ pub(super) fn show(
             let (url, response) =
                 (format!("https://{host}{path}"), get(&namespace, &tls, host, path)?);
             ensure!(response.ends_with(&backends[ix].name), "{url} returned {response:?}");
-            Ok(Routed { url, pod: backends[ix].name.clone() })
+            let kind = if host == GATEWAY_HOST { "HTTPRoute" } else { "Ingress" };
+            Ok(Routed { url, kind, pod: backends[ix].name.clone() })
         };
         ROUTES.map(request).into_iter().collect()
     })();

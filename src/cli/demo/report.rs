@@ -117,10 +117,10 @@ impl Report {
             print_service(service, out)?;
         }
         if !self.ingress.is_empty() {
-            let mut table = Table::new(["INGRESS", "ANSWERED BY"]);
-            self.ingress
-                .iter()
-                .for_each(|request| table.row([request.url.clone(), request.pod.clone()]));
+            let mut table = Table::new(["REQUEST", "ROUTED BY", "ANSWERED BY"]);
+            self.ingress.iter().for_each(|request| {
+                table.row([request.url.clone(), request.kind.to_owned(), request.pod.clone()])
+            });
             writeln!(out, "{table}")?;
         }
         if let Some(denied) = &self.denied {

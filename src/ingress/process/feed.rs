@@ -1,17 +1,18 @@
 //! The socket between the supervisor and its child, on the child's standard input.
 //!
-//! The supervisor sends one byte that carries the listeners, then one [`Hello`] and any number of
-//! [`Message`]s as lines of JSON. The child sends one byte once it serves. Closing the socket makes
-//! the child finish its requests and exit. After an upgrade the supervisor is older than the child,
-//! so this protocol may only be extended.
+//! The supervisor sends one byte that carries the listeners and one that carries the
+//! [binder](super::binder), then one [`Hello`] and any number of [`Message`]s as lines of JSON. The
+//! child sends one byte once it serves. Closing the socket makes the child finish its requests and
+//! exit. After an upgrade or a rollback the two are of different releases, so this protocol may only
+//! be extended.
 
 use std::collections::BTreeMap;
-use std::io::{self, BufRead, BufReader, IoSlice, IoSliceMut};
-use std::mem::MaybeUninit;
+use std::io::{self, BufRead, BufReader};
 use std::net::IpAddr;
-use std::os::fd::{AsFd, BorrowedFd};
+use std::os::fd::AsFd as _;
 use std::os::unix::net::UnixStream;
 use std::sync::Arc;
+use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use conf::cluster::{Change, ObjectName, PodFact};
@@ -19,19 +20,21 @@ use conf::source::scan::Found;
 use conf::source::scan_loop::Scan;
 use dns::lookup::Resolver;
 use proxy::live::Publisher;
-use rustix::net::{
-    RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, SendAncillaryBuffer,
-    SendAncillaryMessage, SendFlags, recvmsg, sendmsg,
-};
+use rustix::net::{RecvFlags, recv};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
+use super::binder::Remote;
 use super::listeners::{Listeners, Role};
-use super::memory;
+use super::{descriptors, memory};
 use crate::api::MapPod;
 use crate::ingress::source::manifests::Manifests;
 
-const LISTENERS_MAX: usize = 8;
+/// The byte that carries the binder. A child of release 0.1.1 skips it as white space.
+const BINDER: u8 = b' ';
+
+/// Interval at which a Gateway's port is tried again if it cannot be opened.
+const BIND_RETRY: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct Hello {
@@ -58,43 +61,57 @@ pub(super) fn line(message: &impl Serialize) -> io::Result<Vec<u8>> {
     Ok(line)
 }
 
-pub(super) fn send_listeners(socket: &UnixStream, listeners: &Listeners) -> io::Result<()> {
-    let descriptors: Vec<BorrowedFd<'_>> =
-        listeners.iter().map(|(_, socket)| socket.as_fd()).collect();
-    let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(LISTENERS_MAX))];
-    let mut control = SendAncillaryBuffer::new(&mut space);
-    if !control.push(SendAncillaryMessage::ScmRights(&descriptors)) {
-        return Err(io::Error::other("too many listeners"));
-    }
-    sendmsg(socket, &[IoSlice::new(b"\n")], &mut control, SendFlags::NOSIGNAL)?;
-    Ok(())
+pub(super) fn send_listeners(
+    socket: &UnixStream,
+    listeners: &Listeners,
+    binder: &UnixStream,
+) -> io::Result<()> {
+    descriptors::send(socket, b'\n', listeners.iter().map(|(_, socket)| socket.as_fd()))?;
+    descriptors::send(socket, BINDER, [binder.as_fd()])
 }
 
 /// The child's end.
 pub(super) struct Feed(BufReader<UnixStream>);
 
 impl Feed {
-    /// Returns the feed, the listeners and the resolver.
-    pub(super) fn open(socket: UnixStream) -> Result<(Self, Listeners, Resolver)> {
-        let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(LISTENERS_MAX))];
-        let mut control = RecvAncillaryBuffer::new(&mut space);
-        recvmsg(&socket, &mut [IoSliceMut::new(&mut [0])], &mut control, RecvFlags::CMSG_CLOEXEC)?;
-        let mut descriptors = Vec::new();
-        for message in control.drain() {
-            if let RecvAncillaryMessage::ScmRights(received) = message {
-                descriptors.extend(received);
-            }
-        }
+    /// Returns the feed, the listeners, the resolver and the binder.
+    pub(super) fn open(socket: UnixStream) -> Result<(Self, Listeners, Resolver, Remote)> {
+        let ((_, descriptors), mut next) = (descriptors::receive(&socket)?, [0]);
+        recv(&socket, &mut next, RecvFlags::PEEK)?;
+        let binder = if next == [BINDER] { descriptors::receive(&socket)?.1.pop() } else { None };
         let mut feed = Self(BufReader::new(socket));
         let Hello { roles, resolver } = feed.next()?.context("the supervisor has exited")?;
         ensure!(roles.len() == descriptors.len(), "some listeners are missing");
-        Ok((feed, roles.into_iter().zip(descriptors).collect(), resolver))
+        Ok((
+            feed,
+            roles.into_iter().zip(descriptors).collect(),
+            resolver,
+            Remote(binder.map(UnixStream::from)),
+        ))
     }
 
     fn next<T: DeserializeOwned>(&mut self) -> Result<Option<T>> {
         let mut line = Vec::new();
         self.0.read_until(b'\n', &mut line)?;
         Ok(line.ends_with(b"\n").then(|| serde_json::from_slice(&line)).transpose()?)
+    }
+
+    /// Waits for input, and returns whether none has come within `limit`.
+    fn is_quiet_for(&mut self, limit: Duration) -> io::Result<bool> {
+        self.0.get_ref().set_read_timeout(Some(limit))?;
+        let result = self.0.fill_buf().map(drop);
+        self.0.get_ref().set_read_timeout(None)?;
+        match result {
+            Err(error)
+                if matches!(
+                    error.kind(),
+                    io::ErrorKind::WouldBlock | io::ErrorKind::Interrupted
+                ) =>
+            {
+                Ok(true)
+            }
+            result => result.map(|()| false),
+        }
     }
 
     /// Publishes a table for each change, until the supervisor closes the socket.
@@ -122,7 +139,7 @@ impl Feed {
             };
             let was_loaded = is_loaded;
             is_loaded |= manifests.is_whole();
-            match (is_loaded, is_changed) {
+            match (is_loaded, is_changed || manifests.objects.gateways.lacks_ports()) {
                 (true, true) => {
                     publisher.publish(&mut manifests.objects);
                     if !was_loaded {
@@ -138,6 +155,9 @@ impl Feed {
                         .map(|why| format!("not serving yet: {why}"))
                         .collect(),
                 ),
+            }
+            while manifests.objects.gateways.lacks_ports() && self.is_quiet_for(BIND_RETRY)? {
+                publisher.publish(&mut manifests.objects);
             }
         }
         Ok(())

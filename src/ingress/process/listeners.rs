@@ -2,13 +2,14 @@
 
 use std::fs::DirBuilder;
 use std::io::{self, ErrorKind};
-use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::os::fd::OwnedFd;
 use std::os::unix::fs::DirBuilderExt as _;
 use std::os::unix::net::UnixStream;
 use std::path::Path;
 
 use anyhow::{Context as _, Result};
+use proxy::Port;
 use serde::{Deserialize, Serialize};
 use socket2::{Domain, Socket, Type};
 
@@ -63,22 +64,33 @@ pub(super) fn open_in_pod(arguments: &ServeArgs) -> io::Result<Listeners> {
 }
 
 fn bind(address: SocketAddr) -> io::Result<OwnedFd> {
-    let socket = match Socket::new(Domain::for_address(address), Type::STREAM, None) {
+    bind_socket(address, Type::STREAM)
+}
+
+pub(super) fn bind_port(address: IpAddr, port: Port) -> io::Result<OwnedFd> {
+    bind_socket((address, port.number).into(), if port.is_udp { Type::DGRAM } else { Type::STREAM })
+}
+
+fn bind_socket(address: SocketAddr, kind: Type) -> io::Result<OwnedFd> {
+    let socket = match Socket::new(Domain::for_address(address), kind, None) {
         Err(error)
             if error.raw_os_error() == Some(libc::EAFNOSUPPORT)
                 && address.ip() == Ipv6Addr::UNSPECIFIED =>
         {
-            return bind((Ipv4Addr::UNSPECIFIED, address.port()).into());
+            return bind_socket((Ipv4Addr::UNSPECIFIED, address.port()).into(), kind);
         }
         result => result?,
     };
     if address.is_ipv6() {
         socket.set_only_v6(false)?;
     }
-    socket.set_reuse_address(true)?;
+    // For UDP, this would take the datagrams of another program on the port.
+    socket.set_reuse_address(kind == Type::STREAM)?;
     socket.set_nonblocking(true)?;
     socket.bind(&address.into())?;
-    socket.listen(BACKLOG)?;
+    if kind == Type::STREAM {
+        socket.listen(BACKLOG)?;
+    }
     Ok(socket.into())
 }
 

@@ -4,6 +4,8 @@
 //! directory, and an unprivileged child serves requests. They talk through a [`feed`].
 
 mod attach;
+mod binder;
+mod descriptors;
 mod feed;
 mod listeners;
 mod memory;

@@ -1,6 +1,6 @@
 //! The arguments of `weft ingress serve`.
 
-use std::net::{IpAddr, SocketAddr};
+use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Result, anyhow, ensure};
@@ -8,7 +8,7 @@ use clap::{ArgGroup, Args, ValueEnum};
 use conf::cluster::{ObjectName, names};
 use conf::{NodeConfig, ObjectSource};
 use ipnetwork::IpNetwork;
-use proxy::translate::Options;
+use proxy::translate::{Binding, Options};
 
 use crate::ingress::admin::DEFAULT_SOCKET;
 
@@ -58,7 +58,7 @@ impl RouteArgs {
     }
 }
 
-/// Run the Ingress controller and its HTTP proxy
+/// Run the proxy for Ingresses and Gateways
 ///
 /// Writes an access log to standard output. SIGTERM finishes the requests in progress and exits.
 /// Without --kubernetes, SIGHUP switches to the currently installed binary and loses no request.
@@ -147,6 +147,10 @@ pub(crate) struct ServeArgs {
     #[arg(long, value_name = "NAME", requires = "kubernetes", value_delimiter = ',', value_parser = namespace)]
     pub(super) namespace: Vec<String>,
 
+    /// Serve Gateway API in a cluster, and create the Gateways' Services in this namespace, which has the proxy's pods
+    #[arg(long, value_name = "NAME", requires = "kubernetes", value_parser = namespace)]
+    pub(super) gateway_namespace: Option<String>,
+
     /// What to do with a cluster's Ingresses for ingress-nginx
     #[arg(long, value_enum, value_name = "MODE", default_value_t = Nginx::Off, requires = "kubernetes")]
     pub(super) nginx: Nginx,
@@ -183,7 +187,13 @@ pub(super) enum Nginx {
 
 impl ServeArgs {
     pub(super) fn options(&self) -> Options {
+        let [http, https] = [self.http, self.https].map(|listen| Some(listen.0?.port()));
         Options {
+            binding: if self.kubernetes {
+                Binding::Services
+            } else {
+                Binding::Node { http, https }
+            },
             is_cluster: self.kubernetes,
             namespaces: self.namespace.clone(),
             serves_nginx: !self.kubernetes || self.nginx != Nginx::Off,
@@ -192,6 +202,14 @@ impl ServeArgs {
             trusted: self.trusted_proxy.clone(),
             ..self.routes.options()
         }
+    }
+
+    /// Returns the address on which Gateways listen without Kubernetes.
+    pub(super) fn gateway_address(&self) -> IpAddr {
+        self.http
+            .0
+            .or(self.https.0)
+            .map_or_else(|| Ipv6Addr::UNSPECIFIED.into(), |address| address.ip())
     }
 
     /// Returns the daemon's configuration or the defaults, with the manifest directory to use.

@@ -27,6 +27,7 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::oneshot;
 use tokio::task::JoinSet;
 
+use super::binder::InPod;
 use super::feed::Feed;
 use super::listeners::{self, Listeners, Role};
 use super::options::{Nginx, ServeArgs};
@@ -63,10 +64,10 @@ pub(super) fn drop_privileges() -> rustix::io::Result<()> {
 /// Serves under a supervisor, which sends the listeners and the manifests on standard input.
 pub(super) async fn run_child(arguments: &ServeArgs, config: &NodeConfig) -> Result<()> {
     let socket = UnixStream::from(io::stdin().as_fd().try_clone_to_owned()?);
-    let (feed, listeners, resolver) =
+    let (feed, listeners, resolver, binder) =
         Feed::open(socket.try_clone()?).context("--child is for internal use")?;
     let live = Arc::<Live>::default();
-    let publisher = Publisher::new(Compiler::new(arguments.options()), Arc::clone(&live));
+    let publisher = Publisher::new(Compiler::new(arguments.options()), Arc::clone(&live), binder);
     let (manifests, (sender, ended)) = (Manifests::new(config), oneshot::channel());
     thread::Builder::new()
         .name("weft-routes".into())
@@ -98,12 +99,15 @@ pub(super) async fn run_in_cluster(arguments: &ServeArgs) -> Result<()> {
         balancer: Box::default(),
         uses_nodes: arguments.publish_nodes,
         owns_nginx: arguments.nginx == Nginx::Own,
+        gateway_namespace: arguments.gateway_namespace.clone(),
+        ignores_ingresses: arguments.gateway_namespace.is_some()
+            && arguments.http.0.or(arguments.https.0).is_none(),
     };
     kubernetes::start(
         &api.map_err(anyhow::Error::msg)?,
         &arguments.options(),
         publish,
-        Publisher::new(Compiler::new(arguments.options()), Arc::clone(&live)),
+        Publisher::new(Compiler::new(arguments.options()), Arc::clone(&live), InPod),
     )?;
     serve(arguments, (live, listeners, Resolver::default()), || Ok(()), termination).await
 }
@@ -168,8 +172,7 @@ async fn serve(
         let loops = ports
             .into_iter()
             .map(|(listener, is_tls)| proxy.accept(listener, is_tls).boxed_local());
-        // `select_all` panics without any future.
-        Err(select_all(loops.chain([std::future::pending().boxed_local()])).await.0)
+        select_all(loops.chain([proxy.serve_gateways().boxed_local()])).await.0.map(drop)
     };
     let stopped = async {
         stop.await;
@@ -182,6 +185,7 @@ async fn serve(
         () = stopped => Ok(()),
     };
     drop(servers);
+    proxy.close_gateway_ports();
     let deadline = Instant::now() + Duration::from_secs(arguments.drain_timeout.into());
     while result.is_ok() && !proxy.is_drained() && Instant::now() < deadline {
         tokio::time::sleep(Duration::from_millis(20)).await;

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail};
+use cni::netns::Netns;
 use conf::NodeConfig;
 use conf::source::scan_loop::ScanLoop;
 use sd_notify::NotifyState;
@@ -19,6 +20,7 @@ use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::JoinSet;
 
 use super::attach::{Attachment, Network};
+use super::binder::OnNode;
 use super::feed::{self, Hello, Message};
 use super::listeners::{self, Listeners};
 use super::options::ServeArgs;
@@ -39,6 +41,7 @@ struct Supervisor<'a> {
     program: PathBuf,
     directory: &'a Path,
     listeners: Listeners,
+    ports: Arc<OnNode>,
     network: watch::Receiver<Option<Network>>,
     children: JoinSet<()>,
 }
@@ -46,6 +49,7 @@ struct Supervisor<'a> {
 pub(super) async fn run(arguments: &ServeArgs, config: &NodeConfig) -> Result<()> {
     let termination = super::termination()?;
     let mut listeners = listeners::open(arguments)?;
+    let node = arguments.attach.then(Netns::current).transpose()?;
     let attachment = arguments.attach.then(|| Attachment::enter(config)).transpose()?;
     let (sender, network) = watch::channel(None);
     let maintenance =
@@ -59,6 +63,7 @@ pub(super) async fn run(arguments: &ServeArgs, config: &NodeConfig) -> Result<()
         directory: &config.objects.dir,
         listeners,
         network,
+        ports: Arc::new(OnNode::new(arguments.gateway_address(), node)),
         children: JoinSet::new(),
     };
     let withdrawn = async {
@@ -115,7 +120,14 @@ impl Supervisor<'_> {
 
     fn start(&mut self) -> Result<Child> {
         let (socket, theirs) = StdStream::pair()?;
-        feed::send_listeners(&socket, &self.listeners)?;
+        let (requests, binder) = StdStream::pair()?;
+        feed::send_listeners(&socket, &self.listeners, &binder)?;
+        let ports = Arc::clone(&self.ports);
+        std::thread::Builder::new().name("weft-ports".into()).spawn(move || {
+            if let Err(error) = ports.serve(&requests) {
+                tracing::warn!(%error, "cannot pass a port to the proxy process");
+            }
+        })?;
         socket.set_nonblocking(true)?;
         let socket = UnixStream::from_std(socket)?;
         let mut command = Command::new(&self.program);

@@ -4,9 +4,10 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::{io, thread};
 
+use conf::cluster::gateway::{GROUP, Key, Kind as GatewayKind};
 use conf::cluster::parse::config_map::{ConfigMap, config_map_of_api};
 use conf::cluster::parse::ingress::{class_of_api, ingress_of_api, load_balancer_addresses};
-use conf::cluster::parse::parse_api;
+use conf::cluster::parse::{gateway_of_api, parse_api};
 use conf::cluster::{Authority, Change, ClusterState, ObjectKey, ObjectKind, ServiceConfig};
 use conf::source::kubernetes::Api;
 use conf::source::kubernetes::mirror::{self, Event};
@@ -17,12 +18,15 @@ use tokio::sync::{mpsc, watch};
 
 pub(crate) use super::write_back::Publish;
 use super::{pending, write_back};
+use crate::ingress::gateway::{self, Observed};
 
 /// Leaves out the types of Secret that are large or sensitive and that no Ingress uses.
 const SECRETS: &str = "fieldSelector=type!%3Dhelm.sh/release.v1,type!%3Dkubernetes.io/service-account-token,\
                        type!%3Dkubernetes.io/dockerconfigjson,type!%3Dbootstrap.kubernetes.io/token";
 
-/// Maximum size in bytes of a ConfigMap that is kept. Larger ones hold files, not settings.
+const CLASS_CRD: &str = "fieldSelector=metadata.name%3Dgatewayclasses.gateway.networking.k8s.io";
+
+/// Maximum size in bytes of a ConfigMap without authorities. Larger ones hold files, not settings.
 const CONFIG_MAP_MAX: usize = 128 << 10;
 
 #[derive(Debug, Clone, Copy)]
@@ -30,6 +34,9 @@ enum Kind {
     Ingress,
     Class,
     ConfigMap,
+    Gateway(GatewayKind),
+    /// The CRD of GatewayClass, which names the installed release.
+    Definition,
     Other(ObjectKind),
 }
 
@@ -40,6 +47,9 @@ impl Kind {
         let (root, plural) = match self {
             Self::Ingress => (NETWORKING, "ingresses"),
             Self::Class => (NETWORKING, "ingressclasses"),
+            Self::Gateway(kind) => ("apis/gateway.networking.k8s.io/v1", kind.plural()),
+            Self::Definition => ("apis/apiextensions.k8s.io/v1", "customresourcedefinitions"),
+            Self::Other(ObjectKind::Namespace) => ("api/v1", "namespaces"),
             Self::ConfigMap => ("api/v1", "configmaps"),
             Self::Other(ObjectKind::EndpointSlice) => {
                 ("apis/discovery.k8s.io/v1", "endpointslices")
@@ -74,13 +84,31 @@ pub(crate) fn start(
     let streams = streams(&options.namespaces, options, &publish);
     let (sender, events) = mpsc::channel(16);
     for (ix, stream) in streams.iter().enumerate() {
-        let selector = if let Kind::Other(ObjectKind::Secret) = stream.kind { SECRETS } else { "" };
-        tokio::spawn(mirror::run(
-            api.clone(),
-            (stream.path.clone(), selector),
-            sender.clone(),
-            move |batch| (ix, batch),
-        ));
+        let (api, path, sender, wrap) =
+            (api.clone(), stream.path.clone(), sender.clone(), move |batch| (ix, batch));
+        let selector = match stream.kind {
+            Kind::Gateway(kind) => {
+                let at = |version| {
+                    path.replacen(&format!("{GROUP}/v1"), &format!("{GROUP}/{version}"), 1)
+                };
+                tokio::spawn(mirror::run_optional(
+                    api,
+                    kind.versions().iter().map(at).collect(),
+                    sender,
+                    wrap,
+                ));
+                continue;
+            }
+            Kind::Other(ObjectKind::Secret) => SECRETS,
+            Kind::Definition => CLASS_CRD,
+            Kind::Ingress | Kind::Class | Kind::ConfigMap | Kind::Other(_) => "",
+        };
+        tokio::spawn(mirror::run(api, (path, selector), sender, wrap));
+    }
+    let observed =
+        watch::Sender::new(Observed::new(publish.gateway_namespace.clone().unwrap_or_default()));
+    if publish.gateway_namespace.is_some() {
+        tokio::spawn(gateway::run(api.clone(), Arc::clone(&publisher.live), observed.subscribe()));
     }
     let addresses = watch::Sender::new(None);
     tokio::spawn(write_back::run(
@@ -106,6 +134,7 @@ pub(crate) fn start(
         publish,
         addresses,
         own_uid: String::new(),
+        observed,
         pending,
     };
     thread::Builder::new().name("weft-routes".into()).spawn(move || mirror.run(events)).map(drop)
@@ -125,13 +154,27 @@ fn streams(namespaces: &[String], options: &Options, publish: &Publish) -> Vec<S
     for namespace in
         namespaces.iter().map(String::as_str).chain(namespaces.is_empty().then_some(""))
     {
-        [service, slice, secret, Kind::Ingress]
-            .into_iter()
-            .for_each(|kind| add(kind, namespace, true));
+        [service, slice, secret].into_iter().for_each(|kind| add(kind, namespace, true));
+        if !publish.ignores_ingresses {
+            add(Kind::Ingress, namespace, true);
+        }
+        for kind in GatewayKind::ALL.into_iter().filter(|_| publish.gateway_namespace.is_some()) {
+            add(
+                Kind::Gateway(kind),
+                if kind == GatewayKind::GatewayClass { "" } else { namespace },
+                true,
+            );
+        }
         // The role of release 0.1.1 cannot list them. An annotation that names one then closes its routes.
         add(Kind::ConfigMap, namespace, false);
     }
     add(Kind::Class, "", true);
+    if let Some(namespace) = &publish.gateway_namespace {
+        [service, slice].into_iter().for_each(|kind| add(kind, namespace, true));
+        [Kind::Definition, Kind::Other(ObjectKind::Namespace)]
+            .into_iter()
+            .for_each(|kind| add(kind, "", true));
+    }
     if publish.uses_nodes {
         add(Kind::Other(ObjectKind::Node), "", true);
     }
@@ -161,6 +204,7 @@ struct Mirror {
     addresses: watch::Sender<Option<Vec<String>>>,
     /// The UID of the proxy's own Service.
     own_uid: String,
+    observed: watch::Sender<Observed>,
     /// The same while that Service waits for a load balancer.
     pending: watch::Sender<Option<String>>,
 }
@@ -181,6 +225,10 @@ impl Mirror {
                 self.publisher.log(self.objects.errors.iter().cloned().collect());
                 continue;
             }
+            let exposures = gateway::exposures(&self.observed.borrow(), &self.objects.state);
+            let gateways = &mut self.objects.gateways;
+            is_changed |= exposures != gateways.exposures || gateways.lacks_ports();
+            gateways.exposures = exposures;
             if is_changed {
                 self.publisher.publish(&mut self.objects);
             }
@@ -197,7 +245,7 @@ impl Mirror {
 
     /// Applies an event, or adds it to `changes`. Returns whether the table is now out of date.
     fn apply(&mut self, ix: usize, event: Event, changes: &mut Vec<Change>) -> bool {
-        let (stream, Objects { ingresses, classes, config_maps, .. }) =
+        let (stream, Objects { ingresses, classes, config_maps, gateways, .. }) =
             (&mut self.streams[ix], &mut self.objects);
         let (id, object) = match event {
             Event::Synced => {
@@ -218,6 +266,19 @@ impl Mirror {
             Kind::Ingress => {
                 return ingresses.set(id, object.as_ref().and_then(ingress_of_api).map(Arc::new));
             }
+            Kind::Gateway(kind) => {
+                let (key, parsed) = (
+                    Key { kind, id },
+                    object.as_ref().and_then(|object| gateway_of_api(kind, object)),
+                );
+                let stored = object.as_ref().zip(parsed.as_ref().map(|parsed| parsed.generation));
+                self.observed.send_modify(|observed| observed.set_object(key.clone(), stored));
+                return gateways.set(key, parsed.map(Arc::new));
+            }
+            Kind::Definition => {
+                self.observed.send_modify(|observed| observed.set_definition(object.as_ref()));
+                return false;
+            }
             Kind::Class => match object.as_ref().and_then(class_of_api) {
                 Some(class) => drop(classes.insert(id.name, class)),
                 None => drop(classes.remove(&id.name)),
@@ -226,6 +287,7 @@ impl Mirror {
                 let Some(object) = object else { return config_maps.remove(&id).is_some() };
                 let is_small = |map: &ConfigMap| {
                     map.data.values().map(|value| value.len()).sum::<usize>() <= CONFIG_MAP_MAX
+                        || map.data.contains_key("ca.crt")
                 };
                 let new = config_map_of_api(&object).filter(is_small).map(Arc::new);
                 if config_maps.get(&id) == Some(&new) {
@@ -234,6 +296,10 @@ impl Mirror {
                 config_maps.insert(id, new);
             }
             Kind::Other(kind) => {
+                if kind == ObjectKind::Service {
+                    self.observed
+                        .send_if_modified(|observed| observed.set_service(&id, object.as_ref()));
+                }
                 if kind == ObjectKind::Service && self.publish.service.as_ref() == Some(&id) {
                     self.own_uid =
                         object.as_ref().map(|object| object.uid().to_owned()).unwrap_or_default();

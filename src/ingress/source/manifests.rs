@@ -3,9 +3,10 @@
 use std::sync::Arc;
 
 use conf::NodeConfig;
+use conf::cluster::gateway::{self, Key, Kind};
 use conf::cluster::parse::config_map::ConfigMap;
 use conf::cluster::parse::ingress::{HttpObject, Ingress, IngressClass};
-use conf::cluster::parse::{self, parse_for_proxy};
+use conf::cluster::parse::{self, ProxyObjects, parse_for_proxy};
 use conf::cluster::{Change, ClusterState, Delta, ObjectName};
 use conf::source::SharedDirectory;
 use conf::source::scan::Found;
@@ -30,6 +31,8 @@ pub(crate) struct Manifests {
 struct OwnObjects {
     ingresses: Definitions<Arc<Ingress>>,
     classes: Definitions<IngressClass>,
+    /// For each of [`Kind::ALL`].
+    gateway: [Definitions<Arc<gateway::Object>>; Kind::ALL.len()],
     /// `None` stands for an invalid one.
     config_maps: Definitions<Option<Arc<ConfigMap>>>,
 }
@@ -64,7 +67,7 @@ impl Manifests {
 
     /// Brings the objects and their errors up to date.
     fn update(&mut self, changes: Vec<Change>) -> Delta {
-        let Objects { state, ingresses, classes, config_maps, errors, warnings } =
+        let Objects { state, ingresses, classes, gateways, config_maps, errors, warnings } =
             &mut self.objects;
         let delta = state.apply(changes);
         for (id, ingress) in self.own.ingresses.take_changes() {
@@ -79,6 +82,12 @@ impl Manifests {
             config_maps.extend(config_map.map(|config_map| (id, config_map)));
         }
         *errors = self.own.ingresses.duplicates("Ingress").collect();
+        for (kind, definitions) in Kind::ALL.into_iter().zip(&mut self.own.gateway) {
+            for (id, object) in definitions.take_changes() {
+                gateways.set(Key { kind, id }, object);
+            }
+            errors.extend(definitions.duplicates(kind.as_str()));
+        }
         *warnings = self.own.config_maps.duplicates("ConfigMap").collect();
         let directory = self.directory.lock();
         errors.extend(directory.problem().map(str::to_owned));
@@ -89,6 +98,7 @@ impl Manifests {
                 "Ingress"
                     if ingresses.get(&id).is_some_and(|ingress| !ingress.problems.is_empty()) => {}
                 "" | "List" | "Ingress" | "IngressClass" => errors.push(refused.to_string()),
+                kind if Kind::named(kind).is_some() => errors.push(refused.to_string()),
                 kind if REFERENCED.contains(&kind) => warnings.push(refused.to_string()),
                 _ => {}
             }
@@ -108,12 +118,13 @@ impl OwnObjects {
 
     /// Parses a file, and returns the objects that are not the proxy's own.
     fn read(&mut self, file: &str, text: &str) -> parse::Manifests {
-        let (manifests, objects, config_maps) = parse_for_proxy(text);
+        let (manifests, ProxyObjects { http, config_maps, mut gateway, .. }) =
+            parse_for_proxy(text);
         let titles = || manifests.refused.iter().map(|refused| &refused.title);
         // A document that cannot be identified may be any of the previous objects.
         let keeps_missing = titles().any(|title| title.kind.is_empty() || title.name.is_empty());
         let (mut ingresses, mut classes) = (Vec::new(), Vec::new());
-        for object in objects {
+        for object in http {
             match object {
                 HttpObject::Ingress(ingress) => ingresses.push((ingress.id.clone(), ingress)),
                 HttpObject::Class(class) => {
@@ -129,7 +140,23 @@ impl OwnObjects {
         let invalid = titles().filter(|title| title.kind == "ConfigMap");
         let invalid = invalid
             .map(|title| (ObjectName::new(title.namespace.as_str(), title.name.as_str()), None));
+        if keeps_missing && !self.gateway.iter().any(|definitions| definitions.has_file(file)) {
+            gateway.extend(unreadable::gateway_stand_in(file, text));
+        }
         let file = (Arc::from(file), keeps_missing);
+        for (kind, definitions) in Kind::ALL.into_iter().zip(&mut self.gateway) {
+            let own = gateway.extract_if(.., |object| object.key.kind == kind);
+            let own = Vec::from_iter(own.map(|object| (object.key.id.clone(), Arc::new(object))));
+            // An error can leave nothing of an object, whose previous version must then stay too.
+            let invalid = own.iter().filter(|(_, object)| !object.errors.is_empty()).count();
+            let is_any_lost =
+                titles().filter(|title| title.kind == kind.as_str()).count() > invalid;
+            definitions.set_file(
+                &(Arc::clone(&file.0), keeps_missing || is_any_lost),
+                own,
+                |object| object.errors.is_empty(),
+            );
+        }
         self.ingresses.set_file(&file, ingresses, |ingress| ingress.problems.is_empty());
         self.classes.set_file(&file, classes, |_| true);
         self.config_maps.set_file(&file, valid.chain(invalid).collect(), Option::is_some);

@@ -1,15 +1,17 @@
-//! A stand-in for the Ingresses in a file with a syntax error.
+//! Stand-ins for the objects in a file with a syntax error.
 //!
-//! Without it, another Ingress's shorter path would serve the requests that they protect.
+//! Without them, another route's shorter path would serve the requests that they protect.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use conf::cluster::gateway::{self, Key, Kind, Spec, TlsPolicy};
 use conf::cluster::parse::ingress::{HttpObject, Ingress};
 use conf::cluster::parse::{FieldProblem, parse_for_proxy};
 use conf::cluster::{ObjectName, names};
 use serde_json::json;
 
-/// Maximum number of paths that are taken from one file.
+/// Maximum number of paths, and of Services, that are taken from one file.
 const PATHS_MAX: usize = 1000;
 
 /// It sorts after every real namespace, so the stand-in loses all conflicts.
@@ -39,7 +41,8 @@ pub(super) fn stand_in(
         "apiVersion": "networking.k8s.io/v1", "kind": "Ingress", "metadata": {"name": "unreadable"},
         "spec": {"ingressClassName": "weft", "rules": rules},
     });
-    let HttpObject::Ingress(mut ingress) = parse_for_proxy(&object.to_string()).1.pop()? else {
+    let HttpObject::Ingress(mut ingress) = parse_for_proxy(&object.to_string()).1.http.pop()?
+    else {
         return None;
     };
     let edited = Arc::get_mut(&mut ingress)?;
@@ -49,11 +52,57 @@ pub(super) fn stand_in(
     Some(ingress)
 }
 
-/// Returns each `path` after `kind: Ingress`, with the `host` before it.
-fn paths(text: &str) -> Vec<(&str, &str)> {
+/// Returns an invalid BackendTLSPolicy for all Services that the unreadable documents of `text` may
+/// protect with TLS or authentication. Gateways then send them no requests.
+pub(super) fn gateway_stand_in(file: &str, text: &str) -> Option<gateway::Object> {
+    let is_protective = |document: &&str| {
+        words(document)
+            .any(|word| ["BackendTLSPolicy", "ExternalAuth", "ExtensionRef"].contains(&word))
+    };
+    let is_unreadable = |document: &&str| {
+        parse_for_proxy(document)
+            .0
+            .refused
+            .iter()
+            .any(|refused| refused.title.kind.is_empty() || refused.title.name.is_empty())
+    };
+    let mut targets = Vec::new();
+    for document in text.split("\n---").filter(is_protective).filter(is_unreadable) {
+        let values = |key| {
+            words(document)
+                .zip(words(document).skip(1))
+                .filter(move |pair| pair.0 == key)
+                .map(|pair| pair.1)
+        };
+        let (names, namespaces) = (
+            BTreeSet::from_iter(values("name")),
+            BTreeSet::from_iter(values("namespace").chain(["default"])),
+        );
+        let all = namespaces.iter().flat_map(|namespace| {
+            names.iter().map(|name| (ObjectName::new(*namespace, *name), None))
+        });
+        targets.extend(all.take(PATHS_MAX - targets.len()));
+    }
+    (!targets.is_empty()).then(|| gateway::Object {
+        key: Key { kind: Kind::BackendTlsPolicy, id: ObjectName::new(NAMESPACE, file) },
+        // As the oldest, it wins against readable policies.
+        created: Some("".into()),
+        generation: 0,
+        spec: Spec::TlsPolicy(TlsPolicy { targets, ..TlsPolicy::default() }),
+        errors: vec!["the file has a syntax error, and may protect this Service".into()],
+        warnings: Vec::new(),
+    })
+}
+
+fn words(text: &str) -> impl Iterator<Item = &str> + Clone {
     let lines = text.lines().filter(|line| !line.trim_start().starts_with('#'));
     let is_separator = |letter: char| letter.is_whitespace() || "\"':,{}".contains(letter);
-    let words = lines.flat_map(|line| line.split(is_separator)).filter(|word| !word.is_empty());
+    lines.flat_map(move |line| line.split(is_separator)).filter(|word| !word.is_empty())
+}
+
+/// Returns each `path` after `kind: Ingress`, with the `host` before it.
+fn paths(text: &str) -> Vec<(&str, &str)> {
+    let words = words(text);
     let (mut found, mut is_ingress, mut host) = (Vec::new(), false, "");
     for (key, value) in words.clone().zip(words.skip(1)) {
         match key {

@@ -41,6 +41,10 @@ pub(crate) struct Publish {
     pub(crate) uses_nodes: bool,
     /// Whether to write the status of Ingresses of ingress-nginx's classes.
     pub(crate) owns_nginx: bool,
+    /// Where the Services of Gateways go, if Gateway API is served.
+    pub(crate) gateway_namespace: Option<String>,
+    /// Whether only Gateway API is served.
+    pub(crate) ignores_ingresses: bool,
 }
 
 impl Publish {

@@ -12,7 +12,7 @@ use super::proxy_protocol;
 ///
 /// # Panics
 /// Panics if a message reads differently after being written, or when it arrives in pieces.
-pub fn check_parsers(input: &[u8]) {
+pub(crate) fn check_parsers(input: &[u8]) {
     if let Ok(Some(header)) = proxy_protocol::parse(input) {
         assert!(header.len <= input.len());
     }

@@ -94,6 +94,16 @@ impl Fields {
         self.retain(|found| !is(found, name));
     }
 
+    /// Also removes the names with other punctuation for `-`, which many servers take for the same.
+    pub(crate) fn remove_lookalikes(&mut self, name: &str) {
+        let is_alike = |(found, own): (&u8, u8)| {
+            found.eq_ignore_ascii_case(&own) || (own == b'-' && !found.is_ascii_alphanumeric())
+        };
+        self.retain(|found| {
+            found.len() != name.len() || !found.iter().zip(name.bytes()).all(is_alike)
+        });
+    }
+
     /// Keeps the fields whose names `keeps` accepts.
     pub(crate) fn retain(&mut self, keeps: impl Fn(&[u8]) -> bool) {
         self.entries.retain(|entry| keeps(entry.name(&self.text)));

@@ -2,7 +2,7 @@
 
 use http::{Method, StatusCode};
 
-use super::decide::Matched;
+use super::matched::Matched;
 use super::path::escape_target;
 use super::reply::Reply;
 use crate::message::fields::Fields;

@@ -99,6 +99,26 @@ impl ClientAuth {
         }
     }
 
+    /// Checks the certificate of a request to a Gateway. The handshake has done that too, but the
+    /// authorities may have changed since.
+    pub(super) fn check_again(
+        &self,
+        trust: &Arc<Trust>,
+        request: &mut Request<'_>,
+    ) -> Result<(), Reply> {
+        let now = UnixTime::since_unix_epoch(request.arrived_at.as_duration().unsigned_abs());
+        request.certificate = self.verify(trust, request.peer, now);
+        let is_valid = request.certificate.as_ref().is_some_and(|found| found.result.is_ok());
+        if is_valid || request.peer.is_imagined || self.demand != Demand::Required {
+            return Ok(());
+        }
+        // This status makes a client open a new connection.
+        Err(Reply::new(
+            StatusCode::MISDIRECTED_REQUEST,
+            "the connection has no valid client certificate",
+        ))
+    }
+
     fn verify(
         &self,
         trust: &Arc<Trust>,

@@ -78,6 +78,12 @@ impl Certificate {
         Names(names)
     }
 
+    pub(crate) fn has_uri(&self, uri: &str) -> bool {
+        let alternatives = self.signed().get_extension::<SubjectAltName>().ok().flatten();
+        let mut names = alternatives.into_iter().flat_map(|(_, names)| names.0);
+        names.any(|name| matches!(name, GeneralName::UniformResourceIdentifier(own) if own.as_str() == uri))
+    }
+
     pub(super) fn signed(&self) -> &TbsCertificateInner<Raw> {
         self.0.tbs_certificate()
     }
@@ -163,6 +169,10 @@ pub(super) fn seconds(time: Time) -> u64 {
 pub(crate) struct Names(Vec<String>);
 
 impl Names {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = &str> {
+        self.0.iter().map(String::as_str)
+    }
+
     /// Whether one of them covers `host`, which is in lower case.
     pub(crate) fn cover(&self, host: &str) -> bool {
         let domain = host.find('.').map(|dot| &host[dot..]);

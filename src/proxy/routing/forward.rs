@@ -2,11 +2,11 @@
 
 use http::{StatusCode, Version};
 
-use super::decide::Matched;
+use super::matched::Matched;
 use super::policy::ExternalAuth;
 use super::request::Request;
+use super::route::Route;
 use super::snippet::Edit;
-use super::table::Route;
 use super::{path, variables};
 use crate::message::fields::{Fields, is, is_hop_by_hop, starts_with};
 use crate::message::head::{RequestHead, ResponseHead};

@@ -73,6 +73,22 @@ pub(crate) fn split_at_escaped_slashes(key: Cow<'_, str>) -> Option<Cow<'_, str>
     normalize(&split).filter(|_| !leaves_its_directory(&split)).map(|key| key.into_owned().into())
 }
 
+/// Returns what follows the first `count` segments of a path and the slash after them, or `None` if
+/// the path ends there. Segments are counted as [`split_at_escaped_slashes`] leaves them.
+pub(super) fn after_segments(path: &str, mut count: usize) -> Option<&str> {
+    let mut rest = path.strip_prefix('/')?;
+    while count > 0 {
+        let (segment, after) = rest.match_indices(['/', '%']).find_map(|(ix, _)| {
+            let after =
+                ["/", "%2F", "%2f"].iter().find_map(|slash| rest[ix..].strip_prefix(slash))?;
+            Some((&rest[..ix], after))
+        })?;
+        count -= usize::from(!matches!(segment, "" | "." | "%2E" | "%2e"));
+        rest = after;
+    }
+    Some(rest)
+}
+
 /// Returns the text that nginx matches patterns against. Slashes, and what would change the meaning
 /// of the text as a target or a header, stay encoded.
 pub(crate) fn decode(path: &str) -> Cow<'_, str> {

@@ -34,8 +34,46 @@ pub(crate) struct Policy {
     pub(crate) replacements: Vec<Replacement>,
     pub(crate) error_pages: ErrorPages,
     pub(crate) is_logged: bool,
-    /// Response counts by status class, 1xx to 5xx.
-    pub(crate) responses: [AtomicU64; 5],
+    pub(crate) responses: Responses,
+}
+
+/// Response counts by status class, 1xx to 5xx.
+pub(crate) type Responses = Arc<[AtomicU64; 5]>;
+
+impl Policy {
+    /// Returns a policy that streams requests to the backend as they are.
+    pub(crate) fn plain(name: &Arc<str>, class: &Arc<Class>, timeouts: Timeouts) -> Self {
+        Self {
+            name: Arc::clone(name),
+            class: Arc::clone(class),
+            redirects: Redirects {
+                https: HttpsRedirect::Never,
+                keeps_final_slash: true,
+                fixed: None,
+                are_relative: false,
+            },
+            rewrite: None,
+            access: Access::default(),
+            cors: None,
+            snippet: None,
+            balance: Balance::RoundRobin,
+            upstream: Upstream {
+                protocol: BackendProtocol::OfService,
+                timeouts,
+                retries: Retries::DEFAULT,
+                buffers_requests: false,
+                is_http10: false,
+                connection: None,
+                host: None,
+                forwarded_prefix: None,
+            },
+            body_max: u64::MAX,
+            replacements: Vec::new(),
+            error_pages: ErrorPages::default(),
+            is_logged: true,
+            responses: Responses::default(),
+        }
+    }
 }
 
 #[derive(Debug)]

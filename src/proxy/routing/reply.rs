@@ -31,6 +31,10 @@ impl Reply {
         Self::new(StatusCode::FORBIDDEN, reason)
     }
 
+    pub(crate) fn not_found(reason: &'static str) -> Self {
+        Self::new(StatusCode::NOT_FOUND, reason)
+    }
+
     pub(crate) fn unavailable(reason: impl Into<Cow<'static, str>>) -> Self {
         Self::new(StatusCode::SERVICE_UNAVAILABLE, reason)
     }

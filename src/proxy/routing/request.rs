@@ -14,6 +14,7 @@ use tokio_rustls::rustls::pki_types::CertificateDer;
 use super::certificates::Certificate;
 use super::path;
 use super::pattern::Groups;
+use super::port::Entrance;
 use super::reply::Reply;
 use super::trust::{Invalid, Trust};
 use crate::message::fields::Fields;
@@ -27,6 +28,9 @@ pub(crate) struct Peer {
     /// The address as text.
     pub(crate) text: String,
     pub(crate) is_tls: bool,
+    pub(crate) entrance: Entrance,
+    /// Whether it stands for a client in an explanation, which has passed any TLS handshake.
+    pub(crate) is_imagined: bool,
     /// The port that the client connected to, if the PROXY protocol names it.
     pub(crate) port: Option<u16>,
     /// The client's own port, and the proxy's address.
@@ -88,6 +92,8 @@ pub(crate) struct Request<'a> {
     /// The client, which may be beyond a trusted proxy.
     pub(crate) client: Option<IpAddr>,
     pub(crate) is_https: bool,
+    /// The port of the Gateway's listener.
+    pub(super) listener_port: Option<u16>,
     /// The host as the client sent it, possibly with a port.
     pub(crate) authority: &'a str,
     /// The host in lower case, without a port or a final dot.
@@ -142,6 +148,7 @@ impl<'a> Request<'a> {
             path,
             query: query.map(Cow::Borrowed),
             is_rewritten: false,
+            listener_port: None,
             is_redirected: false,
             place: Place::default(),
             certificate: None,
@@ -176,6 +183,14 @@ impl<'a> Request<'a> {
 
     pub(crate) fn id(&self) -> &'a str {
         self.head.fields.text("x-request-id").filter(|id| !id.is_empty()).unwrap_or(self.random_id)
+    }
+
+    /// Returns a random number, which is 0 in an explanation.
+    pub(super) fn roll(&self) -> u64 {
+        self.random_id
+            .get(..16)
+            .and_then(|digits| u64::from_str_radix(digits, 16).ok())
+            .unwrap_or(0)
     }
 
     /// Returns the URL of a path on the request's host.
@@ -231,7 +246,7 @@ fn split_port(authority: &str) -> (&str, &str) {
 }
 
 /// Returns the canonical host of a `Host` header, or `None` if it is invalid.
-pub(super) fn host_of(authority: &str) -> Option<Cow<'_, str>> {
+pub(crate) fn host_of(authority: &str) -> Option<Cow<'_, str>> {
     let (host, port) = split_port(authority);
     let is_valid = if host.starts_with('[') {
         authority.parse::<Authority>().is_ok() && !host.contains('@')

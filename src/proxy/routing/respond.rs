@@ -3,7 +3,7 @@
 use http::{Method, Version};
 
 use super::class::{Class, Compression};
-use super::decide::Matched;
+use super::matched::Matched;
 use super::policy::{Needle, Policy, Replaced, Replacement};
 use super::reply::Reply;
 use super::request::Request;
@@ -89,6 +89,9 @@ pub(crate) fn edit(
     }
     if let Some(cors) = policy.and_then(|policy| policy.cors.as_ref()) {
         cors.apply(&request.head.fields, &mut head.fields);
+    }
+    if let Some(filters) = matched.route.and_then(|route| route.filters()) {
+        filters.edit_response(request.head, &mut head.fields);
     }
     changes.into_iter().for_each(|(edit, value)| edit.apply(&value, &mut head.fields));
 }

@@ -8,7 +8,7 @@ use super::forward;
 use super::policy::{Affinity, BackendProtocol, Balance, Canary, HeaderMatch};
 use super::reply::Reply;
 use super::request::Request;
-use super::table::Route;
+use super::route::Route;
 
 /// Where a request goes.
 #[derive(Debug)]
@@ -97,14 +97,16 @@ pub(crate) fn select<'r>(
         (Balance::Cookie(affinity), _) if affinity.is_persistent => (Choice::RoundRobin, false),
         (Balance::Cookie(_), _) => (by_key(random(u64::MAX)), false),
     };
+    let declared =
+        route.resources.service.as_ref().map_or(backend.protocol, |service| service.protocol);
     let protocol = match policy.upstream.protocol {
         // A port that declares HTTP/2 usually has HTTP/1 too, which a WebSocket needs.
         BackendProtocol::OfService
-            if backend.protocol.is_http2 && forward::upgrade(request.head).is_some() =>
+            if declared.is_http2 && forward::upgrade(request.head).is_some() =>
         {
-            Protocol { is_http2: false, ..backend.protocol }
+            Protocol { is_http2: false, ..declared }
         }
-        BackendProtocol::OfService => backend.protocol,
+        BackendProtocol::OfService => declared,
         BackendProtocol::OfClient => Protocol { is_tls: request.peer.is_tls, is_http2: false },
         BackendProtocol::Fixed(protocol) => protocol,
     };

@@ -3,6 +3,7 @@
 use std::hash::{Hash, Hasher};
 use std::sync::Arc;
 
+use objects::cluster::gateway::AlternativeName;
 use tokio_rustls::rustls::CipherSuite;
 
 use super::certificates::Identity;
@@ -63,6 +64,8 @@ pub(crate) struct BackendTls {
     /// Whether the handshake names the server (SNI).
     pub(crate) sends_name: bool,
     pub(crate) verification: Verification,
+    /// If there are any, the certificate needs one of them instead of the server's name.
+    pub(crate) alternative_names: Vec<AlternativeName>,
     /// The client certificate.
     pub(crate) identity: Option<Same<Identity>>,
     pub(crate) versions: Versions,

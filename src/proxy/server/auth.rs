@@ -12,11 +12,12 @@ use super::upstream::{self, Destination};
 use super::worker::Worker;
 use crate::message::head::ResponseHead;
 use crate::routing::backend::{Backend, Choice, Protocol, Targets};
-use crate::routing::decide::{Matched, needs_service};
+use crate::routing::decide::needs_service;
+use crate::routing::matched::Matched;
 use crate::routing::policy::{ExternalAuth, Retries};
 use crate::routing::reply::Reply;
 use crate::routing::request::Request;
-use crate::routing::table::Route;
+use crate::routing::route::Route;
 use crate::routing::variables::escape;
 use crate::routing::{forward, snippet};
 
@@ -83,7 +84,7 @@ async fn has_password(
     verified.await.map_err(|error| failure(&error.to_string()))
 }
 
-fn failure(why: &str) -> Reply {
+pub(super) fn failure(why: &str) -> Reply {
     Reply::new(StatusCode::INTERNAL_SERVER_ERROR, format!("authentication failed: {why}"))
 }
 

@@ -4,9 +4,11 @@ use std::future::poll_fn;
 use std::io;
 use std::net::SocketAddr;
 use std::rc::Rc;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Buf as _;
+use objects::cluster::gateway::ListenerProtocol;
 use share::Permit;
 use tokio::net::TcpStream;
 use tokio::task::spawn_local;
@@ -19,6 +21,8 @@ use super::wire::{HEAD_READ, Wire};
 use super::worker::Worker;
 use super::{http1, http2, passthrough};
 use crate::message::proxy_protocol;
+use crate::routing::port::Entrance;
+use crate::routing::reply::Reply;
 use crate::routing::request::Peer;
 use crate::routing::{decide, tls};
 
@@ -45,18 +49,20 @@ const TLS_HANDSHAKE: u8 = 0x16;
 pub(super) struct Accepted {
     pub(super) stream: std::net::TcpStream,
     pub(super) peer: SocketAddr,
-    pub(super) is_tls: bool,
+    pub(super) entrance: Entrance,
+    /// That of any listener on the port. The listeners of a TLS port may differ.
+    pub(super) protocol: ListenerProtocol,
     pub(super) permit: Permit,
 }
 
 /// Serves a connection until it ends, times out or is displaced.
 pub(super) async fn supervise(worker: Rc<Worker>, accepted: Accepted) {
-    let Accepted { stream, peer, is_tls, permit } = accepted;
+    let Accepted { stream, peer, entrance, protocol, permit } = accepted;
     let (stats, activity) = (&worker.stats, Rc::<Activity>::default());
     stats::add(&stats.opened, 1);
-    let opening = Opening { worker: Rc::clone(&worker), activity: Rc::clone(&activity) };
+    let opening = Opening { worker: Rc::clone(&worker), activity: Rc::clone(&activity), protocol };
     // As a task of its own, it does not poll the timer and the revocation for each request.
-    let mut task = spawn_local(opening.serve(stream, peer, is_tls));
+    let mut task = spawn_local(opening.serve(stream, peer, entrance));
     let failure = tokio::select! {
         ended = &mut task => ended.unwrap_or(Err(Failure::Protocol)).err(),
         () = permit.revocation.wait() => Some(Failure::Displaced),
@@ -99,6 +105,7 @@ async fn watch(worker: &Worker, activity: &Activity) -> Option<Failure> {
 struct Opening {
     worker: Rc<Worker>,
     activity: Rc<Activity>,
+    protocol: ListenerProtocol,
 }
 
 impl Opening {
@@ -106,9 +113,10 @@ impl Opening {
         self,
         stream: std::net::TcpStream,
         address: SocketAddr,
-        is_tls: bool,
+        entrance: Entrance,
     ) -> Result<(), Failure> {
-        let mut peer = Peer::new(Some(address.ip()), is_tls);
+        let mut peer = Peer::new(Some(address.ip()), self.protocol.is_tls());
+        peer.entrance = entrance;
         peer.socket = stream.local_addr().ok().map(|own| (address.port(), own.ip().to_canonical()));
         let wire = Wire::new(register(stream).map_err(|_| Failure::Accept)?);
         let Some((client, wire)) = Box::pin(self.open(wire, peer)).await? else {
@@ -128,6 +136,12 @@ impl Opening {
         mut wire: Wire,
         mut peer: Peer,
     ) -> Result<Option<(Rc<Client>, Wire)>, Failure> {
+        // The server of a TCPRoute may speak first.
+        if self.protocol == ListenerProtocol::Tcp {
+            self.read_proxy_header(&mut wire, &mut peer).await.map_err(|_| Failure::Protocol)?;
+            self.relay(wire, peer).await;
+            return Ok(None);
+        }
         // Health checks of load balancers close without having sent anything.
         if !self.read_more(&mut wire).await {
             return Ok(None);
@@ -152,6 +166,18 @@ impl Opening {
             && self.read_more(&mut wire).await
         {}
         Ok(Some((self.client(peer), wire)))
+    }
+
+    /// Relays a connection by its listener's TLSRoute or TCPRoute, or logs why it is closed.
+    async fn relay(&self, wire: Wire, peer: Peer) {
+        let host = peer.server_name.as_deref().unwrap_or_default();
+        let rule =
+            match self.worker.shared.live.compiled.load().table.listener(&peer.entrance, host) {
+                Some(listener) => listener.stream_rule(host).cloned(),
+                None => Err(Reply::not_found("no listener has this host name")),
+            };
+        let route = rule.as_ref().ok().map(|rule| rule.pick(|| self.worker.roll()));
+        passthrough::run(&self.client(peer), wire, (route, rule.clone().map(drop))).await;
     }
 
     fn client(&self, peer: Peer) -> Rc<Client> {
@@ -188,8 +214,8 @@ impl Opening {
         };
         let is_believed = match &shared.live.compiled.load().table.proxy_protocol {
             _ if is_in(&shared.settings.proxy_protocol) => true,
-            Some(senders) => is_in(senders),
-            None => return Ok(()),
+            Some(senders) if matches!(peer.entrance, Entrance::Ingress(_)) => is_in(senders),
+            Some(_) | None => return Ok(()),
         };
         loop {
             if let Some(header) = proxy_protocol::parse(&wire.input)? {
@@ -205,7 +231,7 @@ impl Opening {
         }
     }
 
-    /// Returns the decrypted connection, or `None` after passing it through.
+    /// Returns the decrypted connection, or `None` after relaying it.
     async fn start_tls(
         &self,
         mut wire: Wire,
@@ -215,16 +241,35 @@ impl Opening {
         let name =
             hello.client_hello().server_name().map(|name| name.trim_end_matches('.').to_owned());
         let compiled = self.worker.shared.live.compiled.load_full();
-        let server = compiled.table.server(name.as_deref().unwrap_or_default());
         peer.server_name = name;
-        if let Some(server) = server.filter(|_| peer.server_name.is_some())
-            && let Some((route, verdict)) = decide::pass_through(server, peer.address)
-        {
-            passthrough::run(&self.client(peer), wire, route, verdict).await;
-            return Ok(None);
-        }
-        let config =
-            self.worker.shared.tls.server_config(server).map_err(|_| Failure::Handshake)?;
+        let (host, configs) =
+            (peer.server_name.as_deref().unwrap_or_default(), &self.worker.shared.tls);
+        let listener = compiled
+            .table
+            .listener(&peer.entrance, host)
+            .map(|listener| Arc::clone(&listener.settings));
+        let config = match (&listener, &peer.entrance) {
+            (Some(own), _) if own.protocol.terminates_tls() && own.fault.is_none() => {
+                configs.listener_config(own)
+            }
+            (Some(_), _) | (None, Entrance::Gateway(_)) => {
+                drop(compiled);
+                self.relay(wire, peer).await;
+                return Ok(None);
+            }
+            (None, Entrance::Ingress(_)) => {
+                let server = compiled.table.server(host);
+                if let Some(server) = server.filter(|_| peer.server_name.is_some())
+                    && let Some((route, verdict)) = decide::pass_through(server, peer.address)
+                {
+                    passthrough::run(&self.client(peer), wire, (Some(route), verdict)).await;
+                    return Ok(None);
+                }
+                configs.server_config(server)
+            }
+        };
+        drop(compiled);
+        let config = config.map_err(|_| Failure::Handshake)?;
         wire.input.clear();
         let handshake = self.in_time(StartHandshake::from_parts(hello, wire).into_stream(config));
         let stream = handshake.await.and_then(Result::ok).ok_or(Failure::Handshake)?;
@@ -234,6 +279,10 @@ impl Opening {
             .map(|suite| tls::names(suite.suite()))
             .unwrap_or_default();
         peer.chain = session.peer_certificates().unwrap_or_default().to_vec();
+        if listener.is_some_and(|own| own.protocol == ListenerProtocol::TlsTerminate) {
+            self.relay(Wire::new(stream), peer).await;
+            return Ok(None);
+        }
         Ok(Some((Wire::new(stream), peer)))
     }
 

@@ -74,6 +74,7 @@ pub(super) struct Exchange {
     pub(super) upload: Option<Rc<Progress>>,
     pub(super) record: Record,
     is_unread: bool,
+    is_relay: bool,
 }
 
 /// What became of a request.
@@ -116,7 +117,17 @@ impl Exchange {
             upload: None,
             record: Record { status: ABANDONED, client: address, is_https, ..Record::default() },
             is_unread: false,
+            is_relay: false,
         }
+    }
+
+    /// Starts a relayed connection or a UDP session. It has a limit of its own, and its duration is
+    /// no latency.
+    pub(super) fn start_relay(client: &Rc<Client>, head: RequestHead) -> Self {
+        let mut exchange = Self::start(client, head);
+        exchange.is_relay = true;
+        client.worker.requests.update(|count| count - 1);
+        exchange
     }
 
     /// Records whether the response waits for the client.
@@ -167,15 +178,17 @@ impl Drop for Exchange {
         let (Client { worker, activity, .. }, record) = (&*self.client, &self.record);
         activity.requests.update(|count| count - 1);
         activity.progress.update(|count| count + 1);
-        worker.requests.update(|count| count - 1);
+        worker.requests.update(|count| count - usize::from(!self.is_relay));
         if record.is_health_check {
             return;
         }
         let responses =
-            record.policy.as_ref().map_or(&worker.stats.unrouted, |policy| &policy.responses);
+            record.policy.as_ref().map_or(&worker.stats.unrouted, |policy| &*policy.responses);
         stats::add(&responses[usize::from(record.status / 100).clamp(1, 5) - 1], 1);
         let duration = self.started.elapsed();
-        worker.stats.observe(duration);
+        if !self.is_relay {
+            worker.stats.observe(duration);
+        }
         let is_refused = record.reason.is_some() && record.status >= 400;
         if let Some(log) = &worker.log
             && (is_refused || record.policy.as_ref().is_none_or(|policy| policy.is_logged))

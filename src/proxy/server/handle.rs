@@ -3,28 +3,34 @@
 //! A request is admitted, rate-limited, authenticated and forwarded, in that order. The futures of
 //! rare steps are boxed, which keeps that of an ordinary request small and cheap to move.
 
+use std::pin::pin;
 use std::rc::Rc;
+use std::sync::Arc;
 use std::time::Instant;
 
 use http::{Method, StatusCode};
 use jiff::Timestamp;
 use rand::RngExt as _;
 
-use super::auth;
 use super::exchange::{Exchange, Record};
 use super::response::{Body, Response};
 use super::stats::Failure;
 use super::upload::Upload;
 use super::upstream::{self, Destination, Download};
 use super::worker::Worker;
+use super::{auth, ext_auth, mirror};
 use crate::message::head::{RequestHead, ResponseHead};
 use crate::routing::backend::{Backend, Choice};
-use crate::routing::decide::{self, Admitted, Matched};
+use crate::routing::decide::{self, Admitted};
+use crate::routing::ext_auth::Decision;
+use crate::routing::filters::{Filters, Step, change_headers};
+use crate::routing::matched::Matched;
 use crate::routing::policy::{Policy, Retries};
 use crate::routing::rate::Exceeded;
 use crate::routing::reply::Reply;
 use crate::routing::request::{Request, with_query};
-use crate::routing::table::{Route, Table};
+use crate::routing::route::Route;
+use crate::routing::table::Table;
 use crate::routing::{accel, forward, respond, select};
 
 /// Produces the response to a request.
@@ -46,7 +52,15 @@ pub(super) async fn respond(exchange: &mut Exchange, body: Upload) -> Response {
     };
     let mut redirected = None;
     let (worker, matched) = (&client.worker, Matched::default());
-    let mut handler = Handler { worker, request, matched, record, granted: None, now: *started };
+    let mut handler = Handler {
+        worker,
+        request,
+        matched,
+        record,
+        granted: None,
+        decisions: Vec::new(),
+        now: *started,
+    };
     let result = match handler.forward(&compiled.table, body).await {
         Ok((first, download)) if accel::is_asked(&first, &handler.matched) => {
             drop(download);
@@ -85,6 +99,8 @@ struct Handler<'a> {
     record: &'a mut Record,
     /// The response of the authentication service.
     granted: Option<ResponseHead>,
+    /// Those of ExternalAuth filters.
+    decisions: Vec<Decision>,
     /// The time at which the last wait ended. It saves reading the clock at each step.
     now: Instant,
 }
@@ -123,6 +139,11 @@ impl<'a> Handler<'a> {
             timeouts: policy.upstream.timeouts,
             retries: &policy.upstream.retries,
         };
+        if let Some((tls, name)) =
+            route.resources.service.as_ref().and_then(|service| service.tls.as_ref())
+        {
+            (to.tls, to.tls_name) = (Some(tls), Some(Arc::clone(name)));
+        }
         if let Some(standby) = route.standby(selected.backend) {
             forward::ask_for_error_page(&mut head, &self.request, StatusCode::SERVICE_UNAVAILABLE);
             to = default_destination(standby, policy);
@@ -130,11 +151,7 @@ impl<'a> Handler<'a> {
         self.record.service = Some(to.backend.name.clone()).filter(|name| !name.is_empty());
         // HTTP/2 has no connection-specific headers (RFC 9113 §8.2.2).
         let upgrade = forward::upgrade(self.request.head).filter(|_| !to.protocol.is_http2);
-        set_connection(
-            &mut head,
-            upgrade,
-            policy.upstream.connection.filter(|_| !to.protocol.is_http2),
-        );
+
         body.allow(policy.body_max);
         // HTTP/1.0 has no chunked encoding, so the length must be known.
         let buffers = policy.upstream.buffers_requests || policy.upstream.is_http10;
@@ -143,8 +160,17 @@ impl<'a> Handler<'a> {
             Box::pin(self.buffer(&mut body)).await?;
         }
 
-        let (mut response, download) =
-            upstream::send(self.worker, &to, (&head, body), self.now).await?;
+        let (mut response, download) = if let Some(filters) = route.filters() {
+            let filtered = Box::pin(self.send_filtered(filters, &to, (head, body), upgrade));
+            upstream::within(filters.timeouts.request, filtered).await?
+        } else {
+            set_connection(
+                &mut head,
+                upgrade,
+                policy.upstream.connection.filter(|_| !to.protocol.is_http2),
+            );
+            upstream::send(self.worker, &to, (&head, body), self.now).await?
+        };
         self.record.endpoint = Some(download.endpoint.0);
         // After a switch, the client's bytes reach the backend without any check.
         if response.status == StatusCode::SWITCHING_PROTOCOLS {
@@ -162,6 +188,39 @@ impl<'a> Handler<'a> {
             response.fields.append("Set-Cookie", cookie);
         }
         Ok((response, download))
+    }
+
+    /// Applies the filters of a Gateway API rule, and sends the request if they let it pass.
+    async fn send_filtered(
+        &mut self,
+        filters: &Filters,
+        to: &Destination<'_>,
+        (mut head, mut body): (RequestHead, Upload),
+        upgrade: Option<&[u8]>,
+    ) -> Answer {
+        for step in &filters.steps {
+            match step {
+                Step::Headers(changes) => change_headers(changes, &mut head.fields),
+                Step::Auth(auth, service) => {
+                    let check = ext_auth::check(
+                        self.worker,
+                        (auth, service),
+                        &self.request,
+                        (&mut head.fields, &mut body),
+                    );
+                    self.decisions.push(Box::pin(check).await?);
+                    if let Some(Decision::Deny(denial, _)) = self.decisions.last() {
+                        return Err(Reply::new(denial.status, "denied by the ExternalAuth filter"));
+                    }
+                    self.now = Instant::now();
+                }
+            }
+        }
+        filters.change_url(&self.request, &mut head)?;
+        mirror::start(self.worker, filters, &head, &mut body);
+        set_connection(&mut head, upgrade, None);
+        let response = pin!(upstream::send(self.worker, to, (&head, body), self.now));
+        upstream::within(filters.timeouts.backend_request, response).await
     }
 
     /// Routes the request again, as `X-Accel-Redirect` in `first` asks. `storage` holds its new head.
@@ -255,6 +314,14 @@ impl<'a> Handler<'a> {
                 (head, Body::Text(text.into()))
             }
         };
+        for decision in self.decisions.drain(..) {
+            match decision {
+                Decision::Allow(added) => {
+                    added.iter().for_each(|(name, value)| head.fields.append(name, value));
+                }
+                Decision::Deny(denial, text) => (head, body) = (denial, Body::Text(text)),
+            }
+        }
         self.record.status = head.status.as_u16();
         respond::edit(&mut head, (&mut self.request, &self.matched), is_from_backend);
         let Some(Route { policy, .. }) = self.matched.route else { return Response { head, body } };

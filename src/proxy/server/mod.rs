@@ -4,14 +4,17 @@ mod access_log;
 mod auth;
 mod connection;
 mod convert;
+mod datagrams;
 mod encoders;
 mod exchange;
 mod executor;
+mod ext_auth;
 mod handle;
 mod http1;
 mod http2;
 mod key;
 mod link;
+mod mirror;
 mod names;
 mod passthrough;
 mod pool;
@@ -21,13 +24,17 @@ mod spool;
 pub mod stats;
 mod tls;
 mod tunnel;
+mod udp;
 mod upload;
 mod upstream;
 mod wire;
 mod worker;
 
+use std::collections::BTreeMap;
+use std::convert::Infallible;
 use std::io;
 use std::net::SocketAddr;
+use std::os::fd::OwnedFd;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -35,10 +42,14 @@ use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant, SystemTime};
 
 use anyhow::{Context as _, Result};
+use futures_util::StreamExt as _;
+use futures_util::future::{AbortHandle, abortable, select_all};
+use futures_util::stream::FuturesUnordered;
+use objects::cluster::gateway::ListenerProtocol;
 use share::{Limiter, Limits};
 use tokio::net::TcpListener;
 use tokio::runtime::{Builder, LocalOptions};
-use tokio::sync::{Semaphore, mpsc};
+use tokio::sync::{Semaphore, mpsc, oneshot};
 use tokio::task::spawn_local;
 
 use self::access_log::AccessLog;
@@ -48,19 +59,30 @@ use self::stats::{Failure, Stats};
 pub use self::worker::Settings;
 use self::worker::{Shared, Worker};
 use super::live::Live;
+use super::routing::port::{Entrance, Port};
 
 /// Maximum number of client connections.
 const CONNECTIONS_MAX: usize = 10_000;
 
+/// Maximum number of sessions of UDPRoutes.
+const SESSIONS_MAX: usize = 10_000;
+
 /// Interval at which a worker writes its access log and closes idle backend connections.
 const UPKEEP: Duration = Duration::from_millis(200);
+
+/// What a worker is given to serve.
+enum Job {
+    Connection(Accepted),
+    /// A listening socket, which is served until the channel closes or reports an error.
+    Datagrams((Port, std::net::UdpSocket), oneshot::Sender<io::Error>),
+}
 
 /// The running workers.
 #[expect(missing_debug_implementations, reason = "its state includes private keys")]
 pub struct Proxy {
     shared: Arc<Shared>,
     connections: Arc<Limiter>,
-    queues: Vec<mpsc::UnboundedSender<Accepted>>,
+    queues: Vec<mpsc::UnboundedSender<Job>>,
     next: AtomicUsize,
     stats: Vec<Arc<Stats>>,
     threads: Vec<JoinHandle<()>>,
@@ -74,7 +96,8 @@ impl Proxy {
         let tls = tls::Configs::new(Arc::clone(&live))?;
         let hashing = Arc::new(Semaphore::new(settings.threads.div_ceil(2)));
         let (disk, is_draining) = (DiskUse::default(), AtomicBool::new(false));
-        let shared = Arc::new(Shared { settings, live, tls, hashing, disk, is_draining });
+        let sessions = Limiter::new(Limits { all: SESSIONS_MAX, each: SESSIONS_MAX });
+        let shared = Arc::new(Shared { sessions, settings, live, tls, hashing, disk, is_draining });
         let (mut queues, mut all_stats, mut threads) = (Vec::new(), Vec::new(), Vec::new());
         for _ in 0..shared.settings.threads {
             let (queue, accepted) = mpsc::unbounded_channel();
@@ -111,29 +134,102 @@ impl Proxy {
         self.stats.clone()
     }
 
-    /// Accepts connections. Returns only if a worker has failed.
-    pub async fn accept(&self, listener: TcpListener, is_tls: bool) -> anyhow::Error {
+    /// Accepts connections on a port for Ingresses. Returns only after a failure.
+    pub async fn accept(&self, listener: TcpListener, is_tls: bool) -> Result<Infallible> {
+        let port = listener.local_addr()?.port();
+        let protocol = if is_tls { ListenerProtocol::Https } else { ListenerProtocol::Http };
+        self.accept_at(listener, || Some((Entrance::Ingress(port), protocol))).await
+    }
+
+    /// Serves the ports of Gateways as they come and go. Returns only after a failure.
+    pub async fn serve_gateways(&self) -> Result<Infallible> {
+        let (mut wanted, mut tasks) =
+            (self.shared.live.sockets.subscribe(), FuturesUnordered::new());
+        let mut served: BTreeMap<Port, (Arc<[OwnedFd]>, AbortHandle)> = BTreeMap::new();
+        loop {
+            let current = wanted.borrow_and_update().clone();
+            let gone = served.extract_if(.., |port, (old, _)| {
+                current.get(port).is_none_or(|new| !Arc::ptr_eq(old, new))
+            });
+            gone.for_each(|(_, (_, task))| task.abort());
+            for (port, sockets) in current {
+                served.entry(port).or_insert_with(|| {
+                    let (task, handle) = abortable(self.serve_port(port, Arc::clone(&sockets)));
+                    tasks.push(task);
+                    (sockets, handle)
+                });
+            }
+            tokio::select! {
+                changed = wanted.changed() => changed?,
+                Some(ended) = tasks.next() => if let Ok(failure) = ended {
+                    return failure;
+                },
+            }
+        }
+    }
+
+    async fn serve_port(&self, port: Port, sockets: Arc<[OwnedFd]>) -> Result<Infallible> {
+        let entrance = || {
+            let gateways = &self.shared.live.compiled.load().table.gateways;
+            let at = gateways.local.get(&port)?;
+            Some((Entrance::Gateway(at.clone()), gateways.protocol(at)?))
+        };
+        let serve = async |socket: &OwnedFd| {
+            let socket = loop {
+                match socket.try_clone() {
+                    Ok(socket) => break socket,
+                    Err(_) => self.back_off().await,
+                }
+            };
+            if !port.is_udp {
+                return self.accept_at(TcpListener::from_std(socket.into())?, entrance).await;
+            }
+            let (sender, failure) = oneshot::channel();
+            self.dispatch(Job::Datagrams((port, socket.into()), sender))?;
+            Err(failure.await?.into())
+        };
+        let (failure, ..) = select_all(sockets.iter().map(|socket| Box::pin(serve(socket)))).await;
+        failure.with_context(|| format!("cannot serve {port}"))
+    }
+
+    /// Counts a failure to accept. The usual cause, a lack of file descriptors, persists for a while.
+    async fn back_off(&self) {
+        self.stats[0].fail(Failure::Accept);
+        tokio::time::sleep(Duration::from_millis(10)).await;
+    }
+
+    fn dispatch(&self, job: Job) -> Result<()> {
+        let queue = &self.queues[self.next.fetch_add(1, Ordering::Relaxed) % self.queues.len()];
+        queue.send(job).map_err(|_| anyhow::anyhow!("a proxy thread has stopped"))
+    }
+
+    /// `entrance` returns what the port currently stands for.
+    async fn accept_at(
+        &self,
+        listener: TcpListener,
+        entrance: impl Fn() -> Option<(Entrance, ListenerProtocol)>,
+    ) -> Result<Infallible> {
         loop {
             let accepted =
                 listener.accept().await.and_then(|(stream, peer)| Ok((stream.into_std()?, peer)));
-            let Ok((stream, peer)) = accepted else {
-                self.stats[0].fail(Failure::Accept);
-                // The usual cause, a lack of file descriptors, persists for a while.
-                tokio::time::sleep(Duration::from_millis(10)).await;
+            let (Ok((stream, peer)), Some((entrance, protocol))) = (accepted, entrance()) else {
+                self.back_off().await;
                 continue;
             };
             let peer = SocketAddr::new(peer.ip().to_canonical(), peer.port());
             let permit = self.connections.displace(super::routing::rate::owner(peer.ip()));
-            let queue = &self.queues[self.next.fetch_add(1, Ordering::Relaxed) % self.queues.len()];
-            if queue.send(Accepted { stream, peer, is_tls, permit }).is_err() {
-                return anyhow::anyhow!("a proxy thread has stopped");
-            }
+            self.dispatch(Job::Connection(Accepted { stream, peer, entrance, protocol, permit }))?;
         }
     }
 
     /// Asks clients to close their connections after the current request.
     pub fn start_draining(&self) {
         self.shared.is_draining.store(true, Ordering::Relaxed);
+    }
+
+    /// Closes the ports of Gateways, so that clients do not wait in their backlogs.
+    pub fn close_gateway_ports(&self) {
+        self.shared.live.sockets.send_modify(BTreeMap::clear);
     }
 
     /// Whether all connections have ended.
@@ -152,14 +248,15 @@ impl Proxy {
     }
 }
 
-fn work(worker: &Rc<Worker>, mut queue: mpsc::UnboundedReceiver<Accepted>) -> io::Result<()> {
+fn work(worker: &Rc<Worker>, mut queue: mpsc::UnboundedReceiver<Job>) -> io::Result<()> {
     let runtime = Builder::new_current_thread().enable_all().build_local(LocalOptions::default())?;
     runtime.block_on(async {
         let mut upkeep = tokio::time::interval(UPKEEP);
         loop {
             tokio::select! {
-                accepted = queue.recv() => match accepted {
-                    Some(accepted) => drop(spawn_local(connection::supervise(Rc::clone(worker), accepted))),
+                job = queue.recv() => match job {
+                    Some(Job::Datagrams(socket, open)) => drop(spawn_local(udp::serve(Rc::clone(worker), socket, open))),
+                    Some(Job::Connection(accepted)) => drop(spawn_local(connection::supervise(Rc::clone(worker), accepted))),
                     None => return,
                 },
                 now = upkeep.tick() => {

@@ -18,10 +18,14 @@ pub(super) enum Failure {
     Ejection,
     LogFull,
     Buffering,
+    Mirror,
+    DatagramUnrouted,
+    DatagramLost,
+    SessionDisplaced,
 }
 
 /// The metric label of each [`Failure`].
-pub const FAILURES: [&str; 9] = [
+pub const FAILURES: [&str; 13] = [
     "accept",
     "connection_limit",
     "tls_handshake",
@@ -31,6 +35,10 @@ pub const FAILURES: [&str; 9] = [
     "ejection",
     "log_full",
     "request_buffering",
+    "mirror",
+    "udp_no_backend",
+    "udp_send",
+    "udp_session_limit",
 ];
 
 /// The counters of one worker.

@@ -3,6 +3,7 @@
 use std::sync::{Arc, LazyLock};
 
 use anyhow::{Context as _, Result};
+use objects::cluster::gateway::{AlternativeName, ListenerProtocol};
 use tokio_rustls::TlsConnector;
 use tokio_rustls::rustls::client::danger::{
     HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier,
@@ -18,7 +19,8 @@ use tokio_rustls::rustls::server::{
 use tokio_rustls::rustls::sign::{CertifiedKey, SingleCertAndKey};
 use tokio_rustls::rustls::{
     CertificateError, ClientConfig, ConfigBuilder, DigitallySignedStruct, DistinguishedName, Error,
-    ServerConfig, SignatureScheme, SupportedCipherSuite, SupportedProtocolVersion, version,
+    OtherError, ServerConfig, SignatureScheme, SupportedCipherSuite, SupportedProtocolVersion,
+    version,
 };
 use webpki::RawPublicKeyEntity;
 
@@ -26,7 +28,8 @@ use super::key::Key;
 use crate::live::Live;
 use crate::routing::access::Demand;
 use crate::routing::certificates::{Certificate, Identity};
-use crate::routing::table::Server;
+use crate::routing::listener::ListenerSettings;
+use crate::routing::route::Server;
 use crate::routing::tls::{BackendTls, Handshake, Verification, Versions};
 use crate::routing::trust::{Trust, Usage};
 
@@ -59,7 +62,8 @@ impl Configs {
             Identity::parse(own.cert.pem().as_bytes(), own.signing_key.serialize_pem().as_bytes());
         let fallback = fallback.map_err(anyhow::Error::msg)?.key;
         let (certificates, tickets) = (Arc::new(Certificates { live, fallback }), Ticketer::new()?);
-        let server = server_config(&Handshake::default(), None, (&certificates, &tickets))?;
+        let server =
+            server_config(&Handshake::default(), None, (certificates.clone(), &tickets))?.into();
         let unverified =
             |is_http2| client_config(&BackendTls::default(), true, is_http2).map(Arc::new);
         Ok(Self {
@@ -81,11 +85,43 @@ impl Configs {
             settings.as_ref().and_then(|own| own.handshake.as_ref()).unwrap_or(&class.handshake);
         let client_auth = settings.as_ref().and_then(|own| own.client_auth.as_ref());
         let client_auth = client_auth.filter(|(auth, _)| auth.demand != Demand::Off);
-        let trust = client_auth.and_then(|(_, trust)| trust.as_deref().ok());
+        let trust = client_auth.and_then(|(_, trust)| trust.as_ref().ok());
         if trust.is_none() && *handshake == Handshake::default() {
             return Ok(Arc::clone(&self.server));
         }
-        server_config(handshake, trust, (&self.certificates, &self.tickets))
+        let check = trust.map(|trust| ClientCheck::new(trust, false));
+        server_config(handshake, check, (self.certificates.clone(), &self.tickets)).map(Arc::new)
+    }
+
+    /// Returns the configuration for a Gateway's listener, which must have no fault.
+    pub(super) fn listener_config(
+        &self,
+        listener: &Arc<ListenerSettings>,
+    ) -> Result<Arc<ServerConfig>, Error> {
+        let certificates = Arc::new(ListenerCertificates(Arc::clone(listener)));
+        let mut config = match listener
+            .server
+            .settings
+            .as_ref()
+            .and_then(|own| own.client_auth.as_ref())
+        {
+            Some((auth, trust)) => {
+                let check = ClientCheck::new(
+                    &trust.clone().map_err(Error::General)?,
+                    auth.demand == Demand::Required,
+                );
+                server_config(&Handshake::default(), Some(check), (certificates, &self.tickets))?
+            }
+            None => {
+                let mut usual = (*self.server).clone();
+                usual.cert_resolver = certificates;
+                usual
+            }
+        };
+        if listener.protocol != ListenerProtocol::Https {
+            config.alpn_protocols.clear();
+        }
+        Ok(Arc::new(config))
     }
 
     /// Returns the connector for a backend, and the name that it expects.
@@ -126,34 +162,31 @@ fn provider(versions: &Versions) -> (Arc<CryptoProvider>, Vec<&'static Supported
 
 fn server_config(
     handshake: &Handshake,
-    trust: Option<&Trust>,
-    (certificates, tickets): (&Arc<Certificates>, &Arc<dyn ProducesTickets>),
-) -> Result<Arc<ServerConfig>, Error> {
+    check: Option<ClientCheck>,
+    (certificates, tickets): (Arc<dyn ResolvesServerCert>, &Arc<dyn ProducesTickets>),
+) -> Result<ServerConfig, Error> {
     let (provider, versions) = provider(&handshake.versions);
     let builder =
         ServerConfig::builder_with_provider(provider).with_protocol_versions(&versions)?;
-    let builder = match trust {
+    let asks_for_certificate = check.is_some();
+    let builder = match check {
         None => builder.with_no_client_auth(),
-        Some(trust) => {
-            let subjects =
-                trust.anchors.iter().map(|anchor| DistinguishedName::in_sequence(&anchor.subject));
-            builder.with_client_cert_verifier(Arc::new(ClientKeyCheck(subjects.collect())))
-        }
+        Some(check) => builder.with_client_cert_verifier(Arc::new(check)),
     };
-    let mut config = builder.with_cert_resolver(certificates.clone());
+    let mut config = builder.with_cert_resolver(certificates);
     let protocols =
         ["h2", "http/1.1", "http/1.0"].into_iter().skip(usize::from(handshake.lacks_http2));
     config.alpn_protocols = protocols.map(Vec::from).collect();
     config.ignore_client_order =
         handshake.versions.ciphers.is_some() && !handshake.follows_client_order;
     // A ticket from a handshake that asked for no certificate would keep a client from sending one.
-    if trust.is_none() {
+    if !asks_for_certificate {
         config.ticketer = Arc::clone(tickets);
     } else {
         (config.session_storage, config.send_tls13_tickets) =
             (Arc::new(NoServerSessionStorage {}), 0);
     }
-    Ok(Arc::new(config))
+    Ok(config)
 }
 
 fn client_config(
@@ -164,9 +197,8 @@ fn client_config(
     let (provider, versions) = provider(&tls.versions);
     let builder =
         ClientConfig::builder_with_provider(provider).with_protocol_versions(&versions)?;
-    let builder: ConfigBuilder<_, WantsClientCert> = builder
-        .dangerous()
-        .with_custom_certificate_verifier(Arc::new(BackendCheck(tls.verification.clone())));
+    let builder: ConfigBuilder<_, WantsClientCert> =
+        builder.dangerous().with_custom_certificate_verifier(Arc::new(BackendCheck(tls.clone())));
     let mut config = match &tls.identity {
         Some(identity) => builder
             .with_client_cert_resolver(Arc::new(SingleCertAndKey::from(identity.0.key.clone()))),
@@ -190,6 +222,25 @@ impl ResolvesServerCert for Certificates {
         let table = &self.live.compiled.load().table;
         let key = table.certificate(host).map_or(&self.fallback, |identity| &identity.key);
         (!table.rejects_unknown_names || table.knows(host)).then(|| Arc::clone(key))
+    }
+}
+
+/// Chooses among a listener's certificates, by SNI and then by the client's algorithms.
+#[derive(Debug)]
+struct ListenerCertificates(Arc<ListenerSettings>);
+
+impl ResolvesServerCert for ListenerCertificates {
+    fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
+        let host = hello.server_name().unwrap_or_default().trim_end_matches('.');
+        let best = self.0.certificates.iter().min_by_key(|identity| {
+            let is_usable = identity.key.key.choose_scheme(hello.signature_schemes()).is_some();
+            (
+                !identity.names.cover(host),
+                !is_usable,
+                !identity.names.iter().any(|name| name == host),
+            )
+        });
+        best.map(|identity| Arc::clone(&identity.key))
     }
 }
 
@@ -246,26 +297,42 @@ macro_rules! signature_checks {
     };
 }
 
-/// Asks for a certificate from these authorities, and accepts any. Each request is then checked by
+/// Asks for a client certificate. Each request is then checked by
 /// [`ClientAuth`](crate::routing::access::ClientAuth).
 #[derive(Debug)]
-struct ClientKeyCheck(Vec<DistinguishedName>);
+struct ClientCheck {
+    subjects: Vec<DistinguishedName>,
+    /// The authorities, if the handshake fails without a valid certificate.
+    required: Option<Arc<Trust>>,
+}
 
-impl ClientCertVerifier for ClientKeyCheck {
+impl ClientCheck {
+    fn new(trust: &Arc<Trust>, is_required: bool) -> Self {
+        let subjects =
+            trust.anchors.iter().map(|anchor| DistinguishedName::in_sequence(&anchor.subject));
+        Self { subjects: subjects.collect(), required: is_required.then(|| Arc::clone(trust)) }
+    }
+}
+
+impl ClientCertVerifier for ClientCheck {
     fn client_auth_mandatory(&self) -> bool {
-        false
+        self.required.is_some()
     }
 
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
-        &self.0
+        &self.subjects
     }
 
     fn verify_client_cert(
         &self,
-        _: &CertificateDer<'_>,
-        _: &[CertificateDer<'_>],
-        _: UnixTime,
+        leaf: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
+        if let Some(trust) = &self.required {
+            let verified = trust.verify((leaf, intermediates), Usage::Client, usize::MAX, now);
+            verified.map_err(|why| CertificateError::Other(OtherError(Arc::new(why))))?;
+        }
         Ok(ClientCertVerified::assertion())
     }
 
@@ -274,7 +341,7 @@ impl ClientCertVerifier for ClientKeyCheck {
 
 /// Verifies a backend's certificate as the route asks. As in nginx, the default is not to.
 #[derive(Debug)]
-struct BackendCheck(Verification);
+struct BackendCheck(BackendTls);
 
 impl ServerCertVerifier for BackendCheck {
     fn verify_server_cert(
@@ -285,7 +352,7 @@ impl ServerCertVerifier for BackendCheck {
         _: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        let (trust, depth) = match &self.0 {
+        let (trust, depth) = match &self.0.verification {
             Verification::None => return Ok(ServerCertVerified::assertion()),
             Verification::System => (&*SYSTEM, usize::MAX),
             Verification::Trust(trust, depth) => (&*trust.0, *depth),
@@ -294,8 +361,19 @@ impl ServerCertVerifier for BackendCheck {
         let verified = trust.verify((leaf, intermediates), Usage::Server, depth, now);
         verified.map_err(|why| invalid(why.to_string()))?;
         let name = name.to_str().to_ascii_lowercase();
-        if !Certificate::parse(leaf).map_err(invalid)?.names().cover(&name) {
+        let certificate = Certificate::parse(leaf).map_err(invalid)?;
+        let (names, alternatives) = (certificate.names(), &self.0.alternative_names);
+        let has = |wanted: &AlternativeName| match wanted {
+            AlternativeName::Uri(uri) => certificate.has_uri(uri),
+            AlternativeName::Hostname(host) => match host.strip_prefix('*') {
+                Some(domain) => names.iter().any(|own| own.ends_with(domain)),
+                None => names.cover(host),
+            },
+        };
+        if alternatives.is_empty() && !names.cover(&name) {
             return Err(invalid(format!("it is not for {name}")));
+        } else if !alternatives.is_empty() && !alternatives.iter().any(has) {
+            return Err(invalid("it has none of the subjectAltNames".into()));
         }
         Ok(ServerCertVerified::assertion())
     }

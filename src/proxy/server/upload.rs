@@ -12,6 +12,7 @@ use bytes::Bytes;
 use futures_util::task::AtomicWaker;
 use http::StatusCode;
 use hyper::body::{Body as _, Incoming};
+use tokio::sync::oneshot;
 
 use super::convert;
 use super::spool::{DiskUse, Spool};
@@ -29,6 +30,9 @@ const LINGER: Duration = Duration::from_secs(5);
 
 /// Maximum size in bytes of a body that is buffered although its length is known.
 const REPEATABLE_MAX: u64 = 1 << 20;
+
+/// Maximum size in bytes of a body that is copied for a mirror.
+const COPY_MAX: usize = 256 << 10;
 
 /// Why a body cannot be sent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
@@ -96,13 +100,62 @@ struct Arriving {
     /// The number of bytes that may still come.
     room: u64,
     progress: Rc<Progress>,
+    /// What has arrived so far, for each mirror.
+    copies: Vec<(Vec<u8>, oneshot::Sender<Vec<u8>>)>,
 }
 
 impl Upload {
     pub(super) fn new(framing: Framing, source: impl FnOnce() -> Source) -> Self {
         let is_empty = matches!(framing, Framing::None | Framing::Length(0));
-        let arriving = || Arriving { source: source(), room: 0, progress: Rc::default() };
+        let arriving =
+            || Arriving { source: source(), room: 0, progress: Rc::default(), copies: Vec::new() };
         Self { framing, start: None, stored: None, rest: (!is_empty).then(|| Box::new(arriving())) }
+    }
+
+    pub(super) fn whole(data: Bytes) -> Self {
+        Self {
+            framing: Framing::Length(data.len() as u64),
+            start: Some(data).filter(|data| !data.is_empty()),
+            stored: None,
+            rest: None,
+        }
+    }
+
+    /// Returns a copy once all of this unread body has passed, or `None` if it is too large or broken.
+    pub(super) fn copy(&mut self) -> impl Future<Output = Option<Self>> + use<> {
+        let (at_hand, (sender, arrived)) = (self.try_clone(), oneshot::channel());
+        if let Some(rest) = &mut self.rest {
+            rest.copies.push((Vec::new(), sender));
+        }
+        async move {
+            match at_hand {
+                Some(copy) => Some(copy),
+                None => Some(Self::whole(arrived.await.ok()?.into())),
+            }
+        }
+    }
+
+    /// Returns the whole body, which can still be sent afterwards.
+    pub(super) async fn receive(&mut self, len_max: usize) -> Result<Bytes, Reply> {
+        let mut all = Vec::new();
+        while !self.is_done() {
+            let part =
+                tokio::time::timeout(CLIENT_TIMEOUT, poll_fn(|context| self.poll_part(context)));
+            if let Some(Part::Data(data)) = part.await.map_err(|_| Fault::Stalled)?? {
+                all.extend_from_slice(&data);
+            }
+            if all.len() > len_max {
+                return Err(Reply::new(
+                    StatusCode::PAYLOAD_TOO_LARGE,
+                    "the body exceeds forwardBody.maxSize",
+                ));
+            }
+        }
+        let all = Bytes::from(all);
+        if self.framing != Framing::None {
+            *self = Self::whole(all.clone());
+        }
+        Ok(all)
     }
 
     /// Allows `len_max` bytes to pass.
@@ -178,7 +231,10 @@ impl Upload {
         let part = ready!(rest.poll_part(context));
         let part = part.inspect_err(|fault| rest.progress.fault.set(Some(*fault)))?;
         rest.progress.at.set(Some(Instant::now()));
-        self.rest.take_if(|rest| part.is_none() || rest.source.is_done());
+        if let Some(ended) = self.rest.take_if(|rest| part.is_none() || rest.source.is_done()) {
+            // A mirror that has given up has counted its failure.
+            ended.copies.into_iter().for_each(|(copy, mirror)| drop(mirror.send(copy)));
+        }
         Poll::Ready(Ok(part))
     }
 }
@@ -219,6 +275,10 @@ impl Arriving {
         };
         if let Some(Part::Data(data)) = &part {
             self.room = self.room.checked_sub(data.len() as u64).ok_or(Fault::TooLarge)?;
+            self.copies.retain(|(copy, mirror)| {
+                copy.len() + data.len() <= COPY_MAX && !mirror.is_closed()
+            });
+            self.copies.iter_mut().for_each(|(copy, _)| copy.extend_from_slice(data));
         }
         Poll::Ready(Ok(part))
     }

@@ -2,12 +2,14 @@
 
 use std::io::ErrorKind;
 use std::net::SocketAddr;
+use std::pin::Pin;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::task::{Context, Poll};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use http::StatusCode;
+use tokio::time::{Sleep, sleep_until, timeout_at};
 
 use super::key::Key;
 use super::link::LinkError;
@@ -19,12 +21,15 @@ use super::worker::Worker;
 use crate::message::body::Part;
 use crate::message::head::{Framing, RequestHead, ResponseHead};
 use crate::routing::backend::{Backend, Choice, Endpoint, Protocol, Targets};
+use crate::routing::filters::Service;
 use crate::routing::policy::{Retries, Timeouts};
 use crate::routing::reply::Reply;
 use crate::routing::tls::BackendTls;
 
 /// Size in bytes up to which a request body fits into any receive window.
 const SMALL_BODY_MAX: u64 = 16 << 10;
+
+const RULE_TIMEOUT: &str = "the rule's timeout";
 
 /// Where and how to send a request.
 pub(super) struct Destination<'a> {
@@ -38,6 +43,22 @@ pub(super) struct Destination<'a> {
     pub(super) retries: &'a Retries,
 }
 
+impl<'a> Destination<'a> {
+    pub(super) fn of(service: &'a Service, timeouts: Timeouts) -> Self {
+        let (tls, tls_name) =
+            service.tls.as_ref().map(|(tls, name)| (tls, Arc::clone(name))).unzip();
+        Self {
+            backend: &service.backend,
+            choice: Choice::RoundRobin,
+            protocol: service.protocol,
+            tls,
+            tls_name,
+            timeouts,
+            retries: const { &Retries::DEFAULT },
+        }
+    }
+}
+
 /// A response body, with the connection that delivers it.
 pub(super) struct Download {
     /// The address and the ID of the endpoint.
@@ -45,6 +66,8 @@ pub(super) struct Download {
     link: Option<Link>,
     worker: Rc<Worker>,
     timeouts: Timeouts,
+    /// When the whole body must have arrived.
+    deadline: Option<Pin<Box<Sleep>>>,
 }
 
 impl Download {
@@ -52,6 +75,13 @@ impl Download {
         &mut self,
         context: &mut Context<'_>,
     ) -> Poll<Result<Option<Part>, LinkError>> {
+        let is_late = self
+            .deadline
+            .as_mut()
+            .is_some_and(|deadline| deadline.as_mut().poll(context).is_ready());
+        if is_late && !self.is_done() {
+            return Poll::Ready(Err(LinkError::Timeout(RULE_TIMEOUT)));
+        }
         match &mut self.link {
             Some(Link::Http1(pooled)) => pooled.link.poll_part(context, &self.timeouts),
             Some(Link::Http2(link)) => link.poll_part(context, &self.timeouts),
@@ -147,7 +177,13 @@ pub(super) async fn send(
                 let (endpoint, worker) = ((current.address, current.id), Rc::clone(worker));
                 return Ok((
                     response,
-                    Download { endpoint, link: Some(link), worker, timeouts: to.timeouts },
+                    Download {
+                        endpoint,
+                        link: Some(link),
+                        worker,
+                        timeouts: to.timeouts,
+                        deadline: None,
+                    },
                 ));
             }
             Err(failed) => failed,
@@ -181,6 +217,22 @@ pub(super) async fn send(
         }
     }
     Err(Reply::unavailable("the backend has no address"))
+}
+
+/// Limits the time until the end of a response. A WebSocket's ends with its head.
+pub(super) async fn within(
+    limit: Option<Duration>,
+    response: impl Future<Output = Result<(ResponseHead, Download), Reply>>,
+) -> Result<(ResponseHead, Download), Reply> {
+    let Some(deadline) = limit.map(|limit| tokio::time::Instant::now() + limit) else {
+        return response.await;
+    };
+    let late =
+        |_| Reply::new(StatusCode::GATEWAY_TIMEOUT, LinkError::Timeout(RULE_TIMEOUT).to_string());
+    let (head, mut body) = timeout_at(deadline, response).await.map_err(late)??;
+    let earliest = body.deadline.take().map_or(deadline, |other| other.deadline().min(deadline));
+    body.deadline = Some(Box::pin(sleep_until(earliest)));
+    Ok((head, body))
 }
 
 /// Returns the pool key, which has everything that two requests must share to share a connection.

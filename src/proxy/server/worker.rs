@@ -7,7 +7,9 @@ use std::time::{Instant, SystemTime};
 
 use dns::lookup::Resolver;
 use ipnetwork::IpNetwork;
+use rand::RngExt as _;
 use rand::rngs::StdRng;
+use share::Limiter;
 use tokio::sync::Semaphore;
 
 use super::access_log::AccessLog;
@@ -41,6 +43,8 @@ pub(super) struct Shared {
     /// Limits the password hashes that are computed at a time.
     pub(super) hashing: Arc<Semaphore>,
     pub(super) disk: DiskUse,
+    /// Limits the sessions of UDPRoutes.
+    pub(super) sessions: Arc<Limiter>,
     pub(super) is_draining: AtomicBool,
 }
 
@@ -57,6 +61,8 @@ pub(super) struct Worker {
     pub(super) random: RefCell<StdRng>,
     /// The number of requests in progress.
     pub(super) requests: Cell<usize>,
+    /// The number of mirrored requests in progress.
+    pub(super) copies: Cell<usize>,
 }
 
 impl Worker {
@@ -71,7 +77,12 @@ impl Worker {
             date: RefCell::new(httpdate::fmt_http_date(SystemTime::now())),
             random: RefCell::new(rand::make_rng()),
             requests: Cell::new(0),
+            copies: Cell::new(0),
         }
+    }
+
+    pub(super) fn roll(&self) -> u64 {
+        self.random.borrow_mut().random()
     }
 
     pub(super) fn is_draining(&self) -> bool {

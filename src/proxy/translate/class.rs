@@ -95,7 +95,7 @@ mod tests {
             );
         }
         let (mut ingresses, mut classes) = (Vec::new(), BTreeMap::new());
-        for object in parse_for_proxy(&text).1 {
+        for object in parse_for_proxy(&text).1.http {
             match object {
                 HttpObject::Ingress(ingress) => ingresses.push(ingress),
                 HttpObject::Class(class) => drop(classes.insert(Arc::clone(&class.name), class)),
@@ -120,7 +120,7 @@ mod tests {
     fn an_annotation_does_not_hide_an_ingress_without_a_class() {
         let text = "{apiVersion: networking.k8s.io/v1, kind: Ingress, spec: {rules: [{host: a.test}]}, \
             metadata: {name: a, annotations: {nginx.ingress.kubernetes.io/whitelist-source-range: 10.0.0.0/8}}}";
-        let HttpObject::Ingress(ingress) = parse_for_proxy(text).1.remove(0) else { panic!() };
+        let HttpObject::Ingress(ingress) = parse_for_proxy(text).1.http.remove(0) else { panic!() };
         for (serves_nginx, controller, expected) in [
             (true, NGINX_CONTROLLER, Flavor::Nginx),
             (false, NGINX_CONTROLLER, Flavor::Weft),

@@ -1,22 +1,30 @@
 //! The output of a compilation: the route table, and what is wrong with the objects.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 
 use objects::cluster::ObjectName;
 use objects::cluster::parse::ingress::Ingress;
 
+use super::gateway::Outcomes;
 use super::known::Support;
 use super::parsed::Parsed;
 use super::reader::Finding;
-use crate::routing::table::{SharedMap, Table};
+use crate::routing::listener::name_of_key;
+use crate::routing::port::Port;
+use crate::routing::route::SharedMap;
+use crate::routing::table::Table;
 
 /// A copy shares everything that has not changed, so it is cheap to make.
 #[derive(Debug, Clone, Default)]
 pub struct Compiled {
     /// The routes.
     pub table: Table,
+    /// What became of the Gateway API objects.
+    pub outcomes: Outcomes,
+    /// The ports that the proxy must open for Gateways.
+    pub(crate) ports: Arc<BTreeSet<Port>>,
     pub(super) ingresses: SharedMap<ObjectName, Entry>,
     /// By host: missing Services and Secrets, and lost conflicts, each with its Ingress.
     pub(super) warnings_by_host: SharedMap<Arc<str>, Vec<(ObjectName, String)>>,
@@ -68,7 +76,11 @@ impl Compiled {
     pub fn responses(&self) -> impl Iterator<Item = (&str, &[AtomicU64])> {
         let policies = self.served().map(|served| served.source.policy());
         let fallback = self.table.fallback.iter().map(|route| &route.policy);
-        policies.chain(fallback).map(|policy| (&*policy.name, &policy.responses[..]))
+        let of_routes = self.outcomes.iter().filter_map(|outcome| outcome.counters.as_ref());
+        policies
+            .chain(fallback)
+            .map(|policy| (&*policy.name, &policy.responses[..]))
+            .chain(of_routes.map(|(name, responses)| (&**name, &responses[..])))
     }
 
     /// Returns the Ingresses of other controllers, with their classes.
@@ -86,7 +98,36 @@ impl Compiled {
             served.complaints().into_iter().map(move |(_, text)| format!("Ingress {id}: {text}"))
         });
         let of_config_map = rejections(&self.config_map).map(|text| format!("ConfigMap: {text}"));
-        self.errors.iter().chain(&self.warnings).cloned().chain(of_config_map).chain(of_ingresses)
+        let of_gateways = self.outcomes.iter().flat_map(|outcome| {
+            let texts =
+                outcome.status.faults().into_iter().chain(outcome.status.warnings.iter().cloned());
+            texts.map(|text| format!("{}: {text}", outcome.object.key))
+        });
+        let general =
+            self.errors.iter().chain(&self.warnings).cloned().chain(self.shadowed_hosts());
+        general.chain(of_config_map).chain(of_ingresses).chain(of_gateways)
+    }
+
+    /// Returns a warning for each host of a listener that an Ingress takes on their shared port.
+    pub(crate) fn shadowed_hosts(&self) -> Vec<String> {
+        let (gateways, mut warnings) = (&self.table.gateways, Vec::new());
+        for (port, at) in gateways.local.iter().filter(|(port, _)| !self.ports.contains(port)) {
+            for listener in gateways.listeners[at].values() {
+                let is_taken = |key: &str| {
+                    self.table.knows(key) || (!key.is_empty() && self.table.hosts.contains_key(key))
+                };
+                for host in
+                    listener.hosts.keys().filter(|key| is_taken(key)).map(|key| name_of_key(key))
+                {
+                    warnings.push(format!(
+                        "an Ingress serves {host} on {port}, instead of the listener {}",
+                        listener.settings.name
+                    ));
+                }
+            }
+        }
+        warnings.sort();
+        warnings
     }
 }
 

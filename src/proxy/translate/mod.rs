@@ -1,4 +1,4 @@
-//! Translation of Ingress objects into the route table. No I/O.
+//! Translation of Ingress and [Gateway API](gateway) objects into the route table. No I/O.
 //!
 //! Each Ingress is [parsed] once. The table has one [entry](site) per host name, which is
 //! rebuilt when one of its Ingresses changes, or an object that they refer to.
@@ -7,6 +7,7 @@ mod annotations;
 mod class;
 mod compiled;
 mod config_map;
+pub mod gateway;
 mod known;
 mod objects;
 mod options;
@@ -31,9 +32,10 @@ use self::compiled::Entry;
 pub use self::compiled::{Compiled, Served};
 pub use self::config_map::USUAL_NAME;
 use self::config_map::{ConfigMaps, Globals, Inputs};
+use self::gateway::GatewayCompiler;
 pub use self::known::Support;
-pub use self::objects::{Ingresses, Objects};
-pub use self::options::Options;
+pub use self::objects::{Exposure, GatewayObjects, Ingresses, Objects, Target};
+pub use self::options::{Binding, Options};
 use self::parsed::Parsed;
 pub use self::reader::Finding;
 use self::reader::Reader;
@@ -41,7 +43,8 @@ pub use self::references::NO_ENDPOINT;
 use self::references::References;
 use self::resources::Lookup;
 use super::routing::policy::Policy;
-use super::routing::table::{Matcher, Route, Server, host_key};
+use super::routing::route::{Route, Server};
+use super::routing::table::host_key;
 
 /// Keeps a table current. What is unchanged keeps its state, such as rate limits and the health of
 /// endpoints.
@@ -66,6 +69,7 @@ pub struct Compiler {
     /// The names whose entries are out of date.
     stale: HashSet<Arc<str>>,
     references: References,
+    gateways: GatewayCompiler,
 }
 
 impl Compiler {
@@ -90,11 +94,13 @@ impl Compiler {
             nginx_count: 0,
             stale: HashSet::default(),
             references: References::default(),
+            gateways: GatewayCompiler::default(),
         }
     }
 
     /// Takes note of changed Services and Secrets. Returns whether the table is now out of date.
     pub fn notice(&mut self, delta: &Delta) -> bool {
+        let affects_gateways = self.gateways.notice(delta);
         let is_changed =
             |id: &ObjectName| delta.services.contains(id) || delta.secrets.contains(id);
         if self.options.default_backend.as_ref().is_some_and(is_changed) {
@@ -102,7 +108,9 @@ impl Compiler {
             return true;
         }
         delta.services.iter().chain(&delta.secrets).for_each(|id| self.mark_users_of(id));
-        !self.stale.is_empty() || self.options.default_certificate.as_ref().is_some_and(is_changed)
+        affects_gateways
+            || !self.stale.is_empty()
+            || self.options.default_certificate.as_ref().is_some_and(is_changed)
     }
 
     fn mark_users_of(&mut self, id: &ObjectName) {
@@ -118,6 +126,10 @@ impl Compiler {
         let are_all_stale = self.update_classes(objects);
         self.update_ingresses(objects, are_all_stale);
         let Self { options, references, latest, .. } = self;
+        let (gateways, ports) =
+            self.gateways.compile(objects, references, (&self.weft.class, options.binding));
+        (latest.table.gateways, latest.ports) = (Arc::new(gateways), Arc::new(ports));
+        latest.outcomes = self.gateways.outcomes.clone();
         let (state, config_maps) = (&objects.state, &objects.config_maps);
         let mut lookup = Lookup { state, config_maps, options, references, warnings: Vec::new() };
         for name in std::mem::take(&mut self.stale) {
@@ -135,21 +147,8 @@ impl Compiler {
             }
         }
         latest.table.fallback = lookup.default_backend().map(|backend| {
-            let (host, policy, resources) = ("".into(), Arc::clone(&self.fallback), Arc::default());
-            let (canary, fault, matcher) = (None, None, Matcher::Any);
-            Arc::new(Route {
-                host,
-                matcher,
-                policy,
-                backend,
-                balanced_by: None,
-                canary,
-                resources,
-                fault,
-                is_acme: false,
-                is_implied: true,
-                rewrites: false,
-            })
+            let route = Route::new("".into(), Arc::clone(&self.fallback), backend, Arc::default());
+            Arc::new(Route { is_implied: true, ..route })
         });
         latest.errors = objects.errors.iter().chain(&self.nginx.error).cloned().collect();
         latest.warnings.clone_from(&objects.warnings);
@@ -188,11 +187,10 @@ impl Compiler {
         if self.config_maps != objects.config_maps {
             let before = std::mem::replace(&mut self.config_maps, objects.config_maps.clone());
             let is_changed = |id: &&ObjectName| before.get(id) != objects.config_maps.get(id);
-            before
-                .keys()
-                .chain(objects.config_maps.keys())
-                .filter(is_changed)
-                .for_each(|id| self.mark_users_of(id));
+            for id in before.keys().chain(objects.config_maps.keys()).filter(is_changed) {
+                self.mark_users_of(id);
+                self.gateways.notice_input(id);
+            }
         }
         let inputs = Inputs::find(&objects.config_maps, &self.options);
         // Uninstalling ingress-nginx deletes its ConfigMap, which may have the only allowlist.

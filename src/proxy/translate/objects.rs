@@ -3,10 +3,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use objects::cluster::gateway::{Key, Kind, Object};
 use objects::cluster::parse::ingress::{Ingress, IngressClass};
 use objects::cluster::{ClusterState, ObjectName};
 
 use super::config_map::ConfigMaps;
+use crate::routing::port::Port;
 
 /// The input of the compiler.
 #[derive(Debug, Default)]
@@ -16,6 +18,8 @@ pub struct Objects {
     pub state: ClusterState,
     /// The Ingresses of all classes.
     pub ingresses: Ingresses,
+    /// The objects of Gateway API.
+    pub gateways: GatewayObjects,
     /// The IngressClasses, by name.
     pub classes: BTreeMap<Arc<str>, IngressClass>,
     /// The ConfigMaps that settings and annotations may refer to.
@@ -59,5 +63,87 @@ impl Ingresses {
             self.changed.extend(self.all.keys().cloned());
         }
         std::mem::take(&mut self.changed)
+    }
+}
+
+/// All Gateway API objects, and which of them have changed since the last compilation.
+#[derive(Debug, Default)]
+pub struct GatewayObjects {
+    all: BTreeMap<Key, Arc<Object>>,
+    changed: BTreeSet<Key>,
+    /// The Service of each Gateway that has one.
+    pub exposures: BTreeMap<ObjectName, Exposure>,
+    /// The ports that the proxy cannot open, each with the cause.
+    pub(crate) unavailable: BTreeMap<Port, String>,
+}
+
+/// The state of a Gateway's Service.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Exposure {
+    /// The IP addresses and host names that the load balancer has assigned.
+    pub addresses: Vec<String>,
+    /// Where each of its ports leads.
+    pub targets: BTreeMap<Port, Target>,
+}
+
+/// A target port of a Gateway's Service.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Target {
+    /// The port of the proxy.
+    pub number: u16,
+    /// Whether it has a ready endpoint.
+    pub is_ready: bool,
+}
+
+impl GatewayObjects {
+    /// Looks up an object.
+    pub fn get(&self, key: &Key) -> Option<&Arc<Object>> {
+        self.all.get(key)
+    }
+
+    /// Replaces or removes an object, and returns whether that changes it.
+    pub fn set(&mut self, key: Key, object: Option<Arc<Object>>) -> bool {
+        if self.all.get(&key) == object.as_ref() {
+            return false;
+        }
+        match object {
+            Some(object) => self.all.insert(key.clone(), object),
+            None => self.all.remove(&key),
+        };
+        self.changed.insert(key);
+        true
+    }
+
+    /// Whether a port could not be opened. Publishing the table again retries it.
+    pub fn lacks_ports(&self) -> bool {
+        !self.unavailable.is_empty()
+    }
+
+    pub(super) fn take_changed(&mut self) -> BTreeSet<Key> {
+        std::mem::take(&mut self.changed)
+    }
+
+    pub(super) fn in_namespace(
+        &self,
+        kind: Kind,
+        namespace: &Arc<str>,
+    ) -> impl Iterator<Item = &Arc<Object>> {
+        self.starting_at(kind, Arc::clone(namespace))
+            .take_while(|object| object.key.id.namespace == *namespace)
+    }
+
+    /// Returns the objects of a kind, oldest first.
+    pub(super) fn by_age(&self, kind: Kind) -> Vec<&Arc<Object>> {
+        let mut all = Vec::from_iter(self.starting_at(kind, Arc::default()));
+        all.sort_by_key(|&object| object.age());
+        all
+    }
+
+    fn starting_at(&self, kind: Kind, namespace: Arc<str>) -> impl Iterator<Item = &Arc<Object>> {
+        let first = Key { kind, id: ObjectName { namespace, name: Arc::default() } };
+        self.all
+            .range(first..)
+            .take_while(move |(key, _)| key.kind == kind)
+            .map(|(_, object)| object)
     }
 }

@@ -28,4 +28,23 @@ pub struct Options {
     pub default_backend: Option<ObjectName>,
     /// The proxies whose forwarding headers are believed.
     pub trusted: Vec<IpNetwork>,
+    /// How Gateways get their ports.
+    pub binding: Binding,
+}
+
+/// How Gateways get their ports.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub enum Binding {
+    /// They are only checked, as if each had an address of its own.
+    #[default]
+    Offline,
+    /// All listen on the node.
+    Node {
+        /// The port of `--http`, which HTTP listeners can share.
+        http: Option<u16>,
+        /// The port of `--https`, which HTTPS and TLS listeners can share.
+        https: Option<u16>,
+    },
+    /// Each has a LoadBalancer Service, whose target ports identify it.
+    Services,
 }

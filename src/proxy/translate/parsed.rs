@@ -11,7 +11,7 @@ use super::class::Flavor;
 use super::reader::Finding;
 use super::{known, paths};
 use crate::routing::policy::Policy;
-use crate::routing::table::Matcher;
+use crate::routing::route::Matcher;
 
 #[derive(Debug)]
 pub(crate) struct Parsed {

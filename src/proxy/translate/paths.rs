@@ -7,7 +7,7 @@ use objects::cluster::parse::ingress::{IngressBackend, IngressPath, PathType};
 
 use crate::routing::path::{match_key, normalize};
 use crate::routing::pattern::Pattern;
-use crate::routing::table::{Matcher, Route};
+use crate::routing::route::{Matcher, Route};
 
 const ACME: &str = "/.well-known/acme-challenge/";
 

@@ -1,4 +1,4 @@
-//! The Services and Secrets that Ingresses refer to. Results are reused while the object is unchanged.
+//! The Services and Secrets that routes refer to. Results are reused while the object is unchanged.
 
 use std::hash::Hash;
 use std::net::SocketAddr;
@@ -61,11 +61,12 @@ pub(super) struct ServiceRef {
     /// Whether ports are looked up as ingress-nginx does, which also considers target ports.
     pub(super) is_nginx: bool,
     pub(super) uses_cluster_ip: bool,
+    pub(super) transport: Transport,
 }
 
 impl ServiceRef {
     pub(super) fn new(id: ObjectName, port: Option<TargetPort>, is_nginx: bool) -> Self {
-        Self { id, port, is_nginx, uses_cluster_ip: false }
+        Self { id, port, is_nginx, uses_cluster_ip: false, transport: Transport::Tcp }
     }
 
     /// Returns `None` if the backend is not a Service.
@@ -92,6 +93,8 @@ pub(super) struct References {
     backends: Memo<ServiceRef, ServiceView, Backend>,
     identities: Memo<ObjectName, Secret, Identity>,
     trusts: Memo<ObjectName, Secret, Trust>,
+    /// By their PEM text.
+    bundles: Memo<Box<[u8]>, (), Trust>,
     users: Memo<(ObjectName, bool), Secret, Users>,
 }
 
@@ -134,6 +137,11 @@ impl References {
         })
     }
 
+    /// Parses certificate authorities. The same text gives the same value, so connections stay pooled.
+    pub(super) fn bundle(&mut self, pem: &[u8]) -> Result<Arc<Trust>, String> {
+        self.bundles.get(pem.into(), None, |_| Trust::parse(pem, None))
+    }
+
     pub(super) fn users(
         &mut self,
         state: &ClusterState,
@@ -162,6 +170,7 @@ impl References {
         self.identities.drop_unused();
         self.trusts.drop_unused();
         self.users.drop_unused();
+        self.bundles.drop_unused();
     }
 }
 
@@ -227,7 +236,7 @@ pub(super) fn find_port<'v>(
     service: &ServiceRef,
     view: &'v ServiceView,
 ) -> Option<&'v ServicePort> {
-    let ports = || view.service.ports.iter().filter(|port| port.protocol == Transport::Tcp);
+    let ports = || view.service.ports.iter().filter(|port| port.protocol == service.transport);
     let own = ports().find(|port| match &service.port {
         None => true,
         Some(TargetPort::Number(number)) => port.port == *number,
@@ -252,7 +261,7 @@ fn external_port(service: &ServiceRef, port: Option<&ServicePort>) -> Option<u16
 /// Returns the ready endpoints. A dual-stack Service lists each pod twice, so one family is used.
 fn ready_addresses(view: &ServiceView, port: &ServicePort, is_nginx: bool) -> Vec<SocketAddr> {
     let endpoints = &view.endpoints;
-    let listed: Vec<_> = match (endpoints.port(&port.name, Transport::Tcp), &port.target) {
+    let listed: Vec<_> = match (endpoints.port(&port.name, port.protocol), &port.target) {
         (Some(named), _) => endpoints.of_port(named).collect(),
         // ingress-nginx tolerates hand-written endpoints whose port has another name.
         (None, _) if is_nginx && port.name.is_empty() => {

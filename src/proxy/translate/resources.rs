@@ -10,8 +10,8 @@ use super::options::Options;
 use super::parsed::Parsed;
 use super::references::{References, ServiceRef, find_port};
 use crate::routing::backend::{Backend, Targets};
+use crate::routing::route::Resources;
 use crate::routing::snippet::Edit;
-use crate::routing::table::Resources;
 use crate::routing::template::Template;
 use crate::routing::tls::{BackendTls, Same, Verification};
 

@@ -14,10 +14,9 @@ use super::resources::Lookup;
 use crate::routing::backend::{Backend, Protocol, Targets};
 use crate::routing::certificates::Identity;
 use crate::routing::policy::Balance;
+use crate::routing::route::{Alternative, Matcher, Resources, Route, Server, ServerSettings};
 use crate::routing::snippet::Step;
-use crate::routing::table::{
-    Alternative, Host, Matcher, Resources, Route, Server, ServerSettings, Site,
-};
+use crate::routing::table::{Host, Site};
 
 /// Builds the entry for `name`. The Ingresses are sorted by age, and the oldest wins any conflict.
 pub(super) fn build(name: &Arc<str>, all: &[Arc<Parsed>], lookup: &mut Lookup<'_>) -> Host {
@@ -335,17 +334,14 @@ impl<'a> Build<'a, '_> {
         let canary =
             self.canaries.iter().position(|(canary, own, _)| *own == path && may_attach(canary));
         Route {
-            host: Arc::clone(self.name),
-            matcher: Matcher::Any,
-            policy: Arc::clone(parsed.policy()),
-            backend,
-            balanced_by: None,
             canary: canary.map(|ix| Box::new(self.canaries.remove(ix).2)),
-            resources: Arc::clone(resources),
             fault: fault.clone(),
-            is_acme: false,
-            is_implied: false,
-            rewrites: false,
+            ..Route::new(
+                Arc::clone(self.name),
+                Arc::clone(parsed.policy()),
+                backend,
+                Arc::clone(resources),
+            )
         }
     }
 

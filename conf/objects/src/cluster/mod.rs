@@ -15,6 +15,8 @@
 mod address_request;
 mod endpoints;
 mod fact;
+#[doc(hidden)]
+pub mod gateway;
 mod labels;
 pub mod names;
 mod namespaced;

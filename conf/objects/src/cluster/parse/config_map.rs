@@ -61,7 +61,7 @@ fn config_map(mut object: Fields<'_>) -> Option<ConfigMap> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::{parse, parse_for_proxy, parse_with_ingresses};
+    use super::super::{ProxyObjects, parse, parse_for_proxy, parse_with_ingresses};
     use super::*;
 
     fn manifest(fields: &str) -> String {
@@ -75,17 +75,17 @@ mod tests {
     #[test]
     fn reads_data() {
         let text = manifest("data: {use-gzip: 'true', empty: null}\nbinaryData: {logo: AAAA}");
-        let (manifests, _, maps) = parse_for_proxy(&text);
+        let (manifests, ProxyObjects { config_maps: maps, .. }) = parse_for_proxy(&text);
         assert_eq!(manifests.refused, []);
         assert_eq!(maps[0].id.to_string(), "default/proxy");
         assert_eq!(pairs(&maps[0]), [("empty", ""), ("use-gzip", "true")]);
-        assert_eq!(pairs(&parse_for_proxy(&manifest("data: null")).2[0]), []);
+        assert_eq!(pairs(&parse_for_proxy(&manifest("data: null")).1.config_maps[0]), []);
     }
 
     #[test]
     fn reads_lists() {
         let text = "{apiVersion: v1, kind: ConfigMapList, items: [{metadata: {name: a}}]}";
-        assert_eq!(parse_for_proxy(text).2[0].id.to_string(), "default/a");
+        assert_eq!(parse_for_proxy(text).1.config_maps[0].id.to_string(), "default/a");
     }
 
     #[test]
@@ -98,7 +98,7 @@ mod tests {
             ("date: {}", "date"),
         ] {
             let text = manifest(fields);
-            let (manifests, _, maps) = parse_for_proxy(&text);
+            let (manifests, ProxyObjects { config_maps: maps, .. }) = parse_for_proxy(&text);
             let [refused] = &manifests.refused[..] else { panic!("{manifests:?}") };
             assert_eq!(refused.title.to_string(), "ConfigMap default/proxy");
             assert_eq!((refused.problems[0].field.as_str(), maps), (field, Vec::new()));

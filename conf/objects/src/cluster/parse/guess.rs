@@ -1,7 +1,8 @@
 //! Recognition of the objects that malformed documents were meant to be.
 
 use super::tree::{Entry, Node, Value};
-use super::{config_map, ingress, mirror};
+use super::{config_map, gateway, ingress, mirror};
+use crate::cluster::gateway::Kind;
 use crate::cluster::object::ObjectKind;
 use crate::suggest::nearest;
 
@@ -41,12 +42,15 @@ pub(super) struct KnownKind {
 pub(super) fn meant(group: &str, kind: &str) -> Option<KnownKind> {
     let objects = ObjectKind::ALL.map(|kind| (kind.as_str(), kind.api_version(), Some(kind)));
     let others = OTHER_KINDS.map(|(name, api_version)| (name, api_version, None));
-    let all = || objects.into_iter().chain(others);
+    let gateways = Kind::ALL.map(|kind| (kind.as_str(), gateway::API_VERSION, None));
+    let all = || objects.into_iter().chain(others).chain(gateways);
     let names: Vec<String> = all().map(|(name, ..)| name.to_ascii_lowercase()).collect();
     let written = kind.to_ascii_lowercase();
     let short = SHORT_NAMES.iter().find(|(short, _)| *short == written);
     let written = short.map_or(written.as_str(), |(_, long)| long);
-    let nearest_name = nearest(written, names.iter().map(String::as_str))?;
+    // Most kinds are spelled correctly, and the search for a similar one is slow.
+    let exact = names.iter().map(String::as_str).find(|name| *name == written);
+    let nearest_name = exact.or_else(|| nearest(written, names.iter().map(String::as_str)))?;
     let (name, api_version, object) =
         all().find(|(name, ..)| name.eq_ignore_ascii_case(nearest_name))?;
     let group = group.to_ascii_lowercase();

@@ -361,7 +361,7 @@ fn path(item: &Item<'_>, is_beta: bool) -> Option<IngressPath> {
 }
 
 /// Validates that an Exact or Prefix path has nothing that URL normalization would change.
-fn normalized_path(path: &str) -> Result<(), String> {
+pub(super) fn normalized_path(path: &str) -> Result<(), String> {
     let has_dots = path.split('/').any(|segment| matches!(segment, "." | ".."));
     if has_dots || ["//", "%2f", "%2F"].iter().any(|sequence| path.contains(sequence)) {
         return Err("must not contain '//', '%2F' or a '.' or '..' segment".into());

@@ -13,6 +13,7 @@ mod closed;
 mod cluster_policy;
 pub mod config_map;
 mod document;
+mod gateway;
 mod guess;
 pub mod ingress;
 mod json;
@@ -50,6 +51,7 @@ use self::reader::{Findings, Item, Report, shorten};
 use self::tree::{Node, Value};
 pub use self::workload::Workload;
 pub(crate) use self::workload::Workloads;
+use super::gateway::{Kind as GatewayKind, Object as GatewayObject};
 use super::object::{Object, ObjectKind, Pod};
 
 /// Maximum size of a manifest file in bytes. A file with 100,000 Services fits.
@@ -123,7 +125,7 @@ pub struct Ignored {
     pub pod: Option<Arc<Pod>>,
 }
 
-/// The reason with which the daemon ignores a valid Ingress or IngressClass.
+/// The reason with which the daemon ignores a valid object of the proxy.
 const FOR_PROXY: &str = "served by `weft ingress serve`; see `weft ingress check`";
 
 impl Ignored {
@@ -199,12 +201,24 @@ pub fn parse_with_ingresses(text: &str) -> (Manifests, Vec<HttpObject>) {
     (manifests, http)
 }
 
-/// Like [`parse_with_ingresses`], and also returns the ConfigMaps. Unlike the other functions, it
-/// rejects invalid ConfigMaps.
-pub fn parse_for_proxy(text: &str) -> (Manifests, Vec<HttpObject>, Vec<ConfigMap>) {
+/// The objects of a file that only the proxy uses.
+#[derive(Debug)]
+#[non_exhaustive]
+pub struct ProxyObjects {
+    /// The Ingresses and IngressClasses.
+    pub http: Vec<HttpObject>,
+    /// The ConfigMaps.
+    pub config_maps: Vec<ConfigMap>,
+    /// The objects of Gateway API.
+    pub gateway: Vec<GatewayObject>,
+}
+
+/// Like [`parse`], and also returns the proxy's objects. Unlike the other functions, it rejects
+/// invalid ConfigMaps.
+pub fn parse_for_proxy(text: &str) -> (Manifests, ProxyObjects) {
     let parser = Parser { reads_config_maps: true, ..Parser::default() };
-    let Parser { manifests, http, config_maps, .. } = parse_documents(text, parser);
-    (manifests, http, config_maps)
+    let Parser { manifests, http, config_maps, gateway, .. } = parse_documents(text, parser);
+    (manifests, ProxyObjects { http, config_maps, gateway })
 }
 
 fn parse_documents(text: &str, mut parser: Parser) -> Parser {
@@ -244,6 +258,7 @@ struct Parser {
     manifests: Manifests,
     workloads: Workloads,
     http: Vec<HttpObject>,
+    gateway: Vec<GatewayObject>,
     reads_config_maps: bool,
     config_maps: Vec<ConfigMap>,
 }
@@ -297,6 +312,9 @@ impl Parser {
             field: field.into(),
             reason,
         });
+        if let Some(kind) = GatewayKind::named(meant.name) {
+            return self.read_gateway(kind, node, mistake);
+        }
         match (meant.name, meant.object, mistake) {
             (ingress::KIND, _, mistake) => self.read_ingress(node, api_version, mistake),
             (_, object, Some(FieldProblem { line, field, reason })) => {
@@ -364,7 +382,10 @@ impl Parser {
             Some(meant) if meant.name == ingress::KIND => {
                 return self.read_ingress(node, api_version, Some(mistake));
             }
-            Some(meant) => meant.name,
+            Some(meant) => match GatewayKind::named(meant.name) {
+                Some(kind) => return self.read_gateway(kind, node, Some(mistake)),
+                None => meant.name,
+            },
             None if guess::is_type_name(kind) => kind,
             // The document may be of any kind, so every consumer must report it.
             None => "",
@@ -377,6 +398,12 @@ impl Parser {
         let (found, problems) = ingress::read(node, api_version, mistake);
         self.http.extend(found.map(|found| HttpObject::Ingress(Arc::new(found))));
         self.record_for_proxy(title_of(node, ingress::KIND), node.line, problems);
+    }
+
+    fn read_gateway(&mut self, kind: GatewayKind, node: &Node, mistake: Option<FieldProblem>) {
+        let (found, problems) = gateway::read(kind, node, Origin::File, mistake);
+        self.gateway.extend(found);
+        self.record_for_proxy(title_of(node, kind.as_str()), node.line, problems);
     }
 
     fn read_class(&mut self, node: &Node, title: Title) {
@@ -453,7 +480,10 @@ fn type_mistake(meant: KnownKind, api_version: &str, kind: &str) -> Option<(&'st
         let reason = format!("no such kind in {written}; did you mean {name} in {current}?");
         return Some(("kind", reason));
     }
-    if api_version == current || ingress::is_beta_version(kind, api_version) {
+    if api_version == current
+        || ingress::is_beta_version(kind, api_version)
+        || gateway::is_earlier_version(kind, api_version)
+    {
         return None;
     }
     let own = format!("{}/", guess::group_of(current));
@@ -513,6 +543,11 @@ impl ApiObject {
         self.0.field(field).and_then(Node::as_text).unwrap_or_default()
     }
 
+    /// Returns a top-level field as JSON, which is null if it is missing.
+    pub fn json(&self, field: &str) -> serde_json::Value {
+        serde_json::json!(self.0.field(field))
+    }
+
     /// Returns a top-level integer field.
     pub fn number(&self, field: &str) -> Option<i64> {
         if let Value::Whole(number) = self.0.field(field)?.value { Some(number) } else { None }
@@ -530,6 +565,12 @@ impl ApiObject {
 /// Returns the rejected object with its validation errors.
 pub fn parse_api(kind: ObjectKind, object: &ApiObject) -> Result<Accepted, Box<Refused>> {
     validate(kind, &object.0, Origin::Api)
+}
+
+/// Parses a Gateway API object from an API server. Returns `None` if it has no name or spec.
+#[doc(hidden)]
+pub fn gateway_of_api(kind: GatewayKind, object: &ApiObject) -> Option<GatewayObject> {
+    gateway::read(kind, &object.0, Origin::Api, None).0
 }
 
 /// Validates an object of a known kind. A rejection has at least one error.
@@ -605,6 +646,11 @@ fn title_of(node: &Node, kind: &str) -> Title {
         (None, None) if [mirror::KIND, config_map::KIND, ingress::KIND].contains(&kind) => {
             meta::DEFAULT_NAMESPACE
         }
+        (None, None)
+            if GatewayKind::named(kind).is_some_and(|kind| kind != GatewayKind::GatewayClass) =>
+        {
+            meta::DEFAULT_NAMESPACE
+        }
         (None, _) => "",
     };
     Title::new(kind, namespace, meta("name").unwrap_or_default())
@@ -613,7 +659,6 @@ fn title_of(node: &Node, kind: &str) -> Title {
 /// Explains why a kind is ignored.
 fn why_ignored(group: &str, kind: &str) -> &'static str {
     match (group, kind) {
-        ("gateway.networking.k8s.io", _) => "Gateway API is not supported; use an Ingress",
         ("", config_map::KIND) => "only `weft ingress serve` reads ConfigMaps",
         _ if is_workload(group, kind) => {
             "Weft does not create pods; the container runtime attaches them"

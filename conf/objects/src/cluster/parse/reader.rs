@@ -1,6 +1,6 @@
 //! Typed access to manifest fields, with errors reported by field path and line.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::sync::Arc;
 
 use super::tree::{Entry, Node, Value};
@@ -16,6 +16,8 @@ const PROBLEMS_MAX: usize = 20;
 pub(crate) struct Report {
     pub(crate) origin: Origin,
     problems: RefCell<Vec<FieldProblem>>,
+    /// The number of errors, including those beyond [`PROBLEMS_MAX`].
+    error_count: Cell<usize>,
     notes: RefCell<Vec<FieldProblem>>,
     places: RefCell<Vec<(String, usize)>>,
 }
@@ -36,6 +38,7 @@ impl Report {
         Self {
             origin,
             problems: RefCell::default(),
+            error_count: Cell::new(0),
             notes: RefCell::default(),
             places: RefCell::default(),
         }
@@ -46,6 +49,7 @@ impl Report {
     }
 
     pub(crate) fn refuse(&self, line: usize, field: impl Into<String>, reason: impl Into<String>) {
+        self.error_count.update(|count| count + 1);
         let mut problems = self.problems.borrow_mut();
         if problems.len() < PROBLEMS_MAX {
             problems.push(FieldProblem { line, field: field.into(), reason: reason.into() });
@@ -111,6 +115,12 @@ impl<'n> Item<'n> {
         let report = Report::new(self.report.origin);
         let found = read(&report.root(self.node));
         report.finish().problems.is_empty().then_some(found)
+    }
+
+    /// Reads this value, and also returns whether it has no error.
+    pub(crate) fn validated<T>(&self, read: impl FnOnce(&Self) -> T) -> (T, bool) {
+        let before = self.report.error_count.get();
+        (read(self), self.report.error_count.get() == before)
     }
 
     /// Reads a non-essential field that the API server does not validate. For API objects, an

@@ -452,6 +452,7 @@ metadata: {name: web}
 apiVersion: gateway.networking.k8s.io/v1
 kind: HTTPRoute
 metadata: {name: web}
+spec: {}
 ";
     let manifests = parse(text);
     assert_eq!((manifests.accepted.len(), manifests.refused.len()), (0, 0));
@@ -466,7 +467,7 @@ metadata: {name: web}
             "1: Deployment prod/web: Weft does not create pods; the container runtime attaches \
              them",
             "5: Service default/web: not a networking kind that Weft supports",
-            "9: HTTPRoute web: Gateway API is not supported; use an Ingress",
+            "9: HTTPRoute default/web: served by `weft ingress serve`; see `weft ingress check`",
         ]
     );
 }

@@ -1,7 +1,7 @@
 //! List and watch of any resource, for consumers that parse and store the objects themselves.
 
 use std::collections::BTreeSet;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use tokio::sync::mpsc;
 
@@ -11,6 +11,9 @@ use super::store::name_of;
 use super::wire;
 use crate::cluster::ObjectName;
 use crate::cluster::parse::ApiObject;
+
+/// Interval at which the server is asked for a resource whose CRD is not installed.
+const ABSENT_PAUSE: Duration = Duration::from_secs(5);
 
 /// What happened to a mirrored resource.
 #[derive(Debug)]
@@ -33,12 +36,39 @@ pub async fn run<T>(
     events: mpsc::Sender<T>,
     wrap: impl Fn(Vec<Event>) -> T,
 ) {
-    let seed = std::hash::BuildHasher::hash_one(&std::hash::RandomState::new(), &path);
-    let cursor = Cursor::new(Timing::default(), seed, Instant::now());
+    follow(api, (vec![path], selector), false, events, wrap).await;
+}
+
+/// Like [`run`], for a custom resource with one path for each acceptable version. While the server
+/// has none of them, the resource counts as empty.
+///
+/// # Panics
+/// Panics if there is no path.
+pub async fn run_optional<T>(
+    api: Api,
+    paths: Vec<String>,
+    events: mpsc::Sender<T>,
+    wrap: impl Fn(Vec<Event>) -> T,
+) {
+    follow(api, (paths, ""), true, events, wrap).await;
+}
+
+async fn follow<T>(
+    api: Api,
+    (paths, selector): (Vec<String>, &str),
+    is_optional: bool,
+    events: mpsc::Sender<T>,
+    wrap: impl Fn(Vec<Event>) -> T,
+) {
+    let seed = std::hash::BuildHasher::hash_one(&std::hash::RandomState::new(), &paths);
+    let timing = Timing { absent_pause: ABSENT_PAUSE, ..Timing::default() };
+    let cursor = Cursor::new(timing, seed, Instant::now());
+    // The index of the current path, and how many in a row the server has not had.
+    let (mut current, mut misses) = (0, 0);
     let mut mirror = Mirror { api, cursor, known: BTreeSet::new(), unlisted: BTreeSet::new() };
     loop {
         let step = mirror.cursor.step(Instant::now());
-        let mut request = wire::request_at(path.clone(), &step).unwrap_or_default();
+        let mut request = wire::request_at(paths[current].clone(), &step).unwrap_or_default();
         if !selector.is_empty() {
             request =
                 format!("{request}{}{selector}", if request.contains('?') { '&' } else { '?' });
@@ -51,10 +81,28 @@ pub async fn run<T>(
             Step::List { from, .. } => mirror.list(&request, from.is_none()).await,
             Step::Watch { .. } => mirror.watch(&request, &events, &wrap).await.map(|()| Vec::new()),
         };
-        let batch = result.unwrap_or_else(|failure| {
-            mirror.cursor.failed(failure.clone(), Instant::now());
-            vec![Event::Failed(failure)]
-        });
+        let batch = match result {
+            Ok(batch) => batch,
+            Err(Failure::NotServed) if is_optional => {
+                (current, misses) = ((current + 1) % paths.len(), misses + 1);
+                if misses < paths.len() {
+                    mirror.cursor = Cursor::new(timing, seed, Instant::now());
+                    continue;
+                }
+                mirror.cursor.absent(Instant::now());
+                current = 0;
+                std::mem::take(&mut mirror.known)
+                    .into_iter()
+                    .map(Event::Deleted)
+                    .chain([Event::Synced])
+                    .collect()
+            }
+            Err(failure) => {
+                mirror.cursor.failed(failure.clone(), Instant::now());
+                vec![Event::Failed(failure)]
+            }
+        };
+        misses = 0;
         if events.send(wrap(batch)).await.is_err() {
             return;
         }

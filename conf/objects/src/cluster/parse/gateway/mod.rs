@@ -1,0 +1,74 @@
+//! Gateway API objects, by the schemas of their CRDs.
+//!
+//! An invalid object keeps what can be read, so that the proxy can reject the requests that it was
+//! meant to protect.
+
+mod filter;
+mod listener;
+mod policy;
+mod route;
+mod values;
+
+use self::values::{line, map};
+use super::meta::meta;
+use super::reader::{Fields, Findings, Report};
+use super::tree::Node;
+use super::{FieldProblem, Origin};
+use crate::cluster::gateway::{Class, GROUP, Key, Kind, Object, Spec};
+use crate::cluster::names;
+
+pub(super) const API_VERSION: &str = "gateway.networking.k8s.io/v1";
+
+/// Whether `api_version` is an earlier version of `kind` that is still read.
+pub(super) fn is_earlier_version(kind: &str, api_version: &str) -> bool {
+    Kind::named(kind).is_some()
+        && matches!(api_version.strip_prefix(GROUP), Some("/v1beta1" | "/v1alpha2" | "/v1alpha3"))
+}
+
+/// Returns an object with its errors. `mistake` is an error in its `kind` or `apiVersion`.
+pub(super) fn read(
+    kind: Kind,
+    node: &Node,
+    origin: Origin,
+    mistake: Option<FieldProblem>,
+) -> (Option<Object>, Vec<FieldProblem>) {
+    let report = Report::new(origin);
+    if let Some(FieldProblem { line, field, reason }) = mistake {
+        report.refuse(line, field, reason);
+    }
+    let found = map(&report.root(node), |fields| object(kind, fields));
+    let Findings { problems, notes, .. } = report.finish();
+    let [errors, warnings] =
+        [&problems, &notes].map(|all| all.iter().map(ToString::to_string).collect());
+    (found.map(|found| Object { errors, warnings, ..found }), problems)
+}
+
+fn object(kind: Kind, fields: &mut Fields<'_>) -> Option<Object> {
+    fields.pass(&["apiVersion", "kind", "status"]);
+    let id = meta(fields, names::dns1123_subdomain, kind != Kind::GatewayClass)?.id();
+    let mut metadata = fields.map("metadata")?;
+    let created = metadata.get("creationTimestamp").and_then(|item| item.text()).map(Box::from);
+    let generation =
+        metadata.get("generation").and_then(|item| item.integer(0, i64::MAX)).unwrap_or(0);
+    let key = Key { kind, id };
+    let spec = map(&fields.need("spec")?, |fields| spec(&key, fields))?;
+    Some(Object { key, created, generation, spec, errors: Vec::new(), warnings: Vec::new() })
+}
+
+fn spec(key: &Key, fields: &mut Fields<'_>) -> Option<Spec> {
+    let namespace = &key.id.namespace;
+    Some(match key.kind {
+        Kind::GatewayClass => {
+            fields.pass(&["description"]);
+            let controller = fields.need("controllerName")?.name(line)?;
+            Spec::Class(Class { controller, has_parameters: fields.get("parametersRef").is_some() })
+        }
+        Kind::Gateway => Spec::Gateway(Box::new(listener::gateway(fields, namespace)?)),
+        Kind::ListenerSet => Spec::ListenerSet(listener::set(fields, namespace)?),
+        Kind::ReferenceGrant => Spec::Grant(policy::grant(fields, namespace)),
+        Kind::BackendTlsPolicy => Spec::TlsPolicy(policy::backend_tls(fields, namespace)),
+        Kind::HttpRoute | Kind::GrpcRoute | Kind::TlsRoute | Kind::TcpRoute | Kind::UdpRoute => {
+            Spec::Route(route::route(fields, key))
+        }
+    })
+}

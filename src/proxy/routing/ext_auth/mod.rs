@@ -1,0 +1,208 @@
+//! The messages of the ExternalAuth filter, in the HTTP and gRPC forms of Envoy's `ext_authz`.
+
+mod messages;
+
+use bytes::Bytes;
+use http::{HeaderName, HeaderValue, Method, StatusCode};
+use objects::cluster::gateway::{AuthProtocol, ExternalAuth};
+use prost::Message as _;
+
+use self::messages::{
+    Address, Attributes, CheckRequest, CheckResponse, HeaderOption, HttpRequest, Peer,
+    RequestAttributes, SocketAddress,
+};
+use super::path::escape_target;
+use super::request::Request;
+use crate::message::fields::{Fields, is, is_hop_by_hop, starts_with};
+use crate::message::head::{RequestHead, ResponseHead};
+
+const CHECK_PATH: &str = "/envoy.service.auth.v3.Authorization/Check";
+
+/// What the authentication service has decided.
+#[derive(Debug)]
+pub(crate) enum Decision {
+    /// The request goes on, and its response gets these headers.
+    Allow(Fields),
+    /// The client gets this response.
+    Deny(ResponseHead, Bytes),
+}
+
+/// Returns the request for the service. `forwarded` has the headers that are meant for the backend.
+pub(crate) fn query(
+    auth: &ExternalAuth,
+    request: &Request<'_>,
+    forwarded: &Fields,
+    body: Bytes,
+) -> (RequestHead, Bytes) {
+    let is_listed = |name: &[u8]| auth.request_headers.iter().any(|listed| is(name, listed));
+    let mut head = RequestHead { fields: forwarded.clone(), ..RequestHead::default() };
+    if auth.protocol == AuthProtocol::Http {
+        head.fields.retain(|name| is_listed(name) || is(name, "authorization"));
+        head.fields.set("Host", request.authority);
+        let prefix = auth.path_prefix.trim_matches('/');
+        let slash = if prefix.is_empty() { "" } else { "/" };
+        head.target =
+            escape_target(&format!("{slash}{prefix}{}", checked_target(request))).into_owned();
+        head.method = request.head.method.clone();
+        return (head, body);
+    }
+    head.fields.retain(|name| auth.request_headers.is_empty() || is_listed(name));
+    let message = check_request(request, &std::mem::take(&mut head.fields), &body).encode_to_vec();
+    (head.method, head.target) = (Method::POST, CHECK_PATH.into());
+    for (name, value) in [
+        ("Host", &*auth.backend.target.id.name),
+        ("Content-Type", "application/grpc"),
+        ("TE", "trailers"),
+    ] {
+        head.fields.append(name, value);
+    }
+    let len = u32::try_from(message.len()).expect("the head and the body are limited");
+    (head, [&[0][..], &len.to_be_bytes(), &message].concat().into())
+}
+
+/// Returns the normalized target, so that `//admin` or `/%61dmin` cannot evade the service's rules.
+fn checked_target(request: &Request<'_>) -> String {
+    super::request::with_query(&request.path, request.query.as_deref())
+}
+
+fn check_request(request: &Request<'_>, fields: &Fields, body: &[u8]) -> CheckRequest {
+    let mut http = HttpRequest {
+        id: request.id().into(),
+        method: request.head.method.to_string(),
+        path: checked_target(request),
+        host: request.authority.into(),
+        scheme: request.scheme().into(),
+        protocol: format!("{:?}", request.head.version).replace("2.0", "2"),
+        body: String::from_utf8_lossy(body).into(),
+        raw_body: body.into(),
+        ..HttpRequest::default()
+    };
+    for (name, value) in fields.iter() {
+        let joined = http.headers.entry(String::from_utf8_lossy(name).to_ascii_lowercase());
+        joined
+            .and_modify(|known| known.push(','))
+            .or_default()
+            .push_str(&String::from_utf8_lossy(value));
+    }
+    let pseudo = [
+        (":authority", &http.host),
+        (":method", &http.method),
+        (":path", &http.path),
+        (":scheme", &http.scheme),
+    ];
+    http.headers.extend(pseudo.map(|(name, value)| (name.to_owned(), value.clone())));
+    let socket = SocketAddress { address: request.client_text().into() };
+    let source = Peer { address: Some(Address { socket: Some(socket) }) };
+    let request = RequestAttributes { http: Some(http) };
+    CheckRequest { attributes: Some(Attributes { source: Some(source), request: Some(request) }) }
+}
+
+/// Reads the service's response, whose head includes any gRPC status, and edits the `forwarded` headers.
+pub(crate) fn decide(
+    auth: &ExternalAuth,
+    (head, body): (ResponseHead, Bytes),
+    forwarded: &mut Fields,
+) -> Result<Decision, String> {
+    if auth.protocol == AuthProtocol::Grpc {
+        return match (head.status, head.fields.text("grpc-status")) {
+            (StatusCode::OK, Some("0")) => decide_by_message(&body, forwarded),
+            (_, Some(code)) => Err(format!("gRPC status {code}")),
+            (status, None) => Err(format!("status {status} without a gRPC status")),
+        };
+    } else if head.status != StatusCode::OK {
+        return Ok(deny(head, body));
+    }
+    // A client must not supply what the service has left out.
+    let listed = &auth.response_headers;
+    listed
+        .iter()
+        .filter(|name| is_editable(name.as_bytes()))
+        .for_each(|name| forwarded.remove_lookalikes(name));
+    let mut granted = head.fields;
+    // These describe the service's response, and would garble the request.
+    let is_own = |name: &[u8]| starts_with(name, "content-") || is(name, "date");
+    granted.retain(|name| {
+        is_editable(name)
+            && (listed.iter().any(|listed| is(name, listed))
+                || (listed.is_empty() && !is_own(name)))
+    });
+    granted
+        .iter()
+        .for_each(|(name, _)| forwarded.remove_lookalikes(&String::from_utf8_lossy(name)));
+    granted.iter().for_each(|(name, value)| forwarded.append(name, value));
+    Ok(Decision::Allow(Fields::default()))
+}
+
+/// Panics if a gRPC response can change how the backend reads a request.
+pub(crate) fn check_parser(input: &[u8]) {
+    let mut forwarded = Fields::default();
+    if decide_by_message(input, &mut forwarded).is_ok() {
+        assert!(
+            forwarded
+                .iter()
+                .all(|(name, value)| is_editable(name) && ![name, value].concat().contains(&b'\n'))
+        );
+    }
+}
+
+fn decide_by_message(body: &[u8], forwarded: &mut Fields) -> Result<Decision, String> {
+    let message = match body {
+        [0, a, b, c, d, message @ ..]
+            if u32::from_be_bytes([*a, *b, *c, *d]) as usize == message.len() =>
+        {
+            message
+        }
+        _ => return Err("expected one uncompressed gRPC message".into()),
+    };
+    let CheckResponse { status, denied, ok } =
+        CheckResponse::decode(message).map_err(|error| error.to_string())?;
+    let mut fields = Fields::default();
+    if denied.is_none() && status.map_or_else(|| ok.is_some(), |status| status.code == 0) {
+        let ok = ok.unwrap_or_default();
+        apply(&ok.headers, false, forwarded)?;
+        let removed = ok.headers_to_remove.iter().filter(|name| is_editable(name.as_bytes()));
+        removed.for_each(|name| forwarded.remove_lookalikes(name));
+        apply(&ok.response_headers, true, &mut fields)?;
+        return Ok(Decision::Allow(fields));
+    }
+    let denied = denied.unwrap_or_default();
+    apply(&denied.headers, true, &mut fields)?;
+    let status =
+        denied.status.and_then(|status| StatusCode::from_u16(status.code.try_into().ok()?).ok());
+    let status = status.unwrap_or(StatusCode::FORBIDDEN);
+    Ok(deny(ResponseHead { status, fields, ..ResponseHead::default() }, denied.body.into()))
+}
+
+fn apply(
+    options: &[HeaderOption],
+    appends_by_default: bool,
+    fields: &mut Fields,
+) -> Result<(), String> {
+    for HeaderOption { header, append } in options {
+        let Some(header) = header.as_ref().filter(|header| is_editable(header.key.as_bytes()))
+        else {
+            continue;
+        };
+        let value = if header.raw_value.is_empty() { &header.value } else { &header.raw_value };
+        if header.key.parse::<HeaderName>().is_err() || HeaderValue::from_bytes(value).is_err() {
+            return Err(format!("invalid header {:?}", header.key));
+        } else if !append.unwrap_or(appends_by_default) {
+            fields.remove_lookalikes(&header.key);
+        }
+        fields.append(&header.key, value);
+    }
+    Ok(())
+}
+
+fn is_editable(name: &[u8]) -> bool {
+    !is(name, "host") && !is_hop_by_hop(name) && !name.starts_with(b":")
+}
+
+fn deny(mut head: ResponseHead, body: Bytes) -> Decision {
+    // The client must not take a denial for the backend's success.
+    if head.status.as_u16() < 300 {
+        (head.status, head.reason) = (StatusCode::FORBIDDEN, None);
+    }
+    head.len = Some(body.len() as u64);
+    Decision::Deny(head, body)
+}

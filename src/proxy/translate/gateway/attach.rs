@@ -1,0 +1,199 @@
+//! The attachment of a route to the listeners of its parents.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use objects::cluster::gateway::{self as api, GROUP, Key, Kind, ListenerProtocol, ParentRef, Spec};
+use objects::cluster::{ClusterState, ObjectName};
+
+use super::parents::{Parent, Parents, admits};
+use super::parsed::Parsed;
+use super::resolve::Resolver;
+use super::rules::Rules;
+use super::status::{Condition, ParentStatus, Problem, Status};
+use super::tls_policies::TlsPolicies;
+use crate::routing::listener::covering_keys;
+use crate::routing::table::host_key;
+
+/// A route, and where it is attached.
+#[derive(Debug)]
+pub(super) struct Attachment {
+    pub(super) parsed: Parsed,
+    /// The Services that it depends on.
+    pub(super) services: Box<[ObjectName]>,
+    places: Vec<Place>,
+}
+
+/// The indexes of a Gateway, of a parent and of a listener, with the route's host keys there.
+type Place = ([usize; 3], HostKeys);
+
+type HostKeys = Box<[Arc<str>]>;
+
+impl Attachment {
+    /// Attaches a route. An invalid one is attached too, in order to reject its requests.
+    pub(super) fn new(
+        (parsed, spec): (Parsed, &api::Route),
+        parents: &mut Parents,
+        policies: &TlsPolicies,
+        resolver: &mut Resolver<'_>,
+    ) -> (Self, Status) {
+        let mut attachment = Self { parsed, services: Box::default(), places: Vec::new() };
+        let (mut status, mut foreign) = (Status::default(), None);
+        for reference in &spec.parents {
+            let target = &reference.target;
+            let key = Kind::named(&target.kind)
+                .filter(|_| *target.group == *GROUP)
+                .map(|kind| Key { kind, id: target.id.clone() });
+            let object = key.as_ref().and_then(|key| resolver.objects.gateways.get(key));
+            let is_served = |id: &ObjectName| {
+                parents.index.contains_key(&Key { kind: Kind::Gateway, id: id.clone() })
+            };
+            let conditions = match (
+                key.as_ref().and_then(|key| parents.index.get(key)),
+                object.map(|object| &object.spec),
+            ) {
+                (Some(&at), _) => attachment.add(
+                    (spec, reference),
+                    (parents, at),
+                    (policies, resolver),
+                    &mut status.warnings,
+                ),
+                (None, Some(Spec::ListenerSet(set))) if is_served(&set.parent.id) => {
+                    let problem =
+                        Problem::new("NoMatchingParent", format!("{target} is not accepted"));
+                    vec![Condition::unless("Accepted", Some(&problem))]
+                }
+                (None, None) if key.is_some() => {
+                    status.warnings.push(format!("not attached to {target}, which does not exist"));
+                    continue;
+                }
+                (None, _) => {
+                    foreign = Some(format!("{target} is not served"));
+                    continue;
+                }
+            };
+            status.parents.push(ParentStatus::new(reference, conditions));
+        }
+        status.warnings.extend(spec.parents.is_empty().then(|| "it has no parentRefs".to_owned()));
+        status.skipped =
+            foreign.filter(|_| status.parents.is_empty() && status.warnings.is_empty());
+        status.parents.shrink_to_fit();
+        attachment.places.shrink_to_fit();
+        attachment.services = std::mem::take(&mut resolver.used).into_iter().collect();
+        (attachment, status)
+    }
+
+    /// Attaches the route to one parent, and returns the conditions for it.
+    fn add(
+        &mut self,
+        (spec, reference): (&api::Route, &ParentRef),
+        (parents, (gateway_ix, parent_ix)): (&mut Parents, (usize, usize)),
+        (policies, resolver): (&TlsPolicies, &mut Resolver<'_>),
+        warnings: &mut Vec<String>,
+    ) -> Vec<Condition> {
+        let (parsed, gateway) = (&self.parsed, &mut parents.gateways[gateway_ix]);
+        let (route, parent, rejection) =
+            (&parsed.object.key, &mut gateway.parents[parent_ix], parsed.rejection());
+        let selected = select(parent, (route, spec), reference, &resolver.objects.state);
+        let (identity, mut unresolved) = (&gateway.identity, None);
+        let mut resolve = |is_decrypted: bool| {
+            let policies = is_decrypted.then_some(policies);
+            Rules { resolver, route, policies, identity, unresolved: &mut unresolved, warnings }
+                .entries(spec, parsed)
+        };
+        let usual = resolve(route.kind.is_http());
+        for (slot_ix, hosts) in selected.iter().flatten() {
+            let (slot, at) = (&mut parent.slots[*slot_ix], [gateway_ix, parent_ix, *slot_ix]);
+            // Two references may select the same listener.
+            if self.places.iter().all(|(known, _)| *known != at) {
+                let decrypted = (slot.spec.protocol == Some(ListenerProtocol::TlsTerminate))
+                    .then(|| resolve(true));
+                slot.attach(&parsed.object, hosts, decrypted.as_ref().unwrap_or(&usual));
+                slot.attached_routes += usize::from(rejection.is_none());
+                self.places.push((at, hosts.clone()));
+            }
+        }
+        let rejection = rejection.or_else(|| selected.err());
+        let mut conditions = vec![
+            Condition::unless("Accepted", rejection.as_ref()),
+            Condition::unless("ResolvedRefs", unresolved.as_ref()),
+        ];
+        let dropped = Vec::from_iter(parsed.problems().map(|problem| problem.message.as_str()));
+        if rejection.is_none() && !dropped.is_empty() {
+            let problem =
+                Problem::new("UnsupportedValue", format!("Dropped Rule {}", dropped.join("; ")));
+            conditions.push(Condition::new("PartiallyInvalid", true, &problem));
+        }
+        conditions
+    }
+
+    pub(super) fn detach(&self, parents: &mut Parents) {
+        for ([gateway, parent, slot], hosts) in &self.places {
+            let slot = &mut parents.gateways[*gateway].parents[*parent].slots[*slot];
+            slot.detach(&self.parsed.object, hosts);
+            slot.attached_routes -= usize::from(self.parsed.rejection().is_none());
+        }
+    }
+
+    /// Forgets its places, which are void once the parents have been rebuilt.
+    pub(super) fn forget_places(&mut self) {
+        self.places.clear();
+    }
+
+    pub(super) fn gateways<'p>(
+        &self,
+        parents: &'p Parents,
+    ) -> impl Iterator<Item = &'p ObjectName> {
+        self.places.iter().map(|([gateway, ..], _)| parents.gateways[*gateway].id())
+    }
+}
+
+/// Returns the indexes of the listeners that take the route, each with the route's host keys there.
+fn select(
+    parent: &Parent,
+    (route, spec): (&Key, &api::Route),
+    reference: &ParentRef,
+    state: &ClusterState,
+) -> Result<Vec<(usize, HostKeys)>, Problem> {
+    let mut slots = Vec::from_iter(parent.slots.iter().enumerate());
+    let mut narrow = |keeps: &dyn Fn(&api::Listener, &[Kind]) -> bool, reason, message: &str| {
+        slots.retain(|(_, slot)| keeps(&slot.spec, &slot.kinds));
+        if slots.is_empty() { Err(Problem::new(reason, message)) } else { Ok(()) }
+    };
+    let ParentRef { section, port, target, .. } = reference;
+    narrow(
+        &|listener, _| {
+            section.as_ref().is_none_or(|name| *name == listener.name)
+                && port.is_none_or(|port| port == listener.port)
+        },
+        "NoMatchingParent",
+        "no listener has the sectionName and port of the parentRef",
+    )?;
+    narrow(
+        &|_, kinds| kinds.contains(&route.kind),
+        "NotAllowedByListeners",
+        "no listener takes this kind of route",
+    )?;
+    narrow(
+        &|listener, _| admits(&listener.route_namespaces, &target.id, &route.id, state),
+        "NotAllowedByListeners",
+        "no listener takes routes from this namespace; see its allowedRoutes.namespaces",
+    )?;
+    let hosts = |listener: &api::Listener| intersection(&listener.hostname, &spec.hostnames);
+    narrow(
+        &|listener, _| !hosts(listener).is_empty(),
+        "NoMatchingListenerHostname",
+        "no listener has one of the route's host names",
+    )?;
+    Ok(slots.into_iter().map(|(ix, slot)| (ix, hosts(&slot.spec))).collect())
+}
+
+/// Returns the keys of the names that both a listener and a route cover.
+fn intersection(listener: &str, route: &[Arc<str>]) -> HostKeys {
+    let covers = |wide: &str, narrow: &str| covering_keys(narrow).any(|key| key == wide);
+    let listener = host_key(listener);
+    let common = route.iter().map(|name| host_key(name)).filter_map(|own| {
+        if covers(listener, own) { Some(own) } else { covers(own, listener).then_some(listener) }
+    });
+    BTreeSet::from_iter(common).into_iter().map(Arc::from).collect()
+}

@@ -1,0 +1,85 @@
+//! Translation of a rule's matches, and their precedence.
+
+use std::cmp::Reverse;
+use std::sync::Arc;
+
+use objects::cluster::gateway::{Match, PathMatch, TextMatch};
+
+use crate::routing::conditions::{Conditions, Expected};
+use crate::routing::listener::{MatchKind, Rank, Selector};
+use crate::routing::pattern::Pattern;
+use crate::routing::route::Matcher;
+use crate::translate::paths::key;
+
+/// Fails if a regular expression is invalid.
+pub(super) fn selector(written: &Match) -> Result<Selector, String> {
+    let has_method = usize::from(written.method.is_some());
+    let len = |part: &Option<TextMatch>| part.as_ref().map_or(0, |part| part.text.len());
+    let (path, kind, lens) = match &written.path {
+        PathMatch::Prefix(text) => (
+            Matcher::Elements(key(text)),
+            MatchKind::Prefix,
+            [text.trim_end_matches('/').len(), has_method],
+        ),
+        PathMatch::Whole(TextMatch { text, is_regex: false }) => {
+            (Matcher::Exact(key(text)), MatchKind::Exact, [text.len(), has_method])
+        }
+        PathMatch::Whole(TextMatch { text, .. }) => {
+            (path_pattern(text)?, MatchKind::Regex, [text.len(), has_method])
+        }
+        PathMatch::Grpc { service, method } => (
+            grpc_path(service.as_ref(), method.as_ref())?,
+            MatchKind::Grpc,
+            [len(service), len(method)],
+        ),
+    };
+    let (headers, query) = (expected(&written.headers)?, expected(&written.query)?);
+    let rank = Rank { kind, sizes: Reverse([lens[0], lens[1], headers.len(), query.len()]) };
+    let conditions = Conditions {
+        is_grpc: kind == MatchKind::Grpc,
+        method: written.method.clone(),
+        headers,
+        query,
+    };
+    Ok(Selector { path, conditions, rank })
+}
+
+fn expected(all: &[(Arc<str>, TextMatch)]) -> Result<Vec<(Arc<str>, Expected)>, String> {
+    let one = |(name, TextMatch { text, is_regex })| match is_regex {
+        true => whole(&text).map(|pattern| (name, Expected::Pattern(text, pattern))),
+        false => Ok((name, Expected::Text(text))),
+    };
+    all.iter().cloned().map(one).collect()
+}
+
+/// Compiles a pattern that must match the whole text.
+fn whole(text: &str) -> Result<Pattern, String> {
+    // Compiling it alone first keeps it from closing the anchoring group.
+    let pattern =
+        Pattern::new(text, false).and_then(|_| Pattern::new(&format!("^(?:{text})$"), false));
+    pattern.map_err(|why| format!("{text}: {why}"))
+}
+
+fn path_pattern(text: &str) -> Result<Matcher, String> {
+    Ok(Matcher::Pattern(text.into(), Arc::new(whole(text)?)))
+}
+
+fn grpc_path(service: Option<&TextMatch>, method: Option<&TextMatch>) -> Result<Matcher, String> {
+    let pattern = |part: Option<&TextMatch>| match part {
+        None => Ok("[^/]+".to_owned()),
+        Some(TextMatch { text, is_regex: false }) => Ok(fancy_regex::escape(text).into_owned()),
+        Some(TextMatch { text, .. }) => whole(text)
+            .map(|_| format!("(?:{})", text.trim_start_matches('^').trim_end_matches('$'))),
+    };
+    let exact = service
+        .filter(|service| !service.is_regex)
+        .map(|service| service.text.trim_start_matches('.'));
+    match (exact, method) {
+        (Some(service), Some(method)) => {
+            Ok(Matcher::Exact(format!("/{service}/{}", method.text).into()))
+        }
+        (Some(service), None) => Ok(Matcher::Elements(format!("/{service}").into())),
+        (None, None) if service.is_none() => Ok(Matcher::Elements("/".into())),
+        (None, _) => path_pattern(&format!("/{}/{}", pattern(service)?, pattern(method)?)),
+    }
+}

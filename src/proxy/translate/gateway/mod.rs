@@ -1,0 +1,178 @@
+//! Translation of Gateway API objects into the route table and their statuses. No I/O.
+//!
+//! A change to a route or a Service attaches only the affected routes again. Any other change, which
+//! is rare, rebuilds the listeners and attaches all routes.
+
+mod attach;
+mod conditions;
+mod conflicts;
+mod matches;
+mod parents;
+mod parsed;
+mod ports;
+mod resolve;
+mod rules;
+mod slot;
+mod status;
+mod tls_policies;
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use foldhash::HashMap;
+use objects::cluster::gateway::{Key, Kind, Spec};
+use objects::cluster::{Delta, ObjectName};
+
+use self::attach::Attachment;
+use self::parents::Parents;
+pub use self::parents::{CLASS, CONTROLLER};
+use self::parsed::Parsed;
+use self::ports::Layout;
+use self::resolve::Resolver;
+pub use self::status::{Condition, ListenerStatus, Outcome, ParentStatus, Status};
+use self::tls_policies::TlsPolicies;
+use super::objects::Objects;
+use super::options::Binding;
+use super::references::References;
+use crate::routing::class::Class;
+use crate::routing::listener::Gateways;
+use crate::routing::port::Port;
+use crate::routing::route::SharedMap;
+
+#[derive(Debug, Default)]
+pub(super) struct GatewayCompiler {
+    pub(super) outcomes: Outcomes,
+    parents: Parents,
+    policies: TlsPolicies,
+    /// The Secrets and ConfigMaps that those two depend on.
+    inputs: BTreeSet<ObjectName>,
+    needs_rebuild: bool,
+    routes: HashMap<Key, Attachment>,
+    /// Each Service with each route that names it.
+    users: BTreeSet<(ObjectName, Key)>,
+    stale_routes: BTreeSet<Key>,
+}
+
+/// The outcome of each object but ReferenceGrants, which have no status.
+#[derive(Debug, Clone, Default)]
+pub struct Outcomes(SharedMap<Key, Arc<Outcome>>);
+
+impl Outcomes {
+    /// Looks up an outcome. It is the same allocation for as long as it is unchanged.
+    pub fn get(&self, key: &Key) -> Option<&Arc<Outcome>> {
+        self.0.get(key)
+    }
+
+    /// Returns all in no particular order.
+    pub fn iter(&self) -> impl Iterator<Item = &Arc<Outcome>> {
+        self.0.values()
+    }
+
+    fn set(&mut self, new: Outcome) {
+        let is_same = |old: &Arc<Outcome>| {
+            Arc::ptr_eq(&old.object, &new.object)
+                && old.status == new.status
+                && old.ports == new.ports
+        };
+        if !self.get(&new.object.key).is_some_and(is_same) {
+            self.0.insert_mut(new.object.key.clone(), Arc::new(new));
+        }
+    }
+}
+
+impl GatewayCompiler {
+    /// Returns whether the table is now out of date.
+    pub(super) fn notice(&mut self, delta: &Delta) -> bool {
+        self.needs_rebuild |= !delta.namespaces.is_empty() && !self.parents.gateways.is_empty();
+        delta.secrets.iter().for_each(|id| self.notice_input(id));
+        self.stale_routes
+            .extend(delta.services.iter().flat_map(|id| users_of(&self.users, id)).cloned());
+        self.needs_rebuild || !self.stale_routes.is_empty()
+    }
+
+    /// Takes note of a changed Secret or ConfigMap.
+    pub(super) fn notice_input(&mut self, id: &ObjectName) {
+        self.needs_rebuild |= self.inputs.contains(id);
+    }
+
+    /// Returns the Gateways' part of the table, and the ports that the proxy must open for it.
+    pub(super) fn compile(
+        &mut self,
+        objects: &mut Objects,
+        references: &mut References,
+        (class, binding): (&Arc<Class>, Binding),
+    ) -> (Gateways, BTreeSet<Port>) {
+        for key in objects.gateways.take_changed() {
+            self.outcomes.0.remove_mut(&key);
+            self.needs_rebuild |= !key.kind.is_route();
+            self.stale_routes.extend(key.kind.is_route().then_some(key));
+        }
+        let mut resolver = Resolver { objects, references, used: BTreeSet::new() };
+        if std::mem::take(&mut self.needs_rebuild) {
+            let (parents, outcomes) = Parents::new(class, binding, &mut resolver);
+            outcomes.into_iter().for_each(|outcome| self.outcomes.set(outcome));
+            (self.parents, self.policies) = (parents, TlsPolicies::new(&mut resolver));
+            self.inputs = std::mem::take(&mut resolver.used);
+            self.routes.values_mut().for_each(Attachment::forget_places);
+            self.stale_routes.extend(self.routes.keys().cloned());
+        }
+        for key in std::mem::take(&mut self.stale_routes) {
+            self.attach(key, class, &mut resolver);
+        }
+        let mut layout = Layout {
+            binding,
+            objects: &objects.gateways,
+            table: Gateways::default(),
+            wanted: BTreeSet::new(),
+        };
+        for gateway in &mut self.parents.gateways {
+            gateway.slots_mut().for_each(|slot| slot.refresh());
+            conditions::outcomes(gateway, layout.add(gateway))
+                .into_iter()
+                .for_each(|outcome| self.outcomes.set(outcome));
+        }
+        let gateways_of = |service: &ObjectName| {
+            users_of(&self.users, service)
+                .flat_map(|route| self.routes[route].gateways(&self.parents))
+                .cloned()
+                .collect()
+        };
+        self.policies
+            .outcomes(&objects.state, gateways_of)
+            .for_each(|outcome| self.outcomes.set(outcome));
+        (layout.table, layout.wanted)
+    }
+
+    /// Replaces or removes the attachment of a route.
+    fn attach(&mut self, key: Key, class: &Arc<Class>, resolver: &mut Resolver<'_>) {
+        let known = self.routes.remove(&key).map(|old| {
+            old.detach(&mut self.parents);
+            for service in old.services {
+                self.users.remove(&(service, key.clone()));
+            }
+            old.parsed
+        });
+        let Some(object) = resolver.objects.gateways.get(&key) else { return };
+        let Spec::Route(spec) = &object.spec else { return };
+        let parsed = match known {
+            Some(same) if Arc::ptr_eq(&same.object, object) => same,
+            old => {
+                Parsed::new(object, spec, class, old.map(|old| old.responses).unwrap_or_default())
+            }
+        };
+        let counters = Some((Arc::clone(&parsed.name), Arc::clone(&parsed.responses)));
+        let (attachment, status) =
+            Attachment::new((parsed, spec), &mut self.parents, &self.policies, resolver);
+        self.outcomes.set(Outcome { counters, ..Outcome::new(object, status) });
+        self.users.extend(attachment.services.iter().map(|service| (service.clone(), key.clone())));
+        self.routes.insert(key, attachment);
+    }
+}
+
+fn users_of<'u>(
+    users: &'u BTreeSet<(ObjectName, Key)>,
+    service: &ObjectName,
+) -> impl Iterator<Item = &'u Key> {
+    let first = (service.clone(), Key { kind: Kind::ALL[0], id: ObjectName::new("", "") });
+    users.range(first..).take_while(move |(used, _)| used == service).map(|(_, route)| route)
+}

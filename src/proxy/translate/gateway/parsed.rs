@@ -1,0 +1,138 @@
+//! What a route means apart from other objects. It is kept while the route is unchanged.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use objects::cluster::gateway::{self as api, Filter, Kind, Object, PathChange, PathMatch};
+
+use super::matches;
+use super::status::Problem;
+use crate::routing::class::Class;
+use crate::routing::listener::Selector;
+use crate::routing::policy::{Policy, Responses, Timeouts};
+
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// How long a request of a rule without timeouts may make no progress.
+const HTTP_IDLE: Duration = Duration::from_secs(300);
+
+/// The same for the other kinds, which have no field for it.
+const STREAM_IDLE: Duration = Duration::from_secs(3600);
+
+/// The same for a rule with timeouts, which then decide alone.
+const UNLIMITED: Duration = Duration::from_secs(365 * 24 * 3600);
+
+#[derive(Debug)]
+pub(super) struct Parsed {
+    pub(super) object: Arc<Object>,
+    /// The name in logs and metrics.
+    pub(super) name: Arc<str>,
+    pub(super) responses: Responses,
+    pub(super) rules: Box<[ParsedRule]>,
+}
+
+#[derive(Debug)]
+pub(super) struct ParsedRule {
+    pub(super) name: Arc<str>,
+    pub(super) selectors: Vec<Arc<Selector>>,
+    pub(super) policy: Arc<Policy>,
+    /// Why the rule rejects all that its valid matches select.
+    pub(super) problem: Option<Problem>,
+}
+
+impl Parsed {
+    pub(super) fn new(
+        object: &Arc<Object>,
+        spec: &api::Route,
+        class: &Arc<Class>,
+        responses: Responses,
+    ) -> Self {
+        let name: Arc<str> = format!("{}/{}", object.key.kind.as_str(), object.key.id).into();
+        let parse = |(ix, rule): (usize, &api::Rule)| {
+            let mut problem = invalidity(object, ix, rule);
+            let mut selectors = Vec::with_capacity(rule.matches.len());
+            for written in &rule.matches {
+                match matches::selector(written) {
+                    Ok(selector) => selectors.push(Arc::new(selector)),
+                    Err(why) => {
+                        problem = Some(Problem::new(
+                            "UnsupportedValue",
+                            format!("spec.rules[{ix}]: {why}"),
+                        ));
+                    }
+                }
+            }
+            let idle = match object.key.kind == Kind::HttpRoute {
+                true if rule.timeouts == api::Timeouts::default() => HTTP_IDLE,
+                true => UNLIMITED,
+                false => STREAM_IDLE,
+            };
+            let timeouts = Timeouts { connect: CONNECT_TIMEOUT, send: idle, read: idle };
+            let policy = Policy {
+                responses: Arc::clone(&responses),
+                ..Policy::plain(&name, class, timeouts)
+            };
+            let name = rule.name.clone().unwrap_or_else(|| ix.to_string().into());
+            ParsedRule { name, selectors, policy: Arc::new(policy), problem }
+        };
+        let rules = spec.rules.iter().enumerate().map(parse).collect();
+        Self { object: Arc::clone(object), name, responses, rules }
+    }
+
+    pub(super) fn problems(&self) -> impl Iterator<Item = &Problem> {
+        self.rules.iter().filter_map(|rule| rule.problem.as_ref())
+    }
+
+    /// Returns why the route is not accepted, if none of its rules is valid.
+    pub(super) fn rejection(&self) -> Option<Problem> {
+        let of_object =
+            || Some(Problem { reason: "UnsupportedValue", ..Problem::of_invalid(&self.object)? });
+        let first = self.problems().next().cloned().or_else(of_object);
+        first.filter(|_| self.problems().count() == self.rules.len())
+    }
+}
+
+fn invalidity(object: &Object, ix: usize, rule: &api::Rule) -> Option<Problem> {
+    let field = format!("spec.rules[{ix}]");
+    // An error outside the rules may be a filter at the wrong level, so it concerns all of them.
+    let error = object
+        .errors
+        .iter()
+        .find(|error| error.starts_with(&field) || !error.starts_with("spec.rules["));
+    if let Some(error) =
+        error.cloned().or_else(|| (!rule.is_valid).then(|| format!("{field} is invalid")))
+    {
+        return Some(Problem::new("UnsupportedValue", error));
+    }
+    let mut lists = rule.backends.iter().map(|backend| &backend.filters[..]).chain([&[][..]]);
+    let why = lists.find_map(|of_backend| incompatibility(rule, of_backend))?;
+    Some(Problem::new("IncompatibleFilters", format!("{field}: {why}")))
+}
+
+fn incompatibility(rule: &api::Rule, of_backend: &[Filter]) -> Option<&'static str> {
+    let (mut redirects, mut hosts, mut paths) = (0, 0, Vec::new());
+    let filters = || rule.filters.iter().chain(of_backend);
+    for filter in filters() {
+        if let Filter::Redirect(redirect) = filter {
+            redirects += 1;
+            paths.extend(&redirect.target.path);
+        } else if let Filter::Rewrite(rewrite) = filter {
+            hosts += usize::from(rewrite.hostname.is_some());
+            paths.extend(&rewrite.path);
+        }
+    }
+    let rewrites = filters().any(|filter| matches!(filter, Filter::Rewrite(_)));
+    let are_prefixes = rule.matches.iter().all(|found| matches!(found.path, PathMatch::Prefix(_)));
+    match paths[..] {
+        _ if redirects > 0 && rewrites => {
+            Some("RequestRedirect cannot be combined with URLRewrite")
+        }
+        _ if redirects.max(hosts).max(paths.len()) > 1 => {
+            Some("two filters change the same part of the URL")
+        }
+        [PathChange::Prefix(_)] if !are_prefixes => {
+            Some("ReplacePrefixMatch needs a PathPrefix match")
+        }
+        _ => None,
+    }
+}

@@ -1,0 +1,211 @@
+//! Resolution of a route's backends and filters. What cannot be resolved rejects its requests.
+
+use std::sync::Arc;
+
+use objects::cluster::gateway::{
+    self as api, AuthProtocol, BackendRef, Filter, Key, Kind, Rewrite,
+};
+use objects::cluster::{Protocol as Transport, TargetPort};
+
+use super::parsed::{Parsed, ParsedRule};
+use super::resolve::Resolver;
+use super::status::Problem;
+use super::tls_policies::TlsPolicies;
+use crate::routing::backend::{Backend, Protocol, Targets};
+use crate::routing::certificates::Identity;
+use crate::routing::filters::{Filters, Service, Step};
+use crate::routing::listener::{Entry, Rule};
+use crate::routing::route::{Resources, Route};
+use crate::routing::tls::{BackendTls, Same};
+use crate::translate::references::{ServiceRef, find_port};
+
+/// Resolves one route for one Gateway.
+pub(super) struct Rules<'a, 'r> {
+    pub(super) resolver: &'a mut Resolver<'r>,
+    pub(super) route: &'a Key,
+    /// `None` if the client's bytes are relayed as they are.
+    pub(super) policies: Option<&'a TlsPolicies>,
+    pub(super) identity: &'a Result<Option<Arc<Identity>>, Problem>,
+    pub(super) unresolved: &'a mut Option<Problem>,
+    pub(super) warnings: &'a mut Vec<String>,
+}
+
+impl Rules<'_, '_> {
+    pub(super) fn entries(&mut self, spec: &api::Route, parsed: &Parsed) -> Arc<[Entry]> {
+        let mut entries = Vec::new();
+        for (written, parsed) in spec.rules.iter().zip(&parsed.rules) {
+            let mut shares = Vec::from_iter(
+                written
+                    .backends
+                    .iter()
+                    .map(|backend| (backend.weight, self.share(written, parsed, Some(backend)))),
+            );
+            shares.retain(|(weight, _)| *weight > 0);
+            if shares.is_empty() {
+                shares.push((1, self.share(written, parsed, None)));
+            }
+            let rule = Arc::new(Rule { name: Arc::clone(&parsed.name), shares: shares.into() });
+            entries.extend(
+                parsed.selectors.iter().map(|selector| Entry {
+                    selector: Arc::clone(selector),
+                    rule: Arc::clone(&rule),
+                }),
+            );
+        }
+        entries.into()
+    }
+
+    /// Returns the route for one backend's share of a rule.
+    fn share(
+        &mut self,
+        rule: &api::Rule,
+        parsed: &ParsedRule,
+        backend: Option<&BackendRef>,
+    ) -> Route {
+        let service = backend.ok_or_else(|| "the rule has no backend".to_owned());
+        let service =
+            service.and_then(|backend| self.service(backend, self.route.kind == Kind::GrpcRoute));
+        let filters = self.filters(rule, backend.map_or(&[], |backend| &backend.filters));
+        let fault = match (&parsed.problem, &filters, &service) {
+            (Some(Problem { message: why, .. }), ..) | (_, Err(why), _) => Some(why),
+            (_, Ok(Some(filters)), _) if filters.redirect.is_some() => None,
+            (_, _, service) => service.as_ref().err(),
+        };
+        let fault = fault.map(|why| why.as_str().into());
+        let backend = match &service {
+            Ok(service) => Arc::clone(&service.backend),
+            Err(_) => Arc::new(Backend::new("", Targets::NotFound, Protocol::default())),
+        };
+        let resources = Resources {
+            service: service.ok(),
+            filters: filters.ok().flatten(),
+            ..Resources::default()
+        };
+        Route {
+            fault,
+            ..Route::new("".into(), Arc::clone(&parsed.policy), backend, Arc::new(resources))
+        }
+    }
+
+    fn filters(
+        &mut self,
+        rule: &api::Rule,
+        of_backend: &[Filter],
+    ) -> Result<Option<Box<Filters>>, String> {
+        let [request, backend_request] = [rule.timeouts.request, rule.timeouts.backend_request]
+            .map(|limit| limit.filter(|limit| !limit.is_zero()));
+        if rule.filters.is_empty() && of_backend.is_empty() && request.or(backend_request).is_none()
+        {
+            return Ok(None);
+        }
+        let mut all =
+            Filters { timeouts: api::Timeouts { request, backend_request }, ..Filters::default() };
+        for filter in rule.filters.iter().chain(of_backend).cloned() {
+            match filter {
+                Filter::RequestHeaders(changes) => all.steps.push(Step::Headers(changes)),
+                Filter::ResponseHeaders(changes) => all.response_headers.push(changes),
+                Filter::Redirect(redirect) => all.redirect = Some(redirect),
+                Filter::Rewrite(new) => {
+                    // The rule may change the path, and its backend the host.
+                    let old = all.rewrite.as_deref().unwrap_or(&new).clone();
+                    let Rewrite { hostname, path } = (*new).clone();
+                    all.rewrite = Some(Arc::new(Rewrite {
+                        hostname: hostname.or(old.hostname),
+                        path: path.or(old.path),
+                    }));
+                }
+                Filter::Cors(cors) => all.cors = Some(cors),
+                // As the specification says, an invalid mirror is reported and left out.
+                Filter::Mirror(mirror) => {
+                    let service = self.service(&mirror.backend, self.route.kind == Kind::GrpcRoute);
+                    all.mirrors.extend(service.map(|service| (mirror, service)));
+                }
+                Filter::ExternalAuth(auth) => {
+                    let service =
+                        self.service(&auth.backend, auth.protocol == AuthProtocol::Grpc)?;
+                    all.steps.push(Step::Auth(auth, service));
+                }
+                Filter::Extension(to) => {
+                    return Err(self.report(Problem::new(
+                        "InvalidKind",
+                        format!("the filter {to} belongs to another implementation"),
+                    )));
+                }
+            }
+        }
+        Ok(Some(Box::new(all)))
+    }
+
+    fn report(&mut self, problem: Problem) -> String {
+        self.unresolved.get_or_insert_with(|| problem.clone());
+        problem.message
+    }
+
+    fn service(&mut self, written: &BackendRef, is_grpc: bool) -> Result<Service, String> {
+        let (backend, port_name) = self.backend(written).map_err(|problem| self.report(problem))?;
+        if let (Targets::None(why), 1..) = (&backend.targets, written.weight) {
+            self.warnings.push(why.clone());
+        }
+        let tls = self
+            .tls(written, &port_name)
+            .map_err(|why| self.report(Problem::new("InvalidBackendTLS", why)))?;
+        let is_tls = tls.is_some() || (backend.protocol.is_tls && self.policies.is_some());
+        let is_http2 = is_grpc || (backend.protocol.is_http2 && self.route.kind.is_http());
+        Ok(Service {
+            backend,
+            protocol: Protocol { is_tls, is_http2 },
+            tls: tls.map(|(tls, name)| (Arc::new(tls), name)),
+        })
+    }
+
+    fn tls(
+        &self,
+        written: &BackendRef,
+        port_name: &Arc<str>,
+    ) -> Result<Option<(BackendTls, Arc<str>)>, String> {
+        let Some(policies) = self.policies else { return Ok(None) };
+        let Some((tls, name)) = policies.find(&written.target.id, port_name)? else {
+            return Ok(None);
+        };
+        let identity =
+            self.identity.clone().map_err(|_| "the Gateway's client certificate is invalid")?;
+        Ok(Some((BackendTls { identity: identity.map(Same), ..tls }, name)))
+    }
+
+    /// Returns the backend, and the name of its Service port.
+    fn backend(
+        &mut self,
+        BackendRef { target, port, .. }: &BackendRef,
+    ) -> Result<(Arc<Backend>, Arc<str>), Problem> {
+        let Some(number) = port.filter(|_| target.is("", "Service")) else {
+            return Err(Problem::new(
+                "InvalidKind",
+                format!("{target} is not a Service with a port"),
+            ));
+        };
+        self.resolver.permit(self.route, target)?;
+        let (state, id) = (&self.resolver.objects.state, &target.id);
+        let view = state.service(&id.namespace, &id.name);
+        let view = view
+            .ok_or_else(|| Problem::new("BackendNotFound", format!("{target} does not exist")))?;
+        if view.service.external_name.is_some() {
+            // It could name another namespace's Service, and so evade ReferenceGrants.
+            return Err(Problem::new(
+                "InvalidKind",
+                format!("{target} is an ExternalName; use a Service with an EndpointSlice"),
+            ));
+        }
+        let transport =
+            if self.route.kind == Kind::UdpRoute { Transport::Udp } else { Transport::Tcp };
+        let service = ServiceRef {
+            transport,
+            ..ServiceRef::new(id.clone(), Some(TargetPort::Number(number)), false)
+        };
+        let Some(port) = find_port(&service, view) else {
+            let has_number = view.service.ports.iter().any(|port| port.port == number);
+            let reason = if has_number { "UnsupportedProtocol" } else { "BackendNotFound" };
+            return Err(Problem::new(reason, format!("{target} has no {transport} port {number}")));
+        };
+        Ok((self.resolver.references.backend(state, &service), Arc::clone(&port.name)))
+    }
+}

@@ -1,0 +1,195 @@
+//! One listener during compilation: its problems, and the routes that are attached to it.
+
+use std::sync::Arc;
+
+use foldhash::{HashMap, HashSet};
+use objects::cluster::gateway::{
+    self as api, ClientValidation, Key, Kind, ListenerProtocol, Object,
+};
+
+use super::resolve::Resolver;
+use super::status::Problem;
+use crate::routing::access::{ClientAuth, Demand};
+use crate::routing::certificates::Identity;
+use crate::routing::class::Class;
+use crate::routing::listener::{Entry, Listener, ListenerSettings};
+use crate::routing::port::Port;
+use crate::routing::route::{Server, ServerSettings, SharedMap};
+
+#[derive(Debug)]
+pub(super) struct Slot {
+    pub(super) spec: api::Listener,
+    pub(super) kinds: Vec<Kind>,
+    pub(super) rejection: Option<Problem>,
+    pub(super) conflict: Option<Problem>,
+    pub(super) unresolved: Option<Problem>,
+    pub(super) overlap: Option<Problem>,
+    /// `None` if it has no claim on its port and host name. An invalid listener keeps its claim, so
+    /// that a less specific one does not get its traffic.
+    pub(super) listener: Option<Listener>,
+    pub(super) attached_routes: usize,
+    /// By host key.
+    routes: HashMap<Arc<str>, Vec<Attached>>,
+    /// The host keys whose entries in `listener` are out of date.
+    stale: HashSet<Arc<str>>,
+}
+
+#[derive(Debug)]
+struct Attached {
+    route: Arc<Object>,
+    entries: Arc<[Entry]>,
+}
+
+impl Slot {
+    /// `validation` comes with the Gateway that asks for it, which may be the parent of `owner`.
+    pub(super) fn new(
+        (owner, spec): (&Key, &api::Listener),
+        validation: Option<(&Key, &ClientValidation)>,
+        class: &Arc<Class>,
+        resolver: &mut Resolver<'_>,
+    ) -> Self {
+        let (kinds, unresolved) = kinds(spec);
+        let mut slot = Self {
+            spec: spec.clone(),
+            kinds,
+            rejection: None,
+            conflict: None,
+            unresolved,
+            overlap: None,
+            listener: None,
+            attached_routes: 0,
+            routes: HashMap::default(),
+            stale: HashSet::default(),
+        };
+        let Some(protocol) = spec.protocol else {
+            slot.rejection = Some(Problem::new(
+                "UnsupportedProtocol",
+                "the protocol must be HTTP, HTTPS, TLS, TCP or UDP",
+            ));
+            return slot;
+        };
+        let certificates = protocol.terminates_tls().then(|| slot.certificates(owner, resolver));
+        let validation = validation.filter(|_| protocol == ListenerProtocol::Https);
+        let settings =
+            validation.map(|validation| Box::new(slot.client_auth(validation, resolver)));
+        let is_unusable = slot.kinds.is_empty() || certificates.as_ref().is_some_and(Vec::is_empty);
+        let fault =
+            slot.rejection.as_ref().or_else(|| slot.unresolved.as_ref().filter(|_| is_unusable));
+        let (name, class) = (Arc::clone(&spec.hostname), Arc::clone(class));
+        let settings = ListenerSettings {
+            name: format!("{}/{}", owner.id, spec.name),
+            port: spec.port,
+            protocol,
+            certificates: certificates.unwrap_or_default(),
+            server: Server { name, class, routes: Vec::new(), default: None, settings },
+            fault: fault.map(|problem| problem.message.clone()),
+        };
+        slot.listener =
+            Some(Listener { settings: Arc::new(settings), hosts: SharedMap::default() });
+        slot
+    }
+
+    fn certificates(&mut self, owner: &Key, resolver: &mut Resolver<'_>) -> Vec<Arc<Identity>> {
+        const REASON: &str = "InvalidCertificateRef";
+        if self.spec.certificates.is_empty() {
+            self.unresolved = Some(Problem::new(REASON, "tls.certificateRefs is required"));
+        }
+        let resolved = self.spec.certificates.iter().map(|to| resolver.identity(owner, to, REASON));
+        resolved
+            .filter_map(|result| result.map_err(|problem| self.unresolved = Some(problem)).ok())
+            .collect()
+    }
+
+    fn client_auth(
+        &mut self,
+        (gateway, validation): (&Key, &ClientValidation),
+        resolver: &mut Resolver<'_>,
+    ) -> ServerSettings {
+        let (trust, unresolved) = resolver.trust(gateway, &validation.authorities);
+        self.unresolved = self.unresolved.take().or(unresolved);
+        self.rejection = trust.clone().err();
+        let demand = if validation.is_optional { Demand::Any } else { Demand::Required };
+        let auth = ClientAuth {
+            demand,
+            depth: usize::MAX,
+            subject: None,
+            error_page: None,
+            passes_certificate: false,
+        };
+        let client_auth = Some((Arc::new(auth), trust.map_err(|problem| problem.message)));
+        ServerSettings { client_auth, ..ServerSettings::default() }
+    }
+
+    pub(super) fn port(&self) -> Port {
+        Port { number: self.spec.port, is_udp: self.spec.protocol == Some(ListenerProtocol::Udp) }
+    }
+
+    pub(super) fn attach(
+        &mut self,
+        route: &Arc<Object>,
+        hosts: &[Arc<str>],
+        entries: &Arc<[Entry]>,
+    ) {
+        for host in hosts {
+            let all = self.routes.entry(Arc::clone(host)).or_insert_with(|| Vec::with_capacity(1));
+            let ix = all.partition_point(|other| other.route.age() < route.age());
+            all.insert(ix, Attached { route: Arc::clone(route), entries: Arc::clone(entries) });
+        }
+        self.stale.extend(hosts.iter().cloned());
+    }
+
+    pub(super) fn detach(&mut self, route: &Arc<Object>, hosts: &[Arc<str>]) {
+        for host in hosts {
+            let all = self.routes.entry(Arc::clone(host)).or_default();
+            all.retain(|other| !Arc::ptr_eq(&other.route, route));
+            if all.is_empty() {
+                self.routes.remove(host);
+            }
+        }
+        self.stale.extend(hosts.iter().cloned());
+    }
+
+    /// Rebuilds the entries of the hosts whose routes have changed.
+    pub(super) fn refresh(&mut self) {
+        let stale = std::mem::take(&mut self.stale);
+        let Some(listener) = &mut self.listener else { return };
+        for host in stale {
+            let Some(all) = self.routes.get(&host) else {
+                listener.hosts.remove_mut(&*host);
+                continue;
+            };
+            let mut entries: Box<[Entry]> =
+                all.iter().flat_map(|attached| &*attached.entries).cloned().collect();
+            // The sort is stable, so the routes' ages and then the order of their rules break ties.
+            entries.sort_by_key(|entry| entry.selector.rank);
+            listener.hosts.insert_mut((*host).into(), entries);
+        }
+    }
+}
+
+/// Returns the kinds of route that may attach, and the problem with any other that is listed.
+fn kinds(spec: &api::Listener) -> (Vec<Kind>, Option<Problem>) {
+    let possible: &[Kind] = match spec.protocol {
+        Some(ListenerProtocol::Http | ListenerProtocol::Https) => {
+            &[Kind::HttpRoute, Kind::GrpcRoute]
+        }
+        Some(ListenerProtocol::TlsPassthrough | ListenerProtocol::TlsTerminate) => {
+            &[Kind::TlsRoute]
+        }
+        Some(ListenerProtocol::Tcp) => &[Kind::TcpRoute],
+        Some(ListenerProtocol::Udp) => &[Kind::UdpRoute],
+        None => &[],
+    };
+    let listed = &spec.route_kinds;
+    let is_listed =
+        |kind: &Kind| listed.is_empty() || listed.iter().any(|name| **name == *kind.as_str());
+    let invalid =
+        listed.iter().find(|name| Kind::named(name).is_none_or(|kind| !possible.contains(&kind)));
+    let problem = invalid.map(|name| {
+        Problem::new(
+            "InvalidRouteKinds",
+            format!("a {name} cannot attach to a listener of this protocol"),
+        )
+    });
+    (possible.iter().copied().filter(is_listed).collect(), problem)
+}

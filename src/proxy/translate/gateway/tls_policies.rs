@@ -1,0 +1,144 @@
+//! BackendTLSPolicies, by the Services that they apply to.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use foldhash::HashMap;
+use objects::cluster::gateway::{Kind, Object, Spec, TlsPolicy};
+use objects::cluster::{ClusterState, ObjectName};
+
+use super::resolve::Resolver;
+use super::status::{Condition, Outcome, ParentStatus, Problem, Status};
+use crate::routing::tls::{BackendTls, Same, Verification};
+
+/// Maximum number of ancestors in a policy's status. The policy applies to further Gateways too.
+const ANCESTORS_MAX: usize = 16;
+
+#[derive(Debug, Default)]
+pub(super) struct TlsPolicies {
+    all: Vec<Resolved>,
+    /// The index of the oldest policy for each Service and port name.
+    winners: HashMap<(ObjectName, Option<Arc<str>>), usize>,
+}
+
+#[derive(Debug)]
+struct Resolved {
+    object: Arc<Object>,
+    spec: TlsPolicy,
+    verification: Result<Verification, Problem>,
+    unresolved: Option<Problem>,
+}
+
+impl TlsPolicies {
+    pub(super) fn new(resolver: &mut Resolver<'_>) -> Self {
+        let mut policies = Self::default();
+        for object in resolver.objects.gateways.by_age(Kind::BackendTlsPolicy) {
+            let Spec::TlsPolicy(spec) = &object.spec else { continue };
+            let (verification, unresolved) = match Problem::of_invalid(object) {
+                Some(problem) => (Err(problem), None),
+                None if spec.authorities.is_empty() => (Ok(Verification::System), None),
+                None => {
+                    let (trust, unresolved) = resolver.trust(&object.key, &spec.authorities);
+                    (trust.map(|trust| Verification::Trust(Same(trust), usize::MAX)), unresolved)
+                }
+            };
+            for target in &spec.targets {
+                policies.winners.entry(target.clone()).or_insert(policies.all.len());
+            }
+            policies.all.push(Resolved {
+                object: Arc::clone(object),
+                spec: spec.clone(),
+                verification,
+                unresolved,
+            });
+        }
+        policies
+    }
+
+    /// Returns the settings and the server name for a Service port. Fails if its policy is invalid.
+    pub(super) fn find(
+        &self,
+        service: &ObjectName,
+        port: &Arc<str>,
+    ) -> Result<Option<(BackendTls, Arc<str>)>, String> {
+        let mut sections = [Some(Arc::clone(port)), None].into_iter();
+        let Some(ix) = sections.find_map(|section| self.winners.get(&(service.clone(), section)))
+        else {
+            return Ok(None);
+        };
+        let Resolved { object, spec, verification, .. } = &self.all[*ix];
+        let verification = verification
+            .clone()
+            .map_err(|problem| format!("{}: {}", object.key, problem.message))?;
+        let alternative_names = spec.alternative_names.clone();
+        let tls = BackendTls {
+            sends_name: true,
+            verification,
+            alternative_names,
+            ..BackendTls::default()
+        };
+        Ok(Some((tls, Arc::clone(&spec.hostname))))
+    }
+
+    /// `gateways_of` returns the Gateways that have a route to a Service.
+    pub(super) fn outcomes(
+        &self,
+        state: &ClusterState,
+        gateways_of: impl Fn(&ObjectName) -> BTreeSet<ObjectName>,
+    ) -> impl Iterator<Item = Outcome> {
+        self.all.iter().map(move |policy| {
+            let rejection = self.rejection(policy, state);
+            let conditions = [
+                Condition::unless("Accepted", rejection.as_ref()),
+                Condition::unless("ResolvedRefs", policy.unresolved.as_ref()),
+            ];
+            let gateways = BTreeSet::from_iter(
+                policy.spec.targets.iter().flat_map(|(service, _)| gateways_of(service)),
+            );
+            let warnings = Vec::from_iter(
+                rejection.filter(|_| gateways.is_empty()).map(|problem| problem.message),
+            );
+            let parents =
+                gateways.into_iter().take(ANCESTORS_MAX).map(|ObjectName { namespace, name }| {
+                    ParentStatus {
+                        kind: Kind::Gateway.as_str().into(),
+                        namespace: Some(namespace),
+                        name,
+                        section: None,
+                        port: None,
+                        conditions: conditions.to_vec(),
+                    }
+                });
+            Outcome::new(
+                &policy.object,
+                Status { parents: parents.collect(), warnings, ..Status::default() },
+            )
+        })
+    }
+
+    fn rejection(&self, policy: &Resolved, state: &ClusterState) -> Option<Problem> {
+        let of_target = |target @ (service, section): &(ObjectName, Option<Arc<str>>)| {
+            let winner = &self.all[self.winners[target]].object.key;
+            if *winner != policy.object.key {
+                return Some(Problem::new(
+                    "Conflicted",
+                    format!("the older {winner} applies to Service {service}"),
+                ));
+            }
+            let Some(view) = state.service(&service.namespace, &service.name) else {
+                return Some(Problem::new(
+                    "TargetNotFound",
+                    format!("Service {service} does not exist"),
+                ));
+            };
+            let missing = section
+                .as_ref()
+                .filter(|name| view.service.ports.iter().all(|port| port.name != **name))?;
+            Some(Problem::new(
+                "TargetNotFound",
+                format!("Service {service} has no port named {missing}"),
+            ))
+        };
+        policy.verification.clone().err().or_else(|| policy.spec.targets.iter().find_map(of_target))
+    }
+}
