@@ -62,6 +62,11 @@ ingress:
   # Further flags of `weft ingress serve`. They override the chart's own.
   extraArgs: []
 
+# Gateway API: docs/gateway.md. It uses the same proxy, so ingress.replicas, ingress.tolerations and
+# ingress.extraArgs apply.
+gateway:
+  enabled: false
+
 # Remove Weft from all nodes, before `helm uninstall`: docs/kubernetes.md#remove
 remove: false
 

@@ -171,6 +171,23 @@ fn ingress_values_do_not_roll_the_daemons() {
 }
 
 #[test]
+fn gateway_api_needs_one_value_and_leaves_ingresses_alone() {
+    for serves_ingresses in [false, true] {
+        let mut objects =
+            render(&["gateway.enabled=true", &format!("ingress.enabled={serves_ingresses}")]);
+        assert_eq!(
+            objects.iter().filter(|object| object["metadata"]["name"] == "weft-gateway").count(),
+            6
+        );
+        objects.retain(|object| object["metadata"]["name"] == "weft-ingress");
+        let proxy = object(&objects, "Deployment").to_string();
+        assert!(proxy.contains("--gateway-namespace=weft-ingress"));
+        assert_eq!(proxy.contains("--http=off"), !serves_ingresses);
+        assert_eq!(objects.iter().any(|object| object["kind"] == "Service"), serves_ingresses);
+    }
+}
+
+#[test]
 fn removal_replaces_the_daemons_with_the_same_image() {
     let objects =
         render(&["remove=true,ingress.enabled=true,image.repository=registry.example.com/weft"]);

@@ -1,14 +1,30 @@
-{{- /* Renders ingress/ingress.yaml with the values substituted. */ -}}
+{{- /* Renders ingress/ingress.yaml and gateway/gateway.yaml with the values substituted. */ -}}
 
 {{- $ingress := .Values.ingress }}
-{{- if and $ingress.enabled (not .Values.remove) }}
+{{- /* An upgrade with --reuse-values may lack the key. */ -}}
+{{- $gateway := (.Values.gateway | default dict).enabled }}
+{{- if and (or $ingress.enabled $gateway) (not .Values.remove) }}
 {{- $tag := .Values.image.tag | default .Chart.AppVersion }}
 {{- $tag = kindIs "string" $tag | ternary $tag (int64 $tag) }}
 {{- $args := concat (list (print "--nginx=" ($ingress.nginx | default "off"))) $ingress.extraArgs }}
-{{- if $ingress.hostPorts }}
+{{- $hostPorts := and $ingress.enabled $ingress.hostPorts }}
+{{- if $hostPorts }}
   {{- $args = append $args "--publish-nodes" }}
 {{- end }}
-{{- range $text := splitList "\n---\n" (.Files.Get "ingress/ingress.yaml") }}
+{{- $texts := splitList "\n---\n" (.Files.Get "ingress/ingress.yaml") }}
+{{- $omitted := list }}
+{{- if $gateway }}
+  {{- $args = prepend $args "--gateway-namespace=weft-ingress" }}
+  {{- $texts = concat $texts (splitList "\n---\n" (.Files.Get "gateway/gateway.yaml")) }}
+{{- end }}
+{{- if not $ingress.enabled }}
+  {{- $args = concat (list "--http=off" "--https=off") $args }}
+  {{- $omitted = list "IngressClass" "Service" }}
+{{- end }}
+{{- if not .Values.admissionPolicy }}
+  {{- $omitted = concat $omitted (list "ValidatingAdmissionPolicy" "ValidatingAdmissionPolicyBinding") }}
+{{- end }}
+{{- range $text := $texts }}
   {{- $object := fromYaml $text }}
   {{- $spec := $object.spec }}
   {{- if and (eq $object.kind "IngressClass") $ingress.defaultClass }}
@@ -25,14 +41,16 @@
     {{- $_ = set $spec.template.spec "imagePullSecrets" $.Values.imagePullSecrets }}
     {{- $_ = set $spec.template.spec "tolerations" (concat $spec.template.spec.tolerations ($ingress.tolerations | default list)) }}
     {{- $_ = set $spec "replicas" $ingress.replicas }}
-    {{- if $ingress.hostPorts }}
+    {{- if $hostPorts }}
       {{- $_ = set $object "kind" "DaemonSet" }}
       {{- $_ = unset $spec "replicas" }}
       {{- $_ = set (index $container.ports 0) "hostPort" 80 }}
       {{- $_ = set (index $container.ports 1) "hostPort" 443 }}
     {{- end }}
   {{- end }}
+{{- if not (has $object.kind $omitted) }}
 ---
 {{ toYaml $object }}
+{{- end }}
 {{- end }}
 {{- end }}
