@@ -23,7 +23,7 @@ use crate::message::{
     Message, ROW_HEADER, Reader, encode, generated_body, header_lines, is_malformed,
 };
 use crate::proxy::{ADDRESS, DEADLINE};
-use crate::table::{Map, Request};
+use crate::table::{GATEWAY, Map, Request};
 
 pub(crate) trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> Stream for T {}
@@ -100,8 +100,13 @@ impl Call {
         let source = self.request.from.clone().unwrap_or_else(|| self.site.client());
         let socket = TcpSocket::new_v4().unwrap();
         socket.bind(SocketAddr::new(source.parse().unwrap(), 0)).unwrap();
-        let mut stream =
-            socket.connect((ADDRESS, if self.is_secure { 443 } else { 80 }).into()).await.unwrap();
+        let port = match &self.request.port {
+            Some(port) => serde_json::from_value(port.clone()).unwrap(),
+            None if self.site.class == GATEWAY => self.site.port(self.is_secure.into()),
+            None if self.is_secure => 443,
+            None => 80,
+        };
+        let mut stream = socket.connect((ADDRESS, port).into()).await.unwrap();
         stream.set_nodelay(true)?;
         let preamble: Vec<u8> =
             self.request.preamble.chars().map(|byte| byte.try_into().unwrap()).collect();

@@ -58,6 +58,32 @@ fn passthrough_to_a_plain_port_gets_a_warning() {
     }
 }
 
+#[test]
+fn explain_names_the_listener_and_the_rule_or_why_a_route_is_not_attached() {
+    let objects = objects(
+        "api:
+        Gateway main: {listeners: [{name: http, port: 80, protocol: HTTP}]}
+        Gateway other: {listeners: [{name: plain, port: 80, protocol: HTTP}]}
+        HTTPRoute lost: {parentRefs: [{name: main, sectionName: https}]}
+        HTTPRoute shop: {rules: [{to: web}, {name: writes, to: api, matches: [{method: PUT}]}]}",
+    );
+    for (flags, expected) in [
+        ("", json!(["row-1/main/http", "0", "row-1/web:8000"])),
+        ("-X PUT", json!(["row-1/main/http", "writes", "row-1/api:8000"])),
+        ("--gateway row-1/other", json!(["row-1/other/plain", null, null])),
+    ] {
+        let answer = explain(flags, &objects);
+        assert_eq!(json!([answer["listener"], answer["rule"], answer["service"]]), expected);
+        assert!(
+            answer["notes"].to_string().contains("row-1/lost: Gateway main: NoMatchingParent"),
+            "{answer}"
+        );
+    }
+    let output = weft("ingress check", &objects);
+    assert_eq!(output.status.code(), Some(1));
+    assert!(format!("{output:?}").contains("Gateway row-1/other: accepted"), "{output:?}");
+}
+
 fn objects(row: &str) -> Vec<Value> {
     SITE.objects(&serde_saphyr::from_str(row).unwrap())
 }

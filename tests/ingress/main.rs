@@ -1,4 +1,4 @@
-//! Black-box tests of `weft ingress serve`. Expected results come from ingress-nginx and the RFCs.
+//! Black-box tests of `weft ingress serve`. Expected results come from ingress-nginx, Gateway API and the RFCs.
 //!
 //! Most cases are rows in `tables/`, whose format [`table`] describes. Each test runs the proxy
 //! and its backends in a network namespace of its own. To run one table, or some of its rows:
@@ -20,6 +20,8 @@ mod commands;
 mod conversations;
 mod coverage;
 mod expect;
+mod gateway;
+mod gateway_rows;
 mod manifests;
 mod message;
 mod proxy;

@@ -6,6 +6,7 @@ use serde_json::{Value, json};
 
 use crate::backend::{SERVICE_PORT, SERVICES};
 use crate::certificates::CERTIFICATES;
+use crate::gateway_rows;
 use crate::table::{Map, Row, Table};
 
 /// The names and addresses of one row in one class.
@@ -34,10 +35,18 @@ impl Site {
         format!("198.19.0.{}", self.number)
     }
 
+    /// Returns one of the ten ports for the row's Gateways.
+    pub(crate) fn port(&self, ix: u16) -> u16 {
+        20_000 + 10 * u16::from(self.number) + ix
+    }
+
     /// Replaces the placeholders in a row.
     pub(crate) fn expand(&self, row: &Row) -> Row {
         let text = serde_json::to_string(row).unwrap().replace("<host>", &self.host());
-        let text = text.replace("<ns>", &self.namespace()).replace("<client>", &self.client());
+        let mut text = text.replace("<ns>", &self.namespace()).replace("<client>", &self.client());
+        for (name, port) in (0..10).map(|ix| (format!("<port{ix}>"), self.port(ix).to_string())) {
+            text = text.replace(&format!("{name:?}"), &port).replace(&name, &port);
+        }
         serde_json::from_str(&text).unwrap()
     }
 
@@ -45,6 +54,13 @@ impl Site {
     pub(crate) fn objects(&self, row: &Row) -> Vec<Value> {
         let mut objects = row.objects.clone();
         let (mut services, mut secrets) = (BTreeSet::new(), BTreeSet::new());
+        let text;
+        if row.is_gateway() {
+            objects.extend(gateway_rows::objects(row, self.port(0)));
+            text = json!(objects).to_string();
+            services.extend(text.split('"'));
+            secrets.extend(text.split('"'));
+        }
         for (name, ingress) in row.ingresses() {
             objects.push(self.ingress(&name, ingress));
             services.extend(paths(ingress).into_iter().map(|[_, _, service]| service));

@@ -9,11 +9,13 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail, ensure};
 use cni::link::Netlink;
+use rustix::process::Signal;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 use tokio::io::{AsyncWriteExt as _, BufReader};
 use tokio::net::TcpStream;
 use tokio::process::{Child, Command};
+use weft::lab::ProcessId;
 
 use crate::backend;
 use crate::manifests::HOSTS_FILE;
@@ -97,6 +99,17 @@ impl Files {
             .with_context(|| format!("weft ingress check: {output:?}"))
     }
 
+    /// Returns the report of the running proxy.
+    pub(crate) async fn list(&self) -> Result<Value> {
+        let output = Command::new(WEFT)
+            .args(["ingress", "list", "-o", "json", "--socket"])
+            .arg(self.path("admin.sock"))
+            .output()
+            .await?;
+        serde_json::from_slice(&output.stdout)
+            .with_context(|| format!("weft ingress list: {output:?}"))
+    }
+
     /// Returns the complete lines of the access log.
     pub(crate) fn access_log(&self) -> Vec<Value> {
         let log = String::from_utf8(fs::read(self.path("access.log")).unwrap()).unwrap();
@@ -134,6 +147,20 @@ impl<'a> Proxy<'a> {
             bail!("the proxy did not start: {}", files.errors());
         }
         Ok(Self { files, process })
+    }
+
+    /// Returns the IDs of the processes that serve requests.
+    pub(crate) fn children(&self) -> Vec<String> {
+        let id = self.process.id().unwrap();
+        fs::read_to_string(format!("/proc/{id}/task/{id}/children"))
+            .unwrap()
+            .split_whitespace()
+            .map(str::to_owned)
+            .collect()
+    }
+
+    pub(crate) fn reload(&self) {
+        ProcessId::of(self.process.id().unwrap()).unwrap().signal(Signal::HUP).unwrap();
     }
 
     /// Stops the proxy. Fails if it has exited or one of its tasks has panicked.

@@ -11,6 +11,7 @@ use tokio::task::{JoinSet, LocalSet};
 use crate::backend::{self, VIOLATIONS};
 use crate::client::{Call, Outcome};
 use crate::expect::{Mismatches, reached};
+use crate::gateway_rows;
 use crate::manifests::{self, Site, full_name};
 use crate::message::Message;
 use crate::proxy::{Files, Proxy, eventually, isolated};
@@ -68,6 +69,7 @@ async fn run_table(table: &Table, failures: &mut Vec<String>) -> Result<()> {
     let mut runs = tasks.join_all().await;
     runs.sort_by_key(|run| run.site.number);
     let log = flushed_log(table, &files).await;
+    let live = files.list().await?;
     proxy.stop().await?;
     let log = log?;
 
@@ -79,6 +81,10 @@ async fn run_table(table: &Table, failures: &mut Vec<String>) -> Result<()> {
     for mut run in runs {
         run.compare_findings(&report);
         run.compare_log(&log);
+        let statuses = gateway_rows::statuses(&live, &run.site.namespace());
+        for (key, pattern) in &run.row.status {
+            run.mismatches.compare(key, pattern.as_deref(), statuses.get(key).map(String::as_str));
+        }
         let label = format!("{} [{}]", run.row.name, run.site.class);
         failures.extend(run.mismatches.0.iter().map(|line| format!("{label}: {line}")));
     }
@@ -156,6 +162,9 @@ impl Run {
                 continue;
             }
             let outcome = call.send().await;
+            if request.copies > 0 {
+                eventually(async || backend::received(&namespace).len() > request.copies).await;
+            }
             let received = backend::received(&namespace);
             self.record(request, &outcome, &received);
             *tally.entry(format!("{} {}", outcome.status(), reached(&received))).or_default() += 1;

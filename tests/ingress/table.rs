@@ -15,6 +15,9 @@ use std::path::{Path, PathBuf};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
+/// The only class of a row that has `api` or `rules`; see `gateway_rows`.
+pub(crate) const GATEWAY: &str = "gateway";
+
 pub(crate) type Map = BTreeMap<String, String>;
 
 /// Patterns by header name, or by a property that `Message::field` knows.
@@ -33,7 +36,7 @@ pub(crate) struct Table {
     pub(crate) rows: Vec<Row>,
 }
 
-/// An Ingress and the requests to it.
+/// An Ingress or a Gateway, and the requests to it.
 #[derive(Clone, Default, Deserialize, Serialize)]
 #[serde(default, deny_unknown_fields)]
 pub(crate) struct Row {
@@ -61,6 +64,12 @@ pub(crate) struct Row {
     pub(crate) others: Vec<Self>,
     /// Further objects in the same namespace.
     pub(crate) objects: Vec<Value>,
+    /// The specs of Gateway API objects, by `KIND [NAMESPACE/]NAME`.
+    pub(crate) api: BTreeMap<String, Value>,
+    /// The rules of the HTTPRoute `main`.
+    pub(crate) rules: Option<Value>,
+    /// Patterns by `KIND NAME [LISTENER] FIELD`. A condition is a field with the value `STATUS REASON`.
+    pub(crate) status: Fields,
     pub(crate) requests: Vec<Request>,
     /// Whether the client returns the cookies that it gets.
     pub(crate) cookies: bool,
@@ -99,6 +108,10 @@ pub(crate) struct Request {
     /// The name of a client certificate in `Certificates::identity`.
     pub(crate) certificate: Option<String>,
     pub(crate) repeat: Option<usize>,
+    /// The port to connect to, if it is not the scheme's.
+    pub(crate) port: Option<Value>,
+    /// The number of mirrored requests to wait for.
+    pub(crate) copies: usize,
 
     /// The reply of every Service but `auth` and `errors`.
     pub(crate) reply: Reply,
@@ -147,7 +160,14 @@ pub(crate) struct Reply {
 }
 
 impl Row {
+    pub(crate) fn is_gateway(&self) -> bool {
+        self.rules.is_some() || !self.api.is_empty()
+    }
+
     pub(crate) fn classes(&self) -> Vec<&'static str> {
+        if self.is_gateway() {
+            return vec![GATEWAY];
+        }
         let all = ["nginx", "weft"];
         assert!(self.class.as_deref().is_none_or(|class| all.contains(&class)), "{}", self.name);
         all.into_iter()
@@ -158,7 +178,7 @@ impl Row {
     /// Returns each Ingress of the row with its name.
     pub(crate) fn ingresses(&self) -> impl Iterator<Item = (String, &Self)> {
         let others = self.others.iter().enumerate().map(|(ix, row)| (format!("other-{ix}"), row));
-        std::iter::once(("main".to_owned(), self)).chain(others)
+        std::iter::once(("main".to_owned(), self)).chain(others).filter(|_| !self.is_gateway())
     }
 
     /// Returns the name, value and expected status of each annotation.

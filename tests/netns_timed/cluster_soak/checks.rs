@@ -203,6 +203,12 @@ impl Cluster {
         let found = [client.get("web.test")?, client.get("second.test")?];
         let expected = [200, self.second_host.status()];
         anyhow::ensure!(found == expected, "the Ingress answers {found:?}");
+        let gateway = HttpClient::connect(&self.namespace(WORLD), "192.168.77.1:8800".parse()?);
+        let found = gateway.ok().map(|mut client| client.get("second.test")).transpose()?;
+        anyhow::ensure!(
+            found == self.second_host.has_gateway().then_some(expected[1]),
+            "the Gateway answers {found:?}"
+        );
         Ok(())
     }
 

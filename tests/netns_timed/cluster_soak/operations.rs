@@ -132,16 +132,31 @@ pub(super) enum SecondHost {
     /// The following have an Ingress for ingress-nginx.
     RedirectedBySnippet,
     DeniedByConfigMap,
+    /// The following have an HTTPRoute, on the shared port and on a port that comes and goes.
+    WeightedRoute,
+    UnresolvedRoute,
 }
 
 impl SecondHost {
-    const ALL: [Self; 5] =
-        [Self::Absent, Self::Rule, Self::Alias, Self::RedirectedBySnippet, Self::DeniedByConfigMap];
+    const ALL: [Self; 7] = [
+        Self::Absent,
+        Self::Rule,
+        Self::Alias,
+        Self::RedirectedBySnippet,
+        Self::DeniedByConfigMap,
+        Self::WeightedRoute,
+        Self::UnresolvedRoute,
+    ];
+
+    pub(super) fn has_gateway(self) -> bool {
+        matches!(self, Self::WeightedRoute | Self::UnresolvedRoute)
+    }
 
     pub(super) fn status(self) -> u16 {
         match self {
             Self::Absent => 404,
-            Self::Rule | Self::Alias => 200,
+            Self::Rule | Self::Alias | Self::WeightedRoute => 200,
+            Self::UnresolvedRoute => 500,
             Self::RedirectedBySnippet => 301,
             Self::DeniedByConfigMap => 403,
         }
@@ -408,7 +423,19 @@ impl Cluster {
                  metadata: {{name: ingress-nginx-controller}}, data: {{{data}}}}}"
             )
         };
+        let with_gateway = |service| {
+            let head = "apiVersion: gateway.networking.k8s.io/v1, metadata: {name: second, namespace: lab}";
+            format!(
+                "{}\n---\n{{{head}, kind: Gateway, spec: {{gatewayClassName: weft, listeners: [\
+                 {{name: shared, port: 80, protocol: HTTP}}, {{name: own, port: 8800, protocol: HTTP}}]}}}}\n---\n\
+                 {{{head}, kind: HTTPRoute, spec: {{parentRefs: [{{name: second}}], rules: [{{backendRefs: [\
+                 {{name: {service}, port: 81}}, {{name: {service}, port: 81, weight: 2}}]}}]}}}}",
+                first("", &["web.test"])
+            )
+        };
         let manifests = match self.second_host {
+            SecondHost::WeightedRoute => with_gateway("web"),
+            SecondHost::UnresolvedRoute => with_gateway("missing"),
             SecondHost::Absent => first("", &["web.test"]),
             SecondHost::Rule => first("", &["web.test", "second.test"]),
             SecondHost::Alias => first("nginx/server-alias: second.test", &["web.test"]),

@@ -1,0 +1,222 @@
+//! Gateways while their objects, ports and processes change, and the protocols that tables lack.
+
+use std::fs;
+use std::time::Duration;
+
+use serde_json::{Value, json};
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::{TcpStream, UdpSocket};
+use tokio::time::timeout;
+
+use crate::backend::{self, MANUAL};
+use crate::client::Call;
+use crate::gateway_rows::statuses;
+use crate::manifests::{self, Site};
+use crate::proxy::{ADDRESS, DEADLINE, Files, Proxy, eventually, isolated};
+use crate::table::{GATEWAY, Reply, Request, Table};
+
+const SITE: Site = Site { number: 1, class: GATEWAY };
+
+#[test]
+fn changes_to_routes_grants_and_services_take_effect() {
+    const ROUTE: &str = "rules: [{backendRefs: [{name: errors, namespace: shared, port: 8000}]}]";
+    const GRANT: &str = "api: {ReferenceGrant shared/a: {to: [{kind: Service}], \
+        from: [{group: gateway.networking.k8s.io, kind: HTTPRoute, namespace: <ns>}]}}";
+    let granted = format!("{ROUTE}\n{GRANT}");
+    with_proxy(objects(&granted), async |files, _| {
+        expect_response("500").await;
+        files.apply("shared", &manifests::shared(&Table::default()));
+        for (row, status, count) in [
+            (&*granted, "200", "1"),
+            (ROUTE, "500", "1"),
+            ("rules: [{to: web}]", "200", "1"),
+            (GRANT, "404", "0"),
+        ] {
+            files.apply("row", &objects(row));
+            expect_response(status).await;
+            expect_status(files, "Gateway main http attached_routes", count).await;
+        }
+    });
+}
+
+#[test]
+fn a_port_opens_once_it_is_free_and_closes_with_its_listener() {
+    with_proxy(Vec::new(), async |files, _| {
+        let rival = backend::listen(SITE.port(0), 1);
+        files.apply("row", &objects("rules: [{to: web}]"));
+        expect_status(files, "Gateway main http Accepted", "false PortUnavailable").await;
+        drop(rival);
+        expect_status(files, "Gateway main http Programmed", "true Programmed").await;
+        expect_response("200").await;
+        files.apply("row", &[]);
+        assert!(
+            eventually(async || TcpStream::connect((ADDRESS, SITE.port(0))).await.is_err()).await
+        );
+    });
+}
+
+#[test]
+fn an_upgrade_keeps_the_ports_open() {
+    with_proxy(objects("rules: [{to: web}]"), async |_, proxy| {
+        let old = proxy.children();
+        proxy.reload();
+        let has_upgraded = async || {
+            let is_done = !proxy.children().contains(&old[0]);
+            assert_eq!(get().await, "200");
+            is_done
+        };
+        assert!(eventually(has_upgraded).await);
+    });
+}
+
+#[test]
+fn an_unreadable_file_closes_the_services_that_it_may_protect() {
+    with_proxy(objects("rules: [{to: web}]"), async |files, _| {
+        let file = files.path("manifests/policy.yaml");
+        fs::write(&file, "kind: BackendTLSPolicy\nmetadata: {name: a, namespace: row-1\nspec:\n  targetRefs: [{name: web}]\n").unwrap();
+        expect_response("500").await;
+        fs::remove_file(file).unwrap();
+        expect_response("200").await;
+    });
+}
+
+#[test]
+fn a_tcp_server_may_speak_first_and_reply_after_the_client_has_finished() {
+    let row = "api: {Gateway main: {listeners: [{name: a, port: <port0>, protocol: TCP}]}, TCPRoute a: {rules: [{to: manual}]}}";
+    with_proxy(objects(row), async |_, _| {
+        let listener = backend::listen(MANUAL, 1);
+        let mut client = TcpStream::connect((ADDRESS, SITE.port(0))).await.unwrap();
+        let (mut server, _) = listener.accept().await.unwrap();
+        server.write_u8(1).await.unwrap();
+        assert_eq!(client.read_u8().await.unwrap(), 1);
+        client.shutdown().await.unwrap();
+        assert_eq!(server.read(&mut [0]).await.unwrap(), 0);
+        server.write_u8(2).await.unwrap();
+        assert_eq!(client.read_u8().await.unwrap(), 2);
+    });
+}
+
+#[test]
+fn a_udp_session_replies_from_the_clients_destination_and_follows_its_endpoint() {
+    let with_endpoint = |byte| {
+        let row = "api: {Gateway main: {listeners: [{name: a, port: <port0>, protocol: UDP}]}, UDPRoute a: {rules: [{to: manual}]}}";
+        let text =
+            json!(objects(row)).to_string().replace("198.18.1.25", &format!("198.18.1.{byte}"));
+        let text =
+            text.replace(r#""name":"main","port""#, r#""protocol":"UDP","name":"main","port""#);
+        serde_json::from_str::<Vec<Value>>(&text).unwrap()
+    };
+    with_proxy(with_endpoint(1), async |files, _| {
+        let client = UdpSocket::bind("198.19.0.1:0").await.unwrap();
+        client.connect(("192.0.2.77", SITE.port(0))).await.unwrap();
+        let (server, mut buffer) =
+            (UdpSocket::bind(("198.18.1.1", MANUAL)).await.unwrap(), vec![0; 65_536]);
+        let mut sources = Vec::new();
+        for len in [0, 5, 60_000] {
+            client.send(&buffer[..len]).await.unwrap();
+            let (received, source) = server.recv_from(&mut buffer).await.unwrap();
+            server.send_to(&buffer[..received], source).await.unwrap();
+            assert_eq!(client.recv(&mut buffer).await.unwrap(), len);
+            sources.push(source);
+        }
+        assert_eq!(sources, [sources[0]; 3]);
+
+        let successor = UdpSocket::bind(("198.18.1.2", MANUAL)).await.unwrap();
+        files.apply("row", &with_endpoint(2));
+        let has_moved = async || {
+            client.send(b"again").await.unwrap();
+            timeout(Duration::from_millis(50), successor.recv(&mut buffer)).await.is_ok()
+        };
+        assert!(eventually(has_moved).await);
+    });
+}
+
+/// The messages are written by hand, with the field numbers of `envoy.service.auth.v3`.
+#[test]
+fn a_grpc_service_decides_on_requests() {
+    const ALLOW: &[u8] = b"\x0a\x00\x1a\x11\x12\x0f\x0a\x0d\x0a\x06X-User\x12\x03ada";
+    const DENY: &[u8] = b"\x0a\x02\x08\x07\x12\x05\x0a\x03\x08\x91\x03";
+    let row = "rules: [{to: web, filters: [{type: ExternalAuth, externalAuth: {protocol: GRPC, backendRef: {name: manual, port: 8000}}}]}]";
+    let cases = [
+        (DENY, 0, "401"),
+        (b"", 0, "403"),
+        (b"\xff", 0, "500"),
+        (ALLOW, 14, "500"),
+        (ALLOW, 0, "200"),
+    ];
+    with_proxy(objects(row), async |_, _| {
+        let listener = backend::listen(MANUAL, 8);
+        let service = async {
+            let mut connection =
+                h2::server::handshake(listener.accept().await.unwrap().0).await.unwrap();
+            for (message, code, _) in cases {
+                let (request, mut sender) = connection.accept().await.unwrap().unwrap();
+                assert_eq!(request.uri().path(), "/envoy.service.auth.v3.Authorization/Check");
+                tokio::spawn(async move {
+                    let query = request.into_body().data().await.unwrap().unwrap();
+                    assert!(
+                        String::from_utf8_lossy(&query).contains("\x22\x01/\x2a\x0arow-1.test"),
+                        "{query:?}"
+                    );
+                    let mut body = sender.send_response(http::Response::new(()), false).unwrap();
+                    body.send_data(
+                        [&[0, 0, 0, 0, message.len().try_into().unwrap()], message].concat().into(),
+                        false,
+                    )
+                    .unwrap();
+                    body.send_trailers(
+                        [("grpc-status".parse().unwrap(), http::HeaderValue::from(code))]
+                            .into_iter()
+                            .collect(),
+                    )
+                    .unwrap();
+                });
+            }
+            connection.accept().await;
+        };
+        let client = async {
+            for (_, _, status) in cases {
+                assert_eq!(get().await, status);
+            }
+        };
+        tokio::select! { () = service => panic!("the connection has ended"), () = client => {} }
+        assert_eq!(backend::received(&SITE.namespace())[0].field("X-User").unwrap(), "ada");
+    });
+}
+
+fn objects(row: &str) -> Vec<Value> {
+    SITE.objects(&SITE.expand(&serde_saphyr::from_str(row).unwrap()))
+}
+
+/// Runs a test with a proxy that listens on all addresses.
+fn with_proxy(objects: Vec<Value>, test: impl AsyncFnOnce(&Files, &Proxy<'_>)) {
+    isolated(async {
+        let files = Files::new();
+        files.apply("row", &objects);
+        let proxy = Proxy::start(&files, &["--http=[::]:80".into()]).await.unwrap();
+        timeout(4 * DEADLINE, test(&files, &proxy)).await.unwrap();
+        proxy.stop().await.unwrap();
+    });
+}
+
+async fn get() -> String {
+    backend::prepare(&SITE.namespace(), Reply::default(), Reply::default());
+    Call::new(&SITE, Request::default()).send().await.status()
+}
+
+async fn expect_response(status: &str) {
+    assert!(
+        eventually(async || get().await == status).await,
+        "expected {status}, got {}",
+        get().await
+    );
+}
+
+async fn expect_status(files: &Files, key: &str, value: &str) {
+    let found = async || statuses(&files.list().await.unwrap(), &SITE.namespace()).remove(key);
+    assert!(
+        eventually(async || found().await.as_deref() == Some(value)).await,
+        "{key}: {:?}",
+        found().await
+    );
+}
