@@ -28,8 +28,21 @@ use weft::lab::{ProcessId, sandbox};
 /// The address of the proxies and the backend. Endpoints may not be loopback addresses.
 const HOST: &str = "192.0.2.1";
 
-/// Weft's HTTP port. Each proxy has its HTTPS port right after its HTTP port.
-const WEFT_PORT: u16 = 8000;
+/// How Weft's routes are declared. Each has its own manifests and its own process.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Api {
+    Ingress,
+    HttpRoute,
+}
+
+impl Api {
+    const ALL: [Self; 2] = [Self::Ingress, Self::HttpRoute];
+
+    /// Returns the HTTP port. Each proxy has its HTTPS port right after its HTTP port.
+    fn port(self) -> u16 {
+        if self == Self::Ingress { 8000 } else { 8002 }
+    }
+}
 
 fn main() {
     if !std::env::args().any(|argument| argument == "--bench") {
@@ -48,9 +61,12 @@ fn main() {
         let body = "x".repeat(1024);
         let _backend =
             nginx(dir, "backend", 1, &format!("server {{ listen 9000; return 200 {body}; }}"));
-        fs::create_dir(dir.join("manifests")).unwrap();
-        apply(dir, "tls", &[certificate(dir)]);
-        apply(dir, "main", &route("main", &[HOST]));
+        for api in Api::ALL {
+            fs::create_dir(dir.join(format!("{api:?}"))).unwrap();
+            apply((dir, api), "tls", &[certificate(dir)]);
+            apply((dir, api), "main", &route(api, "main", &[HOST]));
+        }
+        apply((dir, Api::HttpRoute), "gateway", &[gateway()]);
         for (name, part) in [("throughput", throughput::run as fn(&Path)), ("scale", scale::run)] {
             if parts.is_empty() || parts.iter().any(|it| it == name) {
                 part(dir);
@@ -98,19 +114,20 @@ impl Drop for Server {
     }
 }
 
-fn weft(dir: &Path) -> Server {
+fn weft(dir: &Path, api: Api) -> Server {
     let (program, dir) = (env!("CARGO_BIN_EXE_weft"), dir.display());
-    let flags = format!(
-        "--http {HOST}:{WEFT_PORT} --https {HOST}:{} --metrics off --threads 1 --no-access-log",
-        WEFT_PORT + 1
-    );
+    let ports = match api {
+        Api::Ingress => format!("--http {HOST}:{} --https {HOST}:{}", api.port(), api.port() + 1),
+        Api::HttpRoute => format!("--http {HOST}:80 --https off"),
+    };
+    let flags = format!("{ports} --metrics off --threads 1 --no-access-log");
     let server = Server::start(
         0,
         &format!(
-            "{program} ingress serve --manifests {dir}/manifests --socket {dir}/admin.sock {flags}"
+            "{program} ingress serve --manifests {dir}/{api:?} --socket {dir}/{api:?}.sock {flags}"
         ),
     );
-    wait_for(WEFT_PORT, "main.test");
+    wait_for(api.port(), "main.test");
     server
 }
 
@@ -135,14 +152,36 @@ fn certificate(dir: &Path) -> Value {
     json!({"apiVersion": "v1", "kind": "Secret", "metadata": {"name": "tls"}, "stringData": {"tls.crt": chain, "tls.key": key}})
 }
 
-/// Returns an Ingress for `NAME.test`, with a Service and an EndpointSlice of its own.
-fn route(name: &str, endpoints: &[&str]) -> [Value; 3] {
+fn gateway() -> Value {
+    let (port, tls) = (Api::HttpRoute.port(), json!({"certificateRefs": [{"name": "tls"}]}));
+    json!({
+        "apiVersion": "gateway.networking.k8s.io/v1", "kind": "Gateway", "metadata": {"name": "main"},
+        "spec": {"gatewayClassName": "weft", "listeners": [
+            {"name": "http", "port": port, "protocol": "HTTP"},
+            {"name": "https", "port": port + 1, "protocol": "HTTPS", "tls": tls},
+        ]},
+    })
+}
+
+/// Returns a route for `NAME.test`, with a Service and an EndpointSlice of its own.
+fn route(api: Api, name: &str, endpoints: &[&str]) -> [Value; 3] {
     let path = json!({"path": "/", "pathType": "Prefix", "backend": {"service": {"name": name, "port": {"number": 80}}}});
     let spec = json!({"tls": [{"secretName": "tls"}], "rules": [{"host": format!("{name}.test"), "http": {"paths": [path]}}]});
     let endpoints: Vec<_> =
         endpoints.iter().map(|address| json!({"addresses": [address]})).collect();
     [
-        json!({"apiVersion": "networking.k8s.io/v1", "kind": "Ingress", "metadata": {"name": name}, "spec": spec}),
+        match api {
+            Api::Ingress => {
+                json!({"apiVersion": "networking.k8s.io/v1", "kind": "Ingress", "metadata": {"name": name}, "spec": spec})
+            }
+            Api::HttpRoute => json!({
+                "apiVersion": "gateway.networking.k8s.io/v1", "kind": "HTTPRoute", "metadata": {"name": name},
+                "spec": {
+                    "parentRefs": [{"name": "main"}], "hostnames": [format!("{name}.test")],
+                    "rules": [{"backendRefs": [{"name": name, "port": 80}]}],
+                },
+            }),
+        },
         json!({"apiVersion": "v1", "kind": "Service", "metadata": {"name": name}, "spec": {"ports": [{"port": 80}]}}),
         json!({
             "apiVersion": "discovery.k8s.io/v1", "kind": "EndpointSlice", "addressType": "IPv4",
@@ -151,13 +190,13 @@ fn route(name: &str, endpoints: &[&str]) -> [Value; 3] {
     ]
 }
 
-fn apply(dir: &Path, name: &str, objects: &[Value]) {
+fn apply((dir, api): (&Path, Api), name: &str, objects: &[Value]) {
     fs::write(
         dir.join("new"),
         json!({"apiVersion": "v1", "kind": "List", "items": objects}).to_string(),
     )
     .unwrap();
-    fs::rename(dir.join("new"), dir.join(format!("manifests/{name}.json"))).unwrap();
+    fs::rename(dir.join("new"), dir.join(format!("{api:?}/{name}.json"))).unwrap();
 }
 
 /// Waits until `host` returns 200.

@@ -6,21 +6,36 @@ use std::process::Stdio;
 use std::time::{Duration, Instant};
 
 use rustix::process::Signal;
+use serde_json::json;
 
-use super::{HOST, WEFT_PORT, apply, certificate, quantile, route, wait_for, weft, wrk};
+use super::{Api, HOST, apply, certificate, quantile, route, wait_for, weft, wrk};
 
-/// Each round changes a route, the endpoints and the certificate.
+/// Each round changes a route, the endpoints, any weights and the certificate.
 const ROUNDS: usize = 334;
 
 pub(super) fn run(dir: &Path) {
-    let proxy = weft(dir);
-    let loads = [("http", WEFT_PORT), ("https", WEFT_PORT + 1)]
+    for api in Api::ALL {
+        println!("{api:?}");
+        changes_under_load(dir, api);
+        many_routes(dir, api);
+    }
+}
+
+fn changes_under_load(dir: &Path, api: Api) {
+    let proxy = weft(dir, api);
+    let loads = [("http", api.port()), ("https", api.port() + 1)]
         .map(|(scheme, port)| wrk(16, 3600, scheme, port).stdout(Stdio::piped()).spawn().unwrap());
     for round in 0..ROUNDS {
-        apply(dir, "main", &route("main", &[[HOST, "192.0.2.2", "192.0.2.3"][round % 3]]));
-        apply(dir, "tls", &[certificate(dir)]);
-        apply(dir, "changing", &route(&format!("changing-{round}"), &[HOST]));
-        wait_for(WEFT_PORT, &format!("changing-{round}.test"));
+        let mut main = route(api, "main", &[[HOST, "192.0.2.2", "192.0.2.3"][round % 3]]);
+        if api == Api::HttpRoute {
+            let backend = |weight| json!({"name": "main", "port": 80, "weight": weight});
+            main[0]["spec"]["rules"][0]["backendRefs"] =
+                json!([backend(round % 5), backend(4 - round % 5)]);
+        }
+        apply((dir, api), "main", &main);
+        apply((dir, api), "tls", &[certificate(dir)]);
+        apply((dir, api), "changing", &route(api, &format!("changing-{round}"), &[HOST]));
+        wait_for(api.port(), &format!("changing-{round}.test"));
         if round % 100 == 50 {
             proxy.signal(Signal::HUP);
         }
@@ -36,20 +51,23 @@ pub(super) fn run(dir: &Path) {
             line("requests in").unwrap()
         );
     }
-    drop(proxy);
+}
 
+fn many_routes(dir: &Path, api: Api) {
     let count: usize =
         std::env::var("WEFT_BENCH_ROUTES").map_or(5000, |text| text.parse().unwrap());
-    (0..count).for_each(|ix| apply(dir, &format!("r{ix}"), &route(&format!("r{ix}"), &[HOST])));
+    (0..count).for_each(|ix| {
+        apply((dir, api), &format!("r{ix}"), &route(api, &format!("r{ix}"), &[HOST]))
+    });
     // Files that changed within two seconds are read again by every scan.
     std::thread::sleep(Duration::from_secs(3));
-    let proxy = weft(dir);
+    let proxy = weft(dir, api);
     let add = |ix| {
         // Keep the previous change's work out of this measurement.
         std::thread::sleep(Duration::from_millis(100));
         let started = Instant::now();
-        apply(dir, &format!("new{ix}"), &route(&format!("new{ix}"), &[HOST]));
-        wait_for(WEFT_PORT, &format!("new{ix}.test"));
+        apply((dir, api), &format!("new{ix}"), &route(api, &format!("new{ix}"), &[HOST]));
+        wait_for(api.port(), &format!("new{ix}.test"));
         started.elapsed().as_secs_f64() * 1e3
     };
     let delay = quantile(&mut (0..21).map(add).collect::<Vec<_>>(), 50);

@@ -3,9 +3,9 @@
 use std::fs;
 use std::path::Path;
 
-use super::{HOST, Server, WEFT_PORT, nginx, output, quantile, wait_for, weft, wrk};
+use super::{Api, HOST, Server, nginx, output, quantile, wait_for, weft, wrk};
 
-const ROUNDS: usize = 5;
+const ROUNDS: usize = 9;
 const SECONDS: u32 = 2;
 
 /// Requests per second of each of 16 connections in the latency test.
@@ -40,15 +40,21 @@ pub(super) fn run(dir: &Path) {
     );
     fs::write(dir.join("haproxy.cfg"), config).unwrap();
     let _servers = [
-        weft(dir),
+        weft(dir, Api::Ingress),
+        weft(dir, Api::HttpRoute),
         nginx(dir, "proxy", 0, &servers),
         Server::start(0, &format!("haproxy -f {}/haproxy.cfg", dir.display())),
     ];
-    let proxies = [("Weft", WEFT_PORT), ("nginx", 8010), ("HAProxy", 8020)];
+    let proxies = [
+        ("Ingress", Api::Ingress.port()),
+        ("Gateway", Api::HttpRoute.port()),
+        ("nginx", 8010),
+        ("HAProxy", 8020),
+    ];
     proxies.iter().for_each(|(_, port)| wait_for(*port, "main.test"));
-    let mut results: [[Vec<f64>; 3]; 3] = Default::default();
+    let mut results: [[Vec<f64>; 3]; 4] = Default::default();
     for round in 0..ROUNDS {
-        for ix in (0..3).map(|ix| (ix + round) % 3) {
+        for ix in (0..proxies.len()).map(|ix| (ix + round) % proxies.len()) {
             let port = proxies[ix].1;
             for (all, value) in
                 results[ix].iter_mut().zip([http1(port), http2(port + 1), latency(dir, port)])
