@@ -12,7 +12,7 @@
 use conf::cluster::ObjectKind;
 use conf::cluster::parse::config_map::config_map_of_api;
 use conf::cluster::parse::ingress::{HttpObject, class_of_api, ingress_of_api};
-use conf::cluster::parse::{ApiObject, FieldProblem, documents, parse_api, parse_for_proxy};
+use conf::cluster::parse::{ProxyObjects, ApiObject, FieldProblem, documents, parse_api, parse_for_proxy};
 
 #[derive(Debug, Clone, Copy, PartialEq)]
 enum Outcome {
@@ -67,7 +67,7 @@ fn check(verdict: &str, kind: &str, field: &str, text: &str) -> Result<(), Strin
 
 /// Returns the outcome with the errors or warnings that explain it.
 fn from_file(text: &str) -> (Outcome, Vec<FieldProblem>) {
-    let (manifests, http, config_maps) = parse_for_proxy(text);
+    let (manifests, ProxyObjects { http, config_maps, .. }) = parse_for_proxy(text);
     if let Some(refused) = manifests.refused.first() {
         return (Outcome::Rejected, refused.problems.clone());
     }

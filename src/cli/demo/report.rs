@@ -119,7 +119,7 @@ impl Report {
         if !self.ingress.is_empty() {
             let mut table = Table::new(["REQUEST", "ROUTED BY", "ANSWERED BY"]);
             self.ingress.iter().for_each(|request| {
-                table.row([request.url.clone(), request.kind.to_owned(), request.pod.clone()])
+                table.row([request.url.clone(), request.kind.to_owned(), request.pod.clone()]);
             });
             writeln!(out, "{table}")?;
         }
