@@ -17,6 +17,7 @@ mod backend;
 mod certificates;
 mod client;
 mod commands;
+mod controller;
 mod conversations;
 mod coverage;
 mod expect;

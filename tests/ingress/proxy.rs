@@ -173,7 +173,7 @@ impl<'a> Proxy<'a> {
     }
 }
 
-async fn is_ready() -> bool {
+pub(crate) async fn is_ready() -> bool {
     let probe = async {
         let mut stream = BufReader::new(TcpStream::connect("127.0.0.1:10254").await?);
         stream.write_all(b"GET /readyz HTTP/1.1\r\nHost: localhost\r\n\r\n").await?;

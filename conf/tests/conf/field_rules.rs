@@ -12,7 +12,9 @@
 use conf::cluster::ObjectKind;
 use conf::cluster::parse::config_map::config_map_of_api;
 use conf::cluster::parse::ingress::{HttpObject, class_of_api, ingress_of_api};
-use conf::cluster::parse::{ProxyObjects, ApiObject, FieldProblem, documents, parse_api, parse_for_proxy};
+use conf::cluster::parse::{
+    ApiObject, FieldProblem, ProxyObjects, documents, parse_api, parse_for_proxy,
+};
 
 #[derive(Debug, Clone, Copy, PartialEq)]
 enum Outcome {

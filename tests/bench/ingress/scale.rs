@@ -57,7 +57,7 @@ fn many_routes(dir: &Path, api: Api) {
     let count: usize =
         std::env::var("WEFT_BENCH_ROUTES").map_or(5000, |text| text.parse().unwrap());
     (0..count).for_each(|ix| {
-        apply((dir, api), &format!("r{ix}"), &route(api, &format!("r{ix}"), &[HOST]))
+        apply((dir, api), &format!("r{ix}"), &route(api, &format!("r{ix}"), &[HOST]));
     });
     // Files that changed within two seconds are read again by every scan.
     std::thread::sleep(Duration::from_secs(3));

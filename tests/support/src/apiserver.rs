@@ -45,7 +45,7 @@ pub struct Faults {
 /// A recorded request.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Recorded {
-    /// The RBAC verb: `list`, `watch`, `get`, `create`, `update` or `patch`.
+    /// The RBAC verb: `list`, `watch`, `get`, `create`, `update`, `patch` or `delete`.
     pub verb: String,
     /// The API group; empty for the core.
     pub group: String,
@@ -424,6 +424,7 @@ async fn answer(State(store): State<Store>, request: Request) -> Response {
         (&Method::POST, ..) => "create",
         (&Method::PUT, ..) => "update",
         (&Method::PATCH, ..) => "patch",
+        (&Method::DELETE, ..) => "delete",
         _ => return refusal(StatusCode::METHOD_NOT_ALLOWED, "MethodNotAllowed", "no such verb"),
     };
     {
@@ -468,6 +469,17 @@ async fn answer(State(store): State<Store>, request: Request) -> Response {
             Some(object) => axum::Json(object).into_response(),
             None => refusal(StatusCode::NOT_FOUND, "NotFound", "there is none"),
         },
+        "delete" => {
+            store.delete(&target.plural, &target.namespace, &target.name);
+            StatusCode::OK.into_response()
+        }
+        // Server-side apply creates a missing object.
+        "patch"
+            if query("fieldManager").is_some()
+                && store.get(&target.plural, &target.namespace, &target.name).is_none() =>
+        {
+            write(&store, &target, "create", &body)
+        }
         _ => write(&store, &target, verb, &body),
     }
 }
@@ -499,8 +511,10 @@ fn list(store: &Store, target: &Target, limit: Option<String>, from: Option<Stri
             let items: Vec<Value> = of_kind
                 .map(|(_, object)| {
                     let mut object = object.clone();
-                    // Items of a typed list omit `kind` and `apiVersion`.
-                    if let Some(fields) = object.as_object_mut() {
+                    // Items of a typed list omit `kind` and `apiVersion`, unless they are custom resources.
+                    if let Some(fields) =
+                        object.as_object_mut().filter(|_| !target.group.starts_with("gateway."))
+                    {
                         fields.remove("kind");
                         fields.remove("apiVersion");
                     }
