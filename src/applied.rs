@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use conf::cluster::gateway::Kind;
 use conf::cluster::parse::probe::probes;
 use conf::cluster::parse::{ProxyObjects, documents, parse, parse_for_proxy};
 use conf::cluster::{Change, ClusterState, Object, ObjectKind};
@@ -110,6 +111,18 @@ fn submit(mut object: Value, namespace: Option<&str>) -> Result<Submitted, Strin
     let warnings =
         notes.chain(probes(&text).into_iter().filter_map(|rule| rule.probe.err())).collect();
     Ok(Submitted { id, object: Some(object), warnings })
+}
+
+/// Gives a Gateway API object the creation time of its stored version, or else `now`. A new object
+/// then cannot take the traffic of an older one.
+pub(crate) fn record_age(object: &mut Value, before: &Value, now: Option<jiff::Timestamp>) {
+    let metadata = [before, object].map(|version| &version["metadata"]["creationTimestamp"]);
+    let known = metadata.into_iter().find(|time| !time.is_null()).cloned();
+    if object["kind"].as_str().and_then(Kind::named).is_some()
+        && let Some(time) = known.or_else(|| Some(format!("{:.3}", now?).into()))
+    {
+        object["metadata"]["creationTimestamp"] = time;
+    }
 }
 
 /// Writes each Service's cluster IPs into its object, so that other Services cannot displace it.

@@ -20,7 +20,7 @@ use super::get::{named, yaml};
 use super::ingress::{complaints, unsupported};
 use crate::admin::client::Admin;
 use crate::api::applied::{ApplyRequest, BYTES_MAX, DeleteRequest, ObjectId, Outcome, Replication};
-use crate::applied::{identify, prepare};
+use crate::applied::{identify, prepare, record_age};
 
 #[derive(Debug, Args)]
 struct FileArgs {
@@ -154,7 +154,12 @@ fn add_ingress_warnings(
         admin.applied(true)?.objects.into_iter().map(|applied| (applied.id, applied.object)),
     );
     let submitted = prepare(request).map_err(anyhow::Error::msg)?.into_iter();
-    objects.extend(submitted.filter_map(|submitted| Some((submitted.id, submitted.object?))));
+    for (id, mut object) in
+        submitted.filter_map(|submitted| Some((submitted.id, submitted.object?)))
+    {
+        record_age(&mut object, objects.get(&id).unwrap_or_default(), None);
+        objects.insert(id, object);
+    }
     // The check does not know the node's Service range.
     for spec in objects.values_mut().filter_map(|object| object.get_mut("spec")?.as_object_mut()) {
         if spec.get("clusterIP").is_some_and(|address| address != "None") {

@@ -27,7 +27,7 @@ use crate::api::applied::{
     Action, AppliedList, AppliedObject, BYTES_MAX, DeleteRequest, ListQuery, ObjectId, Outcome,
     Replication,
 };
-use crate::applied::{Submitted, pin_addresses, redacted};
+use crate::applied::{Submitted, pin_addresses, record_age, redacted};
 use crate::events::ExtraCode;
 use overlay::subnet::SubnetMap;
 
@@ -243,8 +243,10 @@ impl AppliedObjects<'_> {
         )?;
         pin_addresses(&mut all, &self.cluster.shared().read()).map_err(anyhow::Error::msg)?;
         let (mut outcomes, mut writes) = (Vec::new(), Vec::new());
-        for Submitted { id, object, warnings } in all {
+        let now = (!dry_run).then(jiff::Timestamp::now);
+        for Submitted { id, mut object, warnings } in all {
             let before = self.applied.get(&id)?;
+            object.iter_mut().for_each(|object| record_age(object, &before, now));
             let action = match &object {
                 None => Action::Ignored,
                 Some(object) if *object == before => Action::Unchanged,

@@ -3,7 +3,6 @@
 use std::net::SocketAddr;
 
 use jiff::Timestamp;
-use objects::cluster::gateway::ListenerProtocol;
 use serde::{Deserialize, Serialize};
 
 use super::routing::backend::{Backend, Targets};
@@ -188,7 +187,7 @@ fn object(Outcome { object, status, .. }: &Outcome) -> ObjectReport {
 
 /// Returns a report for each backend of each match.
 fn listener_routes(Listener { settings, hosts }: &Listener) -> Vec<RouteReport> {
-    let is_http = matches!(settings.protocol, ListenerProtocol::Http | ListenerProtocol::Https);
+    let is_http = settings.protocol.is_http();
     let mut all = Vec::new();
     for (key, entries) in hosts {
         for (ix, Entry { selector, rule }) in entries.iter().enumerate() {

@@ -82,6 +82,33 @@ fn explain_names_the_listener_and_the_rule_or_why_a_route_is_not_attached() {
     let output = weft("ingress check", &objects);
     assert_eq!(output.status.code(), Some(1));
     assert!(format!("{output:?}").contains("Gateway row-1/other: accepted"), "{output:?}");
+    assert!(format!("{output:?}").contains("works only on Kubernetes"), "{output:?}");
+}
+
+#[test]
+fn tcp_routes_are_explained_and_a_younger_one_gets_a_warning() {
+    let objects = objects(
+        "api:
+        Gateway main: {listeners: [{name: a, port: 22, protocol: TCP}]}
+        TCPRoute a: {rules: [{to: web}]}
+        TCPRoute b: {rules: [{to: api}]}",
+    );
+    for (command, expected) in [
+        ("explain --url tcp://a:22 --manifests", "TCPRoute/row-1/a"),
+        ("explain --url udp://a:22 --manifests", "no Gateway serves"),
+        ("ingress check", "takes the traffic of TCPRoute/row-1/b"),
+    ] {
+        let output = format!("{:?}", weft(command, &objects));
+        assert!(output.contains(expected), "{output}");
+    }
+}
+
+#[test]
+fn another_implementations_policy_gets_a_warning() {
+    let spec = json!({"targetRefs": [{"kind": "HTTPRoute", "name": "a"}]});
+    let policy = json!({"apiVersion": "example.com/v1", "kind": "LoginPolicy", "metadata": {"name": "a"}, "spec": spec});
+    let output = format!("{:?}", weft("ingress check", &[policy]));
+    assert!(output.contains("LoginPolicy a: not enforced"), "{output}");
 }
 
 fn objects(row: &str) -> Vec<Value> {

@@ -4,6 +4,7 @@ use std::fs;
 use std::time::Duration;
 
 use serde_json::{Value, json};
+use socket2::{SockFilter, SockRef};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpStream, UdpSocket};
 use tokio::time::timeout;
@@ -16,6 +17,10 @@ use crate::proxy::{ADDRESS, DEADLINE, Files, Proxy, eventually, isolated};
 use crate::table::{GATEWAY, Reply, Request, Table};
 
 const SITE: Site = Site { number: 1, class: GATEWAY };
+
+const TCP_ROUTE: &str = "api:
+    Gateway main: {listeners: [{name: a, port: <port0>, protocol: TCP}]}
+    TCPRoute a: {rules: [{to: manual}]}";
 
 #[test]
 fn changes_to_routes_grants_and_services_take_effect() {
@@ -82,8 +87,7 @@ fn an_unreadable_file_closes_the_services_that_it_may_protect() {
 
 #[test]
 fn a_tcp_server_may_speak_first_and_reply_after_the_client_has_finished() {
-    let row = "api: {Gateway main: {listeners: [{name: a, port: <port0>, protocol: TCP}]}, TCPRoute a: {rules: [{to: manual}]}}";
-    with_proxy(objects(row), async |_, _| {
+    with_proxy(objects(TCP_ROUTE), async |_, _| {
         let listener = backend::listen(MANUAL, 1);
         let mut client = TcpStream::connect((ADDRESS, SITE.port(0))).await.unwrap();
         let (mut server, _) = listener.accept().await.unwrap();
@@ -97,9 +101,23 @@ fn a_tcp_server_may_speak_first_and_reply_after_the_client_has_finished() {
 }
 
 #[test]
+fn a_connection_to_a_removed_endpoint_ends_when_that_stops_acknowledging() {
+    const RETURN_ZERO: SockFilter = SockFilter::new(6, 0, 0, 0);
+    with_proxy(objects(TCP_ROUTE), async |files, _| {
+        let listener = backend::listen(MANUAL, 1);
+        let mut client = TcpStream::connect((ADDRESS, SITE.port(0))).await.unwrap();
+        let (server, _) = listener.accept().await.unwrap();
+        SockRef::from(&server).attach_filter(&[RETURN_ZERO]).unwrap();
+        files.apply("row", &objects(&TCP_ROUTE.replace("manual", "web")));
+        client.write_u8(1).await.unwrap();
+        client.read_u8().await.unwrap_err();
+    });
+}
+
+#[test]
 fn a_udp_session_replies_from_the_clients_destination_and_follows_its_endpoint() {
     let with_endpoint = |byte| {
-        let row = "api: {Gateway main: {listeners: [{name: a, port: <port0>, protocol: UDP}]}, UDPRoute a: {rules: [{to: manual}]}}";
+        let row = &TCP_ROUTE.replace("TCP", "UDP");
         let text =
             json!(objects(row)).to_string().replace("198.18.1.25", &format!("198.18.1.{byte}"));
         let text =
@@ -134,7 +152,8 @@ fn a_udp_session_replies_from_the_clients_destination_and_follows_its_endpoint()
 /// The messages are written by hand, with the field numbers of `envoy.service.auth.v3`.
 #[test]
 fn a_grpc_service_decides_on_requests() {
-    const ALLOW: &[u8] = b"\x0a\x00\x1a\x11\x12\x0f\x0a\x0d\x0a\x06X-User\x12\x03ada";
+    const ALLOW: &[u8] =
+        b"\x0a\x00\x1a\x19\x12\x0f\x0a\x0d\x0a\x06X-User\x12\x03ada\x3a\x06\x0a\x01k\x12\x01&";
     const DENY: &[u8] = b"\x0a\x02\x08\x07\x12\x05\x0a\x03\x08\x91\x03";
     let row = "rules: [{to: web, filters: [{type: ExternalAuth, externalAuth: {protocol: GRPC, backendRef: {name: manual, port: 8000}}}]}]";
     let cases = [
@@ -180,7 +199,11 @@ fn a_grpc_service_decides_on_requests() {
             }
         };
         tokio::select! { () = service => panic!("the connection has ended"), () = client => {} }
-        assert_eq!(backend::received(&SITE.namespace())[0].field("X-User").unwrap(), "ada");
+        let forwarded = &backend::received(&SITE.namespace())[0];
+        assert_eq!(
+            ["X-User", "target"].map(|name| forwarded.field(name).unwrap()),
+            ["ada", "/?k=%26"]
+        );
     });
 }
 

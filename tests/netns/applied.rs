@@ -132,6 +132,25 @@ fn waiting_fails_if_a_later_write_replaces_the_change() {
 }
 
 #[test]
+fn a_newer_gateway_cannot_take_the_port_of_an_older_one() {
+    let lab = cluster("ages", 1);
+    run(
+        &lab,
+        r#"
+        for name in old new; do
+            echo "{apiVersion: gateway.networking.k8s.io/v1, kind: Gateway, metadata: {name: $name},
+                spec: {gatewayClassName: weft, listeners: [{name: a, port: 80, protocol: HTTP}]}}" >$name.yaml
+        done
+        weft apply -f old.yaml --node n1
+        weft apply -f new.yaml --node n1 2>&1 | grep 'Gateway default/old has TCP port 80'
+        weft diff -f old.yaml --node n1
+        weft delete gateways new --node n1 | grep deleted
+    "#,
+    );
+    lab.finish();
+}
+
+#[test]
 fn apply_warns_about_an_ingress_as_the_check_does() {
     let lab = cluster("warnings", 1);
     let output = run(

@@ -26,6 +26,9 @@ const REUSE_DELAY: Duration = Duration::from_secs(300);
 /// The annotation that shows when something must be removed from a Service.
 const DIGEST: &str = "weft.io/gateway-digest";
 
+/// The annotation that asks for NodePorts. They bypass the Gateway's address and its source ranges.
+const NODE_PORTS: &str = "weft.io/node-ports";
+
 /// A tenant chooses its Gateway's name, and must not be able to construct a collision.
 fn hash(text: &str) -> u64 {
     u64::from_be_bytes(
@@ -156,6 +159,7 @@ impl Allocator {
             "metadata": {"name": name(id), "labels": map(&spec.labels), "annotations": map(&spec.annotations)},
             "spec": {
                 "type": "LoadBalancer",
+                "allocateLoadBalancerNodePorts": spec.annotations.get(NODE_PORTS).is_some_and(|value| &**value == "true"),
                 "externalTrafficPolicy": "Local",
                 "ipFamilyPolicy": "PreferDualStack",
                 "selector": {"app.kubernetes.io/name": "weft-ingress"},
@@ -270,6 +274,20 @@ mod tests {
         assert_eq!(assigned(&list(&[&a, &b])).len(), 2);
         b["spec"]["ports"] = a["spec"]["ports"].clone();
         assert_eq!(assigned(&list(&[&a, &b])).len(), 0);
+    }
+
+    #[test]
+    fn node_ports_need_the_annotation() {
+        for (key, expected) in [("other", false), ("weft.io/node-ports", true)] {
+            let spec = Gateway {
+                annotations: [(key, "true")].into_iter().collect(),
+                ..Gateway::default()
+            };
+            assert_eq!(
+                service(&mut Allocator::default(), "a", &spec)["spec"]["allocateLoadBalancerNodePorts"],
+                expected
+            );
+        }
     }
 
     #[test]

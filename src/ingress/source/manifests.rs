@@ -1,5 +1,6 @@
 //! The objects of a manifest directory. No I/O.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use conf::NodeConfig;
@@ -31,6 +32,8 @@ pub(crate) struct Manifests {
 struct OwnObjects {
     ingresses: Definitions<Arc<Ingress>>,
     classes: Definitions<IngressClass>,
+    /// The warnings about policies that are not enforced, by file.
+    foreign_policies: BTreeMap<String, Vec<String>>,
     /// For each of [`Kind::ALL`].
     gateway: [Definitions<Arc<gateway::Object>>; Kind::ALL.len()],
     /// `None` stands for an invalid one.
@@ -89,6 +92,7 @@ impl Manifests {
             errors.extend(definitions.duplicates(kind.as_str()));
         }
         *warnings = self.own.config_maps.duplicates("ConfigMap").collect();
+        warnings.extend(self.own.foreign_policies.values().flatten().cloned());
         let directory = self.directory.lock();
         errors.extend(directory.problem().map(str::to_owned));
         for refused in directory.refused(state) {
@@ -120,6 +124,13 @@ impl OwnObjects {
     fn read(&mut self, file: &str, text: &str) -> parse::Manifests {
         let (manifests, ProxyObjects { http, config_maps, mut gateway, .. }) =
             parse_for_proxy(text);
+        self.foreign_policies.remove(file);
+        for policy in manifests.ignored.iter().filter(|ignored| ignored.is_gateway_policy()) {
+            self.foreign_policies
+                .entry(file.to_owned())
+                .or_default()
+                .push(format!("{file}:{}: {}: {}", policy.line, policy.title, policy.reason));
+        }
         let titles = || manifests.refused.iter().map(|refused| &refused.title);
         // A document that cannot be identified may be any of the previous objects.
         let keeps_missing = titles().any(|title| title.kind.is_empty() || title.name.is_empty());

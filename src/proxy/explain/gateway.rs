@@ -44,7 +44,8 @@ pub(super) fn entrance(
         Some(covering_keys(host).find(|key| listener.hosts.contains_key(*key)).map(str::len))
     };
     all.sort_by_key(|&at| (Reverse(fit(at)), at));
-    let may_be_shared = !compiled.ports.contains(&port)
+    let may_be_shared = !port.is_udp
+        && !compiled.ports.contains(&port)
         && (gateways.local.contains_key(&port) || [80, 443].contains(&port.number));
     let chosen = all.first().filter(|at| {
         gateways
@@ -103,9 +104,9 @@ pub(super) fn follow<'t>(
     let listener = table.listener(&request.peer.entrance, &request.host);
     answer.listener = listener.map(|listener| listener.settings.name.clone());
     if let Some(listener) = listener
-        && !matches!(listener.settings.protocol, ListenerProtocol::Http | ListenerProtocol::Https)
+        && !listener.settings.protocol.is_http()
     {
-        answer.notes.push("the connection is relayed to the backend".into());
+        answer.notes.push("the traffic is relayed to the backend".into());
         let route = show_rule(listener.stream_rule(&request.host)?, answer);
         route.fault.as_deref().map_or(Ok(()), |why| Err(Reply::unavailable(why.to_owned())))?;
         return show_backend(route, &route.backend, request, answer);

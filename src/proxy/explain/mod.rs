@@ -51,9 +51,10 @@ fn parse(query: &UrlQuery) -> Result<(RequestHead, Peer, Port), String> {
     let invalid = |why: &str| format!("invalid URL {:?}: {why}", query.url);
     let uri: Uri =
         query.url.parse().map_err(|error: http::uri::InvalidUri| invalid(&error.to_string()))?;
-    let is_tls = match uri.scheme_str().map(str::to_ascii_lowercase).as_deref() {
-        Some("http" | "ws") => false,
-        Some("https" | "wss") => true,
+    let scheme = uri.scheme_str().map(str::to_ascii_lowercase);
+    let is_tls = match scheme.as_deref() {
+        Some("http" | "ws" | "tcp" | "udp") => false,
+        Some("https" | "wss" | "tls") => true,
         Some(_) | None => return Err(invalid("it must start with http:// or https://")),
     };
     let target = super::routing::request::with_query(uri.path(), uri.query());
@@ -73,7 +74,10 @@ fn parse(query: &UrlQuery) -> Result<(RequestHead, Peer, Port), String> {
     if !head.fields.contains("host") {
         head.fields.append("Host", uri.authority().map_or("", |authority| authority.as_str()));
     }
-    let port = Port::tcp(uri.port_u16().unwrap_or(if is_tls { 443 } else { 80 }));
+    let port = Port {
+        number: uri.port_u16().unwrap_or(if is_tls { 443 } else { 80 }),
+        is_udp: scheme.as_deref() == Some("udp"),
+    };
     Ok((head, Peer::new(query.from.map(|from| from.to_canonical()), is_tls), port))
 }
 

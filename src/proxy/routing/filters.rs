@@ -53,13 +53,13 @@ impl Filters {
         if let Some(redirect) = &self.redirect {
             return Err(Reply::redirect(
                 redirect.status,
-                location(redirect, request),
+                location(redirect, request, &head.target),
                 "RequestRedirect filter",
             ));
         }
         if let Some(Rewrite { hostname, path }) = self.rewrite.as_deref() {
             hostname.iter().for_each(|name| head.fields.set("Host", &**name));
-            head.target = escape_target(&target(path.as_ref(), request)).into_owned();
+            head.target = escape_target(&target(path.as_ref(), request, &head.target)).into_owned();
         }
         Ok(())
     }
@@ -89,7 +89,7 @@ pub(crate) fn change_headers(changes: &HeaderChanges, fields: &mut Fields) {
         .for_each(|(name, value)| fields.append(&**name, &**value));
 }
 
-fn location(redirect: &Redirect, request: &Request<'_>) -> String {
+fn location(redirect: &Redirect, request: &Request<'_>, old: &str) -> String {
     let is_https = redirect.is_https.unwrap_or(request.is_https);
     let (scheme, usual_port) = if is_https { ("https", 443) } else { ("http", 80) };
     // If a trusted proxy has terminated TLS, the listener's port is not the client's.
@@ -98,12 +98,12 @@ fn location(redirect: &Redirect, request: &Request<'_>) -> String {
     let port =
         port.filter(|port| *port != usual_port).map(|port| format!(":{port}")).unwrap_or_default();
     let host = redirect.target.hostname.as_deref().unwrap_or(&request.host);
-    format!("{scheme}://{host}{port}{}", target(redirect.target.path.as_ref(), request))
+    format!("{scheme}://{host}{port}{}", target(redirect.target.path.as_ref(), request, old))
 }
 
-/// Returns the new path and query. What is not replaced stays as the client has sent it.
-fn target(change: Option<&PathChange>, request: &Request<'_>) -> String {
-    let (path, query) = split_query(&request.target);
+/// Returns the new path and query. What is not replaced stays as it is in `old`.
+fn target(change: Option<&PathChange>, request: &Request<'_>, old: &str) -> String {
+    let (path, query) = split_query(old);
     let mut target = match change {
         None => path.to_owned(),
         Some(PathChange::Whole(new)) => new.to_string(),

@@ -1,6 +1,7 @@
 //! The Gateways' part of the route table: their listeners, and the rules attached to those.
 
 use std::cmp::Reverse;
+use std::net::SocketAddr;
 use std::sync::Arc;
 
 use foldhash::HashMap;
@@ -118,6 +119,13 @@ impl Rule {
         self.shares.iter().map(|(weight, _)| weight).sum()
     }
 
+    pub(crate) fn has_endpoint(&self, address: SocketAddr) -> bool {
+        let usable = self.shares.iter().filter(|(_, route)| route.fault.is_none());
+        usable
+            .flat_map(|(_, route)| route.backend.endpoints())
+            .any(|endpoint| endpoint.address == address)
+    }
+
     /// Chooses a backend by weight. `roll` returns a random number.
     pub(crate) fn pick(&self, roll: impl FnOnce() -> u64) -> &Route {
         if let [(_, only)] = &*self.shares {
@@ -152,8 +160,7 @@ impl Listener {
     pub(crate) fn stream_rule(&self, host: &str) -> Result<&Arc<Rule>, Reply> {
         self.check()?;
         // A listener may change its protocol during a handshake, and a relay would skip all filters.
-        let is_http =
-            matches!(self.settings.protocol, ListenerProtocol::Http | ListenerProtocol::Https);
+        let is_http = self.settings.protocol.is_http();
         self.entries(host)
             .next()
             .filter(|_| !is_http)

@@ -106,11 +106,22 @@ pub(crate) fn select<'r>(
         {
             Protocol { is_http2: false, ..declared }
         }
+        // gRPC cannot work over HTTP/1, and an HTTPRoute may carry it beside other requests.
+        BackendProtocol::OfService if route.resources.service.is_some() && is_grpc(request) => {
+            Protocol { is_http2: true, ..declared }
+        }
         BackendProtocol::OfService => declared,
         BackendProtocol::OfClient => Protocol { is_tls: request.peer.is_tls, is_http2: false },
         BackendProtocol::Fixed(protocol) => protocol,
     };
     Ok(Selected { owner, backend, protocol, choice, has_session })
+}
+
+/// Whether it is gRPC itself, and not gRPC-Web.
+fn is_grpc(request: &Request<'_>) -> bool {
+    let suffix = || request.head.fields.get("content-type")?.strip_prefix(b"application/grpc");
+    request.head.version == http::Version::HTTP_2
+        && suffix().is_some_and(|suffix| !suffix.starts_with(b"-"))
 }
 
 /// Returns whether the request asks for the canary, or `None` if it leaves that to chance.

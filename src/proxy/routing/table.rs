@@ -58,8 +58,8 @@ pub(crate) enum Site {
 }
 
 impl Table {
-    /// Returns the Gateway listener for a host. On a port that both APIs share, an Ingress that names
-    /// the host comes first, and one for all hosts gets those for which the Gateway has no route.
+    /// Returns the Gateway listener for a host. On a port that both APIs share, an exact name comes
+    /// before a wildcard, and an Ingress wins a tie. One for all hosts gets those without any route.
     pub(crate) fn listener(&self, entrance: &Entrance, host: &str) -> Option<&Listener> {
         match entrance {
             Entrance::Gateway(port) => self.gateways.listener(port, host),
@@ -74,6 +74,9 @@ impl Table {
     pub(crate) fn prefers_ingress(&self, listener: &Listener, host: &str) -> bool {
         let has_catch_all =
             || self.serves_nginx || self.fallback.is_some() || self.hosts.contains_key("");
+        if !host.is_empty() && listener.hosts.contains_key(host) {
+            return self.hosts.get(host).is_some_and(|own| !matches!(own.site, Site::None));
+        }
         self.knows(host) || (has_catch_all() && listener.entries(host).next().is_none())
     }
 

@@ -244,13 +244,16 @@ impl Opening {
         peer.server_name = name;
         let (host, configs) =
             (peer.server_name.as_deref().unwrap_or_default(), &self.worker.shared.tls);
-        let listener = compiled
-            .table
-            .listener(&peer.entrance, host)
-            .map(|listener| Arc::clone(&listener.settings));
+        let listener = compiled.table.listener(&peer.entrance, host);
+        // gRPC clients insist on ALPN, even if their connection is only relayed.
+        let rule = listener.and_then(|listener| listener.stream_rule(host).ok());
+        let relays_http2 = rule.is_some_and(|rule| {
+            rule.shares.iter().all(|(_, route)| route.backend.protocol.is_http2)
+        });
+        let listener = listener.map(|listener| Arc::clone(&listener.settings));
         let config = match (&listener, &peer.entrance) {
             (Some(own), _) if own.protocol.terminates_tls() && own.fault.is_none() => {
-                configs.listener_config(own)
+                configs.listener_config(own, own.protocol.is_http() || relays_http2)
             }
             (Some(_), _) | (None, Entrance::Gateway(_)) => {
                 drop(compiled);

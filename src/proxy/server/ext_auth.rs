@@ -12,7 +12,6 @@ use super::upload::Upload;
 use super::upstream::{self, Destination};
 use super::worker::Worker;
 use crate::message::body::Part;
-use crate::message::fields::Fields;
 use crate::message::head::{RequestHead, ResponseHead};
 use crate::routing::ext_auth::{self, Decision};
 use crate::routing::filters::Service;
@@ -28,18 +27,18 @@ const TIMEOUTS: Timeouts =
 /// Maximum size of its response body in bytes.
 const BODY_MAX: usize = 256 << 10;
 
-/// Asks the service about a request, and applies its changes to the `forwarded` headers.
+/// Asks the service about a request, and applies its changes to the `forwarded` request.
 pub(super) async fn check(
     worker: &Rc<Worker>,
     (auth, service): (&ExternalAuth, &Service),
     request: &Request<'_>,
-    (forwarded, body): (&mut Fields, &mut Upload),
+    (forwarded, body): (&mut RequestHead, &mut Upload),
 ) -> Result<Decision, Reply> {
     let body = match auth.body_max {
         0 => Bytes::new(),
         len_max => body.receive(len_max as usize).await?,
     };
-    let query = ext_auth::query(auth, request, forwarded, body);
+    let query = ext_auth::query(auth, request, &forwarded.fields, body);
     let response = tokio::time::timeout(TIMEOUT, exchange(worker, service, query)).await;
     let response = response.unwrap_or_else(|_| Err(format!("no response within {TIMEOUT:?}")));
     response

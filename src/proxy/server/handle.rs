@@ -206,7 +206,7 @@ impl<'a> Handler<'a> {
                         self.worker,
                         (auth, service),
                         &self.request,
-                        (&mut head.fields, &mut body),
+                        (&mut head, &mut body),
                     );
                     self.decisions.push(Box::pin(check).await?);
                     if let Some(Decision::Deny(denial, _)) = self.decisions.last() {

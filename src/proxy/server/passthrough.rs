@@ -6,10 +6,12 @@ use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 use http::StatusCode;
+use socket2::{SockRef, Socket, TcpKeepalive};
 use tokio::net::TcpStream;
 
 use super::exchange::{Client, Exchange, Record};
 use super::key::Key;
+use super::pool::UNACKNOWLEDGED_MAX;
 use super::wire::Wire;
 use super::worker::Worker;
 use super::{tunnel, upstream};
@@ -21,6 +23,12 @@ use crate::routing::route::Route;
 /// The least time for which a connection may be silent. The proxy cannot see whether a request is
 /// in progress, and ingress-nginx has no such limit.
 const IDLE_MIN: Duration = Duration::from_secs(3600);
+
+/// Detects a vanished backend within a minute. The client's own probes reach only the proxy.
+const KEEPALIVE: TcpKeepalive =
+    TcpKeepalive::new().with_time(Duration::from_secs(15)).with_interval(Duration::from_secs(5));
+
+const WATCH_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Relays a connection whose input may have the client's first message. It is logged as one request.
 pub(super) async fn run(
@@ -41,16 +49,46 @@ pub(super) async fn run(
         Ok((route, connect(&client.worker, route, record).await?))
     };
     match connected.await {
-        Ok((route, backend)) => {
+        Ok((route, (backend, socket))) => {
             record.status = StatusCode::OK.as_u16();
             let idle_max = route.policy.upstream.timeouts.read.max(IDLE_MIN);
-            tunnel::run(record, [wire, backend], idle_max).await;
+            let watched = record.endpoint.filter(|_| route.resources.service.is_some());
+            tokio::select! {
+                () = tunnel::run(record, [wire, backend], idle_max) => {}
+                Some(Err(error)) = async { Some(watch(client, watched?, &socket).await) } => {
+                    record.reason = Some(error.to_string().into());
+                }
+            }
         }
         Err(reply) => record.set_reply(&reply),
     }
 }
 
-async fn connect(worker: &Worker, route: &Route, record: &mut Record) -> Result<Wire, Reply> {
+/// Limits the time for unacknowledged data once a Gateway's route has lost the endpoint. Before that,
+/// the limit would also close the connections of a backend that only pauses reading.
+async fn watch(
+    Client { worker, peer, .. }: &Client,
+    endpoint: SocketAddr,
+    socket: &Socket,
+) -> io::Result<()> {
+    let host = peer.server_name.as_deref().unwrap_or_default();
+    let is_listed = || {
+        let table = &worker.shared.live.compiled.load().table;
+        table.listener(&peer.entrance, host).is_some_and(|listener| {
+            listener.stream_rule(host).is_ok_and(|rule| rule.has_endpoint(endpoint))
+        })
+    };
+    while is_listed() {
+        tokio::time::sleep(WATCH_INTERVAL).await;
+    }
+    socket.set_tcp_user_timeout(Some(UNACKNOWLEDGED_MAX))
+}
+
+async fn connect(
+    worker: &Worker,
+    route: &Route,
+    record: &mut Record,
+) -> Result<(Wire, Socket), Reply> {
     let (mut resolved, settings) = (None, &route.policy.upstream);
     let endpoints = upstream::endpoints(worker, &route.backend, &mut resolved).await?;
     let (mut tried, mut problem) = (Vec::new(), String::new());
@@ -74,15 +112,18 @@ async fn connect(worker: &Worker, route: &Route, record: &mut Record) -> Result<
     Err(Reply::new(StatusCode::BAD_GATEWAY, problem))
 }
 
-async fn open(worker: &Worker, route: &Route, address: SocketAddr) -> io::Result<Wire> {
+/// Returns the connection, and a handle for its socket options.
+async fn open(worker: &Worker, route: &Route, address: SocketAddr) -> io::Result<(Wire, Socket)> {
     let stream = TcpStream::connect(address).await?;
     stream.set_nodelay(true)?;
+    let socket = SockRef::from(&stream).try_clone()?;
+    socket.set_tcp_keepalive(&KEEPALIVE)?;
     let Some(service) = route.resources.service.as_ref().filter(|service| service.protocol.is_tls)
     else {
-        return Ok(Wire::new(stream));
+        return Ok((Wire::new(stream), socket));
     };
     let (tls, name) = service.tls.clone().unzip();
     let key = Key { address, protocol: service.protocol, name, tls, is_bulk: true };
     let (connector, name) = worker.shared.tls.connector(&key).map_err(io::Error::other)?;
-    Ok(Wire::new(connector.connect(name, stream).await?))
+    Ok((Wire::new(connector.connect(name, stream).await?), socket))
 }

@@ -39,7 +39,7 @@ const STREAM_WINDOW: u32 = 256 << 10;
 
 /// How long sent data may be unacknowledged. It detects a backend that has vanished, or that a new
 /// NetworkPolicy has cut off, long before the read timeout.
-const UNACKNOWLEDGED_MAX: Duration = Duration::from_secs(10);
+pub(super) const UNACKNOWLEDGED_MAX: Duration = Duration::from_secs(10);
 
 /// A connection, or a share of one.
 pub(super) enum Link {

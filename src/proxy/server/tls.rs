@@ -3,7 +3,7 @@
 use std::sync::{Arc, LazyLock};
 
 use anyhow::{Context as _, Result};
-use objects::cluster::gateway::{AlternativeName, ListenerProtocol};
+use objects::cluster::gateway::AlternativeName;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::rustls::client::danger::{
     HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier,
@@ -93,10 +93,11 @@ impl Configs {
         server_config(handshake, check, (self.certificates.clone(), &self.tickets)).map(Arc::new)
     }
 
-    /// Returns the configuration for a Gateway's listener, which must have no fault.
+    /// Returns the configuration for a Gateway's listener, which must have no fault. Only HTTP has ALPN.
     pub(super) fn listener_config(
         &self,
         listener: &Arc<ListenerSettings>,
+        is_http: bool,
     ) -> Result<Arc<ServerConfig>, Error> {
         let certificates = Arc::new(ListenerCertificates(Arc::clone(listener)));
         let mut config = match listener
@@ -118,7 +119,7 @@ impl Configs {
                 usual
             }
         };
-        if listener.protocol != ListenerProtocol::Https {
+        if !is_http {
             config.alpn_protocols.clear();
         }
         Ok(Arc::new(config))

@@ -141,10 +141,8 @@ impl Session {
     /// Whether the endpoint is still among the backends. A busy session would otherwise stay with a
     /// deleted pod, or outlast its ReferenceGrant.
     fn continues_under(&self, rule: &Arc<Rule>) -> bool {
-        let usable = rule.shares.iter().filter(|(_, route)| route.fault.is_none());
-        let mut endpoints = usable.flat_map(|(_, route)| route.backend.endpoints());
         Arc::ptr_eq(&self.rule.replace(Arc::clone(rule)), rule)
-            || endpoints.any(|endpoint| endpoint.address == self.endpoint.address)
+            || rule.has_endpoint(self.endpoint.address)
     }
 
     async fn run(self: Rc<Self>, relay: Weak<Relay>, flow: Flow, mut exchange: Exchange) {

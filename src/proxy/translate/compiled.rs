@@ -108,14 +108,12 @@ impl Compiled {
         general.chain(of_config_map).chain(of_ingresses).chain(of_gateways)
     }
 
-    /// Returns a warning for each host of a listener that an Ingress takes on their shared port.
+    /// Returns a warning for each host of a listener that an Ingress or an older route takes.
     pub(crate) fn shadowed_hosts(&self) -> Vec<String> {
         let (gateways, mut warnings) = (&self.table.gateways, Vec::new());
         for (port, at) in gateways.local.iter().filter(|(port, _)| !self.ports.contains(port)) {
             for listener in gateways.listeners[at].values() {
-                let is_taken = |key: &str| {
-                    self.table.knows(key) || (!key.is_empty() && self.table.hosts.contains_key(key))
-                };
+                let is_taken = |key: &str| self.table.prefers_ingress(listener, key);
                 for host in
                     listener.hosts.keys().filter(|key| is_taken(key)).map(|key| name_of_key(key))
                 {
@@ -124,6 +122,17 @@ impl Compiled {
                         listener.settings.name
                     ));
                 }
+            }
+        }
+        for listener in
+            gateways.all_listeners().filter(|listener| !listener.settings.protocol.is_http())
+        {
+            for entry in listener.hosts.values().flat_map(|entries| entries.iter().skip(1)) {
+                let (route, listener) =
+                    (&entry.rule.pick(|| 0).policy.name, &listener.settings.name);
+                warnings.push(format!(
+                    "an earlier route takes the traffic of {route} on the listener {listener}"
+                ));
             }
         }
         warnings.sort();

@@ -14,7 +14,7 @@ const ACME: &str = "/.well-known/acme-challenge/";
 /// The start of the names of cert-manager's solver Services.
 const SOLVER: &str = "cm-acme-http-solver-";
 
-const METACHARACTERS: &[char] =
+pub(super) const METACHARACTERS: &[char] =
     &['\\', '.', '+', '*', '?', '(', ')', '|', '[', ']', '{', '}', '^', '$'];
 
 /// Whether the path is a solver's. An Ingress that has other paths too, and thus may have access

@@ -197,7 +197,11 @@ fn resolve(
         }
         (None, None) => service.id.to_string(),
     };
-    let protocol = match port.and_then(|port| port.app_protocol.as_deref()) {
+    let protocol = match port
+        .and_then(|port| port.app_protocol.as_deref())
+        .map(str::to_ascii_lowercase)
+        .as_deref()
+    {
         Some("kubernetes.io/h2c" | "grpc") => Protocol { is_tls: false, is_http2: true },
         Some("https" | "kubernetes.io/wss") => Protocol { is_tls: true, is_http2: false },
         Some(_) | None => Protocol::default(),

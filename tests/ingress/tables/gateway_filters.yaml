@@ -171,3 +171,14 @@ rows:
     HTTPRoute main Accepted: true Accepted
     HTTPRoute main ResolvedRefs: false RefNotPermitted
     HTTPRoute main PartiallyInvalid: true UnsupportedValue
+- name: an invalid match does not expose what its rule protects
+  rules:
+  - {to: web}
+  - to: web
+    matches:
+    - path: {type: Prefix, value: /a}
+    - path: {value: b}
+    - path: {type: RegularExpression, value: ^/c/(}
+    - {path: {value: /d}, headers: [{name: a, type: RegularExpression, value: (}]}
+    filters: [{type: ExternalAuth, externalAuth: {protocol: HTTP, backendRef: {name: api, port: 8000}}}]
+  requests: [{}, {url: /a, status: 500}, {url: /b, status: 500}, {url: /c/x, status: 500}, {url: /d, status: 500}]

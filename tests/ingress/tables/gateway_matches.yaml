@@ -76,6 +76,12 @@ rows:
   - {url: "http://A.<host>:1234/a", reached: canary}
   - {url: "http://a.<host>/b", reached: api}
   - {url: "http://c.b.<host>/", reached: api}
+- name: a route that names the listener's host wins a tie
+  api:
+    Gateway main: {listeners: [{name: a, port: <port0>, protocol: HTTP, hostname: <host>}]}
+    HTTPRoute a: {rules: [{matches: [{}, {path: {value: /a}}], to: api}]}
+    HTTPRoute b: {hostnames: [<host>], rules: [{to: web}]}
+  requests: [{}, {url: /a, reached: api}]
 - name: listeners are isolated
   api:
     Gateway main:
@@ -104,10 +110,11 @@ rows:
   - {matches: [{path: {value: /zero}}], backendRefs: [{name: web, port: 8000, weight: 0}]}
   - {matches: [{path: {value: /empty}}], to: empty}
   requests: [{status: 500}, {url: /zero, status: 500}, {url: /empty, status: 503}]
-  status: {HTTPRoute main ResolvedRefs: true ResolvedRefs}
+  status: {HTTPRoute main ResolvedRefs: true ResolvedRefs, HTTPRoute main warnings: ~rule 0 has no backend}
 - name: gRPC beside HTTP
-  rules: [{to: web}]
+  rules: [{to: secure}]
   api:
+    BackendTLSPolicy a: {targetRefs: [{name: secure}], validation: {hostname: backend.test, caCertificateRefs: [{kind: Secret, name: ca}]}}
     GRPCRoute main:
       rules:
       - {matches: [{method: {service: a.A}}], to: h2c}
@@ -117,13 +124,14 @@ rows:
   - &call {url: /a.A/Get, http2: true, headers: {content-type: application/grpc}, reached: h2c}
   - {<<: *call, reply: {trailers: {grpc-status: 0}}, url: "https://<host>/b.B/Ping"}
   - {<<: *call, url: /r.R/Get}
-  - {<<: *call, url: /a.AB/Get, reached: web}
+  - {<<: *call, url: /a.AB/Get, reached: secure, backend: {authority: <host>}}
   - {<<: *call, url: /a.A/Closed, status: 503, reached: none}
   - {<<: *call, headers: {content-type: application/grpc, h: x}, status: 503, reached: none}
-  - {url: /a.A/Get}
+  - {url: /a.A/Get, reached: secure, backend: {version: HTTP/1.1}}
 ---
 rows:
 - name: an Ingress keeps its hosts on a shared port
+  hosts: [<host>, "*.test"]
   tls: site
   requests: [{url: "https://<host>/"}]
 - name: a Gateway gets the other hosts

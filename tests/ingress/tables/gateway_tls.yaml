@@ -128,3 +128,20 @@ rows:
     TCPRoute b: {rules: [{to: api}]}
   requests: [{repeat: 4, size: 300000, reached: half-refusing}]
   status: {Gateway main tcp attached_routes: 2, TCPRoute b Accepted: true Accepted}
+- name: a policy for an unknown port closes its Service
+  rules: [{to: web}]
+  api: {BackendTLSPolicy a: {targetRefs: [{name: web, sectionName: renamed}], validation: *valid}}
+  requests: [{status: 500}]
+- name: a TCPRoute behind TLS
+  api:
+    Gateway main: {listeners: [{name: a, port: <port1>, protocol: TLS, tls: {certificateRefs: [{name: site}]}}]}
+    TCPRoute a: {rules: [{to: web}]}
+  requests: [{url: "https://<host>/"}]
+- name: ALPN for a backend that declares HTTP/2
+  objects:
+  - {apiVersion: v1, kind: Service, metadata: {name: rpc}, spec: {ports: [{port: 8000, appProtocol: GRPC}]}}
+  - {apiVersion: v1, kind: Endpoints, metadata: {name: rpc}, subsets: [{addresses: [{ip: 198.18.0.13}], ports: [{port: 8081}]}]}
+  api:
+    Gateway main: {listeners: [{name: a, port: <port1>, protocol: TLS, tls: {certificateRefs: [{name: site}]}}]}
+    TLSRoute a: {rules: [{to: rpc}]}
+  requests: [{url: "https://<host>/", http2: true, reached: h2c}]

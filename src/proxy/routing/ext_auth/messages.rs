@@ -4,6 +4,11 @@ use std::collections::BTreeMap;
 
 use prost::Message;
 
+/// The values of [`HeaderOption::action`], apart from the default.
+pub(super) const ADD_IF_ABSENT: i32 = 1;
+pub(super) const OVERWRITE_OR_ADD: i32 = 2;
+pub(super) const OVERWRITE_IF_EXISTS: i32 = 3;
+
 #[derive(Message)]
 pub(super) struct CheckRequest {
     #[prost(message, optional, tag = "1")]
@@ -99,6 +104,10 @@ pub(super) struct OkResponse {
     pub(super) headers_to_remove: Vec<String>,
     #[prost(message, repeated, tag = "6")]
     pub(super) response_headers: Vec<HeaderOption>,
+    #[prost(message, repeated, tag = "7")]
+    pub(super) parameters_to_set: Vec<Header>,
+    #[prost(string, repeated, tag = "8")]
+    pub(super) parameters_to_remove: Vec<String>,
 }
 
 #[derive(Message)]
@@ -107,8 +116,11 @@ pub(super) struct HeaderOption {
     pub(super) header: Option<Header>,
     #[prost(message, optional, tag = "2")]
     pub(super) append: Option<bool>,
+    #[prost(int32, tag = "3")]
+    pub(super) action: i32,
 }
 
+/// A header or a query parameter.
 #[derive(Message)]
 pub(super) struct Header {
     #[prost(string, tag = "1")]

@@ -5,14 +5,15 @@ mod messages;
 use bytes::Bytes;
 use http::{HeaderName, HeaderValue, Method, StatusCode};
 use objects::cluster::gateway::{AuthProtocol, ExternalAuth};
+use percent_encoding::{NON_ALPHANUMERIC, percent_decode_str, percent_encode};
 use prost::Message as _;
 
 use self::messages::{
-    Address, Attributes, CheckRequest, CheckResponse, HeaderOption, HttpRequest, Peer,
+    Address, Attributes, CheckRequest, CheckResponse, HeaderOption, HttpRequest, OkResponse, Peer,
     RequestAttributes, SocketAddress,
 };
 use super::path::escape_target;
-use super::request::Request;
+use super::request::{Request, split_query, with_query};
 use crate::message::fields::{Fields, is, is_hop_by_hop, starts_with};
 use crate::message::head::{RequestHead, ResponseHead};
 
@@ -62,7 +63,7 @@ pub(crate) fn query(
 
 /// Returns the normalized target, so that `//admin` or `/%61dmin` cannot evade the service's rules.
 fn checked_target(request: &Request<'_>) -> String {
-    super::request::with_query(&request.path, request.query.as_deref())
+    with_query(&request.path, request.query.as_deref())
 }
 
 fn check_request(request: &Request<'_>, fields: &Fields, body: &[u8]) -> CheckRequest {
@@ -97,11 +98,11 @@ fn check_request(request: &Request<'_>, fields: &Fields, body: &[u8]) -> CheckRe
     CheckRequest { attributes: Some(Attributes { source: Some(source), request: Some(request) }) }
 }
 
-/// Reads the service's response, whose head includes any gRPC status, and edits the `forwarded` headers.
+/// Reads the service's response, whose head includes any gRPC status, and edits the `forwarded` request.
 pub(crate) fn decide(
     auth: &ExternalAuth,
     (head, body): (ResponseHead, Bytes),
-    forwarded: &mut Fields,
+    forwarded: &mut RequestHead,
 ) -> Result<Decision, String> {
     if auth.protocol == AuthProtocol::Grpc {
         return match (head.status, head.fields.text("grpc-status")) {
@@ -112,6 +113,7 @@ pub(crate) fn decide(
     } else if head.status != StatusCode::OK {
         return Ok(deny(head, body));
     }
+    let forwarded = &mut forwarded.fields;
     // A client must not supply what the service has left out.
     let listed = &auth.response_headers;
     listed
@@ -135,17 +137,18 @@ pub(crate) fn decide(
 
 /// Panics if a gRPC response can change how the backend reads a request.
 pub(crate) fn check_parser(input: &[u8]) {
-    let mut forwarded = Fields::default();
+    let mut forwarded = RequestHead::default();
     if decide_by_message(input, &mut forwarded).is_ok() {
         assert!(
             forwarded
+                .fields
                 .iter()
                 .all(|(name, value)| is_editable(name) && ![name, value].concat().contains(&b'\n'))
         );
     }
 }
 
-fn decide_by_message(body: &[u8], forwarded: &mut Fields) -> Result<Decision, String> {
+fn decide_by_message(body: &[u8], forwarded: &mut RequestHead) -> Result<Decision, String> {
     let message = match body {
         [0, a, b, c, d, message @ ..]
             if u32::from_be_bytes([*a, *b, *c, *d]) as usize == message.len() =>
@@ -159,6 +162,8 @@ fn decide_by_message(body: &[u8], forwarded: &mut Fields) -> Result<Decision, St
     let mut fields = Fields::default();
     if denied.is_none() && status.map_or_else(|| ok.is_some(), |status| status.code == 0) {
         let ok = ok.unwrap_or_default();
+        change_query(&ok, &mut forwarded.target);
+        let forwarded = &mut forwarded.fields;
         apply(&ok.headers, false, forwarded)?;
         let removed = ok.headers_to_remove.iter().filter(|name| is_editable(name.as_bytes()));
         removed.for_each(|name| forwarded.remove_lookalikes(name));
@@ -173,12 +178,34 @@ fn decide_by_message(body: &[u8], forwarded: &mut Fields) -> Result<Decision, St
     Ok(deny(ResponseHead { status, fields, ..ResponseHead::default() }, denied.body.into()))
 }
 
+fn change_query(changes: &OkResponse, target: &mut String) {
+    let (set, removed) = (&changes.parameters_to_set, &changes.parameters_to_remove);
+    if set.is_empty() && removed.is_empty() {
+        return;
+    }
+    let (path, query) = split_query(target);
+    let is_kept = |pair: &&str| {
+        let name = percent_decode_str(pair.split_once('=').map_or(pair, |(name, _)| name))
+            .decode_utf8_lossy();
+        !removed.iter().chain(set.iter().map(|new| &new.key)).any(|changed| *changed == name)
+    };
+    let kept =
+        query.into_iter().flat_map(|query| query.split('&')).filter(is_kept).map(str::to_owned);
+    let added = set.iter().map(|new| {
+        [new.key.as_bytes(), &new.value]
+            .map(|part| percent_encode(part, NON_ALPHANUMERIC).to_string())
+            .join("=")
+    });
+    let query = Vec::from_iter(kept.chain(added)).join("&");
+    *target = with_query(path, Some(&*query).filter(|query| !query.is_empty()));
+}
+
 fn apply(
     options: &[HeaderOption],
     appends_by_default: bool,
     fields: &mut Fields,
 ) -> Result<(), String> {
-    for HeaderOption { header, append } in options {
+    for HeaderOption { header, append, action } in options {
         let Some(header) = header.as_ref().filter(|header| is_editable(header.key.as_bytes()))
         else {
             continue;
@@ -186,8 +213,15 @@ fn apply(
         let value = if header.raw_value.is_empty() { &header.value } else { &header.raw_value };
         if header.key.parse::<HeaderName>().is_err() || HeaderValue::from_bytes(value).is_err() {
             return Err(format!("invalid header {:?}", header.key));
-        } else if !append.unwrap_or(appends_by_default) {
-            fields.remove_lookalikes(&header.key);
+        }
+        match *action {
+            messages::ADD_IF_ABSENT if fields.contains(&header.key) => continue,
+            messages::OVERWRITE_IF_EXISTS if !fields.contains(&header.key) => continue,
+            messages::OVERWRITE_OR_ADD | messages::OVERWRITE_IF_EXISTS => {
+                fields.remove_lookalikes(&header.key)
+            }
+            _ if append.unwrap_or(appends_by_default) => {}
+            _ => fields.remove_lookalikes(&header.key),
         }
         fields.append(&header.key, value);
     }

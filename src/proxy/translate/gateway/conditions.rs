@@ -79,7 +79,12 @@ pub(super) fn outcomes<'g>(gateway: &'g Gateway, reach: Reach) -> Vec<Outcome> {
     let own = status(&all[0], gateway_conditions(gateway, &all, &reach));
     let attached_listener_sets =
         all[1..].iter().filter(|set| set.iter().any(|listener| listener.fault.is_none())).count();
-    let own = Status { addresses: reach.addresses, attached_listener_sets, ..own };
+    let own = Status {
+        addresses: reach.addresses,
+        warnings: reach.warnings,
+        attached_listener_sets,
+        ..own
+    };
     outcomes.push(Outcome {
         ports: reach.ports.into_keys().collect(),
         ..Outcome::new(&gateway.parents[0].object, own)

@@ -9,7 +9,7 @@ use crate::routing::conditions::{Conditions, Expected};
 use crate::routing::listener::{MatchKind, Rank, Selector};
 use crate::routing::pattern::Pattern;
 use crate::routing::route::Matcher;
-use crate::translate::paths::key;
+use crate::translate::paths::{METACHARACTERS, key};
 
 /// Fails if a regular expression is invalid.
 pub(super) fn selector(written: &Match) -> Result<Selector, String> {
@@ -42,6 +42,23 @@ pub(super) fn selector(written: &Match) -> Result<Selector, String> {
         query,
     };
     Ok(Selector { path, conditions, rank })
+}
+
+/// Returns a selector for at least the requests that an invalid match was meant for.
+pub(super) fn widened(written: &Match) -> Option<Selector> {
+    let of_path = |path| {
+        selector(&Match { path, headers: Vec::new(), query: Vec::new(), ..written.clone() }).ok()
+    };
+    of_path(written.path.clone()).or_else(|| {
+        let PathMatch::Whole(pattern) = &written.path else {
+            return of_path(PathMatch::Grpc { service: None, method: None });
+        };
+        let start = pattern.text.trim_start_matches('^').split(METACHARACTERS).next()?;
+        Some(Selector {
+            path: Matcher::Text(key(start)),
+            ..of_path(PathMatch::Prefix(start.into()))?
+        })
+    })
 }
 
 fn expected(all: &[(Arc<str>, TextMatch)]) -> Result<Vec<(Arc<str>, Expected)>, String> {

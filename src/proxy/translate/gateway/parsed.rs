@@ -36,7 +36,7 @@ pub(super) struct ParsedRule {
     pub(super) name: Arc<str>,
     pub(super) selectors: Vec<Arc<Selector>>,
     pub(super) policy: Arc<Policy>,
-    /// Why the rule rejects all that its valid matches select.
+    /// Why the rule rejects all that it matches.
     pub(super) problem: Option<Problem>,
 }
 
@@ -55,6 +55,9 @@ impl Parsed {
                 match matches::selector(written) {
                     Ok(selector) => selectors.push(Arc::new(selector)),
                     Err(why) => {
+                        selectors.extend(
+                            matches::widened(written).filter(|_| rule.may_protect()).map(Arc::new),
+                        );
                         problem = Some(Problem::new(
                             "UnsupportedValue",
                             format!("spec.rules[{ix}]: {why}"),

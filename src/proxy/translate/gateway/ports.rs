@@ -28,6 +28,7 @@ pub(super) struct Layout<'a> {
 #[derive(Debug, Default)]
 pub(super) struct Reach {
     pub(super) addresses: Vec<String>,
+    pub(super) warnings: Vec<String>,
     pub(super) address_problem: Option<Problem>,
     pub(super) ports: BTreeMap<Port, Result<(), Problem>>,
 }
@@ -42,6 +43,15 @@ impl Layout<'_> {
         for slot in gateway.parents.iter().flat_map(|parent| &parent.slots) {
             let Some(listener) = &slot.listener else { continue };
             let at = GatewayPort { gateway: gateway.id().clone(), port: slot.port() };
+            if self.binding == Binding::Offline
+                && !reach.ports.contains_key(&at.port)
+                && self.table.listeners.keys().any(|other| other.port == at.port)
+            {
+                reach.warnings.push(format!(
+                    "an older Gateway has {} too, which works only on Kubernetes",
+                    at.port
+                ));
+            }
             let bound = reach
                 .ports
                 .entry(at.port)

@@ -42,6 +42,12 @@ impl Rules<'_, '_> {
             );
             shares.retain(|(weight, _)| *weight > 0);
             if shares.is_empty() {
+                if !written.filters.iter().any(|filter| matches!(filter, Filter::Redirect(_))) {
+                    self.warnings.push(format!(
+                        "rule {} has no backend, so it rejects all traffic",
+                        parsed.name
+                    ));
+                }
                 shares.push((1, self.share(written, parsed, None)));
             }
             let rule = Arc::new(Rule { name: Arc::clone(&parsed.name), shares: shares.into() });
@@ -150,7 +156,7 @@ impl Rules<'_, '_> {
             .tls(written, &port_name)
             .map_err(|why| self.report(Problem::new("InvalidBackendTLS", why)))?;
         let is_tls = tls.is_some() || (backend.protocol.is_tls && self.policies.is_some());
-        let is_http2 = is_grpc || (backend.protocol.is_http2 && self.route.kind.is_http());
+        let is_http2 = is_grpc || backend.protocol.is_http2;
         Ok(Service {
             backend,
             protocol: Protocol { is_tls, is_http2 },
@@ -164,7 +170,9 @@ impl Rules<'_, '_> {
         port_name: &Arc<str>,
     ) -> Result<Option<(BackendTls, Arc<str>)>, String> {
         let Some(policies) = self.policies else { return Ok(None) };
-        let Some((tls, name)) = policies.find(&written.target.id, port_name)? else {
+        let Some((tls, name)) =
+            policies.find(&written.target.id, port_name, &self.resolver.objects.state)?
+        else {
             return Ok(None);
         };
         let identity =

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use foldhash::{HashMap, HashSet};
 use objects::cluster::gateway::{
-    self as api, ClientValidation, Key, Kind, ListenerProtocol, Object,
+    self as api, ClientValidation, Key, Kind, ListenerProtocol, Object, Spec,
 };
 
 use super::resolve::Resolver;
@@ -12,9 +12,10 @@ use super::status::Problem;
 use crate::routing::access::{ClientAuth, Demand};
 use crate::routing::certificates::Identity;
 use crate::routing::class::Class;
-use crate::routing::listener::{Entry, Listener, ListenerSettings};
+use crate::routing::listener::{Entry, Listener, ListenerSettings, covering_keys};
 use crate::routing::port::Port;
 use crate::routing::route::{Server, ServerSettings, SharedMap};
+use crate::routing::table::host_key;
 
 #[derive(Debug)]
 pub(super) struct Slot {
@@ -132,7 +133,9 @@ impl Slot {
     ) {
         for host in hosts {
             let all = self.routes.entry(Arc::clone(host)).or_insert_with(|| Vec::with_capacity(1));
-            let ix = all.partition_point(|other| other.route.age() < route.age());
+
+            let ix = all
+                .partition_point(|other| precedence(&other.route, host) < precedence(route, host));
             all.insert(ix, Attached { route: Arc::clone(route), entries: Arc::clone(entries) });
         }
         self.stale.extend(hosts.iter().cloned());
@@ -160,11 +163,18 @@ impl Slot {
             };
             let mut entries: Box<[Entry]> =
                 all.iter().flat_map(|attached| &*attached.entries).cloned().collect();
-            // The sort is stable, so the routes' ages and then the order of their rules break ties.
+            // The sort is stable, so the order of the routes and then of their rules breaks ties.
             entries.sort_by_key(|entry| entry.selector.rank);
             listener.hosts.insert_mut((*host).into(), entries);
         }
     }
+}
+
+/// Ranks a route among those for a host key. One that names the host comes before one that only gets
+/// it from the listener, and then the oldest wins.
+fn precedence<'r>(route: &'r Object, host: &str) -> impl Ord + use<'r> {
+    let has = |key| matches!(&route.spec, Spec::Route(spec) if spec.hostnames.iter().any(|name| host_key(name) == key));
+    (covering_keys(host).position(has), route.age())
 }
 
 /// Returns the kinds of route that may attach, and the problem with any other that is listed.
@@ -173,9 +183,8 @@ fn kinds(spec: &api::Listener) -> (Vec<Kind>, Option<Problem>) {
         Some(ListenerProtocol::Http | ListenerProtocol::Https) => {
             &[Kind::HttpRoute, Kind::GrpcRoute]
         }
-        Some(ListenerProtocol::TlsPassthrough | ListenerProtocol::TlsTerminate) => {
-            &[Kind::TlsRoute]
-        }
+        Some(ListenerProtocol::TlsPassthrough) => &[Kind::TlsRoute],
+        Some(ListenerProtocol::TlsTerminate) => &[Kind::TlsRoute, Kind::TcpRoute],
         Some(ListenerProtocol::Tcp) => &[Kind::TcpRoute],
         Some(ListenerProtocol::Udp) => &[Kind::UdpRoute],
         None => &[],

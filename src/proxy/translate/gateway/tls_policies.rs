@@ -1,9 +1,8 @@
 //! BackendTLSPolicies, by the Services that they apply to.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use foldhash::HashMap;
 use objects::cluster::gateway::{Kind, Object, Spec, TlsPolicy};
 use objects::cluster::{ClusterState, ObjectName};
 
@@ -14,11 +13,14 @@ use crate::routing::tls::{BackendTls, Same, Verification};
 /// Maximum number of ancestors in a policy's status. The policy applies to further Gateways too.
 const ANCESTORS_MAX: usize = 16;
 
+/// A Service, with the name of a port or with none.
+type Target = (ObjectName, Option<Arc<str>>);
+
 #[derive(Debug, Default)]
 pub(super) struct TlsPolicies {
     all: Vec<Resolved>,
-    /// The index of the oldest policy for each Service and port name.
-    winners: HashMap<(ObjectName, Option<Arc<str>>), usize>,
+    /// The index of the oldest policy for each target.
+    winners: BTreeMap<Target, usize>,
 }
 
 #[derive(Debug)]
@@ -60,11 +62,12 @@ impl TlsPolicies {
         &self,
         service: &ObjectName,
         port: &Arc<str>,
+        state: &ClusterState,
     ) -> Result<Option<(BackendTls, Arc<str>)>, String> {
         let mut sections = [Some(Arc::clone(port)), None].into_iter();
         let Some(ix) = sections.find_map(|section| self.winners.get(&(service.clone(), section)))
         else {
-            return Ok(None);
+            return self.check_sections(service, state).map(|()| None);
         };
         let Resolved { object, spec, verification, .. } = &self.all[*ix];
         let verification = verification
@@ -78,6 +81,20 @@ impl TlsPolicies {
             ..BackendTls::default()
         };
         Ok(Some((tls, Arc::clone(&spec.hostname))))
+    }
+
+    /// Fails if a policy names a port that the Service lacks. It may be meant for any of the others.
+    fn check_sections(&self, service: &ObjectName, state: &ClusterState) -> Result<(), String> {
+        let own = self
+            .winners
+            .range((service.clone(), None)..)
+            .take_while(|(target, _)| target.0 == *service);
+        for (target, ix) in own {
+            if let Some(why) = absence(target, state) {
+                return Err(format!("{}: {why}", self.all[*ix].object.key));
+            }
+        }
+        Ok(())
     }
 
     /// `gateways_of` returns the Gateways that have a route to a Service.
@@ -117,7 +134,7 @@ impl TlsPolicies {
     }
 
     fn rejection(&self, policy: &Resolved, state: &ClusterState) -> Option<Problem> {
-        let of_target = |target @ (service, section): &(ObjectName, Option<Arc<str>>)| {
+        let of_target = |target @ (service, _): &Target| {
             let winner = &self.all[self.winners[target]].object.key;
             if *winner != policy.object.key {
                 return Some(Problem::new(
@@ -125,20 +142,19 @@ impl TlsPolicies {
                     format!("the older {winner} applies to Service {service}"),
                 ));
             }
-            let Some(view) = state.service(&service.namespace, &service.name) else {
-                return Some(Problem::new(
-                    "TargetNotFound",
-                    format!("Service {service} does not exist"),
-                ));
-            };
-            let missing = section
-                .as_ref()
-                .filter(|name| view.service.ports.iter().all(|port| port.name != **name))?;
-            Some(Problem::new(
-                "TargetNotFound",
-                format!("Service {service} has no port named {missing}"),
-            ))
+            absence(target, state).map(|why| Problem::new("TargetNotFound", why))
         };
         policy.verification.clone().err().or_else(|| policy.spec.targets.iter().find_map(of_target))
     }
+}
+
+/// Says what is missing of a target, if anything is.
+fn absence((service, section): &Target, state: &ClusterState) -> Option<String> {
+    let Some(view) = state.service(&service.namespace, &service.name) else {
+        return Some(format!("Service {service} does not exist"));
+    };
+    let missing = section
+        .as_ref()
+        .filter(|name| view.service.ports.iter().all(|port| port.name != **name))?;
+    Some(format!("Service {service} has no port named {missing}"))
 }

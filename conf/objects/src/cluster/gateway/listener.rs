@@ -32,6 +32,10 @@ pub enum ListenerProtocol {
 }
 
 impl ListenerProtocol {
+    pub fn is_http(self) -> bool {
+        matches!(self, Self::Http | Self::Https)
+    }
+
     pub fn is_tls(self) -> bool {
         self.terminates_tls() || self == Self::TlsPassthrough
     }

@@ -128,7 +128,15 @@ pub struct Ignored {
 /// The reason with which the daemon ignores a valid object of the proxy.
 const FOR_PROXY: &str = "served by `weft ingress serve`; see `weft ingress check`";
 
+const FOREIGN_POLICY: &str = "not enforced: this policy belongs to another Gateway implementation";
+
 impl Ignored {
+    /// Whether it is another implementation's policy for a Gateway or a route.
+    #[doc(hidden)]
+    pub fn is_gateway_policy(&self) -> bool {
+        self.reason == FOREIGN_POLICY
+    }
+
     /// Whether the object is valid and used by the Ingress proxy instead.
     pub(crate) fn is_for_proxy(&self) -> bool {
         self.reason == FOR_PROXY
@@ -302,7 +310,9 @@ impl Parser {
             if let Some(pod) = &pod {
                 self.workloads.add(kind, node, Arc::clone(pod));
             }
-            let reason = why_ignored(group, kind).to_owned();
+            let reason =
+                if gateway::is_policy(node) { FOREIGN_POLICY } else { why_ignored(group, kind) }
+                    .to_owned();
             return self.manifests.ignored.push(Ignored { title, line: node.line, reason, pod });
         };
         // Consumers select errors by kind, so the title has the correct spelling.

@@ -35,6 +35,9 @@ const TYPES: [(&str, (&str, Read)); 8] = [
 ];
 const GRPC_TYPES: usize = 4;
 
+/// Maximum `forwardBody.maxSize` in bytes. Such a body is held in memory.
+const FORWARDED_BODY_MAX: i32 = 1 << 20;
+
 /// The headers that frame a message or concern one connection. A change could smuggle requests.
 const FIXED_HEADERS: [&str; 7] = [
     "connection",
@@ -197,8 +200,9 @@ fn external_auth(fields: &mut Fields<'_>, route: &Key) -> Option<Filter> {
     let protocols =
         [("HTTP", (AuthProtocol::Http, "http")), ("GRPC", (AuthProtocol::Grpc, "grpc"))];
     let (protocol, section) = fields.need("protocol")?.one_of(&protocols)?;
-    let body_max =
-        nested(fields, "forwardBody", |fields| Some(number(fields, "maxSize", 0, u16::MAX.into())));
+    let body_max = nested(fields, "forwardBody", |fields| {
+        Some(number(fields, "maxSize", 0, FORWARDED_BODY_MAX))
+    });
     let mut auth = ExternalAuth {
         backend: map(&fields.need("backendRef")?, |fields| backend(fields, route))?,
         protocol,

@@ -25,6 +25,17 @@ pub(super) fn is_earlier_version(kind: &str, api_version: &str) -> bool {
         && matches!(api_version.strip_prefix(GROUP), Some("/v1beta1" | "/v1alpha2" | "/v1alpha3"))
 }
 
+/// Whether an object of an unknown kind is a policy for a Gateway or a route.
+pub(super) fn is_policy(node: &Node) -> bool {
+    let field = |name| node.field("spec")?.field(name);
+    let lists =
+        ["targetRefs", "targetSelectors"].into_iter().filter_map(|name| field(name)?.as_list());
+    lists
+        .flatten()
+        .chain(field("targetRef"))
+        .any(|target| target.field("kind").and_then(Node::as_text).and_then(Kind::named).is_some())
+}
+
 /// Returns an object with its errors. `mistake` is an error in its `kind` or `apiVersion`.
 pub(super) fn read(
     kind: Kind,

@@ -76,13 +76,13 @@ fn rule(fields: &mut Fields<'_>, key: &Key) -> Rule {
     let valid_match = |item: &Item<'_>| {
         let (found, is_valid) =
             item.validated(|item| map(item, |fields| Some(one_match(fields, key.kind))));
-        found.filter(|_| is_valid)
+        found.filter(|_| is_valid || rule.may_protect())
     };
     let written = key.kind.is_http().then(|| fields.get("matches")).flatten();
     rule.matches = match written.filter(|item| !item.is_empty_list()) {
         Some(item) => item.list(LONG_LIST).iter().filter_map(valid_match).collect(),
         // A misspelled field must not make the rule match all requests.
-        None if fields.has_unknown() => Vec::new(),
+        None if fields.has_unknown() && !rule.may_protect() => Vec::new(),
         None => vec![match_all(key.kind)],
     };
     rule.matches.shrink_to_fit();
@@ -144,10 +144,18 @@ fn named_values(
 
 fn path(fields: &mut Fields<'_>) -> Option<PathMatch> {
     let types = ["Exact", "PathPrefix", "RegularExpression"].map(|name| (name, name));
-    let kind = fields.get("type").map_or(Some("PathPrefix"), |item| item.one_of(&types))?;
+    let kind = fields.get("type").and_then(|item| item.one_of(&types)).unwrap_or("PathPrefix");
     let is_regex = kind == "RegularExpression";
-    let text = optional(fields, "value", if is_regex { line } else { literal_path })
-        .unwrap_or_else(|| "/".into());
+    let text = fields.get("value").and_then(|item| {
+        let valid = item.name(if is_regex { line } else { literal_path });
+        valid.or_else(|| {
+            Some(
+                format!("/{}", item.text()?.split(['?', '#']).next()?.trim_start_matches('/'))
+                    .into(),
+            )
+        })
+    });
+    let text = text.unwrap_or_else(|| "/".into());
     Some(if kind == "PathPrefix" {
         PathMatch::Prefix(text)
     } else {
