@@ -91,6 +91,13 @@ pub fn forwarded_path(manifests: &str, url: &str) -> Option<String> {
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeMap;
+
+    use conf::cluster::gateway::Kind;
+    use rand::rngs::StdRng;
+    use rand::seq::IteratorRandom as _;
+    use rand::{RngExt as _, SeedableRng as _};
+
     use super::*;
 
     const INGRESS: &str = "
@@ -117,5 +124,64 @@ spec:
         };
         assert!(misses_service(&[]) && misses_service(&["default", "auth"]));
         assert!(!misses_service(&["default"]));
+    }
+
+    /// Each line is a kind, a name and the alternatives for the rest of the object.
+    const VERSIONS: &str = "\
+        GatewayClass a/weft spec: {controllerName: weft.io/gateway} | spec: {controllerName: a/b}
+        Gateway a/g spec: {gatewayClassName: weft, allowedListeners: LABELLED, listeners: [WEB]} \
+          | spec: {gatewayClassName: weft, listeners: [WEB], tls: {backend: {clientCertificateRef: {name: x}}}} \
+          | spec: {gatewayClassName: weft, allowedListeners: LABELLED, listeners: [{name: t, port: 81, protocol: TCP}, WEB]}
+        Gateway a/e spec: {gatewayClassName: weft, allowedListeners: LABELLED, listeners: [{name: a, port: 82, protocol: HTTP}]}
+        ListenerSet b/s spec: {parentRef: GATEWAY, listeners: [{name: a, port: 81, protocol: HTTP}]} \
+          | spec: {parentRef: {name: e, namespace: a}, listeners: [{name: a, port: 81, protocol: HTTP}]}
+        HTTPRoute b/r spec: {parentRefs: [GATEWAY, {kind: ListenerSet, name: s}], RULES} | spec: {parentRefs: [GATEWAY], hostnames: [h], RULES}
+        HTTPRoute a/r spec: {parentRefs: [GATEWAY, {name: e}], RULES}
+        ReferenceGrant a/g spec: {from: [{group: gateway.networking.k8s.io, kind: HTTPRoute, namespace: b}], to: [{kind: Service}]}
+        BackendTLSPolicy a/p spec: {targetRefs: [{name: s}], validation: {hostname: a, wellKnownCACertificates: System}} \
+          | spec: {targetRefs: [{name: s, sectionName: a}], validation: {hostname: a, caCertificateRefs: [{kind: ConfigMap, name: c}]}}
+        ConfigMap a/c data: {ca.crt: garbage}
+        Service a/s spec: {ports: [{name: a, port: 80}]} | spec: {ports: [{port: 80}]}
+        Namespace b/b spec: {}";
+
+    const ABBREVIATIONS: [(&str, &str); 4] = [
+        ("WEB", "{name: web, port: 80, protocol: HTTP, allowedRoutes: LABELLED}"),
+        ("LABELLED", "{namespaces: {from: Selector, selector: {matchLabels: {a: b}}}}"),
+        ("GATEWAY", "{name: g, namespace: a}"),
+        ("RULES", "rules: [{backendRefs: [{name: s, namespace: a, port: 80}]}]"),
+    ];
+
+    #[test]
+    fn a_series_of_gateway_changes_ends_like_a_fresh_start() {
+        let versions = ABBREVIATIONS
+            .iter()
+            .fold(VERSIONS.to_owned(), |text, (short, long)| text.replace(short, long));
+        let start = || {
+            (Manifests::new(&NodeConfig::new("", Vec::new())), Compiler::new(Options::default()))
+        };
+        let apply = |(source, compiler): &mut (Manifests, Compiler),
+                     files: BTreeMap<String, String>| {
+            let found = files.into_iter().map(|(file, text)| Found::Text { file, text }).collect();
+            compiler.notice(&source.apply(Scan::Found(found)).unwrap_or_default());
+            serde_json::json!(Report::new(&compiler.compile(&mut source.objects)))
+        };
+        let (mut running, mut files, mut rng) =
+            (start(), BTreeMap::new(), StdRng::seed_from_u64(1));
+        for _ in 0..600 {
+            let line = versions.lines().choose(&mut rng).unwrap().trim();
+            let [kind, namespace, name, rest] =
+                Vec::from_iter(line.splitn(4, [' ', '/'])).try_into().unwrap();
+            let group = if Kind::named(kind).is_some() { "gateway.networking.k8s.io/" } else { "" };
+            let metadata = format!("{{name: {name}, namespace: {namespace}, labels: {{a: b}}}}");
+            let rest = rest.split('|').choose(&mut rng).filter(|_| rng.random_bool(0.75));
+            let text = rest.map(|rest| {
+                format!("{{apiVersion: {group}v1, kind: {kind}, metadata: {metadata}, {rest}}}")
+            });
+            let change = (format!("{kind}{namespace}{name}"), text.unwrap_or_default());
+            files.extend([change.clone()]);
+            let report = apply(&mut running, [change].into());
+            assert_eq!(report["errors"], serde_json::json!([]));
+            assert_eq!(report, apply(&mut start(), files.clone()), "after {line}");
+        }
     }
 }

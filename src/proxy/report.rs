@@ -6,8 +6,9 @@ use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
 use super::routing::backend::{Backend, Targets};
-use super::routing::listener::{Entry, Listener, name_of_key};
+use super::routing::listener::{Listener, name_of_key};
 use super::routing::route::Route;
+use super::routing::rule::Entry;
 use super::routing::table::Table;
 use super::translate::gateway::{Outcome, Status};
 use super::translate::{Compiled, Served};
@@ -189,8 +190,8 @@ fn object(Outcome { object, status, .. }: &Outcome) -> ObjectReport {
 fn listener_routes(Listener { settings, hosts }: &Listener) -> Vec<RouteReport> {
     let is_http = settings.protocol.is_http();
     let mut all = Vec::new();
-    for (key, entries) in hosts {
-        for (ix, Entry { selector, rule }) in entries.iter().enumerate() {
+    for (key, rules) in hosts {
+        for (ix, Entry { selector, rule }) in rules.entries.iter().enumerate() {
             for (weight, share) in &rule.shares {
                 let basic = basic_route(share);
                 let outranked =

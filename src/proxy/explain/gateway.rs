@@ -8,12 +8,13 @@ use super::answer::{Explanation, UrlQuery, show_backend};
 use crate::message::head::RequestHead;
 use crate::routing::decide;
 use crate::routing::filters::Step;
-use crate::routing::listener::{Rule, covering_keys};
+use crate::routing::listener::covering_keys;
 use crate::routing::matched::Matched;
 use crate::routing::port::{Entrance, GatewayPort, Port};
 use crate::routing::reply::Reply;
 use crate::routing::request::Request;
 use crate::routing::route::Route;
+use crate::routing::rule::Rule;
 use crate::routing::table::{Table, host_key};
 use crate::translate::Compiled;
 

@@ -1,18 +1,16 @@
 //! The Gateways' part of the route table: their listeners, and the rules attached to those.
 
-use std::cmp::Reverse;
-use std::net::SocketAddr;
 use std::sync::Arc;
 
 use foldhash::HashMap;
 use objects::cluster::gateway::ListenerProtocol;
 
 use super::certificates::Identity;
-use super::conditions::Conditions;
 use super::port::{GatewayPort, Port};
 use super::reply::Reply;
 use super::request::Request;
-use super::route::{Matcher, Route, Server, SharedMap};
+use super::route::{Server, SharedMap};
+use super::rule::{Entry, HostRules, Rule};
 
 #[derive(Debug, Default)]
 pub(crate) struct Gateways {
@@ -58,8 +56,8 @@ pub(crate) fn name_of_key(key: &str) -> String {
 #[derive(Debug, Clone)]
 pub(crate) struct Listener {
     pub(crate) settings: Arc<ListenerSettings>,
-    /// By host key, each in order of precedence.
-    pub(crate) hosts: SharedMap<Box<str>, Box<[Entry]>>,
+    /// By host key.
+    pub(crate) hosts: SharedMap<Box<str>, HostRules>,
 }
 
 #[derive(Debug)]
@@ -75,85 +73,16 @@ pub(crate) struct ListenerSettings {
     pub(crate) fault: Option<String>,
 }
 
-/// One match of a rule.
-#[derive(Debug, Clone)]
-pub(crate) struct Entry {
-    pub(crate) selector: Arc<Selector>,
-    pub(crate) rule: Arc<Rule>,
-}
-
-#[derive(Debug)]
-pub(crate) struct Selector {
-    pub(crate) path: Matcher,
-    pub(crate) conditions: Conditions,
-    pub(crate) rank: Rank,
-}
-
-/// The precedence of a match within a host. The lowest wins.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Rank {
-    pub(crate) kind: MatchKind,
-    /// The lengths of the path or gRPC service and of the method, then the numbers of header and
-    /// query conditions.
-    pub(crate) sizes: Reverse<[usize; 4]>,
-}
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum MatchKind {
-    Grpc,
-    Exact,
-    Regex,
-    Prefix,
-}
-
-#[derive(Debug)]
-pub(crate) struct Rule {
-    /// Its name, or else its index.
-    pub(crate) name: Arc<str>,
-    /// A route for each backend, with its weight. There is at least one, and no weight is zero.
-    pub(crate) shares: Box<[(u32, Route)]>,
-}
-
-impl Rule {
-    pub(crate) fn total_weight(&self) -> u32 {
-        self.shares.iter().map(|(weight, _)| weight).sum()
-    }
-
-    pub(crate) fn has_endpoint(&self, address: SocketAddr) -> bool {
-        let usable = self.shares.iter().filter(|(_, route)| route.fault.is_none());
-        usable
-            .flat_map(|(_, route)| route.backend.endpoints())
-            .any(|endpoint| endpoint.address == address)
-    }
-
-    /// Chooses a backend by weight. `roll` returns a random number.
-    pub(crate) fn pick(&self, roll: impl FnOnce() -> u64) -> &Route {
-        if let [(_, only)] = &*self.shares {
-            return only;
-        }
-        let (point, mut end) = (roll() % u64::from(self.total_weight()), 0);
-        let found = self.shares.iter().find(|(weight, _)| {
-            end += u64::from(*weight);
-            point < end
-        });
-        &found.expect("the point is below the total weight").1
-    }
-}
-
 impl Listener {
     /// Returns the entries for `host` in order of precedence.
     pub(crate) fn entries<'l>(&'l self, host: &str) -> impl Iterator<Item = &'l Entry> {
-        covering_keys(host).filter_map(|key| self.hosts.get(key)).flatten()
+        covering_keys(host).filter_map(|key| self.hosts.get(key)).flat_map(|rules| &rules.entries)
     }
 
     /// Finds the match for a request, given the match key of its path.
     pub(super) fn find(&self, request: &Request<'_>, key: &str) -> Result<Option<&Entry>, Reply> {
-        for entry in self.entries(&request.host) {
-            if entry.selector.path.matches(key)? && entry.selector.conditions.hold(request)? {
-                return Ok(Some(entry));
-            }
-        }
-        Ok(None)
+        let mut hosts = covering_keys(&request.host).filter_map(|host| self.hosts.get(host));
+        hosts.find_map(|rules| rules.find(request, key).transpose()).transpose()
     }
 
     /// Returns the rule for a TLS or TCP connection, or for a UDP session.

@@ -3,10 +3,10 @@
 use std::sync::Arc;
 
 use super::access::Rule;
-use super::listener;
 use super::policy::Policy;
 use super::request::{Place, Request};
 use super::route::{Route, Server, ServerSettings};
+use super::rule;
 use super::snippet::{Block, Edit, Edits};
 
 /// What a request has matched. It also applies to a response that the proxy generates.
@@ -21,7 +21,7 @@ pub(crate) struct Matched<'t> {
     /// The header edits of an `if` block.
     pub(crate) conditional: Option<&'t Edits>,
     /// The rule of a Gateway API route.
-    pub(crate) rule: Option<&'t listener::Rule>,
+    pub(crate) rule: Option<&'t rule::Rule>,
     pub(crate) is_health_check: bool,
 }
 

@@ -26,6 +26,7 @@ pub(crate) mod reply;
 pub(crate) mod request;
 pub(crate) mod respond;
 pub(crate) mod route;
+pub(crate) mod rule;
 pub(crate) mod select;
 pub(crate) mod snippet;
 pub(crate) mod table;

@@ -212,7 +212,7 @@ impl Table {
     /// Counts the routes that Ingresses have asked for, and the matches on all listeners.
     pub fn route_count(&self) -> usize {
         let hosts = self.gateways.all_listeners().flat_map(|listener| listener.hosts.values());
-        self.routes().count() + hosts.map(|entries| entries.len()).sum::<usize>()
+        self.routes().count() + hosts.map(|rules| rules.entries.len()).sum::<usize>()
     }
 
     /// Returns the routes that Ingresses have asked for.

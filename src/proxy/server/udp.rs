@@ -22,12 +22,12 @@ use super::stats::Failure;
 use super::worker::Worker;
 use crate::message::head::RequestHead;
 use crate::routing::backend::{Choice, Endpoint};
-use crate::routing::listener::Rule;
 use crate::routing::port::Port;
 use crate::routing::rate::owner;
 use crate::routing::reply::Reply;
 use crate::routing::request::Peer;
 use crate::routing::route::Route;
+use crate::routing::rule::Rule;
 
 /// A session ends after a whole interval of this length without a datagram.
 const IDLE: Duration = Duration::from_secs(60);

@@ -127,7 +127,7 @@ impl Compiled {
         for listener in
             gateways.all_listeners().filter(|listener| !listener.settings.protocol.is_http())
         {
-            for entry in listener.hosts.values().flat_map(|entries| entries.iter().skip(1)) {
+            for entry in listener.hosts.values().flat_map(|rules| rules.entries.iter().skip(1)) {
                 let (route, listener) =
                     (&entry.rule.pick(|| 0).policy.name, &listener.settings.name);
                 warnings.push(format!(

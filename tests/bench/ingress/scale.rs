@@ -62,21 +62,27 @@ fn many_routes(dir: &Path, api: Api) {
     // Files that changed within two seconds are read again by every scan.
     std::thread::sleep(Duration::from_secs(3));
     let proxy = weft(dir, api);
-    let add = |ix| {
+    let add = |ix, renews: bool| {
+        let secret = certificate(dir);
         // Keep the previous change's work out of this measurement.
         std::thread::sleep(Duration::from_millis(100));
         let started = Instant::now();
+        if renews {
+            apply((dir, api), "tls", &[secret]);
+        }
         apply((dir, api), &format!("new{ix}"), &route(api, &format!("new{ix}"), &[HOST]));
         wait_for(api.port(), &format!("new{ix}.test"));
         started.elapsed().as_secs_f64() * 1e3
     };
-    let delay = quantile(&mut (0..21).map(add).collect::<Vec<_>>(), 50);
+    let [delay, renewal] = [(0..21, false), (21..42, true)]
+        .map(|(all, renews)| quantile(&mut Vec::from_iter(all.map(|ix| add(ix, renews))), 50));
     let pss_kb = |process: &Path| -> u64 {
         let text = fs::read_to_string(process.join("smaps_rollup")).unwrap();
         text.split_once("Pss:").unwrap().1.split_whitespace().next().unwrap().parse().unwrap()
     };
     let memory: Vec<u64> = proxy.processes().iter().map(|process| pss_kb(process) / 1024).collect();
     println!(
-        "{count} routes: a new one serves after {delay:.0} ms; PSS of proxy and supervisor {memory:?} MB"
+        "{count} routes: a new one serves after {delay:.0} ms, or {renewal:.0} ms with a new certificate; \
+         PSS of proxy and supervisor {memory:?} MB"
     );
 }

@@ -218,7 +218,7 @@ fn apply(
             messages::ADD_IF_ABSENT if fields.contains(&header.key) => continue,
             messages::OVERWRITE_IF_EXISTS if !fields.contains(&header.key) => continue,
             messages::OVERWRITE_OR_ADD | messages::OVERWRITE_IF_EXISTS => {
-                fields.remove_lookalikes(&header.key)
+                fields.remove_lookalikes(&header.key);
             }
             _ if append.unwrap_or(appends_by_default) => {}
             _ => fields.remove_lookalikes(&header.key),

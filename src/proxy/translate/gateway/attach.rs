@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use foldhash::HashSet;
 use objects::cluster::gateway::{self as api, GROUP, Key, Kind, ListenerProtocol, ParentRef, Spec};
 use objects::cluster::{ClusterState, ObjectName};
 
@@ -24,8 +25,8 @@ pub(super) struct Attachment {
     places: Vec<Place>,
 }
 
-/// The indexes of a Gateway, of a parent and of a listener, with the route's host keys there.
-type Place = ([usize; 3], HostKeys);
+/// A parent and the index of its listener, with the route's host keys there.
+type Place = ((Key, usize), HostKeys);
 
 type HostKeys = Box<[Arc<str>]>;
 
@@ -41,9 +42,7 @@ impl Attachment {
         let (mut status, mut foreign) = (Status::default(), None);
         for reference in &spec.parents {
             let target = &reference.target;
-            let key = Kind::named(&target.kind)
-                .filter(|_| *target.group == *GROUP)
-                .map(|kind| Key { kind, id: target.id.clone() });
+            let key = parent_key(reference);
             let object = key.as_ref().and_then(|key| resolver.objects.gateways.get(key));
             let is_served = |id: &ObjectName| {
                 parents.index.contains_key(&Key { kind: Kind::Gateway, id: id.clone() })
@@ -103,7 +102,7 @@ impl Attachment {
         };
         let usual = resolve(route.kind.is_http());
         for (slot_ix, hosts) in selected.iter().flatten() {
-            let (slot, at) = (&mut parent.slots[*slot_ix], [gateway_ix, parent_ix, *slot_ix]);
+            let (slot, at) = (&mut parent.slots[*slot_ix], (parent.object.key.clone(), *slot_ix));
             // Two references may select the same listener.
             if self.places.iter().all(|(known, _)| *known != at) {
                 let decrypted = (slot.spec.protocol == Some(ListenerProtocol::TlsTerminate))
@@ -128,24 +127,38 @@ impl Attachment {
     }
 
     pub(super) fn detach(&self, parents: &mut Parents) {
-        for ([gateway, parent, slot], hosts) in &self.places {
+        for ((key, slot), hosts) in &self.places {
+            let (gateway, parent) = &parents.index[key];
             let slot = &mut parents.gateways[*gateway].parents[*parent].slots[*slot];
             slot.detach(&self.parsed.object, hosts);
             slot.attached_routes -= usize::from(self.parsed.rejection().is_none());
         }
     }
 
-    /// Forgets its places, which are void once the parents have been rebuilt.
-    pub(super) fn forget_places(&mut self) {
-        self.places.clear();
+    /// Forgets its places on the parents that have not `kept` their routes. Returns whether it refers
+    /// to any such parent, and so must be attached again.
+    pub(super) fn restrict_to(&mut self, kept: &HashSet<Key>) -> bool {
+        let Spec::Route(spec) = &self.parsed.object.spec else { return false };
+        let is_affected =
+            spec.parents.iter().filter_map(parent_key).any(|key| !kept.contains(&key));
+        if is_affected {
+            self.places.retain(|((parent, _), _)| kept.contains(parent));
+        }
+        is_affected
     }
 
     pub(super) fn gateways<'p>(
         &self,
         parents: &'p Parents,
     ) -> impl Iterator<Item = &'p ObjectName> {
-        self.places.iter().map(|([gateway, ..], _)| parents.gateways[*gateway].id())
+        self.places.iter().map(|((parent, _), _)| parents.gateways[parents.index[parent].0].id())
     }
+}
+
+fn parent_key(ParentRef { target, .. }: &ParentRef) -> Option<Key> {
+    let kind = Kind::named(&target.kind)
+        .filter(|kind| matches!(kind, Kind::Gateway | Kind::ListenerSet))?;
+    (*target.group == *GROUP).then(|| Key { kind, id: target.id.clone() })
 }
 
 /// Returns the indexes of the listeners that take the route, each with the route's host keys there.

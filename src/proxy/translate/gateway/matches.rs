@@ -6,9 +6,9 @@ use std::sync::Arc;
 use objects::cluster::gateway::{Match, PathMatch, TextMatch};
 
 use crate::routing::conditions::{Conditions, Expected};
-use crate::routing::listener::{MatchKind, Rank, Selector};
 use crate::routing::pattern::Pattern;
 use crate::routing::route::Matcher;
+use crate::routing::rule::{MatchKind, Rank, Selector};
 use crate::translate::paths::{METACHARACTERS, key};
 
 /// Fails if a regular expression is invalid.

@@ -1,7 +1,7 @@
 //! Translation of Gateway API objects into the route table and their statuses. No I/O.
 //!
-//! A change to a route or a Service attaches only the affected routes again. Any other change, which
-//! is rare, rebuilds the listeners and attaches all routes.
+//! Listeners and policies are few, and are rebuilt together. Routes are many, so only those that a
+//! change may affect are attached again.
 
 mod attach;
 mod conditions;
@@ -83,7 +83,15 @@ impl Outcomes {
 impl GatewayCompiler {
     /// Returns whether the table is now out of date.
     pub(super) fn notice(&mut self, delta: &Delta) -> bool {
-        self.needs_rebuild |= !delta.namespaces.is_empty() && !self.parents.gateways.is_empty();
+        if !delta.namespaces.is_empty() && !self.parents.gateways.is_empty() {
+            self.needs_rebuild = true;
+            self.stale_routes.extend(
+                self.routes
+                    .keys()
+                    .filter(|route| delta.namespaces.contains(&route.id.namespace))
+                    .cloned(),
+            );
+        }
         delta.secrets.iter().for_each(|id| self.notice_input(id));
         self.stale_routes
             .extend(delta.services.iter().flat_map(|id| users_of(&self.users, id)).cloned());
@@ -105,16 +113,18 @@ impl GatewayCompiler {
         for key in objects.gateways.take_changed() {
             self.outcomes.0.remove_mut(&key);
             self.needs_rebuild |= !key.kind.is_route();
+            if key.kind == Kind::ReferenceGrant {
+                let needs_it = |(service, route): &&(ObjectName, Key)| {
+                    service.namespace == key.id.namespace && route.id.namespace != key.id.namespace
+                };
+                self.stale_routes
+                    .extend(self.users.iter().filter(needs_it).map(|(_, route)| route.clone()));
+            }
             self.stale_routes.extend(key.kind.is_route().then_some(key));
         }
         let mut resolver = Resolver { objects, references, used: BTreeSet::new() };
         if std::mem::take(&mut self.needs_rebuild) {
-            let (parents, outcomes) = Parents::new(class, binding, &mut resolver);
-            outcomes.into_iter().for_each(|outcome| self.outcomes.set(outcome));
-            (self.parents, self.policies) = (parents, TlsPolicies::new(&mut resolver));
-            self.inputs = std::mem::take(&mut resolver.used);
-            self.routes.values_mut().for_each(Attachment::forget_places);
-            self.stale_routes.extend(self.routes.keys().cloned());
+            self.rebuild(class, binding, &mut resolver);
         }
         for key in std::mem::take(&mut self.stale_routes) {
             self.attach(key, class, &mut resolver);
@@ -141,6 +151,25 @@ impl GatewayCompiler {
             .outcomes(&objects.state, gateways_of)
             .for_each(|outcome| self.outcomes.set(outcome));
         (layout.table, layout.wanted)
+    }
+
+    /// Rebuilds the parents and policies, and marks the routes that this affects.
+    fn rebuild(&mut self, class: &Arc<Class>, binding: Binding, resolver: &mut Resolver<'_>) {
+        let (mut parents, outcomes) = Parents::new(class, binding, resolver);
+        outcomes.into_iter().for_each(|outcome| self.outcomes.set(outcome));
+        let kept = parents.inherit(std::mem::take(&mut self.parents));
+        for (key, attachment) in &mut self.routes {
+            self.stale_routes.extend(attachment.restrict_to(&kept).then(|| key.clone()));
+        }
+        let policies = TlsPolicies::new(resolver);
+        self.stale_routes.extend(
+            policies
+                .changes(&self.policies)
+                .flat_map(|service| users_of(&self.users, service))
+                .cloned(),
+        );
+        (self.parents, self.policies, self.inputs) =
+            (parents, policies, std::mem::take(&mut resolver.used));
     }
 
     /// Replaces or removes the attachment of a route.

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use foldhash::HashMap;
+use foldhash::{HashMap, HashSet};
 use objects::cluster::gateway::{self as api, Address, GROUP, Key, Kind, Namespaces, Object, Spec};
 use objects::cluster::{ClusterState, ObjectName};
 
@@ -12,6 +12,7 @@ use super::slot::Slot;
 use super::status::{Condition, Outcome, Problem, Status};
 use crate::routing::certificates::Identity;
 use crate::routing::class::Class;
+use crate::routing::tls::Same;
 use crate::translate::objects::GatewayObjects;
 use crate::translate::options::Binding;
 
@@ -131,6 +132,30 @@ impl Parents {
         }
         all.gateways.iter_mut().for_each(|gateway| mark_overlaps(gateway.slots_mut()));
         (all, outcomes)
+    }
+
+    /// Takes over the routes of the parents for which nothing has changed that concerns routes, and
+    /// returns those parents.
+    pub(super) fn inherit(&mut self, old: Self) -> HashSet<Key> {
+        let identity =
+            |gateway: &Gateway| gateway.identity.clone().map(|identity| identity.map(Same));
+        let mut kept = HashSet::default();
+        for gateway in old.gateways {
+            let old_identity = identity(&gateway);
+            for Parent { object, slots } in gateway.parents {
+                let Some(&(gateway_ix, parent_ix)) = self.index.get(&object.key) else { continue };
+                let has_same_identity = identity(&self.gateways[gateway_ix]) == old_identity;
+                let new = &mut self.gateways[gateway_ix].parents[parent_ix].slots;
+                if has_same_identity
+                    && new.len() == slots.len()
+                    && new.iter().zip(&slots).all(|(new, old)| new.is_like(old))
+                {
+                    new.iter_mut().zip(slots).for_each(|(new, old)| new.inherit(old));
+                    kept.insert(object.key.clone());
+                }
+            }
+        }
+        kept
     }
 
     /// Adds a ListenerSet to its Gateway, or returns the status that says why not.

@@ -8,8 +8,8 @@ use objects::cluster::gateway::{self as api, Filter, Kind, Object, PathChange, P
 use super::matches;
 use super::status::Problem;
 use crate::routing::class::Class;
-use crate::routing::listener::Selector;
 use crate::routing::policy::{Policy, Responses, Timeouts};
+use crate::routing::rule::Selector;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 

@@ -15,7 +15,7 @@ use crate::translate::references::References;
 pub(super) struct Resolver<'a> {
     pub(super) objects: &'a Objects,
     pub(super) references: &'a mut References,
-    /// The Secrets, ConfigMaps and Services that have been looked up.
+    /// The Secrets, ConfigMaps and Services that have been referred to.
     pub(super) used: BTreeSet<ObjectName>,
 }
 
@@ -23,6 +23,7 @@ impl Resolver<'_> {
     /// Checks that `from` may refer to `to`. It comes before any lookup, so that a status does not
     /// reveal what exists in another namespace.
     pub(super) fn permit(&mut self, from: &Key, to: &Reference) -> Result<(), Problem> {
+        self.used.insert(to.id.clone());
         let mut grants = self.objects.gateways.in_namespace(Kind::ReferenceGrant, &to.id.namespace);
         let is_allowed = from.id.namespace == to.id.namespace
             || grants.any(|grant| {
@@ -36,7 +37,7 @@ impl Resolver<'_> {
                 format!("no ReferenceGrant lets {kind}s in {namespace} refer to {to}"),
             ));
         }
-        self.used.insert(to.id.clone());
+
         Ok(())
     }
 

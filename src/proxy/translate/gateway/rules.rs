@@ -14,8 +14,8 @@ use super::tls_policies::TlsPolicies;
 use crate::routing::backend::{Backend, Protocol, Targets};
 use crate::routing::certificates::Identity;
 use crate::routing::filters::{Filters, Service, Step};
-use crate::routing::listener::{Entry, Rule};
 use crate::routing::route::{Resources, Route};
+use crate::routing::rule::{Entry, Rule};
 use crate::routing::tls::{BackendTls, Same};
 use crate::translate::references::{ServiceRef, find_port};
 

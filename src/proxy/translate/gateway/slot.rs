@@ -12,9 +12,10 @@ use super::status::Problem;
 use crate::routing::access::{ClientAuth, Demand};
 use crate::routing::certificates::Identity;
 use crate::routing::class::Class;
-use crate::routing::listener::{Entry, Listener, ListenerSettings, covering_keys};
+use crate::routing::listener::{Listener, ListenerSettings, covering_keys};
 use crate::routing::port::Port;
 use crate::routing::route::{Server, ServerSettings, SharedMap};
+use crate::routing::rule::{Entry, HostRules};
 use crate::routing::table::host_key;
 
 #[derive(Debug)]
@@ -125,6 +126,19 @@ impl Slot {
         Port { number: self.spec.port, is_udp: self.spec.protocol == Some(ListenerProtocol::Udp) }
     }
 
+    /// Whether routes attach to both listeners alike.
+    pub(super) fn is_like(&self, other: &Self) -> bool {
+        self.spec == other.spec && self.listener.is_some() == other.listener.is_some()
+    }
+
+    /// Takes the routes of its previous version, which [is like](Self::is_like) it.
+    pub(super) fn inherit(&mut self, old: Self) {
+        (self.routes, self.attached_routes) = (old.routes, old.attached_routes);
+        if let Some((new, old)) = self.listener.as_mut().zip(old.listener) {
+            new.hosts = old.hosts;
+        }
+    }
+
     pub(super) fn attach(
         &mut self,
         route: &Arc<Object>,
@@ -161,11 +175,9 @@ impl Slot {
                 listener.hosts.remove_mut(&*host);
                 continue;
             };
-            let mut entries: Box<[Entry]> =
-                all.iter().flat_map(|attached| &*attached.entries).cloned().collect();
-            // The sort is stable, so the order of the routes and then of their rules breaks ties.
-            entries.sort_by_key(|entry| entry.selector.rank);
-            listener.hosts.insert_mut((*host).into(), entries);
+            let entries = all.iter().flat_map(|attached| &*attached.entries).cloned().collect();
+
+            listener.hosts.insert_mut((*host).into(), HostRules::new(entries));
         }
     }
 }

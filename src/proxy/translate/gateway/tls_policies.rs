@@ -57,6 +57,18 @@ impl TlsPolicies {
         policies
     }
 
+    /// Returns the Services whose policies differ from those in `old`.
+    pub(super) fn changes<'p>(&'p self, old: &'p Self) -> impl Iterator<Item = &'p ObjectName> {
+        let winner = |policies: &'p Self, target: &Target| {
+            let policy = &policies.all[*policies.winners.get(target)?];
+            Some((&policy.object, &policy.verification))
+        };
+        let targets = self.winners.keys().chain(old.winners.keys());
+        targets
+            .filter(move |target| winner(self, target) != winner(old, target))
+            .map(|(service, _)| service)
+    }
+
     /// Returns the settings and the server name for a Service port. Fails if its policy is invalid.
     pub(super) fn find(
         &self,
