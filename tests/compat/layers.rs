@@ -34,7 +34,7 @@ const WEFT: Layers = Layers {
 
 const PROXY: Layers = Layers {
     source: "src/proxy",
-    modules: &["message", "routing", "translate", "live report", "explain server"],
+    modules: &["message", "routing", "sockets translate", "live report", "explain server"],
     mutual: 0,
 };
 

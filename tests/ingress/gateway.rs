@@ -1,6 +1,7 @@
 //! Gateways while their objects, ports and processes change, and the protocols that tables lack.
 
 use std::fs;
+use std::io::ErrorKind;
 use std::time::Duration;
 
 use serde_json::{Value, json};
@@ -97,6 +98,24 @@ fn a_tcp_server_may_speak_first_and_reply_after_the_client_has_finished() {
         assert_eq!(server.read(&mut [0]).await.unwrap(), 0);
         server.write_u8(2).await.unwrap();
         assert_eq!(client.read_u8().await.unwrap(), 2);
+    });
+}
+
+#[test]
+fn a_reset_reaches_the_other_side() {
+    with_proxy(objects(TCP_ROUTE), async |_, _| {
+        let listener = backend::listen(MANUAL, 1);
+        for is_by_client in [true, false] {
+            let client = TcpStream::connect((ADDRESS, SITE.port(0))).await.unwrap();
+            let (server, _) = listener.accept().await.unwrap();
+            let (mut broken, mut other) =
+                if is_by_client { (client, server) } else { (server, client) };
+            broken.write_u8(1).await.unwrap();
+            other.read_u8().await.unwrap();
+            SockRef::from(&broken).set_linger(Some(Duration::ZERO)).unwrap();
+            drop(broken);
+            assert_eq!(other.read_u8().await.unwrap_err().kind(), ErrorKind::ConnectionReset);
+        }
     });
 }
 

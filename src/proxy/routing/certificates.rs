@@ -78,10 +78,15 @@ impl Certificate {
         Names(names)
     }
 
-    pub(crate) fn has_uri(&self, uri: &str) -> bool {
+    pub(crate) fn uris(&self) -> impl Iterator<Item = String> {
         let alternatives = self.signed().get_extension::<SubjectAltName>().ok().flatten();
-        let mut names = alternatives.into_iter().flat_map(|(_, names)| names.0);
-        names.any(|name| matches!(name, GeneralName::UniformResourceIdentifier(own) if own.as_str() == uri))
+        alternatives.into_iter().flat_map(|(_, names)| names.0).filter_map(|name| {
+            if let GeneralName::UniformResourceIdentifier(uri) = name {
+                Some(uri.as_str().to_owned())
+            } else {
+                None
+            }
+        })
     }
 
     pub(super) fn signed(&self) -> &TbsCertificateInner<Raw> {

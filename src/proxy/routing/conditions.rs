@@ -3,6 +3,7 @@
 use std::borrow::Cow;
 use std::sync::Arc;
 
+use http::Method;
 use percent_encoding::percent_decode_str;
 
 use super::pattern::Pattern;
@@ -39,7 +40,10 @@ impl Conditions {
     pub(super) fn hold(&self, request: &Request<'_>) -> Result<bool, Reply> {
         let fields = &request.head.fields;
         let is_grpc = || {
-            fields.get("content-type").is_some_and(|found| starts_with(found, "application/grpc"))
+            request.head.method == Method::POST
+                && fields
+                    .get("content-type")
+                    .is_some_and(|found| starts_with(found, "application/grpc"))
         };
         if self.method.as_deref().is_some_and(|method| request.head.method != method)
             || (self.is_grpc && !is_grpc())

@@ -37,7 +37,6 @@ pub(crate) struct Rank {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum MatchKind {
-    Grpc,
     Exact,
     Regex,
     Prefix,
@@ -88,9 +87,7 @@ pub(crate) struct HostRules {
 }
 
 impl HostRules {
-    /// Entries of the same rank keep their order.
-    pub(crate) fn new(mut entries: Box<[Entry]>) -> Self {
-        entries.sort_by_cached_key(|entry| entry.selector.rank);
+    pub(crate) fn new(entries: Box<[Entry]>) -> Self {
         let stems = || entries.iter().map(|entry| stem(&entry.selector.path));
         let mut by_stem: Box<[_]> = stems().map(hash).zip(0..).collect();
         by_stem.sort_unstable();

@@ -176,7 +176,7 @@ async fn switch(
     head.fields.append("Connection", "upgrade");
     head.write(Framing::None, &mut client.output);
     let idle_max = exchange.record.policy.as_ref().map(|policy| policy.upstream.timeouts.read);
-    tunnel::run(&mut exchange.record, [client, backend], idle_max.unwrap_or_default()).await;
+    tunnel::run(&mut exchange.record, [client, backend], idle_max.unwrap_or_default(), false).await;
 }
 
 async fn send(

@@ -54,7 +54,7 @@ pub(super) async fn run(
             let idle_max = route.policy.upstream.timeouts.read.max(IDLE_MIN);
             let watched = record.endpoint.filter(|_| route.resources.service.is_some());
             tokio::select! {
-                () = tunnel::run(record, [wire, backend], idle_max) => {}
+                () = tunnel::run(record, [wire, backend], idle_max, watched.is_some()) => {}
                 Some(Err(error)) = async { Some(watch(client, watched?, &socket).await) } => {
                     record.reason = Some(error.to_string().into());
                 }

@@ -226,18 +226,20 @@ impl ResolvesServerCert for Certificates {
     }
 }
 
-/// Chooses among a listener's certificates, by SNI and then by the client's algorithms.
+/// Chooses among a listener's certificates, by SNI, the client's algorithms and expiry.
 #[derive(Debug)]
 struct ListenerCertificates(Arc<ListenerSettings>);
 
 impl ResolvesServerCert for ListenerCertificates {
     fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
         let host = hello.server_name().unwrap_or_default().trim_end_matches('.');
+        let now = jiff::Timestamp::now();
         let best = self.0.certificates.iter().min_by_key(|identity| {
             let is_usable = identity.key.key.choose_scheme(hello.signature_schemes()).is_some();
             (
                 !identity.names.cover(host),
                 !is_usable,
+                identity.expires_at < now,
                 !identity.names.iter().any(|name| name == host),
             )
         });
@@ -365,7 +367,7 @@ impl ServerCertVerifier for BackendCheck {
         let certificate = Certificate::parse(leaf).map_err(invalid)?;
         let (names, alternatives) = (certificate.names(), &self.0.alternative_names);
         let has = |wanted: &AlternativeName| match wanted {
-            AlternativeName::Uri(uri) => certificate.has_uri(uri),
+            AlternativeName::Uri(uri) => certificate.uris().any(|own| own == **uri),
             AlternativeName::Hostname(host) => match host.strip_prefix('*') {
                 Some(domain) => names.iter().any(|own| own.ends_with(domain)),
                 None => names.cover(host),

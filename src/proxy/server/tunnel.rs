@@ -1,4 +1,4 @@
-//! The relay of a WebSocket, of another upgraded connection, or of TLS that is passed through.
+//! The relay of a WebSocket, of another upgraded connection, or of TLS or TCP.
 
 use std::future::poll_fn;
 use std::io;
@@ -13,11 +13,12 @@ use super::exchange::Record;
 use super::wire::{BODY_READ, HEAD_READ, Wire};
 
 /// Relays between a client and a backend until both have closed, or neither has sent anything for
-/// `idle_max`.
+/// `idle_max`. `passes_resets` is for protocols that may not mark their own end.
 pub(super) async fn run(
     record: &mut Record,
     [mut client, mut backend]: [Wire; 2],
     idle_max: Duration,
+    passes_resets: bool,
 ) {
     let (mut upstream, mut downstream) = (Direction::default(), Direction::default());
     let (mut timer, mut transfers) = (Box::pin(sleep(idle_max)), 0);
@@ -34,7 +35,15 @@ pub(super) async fn run(
         timer.as_mut().poll(context).map(|()| Err(io::Error::other("proxy-read-timeout expired")))
     });
     if let Err(error) = ended.await {
-        record.reason = Some(error.to_string().into());
+        // The other side must not take a broken stream for a complete one. A side that has got the
+        // end of its stream may still have to read it, and a reset would discard that.
+        let open = [(client, downstream), (backend, upstream)]
+            .into_iter()
+            .filter(|(_, direction)| !direction.is_closed);
+        let aborted = open
+            .filter(|_| passes_resets && error.raw_os_error().is_some())
+            .try_for_each(|(wire, _)| wire.abort());
+        record.reason = Some(aborted.err().unwrap_or(error).to_string().into());
     }
 }
 

@@ -1,12 +1,15 @@
 //! A byte stream with buffers for both directions.
 
+use std::any::Any;
 use std::io::{self, ErrorKind};
 use std::pin::{Pin, pin};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use bytes::{Buf as _, BytesMut};
+use socket2::SockRef;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, ReadBuf};
+use tokio::net::TcpStream;
 
 use crate::message::body::{Decoder, Part};
 
@@ -19,9 +22,9 @@ pub(super) const BODY_READ: usize = 32 << 10;
 /// How long a peer has to close a connection that the proxy has ended.
 const LINGER: Duration = Duration::from_secs(5);
 
-pub(super) trait Stream: AsyncRead + AsyncWrite + Unpin {}
+pub(super) trait Stream: AsyncRead + AsyncWrite + Unpin + Any {}
 
-impl<T: AsyncRead + AsyncWrite + Unpin> Stream for T {}
+impl<T: AsyncRead + AsyncWrite + Unpin + Any> Stream for T {}
 
 pub(super) struct Wire {
     stream: Box<dyn Stream>,
@@ -38,7 +41,7 @@ pub(super) struct Wire {
 }
 
 impl Wire {
-    pub(super) fn new(stream: impl Stream + 'static) -> Self {
+    pub(super) fn new(stream: impl Stream) -> Self {
         Self {
             stream: Box::new(stream),
             input: BytesMut::new(),
@@ -113,6 +116,12 @@ impl Wire {
         if self.output.capacity() > 2 * HEAD_READ {
             self.output.shrink_to(0);
         }
+    }
+
+    /// Ends the connection so that the peer sees an error: a reset, or with TLS no `close_notify`.
+    pub(super) fn abort(self) -> io::Result<()> {
+        let plain = (&*self.stream as &dyn Any).downcast_ref::<TcpStream>();
+        plain.map_or(Ok(()), |stream| SockRef::from(stream).set_linger(Some(Duration::ZERO)))
     }
 
     /// Ends the output, and discards input until the peer closes too. Closing with unread input

@@ -118,7 +118,7 @@ impl Compiled {
                     listener.hosts.keys().filter(|key| is_taken(key)).map(|key| name_of_key(key))
                 {
                     warnings.push(format!(
-                        "an Ingress serves {host} on {port}, instead of the listener {}",
+                        "without Kubernetes, an Ingress serves {host} on {port}, instead of the listener {}",
                         listener.settings.name
                     ));
                 }

@@ -76,12 +76,13 @@ rows:
   - {url: "http://A.<host>:1234/a", reached: canary}
   - {url: "http://a.<host>/b", reached: api}
   - {url: "http://c.b.<host>/", reached: api}
-- name: a route that names the listener's host wins a tie
+- name: a route that names the listener's host beats a wildcard, and wins a tie with one that has no host
   api:
     Gateway main: {listeners: [{name: a, port: <port0>, protocol: HTTP, hostname: <host>}]}
     HTTPRoute a: {rules: [{matches: [{}, {path: {value: /a}}], to: api}]}
     HTTPRoute b: {hostnames: [<host>], rules: [{to: web}]}
-  requests: [{}, {url: /a, reached: api}]
+    HTTPRoute c: {hostnames: ["*.test"], rules: [{matches: [{path: {value: /c}}], to: api}]}
+  requests: [{}, {url: /a, reached: api}, {url: /c}]
 - name: listeners are isolated
   api:
     Gateway main:
@@ -112,7 +113,7 @@ rows:
   requests: [{status: 500}, {url: /zero, status: 500}, {url: /empty, status: 503}]
   status: {HTTPRoute main ResolvedRefs: true ResolvedRefs, HTTPRoute main warnings: ~rule 0 has no backend}
 - name: gRPC beside HTTP
-  rules: [{to: secure}]
+  rules: [{to: secure}, {matches: [{path: {value: /admin}}]}]
   api:
     BackendTLSPolicy a: {targetRefs: [{name: secure}], validation: {hostname: backend.test, caCertificateRefs: [{kind: Secret, name: ca}]}}
     GRPCRoute main:
@@ -121,9 +122,11 @@ rows:
       - {matches: [{method: {service: a.A, method: Closed}}, {method: {service: a.A}, headers: [{name: h, value: x}]}]}
       - {matches: [{method: {method: Ping}}, {method: {type: RegularExpression, service: 'r\..+'}}], to: h2c}
   requests:
-  - &call {url: /a.A/Get, http2: true, headers: {content-type: application/grpc}, reached: h2c}
+  - &call {url: /a.A/Get, method: POST, http2: true, headers: {content-type: application/grpc}, reached: h2c}
   - {<<: *call, reply: {trailers: {grpc-status: 0}}, url: "https://<host>/b.B/Ping"}
   - {<<: *call, url: /r.R/Get}
+  - {<<: *call, url: /admin/Ping, status: 500, reached: none}
+  - {<<: *call, method: GET, reached: secure}
   - {<<: *call, url: /a.AB/Get, reached: secure, backend: {authority: <host>}}
   - {<<: *call, url: /a.A/Closed, status: 503, reached: none}
   - {<<: *call, headers: {content-type: application/grpc, h: x}, status: 503, reached: none}

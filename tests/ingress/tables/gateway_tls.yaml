@@ -5,7 +5,7 @@ rows:
   api:
     Gateway main:
       listeners:
-      - {name: any, port: <port1>, protocol: HTTPS, tls: {certificateRefs: [{name: proxy}, {name: site}]}}
+      - {name: any, port: <port1>, protocol: HTTPS, tls: {certificateRefs: [{name: proxy}, {name: expired}, {name: site}]}}
       - {name: a, port: <port1>, protocol: HTTPS, hostname: a.<host>, tls: {certificateRefs: [{name: site}]}}
       - {name: b, port: <port1>, protocol: HTTPS, hostname: b.<host>, tls: {certificateRefs: [{name: garbage}]}}
   requests:
@@ -132,11 +132,17 @@ rows:
   rules: [{to: web}]
   api: {BackendTLSPolicy a: {targetRefs: [{name: web, sectionName: renamed}], validation: *valid}}
   requests: [{status: 500}]
-- name: a TCPRoute behind TLS
+- name: TCPRoutes with TLS on either side
   api:
-    Gateway main: {listeners: [{name: a, port: <port1>, protocol: TLS, tls: {certificateRefs: [{name: site}]}}]}
-    TCPRoute a: {rules: [{to: web}]}
-  requests: [{url: "https://<host>/"}]
+    Gateway main:
+      listeners: [{name: a, port: <port0>, protocol: TCP}, {name: b, port: <port1>, protocol: TLS, tls: {certificateRefs: [{name: site}]}}]
+      tls: {frontend: {default: {}, perPort: [{port: <port1>, tls: {validation: {caCertificateRefs: *ca}}}]}}
+    TCPRoute a: {rules: [{to: secure}]}
+    BackendTLSPolicy a: {targetRefs: [{name: secure}], validation: *valid}
+  requests:
+  - {reached: secure}
+  - {url: "https://<host>/", certificate: proxy, reached: secure}
+  - {url: "https://<host>/", status: error}
 - name: ALPN for a backend that declares HTTP/2
   objects:
   - {apiVersion: v1, kind: Service, metadata: {name: rpc}, spec: {ports: [{port: 8000, appProtocol: GRPC}]}}

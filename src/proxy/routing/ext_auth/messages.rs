@@ -19,6 +19,8 @@ pub(super) struct CheckRequest {
 pub(super) struct Attributes {
     #[prost(message, optional, tag = "1")]
     pub(super) source: Option<Peer>,
+    #[prost(message, optional, tag = "2")]
+    pub(super) destination: Option<Peer>,
     #[prost(message, optional, tag = "4")]
     pub(super) request: Option<RequestAttributes>,
 }
@@ -27,6 +29,8 @@ pub(super) struct Attributes {
 pub(super) struct Peer {
     #[prost(message, optional, tag = "1")]
     pub(super) address: Option<Address>,
+    #[prost(string, tag = "4")]
+    pub(super) principal: String,
 }
 
 #[derive(Message)]
@@ -39,10 +43,20 @@ pub(super) struct Address {
 pub(super) struct SocketAddress {
     #[prost(string, tag = "2")]
     pub(super) address: String,
+    #[prost(uint32, tag = "3")]
+    pub(super) port: u32,
+}
+
+#[derive(Message)]
+pub(super) struct Time {
+    #[prost(int64, tag = "1")]
+    pub(super) seconds: i64,
 }
 
 #[derive(Message)]
 pub(super) struct RequestAttributes {
+    #[prost(message, optional, tag = "1")]
+    pub(super) time: Option<Time>,
     #[prost(message, optional, tag = "2")]
     pub(super) http: Option<HttpRequest>,
 }
@@ -61,6 +75,8 @@ pub(super) struct HttpRequest {
     pub(super) host: String,
     #[prost(string, tag = "6")]
     pub(super) scheme: String,
+    #[prost(int64, tag = "9")]
+    pub(super) size: i64,
     #[prost(string, tag = "10")]
     pub(super) protocol: String,
     #[prost(string, tag = "11")]

@@ -10,7 +10,7 @@ use prost::Message as _;
 
 use self::messages::{
     Address, Attributes, CheckRequest, CheckResponse, HeaderOption, HttpRequest, OkResponse, Peer,
-    RequestAttributes, SocketAddress,
+    RequestAttributes, SocketAddress, Time,
 };
 use super::path::escape_target;
 use super::request::{Request, split_query, with_query};
@@ -76,6 +76,12 @@ fn check_request(request: &Request<'_>, fields: &Fields, body: &[u8]) -> CheckRe
         protocol: format!("{:?}", request.head.version).replace("2.0", "2"),
         body: String::from_utf8_lossy(body).into(),
         raw_body: body.into(),
+        size: request
+            .head
+            .fields
+            .text("content-length")
+            .and_then(|len| len.parse().ok())
+            .unwrap_or(-1),
         ..HttpRequest::default()
     };
     for (name, value) in fields.iter() {
@@ -92,10 +98,29 @@ fn check_request(request: &Request<'_>, fields: &Fields, body: &[u8]) -> CheckRe
         (":scheme", &http.scheme),
     ];
     http.headers.extend(pseudo.map(|(name, value)| (name.to_owned(), value.clone())));
-    let socket = SocketAddress { address: request.client_text().into() };
-    let source = Peer { address: Some(Address { socket: Some(socket) }) };
-    let request = RequestAttributes { http: Some(http) };
-    CheckRequest { attributes: Some(Attributes { source: Some(source), request: Some(request) }) }
+    http.headers.extend((http.size >= 0).then(|| ("content-length".into(), http.size.to_string())));
+    let peer = |address, port: Option<u16>, principal| Peer {
+        address: Some(Address {
+            socket: Some(SocketAddress { address, port: port.unwrap_or(0).into() }),
+        }),
+        principal,
+    };
+    let (port, own) = request.peer.socket.unzip();
+    let source = peer(request.client_text().into(), port, principal(request).unwrap_or_default());
+    let destination = own.map(|own| peer(own.to_string(), request.listener_port, String::new()));
+    let request = RequestAttributes {
+        time: Some(Time { seconds: request.arrived_at.as_second() }),
+        http: Some(http),
+    };
+    CheckRequest {
+        attributes: Some(Attributes { source: Some(source), destination, request: Some(request) }),
+    }
+}
+
+/// Returns the first URI of a valid client certificate, or else its subject.
+fn principal(request: &Request<'_>) -> Option<String> {
+    let certificate = &request.certificate.as_ref().filter(|found| found.result.is_ok())?.parsed;
+    certificate.uris().next().or_else(|| Some(certificate.subject()))
 }
 
 /// Reads the service's response, whose head includes any gRPC status, and edits the `forwarded` request.

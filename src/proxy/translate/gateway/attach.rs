@@ -96,9 +96,16 @@ impl Attachment {
         let selected = select(parent, (route, spec), reference, &resolver.objects.state);
         let (identity, mut unresolved) = (&gateway.identity, None);
         let mut resolve = |is_decrypted: bool| {
-            let policies = is_decrypted.then_some(policies);
-            Rules { resolver, route, policies, identity, unresolved: &mut unresolved, warnings }
-                .entries(spec, parsed)
+            Rules {
+                resolver,
+                route,
+                policies,
+                identity,
+                is_decrypted,
+                unresolved: &mut unresolved,
+                warnings,
+            }
+            .entries(spec, parsed)
         };
         let usual = resolve(route.kind.is_http());
         for (slot_ix, hosts) in selected.iter().flatten() {

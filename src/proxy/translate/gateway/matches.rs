@@ -14,7 +14,8 @@ use crate::translate::paths::{METACHARACTERS, key};
 /// Fails if a regular expression is invalid.
 pub(super) fn selector(written: &Match) -> Result<Selector, String> {
     let has_method = usize::from(written.method.is_some());
-    let len = |part: &Option<TextMatch>| part.as_ref().map_or(0, |part| part.text.len());
+    let len =
+        |part: &Option<TextMatch>| part.as_ref().map_or(0, |part| "/".len() + part.text.len());
     let (path, kind, lens) = match &written.path {
         PathMatch::Prefix(text) => (
             Matcher::Elements(key(text)),
@@ -27,16 +28,17 @@ pub(super) fn selector(written: &Match) -> Result<Selector, String> {
         PathMatch::Whole(TextMatch { text, .. }) => {
             (path_pattern(text)?, MatchKind::Regex, [text.len(), has_method])
         }
+        // It ranks as the prefix `/service`, ahead of an HTTPRoute's match with a method.
         PathMatch::Grpc { service, method } => (
             grpc_path(service.as_ref(), method.as_ref())?,
-            MatchKind::Grpc,
-            [len(service), len(method)],
+            MatchKind::Prefix,
+            [len(service), len(method) + 2],
         ),
     };
     let (headers, query) = (expected(&written.headers)?, expected(&written.query)?);
     let rank = Rank { kind, sizes: Reverse([lens[0], lens[1], headers.len(), query.len()]) };
     let conditions = Conditions {
-        is_grpc: kind == MatchKind::Grpc,
+        is_grpc: matches!(written.path, PathMatch::Grpc { .. }),
         method: written.method.clone(),
         headers,
         query,

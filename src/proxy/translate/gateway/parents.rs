@@ -64,7 +64,7 @@ impl Gateway {
     ) {
         let own = &self.parents.first().map_or(object, |own| &own.object).key;
         let slot = |spec: &api::Listener| {
-            let validation = self.spec.validation(spec.port).map(|validation| (own, validation));
+            let validation = self.spec.validation(spec).map(|validation| (own, validation));
             Slot::new((&object.key, spec), validation, class, resolver)
         };
         let mut slots: Vec<Slot> = listeners.iter().map(slot).collect();

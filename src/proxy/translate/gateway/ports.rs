@@ -75,7 +75,13 @@ impl Layout<'_> {
 
     fn bind(&mut self, at: &GatewayPort, protocol: ListenerProtocol) -> Result<(), Problem> {
         match self.binding {
-            Binding::Offline => Ok(()),
+            Binding::Offline => {
+                // This yields the warnings about hosts that Ingresses would take on a node.
+                if [80, 443].map(Port::tcp).contains(&at.port) {
+                    self.table.local.entry(at.port).or_insert_with(|| at.clone());
+                }
+                Ok(())
+            }
             Binding::Node { http, https }
                 if !at.port.is_udp && [http, https].contains(&Some(at.port.number)) =>
             {

@@ -23,8 +23,9 @@ use crate::translate::references::{ServiceRef, find_port};
 pub(super) struct Rules<'a, 'r> {
     pub(super) resolver: &'a mut Resolver<'r>,
     pub(super) route: &'a Key,
-    /// `None` if the client's bytes are relayed as they are.
-    pub(super) policies: Option<&'a TlsPolicies>,
+    pub(super) policies: &'a TlsPolicies,
+    /// Whether the proxy has the plaintext. If not, the client's bytes may be TLS already.
+    pub(super) is_decrypted: bool,
     pub(super) identity: &'a Result<Option<Arc<Identity>>, Problem>,
     pub(super) unresolved: &'a mut Option<Problem>,
     pub(super) warnings: &'a mut Vec<String>,
@@ -155,7 +156,7 @@ impl Rules<'_, '_> {
         let tls = self
             .tls(written, &port_name)
             .map_err(|why| self.report(Problem::new("InvalidBackendTLS", why)))?;
-        let is_tls = tls.is_some() || (backend.protocol.is_tls && self.policies.is_some());
+        let is_tls = tls.is_some() || (backend.protocol.is_tls && self.is_decrypted);
         let is_http2 = is_grpc || backend.protocol.is_http2;
         Ok(Service {
             backend,
@@ -169,9 +170,11 @@ impl Rules<'_, '_> {
         written: &BackendRef,
         port_name: &Arc<str>,
     ) -> Result<Option<(BackendTls, Arc<str>)>, String> {
-        let Some(policies) = self.policies else { return Ok(None) };
+        if !self.is_decrypted && self.route.kind != Kind::TcpRoute {
+            return Ok(None);
+        }
         let Some((tls, name)) =
-            policies.find(&written.target.id, port_name, &self.resolver.objects.state)?
+            self.policies.find(&written.target.id, port_name, &self.resolver.objects.state)?
         else {
             return Ok(None);
         };

@@ -71,7 +71,7 @@ impl Slot {
             return slot;
         };
         let certificates = protocol.terminates_tls().then(|| slot.certificates(owner, resolver));
-        let validation = validation.filter(|_| protocol == ListenerProtocol::Https);
+
         let settings =
             validation.map(|validation| Box::new(slot.client_auth(validation, resolver)));
         let is_unusable = slot.kinds.is_empty() || certificates.as_ref().is_some_and(Vec::is_empty);
@@ -148,8 +148,7 @@ impl Slot {
         for host in hosts {
             let all = self.routes.entry(Arc::clone(host)).or_insert_with(|| Vec::with_capacity(1));
 
-            let ix = all
-                .partition_point(|other| precedence(&other.route, host) < precedence(route, host));
+            let ix = all.partition_point(|other| other.route.age() < route.age());
             all.insert(ix, Attached { route: Arc::clone(route), entries: Arc::clone(entries) });
         }
         self.stale.extend(hosts.iter().cloned());
@@ -175,18 +174,35 @@ impl Slot {
                 listener.hosts.remove_mut(&*host);
                 continue;
             };
-            let entries = all.iter().flat_map(|attached| &*attached.entries).cloned().collect();
+            let entries = in_order(all, &host);
 
             listener.hosts.insert_mut((*host).into(), HostRules::new(entries));
         }
     }
 }
 
-/// Ranks a route among those for a host key. One that names the host comes before one that only gets
-/// it from the listener, and then the oldest wins.
-fn precedence<'r>(route: &'r Object, host: &str) -> impl Ord + use<'r> {
-    let has = |key| matches!(&route.spec, Spec::Route(spec) if spec.hostnames.iter().any(|name| host_key(name) == key));
-    (covering_keys(host).position(has), route.age())
+/// Returns the matches of the routes for a host key, which are oldest first, in order of precedence.
+///
+/// A route's own host name counts before its paths. A route without one has the listener's, so its
+/// paths compete with those of the most specific routes, as in other implementations. It loses a tie.
+fn in_order(routes: &[Attached], host: &str) -> Box<[Entry]> {
+    let breadth = |Attached { route, .. }: &Attached| {
+        let Spec::Route(spec) = &route.spec else { return None };
+        covering_keys(host).position(|key| {
+            !key.is_empty() && spec.hostnames.iter().any(|name| host_key(name) == key)
+        })
+    };
+    let (narrowest, mut ranked) = (routes.iter().filter_map(breadth).min(), Vec::new());
+    for (route, own) in routes.iter().map(|route| (route, breadth(route))) {
+        ranked.extend(
+            route
+                .entries
+                .iter()
+                .map(|entry| ((own.or(narrowest), entry.selector.rank, own.is_none()), entry)),
+        );
+    }
+    ranked.sort_by_key(|(rank, _)| *rank);
+    ranked.into_iter().map(|(_, entry)| entry.clone()).collect()
 }
 
 /// Returns the kinds of route that may attach, and the problem with any other that is listed.

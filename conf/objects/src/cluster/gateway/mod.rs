@@ -159,10 +159,13 @@ pub struct Gateway {
 }
 
 impl Gateway {
-    /// Returns what the HTTPS listeners on `port` ask of client certificates.
-    pub fn validation(&self, port: u16) -> Option<&ClientValidation> {
-        let own = self.port_validations.iter().find(|(own, _)| *own == port);
-        own.map_or(&self.default_validation, |(_, validation)| validation).as_ref()
+    /// Returns what a listener asks of client certificates. The default applies only to HTTPS.
+    pub fn validation(&self, listener: &Listener) -> Option<&ClientValidation> {
+        let protocol = listener.protocol.filter(|protocol| protocol.terminates_tls())?;
+        match self.port_validations.iter().find(|(port, _)| *port == listener.port) {
+            Some((_, validation)) => validation.as_ref(),
+            None => self.default_validation.as_ref().filter(|_| protocol.is_http()),
+        }
     }
 }
 
