@@ -107,7 +107,11 @@ fn tcp_routes_are_explained_and_a_younger_one_gets_a_warning() {
 fn another_implementations_policy_gets_a_warning() {
     let spec = json!({"targetRefs": [{"kind": "HTTPRoute", "name": "a"}]});
     let policy = json!({"apiVersion": "example.com/v1", "kind": "LoginPolicy", "metadata": {"name": "a"}, "spec": spec});
-    let output = format!("{:?}", weft("ingress check", &[policy]));
+    let mut all = objects("rules: [{to: web}]");
+    all[1]["metadata"]["annotations"] = json!({"konghq.com/plugins": "key-auth"});
+    all.push(policy);
+    let output = format!("{:?}", weft("ingress check", &all));
+    assert!(output.contains("plugins]: not enforced"), "{output}");
     assert!(output.contains("LoginPolicy a: not enforced"), "{output}");
 }
 

@@ -111,17 +111,20 @@ impl Context<'_> {
             ),
         };
         let conditions = self.conditions(&[&status.conditions[..], &[version]].concat(), current);
+        // These CRDs have another type for the features, and would refuse the whole status.
+        if ["v1.0.", "v1.1."].iter().any(|old| self.release.starts_with(old)) {
+            return json!({"conditions": conditions});
+        }
         let features = Value::from_iter(FEATURES.split(' ').map(|name| json!({"name": name})));
         json!({"conditions": conditions, "supportedFeatures": features})
     }
 
     fn gateway(&self, status: &Status, current: &Value) -> Value {
         let mut status = status.clone();
-        let unserved = status
-            .conditions
-            .iter_mut()
-            .find(|condition| condition.kind == "Programmed" && !condition.status);
-        if let Some((condition, error)) = unserved.zip(self.service_error) {
+        let programmed =
+            status.conditions.iter_mut().find(|condition| condition.kind == "Programmed");
+        if let Some((condition, error)) = programmed.zip(self.service_error) {
+            condition.status = false;
             (condition.reason, condition.message) =
                 ("NoResources".into(), format!("cannot write the Gateway's Service: {error}"));
         }
@@ -291,28 +294,31 @@ mod tests {
     }
 
     #[test]
-    fn a_refused_service_explains_an_unprogrammed_gateway() {
-        let waiting = Status { conditions: condition("Programmed", false), ..Status::default() };
+    fn a_gateway_whose_service_is_refused_is_not_programmed() {
+        let served = Status { conditions: condition("Programmed", true), ..Status::default() };
         let patch = Context { service_error: Some("quota"), ..at(1) }.patch(
             Kind::Gateway,
-            &waiting,
+            &served,
             &Value::Null,
         );
-        assert_eq!(patch.unwrap()["conditions"][0]["reason"], "NoResources");
+        let condition = &patch.unwrap()["conditions"][0];
+        assert_eq!([&condition["status"], &condition["reason"]], ["False", "NoResources"]);
     }
 
     #[test]
     fn the_class_reports_the_release_of_the_crds() {
         assert!(FEATURES.split(' ').is_sorted());
         for (release, expected) in
-            [("v1.6.1", "True"), ("v1.60.0", "False"), ("v1.5.1", "False"), ("", "False")]
+            [("v1.6.1", "True"), ("v1.60.0", "False"), ("v1.1.0", "False"), ("", "False")]
         {
             let patch = Context { release, ..at(1) }.patch(
                 Kind::GatewayClass,
                 &Status::default(),
                 &Value::Null,
             );
-            assert_eq!(patch.unwrap()["conditions"][0]["status"], expected, "{release}");
+            let patch = patch.unwrap();
+            assert_eq!(patch["conditions"][0]["status"], expected, "{release}");
+            assert_eq!(patch["supportedFeatures"].is_null(), release == "v1.1.0");
         }
     }
 }

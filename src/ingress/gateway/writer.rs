@@ -137,7 +137,7 @@ impl Writer {
         let class = Key { kind: Kind::GatewayClass, id: ObjectName::new("", CLASS) };
         let lacks_class = observed.release.is_some() && !observed.objects.contains_key(&class);
         let has_service_changes = !self.service_changes(&observed.services, outcomes).is_empty();
-        let patches = self.status_patches(observed, outcomes);
+        let mut patches = self.status_patches(observed, outcomes);
         if !lacks_class && !has_service_changes && patches.is_empty() {
             let of_services = self.services.values().map(|attempt| attempt.retry_at);
             return Ok(of_services
@@ -148,6 +148,8 @@ impl Writer {
         }
         if has_service_changes {
             self.write_services(&observed.namespace, outcomes).await?;
+            // A Gateway's status depends on whether that has succeeded.
+            patches = self.status_patches(observed, outcomes);
         }
         self.write_statuses(patches).await;
         if lacks_class {

@@ -86,7 +86,7 @@ pub(super) fn outcomes<'g>(gateway: &'g Gateway, reach: Reach) -> Vec<Outcome> {
         ..own
     };
     outcomes.push(Outcome {
-        ports: reach.ports.into_keys().collect(),
+        ports: reach.service_ports,
         ..Outcome::new(&gateway.parents[0].object, own)
     });
     outcomes

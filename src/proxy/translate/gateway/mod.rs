@@ -205,3 +205,57 @@ fn users_of<'u>(
     let first = (service.clone(), Key { kind: Kind::ALL[0], id: ObjectName::new("", "") });
     users.range(first..).take_while(move |(used, _)| used == service).map(|(_, route)| route)
 }
+
+#[cfg(test)]
+mod tests {
+    use objects::cluster::parse::parse_for_proxy;
+
+    use super::*;
+    use crate::translate::{Compiler, Exposure, Options, Target};
+
+    /// Compiles a Gateway whose Service has port 81, beside one that has port 80 on 192.0.2.1.
+    fn compile(field: &str, port: u16, address: &str) -> Arc<Outcome> {
+        let text = format!(
+            "{{apiVersion: gateway.networking.k8s.io/v1, kind: Gateway, metadata: {{name: own}}, \
+             spec: {{gatewayClassName: weft, listeners: [{{name: a, port: {port}, protocol: HTTP}}], {field}}}}}"
+        );
+        let (mut objects, object) =
+            (Objects::default(), parse_for_proxy(&text).1.gateway.remove(0));
+        for (name, address, port) in [("own", address, 81), ("other", "192.0.2.1", 80)] {
+            let targets =
+                [(Port::tcp(port), Target { number: 20_000 + port, is_ready: true })].into();
+            objects.gateways.exposures.insert(
+                ObjectName::new("default", name),
+                Exposure { addresses: vec![address.into()], targets },
+            );
+        }
+        objects.gateways.set(object.key.clone(), Some(Arc::new(object)));
+        let compiled = Compiler::new(Options { binding: Binding::Services, ..Options::default() })
+            .compile(&mut objects);
+        Arc::clone(compiled.outcomes.iter().next().unwrap())
+    }
+
+    #[test]
+    fn a_port_on_a_shared_address_stays_with_its_gateway() {
+        for (address, reason, count) in
+            [("192.0.2.1", "PortUnavailable", 0), ("192.0.2.2", "Accepted", 1)]
+        {
+            let outcome = compile("", 80, address);
+            assert_eq!(
+                (&*outcome.status.listeners[0].conditions[0].reason, outcome.ports.len()),
+                (reason, count)
+            );
+        }
+    }
+
+    #[test]
+    fn a_static_address_must_have_been_assigned() {
+        for (assigned, reason) in [("192.0.2.2", "Programmed"), ("192.0.2.3", "AddressNotUsable")] {
+            assert_eq!(
+                compile("addresses: [{value: 192.0.2.2}]", 81, assigned).status.conditions[2]
+                    .reason,
+                reason
+            );
+        }
+    }
+}

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use objects::cluster::ObjectName;
 use objects::cluster::gateway::{Address, ListenerProtocol};
 
 use super::parents::Gateway;
@@ -29,6 +30,8 @@ pub(super) struct Layout<'a> {
 pub(super) struct Reach {
     pub(super) addresses: Vec<String>,
     pub(super) warnings: Vec<String>,
+    /// The ports that its Service must have.
+    pub(super) service_ports: BTreeSet<Port>,
     pub(super) address_problem: Option<Problem>,
     pub(super) ports: BTreeMap<Port, Result<(), Problem>>,
 }
@@ -65,6 +68,8 @@ impl Layout<'_> {
             }
         }
         if self.binding == Binding::Services {
+            let is_free = |port: &Port| self.rival(gateway.id(), *port).is_none();
+            reach.service_ports = reach.ports.keys().copied().filter(is_free).collect();
             let exposure = self.objects.exposures.get(gateway.id());
             reach.addresses =
                 exposure.map(|exposure| exposure.addresses.clone()).unwrap_or_default();
@@ -99,6 +104,12 @@ impl Layout<'_> {
             }
             Binding::Node { .. } => self.open(at.port, at),
             Binding::Services => {
+                if let Some(rival) = self.rival(&at.gateway, at.port) {
+                    return Err(Problem::new(
+                        UNAVAILABLE,
+                        format!("Gateway {rival} has {} on the same address", at.port),
+                    ));
+                }
                 let exposure = self.objects.exposures.get(&at.gateway);
                 let target = exposure.and_then(|exposure| exposure.targets.get(&at.port));
                 let target = target.ok_or_else(|| {
@@ -110,6 +121,19 @@ impl Layout<'_> {
                 })
             }
         }
+    }
+
+    /// Returns the Gateway that already has a port on an address that this one shares.
+    fn rival(&self, gateway: &ObjectName, port: Port) -> Option<&ObjectName> {
+        let own =
+            self.objects.exposures.get(gateway).filter(|own| !own.targets.contains_key(&port))?;
+        let mut holders =
+            self.objects.exposures.iter().filter(|(_, other)| other.targets.contains_key(&port));
+        holders
+            .find(|(_, other)| {
+                other.addresses.iter().any(|address| own.addresses.contains(address))
+            })
+            .map(|(id, _)| id)
     }
 
     fn open(&mut self, local: Port, at: &GatewayPort) -> Result<(), Problem> {

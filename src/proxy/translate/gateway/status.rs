@@ -159,7 +159,7 @@ pub struct Outcome {
     pub object: Arc<Object>,
     /// Its status.
     pub status: Status,
-    /// The ports that a Gateway needs, including those of its ListenerSets.
+    /// The ports that a Gateway's Service needs, including those of its ListenerSets.
     pub ports: BTreeSet<Port>,
     /// A route's name in logs and metrics, and its counters.
     pub(crate) counters: Option<(Arc<str>, Responses)>,

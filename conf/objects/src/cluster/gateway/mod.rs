@@ -72,11 +72,11 @@ impl Kind {
             Self::Gateway => ("Gateway", "gateways", &["v1"]),
             Self::ListenerSet => ("ListenerSet", "listenersets", &["v1"]),
             Self::BackendTlsPolicy => {
-                ("BackendTLSPolicy", "backendtlspolicies", &["v1", "v1alpha3"])
+                ("BackendTLSPolicy", "backendtlspolicies", &["v1", "v1alpha3", "v1alpha2"])
             }
             Self::ReferenceGrant => ("ReferenceGrant", "referencegrants", &["v1", "v1beta1"]),
             Self::HttpRoute => ("HTTPRoute", "httproutes", &["v1"]),
-            Self::GrpcRoute => ("GRPCRoute", "grpcroutes", &["v1"]),
+            Self::GrpcRoute => ("GRPCRoute", "grpcroutes", &["v1", "v1alpha2"]),
             Self::TlsRoute => ("TLSRoute", "tlsroutes", &["v1", "v1alpha2"]),
             Self::TcpRoute => ("TCPRoute", "tcproutes", &["v1", "v1alpha2"]),
             Self::UdpRoute => ("UDPRoute", "udproutes", &["v1", "v1alpha2"]),

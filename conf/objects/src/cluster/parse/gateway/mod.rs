@@ -19,6 +19,10 @@ use crate::cluster::names;
 
 pub(super) const API_VERSION: &str = "gateway.networking.k8s.io/v1";
 
+/// The annotations with which other proxies configure routes, and so may protect them.
+const FOREIGN_DOMAINS: [&str; 4] =
+    ["apisix.apache.org/", "haproxy.org/", "ingress.kubernetes.io/", "konghq.com/"];
+
 /// Whether `api_version` is an earlier version of `kind` that is still read.
 pub(super) fn is_earlier_version(kind: &str, api_version: &str) -> bool {
     Kind::named(kind).is_some()
@@ -56,12 +60,17 @@ pub(super) fn read(
 
 fn object(kind: Kind, fields: &mut Fields<'_>) -> Option<Object> {
     fields.pass(&["apiVersion", "kind", "status"]);
-    let id = meta(fields, names::dns1123_subdomain, kind != Kind::GatewayClass)?.id();
+    let meta = meta(fields, names::dns1123_subdomain, kind != Kind::GatewayClass)?;
+    for (name, item) in &meta.annotations {
+        if FOREIGN_DOMAINS.iter().any(|domain| name.contains(domain)) {
+            item.note("not enforced: this annotation belongs to another implementation");
+        }
+    }
     let mut metadata = fields.map("metadata")?;
     let created = metadata.get("creationTimestamp").and_then(|item| item.text()).map(Box::from);
     let generation =
         metadata.get("generation").and_then(|item| item.integer(0, i64::MAX)).unwrap_or(0);
-    let key = Key { kind, id };
+    let key = Key { kind, id: meta.id() };
     let spec = map(&fields.need("spec")?, |fields| spec(&key, fields))?;
     Some(Object { key, created, generation, spec, errors: Vec::new(), warnings: Vec::new() })
 }
