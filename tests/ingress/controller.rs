@@ -67,6 +67,11 @@ fn a_gateway_is_programmed_once_its_service_serves_and_then_nothing_is_written()
         expect_programmed("Pending").await;
         store.set("endpointslices", &slice_of(&service));
         expect_programmed("Programmed").await;
+        let excluded = json!({"node.kubernetes.io/exclude-from-external-load-balancers": ""});
+        for (labels, reason) in [(excluded, "Pending"), (json!({}), "Programmed")] {
+            store.set("nodes", &json!({"metadata": {"name": "a", "labels": labels}}));
+            expect_programmed(reason).await;
+        }
         assert_eq!(
             store.all("gateways")[0]["status"]["addresses"],
             json!([{"type": "IPAddress", "value": "192.0.2.9"}])
@@ -111,7 +116,7 @@ fn slice_of(service: &Value) -> Value {
     let labels = json!({"kubernetes.io/service-name": service["metadata"]["name"]});
     json!({
         "metadata": {"name": "proxies", "namespace": "edge", "labels": labels},
-        "addressType": "IPv4", "ports": ports, "endpoints": [{"addresses": ["192.0.2.1"]}],
+        "addressType": "IPv4", "ports": ports, "endpoints": [{"addresses": ["192.0.2.1"], "nodeName": "a"}],
     })
 }
 

@@ -73,6 +73,14 @@ spec:
       # On a new cluster, both replicas would otherwise go to the first node whose network is ready.
       tolerations:
         - {key: node.kubernetes.io/not-ready, effect: NoSchedule}
+      # Load balancers do not reach a replica on such a node. kubeadm labels the control plane so.
+      affinity:
+        nodeAffinity:
+          preferredDuringSchedulingIgnoredDuringExecution:
+            - weight: 100
+              preference:
+                matchExpressions:
+                  - {key: node.kubernetes.io/exclude-from-external-load-balancers, operator: DoesNotExist}
       topologySpreadConstraints:
         - maxSkew: 1
           topologyKey: kubernetes.io/hostname

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 use aws_lc_rs::digest::{SHA256, digest};
 use conf::cluster::gateway::{Address, Gateway};
-use conf::cluster::{ClusterState, Labels, ObjectName};
+use conf::cluster::{ClusterState, Endpoint, Labels, ObjectName};
 use proxy::Port;
 use proxy::translate::{Exposure, Target};
 use serde_json::{Value, json};
@@ -28,6 +28,9 @@ const DIGEST: &str = "weft.io/gateway-digest";
 
 /// The annotation that asks for NodePorts. They bypass the Gateway's address and its source ranges.
 const NODE_PORTS: &str = "weft.io/node-ports";
+
+/// The label of the nodes that get no traffic from load balancers.
+const EXCLUDED: &str = "node.kubernetes.io/exclude-from-external-load-balancers";
 
 /// A tenant chooses its Gateway's name, and must not be able to construct a collision.
 fn hash(text: &str) -> u64 {
@@ -94,13 +97,17 @@ pub(crate) fn exposures(
             },
         ))
     }));
+    let is_excluded = |endpoint: &Endpoint| {
+        let node = endpoint.node.as_ref().and_then(|name| state.node(name));
+        node.is_some_and(|node| node.labels.get(EXCLUDED).is_some())
+    };
     for ((gateway, port), number) in assigned(&observed.services) {
         let is_ready = state.service(&observed.namespace, &name(&gateway)).is_some_and(|view| {
             let listed = view.endpoints.port(&port_name(port), port.protocol());
             listed.is_some_and(|listed| {
-                view.endpoints
-                    .of_port(listed)
-                    .any(|(endpoint, target)| endpoint.ready && target == number)
+                view.endpoints.of_port(listed).any(|(endpoint, target)| {
+                    endpoint.ready && target == number && !is_excluded(endpoint)
+                })
             })
         });
         all.entry(gateway).or_default().targets.insert(port, Target { number, is_ready });

@@ -175,7 +175,7 @@ fn streams(namespaces: &[String], options: &Options, publish: &Publish) -> Vec<S
             .into_iter()
             .for_each(|kind| add(kind, "", true));
     }
-    if publish.uses_nodes {
+    if publish.uses_nodes || publish.gateway_namespace.is_some() {
         add(Kind::Other(ObjectKind::Node), "", true);
     }
     // The objects that flags name may be in other namespaces.

@@ -16,6 +16,9 @@ use crate::translate::options::Binding;
 pub(super) const UNAVAILABLE: &str = "PortUnavailable";
 pub(super) const PENDING: &str = "Pending";
 
+const NO_PROXY: &str = "the Gateway's Service has no ready proxy on a node without the label \
+    node.kubernetes.io/exclude-from-external-load-balancers";
+
 /// Builds the Gateways' part of the table.
 pub(super) struct Layout<'a> {
     pub(super) binding: Binding,
@@ -116,9 +119,7 @@ impl Layout<'_> {
                     Problem::new(PENDING, "the Gateway's Service does not have the port yet")
                 })?;
                 self.open(Port { number: target.number, ..at.port }, at)?;
-                target.is_ready.then_some(()).ok_or_else(|| {
-                    Problem::new(PENDING, "the Gateway's Service has no ready endpoint")
-                })
+                target.is_ready.then_some(()).ok_or_else(|| Problem::new(PENDING, NO_PROXY))
             }
         }
     }
