@@ -66,6 +66,15 @@ pub(super) fn entrance(
     {
         notes.push(format!("no Gateway serves this scheme and host on {port}"));
     }
+    let covering = chosen
+        .into_iter()
+        .flat_map(|&at| covering_keys(host).filter_map(move |key| gateways.listeners[at].get(key)));
+    for hidden in covering.skip(1).filter(|listener| listener.entries(host).next().is_some()) {
+        notes.push(format!(
+            "the routes of the less specific listener {} are not tried",
+            hidden.settings.name
+        ));
+    }
     Ok(chosen.map(|&at| Entrance::Gateway(at.clone())).unwrap_or_default())
 }
 

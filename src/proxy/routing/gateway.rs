@@ -1,6 +1,6 @@
 //! The decisions for a request to a Gateway: its listener, its rule and its backend.
 
-use std::borrow::Cow;
+use std::sync::Arc;
 
 use http::StatusCode;
 use objects::cluster::gateway::ListenerProtocol;
@@ -11,6 +11,7 @@ use super::path::{match_key, split_at_escaped_slashes};
 use super::reply::Reply;
 use super::request::Request;
 use super::route::Route;
+use super::rule::Entry;
 use super::table::Table;
 
 /// Decides on a request whose host belongs to `listener`.
@@ -36,15 +37,7 @@ pub(super) fn admit<'t>(
     {
         auth.check_again(trust, request)?;
     }
-    let key = match match_key(&request.path) {
-        plain @ Cow::Borrowed(_) => plain,
-        // Many backends read `%2F` as a slash, which must not get a request past a rule's filters.
-        escaped @ Cow::Owned(_) => {
-            split_at_escaped_slashes(escaped).ok_or_else(|| Reply::bad_request("invalid path"))?
-        }
-    };
-    let entry =
-        listener.find(request, &key)?.ok_or_else(|| Reply::not_found("no route matches"))?;
+    let entry = find(listener, request)?.ok_or_else(|| Reply::not_found("no route matches"))?;
     let route = entry.rule.pick(|| request.roll());
     matched.set_route(route, request);
     (matched.rule, request.place.path) = (Some(&*entry.rule), entry.selector.path.text());
@@ -58,6 +51,25 @@ pub(super) fn admit<'t>(
             Err(Reply::new(StatusCode::NO_CONTENT, "CORS preflight"))
         }
         None => Ok(route),
+    }
+}
+
+/// Finds the match. Some backends read `%2F` as a slash and others do not, and neither reading may
+/// get a request past a rule's authentication.
+fn find<'t>(listener: &'t Listener, request: &Request<'_>) -> Result<Option<&'t Entry>, Reply> {
+    let key = match_key(&request.path);
+    let as_sent = listener.find(request, &key)?;
+    if !key.contains("%2F") {
+        return Ok(as_sent);
+    }
+    let key = split_at_escaped_slashes(key).ok_or_else(|| Reply::bad_request("invalid path"))?;
+    let split = listener.find(request, &key)?;
+    match [as_sent, split].map(|found| found.filter(|entry| entry.rule.is_protected())) {
+        [Some(one), Some(other)] if !Arc::ptr_eq(&one.rule, &other.rule) => {
+            Err(Reply::bad_request("with %2F, the path matches two protected rules"))
+        }
+        [Some(_), None] => Ok(as_sent),
+        _ => Ok(split.or(as_sent)),
     }
 }
 

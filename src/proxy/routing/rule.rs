@@ -8,6 +8,7 @@ use std::sync::Arc;
 use foldhash::fast::FixedState;
 
 use super::conditions::Conditions;
+use super::filters::{Filters, Step};
 use super::reply::Reply;
 use super::request::Request;
 use super::route::{Matcher, Route};
@@ -60,6 +61,15 @@ impl Rule {
         usable
             .flat_map(|(_, route)| route.backend.endpoints())
             .any(|endpoint| endpoint.address == address)
+    }
+
+    /// Whether it authenticates or rejects any of its requests.
+    pub(super) fn is_protected(&self) -> bool {
+        let has_auth =
+            |filters: &Filters| filters.steps.iter().any(|step| matches!(step, Step::Auth(..)));
+        self.shares
+            .iter()
+            .any(|(_, route)| route.fault.is_some() || route.filters().is_some_and(has_auth))
     }
 
     /// Chooses a backend by weight. `roll` returns a random number.

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use jiff::Timestamp;
 
 use super::certificates::Identity;
-use super::listener::{Gateways, Listener, name_of_key};
+use super::listener::{Gateways, Listener, covering_keys, name_of_key};
 use super::policy::Policy;
 use super::port::{Entrance, Port};
 use super::route::{Route, Server, SharedMap};
@@ -59,7 +59,7 @@ pub(crate) enum Site {
 
 impl Table {
     /// Returns the Gateway listener for a host. On a port that both APIs share, an exact name comes
-    /// before a wildcard, and an Ingress wins a tie. One for all hosts gets those without any route.
+    /// before a wildcard, and an Ingress wins a tie.
     pub(crate) fn listener(&self, entrance: &Entrance, host: &str) -> Option<&Listener> {
         match entrance {
             Entrance::Gateway(port) => self.gateways.listener(port, host),
@@ -72,12 +72,16 @@ impl Table {
     }
 
     pub(crate) fn prefers_ingress(&self, listener: &Listener, host: &str) -> bool {
-        let has_catch_all =
-            || self.serves_nginx || self.fallback.is_some() || self.hosts.contains_key("");
-        if !host.is_empty() && listener.hosts.contains_key(host) {
-            return self.hosts.get(host).is_some_and(|own| !matches!(own.site, Site::None));
+        match covering_keys(host).find(|key| listener.hosts.contains_key(*key)) {
+            Some("") => self.knows(host) || self.hosts.contains_key(""),
+            Some(key) if key == host => {
+                self.hosts.get(host).is_some_and(|own| !matches!(own.site, Site::None))
+            }
+            Some(_) => self.knows(host),
+            None => {
+                self.sites(host).next().is_some() || self.serves_nginx || self.fallback.is_some()
+            }
         }
-        self.knows(host) || (has_catch_all() && listener.entries(host).next().is_none())
     }
 
     /// Returns the entries of the name and of the wildcards that cover `host`. The wildcard of a rule

@@ -114,9 +114,9 @@ impl Compiled {
         for (port, at) in gateways.local.iter().filter(|(port, _)| !self.ports.contains(port)) {
             for listener in gateways.listeners[at].values() {
                 let is_taken = |key: &str| self.table.prefers_ingress(listener, key);
-                for host in
-                    listener.hosts.keys().filter(|key| is_taken(key)).map(|key| name_of_key(key))
-                {
+                for host in listener.hosts.keys().filter(|key| is_taken(key)).map(|key| {
+                    if key.is_empty() { "all other hosts".into() } else { name_of_key(key) }
+                }) {
                     warnings.push(format!(
                         "without Kubernetes, an Ingress serves {host} on {port}, instead of the listener {}",
                         listener.settings.name

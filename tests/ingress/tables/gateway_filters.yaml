@@ -4,7 +4,7 @@ rows:
   - filters:
     - type: RequestHeaderModifier
       requestHeaderModifier:
-        set: [{name: X-Set, value: $host}, {name: Content-Length, value: "1"}]
+        set: [{name: X-Set, value: $host}, {name: x-set, value: ignored}, {name: Content-Length, value: "1"}]
         add: [{name: X-Add, value: b}]
         remove: [x-remove, Host]
     backendRefs:
@@ -173,7 +173,7 @@ rows:
     HTTPRoute main PartiallyInvalid: true UnsupportedValue
 - name: an invalid match does not expose what its rule protects
   rules:
-  - {to: web}
+  - {to: web, matches: [{}, {path: {type: RegularExpression, value: /c.*}}]}
   - to: web
     matches:
     - path: {type: Prefix, value: /a}
@@ -182,3 +182,16 @@ rows:
     - {path: {value: /d}, headers: [{name: a, type: RegularExpression, value: (}]}
     filters: [{type: ExternalAuth, externalAuth: {protocol: HTTP, backendRef: {name: api, port: 8000}}}]
   requests: [{}, {url: /a, status: 500}, {url: /b, status: 500}, {url: /c/x, status: 500}, {url: /d, status: 500}]
+- name: neither reading of an escaped slash skips authentication
+  rules:
+  - {matches: [{}, {path: {value: /b/public}}], to: web}
+  - matches: [{path: {type: RegularExpression, value: "/a/[^/]+/settings"}}, {path: {value: /b}}]
+    filters: [{type: ExternalAuth, externalAuth: {protocol: HTTP, backendRef: {name: auth, port: 8000}, http: {allowedHeaders: [X-Test-Row]}}}]
+    to: api
+  - {matches: [{path: {value: /b/closed}}]}
+  requests:
+  - {url: /a/x%2Fy}
+  - {url: /a/x%2Fy/settings, reached: api}
+  - {url: /b%2Fx, reached: api}
+  - {url: /b/public%2Fx, reached: api}
+  - {url: /b/closed%2Fx, status: 400}

@@ -148,3 +148,12 @@ rows:
   - {port: 80, reached: api}
   - {port: 443, url: "https://<host>/", reached: api, response: {peer: proxy}}
   - {port: 443, url: "https://<host>/", sni: row-1.test, status: 421}
+---
+rows:
+- {name: an Ingress without a host wins a tie, class: weft, hosts: [""], requests: [{}]}
+- name: but not against a route that names the host
+  api:
+    Gateway main: {listeners: [{name: http, port: 80, protocol: HTTP}]}
+    HTTPRoute any: {rules: [{to: canary}]}
+    HTTPRoute named: {hostnames: [<host>], rules: [{to: api}]}
+  requests: [{port: 80, reached: api}]

@@ -29,6 +29,7 @@ rows:
     Gateway d: {addresses: [{type: Hostname, value: a.test}]}
     Gateway e: {addresses: [{value: 192.0.2.1}]}
     Gateway f: {tsl: {}}
+    Gateway g: {infrastructure: {annotations: {service.beta.kubernetes.io/load-balancer-source-ranges: 192.0.2.0/24}}}
     HTTPRoute a: {parentRefs: [{name: a}]}
   requests: [{}]
   status:
@@ -42,6 +43,7 @@ rows:
     Gateway e Accepted: false UnsupportedAddress
     Gateway f Accepted: false Invalid
     Gateway f Programmed: false Invalid
+    Gateway g Accepted: false Invalid
     HTTPRoute a Accepted: null
 - name: listeners
   api:
@@ -54,9 +56,12 @@ rows:
       - {name: e, port: <port2>, protocol: TCP}
       - {name: f, port: 8080, protocol: HTTP}
       - {name: g, port: 80, protocol: TCP}
+      - {name: h, port: <port0>, protocol: HTTP, hostname: a.test}
+      - {name: i, port: <port0>, protocol: HTTP, hostname: a.test}
     Gateway other: {listeners: [{name: a, port: <port0>, protocol: HTTP}]}
-  requests: [{status: 404}]
+  requests: [{status: 404}, {url: "http://a.test/", status: 503}]
   status:
+    Gateway main h Conflicted: true HostnameConflict
     Gateway main Accepted: true ListenersNotValid
     Gateway main a ResolvedRefs: false InvalidRouteKinds
     Gateway main a supported_kinds: '["HTTPRoute"]'

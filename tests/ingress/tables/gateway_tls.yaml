@@ -86,7 +86,7 @@ rows:
   api:
     BackendTLSPolicy a: {targetRefs: [{name: web}], validation: {hostname: a.test, caCertificateRefs: [{kind: Secret, name: garbage}]}}
     BackendTLSPolicy b: {targetRefs: [{name: api}], validation: {hostname: a.test, caCertificateRefs: [{kind: Pod, name: a}]}}
-    BackendTLSPolicy c: {targetRefs: [{name: canary}], validaton: {}}
+    BackendTLSPolicy c: {targetRef: [{name: canary}], validaton: {}}
   requests: [{status: 500}, {url: /b, status: 500}, {url: /c, status: 500}]
   status:
     BackendTLSPolicy a Accepted: false NoValidCACertificate

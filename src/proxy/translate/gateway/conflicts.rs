@@ -1,5 +1,7 @@
 //! Conflicts and overlaps among the listeners of a Gateway and its ListenerSets.
 
+use std::sync::Arc;
+
 use foldhash::{HashMap, HashSet};
 use objects::cluster::gateway::ListenerProtocol;
 
@@ -8,6 +10,8 @@ use super::status::Problem;
 use crate::routing::listener::covering_keys;
 use crate::routing::port::Port;
 use crate::routing::table::host_key;
+
+const SAME_HOST: &str = "HostnameConflict";
 
 /// The ports and host names that are taken.
 #[derive(Debug, Default)]
@@ -31,8 +35,19 @@ impl Claims {
                 conflict(slot, rival.spec.protocol?, rival.spec.hostname == slot.spec.hostname)
             });
         }
-        for slot in slots {
-            slot.listener.take_if(|_| slot.conflict.is_some());
+        for (ix, slot) in slots.iter_mut().enumerate() {
+            // A host name that no listener wins stays closed, or a wildcard would get its traffic.
+            let stalemate = slot
+                .conflict
+                .as_ref()
+                .filter(|problem| problem.reason == SAME_HOST && remaining.contains(&ix));
+            match stalemate.zip(slot.listener.as_mut()) {
+                Some((problem, listener)) => {
+                    Arc::get_mut(&mut listener.settings).expect("no table has it yet").fault =
+                        Some(problem.message.clone())
+                }
+                None => drop(slot.listener.take_if(|_| slot.conflict.is_some())),
+            }
             if let Some(listener) = &slot.listener {
                 let (_, hosts) = self
                     .0
@@ -54,10 +69,7 @@ fn conflict(slot: &Slot, other: ListenerProtocol, has_same_host: bool) -> Option
         ));
     }
     has_same_host.then(|| {
-        Problem::new(
-            "HostnameConflict",
-            format!("another listener has {port} and the same host name"),
-        )
+        Problem::new(SAME_HOST, format!("another listener has {port} and the same host name"))
     })
 }
 

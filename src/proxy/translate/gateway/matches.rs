@@ -56,10 +56,15 @@ pub(super) fn widened(written: &Match) -> Option<Selector> {
             return of_path(PathMatch::Grpc { service: None, method: None });
         };
         let start = pattern.text.trim_start_matches('^').split(METACHARACTERS).next()?;
-        Some(Selector {
+        let mut wide = Selector {
             path: Matcher::Text(key(start)),
             ..of_path(PathMatch::Prefix(start.into()))?
-        })
+        };
+        // It keeps its rank, unless it would then close all other routes of the host.
+        if start.len() > 1 {
+            (wide.rank.kind, wide.rank.sizes.0[0]) = (MatchKind::Regex, pattern.text.len());
+        }
+        Some(wide)
     })
 }
 

@@ -235,7 +235,15 @@ fn no_parameters(owner: &str) -> Problem {
 
 fn rejection(spec: &api::Gateway, binding: Binding) -> Option<Problem> {
     let has_static = spec.addresses.iter().any(|address| *address != Address::Any);
+    let has_ranges =
+        spec.annotations.iter().any(|(name, _)| name.ends_with("/load-balancer-source-ranges"));
     let why = match binding {
+        Binding::Node { .. } if has_ranges => {
+            return Some(Problem::new(
+                "Invalid",
+                "without Kubernetes, source ranges are not enforced; use the host's firewall instead",
+            ));
+        }
         _ if spec.has_parameters => return Some(no_parameters("spec.infrastructure")),
         _ if spec.addresses.contains(&Address::Unsupported) => {
             "only addresses of the type IPAddress are supported"

@@ -1,5 +1,6 @@
 //! The filters of HTTPRoutes and GRPCRoutes.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use http::StatusCode;
@@ -87,12 +88,15 @@ fn headers(fields: &mut Fields<'_>) -> Arc<HeaderChanges> {
         Some(name)
     };
     let [set, add] = ["set", "add"].map(|list| {
+        // Of the entries with the same name, only the first counts.
+        let mut seen = BTreeSet::new();
         maps(&fields.list(list, LONG_LIST), |fields| {
             // A folded YAML scalar ends with a line break.
             let value = fields
                 .need("value")?
                 .checked(|text| line(text.trim()).map(|()| text.trim().into()))?;
-            Some((changeable(&fields.need("name")?, list == "set")?, value))
+            let name = changeable(&fields.need("name")?, list == "set")?;
+            seen.insert(name.to_ascii_lowercase()).then_some((name, value))
         })
     });
     let remove = fields

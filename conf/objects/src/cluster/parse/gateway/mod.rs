@@ -34,10 +34,14 @@ pub(super) fn is_policy(node: &Node) -> bool {
     let field = |name| node.field("spec")?.field(name);
     let lists =
         ["targetRefs", "targetSelectors"].into_iter().filter_map(|name| field(name)?.as_list());
-    lists
-        .flatten()
-        .chain(field("targetRef"))
-        .any(|target| target.field("kind").and_then(Node::as_text).and_then(Kind::named).is_some())
+    // Istio also selects the pods of a Gateway.
+    let selected = field("selector").and_then(|selector| {
+        selector.field("matchLabels")?.field("gateway.networking.k8s.io/gateway-name")
+    });
+    selected.is_some()
+        || lists.flatten().chain(field("targetRef")).any(|target| {
+            target.field("kind").and_then(Node::as_text).and_then(Kind::named).is_some()
+        })
 }
 
 /// Returns an object with its errors. `mistake` is an error in its `kind` or `apiVersion`.

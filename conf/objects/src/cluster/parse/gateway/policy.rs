@@ -29,10 +29,10 @@ pub(super) fn backend_tls(spec: &mut Fields<'_>, namespace: &Arc<str>) -> TlsPol
     unsupported(spec, &["options"]);
     let mut items = required_list(spec, "targetRefs", SHORT_LIST);
     // A policy in the form of v1alpha2 is invalid, but must still keep plaintext from its Service.
-    items.extend(
-        spec.get("targetRef")
-            .inspect(|item| item.refuse("unknown field; did you mean targetRefs?")),
-    );
+    if let Some(item) = spec.get("targetRef") {
+        item.refuse("unknown field; did you mean targetRefs?");
+        items.extend(if item.is_list() { item.list(SHORT_LIST) } else { vec![item] });
+    }
     let targets = maps(&items, |fields| {
         let target = local_reference(fields, "Service", namespace)?;
         if !target.is("", "Service") {
