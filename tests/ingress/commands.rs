@@ -109,8 +109,11 @@ fn another_implementations_policy_gets_a_warning() {
     let policy = json!({"apiVersion": "example.com/v1", "kind": "LoginPolicy", "metadata": {"name": "a"}, "spec": spec});
     let mut all = objects("rules: [{to: web}]");
     all[1]["metadata"]["annotations"] = json!({"konghq.com/plugins": "key-auth"});
+    all[0]["metadata"]["annotations"] =
+        json!({"service.beta.kubernetes.io/load-balancer-source-ranges": "192.0.2.0/24"});
     all.push(policy);
     let output = format!("{:?}", weft("ingress check", &all));
+    assert!(output.contains("ranges]: not enforced: move it"), "{output}");
     assert!(output.contains("plugins]: not enforced"), "{output}");
     assert!(output.contains("LoginPolicy a: not enforced"), "{output}");
 }

@@ -151,11 +151,16 @@ impl Allocator {
         spec: &Gateway,
         ports: &BTreeSet<Port>,
     ) -> Option<Value> {
+        let has_node_ports =
+            spec.annotations.get(NODE_PORTS).is_some_and(|value| &**value == "true");
         let entry = |port: &Port| {
             let (target, protocol) = (self.target(id, *port)?, port.protocol().to_string());
-            Some(
-                json!({"name": port_name(*port), "port": port.number, "protocol": protocol, "targetPort": target}),
-            )
+            let mut entry = json!({"name": port_name(*port), "port": port.number, "protocol": protocol, "targetPort": target});
+            if !has_node_ports {
+                // Turning the allocation off does not release a NodePort that exists.
+                entry["nodePort"] = 0.into();
+            }
+            Some(entry)
         };
         let ports: Value = ports.iter().map(entry).collect::<Option<_>>()?;
         let map =
@@ -166,7 +171,7 @@ impl Allocator {
             "metadata": {"name": name(id), "labels": map(&spec.labels), "annotations": map(&spec.annotations)},
             "spec": {
                 "type": "LoadBalancer",
-                "allocateLoadBalancerNodePorts": spec.annotations.get(NODE_PORTS).is_some_and(|value| &**value == "true"),
+                "allocateLoadBalancerNodePorts": has_node_ports,
                 "externalTrafficPolicy": "Local",
                 "ipFamilyPolicy": "PreferDualStack",
                 "selector": {"app.kubernetes.io/name": "weft-ingress"},
@@ -222,6 +227,8 @@ fn contains(whole: &Value, part: &Value) -> bool {
         Value::Array(all) => {
             all.iter().all(|wanted| elements(whole).any(|found| contains(found, wanted)))
         }
+        // The server omits a field that is zero.
+        Value::Number(_) if *part == 0 && whole.is_null() => true,
         Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) => whole == part,
     }
 }
@@ -304,6 +311,8 @@ mod tests {
             of(Gateway { annotations: [("a", "1")].into_iter().collect(), ..Gateway::default() });
         let mut current = wanted.clone();
         current["spec"]["ports"][0]["nodePort"] = 30_000.into();
+        assert!(!is_current(&current, &wanted));
+        current["spec"]["ports"][0]["nodePort"].take();
         current["spec"]["ipFamilies"] = json!(["IPv4", "IPv6"]);
         assert!(is_current(&current, &wanted) && !is_current(&current, &of(Gateway::default())));
         for (ip, is_replaced) in [("192.0.2.1", false), ("2001:db8::1", true)] {

@@ -20,8 +20,16 @@ use crate::cluster::names;
 pub(super) const API_VERSION: &str = "gateway.networking.k8s.io/v1";
 
 /// The annotations with which other proxies configure routes, and so may protect them.
-const FOREIGN_DOMAINS: [&str; 4] =
-    ["apisix.apache.org/", "haproxy.org/", "ingress.kubernetes.io/", "konghq.com/"];
+const FOREIGN_DOMAINS: [&str; 5] = [
+    "apisix.apache.org/",
+    "haproxy.org/",
+    "ingress.kubernetes.io/",
+    "konghq.com/",
+    "networking.istio.io/",
+];
+
+/// The annotations for Services, which some implementations copy from a Gateway's metadata.
+const SERVICE_DOMAINS: [&str; 3] = ["lbipam.cilium.io/", "metallb.", "service.beta.kubernetes.io/"];
 
 /// Whether `api_version` is an earlier version of `kind` that is still read.
 pub(super) fn is_earlier_version(kind: &str, api_version: &str) -> bool {
@@ -68,6 +76,8 @@ fn object(kind: Kind, fields: &mut Fields<'_>) -> Option<Object> {
     for (name, item) in &meta.annotations {
         if FOREIGN_DOMAINS.iter().any(|domain| name.contains(domain)) {
             item.note("not enforced: this annotation belongs to another implementation");
+        } else if SERVICE_DOMAINS.iter().any(|domain| name.starts_with(domain)) {
+            item.note("not enforced: move it to the Gateway's spec.infrastructure.annotations");
         }
     }
     let mut metadata = fields.map("metadata")?;
