@@ -7,7 +7,7 @@ use objects::cluster::gateway::ListenerProtocol;
 
 use super::listener::Listener;
 use super::matched::Matched;
-use super::path::{match_key, split_at_escaped_slashes};
+use super::path::{match_key, normalize, split_at_escaped_slashes};
 use super::reply::Reply;
 use super::request::Request;
 use super::route::Route;
@@ -59,6 +59,19 @@ pub(super) fn admit<'t>(
 fn find<'t>(listener: &'t Listener, request: &Request<'_>) -> Result<Option<&'t Entry>, Reply> {
     let key = match_key(&request.path);
     let as_sent = listener.find(request, &key)?;
+    // Servlet containers read `/a;b/c` as `/a/c`.
+    if key.contains(';') {
+        let bare = Vec::from_iter(key.split('/').filter_map(|segment| segment.split(';').next()))
+            .join("/");
+        let bare = normalize(&bare).ok_or_else(|| Reply::bad_request("invalid path"))?;
+        let is_evaded = |entry: &Entry| {
+            entry.rule.is_protected()
+                && as_sent.is_some_and(|own| !Arc::ptr_eq(&own.rule, &entry.rule))
+        };
+        if listener.find(request, &bare)?.is_some_and(is_evaded) {
+            return Err(Reply::bad_request("a path parameter would evade a protected rule"));
+        }
+    }
     if !key.contains("%2F") {
         return Ok(as_sent);
     }

@@ -195,3 +195,5 @@ rows:
   - {url: /b%2Fx, reached: api}
   - {url: /b/public%2Fx, reached: api}
   - {url: /b/closed%2Fx, status: 400}
+  - {url: /b/x;a=1, reached: api}
+  - {url: /b;a=1/x, status: 400}

@@ -44,7 +44,7 @@ impl Claims {
             match stalemate.zip(slot.listener.as_mut()) {
                 Some((problem, listener)) => {
                     Arc::get_mut(&mut listener.settings).expect("no table has it yet").fault =
-                        Some(problem.message.clone())
+                        Some(problem.message.clone());
                 }
                 None => drop(slot.listener.take_if(|_| slot.conflict.is_some())),
             }

@@ -47,6 +47,8 @@ pub(super) struct GatewayCompiler {
     /// The Secrets and ConfigMaps that those two depend on.
     inputs: BTreeSet<ObjectName>,
     needs_rebuild: bool,
+    /// Whether a Gateway waits for a port of any other Service.
+    has_rival: bool,
     routes: HashMap<Key, Attachment>,
     /// Each Service with each route that names it.
     users: BTreeSet<(ObjectName, Key)>,
@@ -95,7 +97,9 @@ impl GatewayCompiler {
         delta.secrets.iter().for_each(|id| self.notice_input(id));
         self.stale_routes
             .extend(delta.services.iter().flat_map(|id| users_of(&self.users, id)).cloned());
-        self.needs_rebuild || !self.stale_routes.is_empty()
+        self.needs_rebuild
+            || !self.stale_routes.is_empty()
+            || (self.has_rival && !delta.services.is_empty())
     }
 
     /// Takes note of a changed Secret or ConfigMap.
@@ -132,6 +136,8 @@ impl GatewayCompiler {
         let mut layout = Layout {
             binding,
             objects: &objects.gateways,
+            state: &objects.state,
+            has_rival: false,
             table: Gateways::default(),
             wanted: BTreeSet::new(),
         };
@@ -150,6 +156,7 @@ impl GatewayCompiler {
         self.policies
             .outcomes(&objects.state, gateways_of)
             .for_each(|outcome| self.outcomes.set(outcome));
+        self.has_rival = layout.has_rival;
         (layout.table, layout.wanted)
     }
 
@@ -208,7 +215,8 @@ fn users_of<'u>(
 
 #[cfg(test)]
 mod tests {
-    use objects::cluster::parse::parse_for_proxy;
+    use objects::cluster::parse::{parse_api, parse_for_proxy};
+    use objects::cluster::{Authority, Change, ClusterState, ObjectKind, ServiceConfig};
 
     use super::*;
     use crate::translate::{Compiler, Exposure, Options, Target};
@@ -221,14 +229,19 @@ mod tests {
         );
         let (mut objects, object) =
             (Objects::default(), parse_for_proxy(&text).1.gateway.remove(0));
-        for (name, address, port) in [("own", address, 81), ("other", "192.0.2.1", 80)] {
-            let targets =
-                [(Port::tcp(port), Target { number: 20_000 + port, is_ready: true })].into();
-            objects.gateways.exposures.insert(
-                ObjectName::new("default", name),
-                Exposure { addresses: vec![address.into()], targets },
-            );
-        }
+        let targets = [(Port::tcp(81), Target { number: 20_000, is_ready: true })].into();
+        objects
+            .gateways
+            .exposures
+            .insert(object.key.id.clone(), Exposure { addresses: vec![address.into()], targets });
+        let other = r#"{"metadata": {"name": "other"}, "status": {"loadBalancer": {"ingress": [{"ip": "192.0.2.1"}]}},
+            "spec": {"type": "LoadBalancer", "clusterIP": "10.96.0.9", "ports": [{"port": 80}]}}"#;
+        let other = parse_api(ObjectKind::Service, &serde_json::from_str(other).unwrap()).unwrap();
+        objects.state = ClusterState::new(ServiceConfig {
+            authority: Authority::Kubernetes,
+            ..ServiceConfig::default()
+        });
+        objects.state.apply([Change::Set(other.object)]);
         objects.gateways.set(object.key.clone(), Some(Arc::new(object)));
         let compiled = Compiler::new(Options { binding: Binding::Services, ..Options::default() })
             .compile(&mut objects);
@@ -236,7 +249,7 @@ mod tests {
     }
 
     #[test]
-    fn a_port_on_a_shared_address_stays_with_its_gateway() {
+    fn a_port_on_a_shared_address_stays_with_its_service() {
         for (address, reason, count) in
             [("192.0.2.1", "PortUnavailable", 0), ("192.0.2.2", "Accepted", 1)]
         {

@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use objects::cluster::ObjectName;
 use objects::cluster::gateway::{Address, ListenerProtocol};
+use objects::cluster::{ClusterState, ObjectName};
 
 use super::parents::Gateway;
 use super::status::Problem;
@@ -23,6 +23,9 @@ const NO_PROXY: &str = "the Gateway's Service has no ready proxy on a node witho
 pub(super) struct Layout<'a> {
     pub(super) binding: Binding,
     pub(super) objects: &'a GatewayObjects,
+    pub(super) state: &'a ClusterState,
+    /// Whether another Service has a port that a Gateway wants.
+    pub(super) has_rival: bool,
     pub(super) table: Gateways,
     /// The ports that the proxy must open, apart from those for Ingresses.
     pub(super) wanted: BTreeSet<Port>,
@@ -73,6 +76,7 @@ impl Layout<'_> {
         if self.binding == Binding::Services {
             let is_free = |port: &Port| self.rival(gateway.id(), *port).is_none();
             reach.service_ports = reach.ports.keys().copied().filter(is_free).collect();
+            self.has_rival |= reach.service_ports.len() < reach.ports.len();
             let exposure = self.objects.exposures.get(gateway.id());
             reach.addresses =
                 exposure.map(|exposure| exposure.addresses.clone()).unwrap_or_default();
@@ -110,7 +114,7 @@ impl Layout<'_> {
                 if let Some(rival) = self.rival(&at.gateway, at.port) {
                     return Err(Problem::new(
                         UNAVAILABLE,
-                        format!("Gateway {rival} has {} on the same address", at.port),
+                        format!("Service {rival} has {} on the same address", at.port),
                     ));
                 }
                 let exposure = self.objects.exposures.get(&at.gateway);
@@ -124,17 +128,19 @@ impl Layout<'_> {
         }
     }
 
-    /// Returns the Gateway that already has a port on an address that this one shares.
+    /// Returns the Service that already has a port on an address that the Gateway shares.
     fn rival(&self, gateway: &ObjectName, port: Port) -> Option<&ObjectName> {
         let own =
             self.objects.exposures.get(gateway).filter(|own| !own.targets.contains_key(&port))?;
-        let mut holders =
-            self.objects.exposures.iter().filter(|(_, other)| other.targets.contains_key(&port));
-        holders
-            .find(|(_, other)| {
-                other.addresses.iter().any(|address| own.addresses.contains(address))
-            })
-            .map(|(id, _)| id)
+        let mut services = self.state.services().map(|view| &view.service);
+        let rival = services.find(|other| {
+            other.load_balancer.ingress.iter().any(|ip| own.addresses.contains(&ip.to_string()))
+                && other
+                    .ports
+                    .iter()
+                    .any(|taken| (taken.port, taken.protocol) == (port.number, port.protocol()))
+        });
+        rival.map(|service| &service.id)
     }
 
     fn open(&mut self, local: Port, at: &GatewayPort) -> Result<(), Problem> {
