@@ -168,6 +168,9 @@ impl<'a> Proxy<'a> {
         let (exit, errors) = (self.process.try_wait()?, self.files.errors());
         ensure!(exit.is_none(), "the proxy exited with {exit:?}: {errors}");
         self.process.kill().await?;
+        // Until the child has noticed, it would answer in place of the next proxy.
+        let has_closed = async || TcpStream::connect("127.0.0.1:10254").await.is_err();
+        ensure!(eventually(has_closed).await, "the proxy's child still listens");
         ensure!(!errors.contains("panicked"), "the proxy panicked: {errors}");
         Ok(())
     }
