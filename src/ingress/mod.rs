@@ -130,6 +130,9 @@ spec:
     const VERSIONS: &str = "\
         GatewayClass a/weft spec: {controllerName: weft.io/gateway} | spec: {controllerName: a/b}
         Gateway a/g spec: {gatewayClassName: weft, allowedListeners: LABELLED, listeners: [WEB]} \
+          | spec: {gatewayClassName: weft, listeners: [{name: h, port: 80, protocol: HTTP, hostname: h, allowedRoutes: LABELLED}, WEB]} \
+          | spec: {gatewayClassName: weft, listeners: [{name: h, port: 80, protocol: HTTP, hostname: i, allowedRoutes: LABELLED}]} \
+          | spec: {gatewayClassName: weft, listeners: [{name: t, port: 81, protocol: TCP}]} \
           | spec: {gatewayClassName: weft, listeners: [WEB], tls: {backend: {clientCertificateRef: {name: x}}}} \
           | spec: {gatewayClassName: weft, allowedListeners: LABELLED, listeners: [{name: t, port: 81, protocol: TCP}, WEB]}
         Gateway a/e spec: {gatewayClassName: weft, allowedListeners: LABELLED, listeners: [{name: a, port: 82, protocol: HTTP}]}

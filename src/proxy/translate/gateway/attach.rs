@@ -3,11 +3,11 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use foldhash::HashSet;
+use foldhash::HashMap;
 use objects::cluster::gateway::{self as api, GROUP, Key, Kind, ListenerProtocol, ParentRef, Spec};
 use objects::cluster::{ClusterState, ObjectName};
 
-use super::parents::{Parent, Parents, admits};
+use super::parents::{ListenerEdit, Parent, Parents, admits};
 use super::parsed::Parsed;
 use super::resolve::Resolver;
 use super::rules::Rules;
@@ -23,6 +23,8 @@ pub(super) struct Attachment {
     /// The Services that it depends on.
     pub(super) services: Box<[ObjectName]>,
     places: Vec<Place>,
+    /// Whether a parent has no listener for it. The reason depends on all of that parent's listeners.
+    is_refused: bool,
 }
 
 /// A parent and the index of its listener, with the route's host keys there.
@@ -38,7 +40,8 @@ impl Attachment {
         policies: &TlsPolicies,
         resolver: &mut Resolver<'_>,
     ) -> (Self, Status) {
-        let mut attachment = Self { parsed, services: Box::default(), places: Vec::new() };
+        let mut attachment =
+            Self { parsed, services: Box::default(), places: Vec::new(), is_refused: false };
         let (mut status, mut foreign) = (Status::default(), None);
         for reference in &spec.parents {
             let target = &reference.target;
@@ -119,6 +122,7 @@ impl Attachment {
                 self.places.push((at, hosts.clone()));
             }
         }
+        self.is_refused |= selected.is_err();
         let rejection = rejection.or_else(|| selected.err());
         let mut conditions = vec![
             Condition::unless("Accepted", rejection.as_ref()),
@@ -142,16 +146,23 @@ impl Attachment {
         }
     }
 
-    /// Forgets its places on the parents that have not `kept` their routes. Returns whether it refers
-    /// to any such parent, and so must be attached again.
-    pub(super) fn restrict_to(&mut self, kept: &HashSet<Key>) -> bool {
+    /// Follows its listeners to their new indexes. Returns whether it must be attached again.
+    pub(super) fn follow(&mut self, edits: &HashMap<Key, ListenerEdit>) -> bool {
         let Spec::Route(spec) = &self.parsed.object.spec else { return false };
-        let is_affected =
-            spec.parents.iter().filter_map(parent_key).any(|key| !kept.contains(&key));
-        if is_affected {
-            self.places.retain(|((parent, _), _)| kept.contains(parent));
-        }
-        is_affected
+        let count = self.places.len();
+        self.places.retain_mut(|((parent, slot), _)| {
+            edits.get(parent).and_then(|edit| edit.indexes[*slot]).map(|new| *slot = new).is_some()
+        });
+        let is_affected = |reference: &ParentRef| {
+            let may_take = |listener: &api::Listener| {
+                is_named(reference, listener)
+                    && !intersection(&listener.hostname, &spec.hostnames).is_empty()
+            };
+            parent_key(reference).is_some_and(|key| {
+                edits.get(&key).is_none_or(|edit| edit.added.iter().any(may_take))
+            })
+        };
+        self.is_refused || self.places.len() < count || spec.parents.iter().any(is_affected)
     }
 
     pub(super) fn gateways<'p>(
@@ -168,6 +179,11 @@ fn parent_key(ParentRef { target, .. }: &ParentRef) -> Option<Key> {
     (*target.group == *GROUP).then(|| Key { kind, id: target.id.clone() })
 }
 
+fn is_named(ParentRef { section, port, .. }: &ParentRef, listener: &api::Listener) -> bool {
+    section.as_ref().is_none_or(|name| *name == listener.name)
+        && port.is_none_or(|port| port == listener.port)
+}
+
 /// Returns the indexes of the listeners that take the route, each with the route's host keys there.
 fn select(
     parent: &Parent,
@@ -180,12 +196,8 @@ fn select(
         slots.retain(|(_, slot)| keeps(&slot.spec, &slot.kinds));
         if slots.is_empty() { Err(Problem::new(reason, message)) } else { Ok(()) }
     };
-    let ParentRef { section, port, target, .. } = reference;
     narrow(
-        &|listener, _| {
-            section.as_ref().is_none_or(|name| *name == listener.name)
-                && port.is_none_or(|port| port == listener.port)
-        },
+        &|listener, _| is_named(reference, listener),
         "NoMatchingParent",
         "no listener has the sectionName and port of the parentRef",
     )?;
@@ -195,7 +207,7 @@ fn select(
         "no listener takes this kind of route",
     )?;
     narrow(
-        &|listener, _| admits(&listener.route_namespaces, &target.id, &route.id, state),
+        &|listener, _| admits(&listener.route_namespaces, &reference.target.id, &route.id, state),
         "NotAllowedByListeners",
         "no listener takes routes from this namespace; see its allowedRoutes.namespaces",
     )?;

@@ -164,9 +164,9 @@ impl GatewayCompiler {
     fn rebuild(&mut self, class: &Arc<Class>, binding: Binding, resolver: &mut Resolver<'_>) {
         let (mut parents, outcomes) = Parents::new(class, binding, resolver);
         outcomes.into_iter().for_each(|outcome| self.outcomes.set(outcome));
-        let kept = parents.inherit(std::mem::take(&mut self.parents));
+        let edits = parents.inherit(std::mem::take(&mut self.parents));
         for (key, attachment) in &mut self.routes {
-            self.stale_routes.extend(attachment.restrict_to(&kept).then(|| key.clone()));
+            self.stale_routes.extend(attachment.follow(&edits).then(|| key.clone()));
         }
         let policies = TlsPolicies::new(resolver);
         self.stale_routes.extend(

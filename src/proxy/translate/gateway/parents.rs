@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use foldhash::{HashMap, HashSet};
+use foldhash::HashMap;
 use objects::cluster::gateway::{self as api, Address, GROUP, Key, Kind, Namespaces, Object, Spec};
 use objects::cluster::{ClusterState, ObjectName};
 
@@ -45,6 +45,31 @@ pub(super) struct Gateway {
 pub(super) struct Parent {
     pub(super) object: Arc<Object>,
     pub(super) slots: Vec<Slot>,
+}
+
+/// How the listeners of a parent have changed. An edited listener is removed and added.
+#[derive(Debug)]
+pub(super) struct ListenerEdit {
+    /// The new index of each previous listener, unless it was removed.
+    pub(super) indexes: Vec<Option<usize>>,
+    pub(super) added: Vec<api::Listener>,
+}
+
+impl Parent {
+    fn inherit(&mut self, old: Vec<Slot>) -> ListenerEdit {
+        let mut unmatched = Vec::from_iter(self.slots.iter_mut().enumerate());
+        let hand_over = |old: Slot| {
+            let (ix, new) =
+                unmatched.remove(unmatched.iter().position(|(_, new)| new.is_like(&old))?);
+            new.inherit(old);
+            Some(ix)
+        };
+        let indexes = old.into_iter().map(hand_over).collect();
+        ListenerEdit {
+            indexes,
+            added: unmatched.into_iter().map(|(_, new)| new.spec.clone()).collect(),
+        }
+    }
 }
 
 impl Gateway {
@@ -134,28 +159,26 @@ impl Parents {
         (all, outcomes)
     }
 
-    /// Takes over the routes of the parents for which nothing has changed that concerns routes, and
-    /// returns those parents.
-    pub(super) fn inherit(&mut self, old: Self) -> HashSet<Key> {
+    /// Takes over the routes of the listeners for which nothing has changed that concerns routes.
+    /// A parent that is missing from the result has kept none.
+    pub(super) fn inherit(&mut self, old: Self) -> HashMap<Key, ListenerEdit> {
         let identity =
             |gateway: &Gateway| gateway.identity.clone().map(|identity| identity.map(Same));
-        let mut kept = HashSet::default();
+        let mut edits = HashMap::default();
         for gateway in old.gateways {
             let old_identity = identity(&gateway);
             for Parent { object, slots } in gateway.parents {
-                let Some(&(gateway_ix, parent_ix)) = self.index.get(&object.key) else { continue };
-                let has_same_identity = identity(&self.gateways[gateway_ix]) == old_identity;
-                let new = &mut self.gateways[gateway_ix].parents[parent_ix].slots;
-                if has_same_identity
-                    && new.len() == slots.len()
-                    && new.iter().zip(&slots).all(|(new, old)| new.is_like(old))
+                if let Some(&(gateway_ix, parent_ix)) = self.index.get(&object.key)
+                    && identity(&self.gateways[gateway_ix]) == old_identity
                 {
-                    new.iter_mut().zip(slots).for_each(|(new, old)| new.inherit(old));
-                    kept.insert(object.key.clone());
+                    edits.insert(
+                        object.key.clone(),
+                        self.gateways[gateway_ix].parents[parent_ix].inherit(slots),
+                    );
                 }
             }
         }
-        kept
+        edits
     }
 
     /// Adds a ListenerSet to its Gateway, or returns the status that says why not.

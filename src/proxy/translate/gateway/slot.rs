@@ -128,7 +128,10 @@ impl Slot {
 
     /// Whether routes attach to both listeners alike.
     pub(super) fn is_like(&self, other: &Self) -> bool {
-        self.spec == other.spec && self.listener.is_some() == other.listener.is_some()
+        let essence = |slot: &Self| api::Listener { certificates: Vec::new(), ..slot.spec.clone() };
+        self.spec.name == other.spec.name
+            && essence(self) == essence(other)
+            && self.listener.is_some() == other.listener.is_some()
     }
 
     /// Takes the routes of its previous version, which [is like](Self::is_like) it.
