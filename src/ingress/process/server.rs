@@ -171,8 +171,8 @@ async fn serve(
         on_ready()?;
         let loops = ports
             .into_iter()
-            .map(|(listener, is_tls)| proxy.accept(listener, is_tls).boxed_local());
-        select_all(loops.chain([proxy.serve_gateways().boxed_local()])).await.0.map(drop)
+            .map(|(listener, is_tls)| proxy.acceptor().accept(listener, is_tls).boxed_local());
+        select_all(loops.chain([proxy.acceptor().serve_gateways().boxed_local()])).await.0.map(drop)
     };
     let stopped = async {
         stop.await;

@@ -154,6 +154,10 @@ impl Opening {
             if wire.input.is_empty() && !self.read_more(&mut wire).await {
                 return Ok(None);
             } else if wire.input[0] != TLS_HANDSHAKE {
+                if self.protocol != ListenerProtocol::Https {
+                    // Such a client, as of PostgreSQL, would not understand an HTTP response.
+                    return Err(Failure::Handshake);
+                }
                 let reason = "plain HTTP was sent to the HTTPS port";
                 http1::turn_away(&self.client(peer), wire, reason).await;
                 return Ok(None);

@@ -1,5 +1,6 @@
 //! The HTTP proxy: listeners, and worker threads that each own their connections and pools.
 
+mod accept;
 mod access_log;
 mod auth;
 mod connection;
@@ -31,38 +32,27 @@ mod wire;
 mod worker;
 
 use std::collections::BTreeMap;
-use std::convert::Infallible;
 use std::io;
-use std::net::SocketAddr;
-use std::os::fd::OwnedFd;
 use std::rc::Rc;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant, SystemTime};
 
 use anyhow::{Context as _, Result};
-use futures_util::StreamExt as _;
-use futures_util::future::{AbortHandle, abortable, select_all};
-use futures_util::stream::FuturesUnordered;
-use objects::cluster::gateway::ListenerProtocol;
 use share::{Limiter, Limits};
-use tokio::net::TcpListener;
 use tokio::runtime::{Builder, LocalOptions};
-use tokio::sync::{Semaphore, mpsc, oneshot};
+use tokio::sync::{Semaphore, mpsc};
 use tokio::task::spawn_local;
 
+pub use self::accept::Acceptor;
+use self::accept::Job;
 use self::access_log::AccessLog;
-use self::connection::Accepted;
 use self::spool::DiskUse;
-use self::stats::{Failure, Stats};
+use self::stats::Stats;
 pub use self::worker::Settings;
 use self::worker::{Shared, Worker};
 use super::live::Live;
-use super::routing::port::{Entrance, Port};
-
-/// Maximum number of client connections.
-const CONNECTIONS_MAX: usize = 10_000;
 
 /// Maximum number of sessions of UDPRoutes.
 const SESSIONS_MAX: usize = 10_000;
@@ -70,20 +60,11 @@ const SESSIONS_MAX: usize = 10_000;
 /// Interval at which a worker writes its access log and closes idle backend connections.
 const UPKEEP: Duration = Duration::from_millis(200);
 
-/// What a worker is given to serve.
-enum Job {
-    Connection(Accepted),
-    /// A listening socket, which is served until the channel closes or reports an error.
-    Datagrams((Port, std::net::UdpSocket), oneshot::Sender<io::Error>),
-}
-
 /// The running workers.
 #[expect(missing_debug_implementations, reason = "its state includes private keys")]
 pub struct Proxy {
     shared: Arc<Shared>,
-    connections: Arc<Limiter>,
-    queues: Vec<mpsc::UnboundedSender<Job>>,
-    next: AtomicUsize,
+    acceptor: Acceptor,
     stats: Vec<Arc<Stats>>,
     threads: Vec<JoinHandle<()>>,
 }
@@ -118,15 +99,8 @@ impl Proxy {
             );
         }
         threads.extend(log_thread);
-        let connections = Limiter::new(Limits { all: CONNECTIONS_MAX, each: CONNECTIONS_MAX });
-        Ok(Self {
-            shared,
-            connections,
-            queues,
-            next: AtomicUsize::new(0),
-            stats: all_stats,
-            threads,
-        })
+        let acceptor = Acceptor::new(Arc::clone(&shared.live), Arc::clone(&all_stats[0]), queues);
+        Ok(Self { shared, acceptor, stats: all_stats, threads })
     }
 
     /// Returns each worker's counters.
@@ -134,92 +108,9 @@ impl Proxy {
         self.stats.clone()
     }
 
-    /// Accepts connections on a port for Ingresses. Returns only after a failure.
-    pub async fn accept(&self, listener: TcpListener, is_tls: bool) -> Result<Infallible> {
-        let port = listener.local_addr()?.port();
-        let protocol = if is_tls { ListenerProtocol::Https } else { ListenerProtocol::Http };
-        self.accept_at(listener, || Some((Entrance::Ingress(port), protocol))).await
-    }
-
-    /// Serves the ports of Gateways as they come and go. Returns only after a failure.
-    pub async fn serve_gateways(&self) -> Result<Infallible> {
-        let (mut wanted, mut tasks) =
-            (self.shared.live.sockets.subscribe(), FuturesUnordered::new());
-        let mut served: BTreeMap<Port, (Arc<[OwnedFd]>, AbortHandle)> = BTreeMap::new();
-        loop {
-            let current = wanted.borrow_and_update().clone();
-            let gone = served.extract_if(.., |port, (old, _)| {
-                current.get(port).is_none_or(|new| !Arc::ptr_eq(old, new))
-            });
-            gone.for_each(|(_, (_, task))| task.abort());
-            for (port, sockets) in current {
-                served.entry(port).or_insert_with(|| {
-                    let (task, handle) = abortable(self.serve_port(port, Arc::clone(&sockets)));
-                    tasks.push(task);
-                    (sockets, handle)
-                });
-            }
-            tokio::select! {
-                changed = wanted.changed() => changed?,
-                Some(ended) = tasks.next() => if let Ok(failure) = ended {
-                    return failure;
-                },
-            }
-        }
-    }
-
-    async fn serve_port(&self, port: Port, sockets: Arc<[OwnedFd]>) -> Result<Infallible> {
-        let entrance = || {
-            let gateways = &self.shared.live.compiled.load().table.gateways;
-            let at = gateways.local.get(&port)?;
-            Some((Entrance::Gateway(at.clone()), gateways.protocol(at)?))
-        };
-        let serve = async |socket: &OwnedFd| {
-            let socket = loop {
-                match socket.try_clone() {
-                    Ok(socket) => break socket,
-                    Err(_) => self.back_off().await,
-                }
-            };
-            if !port.is_udp {
-                return self.accept_at(TcpListener::from_std(socket.into())?, entrance).await;
-            }
-            let (sender, failure) = oneshot::channel();
-            self.dispatch(Job::Datagrams((port, socket.into()), sender))?;
-            Err(failure.await?.into())
-        };
-        let (failure, ..) = select_all(sockets.iter().map(|socket| Box::pin(serve(socket)))).await;
-        failure.with_context(|| format!("cannot serve {port}"))
-    }
-
-    /// Counts a failure to accept. The usual cause, a lack of file descriptors, persists for a while.
-    async fn back_off(&self) {
-        self.stats[0].fail(Failure::Accept);
-        tokio::time::sleep(Duration::from_millis(10)).await;
-    }
-
-    fn dispatch(&self, job: Job) -> Result<()> {
-        let queue = &self.queues[self.next.fetch_add(1, Ordering::Relaxed) % self.queues.len()];
-        queue.send(job).map_err(|_| anyhow::anyhow!("a proxy thread has stopped"))
-    }
-
-    /// `entrance` returns what the port currently stands for.
-    async fn accept_at(
-        &self,
-        listener: TcpListener,
-        entrance: impl Fn() -> Option<(Entrance, ListenerProtocol)>,
-    ) -> Result<Infallible> {
-        loop {
-            let accepted =
-                listener.accept().await.and_then(|(stream, peer)| Ok((stream.into_std()?, peer)));
-            let (Ok((stream, peer)), Some((entrance, protocol))) = (accepted, entrance()) else {
-                self.back_off().await;
-                continue;
-            };
-            let peer = SocketAddr::new(peer.ip().to_canonical(), peer.port());
-            let permit = self.connections.displace(super::routing::rate::owner(peer.ip()));
-            self.dispatch(Job::Connection(Accepted { stream, peer, entrance, protocol, permit }))?;
-        }
+    /// Returns what accepts clients for the workers.
+    pub fn acceptor(&self) -> &Acceptor {
+        &self.acceptor
     }
 
     /// Asks clients to close their connections after the current request.
@@ -234,12 +125,12 @@ impl Proxy {
 
     /// Whether all connections have ended.
     pub fn is_drained(&self) -> bool {
-        self.connections.total() == 0
+        self.acceptor.connections.total() == 0
     }
 
     /// Closes the remaining connections and writes the rest of the access log.
     pub async fn stop(self) {
-        drop(self.queues);
+        drop(self.acceptor);
         // The log's thread may be blocked on its output.
         let deadline = Instant::now() + Duration::from_secs(2);
         while Instant::now() < deadline && !self.threads.iter().all(JoinHandle::is_finished) {
