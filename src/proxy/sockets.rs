@@ -45,3 +45,31 @@ pub(crate) fn update(
     };
     wanted.iter().filter_map(|port| Some((*port, ensure(*port).err()?))).collect()
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[derive(Debug)]
+    struct AnyPort;
+
+    impl Binder for AnyPort {
+        fn open(&mut self, _: Port) -> io::Result<Vec<OwnedFd>> {
+            Ok(Vec::new())
+        }
+
+        fn close(&mut self, _: Port) -> io::Result<()> {
+            Ok(())
+        }
+    }
+
+    #[test]
+    fn a_port_beyond_the_limit_waits_until_another_closes() {
+        let mut open = Sockets::new();
+        for (wanted, refused) in [(2..=4097, None), (1..=4097, Some(1)), (1..=4096, None)] {
+            let unavailable = update(&mut open, &wanted.map(Port::tcp).collect(), &mut AnyPort);
+            assert!(unavailable.keys().map(|port| port.number).eq(refused));
+            assert_eq!(open.len(), 4096);
+        }
+    }
+}

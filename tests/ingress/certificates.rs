@@ -95,6 +95,9 @@ impl Certificates {
             "stranger" => issuer = &self.other_root,
             "depth-1" => (issuer, intermediates) = (first, first.pem()),
             "depth-2" => (issuer, intermediates) = (second, second.pem() + &first.pem()),
+            "with-uri" => params
+                .subject_alt_names
+                .push(rcgen::SanType::URI("spiffe://test/a".try_into().unwrap())),
             "revoked" => params.serial_number = Some(REVOKED_SERIAL.into()),
             "expired" => params.not_after = date_time_ymd(2001, 1, 1),
             _ => {}

@@ -39,16 +39,23 @@ fn a_gateway_is_programmed_once_its_service_serves_and_then_nothing_is_written()
         assert!(eventually(is_ready).await);
         assert_eq!(files.list().await.unwrap()["errors"], json!([]));
 
-        store.set_absent(&["tcproutes"]);
+        store.set_absent(&["tcproutes", "v1/grpcroutes"]);
         store.set(
             "customresourcedefinitions",
             &json!({"metadata": {"name": "gatewayclasses.gateway.networking.k8s.io"}}),
         );
-        for object in SITE.objects(&serde_saphyr::from_str("rules: [{to: web}]").unwrap()) {
+        for object in SITE.objects(
+            &serde_saphyr::from_str(
+                "{rules: [{to: web}], api: {GRPCRoute old: {rules: [{to: h2c}]}}}",
+            )
+            .unwrap(),
+        ) {
             store.set(&format!("{}s", object["kind"].as_str().unwrap().to_lowercase()), &object);
         }
         expect_reason(&store, ("gatewayclasses", "/status"), "Accepted", "Accepted").await;
         expect_reason(&store, ("httproutes", "/status/parents/0"), "Accepted", "Accepted").await;
+        // This kind has only the version of an older release.
+        expect_reason(&store, ("grpcroutes", "/status/parents/0"), "Accepted", "Accepted").await;
         let expect_programmed = async |reason| {
             expect_reason(&store, ("gateways", "/status"), "Programmed", reason).await;
         };

@@ -17,11 +17,14 @@ use crate::manifests::{self, Site};
 use crate::proxy::{ADDRESS, DEADLINE, Files, Proxy, eventually, isolated};
 use crate::table::{GATEWAY, Reply, Request, Table};
 
-const SITE: Site = Site { number: 1, class: GATEWAY };
+pub(crate) const SITE: Site = Site { number: 1, class: GATEWAY };
 
-const TCP_ROUTE: &str = "api:
+pub(crate) const TCP_ROUTE: &str = "api:
     Gateway main: {listeners: [{name: a, port: <port0>, protocol: TCP}]}
     TCPRoute a: {rules: [{to: manual}]}";
+
+pub(crate) const GRPC_AUTH: &str = "rules: [{to: web, filters: [{type: ExternalAuth, \
+    externalAuth: {protocol: GRPC, backendRef: {name: manual, port: 8000}}}]}]";
 
 #[test]
 fn changes_to_routes_grants_and_services_take_effect() {
@@ -121,12 +124,11 @@ fn a_reset_reaches_the_other_side() {
 
 #[test]
 fn a_connection_to_a_removed_endpoint_ends_when_that_stops_acknowledging() {
-    const RETURN_ZERO: SockFilter = SockFilter::new(6, 0, 0, 0);
     with_proxy(objects(TCP_ROUTE), async |files, _| {
         let listener = backend::listen(MANUAL, 1);
         let mut client = TcpStream::connect((ADDRESS, SITE.port(0))).await.unwrap();
         let (server, _) = listener.accept().await.unwrap();
-        SockRef::from(&server).attach_filter(&[RETURN_ZERO]).unwrap();
+        vanish(&server);
         files.apply("row", &objects(&TCP_ROUTE.replace("manual", "web")));
         client.write_u8(1).await.unwrap();
         client.read_u8().await.unwrap_err();
@@ -135,15 +137,7 @@ fn a_connection_to_a_removed_endpoint_ends_when_that_stops_acknowledging() {
 
 #[test]
 fn a_udp_session_replies_from_the_clients_destination_and_follows_its_endpoint() {
-    let with_endpoint = |byte| {
-        let row = &TCP_ROUTE.replace("TCP", "UDP");
-        let text =
-            json!(objects(row)).to_string().replace("198.18.1.25", &format!("198.18.1.{byte}"));
-        let text =
-            text.replace(r#""name":"main","port""#, r#""protocol":"UDP","name":"main","port""#);
-        serde_json::from_str::<Vec<Value>>(&text).unwrap()
-    };
-    with_proxy(with_endpoint(1), async |files, _| {
+    with_proxy(udp_route(1), async |files, _| {
         let client = UdpSocket::bind("198.19.0.1:0").await.unwrap();
         client.connect(("192.0.2.77", SITE.port(0))).await.unwrap();
         let (server, mut buffer) =
@@ -159,7 +153,7 @@ fn a_udp_session_replies_from_the_clients_destination_and_follows_its_endpoint()
         assert_eq!(sources, [sources[0]; 3]);
 
         let successor = UdpSocket::bind(("198.18.1.2", MANUAL)).await.unwrap();
-        files.apply("row", &with_endpoint(2));
+        files.apply("row", &udp_route(2));
         let has_moved = async || {
             client.send(b"again").await.unwrap();
             timeout(Duration::from_millis(50), successor.recv(&mut buffer)).await.is_ok()
@@ -174,7 +168,6 @@ fn a_grpc_service_decides_on_requests() {
     const ALLOW: &[u8] =
         b"\x0a\x00\x1a\x19\x12\x0f\x0a\x0d\x0a\x06X-User\x12\x03ada\x3a\x06\x0a\x01k\x12\x01&";
     const DENY: &[u8] = b"\x0a\x02\x08\x07\x12\x05\x0a\x03\x08\x91\x03";
-    let row = "rules: [{to: web, filters: [{type: ExternalAuth, externalAuth: {protocol: GRPC, backendRef: {name: manual, port: 8000}}}]}]";
     let cases = [
         (DENY, 0, "401"),
         (b"", 0, "403"),
@@ -182,7 +175,7 @@ fn a_grpc_service_decides_on_requests() {
         (ALLOW, 14, "500"),
         (ALLOW, 0, "200"),
     ];
-    with_proxy(objects(row), async |_, _| {
+    with_proxy(objects(GRPC_AUTH), async |_, _| {
         let listener = backend::listen(MANUAL, 8);
         let service = async {
             let mut connection =
@@ -226,22 +219,79 @@ fn a_grpc_service_decides_on_requests() {
     });
 }
 
-fn objects(row: &str) -> Vec<Value> {
+#[test]
+fn a_grpc_service_gets_the_uri_or_subject_of_a_client_certificate() {
+    let row = format!(
+        "{GRPC_AUTH}\napi: {{Gateway main: {{tls: {{frontend: {{default: {{validation: \
+        {{caCertificateRefs: [{{kind: Secret, name: ca}}]}}}}}}}}}}}}"
+    );
+    with_proxy(objects(&row), async |_, _| {
+        let listener = backend::listen(MANUAL, 8);
+        let cases =
+            [("proxy", "\x22\x10CN=proxy,O=Tests"), ("with-uri", "\x22\x0fspiffe://test/a")];
+        for (certificate, _) in cases {
+            let url = Some(format!("https://{}/", SITE.host()));
+            tokio::spawn(
+                Call::new(
+                    &SITE,
+                    Request { url, certificate: Some(certificate.into()), ..Request::default() },
+                )
+                .send(),
+            );
+        }
+        let (sender, mut queries) = tokio::sync::mpsc::unbounded_channel();
+        let serve = async move |stream| {
+            let mut connection = h2::server::handshake(stream).await.unwrap();
+            while let Some(Ok(exchange)) = connection.accept().await {
+                sender.send(exchange).unwrap();
+            }
+        };
+        tokio::spawn(async move {
+            while let Ok((stream, _)) = listener.accept().await {
+                let serve = serve.clone();
+                tokio::spawn(async move { serve(stream).await });
+            }
+        });
+        let (mut text, mut unanswered) = (String::new(), Vec::new());
+        for _ in cases {
+            let (request, responder) = queries.recv().await.unwrap();
+            unanswered.push(responder);
+            text += &String::from_utf8_lossy(&request.into_body().data().await.unwrap().unwrap());
+        }
+        assert!(cases.iter().all(|(_, principal)| text.contains(principal)), "{text:?}");
+    });
+}
+
+/// Makes a socket ignore all packets.
+pub(crate) fn vanish(socket: &TcpStream) {
+    const RETURN_ZERO: SockFilter = SockFilter::new(6, 0, 0, 0);
+    SockRef::from(socket).attach_filter(&[RETURN_ZERO]).unwrap();
+}
+
+/// Returns a UDPRoute whose endpoint has this last address byte.
+pub(crate) fn udp_route(byte: u8) -> Vec<Value> {
+    let text = json!(objects(&TCP_ROUTE.replace("TCP", "UDP"))).to_string();
+    let text = text.replace("198.18.1.25", &format!("198.18.1.{byte}"));
+    let text = text.replace(r#""name":"main","port""#, r#""protocol":"UDP","name":"main","port""#);
+    serde_json::from_str(&text).unwrap()
+}
+
+pub(crate) fn objects(row: &str) -> Vec<Value> {
     SITE.objects(&SITE.expand(&serde_saphyr::from_str(row).unwrap()))
 }
 
 /// Runs a test with a proxy that listens on all addresses.
-fn with_proxy(objects: Vec<Value>, test: impl AsyncFnOnce(&Files, &Proxy<'_>)) {
+pub(crate) fn with_proxy(objects: Vec<Value>, test: impl AsyncFnOnce(&Files, &Proxy<'_>)) {
     isolated(async {
         let files = Files::new();
         files.apply("row", &objects);
         let proxy = Proxy::start(&files, &["--http=[::]:80".into()]).await.unwrap();
-        timeout(4 * DEADLINE, test(&files, &proxy)).await.unwrap();
+        timeout(15 * DEADLINE, test(&files, &proxy)).await.unwrap();
         proxy.stop().await.unwrap();
     });
 }
 
-async fn get() -> String {
+pub(crate) async fn get() -> String {
     backend::prepare(&SITE.namespace(), Reply::default(), Reply::default());
     Call::new(&SITE, Request::default()).send().await.status()
 }

@@ -22,6 +22,7 @@ mod conversations;
 mod coverage;
 mod expect;
 mod gateway;
+mod gateway_limits;
 mod gateway_rows;
 mod manifests;
 mod message;

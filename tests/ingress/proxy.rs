@@ -177,10 +177,18 @@ impl<'a> Proxy<'a> {
 }
 
 pub(crate) async fn is_ready() -> bool {
-    let probe = async {
-        let mut stream = BufReader::new(TcpStream::connect("127.0.0.1:10254").await?);
-        stream.write_all(b"GET /readyz HTTP/1.1\r\nHost: localhost\r\n\r\n").await?;
-        Message::read_response(&mut stream, "GET").await
-    };
-    probe.await.is_ok_and(|response| response.properties["status"] == "200")
+    ask_health_port("/readyz").await.is_ok_and(|response| response.properties["status"] == "200")
+}
+
+/// Returns the value of `weft_ingress_failures_total` for a reason.
+pub(crate) async fn failures(reason: &str) -> usize {
+    let text = String::from_utf8(ask_health_port("/metrics").await.unwrap().body).unwrap();
+    let name = format!("weft_ingress_failures_total{{reason=\"{reason}\"}} ");
+    text.lines().find_map(|line| line.strip_prefix(&name)).expect(&text).parse().unwrap()
+}
+
+async fn ask_health_port(path: &str) -> std::io::Result<Message> {
+    let mut stream = BufReader::new(TcpStream::connect("127.0.0.1:10254").await?);
+    stream.write_all(format!("GET {path} HTTP/1.1\r\nHost: localhost\r\n\r\n").as_bytes()).await?;
+    Message::read_response(&mut stream, "GET").await
 }

@@ -171,6 +171,19 @@ fn ingress_values_do_not_roll_the_daemons() {
 }
 
 #[test]
+fn gateway_api_matches_the_kustomize_component() {
+    let objects = render(&["gateway.enabled=true,ingress.enabled=true"]);
+    for plain in documents(include_str!("../../conf/kubernetes/gateway/gateway.yaml")) {
+        assert!(objects.contains(&plain), "{plain}");
+    }
+    let component = documents(include_str!("../../conf/kubernetes/gateway/kustomization.yaml"));
+    let patch = &documents(component[0]["patches"][0]["patch"].as_str().unwrap())[0][0];
+    let path = patch["path"].as_str().unwrap().strip_suffix("/-").unwrap();
+    let flags = object(&objects, "Deployment").pointer(path).unwrap();
+    assert!(flags.as_array().unwrap().contains(&patch["value"]));
+}
+
+#[test]
 fn gateway_api_needs_one_value_and_leaves_ingresses_alone() {
     for serves_ingresses in [false, true] {
         let mut objects =

@@ -132,6 +132,8 @@ rows:
   - {auth_reply: {status: 401}, status: 401, response: {body: auth}}
   - {auth_reply: {status: 202}, status: 403}
   - {auth_reply: {raw: garbage}, status: 500}
+  - {auth_reply: {size: 262144}}
+  - {auth_reply: {size: 262145}, status: 500}
 - name: external authentication with the body and all response headers
   rules:
   - to: web

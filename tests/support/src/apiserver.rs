@@ -131,6 +131,7 @@ impl Store {
     }
 
     /// Sets the resources that the server does not serve.
+    /// An entry such as `v1/tlsroutes` stands for one version.
     pub fn set_absent(&self, plurals: &[&str]) {
         self.lock().absent = plurals.iter().map(|plural| (*plural).to_owned()).collect();
     }
@@ -360,6 +361,7 @@ impl Drop for ApiServer {
 /// The resource that a request path refers to.
 struct Target {
     group: String,
+    version: String,
     plural: String,
     namespace: String,
     name: String,
@@ -374,7 +376,7 @@ impl Target {
             "apis" => parts.next()?.to_owned(),
             _ => return None,
         };
-        let _version = parts.next()?;
+        let version = parts.next()?.to_owned();
         let rest: Vec<&str> = parts.collect();
         let (namespace, rest) = match &rest[..] {
             ["namespaces", namespace, rest @ ..] if !rest.is_empty() => (*namespace, rest),
@@ -383,6 +385,7 @@ impl Target {
         let mut rest = rest.iter().map(|part| (*part).to_owned());
         Some(Self {
             group,
+            version,
             plural: rest.next()?,
             namespace: namespace.to_owned(),
             name: rest.next().unwrap_or_default(),
@@ -443,7 +446,9 @@ async fn answer(State(store): State<Store>, request: Request) -> Response {
             namespace: target.namespace.clone(),
             name: target.name.clone(),
         });
-        if world.absent.contains(&target.plural) {
+        if world.absent.contains(&target.plural)
+            || world.absent.contains(&format!("{}/{}", target.version, target.plural))
+        {
             return (StatusCode::NOT_FOUND, "404 page not found\n").into_response();
         }
         let probability = world.faults.refuse;

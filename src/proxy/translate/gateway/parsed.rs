@@ -139,3 +139,40 @@ fn incompatibility(rule: &api::Rule, of_backend: &[Filter]) -> Option<&'static s
         _ => None,
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use objects::cluster::ObjectName;
+
+    use super::*;
+    use crate::translate::{Options, config_map};
+
+    /// `tests/ingress` shows with short values that requests and relays obey a policy's timeouts.
+    #[test]
+    fn a_silent_backend_has_the_documented_time() {
+        let class = config_map::weft_dialect(&Options::default()).class;
+        for (kind, request, idle_s) in [
+            (Kind::HttpRoute, None, 5 * 60),
+            (Kind::HttpRoute, Some(Duration::ZERO), UNLIMITED.as_secs()),
+            (Kind::HttpRoute, Some(Duration::from_secs(600)), UNLIMITED.as_secs()),
+            (Kind::GrpcRoute, None, 3600),
+            (Kind::TlsRoute, None, 3600),
+            (Kind::TcpRoute, None, 3600),
+        ] {
+            let timeouts = api::Timeouts { request, backend_request: None };
+            let rules = vec![api::Rule { timeouts, is_valid: true, ..api::Rule::default() }];
+            let spec = api::Route { parents: Vec::new(), hostnames: Vec::new(), rules };
+            let object = Arc::new(Object {
+                key: api::Key { kind, id: ObjectName::new("a", "a") },
+                created: None,
+                generation: 1,
+                spec: api::Spec::Route(spec.clone()),
+                errors: Vec::new(),
+                warnings: Vec::new(),
+            });
+            let parsed = Parsed::new(&object, &spec, &class, Responses::default());
+            let Timeouts { send, read, .. } = parsed.rules[0].policy.upstream.timeouts;
+            assert_eq!([send.as_secs(), read.as_secs()], [idle_s; 2], "{kind:?}");
+        }
+    }
+}
