@@ -17,7 +17,7 @@ use super::tls::{BackendTls, Handshake};
 use super::trust::Trust;
 
 /// A map whose copies share the entries that have not changed.
-pub(crate) type SharedMap<K, V> = rpds::HashTrieMapSync<K, V>;
+pub(crate) type SharedMap<K, V> = rpds::HashTrieMapSync<K, V, foldhash::quality::RandomState>;
 
 /// The routes of a host.
 #[derive(Debug)]

@@ -98,10 +98,14 @@ pub(crate) struct HostRules {
 
 impl HostRules {
     pub(crate) fn new(entries: Box<[Entry]>) -> Self {
-        let stems = || entries.iter().map(|entry| stem(&entry.selector.path));
-        let mut by_stem: Box<[_]> = stems().map(hash).zip(0..).collect();
+        let mut stem_len_max = 0;
+        let stems = entries
+            .iter()
+            .map(|entry| stem(&entry.selector.path))
+            .inspect(|stem| stem_len_max = stem_len_max.max(stem.len()));
+        let mut by_stem: Box<[_]> = stems.map(hash).zip(0..).collect();
         by_stem.sort_unstable();
-        Self { stem_len_max: stems().map(str::len).max().unwrap_or(0), by_stem, entries }
+        Self { entries, by_stem, stem_len_max }
     }
 
     /// Finds the first match for a request, given the match key of its path.

@@ -111,7 +111,8 @@ impl Compiled {
     /// Returns a warning for each host of a listener that an Ingress or an older route takes.
     pub(crate) fn shadowed_hosts(&self) -> Vec<String> {
         let (gateways, mut warnings) = (&self.table.gateways, Vec::new());
-        for (port, at) in gateways.local.iter().filter(|(port, _)| !self.ports.contains(port)) {
+        let is_shared = |port: &Port| !self.table.hosts.is_empty() && !self.ports.contains(port);
+        for (port, at) in gateways.local.iter().filter(|(port, _)| is_shared(port)) {
             for listener in gateways.listeners[at].values() {
                 let is_taken = |key: &str| self.table.prefers_ingress(listener, key);
                 for host in listener.hosts.keys().filter(|key| is_taken(key)).map(|key| {

@@ -40,6 +40,8 @@ pub(super) struct Slot {
 struct Attached {
     route: Arc<Object>,
     entries: Arc<[Entry]>,
+    /// See [`breadth`]. Reading it from each route would make a large host slow to rebuild.
+    breadth: Option<usize>,
 }
 
 impl Slot {
@@ -152,7 +154,14 @@ impl Slot {
             let all = self.routes.entry(Arc::clone(host)).or_insert_with(|| Vec::with_capacity(1));
 
             let ix = all.partition_point(|other| other.route.age() < route.age());
-            all.insert(ix, Attached { route: Arc::clone(route), entries: Arc::clone(entries) });
+            all.insert(
+                ix,
+                Attached {
+                    route: Arc::clone(route),
+                    entries: Arc::clone(entries),
+                    breadth: breadth(route, host),
+                },
+            );
         }
         self.stale.extend(hosts.iter().cloned());
     }
@@ -177,7 +186,7 @@ impl Slot {
                 listener.hosts.remove_mut(&*host);
                 continue;
             };
-            let entries = in_order(all, &host);
+            let entries = in_order(all);
 
             listener.hosts.insert_mut((*host).into(), HostRules::new(entries));
         }
@@ -188,24 +197,25 @@ impl Slot {
 ///
 /// A route's own host name counts before its paths. A route without one has the listener's, so its
 /// paths compete with those of the most specific routes, as in other implementations. It loses a tie.
-fn in_order(routes: &[Attached], host: &str) -> Box<[Entry]> {
-    let breadth = |Attached { route, .. }: &Attached| {
-        let Spec::Route(spec) = &route.spec else { return None };
-        covering_keys(host).position(|key| {
-            !key.is_empty() && spec.hostnames.iter().any(|name| host_key(name) == key)
-        })
-    };
-    let (narrowest, mut ranked) = (routes.iter().filter_map(breadth).min(), Vec::new());
-    for (route, own) in routes.iter().map(|route| (route, breadth(route))) {
+fn in_order(routes: &[Attached]) -> Box<[Entry]> {
+    let (narrowest, mut ranked) =
+        (routes.iter().filter_map(|route| route.breadth).min(), Vec::with_capacity(routes.len()));
+    for Attached { entries, breadth, .. } in routes {
         ranked.extend(
-            route
-                .entries
-                .iter()
-                .map(|entry| ((own.or(narrowest), entry.selector.rank, own.is_none()), entry)),
+            entries.iter().map(|entry| {
+                ((breadth.or(narrowest), entry.selector.rank, breadth.is_none()), entry)
+            }),
         );
     }
     ranked.sort_by_key(|(rank, _)| *rank);
     ranked.into_iter().map(|(_, entry)| entry.clone()).collect()
+}
+
+/// Returns by how many labels the route's own name for a host key is less specific, if it has one.
+fn breadth(route: &Object, host: &str) -> Option<usize> {
+    let Spec::Route(spec) = &route.spec else { return None };
+    covering_keys(host)
+        .position(|key| !key.is_empty() && spec.hostnames.iter().any(|name| host_key(name) == key))
 }
 
 /// Returns the kinds of route that may attach, and the problem with any other that is listed.
