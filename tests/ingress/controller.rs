@@ -44,12 +44,15 @@ fn a_gateway_is_programmed_once_its_service_serves_and_then_nothing_is_written()
             "customresourcedefinitions",
             &json!({"metadata": {"name": "gatewayclasses.gateway.networking.k8s.io"}}),
         );
-        for object in SITE.objects(
+        for mut object in SITE.objects(
             &serde_saphyr::from_str(
                 "{rules: [{to: web}], api: {GRPCRoute old: {rules: [{to: h2c}]}}}",
             )
             .unwrap(),
         ) {
+            if object["kind"] == "GRPCRoute" {
+                object["apiVersion"] = "gateway.networking.k8s.io/v1alpha2".into();
+            }
             store.set(&format!("{}s", object["kind"].as_str().unwrap().to_lowercase()), &object);
         }
         expect_reason(&store, ("gatewayclasses", "/status"), "Accepted", "Accepted").await;
