@@ -369,7 +369,10 @@ impl Agent {
         for _ in 0..READS_MAX {
             match self.socket.try_recv_from(buffer) {
                 Ok((len, from)) => {
-                    self.gossip.handle_datagram(from, &buffer[..len], Instant::now());
+                    if !self.sites.as_mut().is_some_and(|sites| sites.receive(from, &buffer[..len]))
+                    {
+                        self.gossip.handle_datagram(from, &buffer[..len], Instant::now());
+                    }
                 }
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => break,
                 // An ICMP error for an earlier send. The failure detector handles the loss.

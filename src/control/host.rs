@@ -10,6 +10,7 @@ use std::time::Instant;
 use conf::EncryptionMode;
 use ipam::Attachment;
 use ipnetwork::IpNetwork;
+use overlay::alias::is_alias;
 use tokio::sync::watch;
 use vswitch::runtime::engine::Port;
 use vswitch::service::{Family, Protocol};
@@ -382,8 +383,11 @@ impl HostNetwork {
                 encrypted_beyond: (config.encryption.mode == EncryptionMode::Require)
                     .then(|| [node.leases(), self.networks_in(service_ranges)].concat()),
             };
-            self.desired.table =
-                Some(Table { untracked: vec![overlay.vxlan_port], guard, host: Some(host) });
+            // A node with an alias opens all its paths from the inside, as a stateful firewall expects.
+            let own = node.map().members.get(&cx.identity.id);
+            let has_alias = own.is_some_and(|own| is_alias(own.underlay));
+            let untracked = Vec::from_iter((!has_alias).then_some(overlay.vxlan_port));
+            self.desired.table = Some(Table { untracked, guard, host: Some(host) });
         }
         let has_enabled_forwarding = iptables::has_enabled_forwarding(&config.paths.run);
         self.desired.accept_rules =

@@ -6,7 +6,8 @@
 //!
 //! Untracked packets are never masqueraded. A forwarded packet for another node's tunnel port thus
 //! cannot acquire this node's source address, which the peer trusts. Otherwise, pods of another
-//! network could inject traffic into this one.
+//! network could inject traffic into this one. A node behind NAT tracks its tunnel, whose peers trust
+//! only keys.
 //!
 //! Each base chain costs every packet time, so features share those that forwarded packets pass. A
 //! script appends rules to a chain by declaring it again.
@@ -69,7 +70,7 @@ pub enum Error {
 pub struct Ruleset<'a> {
     /// Name of the table.
     pub table: &'a str,
-    /// The network's UDP ports that bypass conntrack. Includes at least the tunnel port.
+    /// The network's UDP ports that bypass conntrack.
     pub untracked: &'a [u16],
     /// Rules for the host interface. `None` for a secondary network, which has no such interface.
     pub host: Option<HostRules<'a>>,

@@ -9,7 +9,7 @@ use weft::lab::{LabConfig, Nat};
 
 use crate::common::nebula::{NEBULA, Nebula};
 use crate::common::sites::{path, sites_lab};
-use crate::common::{NFT, require_labs, require_programs, within};
+use crate::common::{NFT, nft, require_labs, require_programs, within};
 
 /// How long Nebula may try. It gives a handshake up after 5 s, and then starts another.
 const ATTEMPTS: Duration = Duration::from_secs(12);
@@ -18,13 +18,17 @@ const ATTEMPTS: Duration = Duration::from_secs(12);
 fn pairs_that_nebula_connects_have_direct_paths() {
     require_labs();
     require_programs(&[NEBULA, NFT]);
-    let sites: [(_, _, &[_]); 4] = [
+    let sites: [(_, _, &[_]); 5] = [
         ("home", Nat::Masquerade, &["n2", "n3"]),
         ("office", Nat::Double, &["n4"]),
         ("mobile", Nat::Symmetric, &["n5"]),
         ("cloud", Nat::Static, &["n6"]),
+        ("careless", Nat::Masquerade, &["n7"]),
     ];
-    let lab = sites_lab(LabConfig { nodes: 6, ..LabConfig::new("nebula") }, &sites);
+    let mut lab = sites_lab(LabConfig { nodes: 6, ..LabConfig::new("nebula") }, &sites);
+    // This router tracks the probes that arrive too early, and then takes another port.
+    nft(&lab.namespace("careless").unwrap(), "flush chain inet router input");
+    lab.add_node().unwrap();
     let nebula = Nebula::start(&lab);
     let sockets = Vec::from_iter(lab.nodes().iter().map(|node| {
         let socket = lab
@@ -39,7 +43,7 @@ fn pairs_that_nebula_connects_have_direct_paths() {
     let (mut connected, end) = (BTreeSet::new(), Instant::now() + ATTEMPTS);
     within(Duration::from_secs(90), || {
         for (own, socket) in (1..).zip(&sockets) {
-            for other in (1..=6).filter(|other| *other != own) {
+            for other in (1..=7).filter(|other| *other != own) {
                 socket.send_to(&[own], (Nebula::address(other), 7)).unwrap();
             }
             let mut sender = [0];
@@ -55,7 +59,7 @@ fn pairs_that_nebula_connects_have_direct_paths() {
     drop(nebula);
     println!("Nebula connects {connected:?}");
     for (from, to) in connected {
-        within(Duration::from_secs(70), || {
+        within(Duration::from_secs(100), || {
             match path(&lab, &format!("n{from}"), &format!("n{to}")) {
                 Some(SitePath::Direct { .. } | SitePath::Local { .. }) => Ok(()),
                 other => Err(format!("the path from n{from} to n{to} is {other:?}")),

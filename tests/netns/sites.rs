@@ -239,6 +239,35 @@ fn a_cloud_server_is_enough_as_the_reachable_node_over_ipv6() {
 }
 
 #[test]
+fn linux_routers_without_a_firewall_and_hosts_that_admit_only_replies_get_a_direct_path() {
+    require_labs();
+    require_programs(&[IP, NFT]);
+    let sites: [(_, _, &[_]); 2] =
+        [("one", Nat::Masquerade, &["n2"]), ("two", Nat::Masquerade, &["n3"])];
+    let mut lab = cluster(LabConfig { nodes: 1, ..LabConfig::new("careless") }, &sites);
+    for (site, other) in [("one", 202), ("two", 201)] {
+        let router = lab.namespace(site).unwrap();
+        nft(&router, "flush chain inet router input");
+        // Like on the internet, there is a router between the two.
+        nft(&router, "add rule inet router input icmp type redirect drop");
+        run(&router, &format!("ip route add 192.168.77.{other} via 192.168.77.254"));
+    }
+    for _ in sites {
+        let node = lab.add_idle_node().unwrap();
+        let rules = "table inet host { chain c { type filter hook input priority 0; iifname eth0 ct state != established drop; }; }";
+        nft(&lab.namespace(&node).unwrap(), rules);
+        lab.start(&node).unwrap();
+        let pod = lab.add_pod(&node).unwrap();
+        serve(&lab, &pod, 80);
+    }
+    wait_for_path(&lab, "n2", "n3", "direct");
+    connect(&lab, "n2", "n3").many(100).unwrap();
+    connect(&lab, "n1", "n3").many(100).unwrap();
+    wait_until_healthy(&lab);
+    lab.finish();
+}
+
+#[test]
 fn the_status_explains_a_pair_without_a_path() {
     require_labs();
     require_programs(&[NFT]);

@@ -12,6 +12,7 @@ use crate::error::Error;
 use crate::gossip::{DATAGRAM_MAX, Gossip, LocalNode};
 use crate::seal::{KeyRing, Secrets};
 use crate::sites::{DropReason, GOSSIP_LEN_MAX, Local, Memory, Mesh, Sites};
+use crate::udp::Sent;
 
 const _: () = assert!(DATAGRAM_MAX <= GOSSIP_LEN_MAX);
 
@@ -138,6 +139,15 @@ impl Driver {
         }
     }
 
+    /// Handles a datagram from gossip's own socket. Returns `false` if it is gossip's.
+    pub(super) fn receive(&mut self, from: SocketAddr, datagram: &[u8]) -> bool {
+        let handled = self.mesh.receive_on_gossip_port(from, datagram);
+        if let Some(Err(reason)) = handled {
+            self.options.shared.count(reason, 1);
+        }
+        handled.is_some()
+    }
+
     /// Returns `false` if the datagram belongs on gossip's own socket.
     pub(super) fn send_gossip(&mut self, to: SocketAddr, datagram: &[u8]) -> bool {
         self.mesh.send_gossip(to, datagram, Instant::now()).unwrap_or_else(|reason| {
@@ -152,9 +162,14 @@ impl Driver {
         if std::mem::replace(&mut self.published, mesh.routes().version()) != self.published {
             shared.set_routes(mesh.routes().clone());
         }
+        let count = |sent: Option<Sent>| {
+            shared.count(DropReason::Unsent, 1 - sent.map_or(0, |sent| sent.taken));
+        };
+        while let Some((to, datagram)) = mesh.poll_opener() {
+            count(shared.send_opener(to, &datagram));
+        }
         while let Some((to, datagram)) = mesh.poll_transmit() {
-            let sent = shared.send(to, &datagram).map_or(0, |sent| sent.taken);
-            shared.count(DropReason::Unsent, 1 - sent);
+            count(shared.send(to, &datagram));
         }
         if *self.memory.borrow() != *mesh.memory() {
             *shared.memory() = Some(mesh.memory().clone());

@@ -1,11 +1,12 @@
 //! The discovery and maintenance of the paths to all peers. Performs no I/O.
 //!
 //! Every node keeps a direct path to every reachable node, so any of these can relay between any two.
-//! A pair starts through a relay, exchanges its endpoints there, and then probes them from both sides
-//! at once. The mesh needs nothing from gossip but the list of members, and is silent until one of
+//! A pair starts through a relay, exchanges its endpoints there, and then probes them from both
+//! sides. The mesh needs nothing from gossip but the list of members, and is silent until one of
 //! them has an alias or a seed does not join.
 
 pub(super) mod hostile;
+mod punch;
 mod receive;
 
 use std::collections::{BTreeMap, VecDeque};
@@ -15,6 +16,7 @@ use std::time::{Duration, Instant};
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 
+use self::punch::Mapping;
 use super::memory::{Memory, RELAYS_MAX};
 use super::peer::{Peer, SOURCE_LIFE};
 use super::probe::{Challenge, Probe, ProbeKeys, Role, Step};
@@ -25,7 +27,7 @@ use crate::alias::is_alias;
 use crate::seal::cipher::Salt;
 use crate::seal::cookie::CookieSigner;
 use crate::seal::{KeyId, KeyRing, Secrets};
-use crate::subnet::SubnetMap;
+use crate::subnet::{Member, SubnetMap};
 
 /// Maximum number of peers.
 const PEERS_MAX: usize = 2048;
@@ -59,6 +61,12 @@ pub(crate) struct Local {
     pub(crate) may_relay: bool,
 }
 
+#[derive(Debug, Clone, Copy)]
+struct Ports {
+    tunnel: u16,
+    gossip: u16,
+}
+
 #[derive(Debug, Default)]
 struct Seed {
     /// The advertised address of the node that has answered there.
@@ -76,8 +84,8 @@ pub(crate) struct Mesh {
     random: StdRng,
     started: Instant,
     next_tick: Instant,
-    /// The tunnel port of each other live member.
-    members: BTreeMap<IpAddr, u16>,
+    /// The other live members.
+    members: BTreeMap<IpAddr, Ports>,
     /// Whether this node or a member has an alias.
     is_active: bool,
     seeds: BTreeMap<SocketAddr, Seed>,
@@ -89,8 +97,11 @@ pub(crate) struct Mesh {
     last_resorts: Vec<IpAddr>,
     /// This node's endpoint as its peers see it. A symmetric NAT has one for each.
     public: [Option<SocketAddr>; 2],
+    /// The endpoint that its NAT has last used for a new destination.
+    mapping: Mapping,
     routes: Routes,
     outbox: VecDeque<(SocketAddr, Vec<u8>)>,
+    openers: VecDeque<(SocketAddr, Vec<u8>)>,
 }
 
 impl Mesh {
@@ -117,6 +128,8 @@ impl Mesh {
             public: [None; 2],
             routes: Routes::new(local.gossip.ip(), local.may_relay),
             outbox: VecDeque::new(),
+            openers: VecDeque::new(),
+            mapping: Mapping::default(),
             local,
             memory,
         }
@@ -146,7 +159,9 @@ impl Mesh {
             .members
             .values()
             .filter(|member| member.state.is_active() && member.underlay != own);
-        self.members = live.map(|member| (member.underlay, member.vxlan_port)).collect();
+        let ports =
+            |member: &Member| Ports { tunnel: member.vxlan_port, gossip: member.gossip_port };
+        self.members = live.map(|member| (member.underlay, ports(member))).collect();
         self.is_active = is_alias(own) || self.members.keys().any(|member| is_alias(*member));
     }
 
@@ -200,6 +215,7 @@ impl Mesh {
             .into_iter()
             .for_each(|peer| self.maintain(peer, now));
         self.dial(now);
+        self.locate(now);
         self.next_tick =
             now + if self.is_active || !self.peers.is_empty() { TICK } else { IDLE_TICK };
     }
@@ -259,8 +275,10 @@ impl Mesh {
         let peer = self.peers.get_mut(&address)?;
         peer.known_until = now + SOURCE_LIFE;
         if !is_alias(address) {
-            let port =
-                self.members.get(&address).copied().unwrap_or_else(|| self.local.socket.port());
+            let port = self
+                .members
+                .get(&address)
+                .map_or_else(|| self.local.socket.port(), |ports| ports.tunnel);
             peer.public = [Some(SocketAddr::new(address, port)), None];
         }
         Some(peer)
@@ -286,24 +304,14 @@ impl Mesh {
         let punches = is_wanted && peer.take_attempt(now);
         // A probe that precedes the peer's own could only make its NAT choose another port.
         let is_unilateral = punches && (peer.role > Role::Hidden || !peer.is_confirmed());
+        let follows_up = peer.take_follow_up(now);
         if let Some(path) = peer.path.filter(|_| is_wanted)
             && peer.take_probe(punches, now)
         {
             self.ask(address, path, punches, now);
         }
-        if is_unilateral {
+        if is_unilateral || follows_up {
             self.punch(address, now);
-        }
-    }
-
-    /// Probes all endpoints that a peer may have.
-    fn punch(&mut self, address: IpAddr, now: Instant) {
-        let candidates = self.peers.get_mut(&address).map(|peer| peer.take_punch(now));
-        for endpoint in candidates.unwrap_or_default() {
-            // Another site may use the same private addresses.
-            if endpoint != self.local.socket {
-                self.ask(address, Path::Direct(endpoint), false, now);
-            }
         }
     }
 
@@ -321,8 +329,9 @@ impl Mesh {
             );
         }
         seen.retain(|endpoint| endpoint.ip() != self.local.socket.ip());
-        self.public =
-            [seen.first().copied(), seen.iter().copied().find(|other| Some(other) != seen.first())];
+        let first = seen.first().copied();
+        let mut others = self.mapping.beside(first).into_iter().chain(seen.iter().copied());
+        self.public = [first, others.find(|other| Some(*other) != first)];
         if !seen.iter().any(|endpoint| Some(endpoint.ip()) == self.memory.public) {
             self.memory.public = seen.first().map(SocketAddr::ip).or(self.memory.public);
         }

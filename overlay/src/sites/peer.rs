@@ -31,9 +31,11 @@ const SOURCES_MAX: usize = 4;
 /// Bounds of the backoff between attempts to find a direct path. The last one outlasts the entries
 /// that failed attempts leave in a Linux router.
 const PUNCH_PAUSE_MIN: Duration = Duration::from_millis(500);
-const PUNCH_PAUSE_MAX: Duration = Duration::from_secs(32);
+pub(super) const PUNCH_PAUSE_MAX: Duration = Duration::from_secs(32);
 /// How much longer the node that began an attempt waits, so that its peer begins the next one.
 const PUNCH_TURN: Duration = Duration::from_secs(2);
+/// The margin by which the peer's probes precede those of the node that began an attempt.
+const OPENING_TIME: Duration = Duration::from_millis(100);
 
 #[derive(Debug)]
 pub(super) struct Peer {
@@ -60,6 +62,8 @@ pub(super) struct Peer {
     punch_at: Instant,
     punch_pause: Duration,
     punched: Option<Instant>,
+    /// When the probes follow that the openers have prepared.
+    follow_up: Option<Instant>,
     pub(super) usage: Arc<Usage>,
 }
 
@@ -82,6 +86,7 @@ impl Peer {
             punch_at: now,
             punch_pause: PUNCH_PAUSE_MIN,
             punched: None,
+            follow_up: None,
             usage,
         }
     }
@@ -243,6 +248,28 @@ impl Peer {
         if self.punch_pause == PUNCH_PAUSE_MAX {
             self.punch_at = now + PUNCH_PAUSE_MAX + PUNCH_TURN * u32::from(has_begun);
         }
+    }
+
+    /// Returns the endpoints for which to open this node's NAT. The peer has time to do the same before
+    /// they are probed.
+    pub(super) fn open(&mut self, now: Instant) -> Vec<SocketAddr> {
+        self.follow_up = Some(now + self.rtt + OPENING_TIME);
+        self.candidates()
+    }
+
+    pub(super) fn take_follow_up(&mut self, now: Instant) -> bool {
+        self.follow_up.take_if(|at| *at <= now).is_some() && self.endpoint().is_none()
+    }
+
+    /// Whether its endpoints were probed after `time`, and have not answered.
+    pub(super) fn has_failed_since(&self, time: Instant, now: Instant) -> bool {
+        let is_over = |at| at > time && at + self.rtt + RETRY_INTERVAL <= now;
+        self.role == Role::Hidden && self.endpoint().is_none() && self.punched.is_some_and(is_over)
+    }
+
+    /// Brings the next attempt forward, because this node has another endpoint to offer.
+    pub(super) fn retry(&mut self, now: Instant) {
+        self.punch_at = now;
     }
 
     /// Returns the endpoints to probe now. There are none if they were just probed.

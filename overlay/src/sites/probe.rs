@@ -29,6 +29,10 @@ pub(super) enum Step {
     /// It has a challenge of its own if the responder needs a proof too.
     Answer,
     Confirm,
+    /// To a relay's gossip port, which is a new destination for the sender's NAT.
+    Locate,
+    /// The response on the usual path. Its `endpoint` is where the request came from.
+    Located,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]

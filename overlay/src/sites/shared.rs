@@ -195,6 +195,12 @@ impl Sites {
         let socket = lock(&self.socket).clone()?;
         socket.send(to, datagram)
     }
+
+    /// Sends a datagram that passes this node's router and expires at the next one.
+    pub(crate) fn send_opener(&self, to: SocketAddr, datagram: &[u8]) -> Option<Sent> {
+        let socket = lock(&self.socket).clone()?;
+        socket.send_within(2, to, datagram)
+    }
 }
 
 impl Detour for Sites {

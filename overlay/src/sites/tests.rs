@@ -203,3 +203,14 @@ fn a_flood_from_strangers_does_not_displace_the_gossip_of_peers() {
     assert!(senders.contains(&public(1)));
     assert_eq!(senders.len() as u64 + sites.dropped(DropReason::Full), 10_001);
 }
+
+#[test]
+fn a_replay_to_the_gossip_port_gets_no_response() {
+    let now = Instant::now();
+    let mut relay = relay(now);
+    for datagram in connect(&mut client(1, now), public(1), &mut relay, now) {
+        let handled = relay.receive_on_gossip_port(at(STRANGER), &datagram);
+        assert_eq!((handled, relay.poll_transmit()), (Some(Err(DropReason::Unauthentic)), None));
+    }
+    assert_eq!(relay.receive_on_gossip_port(public(1), &[3, 1, 0, 0]), None);
+}

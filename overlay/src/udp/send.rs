@@ -260,6 +260,12 @@ impl ProbeSocket {
         })
     }
 
+    /// Sends one datagram as it is, with a TTL of `hops`.
+    pub(crate) fn send_within(&self, hops: u8, to: SocketAddr, bytes: &[u8]) -> Option<Sent> {
+        let (socket, to) = (self.socket.upgrade()?, SockAddr::from(to));
+        Some(Sent::of(send_with(&socket, &to, &Control::with_hops(&to, hops), bytes), bytes))
+    }
+
     /// Makes the handle encrypt what it sends.
     pub(crate) fn with_links(self, links: Option<&Arc<Links>>) -> Self {
         Self { links: links.cloned(), ..self }
@@ -353,18 +359,23 @@ pub(super) fn send_message(
     bytes: &[u8],
     segment: Option<u16>,
 ) -> io::Result<()> {
+    let mut control = Control::new(to, traffic_class);
+    if let Some(segment) = segment {
+        control.push(libc::SOL_UDP, libc::UDP_SEGMENT, segment.to_ne_bytes());
+    }
+    send_with(socket, to, &control, bytes)
+}
+
+#[inline]
+fn send_with(socket: &Socket, to: &SockAddr, control: &Control, bytes: &[u8]) -> io::Result<()> {
     let mut vector =
         libc::iovec { iov_base: bytes.as_ptr().cast_mut().cast(), iov_len: bytes.len() };
-    let mut control = Control::new(to, traffic_class);
     // SAFETY: `msghdr` is plain integers and pointers, for which all zeroes are valid.
     let mut message: libc::msghdr = unsafe { mem::zeroed() };
     message.msg_name = to.as_ptr().cast_mut().cast();
     message.msg_namelen = to.len();
     message.msg_iov = &raw mut vector;
     message.msg_iovlen = 1;
-    if let Some(segment) = segment {
-        control.push(libc::SOL_UDP, libc::UDP_SEGMENT, segment.to_ne_bytes());
-    }
     control.attach(&mut message);
     let mut retries = 0;
     loop {

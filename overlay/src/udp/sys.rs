@@ -32,6 +32,17 @@ impl Control {
         control
     }
 
+    /// Sets the TTL or hop limit.
+    pub(super) fn with_hops(to: &SockAddr, hops: u8) -> Self {
+        let mut control = Self::new(to, 0);
+        let (level, kind) = match to.is_ipv4() {
+            true => (libc::IPPROTO_IP, libc::IP_TTL),
+            false => (libc::IPPROTO_IPV6, libc::IPV6_HOPLIMIT),
+        };
+        control.push(level, kind, c_int::from(hops).to_ne_bytes());
+        control
+    }
+
     #[inline]
     pub(super) fn push<const N: usize>(&mut self, level: c_int, kind: c_int, data: [u8; N]) {
         const { assert!(N <= INT_LEN as usize) };

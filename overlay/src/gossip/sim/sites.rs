@@ -95,6 +95,15 @@ impl Sites {
         Some(self.hosts.get(&ix)?.mesh.as_ref()?.poll_timeout())
     }
 
+    /// Passes a datagram through its sender's router, and returns its source.
+    fn source(&mut self, sender: usize, to: SocketAddr, now: Instant) -> SocketAddr {
+        let Host { router, socket, .. } = self.hosts[&sender];
+        match router.filter(|_| !self.sockets.contains_key(&(router, to))) {
+            Some(router) => self.routers[router].translate(socket, to, now),
+            None => socket,
+        }
+    }
+
     /// Returns the node that gets a datagram from `sender`.
     fn receiver(
         &self,
@@ -209,17 +218,18 @@ impl Network {
             }
         }
         gossip.retain(|packet| mesh.send_gossip(packet.to, &packet.datagram, now) == Ok(false));
-        for (to, datagram) in Vec::from_iter(std::iter::from_fn(|| mesh.poll_transmit())) {
+        let openers = Vec::from_iter(std::iter::from_fn(|| mesh.poll_opener()));
+        let datagrams = Vec::from_iter(std::iter::from_fn(|| mesh.poll_transmit()));
+        for (to, _expires) in openers {
+            self.sites.source(ix, to, self.now);
+        }
+        for (to, datagram) in datagrams {
             self.send_from_port(ix, to, datagram);
         }
     }
 
     fn send_from_port(&mut self, ix: usize, to: SocketAddr, datagram: Vec<u8>) {
-        let Host { router, socket, .. } = self.sites.hosts[&ix];
-        let from = match router.filter(|_| !self.sites.sockets.contains_key(&(router, to))) {
-            Some(router) => self.sites.routers[router].translate(socket, to, self.now),
-            None => socket,
-        };
+        let from = self.sites.source(ix, to, self.now);
         self.send(Packet {
             from,
             to,

@@ -61,7 +61,10 @@ impl Mesh {
         if is_own || probe.to.is_some_and(|to| to != self.address()) {
             return Ok(());
         }
-        if let Some(sent) = self.sent_at(probe.echo, from, path, now) {
+        let sent = self.sent_at(probe.echo, from, path, now);
+        if sent.is_some() && probe.step == Step::Located {
+            self.learn_location(probe.endpoint, now);
+        } else if let Some(sent) = sent {
             self.learn(&probe, path, sent, now)?;
             self.peers.entry(from).and_modify(|peer| peer.key = Some(key));
         } else if let Path::Relayed(_) = path {
@@ -75,7 +78,7 @@ impl Mesh {
         let (step, own_challenge) = match probe.step {
             Step::Ask => (Step::Answer, needs_proof.then(|| self.challenge(from, path, now))),
             Step::Answer if challenge.is_some() => (Step::Confirm, None),
-            Step::Answer | Step::Confirm => return Ok(()),
+            Step::Answer | Step::Confirm | Step::Locate | Step::Located => return Ok(()),
         };
         let response = Probe {
             challenge: own_challenge,
@@ -154,8 +157,10 @@ impl Mesh {
         if concerns_others {
             self.survey();
         }
-        if probe.punches {
-            self.punch(from, now);
+        match probe.step {
+            _ if !probe.punches => {}
+            Step::Answer => self.open(from, now),
+            Step::Ask | Step::Confirm | Step::Locate | Step::Located => self.punch(from, now),
         }
         Ok(())
     }
