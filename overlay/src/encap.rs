@@ -83,7 +83,7 @@ impl Encapsulator {
 
     /// Like [`Encapsulator::new`], but a run still fits one send after each datagram has grown by
     /// `overhead` bytes.
-    pub(crate) fn with_overhead(vni: Vni, segments_max: usize, overhead: usize) -> Self {
+    pub fn with_overhead(vni: Vni, segments_max: usize, overhead: usize) -> Self {
         Self { overhead, ..Self::new(vni, segments_max) }
     }
 

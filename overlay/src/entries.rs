@@ -262,6 +262,8 @@ pub(crate) fn hash(bytes: &[u8]) -> u64 {
 pub struct Contribution {
     /// The objects that it has stored.
     pub objects: Entries,
+    /// The entries of its cluster's links.
+    pub links: Entries,
     /// Its attributes. Empty attributes cause no traffic.
     pub attributes: String,
     /// Whether it had the cluster's objects before this start, and need not wait for them.

@@ -26,8 +26,7 @@ use std::net::{IpAddr, SocketAddr};
 
 use socket2::{SockAddr, Socket};
 
-pub(crate) use self::receive::Marked;
-pub use self::receive::{ReceiveSocket, Received};
+pub use self::receive::{Marked, ReceiveSocket, Received};
 use self::send::send_message;
 pub(crate) use self::send::{Detour, send_sealed};
 pub use self::send::{PAYLOAD_MAX, ProbeSocket, SOURCE_PORT_MIN, SendSocket, Sent};

@@ -10,7 +10,7 @@
 //!
 //! Reserved bits are zero when sent and ignored when received.
 
-pub(crate) mod marks;
+pub mod marks;
 
 use vswitch::verdict::Reason;
 use vswitch::wire::ETHERNET_LEN;

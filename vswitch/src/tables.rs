@@ -6,6 +6,7 @@
 mod builder;
 mod egress;
 mod guests;
+mod links;
 mod nodes;
 
 use std::collections::{BTreeSet, HashMap};
@@ -20,6 +21,7 @@ use ipnetwork::IpNetwork;
 pub use self::builder::TablesBuilder;
 pub use self::egress::{EgressPath, EgressTable};
 pub use self::guests::Guest;
+pub use self::links::LinkedRange;
 use crate::ix::{NodeIx, PortIx};
 use crate::mac::Mac;
 use crate::observe::Observer;
@@ -78,6 +80,7 @@ pub struct Tables {
     withheld_hosts: BTreeSet<IpAddr>,
     guests: Vec<(PortIx, Guest)>,
     routed_prefixes: Vec<IpNetwork>,
+    linked: Vec<LinkedRange>,
     pub(crate) observers: Vec<Arc<Observer>>,
     /// The port of L2 segments, or the tunnel's port if this node has none.
     pub(crate) segment_port: u16,

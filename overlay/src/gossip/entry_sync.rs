@@ -230,7 +230,8 @@ impl Gossip {
             .get_or_insert_with(|| EntrySync { ask_at: Some(now), ..EntrySync::default() });
         sync.replica.is_synced |= own.was_synced;
         sync.attributes.clone_from(&own.attributes);
-        let new: Vec<_> = own.objects.differing(&sync.replica.entries).cloned().collect();
+        let new = [&own.objects, &own.links].map(|own| own.differing(&sync.replica.entries));
+        let new = Vec::from_iter(new.into_iter().flatten().cloned());
         for entry in new {
             self.merge_entry(entry);
         }

@@ -48,11 +48,15 @@ pub struct Received<'a> {
 
 /// Like [`Received`], with the outer header's traffic class.
 #[derive(Debug)]
-pub(crate) struct Marked<'a> {
-    pub(crate) from: SocketAddr,
-    pub(crate) traffic_class: u8,
-    pub(crate) stride: usize,
-    pub(crate) bytes: &'a mut [u8],
+pub struct Marked<'a> {
+    /// The sender's address.
+    pub from: SocketAddr,
+    /// The DSCP and ECN bits.
+    pub traffic_class: u8,
+    /// See [`Received::stride`].
+    pub stride: usize,
+    /// The concatenated payloads.
+    pub bytes: &'a mut [u8],
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -167,7 +171,10 @@ impl ReceiveSocket {
     }
 
     /// Like [`ReceiveSocket::receive`], with the traffic class.
-    pub(crate) fn receive_marked(&mut self) -> io::Result<Option<Marked<'_>>> {
+    ///
+    /// # Errors
+    /// As [`ReceiveSocket::receive`].
+    pub fn receive_marked(&mut self) -> io::Result<Option<Marked<'_>>> {
         loop {
             if !self.pending() {
                 self.read()?;

@@ -69,7 +69,10 @@ impl SendSocket {
     }
 
     /// Sends from the port on which `receiver` listens.
-    pub(crate) fn sharing(receiver: &ReceiveSocket, source_port: u16) -> io::Result<Self> {
+    ///
+    /// # Errors
+    /// Fails if the send buffer cannot be set.
+    pub fn sharing(receiver: &ReceiveSocket, source_port: u16) -> io::Result<Self> {
         grow_send_buffer(&receiver.socket)?;
         Ok(Self { socket: Arc::clone(&receiver.socket), source_port })
     }

@@ -29,14 +29,14 @@ pub(crate) fn traffic_class(frame: &[u8]) -> Option<u8> {
 
 /// Whether the outer traffic class can change an inner packet, which only ECT(1) and CE do.
 #[inline]
-pub(crate) fn affects_inner(outer: u8) -> bool {
+pub fn affects_inner(outer: u8) -> bool {
     matches!(outer & ECN, ECT_1 | CE)
 }
 
 /// Updates the ECN field of `frame` from the outer traffic class (RFC 6040 §4.2). Returns `false`
 /// if the frame must be dropped, because it cannot carry a congestion mark.
 #[must_use]
-pub(crate) fn decapsulate(frame: &mut [u8], outer: u8) -> bool {
+pub fn decapsulate(frame: &mut [u8], outer: u8) -> bool {
     let (Some(inner), Some(head)) = (traffic_class(frame), frame.first_chunk_mut()) else {
         return true;
     };

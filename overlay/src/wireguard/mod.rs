@@ -76,7 +76,7 @@ pub struct Scratch {
 
 impl Scratch {
     /// The `len` bytes that [`Links::seal`] has just returned.
-    pub(crate) fn sealed_mut(&mut self, len: usize) -> &mut [u8] {
+    pub fn sealed_mut(&mut self, len: usize) -> &mut [u8] {
         &mut self.output[..len]
     }
 }

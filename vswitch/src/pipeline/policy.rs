@@ -422,7 +422,7 @@ impl<'t> Stage<'t> {
         let rules = self.policies().subject(own).and_then(|subject| subject.rules(direction));
         rules.is_some_and(|rules| {
             rules.needs_labels()
-                && self.tables.is_cluster_pod_elsewhere(peer)
+                && (self.tables.is_cluster_pod_elsewhere(peer) || self.tables.is_linked(peer))
                 && self.policies().subject(peer).is_none()
         })
     }

@@ -237,6 +237,10 @@ pub fn must_masquerade(tables: &Tables, class: Class, source: IpAddr, endpoint: 
             (Route::Port(own), Route::Port(other)) => own == other,
             _ => source == endpoint,
         },
+        // Only the pod ranges cross a link.
+        Class::Node | Class::Outside | Class::Peer if tables.is_linked(endpoint) => {
+            tables.route(source) != Route::Host || tables.is_node(source)
+        }
         Class::Node => match route {
             Route::Port(_) => false,
             Route::Node(_) if tables.is_flannel_node(endpoint) => true,

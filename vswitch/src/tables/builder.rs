@@ -47,6 +47,7 @@ impl TablesBuilder {
             withheld_hosts: BTreeSet::new(),
             guests: Vec::new(),
             routed_prefixes: Vec::new(),
+            linked: Vec::new(),
             observers: Vec::new(),
             node,
             awaited: Awaited::Nobody,

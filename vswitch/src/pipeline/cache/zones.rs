@@ -79,6 +79,7 @@ fn describe(tables: &Tables, address: IpAddr) -> Option<NodeAddress> {
 /// Whether `address` may be the client or the endpoint of a cached connection.
 pub fn is_end(tables: &Tables, address: IpAddr) -> bool {
     match tables.route(address) {
+        _ if tables.is_linked(address) => false,
         Route::Port(port) => tables.gated_port(port).is_some_and(|port| !port.gate.is_shut()),
         Route::Node(_) => !tables.is_foreign_node(address),
         Route::Host | Route::Outside => !is_martian(tables, address),

@@ -74,6 +74,7 @@ fn check_other_vtep(tables: &Tables, node: NodeIx) -> Result<(), Reason> {
 pub(super) fn admit(tables: &Tables, sender: Sender<'_>, ip: &Ip) -> Result<(), Reason> {
     match sender {
         Sender::Node(node) if tables.route(ip.source) == Route::Node(node) => Ok(()),
+        Sender::Node(node) if tables.is_gateway_for(node, ip.source) => Ok(()),
         Sender::Node(_) => Err(Reason::VxlanSource),
         Sender::Port(_) if is_to_router_on_link(ip) => Ok(()),
         Sender::Port(entry) => match entry.kind {

@@ -1,0 +1,67 @@
+//! The routes to linked clusters.
+
+use std::net::IpAddr;
+
+use ipnetwork::IpNetwork;
+
+use super::{Gate, Port, PortEntry, Route, Tables, offset};
+use crate::ix::{NodeIx, PortIx};
+use crate::verdict::Egress;
+
+/// A pod range of a linked cluster.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct LinkedRange {
+    /// The addresses. They must also be among the builder's ranges.
+    pub range: IpNetwork,
+    /// The way there, if there is one.
+    pub egress: Option<Egress>,
+    /// The other nodes that may send from these addresses.
+    pub gateways: Vec<NodeIx>,
+}
+
+impl Tables {
+    /// Adds the ranges of the linked clusters and, on a gateway, the port that leads to them. No policy applies
+    /// to that port, because the packets of a connection may pass different gateways.
+    #[must_use]
+    pub fn with_links(
+        mut self,
+        port: Option<(PortIx, PortEntry)>,
+        ranges: Vec<LinkedRange>,
+    ) -> Self {
+        if let Some((ix, entry)) = port {
+            self.ports.resize(self.ports.len().max(ix.ix() + 1), None);
+            self.ports[ix.ix()] = Some(Port { entry, gate: Gate::OPEN });
+        }
+        self = self
+            .with_prefixes(ranges.iter().filter_map(|linked| Some((linked.range, linked.egress?))));
+        self.linked = ranges;
+        self
+    }
+
+    /// The ranges of the linked clusters.
+    pub fn linked_ranges(&self) -> impl Iterator<Item = IpNetwork> {
+        self.linked.iter().map(|linked| linked.range)
+    }
+
+    /// Whether `address` belongs to a linked cluster.
+    #[inline]
+    pub(crate) fn is_linked(&self, address: IpAddr) -> bool {
+        self.linked.iter().any(|linked| linked.range.contains(address))
+    }
+
+    /// Whether `node` carries the link of the cluster with `address`.
+    #[cold]
+    #[inline(never)]
+    pub(crate) fn is_gateway_for(&self, node: NodeIx, address: IpAddr) -> bool {
+        self.linked
+            .iter()
+            .any(|linked| linked.range.contains(address) && linked.gateways.contains(&node))
+    }
+
+    /// Whether `address` is one at which another node's host is reached.
+    pub fn is_host_elsewhere(&self, address: IpAddr) -> bool {
+        let is_gateway = |lease: &IpNetwork| offset(address, lease.network()) == Some(1);
+        matches!(self.route(address), Route::Node(_))
+            && (self.is_node(address) || self.lease_elsewhere(address).is_some_and(is_gateway))
+    }
+}
