@@ -11,13 +11,11 @@ use std::process::{Child, Command, Stdio};
 use anyhow::{Context, Result};
 use overlay::seal::KeyFile;
 
+use super::clusters::{self, Clusters};
 use super::config::{Family, LabConfig, Plan};
 use super::namespace::Namespace;
 use super::sites::Sites;
 use super::state::{LabState, NodeState};
-
-/// Name of the key file in the lab directory that is copied to new nodes.
-pub(super) const KEYS: &str = "keys";
 
 /// Number of log lines shown when a daemon fails.
 const TAIL_LINES: usize = 25;
@@ -34,8 +32,9 @@ pub(super) fn launch(
         fs::create_dir_all(dir.join(name))?;
     }
     let file = dir.join("weft.toml");
-    give_keys(lab, node)?;
-    fs::write(&file, config_text(lab, state, &Sites::read(lab)?, node))
+    let clusters = Clusters::read(lab)?;
+    give_keys(lab, &clusters, node)?;
+    fs::write(&file, config_text(lab, state, (&Sites::read(lab)?, &clusters), node))
         .with_context(|| format!("writing {}", file.display()))?;
     let log = File::options().create(true).append(true).open(dir.join("weftd.log"))?;
     let mut command = Command::new(lab.join("bin/weftd"));
@@ -84,8 +83,20 @@ pub(super) fn log_tail(path: &Path) -> String {
 pub(super) const MANIFESTS: &str = "manifests";
 
 /// The node's `weft.toml`.
-fn config_text(lab: &Path, state: &LabState, sites: &Sites, node: &NodeState) -> String {
-    settings_text(lab, &state.config, (&node.name, node.underlay), &seeds(state, sites, node))
+fn config_text(
+    lab: &Path,
+    state: &LabState,
+    (sites, clusters): (&Sites, &Clusters),
+    node: &NodeState,
+) -> String {
+    let config = clusters.of(&node.name).map(|(_, cluster)| cluster.config(&state.config));
+    let seeds = seeds(state, (sites, clusters), node);
+    settings_text(
+        lab,
+        config.as_ref().unwrap_or(&state.config),
+        (&node.name, node.underlay),
+        &seeds,
+    )
 }
 
 /// Returns the settings that a node of such a lab would have, or the first error in them.
@@ -160,24 +171,36 @@ fn with_keys(extra: &str, key_file: &Path) -> String {
 }
 
 /// Copies the lab's keys to a new node. An existing node keeps its key file.
-fn give_keys(lab: &Path, node: &NodeState) -> Result<()> {
+fn give_keys(lab: &Path, clusters: &Clusters, node: &NodeState) -> Result<()> {
     let own = key_file(lab, &node.name);
     if !own.exists() {
-        KeyFile::load(&lab.join(KEYS))?.save(&own)?;
+        KeyFile::load(&clusters::keys(lab, clusters.of(&node.name).map(|(name, _)| name)))?
+            .save(&own)?;
     }
     Ok(())
 }
 
 /// Returns the two oldest other nodes that are reachable. The first node of a multi-node lab gets the second node's
 /// address before that node exists, so that it can rejoin after a restart.
-fn seeds(state: &LabState, sites: &Sites, node: &NodeState) -> Vec<String> {
-    let others = state.nodes.iter().filter(|other| other.name != node.name);
+fn seeds(
+    state: &LabState,
+    (sites, clusters): (&Sites, &Clusters),
+    node: &NodeState,
+) -> Vec<String> {
+    let others = state
+        .nodes
+        .iter()
+        .filter(|other| other.name != node.name && clusters.are_together(&other.name, &node.name));
     let mut seeds: Vec<String> = others
         .filter_map(|other| sites.reachable_at(&other.name, other.underlay))
         .take(2)
         .map(|seed| seed.to_string())
         .collect();
-    if seeds.is_empty() && state.config.nodes > 1 && sites.iter().next().is_none() {
+    if seeds.is_empty()
+        && state.config.nodes > 1
+        && sites.iter().next().is_none()
+        && clusters.is_empty()
+    {
         let family = if node.underlay.is_ipv4() { Family::V4 } else { Family::V6 };
         seeds.push(Plan::node(family, node.number + 1).ip().to_string());
     }
@@ -217,12 +240,26 @@ mod tests {
             next_number: 4,
             nodes: vec![node(1)],
         };
-        assert_eq!(seeds(&state, &Sites::default(), &node(1)), ["192.168.77.2"]);
+        assert_eq!(
+            seeds(&state, (&Sites::default(), &Clusters::default()), &node(1)),
+            ["192.168.77.2"]
+        );
         state.nodes.extend([node(2), node(3)]);
-        assert_eq!(seeds(&state, &Sites::default(), &node(1)), ["192.168.77.2", "192.168.77.3"]);
-        assert_eq!(seeds(&state, &Sites::default(), &node(3)), ["192.168.77.1", "192.168.77.2"]);
+        assert_eq!(
+            seeds(&state, (&Sites::default(), &Clusters::default()), &node(1)),
+            ["192.168.77.2", "192.168.77.3"]
+        );
+        assert_eq!(
+            seeds(&state, (&Sites::default(), &Clusters::default()), &node(3)),
+            ["192.168.77.1", "192.168.77.2"]
+        );
 
-        let text = config_text(Path::new("/run/weft-lab/a"), &state, &Sites::default(), &node(2));
+        let text = config_text(
+            Path::new("/run/weft-lab/a"),
+            &state,
+            (&Sites::default(), &Clusters::default()),
+            &node(2),
+        );
         let file = std::env::temp_dir().join(format!("weft-lab-{}.toml", std::process::id()));
         fs::write(&file, &text).unwrap();
         let loaded = conf::load(&file);

@@ -1,4 +1,4 @@
-//! `lab.toml`: a lab's nodes, sites, pods, programs, segments and manifests.
+//! `lab.toml`: a lab's nodes, sites, clusters, pods, programs, segments and manifests.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -14,6 +14,7 @@ use serde::Deserialize;
 use toml::Spanned;
 
 use super::cluster::Lab;
+use super::clusters::{Cluster, Clusters};
 use super::config::{Family, LabConfig};
 use super::programs::{Check, Program, Runtime, Words};
 use super::sites::{Nat, Sites, is_reserved};
@@ -43,6 +44,8 @@ pub struct LabFile {
     segments: BTreeMap<Spanned<String>, Members>,
     #[serde(default)]
     sites: BTreeMap<Spanned<String>, Site>,
+    #[serde(default)]
+    clusters: BTreeMap<Spanned<String>, OwnCluster>,
     /// The contents of the manifests.
     #[serde(skip)]
     texts: Vec<String>,
@@ -62,6 +65,25 @@ struct Site {
 impl Site {
     fn nodes(&self) -> Vec<&str> {
         self.nodes.iter().map(|node| node.get_ref().as_str()).collect()
+    }
+}
+
+#[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct OwnCluster {
+    nodes: Vec<Spanned<String>>,
+    ranges: Option<Vec<IpNetwork>>,
+}
+
+impl OwnCluster {
+    fn cluster(&self) -> Cluster {
+        let lease =
+            self.ranges.as_ref().map(|ranges| format!("ranges = {}", serde_json::json!(ranges)));
+        Cluster {
+            nodes: self.nodes.iter().map(|node| node.get_ref().clone()).collect(),
+            lease,
+            objects: None,
+        }
     }
 }
 
@@ -280,6 +302,18 @@ impl LabFile {
                 }
             }
         }
+        let mut clusters = Clusters::default();
+        for (name, cluster) in &self.clusters {
+            for node in &cluster.nodes {
+                require(
+                    node,
+                    pods_on.contains_key(node.get_ref()),
+                    &format!("nodes: expected n1 to n{count}"),
+                )?;
+            }
+            check(name, daemon::check_extra(&cluster.cluster().config(&config)).map(drop))?;
+            check(name, clusters.add(name.get_ref(), cluster.cluster()))?;
+        }
         self.validate_sites(&config)?;
         self.start_order().map(drop)
     }
@@ -362,6 +396,9 @@ impl LabFile {
         for (name, site) in &self.sites {
             lab.add_site(name.get_ref(), site.nat, &site.nodes())?;
         }
+        for (name, cluster) in &self.clusters {
+            lab.add_cluster(name.get_ref(), cluster.cluster())?;
+        }
         lab.add_nodes(*self.nodes.get_ref())?;
         for (name, Pod { node, namespace, labels, .. }) in &self.pods {
             let namespace =
@@ -410,6 +447,11 @@ mod tests {
             ("mtu = 100", "lab.toml:2: the underlay's MTU"),
             ("config = '[nonsense]'", "lab.toml:2: config:"),
             ("config = '[paths]'", "lab.toml:2: config:"),
+            ("[clusters.a]\nnodes = ['n3']", "lab.toml:3: nodes: expected n1 to n2"),
+            (
+                "[clusters]\na.nodes = ['n1']\nb.nodes = ['n1']",
+                "lab.toml:4: n1 is already in a cluster",
+            ),
             ("[pods.a]\nnode = 'n3'", "lab.toml:3: node: expected n1 to n2"),
             ("[pods.n1]\nnode = 'n1'", "lab.toml:2: this name is reserved"),
             ("[pods.'../a']\nnode = 'n1'", "lab.toml:2: pod name"),

@@ -31,6 +31,7 @@
 //! ```
 
 mod cluster;
+mod clusters;
 mod config;
 mod daemon;
 mod emulator;
@@ -54,6 +55,7 @@ mod wait;
 #[doc(hidden)]
 pub use crate::admin::client::Admin;
 pub use cluster::{Lab, UNDERLAY, WORLD, address_of, namespace_in};
+pub use clusters::Cluster;
 pub use config::{Family, LabConfig, NODES_MAX, Plan};
 pub use daemon::{key_file, socket};
 pub(crate) use emulator::emulate;

@@ -1,6 +1,7 @@
 //! A lab's daemons: starting them, waiting for them and stopping them.
 
 use super::{KILL_LIMIT, Lab, READY_LIMIT, STOP_LIMIT};
+use crate::lab::clusters::Clusters;
 use crate::lab::daemon;
 use crate::lab::process::ProcessId;
 use crate::lab::state::NodeState;
@@ -138,13 +139,19 @@ impl Lab {
         Ok(start.elapsed())
     }
 
-    /// Waits until every node knows all pods, and every segment all of its nodes.
+    /// Waits until every node knows all pods of its cluster, and every segment all of its nodes.
     pub(crate) fn wait_for_pods(&self) -> Result<()> {
+        let clusters = Clusters::read(&self.dir)?;
         self.interrupt.wait_for(READY_LIMIT, || {
             let mut segments = Vec::new();
             for node in &self.state.nodes {
                 let admin = self.admin(&node.name)?;
-                if admin.map_pods()?.len() < self.state.pods().count() {
+                let peers = self
+                    .state
+                    .nodes
+                    .iter()
+                    .filter(|other| clusters.are_together(&other.name, &node.name));
+                if admin.map_pods()?.len() < peers.map(|peer| peer.pods.len()).sum() {
                     return Ok(Wait::NotYet(format!("{} does not know all pods", node.name)));
                 }
                 segments.extend(admin.segments()?);

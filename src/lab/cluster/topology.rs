@@ -2,6 +2,7 @@
 
 use super::teardown::Errors;
 use super::{BRIDGE, Lab, NODE_LINK, UNDERLAY, WORLD};
+use crate::lab::clusters::{self, Cluster, Clusters};
 use crate::lab::config::{NODES_MAX, Plan};
 use crate::lab::namespace::{self, Namespace};
 use crate::lab::netlink::{self, End};
@@ -9,7 +10,6 @@ use crate::lab::sites::{self, Sites};
 use crate::lab::state::NodeState;
 use crate::lab::{daemon, hosts, plugin};
 use anyhow::{Context, Result, bail};
-use overlay::seal::{ClusterKey, KeyFile};
 use std::fs::{self};
 use std::os::unix::fs::symlink;
 
@@ -22,8 +22,7 @@ impl Lab {
         for name in ["ns", "bin", "nodes"] {
             fs::create_dir(self.dir.join(name))?;
         }
-        let key = ClusterKey::generate()?;
-        KeyFile::new(key, "made for this lab").save(&self.dir.join(daemon::KEYS))?;
+        clusters::make_keys(&self.dir, None)?;
         let program = match &self.state.config.program {
             Some(program) => program.clone(),
             None => std::env::current_exe().context("locating the current executable")?,
@@ -50,6 +49,20 @@ impl Lab {
             netlink::add_route(&world, NODE_LINK, Plan::router(family), gateway)?;
         }
         Ok(())
+    }
+
+    /// Gives nodes that are added later a cluster of their own.
+    ///
+    /// # Errors
+    /// Fails if the name is invalid or in use, or a node exists or has a cluster.
+    pub fn add_cluster(&mut self, name: &str, cluster: Cluster) -> Result<()> {
+        if cluster.nodes.iter().any(|node| self.state.node(node).is_ok()) {
+            bail!("add a cluster before its nodes");
+        }
+        let mut all = Clusters::read(&self.dir)?;
+        all.add(name, cluster)?;
+        clusters::make_keys(&self.dir, Some(name))?;
+        all.write(&self.dir)
     }
 
     /// Adds `count` nodes and waits until their daemons are ready for pods.
