@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use conf::cluster::gateway::Kind;
 use conf::cluster::parse::probe::probes;
 use conf::cluster::parse::{ProxyObjects, documents, parse, parse_for_proxy};
-use conf::cluster::{Change, ClusterState, EgressAddress, Object, ObjectKind};
+use conf::cluster::{Change, ClusterState, EgressAddress, Object, ObjectKind, ServiceExport};
 use overlay::entries::VALUE_LEN_MAX;
 use serde_json::{Value, json};
 
@@ -118,15 +118,14 @@ fn submit(mut object: Value, namespace: Option<&str>) -> Result<Submitted, Strin
     Ok(Submitted { id, object: Some(object), warnings })
 }
 
-/// Gives an EgressAddress or a Gateway API object the creation time of its stored version, or else
+/// Gives an EgressAddress, a ServiceExport or a Gateway API object the creation time of its stored version, or else
 /// `now`. A new object then cannot take the traffic of an older one.
 pub(crate) fn record_age(object: &mut Value, before: &Value, now: Option<jiff::Timestamp>) {
     let metadata = [before, object].map(|version| &version["metadata"]["creationTimestamp"]);
     let known = metadata.into_iter().find(|time| !time.is_null()).cloned();
-    if object["kind"]
-        .as_str()
-        .is_some_and(|kind| kind == EgressAddress::KIND || Kind::named(kind).is_some())
-        && let Some(time) = known.or_else(|| Some(format!("{:.3}", now?).into()))
+    if object["kind"].as_str().is_some_and(|kind| {
+        [EgressAddress::KIND, ServiceExport::KIND].contains(&kind) || Kind::named(kind).is_some()
+    }) && let Some(time) = known.or_else(|| Some(format!("{:.3}", now?).into()))
     {
         object["metadata"]["creationTimestamp"] = time;
     }

@@ -32,6 +32,7 @@ pub use node::sections::firewall::FirewallConfig;
 pub use node::sections::host::HostConfig;
 pub use node::sections::ipam::IpamConfig;
 pub use node::sections::link_local::LinkLocalConfig;
+pub use node::sections::links::LinksConfig;
 pub use node::sections::log::{LogConfig, LogLevel};
 pub use node::sections::metrics::{MetricsConfig, MetricsListen};
 pub use node::sections::node_ports::NodePortsConfig;

@@ -19,6 +19,7 @@ use crate::api::egress::EgressStatus;
 use crate::api::encryption::EncryptionStatus;
 use crate::api::fast_path::{self, FastPathStatus};
 use crate::api::ipam::{IpamReport, ReclaimRequest, ReleaseRequest, Released};
+use crate::api::links::{self, ImportStatus, LinkCommand, LinksStatus};
 use crate::api::observe::{CaptureLine, CaptureQuery, Trace};
 use crate::api::policy::PolicyStatus;
 use crate::api::ports::{AddedPort, PortSpec, SegmentStatus};
@@ -84,6 +85,26 @@ impl Admin {
     /// When the daemon does not answer.
     pub fn sites(&self) -> Result<crate::api::sites::SitesStatus> {
         self.get_or_default(crate::api::sites::PATH)
+    }
+
+    /// Returns the links to other clusters. A daemon before release 0.1.2 has none.
+    ///
+    /// # Errors
+    /// When the daemon does not answer.
+    pub fn links(&self) -> Result<LinksStatus> {
+        self.get_or_default(links::PATH)
+    }
+
+    /// Lists the Services of the cluster set.
+    ///
+    /// # Errors
+    /// When the daemon does not answer.
+    pub fn imports(&self) -> Result<Vec<ImportStatus>> {
+        self.get_or_default(links::SERVICES_PATH)
+    }
+
+    pub(crate) fn change_links(&self, command: &LinkCommand) -> Result<String> {
+        wait(self.client.post(links::PATH, command))
     }
 
     /// Requests a route that older daemons lack.

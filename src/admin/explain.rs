@@ -1,17 +1,26 @@
-//! The route of `weft explain`, which resolves a domain name before it locks the control plane.
+//! The route of `weft explain`, which waits for DNS and for linked clusters without the control lock.
 
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
+use std::time::Duration;
 
 use axum::Json;
 use axum::extract::{Query, State};
 use axum::http::StatusCode;
 use axum::response::Response;
 use dns::resolver::Resolver;
+use futures_util::future::join_all;
+use tokio::sync::oneshot;
+use tokio::time::timeout;
 
 use super::{blocking, failure};
 use crate::control::{Control, SharedControl};
+use crate::explain::links::{self, Answer, Crossing};
 use crate::explain::{self, Explained, Resolved};
+
+/// Maximum number of endpoints about which linked clusters are asked, and how long they may take.
+const QUESTIONS_MAX: usize = 8;
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
 
 pub(super) async fn explain(
     State(control): State<SharedControl>,
@@ -28,8 +37,33 @@ pub(super) async fn explain(
             resolved = Some(resolve(&resolver, &name).await.map_err(bad_request)?);
         }
     }
-    let explained = blocking(control, move |control| control.explain_resolved(&query, resolved));
-    explained.await?.map(Json).map_err(bad_request)
+    let explained = blocking(control, move |control| {
+        let explained = control.explain_resolved(&query, resolved)?;
+        let questions = ask_linked_clusters(control, &explained);
+        Ok((explained, questions))
+    });
+    let (mut explained, questions) = explained.await?.map_err(bad_request)?;
+    let answers = questions.into_iter().map(async |(endpoint, crossing, answer)| {
+        let answer = async { timeout(ANSWER_TIMEOUT, answer?).await.ok()?.ok() };
+        (endpoint, crossing, answer.await)
+    });
+    links::add(&mut explained, join_all(answers).await);
+    Ok(Json(explained))
+}
+
+/// Returns the first endpoints in linked clusters, each with its link and that cluster's future answer.
+fn ask_linked_clusters(
+    control: &mut Control,
+    explained: &Explained,
+) -> Vec<(SocketAddr, Crossing, Option<oneshot::Receiver<Answer>>)> {
+    let (mut links, source) = (control.links(), explained.source());
+    let endpoints =
+        explained.answer.endpoints.iter().filter_map(|text| text.parse::<SocketAddr>().ok());
+    let ask = |to: SocketAddr| {
+        let crossing = links.crossing(to.ip())?;
+        Some((to, crossing, source.map(|(from, protocol)| links.ask(from, to, protocol))))
+    };
+    endpoints.filter_map(ask).take(QUESTIONS_MAX).collect()
 }
 
 /// Looks up both address families. No pod's lookups change.

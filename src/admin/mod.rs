@@ -3,6 +3,7 @@
 mod applied;
 pub mod client;
 mod explain;
+mod links;
 pub mod metrics;
 mod observe;
 mod probes;
@@ -184,6 +185,7 @@ pub async fn serve(
             }),
         )
         .merge(applied::routes())
+        .merge(links::routes())
         .merge(crate::docker::driver::routes())
         .with_state(control);
     axum::serve(listener, router).with_graceful_shutdown(stopped(stop)).await

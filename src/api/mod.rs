@@ -37,6 +37,7 @@ pub mod egress;
 pub mod encryption;
 pub mod fast_path;
 pub mod ipam;
+pub mod links;
 pub mod observe;
 pub mod policy;
 pub mod ports;

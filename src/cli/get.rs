@@ -12,8 +12,9 @@ use crate::api::applied::ObjectId;
 use crate::applied::is_namespaced;
 
 /// The kinds that can be applied, with their short names.
-const KINDS: [(&str, &str); 33] = [
+const KINDS: [(&str, &str); 34] = [
     ("Service", "svc"),
+    ("ServiceExport", "svcex"),
     ("NetworkPolicy", "netpol"),
     ("EgressAddress", ""),
     ("Ingress", "ing"),

@@ -20,6 +20,7 @@ mod key;
 mod lab;
 mod leases;
 mod lines;
+mod link;
 mod nodes;
 mod objects;
 mod offline;
@@ -105,6 +106,7 @@ enum Command {
     Port(port::PortArgs),
     Segments(segments::SegmentsArgs),
     Bgp(bgp::BgpArgs),
+    Link(link::LinkArgs),
     Bench(bench::BenchArgs),
     Uninstall(uninstall::UninstallArgs),
     Completion(generate::CompletionArgs),
@@ -186,6 +188,7 @@ fn run(cli: Cli) -> Result<ExitCode> {
         Command::Trace(arguments) => return trace::run(&arguments, &mut out),
         Command::Capture(arguments) => capture::run(&arguments, &mut out)?,
         Command::Bgp(arguments) => bgp::run(&arguments, &mut out)?,
+        Command::Link(arguments) => link::run(&arguments, &mut out)?,
         Command::Segments(arguments) => segments::run(&arguments, &mut out)?,
         Command::Dns(arguments) => dns::run(&arguments, &mut out)?,
         Command::Ingress(arguments) => return ingress::run(&arguments, &mut out),

@@ -14,6 +14,7 @@ use super::text::{duration, join};
 use crate::api::capability::Capability;
 use crate::api::egress::{EgressStatus, HeldAddress};
 use crate::api::fast_path::FastPathStatus;
+use crate::api::links::LinksStatus;
 use crate::api::sites::SitesStatus;
 use crate::api::{ProblemTopic, Status};
 
@@ -37,6 +38,7 @@ pub(super) fn run(arguments: &StatusArgs, out: &mut impl Write) -> Result<()> {
         fast_path: admin.fast_path()?,
         egress_addresses: admin.egress_addresses()?,
         sites: admin.sites()?,
+        links: admin.links()?,
     };
     arguments.view.output.print(&report, out, |out| print_status(&report, out))
 }
@@ -48,6 +50,7 @@ struct Report {
     fast_path: FastPathStatus,
     egress_addresses: Vec<EgressStatus>,
     sites: SitesStatus,
+    links: LinksStatus,
 }
 
 /// Describes which part of the node forwards packets.
@@ -107,7 +110,7 @@ fn sites_line(sites: &SitesStatus) -> Option<String> {
 }
 
 fn print_status(report: &Report, out: &mut impl Write) -> io::Result<()> {
-    let Report { status, fast_path, egress_addresses, sites } = report;
+    let Report { status, fast_path, egress_addresses, sites, links } = report;
     let mut line = |name: &str, value: String| writeln!(out, "{name:<11}{value}");
     line("node", format!("{} ({})", status.name, status.node_id))?;
     line("network", status.network.clone())?;
@@ -126,6 +129,9 @@ fn print_status(report: &Report, out: &mut impl Write) -> io::Result<()> {
     line("underlay", format!("{underlay}, mtu {}", or_dash(status.underlay_mtu)))?;
     if let Some(text) = sites_line(sites) {
         line("sites", text)?;
+    }
+    if let Some(text) = super::link::summary(links) {
+        line("links", text)?;
     }
     line("pods", format!("{}, mtu {}", status.pods, or_dash(status.pod_mtu)))?;
     line("data path", data_path(fast_path))?;
@@ -320,6 +326,7 @@ mod tests {
                     fast_path: FastPathStatus::default(),
                     egress_addresses: Vec::new(),
                     sites: SitesStatus::default(),
+                    links: LinksStatus::default(),
                 },
                 &mut text,
             )

@@ -27,8 +27,17 @@ impl Table {
 
     /// Adds a continuation line to the last row, with one cell in `column`.
     pub(super) fn below(&mut self, column: usize, cell: String) {
+        self.continued(column, [Some(cell)]);
+    }
+
+    /// The same with several cells, from `column` on.
+    pub(super) fn continued(
+        &mut self,
+        column: usize,
+        cells: impl IntoIterator<Item = Option<String>>,
+    ) {
         let mut row = vec![String::new(); column];
-        row.push(sanitize(&cell));
+        row.extend(cells.into_iter().map(|cell| cell.as_deref().map(sanitize).unwrap_or_default()));
         self.rows.push(row);
     }
 

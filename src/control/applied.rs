@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 use std::{fs, io, mem};
 
 use anyhow::{Context as _, Result, bail, ensure};
+use clusterset::table::is_of_link;
 use conf::ObjectSource;
 use conf::source::manifests::APPLIED;
 use conf::source::scan::Found;
@@ -112,7 +113,8 @@ impl AppliedObjects<'_> {
             };
             let Document { format, objects: stored } = serde_json::from_slice(&bytes)?;
             ensure!(format == FORMAT, "its format {format} is from a newer release");
-            for entry in stored {
+            // Release 0.1.1 stores all entries of the replicated table.
+            for entry in stored.into_iter().filter(|entry| !is_of_link(entry.key())) {
                 ensure!(objects.merge(Arc::new(entry)) != Merge::Rejected, "an object is invalid");
             }
             Ok(true)
@@ -176,7 +178,7 @@ impl AppliedObjects<'_> {
             return;
         }
         let mut objects = known.clone();
-        for new in replica.entries.differing(&known) {
+        for new in replica.entries.differing(&known).filter(|new| !is_of_link(new.key())) {
             let Key::Object(key) = new.key() else { continue };
             let Merge::Stored(Some(old)) = objects.merge(Arc::clone(new)) else { continue };
             self.applied.conflicts.remove(new.key());

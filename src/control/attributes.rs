@@ -3,6 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
+use clusterset::gateway::LinkState;
+use clusterset::link::LinkId;
 use ipnetwork::IpNetwork;
 use overlay::agent::Sharing;
 use overlay::entries::{Entries, Key};
@@ -57,6 +59,8 @@ pub(super) struct Attributes {
     pub(super) egress_obstacles: BTreeMap<IpAddr, String>,
     /// Whether it cannot hold any, because its nftables table does not load.
     pub(super) lacks_nftables: bool,
+    /// The state of the links of which it is a gateway.
+    pub(super) links: BTreeMap<LinkId, LinkState>,
     /// Whether its daemon is being replaced, so that ARP requests go unanswered for a moment.
     pub(super) is_handing_over: bool,
 }

@@ -84,6 +84,10 @@ pub(super) struct Dirty {
     pub(super) egress: bool,
     /// The pods that EgressAddresses select may have changed.
     pub(super) egress_pods: bool,
+    /// The state of a link or of its gateways may have changed.
+    pub(super) links: bool,
+    /// The ServiceExports of the manifests may have changed.
+    pub(super) exports: bool,
 }
 
 /// Returns the seconds since the Unix epoch.

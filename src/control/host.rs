@@ -60,6 +60,7 @@ pub(super) struct HostNetwork {
     detour: Detour,
     nat: Option<Nat>,
     routable: Option<Vec<IpAddr>>,
+    linked_ranges: Vec<IpNetwork>,
     /// Whether the nftables table drops spoofed cluster addresses.
     validates_sources: bool,
     kernel_drops: u64,
@@ -86,6 +87,7 @@ impl HostNetwork {
             detour: Detour::default(),
             nat: None,
             routable: None,
+            linked_ranges: Vec::new(),
             kernel_drops: 0,
             past_fallbacks: 0,
         };
@@ -237,6 +239,12 @@ impl HostNetwork {
         inside.flat_map(|address| IpNetwork::new(address.network(), address.prefix())).collect()
     }
 
+    /// Sets the ranges of the linked clusters, which the host treats like the cluster's own.
+    pub(super) fn set_linked_ranges(&mut self, cx: &mut Context, ranges: Vec<IpNetwork>) {
+        cx.dirty.host |= self.linked_ranges != ranges;
+        self.linked_ranges = ranges;
+    }
+
     /// Limits the pods that other machines may connect to directly.
     pub(super) fn set_routable(&mut self, cx: &mut Context, addresses: Option<Vec<IpAddr>>) {
         cx.dirty.host |= self.routable != addresses;
@@ -371,7 +379,7 @@ impl HostNetwork {
                 subnets: node.leases(),
                 masqueraded: if config.host.masquerade { node.leases() } else { Vec::new() },
                 exempt: config.routing.no_masquerade.clone(),
-                ranges: config.lease.ranges.clone(),
+                ranges: [&config.lease.ranges[..], &self.linked_ranges].concat(),
                 service_ranges: service_ranges.to_vec(),
                 dns: dns.clone(),
                 gateways: gateways.clone(),
@@ -406,7 +414,8 @@ impl HostNetwork {
         let has_family =
             |range: &&IpNetwork| gateways.iter().any(|ip| ip.is_ipv4() == range.is_ipv4());
         let pod_ranges = config.lease.ranges.iter().filter(|range| is_usable(range.ip()));
-        let ranges = pod_ranges.chain(service_ranges.iter().filter(has_family)).copied().collect();
+        let others = service_ranges.iter().chain(&self.linked_ranges).filter(has_family);
+        let ranges = pod_ranges.chain(others).copied().collect();
         self.desired.interface = Some(Interface { mtu: node.pod_mtu(), gateways, dns, ranges });
     }
 

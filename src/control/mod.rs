@@ -32,6 +32,7 @@ mod egress;
 mod encryption;
 mod foreign;
 mod host;
+mod links;
 mod lookups;
 mod node;
 mod node_addresses;
@@ -87,6 +88,7 @@ pub(crate) use self::diagnostics::Subject;
 pub use self::diagnostics::Topic;
 pub(crate) use self::encryption::KEY_FILE as TUNNEL_KEY_FILE;
 use self::host::HostNetwork;
+pub(crate) use self::links::{Wanted as WantedImports, save_catalogs};
 pub(crate) use self::lookups::LookupRecorder;
 pub use self::node::HeldLease;
 use self::node::NodeState;
@@ -145,6 +147,7 @@ pub struct Control {
     withheld: node_addresses::Withheld,
     egress: egress::EgressState,
     sites: sites::SitesState,
+    links: links::LinksState,
     lookups: Arc<LookupRecorder>,
     /// When expired lookups are next removed.
     next_lookup_tidy: Instant,
@@ -179,12 +182,16 @@ impl Control {
         self.cx.dirty.announcements |= self.cx.attributes.update(&replica.entries);
         self.cx.dirty.tables |= before != routed(self);
         self.cx.dirty.peers = true;
+        self.links().receive(&replica.entries);
         self.update(|control| control.applied().receive(replica));
         self.applied().flush();
     }
 
     /// Handles another node's direct message.
     pub(crate) fn receive_message(&mut self, from: NodeId, text: &str) {
+        if self.links().receive_message(from, text) {
+            return;
+        }
         if let Some(response) =
             self.update(|control| control.observation().receive_message(from, text))
         {
@@ -262,6 +269,7 @@ impl Control {
     /// Applies an event of the path monitor.
     pub fn apply_path_event(&mut self, id: NodeId, event: PathEvent) {
         self.node.apply_path_event(&mut self.cx, id, event);
+        self.cx.dirty.links = true;
         self.reconcile();
     }
 
@@ -459,6 +467,18 @@ impl Control {
             cx: &mut self.cx,
             node: &self.node,
             host: &self.host,
+        }
+    }
+
+    pub(crate) fn links(&mut self) -> links::Links<'_> {
+        links::Links {
+            state: &mut self.links,
+            cx: &mut self.cx,
+            node: &self.node,
+            cluster: &self.cluster,
+            host: &mut self.host,
+            pods: &mut self.pods,
+            engine: &self.engine,
         }
     }
 

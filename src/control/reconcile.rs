@@ -38,6 +38,7 @@ impl Control {
         }
         self.cluster.select_node_port_addresses(&self.cx, self.host.addresses());
         self.cluster.publish_everywhere(&mut self.cx, self.pods.ipam(), self.host.addresses());
+        self.links().reconcile(Instant::now());
         self.cluster.reconcile(&mut self.cx, self.node.underlay_address());
         if self.stage == Stage::Loading {
             return;
@@ -100,6 +101,7 @@ impl Control {
             self.ports().configure_segments();
             self.cx.dirty.readiness = true;
             self.cx.dirty.egress = true;
+            self.cx.dirty.links = true;
         }
         if mem::take(&mut self.cx.dirty.readiness) {
             self.probes().apply();
@@ -123,7 +125,7 @@ impl Control {
         let (tables, left_out) = compile::compile(compile::Inputs {
             generation: self.generation,
             node: self.node.table_entry(&self.cx),
-            ranges: [&self.cx.config.lease.ranges[..], &withheld].concat(),
+            ranges: [&self.cx.config.lease.ranges[..], &withheld, &self.links.ranges()].concat(),
             awaited,
             host_mtu: self.host.device().map(|_| self.node.pod_mtu()),
             pods: self.pods.table_entries(&blocked, self.cluster.is_synced()),
@@ -160,6 +162,7 @@ impl Control {
         let detour =
             Detour { hosts: self.sites.tunnelled.clone(), ..self.node_addresses().detour() };
         self.host.set_node_addresses(&mut self.cx, detour, nat);
+        let tables = self.links.with_routes(tables);
         let tables = tables.with_egress(self.egress.table());
         let tables = self.ports().with_ports(tables).with_observers(self.observers.running());
         self.pods.adopt_connections(&tables, self.engine.flows());
@@ -194,6 +197,7 @@ impl Control {
         self.check_host();
         self.egress().maintain(Instant::now());
         self.sites().maintain(Instant::now());
+        self.links().maintain(Instant::now());
         self.node_addresses().update();
         self.node_addresses().check_private_addresses();
         let problem = self.foreign.problem(&self.cx, &self.cluster.shared().read(), Instant::now());
@@ -292,6 +296,7 @@ impl Control {
                 self.raise(Topic::Node(ProblemTopic::Tunnel), problem);
             }
             Some(PortIx::HOST) => self.recreate_host_interface(),
+            Some(port) if self.links().lose_port(port) => {}
             Some(port) => self.lose_port(port, why),
         }
     }

@@ -106,6 +106,7 @@ impl Control {
             withheld: node_addresses::Withheld::default(),
             egress: super::egress::EgressState::default(),
             sites: super::sites::SitesState::default(),
+            links: super::links::LinksState::default(),
             lookups,
             next_lookup_tidy: started,
             cx,
@@ -312,7 +313,8 @@ impl Control {
 
     fn load_applied(&mut self) -> anyhow::Result<()> {
         let has_pods = self.pods.ipam().iter().next().is_some();
-        self.applied().load(has_pods)
+        self.applied().load(has_pods)?;
+        self.links().load()
     }
 
     fn release_previous(&mut self) {

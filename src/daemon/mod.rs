@@ -6,6 +6,8 @@ mod fast_path;
 mod flannel;
 mod gossip;
 mod health_file;
+mod imports;
+mod links;
 pub(crate) mod logging;
 mod names;
 mod node_names;

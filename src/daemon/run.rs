@@ -213,6 +213,7 @@ impl Daemon {
                 .boxed(),
             );
         }
+        tasks.spawn(super::links::run(control.clone()).boxed());
         tasks.spawn(super::probes::run(control.clone()).boxed());
         tasks.spawn(docker::relay::supervise(control.clone(), config.paths.socket()).boxed());
         tasks.spawn(docker::sandbox::run(control.clone()).boxed());
@@ -234,6 +235,7 @@ impl Daemon {
             let name = control.with(|control| control.identity().name.clone()).await?;
             let writer = writer::run(cluster.api().clone(), control.clone(), name);
             tasks.spawn(endless("API server writer", writer).boxed());
+            tasks.spawn(super::imports::run(cluster.api().clone(), control.clone()).boxed());
             if source.flannel.is_some() {
                 tasks.spawn(
                     flannel::run(settings.clone(), cluster.api().clone(), control.clone()).boxed(),
@@ -420,6 +422,7 @@ impl Daemon {
         // Answer the handover request while pods still have a network.
         self.servers.stop().await;
         save_objects(self.cluster).await;
+        super::links::finish(&self.control, STOP_TIMEOUT).await;
         if let Some(gossip) = &self.gossip {
             gossip.flush().await;
         }
@@ -437,6 +440,7 @@ impl Daemon {
         sd_notify::notify(&[NotifyState::Stopping])
             .context("cannot notify systemd that weftd is stopping")?;
         save_objects(self.cluster.take()).await;
+        super::links::finish(&self.control, STOP_TIMEOUT).await;
         self.tasks.shutdown().await;
         self.leave().await;
         self.underlay.flush().await;

@@ -53,7 +53,11 @@ pub async fn run(api: Api, control: SharedControl, node: String) {
         let problem = writer.forbidden.values().next().map(|message| {
             format!("the API server forbids a status update: {message}. Check Weft's ClusterRole and admission policy")
         });
-        let report = control.with(|control| control.report_problem(Subject::ApiWrites, problem));
+        let is_leader = writer.election.acts(Instant::now());
+        let report = control.with(move |control| {
+            control.links().set_leader(is_leader);
+            control.report_problem(Subject::ApiWrites, problem);
+        });
         if report.await.is_err() {
             return;
         }

@@ -70,6 +70,12 @@ impl ClusterZones {
         Self { domain, ttl, pods, servers, reverse }
     }
 
+    /// Creates the zone of the imported Services (KEP-1645).
+    pub(crate) fn of_cluster_set(&self) -> Self {
+        let domain = Name::from_ascii("clusterset.local.").expect("it is a valid name");
+        Self::new(domain, self.ttl, PodNames::Disabled, self.servers.clone(), [])
+    }
+
     /// Replaces the ranges whose reverse names are served.
     pub fn set_ranges(&self, ranges: impl IntoIterator<Item = IpNetwork>) {
         self.reverse.store(Arc::new(reverse_zones(ranges)));
@@ -147,6 +153,13 @@ impl ClusterZones {
             [host, service, namespace, "svc"] if !host.starts_with('_') => {
                 self.endpoint(name, directory.endpoints(namespace, service), host, kind)
             }
+            // The endpoint of an import has the name of its cluster below its own.
+            [host, cluster, service, namespace, "svc"] if !host.starts_with('_') => self.endpoint(
+                name,
+                directory.endpoints(namespace, service),
+                &format!("{host}.{cluster}"),
+                kind,
+            ),
             [rest @ .., service, namespace, "svc"] => match directory.service(namespace, service) {
                 Some(Target::External(target)) if rest.is_empty() => {
                     return self.external(name, target, kind);
@@ -264,6 +277,8 @@ impl ClusterZones {
         let named = endpoints.iter().filter(|end| end.label().eq_ignore_ascii_case(host));
         let addresses = distinct(named.map(|end| end.address));
         match addresses.is_empty() {
+            // The name of a cluster is an empty non-terminal (RFC 8020).
+            true if endpoints.iter().any(|end| end.cluster() == Some(host)) => self.no_data(),
             true => self.no_name(),
             false => self.addresses(name, kind, addresses),
         }

@@ -4,8 +4,9 @@
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::net::IpAddr;
+use std::sync::Arc;
 
-use conf::cluster::Protocol;
+use conf::cluster::{ObjectName, Protocol};
 use hickory_proto::rr::Name;
 
 use super::containers::ContainerNames;
@@ -45,6 +46,11 @@ impl Endpoint {
     /// Returns the endpoint's DNS label: its host name or its dashed address.
     pub fn label(&self) -> String {
         self.hostname.clone().unwrap_or_else(|| dashed(self.address))
+    }
+
+    /// Returns the cluster of an import's endpoint.
+    pub(crate) fn cluster(&self) -> Option<&str> {
+        Some(self.hostname.as_ref()?.split_once('.')?.1)
     }
 }
 
@@ -94,6 +100,10 @@ pub struct Directory {
     /// Whether pods resolve by name, which Kubernetes does not specify.
     pub(crate) has_pod_names: bool,
     pub(crate) containers: ContainerNames,
+    /// The Services of the cluster set, while there are any.
+    imports: Option<Box<Self>>,
+    /// The name of the import that each derived Service serves.
+    derived: HashMap<ObjectName, Arc<str>>,
 }
 
 impl Directory {
@@ -143,6 +153,25 @@ impl Directory {
             }
             None => {}
         }
+    }
+
+    /// Sets the name and the target of the import that the Service `id` serves; `None` removes it.
+    pub(crate) fn set_import(&mut self, id: &ObjectName, import: Option<(Arc<str>, Target)>) {
+        if let Some((name, imports)) = self.derived.remove(id).zip(self.imports.as_mut()) {
+            imports.set_service(&id.namespace, &name, None);
+            imports.set_namespace(&id.namespace, imports.services.contains_key(&*id.namespace));
+        }
+        if let Some((name, target)) = import {
+            let imports = self.imports.get_or_insert_default();
+            imports.set_service(&id.namespace, &name, Some(target));
+            imports.set_namespace(&id.namespace, true);
+            self.derived.insert(id.clone(), name);
+        }
+        self.imports.take_if(|_| self.derived.is_empty());
+    }
+
+    pub(crate) fn imports(&self) -> Option<&Self> {
+        self.imports.as_deref()
     }
 
     /// Publishes the endpoints of a Service that has a cluster IP, until it is next set.

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use conf::cluster::{Authority, ClusterState, Delta, PodView, ServiceType, ServiceView};
+use conf::cluster::{Authority, ClusterState, Delta, PodView, ServiceType, ServiceView, linked};
 use hickory_proto::rr::Name;
 
 use super::directory::{Directory, Endpoint, Pod, Port, Target};
@@ -13,7 +13,10 @@ pub fn update(directory: &mut Directory, state: &ClusterState, delta: &Delta) {
     directory.has_pod_names = state.config().authority == Authority::Weft;
     for id in &delta.services {
         let view = state.service(&id.namespace, &id.name);
-        let target = view.and_then(|view| target(view));
+        let mut target = view.and_then(|view| target(view));
+        // A derived Service has its name only in the zone of the cluster set.
+        let imported = view.and_then(|view| view.service.imported_name()).cloned();
+        directory.set_import(id, imported.and_then(|name| Some((name, target.take()?))));
         let has_cluster_ip = matches!(target, Some(Target::Cluster { .. }));
         directory.set_service(&id.namespace, &id.name, target);
         if let Some(view) = view.filter(|_| has_cluster_ip) {
@@ -26,13 +29,14 @@ pub fn update(directory: &mut Directory, state: &ClusterState, delta: &Delta) {
     if place::is_in(&delta.services) {
         directory.set_servers(place::of_service(state));
     }
-    for id in &delta.pods {
+    let is_local = |namespace: &str| linked::cluster_of(namespace).is_none();
+    for id in delta.pods.iter().filter(|id| is_local(&id.namespace)) {
         let pod = state.pod(&id.namespace, &id.name).filter(|pod| !pod.is_finished());
         directory.containers.set(id, pod.map(AsRef::as_ref));
         directory.set_pod(&id.namespace, &id.name, pod.map(|pod| place(pod)));
         directory.set_namespace(&id.namespace, state.has_namespace(&id.namespace));
     }
-    for namespace in &delta.namespaces {
+    for namespace in delta.namespaces.iter().filter(|namespace| is_local(namespace)) {
         directory.set_namespace(namespace, state.has_namespace(namespace));
     }
 }

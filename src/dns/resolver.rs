@@ -92,6 +92,7 @@ pub struct Resolver {
     loops_seen: watch::Sender<u64>,
     /// The counted zones, in the order used by `stats`: by kind, then longest first.
     zones: Vec<(Part, Name)>,
+    cluster_set: ClusterZones,
     stats: Stats,
     recorder: Option<Recorder>,
 }
@@ -107,6 +108,7 @@ impl Resolver {
             stats: Stats::new(named),
             recorder: None,
             zones,
+            cluster_set: settings.cluster.of_cluster_set(),
             directory: RwLock::default(),
             search: ArcSwap::default(),
             recursion: ArcSwapOption::empty(),
@@ -369,7 +371,13 @@ impl Resolver {
             found @ (Found::Answer(_) | Found::Alias(..)) => return (found, Part::Static),
         }
         let directory = self.directory();
-        match self.settings.cluster.answer(directory.as_ref(), name, kind) {
+        // Without imports, another implementation may serve that zone.
+        let imports = directory.as_ref().and_then(Directory::imports);
+        let found = match imports.filter(|_| self.cluster_set.domain().zone_of(name)) {
+            Some(imports) => self.cluster_set.answer(Some(imports), name, kind),
+            None => self.settings.cluster.answer(directory.as_ref(), name, kind),
+        };
+        match found {
             Found::Foreign => (Found::Foreign, Part::Forward),
             found @ (Found::Answer(_) | Found::Alias(..)) => (found, Part::Cluster),
         }

@@ -19,6 +19,7 @@ mod egress;
 mod endpoints;
 mod ends;
 mod evaluate;
+pub(crate) mod links;
 mod policies;
 pub mod world;
 

@@ -38,6 +38,8 @@ pub struct Topology {
     /// Pod and endpoint addresses whose node is unknown.
     unplaced: BTreeSet<IpAddr>,
     pub(crate) domains: Names,
+    /// The ranges of the linked clusters.
+    pub(crate) linked: Vec<IpNetwork>,
     /// The name of the node that holds each egress address. `None` offline.
     pub(crate) egress_holders: Option<BTreeMap<IpAddr, String>>,
 }
@@ -201,7 +203,8 @@ impl Topology {
                 other.leases.iter().copied().chain(pods).collect(),
             )
         });
-        let unplaced = self.unplaced.iter().map(|address| IpNetwork::from(*address)).collect();
+        let unplaced = self.unplaced.iter().map(|address| IpNetwork::from(*address));
+        let unplaced = unplaced.chain(self.linked.iter().copied()).collect();
         let inputs = Inputs {
             generation: 1,
             node: Node {

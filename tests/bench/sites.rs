@@ -11,7 +11,6 @@
 #![allow(clippy::unwrap_used, clippy::print_stdout)]
 #![allow(clippy::disallowed_methods, reason = "it measures over fixed periods")]
 
-use std::net::IpAddr;
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -20,12 +19,11 @@ use test_support::common::nebula::Nebula;
 use test_support::common::place::pod;
 use test_support::common::service::{Connection, serve};
 use test_support::common::sites::{path, renumber, sites_lab, wait_for_path};
+use test_support::common::throughput::compare;
 use test_support::common::{TestLab, eventually, spread};
 use weft::api::sites::SitePath;
-use weft::lab::probe::{Amount, Ping, Transfer};
-use weft::lab::{Impairment, LabConfig, Namespace, Nat, sandbox};
-
-const ROUND: Duration = Duration::from_millis(700);
+use weft::lab::probe::Ping;
+use weft::lab::{Impairment, LabConfig, Nat, sandbox};
 
 /// n1 and n2 are the relays.
 const SITES: [(&str, Nat, &[&str]); 3] = [
@@ -47,9 +45,6 @@ struct Options {
     #[arg(long, hide = true)]
     bench: bool,
 }
-
-/// A client, a server and the server's address.
-type Stream = (Namespace, Namespace, IpAddr);
 
 fn main() {
     let options = Options::parse();
@@ -91,24 +86,10 @@ fn throughput(lab: &TestLab, options: &Options) {
     ];
     println!("one TCP stream in Gbit/s: without NAT, with it, and the median ratio [range]");
     for (name, stream) in streams.iter().filter(|(name, _)| name.contains(&options.only)) {
-        let rounds = Vec::from_iter((0..options.rounds).map(|round| {
-            let mut values = [0.0; 2];
-            for ix in [round % 2, 1 - round % 2] {
-                values[ix] = gbit_per_s([&baseline, stream][ix]);
-            }
-            values
-        }));
-        let [without, with] = [0, 1].map(|ix| spread(rounds.iter().map(|values| values[ix]))[1]);
-        let [min, ratio, max] = spread(rounds.iter().map(|[without, with]| with / without));
-        println!("  {name:<22}{without:>6.2}{with:>6.2}{ratio:>6.2} [{min:.2}, {max:.2}]");
+        println!("  {name:<22}{}", compare([&baseline, stream], options.rounds));
     }
     drop(nebula);
     plain.finish();
-}
-
-fn gbit_per_s((client, server, address): &Stream) -> f64 {
-    let transfer = Transfer { amount: Amount::For(ROUND), verify: false };
-    transfer.run(client, server, *address).unwrap().bits_per_s() / 1e9
 }
 
 /// Prints how long a request on an open, relayed TCP connection takes after each kind of event.

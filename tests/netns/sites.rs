@@ -16,7 +16,7 @@ use crate::common::sites::{path, renumber, sites_lab, wait_for_path};
 use crate::common::traffic::both_ways;
 use crate::common::{
     IP, NFT, PING, TestLab, daemon, eventually, nft, require_labs, require_programs, run,
-    unexpected_problems, within,
+    unexpected_problems, wait_for_problem, wait_until_healthy, within,
 };
 
 use crate::control_plane::SourcedLab;
@@ -64,28 +64,6 @@ fn gateway(lab: &Lab, node: &str) -> IpAddr {
     let IpAddr::V4(pod) = server(lab, node).ip() else { unreachable!("the server is IPv4") };
     let [a, b, c, _] = pod.octets();
     [a, b, c, 1].into()
-}
-
-#[track_caller]
-fn wait_until_healthy(lab: &Lab) {
-    for node in lab.nodes() {
-        within(PATIENCE, || match unexpected_problems(lab, &node.name)[..] {
-            [] => Ok(()),
-            ref problems => Err(format!("{}: {problems:?}", node.name)),
-        });
-    }
-}
-
-#[track_caller]
-fn wait_for_problem(lab: &Lab, node: &str, part: &str) {
-    within(PATIENCE, || {
-        let problems = lab.admin(node).unwrap().status().unwrap().problems;
-        problems
-            .iter()
-            .any(|problem| problem.text.contains(part))
-            .then_some(())
-            .ok_or_else(|| format!("{problems:?}"))
-    });
 }
 
 #[test]
@@ -154,7 +132,7 @@ fn each_pair_takes_the_best_path_that_its_routers_allow() {
     run(&home, "ip address add 192.168.20.5/32 dev lo");
     run(&lab.namespace("n4").unwrap(), "ip address add 192.168.20.5/24 dev eth0");
     serve_in(&home, "nas", 80);
-    wait_until_healthy(&lab);
+    wait_until_healthy(&lab, PATIENCE);
     assert_eq!(tcp(&lab.namespace("n2-p1").unwrap(), of_n4).unwrap().server, "nas");
 
     // A `nodes` peer covers the private addresses of the nodes at this site.
@@ -263,7 +241,7 @@ fn linux_routers_without_a_firewall_and_hosts_that_admit_only_replies_get_a_dire
     wait_for_path(&lab, "n2", "n3", "direct");
     connect(&lab, "n2", "n3").many(100).unwrap();
     connect(&lab, "n1", "n3").many(100).unwrap();
-    wait_until_healthy(&lab);
+    wait_until_healthy(&lab, PATIENCE);
     lab.finish();
 }
 
@@ -301,7 +279,7 @@ fn a_node_behind_a_stateful_firewall_opens_its_paths_from_the_inside() {
     nft(&lab.namespace(UNDERLAY).unwrap(), rules);
     lab.restart_with("n2", "[sites]\nnat = 'always'\n").unwrap();
     connect(&lab, "n1", "n2").many(100).unwrap();
-    wait_until_healthy(&lab);
+    wait_until_healthy(&lab, PATIENCE);
     lab.finish();
 }
 

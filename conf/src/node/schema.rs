@@ -25,6 +25,7 @@ pub static SECTIONS: &[Section] = &[
     sections::segments::SCHEMA,
     sections::encryption::SCHEMA,
     sections::sites::SCHEMA,
+    sections::links::SCHEMA,
     sections::bgp::SCHEMA,
     sections::peers::SCHEMA,
     sections::host::SCHEMA,

@@ -17,6 +17,7 @@ use super::sections::encryption::EncryptionConfig;
 use super::sections::fast_path::FastPathConfig;
 use super::sections::firewall::FirewallConfig;
 use super::sections::link_local::LinkLocalConfig;
+use super::sections::links::LinksConfig;
 use super::sections::node_ports::NodePortsConfig;
 use super::sections::peers::PeersConfig;
 use super::sections::reclaim::ReclaimConfig;
@@ -62,6 +63,9 @@ pub struct Settings {
     /// Ethernet broadcast domains across nodes.
     #[serde(default)]
     pub segments: SegmentsConfig,
+    /// Links to other clusters.
+    #[serde(default)]
+    pub links: LinksConfig,
     /// Encryption of the tunnel.
     #[serde(default)]
     pub encryption: EncryptionConfig,
@@ -101,6 +105,7 @@ impl From<NodeConfig> for Settings {
             fast_path: FastPathConfig::default(),
             routing: RoutingConfig::default(),
             segments: SegmentsConfig::default(),
+            links: LinksConfig::default(),
             encryption: EncryptionConfig::default(),
             sites: SitesConfig::default(),
             bgp: BgpConfig::default(),

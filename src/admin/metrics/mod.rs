@@ -13,6 +13,7 @@ mod egress;
 mod encryption;
 mod fast_path;
 mod host;
+mod links;
 mod membership;
 mod packets;
 mod paths;
@@ -49,6 +50,7 @@ pub(super) fn sample(mut control: Option<&mut Control>) -> Vec<Sample> {
         bgp::sample,
         encryption::sample,
         sites::sample,
+        links::sample,
         fast_path::sample,
         domains::sample,
         egress::sample,

@@ -22,7 +22,7 @@ use std::net::IpAddr;
 use std::sync::{Arc, Weak};
 
 use conf::cluster::policy::{NamespaceSelection, PodSelection};
-use conf::cluster::{ClusterState, Delta, Labels, ObjectKey, ObjectKind, ObjectName};
+use conf::cluster::{ClusterState, Delta, Labels, ObjectKey, ObjectKind, ObjectName, linked};
 use vswitch::policy::{
     Direction, Enforcement, Isolation, PolicyTable, PolicyTableBuilder, RuleSet, RuleSetSpec,
     Subject, Tier,
@@ -119,7 +119,7 @@ impl PolicyTables {
     /// Applies all pods and policies in `state`.
     pub fn apply_all(&mut self, state: &ClusterState) -> Arc<PolicyTable> {
         let delta = Delta {
-            pods: state.pods().map(|view| view.id.clone()).collect(),
+            pods: state.pods_with_linked().map(|view| view.id.clone()).collect(),
             policies: Source::keys(state).collect(),
             ..Delta::default()
         };
@@ -305,7 +305,9 @@ impl PolicyTables {
         let namespace = &first.namespace;
         let labels = state.namespace_labels(namespace);
         let candidates = self.selectors.of_namespace(namespace, &labels);
-        let cluster = self.ordered.values().filter_map(|key| self.policies.get(key));
+        // The pods of a linked cluster are only peers.
+        let ordered = self.ordered.values().filter(|_| linked::cluster_of(namespace).is_none());
+        let cluster = ordered.filter_map(|key| self.policies.get(key));
         let of_cluster = cluster
             .filter(|compiled| selects_namespace(&compiled.subject.namespaces, namespace, &labels));
         let own = of_namespace(&self.policies, namespace);

@@ -3,7 +3,7 @@
 use std::fmt;
 use std::net::IpAddr;
 
-use conf::cluster::{ClusterState, ObjectName};
+use conf::cluster::{ClusterState, ObjectName, linked};
 use serde::{Deserialize, Serialize};
 use vswitch::policy::{Action, BitSet, Direction, Peers, PortMatch, Tier, Traffic};
 
@@ -62,7 +62,7 @@ impl PolicyTables {
     fn pods_of(&self, state: &ClusterState, compiled: &Compiled) -> Vec<String> {
         let subject = &compiled.subject;
         let mut found = Vec::new();
-        for namespace in self.pods.namespaces() {
+        for namespace in self.pods.namespaces().filter(|name| linked::cluster_of(name).is_none()) {
             let labels = state.namespace_labels(namespace);
             if selects_namespace(&subject.namespaces, namespace, &labels) {
                 let pods = self.pods.of_namespace(namespace);

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use conf::cluster::policy::{NamespaceSelection, PodSelection};
-use conf::cluster::{LabelSelector, Labels};
+use conf::cluster::{LabelSelector, Labels, linked};
 use vswitch::policy::{BitSet, SelectorIx};
 use vswitch::service::Protocol;
 
@@ -161,6 +161,9 @@ pub(super) fn selects_namespace(
 ) -> bool {
     match selection {
         NamespaceSelection::Own(own) => own.as_ref() == namespace,
-        NamespaceSelection::Selected(selector) => selector.selects(labels),
+        NamespaceSelection::Selected(selector) => {
+            selector.selects(labels)
+                && (linked::cluster_of(namespace).is_none() || selector.names_clusters())
+        }
     }
 }

@@ -197,6 +197,18 @@ impl ClusterView {
         cx.dirty.objects.merge(self.shared.write().set_unready(unready));
     }
 
+    /// Applies the imports and the pods of linked clusters.
+    pub(super) fn apply_linked(&self, cx: &mut Context, changes: Vec<Change>) {
+        if !changes.is_empty() {
+            cx.dirty.objects.merge(self.shared.write().apply(changes));
+        }
+    }
+
+    /// Sets the name by which linked clusters know this one.
+    pub(super) fn set_name(&self, cx: &mut Context, name: Option<&str>) {
+        cx.dirty.objects.merge(self.shared.write().set_name(name));
+    }
+
     fn apply(&mut self, cx: &mut Context, mut changes: Vec<Change>) {
         // With Kubernetes, a container has no Pod object, so any policy would block it entirely.
         if cx.config.objects.source == ObjectSource::Manifests {

@@ -267,6 +267,7 @@ impl ClusterView {
         let changes = update.changes.len();
         self.apply(cx, update.changes);
         self.load_egress_addresses(cx, None);
+        cx.dirty.exports = true;
         if self.source.is_whole && !self.source.awaits_applied && !self.shared.is_synced() {
             self.set_synced(cx);
         }

@@ -17,6 +17,7 @@ use std::collections::BTreeMap;
 use std::time::Instant;
 
 use ipam::{Allocation, Attachment, Ipam, PortKind};
+use vswitch::port::PortIx;
 
 use self::advertise::KnownPods;
 pub use self::advertise::{MapPods, PodNumbers};
@@ -77,6 +78,11 @@ impl LocalPods {
 
     pub(super) fn attached(&self) -> &BTreeMap<Attachment, Attached> {
         &self.attached
+    }
+
+    /// Takes the number for a port that is not a pod's.
+    pub(super) fn reserve_port(&mut self) -> Option<PortIx> {
+        self.numbers.take()
     }
 
     pub(super) fn big_tcp(&self) -> &Probed {

@@ -79,6 +79,7 @@ impl View<'_> {
             .map(|(address, id)| (address, node_name(self.cx, self.node.map(), id)));
         world.egress_holders = Some(holders.collect());
         let tables = self.engine.tables();
+        world.linked = tables.linked_ranges().collect();
         let own = Some((self.cx.identity.name.as_str(), &*tables));
         evaluate(&Known { config: &self.cx.config, state: &state, world: &world, own })
     }

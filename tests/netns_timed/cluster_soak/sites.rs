@@ -9,7 +9,7 @@ use weft::lab::{LabConfig, Nat};
 use crate::common::place::pod;
 use crate::common::service::{Connection, serve};
 use crate::common::sites::{renumber, sites_lab};
-use crate::common::{IP, NFT, daemon, require_labs, require_programs, unexpected_problems, within};
+use crate::common::{IP, NFT, daemon, require_labs, require_programs, wait_until_healthy};
 
 const NODES: [&str; 5] = ["n1", "n2", "n3", "n4", "n5"];
 const SITES: [(&str, Nat, &[&str]); 2] =
@@ -88,24 +88,10 @@ fn connections_survive_random_operations_on_sites() {
             }
             Operation::Kill(node) => lab.kill(node).and_then(|()| lab.start(node)).unwrap(),
             Operation::Restart(node) => lab.stop(node).and_then(|()| lab.start(node)).unwrap(),
-            Operation::HandOver(node) => {
-                let successor = daemon::start(&lab, node, &["--take-over"], |text| text);
-                within(PATIENCE, || {
-                    let log = std::fs::read_to_string(daemon::log(&lab, node)).unwrap();
-                    log.contains("daemon-started").then_some(()).ok_or(log)
-                });
-                exchange("");
-                daemon::stop(successor);
-                lab.wait_until_ready(node).unwrap();
-            }
+            Operation::HandOver(node) => daemon::hand_over_and_back(&lab, node, || exchange("")),
         }
         exchange("");
-        for node in NODES {
-            within(PATIENCE, || match unexpected_problems(&lab, node)[..] {
-                [] => Ok(()),
-                ref problems => Err(format!("{node}: {problems:?}")),
-            });
-        }
+        wait_until_healthy(&lab, PATIENCE);
     }
     lab.finish();
 }

@@ -22,6 +22,7 @@ mod fact;
 #[doc(hidden)]
 pub mod gateway;
 mod labels;
+pub mod linked;
 pub mod names;
 mod namespaced;
 mod object;
@@ -38,6 +39,7 @@ pub use self::egress::EgressAddress;
 pub use self::endpoints::{Endpoint, EndpointPort, ServiceEndpoints};
 pub use self::fact::{NodeFact, PodFact, PodView};
 pub use self::labels::{LabelSelector, Labels, Operator, Requirement};
+pub use self::linked::ServiceExport;
 pub use self::object::*;
 pub use self::service_map::{Authority, ServiceConfig, ServiceProblem, ServiceView, Used};
 pub use self::state::{Change, ClusterState, DAEMON_STOPPED, Delta, KnownNode};

@@ -12,6 +12,7 @@ use super::egress::EgressAddress;
 use super::endpoints::{self, ServiceEndpoints};
 use super::fact::{NodeFact, PodFact, PodView};
 use super::labels::Labels;
+use super::linked;
 use super::namespaced::Namespaced;
 use super::object::{
     EndpointSlice, IpFamily, Namespace, Node, Object, ObjectKey, ObjectKind, ObjectName, Pod,
@@ -115,6 +116,8 @@ pub struct ClusterState {
     services_by_address: BTreeSet<(IpAddr, ObjectName)>,
     /// Why the pod at each of these addresses fails its readiness probe.
     unready: BTreeMap<IpAddr, String>,
+    /// The name by which linked clusters know this one.
+    name: Option<Arc<str>>,
 }
 
 type ByLabel = BTreeMap<(Arc<str>, Arc<str>), BTreeSet<Arc<str>>>;
@@ -184,6 +187,7 @@ impl ClusterState {
             pods_by_address: BTreeMap::new(),
             services_by_address: BTreeSet::new(),
             unready: BTreeMap::new(),
+            name: None,
         }
     }
 
@@ -661,8 +665,13 @@ impl ClusterState {
         self.pods.get(namespace, name)?.view.as_ref()
     }
 
-    /// Iterates over all pods by namespace and name.
+    /// Iterates over this cluster's pods by namespace and name.
     pub fn pods(&self) -> impl Iterator<Item = &Arc<PodView>> {
+        self.pods_with_linked().filter(|pod| linked::cluster_of(&pod.id.namespace).is_none())
+    }
+
+    /// The same, with the pods of [linked clusters](linked::namespace).
+    pub fn pods_with_linked(&self) -> impl Iterator<Item = &Arc<PodView>> {
         self.pods.iter().filter_map(|entry| entry.view.as_ref())
     }
 
@@ -740,7 +749,7 @@ impl ClusterState {
 
     /// Iterates over the Namespace objects.
     pub fn namespaces(&self) -> impl Iterator<Item = &Arc<Namespace>> {
-        self.namespaces.values()
+        self.namespaces.values().filter(|namespace| linked::cluster_of(&namespace.name).is_none())
     }
 
     /// Whether a namespace exists: it is declared, contains an object, or is built in.
@@ -757,9 +766,24 @@ impl ClusterState {
     /// Returns a namespace's labels. An undeclared namespace has only
     /// `kubernetes.io/metadata.name`, which the API server always sets.
     pub fn namespace_labels(&self, name: &str) -> Labels {
-        match self.namespaces.get(name) {
-            Some(namespace) => namespace.labels.clone(),
-            None => [("kubernetes.io/metadata.name", name)].into_iter().collect(),
+        let declared = self.namespaces.get(name).map(|namespace| &namespace.labels);
+        let (cluster, name) = linked::cluster_of(name)
+            .map_or((self.name.as_deref(), name), |(cluster, name)| (Some(cluster), name));
+        if let (Some(labels), None) = (declared, cluster) {
+            return labels.clone();
+        }
+        let declared =
+            declared.into_iter().flat_map(Labels::iter).map(|(key, value)| (&**key, &**value));
+        let cluster = cluster.map(|cluster| (linked::CLUSTER, cluster));
+        declared.chain([("kubernetes.io/metadata.name", name)]).chain(cluster).collect()
+    }
+
+    /// Sets the name that this cluster's namespaces have in the label [`linked::CLUSTER`].
+    pub fn set_name(&mut self, name: Option<&str>) -> Delta {
+        self.name = name.map(Arc::from);
+        Delta {
+            namespaces: self.pods().map(|pod| Arc::clone(&pod.id.namespace)).collect(),
+            ..Delta::default()
         }
     }
 
@@ -806,10 +830,10 @@ impl ClusterState {
     /// Returns the number of objects of a kind.
     pub fn count(&self, kind: ObjectKind) -> usize {
         match kind {
-            ObjectKind::Namespace => self.namespaces.len(),
+            ObjectKind::Namespace => self.namespaces().count(),
             ObjectKind::Node => self.nodes().count(),
             ObjectKind::ServiceCidr => self.service_cidrs.len(),
-            ObjectKind::Pod => self.pods.iter().filter(|entry| entry.manifest.is_some()).count(),
+            ObjectKind::Pod => self.pods().filter(|pod| pod.manifest.is_some()).count(),
             ObjectKind::Service => self.services.len(),
             ObjectKind::EndpointSlice => self.slices.len(),
             ObjectKind::Secret => self.secrets.len(),

@@ -11,11 +11,11 @@ use std::sync::Arc;
 
 use super::egress::EgressFiles;
 pub use super::listing::{AcceptedObject, Counts, IgnoredObject, Listing, RefusedObject};
-use crate::cluster::EgressAddress;
 use crate::cluster::parse::egress::Declared;
 use crate::cluster::parse::probe::ProbeRule;
 use crate::cluster::parse::{Accepted, FieldProblem, Manifests, Refused, Title, mirror};
 use crate::cluster::{Change, ClusterState, ObjectKey, ObjectKind, ObjectName, Pod, ServiceView};
+use crate::cluster::{EgressAddress, ServiceExport};
 use crate::suggest::nearest;
 
 /// The prefix of the names under which applied objects appear as files. It sorts last, so the
@@ -35,6 +35,7 @@ pub struct Directory {
     /// By file.
     probes: BTreeMap<String, Vec<ProbeRule>>,
     egress: EgressFiles,
+    exports: BTreeMap<String, Vec<ServiceExport>>,
 }
 
 #[derive(Debug, Default)]
@@ -74,6 +75,7 @@ impl Directory {
     pub fn remove_file(&mut self, file: &str) -> Vec<Change> {
         self.probes.remove(file);
         self.egress.remove(file);
+        self.exports.remove(file);
         self.replace(file, None)
     }
 
@@ -191,6 +193,31 @@ impl Directory {
         let mut refused = self.files.get(file).into_iter().flat_map(|file| &file.manifests.refused);
         let has_unidentified = refused.any(is_unknown);
         self.egress.set(file, declared, has_unidentified);
+    }
+
+    /// Records the ServiceExports of a file, in the same way. A rejected one keeps its previous version.
+    pub(super) fn set_service_exports(&mut self, file: &str, mut exports: Vec<ServiceExport>) {
+        let refused = self.files.get(file).map_or(&[][..], |file| &file.manifests.refused);
+        let is_rejected = |old: &ServiceExport| {
+            let title = Title::new(ServiceExport::KIND, &old.id.namespace, &old.id.name);
+            refused.iter().any(|refused| is_unknown(refused) || refused.title == title)
+        };
+        exports.extend(self.exports.remove(file).into_iter().flatten().filter(is_rejected));
+        exports.sort_by(|one, other| one.id.cmp(&other.id));
+        exports.dedup_by(|later, first| later.id == first.id);
+        if !exports.is_empty() {
+            self.exports.insert(file.to_owned(), exports);
+        }
+    }
+
+    /// Returns the first definition of each ServiceExport.
+    pub fn service_exports(&self) -> BTreeMap<ObjectName, ServiceExport> {
+        self.exports
+            .values()
+            .flatten()
+            .rev()
+            .map(|export| (export.id.clone(), export.clone()))
+            .collect()
     }
 
     /// Returns the active EgressAddresses, including the substitutes for rejected ones.

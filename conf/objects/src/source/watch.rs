@@ -9,6 +9,7 @@ use super::scan::Found;
 use super::scan_loop::{Scan, ScanLoop, ScanThread};
 use crate::cluster::Change;
 use crate::cluster::parse::egress::declared;
+use crate::cluster::parse::export::exports;
 use crate::cluster::parse::probe::probes;
 use crate::cluster::parse::{Manifests, parse};
 
@@ -124,10 +125,12 @@ impl SharedDirectory {
                     // Parse outside the lock, since a large file takes a while.
                     let (manifests, probes, egress, hash) =
                         (parse(&file, &text), probes(&text), declared(&text), fnv(&text));
+                    let exports = exports(&text);
                     let mut directory = self.lock();
                     update.changes.extend(directory.set_file(&file, manifests));
                     directory.set_text(&file, probes, hash);
                     directory.set_egress_addresses(&file, egress);
+                    directory.set_service_exports(&file, exports);
                     update.files += 1;
                 }
                 Found::Unreadable { file, reason } => self.lock().set_unreadable(&file, reason),

@@ -13,6 +13,7 @@ pub(crate) mod host;
 pub(crate) mod ipam;
 pub(crate) mod lease;
 pub(crate) mod link_local;
+pub(crate) mod links;
 pub(crate) mod log;
 pub(crate) mod metrics;
 pub(crate) mod node_ports;

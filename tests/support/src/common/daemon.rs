@@ -3,9 +3,12 @@
 use std::fs::{self, File};
 use std::path::PathBuf;
 use std::process::{Child, Stdio};
+use std::time::Duration;
 
 use rustix::process::{Pid, Signal, kill_process};
 use weft::lab::Lab;
+
+use super::within;
 
 /// Starts a daemon on a lab node after applying `change` to the node's configuration.
 #[track_caller]
@@ -46,4 +49,17 @@ pub fn stop(mut daemon: Child) {
     let pid = Pid::from_raw(i32::try_from(daemon.id()).unwrap()).unwrap();
     kill_process(pid, Signal::TERM).unwrap();
     assert!(daemon.wait().unwrap().success());
+}
+
+/// Lets a successor take over from a node's daemon, runs `meanwhile`, and gives the node back.
+#[track_caller]
+pub fn hand_over_and_back(lab: &Lab, node: &str, meanwhile: impl FnOnce()) {
+    let successor = start(lab, node, &["--take-over"], |text| text);
+    within(Duration::from_secs(60), || {
+        let log = fs::read_to_string(log(lab, node)).unwrap();
+        log.contains("daemon-started").then_some(()).ok_or(log)
+    });
+    meanwhile();
+    stop(successor);
+    lab.wait_until_ready(node).unwrap();
 }

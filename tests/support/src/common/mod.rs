@@ -7,12 +7,14 @@ pub mod daemon;
 pub mod damage;
 pub mod foreign;
 pub mod frames;
+pub mod links;
 pub mod manual;
 pub mod nebula;
 pub mod ovs;
 pub mod place;
 pub mod service;
 pub mod sites;
+pub mod throughput;
 pub mod traffic;
 pub mod wire;
 
@@ -174,6 +176,27 @@ pub fn unexpected_problems(lab: &Lab, node: &str) -> Vec<Problem> {
     // Shown only if the test fails.
     problems.iter().for_each(|problem| eprintln!("{node}: {}", problem.text));
     problems
+}
+
+/// Waits until no node has an unexpected problem.
+#[track_caller]
+pub fn wait_until_healthy(lab: &Lab, patience: std::time::Duration) {
+    for node in lab.nodes() {
+        within(patience, || match unexpected_problems(lab, &node.name)[..] {
+            [] => Ok(()),
+            ref problems => Err(format!("{}: {problems:?}", node.name)),
+        });
+    }
+}
+
+/// Waits until a node has a problem whose text contains `part`.
+#[track_caller]
+pub fn wait_for_problem(lab: &Lab, node: &str, part: &str) {
+    within(std::time::Duration::from_secs(60), || {
+        let problems = lab.admin(node).unwrap().status().unwrap().problems;
+        let is_found = problems.iter().any(|problem| problem.text.contains(part));
+        is_found.then_some(()).ok_or_else(|| format!("{problems:?}"))
+    });
 }
 
 /// Whether `problem` only reports that `nft` is not installed or that this user cannot raise the

@@ -14,6 +14,7 @@ mod cluster_policy;
 pub mod config_map;
 mod document;
 pub(crate) mod egress;
+pub(crate) mod export;
 mod gateway;
 mod guess;
 pub mod ingress;
@@ -55,6 +56,7 @@ pub use self::workload::Workload;
 pub(crate) use self::workload::Workloads;
 use super::egress::EgressAddress;
 use super::gateway::{Kind as GatewayKind, Object as GatewayObject};
+use super::linked::ServiceExport;
 use super::object::{Object, ObjectKind, Pod};
 
 /// Maximum size of a manifest file in bytes. A file with 100,000 Services fits.
@@ -134,6 +136,9 @@ const FOR_PROXY: &str = "served by `weft ingress serve`; see `weft ingress check
 /// The reason for a valid EgressAddress, which the daemon uses although it is not an [`Object`].
 const FOR_EGRESS: &str = "see `weft status` for the node that holds the address";
 
+/// The same for a ServiceExport.
+const FOR_LINKS: &str = "see `weft link services`";
+
 const FOREIGN_POLICY: &str = "not enforced: this policy belongs to another Gateway implementation";
 
 impl Ignored {
@@ -143,10 +148,10 @@ impl Ignored {
         self.reason == FOREIGN_POLICY
     }
 
-    /// Whether the object is valid and used after all, by the Ingress proxy or as an EgressAddress.
+    /// Whether the object is valid and used after all, by the Ingress proxy or by a feature of the daemon.
     #[doc(hidden)]
     pub fn is_used(&self) -> bool {
-        self.reason == FOR_PROXY || self.reason == FOR_EGRESS
+        [FOR_PROXY, FOR_EGRESS, FOR_LINKS].contains(&self.reason.as_str())
     }
 }
 
@@ -276,6 +281,7 @@ struct Parser {
     http: Vec<HttpObject>,
     gateway: Vec<GatewayObject>,
     egress: Vec<egress::Declared>,
+    exports: Vec<ServiceExport>,
     reads_config_maps: bool,
     config_maps: Vec<ConfigMap>,
 }
@@ -312,6 +318,15 @@ impl Parser {
         {
             let of = (!of.is_empty()).then_some(ListOf { api_version, kind: of });
             return self.open(node, of, &title, depth);
+        }
+        if (group, kind) == (ServiceExport::GROUP, ServiceExport::KIND) {
+            let read = export::read(node, Origin::File).map(|export| self.exports.push(export));
+            return self.record_beside_objects(
+                title,
+                node.line,
+                FOR_LINKS,
+                read.err().unwrap_or_default(),
+            );
         }
         let is_read = |meant: &KnownKind| self.reads_config_maps || meant.name != config_map::KIND;
         let Some(meant) = guess::meant(group, kind).filter(is_read) else {
@@ -611,6 +626,12 @@ pub fn parse_api(kind: ObjectKind, object: &ApiObject) -> Result<Accepted, Box<R
 #[doc(hidden)]
 pub fn gateway_of_api(kind: GatewayKind, object: &ApiObject) -> Option<GatewayObject> {
     gateway::read(kind, &object.0, Origin::Api, None).0
+}
+
+/// Parses a ServiceExport from an API server. Returns `None` if it is invalid.
+#[doc(hidden)]
+pub fn export_of_api(object: &ApiObject) -> Option<ServiceExport> {
+    export::read(&object.0, Origin::Api).ok()
 }
 
 /// Parses an EgressAddress from an API server.

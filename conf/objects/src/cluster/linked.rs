@@ -1,0 +1,86 @@
+//! How linked clusters and the Multi-Cluster Services API appear in the cluster state.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use serde::{Deserialize, Serialize};
+
+use super::labels::{LabelSelector, Labels, Operator, Requirement};
+use super::object::{ObjectName, Service};
+
+/// The label with the name of a namespace's cluster. Weft sets it, and ignores it in objects.
+pub const CLUSTER: &str = "weft.io/cluster";
+
+/// The label of a derived Service, with the name of its import.
+pub const SERVICE_NAME: &str = "multicluster.kubernetes.io/service-name";
+
+/// multicluster.x-k8s.io ServiceExport.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct ServiceExport {
+    /// Namespace and name, which are those of its Service.
+    pub id: ObjectName,
+    /// `metadata.creationTimestamp`.
+    pub created: Option<Box<str>>,
+    /// `spec.exportedLabels`.
+    pub labels: Labels,
+    /// `spec.exportedAnnotations`.
+    pub annotations: BTreeMap<String, String>,
+}
+
+impl ServiceExport {
+    /// The manifest's `kind`.
+    pub const KIND: &str = "ServiceExport";
+    /// Its API group.
+    pub const GROUP: &str = "multicluster.x-k8s.io";
+    /// The values of `apiVersion`, the current one first.
+    pub const API_VERSIONS: [&str; 2] =
+        ["multicluster.x-k8s.io/v1beta1", "multicluster.x-k8s.io/v1alpha1"];
+}
+
+/// Returns the name under which a linked cluster's namespace is known here. No local one has a colon.
+pub fn namespace(cluster: &str, name: &str) -> Arc<str> {
+    format!("{cluster}:{name}").into()
+}
+
+/// The inverse of [`namespace`]. Returns `None` for a local namespace.
+pub fn cluster_of(namespace: &str) -> Option<(&str, &str)> {
+    namespace.split_once(':')
+}
+
+/// Returns the name of the Service that serves the import `name`. All nodes and releases agree on it.
+pub fn derived_name(name: &str) -> Arc<str> {
+    let hash = name
+        .bytes()
+        .fold(0x811c_9dc5_u32, |hash, byte| (hash ^ u32::from(byte)).wrapping_mul(0x100_0193));
+    format!("import-{name:.47}-{hash:08x}").into()
+}
+
+impl Service {
+    /// The name of the import that it serves, if it is a derived Service.
+    pub fn imported_name(&self) -> Option<&Arc<str>> {
+        self.labels.get(SERVICE_NAME).filter(|name| derived_name(name) == self.id.name)
+    }
+}
+
+impl LabelSelector {
+    /// Whether it lists the clusters that it selects, which it must to select a linked one.
+    pub fn names_clusters(&self) -> bool {
+        let lists = |requirement: &Requirement| {
+            &*requirement.key == CLUSTER && matches!(requirement.operator, Operator::In(_))
+        };
+        self.labels.get(CLUSTER).is_some() || self.expressions.iter().any(lists)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::cluster::names;
+
+    #[test]
+    fn derived_names_are_valid_and_end_with_the_fnv_1a_hash() {
+        assert_eq!(&*derived_name("foobar"), "import-foobar-bf9cf968");
+        assert_eq!(names::dns1035_label(&derived_name(&"a".repeat(63))), Ok(()));
+    }
+}

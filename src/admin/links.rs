@@ -1,0 +1,39 @@
+//! The routes for the links to other clusters.
+
+use axum::extract::State;
+use axum::http::StatusCode;
+use axum::response::Response;
+use axum::routing::get;
+use axum::{Json, Router};
+
+use super::{blocking, failure};
+use crate::api::links::{self, LinkCommand};
+use crate::control::{Control, SharedControl};
+
+pub(super) fn routes() -> Router<SharedControl> {
+    let status = async |State(control)| {
+        blocking(control, |control| control.links().status()).await.map(Json)
+    };
+    let services = async |State(control)| {
+        blocking(control, |control| control.links().services()).await.map(Json)
+    };
+    Router::new()
+        .route(links::PATH, get(status).post(change))
+        .route(links::SERVICES_PATH, get(services))
+}
+
+async fn change(
+    State(control): State<SharedControl>,
+    Json(command): Json<LinkCommand>,
+) -> Result<Json<String>, Response> {
+    let run = move |control: &mut Control| match command {
+        LinkCommand::Invite(request) => control.links().invite(&request),
+        LinkCommand::Accept(request, invitation) => control.links().accept(&request, &invitation),
+        LinkCommand::Gateways(name, gateways) => {
+            control.links().set_gateways(&name, &gateways).map(|()| name)
+        }
+        LinkCommand::Remove(name) => control.links().remove(&name).map(|()| name),
+    };
+    let result = blocking(control, |control| control.update(run)).await?;
+    result.map(Json).map_err(|why| failure(StatusCode::CONFLICT, format!("{why:#}")))
+}
