@@ -5,6 +5,7 @@
 #![allow(clippy::print_stdout)]
 
 mod mixed_egress;
+mod mixed_links;
 mod mixed_sites;
 mod proxy_upgrade;
 mod scenario;
@@ -110,6 +111,9 @@ impl Cluster {
             cluster.restart("n1", current)
         })?;
         mixed_egress::run(&mut self.lab)?;
+        if self.scenario == Scenario::FastPath {
+            mixed_links::run(&mut self.lab, current)?;
+        }
         // The daemon keeps carrying traffic until the lab is removed.
         self.step("n1", "roll back with --take-over", released, |cluster| {
             cluster.take_over(released, &[])

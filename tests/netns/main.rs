@@ -33,6 +33,7 @@ mod kubernetes;
 mod lab;
 mod lab_files;
 mod link_local;
+mod links;
 mod marks;
 mod networks;
 mod nodes;

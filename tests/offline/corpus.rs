@@ -40,3 +40,8 @@ fn bgp() {
 fn flannel() {
     replay("flannel", targets::flannel);
 }
+
+#[test]
+fn links() {
+    replay("links", targets::links);
+}

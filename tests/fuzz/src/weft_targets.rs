@@ -115,3 +115,8 @@ pub fn flannel(input: &[u8]) {
 pub fn container_labels(input: &[u8]) {
     weft::compile::check_container_labels(&String::from_utf8_lossy(input));
 }
+
+/// An invitation, and the catalog, messages and packets of a linked cluster.
+pub fn links(input: &[u8]) {
+    clusterset::fuzz(input);
+}

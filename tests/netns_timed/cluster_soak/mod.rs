@@ -8,6 +8,7 @@ mod checks;
 mod cluster;
 mod egress;
 mod exchange;
+mod links;
 mod operations;
 mod outage;
 mod router;

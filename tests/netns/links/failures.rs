@@ -1,0 +1,73 @@
+//! Lost gateways, lost clusters and restarts. The benchmark `links` measures how long they take.
+
+use weft::lab::LabConfig;
+
+use super::{DIG, PATIENCE, WEB, linked, resolve, server, wait_for_endpoints};
+use crate::common::links::{apply, exported, wait_for_link};
+use crate::common::service::{Connection, tcp};
+use crate::common::{require_programs, wait_for_problem, wait_until_healthy, within};
+
+#[test]
+fn connections_survive_the_loss_of_either_gateway_in_either_cluster() {
+    require_programs(&[DIG]);
+    let (east, west) = (["n1", "n2", "n3"], ["n4", "n5", "n6"]);
+    let mut lab = linked(LabConfig::new("gateways"), &east, &west);
+    let web = "selector: {lab/pod: n6-p1}, ports: [{port: 80}]";
+    apply(&lab, "n4", &exported("web", web));
+    wait_for_endpoints(&lab, "n3", "web", &[("west", 1)]);
+    let ends = [
+        ("n3-p1", resolve(&lab, "n3-p1", "web")),
+        ("n3-p1", server(&lab, "n3", "west", "n6-p1")),
+        ("n6-p1", server(&lab, "n6", "east", "n3-p1")),
+    ];
+    let mut connections = ends.map(|(from, to)| {
+        let client = lab.namespace(from).unwrap();
+        within(PATIENCE, || Connection::open_within(&client, to, PATIENCE))
+    });
+    let mut check = || connections.iter_mut().for_each(|connection| connection.many(3).unwrap());
+    for (killed, cut) in [("n1", "n4"), ("n5", "n2")] {
+        lab.kill(killed).unwrap();
+        check();
+        lab.cut(cut).unwrap();
+        check();
+        wait_for_problem(&lab, "n3", "the link to west lacks a gateway");
+        lab.start(killed).unwrap();
+        lab.heal(cut).unwrap();
+        wait_for_link(&lab, &east, "west");
+        wait_for_link(&lab, &west, "east");
+        check();
+    }
+    wait_until_healthy(&lab, PATIENCE);
+    lab.finish();
+}
+
+#[test]
+fn endpoints_leave_with_their_cluster_and_stay_across_a_restart() {
+    require_programs(&[DIG]);
+    let mut lab = linked(LabConfig::new("outage"), &["n1"], &["n2"]);
+    apply(&lab, "n1", &exported("web", WEB));
+    apply(&lab, "n2", &[exported("web", WEB), exported("db", WEB)].concat());
+    wait_for_endpoints(&lab, "n1", "web", &[("east", 1), ("west", 1)]);
+    let [web, db] = ["web", "db"].map(|name| resolve(&lab, "n1-p1", name));
+    let client = lab.namespace("n1-p1").unwrap();
+    let mut connection = within(PATIENCE, || Connection::open_within(&client, db, PATIENCE));
+
+    // The next daemon has the imports before the other cluster has answered.
+    lab.stop("n1").unwrap();
+    lab.cut("n2").unwrap();
+    lab.start("n1").unwrap();
+    wait_for_endpoints(&lab, "n1", "db", &[("west", 1)]);
+    lab.heal("n2").unwrap();
+    connection.again().unwrap();
+    assert_eq!(resolve(&lab, "n1-p1", "db"), db);
+
+    lab.cut("n2").unwrap();
+    wait_for_endpoints(&lab, "n1", "web", &[("east", 1), ("west", 0)]);
+    wait_for_problem(&lab, "n1", "the link to west is down");
+    (0..20).for_each(|_| assert_eq!(tcp(&client, web).unwrap().server, "n1-p1"));
+    assert_eq!(tcp(&client, db).unwrap_err().kind(), std::io::ErrorKind::ConnectionRefused);
+    lab.heal("n2").unwrap();
+    assert_eq!(within(PATIENCE, || tcp(&client, db)).server, "n2-p1");
+    wait_until_healthy(&lab, PATIENCE);
+    lab.finish();
+}

@@ -1,0 +1,92 @@
+//! Policies and `weft explain` across a link.
+
+use std::time::Duration;
+
+use weft::explain::{Query, Verdict};
+use weft::lab::{Lab, LabConfig};
+
+use super::{PATIENCE, linked, server};
+use crate::common::links::apply;
+use crate::common::place::pod;
+use crate::common::service::{Connection, address, tcp};
+use crate::common::{eventually, within};
+
+const WEST: &str = "{matchLabels: {weft.io/cluster: west}}";
+
+fn policy(direction: &str, peer: &str) -> String {
+    let (field, peers) =
+        if direction == "Ingress" { ("ingress", "from") } else { ("egress", "to") };
+    format!(
+        "{{apiVersion: networking.k8s.io/v1, kind: NetworkPolicy, metadata: {{name: p, namespace: lab}}, \
+         spec: {{podSelector: {{}}, policyTypes: [{direction}], {field}: [{{{peers}: [{peer}]}}]}}}}"
+    )
+}
+
+/// Waits until a connection from one node's pod to another's, and its explanation, have this outcome.
+#[track_caller]
+fn expect(lab: &Lab, from: &str, (cluster, to): (&str, &str), passes: bool) {
+    let client = lab.namespace(&format!("{from}-p1")).unwrap();
+    let server = server(lab, from, cluster, &format!("{to}-p1"));
+    let query = Query {
+        from: format!("lab/{from}-p1"),
+        to: server.ip().to_string(),
+        port: "80".into(),
+        protocol: None,
+        node: None,
+    };
+    within(PATIENCE, || {
+        let answer = lab.admin(from).unwrap().explain(&query).unwrap().answer;
+        let is_right =
+            (answer.verdict != Verdict::Drop) == passes && !answer.reason.contains("unknown");
+        is_right.then_some(()).ok_or_else(|| format!("{answer:?}"))
+    });
+    let limit = Duration::from_millis(if passes { 3000 } else { 500 });
+    eventually("the connection agrees", || {
+        Connection::open_within(&client, server, limit).is_ok() == passes
+    });
+}
+
+#[test]
+fn a_selector_matches_remote_pods_only_if_it_names_their_cluster() {
+    let lab = linked(LabConfig::new("remote"), &["n1", "n2", "n3"], &["n4"]);
+    let of_app = |app: &str| {
+        format!("{{namespaceSelector: {WEST}, podSelector: {{matchLabels: {{app: {app}}}}}}}")
+    };
+    let not_east = "{namespaceSelector: {matchExpressions: [{key: weft.io/cluster, operator: NotIn, values: [east]}]}}";
+    let peers = [
+        ("{podSelector: {}}", false),
+        (&of_app("lab"), true),
+        ("{namespaceSelector: {}}", false),
+        ("{ipBlock: {cidr: 241.0.0.0/16}}", true),
+        ("{namespaceSelector: {matchLabels: {kubernetes.io/metadata.name: lab}}}", false),
+        (&format!("{{namespaceSelector: {WEST}}}"), true),
+        (not_east, false),
+        (&of_app("lab"), true),
+        (&of_app("other"), false),
+    ];
+    for (peer, passes) in peers {
+        println!("{peer}");
+        apply(&lab, "n3", &policy("Ingress", peer));
+        expect(&lab, "n4", ("east", "n3"), passes);
+    }
+    // The other cluster's hosts get none of the trust that this one's have.
+    let (host, to) = (lab.namespace("n4").unwrap(), server(&lab, "n4", "east", "n3-p1"));
+    assert!(Connection::open_within(&host, to, Duration::from_secs(1)).is_err());
+    // Replies pass.
+    expect(&lab, "n3", ("west", "n4"), true);
+
+    for (peer, passes) in [("{namespaceSelector: {}}", false), (&of_app("lab"), true)] {
+        apply(&lab, "n3", &policy("Egress", peer));
+        expect(&lab, "n3", ("west", "n4"), passes);
+    }
+    // The label also names this cluster.
+    apply(
+        &lab,
+        "n3",
+        &policy("Ingress", &format!("{{namespaceSelector: {}}}", WEST.replace("west", "east"))),
+    );
+    expect(&lab, "n4", ("east", "n3"), false);
+    let local = (address(&pod(&lab, "n3-p1").addresses, true), 80).into();
+    within(PATIENCE, || tcp(&lab.namespace("n2-p1").unwrap(), local));
+    lab.finish();
+}
