@@ -28,6 +28,14 @@ pub fn is_alias(address: IpAddr) -> bool {
     number(address).is_some()
 }
 
+/// Whether each site may use the address for itself (RFC 1918, RFC 6598 and RFC 4193).
+pub fn is_private(address: IpAddr) -> bool {
+    match address {
+        IpAddr::V4(v4) => v4.is_private() || matches!(v4.octets(), [100, 64..128, ..]),
+        IpAddr::V6(v6) => v6.is_unique_local(),
+    }
+}
+
 /// Returns the bits of an alias that come from the node ID.
 pub(crate) fn number(address: IpAddr) -> Option<u32> {
     let offset = match address {

@@ -162,7 +162,7 @@ impl Control {
         let detour =
             Detour { hosts: self.sites.tunnelled.clone(), ..self.node_addresses().detour() };
         self.host.set_node_addresses(&mut self.cx, detour, nat);
-        let tables = self.links.with_routes(tables);
+        let tables = self.links.with_routes(tables).with_shared_subnets(&self.sites.shared_subnets);
         let tables = tables.with_egress(self.egress.table());
         let tables = self.ports().with_ports(tables).with_observers(self.observers.running());
         self.pods.adopt_connections(&tables, self.engine.flows());

@@ -217,6 +217,80 @@ fn a_cloud_server_is_enough_as_the_reachable_node_over_ipv6() {
 }
 
 #[test]
+fn the_neighbors_of_a_seed_with_a_forwarded_port_share_its_site() {
+    require_labs();
+    require_programs(&[IP, NFT]);
+    let sites: [(_, _, &[_]); 2] =
+        [("office", Nat::Static, &["n1", "n3"]), ("home", Nat::Masquerade, &["n2"])];
+    let mut lab = cluster(LabConfig { nodes: 2, ..LabConfig::new("office") }, &sites);
+    let public = lab.admin("n1").unwrap().sites().unwrap().public.unwrap();
+    let wait_until_local = |lab: &Lab| {
+        wait_for_path(lab, "n3", "n1", "local");
+        eventually("n3 knows its site", || {
+            let sites = lab.admin("n3").unwrap().sites().unwrap();
+            sites.alias.is_some() && sites.public == Some(public)
+        });
+    };
+    // It joins by the public address, through the router's NAT loopback.
+    nft(
+        &lab.namespace("office").unwrap(),
+        &format!(
+            "table ip loopback {{
+                chain in {{ type nat hook prerouting priority -110; ip daddr {public} iifname br0 dnat to 192.168.1.10; }}
+                chain out {{ type nat hook postrouting priority 90; ip saddr 192.168.1.0/24 ct status dnat masquerade; }}
+            }}"
+        ),
+    );
+    lab.add_node().unwrap();
+    wait_until_local(&lab);
+
+    // It joins by the private address, so no node sees its address translated.
+    lab.stop("n3").unwrap();
+    fs::remove_file(lab.config_file("n3").with_file_name("state").join("sites.json")).unwrap();
+    nft(&lab.namespace("office").unwrap(), "delete table ip loopback");
+    let neighbor =
+        daemon::start(&lab, "n3", &[], |text| text.replace(&public.to_string(), "192.168.1.10"));
+    daemon::wait_until_ready(&lab, "n3");
+    wait_until_local(&lab);
+    daemon::stop(neighbor);
+    lab.finish();
+}
+
+#[test]
+fn private_addresses_of_one_site_mean_nothing_at_another() {
+    require_labs();
+    require_programs(&[IP, NFT]);
+    let sites: [(_, _, &[_]); 2] =
+        [("home", Nat::Masquerade, &["n2"]), ("office", Nat::Masquerade, &["n3"])];
+    let lab = cluster(LabConfig { nodes: 3, ..LabConfig::new("private") }, &sites);
+    let [home, office] = ["home", "office"].map(|site| lab.namespace(site).unwrap());
+    // The reachable node has an address of its provider's private network.
+    run(&lab.namespace("n1").unwrap(), "ip address add 10.0.0.2/24 dev eth0");
+    run(&home, "ip address add 10.0.0.2/32 dev lo");
+    serve_in(&home, "database", 80);
+
+    let service = "{apiVersion: v1, kind: Service, metadata: {name: web, namespace: lab}, spec: \
+                   {type: NodePort, selector: {lab/pod: n3-p1}, ports: [{port: 80, nodePort: 30080}]}}";
+    let admit = |cidr: &str| {
+        let policy = format!(
+            "{{apiVersion: networking.k8s.io/v1, kind: NetworkPolicy, metadata: {{name: p, namespace: lab}}, \
+             spec: {{podSelector: {{}}, ingress: [{{from: [{{ipBlock: {{cidr: {cidr}}}}}]}}]}}}}"
+        );
+        fs::write(lab.manifests().join("web.yaml"), format!("{service}\n---\n{policy}")).unwrap();
+    };
+    let node_port = "192.168.1.10:30080".parse().unwrap();
+    admit("0.0.0.0/0");
+    within(PATIENCE, || tcp(&home, node_port));
+    admit("192.168.1.0/24");
+    eventually("the other site is denied", || tcp(&home, node_port).is_err());
+    assert_eq!(within(PATIENCE, || tcp(&office, node_port)).server, "n3-p1");
+
+    let database = tcp(&lab.namespace("n2-p1").unwrap(), "10.0.0.2:80".parse().unwrap());
+    assert_eq!(database.unwrap().server, "database");
+    lab.finish();
+}
+
+#[test]
 fn linux_routers_without_a_firewall_and_hosts_that_admit_only_replies_get_a_direct_path() {
     require_labs();
     require_programs(&[IP, NFT]);

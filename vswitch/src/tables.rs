@@ -8,6 +8,7 @@ mod egress;
 mod guests;
 mod links;
 mod nodes;
+mod sites;
 
 use std::collections::{BTreeSet, HashMap};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -81,6 +82,7 @@ pub struct Tables {
     guests: Vec<(PortIx, Guest)>,
     routed_prefixes: Vec<IpNetwork>,
     linked: Vec<LinkedRange>,
+    shared_subnets: Vec<(NodeIx, IpNetwork)>,
     pub(crate) observers: Vec<Arc<Observer>>,
     /// The port of L2 segments, or the tunnel's port if this node has none.
     pub(crate) segment_port: u16,

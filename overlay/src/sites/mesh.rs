@@ -23,7 +23,7 @@ use super::probe::{Challenge, Probe, ProbeKeys, Role, Step};
 use super::report::{DropReason, PeerPath, Report};
 use super::routes::{Hop, Path, Routes, Way};
 use super::wire::{self, GOSSIP, Header, Leg};
-use crate::alias::is_alias;
+use crate::alias::{is_alias, is_private};
 use crate::seal::cipher::Salt;
 use crate::seal::cookie::CookieSigner;
 use crate::seal::{KeyId, KeyRing, Secrets};
@@ -232,9 +232,7 @@ impl Mesh {
         let path = |(address, peer): (&IpAddr, &Peer)| {
             let path = match peer.path.filter(|_| peer.is_confirmed()) {
                 _ if self.routes.is_plain(*address) => PeerPath::Plain,
-                Some(Path::Direct(endpoint))
-                    if peer.local == Some(endpoint) && peer.seen_as == Some(self.local.socket) =>
-                {
+                Some(Path::Direct(endpoint)) if peer.is_neighbor(self.local.socket) => {
                     PeerPath::Local(endpoint)
                 }
                 Some(Path::Direct(endpoint)) => PeerPath::Direct(endpoint),
@@ -305,6 +303,7 @@ impl Mesh {
         // A probe that precedes the peer's own could only make its NAT choose another port.
         let is_unilateral = punches && (peer.role > Role::Hidden || !peer.is_confirmed());
         let follows_up = peer.take_follow_up(now);
+        let local = peer.take_local_probe(now);
         if let Some(path) = peer.path.filter(|_| is_wanted)
             && peer.take_probe(punches, now)
         {
@@ -313,6 +312,7 @@ impl Mesh {
         if is_unilateral || follows_up {
             self.punch(address, now);
         }
+        self.ask_all(address, Vec::from_iter(local), now);
     }
 
     /// Derives the usable relays and this node's public endpoints from the direct paths.
@@ -321,6 +321,7 @@ impl Mesh {
         let (mut reachable, mut hidden): (Vec<_>, Vec<_>) =
             direct.partition(|(_, peer)| peer.role > Role::Hidden);
         let mut seen = Vec::from_iter(reachable.iter().filter_map(|(_, peer)| peer.seen_as));
+        seen.retain(|endpoint| endpoint.ip() != self.local.socket.ip());
         // A peer behind NAT may be inside an outer NAT of this node, so it does not decide the address.
         let seen_by_hidden = hidden.iter().filter_map(|(_, peer)| peer.seen_as);
         if seen.is_empty() {
@@ -328,21 +329,31 @@ impl Mesh {
                 seen_by_hidden.filter(|endpoint| Some(endpoint.ip()) == self.memory.public),
             );
         }
-        seen.retain(|endpoint| endpoint.ip() != self.local.socket.ip());
         let first = seen.first().copied();
         let mut others = self.mapping.beside(first).into_iter().chain(seen.iter().copied());
         self.public = [first, others.find(|other| Some(*other) != first)];
         if !seen.iter().any(|endpoint| Some(endpoint.ip()) == self.memory.public) {
-            self.memory.public = seen.first().map(SocketAddr::ip).or(self.memory.public);
+            // A node that knows only its neighbors is behind their router.
+            let own = self.local.socket;
+            let mut neighbors = reachable.iter().filter(|(address, peer)| {
+                is_alias(**address) && is_private(own.ip()) && peer.is_neighbor(own)
+            });
+            let public = first.or_else(|| neighbors.find_map(|(_, peer)| peer.public[0]));
+            self.memory.public = public.map(|endpoint| endpoint.ip()).or(self.memory.public);
         }
 
         reachable.retain(|(_, peer)| peer.role == Role::Relay);
+        // A neighbor is behind the same router, and reaches no more than this node.
+        hidden.retain(|(_, peer)| reachable.is_empty() && peer.endpoint() != peer.local);
         if self.is_active && !reachable.is_empty() {
             self.memory.relays =
                 reachable.iter().filter_map(|(_, peer)| peer.endpoint()).take(RELAYS_MAX).collect();
         }
-        // A neighbor is behind the same router, and reaches no more than this node.
-        hidden.retain(|(_, peer)| reachable.is_empty() && peer.endpoint() != peer.local);
+        for endpoint in hidden.iter().filter_map(|(_, peer)| peer.endpoint()) {
+            if self.memory.relays.len() < RELAYS_MAX && !self.memory.relays.contains(&endpoint) {
+                self.memory.relays.push(endpoint);
+            }
+        }
         let seed = wire::hash(0, self.address());
         [self.relays, self.last_resorts] = [reachable, hidden].map(|mut peers| {
             peers.sort_by_cached_key(|(address, peer)| {

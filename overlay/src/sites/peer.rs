@@ -36,6 +36,8 @@ pub(super) const PUNCH_PAUSE_MAX: Duration = Duration::from_secs(32);
 const PUNCH_TURN: Duration = Duration::from_secs(2);
 /// The margin by which the peer's probes precede those of the node that began an attempt.
 const OPENING_TIME: Duration = Duration::from_millis(100);
+/// How often the peer's own socket is tried beside a new direct path, which may loop through their common router.
+const LOCAL_PROBES: u8 = 3;
 
 #[derive(Debug)]
 pub(super) struct Peer {
@@ -64,6 +66,8 @@ pub(super) struct Peer {
     punched: Option<Instant>,
     /// When the probes follow that the openers have prepared.
     follow_up: Option<Instant>,
+    /// The number of probes of `local` beside this path, and the time of the last.
+    local_probes: (u8, Option<Instant>),
     pub(super) usage: Arc<Usage>,
 }
 
@@ -87,6 +91,7 @@ impl Peer {
             punch_pause: PUNCH_PAUSE_MIN,
             punched: None,
             follow_up: None,
+            local_probes: (0, None),
             usage,
         }
     }
@@ -211,7 +216,7 @@ impl Peer {
     }
 
     fn switch(&mut self, path: Option<Path>) {
-        (self.path, self.rtt) = (path, RTT_UNKNOWN);
+        (self.path, self.rtt, self.local_probes) = (path, RTT_UNKNOWN, (0, None));
         (self.confirmed, self.probed, self.unanswered_since) = (None, None, None);
     }
 
@@ -228,6 +233,21 @@ impl Peer {
             self.unanswered_since.get_or_insert(now);
         }
         is_due || is_urgent
+    }
+
+    /// Returns its own socket if a probe of that is due, which then counts as sent.
+    pub(super) fn take_local_probe(&mut self, now: Instant) -> Option<SocketAddr> {
+        let (local, (count, last)) = (self.local?, self.local_probes);
+        let is_due = count < LOCAL_PROBES && last.is_none_or(|at| at + BUSY_INTERVAL <= now);
+        (is_due && self.endpoint()? != local).then(|| {
+            self.local_probes = (count + 1, Some(now));
+            local
+        })
+    }
+
+    /// Whether no NAT lies between it and this node's socket `own`.
+    pub(super) fn is_neighbor(&self, own: SocketAddr) -> bool {
+        self.local.is_some() && self.endpoint() == self.local && self.seen_as == Some(own)
     }
 
     /// Whether another attempt to find a direct path is due, which then counts as made.

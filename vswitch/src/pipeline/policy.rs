@@ -398,10 +398,22 @@ impl<'t> Stage<'t> {
             || (from_elsewhere && policies.subject(ends.from).is_none());
         Sides {
             egress: asks_egress.then(|| self.egress(&question, lookups)),
-            ingress: asks_ingress.then(|| evaluate_ingress(policies, &question)),
+            ingress: asks_ingress.then(|| self.ingress(&question, to_elsewhere)),
             // Egress addresses use this stage only to track connections.
             is_pending: is_pending && policies.enforcement() != Enforcement::Off,
         }
+    }
+
+    /// A client of this site must not pass as a machine of the pod's own site.
+    fn ingress(&self, question: &Question, to_elsewhere: bool) -> DirectionVerdict<'t> {
+        let verdict = evaluate_ingress(self.policies(), question);
+        if to_elsewhere
+            && !verdict.is_denied
+            && let Some(from) = self.tables.stand_in(question.from, question.to)
+        {
+            return evaluate_ingress(self.policies(), &Question { from, ..*question });
+        }
+        verdict
     }
 
     fn egress(&self, question: &Question, lookups: Lookups) -> DirectionVerdict<'t> {

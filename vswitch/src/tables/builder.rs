@@ -48,6 +48,7 @@ impl TablesBuilder {
             guests: Vec::new(),
             routed_prefixes: Vec::new(),
             linked: Vec::new(),
+            shared_subnets: Vec::new(),
             observers: Vec::new(),
             node,
             awaited: Awaited::Nobody,

@@ -58,7 +58,7 @@ impl Mesh {
         self.ask_all(address, candidates.unwrap_or_default(), now);
     }
 
-    fn ask_all(&mut self, address: IpAddr, endpoints: Vec<SocketAddr>, now: Instant) {
+    pub(super) fn ask_all(&mut self, address: IpAddr, endpoints: Vec<SocketAddr>, now: Instant) {
         // Another site may use the same private addresses.
         let own = self.local.socket;
         for endpoint in endpoints.into_iter().filter(|endpoint| *endpoint != own) {

@@ -133,8 +133,9 @@ impl Mesh {
         peer.role = probe.role;
         if is_alias(from) {
             peer.public = probe.public.map(|endpoint| endpoint.filter(is_usable));
-            peer.local = Some(probe.local).filter(is_usable);
         }
+        peer.local = Some(probe.local)
+            .filter(|local| is_usable(local) && (is_alias(from) || local.ip() == from));
         let surplus = peer.confirm(path, sent, now);
         if peer.path == Some(path) {
             peer.seen_as = probe.endpoint;
