@@ -102,7 +102,7 @@ pub(super) fn run(arguments: &LinkArgs, out: &mut impl Write) -> Result<()> {
     let admin = arguments.target.admin()?;
     match &arguments.command {
         Command::Invite(side) => {
-            writeln!(out, "{}", admin.change_links(&LinkCommand::Invite(side.request()))?)?
+            writeln!(out, "{}", admin.change_links(&LinkCommand::Invite(side.request()))?)?;
         }
         Command::Accept { invitation, side } => {
             let invitation =

@@ -436,12 +436,12 @@ mod tests {
     use objects::cluster::{Change, Object};
 
     use super::*;
-    use crate::fixtures::{catalog_of, cluster, exported, ip, linked, publish};
+    use crate::fixtures::{catalog_of, cluster, exported, ip, linked};
 
     #[test]
     fn a_catalog_arrives_with_aliases_and_without_the_labels_of_weft() {
         let text = exported("web", "{ports: [{port: 80}]}", &["10.244.1.5", "192.168.0.9"]);
-        let (mut state, exports) = crate::fixtures::cluster(&text);
+        let (mut state, exports) = cluster(&text);
         state.apply([Change::Set(Object::Pod(Arc::new(objects::cluster::Pod {
             id: ObjectName::new("default", "a"),
             labels: [("app", "web"), ("network.weft.io/x", "member")].into_iter().collect(),

@@ -100,10 +100,27 @@ impl Imports {
             let (before, after) = (objects(self.0.remove(&id).as_ref()), objects(import.as_ref()));
             let kept = BTreeSet::from_iter(after.iter().map(Object::key));
             let gone = before.iter().map(Object::key).filter(|key| !kept.contains(key));
-            changes.extend(gone.map(Change::Remove).chain(after.into_iter().map(Change::Set)));
+            // The API server's Service of the same name stays until the server deletes it.
+            let current = sources.state.service(&id.namespace, &linked::derived_name(&id.name));
+            let is_foreign = authority != Authority::Weft
+                && current.is_some_and(|view| !view.service.is_headless());
+            let is_own = |key: &ObjectKey| !is_foreign || key.kind != ObjectKind::Service;
+            changes.extend(gone.filter(is_own).map(Change::Remove));
+            changes
+                .extend(after.into_iter().filter(|object| is_own(&object.key())).map(Change::Set));
             self.0.extend(import.map(|import| (id, import)));
         }
         changes
+    }
+
+    /// Returns the headless Services whose names the API server has given up. Those are among the `changed` ones.
+    pub fn restore(&self, state: &ClusterState, changed: &BTreeSet<ObjectName>) -> Vec<Change> {
+        let is_gone = |id: &&ObjectName| state.service(&id.namespace, &id.name).is_none();
+        let gone = BTreeSet::from_iter(changed.iter().filter(is_gone));
+        let headless =
+            self.0.values().filter(|import| !gone.is_empty() && import.service.is_headless);
+        let missing = headless.filter(|import| gone.contains(&import.derived_id()));
+        missing.map(|import| Change::Set(Object::Service(Arc::new(import.derived())))).collect()
     }
 }
 

@@ -77,12 +77,9 @@ pub fn overlaps(one: IpNetwork, other: IpNetwork) -> bool {
     one.contains(other.network()) || other.contains(one.network())
 }
 
-/// Whether a range cannot hide hosts of the internet (RFC 1918, RFC 6598 and RFC 4193).
+/// Whether a range cannot hide hosts of the internet.
 fn is_private(range: IpNetwork) -> bool {
-    [range.network(), range.broadcast()].into_iter().all(|address| match address {
-        IpAddr::V4(v4) => v4.is_private() || matches!(v4.octets(), [100, 64..128, ..]),
-        IpAddr::V6(v6) => v6.is_unique_local(),
-    })
+    [range.network(), range.broadcast()].into_iter().all(overlay::alias::is_private)
 }
 
 fn check_range(range: IpNetwork) -> Result<(), String> {

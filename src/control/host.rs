@@ -380,6 +380,7 @@ impl HostNetwork {
                 masqueraded: if config.host.masquerade { node.leases() } else { Vec::new() },
                 exempt: config.routing.no_masquerade.clone(),
                 ranges: [&config.lease.ranges[..], &self.linked_ranges].concat(),
+                linked: self.linked_ranges.clone(),
                 service_ranges: service_ranges.to_vec(),
                 dns: dns.clone(),
                 gateways: gateways.clone(),

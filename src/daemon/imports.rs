@@ -67,7 +67,7 @@ impl Kind {
             (format!("labelSelector={}%3D{}", OWNER.0, OWNER.1), |batch| (self, batch));
         match self {
             Self::Service | Self::Slice => {
-                mirror::run(api, (self.path("", None), &selector), events, wrap).await
+                mirror::run(api, (self.path("", None), &selector), events, wrap).await;
             }
             Self::Import => mirror::run_optional(api, paths("serviceimports"), events, wrap).await,
             Self::Export => mirror::run_optional(api, paths("serviceexports"), events, wrap).await,
@@ -97,7 +97,7 @@ async fn follow_exports(api: Api, control: &SharedControl) -> Result<()> {
                 // The watches of the other objects report an unreachable server.
                 Event::Failed(failure) => {
                     denial = Some(failure)
-                        .filter(|failure| matches!(failure, Failure::Refused { status: 403, .. }))
+                        .filter(|failure| matches!(failure, Failure::Refused { status: 403, .. }));
                 }
             }
         }
@@ -110,7 +110,7 @@ async fn follow_exports(api: Api, control: &SharedControl) -> Result<()> {
                 .filter(|_| has_links)
                 .map(|why| format!("cannot read the ServiceExports: {why}. {FIX}"));
             control.report_problem(Subject::ExportObjects, problem);
-            valid.into_iter().for_each(|exports| control.links().set_exports(exports));
+            valid.into_iter().for_each(|exports| control.links().set_listed_exports(exports));
         });
         apply.await?;
         sleep(PAUSE).await;
@@ -223,7 +223,7 @@ impl Writer {
             Event::Deleted(id) => drop(self.objects.remove(&(kind, id))),
             Event::Synced => drop(self.listed.insert(kind, Ok(()))),
             Event::Failed(failure @ Failure::Refused { status: 403, .. }) => {
-                drop(self.listed.insert(kind, Err(failure)))
+                drop(self.listed.insert(kind, Err(failure)));
             }
             // The watches of the other objects report an unreachable server.
             Event::Failed(_) => drop(self.listed.remove(&kind)),

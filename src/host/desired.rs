@@ -68,6 +68,8 @@ pub(crate) struct TableHost {
     /// The external destinations that are exempt from masquerading.
     pub(crate) exempt: Vec<IpNetwork>,
     pub(crate) ranges: Vec<IpNetwork>,
+    /// Those of the `ranges` that belong to linked clusters.
+    pub(crate) linked: Vec<IpNetwork>,
     pub(crate) service_ranges: Vec<IpNetwork>,
     pub(crate) dns: Vec<IpAddr>,
     pub(crate) gateways: Vec<IpAddr>,
@@ -158,6 +160,8 @@ impl Table {
                 host.routable.as_ref()?,
             ))
         }));
+        let linked =
+            String::from_iter(self.host.iter().map(|host| super::linked::rules(&host.linked)));
         let replies = features.conntrack_labels.then(|| steering::reply_rules(name));
         let (replies, invalid) = (replies.unwrap_or_default(), invalid_packets::rules(&host));
         let checks = firewall_drops::rules(&host, &[link_local, sources, invalid].concat());
@@ -183,7 +187,7 @@ impl Table {
         }));
         format!(
             "{script}table inet {name} {{\n\
-             {sockets}{checks}{plaintext}{nat}{unpublished}{tag}}}\n{replies}{exempt}{egress}"
+             {sockets}{checks}{plaintext}{nat}{unpublished}{linked}{tag}}}\n{replies}{exempt}{egress}"
         )
     }
 

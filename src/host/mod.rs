@@ -16,6 +16,7 @@ mod invalid_packets;
 pub(crate) mod ipsec;
 pub(crate) mod iptables;
 pub(crate) mod link_local;
+mod linked;
 pub(crate) mod local_sockets;
 pub(crate) mod nat;
 mod netlink;

@@ -15,7 +15,7 @@ use std::time::{Duration, Instant};
 use std::{fs, thread};
 
 use clap::Parser;
-use test_support::common::links::{apply, clusters_lab, exported, link, reached_at, wait_for_link};
+use test_support::common::links::{apply, clusters_lab, exported, link, wait_for_link};
 use test_support::common::place::pod;
 use test_support::common::service::{Connection, serve};
 use test_support::common::sites::sites_lab;
@@ -58,10 +58,12 @@ fn main() {
     }
 }
 
-/// n3 and n6 are no gateways.
+/// n3 and n6 are no gateways. The ranges differ, which costs the same: a gateway always rewrites the address.
 fn linked(extra: &str) -> TestLab {
     let config = LabConfig { extra: extra.to_owned(), ..LabConfig::new("linked") };
-    let lab = clusters_lab(config, &[("east", Cluster::of(&EAST)), ("west", Cluster::of(&WEST))]);
+    let mut west = Cluster::of(&WEST);
+    west.lease = Some("ranges = ['10.10.0.0/16']".to_owned());
+    let lab = clusters_lab(config, &[("east", Cluster::of(&EAST)), ("west", west)]);
     link(&lab, ("n1", "--name east"), ("n4", "--name west"));
     wait_for_link(&lab, &EAST, "west");
     wait_for_link(&lab, &WEST, "east");
@@ -79,8 +81,7 @@ fn throughput(rounds: usize) {
         let lab = linked(&format!("[encryption]\nmode = '{mode}'\n"));
         for (ends, from, to) in [("gateways", "n1", "n4"), ("other nodes", "n3", "n6")] {
             let [client, server] = [from, to].map(|node| pod(&lab, &format!("{node}-p1")));
-            let address = reached_at(&lab, from, "west", server.addresses[0]);
-            let stream = (client.namespace, server.namespace, address);
+            let stream = (client.namespace, server.namespace, server.addresses[0]);
             let name = format!("between {ends}, encryption {mode}");
             println!("  {name:<42}{}", compare([&baseline, &stream], rounds));
         }
@@ -116,7 +117,7 @@ fn recovery() {
     let mut lab = linked("");
     serve(&lab, "n6-p1", 80);
     apply(&lab, "n4", &exported("web", WEB));
-    let server = reached_at(&lab, "n3", "west", pod(&lab, "n6-p1").addresses[0]);
+    let server = pod(&lab, "n6-p1").addresses[0];
     let client = lab.namespace("n3-p1").unwrap();
     let mut connection = Connection::open_within(&client, (server, 80).into(), PATIENCE).unwrap();
     let settle = |lab: &Lab| {

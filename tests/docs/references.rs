@@ -105,7 +105,10 @@ fn unsampled_labels(name: &str) -> &'static str {
     match name {
         "weft_bgp_announced_prefixes" | "weft_bgp_session_up" => "`router`",
         "weft_dns_upstream_up" => "`server`, `zone`",
-        "weft_encryption_dropped" | "weft_gossip_refused" | "weft_site_dropped" => "`reason`",
+        "weft_encryption_dropped"
+        | "weft_gossip_refused"
+        | "weft_link_dropped"
+        | "weft_site_dropped" => "`reason`",
         "weft_host_repairs" => "`part`",
         _ => panic!("{name} has no sample: list its labels here"),
     }

@@ -94,13 +94,13 @@ impl Agent {
                 }
             }
             Command::Refuse(id, offer, to, why) => {
-                self.with(id, |session| session.refuse(&offer, to, &why))
+                self.with(id, |session| session.refuse(&offer, to, &why));
             }
             Command::Ask(id, question) => {
-                self.with(id, |session| session.send(&Message::Question(question)))
+                self.with(id, |session| session.send(&Message::Question(question)));
             }
             Command::Answer(id, verdict) => {
-                self.with(id, |session| session.send(&Message::Verdict(verdict)))
+                self.with(id, |session| session.answer(verdict));
             }
         }
     }

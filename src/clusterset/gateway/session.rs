@@ -14,15 +14,16 @@ use super::wire::{self, Heartbeat, Message, OFFER, Question, REFUSAL, TRANSPORT,
 use crate::catalog::Published;
 use crate::link::{Endpoints, Enrolment, GATEWAYS_MAX, Link, Offer, usable};
 
-const BEAT: Duration = Duration::from_millis(400);
-/// A gateway is down after this long without a heartbeat.
-const SILENCE_MAX: Duration = Duration::from_secs(2);
+const BEAT: Duration = Duration::from_millis(250);
+/// A gateway is down after this long without a heartbeat. TCP retransmits after 3 s, and then not before 6 s.
+const SILENCE_MAX: Duration = Duration::from_millis(1500);
 
 /// The sizes of the probes, which are those of common access links and tunnels.
-const PROBE_SIZES: [u16; 9] = [wire::MTU_MAX, 1492, 1480, 1460, 1450, 1420, 1400, 1380, 1280];
-/// The size in use is probed at every third beat, and the larger ones at every 30th.
-const BEATS_PER_PROBE: u32 = 3;
-const BEATS_PER_SEARCH: u32 = 30;
+const PROBE_SIZES: [u16; 10] =
+    [wire::MTU_MAX, 1492, 1480, 1460, 1450, 1420, 1400, 1380, 1340, 1280];
+/// The size in use is probed at every fourth beat, and the larger ones at every 48th.
+const BEATS_PER_PROBE: u32 = 4;
+const BEATS_PER_SEARCH: u32 = 48;
 /// How long a received probe counts. That outlasts three lost ones.
 const PROBE_LIFE: Duration = Duration::from_secs(5);
 
@@ -41,7 +42,7 @@ pub struct Config {
     pub endpoints: Endpoints,
     /// The number of nodes that this one reaches, including itself. Zero while it cannot forward.
     pub reach: u16,
-    /// This cluster's catalog, once it is complete.
+    /// This cluster's catalog, while it is complete and current.
     pub published: Option<Arc<Published>>,
     /// The digests of the other cluster's stored shards, if this gateway fetches them.
     pub stored: Option<Vec<u64>>,
@@ -82,8 +83,6 @@ struct Remote {
     heard: Option<(Instant, Heartbeat)>,
     /// When a probe of each size has last arrived.
     probed: [Option<Instant>; PROBE_SIZES.len()],
-    /// The size that it has last confirmed.
-    mtu: Option<u16>,
 }
 
 impl Remote {
@@ -163,13 +162,17 @@ impl Session {
         self.sessions.set_peers(peers, now);
     }
 
-    /// Returns the gateway that reaches most of its cluster. The two clusters' gateways form pairs if they can.
-    fn chosen(&self) -> Option<(u8, &Remote, &Heartbeat)> {
+    /// Returns the other cluster's gateways that can carry the link.
+    fn up(&self) -> impl Iterator<Item = (u8, &Remote, &Heartbeat)> {
         let heard = slots()
             .zip(&self.remotes)
             .filter_map(|(slot, remote)| Some((slot, remote, remote.heartbeat()?)));
-        let up = heard.filter(|(.., heartbeat)| heartbeat.hears && heartbeat.reach > 0);
-        up.max_by_key(|(slot, _, heartbeat)| (heartbeat.reach, *slot == self.config.slot))
+        heard.filter(|(.., heartbeat)| heartbeat.hears && heartbeat.reach > 0)
+    }
+
+    /// Returns the one that reaches most of its cluster. The two clusters' gateways form pairs if they can.
+    fn chosen(&self) -> Option<(u8, &Remote, &Heartbeat)> {
+        self.up().max_by_key(|(slot, _, heartbeat)| (heartbeat.reach, *slot == self.config.slot))
     }
 
     pub(super) fn route(&self) -> Route {
@@ -233,24 +236,29 @@ impl Session {
             hears: remote.heard.is_some(),
             reach: self.config.reach,
             mtu: sizes.find_map(|(size, at)| (now < at? + PROBE_LIFE).then_some(size)),
-            root: self.blobs.root(),
+            root: self.blobs.root().filter(|_| self.config.published.is_some()),
             endpoints: self.config.endpoints.clone(),
         };
         self.send_payload(slot, &Message::Heartbeat(heartbeat).encode());
     }
 
     pub(super) fn fetch(&mut self, now: Instant) {
-        let root = self.chosen().and_then(|(.., heartbeat)| heartbeat.root);
-        if let Some((root, stored)) = root.zip(self.config.stored.as_ref()) {
-            self.fetcher.requests(root, stored, now).iter().for_each(|request| self.send(request));
+        let offered =
+            |(slot, _, heartbeat): (u8, &Remote, &Heartbeat)| Some((slot, heartbeat.root?));
+        let source = self.chosen().into_iter().chain(self.up()).find_map(offered);
+        if let Some(((slot, root), stored)) = source.zip(self.config.stored.as_ref()) {
+            for request in self.fetcher.requests(root, stored, now) {
+                self.send_payload(slot, &request.encode());
+            }
         }
     }
 
     fn report(&mut self) {
         let chosen = self.chosen().filter(|_| self.config.reach > 0);
         let via = chosen.and_then(|(_, remote, _)| remote.source);
-        let mtu =
-            chosen.and_then(|(_, remote, _)| Some(inner_mtu(remote.mtu? - OVERHEAD, via?.ip())));
+        let size = chosen
+            .and_then(|(.., heartbeat)| heartbeat.mtu.filter(|size| PROBE_SIZES.contains(size)));
+        let mtu = size.zip(via).map(|(size, via)| inner_mtu(size - OVERHEAD, via.ip()));
         let state = LinkState { via, mtu, refusal: self.refusal.clone().filter(|_| via.is_none()) };
         let event = Event::State(state, chosen.map(|(.., heartbeat)| usable(&heartbeat.endpoints)));
         if self.reported.as_ref() != Some(&event) {
@@ -312,7 +320,6 @@ impl Session {
         let remote = &mut self.remotes[usize::from(slot)];
         match message {
             Message::Heartbeat(heartbeat) => {
-                remote.mtu = heartbeat.mtu.filter(|mtu| PROBE_SIZES.contains(mtu)).or(remote.mtu);
                 if remote.heard.replace((now, heartbeat)).is_none() {
                     self.send_heartbeat(slot, now);
                 }
@@ -359,6 +366,13 @@ impl Session {
         if let Some((slot, ..)) = self.chosen() {
             self.send_payload(slot, &message.encode());
         }
+    }
+
+    /// Any of the other cluster's gateways may have asked. The rest ignore the verdict.
+    pub(super) fn answer(&mut self, verdict: Verdict) {
+        let (up, message) =
+            (Vec::from_iter(self.up().map(|(slot, ..)| slot)), Message::Verdict(verdict));
+        up.into_iter().for_each(|slot| self.send_payload(slot, &message.encode()));
     }
 
     /// A gateway that is not heard is tried at its last source, and at the endpoint that its cluster has named.

@@ -160,7 +160,7 @@ impl Shared {
                             unopened -= 1;
                             match payload[0] {
                                 wire::MESSAGE => {
-                                    self.enqueue(&self.messages, header, from, payload)
+                                    self.enqueue(&self.messages, header, from, payload);
                                 }
                                 _ => deliver(route, payload),
                             }
@@ -172,7 +172,7 @@ impl Shared {
                 }
                 Some((header, _)) => {
                     run.chunks(stride).for_each(|datagram| {
-                        self.enqueue(&self.handshakes, header, from, datagram)
+                        self.enqueue(&self.handshakes, header, from, datagram);
                     });
                 }
             }

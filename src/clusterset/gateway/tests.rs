@@ -100,7 +100,7 @@ impl Network {
                         match self.links[0].enrol(&offer, &self.taken, 0) {
                             Ok(link) => self.links[0] = link,
                             Err(why) => {
-                                agent.apply(Command::Refuse(id, offer, from, why), self.now)
+                                agent.apply(Command::Refuse(id, offer, from, why), self.now);
                             }
                         }
                     }

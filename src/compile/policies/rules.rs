@@ -304,9 +304,22 @@ impl Compiler<'_> {
                     let names = peer.domain_names().into_iter().flatten();
                     compiled.domains.extend(names.map(|name| (Arc::clone(name), selector)));
                     selectors.push(selector);
+                    if rule.action == PolicyAction::Deny {
+                        let ranges = self.state.cluster_set().denied_by(pods);
+                        blocks.extend(ranges.into_iter().map(block_of));
+                    }
                 }
                 PolicyPeer::Block(IpBlock { cidr, except }) => {
-                    blocks.push(Block { cidr: *cidr, except: except.to_vec() });
+                    let clusters = self.state.cluster_set();
+                    let excepted = except.iter().flat_map(|except| clusters.aliases_in(*except));
+                    let excepted = excepted.filter(|alias| {
+                        alias.prefix() > cidr.prefix() && cidr.contains(alias.ip())
+                    });
+                    let is_denial = rule.action == PolicyAction::Deny;
+                    let except =
+                        except.iter().copied().chain(excepted.filter(|_| !is_denial)).collect();
+                    blocks.push(Block { cidr: *cidr, except });
+                    blocks.extend(clusters.aliases_in(*cidr).filter(|_| is_denial).map(block_of));
                 }
                 PolicyPeer::Nodes(selector) => {
                     compiled.needs_nodes = true;

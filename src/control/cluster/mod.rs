@@ -19,6 +19,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use conf::ObjectSource;
+use conf::cluster::linked::ClusterSet;
 use conf::cluster::names::reachable_address;
 use conf::cluster::{Change, ClusterState, Delta};
 use dns::recursion::Clients;
@@ -204,9 +205,10 @@ impl ClusterView {
         }
     }
 
-    /// Sets the name by which linked clusters know this one.
-    pub(super) fn set_name(&self, cx: &mut Context, name: Option<&str>) {
-        cx.dirty.objects.merge(self.shared.write().set_name(name));
+    pub(super) fn set_cluster_set(&self, cx: &mut Context, clusters: ClusterSet) {
+        if *self.shared.read().cluster_set() != clusters {
+            cx.dirty.objects.merge(self.shared.write().set_cluster_set(clusters));
+        }
     }
 
     fn apply(&mut self, cx: &mut Context, mut changes: Vec<Change>) {

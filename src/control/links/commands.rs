@@ -8,6 +8,7 @@ use clusterset::link::{
     Endpoints, GATEWAYS_MAX, Gateway, Invitation, LINKS_MAX, Link, LinkId, Side, Taken,
 };
 use clusterset::ranges::overlaps;
+use cni::link::Netlink;
 use ipnetwork::IpNetwork;
 use overlay::alias::is_alias;
 use overlay::subnet::Member;
@@ -20,6 +21,9 @@ use crate::peer_capabilities::PeerCapabilities;
 
 /// The number of gateways that a link gets unless they are named.
 const DEFAULT_GATEWAYS: usize = 2;
+
+/// Shorter routes are default routes, which VPN clients split in halves.
+const ROUTE_PREFIX_MIN: u8 = 8;
 
 impl Links<'_> {
     /// Creates an invitation, and returns its text.
@@ -49,7 +53,7 @@ impl Links<'_> {
                 link.title()
             );
         }
-        let link = Link::accept(self.side(request)?, &invitation, &self.taken(), now_unix_s());
+        let link = Link::accept(self.side(request)?, &invitation, &self.taken()?, now_unix_s());
         self.write(invitation.id(), Some(&link.map_err(anyhow::Error::msg)?))?;
         Ok(invitation.id().to_string())
     }
@@ -67,6 +71,13 @@ impl Links<'_> {
                 gateways.swap(place, new);
             }
         }
+        let is_hidden =
+            link.peer.as_ref().is_some_and(|peer| peer.endpoints.iter().all(Option::is_none));
+        let (before, after) = (self.endpoints(&link.own.gateways), self.endpoints(&gateways));
+        ensure!(
+            !is_hidden || before.iter().zip(&after).any(|(old, new)| old.is_some() && old == new),
+            "{name} is behind NAT, and learns of new gateways only through an old one: keep one in its place at first"
+        );
         link.own.gateways = gateways;
         self.write(link.id, Some(&link))
     }
@@ -115,7 +126,7 @@ impl Links<'_> {
             (Some(name), _) | (None, Some(name)) => name.clone(),
             (None, None) => bail!("this cluster has no name yet: pass --name"),
         };
-        let taken = self.taken().prefixes;
+        let taken = self.taken()?.prefixes;
         for pool in &request.aliases {
             let mut own = taken.iter().filter(|other| {
                 !links.values().flat_map(Link::local_ranges).any(|range| range == **other)
@@ -192,7 +203,14 @@ impl Links<'_> {
         gateways.iter().map(|gateway| gateway.endpoint.or_else(|| of_node(gateway))).collect()
     }
 
-    pub(super) fn taken(&self) -> Taken {
+    pub(super) fn taken(&self) -> Result<Taken> {
+        let mut netlink = Netlink::open()?;
+        let own =
+            netlink.links()?.into_iter().find(|link| link.name == self.cx.config.host.interface);
+        let routes = netlink.routes().context("cannot read the host's routes")?.into_iter();
+        let routes = routes.filter(|route| own.as_ref().is_none_or(|own| own.index != route.index));
+        let routed =
+            routes.map(|route| route.destination).filter(|to| to.prefix() >= ROUTE_PREFIX_MIN);
         let (config, attributes, links) =
             (&self.cx.config, &self.cx.attributes, self.state.table.links().values());
         let state = self.cluster.shared().read();
@@ -212,12 +230,13 @@ impl Links<'_> {
             .chain(nodes.flat_map(|node| &node.prefixes))
             .chain(self.host.subnets().iter().map(|subnet| &subnet.address))
             .copied()
+            .chain(routed)
             .chain(steering::ranges())
             .chain(links.clone().flat_map(Link::local_ranges))
             .chain(hosts.map(IpNetwork::from));
-        Taken {
+        Ok(Taken {
             prefixes: prefixes.collect(),
             names: links.filter_map(|link| Some(link.peer.as_ref()?.name.clone())).collect(),
-        }
+        })
     }
 }

@@ -9,6 +9,7 @@ use anyhow::{Context as _, Result};
 use clusterset::catalog::Published;
 use clusterset::gateway::{self, Command, Config, Event, LinkState, Shared};
 use clusterset::link::{Endpoints, Link, LinkId};
+use conf::source::kubernetes::Health;
 use vswitch::port::PortIx;
 use vswitch::tables::{PortEntry, PortKind};
 
@@ -72,10 +73,16 @@ impl Links<'_> {
         })
     }
 
+    /// Without them, the other clusters use another gateway's catalog, or keep the last one.
+    fn has_current_objects(&self) -> bool {
+        let is_watching = |health: Health| health.reason.is_none() && self.state.are_exports_listed;
+        self.cluster.is_synced() && self.cluster.api_health().is_none_or(is_watching)
+    }
+
     /// Returns the work of building this cluster's catalog, if that is outdated. It needs no control lock.
     pub(crate) fn publication(&mut self) -> Option<impl FnOnce() -> Published + Send + use<>> {
         // After a restart, missing pods would be withdrawn from the other clusters.
-        let is_complete = self.cluster.is_synced() && !self.engine.tables().is_incomplete();
+        let is_complete = self.has_current_objects() && !self.engine.tables().is_incomplete();
         let is_needed = is_complete && self.carried().any(|(link, _)| link.peer.is_some());
         let version = Some(self.state.version);
         if !is_needed || mem::replace(&mut self.state.gateway.published_version, version) == version
@@ -93,17 +100,20 @@ impl Links<'_> {
         published: Option<Published>,
         events: Vec<(LinkId, Event)>,
     ) -> Vec<Command> {
-        self.state.gateway.published =
-            published.map(Arc::new).or_else(|| self.state.gateway.published.take());
+        let (is_current, gateway) = (self.has_current_objects(), &mut self.state.gateway);
+        let published = published.map(Arc::new).or_else(|| gateway.published.take());
+        gateway.published = published.filter(|_| is_current);
+        gateway.published_version.take_if(|_| !is_current);
         events.into_iter().for_each(|(id, event)| self.handle(id, event));
         self.confirm_links();
         self.share();
         self.update_port();
         let configs = Vec::from_iter(self.carried().map(|(link, slot)| self.config(link, slot)));
         self.cx.attributes.edit(|own| {
-            own.links.retain(|id, _| configs.iter().any(|config| config.link.id == *id))
+            own.links.retain(|id, _| configs.iter().any(|config| config.link.id == *id));
         });
         let mtu = self.cx.attributes.own.links.values().filter_map(|state| state.mtu).min();
+        let mtu = mtu.or(self.state.gateway.mtu);
         self.cx.dirty.tables |= mem::replace(&mut self.state.gateway.mtu, mtu) != mtu;
         [Command::Configure(configs)]
             .into_iter()
@@ -151,10 +161,17 @@ impl Links<'_> {
                 self.state.gateway.announced.extend(endpoints.map(|endpoints| (id, endpoints)));
                 self.cx.dirty.links = true;
             }
-            Event::Offer(offer, from) => match link.enrol(&offer, &self.taken(), now_unix_s()) {
-                Ok(enrolled) => self.change(&link, &enrolled),
-                Err(why) => self.state.gateway.commands.push(Command::Refuse(id, offer, from, why)),
-            },
+            Event::Offer(offer, from) => {
+                match self.taken().map(|taken| link.enrol(&offer, &taken, now_unix_s())) {
+                    Ok(Ok(enrolled)) => self.change(&link, &enrolled),
+                    Ok(Err(why)) => {
+                        self.state.gateway.commands.push(Command::Refuse(id, offer, from, why));
+                    }
+                    Err(error) => {
+                        tracing::warn!("cannot answer a cluster that has an invitation: {error:#}");
+                    }
+                }
+            }
             Event::Shard(index, text) => {
                 let writer = self.writer();
                 self.state.gateway.is_table_full =
@@ -173,7 +190,7 @@ impl Links<'_> {
             (self.cx.attributes.own.links.get(&link.id).and_then(|state| state.via), link.title());
         match (before, state.via) {
             (before, Some(via)) if before != state.via => {
-                tracing::info!(cluster, %via, "the link is up")
+                tracing::info!(cluster, %via, "the link is up");
             }
             (Some(via), None) => tracing::warn!(cluster, %via, "the link is down"),
             _ => {}

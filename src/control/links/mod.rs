@@ -16,8 +16,9 @@ use clusterset::catalog::{Export, Invalid};
 use clusterset::gateway::LinkState;
 use clusterset::imports::{Import, Imports, Remote, Sources};
 use clusterset::link::{Gateway, Link, LinkId};
-use clusterset::ranges::overlaps;
+use clusterset::ranges::{Mapping, overlaps};
 use clusterset::table::{Table, Writer};
+use conf::cluster::linked::{self, ClusterSet};
 use conf::cluster::{IpFamily, ObjectName, ServiceExport};
 use ipnetwork::IpNetwork;
 use overlay::entries::Entries;
@@ -63,6 +64,8 @@ pub(super) struct LinksState {
     /// This cluster's name and IP families, as the imports have them.
     identity: (Option<String>, Vec<IpFamily>),
     exports: Arc<BTreeMap<ObjectName, ServiceExport>>,
+    /// Whether the API server has listed them since the start.
+    are_exports_listed: bool,
     imports: Imports,
     /// The imports that have to be merged again.
     stale: BTreeSet<ObjectName>,
@@ -140,8 +143,13 @@ impl Links<'_> {
         self.share();
     }
 
-    /// Replaces this cluster's ServiceExports.
-    pub(crate) fn set_exports(&mut self, exports: BTreeMap<ObjectName, ServiceExport>) {
+    /// Replaces this cluster's ServiceExports with those of the API server.
+    pub(crate) fn set_listed_exports(&mut self, exports: BTreeMap<ObjectName, ServiceExport>) {
+        self.state.are_exports_listed = true;
+        self.set_exports(exports);
+    }
+
+    fn set_exports(&mut self, exports: BTreeMap<ObjectName, ServiceExport>) {
         let before = mem::replace(&mut self.state.exports, Arc::new(exports));
         let after = &self.state.exports;
         let changed =
@@ -245,6 +253,11 @@ impl Links<'_> {
             self.update_routes(now);
         }
         self.update_imports();
+        let restored = self
+            .state
+            .imports
+            .restore(&self.cluster.shared().read(), &self.cx.dirty.objects.services);
+        self.cluster.apply_linked(self.cx, restored);
     }
 
     /// Returns why a link cannot be in effect. Two nodes may have agreed on clashing links at the same time.
@@ -339,9 +352,16 @@ impl Links<'_> {
             .extend(changes.services.iter().filter(|id| state.exports.contains_key(id)).cloned());
         let has_work = !(state.stale.is_empty() && changed.items.is_empty());
         state.version += u64::from(has_work || !changes.is_empty());
-        if name != state.identity.0 {
-            self.cluster.set_name(self.cx, name.as_deref());
-        }
+        let ranges = links.clone().filter_map(|(link, ..)| link.peer.as_ref()).flat_map(|peer| {
+            peer.ranges.iter().map(|Mapping { remote, local }| linked::LinkedRange {
+                cluster: peer.name.as_str().into(),
+                remote: *remote,
+                local: *local,
+            })
+        });
+        let clusters =
+            ClusterSet { name: name.as_deref().map(Into::into), ranges: ranges.collect() };
+        self.cluster.set_cluster_set(self.cx, clusters);
         state.identity = (name, families);
         if !has_work {
             return;

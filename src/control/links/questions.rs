@@ -107,7 +107,7 @@ impl Links<'_> {
     pub(in crate::control) fn receive_message(&mut self, from: NodeId, text: &str) -> bool {
         match serde_json::from_str(text) {
             Ok(Message::LinkQuestion(link, question)) => {
-                self.forward(Asker::Node(from), self.cx.identity.id, link, question)
+                self.forward(Asker::Node(from), self.cx.identity.id, link, question);
             }
             Ok(Message::LinkVerdict(verdict)) => self.deliver(verdict),
             Err(_of_another_feature) => return false,
@@ -125,7 +125,7 @@ impl Links<'_> {
         match self.state.questions.askers.remove(&verdict.id) {
             // The asker may have given up.
             Some((Asker::Own(sender), _)) => {
-                _ = sender.send(Answer { is_allowed: verdict.is_allowed, reason: verdict.reason })
+                _ = sender.send(Answer { is_allowed: verdict.is_allowed, reason: verdict.reason });
             }
             Some((Asker::Node(node), _)) => self.send(node, &Message::LinkVerdict(verdict)),
             None => {}

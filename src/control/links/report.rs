@@ -9,6 +9,8 @@ use clusterset::imports::Import;
 use clusterset::link::{Gateway, Link};
 use clusterset::table::BYTES_MAX;
 use conf::ObjectSource;
+use conf::cluster::{ClusterState, ObjectName};
+use ipnetwork::IpNetwork;
 
 use super::Links;
 use crate::api::links::{
@@ -19,6 +21,9 @@ use crate::peer_capabilities::PeerCapabilities;
 
 /// How long something may be wrong before it is a problem. Setting up a link takes less.
 const PATIENCE: Duration = Duration::from_secs(3);
+
+/// RFC 8200 §5.
+const IPV6_MTU_MIN: u16 = 1280;
 
 impl Links<'_> {
     pub(crate) fn status(&self) -> LinksStatus {
@@ -114,7 +119,20 @@ impl Links<'_> {
         }
         let is_new = |range: &&_| !link.own.ranges.contains(range);
         let rejected = self.state.table.catalog(link.id).map_or(0, |catalog| catalog.rejected());
-        let problem = if !failed.is_empty() {
+        let states =
+            self.gateways(link).filter_map(|(_, state)| state.filter(|state| state.via.is_some()));
+        let mtu = states.map(|state| state.mtu).min().flatten();
+        let has_ipv6 = link.local_ranges().any(|range| range.is_ipv6())
+            && link.own.ranges.iter().any(IpNetwork::is_ipv6);
+        let problem = if mtu.is_none() {
+            Some(format!(
+                "the path to {name} drops packets of 1280 bytes, so larger transfers stall. Raise its MTU"
+            ))
+        } else if let Some(mtu) = mtu.filter(|mtu| has_ipv6 && *mtu < IPV6_MTU_MIN) {
+            Some(format!(
+                "the link to {name} has an MTU of {mtu}, so larger IPv6 transfers stall. Raise the path's MTU to 1400"
+            ))
+        } else if !failed.is_empty() {
             Some(format!("the link to {name} lacks a gateway: {failed}. {check}. {replace}"))
         } else if let Some(range) = self.cx.config.lease.ranges.iter().find(is_new) {
             Some(format!(
@@ -143,6 +161,11 @@ impl Links<'_> {
                 invalid.map(|invalid| format!("not exported: {}", invalid.describe())),
                 import.and_then(|import| self.why_no_address(import)).map(str::to_owned),
                 import.and_then(|import| import.describe_conflict()),
+                self.state
+                    .exports
+                    .contains_key(id)
+                    .then(|| self.unsent_endpoints(&state, id))
+                    .flatten(),
                 import.is_none().then(|| "this cluster has no link".to_owned()),
             ];
             let ports = import.into_iter().flat_map(|import| &import.service.ports);
@@ -160,6 +183,17 @@ impl Links<'_> {
             .into_iter()
             .map(status)
             .collect()
+    }
+
+    fn unsent_endpoints(&self, state: &ClusterState, id: &ObjectName) -> Option<String> {
+        let (view, ranges) =
+            (state.service(&id.namespace, &id.name)?, &self.cx.config.lease.ranges);
+        let mut addresses = view.endpoints.endpoints.iter().map(|endpoint| endpoint.address);
+        let outside =
+            addresses.find(|address| !ranges.iter().any(|range| range.contains(*address)))?;
+        Some(format!(
+            "the other clusters do not get endpoints outside the pod ranges, such as {outside}"
+        ))
     }
 
     fn why_no_address(&self, import: &Import) -> Option<&'static str> {

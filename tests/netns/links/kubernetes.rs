@@ -61,8 +61,17 @@ fn the_api_server_gets_the_imports_and_the_status_of_exports() {
     assert_eq!(within(PATIENCE, || tcp(&client, db)).server, "n3-p1");
     eventually("it has a slice", || objects_of(&store, "endpointslices", "db").len() == 1);
 
+    // As a headless Service, it keeps its name after the derived one is deleted.
+    shell(&lab, "weft delete --node n3 -n lab service db");
+    apply(&lab, "n3", &exported("db", &format!("clusterIP: None, {WEB}")));
+    eventually("the Service is deleted", || objects_of(&store, "services", "db").is_empty());
+    eventually("the name has the endpoint", || {
+        resolve(&lab, "n2-p1", "db").to_string().starts_with("241.")
+    });
+
     let metadata = json!({"name": "web", "namespace": "lab"});
-    let export = json!({"apiVersion": "multicluster.x-k8s.io/v1beta1", "kind": "ServiceExport", "metadata": metadata});
+    let export = json!({"apiVersion": "multicluster.x-k8s.io/v1beta1", "kind": "ServiceExport", "metadata": metadata,
+        "spec": {"exportedLabels": {"team": "not a label"}}});
     store.set("serviceexports", &export);
     let no_conflict = ["Conflict", "False", "NoConflicts"];
     let invalid = [["Valid", "False", "NoService"], ["Ready", "False", "Failed"], no_conflict];

@@ -7,6 +7,7 @@ use weft::lab::{Lab, LabConfig};
 
 use super::{PATIENCE, linked, server};
 use crate::common::links::apply;
+use crate::common::manual::shell;
 use crate::common::place::pod;
 use crate::common::service::{Connection, address, tcp};
 use crate::common::{eventually, within};
@@ -19,6 +20,14 @@ fn policy(direction: &str, peer: &str) -> String {
     format!(
         "{{apiVersion: networking.k8s.io/v1, kind: NetworkPolicy, metadata: {{name: p, namespace: lab}}, \
          spec: {{podSelector: {{}}, policyTypes: [{direction}], {field}: [{{{peers}: [{peer}]}}]}}}}"
+    )
+}
+
+fn denial(namespaces: &str) -> String {
+    format!(
+        "{{apiVersion: policy.networking.k8s.io/v1alpha2, kind: ClusterNetworkPolicy, metadata: {{name: deny}}, \
+         spec: {{tier: Baseline, priority: 1, subject: {{namespaces: {{}}}}, \
+         ingress: [{{action: Deny, from: [{{namespaces: {namespaces}}}]}}]}}}}"
     )
 }
 
@@ -63,6 +72,8 @@ fn a_selector_matches_remote_pods_only_if_it_names_their_cluster() {
         (not_east, false),
         (&of_app("lab"), true),
         (&of_app("other"), false),
+        ("{ipBlock: {cidr: 0.0.0.0/0}}", true),
+        ("{ipBlock: {cidr: 0.0.0.0/0, except: [10.0.0.0/8]}}", false),
     ];
     for (peer, passes) in peers {
         println!("{peer}");
@@ -72,13 +83,32 @@ fn a_selector_matches_remote_pods_only_if_it_names_their_cluster() {
     // The other cluster's hosts get none of the trust that this one's have.
     let (host, to) = (lab.namespace("n4").unwrap(), server(&lab, "n4", "east", "n3-p1"));
     assert!(Connection::open_within(&host, to, Duration::from_secs(1)).is_err());
-    // Replies pass.
-    expect(&lab, "n3", ("west", "n4"), true);
+    // Replies pass, and each gateway gets the answers to its own questions.
+    for node in ["n1", "n2", "n3"] {
+        expect(&lab, node, ("west", "n4"), true);
+    }
 
     for (peer, passes) in [("{namespaceSelector: {}}", false), (&of_app("lab"), true)] {
         apply(&lab, "n3", &policy("Egress", peer));
         expect(&lab, "n3", ("west", "n4"), passes);
     }
+    shell(&lab, "weft delete --node n3 -n lab networkpolicy p");
+    let not_lab = "{key: kubernetes.io/metadata.name, operator: NotIn, values: [lab]}";
+    for (namespaces, passes) in [
+        ("{}".to_owned(), false),
+        (WEST.replace("west", "east"), true),
+        (format!("{{matchExpressions: [{not_lab}]}}"), false),
+        (
+            format!("{{matchLabels: {{weft.io/cluster: west}}, matchExpressions: [{not_lab}]}}"),
+            true,
+        ),
+        (WEST.to_owned(), false),
+    ] {
+        apply(&lab, "n3", &denial(&namespaces));
+        expect(&lab, "n4", ("east", "n3"), passes);
+    }
+    shell(&lab, "weft delete --node n3 clusternetworkpolicy deny");
+
     // The label also names this cluster.
     apply(
         &lab,

@@ -15,14 +15,16 @@ use crate::common::place::{gateways, pod};
 use crate::common::service::{Connection, address, ask_at_length, serve, tcp, udp, udp_socket};
 use crate::common::traffic::both_ways;
 use crate::common::{
-    IP, NFT, TestLab, eventually, nft, require_labs, require_programs, run, wait_until_healthy,
-    within,
+    IP, NFT, TestLab, eventually, nft, require_labs, require_programs, run, wait_for_problem,
+    wait_until_healthy, within,
 };
 
 const BULK: Transfer = Transfer { amount: Amount::Bytes(1 << 20), verify: true };
 
 #[test]
 fn pods_with_equal_ranges_reach_each_other_encrypted() {
+    require_labs();
+    require_programs(&[NFT]);
     require_capture();
     // n3 is no gateway.
     let lab = linked(LabConfig::new("equal"), &["n1", "n2", "n3"], &["n4"]);
@@ -66,6 +68,10 @@ fn pods_with_equal_ranges_reach_each_other_encrypted() {
             Connection::open_within(&client, (host, 80).into(), Duration::from_secs(1)).is_err()
         );
     }
+    serve(&lab, "n3", 51_820);
+    let host = reached_at(&lab, "n4", "east", address(&gateways(&lab, "n3"), true));
+    assert!(udp(&client, (host, 51_820).into()).is_err());
+    assert_eq!(udp(&lab.namespace("n3").unwrap(), of_west).unwrap().server, "n4-p1");
     let dropped = |node| lab.admin(node).unwrap().links().unwrap().dropped["forbidden"];
     assert!(dropped("n1") + dropped("n2") > 0);
     wait_until_healthy(&lab, PATIENCE);
@@ -106,6 +112,14 @@ fn distinct_ranges_keep_their_addresses_over_a_narrow_ipv6_path() {
         }
     }
     both_ways(&east, &west, 1 << 20);
+
+    for (len, problem) in
+        [(1300, "larger IPv6 transfers stall"), (1200, "drops packets of 1280 bytes")]
+    {
+        let rule = format!("add rule bridge narrow c udp dport 4787 udp length > {len} drop");
+        nft(&lab.namespace(UNDERLAY).unwrap(), &rule);
+        wait_for_problem(&lab, "n2", problem);
+    }
     lab.finish();
 }
 
@@ -120,6 +134,8 @@ fn a_cluster_behind_nat_accepts_and_links_are_not_transitive() {
     add_clusters(&mut lab, &clusters.map(|(name, node)| (name, Cluster::of(&[node]))));
     lab.state().pods().for_each(|(_, pod)| serve(&lab, &pod.name, 80));
     link(&lab, ("n1", "--name hub"), ("n2", "--name cloud --alias 172.30.0.0/16"));
+    // An alias must not hide a network that the host routes to.
+    run(&lab.namespace("n1").unwrap(), "ip route add 241.1.0.0/16 via 192.168.77.254");
     link(&lab, ("n1", ""), ("n3", "--name home"));
     for (from, cluster, to) in [("n1", "home", "n3"), ("n3", "hub", "n1"), ("n2", "hub", "n1")] {
         wait_for_link(&lab, &[from], cluster);
@@ -129,6 +145,7 @@ fn a_cluster_behind_nat_accepts_and_links_are_not_transitive() {
     }
     assert!(server(&lab, "n2", "hub", "n1-p1").to_string().starts_with("172.30."));
     let at_home = server(&lab, "n1", "home", "n3-p1");
+    assert!(at_home.to_string().starts_with("241.2."), "{at_home}");
     let cloud = lab.namespace("n2-p1").unwrap();
     assert!(Connection::open_within(&cloud, at_home, Duration::from_secs(1)).is_err());
     lab.finish();

@@ -3,10 +3,12 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use ipnetwork::IpNetwork;
 use serde::{Deserialize, Serialize};
 
 use super::labels::{LabelSelector, Labels, Operator, Requirement};
 use super::object::{ObjectName, Service};
+use super::policy::{NamespaceSelection, PodSelection};
 
 /// The label with the name of a namespace's cluster. Weft sets it, and ignores it in objects.
 pub const CLUSTER: &str = "weft.io/cluster";
@@ -36,6 +38,60 @@ impl ServiceExport {
     /// The values of `apiVersion`, the current one first.
     pub const API_VERSIONS: [&str; 2] =
         ["multicluster.x-k8s.io/v1beta1", "multicluster.x-k8s.io/v1alpha1"];
+}
+
+/// The clusters that policies can name.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct ClusterSet {
+    /// The name that this cluster's namespaces have in the label [`CLUSTER`].
+    pub name: Option<Arc<str>>,
+    /// The ranges of the linked clusters.
+    pub ranges: Vec<LinkedRange>,
+}
+
+/// A pod range of a linked cluster.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct LinkedRange {
+    /// That cluster's name.
+    pub cluster: Arc<str>,
+    /// As that cluster knows it.
+    pub remote: IpNetwork,
+    /// As this cluster reaches it.
+    pub local: IpNetwork,
+}
+
+impl ClusterSet {
+    /// Returns the ranges of the linked clusters that a `Deny` rule with this peer covers as a whole.
+    ///
+    /// A cluster chooses its own labels, so they exempt none of its pods unless the peer names that cluster.
+    pub fn denied_by(&self, peer: &PodSelection) -> Vec<IpNetwork> {
+        let NamespaceSelection::Selected(namespaces) = &peer.namespaces else { return Vec::new() };
+        let mut keys = (namespaces.labels.iter().map(|(key, _)| key))
+            .chain(namespaces.expressions.iter().map(|requirement| &requirement.key));
+        let has_exemptions = namespaces.names_clusters()
+            && (peer.pods != LabelSelector::default() || keys.any(|key| &**key != CLUSTER));
+        let is_covered = |cluster: &str| {
+            !has_exemptions
+                && namespaces.selects(&[(CLUSTER, cluster)].into_iter().collect())
+                && peer.pods.selects(&Labels::default())
+        };
+        self.ranges
+            .iter()
+            .filter(|range| is_covered(&range.cluster))
+            .map(|range| range.local)
+            .collect()
+    }
+
+    /// Returns the aliases that stand for a part of `wider`, such as all private addresses. What a policy keeps
+    /// out by such a prefix must not come in under its alias.
+    pub fn aliases_in(&self, wider: IpNetwork) -> impl Iterator<Item = IpNetwork> {
+        let is_inside = move |range: &&LinkedRange| {
+            range.local != range.remote
+                && wider.prefix() <= range.remote.prefix()
+                && wider.contains(range.remote.ip())
+        };
+        self.ranges.iter().filter(is_inside).map(|range| range.local)
+    }
 }
 
 /// Returns the name under which a linked cluster's namespace is known here. No local one has a colon.

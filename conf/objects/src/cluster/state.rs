@@ -116,8 +116,7 @@ pub struct ClusterState {
     services_by_address: BTreeSet<(IpAddr, ObjectName)>,
     /// Why the pod at each of these addresses fails its readiness probe.
     unready: BTreeMap<IpAddr, String>,
-    /// The name by which linked clusters know this one.
-    name: Option<Arc<str>>,
+    cluster_set: linked::ClusterSet,
 }
 
 type ByLabel = BTreeMap<(Arc<str>, Arc<str>), BTreeSet<Arc<str>>>;
@@ -187,7 +186,7 @@ impl ClusterState {
             pods_by_address: BTreeMap::new(),
             services_by_address: BTreeSet::new(),
             unready: BTreeMap::new(),
-            name: None,
+            cluster_set: linked::ClusterSet::default(),
         }
     }
 
@@ -768,7 +767,9 @@ impl ClusterState {
     pub fn namespace_labels(&self, name: &str) -> Labels {
         let declared = self.namespaces.get(name).map(|namespace| &namespace.labels);
         let (cluster, name) = linked::cluster_of(name)
-            .map_or((self.name.as_deref(), name), |(cluster, name)| (Some(cluster), name));
+            .map_or((self.cluster_set.name.as_deref(), name), |(cluster, name)| {
+                (Some(cluster), name)
+            });
         if let (Some(labels), None) = (declared, cluster) {
             return labels.clone();
         }
@@ -778,10 +779,23 @@ impl ClusterState {
         declared.chain([("kubernetes.io/metadata.name", name)]).chain(cluster).collect()
     }
 
-    /// Sets the name that this cluster's namespaces have in the label [`linked::CLUSTER`].
-    pub fn set_name(&mut self, name: Option<&str>) -> Delta {
-        self.name = name.map(Arc::from);
+    /// This cluster's name and its linked clusters.
+    pub fn cluster_set(&self) -> &linked::ClusterSet {
+        &self.cluster_set
+    }
+
+    /// Replaces them.
+    pub fn set_cluster_set(&mut self, cluster_set: linked::ClusterSet) -> Delta {
+        self.cluster_set = cluster_set;
+        let namespaced = self
+            .network_policies()
+            .map(|policy| ObjectKey { kind: ObjectKind::NetworkPolicy, id: policy.id.clone() });
+        let key = |policy: &Arc<ClusterPolicy>| ObjectKey {
+            kind: policy.kind,
+            id: ObjectName::new("", Arc::clone(&policy.name)),
+        };
         Delta {
+            policies: self.cluster_policies().map(key).chain(namespaced).collect(),
             namespaces: self.pods().map(|pod| Arc::clone(&pod.id.namespace)).collect(),
             ..Delta::default()
         }

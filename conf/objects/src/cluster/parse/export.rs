@@ -4,7 +4,7 @@ use super::meta::{labels, meta};
 use super::reader::{Item, Report};
 use super::tree::Node;
 use super::{FieldProblem, Origin, Parser, parse_documents};
-use crate::cluster::{ServiceExport, names};
+use crate::cluster::{Labels, ServiceExport, names};
 
 /// Returns the valid ServiceExports of a manifest file.
 pub(crate) fn exports(text: &str) -> Vec<ServiceExport> {
@@ -18,7 +18,7 @@ pub(crate) fn exports(text: &str) -> Vec<ServiceExport> {
 /// Reads an object. A rejection has at least one error.
 pub(super) fn read(node: &Node, origin: Origin) -> Result<ServiceExport, Vec<FieldProblem>> {
     let report = Report::new(origin);
-    let object = read_fields(&report.root(node));
+    let object = read_fields(&report.root(node), origin);
     let created =
         node.field("metadata").and_then(|meta| meta.field("creationTimestamp")?.as_text());
     let problems = report.finish().problems;
@@ -26,7 +26,7 @@ pub(super) fn read(node: &Node, origin: Origin) -> Result<ServiceExport, Vec<Fie
     Ok(ServiceExport { created: created.map(Box::from), ..object })
 }
 
-fn read_fields(root: &Item<'_>) -> Option<ServiceExport> {
+fn read_fields(root: &Item<'_>, origin: Origin) -> Option<ServiceExport> {
     let mut fields = root.fields()?;
     fields.pass(&["kind", "status"]);
     if let Some(version) = fields.get("apiVersion") {
@@ -36,7 +36,8 @@ fn read_fields(root: &Item<'_>) -> Option<ServiceExport> {
     fields.finish();
     let (mut exported, mut annotations) = Default::default();
     if let Some(mut spec) = spec {
-        exported = spec.get("exportedLabels").map(|item| labels(&item)).unwrap_or_default();
+        let read = if origin == Origin::Api { valid_labels } else { labels };
+        exported = spec.get("exportedLabels").map(|item| read(&item)).unwrap_or_default();
         let entries =
             spec.get("exportedAnnotations").map(|item| item.entries()).unwrap_or_default();
         annotations = entries
@@ -46,6 +47,17 @@ fn read_fields(root: &Item<'_>) -> Option<ServiceExport> {
         spec.finish();
     }
     Some(ServiceExport { id: meta?.id(), created: None, labels: exported, annotations })
+}
+
+/// The CRD admits any text. A label that no ServiceImport can have must not end the export.
+fn valid_labels(item: &Item<'_>) -> Labels {
+    let entries = item.entries();
+    let pairs = entries.iter().filter_map(|(entry, item)| Some((entry.key.as_str(), item.text()?)));
+    pairs
+        .filter(|(key, value)| {
+            names::qualified_name(key).is_ok() && names::label_value(value).is_ok()
+        })
+        .collect()
 }
 
 #[cfg(test)]
