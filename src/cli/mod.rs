@@ -270,7 +270,7 @@ mod tests {
             // Strip the explanation after two spaces, and anything after a pipe or redirection.
             let line = line.split("  ").next().unwrap_or_default();
             for command in line.split(" && ").flat_map(|part| part.split(" ; ")) {
-                let command = command.split(['|', '>']).next().unwrap_or_default();
+                let command = command.split(['|', '>', '<']).next().unwrap_or_default();
                 let Some(start) = command.find("weft ") else { continue };
                 let words = command[start..].split_whitespace();
                 if let Err(error) = Cli::try_parse_from(words) {
