@@ -128,6 +128,12 @@ fn a_host_joins_from_behind_a_router() {
         &router.namespace,
         "table ip t { chain c { type nat hook postrouting priority srcnat; oifname wan masquerade; }; }",
     );
+    // The internet would not carry the server's probes of the private address to this router.
+    nft(
+        &router.namespace,
+        "table ip internet { chain c { type filter hook prerouting priority raw; \
+         iifname wan ip daddr 192.168.1.0/24 drop; }; }",
+    );
 
     assert!(
         server
