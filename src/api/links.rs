@@ -94,7 +94,7 @@ pub struct LinkedRange {
 pub struct GatewayStatus {
     /// Its name.
     pub node: String,
-    /// Where the other cluster is told to reach it. One behind NAT has none.
+    /// The endpoint that is announced to the other cluster. One behind NAT has none.
     pub endpoint: Option<SocketAddr>,
     /// The other cluster's gateway to which it sends, while it has one.
     pub via: Option<SocketAddr>,

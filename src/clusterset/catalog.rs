@@ -1,4 +1,4 @@
-//! What a cluster tells its linked clusters: exported Services, their endpoints, and the labels of pods.
+//! What a cluster sends to its linked clusters: exported Services, their endpoints, and the labels of pods.
 //!
 //! The items are spread over a fixed number of shards, each a JSON array, so a change affects only a small part.
 

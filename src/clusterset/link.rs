@@ -93,7 +93,7 @@ pub struct Side {
     pub alias_pools: Vec<IpNetwork>,
 }
 
-/// What a cluster tells the other about itself.
+/// What a cluster sends the other about itself.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Offer {
     pub(crate) name: String,
@@ -117,7 +117,7 @@ pub struct Peer {
 /// How far the two clusters have agreed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Enrolment {
-    /// This cluster has invited. It keeps the secret to tell later users that the invitation is spent.
+    /// This cluster has invited. It keeps the secret to send a refusal if the invitation is used again.
     Invited {
         secret: Secret,
         expires_unix_s: u64,

@@ -1,6 +1,6 @@
 //! The nftables chain that closes the host's UDP ports to linked clusters.
 //!
-//! A gateway keeps no state, so it can tell a UDP reply only by its port.
+//! A gateway keeps no state, so it recognizes a UDP reply only by its port.
 
 use ipnetwork::IpNetwork;
 

@@ -43,7 +43,7 @@ fn pods_with_equal_ranges_reach_each_other_encrypted() {
             assert_eq!(answer.server, server.name);
             assert_eq!(answer.seen, reached_at(&lab, to, own, *source));
             connection.many(50).unwrap();
-            // The first fragments tell the sender about the link's MTU.
+            // The first fragments trigger path MTU discovery.
             let socket = udp_socket(&client.namespace, (alias, 80).into()).unwrap();
             within(PATIENCE, || ask_at_length(&socket, 1900));
             let ping = Ping { payload_len: 4000, ..Ping::new(alias) };
@@ -106,7 +106,7 @@ fn distinct_ranges_keep_their_addresses_over_a_narrow_ipv6_path() {
     for (from, to) in [(&east, &west), (&west, &east)] {
         for address in &to.addresses {
             BULK.run(&from.namespace, &to.namespace, *address).unwrap();
-            // The first fragments tell the sender about the link's MTU.
+            // The first fragments trigger path MTU discovery.
             let ping = Ping { payload_len: 4000, ..Ping::new(*address) };
             eventually("fragments pass", || ping.run(&from.namespace).unwrap().is_ok());
         }
