@@ -3,6 +3,7 @@
 //!
 //! This module connects [`Encapsulator`] and [`Decapsulator`] to the [`crate::udp`] sockets.
 
+use std::collections::BTreeSet;
 use std::hash::BuildHasher;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
@@ -140,6 +141,7 @@ pub struct TunnelStatus {
     buffers: Arc<Buffers>,
     offences: Arc<ArrayQueue<RejectedDatagram>>,
     probes: ProbePort,
+    lan_addresses: BTreeSet<IpAddr>,
 }
 
 impl Tunnel {
@@ -209,20 +211,20 @@ impl Tunnel {
             let bound = sockets.iter().try_for_each(|socket| socket.bind_device(device));
             bound.map_err(|source| TunnelError::Bind { address, source })?;
         }
+        let lan_addresses = sites.as_ref().map(|sites| sites.lan_addresses()).unwrap_or_default();
+        let lans = bind_lans(&lan_addresses, port);
         // Each user of the listening port sends through the next of its sockets.
         let mut listening = sockets.iter().cycle();
         let mut cipher = || {
             let Some(links) = links.clone() else { return Ok(None) };
-            let port = sites.clone().zip(listening.next()).map(|(sites, receiver)| {
-                let socket = SendSocket::sharing(receiver, port)?;
-                sites.set_socket(socket.probe_socket());
-                Ok(ListeningPort { sites, socket })
-            });
+            let port = (sites.clone().zip(listening.next()))
+                .map(|(sites, receiver)| ListeningPort::new(sites, (receiver, &lans), port));
             let port = port.transpose().map_err(|source| TunnelError::Bind { address, source })?;
             Ok(Some(Box::new(Cipher { links, scratch: Scratch::default(), port })))
         };
-        let ciphers = sockets.iter().map(|_| cipher()).collect::<Result<Vec<_>, _>>()?;
-        let receivers = sockets.iter().map(ReceiveSocket::watch).collect();
+        let all = sockets.iter().chain(lans.iter().map(|(_, socket)| socket));
+        let ciphers = all.clone().map(|_| cipher()).collect::<Result<Vec<_>, _>>()?;
+        let receivers = all.map(ReceiveSocket::watch).collect();
         let offences = Arc::new(ArrayQueue::new(OFFENCES_MAX));
         let decapsulator = Decapsulator::new(vni, mtu, Arc::clone(&offences));
 
@@ -277,7 +279,8 @@ impl Tunnel {
             sockets: Arc::clone(&probes.sockets),
             next_socket: 0,
         };
-        let inputs = sockets.into_iter().zip(ciphers).map(|(socket, cipher)| {
+        let all = sockets.into_iter().chain(lans.into_iter().map(|(_, socket)| socket));
+        let inputs = all.zip(ciphers).map(|(socket, cipher)| {
             Input::Socket(Box::new(Receiver {
                 socket,
                 cipher,
@@ -293,12 +296,31 @@ impl Tunnel {
             buffers: Arc::new(Buffers::new(receivers, senders, granted)),
             offences,
             probes,
+            lan_addresses,
         };
         Ok(Self { sources, uplinks, status })
     }
 }
 
+/// Listens on the host's further networks. The peers on one that fails keep their other paths.
+fn bind_lans(addresses: &BTreeSet<IpAddr>, port: u16) -> Vec<(IpAddr, ReceiveSocket)> {
+    let bind = |lan: &IpAddr| {
+        let address = SocketAddr::new(*lan, port);
+        let bound = ReceiveSocket::bind(address).map_err(|source| {
+            let error = TunnelError::Bind { address, source };
+            tracing::warn!("there is no direct path on that network: {error}");
+        });
+        Some((*lan, bound.ok()?))
+    };
+    addresses.iter().filter_map(bind).collect()
+}
+
 impl TunnelStatus {
+    /// The [`Sites::lan_addresses`] that it was opened with.
+    pub fn lan_addresses(&self) -> &BTreeSet<IpAddr> {
+        &self.lan_addresses
+    }
+
     /// Returns the kernel capabilities probed when the tunnel was opened.
     pub fn capabilities(&self) -> &Capabilities {
         &self.capabilities

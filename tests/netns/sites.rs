@@ -320,6 +320,42 @@ fn linux_routers_without_a_firewall_and_hosts_that_admit_only_replies_get_a_dire
 }
 
 #[test]
+fn two_virtual_machines_meet_on_their_host_only_network() {
+    require_labs();
+    require_programs(&[IP, NFT]);
+    let sites: [(_, _, &[_]); 2] =
+        [("one", Nat::Symmetric, &["n2"]), ("two", Nat::Symmetric, &["n3"])];
+    let lab = cluster(LabConfig { nodes: 3, ..LabConfig::new("host-only") }, &sites);
+    wait_for_path(&lab, "n2", "n3", "relayed");
+    let mut connection = connect(&lab, "n2", "n3");
+    let [n2, n3] = ["n2", "n3"].map(|node| lab.namespace(node).unwrap());
+    let peer = n3.path().display();
+    run(&n2, &format!("ip link add eth1 type veth peer name eth1 netns {peer}"));
+    for (host, address) in [(&n2, "192.168.56.2"), (&n3, "192.168.56.3")] {
+        run(host, &format!("ip address add {address}/24 dev eth1"));
+        run(host, "ip link set eth1 up");
+    }
+    for (from, to, endpoint) in
+        [("n2", "n3", "192.168.56.3:4789"), ("n3", "n2", "192.168.56.2:4789")]
+    {
+        let expected = Some(SitePath::Direct { endpoint: endpoint.parse().unwrap() });
+        within(PATIENCE, || {
+            let path = path(&lab, from, to);
+            (path == expected).then_some(()).ok_or(format!("{path:?}"))
+        });
+    }
+    let relayed = || lab.admin("n1").unwrap().sites().unwrap().relayed_bytes;
+    let before = relayed();
+    both_ways(&pod(&lab, "n2-p1"), &pod(&lab, "n3-p1"), 1 << 20);
+    assert!(relayed() - before < 100_000);
+    assert_eq!(lab.admin("n2").unwrap().sites().unwrap().public, Some([192, 168, 77, 201].into()));
+
+    run(&n2, "ip link delete eth1");
+    connection.many(100).unwrap();
+    lab.finish();
+}
+
+#[test]
 fn the_status_explains_a_pair_without_a_path() {
     require_labs();
     require_programs(&[NFT]);

@@ -127,6 +127,7 @@ impl Driver {
         if self.generation.replace(gossip.map().generation) != Some(gossip.map().generation) {
             mesh.set_members(gossip.map());
         }
+        mesh.set_lans(shared.lans());
         shared.drain(|from, datagram| match mesh.receive(from, datagram, Instant::now()) {
             Ok(Some((from, datagram))) => gossip.handle_datagram(from, datagram, Instant::now()),
             Ok(None) => {}

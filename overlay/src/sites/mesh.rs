@@ -11,12 +11,14 @@ mod receive;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 
 use self::punch::Mapping;
+use super::lans::Lans;
 use super::memory::{Memory, RELAYS_MAX};
 use super::peer::{Peer, SOURCE_LIFE};
 use super::probe::{Challenge, Probe, ProbeKeys, Role, Step};
@@ -90,6 +92,7 @@ pub(crate) struct Mesh {
     is_active: bool,
     seeds: BTreeMap<SocketAddr, Seed>,
     relays_dialled: Option<Instant>,
+    lans: Arc<Lans>,
     peers: BTreeMap<IpAddr, Peer>,
     /// The relays with a direct path, the preferred one first.
     relays: Vec<IpAddr>,
@@ -122,6 +125,7 @@ impl Mesh {
             is_active: is_alias(local.gossip.ip()),
             seeds: BTreeMap::new(),
             relays_dialled: None,
+            lans: Arc::default(),
             peers: BTreeMap::new(),
             relays: Vec::new(),
             last_resorts: Vec::new(),
@@ -163,6 +167,10 @@ impl Mesh {
             |member: &Member| Ports { tunnel: member.vxlan_port, gossip: member.gossip_port };
         self.members = live.map(|member| (member.underlay, ports(member))).collect();
         self.is_active = is_alias(own) || self.members.keys().any(|member| is_alias(*member));
+    }
+
+    pub(crate) fn set_lans(&mut self, lans: Arc<Lans>) {
+        self.lans = lans;
     }
 
     /// Queues a gossip datagram. Returns `false` if it belongs on gossip's own socket instead.
@@ -207,6 +215,12 @@ impl Mesh {
                     peer.wanted_until = now + WANTED_FOR;
                 }
             }
+        }
+        let neighbors = self.lans.neighbors().iter();
+        let lans =
+            BTreeMap::from_iter(neighbors.map(|neighbor| (neighbor.peer, neighbor.endpoint)));
+        for (address, peer) in &mut self.peers {
+            peer.set_lan(lans.get(address).copied(), now);
         }
         // The relays come first, so that their clients move in the same tick.
         self.relays.clone().into_iter().for_each(|relay| self.maintain(relay, now));
@@ -303,7 +317,7 @@ impl Mesh {
         // A probe that precedes the peer's own could only make its NAT choose another port.
         let is_unilateral = punches && (peer.role > Role::Hidden || !peer.is_confirmed());
         let follows_up = peer.take_follow_up(now);
-        let local = peer.take_local_probe(now);
+        let local = peer.take_local_probes(now);
         if let Some(path) = peer.path.filter(|_| is_wanted)
             && peer.take_probe(punches, now)
         {
@@ -312,7 +326,7 @@ impl Mesh {
         if is_unilateral || follows_up {
             self.punch(address, now);
         }
-        self.ask_all(address, Vec::from_iter(local), now);
+        self.ask_all(address, local, now);
     }
 
     /// Derives the usable relays and this node's public endpoints from the direct paths.
@@ -344,7 +358,7 @@ impl Mesh {
 
         reachable.retain(|(_, peer)| peer.role == Role::Relay);
         // A neighbor is behind the same router, and reaches no more than this node.
-        hidden.retain(|(_, peer)| reachable.is_empty() && peer.endpoint() != peer.local);
+        hidden.retain(|(_, peer)| reachable.is_empty() && !peer.is_near());
         if self.is_active && !reachable.is_empty() {
             self.memory.relays =
                 reachable.iter().filter_map(|(_, peer)| peer.endpoint()).take(RELAYS_MAX).collect();

@@ -13,6 +13,7 @@
 //! `Mesh` finds the paths without I/O. [`Sites`] shares them with the workers, which also do the
 //! relaying. Two nodes without an alias use none of this for their own traffic.
 
+mod lans;
 mod memory;
 mod mesh;
 mod peer;
@@ -24,6 +25,7 @@ mod shared;
 mod shares;
 mod wire;
 
+pub use self::lans::Neighbor;
 pub use self::memory::FILE;
 pub(crate) use self::memory::Memory;
 #[doc(hidden)]

@@ -36,7 +36,7 @@ pub(super) const PUNCH_PAUSE_MAX: Duration = Duration::from_secs(32);
 const PUNCH_TURN: Duration = Duration::from_secs(2);
 /// The margin by which the peer's probes precede those of the node that began an attempt.
 const OPENING_TIME: Duration = Duration::from_millis(100);
-/// How often the peer's own socket is tried beside a new direct path, which may loop through their common router.
+/// How often the peer's own sockets are tried beside a new direct path, which may loop through their common router.
 const LOCAL_PROBES: u8 = 3;
 
 #[derive(Debug)]
@@ -53,6 +53,8 @@ pub(super) struct Peer {
     /// Its own socket, and its other known endpoints.
     pub(super) local: Option<SocketAddr>,
     pub(super) public: [Option<SocketAddr>; 2],
+    /// Its endpoint on a further network of this host.
+    lan: Option<SocketAddr>,
     /// This node's endpoint as the peer sees it.
     pub(super) seen_as: Option<SocketAddr>,
     pub(super) role: Role,
@@ -82,6 +84,7 @@ impl Peer {
             sources: BTreeMap::new(),
             local: None,
             public: [None; 2],
+            lan: None,
             seen_as: None,
             role,
             key: None,
@@ -110,10 +113,21 @@ impl Peer {
 
     /// The endpoints at which it may be reachable.
     pub(super) fn candidates(&self) -> Vec<SocketAddr> {
-        let mut all = Vec::from_iter(self.public.into_iter().chain([self.local]).flatten());
+        let mut all =
+            Vec::from_iter(self.public.into_iter().chain([self.local, self.lan]).flatten());
         all.sort_unstable();
         all.dedup();
         all
+    }
+
+    /// Orders its endpoints by preference.
+    fn distance(&self, endpoint: SocketAddr) -> usize {
+        [self.local, self.lan].iter().take_while(|near| **near != Some(endpoint)).count()
+    }
+
+    /// Whether its direct path leads to one of its own sockets.
+    pub(super) fn is_near(&self) -> bool {
+        self.endpoint().is_some() && [self.local, self.lan].contains(&self.endpoint())
     }
 
     /// Whether a probe that arrives on `path` should be answered with a challenge.
@@ -136,7 +150,7 @@ impl Peer {
         now: Instant,
     ) -> Option<SocketAddr> {
         let is_better = match (path, self.endpoint()) {
-            (Path::Direct(new), Some(old)) => new != old && Some(new) == self.local,
+            (Path::Direct(new), Some(old)) => self.distance(new) < self.distance(old),
             (Path::Direct(_), None) => true,
             (Path::Relayed(_), _) => self.endpoint().is_none() && !self.is_confirmed(),
         };
@@ -235,14 +249,25 @@ impl Peer {
         is_due || is_urgent
     }
 
-    /// Returns its own socket if a probe of that is due, which then counts as sent.
-    pub(super) fn take_local_probe(&mut self, now: Instant) -> Option<SocketAddr> {
-        let (local, (count, last)) = (self.local?, self.local_probes);
+    /// Returns those of its own sockets for which a probe is due, which then counts as sent.
+    pub(super) fn take_local_probes(&mut self, now: Instant) -> Vec<SocketAddr> {
+        let (count, last) = self.local_probes;
         let is_due = count < LOCAL_PROBES && last.is_none_or(|at| at + BUSY_INTERVAL <= now);
-        (is_due && self.endpoint()? != local).then(|| {
+        let Some(current) = self.endpoint().filter(|_| is_due) else { return Vec::new() };
+        let nearer = [self.local, self.lan].into_iter().take(self.distance(current));
+        let nearer = Vec::from_iter(nearer.flatten());
+        if !nearer.is_empty() {
             self.local_probes = (count + 1, Some(now));
-            local
-        })
+        }
+        nearer
+    }
+
+    /// Tries a new endpoint on a further network at once.
+    pub(super) fn set_lan(&mut self, lan: Option<SocketAddr>, now: Instant) {
+        if std::mem::replace(&mut self.lan, lan) != lan && lan.is_some() {
+            (self.local_probes, self.punch_at, self.punch_pause) =
+                ((0, None), now, PUNCH_PAUSE_MIN);
+        }
     }
 
     /// Whether no NAT lies between it and this node's socket `own`.

@@ -16,11 +16,39 @@ use crate::wireguard::{Links, OVERHEAD, Scratch, Sealed};
 
 #[derive(Debug)]
 pub(crate) struct ListeningPort {
-    pub(crate) sites: Arc<Sites>,
-    pub(crate) socket: SendSocket,
+    sites: Arc<Sites>,
+    socket: SendSocket,
+    /// The sockets on the host's further networks.
+    lans: Vec<(IpAddr, SendSocket)>,
 }
 
 impl ListeningPort {
+    /// Sends through the sockets that listen on `port`: the underlay's, and those of further networks.
+    pub(crate) fn new(
+        sites: Arc<Sites>,
+        (receiver, lans): (&ReceiveSocket, &[(IpAddr, ReceiveSocket)]),
+        port: u16,
+    ) -> io::Result<Self> {
+        let share = |lan, receiver| {
+            let socket = SendSocket::sharing(receiver, port)?;
+            sites.set_socket(lan, socket.probe_socket());
+            io::Result::Ok(socket)
+        };
+        let socket = share(None, receiver)?;
+        let lans = lans.iter().map(|(lan, receiver)| Ok((*lan, share(Some(*lan), receiver)?)));
+        let lans = lans.collect::<io::Result<_>>()?;
+        Ok(Self { sites, socket, lans })
+    }
+
+    fn socket_for(&self, to: SocketAddr) -> &SendSocket {
+        if self.lans.is_empty() {
+            return &self.socket;
+        }
+        let source = self.sites.source_for(to);
+        let lan = self.lans.iter().find(|(lan, _)| Some(*lan) == source);
+        lan.map_or(&self.socket, |(_, socket)| socket)
+    }
+
     /// Encrypts and sends the datagrams of `stride` bytes in `bytes`. Returns `None` if they belong on
     /// the tunnel's ordinary sockets.
     pub(crate) fn send(
@@ -42,7 +70,7 @@ impl ListeningPort {
         let (len, stride) = (sealed.len(), stride + usize::from(OVERHEAD));
         let sealed = scratch.sealed_mut(len);
         hop.leg.stamp(stride, sealed);
-        let sent = self.socket.send_marked(
+        let sent = self.socket_for(hop.endpoint).send_marked(
             offload,
             (hop.endpoint, traffic_class),
             stride,
@@ -62,7 +90,7 @@ impl ListeningPort {
     ) {
         let Marked { from, traffic_class, stride, bytes } = message;
         self.sites.receive(from, (stride, bytes), deliver, |to, run| {
-            self.socket.send_marked(offload, (to, traffic_class), stride, run, Instant::now)
+            self.socket_for(to).send_marked(offload, (to, traffic_class), stride, run, Instant::now)
         });
     }
 }
@@ -74,7 +102,7 @@ impl Sites {
     /// Returns only if the socket fails.
     pub async fn listen(&self, address: SocketAddr) -> io::Result<()> {
         let mut socket = ReceiveSocket::bind(address)?;
-        self.set_socket(SendSocket::sharing(&socket, address.port())?.probe_socket());
+        self.set_socket(None, SendSocket::sharing(&socket, address.port())?.probe_socket());
         let watched = UdpSocket::from_std(socket.fd().try_clone_to_owned()?.into())?;
         let serve = || {
             while let Some(Marked { from, stride, bytes, .. }) = socket.receive_marked()? {

@@ -1,5 +1,6 @@
 //! The part of the mesh that the workers use: its routes, the listening socket and the queues to it.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -9,6 +10,7 @@ use arc_swap::ArcSwap;
 use crossbeam::queue::ArrayQueue;
 use tokio::sync::Notify;
 
+use super::lans::{Lans, Neighbor};
 use super::memory::Memory;
 use super::probe;
 use super::report::{DropReason, Report};
@@ -50,7 +52,9 @@ impl<const N: usize> Queued<N> {
 #[derive(Debug)]
 pub struct Sites {
     routes: ArcSwap<Routes>,
-    socket: Mutex<Option<ProbeSocket>>,
+    lans: ArcSwap<Lans>,
+    /// The listening sockets by their address. That of the underlay has none.
+    sockets: Mutex<BTreeMap<Option<IpAddr>, ProbeSocket>>,
     /// The datagrams of verified endpoints, and the probes of others, which cannot displace them.
     known: ArrayQueue<Queued<CONTROL_LEN_MAX>>,
     unknown: ArrayQueue<Queued<{ probe::LEN }>>,
@@ -76,7 +80,8 @@ impl Sites {
     pub fn new(relay_bytes_per_s: u64) -> Self {
         Self {
             routes: ArcSwap::default(),
-            socket: Mutex::default(),
+            lans: ArcSwap::default(),
+            sockets: Mutex::default(),
             known: ArrayQueue::new(QUEUED_MAX),
             unknown: ArrayQueue::new(QUEUED_MAX),
             arrived: Notify::new(),
@@ -93,6 +98,19 @@ impl Sites {
     /// The state of the paths, at most a second old.
     pub fn report(&self) -> Report {
         lock(&self.report).clone()
+    }
+
+    /// Replaces the peers that may be reachable on a further network.
+    pub fn set_neighbors(&self, neighbors: Vec<Neighbor>) {
+        let lans = Lans::new(neighbors);
+        if **self.lans.load() != lans {
+            self.lans.store(Arc::new(lans));
+        }
+    }
+
+    /// The host's addresses on those networks. A tunnel listens at those that it was opened with.
+    pub fn lan_addresses(&self) -> BTreeSet<IpAddr> {
+        self.lans.load().addresses().clone()
     }
 
     /// The bytes that this node has relayed.
@@ -112,8 +130,17 @@ impl Sites {
 
 /// For the tunnel.
 impl Sites {
-    pub(crate) fn set_socket(&self, listening: ProbeSocket) {
-        *lock(&self.socket) = Some(listening);
+    pub(crate) fn set_socket(&self, lan: Option<IpAddr>, listening: ProbeSocket) {
+        lock(&self.sockets).insert(lan, listening);
+    }
+
+    /// Returns the source address for a datagram, unless it is the underlay's.
+    pub(super) fn source_for(&self, to: SocketAddr) -> Option<IpAddr> {
+        self.lans.load().source_for(to)
+    }
+
+    fn socket_for(&self, to: SocketAddr) -> Option<ProbeSocket> {
+        lock(&self.sockets).get(&self.source_for(to)).cloned()
     }
 
     /// Returns the way for some `datagrams` to `peer`, and counts them if there is none.
@@ -192,14 +219,12 @@ impl Sites {
 
     /// Sends one datagram from the listening port. Returns `None` while the tunnel is closed.
     pub(crate) fn send(&self, to: SocketAddr, datagram: &[u8]) -> Option<Sent> {
-        let socket = lock(&self.socket).clone()?;
-        socket.send(to, datagram)
+        self.socket_for(to)?.send(to, datagram)
     }
 
     /// Sends a datagram that passes this node's router and expires at the next one.
     pub(crate) fn send_opener(&self, to: SocketAddr, datagram: &[u8]) -> Option<Sent> {
-        let socket = lock(&self.socket).clone()?;
-        socket.send_within(2, to, datagram)
+        self.socket_for(to)?.send_within(2, to, datagram)
     }
 }
 
@@ -222,6 +247,10 @@ impl Detour for Sites {
 impl Sites {
     pub(crate) fn may_relay(&self) -> bool {
         self.capacity > 0
+    }
+
+    pub(crate) fn lans(&self) -> Arc<Lans> {
+        self.lans.load_full()
     }
 
     /// Waits until a datagram may be queued.

@@ -39,8 +39,16 @@ impl NodeState {
         self.tunnel_device = device;
     }
 
-    /// Opens the tunnel if it is closed and the underlay address is known.
+    /// Opens the tunnel if it is closed and the underlay address is known, or if it has to listen on a further network.
     pub(in crate::control) fn reopen_tunnel(&mut self, cx: &mut Context, engine: &Engine) {
+        if let (Some(tunnel), Some(sites)) = (&self.tunnel, &self.sites)
+            && !sites.lan_addresses().is_subset(tunnel.lan_addresses())
+        {
+            match engine.set_tunnel(None) {
+                Ok(()) => self.forget_tunnel(),
+                Err(error) => tracing::warn!("cannot listen on a further network: {error}"),
+            }
+        }
         if let (None, Some(address)) = (&self.tunnel, self.underlay_address())
             && let Err(error) = self.open_tunnel(cx, engine, address)
         {

@@ -7,7 +7,7 @@ use conf::ObjectSource;
 use ipnetwork::IpNetwork;
 use overlay::alias::{is_alias, is_private};
 use overlay::node_id::NodeId;
-use overlay::sites::PeerPath;
+use overlay::sites::{Neighbor, PeerPath};
 use overlay::subnet::Member;
 
 use super::Sites;
@@ -96,6 +96,37 @@ impl Sites<'_> {
                 .map(|subnet| (peer.underlay, subnet))
         });
         shared.collect()
+    }
+
+    /// Returns the peers behind NAT that have an address in one of this host's subnets, if it is behind NAT too.
+    /// Two nodes that have only their underlays there find each other without this.
+    pub(super) fn neighbors(&self) -> Vec<Neighbor> {
+        let may_roam = self.alias().is_some() && self.node.tunnel_device().is_none();
+        let Some(underlay) = self.node.underlay_address().filter(|_| may_roam) else {
+            return Vec::new();
+        };
+        let peers = self.cx.attributes.peers(self.node.map(), self.cx.identity.id);
+        let aliased = peers.filter(|(peer, _)| is_alias(peer.underlay));
+        let neighbors = aliased.filter_map(|(peer, attributes)| {
+            let theirs = attributes.private_link.as_ref()?.address;
+            // Both nodes choose the lowest such subnet.
+            attributes.addresses.union(&attributes.set_aside).find_map(|address| {
+                if address.is_ipv4() != underlay.is_ipv4()
+                    || self.host.addresses().contains(address)
+                {
+                    return None;
+                }
+                let subnets = self.host.subnets().iter().map(|subnet| subnet.address);
+                let around = subnets.filter(|subnet| subnet.contains(*address));
+                let own =
+                    around.map(|subnet| subnet.ip()).min_by_key(|own| (*own != underlay, *own))?;
+                let (own, endpoint) =
+                    ((own != underlay).then_some(own), (*address, peer.vxlan_port));
+                (own.is_some() || *address != theirs)
+                    .then(|| Neighbor::new(peer.underlay, endpoint.into(), own))
+            })
+        });
+        neighbors.collect()
     }
 
     /// The API server connects to each kubelet at its private address.

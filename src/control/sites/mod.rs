@@ -90,6 +90,9 @@ impl Sites<'_> {
     /// Also reports the first problem. Call this once a second.
     pub(super) fn maintain(&mut self, now: Instant) {
         self.update();
+        if let Some(sites) = self.node.sites() {
+            sites.set_neighbors(self.neighbors());
+        }
         let problem = self.problem(now);
         self.cx.diagnostics.set_problem(Subject::Sites, problem);
     }

@@ -114,8 +114,12 @@ impl Mesh {
         now: Instant,
     ) -> Result<(), DropReason> {
         let from = probe.from;
+        // What a peer sees on a further network says nothing about this node's NAT.
+        let seen_as = probe.endpoint.filter(|seen| !self.lans.addresses().contains(&seen.ip()));
         if let Path::Direct(source) = path {
-            self.learn_own_place(probe);
+            if let Some(seen) = seen_as {
+                self.learn_own_place(seen.ip(), probe.is_for_seed);
+            }
             // That node has just learned that it needs an alias. Its address may be another's too.
             if from == self.address() || (!is_alias(from) && from != source.ip()) {
                 return Ok(());
@@ -138,7 +142,7 @@ impl Mesh {
             .filter(|local| is_usable(local) && (is_alias(from) || local.ip() == from));
         let surplus = peer.confirm(path, sent, now);
         if peer.path == Some(path) {
-            peer.seen_as = probe.endpoint;
+            peer.seen_as = seen_as;
         }
         if probe.punches {
             peer.take_turns(probe.step == Step::Answer, now);
@@ -166,15 +170,13 @@ impl Mesh {
         Ok(())
     }
 
-    fn learn_own_place(&mut self, probe: &Probe) {
-        let Some(seen) = probe.endpoint.map(|endpoint| endpoint.ip()) else { return };
+    fn learn_own_place(&mut self, seen: IpAddr, is_seed: bool) {
         let is_translated = seen != self.local.socket.ip();
         if is_translated && self.memory.public.is_none() {
             // Those that have reached it so far may all be behind the same NAT.
             (self.memory.public, self.memory.is_reachable) = (Some(seen), false);
         }
         let is_from_outside = is_translated || self.memory.public.is_none();
-        self.memory.is_reachable |=
-            probe.is_for_seed && is_from_outside && is_alias(self.address());
+        self.memory.is_reachable |= is_seed && is_from_outside && is_alias(self.address());
     }
 }
