@@ -71,8 +71,14 @@ impl Links<'_> {
                 gateways.swap(place, new);
             }
         }
-        let is_hidden =
-            link.peer.as_ref().is_some_and(|peer| peer.endpoints.iter().all(Option::is_none));
+        // A cluster that lies wholly behind one router does not know that, and announces private addresses.
+        let announced =
+            Vec::from_iter(link.peer.iter().flat_map(|peer| peer.endpoints.iter().flatten()));
+        let is_translated = |via| !announced.contains(&&via);
+        let is_hidden = (link.peer.is_some() && announced.is_empty())
+            || self
+                .gateways(&link)
+                .any(|(_, state)| state.and_then(|state| state.via).is_some_and(is_translated));
         let (before, after) = (self.endpoints(&link.own.gateways), self.endpoints(&gateways));
         ensure!(
             !is_hidden || before.iter().zip(&after).any(|(old, new)| old.is_some() && old == new),

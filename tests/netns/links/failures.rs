@@ -1,11 +1,13 @@
 //! Lost gateways, lost clusters and restarts. The benchmark `links` measures how long they take.
 
+use std::fs;
+
 use weft::lab::LabConfig;
 
 use super::{DIG, PATIENCE, WEB, linked, resolve, server, wait_for_endpoints};
 use crate::common::links::{apply, exported, wait_for_link};
 use crate::common::service::{Connection, tcp};
-use crate::common::{require_programs, wait_for_problem, wait_until_healthy, within};
+use crate::common::{daemon, require_programs, wait_for_problem, wait_until_healthy, within};
 
 #[test]
 fn connections_survive_the_loss_of_either_gateway_in_either_cluster() {
@@ -68,6 +70,27 @@ fn endpoints_leave_with_their_cluster_and_stay_across_a_restart() {
     assert_eq!(tcp(&client, db).unwrap_err().kind(), std::io::ErrorKind::ConnectionRefused);
     lab.heal("n2").unwrap();
     assert_eq!(within(PATIENCE, || tcp(&client, db)).server, "n2-p1");
+    wait_until_healthy(&lab, PATIENCE);
+    lab.finish();
+}
+
+#[test]
+fn damaged_catalogs_are_fetched_again_and_damaged_records_stop_the_daemon() {
+    let mut lab = linked(LabConfig::new("damaged"), &["n1"], &["n2"]);
+    apply(&lab, "n2", &exported("web", WEB));
+    wait_for_endpoints(&lab, "n1", "web", &[("west", 1)]);
+    lab.stop("n1").unwrap();
+    let state = lab.config_file("n1").with_file_name("state");
+    let records = fs::read(state.join("links.json")).unwrap();
+    for name in ["links.json", "link-catalogs.json"] {
+        fs::write(state.join(name), &records[..records.len() / 2]).unwrap();
+    }
+    assert!(!daemon::start(&lab, "n1", &[], |text| text).wait().unwrap().success());
+    assert_eq!(fs::read(state.join("links.json")).unwrap(), records[..records.len() / 2]);
+
+    fs::write(state.join("links.json"), records).unwrap();
+    lab.start("n1").unwrap();
+    wait_for_endpoints(&lab, "n1", "web", &[("west", 1)]);
     wait_until_healthy(&lab, PATIENCE);
     lab.finish();
 }

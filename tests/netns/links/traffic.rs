@@ -11,6 +11,7 @@ use crate::common::capture::{Capture, require_capture};
 use crate::common::links::{
     add_clusters, clusters_lab, link, link_status, reached_at, wait_for_link,
 };
+use crate::common::manual::shell;
 use crate::common::place::{gateways, pod};
 use crate::common::service::{Connection, address, ask_at_length, serve, tcp, udp, udp_socket};
 use crate::common::traffic::both_ways;
@@ -146,6 +147,8 @@ fn a_cluster_behind_nat_accepts_and_links_are_not_transitive() {
     assert!(server(&lab, "n2", "hub", "n1-p1").to_string().starts_with("172.30."));
     let at_home = server(&lab, "n1", "home", "n3-p1");
     assert!(at_home.to_string().starts_with("241.2."), "{at_home}");
+    let moved = "if weft link gateways --node n1 home n1=192.168.77.99; then exit 1; fi";
+    assert!(shell(&lab, moved).contains("home is behind NAT"));
     let cloud = lab.namespace("n2-p1").unwrap();
     assert!(Connection::open_within(&cloud, at_home, Duration::from_secs(1)).is_err());
     lab.finish();
