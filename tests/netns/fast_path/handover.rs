@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use std::{fs, thread};
 
-use weft::lab::{Family, LabConfig, Plan, WORLD};
+use weft::lab::{Family, Lab, LabConfig, Plan, WORLD};
 
 use super::{
     PATIENCE, PORT, RANGES, REQUIRED, SERVICE, array, cluster, connect, select, server,
@@ -125,17 +125,21 @@ fn hand_over_under_traffic(mut lab: TestLab, paths: &[(&str, SocketAddr)]) {
     let next = thread::scope(|scope| {
         let _stop = StopOnDrop(is_done);
         for &(from, to) in paths {
-            let namespace = lab.namespace(from).unwrap();
+            let (lab, namespace) = (&lab, lab.namespace(from).unwrap());
             scope.spawn(move || {
                 // Each socket is a new flow, and nothing is sent twice.
                 while !is_done.load(Ordering::Relaxed) {
                     let (socket, mut answer) = (udp_socket(&namespace, to).unwrap(), [0; 512]);
                     socket.set_read_timeout(Some(PATIENCE)).unwrap();
-                    for _ in 0..3 {
+                    for turn in 0..3 {
                         socket.send(if to == DNS { QUERY } else { b"?" }).unwrap();
-                        let len = socket
-                            .recv(&mut answer)
-                            .unwrap_or_else(|error| panic!("{from} to {to}: {error}"));
+                        let sent = jiff::Timestamp::now();
+                        let len = socket.recv(&mut answer).unwrap_or_else(|error| {
+                            panic!(
+                                "request {turn} of {from} to {to} at {sent}: {error}\n{}",
+                                drops_and_logs(lab)
+                            )
+                        });
                         assert!(
                             to != DNS || answer[..len].ends_with(&[10, 96, 0, 80]),
                             "{:?}",
@@ -151,6 +155,18 @@ fn hand_over_under_traffic(mut lab: TestLab, paths: &[(&str, SocketAddr)]) {
     lab.kill("n1").unwrap();
     daemon::stop(next);
     lab.finish();
+}
+
+fn drops_and_logs(lab: &Lab) -> String {
+    let of_node = lab.nodes().iter().map(|node| {
+        let drops = lab.admin(&node.name).unwrap().counters().map(|mut counters| {
+            counters.dropped.retain(|_, count| *count > 0);
+            counters.dropped
+        });
+        let log = fs::read_to_string(lab.log_path(&node.name)).unwrap();
+        format!("{}: {drops:?}\n{log}", node.name)
+    });
+    of_node.chain(fs::read_to_string(daemon::log(lab, "n1"))).collect()
 }
 
 /// Starts the next daemon of `node`, and returns it once it has settled.
