@@ -1,10 +1,13 @@
 //! The routes for the links to other clusters.
 
+use std::collections::BTreeMap;
+
 use axum::extract::State;
 use axum::http::StatusCode;
 use axum::response::Response;
 use axum::routing::get;
 use axum::{Json, Router};
+use serde_json::json;
 
 use super::{blocking, failure};
 use crate::api::links::{self, LinkCommand};
@@ -20,6 +23,21 @@ pub(super) fn routes() -> Router<SharedControl> {
     Router::new()
         .route(links::PATH, get(status).post(change))
         .route(links::SERVICES_PATH, get(services))
+        .route(links::OBJECTS_PATH, get(objects))
+}
+
+/// Returns the manifest of each import that has an address: its derived Service and EndpointSlices.
+async fn objects(
+    State(control): State<SharedControl>,
+) -> Result<Json<BTreeMap<String, String>>, Response> {
+    let imports = blocking(control, |control| control.links().imports()).await?;
+    let manifests = imports.iter().filter_map(|import| {
+        let items =
+            Vec::from_iter([import.service_object()?].into_iter().chain(import.slice_objects()));
+        let list = json!({"apiVersion": "v1", "kind": "List", "items": items});
+        Some((import.service.id.to_string(), list.to_string()))
+    });
+    Ok(Json(manifests.collect()))
 }
 
 async fn change(

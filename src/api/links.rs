@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 /// The routes. Releases before 0.1.2 do not have them.
 pub(crate) const PATH: &str = "/v1/links";
 pub(crate) const SERVICES_PATH: &str = "/v1/links/services";
+pub(crate) const OBJECTS_PATH: &str = "/v1/links/objects";
 
 /// A cluster's links, as one node sees them.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -117,13 +117,14 @@ impl Import {
         json!({"clusters": clusters, "conditions": [ready]})
     }
 
-    /// Returns the EndpointSlices for other programs. Weft's own nodes do not read them.
+    /// Returns the EndpointSlices for proxies and other programs. Weft's daemons ignore them.
     pub fn slice_objects(&self) -> impl Iterator<Item = Value> {
         self.slices.iter().map(|(cluster, slice)| {
             let labels = json!({
                 linked::SERVICE_NAME: self.service.id.name,
                 "multicluster.kubernetes.io/source-cluster": cluster,
-                "endpointslice.kubernetes.io/managed-by": "link.weft.io",
+                "kubernetes.io/service-name": slice.service,
+                linked::SLICE_MANAGER.0: linked::SLICE_MANAGER.1,
             });
             object(
                 ["discovery.k8s.io/v1", "EndpointSlice"],

@@ -166,6 +166,10 @@ impl Links<'_> {
         self.state.is_leader.then_some(self.state.version)
     }
 
+    pub(crate) fn imports(&self) -> Vec<Arc<Import>> {
+        self.state.imports.all().values().cloned().collect()
+    }
+
     pub(crate) fn wanted(&self) -> Wanted {
         let state = self.cluster.shared().read();
         let imports = self.state.imports.all().iter();

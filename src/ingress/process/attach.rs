@@ -26,7 +26,7 @@ use tokio::sync::watch;
 
 use crate::api::applied::{self, AppliedList};
 use crate::api::containers::{DRAIN_PATH, UNREADY_PATH};
-use crate::api::{MapPod, Status};
+use crate::api::{MapPod, Status, links};
 
 /// The pod's namespace, its container ID and the value of its label.
 const NAME: &str = "weft-ingress";
@@ -45,18 +45,28 @@ pub(super) struct Network {
     pub(super) pods: Arc<[MapPod]>,
     pub(super) resolver: Resolver,
     /// The applied objects as manifest files, and their digest.
-    pub(super) applied: Arc<BTreeMap<String, String>>,
+    applied: Arc<BTreeMap<String, String>>,
     digest: String,
+    /// The same for the Services of linked clusters.
+    imported: Arc<BTreeMap<String, String>>,
     /// The addresses of the pods that fail a readiness probe.
     pub(super) unready: BTreeMap<IpAddr, String>,
 }
 
 impl Network {
-    pub(super) fn applied_since(&self, before: &BTreeMap<String, String>) -> Vec<Found> {
-        let gone = before.keys().filter(|file| !self.applied.contains_key(*file));
-        let new = self.applied.iter().filter(|(file, text)| before.get(*file) != Some(text));
-        let new = new.map(|(file, text)| Found::Text { file: file.clone(), text: text.clone() });
-        new.chain(gone.map(|file| Found::Gone { file: file.clone() })).collect()
+    /// Returns how its files differ from those `before`.
+    pub(super) fn files_since(&self, before: Option<&Self>) -> Vec<Found> {
+        let (none, mut found) = (Arc::default(), Vec::new());
+        let old = before.map_or([&none; 2], |before| [&before.applied, &before.imported]);
+        for (new, old) in [&self.applied, &self.imported].into_iter().zip(old) {
+            let changed = new.iter().filter(|(file, text)| old.get(*file) != Some(text));
+            found.extend(
+                changed.map(|(file, text)| Found::Text { file: file.clone(), text: text.clone() }),
+            );
+            let gone = old.keys().filter(|file| !new.contains_key(*file));
+            found.extend(gone.map(|file| Found::Gone { file: file.clone() }));
+        }
+        found
     }
 }
 
@@ -149,13 +159,24 @@ impl Attachment {
                 domain: Some(dns.domain),
             });
             let resolver = resolver.unwrap_or_default();
-            network.send_replace(Some(Network { pods, resolver, applied, digest, unready }));
+            let imports: BTreeMap<String, String> = self.get_optional(links::OBJECTS_PATH).await?;
+            let files =
+                imports.into_iter().map(|(id, text)| (format!("{APPLIED}import/{id}"), text));
+            let imported = Arc::new(files.collect());
+            network.send_replace(Some(Network {
+                pods,
+                resolver,
+                applied,
+                digest,
+                imported,
+                unready,
+            }));
         }
         *seen = generations;
         Ok(())
     }
 
-    /// Queries a route that a daemon of release 0.1.0 lacks.
+    /// Queries a route that an older daemon lacks.
     async fn get_optional<T: DeserializeOwned + Default>(&self, path: &str) -> Result<T> {
         match self.daemon.get(path).await {
             Err(ClientError::Refused { status: 404, .. }) => Ok(T::default()),

@@ -1,6 +1,5 @@
 //! The process that keeps the privileges. It reads no network traffic.
 
-use std::collections::BTreeMap;
 use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixStream as StdStream;
 use std::path::{Path, PathBuf};
@@ -171,11 +170,10 @@ async fn feed(
     is_ready: oneshot::Sender<()>,
 ) -> Result<()> {
     socket.write_all(&feed::line(&hello)?).await?;
-    let (mut sent, mut has_unready) = (Arc::new(BTreeMap::new()), false);
+    let (mut sent, mut has_unready) = (None, false);
     let mut changes = |network: &mut watch::Receiver<Option<Network>>| {
         let Some(network) = network.borrow_and_update().clone() else { return Vec::new() };
-        let applied = network.applied_since(&sent);
-        sent = Arc::clone(&network.applied);
+        let applied = network.files_since(sent.replace(network.clone()).as_ref());
         let applied = (!applied.is_empty()).then_some(Message::Applied(applied));
         let had_unready = std::mem::replace(&mut has_unready, !network.unready.is_empty());
         let unready = (had_unready || has_unready).then_some(Message::Unready(network.unready));

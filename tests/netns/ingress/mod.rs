@@ -1,6 +1,7 @@
 //! The Ingress proxy, attached to a node, with backends on another node.
 
 mod clients;
+mod imports;
 mod operation;
 mod requests;
 
@@ -29,7 +30,10 @@ struct Site {
 impl Site {
     fn start(name: &str) -> Self {
         require_labs();
-        let lab = TestLab::up(LabConfig { nodes: 2, pods_per_node: 0, ..LabConfig::new(name) });
+        Self::on(TestLab::up(LabConfig { nodes: 2, pods_per_node: 0, ..LabConfig::new(name) }))
+    }
+
+    fn on(lab: TestLab) -> Self {
         let mut command = lab.command("n1", env!("CARGO_BIN_EXE_weft")).unwrap();
         command.args([
             "ingress",
@@ -61,21 +65,25 @@ impl Site {
     /// Like [`Site::pod`], with a server that echoes requests.
     fn backend(&mut self, app: &str) -> String {
         let pod = self.pod(app);
+        self.serve(&pod);
+        pod
+    }
+
+    fn serve(&self, pod: &str) {
         let listener = self
             .lab
-            .namespace(&pod)
+            .namespace(pod)
             .unwrap()
             .run(|| TcpListener::bind("0.0.0.0:8080"))
             .unwrap()
             .unwrap();
-        let name = pod.clone();
+        let name = pod.to_owned();
         thread::spawn(move || {
             for stream in listener.incoming() {
                 let name = name.clone();
                 thread::spawn(move || echo(&stream?, &name));
             }
         });
-        pod
     }
 
     fn apply(&self, object: Value) {

@@ -60,6 +60,19 @@ fn the_api_server_gets_the_imports_and_the_status_of_exports() {
     assert_eq!(db, "10.96.7.7:80".parse().unwrap());
     assert_eq!(within(PATIENCE, || tcp(&client, db)).server, "n3-p1");
     eventually("it has a slice", || objects_of(&store, "endpointslices", "db").len() == 1);
+    // Proxies find it by this label. The nodes ignore it, because it is stale while the API server is down.
+    let mut stale = objects_of(&store, "endpointslices", "db").remove(0);
+    assert_eq!(
+        stale["metadata"]["labels"]["kubernetes.io/service-name"],
+        derived["metadata"]["name"]
+    );
+    stale["metadata"]["name"] = json!("stale");
+    stale["endpoints"][0]["addresses"] = json!(["241.0.99.99"]);
+    store.set("endpointslices", &stale);
+    eventually("the leader has deleted it", || {
+        assert_eq!(tcp(&client, db).unwrap().server, "n3-p1");
+        store.get("endpointslices", "lab", "stale").is_none()
+    });
 
     // As a headless Service, it keeps its name after the derived one is deleted.
     shell(&lab, "weft delete --node n3 -n lab service db");
@@ -81,7 +94,7 @@ fn the_api_server_gets_the_imports_and_the_status_of_exports() {
         "{{apiVersion: v1, kind: Service, metadata: {metadata}, spec: {{clusterIP: None, ports: [{{port: 80}}]}}}}\n---\n\
          {{apiVersion: discovery.k8s.io/v1, kind: EndpointSlice, addressType: IPv4, ports: [{{port: 80}}], \
          metadata: {{name: web, namespace: lab, labels: {{kubernetes.io/service-name: web}}}}, \
-         endpoints: [{{addresses: [{own}], nodeName: n2}}]}}\n"
+         endpoints: [{{addresses: [{own}], nodeName: n2}}, {{addresses: [192.168.77.2]}}]}}\n"
     );
     fs::write(lab.manifests().join("web.yaml"), web).unwrap();
     let valid = [["Valid", "True", "Valid"], ["Ready", "True", "Exported"], no_conflict];
@@ -89,6 +102,8 @@ fn the_api_server_gets_the_imports_and_the_status_of_exports() {
     wait_for_endpoints(&lab, "n3", "web", &[("east", 1)]);
     let web = resolve(&lab, "n3-p1", "web");
     assert_eq!(tcp(&lab.namespace("n3-p1").unwrap(), web).unwrap().server, "n2-p1");
+    let listed = shell(&lab, "weft link services --node n1");
+    assert!(listed.contains("outside the pod ranges, such as 192.168.77.2"), "{listed}");
     wait_until_healthy(&lab, PATIENCE);
 
     shell(&lab, "weft link remove --node n2 west");

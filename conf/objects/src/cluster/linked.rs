@@ -16,6 +16,9 @@ pub const CLUSTER: &str = "weft.io/cluster";
 /// The label of a derived Service, with the name of its import.
 pub const SERVICE_NAME: &str = "multicluster.kubernetes.io/service-name";
 
+/// The label of the EndpointSlices that Weft writes for an import, with its value.
+pub const SLICE_MANAGER: (&str, &str) = ("endpointslice.kubernetes.io/managed-by", "link.weft.io");
+
 /// multicluster.x-k8s.io ServiceExport.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]

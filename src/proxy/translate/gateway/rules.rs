@@ -173,8 +173,9 @@ impl Rules<'_, '_> {
         if !self.is_decrypted && self.route.kind != Kind::TcpRoute {
             return Ok(None);
         }
+        let Some(service) = written.target.service() else { return Ok(None) };
         let Some((tls, name)) =
-            self.policies.find(&written.target.id, port_name, &self.resolver.objects.state)?
+            self.policies.find(&service, port_name, &self.resolver.objects.state)?
         else {
             return Ok(None);
         };
@@ -188,17 +189,19 @@ impl Rules<'_, '_> {
         &mut self,
         BackendRef { target, port, .. }: &BackendRef,
     ) -> Result<(Arc<Backend>, Arc<str>), Problem> {
-        let Some(number) = port.filter(|_| target.is("", "Service")) else {
+        let Some((id, number)) = target.service().zip(*port) else {
             return Err(Problem::new(
                 "InvalidKind",
-                format!("{target} is not a Service with a port"),
+                format!("{target} is not a Service or a ServiceImport with a port"),
             ));
         };
         self.resolver.permit(self.route, target)?;
-        let (state, id) = (&self.resolver.objects.state, &target.id);
-        let view = state.service(&id.namespace, &id.name);
-        let view = view
-            .ok_or_else(|| Problem::new("BackendNotFound", format!("{target} does not exist")))?;
+        self.resolver.used.insert(id.clone());
+        let state = &self.resolver.objects.state;
+        let view = state.service(&id.namespace, &id.name).ok_or_else(|| {
+            let alternative = if id == target.id { "" } else { ", or is headless" };
+            Problem::new("BackendNotFound", format!("{target} does not exist{alternative}"))
+        })?;
         if view.service.external_name.is_some() {
             // It could name another namespace's Service, and so evade ReferenceGrants.
             return Err(Problem::new(
@@ -210,7 +213,7 @@ impl Rules<'_, '_> {
             if self.route.kind == Kind::UdpRoute { Transport::Udp } else { Transport::Tcp };
         let service = ServiceRef {
             transport,
-            ..ServiceRef::new(id.clone(), Some(TargetPort::Number(number)), false)
+            ..ServiceRef::new(id, Some(TargetPort::Number(number)), false)
         };
         let Some(port) = find_port(&service, view) else {
             let has_number = view.service.ports.iter().any(|port| port.port == number);

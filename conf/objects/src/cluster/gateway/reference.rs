@@ -3,6 +3,7 @@
 use std::fmt;
 use std::sync::Arc;
 
+use crate::cluster::linked;
 use crate::cluster::object::ObjectName;
 
 pub const GROUP: &str = "gateway.networking.k8s.io";
@@ -17,6 +18,15 @@ pub struct Reference {
 impl Reference {
     pub fn is(&self, group: &str, kind: &str) -> bool {
         *self.group == *group && *self.kind == *kind
+    }
+
+    /// Returns the Service that it stands for, if it is a Service or a ServiceImport.
+    pub fn service(&self) -> Option<ObjectName> {
+        if self.is(linked::ServiceExport::GROUP, "ServiceImport") {
+            let name = linked::derived_name(&self.id.name);
+            return Some(ObjectName::new(Arc::clone(&self.id.namespace), name));
+        }
+        self.is("", "Service").then(|| self.id.clone())
     }
 }
 

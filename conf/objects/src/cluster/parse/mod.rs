@@ -579,7 +579,16 @@ impl ApiObject {
 
     /// Returns an annotation, or an empty string if it is missing.
     pub fn annotation(&self, key: &str) -> &str {
-        let all = self.0.field("metadata").and_then(|meta| meta.field("annotations"));
+        self.entry("annotations", key)
+    }
+
+    /// Returns a label, or an empty string if it is missing.
+    pub(crate) fn label(&self, key: &str) -> &str {
+        self.entry("labels", key)
+    }
+
+    fn entry(&self, map: &str, key: &str) -> &str {
+        let all = self.0.field("metadata").and_then(|meta| meta.field(map));
         all.and_then(|all| all.field(key)?.as_text()).unwrap_or_default()
     }
 

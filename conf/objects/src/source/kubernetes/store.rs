@@ -1,7 +1,9 @@
 //! The cache of API server objects for one kind. Performs no I/O.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
+use crate::cluster::linked::SLICE_MANAGER;
 use crate::cluster::parse::{Accepted, ApiObject, FieldProblem, parse_api};
 use crate::cluster::{Change, Object, ObjectKey, ObjectKind, ObjectName};
 
@@ -22,6 +24,13 @@ impl Judged {
     pub fn new(kind: ObjectKind, object: &ApiObject) -> Option<Self> {
         let name = name_of(object)?;
         let fate = match parse_api(kind, object) {
+            // A node has these endpoints from the link, and they stay current without the API server.
+            Ok(Accepted { object: Object::EndpointSlice(mut slice), .. })
+                if object.label(SLICE_MANAGER.0) == SLICE_MANAGER.1 =>
+            {
+                Arc::make_mut(&mut slice).service = None;
+                Fate::InForce { object: Object::EndpointSlice(slice), notes: Box::default() }
+            }
             Ok(Accepted { object, notes, .. }) => {
                 Fate::InForce { object, notes: notes.into_boxed_slice() }
             }

@@ -35,10 +35,14 @@ pub(super) fn backend_tls(spec: &mut Fields<'_>, namespace: &Arc<str>) -> TlsPol
     }
     let targets = maps(&items, |fields| {
         let target = local_reference(fields, "Service", namespace)?;
-        if !target.is("", "Service") {
-            fields.refuse("kind", "Unsupported value: the target must be a Service");
+        let service = target.service();
+        if service.is_none() {
+            fields.refuse(
+                "kind",
+                "Unsupported value: the target must be a Service or a ServiceImport",
+            );
         }
-        Some((target.id, optional(fields, "sectionName", line)))
+        Some((service.unwrap_or(target.id), optional(fields, "sectionName", line)))
     });
     let policy =
         spec.need("validation").and_then(|item| map(&item, |fields| validation(fields, namespace)));
