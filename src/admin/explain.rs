@@ -43,7 +43,7 @@ pub(super) async fn explain(
         Ok((explained, questions))
     });
     let (mut explained, questions) = explained.await?.map_err(bad_request)?;
-    let answers = questions.into_iter().map(async |(endpoint, crossing, answer)| {
+    let answers = questions.into_iter().map(|(endpoint, crossing, answer)| async move {
         let answer = async { timeout(ANSWER_TIMEOUT, answer?).await.ok()?.ok() };
         (endpoint, crossing, answer.await)
     });
