@@ -288,8 +288,8 @@ impl Control {
             let released = self.pods.ipam().resting(now_unix_s()).map(|(address, ..)| address);
             self.host.forget(&self.cx, released);
             self.node.finish_startup();
-            if let Some(fast_path) = &self.cx.fast_path {
-                fast_path.finish_startup();
+            if let Some(fast_path) = &mut self.cx.fast_path {
+                fast_path.finish_startup(&self.engine.tables());
             }
         }
     }

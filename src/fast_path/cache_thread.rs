@@ -71,6 +71,15 @@ impl CacheThread {
         self.link.send(|mailbox| mailbox.update = Some(update))
     }
 
+    /// Removes the marks of all flows that the kernel has by now.
+    pub(super) fn remove_stale_marks(&self, flows: &FlowTable) {
+        let Observer { connections, marks, .. } = &*self.link.observer;
+        connections.catch_up(flows, Instant::now());
+        // Each sweep clears one half.
+        marks.sweep(flows);
+        marks.sweep(flows);
+    }
+
     /// Number of cached flows.
     pub(super) fn flows(&self) -> usize {
         self.link.lock().flows
@@ -107,7 +116,7 @@ struct Worker {
 
 impl Worker {
     fn run(mut self) {
-        let (mut sweeps, mut last_check) = (0, Instant::now());
+        let mut last_check = Instant::now();
         let (mut next_check, mut next_sweep) = (Instant::now(), Instant::now() + SWEEP_INTERVAL);
         loop {
             let mut mailbox = self.link.lock();
@@ -131,8 +140,8 @@ impl Worker {
             }
             let served = self.cache.serve_requests(&self.flows, now);
             if now >= next_sweep && self.cache.current.is_some() {
-                (next_sweep, sweeps) = (now + SWEEP_INTERVAL, sweeps + 1);
-                self.link.observer.marks.sweep(sweeps, &self.flows);
+                next_sweep = now + SWEEP_INTERVAL;
+                self.link.observer.marks.sweep(&self.flows);
             }
             self.link.lock().flows = self.cache.connections.len();
             let waited = match served {

@@ -10,6 +10,7 @@
 
 use std::net::IpAddr;
 use std::sync::atomic::Ordering;
+use std::sync::{Mutex, PoisonError};
 
 use anyhow::Result;
 use aya::maps::MapData;
@@ -23,11 +24,13 @@ const GOLDEN: u64 = 0x9e37_79b9_7f4a_7c15;
 #[derive(Debug)]
 pub(super) struct Marks {
     words: Mapped,
+    /// The number of sweeps. Two at a time would clear both halves.
+    sweeps: Mutex<u64>,
 }
 
 impl Marks {
     pub(super) fn new(map: &MapData) -> Result<Self> {
-        Ok(Self { words: Mapped::new(map, MARK_WORDS)? })
+        Ok(Self { words: Mapped::new(map, MARK_WORDS)?, sweeps: Mutex::default() })
     }
 
     /// Adds the marks of a previous daemon.
@@ -42,9 +45,10 @@ impl Marks {
         self.words.iter().for_each(|word| word.store(u64::MAX, Ordering::Relaxed));
     }
 
-    /// Runs sweep number `round`.
-    pub(super) fn sweep(&self, round: u64, flows: &FlowTable) {
-        let kept = u64::from(u32::MAX) << (round % 2 * 32);
+    pub(super) fn sweep(&self, flows: &FlowTable) {
+        let mut sweeps = self.sweeps.lock().unwrap_or_else(PoisonError::into_inner);
+        *sweeps += 1;
+        let kept = u64::from(u32::MAX) << (*sweeps % 2 * 32);
         for word in self.words.iter().filter(|word| word.load(Ordering::Relaxed) & !kept != 0) {
             word.fetch_and(kept, Ordering::SeqCst);
         }

@@ -90,7 +90,7 @@ const TCX_INTERVAL: Duration = Duration::from_secs(3);
 
 /// How long the programs and other nodes stand in for a daemon that is stopping or starting.
 const WIND_DOWN: Duration = Duration::from_secs(30);
-/// The same once it has its pods back, and has yet to learn those of other nodes.
+/// The same once it has its pods back, if no other node is awaited.
 const WARM_UP: Duration = Duration::from_secs(2);
 
 /// The running fast path of a network.
@@ -109,6 +109,8 @@ pub(crate) struct FastPath {
     requires_encryption: bool,
     /// Whether the maps are those of a previous daemon.
     has_predecessor: bool,
+    /// Whether startup is complete, and the programs still stand in for the daemon.
+    is_warming_up: bool,
     is_stopping: bool,
     inherited_flows: Vec<Tuple>,
     config: Config,
@@ -202,6 +204,7 @@ impl FastPath {
             host_index: None,
             requires_encryption,
             has_predecessor: shares_maps,
+            is_warming_up: false,
             is_stopping: false,
             inherited_flows,
             cache: CacheThread::start(cache, observer, Arc::clone(flows))?,
@@ -361,7 +364,7 @@ impl FastPath {
         // Just after a restart, the kernel knows more endpoints and clients than the switch.
         let frontends =
             self.shared.wanted(Answers::Frontends, has_changed && !tables.is_incomplete());
-        let is_behind = tables.is_incomplete() && self.routes.awaits_nodes();
+        let is_behind = self.is_behind(&tables);
         // If the daemon exited before it had confirmed them, no verdict would hold until its heartbeat expires.
         let verdicts = self.shared.wanted(Answers::Verdicts, !is_behind && !self.is_stopping);
         self.paths = self.current_paths(&tables);
@@ -415,14 +418,28 @@ impl FastPath {
         flows::install_all(
             self.programs.get(Hook::Install)?,
             &Checker { tables, flows, now: Instant::now() },
-        )
+        )?;
+        // A new connection that collides with a mark goes to the switch, which will be away.
+        self.cache.remove_stale_marks(flows);
+        Ok(())
     }
 
     /// Returns that work to the daemon once it has had time to learn its peers.
-    pub(crate) fn finish_startup(&self) {
-        if self.has_predecessor {
-            self.shared.expect_handover(WARM_UP);
+    pub(crate) fn finish_startup(&mut self, tables: &Tables) {
+        self.is_warming_up = self.has_predecessor;
+        self.end_warm_up(tables, WARM_UP);
+    }
+
+    fn end_warm_up(&mut self, tables: &Tables, delay: Duration) {
+        if self.is_warming_up && !self.is_stopping && !self.is_behind(tables) {
+            self.is_warming_up = false;
+            self.shared.expect_handover(delay);
         }
+    }
+
+    /// Whether the programs know nodes whose pods the switch may lack.
+    fn is_behind(&self, tables: &Tables) -> bool {
+        tables.is_incomplete() && self.routes.awaits_nodes()
     }
 
     /// Sets up or repairs the host's interface. Returns whether the tables have to be published again.
@@ -448,6 +465,7 @@ impl FastPath {
     /// Checks the host, probes the paths and passes on which peers are in use. Returns whether the
     /// tables have to be published again. Call this once a second.
     pub(crate) fn tick(&mut self, tables: &Tables, activity: Option<&Activity>) -> Result<bool> {
+        self.end_warm_up(tables, Duration::ZERO);
         let mut active = BTreeSet::new();
         for ((ix, is_active), peer) in
             (0..=u16::MAX).zip(self.maps.activity.iter()).zip(tables.peers())

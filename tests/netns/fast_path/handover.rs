@@ -119,6 +119,23 @@ fn a_rollback_finds_every_connection_marked() {
     lab.finish();
 }
 
+/// While the switch is away, a new flow whose hash equals that of a mark would be lost.
+#[test]
+fn a_stopping_daemon_leaves_no_marks_for_the_flows_in_the_kernel() {
+    let mut lab = cluster("unmarked", "");
+    let (client, to) = (lab.namespace("n1-p1").unwrap(), sticky_service(&lab, &["n2-p1"]));
+    for _ in 0..20 {
+        let socket = udp_socket(&client, to).unwrap();
+        within(PATIENCE, || ask(&socket).and_then(|_| ask(&socket)));
+    }
+    let marks = array::<u64>(&lab, "n1", "marks_2");
+    let count = || marks.iter().flatten().filter(|word| *word != 0).count();
+    assert!(count() > 0);
+    lab.stop("n1").unwrap();
+    assert_eq!(count(), 0);
+    lab.finish();
+}
+
 /// Replaces the daemon of `n1` while each client sends requests over UDP, which must all be answered.
 fn hand_over_under_traffic(mut lab: TestLab, paths: &[(&str, SocketAddr)]) {
     let is_done = &AtomicBool::new(false);
