@@ -98,6 +98,8 @@ impl Control {
             let private = self.sites().private_addresses();
             self.cluster.set_private_addresses(&mut self.cx, private);
             self.node_addresses().update();
+            let further = node_addresses::further(&self.cx, self.node.map());
+            self.cluster.set_further_addresses(&mut self.cx, further);
             self.ports().configure_segments();
             self.cx.dirty.readiness = true;
             self.cx.dirty.egress = true;

@@ -324,9 +324,12 @@ impl Compiler<'_> {
                 PolicyPeer::Nodes(selector) => {
                     compiled.needs_nodes = true;
                     let nodes = self.state.known_nodes();
-                    let nodes = nodes.filter(|node| selector.selects(&node.labels));
-                    let addresses = nodes.flat_map(|node| node.addresses.iter().copied());
-                    blocks.extend(addresses.map(|address| block_of(address.into())));
+                    for node in nodes.filter(|node| selector.selects(&node.labels)) {
+                        let further = self.state.further_addresses(node.name);
+                        let further = further.filter(|_| rule.action == PolicyAction::Deny);
+                        let addresses = node.addresses.iter().copied().chain(further);
+                        blocks.extend(addresses.map(|address| block_of(address.into())));
+                    }
                 }
             }
         }

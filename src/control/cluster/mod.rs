@@ -158,6 +158,14 @@ impl ClusterView {
         }
     }
 
+    pub(super) fn set_further_addresses(
+        &self,
+        cx: &mut Context,
+        all: BTreeMap<Arc<str>, BTreeSet<IpAddr>>,
+    ) {
+        cx.dirty.objects.merge(self.shared.write().set_further_addresses(all));
+    }
+
     /// Keeps Services from capturing the connections to the API server at `url`.
     fn reserve_api_server(&mut self, cx: &mut Context, url: &str) {
         let (address, known) =

@@ -147,11 +147,11 @@ impl NodeState {
 }
 
 /// Returns the first address after the network address.
-pub(super) fn gateway_v4(lease: Ipv4Network) -> Ipv4Addr {
+pub(in crate::control) fn gateway_v4(lease: Ipv4Network) -> Ipv4Addr {
     Ipv4Addr::from_bits(lease.network().to_bits().saturating_add(1))
 }
 
 /// Returns the first address after the subnet-router anycast address (RFC 4291 §2.6.1).
-pub(super) fn gateway_v6(lease: Ipv6Network) -> Ipv6Addr {
+pub(in crate::control) fn gateway_v6(lease: Ipv6Network) -> Ipv6Addr {
     Ipv6Addr::from_bits(lease.network().to_bits().saturating_add(1))
 }

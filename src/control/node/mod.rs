@@ -26,7 +26,8 @@ use vswitch::tables::{Awaited, Node, Peer};
 
 use self::exceptions::Exceptions;
 pub use self::lease::HeldLease;
-use self::lease::{OwnLease, gateway_v4, gateway_v6};
+use self::lease::OwnLease;
+pub(super) use self::lease::{gateway_v4, gateway_v6};
 pub(crate) use self::paths::is_up;
 pub(super) use self::paths::path_status;
 pub(super) use self::restart_grace::GRACE_PERIOD;

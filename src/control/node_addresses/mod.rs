@@ -10,6 +10,7 @@ mod withheld;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
+use std::sync::Arc;
 use std::time::Instant;
 
 use conf::cluster::names::reachable_address;
@@ -26,7 +27,7 @@ use super::context::Context;
 use super::diagnostics::Subject;
 use super::encryption::refusing_peers;
 use super::host::HostNetwork;
-use super::node::NodeState;
+use super::node::{NodeState, gateway_v4, gateway_v6};
 use super::prefixes::Prefixes;
 use crate::compile::exposure::Exposed;
 use crate::host::detour::{Detour, HostPortRange};
@@ -60,6 +61,27 @@ pub(super) fn are_known(cx: &Context, map: &SubnetMap) -> bool {
     let mut encrypting =
         map.reachable(cx.identity.id).filter(|peer| PeerCapabilities::of(peer).encrypts);
     encrypting.all(|peer| cx.attributes.others.contains_key(&peer.id))
+}
+
+/// Returns the first address of each peer's subnets and the addresses that it advertises, by its name.
+pub(super) fn further(cx: &Context, map: &SubnetMap) -> BTreeMap<Arc<str>, BTreeSet<IpAddr>> {
+    let of_peer = |peer: &Member| {
+        let gateways = peer.routes().map(|subnet| match subnet {
+            IpNetwork::V4(subnet) => gateway_v4(subnet).into(),
+            IpNetwork::V6(subnet) => gateway_v6(subnet).into(),
+        });
+        let advertised = cx
+            .attributes
+            .others
+            .get(&peer.id)
+            .into_iter()
+            .flat_map(|attributes| &attributes.addresses);
+        (
+            peer.name.as_str().into(),
+            advertised.copied().take(ADVERTISED_MAX).chain(gateways).collect(),
+        )
+    };
+    map.reachable(cx.identity.id).map(of_peer).collect()
 }
 
 /// Returns the further addresses of the `absent` nodes. Connections to them wait for the tunnel too.

@@ -116,6 +116,7 @@ pub struct ClusterState {
     /// Why the pod at each of these addresses fails its readiness probe.
     unready: BTreeMap<IpAddr, String>,
     cluster_set: linked::ClusterSet,
+    further_addresses: BTreeMap<Arc<str>, BTreeSet<IpAddr>>,
 }
 
 type ByLabel = BTreeMap<(Arc<str>, Arc<str>), BTreeSet<Arc<str>>>;
@@ -185,6 +186,7 @@ impl ClusterState {
             pods_by_address: BTreeMap::new(),
             services_by_address: BTreeSet::new(),
             unready: BTreeMap::new(),
+            further_addresses: BTreeMap::new(),
             cluster_set: linked::ClusterSet::default(),
         }
     }
@@ -258,6 +260,15 @@ impl ClusterState {
             namespaces: self.pods().map(|pod| Arc::clone(&pod.id.namespace)).collect(),
             ..Delta::default()
         }
+    }
+
+    /// Replaces the [further addresses](Self::further_addresses) of all nodes.
+    pub fn set_further_addresses(&mut self, all: BTreeMap<Arc<str>, BTreeSet<IpAddr>>) -> Delta {
+        let (before, after) =
+            (std::mem::replace(&mut self.further_addresses, all), &self.further_addresses);
+        let changed =
+            before.keys().chain(after.keys()).filter(|node| before.get(*node) != after.get(*node));
+        Delta { nodes: changed.cloned().collect(), ..Delta::default() }
     }
 
     /// Replaces the EgressAddresses, which no [`Change`] carries. Returns whether they differ.

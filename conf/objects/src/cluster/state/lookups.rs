@@ -193,6 +193,11 @@ impl ClusterState {
         self.nodes.get(name).map_or(&[], NodeEntry::addresses)
     }
 
+    /// Returns the other addresses at which pods reach a node's host, such as the first one of its subnet.
+    pub fn further_addresses(&self, node: &str) -> impl Iterator<Item = IpAddr> {
+        self.further_addresses.get(node).into_iter().flatten().copied()
+    }
+
     /// Returns a node's zone.
     pub fn zone_of(&self, node: &str) -> Option<&Arc<str>> {
         self.nodes.get(node)?.zone()
