@@ -139,6 +139,7 @@ fn each_pair_takes_the_best_path_that_its_routers_allow() {
     fs::write(lab.manifests().join("policy.yaml"), DENY_NODES).unwrap();
     eventually("n3 is denied", || tcp(&lab.namespace("n2-p1").unwrap(), shared).is_err());
     assert_eq!(tcp(&lab.namespace("n4-p1").unwrap(), shared).unwrap().server, "printer");
+    tcp(&lab.namespace("n2-p1").unwrap(), (gateway(&lab, "n5"), 80).into()).unwrap_err();
     lab.finish();
 }
 
@@ -320,37 +321,74 @@ fn linux_routers_without_a_firewall_and_hosts_that_admit_only_replies_get_a_dire
 }
 
 #[test]
-fn two_virtual_machines_meet_on_their_host_only_network() {
+fn two_nodes_behind_nat_meet_on_a_second_network() {
     require_labs();
     require_programs(&[IP, NFT]);
     let sites: [(_, _, &[_]); 2] =
         [("one", Nat::Symmetric, &["n2"]), ("two", Nat::Symmetric, &["n3"])];
-    let lab = cluster(LabConfig { nodes: 3, ..LabConfig::new("host-only") }, &sites);
+    let mut lab = cluster(LabConfig { nodes: 3, ..LabConfig::new("host-only") }, &sites);
     wait_for_path(&lab, "n2", "n3", "relayed");
     let mut connection = connect(&lab, "n2", "n3");
     let [n2, n3] = ["n2", "n3"].map(|node| lab.namespace(node).unwrap());
-    let peer = n3.path().display();
-    run(&n2, &format!("ip link add eth1 type veth peer name eth1 netns {peer}"));
-    for (host, address) in [(&n2, "192.168.56.2"), (&n3, "192.168.56.3")] {
-        run(host, &format!("ip address add {address}/24 dev eth1"));
-        run(host, "ip link set eth1 up");
+    // The first network is not connected, and the second is too narrow.
+    for (link, mtu) in [("eth1", 1500), ("eth2", 1280), ("eth3", 1500)] {
+        let peer = n3.path().display();
+        run(
+            &n2,
+            &format!(
+                "ip link add {link} up mtu {mtu} type veth peer name {link} mtu {mtu} netns {peer}"
+            ),
+        );
+        run(&n3, &format!("ip link set {link} up"));
     }
-    for (from, to, endpoint) in
-        [("n2", "n3", "192.168.56.3:4789"), ("n3", "n2", "192.168.56.2:4789")]
-    {
-        let expected = Some(SitePath::Direct { endpoint: endpoint.parse().unwrap() });
-        within(PATIENCE, || {
-            let path = path(&lab, from, to);
-            (path == expected).then_some(()).ok_or(format!("{path:?}"))
-        });
+    nft(
+        &n2,
+        "table inet cut { chain c { type filter hook input priority 0; iifname eth1 drop; }; }",
+    );
+    for (host, own, other) in [(&n2, 2, 3), (&n3, 3, 2)] {
+        run(host, &format!("ip address add 172.16.1.{own}/24 dev eth1"));
+        run(host, &format!("ip address add 172.16.2.{own}/24 dev eth2"));
+        // As in some clouds, the address has no subnet.
+        run(host, &format!("ip address add 192.168.56.{own}/32 dev eth3"));
+        run(host, &format!("ip route add 192.168.56.0/24 via 192.168.56.{other} dev eth3 onlink"));
     }
+    let wait_until_near = |lab: &Lab| {
+        for (from, to, address) in
+            [("n2", "n3", [192, 168, 56, 3]), ("n3", "n2", [192, 168, 56, 2])]
+        {
+            let expected = Some(SitePath::Direct { endpoint: (address, 4789).into() });
+            within(PATIENCE, || {
+                let path = path(lab, from, to);
+                (path == expected).then_some(()).ok_or(format!("{path:?}"))
+            });
+        }
+    };
+    wait_until_near(&lab);
     let relayed = || lab.admin("n1").unwrap().sites().unwrap().relayed_bytes;
     let before = relayed();
     both_ways(&pod(&lab, "n2-p1"), &pod(&lab, "n3-p1"), 1 << 20);
     assert!(relayed() - before < 100_000);
     assert_eq!(lab.admin("n2").unwrap().sites().unwrap().public, Some([192, 168, 77, 201].into()));
 
+    // The address now counts as the node's, also during an outage. The tunnel keeps the pod's address.
+    serve(&lab, "n3", 80);
+    let (client, host) = (lab.namespace("n2-p1").unwrap(), "192.168.56.3:80".parse().unwrap());
+    let own = server(&lab, "n2").ip();
+    let is_tunnelled = || tcp(&client, host).is_ok_and(|answer| answer.seen == own);
+    eventually("pods reach it through the tunnel", is_tunnelled);
+    nft(&n2, "add rule inet cut c iifname eth3 drop");
+    wait_for_path(&lab, "n2", "n3", "relayed");
+    connection.many(100).unwrap();
+    eventually("they still do", is_tunnelled);
+    nft(&n2, "delete table inet cut");
     run(&n2, "ip link delete eth1");
+    wait_until_near(&lab);
+
+    // A restart needs no relay.
+    lab.stop("n1").unwrap();
+    lab.kill("n3").unwrap();
+    lab.start("n3").unwrap();
+    wait_until_near(&lab);
     connection.many(100).unwrap();
     lab.finish();
 }

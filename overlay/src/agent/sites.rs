@@ -73,6 +73,7 @@ impl Driver {
         let has_alias =
             options.policy == AliasPolicy::Always || (is_detected && memory.public.is_some());
         if has_alias {
+            options.shared.set_neighbors(memory.neighbors.clone());
             node.underlay = alias::of(node.id, bound);
         }
         let local = Local {

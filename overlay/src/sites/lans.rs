@@ -3,22 +3,24 @@
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
 
+use serde::{Deserialize, Serialize};
+
 /// Maximum number of the host's addresses at which the tunnel listens, besides the underlay's.
 const LANS_MAX: usize = 4;
 
-/// A peer that has an address in one of this host's subnets. That may be another site's subnet with the same prefix.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+/// An address of a peer that this host may reach without NAT. It may also be that of a machine at another site.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Neighbor {
     /// Its alias.
     pub(super) peer: IpAddr,
-    /// Its tunnel port in that subnet.
+    /// Its tunnel port at that address.
     pub(super) endpoint: SocketAddr,
-    /// This host's address there, unless that is the underlay's.
+    /// This host's source address for it, unless that is the underlay's.
     pub(super) own: Option<IpAddr>,
 }
 
 impl Neighbor {
-    /// `own` is this host's address in the subnet of `endpoint`, unless that is the underlay's.
+    /// `own` is this host's source address for `endpoint`, unless that is the underlay's.
     pub fn new(alias: IpAddr, endpoint: SocketAddr, own: Option<IpAddr>) -> Self {
         Self { peer: alias, endpoint, own }
     }

@@ -7,6 +7,7 @@ use std::path::Path;
 
 use serde::{Deserialize, Serialize};
 
+use super::lans::Neighbor;
 use crate::error::Error;
 use crate::state_file;
 
@@ -24,6 +25,7 @@ pub(crate) struct Memory {
     /// Whether another node has reached this one as its seed, from beyond any NAT.
     pub(super) is_reachable: bool,
     pub(super) relays: Vec<SocketAddr>,
+    pub(crate) neighbors: Vec<Neighbor>,
 }
 
 #[derive(Serialize)]

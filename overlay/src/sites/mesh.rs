@@ -170,7 +170,10 @@ impl Mesh {
     }
 
     pub(crate) fn set_lans(&mut self, lans: Arc<Lans>) {
-        self.lans = lans;
+        if !Arc::ptr_eq(&self.lans, &lans) {
+            self.memory.neighbors = lans.neighbors().to_vec();
+            self.lans = lans;
+        }
     }
 
     /// Queues a gossip datagram. Returns `false` if it belongs on gossip's own socket instead.
@@ -216,11 +219,12 @@ impl Mesh {
                 }
             }
         }
-        let neighbors = self.lans.neighbors().iter();
-        let lans =
-            BTreeMap::from_iter(neighbors.map(|neighbor| (neighbor.peer, neighbor.endpoint)));
+        let mut lans = BTreeMap::<_, Vec<_>>::new();
+        for neighbor in self.lans.neighbors() {
+            lans.entry(neighbor.peer).or_default().push(neighbor.endpoint);
+        }
         for (address, peer) in &mut self.peers {
-            peer.set_lan(lans.get(address).copied(), now);
+            peer.set_lans(lans.remove(address).unwrap_or_default(), now);
         }
         // The relays come first, so that their clients move in the same tick.
         self.relays.clone().into_iter().for_each(|relay| self.maintain(relay, now));

@@ -38,6 +38,16 @@ const PUNCH_TURN: Duration = Duration::from_secs(2);
 const OPENING_TIME: Duration = Duration::from_millis(100);
 /// How often the peer's own sockets are tried beside a new direct path, which may loop through their common router.
 const LOCAL_PROBES: u8 = 3;
+/// The interval of further tries, if one of them has worked before.
+const LOCAL_RETRY: Duration = Duration::from_secs(5);
+
+/// Where an endpoint is, in the order of preference.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Distance {
+    Underlay,
+    FurtherNetwork,
+    BeyondNat,
+}
 
 #[derive(Debug)]
 pub(super) struct Peer {
@@ -53,8 +63,10 @@ pub(super) struct Peer {
     /// Its own socket, and its other known endpoints.
     pub(super) local: Option<SocketAddr>,
     pub(super) public: [Option<SocketAddr>; 2],
-    /// Its endpoint on a further network of this host.
-    lan: Option<SocketAddr>,
+    /// Its endpoints on further networks of this host.
+    lans: Vec<SocketAddr>,
+    /// Whether one of its own sockets has ever answered.
+    was_near: bool,
     /// This node's endpoint as the peer sees it.
     pub(super) seen_as: Option<SocketAddr>,
     pub(super) role: Role,
@@ -84,7 +96,8 @@ impl Peer {
             sources: BTreeMap::new(),
             local: None,
             public: [None; 2],
-            lan: None,
+            lans: Vec::new(),
+            was_near: false,
             seen_as: None,
             role,
             key: None,
@@ -113,21 +126,29 @@ impl Peer {
 
     /// The endpoints at which it may be reachable.
     pub(super) fn candidates(&self) -> Vec<SocketAddr> {
-        let mut all =
-            Vec::from_iter(self.public.into_iter().chain([self.local, self.lan]).flatten());
+        let mut all = Vec::from_iter(self.public.into_iter().flatten().chain(self.own_sockets()));
         all.sort_unstable();
         all.dedup();
         all
     }
 
-    /// Orders its endpoints by preference.
-    fn distance(&self, endpoint: SocketAddr) -> usize {
-        [self.local, self.lan].iter().take_while(|near| **near != Some(endpoint)).count()
+    fn own_sockets(&self) -> impl Iterator<Item = SocketAddr> {
+        self.local.iter().chain(&self.lans).copied()
+    }
+
+    fn distance(&self, endpoint: SocketAddr) -> Distance {
+        if self.local == Some(endpoint) {
+            Distance::Underlay
+        } else if self.lans.contains(&endpoint) {
+            Distance::FurtherNetwork
+        } else {
+            Distance::BeyondNat
+        }
     }
 
     /// Whether its direct path leads to one of its own sockets.
     pub(super) fn is_near(&self) -> bool {
-        self.endpoint().is_some() && [self.local, self.lan].contains(&self.endpoint())
+        self.endpoint().is_some_and(|endpoint| self.distance(endpoint) < Distance::BeyondNat)
     }
 
     /// Whether a probe that arrives on `path` should be answered with a challenge.
@@ -157,6 +178,7 @@ impl Peer {
         if is_better {
             self.switch(Some(path));
             self.probed = Some(sent);
+            self.was_near |= self.is_near();
         }
         if self.path != Some(path) {
             // The peer may have given up the path that this node still uses, so test that now.
@@ -252,22 +274,28 @@ impl Peer {
     /// Returns those of its own sockets for which a probe is due, which then counts as sent.
     pub(super) fn take_local_probes(&mut self, now: Instant) -> Vec<SocketAddr> {
         let (count, last) = self.local_probes;
-        let is_due = count < LOCAL_PROBES && last.is_none_or(|at| at + BUSY_INTERVAL <= now);
+        let pause = match count {
+            ..LOCAL_PROBES => BUSY_INTERVAL,
+            _ if self.was_near => LOCAL_RETRY,
+            _ => return Vec::new(),
+        };
+        let is_due = last.is_none_or(|at| at + pause <= now);
         let Some(current) = self.endpoint().filter(|_| is_due) else { return Vec::new() };
-        let nearer = [self.local, self.lan].into_iter().take(self.distance(current));
-        let nearer = Vec::from_iter(nearer.flatten());
+        let is_nearer = |own: &SocketAddr| self.distance(*own) < self.distance(current);
+        let nearer = Vec::from_iter(self.own_sockets().filter(is_nearer));
         if !nearer.is_empty() {
-            self.local_probes = (count + 1, Some(now));
+            self.local_probes = (count.saturating_add(1), Some(now));
         }
         nearer
     }
 
-    /// Tries a new endpoint on a further network at once.
-    pub(super) fn set_lan(&mut self, lan: Option<SocketAddr>, now: Instant) {
-        if std::mem::replace(&mut self.lan, lan) != lan && lan.is_some() {
+    /// Replaces its endpoints on further networks, and tries a new one at once.
+    pub(super) fn set_lans(&mut self, lans: Vec<SocketAddr>, now: Instant) {
+        if lans.iter().any(|lan| !self.lans.contains(lan)) {
             (self.local_probes, self.punch_at, self.punch_pause) =
                 ((0, None), now, PUNCH_PAUSE_MIN);
         }
+        self.lans = lans;
     }
 
     /// Whether no NAT lies between it and this node's socket `own`.

@@ -1,7 +1,7 @@
 //! The part of the mesh that the workers use: its routes, the listening socket and the queues to it.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::{IpAddr, SocketAddr};
+use std::net::{IpAddr, SocketAddr, UdpSocket};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
@@ -108,9 +108,10 @@ impl Sites {
         }
     }
 
-    /// The host's addresses on those networks. A tunnel listens at those that it was opened with.
+    /// The addresses that the host now has on those networks. A tunnel listens at those that it was opened with.
     pub fn lan_addresses(&self) -> BTreeSet<IpAddr> {
-        self.lans.load().addresses().clone()
+        let is_assigned = |address: &IpAddr| UdpSocket::bind((*address, 0)).is_ok();
+        self.lans.load().addresses().iter().copied().filter(is_assigned).collect()
     }
 
     /// The bytes that this node has relayed.

@@ -7,27 +7,53 @@ use conf::ObjectSource;
 use ipnetwork::IpNetwork;
 use overlay::alias::{is_alias, is_private};
 use overlay::node_id::NodeId;
-use overlay::sites::{Neighbor, PeerPath};
+use overlay::sites::PeerPath;
 use overlay::subnet::Member;
 
-use super::Sites;
+use super::{Sites, SitesState};
 
 impl Sites<'_> {
     /// Returns the nodes that are at another site, as far as that is known.
     fn elsewhere(&self) -> BTreeSet<NodeId> {
         let is_elsewhere = |member: &&Member| {
-            let site =
-                self.cx.attributes.others.get(&member.id).and_then(|attributes| attributes.site);
+            let attributes = self.cx.attributes.others.get(&member.id);
+            let site = attributes.and_then(|attributes| attributes.site);
+            let link = attributes.and_then(|attributes| attributes.private_link.as_ref());
+            let underlay = link.map_or(member.underlay, |link| link.address);
             let is_beyond_own_nat = self.cx.attributes.own.site.is_some()
                 && !is_alias(member.underlay)
                 && !self.is_on_link(member.underlay);
             (is_beyond_own_nat || site.is_some_and(|site| Some(site) != self.state.report.public))
+                && !(is_private(underlay) && self.state.proven.contains(&(member.id, underlay)))
                 && !matches!(
                     self.state.report.paths.get(&member.underlay),
                     Some(PeerPath::Local(_))
                 )
         };
         self.node.map().members.values().filter(is_elsewhere).map(|member| member.id).collect()
+    }
+
+    /// Notes the addresses at which the peers have answered. An outage must not make them external, because
+    /// pods would then reach them in plaintext.
+    pub(super) fn note_proven_addresses(&mut self) {
+        let place = (self.node.underlay_address(), self.state.report.public);
+        if std::mem::replace(&mut self.state.place, place) != place {
+            self.state.proven.clear();
+        }
+        let SitesState { proven, report, .. } = &mut *self.state;
+        proven.extend(self.node.map().members.values().filter_map(|member| {
+            let (PeerPath::Local(endpoint) | PeerPath::Direct(endpoint)) =
+                report.paths.get(&member.underlay)?
+            else {
+                return None;
+            };
+            Some((member.id, endpoint.ip()))
+        }));
+        proven.retain(|(id, address)| {
+            self.cx.attributes.others.get(id).is_some_and(|attributes| {
+                attributes.addresses.contains(address) || attributes.set_aside.contains(address)
+            })
+        });
     }
 
     /// Returns the private underlay addresses of the nodes with an alias, where they count at this site.
@@ -53,7 +79,9 @@ impl Sites<'_> {
             }
             let is_local_here = |address: &IpAddr| {
                 let is_on_link = subnets.iter().any(|subnet| subnet.address.contains(*address));
-                elsewhere.contains(id) && (is_on_link || (!is_kubernetes && is_private(*address)))
+                elsewhere.contains(id)
+                    && !self.state.proven.contains(&(*id, *address))
+                    && (is_on_link || (!is_kubernetes && is_private(*address)))
             };
             let (aside, kept) =
                 attributes.addresses.union(&attributes.set_aside).copied().partition(is_local_here);
@@ -96,37 +124,6 @@ impl Sites<'_> {
                 .map(|subnet| (peer.underlay, subnet))
         });
         shared.collect()
-    }
-
-    /// Returns the peers behind NAT that have an address in one of this host's subnets, if it is behind NAT too.
-    /// Two nodes that have only their underlays there find each other without this.
-    pub(super) fn neighbors(&self) -> Vec<Neighbor> {
-        let may_roam = self.alias().is_some() && self.node.tunnel_device().is_none();
-        let Some(underlay) = self.node.underlay_address().filter(|_| may_roam) else {
-            return Vec::new();
-        };
-        let peers = self.cx.attributes.peers(self.node.map(), self.cx.identity.id);
-        let aliased = peers.filter(|(peer, _)| is_alias(peer.underlay));
-        let neighbors = aliased.filter_map(|(peer, attributes)| {
-            let theirs = attributes.private_link.as_ref()?.address;
-            // Both nodes choose the lowest such subnet.
-            attributes.addresses.union(&attributes.set_aside).find_map(|address| {
-                if address.is_ipv4() != underlay.is_ipv4()
-                    || self.host.addresses().contains(address)
-                {
-                    return None;
-                }
-                let subnets = self.host.subnets().iter().map(|subnet| subnet.address);
-                let around = subnets.filter(|subnet| subnet.contains(*address));
-                let own =
-                    around.map(|subnet| subnet.ip()).min_by_key(|own| (*own != underlay, *own))?;
-                let (own, endpoint) =
-                    ((own != underlay).then_some(own), (*address, peer.vxlan_port));
-                (own.is_some() || *address != theirs)
-                    .then(|| Neighbor::new(peer.underlay, endpoint.into(), own))
-            })
-        });
-        neighbors.collect()
     }
 
     /// The API server connects to each kubelet at its private address.

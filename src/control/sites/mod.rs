@@ -1,6 +1,7 @@
 //! Nodes behind NAT: which of their private addresses count here, their paths, and their problems.
 
 mod addresses;
+mod neighbors;
 mod problems;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -26,6 +27,11 @@ pub(super) struct SitesState {
     report: Report,
     /// Since when each peer has lacked a path.
     missing: BTreeMap<NodeId, Instant>,
+    /// The peers' own addresses at which they have answered, and this node's private and public address then.
+    proven: BTreeSet<(NodeId, IpAddr)>,
+    place: (Option<IpAddr>, Option<IpAddr>),
+    /// When the further networks were last searched.
+    searched: Option<Instant>,
     /// The addresses of nodes that the host itself reaches through the tunnel.
     pub(super) tunnelled: BTreeSet<IpAddr>,
     /// See [`Sites::shared_subnets`].
@@ -78,6 +84,7 @@ impl Sites<'_> {
         self.state.report = sites.report();
         let public = self.alias().and(self.state.report.public);
         self.cx.attributes.edit(|own| own.site = public);
+        self.note_proven_addresses();
         self.set_remote_addresses_aside();
         let tunnelled = self.tunnelled();
         self.cx.dirty.tables |=
@@ -90,9 +97,7 @@ impl Sites<'_> {
     /// Also reports the first problem. Call this once a second.
     pub(super) fn maintain(&mut self, now: Instant) {
         self.update();
-        if let Some(sites) = self.node.sites() {
-            sites.set_neighbors(self.neighbors());
-        }
+        self.find_neighbors(now);
         let problem = self.problem(now);
         self.cx.diagnostics.set_problem(Subject::Sites, problem);
     }

@@ -1,0 +1,73 @@
+//! The further networks on which two nodes behind NAT may reach each other.
+
+use std::net::{IpAddr, SocketAddr, UdpSocket};
+use std::time::{Duration, Instant};
+
+use overlay::alias::{is_alias, is_private};
+use overlay::sites::Neighbor;
+use overlay::subnet::Member;
+use rustix::net::sockopt::{ip_mtu, ipv6_mtu};
+
+use super::Sites;
+
+/// The interval between searches, each of which looks up a route for every candidate.
+const INTERVAL: Duration = Duration::from_secs(3);
+
+/// Maximum number of a peer's addresses that are tried.
+const CANDIDATES_MAX: usize = 8;
+
+impl Sites<'_> {
+    /// Passes the peers' private addresses to the mesh. A node that is alone keeps those that it remembers.
+    pub(super) fn find_neighbors(&mut self, now: Instant) {
+        let is_due = self.state.searched.is_none_or(|at| now >= at + INTERVAL);
+        let may_roam = self.alias().is_some() && self.node.tunnel_device().is_none();
+        let members = self.node.map().members.values();
+        let peers =
+            members.filter(|peer| is_alias(peer.underlay) && peer.id != self.cx.identity.id);
+        let has_company =
+            self.cx.attributes.peers(self.node.map(), self.cx.identity.id).next().is_some();
+        if let Some(sites) = self.node.sites().filter(|_| is_due && may_roam && has_company) {
+            sites.set_neighbors(
+                peers.filter_map(|peer| self.neighbors_of(peer)).flatten().collect(),
+            );
+            self.state.searched = Some(now);
+        }
+    }
+
+    fn neighbors_of(&self, peer: &Member) -> Option<Vec<Neighbor>> {
+        let (attributes, underlay) =
+            (self.cx.attributes.others.get(&peer.id)?, self.node.underlay()?);
+        let (theirs, own) =
+            (attributes.private_link.as_ref()?.address, &self.cx.attributes.own.addresses);
+        let is_candidate = |address: &&IpAddr| {
+            is_private(**address)
+                && address.is_ipv4() == underlay.address.is_ipv4()
+                && !self.host.addresses().contains(address)
+        };
+        let neighbor = |address: &IpAddr| {
+            let endpoint = SocketAddr::new(*address, peer.vxlan_port);
+            // The pods' MTU must hold on every path, and the route must not lead into the tunnel.
+            let (source, _) = route_to(endpoint)
+                .filter(|(source, mtu)| *mtu >= underlay.mtu.into() && own.contains(source))?;
+            let mut subnets = self.host.subnets().iter().map(|subnet| subnet.address);
+            let is_beside_underlay = source == underlay.address
+                || subnets
+                    .any(|subnet| subnet.contains(source) && subnet.contains(underlay.address));
+            // Two underlays find each other without this.
+            (!is_beside_underlay || *address != theirs).then(|| {
+                Neighbor::new(peer.underlay, endpoint, (!is_beside_underlay).then_some(source))
+            })
+        };
+        let candidates = attributes.addresses.union(&attributes.set_aside).filter(is_candidate);
+        Some(candidates.take(CANDIDATES_MAX).filter_map(neighbor).collect())
+    }
+}
+
+/// Returns the source address and the MTU of the host's route, if it has one. Nothing is sent.
+fn route_to(to: SocketAddr) -> Option<(IpAddr, u32)> {
+    let any = if to.is_ipv4() { IpAddr::from([0; 4]) } else { IpAddr::from([0; 16]) };
+    let socket = UdpSocket::bind((any, 0)).ok()?;
+    socket.connect(to).ok()?;
+    let mtu = if to.is_ipv4() { ip_mtu(&socket) } else { ipv6_mtu(&socket) };
+    Some((socket.local_addr().ok()?.ip(), mtu.ok()?))
+}
