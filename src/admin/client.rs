@@ -103,6 +103,10 @@ impl Admin {
         self.get_or_default(links::SERVICES_PATH)
     }
 
+    pub(crate) fn import_objects(&self) -> Result<links::ImportObjects> {
+        self.get_or_default(links::OBJECTS_PATH)
+    }
+
     pub(crate) fn change_links(&self, command: &LinkCommand) -> Result<String> {
         wait(self.client.post(links::PATH, command))
     }

@@ -1,16 +1,15 @@
 //! The routes for the links to other clusters.
 
-use std::collections::BTreeMap;
-
-use axum::extract::State;
+use axum::extract::{Query, State};
 use axum::http::StatusCode;
 use axum::response::Response;
 use axum::routing::get;
 use axum::{Json, Router};
+use serde::Deserialize;
 use serde_json::json;
 
 use super::{blocking, failure};
-use crate::api::links::{self, LinkCommand};
+use crate::api::links::{self, ImportObjects, LinkCommand};
 use crate::control::{Control, SharedControl};
 
 pub(super) fn routes() -> Router<SharedControl> {
@@ -26,18 +25,24 @@ pub(super) fn routes() -> Router<SharedControl> {
         .route(links::OBJECTS_PATH, get(objects))
 }
 
-/// Returns the manifest of each import that has an address: its derived Service and EndpointSlices.
+#[derive(Deserialize)]
+struct Known {
+    unless: Option<u64>,
+}
+
 async fn objects(
     State(control): State<SharedControl>,
-) -> Result<Json<BTreeMap<String, String>>, Response> {
-    let imports = blocking(control, |control| control.links().imports()).await?;
+    Query(Known { unless }): Query<Known>,
+) -> Result<Json<ImportObjects>, Response> {
+    let (version, imports) =
+        blocking(control, move |control| control.links().imports_unless(unless)).await?;
     let manifests = imports.iter().filter_map(|import| {
         let items =
             Vec::from_iter([import.service_object()?].into_iter().chain(import.slice_objects()));
         let list = json!({"apiVersion": "v1", "kind": "List", "items": items});
-        Some((import.service.id.to_string(), list.to_string()))
+        Some((format!("import/{}", import.service.id), list.to_string()))
     });
-    Ok(Json(manifests.collect()))
+    Ok(Json(ImportObjects { version, files: manifests.collect() }))
 }
 
 async fn change(

@@ -123,6 +123,14 @@ pub struct ImportStatus {
     pub note: Option<String>,
 }
 
+/// The imports as manifests.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+pub(crate) struct ImportObjects {
+    pub(crate) version: u64,
+    /// The derived Service and the EndpointSlices of each import. Empty if the client has this version.
+    pub(crate) files: BTreeMap<String, String>,
+}
+
 /// A change of the links. The response is the invitation's text, or the link's number or name.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]

@@ -168,8 +168,8 @@ fn add_ingress_warnings(
             });
         }
     }
-    let checked =
-        crate::ingress::check(objects.iter().map(|(id, object)| (id.key(), object.to_string())));
+    let files = objects.iter().map(|(id, object)| (id.key(), object.to_string()));
+    let checked = crate::ingress::check(files.chain(admin.import_objects()?.files));
     for Outcome { id, warnings, .. } in outcomes {
         let name =
             conf::cluster::ObjectName::new(id.namespace.as_str(), id.name.as_str()).to_string();

@@ -153,9 +153,12 @@ fn query_daemon(arguments: &ExplainArgs, query: &Query) -> Result<Explained> {
         let admin = admin_of(&arguments.socket, arguments.network.as_deref());
         return match &arguments.node {
             // In other commands `--node` alone selects a lab node, so hint at the difference.
-            Some(node) if !admin.socket().exists() => admin
-                .explain(query)
-                .with_context(|| format!("if {node} is a lab node, use --lab lab --node {node}")),
+            Some(node) if !admin.socket().exists() => admin.explain(query).with_context(|| {
+                format!(
+                    "if {node} is a lab node, use --lab {} --node {node}",
+                    super::args::default_lab()
+                )
+            }),
             Some(_) | None => admin.explain(query),
         };
     };

@@ -242,7 +242,8 @@ fn show_imports(imports: &[ImportStatus], out: &mut impl Write) -> io::Result<()
             "No Service is exported. Create a ServiceExport with the name of one."
         );
     }
-    let mut table = Table::new(["SERVICE", "ADDRESSES", "PORTS", "READY ENDPOINTS", "NOTE"]);
+    let mut table =
+        Table::new(["SERVICE", "ADDRESSES", "PORTS", "READY ENDPOINTS", "BACKEND", "NOTE"]);
     for import in imports {
         let endpoints = Vec::from_iter(
             import.endpoints.iter().map(|(cluster, count)| format!("{cluster} {count}")),
@@ -254,6 +255,12 @@ fn show_imports(imports: &[ImportStatus], out: &mut impl Write) -> io::Result<()
             addresses,
             join(&import.ports),
             join(&endpoints),
+            import
+                .derived
+                .as_deref()
+                .and_then(|id| id.rsplit('/').next())
+                .unwrap_or_default()
+                .to_owned(),
             import.note.clone().unwrap_or_default(),
         ]);
     }

@@ -207,6 +207,8 @@ fn is_same_number(one: &Port, other: &Port) -> bool {
 
 fn conflict(one: &Export, other: &Export) -> Option<&'static str> {
     let [ports, other_ports] = [one, other].map(|export| BTreeSet::from_iter(&export.ports));
+    let [families, other_families] =
+        [one, other].map(|export| BTreeSet::from_iter(&export.families));
     let differences = [
         (one.is_headless != other.is_headless, "TypeConflict"),
         (ports != other_ports, "PortConflict"),
@@ -216,6 +218,7 @@ fn conflict(one: &Export, other: &Export) -> Option<&'static str> {
         (one.annotations != other.annotations, "AnnotationsConflict"),
         (one.internal_policy != other.internal_policy, "InternalTrafficPolicyConflict"),
         (one.distribution != other.distribution, "TrafficDistributionConflict"),
+        (families != other_families, "IPFamilyConflict"),
     ];
     differences.into_iter().find_map(|(differs, reason)| differs.then_some(reason))
 }
@@ -288,8 +291,7 @@ impl Part<'_> {
 impl Import {
     /// The name of the Service that has its address.
     pub fn derived_id(&self) -> ObjectName {
-        let id = &self.service.id;
-        ObjectName::new(Arc::clone(&id.namespace), linked::derived_name(&id.name))
+        linked::derived_id(&self.service.id)
     }
 
     /// The addresses of that Service.

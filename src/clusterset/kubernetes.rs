@@ -76,13 +76,16 @@ impl Import {
         })
     }
 
-    /// Returns the Service through which the API server allocates the import's address.
+    /// Returns the Service through which the API server allocates the import's address, and proxies find its endpoints.
     pub fn service_object(&self) -> Option<Value> {
         let mut spec = self.spec(|port| json!(port_name(&self.service, port)));
         let is_dual = self.service.families.len() > 1;
         spec["ipFamilyPolicy"] = if is_dual { "RequireDualStack" } else { "SingleStack" }.into();
+        if self.service.is_headless {
+            spec = json!({"clusterIP": "None", "ports": spec["ports"]});
+        }
         let metadata = [json!({linked::SERVICE_NAME: self.service.id.name}), Value::Null];
-        self.has_address()
+        (self.service.is_headless || self.has_address())
             .then(|| object(["v1", "Service"], &self.derived_id(), metadata, json!({"spec": spec})))
     }
 

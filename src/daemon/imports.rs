@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use anyhow::Result;
 use clusterset::kubernetes::{OWNER, covers, export_status, paths, status_patch};
 use conf::cluster::parse::{ApiObject, export_of_api};
-use conf::cluster::{ObjectName, ServiceExport};
+use conf::cluster::{ObjectName, ServiceExport, linked};
 use conf::source::kubernetes::Api;
 use conf::source::kubernetes::mirror::{self, Event};
 use conf::source::kubernetes::reflector::Failure;
@@ -315,19 +315,28 @@ impl Writer {
                 })
             },
         ));
+        // The slices of a known import have lost their endpoints.
+        let is_emptied = |key: &(Kind, ObjectName)| {
+            let import = self.objects[key]["metadata"]["labels"][linked::SERVICE_NAME].as_str();
+            let id = import.map(|name| ObjectName::new(&*key.1.namespace, name));
+            key.0 == Kind::Slice && id.is_some_and(|id| wanted.imports.contains_key(&id))
+        };
         writes.extend(
             self.orphans
                 .iter()
-                .filter(|(_, since)| **since + ORPHAN_AGE <= now)
+                .filter(|(key, since)| **since + ORPHAN_AGE <= now || is_emptied(key))
                 .map(|(key, _)| delete(key)),
         );
         writes
     }
 }
 
-/// A Service keeps its first IP family, and an EndpointSlice its only one.
+/// A Service keeps its first IP family and whether it is headless, and an EndpointSlice its only family.
 fn is_immutable_change(current: &Value, wanted: &Value) -> bool {
-    let family = |object: &Value| object["spec"]["ipFamilies"][0].clone();
+    // `None` stands for a headless one.
+    let family = |object: &Value| {
+        (object["spec"]["clusterIP"] != "None").then(|| object["spec"]["ipFamilies"][0].clone())
+    };
     current["addressType"] != wanted["addressType"]
         || (wanted["kind"] == "Service" && family(current) != family(wanted))
 }

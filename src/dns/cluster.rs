@@ -335,6 +335,18 @@ impl ClusterZones {
         answer
     }
 
+    /// Answers for the reverse name of an address that has names in `directory`.
+    pub(crate) fn pointer(
+        &self,
+        directory: &Directory,
+        name: &Name,
+        kind: RecordType,
+    ) -> Option<Answer> {
+        let names = directory.names_of(is_reverse(name).then(|| whole_address(name))??);
+        let targets = names.iter().map(|target| RData::PTR(PTR(self.absolute(target))));
+        (!names.is_empty()).then(|| self.only(name, kind, RecordType::PTR, targets.collect()))
+    }
+
     fn reverse(
         &self,
         directory: &Directory,

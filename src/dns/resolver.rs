@@ -377,6 +377,16 @@ impl Resolver {
             Some(imports) => self.cluster_set.answer(Some(imports), name, kind),
             None => self.settings.cluster.answer(directory.as_ref(), name, kind),
         };
+        // An address has one reverse name, and that in this cluster comes first.
+        let found = match (found, imports) {
+            (Found::Answer(answer), _) if answer.rcode != ResponseCode::NXDomain => {
+                Found::Answer(answer)
+            }
+            (found, Some(imports)) => {
+                self.cluster_set.pointer(imports, name, kind).map_or(found, Found::Answer)
+            }
+            (found, None) => found,
+        };
         match found {
             Found::Foreign => (Found::Foreign, Part::Forward),
             found @ (Found::Answer(_) | Found::Alias(..)) => (found, Part::Cluster),

@@ -53,7 +53,8 @@ spec:
           it.metadata.name.startsWith("import-")
           && has(it.metadata.labels)
           && "multicluster.kubernetes.io/service-name" in it.metadata.labels
-          && !("kubernetes.io/service-name" in it.metadata.labels)))
+          && (!("kubernetes.io/service-name" in it.metadata.labels)
+            || it.metadata.labels["kubernetes.io/service-name"].startsWith("import-"))))
     - message: A derived Service has only a cluster IP
       expression: >-
         object == null || request.resource.resource != "services"

@@ -22,7 +22,7 @@ use conf::cluster::linked::{self, ClusterSet};
 use conf::cluster::{IpFamily, ObjectName, ServiceExport};
 use ipnetwork::IpNetwork;
 use overlay::entries::Entries;
-use overlay::subnet::Member;
+use overlay::subnet::{Member, MemberState};
 use tokio::sync::watch;
 use vswitch::runtime::engine::Engine;
 use vswitch::tables::{LinkedRange, Tables};
@@ -67,6 +67,8 @@ pub(super) struct LinksState {
     /// Whether the API server has listed them since the start.
     are_exports_listed: bool,
     imports: Imports,
+    /// The time of their last change in milliseconds, so that it differs between daemons.
+    imports_version: u64,
     /// The imports that have to be merged again.
     stale: BTreeSet<ObjectName>,
     /// Increases whenever this cluster's catalog or the imports may have changed.
@@ -163,11 +165,26 @@ impl Links<'_> {
 
     /// Returns a number that changes with [`Links::wanted`], if this node has to write that.
     pub(crate) fn wanted_version(&self) -> Option<u64> {
-        self.state.is_leader.then_some(self.state.version)
+        (self.state.is_leader && !self.may_miss_a_gateway()).then_some(self.state.version)
     }
 
-    pub(crate) fn imports(&self) -> Vec<Arc<Import>> {
-        self.state.imports.all().values().cloned().collect()
+    /// Whether a link that seems down may work for the other nodes, because this one is cut off from most of them.
+    fn may_miss_a_gateway(&self) -> bool {
+        let (map, own) = (self.node.map(), &self.cx.identity);
+        let members = map.members.values().filter(|member| member.state != MemberState::Left);
+        let is_cut_off = 2 * (map.reachable(own.id).count() + 1) <= members.count();
+        let down = self.state.routes.iter().filter(|(_, route)| !route.is_reachable);
+        let mut gateways = down
+            .filter_map(|(id, _)| self.state.table.links().get(id))
+            .flat_map(|link| &link.own.gateways);
+        is_cut_off && gateways.any(|gateway| self.member(gateway).is_none())
+    }
+
+    /// Returns the imports with their version, unless that is the `known` one.
+    pub(crate) fn imports_unless(&self, known: Option<u64>) -> (u64, Vec<Arc<Import>>) {
+        let all =
+            self.state.imports.all().values().filter(|_| known != Some(self.state.imports_version));
+        (self.state.imports_version, all.cloned().collect())
     }
 
     pub(crate) fn wanted(&self) -> Wanted {
@@ -387,6 +404,7 @@ impl Links<'_> {
             state.imports.update(&sources, &changed.items, mem::take(&mut state.stale))
         };
         self.cluster.apply_linked(self.cx, changes);
+        self.state.imports_version = self.writer().now_ms.max(self.state.imports_version + 1);
     }
 
     /// Retries failed steps, removes what has expired, and reports problems. Call this once a second.

@@ -26,7 +26,8 @@ use tokio::sync::watch;
 
 use crate::api::applied::{self, AppliedList};
 use crate::api::containers::{DRAIN_PATH, UNREADY_PATH};
-use crate::api::{MapPod, Status, links};
+use crate::api::links::{self, ImportObjects};
+use crate::api::{MapPod, Status};
 
 /// The pod's namespace, its container ID and the value of its label.
 const NAME: &str = "weft-ingress";
@@ -49,6 +50,7 @@ pub(super) struct Network {
     digest: String,
     /// The same for the Services of linked clusters.
     imported: Arc<BTreeMap<String, String>>,
+    imports_version: u64,
     /// The addresses of the pods that fail a readiness probe.
     pub(super) unready: BTreeMap<IpAddr, String>,
 }
@@ -159,21 +161,35 @@ impl Attachment {
                 domain: Some(dns.domain),
             });
             let resolver = resolver.unwrap_or_default();
-            let imports: BTreeMap<String, String> = self.get_optional(links::OBJECTS_PATH).await?;
-            let files =
-                imports.into_iter().map(|(id, text)| (format!("{APPLIED}import/{id}"), text));
-            let imported = Arc::new(files.collect());
+            let (imported, imports_version) = self.imports(network).await?;
             network.send_replace(Some(Network {
                 pods,
                 resolver,
                 applied,
                 digest,
                 imported,
+                imports_version,
                 unready,
             }));
         }
         *seen = generations;
         Ok(())
+    }
+
+    /// Returns the files of the imports with their version.
+    async fn imports(
+        &self,
+        network: &watch::Sender<Option<Network>>,
+    ) -> Result<(Arc<BTreeMap<String, String>>, u64)> {
+        let known = network
+            .borrow()
+            .as_ref()
+            .map(|known| (Arc::clone(&known.imported), known.imports_version));
+        let known = known.unwrap_or_default();
+        let ImportObjects { version, files } =
+            self.get_optional(&format!("{}?unless={}", links::OBJECTS_PATH, known.1)).await?;
+        let files = files.into_iter().map(|(name, text)| (format!("{APPLIED}{name}"), text));
+        Ok(if version == known.1 { known } else { (Arc::new(files.collect()), version) })
     }
 
     /// Queries a route that an older daemon lacks.

@@ -1,14 +1,15 @@
 //! The objects of a manifest directory. No I/O.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use clusterset::imports::{Imports, Sources};
 use conf::NodeConfig;
 use conf::cluster::gateway::{self, Key, Kind};
 use conf::cluster::parse::config_map::ConfigMap;
 use conf::cluster::parse::ingress::{HttpObject, Ingress, IngressClass};
 use conf::cluster::parse::{self, ProxyObjects, parse_for_proxy};
-use conf::cluster::{Change, ClusterState, Delta, ObjectName};
+use conf::cluster::{Change, ClusterState, Delta, IpFamily, ObjectName};
 use conf::source::SharedDirectory;
 use conf::source::scan::Found;
 use conf::source::scan_loop::Scan;
@@ -66,6 +67,24 @@ impl Manifests {
         self.own.forget_removed(&found);
         let update = self.directory.set_files(found, |file, text| self.own.read(file, text));
         self.update(update.changes)
+    }
+
+    /// Adds the imports that the directory's own ServiceExports would lead to, for a check without a daemon.
+    pub(crate) fn import_own_exports(&mut self) {
+        let exports = self.directory.lock().service_exports();
+        let sources = Sources {
+            name: Some("local"),
+            state: &self.objects.state,
+            exports: &exports,
+            families: &[IpFamily::V4, IpFamily::V6],
+            remotes: BTreeMap::new(),
+        };
+        let changes = Imports::default().update(
+            &sources,
+            &BTreeSet::new(),
+            exports.keys().cloned().collect(),
+        );
+        self.objects.state.apply(changes);
     }
 
     /// Brings the objects and their errors up to date.

@@ -6,6 +6,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use conf::cluster::gateway::{self, Key, Kind, Spec, TlsPolicy};
+use conf::cluster::linked;
 use conf::cluster::parse::ingress::{HttpObject, Ingress};
 use conf::cluster::parse::{FieldProblem, parse_for_proxy};
 use conf::cluster::{ObjectName, names};
@@ -78,10 +79,11 @@ pub(super) fn gateway_stand_in(file: &str, text: &str) -> Option<gateway::Object
             BTreeSet::from_iter(values("name")),
             BTreeSet::from_iter(values("namespace").chain(["default"])),
         );
-        let all = namespaces.iter().flat_map(|namespace| {
-            names.iter().map(|name| (ObjectName::new(*namespace, *name), None))
-        });
-        targets.extend(all.take(PATHS_MAX - targets.len()));
+        let all = namespaces
+            .iter()
+            .flat_map(|namespace| names.iter().map(|name| ObjectName::new(*namespace, *name)));
+        let all = all.flat_map(|id| [(linked::derived_id(&id), None), (id, None)]);
+        targets.extend(all.take(2 * PATHS_MAX - targets.len()));
     }
     (!targets.is_empty()).then(|| gateway::Object {
         key: Key { kind: Kind::BackendTlsPolicy, id: ObjectName::new(NAMESPACE, file) },

@@ -11,7 +11,10 @@ use crate::common::links::{add_clusters, apply, exported, link};
 use crate::common::manual::shell;
 use crate::common::place::pod;
 use crate::common::service::{address, serve, tcp};
-use crate::common::{eventually, require_labs, require_programs, wait_until_healthy, within};
+use crate::common::{
+    NFT, eventually, nft, require_labs, require_programs, wait_for_problem, wait_until_healthy,
+    within,
+};
 use crate::control_plane::{Source, SourcedLab};
 
 const ROLE: &str = include_str!("../../../conf/kubernetes/multi-cluster/role.yaml");
@@ -37,7 +40,7 @@ fn objects_of(store: &Store, plural: &str, import: &str) -> Vec<Value> {
 #[test]
 fn the_api_server_gets_the_imports_and_the_status_of_exports() {
     require_labs();
-    require_programs(&[DIG]);
+    require_programs(&[DIG, NFT]);
     let config = LabConfig { nodes: 2, pods_per_node: 1, ..LabConfig::new("mcs") };
     let mut lab = SourcedLab::up(Source::Kubernetes, config);
     let (store, mut west) = (lab.store().unwrap().clone(), Cluster::of(&["n3"]));
@@ -74,10 +77,12 @@ fn the_api_server_gets_the_imports_and_the_status_of_exports() {
         store.get("endpointslices", "lab", "stale").is_none()
     });
 
-    // As a headless Service, it keeps its name after the derived one is deleted.
+    // As a headless Service, it keeps its name while the derived one is replaced.
     shell(&lab, "weft delete --node n3 -n lab service db");
     apply(&lab, "n3", &exported("db", &format!("clusterIP: None, {WEB}")));
-    eventually("the Service is deleted", || objects_of(&store, "services", "db").is_empty());
+    eventually("the Service is headless", || {
+        objects_of(&store, "services", "db").iter().any(|it| it["spec"]["clusterIP"] == "None")
+    });
     eventually("the name has the endpoint", || {
         resolve(&lab, "n2-p1", "db").to_string().starts_with("241.")
     });
@@ -104,6 +109,21 @@ fn the_api_server_gets_the_imports_and_the_status_of_exports() {
     assert_eq!(tcp(&lab.namespace("n3-p1").unwrap(), web).unwrap().server, "n2-p1");
     let listed = shell(&lab, "weft link services --node n1");
     assert!(listed.contains("outside the pod ranges, such as 192.168.77.2"), "{listed}");
+    wait_until_healthy(&lab, PATIENCE);
+
+    // A leader that is cut off from the other nodes leaves the endpoints to their proxies.
+    let leader =
+        store.get("leases", "kube-system", "weft").unwrap()["spec"]["holderIdentity"].clone();
+    let leader = leader.as_str().unwrap();
+    let host = lab.namespace(leader).unwrap();
+    nft(
+        &host,
+        "table inet cut { chain c { type filter hook input priority 0; iifname eth0 meta l4proto udp drop; }; }",
+    );
+    wait_for_endpoints(&lab, leader, "db", &[("west", 0)]);
+    wait_for_problem(&lab, leader, "the link to west is down");
+    assert_eq!(objects_of(&store, "endpointslices", "db").len(), 1);
+    nft(&host, "delete table inet cut");
     wait_until_healthy(&lab, PATIENCE);
 
     shell(&lab, "weft link remove --node n2 west");

@@ -51,6 +51,8 @@ fn exports_are_merged_and_resolve_under_clusterset_local() {
     let host = records[0].rsplit(' ').next().unwrap();
     assert!(host.ends_with(".west.peers.lab.svc.clusterset.local."), "{host}");
     assert_eq!(dig(&lab, "n2-p1", host), [remote.to_string()]);
+    assert_eq!(dig(&lab, "n2-p1", &format!("-x {remote}")), [host]);
+    assert_eq!(dig(&lab, "n2-p1", &format!("-x {}", web.ip())), ["web.lab.svc.clusterset.local."]);
     // KEP-1645 forbids names that select a cluster.
     assert!(dig(&lab, "n2-p1", "west.peers.lab.svc.clusterset.local").is_empty());
 

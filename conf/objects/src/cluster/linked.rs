@@ -115,6 +115,11 @@ pub fn derived_name(name: &str) -> Arc<str> {
     format!("import-{name:.47}-{hash:08x}").into()
 }
 
+/// The same with the namespace.
+pub fn derived_id(import: &ObjectName) -> ObjectName {
+    ObjectName::new(Arc::clone(&import.namespace), derived_name(&import.name))
+}
+
 impl Service {
     /// The name of the import that it serves, if it is a derived Service.
     pub fn imported_name(&self) -> Option<&Arc<str>> {

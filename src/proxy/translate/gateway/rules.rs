@@ -198,10 +198,9 @@ impl Rules<'_, '_> {
         self.resolver.permit(self.route, target)?;
         self.resolver.used.insert(id.clone());
         let state = &self.resolver.objects.state;
-        let view = state.service(&id.namespace, &id.name).ok_or_else(|| {
-            let alternative = if id == target.id { "" } else { ", or is headless" };
-            Problem::new("BackendNotFound", format!("{target} does not exist{alternative}"))
-        })?;
+        let view = state
+            .service(&id.namespace, &id.name)
+            .ok_or_else(|| Problem::new("BackendNotFound", format!("{target} does not exist")))?;
         if view.service.external_name.is_some() {
             // It could name another namespace's Service, and so evade ReferenceGrants.
             return Err(Problem::new(

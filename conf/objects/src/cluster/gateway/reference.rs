@@ -23,8 +23,7 @@ impl Reference {
     /// Returns the Service that it stands for, if it is a Service or a ServiceImport.
     pub fn service(&self) -> Option<ObjectName> {
         if self.is(linked::ServiceExport::GROUP, "ServiceImport") {
-            let name = linked::derived_name(&self.id.name);
-            return Some(ObjectName::new(Arc::clone(&self.id.namespace), name));
+            return Some(linked::derived_id(&self.id));
         }
         self.is("", "Service").then(|| self.id.clone())
     }

@@ -6,6 +6,7 @@ use super::values::{
     SHORT_LIST, hostname, line, map, maps, optional, required_list, typed, unsupported,
 };
 use crate::cluster::gateway::{AlternativeName, Grant, Reference, TlsPolicy};
+use crate::cluster::linked;
 use crate::cluster::names;
 use crate::cluster::object::ObjectName;
 use crate::cluster::parse::reader::Fields;
@@ -35,18 +36,23 @@ pub(super) fn backend_tls(spec: &mut Fields<'_>, namespace: &Arc<str>) -> TlsPol
     }
     let targets = maps(&items, |fields| {
         let target = local_reference(fields, "Service", namespace)?;
-        let service = target.service();
-        if service.is_none() {
+        let section = optional(fields, "sectionName", line);
+        let Some(service) = target.service() else {
             fields.refuse(
                 "kind",
                 "Unsupported value: the target must be a Service or a ServiceImport",
             );
-        }
-        Some((service.unwrap_or(target.id), optional(fields, "sectionName", line)))
+            // Either may be meant.
+            return Some(vec![
+                (linked::derived_id(&target.id), section.clone()),
+                (target.id, section),
+            ]);
+        };
+        Some(vec![(service, section)])
     });
     let policy =
         spec.need("validation").and_then(|item| map(&item, |fields| validation(fields, namespace)));
-    TlsPolicy { targets, ..policy.unwrap_or_default() }
+    TlsPolicy { targets: targets.concat(), ..policy.unwrap_or_default() }
 }
 
 fn validation(fields: &mut Fields<'_>, namespace: &Arc<str>) -> Option<TlsPolicy> {
