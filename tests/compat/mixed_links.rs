@@ -42,6 +42,11 @@ pub(crate) fn run(lab: &mut Lab, weft: &Path) -> Result<()> {
         Ok(())
     })?;
     link(weft, lab, "n1", &["remove", "west"])?;
+    eventually(|| {
+        let problems = lab.admin("n1")?.status()?.problems;
+        ensure!(!problems.iter().any(|problem| problem.text.contains("link")), "{problems:?}");
+        Ok(())
+    })?;
     lab.remove_pod(&client)?;
     lab.remove_node(&node)
 }
