@@ -359,7 +359,7 @@ fn two_nodes_behind_nat_meet_on_a_second_network() {
             let expected = Some(SitePath::Direct { endpoint: (address, 4789).into() });
             within(PATIENCE, || {
                 let path = path(lab, from, to);
-                (path == expected).then_some(()).ok_or(format!("{path:?}"))
+                (path == expected).then_some(()).ok_or_else(|| format!("{path:?}"))
             });
         }
     };
