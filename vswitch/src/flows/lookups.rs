@@ -302,8 +302,10 @@ impl FlowTable {
         }
         let flows = self.save(now);
         let ends = flows.iter().filter_map(|flow| flow.open_ends());
-        let connected: HashSet<_, RandomState> =
-            ends.filter_map(|(client, endpoint)| Some((pod_of(client)?, endpoint))).collect();
+        let connected: HashSet<_, RandomState> = ends
+            .filter_map(|(client, to)| pod_of(client).map(|pod| to.map(|to| (pod, to))))
+            .flatten()
+            .collect();
         let now = self.ticks(now);
         for (pod, own) in pods.iter() {
             let mut account = own.lock();

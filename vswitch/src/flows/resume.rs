@@ -25,11 +25,11 @@ pub struct SavedFlow {
 }
 
 impl SavedFlow {
-    /// Returns the real client and endpoint, if the flow was allowed or has had a reply.
-    pub(super) fn open_ends(&self) -> Option<(IpAddr, IpAddr)> {
+    /// Returns the real client with its destination before and after DNAT, if the flow was allowed or has had a reply.
+    pub(super) fn open_ends(&self) -> Option<(IpAddr, [IpAddr; 2])> {
         let (original, reply) = split(&self.names);
         let is_open = self.was_admitted != 0 || Seen(self.seen).has(Seen::REPLIED);
-        is_open.then(|| (original.source(), reply.source()))
+        is_open.then(|| (original.source(), [original.destination(), reply.source()]))
     }
 }
 

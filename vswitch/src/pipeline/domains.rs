@@ -1,6 +1,7 @@
 //! Policy rules with domain names: which DNS responses are recorded, and what they allow.
 
 use std::net::IpAddr;
+use std::sync::Arc;
 use std::time::Instant;
 
 use crate::flows::{FlowTable, Lookup, LookupEntry, Ticks};
@@ -108,22 +109,28 @@ impl<'t> Client<'t> {
     }
 
     /// Finds the deciding rule for a connection of the pod. If it `is_open` already, expired lookups
-    /// count too.
+    /// count too. The cluster's own name of a `frontend` stands for its endpoints.
     #[inline(never)]
     pub(super) fn find_rule<'r>(
         &self,
         (rules, selectors): (&'r RuleSet, &BitSet),
-        question: &Question,
+        (question, frontend): (&Question, Option<IpAddr>),
         is_open: bool,
         now: Ticks,
     ) -> Found<'r> {
         let worst = if is_open { State::Expired } else { State::Current };
-        self.flows.lookups().read(self.addresses[0], question.to, |entries| {
-            let valid = entries.iter().filter(|entry| self.state(entry, question.to, now) <= worst);
-            valid.clone().for_each(|entry| entry.note_use());
-            let names = valid.map(|entry| &*entry.name);
-            rules.find_named(question.traffic, question.to, selectors, &names)
-        })
+        let (lookups, pod) = (self.flows.lookups(), self.addresses[0]);
+        let find = |of_frontend: &[Arc<LookupEntry>]| {
+            lookups.read(pod, question.to, |of_endpoint| {
+                let entries =
+                    of_endpoint.iter().chain(of_frontend.iter().filter(|entry| entry.is_local));
+                let valid = entries.filter(|entry| self.state(entry, question.to, now) <= worst);
+                valid.clone().for_each(|entry| entry.note_use());
+                let names = valid.map(|entry| &*entry.name);
+                rules.find_named(question.traffic, question.to, selectors, &names)
+            })
+        };
+        frontend.map_or_else(|| find(&[]), |frontend| lookups.read(pod, frontend, find))
     }
 }
 

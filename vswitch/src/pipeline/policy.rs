@@ -75,6 +75,8 @@ pub(super) struct Ends {
     pub(super) protocol: FlowProtocol,
     /// The destination port.
     pub(super) port: u16,
+    /// The destination before DNAT, if it is known to differ.
+    pub(super) frontend: Option<IpAddr>,
     /// Whether this node translated the packet.
     pub(super) is_translated: bool,
     /// Whether this node applies SNAT.
@@ -243,6 +245,7 @@ impl<'t> Stage<'t> {
                 to: hit.to().destination.0,
                 protocol: tuple.protocol,
                 port: hit.to().destination.1,
+                frontend: None,
                 is_translated: false,
                 is_masqueraded: false,
             };
@@ -287,6 +290,7 @@ impl<'t> Stage<'t> {
                 to: tuple.source.0,
                 protocol: tuple.protocol,
                 port: tuple.source.1,
+                frontend: Some(hit.to().source.0).filter(|frontend| *frontend != tuple.source.0),
                 is_translated: !hit.is_plain(),
                 is_masqueraded: hit.to().destination.0 != tuple.destination.0,
             },
@@ -349,6 +353,7 @@ impl<'t> Stage<'t> {
                     to: ip.destination,
                     protocol: FlowProtocol::Other(ip.protocol),
                     port: 0,
+                    frontend: None,
                     is_translated: false,
                     is_masqueraded: false,
                 };
@@ -397,7 +402,7 @@ impl<'t> Stage<'t> {
             || (to_elsewhere && policies.subject(ends.to).is_none())
             || (from_elsewhere && policies.subject(ends.from).is_none());
         Sides {
-            egress: asks_egress.then(|| self.egress(&question, lookups)),
+            egress: asks_egress.then(|| self.egress(&question, ends.frontend, lookups)),
             ingress: asks_ingress.then(|| self.ingress(&question, to_elsewhere)),
             // Egress addresses use this stage only to track connections.
             is_pending: is_pending && policies.enforcement() != Enforcement::Off,
@@ -416,14 +421,24 @@ impl<'t> Stage<'t> {
         verdict
     }
 
-    fn egress(&self, question: &Question, lookups: Lookups) -> DirectionVerdict<'t> {
+    fn egress(
+        &self,
+        question: &Question,
+        frontend: Option<IpAddr>,
+        lookups: Lookups,
+    ) -> DirectionVerdict<'t> {
         judge_side(self.policies(), Direction::Egress, question, |rules, selectors| {
             if rules.has_domains()
                 && lookups != Lookups::Ignored
                 && let Some(client) = domains::Client::find(self.tables, self.flows, question.from)
             {
                 let is_open = lookups == Lookups::All;
-                return client.find_rule((rules, selectors), question, is_open, self.now);
+                return client.find_rule(
+                    (rules, selectors),
+                    (question, frontend),
+                    is_open,
+                    self.now,
+                );
             }
             rules.find(question.traffic, question.to, selectors)
         })
@@ -499,14 +514,15 @@ impl Ends {
         let port = if tuple.protocol.service().is_some() { port } else { 0 };
         let (is_translated, is_masqueraded) = (false, false);
         let (from, protocol) = (tuple.source.0, tuple.protocol);
-        Self { from, to, protocol, port, is_translated, is_masqueraded }
+        Self { from, to, protocol, port, frontend: None, is_translated, is_masqueraded }
     }
 
     /// The ends of a flow, given the tuple and lookup result of its client's packets.
     fn of_flow(tuple: &Tuple, hit: &Hit) -> Self {
         let Tuple { source, destination: (to, port), protocol } = hit.to();
         let (from, is_translated) = (tuple.source.0, !hit.is_plain());
-        Self { from, to, protocol, port, is_translated, is_masqueraded: source.0 != from }
+        let frontend = Some(tuple.destination.0).filter(|frontend| *frontend != to);
+        Self { from, to, protocol, port, frontend, is_translated, is_masqueraded: source.0 != from }
     }
 
     fn traffic(&self) -> Traffic {

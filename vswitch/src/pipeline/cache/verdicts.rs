@@ -86,7 +86,15 @@ impl Checker<'_> {
             *attempt;
         let stage = Stage { tables: self.tables, flows: self.flows, now: self.ticks() };
         self.tables.policies().enforcement() == Enforcement::Off
-            || stage.would_allow(&Ends { from, to, protocol, port, is_translated, is_masqueraded })
+            || stage.would_allow(&Ends {
+                from,
+                to,
+                protocol,
+                port,
+                frontend: None,
+                is_translated,
+                is_masqueraded,
+            })
     }
 
     /// Returns the largest prefix around `peer` whose external addresses the rules of `pod` treat
