@@ -38,7 +38,8 @@ pub(super) async fn explain(
         }
     }
     let explained = blocking(control, move |control| {
-        let explained = control.explain_resolved(&query, resolved)?;
+        let mut explained = control.explain_resolved(&query, resolved)?;
+        links::keep_out(&mut explained, |from, to| control.links().keeps_out(from, to));
         let questions = ask_linked_clusters(control, &explained);
         Ok((explained, questions))
     });

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use ipnetwork::IpNetwork;
 use objects::cluster::{
     Authority, ClusterState, ContainerPort, IpFamily, Labels, ObjectName, Protocol, ServiceExport,
-    ServiceType, ServiceView, TrafficDistribution, TrafficPolicy, names,
+    ServiceType, ServiceView, TrafficDistribution, TrafficPolicy, linked, names,
 };
 use serde::{Deserialize, Serialize};
 
@@ -267,7 +267,8 @@ impl Item {
                     .map(|address| ranges.to_local(*address))
                     .collect::<Option<_>>()?;
                 pod.ports.retain(|port| names::port_name(&port.name).is_ok());
-                is_label(&pod.id.namespace) && !pod.id.name.contains(char::is_control)
+                (is_label(&pod.id.namespace) || &*pod.id.namespace == linked::HOSTS)
+                    && !pod.id.name.contains(char::is_control)
             }
         };
         is_valid.then_some(self)
@@ -280,6 +281,8 @@ pub struct Published {
     pub(crate) shards: Vec<Arc<str>>,
     /// The number of items that exceed the limits.
     pub omitted: usize,
+    /// The number of ready endpoints of all exports.
+    pub ready_endpoints: usize,
 }
 
 impl Published {
@@ -299,6 +302,7 @@ impl Published {
             .filter_map(|export| state.service(&export.id.namespace, &export.id.name));
         let endpoints = views.flat_map(|view| endpoints_of(view));
         let endpoints = Vec::from_iter(endpoints.filter(|endpoint| is_own(&endpoint.address)));
+        let ready_endpoints = endpoints.iter().filter(|endpoint| endpoint.conditions[0]).count();
 
         let pods = state.pods().filter(|pod| !pod.host_network && !pod.is_finished());
         // The labels of a pod on Kubernetes are unknown until its object has arrived.
@@ -316,11 +320,19 @@ impl Published {
             let labels = public(&state.namespace_labels(&name));
             Item::Namespace(name, labels)
         });
+        // The other cluster's policies wait for the labels of an unknown address.
+        let hosts = state.known_nodes().map(|node| Pod {
+            id: ObjectName::new(linked::HOSTS, Arc::clone(node.name)),
+            addresses: state.further_addresses(node.name).filter(is_own).collect(),
+            labels: Labels::default(),
+            ports: Vec::new(),
+        });
+        let hosts = hosts.filter(|host| !host.addresses.is_empty());
         let items = (exports.into_iter().map(|export| Item::Export(export.into())))
             .chain(endpoints.into_iter().map(Item::Endpoint))
             .chain(namespaces)
-            .chain(pods.into_iter().map(Item::Pod));
-        Self::of_items(items, omitted)
+            .chain(hosts.chain(pods).map(Item::Pod));
+        Self { ready_endpoints, ..Self::of_items(items, omitted) }
     }
 
     fn of_items(items: impl Iterator<Item = Item>, mut omitted: usize) -> Self {
@@ -335,7 +347,7 @@ impl Published {
             shard.push_str(&json);
         }
         let close = |shard: String| if shard.is_empty() { shard } else { shard + "]" }.into();
-        Self { shards: shards.into_iter().map(close).collect(), omitted }
+        Self { shards: shards.into_iter().map(close).collect(), omitted, ready_endpoints: 0 }
     }
 }
 

@@ -29,6 +29,9 @@ pub const GATEWAYS_MAX: usize = 4;
 /// How long an invitation is valid.
 pub const INVITATION_LIFE_S: u64 = 24 * 3600;
 
+/// How long the ranges of a removed link stay unreachable.
+const QUARANTINE_S: u64 = 24 * 3600;
+
 const INVITATION_PREFIX: &str = "weft-link-1.";
 
 /// The number by which both clusters know a link.
@@ -158,6 +161,35 @@ pub struct Invitation {
     offer: Offer,
     secret: Secret,
     expires_unix_s: u64,
+}
+
+/// What remains of a link after its removal.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Removed {
+    /// This cluster's name, which policies may use.
+    pub own_name: String,
+    pub(crate) removed_unix_s: u64,
+    ranges: Vec<IpNetwork>,
+}
+
+impl Removed {
+    /// Records the removal of `link`.
+    pub fn of(link: &Link, now_unix_s: u64) -> Self {
+        Self {
+            own_name: link.own.name.clone(),
+            removed_unix_s: now_unix_s,
+            ranges: link.local_ranges().collect(),
+        }
+    }
+
+    /// The ranges whose open connections must not leave as external traffic, which is not encrypted.
+    pub fn ranges(&self, now_unix_s: u64) -> &[IpNetwork] {
+        if now_unix_s < self.removed_unix_s.saturating_add(QUARANTINE_S) {
+            &self.ranges
+        } else {
+            &[]
+        }
+    }
 }
 
 impl Link {

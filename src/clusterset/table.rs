@@ -7,7 +7,7 @@ use overlay::entries::{self, Entries, Entry, Merge};
 use overlay::node_id::NodeId;
 
 use crate::catalog::{Catalog, Key, SHARDS};
-use crate::link::{Link, LinkId};
+use crate::link::{LINKS_MAX, Link, LinkId, Removed};
 
 /// No applied object has a key that begins with this.
 const PREFIX: &str = "weft.io/link/";
@@ -55,6 +55,7 @@ pub struct Changes {
 pub struct Table {
     entries: Entries,
     links: BTreeMap<LinkId, Link>,
+    removed: BTreeMap<LinkId, Removed>,
     catalogs: BTreeMap<LinkId, Catalog>,
     changes: Changes,
 }
@@ -73,6 +74,13 @@ impl Table {
     /// The links and open invitations.
     pub fn links(&self) -> &BTreeMap<LinkId, Link> {
         &self.links
+    }
+
+    /// The links that were removed, the latest first.
+    pub fn removed(&self) -> Vec<(LinkId, &Removed)> {
+        let mut all = Vec::from_iter(self.removed.iter().map(|(id, removed)| (*id, removed)));
+        all.sort_by_key(|(_, removed)| std::cmp::Reverse(removed.removed_unix_s));
+        all
     }
 
     /// The catalog of a linked cluster.
@@ -111,6 +119,12 @@ impl Table {
         self.next_entry(key(id, None), json, writer)
     }
 
+    /// The same for the entry that replaces a link with what remains of it.
+    pub fn removal_entry(&self, id: LinkId, removed: &Removed, writer: Writer) -> Arc<Entry> {
+        let json = serde_json::to_string(removed).expect("a removal has no maps");
+        self.next_entry(key(id, None), Some(json), writer)
+    }
+
     /// Stores a shard that a gateway has fetched. Returns `false` if there is no room for it.
     pub fn set_shard(&mut self, id: LinkId, index: u8, text: String, writer: Writer) -> bool {
         let key = key(id, Some(index));
@@ -122,15 +136,18 @@ impl Table {
         has_room
     }
 
-    /// Deletes the shards of deleted links.
+    /// Deletes the shards of removed links, and the oldest removals.
     pub fn collect_garbage(&mut self, writer: Writer) {
         let is_orphan = |entry: &&Arc<Entry>| {
-            let record = parse(entry.key()).and_then(|(id, _)| self.entries.get(&key(id, None)));
-            entry.value().is_some() && record.is_some_and(|record| record.value().is_none())
+            let Some((id, Some(_shard))) = parse(entry.key()) else { return false };
+            let is_deleted =
+                self.entries.get(&key(id, None)).is_some_and(|record| record.value().is_none());
+            entry.value().is_some() && (is_deleted || self.removed.contains_key(&id))
         };
-        let orphans = self.entries.iter().filter(is_orphan);
+        let orphans = self.entries.iter().filter(is_orphan).map(|entry| entry.key().clone());
+        let oldest = self.removed().into_iter().skip(LINKS_MAX).map(|(id, _)| key(id, None));
         let deletions =
-            Vec::from_iter(orphans.map(|entry| self.next_entry(entry.key().clone(), None, writer)));
+            Vec::from_iter(orphans.chain(oldest).map(|key| self.next_entry(key, None, writer)));
         self.merge(deletions.iter());
     }
 
@@ -147,6 +164,9 @@ impl Table {
         self.changes.links = true;
         let link =
             self.value(&key(id, None)).and_then(|json| serde_json::from_str::<Link>(json).ok());
+        let removed = self.value(&key(id, None)).and_then(|json| serde_json::from_str(json).ok());
+        self.removed.remove(&id);
+        self.removed.extend(removed.map(|removed| (id, removed)));
         let agreement =
             |link: &Link| link.peer.as_ref().map(|peer| (peer.name.clone(), peer.ranges.clone()));
         let is_same = self.links.get(&id).and_then(agreement) == link.as_ref().and_then(agreement);
@@ -183,6 +203,19 @@ impl Table {
 mod tests {
     use super::*;
     use crate::fixtures::{WRITER, exported, linked, publish};
+
+    #[test]
+    fn the_ranges_of_the_last_sixteen_removed_links_stay_for_a_day() {
+        let ([link, _], mut table) = (linked(), Table::default());
+        for number in 0..20 {
+            let removed = Removed::of(&link, number.into());
+            table.merge([&table.removal_entry(LinkId(number), &removed, WRITER)].into_iter());
+        }
+        table.collect_garbage(WRITER);
+        let (all, ranges) = (table.removed(), Vec::from_iter(link.local_ranges()));
+        assert_eq!((all.len(), all[0].0, table.links().len()), (16, LinkId(19), 0));
+        assert_eq!([86_418, 86_419].map(|now| all[0].1.ranges(now)), [&ranges[..], &[]]);
+    }
 
     #[test]
     fn copies_agree_in_any_order_and_a_removal_frees_the_catalog() {

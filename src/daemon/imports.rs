@@ -157,6 +157,8 @@ struct Writer {
     /// The version of the imports that the server has, and when that was established.
     settled: Option<(u64, Instant)>,
     orphans: BTreeMap<(Kind, ObjectName), Instant>,
+    /// Describes an object of another implementation that is in the way.
+    foreign: Option<String>,
     /// The last write to each path that is still needed, with its time and its error.
     attempts: BTreeMap<String, (Write, Instant, Option<String>)>,
 }
@@ -177,6 +179,7 @@ impl Writer {
             version: (None, None),
             settled: None,
             orphans,
+            foreign: None,
             attempts,
         }
     }
@@ -214,7 +217,11 @@ impl Writer {
                 }));
             }
         }
-        Ok(self.attempts.values().find_map(|(.., error)| error.clone()))
+        Ok(self
+            .attempts
+            .values()
+            .find_map(|(.., error)| error.clone())
+            .or_else(|| self.foreign.clone()))
     }
 
     fn observe(&mut self, kind: Kind, event: Event) {
@@ -276,6 +283,11 @@ impl Writer {
             body: json!({}),
         };
 
+        let is_foreign =
+            |key: &&_| self.objects.get(*key).is_some_and(|current| !is_own(Kind::Import, current));
+        self.foreign = objects.keys().find(is_foreign).map(|(_, id)| {
+            format!("the ServiceImport {id} belongs to another implementation, and may have a wrong address: delete it")
+        });
         let unwanted = self.objects.iter().filter(|(key, object)| {
             key.0 != Kind::Export && is_own(key.0, object) && !objects.contains_key(key)
         });
@@ -355,7 +367,9 @@ async fn send(api: &Api, write: &Write) -> Option<String> {
         // The object or its namespace is going away, which the watches will show.
         Ok(_) | Err(Failure::NotServed) => None,
         Err(Failure::Refused { message, .. }) if message.contains("being terminated") => None,
-        Err(failure @ Failure::Refused { status: 403, .. }) => {
+        Err(failure @ Failure::Refused { status: 403, .. })
+            if !failure.to_string().contains("quota") =>
+        {
             Some(format!("cannot write an import: {failure}. {FIX}"))
         }
         Err(failure) => Some(format!("cannot write an import: {failure}. Retrying")),

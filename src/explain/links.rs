@@ -67,6 +67,22 @@ pub(crate) fn add(
     }
 }
 
+/// Drops a linked cluster's connection if the link `keeps_out` its source from all endpoints.
+pub(crate) fn keep_out(
+    explained: &mut Explained,
+    mut keeps_out: impl FnMut(IpAddr, IpAddr) -> bool,
+) {
+    let Some((from, _)) = explained.source() else { return };
+    let answer = &mut explained.answer;
+    let is_closed =
+        |endpoint: &String| endpoint.parse::<SocketAddr>().is_ok_and(|to| keeps_out(from, to.ip()));
+    if !answer.endpoints.is_empty() && answer.endpoints.iter().all(is_closed) {
+        (answer.verdict, answer.reason) =
+            (Verdict::Drop, "a linked cluster can connect only to this cluster's pods".into());
+        answer.endpoints.clear();
+    }
+}
+
 impl Explained {
     /// Returns the packet's source address and protocol, which the released fields have only as text.
     pub(crate) fn source(&self) -> Option<(IpAddr, Protocol)> {

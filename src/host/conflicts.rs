@@ -43,7 +43,7 @@ pub(super) fn describe(
         };
         return Ok(Some(format!(
             "{}: pods cannot reach that network, and this node cannot reach pods or Services in it. Remove the \
-             route, or change `ranges` under [lease] or [services]",
+             route, or change `ranges` under [lease] or [services]. A linked cluster's range needs a new link with `--alias`",
             overlaps.iter().map(text).collect::<Vec<_>>().join("; ")
         )));
     }

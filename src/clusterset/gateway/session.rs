@@ -42,6 +42,8 @@ pub struct Config {
     pub endpoints: Endpoints,
     /// The number of nodes that this one reaches, including itself. Zero while it cannot forward.
     pub reach: u16,
+    /// Whether those are all nodes.
+    pub reaches_all: bool,
     /// This cluster's catalog, while it is complete and current.
     pub published: Option<Arc<Published>>,
     /// The digests of the other cluster's stored shards, if this gateway fetches them.
@@ -172,7 +174,9 @@ impl Session {
 
     /// Returns the one that reaches most of its cluster. The two clusters' gateways form pairs if they can.
     fn chosen(&self) -> Option<(u8, &Remote, &Heartbeat)> {
-        self.up().max_by_key(|(slot, _, heartbeat)| (heartbeat.reach, *slot == self.config.slot))
+        self.up().max_by_key(|(slot, _, heartbeat)| {
+            (heartbeat.reach, heartbeat.served, *slot == self.config.slot)
+        })
     }
 
     pub(super) fn route(&self) -> Route {
@@ -232,9 +236,12 @@ impl Session {
     fn send_heartbeat(&mut self, slot: u8, now: Instant) {
         let remote = &self.remotes[usize::from(slot)];
         let mut sizes = PROBE_SIZES.into_iter().zip(remote.probed);
+        let ready = self.config.published.as_ref().map_or(0, |published| published.ready_endpoints);
+        let served = if self.config.reaches_all { usize::MAX } else { ready };
         let heartbeat = Heartbeat {
             hears: remote.heard.is_some(),
             reach: self.config.reach,
+            served: served.try_into().unwrap_or(u16::MAX),
             mtu: sizes.find_map(|(size, at)| (now < at? + PROBE_LIFE).then_some(size)),
             root: self.blobs.root().filter(|_| self.config.published.is_some()),
             endpoints: self.config.endpoints.clone(),

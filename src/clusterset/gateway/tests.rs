@@ -83,6 +83,7 @@ impl Network {
                 slot: *slot,
                 endpoints: [0, 1].map(|slot| (*cluster == 0).then(|| endpoint(0, slot))).into(),
                 reach: self.reach.get(place).copied().unwrap_or(3),
+                reaches_all: !self.reach.contains_key(place),
                 published: (*cluster == 1).then(|| Arc::clone(&self.published)),
                 stored: (*place == (0, 0)).then(digests),
             };

@@ -86,6 +86,8 @@ pub(super) struct Heartbeat {
     pub(super) hears: bool,
     /// The number of its cluster's nodes that the sender reaches. It is zero while it cannot forward.
     pub(super) reach: u16,
+    /// The number of ready endpoints that it reaches, or the maximum if it reaches all nodes.
+    pub(super) served: u16,
     /// The longest probe that it has recently received.
     pub(super) mtu: Option<u16>,
     /// The digest of its catalog's index, once it has a catalog.

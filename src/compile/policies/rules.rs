@@ -349,6 +349,21 @@ impl Compiler<'_> {
         };
         let (mut selectors, mut blocks) = (Vec::new(), Vec::new());
         for peer in peers {
+            let linked = match peer {
+                _ if rule.action != PolicyAction::Deny => Vec::new(),
+                PolicyPeer::Pods(pods) => self.state.cluster_set().denied_by(pods),
+                PolicyPeer::Block(block) => {
+                    self.state.cluster_set().aliases_in(block.cidr).collect()
+                }
+                PolicyPeer::Nodes(_) => Vec::new(),
+            };
+            if !linked.is_empty() {
+                compiled.needs_addresses = true;
+                let addresses = self.pods.addresses_with(port).map(|(_, address)| address);
+                let denied =
+                    addresses.filter(|address| linked.iter().any(|range| range.contains(*address)));
+                blocks.extend(denied.map(|address| block_of(address.into())));
+            }
             match peer {
                 PolicyPeer::Pods(pods) => {
                     selectors.push(self.selector(Some(pods), Some(port), compiled));

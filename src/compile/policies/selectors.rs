@@ -163,7 +163,8 @@ pub(super) fn selects_namespace(
         NamespaceSelection::Own(own) => own.as_ref() == namespace,
         NamespaceSelection::Selected(selector) => {
             selector.selects(labels)
-                && (linked::cluster_of(namespace).is_none() || selector.names_clusters())
+                && linked::cluster_of(namespace)
+                    .is_none_or(|(_, name)| name != linked::HOSTS && selector.names_clusters())
         }
     }
 }

@@ -2,15 +2,17 @@
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
+use std::sync::Arc;
 
 use anyhow::{Context as _, Result, anyhow, bail, ensure};
 use clusterset::link::{
-    Endpoints, GATEWAYS_MAX, Gateway, Invitation, LINKS_MAX, Link, LinkId, Side, Taken,
+    Endpoints, GATEWAYS_MAX, Gateway, Invitation, LINKS_MAX, Link, LinkId, Removed, Side, Taken,
 };
 use clusterset::ranges::overlaps;
 use cni::link::Netlink;
 use ipnetwork::IpNetwork;
 use overlay::alias::is_alias;
+use overlay::entries::Entry;
 use overlay::subnet::Member;
 
 use super::Links;
@@ -59,7 +61,12 @@ impl Links<'_> {
     }
 
     pub(crate) fn remove(&mut self, name: &str) -> Result<()> {
-        self.write(self.find(name)?.id, None)
+        let link = self.find(name)?;
+        if link.peer.is_none() || link.is_unconfirmed() {
+            return self.write(link.id, None);
+        }
+        let removed = Removed::of(link, now_unix_s());
+        self.store(&self.state.table.removal_entry(link.id, &removed, self.writer()))
     }
 
     pub(crate) fn set_gateways(&mut self, name: &str, gateways: &[GatewaySpec]) -> Result<()> {
@@ -104,9 +111,12 @@ impl Links<'_> {
     }
 
     pub(super) fn write(&mut self, id: LinkId, link: Option<&Link>) -> Result<()> {
-        let entry = self.state.table.link_entry(id, link, self.writer());
-        self.save_records(Some(&entry))?;
-        self.state.table.merge([&entry].into_iter());
+        self.store(&self.state.table.link_entry(id, link, self.writer()))
+    }
+
+    fn store(&mut self, entry: &Arc<Entry>) -> Result<()> {
+        self.save_records(Some(entry))?;
+        self.state.table.merge([entry].into_iter());
         self.share();
         Ok(())
     }
@@ -130,7 +140,9 @@ impl Links<'_> {
                 bail!("this cluster is named {known} in its other links")
             }
             (Some(name), _) | (None, Some(name)) => name.clone(),
-            (None, None) => bail!("this cluster has no name yet: pass --name"),
+            (None, None) => {
+                self.former_name().context("this cluster has no name yet: pass --name")?
+            }
         };
         let taken = self.taken()?.prefixes;
         for pool in &request.aliases {

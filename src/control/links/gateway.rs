@@ -1,6 +1,6 @@
 //! This node as a gateway: its port in the switch, and the exchange with the agent.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::mem;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
@@ -147,6 +147,7 @@ impl Links<'_> {
             } else {
                 0
             },
+            reaches_all: reached + 1 >= self.members(),
             published: self.state.gateway.published.clone(),
             stored: catalog.map(|catalog| catalog.digests()),
         }
@@ -228,7 +229,18 @@ impl Links<'_> {
         let any =
             |own: IpAddr| if own.is_ipv4() { IpAddr::from([0; 4]) } else { IpAddr::from([0; 16]) };
         let wanted = self.carried().next().and_then(|_| self.node.underlay_address());
-        let wanted = wanted.map(|own| SocketAddr::new(any(own), self.cx.config.links.port));
+        // A wildcard socket would answer from the host's primary address, which a NAT router drops.
+        let announced = self
+            .carried()
+            .map(|(link, slot)| Some(link.own.gateways[usize::from(slot)].endpoint?.ip()));
+        let mut announced = BTreeSet::from_iter(announced);
+        let sole = announced
+            .pop_first()
+            .flatten()
+            .filter(|sole| announced.is_empty() && self.host.addresses().contains(sole));
+        let wanted = wanted.map(|own| {
+            SocketAddr::new(sole.unwrap_or_else(|| any(own)), self.cx.config.links.port)
+        });
         let result = if wanted == self.state.gateway.bound { Ok(()) } else { self.bind(wanted) };
         self.state.gateway.error =
             result.err().map(|error| format!("this node cannot be a gateway: {error:#}. Retrying"));

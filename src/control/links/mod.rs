@@ -30,7 +30,7 @@ use vswitch::verdict::Egress;
 
 pub(crate) use self::files::save_catalogs;
 use super::cluster::ClusterView;
-use super::context::Context;
+use super::context::{Context, now_unix_s};
 use super::host::HostNetwork;
 use super::node::NodeState;
 use super::pods::LocalPods;
@@ -43,6 +43,8 @@ const PATIENCE: Duration = Duration::from_secs(5);
 struct Route {
     ranges: Vec<IpNetwork>,
     via: Option<Via>,
+    /// As this node has probed it.
+    mtu: Option<u16>,
     /// The underlay addresses of the link's live gateways.
     gateways: Vec<IpAddr>,
     is_reachable: bool,
@@ -59,6 +61,8 @@ pub(super) struct LinksState {
     table: Table,
     /// The links that are in effect. One whose name or ranges clash is not.
     routes: BTreeMap<LinkId, Route>,
+    /// The ranges of removed links that stay unreachable.
+    quarantined: Vec<IpNetwork>,
     /// Until when each cluster counts as reachable.
     reachable_until: BTreeMap<LinkId, Instant>,
     /// This cluster's name and IP families, as the imports have them.
@@ -86,7 +90,12 @@ pub(super) struct LinksState {
 impl LinksState {
     /// The addresses of all linked clusters, which must never count as external.
     pub(super) fn ranges(&self) -> Vec<IpNetwork> {
-        self.routes.values().flat_map(|route| &route.ranges).copied().collect()
+        self.routes
+            .values()
+            .flat_map(|route| &route.ranges)
+            .chain(&self.quarantined)
+            .copied()
+            .collect()
     }
 
     pub(super) fn with_routes(&self, tables: Tables) -> Tables {
@@ -102,6 +111,7 @@ impl LinksState {
             ranges.extend(route.ranges.iter().map(|range| LinkedRange {
                 range: *range,
                 egress,
+                mtu: route.mtu,
                 gateways: gateways.clone(),
             }));
         }
@@ -171,8 +181,7 @@ impl Links<'_> {
     /// Whether a link that seems down may work for the other nodes, because this one is cut off from most of them.
     fn may_miss_a_gateway(&self) -> bool {
         let (map, own) = (self.node.map(), &self.cx.identity);
-        let members = map.members.values().filter(|member| member.state != MemberState::Left);
-        let is_cut_off = 2 * (map.reachable(own.id).count() + 1) <= members.count();
+        let is_cut_off = 2 * (map.reachable(own.id).count() + 1) <= self.members();
         let down = self.state.routes.iter().filter(|(_, route)| !route.is_reachable);
         let mut gateways = down
             .filter_map(|(id, _)| self.state.table.links().get(id))
@@ -221,6 +230,11 @@ impl Links<'_> {
 
 /// The gateways of this cluster.
 impl Links<'_> {
+    /// The number of nodes that have not left.
+    fn members(&self) -> usize {
+        self.node.map().members.values().filter(|member| member.state != MemberState::Left).count()
+    }
+
     /// Returns a gateway's node while it is alive.
     fn member(&self, gateway: &Gateway) -> Option<&Member> {
         self.node
@@ -295,6 +309,29 @@ impl Links<'_> {
         Some(format!("it has the name or a range of the link {}", other.id))
     }
 
+    /// Returns the ranges of removed links, except those that are in use again.
+    fn quarantined(&self, routes: &BTreeMap<LinkId, Route>) -> Vec<IpNetwork> {
+        let mut taken = Vec::from_iter(routes.values().flat_map(|route| &route.ranges).copied());
+        taken.extend(
+            self.cx.config.lease.ranges.iter().chain(self.cluster.service_tables().ranges()),
+        );
+        taken.extend(self.host.subnets().iter().map(|subnet| subnet.address));
+        let in_use = taken.len();
+        for (_, removed) in self.state.table.removed() {
+            for range in removed.ranges(now_unix_s()) {
+                if !taken.iter().any(|other| overlaps(*other, *range)) {
+                    taken.push(*range);
+                }
+            }
+        }
+        taken.split_off(in_use)
+    }
+
+    /// The name that this cluster had in its last link. It keeps it, because policies may use it.
+    fn former_name(&self) -> Option<String> {
+        self.state.table.removed().first().map(|(_, removed)| removed.own_name.clone())
+    }
+
     fn update_routes(&mut self, now: Instant) {
         let links = self
             .state
@@ -310,16 +347,21 @@ impl Links<'_> {
             let is_reachable = via.is_some()
                 || self.state.reachable_until.get(&link.id).is_some_and(|end| now < *end);
             let gateways = self.gateways(link).map(|(member, _)| member.underlay).collect();
-            (link.id, Route { ranges: link.local_ranges().collect(), via, gateways, is_reachable })
+            let mtu = self.cx.attributes.own.links.get(&link.id).and_then(|state| state.mtu);
+            (
+                link.id,
+                Route { ranges: link.local_ranges().collect(), via, mtu, gateways, is_reachable },
+            )
         };
         let routes = BTreeMap::from_iter(links.map(route));
+        let quarantined = self.quarantined(&routes);
         let state = &mut *self.state;
         state
             .reachable_until
             .retain(|id, _| routes.get(id).is_some_and(|route| route.is_reachable));
         let up = routes.iter().filter(|(_, route)| route.via.is_some());
         state.reachable_until.extend(up.map(|(id, _)| (*id, now + PATIENCE)));
-        if routes == state.routes {
+        if (&routes, &quarantined) == (&state.routes, &state.quarantined) {
             return;
         }
         for id in BTreeSet::from_iter(routes.keys().chain(state.routes.keys())) {
@@ -338,12 +380,13 @@ impl Links<'_> {
                 [None, _] | [_, None] => state.table.touch(*id),
             }
         }
-        state.routes = routes;
+        (state.routes, state.quarantined) = (routes, quarantined);
         self.cx.dirty.tables = true;
         self.host.set_linked_ranges(self.cx, state.ranges());
     }
 
     fn update_imports(&mut self) {
+        let former_name = self.former_name();
         let (state, changes) = (&mut *self.state, &self.cx.dirty.objects);
         let changed = state.table.take_changes();
         state.files.are_records_unsaved |= changed.links;
@@ -352,7 +395,7 @@ impl Links<'_> {
             .routes
             .iter()
             .filter_map(|(id, route)| Some((table.links().get(id)?, table.catalog(*id)?, route)));
-        let name = links.clone().next().map(|(link, ..)| link.own.name.clone());
+        let name = links.clone().next().map(|(link, ..)| link.own.name.clone()).or(former_name);
         let mut families = Vec::from_iter(
             self.cluster.service_tables().ranges().iter().map(|range| IpFamily::of(range.ip())),
         );

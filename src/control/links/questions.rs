@@ -62,6 +62,16 @@ impl Links<'_> {
         Some(Crossing { cluster: link.title(), gateway, address: link.ranges().to_remote(to)? })
     }
 
+    /// Whether `from` is in a linked cluster, and `to` is something that it cannot connect to.
+    pub(crate) fn keeps_out(&self, from: IpAddr, to: IpAddr) -> bool {
+        let tables = self.engine.tables();
+        self.link_to(from).is_some_and(|link| {
+            !link.ranges().is_own(to)
+                || tables.route(to) == Route::Host
+                || tables.is_host_elsewhere(to)
+        })
+    }
+
     /// Asks the cluster of `to` about a connection. The receiver fails if the question cannot be sent.
     pub(crate) fn ask(
         &mut self,
@@ -69,6 +79,17 @@ impl Links<'_> {
         to: SocketAddr,
         protocol: Protocol,
     ) -> oneshot::Receiver<Answer> {
+        // A host sends from the first address of its subnet.
+        let from = {
+            let (state, ranges) = (self.cluster.shared().read(), &self.cx.config.lease.ranges);
+            let host = state.known_nodes().find(|node| node.addresses.contains(&from));
+            let mut further = host.into_iter().flat_map(|host| state.further_addresses(host.name));
+            further
+                .find(|own| {
+                    own.is_ipv4() == to.is_ipv4() && ranges.iter().any(|range| range.contains(*own))
+                })
+                .unwrap_or(from)
+        };
         let (sender, receiver) = oneshot::channel();
         self.state.questions.asked += 1;
         let id = self.state.questions.asked

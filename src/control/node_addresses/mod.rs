@@ -63,9 +63,9 @@ pub(super) fn are_known(cx: &Context, map: &SubnetMap) -> bool {
     encrypting.all(|peer| cx.attributes.others.contains_key(&peer.id))
 }
 
-/// Returns the first address of each peer's subnets and the addresses that it advertises, by its name.
+/// Returns the first address of each live node's subnets and the addresses that it advertises, by its name.
 pub(super) fn further(cx: &Context, map: &SubnetMap) -> BTreeMap<Arc<str>, BTreeSet<IpAddr>> {
-    let of_peer = |peer: &Member| {
+    let of_node = |peer: &Member| {
         let gateways = peer.routes().map(|subnet| match subnet {
             IpNetwork::V4(subnet) => gateway_v4(subnet).into(),
             IpNetwork::V6(subnet) => gateway_v6(subnet).into(),
@@ -81,7 +81,7 @@ pub(super) fn further(cx: &Context, map: &SubnetMap) -> BTreeMap<Arc<str>, BTree
             advertised.copied().take(ADVERTISED_MAX).chain(gateways).collect(),
         )
     };
-    map.reachable(cx.identity.id).map(of_peer).collect()
+    map.reachable(cx.identity.id).chain(map.members.get(&cx.identity.id)).map(of_node).collect()
 }
 
 /// Returns the further addresses of the `absent` nodes. Connections to them wait for the tunnel too.

@@ -5,9 +5,11 @@ use std::fs;
 use weft::lab::LabConfig;
 
 use super::{DIG, PATIENCE, WEB, linked, resolve, server, wait_for_endpoints};
-use crate::common::links::{apply, exported, wait_for_link};
+use crate::common::links::{apply, exported, link_status, wait_for_link};
 use crate::common::service::{Connection, tcp};
-use crate::common::{daemon, require_programs, wait_for_problem, wait_until_healthy, within};
+use crate::common::{
+    NFT, daemon, eventually, nft, require_programs, wait_for_problem, wait_until_healthy, within,
+};
 
 #[test]
 fn connections_survive_the_loss_of_either_gateway_in_either_cluster() {
@@ -92,5 +94,22 @@ fn damaged_catalogs_are_fetched_again_and_damaged_records_stop_the_daemon() {
     lab.start("n1").unwrap();
     wait_for_endpoints(&lab, "n1", "web", &[("west", 1)]);
     wait_until_healthy(&lab, PATIENCE);
+    lab.finish();
+}
+
+#[test]
+fn of_two_gateways_that_have_lost_each_other_the_one_with_the_endpoints_is_used() {
+    require_programs(&[DIG, NFT]);
+    let lab = linked(LabConfig::new("split"), &["n1", "n2"], &["n3"]);
+    apply(&lab, "n1", &exported("web", "selector: {lab/pod: n2-p1}, ports: [{port: 80}]"));
+    let (client, web) = (lab.namespace("n3-p1").unwrap(), resolve(&lab, "n3-p1", "web"));
+    within(PATIENCE, || tcp(&client, web));
+    let cut = "table inet cut { chain c { type filter hook input priority 0; ip saddr 192.168.77.2 drop; }; }";
+    nft(&lab.namespace("n1").unwrap(), cut);
+    wait_for_endpoints(&lab, "n1", "web", &[("east", 0)]);
+    eventually("west uses n2", || {
+        link_status(&lab, "n3", "east").unwrap().gateways[0].via == "192.168.77.2:4787".parse().ok()
+    });
+    assert_eq!(within(PATIENCE, || tcp(&client, web)).server, "n2-p1");
     lab.finish();
 }

@@ -128,7 +128,7 @@ fn the_api_server_gets_the_imports_and_the_status_of_exports() {
 
     shell(&lab, "weft link remove --node n2 west");
     eventually("the objects are deleted", || {
-        store.all("serviceimports").is_empty()
+        store.get("serviceimports", "lab", "db").is_none()
             && ["services", "endpointslices"]
                 .iter()
                 .all(|it| objects_of(&store, it, "db").is_empty())

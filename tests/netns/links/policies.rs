@@ -5,12 +5,12 @@ use std::time::Duration;
 use weft::explain::{Query, Verdict};
 use weft::lab::{Lab, LabConfig};
 
-use super::{PATIENCE, linked, server};
-use crate::common::links::apply;
+use super::{DIG, PATIENCE, WEB, linked, resolve, server};
+use crate::common::links::{apply, exported, link_status};
 use crate::common::manual::shell;
 use crate::common::place::pod;
 use crate::common::service::{Connection, address, tcp};
-use crate::common::{eventually, within};
+use crate::common::{eventually, require_programs, within};
 
 const WEST: &str = "{matchLabels: {weft.io/cluster: west}}";
 
@@ -107,6 +107,14 @@ fn a_selector_matches_remote_pods_only_if_it_names_their_cluster() {
         apply(&lab, "n3", &denial(&namespaces));
         expect(&lab, "n4", ("east", "n3"), passes);
     }
+    // A rule that needs labels does not wait for those of a host.
+    apply(&lab, "n3", &denial("{matchLabels: {quarantine: 'true'}}"));
+    within(PATIENCE, || tcp(&host, to));
+    let explained = shell(
+        &lab,
+        &format!("weft explain --lab remote --node n4 --from n4 --to {} --port 80", to.ip()),
+    );
+    assert!(explained.contains("which admits it"), "{explained}");
     shell(&lab, "weft delete --node n3 clusternetworkpolicy deny");
 
     // The label also names this cluster.
@@ -118,5 +126,38 @@ fn a_selector_matches_remote_pods_only_if_it_names_their_cluster() {
     expect(&lab, "n4", ("east", "n3"), false);
     let local = (address(&pod(&lab, "n3-p1").addresses, true), 80).into();
     within(PATIENCE, || tcp(&lab.namespace("n2-p1").unwrap(), local));
+    // It outlasts the last link.
+    shell(&lab, "weft link remove --node n3 west");
+    eventually("the link is gone", || link_status(&lab, "n3", "west").is_none());
+    tcp(&lab.namespace("n2-p1").unwrap(), local).unwrap();
+    lab.finish();
+}
+
+#[test]
+fn admin_rules_match_an_import_by_name_and_a_remote_pod_by_its_named_port() {
+    require_programs(&[DIG]);
+    let lab = linked(LabConfig::new("named"), &["n1"], &["n2"]);
+    let declared = "{apiVersion: v1, kind: Pod, metadata: {name: n2-p1, namespace: lab, labels: {app: lab}}, \
+                    spec: {containers: [{name: c, image: i, ports: [{name: http, containerPort: 80}]}]}}";
+    apply(&lab, "n2", &(exported("web", WEB) + declared));
+    let admin = |rules: &str| {
+        let policy = format!(
+            "{{apiVersion: policy.networking.k8s.io/v1alpha2, kind: ClusterNetworkPolicy, metadata: {{name: a}}, \
+             spec: {{tier: Admin, priority: 1, subject: {{namespaces: {{}}}}, egress: [{rules}]}}}}"
+        );
+        apply(&lab, "n1", &policy);
+    };
+    let (client, direct) = (lab.namespace("n1-p1").unwrap(), server(&lab, "n1", "west", "n2-p1"));
+    let passes = |to| Connection::open_within(&client, to, Duration::from_secs(1)).is_ok();
+    let import = resolve(&lab, "n1-p1", "web");
+    eventually("it passes", || passes(import));
+
+    admin("{action: Deny, to: [{namespaces: {}}], protocols: [{destinationNamedPort: http}]}");
+    eventually("the named port is denied", || !passes(direct));
+    admin(
+        "{action: Accept, to: [{domainNames: [web.lab.svc.clusterset.local]}]}, {action: Deny, to: [{networks: [0.0.0.0/0]}]}",
+    );
+    eventually("the name allows the import", || passes(resolve(&lab, "n1-p1", "web")));
+    assert!(!passes(direct));
     lab.finish();
 }

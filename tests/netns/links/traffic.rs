@@ -4,7 +4,7 @@ use std::fs;
 use std::time::Duration;
 
 use weft::lab::probe::{Amount, Ping, Transfer};
-use weft::lab::{Cluster, Family, LabConfig, Nat, UNDERLAY};
+use weft::lab::{Cluster, Family, LabConfig, Nat, Plan, UNDERLAY, WORLD};
 
 use super::{PATIENCE, linked, server};
 use crate::common::capture::{Capture, require_capture};
@@ -16,7 +16,7 @@ use crate::common::place::{gateways, pod};
 use crate::common::service::{Connection, address, ask_at_length, serve, tcp, udp, udp_socket};
 use crate::common::traffic::both_ways;
 use crate::common::{
-    IP, NFT, TestLab, eventually, nft, require_labs, require_programs, run, wait_for_problem,
+    IP, NFT, PING, TestLab, eventually, nft, require_labs, require_programs, run, wait_for_problem,
     wait_until_healthy, within,
 };
 
@@ -127,14 +127,23 @@ fn distinct_ranges_keep_their_addresses_over_a_narrow_ipv6_path() {
 #[test]
 fn a_cluster_behind_nat_accepts_and_links_are_not_transitive() {
     require_labs();
-    require_programs(&[IP, NFT]);
+    require_programs(&[IP, NFT, PING]);
     let extra = "[encryption]\nmode = 'require'\n".to_owned();
     let mut lab = TestLab::up(LabConfig { nodes: 0, extra, ..LabConfig::new("hub") });
     lab.add_site("router", Nat::Symmetric, &["n3"]).unwrap();
     let clusters = [("hub", "n1"), ("cloud", "n2"), ("home", "n3")];
     add_clusters(&mut lab, &clusters.map(|(name, node)| (name, Cluster::of(&[node]))));
     lab.state().pods().for_each(|(_, pod)| serve(&lab, &pod.name, 80));
-    link(&lab, ("n1", "--name hub"), ("n2", "--name cloud --alias 172.30.0.0/16"));
+    // The path to the cloud is narrow, which must not affect the other link.
+    let narrow = "table inet narrow { chain c { type filter hook input priority 0; udp dport 4787 udp length > 1380 drop; }; }";
+    nft(&lab.namespace("n2").unwrap(), narrow);
+    // Both links use the hub's floating address.
+    run(&lab.namespace("n1").unwrap(), "ip address add 192.168.77.100/32 dev eth0");
+    link(
+        &lab,
+        ("n1", "--name hub --gateway n1=192.168.77.100"),
+        ("n2", "--name cloud --alias 172.30.0.0/16"),
+    );
     // An alias must not hide a network that the host routes to.
     run(&lab.namespace("n1").unwrap(), "ip route add 241.1.0.0/16 via 192.168.77.254");
     link(&lab, ("n1", ""), ("n3", "--name home"));
@@ -151,5 +160,25 @@ fn a_cluster_behind_nat_accepts_and_links_are_not_transitive() {
     assert!(shell(&lab, moved).contains("home is behind NAT"));
     let cloud = lab.namespace("n2-p1").unwrap();
     assert!(Connection::open_within(&cloud, at_home, Duration::from_secs(1)).is_err());
+
+    wait_for_link(&lab, &["n1"], "cloud");
+    let in_cloud = server(&lab, "n1", "cloud", "n2-p1");
+    for (to, fits) in [(at_home, true), (in_cloud, false)] {
+        let output = shell(
+            &lab,
+            &format!("weft lab exec n1-p1 -- ping -c1 -W5 -M do -s 1390 {} || true", to.ip()),
+        );
+        assert_eq!(output.contains("mtu = 1318"), !fits, "{output}");
+    }
+
+    // After a removal, nothing for that cluster leaves as external traffic.
+    let at_hub = server(&lab, "n2", "hub", "n1-p1");
+    serve(&lab, WORLD, 80);
+    run(&lab.namespace(WORLD).unwrap(), &format!("ip address add {}/32 dev lo", at_hub.ip()));
+    shell(&lab, "weft link remove --node n2 hub");
+    lab.stop("n2").unwrap();
+    lab.start("n2").unwrap();
+    within(PATIENCE, || tcp(&cloud, (Plan::world(Family::V4).ip(), 80).into()));
+    tcp(&cloud, at_hub).unwrap_err();
     lab.finish();
 }

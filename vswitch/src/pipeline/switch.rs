@@ -306,12 +306,18 @@ impl Switch {
         }
 
         // MTU: reject an oversize packet before NAT, or fragment it below.
+        let mut mtu = next.mtu;
         let too_long = match packet_len_max(frame, ip) {
-            Ok(len) => len > usize::from(next.mtu),
+            Ok(len) if len > usize::from(mtu) => {
+                let to = translated.map_or(ip.destination, |translated| translated.destination().0);
+                mtu = tables.link_mtu(to).unwrap_or(mtu);
+                len > usize::from(mtu)
+            }
+            Ok(_) => false,
             Err(reason) => return Verdict::Drop(reason),
         };
         if too_long && (ip.dont_fragment || frame.meta.gso.is_some()) {
-            let error = Error::TooBig { mtu: next.mtu };
+            let error = Error::TooBig { mtu };
             let speaker = speaker(translated, ip);
             return self.refuse_as(round, frame, headers, Reason::TooBig, error, speaker);
         }
@@ -331,7 +337,7 @@ impl Switch {
         next.address(data);
         if too_long {
             let (pool, later) = (&mut *round.context.pool, &mut self.later_fragments);
-            if let Err(reason) = fragment::fragment(frame, ip, next.mtu, pool, later) {
+            if let Err(reason) = fragment::fragment(frame, ip, mtu, pool, later) {
                 return Verdict::Drop(reason);
             }
         }

@@ -15,6 +15,8 @@ pub struct LinkedRange {
     pub range: IpNetwork,
     /// The way there, if there is one.
     pub egress: Option<Egress>,
+    /// The MTU of its link, if this node is a gateway and knows it. The port has the least of all.
+    pub mtu: Option<u16>,
     /// The other nodes that may send from these addresses.
     pub gateways: Vec<NodeIx>,
 }
@@ -47,6 +49,14 @@ impl Tables {
     #[inline]
     pub(crate) fn is_linked(&self, address: IpAddr) -> bool {
         self.linked.iter().any(|linked| linked.range.contains(address))
+    }
+
+    /// Returns the MTU of the link that carries the packets for `address` from this node.
+    #[cold]
+    #[inline(never)]
+    pub(crate) fn link_mtu(&self, address: IpAddr) -> Option<u16> {
+        let linked = self.linked.iter().find(|linked| linked.range.contains(address))?;
+        linked.mtu.filter(|_| matches!(linked.egress, Some(Egress::Port(_))))
     }
 
     /// Whether `node` carries the link of the cluster with `address`.

@@ -13,6 +13,9 @@ use super::policy::{NamespaceSelection, PodSelection};
 /// The label with the name of a namespace's cluster. Weft sets it, and ignores it in objects.
 pub const CLUSTER: &str = "weft.io/cluster";
 
+/// The namespace in which a linked cluster lists the addresses of its hosts as pods. No selector matches it.
+pub const HOSTS: &str = "weft.io/hosts";
+
 /// The label of a derived Service, with the name of its import.
 pub const SERVICE_NAME: &str = "multicluster.kubernetes.io/service-name";
 
