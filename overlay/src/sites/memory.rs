@@ -65,8 +65,10 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join(FILE);
         assert_eq!(Memory::load(&path), Memory::default());
-        let text =
-            r#"{"version":1,"public":"192.0.2.1","is_reachable":true,"relays":["192.0.2.2:4789"]}"#;
+        let text = concat!(
+            r#"{"version":1,"public":"192.0.2.1","is_reachable":true,"relays":["192.0.2.2:4789"],"#,
+            r#""neighbors":[{"peer":"248.0.0.1","endpoint":"10.0.0.2:4789","own":"10.0.0.1"}]}"#
+        );
         fs::write(&path, text.replace('}', r#","later":1}"#)).unwrap();
         Memory::load(&path).save(&path).unwrap();
         assert_eq!(fs::read_to_string(&path).unwrap(), text);
