@@ -314,11 +314,12 @@ impl Writer {
             ));
         writes.extend(statuses.into_iter().filter(|_| version.is_some()).filter_map(
             |(key, status)| {
-                let body = status_patch(
-                    status,
-                    self.objects.get(&key).filter(|current| is_own(key.0, current))?,
-                    &time,
-                )?;
+                let current = self.objects.get(&key).filter(|current| is_own(key.0, current))?;
+                // An import must have its addresses before it says that it is ready.
+                let has_addresses = objects
+                    .get(&key)
+                    .is_none_or(|object| covers(&current["spec"]["ips"], &object["spec"]["ips"]));
+                let body = status_patch(status, current, &time).filter(|_| has_addresses)?;
                 Some(Write {
                     method: Method::PATCH,
                     path: path(&key) + "/status",

@@ -583,6 +583,7 @@ impl ApiObject {
     }
 
     /// Returns a label, or an empty string if it is missing.
+    #[cfg(feature = "kube")]
     pub(crate) fn label(&self, key: &str) -> &str {
         self.entry("labels", key)
     }
