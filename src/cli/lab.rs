@@ -130,7 +130,11 @@ Examples:
 pub(super) enum LabChange {
     /// Add a node
     #[command(after_help = "Example:\n  weft lab add-node")]
-    AddNode,
+    AddNode {
+        /// Cluster to join, if the lab file has `[clusters]`
+        #[arg(long, value_name = "NAME")]
+        cluster: Option<String>,
+    },
 
     /// Remove a node and its pods, as if it were powered off
     #[command(after_help = "Example:\n  weft lab remove-node n3")]
@@ -329,7 +333,9 @@ fn apply(
     enter(&labs.read(name)?)?;
     let (mut lab, mut added) = (Lab::open(labs, name)?, None);
     let message = match change {
-        LabChange::AddNode => format!("added {}", added.insert(lab.add_node()?)),
+        LabChange::AddNode { cluster } => {
+            format!("added {}", added.insert(lab.add_node_to(cluster.as_deref())?))
+        }
         LabChange::RemoveNode { node } => {
             lab.remove_node(&node).map(|()| format!("removed {node}"))?
         }

@@ -70,6 +70,23 @@ impl Clusters {
         Ok(())
     }
 
+    pub(super) fn add_node(&mut self, cluster: &str, node: String) -> Result<()> {
+        let names = self.names();
+        let cluster = self
+            .0
+            .get_mut(cluster)
+            .with_context(|| format!("the lab has no cluster {cluster}; its clusters: {names}"))?;
+        cluster.nodes.push(node);
+        Ok(())
+    }
+
+    pub(super) fn names(&self) -> String {
+        match self.is_empty() {
+            true => "none".to_owned(),
+            false => Vec::from_iter(self.0.keys().map(String::as_str)).join(", "),
+        }
+    }
+
     pub(super) fn is_empty(&self) -> bool {
         self.0.is_empty()
     }

@@ -192,10 +192,16 @@ fn seeds(
         .iter()
         .filter(|other| other.name != node.name && clusters.are_together(&other.name, &node.name));
     let mut seeds: Vec<String> = others
+        .clone()
         .filter_map(|other| sites.reachable_at(&other.name, other.underlay))
         .take(2)
         .map(|seed| seed.to_string())
         .collect();
+    // A cluster without a reachable node lies behind one router.
+    if seeds.is_empty() && sites.reachable_at(&node.name, node.underlay).is_none() {
+        let neighbors = others.filter(|other| sites.are_together(&other.name, &node.name));
+        seeds.extend(neighbors.take(2).map(|other| other.underlay.to_string()));
+    }
     if seeds.is_empty()
         && state.config.nodes > 1
         && sites.iter().next().is_none()

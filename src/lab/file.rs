@@ -314,11 +314,11 @@ impl LabFile {
             check(name, daemon::check_extra(&cluster.cluster().config(&config)).map(drop))?;
             check(name, clusters.add(name.get_ref(), cluster.cluster()))?;
         }
-        self.validate_sites(&config)?;
+        self.validate_sites(&config, &clusters)?;
         self.start_order().map(drop)
     }
 
-    fn validate_sites(&self, config: &LabConfig) -> Result<(), Fault> {
+    fn validate_sites(&self, config: &LabConfig, clusters: &Clusters) -> Result<(), Fault> {
         let nodes = Vec::from_iter((1..=config.nodes).map(|number| format!("n{number}")));
         let mut sites = Sites::default();
         for (name, site) in &self.sites {
@@ -341,11 +341,15 @@ impl LabFile {
             is_encrypted,
             "sites need `mode = \"require\"` under [encryption] in `config`",
         )?;
-        let has_seed = nodes.iter().any(|node| sites.reachable_at(node, [0; 4].into()).is_some());
+        let has_seed = |node: &String| {
+            let mut members = nodes.iter().filter(|other| clusters.are_together(node, other));
+            members.clone().all(|other| sites.are_together(node, other))
+                || members.any(|other| sites.reachable_at(other, [0; 4].into()).is_some())
+        };
         require(
             first,
-            has_seed,
-            "leave one node outside the sites, or give a site `nat = \"static\"`",
+            nodes.iter().all(has_seed),
+            "leave one node of each cluster outside the sites, or give a site `nat = \"static\"`",
         )
     }
 
@@ -485,5 +489,18 @@ mod tests {
         let file = LabFile::parse(Path::new("lab.toml"), text).unwrap();
         let command = file.pods.values().next().unwrap().command.as_ref();
         assert_eq!(command.unwrap().to_vec(), ["sh", "-c", "a\nb"]);
+    }
+
+    #[test]
+    fn each_cluster_needs_a_node_that_its_others_reach() {
+        let parse = |sites: &str| {
+            let text = format!(
+                "nodes = 3\nconfig = \"[encryption]\\nmode = 'require'\"\nclusters.west.nodes = ['n2', 'n3']\n[sites]\n{sites}"
+            );
+            LabFile::parse(Path::new("lab.toml"), &text)
+        };
+        parse("a.nodes = ['n2', 'n3']").unwrap();
+        let error = parse("a.nodes = ['n2']\nb.nodes = ['n3']").unwrap_err();
+        assert!(error.to_string().contains("leave one node of each cluster"), "{error}");
     }
 }

@@ -151,6 +151,10 @@ impl Sites {
         self.iter().find(|site| site.nodes.iter().any(|name| name == node))
     }
 
+    pub(super) fn are_together(&self, one: &str, other: &str) -> bool {
+        self.of(one).map(|site| site.number) == self.of(other).map(|site| site.number)
+    }
+
     /// The address at which all others can reach the node `name`, whose own is `underlay`.
     pub(super) fn reachable_at(&self, name: &str, underlay: IpAddr) -> Option<IpAddr> {
         let Some(site) = self.of(name) else { return Some(underlay) };

@@ -92,6 +92,18 @@ impl Lab {
         names.into_iter().next().context("no node was added")
     }
 
+    /// Adds one node to the named cluster, or else to the nodes that are in none.
+    pub(crate) fn add_node_to(&mut self, cluster: Option<&str>) -> Result<String> {
+        let mut all = Clusters::read(&self.dir)?;
+        if let Some(cluster) = cluster {
+            all.add_node(cluster, format!("n{}", self.state.next_number))?;
+            all.write(&self.dir)?;
+        } else if !all.is_empty() && self.nodes().iter().all(|node| all.of(&node.name).is_some()) {
+            bail!("pass --cluster with one of the lab's clusters: {}", all.names());
+        }
+        self.add_node()
+    }
+
     /// Adds an underlay host without a daemon, for running other software. [`Lab::start`] turns it
     /// into a regular node.
     ///

@@ -7,9 +7,11 @@ use weft::lab::{Cluster, Lab, LabConfig};
 
 use super::{PATIENCE, server};
 use crate::common::links::{clusters_lab, link, link_status, wait_for_link};
-use crate::common::manual::shell;
+use crate::common::manual::{follow, shell};
 use crate::common::service::{Connection, serve};
-use crate::common::{eventually, require_labs, wait_for_problem, wait_until_healthy, within};
+use crate::common::{
+    NFT, eventually, require_labs, require_programs, wait_for_problem, wait_until_healthy, within,
+};
 
 #[track_caller]
 fn assert_fails(lab: &Lab, arguments: &str, message: &str) {
@@ -78,4 +80,26 @@ fn an_invitation_works_once_and_either_cluster_can_end_the_link() {
     let to = server(&lab, "n2", "north", "n3-p1");
     within(PATIENCE, || Connection::open(&client, to));
     lab.finish();
+}
+
+#[test]
+fn a_lab_has_a_cluster_behind_one_router_and_adds_a_node_to_a_named_one() {
+    require_labs();
+    require_programs(&[NFT]);
+    let script = r#"trap 'weft lab down --all' EXIT
+cat >lab.toml <<'END'
+nodes = 3
+config = "[encryption]\nmode = 'require'"
+sites.home.nodes = ["n2", "n3"]
+clusters = { east.nodes = ["n1"], west.nodes = ["n2", "n3"] }
+END
+weft lab up -f lab.toml
+weft nodes --node n2 | grep '^n3 '
+if weft lab add-node || weft lab add-node --cluster north; then exit 1; fi
+weft lab add-node --cluster east
+weft nodes --node n4 | grep '^n1 '
+"#;
+    let dir = tempfile::tempdir_in("/tmp").unwrap();
+    let output = follow(script, dir.path(), &dir.path().join("labs"));
+    assert_eq!(output.matches("clusters: east, west").count(), 2, "{output}");
 }
