@@ -9,6 +9,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 use std::str::FromStr;
 
 use ipnetwork::IpNetwork;
+use rustix::net::sockopt;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use crate::error::Error;
@@ -108,13 +109,22 @@ const DEFAULT_ROUTE_TARGETS: [SocketAddr; 2] = [
 /// # Errors
 /// Fails if there is no route.
 pub fn source_towards(target: SocketAddr) -> io::Result<IpAddr> {
+    route_towards(target).map(|(source, _mtu)| source)
+}
+
+/// Like [`source_towards`], and also returns the route's MTU.
+///
+/// # Errors
+/// Fails if there is no route.
+pub fn route_towards(target: SocketAddr) -> io::Result<(IpAddr, u32)> {
     let any: IpAddr = match target {
         SocketAddr::V4(_) => Ipv4Addr::UNSPECIFIED.into(),
         SocketAddr::V6(_) => Ipv6Addr::UNSPECIFIED.into(),
     };
     let socket = UdpSocket::bind((any, 0))?;
     socket.connect(target)?;
-    Ok(socket.local_addr()?.ip())
+    let mtu = if target.is_ipv4() { sockopt::ip_mtu(&socket) } else { sockopt::ipv6_mtu(&socket) };
+    Ok((socket.local_addr()?.ip(), mtu?))
 }
 
 /// Whether other nodes could reach this address: not loopback, and not bound to one link.

@@ -1,12 +1,12 @@
 //! The further networks on which two nodes behind NAT may reach each other.
 
-use std::net::{IpAddr, SocketAddr, UdpSocket};
+use std::net::{IpAddr, SocketAddr};
 use std::time::{Duration, Instant};
 
 use overlay::alias::{is_alias, is_private};
 use overlay::sites::Neighbor;
 use overlay::subnet::Member;
-use rustix::net::sockopt::{ip_mtu, ipv6_mtu};
+use overlay::underlay::route_towards;
 
 use super::Sites;
 
@@ -47,7 +47,8 @@ impl Sites<'_> {
         let neighbor = |address: &IpAddr| {
             let endpoint = SocketAddr::new(*address, peer.vxlan_port);
             // The pods' MTU must hold on every path, and the route must not lead into the tunnel.
-            let (source, _) = route_to(endpoint)
+            let (source, _) = route_towards(endpoint)
+                .ok()
                 .filter(|(source, mtu)| *mtu >= underlay.mtu.into() && own.contains(source))?;
             let mut subnets = self.host.subnets().iter().map(|subnet| subnet.address);
             let is_beside_underlay = source == underlay.address
@@ -61,13 +62,4 @@ impl Sites<'_> {
         let candidates = attributes.addresses.union(&attributes.set_aside).filter(is_candidate);
         Some(candidates.take(CANDIDATES_MAX).filter_map(neighbor).collect())
     }
-}
-
-/// Returns the source address and the MTU of the host's route, if it has one. Nothing is sent.
-fn route_to(to: SocketAddr) -> Option<(IpAddr, u32)> {
-    let any = if to.is_ipv4() { IpAddr::from([0; 4]) } else { IpAddr::from([0; 16]) };
-    let socket = UdpSocket::bind((any, 0)).ok()?;
-    socket.connect(to).ok()?;
-    let mtu = if to.is_ipv4() { ip_mtu(&socket) } else { ipv6_mtu(&socket) };
-    Some((socket.local_addr().ok()?.ip(), mtu.ok()?))
 }
