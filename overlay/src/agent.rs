@@ -197,6 +197,9 @@ impl Agent {
         };
         let mut gossip = Gossip::new(gossip, local, protection, random_seed()?, Instant::now());
         gossip.set_reclaim_after(options.reclaim_after);
+        if sites.is_some() {
+            gossip.expect_aliases();
+        }
 
         let (map_in, map) = watch::channel(Arc::clone(gossip.map()));
         let (pods_in, pods) = watch::channel(Arc::clone(gossip.pods()));

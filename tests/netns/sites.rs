@@ -109,6 +109,19 @@ fn each_pair_takes_the_best_path_that_its_routers_allow() {
     assert!(!captured.windows(12).any(|bytes| bytes == b"again\nagain\n"));
     assert!(lab.admin("n1").unwrap().sites().unwrap().relayed_bytes > 4 << 20);
 
+    // Neighbors use the relay while their network separates them, and then return.
+    let (n2, mut connection) = (lab.namespace("n2").unwrap(), connect(&lab, "n2", "n3"));
+    nft(
+        &n2,
+        "table inet cut { chain c { type filter hook input priority 0; iifname eth0 ip saddr 192.168.1.11 drop; }; }",
+    );
+    connection.many(100).unwrap();
+    wait_for_path(&lab, "n2", "n3", "relayed");
+    nft(&n2, "delete table inet cut");
+    wait_for_path(&lab, "n2", "n3", "local");
+    wait_for_path(&lab, "n3", "n2", "local");
+    connection.many(100).unwrap();
+
     // Pods and hosts reach a host at its gateway address, and not at its alias.
     serve(&lab, "n5", 80);
     for from in ["n2-p1", "n2", "n1"] {
@@ -150,6 +163,10 @@ fn connections_survive_new_addresses_lost_mappings_restarts_and_a_dead_relay() {
     let sites: [(_, _, &[_]); 2] =
         [("home", Nat::Masquerade, &["n3"]), ("mobile", Nat::Symmetric, &["n4"])];
     let mut lab = cluster(LabConfig { nodes: 4, ..LabConfig::new("roaming") }, &sites);
+    for seed in ["n1", "n2"] {
+        let log = fs::read_to_string(lab.log_path(seed)).unwrap();
+        assert!(!log.contains("translated"), "an ordinary join is no error: {log}");
+    }
     let mut connections = [("n3", "n4"), ("n4", "n3")].map(|(from, to)| connect(&lab, from, to));
     let mut check = || connections.iter_mut().for_each(|connection| connection.many(100).unwrap());
     for (site, old, new) in [("home", 201, 211), ("mobile", 202, 202), ("mobile", 202, 212)] {

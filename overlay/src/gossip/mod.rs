@@ -227,6 +227,8 @@ pub struct Gossip {
     suspended: bool,
     probed_twin: Option<Instant>,
     translated: BTreeMap<SocketAddr, receive::Translation>,
+    /// How long such a sender goes unreported.
+    translation_grace: Duration,
     candidates: BTreeMap<Conflict, Candidate>,
     /// A sample of members, persisted as seeds for the next start.
     peers: Vec<SocketAddr>,
@@ -326,6 +328,7 @@ impl Gossip {
             suspended: false,
             probed_twin: None,
             translated: BTreeMap::new(),
+            translation_grace: Duration::ZERO,
             candidates: BTreeMap::new(),
             peers: Vec::new(),
             departure: None,

@@ -20,21 +20,30 @@ const TRANSLATED_MAX: usize = 64;
 /// How long a translated sender counts as present: longer than its maximum pause between dials.
 const TRANSLATED_PRESENT: Duration = Duration::from_secs(35);
 
+/// How long a node behind NAT may need to notice that, and to rejoin under an alias.
+const ALIAS_WAIT: Duration = Duration::from_secs(5);
+
 /// A sender whose source address differs from the address that it advertises.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Translation {
     advertised: SocketAddr,
-    reported: Instant,
+    /// When it may be reported next.
+    due: Instant,
+    is_reported: bool,
     heard: Instant,
 }
 
 impl Gossip {
+    /// Reports a translated sender only if it does not take an alias.
+    pub(crate) fn expect_aliases(&mut self) {
+        self.translation_grace = ALIAS_WAIT;
+    }
+
     /// The senders currently rejected for address translation, as (advertised, source) addresses.
     pub(crate) fn translated(&self) -> impl Iterator<Item = (SocketAddr, SocketAddr)> {
-        let present = self
-            .translated
-            .iter()
-            .filter(|(_, translation)| self.now < translation.heard + TRANSLATED_PRESENT);
+        let present = self.translated.iter().filter(|(_, translation)| {
+            translation.is_reported && self.now < translation.heard + TRANSLATED_PRESENT
+        });
         present.map(|(seen, translation)| (translation.advertised, *seen))
     }
 
@@ -69,15 +78,21 @@ impl Gossip {
     fn report_translation(&mut self, claimed: SocketAddr, seen: SocketAddr) {
         let now = self.now;
         self.translated.retain(|_, translation| now < translation.heard + TRANSLATED_PAUSE);
-        let reported = match self.translated.get(&seen) {
-            Some(known) if now < known.reported + TRANSLATED_PAUSE => known.reported,
-            None if self.translated.len() >= TRANSLATED_MAX => return,
-            Some(_) | None => {
-                self.event(Event::AddressTranslated { claimed, seen });
-                now
-            }
+        if self.translated.len() >= TRANSLATED_MAX && !self.translated.contains_key(&seen) {
+            return;
+        }
+        let new = Translation {
+            advertised: claimed,
+            due: now + self.translation_grace,
+            is_reported: false,
+            heard: now,
         };
-        self.translated.insert(seen, Translation { advertised: claimed, reported, heard: now });
+        let known = self.translated.entry(seen).or_insert(new);
+        (known.advertised, known.heard) = (claimed, now);
+        if now >= known.due {
+            (known.due, known.is_reported) = (now + TRANSLATED_PAUSE, true);
+            self.event(Event::AddressTranslated { claimed, seen });
+        }
     }
 
     fn receive_swim(&mut self, from: SocketAddr, body: &[u8]) -> Result<(), Refused> {
