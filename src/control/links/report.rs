@@ -204,7 +204,7 @@ impl Links<'_> {
             Some("it has none of this cluster's IP families")
         } else if self.cx.config.objects.source == ObjectSource::Kubernetes {
             Some(
-                "its derived Service is missing: see `weft status` on the holder of the Lease kube-system/weft",
+                "its derived Service is missing. Unless its namespace is being deleted, see `weft status` on the holder of the Lease kube-system/weft",
             )
         } else {
             Some("the Service range has no free address")
