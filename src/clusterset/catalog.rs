@@ -250,7 +250,12 @@ impl Item {
                     && export.affinity_s.is_none_or(|seconds| (1..=86_400).contains(&seconds))
             }
             Self::Endpoint(endpoint) => {
-                endpoint.address = ranges.to_local(endpoint.address)?;
+                let own = endpoint.address;
+                endpoint.address = ranges.to_local(own)?;
+                // An endpoint has the same name in every cluster, whatever its alias.
+                if endpoint.hostname.is_none() && endpoint.address != own {
+                    endpoint.hostname = Some(dashed(own)).filter(|name| is_label(name));
+                }
                 endpoint.pod.take_if(|pod| !is_name(pod));
                 endpoint.zone.take_if(|zone| names::label_value(zone).is_err());
                 are_ports(&endpoint.ports) && endpoint.hostname.as_deref().is_none_or(is_label)
@@ -441,6 +446,11 @@ impl Catalog {
             |(_, item)| if let Item::Endpoint(endpoint) = item { Some(endpoint) } else { None },
         )
     }
+}
+
+/// Returns the DNS label of an endpoint without a hostname.
+pub(crate) fn dashed(address: IpAddr) -> Arc<str> {
+    address.to_string().replace(['.', ':'], "-").into()
 }
 
 #[cfg(test)]

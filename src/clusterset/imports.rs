@@ -11,7 +11,7 @@ use objects::cluster::{
     TrafficDistribution, TrafficPolicy, linked,
 };
 
-use crate::catalog::{Catalog, Endpoint, Export, Item, Key, Port, endpoints_of};
+use crate::catalog::{Catalog, Endpoint, Export, Item, Key, Port, dashed, endpoints_of};
 
 /// The size that Kubernetes gives its own slices.
 const SLICE_LEN_MAX: usize = 100;
@@ -323,8 +323,7 @@ impl Import {
             // No object of the source can have this name.
             slice.id.name = format!("{}:served", slice.id.name).into();
             for endpoint in &mut slice.endpoints {
-                let dashed = || endpoint.address.to_string().replace(['.', ':'], "-").into();
-                let host = endpoint.hostname.clone().unwrap_or_else(dashed);
+                let host = endpoint.hostname.clone().unwrap_or_else(|| dashed(endpoint.address));
                 endpoint.hostname = Some(format!("{host}.{cluster}").into());
             }
             Object::EndpointSlice(Arc::new(slice))
@@ -447,5 +446,14 @@ mod tests {
         let west = exported("web", "{ports: [{port: 80}]}", &["10.244.1.5"]);
         let (state, import) = imported("", &west, false);
         assert_eq!(targets(&state, &import), ["/80"]);
+    }
+
+    #[test]
+    fn exports_conflict_if_their_sets_of_ip_families_differ() {
+        use IpFamily::{V4, V6};
+        let export = imported("", &exported("web", "{ports: [{port: 80}]}", &[]), true).1.service;
+        let with = |families: &[_]| Export { families: families.to_vec(), ..export.clone() };
+        assert_eq!(conflict(&with(&[V4]), &with(&[V4, V6])), Some("IPFamilyConflict"));
+        assert_eq!(conflict(&with(&[V6, V4]), &with(&[V4, V6])), None);
     }
 }

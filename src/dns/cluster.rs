@@ -298,11 +298,13 @@ impl ClusterZones {
             Target::Cluster { addresses, ports } => {
                 let host = self.absolute(base);
                 additionals = self.glue(&host, addresses.iter().copied());
-                offers = ports
-                    .iter()
-                    .filter(|port| wanted(port))
-                    .map(|port| (port.number, host.clone()))
-                    .collect();
+                // TCP and UDP may share a number, and a record must not repeat (RFC 2181 §5).
+                for port in ports.iter().filter(|port| wanted(port)) {
+                    let offer = (port.number, host.clone());
+                    if !offers.contains(&offer) {
+                        offers.push(offer);
+                    }
+                }
             }
             Target::Headless(endpoints) => {
                 for endpoint in endpoints {

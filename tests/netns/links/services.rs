@@ -17,7 +17,7 @@ fn exports_are_merged_and_resolve_under_clusterset_local() {
     require_programs(&[DIG]);
     let extra = "[services]\nranges = ['10.96.0.0/12', 'fd00:10:96::/112']\n".to_owned();
     let mut lab = linked(LabConfig { extra, ..LabConfig::new("exports") }, &["n1", "n2"], &["n3"]);
-    let more = "selector: {app: lab}, ports: [{name: http, port: 80}, {name: alt, port: 81, targetPort: 80}]";
+    let more = "selector: {app: lab}, ports: [{name: http, port: 80}, {name: alt, port: 81, targetPort: 80}, {name: quic, port: 80, protocol: UDP}]";
     let headless = format!("clusterIP: None, {WEB}");
     let dual = format!("ipFamilyPolicy: PreferDualStack, {WEB}");
     let alias = "type: ExternalName, externalName: example.test";
@@ -41,6 +41,11 @@ fn exports_are_merged_and_resolve_under_clusterset_local() {
         dig(&lab, "n2-p1", "_alt._tcp.web.lab.svc.clusterset.local SRV"),
         ["0 100 81 web.lab.svc.clusterset.local."]
     );
+    assert_eq!(
+        dig(&lab, "n2-p1", "web.lab.svc.clusterset.local SRV").len(),
+        2,
+        "one for each number"
+    );
     let only = dig(&lab, "n2-p1", "only.lab.svc.clusterset.local AAAA");
     let only = (only[0].parse::<IpAddr>().unwrap(), 80).into();
     assert_eq!(tcp(&client, only).unwrap().server, "n3-p1");
@@ -49,7 +54,8 @@ fn exports_are_merged_and_resolve_under_clusterset_local() {
     assert_eq!(resolve(&lab, "n2-p1", "peers").ip(), remote);
     let records = dig(&lab, "n2-p1", "_http._tcp.peers.lab.svc.clusterset.local SRV");
     let host = records[0].rsplit(' ').next().unwrap();
-    assert!(host.ends_with(".west.peers.lab.svc.clusterset.local."), "{host}");
+    let label = address(&pod(&lab, "n3-p1").addresses, true).to_string().replace('.', "-");
+    assert_eq!(host, format!("{label}.west.peers.lab.svc.clusterset.local."));
     assert_eq!(dig(&lab, "n2-p1", host), [remote.to_string()]);
     assert_eq!(dig(&lab, "n2-p1", &format!("-x {remote}")), [host]);
     assert_eq!(dig(&lab, "n2-p1", &format!("-x {}", web.ip())), ["web.lab.svc.clusterset.local."]);
@@ -60,6 +66,13 @@ fn exports_are_merged_and_resolve_under_clusterset_local() {
     assert!(listed.contains("PortConflict") && listed.contains("ExternalName"), "{listed}");
     assert!(dig(&lab, "n2-p1", "alias.lab.svc.clusterset.local").is_empty());
     wait_until_healthy(&lab, PATIENCE);
+
+    // A `Local` import reaches only the client's own node.
+    for node in ["n1", "n3"] {
+        apply(&lab, node, &exported("near", &format!("internalTrafficPolicy: Local, {WEB}")));
+    }
+    wait_for_endpoints(&lab, "n2", "near", &[("east", 2), ("west", 1)]);
+    assert_eq!(servers(resolve(&lab, "n2-p1", "near")), ["n2-p1".into()].into());
 
     // Pods and exports come and go.
     lab.add_pod("n3").unwrap();
