@@ -126,6 +126,15 @@ fn the_api_server_gets_the_imports_and_the_status_of_exports() {
     nft(&host, "delete table inet cut");
     wait_until_healthy(&lab, PATIENCE);
 
+    // Another implementation's import is reported and left alone.
+    let spec = json!({"type": "ClusterSetIP", "ips": ["10.96.9.9"], "ports": [{"port": 80}]});
+    let foreign = json!({"apiVersion": "multicluster.x-k8s.io/v1beta1", "kind": "ServiceImport",
+        "metadata": {"name": "theirs", "namespace": "lab"}, "spec": spec});
+    store.set("serviceimports", &foreign);
+    apply(&lab, "n3", &exported("theirs", WEB));
+    wait_for_problem(&lab, leader, "lab/theirs belongs to another implementation");
+    assert_eq!(store.get("serviceimports", "lab", "theirs").unwrap()["spec"], spec);
+
     shell(&lab, "weft link remove --node n2 west");
     eventually("the objects are deleted", || {
         store.get("serviceimports", "lab", "db").is_none()

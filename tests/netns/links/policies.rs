@@ -9,7 +9,7 @@ use super::{DIG, PATIENCE, WEB, linked, resolve, server};
 use crate::common::links::{apply, exported, link_status};
 use crate::common::manual::shell;
 use crate::common::place::pod;
-use crate::common::service::{Connection, address, tcp};
+use crate::common::service::{Connection, address, serve, tcp};
 use crate::common::{eventually, require_programs, within};
 
 const WEST: &str = "{matchLabels: {weft.io/cluster: west}}";
@@ -83,6 +83,20 @@ fn a_selector_matches_remote_pods_only_if_it_names_their_cluster() {
     // The other cluster's hosts get none of the trust that this one's have.
     let (host, to) = (lab.namespace("n4").unwrap(), server(&lab, "n4", "east", "n3-p1"));
     assert!(Connection::open_within(&host, to, Duration::from_secs(1)).is_err());
+    // No remote pod reaches a host, whether that is a gateway or not.
+    for node in ["n1", "n3"] {
+        serve(&lab, node, 80);
+        let of_pod = server(&lab, "n4", "east", &format!("{node}-p1")).ip().to_string();
+        let of_host = format!("{}.1", of_pod.rsplit_once('.').unwrap().0);
+        let explain = format!(
+            "weft explain --lab remote --node n4 --from lab/n4-p1 --to {of_host} --port 80 || true"
+        );
+        let explained = shell(&lab, &explain);
+        assert!(explained.contains("nodes accept no connections"), "{explained}");
+        let (client, to) =
+            (lab.namespace("n4-p1").unwrap(), format!("{of_host}:80").parse().unwrap());
+        assert!(Connection::open_within(&client, to, Duration::from_millis(500)).is_err());
+    }
     // Replies pass, and each gateway gets the answers to its own questions.
     for node in ["n1", "n2", "n3"] {
         expect(&lab, node, ("west", "n4"), true);
