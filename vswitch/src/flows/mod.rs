@@ -34,6 +34,7 @@ mod enter;
 mod evict;
 mod fragments;
 mod lookups;
+mod meter;
 mod observer;
 mod resume;
 mod shortcut;
@@ -57,6 +58,7 @@ use enter::VICTIMS_MAX;
 pub use fragments::{FragmentKey, Fragments};
 pub(crate) use lookups::{Entry as LookupEntry, Lookup};
 pub use lookups::{Lookups, SavedLookup};
+pub use meter::{Meter, Sample};
 pub use observer::NatObserver;
 pub use resume::SavedFlow;
 pub(crate) use shortcut::Entrance;
@@ -135,6 +137,7 @@ pub struct FlowTable {
     denials: Denials,
     lookups: Lookups,
     observer: OnceLock<Arc<dyn NatObserver>>,
+    meter: OnceLock<Meter>,
 }
 
 /// Slot allocation state. The shard's lock also serializes updates to its buckets.
@@ -372,6 +375,7 @@ impl FlowTable {
             denials: Denials::new(),
             lookups: Lookups::default(),
             observer: OnceLock::new(),
+            meter: OnceLock::new(),
         }
     }
 
@@ -414,6 +418,17 @@ impl FlowTable {
     /// Policy denials waiting to be reported.
     pub fn denials(&self) -> &Denials {
         &self.denials
+    }
+
+    /// Makes the switch count its packets in a meter, unless it has one already.
+    pub fn start_meter(&self, meter: impl FnOnce() -> Meter) {
+        self.meter.get_or_init(meter);
+    }
+
+    /// The meter, if the flow log is on.
+    #[inline]
+    pub fn meter(&self) -> Option<&Meter> {
+        self.meter.get()
     }
 
     /// Returns an unpredictable number for the `turn`th random choice for a tuple.

@@ -36,7 +36,7 @@ impl FlowProtocol {
     }
 
     /// Echo uses the ICMP number in both families, since the addresses distinguish them.
-    fn number(self) -> u8 {
+    pub(super) fn number(self) -> u8 {
         match self {
             Self::Tcp => Protocol::Tcp.number(),
             Self::Udp => Protocol::Udp.number(),
@@ -46,7 +46,7 @@ impl FlowProtocol {
         }
     }
 
-    fn from_number(number: u8) -> Self {
+    pub(super) fn from_number(number: u8) -> Self {
         match Protocol::from_number(number) {
             Some(protocol) => protocol.into(),
             None if number == icmp::PROTOCOL_V4 => Self::Echo,

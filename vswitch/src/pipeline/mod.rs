@@ -10,6 +10,8 @@ pub mod explain;
 #[doc(hidden)]
 pub mod fragment;
 pub mod icmp_error;
+pub mod metered;
+mod metering;
 pub mod nat;
 #[doc(hidden)]
 pub mod neighbor;

@@ -38,11 +38,11 @@ use crate::frame::Frame;
 #[cfg(doc)]
 use crate::pipeline::connections;
 use crate::pipeline::service::{Translated, fragment_key};
-use crate::pipeline::{domains, nat};
+use crate::pipeline::{domains, metering, nat};
 use crate::policy::denial::Denial;
 use crate::policy::{
-    Direction, DirectionVerdict, Enforcement, Established, PolicyTable, Question, Traffic, Why,
-    evaluate_ingress, judge_side,
+    Direction, DirectionVerdict, Enforcement, Established, PolicyTable, PolicyVerdict, Question,
+    Traffic, Why, evaluate_ingress, judge_side,
 };
 use crate::tables::{Route, Tables};
 use crate::verdict::Reason;
@@ -134,7 +134,9 @@ impl<'t> Stage<'t> {
         {
             return Ok(());
         }
-        self.admit_slowly(packet)
+        self.admit_slowly(packet).inspect_err(|reason| {
+            metering::count_denial(self.flows, packet.frame, packet.hit, *reason);
+        })
     }
 
     /// Whether the flow is allowed without evaluating any rule.
@@ -169,6 +171,22 @@ impl<'t> Stage<'t> {
     /// Whether a new connection would pass, whatever its client has looked up. Nothing is counted.
     pub(super) fn would_allow(&self, ends: &Ends) -> bool {
         self.sides(ends, Lookups::Ignored).verdict().is_ok()
+    }
+
+    /// Evaluates the rules of both ends. For a connection that `is_open`, expired lookups count too.
+    pub(super) fn both_sides(
+        &self,
+        ends: &Ends,
+        is_own_node: bool,
+        is_open: bool,
+    ) -> PolicyVerdict<'t> {
+        let question =
+            Question { from: ends.from, to: ends.to, traffic: ends.traffic(), is_own_node };
+        let lookups = if is_open { Lookups::All } else { Lookups::Current };
+        PolicyVerdict {
+            egress: self.egress(&question, ends.frontend, lookups),
+            ingress: self.ingress(&question, false),
+        }
     }
 
     /// Whether the packet can only be a reply in a tracked flow, or an ICMP error for one. Later

@@ -30,13 +30,13 @@ use self::sender::{
     is_link_local_request, is_tunnel,
 };
 use crate::config::Config;
-use crate::flows::{self, Entrance, FlowTable, Hit, Ticks};
+use crate::flows::{self, Entrance, FlowTable, Hit, Sample, Ticks};
 use crate::frame::{BATCH_MAX, Batch, Frame, GsoKind, Ingress};
 use crate::mac::Mac;
 use crate::observe::Record;
 use crate::pipeline::icmp_error::{Error, ErrorBudget};
 use crate::pipeline::service::{Rejection, Served, Stage};
-use crate::pipeline::{autoconf, dhcp, fragment, nat, neighbor, policy};
+use crate::pipeline::{autoconf, dhcp, fragment, metering, nat, neighbor, policy};
 use crate::port::{Context, NodeIx, PortIx};
 use crate::tables::{Awaited, Gate, OBSERVERS_MAX, Port, PortEntry, PortKind, Tables};
 use crate::verdict::{Egress, Reason, Verdict};
@@ -89,7 +89,7 @@ impl Switch {
         self.flows.catch_up(now);
         let ticks = self.flows.ticks(now);
         let mut round = Round { context, now, ticks, out };
-        if !round.context.tables.observers.is_empty() {
+        if !round.context.tables.observers.is_empty() || self.flows.meter().is_some() {
             return self.forward_observed(&mut round, batch);
         }
         for mut frame in batch.drain(..) {
@@ -100,21 +100,36 @@ impl Switch {
         }
     }
 
-    /// Like [`Switch::forward`], and passes each frame and its verdict to the observers.
-    #[cold]
+    /// Like [`Switch::forward`], and passes each frame and its verdict to the observers and the meter.
     #[inline(never)]
     fn forward_observed(&mut self, round: &mut Round<'_, '_>, batch: &mut Batch) {
         let tables = round.context.tables;
         for mut frame in batch.drain(..) {
             self.chances = self.chances.wrapping_add(1);
             let (ingress, packets) = (frame.meta.ingress, frame.packets());
-            let mut record = Record::begin(tables, &frame, Instant::now());
-            let copies: [_; OBSERVERS_MAX] =
-                std::array::from_fn(|ix| tables.observers.get(ix)?.copy(&frame));
+            let observed = (!tables.observers.is_empty()).then(|| {
+                let copies: [_; OBSERVERS_MAX] =
+                    std::array::from_fn(|ix| tables.observers.get(ix)?.copy(&frame));
+                (Record::begin(tables, &frame, Instant::now()), copies)
+            });
+            let metered = self.flows.meter().and_then(|_| metering::sample(&frame));
             let verdict = self.decide(round, &mut frame);
-            record.finish(tables, &frame, verdict);
-            for (observer, copy) in tables.observers.iter().zip(copies) {
-                observer.offer(tables, &record, copy);
+            if let Some((mut record, copies)) = observed {
+                record.finish(tables, &frame, verdict);
+                for (observer, copy) in tables.observers.iter().zip(copies) {
+                    observer.offer(tables, &record, copy);
+                }
+            }
+            if let (Some(meter), Some(sample), Verdict::Forward(egress)) =
+                (self.flows.meter(), metered, verdict)
+            {
+                let after =
+                    metering::sample(&frame).map_or(sample.before, |rewritten| rewritten.before);
+                meter.count(&Sample {
+                    after,
+                    is_to_tunnel: matches!(egress, Egress::Node(_)),
+                    ..sample
+                });
             }
             self.apply_verdict(round, verdict, ingress, packets, frame);
         }
