@@ -1,0 +1,64 @@
+//! One copy in memory of each name, party and rule.
+
+use std::hash::Hash;
+use std::sync::Arc;
+
+use foldhash::HashSet;
+
+use crate::model::{Edge, Party, Path, Rule};
+
+#[derive(Debug, Default)]
+pub(crate) struct Interner {
+    paths: HashSet<Arc<Path>>,
+    parties: HashSet<Arc<Party>>,
+    rules: HashSet<Arc<Rule>>,
+    texts: HashSet<Arc<str>>,
+}
+
+impl Interner {
+    pub(crate) fn path(&mut self, mut path: Path) -> Arc<Path> {
+        if let Some(known) = self.paths.get(&path) {
+            return Arc::clone(known);
+        }
+        self.edge(&mut path.edge);
+        path.client_pod
+            .iter_mut()
+            .chain(&mut path.server_pod)
+            .for_each(|pod| share(&mut self.texts, pod));
+        let path = Arc::new(path);
+        self.paths.insert(Arc::clone(&path));
+        path
+    }
+
+    pub(crate) fn edge(&mut self, edge: &mut Edge) {
+        share(&mut self.parties, &mut edge.client);
+        share(&mut self.parties, &mut edge.server);
+        edge.egress
+            .iter_mut()
+            .chain(&mut edge.ingress)
+            .for_each(|rule| share(&mut self.rules, rule));
+        edge.service
+            .iter_mut()
+            .chain([&mut edge.protocol])
+            .for_each(|text| share(&mut self.texts, text));
+    }
+
+    /// Frees what no record uses any more.
+    pub(crate) fn tidy(&mut self) {
+        self.paths.retain(is_used);
+        self.parties.retain(is_used);
+        self.rules.retain(is_used);
+        self.texts.retain(is_used);
+    }
+}
+
+fn is_used<T: ?Sized>(value: &Arc<T>) -> bool {
+    Arc::strong_count(value) > 1
+}
+
+fn share<T: Eq + Hash + ?Sized>(known: &mut HashSet<Arc<T>>, value: &mut Arc<T>) {
+    match known.get(value) {
+        Some(first) => *value = Arc::clone(first),
+        None => _ = known.insert(Arc::clone(value)),
+    }
+}

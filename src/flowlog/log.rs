@@ -1,0 +1,166 @@
+//! The flow log of one node.
+
+use std::cmp::Reverse;
+use std::io;
+use std::net::IpAddr;
+
+use jiff::Timestamp;
+use vswitch::flows::Sample;
+
+use crate::file::{self, Snapshot};
+use crate::history::{History, Losses};
+use crate::model::{Connection, Edge, EdgeTotal};
+use crate::names::{Cluster, Names};
+use crate::query::{Coverage, NodeLog, Query};
+use crate::series::WEEK_S;
+use crate::tracker::Tracker;
+
+/// The intervals at which the edges get the new traffic, unused names are freed, and old edges expire.
+const INTERVALS_MS: [i64; 3] = [500, 1000, 60_000];
+
+/// The flow log of one node.
+#[derive(Debug)]
+pub struct Log {
+    tracker: Tracker,
+    names: Names,
+    pub(crate) history: History,
+    maintained_ms: i64,
+    lost_packets: u64,
+}
+
+impl Log {
+    /// Creates an empty log. `servers` are those of the TCP connections that are open already.
+    pub fn new(now: Timestamp, servers: impl IntoIterator<Item = (IpAddr, u16)>) -> Self {
+        let tracker = Tracker::new(servers, now.as_millisecond());
+        Self {
+            tracker,
+            names: Names::default(),
+            history: History::new(now),
+            maintained_ms: 0,
+            lost_packets: 0,
+        }
+    }
+
+    /// Continues the history in a file from [`Snapshot::encode`].
+    ///
+    /// # Errors
+    /// Fails if the file is damaged. The log keeps what precedes the damage.
+    pub fn load(&mut self, file: &[u8], now: Timestamp) -> io::Result<()> {
+        file::read(file, &mut self.history, &mut self.names.interner, now)
+    }
+
+    /// Records the meter's samples.
+    pub fn add(&mut self, samples: &[Sample], cluster: Cluster<'_>, now: Timestamp) {
+        let (mut naming, now_ms) = (self.names.of(cluster), now.as_millisecond());
+        samples
+            .iter()
+            .for_each(|sample| self.tracker.add(sample, &mut naming, &mut self.history, now_ms));
+    }
+
+    /// Records the packets that the meter has `lost`, and runs the timers.
+    pub fn maintain(&mut self, lost: u64, cluster: Cluster<'_>, now: Timestamp) {
+        let packets = lost + std::mem::take(&mut self.tracker.lost);
+        if packets > 0 {
+            self.lost_packets += packets;
+            self.history.losses.add(Losses { packets, ..Losses::default() }, now.as_second());
+        }
+        let now_ms = now.as_millisecond();
+        let before_ms = std::mem::replace(&mut self.maintained_ms, now_ms);
+        let [sweeps, frees, expires] =
+            INTERVALS_MS.map(|interval| before_ms / interval != now_ms / interval);
+        if sweeps {
+            self.tracker.sweep(&mut self.history, now_ms, false);
+        }
+        if frees {
+            self.names.tidy(cluster);
+        }
+        if expires {
+            self.history.tidy(now);
+        }
+    }
+
+    /// Copies the history. The last copy includes the open connections.
+    pub fn snapshot(&mut self, is_last: bool, now: Timestamp) -> Snapshot {
+        self.tracker.sweep(&mut self.history, now.as_millisecond(), is_last);
+        Snapshot::of(&self.history, now)
+    }
+
+    /// The number of edges.
+    pub fn edge_count(&self) -> usize {
+        self.history.parts.iter().map(|part| part.edges.len()).sum()
+    }
+
+    /// The packets that were forwarded without being recorded, since the log was created.
+    pub fn lost_packets(&self) -> u64 {
+        self.lost_packets
+    }
+
+    /// Returns the latest records that match.
+    pub fn query(&mut self, query: &Query, now: Timestamp) -> NodeLog {
+        self.tracker.sweep(&mut self.history, now.as_millisecond(), false);
+        let start_s = now.as_second() - i64::from(query.since_s).min(WEEK_S);
+        let Losses { packets, edges, downtime_s } = self.history.losses.since(start_s);
+        let start = Timestamp::from_second(start_s).unwrap_or_default();
+        let overwritten = self.history.parts.iter().filter(|part| !query.edges && part.is_full());
+        let oldest = overwritten.filter_map(|part| Some(part.connections.front()?.last)).max();
+        let coverage = Coverage {
+            since: start.max(self.history.started),
+            connections_since: oldest.filter(|oldest| *oldest > start),
+            lost_packets: packets,
+            evicted_edges: edges,
+            downtime_s,
+        };
+        let mut log = NodeLog { coverage, ..NodeLog::default() };
+        // One more shows that there are more.
+        let count = query.limit() + 1;
+        if query.edges {
+            log.edges = self.edges(query, start_s);
+            log.edges.sort_unstable_by_key(|total| Reverse(total.last));
+            log.edges.truncate(count);
+        } else {
+            log.connections = self.connections(query, start, count);
+        }
+        log
+    }
+
+    fn edges(&self, query: &Query, start_s: i64) -> Vec<EdgeTotal> {
+        let mut found = Vec::new();
+        for (answered, part) in [false, true].into_iter().zip(&self.history.parts) {
+            let edges = part
+                .edges
+                .iter()
+                .filter(|(edge, record)| record.series.last_s() >= start_s && query.has_edge(edge));
+            found.extend(edges.map(|(edge, record)| {
+                EdgeTotal {
+                    edge: Edge::clone(edge),
+                    answered,
+                    counts: record.series.since(start_s),
+                    first: record.first,
+                    last: Timestamp::from_second(record.series.last_s())
+                        .unwrap_or_default()
+                        .max(record.first),
+                }
+            }));
+        }
+        found
+    }
+
+    fn connections(&self, query: &Query, start: Timestamp, count: usize) -> Vec<Connection> {
+        let keep_latest = |found: &mut Vec<Connection>| {
+            found.sort_unstable_by_key(|connection| Reverse(connection.last));
+            found.truncate(count);
+        };
+        let ended = self.history.parts.iter().flat_map(|part| &part.connections).cloned();
+        let mut found = Vec::new();
+        for connection in ended.chain(self.tracker.connections()) {
+            if connection.last >= start && query.has_connection(&connection) {
+                found.push(connection);
+            }
+            if found.len() > 2 * count {
+                keep_latest(&mut found);
+            }
+        }
+        keep_latest(&mut found);
+        found
+    }
+}

@@ -1,0 +1,258 @@
+//! The names and the verdict of a connection. They are looked up at once, because addresses are reused.
+
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use foldhash::HashMap;
+use objects::cluster::{ClusterState, PodView, linked, names};
+use vswitch::flows::{Direction as FlowDirection, FlowTable, Tuple};
+use vswitch::pipeline::domains::{Client, State};
+use vswitch::pipeline::metered::Metered;
+use vswitch::policy::{Direction, DirectionVerdict, Why};
+use vswitch::tables::{Route, Tables};
+
+use crate::intern::Interner;
+use crate::model::{Edge, Kind, Party, Path, Rule, Verdict};
+use crate::tracker::Network;
+use crate::workload;
+
+/// How long a deleted pod keeps its name, for its last packets.
+const POD_MEMORY: Duration = Duration::from_secs(10);
+const POLICIES_MAX: usize = 8;
+const ALIASES_MAX: usize = 7;
+
+/// The namespace of the pods of `weft check`, whose traffic is not recorded.
+pub const TEST_NAMESPACE: &str = "weft-check";
+
+/// The node's current view of the cluster.
+#[derive(Debug, Clone, Copy)]
+pub struct Cluster<'a> {
+    /// This node's name.
+    pub node: &'a str,
+    /// The objects.
+    pub state: &'a ClusterState,
+    /// The switch's tables.
+    pub tables: &'a Tables,
+    /// Its flows and the pods' lookups.
+    pub flows: &'a FlowTable,
+    /// The current time.
+    pub now: Instant,
+}
+
+/// What outlasts a [`Naming`].
+#[derive(Debug, Default)]
+pub(crate) struct Names {
+    pub(crate) interner: Interner,
+    pods: HashMap<IpAddr, KnownPod>,
+    /// The generation of the tables whose local pods are known.
+    generation: u64,
+}
+
+#[derive(Debug)]
+struct KnownPod {
+    view: Arc<PodView>,
+    workload: Arc<Party>,
+    gone_since: Option<Instant>,
+}
+
+impl Names {
+    pub(crate) fn of<'a>(&'a mut self, cluster: Cluster<'a>) -> Naming<'a> {
+        if std::mem::replace(&mut self.generation, cluster.tables.generation)
+            != cluster.tables.generation
+        {
+            // A short job may be gone by the time its packets are read.
+            for address in cluster.tables.ports().flat_map(|(_, port)| &port.addresses) {
+                self.pod(cluster.state, *address);
+            }
+        }
+        Naming { names: self, cluster, paths: HashMap::default() }
+    }
+
+    fn pod(&mut self, state: &ClusterState, address: IpAddr) -> Option<&KnownPod> {
+        if let Some(view) = pod_at(state, address)
+            && !self.pods.get(&address).is_some_and(|known| Arc::ptr_eq(&known.view, view))
+        {
+            let workload = Arc::new(workload::of_pod(&view.id, &view.labels));
+            self.pods
+                .insert(address, KnownPod { view: Arc::clone(view), workload, gone_since: None });
+        }
+        self.pods.get(&address)
+    }
+
+    pub(crate) fn tidy(&mut self, Cluster { state, now, .. }: Cluster<'_>) {
+        self.pods.retain(|address, pod| {
+            pod_at(state, *address).is_some()
+                || now < *pod.gone_since.get_or_insert(now) + POD_MEMORY
+        });
+        self.interner.tidy();
+    }
+}
+
+fn pod_at(state: &ClusterState, address: IpAddr) -> Option<&Arc<PodView>> {
+    state
+        .pods_at(address)
+        .filter(|pod| !pod.host_network && !pod.is_finished())
+        .min_by_key(|pod| !pod.attached)
+}
+
+/// The lookups for one batch of samples.
+pub(crate) struct Naming<'a> {
+    names: &'a mut Names,
+    cluster: Cluster<'a>,
+    paths: HashMap<(Metered, bool), Option<Arc<Path>>>,
+}
+
+impl Network for Naming<'_> {
+    fn path(&mut self, connection: Metered, answered: bool) -> Option<Arc<Path>> {
+        if let Some(path) = self.paths.get(&(connection, answered)) {
+            return path.clone();
+        }
+        let path = self.describe(&connection, answered).map(|path| self.names.interner.path(path));
+        self.paths.insert((connection, answered), path.clone());
+        path
+    }
+
+    fn is_reply(&self, tuple: &Tuple) -> Option<bool> {
+        let Cluster { flows, now, .. } = self.cluster;
+        Some(flows.find(tuple, flows.ticks(now))?.direction == FlowDirection::Reply)
+    }
+
+    fn policy_generation(&self) -> u64 {
+        self.cluster.tables.policies().generation()
+    }
+}
+
+impl Naming<'_> {
+    fn describe(&mut self, connection: &Metered, answered: bool) -> Option<Path> {
+        let Cluster { tables, flows, now, .. } = self.cluster;
+        let at_server = !connection.begins_here(tables);
+        if at_server && connection.denied.is_none() {
+            return None;
+        }
+        let rules = connection.evaluate(tables, flows, now);
+        // The server's node enforces its rules, and this node has the same ones.
+        let is_denied_there = !rules.ingress.passes() && !answered && !connection.ends_here(tables);
+        let denied = connection.denied.or_else(|| is_denied_there.then_some(Direction::Ingress));
+        let verdict = match denied {
+            Some(_) => Verdict::Denied,
+            None if rules.egress.is_audited || rules.ingress.is_audited => Verdict::Audited,
+            None => Verdict::Allowed,
+        };
+        let (client, client_pod) =
+            self.party(connection.client, || external_client(connection.client));
+        let cluster = self.cluster;
+        let (server, server_pod) = match connection.is_for_dns(tables) {
+            true => (Arc::new(Party::new(Kind::Dns, "cluster-dns")), None),
+            false => self.party(connection.endpoint.0, || external_server(cluster, connection)),
+        };
+        if [&client, &server].iter().any(|party| party.namespace == TEST_NAMESPACE) {
+            return None;
+        }
+        let edge = Edge {
+            client,
+            server,
+            service: connection
+                .service(tables)
+                .map(|service| service.name().trim_end_matches(':').into()),
+            protocol: connection.protocol.to_string().into(),
+            port: connection.protocol.service().map_or(0, |_| connection.endpoint.1),
+            verdict,
+            egress: rule(&rules.egress, denied != Some(Direction::Egress)),
+            ingress: rule(&rules.ingress, denied.is_none()),
+            own_node: connection.is_with_own_node(tables),
+            at_server,
+        };
+        Some(Path { edge, client_pod, server_pod })
+    }
+
+    /// Also returns the name of the pod.
+    fn party(
+        &mut self,
+        address: IpAddr,
+        external: impl FnOnce() -> Party,
+    ) -> (Arc<Party>, Option<Arc<str>>) {
+        let Cluster { state, tables, .. } = self.cluster;
+        let node = match self.names.pod(state, address) {
+            Some(KnownPod { view, workload, .. }) => match linked::cluster_of(&view.id.namespace) {
+                Some((cluster, linked::HOSTS)) => Some(format!("{cluster}:{}", view.id.name)),
+                Some(_) | None => return (Arc::clone(workload), Some(Arc::clone(&view.id.name))),
+            },
+            None => node_at(self.cluster, address),
+        };
+        let party = match node {
+            Some(name) => Party { address: Some(address), ..Party::new(Kind::Node, name) },
+            None if tables.route(address) == Route::Outside => external(),
+            None => unnamed(Kind::Unknown, address),
+        };
+        (Arc::new(party), None)
+    }
+}
+
+fn node_at(Cluster { node, state, tables, .. }: Cluster<'_>, address: IpAddr) -> Option<String> {
+    match tables.route(address) {
+        Route::Host => Some(node.to_owned()),
+        Route::Node(ix) if tables.is_node(address) || tables.is_host_elsewhere(address) => {
+            Some(tables.peer(ix)?.name.clone())
+        }
+        Route::Outside
+            if state
+                .further_addresses(node)
+                .chain(state.node_addresses(node).iter().copied())
+                .any(|own| own == address) =>
+        {
+            Some(node.to_owned())
+        }
+        Route::Node(_) | Route::Outside | Route::Port(_) | Route::Router | Route::Nobody => None,
+    }
+}
+
+fn unnamed(kind: Kind, address: IpAddr) -> Party {
+    Party { address: Some(address), ..Party::new(kind, address.to_string()) }
+}
+
+fn external_client(address: IpAddr) -> Party {
+    let is_private = match address {
+        IpAddr::V4(v4) => {
+            v4.is_private()
+                || v4.is_link_local()
+                || matches!(v4.octets(), [100, 64..128, ..] | [240..=255, ..])
+        }
+        IpAddr::V6(v6) => v6.segments()[0] >> 13 != 1,
+    };
+    if is_private {
+        unnamed(Kind::Address, address)
+    } else {
+        Party::new(Kind::Internet, "internet")
+    }
+}
+
+/// Names a server by the client's latest lookup that a policy could refer to.
+fn external_server(Cluster { tables, flows, now, .. }: Cluster<'_>, connection: &Metered) -> Party {
+    let address = connection.endpoint.0;
+    let lookups =
+        Client::find(tables, flows, connection.client).map(|client| client.names(address, now));
+    let mut lookups = lookups.into_iter().flatten().filter(|lookup| {
+        lookup.state != State::Untrusted
+            && !lookup.name.contains('*')
+            && names::domain_pattern(&lookup.name).is_ok()
+    });
+    let Some(latest) = lookups.next() else { return unnamed(Kind::Address, address) };
+    let current = lookups.filter(|lookup| lookup.state == State::Current).map(|lookup| lookup.name);
+    let mut aliases = Vec::from_iter(current.take(ALIASES_MAX));
+    aliases.sort_unstable();
+    Party { aliases, ..Party::new(Kind::Domain, latest.name) }
+}
+
+/// Returns the deciding rule, unless it contradicts what has happened because it has just changed.
+fn rule(verdict: &DirectionVerdict<'_>, has_passed: bool) -> Option<Arc<Rule>> {
+    let (policies, index) = match verdict.why {
+        _ if verdict.passes() != has_passed => return None,
+        Why::Rule(rule) => (vec![rule.policy.to_string()], Some(rule.rule)),
+        Why::NoMatch => {
+            (verdict.isolating.iter().take(POLICIES_MAX).map(ToString::to_string).collect(), None)
+        }
+        Why::NoRules | Why::Itself | Why::OwnNode | Why::NotIsolated => return None,
+    };
+    Some(Arc::new(Rule { policies, index, denies: verdict.is_denied }))
+}

@@ -1,0 +1,236 @@
+//! The least policies that allow the recorded traffic, and what they may get wrong.
+
+mod manifests;
+mod selectors;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use objects::cluster::linked;
+use objects::text::escape_line;
+use serde::Serialize;
+use serde_json::Value;
+
+use self::manifests::{Manifests, Peer, Traffic};
+use self::selectors::{Workloads, identity};
+use crate::model::{Edge, EdgeTotal, Kind, Party, Verdict};
+use crate::query::Report;
+
+/// Maximum number of items under a heading of the comments. JSON has all.
+const ITEMS_SHOWN: usize = 20;
+
+const MISSED: &str = "What the observation may have missed";
+const DENIED: &str = "Left out, because policies deny it today";
+const REFUSED: &str = "Left out, because the server never accepted a connection";
+const PORTLESS: &str =
+    "Left out, because only a rule for all ports can allow it; --portless adds such rules";
+const UNNAMED: &str = "Left out, because the other end is unknown or exceeds the limit on edges";
+const SILENT: &str = "These workloads had no traffic, and are allowed none";
+const WIDER: &str = "The policies allow more than was observed";
+const BY_ADDRESS: &str = "Allowed by an address, which may change";
+const OWN_NODE: &str =
+    "Allowed without a rule, but only while both are on one node, as with the kubelet's probes";
+
+/// What to write policies for.
+#[derive(Debug, Default)]
+#[non_exhaustive]
+pub struct Options {
+    /// If empty, all namespaces with traffic whose names do not begin with `kube-` or `weft-`.
+    pub namespaces: Vec<String>,
+    /// Whether ICMP and other protocols without ports get a rule.
+    pub portless: bool,
+    /// The NetworkPolicies that exist, as their namespaces and names.
+    pub existing: Vec<(String, String)>,
+}
+
+impl Options {
+    fn covers(&self, Party { kind, namespace, .. }: &Party) -> bool {
+        let is_of_system = namespace.starts_with("kube-") || namespace.starts_with("weft-");
+        *kind == Kind::Workload
+            && linked::cluster_of(namespace).is_none()
+            && (self.namespaces.contains(namespace)
+                || (self.namespaces.is_empty() && !is_of_system))
+    }
+}
+
+/// The result of [`suggest`].
+#[derive(Debug, Default, Serialize)]
+#[non_exhaustive]
+pub struct Suggestion {
+    /// The objects, in an order in which they can be applied.
+    pub policies: Vec<Value>,
+    /// Remarks by their heading.
+    pub notes: BTreeMap<&'static str, BTreeSet<String>>,
+}
+
+/// Writes policies for the edges of `report`. Their selectors exclude the other `current` workloads.
+pub fn suggest(report: &Report, current: &[Party], options: &Options) -> Suggestion {
+    let mut suggestion = Suggestion::default();
+    let mut traffic = BTreeMap::new();
+    let working = report.edges.iter().filter(|total| total.answered);
+    let working = BTreeSet::from_iter(working.map(|total| title(&total.edge)));
+    for total @ EdgeTotal { edge, .. } in &report.edges {
+        let is_covered = [&edge.client, &edge.server]
+            .iter()
+            .any(|party| options.covers(party) || party.kind == Kind::Other);
+        match omission(total, options) {
+            _ if !is_covered || edge.server.kind == Kind::Dns => {}
+            Some(DENIED | REFUSED) if working.contains(&title(edge)) => {}
+            Some(heading) => suggestion.note(heading, title(edge)),
+            None => suggestion.allow(edge, options, &mut traffic),
+        }
+    }
+    let observed = report.edges.iter().flat_map(|total| [&*total.edge.client, &*total.edge.server]);
+    suggestion.write(&traffic, &Workloads::new(observed.chain(current)));
+
+    let namespaces = BTreeSet::from_iter(traffic.keys().map(|workload| &workload.namespace));
+    for workload in current.iter().filter(|workload| namespaces.contains(&workload.namespace)) {
+        if !traffic.contains_key(&identity(workload)) {
+            suggestion.note(SILENT, workload.to_string());
+        }
+    }
+    for (namespace, name) in
+        options.existing.iter().filter(|(namespace, _)| namespaces.contains(namespace))
+    {
+        let is_replaced = |policy: &Value| {
+            policy["metadata"]["namespace"] == **namespace && policy["metadata"]["name"] == **name
+        };
+        if !suggestion.policies.iter().any(is_replaced) {
+            suggestion
+                .note(WIDER, format!("whatever the existing policy {namespace}/{name} allows"));
+        }
+    }
+    if let Some(since) = report.nodes.values().map(|coverage| coverage.since).max() {
+        let rare = "rare jobs, startup and failover traffic, and idle connections";
+        suggestion.note(MISSED, format!("anything that has not happened since {since:.0}: {rare}"));
+    }
+    report.gaps().into_iter().for_each(|gap| suggestion.note(MISSED, gap));
+    suggestion
+}
+
+/// Returns why an edge gets no rule.
+fn omission(
+    EdgeTotal { edge, answered, .. }: &EdgeTotal,
+    options: &Options,
+) -> Option<&'static str> {
+    let is_unnamed = |party: &Party| matches!(party.kind, Kind::Unknown | Kind::Other);
+    let reasons = [
+        (edge.verdict == Verdict::Denied, DENIED),
+        (!answered && &*edge.protocol == "TCP", REFUSED),
+        (is_unnamed(&edge.client) || is_unnamed(&edge.server), UNNAMED),
+        (edge.own_node && edge.client.kind == Kind::Node, OWN_NODE),
+        (edge.port == 0 && !options.portless, PORTLESS),
+    ];
+    reasons.into_iter().find_map(|(applies, heading)| applies.then_some(heading))
+}
+
+fn title(edge: &Edge) -> String {
+    format!("{} to {} {}", edge.client, edge.server, edge.port_text()).trim_end().to_owned()
+}
+
+impl Suggestion {
+    fn note(&mut self, heading: &'static str, item: String) {
+        self.notes.entry(heading).or_default().insert(item);
+    }
+
+    fn allow(&mut self, edge: &Edge, options: &Options, traffic: &mut BTreeMap<Party, Traffic>) {
+        let port = || (Arc::clone(&edge.protocol), edge.port);
+        if options.covers(&edge.client) {
+            let Traffic { egress, domains, .. } =
+                traffic.entry(identity(&edge.client)).or_default();
+            if let Some(peer) = self.peer(&edge.server, edge) {
+                egress.entry(peer).or_default().insert(port());
+            } else {
+                for name in edge.server.aliases.iter().chain([&edge.server.name]) {
+                    domains.entry(name.clone()).or_default().insert(port());
+                }
+            }
+        }
+        if options.covers(&edge.server)
+            && let Some(peer) = self.peer(&edge.client, edge)
+        {
+            traffic
+                .entry(identity(&edge.server))
+                .or_default()
+                .ingress
+                .entry(peer)
+                .or_default()
+                .insert(port());
+        }
+        if edge.port == 0 {
+            self.note(WIDER, format!("all ports, for {}", title(edge)));
+        }
+    }
+
+    /// Returns `None` for a domain name.
+    fn peer(&mut self, party: &Party, edge: &Edge) -> Option<Peer> {
+        if party.kind == Kind::Workload {
+            return Some(Peer::Workload(identity(party)));
+        }
+        if party.kind == Kind::Internet {
+            self.note(WIDER, format!("every public address, for {}", title(edge)));
+            return Some(Peer::Internet);
+        }
+        party.address.map(Peer::Address).inspect(|_| self.note(BY_ADDRESS, title(edge)))
+    }
+
+    fn write(&mut self, traffic: &BTreeMap<Party, Traffic>, workloads: &Workloads<'_>) {
+        let peers = traffic
+            .values()
+            .flat_map(|traffic| traffic.ingress.keys().chain(traffic.egress.keys()));
+        let peers = peers.filter_map(|peer| {
+            if let Peer::Workload(workload) = peer { Some(workload) } else { None }
+        });
+        let mut selectors = BTreeMap::new();
+        for workload in BTreeSet::from_iter(peers.chain(traffic.keys())) {
+            let selector = workloads.selector(workload);
+            for other in &selector.also {
+                self.note(WIDER, format!("{other} gets the access of {workload}, because no lasting label separates them"));
+            }
+            if !selector.has_labels() {
+                self.note(
+                    WIDER,
+                    format!(
+                        "new pods may get the access of {workload}, which has no lasting label"
+                    ),
+                );
+            }
+            selectors.insert(workload.clone(), selector);
+        }
+        let mut manifests = Manifests::new(&selectors);
+        traffic.iter().for_each(|(workload, traffic)| manifests.allow(workload, traffic));
+        for namespace in BTreeSet::from_iter(traffic.keys().map(|workload| &workload.namespace)) {
+            manifests.deny_the_rest(namespace);
+        }
+        self.policies = manifests.objects;
+    }
+
+    /// Returns the policies, after the notes as comments.
+    ///
+    /// # Errors
+    /// None in practice, because JSON values can be written as YAML.
+    pub fn yaml(&self) -> Result<String, String> {
+        let mut text = "# Policies for the observed traffic. Nothing was applied. Try them in audit mode first:\n\
+                        # list their namespaces in `audit_namespaces` under [policy].\n".to_owned();
+        for (heading, items) in &self.notes {
+            text += &format!("#\n# {heading}:\n");
+            text.extend(
+                items.iter().take(ITEMS_SHOWN).map(|item| format!("#   {}\n", escape_line(item))),
+            );
+            if items.len() > ITEMS_SHOWN {
+                text +=
+                    &format!("#   and {} more, which `-o json` lists\n", items.len() - ITEMS_SHOWN);
+            }
+        }
+        for policy in &self.policies {
+            text.extend([
+                "---\n",
+                &serde_saphyr::to_string(policy).map_err(|error| error.to_string())?,
+            ]);
+        }
+        Ok(text)
+    }
+}
+
+#[cfg(test)]
+mod tests;

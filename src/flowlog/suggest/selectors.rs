@@ -1,0 +1,116 @@
+//! The label selectors of workloads.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use serde_json::{Value, json};
+
+use crate::model::{Kind, Party};
+use crate::workload::{LABELS_MAX, is_identifying};
+
+type Labels = BTreeMap<Arc<str>, Arc<str>>;
+
+/// Returns what the versions of a workload share by definition.
+pub(super) fn identity(party: &Party) -> Party {
+    let mut identity = party.clone();
+    identity.labels.retain(|key, _| is_identifying(key));
+    identity
+}
+
+/// The known versions of each workload, by namespace and [`identity`].
+pub(super) struct Workloads<'a>(BTreeMap<&'a str, BTreeMap<Party, BTreeSet<&'a Labels>>>);
+
+#[derive(Debug, Clone, Default)]
+pub(super) struct Selector {
+    labels: Labels,
+    absent: BTreeSet<Arc<str>>,
+    /// The other workloads that it cannot exclude.
+    pub(super) also: BTreeSet<String>,
+}
+
+impl<'a> Workloads<'a> {
+    pub(super) fn new(parties: impl Iterator<Item = &'a Party>) -> Self {
+        let mut all = Self(BTreeMap::new());
+        for party in parties.filter(|party| party.kind == Kind::Workload) {
+            all.0
+                .entry(&party.namespace)
+                .or_default()
+                .entry(identity(party))
+                .or_default()
+                .insert(&party.labels);
+        }
+        all
+    }
+
+    /// Takes the identifying labels, and further ones only to exclude another workload: the next release may change them.
+    pub(super) fn selector(&self, workload: &Party) -> Selector {
+        let neighbors = &self.0[workload.namespace.as_str()];
+        let versions = &neighbors[workload];
+        let is_common =
+            |key: &str, value| versions.iter().all(|labels| labels.get(key) == Some(value));
+        let is_absent = |key: &str| {
+            versions.iter().all(|labels| labels.len() < LABELS_MAX && !labels.contains_key(key))
+        };
+        let common = Vec::from_iter(
+            versions
+                .iter()
+                .take(1)
+                .copied()
+                .flatten()
+                .filter(|(key, value)| is_common(key, *value)),
+        );
+        let mut selector = Selector { labels: workload.labels.clone(), ..Selector::default() };
+        if selector.labels.is_empty() {
+            selector
+                .labels
+                .extend(common.iter().map(|(key, value)| (Arc::clone(key), Arc::clone(value))));
+        }
+        for (other, versions) in neighbors.iter().filter(|(other, _)| *other != workload) {
+            for labels in versions {
+                if !selector.selects(labels) {
+                    continue;
+                }
+                if let Some((key, value)) =
+                    common.iter().find(|(key, value)| labels.get(*key) != Some(*value))
+                {
+                    selector.labels.insert(Arc::clone(key), Arc::clone(value));
+                } else if let Some(key) = labels
+                    .keys()
+                    .filter(|key| is_absent(key))
+                    .min_by_key(|key| !is_identifying(key))
+                {
+                    selector.absent.insert(Arc::clone(key));
+                } else {
+                    selector.also.insert(other.to_string());
+                }
+            }
+        }
+        selector
+    }
+}
+
+impl Selector {
+    fn selects(&self, labels: &Labels) -> bool {
+        self.labels.iter().all(|(key, value)| labels.get(key) == Some(value))
+            && !self.absent.iter().any(|key| labels.contains_key(key))
+    }
+
+    pub(super) fn has_labels(&self) -> bool {
+        !self.labels.is_empty()
+    }
+
+    pub(super) fn to_json(&self) -> Value {
+        let mut selector = json!({});
+        if self.has_labels() {
+            selector["matchLabels"] = json!(self.labels);
+        }
+        if !self.absent.is_empty() {
+            selector["matchExpressions"] = self
+                .absent
+                .iter()
+                .map(|key| json!({"key": key, "operator": "DoesNotExist"}))
+                .collect();
+        }
+        selector
+    }
+}

@@ -1,0 +1,103 @@
+use objects::cluster::parse::parse;
+use serde_json::json;
+
+use super::*;
+use crate::fixtures::{edge, total, workload};
+
+/// Also checks that the result is valid.
+fn suggested(
+    edges: impl IntoIterator<Item = EdgeTotal>,
+    current: &[Party],
+    options: &Options,
+) -> Suggestion {
+    let mut report = Report::default();
+    report.edges.extend(edges);
+    let suggestion = suggest(&report, current, options);
+    let parsed = parse(&suggestion.yaml().unwrap());
+    assert_eq!((parsed.refused, parsed.accepted.len()), (Vec::new(), suggestion.policies.len()));
+    suggestion
+}
+
+fn between(client: Party, server: Party) -> EdgeTotal {
+    total(Edge { client: client.into(), server: server.into(), ..edge("", "", 443) })
+}
+
+#[test]
+fn each_peer_gets_only_its_own_ports_and_the_rest_is_named() {
+    let ping = total(Edge { protocol: "ICMP".into(), ..edge("web", "db", 0) });
+    let edges = [
+        total(edge("web", "db", 5432)),
+        total(Edge { verdict: Verdict::Audited, ..edge("job", "db", 9187) }),
+        EdgeTotal {
+            answered: false,
+            ..total(Edge { verdict: Verdict::Denied, ..edge("web", "db", 22) })
+        },
+        EdgeTotal { answered: false, ..total(edge("web", "db", 23)) },
+        ping.clone(),
+    ];
+    let Suggestion { policies, notes } =
+        suggested(edges, &[workload("idle", "app=idle")], &Options::default());
+    let from = |app| json!([{"podSelector": {"matchLabels": {"app": app}}}]);
+    let rule = |app, port| json!({"from": from(app), "ports": [{"protocol": "TCP", "port": port}]});
+    assert_eq!(policies[0]["spec"]["ingress"], json!([rule("web", 5432), rule("job", 9187)]));
+    for (heading, end) in
+        [(DENIED, "TCP 22"), (REFUSED, "TCP 23"), (PORTLESS, "ICMP"), (SILENT, "shop/idle")]
+    {
+        assert!(notes[heading].iter().all(|item| item.ends_with(end)), "{notes:?}");
+    }
+    let portless = suggested([ping], &[], &Options { portless: true, ..Options::default() });
+    assert_eq!(portless.policies[0]["spec"]["ingress"], json!([{"from": from("web")}]));
+}
+
+#[test]
+fn a_selector_has_further_labels_only_to_exclude_another_workload() {
+    let own = workload("web", "app=web team=a track=true");
+    for (other, expected, is_wider) in [
+        ("app=db", json!({"matchLabels": {"app": "web"}}), false),
+        ("app=web team=a track=no", json!({"matchLabels": {"app": "web", "track": "true"}}), false),
+        (
+            "app=web team=a track=true role=x",
+            json!({"matchLabels": {"app": "web"}, "matchExpressions": [{"key": "role", "operator": "DoesNotExist"}]}),
+            false,
+        ),
+        ("app=web team=a track=true", json!({"matchLabels": {"app": "web"}}), true),
+    ] {
+        let suggestion = suggested(
+            [between(own.clone(), own.clone())],
+            &[workload("other", other)],
+            &Options::default(),
+        );
+        assert_eq!(suggestion.policies[0]["spec"]["podSelector"], expected);
+        assert_eq!(suggestion.notes.contains_key(WIDER), is_wider);
+    }
+}
+
+#[test]
+fn other_clusters_and_system_namespaces_are_only_peers() {
+    let of = |namespace: &str| Party { namespace: namespace.into(), ..workload("web", "app=web") };
+    let edges = [between(of("west:shop"), of("shop")), between(of("shop"), of("kube-system"))];
+    let policies = suggested(edges, &[], &Options::default()).policies;
+    assert_eq!(policies.len(), 2);
+    assert_eq!(
+        policies[0]["spec"]["ingress"][0]["from"][0]["namespaceSelector"]["matchLabels"],
+        json!({"weft.io/cluster": "west", "kubernetes.io/metadata.name": "shop"})
+    );
+}
+
+#[test]
+fn many_domains_and_odd_labels_stay_within_the_api() {
+    let client = workload("My_App.", "app=010 role=no tier=1e3 release=null");
+    let edges = (0..700)
+        .map(|ix| between(client.clone(), Party::new(Kind::Domain, format!("h{ix}.example.org"))));
+    let policies = suggested(edges, &[], &Options::default()).policies;
+    let names = Vec::from_iter(policies.iter().map(|policy| &policy["metadata"]["name"]));
+    assert_eq!(
+        names,
+        [
+            "observed-shop-my-app",
+            "observed-shop-my-app-2",
+            "observed-my-app",
+            "observed-default-deny"
+        ]
+    );
+}

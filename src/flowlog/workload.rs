@@ -1,0 +1,159 @@
+//! The workload of a pod: the name and the labels that it shares with its replicas and successors.
+
+use std::collections::BTreeSet;
+
+use objects::cluster::{ClusterState, Labels, ObjectName};
+
+use crate::model::{Kind, Party};
+
+/// Maximum number of labels that a workload keeps.
+pub(crate) const LABELS_MAX: usize = 16;
+
+/// The labels that name an application, its installation and its part, each in the order of preference.
+const APPLICATION: [&str; 6] =
+    ["app.kubernetes.io/name", "app", "k8s-app", "name", "run", "com.docker.compose.project"];
+const INSTANCE: [&str; 2] = ["app.kubernetes.io/instance", "release"];
+const PART: [&str; 5] =
+    ["app.kubernetes.io/component", "component", "role", "tier", "com.docker.compose.service"];
+
+/// The last words of the labels that change with each pod, run or release.
+const CHANGING: [&str; 17] = [
+    "hash",
+    "uid",
+    "index",
+    "generation",
+    "revision",
+    "version",
+    "chart",
+    "sha",
+    "commit",
+    "checksum",
+    "date",
+    "timestamp",
+    "pod-name",
+    "job-name",
+    "build",
+    "rev",
+    "managed-by",
+];
+
+/// The prefixes of the labels that come from an image, a runtime or a node.
+const INCIDENTAL: [&str; 9] = [
+    "org.opencontainers.",
+    "org.label-schema.",
+    "com.docker.",
+    "io.podman.",
+    "io.buildah.",
+    "maintainer",
+    "topology.",
+    "lab/pod",
+    "PODMAN_",
+];
+
+/// Returns the workloads of the current pods that policies can select.
+pub fn workloads(state: &ClusterState) -> BTreeSet<Party> {
+    let pods = state.pods_with_linked().filter(|pod| !pod.host_network);
+    pods.map(|pod| of_pod(&pod.id, &pod.labels)).collect()
+}
+
+pub(crate) fn of_pod(id: &ObjectName, labels: &Labels) -> Party {
+    let identifying = labels.pairs().iter().filter(|(key, _)| is_identifying(key));
+    let further = labels.pairs().iter().filter(|(key, _)| !is_identifying(key) && is_stable(key));
+    let name = controller(&id.name, labels).map(str::to_owned).or_else(|| application(labels));
+    Party {
+        namespace: id.namespace.to_string(),
+        labels: identifying.chain(further).take(LABELS_MAX).cloned().collect(),
+        ..Party::new(Kind::Workload, name.unwrap_or_else(|| id.name.to_string()))
+    }
+}
+
+pub(crate) fn is_identifying(key: &str) -> bool {
+    APPLICATION.contains(&key) || INSTANCE.contains(&key) || PART.contains(&key)
+}
+
+fn is_stable(key: &str) -> bool {
+    let ends_with = |word: &&str| {
+        key.strip_suffix(word).is_some_and(|rest| !rest.ends_with(char::is_alphanumeric))
+    };
+    !(CHANGING.iter().any(ends_with)
+        || INCIDENTAL.iter().any(|prefix| key.starts_with(prefix))
+        || key.contains("weft.io/"))
+}
+
+/// Recovers the name of a Deployment, StatefulSet, DaemonSet, Job or CronJob from what it has generated.
+fn controller<'a>(pod: &'a str, labels: &'a Labels) -> Option<&'a str> {
+    if let Some(job) = first_of(labels, &["batch.kubernetes.io/job-name", "job-name"]) {
+        // A CronJob appends the scheduled time in minutes.
+        let scheduled =
+            job.rsplit_once('-').filter(|(_, time)| time.len() >= 8 && time.parse::<u64>().is_ok());
+        return Some(scheduled.map_or(job, |(cron_job, _)| cron_job));
+    }
+    if let Some(hash) = first_of(labels, &["pod-template-hash", "rollouts-pod-template-hash"]) {
+        return Some(pod.rsplit_once(&format!("-{hash}"))?.0);
+    }
+    labels.get("controller-revision-hash").and_then(|_| pod.rsplit_once('-')).map(|(set, _)| set)
+}
+
+fn application(labels: &Labels) -> Option<String> {
+    let mut words =
+        Vec::from_iter([&APPLICATION[..], &PART].iter().filter_map(|keys| first_of(labels, keys)));
+    words.dedup();
+    (!words.is_empty()).then(|| words.join("-"))
+}
+
+fn first_of<'l>(labels: &'l Labels, keys: &[&str]) -> Option<&'l str> {
+    keys.iter()
+        .filter_map(|key| labels.get(key))
+        .map(|value| &**value)
+        .find(|value| !value.is_empty())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::fixtures::{labels, workload};
+
+    #[test]
+    fn generated_names_and_labels_are_removed() {
+        let compose = "com.docker.compose.project=blog com.docker.compose.service=db";
+        for (pod, generated, name, stable) in [
+            (
+                "my-web-5d8f7c9b4-x2x7k",
+                "pod-template-hash=5d8f7c9b4 helm.sh/chart=web-1.2 version=v1",
+                "my-web",
+                "app=web fluid=yes",
+            ),
+            (
+                "db-0",
+                "controller-revision-hash=db-7b statefulset.kubernetes.io/pod-name=db-0 apps.kubernetes.io/pod-index=0",
+                "db",
+                "a=b",
+            ),
+            (
+                "agent-x2x7k",
+                "controller-revision-hash=7b pod-template-generation=3",
+                "agent",
+                "k8s-app=logs",
+            ),
+            (
+                "backup-29071440-x2x7k",
+                "job-name=backup-29071440 batch.kubernetes.io/controller-uid=1",
+                "backup",
+                "",
+            ),
+            ("migrate-2-x2x7k", "job-name=migrate-2", "migrate-2", ""),
+            (
+                "blog-db-1",
+                "com.docker.compose.container-number=1 weft.io/container=true",
+                "blog-db",
+                compose,
+            ),
+            ("eager-wing", "org.opencontainers.image.title=x", "client", "role=client"),
+            ("alone", "", "alone", ""),
+        ] {
+            let party =
+                of_pod(&ObjectName::new("shop", pod), &labels(&format!("{generated} {stable}")));
+            assert_eq!(party, workload(name, stable));
+        }
+    }
+}
