@@ -33,6 +33,9 @@ pub mod api;
 mod applied;
 #[doc(hidden)]
 pub mod bgp;
+#[doc(hidden)]
+pub mod calls;
+mod check;
 pub mod cli;
 pub mod compile;
 pub mod control;
@@ -59,6 +62,7 @@ mod segments;
 pub mod sim;
 mod sites;
 mod tasks;
+mod ui;
 pub mod uninstall;
 
 #[doc(inline)]

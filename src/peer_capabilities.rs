@@ -35,6 +35,8 @@ pub(crate) struct PeerCapabilities {
     pub(crate) has_egress_addresses: bool,
     /// Releases up to 0.1.1 have no routes to linked clusters.
     pub(crate) has_links: bool,
+    /// Releases up to 0.1.1 do not answer other nodes' queries.
+    pub(crate) answers_calls: bool,
     /// Whether it can reach nodes that have an alias.
     pub(crate) crosses_nat: bool,
     /// Release 0.1.0 cannot match a shortened gossip name with a Node object or an endpoint.
@@ -62,6 +64,7 @@ impl PeerCapabilities {
             lacks_named_pools: is_first || is_second,
             has_egress_addresses: !(software.is_empty() || is_first || is_second),
             has_links: !(software.is_empty() || is_first || is_second),
+            answers_calls: !(software.is_empty() || is_first || is_second),
             crosses_nat: suffix.contains(REQUIRES) && !is_second,
             lacks_long_names: is_first,
         }

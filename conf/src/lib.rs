@@ -29,6 +29,7 @@ pub use node::sections::domain_policy::DomainPolicyConfig;
 pub use node::sections::encryption::{EncryptionConfig, EncryptionMode};
 pub use node::sections::fast_path::{Bypass, FastPathConfig, FastPathMode};
 pub use node::sections::firewall::FirewallConfig;
+pub use node::sections::flow_log::FlowLogConfig;
 pub use node::sections::host::HostConfig;
 pub use node::sections::ipam::IpamConfig;
 pub use node::sections::link_local::LinkLocalConfig;

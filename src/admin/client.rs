@@ -14,10 +14,12 @@ use ipnetwork::IpNetwork;
 
 use crate::api::applied::{self, AppliedList, ApplyRequest, DeleteRequest, Outcome, Replication};
 use crate::api::bgp::BgpStatus;
+use crate::api::check::{CheckRequest, Finding};
 use crate::api::containers::{Container, HEALTH_PATH, HealthReport, IDENTIFY_PATH};
 use crate::api::egress::EgressStatus;
 use crate::api::encryption::EncryptionStatus;
 use crate::api::fast_path::{self, FastPathStatus};
+use crate::api::flow_log;
 use crate::api::ipam::{IpamReport, ReclaimRequest, ReleaseRequest, Released};
 use crate::api::links::{self, ImportStatus, LinkCommand, LinksStatus};
 use crate::api::observe::{CaptureLine, CaptureQuery, Trace};
@@ -37,6 +39,9 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Response timeout for requests that validate and store up to 10,000 objects.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(120);
+
+/// The limit for requests that involve all nodes.
+const CLUSTER_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A client for a daemon's admin socket.
 #[derive(Debug, Clone)]
@@ -109,6 +114,40 @@ impl Admin {
 
     pub(crate) fn change_links(&self, command: &LinkCommand) -> Result<String> {
         wait(self.client.post(links::PATH, command))
+    }
+
+    /// Queries the flow log of this node, or those `of_cluster`.
+    ///
+    /// # Errors
+    /// Fails if the daemon does not answer. Other nodes that do not are listed in the report.
+    pub fn flow_log(&self, query: &flowlog::Query, of_cluster: bool) -> Result<flowlog::Report> {
+        let path = if of_cluster { flow_log::CLUSTER_PATH } else { flow_log::PATH };
+        wait(self.for_cluster().post(path, query))
+    }
+
+    pub(crate) fn workloads(&self) -> Result<Vec<flowlog::Party>> {
+        wait(self.client.get(flow_log::WORKLOADS_PATH))
+    }
+
+    pub(crate) fn node_reports(&self) -> Result<Vec<flow_log::NodeReport>> {
+        wait(self.for_cluster().get(flow_log::NODES_PATH))
+    }
+
+    /// Tests the cluster with temporary pods.
+    ///
+    /// # Errors
+    /// Fails if the daemon does not answer, or a requested node is unknown.
+    pub fn check(&self, request: &CheckRequest) -> Result<Vec<Finding>> {
+        wait(self.for_cluster().post(crate::api::check::PATH, request))
+    }
+
+    /// Returns the response of any route as it is.
+    pub(crate) fn get(&self, path: &str) -> Result<serde_json::Value> {
+        wait(self.client.get(path))
+    }
+
+    fn for_cluster(&self) -> Client {
+        self.client.clone().with_answer_timeout(CLUSTER_TIMEOUT)
     }
 
     /// Requests a route that older daemons lack.

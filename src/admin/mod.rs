@@ -1,11 +1,14 @@
 //! The HTTP servers for the admin socket and for the metrics and health port.
 
 mod applied;
+mod check;
 pub mod client;
 mod explain;
+mod flow_log;
 mod links;
 pub mod metrics;
 mod observe;
+mod peers;
 mod probes;
 
 use std::fs;
@@ -33,6 +36,7 @@ use tokio::sync::broadcast::error::RecvError;
 use tokio::sync::{Notify, watch};
 use vswitch::service::Protocol;
 
+pub(crate) use self::peers::answer_other_nodes;
 use crate::api::ErrorBody;
 use crate::api::HAND_OVER_PATH;
 use crate::api::ipam::{ReclaimRequest, ReleaseRequest};
@@ -186,6 +190,10 @@ pub async fn serve(
         )
         .merge(applied::routes())
         .merge(links::routes())
+        .merge(flow_log::routes())
+        .route(api::check::PATH, post(check::check))
+        .route("/v1/settings", get(async |State(control)| read(control, Control::settings).await))
+        .route("/v1/log", get(async || Json(crate::events::recent::lines())))
         .merge(crate::docker::driver::routes())
         .with_state(control);
     axum::serve(listener, router).with_graceful_shutdown(stopped(stop)).await

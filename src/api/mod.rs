@@ -32,10 +32,12 @@
 pub(crate) mod applied;
 pub mod bgp;
 pub mod capability;
+pub mod check;
 pub(crate) mod containers;
 pub mod egress;
 pub mod encryption;
 pub mod fast_path;
+pub(crate) mod flow_log;
 pub mod ipam;
 pub mod links;
 pub mod observe;

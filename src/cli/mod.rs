@@ -6,12 +6,15 @@ mod args;
 mod bench;
 mod bgp;
 mod capture;
+mod check;
 mod cni;
 mod containers;
 mod counters;
 mod demo;
 mod dns;
 mod explain;
+mod flow_log;
+mod flows;
 mod generate;
 mod get;
 mod ingress;
@@ -28,14 +31,17 @@ mod podman;
 mod pods;
 mod policy;
 mod port;
+mod report;
 mod segments;
 mod services;
 mod setup;
 mod signals;
 mod status;
+mod suggest;
 mod table;
 mod text;
 mod trace;
+mod ui;
 mod uninstall;
 mod watch;
 
@@ -78,6 +84,8 @@ enum Command {
     Init(setup::InitArgs),
     Join(setup::JoinArgs),
     Status(status::StatusArgs),
+    Check(check::CheckArgs),
+    Report(report::ReportArgs),
     Nodes(nodes::NodesArgs),
     Leases(leases::LeasesArgs),
     Watch(watch::WatchArgs),
@@ -88,7 +96,8 @@ enum Command {
     Counters(counters::CountersArgs),
     Services(services::ServicesArgs),
     Endpoints(services::EndpointsArgs),
-    Flows(services::FlowsArgs),
+    Flows(flows::FlowsArgs),
+    Ui(ui::UiArgs),
     Explain(Box<explain::ExplainArgs>),
     Trace(trace::TraceArgs),
     Capture(capture::CaptureArgs),
@@ -183,7 +192,10 @@ fn run(cli: Cli) -> Result<ExitCode> {
         Command::Port(arguments) => port::run(&arguments, &mut out)?,
         Command::Services(arguments) => services::services(&arguments, &mut out)?,
         Command::Endpoints(arguments) => services::endpoints(&arguments, &mut out)?,
-        Command::Flows(arguments) => services::flows(&arguments, &mut out)?,
+        Command::Flows(arguments) => flows::run(&arguments, &mut out)?,
+        Command::Ui(arguments) => ui::run(&arguments, &mut out)?,
+        Command::Check(arguments) => return check::run(&arguments, &mut out),
+        Command::Report(arguments) => report::run(&arguments)?,
         Command::Explain(arguments) => explain::run(&arguments, &mut out)?,
         Command::Trace(arguments) => return trace::run(&arguments, &mut out),
         Command::Capture(arguments) => capture::run(&arguments, &mut out)?,

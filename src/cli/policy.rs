@@ -11,6 +11,7 @@ use vswitch::service::Protocol;
 
 use super::args::{OutputArgs, TargetArgs};
 use super::offline::{OfflineArgs, configuration, warn_of_refused};
+use super::suggest;
 use super::table::Table;
 use crate::api::policy::{DirectionStatus, PolicyStatus};
 use crate::compile::policies::Scope;
@@ -55,7 +56,7 @@ pub(super) struct PoliciesArgs {
     output: OutputArgs,
 }
 
-/// Show pod reachability, test it against expectations, or compare policy sets
+/// Show pod reachability, test it against expectations, compare policy sets, or suggest policies
 ///
 /// Uses the same evaluation code as the switch. Run `weft explain` for details on one pair.
 #[derive(Debug, Args)]
@@ -103,6 +104,8 @@ Examples:
   weft policy diff manifests.old/ manifests/
   weft policy diff --exit-code main/ branch/    fails if anything changes")]
     Diff(PolicyDiffArgs),
+
+    Suggest(suggest::SuggestArgs),
 }
 
 /// `weft policy matrix`.
@@ -204,6 +207,9 @@ pub(super) fn run(arguments: &PolicyArgs, out: &mut impl Write) -> Result<ExitCo
     match &arguments.command {
         PolicyCommand::Matrix(arguments) => matrix(arguments, out),
         PolicyCommand::Test(arguments) => test(arguments, out),
+        PolicyCommand::Suggest(arguments) => {
+            suggest::run(arguments, out).map(|()| ExitCode::SUCCESS)
+        }
         PolicyCommand::Diff(arguments) => diff(arguments, out),
     }
 }

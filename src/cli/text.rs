@@ -18,6 +18,17 @@ impl<W: Write> Write for Escaped<W> {
     }
 }
 
+/// Formats a byte count with at most three digits, in decimal units.
+pub(super) fn bytes(count: u64) -> String {
+    const UNITS: [(u64, &str); 4] =
+        [(1_000_000_000_000, "TB"), (1_000_000_000, "GB"), (1_000_000, "MB"), (1_000, "kB")];
+    let Some((unit, name)) = UNITS.iter().find(|(unit, _)| count >= *unit) else {
+        return format!("{count} B");
+    };
+    let value = count as f64 / *unit as f64;
+    if value < 9.95 { format!("{value:.1} {name}") } else { format!("{value:.0} {name}") }
+}
+
 /// Joins items with commas.
 pub(super) fn join(items: &[impl ToString]) -> String {
     items.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")

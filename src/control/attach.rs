@@ -13,6 +13,7 @@ use ipnetwork::IpNetwork;
 use vswitch::mac::Mac;
 use vswitch::port::PortIx;
 
+use super::check;
 use super::containers::{Docker, EndpointHost};
 use super::context::now_unix_s;
 use super::pods::device::{self, Device, device_attachment};
@@ -501,6 +502,34 @@ impl EndpointHost for Control {
 
     fn configure(&mut self) {
         self.configure_due();
+    }
+}
+
+impl check::TestHost for Control {
+    fn parts(&mut self) -> check::Parts<'_> {
+        let Self { check: session, cx, node, cluster, pods, .. } = self;
+        check::Parts { session, cx, node, cluster, pods }
+    }
+
+    fn attach_pod(
+        &mut self,
+        attachment: &Attachment,
+        netns: &Path,
+        pod: ipam::Pod,
+    ) -> Result<(), AttachError> {
+        let network = self.cx.config.network.clone();
+        let (identity, request) =
+            ((Some(pod), BTreeMap::new()), (&AddressRequest::default(), Extras::default()));
+        self.attach(attachment, (netns, None), &network, identity, request).map(drop)
+    }
+
+    fn detach_pod(&mut self, attachment: &Attachment) -> Result<(), AttachError> {
+        self.detach(attachment)
+    }
+
+    fn settle(&mut self) {
+        self.check_host();
+        self.reconcile();
     }
 }
 

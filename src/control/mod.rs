@@ -21,6 +21,7 @@ mod applied;
 mod attach;
 mod attributes;
 mod bgp;
+mod check;
 mod cluster;
 mod cni_verbs;
 mod containers;
@@ -30,6 +31,7 @@ mod departures;
 mod diagnostics;
 mod egress;
 mod encryption;
+mod flow_log;
 mod foreign;
 mod host;
 mod links;
@@ -53,7 +55,7 @@ mod test_parts;
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use conf::NodeConfig;
 use conf::source::kubernetes::SharedObjects;
@@ -87,6 +89,7 @@ pub(crate) use self::departures::FILE as DEPARTED_PODS_FILE;
 pub(crate) use self::diagnostics::Subject;
 pub use self::diagnostics::Topic;
 pub(crate) use self::encryption::KEY_FILE as TUNNEL_KEY_FILE;
+pub(crate) use self::flow_log::FlowLog;
 use self::host::HostNetwork;
 pub(crate) use self::links::{Wanted as WantedImports, save_catalogs};
 pub(crate) use self::lookups::LookupRecorder;
@@ -148,6 +151,8 @@ pub struct Control {
     egress: egress::EgressState,
     sites: sites::SitesState,
     links: links::LinksState,
+    flow_log: Option<Arc<FlowLog>>,
+    check: Option<check::Session>,
     lookups: Arc<LookupRecorder>,
     /// When expired lookups are next removed.
     next_lookup_tidy: Instant,
@@ -423,6 +428,26 @@ impl Control {
 
     pub(crate) fn lookup_recorder(&self) -> Arc<LookupRecorder> {
         Arc::clone(&self.lookups)
+    }
+
+    /// The active configuration.
+    pub(crate) fn settings(&self) -> Arc<conf::Settings> {
+        Arc::clone(&self.cx.config)
+    }
+
+    /// The flow log, if it is on.
+    pub(crate) fn flow_log(&self) -> Option<Arc<FlowLog>> {
+        self.flow_log.clone()
+    }
+
+    /// This node's part in `weft check`.
+    pub(crate) fn self_test(&mut self) -> check::SelfTest<'_> {
+        check::SelfTest { host: self }
+    }
+
+    /// The repairs of the last minutes, each with its age.
+    pub(crate) fn recent_repairs(&self) -> Vec<(Duration, String)> {
+        self.cx.diagnostics.repairs.recent(Instant::now())
     }
 
     pub(crate) fn egress(&mut self) -> egress::Egress<'_> {

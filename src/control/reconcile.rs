@@ -171,6 +171,9 @@ impl Control {
         let tables = Arc::new(tables);
         self.lookups.set_tables(&tables, self.is_reattached);
         self.engine.publish(Arc::clone(&tables));
+        if let Some(log) = &self.flow_log {
+            log.tables.store(Arc::clone(&tables));
+        }
         // The previous daemon's routes stay until its pods are back.
         if self.is_reattached {
             self.data_path().publish_to_kernel(tables);
@@ -213,6 +216,7 @@ impl Control {
         self.ports().advertise_routers(&tables);
         self.lookups.tidy(&tables, &mut self.next_lookup_tidy, Instant::now());
         self.observation().expire();
+        self.self_test().maintain(Instant::now());
         self.applied().maintain();
         let released = self.endpoints().release_stale();
         let rules = self.host.docker_user_rules().clone();

@@ -107,6 +107,8 @@ impl Control {
             egress: super::egress::EgressState::default(),
             sites: super::sites::SitesState::default(),
             links: super::links::LinksState::default(),
+            flow_log: None,
+            check: None,
             lookups,
             next_lookup_tidy: started,
             cx,
@@ -186,6 +188,7 @@ impl Control {
     pub(crate) fn prepare_exit(&mut self, is_handover: bool) {
         self.cx.attributes.edit(|own| own.is_handing_over = is_handover);
         self.update(|control| control.observation().end_all());
+        self.self_test().end();
     }
 
     /// Stops the data path. Pods keep their interfaces and addresses. Returns the IPAM store, which
@@ -288,6 +291,15 @@ impl Control {
             let released = self.pods.ipam().resting(now_unix_s()).map(|(address, ..)| address);
             self.host.forget(&self.cx, released);
             self.node.finish_startup();
+            if self.cx.config.flow_log.enabled {
+                let log = super::flow_log::FlowLog::start(
+                    &self.cx,
+                    &self.engine,
+                    self.cluster(),
+                    self.pods.servers(),
+                );
+                self.flow_log = Some(Arc::new(log));
+            }
             if let Some(fast_path) = &mut self.cx.fast_path {
                 fast_path.finish_startup(&self.engine.tables());
             }

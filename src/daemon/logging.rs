@@ -74,6 +74,7 @@ impl<W: io::Write> io::Write for OneLine<W> {
     fn write(&mut self, record: &[u8]) -> io::Result<usize> {
         let text = String::from_utf8_lossy(record);
         let line = format!("{}\n", escape_line(text.trim_end_matches('\n')));
+        crate::events::recent::push(&line);
         self.0.write_all(line.as_bytes())?;
         Ok(record.len())
     }

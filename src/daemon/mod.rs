@@ -4,6 +4,7 @@ pub mod cluster;
 mod container_networks;
 mod fast_path;
 mod flannel;
+mod flow_log;
 mod gossip;
 mod health_file;
 mod imports;

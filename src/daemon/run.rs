@@ -100,6 +100,7 @@ pub(super) async fn run(
     let end = daemon.main_loop(&mut signals, &watchdog, &status).await?;
     let is_handover = matches!(end, End::HandOver);
     daemon.control.with(move |control| control.prepare_exit(is_handover)).await?;
+    super::flow_log::finish(&daemon.control, STOP_TIMEOUT).await;
     super::names::drain(&daemon.control).await?;
     match end {
         End::Stop => daemon.stop().await,
@@ -214,6 +215,8 @@ impl Daemon {
             );
         }
         tasks.spawn(super::links::run(control.clone()).boxed());
+        tasks.spawn(super::flow_log::run(control.clone()).boxed());
+        tasks.spawn(crate::admin::answer_other_nodes(control.clone()).boxed());
         tasks.spawn(super::probes::run(control.clone()).boxed());
         tasks.spawn(docker::relay::supervise(control.clone(), config.paths.socket()).boxed());
         tasks.spawn(docker::sandbox::run(control.clone()).boxed());

@@ -17,7 +17,7 @@ pub(super) async fn run(control: SharedControl) -> Result<()> {
                 control.with(move |control| control.set_replica(&replica)).await?;
             }
             // Senders repeat the messages that a full queue loses.
-            message = messages.recv() => if let Ok((from, text)) = message {
+            message = messages.recv() => if let Ok((from, text)) = message && !crate::calls::is_call(&text) {
                 control.with(move |control| control.receive_message(from, &text)).await?;
             },
         }

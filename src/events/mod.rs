@@ -2,6 +2,7 @@
 
 mod codes;
 mod gossip;
+pub(crate) mod recent;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -43,7 +43,7 @@ impl DryRun {
     /// # Errors
     /// Fails if the kernel or the privileges do not allow it.
     pub fn new(flows: &Arc<FlowTable>) -> Result<Self> {
-        let Loaded { programs, maps, routes, cache, observer, .. } = Loaded::new(64, None)?;
+        let Loaded { programs, maps, routes, cache, observer, .. } = Loaded::new(64, false, None)?;
         flows.set_observer(Arc::clone(&observer) as _);
         Ok(Self { programs, maps, routes, cache, observer, flows: Arc::clone(flows) })
     }

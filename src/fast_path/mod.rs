@@ -137,7 +137,11 @@ pub(crate) struct FastPath {
 
 /// Loads the programs for a network without attaching them.
 pub(crate) fn load(settings: &Settings) -> Result<Loaded> {
-    Loaded::new(settings.switch.ports_max, Devices::new(settings)?.predecessor()?)
+    Loaded::new(
+        settings.switch.ports_max,
+        settings.flow_log.enabled,
+        Devices::new(settings)?.predecessor()?,
+    )
 }
 
 impl FastPath {
@@ -149,7 +153,10 @@ impl FastPath {
         vtep: Mac,
         flows: &Arc<FlowTable>,
     ) -> Result<Self> {
-        let Loaded { programs, mut maps, mut routes, cache, observer, shares_maps } = loaded;
+        let Loaded { programs, mut maps, mut routes, cache, observer, meter, shares_maps } = loaded;
+        if let Some(meter) = meter {
+            flows.start_meter(|| meter);
+        }
         let (mut devices, mut inherited_flows) = (Devices::new(settings)?, Vec::new());
         let is_encrypted = settings.encryption.mode != EncryptionMode::Off;
         let requires_encryption = settings.encryption.mode == EncryptionMode::Require;

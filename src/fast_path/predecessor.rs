@@ -38,6 +38,9 @@ const SHARED: [&str; 14] = [
     "verdicts_1",
 ];
 
+/// This one has the traffic since the previous daemon stopped. Its size depends on the settings.
+pub(super) const METER: &str = "meter_1";
+
 /// The IDs of a program's maps by name.
 pub(super) struct Predecessor(BTreeMap<Vec<u8>, u32>);
 
@@ -60,12 +63,16 @@ impl Predecessor {
         if !SHARED.iter().all(|name| self.0.contains_key(name.as_bytes())) {
             return Ok(false);
         }
-        for name in SHARED {
+        for name in SHARED.into_iter().chain(self.0.contains_key(METER.as_bytes()).then_some(METER))
+        {
             let Some(Map::Array(own) | Map::HashMap(own) | Map::LpmTrie(own)) = object.map(name)
             else {
                 bail!("the programs have no map {name}")
             };
             let existing = self.map(name)?;
+            if name == METER && existing.info()?.max_entries() != own.info()?.max_entries() {
+                continue;
+            }
             let [from, to] = [&existing, own].map(|map| map.fd().as_fd().as_raw_fd());
             // The instructions name a map by its file descriptor, so this replaces it in them too.
             // SAFETY: both descriptors are open, and `to` keeps its owner and a map of the same layout.

@@ -9,6 +9,7 @@ use aya::maps::{Array, HashMap, Map, MapData, PerCpuArray};
 use aya::programs::SchedClassifier;
 use aya::util::KernelVersion;
 use aya::{Ebpf, EbpfLoader, VerifierLogLevel};
+use vswitch::flows::Meter;
 
 use super::abi::{
     CLOSED_WORDS, CONNECTIONS_MAX, Config, FLOWS_MAX, Host, Limits, Notice, PEERS_MAX, PortTraffic,
@@ -23,7 +24,7 @@ use super::mapped::Mapped;
 use super::marks::Marks;
 use super::observer::Observer;
 use super::pools::Pools;
-use super::predecessor::Predecessor;
+use super::predecessor::{METER, Predecessor};
 use super::routes::Routes;
 use super::shared::Shared;
 use super::source_ranges::SourceRanges;
@@ -108,6 +109,7 @@ pub(crate) struct Loaded {
     pub(super) routes: Routes,
     pub(super) cache: Cache,
     pub(super) observer: Arc<Observer>,
+    pub(super) meter: Option<Meter>,
     /// Whether the maps are those of the programs that are attached.
     pub(super) shares_maps: bool,
 }
@@ -115,12 +117,12 @@ pub(crate) struct Loaded {
 impl Loaded {
     /// Creates the maps and passes the programs through the kernel's verifier. They share what they
     /// can with the attached program `predecessor`, without changing it.
-    pub(super) fn new(ports_max: u16, predecessor: Option<u32>) -> Result<Self> {
+    pub(super) fn new(ports_max: u16, has_meter: bool, predecessor: Option<u32>) -> Result<Self> {
         ensure!(cfg!(target_endian = "little"), "the eBPF programs need a little-endian CPU");
         // Older kernels do not report the outer destination address of a tunnel packet.
         let version = KernelVersion::current().map_err(|error| anyhow!("{error}"))?;
         ensure!(version >= KernelVersion::new(5, 19, 0), "the kernel is older than Linux 5.19");
-        Self::load(ports_max.into(), predecessor).map_err(|error| {
+        Self::load(ports_max.into(), has_meter, predecessor).map_err(|error| {
             let mut causes = error.chain().filter_map(|cause| cause.downcast_ref::<io::Error>());
             match causes.any(|cause| cause.raw_os_error() == Some(libc::EPERM)) {
                 true => anyhow!("loading eBPF programs is not permitted: it needs CAP_SYS_ADMIN outside user namespaces, and the bpf system call"),
@@ -129,12 +131,13 @@ impl Loaded {
         })
     }
 
-    fn load(ports_max: u32, predecessor: Option<u32>) -> Result<Self> {
+    fn load(ports_max: u32, has_meter: bool, predecessor: Option<u32>) -> Result<Self> {
         let mut object = EbpfLoader::new()
             .btf(None)
             .verifier_log_level(VerifierLogLevel::DEBUG)
             .map_max_entries("ports_1", ports_max)
             .map_max_entries("partners_1", 2 * ports_max)
+            .map_max_entries(METER, if has_meter { Meter::ROWS } else { 1 })
             .load(aya::include_bytes_aligned!("bpf/programs.o"))?;
         let shares_maps =
             predecessor.map_or(Ok(false), |id| Predecessor::open(id)?.share_with(&object))?;
@@ -163,6 +166,7 @@ impl Loaded {
         Marks::new(&array(take("marks_1")?)?)?.set_all();
         let marks = Marks::new(&array(take("marks_2")?)?)?;
         let mut map = |name, len| Mapped::new(&array(take(name)?)?, len);
+        let meter = has_meter.then(|| map(METER, Meter::WORDS)).transpose()?.map(Meter::over);
         let connections = Connections::new(
             map("connections_1", CONNECTION_WORDS * CONNECTIONS_MAX)?,
             map("usage_1", USAGE_WORDS * FLOWS_MAX)?,
@@ -182,7 +186,15 @@ impl Loaded {
             is_applied: false,
         };
         let routes = Routes::new(take("routes_1")?.try_into()?);
-        Ok(Self { programs: Programs { object, ids }, maps, routes, cache, observer, shares_maps })
+        Ok(Self {
+            programs: Programs { object, ids },
+            maps,
+            routes,
+            cache,
+            observer,
+            meter,
+            shares_maps,
+        })
     }
 }
 

@@ -13,7 +13,7 @@ use rustix::process::{Pid, Signal, kill_process};
 /// # Errors
 /// Fails with [`io::ErrorKind::NotFound`] if the program is not installed, and with
 /// [`io::ErrorKind::TimedOut`] if it had to be killed after `timeout`.
-pub(super) fn run(command: &mut Command, input: String, timeout: Duration) -> io::Result<Output> {
+pub(crate) fn run(command: &mut Command, input: String, timeout: Duration) -> io::Result<Output> {
     let spawned =
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn();
     // The search reports an unreadable directory in PATH in place of a missing program.
@@ -43,7 +43,7 @@ pub(super) fn run(command: &mut Command, input: String, timeout: Duration) -> io
 }
 
 /// Returns the standard error of a failed program as one line.
-pub(super) fn stderr_line(output: &Output) -> String {
+pub(crate) fn stderr_line(output: &Output) -> String {
     String::from_utf8_lossy(&output.stderr).trim().replace('\n', "; ")
 }
 

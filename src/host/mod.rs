@@ -2,7 +2,7 @@
 
 pub mod big_tcp;
 pub(crate) mod bypass;
-mod command;
+pub(crate) mod command;
 mod conflicts;
 pub(crate) mod conntrack;
 pub(crate) mod container_dns;

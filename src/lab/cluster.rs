@@ -271,7 +271,7 @@ impl Lab {
 
     /// Returns the path of a node's configuration file.
     pub fn config_file(&self, node: &str) -> PathBuf {
-        daemon::dir(&self.dir, node).join("weft.toml")
+        daemon::config_file(&self.dir, node)
     }
 
     /// Returns the path of a daemon's log, which is appended to across restarts.

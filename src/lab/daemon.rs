@@ -213,6 +213,10 @@ fn seeds(
     seeds
 }
 
+pub(crate) fn config_file(lab: &Path, node: &str) -> PathBuf {
+    dir(lab, node).join("weft.toml")
+}
+
 /// Quotes `text` as a TOML basic string. JSON string syntax is compatible.
 fn quote(text: &str) -> String {
     serde_json::Value::from(text).to_string()

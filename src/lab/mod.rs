@@ -57,6 +57,7 @@ pub use crate::admin::client::Admin;
 pub use cluster::{Lab, UNDERLAY, WORLD, address_of, namespace_in};
 pub use clusters::Cluster;
 pub use config::{Family, LabConfig, NODES_MAX, Plan};
+pub(crate) use daemon::config_file;
 pub use daemon::{key_file, socket};
 pub(crate) use emulator::emulate;
 pub use emulator::impairments;

@@ -11,10 +11,11 @@
 #![allow(clippy::unwrap_used, clippy::print_stdout)]
 #![allow(clippy::disallowed_methods, reason = "it measures over fixed periods")]
 
+use std::thread;
 use std::time::{Duration, Instant};
-use std::{fs, thread};
 
 use clap::Parser;
+use test_support::common::daemon::usage;
 use test_support::common::links::{apply, clusters_lab, exported, link, wait_for_link};
 use test_support::common::place::pod;
 use test_support::common::service::{Connection, serve};
@@ -145,14 +146,6 @@ fn recovery() {
     });
     print_times("the endpoints of a lost cluster leave", times);
     lab.finish();
-}
-
-/// Returns a daemon's resident memory in MB and its CPU time in seconds.
-fn usage(lab: &Lab, node: &str) -> (f64, f64) {
-    let pid = lab.state().node(node).unwrap().daemon.as_ref().unwrap().pid;
-    let stat = fs::read_to_string(format!("/proc/{pid}/stat")).unwrap();
-    let field = |number: usize| stat.split(' ').nth(number - 1).unwrap().parse::<f64>().unwrap();
-    (field(24) * 4096.0 / 1e6, (field(14) + field(15)) / 100.0)
 }
 
 /// Each of ten clusters is linked to all others, and exports 100 Services with three endpoints.

@@ -45,3 +45,8 @@ fn flannel() {
 fn links() {
     replay("links", targets::links);
 }
+
+#[test]
+fn flow_log() {
+    replay("flow_log", targets::flow_log);
+}

@@ -39,6 +39,7 @@ pub static SECTIONS: &[Section] = &[
     sections::dns_recursion::SCHEMA,
     sections::node_ports::SCHEMA,
     sections::paths::SCHEMA,
+    sections::flow_log::SCHEMA,
     sections::metrics::SCHEMA,
     sections::log::SCHEMA,
 ];

@@ -16,6 +16,7 @@ use super::sections::domain_policy::DomainPolicyConfig;
 use super::sections::encryption::EncryptionConfig;
 use super::sections::fast_path::FastPathConfig;
 use super::sections::firewall::FirewallConfig;
+use super::sections::flow_log::FlowLogConfig;
 use super::sections::link_local::LinkLocalConfig;
 use super::sections::links::LinksConfig;
 use super::sections::node_ports::NodePortsConfig;
@@ -66,6 +67,9 @@ pub struct Settings {
     /// Links to other clusters.
     #[serde(default)]
     pub links: LinksConfig,
+    /// The flow log.
+    #[serde(default)]
+    pub flow_log: FlowLogConfig,
     /// Encryption of the tunnel.
     #[serde(default)]
     pub encryption: EncryptionConfig,
@@ -106,6 +110,7 @@ impl From<NodeConfig> for Settings {
             routing: RoutingConfig::default(),
             segments: SegmentsConfig::default(),
             links: LinksConfig::default(),
+            flow_log: FlowLogConfig::default(),
             encryption: EncryptionConfig::default(),
             sites: SitesConfig::default(),
             bgp: BgpConfig::default(),

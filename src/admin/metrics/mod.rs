@@ -12,6 +12,7 @@ mod domains;
 mod egress;
 mod encryption;
 mod fast_path;
+mod flow_log;
 mod host;
 mod links;
 mod membership;
@@ -54,6 +55,7 @@ pub(super) fn sample(mut control: Option<&mut Control>) -> Vec<Sample> {
         fast_path::sample,
         domains::sample,
         egress::sample,
+        flow_log::sample,
     ];
     features.map(|sample| sample(control.as_deref_mut())).into()
 }

@@ -206,8 +206,8 @@ impl ClusterView {
         cx.dirty.objects.merge(self.shared.write().set_unready(unready));
     }
 
-    /// Applies the imports and the pods of linked clusters.
-    pub(super) fn apply_linked(&self, cx: &mut Context, changes: Vec<Change>) {
+    /// Applies objects that no source has: those of linked clusters, and those of `weft check`.
+    pub(super) fn apply_derived(&self, cx: &mut Context, changes: Vec<Change>) {
         if !changes.is_empty() {
             cx.dirty.objects.merge(self.shared.write().apply(changes));
         }

@@ -11,6 +11,9 @@ const SERIES_GAP: Duration = Duration::from_secs(10);
 /// Length of a series with the same cause from which it counts as a fight with another program.
 const FIGHT_MIN: u32 = 5;
 
+/// How long `weft check` mentions a repair.
+const RECENT: Duration = Duration::from_secs(600);
+
 /// What a repair is about.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(in crate::control) enum Repaired {
@@ -77,6 +80,12 @@ impl Repairs {
         let len = series.map_or(1, |old| old.len.saturating_add(1));
         self.series.insert(subject, Series { drift: drift.to_owned(), len, last: now });
         len == 1
+    }
+
+    /// Returns the latest change to each part, with its age.
+    pub(in crate::control) fn recent(&self, now: Instant) -> Vec<(Duration, String)> {
+        let all = self.series.values().map(|series| (now - series.last, series.drift.clone()));
+        all.filter(|(age, _)| *age < RECENT).collect()
     }
 
     /// Describes the changes that another program keeps making.

@@ -90,6 +90,9 @@ subjects! {
         BgpSessions,
         BgpTable,
     ]
+    Storage: [
+        FlowLogFile,
+    ]
 }
 
 impl Subject {

@@ -139,7 +139,7 @@ impl Links<'_> {
             };
             state.imports.update(&sources, &changed.items, mem::take(&mut state.stale))
         };
-        self.cluster.apply_linked(self.cx, changes);
+        self.cluster.apply_derived(self.cx, changes);
         self.state.imports_version = self.writer().now_ms.max(self.state.imports_version + 1);
     }
 

@@ -228,7 +228,7 @@ impl Links<'_> {
             .state
             .imports
             .restore(&self.cluster.shared().read(), &self.cx.dirty.objects.services);
-        self.cluster.apply_linked(self.cx, restored);
+        self.cluster.apply_derived(self.cx, restored);
     }
 
     /// Returns why a link cannot be in effect. Two nodes may have agreed on clashing links at the same time.

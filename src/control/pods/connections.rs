@@ -117,6 +117,22 @@ fn end(text: &str) -> Option<(IpAddr, u16)> {
 }
 
 impl LocalPods {
+    /// Returns the server of each of the pods' open TCP connections.
+    pub(in crate::control) fn servers(&self) -> HashSet<(IpAddr, u16)> {
+        let (deadline, mut servers) = (Instant::now() + TIME_MAX, HashSet::new());
+        for (attachment, pod) in &self.attached {
+            match pod.device.connections(deadline).transpose() {
+                Ok(all) => {
+                    servers.extend(all.iter().flatten().map(|connection| connection.destination));
+                }
+                Err(error) => {
+                    tracing::debug!(%attachment, "the flow log guesses the direction of the pod's open connections: {error}");
+                }
+            }
+        }
+        servers
+    }
+
     /// Adds the existing connections of pods that get policies or an egress address in `tables` to
     /// the flow table. Call this before publishing the tables.
     pub(in crate::control) fn adopt_connections(&mut self, tables: &Tables, flows: &FlowTable) {

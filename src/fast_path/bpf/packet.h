@@ -16,6 +16,8 @@ struct __attribute__((aligned(8))) packet {
     __u32 longest;  // The IP length of the longest segment.
     __u32 packets;
     __u8 is_ipv6, traffic_class, has_ports, tcp_flags, is_bare_ack, shape;
+    __u16 headers_len;     // Of the IP and transport headers.
+    __be16 echo_ports[2];  // The identifier of an echo, as the port of its requester.
 };
 
 // The result of a route lookup, which holds while the route map has that version.
@@ -152,11 +154,15 @@ INLINE int read_transport(skb_t *skb, __u32 at, struct packet *p, int may_be_pad
         int is_echo = p->is_ipv6 ? p->tuple.protocol == ICMPV6 && (type == 128 || type == 129)
                                  : p->tuple.protocol == ICMP && (type == 0 || type == 8);
         if (!is_echo) return 0;
+        int is_reply = type == 0 || type == 129;
+        p->echo_ports[0] = is_reply ? 0 : l4.udp_len;
+        p->echo_ports[1] = is_reply ? l4.udp_len : 0;
     }
     __u32 headers = ip_header + header, segment = skb->gso_size;
     if (headers > p->ip_len) return 0;
     p->has_ports = p->tuple.protocol == TCP || p->tuple.protocol == UDP;
     if (p->has_ports) copy(p->tuple.ports, l4.ports, 4);
+    p->headers_len = headers;
     p->longest = p->ip_len;
     p->packets = 1;
     if (segment && headers + segment < p->ip_len) {

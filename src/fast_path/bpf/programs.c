@@ -11,6 +11,7 @@
 #include "unusual.h"
 #include "answers.h"
 #include "decide.h"
+#include "meter.h"
 
 enum { OVERHEAD = 50, OVERHEAD_IPV6 = 70, VXLAN_FLAGS = 1 << 27, ECN = 3, PROBE_PORT = 7, REPLY_PORT = 9 };
 // No route has a lower MTU than this (`min_pmtu`).
@@ -38,6 +39,8 @@ OUTLINE void forward(skb_t *skb, __u32 at, struct packet *p, const struct decisi
     } else if ((port = element(&ports_1, d->to->index))) {
         add(&port->delivered, p->packets, bytes);
     }
+    struct positions *positions = element(&meter_1, RECORDS + INDEX_ROWS);
+    if (positions && p->shape == WHOLE) meter(positions, p, d);
     struct usage *usage;
     if (d->flow && (usage = element(&usage_1, d->flow->slot))) {
         __sync_fetch_and_add(&usage->packets, p->packets);

@@ -120,3 +120,9 @@ pub fn container_labels(input: &[u8]) {
 pub fn links(input: &[u8]) {
     clusterset::fuzz(input);
 }
+
+/// A saved flow log, and the messages in which nodes exchange its records.
+pub fn flow_log(input: &[u8]) {
+    flowlog::fuzz(input);
+    weft::calls::fuzz(input);
+}

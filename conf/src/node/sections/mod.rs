@@ -9,6 +9,7 @@ pub(crate) mod domain_policy;
 pub(crate) mod encryption;
 pub(crate) mod fast_path;
 pub(crate) mod firewall;
+pub(crate) mod flow_log;
 pub(crate) mod host;
 pub(crate) mod ipam;
 pub(crate) mod lease;

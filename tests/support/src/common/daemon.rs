@@ -63,3 +63,11 @@ pub fn hand_over_and_back(lab: &Lab, node: &str, meanwhile: impl FnOnce()) {
     stop(successor);
     lab.wait_until_ready(node).unwrap();
 }
+
+/// Returns a daemon's resident memory in MB and its CPU time in seconds.
+pub fn usage(lab: &Lab, node: &str) -> (f64, f64) {
+    let pid = lab.state().node(node).unwrap().daemon.as_ref().unwrap().pid;
+    let stat = fs::read_to_string(format!("/proc/{pid}/stat")).unwrap();
+    let field = |number: usize| stat.split(' ').nth(number - 1).unwrap().parse::<f64>().unwrap();
+    (field(24) * 4096.0 / 1e6, (field(14) + field(15)) / 100.0)
+}

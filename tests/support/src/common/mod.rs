@@ -5,6 +5,7 @@ pub mod capture;
 pub mod container;
 pub mod daemon;
 pub mod damage;
+pub mod flow_log;
 pub mod foreign;
 pub mod frames;
 pub mod links;

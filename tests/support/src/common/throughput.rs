@@ -15,10 +15,15 @@ pub type Stream = (Namespace, Namespace, IpAddr);
 
 /// Measures two streams in turn. Returns a line with their medians in Gbit/s, and the median and the range of their ratio.
 pub fn compare(streams: [&Stream; 2], rounds: usize) -> String {
+    alternate(rounds, |ix| gbit_per_s(streams[ix]))
+}
+
+/// The same for any measurement of the subjects 0 and 1.
+pub fn alternate(rounds: usize, measure: impl Fn(usize) -> f64) -> String {
     let rounds = Vec::from_iter((0..rounds).map(|round| {
         let mut values = [0.0; 2];
         for ix in [round % 2, 1 - round % 2] {
-            values[ix] = gbit_per_s(streams[ix]);
+            values[ix] = measure(ix);
         }
         values
     }));

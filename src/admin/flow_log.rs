@@ -1,0 +1,69 @@
+//! The routes of the flow log, and the health of all nodes.
+
+use std::time::Duration;
+
+use axum::extract::State;
+use axum::response::{IntoResponse as _, Response};
+use axum::routing::{get, post};
+use axum::{Json, Router};
+use flowlog::{Query, Report};
+use futures_util::StreamExt as _;
+
+use super::peers::{Peers, Request};
+use super::{blocking, run_blocking};
+use crate::api::flow_log::{self, Health, NodeReport};
+use crate::control::SharedControl;
+
+const TIME_MAX: Duration = Duration::from_secs(45);
+
+pub(super) fn routes() -> Router<SharedControl> {
+    let workloads = async |State(control)| {
+        let cluster = blocking(control, |control| control.cluster()).await?;
+        run_blocking(move || Json(flowlog::workloads(&cluster.read()))).await
+    };
+    Router::new()
+        .route(flow_log::PATH, post(|State(control), Json(query)| records(control, query, false)))
+        .route(
+            flow_log::CLUSTER_PATH,
+            post(|State(control), Json(query)| records(control, query, true)),
+        )
+        .route(flow_log::WORKLOADS_PATH, get(workloads))
+        .route(flow_log::NODES_PATH, get(nodes))
+}
+
+async fn records(
+    control: SharedControl,
+    query: Query,
+    of_cluster: bool,
+) -> Result<Response, Response> {
+    let mut peers = run_blocking(|| Peers::of(control)).await?;
+    peers.nodes.retain(|node| of_cluster || node.this_node);
+    let mut responses = peers.ask(peers.for_all(|| Request::Flows(query.clone())), TIME_MAX);
+    let mut report = Report::default();
+    while let Some((ix, response)) = responses.next().await {
+        let (name, query) = (peers.nodes[ix].name.clone(), query.clone());
+        report = run_blocking(move || {
+            report.add(&name, response, &query);
+            report
+        })
+        .await?;
+    }
+    run_blocking(move || {
+        report.finish(&query);
+        Json(report).into_response()
+    })
+    .await
+}
+
+async fn nodes(State(control): State<SharedControl>) -> Result<Json<Vec<NodeReport>>, Response> {
+    let peers = run_blocking(|| Peers::of(control)).await?;
+    let mut responses: Vec<_> =
+        peers.ask::<Health>(peers.for_all(|| Request::Health), TIME_MAX).collect().await;
+    responses.sort_by_key(|(ix, _)| *ix);
+    let reports = peers.nodes.into_iter().zip(responses).map(|(node, (_, response))| NodeReport {
+        node,
+        error: response.as_ref().err().cloned(),
+        health: response.ok(),
+    });
+    Ok(Json(reports.collect()))
+}

@@ -1,0 +1,105 @@
+//! `weft check`: a test of the running cluster.
+
+use std::collections::BTreeMap;
+use std::io::{self, Write};
+use std::net::ToSocketAddrs as _;
+use std::process::ExitCode;
+
+use anyhow::{Context as _, Result};
+use clap::Args;
+
+use super::args::{OutputArgs, TargetArgs};
+use crate::api::check::{CheckRequest, Finding, Outcome, Test};
+
+/// The results with the same cause that are printed. JSON has all.
+const PLACES_SHOWN: usize = 4;
+
+/// Test the running cluster with temporary pods
+///
+/// Tests pod to pod between nodes, full-size packets, a Service, DNS, a NodePort, egress and a policy,
+/// and gives a fix for each failure. It needs no image, takes less than a minute and leaves nothing behind.
+#[derive(Debug, Args)]
+#[command(after_help = "\
+Examples:
+  sudo weft check
+  sudo weft check --on worker1,worker2 --egress example.org:443
+
+Exit codes: 0 nothing failed, 1 failure, 2 usage error.")]
+pub(super) struct CheckArgs {
+    /// Test only these nodes [default: all, or a sample of 64]
+    #[arg(long, value_name = "NODES", value_delimiter = ',')]
+    on: Vec<String>,
+
+    /// External TCP server to connect to [default: port 53 of each node's default gateway]
+    #[arg(long, value_name = "HOST:PORT")]
+    egress: Option<String>,
+
+    #[command(flatten)]
+    target: TargetArgs,
+
+    #[command(flatten)]
+    output: OutputArgs,
+}
+
+pub(super) fn run(arguments: &CheckArgs, out: &mut impl Write) -> Result<ExitCode> {
+    let egress = arguments.egress.as_ref().map(|server| {
+        server
+            .to_socket_addrs()
+            .with_context(|| format!("cannot resolve --egress {server}, which must be HOST:PORT"))
+    });
+    let egress = egress.transpose()?.and_then(Iterator::min);
+    let findings =
+        arguments.target.admin()?.check(&CheckRequest { nodes: arguments.on.clone(), egress })?;
+    let has_failed = findings.iter().any(|finding| finding.outcome == Outcome::Failed);
+    arguments.output.print(&findings, out, |out| {
+        findings
+            .chunk_by(|one, next| one.test == next.test)
+            .try_for_each(|of_test| print_test(of_test, out))?;
+        writeln!(out, "\nThe check {}.", if has_failed { "failed" } else { "passed" })
+    })?;
+    Ok(if has_failed { ExitCode::FAILURE } else { ExitCode::SUCCESS })
+}
+
+fn print_test(findings: &[Finding], out: &mut impl Write) -> io::Result<()> {
+    let counts = [Outcome::Failed, Outcome::Passed, Outcome::Skipped]
+        .map(|outcome| findings.iter().filter(|finding| finding.outcome == outcome).count());
+    let mark =
+        counts.iter().zip(['✗', '✓']).find(|(count, _)| **count > 0).map_or('-', |(_, mark)| mark);
+    let summary =
+        counts.iter().zip(["failed", "passed", "skipped"]).filter(|(count, _)| **count > 0);
+    let summary = Vec::from_iter(summary.map(|(count, word)| format!("{count} {word}"))).join(", ");
+    writeln!(out, "{mark} {:<19}{summary}", title(findings[0].test))?;
+    let mut causes = BTreeMap::<_, Vec<_>>::new();
+    for Finding { node, target, outcome, detail, fix, .. } in
+        findings.iter().filter(|finding| !finding.detail.is_empty())
+    {
+        let place = if target.is_empty() { node.clone() } else { format!("{node} to {target}") };
+        causes.entry((outcome, fix, detail)).or_default().push(place);
+    }
+    for ((outcome, fix, detail), mut places) in causes {
+        if let more @ 1.. = places.len().saturating_sub(PLACES_SHOWN) {
+            places.splice(PLACES_SHOWN.., [format!("and {more} more")]);
+        }
+        let label = match outcome {
+            Outcome::Failed => "failed",
+            Outcome::Skipped => "skipped",
+            Outcome::Passed | Outcome::Note => "note",
+        };
+        writeln!(out, "    {label:<9}{}: {detail}", places.join(", "))?;
+        fix.iter().try_for_each(|fix| writeln!(out, "    fix      {fix}"))?;
+    }
+    Ok(())
+}
+
+fn title(test: Test) -> &'static str {
+    match test {
+        Test::Node => "nodes",
+        Test::Pod => "pod to pod",
+        Test::FullSize => "full-size packets",
+        Test::Service => "Service",
+        Test::Dns => "DNS",
+        Test::NodePort => "NodePort",
+        Test::Egress => "egress",
+        Test::Policy => "policy",
+    }
+}
