@@ -187,6 +187,8 @@ impl Work {
         // Keep the previous pods while the daemon is down.
         if let Ok(pods) = Admin::new(&self.socket).map_pods() {
             self.pods = pods;
+            // No kubelet has started the pods of `weft check`.
+            self.pods.retain(|pod| pod.namespace.as_deref() != Some(flowlog::TEST_NAMESPACE));
         }
         // The file may be partially written.
         let Some(objects) = self.objects() else { return };

@@ -5,6 +5,7 @@ use std::fs;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;
 use rand::{RngExt as _, SeedableRng as _};
+use weft::api::check::CheckRequest;
 use weft::lab::LabConfig;
 
 use super::{assert_no_problems, assert_recovers, cluster, on_node, problems, repairs};
@@ -27,6 +28,16 @@ fn every_kind_of_drift_is_repaired_and_counted() {
         on_node(&lab, damage);
         eventually(&format!("`{damage}` is counted under {part}"), || repairs(&lab, part) > before);
         assert_recovers(&lab, damage);
+        let findings = lab.admin("n1").unwrap().check(&CheckRequest::default()).unwrap();
+        let log = fs::read_to_string(lab.log_path("n1")).unwrap();
+        let causes = findings
+            .iter()
+            .filter_map(|it| it.detail.split_once(" s ago: ")?.1.split_once(". Exclude"));
+        let latest = log.lines().rfind(|line| line.contains("host-repaired")).unwrap();
+        assert!(
+            causes.into_iter().any(|(cause, _)| latest.contains(cause)),
+            "`weft check` lacks {latest}: {findings:#?}"
+        );
     }
     assert_no_problems(&lab);
     assert!(!on_node(&lab, "ip link").contains("renamed"));

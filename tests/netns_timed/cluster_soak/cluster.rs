@@ -47,6 +47,8 @@ pub(super) const POOLS: [(&str, &str); 2] =
 
 /// Random balancing exposes every loss of flow or affinity state.
 const CONFIG: &str = r#"
+[flow_log]
+enabled = true
 [services]
 ranges = ["10.96.0.0/12", "fd00:10:96::/112"]
 load_balancer_pool = ["192.168.77.240/32"]

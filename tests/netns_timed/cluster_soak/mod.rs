@@ -6,6 +6,7 @@
 
 mod checks;
 mod cluster;
+mod diagnosis;
 mod egress;
 mod exchange;
 mod links;

@@ -74,6 +74,8 @@ pub(super) enum Operation {
         is_local: bool,
     },
     ChangeEgress(EgressControl),
+    /// Runs `weft check` and reads the flow log from this node.
+    Diagnose(&'static str),
 }
 
 /// A node's data path.
@@ -175,7 +177,7 @@ impl Operation {
         use Policy::{AllowAll, DenyEgress, DenyIngress, OnlyFromStablePods};
         let node = *NODES.choose(rng).unwrap();
         let policies = [Policy::None, AllowAll, DenyIngress, OnlyFromStablePods, DenyEgress];
-        match rng.random_range(0..33) {
+        match rng.random_range(0..35) {
             0 => Self::ReplacePod(node),
             1 | 2 => Self::ReplaceWithContainer(node, ["front", "back"].choose(rng).unwrap()),
             3 => Self::RemovePod(node),
@@ -208,6 +210,7 @@ impl Operation {
                 holder: rng.random::<bool>().then_some(node),
                 has_domain_policy: rng.random(),
             }),
+            33 | 34 => Self::Diagnose(node),
             27 => Self::BlockBgp(node),
             _ => Self::Damage(node, DAMAGES.choose(rng).unwrap().0),
         }
@@ -291,6 +294,7 @@ impl Cluster {
             }
             Operation::SetFilters(node, exist) => self.set_filters(node, exist),
             Operation::ChangeEgress(control) => self.change_egress(control),
+            Operation::Diagnose(node) => self.diagnose(node),
             Operation::BlockBgp(node) => self.block_bgp(node),
             Operation::RestartProxy => {
                 within(STALL_MAX, || self.ingress_has_current_routes());
@@ -343,6 +347,7 @@ impl Cluster {
                 .iter()
                 .any(|problem| problem.text.contains("BGP session"))
         });
+        self.assert_check_names(node, "BGP session");
         nft(&wire, "delete table ip block");
         self.bgp_blocked_at = Some(Instant::now());
     }

@@ -1,0 +1,204 @@
+//! What the nodes record.
+
+use std::collections::BTreeSet;
+use std::fs;
+
+use flowlog::{Kind, Query};
+use weft::lab::WORLD;
+use weft::lab::probe::{Amount, Ping, Transfer};
+
+use super::{
+    DB, JOB, ONLY_WEB, PATIENCE, SERVICE, WEB, at, connect, is_denied, report, set_policies, shop,
+    wait_for_edges,
+};
+use crate::common::capture::{self, Capture, require_capture};
+use crate::common::manual::shell;
+use crate::common::place::pod;
+use crate::common::service::{ask_at_length, serve, udp_socket};
+use crate::common::{NFT, daemon, require_fast_path, require_programs, within};
+
+const FAST_PATH: &str = "[fast_path]\nmode = 'required'\n";
+
+#[test]
+fn counts_agree_with_tshark_in_userspace() {
+    counts_agree_with_tshark("");
+}
+
+#[test]
+fn counts_agree_with_tshark_in_the_kernel() {
+    require_fast_path();
+    counts_agree_with_tshark(FAST_PATH);
+}
+
+fn counts_agree_with_tshark(extra: &str) {
+    require_capture();
+    let lab = shop("counts", extra);
+    let [web, db] = [WEB, DB].map(|name| pod(&lab, name));
+    let captures = [WEB, DB].map(|name| {
+        Capture::start(&lab.namespace(name).unwrap(), "eth0", lab.dir().join(name), 128)
+    });
+    for policies in ["", ONLY_WEB] {
+        set_policies(&lab, policies);
+        for to in db.addresses.iter().map(|address| (*address, 8080).into()).chain(SERVICE.parse())
+        {
+            (0..10).for_each(|count| connect(&lab, WEB, to).many(100 * count).unwrap());
+            ask_at_length(&udp_socket(&web.namespace, to).unwrap(), 1000).unwrap();
+        }
+        Transfer { amount: Amount::Bytes(1 << 20), verify: true }
+            .run(&web.namespace, &db.namespace, db.addresses[0])
+            .unwrap();
+    }
+    let fields = ["tcp.stream", "udp.stream", "tcp.len", "udp.length"];
+    let [sent, received] = captures.map(|capture| capture::read(&capture.finish(), &fields));
+    let payload = |rows: &[Vec<String>]| {
+        rows.iter()
+            .map(|row| row[2].parse().unwrap_or(0) + row[3].parse().unwrap_or(8) - 8)
+            .sum::<u64>()
+    };
+    let streams =
+        BTreeSet::from_iter(sent.iter().map(|row| &row[..2]).filter(|stream| *stream != ["", ""]));
+    let expected = [streams.len() as u64, payload(&sent), payload(&received)];
+    within(PATIENCE, || {
+        let add = |sum: [u64; 3], more: [u64; 3]| [0, 1, 2].map(|ix| sum[ix] + more[ix]);
+        let edges = report(&lab, true)
+            .edges
+            .into_iter()
+            .map(|it| [it.counts.connections, it.counts.bytes_sent, it.counts.bytes_received]);
+        let connections = report(&lab, false)
+            .connections
+            .into_iter()
+            .map(|it| [1, it.bytes_sent, it.bytes_received]);
+        let found = [edges.fold([0; 3], add), connections.fold([0; 3], add)];
+        (found == [expected; 2])
+            .then_some(())
+            .ok_or_else(|| format!("{found:?} instead of {expected:?}"))
+    });
+    assert_eq!(lab.admin("n1").unwrap().fast_path().unwrap().packets > 0, extra == FAST_PATH);
+    lab.finish();
+}
+
+#[test]
+fn each_connection_has_its_names_and_its_rule_in_userspace() {
+    each_connection_has_its_names_and_its_rule("");
+}
+
+#[test]
+fn each_connection_has_its_names_and_its_rule_in_the_kernel() {
+    require_fast_path();
+    each_connection_has_its_names_and_its_rule(FAST_PATH);
+}
+
+fn each_connection_has_its_names_and_its_rule(extra: &str) {
+    require_programs(&[NFT]);
+    let lab = shop("names", extra);
+    connect(&lab, WORLD, "192.168.77.1:30080".parse().unwrap());
+    connect(&lab, "n1", at(&lab, DB, 9090));
+    connect(&lab, DB, "203.0.113.10:8080".parse().unwrap());
+    Ping::new(at(&lab, WEB, 0).ip()).run(&lab.namespace(JOB).unwrap()).unwrap();
+    let mut expected = vec![
+        "1 shop/db > 203.0.113.10 TCP 8080 allowed",
+        "1 shop/job > shop/web ICMP allowed",
+        "1 n1 > shop/db TCP 9090 allowed",
+        "1 internet > shop/db via shop/db:sql TCP 8080 allowed",
+    ];
+    wait_for_edges(&lab, &expected);
+
+    set_policies(&lab, ONLY_WEB);
+    connect(&lab, WEB, SERVICE.parse().unwrap());
+    assert!(is_denied(&lab, JOB, SERVICE.parse().unwrap()));
+    expected.insert(
+        1,
+        "1 shop/job > shop/db via shop/db:sql TCP 8080 denied no ingress rule of shop/only-web",
+    );
+    expected.insert(
+        3,
+        "1 shop/web > shop/db via shop/db:sql TCP 8080 allowed shop/only-web ingress[0]",
+    );
+    wait_for_edges(&lab, &expected);
+    for (arguments, lines) in [
+        ("--node n2 --verdict denied", 1),
+        ("--node n2 --cluster --verdict denied", 1),
+        ("--node n2 --cluster --edges --service db --port 8080 -n shop", 3),
+        ("--node n1 --client shop/n1-p2 --server web", 1),
+        ("--node n1 --cluster --max 2", 2),
+    ] {
+        let output = shell(&lab, &format!("weft flows --json-lines {arguments}"));
+        assert_eq!(output.lines().filter(|line| line.starts_with('{')).count(), lines, "{output}");
+    }
+    lab.finish();
+}
+
+#[test]
+fn the_history_survives_restarts_and_a_silent_node_is_named() {
+    let mut lab = shop("history", "[policy]\naudit = true\n[fast_path]\nmode = 'auto'\n");
+    set_policies(&lab, ONLY_WEB);
+    connect(&lab, JOB, at(&lab, DB, 8080));
+    // Its port looks like a client's.
+    serve(&lab, JOB, 65_000);
+    let mut connection = connect(&lab, WEB, at(&lab, JOB, 65_000));
+    let expected = [
+        "1 shop/job > shop/db TCP 8080 audited no ingress rule of shop/only-web",
+        "1 shop/web > shop/job TCP 65000 allowed",
+    ];
+    wait_for_edges(&lab, &expected);
+    daemon::hand_over_and_back(&lab, "n1", || wait_for_edges(&lab, &expected));
+    lab.stop("n1").unwrap();
+    assert!(
+        shell(&lab, "weft flows --cluster --node n2").contains("the records of n1 are missing")
+    );
+    lab.start("n1").unwrap();
+    wait_for_edges(&lab, &expected);
+    connection.many(10).unwrap();
+    within(PATIENCE, || {
+        report(&lab, true)
+            .edges
+            .last()
+            .filter(|total| total.counts.bytes_sent >= 60)
+            .map(drop)
+            .ok_or("no bytes")
+    });
+    wait_for_edges(&lab, &expected);
+
+    lab.stop("n1").unwrap();
+    let file = lab.dir().join("nodes/n1/state/flow-log.gz");
+    fs::write(&file, "damaged").unwrap();
+    lab.start("n1").unwrap();
+    assert_eq!(
+        within(PATIENCE, || fs::read_to_string(file.with_extension("gz.damaged"))),
+        "damaged"
+    );
+    lab.finish();
+}
+
+#[test]
+fn a_scan_of_all_ports_hides_no_other_edge_and_stops_no_connection() {
+    let lab = shop("scan", "[fast_path]\nmode = 'auto'\n");
+    let scanner = lab
+        .namespace(JOB)
+        .unwrap()
+        .run(|| std::net::UdpSocket::bind("0.0.0.0:0"))
+        .unwrap()
+        .unwrap();
+    let (target, mut connection) = (at(&lab, DB, 0).ip(), connect(&lab, WEB, at(&lab, DB, 8080)));
+    for port in 10_000..=u16::MAX {
+        scanner.send_to(b"?", (target, port)).unwrap();
+        if port % 500 == 0 {
+            connection.again().unwrap();
+        }
+    }
+    let edges = within(PATIENCE, || {
+        let edges = report(&lab, true).edges;
+        edges
+            .iter()
+            .any(|total| total.edge.server.kind == Kind::Other)
+            .then_some(edges)
+            .ok_or("no sum")
+    });
+    assert_eq!((edges.len(), edges[101].edge.client.name.as_str()), (102, "web"));
+    // This response needs many messages.
+    let mut query = Query::default();
+    query.max = 3000;
+    let report = lab.admin("n2").unwrap().flow_log(&query, true).unwrap();
+    assert_eq!((report.connections.len(), report.more), (3000, true));
+    lab.finish();
+}
