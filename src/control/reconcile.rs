@@ -159,8 +159,10 @@ impl Control {
         let tables = tables.with_node_aliases(&self.cx.attributes.own.addresses, of_peers.owners);
         let tables = tables.with_node_port_aliases(of_peers.with_node_ports);
         // An alias must not reach the host, or it would bypass the rules for the host's real addresses.
-        let nat = self.node.nat(self.cx.identity.id).filter(|nat| !is_alias(nat.public));
-        let tables = tables.with_nat(nat.map(|nat| nat.public));
+        let (tables, nat) = match self.node.nat(self.cx.identity.id) {
+            Some(nat) if is_alias(nat.public) => (tables.behind_shared_nat(), None),
+            nat => (tables.with_nat(nat.map(|nat| nat.public)), nat),
+        };
         let detour =
             Detour { hosts: self.sites.tunnelled.clone(), ..self.node_addresses().detour() };
         self.host.set_node_addresses(&mut self.cx, detour, nat);

@@ -299,6 +299,8 @@ fn private_addresses_of_one_site_mean_nothing_at_another() {
     let node_port = "192.168.1.10:30080".parse().unwrap();
     admit("0.0.0.0/0");
     within(PATIENCE, || tcp(&home, node_port));
+    // The host sends from an address that the endpoint's node has too.
+    assert_eq!(within(PATIENCE, || tcp(&lab.namespace("n2").unwrap(), node_port)).server, "n3-p1");
     admit("192.168.1.0/24");
     eventually("the other site is denied", || tcp(&home, node_port).is_err());
     assert_eq!(within(PATIENCE, || tcp(&office, node_port)).server, "n3-p1");

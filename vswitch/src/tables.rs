@@ -78,6 +78,8 @@ pub struct Tables {
     node_port_aliases: BTreeSet<IpAddr>,
     /// The address that peers know, if this node is behind NAT.
     pub(crate) public_address: Option<IpAddr>,
+    /// Whether peers may not know the host's addresses, behind any kind of NAT.
+    pub(crate) is_behind_nat: bool,
     withheld_hosts: BTreeSet<IpAddr>,
     guests: Vec<(PortIx, Guest)>,
     routed_prefixes: Vec<IpNetwork>,

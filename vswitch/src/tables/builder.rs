@@ -44,6 +44,7 @@ impl TablesBuilder {
             own_aliases: BTreeSet::new(),
             node_port_aliases: BTreeSet::new(),
             public_address: None,
+            is_behind_nat: false,
             withheld_hosts: BTreeSet::new(),
             guests: Vec::new(),
             routed_prefixes: Vec::new(),

@@ -134,7 +134,15 @@ impl Tables {
     #[must_use]
     pub fn with_nat(mut self, own: Option<IpAddr>) -> Self {
         self.public_address = own;
+        self.is_behind_nat = own.is_some();
         own.into_iter().for_each(|address| self.service_filter.insert(address));
         self.with_node_aliases(&own.into_iter().collect(), BTreeMap::new())
+    }
+
+    /// Marks this node as behind NAT without a public address of its own.
+    #[must_use]
+    pub fn behind_shared_nat(mut self) -> Self {
+        self.is_behind_nat = true;
+        self
     }
 }

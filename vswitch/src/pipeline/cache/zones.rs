@@ -72,7 +72,7 @@ fn describe(tables: &Tables, address: IpAddr) -> Option<NodeAddress> {
         },
         is_own: tables.is_own(address),
         is_dns: services.answered().contains(&address),
-        needs_snat: route != Route::Host || (is_node && tables.public_address.is_some()),
+        needs_snat: route != Route::Host || (is_node && tables.is_behind_nat),
     })
 }
 
