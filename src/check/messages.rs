@@ -50,3 +50,6 @@ pub(crate) struct Probed {
     pub(super) outcome: Outcome,
     pub(super) detail: String,
 }
+
+/// The error of a node that takes part in another run.
+pub(crate) const BUSY: &str = "another `weft check` is running there";

@@ -13,7 +13,7 @@ mod pod;
 mod probes;
 mod run;
 
-pub(crate) use self::messages::{Endpoint, Served, Step};
+pub(crate) use self::messages::{BUSY, Endpoint, Served, Step};
 pub(crate) use self::objects::{NAMESPACE, Service, pod_object, policy_object};
 pub(crate) use self::pod::TestPod;
 pub(crate) use self::probes::{Lookup, Prober};

@@ -142,15 +142,19 @@ impl Prober {
             Test::FullSize => self.in_pod(|| retry(|| echo_full_size(to, self.mtu))),
             Test::Dns => self
                 .in_pod(|| retry(|| look_up(to, self.lookup.as_ref().ok_or(ErrorKind::NotFound)?))),
-            Test::Egress if let Err(error) = reach(to).or_else(|_| reach(to)) => {
-                return (
-                    Outcome::Skipped,
-                    format!(
-                        "the host cannot reach it either: {error}. Name another server with --egress"
-                    ),
-                );
-            }
-            Test::Egress => self.in_pod(|| retry(|| reach(to))),
+            Test::Egress => match connect(to).or_else(|_| connect(to)) {
+                Ok(_) => self.in_pod(|| retry(|| connect(to))),
+                Err(error) if error.kind() == ErrorKind::ConnectionRefused => {
+                    self.in_pod(|| retry(|| reach_closed_port(to)))
+                }
+                Err(error) => {
+                    let hint = "Name another server with --egress";
+                    return (
+                        Outcome::Skipped,
+                        format!("the host cannot reach it either: {error}. {hint}"),
+                    );
+                }
+            },
             Test::Policy => return self.probe_policy(to, denial),
         };
         match result {
@@ -238,11 +242,17 @@ fn fetch(to: SocketAddr) -> io::Result<String> {
         .ok_or_else(|| io::Error::other("another server has answered"))
 }
 
-/// A refusal also shows that packets pass in both directions.
-fn reach(to: SocketAddr) -> io::Result<String> {
-    match TcpStream::connect_timeout(&to, TIMEOUT) {
-        Err(error) if error.kind() != ErrorKind::ConnectionRefused => Err(error),
-        Ok(_) | Err(_) => Ok(String::new()),
+fn connect(to: SocketAddr) -> io::Result<String> {
+    TcpStream::connect_timeout(&to, TIMEOUT).map(|_| String::new())
+}
+
+/// The server's refusal also shows that packets pass in both directions.
+fn reach_closed_port(to: SocketAddr) -> io::Result<String> {
+    let caveat = "the port is closed, so a firewall that rejects pods would go unnoticed; \
+                  name an open one with --egress";
+    match connect(to) {
+        Err(error) if error.kind() == ErrorKind::ConnectionRefused => Ok(caveat.to_owned()),
+        result => result,
     }
 }
 

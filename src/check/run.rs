@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 
-use super::messages::{Endpoint, Probed, Served, Step, Targets};
+use super::messages::{BUSY, Endpoint, Probed, Served, Step, Targets};
 use super::probes::in_family;
 use crate::api::NodeStatus;
 use crate::api::check::{Finding, Outcome, Test};
@@ -163,8 +163,12 @@ impl<'a> Run<'a> {
                 Ok(value) => drop(successes.insert(ix, value)),
                 Err(why) if self.failed.insert(ix) => {
                     let node = &self.nodes[ix];
-                    self.add(ix, Test::Node, Outcome::Failed, why).fix =
-                        Some(fix(Test::Node, node, node));
+                    let advice = if why == BUSY {
+                        "Try again in a minute".to_owned()
+                    } else {
+                        fix(Test::Node, node, node)
+                    };
+                    self.add(ix, Test::Node, Outcome::Failed, why).fix = Some(advice);
                 }
                 Err(_reported) => {}
             }

@@ -55,7 +55,13 @@ pub(super) fn run(arguments: &CheckArgs, out: &mut impl Write) -> Result<ExitCod
         findings
             .chunk_by(|one, next| one.test == next.test)
             .try_for_each(|of_test| print_test(of_test, out))?;
-        writeln!(out, "\nThe check {}.", if has_failed { "failed" } else { "passed" })
+        let has_skipped = findings.iter().any(|finding| finding.outcome == Outcome::Skipped);
+        let result = match (has_failed, has_skipped) {
+            (true, _) => "failed",
+            (false, true) => "passed, but some tests were skipped",
+            (false, false) => "passed",
+        };
+        writeln!(out, "\nThe check {result}.")
     })?;
     Ok(if has_failed { ExitCode::FAILURE } else { ExitCode::SUCCESS })
 }

@@ -15,7 +15,7 @@ use super::context::Context;
 use super::node::NodeState;
 use super::pods::{AttachError, LocalPods};
 use crate::check::{
-    Endpoint, Lookup, NAMESPACE, Prober, Served, Service, TestPod, pod_object, policy_object,
+    BUSY, Endpoint, Lookup, NAMESPACE, Prober, Served, Service, TestPod, pod_object, policy_object,
 };
 
 /// How long the pods stay if the coordinator does not finish.
@@ -65,7 +65,7 @@ fn attachment(role: &str) -> Attachment {
 impl SelfTest<'_> {
     pub(crate) fn attach(&mut self, id: u64) -> Result<Endpoint, String> {
         if self.host.parts().session.is_some() {
-            return Err("another `weft check` is running there; try again in a minute".to_owned());
+            return Err(BUSY.to_owned());
         }
         self.host.settle();
         self.start(id)

@@ -5,9 +5,10 @@ use std::time::Duration;
 use std::{fs, thread};
 
 use weft::api::check::{CheckRequest, Finding, Outcome, Test};
-use weft::lab::{Lab, LabConfig, UNDERLAY};
+use weft::lab::{Lab, LabConfig, UNDERLAY, WORLD};
 
 use crate::common::manual::shell;
+use crate::common::service::serve;
 use crate::common::{
     IP, NFT, TestLab, eventually, is_expected, nft, require_labs, require_programs, run, within,
 };
@@ -143,6 +144,19 @@ fn each_fault_fails_its_own_test_and_has_a_fix() {
     assert!(output.contains("Start weftd") && output.contains("there is no node n9"), "{output}");
     lab.start("n3").unwrap();
     wait_for_footprint(&lab, "n3", &before);
+    lab.finish();
+}
+
+#[test]
+fn a_firewall_that_rejects_the_pods_fails_the_egress_test() {
+    let lab = TestLab::up(config("reject", 1));
+    serve(&lab, WORLD, 443);
+    nft(
+        &lab.namespace("n1").unwrap(),
+        "table inet t { chain c { type filter hook forward priority -5; tcp dport 443 reject; }; }",
+    );
+    let output = shell(&lab, "if weft check --node n1 --egress 203.0.113.10:443; then exit 1; fi");
+    assert!(output.contains("✗ egress"), "{output}");
     lab.finish();
 }
 
