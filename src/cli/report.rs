@@ -45,10 +45,12 @@ const ROUTES: [&str; 22] = [
     "log",
 ];
 
-const COMMANDS: [(&str, &str); 14] = [
+/// The container image has only `busybox`, which lacks some options.
+const COMMANDS: [(&str, &str); 15] = [
     ("kernel", "uname -a"),
     ("addresses", "ip address"),
     ("links", "ip -d -s link"),
+    ("link-counters", "cat /proc/net/dev"),
     ("neighbors", "ip neigh"),
     ("routes", "ip route show table all"),
     ("routes6", "ip -6 route show table all"),
@@ -61,7 +63,9 @@ const COMMANDS: [(&str, &str); 14] = [
     // Other sysctls hold the keys of TCP Fast Open and of stable addresses.
     (
         "sysctls",
-        "sysctl -a -r forward|rp_filter|accept_local|disable_ipv6|conntrack_(max|count)|mem_max",
+        "sysctl -e net.ipv4.conf net.ipv6.conf.all.forwarding net.ipv6.conf.all.disable_ipv6 \
+         net.netfilter.nf_conntrack_max net.netfilter.nf_conntrack_count \
+         net.core.rmem_max net.core.wmem_max",
     ),
     ("journal", "journalctl --no-pager -n 5000 -u weftd*"),
 ];
@@ -174,8 +178,13 @@ fn output_of(line: &str, namespace: Option<&Namespace>) -> Result<String> {
         namespace.start_inside(&mut command, false)?;
     }
     let output = command::run(&mut command, String::new(), COMMAND_TIMEOUT)?;
-    ensure!(output.status.success(), "{}", command::stderr_line(&output));
-    Ok(String::from_utf8_lossy(&output.stdout).into_owned())
+    // A command may fail after most of its output, as sysctl does for one missing key.
+    ensure!(
+        output.status.success() || !output.stdout.is_empty(),
+        "{}",
+        command::stderr_line(&output)
+    );
+    Ok(String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned())
 }
 
 fn write_archive(

@@ -37,7 +37,7 @@ fn report(lab: &Lab, name: &str) -> BTreeMap<String, String> {
 #[test]
 fn the_archive_has_the_state_of_the_node_and_no_secret() {
     require_labs();
-    require_programs(&[IP, NFT]);
+    require_programs(&[IP, NFT, ("sysctl", "procps")]);
     let extra = "[encryption]\nmode = 'require' # hunter2\n".to_owned();
     let mut lab = TestLab::up(LabConfig { nodes: 1, extra, ..LabConfig::new("report") });
     let secret = |name, data| {
@@ -74,6 +74,7 @@ fn the_archive_has_the_state_of_the_node_and_no_secret() {
         for (name, part) in [
             ("settings.json", "\"require\""),
             ("routes.txt", "192.168.77.254"),
+            ("sysctls.txt", "net.ipv4.conf.eth0.rp_filter"),
             ("nftables.txt", "table inet weft"),
         ] {
             assert!(files[name].contains(part), "{name}: {}", files[name]);
