@@ -46,7 +46,9 @@ impl Log {
     /// # Errors
     /// Fails if the file is damaged. The log keeps what precedes the damage.
     pub fn load(&mut self, file: &[u8], now: Timestamp) -> io::Result<()> {
-        file::read(file, &mut self.history, &mut self.names.interner, now)
+        let result = file::read(file, &mut self.history, &mut self.names.interner, now);
+        self.tracker.resume(&self.history);
+        result
     }
 
     /// Records the meter's samples.

@@ -242,7 +242,12 @@ impl Report {
                         "{node} removed {evicted_edges} edges that had been idle for a day, to make room"
                     ),
                 ),
-                (downtime_s, format!("{node} was not recording for up to {downtime_s} s")),
+                (
+                    downtime_s,
+                    format!(
+                        "{node} may lack up to {downtime_s} s of records, because its daemon has restarted"
+                    ),
+                ),
             ];
             gaps.extend(losses.into_iter().filter(|(count, _)| **count > 0).map(|(_, text)| text));
             gaps.extend(connections_since.map(|since| format!("{node} has dropped connections from before {since:.0}; its edges still count them")));

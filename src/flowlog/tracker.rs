@@ -1,6 +1,6 @@
 //! The connections in progress, assembled from the meter's samples of both directions.
 
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
 use foldhash::{HashMap, HashSet};
@@ -25,7 +25,7 @@ const IDLE_MS: i64 = 70_000;
 const ESTABLISHED_MS: i64 = 3_600_000;
 
 /// The lowest port from which Linux sends by default.
-const EPHEMERAL_MIN: u16 = 32_768;
+pub(crate) const EPHEMERAL_MIN: u16 = 32_768;
 const DNS_PORT: u16 = 53;
 
 /// What the tracker needs to know about the cluster.
@@ -43,6 +43,8 @@ pub(crate) struct Tracker {
     open: HashMap<Tuple, Box<Open>>,
     /// The servers of established TCP connections that are not followed.
     servers: HashSet<(IpAddr, u16)>,
+    /// The clients and servers of the previous daemon's last UDP and SCTP flows.
+    earlier: HashSet<(SocketAddr, SocketAddr)>,
     started_ms: i64,
     totals: Totals,
     /// The packets of connections for which there was no room.
@@ -78,10 +80,19 @@ impl Tracker {
         Self {
             open: HashMap::default(),
             servers,
+            earlier: HashSet::default(),
             started_ms: now_ms,
             totals: Totals::default(),
             lost: 0,
         }
+    }
+
+    /// Lets the flows of a loaded history keep their direction, which their packets do not show.
+    pub(crate) fn resume(&mut self, history: &History) {
+        let latest =
+            history.parts.iter().flat_map(|part| part.connections.iter().rev().take(SERVERS_MAX));
+        let flows = latest.filter(|flow| matches!(&*flow.path.edge.protocol, "UDP" | "SCTP"));
+        self.earlier = flows.map(|flow| (flow.source, flow.destination)).collect();
     }
 
     pub(crate) fn add(
@@ -110,13 +121,24 @@ impl Tracker {
             self.lost += sample.packets;
             return;
         }
-        let is_reply = !sample.opens && self.is_reply(sample, network, now_ms);
+        let earlier = if is_tcp { None } else { self.is_earlier_reply(sample) };
+        let is_reply =
+            earlier.unwrap_or_else(|| !sample.opens && self.is_reply(sample, network, now_ms));
         let key = keys[usize::from(is_reply)];
         let mut open = Open::new(sample, is_reply, now_ms);
-        open.resumed = is_reply || (is_tcp && !sample.opens);
+        open.resumed = is_reply || earlier.is_some() || (is_tcp && !sample.opens);
         open.add(sample, is_reply, now_ms);
         open.describe(&key, network);
         self.open.insert(key, Box::new(open));
+    }
+
+    /// Returns the direction of a packet, if the previous daemon has recorded its flow.
+    fn is_earlier_reply(&self, sample: &Sample) -> Option<bool> {
+        let (from, to) = (sample.before.source.into(), sample.after.destination.into());
+        let directions = [((from, to), false), ((to, from), true)];
+        directions
+            .into_iter()
+            .find_map(|(ends, is_reply)| self.earlier.contains(&ends).then_some(is_reply))
     }
 
     /// Finds the direction of the first packets of a connection that may have begun earlier.
@@ -129,7 +151,7 @@ impl Tracker {
             FlowProtocol::Tcp if self.servers.contains(&sample.after.source) => true,
             _ if let Some(is_reply) = network.is_reply(&sample.before) => is_reply,
             FlowProtocol::Tcp => source.1 < destination.1,
-            _ if now_ms < self.started_ms + ANSWER_MS => to_ephemeral && source.1 < EPHEMERAL_MIN,
+            _ if now_ms < self.started_ms + IDLE_MS => to_ephemeral && source.1 < EPHEMERAL_MIN,
             FlowProtocol::Udp | FlowProtocol::Sctp | FlowProtocol::Other(_) => {
                 to_ephemeral && source.1 < 1024
             }
@@ -139,6 +161,9 @@ impl Tracker {
     /// Adds the new traffic to the edges, and moves the connections that have ended to the history.
     /// In the last sweep, that is all of them.
     pub(crate) fn sweep(&mut self, history: &mut History, now_ms: i64, is_last: bool) {
+        if now_ms >= self.started_ms + IDLE_MS {
+            self.earlier = HashSet::default();
+        }
         let is_crowded = self.open.len() > OPEN_MAX / 4 * 3;
         self.open.retain(|key, open| {
             if !is_last && (now_ms - open.last_ms).abs() < open.timeout_ms(key, is_crowded) {

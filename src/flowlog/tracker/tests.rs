@@ -11,7 +11,11 @@ impl Network for Fixed {
     fn path(&mut self, connection: Metered, answered: bool) -> Option<Arc<Path>> {
         let is_denied = connection.denied.is_some() || (connection.endpoint.1 == 23 && !answered);
         let verdict = if is_denied { Verdict::Denied } else { Verdict::Allowed };
-        let edge = Edge { verdict, ..edge("web", "db", connection.endpoint.1) };
+        let edge = Edge {
+            verdict,
+            protocol: connection.protocol.to_string().into(),
+            ..edge("web", "db", connection.endpoint.1)
+        };
         Some(Arc::new(Path { edge, ..Path::default() }))
     }
 
@@ -125,4 +129,23 @@ fn a_flood_is_bounded_and_leaves_the_established_connections() {
     assert_eq!((tracker.open.len(), tracker.lost), (50_000, 100));
     tracker.sweep(&mut history, 500, false);
     assert_eq!((tracker.open.len(), history.part(false).connections.len()), (1, 5000));
+}
+
+#[test]
+fn a_udp_stream_from_the_server_keeps_its_direction_after_a_restart() {
+    let udp = |sample: Sample| {
+        let before = Tuple { protocol: FlowProtocol::Udp, ..sample.before };
+        Sample { before, after: before, ..sample }
+    };
+    let (mut first, mut history) = (Tracker::new([], 0), History::new(at(0)));
+    first.add(&udp(request(50_000, 0, 5)), &mut Fixed, &mut history, 0);
+    first.sweep(&mut history, 0, true);
+    // Only the history knows the first flow, and only the ports tell the second.
+    for port in [50_000, 5004] {
+        let mut next = Tracker::new([], 0);
+        next.resume(&history);
+        next.add(&udp(reply(port, 0, 7)), &mut Fixed, &mut history, 5000);
+        let flow = next.connections().next().unwrap();
+        assert_eq!((flow.destination, flow.resumed), ((SERVER, port).into(), true));
+    }
 }
