@@ -9,15 +9,32 @@ use crate::model::{Kind, Party};
 /// Maximum number of labels that a workload keeps.
 pub(crate) const LABELS_MAX: usize = 16;
 
+/// The length of the random end of a generated name.
+const SUFFIX_LEN: usize = 5;
+
 /// The labels that name an application, its installation and its part, each in the order of preference.
-const APPLICATION: [&str; 6] =
-    ["app.kubernetes.io/name", "app", "k8s-app", "name", "run", "com.docker.compose.project"];
+const APPLICATION: [&str; 8] = [
+    "app.kubernetes.io/name",
+    "app",
+    "k8s-app",
+    "name",
+    "run",
+    "com.docker.compose.project",
+    "cnpg.io/cluster",
+    "cluster-name",
+];
 const INSTANCE: [&str; 2] = ["app.kubernetes.io/instance", "release"];
-const PART: [&str; 5] =
-    ["app.kubernetes.io/component", "component", "role", "tier", "com.docker.compose.service"];
+const PART: [&str; 6] = [
+    "app.kubernetes.io/component",
+    "component",
+    "role",
+    "tier",
+    "com.docker.compose.service",
+    "spark-role",
+];
 
 /// The last words of the labels that change with each pod, run or release.
-const CHANGING: [&str; 17] = [
+const CHANGING: [&str; 23] = [
     "hash",
     "uid",
     "index",
@@ -35,6 +52,12 @@ const CHANGING: [&str; 17] = [
     "build",
     "rev",
     "managed-by",
+    "run_id",
+    "try_number",
+    "airflow-worker",
+    "spark-app-selector",
+    "spark-exec-id",
+    "argoproj.io/workflow",
 ];
 
 /// The prefixes of the labels that come from an image, a runtime or a node.
@@ -80,7 +103,7 @@ fn is_stable(key: &str) -> bool {
         || key.contains("weft.io/"))
 }
 
-/// Recovers the name of a Deployment, StatefulSet, DaemonSet, Job or CronJob from what it has generated.
+/// Recovers the name of a controller, such as a Deployment or a CronJob, from what it has generated.
 fn controller<'a>(pod: &'a str, labels: &'a Labels) -> Option<&'a str> {
     if let Some(job) = first_of(labels, &["batch.kubernetes.io/job-name", "job-name"]) {
         // A CronJob appends the scheduled time in minutes.
@@ -89,9 +112,21 @@ fn controller<'a>(pod: &'a str, labels: &'a Labels) -> Option<&'a str> {
         return Some(scheduled.map_or(job, |(cron_job, _)| cron_job));
     }
     if let Some(hash) = first_of(labels, &["pod-template-hash", "rollouts-pod-template-hash"]) {
-        return Some(pod.rsplit_once(&format!("-{hash}"))?.0);
+        let whole = pod.rsplit_once(&format!("-{hash}"));
+        // Kubernetes shortens a long name before it appends the suffix.
+        let stem = pod.get(..pod.len().checked_sub(SUFFIX_LEN)?)?;
+        let shortened = stem.rsplit_once('-').filter(|(_, rest)| hash.starts_with(rest));
+        return whole.or(shortened).map(|(deployment, _)| deployment);
     }
-    labels.get("controller-revision-hash").and_then(|_| pod.rsplit_once('-')).map(|(set, _)| set)
+    let (set, suffix) = pod.rsplit_once('-')?;
+    (labels.get("controller-revision-hash").is_some() || is_generated(suffix)).then_some(set)
+}
+
+/// Whether it looks like the random end of a pod's name, which has no vowels.
+fn is_generated(suffix: &str) -> bool {
+    suffix.len() == SUFFIX_LEN
+        && suffix.chars().all(|letter| "bcdfghjklmnpqrstvwxz2456789".contains(letter))
+        && !["httpd", "https", "mssql", "pgsql"].contains(&suffix)
 }
 
 fn application(labels: &Labels) -> Option<String> {
@@ -149,6 +184,11 @@ mod tests {
                 compose,
             ),
             ("eager-wing", "org.opencontainers.image.title=x", "client", "role=client"),
+            ("es-data-5dv9s", "", "es-data", "component=elasticsearch"),
+            ("shortened-5dx2x7k", "pod-template-hash=5d8f7c9b4", "shortened", "app=web"),
+            ("my-httpd", "", "my-httpd", ""),
+            ("auth-1", "", "auth-primary", "cnpg.io/cluster=auth role=primary"),
+            ("pi-driver", "spark-app-selector=spark-563e68", "driver", "spark-role=driver"),
             ("alone", "", "alone", ""),
         ] {
             let party =
