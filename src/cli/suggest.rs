@@ -31,6 +31,10 @@ pub(super) struct SuggestArgs {
     #[arg(long)]
     portless: bool,
 
+    /// Continue without the records of nodes that do not answer; the policies then deny their pods' traffic
+    #[arg(long)]
+    partial: bool,
+
     #[command(flatten)]
     target: TargetArgs,
 
@@ -44,6 +48,10 @@ pub(super) fn run(arguments: &SuggestArgs, out: &mut impl Write) -> Result<()> {
     (query.edges, query.since_s) = (true, arguments.since);
     let report = fetch(&admin, &query, true)?;
     report.gaps().iter().for_each(|gap| eprintln!("weft: {}", conf::text::escape_line(gap)));
+    ensure!(
+        arguments.partial || report.missing.is_empty(),
+        "the policies would cut off the pods of those nodes; --partial prints them anyway"
+    );
     (options.namespaces, options.portless) = (arguments.namespaces.clone(), arguments.portless);
     options.existing =
         admin.policy_list()?.into_iter().map(|policy| (policy.namespace, policy.name)).collect();

@@ -24,7 +24,7 @@ pub struct Party {
     /// The labels of a workload that outlast its pods.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub labels: BTreeMap<Arc<str>, Arc<str>>,
-    /// The address of a node, or of a host without a name.
+    /// The address of a node, or of a host that no domain rule would allow.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub address: Option<IpAddr>,
     /// Further domain names that the client has resolved to the same address.

@@ -227,21 +227,32 @@ fn external_client(address: IpAddr) -> Party {
     }
 }
 
-/// Names a server by the client's latest lookup that a policy could refer to.
 fn external_server(Cluster { tables, flows, now, .. }: Cluster<'_>, connection: &Metered) -> Party {
     let address = connection.endpoint.0;
-    let lookups =
-        Client::find(tables, flows, connection.client).map(|client| client.names(address, now));
-    let mut lookups = lookups.into_iter().flatten().filter(|lookup| {
-        lookup.state != State::Untrusted
-            && !lookup.name.contains('*')
-            && names::domain_pattern(&lookup.name).is_ok()
-    });
-    let Some(latest) = lookups.next() else { return unnamed(Kind::Address, address) };
-    let current = lookups.filter(|lookup| lookup.state == State::Current).map(|lookup| lookup.name);
-    let mut aliases = Vec::from_iter(current.take(ALIASES_MAX));
+    // The client of a Service has not looked up its endpoint.
+    let client =
+        Client::find(tables, flows, connection.client).filter(|_| connection.frontend.0 == address);
+    let lookups = client.into_iter().flat_map(|client| client.names(address, now));
+    named_by(address, lookups.map(|lookup| (lookup.name, lookup.state)))
+}
+
+/// Names a server by the first of the client's lookups. It keeps its address if a rule for the
+/// names might not allow the connection.
+fn named_by(address: IpAddr, lookups: impl Iterator<Item = (String, State)>) -> Party {
+    let mut lookups = lookups.filter(|(_, state)| *state != State::Untrusted);
+    let Some((name, state)) = lookups.next() else { return unnamed(Kind::Address, address) };
+    let mut current = lookups.filter(|(_, state)| *state == State::Current).map(|(name, _)| name);
+    let mut aliases = Vec::from_iter(current.by_ref().take(ALIASES_MAX));
     aliases.sort_unstable();
-    Party { aliases, ..Party::new(Kind::Domain, latest.name) }
+    let fits_a_rule = |name: &String| !name.contains('*') && names::domain_pattern(name).is_ok();
+    let names_suffice = state == State::Current
+        && current.next().is_none()
+        && aliases.iter().chain([&name]).all(fits_a_rule);
+    Party {
+        aliases,
+        address: (!names_suffice).then_some(address),
+        ..Party::new(Kind::Domain, name)
+    }
 }
 
 /// Returns the deciding rule, unless it contradicts what has happened because it has just changed.
@@ -255,4 +266,32 @@ fn rule(verdict: &DirectionVerdict<'_>, has_passed: bool) -> Option<Arc<Rule>> {
         Why::NoRules | Why::Itself | Why::OwnNode | Why::NotIsolated => return None,
     };
     Some(Arc::new(Rule { policies, index, denies: verdict.is_denied }))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_server_keeps_its_address_unless_a_domain_rule_would_allow_it() {
+        for (lookups, name, has_address) in [
+            (
+                &[("a.example.org", State::Current), ("nas", State::Expired)][..],
+                "a.example.org",
+                false,
+            ),
+            (&[("a.example.org", State::Current), ("nas", State::Current)], "a.example.org", true),
+            (&[("a.example.org", State::Expired)], "a.example.org", true),
+            (&[("a.example.org", State::Untrusted)], "192.0.2.1", true),
+            (&[("nas", State::Current)], "nas", true),
+        ] {
+            let owned = lookups.iter().map(|(name, state)| ((*name).to_owned(), *state));
+            let server = named_by([192, 0, 2, 1].into(), owned);
+            assert_eq!(
+                (server.name.as_str(), server.address.is_some()),
+                (name, has_address),
+                "{lookups:?}"
+            );
+        }
+    }
 }

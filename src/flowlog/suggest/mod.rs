@@ -4,6 +4,7 @@ mod manifests;
 mod selectors;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 use std::sync::Arc;
 
 use objects::cluster::linked;
@@ -15,21 +16,32 @@ use self::manifests::{Manifests, Peer, Traffic};
 use self::selectors::{Workloads, identity};
 use crate::model::{Edge, EdgeTotal, Kind, Party, Verdict};
 use crate::query::Report;
+use crate::tracker::EPHEMERAL_MIN;
 
 /// Maximum number of items under a heading of the comments. JSON has all.
 const ITEMS_SHOWN: usize = 20;
 
+/// Enough for 64 hops with three probes each.
+const TRACEROUTE_PORTS: Range<u16> = 33_434..33_626;
+
 const MISSED: &str = "What the observation may have missed";
 const DENIED: &str = "Left out, because policies deny it today";
 const REFUSED: &str = "Left out, because the server never accepted a connection";
+const STRAY: &str =
+    "Left out, because it looks like traceroute, or like late replies from an external server";
 const PORTLESS: &str =
     "Left out, because only a rule for all ports can allow it; --portless adds such rules";
 const UNNAMED: &str = "Left out, because the other end is unknown or exceeds the limit on edges";
-const SILENT: &str = "These workloads had no traffic, and are allowed none";
+const SILENT: &str = "These workloads have no recorded traffic, and are allowed none";
 const WIDER: &str = "The policies allow more than was observed";
+const GUESSED: &str =
+    "Selected by all their labels, because none names the application; remove those that change";
 const BY_ADDRESS: &str = "Allowed by an address, which may change";
 const OWN_NODE: &str =
     "Allowed without a rule, but only while both are on one node, as with the kubelet's probes";
+
+const LITERAL_ADDRESS: &str =
+    "a pod that uses a server's name and also its literal address: only the name is allowed";
 
 /// What to write policies for.
 #[derive(Debug, Default)]
@@ -114,9 +126,13 @@ fn omission(
     options: &Options,
 ) -> Option<&'static str> {
     let is_unnamed = |party: &Party| matches!(party.kind, Kind::Unknown | Kind::Other);
+    let is_direct_from_outside =
+        matches!(edge.client.kind, Kind::Internet | Kind::Address) && edge.service.is_none();
     let reasons = [
         (edge.verdict == Verdict::Denied, DENIED),
         (!answered && &*edge.protocol == "TCP", REFUSED),
+        (!answered && is_direct_from_outside && edge.port >= EPHEMERAL_MIN, STRAY),
+        (!answered && TRACEROUTE_PORTS.contains(&edge.port), STRAY),
         (is_unnamed(&edge.client) || is_unnamed(&edge.server), UNNAMED),
         (edge.own_node && edge.client.kind == Kind::Node, OWN_NODE),
         (edge.port == 0 && !options.portless, PORTLESS),
@@ -144,6 +160,13 @@ impl Suggestion {
                 for name in edge.server.aliases.iter().chain([&edge.server.name]) {
                     domains.entry(name.clone()).or_default().insert(port());
                 }
+                for alias in &edge.server.aliases {
+                    self.note(
+                        WIDER,
+                        format!("{alias}, which has the same address, for {}", title(edge)),
+                    );
+                }
+                self.note(MISSED, LITERAL_ADDRESS.to_owned());
             }
         }
         if options.covers(&edge.server)
@@ -186,6 +209,12 @@ impl Suggestion {
             let selector = workloads.selector(workload);
             for other in &selector.also {
                 self.note(WIDER, format!("{other} gets the access of {workload}, because no lasting label separates them"));
+            }
+            for key in workloads.varying_labels(workload) {
+                self.note(WIDER, format!("all pods of {workload} get the same access, although their label {key} differs"));
+            }
+            if workload.labels.is_empty() && selector.has_labels() {
+                self.note(GUESSED, workload.to_string());
             }
             if !selector.has_labels() {
                 self.note(

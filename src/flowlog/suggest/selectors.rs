@@ -42,6 +42,14 @@ impl<'a> Workloads<'a> {
         all
     }
 
+    /// Returns the labels that have several values among the pods of a workload.
+    pub(super) fn varying_labels(&self, workload: &Party) -> BTreeSet<&'a str> {
+        let mut values = BTreeMap::new();
+        let pairs = self.0[workload.namespace.as_str()][workload].iter().copied().flatten();
+        let varying = pairs.filter(|(key, value)| *values.entry(*key).or_insert(*value) != *value);
+        varying.map(|(key, _)| &**key).collect()
+    }
+
     /// Takes the identifying labels, and further ones only to exclude another workload: the next release may change them.
     pub(super) fn selector(&self, workload: &Party) -> Selector {
         let neighbors = &self.0[workload.namespace.as_str()];

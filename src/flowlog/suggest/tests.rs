@@ -101,3 +101,33 @@ fn many_domains_and_odd_labels_stay_within_the_api() {
         ]
     );
 }
+
+#[test]
+fn stray_replies_open_no_port_and_a_shared_address_is_named() {
+    let client = Party::new(Kind::Internet, "internet").into();
+    let stray = total(Edge { client, protocol: "UDP".into(), ..edge("", "web", 38_560) });
+    let server = Party {
+        aliases: vec!["b.example.org".into()],
+        ..Party::new(Kind::Domain, "a.example.org")
+    };
+    let edges =
+        [EdgeTotal { answered: false, ..stray }, between(workload("web", "app=web"), server)];
+    let Suggestion { policies, notes } = suggested(edges, &[], &Options::default());
+    assert!(policies.iter().all(|policy| policy["spec"]["ingress"].is_null()));
+    assert!(notes[STRAY].contains("internet to shop/web UDP 38560"));
+    assert!(notes[WIDER].iter().any(|note| note.starts_with("b.example.org")));
+}
+
+#[test]
+fn uncertain_selectors_and_traceroute_are_named() {
+    let probe = total(Edge { protocol: "UDP".into(), ..edge("web", "db", 33_434) });
+    let edges = [
+        between(workload("task", "attempt=1"), workload("primary", "role=primary db=a")),
+        EdgeTotal { answered: false, ..probe },
+    ];
+    let notes =
+        suggested(edges, &[workload("primary", "role=primary db=b")], &Options::default()).notes;
+    assert!(notes[GUESSED].contains("shop/task"));
+    assert!(notes[WIDER].iter().any(|note| note.ends_with("label db differs")));
+    assert!(notes[STRAY].contains("shop/web to shop/db UDP 33434"));
+}

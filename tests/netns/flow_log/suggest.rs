@@ -12,10 +12,23 @@ use crate::common::manual::shell;
 use crate::common::{DNSMASQ, NFT, eventually, find, require_programs};
 use crate::group::Group;
 
+/// Its endpoint also has a domain name, which its clients do not use.
+const EXTERNAL_SERVICE: &str = "
+apiVersion: v1
+kind: Service
+metadata: {name: legacy, namespace: shop}
+spec: {clusterIP: 10.96.0.81, ports: [{port: 80}]}
+---
+apiVersion: v1
+kind: Endpoints
+metadata: {name: legacy, namespace: shop}
+subsets: [{addresses: [{ip: 203.0.113.10}], ports: [{port: 9090}]}]
+";
+
 #[test]
 fn the_suggestions_allow_the_recorded_traffic_and_deny_all_other_pairs() {
     require_programs(&[NFT, DNSMASQ, ("dig", "bind9-dnsutils")]);
-    let lab =
+    let mut lab =
         shop("suggest", "[dns]\nupstreams = ['203.0.113.10:5353']\nresolv_conf = '/dev/null'\n");
     let mut dnsmasq = lab.command(WORLD, find("dnsmasq").unwrap().to_str().unwrap()).unwrap();
     let dnsmasq = Group::start(dnsmasq.args("--no-daemon --conf-file=/dev/null --no-resolv --port=5353 --host-record=pay.example.test,203.0.113.10,600".split(' ')));
@@ -27,11 +40,14 @@ fn the_suggestions_allow_the_recorded_traffic_and_deny_all_other_pairs() {
         shell(&lab, "if weft policy suggest --node n1; then exit 1; fi")
             .contains("no traffic to allow")
     );
+    fs::write(lab.manifests().join("legacy.yaml"), EXTERNAL_SERVICE).unwrap();
+    eventually("it applies", || shell(&lab, "weft services --node n1").contains("10.96.0.81"));
     let external = |port| SocketAddr::from(([203, 0, 113, 10], port));
     let recorded = [
         (WEB, SERVICE.parse().unwrap()),
         (WEB, external(8080)),
         (JOB, at(&lab, WEB, 9090)),
+        (JOB, "10.96.0.81:80".parse().unwrap()),
         (DB, external(9090)),
         (WORLD, "192.168.77.1:30080".parse().unwrap()),
     ];
@@ -41,6 +57,7 @@ fn the_suggestions_allow_the_recorded_traffic_and_deny_all_other_pairs() {
         &[
             "1 shop/db > 203.0.113.10 TCP 9090 allowed",
             "1 shop/job > shop/web TCP 9090 allowed",
+            "1 shop/job > 203.0.113.10 via shop/legacy:80 TCP 9090 allowed",
             "1 shop/web > shop/db via shop/db:sql TCP 8080 allowed",
             "1 shop/web > pay.example.test TCP 8080 allowed",
             "1 internet > shop/db via shop/db:sql TCP 8080 allowed",
@@ -55,16 +72,21 @@ fn the_suggestions_allow_the_recorded_traffic_and_deny_all_other_pairs() {
         connect(&lab, from, to);
         connection.again().unwrap();
     }
+    let behind_services = [(WEB, at(&lab, DB, 8080)), (JOB, external(9090))];
     for from in [WEB, JOB, DB] {
         let others = [WEB, JOB, DB].into_iter().filter(|to| *to != from);
         for to in
             others.flat_map(|to| PORTS.map(|port| at(&lab, to, port))).chain(PORTS.map(external))
         {
             let is_recorded =
-                recorded.contains(&(from, to)) || (from, to) == (WEB, at(&lab, DB, 8080));
+                recorded.contains(&(from, to)) || behind_services.contains(&(from, to));
             assert!(is_recorded || is_denied(&lab, from, to), "{from} reaches {to}");
         }
     }
+    lab.stop("n1").unwrap();
+    let refusal = shell(&lab, "if weft policy suggest --node n2; then exit 1; fi");
+    assert!(refusal.contains("would cut off") && !refusal.contains("kind:"), "{refusal}");
+    assert!(shell(&lab, "weft policy suggest --node n2 --partial").contains("observed-db"));
     drop(dnsmasq);
     lab.finish();
 }
