@@ -110,8 +110,8 @@ impl Browser {
         let texts = format!(
             "[...document.querySelectorAll({selector:?})].filter(it => it.checkVisibility()).map(it => it.textContent).join()"
         );
-        within(PATIENCE, || match self.evaluate(&texts) {
-            Value::String(found) if found.contains(text) => Ok(()),
+        within(PATIENCE, || match self.evaluate(&texts).as_str() {
+            Some(found) if found.contains(text) => Ok(()),
             _ => Err(format!(
                 "{selector} lacks {text:?}: {}",
                 self.evaluate("document.body.innerText")
