@@ -176,10 +176,10 @@ fn failed_update_rolls_back() {
         }
     });
     assert_eq!(events("daemon-hands-over"), 1);
+    lab.wait_until_ready("n1").unwrap();
     assert_eq!(lab.dropped("n1", Reason::NoSuchAddress), 0, "no pod was reported as unreachable");
     connections.iter_mut().for_each(Connection::exchange);
     assert_eq!(self::devices(&[&here, &beside]), devices);
-    lab.wait_until_ready("n1").unwrap();
     assert_eq!(leases(&lab, "n1"), lease);
     assert!(next.try_wait().unwrap().is_none(), "the new daemon is running");
     eventually("the new daemon reports ready", is_ready);

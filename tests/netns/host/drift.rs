@@ -1,6 +1,7 @@
 //! Changes to the host by other programs are reverted.
 
 use std::fs;
+use std::time::Duration;
 
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;
@@ -10,7 +11,7 @@ use weft::lab::LabConfig;
 
 use super::{assert_no_problems, assert_recovers, cluster, on_node, problems, repairs};
 use crate::common::damage::DAMAGES;
-use crate::common::{IP, NFT, TestLab, eventually, require_labs, require_programs};
+use crate::common::{IP, NFT, TestLab, eventually, require_labs, require_programs, within};
 
 fn damageable(name: &str) -> TestLab {
     let lab = cluster(name, "");
@@ -104,7 +105,9 @@ fn restart_with_many_load_balancer_routes_completes() {
     fs::write(lab.manifests().join("all.yaml"), (0..SERVICES).map(service).collect::<String>())
         .unwrap();
     let routes = |lab: &TestLab| on_node(lab, "ip route show root 198.18.0.0/20").lines().count();
-    eventually("every address is routed", || routes(&lab) == SERVICES);
+    within(Duration::from_secs(90), || {
+        (routes(&lab) == SERVICES).then_some(()).ok_or("an address has no route")
+    });
     lab.stop("n1").unwrap();
     lab.start("n1").unwrap();
     assert_eq!((routes(&lab), repairs(&lab, "")), (SERVICES, 0));
