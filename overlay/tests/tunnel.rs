@@ -227,13 +227,14 @@ fn missing_underlay_address_is_reported() {
 fn underlay_send_errors_are_counted() {
     require_kernel();
     let [first, second] = nodes(true, None);
-    transfer(&first.pod.net, &second.pod.net, second.pod.v4(), 100_000);
+    // The last segments of a TCP connection would be counted too.
+    echo(&first.pod.net, &second.pod.net, second.pod.v4(), &[1]);
     // No route: ENETUNREACH.
     first.net.set_up("eth0", false);
     first.send_datagram(&second, 10);
     eventually("the packet is counted", || first.dropped(Reason::UnderlayError) == 1);
     first.net.set_up("eth0", true);
-    transfer(&first.pod.net, &second.pod.net, second.pod.v4(), 100_000);
+    transfer(&first.pod.net, &second.pod.net, second.pod.v4(), 1000);
     // An underlay MTU below the configured one: EMSGSIZE.
     let index = first.net.index("eth0");
     first.net.netlink().set_mtu(index, 1400).unwrap();
