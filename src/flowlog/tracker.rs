@@ -232,10 +232,11 @@ impl Open {
         let has_moved = !is_reply && !is_denied && sample.after.destination != self.endpoint;
         let is_new = has_moved || (sample.opens && (is_closing || self.bytes[1] > 0));
         let has_passed = is_reply && sample.denied.is_none();
+        let is_last = sample.bytes == 0 && (is_closing || sample.tcp_flags & (FIN | RST) != 0);
         let may_differ = sample.denied != self.denied
             || (is_denied && has_passed)
             || self.path.as_deref().is_some_and(lacks_name)
-            || self.policy_generation != network.policy_generation();
+            || (!is_last && self.policy_generation != network.policy_generation());
         if !is_new && !may_differ {
             return None;
         }

@@ -149,3 +149,33 @@ fn a_udp_stream_from_the_server_keeps_its_direction_after_a_restart() {
         assert_eq!((flow.destination, flow.resumed), ((SERVER, port).into(), true));
     }
 }
+
+#[test]
+fn a_new_rule_begins_a_record_unless_the_connection_only_closes() {
+    struct Auditing;
+    impl Network for Auditing {
+        fn path(&mut self, _: Metered, _: bool) -> Option<Arc<Path>> {
+            let edge = Edge { verdict: Verdict::Audited, ..edge("web", "db", 80) };
+            Some(Arc::new(Path { edge, ..Path::default() }))
+        }
+
+        fn is_reply(&self, _: &Tuple) -> Option<bool> {
+            None
+        }
+
+        fn policy_generation(&self) -> u64 {
+            2
+        }
+    }
+    for (next, records) in [(request(80, 0, 5), 2), (request(80, FIN, 0), 1)] {
+        let (mut tracker, mut history) = (Tracker::new([], 0), History::new(at(0)));
+        for sample in [request(80, SYN, 0), reply(80, SYN, 0)] {
+            tracker.add(&sample, &mut Fixed, &mut history, 0);
+        }
+        for sample in [next, reply(80, 0, 0)] {
+            tracker.add(&sample, &mut Auditing, &mut history, 0);
+        }
+        tracker.sweep(&mut history, 0, true);
+        assert_eq!(history.part(true).connections.len(), records);
+    }
+}

@@ -15,7 +15,7 @@ use crate::common::capture::{self, Capture, require_capture};
 use crate::common::manual::shell;
 use crate::common::place::pod;
 use crate::common::service::{ask_at_length, serve, udp_socket};
-use crate::common::{NFT, daemon, require_fast_path, require_programs, within};
+use crate::common::{NFT, daemon, eventually, require_fast_path, require_programs, within};
 
 const FAST_PATH: &str = "[fast_path]\nmode = 'required'\n";
 
@@ -48,6 +48,10 @@ fn counts_agree_with_tshark(extra: &str) {
             .run(&web.namespace, &db.namespace, db.addresses[0])
             .unwrap();
     }
+    // Nothing is retransmitted after the captures end.
+    for namespace in [&web.namespace, &db.namespace] {
+        eventually("all data is acknowledged", || namespace.run(is_all_acknowledged).unwrap());
+    }
     let fields = ["tcp.stream", "udp.stream", "tcp.len", "udp.length"];
     let [sent, received] = captures.map(|capture| capture::read(&capture.finish(), &fields));
     let payload = |rows: &[Vec<String>]| {
@@ -67,7 +71,7 @@ fn counts_agree_with_tshark(extra: &str) {
         let connections = report(&lab, false)
             .connections
             .into_iter()
-            .map(|it| [1, it.bytes_sent, it.bytes_received]);
+            .map(|it| [u64::from(!it.resumed), it.bytes_sent, it.bytes_received]);
         let found = [edges.fold([0; 3], add), connections.fold([0; 3], add)];
         (found == [expected; 2])
             .then_some(())
@@ -75,6 +79,15 @@ fn counts_agree_with_tshark(extra: &str) {
     });
     assert_eq!(lab.admin("n1").unwrap().fast_path().unwrap().packets > 0, extra == FAST_PATH);
     lab.finish();
+}
+
+/// Whether no TCP socket of the thread's namespace has a `tx_queue` (proc_net(5)).
+fn is_all_acknowledged() -> bool {
+    ["tcp", "tcp6"].iter().all(|name| {
+        let table = fs::read_to_string(format!("/proc/thread-self/net/{name}")).unwrap();
+        let mut queues = table.lines().skip(1).map(|line| line.split_whitespace().nth(4).unwrap());
+        queues.all(|queues| queues.starts_with("00000000:"))
+    })
 }
 
 #[test]

@@ -8,7 +8,7 @@ use std::process::{Child, ChildStderr, Command, Stdio};
 use rustix::process::{Pid, Signal, kill_process};
 use weft::lab::{Lab, Namespace, UNDERLAY};
 
-use super::{Missing, find, require_labs, require_programs, skip};
+use super::{Missing, eventually, find, require_labs, require_programs, skip};
 
 /// Skips the test unless it can capture and decode packets. tcpdump changes its user after opening
 /// the device, which an ordinary user's user namespace forbids (user_namespaces(7)).
@@ -72,6 +72,11 @@ impl Capture {
     /// Stops the capture and returns the file's path. Panics if a frame was dropped.
     #[track_caller]
     pub fn finish(mut self) -> PathBuf {
+        // An interrupted tcpdump discards what it has not read yet.
+        let status = format!("/proc/{}/status", self.tcpdump.id());
+        eventually("tcpdump waits for frames", || {
+            fs::read_to_string(&status).unwrap().contains("(sleeping)")
+        });
         let pid = Pid::from_raw(i32::try_from(self.tcpdump.id()).unwrap()).unwrap();
         kill_process(pid, Signal::INT).unwrap();
         assert!(self.tcpdump.wait().unwrap().success());
