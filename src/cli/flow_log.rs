@@ -166,12 +166,12 @@ fn edges_table(edges: &[EdgeTotal]) -> Table {
 
 /// Returns the cells for the Service, the port and the verdict.
 fn outcome(edge: &Edge, answered: bool) -> [String; 3] {
-    let silence = if answered || edge.verdict == Verdict::Denied { "" } else { ", unanswered" };
-    [
-        edge.service.as_deref().unwrap_or_default().to_owned(),
-        edge.port_text(),
-        format!("{}{silence}", edge.verdict.as_str()),
-    ]
+    let verdict = match edge.verdict.as_str() {
+        _ if edge.server.kind == Kind::Service => "no endpoint".to_owned(),
+        verdict if answered || edge.verdict == Verdict::Denied => verdict.to_owned(),
+        verdict => format!("{verdict}, unanswered"),
+    };
+    [edge.service.as_deref().unwrap_or_default().to_owned(), edge.port_text(), verdict]
 }
 
 fn local_time(time: Timestamp) -> String {

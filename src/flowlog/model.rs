@@ -16,7 +16,7 @@ use serde::{Deserialize, Serialize};
 pub struct Party {
     /// What it is.
     pub kind: Kind,
-    /// A workload's namespace. In a linked cluster, it is `CLUSTER:NAMESPACE`.
+    /// The namespace of a workload or a Service. In a linked cluster, it is `CLUSTER:NAMESPACE`.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub namespace: String,
     /// Its name, or else its address.
@@ -56,6 +56,8 @@ pub enum Kind {
     Workload,
     /// A node, or a pod on its host network.
     Node,
+    /// A Service that had no endpoint for the connection.
+    Service,
     /// Weft's DNS server.
     Dns,
     /// An external server that the client has looked up.

@@ -125,42 +125,36 @@ impl Network for Naming<'_> {
 
 impl Naming<'_> {
     fn describe(&mut self, connection: &Metered, answered: bool) -> Option<Path> {
-        let Cluster { tables, flows, now, .. } = self.cluster;
+        let cluster @ Cluster { tables, .. } = self.cluster;
         let at_server = !connection.begins_here(tables);
         if at_server && connection.denied.is_none() {
             return None;
         }
-        let rules = connection.evaluate(tables, flows, now);
-        // The server's node enforces its rules, and this node has the same ones.
-        let is_denied_there = !rules.ingress.passes() && !answered && !connection.ends_here(tables);
-        let denied = connection.denied.or_else(|| is_denied_there.then_some(Direction::Ingress));
-        let verdict = match denied {
-            Some(_) => Verdict::Denied,
-            None if rules.egress.is_audited || rules.ingress.is_audited => Verdict::Audited,
-            None => Verdict::Allowed,
-        };
+        let service =
+            connection.service(tables).map(|service| service.name().trim_end_matches(':'));
         let (client, client_pod) =
             self.party(connection.client, || external_client(connection.client));
-        let cluster = self.cluster;
-        let (server, server_pod) = match connection.is_for_dns(tables) {
-            true => (Arc::new(Party::new(Kind::Dns, "cluster-dns")), None),
-            false => self.party(connection.endpoint.0, || external_server(cluster, connection)),
+        let (server, server_pod) = if connection.lacks_endpoint {
+            (Arc::new(empty_service(service, connection.frontend.0)), None)
+        } else if connection.is_for_dns(tables) {
+            (Arc::new(Party::new(Kind::Dns, "cluster-dns")), None)
+        } else {
+            self.party(connection.endpoint.0, || external_server(cluster, connection))
         };
         if [&client, &server].iter().any(|party| party.namespace == TEST_NAMESPACE) {
             return None;
         }
+        let (verdict, [egress, ingress]) = decision(cluster, connection, answered);
         let edge = Edge {
             client,
             server,
-            service: connection
-                .service(tables)
-                .map(|service| service.name().trim_end_matches(':').into()),
+            service: service.map(Arc::from),
             protocol: connection.protocol.to_string().into(),
             port: connection.protocol.service().map_or(0, |_| connection.endpoint.1),
             verdict,
-            egress: rule(&rules.egress, denied != Some(Direction::Egress)),
-            ingress: rule(&rules.ingress, denied.is_none()),
-            own_node: connection.is_with_own_node(tables),
+            egress,
+            ingress,
+            own_node: !connection.lacks_endpoint && connection.is_with_own_node(tables),
             at_server,
         };
         Some(Path { edge, client_pod, server_pod })
@@ -211,6 +205,16 @@ fn unnamed(kind: Kind, address: IpAddr) -> Party {
     Party { address: Some(address), ..Party::new(kind, address.to_string()) }
 }
 
+/// The Service has no name if it was deleted meanwhile.
+fn empty_service(name: Option<&str>, address: IpAddr) -> Party {
+    match name.and_then(|name| name.split(':').next()?.split_once('/')) {
+        Some((namespace, name)) => {
+            Party { namespace: namespace.into(), ..Party::new(Kind::Service, name) }
+        }
+        None => unnamed(Kind::Unknown, address),
+    }
+}
+
 fn external_client(address: IpAddr) -> Party {
     let is_private = match address {
         IpAddr::V4(v4) => {
@@ -253,6 +257,29 @@ fn named_by(address: IpAddr, lookups: impl Iterator<Item = (String, State)>) -> 
         address: (!names_suffice).then_some(address),
         ..Party::new(Kind::Domain, name)
     }
+}
+
+/// Returns the verdict with the rules for egress and ingress.
+fn decision(
+    Cluster { tables, flows, now, .. }: Cluster<'_>,
+    connection: &Metered,
+    answered: bool,
+) -> (Verdict, [Option<Arc<Rule>>; 2]) {
+    // Policies apply to endpoints.
+    if connection.lacks_endpoint {
+        return (Verdict::Allowed, [None, None]);
+    }
+    let rules = connection.evaluate(tables, flows, now);
+    // The server's node enforces its rules, and this node has the same ones.
+    let is_denied_there = !rules.ingress.passes() && !answered && !connection.ends_here(tables);
+    let denied = connection.denied.or_else(|| is_denied_there.then_some(Direction::Ingress));
+    let verdict = match denied {
+        Some(_) => Verdict::Denied,
+        None if rules.egress.is_audited || rules.ingress.is_audited => Verdict::Audited,
+        None => Verdict::Allowed,
+    };
+    let egress = rule(&rules.egress, denied != Some(Direction::Egress));
+    (verdict, [egress, rule(&rules.ingress, denied.is_none())])
 }
 
 /// Returns the deciding rule, unless it contradicts what has happened because it has just changed.

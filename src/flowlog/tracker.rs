@@ -57,6 +57,7 @@ struct Open {
     endpoint: (IpAddr, u16),
     is_from_tunnel: bool,
     denied: Option<Direction>,
+    lacks_endpoint: bool,
     policy_generation: u64,
     first_ms: i64,
     last_ms: i64,
@@ -195,6 +196,7 @@ impl Open {
             endpoint: if is_reply { sample.before.source } else { sample.after.destination },
             is_from_tunnel: if is_reply { sample.is_to_tunnel } else { sample.is_from_tunnel },
             denied: sample.denied,
+            lacks_endpoint: sample.lacks_endpoint,
             policy_generation: 0,
             first_ms: now_ms,
             last_ms: now_ms,
@@ -209,10 +211,18 @@ impl Open {
     }
 
     fn describe(&mut self, key: &Tuple, network: &mut impl Network) {
-        let Self { endpoint, is_from_tunnel, denied, .. } = *self;
+        let Self { endpoint, is_from_tunnel, denied, lacks_endpoint, .. } = *self;
         let (client, frontend, protocol) = (key.source.0, key.destination, key.protocol);
         self.path = network.path(
-            Metered { client, frontend, endpoint, protocol, is_from_tunnel, denied },
+            Metered {
+                client,
+                frontend,
+                endpoint,
+                protocol,
+                is_from_tunnel,
+                denied,
+                lacks_endpoint,
+            },
             self.answered,
         );
         self.policy_generation = network.policy_generation();

@@ -27,6 +27,7 @@ const TRACEROUTE_PORTS: Range<u16> = 33_434..33_626;
 const MISSED: &str = "What the observation may have missed";
 const DENIED: &str = "Left out, because policies deny it today";
 const REFUSED: &str = "Left out, because the server never accepted a connection";
+const NO_ENDPOINT: &str = "Left out, because the Service had no endpoint at the time";
 const STRAY: &str =
     "Left out, because it looks like traceroute, or like late replies from an external server";
 const PORTLESS: &str =
@@ -130,6 +131,7 @@ fn omission(
         matches!(edge.client.kind, Kind::Internet | Kind::Address) && edge.service.is_none();
     let reasons = [
         (edge.verdict == Verdict::Denied, DENIED),
+        (edge.server.kind == Kind::Service, NO_ENDPOINT),
         (!answered && &*edge.protocol == "TCP", REFUSED),
         (!answered && is_direct_from_outside && edge.port >= EPHEMERAL_MIN, STRAY),
         (!answered && TRACEROUTE_PORTS.contains(&edge.port), STRAY),

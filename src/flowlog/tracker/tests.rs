@@ -41,6 +41,7 @@ fn request(port: u16, tcp_flags: u8, bytes: u64) -> Sample {
         is_from_tunnel: false,
         is_to_tunnel: true,
         denied: None,
+        lacks_endpoint: false,
         opens,
         tcp_flags,
         packets: 1,

@@ -1,6 +1,6 @@
 // The table of edges, and the dialog with their connections.
 
-const verdictCell = (edge) => styled(outcomeOf(edge), outcomeOf(edge));
+const verdictCell = (edge) => styled(outcomeOf(edge), edge.server.kind === "service" ? "no endpoint" : outcomeOf(edge));
 const ruleCell = (edge) => ruleOf(edge) || styled("muted", edge.own_node ? "own node" : "none");
 
 function edgeTable(key, edges) {

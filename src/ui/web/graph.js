@@ -7,6 +7,7 @@ const ARCS_MAX = 90;
 const CAPTIONS = { node: "node", dns: "DNS server", domain: "domain", address: "address", internet: "public clients", unknown: "no known pod", other: "over the limit" };
 
 function partyVertex(party) {
+  if (party.kind === "service") return serviceVertex(title(party));
   const style = party.namespace ? "workload" : "external";
   return { id: `${party.kind} ${title(party)}`, label: party.name, caption: party.namespace ?? CAPTIONS[party.kind], style };
 }
@@ -39,7 +40,7 @@ function connect(edges, vertexOf, hasServices) {
       return vertex;
     });
     if (stops[0] === stops[1] && stops[0].unit && edge.verdict === "allowed") continue;
-    if (hasServices && edge.service) stops.splice(1, 0, add(serviceVertex(edge.service)));
+    if (hasServices && edge.service && edge.server.kind !== "service") stops.splice(1, 0, add(serviceVertex(edge.service)));
     const outcome = outcomeOf(edge);
     for (const [index, to] of stops.slice(1).entries()) {
       const from = stops[index];

@@ -35,6 +35,11 @@ spec:
   clusterIP: 10.96.0.80
   selector: {app: db}
   ports: [{name: sql, port: 80, targetPort: 8080, nodePort: 30080}, {name: udp, port: 80, targetPort: 8080, protocol: UDP}]
+---
+apiVersion: v1
+kind: Service
+metadata: {name: idle, namespace: shop}
+spec: {type: NodePort, clusterIP: 10.96.0.81, selector: {app: idle}, ports: [{port: 81, nodePort: 30081}]}
 ";
 
 const ONLY_WEB: &str = "

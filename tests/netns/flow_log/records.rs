@@ -138,6 +138,17 @@ fn each_connection_has_its_names_and_its_rule(extra: &str) {
         let output = shell(&lab, &format!("weft flows --json-lines {arguments}"));
         assert_eq!(output.lines().filter(|line| line.starts_with('{')).count(), lines, "{output}");
     }
+
+    assert!(is_denied(&lab, WEB, "10.96.0.81:81".parse().unwrap()));
+    assert!(is_denied(&lab, WORLD, "192.168.77.1:30081".parse().unwrap()));
+    expected.insert(4, "1 shop/web > shop/idle via shop/idle TCP 81 allowed");
+    expected.push("1 internet > shop/idle via shop/idle TCP 30081 allowed");
+    wait_for_edges(&lab, &expected);
+    assert!(shell(&lab, "weft flows --node n1 --edges --service idle:81").contains("no endpoint"));
+    assert!(
+        shell(&lab, "weft policy suggest --node n1")
+            .contains("no endpoint at the time:\n#   shop/web to shop/idle")
+    );
     lab.finish();
 }
 

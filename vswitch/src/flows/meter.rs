@@ -54,6 +54,7 @@ const TO_TUNNEL: u64 = 2;
 const DENIED_EGRESS: u64 = 4;
 const DENIED_INGRESS: u64 = 8;
 const OPENS: u64 = 16;
+const LACKS_ENDPOINT: u64 = 32;
 
 /// Packets of one direction of a connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -68,6 +69,8 @@ pub struct Sample {
     pub is_to_tunnel: bool,
     /// The policies that dropped them, if any.
     pub denied: Option<Direction>,
+    /// Whether they were dropped because their Service has no endpoint.
+    pub lacks_endpoint: bool,
     /// Whether the first of them requests a TCP connection.
     pub opens: bool,
     /// Which of the TCP flags SYN, FIN and RST they had. The other bits mean nothing.
@@ -205,6 +208,7 @@ impl Rows<'_> {
             is_from_tunnel: route & FROM_TUNNEL != 0,
             is_to_tunnel: route & TO_TUNNEL != 0,
             opens: route & OPENS != 0,
+            lacks_endpoint: route & LACKS_ENDPOINT != 0,
             denied: match route & (DENIED_EGRESS | DENIED_INGRESS) {
                 0 => None,
                 DENIED_EGRESS => Some(Direction::Egress),
@@ -229,6 +233,7 @@ fn route_of(sample: &Sample) -> u64 {
         (sample.denied == Some(Direction::Egress), DENIED_EGRESS),
         (sample.denied == Some(Direction::Ingress), DENIED_INGRESS),
         (sample.opens, OPENS),
+        (sample.lacks_endpoint, LACKS_ENDPOINT),
     ];
     bits.into_iter().map(|(is_set, bit)| u64::from(is_set) * bit).sum()
 }
@@ -284,6 +289,7 @@ mod tests {
             is_from_tunnel: true,
             is_to_tunnel: false,
             denied: None,
+            lacks_endpoint: false,
             opens: false,
             tcp_flags: 0,
             packets: 1,

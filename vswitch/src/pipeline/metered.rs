@@ -24,6 +24,8 @@ pub struct Metered {
     pub is_from_tunnel: bool,
     /// The policies that drop them here, if any.
     pub denied: Option<Direction>,
+    /// Whether its Service has no endpoint for it. `endpoint` then repeats `frontend`.
+    pub lacks_endpoint: bool,
 }
 
 impl Metered {
@@ -33,9 +35,7 @@ impl Metered {
             // The replies may take another gateway.
             return self.ends_here(tables);
         }
-        !self.is_from_tunnel
-            || self.frontend != self.endpoint
-            || tables.is_on_foreign_node(self.client)
+        !self.is_from_tunnel || self.is_for_service() || tables.is_on_foreign_node(self.client)
     }
 
     /// Whether no other node of the cluster gets its packets next.
@@ -55,9 +55,13 @@ impl Metered {
         tables.services().answered().contains(&self.endpoint.0)
     }
 
-    /// Returns the Service that has chosen the endpoint.
+    fn is_for_service(&self) -> bool {
+        self.lacks_endpoint || self.frontend != self.endpoint
+    }
+
+    /// Returns the Service that the client has addressed.
     pub fn service<'t>(&self, tables: &'t Tables) -> Option<&'t Service> {
-        let protocol = self.protocol.service().filter(|_| self.frontend != self.endpoint)?;
+        let protocol = self.protocol.service().filter(|_| self.is_for_service())?;
         let (services, address, port) =
             (tables.services(), meant_by(self.frontend.0), self.frontend.1);
         let by_address = services.frontend(address, port, protocol).map(|(service, _)| service);

@@ -1,9 +1,9 @@
 //! The packets as the [meter](crate::flows::Meter) counts them.
 
-use crate::flows::{self, FlowProtocol, FlowTable, Hit, Sample, Tuple};
+use crate::flows::{self, FlowProtocol, FlowTable, Hit, Meter, Sample, Tuple};
 use crate::frame::{Frame, Ingress};
 use crate::policy::Direction;
-use crate::verdict::Reason;
+use crate::verdict::{Egress, Reason, Verdict};
 use crate::wire::{self, ETHERNET_LEN, Fragment, Ip, Network, Transport, udp};
 
 /// The length of an echo header (RFC 792), and of SCTP's common header (RFC 9260 §3.1).
@@ -24,6 +24,7 @@ pub(super) fn sample(frame: &Frame) -> Option<Sample> {
         is_from_tunnel: matches!(frame.meta.ingress, Ingress::Node(_)),
         is_to_tunnel: false,
         denied: None,
+        lacks_endpoint: false,
         opens: flows::opens(FlowProtocol::Tcp, tcp_flags),
         tcp_flags,
         packets: frame.packets(),
@@ -45,6 +46,16 @@ fn payload_len(frame: &Frame, ip: &Ip) -> Option<usize> {
         Transport::Other => (segment.len(), 0),
     };
     Some(len.saturating_sub(header_len))
+}
+
+/// Counts a frame after the pipeline. `sample` describes it as it arrived.
+pub(super) fn count(meter: &Meter, sample: &Sample, frame: &Frame, verdict: Verdict) {
+    if let Verdict::Forward(egress) = verdict {
+        let after = self::sample(frame).map_or(sample.before, |rewritten| rewritten.before);
+        meter.count(&Sample { after, is_to_tunnel: matches!(egress, Egress::Node(_)), ..*sample });
+    } else if let Verdict::Drop(Reason::NoEndpoint | Reason::NoLocalEndpoint) = verdict {
+        meter.count(&Sample { lacks_endpoint: true, ..*sample });
+    }
 }
 
 /// Counts a packet that the policy stage drops. Only that stage knows which endpoint it was for.

@@ -120,16 +120,8 @@ impl Switch {
                     observer.offer(tables, &record, copy);
                 }
             }
-            if let (Some(meter), Some(sample), Verdict::Forward(egress)) =
-                (self.flows.meter(), metered, verdict)
-            {
-                let after =
-                    metering::sample(&frame).map_or(sample.before, |rewritten| rewritten.before);
-                meter.count(&Sample {
-                    after,
-                    is_to_tunnel: matches!(egress, Egress::Node(_)),
-                    ..sample
-                });
+            if let (Some(meter), Some(sample)) = (self.flows.meter(), metered) {
+                metering::count(meter, &sample, &frame, verdict);
             }
             self.apply_verdict(round, verdict, ingress, packets, frame);
         }
