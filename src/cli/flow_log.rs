@@ -14,6 +14,7 @@ use super::args::OutputArgs;
 use super::table::Table;
 use super::text::bytes;
 use crate::admin::client::Admin;
+use crate::api::services::ServiceStatus;
 
 #[derive(Debug, Args)]
 #[command(next_help_heading = "Flow log")]
@@ -34,7 +35,7 @@ pub(super) struct LogArgs {
     #[arg(long, short = 'n', value_name = "NAMESPACE")]
     namespace: Option<String>,
 
-    /// Show only flows to this workload, pod, node, address or domain name, such as '*.example.org'
+    /// Show only flows to this workload, pod, node, address, CIDR or domain name, such as '*.example.org'
     #[arg(long, value_name = "NAME")]
     server: Option<String>,
 
@@ -84,6 +85,9 @@ impl LogArgs {
             .find(|verdict| self.verdict.as_deref() == Some(verdict.as_str()));
         (query.edges, query.port) = (self.edges, self.port);
         (query.namespace, query.server) = (self.namespace.clone(), self.server.clone());
+        if query.server.is_some() || query.service.is_some() {
+            name_service(&mut query, &admin.services()?);
+        }
         let report = fetch(admin, &query, self.cluster)?;
         if self.json_lines {
             for line in report
@@ -105,10 +109,34 @@ impl LogArgs {
             output.print(&report, out, |out| write!(out, "{}", table()))?;
         }
         report.gaps().iter().for_each(|gap| eprintln!("weft: {}", conf::text::escape_line(gap)));
+        let names_an_end = query.client.is_some() || query.server.is_some();
+        if self.edges && names_an_end && report.edges.is_empty() {
+            eprintln!(
+                "weft: edges name workloads and domains; omit --edges to find a pod or an address"
+            );
+        }
         if report.more && query.max < Query::RECORDS_MAX {
             eprintln!("weft: raise --max to see more");
         }
         Ok(())
+    }
+}
+
+/// Replaces a cluster IP and a Service's port number with the names that the records have.
+fn name_service(query: &mut Query, services: &[ServiceStatus]) {
+    let address = query.server.as_ref().and_then(|server| server.parse().ok());
+    for ServiceStatus { namespace, name, cluster_ips, ports, .. } in services {
+        if address.is_some_and(|address| cluster_ips.contains(&address)) && query.service.is_none()
+        {
+            (query.server, query.service) = (None, Some(format!("{namespace}/{name}")));
+        }
+        if let Some((service, number)) =
+            query.service.as_ref().and_then(|text| text.split_once(':'))
+            && service.split_once('/').unwrap_or((namespace, service)) == (namespace, name)
+            && let Some(port) = ports.iter().find(|port| number.parse() == Ok(port.port))
+        {
+            query.service = Some(format!("{service}:{}", port.name).trim_end_matches(':').into());
+        }
     }
 }
 

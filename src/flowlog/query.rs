@@ -6,11 +6,12 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use foldhash::{HashMap, HashSet};
+use ipnet::IpNet;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
 use crate::intern::Interner;
-use crate::model::{Connection, Edge, EdgeTotal, Party, Path, Verdict};
+use crate::model::{Connection, Edge, EdgeTotal, Kind, Party, Path, Verdict};
 
 /// Selects records. They must match all of its filters.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -25,7 +26,7 @@ pub struct Query {
     pub max: usize,
     /// The namespace of either end.
     pub namespace: Option<String>,
-    /// A workload or a pod, with or without its namespace, a node or an address.
+    /// A workload or a pod, with or without its namespace, a node, an address or a CIDR.
     pub client: Option<String>,
     /// The same, or a domain name, which may begin with `*.`.
     pub server: Option<String>,
@@ -105,11 +106,18 @@ impl Query {
 
 fn is_named(wanted: &str, party: &Party, (pod, address): (Option<&str>, Option<IpAddr>)) -> bool {
     let (namespace, name) = wanted.split_once('/').unwrap_or((&party.namespace, wanted));
+    let name = match party.kind == Kind::Domain {
+        true => &name.trim_end_matches('.').to_ascii_lowercase(),
+        false => name,
+    };
     let mut names = party.aliases.iter().chain([&party.name]).map(String::as_str).chain(pod);
     let is_match =
         |own: &str| name.strip_prefix('*').map_or(own == name, |suffix| own.ends_with(suffix));
-    (namespace == party.namespace && names.any(is_match))
-        || wanted.parse().is_ok_and(|wanted| address == Some(wanted))
+    let is_within = |address| {
+        wanted.parse() == Ok(address)
+            || wanted.parse::<IpNet>().is_ok_and(|net| net.contains(&address))
+    };
+    (namespace == party.namespace && names.any(is_match)) || address.is_some_and(is_within)
 }
 
 /// The response of one node.
@@ -262,15 +270,18 @@ impl Report {
 mod tests {
     use super::*;
     use crate::fixtures::{edge, total};
-    use crate::model::Kind;
 
     #[test]
     fn filters_accept_each_documented_form() {
         let server = Arc::new(Party::new(Kind::Domain, "api.example.org"));
         let edge = Edge { server, service: Some("shop/api:https".into()), ..edge("web", "", 443) };
         for (field, matching, others) in [
-            ("client", "web shop/web web-1 shop/web-1 10.0.0.1", "we other/web 10.0.0.2"),
-            ("server", "api.example.org *.example.org", "example.org web"),
+            (
+                "client",
+                "web shop/web web-1 shop/web-1 10.0.0.1 10.0.0.0/24",
+                "we other/web 10.0.0.2 10.0.1.0/24",
+            ),
+            ("server", "api.example.org *.example.org API.example.org.", "example.org web"),
             ("service", "api shop/api shop/api:https", "shop shop/api:http other/api"),
             ("namespace", "shop", "sho"),
             ("verdict", "allowed", "denied audited"),

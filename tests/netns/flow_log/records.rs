@@ -134,6 +134,8 @@ fn each_connection_has_its_names_and_its_rule(extra: &str) {
         ("--node n2 --cluster --edges --service db --port 8080 -n shop", 3),
         ("--node n1 --client shop/n1-p2 --server web", 1),
         ("--node n1 --cluster --max 2", 2),
+        ("--node n1 --edges --service shop/db:80", 3),
+        ("--node n1 --edges --server 10.96.0.80", 3),
     ] {
         let output = shell(&lab, &format!("weft flows --json-lines {arguments}"));
         assert_eq!(output.lines().filter(|line| line.starts_with('{')).count(), lines, "{output}");
