@@ -3,14 +3,14 @@
 //! Unanswered traffic has its own limits, so that a port scan displaces nothing that has worked.
 
 use std::collections::VecDeque;
-use std::ops::AddAssign;
+use std::ops::{AddAssign, Range};
 use std::sync::Arc;
 
 use foldhash::HashMap;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
-use crate::model::{Connection, Counts, Edge, Kind, Party};
+use crate::model::{Connection, Counts, Edge, Kind, Party, Verdict};
 use crate::series::{Series, WEEK_S};
 
 #[derive(Debug, Clone, Copy)]
@@ -22,6 +22,9 @@ struct Limits {
 
 const UNANSWERED: Limits = Limits { edges: 2000, edges_per_client: 100, connections: 5000 };
 const ANSWERED: Limits = Limits { edges: 10_000, edges_per_client: 1000, connections: 20_000 };
+
+/// Enough for 64 hops with three probes each.
+pub(crate) const TRACEROUTE_PORTS: Range<u16> = 33_434..33_626;
 
 /// At a limit, the edges that have been idle for this long make room.
 const IDLE_S: i64 = 86_400;
@@ -57,8 +60,25 @@ pub(crate) struct Part {
     limits: Limits,
     /// A snapshot shares the records.
     pub(crate) edges: HashMap<Arc<Edge>, Arc<Record>>,
-    per_client: HashMap<Arc<Party>, usize>,
+    per_client: HashMap<Quota, usize>,
     pub(crate) connections: VecDeque<Connection>,
+}
+
+/// The edges that share a client's limit.
+#[derive(Debug, PartialEq, Eq, Hash)]
+struct Quota {
+    client: Arc<Party>,
+    /// UDP such as syslog works without an answer, so the client's failures must leave room for it.
+    may_be_one_way: bool,
+}
+
+impl Quota {
+    fn of(edge: &Edge) -> Self {
+        let may_be_one_way = &*edge.protocol == "UDP"
+            && edge.verdict != Verdict::Denied
+            && !TRACEROUTE_PORTS.contains(&edge.port);
+        Self { client: Arc::clone(&edge.client), may_be_one_way }
+    }
 }
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -124,7 +144,7 @@ impl Part {
 
     fn record(&mut self, edge: Edge, first: Timestamp) -> &mut Arc<Record> {
         self.edges.entry(Arc::new(edge)).or_insert_with_key(|edge| {
-            *self.per_client.entry(Arc::clone(&edge.client)).or_default() += 1;
+            *self.per_client.entry(Quota::of(edge)).or_default() += 1;
             Arc::new(Record { first, series: Series::default() })
         })
     }
@@ -134,7 +154,7 @@ impl Part {
         let other = || Arc::new(Party::new(Kind::Other, "(other)"));
         let client = if self.edges.len() >= self.limits.edges {
             other()
-        } else if self.per_client.get(&edge.client) >= Some(&self.limits.edges_per_client) {
+        } else if self.per_client.get(&Quota::of(edge)) >= Some(&self.limits.edges_per_client) {
             Arc::clone(&edge.client)
         } else {
             return edge.clone();
@@ -163,7 +183,7 @@ impl Part {
         idle.sort_unstable();
         let mut evicted = 0;
         for (last_s, edge) in idle {
-            let of_client = self.per_client.entry(Arc::clone(&edge.client)).or_insert(1);
+            let of_client = self.per_client.entry(Quota::of(&edge)).or_insert(1);
             let is_crowded = self.edges.len() > self.limits.edges / 10 * 9
                 || *of_client > self.limits.edges_per_client / 10 * 9;
             let is_expired = last_s < now_s - WEEK_S;
@@ -215,5 +235,16 @@ mod tests {
             );
             assert_eq!(history.part(true).edges.contains_key(&edge("c1001", "db", 80)), left > 0);
         }
+    }
+
+    #[test]
+    fn traceroute_and_refusals_leave_room_for_one_way_udp() {
+        let udp = |port| Edge { protocol: "UDP".into(), ..edge("web", "db", port) };
+        let mut history = History::new(at(0));
+        let failures = TRACEROUTE_PORTS.flat_map(|port| [udp(port), edge("web", "db", port)]);
+        for edge in failures.chain([udp(8125)]) {
+            history.part(false).count(&edge, ONE, at(0));
+        }
+        assert!(history.part(false).edges.contains_key(&udp(8125)));
     }
 }

@@ -4,7 +4,6 @@ mod manifests;
 mod selectors;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::ops::Range;
 use std::sync::Arc;
 
 use objects::cluster::linked;
@@ -14,15 +13,13 @@ use serde_json::Value;
 
 use self::manifests::{Manifests, Peer, Traffic};
 use self::selectors::{Workloads, identity};
+use crate::history::TRACEROUTE_PORTS;
 use crate::model::{Edge, EdgeTotal, Kind, Party, Verdict};
 use crate::query::Report;
 use crate::tracker::EPHEMERAL_MIN;
 
 /// Maximum number of items under a heading of the comments. JSON has all.
 const ITEMS_SHOWN: usize = 20;
-
-/// Enough for 64 hops with three probes each.
-const TRACEROUTE_PORTS: Range<u16> = 33_434..33_626;
 
 const MISSED: &str = "What the observation may have missed";
 const DENIED: &str = "Left out, because policies deny it today";
