@@ -9,6 +9,9 @@ use crate::model::{Kind, Party};
 /// Maximum number of labels that a workload keeps.
 pub(crate) const LABELS_MAX: usize = 16;
 
+/// The pods of all Jobs have this label. Its value changes with each run, so a workload has `*` instead.
+pub(crate) const JOB_LABEL: &str = "job-name";
+
 /// The length of the random end of a generated name.
 const SUFFIX_LEN: usize = 5;
 
@@ -82,10 +85,11 @@ pub fn workloads(state: &ClusterState) -> BTreeSet<Party> {
 pub(crate) fn of_pod(id: &ObjectName, labels: &Labels) -> Party {
     let identifying = labels.pairs().iter().filter(|(key, _)| is_identifying(key));
     let further = labels.pairs().iter().filter(|(key, _)| !is_identifying(key) && is_stable(key));
+    let job = labels.get(JOB_LABEL).map(|_| (JOB_LABEL.into(), "*".into()));
     let name = controller(&id.name, labels).map(str::to_owned).or_else(|| application(labels));
     Party {
         namespace: id.namespace.to_string(),
-        labels: identifying.chain(further).take(LABELS_MAX).cloned().collect(),
+        labels: identifying.cloned().chain(job).chain(further.cloned()).take(LABELS_MAX).collect(),
         ..Party::new(Kind::Workload, name.unwrap_or_else(|| id.name.to_string()))
     }
 }
@@ -105,7 +109,7 @@ fn is_stable(key: &str) -> bool {
 
 /// Recovers the name of a controller, such as a Deployment or a CronJob, from what it has generated.
 fn controller<'a>(pod: &'a str, labels: &'a Labels) -> Option<&'a str> {
-    if let Some(job) = first_of(labels, &["batch.kubernetes.io/job-name", "job-name"]) {
+    if let Some(job) = first_of(labels, &["batch.kubernetes.io/job-name", JOB_LABEL]) {
         // A CronJob appends the scheduled time in minutes.
         let scheduled =
             job.rsplit_once('-').filter(|(_, time)| time.len() >= 8 && time.parse::<u64>().is_ok());
@@ -193,7 +197,8 @@ mod tests {
         ] {
             let party =
                 of_pod(&ObjectName::new("shop", pod), &labels(&format!("{generated} {stable}")));
-            assert_eq!(party, workload(name, stable));
+            let job = if generated.starts_with("job-name") { "job-name=*" } else { "" };
+            assert_eq!(party, workload(name, &format!("{job} {stable}")));
         }
     }
 }

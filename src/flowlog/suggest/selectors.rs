@@ -6,7 +6,7 @@ use std::sync::Arc;
 use serde_json::{Value, json};
 
 use crate::model::{Kind, Party};
-use crate::workload::{LABELS_MAX, is_identifying};
+use crate::workload::{JOB_LABEL, LABELS_MAX, is_identifying};
 
 type Labels = BTreeMap<Arc<str>, Arc<str>>;
 
@@ -104,20 +104,22 @@ impl Selector {
     }
 
     pub(super) fn has_labels(&self) -> bool {
-        !self.labels.is_empty()
+        self.labels.keys().any(|key| &**key != JOB_LABEL)
     }
 
     pub(super) fn to_json(&self) -> Value {
-        let mut selector = json!({});
-        if self.has_labels() {
-            selector["matchLabels"] = json!(self.labels);
+        let (mut selector, mut labels) = (json!({}), self.labels.clone());
+        let job = labels.remove(JOB_LABEL).map(|_| (JOB_LABEL, "Exists"));
+        let expressions =
+            job.into_iter().chain(self.absent.iter().map(|key| (&**key, "DoesNotExist")));
+        let expressions = Vec::from_iter(
+            expressions.map(|(key, operator)| json!({"key": key, "operator": operator})),
+        );
+        if !labels.is_empty() {
+            selector["matchLabels"] = json!(labels);
         }
-        if !self.absent.is_empty() {
-            selector["matchExpressions"] = self
-                .absent
-                .iter()
-                .map(|key| json!({"key": key, "operator": "DoesNotExist"}))
-                .collect();
+        if !expressions.is_empty() {
+            selector["matchExpressions"] = expressions.into();
         }
         selector
     }

@@ -131,3 +131,14 @@ fn uncertain_selectors_and_traceroute_are_named() {
     assert!(notes[WIDER].iter().any(|note| note.ends_with("label db differs")));
     assert!(notes[STRAY].contains("shop/web to shop/db UDP 33434"));
 }
+
+#[test]
+fn a_job_is_told_from_a_deployment_with_the_same_labels() {
+    let edge = between(workload("backup", "app=shop job-name=*"), workload("shop", "app=shop"));
+    let policies = suggested([edge], &[], &Options::default()).policies;
+    for (policy, operator) in [(&policies[0], "Exists"), (&policies[1], "DoesNotExist")] {
+        let job = json!({"key": "job-name", "operator": operator});
+        let expected = json!({"matchLabels": {"app": "shop"}, "matchExpressions": [job]});
+        assert_eq!(policy["spec"]["podSelector"], expected);
+    }
+}
