@@ -96,7 +96,7 @@ pub(super) fn looked_up(
     else {
         let note = "only the daemon on the pod's node knows its lookups; give a domain name as the \
                     destination instead";
-        return (Vec::new(), Some(note.to_owned()));
+        return (Vec::new(), (!is_internal(tables, to)).then(|| note.to_owned()));
     };
     let all = client.names(to, Instant::now());
     let note = match all.is_empty() {

@@ -83,7 +83,7 @@ pub(super) fn caller(known: &Known<'_>, text: &str) -> Result<Caller, String> {
             })
         }
         Name::Pod(namespace, name) | Name::PodOrService(namespace, name) => {
-            let pod = known.state.pod(namespace, name).ok_or_else(|| {
+            let pod = find_pod(known.state, namespace, name).ok_or_else(|| {
                 let is_service = known.state.service(namespace, name).is_some();
                 let hint = if is_service { ": a Service cannot be a source" } else { "" };
                 format!("pod {namespace}/{name} not found{hint}")
@@ -105,6 +105,10 @@ pub(super) fn caller(known: &Known<'_>, text: &str) -> Result<Caller, String> {
             "Service {namespace}/{name} cannot be a source; use a pod, a node or an address"
         )),
     }
+}
+
+fn find_pod<'s>(state: &'s ClusterState, namespace: &str, name: &str) -> Option<&'s Arc<PodView>> {
+    state.pod(namespace, name).or_else(|| flowlog::pod_of_workload(state, namespace, name))
 }
 
 fn caller_at(known: &Known<'_>, address: IpAddr) -> Caller {
@@ -196,12 +200,11 @@ pub(super) fn destination(
             .service(namespace, name)
             .map(|view| Destination::Service(Arc::clone(view)))
             .ok_or_else(|| format!("Service {namespace}/{name} not found")),
-        Name::Pod(namespace, name) => state
-            .pod(namespace, name)
+        Name::Pod(namespace, name) => find_pod(state, namespace, name)
             .map(|pod| to_pod(state, caller, pod))
             .unwrap_or_else(|| Err(format!("pod {namespace}/{name} not found"))),
         Name::PodOrService(namespace, name) => {
-            match (state.service(namespace, name), state.pod(namespace, name)) {
+            match (state.service(namespace, name), find_pod(state, namespace, name)) {
                 (Some(view), _) => Ok(Destination::Service(Arc::clone(view))),
                 (None, Some(pod)) => to_pod(state, caller, pod),
                 (None, None) => Err(format!("Service or pod {namespace}/{name} not found")),

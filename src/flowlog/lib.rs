@@ -25,7 +25,7 @@ pub use self::log::Log;
 pub use self::model::{Connection, Counts, Edge, EdgeTotal, Kind, Party, Path, Rule, Verdict};
 pub use self::names::{Cluster, TEST_NAMESPACE};
 pub use self::query::{Coverage, NodeLog, Query, Report};
-pub use self::workload::workloads;
+pub use self::workload::{pod_of_workload, workloads};
 
 /// Reads `input` as the lines of a saved log, and uses the result in every way.
 #[doc(hidden)]

@@ -1,8 +1,9 @@
 //! The workload of a pod: the name and the labels that it shares with its replicas and successors.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
-use objects::cluster::{ClusterState, Labels, ObjectName};
+use objects::cluster::{ClusterState, Labels, ObjectName, PodView};
 
 use crate::model::{Kind, Party};
 
@@ -80,6 +81,16 @@ const INCIDENTAL: [&str; 9] = [
 pub fn workloads(state: &ClusterState) -> BTreeSet<Party> {
     let pods = state.pods_with_linked().filter(|pod| !pod.host_network);
     pods.map(|pod| of_pod(&pod.id, &pod.labels)).collect()
+}
+
+/// Returns a running pod of the workload that the flow log calls `name`.
+pub fn pod_of_workload<'s>(
+    state: &'s ClusterState,
+    namespace: &str,
+    name: &str,
+) -> Option<&'s Arc<PodView>> {
+    let mut running = state.pods().filter(|pod| !pod.addresses.is_empty() && !pod.is_finished());
+    running.find(|pod| &*pod.id.namespace == namespace && of_pod(&pod.id, &pod.labels).name == name)
 }
 
 pub(crate) fn of_pod(id: &ObjectName, labels: &Labels) -> Party {

@@ -140,6 +140,8 @@ fn each_connection_has_its_names_and_its_rule(extra: &str) {
         let output = shell(&lab, &format!("weft flows --json-lines {arguments}"));
         assert_eq!(output.lines().filter(|line| line.starts_with('{')).count(), lines, "{output}");
     }
+    let explained = shell(&lab, "weft explain --node n1 --from shop/web --to shop/job --port 80");
+    assert!(explained.contains(WEB) && explained.contains(JOB), "{explained}");
 
     assert!(is_denied(&lab, WEB, "10.96.0.81:81".parse().unwrap()));
     assert!(is_denied(&lab, WORLD, "192.168.77.1:30081".parse().unwrap()));
