@@ -6,6 +6,7 @@ use std::net::ToSocketAddrs as _;
 use std::process::ExitCode;
 
 use anyhow::{Context as _, Result};
+use axum::http::uri::Authority;
 use clap::Args;
 
 use super::args::{OutputArgs, TargetArgs};
@@ -31,7 +32,7 @@ pub(super) struct CheckArgs {
     on: Vec<String>,
 
     /// External TCP server to connect to [default: port 53 of each node's default gateway]
-    #[arg(long, value_name = "HOST:PORT")]
+    #[arg(long, value_name = "HOST:PORT", value_parser = host_and_port)]
     egress: Option<String>,
 
     #[command(flatten)]
@@ -41,11 +42,15 @@ pub(super) struct CheckArgs {
     output: OutputArgs,
 }
 
+fn host_and_port(text: &str) -> Result<String, &'static str> {
+    let authority = text.parse::<Authority>().ok();
+    let is_complete = authority.is_some_and(|it| !it.host().is_empty() && it.port_u16() > Some(0));
+    is_complete.then(|| text.to_owned()).ok_or("expected HOST:PORT, such as example.org:443")
+}
+
 pub(super) fn run(arguments: &CheckArgs, out: &mut impl Write) -> Result<ExitCode> {
     let egress = arguments.egress.as_ref().map(|server| {
-        server
-            .to_socket_addrs()
-            .with_context(|| format!("cannot resolve --egress {server}, which must be HOST:PORT"))
+        server.to_socket_addrs().with_context(|| format!("cannot resolve --egress {server}"))
     });
     let egress = egress.transpose()?.and_then(Iterator::min);
     let findings =
@@ -107,5 +112,19 @@ fn title(test: Test) -> &'static str {
         Test::NodePort => "NodePort",
         Test::Egress => "egress",
         Test::Policy => "policy",
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_egress_server_needs_a_host_and_a_port() {
+        let is_valid = |text| host_and_port(text).is_ok();
+        assert!(["a.example:443", "192.0.2.1:53", "[2001:db8::1]:80"].into_iter().all(is_valid));
+        assert!(
+            !["192.0.2.1", ":80", "a:0", "2001:db8::1", "https://a:1"].into_iter().any(is_valid)
+        );
     }
 }
