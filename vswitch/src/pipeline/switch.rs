@@ -30,7 +30,7 @@ use self::sender::{
     is_link_local_request, is_tunnel,
 };
 use crate::config::Config;
-use crate::flows::{self, Entrance, FlowTable, Hit, Sample, Ticks};
+use crate::flows::{self, Entrance, FlowTable, Hit, Ticks};
 use crate::frame::{BATCH_MAX, Batch, Frame, GsoKind, Ingress};
 use crate::mac::Mac;
 use crate::observe::Record;
