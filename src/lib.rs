@@ -48,6 +48,7 @@ pub mod fast_path;
 #[doc(hidden)]
 pub mod flannel;
 pub mod health_check;
+mod heap;
 pub mod host;
 #[doc(hidden)]
 pub mod ingress;

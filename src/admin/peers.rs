@@ -22,6 +22,9 @@ use crate::tasks::run_blocking;
 pub(super) const CONCURRENT_MAX: usize = 64;
 const LINKS_MAX: usize = 32;
 
+const LOG_IS_OFF: &str =
+    "its flow log is off. Set `enabled = true` under [flow_log], and restart weftd";
+
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) enum Request {
     Flows(flowlog::Query),
@@ -44,8 +47,10 @@ async fn respond(control: SharedControl, request: Option<Request>) -> Vec<u8> {
     let respond = move || match request {
         None => refuse("its release does not know this request"),
         Some(Request::Flows(query)) => {
-            let log = control.lock().flow_log();
-            log.map_or_else(|| refuse("its flow log is off. Set `enabled = true` under [flow_log], and restart weftd"), |log| pack(&Ok(log.query(&query))))
+            let Some(log) = control.lock().flow_log() else { return refuse(LOG_IS_OFF) };
+            let packed = pack(&Ok(log.query(&query)));
+            crate::heap::release_free();
+            packed
         }
         Some(Request::Health) => pack(&Ok(health(&mut control.lock()))),
         Some(Request::Check(id, Step::Attach)) => pack(&control.lock().self_test().attach(id)),

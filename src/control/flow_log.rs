@@ -18,6 +18,7 @@ use vswitch::tables::Tables;
 
 use super::cluster::SharedCluster;
 use super::context::Context;
+use crate::heap;
 
 const FILE: &str = "flow-log.gz";
 
@@ -125,7 +126,9 @@ impl FlowLog {
             self.collect();
         }
         let snapshot = lock(&self.log).snapshot(is_last, Timestamp::now());
-        Ok(overlay::state_file::write_with_mode(&self.path, &snapshot.encode()?, 0o600)?)
+        overlay::state_file::write_with_mode(&self.path, &snapshot.encode()?, 0o600)?;
+        heap::release_free();
+        Ok(())
     }
 
     pub(crate) fn query(&self, query: &Query) -> NodeLog {

@@ -1,9 +1,11 @@
 //! The tasks that fill and store the flow log.
 
 use std::sync::Arc;
+use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result};
+use tokio::sync::oneshot;
 use tokio::time::{sleep, timeout};
 
 use crate::control::{FlowLog, SharedControl, Subject};
@@ -25,11 +27,20 @@ pub(super) async fn run(control: SharedControl) -> Result<()> {
     tokio::try_join!(keep_collecting(&log), keep_saving(&log, &control)).map(drop)
 }
 
+/// Uses one thread, because the allocator would keep the tables' peak size for each thread of a pool.
 async fn keep_collecting(log: &Arc<FlowLog>) -> Result<()> {
-    loop {
-        with(log, FlowLog::collect_unless_finished).await?;
-        sleep(COLLECT_INTERVAL).await;
-    }
+    let (log, (running, ended)) = (Arc::clone(log), oneshot::channel());
+    let collect = move || {
+        while !running.is_closed() {
+            log.collect_unless_finished();
+            thread::sleep(COLLECT_INTERVAL);
+        }
+    };
+    thread::Builder::new()
+        .name("flow-log".into())
+        .spawn(collect)
+        .context("cannot start the flow log")?;
+    ended.await.context("the flow log panicked")
 }
 
 async fn keep_saving(log: &Arc<FlowLog>, control: &SharedControl) -> Result<()> {

@@ -25,8 +25,8 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use super::binder::Remote;
+use super::descriptors;
 use super::listeners::{Listeners, Role};
-use super::{descriptors, memory};
 use crate::api::MapPod;
 use crate::ingress::source::manifests::Manifests;
 
@@ -143,7 +143,7 @@ impl Feed {
                 (true, true) => {
                     publisher.publish(&mut manifests.objects);
                     if !was_loaded {
-                        memory::release_free();
+                        crate::heap::release_free();
                     }
                 }
                 (true, false) => {}

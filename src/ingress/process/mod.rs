@@ -8,7 +8,6 @@ mod binder;
 mod descriptors;
 mod feed;
 mod listeners;
-mod memory;
 mod options;
 mod server;
 mod supervisor;

@@ -182,7 +182,7 @@ async fn feed(
     for message in changes(&mut network).into_iter().chain([Message::Scan(scans.scan())]) {
         socket.write_all(&feed::line(&message)?).await?;
     }
-    super::memory::release_free();
+    crate::heap::release_free();
     // Declared first, so that the thread is joined after the channel has closed.
     let _thread;
     let (sender, mut found) = mpsc::channel(4);

@@ -1,8 +1,8 @@
 //! The return of freed memory to the kernel. No safe interface offers it.
 
-/// Releases what loading all manifests has left behind. glibc would keep it, since a few small
+/// Releases what a large temporary structure has left behind. glibc would keep it, since a few small
 /// allocations between the freed ones are still in use.
-pub(super) fn release_free() {
+pub(crate) fn release_free() {
     #[cfg(target_env = "gnu")]
     #[expect(unsafe_code, reason = "a call into the C library")]
     // SAFETY: `malloc_trim` has no preconditions, and is thread-safe.
