@@ -7,18 +7,26 @@ use foldhash::HashSet;
 
 use crate::model::{Edge, Party, Path, Rule};
 
+/// The number of new paths after which the unused ones are freed.
+const UNTIDY_MAX: usize = 10_000;
+
 #[derive(Debug, Default)]
 pub(crate) struct Interner {
     paths: HashSet<Arc<Path>>,
     parties: HashSet<Arc<Party>>,
     rules: HashSet<Arc<Rule>>,
     texts: HashSet<Arc<str>>,
+    new_paths: usize,
 }
 
 impl Interner {
     pub(crate) fn path(&mut self, mut path: Path) -> Arc<Path> {
         if let Some(known) = self.paths.get(&path) {
             return Arc::clone(known);
+        }
+        self.new_paths += 1;
+        if self.new_paths > UNTIDY_MAX {
+            self.tidy();
         }
         self.edge(&mut path.edge);
         path.client_pod
@@ -45,6 +53,7 @@ impl Interner {
 
     /// Frees what no record uses any more.
     pub(crate) fn tidy(&mut self) {
+        self.new_paths = 0;
         self.paths.retain(is_used);
         self.parties.retain(is_used);
         self.rules.retain(is_used);

@@ -14,6 +14,7 @@ use crate::history::History;
 use crate::model::{Connection, Counts, Kind, Path, Verdict};
 
 const OPEN_MAX: usize = 50_000;
+const UNANSWERED_MAX: usize = 10_000;
 const SERVERS_MAX: usize = 10_000;
 
 /// How long a connection waits for its first reply before it counts as unanswered.
@@ -41,6 +42,8 @@ pub(crate) trait Network {
 pub(crate) struct Tracker {
     /// By the tuple of the client's packets before NAT.
     open: HashMap<Tuple, Box<Open>>,
+    /// How many of them have no answer.
+    unanswered: usize,
     /// The servers of established TCP connections that are not followed.
     servers: HashSet<(IpAddr, u16)>,
     /// The clients and servers of the previous daemon's last UDP and SCTP flows.
@@ -80,6 +83,7 @@ impl Tracker {
         let servers = servers.into_iter().take(SERVERS_MAX).collect();
         Self {
             open: HashMap::default(),
+            unanswered: 0,
             servers,
             earlier: HashSet::default(),
             started_ms: now_ms,
@@ -108,15 +112,21 @@ impl Tracker {
             [false, true].into_iter().zip(&keys).take(if sample.opens { 1 } else { 2 })
         {
             let Some(open) = self.open.get_mut(key) else { continue };
+            self.unanswered -= usize::from(!open.answered);
             if let Some(next) = open.successor(key, sample, is_reply, network, now_ms) {
                 std::mem::replace(&mut **open, next).finish(key, &mut self.totals, history);
             }
-            return open.add(sample, is_reply, now_ms);
+            open.add(sample, is_reply, now_ms);
+            self.unanswered += usize::from(!open.answered);
+            return;
         }
         let is_tcp = sample.before.protocol == FlowProtocol::Tcp;
         // A late acknowledgment or reset is not a connection.
         if is_tcp && !sample.opens && sample.bytes == 0 {
             return;
+        }
+        if self.unanswered >= UNANSWERED_MAX {
+            self.end_unanswered(history, now_ms);
         }
         if self.open.len() >= OPEN_MAX {
             self.lost += sample.packets;
@@ -130,7 +140,17 @@ impl Tracker {
         open.resumed = is_reply || earlier.is_some() || (is_tcp && !sample.opens);
         open.add(sample, is_reply, now_ms);
         open.describe(&key, network);
+        self.unanswered += usize::from(!open.answered);
         self.open.insert(key, Box::new(open));
+    }
+
+    /// Makes room during a scan, so that it neither fills the table nor keeps a path for each port.
+    fn end_unanswered(&mut self, history: &mut History, now_ms: i64) {
+        for (key, mut open) in self.open.extract_if(|_, open| !open.answered) {
+            open.finish(&key, &mut self.totals, history);
+        }
+        self.unanswered = 0;
+        self.add_totals(history, now_ms);
     }
 
     /// Returns the direction of a packet, if the previous daemon has recorded its flow.
@@ -177,8 +197,13 @@ impl Tracker {
                 self.servers.insert(key.destination);
             }
             open.finish(key, &mut self.totals, history);
+            self.unanswered -= usize::from(!open.answered);
             false
         });
+        self.add_totals(history, now_ms);
+    }
+
+    fn add_totals(&mut self, history: &mut History, now_ms: i64) {
         for ((_, answered), (path, counts)) in self.totals.drain() {
             history.part(answered).count(&path.edge, counts, time(now_ms));
         }

@@ -122,14 +122,21 @@ fn the_verdict_follows_the_packets() {
 }
 
 #[test]
-fn a_flood_is_bounded_and_leaves_the_established_connections() {
+fn a_scan_loses_no_connection_and_a_full_table_counts_its_losses() {
     let (mut tracker, mut history) = (Tracker::new([], 0), History::new(at(0)));
-    for sample in (1..=50_100).map(|port| request(port, SYN, 0)).chain([reply(80, SYN, 0)]) {
+    let accepted = |port| [request(port, SYN, 0), reply(port, SYN, 0)];
+    let scan = (100..60_200).map(|port| request(port, SYN, 0));
+    for sample in accepted(80).into_iter().chain(scan).chain(accepted(81)) {
+        tracker.add(&sample, &mut Fixed, &mut history, 0);
+    }
+    assert_eq!((tracker.open.len(), tracker.lost), (102, 0));
+    tracker.sweep(&mut history, 0, true);
+    assert_eq!(history.parts.each_ref().map(|part| part.connections.len()), [5000, 2]);
+
+    for sample in (1..=50_100).flat_map(accepted) {
         tracker.add(&sample, &mut Fixed, &mut history, 0);
     }
     assert_eq!((tracker.open.len(), tracker.lost), (50_000, 100));
-    tracker.sweep(&mut history, 500, false);
-    assert_eq!((tracker.open.len(), history.part(false).connections.len()), (1, 5000));
 }
 
 #[test]
