@@ -1,13 +1,17 @@
 //! The routes of the flow log, and the health of all nodes.
 
+use std::io::{self, BufWriter, Write};
 use std::time::Duration;
 
+use axum::body::Body;
 use axum::extract::State;
+use axum::http::header;
 use axum::response::{IntoResponse as _, Response};
 use axum::routing::{get, post};
 use axum::{Json, Router};
 use flowlog::{Query, Report};
-use futures_util::StreamExt as _;
+use futures_util::{StreamExt as _, stream};
+use tokio::sync::mpsc;
 
 use super::peers::{Peers, Request};
 use super::{blocking, run_blocking};
@@ -15,6 +19,7 @@ use crate::api::flow_log::{self, Health, NodeReport};
 use crate::control::SharedControl;
 
 const TIME_MAX: Duration = Duration::from_secs(45);
+const CHUNK_LEN: usize = 64 << 10;
 
 pub(super) fn routes() -> Router<SharedControl> {
     let workloads = async |State(control)| {
@@ -48,11 +53,39 @@ async fn records(
         })
         .await?;
     }
-    run_blocking(move || {
+    let report = run_blocking(move || {
         report.finish(&query);
-        Json(report).into_response()
-    })
-    .await
+        report
+    });
+    Ok(streamed(report.await?))
+}
+
+/// Responds without holding all of the JSON, which is several times as large as the records.
+fn streamed(report: Report) -> Response {
+    let (sender, mut chunks) = mpsc::channel(2);
+    tokio::task::spawn_blocking(move || {
+        let mut out = BufWriter::with_capacity(CHUNK_LEN, Chunks(sender));
+        let written = serde_json::to_writer(&mut out, &report).map_err(io::Error::from);
+        if let Err(error) = written.and_then(|()| out.flush()) {
+            tracing::debug!("cannot send the flow log to a client: {error}");
+        }
+        drop(report);
+        crate::heap::release_free();
+    });
+    let chunks = stream::poll_fn(move |cx| chunks.poll_recv(cx)).map(io::Result::Ok);
+    ([(header::CONTENT_TYPE, "application/json")], Body::from_stream(chunks)).into_response()
+}
+
+struct Chunks(mpsc::Sender<Vec<u8>>);
+
+impl Write for Chunks {
+    fn write(&mut self, chunk: &[u8]) -> io::Result<usize> {
+        self.0.blocking_send(chunk.to_vec()).map(|()| chunk.len()).map_err(io::Error::other)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
 }
 
 async fn nodes(State(control): State<SharedControl>) -> Result<Json<Vec<NodeReport>>, Response> {

@@ -1,11 +1,14 @@
 //! One copy in memory of each name, party and rule.
 
+use std::fmt;
 use std::hash::Hash;
 use std::sync::Arc;
 
 use foldhash::HashSet;
+use serde::de::{SeqAccess, Visitor};
+use serde::{Deserialize, Deserializer};
 
-use crate::model::{Edge, Party, Path, Rule};
+use crate::model::{Connection, Edge, EdgeTotal, Party, Path, Rule};
 
 /// The number of new paths after which the unused ones are freed.
 const UNTIDY_MAX: usize = 10_000;
@@ -38,6 +41,15 @@ impl Interner {
         path
     }
 
+    pub(crate) fn connection(&mut self, connection: Connection) -> Connection {
+        Connection { path: self.path(Arc::unwrap_or_clone(connection.path)), ..connection }
+    }
+
+    pub(crate) fn total(&mut self, mut total: EdgeTotal) -> EdgeTotal {
+        self.edge(&mut total.edge);
+        total
+    }
+
     pub(crate) fn edge(&mut self, edge: &mut Edge) {
         share(&mut self.parties, &mut edge.client);
         share(&mut self.parties, &mut edge.server);
@@ -58,6 +70,33 @@ impl Interner {
         self.parties.retain(is_used);
         self.rules.retain(is_used);
         self.texts.retain(is_used);
+    }
+}
+
+pub(crate) fn edges<'de, D: Deserializer<'de>>(list: D) -> Result<Vec<EdgeTotal>, D::Error> {
+    list.deserialize_seq(Interning(Interner::total))
+}
+
+pub(crate) fn connections<'de, D: Deserializer<'de>>(list: D) -> Result<Vec<Connection>, D::Error> {
+    list.deserialize_seq(Interning(Interner::connection))
+}
+
+/// Interns each record of a list as soon as it is read. A record with its own labels takes kilobytes.
+struct Interning<T>(fn(&mut Interner, T) -> T);
+
+impl<'de, T: Deserialize<'de>> Visitor<'de> for Interning<T> {
+    type Value = Vec<T>;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("a list of records")
+    }
+
+    fn visit_seq<A: SeqAccess<'de>>(self, mut list: A) -> Result<Vec<T>, A::Error> {
+        let (mut interner, mut records) = (Interner::default(), Vec::new());
+        while let Some(record) = list.next_element()? {
+            records.push(self.0(&mut interner, record));
+        }
+        Ok(records)
     }
 }
 

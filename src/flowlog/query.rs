@@ -10,7 +10,7 @@ use ipnet::IpNet;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
-use crate::intern::Interner;
+use crate::intern::{self, Interner};
 use crate::model::{Connection, Edge, EdgeTotal, Kind, Party, Path, Verdict};
 
 /// Selects records. They must match all of its filters.
@@ -125,7 +125,9 @@ fn is_named(wanted: &str, party: &Party, (pod, address): (Option<&str>, Option<I
 #[serde(default)]
 pub struct NodeLog {
     pub(crate) coverage: Coverage,
+    #[serde(deserialize_with = "intern::edges")]
     pub(crate) edges: Vec<EdgeTotal>,
+    #[serde(deserialize_with = "intern::connections")]
     pub(crate) connections: Vec<Connection>,
 }
 
@@ -151,8 +153,10 @@ pub struct Coverage {
 #[serde(default)]
 pub struct Report {
     /// The edges, ordered by client and server.
+    #[serde(deserialize_with = "intern::edges")]
     pub edges: Vec<EdgeTotal>,
     /// The connections, the oldest first.
+    #[serde(deserialize_with = "intern::connections")]
     pub connections: Vec<Connection>,
     /// Whether older records match too.
     pub more: bool,
@@ -167,18 +171,16 @@ pub struct Report {
 impl Report {
     /// Adds a node's response to `query`. Call [`Report::finish`] after the last one.
     pub fn add(&mut self, node: &str, response: Result<NodeLog, String>, query: &Query) {
-        let mut log = match response {
+        let log = match response {
             Ok(log) => log,
             Err(why) => return drop(self.missing.insert(node.to_owned(), why)),
         };
         self.nodes.insert(node.to_owned(), log.coverage);
-        log.edges.iter_mut().for_each(|total| self.interner.edge(&mut total.edge));
-        self.edges.append(&mut log.edges);
+        self.edges.extend(log.edges.into_iter().map(|total| self.interner.total(total)));
         let node = Arc::from(node);
         self.connections.extend(log.connections.into_iter().map(|connection| Connection {
             node: Arc::clone(&node),
-            path: self.interner.path(Arc::unwrap_or_clone(connection.path)),
-            ..connection
+            ..self.interner.connection(connection)
         }));
         if self.edges.len() + self.connections.len() > 2 * Query::RECORDS_MAX {
             self.finish(query);
@@ -318,5 +320,13 @@ mod tests {
         let counts = report.edges.iter().map(|total| (total.edge.port, total.counts.connections));
         assert_eq!(Vec::from_iter(counts), [(1, 2), (2, 1), (3, 1)]);
         assert_eq!(report.gaps(), ["the records of n3 are missing: no answer"]);
+    }
+
+    #[test]
+    fn the_records_of_a_response_share_their_parties() {
+        let edges = [1, 2].map(|port| total(edge("web", "db", port)));
+        let log: NodeLog = serde_json::from_value(serde_json::json!({"edges": edges})).unwrap();
+        assert_eq!(log.edges, edges);
+        assert!(Arc::ptr_eq(&log.edges[0].edge.client, &log.edges[1].edge.client));
     }
 }
