@@ -1,15 +1,18 @@
 //! The flow log of one node.
 
 use std::cmp::Reverse;
+use std::collections::BTreeMap;
 use std::io;
 use std::net::IpAddr;
+use std::sync::Arc;
 
+use foldhash::HashMap;
 use jiff::Timestamp;
 use vswitch::flows::Sample;
 
 use crate::file::{self, Snapshot};
 use crate::history::{History, Losses};
-use crate::model::{Connection, Edge, EdgeTotal};
+use crate::model::{Connection, Edge, EdgeTotal, Party};
 use crate::names::{Cluster, Names};
 use crate::query::{Coverage, NodeLog, Query};
 use crate::series::WEEK_S;
@@ -119,6 +122,9 @@ impl Log {
             log.edges = self.edges(query, start_s);
             log.edges.sort_unstable_by_key(|total| Reverse(total.last));
             log.edges.truncate(count);
+            if !query.labels {
+                remove_labels(&mut log.edges);
+            }
         } else {
             log.connections = self.connections(query, start, count);
         }
@@ -164,5 +170,31 @@ impl Log {
         }
         keep_latest(&mut found);
         found
+    }
+}
+
+fn remove_labels(edges: &mut [EdgeTotal]) {
+    let mut bare = HashMap::default();
+    for party in edges.iter_mut().flat_map(|total| [&mut total.edge.client, &mut total.edge.server])
+    {
+        let without_labels = || Arc::new(Party { labels: BTreeMap::new(), ..Party::clone(party) });
+        *party = Arc::clone(bare.entry(Arc::clone(party)).or_insert_with(without_labels));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::fixtures::{ONE, at, edge};
+
+    #[test]
+    fn a_query_can_omit_the_labels() {
+        let mut log = Log::new(at(0), []);
+        log.history.part(true).count(&edge("web", "db", 80), ONE, at(0));
+        for labels in [false, true] {
+            let found = log.query(&Query { edges: true, labels, ..Query::default() }, at(0));
+            let server = &found.edges[0].edge.server;
+            assert_eq!((server.name.as_str(), server.labels.contains_key("app")), ("db", labels));
+        }
     }
 }

@@ -22,6 +22,8 @@ pub struct Query {
     pub since_s: u32,
     /// Whether to return edges instead of connections.
     pub edges: bool,
+    /// Whether edges have their workloads' labels, which are most of their size.
+    pub labels: bool,
     /// The maximum number of records, up to [`Query::RECORDS_MAX`].
     pub max: usize,
     /// The namespace of either end.
@@ -44,6 +46,7 @@ impl Default for Query {
         Self {
             since_s: 3600,
             edges: false,
+            labels: true,
             max: Self::RECORDS_MAX,
             namespace,
             client,

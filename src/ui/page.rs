@@ -27,7 +27,7 @@ const CONNECTIONS_EXPORTED: usize = 5000;
 /// Returns the page with all the data that it shows.
 pub(crate) fn export(admin: &Admin, since_s: u32) -> Result<String> {
     let mut query = Query::default();
-    (query.since_s, query.edges) = (since_s, true);
+    (query.since_s, query.edges, query.labels) = (since_s, true, false);
     let edges = admin.flow_log(&query, true)?;
     (query.edges, query.max) = (false, CONNECTIONS_EXPORTED);
     let snapshot = json!({

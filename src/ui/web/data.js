@@ -35,7 +35,7 @@ function ruleOf(edge) {
 const OUTCOMES = ["denied", "audited", "allowed", "unanswered"];
 
 async function loadEdges(period) {
-  const report = await request("flows", { edges: true, since_s: period });
+  const report = await request("flows", { edges: true, labels: false, since_s: period });
   for (const edge of report.edges) Object.assign(edge, { key: keyOf(edge), rank: OUTCOMES.indexOf(outcomeOf(edge)) });
   report.edges.sort((one, other) => one.rank - other.rank);
   return report;
