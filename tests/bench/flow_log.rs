@@ -15,8 +15,9 @@ use std::time::{Duration, Instant};
 use bench::{Direction, Outcome, Plan, Server, Test};
 use clap::Parser;
 use test_support::common::daemon::usage;
-use test_support::common::flow_log::restart_with_large_history;
+use test_support::common::flow_log::{Detail, restart_with_large_history};
 use test_support::common::place::pod;
+use test_support::common::service::{ask, serve};
 use test_support::common::throughput::alternate;
 use test_support::common::{TestLab, spread};
 use weft::lab::{Lab, LabConfig, sandbox};
@@ -53,7 +54,7 @@ fn main() {
             println!("  {name:<26}{}", alternate(rounds, |ix| measure(&labs[ix], test)));
         }
         let mut query = flowlog::Query::default();
-        query.edges = true;
+        (query.edges, query.labels) = (true, false);
         println!(
             "  gaps: {:?}",
             labs[1].admin("n1").unwrap().flow_log(&query, true).unwrap().gaps()
@@ -67,8 +68,11 @@ fn main() {
             started.elapsed().as_secs_f64()
         });
         println!("  10,000 edges of another node: {:.2} s", spread(times)[1]);
-        let [without, with] = labs.each_ref().map(|lab| usage(lab, "n1").0);
-        println!("  memory with full tables: {with:.0} MB instead of {without:.0} MB");
+        labs[1].admin("n2").unwrap().flow_log(&flowlog::Query::default(), true).unwrap();
+        for (node, role) in [("n1", "with full tables"), ("n2", "after exporting them")] {
+            let [without, with] = labs.each_ref().map(|lab| usage(lab, node).0);
+            println!("  memory of {node} {role}: {with:.0} MB instead of {without:.0} MB");
+        }
         labs.into_iter().for_each(TestLab::finish);
     }
 }
@@ -88,9 +92,18 @@ fn measure(lab: &Lab, test: Test) -> f64 {
 
 /// Fills n1's tables of edges, of recent connections and of open ones.
 fn fill(lab: &mut Lab) {
-    restart_with_large_history(lab, "n1", "first");
+    restart_with_large_history(lab, "n1", "first", Detail::Full);
     (0..10).for_each(|_| _ = measure(lab, CONNECTIONS));
     let [client, server] = ["n1-p1", "n2-p1"].map(|name| pod(lab, name));
+    for port in [7, 8] {
+        serve(lab, "n2-p1", port);
+        let echo = |source| {
+            let socket = UdpSocket::bind(("0.0.0.0", source)).unwrap();
+            socket.connect((server.addresses[0], port)).unwrap();
+            ask(&socket).unwrap();
+        };
+        client.namespace.run(|| (1..=25_000).for_each(echo)).unwrap();
+    }
     for _ in 0..8 {
         let scanner = client.namespace.run(|| UdpSocket::bind("0.0.0.0:0")).unwrap().unwrap();
         (1..=u16::MAX)

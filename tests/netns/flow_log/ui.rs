@@ -7,7 +7,7 @@ use weft::lab::{Lab, WORLD};
 
 use super::browser::{Browser, ENTER, ESCAPE, LEFT, TAB, http, require_browser};
 use super::{JOB, ONLY_WEB, PATIENCE, SERVICE, WEB, connect, is_denied, set_policies, shop};
-use crate::common::flow_log::restart_with_large_history;
+use crate::common::flow_log::{Detail, restart_with_large_history};
 use crate::common::manual::shell;
 use crate::common::service::tcp;
 use crate::common::within;
@@ -78,7 +78,7 @@ fn the_page_shows_an_empty_a_small_and_a_large_cluster() {
     assert!(is_denied(&lab, JOB, SERVICE.parse().unwrap()));
     shows_the_shop(&page);
 
-    restart_with_large_history(&mut lab, "n2", MARKUP);
+    restart_with_large_history(&mut lab, "n2", MARKUP, Detail::Least);
     let file = lab.dir().join("map.html");
     super::eventually("the history is loaded", || super::report(&lab, true).edges.len() == 10_002);
     shell(&lab, &format!("weft ui --node n2 --export {}", file.display()));
