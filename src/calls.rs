@@ -29,7 +29,7 @@ const PREFIX: &str = "call ";
 const REQUEST_LEN_MAX: usize = 800;
 const PART_LEN: usize = 660;
 const PARTS_MAX: u16 = 8192;
-const UNPACKED_LEN_MAX: u64 = 64 << 20;
+const UNPACKED_LEN_MAX: u64 = 256 << 20;
 
 /// The parts that one message asks for, and the number of such messages in flight on this node.
 const WINDOW: usize = 16;

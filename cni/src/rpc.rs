@@ -23,8 +23,8 @@ use crate::error::CniError;
 /// The daemon's route for CNI requests.
 pub const CNI_PATH: &str = "/v1/cni";
 
-/// Maximum response size in bytes, many times the size of a node's whole state.
-const BODY_LEN_MAX: usize = 64 << 20;
+/// Maximum response size in bytes. The largest is an export of the flow log: 50,000 records with labels.
+const BODY_LEN_MAX: usize = 256 << 20;
 
 /// Maximum line length of a streaming response, in bytes.
 const LINE_LEN_MAX: usize = 1 << 20;
