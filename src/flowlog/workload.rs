@@ -23,19 +23,13 @@ const APPLICATION: [&str; 8] = [
     "k8s-app",
     "name",
     "run",
-    "com.docker.compose.project",
+    COMPOSE[0],
     "cnpg.io/cluster",
     "cluster-name",
 ];
 const INSTANCE: [&str; 2] = ["app.kubernetes.io/instance", "release"];
-const PART: [&str; 6] = [
-    "app.kubernetes.io/component",
-    "component",
-    "role",
-    "tier",
-    "com.docker.compose.service",
-    "spark-role",
-];
+const PART: [&str; 6] =
+    ["app.kubernetes.io/component", "component", "role", "tier", COMPOSE[1], "spark-role"];
 
 /// The last words of the labels that change with each pod, run or release.
 const CHANGING: [&str; 23] = [
@@ -64,18 +58,12 @@ const CHANGING: [&str; 23] = [
     "argoproj.io/workflow",
 ];
 
-/// The prefixes of the labels that come from an image, a runtime or a node.
-const INCIDENTAL: [&str; 9] = [
-    "org.opencontainers.",
-    "org.label-schema.",
-    "com.docker.",
-    "io.podman.",
-    "io.buildah.",
-    "maintainer",
-    "topology.",
-    "lab/pod",
-    "PODMAN_",
-];
+/// The prefixes of the labels that come from a node or a lab.
+const INCIDENTAL: [&str; 2] = ["topology.", "lab/pod"];
+
+const COMPOSE: [&str; 2] = ["com.docker.compose.project", "com.docker.compose.service"];
+/// The naming labels that images have too, such as those based on Red Hat's UBI.
+const OF_IMAGES: [&str; 3] = ["name", "release", "run"];
 
 /// Returns the workloads of the current pods that policies can select.
 pub fn workloads(state: &ClusterState) -> BTreeSet<Party> {
@@ -94,15 +82,31 @@ pub fn pod_of_workload<'s>(
 }
 
 pub(crate) fn of_pod(id: &ObjectName, labels: &Labels) -> Party {
+    let is_container = labels.get(Labels::CONTAINER).is_some();
+    let labels = if is_container { &of_container(labels) } else { labels };
     let identifying = labels.pairs().iter().filter(|(key, _)| is_identifying(key));
     let further = labels.pairs().iter().filter(|(key, _)| !is_identifying(key) && is_stable(key));
     let job = labels.get(JOB_LABEL).map(|_| (JOB_LABEL.into(), "*".into()));
-    let name = controller(&id.name, labels).map(str::to_owned).or_else(|| application(labels));
+    let name = controller(&id.name, labels)
+        .filter(|_| !is_container)
+        .map(str::to_owned)
+        .or_else(|| application(labels));
     Party {
         namespace: id.namespace.to_string(),
         labels: identifying.cloned().chain(job).chain(further.cloned()).take(LABELS_MAX).collect(),
         ..Party::new(Kind::Workload, name.unwrap_or_else(|| id.name.to_string()))
     }
+}
+
+/// Keeps the labels that name a container. The others come from its image or configure other
+/// programs, even with passwords.
+fn of_container(labels: &Labels) -> Labels {
+    let is_of_compose = COMPOSE.iter().all(|key| labels.get(key).is_some());
+    let names_it = |key: &str| match is_of_compose {
+        true => COMPOSE.contains(&key),
+        false => is_identifying(key) && !OF_IMAGES.contains(&key),
+    };
+    labels.iter().map(|(key, value)| (&**key, &**value)).filter(|(key, _)| names_it(key)).collect()
 }
 
 pub(crate) fn is_identifying(key: &str) -> bool {
@@ -194,11 +198,16 @@ mod tests {
             ("migrate-2-x2x7k", "job-name=migrate-2", "migrate-2", ""),
             (
                 "blog-db-1",
-                "com.docker.compose.container-number=1 weft.io/container=true",
+                "com.docker.compose.container-number=1 weft.io/container=true name=MinIO release=7",
                 "blog-db",
                 compose,
             ),
-            ("eager-wing", "org.opencontainers.image.title=x", "client", "role=client"),
+            (
+                "eager-wing",
+                "weft.io/container=true name=ubi widget.password=x",
+                "client",
+                "role=client",
+            ),
             ("es-data-5dv9s", "", "es-data", "component=elasticsearch"),
             ("shortened-5dx2x7k", "pod-template-hash=5d8f7c9b4", "shortened", "app=web"),
             ("my-httpd", "", "my-httpd", ""),

@@ -34,6 +34,8 @@ const SILENT: &str = "These workloads have no recorded traffic, and are allowed 
 const WIDER: &str = "The policies allow more than was observed";
 const GUESSED: &str =
     "Selected by all their labels, because none names the application; remove those that change";
+const UNLABELED: &str =
+    "New pods may get the access of these; give each a label such as app=NAME, and record again";
 const BY_ADDRESS: &str = "Allowed by an address, which may change";
 const OWN_NODE: &str =
     "Allowed without a rule, but only while both are on one node, as with the kubelet's probes";
@@ -206,8 +208,12 @@ impl Suggestion {
         let mut selectors = BTreeMap::new();
         for workload in BTreeSet::from_iter(peers.chain(traffic.keys())) {
             let selector = workloads.selector(workload);
-            for other in &selector.also {
-                self.note(WIDER, format!("{other} gets the access of {workload}, because no lasting label separates them"));
+            if let Some(first) = selector.also.first() {
+                let others = match selector.also.len() - 1 {
+                    0 => first.clone(),
+                    more => format!("{first} and {more} more"),
+                };
+                self.note(WIDER, format!("no lasting label separates {workload} from {others}"));
             }
             for key in workloads.varying_labels(workload) {
                 self.note(WIDER, format!("all pods of {workload} get the same access, although their label {key} differs"));
@@ -216,12 +222,7 @@ impl Suggestion {
                 self.note(GUESSED, workload.to_string());
             }
             if !selector.has_labels() {
-                self.note(
-                    WIDER,
-                    format!(
-                        "new pods may get the access of {workload}, which has no lasting label"
-                    ),
-                );
+                self.note(UNLABELED, workload.to_string());
             }
             selectors.insert(workload.clone(), selector);
         }
