@@ -102,10 +102,13 @@ impl<'a> Manifests<'a> {
     /// Chooses a valid name that no other suggestion has.
     fn metadata(&mut self, namespace: &str, wanted: &str) -> Value {
         let wanted = format!("observed-{wanted:.200}").to_lowercase();
-        let words = wanted
-            .split(|letter: char| !letter.is_ascii_alphanumeric())
-            .filter(|word| !word.is_empty());
-        let stem = Vec::from_iter(words).join("-");
+        let words = |label: &str| {
+            let words = label.split(|letter: char| !letter.is_ascii_alphanumeric());
+            Vec::from_iter(words.filter(|word| !word.is_empty())).join("-")
+        };
+        // A dot keeps shop.prod-api apart from shop-prod.api, which another run may suggest.
+        let stem = Vec::from_iter(wanted.split('.').map(words).filter(|label| !label.is_empty()))
+            .join(".");
         let mut names =
             [stem.clone()].into_iter().chain((2..).map(|number| format!("{stem}-{number}")));
         json!({"name": names.find(|name| self.names.insert((namespace.to_owned(), name.clone())))})

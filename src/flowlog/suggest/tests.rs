@@ -94,8 +94,8 @@ fn many_domains_and_odd_labels_stay_within_the_api() {
     assert_eq!(
         names,
         [
-            "observed-shop-my-app",
-            "observed-shop-my-app-2",
+            "observed-shop.my-app",
+            "observed-shop.my-app-2",
             "observed-my-app",
             "observed-default-deny"
         ]
