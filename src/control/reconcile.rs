@@ -169,7 +169,10 @@ impl Control {
         let tables = self.links.with_routes(tables).with_shared_subnets(&self.sites.shared_subnets);
         let tables = tables.with_egress(self.egress.table());
         let tables = self.ports().with_ports(tables).with_observers(self.observers.running());
-        self.pods.adopt_connections(&tables, self.engine.flows());
+        let adopted = self.pods.adopt_connections(&tables, self.engine.flows());
+        if let Some(log) = self.flow_log.as_ref().filter(|_| !adopted.is_empty()) {
+            log.adopt_udp_flows(&adopted);
+        }
         let tables = Arc::new(tables);
         self.lookups.set_tables(&tables, self.is_reattached);
         self.engine.publish(Arc::clone(&tables));

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use foldhash::HashMap;
 use jiff::Timestamp;
-use vswitch::flows::Sample;
+use vswitch::flows::{Sample, Tuple};
 
 use crate::file::{self, Snapshot};
 use crate::history::{History, Losses};
@@ -88,6 +88,11 @@ impl Log {
     pub fn snapshot(&mut self, is_last: bool, now: Timestamp) -> Snapshot {
         self.tracker.sweep(&mut self.history, now.as_millisecond(), is_last);
         Snapshot::of(&self.history, now)
+    }
+
+    /// Returns the answered UDP flows that use no Service, as their clients have opened them.
+    pub fn direct_udp_flows(&self) -> Vec<Tuple> {
+        self.tracker.direct_udp_flows()
     }
 
     /// The number of edges.

@@ -209,6 +209,14 @@ impl Tracker {
         }
     }
 
+    pub(crate) fn direct_udp_flows(&self) -> Vec<Tuple> {
+        let flows = self.open.iter().filter(|(key, open)| {
+            let is_direct = key.protocol == FlowProtocol::Udp && key.destination == open.endpoint;
+            is_direct && open.answered && !open.resumed
+        });
+        flows.map(|(key, _)| *key).collect()
+    }
+
     pub(crate) fn connections(&self) -> impl Iterator<Item = Connection> {
         self.open.iter().filter_map(|(key, open)| open.record(key, !open.is_closed()))
     }

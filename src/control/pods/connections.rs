@@ -134,9 +134,13 @@ impl LocalPods {
     }
 
     /// Adds the existing connections of pods that get policies or an egress address in `tables` to
-    /// the flow table. Call this before publishing the tables.
-    pub(in crate::control) fn adopt_connections(&mut self, tables: &Tables, flows: &FlowTable) {
-        let deadline = Instant::now() + TIME_MAX;
+    /// the flow table, and returns their addresses. Call this before publishing the tables.
+    pub(in crate::control) fn adopt_connections(
+        &mut self,
+        tables: &Tables,
+        flows: &FlowTable,
+    ) -> HashSet<IpAddr> {
+        let (deadline, mut adopted) = (Instant::now() + TIME_MAX, HashSet::new());
         for (attachment, pod) in &mut self.attached {
             let has_policies = |address: &IpAddr| {
                 tables
@@ -146,10 +150,11 @@ impl LocalPods {
             };
             let is_judged =
                 pod.addresses.iter().any(|ip| has_policies(ip) || tables.has_egress_rules(*ip));
-            if is_judged
-                && !pod.is_judged
-                && let Some(connections) = pod.device.connections(deadline)
-            {
+            if std::mem::replace(&mut pod.is_judged, is_judged) || !is_judged {
+                continue;
+            }
+            adopted.extend(pod.addresses.iter().copied());
+            if let Some(connections) = pod.device.connections(deadline) {
                 match connections {
                     Ok(connections) => {
                         let own = connections.into_iter().filter(|connection| {
@@ -165,8 +170,8 @@ impl LocalPods {
                     ),
                 }
             }
-            pod.is_judged = is_judged;
         }
+        adopted
     }
 }
 

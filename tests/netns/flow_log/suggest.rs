@@ -1,12 +1,13 @@
 //! `weft policy suggest`.
 
 use std::fs;
-use std::net::SocketAddr;
+use std::net::{SocketAddr, UdpSocket};
 
 use weft::lab::WORLD;
 
 use super::{
-    DB, JOB, PORTS, SERVICE, WEB, at, connect, is_denied, set_policies, shop, wait_for_edges,
+    DB, JOB, PATIENCE, PORTS, SERVICE, WEB, at, connect, is_denied, set_policies, shop,
+    wait_for_edges,
 };
 use crate::common::manual::shell;
 use crate::common::{DNSMASQ, NFT, eventually, find, require_programs};
@@ -52,12 +53,27 @@ fn the_suggestions_allow_the_recorded_traffic_and_deny_all_other_pairs() {
         (WORLD, "192.168.77.1:30080".parse().unwrap()),
     ];
     let mut open = recorded.map(|(from, to)| connect(&lab, from, to));
+    // After one request, only the server sends.
+    let [listener, radio] = [WEB, DB].map(|name| {
+        let address = at(&lab, name, 5004);
+        let socket =
+            lab.namespace(name).unwrap().run(|| UdpSocket::bind(address)).unwrap().unwrap();
+        socket.set_read_timeout(Some(PATIENCE)).unwrap();
+        socket
+    });
+    let send = |from: &UdpSocket, to: &UdpSocket| {
+        from.send_to(b"x", to.local_addr().unwrap()).unwrap();
+        to.recv(&mut [0]).unwrap();
+    };
+    send(&listener, &radio);
+    send(&radio, &listener);
     wait_for_edges(
         &lab,
         &[
             "1 shop/db > 203.0.113.10 TCP 9090 allowed",
             "1 shop/job > shop/web TCP 9090 allowed",
             "1 shop/job > 203.0.113.10 via shop/legacy:80 TCP 9090 allowed",
+            "1 shop/web > shop/db UDP 5004 allowed",
             "1 shop/web > shop/db via shop/db:sql TCP 8080 allowed",
             "1 shop/web > pay.example.test TCP 8080 allowed",
             "1 internet > shop/db via shop/db:sql TCP 8080 allowed",
@@ -68,6 +84,7 @@ fn the_suggestions_allow_the_recorded_traffic_and_deny_all_other_pairs() {
     assert_eq!(lab.admin("n2").unwrap().policy_list().unwrap(), []);
     set_policies(&lab, &fs::read_to_string(file).unwrap());
 
+    send(&radio, &listener);
     for ((from, to), connection) in recorded.into_iter().zip(&mut open) {
         connect(&lab, from, to);
         connection.again().unwrap();

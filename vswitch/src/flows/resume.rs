@@ -84,7 +84,7 @@ impl FlowTable {
         is_whole.then(|| self.go_on(&new, &to, Seen(flow.seen), now))?
     }
 
-    /// Tracks an existing TCP connection that is not to a Service. Policies have yet to evaluate
+    /// Tracks an existing connection that is not to a Service. Policies have yet to evaluate
     /// it. A connection that is already tracked keeps its direction.
     pub fn adopt(&self, connection: &Tuple, now: Instant) {
         let new = NewFlow { admitted: None, ..NewFlow::plain(*connection, BEFORE, BEFORE) };
