@@ -24,13 +24,21 @@ pub(crate) struct LookupRecorder {
     /// The switch's tables.
     tables: ArcSwapOption<Tables>,
     lifetime_min_s: u32,
+    /// Whether the flow log names external servers by the lookups.
+    pub(crate) has_flow_log: bool,
     /// Whether the lookups are being saved for the next daemon.
     is_closed: AtomicBool,
 }
 
 impl LookupRecorder {
-    pub(super) fn new(flows: Arc<FlowTable>, lifetime_min_s: u32) -> Self {
-        Self { flows, tables: ArcSwapOption::empty(), lifetime_min_s, is_closed: false.into() }
+    pub(super) fn new(flows: Arc<FlowTable>, lifetime_min_s: u32, has_flow_log: bool) -> Self {
+        Self {
+            flows,
+            tables: ArcSwapOption::empty(),
+            lifetime_min_s,
+            has_flow_log,
+            is_closed: false.into(),
+        }
     }
 
     /// Records a response, and returns whether it may be sent. The next daemon would not know of a

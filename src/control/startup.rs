@@ -86,7 +86,11 @@ impl Control {
             random()?,
         );
         let lifetime_min_s = config.domain_policy.lifetime_min_s;
-        let lookups = Arc::new(LookupRecorder::new(Arc::clone(engine.flows()), lifetime_min_s));
+        let lookups = Arc::new(LookupRecorder::new(
+            Arc::clone(engine.flows()),
+            lifetime_min_s,
+            config.flow_log.enabled,
+        ));
         let mut cx = Context::new(config, identity);
         Ok(Self {
             node: NodeState::new(held, paths, encryption::open_links(&cx.config)?, started)

@@ -37,6 +37,9 @@ const TASKS_MAX: usize = 256;
 /// Deadline of a query, and of an idle connection.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(10);
 
+/// Deadline of a lookup for the flow log, so that a dead upstream occupies few tasks.
+const NAMING_TIMEOUT: Duration = Duration::from_millis(500);
+
 const DATAGRAM_LEN_MAX: usize = 4096;
 
 /// The destination port of the datagrams that keep the interception active (RFC 863).
@@ -126,21 +129,39 @@ impl Server {
     }
 
     async fn serve_udp(&self, query: &[u8], client: SocketAddr) -> Result<()> {
-        let response = match self.answer(query).await? {
-            Some((request, answer)) => message::respond_udp(&request, &answer),
-            None => {
-                let docker = inside(&self.sandbox, || bound(Type::DGRAM, FORWARDER)).await?;
-                let docker = UdpSocket::from_std(docker.into())?;
-                docker.connect((EMBEDDED, PORT)).await?;
-                docker.send(query).await?;
-                let mut response = Vec::with_capacity(DATAGRAM_LEN_MAX);
-                docker.recv_buf(&mut response).await?;
-                let instead = self.answer_instead(query, &response).await?;
-                instead
-                    .map_or(response, |(request, answer)| message::respond_udp(&request, &answer))
-            }
-        };
+        if let Some((request, answer)) = self.answer(query).await? {
+            self.udp.send_to(&message::respond_udp(&request, &answer), client).await?;
+            return Ok(());
+        }
+        let (forwarded, named) =
+            tokio::join!(self.forward_udp(query, client), self.look_up_for_flow_log(query));
+        forwarded.and(named)
+    }
+
+    async fn forward_udp(&self, query: &[u8], client: SocketAddr) -> Result<()> {
+        let docker = inside(&self.sandbox, || bound(Type::DGRAM, FORWARDER)).await?;
+        let docker = UdpSocket::from_std(docker.into())?;
+        docker.connect((EMBEDDED, PORT)).await?;
+        docker.send(query).await?;
+        let mut response = Vec::with_capacity(DATAGRAM_LEN_MAX);
+        docker.recv_buf(&mut response).await?;
+        let instead = self.answer_instead(query, &response).await?;
+        let response =
+            instead.map_or(response, |(request, answer)| message::respond_udp(&request, &answer));
         self.udp.send_to(&response, client).await?;
+        Ok(())
+    }
+
+    /// Learns the addresses of a name that Docker answers. The container could forge Docker's
+    /// response, so recording that would let it choose what a later rule allows.
+    async fn look_up_for_flow_log(&self, query: &[u8]) -> Result<()> {
+        if let Ok(request) = message::parse(query)
+            && request.kind.is_ip_addr()
+            && request.name.num_labels() > 1
+            && self.lookups.has_flow_log
+        {
+            timeout(NAMING_TIMEOUT, self.answer_from_upstream(request)).await??;
+        }
         Ok(())
     }
 

@@ -152,6 +152,15 @@ not gets n1 neighbor "$near"
 not gets n1 neighbor 172.17.0.1:8081
 on n1 curl -fsS -m 5 "$near"
 
+# The flow log names the servers that Docker has resolved, and keeps no password from a label.
+crash n2 weftd
+printf '[flow_log]\nenabled = true\n' | on n2 tee -a /etc/weft/weft.toml
+start_weftd n2
+serve n2 logged --network weft --label widget.password=hunter2
+is_named() { not gets n2 logged outside.example && answers outside.example n2 weft flows --json-lines; }
+eventually is_named
+not grep hunter2 answer
+
 # Without the daemon, the fast path forwards, Docker's resolver takes over, and Docker never has to retry.
 on n1 weft delete networkpolicy near --wait
 on n1 docker network disconnect other near
