@@ -39,7 +39,7 @@ spec:
 apiVersion: v1
 kind: Service
 metadata: {name: idle, namespace: shop}
-spec: {type: NodePort, clusterIP: 10.96.0.81, selector: {app: idle}, ports: [{port: 81, nodePort: 30081}]}
+spec: {type: NodePort, clusterIP: 10.96.0.82, selector: {app: idle}, ports: [{port: 81, nodePort: 30081}]}
 ";
 
 const ONLY_WEB: &str = "
