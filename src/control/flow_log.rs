@@ -47,6 +47,7 @@ impl FlowLog {
         cluster: SharedCluster,
         servers: impl IntoIterator<Item = (IpAddr, u16)>,
     ) -> Self {
+        heap::release_large_blocks();
         engine.flows().start_meter(Meter::default);
         Self {
             log: Mutex::new(Log::new(Timestamp::now(), servers)),
