@@ -31,7 +31,11 @@ enum Line {
 pub struct Snapshot(Vec<Line>);
 
 impl Snapshot {
-    pub(crate) fn of(history: &History, now: Timestamp) -> Self {
+    pub(crate) fn of(
+        history: &History,
+        open: impl IntoIterator<Item = Connection>,
+        now: Timestamp,
+    ) -> Self {
         let period =
             Line::Period { started: history.started, saved: now, losses: history.losses.clone() };
         let mut lines = vec![Line::Version(VERSION), period];
@@ -47,6 +51,7 @@ impl Snapshot {
                     .map(|connection| Line::Connection(Box::new(connection.clone()))),
             );
         }
+        lines.extend(open.into_iter().map(|connection| Line::Connection(Box::new(connection))));
         Self(lines)
     }
 
@@ -116,7 +121,7 @@ mod tests {
     fn a_truncated_file_gives_its_first_edges_and_a_whole_one_all() {
         let mut history = History::new(at(5));
         (0..1000).for_each(|port| history.part(true).count(&edge("web", "db", port), ONE, at(10)));
-        let file = Snapshot::of(&history, at(20)).encode().unwrap();
+        let file = Snapshot::of(&history, [], at(20)).encode().unwrap();
         for (len, edges) in [(file.len(), 1000..1001), (file.len() / 2, 300..700)] {
             let mut loaded = History::new(at(50));
             let result = read(&file[..len], &mut loaded, &mut Interner::default(), at(50));

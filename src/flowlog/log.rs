@@ -87,7 +87,7 @@ impl Log {
     /// Copies the history. The last copy includes the open connections.
     pub fn snapshot(&mut self, is_last: bool, now: Timestamp) -> Snapshot {
         self.tracker.sweep(&mut self.history, now.as_millisecond(), is_last);
-        Snapshot::of(&self.history, now)
+        Snapshot::of(&self.history, self.tracker.to_resume(), now)
     }
 
     /// Returns the answered UDP flows that use no Service, as their clients have opened them.

@@ -96,8 +96,17 @@ impl Tracker {
     pub(crate) fn resume(&mut self, history: &History) {
         let latest =
             history.parts.iter().flat_map(|part| part.connections.iter().rev().take(SERVERS_MAX));
-        let flows = latest.filter(|flow| matches!(&*flow.path.edge.protocol, "UDP" | "SCTP"));
+        let flows = latest.filter(|flow| hides_direction(flow));
         self.earlier = flows.map(|flow| (flow.source, flow.destination)).collect();
+    }
+
+    /// Returns the open flows that [`Tracker::resume`] needs after a crash.
+    pub(crate) fn to_resume(&self) -> impl Iterator<Item = Connection> {
+        let answered = self.open.iter().filter(|(_, open)| open.answered);
+        answered
+            .filter_map(|(key, open)| open.record(key, false))
+            .filter(hides_direction)
+            .take(SERVERS_MAX)
     }
 
     pub(crate) fn add(
@@ -379,6 +388,10 @@ impl Open {
             bytes_received: self.bytes[1],
         })
     }
+}
+
+fn hides_direction(flow: &Connection) -> bool {
+    matches!(&*flow.path.edge.protocol, "UDP" | "SCTP")
 }
 
 fn lacks_name(path: &Path) -> bool {

@@ -1,4 +1,5 @@
 use super::*;
+use crate::file;
 use crate::fixtures::{at, edge};
 use crate::model::Edge;
 
@@ -140,14 +141,16 @@ fn a_scan_loses_no_connection_and_a_full_table_counts_its_losses() {
 }
 
 #[test]
-fn a_udp_stream_from_the_server_keeps_its_direction_after_a_restart() {
+fn a_udp_stream_from_the_server_keeps_its_direction_after_a_crash() {
     let udp = |sample: Sample| {
         let before = Tuple { protocol: FlowProtocol::Udp, ..sample.before };
         Sample { before, after: before, ..sample }
     };
     let (mut first, mut history) = (Tracker::new([], 0), History::new(at(0)));
     first.add(&udp(request(50_000, 0, 5)), &mut Fixed, &mut history, 0);
-    first.sweep(&mut history, 0, true);
+    first.add(&udp(reply(50_000, 0, 5)), &mut Fixed, &mut history, 0);
+    let saved = file::Snapshot::of(&history, first.to_resume(), at(0)).encode().unwrap();
+    file::read(&saved, &mut history, &mut Default::default(), at(5)).unwrap();
     // Only the history knows the first flow, and only the ports tell the second.
     for port in [50_000, 5004] {
         let mut next = Tracker::new([], 0);
