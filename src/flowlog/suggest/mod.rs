@@ -37,9 +37,12 @@ const GUESSED: &str =
 const UNLABELED: &str =
     "New pods may get the access of these; give each a label such as app=NAME, and record again";
 const BY_ADDRESS: &str = "Allowed by an address, which may change";
+const RANDOM_PORT: &str =
+    "Allowed on a port that may be random, as with FTP, TFTP or RTP; widen it with endPort";
 const OWN_NODE: &str =
     "Allowed without a rule, but only while both are on one node, as with the kubelet's probes";
 
+const REMOVED_NODES: &str = "clients that have run only on nodes that were since removed, as by an autoscaler: their records went with those nodes";
 const LITERAL_ADDRESS: &str =
     "a pod that uses a server's name and also its literal address: only the name is allowed";
 
@@ -89,7 +92,7 @@ pub fn suggest(report: &Report, current: &[Party], options: &Options) -> Suggest
             _ if !is_covered || edge.server.kind == Kind::Dns => {}
             Some(DENIED | REFUSED) if working.contains(&title(edge)) => {}
             Some(heading) => suggestion.note(heading, title(edge)),
-            None => suggestion.allow(edge, options, &mut traffic),
+            None => suggestion.allow(total, options, &mut traffic),
         }
     }
     let observed = report.edges.iter().flat_map(|total| [&*total.edge.client, &*total.edge.server]);
@@ -116,6 +119,7 @@ pub fn suggest(report: &Report, current: &[Party], options: &Options) -> Suggest
         let rare = "rare jobs, startup and failover traffic, and idle connections";
         suggestion.note(MISSED, format!("anything that has not happened since {since:.0}: {rare}"));
     }
+    suggestion.note(MISSED, REMOVED_NODES.to_owned());
     report.gaps().into_iter().for_each(|gap| suggestion.note(MISSED, gap));
     suggestion
 }
@@ -150,7 +154,12 @@ impl Suggestion {
         self.notes.entry(heading).or_default().insert(item);
     }
 
-    fn allow(&mut self, edge: &Edge, options: &Options, traffic: &mut BTreeMap<Party, Traffic>) {
+    fn allow(
+        &mut self,
+        EdgeTotal { edge, counts, .. }: &EdgeTotal,
+        options: &Options,
+        traffic: &mut BTreeMap<Party, Traffic>,
+    ) {
         let port = || (Arc::clone(&edge.protocol), edge.port);
         if options.covers(&edge.client) {
             let Traffic { egress, domains, .. } =
@@ -180,6 +189,9 @@ impl Suggestion {
                 .entry(peer)
                 .or_default()
                 .insert(port());
+        }
+        if edge.port >= EPHEMERAL_MIN && edge.service.is_none() && counts.connections <= 1 {
+            self.note(RANDOM_PORT, title(edge));
         }
         if edge.port == 0 {
             self.note(WIDER, format!("all ports, for {}", title(edge)));

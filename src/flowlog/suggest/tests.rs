@@ -119,14 +119,17 @@ fn stray_replies_open_no_port_and_a_shared_address_is_named() {
 }
 
 #[test]
-fn uncertain_selectors_and_traceroute_are_named() {
+fn uncertain_selectors_and_ports_are_named() {
     let probe = total(Edge { protocol: "UDP".into(), ..edge("web", "db", 33_434) });
     let edges = [
         between(workload("task", "attempt=1"), workload("primary", "role=primary db=a")),
         EdgeTotal { answered: false, ..probe },
+        total(edge("web", "ftp", 44_810)),
     ];
     let notes =
         suggested(edges, &[workload("primary", "role=primary db=b")], &Options::default()).notes;
+    assert!(notes[RANDOM_PORT].contains("shop/web to shop/ftp TCP 44810"));
+    assert!(notes[MISSED].contains(REMOVED_NODES));
     assert!(notes[GUESSED].contains("shop/task"));
     assert!(notes[WIDER].iter().any(|note| note.ends_with("label db differs")));
     assert!(notes[STRAY].contains("shop/web to shop/db UDP 33434"));
