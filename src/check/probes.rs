@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use std::{fs, thread};
 
 use cni::netns::Netns;
-use hickory_proto::op::{Message, Query};
+use hickory_proto::op::{Message, Query, ResponseCode};
 use hickory_proto::rr::{Name, RecordType};
 use overlay::underlay::{route_towards, source_towards};
 use vswitch::policy::{PolicyTable, Question, Traffic, Why, evaluate};
@@ -22,6 +22,8 @@ const TIMEOUT: Duration = Duration::from_millis(1500);
 const PATIENCE: Duration = Duration::from_secs(9);
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
 const DNS_PORT: u16 = 53;
+/// Reserved by RFC 2606. Even NXDOMAIN shows that an upstream server answers.
+const EXTERNAL_NAME: &str = "example.org.";
 
 /// A query, and an address that its response must have.
 #[derive(Debug)]
@@ -70,14 +72,21 @@ impl Prober {
                 })
                 .collect()
         });
+        let no_egress = match targets.egress {
+            _ if !self.has_egress => "a secondary network has no egress",
+            Some(_) => "the pods have no address in the IP family of --egress",
+            None => {
+                "the pods have no IPv4 default gateway to try; name an external server with --egress"
+            }
+        };
         for (test, why) in [
             (Test::Service, "no Service range has a free address of the pods' IP family"),
             (Test::Dns, "the cluster has no DNS server for the pods' IP family"),
-            (Test::NodePort, "no Service can have a NodePort at the node's address"),
             (
-                Test::Egress,
-                "the pods have no IPv4 default gateway to try; name an external server with --egress",
+                Test::NodePort,
+                "no NodePort is free, or `ranges` under [services] lacks the IP family of the node's address",
             ),
+            (Test::Egress, no_egress),
         ] {
             if probes.iter().all(|probe| probe.test != test) {
                 results.push(Probed {
@@ -140,8 +149,11 @@ impl Prober {
             Test::Pod | Test::Service | Test::Node => self.in_pod(|| retry(|| fetch(to))),
             Test::NodePort => retry(|| fetch(to)),
             Test::FullSize => self.in_pod(|| retry(|| echo_full_size(to, self.mtu))),
-            Test::Dns => self
-                .in_pod(|| retry(|| look_up(to, self.lookup.as_ref().ok_or(ErrorKind::NotFound)?))),
+            Test::Dns => self.in_pod(|| {
+                let lookup = self.lookup.as_ref().ok_or(ErrorKind::NotFound)?;
+                retry(|| look_up(to, lookup))?;
+                Ok(upstream_caveat(to))
+            }),
             Test::Egress => match connect(to).or_else(|_| connect(to)) {
                 Ok(_) => self.in_pod(|| retry(|| connect(to))),
                 Err(error) if error.kind() == ErrorKind::ConnectionRefused => {
@@ -281,12 +293,29 @@ fn echo_full_size(to: SocketAddr, interface_mtu: u16) -> io::Result<String> {
     })
 }
 
-fn look_up(server: SocketAddr, Lookup { name, expected, .. }: &Lookup) -> io::Result<String> {
-    let (mut query, kind) =
-        (Message::query(), if expected.is_ipv4() { RecordType::A } else { RecordType::AAAA });
+fn ask(server: SocketAddr, name: &str, kind: RecordType) -> io::Result<Message> {
+    let mut query = Message::query();
+    query.metadata.recursion_desired = true;
     query.add_query(Query::query(Name::from_ascii(name).map_err(io::Error::other)?, kind));
     let response = exchange(server, &query.to_vec().map_err(io::Error::other)?)?;
-    let response = Message::from_vec(&response).map_err(io::Error::other)?;
+    Message::from_vec(&response).map_err(io::Error::other)
+}
+
+/// A cluster may be isolated on purpose, so a dead upstream is no failure.
+fn upstream_caveat(server: SocketAddr) -> String {
+    let outcome =
+        match ask(server, EXTERNAL_NAME, RecordType::A).map(|it| it.metadata.response_code) {
+            Ok(ResponseCode::NoError | ResponseCode::NXDomain) => return String::new(),
+            Ok(code) => code.to_string(),
+            Err(error) if error.kind() == ErrorKind::WouldBlock => "no response".to_owned(),
+            Err(error) => error.to_string(),
+        };
+    format!("external names do not resolve ({outcome}); `weft dns` lists the upstream servers")
+}
+
+fn look_up(server: SocketAddr, Lookup { name, expected, .. }: &Lookup) -> io::Result<String> {
+    let kind = if expected.is_ipv4() { RecordType::A } else { RecordType::AAAA };
+    let response = ask(server, name, kind)?;
     let is_right = response.answers.iter().any(|record| record.data.ip_addr() == Some(*expected));
     is_right.then(String::new).ok_or_else(|| {
         io::Error::other(format!(

@@ -79,6 +79,10 @@ fn passes_and_leaves_nothing(lab: SourcedLab) {
     for node in lab.nodes() {
         assert_eq!(tests(&findings, &node.name, Outcome::Passed).len(), 7, "{findings:#?}");
     }
+    assert!(
+        findings.iter().any(|it| it.detail.contains("external names do not resolve")),
+        "{findings:#?}"
+    );
     wait_for_footprint(&lab, "n1", &before);
     lab.finish();
 }
