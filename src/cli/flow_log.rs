@@ -134,8 +134,9 @@ fn name_service(query: &mut Query, services: &[ServiceStatus]) {
             query.service.as_ref().and_then(|text| text.split_once(':'))
             && service.split_once('/').unwrap_or((namespace, service)) == (namespace, name)
             && let Some(port) = ports.iter().find(|port| number.parse() == Ok(port.port))
+            && !port.name.is_empty()
         {
-            query.service = Some(format!("{service}:{}", port.name).trim_end_matches(':').into());
+            query.service = Some(format!("{service}:{}", port.name));
         }
     }
 }

@@ -28,6 +28,7 @@ pub(super) async fn run(control: SharedControl) -> Result<()> {
 }
 
 /// Uses one thread, because the allocator would keep the tables' peak size for each thread of a pool.
+#[expect(clippy::disallowed_methods, reason = "the meter has no event to wait for")]
 async fn keep_collecting(log: &Arc<FlowLog>) -> Result<()> {
     let (log, (running, ended)) = (Arc::clone(log), oneshot::channel());
     let collect = move || {
