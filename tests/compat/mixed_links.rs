@@ -44,7 +44,7 @@ pub(crate) fn run(lab: &mut Lab, weft: &Path) -> Result<()> {
     link(weft, lab, "n1", &["remove", "west"])?;
     eventually(|| {
         let problems = lab.admin("n1")?.status()?.problems;
-        ensure!(!problems.iter().any(|problem| problem.text.contains("link")), "{problems:?}");
+        ensure!(problems.is_empty(), "{problems:?}");
         Ok(())
     })?;
     lab.remove_pod(&client)?;
