@@ -72,3 +72,7 @@ pub enum Outcome {
     /// Not a test, but worth knowing.
     Note,
 }
+
+/// How the problem begins that counts the rejected objects. Any user of the cluster can cause it, so
+/// it does not fail the check.
+pub(crate) const REJECTED_OBJECTS: &str = "objects are rejected";

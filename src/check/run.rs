@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 use super::messages::{BUSY, Endpoint, Probed, Served, Step, Targets};
 use super::probes::in_family;
 use crate::api::NodeStatus;
-use crate::api::check::{Finding, Outcome, Test};
+use crate::api::check::{Finding, Outcome, REJECTED_OBJECTS, Test};
 use crate::api::flow_log::Health;
 
 /// The number of following nodes that each node probes.
@@ -124,7 +124,8 @@ impl<'a> Run<'a> {
     }
 
     pub(crate) fn finish(mut self, responses: Responses<Health>) -> Vec<Finding> {
-        for (ix, Health { problems, notes, .. }) in self.successes(responses) {
+        for (ix, Health { mut problems, mut notes, .. }) in self.successes(responses) {
+            notes.extend(problems.extract_if(.., |problem| problem.starts_with(REJECTED_OBJECTS)));
             if problems.is_empty() && !self.failed.contains(&ix) {
                 self.add(ix, Test::Node, Outcome::Passed, String::new());
             }

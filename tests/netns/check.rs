@@ -93,6 +93,20 @@ fn a_sole_node_passes() {
 }
 
 #[test]
+fn a_rejected_object_is_only_a_note() {
+    let lab = TestLab::up(config("rejected", 1));
+    fs::write(
+        lab.manifests().join("bad.yaml"),
+        "{apiVersion: v1, kind: Service, metadata: {name: _}}",
+    )
+    .unwrap();
+    let finding = within(Duration::from_secs(30), || {
+        check(&lab).into_iter().find(|it| it.detail.contains("rejected")).ok_or("no finding")
+    });
+    assert_eq!(finding.outcome, Outcome::Note);
+}
+
+#[test]
 fn a_kubernetes_cluster_passes() {
     passes_and_leaves_nothing(SourcedLab::up(Source::Kubernetes, config("healthy", 3)));
 }

@@ -14,6 +14,7 @@ use overlay::subnet::SubnetMap;
 
 use super::ClusterView;
 use crate::api::ProblemTopic;
+use crate::api::check::REJECTED_OBJECTS;
 use crate::control::context::{Context, now_unix_s};
 use crate::control::diagnostics::{Subject, Topic};
 
@@ -321,7 +322,7 @@ impl ClusterView {
                     ),
                 };
                 let text = format!(
-                    "objects are rejected: {count}{denying}; see `weft objects` for the reasons"
+                    "{REJECTED_OBJECTS}: {count}{denying}; see `weft objects` for the reasons"
                 );
                 cx.diagnostics.raise(topic, text);
             }
