@@ -32,7 +32,7 @@ const PART: [&str; 6] =
     ["app.kubernetes.io/component", "component", "role", "tier", COMPOSE[1], "spark-role"];
 
 /// The last words of the labels that change with each pod, run or release.
-const CHANGING: [&str; 23] = [
+const CHANGING: [&str; 24] = [
     "hash",
     "uid",
     "index",
@@ -51,6 +51,7 @@ const CHANGING: [&str; 23] = [
     "rev",
     "managed-by",
     "run_id",
+    "run-id",
     "try_number",
     "airflow-worker",
     "spark-app-selector",
@@ -125,10 +126,12 @@ fn is_stable(key: &str) -> bool {
 /// Recovers the name of a controller, such as a Deployment or a CronJob, from what it has generated.
 fn controller<'a>(pod: &'a str, labels: &'a Labels) -> Option<&'a str> {
     if let Some(job) = first_of(labels, &["batch.kubernetes.io/job-name", JOB_LABEL]) {
-        // A CronJob appends the scheduled time in minutes.
-        let scheduled =
-            job.rsplit_once('-').filter(|(_, time)| time.len() >= 8 && time.parse::<u64>().is_ok());
-        return Some(scheduled.map_or(job, |(cron_job, _)| cron_job));
+        // A CronJob appends the scheduled time in minutes, and `generateName` a random suffix.
+        let is_of_run =
+            |end: &str| is_generated(end) || (end.len() >= 8 && end.parse::<u64>().is_ok());
+        return Some(
+            job.rsplit_once('-').filter(|(_, end)| is_of_run(end)).map_or(job, |(stem, _)| stem),
+        );
     }
     if let Some(hash) = first_of(labels, &["pod-template-hash", "rollouts-pod-template-hash"]) {
         let whole = pod.rsplit_once(&format!("-{hash}"));
@@ -195,6 +198,7 @@ mod tests {
                 "backup",
                 "",
             ),
+            ("report-49bjp-x2x7k", "job-name=report-49bjp skaffold.dev/run-id=1", "report", ""),
             ("migrate-2-x2x7k", "job-name=migrate-2", "migrate-2", ""),
             (
                 "blog-db-1",

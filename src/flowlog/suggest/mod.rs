@@ -33,7 +33,7 @@ const UNNAMED: &str = "Left out, because the other end is unknown or exceeds the
 const SILENT: &str = "These workloads have no recorded traffic, and are allowed none";
 const WIDER: &str = "The policies allow more than was observed";
 const GUESSED: &str =
-    "Selected by all their labels, because none names the application; remove those that change";
+    "Selected by labels that do not name the application; make sure that new pods start with them";
 const UNLABELED: &str =
     "New pods may get the access of these; give each a label such as app=NAME, and record again";
 const BY_ADDRESS: &str = "Allowed by an address, which may change";
@@ -230,8 +230,8 @@ impl Suggestion {
             for key in workloads.varying_labels(workload) {
                 self.note(WIDER, format!("all pods of {workload} get the same access, although their label {key} differs"));
             }
-            if workload.labels.is_empty() && selector.has_labels() {
-                self.note(GUESSED, workload.to_string());
+            if let guesses @ [_, ..] = &selector.guesses(workload)[..] {
+                self.note(GUESSED, format!("{workload}: {}", guesses.join(", ")));
             }
             if !selector.has_labels() {
                 self.note(UNLABELED, workload.to_string());

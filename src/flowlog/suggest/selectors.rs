@@ -13,7 +13,13 @@ type Labels = BTreeMap<Arc<str>, Arc<str>>;
 /// Returns what the versions of a workload share by definition.
 pub(super) fn identity(party: &Party) -> Party {
     let mut identity = party.clone();
-    identity.labels.retain(|key, _| is_identifying(key));
+    identity.labels.retain(|key, value| match &**key {
+        // Operators such as Patroni set it after the pod has started.
+        "role" => false,
+        // Helm's release is part of its workloads' names. Elsewhere, this is a version.
+        "release" => party.name.contains(&**value),
+        key => is_identifying(key),
+    });
     identity
 }
 
@@ -69,18 +75,21 @@ impl<'a> Workloads<'a> {
         );
         let mut selector = Selector { labels: workload.labels.clone(), ..Selector::default() };
         if selector.labels.is_empty() {
-            selector
-                .labels
-                .extend(common.iter().map(|(key, value)| (Arc::clone(key), Arc::clone(value))));
+            let has_role = common.iter().any(|(key, _)| &***key == "role");
+            let chosen = common.iter().filter(|(key, _)| !has_role || &***key == "role");
+            selector.labels.extend(chosen.map(|(key, value)| (Arc::clone(key), Arc::clone(value))));
         }
         for (other, versions) in neighbors.iter().filter(|(other, _)| *other != workload) {
             for labels in versions {
                 if !selector.selects(labels) {
                     continue;
                 }
-                if let Some((key, value)) =
-                    common.iter().find(|(key, value)| labels.get(*key) != Some(*value))
-                {
+                let differences =
+                    common.iter().filter(|(key, value)| labels.get(*key) != Some(*value));
+                // IDs and versions have digits.
+                if let Some((key, value)) = differences.min_by_key(|(key, value)| {
+                    (value.contains(char::is_numeric), !is_identifying(key))
+                }) {
                     selector.labels.insert(Arc::clone(key), Arc::clone(value));
                 } else if let Some(key) = labels
                     .keys()
@@ -101,6 +110,13 @@ impl Selector {
     fn selects(&self, labels: &Labels) -> bool {
         self.labels.iter().all(|(key, value)| labels.get(key) == Some(value))
             && !self.absent.iter().any(|key| labels.contains_key(key))
+    }
+
+    /// Returns the labels that it needs beyond those that name `workload`.
+    pub(super) fn guesses(&self, workload: &Party) -> Vec<String> {
+        let is_guess = |key: &str| key != JOB_LABEL && !workload.labels.contains_key(key);
+        let guesses = self.labels.iter().filter(|(key, _)| is_guess(key));
+        guesses.map(|(key, value)| format!("{key}={value}")).collect()
     }
 
     pub(super) fn has_labels(&self) -> bool {

@@ -130,7 +130,7 @@ fn uncertain_selectors_and_ports_are_named() {
         suggested(edges, &[workload("primary", "role=primary db=b")], &Options::default()).notes;
     assert!(notes[RANDOM_PORT].contains("shop/web to shop/ftp TCP 44810"));
     assert!(notes[MISSED].contains(REMOVED_NODES));
-    assert!(notes[GUESSED].contains("shop/task"));
+    assert!(notes[GUESSED].contains("shop/task: attempt=1"));
     assert!(notes[WIDER].iter().any(|note| note.ends_with("label db differs")));
     assert!(notes[STRAY].contains("shop/web to shop/db UDP 33434"));
 }
@@ -143,5 +143,23 @@ fn a_job_is_told_from_a_deployment_with_the_same_labels() {
         let job = json!({"key": "job-name", "operator": operator});
         let expected = json!({"matchLabels": {"app": "shop"}, "matchExpressions": [job]});
         assert_eq!(policy["spec"]["podSelector"], expected);
+    }
+}
+
+#[test]
+fn a_selector_avoids_the_labels_that_a_new_pod_may_lack() {
+    let other = [workload("worker", "app=shop deploy=7f type=worker")];
+    for (name, own, expected, is_guess) in [
+        ("shop", "app=shop deploy=3a type=web", "app=shop type=web", true),
+        ("api", "app=api release=v1.4.2", "app=api", false),
+        ("prod-api", "app=api release=prod", "app=api release=prod", false),
+        ("pg", "cluster-name=pg role=primary", "cluster-name=pg", false),
+        ("client", "role=client team=a", "role=client", true),
+    ] {
+        let edge = between(workload(name, own), workload(name, own));
+        let Suggestion { policies, notes } = suggested([edge], &other, &Options::default());
+        let expected = json!({"matchLabels": workload(name, expected).labels});
+        assert_eq!(policies[0]["spec"]["podSelector"], expected);
+        assert_eq!(notes.contains_key(GUESSED), is_guess, "{name}");
     }
 }
