@@ -94,16 +94,18 @@ fn a_sole_node_passes() {
 
 #[test]
 fn a_rejected_object_is_only_a_note() {
-    let lab = TestLab::up(config("rejected", 1));
-    fs::write(
-        lab.manifests().join("bad.yaml"),
-        "{apiVersion: v1, kind: Service, metadata: {name: _}}",
-    )
-    .unwrap();
+    let lab = SourcedLab::up(Source::Kubernetes, config("rejected", 1));
+    let file = lab.manifests().join("by-name.yaml");
+    fs::write(&file, "apiVersion: discovery.k8s.io/v1\nkind: EndpointSlice\nmetadata: {name: a, labels: {kubernetes.io/service-name: a}}\naddressType: FQDN\nendpoints: [{addresses: [example.org]}]").unwrap();
     let finding = within(Duration::from_secs(30), || {
         check(&lab).into_iter().find(|it| it.detail.contains("rejected")).ok_or("no finding")
     });
     assert_eq!(finding.outcome, Outcome::Note);
+    fs::remove_file(file).unwrap();
+    eventually("the problem ends", || {
+        lab.admin("n1").unwrap().status().unwrap().problems.iter().all(is_expected)
+    });
+    lab.finish();
 }
 
 #[test]

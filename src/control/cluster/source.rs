@@ -34,6 +34,8 @@ pub(super) struct SourceState {
     scanned_at: Option<Instant>,
     /// Whether objects have changed since that scan.
     needs_scan: bool,
+    /// The number of rejected objects in the last scan.
+    rejected_count: usize,
     /// The reported API server problem: since when the objects are stale, and whether they come
     /// from the snapshot.
     reported_problem: Option<(Option<Instant>, bool)>,
@@ -165,7 +167,14 @@ impl ClusterView {
     /// Reports rejected objects if a scan is due. Called about once a second.
     pub(in crate::control) fn scan_rejected(&mut self, cx: &mut Context) {
         let is_due = self.source.scanned_at.is_none_or(|at| at.elapsed() >= SCAN_INTERVAL);
-        if self.source.needs_scan && is_due {
+        // A rejected object comes and goes without any update from the API server's source.
+        let has_other_count = || match &self.source.objects {
+            Some(objects @ source::Objects::Kubernetes(_)) => {
+                objects.counts(&self.shared.read()).refused != self.source.rejected_count
+            }
+            Some(source::Objects::Manifests(_)) | None => false,
+        };
+        if is_due && (self.source.needs_scan || has_other_count()) {
             self.source.needs_scan = false;
             self.source.scanned_at = Some(Instant::now());
             self.report_rejected(cx);
@@ -298,6 +307,7 @@ impl ClusterView {
         for line in new.take(LINES_MAX) {
             tracing::warn!("rejected: {dir}{line}");
         }
+        self.source.rejected_count = counts.refused;
         self.source.logged = refused;
         self.source.logged.truncate(LINES_MAX * 50);
         let topic = Topic::Node(ProblemTopic::Objects);
