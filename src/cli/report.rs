@@ -45,21 +45,21 @@ const ROUTES: [&str; 22] = [
     "log",
 ];
 
-/// The container image has only `busybox`, which lacks some options.
+/// The alternatives are for the container image, which has only `busybox` and `iptables-nft`.
 const COMMANDS: [(&str, &str); 15] = [
     ("kernel", "uname -a"),
     ("addresses", "ip address"),
-    ("links", "ip -d -s link"),
+    ("links", "ip -d -s link || ip link"),
     ("link-counters", "cat /proc/net/dev"),
     ("neighbors", "ip neigh"),
     ("routes", "ip route show table all"),
     ("routes6", "ip -6 route show table all"),
     ("rules", "ip rule"),
     ("rules6", "ip -6 rule"),
-    ("qdiscs", "tc -s qdisc"),
+    ("qdiscs", "tc -s qdisc || tc qdisc show"),
     ("nftables", "nft list ruleset"),
-    ("iptables", "iptables-save -c"),
-    ("ip6tables", "ip6tables-save -c"),
+    ("iptables", "iptables-save -c || iptables-nft -v -S"),
+    ("ip6tables", "ip6tables-save -c || ip6tables-nft -v -S"),
     // Other sysctls hold the keys of TCP Fast Open and of stable addresses.
     (
         "sysctls",
@@ -169,6 +169,10 @@ fn settings(file: &Path) -> Result<String> {
 }
 
 fn output_of(line: &str, namespace: Option<&Namespace>) -> Result<String> {
+    if let Some((preferred, alternative)) = line.split_once(" || ") {
+        return output_of(preferred, namespace)
+            .or_else(|error| output_of(alternative, namespace).context(error));
+    }
     let words = Vec::from_iter(line.split(' '));
     let mut command = Command::new(words[0]);
     command
