@@ -186,6 +186,14 @@ pub(super) fn destination(
             pod: None,
             service: None,
         }),
+        // A pod's search list completes SERVICE.NAMESPACE.
+        Name::Node(name)
+            if let [name, namespace] | [name, namespace, "svc"] =
+                Vec::from_iter(name.split('.'))[..]
+                && let Some(view) = state.service(namespace, name) =>
+        {
+            Ok(Destination::Service(Arc::clone(view)))
+        }
         Name::Node(name) => match &caller.looked_up {
             Some(name) => {
                 let addresses = domains::addresses(known);

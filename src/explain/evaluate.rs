@@ -70,7 +70,9 @@ pub fn explain(known: &Known<'_>, query: &Query) -> Result<Explained, String> {
             explained.details.notes.extend(origin);
             Ok(explained)
         }
-        Destination::Service(view) => to_service(known, query, &caller, &view, protocol),
+        Destination::Service(view) => {
+            to_service(known, query, &Caller { looked_up: None, ..caller }, &view, protocol)
+        }
     }
 }
 

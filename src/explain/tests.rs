@@ -644,3 +644,15 @@ fn policies_apply_after_dnat() {
     assert!(answer.reason.ends_with("(policy_denied_egress)"), "{}", answer.reason);
     assert_eq!(answer.egress.unwrap().isolating, ["default/deny"]);
 }
+
+#[test]
+fn a_service_has_the_short_names_that_pods_resolve() {
+    let service = "{apiVersion: v1, kind: Service, metadata: {name: db, namespace: shop}, spec: {ports: [{port: 80}]}}";
+    let cluster = Cluster::new(&[NODES, service]);
+    for name in ["db.shop", "db.shop.svc"] {
+        assert_eq!(
+            cluster.ask("default/client", name, "80"),
+            cluster.ask("default/client", "shop/db", "80")
+        );
+    }
+}
