@@ -6,6 +6,8 @@ const COLUMNS_MAX = 11;
 const ROW_HEIGHT = 58;
 const LANE_HEIGHT = 18;
 const MARGIN = 24;
+// Short columns are centered within this height, so that a tall one does not push them out of view.
+const SCREEN_HEIGHT = 720;
 
 // Returns the size of the drawing. Clients stand left of their servers, unless the graph is too dense or too deep.
 function layOut({ vertices, arcs }) {
@@ -66,7 +68,7 @@ function inColumns(vertices, arcs, depth) {
   const heightOf = (column) => column.reduce((sum, item) => sum + item.height, 0);
   const height = Math.max(...columns.map(heightOf)) + 2 * MARGIN;
   const stack = (column) => {
-    let top = (height - heightOf(column)) / 2;
+    let top = Math.max(MARGIN, (Math.min(height, SCREEN_HEIGHT) - heightOf(column)) / 2);
     for (const item of column) {
       [item.x, item.y] = [(item.column + 0.5) * COLUMN_WIDTH, top + item.height / 2];
       top += item.height;
