@@ -73,6 +73,8 @@ struct Open {
     has_news: bool,
     answered: bool,
     resumed: bool,
+    /// Whether its first packet was taken for a reply only because of its ports.
+    is_guessed: bool,
 }
 
 /// The counts for the edges since the last sweep, by the address of their path, which is quick to compare.
@@ -146,6 +148,7 @@ impl Tracker {
             earlier.unwrap_or_else(|| !sample.opens && self.is_reply(sample, network, now_ms));
         let key = keys[usize::from(is_reply)];
         let mut open = Open::new(sample, is_reply, now_ms);
+        open.is_guessed = is_reply && earlier.is_none();
         open.resumed = is_reply || earlier.is_some() || (is_tcp && !sample.opens);
         open.add(sample, is_reply, now_ms);
         open.describe(&key, network);
@@ -221,7 +224,7 @@ impl Tracker {
     pub(crate) fn direct_udp_flows(&self) -> Vec<Tuple> {
         let flows = self.open.iter().filter(|(key, open)| {
             let is_direct = key.protocol == FlowProtocol::Udp && key.destination == open.endpoint;
-            is_direct && open.answered && !open.resumed
+            is_direct && open.answered && !open.is_guessed
         });
         flows.map(|(key, _)| *key).collect()
     }
@@ -249,6 +252,7 @@ impl Open {
             has_news: false,
             answered: false,
             resumed: false,
+            is_guessed: false,
         }
     }
 
@@ -293,7 +297,7 @@ impl Open {
             return None;
         }
         let mut next = Self::new(sample, is_reply, now_ms);
-        next.is_from_tunnel = self.is_from_tunnel;
+        (next.is_from_tunnel, next.is_guessed) = (self.is_from_tunnel, self.is_guessed);
         next.answered = !is_new && sample.denied.is_none() && (self.answered || has_passed);
         next.describe(key, network);
         if is_new {

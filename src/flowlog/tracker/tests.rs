@@ -158,6 +158,11 @@ fn a_udp_stream_from_the_server_keeps_its_direction_after_a_crash() {
         next.add(&udp(reply(port, 0, 7)), &mut Fixed, &mut history, 5000);
         let flow = next.connections().next().unwrap();
         assert_eq!((flow.destination, flow.resumed), ((SERVER, port).into(), true));
+        assert_eq!(
+            next.direct_udp_flows().len(),
+            usize::from(port == 50_000),
+            "a guess opens nothing"
+        );
     }
 }
 
