@@ -39,6 +39,7 @@ const UNLABELED: &str =
 const BY_ADDRESS: &str = "Allowed by an address, which may change";
 const RANDOM_PORT: &str =
     "Allowed on a port that may be random, as with FTP, TFTP or RTP; widen it with endPort";
+const NEEDS_CRD: &str = "On Kubernetes, install the experimental ClusterNetworkPolicy CRD first, or these lose their domain names";
 const OWN_NODE: &str =
     "Allowed without a rule, but only while both are on one node, as with the kubelet's probes";
 
@@ -176,6 +177,7 @@ impl Suggestion {
                         format!("{alias}, which has the same address, for {}", title(edge)),
                     );
                 }
+                self.note(NEEDS_CRD, edge.client.to_string());
                 self.note(MISSED, LITERAL_ADDRESS.to_owned());
             }
         }

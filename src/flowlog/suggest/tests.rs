@@ -114,6 +114,7 @@ fn stray_replies_open_no_port_and_a_shared_address_is_named() {
         [EdgeTotal { answered: false, ..stray }, between(workload("web", "app=web"), server)];
     let Suggestion { policies, notes } = suggested(edges, &[], &Options::default());
     assert!(policies.iter().all(|policy| policy["spec"]["ingress"].is_null()));
+    assert!(notes[NEEDS_CRD].contains("shop/web"));
     assert!(notes[STRAY].contains("internet to shop/web UDP 38560"));
     assert!(notes[WIDER].iter().any(|note| note.starts_with("b.example.org")));
 }
