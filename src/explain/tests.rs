@@ -530,12 +530,7 @@ fn invalid_queries_report_the_cause() {
     let cluster = Cluster::new(&[NODES, SHOP]);
     for (from, to, port, why) in [
         ("default/nobody", "default/web", "80", "pod default/nobody not found"),
-        (
-            "default/web",
-            "default/web",
-            "80",
-            "pod default/web not found: a Service cannot be a source",
-        ),
+        ("service/default/web", "default/web", "80", "cannot be a source"),
         ("n7", "default/web", "80", "node n7 not found; known nodes: n1, n2"),
         ("client", "default/web", "80", "n1, n2; did you mean pod default/client?"),
         ("default/client", "default/x", "80", "Service or pod default/x not found"),
@@ -649,6 +644,7 @@ fn policies_apply_after_dnat() {
 fn a_service_has_the_short_names_that_pods_resolve() {
     let service = "{apiVersion: v1, kind: Service, metadata: {name: db, namespace: shop}, spec: {ports: [{port: 80}]}}";
     let cluster = Cluster::new(&[NODES, service]);
+    assert!(cluster.fault("shop/db", "shop/db", "80").contains("a Service cannot be a source"));
     for name in ["db.shop", "db.shop.svc"] {
         assert_eq!(
             cluster.ask("default/client", name, "80"),
