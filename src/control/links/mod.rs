@@ -323,7 +323,11 @@ impl Links<'_> {
         }
         self.cx.dirty.links = true;
         self.remove_expired();
-        self.state.table.collect_garbage(self.writer());
+        // Release 0.1.1 would report each removal as an invalid object, even long after a rollback.
+        let removals_kept =
+            if self.old_nodes().next().is_some() { 0 } else { clusterset::link::LINKS_MAX };
+        self.state.files.are_records_unsaved |= self.state.table.removed().len() > removals_kept;
+        self.state.table.collect_garbage(removals_kept, self.writer());
         self.share();
         self.save_received();
         self.state.questions.expire(now);

@@ -211,18 +211,20 @@ impl Links<'_> {
         }
     }
 
+    /// Returns the names of the active nodes whose release has no links.
+    pub(super) fn old_nodes(&self) -> impl Iterator<Item = &str> {
+        let old = self.node.map().members.values().filter(|member| {
+            let capabilities = PeerCapabilities::of(member);
+            member.state.is_active() && capabilities.runs_weft && !capabilities.has_links
+        });
+        old.map(|member| member.name.as_str())
+    }
+
     fn problem(&self) -> Option<String> {
         let (links, gateway) = (self.state.table.links().values(), &self.state.gateway);
         let mut diagnoses = Vec::from_iter(links.clone().map(|link| self.diagnose(link)));
         diagnoses.sort_by_key(|(phase, _)| *phase == LinkPhase::Up);
-        let old = self.node.map().members.values().filter(|member| {
-            let capabilities = PeerCapabilities::of(member);
-            links.len() > 0
-                && member.state.is_active()
-                && capabilities.runs_weft
-                && !capabilities.has_links
-        });
-        let old = Vec::from_iter(old.take(5).map(|member| member.name.as_str())).join(", ");
+        let old = Vec::from_iter(self.old_nodes().filter(|_| links.len() > 0).take(5)).join(", ");
         let mut imports =
             self.state.imports.all().iter().filter(|(_, import)| import.has_address());
         let unserved = imports.find_map(|(id, import)| {
