@@ -1,6 +1,7 @@
 //! The saved form of the history: JSON lines, compressed with gzip. The first line has the version.
 
 use std::io::{self, BufRead, BufReader, BufWriter, Read as _, Write as _};
+use std::net::SocketAddr;
 use std::sync::Arc;
 
 use flate2::Compression;
@@ -9,7 +10,7 @@ use flate2::write::GzEncoder;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
-use crate::history::{History, Losses, Record};
+use crate::history::{History, Losses, OPEN_FLOWS_MAX, Record};
 use crate::intern::Interner;
 use crate::model::{Connection, Edge};
 use crate::series::Series;
@@ -24,6 +25,7 @@ enum Line {
     Period { started: Timestamp, saved: Timestamp, losses: Series<Losses> },
     Edge { answered: bool, edge: Arc<Edge>, record: Arc<Record> },
     Connection(Box<Connection>),
+    Open(SocketAddr, SocketAddr),
 }
 
 /// A copy of the history that can be encoded while the log continues.
@@ -31,11 +33,7 @@ enum Line {
 pub struct Snapshot(Vec<Line>);
 
 impl Snapshot {
-    pub(crate) fn of(
-        history: &History,
-        open: impl IntoIterator<Item = Connection>,
-        now: Timestamp,
-    ) -> Self {
+    pub(crate) fn of(history: &History, now: Timestamp) -> Self {
         let period =
             Line::Period { started: history.started, saved: now, losses: history.losses.clone() };
         let mut lines = vec![Line::Version(VERSION), period];
@@ -51,7 +49,7 @@ impl Snapshot {
                     .map(|connection| Line::Connection(Box::new(connection.clone()))),
             );
         }
-        lines.extend(open.into_iter().map(|connection| Line::Connection(Box::new(connection))));
+        lines.extend(history.open_flows.iter().map(|&(client, server)| Line::Open(client, server)));
         Self(lines)
     }
 
@@ -102,6 +100,10 @@ pub(crate) fn read_lines(
                 interner.edge(&mut edge);
                 history.part(answered).restore(edge, Arc::unwrap_or_clone(record));
             }
+            Line::Open(client, server) => {
+                history.open_flows.push((client, server));
+                history.open_flows.truncate(OPEN_FLOWS_MAX);
+            }
             Line::Connection(mut connection) => {
                 connection.path = interner.path(Arc::unwrap_or_clone(connection.path));
                 history.part(connection.answered).push(*connection);
@@ -121,7 +123,7 @@ mod tests {
     fn a_truncated_file_gives_its_first_edges_and_a_whole_one_all() {
         let mut history = History::new(at(5));
         (0..1000).for_each(|port| history.part(true).count(&edge("web", "db", port), ONE, at(10)));
-        let file = Snapshot::of(&history, [], at(20)).encode().unwrap();
+        let file = Snapshot::of(&history, at(20)).encode().unwrap();
         for (len, edges) in [(file.len(), 1000..1001), (file.len() / 2, 300..700)] {
             let mut loaded = History::new(at(50));
             let result = read(&file[..len], &mut loaded, &mut Interner::default(), at(50));

@@ -3,6 +3,7 @@
 //! Unanswered traffic has its own limits, so that a port scan displaces nothing that has worked.
 
 use std::collections::VecDeque;
+use std::net::SocketAddr;
 use std::ops::{AddAssign, Range};
 use std::sync::Arc;
 
@@ -23,6 +24,8 @@ struct Limits {
 const UNANSWERED: Limits = Limits { edges: 2000, edges_per_client: 100, connections: 5000 };
 const ANSWERED: Limits = Limits { edges: 10_000, edges_per_client: 1000, connections: 20_000 };
 
+pub(crate) const OPEN_FLOWS_MAX: usize = 20_000;
+
 /// Enough for 64 hops with three probes each.
 pub(crate) const TRACEROUTE_PORTS: Range<u16> = 33_434..33_626;
 
@@ -36,6 +39,8 @@ pub(crate) struct History {
     pub(crate) losses: Series<Losses>,
     /// The unanswered and the answered traffic.
     pub(crate) parts: [Part; 2],
+    /// The clients and servers of the UDP and SCTP flows at the last save. Their packets show no direction.
+    pub(crate) open_flows: Vec<(SocketAddr, SocketAddr)>,
 }
 
 /// What the log lacks.
@@ -95,7 +100,12 @@ impl History {
             per_client: HashMap::default(),
             connections: VecDeque::new(),
         };
-        Self { started: now, losses: Series::default(), parts: [UNANSWERED, ANSWERED].map(part) }
+        Self {
+            started: now,
+            losses: Series::default(),
+            parts: [UNANSWERED, ANSWERED].map(part),
+            open_flows: Vec::new(),
+        }
     }
 
     pub(crate) fn part(&mut self, answered: bool) -> &mut Part {

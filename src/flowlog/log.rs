@@ -86,8 +86,9 @@ impl Log {
 
     /// Copies the history. The last copy includes the open connections.
     pub fn snapshot(&mut self, is_last: bool, now: Timestamp) -> Snapshot {
+        self.history.open_flows = self.tracker.open_flows();
         self.tracker.sweep(&mut self.history, now.as_millisecond(), is_last);
-        Snapshot::of(&self.history, self.tracker.to_resume(), now)
+        Snapshot::of(&self.history, now)
     }
 
     /// Returns the answered UDP flows that use no Service, as their clients have opened them.

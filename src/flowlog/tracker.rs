@@ -10,7 +10,7 @@ use vswitch::pipeline::metered::Metered;
 use vswitch::policy::Direction;
 use vswitch::wire::tcp::flag::{FIN, RST, SYN};
 
-use crate::history::History;
+use crate::history::{History, OPEN_FLOWS_MAX};
 use crate::model::{Connection, Counts, Kind, Path, Verdict};
 
 const OPEN_MAX: usize = 50_000;
@@ -94,21 +94,18 @@ impl Tracker {
         }
     }
 
-    /// Lets the flows of a loaded history keep their direction, which their packets do not show.
+    /// Lets the previous daemon's flows keep their direction.
     pub(crate) fn resume(&mut self, history: &History) {
-        let latest =
-            history.parts.iter().flat_map(|part| part.connections.iter().rev().take(SERVERS_MAX));
-        let flows = latest.filter(|flow| hides_direction(flow));
-        self.earlier = flows.map(|flow| (flow.source, flow.destination)).collect();
+        self.earlier = history.open_flows.iter().copied().collect();
     }
 
-    /// Returns the open flows that [`Tracker::resume`] needs after a crash.
-    pub(crate) fn to_resume(&self) -> impl Iterator<Item = Connection> {
-        let answered = self.open.iter().filter(|(_, open)| open.answered);
-        answered
-            .filter_map(|(key, open)| open.record(key, false))
-            .filter(hides_direction)
-            .take(SERVERS_MAX)
+    /// Returns what [`Tracker::resume`] needs, also of the flows that another node records.
+    pub(crate) fn open_flows(&self) -> Vec<(SocketAddr, SocketAddr)> {
+        let known = self.open.iter().filter(|(key, open)| {
+            matches!(key.protocol, FlowProtocol::Udp | FlowProtocol::Sctp) && !open.is_guessed
+        });
+        let ends = known.map(|(key, open)| (key.source.into(), open.endpoint.into()));
+        ends.chain(self.earlier.iter().copied()).take(OPEN_FLOWS_MAX).collect()
     }
 
     pub(crate) fn add(
@@ -392,10 +389,6 @@ impl Open {
             bytes_received: self.bytes[1],
         })
     }
-}
-
-fn hides_direction(flow: &Connection) -> bool {
-    matches!(&*flow.path.edge.protocol, "UDP" | "SCTP")
 }
 
 fn lacks_name(path: &Path) -> bool {

@@ -149,7 +149,10 @@ fn a_udp_stream_from_the_server_keeps_its_direction_after_a_crash() {
     let (mut first, mut history) = (Tracker::new([], 0), History::new(at(0)));
     first.add(&udp(request(50_000, 0, 5)), &mut Fixed, &mut history, 0);
     first.add(&udp(reply(50_000, 0, 5)), &mut Fixed, &mut history, 0);
-    let saved = file::Snapshot::of(&history, first.to_resume(), at(0)).encode().unwrap();
+    // The server's node records nothing.
+    first.open.values_mut().for_each(|open| open.path = None);
+    let before = History { open_flows: first.open_flows(), ..History::new(at(0)) };
+    let saved = file::Snapshot::of(&before, at(0)).encode().unwrap();
     file::read(&saved, &mut history, &mut Default::default(), at(5)).unwrap();
     // Only the history knows the first flow, and only the ports tell the second.
     for port in [50_000, 5004] {
