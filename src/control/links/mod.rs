@@ -326,7 +326,6 @@ impl Links<'_> {
         // Release 0.1.1 would report each removal as an invalid object, even long after a rollback.
         let removals_kept =
             if self.old_nodes().next().is_some() { 0 } else { clusterset::link::LINKS_MAX };
-        self.state.files.are_records_unsaved |= self.state.table.removed().len() > removals_kept;
         self.state.table.collect_garbage(removals_kept, self.writer());
         self.share();
         self.save_received();
