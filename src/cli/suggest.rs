@@ -31,7 +31,7 @@ pub(super) struct SuggestArgs {
     #[arg(long)]
     portless: bool,
 
-    /// Continue without the records of nodes that do not answer; the policies then deny their pods' traffic
+    /// Continue if a node does not answer or the log has overflowed; the policies then deny that traffic
     #[arg(long)]
     partial: bool,
 
@@ -56,6 +56,10 @@ pub(super) fn run(arguments: &SuggestArgs, out: &mut impl Write) -> Result<()> {
     options.existing =
         admin.policy_list()?.into_iter().map(|policy| (policy.namespace, policy.name)).collect();
     let suggestion = suggest(&report, &admin.workloads()?, &options);
+    ensure!(
+        arguments.partial || !(suggestion.is_partial || report.more),
+        "the policies would deny traffic that exceeds the flow log's limits; --partial prints them anyway, and their comments name it"
+    );
     let yaml = suggestion.yaml().map_err(|why| anyhow!("cannot write the policies: {why}"))?;
     arguments.output.print(&suggestion, out, |out| write!(out, "{yaml}"))?;
     let hint = "see `weft flows --cluster --edges`";

@@ -72,7 +72,8 @@ pub(crate) struct Part {
 /// The edges that share a client's limit.
 #[derive(Debug, PartialEq, Eq, Hash)]
 struct Quota {
-    client: Arc<Party>,
+    /// External addresses count as one client, so that they leave room for the pods.
+    client: Option<Arc<Party>>,
     /// UDP such as syslog works without an answer, so the client's failures must leave room for it.
     may_be_one_way: bool,
 }
@@ -82,7 +83,10 @@ impl Quota {
         let may_be_one_way = &*edge.protocol == "UDP"
             && edge.verdict != Verdict::Denied
             && !TRACEROUTE_PORTS.contains(&edge.port);
-        Self { client: Arc::clone(&edge.client), may_be_one_way }
+        Self {
+            client: (edge.client.kind != Kind::Address).then(|| Arc::clone(&edge.client)),
+            may_be_one_way,
+        }
     }
 }
 
@@ -165,6 +169,9 @@ impl Part {
         let client = if self.edges.len() >= self.limits.edges {
             other()
         } else if self.per_client.get(&Quota::of(edge)) >= Some(&self.limits.edges_per_client) {
+            if edge.client.kind == Kind::Address {
+                return self.within_limits(&Edge { client: other(), ..edge.clone() });
+            }
             Arc::clone(&edge.client)
         } else {
             return edge.clone();
@@ -256,5 +263,20 @@ mod tests {
             history.part(false).count(&edge, ONE, at(0));
         }
         assert!(history.part(false).edges.contains_key(&udp(8125)));
+    }
+
+    #[test]
+    fn external_clients_share_one_limit_and_their_sum_names_the_server() {
+        let from = |kind, name: String| Edge {
+            client: Party::new(kind, name).into(),
+            ..edge("", "web", 80)
+        };
+        let mut history = History::new(at(0));
+        for number in 0..1500 {
+            history.part(true).count(&from(Kind::Address, number.to_string()), ONE, at(0));
+        }
+        let edges = &history.part(true).edges;
+        let rest = edges[&from(Kind::Other, "(other)".into())].series.since(0);
+        assert_eq!((edges.len(), rest.connections), (1001, 500));
     }
 }

@@ -77,6 +77,8 @@ pub struct Suggestion {
     pub policies: Vec<Value>,
     /// Remarks by their heading.
     pub notes: BTreeMap<&'static str, BTreeSet<String>>,
+    /// Whether working traffic gets no rule because it has exceeded the limit on edges.
+    pub is_partial: bool,
 }
 
 /// Writes policies for the edges of `report`. Their selectors exclude the other `current` workloads.
@@ -86,9 +88,11 @@ pub fn suggest(report: &Report, current: &[Party], options: &Options) -> Suggest
     let working = report.edges.iter().filter(|total| total.answered);
     let working = BTreeSet::from_iter(working.map(|total| title(&total.edge)));
     for total @ EdgeTotal { edge, .. } in &report.edges {
-        let is_covered = [&edge.client, &edge.server]
-            .iter()
-            .any(|party| options.covers(party) || party.kind == Kind::Other);
+        let is_covered = options.covers(&edge.client)
+            || options.covers(&edge.server)
+            || edge.server.kind == Kind::Other;
+        let is_summed = [edge.client.kind, edge.server.kind].contains(&Kind::Other);
+        suggestion.is_partial |= is_covered && is_summed && total.answered;
         match omission(total, options) {
             _ if !is_covered || edge.server.kind == Kind::Dns => {}
             Some(DENIED | REFUSED) if working.contains(&title(edge)) => {}

@@ -35,7 +35,7 @@ fn each_peer_gets_only_its_own_ports_and_the_rest_is_named() {
         EdgeTotal { answered: false, ..total(edge("web", "db", 23)) },
         ping.clone(),
     ];
-    let Suggestion { policies, notes } =
+    let Suggestion { policies, notes, .. } =
         suggested(edges, &[workload("idle", "app=idle")], &Options::default());
     let from = |app| json!([{"podSelector": {"matchLabels": {"app": app}}}]);
     let rule = |app, port| json!({"from": from(app), "ports": [{"protocol": "TCP", "port": port}]});
@@ -112,7 +112,7 @@ fn stray_replies_open_no_port_and_a_shared_address_is_named() {
     };
     let edges =
         [EdgeTotal { answered: false, ..stray }, between(workload("web", "app=web"), server)];
-    let Suggestion { policies, notes } = suggested(edges, &[], &Options::default());
+    let Suggestion { policies, notes, .. } = suggested(edges, &[], &Options::default());
     assert!(policies.iter().all(|policy| policy["spec"]["ingress"].is_null()));
     assert!(notes[NEEDS_CRD].contains("shop/web"));
     assert!(notes[STRAY].contains("internet to shop/web UDP 38560"));
@@ -158,9 +158,18 @@ fn a_selector_avoids_the_labels_that_a_new_pod_may_lack() {
         ("client", "role=client team=a", "role=client", true),
     ] {
         let edge = between(workload(name, own), workload(name, own));
-        let Suggestion { policies, notes } = suggested([edge], &other, &Options::default());
+        let Suggestion { policies, notes, .. } = suggested([edge], &other, &Options::default());
         let expected = json!({"matchLabels": workload(name, expected).labels});
         assert_eq!(policies[0]["spec"]["podSelector"], expected);
         assert_eq!(notes.contains_key(GUESSED), is_guess, "{name}");
+    }
+}
+
+#[test]
+fn only_answered_traffic_beyond_the_limits_makes_a_suggestion_partial() {
+    for answered in [false, true] {
+        let sum = between(Party::new(Kind::Other, "(other)"), workload("web", "app=web"));
+        let edges = [EdgeTotal { answered, ..sum }, total(edge("web", "db", 80))];
+        assert_eq!(suggested(edges, &[], &Options::default()).is_partial, answered);
     }
 }
