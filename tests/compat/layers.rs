@@ -17,7 +17,7 @@ struct Layers {
 const WEFT: Layers = Layers {
     source: "src",
     modules: &[
-        "membership peer_capabilities tasks",
+        "heap membership peer_capabilities tasks",
         "announce api bench calls dns events flannel health_check kubernetes networks reload sites",
         "applied bgp check compile segments",
         "host policy",
