@@ -96,7 +96,7 @@ spec:
         seccompProfile: {type: RuntimeDefault}
       containers:
         - name: proxy
-          image: localhost/weft:0.1.2
+          image: localhost/weft:0.1.3
           imagePullPolicy: Never
           command: [/usr/local/bin/weft, ingress, serve, --kubernetes]
           args:
