@@ -17,6 +17,7 @@ mod flow_log;
 mod flows;
 mod generate;
 mod get;
+mod help;
 mod ingress;
 mod ipam;
 mod key;
@@ -51,7 +52,7 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use anyhow::Result;
-use clap::{CommandFactory as _, Parser, Subcommand};
+use clap::{CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 use conf::text::escape_lines;
 
 use self::text::Escaped;
@@ -59,9 +60,10 @@ use self::text::Escaped;
 /// A userspace virtual switch that implements the Kubernetes networking model.
 ///
 /// `weft demo` runs a 30-second demonstration on this machine, and `weft lab` creates a persistent
-/// local test cluster. The other commands inspect and manage a node that runs the daemon, weftd.
+/// local test cluster. Most other commands inspect or manage a node that runs the daemon, weftd.
+/// Some need no daemon, such as `weft validate`, `weft policy test` and `weft explain --manifests`.
 #[derive(Debug, Parser)]
-#[command(name = "weft", version, disable_help_subcommand = true, max_term_width = 100)]
+#[command(name = "weft", version, max_term_width = help::WIDTH_MAX)]
 #[command(after_help = "\
 Examples:
   weft demo                                   see pods on three nodes reach each other
@@ -70,13 +72,15 @@ Examples:
   sudo weft status                            check the health of this node
   sudo weft counters -o json                  print packet counters as JSON
 
+Run `weft help COMMAND` for the options and examples of a command.
+
 Exit codes: 0 success, 1 failure, 2 usage error.")]
 struct Cli {
     #[command(subcommand)]
     command: Command,
 }
 
-/// Subcommands, in `--help` order. The help text of each is on its argument struct.
+/// Subcommands. The help text of each is on its argument struct, and its group is in [`help`].
 #[derive(Debug, Subcommand)]
 enum Command {
     Demo(demo::DemoArgs),
@@ -151,9 +155,15 @@ pub fn main() -> ExitCode {
     }
 }
 
+fn command() -> clap::Command {
+    help::with_groups(Cli::command())
+}
+
 fn weft() -> ExitCode {
-    // Exits the process with 0 for --help and 2 for a usage error.
-    let cli = Cli::parse();
+    // These exit the process with 0 for --help and 2 for a usage error.
+    let matches = command().get_matches();
+    let cli = Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
+
     match run(cli) {
         Ok(code) => code,
         Err(error) if is_closed_pipe(&error) => ExitCode::SUCCESS,
@@ -250,7 +260,7 @@ mod tests {
             }
             command.get_subcommands_mut().for_each(check);
         }
-        let mut command = Cli::command().term_width(100);
+        let mut command = command().term_width(100);
         command.build();
         check(&mut command);
     }

@@ -14,7 +14,8 @@ use super::table::Table;
 
 /// List accepted, refused and ignored cluster objects, with reasons
 ///
-/// Objects are Kubernetes manifests in the directory `[objects] dir`, by default /etc/weft/manifests.
+/// Objects come from the Kubernetes API server or, without one, from `weft apply` and the manifests
+/// in the directory `[objects] dir`, by default /etc/weft/manifests.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:

@@ -5,6 +5,7 @@
 // Clippy recognizes only `#[test]` functions as tests, not their helpers.
 #![allow(clippy::unwrap_used)]
 
+mod cli;
 mod examples;
 mod references;
 
@@ -48,6 +49,34 @@ fn broken_links(pages: impl IntoIterator<Item = (PathBuf, String)>) -> Vec<Strin
 #[test]
 fn relative_links_resolve() {
     assert_eq!(broken_links(pages()), Vec::<String>::new());
+}
+
+/// Returns the anchors that GitHub gives the headings of a page.
+fn anchors(page: &str) -> Vec<String> {
+    let prose = page.split("```").step_by(2).flat_map(str::lines);
+    let headings = prose.filter(|line| line.starts_with('#'));
+    let anchor = |heading: &str| {
+        let title = heading.trim_start_matches('#').trim().to_lowercase().replace(' ', "-");
+        title.chars().filter(|c| c.is_alphanumeric() || ['-', '_'].contains(c)).collect()
+    };
+    headings.map(anchor).collect()
+}
+
+#[test]
+fn linked_headings_exist() {
+    let mut broken = Vec::new();
+    for (path, text) in pages() {
+        let links = text.split("](").skip(1).filter_map(|rest| rest.split(')').next());
+        let relative = links.filter(|link| !link.contains(':'));
+        for (file, anchor) in relative.filter_map(|link| link.split_once('#')) {
+            let target = if file.is_empty() { path.clone() } else { path.with_file_name(file) };
+            let page = fs::read_to_string(target).unwrap();
+            if !anchors(&page).iter().any(|known| known == anchor) {
+                broken.push(format!("{}: {file}#{anchor}", path.display()));
+            }
+        }
+    }
+    assert_eq!(broken, Vec::<String>::new());
 }
 
 #[test]

@@ -3,7 +3,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
 use std::fs;
-use std::process::Command;
 use std::sync::Arc;
 
 use overlay::node_id::NodeId;
@@ -15,7 +14,7 @@ use weft::events::{Code, ExtraCode};
 
 /// Compares `docs/NAME` with `body`, or writes it.
 #[track_caller]
-fn assert_page(name: &str, title: &str, body: &str) {
+pub(crate) fn assert_page(name: &str, title: &str, body: &str) {
     let command = "WEFT_WRITE_DOCS=1 cargo test --test docs";
     let expected =
         format!("# {title}\n\n<!-- Generated from the code by `{command}`. -->\n\n{body}");
@@ -24,33 +23,6 @@ fn assert_page(name: &str, title: &str, body: &str) {
         fs::write(&path, &expected).unwrap();
     }
     assert!(fs::read_to_string(path).unwrap() == expected, "docs/{name} is stale: run {command}");
-}
-
-#[test]
-fn cli_page_is_current() {
-    fn add(path: &[&str], page: &mut String) {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_weft"));
-        let output = command.args(path).arg("--help").env("COLUMNS", "100").output().unwrap();
-        let help = String::from_utf8(output.stdout).unwrap();
-        let lines: Vec<&str> = help.lines().map(str::trim_end).collect();
-        let name = if path == ["daemon"] {
-            "weftd".to_owned()
-        } else {
-            [&["weft"], path].concat().join(" ")
-        };
-        writeln!(page, "\n## `{name}`\n\n```text\n{}\n```", lines.join("\n")).unwrap();
-        let commands = lines.iter().skip_while(|line| **line != "Commands:").skip(1);
-        for line in commands.take_while(|line| !line.is_empty()) {
-            let name = line[2..].split(' ').next().unwrap();
-            if !name.is_empty() && name != "help" {
-                add(&[path, &[name]].concat(), page);
-            }
-        }
-    }
-    let mut page = "The `--help` text of every command.\n".to_owned();
-    add(&["daemon"], &mut page);
-    add(&[], &mut page);
-    assert_page("cli.md", "Command line", &page);
 }
 
 #[test]
