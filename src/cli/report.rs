@@ -175,9 +175,7 @@ fn output_of(line: &str, namespace: Option<&Namespace>) -> Result<String> {
     }
     let words = Vec::from_iter(line.split(' '));
     let mut command = Command::new(words[0]);
-    command
-        .args(&words[1..])
-        .env("PATH", std::env::var("PATH").unwrap_or_default() + ":/usr/sbin:/sbin");
+    command.args(&words[1..]).env("PATH", std::env::join_paths(command::search_dirs())?);
     if let Some(namespace) = namespace {
         namespace.start_inside(&mut command, false)?;
     }

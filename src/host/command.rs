@@ -1,6 +1,9 @@
 //! Execution of `nft` and `iptables` with a deadline.
 
+use std::env;
+use std::ffi::OsStr;
 use std::io::{self, Write as _};
+use std::path::PathBuf;
 use std::process::{Command, Output, Stdio};
 use std::sync::mpsc;
 use std::thread;
@@ -42,6 +45,17 @@ pub(crate) fn run(command: &mut Command, input: String, timeout: Duration) -> io
     })
 }
 
+/// Returns the directories in `PATH`, followed by the `sbin` beside each `bin`, which an ordinary
+/// user's `PATH` may lack.
+pub(crate) fn search_dirs() -> Vec<PathBuf> {
+    with_sbin(&env::var_os("PATH").unwrap_or_else(|| "/usr/bin:/bin".into()))
+}
+
+fn with_sbin(path: &OsStr) -> Vec<PathBuf> {
+    let bins = env::split_paths(path).filter(|dir| dir.ends_with("bin"));
+    env::split_paths(path).chain(bins.map(|dir| dir.with_file_name("sbin"))).collect()
+}
+
 /// Returns the standard error of a failed program as one line.
 pub(crate) fn stderr_line(output: &Output) -> String {
     String::from_utf8_lossy(&output.stderr).trim().replace('\n', "; ")
@@ -55,6 +69,12 @@ mod tests {
     fn output_is_captured() {
         let output = run(&mut Command::new("cat"), "text".to_owned(), Duration::from_secs(60));
         assert_eq!(output.unwrap().stdout, b"text");
+    }
+
+    #[test]
+    fn only_the_sbin_beside_a_bin_is_added() {
+        let dirs = with_sbin("/usr/bin:/opt/tools".as_ref());
+        assert_eq!(dirs, ["/usr/bin", "/opt/tools", "/usr/sbin"].map(PathBuf::from));
     }
 
     #[test]

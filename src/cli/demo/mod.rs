@@ -323,9 +323,7 @@ fn reach_external_host(
 
 /// Whether `program` is in `PATH` or in an sbin directory.
 fn is_installed(program: &str) -> bool {
-    let path = std::env::var_os("PATH").unwrap_or_default();
-    let mut dirs = std::env::split_paths(&path).chain(["/usr/sbin".into(), "/sbin".into()]);
-    dirs.any(|dir| dir.join(program).is_file())
+    crate::host::command::search_dirs().iter().any(|dir| dir.join(program).is_file())
 }
 
 /// Disconnects and kills the last node, then restarts it.
