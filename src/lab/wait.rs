@@ -4,8 +4,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-/// Interval between checks of a condition.
-const POLL_INTERVAL: Duration = Duration::from_millis(20);
+/// Bounds of the interval between checks of a condition, which is a tenth of the time waited so far.
+const POLL_INTERVAL_MIN: Duration = Duration::from_millis(20);
+const POLL_INTERVAL_MAX: Duration = Duration::from_millis(100);
 
 /// A cancellation flag that aborts all waits. Set by Ctrl-C.
 #[derive(Debug, Clone, Default)]
@@ -47,7 +48,7 @@ impl Interrupt {
                 Wait::NotYet(why) if start.elapsed() >= limit => {
                     anyhow::bail!("timed out after {:.1} s: {why}", limit.as_secs_f64())
                 }
-                Wait::NotYet(_) => pause(),
+                Wait::NotYet(_) => pause(start.elapsed()),
             }
         }
     }
@@ -69,8 +70,8 @@ pub struct Interrupted;
 
 /// Sleeps between polls. The state of other processes offers no event to wait on.
 #[allow(clippy::disallowed_methods)]
-fn pause() {
-    std::thread::sleep(POLL_INTERVAL);
+fn pause(waited: Duration) {
+    std::thread::sleep((waited / 10).clamp(POLL_INTERVAL_MIN, POLL_INTERVAL_MAX));
 }
 
 #[cfg(test)]

@@ -154,13 +154,16 @@ fn chunk_at(pattern: &[u8], offset: u64) -> &[u8] {
 /// Generates a pseudorandom pattern with Marsaglia's generator ("Xorshift RNGs", 2003).
 fn pattern() -> Vec<u8> {
     let mut state: u64 = 0x9e37_79b9_7f4a_7c15;
-    let next = || {
+    let mut pattern = Vec::with_capacity(PATTERN_LEN + size_of_val(&state));
+    // An unoptimized build is much slower with iterators over single bytes.
+    while pattern.len() < PATTERN_LEN {
         state ^= state << 13;
         state ^= state >> 7;
         state ^= state << 17;
-        state.to_le_bytes()
-    };
-    std::iter::repeat_with(next).flatten().take(PATTERN_LEN).collect()
+        pattern.extend_from_slice(&state.to_le_bytes());
+    }
+    pattern.truncate(PATTERN_LEN);
+    pattern
 }
 
 #[cfg(test)]
