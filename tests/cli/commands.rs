@@ -10,7 +10,7 @@ use std::path::Path;
 use std::process::{Child, Command, Output, Stdio};
 
 use harness::eventually;
-use harness::{Missing, find, skip};
+use harness::{Missing, find, require_programs, skip};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 use tempfile::TempDir;
@@ -274,6 +274,16 @@ fn program_name_selects_the_command() {
 
 #[test]
 fn the_demo_passes_and_cleans_up() {
+    require_programs(&[("nft", "nftables")]);
+    check_demo();
+}
+
+#[test]
+fn the_demo_passes_without_optional_programs() {
+    check_demo();
+}
+
+fn check_demo() {
     let place = Sandbox::new();
     let output = place.run(&["demo", "--nodes", "2", "--pods", "2", "-o", "json"]);
     skip_if_forbidden(&output);

@@ -15,7 +15,7 @@ use std::time::{Duration, Instant};
 use crate::common::container::{Container, addresses, call, text};
 use crate::common::service::{serve_in, tcp};
 use crate::common::{
-    IPTABLES, NFT, TestLab, eventually, find, place, require_labs, require_programs, run,
+    IPTABLES, NFT, SYSCTL, TestLab, eventually, find, place, require_labs, require_programs, run,
 };
 use crate::containers::require_plugins;
 use serde_json::{Value, json};
@@ -31,7 +31,7 @@ const VERSION: &str = "1.0.0";
 fn reference_plugins_chain_after_weft() {
     require_labs();
     require_plugins(&["portmap", "firewall", "tuning"]);
-    require_programs(&[IPTABLES, NFT]);
+    require_programs(&[IPTABLES, NFT, SYSCTL]);
     let lab = TestLab::up(config("chain"));
     let pod = Container::new(&lab, NODE, "chained");
     serve_in(&pod.namespace, "chained", 80);
@@ -328,7 +328,7 @@ fn call_one(pod: &Container, verb: &str, plugin: &Value, previous: &Value) -> Re
     let path = match kind {
         // The plugin's CHECK expects rules in both families if it finds the binaries for both.
         "portmap" => only_iptables(pod),
-        _ => "/usr/sbin:/usr/bin:/sbin:/bin".into(),
+        _ => std::env::var_os("PATH").unwrap().into(),
     };
     let ours = pod.program.parent().unwrap();
     command.env("CNI_PATH", format!("{PLUGINS}:{}", ours.display())).env("PATH", path);

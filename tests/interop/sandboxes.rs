@@ -11,7 +11,7 @@ use std::io::Write;
 use std::net::IpAddr;
 use std::process::{Command, Stdio};
 
-use crate::common::{TestLab, eventually, require_labs, require_programs};
+use crate::common::{NFT, TestLab, eventually, require_labs, require_programs};
 use serde_json::json;
 use weft::api::PodStatus;
 use weft::lab::{Lab, WORLD, socket};
@@ -30,6 +30,7 @@ const HOST_PORT: u16 = 8080;
 #[test]
 fn sandboxes_connect_and_survive_restarts() {
     require_labs();
+    require_programs(&[NFT]);
     require_programs(&CONTAINERD);
     require_programs(&PROGRAMS);
     require_plugins(&["loopback"]);

@@ -9,13 +9,13 @@ use crate::common::place::{leases, pod};
 use crate::common::service::{serve, tcp};
 use crate::common::traffic::{End, both_ways};
 use crate::common::{
-    IP, TestLab, daemon, eventually, require_labs, require_programs, run, unexpected_problems,
+    IP, NFT, TestLab, daemon, eventually, require_labs, require_programs, run, unexpected_problems,
 };
 
 #[test]
 fn pods_reach_a_static_peer_also_after_a_restart() {
     require_labs();
-    require_programs(&[IP, ("bridge", "iproute2")]);
+    require_programs(&[NFT, IP, ("bridge", "iproute2")]);
     let mut lab = TestLab::up(LabConfig {
         nodes: 1,
         pods_per_node: 1,

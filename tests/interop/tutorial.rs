@@ -5,7 +5,7 @@ use std::path::Path;
 use weft::lab::{LabConfig, sandbox};
 
 use crate::common::manual::shell;
-use crate::common::{Missing, NFT, TestLab, require_labs, require_programs, skip};
+use crate::common::{IP, Missing, NFT, TestLab, require_labs, require_programs, skip};
 use crate::containers::{PODMAN, add_musl_resolver, make_rootfs};
 
 /// Follows the tutorial and then `tutorial/checks.sh`. podman is installed under `prefix`.
@@ -13,7 +13,9 @@ fn follow(name: &str, prefix: &Path, backend: &str, extra: &str) {
     require_labs();
     require_programs(&PODMAN);
     require_programs(&[
+        IP,
         NFT,
+        ("pkill", "procps"),
         ("dockerd", "docker.io"),
         ("curl", "curl"),
         ("dig", "bind9-dnsutils"),

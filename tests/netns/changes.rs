@@ -9,7 +9,9 @@ use std::time::{Duration, Instant};
 
 use crate::common::place::{leases, pod};
 use crate::common::traffic::both_ways;
-use crate::common::{TestLab, daemon, eventually, require_labs, unexpected_problems};
+use crate::common::{
+    NFT, TestLab, daemon, eventually, require_labs, require_programs, unexpected_problems,
+};
 use cni::link::Netlink;
 use ipnetwork::IpNetwork;
 use overlay::subnet::MemberState;
@@ -24,6 +26,7 @@ const LIMIT: Duration = Duration::from_secs(20);
 #[test]
 fn node_survives_underlay_address_change() {
     require_labs();
+    require_programs(&[NFT]);
     let config = LabConfig { nodes: 3, pods_per_node: 1, ..LabConfig::new("moves") };
     let mut lab = TestLab::up(config);
     let nodes = ["n1", "n2", "n3"];
@@ -82,6 +85,7 @@ fn node_survives_underlay_address_change() {
 #[test]
 fn range_is_added_without_restart() {
     require_labs();
+    require_programs(&[NFT]);
     let lease = "ranges = [\"10.244.0.0/23\"]";
     let config = LabConfig {
         nodes: 2,

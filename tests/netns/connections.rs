@@ -68,7 +68,7 @@ fn address(lab: &Lab, name: &str) -> IpAddr {
 
 #[test]
 fn a_closed_direct_connection_costs_a_service_connection_no_retransmission() {
-    require_programs(&[IP]);
+    require_programs(&[NFT, IP]);
     let lab = cluster("closed");
     let [client, server] = [CLIENT, SERVER].map(|pod| lab.namespace(pod).unwrap());
     let service = "{apiVersion: v1, kind: Service, metadata: {name: short, namespace: lab}, \
@@ -98,6 +98,7 @@ fn a_closed_direct_connection_costs_a_service_connection_no_retransmission() {
 
 #[test]
 fn a_source_port_is_shared_by_a_service_and_its_endpoint() {
+    require_programs(&[NFT]);
     let lab = cluster("reuse");
     let client = lab.namespace(CLIENT).unwrap();
     let (direct, service) = (SocketAddr::new(address(&lab, SERVER), PORT), at("10.96.0.80:80"));
@@ -296,6 +297,7 @@ fn replies_return_through_dnat_rules_of_the_host() {
 
 #[test]
 fn session_affinity_survives_a_restart_and_a_crash() {
+    require_programs(&[NFT]);
     let mut lab = cluster("affinity");
     let clients: Vec<_> = (0..8).map(|_| lab.add_pod("n1").unwrap()).collect();
     let servers = |lab: &Lab| -> Vec<String> {

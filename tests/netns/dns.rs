@@ -11,7 +11,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use crate::common::service::{address, slice};
-use crate::common::{eventually, find, require_labs, require_programs};
+use crate::common::{NFT, eventually, find, require_labs, require_programs};
 use crate::control_plane::{Source, SourcedLab};
 use hickory_proto::op::{Message, MessageType, OpCode, Query, ResponseCode};
 use hickory_proto::rr::rdata::A;
@@ -53,6 +53,7 @@ spec: {clusterIP: None, ports: [{name: http, port: 8080}]}
 
 #[test]
 fn pods_resolve_cluster_static_and_external_names() {
+    require_programs(&[NFT]);
     pods_resolve_names(Source::Manifests);
 }
 

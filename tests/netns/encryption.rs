@@ -101,6 +101,7 @@ fn segment_works(lab: &Lab) -> bool {
 
 #[test]
 fn a_running_cluster_goes_from_off_to_require_and_then_leaks_nothing() {
+    require_programs(&[NFT]);
     let direct = if fast_path_obstacle().is_none() { "[routing]\ndirect = true\n" } else { "" };
     let auto = "[fast_path]\nmode = \"auto\"\n";
     let mut lab = cluster("rollout", Family::V4, &format!("{auto}{direct}"));
@@ -154,6 +155,7 @@ fn a_running_cluster_goes_from_off_to_require_and_then_leaks_nothing() {
 
 #[test]
 fn full_size_packets_and_streams_pass_on_both_underlays() {
+    require_programs(&[NFT]);
     for underlay in Family::ALL {
         let lab = cluster("bulk", underlay, REQUIRE);
         wait_for(&lab, LinkState::Encrypted);
@@ -407,7 +409,7 @@ fn hosts_reach_the_node_ports_and_host_ports_of_other_nodes_through_the_tunnel()
 
 #[test]
 fn private_and_external_addresses_are_left_to_the_network() {
-    require_programs(&[IP]);
+    require_programs(&[NFT, IP]);
     let lab = cluster("bridges", Family::V4, &format!("{REQUIRE}external = ['172.17.2.0/24']\n"));
     let n2 = lab.namespace("n2").unwrap();
     n2.run(|| fs::write("/proc/sys/net/ipv4/conf/all/arp_ignore", "1")).unwrap().unwrap();
@@ -430,6 +432,7 @@ fn private_and_external_addresses_are_left_to_the_network() {
 
 #[test]
 fn a_node_that_was_once_reinstalled_is_released_when_it_is_uninstalled() {
+    require_programs(&[NFT]);
     let mut lab = cluster("released", Family::V4, REQUIRE);
     lab.stop("n2").unwrap();
     fs::remove_dir_all(lab.config_file("n2").with_file_name("state")).unwrap();

@@ -12,7 +12,7 @@ use weft::lab::{Lab, LabConfig, Namespace};
 use crate::common::manual::{script, shell};
 use crate::common::place::{gateways, pod};
 use crate::common::service::{serve, serve_in, tcp};
-use crate::common::{IP, TestLab, eventually, require_labs, require_programs, run};
+use crate::common::{IP, NFT, TestLab, eventually, require_labs, require_programs, run};
 
 const MAC: &str = "52:54:00:00:00:01";
 
@@ -110,6 +110,7 @@ fn a_guest_configures_itself_and_has_a_name_services_and_policies() {
 
 #[test]
 fn a_router_forwards_only_for_its_prefixes() {
+    require_programs(&[NFT]);
     let lab = cluster("prefix", 2);
     let (guest, mut spec) = (guest(&lab), spec("vm0", "router"));
     let admin = lab.admin("n1").unwrap();

@@ -62,6 +62,8 @@ fn image_is_self_contained() {
         ("xtables-nft-multi", "iptables"),
         ("busybox", "busybox-static"),
         ("openssl", "openssl"),
+        ("readelf", "binutils"),
+        ("ip", "iproute2"),
     ];
     require_labs();
     require_programs(&programs);

@@ -1,13 +1,13 @@
-//! The lab's own network, without daemons.
+//! The lab's own network, and the evidence that a failed test keeps of its lab.
 
 use std::fs;
-use std::net::SocketAddr;
+use std::net::{SocketAddr, UdpSocket};
 use std::time::Duration;
 
 use weft::lab::probe::{self, Amount, EchoServer, Ping, Transfer};
 use weft::lab::{Family, Interrupt, Lab, LabConfig, Labs, Plan, Wait};
 
-use crate::common::require_labs;
+use crate::common::{NFT, TestLab, require_labs, require_programs};
 
 #[test]
 fn lab_links_partition_heal_and_clean_up() {
@@ -62,4 +62,36 @@ fn lab_links_partition_heal_and_clean_up() {
     assert!(!base.exists(), "the lab directory was not removed");
     let mounts = fs::read_to_string("/proc/self/mounts").unwrap();
     assert!(!mounts.contains(&*base.to_string_lossy()), "{mounts}");
+}
+
+#[test]
+fn a_panic_keeps_the_evidence_of_a_lab() {
+    require_labs();
+    require_programs(&[NFT]);
+    let failed = std::panic::catch_unwind(|| {
+        let mut lab =
+            TestLab::up(LabConfig { nodes: 2, pods_per_node: 0, ..LabConfig::new("lost") });
+        lab.kill("n2").unwrap();
+        let sender = lab.namespace("n1").unwrap().run(|| UdpSocket::bind("0.0.0.0:0"));
+        sender
+            .unwrap()
+            .unwrap()
+            .send_to(b"last words", (Plan::node(Family::V4, 2).ip(), 9))
+            .unwrap();
+        panic!("deliberately");
+    });
+    assert_eq!(failed.unwrap_err().downcast_ref(), Some(&"deliberately"));
+
+    let dir = harness::evidence_dir().unwrap().join("lost");
+    for (file, part) in [
+        ("nodes/n1/report/status.json", "\"ready\": true"),
+        ("nodes/n1/report/counters.json", "dropped"),
+        ("nodes/n2/report/host/nftables.txt", "table inet weft"),
+        ("nodes/n2/weft.toml", "name = \"n2\""),
+        ("nodes/n2/weftd.log", "weftd started"),
+        ("underlay.pcap", "last words"),
+    ] {
+        let bytes = fs::read(dir.join(file)).unwrap_or_else(|error| panic!("{file}: {error}"));
+        assert!(String::from_utf8_lossy(&bytes).contains(part), "{file} lacks {part}");
+    }
 }

@@ -34,6 +34,7 @@ const BLUE_PORT: u16 = 20_004;
 #[test]
 fn networks_with_the_same_range_are_isolated() {
     require_labs();
+    require_programs(&[NFT]);
     let config = LabConfig { nodes: 2, pods_per_node: 1, ..LabConfig::new("nets") };
     let mut lab = TestLab::up(config);
     let mut blue = [Daemon::start(&lab, "n1"), Daemon::start(&lab, "n2")];
@@ -180,6 +181,7 @@ fn with_two_networks(name: &str, check: impl FnOnce(&Lab, &[Pod; 2])) {
 
 #[test]
 fn each_network_uses_its_own_port_and_vni() {
+    require_programs(&[NFT]);
     capture::require_capture();
     with_two_networks("wires", |lab, [one, other]| {
         for (own, port, vni) in [(Own::Eth0, 4789, 1), (Own::Net1, BLUE_PORT, 2)] {

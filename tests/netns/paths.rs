@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use crate::common::foreign::address;
 use crate::common::place::{add_route, gateways, leases, pod, same_family, set_mtu};
 use crate::common::traffic::End;
-use crate::common::{TestLab, require_labs};
+use crate::common::{NFT, TestLab, require_labs, require_programs};
 use rustix::net::sockopt::{Ipv4PathMtuDiscovery, set_ip_mtu_discover};
 use vswitch::verdict::Reason;
 use weft::lab::probe::{Amount, Ping, PingReport, Transfer};
@@ -35,6 +35,7 @@ const DATAGRAM_MAX: Duration = Duration::from_secs(5);
 #[test]
 fn reduced_path_mtu_is_discovered() {
     require_labs();
+    require_programs(&[NFT]);
     let config = LabConfig { nodes: 1, ..LabConfig::new("paths") };
     let mut lab = TestLab::up(config);
     let small = lab.add_idle_node().unwrap();

@@ -15,8 +15,7 @@ use std::time::{Duration, Instant, SystemTime};
 use crate::common::place::{leases, node, pod};
 use crate::common::traffic::End;
 use crate::common::{
-    NFT, TestLab, daemon, eventually, find, require_labs, require_programs, run,
-    unexpected_problems,
+    NFT, TestLab, daemon, eventually, require_labs, require_programs, run, unexpected_problems,
 };
 use cni::link::{Netlink, Route};
 use ipnetwork::IpNetwork;
@@ -142,6 +141,7 @@ fn dns_queries_are_not_refused_during_handover() {
 #[test]
 fn failed_update_rolls_back() {
     require_labs();
+    require_programs(&[NFT]);
     let lab = TestLab::up(LabConfig { nodes: 2, ..LabConfig::new("update") });
     let (here, beside, far) = (pod(&lab, "n1-p1"), pod(&lab, "n1-p2"), pod(&lab, "n2-p1"));
     let (devices, lease) = (devices(&[&here, &beside]), leases(&lab, "n1"));
@@ -366,6 +366,7 @@ fn node_without_seeds_serves_pods_and_rejoins() {
 #[test]
 fn uninstall_restores_the_node() {
     require_labs();
+    require_programs(&[NFT]);
     let mut lab = TestLab::up(LabConfig { nodes: 0, ..LabConfig::new("removed") });
     let name = lab.add_idle_node().unwrap();
     let namespace = lab.namespace(&name).unwrap();
@@ -376,7 +377,7 @@ fn uninstall_restores_the_node() {
     let installed = Listing::of(&namespace);
     assert_ne!(installed.links, before.links);
     assert_ne!(installed.routes, before.routes);
-    assert_eq!(installed.nft == before.nft, installed.nft.is_none());
+    assert_ne!(installed.nft, before.nft);
 
     let refused = weft(&lab, "weft", &["uninstall", "--files"]);
     let said = error_of(&refused);
@@ -400,6 +401,7 @@ fn uninstall_restores_the_node() {
 #[test]
 fn deleted_host_interface_is_recreated() {
     require_labs();
+    require_programs(&[NFT]);
     let config = LabConfig { nodes: 1, pods_per_node: 1, ..LabConfig::new("repair") };
     let lab = TestLab::up(config);
     let (here, pod) = (node(&lab, "n1"), pod(&lab, "n1-p1"));
@@ -463,8 +465,7 @@ struct Listing {
     links: Vec<(u32, String, u32, bool)>,
     addresses: Vec<(u32, IpNetwork)>,
     routes: Vec<Route>,
-    /// Absent when there is no `nft`.
-    nft: Option<String>,
+    nft: String,
 }
 
 impl Listing {
@@ -477,7 +478,7 @@ impl Listing {
             links: links.map(|link| (link.index, link.name, link.mtu, link.is_up)).collect(),
             addresses: addresses.map(|held| (held.index, held.address)).collect(),
             routes: netlink.routes().unwrap(),
-            nft: find("nft").map(|_| run(namespace, "nft --stateless list ruleset")),
+            nft: run(namespace, "nft --stateless list ruleset"),
         }
     }
 }

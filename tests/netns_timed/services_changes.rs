@@ -43,7 +43,7 @@ const FAILOVER_MAX: Duration = Duration::from_secs(2);
 
 fn up(name: &str) -> TestLab {
     require_labs();
-    require_programs(&[NFT, IP]);
+    require_programs(&[NFT, IP, ("ss", "iproute2")]);
     let lab = TestLab::up(LabConfig { extra: CONFIG.to_owned(), ..LabConfig::new(name) });
     for pod in ["n1-p1", "n1-p2", "n2-p1", "n2-p2", "n3-p1"] {
         serve(&lab, pod, PORT);

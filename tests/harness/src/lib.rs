@@ -16,21 +16,28 @@
 //!
 //! Each test runs on the main thread of a process of its own. It can therefore enter a user
 //! namespace, which the kernel refuses to a process with several threads, and daemons that die
-//! with the thread that started them live as long as the test.
+//! with the thread that started them live as long as the test. It finds an optional program only
+//! after [`require_programs`], and its output is kept in [`evidence_dir`] if it fails.
 
+mod admission;
 mod allocator;
 mod corpus;
+mod evidence;
 mod prerequisites;
 mod process;
+mod programs;
 mod runner;
+mod times;
 mod wait;
 
 pub use allocator::{Counting, allocations};
 pub use corpus::replay;
+pub use evidence::evidence_dir;
 pub use harness_macros::test;
 #[doc(hidden)]
 pub use inventory;
-pub use prerequisites::{Missing, Program, find, require_namespaces, require_programs, skip};
+pub use prerequisites::{Missing, require_namespaces, skip};
+pub use programs::{Program, find, installed_path, require_programs};
 pub use runner::{run, run_serially};
 pub use wait::{eventually, within};
 

@@ -1,14 +1,10 @@
 //! Checks that end a test as skipped when the machine cannot run it.
 
-use std::path::PathBuf;
 use std::{env, fs, io, panic};
 
 use rustix::mount::{MountPropagationFlags, mount_change};
 use rustix::process::{getegid, geteuid};
 use rustix::thread::UnshareFlags;
-
-/// The name of a program and the Debian package that contains it.
-pub type Program = (&'static str, &'static str);
 
 /// The kind of prerequisite that is not met.
 #[derive(Debug, Clone, Copy)]
@@ -42,30 +38,6 @@ pub fn skip(missing: Missing, reason: &str) -> ! {
     }
     let line = reason.split_whitespace().collect::<Vec<_>>().join(" ");
     panic::resume_unwind(Box::new(Skipped(line)))
-}
-
-/// Skips the test unless all `programs` are installed.
-#[track_caller]
-pub fn require_programs(programs: &[Program]) {
-    let missing = programs.iter().filter(|(program, _)| find(program).is_none());
-    let missing: Vec<_> =
-        missing.map(|(program, package)| format!("{program} (package {package})")).collect();
-    if !missing.is_empty() {
-        skip(Missing::Program, &format!("not installed: {}", missing.join(", ")));
-    }
-}
-
-/// Looks for a program in `PATH` and in the sbin directories.
-pub fn find(program: &str) -> Option<PathBuf> {
-    search_path().into_iter().map(|dir| dir.join(program)).find(|path| path.is_file())
-}
-
-/// The `PATH` of a test. It includes the sbin directories, which a user's `PATH` may lack, and no
-/// inaccessible directory, which would turn "not found" into "permission denied".
-pub(crate) fn search_path() -> Vec<PathBuf> {
-    let path = env::var_os("PATH").unwrap_or_default();
-    let dirs = env::split_paths(&path).chain(["/usr/sbin".into(), "/sbin".into()]);
-    dirs.filter(|dir| dir.join(".").is_dir()).collect()
 }
 
 /// Moves the test into new network and mount namespaces, inside a new user namespace if it lacks

@@ -4,17 +4,18 @@
 //! skip, and a test that exits early would count as passed.
 
 use std::fs::{self, File};
-use std::io::{Read, Seek, Write};
+use std::io::{self, Read, Seek, Write};
+use std::path::Path;
 use std::process::{Command, ExitCode, Stdio};
 use std::{env, panic};
 
 use libtest_mimic::{Completion, Failed};
 use rustix::process::{Signal, set_parent_process_death_signal};
 
-use crate::Test;
-use crate::prerequisites::{Skipped, search_path};
+use crate::prerequisites::Skipped;
+use crate::{Test, evidence, programs, times};
 
-/// First argument of a child. The test's name and the path of the outcome file follow.
+/// First argument of a child. The test's name, the outcome file and the evidence directory follow.
 pub(crate) const CHILD_FLAG: &str = "--run-in-this-process";
 
 const PASSED: &str = "passed";
@@ -23,29 +24,50 @@ const SKIPPED: &str = "skipped: ";
 /// Runs `test` in a child process. Captured output is shown only if the test fails.
 pub(crate) fn run_in_child(test: &Test, capture: bool) -> Result<Completion, Failed> {
     let outcome = tempfile::NamedTempFile::new()?;
+    let evidence = evidence::new_dir(test.path)?;
     // Not a pipe: a process that the test leaks would keep it open and block the runner.
     let mut log = tempfile::tempfile()?;
     // This path stays valid if a rebuild replaces the program.
     let mut command = Command::new("/proc/self/exe");
-    command.args([CHILD_FLAG, test.name()]).arg(outcome.path()).stdin(Stdio::null());
-    command.env("PATH", env::join_paths(search_path())?);
+    command.args([CHILD_FLAG, test.name()]).arg(outcome.path()).arg(&evidence).stdin(Stdio::null());
+    let _programs = programs::restrict(&mut command)?;
     if capture {
         command.stdout(log.try_clone()?).stderr(log.try_clone()?);
     }
-    let status = command.status()?;
-    let outcome = fs::read_to_string(outcome.path())?;
-    if status.success() {
-        if outcome == PASSED {
-            return Ok(Completion::Completed);
+
+    let status = times::wait_and_report(command.spawn()?, test.path)?;
+    if status.success()
+        && let Some(completion) = completion(&fs::read_to_string(outcome.path())?)
+    {
+        // A skip unwinds like a panic, and may have saved something.
+        if evidence.exists() {
+            fs::remove_dir_all(evidence)?;
         }
-        if let Some(reason) = outcome.strip_prefix(SKIPPED) {
-            return Ok(Completion::ignored_with(reason));
-        }
+        return Ok(completion);
     }
+
     let mut output = Vec::new();
     log.rewind()?;
     log.read_to_end(&mut output)?;
-    Err(format!("{}the test did not complete ({status})", String::from_utf8_lossy(&output)).into())
+    let output = String::from_utf8_lossy(&output);
+    let message = format!("{output}the test did not complete ({status})");
+    let place = evidence.display();
+    Err(match save_output(&evidence, &message) {
+        Ok(()) => format!("{message}\nevidence: {place}").into(),
+        Err(error) => format!("{message}\ncannot save the evidence in {place}: {error}").into(),
+    })
+}
+
+fn completion(outcome: &str) -> Option<Completion> {
+    if outcome == PASSED {
+        return Some(Completion::Completed);
+    }
+    outcome.strip_prefix(SKIPPED).map(Completion::ignored_with)
+}
+
+fn save_output(evidence: &Path, output: &str) -> io::Result<()> {
+    fs::create_dir_all(evidence)?;
+    fs::write(evidence.join("output.log"), output)
 }
 
 /// The child's side of [`run_in_child`].
@@ -53,6 +75,8 @@ pub(crate) fn run_as_child() -> ExitCode {
     set_parent_process_death_signal(Some(Signal::KILL)).expect("cannot set the death signal");
     let name = env::args().nth(2).expect("missing test name");
     let path = env::args_os().nth(3).expect("missing outcome file");
+    evidence::adopt_dir(env::args_os().nth(4).expect("missing evidence directory").into());
+    programs::adopt_restriction();
     // Opened first: the test may mount something over the directory.
     let mut file = File::create(path).expect("cannot open the outcome file");
     let test = inventory::iter::<Test>().find(|test| test.name() == name).expect("unknown test");

@@ -2,18 +2,16 @@
 
 use std::env;
 use std::process::ExitCode;
+use std::sync::Arc;
 
 use libtest_mimic::{Arguments, Trial};
 
+use crate::admission::Admission;
 use crate::{Test, process};
 
 /// Options whose value may be the next argument.
 const OPTIONS_WITH_VALUE: [&str; 6] =
     ["--test-threads", "--logfile", "--skip", "--color", "--format", "-Z"];
-
-/// The slowest tests mostly wait for their nodes, so a small machine runs several per CPU, up to a total.
-const TESTS_PER_CPU: usize = 3;
-const SHARED_THREADS_MAX: usize = 12;
 
 /// Runs the tests that the command line selects, in parallel.
 pub fn run() -> ExitCode {
@@ -34,18 +32,21 @@ fn run_on(threads: Option<usize>) -> ExitCode {
     tests.sort_by_key(|test| test.name());
 
     let mut arguments = parse_arguments(&tests);
-    arguments.test_threads = threads.or(arguments.test_threads).or_else(|| {
+    let threads = threads.or(arguments.test_threads).or_else(|| {
         let threads = env::var("RUST_TEST_THREADS").ok()?.parse().ok().filter(|count| *count > 0);
         Some(threads.expect("RUST_TEST_THREADS must be a positive number"))
     });
-    let cpus = std::thread::available_parallelism().map_or(1, usize::from);
-    arguments
-        .test_threads
-        .get_or_insert_with(|| cpus.max(SHARED_THREADS_MAX.min(TESTS_PER_CPU * cpus)));
+    let admission = Arc::new(threads.map_or_else(Admission::adaptive, Admission::fixed));
+    arguments.test_threads = Some(admission.tests_max);
+
     let capture =
         !arguments.nocapture && env::var_os("RUST_TEST_NOCAPTURE").is_none_or(|value| value == "0");
     let trials = tests.into_iter().map(|test| {
-        Trial::ignorable_test(test.name(), move || process::run_in_child(test, capture))
+        let admission = Arc::clone(&admission);
+        Trial::ignorable_test(test.name(), move || {
+            let _admitted = admission.admit();
+            process::run_in_child(test, capture)
+        })
     });
     libtest_mimic::run(&arguments, trials.collect()).exit_code()
 }

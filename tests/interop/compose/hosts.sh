@@ -3,11 +3,10 @@
 
 declare -A init
 cgroup=weft-test-$$
-engine=$(dirname "$(command -v dockerd)")
 
 on() {
     nsenter --target "${init[$1]}" --mount --net --pid --uts \
-        env -i -C "$PWD" HOME="$PWD" PATH="$PWD/bin:$engine:/usr/sbin:/usr/bin:/sbin:/bin" "${@:2}"
+        env -i -C "$PWD" HOME="$PWD" PATH="$PWD/bin:$PATH" "${@:2}"
 }
 
 eventually() {

@@ -27,12 +27,13 @@ cat >/run/bin/weft <<END
 exec $(command -v weft) "\$@" --socket $lab/nodes/\$NODE/run/weftd.sock
 END
 chmod +x /run/bin/weft
+ln -s "$prefix/bin/podman" /run/bin/podman
 export CONTAINERS_CONF=/etc/containers/containers.conf CONTAINERS_STORAGE_CONF=/etc/containers/storage.conf
 export DOCKER_HOST=unix:///run/docker.sock DOCKER_CONFIG=/run/docker-client
 
 on() {
     # A background job replaces its subshell, so that it can be stopped.
-    local enter=(env NODE="$1" PATH="/run/bin:$prefix/bin:/usr/bin:$PATH" nsenter --net="$lab/ns/$1" "${@:2}")
+    local enter=(env NODE="$1" PATH="/run/bin:$PATH" nsenter --net="$lab/ns/$1" "${@:2}")
     if ((BASHPID == $$)); then "${enter[@]}"; else exec "${enter[@]}"; fi
 }
 

@@ -205,6 +205,7 @@ fn with_required_encryption_only_local_traffic_continues() {
 
 #[test]
 fn peers_keep_a_node_and_its_endpoints_while_its_kernel_answers() {
+    require_programs(&[NFT]);
     let mut lab = start(LabConfig {
         nodes: 3,
         extra: format!("{REQUIRED}{RANGES}"),
@@ -257,6 +258,7 @@ fn peers_keep_a_node_and_its_endpoints_while_its_kernel_answers() {
 
 #[test]
 fn sessions_and_idle_connections_of_the_switch_survive() {
+    require_programs(&[NFT]);
     let mut lab = cluster("sticky", "");
     let clients = ["n1", "n1-p1", "n1-p2"];
     let policy = "{apiVersion: networking.k8s.io/v1, kind: NetworkPolicy, metadata: {name: out, namespace: lab}, \
@@ -348,6 +350,7 @@ fn lookups_move_on_from_a_silent_node() {
 
 #[test]
 fn source_ranges_still_apply() {
+    require_programs(&[NFT]);
     let mut lab = cluster("ranges", "load_balancer_pool = [\"198.18.0.1/32\"]\n");
     let to = "198.18.0.1:80".parse().unwrap();
     for client in ["n1-p2", "n1-p1"] {

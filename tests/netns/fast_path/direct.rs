@@ -16,7 +16,7 @@ use crate::common::place::{node, pod};
 use crate::common::service::{Connection, tcp, udp_socket};
 use crate::common::traffic::{ENCAPSULATED, both_ways};
 use crate::common::{
-    TestLab, counted, eventually, nft, require_fast_path, require_programs, run,
+    NFT, TestLab, counted, eventually, nft, require_fast_path, require_programs, run,
     unexpected_problems,
 };
 
@@ -30,6 +30,7 @@ fn wait_for_direct(lab: &Lab) {
 
 #[test]
 fn pod_traffic_is_not_encapsulated() {
+    require_programs(&[NFT]);
     for underlay in Family::ALL {
         let extra = format!("{REQUIRED}{RANGES}{DIRECT}");
         let lab = start(LabConfig { nodes: 2, underlay, extra, ..LabConfig::new("direct") });
@@ -64,6 +65,7 @@ fn the_deleted_filter_of_the_underlay_is_restored() {
 
 #[test]
 fn vxlan_is_used_while_the_link_drops_pod_addresses() {
+    require_programs(&[NFT]);
     let lab = cluster("filtered", DIRECT);
     wait_for_direct(&lab);
     filter_wire(&lab, "ip saddr 10.244.0.0/16 drop; ip6 saddr fd00:10:244::/56 drop");
@@ -78,6 +80,7 @@ fn vxlan_is_used_while_the_link_drops_pod_addresses() {
 
 #[test]
 fn other_hosts_on_the_link_cannot_use_pod_addresses() {
+    require_programs(&[NFT]);
     let lab = cluster("imposter", DIRECT);
     wait_for_direct(&lab);
     let (stolen, target) = (server(&lab, "n2-p2", true).ip(), server(&lab, "n1-p1", true).ip());
@@ -98,6 +101,7 @@ fn reports(lab: &Lab, node: &str, text: &str) -> bool {
 
 #[test]
 fn vxlan_is_used_and_reported_on_a_link_that_passes_only_udp() {
+    require_programs(&[NFT]);
     let lab = cluster("udp-only", DIRECT);
     wait_for_direct(&lab);
     filter_wire(&lab, "meta l4proto != udp ip saddr 10.244.0.0/16 drop");
@@ -110,6 +114,7 @@ fn vxlan_is_used_and_reported_on_a_link_that_passes_only_udp() {
 /// A bond in the mode `balance-alb` sends from the address of each of its links.
 #[test]
 fn a_path_that_fails_for_real_packets_returns_to_vxlan() {
+    require_programs(&[NFT]);
     let lab = cluster("bond", DIRECT);
     wait_for_direct(&lab);
     let to = server(&lab, "n2-p1", true);
@@ -121,6 +126,7 @@ fn a_path_that_fails_for_real_packets_returns_to_vxlan() {
 
 #[test]
 fn a_rule_for_the_other_family_ends_direct_routing() {
+    require_programs(&[NFT]);
     let lab = cluster("ruled6", DIRECT);
     wait_for_direct(&lab);
     let rules = "table ip6 own { chain c { type filter hook input priority 0; counter; }; }";
@@ -131,6 +137,7 @@ fn a_rule_for_the_other_family_ends_direct_routing() {
 
 #[test]
 fn a_firewall_applies_to_a_direct_node_without_its_daemon() {
+    require_programs(&[NFT]);
     let mut lab = cluster("unattended", DIRECT);
     wait_for_direct(&lab);
     let (to, from) = (server(&lab, "n2-p1", true), lab.namespace("n1-p1").unwrap());
@@ -190,6 +197,7 @@ fn a_neighbor_on_another_interface_is_reported() {
 
 #[test]
 fn a_routing_rule_ends_direct_routing_without_an_outage() {
+    require_programs(&[NFT]);
     let lab = cluster("ruled", DIRECT);
     wait_for_direct(&lab);
     let mut connection = connect(&lab, "n1-p1", server(&lab, "n2-p1", true));
@@ -216,6 +224,7 @@ fn a_connection_to_a_deleted_pod_fails_at_once() {
 
 #[test]
 fn vxlan_is_used_on_a_network_that_tracks_connections() {
+    require_programs(&[NFT]);
     let lab = cluster("stateful", DIRECT);
     wait_for_direct(&lab);
     // This is the part of a tracker that the probes meet. A bridge may have no conntrack.

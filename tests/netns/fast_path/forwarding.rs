@@ -16,10 +16,13 @@ use super::{
 use crate::common::place::pod;
 use crate::common::service::{ask, ask_at_length, serve, silent, udp_socket};
 use crate::common::traffic::both_ways;
-use crate::common::{Missing, eventually, run, skip, unexpected_problems, within};
+use crate::common::{
+    Missing, NFT, eventually, require_programs, run, skip, unexpected_problems, within,
+};
 
 #[test]
 fn plain_traffic_stays_in_the_kernel_from_its_first_packet() {
+    require_programs(&[NFT]);
     let lab = cluster("plain", "");
     for target in ["n1-p2", "n2-p2"] {
         let traffic = || lab.admin("n1").unwrap().pods().unwrap()[0].traffic;
@@ -121,6 +124,7 @@ fn a_revoked_policy_stops_cached_flows() {
 
 #[test]
 fn spoofed_sources_and_strangers_are_dropped_and_counted() {
+    require_programs(&[NFT]);
     let lab = cluster("spoofed", "");
     let (stolen, sender) = (server(&lab, "n1-p2", true).ip(), lab.namespace("n1-p1").unwrap());
     run(&sender, &format!("ip address add {stolen}/32 dev eth0"));

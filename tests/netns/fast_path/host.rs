@@ -138,7 +138,7 @@ fn a_default_ipsec_policy_ends_the_bypass() {
 
 #[test]
 fn a_rule_that_is_taken_for_harmless_applies_once_the_path_is_down() {
-    require_programs(&[("iptables-nft", "iptables")]);
+    require_programs(&[NFT, ("iptables-nft", "iptables")]);
     let lab = cluster("unnoticed", "");
     on_n1(&lab, "iptables-nft -N KUBE-FIREWALL");
     on_n1(&lab, "iptables-nft -A OUTPUT -j KUBE-FIREWALL");
@@ -281,6 +281,7 @@ fn the_file_overrides_the_default_flag_but_not_the_other() {
 
 #[test]
 fn packets_get_a_checksum_while_the_network_drops_those_without() {
+    require_programs(&[NFT]);
     let lab = cluster("checksum", "");
     filter_wire(&lab, "udp dport 4789 udp checksum 0 drop");
     eventually("n1 falls back", || {
@@ -295,6 +296,7 @@ fn packets_get_a_checksum_while_the_network_drops_those_without() {
 /// RFC 7348, section 4.3.
 #[test]
 fn tunnel_packets_of_the_vxlan_device_are_not_fragmented() {
+    require_programs(&[NFT]);
     let extra = format!("{REQUIRED}bypass = \"never\"\n{RANGES}");
     let lab = start(LabConfig { nodes: 2, extra, ..LabConfig::new("whole") });
     filter_wire(&lab, "ip frag-off & 0x2000 != 0 counter");

@@ -11,11 +11,11 @@ use weft::lab::LabConfig;
 
 use super::{assert_no_problems, assert_recovers, cluster, on_node, problems, repairs};
 use crate::common::damage::DAMAGES;
-use crate::common::{IP, NFT, TestLab, eventually, require_labs, require_programs, within};
+use crate::common::{IP, NFT, SYSCTL, TestLab, eventually, require_labs, require_programs, within};
 
 fn damageable(name: &str) -> TestLab {
     let lab = cluster(name, "");
-    require_programs(&[("sysctl", "procps")]);
+    require_programs(&[SYSCTL]);
     on_node(&lab, "ip link add bystander type bridge");
     lab
 }
@@ -55,7 +55,7 @@ fn random_damage_is_repaired() {
         let damages: Vec<&str> =
             DAMAGES.sample(&mut rng, count).map(|(damage, _)| *damage).collect();
         // A command fails if an earlier one removed its target; the others still apply.
-        let script = format!("PATH=$PATH:/usr/sbin:/sbin; {}; true", damages.join("; "));
+        let script = format!("{}; true", damages.join("; "));
         assert!(lab.command("n1", "sh").unwrap().args(["-c", &script]).status().unwrap().success());
         assert_recovers(&lab, &format!("round {round} of WEFT_SEED={seed}: {damages:?}"));
     }

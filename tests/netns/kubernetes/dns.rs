@@ -10,7 +10,7 @@ use weft::lab::Namespace;
 
 use super::{CLUSTER_IP, Cluster, service};
 use crate::common::place::{self, pod};
-use crate::common::{eventually, require_labs, unexpected_problems};
+use crate::common::{NFT, eventually, require_labs, require_programs, unexpected_problems};
 
 /// Timeout for a response from the local node.
 const PATIENCE: Duration = Duration::from_millis(500);
@@ -50,6 +50,7 @@ fn connects(from: &Namespace, server: &str) -> bool {
 #[test]
 fn dns_address_follows_its_service() {
     require_labs();
+    require_programs(&[NFT]);
     let mut cluster = Cluster::new("kube-dns", 1, "");
     cluster.store.set("services", &service("web", "ClusterIP", &CLUSTER_IP.to_string()));
     cluster.lab.add_nodes(1).unwrap();

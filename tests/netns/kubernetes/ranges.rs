@@ -8,11 +8,12 @@ use weft::lab::probe::{EchoServer, tcp_seen_as};
 
 use super::{Cluster, service, slice};
 use crate::common::place::{self, pod};
-use crate::common::{eventually, require_labs, unexpected_problems};
+use crate::common::{NFT, eventually, require_labs, require_programs, unexpected_problems};
 
 #[test]
 fn nodes_route_service_cidrs() {
     require_labs();
+    require_programs(&[NFT]);
     let mut cluster = Cluster::new("ranges", 1, "");
     // This address is outside the configured range.
     let address = "10.43.0.20";

@@ -5,13 +5,14 @@ use std::net::IpAddr;
 use super::{Cluster, node};
 use crate::common::container::Container;
 use crate::common::place::{leases, pod};
-use crate::common::{eventually, require_labs, unexpected_problems};
+use crate::common::{NFT, eventually, require_labs, require_programs, unexpected_problems};
 use ipnetwork::IpNetwork;
 use serde_json::{Value, json};
 
 #[test]
 fn subnet_change_waits_for_pods_to_leave() {
     require_labs();
+    require_programs(&[NFT]);
     let mut cluster = Cluster::new("subnets", 1, "");
     cluster.lab.add_nodes(1).unwrap();
     let has_subnet = |cluster: &Cluster, subnet: &str| {

@@ -10,11 +10,11 @@ use crate::common::links::{apply, exported, reached_at};
 use crate::common::manual::shell;
 use crate::common::place::pod;
 use crate::common::service::{address, tcp};
-use crate::common::{eventually, require_programs, wait_until_healthy, within};
+use crate::common::{NFT, eventually, require_programs, wait_until_healthy, within};
 
 #[test]
 fn exports_are_merged_and_resolve_under_clusterset_local() {
-    require_programs(&[DIG]);
+    require_programs(&[NFT, DIG]);
     let extra = "[services]\nranges = ['10.96.0.0/12', 'fd00:10:96::/112']\n".to_owned();
     let mut lab = linked(LabConfig { extra, ..LabConfig::new("exports") }, &["n1", "n2"], &["n3"]);
     let more = "selector: {app: lab}, ports: [{name: http, port: 80}, {name: alt, port: 81, targetPort: 80}, {name: quic, port: 80, protocol: UDP}]";

@@ -4,6 +4,7 @@ use std::fs::{self, File};
 use std::io::{BufRead, BufReader, Read};
 use std::path::{Path, PathBuf};
 use std::process::{Child, ChildStderr, Command, Stdio};
+use std::time::Duration;
 
 use rustix::process::{Pid, Signal, kill_process};
 use weft::lab::{Lab, Namespace, UNDERLAY};
@@ -111,8 +112,27 @@ pub const GOOD: &str = "1";
 /// Largest IP packet without BIG TCP, plus room for encapsulation.
 const SUPER_FRAME_LEN_MAX: u32 = 65_536 + 200;
 
+/// A captured frame.
+pub(super) struct Record<'a> {
+    /// Time since the Unix epoch.
+    pub(super) time: Duration,
+    /// The frame's length before it was truncated.
+    pub(super) original_len: usize,
+    pub(super) bytes: &'a [u8],
+}
+
 /// Writes frames to a pcap file.
 pub fn write(path: &Path, frames: &[Vec<u8>]) {
+    let records = frames.iter().map(|bytes| Record {
+        time: Duration::ZERO,
+        original_len: bytes.len(),
+        bytes,
+    });
+    fs::write(path, pcap(records)).unwrap();
+}
+
+/// Returns the content of a pcap file.
+pub(super) fn pcap<'a>(records: impl Iterator<Item = Record<'a>>) -> Vec<u8> {
     // https://www.tcpdump.org/manpages/pcap-savefile.5.html: magic number, version 2.4, two
     // reserved words, snapshot length, link type; then per frame seconds, microseconds, captured
     // length and original length.
@@ -124,11 +144,13 @@ pub fn write(path: &Path, frames: &[Vec<u8>]) {
         file.extend(rest);
     };
     put(&[0xa1b2_c3d4, version, 0, 0, SUPER_FRAME_LEN_MAX, 1], &[]);
-    for frame in frames {
-        let len = u32::try_from(frame.len()).unwrap();
-        put(&[0, 0, len, len], frame);
+    for record in records {
+        let seconds = u32::try_from(record.time.as_secs()).unwrap();
+        let len = u32::try_from(record.bytes.len()).unwrap();
+        let original_len = u32::try_from(record.original_len).unwrap();
+        put(&[seconds, record.time.subsec_micros(), len, original_len], record.bytes);
     }
-    fs::write(path, file).unwrap();
+    file
 }
 
 /// Flips the last bit of the first frame of this length.

@@ -61,17 +61,22 @@ pub fn follow(script: &str, dir: &Path, labs: &Path) -> String {
     let (programs, log) = (super::programs(), dir.join("output"));
     let mut command = Command::new("bash");
     command.args(["-exc", script]).current_dir(dir).env("WEFT_LAB_DIR", labs);
-    command.env(
-        "PATH",
-        format!("{}:{}:/usr/sbin", programs.display(), std::env::var("PATH").unwrap()),
-    );
+    command.env("PATH", format!("{}:{}", programs.display(), std::env::var("PATH").unwrap()));
     for proxy in ["http_proxy", "HTTP_PROXY", "all_proxy", "ALL_PROXY"] {
         command.env_remove(proxy);
     }
     let file = fs::File::create(&log).unwrap();
     let status = command.stdout(file.try_clone().unwrap()).stderr(file).status().unwrap();
     let output = fs::read_to_string(log).unwrap();
+    if !status.success()
+        && let Some(evidence) = harness::evidence_dir()
+    {
+        super::evidence::save_files(dir, &evidence.join("script"));
+        super::evidence::save_files(labs, &evidence.join("script-labs"));
+    }
     assert!(status.success(), "{output}");
+    // A missing program would satisfy a script that expects a command to fail.
+    assert!(!output.contains("command not found"), "{output}");
     output
 }
 

@@ -5,6 +5,7 @@ pub mod capture;
 pub mod container;
 pub mod daemon;
 pub mod damage;
+mod evidence;
 pub mod flow_log;
 pub mod foreign;
 pub mod frames;
@@ -13,6 +14,7 @@ pub mod manual;
 pub mod nebula;
 pub mod ovs;
 pub mod place;
+mod recorder;
 pub mod service;
 pub mod sites;
 pub mod throughput;
@@ -28,14 +30,16 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Instant;
 
 use harness::Program;
-pub use harness::{Missing, eventually, find, require_programs, skip, within};
+pub use harness::{Missing, eventually, find, skip, within};
 use tempfile::TempDir;
 use vswitch::flows::FlowTable;
 use vswitch::service::Protocol;
 use vswitch::verdict::Reason;
 use weft::api::{Problem, ProblemTopic};
 use weft::fast_path::DryRun;
-use weft::lab::{Lab, LabConfig, Labs, Namespace, sandbox};
+use weft::lab::{Interrupt, Lab, LabConfig, Labs, Namespace, UNDERLAY, sandbox};
+
+use self::recorder::Recorder;
 
 pub const DNSMASQ: Program = ("dnsmasq", "dnsmasq-base");
 pub const IP: Program = ("ip", "iproute2");
@@ -43,16 +47,23 @@ pub const IPTABLES: Program = ("iptables", "iptables");
 pub const NFT: Program = ("nft", "nftables");
 pub const PING: Program = ("ping", "iputils-ping");
 pub const SOCAT: Program = ("socat", "socat");
+pub const SYSCTL: Program = ("sysctl", "procps");
 
 /// Returns the directory with the programs of this build. Cargo puts tests in its subdirectory `deps`.
 fn programs() -> PathBuf {
     std::env::current_exe().unwrap().ancestors().nth(2).unwrap().to_owned()
 }
 
-/// A private lab that is removed on drop.
+/// Whether [`require_labs`] has moved this test into a user namespace.
+static IS_IN_USER_NAMESPACE: AtomicBool = AtomicBool::new(false);
+
+/// A private lab that is removed on drop. A panic first saves its evidence.
 pub struct TestLab {
-    lab: Lab,
-    _place: TempDir,
+    /// Only [`TestLab::finish`] takes it.
+    lab: Option<Lab>,
+    /// Absent outside a test, so that it does not slow a benchmark down.
+    recorder: Option<Recorder>,
+    place: TempDir,
 }
 
 impl TestLab {
@@ -66,22 +77,49 @@ impl TestLab {
     /// Creates a lab with all its files under `directory`.
     #[track_caller]
     pub fn up_in(directory: &Path, mut config: LabConfig) -> Self {
-        // CI repeats the traffic, Service and policy tests with the kernel fast path.
+        // CI repeats the traffic, Service and policy tests with the kernel fast path and the host's rules.
         if let Ok(mode) = std::env::var("WEFT_TEST_FAST_PATH") {
+            require_programs(&[NFT]);
             config.extra += &format!("\n[fast_path]\nmode = \"{mode}\"\n");
         }
         let place = tempfile::Builder::new().prefix("weft-test-").tempdir_in(directory).unwrap();
-        let program = Some(programs().join("weft"));
-        let lab = Lab::up(&Labs::under(place.path()), LabConfig { program, ..config });
-        Self { lab: lab.unwrap_or_else(|error| panic!("{error:#}")), _place: place }
+        config.program = Some(programs().join("weft"));
+
+        // `Lab::up` would remove the logs of a lab that does not start.
+        let lab = Lab::create(&Labs::under(place.path()), config, Interrupt::default(), None);
+        let lab = lab.unwrap_or_else(|error| panic!("{error:#}"));
+        let underlay = lab.namespace(UNDERLAY).unwrap();
+        let recorder = harness::evidence_dir().map(|_| Recorder::start(&underlay));
+        let mut lab = Self { lab: Some(lab), recorder, place };
+        lab.populate();
+        lab
+    }
+
+    #[track_caller]
+    fn populate(&mut self) {
+        let config = self.state().config.clone();
+        let nodes = self.add_nodes(config.nodes).unwrap_or_else(|error| panic!("{error:#}"));
+        for node in nodes {
+            for _ in 0..config.pods_per_node {
+                self.add_pod(&node).unwrap_or_else(|error| panic!("{error:#}"));
+            }
+        }
+        self.finish_up().unwrap_or_else(|error| panic!("{error:#}"));
+    }
+
+    /// Saves what explains a failure into `dir`: the lab's logs, configuration, manifests and state,
+    /// each node's `weft report`, and the underlay's last packets. Never panics; `errors.txt` lists
+    /// what could not be saved.
+    pub fn save_evidence(&self, dir: &Path) {
+        evidence::save_lab(self, self.recorder.as_ref(), dir);
     }
 
     /// Checks on every daemon that each received or originated packet was delivered, answered or
     /// dropped with a reason.
     #[track_caller]
     pub fn assert_conserved(&self) {
-        for node in self.lab.nodes().iter().filter(|node| node.daemon.is_some()) {
-            let admin = self.lab.admin(&node.name).unwrap();
+        for node in self.nodes().iter().filter(|node| node.daemon.is_some()) {
+            let admin = self.admin(&node.name).unwrap();
             let what = format!("{} has accounted for every packet", node.name);
             eventually(&what, || admin.counters().unwrap().queued == 0);
         }
@@ -90,17 +128,18 @@ impl TestLab {
     /// Returns the node's drop count for this reason.
     #[track_caller]
     pub fn dropped(&self, node: &str, reason: Reason) -> u64 {
-        let counters = self.lab.admin(node).unwrap().counters().unwrap();
+        let counters = self.admin(node).unwrap().counters().unwrap();
         counters.dropped.get(reason.as_str()).copied().unwrap_or(0)
     }
 
     /// Final check of every test: all packets are accounted for, and teardown leaves no processes,
     /// mounts or files.
     #[track_caller]
-    pub fn finish(self) {
+    pub fn finish(mut self) {
         self.assert_conserved();
-        let Self { lab, _place: place } = self;
-        lab.down().unwrap_or_else(|error| panic!("{error:#}"));
+        self.recorder = None;
+        self.lab.take().unwrap().down().unwrap_or_else(|error| panic!("{error:#}"));
+        let place = &self.place;
         let path = place.path().to_string_lossy().into_owned();
         let mounts = fs::read_to_string("/proc/self/mounts").unwrap();
         assert!(!mounts.contains(&path), "{mounts}");
@@ -114,17 +153,28 @@ impl TestLab {
     }
 }
 
+impl Drop for TestLab {
+    fn drop(&mut self) {
+        if std::thread::panicking()
+            && let Some(lab) = &self.lab
+            && let Some(dir) = harness::evidence_dir()
+        {
+            self.save_evidence(&dir.join(&lab.state().config.name));
+        }
+    }
+}
+
 impl Deref for TestLab {
     type Target = Lab;
 
     fn deref(&self) -> &Lab {
-        &self.lab
+        self.lab.as_ref().unwrap()
     }
 }
 
 impl DerefMut for TestLab {
     fn deref_mut(&mut self) -> &mut Lab {
-        &mut self.lab
+        self.lab.as_mut().unwrap()
     }
 }
 
@@ -137,7 +187,25 @@ pub fn require_labs() {
     if let Err(error) = usable {
         skip(Missing::Privilege, &format!("{error:#}"));
     }
-    if !is_privileged && let Some(nft) = find("nft") {
+    if !is_privileged {
+        IS_IN_USER_NAMESPACE.store(true, Ordering::Relaxed);
+    }
+    require_usable_nft();
+}
+
+/// Skips the test unless all `programs` are installed and usable, and lets the test and its daemons
+/// find them.
+#[track_caller]
+pub fn require_programs(programs: &[Program]) {
+    harness::require_programs(programs);
+    require_usable_nft();
+}
+
+#[track_caller]
+fn require_usable_nft() {
+    if IS_IN_USER_NAMESPACE.load(Ordering::Relaxed)
+        && let Some(nft) = find("nft")
+    {
         // Recent kernels refuse such rules in a user namespace, and every node would need one.
         let rules = "add table ip t; add chain ip t c; add rule ip t c ip daddr set 192.0.2.1";
         if !Command::new(nft).args(["--check", rules]).output().unwrap().status.success() {
@@ -200,7 +268,7 @@ pub fn wait_for_problem(lab: &Lab, node: &str, part: &str) {
     });
 }
 
-/// Whether `problem` only reports that `nft` is not installed or that this user cannot raise the
+/// Whether `problem` only reports that the test has not declared `nft` or that this user cannot raise the
 /// workers' priority.
 pub fn is_expected(problem: &Problem) -> bool {
     // On Linux the nice value belongs to the thread.
