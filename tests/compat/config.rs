@@ -4,6 +4,7 @@ use std::process::Command;
 
 use conf::Settings;
 
+use crate::frozen;
 use crate::support::{assert_covers_json, fixture, json};
 
 #[test]
@@ -24,6 +25,27 @@ fn the_keys_of_0_1_1_parse_and_keep_their_defaults() {
         let settings = serde_json::to_value(conf::load_settings(&fixture(name)).unwrap()).unwrap();
         assert_covers_json(name, &json("0.1.1/defaults.json"), &settings);
     }
+}
+
+#[test]
+fn the_keys_of_0_1_2_parse_and_keep_their_defaults() {
+    frozen::sample("defaults.toml", || {
+        let example = conf::reference::full_example();
+        let keys = example.lines().filter(|line| !line.is_empty() && !line.starts_with('#'));
+        String::from_iter(keys.map(|line| format!("{line}\n")))
+    });
+    // The file of 0.1.0 leaves the later keys at their defaults.
+    for path in [frozen::path("defaults.toml"), fixture("defaults.toml")] {
+        let settings = serde_json::to_value(conf::load_settings(&path).unwrap()).unwrap();
+        frozen::assert_json("defaults.json", &settings);
+    }
+}
+
+/// Covers the pools, the other spellings of keys and values, and the new forms of BGP routers.
+#[test]
+fn the_values_of_0_1_2_keep_their_meaning() {
+    let settings = conf::load_settings(&frozen::path("weft.toml")).unwrap();
+    frozen::assert_json("settings.json", &serde_json::to_value(settings).unwrap());
 }
 
 #[test]

@@ -1,15 +1,16 @@
-//! The eBPF maps of release 0.1.1. They outlive the daemon, whose successor opens them by name.
+//! The eBPF maps of the releases. They outlive the daemon, whose successor opens them by name.
 //!
 //! The test compares declarations; `.ci/run bpf` checks that the object was built from them.
 
 use std::collections::BTreeSet;
 
+use crate::frozen;
 use crate::support::assert_covers_list;
 
-/// Lists the macros, types and maps in `maps.h`, each on one line and without comments.
-pub(crate) fn declarations() -> BTreeSet<String> {
+/// Lists the macros, types and maps in `source`, each on one line and without comments.
+fn declarations(source: &str) -> BTreeSet<String> {
     let (mut found, mut words) = (BTreeSet::new(), Vec::new());
-    for line in include_str!("../../src/fast_path/bpf/maps.h").lines() {
+    for line in source.lines() {
         words.extend(line.split("//").next().unwrap().split_whitespace());
         let text = words.join(" ");
         let is_complete = match text.starts_with('#') {
@@ -27,5 +28,13 @@ pub(crate) fn declarations() -> BTreeSet<String> {
 
 #[test]
 fn map_names_and_layouts_remain() {
-    assert_covers_list("0.1.1/ebpf-maps.txt", &declarations());
+    let mut found = declarations(include_str!("../../src/fast_path/bpf/maps.h"));
+    // The meter's functions follow its map.
+    let meter = include_str!("../../src/fast_path/bpf/meter.h");
+    let map = meter.find("\nMAP(").unwrap();
+    let end = map + meter[map..].find(';').unwrap();
+    found.extend(declarations(&meter[..=end]));
+
+    assert_covers_list("0.1.1/ebpf-maps.txt", &found);
+    frozen::assert_additions("ebpf-maps.txt", &found);
 }

@@ -42,7 +42,7 @@ impl Node {
 }
 
 /// The messages of a new session: initiation, response, keepalive and data.
-pub(crate) fn session() -> [Vec<u8>; 4] {
+fn session() -> [Vec<u8>; 4] {
     let ((responder, _), (initiator, initiation)) = (Node::start(1), Node::start(2));
     let response = responder.answer(&initiation);
     let keepalive = initiator.answer(&response);

@@ -34,7 +34,7 @@ fn run(name: &str, arguments: &[&str]) -> BTreeSet<String> {
     found
 }
 
-pub(crate) fn offline_fields() -> BTreeSet<String> {
+fn offline_fields() -> BTreeSet<String> {
     let explained = URLS.map(|url| run("explain", &["explain", "--url", url, "--manifests"]));
     explained.into_iter().flatten().chain(run("check", &["ingress", "check"])).collect()
 }
@@ -55,7 +55,7 @@ impl Drop for Proxy {
 }
 
 /// Runs a proxy. Lists its routes, their fields, its metrics and the fields of its access log.
-pub(crate) fn served_names() -> BTreeSet<String> {
+fn served_names() -> BTreeSet<String> {
     harness::require_namespaces();
     let mut netlink = Netlink::open().unwrap();
     let loopback = netlink.link("lo").unwrap().index;

@@ -20,9 +20,7 @@ use weft::events::{Code, ExtraCode};
 use weft::lab::Admin;
 use weft::networks::Footprint;
 
-use crate::support::{
-    self, assert_covers_both_lists, assert_covers_json, assert_covers_list, http,
-};
+use crate::support::{self, assert_covers_all_lists, assert_covers_json, assert_covers_list, http};
 
 /// Adds the subcommands, flags and flag values in the help of `weft PATH...`, recursively.
 fn add_flags(path: &[&str], found: &mut BTreeSet<String>) {
@@ -50,11 +48,12 @@ fn add_flags(path: &[&str], found: &mut BTreeSet<String>) {
     found.insert(name);
 }
 
-pub(crate) fn flags() -> BTreeSet<String> {
+fn flags() -> BTreeSet<String> {
     let mut found = BTreeSet::new();
     // All but the first are hidden. `weft daemon` is `weftd`; `weft-cni` takes no arguments.
     let lab = ["hold", "guard", "emulate"].map(|name| ["lab", name]);
-    for path in [&[][..], &["daemon"], &["man"], &lab[0], &lab[1], &lab[2]] {
+    let relay = ["containers", "relay"];
+    for path in [&[][..], &["daemon"], &["man"], &lab[0], &lab[1], &lab[2], &relay] {
         add_flags(path, &mut found);
     }
     found
@@ -62,10 +61,10 @@ pub(crate) fn flags() -> BTreeSet<String> {
 
 #[test]
 fn subcommands_and_flags_remain() {
-    assert_covers_both_lists("flags.txt", &flags());
+    assert_covers_all_lists("flags.txt", &flags());
 }
 
-pub(crate) fn config_keys() -> BTreeSet<String> {
+fn config_keys() -> BTreeSet<String> {
     let mut found = BTreeSet::new();
     for section in SECTIONS {
         for field in section.fields {
@@ -81,10 +80,10 @@ pub(crate) fn config_keys() -> BTreeSet<String> {
 
 #[test]
 fn configuration_keys_remain() {
-    assert_covers_both_lists("config-keys.txt", &config_keys());
+    assert_covers_all_lists("config-keys.txt", &config_keys());
 }
 
-pub(crate) fn event_codes() -> BTreeSet<String> {
+fn event_codes() -> BTreeSet<String> {
     let codes = Code::ALL.iter().map(|code| (code.as_str(), code.level()));
     let extra = ExtraCode::ALL.iter().map(|code| (code.as_str(), code.level()));
     codes.chain(extra).map(|(code, level)| format!("{code} {}", level.name())).collect()
@@ -92,29 +91,31 @@ pub(crate) fn event_codes() -> BTreeSet<String> {
 
 #[test]
 fn event_codes_remain() {
-    assert_covers_both_lists("event-codes.txt", &event_codes());
+    assert_covers_all_lists("event-codes.txt", &event_codes());
 }
 
-pub(crate) fn drop_reasons() -> BTreeSet<String> {
+fn drop_reasons() -> BTreeSet<String> {
     let packets = Reason::ALL.iter().map(|reason| format!("packet {}", reason.as_str()));
     let gossip = crate::api::GOSSIP_REFUSALS.iter().map(|it| format!("gossip {}", it.name()));
     let tunnel = Rejection::ALL.map(|reason| format!("encryption {}", reason.name()));
-    packets.chain(gossip).chain(tunnel).collect()
+    let sites = overlay::sites::DropReason::ALL.map(|reason| format!("site {}", reason.name()));
+    let links = clusterset::gateway::DropReason::ALL.map(|(_, name)| format!("link {name}"));
+    packets.chain(gossip).chain(tunnel).chain(sites).chain(links).collect()
 }
 
 #[test]
 fn drop_reasons_remain() {
-    assert_covers_both_lists("drop-reasons.txt", &drop_reasons());
+    assert_covers_all_lists("drop-reasons.txt", &drop_reasons());
 }
 
-pub(crate) fn json_names() -> BTreeSet<String> {
+fn json_names() -> BTreeSet<String> {
     let types = crate::api::JSON_TYPES.iter();
     types.flat_map(|(path, names)| names().iter().map(move |it| format!("{path} {it}"))).collect()
 }
 
 #[test]
 fn json_names_remain() {
-    assert_covers_both_lists("json-names.txt", &json_names());
+    assert_covers_all_lists("json-names.txt", &json_names());
 }
 
 /// Covers flattened fields and tagged enums too, which [`json_names`] cannot list.
@@ -149,7 +150,8 @@ fn admin_responses_load_completely() {
     check::<weft::policy::matrix::Matrix>("/v1/policy/matrix", |_| unreachable!());
 }
 
-/// The metrics of 0.1.0. Later ones need a running daemon: see [`crate::node`].
+/// The metrics of 0.1.0. Later ones need a running daemon: see [`crate::node`] and
+/// [`crate::features`].
 fn metrics() -> BTreeSet<String> {
     let dir = tempfile::tempdir().unwrap();
     let mut report = support::control(dir.path(), "boot").report();
@@ -213,7 +215,7 @@ fn routes_remain() {
     ] {
         assert!(!is_routed(unknown), "{unknown}");
     }
-    let routed = support::text("routes.txt") + &support::text("0.1.1/routes.txt");
-    let routed = routed.lines().filter(|request| is_routed(request)).map(str::to_owned).collect();
-    assert_covers_both_lists("routes.txt", &routed);
+    let routes = ["routes.txt", "0.1.1/routes.txt", "0.1.2/routes.txt"].map(support::text).concat();
+    let unrouted = Vec::from_iter(routes.lines().filter(|request| !is_routed(request)));
+    assert_eq!(unrouted, [""; 0]);
 }

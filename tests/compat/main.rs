@@ -1,7 +1,7 @@
-//! Guards for the interfaces of releases 0.1.0 and 0.1.1, and for the module layers.
+//! Guards for the interfaces of releases 0.1.0 to 0.1.2, and for the module layers.
 //!
-//! The tests need no optional programs. Those that start a daemon or the Ingress proxy need root
-//! or user namespaces. `fixtures/README.md` describes the data.
+//! The tests that start a daemon or the Ingress proxy need root or user namespaces, and two of them
+//! need `nft`. `fixtures/README.md` describes the data.
 
 // Clippy recognizes only `#[test]` functions as tests, not their helpers.
 #![allow(clippy::unwrap_used)]
@@ -10,17 +10,26 @@
 extern crate harness;
 
 mod api;
+mod bytes;
 mod config;
 mod ebpf;
 mod encryption;
+mod fast_path;
+mod features;
 mod flannel;
+mod formats;
+mod frozen;
 mod gossip;
 mod ingress;
 mod interface;
+mod invitation;
 mod layers;
+mod member;
 mod node;
 mod serde_names;
+mod sites;
 mod state;
+mod supervisor;
 mod support;
 mod table;
 

@@ -5,19 +5,15 @@ use std::fs;
 use std::net::TcpStream;
 use std::path::PathBuf;
 
-use overlay::agent::{Agent, AgentConfig, AgentOptions, Sharing};
-use overlay::config::LeaseConfig;
-use overlay::entries::Key;
-use overlay::gossip::{GossipConfig, LocalNode, PersistedState};
-use overlay::node_id::NodeId;
 use serde_json::{Value, json};
 use weft::lab::LabConfig;
 
 use crate::common::{TestLab, eventually, require_fast_path, require_labs, within};
+use crate::member::{self, Member};
 use crate::support::{self, DEADLINE, assert_covers_json, assert_covers_list, json_fields};
 
 /// The files that the release wrote, by directory of the node.
-pub(crate) const FILES: [(&str, &str); 7] = [
+const FILES: [(&str, &str); 7] = [
     ("state", "applied.json"),
     ("state", "docker-socket"),
     ("state", "machine.json"),
@@ -54,7 +50,7 @@ impl Node {
     }
 
     /// Starts the recorded node with `files` of the release.
-    pub(crate) fn start(files: &[(&str, &str)]) -> Self {
+    fn start(files: &[(&str, &str)]) -> Self {
         let mut node = Self::new(SETTINGS);
         for (dir, name) in files {
             fs::create_dir_all(node.path(dir)).unwrap();
@@ -68,12 +64,13 @@ impl Node {
         self.lab.dir().join("nodes/n1").join(name)
     }
 
-    fn call(&self, request: &str, body: Option<Value>) -> Value {
+    #[track_caller]
+    pub(crate) fn call(&self, request: &str, body: Option<Value>) -> Value {
         support::call(self.lab.admin("n1").unwrap().socket(), request, body)
     }
 
     /// Makes the daemon write its files. Returns the fields of its responses.
-    pub(crate) fn populate(&self) -> BTreeSet<String> {
+    fn populate(&self) -> BTreeSet<String> {
         let objects = "{apiVersion: v1, kind: Service, metadata: {name: web}, spec: {ports: [{port: 80}]}}\n---\n\
                        {apiVersion: v1, kind: Namespace, metadata: {name: deleted}}\n";
         let deleted = json!({"kind": "Namespace", "namespace": "", "name": "deleted"});
@@ -103,7 +100,7 @@ impl Node {
     }
 
     /// What the daemon reports about the objects and ports in its files.
-    pub(crate) fn report(&self) -> Value {
+    fn report(&self) -> Value {
         let admin = self.lab.admin("n1").unwrap();
         eventually("the guest is advertised", || admin.map_pods().unwrap().len() == 1);
         let (guests, segment) = (&admin.map_pods().unwrap(), &admin.segments().unwrap()[0]);
@@ -124,44 +121,10 @@ impl Node {
     }
 
     /// Joins the cluster as a second node, and returns the daemon's attributes in the table.
-    pub(crate) fn attributes(&mut self) -> Value {
+    fn attributes(&mut self) -> Value {
         let name = self.lab.add_idle_node().unwrap();
-        let (daemon, observer) = (&self.lab.nodes()[0], &self.lab.nodes()[1]);
-        let ranges = vec!["10.244.0.0/16".parse().unwrap()];
-        let config = AgentConfig {
-            gossip: GossipConfig::new(
-                "lab-compat",
-                LeaseConfig { ranges, ..LeaseConfig::default() },
-            ),
-            local: LocalNode {
-                id: NodeId([2; 16]),
-                name: name.clone(),
-                underlay: observer.underlay,
-                gossip_port: 7946,
-                vxlan_port: 4789,
-                underlay_mtu: observer.mtu,
-                software: "weft/0.1.1".into(),
-                has_seeds: true,
-                memory: PersistedState::default(),
-            },
-            seeds: vec![daemon.underlay.to_string()],
-            state_file: self.lab.dir().join("observer.json"),
-            key_file: Some(self.lab.key_file("n1")),
-        };
-        let key =
-            Key::Node(self.lab.admin("n1").unwrap().status().unwrap().node_id.parse().unwrap());
-        let observe = async {
-            let (mut options, sharing) = (AgentOptions::default(), Sharing::default());
-            let mut replica = sharing.replica.subscribe();
-            options.sharing = Some(sharing);
-            let _agent = Agent::spawn_with(config, &options).await.unwrap();
-            let arrived = replica.wait_for(|replica| replica.entries.get(&key).is_some());
-            let replica = tokio::time::timeout(DEADLINE, arrived).await.unwrap().unwrap();
-            serde_json::from_str(replica.entries.get(&key).unwrap().value().unwrap()).unwrap()
-        };
-        let mut runtime = tokio::runtime::Builder::new_current_thread();
-        let run = || runtime.enable_all().build().unwrap().block_on(observe);
-        self.lab.namespace(&name).unwrap().run(run).unwrap()
+        let member = Member::join(&self.lab, &name, "weft/0.1.1");
+        member.attributes(member::id_of(&self.lab, "n1"), Value::is_object)
     }
 }
 
@@ -237,13 +200,13 @@ fn metrics_remain() {
 }
 
 /// The settings that determine the capabilities in the `software` of a node's gossip record.
-pub(crate) const IN_USERSPACE: [&str; 3] =
+const IN_USERSPACE: [&str; 3] =
     ["", "[encryption]\nmode = 'prefer'", "[encryption]\nmode = 'require'"];
-pub(crate) const IN_KERNEL: [&str; 2] =
+const IN_KERNEL: [&str; 2] =
     ["[fast_path]\nmode = 'required'", "[fast_path]\nmode = 'required'\n[routing]\ndirect = true"];
 
 /// Returns the `software` that a node with `settings` advertises.
-pub(crate) fn software(settings: &str) -> String {
+fn software(settings: &str) -> String {
     let mut node = Node::new(settings);
     node.lab.start("n1").unwrap();
     let admin = node.lab.admin("n1").unwrap();

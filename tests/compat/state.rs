@@ -21,6 +21,7 @@ use weft::kubernetes::placement::Placement;
 use weft::lab::{LabFile, Labs};
 use zerocopy::FromBytes as _;
 
+use crate::frozen;
 use crate::support::{self, copy, fixture, text};
 
 const NOW: u64 = 1_800_000_000;
@@ -235,7 +236,7 @@ fn flows_are_resumed_completely() {
 }
 
 /// Session affinity entries: the Service's ID, the client and the endpoint.
-pub(crate) fn affinities() -> [(u64, IpAddr, (IpAddr, u16)); 2] {
+fn affinities() -> [(u64, IpAddr, (IpAddr, u16)); 2] {
     let address = |text: &str| text.parse().unwrap();
     [
         (0x0102_0304_0506_0708, address("10.244.1.2"), (address("10.244.2.3"), 8080)),
@@ -269,7 +270,7 @@ fn affinity_is_resumed_completely() {
     }
 }
 
-pub(crate) fn underlay_pin() -> Pin {
+fn underlay_pin() -> Pin {
     Pin::new(&Underlay { address: [192, 0, 2, 1].into(), interface: "wg0".into(), mtu: 1420 })
 }
 
@@ -292,4 +293,10 @@ fn lab_json_loads_completely() {
 fn lab_toml_loads() {
     let config = LabFile::load(&fixture("0.1.1/lab.toml")).unwrap().config("lab");
     assert_eq!((config.nodes, config.underlay_mtu, config.ipv6), (2, 1400, false));
+}
+
+#[test]
+fn lab_toml_with_programs_sites_and_clusters_loads() {
+    let config = LabFile::load(&frozen::path("lab.toml")).unwrap().config("lab");
+    assert_eq!(config.nodes, 3);
 }

@@ -10,6 +10,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use flate2::read::GzDecoder;
 use ipam::Ipam;
 use overlay::node_id::NodeId;
 use serde_json::Value;
@@ -27,7 +28,17 @@ pub(crate) fn text(name: &str) -> String {
 }
 
 pub(crate) fn json(name: &str) -> Value {
-    serde_json::from_str(&text(name)).unwrap()
+    read_json(&fixture(name))
+}
+
+pub(crate) fn read_json(path: &Path) -> Value {
+    serde_json::from_slice(&fs::read(path).unwrap()).unwrap()
+}
+
+/// Returns the lines of a compressed file as an array.
+pub(crate) fn json_lines_of_gzip(file: &[u8]) -> Value {
+    let lines = BufReader::new(GzDecoder::new(file)).lines();
+    lines.map(|line| serde_json::from_str::<Value>(&line.unwrap()).unwrap()).collect()
 }
 
 /// Copies a fixture into `dir` with mode 0600, which git does not preserve.
@@ -47,30 +58,75 @@ pub(crate) fn assert_covers_list(name: &str, current: &BTreeSet<String>) {
     assert!(missing.is_empty(), "entries of {name} are no longer supported: {missing:#?}");
 }
 
-/// Like [`assert_covers_list`], for a list of 0.1.0 and for the entries that 0.1.1 added to it.
+/// Like [`assert_covers_list`], for a list of 0.1.0 and for the entries that later releases added.
 #[track_caller]
-pub(crate) fn assert_covers_both_lists(name: &str, current: &BTreeSet<String>) {
+pub(crate) fn assert_covers_all_lists(name: &str, current: &BTreeSet<String>) {
     assert_covers_list(name, current);
     assert_covers_list(&format!("0.1.1/{name}"), current);
+    crate::frozen::assert_additions(name, current);
 }
 
 /// Asserts that `current` has every field of `released`, with the same value. It may have more.
 #[track_caller]
 pub(crate) fn assert_covers_json(path: &str, released: &Value, current: &Value) {
+    if let Some(difference) = difference(path, released, current) {
+        panic!("{difference}");
+    }
+}
+
+/// Describes the first field of `released` that `current` lacks or has with another value.
+pub(crate) fn difference(path: &str, released: &Value, current: &Value) -> Option<String> {
     match (released, current) {
         (Value::Object(released), Value::Object(current)) => {
-            for (key, value) in released {
-                let path = format!("{path}.{key}");
-                assert!(current.contains_key(key), "{path} is missing");
-                assert_covers_json(&path, value, &current[key]);
-            }
+            released.iter().find_map(|(key, value)| match current.get(key) {
+                Some(current) => difference(&format!("{path}.{key}"), value, current),
+                None => Some(format!("{path}.{key} is missing")),
+            })
         }
         (Value::Array(released), Value::Array(current)) if released.len() == current.len() => {
-            for (index, (released, current)) in released.iter().zip(current).enumerate() {
-                assert_covers_json(&format!("{path}[{index}]"), released, current);
-            }
+            let mut pairs = released.iter().zip(current).enumerate();
+            pairs.find_map(|(index, (released, current))| {
+                difference(&format!("{path}[{index}]"), released, current)
+            })
         }
-        _ => assert_eq!(released, current, "{path}"),
+        _ => (released != current).then(|| format!("{path} was {released}, and is {current}")),
+    }
+}
+
+/// Like [`assert_covers_json`], but compares only the types of the fields, and the version of the
+/// format. A field that was null may have any type.
+#[track_caller]
+pub(crate) fn assert_covers_fields(name: &str, released: &Value, current: &Value) {
+    for version in ["/version", "/format", "/0/version"] {
+        assert_eq!(released.pointer(version), current.pointer(version), "{name}");
+    }
+    let keywords = ["kind", "protocol", "verdict", "test"];
+    let current = json_fields(name, current, &keywords);
+    let mut missing = json_fields(name, released, &keywords);
+    missing.retain(|field| match field.strip_suffix(" null") {
+        Some(path) => !current.iter().any(|other| other.starts_with(&format!("{path} "))),
+        None => !current.contains(field),
+    });
+    assert!(missing.is_empty(), "fields are missing: {missing:#?}");
+}
+
+/// Replaces the values at these JSON pointers with the names of their types.
+#[track_caller]
+pub(crate) fn mask(value: &mut Value, pointers: &[&str]) {
+    for pointer in pointers {
+        let field = value.pointer_mut(pointer).unwrap_or_else(|| panic!("{pointer} is missing"));
+        *field = format!("any {}", type_name(field)).into();
+    }
+}
+
+fn type_name(value: &Value) -> &'static str {
+    match value {
+        Value::Null => "null",
+        Value::Bool(_) => "boolean",
+        Value::Number(_) => "number",
+        Value::String(_) => "string",
+        Value::Array(_) => "array",
+        Value::Object(_) => "object",
     }
 }
 
@@ -78,19 +134,16 @@ pub(crate) fn assert_covers_json(path: &str, released: &Value, current: &Value) 
 /// is listed with its value. Other values are omitted, because messages and times may change.
 pub(crate) fn json_fields(path: &str, value: &Value, keywords: &[&str]) -> BTreeSet<String> {
     let is_keyword = path.rsplit_once('.').is_some_and(|(_, key)| keywords.contains(&key));
-    let (kind, children) = match value {
-        Value::Null => ("null".to_owned(), Vec::new()),
-        Value::Bool(_) => ("boolean".to_owned(), Vec::new()),
-        Value::Number(_) => ("number".to_owned(), Vec::new()),
-        Value::String(_) if is_keyword => (value.to_string(), Vec::new()),
-        Value::String(_) => ("string".to_owned(), Vec::new()),
-        Value::Array(items) => {
-            ("array".to_owned(), items.iter().map(|item| (format!("{path}[]"), item)).collect())
-        }
+    let kind = match is_keyword && value.is_string() {
+        true => value.to_string(),
+        false => type_name(value).to_owned(),
+    };
+    let children: Vec<_> = match value {
+        Value::Array(items) => items.iter().map(|item| (format!("{path}[]"), item)).collect(),
         Value::Object(fields) => {
-            let fields = fields.iter().map(|(key, field)| (format!("{path}.{key}"), field));
-            ("object".to_owned(), fields.collect())
+            fields.iter().map(|(key, field)| (format!("{path}.{key}"), field)).collect()
         }
+        Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) => Vec::new(),
     };
     let below = children.into_iter().flat_map(|(path, child)| json_fields(&path, child, keywords));
     below.chain([format!("{path} {kind}")]).collect()

@@ -21,7 +21,7 @@ const NOTE_TAG: u16 = 2;
 /// The kinds of note, in wire order.
 const NOTES: [&str; 6] = ["Root", "Sums", "List", "Want", "Part", "Direct"];
 
-pub(crate) const DIRECT_MESSAGE: &str = "direct message";
+const DIRECT_MESSAGE: &str = "direct message";
 
 /// The objects that `node` has written, which are too many for one list. Node 2 also has a value
 /// that needs several parts, and a deletion.
@@ -42,7 +42,7 @@ fn objects(node: u8) -> Entries {
     objects
 }
 
-pub(crate) fn start(node: u8, now: Instant) -> Gossip {
+fn start(node: u8, now: Instant) -> Gossip {
     let mut gossip = gossip::start(node, "weft/0.1.1", false, now);
     gossip.join(gossip::address(3 - node), now);
     let mut own = Contribution::default();
@@ -54,7 +54,7 @@ pub(crate) fn start(node: u8, now: Instant) -> Gossip {
 }
 
 /// The digest that peers compare. It covers the encoding of every object.
-pub(crate) fn digest(gossip: &Gossip) -> String {
+fn digest(gossip: &Gossip) -> String {
     format!(
         "{:016x}
 ",

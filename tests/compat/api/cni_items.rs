@@ -1,6 +1,6 @@
 //! Fields, variants and signatures in `cni`.
 //!
-//! Generated from release 0.1.1 by `generate.py`. Do not edit.
+//! Generated from release 0.1.2 by `generate.py`. Do not edit.
 
 use super::{any, output, paths::*};
 
@@ -8,12 +8,12 @@ api! { mod cni::args;
     is_ifname(&str) -> bool;
     is_name(&str) -> bool;
 }
-api! { Command; enum {Add {}, Del {}, Check {}, Gc {}, Status {}, Version {}}
+api! { cni::args::Command; enum {Add {}, Del {}, Check {}, Gc {}, Status {}, Version {}}
     ALL = [This; 6];
     as_str(This) -> &str;
 }
-api! { Environment; struct {command: Command, container_id: String, netns: String, ifname: String,
-    args: String}
+api! { Environment; struct {command: cni::args::Command, container_id: String, netns: String,
+    ifname: String, args: String}
     read(fn(&str) -> Option<std::ffi::OsString>) -> Result<This, CniError>;
     validate(&This) -> Result<(), CniError>;
     pairs(&This) -> Result<Vec<(&str, &str)>, CniError>;
@@ -103,6 +103,8 @@ api! { mod cni::link;
         LinkError>;
     configure_pod_with(&std::path::Path, &str, &PodInterface, &[IpNetwork]) ->
         Result<Vec<(IpNetwork, IpAddr)>, LinkError>;
+    effective_sysctl(&str, &str) -> u8;
+    enable_mtu_probing(&std::path::Path) -> Result<(), LinkError>;
     is_host_off(&str) -> bool;
     keep_host_off(&str) -> Result<(), LinkError>;
     set_ipv6(&str, bool) -> Result<(), LinkError>;
@@ -112,22 +114,27 @@ api! { mod cni::link;
     set_sysctl(Sysctl, &str) -> Result<(), LinkError>;
     unconfigure_host(Option<&std::path::Path>, &str) -> Result<(), LinkError>;
 }
-api! { Address; struct {index: u32, address: IpNetwork, is_tentative: bool} }
+api! { cni::link::Address; struct {index: u32, address: IpNetwork, is_tentative: bool} }
 api! { cni::link::Difference; struct {what: String, expected: String, found: String} }
 api! { ExistingInterface;
     find(&std::path::Path, [u8; 6]) -> Result<Option<This>, LinkError>;
-    link(&This) -> &Link;
+    delete(&mut Netlink, [u8; 6]) -> Result<(), LinkError>;
+    link(&This) -> &cni::link::Link;
     mac_in_use(&mut This, &[IpAddr]) -> Result<Option<[u8; 6]>, LinkError>;
     shadowed(&mut This, &[IpNetwork]) -> Result<Vec<IpNetwork>, LinkError>;
     has_stale_gateways(&This, &PodInterface) -> bool;
     forget_gateways(&mut This, &PodInterface) -> Result<(), LinkError>;
     pin_gateways(&mut This, &PodInterface, [u8; 6]) -> Result<(), LinkError>;
+    route_beside(&mut This, &PodInterface, &[IpNetwork], bool) -> Result<(), LinkError>;
+    route_network(&mut This, &[IpAddr], &[IpAddr], &BTreeSet<IpAddr>, &[IpNetwork]) -> Result<(),
+        LinkError>;
+    route_from(&mut This, IpAddr) -> Result<(), LinkError>;
     update_mtu(&mut This, &PodInterface) -> Result<(), LinkError>;
 }
 api! { HostInterface; struct {mac: [u8; 6], mtu: u32, addresses: Vec<IpAddr>, ranges:
     Vec<IpNetwork>, ways: Vec<IpNetwork>, routers: Vec<IpAddr>} }
-api! { Link; struct {index: u32, name: String, mac: Option<[u8; 6]>, mtu: u32, is_up: bool,
-    has_carrier: bool, master: Option<u32>, kind: String} }
+api! { cni::link::Link; struct {index: u32, name: String, mac: Option<[u8; 6]>, mtu: u32, is_up:
+    bool, has_carrier: bool, master: Option<u32>, kind: String} }
 api! { LinkError; enum {Netns {0: NetnsError}, Open {0: std::io::Error}, Socket {action: &str, why:
     String}, Refused {what: String, cause: std::io::Error, detail: String}, NoSuchLink {name:
     String}, RouteTaken {destination: IpNetwork, device: String}, NotLocal {ifname: String, address:
@@ -135,17 +142,23 @@ api! { LinkError; enum {Netns {0: NetnsError}, Open {0: std::io::Error}, Socket 
     refusal(&This) -> Option<i32>;
 }
 api! { Netlink;
-    addresses(&mut This, Option<u32>) -> Result<Vec<Address>, LinkError>;
+    addresses(&mut This, Option<u32>) -> Result<Vec<cni::link::Address>, LinkError>;
+    expiring_addresses(&mut This) -> Result<Vec<IpAddr>, LinkError>;
     add_address(&mut This, u32, IpNetwork) -> Result<(), LinkError>;
     wait_until_local(&mut This, &str, IpAddr) -> Result<(), LinkError>;
     delete_address(&mut This, u32, IpNetwork) -> Result<(), LinkError>;
     attach_program(&mut This, u32, u16, &str, std::os::fd::BorrowedFd) -> Result<(), LinkError>;
+    attach_egress_program(&mut This, u32, u16, &str, std::os::fd::BorrowedFd) -> Result<(),
+        LinkError>;
     attached_program(&mut This, u32, u16) -> Result<Option<u32>, LinkError>;
+    attached_egress_program(&mut This, u32, u16) -> Result<Option<u32>, LinkError>;
+    first_foreign_filter(&mut This, u32) -> Result<Option<u16>, LinkError>;
     detach_program(&mut This, u32, u16) -> Result<(), LinkError>;
-    links(&mut This) -> Result<Vec<Link>, LinkError>;
-    find_link(&mut This, &str) -> Result<Option<Link>, LinkError>;
+    detach_egress_program(&mut This, u32, u16) -> Result<(), LinkError>;
+    links(&mut This) -> Result<Vec<cni::link::Link>, LinkError>;
+    find_link(&mut This, &str) -> Result<Option<cni::link::Link>, LinkError>;
     tx_dropped(&mut This, &str) -> Result<Option<u64>, LinkError>;
-    link(&mut This, &str) -> Result<Link, LinkError>;
+    link(&mut This, &str) -> Result<cni::link::Link, LinkError>;
     set_up(&mut This, u32) -> Result<(), LinkError>;
     set_down(&mut This, u32) -> Result<(), LinkError>;
     set_mtu(&mut This, u32, u32) -> Result<(), LinkError>;
@@ -162,16 +175,21 @@ api! { Netlink;
     create_external_vxlan(&mut This, &str, u16) -> Result<(), LinkError>;
     set_queue_len(&mut This, u32, u32) -> Result<(), LinkError>;
     lost_packets(&mut This, &str) -> Result<Option<u64>, LinkError>;
+    neighbors(&mut This) -> Result<BTreeMap<IpAddr, [u8; 6]>, LinkError>;
     forget_neighbor(&mut This, u32, IpAddr) -> Result<(), LinkError>;
+    pin_neighbor(&mut This, u32, IpAddr, [u8; 6]) -> Result<(), LinkError>;
     open() -> Result<This, LinkError>;
     open_in(&std::path::Path) -> Result<This, LinkError>;
     open_in_netns(&cni::netns::Netns) -> Result<This, LinkError>;
     routes(&mut This) -> Result<Vec<cni::link::Route>, LinkError>;
     is_local(&mut This, IpAddr) -> Result<bool, LinkError>;
     egress_index(&mut This, IpAddr) -> Result<Option<u32>, LinkError>;
+    egress_index_from(&mut This, Option<IpAddr>, IpAddr) -> Result<Option<u32>, LinkError>;
     set_route(&mut This, &cni::link::Route) -> Result<(), LinkError>;
     replace_routes(&mut This, u32, u32, &BTreeSet<cni::link::Route>) -> Result<(), LinkError>;
+    delete_blackhole(&mut This, IpNetwork) -> Result<(), LinkError>;
     delete_route(&mut This, &cni::link::Route) -> Result<(), LinkError>;
+    first_diverting_rule(&mut This, bool) -> Result<Option<u32>, LinkError>;
     tidy_rules(&mut This) -> Result<(), LinkError>;
 }
 api! { Pair; struct {veth: String, tap: String; ..}
@@ -255,7 +273,7 @@ api! { Version; enum {V0_1_0 {}, V0_2_0 {}, V0_3_0 {}, V0_3_1 {}, V0_4_0 {}, V1_
 api! { mod cni::rpc;
     CNI_PATH = &str;
 }
-api! { Client;
+api! { cni::rpc::Client;
     new(PathBuf) -> This;
     with_answer_timeout(This, Duration) -> This;
     socket(&This) -> &std::path::Path;

@@ -7,7 +7,9 @@ import pathlib
 import sys
 import textwrap
 
-CRATES = ["cni", "conf", "ipam", "overlay", "vswitch", "weft"]
+# A type is checked under its first path, so the crates that define types precede those that re-export them.
+CRATES = ["bench", "cni", "objects", "conf", "dns", "ipam", "overlay", "vswitch", "clusterset", "flowlog",
+          "proxy", "share", "weft"]
 TYPES = ("struct", "enum", "trait", "type_alias")
 PRELUDE = {"Option", "Result", "Vec", "String", "Box", "Default", "This", "Future"}
 MET_BY_U8 = ["Send", "Sync", "Sized", "Copy", "Clone", "Ord", "Debug", "Display", "Serialize", "DeserializeOwned"]
@@ -21,6 +23,7 @@ FOREIGN = {
     "alloc::borrow": "std::borrow", "core::num": "std::num", "ipnetwork": "ipnetwork",
     "anyhow": "anyhow", "serde_json::value": "serde_json", "std::sync::poison": "std::sync",
     "tokio::sync::watch": "tokio::sync::watch", "tokio::sync::notify": "tokio::sync",
+    "jiff::timestamp": "jiff", "bytes::bytes": "bytes", "tokio::sync::mpsc::bounded": "tokio::sync::mpsc",
     "tokio::sync::broadcast": "tokio::sync::broadcast", "tokio::net": "tokio::net",
 }
 docs = {c: json.loads(pathlib.Path(sys.argv[1], f"{c}.json").read_text()) for c in CRATES}
@@ -38,30 +41,45 @@ def defined_at(crate, id):
     return "::".join(docs[crate]["paths"].get(str(id), {"path": [crate, str(id)]})["path"])
 
 
+# The items of all crates, by the path of their definition.
+definitions = {
+    (defined_at(crate, id), summary["kind"]): (crate, item(crate, id))
+    for crate in CRATES for id, summary in docs[crate]["paths"].items() if summary["crate_id"] == 0
+}
+
+
+def resolve(crate: str, id: int) -> tuple[str, dict | None]:
+    """Returns an item with the crate that defines it. The item is None outside the workspace."""
+    if it := item(crate, id):
+        return crate, it
+    summary = docs[crate]["paths"].get(str(id), {"kind": None})
+    return definitions.get((defined_at(crate, id), summary["kind"]), (crate, None))
+
+
 def members(crate, module):
-    """Yields (name, item); the item is None for a re-export from another crate."""
+    """Yields (name, defining crate, item)."""
     for it in (item(crate, id) for id in kind(module)[1]["items"]):
         what, inner = kind(it)
         if what == "use" and inner["is_glob"]:
-            yield from members(crate, item(crate, inner["id"]))
+            yield from members(*resolve(crate, inner["id"]))
         elif what == "use":
-            yield inner["name"], item(crate, inner["id"])
+            yield inner["name"], *resolve(crate, inner["id"])
         elif it["visibility"] == "public":
-            yield it["name"], it
+            yield it["name"], crate, it
 
 
-modules: dict[str, tuple[str, list]] = {}
+modules: dict[str, list] = {}
 public: dict[str, str] = {}
 
 
 def walk(crate, path, module):
-    modules[path] = (crate, sorted(members(crate, module), key=lambda member: member[0]))
-    for name, it in modules[path][1]:
+    modules[path] = sorted(members(crate, module), key=lambda member: member[0])
+    for name, home, it in modules[path]:
         if it and kind(it)[0] in TYPES:
-            public.setdefault(defined_at(crate, it["id"]), f"{path}::{name}")
-    for name, it in modules[path][1]:
+            public.setdefault(defined_at(home, it["id"]), f"{path}::{name}")
+    for name, home, it in modules[path]:
         if it and kind(it)[0] == "module":
-            walk(crate, f"{path}::{name}", it)
+            walk(home, f"{path}::{name}", it)
 
 
 for crate in CRATES:
@@ -187,8 +205,8 @@ def value(crate, name, it, env):
     return f"{name}({inputs}) {'=>' if inner['header']['is_async'] else '->'} {output};"
 
 
-def values(crate, owner, items, env):
-    for name, it in items:
+def values(owner, items, env):
+    for name, crate, it in items:
         if it and kind(it)[0] in ("function", "constant", "static", "assoc_const"):
             try:
                 yield value(crate, name, it, env)
@@ -220,8 +238,8 @@ def describe(crate, path, it):
     params = ["'static" if "lifetime" in p["kind"] else env[p["name"]] for p in params]
     this = short(path) + (f"<{', '.join(params)}>" if params else "")
     if what == "trait":
-        methods = [(it["name"], it) for it in (item(crate, id) for id in inner["items"])]
-        methods = list(values(crate, path, methods, {"Self": "This"}))
+        methods = [(it["name"], crate, it) for it in (item(crate, id) for id in inner["items"])]
+        methods = list(values(path, methods, {"Self": "This"}))
         return block(f"api! {{ trait {this};", methods)
     if what == "struct":
         shape = fields(crate, it, inner["kind"], env)
@@ -236,8 +254,8 @@ def describe(crate, path, it):
     lines = []
     for impl in (kind(item(crate, id))[1] for id in inner["impls"]):
         if not impl["trait"]:
-            methods = [(it["name"], it) for it in (item(crate, id) for id in impl["items"])]
-            lines += values(crate, path, methods, bind(crate, impl["generics"], env))
+            methods = [(it["name"], crate, it) for it in (item(crate, id) for id in impl["items"])]
+            lines += values(path, methods, bind(crate, impl["generics"], env))
         elif impl["trait"]["path"].split("::")[-1] == "Deserialize" and not params:
             json_types.append(path)
     return block(head, lines) if lines or not head.endswith(";") else None
@@ -255,32 +273,36 @@ def block(head, lines):
 
 
 def write(name, title, lines):
-    head = f"//! {title}\n//!\n//! Generated from release 0.1.1 by `generate.py`. Do not edit.\n\n"
+    head = f"//! {title}\n//!\n//! Generated from release 0.1.2 by `generate.py`. Do not edit.\n\n"
     pathlib.Path(__file__).with_name(name).write_text(head + "\n".join(lines) + "\n")
 
 
 paths = [f"pub(super) use {path};" for path in sorted(common)]
 checks = collections.defaultdict(list)
-# A type that has moved keeps the path under which release 0.1.0 recorded its JSON names.
-json_names = pathlib.Path(__file__).parent / "../fixtures/json-names.txt"
-recorded = {line.split()[0] for line in json_names.read_text().splitlines()}
-recorded_as: dict[str, str] = {}
-for module, (crate, items) in modules.items():
-    names = [n if f"{module}::{n}" in imported else f"{n} as _" for n, _ in items]
+# A type that has moved keeps the paths under which the earlier releases recorded its JSON names.
+fixtures = pathlib.Path(__file__).parent / "../fixtures"
+json_names = [fixtures / "json-names.txt", fixtures / "0.1.1/json-names.txt"]
+recorded = {line.split()[0] for file in json_names for line in file.read_text().splitlines()}
+recorded_as = collections.defaultdict(list)
+for module, items in modules.items():
+    crate = module.split("::")[0]
+    names = [n if f"{module}::{n}" in imported else f"{n} as _" for n, _, _ in items]
     paths.append(wrap(f"pub(super) use {module}::{{{', '.join(dict.fromkeys(names))}}};"))
-    if lines := list(values(crate, module, items, {})):
+    if lines := list(values(module, items, {})):
         checks[crate].append(block(f"api! {{ mod {module};", lines))
-    for name, it in items:
-        if it and public.get(defined_at(crate, it["id"])) == f"{module}::{name}":
+    for name, home, it in items:
+        path = f"{module}::{name}"
+        original = it and public.get(defined_at(home, it["id"]))
+        if path == original:
             try:
-                checks[crate] += filter(None, [describe(crate, f"{module}::{name}", it)])
+                checks[crate] += filter(None, [describe(home, path, it)])
             except Unnameable:
-                print(f"members not checked: {module}::{name}", file=sys.stderr)
+                print(f"members not checked: {path}", file=sys.stderr)
         elif it and kind(it)[0] in ("struct", "enum") and not kind(it)[1]["generics"]["params"]:
-            original = public[defined_at(crate, it["id"])]
-            checks[crate].append(wrap(f"same! {{ {module}::{name}, {short(original)} }}"))
-            if f"{module}::{name}" in recorded:
-                recorded_as[original] = f"{module}::{name}"
+            checks[crate].append(wrap(f"same! {{ {path}, {short(original)} }}"))
+        if path in recorded:
+            recorded_as[original].append(path)
+json_paths = [alias for path in json_types for alias in recorded_as.get(path, [path])]
 write("paths.rs", "Every public path of a module, type, function or constant.", paths)
 for crate in CRATES:
     write(f"{crate}_items.rs", f"Fields, variants and signatures in `{crate}`.",
@@ -288,5 +310,5 @@ for crate in CRATES:
 write("lists.rs", "Lists that the code does not provide at run time.", [
     "use overlay::gossip::Refused as This;", "",
     wrap(f"pub(crate) const GOSSIP_REFUSALS: &[This] = &[{', '.join(refusals)}];"), "",
-    wrap(f"json_types! {{ {', '.join(recorded_as.get(path, path) for path in json_types)} }}"),
+    wrap(f"json_types! {{ {', '.join(json_paths)} }}"),
 ])

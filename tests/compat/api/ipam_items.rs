@@ -1,6 +1,6 @@
 //! Fields, variants and signatures in `ipam`.
 //!
-//! Generated from release 0.1.1 by `generate.py`. Do not edit.
+//! Generated from release 0.1.2 by `generate.py`. Do not edit.
 
 use super::{any, output, paths::*};
 

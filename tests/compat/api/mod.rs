@@ -1,5 +1,5 @@
-//! The public Rust interface of release 0.1.1, which includes that of 0.1.0. If this module
-//! compiles, the check has passed.
+//! The public Rust interface of release 0.1.2, which includes those of the earlier releases. If
+//! this module compiles, the check has passed.
 //!
 //! It names every public path, and checks the types of fields, constants and functions. Generic
 //! parameters are instantiated with a sample type, and `_` stands for a type that cannot be named
@@ -37,7 +37,7 @@ macro_rules! api {
         $(if let $path { $field: value, .. } = &any::<This>() { let _: &$type = value; })*
     };
     (mod $($module:ident)::+; $($values:tt)*) => {
-        const _: () = { fn check() { use $($module)::+ as This; api!(@values $($values)*); } };
+        const _: () = { fn check() { use $(::$module)+ as This; api!(@values $($values)*); } };
     };
     (trait $trait:path; $($values:tt)*) => {
         const _: () = { fn check<This: $trait>() { api!(@values $($values)*); } };
@@ -78,17 +78,31 @@ macro_rules! json_types {
 }
 
 #[rustfmt::skip]
+mod bench_items;
+#[rustfmt::skip]
+mod clusterset_items;
+#[rustfmt::skip]
 mod cni_items;
 #[rustfmt::skip]
 mod conf_items;
+#[rustfmt::skip]
+mod dns_items;
+#[rustfmt::skip]
+mod flowlog_items;
 #[rustfmt::skip]
 mod ipam_items;
 #[rustfmt::skip]
 mod lists;
 #[rustfmt::skip]
+mod objects_items;
+#[rustfmt::skip]
 mod overlay_items;
 #[rustfmt::skip]
 mod paths;
+#[rustfmt::skip]
+mod proxy_items;
+#[rustfmt::skip]
+mod share_items;
 #[rustfmt::skip]
 mod vswitch_items;
 #[rustfmt::skip]

@@ -1,13 +1,13 @@
 //! Fields, variants and signatures in `overlay`.
 //!
-//! Generated from release 0.1.1 by `generate.py`. Do not edit.
+//! Generated from release 0.1.2 by `generate.py`. Do not edit.
 
 use super::{any, output, paths::*};
 
 api! { mod overlay::agent;
     resolve(&str, u16) => std::io::Result<Vec<SocketAddr>>;
 }
-api! { Agent;
+api! { overlay::agent::Agent;
     spawn(AgentConfig) => Result<AgentHandle, overlay::error::Error>;
     spawn_with(AgentConfig, &AgentOptions) => Result<AgentHandle, overlay::error::Error>;
 }
@@ -23,8 +23,9 @@ api! { AgentHandle;
     key_trouble(&This) -> tokio::sync::watch::Receiver<Option<String>>;
     strangers(&This) -> Vec<Stranger>;
     contact_problems(&This) -> Vec<String>;
+    wait_for_nat(&This) => ();
     flush(&This) => ();
-    take_events(&mut This) -> Option<_>;
+    take_events(&mut This) -> Option<tokio::sync::mpsc::Receiver<overlay::gossip::Event>>;
     set_holdings(&This, Holdings) => ();
     configure(&This, LeaseConfig) => ();
     set_seeds(&This, Vec<String>) => ();
@@ -33,10 +34,19 @@ api! { AgentHandle;
     abort(This) -> ();
 }
 api! { AgentOptions; struct {address: Option<IpAddr>, device: Option<String>, reclaim_after:
-    Duration, pods: Vec<LocalPod>, sharing: Option<Sharing>; ..} }
+    Duration, pods: Vec<LocalPod>, sharing: Option<Sharing>, sites: Option<SitesOptions>; ..} }
+api! { AliasPolicy; enum {Detect {}, Always {}, Never {}; _} }
 api! { Sharing; struct {own: tokio::sync::watch::Sender<Contribution>, replica:
     tokio::sync::watch::Sender<Replica>, outgoing: tokio::sync::broadcast::Sender<(NodeId, String)>,
     incoming: tokio::sync::broadcast::Sender<(NodeId, String)>; ..} }
+api! { SitesOptions;
+    new(Arc<Sites>, PathBuf, AliasPolicy) -> This;
+}
+api! { mod overlay::alias;
+    is_alias(IpAddr) -> bool;
+    is_private(IpAddr) -> bool;
+    of(NodeId, IpAddr) -> IpAddr;
+}
 api! { mod overlay::buffers;
     RECEIVE_BUFFER = usize;
     SEND_BUFFER = usize;
@@ -82,7 +92,9 @@ api! { Offence; struct {from: SocketAddr, reason: Reason} }
 same! { overlay::decap::RejectedDatagram, Offence }
 api! { Encapsulator;
     new(Vni, usize) -> This;
-    push(&mut This, &Peer, usize, &Frame, &Headers, &mut fn(Transmit) -> ()) -> Result<(), Reason>;
+    with_overhead(Vni, usize, usize) -> This;
+    push(&mut This, &vswitch::tables::Peer, usize, &Frame, &Headers, &mut fn(Transmit) -> ()) ->
+        Result<(), Reason>;
     flush(&mut This, &mut fn(Transmit) -> ()) -> ();
 }
 api! { Transmit<'static>; struct {to: SocketAddr, socket_ix: usize, segment_len: usize, datagrams:
@@ -95,7 +107,8 @@ api! { mod overlay::entries;
     KEY_LEN_MAX = usize;
     VALUE_LEN_MAX = usize;
 }
-api! { Contribution; struct {objects: Entries, attributes: String, was_synced: bool; ..} }
+api! { Contribution; struct {objects: Entries, links: Entries, attributes: String, was_synced: bool;
+    ..} }
 api! { Entries;
     merge(&mut This, Arc<Entry>) -> Merge;
     get(&This, &overlay::entries::Key) -> Option<&Arc<Entry>>;
@@ -108,6 +121,8 @@ api! { Entries;
 }
 api! { Entry;
     after(Option<&This>, overlay::entries::Key, Option<String>, NodeId) -> This;
+    at(This, u64) -> This;
+    reasserted_over(&This, &This) -> Option<This>;
     key(&This) -> &overlay::entries::Key;
     value(&This) -> Option<&str>;
     writer(&This) -> NodeId;
@@ -156,6 +171,7 @@ api! { Gossip;
     replica(&This) -> Option<&Replica>;
     send_direct(&mut This, NodeId, String) -> ();
     poll_direct(&mut This) -> Option<(NodeId, String)>;
+    lease_state(&This) -> LeaseState;
     set_pods(&mut This, Vec<LocalPod>, Instant) -> Result<(), overlay::pods::PodError>;
     pods(&This) -> &Arc<PodMap>;
     new(GossipConfig, LocalNode, Protection, u64, Instant) -> This;
@@ -180,7 +196,6 @@ api! { Gossip;
     handle_saved(&mut This, Instant) -> ();
     handle_save_failed(&mut This, Instant) -> ();
     map(&This) -> &Arc<SubnetMap>;
-    lease_state(&This) -> LeaseState;
     counters(&This) -> &overlay::gossip::Counters;
     id(&This) -> NodeId;
 }
@@ -228,10 +243,15 @@ api! { mod overlay::gossip::sim;
 }
 api! { overlay::gossip::sim::Faults; struct {loss: f64, duplication: f64, corruption: f64, delay:
     std::ops::Range<Duration>, disk: std::ops::Range<Duration>} }
+api! { NatKind; enum {Cone {}, Symmetric {}; _} }
 api! { overlay::gossip::sim::Network; struct {faults: overlay::gossip::sim::Faults, config:
     GossipConfig, keys: Option<KeyRing>, bytes_sent: u64, longest_sent: usize; ..}
     add_cluster(&mut This, usize) -> ();
     share_knowledge(&mut This) -> ();
+    add_router(&mut This, NatKind) -> usize;
+    next_local_behind(&mut This, usize) -> LocalNode;
+    reset_router(&mut This, usize, bool) -> ();
+    paths(&This, usize) -> Option<overlay::sites::Report>;
     new(u64) -> This;
     key(u8) -> ClusterKey;
     set_keys(&mut This, usize, KeyRing) -> ();
@@ -379,7 +399,8 @@ api! { mod overlay::path::message;
 api! { overlay::path::message::Kind; enum {Probe {}, Reply {}} }
 api! { Message; struct {kind: overlay::path::message::Kind, nonce: u64, mtu: u16, len: u16} }
 api! { PathMonitor;
-    new(vswitch::mac::Mac, Arc<_>, u32, u64) -> (This, _);
+    new(vswitch::mac::Mac, Arc<_>, u32, u64) -> (This, tokio::sync::mpsc::Receiver<(NodeId,
+        overlay::path::probe::Finding)>);
     set_targets(&This, Vec<PathTarget>) -> ();
     set_port(&This, Option<overlay::path::monitor::ProbePort>) -> ();
     mtu(&This, NodeId) -> Option<u16>;
@@ -406,7 +427,7 @@ api! { Paths;
     handle_reply(&mut This, &Reply) -> ();
     handle_kernel(&mut This, IpAddr, u16, Instant) -> ();
     narrow_by_kernel(&This) -> _;
-    poll_finding(&mut This) -> Option<(NodeId, Finding)>;
+    poll_finding(&mut This) -> Option<(NodeId, overlay::path::probe::Finding)>;
     mtu(&This, NodeId) -> Option<u16>;
     reports(&This) -> BTreeMap<NodeId, PathReport>;
     counters(&This) -> ProbeCounters;
@@ -419,9 +440,9 @@ api! { mod overlay::path::probe;
     RAISE_MIN = Duration;
 }
 api! { Cause; enum {Probes {}, Kernel {}} }
-api! { Finding; enum {Up {after: Option<Duration>}, Down {}, Mtu {from: u16, to: u16, cause: Cause}}
-    }
-same! { overlay::path::probe::PathEvent, Finding }
+api! { overlay::path::probe::Finding; enum {Up {after: Option<Duration>}, Down {}, Mtu {from: u16,
+    to: u16, cause: Cause}} }
+same! { overlay::path::probe::PathEvent, overlay::path::probe::Finding }
 api! { PathProbe;
     new(u16, u16, Duration, Instant, Option<Instant>) -> This;
     report(&This) -> PathReport;
@@ -437,7 +458,7 @@ api! { PathProbe;
     poll_transmit(&mut This, fn() -> u64, Instant) -> Option<u16>;
     handle_unsent(&mut This, u64, Instant) -> ();
     handle_reply(&mut This, u64, u16, Instant) -> bool;
-    poll_finding(&mut This) -> Option<Finding>;
+    poll_finding(&mut This) -> Option<overlay::path::probe::Finding>;
 }
 api! { PathReport; struct {state: PathState, since: Instant, rtt: Option<Duration>, loss:
     Option<f32>, mtu: u16, max: u16, back: Option<u16>} }
@@ -483,6 +504,12 @@ api! { PodMap; struct {generation: u64, kept_out: usize; ..}
     by_name(&This, &str, &str) -> _;
     iter(&This) -> _;
     of_node(&This, NodeId) -> _;
+    restore_node(&mut This, NodeId, &This) -> ();
+    of_saved(NodeId, Vec<overlay::pods::Pod>, Instant) -> This;
+}
+api! { mod overlay::pods::saved;
+    decode(&[u8]) -> std::io::Result<SavedPods>;
+    encode(&SavedPods) -> std::io::Result<Vec<u8>>;
 }
 api! { mod overlay::seal;
     KEYS_MAX = usize;
@@ -558,6 +585,31 @@ api! { SendOffload;
     regain(&mut This, SocketAddr) -> ();
     lose(&mut This, SocketAddr, &std::io::Error, Instant) -> ();
 }
+api! { mod overlay::sites;
+    FILE = &str;
+    fuzz(&[u8]) -> ();
+}
+api! { overlay::sites::DropReason; enum {NoPath {}, UnknownSender {}, Unauthentic {}, RelayLimit {},
+    Full {}, Unsent {}; _}
+    ALL = [This; 6];
+    name(This) -> &str;
+}
+api! { Neighbor;
+    new(IpAddr, SocketAddr, Option<IpAddr>) -> This;
+}
+api! { PeerPath; enum {Plain {}, Local {0: SocketAddr}, Direct {0: SocketAddr}, Relayed {0: IpAddr},
+    Missing {0: Vec<SocketAddr>}; _} }
+api! { overlay::sites::Report; struct {public: Option<IpAddr>, is_relay: bool, relays:
+    BTreeSet<IpAddr>, paths: BTreeMap<IpAddr, PeerPath>; ..} }
+api! { Sites;
+    listen(&This, SocketAddr) => std::io::Result<()>;
+    new(u64) -> This;
+    report(&This) -> overlay::sites::Report;
+    set_neighbors(&This, Vec<Neighbor>) -> ();
+    lan_addresses(&This) -> BTreeSet<IpAddr>;
+    relayed_bytes(&This) -> u64;
+    dropped(&This, overlay::sites::DropReason) -> u64;
+}
 api! { mod overlay::state_file;
     write(&std::path::Path, &[u8]) -> Result<(), overlay::error::Error>;
     write_with_mode(&std::path::Path, &[u8], u32) -> Result<(), overlay::error::Error>;
@@ -600,14 +652,14 @@ api! { SubnetMap; struct {generation: u64, members: BTreeMap<NodeId, Member>, co
     describe(&This, &Conflict) -> String;
     asks(&This, NodeId, IpAddr) -> Option<bool>;
     reachable(&This, NodeId) -> _;
-    peers(&This, NodeId, u16) -> Vec<Peer>;
+    peers(&This, NodeId, u16) -> Vec<vswitch::tables::Peer>;
     absent(&This, Duration, Instant) -> _;
 }
 api! { mod overlay::tunnel;
     source_of(&Headers, usize) -> usize;
 }
-api! { overlay::tunnel::Transport; enum {Plain {}, Kernel {0: Box<_>}, Encrypted {0: Arc<Links>}; _}
-    }
+api! { overlay::tunnel::Transport; enum {Plain {}, Kernel {0: Box<_>}, Encrypted {0: Arc<Links>},
+    Sites {0: Arc<Links>, 1: Arc<Sites>}; _} }
 api! { Tunnel; struct {sources: Vec<TunnelSource>, uplinks: Vec<TunnelUplink>, status: TunnelStatus}
     open(&TunnelConfig) -> Result<This, TunnelError>;
     open_on(&TunnelConfig, Option<&str>) -> Result<This, TunnelError>;
@@ -618,6 +670,7 @@ api! { TunnelConfig; struct {underlay: IpAddr, port: u16, vni: Vni, workers: usi
 api! { TunnelError; enum {Probe {underlay: IpAddr, source: std::io::Error}, Bind {address:
     SocketAddr, source: std::io::Error}, BindSource {underlay: IpAddr, source: std::io::Error}; _} }
 api! { TunnelStatus;
+    lan_addresses(&This) -> &BTreeSet<IpAddr>;
     capabilities(&This) -> &Capabilities;
     opened(&This) -> Instant;
     fallbacks(&This) -> &[Arc<Fallbacks>];
@@ -634,6 +687,8 @@ api! { mod overlay::udp;
 }
 api! { Capabilities; struct {receive_offload: Result<(), String>, send_offload: Result<(), String>,
     segments_max: usize, receive_buffer: usize, send_buffer: usize} }
+api! { Marked<'static>; struct {from: SocketAddr, traffic_class: u8, stride: usize, bytes: &mut
+    [u8]} }
 api! { ProbeSocket;
     send(&This, SocketAddr, &[u8]) -> Option<Sent>;
 }
@@ -645,10 +700,12 @@ api! { ReceiveSocket;
     pending(&This) -> bool;
     is_drained(&This) -> bool;
     receive(&mut This) -> std::io::Result<Option<Received>>;
+    receive_marked(&mut This) -> std::io::Result<Option<Marked>>;
 }
 api! { Received<'static>; struct {from: SocketAddr, stride: usize, bytes: &[u8]} }
 api! { SendSocket;
     bind(IpAddr) -> std::io::Result<This>;
+    sharing(&ReceiveSocket, u16) -> std::io::Result<This>;
     source_port(&This) -> u16;
     watch(&This) -> std::sync::Weak<_>;
     probe_socket(&This) -> ProbeSocket;
@@ -661,6 +718,7 @@ api! { Sent; struct {taken: u64, bytes: u64, full: u64, too_long: u64, refused: 
 }
 api! { mod overlay::underlay;
     choose(&UnderlaySelector, &[SocketAddr]) -> Result<Underlay, overlay::error::Error>;
+    route_towards(SocketAddr) -> std::io::Result<(IpAddr, u32)>;
     select(&UnderlaySelector, &[SocketAddr], &[InterfaceAddress], fn(SocketAddr) ->
         std::io::Result<IpAddr>) -> Result<Underlay, overlay::error::Error>;
     source_towards(SocketAddr) -> std::io::Result<IpAddr>;
@@ -694,6 +752,10 @@ api! { Vni;
     new(u32) -> Option<This>;
     get(This) -> u32;
 }
+api! { mod overlay::vxlan::marks;
+    affects_inner(u8) -> bool;
+    decapsulate(&mut [u8], u8) -> bool;
+}
 api! { mod overlay::wireguard;
     OVERHEAD = u16;
 }
@@ -714,5 +776,8 @@ api! { Links;
 api! { Rejection; enum {NoSession {}, Plaintext {}, Replayed {}, Unauthentic {}; _}
     ALL = [This; 4];
     name(This) -> &str;
+}
+api! { Scratch;
+    sealed_mut(&mut This, usize) -> &mut [u8];
 }
 api! { Sealed<'static>; enum {Plaintext {}, Encrypted {0: &[u8]}, Dropped {}} }

@@ -1,6 +1,6 @@
 //! Fields, variants and signatures in `vswitch`.
 //!
-//! Generated from release 0.1.1 by `generate.py`. Do not edit.
+//! Generated from release 0.1.2 by `generate.py`. Do not edit.
 
 use super::{any, output, paths::*};
 
@@ -42,14 +42,14 @@ api! { mod vswitch::device::shape;
     RATE_MAX_BPS = u64;
     RATE_MIN_BPS = u64;
 }
-api! { Limits; struct {to_pod: Option<Rate>, from_pod: Option<Rate>}
+api! { vswitch::device::shape::Limits; struct {to_pod: Option<Rate>, from_pod: Option<Rate>}
     is_none(&This) -> bool;
 }
 api! { Rate; struct {rate_bps: u64, burst_bits: u64} }
 api! { Shaper;
-    new(Limits) -> std::io::Result<This>;
-    set(&This, Limits) -> std::io::Result<()>;
-    limits(&This) -> Limits;
+    new(vswitch::device::shape::Limits) -> std::io::Result<This>;
+    set(&This, vswitch::device::shape::Limits) -> std::io::Result<()>;
+    limits(&This) -> vswitch::device::shape::Limits;
     release(&This) -> std::io::Result<()>;
     source(&This, Box<_>, Box<_>) -> std::io::Result<_>;
     sink(&This, PortIx, Box<_>) -> _;
@@ -122,11 +122,12 @@ api! { TunnelPort; struct {sources: Vec<Box<_>>, uplinks: Vec<Box<_>>} }
 api! { WorkerHealth; struct {last_breath: Duration, ended: Option<String>, slice_refused:
     Option<String>} }
 api! { mod vswitch::explain;
-    explain(&Tables, &vswitch::explain::Question) -> Explanation;
+    explain(&Tables, &vswitch::explain::Question) -> vswitch::explain::Explanation;
 }
-api! { Explanation; struct {class: Class, outcome: vswitch::explain::Outcome, service:
-    Option<String>, choice: Option<(FrontendKind, vswitch::service::TrafficPolicy)>, endpoints:
-    Vec<(IpAddr, u16)>, masquerade: bool, drop: Option<Reason>, reason: String} }
+api! { vswitch::explain::Explanation; struct {class: vswitch::service::Class, outcome:
+    vswitch::explain::Outcome, service: Option<String>, choice: Option<(FrontendKind,
+    vswitch::service::TrafficPolicy)>, endpoints: Vec<(IpAddr, u16)>, masquerade: bool, drop:
+    Option<Reason>, reason: String} }
 api! { vswitch::explain::Outcome; enum {Forward {}, Reject {}, Drop {}}
     as_str(This) -> &str;
 }
@@ -139,16 +140,26 @@ api! { mod vswitch::flows;
 api! { Affinity;
     find(&This, u64, IpAddr, Ticks, Ticks) -> Last;
     note(&This, u64, IpAddr, (IpAddr, u16), Ticks) -> ();
+    sessions(&This, fn(u64) -> Option<Duration>, Ticks) -> _;
     save(&This, Ticks) -> Vec<SavedAffinity>;
     resume(&This, &[SavedAffinity], Duration, Ticks) -> ();
 }
+api! { vswitch::flows::Connection; struct {original: Tuple, translated: Tuple, service: u64,
+    progress: Progress} }
 api! { vswitch::flows::Direction; enum {Original {}, Reply {}} }
 api! { FlowProtocol; enum {Tcp {}, Udp {}, Sctp {}, Echo {}, Other {0: u8}}
     service(This) -> Option<vswitch::service::Protocol>;
 }
 api! { FlowTable;
+    connection(&This, &Tuple, Instant) -> Option<vswitch::flows::Connection>;
+    adopt_cached(&This, &vswitch::flows::Connection, bool, Instant) -> Option<FlowHandle>;
+    update_cached(&This, FlowHandle, Progress, [(u64, u64); 2], Instant) -> ();
+    has_cached(&This, FlowHandle) -> bool;
+    release_cached(&This, FlowHandle, Instant) -> ();
+    end_cached(&This, FlowHandle) -> ();
     insert(&This, &NewFlow, Ticks) -> Result<vswitch::flows::Hit, vswitch::flows::Refused>;
     tidy(&This, Instant) -> ();
+    lookups(&This) -> &Lookups;
     set_observer(&This, Arc<_>) -> bool;
     report_translated(&This) -> ();
     save(&This, Instant) -> Vec<SavedFlow>;
@@ -165,6 +176,8 @@ api! { FlowTable;
     fragments(&This) -> &Fragments;
     admitted_fragments(&This) -> &Fragments;
     denials(&This) -> &Denials;
+    start_meter(&This, fn() -> Meter) -> ();
+    meter(&This) -> Option<&Meter>;
     chance(&This, &Tuple, u64) -> u64;
     connections(&This, (IpAddr, u16)) -> u32;
     find(&This, &Tuple, Ticks) -> Option<vswitch::flows::Hit>;
@@ -198,9 +211,25 @@ api! { vswitch::flows::Hit; struct {direction: vswitch::flows::Direction, servic
     was_admitted(&This) -> bool;
 }
 api! { Last; enum {Unknown {}, Has {0: (IpAddr, u16)}, Over {}} }
+api! { Lookups;
+    retain_pods(&This, fn(IpAddr) -> bool) -> ();
+    pods(&This) -> Vec<IpAddr>;
+    len(&This) -> usize;
+    is_empty(&This) -> bool;
+    evicted(&This) -> u64;
+    save(&This, Ticks) -> Vec<SavedLookup>;
+    resume(&This, &[SavedLookup], Duration, Ticks) -> ();
+}
+api! { Meter;
+    ROWS = u32;
+    WORDS = usize;
+    drain(&This, fn(Sample) -> ()) -> u64;
+}
 api! { trait NatObserver;
     note(&This, &Tuple) -> ();
     note_removal(&This) -> ();
+    catch_up(&This, &FlowTable, Instant) -> ();
+    was_closed(&This, &Tuple) -> bool;
 }
 api! { NewFlow; struct {original: Tuple, endpoint: (IpAddr, u16), masquerade: Option<IpAddr>,
     service: u64, opens: bool, generation: u64, admitted: Option<u64>}
@@ -217,7 +246,15 @@ api! { Packed;
     destination_port(&This) -> u16;
     protocol(&This) -> FlowProtocol;
 }
+api! { Progress;
+    from_bits(u64) -> This;
+    bits(This) -> u64;
+    is_over(This) -> bool;
+}
 api! { vswitch::flows::Refused; enum {Full {}, NoPort {}} }
+api! { Sample; struct {before: Tuple, after: Tuple, is_from_tunnel: bool, is_to_tunnel: bool,
+    denied: Option<vswitch::policy::Direction>, lacks_endpoint: bool, opens: bool, tcp_flags: u8,
+    packets: u64, bytes: u64} }
 api! { Tuple; struct {source: (IpAddr, u16), destination: (IpAddr, u16), protocol: FlowProtocol}
     of(&vswitch::wire::Ip) -> Option<This>;
     of_portless(&[u8], &vswitch::wire::Ip) -> Option<This>;
@@ -316,11 +353,11 @@ api! { mod vswitch::neighbor;
         vswitch::verdict::Verdict;
     is_discovery(&vswitch::wire::Ip) -> bool;
 }
-api! { Filter; struct {pod: Vec<IpAddr>, range: Option<IpNetwork>, port: Option<u16>, is_dropped:
-    bool; ..} }
+api! { vswitch::observe::Filter; struct {pod: Vec<IpAddr>, range: Option<IpNetwork>, port:
+    Option<u16>, is_dropped: bool; ..} }
 api! { Observer;
-    new(Filter, usize, usize) -> This;
-    filter(&This) -> &Filter;
+    new(vswitch::observe::Filter, usize, usize) -> This;
+    filter(&This) -> &vswitch::observe::Filter;
     take(&This, fn(&vswitch::observe::Record) -> u8) -> Option<u8>;
     missed(&This) -> u64;
 }
@@ -343,8 +380,8 @@ api! { Chain;
     slices(&mut This) -> Option<(GsoKind, _)>;
 }
 api! { Coalescer;
-    new(Options) -> This;
-    options(&This) -> Options;
+    new(vswitch::offload::Options) -> This;
+    options(&This) -> vswitch::offload::Options;
     push(&mut This, &[u8], vswitch::frame::Ingress, &mut vswitch::frame::Pool, &mut Batch) ->
         Result<(), Reason>;
     merge(&mut This, &mut Batch, &mut vswitch::frame::Pool) -> ();
@@ -359,7 +396,7 @@ api! { Cut<'static>;
 api! { LongFrames; struct {tcp4: bool, tcp6: bool}
     NONE = This;
 }
-api! { Options; struct {merge_udp: bool, mtu: u16} }
+api! { vswitch::offload::Options; struct {merge_udp: bool, mtu: u16} }
 api! { VnetHeader; struct {flags: u8, gso_type: u8, hdr_len: _, gso_size: _, csum_start: _,
     csum_offset: _}
     LEN = usize;
@@ -375,11 +412,45 @@ api! { CachedFlow; struct {original: Tuple, translated: Tuple; ..}
     ends(&This) -> [IpAddr; 2];
 }
 api! { Checker<'static>; struct {tables: &Tables, flows: &FlowTable, now: Instant}
+    would_allow(&This, &Attempt, &mut Basis) -> bool;
+    still_allows(&This, &Attempt, IpAddr, &Basis) -> bool;
+    scope(&This, IpAddr, vswitch::policy::Direction, IpAddr) -> IpNetwork;
+    is_unguarded(&This, IpAddr) -> bool;
     admit(&This, &Tuple) -> Option<(CachedFlow, bool)>;
+    admit_any(&This, &Tuple) -> Option<(CachedFlow, bool)>;
+    admit_idle(&This, &Tuple) -> Option<(CachedFlow, bool)>;
     is_valid(&This, &mut CachedFlow) -> bool;
+    holds(&This, &mut CachedFlow) -> bool;
     survives_absence(&This, &mut CachedFlow, bool) -> bool;
     account(&This, &Tuple, u64, u64) -> ();
+    is_beside_tunnel(&This, &CachedFlow) -> bool;
+    egress_path(&This, &CachedFlow) -> Option<EgressPath>;
 }
+api! { mod vswitch::pipeline::cache::frontends;
+    of(&Tables, &vswitch::service::Service, &[(NodePorts, IpAddr)]) -> Vec<Answers>;
+}
+api! { vswitch::pipeline::cache::frontends::Answer; enum {AskSwitch {}, NoService {}, Pool {0:
+    vswitch::service::TrafficPolicy}} }
+api! { Answers<'static>; struct {place: vswitch::pipeline::cache::frontends::Place, port: u16,
+    by_client: [vswitch::pipeline::cache::frontends::Answer; 5], source_ranges: &[IpNetwork]; ..} }
+api! { vswitch::pipeline::cache::frontends::Client; enum {Pod {}, Node {}, OwnAddress {}, External
+    {}, Peer {}} }
+api! { NodePorts; enum {Own {}, Peer {}} }
+api! { vswitch::pipeline::cache::frontends::Place; enum {Address {0: IpAddr}, NodePorts {0:
+    NodePorts}} }
+api! { Attempt; struct {client: IpAddr, endpoint: (IpAddr, u16), protocol: FlowProtocol,
+    is_translated: bool, is_masqueraded: bool} }
+api! { Basis;
+    INHERITED = This;
+}
+api! { mod vswitch::pipeline::cache::zones;
+    is_end(&Tables, IpAddr) -> bool;
+    special(&Tables) -> _;
+    trusts_host(&Tables) -> bool;
+}
+api! { NodeAddress; struct {route: vswitch::tables::Route, client:
+    vswitch::pipeline::cache::frontends::Client, node_ports: Option<NodePorts>, is_own: bool,
+    is_dns: bool, needs_snat: bool; ..} }
 api! { mod vswitch::pipeline::connections;
     adopt(&Tables, &FlowTable, Vec<Tuple>, Instant) -> ();
     take_up(&Tables, &FlowTable, Vec<Tuple>, Instant) -> ();
@@ -388,10 +459,23 @@ api! { mod vswitch::pipeline::dhcp;
     answer(&Tables, &PortEntry, &vswitch::wire::Ip, &mut Frame) -> vswitch::verdict::Verdict;
     is_question(&PortEntry, &vswitch::wire::Ip) -> bool;
 }
-api! { mod vswitch::pipeline::explain;
-    explain(&Tables, &vswitch::explain::Question) -> Explanation;
+api! { mod vswitch::pipeline::domains;
+    is_internal(&Tables, IpAddr) -> bool;
+    tidy(&Tables, &FlowTable, Instant) -> ();
 }
-same! { vswitch::pipeline::explain::Explanation, Explanation }
+api! { vswitch::pipeline::domains::Client<'static>;
+    find(&Tables, &FlowTable, IpAddr) -> Option<This>;
+    has_domain_rules(&This) -> bool;
+    record(&This, &str, bool, std::iter::Empty<(IpAddr, u32)>, Instant) -> ();
+    revive_lookups(&This, u32, Instant) -> ();
+    names(&This, IpAddr, Instant) -> Vec<LookedUp>;
+}
+api! { LookedUp; struct {name: String, state: State; ..} }
+api! { State; enum {Current {}, Expired {}, Untrusted {}; _} }
+api! { mod vswitch::pipeline::explain;
+    explain(&Tables, &vswitch::explain::Question) -> vswitch::explain::Explanation;
+}
+same! { vswitch::pipeline::explain::Explanation, vswitch::explain::Explanation }
 same! { vswitch::pipeline::explain::Outcome, vswitch::explain::Outcome }
 same! { vswitch::pipeline::explain::Question, vswitch::explain::Question }
 api! { mod vswitch::pipeline::fragment;
@@ -406,6 +490,16 @@ api! { mod vswitch::pipeline::icmp_error;
 same! { vswitch::pipeline::icmp_error::Ends, Ends }
 same! { vswitch::pipeline::icmp_error::Error, vswitch::icmp_error::Error }
 same! { vswitch::pipeline::icmp_error::RateLimit, RateLimit }
+api! { Metered; struct {client: IpAddr, frontend: (IpAddr, u16), endpoint: (IpAddr, u16), protocol:
+    FlowProtocol, is_from_tunnel: bool, denied: Option<vswitch::policy::Direction>, lacks_endpoint:
+    bool}
+    begins_here(&This, &Tables) -> bool;
+    ends_here(&This, &Tables) -> bool;
+    is_with_own_node(&This, &Tables) -> bool;
+    is_for_dns(&This, &Tables) -> bool;
+    service(&This, &Tables) -> Option<&vswitch::service::Service>;
+    evaluate(&This, &Tables, &FlowTable, Instant) -> Judgement;
+}
 api! { mod vswitch::pipeline::nat;
     error_addresses(&vswitch::wire::Ip, vswitch::flows::Direction, &Tuple, &Tuple) -> (IpAddr,
         IpAddr);
@@ -431,6 +525,8 @@ api! { Switch;
 api! { mod vswitch::policy;
     evaluate(&PolicyTable, &vswitch::policy::Question) -> Judgement;
     evaluate_egress(&PolicyTable, &vswitch::policy::Question) -> DirectionVerdict;
+    evaluate_egress_by_name(&PolicyTable, &vswitch::policy::Question, &[String]) ->
+        DirectionVerdict;
     evaluate_ingress(&PolicyTable, &vswitch::policy::Question) -> DirectionVerdict;
     judge(&PolicyTable, &vswitch::policy::Question) -> Judgement;
     judge_egress(&PolicyTable, &vswitch::policy::Question) -> DirectionVerdict;
@@ -455,12 +551,14 @@ api! { DirectionVerdict<'static>; struct {is_denied: bool, is_audited: bool, iso
 }
 api! { Enforcement; enum {Off {}, On {}, Audit {}} }
 api! { Established; enum {Recheck {}, Keep {}} }
-api! { vswitch::policy::Found<'static>; struct {passed: Option<&Rule>, by: Match} }
-api! { Isolation; struct {policies: Vec<Arc<PolicyName>>, rules: Vec<Rule>} }
+api! { vswitch::policy::Found<'static>; struct {passed: Option<&vswitch::policy::Rule>, by:
+    vswitch::policy::Match} }
+api! { Isolation; struct {policies: Vec<Arc<PolicyName>>, rules: Vec<vswitch::policy::Rule>} }
 api! { Judgement<'static>; struct {egress: DirectionVerdict, ingress: DirectionVerdict}
     passes(&This) -> bool;
 }
-api! { Match<'static>; enum {Rule {0: &Rule}, Isolated {}, Nothing {}} }
+api! { vswitch::policy::Match<'static>; enum {Rule {0: &vswitch::policy::Rule}, Isolated {}, Nothing
+    {}} }
 api! { Peers; enum {Everybody {}, Some {selectors: Vec<SelectorIx>, blocks: Vec<Block>}} }
 api! { vswitch::policy::Policy; struct {name: Arc<PolicyName>, rules: Vec<Arc<RuleName>>} }
 api! { PolicyName;
@@ -493,7 +591,8 @@ api! { PortMatch; struct {protocol: vswitch::service::Protocol, ports:
     std::ops::RangeInclusive<u16>} }
 api! { vswitch::policy::Question; struct {from: IpAddr, to: IpAddr, traffic: Traffic, is_own_node:
     bool} }
-api! { Rule; struct {name: Arc<RuleName>, action: Action, peers: Peers, ports: Vec<PortMatch>} }
+api! { vswitch::policy::Rule; struct {name: Arc<RuleName>, action: Action, peers: Peers, ports:
+    Vec<PortMatch>} }
 api! { RuleName; struct {policy: Arc<PolicyName>, direction: vswitch::policy::Direction, rule: u32;
     ..}
     new(Arc<PolicyName>, vswitch::policy::Direction, u32) -> Arc<This>;
@@ -501,11 +600,15 @@ api! { RuleName; struct {policy: Arc<PolicyName>, direction: vswitch::policy::Di
 }
 api! { RuleSet;
     new(RuleSetSpec) -> This;
+    with_domains(This, Vec<(&str, SelectorIx)>) -> This;
+    has_domains(&This) -> bool;
+    mentions(&This, &str) -> bool;
     isolating(&This) -> &[Arc<PolicyName>];
     needs_labels(&This) -> bool;
     find(&This, Traffic, IpAddr, &BitSet) -> vswitch::policy::Found;
 }
-api! { RuleSetSpec; struct {admin: Vec<Rule>, namespace: Option<Isolation>, baseline: Vec<Rule>} }
+api! { RuleSetSpec; struct {admin: Vec<vswitch::policy::Rule>, namespace: Option<Isolation>,
+    baseline: Vec<vswitch::policy::Rule>} }
 api! { SelectorIx; struct {0: u32} }
 api! { Subject; struct {name: Arc<str>, selectors: Arc<BitSet>, egress: Option<Arc<RuleSet>>,
     ingress: Option<Arc<RuleSet>>, audit: bool}
@@ -617,15 +720,16 @@ api! { mod vswitch::runtime::worker;
 api! { mod vswitch::service;
     LOOPBACKS = [Loopback; 2];
     TABLE_LEN_MAX = usize;
-    decide(&Tables, Class, IpAddr, vswitch::service::Target) -> vswitch::service::Decision;
-    must_masquerade(&Tables, Class, IpAddr, IpAddr) -> bool;
+    decide(&Tables, vswitch::service::Class, IpAddr, vswitch::service::Target) ->
+        vswitch::service::Decision;
+    must_masquerade(&Tables, vswitch::service::Class, IpAddr, IpAddr) -> bool;
     stable_hash(u64, &[u64]) -> u64;
     table_len(usize) -> usize;
 }
 api! { Algorithm; enum {Maglev {}, Random {}, LeastConnections {}} }
 api! { Choice<'static>; struct {service: &vswitch::service::Service, pool: &vswitch::service::Pool,
     kind: FrontendKind, policy: vswitch::service::TrafficPolicy} }
-api! { Class; enum {Pod {}, Node {}, Outside {}, Peer {}}
+api! { vswitch::service::Class; enum {Pod {}, Node {}, Outside {}, Peer {}}
     of(&Tables, IpAddr) -> This;
 }
 api! { vswitch::service::Decision<'static>; enum {Pass {}, HandOn {}, Choose {0: Choice}, Refuse {0:
@@ -654,6 +758,7 @@ api! { Pick; struct {client: (IpAddr, u16), frontend: (IpAddr, u16), by_address:
 api! { vswitch::service::Pool;
     is_empty(&This) -> bool;
     len(&This) -> usize;
+    places(&This) -> Vec<u16>;
     size(&This) -> usize;
 }
 api! { vswitch::service::Protocol; enum {Tcp {}, Udp {}, Sctp {}}
@@ -714,7 +819,7 @@ api! { mod vswitch::shape;
     RATE_MAX_BPS = u64;
     RATE_MIN_BPS = u64;
 }
-same! { vswitch::shape::Limits, Limits }
+same! { vswitch::shape::Limits, vswitch::device::shape::Limits }
 same! { vswitch::shape::Rate, Rate }
 same! { vswitch::shape::Shaper, Shaper }
 api! { Arrival; struct {packets: Vec<Vec<u8>>} }
@@ -823,37 +928,63 @@ api! { mod vswitch::tables;
     ROUTER_V6 = Ipv6Addr;
 }
 api! { Awaited; enum {Nobody {}, Nodes {}, All {}} }
+api! { EgressPath; enum {Host {}, Node {0: IpAddr}, NoHolder {}, Pending {}, NoAddress {}; _} }
+api! { EgressTable;
+    new(Vec<IpAddr>) -> This;
+    push(&mut This, &BTreeSet<IpAddr>, &[IpNetwork], EgressPath) -> ();
+}
 api! { Guest;
     new(&str, &[String]) -> This;
 }
 api! { LinkLocal; enum {None {}, Assigned {0: BTreeSet<Ipv4Addr>}, All {}; _} }
+api! { vswitch::tables::LinkedRange; struct {range: IpNetwork, egress: Option<Egress>, mtu:
+    Option<u16>, gateways: Vec<NodeIx>} }
 api! { Masquerade; struct {v4: Option<Ipv4Addr>, v6: Option<Ipv6Addr>}
     for_family_of(This, IpAddr) -> Option<IpAddr>;
 }
 api! { vswitch::tables::Node; struct {vtep_mac: vswitch::mac::Mac, gateway_v4: Option<Ipv4Addr>,
     gateway_v6: Option<Ipv6Addr>, underlay: Option<IpAddr>, vxlan_port: u16, gossip_port: u16} }
-api! { Peer; struct {name: String, underlay: SocketAddr, vtep_mac: vswitch::mac::Mac, mtu: u16,
-    leases: Vec<IpNetwork>} }
+api! { vswitch::tables::Peer; struct {name: String, underlay: SocketAddr, vtep_mac:
+    vswitch::mac::Mac, mtu: u16, leases: Vec<IpNetwork>} }
 api! { PortEntry; struct {kind: vswitch::tables::PortKind, mac: vswitch::mac::Mac, mtu: u16,
     addresses: Vec<IpAddr>} }
 api! { vswitch::tables::PortKind; enum {Pod {}, Host {}} }
 api! { vswitch::tables::Route; enum {Port {0: PortIx}, Node {0: NodeIx}, Host {}, Router {}, Nobody
     {}, Outside {}} }
 api! { Tables; struct {generation: u64, node: vswitch::tables::Node; ..}
+    with_egress(This, Arc<EgressTable>) -> This;
+    has_egress_rules(&This, IpAddr) -> bool;
+    egress_path(&This, IpAddr, IpAddr) -> Option<EgressPath>;
+    first_egress_holder(&This, IpAddr) -> Option<IpAddr>;
     with_guests(This, Vec<(PortIx, Guest)>) -> This;
     with_prefixes(This, Vec<(IpNetwork, Egress)>) -> This;
     is_in_routed_prefix(&This, IpAddr) -> bool;
+    with_links(This, Option<(PortIx, PortEntry)>, Vec<vswitch::tables::LinkedRange>) -> This;
+    linked_ranges(&This) -> _;
+    is_host_elsewhere(&This, IpAddr) -> bool;
+    with_foreign_nodes(This, BTreeSet<IpAddr>) -> This;
+    is_foreign_node(&This, IpAddr) -> bool;
+    with_flannel_nodes(This, BTreeSet<IpAddr>) -> This;
+    with_unmasqueraded_underlay(This, bool) -> This;
+    with_withheld_hosts(This, BTreeSet<IpAddr>) -> This;
+    with_node_aliases(This, &BTreeSet<IpAddr>, BTreeMap<IpAddr, IpAddr>) -> This;
+    with_node_port_aliases(This, BTreeSet<IpAddr>) -> This;
+    with_nat(This, Option<IpAddr>) -> This;
+    behind_shared_nat(This) -> This;
+    with_shared_subnets(This, &[(IpAddr, IpNetwork)]) -> This;
     with_absent(This, Vec<IpNetwork>) -> This;
     with_link_local(This, LinkLocal) -> This;
     with_host_addresses(This, BTreeSet<IpAddr>) -> This;
     with_observers(This, Vec<Arc<Observer>>) -> This;
     with_segment_port(This, Option<u16>) -> This;
+    is_incomplete(&This) -> bool;
+    guarded_ports(&This) -> [u16; 3];
     with_source_validation(This, bool) -> This;
     route(&This, IpAddr) -> vswitch::tables::Route;
     port(&This, PortIx) -> Option<&PortEntry>;
     ports(&This) -> _;
-    peer(&This, NodeIx) -> Option<&Peer>;
-    peers(&This) -> &[Peer];
+    peer(&This, NodeIx) -> Option<&vswitch::tables::Peer>;
+    peers(&This) -> &[vswitch::tables::Peer];
     peer_by_underlay(&This, IpAddr) -> Option<NodeIx>;
     peer_by_vtep(&This, vswitch::mac::Mac) -> Option<NodeIx>;
     is_gated(&This, PortIx) -> bool;
@@ -861,6 +992,7 @@ api! { Tables; struct {generation: u64, node: vswitch::tables::Node; ..}
     masquerade(&This) -> Masquerade;
     may_be_service(&This, IpAddr) -> bool;
     policies(&This) -> &PolicyTable;
+    has_domain_rules(&This, &[IpAddr]) -> bool;
     established(&This) -> Established;
     is_node(&This, IpAddr) -> bool;
 }
@@ -870,7 +1002,7 @@ api! { TablesBuilder;
     awaited(&mut This, Awaited) -> &mut This;
     port(&mut This, PortIx, PortEntry) -> &mut This;
     exempt(&mut This, PortIx) -> &mut This;
-    peer(&mut This, Peer) -> Option<NodeIx>;
+    peer(&mut This, vswitch::tables::Peer) -> Option<NodeIx>;
     services(&mut This, Arc<ServiceTable>) -> &mut This;
     masquerade(&mut This, Masquerade) -> &mut This;
     policies(&mut This, Arc<PolicyTable>, Established) -> &mut This;

@@ -1,6 +1,6 @@
 //! Fields, variants and signatures in `weft`.
 //!
-//! Generated from release 0.1.1 by `generate.py`. Do not edit.
+//! Generated from release 0.1.2 by `generate.py`. Do not edit.
 
 use super::{any, output, paths::*};
 
@@ -27,7 +27,7 @@ api! { ErrorBody; struct {error: String} }
 api! { ExceptionStatus; struct {address: IpAddr, node: String, node_id: String, leads_there: bool,
     holder: Option<String>} }
 api! { FallbackCount; struct {name: CapabilityName, at: CapabilityScope, count: u64} }
-api! { HostPortStatus; struct {protocol: conf::cluster::Protocol, host_ip: Option<IpAddr>,
+api! { HostPortStatus; struct {protocol: objects::cluster::Protocol, host_ip: Option<IpAddr>,
     host_port: u16, container_port: u16, problem: Option<String>} }
 api! { KernelDropped; struct {tunnel: u64, host: u64, ports: u64} }
 api! { LeaseHolding; enum {Held {}, Claiming {}, Losing {}, Reserved {}}
@@ -73,13 +73,13 @@ api! { ProblemTopic; enum {Underlay {}, Tunnel {}, Gossip {}, Storage {}, Lease 
     Masquerade {}, Sysctl {}, Pod {}, Tables {}, Conflict {}, Objects {}, Kubernetes {}, Path {},
     Data {}, Dns {}, Keys {}, Addresses {}} }
 same! { weft::admin::api::RejectedSender, Offender }
-api! { Status; struct {version: String, network: String, secondary: bool, name: String, node_id:
-    String, underlay: Option<IpAddr>, underlay_mtu: Option<u16>, pod_mtu: Option<u16>, vtep_mac:
-    vswitch::mac::Mac, leases: Vec<IpNetwork>, lease_state: LeasePhase, addresses: Vec<PoolStatus>,
-    insecure: bool, keys: Vec<KeyId>, nodes_alive: usize, map_generation: u64, tables_generation:
-    u64, pods: usize, objects: conf::source::manifests::Counts, api_server: Option<ApiServerStatus>,
-    uptime_s: u64, ready: bool, problems: Vec<weft::admin::api::Problem>, capabilities:
-    Vec<Capability>} }
+api! { weft::admin::api::Status; struct {version: String, network: String, secondary: bool, name:
+    String, node_id: String, underlay: Option<IpAddr>, underlay_mtu: Option<u16>, pod_mtu:
+    Option<u16>, vtep_mac: vswitch::mac::Mac, leases: Vec<IpNetwork>, lease_state: LeasePhase,
+    addresses: Vec<PoolStatus>, insecure: bool, keys: Vec<KeyId>, nodes_alive: usize,
+    map_generation: u64, tables_generation: u64, pods: usize, objects:
+    objects::source::manifests::Counts, api_server: Option<ApiServerStatus>, uptime_s: u64, ready:
+    bool, problems: Vec<weft::admin::api::Problem>, capabilities: Vec<Capability>} }
 api! { BgpSession; struct {router: SocketAddr, asn: u32, established: bool, since_s: u64, announced:
     usize, graceful_restart: bool, error: Option<String>; ..} }
 api! { BgpStatus; struct {sessions: Vec<BgpSession>, routes: Vec<IpNetwork>, kernel_table:
@@ -98,21 +98,35 @@ api! { CapabilityScope; enum {Tunnel {}, Host {}, Port {}}
     as_str(This) -> &str;
 }
 same! { weft::admin::api::capability::Place, CapabilityScope }
-api! { EncryptionStatus; struct {mode: EncryptionMode, links: BTreeMap<String, LinkStatus>, dropped:
-    BTreeMap<String, u64>; ..} }
-api! { LinkState; enum {Plaintext {}, Handshake {}, Encrypted {}, Blocked {}; _}
+api! { CheckRequest; struct {nodes: Vec<String>, egress: Option<SocketAddr>; ..} }
+api! { weft::admin::api::check::Finding; struct {test: weft::admin::api::check::Test, node: String,
+    target: String, outcome: weft::admin::api::check::Outcome, detail: String, fix: Option<String>;
+    ..} }
+api! { weft::admin::api::check::Outcome; enum {Passed {}, Failed {}, Skipped {}, Note {}; _} }
+api! { weft::admin::api::check::Test; enum {Node {}, Pod {}, FullSize {}, Service {}, Dns {},
+    NodePort {}, Egress {}, Policy {}; _} }
+api! { EgressStatus; struct {name: String, addresses: Vec<weft::admin::api::egress::HeldAddress>,
+    pods: usize, notes: Vec<String>; ..} }
+api! { weft::admin::api::egress::HeldAddress; struct {address: IpAddr, holder: Option<String>; ..} }
+api! { EncryptionStatus; struct {mode: EncryptionMode, links: BTreeMap<String,
+    weft::admin::api::encryption::LinkStatus>, dropped: BTreeMap<String, u64>; ..} }
+api! { weft::admin::api::encryption::LinkState; enum {Plaintext {}, Handshake {}, Encrypted {},
+    Blocked {}; _}
     name(This) -> &str;
 }
-api! { LinkStatus; struct {state: LinkState, session_age_s: Option<u64>; ..} }
+api! { weft::admin::api::encryption::LinkStatus; struct {state:
+    weft::admin::api::encryption::LinkState, session_age_s: Option<u64>; ..} }
 api! { FastPathStatus; struct {mode: FastPathMode, active: bool, reason: Option<String>, pods:
-    usize, flows: usize, packets: u64, direct_packets: u64, direct_nodes: Vec<String>; ..} }
-api! { HeldAddress; struct {address: IpAddr, container_id: String, ifname: String, network: String,
-    namespace: Option<String>, name: Option<String>, since_s: u64, outside_lease: bool, alive: bool}
+    usize, flows: usize, packets: u64, direct_packets: u64, direct_nodes: Vec<String>, bypass: bool,
+    bypass_obstacle: Option<String>, checksum_nodes: Vec<String>, userspace_nodes: Vec<String>; ..}
     }
+api! { weft::admin::api::ipam::HeldAddress; struct {address: IpAddr, container_id: String, ifname:
+    String, network: String, namespace: Option<String>, name: Option<String>, since_s: u64,
+    outside_lease: bool, alive: bool} }
 api! { IpamPool; struct {prefix: IpNetwork, used: u64, resting: u64, free: u64, low: bool} }
-api! { IpamReport; struct {pools: Vec<IpamPool>, held: Vec<HeldAddress>, resting:
-    Vec<QuarantinedAddress>, kept: Vec<KeptAddress>, excluded: Vec<IpNetwork>, reuse_delay_s: u64,
-    shortened: u64} }
+api! { IpamReport; struct {pools: Vec<IpamPool>, held: Vec<weft::admin::api::ipam::HeldAddress>,
+    resting: Vec<QuarantinedAddress>, kept: Vec<KeptAddress>, excluded: Vec<IpNetwork>,
+    reuse_delay_s: u64, shortened: u64} }
 api! { KeptAddress; struct {address: IpAddr, namespace: String, name: String, ifname: String,
     since_s: u64} }
 api! { QuarantinedAddress; struct {address: IpAddr, container_id: String, ifname: String, namespace:
@@ -120,6 +134,17 @@ api! { QuarantinedAddress; struct {address: IpAddr, container_id: String, ifname
 api! { ReleaseRequest; struct {address: IpAddr, force: bool} }
 api! { Released; struct {address: IpAddr, holder: Option<String>} }
 same! { weft::admin::api::ipam::RestingAddress, QuarantinedAddress }
+api! { GatewayStatus; struct {node: String, endpoint: Option<SocketAddr>, via: Option<SocketAddr>,
+    mtu: Option<u16>; ..} }
+api! { ImportStatus; struct {name: String, derived: Option<String>, headless: bool, addresses:
+    Vec<IpAddr>, ports: Vec<String>, endpoints: BTreeMap<String, usize>, note: Option<String>; ..} }
+api! { LinkPhase; enum {Invited {}, Connecting {}, Refused {}, Up {}, Down {}; _} }
+api! { weft::admin::api::links::LinkStatus; struct {id: String, cluster: Option<String>, state:
+    LinkPhase, ranges: Vec<weft::admin::api::links::LinkedRange>, gateways: Vec<GatewayStatus>,
+    exports: usize, problem: Option<String>; ..} }
+api! { weft::admin::api::links::LinkedRange; struct {remote: IpNetwork, local: IpNetwork; ..} }
+api! { LinksStatus; struct {cluster: Option<String>, links:
+    Vec<weft::admin::api::links::LinkStatus>, imports: usize, dropped: BTreeMap<String, u64>; ..} }
 api! { CaptureLine; enum {Packet {time_us: u64, len: usize, data: String, hop: Box<Hop>}, Missed
     {missed: u64}; _} }
 api! { CaptureQuery; struct {pod: Option<String>, address: Option<IpNetwork>, port: Option<u16>,
@@ -144,21 +169,27 @@ api! { PortSpec; struct {device: String, mac: Option<vswitch::mac::Mac>, create_
     Vec<IpAddr>, prefixes: Vec<IpNetwork>, segment: Option<String>; ..} }
 api! { SegmentStatus; struct {name: String, vni: u32, members: Vec<String>, nodes: Vec<String>,
     macs: Vec<LearnedMac>, forwarded: u64, dropped: BTreeMap<String, u64>; ..} }
-api! { EndpointStatus; struct {service: String, protocol: Option<conf::cluster::Protocol>, address:
-    IpAddr, port: Option<u16>, pod: Option<String>, node: Option<String>, zone: Option<String>,
-    ready: bool, serving: bool, terminating: bool, flows: u32} }
+api! { EndpointStatus; struct {service: String, protocol: Option<objects::cluster::Protocol>,
+    address: IpAddr, port: Option<u16>, pod: Option<String>, node: Option<String>, zone:
+    Option<String>, ready: bool, serving: bool, terminating: bool, flows: u32} }
 api! { FlowStatus; struct {protocol: String, client: SocketAddr, client_pod: Option<String>,
     service: Option<String>, frontend: SocketAddr, endpoint: SocketAddr, endpoint_pod:
     Option<String>, seen_as: SocketAddr, state: String, age_ms: u64, idle_ms: u64, expires_ms: u64,
     packets_sent: u64, bytes_sent: u64, packets_received: u64, bytes_received: u64} }
 api! { FlowsQuery; struct {max: Option<usize>, service: Option<String>, client: Option<String>} }
 api! { FlowsReport; struct {flows: Vec<FlowStatus>, more: bool, used: usize, capacity: usize} }
-api! { ServicePortStatus; struct {name: String, protocol: conf::cluster::Protocol, port: u16,
+api! { ServicePortStatus; struct {name: String, protocol: objects::cluster::Protocol, port: u16,
     node_port: Option<u16>} }
 api! { ServiceStatus; struct {namespace: String, name: String, kind: ServiceType, headless: bool,
     cluster_ips: Vec<IpAddr>, external_ips: Vec<IpAddr>, external_name: Option<String>, ports:
     Vec<ServicePortStatus>, ready: usize, endpoints: usize, refused: Option<String>, problems:
     Vec<String>} }
+api! { SitePath; enum {Local {endpoint: SocketAddr}, Direct {endpoint: SocketAddr}, Relayed {relay:
+    String}, None {}; _}
+    kind(&This) -> &str;
+}
+api! { SitesStatus; struct {alias: Option<IpAddr>, public: Option<IpAddr>, is_relay: bool, paths:
+    BTreeMap<String, SitePath>, relayed_bytes: u64, dropped: BTreeMap<String, u64>; ..} }
 same! { weft::admin::capability::Capability, Capability }
 same! { weft::admin::capability::CapabilityName, CapabilityName }
 same! { weft::admin::capability::CapabilityScope, CapabilityScope }
@@ -166,8 +197,14 @@ same! { weft::admin::capability::Place, CapabilityScope }
 api! { Admin;
     new(PathBuf) -> This;
     socket(&This) -> &std::path::Path;
-    status(&This) -> anyhow::Result<Status>;
+    status(&This) -> anyhow::Result<weft::admin::api::Status>;
     fast_path(&This) -> anyhow::Result<FastPathStatus>;
+    egress_addresses(&This) -> anyhow::Result<Vec<EgressStatus>>;
+    sites(&This) -> anyhow::Result<SitesStatus>;
+    links(&This) -> anyhow::Result<LinksStatus>;
+    imports(&This) -> anyhow::Result<Vec<ImportStatus>>;
+    flow_log(&This, &flowlog::Query, bool) -> anyhow::Result<flowlog::Report>;
+    check(&This, &CheckRequest) -> anyhow::Result<Vec<weft::admin::api::check::Finding>>;
     nodes(&This) -> anyhow::Result<Vec<NodeStatus>>;
     leases(&This) -> anyhow::Result<LeasesReport>;
     watch(&This, fn() -> (), fn(EventRecord) -> std::ops::ControlFlow<()>) -> anyhow::Result<()>;
@@ -180,7 +217,7 @@ api! { Admin;
     dns_log(&This, Option<&str>, fn() -> (), fn(LogLine) -> std::ops::ControlFlow<()>) ->
         anyhow::Result<()>;
     dns_query(&This, &str, &str, Option<&str>) -> anyhow::Result<DnsAnswer>;
-    explain(&This, &Query) -> anyhow::Result<Explained>;
+    explain(&This, &weft::explain::Query) -> anyhow::Result<Explained>;
     services(&This) -> anyhow::Result<Vec<ServiceStatus>>;
     endpoints(&This) -> anyhow::Result<Vec<EndpointStatus>>;
     flows(&This, &FlowsQuery) -> anyhow::Result<FlowsReport>;
@@ -195,10 +232,10 @@ api! { Admin;
     segments(&This) -> anyhow::Result<Vec<SegmentStatus>>;
     capture(&This, &CaptureQuery, fn(CaptureLine) -> std::ops::ControlFlow<()>) ->
         anyhow::Result<()>;
-    trace(&This, &Query) -> anyhow::Result<weft::admin::api::observe::Trace>;
+    trace(&This, &weft::explain::Query) -> anyhow::Result<weft::admin::api::observe::Trace>;
     remove_port(&This, &str) -> anyhow::Result<()>;
 }
-same! { weft::admin::ipam::HeldAddress, HeldAddress }
+same! { weft::admin::ipam::HeldAddress, weft::admin::api::ipam::HeldAddress }
 same! { weft::admin::ipam::IpamPool, IpamPool }
 same! { weft::admin::ipam::IpamReport, IpamReport }
 same! { weft::admin::ipam::KeptAddress, KeptAddress }
@@ -209,9 +246,9 @@ same! { weft::admin::ipam::RestingAddress, QuarantinedAddress }
 api! { mod weft::admin::metrics;
     encode(weft::admin::metrics::Report) -> Result<String, std::fmt::Error>;
 }
-api! { weft::admin::metrics::Report; struct {status: Status, nodes: Vec<NodeStatus>, pods:
-    Vec<PodStatus>, counters: CountersReport, pod_numbers: PodNumbers, dns: Option<DnsStatus>,
-    policies: PoliciesReport, ipam: IpamReport} }
+api! { weft::admin::metrics::Report; struct {status: weft::admin::api::Status, nodes:
+    Vec<NodeStatus>, pods: Vec<PodStatus>, counters: CountersReport, pod_numbers: PodNumbers, dns:
+    Option<DnsStatus>, policies: PoliciesReport, ipam: IpamReport} }
 same! { weft::admin::services::EndpointStatus, EndpointStatus }
 same! { weft::admin::services::FlowStatus, FlowStatus }
 same! { weft::admin::services::FlowsQuery, FlowsQuery }
@@ -259,18 +296,24 @@ same! { weft::api::ProbesReport, ProbesReport }
 same! { weft::api::Problem, weft::admin::api::Problem }
 same! { weft::api::ProblemTopic, ProblemTopic }
 same! { weft::api::RejectedSender, Offender }
-same! { weft::api::Status, Status }
+same! { weft::api::Status, weft::admin::api::Status }
 same! { weft::api::bgp::BgpSession, BgpSession }
 same! { weft::api::bgp::BgpStatus, BgpStatus }
 same! { weft::api::capability::Capability, Capability }
 same! { weft::api::capability::CapabilityName, CapabilityName }
 same! { weft::api::capability::CapabilityScope, CapabilityScope }
 same! { weft::api::capability::Place, CapabilityScope }
+same! { weft::api::check::CheckRequest, CheckRequest }
+same! { weft::api::check::Finding, weft::admin::api::check::Finding }
+same! { weft::api::check::Outcome, weft::admin::api::check::Outcome }
+same! { weft::api::check::Test, weft::admin::api::check::Test }
+same! { weft::api::egress::EgressStatus, EgressStatus }
+same! { weft::api::egress::HeldAddress, weft::admin::api::egress::HeldAddress }
 same! { weft::api::encryption::EncryptionStatus, EncryptionStatus }
-same! { weft::api::encryption::LinkState, LinkState }
-same! { weft::api::encryption::LinkStatus, LinkStatus }
+same! { weft::api::encryption::LinkState, weft::admin::api::encryption::LinkState }
+same! { weft::api::encryption::LinkStatus, weft::admin::api::encryption::LinkStatus }
 same! { weft::api::fast_path::FastPathStatus, FastPathStatus }
-same! { weft::api::ipam::HeldAddress, HeldAddress }
+same! { weft::api::ipam::HeldAddress, weft::admin::api::ipam::HeldAddress }
 same! { weft::api::ipam::IpamPool, IpamPool }
 same! { weft::api::ipam::IpamReport, IpamReport }
 same! { weft::api::ipam::KeptAddress, KeptAddress }
@@ -278,6 +321,12 @@ same! { weft::api::ipam::QuarantinedAddress, QuarantinedAddress }
 same! { weft::api::ipam::ReleaseRequest, ReleaseRequest }
 same! { weft::api::ipam::Released, Released }
 same! { weft::api::ipam::RestingAddress, QuarantinedAddress }
+same! { weft::api::links::GatewayStatus, GatewayStatus }
+same! { weft::api::links::ImportStatus, ImportStatus }
+same! { weft::api::links::LinkPhase, LinkPhase }
+same! { weft::api::links::LinkStatus, weft::admin::api::links::LinkStatus }
+same! { weft::api::links::LinkedRange, weft::admin::api::links::LinkedRange }
+same! { weft::api::links::LinksStatus, LinksStatus }
 same! { weft::api::observe::CaptureLine, CaptureLine }
 same! { weft::api::observe::CaptureQuery, CaptureQuery }
 same! { weft::api::observe::Hop, Hop }
@@ -295,28 +344,22 @@ same! { weft::api::services::FlowsQuery, FlowsQuery }
 same! { weft::api::services::FlowsReport, FlowsReport }
 same! { weft::api::services::ServicePortStatus, ServicePortStatus }
 same! { weft::api::services::ServiceStatus, ServiceStatus }
+same! { weft::api::sites::SitePath, SitePath }
+same! { weft::api::sites::SitesStatus, SitesStatus }
 api! { mod weft::bench;
     DEFAULT_PORT = u16;
     DURATION_MAX = Duration;
     LANES_MAX = u16;
     PAYLOAD_LEN_MAX = u16;
     ROUND_TRIP_PAYLOAD_LEN_MIN = u16;
-    run(SocketAddr, &weft::bench::Plan) -> anyhow::Result<weft::bench::Outcome>;
+    run(SocketAddr, &bench::Plan) -> anyhow::Result<bench::Outcome>;
 }
-api! { weft::bench::Direction; enum {Send {}, Receive {}, Both {}} }
-api! { weft::bench::Outcome; enum {Throughput {bytes: u64, elapsed: Duration, retransmits: u64,
-    reordering_seen: u64}, Rate {sent: u64, received: u64, elapsed: Duration}, RoundTrip {count:
-    u64, lost: u64, p50: Duration, p90: Duration, p99: Duration, max: Duration}, Connects {count:
-    u64, failed: u64, elapsed: Duration}} }
-api! { weft::bench::Plan; struct {test: Test, warm_up: Duration, duration: Duration} }
-api! { weft::bench::Protocol; enum {Tcp {}, Udp {}} }
-api! { Server;
-    start(SocketAddr) -> std::io::Result<This>;
-    address(&This) -> SocketAddr;
-}
-api! { Test; enum {TcpThroughput {streams: u16, direction: weft::bench::Direction}, UdpRate
-    {payload: u16, flows: u16}, RoundTrip {protocol: weft::bench::Protocol, payload: u16},
-    ConnectRate {parallel: u16}} }
+same! { weft::bench::Direction, bench::Direction }
+same! { weft::bench::Outcome, bench::Outcome }
+same! { weft::bench::Plan, bench::Plan }
+same! { weft::bench::Protocol, bench::Protocol }
+same! { weft::bench::Server, Server }
+same! { weft::bench::Test, bench::Test }
 api! { Local; struct {config: BgpConfig, id: Ipv4Addr, next_hops: Vec<IpAddr>, has_restarted: bool}
     }
 api! { Session;
@@ -325,35 +368,40 @@ api! { Session;
     receive(&mut This, &[u8], Instant) -> anyhow::Result<()>;
     poll(&mut This, &BTreeSet<IpNetwork>, Instant) -> anyhow::Result<()>;
 }
+api! { mod weft::calls;
+    fuzz(&[u8]) -> ();
+}
 api! { mod weft::cli;
     main() -> std::process::ExitCode;
 }
 api! { mod weft::compile;
+    check_container_labels(&str) -> ();
     compile(Inputs) -> (Tables, usize);
 }
 api! { Inputs; struct {generation: u64, node: vswitch::tables::Node, ranges: Vec<IpNetwork>,
-    awaited: Awaited, host_mtu: Option<u16>, pods: Vec<weft::compile::Pod>, peers: Vec<Peer>,
-    services: Arc<ServiceTable>, policies: Arc<PolicyTable>, established: Established} }
+    awaited: Awaited, host_mtu: Option<u16>, pods: Vec<weft::compile::Pod>, peers:
+    Vec<vswitch::tables::Peer>, services: Arc<ServiceTable>, policies: Arc<PolicyTable>,
+    established: Established} }
 api! { weft::compile::Pod; struct {port: PortIx, mac: vswitch::mac::Mac, mtu: u16, addresses:
     Vec<IpAddr>, is_pod: bool} }
 api! { mod weft::compile::endpoints;
-    port_name(&conf::cluster::Service, &conf::cluster::ServicePort) -> String;
+    port_name(&objects::cluster::Service, &objects::cluster::ServicePort) -> String;
     service_ports(&ServiceView, &NodeContext) -> Vec<vswitch::service::ServicePort>;
 }
 api! { NodeContext; struct {node: Arc<str>, zone: Option<Arc<str>>, balancing: Balancing} }
 same! { weft::compile::endpoints::Place, NodeContext }
 api! { Exposed; enum {NodePort {0: vswitch::service::Family, 1: vswitch::service::Protocol, 2: u16},
     Port {0: IpAddr, 1: vswitch::service::Protocol, 2: u16}, Address {0: IpAddr}} }
-api! { Exposure;
+api! { weft::compile::exposure::Exposure;
     iter(&This) -> _;
     holds(&This, Exposed) -> bool;
     take_changed(&mut This) -> BTreeSet<Exposed>;
 }
 api! { Facts;
     new(&str, Instant) -> This;
-    set_own(&mut This, std::iter::Empty<&LocalPod>, Instant) -> Vec<conf::cluster::Change>;
-    set_nodes(&mut This, &SubnetMap) -> Vec<conf::cluster::Change>;
-    set_pods(&mut This, Arc<PodMap>) -> Vec<conf::cluster::Change>;
+    set_own(&mut This, std::iter::Empty<&LocalPod>, Instant) -> Vec<objects::cluster::Change>;
+    set_nodes(&mut This, &SubnetMap) -> Vec<objects::cluster::Change>;
+    set_pods(&mut This, Arc<PodMap>) -> Vec<objects::cluster::Change>;
 }
 api! { weft::compile::host_ports::HostPort; struct {address: Option<IpAddr>, protocol:
     vswitch::service::Protocol, port: u16, target: (IpAddr, u16)}
@@ -367,7 +415,7 @@ api! { HostPortError; enum {Taken {protocol: vswitch::service::Protocol, port: u
     u8}, Zero {}; _} }
 api! { Owner; struct {id: String, name: String} }
 api! { mod weft::compile::policies;
-    protocol_of(conf::cluster::Protocol) -> vswitch::service::Protocol;
+    protocol_of(objects::cluster::Protocol) -> vswitch::service::Protocol;
 }
 api! { Miss; struct {policy: String, rule: u32, peer: bool, port: bool} }
 api! { Mode; struct {enforcement: Enforcement, audited: BTreeSet<Arc<str>>} }
@@ -396,7 +444,7 @@ api! { ServiceTables;
     set_ranges(&mut This, &ClusterState, Vec<IpNetwork>, &[IpNetwork]) -> Option<Arc<ServiceTable>>;
     names(&This) -> &[IpAddr];
     set_names(&mut This, &ClusterState, Vec<IpAddr>) -> Arc<ServiceTable>;
-    exposure(&mut This) -> &mut Exposure;
+    exposure(&mut This) -> &mut weft::compile::exposure::Exposure;
     node_addresses(&This) -> &[IpAddr];
     problems(&This) -> _;
     update(&mut This, &ClusterState, &BTreeSet<ObjectName>, Vec<IpAddr>) -> Arc<ServiceTable>;
@@ -422,34 +470,34 @@ api! { Control;
     attach_device(&mut This, &str, vswitch::mac::Mac) -> Result<PodStatus, AttachError>;
     detach_device(&mut This, &str) -> Result<(), AttachError>;
     cni(&mut This, &CniRequest) -> CniResponse;
-    fast_path_status(&This) -> FastPathStatus;
     repair(&mut This) -> ();
     collect_reports(&mut This) -> ();
-    recover_allocations(&mut This) -> Result<(), AttachError>;
-    take_stock(&mut This) -> Result<(), AttachError>;
-    reattach(&mut This) -> ();
     new(Arc<NodeConfig>, weft::control::Identity, Ipam) -> anyhow::Result<This>;
     with_settings(conf::Settings, weft::control::Identity, Ipam) -> anyhow::Result<This>;
-    take_paths(&mut This) -> Option<(PathMonitor, _)>;
+    take_paths(&mut This) -> Option<(PathMonitor, tokio::sync::mpsc::Receiver<(NodeId,
+        overlay::path::probe::Finding)>)>;
     saved_flows(&This) -> SavedFlows;
     resume_flows(&This) -> ();
     tidy_flows(&This) -> ();
     health(&mut This) -> Result<(), String>;
     stop(This) -> anyhow::Result<Ipam>;
+    recover_allocations(&mut This) -> Result<(), AttachError>;
+    take_stock(&mut This) -> Result<(), AttachError>;
+    reattach(&mut This) -> ();
     set_map(&mut This, Arc<SubnetMap>) -> ();
     set_lease(&mut This, HeldLease) -> ();
     set_no_lease(&mut This, LeasePhase, Option<String>) -> ();
     set_lease_config(&mut This, Arc<NodeConfig>) -> ();
     set_underlay(&mut This, Underlay) -> anyhow::Result<()>;
-    apply_path_event(&mut This, NodeId, Finding) -> ();
-    take_up_finding(&mut This, NodeId, Finding) -> ();
+    apply_path_event(&mut This, NodeId, overlay::path::probe::Finding) -> ();
+    take_up_finding(&mut This, NodeId, overlay::path::probe::Finding) -> ();
     holdings(&mut This) -> Holdings;
     set_services(&mut This, Arc<ServiceTable>) -> ();
     set_directory(&mut This, SharedDirectory, Update) -> ();
     update_objects(&mut This, Update) -> ();
     set_kubernetes(&mut This, SharedObjects) -> ();
     update_kubernetes(&mut This, Update) -> ();
-    restore_kubernetes(&mut This, Snapshot) -> ();
+    restore_kubernetes(&mut This, objects::source::kubernetes::snapshot::Snapshot) -> ();
     set_pods(&mut This, Arc<PodMap>) -> ();
     set_pod_map(&mut This, Arc<PodMap>) -> ();
     advertise_pods(&mut This) -> ();
@@ -461,9 +509,10 @@ api! { Control;
     clear(&mut This, &Topic) -> ();
     set_problem(&mut This, Topic, Option<String>) -> ();
     identity(&This) -> &weft::control::Identity;
+    fast_path_status(&This) -> FastPathStatus;
     events(&This) -> &EventLog;
     cluster(&This) -> SharedCluster;
-    dns(&This) -> Option<&Arc<Resolver>>;
+    dns(&This) -> Option<&Arc<dns::resolver::Resolver>>;
     dns_addresses(&This) -> tokio::sync::watch::Receiver<Vec<IpAddr>>;
     plans(&This) -> tokio::sync::watch::Receiver<Arc<weft::announce::Plan>>;
     health_checks(&This) -> tokio::sync::watch::Receiver<HealthChecks>;
@@ -475,8 +524,8 @@ api! { Control;
     objects(&This) -> Listing;
     policy_list(&This) -> Vec<PolicyStatus>;
     write_back(&This) -> WriteBack;
-    explain(&This, &Query) -> Result<Explained, String>;
-    status(&This) -> Status;
+    explain(&This, &weft::explain::Query) -> Result<Explained, String>;
+    status(&This) -> weft::admin::api::Status;
     is_ready(&This) -> bool;
     nodes(&This) -> Vec<NodeStatus>;
     pods(&This) -> Vec<PodStatus>;
@@ -525,24 +574,25 @@ api! { Topic; enum {Node {0: ProblemTopic}, Sysctl {0: &str}, Priority {}, Pod {
 api! { WriteBack; struct {ready: bool, is_known: bool, is_candidate: bool, own: Vec<Notice>,
     ingress: Vec<Write>, of_all: Vec<Notice>} }
 api! { mod weft::control::compile;
+    check_container_labels(&str) -> ();
     compile(Inputs) -> (Tables, usize);
 }
 same! { weft::control::compile::Inputs, Inputs }
 same! { weft::control::compile::Pod, weft::compile::Pod }
 api! { mod weft::control::compile::endpoints;
-    port_name(&conf::cluster::Service, &conf::cluster::ServicePort) -> String;
+    port_name(&objects::cluster::Service, &objects::cluster::ServicePort) -> String;
     service_ports(&ServiceView, &NodeContext) -> Vec<vswitch::service::ServicePort>;
 }
 same! { weft::control::compile::endpoints::NodeContext, NodeContext }
 same! { weft::control::compile::endpoints::Place, NodeContext }
 same! { weft::control::compile::exposure::Exposed, Exposed }
-same! { weft::control::compile::exposure::Exposure, Exposure }
+same! { weft::control::compile::exposure::Exposure, weft::compile::exposure::Exposure }
 same! { weft::control::compile::facts::Facts, Facts }
 same! { weft::control::compile::host_ports::HostPort, weft::compile::host_ports::HostPort }
 same! { weft::control::compile::host_ports::HostPortError, HostPortError }
 same! { weft::control::compile::host_ports::Owner, Owner }
 api! { mod weft::control::compile::policies;
-    protocol_of(conf::cluster::Protocol) -> vswitch::service::Protocol;
+    protocol_of(objects::cluster::Protocol) -> vswitch::service::Protocol;
 }
 same! { weft::control::compile::policies::Miss, Miss }
 same! { weft::control::compile::policies::Mode, Mode }
@@ -558,20 +608,20 @@ api! { DeviceError; enum {Netns {0: NetnsError}, Tap {netns: PathBuf, cause: Tap
     TapError}, OwnNetns {0: PathBuf}, Foreign {0: Attachment}, Shape {0: std::io::Error}, Veth {0:
     VethError}, InUse {device: String, why: String}, FastPath {0: String}, Link {0: LinkError}; _} }
 api! { mod weft::control::endpoints;
-    port_name(&conf::cluster::Service, &conf::cluster::ServicePort) -> String;
+    port_name(&objects::cluster::Service, &objects::cluster::ServicePort) -> String;
     service_ports(&ServiceView, &NodeContext) -> Vec<vswitch::service::ServicePort>;
 }
 same! { weft::control::endpoints::NodeContext, NodeContext }
 same! { weft::control::endpoints::Place, NodeContext }
 same! { weft::control::exposure::Exposed, Exposed }
-same! { weft::control::exposure::Exposure, Exposure }
+same! { weft::control::exposure::Exposure, weft::compile::exposure::Exposure }
 same! { weft::control::facts::Facts, Facts }
 same! { weft::control::host_ports::HostPort, weft::compile::host_ports::HostPort }
 same! { weft::control::host_ports::HostPortError, HostPortError }
 same! { weft::control::host_ports::Owner, Owner }
 same! { weft::control::ipam_report::ReleaseError, ReleaseError }
 api! { mod weft::control::policies;
-    protocol_of(conf::cluster::Protocol) -> vswitch::service::Protocol;
+    protocol_of(objects::cluster::Protocol) -> vswitch::service::Protocol;
 }
 same! { weft::control::policies::Miss, Miss }
 same! { weft::control::policies::Mode, Mode }
@@ -606,89 +656,47 @@ api! { mod weft::dns;
     PORT = u16;
     answer_alone(&NodeConfig, &ClusterState, (&str, &str), Option<&str>) -> Result<DnsAnswer,
         String>;
-    client(&Resolver, &str) -> Result<IpAddr, String>;
+    client(&dns::resolver::Resolver, &str) -> Result<IpAddr, String>;
     question(&str, &str) -> Result<Request, String>;
-    resolver(&DnsConfig, &[IpNetwork], u64) -> Resolver;
+    resolver(&DnsConfig, &[IpNetwork], u64) -> dns::resolver::Resolver;
+    search_domains(&NodeConfig, &str) -> Vec<String>;
 }
-api! { weft::dns::Dns;
-    start(&DnsConfig, &Arc<Resolver>, u16, &tokio::sync::watch::Receiver<bool>) -> This;
-    listen(&mut This, &[IpAddr]) -> std::io::Result<()>;
-    stopped(This) => ();
-}
+same! { weft::dns::Dns, dns::Dns }
+same! { weft::dns::ReservedSockets, ReservedSockets }
 api! { mod weft::dns::answer;
     server_name(&_) -> _;
     soa(&_, u32) -> _;
 }
-api! { weft::dns::answer::Answer; struct {rcode: _, authoritative: bool, answers: Vec<_>,
-    authorities: Vec<_>, additionals: Vec<_>}
-    records(Vec<_>) -> This;
-    negative(_, _) -> This;
-    failure(_) -> This;
-    exists(&This) -> bool;
-}
-api! { Cache;
-    new(usize, Duration) -> This;
-    get(&mut This, &weft::dns::cache::Key, Instant) -> weft::dns::cache::Hit;
-    put(&mut This, weft::dns::cache::Key, &weft::dns::answer::Answer, Instant) -> ();
-    len(&This) -> usize;
-    is_empty(&This) -> bool;
-}
-api! { weft::dns::cache::Hit; enum {Fresh {answer: weft::dns::answer::Answer, renew: bool}, Stale
-    {0: weft::dns::answer::Answer}, Miss {}} }
-api! { weft::dns::cache::Key; struct {name: _, kind: _, dnssec: (bool, bool)} }
-api! { ClusterZones;
-    new(_, u32, PodNames, Vec<IpAddr>, Vec<IpNetwork>) -> This;
-    set_ranges(&This, Vec<IpNetwork>) -> ();
-    domain(&This) -> &_;
-    zones(&This) -> Vec<_>;
-    contains(&This, &_) -> bool;
-    answer(&This, Option<&weft::dns::directory::Directory>, &_, _) -> weft::dns::cluster::Found;
-}
-api! { weft::dns::cluster::Found; enum {Answer {0: weft::dns::answer::Answer}, Alias {0:
-    weft::dns::answer::Answer, 1: _}, Foreign {}} }
-api! { PodNames; enum {Disabled {}, Insecure {}, Verified {}} }
+same! { weft::dns::answer::Answer, dns::answer::Answer }
+same! { weft::dns::cache::Cache, Cache }
+same! { weft::dns::cache::Hit, dns::cache::Hit }
+same! { weft::dns::cache::Key, dns::cache::Key }
+same! { weft::dns::cluster::ClusterZones, ClusterZones }
+same! { weft::dns::cluster::Found, dns::cluster::Found }
+same! { weft::dns::cluster::PodNames, PodNames }
 api! { mod weft::dns::directory;
     dashed(IpAddr) -> String;
-    protocol_label(conf::cluster::Protocol) -> &str;
+    protocol_label(objects::cluster::Protocol) -> &str;
     undashed(&str) -> Option<IpAddr>;
 }
-api! { weft::dns::directory::Directory;
-    set_namespace(&mut This, &str, bool) -> ();
-    set_service(&mut This, &str, &str, Option<weft::dns::directory::Target>) -> ();
-    set_pod(&mut This, &str, &str, Option<weft::dns::directory::Pod>) -> ();
-    set_servers(&mut This, Vec<IpAddr>) -> ();
-    servers(&This) -> &[IpAddr];
-    has_namespace(&This, &str) -> bool;
-    service(&This, &str, &str) -> Option<&weft::dns::directory::Target>;
-    is_pod(&This, &str, IpAddr) -> bool;
-    client(&This, IpAddr) -> Option<&PodName>;
-    pod(&This, &str, &str) -> Option<&weft::dns::directory::Pod>;
-    names_of(&This, IpAddr) -> &[String];
-    size(&This) -> (usize, usize);
-}
-api! { weft::dns::directory::Endpoint; struct {address: IpAddr, hostname: Option<String>, ports:
-    Vec<weft::dns::directory::Port>}
-    label(&This) -> String;
-}
-api! { weft::dns::directory::Pod; struct {addresses: Vec<IpAddr>, host_network: bool} }
-api! { weft::dns::directory::Port; struct {name: String, protocol: conf::cluster::Protocol, number:
-    u16} }
-api! { weft::dns::directory::Target; enum {Cluster {addresses: Vec<IpAddr>, ports:
-    Vec<weft::dns::directory::Port>}, Headless {0: Vec<weft::dns::directory::Endpoint>}, External
-    {0: _}} }
+same! { weft::dns::directory::Directory, dns::directory::Directory }
+same! { weft::dns::directory::Endpoint, dns::directory::Endpoint }
+same! { weft::dns::directory::Pod, dns::directory::Pod }
+same! { weft::dns::directory::Port, dns::directory::Port }
+same! { weft::dns::directory::Target, dns::directory::Target }
+same! { weft::dns::lookup::Resolver, dns::lookup::Resolver }
 api! { mod weft::dns::message;
     UDP_MAX = u16;
     parse(&[u8]) -> Result<Request, Unanswerable>;
-    respond_tcp(&Request, &weft::dns::answer::Answer) -> Vec<u8>;
-    respond_udp(&Request, &weft::dns::answer::Answer) -> Vec<u8>;
+    respond_tcp(&Request, &dns::answer::Answer) -> Vec<u8>;
+    respond_udp(&Request, &dns::answer::Answer) -> Vec<u8>;
 }
-api! { ClientEdns; struct {payload: u16, dnssec_ok: bool} }
-api! { Request; struct {id: u16, name: _, kind: _, recursion_desired: bool, checking_disabled: bool,
-    edns: Option<ClientEdns>} }
-api! { Unanswerable; enum {Silent {}, Refused {0: _, 1: Vec<u8>}} }
+same! { weft::dns::message::ClientEdns, ClientEdns }
+same! { weft::dns::message::Request, Request }
+same! { weft::dns::message::Unanswerable, Unanswerable }
 api! { mod weft::dns::names;
-    directory(&ClusterState) -> weft::dns::directory::Directory;
-    update(&mut weft::dns::directory::Directory, &ClusterState, &Delta) -> ();
+    directory(&ClusterState) -> dns::directory::Directory;
+    update(&mut dns::directory::Directory, &ClusterState, &Delta) -> ();
 }
 api! { mod weft::dns::place;
     SERVICE = (&str, &str);
@@ -698,77 +706,29 @@ api! { mod weft::dns::place;
     keeps(&ObjectName) -> bool;
     of_service(&ClusterState) -> Vec<IpAddr>;
 }
-api! { StaticZones;
-    new(Vec<_>, Vec<_>, u32) -> This;
-    zones(&This) -> &[_];
-    answer(&This, &_, _) -> weft::dns::cluster::Found;
-}
-api! { DnsAnswer; struct {rcode: String, authoritative: bool, part: Part, answer: Vec<DnsRecord>,
-    authority: Vec<DnsRecord>, additional: Vec<DnsRecord>}
-    new(&weft::dns::answer::Answer, Part) -> This;
-}
-api! { DnsRecord; struct {name: String, ttl: u32, kind: String, data: String} }
-api! { DnsStatus; struct {domain: String, addresses: Vec<IpAddr>, synced: bool, services: usize,
-    pods: usize, cached: usize, upstreams: Vec<UpstreamStatus>, responses: Vec<ResponseCount>,
-    latency: Vec<u64>, latency_sum_us: u64, totals: Vec<(String, u64)>}
-    of(&Resolver, &DnsConfig, &[IpAddr]) -> This;
-}
-api! { ResponseCount; struct {zone: String, part: String, rcode: String, count: u64} }
-api! { UpstreamStatus; struct {zone: String, address: SocketAddr, healthy: bool, looping: bool} }
-api! { Resolver;
-    new(weft::dns::resolver::Settings, u64) -> This;
-    set_ranges(&This, Vec<IpNetwork>) -> ();
-    update(&This, fn(&mut weft::dns::directory::Directory) -> ()) -> ();
-    set_upstreams(&This, Vec<(_, Vec<SocketAddr>)>, Vec<_>) -> ();
-    upstreams(&This) -> Vec<ServerStatus>;
-    stats(&This) -> &Stats;
-    cached(&This) -> usize;
-    known(&This) -> Option<(usize, usize)>;
-    address_of(&This, &str) -> Option<IpAddr>;
-    answer_now(&Arc<This>, &Request, IpAddr) -> Option<(weft::dns::answer::Answer, Part)>;
-    answer(&Arc<This>, &Request, IpAddr) => (weft::dns::answer::Answer, Part);
-    finish(&This, &Request, IpAddr, &weft::dns::answer::Answer, Part, Duration) -> ();
-    answer_alone(&This, &Request, IpAddr) -> (weft::dns::answer::Answer, Part);
-    look_for_loops(&This) => Vec<(SocketAddr, bool)>;
-}
-api! { weft::dns::resolver::Settings; struct {cluster: ClusterZones, statics: StaticZones, stubs:
-    Vec<_>, autopath: bool, cache_entries: usize, serve_stale: Duration} }
+same! { weft::dns::records::StaticZones, StaticZones }
+same! { weft::dns::recursion::Clients, Clients }
+same! { weft::dns::report::DnsAnswer, DnsAnswer }
+same! { weft::dns::report::DnsRecord, DnsRecord }
+same! { weft::dns::report::DnsStatus, DnsStatus }
+same! { weft::dns::report::ResponseCount, ResponseCount }
+same! { weft::dns::report::UpstreamStatus, UpstreamStatus }
+same! { weft::dns::resolver::Resolver, dns::resolver::Resolver }
+same! { weft::dns::resolver::Settings, dns::resolver::Settings }
 api! { mod weft::dns::stats;
     LATENCY_BOUNDS_US = [u64; 8];
     code_name(_) -> String;
     count(&_) -> ();
 }
-api! { CountedZone; struct {name: String, part: Part} }
-api! { LogLine; enum {Query {0: QueryLine}, Missed {missed: u64}} }
-api! { Part; enum {Cluster {}, Static {}, Forward {}, None {}}
-    name(This) -> &str;
-}
-api! { QueryLine; struct {time: _, client: IpAddr, pod: Option<String>, name: String, kind: String,
-    rcode: String, answers: usize, part: Part, took_us: u64} }
-api! { Stats; struct {cache_hits: _, cache_misses: _, stale: _, prefetches: _, forward_failures: _,
-    overload: _, autopath: _, ignored: _, unsent: _; ..}
-    new(Vec<CountedZone>) -> This;
-    responded(&This, Option<usize>, _, Duration) -> ();
-    is_watched(&This) -> bool;
-    log(&This, QueryLine) -> ();
-    watch(&This) -> tokio::sync::broadcast::Receiver<QueryLine>;
-    totals(&This) -> weft::dns::stats::Totals;
-}
-api! { weft::dns::stats::Totals; struct {responses: Vec<(CountedZone, String, u64)>, latency:
-    Vec<u64>, latency_sum_us: u64, others: Vec<(&str, u64)>} }
-api! { ResolvConf; struct {servers: Vec<SocketAddr>, search: Vec<_>}
-    parse(&str) -> This;
-}
-api! { ServerStatus; struct {zone: _, address: SocketAddr, healthy: bool, looping: bool} }
-api! { Upstreams;
-    set(&mut This, Vec<(_, Vec<SocketAddr>)>) -> ();
-    choose(&This, &_, Instant) -> Vec<SocketAddr>;
-    answered(&mut This, SocketAddr) -> ();
-    failed(&mut This, SocketAddr, Instant) -> ();
-    set_looping(&mut This, SocketAddr, bool, Instant) -> bool;
-    addresses(&This) -> Vec<SocketAddr>;
-    status(&This, Instant) -> Vec<ServerStatus>;
-}
+same! { weft::dns::stats::CountedZone, CountedZone }
+same! { weft::dns::stats::LogLine, LogLine }
+same! { weft::dns::stats::Part, Part }
+same! { weft::dns::stats::QueryLine, QueryLine }
+same! { weft::dns::stats::Stats, dns::stats::Stats }
+same! { weft::dns::stats::Totals, dns::stats::Totals }
+same! { weft::dns::upstream::ResolvConf, ResolvConf }
+same! { weft::dns::upstream::ServerStatus, ServerStatus }
+same! { weft::dns::upstream::Upstreams, Upstreams }
 api! { mod weft::events;
     WAITING_MAX = usize;
 }
@@ -797,8 +757,8 @@ api! { EventLog;
     emit_extra(&This, ExtraCode, String, &[(&str, &_)]) -> ();
     watch(&This) -> weft::events::Watch;
 }
-api! { EventRecord; struct {seq: u64, time: _, node: String, code: String, level: Level, text:
-    String, about: BTreeMap<String, String>} }
+api! { EventRecord; struct {seq: u64, time: jiff::Timestamp, node: String, code: String, level:
+    Level, text: String, about: BTreeMap<String, String>} }
 api! { ExtraCode; enum {HostRepaired {}, ObjectConflict {}; _}
     ALL = &[This];
     as_str(This) -> &str;
@@ -813,7 +773,7 @@ api! { weft::events::Watch;
     next(&mut This) => Option<Arc<EventRecord>>;
 }
 api! { mod weft::explain;
-    explain(&Known, &Query) -> Result<Explained, String>;
+    explain(&Known, &weft::explain::Query) -> Result<Explained, String>;
 }
 api! { weft::explain::Answer; struct {verdict: weft::explain::Verdict, service: Option<String>,
     endpoints: Vec<String>, masquerade: bool, reason: String, egress: Option<SideAnswer>, ingress:
@@ -825,8 +785,8 @@ api! { Details; struct {from: String, to: String, node: Option<String>, rule: Op
 api! { Explained; struct {answer: weft::explain::Answer, details: Details} }
 api! { Known<'static>; struct {config: &NodeConfig, state: &ClusterState, world: &Topology, own:
     Option<(&str, &Tables)>} }
-api! { Query; struct {from: String, to: String, port: String, protocol: Option<String>, node:
-    Option<String>} }
+api! { weft::explain::Query; struct {from: String, to: String, port: String, protocol:
+    Option<String>, node: Option<String>} }
 api! { weft::explain::Verdict; enum {Forward {}, Reject {}, Drop {}} }
 api! { mod weft::explain::world;
     pod_at(&ClusterState, IpAddr) -> Option<&Arc<PodView>>;
@@ -848,6 +808,7 @@ api! { DryRun;
     serve_requests(&mut This, Instant) -> anyhow::Result<usize>;
     receive_from_pod(&This, &[u8]) -> anyhow::Result<Vec<u8>>;
     receive_from_underlay(&This, &[u8]) -> anyhow::Result<Vec<u8>>;
+    receive_from_host(&This, &[u8]) -> anyhow::Result<Vec<u8>>;
 }
 api! { mod weft::flannel;
     apply_net_conf(&mut conf::Settings, &[u8]) -> anyhow::Result<()>;
@@ -930,6 +891,7 @@ api! { mod weft::host::ways;
 same! { weft::host::ways::SteeringRules, SteeringRules }
 same! { weft::host::ways::Ways, SteeringRules }
 api! { mod weft::ingress;
+    check_parsers(&[u8]) -> ();
     forwarded_path(&str, &str) -> Option<String>;
 }
 same! { weft::kubernetes::cluster::Cluster, weft::daemon::cluster::Cluster }
@@ -937,11 +899,12 @@ same! { weft::kubernetes::cluster::Place, weft::daemon::cluster::Place }
 api! { mod weft::kubernetes::election;
     CANDIDATES = usize;
     RENEW_PAUSE = Duration;
-    micros(_) -> String;
+    micros(jiff::Timestamp) -> String;
 }
 api! { Election;
     new(&str, &str) -> This;
-    turn(&mut This, Option<&serde_json::Value>, Instant, _) -> weft::kubernetes::election::Turn;
+    turn(&mut This, Option<&serde_json::Value>, Instant, jiff::Timestamp) ->
+        weft::kubernetes::election::Turn;
     won(&mut This, Instant) -> ();
     acts(&This, Instant) -> bool;
 }
@@ -949,7 +912,8 @@ api! { weft::kubernetes::election::Turn; enum {Leave {}, Create {0: serde_json::
     serde_json::Value}} }
 api! { mod weft::kubernetes::memory;
     FILE = &str;
-    load(&std::path::Path, &str, u64) -> Result<Option<Snapshot>, String>;
+    load(&std::path::Path, &str, u64) ->
+        Result<Option<objects::source::kubernetes::snapshot::Snapshot>, String>;
 }
 api! { weft::kubernetes::memory::Memory;
     new(&std::path::Path, &str) -> This;
@@ -979,10 +943,10 @@ api! { mod weft::kubernetes::writes;
     NAMESPACE = &str;
     OBJECT = &str;
     STRATEGIC = &str;
-    event(&Notice, &str, _) -> Write;
+    event(&Notice, &str, jiff::Timestamp) -> Write;
     ingress(&ClusterState) -> (Vec<Write>, Vec<(&ObjectName, String)>);
     lease_path(Option<&str>) -> String;
-    network_available(&str, _, bool) -> Write;
+    network_available(&str, jiff::Timestamp, bool) -> Write;
 }
 api! { Notice; struct {kind: String, namespace: String, name: String, uid: String, reason: &str,
     note: String} }
@@ -1000,6 +964,10 @@ api! { mod weft::lab;
     socket(&std::path::Path, &str) -> PathBuf;
 }
 same! { weft::lab::Admin, Admin }
+api! { weft::lab::Cluster; struct {nodes: Vec<String>, lease: Option<String>, objects:
+    Option<String>; ..}
+    of(&[&str]) -> This;
+}
 api! { weft::lab::Family; enum {V4 {}, V6 {}}
     ALL = [This; 2];
 }
@@ -1016,6 +984,30 @@ api! { Interrupt;
 }
 api! { Interrupted; struct {} }
 api! { Lab;
+    kill(&mut This, &str) -> anyhow::Result<()>;
+    stop(&mut This, &str) -> anyhow::Result<()>;
+    start(&mut This, &str) -> anyhow::Result<()>;
+    launch(&mut This, &str) -> anyhow::Result<()>;
+    restart_with(&mut This, &str, &str) -> anyhow::Result<()>;
+    wait_until_ready(&This, &str) -> anyhow::Result<()>;
+    wait_for_map(&This, &[&str], Duration) -> anyhow::Result<Duration>;
+    add_pod(&mut This, &str) -> anyhow::Result<String>;
+    add_pod_as(&mut This, &str, &str, BTreeMap<String, String>) -> anyhow::Result<String>;
+    join_segment(&This, &str, &str, &[IpNetwork]) -> anyhow::Result<()>;
+    remove_pod(&mut This, &str) -> anyhow::Result<()>;
+    check_pod(&This, &str) -> anyhow::Result<()>;
+    add_site(&mut This, &str, Nat, &[&str]) -> anyhow::Result<()>;
+    down(This) -> anyhow::Result<()>;
+    add_cluster(&mut This, &str, weft::lab::Cluster) -> anyhow::Result<()>;
+    add_nodes(&mut This, u8) -> anyhow::Result<Vec<String>>;
+    add_node(&mut This) -> anyhow::Result<String>;
+    add_idle_node(&mut This) -> anyhow::Result<String>;
+    remove_node(&mut This, &str) -> anyhow::Result<()>;
+    cut(&mut This, &str) -> anyhow::Result<()>;
+    heal(&mut This, &str) -> anyhow::Result<()>;
+    divide(&This, &[&str]) -> anyhow::Result<()>;
+    unite(&This) -> anyhow::Result<()>;
+    set_mtu(&mut This, &str, u16) -> anyhow::Result<()>;
     up(&Labs, LabConfig) -> anyhow::Result<This>;
     create(&Labs, LabConfig, Interrupt, Option<ProcessId>) -> anyhow::Result<This>;
     open(&Labs, &str) -> anyhow::Result<This>;
@@ -1031,28 +1023,6 @@ api! { Lab;
     key_file(&This, &str) -> PathBuf;
     config_file(&This, &str) -> PathBuf;
     log_path(&This, &str) -> PathBuf;
-    wait_for_map(&This, &[&str], Duration) -> anyhow::Result<Duration>;
-    add_nodes(&mut This, u8) -> anyhow::Result<Vec<String>>;
-    add_node(&mut This) -> anyhow::Result<String>;
-    add_idle_node(&mut This) -> anyhow::Result<String>;
-    remove_node(&mut This, &str) -> anyhow::Result<()>;
-    add_pod(&mut This, &str) -> anyhow::Result<String>;
-    add_pod_as(&mut This, &str, &str, BTreeMap<String, String>) -> anyhow::Result<String>;
-    join_segment(&This, &str, &str, &[IpNetwork]) -> anyhow::Result<()>;
-    remove_pod(&mut This, &str) -> anyhow::Result<()>;
-    check_pod(&This, &str) -> anyhow::Result<()>;
-    cut(&mut This, &str) -> anyhow::Result<()>;
-    heal(&mut This, &str) -> anyhow::Result<()>;
-    divide(&This, &[&str]) -> anyhow::Result<()>;
-    unite(&This) -> anyhow::Result<()>;
-    set_mtu(&mut This, &str, u16) -> anyhow::Result<()>;
-    kill(&mut This, &str) -> anyhow::Result<()>;
-    stop(&mut This, &str) -> anyhow::Result<()>;
-    start(&mut This, &str) -> anyhow::Result<()>;
-    launch(&mut This, &str) -> anyhow::Result<()>;
-    restart_with(&mut This, &str, &str) -> anyhow::Result<()>;
-    wait_until_ready(&This, &str) -> anyhow::Result<()>;
-    down(This) -> anyhow::Result<()>;
     impair(&mut This, fn(&mut Impairments) -> ()) -> anyhow::Result<()>;
 }
 api! { LabConfig; struct {name: String, nodes: u8, pods_per_node: u8, ipv6: bool, underlay_mtu: u16,
@@ -1091,6 +1061,7 @@ api! { weft::lab::Namespace;
     inode(&This) -> Result<u64, NetnsError>;
     remove(&This) -> std::io::Result<()>;
 }
+api! { Nat; enum {Masquerade {}, Symmetric {}, Double {}, Static {}; _} }
 api! { NodeState; struct {name: String, number: u8, underlay: IpAddr, mtu: u16, cut: bool, daemon:
     Option<ProcessId>, next_pod: u16, pods: Vec<PodState>} }
 api! { weft::lab::Plan; struct {}
@@ -1241,6 +1212,7 @@ api! { Reload; struct {config: NodeConfig, is_new: bool, waiting: Vec<String>}
     new(&NodeConfig, NodeConfig) -> This;
     describe(&This) -> String;
 }
+same! { weft::sim::Arrival, Arrival }
 api! { Captured; struct {at: Duration, from: SocketAddr, to: SocketAddr, bytes: Vec<u8>}
     to_packet(&This) -> Vec<u8>;
 }
@@ -1329,11 +1301,17 @@ api! { weft::sim::Family; enum {V4 {}, V6 {}}
     ALL = [This; 2];
     of(IpAddr) -> This;
 }
+same! { weft::sim::Faults, vswitch::sim::Faults }
 api! { Heard; struct {from: SocketAddr, payload: Vec<u8>} }
+same! { weft::sim::Host, vswitch::sim::Host }
+same! { weft::sim::IcmpError, IcmpError }
 api! { NodeOptions; struct {underlay_mtu: u16, offload: bool} }
+same! { weft::sim::Offence, Offence }
 api! { weft::sim::Place; enum {Pod {0: weft::sim::Pod}, Machine {0: weft::sim::Node}} }
 api! { weft::sim::PodError; enum {NotRunning {}, NoLease {}, Exhausted {0: IpNetwork}, TooManyPorts
     {0: u16}; _} }
+same! { weft::sim::RejectedDatagram, Offence }
+same! { weft::sim::TcpHandle, TcpHandle }
 api! { weft::sim::Trace;
     events(&This) -> _;
     digest(&This) -> u64;
@@ -1344,6 +1322,7 @@ api! { TraceEvent; enum {Started {0: weft::sim::Node}, Killed {0: weft::sim::Nod
     weft::sim::Pod}, Cut {0: weft::sim::Node, 1: weft::sim::Node}, Healed {}, Gossip {0:
     weft::sim::Node, 1: overlay::gossip::Event}; _} }
 api! { weft::sim::Transfer; struct {received: Vec<u8>, took: Duration} }
+same! { weft::sim::UdpHandle, UdpHandle }
 api! { UnderlayTotals; struct {sent: u64, duplicated: u64, delivered: u64, unclaimed: u64, lost:
     u64, cut: u64, too_long: u64, on_the_way: u64} }
 api! { mod weft::sim::pcap;
