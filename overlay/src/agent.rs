@@ -282,14 +282,14 @@ impl Agent {
         let mut give_up = None;
         loop {
             self.start_saving();
+            // On timeout, the remaining datagrams stay queued for the next iteration.
+            let _in_time = tokio::time::timeout(TRANSMIT_MAX, self.transmit()).await;
+            self.publish();
             if self.saving.is_none() {
                 for done in self.flushed.drain(..) {
                     let _stopped_waiting = done.send(());
                 }
             }
-            // On timeout, the remaining datagrams stay queued for the next iteration.
-            let _in_time = tokio::time::timeout(TRANSMIT_MAX, self.transmit()).await;
-            self.publish();
             let said = self.gossip.has_left() && self.saving.is_none();
             if left.is_some() && (said || give_up.is_some_and(|at| Instant::now() >= at)) {
                 break;
@@ -358,6 +358,9 @@ impl Agent {
             }
             Command::Flush(done) => {
                 self.gossip.remember_peers();
+                if let Some(link) = &mut self.sharing {
+                    link.flush(&mut self.gossip, now);
+                }
                 self.flushed.push(done);
             }
         }

@@ -34,8 +34,18 @@ use crate::events::EventRecord;
 use crate::explain::{Explained, Query};
 use crate::policy::matrix::{Matrix, Probe};
 
-/// Response timeout. Short, because the daemon responds from memory and the CLI should not hang.
+/// Response timeout for a daemon that is stopped or hangs. Short, because the CLI should not hang too.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Response timeout for a daemon whose control plane is busy, as it is while `nft` runs or a disk is
+/// slow. The daemon's watchdog allows the same time.
+const BUSY_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Interval for checking that a daemon without a response is only busy.
+const LIVENESS_INTERVAL: Duration = Duration::from_secs(1);
+
+/// A route that does not need the control plane.
+const LIVENESS_PATH: &str = "/v1/network";
 
 /// Response timeout for requests that validate and store up to 10,000 objects.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(120);
@@ -52,7 +62,7 @@ pub struct Admin {
 impl Admin {
     /// Creates a client for the daemon that listens on `socket`.
     pub fn new(socket: impl Into<PathBuf>) -> Self {
-        Self { client: Client::new(socket).with_answer_timeout(RESPONSE_TIMEOUT) }
+        Self { client: Client::new(socket).with_answer_timeout(BUSY_TIMEOUT) }
     }
 
     /// Returns the socket path.
@@ -65,7 +75,7 @@ impl Admin {
     /// # Errors
     /// When the daemon does not answer.
     pub fn status(&self) -> Result<Status> {
-        wait(self.client.get("/v1/status"))
+        self.ask(self.client.get("/v1/status"))
     }
 
     /// Returns the state of the kernel fast path. A daemon of release 0.1.0 has it off.
@@ -113,7 +123,7 @@ impl Admin {
     }
 
     pub(crate) fn change_links(&self, command: &LinkCommand) -> Result<String> {
-        wait(self.client.post(links::PATH, command))
+        self.ask(self.client.post(links::PATH, command))
     }
 
     /// Queries the flow log of this node, or those `of_cluster`.
@@ -126,7 +136,7 @@ impl Admin {
     }
 
     pub(crate) fn workloads(&self) -> Result<Vec<flowlog::Party>> {
-        wait(self.client.get(flow_log::WORKLOADS_PATH))
+        self.ask(self.client.get(flow_log::WORKLOADS_PATH))
     }
 
     pub(crate) fn node_reports(&self) -> Result<Vec<flow_log::NodeReport>> {
@@ -143,7 +153,32 @@ impl Admin {
 
     /// Returns the response of any route as it is.
     pub(crate) fn get(&self, path: &str) -> Result<serde_json::Value> {
-        wait(self.client.get(path))
+        self.ask(self.client.get(path))
+    }
+
+    /// Waits for the `answer` to a request for as long as the daemon shows that it is alive.
+    fn ask<T>(&self, answer: impl Future<Output = Result<T, ClientError>>) -> Result<T> {
+        wait(async {
+            tokio::select! {
+                biased;
+                answer = answer => answer,
+                timeout = self.silence() => Err(timeout),
+            }
+        })
+    }
+
+    /// Completes once the daemon has stopped responding altogether.
+    async fn silence(&self) -> ClientError {
+        let client = self.client.clone().with_answer_timeout(RESPONSE_TIMEOUT);
+        loop {
+            tokio::time::sleep(LIVENESS_INTERVAL).await;
+            // A daemon that is stopping accepts no connection, but still answers the pending request.
+            if let Err(timeout @ ClientError::Timeout { .. }) =
+                client.get::<serde::de::IgnoredAny>(LIVENESS_PATH).await
+            {
+                return timeout;
+            }
+        }
     }
 
     fn for_cluster(&self) -> Client {
@@ -152,7 +187,7 @@ impl Admin {
 
     /// Requests a route that older daemons lack.
     fn get_or_default<T: serde::de::DeserializeOwned + Default>(&self, path: &str) -> Result<T> {
-        wait(async {
+        self.ask(async {
             match self.client.get(path).await {
                 Err(ClientError::Refused { status: 404, .. }) => Ok(T::default()),
                 answer => answer,
@@ -165,7 +200,7 @@ impl Admin {
     /// # Errors
     /// When the daemon does not answer.
     pub fn nodes(&self) -> Result<Vec<NodeStatus>> {
-        wait(self.client.get("/v1/nodes"))
+        self.ask(self.client.get("/v1/nodes"))
     }
 
     /// Lists the subnet leases.
@@ -173,12 +208,12 @@ impl Admin {
     /// # Errors
     /// When the daemon does not answer.
     pub fn leases(&self) -> Result<LeasesReport> {
-        wait(self.client.get("/v1/leases"))
+        self.ask(self.client.get("/v1/leases"))
     }
 
     /// Lets a node without a subnet take one of the absent `node`. Returns that node's subnets.
     pub(crate) fn reclaim(&self, node: &str) -> Result<Vec<IpNetwork>> {
-        wait(self.client.post("/v1/leases/reclaim", &ReclaimRequest { node: node.to_owned() }))
+        self.ask(self.client.post("/v1/leases/reclaim", &ReclaimRequest { node: node.to_owned() }))
     }
 
     /// Streams events to `each` until it breaks or the daemon exits. Calls `begun` once subscribed.
@@ -198,7 +233,7 @@ impl Admin {
     /// # Errors
     /// When the daemon does not answer.
     pub fn pods(&self) -> Result<Vec<PodStatus>> {
-        wait(self.client.get("/v1/pods"))
+        self.ask(self.client.get("/v1/pods"))
     }
 
     /// Lists the pods of all nodes.
@@ -206,7 +241,7 @@ impl Admin {
     /// # Errors
     /// When the daemon does not answer.
     pub fn map_pods(&self) -> Result<Vec<MapPod>> {
-        wait(self.client.get("/v1/map/pods"))
+        self.ask(self.client.get("/v1/map/pods"))
     }
 
     /// Returns the node's address pools and allocations.
@@ -214,7 +249,7 @@ impl Admin {
     /// # Errors
     /// When the daemon does not answer.
     pub fn ipam(&self) -> Result<IpamReport> {
-        wait(self.client.get("/v1/ipam"))
+        self.ask(self.client.get("/v1/ipam"))
     }
 
     /// Releases an address whose container is gone, or ends its reuse delay.
@@ -222,7 +257,7 @@ impl Admin {
     /// # Errors
     /// When the daemon does not answer or refuses.
     pub fn release_address(&self, request: &ReleaseRequest) -> Result<Released> {
-        wait(self.client.post("/v1/ipam/release", request))
+        self.ask(self.client.post("/v1/ipam/release", request))
     }
 
     /// Returns the node's packet counters.
@@ -230,7 +265,7 @@ impl Admin {
     /// # Errors
     /// When the daemon does not answer.
     pub fn counters(&self) -> Result<CountersReport> {
-        wait(self.client.get("/v1/counters"))
+        self.ask(self.client.get("/v1/counters"))
     }
 
     /// Returns the DNS server's status, or `None` if DNS is disabled.
@@ -238,7 +273,7 @@ impl Admin {
     /// # Errors
     /// When the daemon does not answer.
     pub fn dns(&self) -> Result<Option<DnsStatus>> {
-        wait(self.client.get("/v1/dns"))
+        self.ask(self.client.get("/v1/dns"))
     }
 
     /// Streams DNS query log lines to `each` until it breaks or the daemon exits. `client` filters
@@ -267,7 +302,7 @@ impl Admin {
             path.push_str("&from=");
             path.push_str(&escaped(from));
         }
-        wait(self.client.get(&path))
+        self.ask(self.client.get(&path))
     }
 
     /// Explains how a connection would be handled.
@@ -283,7 +318,7 @@ impl Admin {
         let more: String =
             [("protocol", protocol), ("node", node)].into_iter().filter_map(given).collect();
         let [from, to, port] = [from, to, port].map(|value| escaped(value));
-        wait(self.client.get(&format!("/v1/explain?from={from}&to={to}&port={port}{more}")))
+        self.ask(self.client.get(&format!("/v1/explain?from={from}&to={to}&port={port}{more}")))
     }
 
     /// Lists the Services.
@@ -291,7 +326,7 @@ impl Admin {
     /// # Errors
     /// When the daemon does not answer.
     pub fn services(&self) -> Result<Vec<ServiceStatus>> {
-        wait(self.client.get("/v1/services"))
+        self.ask(self.client.get("/v1/services"))
     }
 
     /// Lists the endpoints of all Services.
@@ -299,7 +334,7 @@ impl Admin {
     /// # Errors
     /// When the daemon does not answer.
     pub fn endpoints(&self) -> Result<Vec<EndpointStatus>> {
-        wait(self.client.get("/v1/endpoints"))
+        self.ask(self.client.get("/v1/endpoints"))
     }
 
     /// Lists the node's tracked connections.
@@ -313,7 +348,7 @@ impl Admin {
         let given = given
             .into_iter()
             .filter_map(|(name, value)| Some(format!("{name}={}", escaped(value.as_deref()?))));
-        wait(self.client.get(&format!("/v1/flows?{}", given.collect::<Vec<_>>().join("&"))))
+        self.ask(self.client.get(&format!("/v1/flows?{}", given.collect::<Vec<_>>().join("&"))))
     }
 
     /// Lists the accepted, refused and ignored objects.
@@ -321,7 +356,7 @@ impl Admin {
     /// # Errors
     /// When the daemon does not answer.
     pub fn objects(&self) -> Result<Listing> {
-        wait(self.client.get("/v1/objects"))
+        self.ask(self.client.get("/v1/objects"))
     }
 
     /// Lists all policies with their counters on this node.
@@ -329,7 +364,7 @@ impl Admin {
     /// # Errors
     /// When the daemon does not answer.
     pub fn policy_list(&self) -> Result<Vec<PolicyStatus>> {
-        wait(self.client.get("/v1/policy/list"))
+        self.ask(self.client.get("/v1/policy/list"))
     }
 
     /// Returns the pod reachability matrix.
@@ -339,7 +374,7 @@ impl Admin {
     pub fn policy_matrix(&self, probe: &Probe) -> Result<Matrix> {
         let protocol = probe.protocol.map_or("ICMP", vswitch::service::Protocol::as_str);
         let port = escaped(&probe.port.to_string());
-        wait(self.client.get(&format!("/v1/policy/matrix?protocol={protocol}&port={port}")))
+        self.ask(self.client.get(&format!("/v1/policy/matrix?protocol={protocol}&port={port}")))
     }
 
     /// Returns the enforced policies and their counters.
@@ -347,7 +382,7 @@ impl Admin {
     /// # Errors
     /// When the daemon does not answer.
     pub fn policies(&self) -> Result<PoliciesReport> {
-        wait(self.client.get("/v1/policies"))
+        self.ask(self.client.get("/v1/policies"))
     }
 
     /// Attaches a host interface as a port.
@@ -355,7 +390,7 @@ impl Admin {
     /// # Errors
     /// When the daemon does not answer or refuses.
     pub fn add_port(&self, request: &PortRequest) -> Result<PodStatus> {
-        wait(self.client.post("/v1/ports", request))
+        self.ask(self.client.post("/v1/ports", request))
     }
 
     /// Like [`Admin::add_port`], with all settings.
@@ -363,7 +398,7 @@ impl Admin {
     /// # Errors
     /// When the daemon does not answer or refuses.
     pub fn add_port_with(&self, spec: &PortSpec) -> Result<AddedPort> {
-        wait(self.client.post("/v1/ports", spec))
+        self.ask(self.client.post("/v1/ports", spec))
     }
 
     /// Returns the state of tunnel encryption, which is off in release 0.1.0.
@@ -371,7 +406,7 @@ impl Admin {
     /// # Errors
     /// When the daemon does not answer.
     pub fn encryption(&self) -> Result<EncryptionStatus> {
-        wait(async {
+        self.ask(async {
             match self.client.get(crate::api::encryption::PATH).await {
                 Err(ClientError::Refused { status: 404, .. }) => Ok(EncryptionStatus::default()),
                 answer => answer,
@@ -384,7 +419,7 @@ impl Admin {
     /// # Errors
     /// When the daemon does not answer.
     pub fn bgp(&self) -> Result<BgpStatus> {
-        wait(self.client.get(crate::api::bgp::PATH))
+        self.ask(self.client.get(crate::api::bgp::PATH))
     }
 
     /// Lists the L2 segments that have members on the node.
@@ -392,7 +427,7 @@ impl Admin {
     /// # Errors
     /// When the daemon does not answer.
     pub fn segments(&self) -> Result<Vec<SegmentStatus>> {
-        wait(self.client.get("/v1/segments"))
+        self.ask(self.client.get("/v1/segments"))
     }
 
     /// Streams captured packets to `each` until it breaks or the daemon exits. There are at least
@@ -424,7 +459,7 @@ impl Admin {
     /// # Errors
     /// When the daemon does not answer or the query is invalid.
     pub fn trace(&self, query: &Query) -> Result<Trace> {
-        wait(self.client.post("/v1/trace", query))
+        self.ask(self.client.post("/v1/trace", query))
     }
 
     /// Applies objects, all or none.
@@ -453,22 +488,22 @@ impl Admin {
 
     /// Lists the applied objects, with the values of Secrets if `secrets` is set.
     pub(crate) fn applied(&self, secrets: bool) -> Result<AppliedList> {
-        wait(self.client.get(&format!("{}?secrets={secrets}", applied::PATH)))
+        self.ask(self.client.get(&format!("{}?secrets={secrets}", applied::PATH)))
     }
 
     /// Returns whether each node has stored this node's applied objects.
     pub(crate) fn replication(&self) -> Result<BTreeMap<String, Replication>> {
-        wait(self.client.get(applied::NODES_PATH))
+        self.ask(self.client.get(applied::NODES_PATH))
     }
 
     /// Supplies the labels of a container that was attached without them.
     pub(crate) fn identify(&self, container: &Container) -> Result<()> {
-        wait(self.client.post(IDENTIFY_PATH, container))
+        self.ask(self.client.post(IDENTIFY_PATH, container))
     }
 
     /// Reports a container's health. Returns whether it is attached.
     pub(crate) fn report_health(&self, report: &HealthReport) -> Result<bool> {
-        wait(self.client.post(HEALTH_PATH, report))
+        self.ask(self.client.post(HEALTH_PATH, report))
     }
 
     /// Detaches a host interface.
@@ -477,7 +512,7 @@ impl Admin {
     /// When the daemon does not answer or refuses.
     pub fn remove_port(&self, device: &str) -> Result<()> {
         let path = format!("/v1/ports/{}", escaped(device));
-        wait(self.client.delete::<serde_json::Value>(&path)).map(drop)
+        self.ask(self.client.delete::<serde_json::Value>(&path)).map(drop)
     }
 }
 

@@ -102,7 +102,8 @@ pub async fn serve(
     let (watched, logged, captured) = (stop.clone(), stop.clone(), stop.clone());
     let router = Router::new()
         .route("/v1/status", get(async |State(control)| read(control, Control::status).await))
-        // Bypasses the control plane, which may be busy, because a starting daemon waits for this.
+        // Bypasses the control plane, which may be busy: a starting daemon waits for this, and clients
+        // tell a busy daemon from a hung one by it.
         .route("/v1/network", get(move || async move { Json(footprint) }))
         .route(
             HAND_OVER_PATH,

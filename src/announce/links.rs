@@ -1,6 +1,6 @@
 //! One announcer per interface, with their reports merged.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::future::{pending, poll_fn};
 use std::panic::resume_unwind;
 use std::sync::Arc;
@@ -21,11 +21,13 @@ struct Channels {
     report: watch::Receiver<Report>,
 }
 
-/// Announces on all interfaces for the node `me` until the `plans` channel closes.
+/// Announces on all interfaces for the node `me` until the `plans` channel closes. The nodes that
+/// are `handing_over` keep their addresses although they do not answer.
 pub(crate) async fn run_all(
     me: NodeId,
     mut plans: watch::Receiver<Plans>,
     mut incumbents: watch::Receiver<Incumbents>,
+    mut handing_over: watch::Receiver<BTreeSet<NodeId>>,
     report: watch::Sender<Report>,
 ) {
     let (mut links, mut tasks) = (BTreeMap::<String, Channels>::new(), JoinSet::new());
@@ -39,16 +41,18 @@ pub(crate) async fn run_all(
                 let plans = plans.borrow_and_update();
                 links.retain(|interface, _| plans.contains_key(interface));
                 for (interface, plan) in plans.iter() {
+                    let plan = without_probes(plan, me, &handing_over.borrow());
                     let link = links.entry(interface.clone()).or_insert_with(|| {
-                        let (plan, planned) = watch::channel(Arc::clone(plan));
+                        let (plan, planned) = watch::channel(Arc::clone(&plan));
                         let (reporter, report) = watch::channel(Report::default());
                         let incumbents = incumbents.clone();
                         tasks.spawn(async move { run_with(me, planned, &incumbents, reporter).await });
                         Channels { plan, report }
                     });
-                    link.plan.send_if_modified(|old| replace(old, Arc::clone(plan)));
+                    link.plan.send_if_modified(|old| replace(old, plan));
                 }
             }
+            Ok(()) = handing_over.changed() => plans.mark_changed(),
             Ok(()) = incumbents.changed() => {
                 links.values().for_each(|link| link.plan.send_modify(|_| {}));
             }
@@ -68,6 +72,15 @@ pub(crate) async fn run_all(
         let problem = (!problems.is_empty()).then(|| problems.join("; "));
         report.send_if_modified(|old| replace(old, Report { holders, problem }));
     }
+}
+
+/// Returns `plan` without the underlay addresses of the `spared` nodes, so that no probe is sent to them.
+fn without_probes(plan: &Arc<Plan>, me: NodeId, spared: &BTreeSet<NodeId>) -> Arc<Plan> {
+    let mut plan = Arc::clone(plan);
+    for id in spared.iter().filter(|id| **id != me) {
+        Arc::make_mut(&mut plan).wanted.nodes.remove(id);
+    }
+    plan
 }
 
 /// Waits until one of the announcers has a new report.

@@ -35,6 +35,7 @@ use self::groups::Groups;
 pub(crate) use self::incumbency::Incumbents;
 pub(crate) use self::links::{Plans, run_all};
 use self::socket::PacketSocket;
+use crate::tasks::run_blocking;
 
 /// Maximum number of queued frames that are read from a socket before the timers run.
 const BACKLOG_MAX: usize = 8192;
@@ -134,6 +135,8 @@ async fn serve(
     plan.mark_changed();
     let mut problem = None;
     let mut tick = std::pin::pin!(sleep_until(core.next_tick().into()));
+    let mut link_change =
+        std::pin::pin!(link_change(link.interface.clone(), link.index, link.speaker));
     loop {
         let mut holders = None;
         tokio::select! {
@@ -159,11 +162,10 @@ async fn serve(
                 core.tick(Instant::now(), &mut out);
                 holders = core.take_holders();
             }
+            changed = &mut link_change => {
+                return changed.map(|()| Next::Reopen).map_err(|error| error.to_string());
+            }
             _ = check.tick() => {
-                let found = describe(&link.interface).map_err(|error| error.to_string())?;
-                if found != (link.index, link.speaker) {
-                    return Ok(Next::Reopen);
-                }
                 problem = link.problem(&current.wanted).or_else(|| core.incumbency.problem());
             }
             frame = link.receive() => {
@@ -283,6 +285,22 @@ impl Link {
     fn send(&self, frame: &[u8]) -> io::Result<()> {
         // A packet socket can send frames of any EtherType.
         self.arp.send(frame)
+    }
+}
+
+/// Waits until `interface` has another index or other addresses.
+///
+/// Reading them waits for the kernel's global RTNL lock, which a busy host can hold for seconds. It
+/// takes another thread, so that probes are answered meanwhile.
+async fn link_change(interface: String, index: u32, speaker: Speaker) -> Result<(), LinkFault> {
+    loop {
+        sleep(LINK_CHECK).await;
+        let interface = interface.clone();
+        let found =
+            run_blocking(move || describe(&interface)).await.map_err(io::Error::other)??;
+        if found != (index, speaker) {
+            return Ok(());
+        }
     }
 }
 

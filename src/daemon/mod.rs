@@ -2,6 +2,7 @@
 
 pub mod cluster;
 mod container_networks;
+mod executor;
 mod fast_path;
 mod flannel;
 mod flow_log;

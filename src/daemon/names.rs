@@ -2,6 +2,9 @@
 //!
 //! It listens before the first pod has a port and until the last one has none: a stub resolver
 //! retries after a timeout, but gives up at once on ICMP port unreachable.
+//!
+//! It has its own threads, because pods decide how much work it gets. On the daemon's runtime, that
+//! work would hold up gossip and the admin API.
 
 use std::net::IpAddr;
 use std::time::{Duration, Instant};
@@ -9,12 +12,17 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, Result};
 use conf::DnsConfig;
 use dns::{self, Dns, ReservedSockets};
+use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
+use super::executor::Executor;
 use crate::api::ProblemTopic;
 use crate::control::{SharedControl, Topic};
 use crate::host::local_sockets::DNS_PORT;
+
+/// Number of threads for TCP and for the queries that need an upstream.
+const THREADS: usize = 2;
 
 /// Interval between attempts to bind a port that is in use.
 const RETRY: Duration = Duration::from_secs(2);
@@ -50,6 +58,13 @@ pub(super) async fn drain(control: &SharedControl) -> Result<()> {
 pub(super) struct DnsServer {
     stop: watch::Sender<bool>,
     task: JoinHandle<Result<Dns>>,
+    executor: Executor,
+}
+
+/// A server that no longer uses the control plane, and keeps answering.
+pub(super) struct DetachedServer {
+    dns: Dns,
+    _executor: Executor,
 }
 
 impl DnsServer {
@@ -65,10 +80,17 @@ impl DnsServer {
             })
             .await?;
         let Some(resolver) = resolver else { return Ok(None) };
+        let executor =
+            Executor::new("weft-dns", THREADS).context("cannot start the DNS threads")?;
+        let runtime = executor.handle().clone();
         let (stop, mut stopped) = watch::channel(false);
-        let mut dns = Dns::start(config, &resolver, DNS_PORT, &stopped);
+        let mut dns = {
+            let _within = runtime.enter();
+            Dns::start(config, &resolver, DNS_PORT, &stopped)
+        };
         dns.adopt(sockets);
-        let mut is_listening = listen(&mut dns, &mut addresses, &mut on_53, control).await?;
+        let mut is_listening =
+            listen(&mut dns, &runtime, &mut addresses, &mut on_53, control).await?;
         let control = control.clone();
         let task = tokio::spawn(async move {
             loop {
@@ -78,29 +100,43 @@ impl DnsServer {
                     changed = on_53.changed() => changed?,
                     () = tokio::time::sleep(RETRY), if !is_listening => {}
                 }
-                is_listening = listen(&mut dns, &mut addresses, &mut on_53, &control).await?;
+                is_listening =
+                    listen(&mut dns, &runtime, &mut addresses, &mut on_53, &control).await?;
             }
         });
-        Ok(Some(Self { stop, task }))
+        Ok(Some(Self { stop, task, executor }))
     }
 
-    /// Releases the control plane and returns the server, which keeps answering.
-    pub(super) async fn detach(self) -> Result<Dns> {
+    /// Releases the control plane.
+    pub(super) async fn detach(self) -> Result<DetachedServer> {
         self.stop.send_replace(true);
-        self.task.await.context("the DNS listener task panicked")?
+        let dns = self.task.await.context("the DNS listener task panicked")??;
+        Ok(DetachedServer { dns, _executor: self.executor })
+    }
+}
+
+impl DetachedServer {
+    /// Stops the server and waits until its sockets are closed.
+    pub(super) async fn stopped(self) {
+        self.dns.stopped().await;
     }
 }
 
 /// Binds the current addresses and reports a failure as a problem. Returns whether all are bound.
 async fn listen(
     dns: &mut Dns,
+    runtime: &Handle,
     addresses: &mut watch::Receiver<Vec<IpAddr>>,
     on_53: &mut watch::Receiver<bool>,
     control: &SharedControl,
 ) -> Result<bool> {
     let addresses = addresses.borrow_and_update().clone();
     let second_port = on_53.borrow_and_update().then_some(dns::PORT);
-    let problem = dns.listen_also(&addresses, second_port).err().map(|error| {
+    let listened = {
+        let _within = runtime.enter();
+        dns.listen_also(&addresses, second_port)
+    };
+    let problem = listened.err().map(|error| {
         format!(
             "cluster DNS is unavailable: {error}. Stop the program that uses the port (`ss -lpn`), or set \
              `enabled = false` under [dns]. Sharing port 53 with a DNS server on the host requires nftables"

@@ -1,17 +1,19 @@
 //! The tasks that support Services: the LoadBalancer IP announcers and the health check server.
 
+use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
 
-use anyhow::Result;
+use anyhow::{Context as _, Result};
 use conf::BgpConfig;
 use futures_util::FutureExt as _;
 use overlay::node_id::NodeId;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
+use super::executor::Executor;
 use super::run::endless;
 use crate::announce::{self, Report};
-use crate::control::{SharedControl, Subject};
+use crate::control::{SharedControl, Subject, follow_handovers};
 use crate::health_check;
 
 /// Starts both tasks and forwards their reports to the control plane.
@@ -20,8 +22,19 @@ pub(super) async fn start(control: &SharedControl, tasks: &mut JoinSet<Result<()
         .with(|control| (control.identity().id, control.all_plans(), control.health_checks()))
         .await?;
     let (report, mut reports) = watch::channel(Report::default());
+    let replicas = control.with(|control| control.sharing().replica.subscribe()).await?;
+    let (handovers, handing_over) = watch::channel(BTreeSet::new());
+    // Other nodes take the addresses of an announcer that is late by a second, which resets connections.
+    let executor = Executor::urgent("weft-announcer").context("cannot start the announcer")?;
+    let announcer = announce::run_all(me, plans, incumbents, handing_over, report);
+    tasks.spawn_on(endless("address announcer", announcer).boxed(), executor.handle());
     tasks.spawn(
-        endless("address announcer", announce::run_all(me, plans, incumbents, report)).boxed(),
+        async move {
+            // The announcer's thread lasts as long as this task.
+            let _executor = executor;
+            endless("handover monitor", follow_handovers(replicas, handovers)).await
+        }
+        .boxed(),
     );
     let shared = control.clone();
     tasks.spawn(

@@ -109,7 +109,8 @@ impl AgentHandle {
         std::future::pending::<()>().await;
     }
 
-    /// Waits until the known peers are saved, or saving has failed.
+    /// Waits until this node's latest entries are sent, and until the known peers are saved or saving
+    /// has failed.
     pub async fn flush(&self) {
         let (done, flushed) = oneshot::channel();
         self.command(Command::Flush(done)).await;

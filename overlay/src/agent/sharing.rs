@@ -70,6 +70,12 @@ impl Link {
         }
     }
 
+    /// Passes on this node's latest contribution, and has it sent without the usual delay.
+    pub(super) fn flush(&mut self, gossip: &mut Gossip, now: Instant) {
+        gossip.contribute(&self.own.borrow_and_update(), now);
+        gossip.hurry_news(now);
+    }
+
     pub(super) fn publish(&self, gossip: &mut Gossip) {
         while let Some(message) = gossip.poll_direct() {
             // Direct messages are unreliable, so one without a reader may be dropped.

@@ -2,6 +2,7 @@ use std::net::IpAddr;
 
 use super::*;
 use crate::config::LeaseConfig;
+use crate::entries::Key;
 use crate::gossip::sim::Network;
 use crate::gossip::{Refused, RememberedLease};
 use crate::seal::KeyFile;
@@ -111,6 +112,37 @@ async fn write_failure_is_reported_and_gossip_continues() {
     assert!(place.join("gossip.json").exists());
     first.abort();
     second.abort();
+}
+
+#[tokio::test]
+async fn attributes_are_sent_before_a_handover() {
+    let dir = tempfile::tempdir().unwrap();
+    let spawn = async |last, seeds: &[&str], sharing: &Sharing| {
+        let mut config = agent(dir.path(), last, seeds);
+        config.local.software = "weft/9".to_owned();
+        let options = AgentOptions { sharing: Some(sharing.clone()), ..AgentOptions::default() };
+        Agent::spawn_with(config, &options).await.unwrap()
+    };
+    let own = Sharing::default();
+    let other = Sharing::default();
+    let leaving = spawn(91, &[], &own).await;
+    let peer = spawn(92, &["127.77.3.91"], &other).await;
+    for agent in [&leaving, &peer] {
+        until(&mut agent.map(), |map| map.members.len() == 2).await;
+    }
+    // A pending save would give the next flush time to send.
+    leaving.flush().await;
+
+    own.own.send_modify(|own| own.attributes = "last words".to_owned());
+    leaving.flush().await;
+    leaving.abort();
+
+    let key = Key::Node(NodeId([91; 16]));
+    until(&mut other.replica.subscribe(), |replica| {
+        replica.entries.get(&key).is_some_and(|entry| entry.value() == Some("last words"))
+    })
+    .await;
+    peer.abort();
 }
 
 #[tokio::test]

@@ -238,6 +238,13 @@ impl Gossip {
         self.write_attributes();
     }
 
+    /// Makes the updates of the table due that are waiting for their batch.
+    pub(crate) fn hurry_news(&mut self, now: Instant) {
+        if let Some(at) = self.entry_sync.as_mut().and_then(|sync| sync.send_at.as_mut()) {
+            *at = now;
+        }
+    }
+
     /// Returns this node's view of the table, if it replicates one.
     pub fn replica(&self) -> Option<&Replica> {
         self.entry_sync.as_ref().map(|sync| &sync.replica)

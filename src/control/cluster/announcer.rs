@@ -206,14 +206,11 @@ impl Announcer {
                 ));
             }
         }
-        // A node that a plan lacks is not probed, so it keeps its addresses.
-        let is_handing_over = |id: &NodeId| {
-            *id != own && cx.attributes.others.get(id).is_some_and(|node| node.is_handing_over)
-        };
         let plans = by_interface.into_iter().map(|(interface, mut wanted)| {
-            let probed = underlays.iter().filter(|(id, _)| !is_handing_over(id));
-            wanted.nodes =
-                probed.map(|(id, ip)| (*id, links.address_on(interface, *id, *ip))).collect();
+            wanted.nodes = underlays
+                .iter()
+                .map(|(id, ip)| (*id, links.address_on(interface, *id, *ip)))
+                .collect();
             (interface.to_owned(), Arc::new(Plan { interface: Some(interface.to_owned()), wanted }))
         });
         (plans.collect(), problem)
