@@ -172,7 +172,7 @@ impl Gossip {
         self.agent.contact_problems()
     }
 
-    /// Saves the known peers for the next daemon, without leaving the cluster.
+    /// Sends this node's last attributes and saves the known peers, without leaving the cluster.
     pub(super) async fn flush(&self) {
         if timeout(FLUSH_MAX, self.agent.flush()).await.is_err() {
             tracing::warn!("timed out saving the gossip state; the next daemon may lack peers");
@@ -255,6 +255,20 @@ impl Gossip {
             }
             GossipUpdate::Ended => bail!("the gossip agent exited unexpectedly; see the log above"),
         }
+    }
+
+    /// Applies the lease and the pods if they have changed, with the nodes that they depend on.
+    pub(super) async fn catch_up(&mut self, control: &SharedControl) -> Result<()> {
+        // The main loop reports an agent that has ended.
+        if self.lease.has_changed().unwrap_or(false) {
+            let lease = self.lease.borrow_and_update().clone();
+            self.apply(GossipUpdate::Lease(lease), control).await?;
+        }
+        if self.pods.has_changed().unwrap_or(false) {
+            let pods = Arc::clone(&self.pods.borrow_and_update());
+            self.apply(GossipUpdate::Pods(pods), control).await?;
+        }
+        Ok(())
     }
 
     async fn apply_map(&mut self, map: Arc<SubnetMap>, control: &SharedControl) -> Result<()> {

@@ -340,6 +340,8 @@ impl Daemon {
     async fn maintain(&mut self) -> Result<Health> {
         if let Some(gossip) = &mut self.gossip {
             gossip.exchange(&self.control).await?;
+            // The repairs end the waits for peers and their pods, so an answer must not be left unread.
+            gossip.catch_up(&self.control).await?;
         }
         let health = self
             .control

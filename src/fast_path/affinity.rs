@@ -7,20 +7,23 @@ use aya::maps::{self, MapData};
 use vswitch::pipeline::cache::Checker;
 
 use super::abi::{self, Endpoint, SessionKey, answer};
-
-/// The capacity of the map. Further clients are balanced by a hash of their address.
-const SESSIONS_MAX: usize = 32_768;
+use super::capacities::Capacities;
 
 #[derive(Debug)]
 pub(super) struct Sessions {
     map: maps::HashMap<MapData, SessionKey, Endpoint>,
     /// The map's contents. `None` at first and after an error.
     entries: Option<HashMap<SessionKey, Endpoint>>,
+    /// Further clients are balanced by a hash of their address.
+    capacity: usize,
 }
 
 impl Sessions {
-    pub(super) fn new(map: maps::HashMap<MapData, SessionKey, Endpoint>) -> Self {
-        Self { map, entries: None }
+    pub(super) fn new(
+        map: maps::HashMap<MapData, SessionKey, Endpoint>,
+        capacities: Capacities,
+    ) -> Self {
+        Self { map, entries: None, capacity: capacities.sessions as usize }
     }
 
     /// Makes the map match the switch, unless that has yet to learn the endpoints of other nodes.
@@ -29,7 +32,7 @@ impl Sessions {
             return Ok(());
         }
         let before = self.entries.take().map_or_else(|| self.map.iter().collect(), Ok)?;
-        let wanted = compile(checker);
+        let wanted = compile(checker, self.capacity);
         for key in before.keys().filter(|key| !wanted.contains_key(key)) {
             self.map.remove(key)?;
         }
@@ -44,7 +47,7 @@ impl Sessions {
 }
 
 /// Returns an entry for each client and for each pool that still has its endpoint.
-fn compile(checker: &Checker<'_>) -> HashMap<SessionKey, Endpoint> {
+fn compile(checker: &Checker<'_>, capacity: usize) -> HashMap<SessionKey, Endpoint> {
     let services = checker.tables.services().services();
     let sticky: HashMap<_, _> = services
         .filter_map(|service| Some((service.id(), (service, service.spec().affinity?))))
@@ -68,5 +71,5 @@ fn compile(checker: &Checker<'_>) -> HashMap<SessionKey, Endpoint> {
                 )
             })
     });
-    entries.take(SESSIONS_MAX).collect()
+    entries.take(capacity).collect()
 }

@@ -1,10 +1,11 @@
 //! The thread that maintains the kernel's cache and the marks.
 
+use std::sync::mpsc::{self, Sender};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
-use anyhow::{Result, bail};
+use anyhow::{Context as _, Result, bail};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::io::Errno;
 use vswitch::flows::FlowTable;
@@ -19,6 +20,8 @@ const CHECK_INTERVAL_MIN: Duration = Duration::from_millis(50);
 const SWEEP_INTERVAL: Duration = Duration::from_secs(8);
 /// Delay after a batch of requests, which bounds the cost of flows that cannot be cached.
 const BATCH_DELAY: Duration = Duration::from_millis(5);
+/// How long a stopping daemon waits for the thread. After that, its heartbeat has expired anyway.
+const FLUSH_MAX: Duration = Duration::from_secs(3);
 
 #[derive(Debug)]
 pub(super) struct CacheThread {
@@ -35,6 +38,8 @@ struct Link {
 #[derive(Debug, Default)]
 struct Mailbox {
     update: Option<Update>,
+    /// Is notified once `update` and all earlier ones are applied.
+    flushed: Option<Sender<()>>,
     is_stopping: bool,
     flows: usize,
     error: Option<String>,
@@ -69,6 +74,13 @@ impl CacheThread {
     /// Has everything in the cache checked against the new view.
     pub(super) fn publish(&self, update: Update) -> Result<()> {
         self.link.send(|mailbox| mailbox.update = Some(update))
+    }
+
+    /// Waits until the kernel has everything that was published.
+    pub(super) fn flush(&self) -> Result<()> {
+        let (flushed, done) = mpsc::channel();
+        self.link.send(|mailbox| mailbox.flushed = Some(flushed))?;
+        done.recv_timeout(FLUSH_MAX).context("the kernel's cache lacks the latest changes")
     }
 
     /// Removes the marks of all flows that the kernel has by now.
@@ -124,6 +136,7 @@ impl Worker {
                 return;
             }
             let (fresh, now) = (mailbox.update.take(), Instant::now());
+            let flushed = mailbox.flushed.take();
             drop(mailbox);
             if self.link.observer.has_removal() {
                 next_check = next_check.min(last_check + CHECK_INTERVAL_MIN);
@@ -137,6 +150,9 @@ impl Worker {
                 result = self.cache.check(&self.flows, now);
                 self.link.lock().check_error =
                     result.as_ref().err().map(|error| format!("{error:#}"));
+            }
+            if let Some(flushed) = flushed {
+                let _stopped_waiting = flushed.send(());
             }
             let served = self.cache.serve_requests(&self.flows, now);
             if now >= next_sweep && self.cache.current.is_some() {

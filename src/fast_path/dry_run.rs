@@ -11,6 +11,7 @@ use vswitch::tables::Tables;
 
 use super::abi::{self, Config, Limits};
 use super::cache::{Cache, Update};
+use super::capacities::Capacities;
 use super::host_routes;
 use super::observer::Observer;
 use super::programs::{Hook, Loaded, Maps, Programs};
@@ -43,7 +44,8 @@ impl DryRun {
     /// # Errors
     /// Fails if the kernel or the privileges do not allow it.
     pub fn new(flows: &Arc<FlowTable>) -> Result<Self> {
-        let Loaded { programs, maps, routes, cache, observer, .. } = Loaded::new(64, false, None)?;
+        let Loaded { programs, maps, routes, cache, observer, .. } =
+            Loaded::new(64, false, Capacities::new(u32::MAX), None)?;
         flows.set_observer(Arc::clone(&observer) as _);
         Ok(Self { programs, maps, routes, cache, observer, flows: Arc::clone(flows) })
     }

@@ -9,12 +9,10 @@ use vswitch::pipeline::cache::frontends::{self, Answer, Answers, NodePorts, Plac
 use vswitch::service::{Algorithm, Family, FrontendKind, Protocol, Service, TrafficPolicy};
 
 use super::abi::{self, Frontend, FrontendKey, Pool, answer, selection};
+use super::capacities::Capacities;
 use super::pools::Pools;
 use super::source_ranges::SourceRanges;
 use super::view::View;
-
-/// The capacity of the map.
-const FRONTENDS_MAX: usize = 65_536;
 
 #[derive(Debug)]
 pub(super) struct Frontends {
@@ -22,6 +20,7 @@ pub(super) struct Frontends {
     pools: Pools,
     ranges: SourceRanges,
     entries: HashMap<FrontendKey, Frontend>,
+    capacity: usize,
     /// What the maps were built from. `None` at first and after an error: they must be read then.
     inputs: Option<Inputs>,
     /// The endpoints on other nodes that external clients can reach through this one.
@@ -40,8 +39,17 @@ impl Frontends {
         map: maps::HashMap<MapData, FrontendKey, Frontend>,
         pools: Pools,
         ranges: SourceRanges,
+        capacities: Capacities,
     ) -> Self {
-        Self { map, pools, ranges, entries: HashMap::new(), inputs: None, exposed: HashSet::new() }
+        Self {
+            map,
+            pools,
+            ranges,
+            entries: HashMap::new(),
+            capacity: capacities.frontends as usize,
+            inputs: None,
+            exposed: HashSet::new(),
+        }
     }
 
     /// Makes the maps match the Services of `view`.
@@ -61,8 +69,9 @@ impl Frontends {
         }
         let wanted = self.compile(view)?;
         ensure!(
-            wanted.len() <= FRONTENDS_MAX,
-            "there are more than {FRONTENDS_MAX} frontends, so the switch handles all Services"
+            wanted.len() <= self.capacity,
+            "there are more than {} frontends, so the switch handles all Services",
+            self.capacity
         );
         // After a restart, a frontend may be missing only because other nodes are not known yet.
         if !is_incomplete {

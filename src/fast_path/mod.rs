@@ -18,6 +18,7 @@ mod affinity;
 mod bypass;
 mod cache;
 mod cache_thread;
+mod capacities;
 mod connections;
 mod counters;
 mod devices;
@@ -68,6 +69,7 @@ use self::abi::{Config, Finding, Limits, Statistic};
 use self::bypass::{BypassCheck, UnderlayDevice};
 use self::cache::Update;
 use self::cache_thread::CacheThread;
+use self::capacities::Capacities;
 use self::devices::{Attachment, Devices};
 pub(crate) use self::devices::{Wiring, remove};
 use self::direct::{DirectNodes, DirectUplink};
@@ -88,9 +90,8 @@ const NO_PORT: PortIx = PortIx(u16::MAX);
 /// Interval between searches for tcx programs on Weft's devices.
 const TCX_INTERVAL: Duration = Duration::from_secs(3);
 
-/// How long the programs and other nodes stand in for a daemon that is stopping or starting.
-const WIND_DOWN: Duration = Duration::from_secs(30);
-/// The same once it has its pods back, if no other node is awaited.
+/// How long the programs and other nodes stand in for a daemon that has its pods back, if no other node
+/// is awaited.
 const WARM_UP: Duration = Duration::from_secs(2);
 
 /// The running fast path of a network.
@@ -129,7 +130,7 @@ pub(crate) struct FastPath {
     userspace_names: Vec<String>,
     direct_nodes: DirectNodes,
     direct_names: Vec<String>,
-    /// Whether the last update of the route map failed.
+    /// Whether the last update of the route map failed, or its view is outdated.
     is_stale: bool,
     /// The sum of the devices' and programs' send failures at the last call.
     lost: u64,
@@ -140,6 +141,7 @@ pub(crate) fn load(settings: &Settings) -> Result<Loaded> {
     Loaded::new(
         settings.switch.ports_max,
         settings.flow_log.enabled,
+        Capacities::new(settings.fast_path.entries_max),
         Devices::new(settings)?.predecessor()?,
     )
 }
@@ -169,7 +171,7 @@ impl FastPath {
         }
         let predecessor = devices.create()?;
         if shares_maps {
-            cache.shared.expect_handover(WIND_DOWN);
+            cache.shared.begin_handover();
             routes.inherit(None, Instant::now())?;
             // After a longer absence, an external address may have become a node's.
             if is_encrypted && !is_stricter && (!requires_encryption || cache.shared.is_alive()) {
@@ -421,14 +423,16 @@ impl FastPath {
     /// They also get the flows that only the switch has.
     pub(crate) fn wind_down(&mut self, tables: &Tables, flows: &FlowTable) -> Result<()> {
         self.is_stopping = true;
-        self.shared.expect_handover(WIND_DOWN);
+        self.shared.begin_handover();
+        // Until the last verdicts are applied, the programs leave new connections to the switch.
+        let flushed = self.cache.flush();
         flows::install_all(
             self.programs.get(Hook::Install)?,
             &Checker { tables, flows, now: Instant::now() },
         )?;
         // A new connection that collides with a mark goes to the switch, which will be away.
         self.cache.remove_stale_marks(flows);
-        Ok(())
+        flushed
     }
 
     /// Returns that work to the daemon once it has had time to learn its peers.
@@ -440,7 +444,7 @@ impl FastPath {
     fn end_warm_up(&mut self, tables: &Tables, delay: Duration) {
         if self.is_warming_up && !self.is_stopping && !self.is_behind(tables) {
             self.is_warming_up = false;
-            self.shared.expect_handover(delay);
+            self.shared.end_handover(delay);
         }
     }
 
@@ -473,6 +477,7 @@ impl FastPath {
     /// tables have to be published again. Call this once a second.
     pub(crate) fn tick(&mut self, tables: &Tables, activity: Option<&Activity>) -> Result<bool> {
         self.end_warm_up(tables, Duration::ZERO);
+        self.is_stale |= self.routes.settle(Instant::now());
         let mut active = BTreeSet::new();
         for ((ix, is_active), peer) in
             (0..=u16::MAX).zip(self.maps.activity.iter()).zip(tables.peers())

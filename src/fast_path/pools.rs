@@ -9,10 +9,7 @@ use aya::maps::{self, MapData};
 use vswitch::service::{self, Algorithm, Service};
 
 use super::abi::{self, CHUNK_LEN, Endpoint, HIGH_BYTES, Pool, PoolKey};
-
-/// The capacities of the two maps.
-const ENDPOINTS_MAX: usize = 131_072;
-const CHUNKS_MAX: usize = 65_536;
+use super::capacities::Capacities;
 
 #[derive(Debug)]
 pub(super) struct Pools {
@@ -21,6 +18,8 @@ pub(super) struct Pools {
     written: HashMap<u64, Pool>,
     endpoint_count: usize,
     chunk_count: usize,
+    endpoints_max: usize,
+    chunks_max: usize,
 }
 
 impl Pool {
@@ -39,8 +38,17 @@ impl Pools {
     pub(super) fn new(
         endpoints: maps::HashMap<MapData, PoolKey, Endpoint>,
         maglev: maps::HashMap<MapData, PoolKey, [u8; CHUNK_LEN]>,
+        capacities: Capacities,
     ) -> Self {
-        Self { endpoints, maglev, written: HashMap::new(), endpoint_count: 0, chunk_count: 0 }
+        Self {
+            endpoints,
+            maglev,
+            written: HashMap::new(),
+            endpoint_count: 0,
+            chunk_count: 0,
+            endpoints_max: capacities.endpoints as usize,
+            chunks_max: capacities.maglev_chunks as usize,
+        }
     }
 
     /// Takes over the pools that are `in_use`, and removes what an interrupted update has left.
@@ -85,7 +93,7 @@ impl Pools {
         let pool = Pool { id, members: source.len().try_into()?, places: places.len().try_into()? };
         let counts =
             (self.endpoint_count + source.len(), self.chunk_count + pool.chunk_keys().count());
-        if counts.0 > ENDPOINTS_MAX || counts.1 > CHUNKS_MAX {
+        if counts.0 > self.endpoints_max || counts.1 > self.chunks_max {
             return Ok(None);
         }
         for (key, endpoint) in pool.endpoint_keys().zip(endpoints()) {

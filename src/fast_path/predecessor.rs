@@ -58,11 +58,12 @@ impl Predecessor {
     }
 
     /// Makes the programs of `object` use these maps once they are loaded. Returns `false`, and does
-    /// nothing, if the maps have another layout version.
+    /// nothing, if the maps have another layout version or size.
     pub(super) fn share_with(&self, object: &Ebpf) -> Result<bool> {
         if !SHARED.iter().all(|name| self.0.contains_key(name.as_bytes())) {
             return Ok(false);
         }
+        let mut pairs = Vec::new();
         for name in SHARED.into_iter().chain(self.0.contains_key(METER.as_bytes()).then_some(METER))
         {
             let Some(Map::Array(own) | Map::HashMap(own) | Map::LpmTrie(own)) = object.map(name)
@@ -70,9 +71,14 @@ impl Predecessor {
                 bail!("the programs have no map {name}")
             };
             let existing = self.map(name)?;
-            if name == METER && existing.info()?.max_entries() != own.info()?.max_entries() {
-                continue;
+            if existing.info()?.max_entries() == own.info()?.max_entries() {
+                pairs.push((name, existing, own));
+            } else if name != METER {
+                return Ok(false);
             }
+        }
+
+        for (name, existing, own) in pairs {
             let [from, to] = [&existing, own].map(|map| map.fd().as_fd().as_raw_fd());
             // The instructions name a map by its file descriptor, so this replaces it in them too.
             // SAFETY: both descriptors are open, and `to` keeps its owner and a map of the same layout.

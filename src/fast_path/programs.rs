@@ -17,6 +17,7 @@ use super::abi::{
 };
 use super::affinity::Sessions;
 use super::cache::Cache;
+use super::capacities::Capacities;
 use super::connections::{CONNECTION_WORDS, Connections, USAGE_WORDS};
 use super::flows::FlowCache;
 use super::frontends::Frontends;
@@ -117,12 +118,17 @@ pub(crate) struct Loaded {
 impl Loaded {
     /// Creates the maps and passes the programs through the kernel's verifier. They share what they
     /// can with the attached program `predecessor`, without changing it.
-    pub(super) fn new(ports_max: u16, has_meter: bool, predecessor: Option<u32>) -> Result<Self> {
+    pub(super) fn new(
+        ports_max: u16,
+        has_meter: bool,
+        capacities: Capacities,
+        predecessor: Option<u32>,
+    ) -> Result<Self> {
         ensure!(cfg!(target_endian = "little"), "the eBPF programs need a little-endian CPU");
         // Older kernels do not report the outer destination address of a tunnel packet.
         let version = KernelVersion::current().map_err(|error| anyhow!("{error}"))?;
         ensure!(version >= KernelVersion::new(5, 19, 0), "the kernel is older than Linux 5.19");
-        Self::load(ports_max.into(), has_meter, predecessor).map_err(|error| {
+        Self::load(ports_max.into(), has_meter, capacities, predecessor).map_err(|error| {
             let mut causes = error.chain().filter_map(|cause| cause.downcast_ref::<io::Error>());
             match causes.any(|cause| cause.raw_os_error() == Some(libc::EPERM)) {
                 true => anyhow!("loading eBPF programs is not permitted: it needs CAP_SYS_ADMIN outside user namespaces, and the bpf system call"),
@@ -131,13 +137,23 @@ impl Loaded {
         })
     }
 
-    fn load(ports_max: u32, has_meter: bool, predecessor: Option<u32>) -> Result<Self> {
+    fn load(
+        ports_max: u32,
+        has_meter: bool,
+        capacities: Capacities,
+        predecessor: Option<u32>,
+    ) -> Result<Self> {
         let mut object = EbpfLoader::new()
             .btf(None)
             .verifier_log_level(VerifierLogLevel::DEBUG)
             .map_max_entries("ports_1", ports_max)
             .map_max_entries("partners_1", 2 * ports_max)
             .map_max_entries(METER, if has_meter { Meter::ROWS } else { 1 })
+            .map_max_entries("frontends_1", capacities.frontends)
+            .map_max_entries("endpoints_1", capacities.endpoints)
+            .map_max_entries("maglev_1", capacities.maglev_chunks)
+            .map_max_entries("sources_1", capacities.source_ranges)
+            .map_max_entries("sessions_1", capacities.sessions)
             .load(aya::include_bytes_aligned!("bpf/programs.o"))?;
         let shares_maps =
             predecessor.map_or(Ok(false), |id| Predecessor::open(id)?.share_with(&object))?;
@@ -173,13 +189,14 @@ impl Loaded {
             Arc::clone(&shared),
         );
         let observer = Arc::new(Observer::new(marks, connections, map("closed_1", CLOSED_WORDS)?)?);
-        let pools = Pools::new(take("endpoints_1")?.try_into()?, take("maglev_1")?.try_into()?);
-        let ranges = SourceRanges::new(take("sources_1")?.try_into()?);
+        let pools =
+            Pools::new(take("endpoints_1")?.try_into()?, take("maglev_1")?.try_into()?, capacities);
+        let ranges = SourceRanges::new(take("sources_1")?.try_into()?, capacities);
         let cache = Cache {
             connections: FlowCache::new(Arc::clone(&observer), installer),
-            frontends: Frontends::new(take("frontends_1")?.try_into()?, pools, ranges),
-            sessions: Sessions::new(take("sessions_1")?.try_into()?),
-            verdicts: Verdicts::new(take("verdicts_1")?.try_into()?),
+            frontends: Frontends::new(take("frontends_1")?.try_into()?, pools, ranges, capacities),
+            sessions: Sessions::new(take("sessions_1")?.try_into()?, capacities),
+            verdicts: Verdicts::new(take("verdicts_1")?.try_into()?, capacities),
             requests: take("requests_1")?.try_into()?,
             shared,
             current: None,

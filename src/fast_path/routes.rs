@@ -151,7 +151,7 @@ impl Routes {
                 .is_some_and(|(old, new)| old.mac == new.mac)
         };
         self.returned.extend(self.retained.keys().map(|prefix| (*prefix, now + SETTLING)));
-        self.returned.retain(|prefix, end| now < *end && has_same_node(prefix));
+        self.returned.retain(|prefix, _| has_same_node(prefix));
         self.retained = retain(&self.entries, &self.retained, tables, now);
         self.retained.retain(|prefix, _| {
             let is_refused = self
@@ -252,9 +252,15 @@ impl Routes {
         !(self.retained.is_empty() && self.returned.is_empty())
     }
 
+    /// Ends the settling times that are over, and returns whether there were any. Call this only when
+    /// the tables have all pods that gossip has received: a busy daemon applies them late.
+    pub(super) fn settle(&mut self, now: Instant) -> bool {
+        self.returned.extract_if(.., |_, end| *end <= now).count() > 0
+    }
+
     /// Whether a grace period has ended since the last update.
     pub(super) fn is_due(&self, now: Instant) -> bool {
-        self.retained.values().chain(self.returned.values()).any(|end| *end <= now)
+        self.retained.values().any(|end| *end <= now)
     }
 }
 

@@ -42,9 +42,14 @@ impl Shared {
         clock_after(Duration::ZERO) < self.0[ALIVE_UNTIL].load(Ordering::Relaxed)
     }
 
-    /// Makes the programs treat the switch as not ready for `length`.
-    pub(super) fn expect_handover(&self, length: Duration) {
-        self.0[HANDOVER_UNTIL].store(clock_after(length), Ordering::Relaxed);
+    /// Makes the programs treat the switch as not ready until a daemon ends the handover.
+    pub(super) fn begin_handover(&self) {
+        self.0[HANDOVER_UNTIL].store(u64::MAX, Ordering::Relaxed);
+    }
+
+    /// Makes them treat it as ready after `delay`.
+    pub(super) fn end_handover(&self, delay: Duration) {
+        self.0[HANDOVER_UNTIL].store(clock_after(delay), Ordering::Relaxed);
     }
 
     /// Returns the version that the programs wait for, which is never zero. If the answers

@@ -8,9 +8,8 @@ use aya::maps::{LpmTrie, MapData};
 use ipnetwork::IpNetwork;
 
 use super::abi::{self, FrontendKey, SourceKey};
+use super::capacities::Capacities;
 
-/// The capacity of the map. The clients in further ranges start their connections in the switch.
-const RANGES_MAX: usize = 65_536;
 const FRONTEND_BITS: u32 = 160;
 const _: () = assert!(size_of::<FrontendKey>() * 8 == FRONTEND_BITS as usize);
 
@@ -19,11 +18,13 @@ pub(super) struct SourceRanges {
     map: LpmTrie<MapData, SourceKey, u8>,
     /// The map's keys with their lengths. `None` at first and after an error.
     keys: Option<HashSet<(u32, SourceKey)>>,
+    /// The clients in further ranges start their connections in the switch.
+    capacity: usize,
 }
 
 impl SourceRanges {
-    pub(super) fn new(map: LpmTrie<MapData, SourceKey, u8>) -> Self {
-        Self { map, keys: None }
+    pub(super) fn new(map: LpmTrie<MapData, SourceKey, u8>, capacities: Capacities) -> Self {
+        Self { map, keys: None, capacity: capacities.source_ranges as usize }
     }
 
     /// Replaces all ranges.
@@ -32,7 +33,7 @@ impl SourceRanges {
             || self.map.keys().map(|key| key.map(|key| (key.prefix_len(), key.data()))).collect();
         let before = self.keys.take().map_or_else(read, Ok)?;
         let wanted =
-            HashSet::from_iter(ranges.iter().take(RANGES_MAX).map(|&(frontend, range)| {
+            HashSet::from_iter(ranges.iter().take(self.capacity).map(|&(frontend, range)| {
                 let client = abi::address(range.network());
                 (FRONTEND_BITS + abi::key(range).prefix_len(), SourceKey { frontend, client })
             }));

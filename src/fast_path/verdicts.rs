@@ -18,10 +18,9 @@ use vswitch::policy::Direction;
 use vswitch::wire::tcp;
 
 use super::abi::{self, Address, Question, form};
+use super::capacities::Capacities;
 use super::view::View;
 
-/// Maximum number of verdicts. Beyond it, the pod with the most loses its oldest.
-const VERDICTS_MAX: usize = 32_768;
 /// Maximum number of endpoints that are listed as accepting every client.
 const UNGUARDED_MAX: usize = 131_072;
 
@@ -31,6 +30,8 @@ pub(super) struct Verdicts {
     /// The questions with their prefix lengths by subject, oldest first.
     learned: HashMap<Address, VecDeque<(Question, u32, Basis)>>,
     learned_count: usize,
+    /// Beyond this number of verdicts, the pod with the most loses its oldest.
+    learned_max: usize,
     unguarded: HashSet<IpAddr>,
     /// Whether the fields match the map, which they do not at first and after an error.
     is_read: bool,
@@ -86,11 +87,12 @@ fn allowed_len(
 }
 
 impl Verdicts {
-    pub(super) fn new(map: LpmTrie<MapData, Question, u8>) -> Self {
+    pub(super) fn new(map: LpmTrie<MapData, Question, u8>, capacities: Capacities) -> Self {
         Self {
             map,
             learned: HashMap::new(),
             learned_count: 0,
+            learned_max: capacities.verdicts as usize,
             unguarded: HashSet::new(),
             is_read: false,
         }
@@ -110,7 +112,7 @@ impl Verdicts {
             return Ok(());
         }
         self.is_read = false;
-        if self.learned_count >= VERDICTS_MAX {
+        if self.learned_count >= self.learned_max {
             let heaviest = self.learned.values_mut().max_by_key(|questions| questions.len());
             if let Some((oldest, len, _)) = heaviest.and_then(VecDeque::pop_front) {
                 self.map.remove(&Key::new(len, oldest))?;

@@ -149,9 +149,7 @@ impl NodeState {
             self.map.absent(ABSENCE_MAX, now).chain(former).unzip();
         self.absence_ends = ends.into_iter().min();
         // Before the first sync, any address may be a node's.
-        if self.lease.phase == LeasePhase::Returning
-            && self.grace.awaited(false, now) == Awaited::All
-        {
+        if self.lease.phase == LeasePhase::Returning && self.grace.awaited(false) == Awaited::All {
             let any = [IpAddr::from([0; 4]), IpAddr::from([0; 16])];
             prefixes.extend(any.into_iter().flat_map(|any| IpNetwork::new(any, 0)));
         }
@@ -183,7 +181,7 @@ impl NodeState {
 
     /// Whether this daemon has just restarted, or a peer has just disappeared.
     pub(super) fn is_in_grace(&self) -> bool {
-        self.grace.awaited(true, Instant::now()) != Awaited::Nobody
+        self.grace.awaited(true) != Awaited::Nobody
     }
 
     pub(super) fn links(&self) -> Option<&Arc<Links>> {
@@ -216,7 +214,7 @@ impl NodeState {
         self.grace.set_peers(peers.len(), now);
         self.peer_addresses.retain(|_, since| now < *since.get_or_insert(now) + ABSENCE_MAX);
         self.peer_addresses.extend(peers.iter().map(|peer| (peer.underlay.ip(), None)));
-        (peers, self.grace.awaited(may_reach_peers, now))
+        (peers, self.grace.awaited(may_reach_peers))
     }
 
     pub(super) fn take_paths(&mut self) -> Option<(PathMonitor, PathEvents)> {

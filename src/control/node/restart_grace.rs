@@ -1,6 +1,8 @@
 //! The grace period for local pods after a daemon restart, and for nodes that just disappeared.
 //!
-//! During it, packets to those destinations do not cause ICMP unreachable errors.
+//! During it, packets to those destinations do not cause ICMP unreachable errors. It ends only in
+//! [`RestartGrace::ends`], which runs after the news of gossip are applied. By the clock alone, it would
+//! end while a busy daemon has yet to read them.
 
 use std::time::{Duration, Instant};
 
@@ -16,6 +18,8 @@ pub(super) struct RestartGrace {
     started: Instant,
     is_restart: bool,
     is_starting: bool,
+    /// Whether the grace period of the restart lasts, which also covers the local pods.
+    awaits_all: bool,
     /// The end of the current grace period, if any.
     until: Option<Instant>,
     /// The number of peers in the tables.
@@ -29,6 +33,7 @@ impl RestartGrace {
             started: now,
             is_restart,
             is_starting: false,
+            awaits_all: is_restart,
             until: is_restart.then(|| now + GRACE_PERIOD),
             peers: 0,
         }
@@ -53,17 +58,21 @@ impl RestartGrace {
         self.peers = peers;
     }
 
-    /// Returns `true` once when the grace period has ended.
+    /// Returns `true` once when a grace period has ended.
     pub(super) fn ends(&mut self, now: Instant) -> bool {
-        self.until.take_if(|until| *until <= now && !self.is_starting).is_some()
+        if self.is_starting {
+            return false;
+        }
+        let restart_ends = self.awaits_all && now >= self.started + GRACE_PERIOD;
+        self.awaits_all &= !restart_ends;
+        self.until.take_if(|until| *until <= now).is_some() || restart_ends
     }
 
     /// Returns the destinations in their grace period. Without a lease, that includes all nodes.
-    pub(super) fn awaited(&self, may_reach_peers: bool, now: Instant) -> Awaited {
-        let is_awaited = self.until.is_some();
-        if is_awaited && (self.is_starting || now.duration_since(self.started) < GRACE_PERIOD) {
+    pub(super) fn awaited(&self, may_reach_peers: bool) -> Awaited {
+        if self.awaits_all {
             Awaited::All
-        } else if is_awaited || !may_reach_peers {
+        } else if self.until.is_some() || !may_reach_peers {
             Awaited::Nodes
         } else {
             Awaited::Nobody
@@ -81,28 +90,39 @@ mod tests {
         let at = |seconds| start + Duration::from_secs(seconds);
         let mut grace = RestartGrace::new(true, start);
         grace.set_starting(true, start);
-        assert!(!grace.ends(at(9)) && grace.awaited(true, at(9)) == Awaited::All);
+        assert!(!grace.ends(at(9)) && grace.awaited(true) == Awaited::All);
         grace.set_starting(false, at(10));
-        assert!(grace.awaited(true, at(14)) == Awaited::All && grace.ends(at(15)));
+        assert!(grace.awaited(true) == Awaited::All && grace.ends(at(15)));
+    }
+
+    #[test]
+    fn a_lost_peer_does_not_prolong_the_grace_period_of_local_pods() {
+        let start = Instant::now();
+        let at = |seconds| start + Duration::from_secs(seconds);
+        let mut grace = RestartGrace::new(true, start);
+        grace.set_peers(2, at(1));
+        grace.set_peers(1, at(3));
+        assert!(grace.ends(at(5)) && grace.awaited(true) == Awaited::Nodes);
+        assert!(grace.ends(at(8)) && grace.awaited(true) == Awaited::Nobody);
     }
 
     #[test]
     fn grace_covers_pods_after_restart_and_nodes_after_loss() {
         let start = Instant::now();
         let at = |seconds| start + Duration::from_secs(seconds);
-        assert_eq!(RestartGrace::new(false, start).awaited(true, start), Awaited::Nobody);
-        assert_eq!(RestartGrace::new(false, start).awaited(false, start), Awaited::Nodes);
+        assert_eq!(RestartGrace::new(false, start).awaited(true), Awaited::Nobody);
+        assert_eq!(RestartGrace::new(false, start).awaited(false), Awaited::Nodes);
 
         let mut grace = RestartGrace::new(true, start);
         grace.set_peers(3, at(1));
-        assert_eq!(grace.awaited(true, at(4)), Awaited::All);
+        assert_eq!(grace.awaited(true), Awaited::All);
         assert!(!grace.ends(at(4)) && grace.ends(at(5)) && !grace.ends(at(6)));
-        assert_eq!(grace.awaited(true, at(6)), Awaited::Nobody);
+        assert_eq!(grace.awaited(true), Awaited::Nobody);
 
         grace.set_peers(2, at(60));
-        assert_eq!(grace.awaited(true, at(61)), Awaited::Nodes);
+        assert_eq!(grace.awaited(true), Awaited::Nodes);
         assert!(grace.ends(at(65)));
         grace.set_peers(3, at(66));
-        assert_eq!(grace.awaited(true, at(66)), Awaited::Nobody);
+        assert_eq!(grace.awaited(true), Awaited::Nobody);
     }
 }

@@ -1,21 +1,32 @@
 //! A handover loses no packet and no lookup. `WEFT_TEST_PODS` sets the number of pods on the node.
 
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr, UdpSocket};
+use std::path::PathBuf;
 use std::process::Child;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use std::{fs, thread};
 
-use weft::lab::{Family, Lab, LabConfig, Plan, WORLD};
+use weft::lab::{Family, LabConfig, Plan, UNDERLAY, WORLD};
 
 use super::{
-    PATIENCE, PORT, RANGES, REQUIRED, SERVICE, array, cluster, connect, select, server,
-    sticky_service, until_cached, until_opened_in_kernel, write,
+    PATIENCE, PORT, RANGES, REQUIRED, SERVICE, allow_only, array, cluster, connect, filter_wire,
+    select, server, sticky_service, until_cached, until_opened_in_kernel, write,
 };
 use crate::common::service::{Connection, ask, serve, udp_socket};
 use crate::common::{
-    NFT, StopOnDrop, TestLab, daemon, eventually, require_fast_path, require_programs, within,
+    NFT, StopOnDrop, TestLab, daemon, eventually, nft, require_fast_path, require_programs, within,
 };
+use crate::slow_calls::{STRACE, SlowCalls, Threads, let_pass};
+
+/// The pause between the requests on one path. A shorter outage can go unnoticed.
+const REQUEST_INTERVAL: Duration = Duration::from_millis(2);
+
+/// Limit for each phase of a successor's startup. The tests are about loss, however long that takes.
+const STARTUP_MAX: Duration = Duration::from_secs(60);
+
+/// The 5 s after startup in which a daemon awaits its peers, and the tick that ends them.
+const GRACE_PERIOD_MAX: Duration = Duration::from_millis(6500);
 
 const DNS: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::new(10, 96, 0, 10)), 53);
 
@@ -25,8 +36,33 @@ const QUERY: &[u8] =
 
 #[test]
 fn no_datagram_and_no_lookup_is_lost() {
+    lose_nothing("lossless", |_, next| next.take_over());
+}
+
+/// The peer answers in time, but the new daemon is busy until after the end of its grace period.
+#[test]
+fn a_busy_successor_loses_no_datagram() {
+    require_programs(&[STRACE]);
+    lose_nothing("busy-next", |lab, next| {
+        filter_wire(lab, "udp dport 7946 drop");
+        next.release();
+        within(STARTUP_MAX, || next.has_logged("daemon-started"));
+
+        let threads = Threads::Of(next.process.id().try_into().unwrap());
+        let slow_nft = SlowCalls::start(lab, threads, "execve", GRACE_PERIOD_MAX);
+        nft(&lab.namespace("n1").unwrap(), "add chain inet weft foreign");
+        slow_nft.wait_for(1, "execve(");
+        nft(&lab.namespace(UNDERLAY).unwrap(), "delete table netdev wire");
+        slow_nft.wait_for(1, "DELAYED");
+        drop(slow_nft);
+        next.wait_until_ready();
+    });
+}
+
+/// Runs `take_over` under traffic of every kind.
+fn lose_nothing(name: &str, take_over: impl FnOnce(&TestLab, &Successor)) {
     require_programs(&[NFT]);
-    let mut lab = cluster("lossless", "");
+    let mut lab = cluster(name, "");
     let pods = std::env::var("WEFT_TEST_PODS").map_or(8, |count| count.parse().unwrap());
     let last = Vec::from_iter((2..pods).map(|_| lab.add_pod("n1").unwrap())).pop().unwrap();
     serve(&lab, &last, PORT);
@@ -49,7 +85,11 @@ fn no_datagram_and_no_lookup_is_lost() {
         within(PATIENCE, || ask(&socket));
         until_cached(&lab, &["n1"], || drop(ask(&socket).unwrap()));
     }
-    hand_over_under_traffic(lab, &[&paths[..], &[("n1-p1", DNS), (&last, DNS)]].concat());
+    hand_over_under_traffic(
+        lab,
+        &[&paths[..], &[("n1-p1", DNS), (&last, DNS)]].concat(),
+        take_over,
+    );
 }
 
 #[test]
@@ -64,7 +104,7 @@ fn a_single_node_loses_no_lookup() {
     serve(&lab, "n1-p2", PORT);
     select(&lab, "n1-p2");
     connect(&lab, "n1-p1", SERVICE[0].parse().unwrap());
-    hand_over_under_traffic(lab, &[("n1-p1", DNS), ("n1", DNS)]);
+    hand_over_under_traffic(lab, &[("n1-p1", DNS), ("n1", DNS)], |_, next| next.take_over());
 }
 
 #[test]
@@ -75,7 +115,7 @@ fn with_encryption_only_the_tunnel_pauses() {
     let world = (Plan::world(Family::V4).ip(), PORT).into();
     until_opened_in_kernel(&lab, "n1", "n1-p1", world);
     let paths = [("n1-p1", world), ("n1", server(&lab, "n1-p1", true)), ("n1-p1", DNS)];
-    hand_over_under_traffic(lab, &paths);
+    hand_over_under_traffic(lab, &paths, |_, next| next.take_over());
 }
 
 #[test]
@@ -102,11 +142,15 @@ fn a_connection_to_a_load_balancer_ip_survives() {
                 thread::park_timeout(Duration::from_millis(5));
             }
         });
-        ["n1", "n2"].map(|node| (node, hand_over(&lab, node)))
+        ["n1", "n2"].map(|node| {
+            let next = Successor::load(&lab, node);
+            next.take_over();
+            let_pass(GRACE_PERIOD_MAX);
+            (node, next)
+        })
     });
-    for (node, successor) in successors {
-        lab.kill(node).unwrap();
-        daemon::stop(successor);
+    for (node, next) in successors {
+        next.stop(&mut lab, node);
     }
     lab.finish();
 }
@@ -136,70 +180,125 @@ fn a_stopping_daemon_leaves_no_marks_for_the_flows_in_the_kernel() {
     lab.finish();
 }
 
-/// Replaces the daemon of `n1` while each client sends requests over UDP, which must all be answered.
-fn hand_over_under_traffic(mut lab: TestLab, paths: &[(&str, SocketAddr)]) {
-    let is_done = &AtomicBool::new(false);
-    let next = thread::scope(|scope| {
-        let _stop = StopOnDrop(is_done);
-        for &(from, to) in paths {
-            let (lab, namespace) = (&lab, lab.namespace(from).unwrap());
-            scope.spawn(move || {
-                // Each socket is a new flow, and nothing is sent twice.
-                while !is_done.load(Ordering::Relaxed) {
-                    let (socket, mut answer) = (udp_socket(&namespace, to).unwrap(), [0; 512]);
-                    socket.set_read_timeout(Some(PATIENCE)).unwrap();
-                    for turn in 0..3 {
-                        socket.send(if to == DNS { QUERY } else { b"?" }).unwrap();
-                        let sent = jiff::Timestamp::now();
-                        let len = socket.recv(&mut answer).unwrap_or_else(|error| {
-                            panic!(
-                                "request {turn} of {from} to {to} at {sent}: {error}\n{}",
-                                drops_and_logs(lab)
-                            )
-                        });
-                        assert!(
-                            to != DNS || answer[..len].ends_with(&[10, 96, 0, 80]),
-                            "{:?}",
-                            &answer[..len]
-                        );
-                        thread::park_timeout(Duration::from_millis(5));
-                    }
-                }
-            });
-        }
-        hand_over(&lab, "n1")
-    });
-    lab.kill("n1").unwrap();
-    daemon::stop(next);
+/// The programs leave new connections to the switch until the cache thread has applied a change.
+#[test]
+fn a_stopping_daemon_applies_its_last_change_of_policies() {
+    require_programs(&[STRACE]);
+    let mut lab = cluster("last-change", "");
+    let to = server(&lab, "n1-p2", true);
+    allow_only(&lab, "n1-p1");
+    until_opened_in_kernel(&lab, "n1", "n1-p1", to);
+
+    let cache_thread = Threads::named(&lab, "n1", "weft-cache");
+    let slow_cache = SlowCalls::start(&lab, cache_thread, "ppoll", Duration::from_millis(1500));
+    slow_cache.wait_for(1, "ppoll(");
+    let generation = || lab.admin("n1").unwrap().policies().unwrap().generation;
+    let before = generation();
+    let policy = "{apiVersion: networking.k8s.io/v1, kind: NetworkPolicy, metadata: {name: more, namespace: lab}, \
+        spec: {podSelector: {}, ingress: [{ports: [{port: 9}]}]}}";
+    write(&lab, "more.yaml", policy);
+    eventually("the policy applies", || generation() != before);
+    lab.stop("n1").unwrap();
+
+    // Nothing is sent twice.
+    let client = lab.namespace("n1-p1").unwrap();
+    Connection::open_within(&client, to, Duration::from_millis(900)).unwrap();
+    drop(slow_cache);
     lab.finish();
 }
 
-fn drops_and_logs(lab: &Lab) -> String {
-    let of_node = lab.nodes().iter().map(|node| {
-        let drops = lab.admin(&node.name).unwrap().counters().map(|mut counters| {
-            counters.dropped.retain(|_, count| *count > 0);
-            counters.dropped
-        });
-        let log = fs::read_to_string(lab.log_path(&node.name)).unwrap();
-        format!("{}: {drops:?}\n{log}", node.name)
+/// Replaces the daemon of `n1` while each client sends requests over UDP, which must all be answered.
+fn hand_over_under_traffic(
+    mut lab: TestLab,
+    paths: &[(&str, SocketAddr)],
+    take_over: impl FnOnce(&TestLab, &Successor),
+) {
+    let next = Successor::load(&lab, "n1");
+    let is_done = &AtomicBool::new(false);
+    thread::scope(|scope| {
+        let _stop = StopOnDrop(is_done);
+        for &(from, to) in paths {
+            let namespace = lab.namespace(from).unwrap();
+            let send = move || {
+                while !is_done.load(Ordering::Relaxed) {
+                    use_new_flow(from, to);
+                }
+            };
+            scope.spawn(move || namespace.run(send).unwrap());
+        }
+        take_over(&lab, &next);
+        let_pass(GRACE_PERIOD_MAX);
     });
-    of_node.chain(fs::read_to_string(daemon::log(lab, "n1"))).collect()
+    next.stop(&mut lab, "n1");
+    lab.finish();
 }
 
-/// Starts the next daemon of `node`, and returns it once it has settled.
-fn hand_over(lab: &TestLab, node: &str) -> Child {
-    let health = lab.dir().join(format!("{node}-health"));
-    let arguments = ["--take-over", "--health-file", &health.to_string_lossy()];
-    let next = daemon::start(lab, node, &arguments, |text| text);
-    // Loading the programs and restoring the pods take long on a busy machine.
-    within(3 * PATIENCE, || {
-        fs::read(&health)
-            .is_ok_and(|state| state == b"ready\n")
-            .then_some(())
-            .ok_or("the new daemon is not ready")
-    });
-    eventually("its grace period is over", || {
-        lab.admin(node).unwrap().status().unwrap().uptime_s > 6
-    });
-    next
+/// Sends three requests from a new socket in this thread's namespace, and repeats none.
+fn use_new_flow(from: &str, to: SocketAddr) {
+    let socket = UdpSocket::bind(if to.is_ipv4() { "0.0.0.0:0" } else { "[::]:0" }).unwrap();
+    socket.connect(to).unwrap();
+    socket.set_read_timeout(Some(PATIENCE)).unwrap();
+    let mut answer = [0; 512];
+    for turn in 0..3 {
+        socket.send(if to == DNS { QUERY } else { b"?" }).unwrap();
+        let sent = jiff::Timestamp::now();
+        let len = socket.recv(&mut answer).unwrap_or_else(|error| {
+            let own = socket.local_addr().unwrap();
+            panic!("request {turn} of {from} ({own}) to {to} at {sent}: {error}")
+        });
+        assert!(to != DNS || answer[..len].ends_with(&[10, 96, 0, 80]), "{:?}", &answer[..len]);
+        thread::park_timeout(REQUEST_INTERVAL);
+    }
+}
+
+/// The next daemon of a node.
+struct Successor {
+    process: Child,
+    health_file: PathBuf,
+    log: PathBuf,
+    /// The old daemon's admin socket.
+    socket: PathBuf,
+}
+
+impl Successor {
+    /// Starts it, and waits until it has loaded its programs and objects. It cannot request the
+    /// handover yet, because the socket is hidden. Traffic would only slow this part down.
+    fn load(lab: &TestLab, node: &str) -> Self {
+        let socket = lab.admin(node).unwrap().socket().to_owned();
+        fs::rename(&socket, socket.with_extension("hidden")).unwrap();
+        let health_file = lab.dir().join(format!("{node}-health"));
+        let arguments = ["--take-over", "--health-file", &health_file.to_string_lossy()];
+        let process = daemon::start(lab, node, &arguments, |text| text);
+        let next = Self { process, health_file, log: daemon::log(lab, node), socket };
+        within(STARTUP_MAX, || next.has_logged("handover request failed"));
+        next
+    }
+
+    fn has_logged(&self, text: &str) -> Result<(), String> {
+        let log = fs::read_to_string(&self.log).unwrap();
+        log.contains(text).then_some(()).ok_or(log)
+    }
+
+    fn take_over(&self) {
+        self.release();
+        self.wait_until_ready();
+    }
+
+    /// Lets its next request reach the old daemon.
+    fn release(&self) {
+        fs::rename(self.socket.with_extension("hidden"), &self.socket).unwrap();
+    }
+
+    fn wait_until_ready(&self) {
+        within(STARTUP_MAX, || {
+            let health = fs::read_to_string(&self.health_file).unwrap();
+            (health == "ready\n").then_some(()).ok_or(health)
+        });
+    }
+
+    /// Stops both daemons of the node.
+    fn stop(self, lab: &mut TestLab, node: &str) {
+        lab.kill(node).unwrap();
+        daemon::stop(self.process);
+    }
 }

@@ -7,24 +7,35 @@ use std::time::Duration;
 use weft::lab::{Family, LabConfig, Plan, UNDERLAY};
 
 use super::{
-    PATIENCE, PORT, RANGES, REQUIRED, SERVICE, allow_only, cluster, connect, is_blocked, select,
-    server, sticky_service, until_opened_in_kernel, write,
+    PATIENCE, PORT, RANGES, REQUIRED, SERVICE, allow_only, connect, is_blocked, select, server,
+    start, sticky_service, until_opened_in_kernel, write,
 };
 use crate::common::service::{ask, serve};
 use crate::common::{
-    IP, NFT, TestLab, counted, eventually, nft, require_fast_path, require_programs, run,
+    IP, NFT, TestLab, counted, daemon, eventually, nft, require_fast_path, require_programs, run,
     unexpected_problems, within,
 };
+use crate::slow_calls::let_pass;
 
-/// An unoptimized daemon on a busy machine needs long for this many objects.
-const LOADING_MAX: Duration = Duration::from_secs(180);
+/// The size of the tables in these tests.
+const ENTRIES_MAX: u16 = 64;
 
 const POOL: &str = "load_balancer_pool = [\"198.19.0.0/28\"]\n";
 
-/// One node without Maglev tables, which keeps the load on other tests low.
+fn settings(entries_max: u16) -> String {
+    format!("{REQUIRED}entries_max = {entries_max}\n{RANGES}{POOL}")
+}
+
+/// Like [`super::cluster`], with small tables.
+fn small_cluster(name: &str) -> TestLab {
+    let lab = start(LabConfig { nodes: 2, extra: settings(ENTRIES_MAX), ..LabConfig::new(name) });
+    until_service_is_in_kernel(&lab);
+    lab
+}
+
 fn single_node(name: &str) -> TestLab {
     require_fast_path();
-    let extra = format!("{REQUIRED}{RANGES}balancing = \"random\"\n{POOL}");
+    let extra = settings(ENTRIES_MAX);
     let lab = TestLab::up(LabConfig { nodes: 1, extra, ..LabConfig::new(name) });
     serve(&lab, "n1-p2", PORT);
     select(&lab, "n1-p2");
@@ -32,15 +43,8 @@ fn single_node(name: &str) -> TestLab {
     lab
 }
 
-/// Like [`until_opened_in_kernel`], for a daemon that may still be loading.
 fn until_service_is_in_kernel(lab: &TestLab) {
-    within(LOADING_MAX, || {
-        let before = lab.admin("n1")?.fast_path()?.packets;
-        let _open = connect(lab, "n1-p1", SERVICE[0].parse()?);
-        let packets = lab.admin("n1")?.fast_path()?.packets - before;
-        anyhow::ensure!(packets >= 5, "the kernel has forwarded {packets} packets");
-        Ok(())
-    });
+    until_opened_in_kernel(lab, "n1", "n1-p1", SERVICE[0].parse().unwrap());
 }
 
 fn ports(numbers: std::ops::Range<u16>) -> String {
@@ -49,7 +53,7 @@ fn ports(numbers: std::ops::Range<u16>) -> String {
 
 #[test]
 fn a_port_scan_displaces_only_the_verdicts_of_its_target() {
-    let mut lab = cluster("scan", "");
+    let mut lab = small_cluster("scan");
     allow_only(&lab, "n1-p1");
     let [bystander, scanned] = [false, true].map(|is_ipv4| server(&lab, "n1-p2", is_ipv4));
     for to in [bystander, scanned] {
@@ -57,8 +61,8 @@ fn a_port_scan_displaces_only_the_verdicts_of_its_target() {
     }
     let socket =
         lab.namespace("n1-p1").unwrap().run(|| UdpSocket::bind("0.0.0.0:0")).unwrap().unwrap();
-    for first in (10_000..44_000).step_by(1000) {
-        for port in first..first + 1000 {
+    for first in [10_000, 11_000] {
+        for port in first..first + ENTRIES_MAX {
             socket.send_to(b"x", (scanned.ip(), port)).unwrap();
         }
         // The daemon answers the kernel's questions in order, so it has caught up after this one.
@@ -73,17 +77,27 @@ fn a_port_scan_displaces_only_the_verdicts_of_its_target() {
 
 #[test]
 fn services_work_beyond_the_limit_of_endpoints() {
+    // Each Maglev table takes 3 entries, so the endpoints exceed the limit first.
+    services_work_beyond_the_limit("pools", 8);
+}
+
+#[test]
+fn services_work_beyond_the_limit_of_maglev_tables() {
+    // Each Maglev table takes 19 entries.
+    services_work_beyond_the_limit("maglev", 9);
+}
+
+/// Writes two Services whose ports each have their own pool of `endpoints`.
+fn services_work_beyond_the_limit(name: &str, endpoints: u8) {
     require_programs(&[IP, NFT]);
-    let lab = single_node("pools");
-    let (router, client) = (lab.namespace(UNDERLAY).unwrap(), lab.namespace("n1-p1").unwrap());
-    run(&router, "ip route add local 198.18.0.0/22 dev lo");
+    let lab = small_cluster(name);
+    let router = lab.namespace(UNDERLAY).unwrap();
+    run(&router, "ip route add local 198.18.0.0/24 dev lo");
     let addresses =
-        Vec::from_iter((0..1000).map(|n| format!("{{ip: 198.18.{}.{}}}", n / 250, n % 250 + 1)))
-            .join(", ");
-    // Each port has its own 1000 endpoints.
-    for (host, numbers) in [(1, 2000..2066), (2, 2066..2132)] {
-        let (metadata, ports) =
-            (format!("apiVersion: v1, metadata: {{name: wide{host}}}"), ports(numbers.clone()));
+        Vec::from_iter((1..=endpoints).map(|n| format!("{{ip: 198.18.0.{n}}}"))).join(", ");
+    for (host, numbers) in [(1, 2000..2006), (2, 2006..2012)] {
+        let metadata = format!("apiVersion: v1, metadata: {{name: wide{host}}}");
+        let ports = ports(numbers.clone());
         let objects = format!(
             "{{kind: Service, {metadata}, spec: {{clusterIP: 10.96.1.{host}, ports: [{ports}]}}}}\n---\n\
              {{kind: Endpoints, {metadata}, subsets: [{{addresses: [{addresses}], ports: [{ports}]}}]}}"
@@ -92,37 +106,47 @@ fn services_work_beyond_the_limit_of_endpoints() {
         for port in numbers {
             let _listener = router.run(|| TcpListener::bind(("0.0.0.0", port))).unwrap().unwrap();
             let open = || TcpStream::connect_timeout(&([10, 96, 1, host], port).into(), PATIENCE);
-            within(LOADING_MAX, || client.run(open).unwrap());
+            for client in ["n1-p1", "n2-p1"].map(|pod| lab.namespace(pod).unwrap()) {
+                within(PATIENCE, || client.run(open).unwrap());
+            }
         }
     }
     until_service_is_in_kernel(&lab);
-    assert!(unexpected_problems(&lab, "n1").is_empty());
+    for node in ["n1", "n2"] {
+        assert!(unexpected_problems(&lab, node).is_empty());
+    }
     lab.finish();
 }
 
 #[test]
 fn too_many_frontends_are_reported_and_left_to_the_switch() {
-    let lab = single_node("fronts");
-    let ports = ports(1..101);
-    let services = String::from_iter((0..328).map(|n| {
-        format!(
-            "---\n{{apiVersion: v1, kind: Service, metadata: {{name: s{n}}}, \
-             spec: {{ipFamilyPolicy: RequireDualStack, ports: [{ports}]}}}}\n"
-        )
-    }));
-    for (objects, is_exceeded) in [(&*services, true), ("", false)] {
+    let mut lab = small_cluster("fronts");
+    let many = format!(
+        "{{apiVersion: v1, kind: Service, metadata: {{name: many}}, \
+         spec: {{ipFamilyPolicy: RequireDualStack, ports: [{}]}}}}",
+        ports(1..1 + ENTRIES_MAX / 2)
+    );
+    for (objects, is_exceeded) in [(&*many, true), ("", false)] {
         write(&lab, "many.yaml", objects);
-        within(LOADING_MAX, || {
+        within(PATIENCE, || {
             let problems = format!("{:?}", lab.admin("n1")?.status()?.problems);
-            anyhow::ensure!(
-                problems.contains("more than 65536 frontends") == is_exceeded,
-                "{problems}"
-            );
+            let limit = format!("more than {ENTRIES_MAX} frontends");
+            anyhow::ensure!(problems.contains(&limit) == is_exceeded, "{problems}");
             Ok(())
         });
-        assert_eq!(connect(&lab, "n1-p1", SERVICE[0].parse().unwrap()).first.server, "n1-p2");
+        assert_eq!(connect(&lab, "n1-p1", SERVICE[0].parse().unwrap()).first.server, "n2-p1");
     }
     until_service_is_in_kernel(&lab);
+
+    // A daemon with a higher limit must not take over the small tables.
+    lab.stop("n1").unwrap();
+    write(&lab, "many.yaml", &many);
+    let raise = |text: String| text.replace(&settings(ENTRIES_MAX), &settings(2 * ENTRIES_MAX));
+    let next = daemon::start(&lab, "n1", &[], raise);
+    daemon::wait_until_ready(&lab, "n1");
+    until_service_is_in_kernel(&lab);
+    eventually("there is no problem", || unexpected_problems(&lab, "n1").is_empty());
+    daemon::stop(next);
     lab.finish();
 }
 
@@ -130,11 +154,11 @@ fn too_many_frontends_are_reported_and_left_to_the_switch() {
 fn source_ranges_apply_beyond_their_limit() {
     let lab = single_node("ranges-max");
     let denied = lab.namespace("n1-p2").unwrap();
-    let others = String::from_iter((1..100).map(|n| format!("198.18.{n}.1/32, ")));
+    let others = String::from_iter((1..10).map(|n| format!("198.18.{n}.1/32, ")));
     let allowed = server(&lab, "n1-p1", true).ip();
-    let ports = ports(1..101).replace('}', &format!(", targetPort: {PORT}}}"));
-    // Each of these 700 frontends has 100 ranges.
-    let services = String::from_iter((1..=7).map(|n| {
+    let ports = ports(1..6).replace('}', &format!(", targetPort: {PORT}}}"));
+    // Each of these 10 frontends has 10 ranges.
+    let services = String::from_iter((1..=2).map(|n| {
         format!(
             "---\n{{apiVersion: v1, kind: Service, metadata: {{name: s{n}, namespace: lab}}, spec: {{\
              type: LoadBalancer, loadBalancerIP: 198.19.0.{n}, allocateLoadBalancerNodePorts: false, \
@@ -142,9 +166,9 @@ fn source_ranges_apply_beyond_their_limit() {
         )
     }));
     write(&lab, "ranges.yaml", &services);
-    connect(&lab, "n1-p1", ([198, 19, 0, 7], 100).into());
+    connect(&lab, "n1-p1", ([198, 19, 0, 2], 5).into());
     until_service_is_in_kernel(&lab);
-    for to in (1..=7).flat_map(|n| (1..=100).map(move |port| ([198, 19, 0, n], port).into())) {
+    for to in (1..=2).flat_map(|n| (1..=5).map(move |port| ([198, 19, 0, n], port).into())) {
         connect(&lab, "n1-p1", to);
         // The kernel would complete the handshake within the system call.
         let open = || TcpStream::connect_timeout(&to, Duration::from_millis(1));
@@ -164,13 +188,14 @@ fn clients_beyond_the_limit_of_sessions_connect_without_the_daemon() {
     let router = lab.namespace(UNDERLAY).unwrap();
     run(&router, "ip route add local 198.18.0.0/16 dev lo");
     // A client of a local endpoint takes two entries.
-    let visit = |number: u32| {
-        let client = Ipv4Addr::from_bits(Ipv4Addr::new(198, 18, 0, 1).to_bits() + number);
+    let visit = |number: u16| {
+        let client =
+            Ipv4Addr::from_bits(Ipv4Addr::new(198, 18, 0, 1).to_bits() + u32::from(number));
         let socket = UdpSocket::bind((client, 0)).unwrap();
         socket.connect(node_port).unwrap();
         within(PATIENCE, || ask(&socket));
     };
-    router.run(|| (0..20_000).for_each(visit)).unwrap();
+    router.run(|| (0..ENTRIES_MAX).for_each(visit)).unwrap();
     let uptime = || lab.admin("n1").unwrap().status().unwrap().uptime_s;
     let filled = uptime();
     eventually("the daemon has copied the sessions", || uptime() > filled + 2);
@@ -208,7 +233,7 @@ fn a_closed_connection_keeps_its_slot_for_retransmissions() {
     listener.accept().unwrap().0.write_all(&[0; 1000]).unwrap();
     eventually("the retransmissions back off", || counted(&client, "ip loss input") >= 3);
     // A slot is never taken within 133 ms of its last packet.
-    std::thread::park_timeout(Duration::from_millis(200));
+    let_pass(Duration::from_millis(200));
     advance(1500).unwrap();
     nft(&client, "delete table ip loss");
     request.set_read_timeout(Some(PATIENCE)).unwrap();

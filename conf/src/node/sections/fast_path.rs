@@ -4,8 +4,11 @@ use serde::{Deserialize, Serialize};
 
 use crate::node::field::{Default as Omitted, Field, Kind, Section};
 
+/// The size of the largest table.
+const ENTRIES_MAX: u32 = 131_072;
+
 /// The `[fast_path]` section.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 #[non_exhaustive]
 pub struct FastPathConfig {
@@ -13,6 +16,14 @@ pub struct FastPathConfig {
     pub mode: FastPathMode,
     /// Whether their packets to and from other nodes skip the host's IP stack.
     pub bypass: Bypass,
+    /// Upper bound on the size of each table for Services and policy verdicts.
+    pub entries_max: u32,
+}
+
+impl Default for FastPathConfig {
+    fn default() -> Self {
+        Self { mode: FastPathMode::default(), bypass: Bypass::default(), entries_max: ENTRIES_MAX }
+    }
 }
 
 /// When the fast path skips the host's firewall and routing rules.
@@ -79,6 +90,14 @@ pub(crate) const SCHEMA: Section = Section {
             doc: "Whether packets between nodes [skip the host's stack](fast-path.md#the-hosts-rules). With \
               `auto`, they do while no firewall rule, routing rule or tc filter could apply to them. With \
               `always`, such rules have no effect on them.",
+        },
+        Field {
+            name: "entries_max",
+            kind: Kind::Whole { min: 16, max: ENTRIES_MAX as u64, unit: "" },
+            default: Omitted::Fixed,
+            doc: "Upper bound on the size of each of the kernel's [tables](fast-path.md) for Services and \
+              policy verdicts, which limits their memory. The switch handles what does not fit. Traffic \
+              pauses briefly in a restart that changes it.",
         },
     ],
 };
