@@ -5,13 +5,14 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use std::{fs, thread};
 
+use vswitch::verdict::Reason;
 use weft::lab::{Lab, LabConfig};
 
 use super::{
-    PATIENCE, RANGES, SERVICE, allow_only, cluster, connect, reaches, server, start, status,
-    until_cached,
+    PATIENCE, RANGES, SERVICE, allow_only, cluster, connect, is_blocked, reaches, server, start,
+    status, until_cached,
 };
-use crate::common::service::{Connection, ask, udp_socket};
+use crate::common::service::{ask, udp_socket};
 use crate::common::{StopOnDrop, daemon, eventually, run, unexpected_problems, within};
 
 /// Opens UDP flows from `n1-p1` to a pod and to the Service, and waits until they are cached.
@@ -67,23 +68,38 @@ fn cached_flows_survive_crashes_and_the_peers_verdict() {
     let mut lab = cluster("crash", "");
     allow_only(&lab, "n1-p1");
     let sockets = cached_flows(&lab);
+    let known = server(&lab, "n2-p2", true);
+    let unknown = server(&lab, "n2-p2", false);
     without_loss(&sockets, || {
-        for (dead, alive) in [("n2", "n1"), ("n1", "n2")] {
-            lab.kill(dead).unwrap();
-            lab.wait_for_map(&[alive], PATIENCE).unwrap();
-            // A new connection needs a decision of the server's node.
-            let (client, to) = (lab.namespace("n1-p1").unwrap(), server(&lab, "n2-p2", true));
-            if dead == "n2" {
-                assert!(Connection::open_within(&client, to, Duration::from_secs(1)).is_err());
-            } else {
-                connect(&lab, "n1-p1", to);
-            }
-            lab.start(dead).unwrap();
-            lab.wait_for_map(&["n1", "n2"], PATIENCE).unwrap();
-            connect(&lab, "n1-p1", SERVICE[0].parse().unwrap());
-        }
+        // A new connection needs a verdict of the server's node. These attempts leave one on `n1`.
+        crash(&mut lab, "n2", "n1");
+        assert!(is_blocked(&lab, "n1-p1", known));
+        assert!(is_blocked(&lab, "n1-p2", known));
+        restart(&mut lab, "n2");
+
+        // `n2` keeps the labels of a node without a daemon, and still decides by them.
+        crash(&mut lab, "n1", "n2");
+        connect(&lab, "n1-p1", known);
+        let denied = lab.dropped("n2", Reason::PolicyDeniedIngress);
+        assert!(is_blocked(&lab, "n1-p2", known));
+        eventually("n2 has denied it", || lab.dropped("n2", Reason::PolicyDeniedIngress) > denied);
+        // The client's node needs a verdict too.
+        assert!(is_blocked(&lab, "n1-p1", unknown));
+        restart(&mut lab, "n1");
     });
     lab.finish();
+}
+
+/// Kills the daemon of `dead`, and waits until `alive` has noticed.
+fn crash(lab: &mut Lab, dead: &str, alive: &str) {
+    lab.kill(dead).unwrap();
+    lab.wait_for_map(&[alive], PATIENCE).unwrap();
+}
+
+fn restart(lab: &mut Lab, node: &str) {
+    lab.start(node).unwrap();
+    lab.wait_for_map(&["n1", "n2"], PATIENCE).unwrap();
+    connect(lab, "n1-p1", SERVICE[0].parse().unwrap());
 }
 
 #[test]
