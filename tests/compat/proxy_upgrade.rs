@@ -30,10 +30,23 @@ spec:
   defaultBackend: {service: {name: site, port: {number: 80}}}
 ";
 
+/// The child gets this Gateway's port from the supervisor.
+const GATEWAY: &str = "\
+apiVersion: gateway.networking.k8s.io/v1
+kind: Gateway
+metadata: {name: edge, namespace: site}
+spec: {gatewayClassName: weft, listeners: [{name: http, port: 8081, protocol: HTTP}]}
+---
+apiVersion: gateway.networking.k8s.io/v1
+kind: HTTPRoute
+metadata: {name: site, namespace: site}
+spec: {parentRefs: [{name: edge}], rules: [{backendRefs: [{name: site, port: 80}]}]}
+";
+
 const BODY: &str = "from the backend";
 
 /// Runs the release's proxy on n3, upgrades it and rolls it back. No request may fail.
-pub(crate) fn run(lab: &mut Lab, released: &Path, current: &Path) -> Result<()> {
+pub(crate) fn run(lab: &mut Lab, released: &Path, current: &Path, has_gateway: bool) -> Result<()> {
     // The cluster's policy does not apply to this namespace.
     let backend = lab.add_pod_as("n2", "site", [("app".into(), "site".into())].into())?;
     let listener =
@@ -41,6 +54,12 @@ pub(crate) fn run(lab: &mut Lab, released: &Path, current: &Path) -> Result<()> 
     // An error ends the thread, which the client reports as a failed request.
     thread::spawn(move || serve(&listener));
     traffic::apply(lab, "n3", released, OBJECTS)?;
+    let mut ports = vec![80];
+    if has_gateway {
+        traffic::apply(lab, "n3", released, GATEWAY)?;
+        ports.push(8081);
+    }
+    let request_all = || ports.iter().try_for_each(|port| request(lab, *port));
 
     let installed = lab.dir().join("proxy");
     install(released, &installed)?;
@@ -51,7 +70,7 @@ pub(crate) fn run(lab: &mut Lab, released: &Path, current: &Path) -> Result<()> 
     command.arg("--socket").arg(lab.dir().join("proxy.sock")).stdout(Stdio::null());
     lab.namespace("n3")?.start_inside(&mut command, true)?;
     let supervisor = command.spawn()?;
-    eventually(|| request(lab))?;
+    eventually(request_all)?;
 
     for (title, program) in [("upgrade", current), ("roll back", released)] {
         println!("n3: {title} the Ingress proxy");
@@ -62,7 +81,7 @@ pub(crate) fn run(lab: &mut Lab, released: &Path, current: &Path) -> Result<()> 
         let mut outcome = Ok(());
         eventually(|| {
             let is_replaced = children(&supervisor)?.iter().all(|child| !old.contains(child));
-            outcome = request(lab);
+            outcome = request_all();
             ensure!(is_replaced || outcome.is_err(), "the previous proxy process still runs");
             Ok(())
         })?;
@@ -105,8 +124,8 @@ fn serve(listener: &TcpListener) -> io::Result<()> {
 }
 
 /// Sends one request from outside the cluster.
-fn request(lab: &Lab) -> Result<()> {
-    let proxy = SocketAddr::new(lab.state().node("n3")?.underlay, 80);
+fn request(lab: &Lab, port: u16) -> Result<()> {
+    let proxy = SocketAddr::new(lab.state().node("n3")?.underlay, port);
     let mut stream =
         lab.namespace(WORLD)?.run(|| TcpStream::connect_timeout(&proxy, DEADLINE))??;
     stream.set_read_timeout(Some(DEADLINE))?;

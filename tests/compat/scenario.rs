@@ -6,11 +6,13 @@ use std::path::Path;
 use anyhow::{Result, ensure};
 use clap::ValueEnum;
 use weft::api::encryption::LinkState;
+use weft::api::sites::SitePath;
 use weft::lab::Lab;
 
+use crate::outside;
 use crate::traffic::{NODES, weft};
 
-/// All but the first start from release 0.1.1, and have an L2 segment.
+/// The script `upgrade` names the release of each.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Scenario {
     /// Release 0.1.0 with its defaults.
@@ -23,17 +25,40 @@ pub(crate) enum Scenario {
     Encryption,
     /// The objects come from `weft apply`, and one node runs the Ingress proxy.
     Applied,
+    /// The same, and the proxy also serves a Gateway.
+    Gateway,
+    /// A linked cluster, an egress address and the flow log are in use, with the fast path.
+    Links,
+    /// The same features with encryption. Two nodes are behind NAT, and the third relays for them.
+    Sites,
 }
 
 impl Scenario {
     /// Sections for every node's `weft.toml`.
     pub(crate) fn settings(self) -> &'static str {
         match self {
-            Self::FirstRelease | Self::Applied => "",
+            Self::FirstRelease | Self::Applied | Self::Gateway => "",
             Self::Userspace => "[fast_path]\nmode = \"off\"\n",
             Self::FastPath => "[fast_path]\nmode = \"required\"\n",
             Self::Encryption => "[encryption]\nmode = \"require\"\n",
+            Self::Links => "[fast_path]\nmode = \"required\"\n[flow_log]\nenabled = true\n",
+            Self::Sites => "[encryption]\nmode = \"require\"\n[flow_log]\nenabled = true\n",
         }
+    }
+
+    /// Release 0.1.0 has no L2 segments, and they do not reach nodes behind NAT.
+    pub(crate) fn has_segment(self) -> bool {
+        !matches!(self, Self::FirstRelease | Self::Sites)
+    }
+
+    /// Whether the objects come from `weft apply`.
+    pub(crate) fn applies_objects(self) -> bool {
+        matches!(self, Self::Applied | Self::Gateway)
+    }
+
+    /// Whether the cluster uses the features of [`crate::outside`].
+    pub(crate) fn reaches_outside(self) -> bool {
+        matches!(self, Self::Links | Self::Sites)
     }
 
     /// Checks that the feature is in use on all nodes, whichever version they run.
@@ -41,19 +66,25 @@ impl Scenario {
         for node in NODES {
             let admin = lab.admin(node)?;
             match self {
-                Self::FirstRelease | Self::Userspace | Self::Applied => {}
-                Self::FastPath => {
+                Self::FirstRelease | Self::Userspace | Self::Applied | Self::Gateway => {}
+                Self::FastPath | Self::Links => {
                     let status = admin.fast_path()?;
                     let is_used = status.active && status.flows > 0 && status.packets > 0;
                     ensure!(is_used, "{node} does not forward in the kernel: {status:?}");
                 }
-                Self::Encryption => {
+                Self::Encryption | Self::Sites => {
                     let links = admin.encryption()?.links;
                     let encrypted =
                         links.values().filter(|link| link.state == LinkState::Encrypted);
                     ensure!(encrypted.count() == NODES.len() - 1, "{node} has the links {links:?}");
                 }
             }
+        }
+        if self == Self::Sites {
+            check_sites(lab)?;
+        }
+        if self.reaches_outside() {
+            outside::check(lab)?;
         }
         Ok(())
     }
@@ -66,11 +97,24 @@ impl Scenario {
         let dir = lab.dir().join("nodes").join(node);
         // A different hash would make the node look like a clone after a reboot.
         let machine = fs::read_to_string(dir.join("state/machine.json"))?;
-        let key = (self == Self::Encryption).then(|| fs::read(dir.join("run/tunnel-key")));
+        let encrypts = matches!(self, Self::Encryption | Self::Sites);
+        let key = encrypts.then(|| fs::read(dir.join("run/tunnel-key"))).transpose()?;
         let segments = lab.admin(node)?.segments()?.into_iter();
         let segments: Vec<_> =
             segments.map(|lan| (lan.name, lan.vni, lan.members, lan.nodes)).collect();
         let objects = weft(lab, node, released, &["get", "--all-namespaces", "-o", "json"])?;
-        Ok(format!("{machine} {:?} {segments:?} {objects}", key.transpose()?))
+        let outside = self.reaches_outside().then(|| outside::state(lab, node)).transpose()?;
+        Ok(format!("{machine} {key:?} {segments:?} {objects} {outside:?}"))
     }
+}
+
+/// Checks that the two nodes behind NAT have aliases, and reach each other through the relay.
+fn check_sites(lab: &Lab) -> Result<()> {
+    for node in ["n2", "n3"] {
+        let status = lab.admin(node)?.sites()?;
+        let mut kinds = Vec::from_iter(status.paths.values().map(SitePath::kind));
+        kinds.sort_unstable();
+        ensure!(status.alias.is_some() && kinds == ["direct", "relayed"], "{node}: {status:?}");
+    }
+    Ok(())
 }

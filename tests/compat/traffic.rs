@@ -12,8 +12,9 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, anyhow, bail, ensure};
 use ipnetwork::IpNetwork;
-use weft::lab::{Interrupt, Lab, LabConfig, Labs, Namespace, WORLD, Wait};
+use weft::lab::{Interrupt, Lab, LabConfig, Labs, Namespace, Nat, WORLD, Wait};
 
+use crate::outside;
 use crate::scenario::Scenario;
 
 /// The longest that a step, or a single exchange, may take.
@@ -21,7 +22,7 @@ pub(crate) const DEADLINE: Duration = Duration::from_secs(60);
 
 pub(crate) const NODES: [&str; 3] = ["n1", "n2", "n3"];
 
-const ALLOWED_PORT: u16 = 7000;
+pub(crate) const ALLOWED_PORT: u16 = 7000;
 const DENIED_PORT: u16 = 7001;
 const NODE_PORT: u16 = 30700;
 const CLUSTER_IP: [u8; 4] = [10, 96, 0, 70];
@@ -29,6 +30,8 @@ const DNS_SERVER: ([u8; 4], u16) = ([10, 96, 0, 10], 53);
 
 /// The pause between exchanges.
 const INTERVAL: Duration = Duration::from_millis(20);
+
+const CLIENT_NICENESS: i32 = 19;
 
 /// The UDP retransmission timeout.
 const RETRY: Duration = Duration::from_millis(100);
@@ -76,13 +79,14 @@ pub(crate) fn eventually(mut check: impl FnMut() -> Result<()>) -> Result<()> {
 pub(crate) fn cluster(labs: &Labs, released: &Path, scenario: Scenario) -> Result<Lab> {
     let (program, extra) = (Some(released.to_owned()), scenario.settings().to_owned());
     let config = LabConfig { pods_per_node: 0, program, extra, ..LabConfig::new("upgrade") };
-    let mut lab = Lab::up(labs, config)?;
+    let mut lab =
+        if scenario == Scenario::Sites { sites(labs, config)? } else { Lab::up(labs, config)? };
     let mut service = SERVICE.to_owned();
     for (number, node) in (1..).zip(NODES) {
         let server = lab.add_pod_as(node, "default", [("app".into(), "web".into())].into())?;
         serve(&lab.namespace(&server)?, &server, ALLOWED_PORT)?;
         serve(&lab.namespace(&server)?, &server, DENIED_PORT)?;
-        if scenario != Scenario::FirstRelease {
+        if scenario.has_segment() {
             lab.join_segment(&server, "lan", &[IpNetwork::new(segment_address(number), 24)?])?;
         }
         let address = lab.state().pod(&server)?.1.addresses[0];
@@ -94,7 +98,7 @@ pub(crate) fn cluster(labs: &Labs, released: &Path, scenario: Scenario) -> Resul
     for (client, server) in denied_paths(&lab)? {
         udp_exchange(&udp_socket(&lab.namespace(&client)?, server)?, 0)?;
     }
-    if scenario == Scenario::Applied {
+    if scenario.applies_objects() {
         apply(&lab, "n1", released, &format!("{service}---\n{POLICY}"))?;
     } else {
         fs::write(lab.manifests().join("service.yaml"), service)?;
@@ -109,6 +113,19 @@ pub(crate) fn cluster(labs: &Labs, released: &Path, scenario: Scenario) -> Resul
             Ok(())
         })?;
     }
+    if scenario.reaches_outside() {
+        outside::set_up(&mut lab, released)?;
+    }
+    Ok(lab)
+}
+
+/// Starts n2 and n3 behind routers that allow no direct path between them.
+fn sites(labs: &Labs, config: LabConfig) -> Result<Lab> {
+    let nodes = config.nodes;
+    let mut lab = Lab::up(labs, LabConfig { nodes: 0, ..config })?;
+    lab.add_site("home", Nat::Symmetric, &["n2"])?;
+    lab.add_site("office", Nat::Symmetric, &["n3"])?;
+    lab.add_nodes(nodes)?;
     Ok(lab)
 }
 
@@ -145,7 +162,7 @@ fn denied_paths(lab: &Lab) -> Result<Vec<(String, SocketAddr)>> {
 
 /// Echoes TCP lines and UDP datagrams until the process exits. A UDP reply also names the server
 /// and the client address that it saw.
-fn serve(namespace: &Namespace, name: &str, port: u16) -> Result<()> {
+pub(crate) fn serve(namespace: &Namespace, name: &str, port: u16) -> Result<()> {
     let any = (Ipv6Addr::UNSPECIFIED, port);
     let listener = namespace.run(|| TcpListener::bind(any))??;
     let socket = namespace.run(|| UdpSocket::bind(any))??;
@@ -168,7 +185,7 @@ fn serve(namespace: &Namespace, name: &str, port: u16) -> Result<()> {
     Ok(())
 }
 
-fn udp_socket(namespace: &Namespace, server: SocketAddr) -> Result<UdpSocket> {
+pub(crate) fn udp_socket(namespace: &Namespace, server: SocketAddr) -> Result<UdpSocket> {
     let any = if server.is_ipv4() { "0.0.0.0:0" } else { "[::]:0" };
     let socket = namespace.run(|| UdpSocket::bind(any))??;
     socket.connect(server)?;
@@ -196,7 +213,7 @@ fn udp_request(socket: &UdpSocket, request: &[u8], id: &[u8]) -> Result<Vec<u8>>
 }
 
 /// Returns the server's name and the client address that it saw.
-fn udp_exchange(socket: &UdpSocket, sequence: u64) -> Result<String> {
+pub(crate) fn udp_exchange(socket: &UdpSocket, sequence: u64) -> Result<String> {
     let request = format!("{sequence}:").into_bytes();
     Ok(String::from_utf8(udp_request(socket, &request, &request)?)?)
 }
@@ -299,8 +316,8 @@ impl Traffic {
         let mut traffic =
             Self { clients: Vec::new(), stop: Interrupt::default(), is_rollback: Arc::default() };
         let mut paths = Vec::new();
-        for node in lab.nodes() {
-            let client = format!("{}-p2", node.name);
+        for node in NODES {
+            let client = format!("{node}-p2");
             for server in NODES {
                 let addresses = &lab.state().pod(&format!("{server}-p1"))?.1.addresses;
                 paths.extend(
@@ -310,13 +327,20 @@ impl Traffic {
                 );
             }
             paths.push((client.clone(), SocketAddr::from((CLUSTER_IP, ALLOWED_PORT))));
-            paths.push((WORLD.to_owned(), (node.underlay, NODE_PORT).into()));
+            let is_behind_nat = scenario == Scenario::Sites && node != "n1";
+            if !is_behind_nat {
+                paths
+                    .push((WORLD.to_owned(), (lab.state().node(node)?.underlay, NODE_PORT).into()));
+            }
             traffic.add(format!("DNS from {client}"), dns(&lab.namespace(&client)?)?);
         }
-        if scenario != Scenario::FirstRelease {
+        if scenario.has_segment() {
             for (client, server) in [("n1-p1", 2), ("n2-p1", 3), ("n3-p1", 1)] {
                 paths.push((client.to_owned(), (segment_address(server), ALLOWED_PORT).into()));
             }
+        }
+        if scenario.reaches_outside() {
+            paths.extend(outside::connections(lab)?.into_iter().map(|it| (it.client, it.server)));
         }
         for (client, server) in paths {
             let namespace = lab.namespace(&client)?;
@@ -337,6 +361,8 @@ impl Traffic {
         let exchanges = Arc::new(AtomicU64::new(0));
         let (count, stop) = (Arc::clone(&exchanges), self.stop.clone());
         let thread = thread::spawn(move || {
+            // On a busy machine, the many clients would starve the daemons. This affects one thread.
+            rustix::process::setpriority_process(None, CLIENT_NICENESS)?;
             let mut slowest = Duration::ZERO;
             while !stop.is_set() {
                 let started = Instant::now();

@@ -7,6 +7,7 @@
 mod mixed_egress;
 mod mixed_links;
 mod mixed_sites;
+mod outside;
 mod proxy_upgrade;
 mod scenario;
 mod traffic;
@@ -48,7 +49,7 @@ fn main() -> Result<()> {
     let mut cluster = Cluster { lab, traffic, scenario, released: released.clone(), steps: 0 };
     let outcome = cluster.run(current);
     if outcome.is_err() {
-        for node in NODES {
+        for node in cluster.lab.nodes().iter().map(|node| &node.name) {
             eprintln!("--- log of {node}\n{}", fs::read_to_string(cluster.lab.log_path(node))?);
         }
     }
@@ -81,6 +82,9 @@ impl Cluster {
         self.step("n2", "upgrade by stop and start", current, |cluster| {
             cluster.restart("n2", current)
         })?;
+        if self.scenario.reaches_outside() {
+            self.check_between_releases()?;
+        }
         let new = self.step("n1", "upgrade with --take-over", current, |cluster| {
             cluster.take_over(current, flags)
         })?;
@@ -95,8 +99,13 @@ impl Cluster {
             Scenario::FirstRelease | Scenario::Userspace => {
                 self.roll_back_from_the_fast_path(current)?;
             }
-            Scenario::FastPath | Scenario::Encryption => self.roll_back_by_handover(current)?,
-            Scenario::Applied => proxy_upgrade::run(&mut self.lab, released, current)?,
+            Scenario::FastPath | Scenario::Encryption | Scenario::Links | Scenario::Sites => {
+                self.roll_back_by_handover(current)?;
+            }
+            Scenario::Applied | Scenario::Gateway => {
+                let has_gateway = self.scenario == Scenario::Gateway;
+                proxy_upgrade::run(&mut self.lab, released, current, has_gateway)?;
+            }
         }
         if self.scenario == Scenario::Encryption {
             self.join_behind_nat(current)?;
@@ -105,12 +114,24 @@ impl Cluster {
         Ok(())
     }
 
+    /// Runs `weft check` from a node of each version. It calls all nodes.
+    fn check_between_releases(&self) -> Result<()> {
+        for node in ["n1", "n2"] {
+            println!("{node}: check the cluster");
+            traffic::weft(&self.lab, node, &self.released, &["check"])?;
+        }
+        Ok(())
+    }
+
     fn roll_back_by_handover(&mut self, current: &Path) -> Result<()> {
         let released = &self.released.clone();
         self.step("n1", "upgrade by stop and start", current, |cluster| {
             cluster.restart("n1", current)
         })?;
-        mixed_egress::run(&mut self.lab)?;
+        // The other scenarios start from a release that has egress addresses.
+        if !self.scenario.reaches_outside() {
+            mixed_egress::run(&mut self.lab)?;
+        }
         if self.scenario == Scenario::FastPath {
             mixed_links::run(&mut self.lab, current)?;
         }
@@ -200,7 +221,7 @@ impl Cluster {
         self.lab.remove_pod(&deleted)?;
         self.lab.check_pod(&kept)?;
         self.steps += 1;
-        if self.scenario == Scenario::Applied {
+        if self.scenario.applies_objects() {
             // The same for an object and a deletion, which both versions must replicate.
             let [kept, deleted] = ["kept", "deleted"].map(|name| format!("{name}-{}", self.steps));
             let namespace =
