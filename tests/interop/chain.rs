@@ -15,7 +15,8 @@ use std::time::{Duration, Instant};
 use crate::common::container::{Container, addresses, call, text};
 use crate::common::service::{serve_in, tcp};
 use crate::common::{
-    IPTABLES, NFT, SYSCTL, TestLab, eventually, find, place, require_labs, require_programs, run,
+    IP, IPTABLES, NFT, SYSCTL, TestLab, eventually, find, place, require_labs, require_programs,
+    run,
 };
 use crate::containers::require_plugins;
 use serde_json::{Value, json};
@@ -30,6 +31,7 @@ const VERSION: &str = "1.0.0";
 #[test]
 fn reference_plugins_chain_after_weft() {
     require_labs();
+    require_programs(&[IP]);
     require_plugins(&["portmap", "firewall", "tuning"]);
     require_programs(&[IPTABLES, NFT, SYSCTL]);
     let lab = TestLab::up(config("chain"));
@@ -104,6 +106,7 @@ fn check_allows_source_based_routing_and_a_larger_mtu() {
 #[test]
 fn weft_chains_after_a_reference_plugin() {
     require_labs();
+    require_programs(&[IP]);
     require_plugins(&["loopback"]);
     let lab = TestLab::up(config("chained-behind"));
     let pod = Container::new(&lab, NODE, "behind");

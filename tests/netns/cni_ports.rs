@@ -14,7 +14,7 @@ use crate::common::container::{Container, addresses, call, text};
 use crate::common::service::{
     Answer, Connection, PATIENCE, ask, refused_at_once, serve, serve_in, tcp, udp,
 };
-use crate::common::{NFT, TestLab, eventually, require_labs, require_programs, run};
+use crate::common::{IP, NFT, TestLab, eventually, require_labs, require_programs, run};
 use serde_json::{Value, json};
 use socket2::{Domain, Socket, Type};
 use weft::lab::{Family, LabConfig, Namespace, Plan, WORLD, socket};
@@ -43,7 +43,7 @@ spec:
 #[test]
 fn host_ports_are_reachable_from_all_clients() {
     require_labs();
-    require_programs(&[NFT]);
+    require_programs(&[IP, NFT]);
     let mut lab = lab("hostports", 2);
     let pod = Container::new(&lab, NODE, "published");
     serve_in(&pod.namespace, "published", PORT);

@@ -32,17 +32,22 @@ spec: {type: NodePort, ports: [{name: http, port: 80, nodePort: 30080}]}
 ---
 ";
 
+/// Returns the Containerfile's `PATH=...`. The test's own `PATH` does not exist in the image.
+fn path_variable() -> String {
+    let recipe = fs::read_to_string("conf/kubernetes/Containerfile").unwrap();
+    let path = recipe.lines().find_map(|line| line.strip_prefix("ENV PATH=")).unwrap();
+    format!("PATH={path}")
+}
+
 struct Image<'p>(&'p Path);
 
 impl Image<'_> {
     /// Runs a command chrooted into the image, with the Containerfile's `PATH`.
     fn run(&self, words: &[&str], environment: &[(&str, &str)]) -> Output {
-        let recipe = fs::read_to_string("conf/kubernetes/Containerfile").unwrap();
-        let path = recipe.lines().find_map(|line| line.strip_prefix("ENV PATH=")).unwrap();
         // Provide /dev, as a container runtime does.
         let script = "mount --rbind /dev \"$0/dev\" && exec chroot \"$0\" /bin/env -i \"$@\"";
         let mut command = Command::new("unshare");
-        command.args(["--mount", "sh", "-c", script]).arg(self.0).arg(format!("PATH={path}"));
+        command.args(["--mount", "sh", "-c", script]).arg(self.0).arg(path_variable());
         command.args(environment.iter().map(|(name, value)| format!("{name}={value}")));
         command.args(words).output().unwrap()
     }
@@ -111,7 +116,7 @@ case $* in
     *)
         until [ "$1" = -- ]; do shift; done
         shift
-        exec chroot "$IMAGE" "$@" ;;
+        exec chroot "$IMAGE" /bin/env "$IMAGE_PATH" "$@" ;;
 esac
 "#;
 
@@ -156,6 +161,7 @@ fn daemon_starts_as_documented(image: &Image<'_>) {
     let commands: Vec<_> = block.lines().filter_map(|line| line.strip_prefix("$ ")).collect();
     let mut shell = Command::new("sh");
     shell.args(["-ec", &commands.join("\n")]).env("PATH", &path).env("IMAGE", image.0);
+    shell.env("IMAGE_PATH", path_variable());
     assert!(shell.current_dir(tools.path()).status().unwrap().success(), "{commands:?}");
     let both = keys();
     assert!(both.len() == 2 && both[0] == first[0] && both[1].starts_with("accept "), "{both:?}");
@@ -166,11 +172,11 @@ fn daemon_starts_as_documented(image: &Image<'_>) {
 fn daemon_uses_service_account(image: &Image<'_>, authority: &Authority) {
     let script = "ip link set lo up && ip address add 10.96.0.1/32 dev lo &&\n\
          for place in dev proc; do mount --rbind \"/$place\" \"$0/$place\" || exit 1; done &&\n\
-         exec chroot \"$0\" /bin/env KUBERNETES_SERVICE_HOST=10.96.0.1 KUBERNETES_SERVICE_PORT=443 \
+         exec chroot \"$0\" /bin/env \"$1\" KUBERNETES_SERVICE_HOST=10.96.0.1 KUBERNETES_SERVICE_PORT=443 \
          /usr/local/bin/weftd --config /etc/weft/weft.toml --node-name n1";
     let log = image.0.join("log");
     let mut command = Command::new("unshare");
-    command.args(["--mount", "--net", "sh", "-c", script]).arg(image.0);
+    command.args(["--mount", "--net", "sh", "-c", script]).arg(image.0).arg(path_variable());
     let mut daemon = Group::start_logging(&mut command, fs::File::create(&log).unwrap());
     let admin = Admin::new(image.0.join("run/weft/weftd.sock"));
     eventually("the daemon responds", || {
@@ -237,11 +243,11 @@ fn removal_leaves_nothing(image: &Image<'_>) {
     let script = &set["spec"]["template"]["spec"]["initContainers"][0]["command"][2];
     let enter = "for place in $2; do mount --bind \"$0/$place\" \"$0/$place\" || exit 1; done &&\n\
                  for place in dev proc; do mount --rbind \"/$place\" \"$0/$place\" || exit 1; done &&\n\
-                 exec chroot \"$0\" /bin/sh -c \"$1\"";
+                 exec chroot \"$0\" /bin/env \"$3\" /bin/sh -c \"$1\"";
     let remove = |mounted: &[&str]| {
         let mut command = Command::new("unshare");
         command.args(["--mount", "--net", "sh", "-c", enter]).arg(image.0);
-        command.arg(script.as_str().unwrap()).arg(mounted.join(" "));
+        command.arg(script.as_str().unwrap()).arg(mounted.join(" ")).arg(path_variable());
         let removed = command.output().unwrap();
         assert!(removed.status.success(), "{mounted:?}: {removed:?}");
     };
@@ -271,7 +277,8 @@ fn daemon_serves_from_image(image: &Image<'_>) {
     let script = format!(
         "#!/bin/sh\nexec unshare --mount sh -c '\n\
          for place in proc sys dev tmp run; do mount --rbind \"/$place\" \"$0/$place\" || exit 1; done\n\
-         exec chroot \"$0\" /usr/local/bin/weftd \"$@\"' '{}' \"$@\"\n",
+         exec chroot \"$0\" /bin/env {} /usr/local/bin/weftd \"$@\"' '{}' \"$@\"\n",
+        path_variable(),
         image.0.display()
     );
     let daemon = lab.dir().join("bin/weftd");

@@ -35,7 +35,14 @@ fn with_examples(script: &str) -> (String, tempfile::TempDir) {
 #[test]
 fn the_manual_works() {
     require_labs();
-    require_programs(&[IP, NFT, PING, ("curl", "curl"), ("pytest-3", "python3-pytest")]);
+    require_programs(&[
+        IP,
+        NFT,
+        PING,
+        ("curl", "curl"),
+        ("pytest-3", "python3-pytest"),
+        ("python3", "python3"),
+    ]);
     let (output, dir) = with_examples(&format!(
         "ln -s \"$(command -v pytest-3)\" pytest; PATH=$PWD:$PATH\n{}",
         script("lab.md")

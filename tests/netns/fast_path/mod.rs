@@ -45,7 +45,7 @@ fn cluster(name: &str, extra: &str) -> TestLab {
 
 fn start(config: LabConfig) -> TestLab {
     require_fast_path();
-    require_programs(&[IP]);
+    require_programs(&[IP, TC]);
     let lab = TestLab::up(config);
     for (_, pod) in lab.state().pods() {
         serve(&lab, &pod.name, PORT);
