@@ -147,6 +147,7 @@ impl ControlPlane {
             socket: socket(lab.dir(), "n1"),
             allocation,
             pods: Vec::new(),
+            published: None,
             told: BTreeMap::new(),
         };
         // The nodes wait for their Node objects.
@@ -178,7 +179,15 @@ struct Work {
     socket: PathBuf,
     allocation: ServiceConfig,
     pods: Vec<MapPod>,
+    published: Option<Inputs>,
     told: BTreeMap<Key, Value>,
+}
+
+/// What the objects are made from. Comparing this is much cheaper than parsing it.
+#[derive(PartialEq)]
+struct Inputs {
+    pods: Vec<MapPod>,
+    files: BTreeMap<PathBuf, Option<Vec<u8>>>,
 }
 
 impl Work {
@@ -190,8 +199,15 @@ impl Work {
             // No kubelet has started the pods of `weft check`.
             self.pods.retain(|pod| pod.namespace.as_deref() != Some(flowlog::TEST_NAMESPACE));
         }
+        let inputs = self.inputs();
+        if self.published.as_ref() == Some(&inputs) {
+            return;
+        }
+
         // The file may be partially written.
         let Some(objects) = self.objects() else { return };
+        // A file that changed while it was parsed is parsed again.
+        self.published = (self.inputs() == inputs).then_some(inputs);
         for (key, object) in &objects {
             if self.told.get(key) == Some(object) {
                 continue;
@@ -212,6 +228,12 @@ impl Work {
             }
         }
         self.told = objects;
+    }
+
+    fn inputs(&self) -> Inputs {
+        let entries = fs::read_dir(&self.manifests).into_iter().flatten().flatten();
+        let files = entries.map(|entry| (entry.path(), fs::read(entry.path()).ok()));
+        Inputs { pods: self.pods.clone(), files: files.collect() }
     }
 
     fn objects(&self) -> Option<BTreeMap<Key, Value>> {

@@ -264,10 +264,12 @@ impl Reader {
     }
 
     async fn until_equal(&mut self, expected: &ClusterState) {
-        let expected = format!("{expected:#?}");
+        // The indented form takes many times as long to write.
+        let compact = format!("{expected:?}");
         let deadline = Instant::now() + SETTLE_MAX;
-        while format!("{:#?}", self.state) != expected {
+        while format!("{:?}", self.state) != compact {
             if Instant::now() > deadline {
+                let expected = format!("{expected:#?}");
                 let found = format!("{:#?}", self.state);
                 let differs = expected.lines().zip(found.lines()).position(|(a, b)| a != b);
                 let around = differs.unwrap_or(0).saturating_sub(5);

@@ -4,6 +4,7 @@ use std::io::{Read, Write};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener, TcpStream, UdpSocket};
 use std::os::fd::{AsFd, AsRawFd};
 use std::path::PathBuf;
+use std::sync::LazyLock;
 use std::time::Duration;
 
 use cni::link::{Netlink, PodInterface, Sysctl, configure_pod, set_sysctl};
@@ -307,24 +308,35 @@ pub fn echo(source: &Net, target: &Net, address: IpAddr, lens: &[usize]) {
     }
 }
 
-/// A deterministic pseudo-random byte stream (splitmix64).
+/// The period of [`Pattern`]. It is prime, so a lost or repeated block misaligns the rest.
+const PERIOD_LEN: usize = 1_000_003;
+
+/// Pseudo-random bytes (splitmix64).
+static PERIOD: LazyLock<Vec<u8>> = LazyLock::new(|| {
+    let mut bytes = Vec::new();
+    let mut state: u64 = 0;
+    while bytes.len() < PERIOD_LEN {
+        state = state.wrapping_add(0x9e37_79b9_7f4a_7c15);
+        let mixed = (state ^ (state >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
+        bytes.extend_from_slice(&(mixed ^ (mixed >> 27)).to_le_bytes());
+    }
+    bytes
+});
+
+/// An endless, deterministic byte stream.
 #[derive(Default)]
 struct Pattern {
-    state: u64,
-    word: [u8; 8],
-    used: usize,
+    offset: usize,
 }
 
 impl Pattern {
-    fn fill(&mut self, bytes: &mut [u8]) {
-        for byte in bytes {
-            if self.used == 0 {
-                self.state = self.state.wrapping_add(0x9e37_79b9_7f4a_7c15);
-                let mixed = (self.state ^ (self.state >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-                self.word = (mixed ^ (mixed >> 27)).to_le_bytes();
-            }
-            *byte = self.word[self.used];
-            self.used = (self.used + 1) % 8;
+    fn fill(&mut self, mut bytes: &mut [u8]) {
+        while !bytes.is_empty() {
+            let len = bytes.len().min(PERIOD_LEN - self.offset);
+            let (part, rest) = bytes.split_at_mut(len);
+            part.copy_from_slice(&PERIOD[self.offset..][..len]);
+            self.offset = (self.offset + len) % PERIOD_LEN;
+            bytes = rest;
         }
     }
 }
