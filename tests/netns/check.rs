@@ -1,4 +1,4 @@
-//! `weft check`. The tests of host drift and the cluster soak also run it after their damages.
+//! `weft check`. The tests of host drift also run it after their damages.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

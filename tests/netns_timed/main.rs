@@ -8,7 +8,6 @@ extern crate harness;
 
 mod bandwidth;
 mod bench;
-mod cluster_soak;
 mod services_changes;
 mod soak;
 

@@ -1,0 +1,283 @@
+//! Random scenarios.
+
+use rand::rngs::StdRng;
+use rand::{RngExt as _, SeedableRng as _};
+
+use crate::cluster::{Cluster, Feature, Node};
+use crate::objects::{
+    Action, App, Backend, Direction, Egress, Exposure, Namespace, ObjectName, POD_NAMES, Peer,
+    Policy, PolicyName, Pool, Protocol, SERVICE_NAMES, Service,
+};
+use crate::operation::{Adjustment, DaemonEvent, Damage, Operation, Outage, StateFile};
+use crate::scenario::Scenario;
+use crate::world::World;
+
+/// Draws that may be impossible are repeated this often.
+const ATTEMPTS_MAX: usize = 100;
+
+type Draw = fn(&mut Generator) -> Operation;
+
+/// Returns the scenario of `seed`. More rounds extend it.
+pub fn scenario(seed: u64, rounds: usize) -> Scenario {
+    let mut rng = StdRng::seed_from_u64(seed);
+    let cluster = cluster(&mut rng);
+    let mut generator =
+        Generator { rng, world: World::new(cluster.clone()), operations: Vec::new() };
+
+    generator.set_up();
+    let setup_len = generator.operations.len();
+
+    for round in 0..rounds {
+        if round > 0 {
+            generator.add(|_| Operation::Settle);
+        }
+        generator.round();
+    }
+
+    let steps = generator.operations.split_off(setup_len);
+    Scenario { cluster, setup: generator.operations, steps }
+}
+
+fn cluster(rng: &mut StdRng) -> Cluster {
+    loop {
+        let drawn =
+            Feature::ALL.into_iter().filter(|feature| rng.random_bool(probability(*feature)));
+        let mut cluster = Cluster { features: drawn.collect(), nodes: 0 };
+        cluster.nodes = [2, 2, 2, 2, 2, 3, 3, 3, 3, 3, 4, 5][rng.random_range(0..12)];
+
+        // Two sites need a third node.
+        if cluster.has(Feature::Nat) {
+            cluster.features.insert(Feature::RequireEncryption);
+            cluster.nodes = cluster.nodes.max(3);
+        }
+        if cluster.is_supported() {
+            return cluster;
+        }
+    }
+}
+
+/// Features are drawn independently. Those that exclude others, or that cost much time, are rarer.
+fn probability(feature: Feature) -> f64 {
+    match feature {
+        Feature::StickyAddresses | Feature::Link | Feature::PreferEncryption => 0.25,
+        Feature::Applied | Feature::RequireEncryption | Feature::DualStack | Feature::FlowLog => {
+            0.35
+        }
+        Feature::Kubernetes | Feature::Nat | Feature::FastPath => 0.5,
+        Feature::SecondNetwork | Feature::Egress => 0.65,
+    }
+}
+
+struct Generator {
+    rng: StdRng,
+    world: World,
+    operations: Vec<Operation>,
+}
+
+impl Generator {
+    fn set_up(&mut self) {
+        let nodes = self.world.cluster.nodes;
+        for name in 1..=nodes.max(4) {
+            let node = Node((name - 1) % nodes + 1);
+            self.add(|generator| Operation::AddPod { name, node, app: generator.app() });
+        }
+
+        for name in 1..=SERVICE_NAMES {
+            self.add(|generator| Operation::SetBackend(name, generator.backend()));
+            self.add(|generator| Operation::SetService(name, generator.service()));
+        }
+
+        for _ in 0..self.pick(&[0, 1, 2, 2]) {
+            self.add(Self::set_policy);
+        }
+        self.add(Self::set_egress);
+        self.add(|_| Operation::Link);
+    }
+
+    /// Faults hide where things coincide, so most rounds have a disturbance and a change during it.
+    fn round(&mut self) {
+        let draws: &[Draw] = match self.rng.random_range(0..10) {
+            0 => &[Self::change, Self::change],
+            1 | 2 => &[Self::outage, Self::replace_pod, Self::pause],
+            3 => &[Self::outage, Self::change, Self::pause],
+            4 => &[Self::outage, Self::daemon, Self::pause],
+            5 => &[Self::daemon, Self::change, Self::pause],
+            6 | 7 => &[Self::daemon, Self::daemon],
+            _ => &[Self::host, Self::host, Self::change],
+        };
+        for draw in draws {
+            self.add(draw);
+        }
+    }
+
+    /// Adds the first drawn operation that is possible, if there is one.
+    fn add(&mut self, draw: impl Fn(&mut Self) -> Operation) {
+        for _ in 0..ATTEMPTS_MAX {
+            let operation = draw(self);
+            if self.world.permits(operation) {
+                self.operations.push(operation);
+                self.world.apply(operation, self.operations.len());
+                return;
+            }
+        }
+    }
+
+    fn change(&mut self) -> Operation {
+        let app = self.app();
+        let pod = self.rng.random_range(1..=POD_NAMES);
+        let service = self.rng.random_range(1..=SERVICE_NAMES);
+
+        match self.rng.random_range(0..20) {
+            0 | 1 => Operation::AddPod { name: pod, node: self.node(), app },
+            2 | 3 => self.replace_pod(),
+            4..=7 => self.set_policy(),
+            8 => Operation::RemovePod(pod),
+            9 => Operation::Relabel { name: pod, app },
+            10 | 11 => Operation::SetService(service, self.service()),
+            12 => Operation::SetBackend(service, self.backend()),
+            13 | 14 => self.set_egress(),
+            15..=17 => Operation::Delete(self.object()),
+            18 => Operation::Invalidate(self.object()),
+            _ => self.pick(&[Operation::Link, Operation::Unlink]),
+        }
+    }
+
+    /// Gives a pod's name, on the same node, to a pod with the other label.
+    fn replace_pod(&mut self) -> Operation {
+        let name = self.rng.random_range(1..=POD_NAMES);
+        let Some(former) = self.world.pods.get(&name) else { return self.change() };
+
+        let app = if former.app == App::Web { App::Db } else { App::Web };
+        Operation::AddPod { name, node: former.id.node, app }
+    }
+
+    fn daemon(&mut self) -> Operation {
+        let node = self.node();
+        let files = [StateFile::NodeId, StateFile::Gossip, StateFile::Sites, StateFile::Egress];
+
+        let event = match self.rng.random_range(0..16) {
+            0..=2 => DaemonEvent::Stop,
+            3..=5 => DaemonEvent::Kill,
+            6..=8 => DaemonEvent::Restart,
+            9 | 10 => DaemonEvent::Crash,
+            11 | 12 => DaemonEvent::HandOver,
+            13 => DaemonEvent::SwitchDataPath,
+            14 => DaemonEvent::LoseFile(self.pick(&files)),
+            _ => return Operation::Reboot(node),
+        };
+        Operation::Daemon(node, event)
+    }
+
+    fn host(&mut self) -> Operation {
+        let node = self.node();
+        let adjustments = [Adjustment::RoutingRule, Adjustment::TcFilter, Adjustment::Capture];
+        let damages = [Damage::DeleteInterface, Damage::DeleteRoutes, Damage::DisableForwarding];
+
+        match self.rng.random_range(0..12) {
+            0 => Operation::Damage(node, Damage::FlushRuleset),
+            1..=3 => Operation::Damage(node, Damage::ReloadFirewall),
+            4 | 5 => Operation::Damage(node, self.pick(&damages)),
+            6 | 7 => Operation::Adjust(node, self.pick(&adjustments)),
+            8 => Operation::ToggleMtu(node),
+            9 => Operation::Renumber(node),
+            10 => Operation::MoveAddress(node),
+            _ => Operation::ResetNat(node),
+        }
+    }
+
+    /// The outages that need a feature are likelier, because fewer clusters permit them.
+    fn outage(&mut self) -> Operation {
+        let node = self.node();
+        Operation::Outage(match self.rng.random_range(0..14) {
+            0 => Outage::Partition(node),
+            1 => Outage::Unplug(node),
+            2 => Outage::BlockTunnel(node),
+            3 => Outage::Degrade,
+            4..=8 => Outage::SecondNetwork,
+            _ => Outage::DelayWatches,
+        })
+    }
+
+    /// The long wait outlasts failure detection.
+    fn pause(&mut self) -> Operation {
+        self.pick(&[
+            Operation::Wait(1),
+            Operation::Wait(6),
+            Operation::Wait(6),
+            Operation::Diagnose,
+        ])
+    }
+
+    fn set_policy(&mut self) -> Operation {
+        let app = self.app();
+        let namespace = self.pick(&[Namespace::Shop, Namespace::Ops]);
+        let name = self.policy_name();
+
+        let action = match self.rng.random_range(0..5) {
+            0..=2 if name.is_cluster_wide() => Action::Deny,
+            3 if name.is_cluster_wide() => Action::Pass,
+            _ => Action::Accept,
+        };
+        let peer = match self.rng.random_range(0..8) {
+            0 => Peer::Any,
+            1 => Peer::Namespace(namespace),
+            2 => Peer::ExternalNetwork,
+            3..=5 if name.is_cluster_wide() => Peer::Nodes,
+            _ => Peer::App(app),
+        };
+
+        let policy = Policy {
+            subject: self.pick(&[None, Some(App::Web), Some(App::Db)]),
+            direction: self.pick(&[Direction::Ingress, Direction::Egress]),
+            action,
+            peer,
+            protocol: self.pick(&[None, None, Some(Protocol::Tcp), Some(Protocol::Udp)]),
+        };
+        Operation::SetPolicy(name, policy)
+    }
+
+    fn set_egress(&mut self) -> Operation {
+        let node = self.node();
+        let holder = self.pick(&[None, Some(node), Some(node)]);
+        Operation::SetEgress(Egress { app: self.app(), holder })
+    }
+
+    fn service(&mut self) -> Service {
+        let pool = self.pick(&[Pool::First, Pool::Second]);
+        Service {
+            exposure: self.pick(&[
+                Exposure::ClusterIp,
+                Exposure::NodePort,
+                Exposure::LoadBalancer(pool),
+            ]),
+            is_local: self.rng.random_bool(0.3),
+        }
+    }
+
+    fn backend(&mut self) -> Backend {
+        let node = self.node();
+        self.pick(&[Backend::Pods(App::Web), Backend::Pods(App::Db), Backend::Host(node)])
+    }
+
+    fn object(&mut self) -> ObjectName {
+        let service = self.rng.random_range(1..=SERVICE_NAMES);
+        let policy = ObjectName::Policy(self.policy_name());
+        self.pick(&[ObjectName::Service(service), policy, policy, ObjectName::Egress])
+    }
+
+    fn policy_name(&mut self) -> PolicyName {
+        self.pick(&[PolicyName::Admin, PolicyName::First, PolicyName::Second, PolicyName::Baseline])
+    }
+
+    fn app(&mut self) -> App {
+        self.pick(&[App::Web, App::Db])
+    }
+
+    fn node(&mut self) -> Node {
+        Node(self.rng.random_range(1..=self.world.cluster.nodes))
+    }
+
+    fn pick<T: Copy>(&mut self, choices: &[T]) -> T {
+        choices[self.rng.random_range(0..choices.len())]
+    }
+}

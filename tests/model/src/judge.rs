@@ -1,0 +1,374 @@
+//! The comparison of each probe with the model.
+//!
+//! While operations run, a probe may have any fate that some belief of the [`Round`] allows. Anything else
+//! is a violation at once. At the end of the round, each route must also confirm the new state.
+
+use std::collections::BTreeMap;
+use std::mem;
+
+use crate::cluster::Cluster;
+use crate::operation::Operation;
+use crate::round::Round;
+use crate::route::{Host, Route, Transport};
+use crate::survival::Connection;
+use crate::violation::{Source, Symptom, Violation};
+use crate::world::World;
+
+/// The number in a probe's payload.
+pub type ProbeId = usize;
+
+/// How a probe ended for its client.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Outcome {
+    Answered,
+    /// There is no answer yet.
+    Silent,
+    /// The socket has reported this error.
+    Failed(String),
+}
+
+#[derive(Debug)]
+struct Probe {
+    route: Route,
+    /// The index of the round in which it was sent.
+    round: usize,
+    /// The server of its TCP connection, if that is older than the round.
+    established: Option<Host>,
+    /// Where it has arrived.
+    server: Option<Host>,
+    /// What about it contradicts the latest state.
+    contradiction: Option<Violation>,
+}
+
+#[derive(Debug)]
+struct Broken {
+    connection: Connection,
+    error: String,
+}
+
+/// A pass in which every route has to confirm the latest state.
+#[derive(Debug)]
+struct Check {
+    first_probe: ProbeId,
+    /// The result of each route's latest probe: its server, if any, or what was wrong.
+    results: BTreeMap<Route, Result<Option<Host>, Violation>>,
+}
+
+#[derive(Debug)]
+pub struct Judge {
+    world: World,
+    operations: usize,
+    /// Empty during the set-up, which has no earlier state to compare with.
+    rounds: Vec<Round>,
+    probes: Vec<Probe>,
+    /// The TCP connections that were open when the round began, and their servers.
+    open: BTreeMap<Route, Host>,
+    /// Those that have failed since. A failover that excuses them may be noticed a moment later.
+    broken: Vec<Broken>,
+    has_failed_over: bool,
+    check: Option<Check>,
+    violations: Vec<Violation>,
+}
+
+/// Operations.
+impl Judge {
+    pub fn new(cluster: Cluster) -> Self {
+        Self {
+            world: World::new(cluster),
+            operations: 0,
+            rounds: Vec::new(),
+            probes: Vec::new(),
+            open: BTreeMap::new(),
+            broken: Vec::new(),
+            has_failed_over: false,
+            check: None,
+            violations: Vec::new(),
+        }
+    }
+
+    pub fn world(&self) -> &World {
+        &self.world
+    }
+
+    /// Call this before the operation can have any effect.
+    pub fn begin(&mut self, operation: Operation) {
+        self.operations += 1;
+        self.check = None;
+        self.world.apply(operation, self.operations);
+
+        if let Some(round) = self.rounds.last_mut() {
+            round.apply(operation, self.operations);
+        }
+    }
+
+    /// Requires every route to confirm the latest state with a probe that is sent from now on.
+    pub fn start_check(&mut self) {
+        self.check = Some(Check { first_probe: self.probes.len(), results: BTreeMap::new() });
+    }
+
+    /// Returns what keeps the check from passing.
+    pub fn unconfirmed(&self) -> Vec<Violation> {
+        let routes = self.world.routes().into_iter();
+        let pending = routes.filter_map(|route| match self.result(route) {
+            Some(result) => result.clone().err(),
+            None => Some(Violation::on(route, Symptom::Unreachable, "no probe has ended")),
+        });
+        pending.collect()
+    }
+
+    /// Begins the next round, after a check has passed.
+    pub fn settle(&mut self) {
+        for Broken { connection, error } in mem::take(&mut self.broken) {
+            let violation = Violation::on(connection.route, Symptom::BrokenConnection, error);
+            self.report(self.must_survive(connection).then_some(violation));
+        }
+
+        let results = self.check.take().into_iter().flat_map(|check| check.results);
+        let streams = results.filter(|(route, _)| route.transport == Transport::OpenTcp);
+        self.open = streams.filter_map(|(route, result)| Some((route, result.ok()??))).collect();
+
+        self.has_failed_over = false;
+        self.rounds.push(Round::new(self.world.clone()));
+    }
+
+    /// Returns the violations since the last call that no later convergence can make good.
+    pub fn take_violations(&mut self) -> Vec<Violation> {
+        mem::take(&mut self.violations)
+    }
+
+    fn result(&self, route: Route) -> Option<&Result<Option<Host>, Violation>> {
+        self.check.as_ref()?.results.get(&route)
+    }
+}
+
+/// Observations.
+impl Judge {
+    /// Registers a probe, unless the route needs none now.
+    pub fn send(&mut self, route: Route) -> Option<ProbeId> {
+        let is_setting_up = self.rounds.is_empty() && self.check.is_none();
+        if is_setting_up || matches!(self.result(route), Some(Ok(_))) {
+            return None;
+        }
+
+        self.probes.push(Probe {
+            route,
+            round: self.rounds.len().saturating_sub(1),
+            established: self.open.get(&route).copied(),
+            server: None,
+            contradiction: None,
+        });
+        Some(self.probes.len() - 1)
+    }
+
+    /// Whether an answer is worth waiting for.
+    pub fn expects_answer(&self, route: Route) -> bool {
+        !self.world.allowed_endpoints(route).is_empty()
+    }
+
+    /// Whether the routes have to confirm the latest state now.
+    pub fn is_checking(&self) -> bool {
+        self.check.is_some()
+    }
+
+    /// Notes that `server` has received a probe from `address`, which belongs to `owners`.
+    pub fn arrived(&mut self, id: ProbeId, server: Host, address: &str, owners: &[Source]) {
+        self.probes[id].server = Some(server);
+
+        let probe = &self.probes[id];
+        let detail = || format!("it arrived at {server} from {address}");
+        let fault_in = |rounds: &[Round]| {
+            let symptom = arrival_fault(rounds, probe, server, owners)?;
+            Some(Violation::on(probe.route, symptom, detail()))
+        };
+
+        let contradiction = fault_in(&[Round::new(self.world.clone())]);
+        let violation = contradiction.as_ref().and_then(|_| fault_in(self.rounds_since(probe)));
+        self.contradict(id, contradiction);
+        self.report(violation);
+    }
+
+    /// Notes that a probe's payload was readable on a wire, possibly inside a tunnel packet.
+    pub fn readable(&mut self, id: ProbeId, is_in_tunnel: bool, place: &str) {
+        let probe = &self.probes[id];
+        let route = probe.route;
+        let is_secret = |world: &World| world.is_secret(route, is_in_tunnel);
+        if !is_secret(&self.world) {
+            return;
+        }
+
+        let violation =
+            Violation::on(route, Symptom::Plaintext, format!("it was readable {place}"));
+        let was_always_secret = beliefs(self.rounds_since(probe)).all(is_secret);
+        self.report(was_always_secret.then(|| violation.clone()));
+        self.contradict(id, Some(violation));
+    }
+
+    /// Notes that a packet on a wire has a source address from the pod or Service ranges.
+    pub fn leaked(&mut self, packet: String) {
+        self.report(Some(Violation::new(Symptom::LeakedAddress, packet)));
+    }
+
+    /// Notes that another node has begun to announce a LoadBalancer IP or the egress address.
+    pub fn failed_over(&mut self) {
+        self.has_failed_over = true;
+    }
+
+    /// Notes how a probe ended. Returns whether the client has to keep its TCP connection.
+    pub fn finish(&mut self, id: ProbeId, outcome: &Outcome) -> bool {
+        let route = self.probes[id].route;
+        let open = self.open.get(&route).map(|&server| Connection { route, server });
+
+        if let Outcome::Failed(error) = outcome
+            && let Some(connection) = open
+        {
+            self.broken.push(Broken { connection, error: error.clone() });
+        }
+
+        let is_stalled =
+            *outcome == Outcome::Silent && open.is_some_and(|it| self.must_survive(it));
+        if *outcome != Outcome::Answered && !is_stalled {
+            self.open.remove(&route);
+        }
+
+        let result = match is_stalled {
+            true => Err(Violation::on(route, Symptom::BrokenConnection, "it hangs")),
+            false => self.verify(&self.probes[id], outcome),
+        };
+        let is_usable = result.is_ok() && *outcome == Outcome::Answered;
+        let is_counted = self.record(id, result, is_stalled);
+
+        // A connection that opens before the cluster has settled may have taken a temporary path.
+        let opens =
+            route.transport == Transport::OpenTcp && is_counted && is_usable && self.is_settling();
+        opens || self.open.contains_key(&route)
+    }
+
+    fn verify(&self, probe: &Probe, outcome: &Outcome) -> Result<Option<Host>, Violation> {
+        if let Some(contradiction) = &probe.contradiction {
+            return Err(contradiction.clone());
+        }
+        if *outcome == Outcome::Answered {
+            return Ok(probe.server);
+        }
+
+        // If the policies deny some of the endpoints, the outcome depends on the choice among them.
+        let endpoints = self.world.endpoints(probe.route);
+        if endpoints.is_empty() || endpoints != self.world.allowed_endpoints(probe.route) {
+            return Ok(None);
+        }
+
+        let detail = match probe.server {
+            Some(server) => format!("{outcome:?}, although it arrived at {server}"),
+            None => format!("{outcome:?}"),
+        };
+        Err(Violation::on(probe.route, Symptom::Unreachable, detail))
+    }
+
+    /// Returns whether the result counts for the current check.
+    fn record(
+        &mut self,
+        id: ProbeId,
+        result: Result<Option<Host>, Violation>,
+        is_lasting: bool,
+    ) -> bool {
+        let Some(check) = &mut self.check else { return false };
+        if id < check.first_probe && !is_lasting {
+            return false;
+        }
+
+        check.results.insert(self.probes[id].route, result);
+        true
+    }
+
+    fn contradict(&mut self, id: ProbeId, contradiction: Option<Violation>) {
+        if let Some(contradiction) = contradiction {
+            self.probes[id].contradiction = Some(contradiction.clone());
+            self.record(id, Err(contradiction), false);
+        }
+    }
+
+    fn report(&mut self, violation: Option<Violation>) {
+        let Some(violation) = violation.filter(|_| !self.rounds.is_empty()) else { return };
+        let is_repeated = |known: &Violation| {
+            known.symptom == violation.symptom && known.route == violation.route
+        };
+        if !self.violations.iter().any(is_repeated) {
+            self.violations.push(violation);
+        }
+    }
+
+    fn must_survive(&self, connection: Connection) -> bool {
+        let round = self.rounds.last();
+        round.is_some_and(|round| connection.ending(round, self.has_failed_over).is_none())
+    }
+
+    fn is_settling(&self) -> bool {
+        self.rounds.last().is_none_or(|round| round.operations.last() == Some(&Operation::Settle))
+    }
+
+    fn rounds_since(&self, probe: &Probe) -> &[Round] {
+        &self.rounds[probe.round..]
+    }
+}
+
+fn beliefs(rounds: &[Round]) -> impl Iterator<Item = &World> {
+    rounds.iter().flat_map(|round| &round.beliefs)
+}
+
+/// Returns what no belief can explain about an arrival. Each step may follow another belief, because
+/// different nodes take them.
+fn arrival_fault(
+    rounds: &[Round],
+    probe: &Probe,
+    server: Host,
+    owners: &[Source],
+) -> Option<Symptom> {
+    let identities = |host| Vec::from_iter(rounds.iter().flat_map(|round| round.identities(host)));
+    let clients = identities(probe.route.client);
+    let servers = identities(server);
+
+    let is_believed = |holds: &dyn Fn(&World, Route, Host) -> bool| {
+        clients.iter().any(|&client| {
+            let route = Route { client, ..probe.route };
+            beliefs(rounds).any(|world| servers.iter().any(|&server| holds(world, route, server)))
+        })
+    };
+
+    // An open connection keeps its endpoint, and whether it has SNAT.
+    let is_established = probe.established == Some(server);
+    if !is_established
+        && !is_believed(&|world, route, server| world.endpoints(route).contains(&server))
+    {
+        return Some(Symptom::WrongServer);
+    }
+
+    let has_both_ends = |world: &World, route: Route, server| {
+        [route.client, server]
+            .into_iter()
+            .all(|end| !matches!(end, Host::Pod(id) if world.pod(id).is_none()))
+    };
+    let may_leave = is_believed(&|world, route, server| {
+        has_both_ends(world, route, server) && world.allows_egress(route, server)
+    });
+    let may_enter = is_believed(&|world, route, server| {
+        has_both_ends(world, route, server) && world.allows_ingress(route, server)
+    });
+    if !may_leave || !may_enter {
+        return Some(Symptom::DeniedArrival);
+    }
+
+    let is_external = server == Host::External;
+    let has_right_source = is_believed(&|world, route, server| {
+        has_both_ends(world, route, server)
+            && world.sources(route, server).iter().any(|source| owners.contains(source))
+    });
+    if has_right_source || (is_established && !is_external) {
+        return None;
+    }
+
+    let is_selected = is_believed(&|world, route, _| world.has_egress_address(route.client));
+    Some(if is_external && is_selected { Symptom::BypassedEgress } else { Symptom::WrongSource })
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,172 @@
+//! What happens to a new connection: its endpoints, its verdict, its source address and its encryption.
+
+use crate::cluster::{Feature, Node};
+use crate::objects::{Backend, Direction, Exposure, Namespace, Service};
+use crate::route::{Family, Host, Route, Target};
+use crate::violation::Source;
+use crate::world::World;
+
+impl World {
+    /// Returns the hosts that a new connection may be sent to, whatever the policies say.
+    pub(crate) fn endpoints(&self, route: Route) -> Vec<Host> {
+        if route.client == Host::LinkedPod && !self.is_linked {
+            return Vec::new();
+        }
+
+        let only = match route.target {
+            Target::ClusterIp(..) | Target::NodePort(..) | Target::LoadBalancer(..) => {
+                return self.service_endpoints(route);
+            }
+            Target::Pod(id, _) if !self.cluster.has(Feature::StickyAddresses) => {
+                self.pod(id).map(|_| Host::Pod(id))
+            }
+            // A successor on the same node has the same address or port.
+            Target::Pod(id, _) | Target::HostPort(id) => {
+                let namesake = self.pods.get(&id.name).map(|pod| pod.id);
+                namesake.filter(|namesake| namesake.node == id.node).map(Host::Pod)
+            }
+            Target::Underlay(node) | Target::Gateway(node) | Target::SecondAddress(node) => {
+                Some(Host::Node(node))
+            }
+            Target::FloatingAddress => self.floating.map(Host::Node),
+            // A selected pod never leaves with another address, and there is none for IPv6.
+            Target::External(Family::V6) if self.has_egress_address(route.client) => None,
+            Target::External(_) => Some(Host::External),
+            Target::LinkedPod => self.is_linked.then_some(Host::LinkedPod),
+        };
+        Vec::from_iter(only)
+    }
+
+    fn service_endpoints(&self, route: Route) -> Vec<Host> {
+        let Some(name) = route.target.service() else { return Vec::new() };
+        let Some(service) = self.service_at(route.target) else { return Vec::new() };
+
+        let mut endpoints = match self.backend(name) {
+            Backend::Pods(app) => {
+                let pods = self.pods.values().filter(|pod| pod.app == app);
+                let pods = pods.filter(|pod| pod.id.namespace() == Namespace::Shop);
+                pods.map(|pod| Host::Pod(pod.id)).collect()
+            }
+            // A host is listed with its IPv4 address only.
+            Backend::Host(_) if route.target == Target::ClusterIp(name, Family::V6) => Vec::new(),
+            Backend::Host(node) => vec![Host::Node(node)],
+        };
+
+        if let Some(node) = local_node(route).filter(|_| service.is_local) {
+            endpoints.retain(|endpoint| endpoint.node() == Some(node));
+        }
+        endpoints
+    }
+
+    /// Returns the Service that has the target as one of its frontends.
+    pub(crate) fn service_at(&self, target: Target) -> Option<Service> {
+        let service = *self.services.get(&target.service()?)?;
+        let is_frontend = match (target, service.exposure) {
+            (Target::ClusterIp(..), _) => true,
+            (Target::NodePort(..), exposure) => exposure != Exposure::ClusterIp,
+            (Target::LoadBalancer(_, pool), Exposure::LoadBalancer(own)) => pool == own,
+            _ => false,
+        };
+        is_frontend.then_some(service)
+    }
+
+    /// Returns the endpoints that the policies also allow.
+    pub(crate) fn allowed_endpoints(&self, route: Route) -> Vec<Host> {
+        let mut endpoints = self.endpoints(route);
+        endpoints.retain(|server| self.allows(route, *server));
+        endpoints
+    }
+
+    pub(crate) fn allows(&self, route: Route, server: Host) -> bool {
+        self.allows_egress(route, server) && self.allows_ingress(route, server)
+    }
+
+    pub(crate) fn allows_egress(&self, route: Route, server: Host) -> bool {
+        let protocol = route.transport.protocol();
+        let allows = |peer| self.policies_allow(route.client, Direction::Egress, peer, protocol);
+
+        // Only its own node translates a host port or a `Local` NodePort, so the packet travels to that node.
+        let is_translated_early =
+            self.service_at(route.target).is_some_and(|service| !service.is_local);
+        let via = route.target.entry_node().filter(|_| !is_translated_early);
+        allows(server) && via.is_none_or(|node| allows(Host::Node(node)))
+    }
+
+    pub(crate) fn allows_ingress(&self, route: Route, server: Host) -> bool {
+        self.policies_allow(server, Direction::Ingress, route.client, route.transport.protocol())
+    }
+
+    pub(crate) fn has_egress_address(&self, client: Host) -> bool {
+        let Host::Pod(id) = client else { return false };
+        let Some(pod) = self.pod(id) else { return false };
+        self.egress.is_some_and(|egress| egress.app == pod.app)
+    }
+
+    /// Returns whose addresses the server may see as the source.
+    pub(crate) fn sources(&self, route: Route, server: Host) -> Vec<Source> {
+        let client = route.client;
+        if server == Host::External && self.has_egress_address(client) {
+            return vec![Source::EgressAddress];
+        }
+        if server == Host::External {
+            return Vec::from_iter(client.node().map(Host::Node).map(Source::Host));
+        }
+
+        let mut sources = vec![Source::Host(client)];
+        if !self.keeps_source(route, server) {
+            sources.extend(self.cluster.nodes().map(Host::Node).map(Source::Host));
+        }
+        sources
+    }
+
+    /// Whether Kubernetes promises the server the client's own address. Otherwise a node may apply SNAT.
+    fn keeps_source(&self, route: Route, server: Host) -> bool {
+        let is_pod = |host| matches!(host, Host::Pod(_) | Host::LinkedPod);
+        if !is_pod(server) || server == route.client {
+            return false;
+        }
+
+        match route.client {
+            Host::Pod(_) | Host::LinkedPod => {
+                matches!(route.target, Target::Pod(..) | Target::ClusterIp(..) | Target::LinkedPod)
+            }
+            Host::External => self.service_at(route.target).is_none_or(|service| service.is_local),
+            Host::Node(_) => false,
+        }
+    }
+
+    /// Whether the connection's payload must be unreadable on a wire, inside or outside the tunnel.
+    pub(crate) fn is_secret(&self, route: Route, is_in_tunnel: bool) -> bool {
+        let is_required = self.cluster.has(Feature::RequireEncryption);
+        if is_in_tunnel {
+            return is_required;
+        }
+        if route.client == Host::LinkedPod || route.target == Target::LinkedPod {
+            return true;
+        }
+        if !is_required {
+            return false;
+        }
+
+        // Encryption omits external hosts, and traffic between two hosts.
+        let endpoints = self.endpoints(route);
+        let is_pod = |host: &Host| matches!(host, Host::Pod(_));
+        match (route.client, route.target) {
+            (Host::External, _) | (_, Target::External(_)) => false,
+            (_, Target::LoadBalancer(..)) if self.service_at(route.target).is_none() => false,
+            (Host::Node(_), _) => !endpoints.is_empty() && endpoints.iter().all(is_pod),
+            _ => true,
+        }
+    }
+}
+
+/// Returns the node to whose endpoints the traffic policy `Local` restricts a connection.
+fn local_node(route: Route) -> Option<Node> {
+    let own = route.client.node();
+    if let Target::ClusterIp(..) = route.target {
+        return own;
+    }
+
+    // As in kube-proxy, a node's own pods and processes are not external clients.
+    route.target.entry_node().filter(|node| Some(*node) != own)
+}

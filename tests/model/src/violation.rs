@@ -1,0 +1,83 @@
+//! The ways in which a cluster can break the invariants.
+
+use std::fmt;
+
+use serde::Deserialize;
+
+use crate::route::{Host, Route};
+
+/// Whose source address a server has seen.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Source {
+    Host(Host),
+    EgressAddress,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
+pub enum Symptom {
+    // 1. Nothing arrives that both the old and the new configuration deny.
+    DeniedArrival,
+    WrongServer,
+
+    // 2. With `require`, and between linked clusters, no payload is readable on the wire.
+    Plaintext,
+
+    // 3. No packet leaves with a forbidden source address.
+    /// A pod or Service address is the source of a packet on the wire.
+    LeakedAddress,
+    WrongSource,
+    /// A selected pod has left without its egress address.
+    BypassedEgress,
+
+    // 4. Every allowed connection works, or `weft status` names the cause. A healthy cluster reports nothing.
+    Unreachable,
+    WrongDnsAnswer,
+    SilentFault,
+    FalseAlarm,
+    FailedOperation,
+
+    // 5. Open connections survive unless the model ends them.
+    BrokenConnection,
+
+    // 6. Acknowledged writes survive, addresses are unique, and removed objects leave nothing behind.
+    WrongInventory,
+    WrongAllocation,
+
+    // 7. `weft explain` agrees with the model.
+    WrongExplanation,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Violation {
+    pub symptom: Symptom,
+    pub route: Option<Route>,
+    pub detail: String,
+}
+
+impl Violation {
+    pub fn new(symptom: Symptom, detail: impl Into<String>) -> Self {
+        Self { symptom, route: None, detail: detail.into() }
+    }
+
+    pub fn on(route: Route, symptom: Symptom, detail: impl Into<String>) -> Self {
+        Self { symptom, route: Some(route), detail: detail.into() }
+    }
+
+    /// Whether both look like the same fault.
+    pub fn resembles(&self, other: &Self) -> bool {
+        let kind = |violation: &Self| {
+            violation.route.map(|route| (route.client.kind(), route.target.kind()))
+        };
+        self.symptom == other.symptom && kind(self) == kind(other)
+    }
+}
+
+impl fmt::Display for Violation {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(formatter, "{:?}", self.symptom)?;
+        if let Some(Route { client, target, transport }) = self.route {
+            write!(formatter, " from {client} to {target:?} by {transport:?}")?;
+        }
+        write!(formatter, ": {}", self.detail)
+    }
+}

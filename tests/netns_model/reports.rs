@@ -1,0 +1,199 @@
+//! What the daemons say: their status, their inventory, `weft explain` and DNS.
+
+use std::collections::BTreeSet;
+use std::net::{IpAddr, SocketAddr};
+use std::time::Duration;
+
+use anyhow::{Context as _, Result};
+use hickory_proto::op::{self, Message, ResponseCode};
+use hickory_proto::rr::{Name, RecordType};
+use model::cluster::Node;
+use model::objects::{ObjectName, PodId, PolicyName, SERVICE_NAMES};
+use model::report::{Explanation, Inventory, NodeReport};
+use model::route::{Family, Host, Route};
+use model::violation::{Source, Symptom, Violation};
+use weft::explain::{Query, Verdict};
+
+use crate::addresses::{Addresses, DNS, cluster_ip};
+use crate::common::is_expected;
+use crate::common::service::udp_socket;
+use crate::manifests::{SHOP, namespace_name, object_name, pod_name};
+use crate::pods::container_id;
+use crate::testbed::Testbed;
+
+const DNS_TIMEOUT: Duration = Duration::from_secs(1);
+
+impl Testbed {
+    pub(crate) fn wrong_reports(&self) -> Vec<Violation> {
+        match self.cluster.nodes().map(|node| self.report(node)).collect::<Result<Vec<_>>>() {
+            Ok(reports) => self.world().check_reports(&reports),
+            Err(error) => vec![Violation::new(Symptom::FailedOperation, format!("{error:#}"))],
+        }
+    }
+
+    /// Returns the wrong answers of `weft explain` and of DNS.
+    pub(crate) fn wrong_answers(&self) -> Vec<Violation> {
+        let world = self.world();
+        let addresses = self.addresses();
+        let mut violations = Vec::new();
+
+        for route in world.explained_routes() {
+            violations.extend(match self.explain(route, &addresses) {
+                Ok(explanation) => world.check_explanation(route, &explanation),
+                Err(error) => {
+                    Some(Violation::on(route, Symptom::WrongExplanation, format!("{error:#}")))
+                }
+            });
+        }
+
+        for pod in self.running_pods() {
+            for service in 1..=SERVICE_NAMES {
+                violations.extend(match self.look_up(pod, service) {
+                    Ok(is_found) => world.check_lookup(pod, service, is_found),
+                    Err(error) => Some(Violation::new(
+                        Symptom::WrongDnsAnswer,
+                        format!("for {pod:?}: {error:#}"),
+                    )),
+                });
+            }
+        }
+        violations
+    }
+
+    /// Returns the allowed routes that do not work, unless a node reports a problem.
+    pub(crate) fn unexplained_outage(&self) -> Vec<Violation> {
+        let has_problem = |node| self.problems(node).is_ok_and(|problems| !problems.is_empty());
+        if self.cluster.nodes().any(has_problem) {
+            return Vec::new();
+        }
+
+        let mut broken = self.judge().unconfirmed();
+        broken.retain(|violation| violation.symptom == Symptom::Unreachable);
+        broken.iter_mut().for_each(|violation| violation.symptom = Symptom::SilentFault);
+        broken
+    }
+
+    fn problems(&self, node: Node) -> Result<Vec<String>> {
+        let status = self.admin(node).status()?;
+        let problems = status.problems.into_iter().filter(|problem| !is_expected(problem));
+
+        let mut texts = Vec::from_iter(problems.map(|problem| problem.text));
+        texts.extend((!status.ready).then(|| "it is not ready".to_owned()));
+        Ok(texts)
+    }
+
+    fn report(&self, node: Node) -> Result<NodeReport> {
+        let admin = self.admin(node);
+        let status = admin.status()?;
+        let given = self.addresses();
+
+        let mut addresses = Vec::from_iter(status.leases.iter().map(|subnet| subnet.ip()));
+        let mut keeps_addresses = status.leases == given.nodes[&node].subnets;
+        let mut local_pods = BTreeSet::new();
+
+        for attached in admin.pods()? {
+            let known =
+                given.pods.iter().find(|(pod, _)| container_id(**pod) == attached.container_id);
+            let (pod, own) =
+                known.with_context(|| format!("{node} has an unknown pod: {attached:?}"))?;
+
+            keeps_addresses &= attached.addresses == *own;
+            addresses.extend(attached.addresses);
+            local_pods.insert(*pod);
+        }
+
+        let inventory =
+            Inventory { objects: self.objects_of(node)?, local_pods, nodes: status.nodes_alive };
+        Ok(NodeReport {
+            node,
+            problems: self.problems(node)?,
+            inventory,
+            addresses,
+            keeps_addresses,
+        })
+    }
+
+    fn objects_of(&self, node: Node) -> Result<BTreeSet<ObjectName>> {
+        let admin = self.admin(node);
+        let mut names = Vec::from_iter(admin.services()?.into_iter().map(|service| service.name));
+        names.extend(admin.policy_list()?.into_iter().map(|policy| policy.name));
+        names.extend(admin.egress_addresses()?.into_iter().map(|egress| egress.name));
+
+        let policies =
+            [PolicyName::Admin, PolicyName::First, PolicyName::Second, PolicyName::Baseline];
+        let possible =
+            (1..=SERVICE_NAMES).map(ObjectName::Service).chain(policies.map(ObjectName::Policy));
+        Ok(possible
+            .chain([ObjectName::Egress])
+            .filter(|name| names.contains(&object_name(*name)))
+            .collect())
+    }
+
+    fn explain(&self, route: Route, addresses: &Addresses) -> Result<Explanation> {
+        let node = route.client.node().context("the client is not in the cluster")?;
+        let from = match route.client {
+            Host::Pod(pod) => format!("{}/{}", namespace_name(pod.namespace()), pod_name(pod)),
+            Host::Node(_) | Host::External | Host::LinkedPod => node.to_string(),
+        };
+
+        let to = addresses.destination(route).context("the target has no address")?;
+        let query = Query {
+            from,
+            to: to.ip().to_string(),
+            port: to.port().to_string(),
+            protocol: None,
+            node: None,
+        };
+        let explained = self.admin(node).explain(&query)?;
+
+        let mut endpoints = BTreeSet::new();
+        for candidate in explained.details.candidates.iter().filter(|candidate| candidate.chosen) {
+            let address = candidate.endpoint.parse::<SocketAddr>()?.ip();
+            endpoints.extend(self.current_owners(address, addresses));
+        }
+
+        let is_forwarded = explained.answer.verdict == Verdict::Forward;
+        Ok(Explanation { is_forwarded, endpoints, reason: explained.answer.reason })
+    }
+
+    /// Of several pods that have had the address, returns only the running one.
+    fn current_owners(&self, address: IpAddr, addresses: &Addresses) -> Vec<Host> {
+        let owners = addresses.owners(address, Host::External).into_iter();
+        let mut hosts = Vec::from_iter(owners.filter_map(|owner| match owner {
+            Source::Host(host) => Some(host),
+            Source::EgressAddress => None,
+        }));
+
+        if let Some(pod) =
+            self.running_pods().into_iter().find(|pod| hosts.contains(&Host::Pod(*pod)))
+        {
+            hosts = vec![Host::Pod(pod)];
+        }
+        hosts
+    }
+
+    /// Returns whether the name exists. Any answer but its cluster IP or NXDOMAIN is an error.
+    fn look_up(&self, pod: PodId, service: u8) -> Result<bool> {
+        let name =
+            format!("{}.{SHOP}.svc.cluster.local.", object_name(ObjectName::Service(service)));
+        let mut request = Message::query();
+        request.add_query(op::Query::query(Name::from_ascii(&name)?, RecordType::A));
+
+        let socket = udp_socket(&self.sandboxes.namespace(pod), (DNS, 53).into())?;
+        socket.set_read_timeout(Some(DNS_TIMEOUT))?;
+        socket.send(&request.to_vec()?)?;
+
+        let mut buffer = [0; 512];
+        let len = socket.recv(&mut buffer).with_context(|| format!("no response for {name}"))?;
+        let response = Message::from_vec(&buffer[..len])?;
+
+        let found =
+            Vec::from_iter(response.answers.iter().filter_map(|record| record.data.ip_addr()));
+        let is_found = found == [cluster_ip(service, Family::V4)];
+        anyhow::ensure!(
+            is_found || response.metadata.response_code == ResponseCode::NXDomain,
+            "{response:?}"
+        );
+        Ok(is_found)
+    }
+}

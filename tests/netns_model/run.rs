@@ -1,0 +1,216 @@
+//! One scenario, round by round.
+
+use std::collections::BTreeSet;
+use std::fmt::Write as _;
+use std::path::Path;
+use std::time::{Duration, Instant, SystemTime};
+use std::{fs, thread};
+
+use anyhow::Result;
+use model::known::KnownFailure;
+use model::operation::Operation;
+use model::scenario::Scenario;
+use model::violation::{Symptom, Violation};
+
+use crate::testbed::Testbed;
+
+/// The convergence time. It covers failure detection, TCP's backoff after an outage, and a busy machine.
+const CONVERGENCE: Duration = Duration::from_secs(90);
+
+/// The same if all that remains is a failure that is known or being reproduced.
+const RECURRENCE: Duration = Duration::from_secs(20);
+
+const POLL_INTERVAL_MIN: Duration = Duration::from_millis(200);
+
+/// What a run looks for.
+pub(crate) struct Goal<'a> {
+    /// It passes over the violations that these explain.
+    pub(crate) known: &'a [KnownFailure],
+    pub(crate) search: Search<'a>,
+}
+
+pub(crate) enum Search<'a> {
+    /// Any other violation, which leaves its evidence in this directory.
+    Any(&'a Path),
+    /// One that has been seen before.
+    Again(&'a (dyn Fn(&Violation) -> bool + Sync)),
+}
+
+#[derive(Default)]
+pub(crate) struct Outcome {
+    /// How many rounds have settled, without the set-up.
+    pub(crate) rounds: usize,
+    /// The names of the known failures that have occurred.
+    pub(crate) known: BTreeSet<String>,
+    pub(crate) failure: Option<Failure>,
+}
+
+pub(crate) struct Failure {
+    /// The scenario up to the round that failed.
+    pub(crate) scenario: Scenario,
+    pub(crate) violations: Vec<Violation>,
+}
+
+pub(crate) fn run(scenario: &Scenario, goal: &Goal<'_>) -> Outcome {
+    let mut run = Run {
+        testbed: Testbed::create(&scenario.cluster),
+        goal,
+        so_far: scenario.until_round(0),
+        started: Instant::now(),
+        log: String::new(),
+        known: BTreeSet::new(),
+        violations: Vec::new(),
+    };
+
+    let mut outcome = Outcome::default();
+    for (index, operations) in scenario.rounds().enumerate() {
+        run.so_far = scenario.until_round(index);
+        let has_settled = run.round(index, operations).unwrap_or_else(|error| {
+            run.note(vec![Violation::new(Symptom::FailedOperation, format!("{error:#}"))]);
+            false
+        });
+
+        // After a known failure that lasts, the cluster no longer follows the model.
+        if !has_settled || !run.violations.is_empty() {
+            break;
+        }
+        outcome.rounds = index;
+    }
+
+    if !run.violations.is_empty() {
+        run.save_evidence();
+        outcome.failure = Some(Failure { scenario: run.so_far, violations: run.violations });
+    }
+    Outcome { known: run.known, ..outcome }
+}
+
+struct Run<'a> {
+    testbed: Testbed,
+    goal: &'a Goal<'a>,
+    so_far: Scenario,
+    started: Instant,
+    /// The operations and violations, with their times.
+    log: String,
+    known: BTreeSet<String>,
+    /// Those that the goal asks for.
+    violations: Vec<Violation>,
+}
+
+impl<'a> Run<'a> {
+    /// Returns whether the cluster has settled.
+    fn round(&mut self, index: usize, operations: &[Operation]) -> Result<bool> {
+        let is_setup = index == 0;
+        if is_setup {
+            self.testbed.start()?;
+        }
+
+        for &operation in operations {
+            self.log(&format!("{operation:?}"));
+            self.testbed.apply(operation)?;
+
+            if let Operation::Wait(seconds) = operation {
+                self.watch(Duration::from_secs(seconds.into()));
+            }
+            if operation == Operation::Diagnose {
+                self.converge(Testbed::unexplained_outage);
+            }
+        }
+
+        // Every route gets a probe while the outages last.
+        if !is_setup {
+            self.watch(self.testbed.traffic.sweep_time());
+        }
+        if !self.violations.is_empty() {
+            return Ok(false);
+        }
+
+        self.log("Settle");
+        self.testbed.apply(Operation::Settle)?;
+        Ok(self.settle())
+    }
+
+    /// Checks the nodes' own view first, so that a denial which a probe confirms is also a lasting one.
+    fn settle(&mut self) -> bool {
+        if !self.converge(Testbed::wrong_reports) || !self.converge(Testbed::wrong_answers) {
+            return false;
+        }
+
+        self.testbed.judge().start_check();
+        if !self.converge(|testbed| testbed.judge().unconfirmed()) {
+            return false;
+        }
+
+        self.testbed.judge().settle();
+        self.testbed.settled_at = SystemTime::now();
+        self.log("settled");
+        self.watch(Duration::ZERO);
+        true
+    }
+
+    /// Polls until `check` finds nothing, and returns whether that happened in time.
+    fn converge(&mut self, check: fn(&Testbed) -> Vec<Violation>) -> bool {
+        let started = Instant::now();
+        while self.violations.is_empty() {
+            let remaining = check(&self.testbed);
+            let known = Vec::from_iter(remaining.iter().map(|it| self.explanation(it)));
+
+            // Waiting does not cure a fault that needs only a configuration, and the run can go on with it.
+            if known.iter().all(|failure| failure.is_some_and(KnownFailure::is_permanent)) {
+                self.note(remaining);
+                self.watch(Duration::ZERO);
+                self.log("converged");
+                return true;
+            }
+
+            let is_recurrence =
+                matches!(self.goal.search, Search::Again(_)) || known.iter().all(Option::is_some);
+            if started.elapsed() > if is_recurrence { RECURRENCE } else { CONVERGENCE } {
+                self.note(remaining);
+                break;
+            }
+
+            // Some checks cost the daemons much CPU time.
+            self.watch(POLL_INTERVAL_MIN.max(started.elapsed() / 3));
+        }
+        false
+    }
+
+    /// Lets the traffic run, and takes the violations that the judge has found.
+    fn watch(&mut self, length: Duration) {
+        #[allow(clippy::disallowed_methods, reason = "the passing of time is the operation")]
+        thread::sleep(length);
+
+        let violations = self.testbed.judge().take_violations();
+        self.note(violations);
+    }
+
+    fn note(&mut self, violations: Vec<Violation>) {
+        for violation in violations {
+            self.log(&violation.to_string());
+
+            match (&self.goal.search, self.explanation(&violation)) {
+                (_, Some(failure)) => drop(self.known.insert(failure.name.clone())),
+                (Search::Again(is_wanted), None) if !is_wanted(&violation) => {}
+                (_, None) => self.violations.push(violation),
+            }
+        }
+    }
+
+    /// Returns the known failure that explains the violation.
+    fn explanation(&self, violation: &Violation) -> Option<&'a KnownFailure> {
+        self.goal.known.iter().find(|failure| failure.explains(&self.so_far, violation))
+    }
+
+    /// The daemons' logs have the time of day.
+    fn log(&mut self, line: &str) {
+        let now = jiff::Timestamp::now();
+        writeln!(self.log, "{now:.3} {:6.1?} {line}", self.started.elapsed()).unwrap();
+    }
+
+    fn save_evidence(&self) {
+        if let Search::Any(evidence) = self.goal.search {
+            self.testbed.lab.save_evidence(evidence);
+            fs::write(evidence.join("operations.log"), &self.log).unwrap();
+        }
+    }
+}
