@@ -17,8 +17,11 @@ use weft::lab::{Interrupt, Lab, LabConfig, Labs, Namespace, Nat, WORLD, Wait};
 use crate::outside;
 use crate::scenario::Scenario;
 
-/// The longest that a step, or a single exchange, may take.
+/// The longest that a step, or a single UDP exchange, may take.
 pub(crate) const DEADLINE: Duration = Duration::from_secs(60);
+
+/// TCP doubles its retransmission timeout, so it resumes up to twice as late as an outage ends.
+const TCP_DEADLINE: Duration = DEADLINE.saturating_mul(2);
 
 pub(crate) const NODES: [&str; 3] = ["n1", "n2", "n3"];
 
@@ -228,7 +231,7 @@ type Exchange = Box<dyn FnMut(u64) -> Result<()> + Send>;
 fn tcp(namespace: Namespace, server: SocketAddr, is_rollback: Arc<AtomicBool>) -> Result<Exchange> {
     let connect = move || -> Result<_> {
         let stream = namespace.run(|| TcpStream::connect_timeout(&server, DEADLINE))??;
-        stream.set_read_timeout(Some(DEADLINE))?;
+        stream.set_read_timeout(Some(TCP_DEADLINE))?;
         stream.set_nodelay(true)?;
         Ok(BufReader::new(stream))
     };
