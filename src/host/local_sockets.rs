@@ -16,11 +16,12 @@ use super::nft::HostRules;
 /// privileged, so that no local user can take it during a restart.
 pub(crate) const DNS_PORT: u16 = 553;
 
-/// Maximum number of UDP clients per set. Replies to further clients are not rewritten.
-const CLIENTS_MAX: u32 = 65_535;
-
-/// Lifetime of an idle entry; the same as conntrack's default for UDP streams.
-const CLIENT_TIMEOUT: &str = "2m";
+/// The sets of UDP clients. An idle entry lives as long as conntrack's default for UDP streams.
+///
+/// The kernel limits a dynamic set to 65,535 entries; replies to further clients are not rewritten.
+/// With an explicit `size`, it would allocate the whole hash table at once and walk it every second,
+/// which costs an idle node about 1% of a CPU.
+const CLIENT_SET: &str = "flags dynamic,timeout; timeout 2m;";
 
 /// Returns the sets and chains, as part of a table's body. `udp_replies` selects the rules for
 /// UDP replies, which need dynamic maps.
@@ -42,8 +43,6 @@ pub(super) fn rules(host: &HostRules<'_>, udp_replies: bool) -> String {
     }
     for gateway in host.gateways.iter().filter(|_| udp_replies) {
         let (ip, v) = if gateway.is_ipv4() { ("ip", 4) } else { ("ip6", 6) };
-        let options =
-            format!("size {CLIENTS_MAX}; flags dynamic,timeout; timeout {CLIENT_TIMEOUT};");
         // Each key as its type, its value in a request and its value in the reply.
         let ports =
             ["inet_service . inet_service", "udp sport . udp dport", "udp dport . udp sport"];
@@ -58,8 +57,8 @@ pub(super) fn rules(host: &HostRules<'_>, udp_replies: bool) -> String {
             if gateway.is_ipv4() { [set_type, set_request, set_reply] } else { ports };
         let _ = write!(
             sets,
-            "set udp_to_gateway{v} {{ type {set_type}; {options} }}\n\
-             map udp_to_other{v} {{ type {map_type} : ipv{v}_addr; {options} }}\n"
+            "set udp_to_gateway{v} {{ type {set_type}; {CLIENT_SET} }}\n\
+             map udp_to_other{v} {{ type {map_type} : ipv{v}_addr; {CLIENT_SET} }}\n"
         );
         let _ = write!(
             input,

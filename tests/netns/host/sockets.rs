@@ -60,5 +60,11 @@ fn wildcard_udp_server_replies_from_the_address_that_the_client_used() {
             eventually(&format!("{client} gets a reply from {to}"), || udp(&from, to).is_ok());
         }
     }
+
+    // The daemon relies on the kernel's default limit.
+    for clients in ["set inet weft udp_to_gateway4", "map inet weft udp_to_other6"] {
+        let listing = super::on_node(&lab, &format!("nft list {clients}"));
+        assert!(listing.contains("size 65535"), "{listing}");
+    }
     lab.finish();
 }
