@@ -6,28 +6,36 @@ use std::net::{IpAddr, SocketAddr, TcpListener, TcpStream, UdpSocket};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
+use socket2::{Domain, Socket, Type};
 use vswitch::verdict::Reason;
 use weft::explain::{Explained, Query, Verdict};
 use weft::lab::probe::{Amount, Ping, Transfer};
 use weft::lab::{LabConfig, Namespace, UNDERLAY, WORLD};
 
-use crate::common::capture::{self, Capture, require_capture};
 use crate::common::container::{Container, call};
 use crate::common::place::{leases, pod, set_mtu};
 use crate::common::service::{
-    Connection, address, ask, ask_at_length, serve, tcp, udp, udp_socket,
+    self, Connection, address, ask, ask_at_length, serve, tcp, udp, udp_socket,
 };
 use crate::common::{
-    IP, NFT, StopOnDrop, daemon, eventually, manual, nft, require_labs, require_programs, run,
-    within,
+    IP, NFT, StopOnDrop, counted, daemon, eventually, manual, nft, require_labs, require_programs,
+    run, within,
 };
 use crate::control_plane::{Source, SourcedLab};
 
 const ADDRESSES: [&str; 2] = ["192.168.77.250", "fd00:77::250"];
 const SERVERS: [&str; 2] = ["203.0.113.10:80", "[2001:db8:113::a]:80"];
+/// The external host drops packets to this port once it has counted them, which spares the replies.
+const DISCARD_PORT: u16 = 9;
 const PATIENCE: Duration = Duration::from_secs(20);
+
+/// The limit for one handshake. It leaves no time to repeat a lost SYN.
+const HANDSHAKE_MAX: Duration = Duration::from_millis(300);
+
+/// The pause between bursts of noise. A shorter leak can go unnoticed.
+const NOISE_INTERVAL: Duration = Duration::from_millis(20);
 
 fn ip(text: &str) -> IpAddr {
     text.parse().unwrap()
@@ -88,26 +96,18 @@ impl Site {
     /// Waits until the pod's new connections to `to` have the source `expected`.
     #[track_caller]
     fn wait_for_source(&self, pod: &str, to: &str, expected: &str) {
-        let started = Instant::now();
         within(PATIENCE, || {
-            // A busy machine needs longer for each attempt.
-            let limit = Duration::from_millis(300) + started.elapsed() / 4;
-            let opened = Connection::open_within(&self.at(pod), server(to), limit);
+            let connect = || TcpStream::connect_timeout(&server(to), HANDSHAKE_MAX);
+            let opened = self.at(pod).run(connect).unwrap().and_then(|stream| {
+                // The greeting also waits for a thread of this test.
+                stream.set_read_timeout(Some(service::PATIENCE))?;
+                Connection::of(stream)
+            });
             match opened.map(|connection| connection.first.seen) {
                 Ok(seen) if seen == ip(expected) => Ok(()),
-                other => Err(format!("{pod} to {to}: {other:?}\n{}", self.describe())),
+                other => Err(format!("{pod} to {to}: {other:?}")),
             }
         });
-    }
-
-    /// Returns each running node's holders, problems and counters.
-    fn describe(&self) -> String {
-        let describe = |node: &str| {
-            let admin = self.0.admin(node).ok()?;
-            let (problems, counters) = (admin.status().ok()?.problems, admin.counters().ok()?);
-            Some(format!("{node}: {:?} {problems:?} {counters:?}\n", self.holders(node)))
-        };
-        self.0.nodes().iter().filter_map(|node| describe(&node.name)).collect()
     }
 
     #[track_caller]
@@ -146,19 +146,51 @@ fn send_noise(namespace: &Namespace, stop: &Arc<AtomicBool>) {
     let send = move || {
         let open = || UdpSocket::bind("[::]:0").unwrap();
         let old = open();
-        while !stop.load(Ordering::Relaxed) {
+        for burst in (0_u32..).take_while(|_| !stop.load(Ordering::Relaxed)) {
             for to in SERVERS.map(server) {
+                let discard = SocketAddr::new(to.ip(), DISCARD_PORT);
+                let stream = Socket::new(Domain::for_address(to), Type::STREAM, None).unwrap();
+                stream.set_nonblocking(true).unwrap();
                 // The packets are meant to fail at times. Only their source addresses matter.
-                let _ = (old.send_to(b"?", to), open().send_to(b"?", to));
-                let _ = TcpStream::connect_timeout(
-                    &SocketAddr::new(to.ip(), 9),
-                    Duration::from_millis(10),
-                );
+                let _ = old.send_to(b"?", to);
+                // A reply finds its socket closed, so the pod sends an ICMP error too.
+                let _ = open().send_to(b"?", if burst.is_multiple_of(5) { to } else { discard });
+                let _ = stream.connect(&discard.into());
             }
-            thread::park_timeout(Duration::from_millis(100));
+            thread::park_timeout(NOISE_INTERVAL);
         }
     };
     thread::spawn(move || namespace.run(send).unwrap());
+}
+
+/// Makes the external host count the packets from the egress addresses, and record all others that
+/// are not its router's.
+fn watch_sources(world: &Namespace) {
+    let [v4, v6] = ADDRESSES;
+    let rules = format!(
+        "table inet sources {{
+            set v4 {{ type ipv4_addr . inet_proto; flags dynamic; counter; }}
+            set v6 {{ type ipv6_addr . inet_proto; flags dynamic; counter; }}
+            chain leaked {{
+                counter
+                add @v4 {{ ip saddr . meta l4proto }}
+                add @v6 {{ ip6 saddr . meta l4proto }}
+            }}
+            chain expected {{
+                counter
+                th dport {DISCARD_PORT} drop
+            }}
+            chain arriving {{
+                type filter hook prerouting priority -500
+                ip saddr {v4} goto expected
+                ip6 saddr {v6} goto expected
+                ip saddr 203.0.113.1 accept
+                ip6 saddr {{ 2001:db8:113::1, fe80::/10 }} accept
+                goto leaked
+            }}
+        }}"
+    );
+    nft(world, &rules);
 }
 
 #[test]
@@ -172,7 +204,6 @@ fn no_packet_leaves_with_another_address_on_kubernetes_with_encryption() {
 }
 
 fn outages_leak_nothing(source: Source, extra: &str) {
-    require_capture();
     let mut site = Site::up(source, "leaks", 3, extra);
     site.apply(&object("billing", &ADDRESSES, "n2", ""));
     let held_by = |site: &Site, node: &str, holder: &str| {
@@ -182,7 +213,7 @@ fn outages_leak_nothing(source: Source, extra: &str) {
         ["n1", "n2", "n3"].iter().all(|node| held_by(&site, node, "n2"))
     });
     site.apply(&object("billing", &ADDRESSES, "n2, n3", ""));
-    let capture = Capture::start(&site.at(UNDERLAY), WORLD, site.0.dir().join("world.pcap"), 128);
+    watch_sources(&site.at(WORLD));
     let stop = Arc::new(AtomicBool::new(false));
     let noise = StopOnDrop(&stop);
     let pods = ["n1", "n2", "n3"].map(|node| {
@@ -253,16 +284,10 @@ fn outages_leak_nothing(source: Source, extra: &str) {
     site.wait_for_addresses(&pods);
 
     drop(noise);
-    let rows = capture::read(&capture.finish(), &["ip.src", "ipv6.src", "_ws.col.Info"]);
-    // An ICMP error also has the source of the packet that it quotes.
-    let source = |row: &Vec<String>| row[..2].concat().split(',').next().unwrap().to_owned();
-    let is_of_router = |source: &str| {
-        ["", "203.0.113.1", "2001:db8:113::1"].contains(&source) || source.starts_with("fe80:")
-    };
-    let (good, other): (Vec<_>, Vec<_>) =
-        rows.iter().partition(|row| ADDRESSES.contains(&&*source(row)));
-    let leaked = Vec::from_iter(other.into_iter().filter(|row| !is_of_router(&source(row))));
-    assert!(good.len() > 100 && leaked.is_empty(), "{leaked:?}");
+    let world = site.at(WORLD);
+    let sources = run(&world, "nft list table inet sources");
+    assert_eq!(counted(&world, "inet sources leaked"), 0, "{sources}");
+    assert!(counted(&world, "inet sources expected") > 1000, "{sources}");
     site.0.finish();
 }
 
