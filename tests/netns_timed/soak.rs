@@ -2,35 +2,46 @@
 //! clean one. Every byte must arrive, every packet must be accounted for, and Weft must not
 //! reorder.
 //!
-//! `WEFT_SOAK_SECONDS=60` makes the flows last longer than the default of ten seconds.
+//! `WEFT_SOAK_SECONDS=60` repeats the flows over the lossy link for that long.
 
 // Clippy's test exemption does not cover helper functions.
 #![allow(clippy::unwrap_used)]
 
 use std::collections::BTreeMap;
 use std::fs;
-use std::hash::{DefaultHasher, Hasher};
 use std::io::{ErrorKind, Read, Write};
 use std::net::{IpAddr, Shutdown, TcpListener, TcpStream};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::thread;
 use std::time::{Duration, Instant};
 
 use crate::common::place::pod;
 use crate::common::traffic::End;
 use crate::common::wire::{BadWire, Faults};
-use crate::common::{IP, TestLab, require_labs, require_programs};
+use crate::common::{IP, StopOnDrop, TestLab, require_labs, require_programs};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use vswitch::verdict::Reason;
 use weft::lab::{LabConfig, Namespace, UNDERLAY};
 
-/// Number of flows over the lossy link.
+/// Number of concurrent flows. A fifth of them stay within a node.
 const FLOWS: usize = 200;
+
+/// Bytes per flow over the lossy link. Each flow then has about 6 packets lost and 12 reordered.
+const LOSSY_LEN: usize = 512 * 1024;
+
+/// Minimum number of lost frames. A count, unlike a duration, does not depend on the machine.
+const LOSSES_MIN: u64 = 500;
+
+/// The pause between the writes of a flow within a node. Such flows lose nothing, so at full speed they
+/// would take all CPU time from the link's relay, whose queues would then delay packets for seconds.
+const LOCAL_PAUSE: Duration = Duration::from_millis(200);
 
 /// Number of sequential flows over the clean link.
 const SINGLE_FLOWS: usize = 60;
 
 /// Bytes per sequential flow.
-const SINGLE_LEN: u64 = 4_000_000;
+const SINGLE_LEN: usize = 4_000_000;
 
 /// Maximum retries of sequential flows after packet loss, which also looks like reordering.
 const REPEATS_MAX: usize = 30;
@@ -99,7 +110,7 @@ fn single_flows_are_in_order(lab: &TestLab, pods: &[End], routes: &[Route<'_>], 
         loop {
             let (early, lost) = (out_of_order(pods), lost(lab, pods));
             let flow = Flow { route, number: ix, until: Until::Sent(SINGLE_LEN) };
-            assert_eq!(flow.run(content).bytes, SINGLE_LEN);
+            assert_eq!(flow.run(content), SINGLE_LEN);
             let early = out_of_order(pods) - early;
             if early == 0 {
                 break;
@@ -119,11 +130,6 @@ fn single_flows_are_in_order(lab: &TestLab, pods: &[End], routes: &[Route<'_>], 
 }
 
 fn flows_survive_a_lossy_link(lab: &TestLab, pods: &[End], routes: &[Route<'_>], content: &[u8]) {
-    // Flows within a node lose nothing, so dozens of them would take all CPU time from the link's
-    // relay. Its queues would then delay packets for so long that TCP's timeouts reach a minute.
-    let node_of = |end: &End| &lab.state().pod(&end.name).unwrap().0.name;
-    let routes =
-        Vec::from_iter(routes.iter().filter(|it| node_of(it.source) != node_of(it.target)));
     let faults = Faults {
         lost_per_mille: 10,
         late_per_mille: 20,
@@ -133,26 +139,18 @@ fn flows_survive_a_lossy_link(lab: &TestLab, pods: &[End], routes: &[Route<'_>],
     let wire = BadWire::between_nodes(lab, faults);
     let (early, lost) = (out_of_order(pods), lost(lab, pods));
     let end = Instant::now() + length();
-    let done: Vec<Transferred> = std::thread::scope(|scope| {
-        let flows = (0..FLOWS).map(|number| {
-            let route = routes[number % routes.len()];
-            let flow = Flow { route, number, until: Until::Time(end) };
-            scope.spawn(move || flow.run(content))
-        });
-        let flows: Vec<_> = flows.collect();
-        flows.into_iter().map(|flow| flow.join().unwrap()).collect()
-    });
+    let mut total = run_concurrent_flows(lab, routes, content);
+    while Instant::now() < end {
+        total += run_concurrent_flows(lab, routes, content);
+    }
+
     let lost = lost_since(&lost, lab, pods);
     let carried = wire.finish();
-    let bytes: Vec<u64> = done.iter().map(|flow| flow.bytes).collect();
-    let (total, least) = (bytes.iter().sum::<u64>(), bytes.iter().min().unwrap());
     let early = out_of_order(pods) - early;
     eprintln!(
-        "{FLOWS} flows, {total} bytes, at least {least} each, {early} segments out of order; {carried:?}, \
-         and for lack of time {lost:?}"
+        "{FLOWS} flows, {total} bytes, {early} segments out of order; {carried:?}, and for lack of time {lost:?}"
     );
-    assert!(*least > 0, "{bytes:?}");
-    assert!(carried.lost > 100 && carried.late > 100 && early > 100, "{carried:?}, {early}");
+    assert!([carried.lost, carried.late, early].iter().all(|count| *count >= LOSSES_MIN));
     let nodes: Vec<&str> = lab.nodes().iter().map(|node| node.name.as_str()).collect();
     lab.wait_for_map(&nodes, MAP_LIMIT).unwrap();
     for node in nodes {
@@ -163,8 +161,31 @@ fn flows_survive_a_lossy_link(lab: &TestLab, pods: &[End], routes: &[Route<'_>],
     }
 }
 
-pub(crate) fn length() -> Duration {
-    let text = std::env::var("WEFT_SOAK_SECONDS").unwrap_or_else(|_| "10".to_owned());
+/// Runs the flows within nodes until those between nodes have ended. Returns the bytes of all.
+fn run_concurrent_flows(lab: &TestLab, routes: &[Route<'_>], content: &[u8]) -> usize {
+    let node_of = |end: &End| &lab.state().pod(&end.name).unwrap().0.name;
+    let is_over = AtomicBool::new(false);
+    thread::scope(|scope| {
+        let stop = StopOnDrop(&is_over);
+        let mut local = Vec::new();
+        let mut lossy = Vec::new();
+        for (number, route) in routes.iter().cycle().take(FLOWS).enumerate() {
+            let is_local = node_of(route.source) == node_of(route.target);
+            let until = if is_local { Until::Set(&is_over) } else { Until::Sent(LOSSY_LEN) };
+            let flow = scope.spawn(move || Flow { route, number, until }.run(content));
+            if is_local { &mut local } else { &mut lossy }.push(flow);
+        }
+
+        let lossy: usize = lossy.into_iter().map(|flow| flow.join().unwrap()).sum();
+        drop(stop);
+        let local = Vec::from_iter(local.into_iter().map(|flow| flow.join().unwrap()));
+        assert!(!local.is_empty(), "no route stays within a node");
+        lossy + local.iter().sum::<usize>()
+    })
+}
+
+fn length() -> Duration {
+    let Ok(text) = std::env::var("WEFT_SOAK_SECONDS") else { return Duration::ZERO };
     let seconds = text.parse().unwrap_or_else(|_| panic!("WEFT_SOAK_SECONDS={text} is no number"));
     Duration::from_secs(seconds)
 }
@@ -174,20 +195,15 @@ struct Flow<'a> {
     route: &'a Route<'a>,
     /// Identifies the flow and sets its offset into the payload.
     number: usize,
-    until: Until,
+    until: Until<'a>,
 }
 
 #[derive(Clone, Copy)]
-enum Until {
-    Sent(u64),
-    Time(Instant),
-}
-
-/// The data that one end of a flow sent or received.
-#[derive(Debug, PartialEq, Eq)]
-struct Transferred {
-    bytes: u64,
-    hash: u64,
+enum Until<'a> {
+    /// This many bytes are sent at full speed.
+    Sent(usize),
+    /// One chunk is sent per [`LOCAL_PAUSE`] until the flag is set.
+    Set(&'a AtomicBool),
 }
 
 impl Flow<'_> {
@@ -196,8 +212,8 @@ impl Flow<'_> {
         format!("flow {} from {} to {} at {address}", self.number, source.name, target.name)
     }
 
-    /// Sends the data, verifies it at the receiver and returns what was received.
-    fn run(&self, content: &[u8]) -> Transferred {
+    /// Sends the data, verifies it at the receiver and returns its length.
+    fn run(&self, content: &[u8]) -> usize {
         let Route { source, target, address } = self.route;
         let listener = target.namespace.run(|| TcpListener::bind((*address, 0))).unwrap().unwrap();
         let server = listener.local_addr().unwrap();
@@ -205,9 +221,9 @@ impl Flow<'_> {
         let sender = source.namespace.run(connect).unwrap();
         let sender = sender.unwrap_or_else(|error| panic!("connecting {}: {error}", self.what()));
         let (receiver, _) = listener.accept().unwrap();
-        let (sent, received) = std::thread::scope(|scope| {
+        let (sent, received) = thread::scope(|scope| {
             let sent = scope.spawn(|| self.send(sender, content));
-            let received = self.receive(receiver);
+            let received = self.receive(receiver, content);
             let failed = |error| self.fail(&error, server.port());
             let received = received.unwrap_or_else(failed);
             (sent.join().unwrap().unwrap_or_else(failed), received)
@@ -229,58 +245,51 @@ impl Flow<'_> {
         panic!("{}: {error}{}", self.what(), told.concat());
     }
 
-    fn send(&self, mut stream: TcpStream, content: &[u8]) -> std::io::Result<Transferred> {
-        stream.set_write_timeout(Some(SILENCE_MAX))?;
-        let mut tally = Tally::default();
-        let mut at = self.number * 4999 % content.len();
-        loop {
-            let left = match self.until {
-                Until::Sent(bytes) => usize::try_from(bytes - tally.bytes).unwrap(),
-                Until::Time(end) if Instant::now() < end => usize::MAX,
-                Until::Time(_) => 0,
-            };
-            if left == 0 {
-                break;
-            }
-            let chunk = &content[at..(at + CHUNK_LEN.min(left)).min(content.len())];
-            stream.write_all(chunk)?;
-            tally.add(chunk);
-            at = (at + chunk.len()) % content.len();
-        }
-        stream.shutdown(Shutdown::Write)?;
-        Ok(tally.finish())
+    /// Returns the payload from `position` in the flow, up to `len_max` bytes or the end of `content`.
+    fn payload<'c>(&self, content: &'c [u8], position: usize, len_max: usize) -> &'c [u8] {
+        let rest = &content[(self.number * 4999 + position) % content.len()..];
+        &rest[..rest.len().min(len_max)]
     }
 
-    fn receive(&self, mut stream: TcpStream) -> std::io::Result<Transferred> {
+    fn send(&self, mut stream: TcpStream, content: &[u8]) -> std::io::Result<usize> {
+        stream.set_write_timeout(Some(SILENCE_MAX))?;
+        let mut sent = 0;
+        loop {
+            let len_max = match self.until {
+                Until::Sent(len) => CHUNK_LEN.min(len - sent),
+                Until::Set(is_over) if sent > 0 && is_over.load(Ordering::Relaxed) => 0,
+                Until::Set(_) => {
+                    thread::park_timeout(LOCAL_PAUSE);
+                    CHUNK_LEN
+                }
+            };
+            if len_max == 0 {
+                break;
+            }
+            let chunk = self.payload(content, sent, len_max);
+            stream.write_all(chunk)?;
+            sent += chunk.len();
+        }
+        stream.shutdown(Shutdown::Write)?;
+        Ok(sent)
+    }
+
+    fn receive(&self, mut stream: TcpStream, content: &[u8]) -> std::io::Result<usize> {
         stream.set_read_timeout(Some(SILENCE_MAX))?;
-        let mut tally = Tally::default();
+        let mut received = 0;
         let mut buffer = vec![0; CHUNK_LEN];
         loop {
-            match stream.read(&mut buffer) {
-                Ok(0) => return Ok(tally.finish()),
-                Ok(len) => tally.add(&buffer[..len]),
+            let expected = self.payload(content, received, CHUNK_LEN);
+            match stream.read(&mut buffer[..expected.len()]) {
+                Ok(0) => return Ok(received),
+                Ok(len) if buffer[..len] == expected[..len] => received += len,
+                Ok(_) => {
+                    return Err(std::io::Error::other(format!("wrong data after byte {received}")));
+                }
                 Err(error) if error.kind() == ErrorKind::Interrupted => {}
                 Err(error) => return Err(error),
             }
         }
-    }
-}
-
-/// Counts and hashes.
-#[derive(Default)]
-struct Tally {
-    bytes: u64,
-    hasher: DefaultHasher,
-}
-
-impl Tally {
-    fn add(&mut self, bytes: &[u8]) {
-        self.bytes += u64::try_from(bytes.len()).unwrap();
-        self.hasher.write(bytes);
-    }
-
-    fn finish(self) -> Transferred {
-        Transferred { bytes: self.bytes, hash: self.hasher.finish() }
     }
 }
 
