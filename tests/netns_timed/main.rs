@@ -11,7 +11,7 @@ mod bench;
 mod services_changes;
 mod soak;
 
-use test_support::{common, group};
+use test_support::common;
 
 fn main() -> std::process::ExitCode {
     harness::run_serially()
