@@ -69,7 +69,7 @@ impl Attributes {
     /// Returns the attributes on which announcements depend.
     fn reach(&self) -> impl PartialEq {
         let links = (&self.pool_subnets, &self.missing_interfaces, self.pools);
-        (&self.unreachable, self.is_isolated, links)
+        (&self.unreachable, self.is_isolated, links, self.is_handing_over)
     }
 }
 

@@ -89,8 +89,13 @@ impl<'a> Serving<'a> {
         } else {
             attributes.others.get(&id)
         };
+        // Path probes go unanswered during a handover, which must not move any address.
+        let is_handing_over = |other: NodeId| {
+            attributes.of(other, self.cx.identity.id).is_some_and(|node| node.is_handing_over)
+        };
         let reaches = |other: &NodeId| {
             *other == id
+                || is_handing_over(*other)
                 || of_node.is_none_or(|attributes| {
                     !attributes.is_isolated && !attributes.unreachable.contains(other)
                 })
