@@ -48,12 +48,15 @@
   transports: [OpenTcp, OpenUdp]
   during: [SetPolicy, Relabel]
   scenario:
-    cluster: {nodes: 2, features: [DualStack, FastPath]}
+    cluster: {nodes: 2, features: [DualStack]}
     setup:
     - AddPod: {name: 4, node: 1, app: Web}
     - AddPod: {name: 3, node: 2, app: Db}
     steps:
-    - SetPolicy: [First, {direction: Ingress, action: Accept, peer: {App: Db}}]
+    - Outage: Degrade
+    - Wait: 1
+    - SetPolicy: [First, {subject: Web, direction: Egress, action: Accept, peer: {App: Web}}]
+    - Wait: 1
 
 - name: denied-flow-blocks-allowed-peer
   description: >-
@@ -73,9 +76,10 @@
     - SetPolicy: [Second, {direction: Egress, action: Accept, peer: {App: Db}}]
 
 - name: reused-address-inherits-access
-  description: While a node's daemon is down, a new remote pod has the access of the pod that had its address.
-  symptoms: [DeniedArrival]
-  clients: [Pod]
+  description: >-
+    A new pod has the access and the Service traffic of the pod that had its address, on every node that has not
+    heard of the change, such as one whose daemon is down.
+  symptoms: [DeniedArrival, WrongServer]
   needs: [StickyAddresses]
   during: [AddPod]
   scenario:

@@ -31,7 +31,7 @@ plaintext-after-outage-of-second-network:
   - AddPod: {name: 3, node: 2, app: Web}
   steps:
   - Outage: SecondNetwork
-  - Wait: 6
+  - Wait: 14
 
 firewall-reload-exposes-holder:
   cluster: {nodes: 2, features: [Egress]}

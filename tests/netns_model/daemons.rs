@@ -4,6 +4,7 @@ use std::fmt::Write as _;
 use std::fs::{self, File};
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
+use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use model::cluster::{Feature, Node};
@@ -15,6 +16,8 @@ use crate::addresses::{POD_RANGES, SERVICE_RANGES, load_balancer_ip, on_underlay
 use crate::manifests::pool_name;
 use crate::network::{all_nodes, linked_node};
 use crate::testbed::{Daemon, Testbed, retry, shell};
+
+const SNAPSHOT_AGE_MAX: Duration = Duration::from_secs(5);
 
 const FAST_PATH_ON: &str = "[fast_path]\nmode = 'required'";
 const FAST_PATH_OFF: &str = "[fast_path]\nmode = 'off'";
@@ -142,12 +145,18 @@ impl Testbed {
         Ok(())
     }
 
-    /// `docs/limits.md`: "A crash loses flows newer than the last snapshot". So this waits for one.
+    /// `docs/limits.md`: "A crash loses flows newer than the last snapshot, which is at most a few seconds
+    /// old." So this waits for a snapshot. A node without flows writes none.
     fn kill(&mut self, node: Node) -> Result<()> {
         let file = self.node_dir(node).join("run/flows");
         let settled = self.settled_at;
         retry(|| {
-            ensure!(fs::metadata(&file)?.modified()? > settled, "{node} does not save its flows");
+            let is_saved =
+                fs::metadata(&file).and_then(|it| it.modified()).is_ok_and(|saved| saved > settled);
+            ensure!(
+                is_saved || settled.elapsed()? > SNAPSHOT_AGE_MAX,
+                "{node} has not saved its flows"
+            );
             Ok(())
         })?;
 

@@ -150,7 +150,7 @@ impl Testbed {
         let mut impairment = Impairment::default();
         if is_active {
             impairment.loss = 0.05;
-            impairment.delay_us = 20_000;
+            impairment.delay_us = 100_000;
             impairment.jitter_us = 10_000;
         }
         self.lab.impair(|impairments| impairments.set(None, None, impairment))

@@ -198,12 +198,12 @@ impl Generator {
         })
     }
 
-    /// The long wait outlasts failure detection.
+    /// The longer waits outlast the detection of a failed node, and of a failed path behind NAT.
     fn pause(&mut self) -> Operation {
         self.pick(&[
             Operation::Wait(1),
             Operation::Wait(6),
-            Operation::Wait(6),
+            Operation::Wait(14),
             Operation::Diagnose,
         ])
     }
