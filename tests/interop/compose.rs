@@ -68,7 +68,7 @@ fn each_network_has_its_own_addresses() {
 #[test]
 fn containers_keep_running_through_a_rollback() {
     let Some(released) = std::env::var_os("WEFT_RELEASED") else {
-        skip(Missing::Program, "no binary of release 0.1.1; `.ci/run upgrade` builds it");
+        skip(Missing::Program, "no binary of a release; `.ci/run upgrade` builds it");
     };
     let released = std::fs::canonicalize(released).unwrap();
     on_hosts(
