@@ -68,7 +68,7 @@ fn address(lab: &Lab, name: &str) -> IpAddr {
 
 #[test]
 fn a_closed_direct_connection_costs_a_service_connection_no_retransmission() {
-    require_programs(&[NFT, IP]);
+    require_programs(&[NFT, IP, ("nstat", "iproute2")]);
     let lab = cluster("closed");
     let [client, server] = [CLIENT, SERVER].map(|pod| lab.namespace(pod).unwrap());
     let service = "{apiVersion: v1, kind: Service, metadata: {name: short, namespace: lab}, \

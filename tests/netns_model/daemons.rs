@@ -54,7 +54,7 @@ impl Testbed {
                 Ok(status)
             })?;
             self.edit_addresses(|addresses| {
-                addresses.nodes.get_mut(&node).unwrap().subnets = status.leases
+                addresses.nodes.get_mut(&node).unwrap().subnets = status.leases;
             });
         }
         Ok(())

@@ -56,7 +56,7 @@ impl Testbed {
         let new = if old == first { on_underlay(node.0 + 10) } else { first };
 
         self.edit_addresses(|addresses| {
-            addresses.nodes.get_mut(&node).unwrap().others.extend([old, new])
+            addresses.nodes.get_mut(&node).unwrap().others.extend([old, new]);
         });
         let script = format!(
             "ip address del {old}/24 dev eth0; ip address add {new}/24 dev eth0; \

@@ -243,10 +243,10 @@ fn network_policy(policy: Policy) -> Value {
         Peer::Any => {}
         Peer::App(app) => rule[peers] = json!([in_all_namespaces(Some(app))]),
         Peer::Namespace(namespace) => {
-            rule[peers] = json!([{"namespaceSelector": namespace_selector(namespace)}])
+            rule[peers] = json!([{"namespaceSelector": namespace_selector(namespace)}]);
         }
         Peer::ExternalNetwork => {
-            rule[peers] = json!(EXTERNAL_RANGES.map(|cidr| json!({"ipBlock": {"cidr": cidr}})))
+            rule[peers] = json!(EXTERNAL_RANGES.map(|cidr| json!({"ipBlock": {"cidr": cidr}})));
         }
         Peer::Nodes => unreachable!("a NetworkPolicy has no such peer"),
     }

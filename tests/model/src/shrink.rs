@@ -38,7 +38,7 @@ pub fn shrink(mut scenario: Scenario, mut fail: impl FnMut(&[Scenario]) -> Vec<b
         let counts = halves.take_while(|count| *count > 1).collect();
         let counts = failing(counts, |count| also_without(&open[..*count]), &mut fail);
 
-        let count = counts.first().map_or(open.len().min(1), |largest| *largest);
+        let count = counts.first().copied().unwrap_or_else(|| open.len().min(1));
         removed.extend(open.drain(..count));
     }
     without(&scenario, &removed)

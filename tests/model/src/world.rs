@@ -225,7 +225,7 @@ impl World {
 
         match name {
             ObjectName::Service(name) => {
-                self.former_services.extend(self.services.remove_entry(&name))
+                self.former_services.extend(self.services.remove_entry(&name));
             }
             ObjectName::Policy(name) => {
                 self.policies.remove(&name);
