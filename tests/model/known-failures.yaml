@@ -143,3 +143,18 @@
     - AddPod: {name: 3, node: 1, app: Db}
     steps:
     - Reboot: 2
+
+- name: plaintext-from-host-to-node-port
+  description: >-
+    With `require`, a host's own packets for another node's NodePorts and host ports are plaintext until its daemon
+    has run. Single datagrams are also plaintext later, for a reason that is not known.
+  symptoms: [Plaintext]
+  clients: [Node]
+  targets: [NodePort, HostPort]
+  needs: [RequireEncryption]
+  scenario:
+    cluster: {nodes: 2, features: [RequireEncryption]}
+    setup:
+    - AddPod: {name: 2, node: 1, app: Db}
+    steps:
+    - Reboot: 2

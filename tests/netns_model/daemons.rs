@@ -15,7 +15,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use crate::addresses::{POD_RANGES, SERVICE_RANGES, load_balancer_ip, on_underlay};
 use crate::manifests::pool_name;
 use crate::network::{all_nodes, linked_node};
-use crate::testbed::{Daemon, Testbed, retry, shell};
+use crate::testbed::{Daemon, Testbed, pause, retry, shell};
 
 const SNAPSHOT_AGE_MAX: Duration = Duration::from_secs(5);
 
@@ -88,6 +88,8 @@ impl Testbed {
         fs::remove_dir_all(dir.join("run"))?;
         fs::write(dir.join("boot-id"), fs::read("/proc/sys/kernel/random/uuid")?)?;
 
+        // The network is up before the daemon starts.
+        pause(self.traffic.sweep_time());
         self.launch(node)?;
         lost.into_iter().try_for_each(|pod| self.detach(pod))
     }

@@ -2,9 +2,9 @@
 
 use std::collections::BTreeSet;
 use std::fmt::Write as _;
+use std::fs;
 use std::path::Path;
 use std::time::{Duration, Instant, SystemTime};
-use std::{fs, thread};
 
 use anyhow::Result;
 use model::known::KnownFailure;
@@ -12,7 +12,7 @@ use model::operation::Operation;
 use model::scenario::Scenario;
 use model::violation::{Symptom, Violation};
 
-use crate::testbed::Testbed;
+use crate::testbed::{Testbed, pause};
 
 /// The convergence time. It covers failure detection, TCP's backoff after an outage, and a busy machine.
 const CONVERGENCE: Duration = Duration::from_secs(90);
@@ -177,8 +177,7 @@ impl<'a> Run<'a> {
 
     /// Lets the traffic run, and takes the violations that the judge has found.
     fn watch(&mut self, length: Duration) {
-        #[allow(clippy::disallowed_methods, reason = "the passing of time is the operation")]
-        thread::sleep(length);
+        pause(length);
 
         let violations = self.testbed.judge().take_violations();
         self.note(violations);

@@ -22,7 +22,7 @@ pub(crate) const ROUNDS: usize = 8;
 const CLUSTERS_PER_CPU: usize = 2;
 
 /// A fault that needs a race gets this many runs to show itself.
-const ATTEMPTS_MAX: usize = 4;
+const ATTEMPTS_MAX: usize = 6;
 
 /// The violations that a report shows. The evidence has all.
 const SHOWN_MAX: usize = 12;

@@ -202,6 +202,15 @@ pub(crate) fn retry<T>(mut attempt: impl FnMut() -> Result<T>) -> Result<T> {
         if result.is_ok() || started.elapsed() > PATIENCE {
             return result;
         }
-        thread::park_timeout(Duration::from_millis(50));
+        pause(Duration::from_millis(50));
     }
+}
+
+/// Lets the traffic run.
+#[allow(
+    clippy::disallowed_methods,
+    reason = "operations take time, and the daemons have to be polled"
+)]
+pub(crate) fn pause(length: Duration) {
+    thread::sleep(length);
 }
