@@ -187,9 +187,13 @@ impl FlowCache {
             let is_recent = |last: Option<Instant>, age| last.is_some_and(|last| now < last + age);
             let (is_open, Entry { flow, last_packets, owner, is_checked, .. }) =
                 (!entry.is_over(), entry);
+            // A daemon that does not know its peers yet cannot tell whether a UDP flow should move, and
+            // removing the flow would lose a reply that is on its way.
+            let keeps_endpoint =
+                is_recent(last_packets[1], REPLY_AGE_MAX) || checker.tables.is_incomplete();
             let is_valid = checker.holds(flow)
                 || (flow.ends().into_iter().any(|end| view.is_unknown(end))
-                    && checker.survives_absence(flow, is_recent(last_packets[1], REPLY_AGE_MAX)));
+                    && checker.survives_absence(flow, keeps_endpoint));
             let makes_room =
                 is_open && may_evict && !last_packets.iter().any(|last| is_recent(*last, IDLE_MAX));
             let stays = is_valid
