@@ -38,7 +38,8 @@ pub(super) fn call_the_daemon(member: &Member) {
     let mut responses = json!({});
     responses["Health"] = within(DEADLINE, || {
         let health = call(json!("Health"));
-        if health["Ok"]["links"]["n2"].is_object() { Ok(health) } else { Err(health) }
+        // The loss is null until the first path probe has ended.
+        if health["Ok"]["links"]["n2"]["loss"].is_number() { Ok(health) } else { Err(health) }
     });
     responses["Flows"] = call(json!({"Flows": {"edges": true}}));
     responses["Unknown"] = call(json!("Unknown"));
