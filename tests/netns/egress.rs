@@ -31,6 +31,9 @@ const SERVERS: [&str; 2] = ["203.0.113.10:80", "[2001:db8:113::a]:80"];
 const DISCARD_PORT: u16 = 9;
 const PATIENCE: Duration = Duration::from_secs(20);
 
+/// As for any daemon of a lab. The kernel's verifier competes with the noise for CPU time.
+const STARTUP_MAX: Duration = Duration::from_secs(60);
+
 /// The limit for one handshake. It leaves no time to repeat a lost SYN.
 const HANDSHAKE_MAX: Duration = Duration::from_millis(300);
 
@@ -258,8 +261,9 @@ fn outages_leak_nothing(source: Source, extra: &str) {
     site.0.store().iter().for_each(|store| store.hold(&[]));
 
     let upgraded = daemon::start(&site.0, "n2", &["--take-over"], |text| text);
-    eventually("the new daemon runs", || {
-        fs::read_to_string(daemon::log(&site.0, "n2")).unwrap().contains("daemon-started")
+    within(STARTUP_MAX, || {
+        let log = fs::read_to_string(daemon::log(&site.0, "n2")).unwrap();
+        log.contains("daemon-started").then_some(()).ok_or(log)
     });
     site.wait_for_addresses(&pods);
     continues("upgrade");
