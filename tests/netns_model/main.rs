@@ -33,7 +33,7 @@ use crate::search::Case;
 
 /// Their clusters have every supported pair of features. They avoid the operations that provoke races
 /// which the list of known failures still lacks.
-const FIXED_SEEDS: [u64; 7] = [16_650, 16_374, 273, 3215, 4481, 4931, 8181];
+const FIXED_SEEDS: [u64; 7] = [16_650, 16_374, 273, 3215, 4481, 4931, 45_643];
 const FIXED_ROUNDS: usize = 2;
 
 fn main() -> ExitCode {
