@@ -25,18 +25,17 @@ use std::fs;
 use std::ops::{Deref, DerefMut};
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Instant;
 
+use aya::programs::ProgramType;
+use aya::sys::is_program_supported;
+use aya::util::KernelVersion;
 use harness::Program;
 pub use harness::{Missing, eventually, find, skip, within};
 use tempfile::TempDir;
-use vswitch::flows::FlowTable;
 use vswitch::service::Protocol;
 use vswitch::verdict::Reason;
 use weft::api::{Problem, ProblemTopic};
-use weft::fast_path::DryRun;
 use weft::lab::{Interrupt, Lab, LabConfig, Labs, Namespace, UNDERLAY, sandbox};
 
 use self::recorder::Recorder;
@@ -215,10 +214,18 @@ fn require_usable_nft() {
     }
 }
 
-/// Returns why the kernel fast path cannot run here, if it cannot.
+/// Returns why the kernel fast path cannot run here, if it cannot. Loading Weft's own programs would take
+/// half a second, and turn their rejection by the verifier into a skip.
 pub fn fast_path_obstacle() -> Option<String> {
-    let flows = Arc::new(FlowTable::new(1, 0, Instant::now()));
-    DryRun::new(&flows).err().map(|error| format!("{error:#}"))
+    if KernelVersion::current().unwrap() < KernelVersion::new(5, 19, 0) {
+        return Some("the kernel is older than Linux 5.19".to_owned());
+    }
+
+    match is_program_supported(ProgramType::SchedClassifier) {
+        Ok(true) => None,
+        Ok(false) => Some("the kernel has no eBPF classifiers".to_owned()),
+        Err(error) => Some(format!("eBPF programs cannot be loaded here: {error}")),
+    }
 }
 
 /// Like [`require_labs`], for labs with the kernel fast path.
