@@ -1,5 +1,6 @@
 //! The link between the gossip agent and the control plane.
 
+use std::io::ErrorKind;
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -60,13 +61,14 @@ pub(super) enum GossipUpdate {
 }
 
 impl Gossip {
-    /// Starts the agent on the underlay address.
+    /// Starts the agent on the underlay address. Returns `None` if the host has lost that address, which
+    /// the next check of the underlay reports.
     pub(super) async fn start(
         config: &NodeConfig,
         reclaim: &ReclaimConfig,
         control: &SharedControl,
         selected: &Selected,
-    ) -> Result<Self> {
+    ) -> Result<Option<Self>> {
         let underlay = &selected.underlay;
         let (identity, software) = control
             .with(|control| (control.identity().clone(), control.data_path().software()))
@@ -109,7 +111,14 @@ impl Gossip {
             })
             .await?;
         options.pods = own_pods.borrow_and_update().clone();
-        let mut agent = Agent::spawn_with(agent_config, &options).await?;
+        let mut agent = match Agent::spawn_with(agent_config, &options).await {
+            Err(overlay::error::Error::BindGossip { cause, .. })
+                if cause.kind() == ErrorKind::AddrNotAvailable =>
+            {
+                return Ok(None);
+            }
+            spawned => spawned?,
+        };
         let (mut map, mut lease) = (agent.map(), agent.lease());
         let pods = agent.pods();
         map.mark_changed();
@@ -132,7 +141,7 @@ impl Gossip {
             migrated: Vec::new(),
         };
         gossip.advertise_holdings(control).await?;
-        Ok(gossip)
+        Ok(Some(gossip))
     }
 
     /// Applies a new lease configuration and new seeds.

@@ -183,7 +183,7 @@ impl Daemon {
         // contacts the peers while the pods are reattached.
         let mut gossip = match (underlay.known(), &placed) {
             (Some(underlay), Some(placed)) => {
-                Some(Gossip::start(placed, &settings.reclaim, &control, underlay).await?)
+                Gossip::start(placed, &settings.reclaim, &control, underlay).await?
             }
             (Some(_) | None, _) => None,
         };
@@ -277,7 +277,7 @@ impl Daemon {
                 (&self.gossip, self.underlay.known(), &self.placed)
             {
                 let reclaim = &self.settings.reclaim;
-                self.gossip = Some(Gossip::start(placed, reclaim, &self.control, underlay).await?);
+                self.gossip = Gossip::start(placed, reclaim, &self.control, underlay).await?;
             }
             tokio::select! {
                 () = signals.stop.recv() => return Ok(End::Stop),

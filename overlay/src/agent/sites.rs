@@ -47,6 +47,8 @@ impl SitesOptions {
 pub(super) struct Driver {
     mesh: Mesh,
     options: SitesOptions,
+    /// The tunnel's address when the mesh started.
+    bound: IpAddr,
     /// Whether the node lacks an alias that it would take once it finds itself behind NAT.
     may_need_alias: bool,
     pub(super) needs_alias: watch::Sender<bool>,
@@ -93,6 +95,7 @@ impl Driver {
             published: mesh.routes().version(),
             mesh,
             options,
+            bound,
             may_need_alias: is_detected && !has_alias,
             needs_alias: watch::Sender::new(false),
             memory,
@@ -173,7 +176,10 @@ impl Driver {
         while let Some((to, datagram)) = mesh.poll_transmit() {
             count(shared.send(to, &datagram));
         }
-        if *self.memory.borrow() != *mesh.memory() {
+
+        // The tunnel moves to a new address before this agent ends. Peers then see that address, which the
+        // mesh takes for a NAT router's.
+        if *self.memory.borrow() != *mesh.memory() && !shared.has_moved_from(self.bound) {
             *shared.memory() = Some(mesh.memory().clone());
             self.memory.send_replace(mesh.memory().clone());
             self.needs_alias.send_replace(self.may_need_alias && mesh.memory().public.is_some());

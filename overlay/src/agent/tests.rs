@@ -314,3 +314,35 @@ fn saved_state_loads_only_for_same_node() {
     assert_eq!(load(&path, id).unwrap(), memory);
     assert_eq!(load(&path, NodeId([2; 16])).unwrap(), PersistedState::default());
 }
+
+#[tokio::test]
+async fn a_tunnel_that_has_moved_is_not_taken_for_nat() {
+    let dir = tempfile::tempdir().unwrap();
+    let start = async |last: u8, seeds: &[&str], tunnel: IpAddr| {
+        let sites = Arc::new(crate::sites::Sites::new(0));
+        let listener = Arc::clone(&sites);
+        tokio::spawn(async move { listener.listen((tunnel, 4789).into()).await.unwrap() });
+
+        let file = dir.path().join(format!("sites-{last}.json"));
+        let sites_options = SitesOptions::new(Arc::clone(&sites), file, AliasPolicy::Detect);
+        let options = AgentOptions { sites: Some(sites_options), ..AgentOptions::default() };
+        let agent = Agent::spawn_with(agent(dir.path(), last, seeds), &options).await.unwrap();
+        (agent, sites)
+    };
+
+    // No gossip answers at this port, so the mesh probes the seed, which reports the new address.
+    let moved = IpAddr::from([127, 77, 3, 63]);
+    let (_seed, _) = start(61, &[], IpAddr::from([127, 77, 3, 61])).await;
+    let (agent, sites) = start(62, &["127.77.3.61:9"], moved).await;
+    let reported = async {
+        while sites.report().public != Some(moved) {
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+    };
+    tokio::time::timeout(Duration::from_secs(20), reported).await.expect("the seed answers");
+
+    agent.flush().await;
+    let behind_nat = tokio::time::timeout(Duration::ZERO, agent.wait_for_nat()).await;
+    assert!(behind_nat.is_err());
+    assert!(!dir.path().join("sites-62.json").exists());
+}

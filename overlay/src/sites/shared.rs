@@ -135,6 +135,12 @@ impl Sites {
         lock(&self.sockets).insert(lan, listening);
     }
 
+    /// Whether the tunnel listens at another underlay address than `bound`.
+    pub(crate) fn has_moved_from(&self, bound: IpAddr) -> bool {
+        let current = lock(&self.sockets).get(&None).and_then(ProbeSocket::address);
+        current.is_some_and(|current| current != bound && !current.is_unspecified())
+    }
+
     /// Returns the source address for a datagram, unless it is the underlay's.
     pub(super) fn source_for(&self, to: SocketAddr) -> Option<IpAddr> {
         self.lans.load().source_for(to)

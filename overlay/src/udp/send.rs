@@ -269,6 +269,12 @@ impl ProbeSocket {
         Some(Sent::of(send_with(&socket, &to, &Control::with_hops(&to, hops), bytes), bytes))
     }
 
+    /// The address that the socket is bound to; `None` once it is closed.
+    pub(crate) fn address(&self) -> Option<IpAddr> {
+        let bound = self.socket.upgrade()?.local_addr().ok()?;
+        Some(bound.as_socket()?.ip())
+    }
+
     /// Makes the handle encrypt what it sends.
     pub(crate) fn with_links(self, links: Option<&Arc<Links>>) -> Self {
         Self { links: links.cloned(), ..self }
