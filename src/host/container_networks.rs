@@ -17,8 +17,9 @@ use crate::compile::container_view::InterfaceView;
 
 const TABLE: &str = "weft-networks";
 
-/// Maximum number of UDP clients that are remembered per address, and for how long.
-const UDP_CLIENTS: &str = "size 65535; timeout 30s;";
+/// How long UDP clients are remembered. The kernel limits them to 65,535 per address; with an explicit
+/// `size`, it would walk a hash table of that size every second.
+const UDP_CLIENTS: &str = "timeout 30s;";
 
 /// Returns the table's body, which is empty if the container needs none.
 pub(crate) fn table(interfaces: &[InterfaceView]) -> String {
