@@ -8,11 +8,10 @@ use std::fs;
 use std::io::{BufRead, BufReader, Lines};
 use std::net::IpAddr;
 use std::process::{Child, ChildStdout, Command, Stdio};
-use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use crate::common::place::{gateways, pod, same_family};
-use crate::common::traffic::End;
+use crate::common::stream::SteadyStream;
 use crate::common::{
     NFT, TestLab, eventually, require_labs, require_programs, run, unexpected_problems,
 };
@@ -20,7 +19,7 @@ use overlay::path::probe::PathState;
 use weft::api::{NodeStatus, PathStatus};
 use weft::events::{EventRecord, Level};
 use weft::lab::LabConfig;
-use weft::lab::probe::{Amount, Ping, Transfer, TransferReport};
+use weft::lab::probe::Ping;
 
 /// The three-second detection target, plus slack for loaded machines.
 const NOTICED_MAX: Duration = Duration::from_secs(3 + 2);
@@ -28,9 +27,6 @@ const NOTICED_MAX: Duration = Duration::from_secs(3 + 2);
 /// The reduced path MTU and the resulting inner MTU over IPv4.
 const NARROW: u16 = 1400;
 const NARROW_INNER: u16 = 1350;
-
-/// Stream duration, long enough to span all path changes.
-const STREAM: Duration = Duration::from_secs(25);
 
 #[test]
 fn blocked_vxlan_is_detected_without_traffic() {
@@ -100,7 +96,7 @@ fn mtu_black_hole_is_detected_and_reported_to_pods() {
     let beside = pod(&lab, "n1-p2");
     assert!(full(target, 1450).run(&beside.namespace).unwrap().is_ok());
 
-    let stream = stream(&here, &there, target);
+    let stream = SteadyStream::start(&here.namespace, &there.namespace, target);
     drop_at(&lab, "n2", &format!("udp dport 4789 ip length > {NARROW}"));
     let start = Instant::now();
     eventually("the MTU is found", || path(&lab, "n1", "n2").mtu == NARROW);
@@ -124,8 +120,7 @@ fn mtu_black_hole_is_detected_and_reported_to_pods() {
     run(&lab.namespace("n2").unwrap(), "nft delete table inet health");
     eventually("the path MTU recovers", || shown(&lab, "n1", "n2").mtu == "1500");
     assert!(unexpected_problems(&lab, "n1").is_empty());
-    let report = stream.join().unwrap();
-    assert!(report.bytes > 1_000_000, "the stream survived: {report:?}");
+    assert!(stream.finish() > 1_000_000);
     lab.finish();
 }
 
@@ -135,15 +130,6 @@ fn metric(lab: &TestLab, name: &str) -> f64 {
     let series = format!("weft_path_{name}{{node=\"n2\"");
     let line = text.lines().find(|line| line.starts_with(&series)).expect(&series);
     line.rsplit(' ').next().unwrap().parse().unwrap()
-}
-
-/// Sends a verified TCP stream in the background.
-fn stream(from: &End, to: &End, address: IpAddr) -> JoinHandle<TransferReport> {
-    let (source, target) = (from.namespace.clone(), to.namespace.clone());
-    std::thread::spawn(move || {
-        let transfer = Transfer { amount: Amount::For(STREAM), verify: true };
-        transfer.run(&source, &target, address).unwrap()
-    })
 }
 
 /// Drops matching inbound packets on a node.

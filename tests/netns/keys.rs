@@ -12,13 +12,14 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
+use crate::common::stream::SteadyStream;
 use crate::common::{TestLab, eventually, require_labs, unexpected_problems};
 use overlay::node_id::NodeId;
 use rustix::process::{Pid, Signal, kill_process};
 use socket2::{Domain, Protocol, Socket, Type};
 use vswitch::verdict::Reason;
 use weft::api::ProblemTopic;
-use weft::lab::probe::{Amount, Ping, Transfer};
+use weft::lab::probe::Ping;
 use weft::lab::{LabConfig, Namespace, UNDERLAY};
 
 const LIMIT: Duration = Duration::from_secs(20);
@@ -320,7 +321,7 @@ fn octets(address: IpAddr) -> Vec<u8> {
 struct Traffic {
     stop: Arc<AtomicBool>,
     pings: JoinHandle<(u32, u32)>,
-    stream: JoinHandle<u64>,
+    stream: SteadyStream,
 }
 
 impl Traffic {
@@ -347,18 +348,7 @@ impl Traffic {
                 (sent, received)
             }
         });
-        let stream = std::thread::spawn({
-            let stop = Arc::clone(&stop);
-            move || {
-                let mut bytes = 0;
-                while !stop.load(Ordering::Relaxed) {
-                    let transfer =
-                        Transfer { amount: Amount::For(Duration::from_secs(2)), verify: true };
-                    bytes += transfer.run(&near, &far, address).unwrap().bytes;
-                }
-                bytes
-            }
-        });
+        let stream = SteadyStream::start(&near, &far, address);
         Self { stop, pings, stream }
     }
 
@@ -367,7 +357,7 @@ impl Traffic {
     fn finish(self) {
         self.stop.store(true, Ordering::Relaxed);
         let (sent, received) = self.pings.join().unwrap();
-        let bytes = self.stream.join().unwrap();
+        let bytes = self.stream.finish();
         eprintln!("{received} of {sent} pings answered, {bytes} bytes carried and compared");
         assert!(sent > 100 && bytes > 1_000_000);
         assert_eq!(received, sent);

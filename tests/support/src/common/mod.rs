@@ -17,6 +17,7 @@ pub mod place;
 mod recorder;
 pub mod service;
 pub mod sites;
+pub mod stream;
 pub mod throughput;
 pub mod traffic;
 pub mod wire;
