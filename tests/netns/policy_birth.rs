@@ -1,4 +1,4 @@
-//! Policy enforcement during pod creation and daemon restarts. While every address is flooded, no
+//! Policy enforcement during pod creation and daemon restarts. While their addresses are flooded, no
 //! packet may bypass a policy.
 
 // Clippy's test exemption does not cover helper functions.
@@ -7,9 +7,9 @@
 use std::collections::BTreeMap;
 use std::fs;
 use std::io::{Read as _, Write as _};
-use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener, TcpStream, UdpSocket};
-use std::sync::Arc;
+use std::net::{IpAddr, SocketAddr, TcpListener, TcpStream, UdpSocket};
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
@@ -50,25 +50,37 @@ spec: {podSelector: {}, policyTypes: [Egress], ingress: [{}]}
 /// Time limit for a new pod and its labels to reach other nodes.
 const LEARNED_MAX: Duration = Duration::from_secs(10);
 
-/// Floods all addresses of a lease with datagrams and forged TCP replies until dropped.
+/// How many addresses are flooded at a time. With more, each would get fewer packets.
+const TARGETS_LEN: usize = 8;
+
+/// Returns the addresses that pods get from the lease, beginning at `first`.
+fn targets(lease: IpNetwork, first: IpAddr) -> Vec<IpAddr> {
+    let all = Vec::from_iter(lease.iter());
+    // The first two addresses belong to the node, and the last is for broadcasts.
+    let for_pods = all[2..all.len() - 1].iter().copied();
+    for_pods.cycle().skip_while(|address| *address != first).take(TARGETS_LEN).collect()
+}
+
+/// Floods addresses with datagrams and forged TCP replies until dropped.
 struct Attack {
+    targets: Arc<Mutex<Vec<IpAddr>>>,
     stop: Interrupt,
     thread: Option<JoinHandle<()>>,
     sent: Arc<AtomicU64>,
 }
 
 impl Attack {
-    fn start(from: &Namespace, lease: IpNetwork) -> Self {
+    fn start(from: &Namespace, targets: Vec<IpAddr>) -> Self {
         let socket = from.run(|| UdpSocket::bind("0.0.0.0:0")).unwrap().unwrap();
         socket.set_nonblocking(true).unwrap();
         let segments = from.run(Segments::new).unwrap();
-        let IpNetwork::V4(lease) = lease else { panic!("{lease} is no IPv4 lease") };
-        // The first two addresses belong to the node.
-        let targets: Vec<Ipv4Addr> = lease.iter().skip(2).take(250).collect();
+        let targets = Arc::new(Mutex::new(targets));
+        let current = Arc::clone(&targets);
         let (stop, sent) = (Interrupt::default(), Arc::new(AtomicU64::new(0)));
         let (stopped, count) = (stop.clone(), Arc::clone(&sent));
         let thread = std::thread::spawn(move || {
             while !stopped.is_set() {
+                let targets = current.lock().unwrap().clone();
                 for target in &targets {
                     // Ignore drops from a full buffer.
                     segments.send(*target);
@@ -81,7 +93,11 @@ impl Attack {
                 std::thread::sleep(Duration::from_millis(2));
             }
         });
-        Self { stop, thread: Some(thread), sent }
+        Self { targets, stop, thread: Some(thread), sent }
+    }
+
+    fn aim_at(&self, targets: &[IpAddr]) {
+        *self.targets.lock().unwrap() = targets.to_vec();
     }
 
     fn sent(&self) -> u64 {
@@ -91,7 +107,7 @@ impl Attack {
     /// Waits for two more passes over the addresses.
     fn go_round(&self) {
         let before = self.sent();
-        eventually("the flood continues", || self.sent() >= before + 500);
+        eventually("the flood continues", || self.sent() >= before + 2 * TARGETS_LEN as u64);
     }
 }
 
@@ -113,7 +129,7 @@ impl Segments {
         Self(socket)
     }
 
-    fn send(&self, target: Ipv4Addr) {
+    fn send(&self, target: IpAddr) {
         let mut header = TcpHeader::new(80, 40_000, 1, 64_000);
         (header.ack, header.psh) = (true, true);
         let mut segment = Vec::new();
@@ -170,18 +186,26 @@ fn field(name: &str) -> Field {
 fn policies_apply_from_a_pods_first_packet() {
     require_labs();
     let Field { mut lab, lease, attackers, victim, quiet } = field("birth");
-    let attacks: Vec<_> = attackers.iter().map(|from| Attack::start(from, lease)).collect();
+    let mut flooded = targets(lease, address(&lab, &victim));
+    let attacks: Vec<_> =
+        attackers.iter().map(|from| Attack::start(from, flooded.clone())).collect();
     // Control: a pod without policies receives the flood immediately.
     let open = lab.namespace(&victim).unwrap();
     eventually("an unisolated pod receives packets", || received(&open) > 100);
 
-    let IpAddr::V4(target) = address(&lab, &quiet) else { panic!("the lab has no IPv6") };
+    let target = address(&lab, &quiet);
     let quiet = lab.namespace(&quiet).unwrap();
     let start = Instant::now();
     for turn in 0..starts() {
         let kind = ["shut", "deaf", "mute"][usize::try_from(turn % 3).unwrap()];
         let name = lab.add_pod_as("n1", kind, BTreeMap::new()).unwrap();
         let namespace = lab.namespace(&name).unwrap();
+
+        let own = address(&lab, &name);
+        assert!(flooded.contains(&own), "{own} was not flooded while {name} started");
+        flooded = targets(lease, own);
+        attacks.iter().for_each(|attack| attack.aim_at(&flooded));
+
         if kind != "deaf" {
             // The pod also sends as soon as it exists.
             let sent = namespace.run(move || {
@@ -214,12 +238,15 @@ fn daemon_restart_leaves_no_policy_gap() {
     require_labs();
     const RESTARTS: u32 = 5;
     let Field { mut lab, lease, attackers, victim, .. } = field("window");
+    let flooded = targets(lease, address(&lab, &victim));
     let isolated = ["shut", "deaf"].map(|namespace| {
         let name = lab.add_pod_as("n1", namespace, BTreeMap::new()).unwrap();
+        assert!(flooded.contains(&address(&lab, &name)));
         lab.namespace(&name).unwrap()
     });
     let open = lab.namespace(&victim).unwrap();
-    let attacks: Vec<_> = attackers.iter().map(|from| Attack::start(from, lease)).collect();
+    let attacks: Vec<_> =
+        attackers.iter().map(|from| Attack::start(from, flooded.clone())).collect();
     for turn in 0..RESTARTS {
         let before = received(&open);
         if turn % 2 == 0 {
