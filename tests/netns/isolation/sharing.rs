@@ -4,13 +4,12 @@ use std::fs;
 use std::io::Write as _;
 use std::net::{SocketAddr, TcpStream, UdpSocket};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Duration;
 
 use hickory_proto::op::ResponseCode;
 
 use super::{BUSY, DNS, QUIET, SERVER, WEB, at, cluster, framed, lookup, query, start_upstream};
 use crate::common::service::{PATIENCE, ask, tcp, udp_socket};
-use crate::common::{TestLab, eventually, within};
+use crate::common::{TestLab, eventually};
 
 fn process_dir(lab: &TestLab) -> String {
     format!("/proc/{}", lab.state().node("n1").unwrap().daemon.as_ref().unwrap().pid)
@@ -73,15 +72,7 @@ fn large_dns_answers_use_bounded_memory_in_the_cache_and_in_connections() {
         stream
     };
     let _unread: Vec<TcpStream> = (0..6).map(connect).collect();
-    // On a busy machine, a debug build encodes these responses for longer than an admin request waits.
-    within(Duration::from_secs(90), || {
-        let status = lab.admin("n1")?.dns()?.unwrap();
-        anyhow::ensure!(
-            status.totals.iter().any(|(name, count)| name == "overload" && *count > 0),
-            "no connection is closed at the limit"
-        );
-        Ok(())
-    });
+    eventually("a connection is closed at the limit", || dns_total(&lab, "overload") > 0);
     assert_eq!(lookup(&quiet, "quiet.example."), Some(ResponseCode::NoError));
     assert!(resident_mb(&lab) < before + 40);
     lab.finish();
