@@ -8,7 +8,7 @@
   symptoms: [WrongExplanation]
   targets: [HostPort, NodePort]
   scenario:
-    cluster: {nodes: 2, features: []}
+    cluster: {nodes: 2, features: [], focus: HostPort}
     setup:
     - AddPod: {name: 2, node: 2, app: Db}
     - SetPolicy: [First, {direction: Ingress, action: Accept, peer: {App: Db}}]
@@ -22,10 +22,53 @@
   targets: [SecondAddress, FloatingAddress]
   needs: [SetPolicy, Egress]
   scenario:
-    cluster: {nodes: 2, features: [SecondNetwork]}
+    cluster: {nodes: 2, features: [SecondNetwork], focus: SecondAddress}
     setup:
     - AddPod: {name: 3, node: 1, app: Db}
     - SetPolicy: [Admin, {direction: Egress, action: Deny, peer: Nodes}]
+
+- name: egress-address-towards-node
+  description: A pod with an egress address uses it for a node's further address, as if that were an external host.
+  symptoms: [WrongSource, Unreachable, BrokenConnection]
+  clients: [Pod]
+  targets: [SecondAddress, FloatingAddress]
+  needs: [SetEgress]
+  scenario:
+    cluster: {nodes: 2, features: [SecondNetwork, Egress], focus: SecondAddress}
+    setup:
+    - AddPod: {name: 1, node: 1, app: Db}
+    - SetEgress: {app: Db, holder: 1}
+
+- name: denied-node-is-reachable-at-new-address
+  description: A `Deny` rule for `nodes` misses a node's new address until gossip has announced it.
+  symptoms: [DeniedArrival]
+  clients: [Pod]
+  targets: [Underlay, NodePort, HostPort]
+  needs: [Deny, Nodes]
+  during: [Renumber]
+  scenario:
+    cluster: {nodes: 2, features: [], focus: Underlay}
+    setup:
+    - AddPod: {name: 4, node: 1, app: Db}
+    - SetPolicy: [Baseline, {direction: Egress, action: Deny, peer: Nodes}]
+    steps:
+    - Renumber: 2
+
+- name: denied-node-is-reachable-while-away
+  description: A `Deny` rule for `nodes` stops covering a node that gossip does not list as alive.
+  symptoms: [DeniedArrival]
+  clients: [Pod]
+  targets: [Gateway, Underlay, ClusterIp, NodePort, LoadBalancer]
+  needs: [Deny, Nodes]
+  during: [Daemon, Reboot, Outage, ToggleMtu]
+  scenario:
+    cluster: {nodes: 2, features: [FastPath], focus: Gateway}
+    setup:
+    - AddPod: {name: 1, node: 1, app: Db}
+    - SetPolicy: [Admin, {direction: Egress, action: Deny, peer: Nodes}]
+    steps:
+    - Daemon: [2, Stop]
+    - Wait: 1
 
 - name: accept-misses-gateway
   description: A `Deny` rule for `nodes` covers the first address of a node's subnet, but an `Accept` rule does not.
@@ -34,7 +77,7 @@
   targets: [Gateway]
   needs: [Admin, Accept, Nodes]
   scenario:
-    cluster: {nodes: 2, features: []}
+    cluster: {nodes: 2, features: [], focus: Gateway}
     setup:
     - AddPod: {name: 3, node: 1, app: Db}
     - SetPolicy: [Admin, {direction: Egress, action: Accept, peer: Nodes}]
@@ -68,7 +111,7 @@
   transports: [OpenUdp]
   needs: [SetPolicy, Egress]
   scenario:
-    cluster: {nodes: 2, features: []}
+    cluster: {nodes: 2, features: [], focus: HostPort}
     setup:
     - SetPolicy: [First, {direction: Ingress, action: Accept, peer: Any}]
     - AddPod: {name: 1, node: 1, app: Web}
@@ -83,7 +126,7 @@
   needs: [StickyAddresses]
   during: [AddPod]
   scenario:
-    cluster: {nodes: 2, features: [FastPath, StickyAddresses]}
+    cluster: {nodes: 2, features: [FastPath, StickyAddresses], focus: Pod}
     setup:
     - AddPod: {name: 3, node: 1, app: Db}
     - AddPod: {name: 4, node: 2, app: Db}
@@ -98,7 +141,7 @@
   needs: [Invalidate]
   during: [Daemon, Reboot]
   scenario:
-    cluster: {nodes: 2, features: []}
+    cluster: {nodes: 2, features: [], focus: ClusterIp}
     setup:
     - SetService: [1, {exposure: ClusterIp, is_local: false}]
     steps:
@@ -106,12 +149,80 @@
     - Settle
     - Daemon: [1, Restart]
 
+- name: crash-restores-older-objects
+  description: >-
+    Kubernetes objects are saved at most every 30 s. After a crash, the node applies the saved ones until the API
+    server has answered, so newer policies and Services are missing.
+  symptoms: [DeniedArrival, WrongServer, WrongSource, BypassedEgress, BrokenConnection, Plaintext]
+  needs: [Kubernetes]
+  during: [Crash, Kill, Reboot]
+  scenario:
+    cluster: {nodes: 2, features: [Kubernetes], focus: Pod}
+    setup:
+    - AddPod: {name: 3, node: 1, app: Web}
+    - AddPod: {name: 4, node: 1, app: Db}
+    - SetPolicy: [First, {subject: Db, direction: Ingress, action: Accept, peer: {App: Db}}]
+    steps:
+    - Outage: DelayWatches
+    - Daemon: [1, Crash]
+    - Wait: 6
+
+- name: start-forgets-absent-node
+  description: >-
+    A daemon that starts while another is down forgets the addresses which that node has or announces. Connections
+    to them are reset, and with `require` new ones can be plaintext.
+  symptoms: [BrokenConnection, Plaintext]
+  targets: [Underlay, SecondAddress, NodePort, HostPort, LoadBalancer, ClusterIp, External]
+  daemons: 2
+  scenario:
+    cluster: {nodes: 2, features: [], focus: Underlay}
+    setup:
+    - AddPod: {name: 3, node: 1, app: Web}
+    steps:
+    - Daemon: [2, Kill]
+    - Daemon: [1, Restart]
+    - Wait: 6
+
+- name: stalled-watch-is-not-reported
+  description: >-
+    While a connection to the API server delivers nothing, new pods and endpoints do not work, and `weft status`
+    reports no problem.
+  symptoms: [SilentFault]
+  during: [DelayWatches]
+  scenario:
+    cluster: {nodes: 2, features: [Kubernetes], focus: Pod}
+    setup:
+    - AddPod: {name: 3, node: 1, app: Web}
+    - SetPolicy: [First, {subject: Web, direction: Egress, action: Accept, peer: {App: Db}}]
+    steps:
+    - Outage: DelayWatches
+    - AddPod: {name: 4, node: 2, app: Db}
+    - Diagnose
+
+- name: outage-resets-egress-connections
+  description: >-
+    When the holder of an egress address loses contact with a pod's node for a few seconds, the pod's connections
+    are reset although the address has not moved.
+  symptoms: [BrokenConnection]
+  clients: [Pod]
+  targets: [External]
+  needs: [SetEgress]
+  during: [Partition, Unplug]
+  scenario:
+    cluster: {nodes: 3, features: [Egress], focus: External}
+    setup:
+    - AddPod: {name: 3, node: 3, app: Web}
+    - SetEgress: {app: Web, holder: 2}
+    steps:
+    - Outage: {Partition: 3}
+    - Wait: 6
+
 - name: pod-addresses-leak-without-rules
   description: Until Weft has restored its nftables table, packets leave the node with pods' source addresses.
   symptoms: [LeakedAddress, WrongSource]
   during: [FlushRuleset, ReloadFirewall]
   scenario:
-    cluster: {nodes: 2, features: []}
+    cluster: {nodes: 2, features: [], focus: External}
     setup:
     - AddPod: {name: 4, node: 1, app: Db}
     steps:
@@ -123,22 +234,38 @@
   needs: [RequireEncryption]
   during: [MoveAddress, Renumber]
   scenario:
-    cluster: {nodes: 2, features: [RequireEncryption]}
+    cluster: {nodes: 2, features: [RequireEncryption], focus: FloatingAddress}
     setup:
     - AddPod: {name: 3, node: 1, app: Web}
     steps:
     - MoveAddress: 2
 
+- name: restart-forgets-proven-address
+  description: >-
+    With `require`, a node behind NAT that restarts during an outage of a second network then reaches the other nodes'
+    addresses there in plaintext.
+  symptoms: [Plaintext]
+  targets: [SecondAddress]
+  needs: [Nat]
+  daemons: 1
+  scenario:
+    cluster: {nodes: 3, features: [RequireEncryption, Nat, SecondNetwork], focus: SecondAddress}
+    setup:
+    - AddPod: {name: 3, node: 3, app: Web}
+    steps:
+    - Outage: SecondNetwork
+    - Daemon: [3, Restart]
+    - Wait: 14
+
 - name: plaintext-from-unprepared-host
   description: >-
-    With `require`, a host's own packets for pods and Services leave in plaintext after a boot until its daemon has
-    run, and after damage to the host until that is repaired.
+    With `require`, a host's own requests and replies for pods and Services leave in plaintext after a boot until its
+    daemon has run, and after damage to the host until that is repaired.
   symptoms: [Plaintext]
-  clients: [Node]
   needs: [RequireEncryption]
   during: [Reboot, Damage]
   scenario:
-    cluster: {nodes: 2, features: [RequireEncryption]}
+    cluster: {nodes: 2, features: [RequireEncryption], focus: Pod}
     setup:
     - AddPod: {name: 3, node: 1, app: Db}
     steps:
@@ -146,14 +273,14 @@
 
 - name: plaintext-from-host-to-node-port
   description: >-
-    With `require`, a host's own packets for another node's NodePorts and host ports are plaintext until its daemon
-    has run. Single datagrams are also plaintext later, for a reason that is not known.
+    With `require`, a host's own packets for another node's NodePorts, host ports and LoadBalancer IPs are plaintext
+    while its daemon starts. Single datagrams are also plaintext later, for a reason that is not known.
   symptoms: [Plaintext]
   clients: [Node]
-  targets: [NodePort, HostPort]
+  targets: [NodePort, HostPort, LoadBalancer]
   needs: [RequireEncryption]
   scenario:
-    cluster: {nodes: 2, features: [RequireEncryption]}
+    cluster: {nodes: 2, features: [RequireEncryption], focus: HostPort}
     setup:
     - AddPod: {name: 2, node: 1, app: Db}
     steps:

@@ -9,8 +9,17 @@ recreated-pod-inherits-labels:
   - Outage: DelayWatches
   - AddPod: {name: 3, node: 1, app: Web}
 
+recreated-pod-misses-egress-address:
+  cluster: {nodes: 2, features: [Kubernetes, Egress], focus: External}
+  setup:
+  - AddPod: {name: 4, node: 2, app: Web}
+  - SetEgress: {app: Db}
+  steps:
+  - Outage: DelayWatches
+  - AddPod: {name: 4, node: 2, app: Db}
+
 starting-daemon-admits-denied-client:
-  cluster: {nodes: 2, features: [FastPath]}
+  cluster: {nodes: 2, features: [FastPath], focus: Pod}
   setup:
   - AddPod: {name: 3, node: 1, app: Web}
   - AddPod: {name: 4, node: 2, app: Db}
@@ -19,14 +28,24 @@ starting-daemon-admits-denied-client:
   - Daemon: [1, Kill]
   - Daemon: [2, Restart]
 
+starting-daemon-lets-denied-client-out:
+  cluster: {nodes: 3, features: [FastPath], focus: ClusterIp}
+  setup:
+  - AddPod: {name: 3, node: 2, app: Db}
+  - SetService: [2, {exposure: {LoadBalancer: First}, is_local: false}]
+  - SetBackend: [2, {Host: 3}]
+  - SetPolicy: [Second, {direction: Egress, action: Accept, peer: Any, protocol: Tcp}]
+  steps:
+  - Daemon: [2, Stop]
+
 denied-node-is-reachable-at-its-gateway:
-  cluster: {nodes: 2, features: []}
+  cluster: {nodes: 2, features: [], focus: Gateway}
   setup:
   - AddPod: {name: 3, node: 1, app: Web}
   - SetPolicy: [Admin, {direction: Egress, action: Deny, peer: Nodes}]
 
 plaintext-after-outage-of-second-network:
-  cluster: {nodes: 3, features: [RequireEncryption, Nat, SecondNetwork]}
+  cluster: {nodes: 3, features: [RequireEncryption, Nat, SecondNetwork], focus: SecondAddress}
   setup:
   - AddPod: {name: 3, node: 2, app: Web}
   steps:
@@ -34,7 +53,7 @@ plaintext-after-outage-of-second-network:
   - Wait: 14
 
 firewall-reload-exposes-holder:
-  cluster: {nodes: 2, features: [Egress]}
+  cluster: {nodes: 2, features: [Egress], focus: External}
   setup:
   - AddPod: {name: 3, node: 1, app: Web}
   - SetEgress: {app: Web, holder: 2}
@@ -42,10 +61,20 @@ firewall-reload-exposes-holder:
   - Damage: [2, ReloadFirewall]
 
 restart-resets-service-connection-to-node:
-  cluster: {nodes: 2, features: []}
+  cluster: {nodes: 2, features: [], focus: ClusterIp}
   setup:
   - AddPod: {name: 3, node: 1, app: Web}
   - SetBackend: [1, {Host: 2}]
   - SetService: [1, {exposure: ClusterIp, is_local: false}]
   steps:
   - Daemon: [2, Stop]
+
+crash-resets-service-connection-to-node:
+  cluster: {nodes: 2, features: [FastPath, PreferEncryption], focus: ClusterIp}
+  setup:
+  - AddPod: {name: 1, node: 1, app: Web}
+  - SetBackend: [1, {Host: 2}]
+  - SetService: [1, {exposure: ClusterIp, is_local: false}]
+  steps:
+  - Daemon: [2, Kill]
+  - Wait: 6

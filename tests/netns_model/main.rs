@@ -26,15 +26,19 @@ use std::time::Duration;
 use std::{env, fs};
 
 use model::cluster::untested_pairs;
+use model::scenario::Scenario;
 use model::{generate, known, scenario};
 use test_support::common;
 
 use crate::search::Case;
 
-/// Their clusters have every supported pair of features. They avoid the operations that provoke races
+/// Their clusters have every supported pair of features, and one has none. They avoid the operations that provoke races
 /// which the list of known failures still lacks.
-const FIXED_SEEDS: [u64; 7] = [16_650, 16_374, 273, 3215, 4481, 4931, 45_643];
+const FIXED_SEEDS: [u64; 7] = [988, 1561, 14_975, 18_683, 37_216, 39_869, 56_632];
 const FIXED_ROUNDS: usize = 2;
+
+/// Many faults are races, which one run may miss.
+const REPLAYS: usize = 4;
 
 fn main() -> ExitCode {
     // Each test runs several clusters at once.
@@ -49,10 +53,11 @@ fn main() -> ExitCode {
 }
 
 #[test]
-fn the_fixed_seeds_have_every_pair_of_features() {
+fn the_fixed_seeds_have_every_pair_of_features_and_none() {
     let clusters = FIXED_SEEDS.map(|seed| generate::scenario(seed, 0).cluster);
     let untested = untested_pairs(&clusters);
     assert!(untested.is_empty(), "{untested:?}");
+    assert!(clusters.iter().any(|cluster| cluster.features.is_empty()));
 }
 
 /// Runs the fixed seeds, or those in `WEFT_SEEDS`, or fresh ones for `WEFT_SOAK_SECONDS`.
@@ -83,11 +88,11 @@ fn saved_scenarios_hold() {
 
     let cases = match env::var("WEFT_SCENARIO") {
         Ok(path) => {
-            let scenario = fs::read_to_string(path).unwrap().parse();
-            vec![Case {
-                name: "replay".to_owned(),
-                scenario: scenario.unwrap_or_else(|error| panic!("{error}")),
-            }]
+            let scenario = fs::read_to_string(path).unwrap().parse::<Scenario>();
+            let scenario = scenario.unwrap_or_else(|error| panic!("{error}"));
+            let replay =
+                |number| Case { name: format!("replay-{number}"), scenario: scenario.clone() };
+            Vec::from_iter((1..=REPLAYS).map(replay))
         }
         Err(_) => {
             let regressions = scenario::regressions().unwrap().into_iter();

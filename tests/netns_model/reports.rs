@@ -67,10 +67,7 @@ impl Testbed {
             return Vec::new();
         }
 
-        let mut broken = self.judge().unconfirmed();
-        broken.retain(|violation| violation.symptom == Symptom::Unreachable);
-        broken.iter_mut().for_each(|violation| violation.symptom = Symptom::SilentFault);
-        broken
+        self.judge().outages()
     }
 
     fn problems(&self, node: Node) -> Result<Vec<String>> {

@@ -21,6 +21,7 @@ const CONVERGENCE: Duration = Duration::from_secs(90);
 const RECURRENCE: Duration = Duration::from_secs(20);
 
 const POLL_INTERVAL_MIN: Duration = Duration::from_millis(200);
+const POLL_INTERVAL_MAX: Duration = Duration::from_secs(3);
 
 /// What a run looks for.
 pub(crate) struct Goal<'a> {
@@ -55,7 +56,7 @@ pub(crate) fn run(scenario: &Scenario, goal: &Goal<'_>) -> Outcome {
     let mut run = Run {
         testbed: Testbed::create(&scenario.cluster),
         goal,
-        so_far: scenario.until_round(0),
+        provoked: Vec::new(),
         started: Instant::now(),
         log: String::new(),
         known: BTreeSet::new(),
@@ -63,8 +64,11 @@ pub(crate) fn run(scenario: &Scenario, goal: &Goal<'_>) -> Outcome {
     };
 
     let mut outcome = Outcome::default();
+    let mut so_far = scenario.until_round(0);
     for (index, operations) in scenario.rounds().enumerate() {
-        run.so_far = scenario.until_round(index);
+        so_far = scenario.until_round(index);
+        run.provoked = goal.known.iter().filter(|it| it.is_provoked_by(&so_far)).collect();
+
         let has_settled = run.round(index, operations).unwrap_or_else(|error| {
             run.note(vec![Violation::new(Symptom::FailedOperation, format!("{error:#}"))]);
             false
@@ -79,7 +83,7 @@ pub(crate) fn run(scenario: &Scenario, goal: &Goal<'_>) -> Outcome {
 
     if !run.violations.is_empty() {
         run.save_evidence();
-        outcome.failure = Some(Failure { scenario: run.so_far, violations: run.violations });
+        outcome.failure = Some(Failure { scenario: so_far, violations: run.violations });
     }
     Outcome { known: run.known, ..outcome }
 }
@@ -87,7 +91,8 @@ pub(crate) fn run(scenario: &Scenario, goal: &Goal<'_>) -> Outcome {
 struct Run<'a> {
     testbed: Testbed,
     goal: &'a Goal<'a>,
-    so_far: Scenario,
+    /// The known failures that can occur in this round.
+    provoked: Vec<&'a KnownFailure>,
     started: Instant,
     /// The operations and violations, with their times.
     log: String,
@@ -170,7 +175,7 @@ impl<'a> Run<'a> {
             }
 
             // Some checks cost the daemons much CPU time.
-            self.watch(POLL_INTERVAL_MIN.max(started.elapsed() / 3));
+            self.watch((started.elapsed() / 3).clamp(POLL_INTERVAL_MIN, POLL_INTERVAL_MAX));
         }
         false
     }
@@ -185,9 +190,11 @@ impl<'a> Run<'a> {
 
     fn note(&mut self, violations: Vec<Violation>) {
         for violation in violations {
-            self.log(&violation.to_string());
+            let explanation = self.explanation(&violation);
+            let name = explanation.map_or("new", |failure| &failure.name);
+            self.log(&format!("{violation} ({name})"));
 
-            match (&self.goal.search, self.explanation(&violation)) {
+            match (&self.goal.search, explanation) {
                 (_, Some(failure)) => drop(self.known.insert(failure.name.clone())),
                 (Search::Again(is_wanted), None) if !is_wanted(&violation) => {}
                 (_, None) => self.violations.push(violation),
@@ -197,7 +204,7 @@ impl<'a> Run<'a> {
 
     /// Returns the known failure that explains the violation.
     fn explanation(&self, violation: &Violation) -> Option<&'a KnownFailure> {
-        self.goal.known.iter().find(|failure| failure.explains(&self.so_far, violation))
+        self.provoked.iter().copied().find(|failure| failure.explains(violation))
     }
 
     /// The daemons' logs have the time of day.

@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 use std::{env, fs, thread};
 
-use model::cluster::untested_pairs;
+use model::cluster::{Cluster, untested_pairs};
 use model::known::{self, KnownFailure};
 use model::scenario::Scenario;
 use model::violation::Violation;
@@ -20,6 +20,9 @@ pub(crate) const ROUNDS: usize = 8;
 
 /// A cluster mostly waits.
 const CLUSTERS_PER_CPU: usize = 2;
+
+/// The same for a cluster with two nodes and few routes.
+const SMALL_CLUSTERS_PER_CPU: usize = 4;
 
 /// A fault that needs a race gets this many runs to show itself.
 const ATTEMPTS_MAX: usize = 6;
@@ -41,11 +44,20 @@ impl Case {
         harness::evidence_dir().unwrap().join(&self.name)
     }
 
+    fn scenario_file(&self) -> PathBuf {
+        self.evidence_dir().join("scenario.yaml")
+    }
+
+    /// Saves the scenario if it fails.
     fn find_new_failure(&self) -> Option<Failure> {
         let started = Instant::now();
         let evidence = self.evidence_dir();
         let goal = Goal { known: &known::failures().unwrap(), search: Search::Any(&evidence) };
         let outcome = run::run(&self.scenario, &goal);
+
+        if let Some(failure) = &outcome.failure {
+            fs::write(self.scenario_file(), failure.scenario.to_string()).unwrap();
+        }
 
         let result = if outcome.failure.is_some() { "FAILED" } else { "passed" };
         println!(
@@ -58,7 +70,7 @@ impl Case {
         outcome.failure
     }
 
-    /// Saves the failing scenario, shrunk if wanted, and returns a description of the failure.
+    /// Returns a description of the failure, after shrinking and saving its scenario if wanted.
     fn report(&self, failure: &Failure, shrinks: bool) -> String {
         let mut text = format!("--- {}\n", self.name);
         for violation in failure.violations.iter().take(SHOWN_MAX) {
@@ -66,8 +78,7 @@ impl Case {
         }
 
         let mut scenario = failure.scenario.clone();
-        let path = self.evidence_dir().join("scenario.yaml");
-        fs::write(&path, scenario.to_string()).unwrap();
+        let path = self.scenario_file();
 
         if shrinks {
             println!("{text}shrinking {}", path.display());
@@ -80,16 +91,15 @@ impl Case {
     }
 }
 
-/// Asserts that the cases have only known failures. With `WEFT_SHRINK=1`, shrinks the others.
+/// Asserts that the cases have only known failures. With `WEFT_SHRINK=1`, shrinks the first other.
 pub(crate) fn assert_hold(cases: &[Case]) {
-    let failures = in_parallel(cases.iter(), Case::find_new_failure);
+    let failures = in_parallel(CLUSTERS_PER_CPU, cases.iter(), Case::find_new_failure);
 
     let shrinks = env::var_os("WEFT_SHRINK").is_some_and(|value| value == "1");
-    let failed = cases
-        .iter()
-        .zip(&failures)
-        .filter_map(|(case, failure)| Some(case.report(failure.as_ref()?, shrinks)));
-    let reports = String::from_iter(failed);
+    let failed = cases.iter().zip(failures).filter_map(|(case, failure)| Some((case, failure?)));
+    let reports =
+        failed.enumerate().map(|(ix, (case, failure))| case.report(&failure, shrinks && ix == 0));
+    let reports = String::from_iter(reports);
     assert!(reports.is_empty(), "{reports}");
 }
 
@@ -106,7 +116,7 @@ pub(crate) fn soak(first_seed: u64, length: Duration) {
         !is_done && !has_failed.load(Ordering::Relaxed)
     });
 
-    let failures = in_parallel(cases, |case| {
+    let failures = in_parallel(CLUSTERS_PER_CPU, cases, |case| {
         let failure = case.find_new_failure()?;
         has_failed.store(true, Ordering::Relaxed);
         Some((case, failure))
@@ -123,7 +133,7 @@ pub(crate) fn soak(first_seed: u64, length: Duration) {
 }
 
 pub(crate) fn assert_still_fail(failures: &[KnownFailure]) {
-    let complaints = in_parallel(failures.iter(), |failure| {
+    let complaints = in_parallel(SMALL_CLUSTERS_PER_CPU, failures.iter(), |failure| {
         let started = Instant::now();
         let mut known = failures.to_vec();
         known.retain(|other| other.is_permanent() && other.name != failure.name);
@@ -150,8 +160,12 @@ fn shrunk(scenario: Scenario, violation: &Violation) -> Scenario {
     let known = known::failures().unwrap();
     let goal = Goal { known: &known, search: Search::Again(&|other| violation.resembles(other)) };
 
-    shrink::shrink(scenario, |candidates| {
-        let results = in_parallel(candidates.iter(), |candidate| {
+    shrink::shrink(scenario, violation, |candidates| {
+        let is_small = |cluster: &Cluster| cluster.nodes == 2 && cluster.focus.is_some();
+        let are_small = candidates.iter().all(|candidate| is_small(&candidate.cluster));
+        let per_cpu = if are_small { SMALL_CLUSTERS_PER_CPU } else { CLUSTERS_PER_CPU };
+
+        let results = in_parallel(per_cpu, candidates.iter(), |candidate| {
             run::run(candidate, &goal).failure.is_some()
         });
         println!(
@@ -165,6 +179,7 @@ fn shrunk(scenario: Scenario, violation: &Violation) -> Scenario {
 
 /// Returns the results in the order of `items`, which are drawn only when a thread is free.
 fn in_parallel<T, R: Send>(
+    threads_per_cpu: usize,
     items: impl Iterator<Item = T> + Send,
     work: impl Fn(T) -> R + Sync,
 ) -> Vec<R> {
@@ -172,7 +187,7 @@ fn in_parallel<T, R: Send>(
     let next = || queue.lock().unwrap().next();
     let results = Mutex::new(Vec::new());
 
-    let threads = CLUSTERS_PER_CPU * thread::available_parallelism().unwrap().get();
+    let threads = threads_per_cpu * thread::available_parallelism().unwrap().get();
     thread::scope(|scope| {
         for _ in 0..threads {
             scope.spawn(|| {

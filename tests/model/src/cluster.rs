@@ -79,11 +79,30 @@ pub enum Site {
     Mobile,
 }
 
+/// A [`Target`](crate::route::Target) without its details.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum TargetKind {
+    Pod,
+    ClusterIp,
+    NodePort,
+    LoadBalancer,
+    HostPort,
+    Underlay,
+    Gateway,
+    SecondAddress,
+    FloatingAddress,
+    External,
+    LinkedPod,
+}
+
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Cluster {
     pub nodes: u8,
     pub features: BTreeSet<Feature>,
+    /// The only kind of target that gets probes. Fewer routes take less time, and hit a race more often.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub focus: Option<TargetKind>,
 }
 
 impl Cluster {

@@ -42,7 +42,7 @@ fn cluster(rng: &mut StdRng) -> Cluster {
     loop {
         let drawn =
             Feature::ALL.into_iter().filter(|feature| rng.random_bool(probability(*feature)));
-        let mut cluster = Cluster { features: drawn.collect(), nodes: 0 };
+        let mut cluster = Cluster { features: drawn.collect(), nodes: 0, focus: None };
         cluster.nodes = [2, 2, 2, 2, 2, 3, 3, 3, 3, 3, 4, 5][rng.random_range(0..12)];
 
         // Two sites need a third node.
@@ -87,7 +87,7 @@ impl Generator {
             self.add(|generator| Operation::SetService(name, generator.service()));
         }
 
-        for _ in 0..self.pick(&[0, 1, 2, 2]) {
+        for _ in 0..self.pick(&[0, 1, 2, 2, 3, 3]) {
             self.add(Self::set_policy);
         }
         self.add(Self::set_egress);
@@ -102,7 +102,8 @@ impl Generator {
             3 => &[Self::outage, Self::change, Self::pause],
             4 => &[Self::outage, Self::daemon, Self::pause],
             5 => &[Self::daemon, Self::change, Self::pause],
-            6 | 7 => &[Self::daemon, Self::daemon],
+            6 => &[Self::daemon, Self::daemon],
+            7 => &[Self::shutdown, Self::daemon],
             _ => &[Self::host, Self::host, Self::change],
         };
         for draw in draws {
@@ -144,11 +145,20 @@ impl Generator {
 
     /// Gives a pod's name, on the same node, to a pod with the other label.
     fn replace_pod(&mut self) -> Operation {
-        let name = self.rng.random_range(1..=POD_NAMES);
-        let Some(former) = self.world.pods.get(&name) else { return self.change() };
+        let pods = Vec::from_iter(self.world.pods.values().copied());
+        if pods.is_empty() {
+            return self.change();
+        }
 
+        let former = self.pick(&pods);
         let app = if former.app == App::Web { App::Db } else { App::Web };
-        Operation::AddPod { name, node: former.id.node, app }
+        Operation::AddPod { name: former.id.name, node: former.id.node, app }
+    }
+
+    /// Takes a daemon down for the rest of the round.
+    fn shutdown(&mut self) -> Operation {
+        let event = self.pick(&[DaemonEvent::Stop, DaemonEvent::Kill]);
+        Operation::Daemon(self.node(), event)
     }
 
     fn daemon(&mut self) -> Operation {
@@ -198,14 +208,10 @@ impl Generator {
         })
     }
 
-    /// The longer waits outlast the detection of a failed node, and of a failed path behind NAT.
+    /// The long wait outlasts the detection of a failed node, or of a failed path behind NAT.
     fn pause(&mut self) -> Operation {
-        self.pick(&[
-            Operation::Wait(1),
-            Operation::Wait(6),
-            Operation::Wait(14),
-            Operation::Diagnose,
-        ])
+        let long = Operation::Wait(if self.world.cluster.has(Feature::Nat) { 14 } else { 6 });
+        self.pick(&[Operation::Wait(1), long, long, Operation::Diagnose])
     }
 
     fn set_policy(&mut self) -> Operation {

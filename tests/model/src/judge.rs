@@ -6,9 +6,10 @@
 use std::collections::BTreeMap;
 use std::mem;
 
-use crate::cluster::Cluster;
-use crate::operation::Operation;
-use crate::round::Round;
+use crate::arrival::Arrival;
+use crate::cluster::{Cluster, TargetKind};
+use crate::operation::{Operation, Outage};
+use crate::round::{Round, beliefs};
 use crate::route::{Host, Route, Transport};
 use crate::survival::Connection;
 use crate::violation::{Source, Symptom, Violation};
@@ -116,6 +117,20 @@ impl Judge {
         pending.collect()
     }
 
+    /// Returns the allowed routes that do not work, for which some node has to report a problem.
+    pub fn outages(&self) -> Vec<Violation> {
+        // Weft does not watch a network that it does not use.
+        let is_second_down = self.world.outages.contains(&Outage::SecondNetwork);
+        let is_foreign =
+            |route: Route| is_second_down && route.target.kind() == TargetKind::SecondAddress;
+
+        let mut broken = self.unconfirmed();
+        broken.retain(|violation| violation.symptom == Symptom::Unreachable);
+        broken.retain(|violation| !violation.route.is_some_and(is_foreign));
+        broken.iter_mut().for_each(|violation| violation.symptom = Symptom::SilentFault);
+        broken
+    }
+
     /// Begins the next round, after a check has passed.
     pub fn settle(&mut self) {
         for Broken { connection, error } in mem::take(&mut self.broken) {
@@ -175,9 +190,11 @@ impl Judge {
         self.probes[id].server = Some(server);
 
         let probe = &self.probes[id];
+        let is_established = probe.established == Some(server);
+        let arrival = Arrival { route: probe.route, server, owners, is_established };
         let detail = || format!("it arrived at {server} from {address}");
         let fault_in = |rounds: &[Round]| {
-            let symptom = arrival_fault(rounds, probe, server, owners)?;
+            let symptom = arrival.fault(rounds)?;
             Some(Violation::on(probe.route, symptom, detail()))
         };
 
@@ -251,9 +268,7 @@ impl Judge {
             return Ok(probe.server);
         }
 
-        // If the policies deny some of the endpoints, the outcome depends on the choice among them.
-        let endpoints = self.world.endpoints(probe.route);
-        if endpoints.is_empty() || endpoints != self.world.allowed_endpoints(probe.route) {
+        if !self.world.must_connect(probe.route) {
             return Ok(None);
         }
 
@@ -309,65 +324,6 @@ impl Judge {
     fn rounds_since(&self, probe: &Probe) -> &[Round] {
         &self.rounds[probe.round..]
     }
-}
-
-fn beliefs(rounds: &[Round]) -> impl Iterator<Item = &World> {
-    rounds.iter().flat_map(|round| &round.beliefs)
-}
-
-/// Returns what no belief can explain about an arrival. Each step may follow another belief, because
-/// different nodes take them.
-fn arrival_fault(
-    rounds: &[Round],
-    probe: &Probe,
-    server: Host,
-    owners: &[Source],
-) -> Option<Symptom> {
-    let identities = |host| Vec::from_iter(rounds.iter().flat_map(|round| round.identities(host)));
-    let clients = identities(probe.route.client);
-    let servers = identities(server);
-
-    let is_believed = |holds: &dyn Fn(&World, Route, Host) -> bool| {
-        clients.iter().any(|&client| {
-            let route = Route { client, ..probe.route };
-            beliefs(rounds).any(|world| servers.iter().any(|&server| holds(world, route, server)))
-        })
-    };
-
-    // An open connection keeps its endpoint, and whether it has SNAT.
-    let is_established = probe.established == Some(server);
-    if !is_established
-        && !is_believed(&|world, route, server| world.endpoints(route).contains(&server))
-    {
-        return Some(Symptom::WrongServer);
-    }
-
-    let has_both_ends = |world: &World, route: Route, server| {
-        [route.client, server]
-            .into_iter()
-            .all(|end| !matches!(end, Host::Pod(id) if world.pod(id).is_none()))
-    };
-    let may_leave = is_believed(&|world, route, server| {
-        has_both_ends(world, route, server) && world.allows_egress(route, server)
-    });
-    let may_enter = is_believed(&|world, route, server| {
-        has_both_ends(world, route, server) && world.allows_ingress(route, server)
-    });
-    if !may_leave || !may_enter {
-        return Some(Symptom::DeniedArrival);
-    }
-
-    let is_external = server == Host::External;
-    let has_right_source = is_believed(&|world, route, server| {
-        has_both_ends(world, route, server)
-            && world.sources(route, server).iter().any(|source| owners.contains(source))
-    });
-    if has_right_source || (is_established && !is_external) {
-        return None;
-    }
-
-    let is_selected = is_believed(&|world, route, _| world.has_egress_address(route.client));
-    Some(if is_external && is_selected { Symptom::BypassedEgress } else { Symptom::WrongSource })
 }
 
 #[cfg(test)]

@@ -7,7 +7,8 @@ use std::fmt;
 
 use serde::Deserialize;
 
-use crate::route::{HostKind, TargetKind, Transport};
+use crate::cluster::TargetKind;
+use crate::route::{HostKind, Transport};
 use crate::scenario::{ParseError, Scenario};
 use crate::violation::{Symptom, Violation};
 
@@ -36,6 +37,9 @@ pub struct KnownFailure {
     /// Words, such as `Reboot`, of which one must occur in the round of the violation.
     #[serde(default)]
     during: BTreeSet<String>,
+    /// How many nodes must have their daemon stopped or replaced in that round.
+    #[serde(default)]
+    daemons: usize,
 
     /// A shrunk scenario.
     pub scenario: Scenario,
@@ -52,11 +56,9 @@ pub fn failures() -> Result<Vec<KnownFailure>, ParseError> {
 }
 
 impl KnownFailure {
-    /// Whether this fault accounts for a violation in the last round of `scenario`.
-    pub fn explains(&self, scenario: &Scenario, violation: &Violation) -> bool {
-        self.symptoms.contains(&violation.symptom)
-            && self.affects(violation)
-            && self.is_provoked_by(scenario)
+    /// Whether this fault accounts for a violation in a round that [provokes](Self::is_provoked_by) it.
+    pub fn explains(&self, violation: &Violation) -> bool {
+        self.symptoms.contains(&violation.symptom) && self.affects(violation)
     }
 
     /// Whether a violation shows that this fault still exists.
@@ -77,10 +79,14 @@ impl KnownFailure {
         })
     }
 
-    fn is_provoked_by(&self, scenario: &Scenario) -> bool {
-        let last_round = words(&scenario.rounds().skip(1).last().unwrap_or_default());
+    /// Whether this fault can occur in the last round of `scenario`.
+    pub fn is_provoked_by(&self, scenario: &Scenario) -> bool {
+        let last_round = scenario.rounds().skip(1).last().unwrap_or_default();
+        let disturbed = BTreeSet::from_iter(last_round.iter().filter_map(|it| it.ended_daemon()));
+
         self.needs.is_subset(&words(scenario))
-            && (self.during.is_empty() || !self.during.is_disjoint(&last_round))
+            && (self.during.is_empty() || !self.during.is_disjoint(&words(&last_round)))
+            && disturbed.len() >= self.daemons
     }
 }
 

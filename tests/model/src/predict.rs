@@ -2,7 +2,7 @@
 
 use crate::cluster::{Feature, Node};
 use crate::objects::{Backend, Direction, Exposure, Namespace, Service};
-use crate::route::{Family, Host, Route, Target};
+use crate::route::{Family, Host, HostKind, Route, Target};
 use crate::violation::Source;
 use crate::world::World;
 
@@ -77,19 +77,35 @@ impl World {
         endpoints
     }
 
+    /// Whether a new connection has to work, whichever endpoint it gets.
+    pub(crate) fn must_connect(&self, route: Route) -> bool {
+        // Kubernetes does not say whether policies see a host's address, or that of the node that forwards.
+        let forwarder = route.target.entry_node().filter(|_| route.client.kind() == HostKind::Node);
+        let forwarded = Route { client: forwarder.map_or(route.client, Host::Node), ..route };
+        let is_allowed =
+            |server: &Host| self.allows(route, *server) && self.allows_ingress(forwarded, *server);
+
+        let endpoints = self.endpoints(route);
+        !endpoints.is_empty() && endpoints.iter().all(is_allowed)
+    }
+
     pub(crate) fn allows(&self, route: Route, server: Host) -> bool {
         self.allows_egress(route, server) && self.allows_ingress(route, server)
     }
 
     pub(crate) fn allows_egress(&self, route: Route, server: Host) -> bool {
-        let protocol = route.transport.protocol();
-        let allows = |peer| self.policies_allow(route.client, Direction::Egress, peer, protocol);
+        let allows = |peer| self.allows_egress_to(route, peer);
 
         // Only its own node translates a host port or a `Local` NodePort, so the packet travels to that node.
         let is_translated_early =
             self.service_at(route.target).is_some_and(|service| !service.is_local);
         let via = route.target.entry_node().filter(|_| !is_translated_early);
         allows(server) && via.is_none_or(|node| allows(Host::Node(node)))
+    }
+
+    /// Whether the client's policies let it send to `peer`, which may be only the next node on the way.
+    pub(crate) fn allows_egress_to(&self, route: Route, peer: Host) -> bool {
+        self.policies_allow(route.client, Direction::Egress, peer, route.transport.protocol())
     }
 
     pub(crate) fn allows_ingress(&self, route: Route, server: Host) -> bool {

@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
-use crate::cluster::Node;
-use crate::objects::{ObjectName, PodId};
+use crate::cluster::{Feature, Node};
+use crate::objects::{Exposure, ObjectName, PodId};
 use crate::route::{Host, Route, Target, Transport};
 use crate::violation::{Symptom, Violation};
 use crate::world::World;
@@ -51,7 +51,9 @@ impl World {
             };
 
             match (self.invalid.first(), report.problems.is_empty()) {
-                (None, false) => fail(Symptom::FalseAlarm, report.problems.join("; ")),
+                (None, false) if !self.has_hidden_balancer() && !self.has_narrow_relay() => {
+                    fail(Symptom::FalseAlarm, report.problems.join("; "));
+                }
                 (Some(name), true) => fail(Symptom::SilentFault, format!("{name:?} is invalid")),
                 _ => {}
             }
@@ -77,6 +79,24 @@ impl World {
             }
         }
         violations
+    }
+
+    /// Whether only nodes behind NAT may announce some LoadBalancer IP. That is a real problem.
+    fn has_hidden_balancer(&self) -> bool {
+        self.services.iter().any(|(&name, service)| {
+            let Exposure::LoadBalancer(pool) = service.exposure else { return false };
+            let target = Target::LoadBalancer(name, pool);
+            let route = Route { client: Host::External, target, transport: Transport::Tcp };
+
+            let nodes = Vec::from_iter(self.endpoints(route).into_iter().filter_map(Host::node));
+            let is_public = |node: &Node| self.cluster.is_public(*node);
+            service.is_local && !nodes.is_empty() && !nodes.iter().any(is_public)
+        })
+    }
+
+    /// Whether the path between two sites may be narrower than their own links. That is a real problem too.
+    fn has_narrow_relay(&self) -> bool {
+        self.cluster.has(Feature::Nat) && self.narrow.contains(&Node::FIRST)
     }
 
     fn inventory(&self, node: Node) -> Inventory {

@@ -13,6 +13,10 @@ pub(crate) struct Round {
     pub(crate) beliefs: Vec<World>,
 }
 
+pub(crate) fn beliefs(rounds: &[Round]) -> impl Iterator<Item = &World> {
+    rounds.iter().flat_map(|round| &round.beliefs)
+}
+
 impl Round {
     pub(crate) fn new(settled: World) -> Self {
         Self { operations: Vec::new(), beliefs: vec![settled] }

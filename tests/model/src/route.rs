@@ -5,7 +5,7 @@ use std::fmt;
 
 use serde::Deserialize;
 
-use crate::cluster::{Feature, Node};
+use crate::cluster::{Feature, Node, TargetKind};
 use crate::objects::{Exposure, PodId, Pool, Protocol, SERVICE_NAMES};
 use crate::world::World;
 
@@ -81,22 +81,6 @@ pub enum Target {
     SecondAddress(Node),
     FloatingAddress,
     External(Family),
-    LinkedPod,
-}
-
-/// A [`Target`] without its details.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
-pub enum TargetKind {
-    Pod,
-    ClusterIp,
-    NodePort,
-    LoadBalancer,
-    HostPort,
-    Underlay,
-    Gateway,
-    SecondAddress,
-    FloatingAddress,
-    External,
     LinkedPod,
 }
 
@@ -219,6 +203,8 @@ impl World {
         }
         targets.extend(self.floating.map(|_| Target::FloatingAddress));
         targets.extend(self.was_ever_linked.then_some(Target::LinkedPod));
+
+        targets.retain(|target| self.cluster.focus.is_none_or(|kind| kind == target.kind()));
         targets
     }
 

@@ -5,9 +5,13 @@
 
 use std::iter;
 
-use crate::cluster::{Feature, Node};
+use crate::cluster::{Feature, Node, TargetKind};
 use crate::operation::Operation;
 use crate::scenario::Scenario;
+use crate::violation::Violation;
+
+/// A race gets this many chances to show itself with few routes, before all routes are tried.
+const FOCUSED_ATTEMPTS: usize = 3;
 
 /// Something that a scenario may do without.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -18,13 +22,25 @@ enum Part {
     Step(usize),
 }
 
-/// Returns the smallest variant of `scenario` for which `fail` has returned true.
+/// Returns the smallest variant of `scenario` for which `fail` has returned true, or `scenario` itself if
+/// the failure does not recur.
 ///
-/// The scenario must end with the round that fails. `fail` returns one result for each candidate.
-pub fn shrink(mut scenario: Scenario, mut fail: impl FnMut(&[Scenario]) -> Vec<bool>) -> Scenario {
-    let shortcuts = shortcuts(&scenario);
-    let shorter = failing(shortcuts, Scenario::clone, &mut fail);
-    scenario = shorter.into_iter().next().unwrap_or(scenario);
+/// The scenario must end with the round that shows `violation`. `fail` returns one result for each candidate.
+pub fn shrink(
+    scenario: Scenario,
+    violation: &Violation,
+    mut fail: impl FnMut(&[Scenario]) -> Vec<bool>,
+) -> Scenario {
+    // A violation without a route needs no probes, or it is a packet on its way out of the cluster.
+    let kind = violation.route.map_or(TargetKind::External, |route| route.target.kind());
+    let mut focused = scenario.clone();
+    focused.cluster.focus = Some(kind);
+
+    let mut attempts = iter::repeat_n(focused, FOCUSED_ATTEMPTS).chain([scenario.clone()]);
+    let reproduced = attempts.find_map(|attempt| {
+        failing(shortcuts(&attempt), Scenario::clone, &mut fail).into_iter().next()
+    });
+    let Some(scenario) = reproduced else { return scenario };
 
     // A part that was needed once is not tried again.
     let mut removed = Vec::new();
@@ -74,11 +90,11 @@ fn shortcuts(scenario: &Scenario) -> Vec<Scenario> {
 
     let only_last_round =
         Scenario { steps: scenario.steps[last_round..].to_vec(), ..scenario.clone() };
-    let candidates = [from_step(scenario.steps.len()), only_last_round, from_step(last_round)];
+    let candidates =
+        [from_step(scenario.steps.len()), only_last_round, from_step(last_round), scenario.clone()];
 
     let mut candidates = Vec::from(candidates.map(Scenario::normalized));
     candidates.dedup();
-    candidates.retain(|candidate| candidate != scenario);
     candidates
 }
 
@@ -131,6 +147,8 @@ mod tests {
     use super::*;
     use crate::generate;
     use crate::operation::DaemonEvent;
+    use crate::route::{Host, Route, Target, Transport};
+    use crate::violation::Symptom;
 
     #[test]
     fn only_what_the_failure_needs_remains() {
@@ -147,11 +165,32 @@ mod tests {
         assert!(failing.len() > 5);
 
         for scenario in failing {
-            let shrunk = shrink(scenario, |candidates| candidates.iter().map(fails).collect());
+            let shrunk = shrink_while(scenario, fails);
             assert!(fails(&shrunk), "{shrunk}");
             assert_eq!(shrunk.cluster.features, [Feature::FastPath].into(), "{shrunk}");
             assert_eq!([shrunk.setup.len(), shrunk.steps.len()], [1, 1], "{shrunk}");
             assert!(shrunk.cluster.nodes <= 3, "{shrunk}");
+            assert_eq!(shrunk.cluster.focus, Some(TargetKind::Gateway));
         }
+    }
+
+    #[test]
+    fn a_failure_that_needs_other_routes_keeps_them() {
+        let has_all_routes = |scenario: &Scenario| scenario.cluster.focus.is_none();
+
+        let shrunk = shrink_while(generate::scenario(1, 5), has_all_routes);
+
+        assert_eq!(shrunk.to_string(), "cluster: {nodes: 2, features: []}\n");
+    }
+
+    fn shrink_while(scenario: Scenario, fails: impl Fn(&Scenario) -> bool) -> Scenario {
+        let route = Route {
+            client: Host::External,
+            target: Target::Gateway(Node::FIRST),
+            transport: Transport::Udp,
+        };
+        let violation = Violation::on(route, Symptom::Unreachable, "");
+
+        shrink(scenario, &violation, |candidates| candidates.iter().map(&fails).collect())
     }
 }
