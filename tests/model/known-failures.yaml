@@ -199,24 +199,6 @@
     - AddPod: {name: 4, node: 2, app: Db}
     - Diagnose
 
-- name: outage-resets-egress-connections
-  description: >-
-    When the holder of an egress address loses contact with a pod's node for a few seconds, the pod's connections
-    are reset although the address has not moved.
-  symptoms: [BrokenConnection]
-  clients: [Pod]
-  targets: [External]
-  needs: [SetEgress]
-  during: [Partition, Unplug]
-  scenario:
-    cluster: {nodes: 3, features: [Egress], focus: External}
-    setup:
-    - AddPod: {name: 3, node: 3, app: Web}
-    - SetEgress: {app: Web, holder: 2}
-    steps:
-    - Outage: {Partition: 3}
-    - Wait: 6
-
 - name: pod-addresses-leak-without-rules
   description: Until Weft has restored its nftables table, packets leave the node with pods' source addresses.
   symptoms: [LeakedAddress, WrongSource]
@@ -265,7 +247,7 @@
   needs: [RequireEncryption]
   during: [Reboot, Damage]
   scenario:
-    cluster: {nodes: 2, features: [RequireEncryption], focus: Pod}
+    cluster: {nodes: 2, features: [RequireEncryption]}
     setup:
     - AddPod: {name: 3, node: 1, app: Db}
     steps:
@@ -280,7 +262,7 @@
   targets: [NodePort, HostPort, LoadBalancer]
   needs: [RequireEncryption]
   scenario:
-    cluster: {nodes: 2, features: [RequireEncryption], focus: HostPort}
+    cluster: {nodes: 2, features: [RequireEncryption]}
     setup:
     - AddPod: {name: 2, node: 1, app: Db}
     steps:

@@ -25,16 +25,16 @@ use std::process::ExitCode;
 use std::time::Duration;
 use std::{env, fs};
 
-use model::cluster::untested_pairs;
+use model::cluster::{Feature, untested_pairs};
 use model::scenario::Scenario;
 use model::{generate, known, scenario};
 use test_support::common;
 
 use crate::search::Case;
 
-/// Their clusters have every supported pair of features, and one has none. They avoid the operations that provoke races
+/// Their clusters have every supported pair of features. They avoid the operations that provoke races
 /// which the list of known failures still lacks.
-const FIXED_SEEDS: [u64; 7] = [988, 1561, 14_975, 18_683, 37_216, 39_869, 56_632];
+const FIXED_SEEDS: [u64; 7] = [988, 4813, 7407, 14_975, 18_683, 37_216, 56_632];
 const FIXED_ROUNDS: usize = 2;
 
 /// Many faults are races, which one run may miss.
@@ -53,11 +53,11 @@ fn main() -> ExitCode {
 }
 
 #[test]
-fn the_fixed_seeds_have_every_pair_of_features_and_none() {
+fn the_fixed_seeds_have_every_pair_of_features_and_both_data_paths() {
     let clusters = FIXED_SEEDS.map(|seed| generate::scenario(seed, 0).cluster);
     let untested = untested_pairs(&clusters);
     assert!(untested.is_empty(), "{untested:?}");
-    assert!(clusters.iter().any(|cluster| cluster.features.is_empty()));
+    assert!(clusters.iter().any(|cluster| !cluster.has(Feature::FastPath)));
 }
 
 /// Runs the fixed seeds, or those in `WEFT_SEEDS`, or fresh ones for `WEFT_SOAK_SECONDS`.
