@@ -247,11 +247,12 @@
   needs: [RequireEncryption]
   during: [Reboot, Damage]
   scenario:
-    cluster: {nodes: 2, features: [RequireEncryption]}
+    cluster: {nodes: 2, features: [RequireEncryption], focus: Pod}
     setup:
     - AddPod: {name: 3, node: 1, app: Db}
     steps:
-    - Reboot: 2
+    - Damage: [2, DeleteRoutes]
+    - Damage: [2, FlushRuleset]
 
 - name: plaintext-from-host-to-node-port
   description: >-
