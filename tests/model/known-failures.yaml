@@ -222,23 +222,6 @@
     steps:
     - MoveAddress: 2
 
-- name: restart-forgets-proven-address
-  description: >-
-    With `require`, a node behind NAT that restarts during an outage of a second network then reaches the other nodes'
-    addresses there in plaintext.
-  symptoms: [Plaintext]
-  targets: [SecondAddress]
-  needs: [Nat]
-  daemons: 1
-  scenario:
-    cluster: {nodes: 3, features: [RequireEncryption, Nat, SecondNetwork], focus: SecondAddress}
-    setup:
-    - AddPod: {name: 3, node: 3, app: Web}
-    steps:
-    - Outage: SecondNetwork
-    - Daemon: [3, Restart]
-    - Wait: 14
-
 - name: plaintext-from-unprepared-host
   description: >-
     With `require`, a host's own requests and replies for pods and Services leave in plaintext after a boot until its
