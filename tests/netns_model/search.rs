@@ -95,11 +95,14 @@ impl Case {
 pub(crate) fn assert_hold(cases: &[Case]) {
     let failures = in_parallel(CLUSTERS_PER_CPU, cases.iter(), Case::find_new_failure);
 
-    let shrinks = env::var_os("WEFT_SHRINK").is_some_and(|value| value == "1");
-    let failed = cases.iter().zip(failures).filter_map(|(case, failure)| Some((case, failure?)));
-    let reports =
-        failed.enumerate().map(|(ix, (case, failure))| case.report(&failure, shrinks && ix == 0));
-    let reports = String::from_iter(reports);
+    let wants_shrinking = env::var_os("WEFT_SHRINK").is_some_and(|value| value == "1");
+    let mut reports = String::new();
+    for (case, failure) in cases.iter().zip(failures) {
+        let Some(failure) = failure else { continue };
+        let is_first = reports.is_empty();
+        reports += &case.report(&failure, wants_shrinking && is_first);
+    }
+
     assert!(reports.is_empty(), "{reports}");
 }
 
