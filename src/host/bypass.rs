@@ -12,11 +12,10 @@ use netlink_packet_core::NLM_F_DUMP;
 use rustix::net::netlink::NETFILTER;
 
 use super::iptables::{self, Backend};
-use super::netlink::{Family, Socket, attribute, encode, generation, text};
+use super::netlink::{Family, NFT_MSG_GETCHAIN, Socket, attribute, encode, generation, text};
 use super::nft;
 use super::owner_rules::{self, NFT_MSG_GETRULE};
 
-const NFT_MSG_GETCHAIN: u16 = 10 << 8 | 4;
 const NFTA_TABLE: u16 = 1;
 const NFTA_RULE_CHAIN: u16 = 2;
 const NFTA_CHAIN_NAME: u16 = 3;

@@ -109,7 +109,7 @@ impl Features {
 }
 
 impl Table {
-    /// Returns the script that replaces the table `name` in one transaction.
+    /// Returns the script that fills the empty table `name`.
     pub(super) fn script(
         &self,
         name: &str,

@@ -180,7 +180,7 @@ impl FirewallDrops {
         changed
     }
 
-    /// Records that the table was recreated, which resets its counters.
+    /// Records that the table was replaced, which resets its counters.
     pub(super) fn reset_counters(&mut self) {
         self.0.iter_mut().for_each(|state| (state.seen, state.passed) = (0, 0));
     }

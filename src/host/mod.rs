@@ -13,6 +13,7 @@ pub(crate) mod egress;
 mod firewall_drops;
 pub(crate) mod flannel_rules;
 mod invalid_packets;
+mod inventory;
 pub(crate) mod ipsec;
 pub(crate) mod iptables;
 pub(crate) mod link_local;

@@ -20,9 +20,10 @@ const NFNLGRP_NFTABLES: u32 = 7;
 
 /// Message types of nftables: the subsystem in the high byte.
 const NFT_MSG_GETTABLE: u16 = 10 << 8 | 1;
+pub(super) const NFT_MSG_GETCHAIN: u16 = 10 << 8 | 4;
 const NFT_MSG_NEWGEN: u16 = 10 << 8 | 15;
 const NFT_MSG_GETGEN: u16 = 10 << 8 | 16;
-const NFT_MSG_GETOBJ: u16 = 10 << 8 | 19;
+pub(super) const NFT_MSG_GETOBJ: u16 = 10 << 8 | 19;
 
 /// The attribute that names the table in every kind of object, and holds a generation's ID.
 const NFTA_TABLE: u16 = 1;
@@ -120,11 +121,24 @@ impl NftMonitor {
             let name = text(attribute(body, NFTA_OBJ_NAME))?;
             Some((name.to_owned(), u64::from_be_bytes(packets.try_into().ok()?)))
         };
-        let mut counters = BTreeMap::new();
-        self.queries.request(NFT_MSG_GETOBJ, NLM_F_DUMP, Family::Inet, Some(table), |body| {
-            counters.extend(counter(body));
+        self.list(NFT_MSG_GETOBJ, table, counter).map(BTreeMap::from_iter)
+    }
+
+    /// Dumps the objects of one kind in the `inet` table `table`, and returns those that `decode` accepts.
+    pub(super) fn list<T>(
+        &mut self,
+        kind: u16,
+        table: &str,
+        decode: impl Fn(&[u8]) -> Option<T>,
+    ) -> io::Result<Vec<T>> {
+        let mut objects = Vec::new();
+        // The kernel cannot filter every kind by table.
+        self.queries.request(kind, NLM_F_DUMP, Family::Inet, None, |body| {
+            if text(attribute(body, NFTA_TABLE)) == Some(table) {
+                objects.extend(decode(body));
+            }
         })?;
-        Ok(counters)
+        Ok(objects)
     }
 }
 

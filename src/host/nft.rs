@@ -98,7 +98,7 @@ pub struct HostRules<'a> {
 /// # Errors
 /// Fails if `nft` is missing or rejects the ruleset.
 pub fn apply(ruleset: &Ruleset<'_>) -> Result<(), Error> {
-    run(ruleset.table, &ruleset.text())
+    run(ruleset.table, &(removal(ruleset.table) + &ruleset.text()))
 }
 
 /// Applies an update script from [`SteeringRules`] in one transaction.
@@ -127,18 +127,19 @@ pub fn look(script: &str) -> Result<(), Error> {
 /// # Errors
 /// Fails if `nft` is missing or fails.
 pub fn remove(table: &str) -> Result<(), Error> {
-    run(table, &format!("table inet {table}\ndelete table inet {table}\n"))
+    run(table, &removal(table))
+}
+
+/// Returns the commands that delete a table. Declaring it first makes them valid when there is none.
+pub(super) fn removal(table: &str) -> String {
+    format!("table inet {table}\ndelete table inet {table}\n")
 }
 
 impl Ruleset<'_> {
-    /// The ruleset as text. Declaring the table first makes the deletion valid when there is none.
+    /// The ruleset as text.
     pub(super) fn text(&self) -> String {
         let Self { table, untracked, host } = self;
-        let mut text = format!(
-            "table inet {table}\n\
-             delete table inet {table}\n\
-             table inet {table} {{\n"
-        );
+        let mut text = format!("table inet {table} {{\n");
         if let Some(host) = host {
             text.push_str(&host.masquerade());
         }
@@ -268,9 +269,7 @@ mod tests {
         assert!(services.ends_with("\t}\n}\n"), "{services}");
         assert_eq!(
             text,
-            "table inet weft\n\
-             delete table inet weft\n\
-             table inet weft {\n\
+            "table inet weft {\n\
              \tchain postrouting {\n\
              \t\ttype nat hook postrouting priority srcnat; policy accept;\n\
              \t\toifname \"weft0\" return\n\
@@ -311,9 +310,7 @@ mod tests {
         let ruleset = Ruleset { table: "weft-blue", untracked: &[20_004, 20_005], host: None };
         assert_eq!(
             ruleset.text(),
-            "table inet weft-blue\n\
-             delete table inet weft-blue\n\
-             table inet weft-blue {\n\
+            "table inet weft-blue {\n\
              \tchain untracked_ports {\n\
              \t\tudp dport 20004 notrack\n\
              \t\tudp dport 20005 notrack\n\

@@ -1,13 +1,14 @@
 //! Upkeep of Weft's nftables table.
 //!
-//! The table is never read back. Instead, any transaction of another program that touches it marks
-//! it stale, and a stale table is replaced as a whole.
+//! The rules are never read back. Instead, any transaction of another program that touches the table
+//! marks it stale, and all contents of a stale table are replaced.
 
 use std::collections::BTreeMap;
 use std::io;
 
 use super::desired::{Features, Table};
 use super::egress::EgressRules;
+use super::inventory::Inventory;
 use super::netlink::{Family, NftChanges, NftMonitor};
 use super::nft;
 use super::steering::SteeringRules;
@@ -84,12 +85,12 @@ impl TableState {
         self.applied = None;
         self.lacks_source_validation = true;
         let mut features = Features::ALL;
-        let mut result = self.commit(&table.script(&self.name, contents, features));
+        let mut result = self.load(&table.script(&self.name, contents, features));
         // An old kernel or `nft` must not cost masquerading and NodePorts.
         for reduced in Features::reduced() {
             let Err(error @ nft::Error::Refused { .. }) = result else { break };
             features = reduced;
-            result = self.commit(&table.script(&self.name, contents, features));
+            result = self.load(&table.script(&self.name, contents, features));
             if result.is_ok() {
                 tracing::warn!(?features, "loaded a reduced nftables table: {error}");
             }
@@ -98,6 +99,25 @@ impl TableState {
         self.existed = true;
         self.lacks_source_validation = !features.source_validation;
         Ok(())
+    }
+
+    /// Replaces the contents with those of `script`, in place if possible. Returns like [`Self::commit`].
+    fn load(&mut self, script: &str) -> Result<bool, nft::Error> {
+        let before = self.generation()?;
+        if let Some(monitor) = &mut self.monitor {
+            let inventory =
+                Inventory::read(monitor, &self.name).map_err(|cause| nft::Error::Run { cause })?;
+            let clearing = inventory.clearing(&self.name, script);
+
+            // An existing chain cannot change its hook, nor a set its type.
+            match self.commit(before, &(clearing + script)) {
+                Err(error @ nft::Error::Refused { .. }) => {
+                    tracing::debug!("recreating the table: {error}");
+                }
+                result => return result,
+            }
+        }
+        self.commit(before, &(nft::removal(&self.name) + script))
     }
 
     pub(super) fn lacks_source_validation(&self) -> bool {
@@ -109,8 +129,10 @@ impl TableState {
         if self.applied.is_none() || script.is_empty() {
             return;
         }
-        let committed =
-            self.commit(script).inspect_err(|error| tracing::warn!("{error}; replacing the table"));
+        let committed = self
+            .generation()
+            .and_then(|before| self.commit(before, script))
+            .inspect_err(|error| tracing::warn!("{error}; replacing the table"));
         if !matches!(committed, Ok(true)) {
             self.applied = None;
         }
@@ -124,12 +146,15 @@ impl TableState {
         }
     }
 
+    fn generation(&mut self) -> Result<Option<u32>, nft::Error> {
+        let generation = self.monitor.as_mut().map(NftMonitor::generation);
+        generation.transpose().map_err(|cause| nft::Error::Run { cause })
+    }
+
     /// Runs one transaction and discards its notifications. Returns `false` if another program may
-    /// have committed one at the same time, whose notifications were discarded too.
-    fn commit(&mut self, script: &str) -> Result<bool, nft::Error> {
+    /// have committed one since the generation `before`, whose notifications were discarded too.
+    fn commit(&mut self, before: Option<u32>, script: &str) -> Result<bool, nft::Error> {
         let failed = |cause| nft::Error::Run { cause };
-        let before =
-            self.monitor.as_mut().map(NftMonitor::generation).transpose().map_err(failed)?;
         self.collect();
         nft::run(&self.name, script)?;
         let (Some(monitor), Some(before)) = (&mut self.monitor, before) else { return Ok(true) };

@@ -79,13 +79,13 @@ fn repeated_drift_is_logged_once_and_reported() {
 #[test]
 fn changes_to_other_tables_do_not_reload_the_table() {
     let lab = damageable("bystander");
-    let handle = || on_node(&lab, "nft -a list table inet weft").lines().next().unwrap().to_owned();
-    let before = handle();
+    let handles = || on_node(&lab, "nft -a list chain inet weft services_in");
+    let before = handles();
     on_node(&lab, "nft add table inet other; nft add table ip weft; nft delete table inet other");
     // The next repair shows that a check has run since.
     on_node(&lab, "sysctl -w net.ipv4.ip_forward=0");
     eventually("a check has run", || repairs(&lab, "sysctls") == 1);
-    assert_eq!((handle(), repairs(&lab, "nftables")), (before, 0));
+    assert_eq!((handles(), repairs(&lab, "nftables")), (before, 0));
     lab.finish();
 }
 

@@ -7,6 +7,7 @@ mod pods;
 mod probes;
 mod sockets;
 mod storage;
+mod table;
 
 use std::fs;
 use std::net::{IpAddr, SocketAddr};

@@ -1,0 +1,154 @@
+//! The objects of an nftables table, and the commands that empty it in place.
+//!
+//! Deleting and recreating a table in one transaction is not atomic for packets. The kernel detaches
+//! the old base chains only after it has activated the new ones, so for up to a few milliseconds a
+//! packet passes both. Chains that stay switch from their old rules to their new ones at once.
+//!
+//! Constants are from `linux/netfilter/nf_tables.h`.
+
+use std::collections::BTreeSet;
+use std::io;
+
+use super::netlink::{NFT_MSG_GETCHAIN, NFT_MSG_GETOBJ, NftMonitor, attribute, text};
+
+const NFT_MSG_GETSET: u16 = 10 << 8 | 10;
+
+const NFTA_CHAIN_HANDLE: u16 = 2;
+const NFTA_CHAIN_NAME: u16 = 3;
+const NFTA_CHAIN_HOOK: u16 = 4;
+const NFTA_SET_NAME: u16 = 2;
+const NFTA_SET_FLAGS: u16 = 3;
+const NFTA_SET_HANDLE: u16 = 16;
+const NFTA_OBJ_TYPE: u16 = 3;
+const NFTA_OBJ_HANDLE: u16 = 6;
+
+const NFT_SET_ANONYMOUS: u32 = 0x1;
+const NFT_SET_MAP: u32 = 0x8;
+/// Marks a dynamic set, which packets fill.
+const NFT_SET_EVAL: u32 = 0x20;
+const NFT_OBJECT_COUNTER: u32 = 1;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Kind {
+    BaseChain,
+    RegularChain,
+    Set,
+    Map,
+}
+
+/// A chain, set or map in the kernel.
+#[derive(Debug)]
+struct Object {
+    kind: Kind,
+    name: String,
+    handle: u64,
+    is_dynamic: bool,
+}
+
+/// What a table contains, apart from rules and elements.
+#[derive(Debug)]
+pub(super) struct Inventory {
+    /// Sets come first, because a map's elements may refer to chains.
+    objects: Vec<Object>,
+    counter_handles: Vec<u64>,
+}
+
+impl Inventory {
+    /// Lists the `inet` table `table`. A missing table is empty.
+    pub(super) fn read(monitor: &mut NftMonitor, table: &str) -> io::Result<Self> {
+        let mut objects = monitor.list(NFT_MSG_GETSET, table, named_set)?;
+        objects.extend(monitor.list(NFT_MSG_GETCHAIN, table, chain)?);
+        let counter_handles = monitor.list(NFT_MSG_GETOBJ, table, counter_handle)?;
+        Ok(Self { objects, counter_handles })
+    }
+
+    /// Returns the commands that prepare `table` for `script`, which declares all of its contents.
+    /// Dynamic sets keep their elements, and counters restart from zero.
+    pub(super) fn clearing(&self, table: &str, script: &str) -> String {
+        let declared = declarations(script);
+        let mut commands = format!("table inet {table}\nflush table inet {table}\n");
+
+        // Another program may have chosen the name of an undeclared object, so its handle is used.
+        for Object { kind, name, handle, is_dynamic } in &self.objects {
+            let is_declared = declared.contains(&Declaration { kind: *kind, name });
+            commands += &match kind {
+                Kind::Set | Kind::Map if !is_declared => {
+                    format!("delete set inet {table} handle {handle}\n")
+                }
+                Kind::BaseChain | Kind::RegularChain if !is_declared => {
+                    format!("delete chain inet {table} handle {handle}\n")
+                }
+                Kind::Set if !is_dynamic => format!("flush set inet {table} {name}\n"),
+                Kind::Map if !is_dynamic => format!("flush map inet {table} {name}\n"),
+                _ => continue,
+            };
+        }
+
+        for handle in &self.counter_handles {
+            commands += &format!("delete counter inet {table} handle {handle}\n");
+        }
+        commands
+    }
+}
+
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Declaration<'a> {
+    kind: Kind,
+    name: &'a str,
+}
+
+/// Returns the chains, sets and maps that one of Weft's own scripts declares.
+fn declarations(script: &str) -> BTreeSet<Declaration<'_>> {
+    let words = Vec::from_iter(script.split_whitespace());
+    let mut declared = BTreeSet::new();
+    for window in words.windows(4) {
+        let declaration = match *window {
+            ["chain", name, "{", "type"] => Declaration { kind: Kind::BaseChain, name },
+            ["chain", name, "{", _] => Declaration { kind: Kind::RegularChain, name },
+            ["set", name, "{", "type"] => Declaration { kind: Kind::Set, name },
+            ["map", name, "{", "type"] => Declaration { kind: Kind::Map, name },
+            _ => continue,
+        };
+        declared.insert(declaration);
+    }
+    declared
+}
+
+fn chain(attributes: &[u8]) -> Option<Object> {
+    let has_hook = attribute(attributes, NFTA_CHAIN_HOOK).is_some();
+    Some(Object {
+        kind: if has_hook { Kind::BaseChain } else { Kind::RegularChain },
+        name: text(attribute(attributes, NFTA_CHAIN_NAME))?.to_owned(),
+        handle: handle(attributes, NFTA_CHAIN_HANDLE)?,
+        is_dynamic: false,
+    })
+}
+
+/// Returns `None` for an anonymous set, which is deleted with its rule.
+fn named_set(attributes: &[u8]) -> Option<Object> {
+    let flags = number(attributes, NFTA_SET_FLAGS).unwrap_or(0);
+    if flags & NFT_SET_ANONYMOUS != 0 {
+        return None;
+    }
+    Some(Object {
+        kind: if flags & NFT_SET_MAP != 0 { Kind::Map } else { Kind::Set },
+        name: text(attribute(attributes, NFTA_SET_NAME))?.to_owned(),
+        handle: handle(attributes, NFTA_SET_HANDLE)?,
+        is_dynamic: flags & NFT_SET_EVAL != 0,
+    })
+}
+
+fn counter_handle(attributes: &[u8]) -> Option<u64> {
+    let is_counter = number(attributes, NFTA_OBJ_TYPE)? == NFT_OBJECT_COUNTER;
+    handle(attributes, NFTA_OBJ_HANDLE).filter(|_| is_counter)
+}
+
+fn number(attributes: &[u8], kind: u16) -> Option<u32> {
+    let bytes = attribute(attributes, kind)?.try_into().ok()?;
+    Some(u32::from_be_bytes(bytes))
+}
+
+fn handle(attributes: &[u8], kind: u16) -> Option<u64> {
+    let bytes = attribute(attributes, kind)?.try_into().ok()?;
+    Some(u64::from_be_bytes(bytes))
+}
