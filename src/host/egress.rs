@@ -148,14 +148,17 @@ impl EgressRules {
             source += &format!("{exempt} return\n");
         }
         for (ix, rule) in self.rules.iter().enumerate().filter(|(_, rule)| rule.family() == ip) {
-            let mut matches = format!("{ip} saddr @egress_from_{ix}");
-            text += &format!("set egress_from_{ix} {{ type {kind}; }}\nchain egress_{ix} {{\n}}\n");
+            // A set cannot change its type when the table is replaced, so its name has the family.
+            let mut matches = format!("{ip} saddr @egress_from_{ip}_{ix}");
+            text += &format!(
+                "set egress_from_{ip}_{ix} {{ type {kind}; }}\nchain egress_{ix} {{\n}}\n"
+            );
             if rule.destinations.iter().all(|range| range.prefix() > 0) {
                 let elements = list(&rule.destinations);
                 text += &format!(
-                    "set egress_to_{ix} {{ type {kind}; flags interval; auto-merge; elements = {{ {elements} }}; }}\n"
+                    "set egress_to_{ip}_{ix} {{ type {kind}; flags interval; auto-merge; elements = {{ {elements} }}; }}\n"
                 );
-                matches += &format!(" {ip} daddr @egress_to_{ix}");
+                matches += &format!(" {ip} daddr @egress_to_{ip}_{ix}");
             }
             check += &format!("{matches} goto egress_{ix}\n");
             source += &rule.address.map_or_else(
@@ -200,12 +203,10 @@ impl EgressRules {
 
     /// Returns the name and the elements of each set that changes in place.
     fn sets(&self) -> Vec<(String, BTreeSet<IpAddr>)> {
-        let mut sets = Vec::from_iter(
-            self.rules
-                .iter()
-                .enumerate()
-                .map(|(ix, rule)| (format!("egress_from_{ix}"), rule.pods.clone())),
-        );
+        let mut sets =
+            Vec::from_iter(self.rules.iter().enumerate().map(|(ix, rule)| {
+                (format!("egress_from_{}_{ix}", rule.family()), rule.pods.clone())
+            }));
         for (name, all) in [
             ("pods", self.pods().collect()),
             ("addresses", self.addresses().collect()),
