@@ -347,9 +347,16 @@ fn schedule(seed: u64) {
 #[test]
 fn state_converges_after_any_fault_schedule() {
     let seeds = std::env::var("WEFT_KUBERNETES_SEEDS").ok().and_then(|text| text.parse().ok());
-    for seed in 0..seeds.unwrap_or(12) {
-        println!("seed {seed}");
-        schedule(seed);
+    let seeds = Vec::from_iter(0..seeds.unwrap_or(12));
+
+    // A schedule mostly waits, so several run at once. A panic names the thread.
+    for batch in seeds.chunks(6) {
+        std::thread::scope(|scope| {
+            for &seed in batch {
+                let thread = std::thread::Builder::new().name(format!("seed {seed}"));
+                thread.spawn_scoped(scope, move || schedule(seed)).unwrap();
+            }
+        });
     }
 }
 
