@@ -118,6 +118,38 @@
     steps:
     - SetPolicy: [Second, {direction: Egress, action: Accept, peer: {App: Db}}]
 
+- name: udp-flow-reaches-new-owner-of-host-port
+  description: >-
+    When a new pod takes over a host port, an external client's open UDP flow can reach it against its policies, or
+    with SNAT.
+  symptoms: [DeniedArrival, WrongSource]
+  clients: [External]
+  targets: [HostPort]
+  transports: [OpenUdp]
+  during: [AddPod]
+  scenario:
+    cluster: {nodes: 2, features: [], focus: HostPort}
+    setup:
+    - AddPod: {name: 1, node: 1, app: Web}
+    - SetPolicy: [First, {subject: Db, direction: Ingress, action: Accept, peer: {App: Web}}]
+    steps:
+    - AddPod: {name: 1, node: 1, app: Db}
+
+- name: new-traffic-policy-resets-connections
+  description: A change from `Local` to `Cluster` resets the connections of pods to another node's NodePort.
+  symptoms: [BrokenConnection]
+  clients: [Pod]
+  targets: [NodePort]
+  during: [SetService]
+  scenario:
+    cluster: {nodes: 2, features: [], focus: NodePort}
+    setup:
+    - AddPod: {name: 3, node: 1, app: Web}
+    - AddPod: {name: 4, node: 2, app: Web}
+    - SetService: [1, {exposure: NodePort, is_local: true}]
+    steps:
+    - SetService: [1, {exposure: NodePort, is_local: false}]
+
 - name: reused-address-inherits-access
   description: >-
     A new pod has the access and the Service traffic of the pod that had its address, on every node that has not

@@ -146,7 +146,11 @@ impl World {
             Host::Pod(_) | Host::LinkedPod => {
                 matches!(route.target, Target::Pod(..) | Target::ClusterIp(..) | Target::LinkedPod)
             }
-            Host::External => self.service_at(route.target).is_none_or(|service| service.is_local),
+            // A controller replaces a LoadBalancer IP later, so the former one may follow the new policy.
+            Host::External => {
+                let service = route.target.service().and_then(|name| self.services.get(&name));
+                service.is_none_or(|service| service.is_local)
+            }
             Host::Node(_) => false,
         }
     }

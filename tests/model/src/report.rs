@@ -50,10 +50,10 @@ impl World {
                 violations.push(Violation::new(symptom, format!("{}: {detail}", report.node)));
             };
 
-            match (self.invalid.first(), report.problems.is_empty()) {
-                (None, false) if !self.has_hidden_balancer() && !self.has_narrow_relay() => {
-                    fail(Symptom::FalseAlarm, report.problems.join("; "));
-                }
+            let mut problems = report.problems.clone();
+            problems.retain(|problem| !self.is_real(problem));
+            match (self.invalid.first(), problems.is_empty()) {
+                (None, false) => fail(Symptom::FalseAlarm, problems.join("; ")),
                 (Some(name), true) => fail(Symptom::SilentFault, format!("{name:?} is invalid")),
                 _ => {}
             }
@@ -81,7 +81,13 @@ impl World {
         violations
     }
 
-    /// Whether only nodes behind NAT may announce some LoadBalancer IP. That is a real problem.
+    /// Whether a problem in the status describes a limit that this cluster has reached.
+    fn is_real(&self, problem: &str) -> bool {
+        (self.has_hidden_balancer() && problem.contains("is unreachable on its link"))
+            || (self.has_narrow_relay() && problem.contains("path MTU"))
+    }
+
+    /// Whether only nodes behind NAT may announce some LoadBalancer IP.
     fn has_hidden_balancer(&self) -> bool {
         self.services.iter().any(|(&name, service)| {
             let Exposure::LoadBalancer(pool) = service.exposure else { return false };
@@ -94,12 +100,12 @@ impl World {
         })
     }
 
-    /// Whether the path between two sites may be narrower than their own links. That is a real problem too.
+    /// Whether the path between two sites may be narrower than their own links.
     fn has_narrow_relay(&self) -> bool {
         self.cluster.has(Feature::Nat) && self.narrow.contains(&Node::FIRST)
     }
 
-    fn inventory(&self, node: Node) -> Inventory {
+    pub(crate) fn inventory(&self, node: Node) -> Inventory {
         let mut objects = BTreeSet::from_iter(self.egress.map(|_| ObjectName::Egress));
         objects.extend(self.services.keys().copied().map(ObjectName::Service));
         objects.extend(self.policies.keys().copied().map(ObjectName::Policy));

@@ -1,5 +1,7 @@
 use super::*;
 use crate::cluster::Node;
+use crate::objects::Pool;
+use crate::report::NodeReport;
 use crate::route::{Family, Target};
 use crate::scenario::Scenario;
 
@@ -171,4 +173,83 @@ fn a_connection_that_hangs_keeps_the_cluster_from_settling() {
         Symptom::BrokenConnection,
         "it hangs"
     )));
+}
+
+#[test]
+fn a_former_load_balancer_ip_may_follow_the_new_traffic_policy() {
+    let service = |pool, is_local| {
+        format!("SetService: [1, {{exposure: {{LoadBalancer: {pool}}}, is_local: {is_local}}}]")
+    };
+    let route = Route {
+        client: Host::External,
+        target: Target::LoadBalancer(1, Pool::Second),
+        transport: Transport::Udp,
+    };
+
+    for (is_local, expected) in [(false, &[][..]), (true, &[Symptom::WrongSource])] {
+        let mut judge = settled("", &format!("- {}", service("Second", true)));
+        begin(&mut judge, &service("First", is_local));
+
+        let id = judge.send(route).unwrap();
+        judge.arrived(id, pod(&judge, 1), "a node", &[Source::Host(Host::Node(Node(2)))]);
+        assert_eq!(symptoms(&mut judge), expected, "{is_local}");
+    }
+}
+
+#[test]
+fn only_the_problems_of_a_reached_limit_are_no_false_alarm() {
+    let narrow_relay = "- ToggleMtu: 1";
+    let hidden_balancer = "- SetBackend: [1, {Pods: Db}]
+- SetService: [1, {exposure: {LoadBalancer: First}, is_local: true}]";
+
+    for (setup, problem, is_false) in [
+        (narrow_relay, "path MTU to node n2 is 1300 bytes", false),
+        (narrow_relay, "192.0.2.1 is unreachable on its link", true),
+        (hidden_balancer, "192.0.2.1 is unreachable on its link", false),
+        (hidden_balancer, "path MTU to node n2 is 1300 bytes", true),
+        ("", "path MTU to node n2 is 1300 bytes", true),
+    ] {
+        let judge = settled("Nat, RequireEncryption", setup);
+        let report = NodeReport {
+            node: Node::FIRST,
+            problems: vec![problem.to_owned()],
+            inventory: judge.world().inventory(Node::FIRST),
+            addresses: Vec::new(),
+            keeps_addresses: true,
+        };
+        let violations = judge.world().check_reports(&[report]);
+        let symptoms = Vec::from_iter(violations.iter().map(|violation| violation.symptom));
+        let expected = Vec::from_iter(is_false.then_some(Symptom::FalseAlarm));
+        assert_eq!(symptoms, expected, "{setup}: {problem}");
+    }
+}
+
+#[test]
+fn an_outage_of_the_second_network_need_not_be_reported() {
+    let mut judge = settled("SecondNetwork", "");
+    let is_second = |violation: &Violation| {
+        violation.route.is_some_and(|route| route.target.kind() == TargetKind::SecondAddress)
+    };
+    assert!(judge.outages().iter().any(is_second));
+
+    begin(&mut judge, "Outage: SecondNetwork");
+    assert!(!judge.outages().iter().any(is_second));
+    assert!(!judge.outages().is_empty());
+}
+
+#[test]
+fn a_policy_may_see_the_node_that_forwards_a_hosts_connection() {
+    let service = "- SetBackend: [1, {Pods: Db}]
+- SetService: [1, {exposure: NodePort, is_local: false}]";
+    let judge = settled("", &format!("{service}\n- {ONLY_FROM_DB}"));
+    let through = |node| Route {
+        client: Host::Node(Node(2)),
+        target: Target::NodePort(1, node),
+        transport: Transport::Tcp,
+    };
+
+    // A pod always admits its own node.
+    assert!(judge.world().must_connect(through(Node(2))));
+    assert!(!judge.world().must_connect(through(Node(1))));
+    assert!(judge.expects_answer(through(Node(1))));
 }
