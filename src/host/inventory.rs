@@ -80,7 +80,7 @@ impl Inventory {
                 }
                 Kind::Set if !is_dynamic => format!("flush set inet {table} {name}\n"),
                 Kind::Map if !is_dynamic => format!("flush map inet {table} {name}\n"),
-                _ => continue,
+                Kind::BaseChain | Kind::RegularChain | Kind::Set | Kind::Map => continue,
             };
         }
 
