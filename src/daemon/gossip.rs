@@ -399,3 +399,33 @@ fn set_lease(control: &mut Control, state: &LeaseState) {
     };
     control.set_no_lease(phase, problem);
 }
+
+#[cfg(test)]
+mod tests {
+    use ipam::Ipam;
+    use overlay::underlay::Underlay;
+
+    use super::*;
+    use crate::control::Identity;
+
+    #[tokio::test]
+    async fn a_lost_underlay_address_does_not_end_the_daemon() {
+        let state = tempfile::tempdir().unwrap();
+        let mut config = NodeConfig::new("test", Vec::new());
+        config.paths.state = state.path().to_owned();
+        config.paths.run = state.path().to_owned();
+        config.overlay.insecure = true;
+
+        let identity = Identity { id: NodeId([1; 16]), name: "n1".into(), boot_id: "boot".into() };
+        let ipam = Ipam::open(&state.path().join("pods.json")).unwrap();
+        let control = Control::new(Arc::new(config.clone()), identity, ipam).unwrap();
+        let control = SharedControl::new(control);
+
+        let lost = IpAddr::from([203, 0, 113, 77]);
+        let underlay = Underlay { address: lost, interface: "lo".into(), mtu: 1500 };
+        let selected = Selected::new(underlay, &config, None).unwrap();
+
+        let gossip = Gossip::start(&config, &ReclaimConfig::default(), &control, &selected).await;
+        assert!(gossip.unwrap().is_none());
+    }
+}

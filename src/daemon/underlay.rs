@@ -67,7 +67,11 @@ pub(super) struct Selected {
 }
 
 impl Selected {
-    fn new(mut underlay: Underlay, config: &NodeConfig, public: Option<IpAddr>) -> Result<Self> {
+    pub(super) fn new(
+        mut underlay: Underlay,
+        config: &NodeConfig,
+        public: Option<IpAddr>,
+    ) -> Result<Self> {
         underlay.mtu = config.underlay.mtu.unwrap_or(underlay.mtu);
         let advertised = public.unwrap_or(underlay.address);
         ensure!(
