@@ -81,10 +81,15 @@ fn generated_scenarios_hold() {
     search::assert_hold(&cases);
 }
 
-/// Runs the shrunk scenarios of fixed faults, or the file `WEFT_SCENARIO`.
+/// Runs the shrunk scenarios of fixed faults, or the file `WEFT_SCENARIO`, or shrinks the failure in the
+/// directory `WEFT_SHRINK`.
 #[test]
 fn saved_scenarios_hold() {
     testbed::require_prerequisites();
+
+    if let Some(dir) = env::var_os("WEFT_SHRINK") {
+        panic!("the failure shrinks to\n{}", search::shrink_saved(dir.as_ref()));
+    }
 
     let cases = match env::var("WEFT_SCENARIO") {
         Ok(path) => {

@@ -1,16 +1,15 @@
 //! Runs of many scenarios at once, and the report of those that fail.
 
 use std::fmt::Write as _;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Mutex;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
-use std::{env, fs, thread};
+use std::{fs, thread};
 
 use model::cluster::{Cluster, untested_pairs};
 use model::known::{self, KnownFailure};
 use model::scenario::Scenario;
-use model::violation::Violation;
+use model::violation::Signature;
 use model::{generate, shrink};
 
 use crate::run::{self, Failure, Goal, Search};
@@ -25,10 +24,13 @@ const CLUSTERS_PER_CPU: usize = 2;
 const SMALL_CLUSTERS_PER_CPU: usize = 4;
 
 /// A fault that needs a race gets this many runs to show itself.
-const ATTEMPTS_MAX: usize = 6;
+const ATTEMPTS_MAX: usize = 16;
 
 /// The violations that a report shows. The evidence has all.
 const SHOWN_MAX: usize = 12;
+
+const SCENARIO_FILE: &str = "scenario.yaml";
+const SIGNATURE_FILE: &str = "signature.json";
 
 pub(crate) struct Case {
     pub(crate) name: String,
@@ -44,10 +46,6 @@ impl Case {
         harness::evidence_dir().unwrap().join(&self.name)
     }
 
-    fn scenario_file(&self) -> PathBuf {
-        self.evidence_dir().join("scenario.yaml")
-    }
-
     /// Saves the scenario if it fails.
     fn find_new_failure(&self) -> Option<Failure> {
         let started = Instant::now();
@@ -55,11 +53,14 @@ impl Case {
         let goal = Goal { known: &known::failures().unwrap(), search: Search::Any(&evidence) };
         let outcome = run::run(&self.scenario, &goal);
 
+        let mut result = "passed".to_owned();
         if let Some(failure) = &outcome.failure {
-            fs::write(self.scenario_file(), failure.scenario.to_string()).unwrap();
+            let signature = serde_json::to_string(&failure.violations[0].signature()).unwrap();
+            fs::write(evidence.join(SIGNATURE_FILE), &signature).unwrap();
+            fs::write(evidence.join(SCENARIO_FILE), failure.scenario.to_string()).unwrap();
+            result = format!("FAILED with {signature}");
         }
 
-        let result = if outcome.failure.is_some() { "FAILED" } else { "passed" };
         println!(
             "{}: {result} after {} rounds and {:.0?}; known failures: {:?}",
             self.name,
@@ -70,69 +71,73 @@ impl Case {
         outcome.failure
     }
 
-    /// Returns a description of the failure, after shrinking and saving its scenario if wanted.
-    fn report(&self, failure: &Failure, shrinks: bool) -> String {
+    fn report(&self, failure: &Failure) -> String {
         let mut text = format!("--- {}\n", self.name);
         for violation in failure.violations.iter().take(SHOWN_MAX) {
             writeln!(text, "{violation}").unwrap();
         }
 
-        let mut scenario = failure.scenario.clone();
-        let path = self.scenario_file();
-
-        if shrinks {
-            println!("{text}shrinking {}", path.display());
-            scenario = shrunk(scenario, &failure.violations[0]);
-            fs::write(path.with_file_name("shrunk.yaml"), scenario.to_string()).unwrap();
-        }
-
-        let replay = "cargo test --test netns_model saved_scenarios";
-        format!("{text}\n{scenario}\nReplay: WEFT_SCENARIO={} {replay}\n", path.display())
+        let evidence = self.evidence_dir();
+        let file = evidence.join(SCENARIO_FILE);
+        let command = "cargo test --test netns_model saved_scenarios";
+        writeln!(text, "\n{}", failure.scenario).unwrap();
+        writeln!(text, "Replay: WEFT_SCENARIO={} {command}", file.display()).unwrap();
+        writeln!(text, "Shrink: WEFT_SHRINK={} {command}", evidence.display()).unwrap();
+        text
     }
 }
 
-/// Asserts that the cases have only known failures. With `WEFT_SHRINK=1`, shrinks the first other.
+/// Asserts that the cases have only known failures.
 pub(crate) fn assert_hold(cases: &[Case]) {
-    let failures = in_parallel(CLUSTERS_PER_CPU, cases.iter(), Case::find_new_failure);
+    let reports = in_parallel(CLUSTERS_PER_CPU, cases.iter(), |case| {
+        case.find_new_failure().map(|failure| case.report(&failure))
+    });
 
-    let wants_shrinking = env::var_os("WEFT_SHRINK").is_some_and(|value| value == "1");
-    let mut reports = String::new();
-    for (case, failure) in cases.iter().zip(failures) {
-        let Some(failure) = failure else { continue };
-        let is_first = reports.is_empty();
-        reports += &case.report(&failure, wants_shrinking && is_first);
-    }
-
+    let reports = String::from_iter(reports.into_iter().flatten());
     assert!(reports.is_empty(), "{reports}");
 }
 
-/// Runs consecutive seeds until the time is over and every pair of features has occurred. Shrinks the first
-/// new failure.
+/// Runs consecutive seeds until the time is over and every pair of features has occurred. Reports all new
+/// failures, and shrinks the first.
 pub(crate) fn soak(first_seed: u64, length: Duration) {
     let started = Instant::now();
-    let has_failed = AtomicBool::new(false);
 
     let mut clusters = Vec::new();
     let cases = (first_seed..).map(|seed| Case::of_seed(seed, ROUNDS)).take_while(|case| {
         let is_done = started.elapsed() > length && untested_pairs(&clusters).is_empty();
         clusters.push(case.scenario.cluster.clone());
-        !is_done && !has_failed.load(Ordering::Relaxed)
+        !is_done
     });
 
-    let failures = in_parallel(CLUSTERS_PER_CPU, cases, |case| {
+    let failed = in_parallel(CLUSTERS_PER_CPU, cases, |case| {
         let failure = case.find_new_failure()?;
-        has_failed.store(true, Ordering::Relaxed);
-        Some((case, failure))
+        println!("{}", case.report(&failure));
+        Some(case)
     });
 
-    if let Some((case, failure)) = failures.into_iter().flatten().next() {
-        let found = started.elapsed();
-        let report = case.report(&failure, true);
+    let failed = Vec::from_iter(failed.into_iter().flatten());
+    if let Some(first) = failed.first() {
+        let shrunk = shrink_saved(&first.evidence_dir());
         panic!(
-            "{report}It was found after {found:.0?}, and shrunk after {:.0?}.",
-            started.elapsed()
+            "{} seeds have failed. The first, {}, shrinks to\n{shrunk}",
+            failed.len(),
+            first.name
         );
     }
+}
+
+/// Shrinks the failure whose evidence is in `dir`, and saves the result there.
+pub(crate) fn shrink_saved(dir: &Path) -> Scenario {
+    let read = |name| fs::read_to_string(dir.join(name)).unwrap();
+    let scenario = read(SCENARIO_FILE).parse().unwrap();
+    let signature = serde_json::from_str(&read(SIGNATURE_FILE)).unwrap();
+
+    let started = Instant::now();
+    let shrunk = shrunk(scenario, signature);
+    println!("shrinking took {:.0?}", started.elapsed());
+
+    fs::write(dir.join("shrunk.yaml"), shrunk.to_string()).unwrap();
+    shrunk
 }
 
 pub(crate) fn assert_still_fail(failures: &[KnownFailure]) {
@@ -159,11 +164,12 @@ pub(crate) fn assert_still_fail(failures: &[KnownFailure]) {
     );
 }
 
-fn shrunk(scenario: Scenario, violation: &Violation) -> Scenario {
+fn shrunk(scenario: Scenario, signature: Signature) -> Scenario {
     let known = known::failures().unwrap();
-    let goal = Goal { known: &known, search: Search::Again(&|other| violation.resembles(other)) };
+    let goal =
+        Goal { known: &known, search: Search::Again(&|other| other.signature() == signature) };
 
-    shrink::shrink(scenario, violation, |candidates| {
+    shrink::shrink(scenario, signature, |candidates| {
         let is_small = |cluster: &Cluster| cluster.nodes == 2 && cluster.focus.is_some();
         let are_small = candidates.iter().all(|candidate| is_small(&candidate.cluster));
         let per_cpu = if are_small { SMALL_CLUSTERS_PER_CPU } else { CLUSTERS_PER_CPU };

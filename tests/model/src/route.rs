@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::fmt;
 
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 
 use crate::cluster::{Feature, Node, TargetKind};
 use crate::objects::{Exposure, PodId, Pool, Protocol, SERVICE_NAMES};
@@ -20,7 +20,7 @@ pub enum Host {
 }
 
 /// A [`Host`] without its details.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum HostKind {
     Pod,
     Node,

@@ -8,7 +8,7 @@ use std::iter;
 use crate::cluster::{Feature, Node, TargetKind};
 use crate::operation::Operation;
 use crate::scenario::Scenario;
-use crate::violation::Violation;
+use crate::violation::Signature;
 
 /// A race gets this many chances to show itself with few routes, before all routes are tried.
 const FOCUSED_ATTEMPTS: usize = 3;
@@ -25,14 +25,14 @@ enum Part {
 /// Returns the smallest variant of `scenario` for which `fail` has returned true, or `scenario` itself if
 /// the failure does not recur.
 ///
-/// The scenario must end with the round that shows `violation`. `fail` returns one result for each candidate.
+/// The scenario must end with the round that shows `signature`. `fail` returns one result for each candidate.
 pub fn shrink(
     scenario: Scenario,
-    violation: &Violation,
+    signature: Signature,
     mut fail: impl FnMut(&[Scenario]) -> Vec<bool>,
 ) -> Scenario {
     // A violation without a route needs no probes, or it is a packet on its way out of the cluster.
-    let kind = violation.route.map_or(TargetKind::External, |route| route.target.kind());
+    let kind = signature.target.unwrap_or(TargetKind::External);
     let mut focused = scenario.clone();
     focused.cluster.focus = Some(kind);
 
@@ -147,7 +147,7 @@ mod tests {
     use super::*;
     use crate::generate;
     use crate::operation::DaemonEvent;
-    use crate::route::{Host, Route, Target, Transport};
+    use crate::route::HostKind;
     use crate::violation::Symptom;
 
     #[test]
@@ -184,13 +184,12 @@ mod tests {
     }
 
     fn shrink_while(scenario: Scenario, fails: impl Fn(&Scenario) -> bool) -> Scenario {
-        let route = Route {
-            client: Host::External,
-            target: Target::Gateway(Node::FIRST),
-            transport: Transport::Udp,
+        let signature = Signature {
+            symptom: Symptom::Unreachable,
+            client: Some(HostKind::Pod),
+            target: Some(TargetKind::Gateway),
         };
-        let violation = Violation::on(route, Symptom::Unreachable, "");
 
-        shrink(scenario, &violation, |candidates| candidates.iter().map(&fails).collect())
+        shrink(scenario, signature, |candidates| candidates.iter().map(&fails).collect())
     }
 }

@@ -2,9 +2,10 @@
 
 use std::fmt;
 
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 
-use crate::route::{Host, Route};
+use crate::cluster::TargetKind;
+use crate::route::{Host, HostKind, Route};
 
 /// Whose source address a server has seen.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -13,7 +14,7 @@ pub enum Source {
     EgressAddress,
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Symptom {
     // 1. Nothing arrives that both the old and the new configuration deny.
     DeniedArrival,
@@ -54,6 +55,14 @@ pub struct Violation {
     pub detail: String,
 }
 
+/// What the violations of one fault have in common.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Signature {
+    pub symptom: Symptom,
+    pub client: Option<HostKind>,
+    pub target: Option<TargetKind>,
+}
+
 impl Violation {
     pub fn new(symptom: Symptom, detail: impl Into<String>) -> Self {
         Self { symptom, route: None, detail: detail.into() }
@@ -63,12 +72,12 @@ impl Violation {
         Self { symptom, route: Some(route), detail: detail.into() }
     }
 
-    /// Whether both look like the same fault.
-    pub fn resembles(&self, other: &Self) -> bool {
-        let kind = |violation: &Self| {
-            violation.route.map(|route| (route.client.kind(), route.target.kind()))
-        };
-        self.symptom == other.symptom && kind(self) == kind(other)
+    pub fn signature(&self) -> Signature {
+        Signature {
+            symptom: self.symptom,
+            client: self.route.map(|route| route.client.kind()),
+            target: self.route.map(|route| route.target.kind()),
+        }
     }
 }
 
