@@ -39,6 +39,49 @@
     - AddPod: {name: 1, node: 1, app: Db}
     - SetEgress: {app: Db, holder: 1}
 
+- name: udp-flow-keeps-deleted-egress-address
+  description: If an EgressAddress is deleted while its holder's daemon is down, open UDP flows keep the address.
+  symptoms: [WrongSource, Unreachable]
+  targets: [External]
+  transports: [OpenUdp]
+  needs: [SetEgress, Delete]
+  during: [Stop, Kill]
+  scenario:
+    cluster: {nodes: 2, features: [FastPath, Egress], focus: External}
+    setup:
+    - AddPod: {name: 1, node: 1, app: Web}
+    - SetEgress: {app: Web, holder: 1}
+    steps:
+    - Daemon: [1, Kill]
+    - Delete: Egress
+
+- name: pod-change-resets-egress-connection
+  description: >-
+    With the fast path, a change of the pods that an EgressAddress selects sometimes resets the connection of another
+    node's pod. The cause is not known.
+  symptoms: [BrokenConnection]
+  clients: [Pod]
+  targets: [External]
+  needs: [FastPath, SetEgress]
+  during: [AddPod, RemovePod]
+  is_rare: true
+  # The repetitions make the race likelier.
+  scenario:
+    cluster: {nodes: 3, features: [FastPath, PreferEncryption, Egress], focus: External}
+    setup:
+    - AddPod: {name: 2, node: 2, app: Web}
+    - AddPod: {name: 3, node: 3, app: Web}
+    - AddPod: {name: 4, node: 1, app: Web}
+    - AddPod: {name: 5, node: 3, app: Web}
+    - AddPod: {name: 6, node: 1, app: Web}
+    - SetEgress: {app: Web, holder: 2}
+    steps:
+    - AddPod: {name: 2, node: 2, app: Db}
+    - AddPod: {name: 2, node: 2, app: Web}
+    - AddPod: {name: 2, node: 2, app: Db}
+    - AddPod: {name: 2, node: 2, app: Web}
+    - AddPod: {name: 2, node: 2, app: Db}
+
 - name: denied-node-is-reachable-at-new-address
   description: A `Deny` rule for `nodes` misses a node's new address until gossip has announced it.
   symptoms: [DeniedArrival]
@@ -69,6 +112,25 @@
     steps:
     - Daemon: [2, Stop]
     - Wait: 1
+
+- name: denied-pod-is-reachable-at-port-of-absent-node
+  description: >-
+    While gossip does not list a node as alive, egress policies take its host ports and NodePorts for the node's own
+    ports. A pod then reaches a denied pod there.
+  symptoms: [DeniedArrival]
+  clients: [Pod]
+  targets: [HostPort, NodePort]
+  needs: [SetPolicy, Egress]
+  during: [Daemon, Reboot, Outage]
+  scenario:
+    cluster: {nodes: 2, features: [], focus: HostPort}
+    setup:
+    - AddPod: {name: 1, node: 1, app: Web}
+    - AddPod: {name: 4, node: 2, app: Db}
+    - SetPolicy: [Admin, {direction: Egress, action: Deny, peer: {App: Web}}]
+    steps:
+    - Outage: {Unplug: 2}
+    - Wait: 6
 
 - name: accept-misses-gateway
   description: A `Deny` rule for `nodes` covers the first address of a node's subnet, but an `Accept` rule does not.
@@ -136,9 +198,9 @@
     - AddPod: {name: 1, node: 1, app: Db}
 
 - name: new-traffic-policy-resets-connections
-  description: A change from `Local` to `Cluster` resets the connections of pods to another node's NodePort.
+  description: A change from `Local` to `Cluster` resets the connections of pods and hosts to another node's NodePort.
   symptoms: [BrokenConnection]
-  clients: [Pod]
+  clients: [Pod, Node]
   targets: [NodePort]
   during: [SetService]
   scenario:
@@ -149,6 +211,24 @@
     - SetService: [1, {exposure: NodePort, is_local: true}]
     steps:
     - SetService: [1, {exposure: NodePort, is_local: false}]
+
+- name: reordered-fragments-are-dropped
+  description: >-
+    Fragments of a tracked flow are dropped if they overtake the first one, so a link that reorders packets loses most
+    large datagrams. `weft status` reports nothing.
+  symptoms: [SilentFault]
+  transports: [Fragments]
+  during: [Degrade]
+  scenario:
+    cluster: {nodes: 2, features: [], focus: ClusterIp}
+    setup:
+    - AddPod: {name: 1, node: 1, app: Web}
+    - AddPod: {name: 2, node: 2, app: Db}
+    - SetService: [1, {exposure: ClusterIp, is_local: false}]
+    - SetService: [2, {exposure: ClusterIp, is_local: false}]
+    steps:
+    - Outage: Degrade
+    - Diagnose
 
 - name: reused-address-inherits-access
   description: >-
@@ -169,9 +249,10 @@
 
 - name: restart-forgets-last-valid-version
   description: After an invalid edit, an object's last valid version applies only until the daemon restarts.
-  symptoms: [WrongInventory, WrongExplanation, WrongDnsAnswer, Unreachable, BrokenConnection]
+  symptoms: [WrongInventory, WrongExplanation, WrongDnsAnswer, Unreachable, BrokenConnection, LostAffinity]
   needs: [Invalidate]
   during: [Daemon, Reboot]
+  lasts: true
   scenario:
     cluster: {nodes: 2, features: [], focus: ClusterIp}
     setup:
@@ -253,6 +334,26 @@
     - AddPod: {name: 3, node: 1, app: Web}
     steps:
     - MoveAddress: 2
+
+- name: plaintext-to-second-network-after-restart
+  description: >-
+    With `require` and NAT, a daemon forgets on which further networks the other nodes have answered. If such a network
+    is down when it starts, pods reach their addresses there in plaintext.
+  symptoms: [Plaintext]
+  clients: [Pod]
+  targets: [SecondAddress]
+  needs: [Nat]
+  during: [Daemon, Reboot]
+  is_rare: true
+  scenario:
+    cluster: {nodes: 3, features: [RequireEncryption, Nat, SecondNetwork], focus: SecondAddress}
+    setup:
+    - AddPod: {name: 2, node: 2, app: Web}
+    - AddPod: {name: 3, node: 3, app: Web}
+    steps:
+    - Outage: SecondNetwork
+    - Daemon: [3, Restart]
+    - Wait: 14
 
 - name: plaintext-from-unprepared-host
   description: >-

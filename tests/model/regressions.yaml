@@ -32,8 +32,8 @@ starting-daemon-lets-denied-client-out:
   cluster: {nodes: 3, features: [FastPath], focus: ClusterIp}
   setup:
   - AddPod: {name: 3, node: 2, app: Db}
-  - SetService: [2, {exposure: {LoadBalancer: First}, is_local: false}]
-  - SetBackend: [2, {Host: 3}]
+  - SetService: [1, {exposure: {LoadBalancer: First}, is_local: false}]
+  - SetBackend: [1, {Host: 3}]
   - SetPolicy: [Second, {direction: Egress, action: Accept, peer: Any, protocol: Tcp}]
   steps:
   - Daemon: [2, Stop]

@@ -71,6 +71,7 @@ pub(crate) struct Addresses {
     /// Removed pods stay, because their packets may still arrive.
     pub(crate) pods: BTreeMap<PodId, Vec<IpAddr>>,
     pub(crate) linked_pod: Option<IpAddr>,
+    pub(crate) import: Option<IpAddr>,
 }
 
 #[derive(Debug, Clone)]
@@ -109,7 +110,7 @@ impl Addresses {
             }
             (node, NodeAddresses { underlay: state.underlay, subnets: Vec::new(), others })
         });
-        Self { nodes: nodes.collect(), pods: BTreeMap::new(), linked_pod: None }
+        Self { nodes: nodes.collect(), pods: BTreeMap::new(), linked_pod: None, import: None }
     }
 
     pub(crate) fn of_pod(&self, pod: PodId, family: Family) -> Option<IpAddr> {
@@ -141,6 +142,7 @@ impl Addresses {
             Target::FloatingAddress => server(FLOATING),
             Target::External(family) => server(external(family)),
             Target::LinkedPod => server(in_range(self.linked_pod?, ALIASES[0])),
+            Target::Import => server(self.import?),
         })
     }
 

@@ -1,7 +1,9 @@
 //! The nodes' configuration and processes.
 
+use std::env;
 use std::fmt::Write as _;
 use std::fs::{self, File};
+use std::os::unix::fs::symlink;
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
 use std::time::Duration;
@@ -65,6 +67,7 @@ impl Testbed {
             DaemonEvent::Stop => return self.stop(node),
             DaemonEvent::Kill => return self.kill(node),
             DaemonEvent::HandOver => return self.hand_over(node),
+            DaemonEvent::Upgrade => return self.upgrade(node),
             DaemonEvent::Restart => self.stop(node)?,
             DaemonEvent::Crash => self.kill(node)?,
             DaemonEvent::SwitchDataPath => {
@@ -117,8 +120,22 @@ impl Testbed {
         self.lab.config_file(&node.to_string())
     }
 
+    fn program(&self, node: Node) -> Result<PathBuf> {
+        if !self.released.contains(&node) {
+            return Ok(self.lab.dir().join("bin/weftd"));
+        }
+
+        // The binary takes its role from its name.
+        let link = self.node_dir(node).join("weftd");
+        if !link.exists() {
+            let released = env::var_os("WEFT_RELEASED").context("WEFT_RELEASED is not set")?;
+            symlink(fs::canonicalize(released)?, &link)?;
+        }
+        Ok(link)
+    }
+
     fn spawn(&self, node: Node, arguments: &[&str]) -> Result<Daemon> {
-        let program = self.lab.dir().join("bin/weftd");
+        let program = self.program(node)?;
         let boot_id = self.node_dir(node).join("boot-id");
 
         let mut command = Command::new(&program);
@@ -179,6 +196,16 @@ impl Testbed {
         self.wait_until_ready(node)
     }
 
+    fn upgrade(&mut self, node: Node) -> Result<()> {
+        let before = self.admin(node).status()?.version;
+        self.released.remove(&node);
+        self.hand_over(node)?;
+
+        let after = self.admin(node).status()?.version;
+        ensure!(before != after, "{node} has run {after} all along");
+        Ok(())
+    }
+
     fn switch_data_path(&self, node: Node) -> Result<()> {
         let old = fs::read_to_string(self.config_file(node))?;
         let new = match old.contains(FAST_PATH_ON) {
@@ -212,6 +239,7 @@ lease.ranges = {pod_ranges:?}
 ipam.sticky = {is_sticky}
 services.ranges = {service_ranges:?}
 dns.resolv_conf = '/dev/null'
+domain_policy.lifetime_min_s = 3600
 flow_log.enabled = {has_flow_log}
 paths.state = {state:?}
 paths.run = {run:?}
@@ -226,6 +254,7 @@ paths.run = {run:?}
         );
 
         if is_linked {
+            fs::create_dir_all(dir.join("manifests"))?;
             writeln!(text, "[objects]\ndir = {:?}", dir.join("manifests"))?;
             return Ok(text);
         }

@@ -30,11 +30,12 @@ use model::scenario::Scenario;
 use model::{generate, known, scenario};
 use test_support::common;
 
+use crate::common::{Missing, skip};
 use crate::search::Case;
 
 /// Their clusters have every supported pair of features. They avoid the operations that provoke races
 /// which the list of known failures still lacks.
-const FIXED_SEEDS: [u64; 7] = [988, 4813, 7407, 14_975, 18_683, 37_216, 56_632];
+const FIXED_SEEDS: [u64; 7] = [988, 4813, 9073, 13_274, 14_975, 18_683, 37_216];
 const FIXED_ROUNDS: usize = 2;
 
 /// Many faults are races, which one run may miss.
@@ -81,6 +82,17 @@ fn generated_scenarios_hold() {
     search::assert_hold(&cases);
 }
 
+#[test]
+fn generated_upgrades_hold() {
+    testbed::require_prerequisites();
+    if env::var_os("WEFT_RELEASED").is_none() {
+        skip(Missing::Program, "no binary of a release; `.ci/run upgrade` builds it");
+    }
+
+    let case = |seed| Case { name: format!("upgrade-{seed}"), scenario: generate::upgrade(seed) };
+    search::assert_hold(&FIXED_SEEDS.map(case));
+}
+
 /// Runs the shrunk scenarios of fixed faults, or the file `WEFT_SCENARIO`, or shrinks the failure in the
 /// directory `WEFT_SHRINK`.
 #[test]
@@ -110,5 +122,9 @@ fn saved_scenarios_hold() {
 #[test]
 fn known_failures_still_fail() {
     testbed::require_prerequisites();
-    search::assert_still_fail(&known::failures().unwrap());
+
+    let is_soak = env::var_os("WEFT_SOAK_SECONDS").is_some();
+    let mut failures = known::failures().unwrap();
+    failures.retain(|failure| is_soak || !failure.is_rare);
+    search::assert_still_fail(&failures);
 }

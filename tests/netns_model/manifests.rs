@@ -3,7 +3,7 @@
 use model::cluster::{Feature, Node};
 use model::objects::{
     App, Backend, Direction, Egress, Exposure, Namespace, ObjectName, Peer, Pod, PodId, Policy,
-    PolicyName, Pool, Protocol, Service,
+    PolicyName, Pool, Protocol, SERVICE_WITH_AFFINITY, Service,
 };
 use model::route::Family;
 use model::world::World;
@@ -12,6 +12,9 @@ use serde_json::{Value, json};
 use crate::addresses::{self, Addresses, EXTERNAL_RANGES, PORT, SERVICE_PORT};
 
 pub(crate) const SHOP: &str = "shop";
+
+/// A headless Service gives the external host this name.
+pub(crate) const EXTERNAL_NAME: &str = "outside.shop.svc.cluster.local";
 
 pub(crate) fn pod_name(pod: PodId) -> String {
     format!("p{}", pod.name)
@@ -62,11 +65,15 @@ pub(crate) fn all(world: &World, addresses: &Addresses, pods: &[Pod]) -> Vec<Val
     // Without Kubernetes, Weft finds the pods of a selector itself.
     for &name in world.services.keys() {
         if is_kubernetes || matches!(world.backend(name), Backend::Host(_)) {
-            objects.extend(
-                families(world).map(|family| endpoint_slice(world, addresses, pods, name, family)),
-            );
+            let service = object_name(ObjectName::Service(name));
+            for family in families(world) {
+                let endpoints = endpoints(world, addresses, pods, name, family);
+                objects.push(endpoint_slice(&service, family, &endpoints));
+            }
         }
     }
+
+    objects.extend(external_name(world));
 
     if is_kubernetes {
         objects.extend([namespace("kube-system"), dns_service()]);
@@ -76,7 +83,17 @@ pub(crate) fn all(world: &World, addresses: &Addresses, pods: &[Pod]) -> Vec<Val
     objects
 }
 
-fn families(world: &World) -> impl Iterator<Item = Family> + Clone {
+/// Returns the objects of the other cluster.
+pub(crate) fn export() -> Vec<Value> {
+    let metadata = json!({"name": "far", "namespace": SHOP});
+    let spec = json!({"selector": {"app": app_name(App::Web)}, "ports": ports(PORT)});
+    vec![
+        json!({"apiVersion": "v1", "kind": "Service", "metadata": metadata, "spec": spec}),
+        json!({"apiVersion": "multicluster.x-k8s.io/v1beta1", "kind": "ServiceExport", "metadata": metadata}),
+    ]
+}
+
+pub(crate) fn families(world: &World) -> impl Iterator<Item = Family> + Clone {
     [Family::V4].into_iter().chain(world.cluster.has(Feature::DualStack).then_some(Family::V6))
 }
 
@@ -130,6 +147,24 @@ fn dns_service() -> Value {
     })
 }
 
+fn external_name(world: &World) -> Vec<Value> {
+    let mut objects = vec![json!({
+        "apiVersion": "v1", "kind": "Service",
+        "metadata": {"name": "outside", "namespace": SHOP},
+        "spec": {
+            "clusterIP": "None",
+            "ipFamilyPolicy": "PreferDualStack",
+            "ipFamilies": Vec::from_iter(families(world).map(family_name)),
+        },
+    })];
+
+    for family in families(world) {
+        let endpoint = json!({"addresses": [addresses::external(family)]});
+        objects.push(endpoint_slice("outside", family, &[endpoint]));
+    }
+    objects
+}
+
 fn ports(port: u16) -> [Value; 2] {
     ["TCP", "UDP"].map(
         |protocol| json!({"name": protocol.to_lowercase(), "protocol": protocol, "port": port}),
@@ -157,6 +192,9 @@ fn service(world: &World, name: u8, service: Service) -> Value {
     }
     spec["ports"] = json!(ports);
 
+    if name == SERVICE_WITH_AFFINITY {
+        spec["sessionAffinity"] = "ClientIP".into();
+    }
     if let Backend::Pods(app) = world.backend(name) {
         spec["selector"] = json!({"app": app_name(app)});
     }
@@ -171,16 +209,16 @@ fn service(world: &World, name: u8, service: Service) -> Value {
     json!({"apiVersion": "v1", "kind": "Service", "metadata": metadata, "spec": spec})
 }
 
-fn endpoint_slice(
+fn endpoints(
     world: &World,
     addresses: &Addresses,
     pods: &[Pod],
     name: u8,
     family: Family,
-) -> Value {
+) -> Vec<Value> {
     let endpoint = |address, node: Node| json!({"addresses": [address], "nodeName": node.to_string(), "conditions": {"ready": true}});
 
-    let endpoints = match world.backend(name) {
+    match world.backend(name) {
         Backend::Pods(app) => {
             let selected =
                 pods.iter().filter(|pod| pod.app == app && pod.id.namespace() == Namespace::Shop);
@@ -192,9 +230,10 @@ fn endpoint_slice(
             vec![endpoint(addresses.nodes[&node].underlay, node)]
         }
         Backend::Host(_) => Vec::new(),
-    };
+    }
+}
 
-    let service = object_name(ObjectName::Service(name));
+fn endpoint_slice(service: &str, family: Family, endpoints: &[Value]) -> Value {
     json!({
         "apiVersion": "discovery.k8s.io/v1", "kind": "EndpointSlice",
         "metadata": {
@@ -248,7 +287,7 @@ fn network_policy(policy: Policy) -> Value {
         Peer::ExternalNetwork => {
             rule[peers] = json!(EXTERNAL_RANGES.map(|cidr| json!({"ipBlock": {"cidr": cidr}})));
         }
-        Peer::Nodes => unreachable!("a NetworkPolicy has no such peer"),
+        Peer::Nodes | Peer::ExternalName => unreachable!("a NetworkPolicy has no such peer"),
     }
     if let Some(protocol) = policy.protocol {
         rule["ports"] = json!([{"protocol": format!("{protocol:?}").to_uppercase()}]);
@@ -269,6 +308,7 @@ fn cluster_policy(name: PolicyName, policy: Policy) -> Value {
         Peer::Namespace(namespace) => json!({"namespaces": namespace_selector(namespace)}),
         Peer::Nodes => json!({"nodes": {}}),
         Peer::ExternalNetwork => json!({"networks": EXTERNAL_RANGES}),
+        Peer::ExternalName => json!({"domainNames": [EXTERNAL_NAME]}),
         Peer::Any => unreachable!("a ClusterNetworkPolicy has no such peer"),
     };
 

@@ -1,14 +1,17 @@
 //! The networks between the nodes, their outages, and the link to the other cluster.
 
-use anyhow::Result;
+use std::fs;
+
+use anyhow::{Context as _, Result};
 use model::cluster::{Cluster, Feature, Node, Site};
 use model::operation::Outage;
 use weft::lab::{Impairment, LabConfig, Namespace, Nat, UNDERLAY};
 
 use crate::addresses::{ALIASES, public_address, second_address};
 use crate::common::TestLab;
+use crate::manifests;
 use crate::objects::API_SERVER;
-use crate::testbed::{Testbed, shell};
+use crate::testbed::{Testbed, retry, shell};
 
 /// Creates a lab without daemons.
 pub(crate) fn create(cluster: &Cluster) -> Result<TestLab> {
@@ -175,7 +178,28 @@ impl Testbed {
         let invitation =
             self.weft(other, &["link", "invite", "--name", "west", "--alias", ALIASES[1]])?;
         let accept = ["link", "accept", "--name", "east", "--alias", ALIASES[0], invitation.trim()];
-        self.weft(Node::FIRST, &accept).map(drop)
+        self.weft(Node::FIRST, &accept)?;
+
+        if self.cluster.has_import() {
+            self.export_from(other)?;
+        }
+        Ok(())
+    }
+
+    /// Exports the other cluster's Service, and waits for the address of its import.
+    fn export_from(&self, other: Node) -> Result<()> {
+        let dir = self.node_dir(other);
+        let documents = Vec::from_iter(manifests::export().iter().map(ToString::to_string));
+        fs::write(dir.join("export.yaml"), documents.join("\n---\n"))?;
+        fs::rename(dir.join("export.yaml"), dir.join("manifests/export.yaml"))?;
+
+        let address = retry(|| {
+            let imports = self.admin(Node::FIRST).imports()?;
+            let address = imports.first().and_then(|import| import.addresses.first());
+            address.copied().with_context(|| format!("no import has an address: {imports:?}"))
+        })?;
+        self.edit_addresses(|addresses| addresses.import = Some(address));
+        Ok(())
     }
 
     pub(crate) fn unlink(&self) -> Result<()> {

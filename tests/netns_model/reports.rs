@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
-use anyhow::{Context as _, Result};
+use anyhow::{Context as _, Result, ensure};
 use hickory_proto::op::{self, Message, ResponseCode};
 use hickory_proto::rr::{Name, RecordType};
 use model::cluster::Node;
@@ -14,10 +14,10 @@ use model::route::{Family, Host, Route};
 use model::violation::{Source, Symptom, Violation};
 use weft::explain::{Query, Verdict};
 
-use crate::addresses::{Addresses, DNS, cluster_ip};
+use crate::addresses::{Addresses, DNS, cluster_ip, external};
 use crate::common::is_expected;
 use crate::common::service::udp_socket;
-use crate::manifests::{SHOP, namespace_name, object_name, pod_name};
+use crate::manifests::{EXTERNAL_NAME, SHOP, families, namespace_name, object_name, pod_name};
 use crate::pods::container_id;
 use crate::testbed::Testbed;
 
@@ -37,6 +37,13 @@ impl Testbed {
         let addresses = self.addresses();
         let mut violations = Vec::new();
 
+        // The lookups come first, because a policy with a domain name depends on them.
+        for pod in self.running_pods() {
+            violations.extend(self.wrong_lookups(pod).unwrap_or_else(|error| {
+                vec![Violation::new(Symptom::WrongDnsAnswer, format!("for {pod:?}: {error:#}"))]
+            }));
+        }
+
         for route in world.explained_routes() {
             violations.extend(match self.explain(route, &addresses) {
                 Ok(explanation) => world.check_explanation(route, &explanation),
@@ -45,19 +52,33 @@ impl Testbed {
                 }
             });
         }
-
-        for pod in self.running_pods() {
-            for service in 1..=SERVICE_NAMES {
-                violations.extend(match self.look_up(pod, service) {
-                    Ok(is_found) => world.check_lookup(pod, service, is_found),
-                    Err(error) => Some(Violation::new(
-                        Symptom::WrongDnsAnswer,
-                        format!("for {pod:?}: {error:#}"),
-                    )),
-                });
-            }
-        }
         violations
+    }
+
+    /// A policy with the external host's name applies to a pod only after this.
+    fn look_up_external(&self, pod: PodId) -> Result<()> {
+        for family in families(&self.world()) {
+            let found = self.look_up(pod, EXTERNAL_NAME, family)?;
+            ensure!(found == [external(family)], "{EXTERNAL_NAME} is at {found:?}");
+        }
+        Ok(())
+    }
+
+    fn wrong_lookups(&self, pod: PodId) -> Result<Vec<Violation>> {
+        self.look_up_external(pod)?;
+
+        let world = self.world();
+        let mut violations = Vec::new();
+        for service in 1..=SERVICE_NAMES {
+            let name =
+                format!("{}.{SHOP}.svc.cluster.local", object_name(ObjectName::Service(service)));
+            let found = self.look_up(pod, &name, Family::V4)?;
+
+            let is_found = found == [cluster_ip(service, Family::V4)];
+            ensure!(is_found || found.is_empty(), "{name} is at {found:?}");
+            violations.extend(world.check_lookup(pod, service, is_found));
+        }
+        Ok(violations)
     }
 
     /// Returns the allowed routes that do not work, unless a node reports a problem.
@@ -67,7 +88,14 @@ impl Testbed {
             return Vec::new();
         }
 
-        self.judge().outages()
+        let mut outages = self.judge().outages();
+        for pod in self.running_pods() {
+            if let Err(error) = self.look_up_external(pod) {
+                outages
+                    .push(Violation::new(Symptom::SilentFault, format!("for {pod:?}: {error:#}")));
+            }
+        }
+        outages
     }
 
     fn problems(&self, node: Node) -> Result<Vec<String>> {
@@ -169,12 +197,11 @@ impl Testbed {
         hosts
     }
 
-    /// Returns whether the name exists. Any answer but its cluster IP or NXDOMAIN is an error.
-    fn look_up(&self, pod: PodId, service: u8) -> Result<bool> {
-        let name =
-            format!("{}.{SHOP}.svc.cluster.local.", object_name(ObjectName::Service(service)));
+    /// Returns the name's addresses, or none for NXDOMAIN. Any other empty answer is an error.
+    fn look_up(&self, pod: PodId, name: &str, family: Family) -> Result<Vec<IpAddr>> {
+        let kind = if family == Family::V4 { RecordType::A } else { RecordType::AAAA };
         let mut request = Message::query();
-        request.add_query(op::Query::query(Name::from_ascii(&name)?, RecordType::A));
+        request.add_query(op::Query::query(Name::from_ascii(format!("{name}."))?, kind));
 
         let socket = udp_socket(&self.sandboxes.namespace(pod), (DNS, 53).into())?;
         socket.set_read_timeout(Some(DNS_TIMEOUT))?;
@@ -186,11 +213,8 @@ impl Testbed {
 
         let found =
             Vec::from_iter(response.answers.iter().filter_map(|record| record.data.ip_addr()));
-        let is_found = found == [cluster_ip(service, Family::V4)];
-        anyhow::ensure!(
-            is_found || response.metadata.response_code == ResponseCode::NXDomain,
-            "{response:?}"
-        );
-        Ok(is_found)
+        let is_unknown = response.metadata.response_code == ResponseCode::NXDomain;
+        ensure!(found.is_empty() == is_unknown, "{response:?}");
+        Ok(found)
     }
 }

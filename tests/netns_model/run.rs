@@ -54,7 +54,7 @@ pub(crate) struct Failure {
 
 pub(crate) fn run(scenario: &Scenario, goal: &Goal<'_>) -> Outcome {
     let mut run = Run {
-        testbed: Testbed::create(&scenario.cluster),
+        testbed: Testbed::create(scenario),
         goal,
         provoked: Vec::new(),
         started: Instant::now(),

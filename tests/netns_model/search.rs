@@ -24,7 +24,8 @@ const CLUSTERS_PER_CPU: usize = 2;
 const SMALL_CLUSTERS_PER_CPU: usize = 4;
 
 /// A fault that needs a race gets this many runs to show itself.
-const ATTEMPTS_MAX: usize = 16;
+const ATTEMPTS_MAX: usize = 8;
+const RARE_ATTEMPTS_MAX: usize = 64;
 
 /// The violations that a report shows. The evidence has all.
 const SHOWN_MAX: usize = 12;
@@ -150,8 +151,8 @@ pub(crate) fn assert_still_fail(failures: &[KnownFailure]) {
             known: &known,
             search: Search::Again(&|violation| failure.is_shown_by(violation)),
         };
-        let attempt =
-            (1..=ATTEMPTS_MAX).find(|_| run::run(&failure.scenario, &goal).failure.is_some());
+        let attempts = if failure.is_rare { RARE_ATTEMPTS_MAX } else { ATTEMPTS_MAX };
+        let attempt = (1..=attempts).find(|_| run::run(&failure.scenario, &goal).failure.is_some());
 
         println!("{}: shown in attempt {attempt:?}, after {:.0?}", failure.name, started.elapsed());
         attempt.is_none().then(|| failure.name.clone())

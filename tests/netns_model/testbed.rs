@@ -1,6 +1,6 @@
 //! A lab under traffic, to which the model's operations are applied.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::process::{Child, Command};
 use std::sync::{Arc, Mutex, MutexGuard, RwLock};
 use std::thread;
@@ -12,6 +12,7 @@ use model::judge::Judge;
 use model::objects::PodId;
 use model::operation::Operation;
 use model::route::Host;
+use model::scenario::Scenario;
 use model::world::World;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use weft::lab::{Admin, Namespace, WORLD};
@@ -51,6 +52,8 @@ pub(crate) struct Testbed {
     pub(crate) settled_at: SystemTime,
     pub(crate) traffic: Traffic,
     pub(crate) daemons: BTreeMap<Node, Daemon>,
+    /// The nodes that have not been upgraded yet.
+    pub(crate) released: BTreeSet<Node>,
     pub(crate) objects: Objects,
     pub(crate) sandboxes: Sandboxes,
     pub(crate) lab: TestLab,
@@ -67,7 +70,8 @@ impl Drop for Daemon {
 
 impl Testbed {
     /// Creates the hosts and their networks.
-    pub(crate) fn create(cluster: &Cluster) -> Self {
+    pub(crate) fn create(scenario: &Scenario) -> Self {
+        let cluster = &scenario.cluster;
         let lab = network::create(cluster).unwrap();
         let shared = Arc::new(Shared {
             judge: Mutex::new(Judge::new(cluster.clone())),
@@ -80,6 +84,7 @@ impl Testbed {
             shared,
             settled_at: SystemTime::now(),
             daemons: BTreeMap::new(),
+            released: scenario.released_nodes(),
             objects: Objects::new(cluster, &lab).unwrap(),
             sandboxes: Sandboxes::new().unwrap(),
             lab,

@@ -135,6 +135,11 @@ impl Cluster {
         self.site_of(node).is_none()
     }
 
+    /// Whether the other cluster exports a Service. An API server would need the CRDs for it.
+    pub fn has_import(&self) -> bool {
+        self.has(Feature::Link) && !self.has(Feature::Kubernetes)
+    }
+
     /// With NAT, the second network joins only the private nodes, like the host-only network of two VMs.
     pub fn is_on_second_network(&self, node: Node) -> bool {
         self.has(Feature::SecondNetwork) && !(self.has(Feature::Nat) && self.is_public(node))

@@ -19,6 +19,30 @@ type Draw = fn(&mut Generator) -> Operation;
 
 /// Returns the scenario of `seed`. More rounds extend it.
 pub fn scenario(seed: u64, rounds: usize) -> Scenario {
+    with_steps(seed, |generator| {
+        for round in 0..rounds {
+            if round > 0 {
+                generator.add(|_| Operation::Settle);
+            }
+            generator.round();
+        }
+    })
+}
+
+/// Returns a scenario that upgrades the cluster of `seed` node by node, with a change after each.
+pub fn upgrade(seed: u64) -> Scenario {
+    with_steps(seed, |generator| {
+        for node in generator.world.cluster.nodes() {
+            if node != Node::FIRST {
+                generator.add(|_| Operation::Settle);
+            }
+            generator.add(|_| Operation::Daemon(node, DaemonEvent::Upgrade));
+            generator.add(Generator::change);
+        }
+    })
+}
+
+fn with_steps(seed: u64, add_steps: impl FnOnce(&mut Generator)) -> Scenario {
     let mut rng = StdRng::seed_from_u64(seed);
     let cluster = cluster(&mut rng);
     let mut generator =
@@ -26,13 +50,7 @@ pub fn scenario(seed: u64, rounds: usize) -> Scenario {
 
     generator.set_up();
     let setup_len = generator.operations.len();
-
-    for round in 0..rounds {
-        if round > 0 {
-            generator.add(|_| Operation::Settle);
-        }
-        generator.round();
-    }
+    add_steps(&mut generator);
 
     let steps = generator.operations.split_off(setup_len);
     Scenario { cluster, setup: generator.operations, steps }
@@ -59,11 +77,12 @@ fn cluster(rng: &mut StdRng) -> Cluster {
 /// Features are drawn independently. Those that exclude others, or that cost much time, are rarer.
 fn probability(feature: Feature) -> f64 {
     match feature {
+        Feature::Nat => 0.2,
         Feature::StickyAddresses | Feature::Link | Feature::PreferEncryption => 0.25,
         Feature::Applied | Feature::RequireEncryption | Feature::DualStack | Feature::FlowLog => {
             0.35
         }
-        Feature::Kubernetes | Feature::Nat | Feature::FastPath => 0.5,
+        Feature::Kubernetes | Feature::FastPath => 0.5,
         Feature::SecondNetwork | Feature::Egress => 0.65,
     }
 }
@@ -229,16 +248,21 @@ impl Generator {
             1 => Peer::Namespace(namespace),
             2 => Peer::ExternalNetwork,
             3..=5 if name.is_cluster_wide() => Peer::Nodes,
+            6 if name == PolicyName::Admin => Peer::ExternalName,
             _ => Peer::App(app),
         };
 
-        let policy = Policy {
+        let mut policy = Policy {
             subject: self.pick(&[None, Some(App::Web), Some(App::Db)]),
             direction: self.pick(&[Direction::Ingress, Direction::Egress]),
             action,
             peer,
             protocol: self.pick(&[None, None, Some(Protocol::Tcp), Some(Protocol::Udp)]),
         };
+        if peer == Peer::ExternalName {
+            policy.direction = Direction::Egress;
+            policy.action = Action::Accept;
+        }
         Operation::SetPolicy(name, policy)
     }
 
@@ -285,5 +309,25 @@ impl Generator {
 
     fn pick<T: Copy>(&mut self, choices: &[T]) -> T {
         choices[self.rng.random_range(0..choices.len())]
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_data_path_is_common_with_and_without_encryption() {
+        let clusters = Vec::from_iter((0..1000).map(|seed| scenario(seed, 0).cluster));
+        let is_encrypted = |cluster: &Cluster| {
+            cluster.has(Feature::PreferEncryption) || cluster.has(Feature::RequireEncryption)
+        };
+
+        for has_fast_path in [false, true] {
+            let same_path = clusters.iter().filter(|it| it.has(Feature::FastPath) == has_fast_path);
+            let (encrypted, plain): (Vec<_>, Vec<_>) = same_path.partition(|it| is_encrypted(it));
+            assert!(encrypted.len() > 200, "{}", encrypted.len());
+            assert!(plain.len() > 200, "{}", plain.len());
+        }
     }
 }

@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 use std::mem;
 
+use crate::affinity::{has_affinity, stays_eligible};
 use crate::arrival::Arrival;
 use crate::cluster::{Cluster, TargetKind};
 use crate::operation::{Operation, Outage};
@@ -35,6 +36,8 @@ struct Probe {
     round: usize,
     /// The server of its TCP connection, if that is older than the round.
     established: Option<Host>,
+    /// The server that its client had by session affinity when the round began.
+    pinned: Option<Host>,
     /// Where it has arrived.
     server: Option<Host>,
     /// What about it contradicts the latest state.
@@ -67,6 +70,8 @@ pub struct Judge {
     /// Those that have failed since. A failover that excuses them may be noticed a moment later.
     broken: Vec<Broken>,
     has_failed_over: bool,
+    /// The servers of the routes with session affinity when the round began.
+    pinned: BTreeMap<Route, Host>,
     check: Option<Check>,
     violations: Vec<Violation>,
 }
@@ -82,6 +87,7 @@ impl Judge {
             open: BTreeMap::new(),
             broken: Vec::new(),
             has_failed_over: false,
+            pinned: BTreeMap::new(),
             check: None,
             violations: Vec::new(),
         }
@@ -139,8 +145,17 @@ impl Judge {
         }
 
         let results = self.check.take().into_iter().flat_map(|check| check.results);
-        let streams = results.filter(|(route, _)| route.transport == Transport::OpenTcp);
-        self.open = streams.filter_map(|(route, result)| Some((route, result.ok()??))).collect();
+        let served = results.filter_map(|(route, result)| Some((route, result.ok()??)));
+        self.open.clear();
+        self.pinned.clear();
+        for (route, server) in served {
+            if route.transport == Transport::OpenTcp {
+                self.open.insert(route, server);
+            }
+            if route.transport == Transport::Udp && has_affinity(route) {
+                self.pinned.insert(route, server);
+            }
+        }
 
         self.has_failed_over = false;
         self.rounds.push(Round::new(self.world.clone()));
@@ -169,6 +184,7 @@ impl Judge {
             route,
             round: self.rounds.len().saturating_sub(1),
             established: self.open.get(&route).copied(),
+            pinned: self.pinned.get(&route).copied(),
             server: None,
             contradiction: None,
         });
@@ -200,6 +216,7 @@ impl Judge {
 
         let contradiction = fault_in(&[Round::new(self.world.clone())]);
         let violation = contradiction.as_ref().and_then(|_| fault_in(self.rounds_since(probe)));
+        let violation = violation.or_else(|| self.lost_affinity(probe, server));
         self.contradict(id, contradiction);
         self.report(violation);
     }
@@ -277,6 +294,13 @@ impl Judge {
             None => format!("{outcome:?}"),
         };
         Err(Violation::on(probe.route, Symptom::Unreachable, detail))
+    }
+
+    fn lost_affinity(&self, probe: &Probe, server: Host) -> Option<Violation> {
+        let pinned = probe.pinned.filter(|pinned| *pinned != server)?;
+        let detail = format!("it arrived at {server} instead of {pinned}");
+        stays_eligible(probe.route, pinned, self.rounds_since(probe))
+            .then(|| Violation::on(probe.route, Symptom::LostAffinity, detail))
     }
 
     /// Returns whether the result counts for the current check.

@@ -37,10 +37,16 @@ pub struct KnownFailure {
     /// Words, such as `Reboot`, of which one must occur in the round of the violation.
     #[serde(default)]
     during: BTreeSet<String>,
+    /// Whether its effect can first show in a later round than that.
+    #[serde(default)]
+    lasts: bool,
     /// How many nodes must have their daemon stopped or replaced in that round.
     #[serde(default)]
     daemons: usize,
 
+    /// Whether its scenario often misses the race, so that only the soak has the time to replay it.
+    #[serde(default)]
+    pub is_rare: bool,
     /// A shrunk scenario.
     pub scenario: Scenario,
 }
@@ -84,8 +90,10 @@ impl KnownFailure {
         let last_round = scenario.rounds().skip(1).last().unwrap_or_default();
         let disturbed = BTreeSet::from_iter(last_round.iter().filter_map(|it| it.ended_daemon()));
 
+        let causes = if self.lasts { &scenario.steps[..] } else { last_round };
+
         self.needs.is_subset(&words(scenario))
-            && (self.during.is_empty() || !self.during.is_disjoint(&words(&last_round)))
+            && (self.during.is_empty() || !self.during.is_disjoint(&words(&causes)))
             && disturbed.len() >= self.daemons
     }
 }
@@ -101,7 +109,8 @@ fn words(value: &impl fmt::Debug) -> BTreeSet<String> {
 
 impl fmt::Display for KnownFailure {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(formatter, "{}: {}", self.name, self.description)
+        let note = if self.is_rare { " (rare: only the soak replays it)" } else { "" };
+        write!(formatter, "{}{note}: {}", self.name, self.description)
     }
 }
 

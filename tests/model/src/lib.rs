@@ -18,6 +18,7 @@ pub mod world;
 // What must follow from it.
 pub mod route;
 
+mod affinity;
 mod arrival;
 mod policy;
 mod predict;

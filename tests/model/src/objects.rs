@@ -12,6 +12,9 @@ pub(crate) const POD_NAMES: u8 = 6;
 /// Services are named 1 to this number.
 pub const SERVICE_NAMES: u8 = 2;
 
+/// The Service that has `sessionAffinity: ClientIP`.
+pub const SERVICE_WITH_AFFINITY: u8 = 2;
+
 /// The value of a pod's only label.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum App {
@@ -122,13 +125,15 @@ pub struct Policy {
 impl Policy {
     /// Whether the kind of policy can express this rule.
     pub(crate) fn suits(self, name: PolicyName) -> bool {
+        let accepts = self.action == Action::Accept;
         if !name.is_cluster_wide() {
-            return self.action == Action::Accept && self.peer != Peer::Nodes;
+            return accepts && !matches!(self.peer, Peer::Nodes | Peer::ExternalName);
         }
 
         match self.peer {
             Peer::App(_) | Peer::Namespace(_) => true,
             Peer::Nodes | Peer::ExternalNetwork => self.direction == Direction::Egress,
+            Peer::ExternalName => accepts && self.direction == Direction::Egress,
             Peer::Any => false,
         }
     }
@@ -156,6 +161,8 @@ pub enum Peer {
     Nodes,
     /// The address range of the external host.
     ExternalNetwork,
+    /// Its domain name, which every pod looks up at the end of each round.
+    ExternalName,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]

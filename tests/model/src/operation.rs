@@ -67,6 +67,8 @@ pub enum DaemonEvent {
     /// SIGKILL, and a new start.
     Crash,
     HandOver,
+    /// A handover to the current version. Until then, the node runs the last release.
+    Upgrade,
     /// A restart that turns the fast path on or off.
     SwitchDataPath,
     /// A restart after truncating a file that the daemon can recover.

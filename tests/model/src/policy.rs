@@ -51,7 +51,7 @@ impl World {
             (Peer::Namespace(namespace), Host::Pod(id)) => id.namespace() == namespace,
             (Peer::Any, _)
             | (Peer::Nodes, Host::Node(_))
-            | (Peer::ExternalNetwork, Host::External) => true,
+            | (Peer::ExternalNetwork | Peer::ExternalName, Host::External) => true,
             _ => false,
         }
     }

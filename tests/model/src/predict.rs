@@ -1,6 +1,6 @@
 //! What happens to a new connection: its endpoints, its verdict, its source address and its encryption.
 
-use crate::cluster::{Feature, Node};
+use crate::cluster::{Feature, Node, TargetKind};
 use crate::objects::{Backend, Direction, Exposure, Namespace, Service};
 use crate::route::{Family, Host, HostKind, Route, Target};
 use crate::violation::Source;
@@ -32,7 +32,7 @@ impl World {
             // A selected pod never leaves with another address, and there is none for IPv6.
             Target::External(Family::V6) if self.has_egress_address(route.client) => None,
             Target::External(_) => Some(Host::External),
-            Target::LinkedPod => self.is_linked.then_some(Host::LinkedPod),
+            Target::LinkedPod | Target::Import => self.is_linked.then_some(Host::LinkedPod),
         };
         Vec::from_iter(only)
     }
@@ -144,7 +144,8 @@ impl World {
 
         match route.client {
             Host::Pod(_) | Host::LinkedPod => {
-                matches!(route.target, Target::Pod(..) | Target::ClusterIp(..) | Target::LinkedPod)
+                [TargetKind::Pod, TargetKind::ClusterIp, TargetKind::LinkedPod]
+                    .contains(&route.target.kind())
             }
             // A controller replaces a LoadBalancer IP later, so the former one may follow the new policy.
             Host::External => {
@@ -161,7 +162,7 @@ impl World {
         if is_in_tunnel {
             return is_required;
         }
-        if route.client == Host::LinkedPod || route.target == Target::LinkedPod {
+        if route.client == Host::LinkedPod || route.target.kind() == TargetKind::LinkedPod {
             return true;
         }
         if !is_required {

@@ -82,6 +82,8 @@ pub enum Target {
     FloatingAddress,
     External(Family),
     LinkedPod,
+    /// The cluster IP under which the other cluster's Service for that pod is imported.
+    Import,
 }
 
 impl Target {
@@ -97,7 +99,7 @@ impl Target {
             Self::SecondAddress(_) => TargetKind::SecondAddress,
             Self::FloatingAddress => TargetKind::FloatingAddress,
             Self::External(_) => TargetKind::External,
-            Self::LinkedPod => TargetKind::LinkedPod,
+            Self::LinkedPod | Self::Import => TargetKind::LinkedPod,
         }
     }
 
@@ -203,6 +205,8 @@ impl World {
         }
         targets.extend(self.floating.map(|_| Target::FloatingAddress));
         targets.extend(self.was_ever_linked.then_some(Target::LinkedPod));
+        targets
+            .extend((self.was_ever_linked && self.cluster.has_import()).then_some(Target::Import));
 
         targets.retain(|target| self.cluster.focus.is_none_or(|kind| kind == target.kind()));
         targets
@@ -238,7 +242,8 @@ impl World {
             Target::Gateway(_)
             | Target::FloatingAddress
             | Target::External(_)
-            | Target::LinkedPod => is_pod,
+            | Target::LinkedPod
+            | Target::Import => is_pod,
         }
     }
 

@@ -1,13 +1,13 @@
 //! A cluster with its operations, and the YAML form in which it is saved and replayed.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 
-use crate::cluster::Cluster;
-use crate::operation::Operation;
+use crate::cluster::{Cluster, Node};
+use crate::operation::{DaemonEvent, Operation};
 use crate::world::World;
 
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
@@ -33,6 +33,15 @@ impl Scenario {
     pub fn until_round(&self, last: usize) -> Self {
         let rounds = Vec::from_iter(self.rounds().skip(1).take(last));
         Self { steps: rounds.join(&Operation::Settle), ..self.clone() }
+    }
+
+    /// Returns the nodes that begin with the last release.
+    pub fn released_nodes(&self) -> BTreeSet<Node> {
+        let is_upgraded = |node: &Node| {
+            let upgrade = Operation::Daemon(*node, DaemonEvent::Upgrade);
+            self.setup.contains(&upgrade) || self.steps.contains(&upgrade)
+        };
+        self.cluster.nodes().filter(is_upgraded).collect()
     }
 
     /// Removes the operations that are impossible at their place, and empty rounds.

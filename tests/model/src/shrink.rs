@@ -40,24 +40,37 @@ pub fn shrink(
     let reproduced = attempts.find_map(|attempt| {
         failing(shortcuts(&attempt), Scenario::clone, &mut fail).into_iter().next()
     });
-    let Some(scenario) = reproduced else { return scenario };
+    let Some(mut scenario) = reproduced else { return scenario };
 
-    // A part that was needed once is not tried again.
+    // A run that misses a race makes a part look needed, so the remaining ones get further chances.
+    loop {
+        let smaller = without_needless_parts(&scenario, &mut fail);
+        if smaller == scenario {
+            return scenario;
+        }
+        scenario = smaller;
+    }
+}
+
+fn without_needless_parts(
+    scenario: &Scenario,
+    fail: &mut impl FnMut(&[Scenario]) -> Vec<bool>,
+) -> Scenario {
     let mut removed = Vec::new();
-    let mut open = parts(&scenario);
+    let mut open = parts(scenario);
     while !open.is_empty() {
-        let also_without = |more: &[Part]| without(&scenario, &[&removed[..], more].concat());
-        open = failing(open, |part| also_without(&[*part]), &mut fail);
+        let also_without = |more: &[Part]| without(scenario, &[&removed[..], more].concat());
+        open = failing(open, |part| also_without(&[*part]), fail);
 
         // Each of these can go alone, but some may stand in for others. Try all, half, a quarter and so on.
         let halves = iter::successors(Some(open.len()), |count| Some(count / 2));
         let counts = halves.take_while(|count| *count > 1).collect();
-        let counts = failing(counts, |count| also_without(&open[..*count]), &mut fail);
+        let counts = failing(counts, |count| also_without(&open[..*count]), fail);
 
         let count = counts.first().copied().unwrap_or_else(|| open.len().min(1));
         removed.extend(open.drain(..count));
     }
-    without(&scenario, &removed)
+    without(scenario, &removed)
 }
 
 /// Returns the choices whose scenario is supported and fails.
@@ -144,6 +157,8 @@ fn without(scenario: &Scenario, parts: &[Part]) -> Scenario {
 
 #[cfg(test)]
 mod tests {
+    use std::mem;
+
     use super::*;
     use crate::generate;
     use crate::operation::DaemonEvent;
@@ -183,13 +198,26 @@ mod tests {
         assert_eq!(shrunk.to_string(), "cluster: {nodes: 2, features: []}\n");
     }
 
-    fn shrink_while(scenario: Scenario, fails: impl Fn(&Scenario) -> bool) -> Scenario {
+    #[test]
+    fn a_part_that_only_seemed_needed_goes_later() {
+        let scenario = "cluster: {nodes: 2, features: [DualStack, FlowLog]}".parse().unwrap();
+        let mut has_missed = false;
+        let misses_once_without_flow_log = |scenario: &Scenario| {
+            scenario.cluster.has(Feature::FlowLog) || mem::replace(&mut has_missed, true)
+        };
+
+        let shrunk = shrink_while(scenario, misses_once_without_flow_log);
+
+        assert_eq!(shrunk.cluster.features, [].into());
+    }
+
+    fn shrink_while(scenario: Scenario, mut fails: impl FnMut(&Scenario) -> bool) -> Scenario {
         let signature = Signature {
             symptom: Symptom::Unreachable,
             client: Some(HostKind::Pod),
             target: Some(TargetKind::Gateway),
         };
 
-        shrink(scenario, signature, |candidates| candidates.iter().map(&fails).collect())
+        shrink(scenario, signature, |candidates| candidates.iter().map(&mut fails).collect())
     }
 }

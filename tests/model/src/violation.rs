@@ -37,8 +37,9 @@ pub enum Symptom {
     FalseAlarm,
     FailedOperation,
 
-    // 5. Open connections survive unless the model ends them.
+    // 5. Open connections survive unless the model ends them. So does session affinity.
     BrokenConnection,
+    LostAffinity,
 
     // 6. Acknowledged writes survive, addresses are unique, and removed objects leave nothing behind.
     WrongInventory,

@@ -99,7 +99,7 @@ impl World {
                 self.has_object(name) && !validates
             }
 
-            Operation::Daemon(node, DaemonEvent::HandOver) => {
+            Operation::Daemon(node, DaemonEvent::HandOver | DaemonEvent::Upgrade) => {
                 self.is_ready(node) && self.outages.is_empty()
             }
             Operation::Daemon(node, _) | Operation::Reboot(node) => !self.stopped.contains(&node),

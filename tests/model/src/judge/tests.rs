@@ -161,6 +161,35 @@ fn a_connection_must_survive_a_crash_but_not_a_new_policy() {
 }
 
 #[test]
+fn affinity_must_survive_a_restart_of_the_clients_node_but_not_of_the_endpoints() {
+    let setup = "- AddPod: {name: 3, node: 1, app: Db}
+- SetBackend: [2, {Pods: Db}]
+- SetService: [2, {exposure: ClusterIp, is_local: false}]";
+
+    for (operation, expected) in [
+        ("Daemon: [1, Restart]", &[Symptom::LostAffinity][..]),
+        ("AddPod: {name: 4, node: 1, app: Db}", &[Symptom::LostAffinity]),
+        ("Daemon: [2, Restart]", &[]),
+        ("RemovePod: 2", &[]),
+    ] {
+        let mut judge = settled("", setup);
+        let target = Target::ClusterIp(2, Family::V4);
+        let route = Route { client: pod(&judge, 1), target, transport: Transport::Udp };
+        let first = pod(&judge, 2);
+        let other = pod(&judge, 3);
+
+        judge.start_check();
+        let id = deliver(&mut judge, route, first);
+        judge.finish(id, &Outcome::Answered);
+        judge.settle();
+
+        begin(&mut judge, operation);
+        deliver(&mut judge, route, other);
+        assert_eq!(symptoms(&mut judge), expected, "{operation}");
+    }
+}
+
+#[test]
 fn a_connection_that_hangs_keeps_the_cluster_from_settling() {
     let (mut judge, route) = connected();
     let id = judge.send(route).unwrap();
