@@ -2,8 +2,7 @@
 //! is leaked or lost.
 //!
 //! `strace` sends SIGKILL at the n-th system call of a given type, and n grows until the operation
-//! completes. Daemon restarts are slow, so later steps are sampled with a growing stride unless
-//! `WEFT_SOAK_SECONDS` is set.
+//! completes.
 
 // Clippy's test exemption does not cover helper functions.
 #![allow(clippy::unwrap_used)]
@@ -49,7 +48,6 @@ const STEPS_MAX: u32 = 200;
 fn killed_daemon_leaks_and_loses_nothing() {
     require_labs();
     require_programs(&[("strace", "strace"), NFT]);
-    let is_whole = std::env::var_os("WEFT_SOAK_SECONDS").is_some();
     let mut lab = TestLab::up(one_node("faults"));
     let bystander = Container::new(&lab, NODE, "bystander");
     let kept = bystander.add();
@@ -58,7 +56,7 @@ fn killed_daemon_leaks_and_loses_nothing() {
             let (mut step, mut kills) = (1, 0);
             while is_killed_at(&mut lab, verb, writes, step, (&bystander, &kept)) {
                 kills += 1;
-                step += if is_whole { 1 } else { 1 + step / 2 };
+                step += 1;
                 assert!(step < STEPS_MAX, "{verb} never completes");
             }
             eprintln!("{verb}: killed at {kills} of the calls of {writes}");

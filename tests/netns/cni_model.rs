@@ -2,11 +2,7 @@
 //! be allocated twice, leaked or reused before its reuse delay, and each host port has one owner.
 //!
 //! The test uses the real daemon and runs the plugin in-process. Half of the containers get
-//! interfaces; the rest use IPAM only. Set `WEFT_SOAK_SECONDS` for the full run:
-//!
-//! ```console
-//! # WEFT_SOAK_SECONDS=60 cargo test --test netns cni_model -- --nocapture
-//! ```
+//! interfaces; the rest use IPAM only.
 
 // Clippy's test exemption does not cover helper functions.
 #![allow(clippy::unwrap_used)]
@@ -42,7 +38,7 @@ fn random_operations_never_duplicate_or_leak_addresses() {
     require_labs();
     // A private mount namespace, in which the test can replace the boot ID.
     sandbox::enter_own().unwrap();
-    let steps = if std::env::var_os("WEFT_SOAK_SECONDS").is_some() { 10_000 } else { 1_500 };
+    let steps = 10_000;
     let seed = 20_261_130;
     let mut world = World::new(seed);
     for step in 0..steps {
