@@ -39,6 +39,21 @@
     - AddPod: {name: 1, node: 1, app: Db}
     - SetEgress: {app: Db, holder: 1}
 
+- name: egress-address-towards-new-node-address
+  description: A pod with an egress address uses it for a node's new address until gossip has announced that.
+  symptoms: [WrongSource]
+  clients: [Pod]
+  targets: [Underlay, ClusterIp, NodePort, HostPort, LoadBalancer]
+  needs: [SetEgress]
+  during: [Renumber]
+  scenario:
+    cluster: {nodes: 2, features: [Egress], focus: Underlay}
+    setup:
+    - AddPod: {name: 4, node: 1, app: Web}
+    - SetEgress: {app: Web, holder: 1}
+    steps:
+    - Renumber: 2
+
 - name: udp-flow-keeps-deleted-egress-address
   description: If an EgressAddress is deleted while its holder's daemon is down, open UDP flows keep the address.
   symptoms: [WrongSource, Unreachable]
@@ -211,6 +226,25 @@
     - SetService: [1, {exposure: NodePort, is_local: true}]
     steps:
     - SetService: [1, {exposure: NodePort, is_local: false}]
+
+- name: affinity-overrides-local-policy-after-restart
+  description: >-
+    After a restart, a client's saved affinity can lead its connections to the cluster IP to a removed endpoint on
+    another node, although the traffic policy is `Local`.
+  symptoms: [WrongServer]
+  targets: [ClusterIp]
+  needs: [SetService, SetBackend]
+  during: [Daemon]
+  scenario:
+    cluster: {nodes: 2, features: []}
+    setup:
+    - AddPod: {name: 4, node: 1, app: Web}
+    - SetBackend: [2, {Host: 2}]
+    - SetService: [2, {exposure: {LoadBalancer: First}, is_local: true}]
+    steps:
+    - Daemon: [1, Restart]
+    - SetBackend: [2, {Host: 1}]
+    - Wait: 1
 
 - name: reordered-fragments-are-dropped
   description: >-

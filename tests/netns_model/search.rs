@@ -24,7 +24,7 @@ const CLUSTERS_PER_CPU: usize = 2;
 const SMALL_CLUSTERS_PER_CPU: usize = 4;
 
 /// A fault that needs a race gets this many runs to show itself.
-const ATTEMPTS_MAX: usize = 8;
+const ATTEMPTS_MAX: usize = 16;
 const RARE_ATTEMPTS_MAX: usize = 64;
 
 /// The violations that a report shows. The evidence has all.
