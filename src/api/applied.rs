@@ -5,28 +5,28 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-pub(crate) const PATH: &str = "/v1/applied";
-pub(crate) const DELETE_PATH: &str = "/v1/applied/delete";
-pub(crate) const NODES_PATH: &str = "/v1/applied/nodes";
+pub const PATH: &str = "/v1/applied";
+pub const DELETE_PATH: &str = "/v1/applied/delete";
+pub const NODES_PATH: &str = "/v1/applied/nodes";
 
 /// Maximum total size of the applied objects as JSON, and of the files in one request.
-pub(crate) const BYTES_MAX: usize = 16 << 20;
+pub const BYTES_MAX: usize = 16 << 20;
 
 /// The identity of an object. A cluster-scoped one has an empty namespace.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub(crate) struct ObjectId {
-    pub(crate) kind: String,
-    pub(crate) namespace: String,
-    pub(crate) name: String,
+pub struct ObjectId {
+    pub kind: String,
+    pub namespace: String,
+    pub name: String,
 }
 
 impl ObjectId {
     /// The key in the replicated table.
-    pub(crate) fn key(&self) -> String {
+    pub fn key(&self) -> String {
         format!("{}/{}/{}", self.kind, self.namespace, self.name)
     }
 
-    pub(crate) fn of_key(key: &str) -> Self {
+    pub fn of_key(key: &str) -> Self {
         let mut parts = key.splitn(3, '/');
         let mut next = || parts.next().unwrap_or_default().to_owned();
         Self { kind: next(), namespace: next(), name: next() }
@@ -41,25 +41,25 @@ impl fmt::Display for ObjectId {
 
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
-pub(crate) struct ApplyRequest {
+pub struct ApplyRequest {
     /// The name and text of each manifest file.
-    pub(crate) files: Vec<(String, String)>,
+    pub files: Vec<(String, String)>,
     /// The namespace of the objects that have none.
-    pub(crate) namespace: Option<String>,
-    pub(crate) dry_run: bool,
+    pub namespace: Option<String>,
+    pub dry_run: bool,
 }
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct DeleteRequest {
-    pub(crate) objects: Vec<ObjectId>,
+pub struct DeleteRequest {
+    pub objects: Vec<ObjectId>,
     #[serde(default)]
-    pub(crate) ignore_not_found: bool,
+    pub ignore_not_found: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub(crate) enum Action {
+pub enum Action {
     Created,
     Configured,
     Unchanged,
@@ -70,45 +70,45 @@ pub(crate) enum Action {
 
 /// What a request did to one object.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub(crate) struct Outcome {
+pub struct Outcome {
     #[serde(flatten)]
-    pub(crate) id: ObjectId,
-    pub(crate) action: Action,
-    pub(crate) warnings: Vec<String>,
+    pub id: ObjectId,
+    pub action: Action,
+    pub warnings: Vec<String>,
     /// In a dry run, the object before and after the change, without the values of Secrets.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) versions: Option<[Value; 2]>,
+    pub versions: Option<[Value; 2]>,
 }
 
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(default)]
-pub(crate) struct ListQuery {
-    pub(crate) secrets: bool,
+pub struct ListQuery {
+    pub secrets: bool,
     /// Omits the objects if the digest is this one.
-    pub(crate) unless: Option<String>,
+    pub unless: Option<String>,
 }
 
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
-pub(crate) struct AppliedList {
-    pub(crate) digest: String,
-    pub(crate) objects: Vec<AppliedObject>,
+pub struct AppliedList {
+    pub digest: String,
+    pub objects: Vec<AppliedObject>,
 }
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub(crate) struct AppliedObject {
+pub struct AppliedObject {
     #[serde(flatten)]
-    pub(crate) id: ObjectId,
+    pub id: ObjectId,
     /// The node on which it was last applied.
-    pub(crate) writer: String,
+    pub writer: String,
     /// The concurrent write that this version has replaced on this node.
-    pub(crate) conflict: Option<String>,
-    pub(crate) object: Value,
+    pub conflict: Option<String>,
+    pub object: Value,
 }
 
 /// Whether a node has stored the same applied objects as this one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub(crate) enum Replication {
+pub enum Replication {
     Current,
     Differs,
     TooOld,

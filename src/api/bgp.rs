@@ -4,12 +4,13 @@ use std::net::SocketAddr;
 
 use ipnetwork::IpNetwork;
 use serde::{Deserialize, Serialize};
+use typed_builder::TypedBuilder;
 
 /// The route of [`BgpStatus`].
-pub(crate) const PATH: &str = "/v1/bgp";
+pub const PATH: &str = "/v1/bgp";
 
 /// What a node announces, and to which routers.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, TypedBuilder)]
 #[non_exhaustive]
 pub struct BgpStatus {
     /// The sessions with the routers that apply to this node.
@@ -21,7 +22,7 @@ pub struct BgpStatus {
 }
 
 /// The session with one router.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, TypedBuilder)]
 #[non_exhaustive]
 pub struct BgpSession {
     /// The router's address.

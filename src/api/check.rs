@@ -3,11 +3,14 @@
 use std::net::SocketAddr;
 
 use serde::{Deserialize, Serialize};
+use typed_builder::TypedBuilder;
 
-pub(crate) const PATH: &str = "/v1/check";
+#[doc(hidden)]
+pub const PATH: &str = "/v1/check";
 
 /// What to test.
-#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, Serialize, Deserialize, TypedBuilder)]
+#[builder(field_defaults(default))]
 #[serde(default)]
 #[non_exhaustive]
 pub struct CheckRequest {
@@ -18,7 +21,7 @@ pub struct CheckRequest {
 }
 
 /// One result.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, TypedBuilder)]
 #[non_exhaustive]
 pub struct Finding {
     /// The kind of test.
@@ -75,4 +78,4 @@ pub enum Outcome {
 
 /// How the problem begins that counts the rejected objects. Any user of the cluster can cause it, so
 /// it does not fail the check.
-pub(crate) const REJECTED_OBJECTS: &str = "objects are rejected";
+pub const REJECTED_OBJECTS: &str = "objects are rejected";

@@ -4,48 +4,48 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use crate::membership::Membership;
+use objects::membership::Membership;
 
 /// The CNI network of all podman containers. A name of its own keeps another runtime's GC from
 /// releasing them.
-pub(crate) const PODMAN: &str = "podman";
+pub const PODMAN: &str = "podman";
 
 /// The route that supplies the labels of a container that was attached without them.
-pub(crate) const IDENTIFY_PATH: &str = "/v1/containers/identify";
+pub const IDENTIFY_PATH: &str = "/v1/containers/identify";
 
 /// The route that lists the addresses whose pods fail a readiness probe, with the reasons.
-pub(crate) const UNREADY_PATH: &str = "/v1/containers/unready";
+pub const UNREADY_PATH: &str = "/v1/containers/unready";
 
 /// The route that makes the container with a given ID unready until it is detached.
-pub(crate) const DRAIN_PATH: &str = "/v1/containers/drain";
+pub const DRAIN_PATH: &str = "/v1/containers/drain";
 
 /// The route that takes a [`HealthReport`], and returns whether the container is attached.
-pub(crate) const HEALTH_PATH: &str = "/v1/containers/health";
+pub const HEALTH_PATH: &str = "/v1/containers/health";
 
 /// A container, also as `args.weft` in a CNI request.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub(crate) struct Container {
-    pub(crate) id: String,
-    pub(crate) name: String,
+pub struct Container {
+    pub id: String,
+    pub name: String,
     /// Until these are known, the container has no connectivity.
-    pub(crate) labels: Option<BTreeMap<String, String>>,
+    pub labels: Option<BTreeMap<String, String>>,
     /// The plugin of release 0.1.1 sends neither its network nor its interface there.
-    pub(crate) membership: Option<Membership>,
-    pub(crate) interface: Option<String>,
+    pub membership: Option<Membership>,
+    pub interface: Option<String>,
 }
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub(crate) struct HealthReport {
-    pub(crate) id: String,
-    pub(crate) health: Health,
+pub struct HealthReport {
+    pub id: String,
+    pub health: Health,
     /// Why the name servers of a podman container cannot be arranged.
-    pub(crate) dns_failure: Option<String>,
+    pub dns_failure: Option<String>,
 }
 
 /// The result of a container's own health check. A container without one is healthy.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub(crate) enum Health {
+pub enum Health {
     Starting,
     Healthy,
     Unhealthy,
@@ -53,7 +53,7 @@ pub(crate) enum Health {
 }
 
 impl Health {
-    pub(crate) fn failure(self) -> Option<&'static str> {
+    pub fn failure(self) -> Option<&'static str> {
         match self {
             Self::Starting => Some("the container is starting"),
             Self::Healthy => None,

@@ -3,12 +3,13 @@
 use std::net::IpAddr;
 
 use serde::{Deserialize, Serialize};
+use typed_builder::TypedBuilder;
 
 /// The route of the list of [`EgressStatus`].
-pub(crate) const PATH: &str = "/v1/egress";
+pub const PATH: &str = "/v1/egress";
 
 /// An EgressAddress object, as one node sees it.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, TypedBuilder)]
 #[non_exhaustive]
 pub struct EgressStatus {
     /// The object's name.
@@ -22,7 +23,7 @@ pub struct EgressStatus {
 }
 
 /// An address and its holder.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, TypedBuilder)]
 #[non_exhaustive]
 pub struct HeldAddress {
     /// The address.

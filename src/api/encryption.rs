@@ -4,12 +4,13 @@ use std::collections::BTreeMap;
 
 use conf::EncryptionMode;
 use serde::{Deserialize, Serialize};
+use typed_builder::TypedBuilder;
 
 /// The route of [`EncryptionStatus`]. Release 0.1.0 does not have it.
-pub(crate) const PATH: &str = "/v1/encryption";
+pub const PATH: &str = "/v1/encryption";
 
 /// A node's links and the datagrams that encryption has dropped.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, TypedBuilder)]
 #[non_exhaustive]
 pub struct EncryptionStatus {
     /// The configured mode.
@@ -21,7 +22,7 @@ pub struct EncryptionStatus {
 }
 
 /// The link to one peer.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, TypedBuilder)]
 #[non_exhaustive]
 pub struct LinkStatus {
     /// How packets travel.
@@ -47,8 +48,7 @@ pub enum LinkState {
 
 impl LinkState {
     /// All states.
-    pub(crate) const ALL: [Self; 4] =
-        [Self::Plaintext, Self::Handshake, Self::Encrypted, Self::Blocked];
+    pub const ALL: [Self; 4] = [Self::Plaintext, Self::Handshake, Self::Encrypted, Self::Blocked];
 
     /// The name in tables and metrics.
     pub fn name(self) -> &'static str {

@@ -2,12 +2,14 @@
 
 use conf::FastPathMode;
 use serde::{Deserialize, Serialize};
+use typed_builder::TypedBuilder;
 
 /// The route of [`FastPathStatus`]. Release 0.1.0 does not have it.
-pub(crate) const PATH: &str = "/v1/fast-path";
+pub const PATH: &str = "/v1/fast-path";
 
 /// Whether and how much the kernel forwards.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, TypedBuilder)]
+#[builder(field_defaults(default))]
 #[non_exhaustive]
 pub struct FastPathStatus {
     /// The configured mode.

@@ -111,9 +111,9 @@ pub struct ReleaseRequest {
 
 /// A request to take the subnets of an absent node. The response lists them.
 #[derive(Debug, Serialize, Deserialize)]
-pub(crate) struct ReclaimRequest {
+pub struct ReclaimRequest {
     /// The node's name or ID.
-    pub(crate) node: String,
+    pub node: String,
 }
 
 /// The response to a [`ReleaseRequest`].

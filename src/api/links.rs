@@ -7,14 +7,17 @@ use std::str::FromStr;
 use conf::cluster::names::reachable_address;
 use ipnetwork::IpNetwork;
 use serde::{Deserialize, Serialize};
+use typed_builder::TypedBuilder;
 
 /// The routes. Releases before 0.1.2 do not have them.
-pub(crate) const PATH: &str = "/v1/links";
-pub(crate) const SERVICES_PATH: &str = "/v1/links/services";
-pub(crate) const OBJECTS_PATH: &str = "/v1/links/objects";
+pub const PATH: &str = "/v1/links";
+#[doc(hidden)]
+pub const SERVICES_PATH: &str = "/v1/links/services";
+#[doc(hidden)]
+pub const OBJECTS_PATH: &str = "/v1/links/objects";
 
 /// A cluster's links, as one node sees them.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, TypedBuilder)]
 #[non_exhaustive]
 pub struct LinksStatus {
     /// This cluster's name, if it has a link or an open invitation.
@@ -28,7 +31,7 @@ pub struct LinksStatus {
 }
 
 /// A link, or an open invitation.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, TypedBuilder)]
 #[non_exhaustive]
 pub struct LinkStatus {
     /// Its number, which is the same in both clusters.
@@ -66,7 +69,7 @@ pub enum LinkPhase {
 
 impl LinkPhase {
     /// All states, each with its name in tables and metrics.
-    pub(crate) const ALL: [(Self, &str); 5] = [
+    pub const ALL: [(Self, &str); 5] = [
         (Self::Invited, "invited"),
         (Self::Connecting, "connecting"),
         (Self::Refused, "refused"),
@@ -74,13 +77,14 @@ impl LinkPhase {
         (Self::Down, "down"),
     ];
 
-    pub(crate) fn name(self) -> &'static str {
+    #[doc(hidden)]
+    pub fn name(self) -> &'static str {
         Self::ALL[self as usize].1
     }
 }
 
 /// A pod range of a linked cluster.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, TypedBuilder)]
 #[non_exhaustive]
 pub struct LinkedRange {
     /// As that cluster knows it.
@@ -90,7 +94,7 @@ pub struct LinkedRange {
 }
 
 /// A node that carries a link.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, TypedBuilder)]
 #[non_exhaustive]
 pub struct GatewayStatus {
     /// Its name.
@@ -104,7 +108,7 @@ pub struct GatewayStatus {
 }
 
 /// A Service of the cluster set, or a ServiceExport without effect.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, TypedBuilder)]
 #[non_exhaustive]
 pub struct ImportStatus {
     /// `namespace/name`.
@@ -125,16 +129,18 @@ pub struct ImportStatus {
 
 /// The imports as manifests.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
-pub(crate) struct ImportObjects {
-    pub(crate) version: u64,
+#[doc(hidden)]
+pub struct ImportObjects {
+    pub version: u64,
     /// The derived Service and the EndpointSlices of each import. Empty if the client has this version.
-    pub(crate) files: BTreeMap<String, String>,
+    pub files: BTreeMap<String, String>,
 }
 
 /// A change of the links. The response is the invitation's text, or the link's number or name.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub(crate) enum LinkCommand {
+#[doc(hidden)]
+pub enum LinkCommand {
     Invite(LinkRequest),
     Accept(LinkRequest, String),
     Gateways(String, Vec<GatewaySpec>),
@@ -144,18 +150,20 @@ pub(crate) enum LinkCommand {
 /// This cluster's part of a new link.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(default)]
-pub(crate) struct LinkRequest {
-    pub(crate) name: Option<String>,
-    pub(crate) gateways: Vec<GatewaySpec>,
-    pub(crate) aliases: Vec<IpNetwork>,
+#[doc(hidden)]
+pub struct LinkRequest {
+    pub name: Option<String>,
+    pub gateways: Vec<GatewaySpec>,
+    pub aliases: Vec<IpNetwork>,
 }
 
 /// `NODE`, `NODE=ADDRESS` or `NODE=ADDRESS:PORT`.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub(crate) struct GatewaySpec {
-    pub(crate) node: String,
-    pub(crate) address: Option<IpAddr>,
-    pub(crate) port: Option<u16>,
+#[doc(hidden)]
+pub struct GatewaySpec {
+    pub node: String,
+    pub address: Option<IpAddr>,
+    pub port: Option<u16>,
 }
 
 impl FromStr for GatewaySpec {

@@ -5,9 +5,11 @@ use std::net::SocketAddr;
 
 use ipnetwork::IpNetwork;
 use serde::{Deserialize, Serialize};
+use typed_builder::TypedBuilder;
 
 /// The packets to capture. Each condition must hold before or after NAT.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, TypedBuilder)]
+#[builder(field_defaults(default))]
 #[serde(default)]
 #[non_exhaustive]
 pub struct CaptureQuery {
@@ -47,7 +49,7 @@ pub enum CaptureLine {
 }
 
 /// A packet's way through one switch.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, TypedBuilder)]
 #[non_exhaustive]
 pub struct Hop {
     /// Where it came from: a pod, the host or another node.
@@ -65,7 +67,7 @@ pub struct Hop {
 }
 
 /// The result of sending a probe.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, TypedBuilder)]
 #[non_exhaustive]
 pub struct Trace {
     /// The probe's protocol.

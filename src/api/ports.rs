@@ -5,12 +5,14 @@ use std::net::IpAddr;
 
 use ipnetwork::IpNetwork;
 use serde::{Deserialize, Serialize};
+use typed_builder::TypedBuilder;
 use vswitch::mac::Mac;
 
 use super::PodStatus;
 
 /// A request to attach a host device. It extends [`super::PortRequest`].
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, TypedBuilder)]
+#[builder(field_defaults(default))]
 #[serde(default)]
 #[non_exhaustive]
 pub struct PortSpec {
@@ -46,7 +48,7 @@ pub enum AddedPort {
 }
 
 /// An L2 segment that has members on this node.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, TypedBuilder)]
 #[non_exhaustive]
 pub struct SegmentStatus {
     /// Its name.
@@ -66,7 +68,7 @@ pub struct SegmentStatus {
 }
 
 /// An entry of a segment's forwarding table.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, TypedBuilder)]
 #[non_exhaustive]
 pub struct LearnedMac {
     /// The address.

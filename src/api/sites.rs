@@ -5,12 +5,13 @@ use std::fmt;
 use std::net::{IpAddr, SocketAddr};
 
 use serde::{Deserialize, Serialize};
+use typed_builder::TypedBuilder;
 
 /// The route of [`SitesStatus`]. Releases before 0.1.2 do not have it.
-pub(crate) const PATH: &str = "/v1/sites";
+pub const PATH: &str = "/v1/sites";
 
 /// A node's place among the sites of its cluster.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, TypedBuilder)]
 #[non_exhaustive]
 pub struct SitesStatus {
     /// The address that it advertises, if it is behind NAT.
@@ -80,7 +81,7 @@ impl fmt::Display for SitePath {
 
 impl SitesStatus {
     /// Returns the number of paths of each kind.
-    pub(crate) fn counts(&self) -> [(&'static str, usize); 4] {
+    pub fn counts(&self) -> [(&'static str, usize); 4] {
         SitePath::KINDS
             .map(|kind| (kind, self.paths.values().filter(|path| path.kind() == kind).count()))
     }

@@ -293,7 +293,7 @@ fn check_demo() {
     let skipped = report["skipped"].as_array().unwrap();
     if find("nft").is_some() {
         // Recent kernels refuse the masquerading table in a user namespace.
-        let allowed = usize::from(!weft::lab::sandbox::is_privileged());
+        let allowed = usize::from(!lab::sandbox::is_privileged());
         assert!(skipped.len() <= allowed, "{skipped:?}");
     } else {
         let [step] = &skipped[..] else { panic!("{skipped:?}") };

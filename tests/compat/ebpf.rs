@@ -28,9 +28,9 @@ fn declarations(source: &str) -> BTreeSet<String> {
 
 #[test]
 fn map_names_and_layouts_remain() {
-    let mut found = declarations(include_str!("../../src/fast_path/bpf/maps.h"));
+    let mut found = declarations(include_str!("../../src/kernel/fast_path/bpf/maps.h"));
     // The meter's functions follow its map.
-    let meter = include_str!("../../src/fast_path/bpf/meter.h");
+    let meter = include_str!("../../src/kernel/fast_path/bpf/meter.h");
     let map = meter.find("\nMAP(").unwrap();
     let end = map + meter[map..].find(';').unwrap();
     found.extend(declarations(&meter[..=end]));

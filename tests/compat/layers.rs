@@ -14,26 +14,20 @@ struct Layers {
     mutual: usize,
 }
 
-const WEFT: Layers = Layers {
-    source: "src",
+const NODE: Layers = Layers {
+    source: "src/node",
     modules: &[
-        "heap membership peer_capabilities tasks",
-        "announce api bench calls dns events flannel health_check kubernetes networks reload sites",
-        "applied bgp check compile segments",
-        "host policy",
-        "explain fast_path",
+        "calls check heap kubernetes networks reload segments",
         "control",
         "docker",
-        "admin sim uninstall",
-        "daemon lab ui",
-        "ingress",
-        "cli",
+        "admin uninstall",
+        "daemon",
     ],
     mutual: 0,
 };
 
 const PROXY: Layers = Layers {
-    source: "src/proxy",
+    source: "src/features/proxy",
     modules: &["message", "routing", "sockets translate", "live report", "explain server"],
     mutual: 0,
 };
@@ -68,9 +62,7 @@ impl Layers {
             let mut module: Vec<_> = path.iter().map(|part| part.to_str().unwrap()).collect();
             module.pop_if(|name| *name == "mod");
             let (from, file_name) = (module[0], relative.display());
-            // Cargo checks the dependencies between crates.
-            let is_crate = root.join(from).join("Cargo.toml").exists();
-            if is_crate || ["lib", "bin"].contains(&from) || module.contains(&"tests") {
+            if from == "lib" || module.contains(&"tests") {
                 continue;
             }
             if self.of(from).is_none() {
@@ -164,8 +156,8 @@ fn imports(source: &str, depth: usize) -> BTreeSet<String> {
 }
 
 #[test]
-fn weft_imports_only_lower_layers() {
-    let violations = WEFT.violations();
+fn the_daemon_imports_only_lower_layers() {
+    let violations = NODE.violations();
     assert!(violations.is_empty(), "{violations:#?}");
 }
 
@@ -192,21 +184,17 @@ fn the_scan_finds_every_form_of_import() {
         #[cfg(test)]\nmod tests {\n    use crate::test;\n}\n\
         fn f() { crate::d::g() }\n";
     assert_eq!(Vec::from_iter(imports(source, 2)), ["a", "b", "c", "d"]);
-    assert!(WEFT.allows("cli", "lab") && VSWITCH.allows("flows", "service"));
-    assert!(!WEFT.allows("control", "admin") && !WEFT.allows("host", "policy"));
+    assert!(NODE.allows("daemon", "admin") && VSWITCH.allows("flows", "service"));
+    assert!(!NODE.allows("control", "admin") && !NODE.allows("calls", "check"));
     assert!(!VSWITCH.allows("device", "pipeline") && !VSWITCH.allows("runtime", "engine"));
 }
 
 /// A feature is a struct that borrows what it needs. A method of `Control` can reach everything.
 #[test]
 fn control_has_methods_in_five_files() {
-    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("src");
+    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("src/node");
     let mut files = source_files(&root);
-    // The benchmark has an unrelated type of that name.
-    files.retain(|file| {
-        !file.starts_with(root.join("bench"))
-            && fs::read_to_string(file).unwrap().contains("impl Control {")
-    });
+    files.retain(|file| fs::read_to_string(file).unwrap().contains("impl Control {"));
     let allowed = ["attach", "cni_verbs", "mod", "reconcile", "startup"];
     assert_eq!(files, allowed.map(|name| root.join(format!("control/{name}.rs"))).into());
 }

@@ -28,7 +28,7 @@ fn configuration_examples_are_valid() {
             continue;
         }
         if text.starts_with("nodes = ") {
-            weft::lab::LabFile::parse(&path, &text).unwrap();
+            lab::LabFile::parse(&path, &text).unwrap();
             continue;
         }
         for (key, value) in [("network", "\"example\""), ("seeds", "[]")] {

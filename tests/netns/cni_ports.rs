@@ -334,7 +334,7 @@ fn conflicting_mappings_are_rejected(lab: &TestLab) {
     let admin = lab.admin(NODE).unwrap();
     eventually("the Service is known", || admin.services().is_ok_and(|all| !all.is_empty()));
     let pod = Container::new(lab, NODE, "refused");
-    let free = |report: weft::api::ipam::IpamReport| {
+    let free = |report: api::ipam::IpamReport| {
         report.pools.into_iter().map(|pool| pool.free).collect::<Vec<_>>()
     };
     let before = free(admin.ipam().unwrap());

@@ -115,7 +115,7 @@ impl Site {
         let (before, new) = (admin.policy_list().unwrap(), self.lab.dir().join("new.yaml"));
         fs::write(&new, text).unwrap();
         fs::rename(new, self.lab.manifests().join("names.yaml")).unwrap();
-        let rules = |all: &[weft::api::policy::PolicyStatus]| {
+        let rules = |all: &[api::policy::PolicyStatus]| {
             all.first()
                 .map(|policy| (policy.pods.len(), policy.egress.as_ref().unwrap().rules.len()))
         };

@@ -203,7 +203,7 @@ fn delays(lab: &Lab, from: &str, to: &str, count: usize) -> Vec<Duration> {
 fn measured_faults_match_their_settings() {
     require_labs();
     let mut lab = TestLab::up(LabConfig { nodes: 2, pods_per_node: 0, ..LabConfig::new("impair") });
-    let mut lossy = weft::lab::Impairment::default();
+    let mut lossy = lab::Impairment::default();
     (lossy.loss, lossy.delay_us, lossy.seed) = (0.2, 40_000, 3);
     lab.impair(|all| all.set(Some("n1"), Some("n2"), lossy)).unwrap();
     let arrived = delays(&lab, "n1", "n2", 1000);

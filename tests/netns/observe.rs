@@ -52,7 +52,7 @@ fn query(from: &str, to: &str) -> Query {
 
 fn check_traces(lab: &Lab) {
     let trace = |from, to| lab.admin("n1").unwrap().trace(&query(from, to)).unwrap();
-    let ways = |hops: &[(String, weft::api::observe::Hop)]| {
+    let ways = |hops: &[(String, api::observe::Hop)]| {
         Vec::from_iter(hops.iter().map(|(node, hop)| {
             format!("{node}: {}", hop.to.as_ref().or(hop.dropped.as_ref()).unwrap())
         }))

@@ -157,7 +157,7 @@ impl Balancer {
 fn first_in_rank(lab: &Lab) -> String {
     let nodes = lab.admin("n1").unwrap().nodes().unwrap();
     let candidates = nodes.iter().map(|node| node.node_id.parse().unwrap()).collect();
-    let first = weft::announce::rank([192, 168, 77, 240].into(), &candidates)[0];
+    let first = announce::rank([192, 168, 77, 240].into(), &candidates)[0];
     nodes.into_iter().find(|node| node.node_id == first.to_string()).unwrap().name
 }
 

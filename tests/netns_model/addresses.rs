@@ -60,7 +60,7 @@ pub(crate) fn public_address(site: Site) -> IpAddr {
 }
 
 pub(crate) fn external(family: Family) -> IpAddr {
-    let family = if family == Family::V4 { weft::lab::Family::V4 } else { weft::lab::Family::V6 };
+    let family = if family == Family::V4 { lab::Family::V4 } else { lab::Family::V6 };
     Plan::world(family).ip()
 }
 
@@ -98,15 +98,11 @@ impl NodeAddresses {
 impl Addresses {
     pub(crate) fn new(cluster: &Cluster, lab: &Lab) -> Self {
         let nodes = cluster.nodes().zip(lab.nodes()).map(|(node, state)| {
-            let mut others = vec![
-                second_address(node),
-                FLOATING,
-                Plan::node(weft::lab::Family::V6, node.0).ip(),
-            ];
+            let mut others =
+                vec![second_address(node), FLOATING, Plan::node(lab::Family::V6, node.0).ip()];
             if let Some(site) = cluster.site_of(node) {
                 let number = if site == Site::Home { 201 } else { 202 };
-                others
-                    .extend([public_address(site), Plan::node(weft::lab::Family::V6, number).ip()]);
+                others.extend([public_address(site), Plan::node(lab::Family::V6, number).ip()]);
             }
             (node, NodeAddresses { underlay: state.underlay, subnets: Vec::new(), others })
         });

@@ -30,7 +30,7 @@ pub(crate) fn create(cluster: &Cluster) -> Result<TestLab> {
     }
 
     if let Some(node) = linked_node(cluster) {
-        lab.add_cluster("west", weft::lab::Cluster::of(&[&node.to_string()]))?;
+        lab.add_cluster("west", lab::Cluster::of(&[&node.to_string()]))?;
     }
     for _ in all_nodes(cluster) {
         lab.add_idle_node()?;

@@ -41,7 +41,7 @@ fn changes_under_load(dir: &Path, api: Api) {
         }
     }
     for load in loads {
-        weft::lab::ProcessId::of(load.id()).unwrap().signal(Signal::INT).unwrap();
+        lab::ProcessId::of(load.id()).unwrap().signal(Signal::INT).unwrap();
         let report = String::from_utf8(load.wait_with_output().unwrap().stdout).unwrap();
         let line = |part| report.lines().find(|line| line.contains(part)).map(str::trim);
         let failed = line("errors").or_else(|| line("Non-2xx")).unwrap_or("none failed");

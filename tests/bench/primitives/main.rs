@@ -38,7 +38,7 @@ fn main() -> Result<()> {
     if let Some(argument) = std::env::args().nth(1).filter(|argument| argument != "--bench") {
         anyhow::bail!("unexpected argument `{argument}`: this benchmark takes none");
     }
-    weft::lab::sandbox::enter_own()?;
+    lab::sandbox::enter_own()?;
     let cpus = cpus()?;
     println!("{:<52}{:>12}{:>12}", "", "same CPU", "other CPU");
     let directory = tempfile::tempdir().context("creating a directory for namespaces")?;

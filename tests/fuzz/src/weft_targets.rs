@@ -68,7 +68,7 @@ pub fn policies(input: &[u8]) {
 /// and must not climb.
 pub fn ingress(input: &[u8]) {
     let parts = str::from_utf8(input).ok().and_then(|text| text.split_once('\n'));
-    if let Some(target) = parts.and_then(|(url, text)| weft::ingress::forwarded_path(text, url)) {
+    if let Some(target) = parts.and_then(|(url, text)| ingress::forwarded_path(text, url)) {
         let path = target.split('?').next().unwrap_or_default();
         assert!(path.starts_with('/') && !path.split('/').any(|it| it == ".."), "{target}");
         assert!(!target.contains(['\r', '\n', ' ']), "{target}");
@@ -77,12 +77,12 @@ pub fn ingress(input: &[u8]) {
 
 /// An HTTP/1 message means the same to a backend as to the proxy.
 pub fn http(input: &[u8]) {
-    weft::ingress::check_parsers(input);
+    ingress::check_parsers(input);
 }
 
 /// A lab file is either valid or rejected with its name.
 pub fn lab_file(input: &[u8]) {
-    match weft::lab::LabFile::parse("lab.toml".as_ref(), &String::from_utf8_lossy(input)) {
+    match lab::LabFile::parse("lab.toml".as_ref(), &String::from_utf8_lossy(input)) {
         Ok(file) => assert_ne!(file.config("lab").nodes, 0),
         Err(error) => assert!(error.to_string().starts_with("lab.toml:"), "{error}"),
     }

@@ -156,7 +156,7 @@ fn tap_veth_and_rate_limited_pods_are_served_by_the_switch() {
         [("device", json!("tap")), ("device", json!("veth")), ("runtimeConfig", limit)]
     {
         let plugin =
-            json!({"type": "weft-cni", "socket": weft::lab::socket(lab.dir(), "n1"), key: value});
+            json!({"type": "weft-cni", "socket": lab::socket(lab.dir(), "n1"), key: value});
         std::fs::write(
             &file,
             json!({"cniVersion": "1.0.0", "name": "weft", "plugins": [plugin]}).to_string(),

@@ -30,7 +30,7 @@ fn restart_keeps_what_a_pod_changed() {
     };
     let before = state(&lab);
     let target = (address(&pod(&lab, renamed).addresses, true), super::PORT).into();
-    for signal in [weft::lab::Lab::stop, weft::lab::Lab::kill] {
+    for signal in [lab::Lab::stop, lab::Lab::kill] {
         signal(&mut lab, "n1").unwrap();
         lab.start("n1").unwrap();
         let client = lab.namespace("n2-p1").unwrap();

@@ -160,7 +160,7 @@ fn node_starts_from_snapshot_without_api_server() {
     let at: SocketAddr = SocketAddr::new(moved.parse::<IpAddr>().unwrap(), 80);
     for end in [&setting.client, &setting.stranger, &late] {
         eventually("all clients reach the new address", || {
-            weft::lab::probe::tcp_seen_as(&end.namespace, at).is_ok()
+            lab::probe::tcp_seen_as(&end.namespace, at).is_ok()
         });
         assert!(!is_served(end), "the old address is unreachable");
     }
@@ -185,7 +185,7 @@ fn node_starts_from_snapshot_without_api_server() {
     setting.cluster.lab.wait_until_ready("n1").unwrap();
     assert!(setting.cluster.api("n1").synced);
     eventually("the Service is reachable", || {
-        weft::lab::probe::tcp_seen_as(&setting.client.namespace, at).is_ok()
+        lab::probe::tcp_seen_as(&setting.client.namespace, at).is_ok()
     });
     let Setting { cluster, .. } = setting;
     cluster.lab.finish();

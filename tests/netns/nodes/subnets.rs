@@ -23,7 +23,7 @@ fn full_range(name: &str, extra: &str) -> TestLab {
 
 fn reclaim(lab: &Lab, node: &str) -> Output {
     let mut command = Command::new(env!("CARGO_BIN_EXE_weft"));
-    command.args(["leases", "--reclaim", node, "--socket"]).arg(weft::lab::socket(lab.dir(), "n3"));
+    command.args(["leases", "--reclaim", node, "--socket"]).arg(lab::socket(lab.dir(), "n3"));
     command.output().unwrap()
 }
 

@@ -204,7 +204,7 @@ fn oversized_frames_are_handled() {
     scene.cluster.run_for(SECOND);
     assert_eq!(scene.cluster.underlay_totals().too_long, 1);
 
-    let options = weft::sim::NodeOptions { underlay_mtu: u16::MAX, ..Default::default() };
+    let options = sim::NodeOptions { underlay_mtu: u16::MAX, ..Default::default() };
     let jumbo = scene.cluster.add_node_with(options);
     scene.cluster.settle(10 * SECOND);
     let pod = scene.cluster.add_pod(jumbo);

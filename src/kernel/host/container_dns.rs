@@ -1,0 +1,118 @@
+//! The nftables rules inside a container that bring its DNS queries to Weft.
+//!
+//! Each function changes the calling thread's network namespace.
+
+use std::net::{IpAddr, Ipv4Addr};
+use std::time::Duration;
+
+use super::nft::{self, Error, family};
+
+/// The address of Docker's embedded resolver.
+pub const EMBEDDED: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 11);
+
+/// The source address whose queries still reach the embedded resolver.
+pub const FORWARDER: Ipv4Addr = Ipv4Addr::new(127, 119, 0, 1);
+
+/// How long after the daemon's last datagram the queries return to the embedded resolver.
+pub const INTERCEPTION_TIMEOUT: Duration = Duration::from_secs(10);
+
+const TABLE: &str = "weft-dns";
+
+/// Rewrites the queries for Docker's resolver to these ports of its address, ahead of Docker's DNAT.
+/// Port 53 stays free for a DNS server in the container.
+pub fn intercept(udp: u16, tcp: u16) -> Result<(), Error> {
+    let rules = [("udp", udp), ("tcp", tcp)].map(|(l4, port)| {
+        format!(
+            "ip daddr @served ip saddr != {FORWARDER} {l4} dport 53 {l4} dport set {port} notrack accept\n\
+             ip saddr {EMBEDDED} {l4} sport {port} {l4} sport set 53 notrack\n"
+        )
+    });
+    let body = format!(
+        "set served {{ type ipv4_addr; size 16; flags dynamic,timeout; timeout {}s; elements = {{ {EMBEDDED} }}; }}\n\
+         chain output {{\ntype filter hook output priority raw; policy accept;\n\
+         ip saddr {EMBEDDED} udp sport {udp} update @served {{ ip saddr }}\n{}}}\n",
+        INTERCEPTION_TIMEOUT.as_secs(),
+        rules.concat(),
+    );
+    nft::run(
+        TABLE,
+        &format!(
+            "table inet {TABLE}\ndelete table inet {TABLE}\ntable inet {TABLE} {{\n{body}}}\n"
+        ),
+    )
+}
+
+/// Undoes [`intercept`].
+pub fn stop_intercepting() -> Result<(), Error> {
+    nft::remove(TABLE)
+}
+
+/// Sends the queries for `servers` that leave by the interface `index` to the `cluster` DNS instead.
+/// They are dropped in a family that it lacks.
+pub fn redirect(index: u32, servers: &[IpAddr], cluster: &[IpAddr]) -> Result<(), Error> {
+    let rules = String::from_iter(servers.iter().map(|server| {
+        let ip = family(&(*server).into());
+        let target = cluster.iter().find(|address| address.is_ipv4() == server.is_ipv4());
+        let action = target
+            .map_or_else(|| "counter drop".to_owned(), |target| format!("dnat {ip} to {target}"));
+        format!(
+            "oif {index} {ip} daddr {server} meta l4proto {{ tcp, udp }} th dport 53 {action}\n"
+        )
+    }));
+    let chain =
+        format!("chain output {{\ntype nat hook output priority -100; policy accept;\n{rules}}}\n");
+    nft::run(TABLE, &format!("table inet {TABLE} {{\n{chain}}}\n"))
+}
+
+/// The names that only the cluster DNS may declare missing.
+#[derive(Debug, Clone, Copy)]
+pub enum Names<'a> {
+    Within(&'a str),
+    Outside(&'a str),
+}
+
+/// Drops the NXDOMAIN responses of `servers` for `names`. musl asks all its servers at once, and takes
+/// the first response. Each of Weft's interfaces has its own table.
+pub fn hide_nxdomain(interface: &str, servers: &[IpAddr], names: Names<'_>) -> Result<(), Error> {
+    /// Matches the response code, after the UDP header (RFC 1035 §4.1.1).
+    const NXDOMAIN: &str = "udp sport 53 @th,92,4 3";
+    /// The bytes from the question's name to the last that nftables can address.
+    const OFFSETS: std::ops::Range<usize> = 20..240;
+    /// The most that one expression compares.
+    const PATTERN_LEN_MAX: usize = 16;
+
+    let (domain, inside, outside) = match names {
+        Names::Within(domain) => (domain, "counter drop", "accept"),
+        Names::Outside(domain) => (domain, "accept", "counter drop"),
+    };
+    let labels = domain.split_terminator('.').chain([""]);
+    let encoded = Vec::from_iter(
+        labels.flat_map(|label| [label.len()].into_iter().chain(label.bytes().map(usize::from))),
+    );
+    let end = &encoded[encoded.len().saturating_sub(PATTERN_LEN_MAX)..];
+    let pattern = String::from_iter(end.iter().map(|byte| format!("{byte:02x}")));
+    // nftables cannot search, so each position has a rule.
+    let search = String::from_iter(
+        OFFSETS
+            .map(|offset| format!("@th,{},{} 0x{pattern} {inside}\n", offset * 8, end.len() * 8)),
+    );
+    let responses = String::from_iter(servers.iter().map(|server| {
+        format!("{} saddr {server} {NXDOMAIN} goto search\n", family(&(*server).into()))
+    }));
+    let table = table_of(interface);
+    let script = format!(
+        "table inet {table}\ndelete table inet {table}\ntable inet {table} {{\n\
+         chain search {{\n{search}{outside}\n}}\n\
+         chain responses {{\ntype filter hook prerouting priority 0; policy accept;\n{responses}}}\n}}\n"
+    );
+    nft::run(&table, &script)
+}
+
+/// Undoes [`hide_nxdomain`].
+pub fn show_nxdomain(interface: &str) -> Result<(), Error> {
+    nft::remove(&table_of(interface))
+}
+
+fn table_of(interface: &str) -> String {
+    format!("{TABLE}-{}", interface.replace(|letter: char| !letter.is_ascii_alphanumeric(), "_"))
+}

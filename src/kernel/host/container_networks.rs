@@ -1,0 +1,115 @@
+//! The routing rules and the nftables table that give a container its [`InterfaceView`]s.
+//!
+//! Fixed addresses exist only inside the containers of their network, so two networks may use the same
+//! ones. The switch and its policies see only real addresses.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::path::Path;
+
+use anyhow::Result;
+use cni::link::ExistingInterface;
+use cni::netns;
+use ipnetwork::IpNetwork;
+
+use super::nft::{self, family};
+use plan::compile::container_view::InterfaceView;
+
+const TABLE: &str = "weft-networks";
+
+/// How long UDP clients are remembered. The kernel limits them to 65,535 per address; with an explicit
+/// `size`, it would walk a hash table of that size every second.
+const UDP_CLIENTS: &str = "timeout 30s;";
+
+/// Returns the table's body, which is empty if the container needs none.
+pub fn table(interfaces: &[InterfaceView]) -> String {
+    udp_replies(interfaces) + &translations(interfaces)
+}
+
+/// Replaces the table in the namespace at `path`.
+pub fn load(path: &Path, body: &str) -> Result<()> {
+    let mut script = format!("table inet {TABLE}\ndelete table inet {TABLE}\n");
+    if !body.is_empty() {
+        script += &format!("table inet {TABLE} {{\n{body}}}\n");
+    }
+    Ok(netns::run_in(path, || nft::run(TABLE, &script))??)
+}
+
+/// Sets an interface's fixed addresses and rules. Returns `false` if it is not up yet.
+pub fn route(path: &Path, view: &InterfaceView) -> Result<bool> {
+    let found = ExistingInterface::find(path, view.mac)?;
+    let Some(mut interface) = found.filter(|interface| interface.link().is_up) else {
+        return Ok(false);
+    };
+    let own = view.fixed.iter().filter(|(_, real)| view.addresses.contains(real));
+    let own = Vec::from_iter(own.map(|(fixed, _)| *fixed));
+    let mut prefixes = view.subnets.clone();
+    prefixes.extend(view.fixed.keys().copied().map(IpNetwork::from));
+    interface.route_network(&view.gateways, &own, &view.peers, &prefixes)?;
+    Ok(true)
+}
+
+/// Makes a UDP server on the wildcard address reply from the address that its client has used. The
+/// kernel would choose by the route, and the client would discard the reply.
+fn udp_replies(interfaces: &[InterfaceView]) -> String {
+    if interfaces.len() < 2 {
+        return String::new();
+    }
+    let (mut sets, mut input, mut output) = (String::new(), String::new(), String::new());
+    for (number, address) in interfaces.iter().flat_map(|view| &view.addresses).enumerate() {
+        let (ip, kind) = if address.is_ipv4() { ("ip", "ipv4_addr") } else { ("ip6", "ipv6_addr") };
+        sets += &format!(
+            "set clients{number} {{ type {kind} . inet_service . inet_service; flags dynamic,timeout; {UDP_CLIENTS} }}\n"
+        );
+        input += &format!(
+            "{ip} daddr {address} update @clients{number} {{ {ip} saddr . udp sport . udp dport }}\n"
+        );
+        output += &format!(
+            "{ip} daddr . udp dport . udp sport @clients{number} {ip} saddr set {address}\n"
+        );
+    }
+    // Clients are recorded after SNAT, as the server sees them.
+    sets + &chain("udp_requests", "filter hook input priority 150", &input)
+        + &chain("udp_replies", "route hook output priority raw", &output)
+}
+
+fn translations(interfaces: &[InterfaceView]) -> String {
+    let all = BTreeMap::from_iter(interfaces.iter().flat_map(|view| &view.fixed));
+    if all.is_empty() {
+        return String::new();
+    }
+    let is_own = |address: &IpAddr| interfaces.iter().any(|view| view.addresses.contains(address));
+    let is_host = |address: &IpAddr| interfaces.iter().any(|view| view.gateways.contains(address));
+    let [mut to_own, mut from_own, mut to_others, mut from_others] = [const { String::new() }; 4];
+    for (fixed, real) in all {
+        let ip = family(&(*fixed).into());
+        if is_own(real) {
+            // Only a server that is bound to the fixed address needs the translation.
+            to_own += &format!("{ip} daddr {real} socket transparent 0 accept\n");
+            to_own +=
+                &format!("{ip} daddr {real} meta l4proto {{ tcp, udp }} dnat {ip} to {fixed}\n");
+            from_own += &format!("oifname != \"lo\" {ip} saddr {fixed} snat {ip} to {real}\n");
+            continue;
+        }
+        to_others += &format!("{ip} daddr {fixed} dnat {ip} to {real}\n");
+        if !is_host(real) {
+            from_others += &format!("{ip} saddr {real} snat {ip} to {fixed}\n");
+        }
+    }
+    // The client retransmits until the owner of the address is known.
+    let unknown = interfaces.iter().flat_map(|view| &view.subnets).map(|subnet| {
+        format!("oifname != \"lo\" ct state new {} daddr {subnet} counter drop\n", family(subnet))
+    });
+    [
+        chain("to_own", "nat hook prerouting priority -90", &to_own),
+        chain("from_own", "nat hook postrouting priority 110", &from_own),
+        chain("to_others", "nat hook output priority -90", &to_others),
+        chain("from_others", "nat hook input priority 110", &from_others),
+        chain("unknown", "filter hook output priority 0", &String::from_iter(unknown)),
+    ]
+    .concat()
+}
+
+fn chain(name: &str, kind: &str, rules: &str) -> String {
+    format!("chain {name} {{\ntype {kind}; policy accept;\n{rules}}}\n")
+}

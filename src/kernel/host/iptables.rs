@@ -1,0 +1,289 @@
+//! Accept rules in iptables chains whose policy is DROP, as set by Docker and ufw.
+//!
+//! An accept verdict in Weft's own table does not override a drop in another table, so these rules
+//! go into the `filter` table. They are appended, which leaves explicit deny rules effective. Each
+//! rule is identified by a comment that starts with `weft:`.
+//!
+//! Docker before version 28 relies on that policy to close the unpublished ports of its bridges, and
+//! sets it only if it enables forwarding itself. Drop rules keep Weft from opening those ports.
+
+mod direct_access;
+mod rule;
+mod user_rules;
+
+use std::fs;
+use std::io;
+use std::net::IpAddr;
+use std::path::Path;
+use std::process::Command;
+use std::time::Duration;
+
+pub(super) use self::rule::COMMENT_PREFIX;
+use self::rule::{Comparison, Rule};
+pub use self::user_rules::UserRules;
+use super::command;
+use super::netlink::{Family, NftMonitor};
+
+/// Deadline of one `iptables` run, and the part of it that may be spent waiting for its lock.
+const TIMEOUT: Duration = Duration::from_secs(3);
+const LOCK_WAIT_S: &str = "2";
+
+/// The file in the run directory that exists if IPv4 forwarding was off when Weft started.
+pub const FORWARDING_MARKER: &str = "enabled-forwarding";
+
+/// Returns whether it is Weft that makes the host forward. Call this before enabling that.
+pub fn has_enabled_forwarding(run: &Path) -> bool {
+    let marker = run.join(FORWARDING_MARKER);
+    let is_off =
+        fs::read_to_string("/proc/sys/net/ipv4/ip_forward").is_ok_and(|value| value.trim() == "0");
+    if is_off && let Err(error) = fs::write(&marker, "") {
+        tracing::warn!("cannot write {}: {error}", marker.display());
+    }
+    is_off || marker.exists()
+}
+
+/// The traffic to accept. The default is none, which removes Weft's rules.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct AcceptRules {
+    rules: Vec<Rule>,
+    interface: Option<String>,
+    /// Whether the host would not forward without Weft.
+    has_enabled_forwarding: bool,
+}
+
+impl AcceptRules {
+    /// Accepts forwarding from and to `interface` in the families of `gateways`, and queries from
+    /// it to the `dns` addresses.
+    pub fn new(
+        interface: &str,
+        gateways: &[IpAddr],
+        dns: &[IpAddr],
+        has_enabled_forwarding: bool,
+    ) -> Self {
+        let mut rules = Vec::new();
+        for is_ipv4 in gateways.iter().map(IpAddr::is_ipv4) {
+            let rule = |direction| Rule {
+                is_ipv4,
+                chain: "FORWARD",
+                matches: format!("{direction} {interface}"),
+                target: "ACCEPT",
+            };
+            rules.extend(["-i", "-o"].map(rule));
+        }
+        for address in dns {
+            rules.extend(["udp", "tcp"].map(|protocol| Rule {
+                is_ipv4: address.is_ipv4(),
+                chain: "INPUT",
+                matches: format!("-i {interface} -d {address} -p {protocol} --dport 53"),
+                target: "ACCEPT",
+            }));
+        }
+        Self { rules, interface: Some(interface.to_owned()), has_enabled_forwarding }
+    }
+
+    /// Makes the rules of all backends that are in use match. Returns whether any was repaired, and the
+    /// rules in `DOCKER-USER`.
+    pub(super) fn apply(&self, nft: Option<&mut NftMonitor>) -> io::Result<(bool, UserRules)> {
+        let mut user_rules = UserRules::default();
+        let (mut changed, mut of_docker) = (false, Vec::new());
+        for backend in backends(nft)? {
+            for chain in ["FORWARD", "INPUT"] {
+                let Some(listing) = backend.run(&format!("-S {chain}"))? else { break };
+                if listing.contains("-A FORWARD -j DOCKER-USER") {
+                    user_rules.0.extend(backend.run("-S DOCKER-USER")?);
+                }
+                if direct_access::may_be_filtered(&listing) {
+                    of_docker.push(backend);
+                }
+                let edits = self.edits(backend.is_ipv4, chain, &listing);
+                // Docker's bridges come and go, which is no damage.
+                let is_repair = !edits.iter().any(|edit| edit.ends_with("DROP"));
+                for edit in edits {
+                    changed |= backend.run(&edit)?.is_some() && is_repair;
+                }
+            }
+        }
+        for backend in of_docker {
+            let raw = backend.run("-t raw -S PREROUTING")?.unwrap_or_default();
+            let mangle = backend.run("-t mangle -S FORWARD")?.unwrap_or_default();
+            for edit in
+                direct_access::edits(self.interface.as_deref(), backend.is_ipv4, &raw, &mangle)
+            {
+                backend.run(&edit)?;
+            }
+        }
+        Ok((changed, user_rules))
+    }
+
+    /// Returns the arguments that turn `listing`, the output of `iptables -S`, into the wanted rules.
+    fn edits(&self, is_ipv4: bool, chain: &str, listing: &str) -> Vec<String> {
+        let drops = listing.lines().any(|line| line == format!("-P {chain} DROP"));
+        let rules = self
+            .rules
+            .iter()
+            .filter(|rule| drops && rule.is_ipv4 == is_ipv4 && rule.chain == chain);
+        let guards = self.bridge_guards(is_ipv4, drops, listing);
+        let Comparison { deletions: mut edits, present, missing } =
+            Comparison::new(guards.iter().chain(rules).collect(), listing);
+        edits.extend(missing.iter().map(|rule| rule.edit("-A")));
+        if missing.iter().any(|rule| guards.contains(rule)) {
+            // Move the accept rules behind the new guard. A deletion takes the first of two copies.
+            let accepting = present.iter().filter(|rule| !guards.contains(rule));
+            edits.extend(accepting.flat_map(|rule| [rule.edit("-A"), rule.edit("-D")]));
+        }
+        edits
+    }
+
+    /// Returns the rules that drop what Docker has not accepted for the bridges in `listing`.
+    fn bridge_guards(&self, is_ipv4: bool, drops: bool, listing: &str) -> Vec<Rule> {
+        let bridges = listing
+            .lines()
+            .filter_map(|line| line.strip_prefix("-A FORWARD -o ")?.strip_suffix(" -j DOCKER"));
+        let guard = |bridge: &str| {
+            let from = match self.interface.as_ref()? {
+                interface if drops => format!("-i {interface}"),
+                _ if is_ipv4 && self.has_enabled_forwarding => format!("! -i {bridge}"),
+                _ => return None,
+            };
+            Some(Rule {
+                is_ipv4,
+                chain: "FORWARD",
+                matches: format!("{from} -o {bridge}"),
+                target: "DROP",
+            })
+        };
+        bridges.filter(|bridge| !bridge.contains(' ')).filter_map(guard).collect()
+    }
+}
+
+/// One family of one iptables implementation.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Backend {
+    is_ipv4: bool,
+    suffix: &'static str,
+}
+
+impl Backend {
+    pub(super) fn nft(is_ipv4: bool) -> Self {
+        Self { is_ipv4, suffix: "nft" }
+    }
+
+    pub(super) fn legacy(is_ipv4: bool) -> Self {
+        Self { is_ipv4, suffix: "legacy" }
+    }
+
+    pub(super) fn program(self) -> String {
+        format!("{}-{}", if self.is_ipv4 { "iptables" } else { "ip6tables" }, self.suffix)
+    }
+
+    /// Runs the program and returns its output, or `None` if it is not installed.
+    pub(super) fn run(self, arguments: &str) -> io::Result<Option<String>> {
+        output_of(&self.program(), &["-w", LOCK_WAIT_S], arguments)
+    }
+
+    /// Like [`Backend::run`] for `iptables-save`, which neither waits for the xtables lock nor keeps
+    /// other programs from it.
+    pub(super) fn save(self, table: &str) -> io::Result<Option<String>> {
+        output_of(&format!("{}-save", self.program()), &[], &format!("-t {table}"))
+    }
+}
+
+fn output_of(program: &str, options: &[&str], arguments: &str) -> io::Result<Option<String>> {
+    let mut command = Command::new(program);
+    command.args(options).args(arguments.split(' '));
+    let why = match command::run(&mut command, String::new(), TIMEOUT) {
+        Ok(output) if output.status.success() => {
+            return Ok(Some(String::from_utf8_lossy(&output.stdout).into_owned()));
+        }
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+        Ok(output) => command::stderr_line(&output),
+        Err(error) => error.to_string(),
+    };
+    Err(io::Error::other(format!("`{program} {arguments}` failed: {why}")))
+}
+
+/// Returns the backends that have a `filter` table.
+fn backends(mut nft: Option<&mut NftMonitor>) -> io::Result<Vec<Backend>> {
+    let mut backends = Vec::new();
+    for (is_ipv4, family) in [(true, Family::Ipv4), (false, Family::Ipv6)] {
+        if nft.as_mut().map_or(Ok(false), |nft| nft.has_table(family, "filter"))? {
+            backends.push(Backend::nft(is_ipv4));
+        }
+        if has_legacy_table(is_ipv4) {
+            backends.push(Backend::legacy(is_ipv4));
+        }
+    }
+    Ok(backends)
+}
+
+/// Returns whether legacy iptables is in use. It sends no notifications and has to be polled.
+pub(super) fn uses_legacy() -> bool {
+    has_legacy_table(true) || has_legacy_table(false)
+}
+
+fn has_legacy_table(is_ipv4: bool) -> bool {
+    legacy_tables(is_ipv4).iter().any(|name| name == "filter")
+}
+
+/// Lists the legacy tables in use. The file is missing while their module is not loaded.
+pub(super) fn legacy_tables(is_ipv4: bool) -> Vec<String> {
+    let file = if is_ipv4 { "/proc/net/ip_tables_names" } else { "/proc/net/ip6_tables_names" };
+    fs::read_to_string(file).unwrap_or_default().lines().map(str::to_owned).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const INSTALLED: &str = "\
+-A FORWARD -j DOCKER-USER
+-A FORWARD -i weft0 -m comment --comment \"weft:i,weft0\" -j ACCEPT
+";
+
+    fn rules() -> AcceptRules {
+        AcceptRules::new("weft0", &["10.244.1.1".parse().unwrap()], &[], false)
+    }
+
+    #[test]
+    fn only_missing_rules_are_appended_to_a_chain_that_drops() {
+        let edits = rules().edits(true, "FORWARD", &format!("-P FORWARD DROP\n{INSTALLED}"));
+        assert_eq!(edits, ["-A FORWARD -o weft0 -m comment --comment weft:o,weft0 -j ACCEPT"]);
+        assert!(rules().edits(false, "FORWARD", "-P FORWARD DROP\n").is_empty());
+    }
+
+    #[test]
+    fn rules_that_are_not_needed_are_deleted() {
+        let delete = ["-D FORWARD -i weft0 -m comment --comment weft:i,weft0 -j ACCEPT"];
+        assert_eq!(
+            rules().edits(true, "FORWARD", &format!("-P FORWARD ACCEPT\n{INSTALLED}")),
+            delete
+        );
+        let none = AcceptRules::default();
+        assert_eq!(none.edits(true, "FORWARD", &format!("-P FORWARD DROP\n{INSTALLED}")), delete);
+    }
+
+    #[test]
+    fn a_docker_bridge_is_guarded_unless_the_host_forwards_anyway() {
+        let bridge = "-A FORWARD -o docker0 -j DOCKER\n";
+        let edits =
+            rules().edits(true, "FORWARD", &format!("-P FORWARD DROP\n{bridge}{INSTALLED}"));
+        let starts = Vec::from_iter(edits.iter().map(|edit| edit.split(" -m").next().unwrap()));
+        assert_eq!(
+            starts,
+            [
+                "-A FORWARD -i weft0 -o docker0",
+                "-A FORWARD -o weft0",
+                "-A FORWARD -i weft0",
+                "-D FORWARD -i weft0"
+            ]
+        );
+        let open = format!("-P FORWARD ACCEPT\n{bridge}");
+        assert!(rules().edits(true, "FORWARD", &open).is_empty());
+        assert_eq!(
+            AcceptRules { has_enabled_forwarding: true, ..rules() }.edits(true, "FORWARD", &open),
+            [
+                "-A FORWARD ! -i docker0 -o docker0 -m comment --comment weft:!,i,docker0,o,docker0 -j DROP"
+            ]
+        );
+    }
+}

@@ -1,0 +1,78 @@
+//! nftables rules for sockets on the host that are bound to the wildcard address.
+//!
+//! **Port 53.** A DNS server on `0.0.0.0:53` and a listener on port 53 of the cluster DNS address
+//! exclude each other. The daemon therefore listens on [`DNS_PORT`]. The port is rewritten after
+//! the last input filter and before the first output filter, so conntrack and firewalls see 53.
+//!
+//! **UDP replies.** The kernel gives the reply of a wildcard UDP socket the source address of the
+//! route, which for pods is the gateway address. A pod that sent to another address of the node
+//! discards such a reply. A map records the address that each client used and restores it.
+
+use std::fmt::Write as _;
+
+use super::nft::HostRules;
+
+/// The port on which the daemon listens for queries to port 53 of the cluster DNS address. It is
+/// privileged, so that no local user can take it during a restart.
+pub const DNS_PORT: u16 = 553;
+
+/// The sets of UDP clients. An idle entry lives as long as conntrack's default for UDP streams.
+///
+/// The kernel limits a dynamic set to 65,535 entries; replies to further clients are not rewritten.
+/// With an explicit `size`, it would allocate the whole hash table at once and walk it every second,
+/// which costs an idle node about 1% of a CPU.
+const CLIENT_SET: &str = "flags dynamic,timeout; timeout 2m;";
+
+/// Returns the sets and chains, as part of a table's body. `udp_replies` selects the rules for
+/// UDP replies, which need dynamic maps.
+pub(super) fn rules(host: &HostRules<'_>, udp_replies: bool) -> String {
+    let interface = host.interface;
+    let (mut sets, mut input, mut output) = (String::new(), String::new(), String::new());
+    for address in host.dns {
+        let ip = if address.is_ipv4() { "ip" } else { "ip6" };
+        for l4 in ["udp", "tcp"] {
+            let _ = writeln!(
+                input,
+                "{ip} daddr {address} {l4} dport 53 {l4} dport set {DNS_PORT} accept"
+            );
+            let _ = writeln!(
+                output,
+                "{ip} saddr {address} {l4} sport {DNS_PORT} {l4} sport set 53 accept"
+            );
+        }
+    }
+    for gateway in host.gateways.iter().filter(|_| udp_replies) {
+        let (ip, v) = if gateway.is_ipv4() { ("ip", 4) } else { ("ip6", 6) };
+        // Each key as its type, its value in a request and its value in the reply.
+        let ports =
+            ["inet_service . inet_service", "udp sport . udp dport", "udp dport . udp sport"];
+        let client = [
+            format!("ipv{v}_addr . {}", ports[0]),
+            format!("{ip} saddr . {}", ports[1]),
+            format!("{ip} daddr . {}", ports[2]),
+        ];
+        let [set_type, set_request, set_reply] = client.each_ref().map(String::as_str);
+        // nft 1.0.6 aborts on a dynamic map with a key of more than 16 bytes.
+        let [map_type, map_request, map_reply] =
+            if gateway.is_ipv4() { [set_type, set_request, set_reply] } else { ports };
+        let _ = write!(
+            sets,
+            "set udp_to_gateway{v} {{ type {set_type}; {CLIENT_SET} }}\n\
+             map udp_to_other{v} {{ type {map_type} : ipv{v}_addr; {CLIENT_SET} }}\n"
+        );
+        let _ = write!(
+            input,
+            "iifname \"{interface}\" {ip} daddr {gateway} update @udp_to_gateway{v} {{ {set_request} }}\n\
+             iifname \"{interface}\" {ip} daddr != {gateway} update @udp_to_other{v} {{ {map_request} : {ip} daddr }}\n"
+        );
+        let _ = writeln!(
+            output,
+            "{ip} saddr {gateway} {set_reply} != @udp_to_gateway{v} {ip} saddr set {map_reply} map @udp_to_other{v}"
+        );
+    }
+    format!(
+        "{sets}\
+         chain sockets_in {{\ntype filter hook input priority 2000000001; policy accept;\n{input}}}\n\
+         chain sockets_out {{\ntype filter hook output priority -310; policy accept;\n{output}}}\n"
+    )
+}

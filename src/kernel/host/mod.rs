@@ -1,0 +1,242 @@
+//! Host network configuration: the `weft0` interface, its addresses and routes, and masquerading.
+
+pub mod big_tcp;
+pub(crate) mod bypass;
+#[doc(hidden)]
+pub mod command;
+mod conflicts;
+#[doc(hidden)]
+pub mod conntrack;
+#[doc(hidden)]
+pub mod container_dns;
+#[doc(hidden)]
+pub mod container_networks;
+#[doc(hidden)]
+pub mod desired;
+#[doc(hidden)]
+pub mod detour;
+#[doc(hidden)]
+pub mod egress;
+mod firewall_drops;
+#[doc(hidden)]
+pub mod flannel_rules;
+mod invalid_packets;
+mod inventory;
+pub(crate) mod ipsec;
+#[doc(hidden)]
+pub mod iptables;
+#[doc(hidden)]
+pub mod link_local;
+mod linked;
+#[doc(hidden)]
+pub mod local_sockets;
+#[doc(hidden)]
+pub mod nat;
+mod netlink;
+pub mod nft;
+mod owner_rules;
+mod plaintext_guard;
+#[doc(hidden)]
+pub mod private_link;
+#[doc(hidden)]
+pub mod reconciler;
+pub(crate) mod source_validation;
+pub mod steering;
+#[doc(hidden)]
+pub mod subnets;
+pub mod sysctl;
+mod table;
+#[doc(hidden)]
+pub mod tunnel_guard;
+#[doc(hidden)]
+pub mod tx_drops;
+mod unpublished;
+
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+use std::time::Instant;
+
+use cni::link::{self, HostInterface, LinkError};
+use conf::NodeConfig;
+use ipnetwork::IpNetwork;
+use vswitch::device::tap::{Tap, TapError};
+use vswitch::mac::Mac;
+use vswitch::offload::LongFrames;
+use vswitch::port::PortIx;
+use vswitch::runtime::engine::Port;
+use vswitch::tables::{ROUTER_V4, ROUTER_V6};
+
+use self::tx_drops::TxDrops;
+// Paths of release 0.1.0.
+#[doc(hidden)]
+pub use self::{big_tcp as long_frames, steering as ways};
+
+/// Returns the addresses of all interfaces.
+pub fn addresses() -> Result<BTreeSet<IpAddr>, LinkError> {
+    Ok(link::Netlink::open()?.addresses(None)?.iter().map(|held| held.address.ip()).collect())
+}
+
+/// The TAP interface that connects the host to the switch.
+#[derive(Debug)]
+pub struct Host {
+    tap: Tap,
+    opened: Instant,
+    drops: Option<TxDrops>,
+    /// The rank of the single-address routes.
+    pub precedence: link::Precedence,
+}
+
+/// An error in setting up or removing the host interface.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum HostError {
+    /// The interface could not be created.
+    #[error(transparent)]
+    Tap(#[from] TapError),
+    /// Addresses or routes could not be set, or the interface could not be removed.
+    #[error(transparent)]
+    Link(#[from] LinkError),
+}
+
+impl Host {
+    /// Creates the interface, or reattaches to the one from a previous run.
+    ///
+    /// # Errors
+    /// Fails if the TAP device cannot be opened.
+    pub fn open(interface: &str) -> Result<Self, HostError> {
+        let tap = Tap::open(interface)?;
+        let drops = tx_drops::found(interface, TxDrops::open(interface));
+        Ok(Self { tap, opened: Instant::now(), drops, precedence: link::Precedence::First })
+    }
+
+    /// The interface.
+    pub fn tap(&self) -> &Tap {
+        &self.tap
+    }
+
+    /// When it was opened.
+    pub fn opened(&self) -> Instant {
+        self.opened
+    }
+
+    /// Packets that the kernel dropped since the last call, before the switch saw them.
+    pub fn take_kernel_drops(&mut self) -> u64 {
+        tx_drops::counted(self.tap.name(), self.drops.as_mut().map(TxDrops::take))
+    }
+
+    /// The interface as a port for an engine with `workers` workers.
+    pub fn port(&self, workers: usize) -> Port {
+        Port {
+            source: Box::new(self.tap.source(PortIx::HOST)),
+            // No BIG TCP: the host may forward these packets through any of its devices.
+            sinks: (0..workers)
+                .map(|_| Box::new(self.tap.sink(PortIx::HOST, LongFrames::NONE)) as _)
+                .collect(),
+        }
+    }
+
+    /// Sets the interface's addresses, MTU and routes. May be called again with new values.
+    ///
+    /// The first address of each family is the node's source address. `has_steering` indicates that
+    /// the nftables table exists, which steers packets to the [`steering`] addresses and blocks
+    /// other traffic to them. Routes to single addresses are left unchanged.
+    ///
+    /// # Errors
+    /// Fails if a netlink request fails or a foreign route to the cluster range exists.
+    pub fn configure(
+        &self,
+        addresses: &[IpAddr],
+        ranges: &[IpNetwork],
+        has_steering: bool,
+        mtu: u16,
+    ) -> Result<(), HostError> {
+        let wanted = Self::interface(addresses, ranges, has_steering, mtu);
+        Ok(link::configure_host(None, self.tap.name(), &wanted)?)
+    }
+
+    fn interface(
+        addresses: &[IpAddr],
+        ranges: &[IpNetwork],
+        has_steering: bool,
+        mtu: u16,
+    ) -> HostInterface {
+        let has_family =
+            |range: &IpNetwork| addresses.iter().any(|own| own.is_ipv4() == range.is_ipv4());
+        let steered =
+            steering::ranges().into_iter().filter(|range| has_steering && has_family(range));
+        HostInterface {
+            mac: Mac::HOST.0,
+            mtu: u32::from(mtu),
+            addresses: addresses.to_vec(),
+            ranges: ranges.to_vec(),
+            ways: steered.collect(),
+            routers: vec![ROUTER_V4.into(), ROUTER_V6.into()],
+        }
+    }
+
+    /// Deletes the interface, whatever its name and namespace are by now.
+    pub fn delete(self) -> std::io::Result<()> {
+        self.tap.delete()
+    }
+
+    /// Replaces the single-address routes to the switch with `addresses`. `sources` are the node's
+    /// source addresses. Continues past errors and returns all of them.
+    pub fn route_only(&self, addresses: &[IpAddr], sources: &[IpAddr]) -> Vec<LinkError> {
+        link::set_single_routes_as(
+            self.precedence,
+            self.tap.name(),
+            &Self::single_routes(sources),
+            addresses,
+            None,
+        )
+    }
+
+    /// Adds routes to the switch for `added` and deletes those for `removed`. Continues past errors
+    /// and returns all of them.
+    pub fn change_routes(
+        &self,
+        added: &[IpAddr],
+        removed: &[IpAddr],
+        sources: &[IpAddr],
+    ) -> Vec<LinkError> {
+        link::set_single_routes_as(
+            self.precedence,
+            self.tap.name(),
+            &Self::single_routes(sources),
+            added,
+            Some(removed),
+        )
+    }
+
+    fn single_routes(sources: &[IpAddr]) -> link::SingleRoutes {
+        link::SingleRoutes {
+            sources: sources.to_vec(),
+            routers: vec![ROUTER_V4.into(), ROUTER_V6.into()],
+        }
+    }
+}
+
+/// Removes the network's interface, routes and firewall rules from the host. Continues past errors
+/// and returns all of them.
+pub fn remove(config: &NodeConfig) -> Vec<String> {
+    let link = match config.secondary {
+        // An interface with that name belongs to the primary network.
+        true => Ok(()),
+        false => link::unconfigure_host(None, &config.host.interface),
+    };
+    let link = link.map_err(|error| error.to_string());
+    let table = match nft::remove(&nft::table_of(config)) {
+        // Without `nft`, the table was never created.
+        Err(nft::Error::Missing) => Ok(()),
+        other => other.map_err(|error| error.to_string()),
+    };
+    // A secondary network has no accept rules, and a kernel without nftables has no monitor.
+    let rules = match config.secondary {
+        true => Ok(()),
+        false => iptables::AcceptRules::default()
+            .apply(netlink::NftMonitor::open().ok().as_mut())
+            .map(drop),
+    };
+    let rules = rules.map_err(|error| error.to_string());
+    [link, table, rules].into_iter().filter_map(Result::err).collect()
+}

@@ -1,0 +1,70 @@
+//! Detection of a local machine that has the same private address as a node at another site.
+
+use std::collections::BTreeSet;
+use std::net::{IpAddr, UdpSocket};
+
+use anyhow::Result;
+use cni::link::Netlink;
+use serde::{Deserialize, Serialize};
+
+use super::subnets::Subnet;
+
+/// Maximum number of MAC addresses that a node advertises.
+const MACS_MAX: usize = 16;
+
+/// The destination port of the datagram that makes the kernel resolve an address (RFC 863).
+const DISCARD: u16 = 9;
+
+/// The private address of a node behind NAT, and the MAC addresses that may answer for it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PrivateLink {
+    pub address: IpAddr,
+    macs: BTreeSet<[u8; 6]>,
+}
+
+impl PrivateLink {
+    /// Describes this host, which is attached to `subnets`.
+    pub fn read(address: IpAddr, subnets: &[Subnet]) -> Result<Self> {
+        let links = Netlink::open()?.links()?.into_iter();
+        let attached =
+            links.filter(|link| subnets.iter().any(|subnet| subnet.interface == link.name));
+        Ok(Self { address, macs: attached.filter_map(|link| link.mac).take(MACS_MAX).collect() })
+    }
+}
+
+/// Returns a private address of the `peers` for which another machine answers on one of `subnets`.
+/// The first call only starts to resolve them.
+pub fn find_conflict<'a>(
+    peers: impl Iterator<Item = &'a PrivateLink>,
+    subnets: &[Subnet],
+) -> Result<Option<IpAddr>> {
+    let on_link = Vec::from_iter(peers.filter_map(|peer| {
+        let subnet = subnets
+            .iter()
+            .find(|subnet| subnet.is_ethernet && subnet.address.contains(peer.address))?;
+        Some((peer, subnet.address))
+    }));
+    if on_link.is_empty() {
+        return Ok(None);
+    }
+    let (neighbors, mut conflict) = (Netlink::open()?.neighbors()?, None);
+    for (peer, subnet) in on_link {
+        let mac = neighbors.get(&peer.address);
+        if mac.is_some_and(|mac| peer.macs.contains(mac)) {
+            continue;
+        }
+        // This also refreshes an outdated entry.
+        let socket = UdpSocket::bind((subnet.ip(), 0))?;
+        if let Err(error) = socket.send_to(&[], (peer.address, DISCARD)) {
+            tracing::debug!("cannot resolve {}: {error}", peer.address);
+        }
+        // With proxy ARP, as in some clouds, one MAC address answers for every machine.
+        let holders = neighbors
+            .iter()
+            .filter(|(address, other)| subnet.contains(**address) && Some(*other) == mac);
+        if holders.count() == 1 {
+            conflict = Some(peer.address);
+        }
+    }
+    Ok(conflict)
+}

@@ -1,0 +1,385 @@
+//! Comparison of the host with its desired state, and repair of the differences.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::time::{Duration, Instant};
+
+use cni::link::{self, HostInterface, LinkError, Netlink};
+use ipnetwork::IpNetwork;
+
+use super::desired::DesiredHost;
+use super::egress::EgressRules;
+use super::firewall_drops::FirewallDrops;
+use super::iptables::{self, AcceptRules, UserRules};
+use super::netlink::RouteMonitor;
+use super::steering::SteeringRules;
+use super::table::TableState;
+use super::{Host, HostError, conflicts, nft};
+
+/// Interval of the comparison of links and routes in the absence of notifications.
+const RESYNC: Duration = Duration::from_secs(30);
+
+/// Minimum interval between retries of a failed step, and between runs of `iptables`.
+const RETRY: Duration = Duration::from_secs(3);
+
+/// A repeated step waits this many times its own duration, up to `WAIT_MAX`, so that a huge
+/// routing table or a hanging program cannot monopolize the control plane.
+const IDLE_FACTOR: u32 = 4;
+const WAIT_MAX: Duration = Duration::from_secs(10);
+
+/// A part of the host's state.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Part {
+    /// The interface's attributes, addresses and range routes.
+    Interface,
+    /// The routes to LoadBalancer IPs.
+    Routes,
+    /// Routes and rules of other programs. Reported, never changed.
+    Conflicts,
+    Sysctls,
+    Table,
+    AcceptRules,
+    /// Rules of other programs that drop Weft's traffic. Reported, never changed.
+    Firewall,
+}
+
+/// The result of one pass.
+#[derive(Debug, Default)]
+pub struct Outcome {
+    /// For each part that was examined, what is still wrong with it.
+    pub problems: BTreeMap<Part, Option<String>>,
+    /// The changes by other programs that were reverted.
+    pub repairs: Vec<(Part, String)>,
+    /// The interface no longer exists under its name and has to be recreated.
+    pub interface_lost: bool,
+    /// Links and routes were compared, so the pods' host devices should be checked too.
+    pub links_checked: bool,
+}
+
+impl Outcome {
+    /// Records the result of applying a part. `drift` is what another program had changed.
+    fn record(&mut self, part: Part, problem: Option<String>, drift: Option<String>) {
+        self.repairs.extend(drift.filter(|_| problem.is_none()).map(|text| (part, text)));
+        self.problems.insert(part, problem);
+    }
+}
+
+/// When a step may run again, and whether it has to.
+#[derive(Debug)]
+struct Pacing {
+    not_before: Instant,
+    pending: bool,
+    failed: bool,
+}
+
+impl Pacing {
+    fn new(now: Instant) -> Self {
+        Self { not_before: now, pending: true, failed: false }
+    }
+
+    fn is_due(&self) -> bool {
+        (self.pending || self.failed) && Instant::now() >= self.not_before
+    }
+
+    fn finish(&mut self, started: Instant, interval: Duration, failed: bool) {
+        let wait = (started.elapsed() * IDLE_FACTOR).clamp(interval, WAIT_MAX);
+        *self = Self { not_before: Instant::now() + wait, pending: false, failed };
+    }
+}
+
+/// Keeps the kernel equal to a [`DesiredHost`].
+#[derive(Debug)]
+pub struct Reconciler {
+    route_monitor: Option<RouteMonitor>,
+    links: Pacing,
+    /// The index of the interface and what it was last configured with.
+    configured: Option<(u32, HostInterface)>,
+    next_resync: Instant,
+    sysctls_failed: bool,
+    table: TableState,
+    table_pacing: Pacing,
+    /// Whether the last attempt to load the table failed.
+    table_failed: bool,
+    accept_rules: Option<AcceptRules>,
+    accept_pacing: Pacing,
+    pub user_rules: UserRules,
+    firewall: FirewallDrops,
+    /// The subnets in which other CNI plugins may have routes.
+    shared_subnets: Vec<IpNetwork>,
+}
+
+impl Reconciler {
+    /// Subscribes to the kernel's notifications. `table` names the nftables table.
+    pub fn new(table: String, now: Instant) -> Self {
+        let route_monitor = RouteMonitor::open().inspect_err(|error| {
+            tracing::warn!("cannot subscribe to netlink notifications, polling instead: {error}");
+        });
+        Self {
+            route_monitor: route_monitor.ok(),
+            links: Pacing::new(now),
+            configured: None,
+            next_resync: now,
+            sysctls_failed: false,
+            table: TableState::new(table),
+            table_pacing: Pacing::new(now),
+            table_failed: false,
+            accept_rules: None,
+            user_rules: UserRules::default(),
+            accept_pacing: Pacing::new(now),
+            firewall: FirewallDrops::default(),
+            shared_subnets: Vec::new(),
+        }
+    }
+
+    /// Applies a changed desired state. Differences do not count as drift.
+    pub fn apply(&mut self, desired: &DesiredHost, host: Option<&Host>) -> Outcome {
+        let mut outcome = Outcome::default();
+        // The table comes first: it drops foreign packets to the steering addresses.
+        self.sync_table(desired, &mut outcome);
+        self.sync_links(desired, host, false, &mut outcome);
+        self.sync_sysctls(desired, false, &mut outcome);
+        if self.accept_rules != desired.accept_rules {
+            self.sync_accept_rules(desired, &mut outcome);
+        }
+        outcome
+    }
+
+    /// Applies a change of `desired.steering`: `script` for the table, and the LoadBalancer IPs
+    /// that were added and removed.
+    pub fn apply_steering(
+        &mut self,
+        desired: &DesiredHost,
+        host: Option<&Host>,
+        script: &str,
+        [added, removed]: [&[IpAddr]; 2],
+    ) -> Outcome {
+        let mut outcome = Outcome::default();
+        self.table.update(script);
+        self.sync_table(desired, &mut outcome);
+        if let (Some(host), Some(interface)) = (host, &desired.interface)
+            && !(added.is_empty() && removed.is_empty())
+            && let Some(problem) =
+                unrouted(&host.change_routes(added, removed, &interface.gateways))
+        {
+            self.links.failed = true;
+            outcome.record(Part::Routes, Some(problem), None);
+        }
+        outcome
+    }
+
+    /// Applies a change of `desired.egress`.
+    pub fn apply_egress(&mut self, desired: &DesiredHost, before: &EgressRules) -> Outcome {
+        let mut outcome = Outcome::default();
+        self.table.update_egress(before, &desired.egress);
+        self.sync_table(desired, &mut outcome);
+        outcome
+    }
+
+    /// Repairs what other programs changed and retries what failed. Call this once a second.
+    pub fn check(
+        &mut self,
+        desired: &DesiredHost,
+        host: Option<&Host>,
+        shared_subnets: Vec<IpNetwork>,
+    ) -> Outcome {
+        let mut outcome = Outcome::default();
+        let now = Instant::now();
+        self.shared_subnets = shared_subnets;
+
+        let changes = self.table.poll();
+        let had_table = self.table.existed();
+        self.sync_table(desired, &mut outcome);
+        if changes.own && !self.table_failed {
+            outcome
+                .repairs
+                .push((Part::Table, "the nftables table was modified or deleted".to_owned()));
+        }
+
+        // A monitor that fails is treated like one that reports a change.
+        let notified =
+            self.route_monitor.as_mut().is_none_or(|monitor| !matches!(monitor.poll(), Ok(false)));
+        self.links.pending |= notified || now >= self.next_resync;
+        let is_first_table = had_table != self.table.existed();
+        if self.links.is_due() || is_first_table {
+            self.next_resync = now + RESYNC;
+            self.sync_links(desired, host, !self.links.failed && !is_first_table, &mut outcome);
+            outcome.links_checked = true;
+        }
+        self.sync_sysctls(desired, !self.sysctls_failed, &mut outcome);
+
+        self.accept_pacing.pending |= changes.foreign;
+        if now >= self.accept_pacing.not_before
+            && (self.accept_pacing.is_due() || iptables::uses_legacy())
+        {
+            self.sync_accept_rules(desired, &mut outcome);
+        }
+        if let Some(host) = host {
+            self.watch_firewall(host, changes.foreign, &mut outcome);
+        }
+        outcome
+    }
+
+    /// Returns whether the table exists, possibly from the previous run.
+    pub fn has_table(&self) -> bool {
+        self.table.existed()
+    }
+
+    /// Returns whether the last attempt to load the table failed.
+    pub fn table_failed(&self) -> bool {
+        self.table_failed
+    }
+
+    /// Returns whether the host drops spoofed cluster addresses, as far as is known.
+    pub fn validates_sources(&self) -> bool {
+        !self.table.lacks_source_validation()
+    }
+
+    fn sync_table(&mut self, desired: &DesiredHost, outcome: &mut Outcome) {
+        let Some(table) = desired.table.as_ref().filter(|table| !self.table.matches(table)) else {
+            return;
+        };
+        if self.table_pacing.failed && !self.table_pacing.is_due() {
+            return;
+        }
+        let (started, empty) = (Instant::now(), SteeringRules::default());
+        let steering = desired.steering.as_ref().unwrap_or(&empty);
+        let result = self.table.replace(table, (steering, &desired.egress));
+        self.table_failed = result.is_err();
+        // Probing for a missing program is cheap, and Services may start to need it at any time.
+        let backs_off = !matches!(result, Ok(()) | Err(nft::Error::Missing));
+        self.table_pacing.finish(started, RETRY, backs_off);
+        self.firewall.reset_counters();
+        let problem = match result {
+            Err(nft::Error::Missing) if !table.is_needed(steering) => None,
+            result => result.err().map(|error| error.to_string()),
+        };
+        outcome.record(Part::Table, problem, None);
+    }
+
+    fn sync_links(
+        &mut self,
+        desired: &DesiredHost,
+        host: Option<&Host>,
+        is_drift: bool,
+        outcome: &mut Outcome,
+    ) {
+        let started = Instant::now();
+        if let Some(host) = host
+            && let Err(error) = self.try_sync_links(desired, host, is_drift, outcome)
+        {
+            outcome.interface_lost = matches!(error, HostError::Link(LinkError::NoSuchLink { .. }));
+            outcome.record(Part::Interface, Some(error.to_string()), None);
+        }
+        let failed = [Part::Interface, Part::Routes]
+            .iter()
+            .any(|part| matches!(outcome.problems.get(part), Some(Some(_))));
+        self.links.finish(started, Duration::ZERO, failed);
+    }
+
+    fn try_sync_links(
+        &mut self,
+        desired: &DesiredHost,
+        host: &Host,
+        is_drift: bool,
+        outcome: &mut Outcome,
+    ) -> Result<(), HostError> {
+        let Some(interface) = &desired.interface else { return Ok(()) };
+        let (name, addresses) = (host.tap().name(), interface.addresses());
+        let wanted =
+            Host::interface(&addresses, &interface.ranges, self.table.existed(), interface.mtu);
+        let mut netlink = Netlink::open()?;
+        let index = netlink.link(name)?.index;
+        let mut routes = netlink.routes()?;
+        let differences = link::check_host(&mut netlink, name, &wanted, &routes)?;
+        if self.configured.as_ref() != Some(&(index, wanted.clone())) || !differences.is_empty() {
+            self.configured = None;
+            host.configure(&addresses, &interface.ranges, self.table.existed(), interface.mtu)?;
+            self.configured = Some((index, wanted.clone()));
+            routes = netlink.routes()?;
+        }
+        let drift = differences.first().filter(|_| is_drift).map(|first| format!("{name} {first}"));
+        outcome.record(Part::Interface, None, drift);
+
+        if let Some(steering) = &desired.steering {
+            let balancers = steering.routed_addresses();
+            let installed = Host::single_routes(&interface.gateways).are_installed_as(
+                host.precedence,
+                &balancers,
+                index,
+                &routes,
+            );
+            let errors = if installed {
+                Vec::new()
+            } else {
+                host.route_only(&balancers, &interface.gateways)
+            };
+            // A repair of the interface accounts for the routes that were lost with it.
+            let drift = is_drift && !installed && differences.is_empty();
+            let drift = drift.then(|| "routes to LoadBalancer IPs were changed".to_owned());
+            outcome.record(Part::Routes, unrouted(&errors), drift);
+        }
+        if is_drift {
+            let ranges = [wanted.ranges, wanted.ways].concat();
+            let conflict = conflicts::describe(
+                &mut netlink,
+                index,
+                (&ranges, &interface.gateways),
+                &routes,
+                &self.shared_subnets,
+            )?;
+            outcome.record(Part::Conflicts, conflict, None);
+        }
+        Ok(())
+    }
+
+    fn sync_sysctls(&mut self, desired: &DesiredHost, is_drift: bool, outcome: &mut Outcome) {
+        let Some(sysctls) = &desired.sysctls else { return };
+        let differences = sysctls.differences();
+        let errors = if is_drift && differences.is_empty() { Vec::new() } else { sysctls.apply() };
+        self.sysctls_failed = !errors.is_empty();
+        let drift = differences.into_iter().next().filter(|_| is_drift);
+        outcome.record(Part::Sysctls, joined(&errors), drift);
+    }
+
+    fn sync_accept_rules(&mut self, desired: &DesiredHost, outcome: &mut Outcome) {
+        let Some(rules) = &desired.accept_rules else { return };
+        let started = Instant::now();
+        let was_failing = self.accept_pacing.failed;
+        let is_drift = self.accept_rules == desired.accept_rules && !was_failing;
+        let result = rules.apply(self.table.monitor()).map(|(is_repaired, user_rules)| {
+            self.user_rules = user_rules;
+            is_repaired
+        });
+        self.accept_rules.clone_from(&desired.accept_rules);
+        let interval = if result.is_err() { WAIT_MAX } else { RETRY };
+        self.accept_pacing.finish(started, interval, result.is_err());
+        let drift = is_drift && matches!(result, Ok(true));
+        let drift = drift
+            .then(|| "the iptables accept rules did not match the chains' policies".to_owned());
+        // Not a problem by itself: if traffic is dropped as a result, the counters show that.
+        if let (Err(error), false) = (result, was_failing) {
+            tracing::warn!("cannot update the iptables accept rules: {error}");
+        }
+        outcome.record(Part::AcceptRules, None, drift);
+    }
+
+    fn watch_firewall(&mut self, host: &Host, ruleset_changed: bool, outcome: &mut Outcome) {
+        match self.table.counters() {
+            Some(Ok(counters))
+                if self.firewall.update(&counters, ruleset_changed, Instant::now()) =>
+            {
+                outcome.record(Part::Firewall, self.firewall.describe(host.tap().name()), None);
+            }
+            Some(Err(error)) => tracing::debug!("cannot read the nftables counters: {error}"),
+            Some(Ok(_)) | None => {}
+        }
+    }
+}
+
+fn unrouted(errors: &[LinkError]) -> Option<String> {
+    joined(errors).map(|all| format!("external clients cannot reach some LoadBalancer IPs: {all}"))
+}
+
+fn joined<E: ToString>(errors: &[E]) -> Option<String> {
+    (!errors.is_empty()).then(|| errors.iter().map(E::to_string).collect::<Vec<_>>().join("; "))
+}

@@ -1,0 +1,501 @@
+//! Generation of the nftables sets, maps and chains that steer Service traffic to the switch.
+//!
+//! A NodePort or external IP shares its address with ports that do not belong to Weft, so the host
+//! must route these packets by port. Before routing, it rewrites the destination to a *steering
+//! address*, which is routed to `weft0`. After routing, it restores the original destination, so
+//! the switch sees the packet unmodified.
+//!
+//! ```text
+//!            mangle prerouting          route          mangle postrouting
+//!   192.168.77.1:30080 ──► 240.119.0.1:30080 ──► weft0 ──► 192.168.77.1:30080
+//! ```
+//!
+//! The rewrite is stateless, so port changes apply to the next packet. Conntrack, if in use, sees
+//! the original addresses.
+//!
+//! A reply to a connection of the node may have a steered port as its destination, so replies are
+//! left alone. A conntrack entry can also begin with a packet from the switch, after a flush or a
+//! timeout. The client's packets then look like replies, so such an entry gets a label.
+//!
+//! Loopback is a special case, because the kernel rejects loopback addresses on other interfaces.
+//! The switch sees a substitute address ([`LOOPBACKS`]). The host restores the loopback address in
+//! replies twice: before conntrack, so that a firewall recognizes them, and again after routing,
+//! which needs the substitute. Replies of ordinary loopback connections can have any destination
+//! port, so they are excluded by their conntrack direction.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt::Write as _;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+
+use ipnetwork::{IpNetwork, Ipv4Network, Ipv6Network};
+use vswitch::service::{Family, LOOPBACKS, Loopback, Protocol};
+
+use super::nft::TABLE;
+use plan::compile::exposure::Exposed;
+
+#[doc(hidden)]
+pub use self::SteeringRules as Ways;
+
+/// Base of the IPv4 steering addresses, in the reserved Class E range (RFC 1112 §4). These
+/// addresses never leave the host.
+const STEERING_V4: Ipv4Addr = Ipv4Addr::new(240, 119, 0, 0);
+
+/// Base of the IPv6 steering addresses, in the discard prefix (RFC 6666).
+const STEERING_V6: Ipv6Addr = Ipv6Addr::new(0x100, 0, 0, 0, 0x7765, 0x6674, 0, 0);
+
+/// Maximum number of steered addresses, counting node addresses and external IPs.
+const STEERING_MAX: u16 = 60_000;
+
+/// The conntrack label of a Service connection whose entry began with a reply.
+const REVERSED_LABEL: u8 = 119;
+
+/// The chain that sees the switch's packets before any other does.
+pub(super) const FROM_SWITCH: &str = "prerouting_seen";
+
+/// Returns the steering address ranges, which must be routed to the switch.
+pub fn ranges() -> [IpNetwork; 2] {
+    [
+        IpNetwork::V4(Ipv4Network::new(STEERING_V4, 16).expect("16 is a prefix length")),
+        IpNetwork::V6(Ipv6Network::new(STEERING_V6, 112).expect("112 is a prefix length")),
+    ]
+}
+
+/// The contents of the steering sets and maps.
+#[derive(Debug, Default)]
+pub struct SteeringRules {
+    nodes: BTreeSet<IpAddr>,
+    items: BTreeSet<Exposed>,
+    /// Steering index and reference count of each address. Being a node address is one reference.
+    slots: BTreeMap<IpAddr, (u16, usize)>,
+    free: BTreeSet<u16>,
+    /// The highest steering index allocated so far.
+    next: u16,
+}
+
+/// A set or map element: the name of the set, and the element in nft syntax.
+type Element = (&'static str, String);
+
+impl SteeringRules {
+    /// Sets the node addresses that serve NodePorts. Returns the script that updates the table,
+    /// which is empty if nothing changed.
+    pub fn set_nodes(&mut self, nodes: &[IpAddr]) -> String {
+        // The loopback address has rules of its own.
+        let new: BTreeSet<IpAddr> =
+            nodes.iter().copied().filter(|node| !node.is_loopback()).collect();
+        let old = std::mem::replace(&mut self.nodes, new.clone());
+        let mut script = Script::default();
+        for gone in old.difference(&new) {
+            script.delete.push((name("nodes", *gone), gone.to_string()));
+            self.release(*gone, &mut script);
+        }
+        for fresh in new.difference(&old) {
+            self.acquire(*fresh, &mut script);
+            script.add.push((name("nodes", *fresh), fresh.to_string()));
+        }
+        script.text()
+    }
+
+    /// Adds or removes exposed items. Returns the script that updates the table, which is empty if
+    /// nothing changed.
+    pub fn update(&mut self, changes: impl IntoIterator<Item = (Exposed, bool)>) -> String {
+        let mut script = Script::default();
+        for (item, is_exposed) in changes {
+            if is_exposed == self.items.contains(&item) {
+                continue;
+            }
+            if is_exposed {
+                if let Exposed::Port(address, ..) = item
+                    && !address.is_loopback()
+                    && !self.acquire(address, &mut script)
+                {
+                    continue;
+                }
+                self.items.insert(item);
+                script.add.extend(element(item));
+            } else {
+                self.items.remove(&item);
+                script.delete.extend(element(item));
+                if let Exposed::Port(address, ..) = item {
+                    // Does nothing for loopback, which has no steering address.
+                    self.release(address, &mut script);
+                }
+            }
+        }
+        script.text()
+    }
+
+    /// Returns a script that fails if the table lacks one of `items`. It is empty if none of them
+    /// needs the table.
+    pub fn query(&self, items: &[Exposed]) -> String {
+        let mut script = Script::default();
+        script.get.extend(items.iter().filter_map(|item| element(*item)));
+        script.text()
+    }
+
+    /// Returns the LoadBalancer IPs, which are routed to the switch as a whole.
+    pub(super) fn routed_addresses(&self) -> Vec<IpAddr> {
+        let addresses = self.items.iter().filter_map(|item| match item {
+            Exposed::Address(address) => Some(*address),
+            Exposed::NodePort(..) | Exposed::Port(..) => None,
+        });
+        addresses.collect()
+    }
+
+    /// Whether `item` is steered.
+    pub fn has(&self, item: &Exposed) -> bool {
+        self.items.contains(item)
+    }
+
+    /// Whether nothing needs the table.
+    pub fn is_empty(&self) -> bool {
+        self.items.iter().all(|item| matches!(item, Exposed::Address(_)))
+    }
+
+    fn acquire(&mut self, address: IpAddr, script: &mut Script) -> bool {
+        if let Some((_, count)) = self.slots.get_mut(&address) {
+            *count += 1;
+            return true;
+        }
+        let number = match self.free.pop_first() {
+            Some(number) => number,
+            None if self.next < STEERING_MAX => {
+                self.next += 1;
+                self.next
+            }
+            None => {
+                tracing::error!(%address, "cannot serve Service ports on this address: the limit of {STEERING_MAX} addresses is reached");
+                return false;
+            }
+        };
+        self.slots.insert(address, (number, 1));
+        script.add.extend(map_elements(address, number));
+        true
+    }
+
+    fn release(&mut self, address: IpAddr, script: &mut Script) {
+        let Some((number, count)) = self.slots.get_mut(&address) else { return };
+        *count -= 1;
+        if *count == 0 {
+            script.delete.extend(map_elements(address, *number));
+            self.free.insert(*number);
+            self.slots.remove(&address);
+        }
+    }
+
+    /// Renders the sets, maps and chains that steer Service traffic to `interface`. `gateways` are
+    /// the node's addresses on it. Traffic to the UDP ports in `tunnel` is accepted early.
+    pub(super) fn ruleset(&self, interface: &str, gateways: &[IpAddr], tunnel: &[u16]) -> String {
+        let mut elements: BTreeMap<&str, Vec<String>> = BTreeMap::new();
+        let nodes = self.nodes.iter().map(|node| (name("nodes", *node), node.to_string()));
+        let ways = self.slots.iter().flat_map(|(address, (ix, _))| map_elements(*address, *ix));
+        let items = self.items.iter().filter_map(|item| element(*item));
+        for (set, text) in nodes.chain(ways).chain(items) {
+            elements.entry(set).or_default().push(text);
+        }
+        let mut text = String::new();
+        for (family, kind) in [("4", "ipv4_addr"), ("6", "ipv6_addr")] {
+            for (what, set, kind) in [
+                ("set", "nodes", kind.to_owned()),
+                ("set", "node_ports", "inet_proto . inet_service".to_owned()),
+                ("set", "own_ports", "inet_proto . inet_service".to_owned()),
+                ("set", "ports", format!("{kind} . inet_proto . inet_service")),
+                ("map", "ways", format!("{kind} : {kind}")),
+                ("map", "back", format!("{kind} : {kind}")),
+            ] {
+                let set = format!("{set}{family}");
+                let _ = writeln!(text, "\t{what} {set} {{\n\t\ttype {kind};");
+                if let Some(list) = elements.get(set.as_str()) {
+                    let _ = writeln!(text, "\t\telements = {{ {} }};", list.join(", "));
+                }
+                text.push_str("\t}\n");
+            }
+        }
+        text + &loopback_chains(interface, gateways) + &chains(interface, tunnel)
+    }
+}
+
+/// Returns the commands that exempt replies from steering in the table `name`. They need the
+/// kernel's conntrack labels.
+pub(super) fn reply_rules(name: &str) -> String {
+    let mut labels = String::new();
+    for (digit, ip) in [("4", "ip"), ("6", "ip6")] {
+        let _ = write!(
+            labels,
+            "{ip} saddr . meta l4proto . th sport @ports{digit} ct label set {REVERSED_LABEL}\n\
+             {ip} saddr @nodes{digit} meta l4proto . th sport @node_ports{digit} \
+             ct label set {REVERSED_LABEL}\n"
+        );
+    }
+    format!(
+        "table inet {name} {{\nchain label_reversed {{\n{labels}}}\n}}\n\
+         insert rule inet {name} own_routed ct state new jump label_reversed\n\
+         insert rule inet {name} divert ct direction reply ct label ! {REVERSED_LABEL} accept\n"
+    )
+}
+
+fn chains(interface: &str, tunnel: &[u16]) -> String {
+    let mut divert = String::new();
+    let mut passes = String::new();
+    let mut back = String::new();
+    let [v4, v6] = ranges();
+    for (digit, ip, range, errors) in [
+        ("4", "ip", v4, "icmp type { destination-unreachable, time-exceeded, parameter-problem }"),
+        (
+            "6",
+            "ip6",
+            v6,
+            "icmpv6 type { destination-unreachable, packet-too-big, time-exceeded, parameter-problem }",
+        ),
+    ] {
+        let steer = format!("{ip} daddr set {ip} daddr map @ways{digit} accept");
+        // ICMP errors about replies to a client are also addressed to the node.
+        let _ = write!(
+            divert,
+            "\t\t{ip} daddr @nodes{digit} meta l4proto . th dport @node_ports{digit} {steer}\n\
+             \t\t{ip} daddr . meta l4proto . th dport @ports{digit} {steer}\n\
+             \t\t{errors} ct state related ct original {ip} daddr . ct original protocol . ct original proto-dst \
+             @ports{digit} {steer}\n\
+             \t\t{errors} ct state related ct original {ip} daddr @nodes{digit} \
+             ct original protocol . ct original proto-dst @node_ports{digit} {steer}\n"
+        );
+        let _ = writeln!(back, "\t\t{ip} daddr {range} {ip} daddr set {ip} daddr map @back{digit}");
+        for port in tunnel {
+            let _ = writeln!(
+                passes,
+                "\t\tudp dport {port} {ip} daddr . meta l4proto . th dport != @ports{digit} accept"
+            );
+        }
+    }
+    format!(
+        "\tchain tunnel_ports {{\n{passes}\t}}\n\
+         \tchain divert {{\n\t\tmeta l4proto udp jump tunnel_ports\n{divert}\t}}\n\
+         \tchain services_in {{\n\
+         \t\ttype filter hook prerouting priority mangle; policy accept;\n\
+         \t\tip daddr {v4} counter drop\n\
+         \t\tip6 daddr {v6} counter drop\n\
+         \t\tiifname != \"{interface}\" goto divert\n\
+         \t\tgoto own_routed\n\
+         \t}}\n\
+         \tchain services_out {{\n\
+         \t\ttype route hook output priority mangle; policy accept;\n\
+         \t\tjump divert\n\
+         \t\tct direction original jump own\n\
+         \t}}\n\
+         \tchain services_back {{\n\
+         \t\ttype filter hook postrouting priority mangle; policy accept;\n\
+         \t\toifname != \"{interface}\" accept\n{back}\
+         \t}}\n"
+    )
+}
+
+/// Renders the chains for connections from the node to its loopback address.
+fn loopback_chains(interface: &str, gateways: &[IpAddr]) -> String {
+    let (mut own, mut ways, mut restored) = (String::new(), String::new(), String::new());
+    let mut routed = String::new();
+    for (one, range) in LOOPBACKS.iter().zip(ranges()) {
+        let (ip, digit) = if one.address.is_ipv4() { ("ip", "4") } else { ("ip6", "6") };
+        let of_family = |gateway: &&IpAddr| gateway.is_ipv4() == one.address.is_ipv4();
+        // Without a subnet of the family, no pod can answer.
+        let Some(gateway) = gateways.iter().find(of_family) else { continue };
+        let Loopback { address, for_others, for_itself } = one;
+        for set in ["own_ports", "node_ports"] {
+            let _ = writeln!(
+                own,
+                "\t\t{ip} daddr {address} meta l4proto . th dport @{set}{digit} goto own_way{digit}"
+            );
+        }
+        let _ = write!(
+            ways,
+            "\tchain own_way{digit} {{\n\
+             \t\t{ip} saddr {address} {ip} saddr set {gateway} {ip} daddr set {for_itself} return\n\
+             \t\t{ip} daddr set {for_others}\n\
+             \t}}\n"
+        );
+        let _ = write!(
+            restored,
+            "\t\t{ip} saddr != {range} accept\n\
+             \t\t{ip} saddr {for_others} {ip} saddr set {address}\n\
+             \t\t{ip} saddr {for_itself} {ip} saddr set {address} {ip} daddr set {address}\n"
+        );
+        let _ = write!(
+            routed,
+            "\t\t{ip} saddr != {address} accept\n\
+             \t\t{ip} saddr {address} {ip} daddr {address} \
+             {ip} saddr set {for_itself} {ip} daddr set {gateway}\n\
+             \t\t{ip} saddr {address} {ip} saddr set {for_others}\n"
+        );
+    }
+    format!(
+        "{ways}\
+         \tchain own {{\n{own}\t}}\n\
+         \tchain own_restored {{\n{restored}\t}}\n\
+         \tchain own_routed {{\n{routed}\t}}\n\
+         \tchain {FROM_SWITCH} {{\n\t}}\n\
+         \tchain from_switch {{\n\t\tjump {FROM_SWITCH}\n\t\tgoto own_restored\n\t}}\n\
+         \tchain untracked_in {{\n\t\tiifname \"{interface}\" goto from_switch\n\t}}\n\
+         \tchain own_in {{\n\
+         \t\ttype filter hook input priority mangle; policy accept;\n\
+         \t\tiifname \"{interface}\" goto own_restored\n\
+         \t}}\n"
+    )
+}
+
+#[derive(Debug, Default)]
+struct Script {
+    delete: Vec<Element>,
+    add: Vec<Element>,
+    get: Vec<Element>,
+}
+
+impl Script {
+    /// Renders one statement per set and verb. Deletions come first, because a released steering
+    /// address may have been reallocated.
+    fn text(&self) -> String {
+        let mut text = String::new();
+        for (verb, list) in [("delete", &self.delete), ("add", &self.add), ("get", &self.get)] {
+            let mut by_set: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
+            for (set, element) in list {
+                by_set.entry(set).or_default().push(element);
+            }
+            for (set, elements) in by_set {
+                let elements = elements.join(", ");
+                let _ = writeln!(text, "{verb} element inet {TABLE} {set} {{ {elements} }}");
+            }
+        }
+        text
+    }
+}
+
+fn element(item: Exposed) -> Option<Element> {
+    match item {
+        Exposed::NodePort(Family::V4, protocol, port) => {
+            Some(("node_ports4", format!("{} . {port}", word(protocol))))
+        }
+        Exposed::NodePort(Family::V6, protocol, port) => {
+            Some(("node_ports6", format!("{} . {port}", word(protocol))))
+        }
+        Exposed::Port(address, protocol, port) if address.is_loopback() => {
+            Some((name("own_ports", address), format!("{} . {port}", word(protocol))))
+        }
+        Exposed::Port(address, protocol, port) => {
+            Some((name("ports", address), format!("{address} . {} . {port}", word(protocol))))
+        }
+        // Handled by a route instead.
+        Exposed::Address(_) => None,
+    }
+}
+
+fn map_elements(address: IpAddr, number: u16) -> [Element; 2] {
+    let way: IpAddr = match address {
+        IpAddr::V4(_) => Ipv4Addr::from_bits(STEERING_V4.to_bits() | u32::from(number)).into(),
+        IpAddr::V6(_) => Ipv6Addr::from_bits(STEERING_V6.to_bits() | u128::from(number)).into(),
+    };
+    [
+        (name("ways", address), format!("{address} : {way}")),
+        (name("back", address), format!("{way} : {address}")),
+    ]
+}
+
+fn name(set: &str, address: IpAddr) -> &'static str {
+    match (set, address.is_ipv4()) {
+        ("nodes", true) => "nodes4",
+        ("nodes", false) => "nodes6",
+        ("own_ports", true) => "own_ports4",
+        ("own_ports", false) => "own_ports6",
+        ("ports", true) => "ports4",
+        ("ports", false) => "ports6",
+        ("ways", true) => "ways4",
+        ("ways", false) => "ways6",
+        (_, true) => "back4",
+        (_, false) => "back6",
+    }
+}
+
+fn word(protocol: Protocol) -> &'static str {
+    match protocol {
+        Protocol::Tcp => "tcp",
+        Protocol::Udp => "udp",
+        Protocol::Sctp => "sctp",
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn ip(text: &str) -> IpAddr {
+        text.parse().unwrap()
+    }
+
+    #[test]
+    fn updates_are_incremental() {
+        let mut rules = SteeringRules::default();
+        assert_eq!(
+            rules.set_nodes(&[ip("192.168.77.1"), ip("fd00:77::1")]),
+            "add element inet weft back4 { 240.119.0.1 : 192.168.77.1 }\n\
+             add element inet weft back6 { 100::7765:6674:0:2 : fd00:77::1 }\n\
+             add element inet weft nodes4 { 192.168.77.1 }\n\
+             add element inet weft nodes6 { fd00:77::1 }\n\
+             add element inet weft ways4 { 192.168.77.1 : 240.119.0.1 }\n\
+             add element inet weft ways6 { fd00:77::1 : 100::7765:6674:0:2 }\n"
+        );
+        let node_port = |port| Exposed::NodePort(Family::V4, Protocol::Tcp, port);
+        let external = |port| Exposed::Port(ip("192.0.2.1"), Protocol::Udp, port);
+        assert!(rules.is_empty());
+        assert_eq!(
+            rules.update([
+                (node_port(30080), true),
+                (node_port(30081), true),
+                (external(53), true)
+            ]),
+            "add element inet weft back4 { 240.119.0.3 : 192.0.2.1 }\n\
+             add element inet weft node_ports4 { tcp . 30080, tcp . 30081 }\n\
+             add element inet weft ports4 { 192.0.2.1 . udp . 53 }\n\
+             add element inet weft ways4 { 192.0.2.1 : 240.119.0.3 }\n"
+        );
+        assert_eq!(rules.update([(node_port(30080), true), (external(54), false)]), "");
+        assert_eq!(
+            rules.update([(external(54), true)]),
+            "add element inet weft ports4 { 192.0.2.1 . udp . 54 }\n",
+            "the steering address already exists"
+        );
+        assert_eq!(
+            rules.update([(external(53), false), (external(54), false), (node_port(30081), false)]),
+            "delete element inet weft back4 { 240.119.0.3 : 192.0.2.1 }\n\
+             delete element inet weft node_ports4 { tcp . 30081 }\n\
+             delete element inet weft ports4 { 192.0.2.1 . udp . 53, 192.0.2.1 . udp . 54 }\n\
+             delete element inet weft ways4 { 192.0.2.1 : 240.119.0.3 }\n"
+        );
+        // The steering index is reused.
+        let script = rules.update([(Exposed::Port(ip("192.0.2.2"), Protocol::Tcp, 80), true)]);
+        assert!(script.contains("240.119.0.3 : 192.0.2.2"), "{script}");
+    }
+
+    #[test]
+    fn loopback_substitutes_are_never_allocated() {
+        for one in &LOOPBACKS {
+            for address in [one.for_others, one.for_itself] {
+                assert!(ranges().iter().any(|range| range.contains(address)), "{address}");
+                let number = match address {
+                    IpAddr::V4(v4) => v4.to_bits() & 0xffff,
+                    IpAddr::V6(v6) => u32::from(v6.segments()[7]),
+                };
+                assert!(number > u32::from(STEERING_MAX), "{address}");
+            }
+        }
+    }
+
+    #[test]
+    fn external_ip_may_be_a_node_address() {
+        let mut rules = SteeringRules::default();
+        rules.set_nodes(&[ip("192.168.77.1")]);
+        let own = Exposed::Port(ip("192.168.77.1"), Protocol::Tcp, 80);
+        assert_eq!(
+            rules.update([(own, true)]),
+            "add element inet weft ports4 { 192.168.77.1 . tcp . 80 }\n"
+        );
+        assert_eq!(rules.set_nodes(&[]), "delete element inet weft nodes4 { 192.168.77.1 }\n");
+        let script = rules.update([(own, false)]);
+        assert!(script.contains("ways4 { 192.168.77.1 : 240.119.0.1 }"), "{script}");
+    }
+}

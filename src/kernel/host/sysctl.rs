@@ -1,0 +1,117 @@
+//! The sysctls that a node requires.
+
+use std::fs;
+
+use cni::link::{LinkError, Sysctl, set_sysctl};
+
+/// A setting could not be read or written.
+#[derive(Debug, thiserror::Error)]
+#[error("{cause}: {consequence}")]
+pub struct SettingError {
+    cause: LinkError,
+    consequence: &'static str,
+}
+
+/// Enables IP forwarding between pods and external networks.
+///
+/// IPv6 forwarding makes the kernel ignore router advertisements on interfaces with `accept_ra` 1
+/// (Documentation/networking/ip-sysctl.rst). Those are set to 2 first, so that the node keeps its
+/// default route.
+///
+/// # Errors
+/// Fails if a setting has the wrong value and cannot be written.
+pub fn enable_forwarding(ipv6: bool) -> Result<(), SettingError> {
+    let consequence = "pods cannot reach external hosts through this node";
+    set(Sysctl::Ipv4Forward, "1", consequence)?;
+    let forwards = fs::read_to_string("/proc/sys/net/ipv6/conf/all/forwarding");
+    if !ipv6 || forwards.is_ok_and(|value| value.trim() != "0") {
+        return Ok(());
+    }
+    for interface in fs::read_dir("/proc/sys/net/ipv6/conf").into_iter().flatten().flatten() {
+        let listens = fs::read_to_string(interface.path().join("accept_ra"));
+        let name = interface.file_name();
+        if let (true, Some(ifname)) = (listens.is_ok_and(|v| v.trim() == "1"), name.to_str()) {
+            let consequence = "the node would lose the default route that it learned from a router";
+            set(Sysctl::Ipv6 { ifname, key: "accept_ra" }, "2", consequence)?;
+        }
+    }
+    set(Sysctl::Ipv6 { ifname: "all", key: "forwarding" }, "1", consequence)
+}
+
+/// Sets loose reverse path filtering (RFC 3704 §2.4) on `interface`. Another node may send to local
+/// pods from its underlay address, whose return route uses a different interface.
+///
+/// # Errors
+/// Fails if the setting has the wrong value and cannot be written.
+pub fn loosen_reverse_path_filter(interface: &str) -> Result<(), SettingError> {
+    let consequence = "other nodes cannot reach this node at its pod network address";
+    set(Sysctl::Ipv4 { ifname: interface, key: "rp_filter" }, "2", consequence)
+}
+
+/// Accepts packets with a local source address on `interface`, because NodePort replies arrive from
+/// the switch with the node's address as their source. IPv6 needs no such setting.
+///
+/// # Errors
+/// Fails if the setting has the wrong value and cannot be written.
+pub fn accept_own_addresses(interface: &str) -> Result<(), SettingError> {
+    let consequence = "this node cannot reach node ports and external IPs at its own address";
+    set(Sysctl::Ipv4 { ifname: interface, key: "accept_local" }, "1", consequence)
+}
+
+/// The sysctls that the node needs.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[doc(hidden)]
+pub struct Sysctls {
+    /// The node's interface to the switch.
+    pub interface: String,
+    /// The underlay's interface, once it is known.
+    pub underlay: Option<String>,
+    pub ipv6: bool,
+}
+
+impl Sysctls {
+    /// Describes the settings that have another value. Those of missing interfaces are ignored.
+    pub(super) fn differences(&self) -> Vec<String> {
+        let of = |key| Sysctl::Ipv4 { ifname: &self.interface, key };
+        let ipv6 = self.ipv6.then_some(Sysctl::Ipv6 { ifname: "all", key: "forwarding" });
+        let enabled = [Sysctl::Ipv4Forward, of("accept_local")]
+            .into_iter()
+            .chain(ipv6)
+            .chain(self.forwarding());
+        let wanted = enabled.map(|setting| (setting, "1")).chain([(of("rp_filter"), "2")]);
+        let difference = |(setting, value): (Sysctl<'_>, &str)| {
+            let found = setting.get().filter(|found| found != value)?;
+            // Any other value than 0 enables a flag.
+            (value != "1" || found == "0")
+                .then(|| format!("{} was {found}", setting.path().display()))
+        };
+        wanted.filter_map(difference).collect()
+    }
+
+    /// Writes all settings and returns the errors.
+    pub(super) fn apply(&self) -> Vec<SettingError> {
+        let mut results = vec![enable_forwarding(self.ipv6)];
+        if (Sysctl::Ipv4 { ifname: &self.interface, key: "rp_filter" }).get().is_some() {
+            results.push(loosen_reverse_path_filter(&self.interface));
+            results.push(accept_own_addresses(&self.interface));
+        }
+        let consequence = "traffic between pods and external hosts is not forwarded";
+        results.extend(
+            self.forwarding()
+                .filter(|setting| setting.get().is_some())
+                .map(|setting| set(setting, "1", consequence)),
+        );
+        results.into_iter().filter_map(Result::err).collect()
+    }
+
+    /// Returns the per-interface IPv4 switches, which network managers reset independently of
+    /// `ip_forward`.
+    fn forwarding(&self) -> impl Iterator<Item = Sysctl<'_>> {
+        let interfaces = std::iter::once(&self.interface).chain(&self.underlay);
+        interfaces.map(|ifname| Sysctl::Ipv4 { ifname, key: "forwarding" })
+    }
+}
+
+fn set(setting: Sysctl<'_>, value: &str, consequence: &'static str) -> Result<(), SettingError> {
+    set_sysctl(setting, value).map_err(|cause| SettingError { cause, consequence })
+}

@@ -1,0 +1,102 @@
+//! The routes of the flow log, and the health of all nodes.
+
+use std::io::{self, BufWriter, Write};
+use std::time::Duration;
+
+use axum::body::Body;
+use axum::extract::State;
+use axum::http::header;
+use axum::response::{IntoResponse as _, Response};
+use axum::routing::{get, post};
+use axum::{Json, Router};
+use flowlog::{Query, Report};
+use futures_util::{StreamExt as _, stream};
+use tokio::sync::mpsc;
+
+use super::peers::{Peers, Request};
+use super::{blocking, run_blocking};
+use crate::control::SharedControl;
+use api::flow_log::{self, Health, NodeReport};
+
+const TIME_MAX: Duration = Duration::from_secs(45);
+const CHUNK_LEN: usize = 64 << 10;
+
+pub(super) fn routes() -> Router<SharedControl> {
+    let workloads = async |State(control)| {
+        let cluster = blocking(control, |control| control.cluster()).await?;
+        run_blocking(move || Json(flowlog::workloads(&cluster.read()))).await
+    };
+    Router::new()
+        .route(flow_log::PATH, post(|State(control), Json(query)| records(control, query, false)))
+        .route(
+            flow_log::CLUSTER_PATH,
+            post(|State(control), Json(query)| records(control, query, true)),
+        )
+        .route(flow_log::WORKLOADS_PATH, get(workloads))
+        .route(flow_log::NODES_PATH, get(nodes))
+}
+
+async fn records(
+    control: SharedControl,
+    query: Query,
+    of_cluster: bool,
+) -> Result<Response, Response> {
+    let mut peers = run_blocking(|| Peers::of(control)).await?;
+    peers.nodes.retain(|node| of_cluster || node.this_node);
+    let mut responses = peers.ask(peers.for_all(|| Request::Flows(query.clone())), TIME_MAX);
+    let mut report = Report::default();
+    while let Some((ix, response)) = responses.next().await {
+        let (name, query) = (peers.nodes[ix].name.clone(), query.clone());
+        report = run_blocking(move || {
+            report.add(&name, response, &query);
+            report
+        })
+        .await?;
+    }
+    let report = run_blocking(move || {
+        report.finish(&query);
+        report
+    });
+    Ok(streamed(report.await?))
+}
+
+/// Responds without holding all of the JSON, which is several times as large as the records.
+fn streamed(report: Report) -> Response {
+    let (sender, mut chunks) = mpsc::channel(2);
+    tokio::task::spawn_blocking(move || {
+        let mut out = BufWriter::with_capacity(CHUNK_LEN, Chunks(sender));
+        let written = serde_json::to_writer(&mut out, &report).map_err(io::Error::from);
+        if let Err(error) = written.and_then(|()| out.flush()) {
+            tracing::debug!("cannot send the flow log to a client: {error}");
+        }
+        drop(report);
+        crate::heap::release_free();
+    });
+    let chunks = stream::poll_fn(move |cx| chunks.poll_recv(cx)).map(io::Result::Ok);
+    ([(header::CONTENT_TYPE, "application/json")], Body::from_stream(chunks)).into_response()
+}
+
+struct Chunks(mpsc::Sender<Vec<u8>>);
+
+impl Write for Chunks {
+    fn write(&mut self, chunk: &[u8]) -> io::Result<usize> {
+        self.0.blocking_send(chunk.to_vec()).map(|()| chunk.len()).map_err(io::Error::other)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+async fn nodes(State(control): State<SharedControl>) -> Result<Json<Vec<NodeReport>>, Response> {
+    let peers = run_blocking(|| Peers::of(control)).await?;
+    let mut responses: Vec<_> =
+        peers.ask::<Health>(peers.for_all(|| Request::Health), TIME_MAX).collect().await;
+    responses.sort_by_key(|(ix, _)| *ix);
+    let reports = peers.nodes.into_iter().zip(responses).map(|(node, (_, response))| NodeReport {
+        node,
+        error: response.as_ref().err().cloned(),
+        health: response.ok(),
+    });
+    Ok(Json(reports.collect()))
+}

@@ -1,0 +1,177 @@
+//! The requests that nodes send to each other for the routes that cover the whole cluster.
+
+use std::time::Duration;
+
+use anyhow::Result;
+use futures_util::{FutureExt as _, Stream, StreamExt as _, stream};
+use overlay::agent::Sharing;
+use overlay::path::probe::PathState;
+use overlay::subnet::MemberState;
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use tokio::time::{Instant, timeout_at};
+
+use crate::calls::{self, pack};
+use crate::check::Step;
+use crate::control::{Control, SharedControl};
+use api::NodeStatus;
+use api::flow_log::{Health, Link};
+use plan::inputs::peer_capabilities::PeerCapabilities;
+use share::tasks::run_blocking;
+
+pub(super) const CONCURRENT_MAX: usize = 64;
+const LINKS_MAX: usize = 32;
+
+const LOG_IS_OFF: &str =
+    "its flow log is off. Set `enabled = true` under [flow_log], and restart weftd";
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) enum Request {
+    Flows(flowlog::Query),
+    Health,
+    /// A step of the check with this number.
+    Check(u64, Step),
+}
+
+/// Answers the requests of other nodes.
+pub(crate) async fn answer_other_nodes(control: SharedControl) -> Result<()> {
+    let channels = control.with(|control| control.sharing()).await?;
+    calls::serve(channels, move |request| {
+        respond(control.clone(), serde_json::from_value(request).ok()).boxed()
+    })
+    .await
+}
+
+async fn respond(control: SharedControl, request: Option<Request>) -> Vec<u8> {
+    let refuse = |why: &str| pack(&Err::<(), _>(why.to_owned()));
+    let respond = move || match request {
+        None => refuse("its release does not know this request"),
+        Some(Request::Flows(query)) => {
+            let Some(log) = control.lock().flow_log() else { return refuse(LOG_IS_OFF) };
+            let packed = pack(&Ok(log.query(&query)));
+            crate::heap::release_free();
+            packed
+        }
+        Some(Request::Health) => pack(&Ok(health(&mut control.lock()))),
+        Some(Request::Check(id, Step::Attach)) => pack(&control.lock().self_test().attach(id)),
+        Some(Request::Check(id, Step::Serve(endpoint))) => {
+            pack(&control.lock().self_test().serve(id, &endpoint))
+        }
+        Some(Request::Check(id, Step::Probe(targets))) => {
+            let prober = control.lock().self_test().prober(id);
+            pack(
+                &prober
+                    .map(|prober| prober.run(&targets, || control.lock().self_test().policies())),
+            )
+        }
+        Some(Request::Check(id, Step::Finish)) => {
+            let mut control = control.lock();
+            control.self_test().finish(id);
+            pack(&Ok(health(&mut control)))
+        }
+    };
+    run_blocking(respond)
+        .await
+        .unwrap_or_else(|_panic| refuse("internal error in its daemon; see its log"))
+}
+
+fn health(control: &mut Control) -> Health {
+    let (status, fast_path, sites) =
+        (control.status(), control.fast_path_status(), control.sites().status());
+    let mut notes = Vec::from_iter(control.recent_repairs().into_iter().map(|(age, drift)| {
+        format!("another program changed the host, which Weft repaired {} s ago: {drift}. Exclude Weft's devices, routes and tables from that program", age.as_secs())
+    }));
+    notes.extend(
+        fast_path
+            .bypass_obstacle
+            .map(|why| format!("tunnel packets take the host's stack, which is slower: {why}")),
+    );
+    let mut links = Vec::from_iter(control.nodes().into_iter().filter_map(|node| {
+        Some((
+            node.name,
+            Link { path: node.path?, via: sites.paths.get(&node.node_id).map(ToString::to_string) },
+        ))
+    }));
+    links.sort_by_key(|(_, Link { path, .. })| {
+        (path.state != PathState::Down, path.mtu, std::cmp::Reverse(path.rtt_us))
+    });
+    Health {
+        pods: status.pods,
+        fast_path: fast_path.active,
+        flow_log: control.flow_log().is_some(),
+        problems: status.problems.into_iter().map(|problem| problem.text).collect(),
+        notes,
+        links: links.into_iter().take(LINKS_MAX).collect(),
+    }
+}
+
+/// The nodes that run Weft, including this one.
+pub(super) struct Peers {
+    control: SharedControl,
+    channels: Sharing,
+    pub(super) nodes: Vec<NodeStatus>,
+}
+
+impl Peers {
+    pub(super) fn of(shared: SharedControl) -> Self {
+        let (mut nodes, channels) = {
+            let control = shared.lock();
+            (control.nodes(), control.sharing())
+        };
+        nodes.retain(|node| {
+            let capabilities = PeerCapabilities::parse(&node.software);
+            capabilities.runs_weft && !capabilities.is_removed
+        });
+        // A reinstalled machine leaves its former self in the map.
+        nodes.sort_by_cached_key(|node| (node.name.clone(), !node.state.is_active()));
+        nodes.dedup_by(|later, first| later.name == first.name && !later.state.is_active());
+        Self { control: shared, channels, nodes }
+    }
+
+    /// Sends each request to the node at its index. All must be answered within `limit`.
+    pub(super) fn ask<T: DeserializeOwned + Send + 'static>(
+        &self,
+        requests: Vec<(usize, Request)>,
+        limit: Duration,
+    ) -> impl Stream<Item = (usize, Result<T, String>)> + Send + Unpin {
+        let deadline = Instant::now() + limit;
+        let calls = stream::iter(requests).map(move |(ix, request)| async move {
+            let response = timeout_at(deadline, self.call(&self.nodes[ix], request)).await;
+            (
+                ix,
+                response.unwrap_or_else(|_| {
+                    Err(format!("it has not answered within {} s", limit.as_secs()))
+                }),
+            )
+        });
+        // Unpacking one response at a time bounds the memory.
+        let responses = calls.buffer_unordered(CONCURRENT_MAX).then(|(ix, packed)| async move {
+            let unpacked = run_blocking(|| calls::unpack(&packed?)).await;
+            (ix, unpacked.unwrap_or_else(|panic| Err(panic.to_string())))
+        });
+        responses.boxed()
+    }
+
+    /// Pairs every node with a request.
+    pub(super) fn for_all(&self, request: impl Fn() -> Request) -> Vec<(usize, Request)> {
+        (0..self.nodes.len()).map(|ix| (ix, request())).collect()
+    }
+
+    async fn call(&self, node: &NodeStatus, request: Request) -> Result<Vec<u8>, String> {
+        match node.state {
+            _ if node.this_node => return Ok(respond(self.control.clone(), Some(request)).await),
+            MemberState::Left => return Err(format!("its daemon stopped {} s ago", node.since_s)),
+            MemberState::Dead => {
+                return Err(format!("it has been unreachable for {} s", node.since_s));
+            }
+            MemberState::Alive | MemberState::Suspect => {}
+        }
+        if !PeerCapabilities::parse(&node.software).answers_calls {
+            return Err(format!("it runs {}, and needs release 0.1.2 or later", node.software));
+        }
+        let id = node.node_id.parse().map_err(|_| "its ID is invalid")?;
+        calls::call(&self.channels, id, serde_json::json!(request))
+            .await
+            .map_err(|error| error.to_string())
+    }
+}

@@ -1,0 +1,184 @@
+//! The prefixes to announce over BGP, their export to a kernel table, and the sessions' problems.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+
+use anyhow::Result;
+use cni::link::{Netlink, Route};
+use ipnetwork::IpNetwork;
+use vswitch::tables::{ROUTER_V4, ROUTER_V6};
+
+use super::cluster::ClusterView;
+use super::context::Context;
+use super::diagnostics::Subject;
+use super::node::NodeState;
+use announce::bgp::{Routes, Speaker};
+use api::LeasePhase;
+use api::bgp::BgpStatus;
+
+/// The BGP speaker, with the parts that decide what it announces.
+pub(crate) struct Bgp<'a> {
+    pub(super) speaker: &'a Speaker,
+    pub(super) cx: &'a mut Context,
+    pub(super) node: &'a NodeState,
+    pub(super) cluster: &'a ClusterView,
+}
+
+impl Bgp<'_> {
+    pub(crate) fn speaker(&self) -> Speaker {
+        self.speaker.clone()
+    }
+
+    /// Recomputes the prefixes. Those of the previous run stay in effect until this one is ready.
+    pub(super) fn reconcile(&mut self) {
+        let config = &self.cx.config.bgp;
+        let Some(underlay) = self.node.underlay_address().filter(|_| config.is_enabled()) else {
+            return;
+        };
+        if !self.cluster.is_synced() || self.node.phase() == LeasePhase::Returning {
+            return;
+        }
+        let (mut prefixes, mut metrics) = (BTreeSet::new(), BTreeMap::new());
+        if self.node.phase() == LeasePhase::Held {
+            // A router keeps the route of a crashed holder for a while, so a later claim must beat it.
+            let own = &self.cx.attributes.own;
+            let is_routed =
+                |address: &IpAddr| !own.pool_subnets.iter().any(|subnet| subnet.contains(*address));
+            for (address, term) in own.egress.iter().filter(|(address, _)| is_routed(address)) {
+                metrics.insert(IpNetwork::from(*address), (u32::MAX - 1).saturating_sub(*term));
+            }
+            prefixes.extend(metrics.keys());
+            prefixes.extend(self.node.leases().into_iter().filter(|_| config.announce_pods));
+            let before = self.speaker.routes.borrow();
+            for (address, can_serve) in self.cluster.announcer().routes(self.cx.identity.id) {
+                let prefix = IpNetwork::from(address);
+                // While this node or another restarts, gossip may lack the endpoints for a moment.
+                let is_announced = match &*before {
+                    _ if can_serve || !self.node.is_in_grace() => can_serve,
+                    Some(before) => before.prefixes.contains(&prefix),
+                    // Only the routers know what the previous run has announced.
+                    None => return,
+                };
+                prefixes.extend(is_announced.then_some(prefix));
+            }
+        }
+        let (name, cluster) = (&self.cx.identity.name, self.cluster.shared());
+        let node = cluster.read().node(name).cloned();
+        let labels = node.as_ref().map(|node| &node.labels);
+        let mut routers = BTreeSet::<usize>::new();
+        for (ix, router) in config.routers.iter().enumerate() {
+            let is_repeated =
+                routers.iter().any(|earlier| config.routers[*earlier].is_same_peer(router));
+            routers.extend((router.is_for(name, underlay, labels) && !is_repeated).then_some(ix));
+        }
+        let routes = Some(Routes { underlay, prefixes, metrics, routers });
+        if *self.speaker.routes.borrow() != routes {
+            self.speaker.routes.send_replace(routes);
+            self.maintain(true);
+        }
+    }
+
+    /// Reports sessions that are down. Also repairs the kernel table if it `may_differ`.
+    pub(super) fn maintain(&mut self, may_differ: bool) {
+        if may_differ || self.cx.diagnostics.is_open(Subject::BgpTable) {
+            let error = self.export_routes().err();
+            let problem =
+                error.map(|why| format!("cannot export the BGP routes: {why:#}. Retrying"));
+            self.cx.diagnostics.set_problem(Subject::BgpTable, problem);
+        }
+        let mut problems = self.speaker.problems();
+        let config = &self.cx.config.bgp;
+        let has_none =
+            self.speaker.routes.borrow().as_ref().is_some_and(|routes| routes.routers.is_empty());
+        if has_none && config.announce_pods && config.kernel_table.is_none() {
+            problems.push(
+                "no entry of `routers` under [bgp] is for this node, so its pod subnets are not \
+                 announced. Correct their `for`, or set `announce_pods = false`"
+                    .to_owned(),
+            );
+        } else if has_none && config.kernel_table.is_none() {
+            problems.extend(self.address_without_router().map(|address| {
+                format!("{address} is not announced: no node with an endpoint of its Service has a BGP router")
+            }));
+        }
+        let problem = (!problems.is_empty()).then(|| problems.join("; "));
+        self.cx.diagnostics.set_problem(Subject::BgpSessions, problem);
+    }
+
+    /// Returns a routed LoadBalancer IP that this node serves, and none that has a router.
+    fn address_without_router(&self) -> Option<IpAddr> {
+        let state = self.cluster.shared().read();
+        let peering = self.node.map().members.values().filter(|member| {
+            let labels = state.node(&member.name).map(|node| &node.labels);
+            self.cx
+                .config
+                .bgp
+                .routers
+                .iter()
+                .any(|router| router.is_for(&member.name, member.underlay, labels))
+        });
+        let peering = BTreeSet::from_iter(peering.map(|member| member.id));
+        let found = self.cluster.announcer().list().iter().find(|wanted| {
+            let mut subnets = self.cx.attributes.own.pool_subnets.iter();
+            let is_on_link = wanted.layer2
+                && (!wanted.interfaces.is_empty()
+                    || subnets.any(|subnet| subnet.contains(wanted.address)));
+            let nodes = if wanted.serving.is_empty() { &wanted.eligible } else { &wanted.serving };
+            wanted.bgp
+                && !is_on_link
+                && nodes.contains(&self.cx.identity.id)
+                && nodes.is_disjoint(&peering)
+        });
+        found.map(|wanted| wanted.address)
+    }
+
+    fn export_routes(&self) -> Result<()> {
+        let (config, routes) = (&self.cx.config, self.speaker.routes.borrow());
+        let (Some(table), Some(routes)) = (config.bgp.kernel_table, &*routes) else {
+            return Ok(());
+        };
+        let mut netlink = Netlink::open()?;
+        // The interface is created with the first lease.
+        let Some(index) = netlink.find_link(&config.host.interface)?.map(|link| link.index) else {
+            return Ok(());
+        };
+        let route = |prefix: &IpNetwork| {
+            let switch = if prefix.is_ipv4() { ROUTER_V4.into() } else { ROUTER_V6.into() };
+            Route { onlink: true, ..Route::via(*prefix, switch, index) }
+        };
+        Ok(netlink.replace_routes(table, index, &routes.prefixes.iter().map(route).collect())?)
+    }
+
+    pub(crate) fn status(&self) -> BgpStatus {
+        let routes = self.speaker.routes.borrow();
+        BgpStatus::builder()
+            .sessions(self.speaker.sessions())
+            .routes(routes.iter().flat_map(|routes| &routes.prefixes).copied().collect())
+            .kernel_table(self.cx.config.bgp.kernel_table)
+            .build()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::control::test_parts::Parts;
+
+    #[test]
+    fn a_node_that_no_router_is_for_reports_it() {
+        let Parts { cx, node, cluster, .. } =
+            &mut Parts::new("[bgp]\nasn = 65000\nrouters = ['192.0.2.9 as 65001 for node n2']");
+        let mut bgp = Bgp { speaker: &Speaker::default(), cx, node, cluster };
+        bgp.maintain(false);
+        assert!(!bgp.cx.diagnostics.is_open(Subject::BgpSessions));
+        let routes = Routes {
+            metrics: BTreeMap::new(),
+            underlay: [192, 0, 2, 1].into(),
+            prefixes: BTreeSet::new(),
+            routers: BTreeSet::new(),
+        };
+        bgp.speaker.routes.send_replace(Some(routes));
+        bgp.maintain(false);
+        assert!(bgp.cx.diagnostics.is_open(Subject::BgpSessions));
+    }
+}

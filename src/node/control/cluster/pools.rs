@@ -1,0 +1,137 @@
+//! What the LoadBalancer pools mean for this node: the links to prepare, and their problems.
+
+use conf::cluster::{AddressRange, Announce, Authority, ClusterState, Pools};
+use overlay::subnet::SubnetMap;
+
+use super::announcer::Expected;
+use crate::control::context::Context;
+use plan::inputs::peer_capabilities::PeerCapabilities;
+
+/// Returns the ranges and interfaces that layer 2 announcements may use.
+pub(super) fn expected(pools: &Pools) -> Expected {
+    let pools = pools.iter().map(|(_, pool)| pool).filter(|pool| pool.announce != Announce::Bgp);
+    Expected {
+        ranges: pools
+            .clone()
+            .flat_map(|pool| &pool.addresses)
+            .flat_map(AddressRange::networks)
+            .collect(),
+        interfaces: pools.flat_map(|pool| pool.interfaces.clone()).collect(),
+    }
+}
+
+/// Describes the nodes whose pools differ from this node's.
+pub(super) fn disagreement(cx: &Context, map: &SubnetMap) -> Option<String> {
+    let mut differing = map.reachable(cx.identity.id).filter(|member| {
+        if PeerCapabilities::of(member).lacks_named_pools {
+            return !cx.config.pools.is_empty();
+        }
+        let attributes = cx.attributes.others.get(&member.id);
+        attributes.is_some_and(|attributes| attributes.pools != cx.attributes.own.pools)
+    });
+    let first = &differing.next()?.name;
+    Some(format!(
+        "the LoadBalancer pools of {first}{} differ from this node's, so an address may be announced \
+         twice or not at all. Run the same version with the same `load_balancer_pool` and [pools] on \
+         all nodes",
+        and_more(differing.count(), "node")
+    ))
+}
+
+/// Describes the Services that lack the address that they ask for, or whose address is not announced.
+pub(super) fn unserved(state: &ClusterState, map: &SubnetMap) -> Option<String> {
+    let pools = state.pools();
+    if pools.is_empty() {
+        return None;
+    }
+    // In a manifest, the status is the way to declare an address of another load balancer.
+    let is_assigned = state.config().authority == Authority::Kubernetes;
+    let is_of_node = |address| {
+        map.members.values().any(|member| {
+            member.underlay == address || state.node_addresses(&member.name).contains(&address)
+        })
+    };
+    let mut all = state.load_balancer_grants().filter_map(|(service, addresses, problems)| {
+        let id = &service.id;
+        if let Some(problem) = problems.first() {
+            return Some(format!("Service {id}: {}: {}", problem.field, problem.reason));
+        }
+        let mut outside = addresses.iter().filter(|address| is_assigned && pools.of(**address).is_none());
+        let address = outside.find(|address| !is_of_node(**address))?;
+        Some(format!(
+            "Service {id}: {address} is in no pool, so Weft does not announce it. Add it to a pool, or \
+             clear the Service's status to get another"
+        ))
+    });
+    Some(all.next()? + &and_more(all.count(), "Service"))
+}
+
+fn and_more(count: usize, noun: &str) -> String {
+    match count {
+        0 => String::new(),
+        1 => format!(" (and 1 more {noun})"),
+        _ => format!(" (and {count} more {noun}s)"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use conf::cluster::Change;
+    use conf::cluster::parse::parse;
+
+    use super::*;
+    use crate::control::attributes::Attributes;
+    use crate::control::test_parts::{Parts, member};
+
+    const POOL: &str = "[pools.a]\naddresses = ['198.51.100.1']";
+
+    #[test]
+    fn nodes_with_other_pools_are_reported() {
+        let digest = |settings: &str| Parts::new(settings).cluster.shared().read().pools().digest();
+        let is_reported = |own: &str, software: &str, theirs: Option<&str>| {
+            let Parts { cx, node, .. } = &mut Parts::new(own).with_peer(software);
+            cx.attributes.own.pools = digest(own);
+            let attributes =
+                theirs.map(|theirs| Attributes { pools: digest(theirs), ..Attributes::default() });
+            cx.attributes.others.extend(attributes.map(|theirs| (member(2, "").id, theirs)));
+            disagreement(cx, node.map())
+                .is_some_and(|problem| problem.contains("pools of n2 differ"))
+        };
+        let default = "services.load_balancer_pool = ['198.51.100.1/32']";
+        assert!(!is_reported(POOL, "weft/9", Some(POOL)) && !is_reported(POOL, "weft/9", None));
+        assert!(is_reported(POOL, "weft/9", Some(&format!("{POOL}\nauto_assign = false"))));
+        assert!(is_reported(POOL, "weft/9", Some("")) && is_reported("", "weft/9", Some(POOL)));
+        assert!(
+            is_reported(POOL, "weft/0.1.1", None) && !is_reported(default, "weft/0.1.1", Some(""))
+        );
+        assert!(!is_reported(default, "weft/9", Some(&POOL.replace("pools.a", "pools.default"))));
+    }
+
+    #[test]
+    fn services_without_a_working_address_are_reported() {
+        let problem = |source: &str, statuses: &[&str]| {
+            let parts =
+                Parts::new(&format!("objects.source = '{source}'\n{POOL}")).with_peer("weft/9");
+            let mut state = parts.cx.config.cluster_state();
+            for (ix, status) in statuses.iter().enumerate() {
+                let text = format!(
+                    "{{apiVersion: v1, kind: Service, metadata: {{name: s{ix}}}, spec: {{type: LoadBalancer, \
+                     ports: [{{port: 80}}]}}, status: {{loadBalancer: {{ingress: [{status}]}}}}}}"
+                );
+                state.apply(
+                    parse(&text).accepted.into_iter().map(|found| Change::Set(found.object)),
+                );
+            }
+            unserved(&state, parts.node.map()).unwrap_or_default()
+        };
+        assert_eq!(problem("kubernetes", &["", "{ip: 192.0.2.2}"]), "");
+        assert_eq!(problem("manifests", &["{ip: 203.0.113.1}"]), "");
+        assert!(
+            problem("kubernetes", &["{ip: 203.0.113.1}"]).contains("203.0.113.1 is in no pool")
+        );
+        assert_eq!(
+            problem("manifests", &["", "", ""]),
+            "Service default/s1: spec.type: pool a is full; add IPv4 addresses to it (and 1 more Service)"
+        );
+    }
+}

@@ -1,0 +1,465 @@
+//! The endpoints of Docker containers.
+//!
+//! Docker asks for an interface before the container's namespace exists. An endpoint therefore begins
+//! as a veth pair with both ends on the host. Once Docker has moved one, it is *placed*: its record
+//! identifies the namespace, and it is like any other pod's.
+//!
+//! The endpoints of release 0.1.1 are host devices without a namespace, until their container restarts.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::net::IpAddr;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+
+use anyhow::{Context as _, Result, ensure};
+use cni::link::{Netlink, Pair};
+use ipam::{
+    AddressRequest, Allocation, Attachment, Extras, HostPort, Ipam, Netns, PortKind, Record,
+};
+use ipnetwork::IpNetwork;
+use overlay::state_file;
+use tokio::sync::watch;
+
+use super::published::{PortRequest, Reservations, drop_spare_ipv6};
+use super::restarts::{Candidates, Restarts};
+use super::{Containers, UNIDENTIFIED};
+use crate::control::context::now_unix_s;
+use crate::control::diagnostics::Subject;
+use crate::control::pods::device::{self, DOCKER};
+use crate::control::pods::{LocalPods, gateways_of, host_ports};
+use api::containers::Container;
+use kernel::host::iptables::UserRules;
+use plan::inputs::membership::{self, Membership};
+
+/// The file in the state directory with the path of the Docker Engine's socket.
+const ENGINE_FILE: &str = "docker-socket";
+
+/// How many seconds Docker may take to move the interface into the container.
+const START_MAX_S: u64 = 120;
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct DockerEndpoint {
+    pub(crate) id: String,
+    pub(crate) mac: ipam::Mac,
+    pub(crate) addresses: Vec<IpAddr>,
+    /// The ID of its network, while its container is unknown.
+    pub(crate) unidentified_in: Option<String>,
+    /// The ID of its container.
+    pub(crate) container: Option<String>,
+    /// The path that the container's namespace has or will have.
+    pub(crate) sandbox: Option<PathBuf>,
+    pub(crate) is_placed: bool,
+    pub(crate) is_internal: bool,
+    /// Whether Docker has configured its gateway.
+    pub(crate) has_gateway: bool,
+}
+
+impl DockerEndpoint {
+    pub(super) fn of(held: &Allocation) -> Self {
+        let id = held.attachment.container_id.clone();
+        let uid = held.record.pod.as_ref().and_then(|pod| pod.uid.clone());
+        Self {
+            mac: held.mac,
+            addresses: held.addresses().collect(),
+            unidentified_in: held.record.labels.get(UNIDENTIFIED).cloned(),
+            // Release 0.1.1 recorded the endpoint's own ID.
+            container: uid.filter(|uid| *uid != id),
+            sandbox: sandbox_of(held).map(Path::to_owned),
+            is_placed: held.record.port.netns() == device::netns_of(held),
+            is_internal: membership::is_internal(held),
+            has_gateway: membership::rank(held) == 0,
+            id,
+        }
+    }
+
+    pub(crate) fn is_in(&self, sandbox: &Path) -> bool {
+        self.sandbox.as_deref() == Some(sandbox)
+    }
+}
+
+#[derive(Debug, Default)]
+pub(in crate::control) struct DockerState {
+    endpoints: watch::Sender<Vec<DockerEndpoint>>,
+    /// The ports to publish when each endpoint joins its container.
+    requested_ports: BTreeMap<String, Vec<PortRequest>>,
+    /// The ports that Docker has taken from each endpoint.
+    revoked_ports: BTreeMap<String, Vec<HostPort>>,
+    reservations: Reservations,
+    restarts: Restarts,
+    /// Why DNS is not intercepted in each of these namespaces.
+    dns_failures: BTreeMap<PathBuf, String>,
+}
+
+impl DockerState {
+    /// Tells the subscribers about changed endpoints, and reserves their ports.
+    pub(in crate::control) fn update(&mut self, ipam: &Ipam) {
+        self.reservations.update(endpoints(ipam).flat_map(|held| &held.record.extras.host_ports));
+        let new = Vec::from_iter(endpoints(ipam).map(DockerEndpoint::of));
+        if *self.endpoints.borrow() != new {
+            self.endpoints.send_replace(new);
+        }
+    }
+}
+
+/// Reports that published ports are open although the operator's rules are meant to close them.
+pub(super) fn firewall_problem(ipam: &Ipam, rules: &UserRules, interface: &str) -> Option<String> {
+    let rule = rules.ineffective(interface)?;
+    let mut ports = endpoints(ipam).flat_map(|held| &held.record.extras.host_ports);
+    let port = ports.find(|port| port.host_ip.is_none_or(|ip| !ip.is_loopback()))?.host_port;
+    Some(format!(
+        "the firewall rule `{rule}` does not protect the published port {port}, because the host does not \
+         see the container's address and port. Add a rule with `-o {interface}` and the host port to \
+         DOCKER-USER, or `-o {interface} -j RETURN` to leave such ports open"
+    ))
+}
+
+/// Returns the name of the end that Docker moves into the container.
+pub(crate) fn docker_peer(endpoint: &str) -> String {
+    format!("weftC{endpoint:.10}")
+}
+
+fn attachment(endpoint: &str) -> Attachment {
+    Attachment { container_id: endpoint.to_owned(), ifname: docker_peer(endpoint) }
+}
+
+/// Returns the endpoints, those of each container in the order in which they have joined.
+fn endpoints(ipam: &Ipam) -> impl Iterator<Item = &Allocation> {
+    let mut all = Vec::from_iter(ipam.iter().filter(|held| device::is_docker(held)));
+    all.sort_by_key(|held| membership::rank(held));
+    all.into_iter()
+}
+
+fn sandbox_of(held: &Allocation) -> Option<&Path> {
+    Some(&*held.record.port.netns()?.path).filter(|path| !path.as_os_str().is_empty())
+}
+
+/// Requests `addresses` regardless of the reuse delay, or any free ones.
+fn request(addresses: Vec<IpAddr>) -> AddressRequest {
+    AddressRequest { is_delegated: !addresses.is_empty(), addresses, ..AddressRequest::default() }
+}
+
+/// The operations of the Docker driver that only change records.
+pub(crate) struct Docker<'a>(pub(in crate::control) Containers<'a>);
+
+impl Docker<'_> {
+    pub(crate) fn subscribe(&self) -> watch::Receiver<Vec<DockerEndpoint>> {
+        self.0.docker.endpoints.subscribe()
+    }
+
+    pub(crate) fn set_engine_socket(&self, path: &str) -> Result<()> {
+        Ok(state_file::write(&self.0.cx.config.paths.state.join(ENGINE_FILE), path.as_bytes())?)
+    }
+
+    pub(crate) fn engine_socket(&self) -> Result<PathBuf> {
+        let path = fs::read_to_string(self.0.cx.config.paths.state.join(ENGINE_FILE));
+        Ok(path.context("Docker's socket is unknown: run `weft containers setup docker`")?.into())
+    }
+
+    pub(crate) fn ipv6_range(&self) -> Option<IpNetwork> {
+        self.0.cx.config.lease.ranges.iter().copied().find(IpNetwork::is_ipv6)
+    }
+
+    pub(crate) fn check_ready(&self) -> Result<()> {
+        self.0.node.check_ready(self.0.cx)?;
+        ensure!(
+            self.0.cluster.is_synced(),
+            "the cluster's Services and policies are not loaded yet"
+        );
+        Ok(())
+    }
+
+    /// Whether a container has stopped recently, so that the offer of an address needs candidates.
+    pub(crate) fn expects_restart(&self) -> bool {
+        self.0.docker.restarts.has_any(Instant::now())
+    }
+
+    /// Returns how long `container` must wait because its endpoint has another's former address.
+    pub(crate) fn join_delay(&self, endpoint: &str, container: Option<&str>) -> Duration {
+        let addresses = Vec::from_iter(self.find(endpoint).iter().flat_map(Allocation::addresses));
+        self.0.docker.restarts.delay(container, &addresses, Instant::now())
+    }
+
+    /// Returns a free address for an endpoint that Docker is about to create: `wanted`, if given
+    /// and not translated.
+    ///
+    /// The address is allocated and released again. The reuse delay keeps it from other pods, and
+    /// nothing leaks if the endpoint is never created.
+    pub(super) fn offer_address(
+        &mut self,
+        wanted: Option<IpAddr>,
+        is_ipv4: bool,
+        candidates: &Candidates,
+    ) -> Result<IpAddr> {
+        // The endpoint's creation checks it. Docker also requests a network's auxiliary addresses so.
+        if let Some(wanted) = wanted
+            && !self.0.is_translated(wanted.into())
+        {
+            return Ok(wanted);
+        }
+        let (offer, now) = (attachment("offer"), now_unix_s());
+        let record = self.record("", &offer);
+        let ipam = self.0.pods.ipam_mut();
+        ipam.release(&offer, now)?;
+        let former = self.0.docker.restarts.offer(candidates, is_ipv4, Instant::now());
+        // Another pod may have taken the former address.
+        let allocation = ipam
+            .allocate(&offer, record.clone(), &request(Vec::from_iter(former)))
+            .or_else(|_taken| ipam.allocate(&offer, record, &AddressRequest::default()))?;
+        ipam.release(&offer, now)?;
+        let address = allocation.addresses().find(|address| address.is_ipv4() == is_ipv4);
+        address
+            .with_context(|| format!("this node has no IPv{} subnet", if is_ipv4 { 4 } else { 6 }))
+    }
+
+    fn record(&self, network: &str, attachment: &Attachment) -> Record {
+        Record {
+            network: DOCKER.to_owned(),
+            pod: None,
+            labels: [(UNIDENTIFIED.to_owned(), format!("{network:.12}"))].into(),
+            port: self.port(attachment, device::awaited_netns(PathBuf::new())),
+            extras: Extras::default(),
+            created_unix_s: now_unix_s(),
+            boot_id: self.0.cx.identity.boot_id.clone(),
+        }
+    }
+
+    fn port(&self, attachment: &Attachment, netns: Netns) -> PortKind {
+        PortKind::Pair { netns, id: device::fast_pair_id(&self.0.cx.config.network, attachment) }
+    }
+
+    pub(super) fn find(&self, endpoint: &str) -> Option<Allocation> {
+        endpoints(self.0.pods.ipam()).find(|held| held.attachment.container_id == endpoint).cloned()
+    }
+
+    /// Returns the endpoints in the namespace of `held`.
+    fn beside(&self, held: &Allocation) -> Vec<Allocation> {
+        let all = endpoints(self.0.pods.ipam());
+        all.filter(|other| sandbox_of(other).is_some() && sandbox_of(other) == sandbox_of(held))
+            .cloned()
+            .collect()
+    }
+
+    fn save(&mut self, held: Allocation) -> Result<Allocation> {
+        Ok(self.0.pods.ipam_mut().allocate(
+            &held.attachment,
+            held.record,
+            &AddressRequest::default(),
+        )?)
+    }
+
+    /// Allocates the addresses of a blocked endpoint on the Docker network `network`.
+    pub(super) fn allocate(
+        &mut self,
+        (network, endpoint): (&str, &str),
+        (addresses, mac): (Vec<IpAddr>, Option<ipam::Mac>),
+        ports: Vec<PortRequest>,
+    ) -> Result<Allocation> {
+        let attachment = attachment(endpoint);
+        let record = self.record(network, &attachment);
+        let Containers { docker, cx, pods, node, .. } = &mut self.0;
+        pods.check_advertisable(node, &attachment, &record)?;
+        let request = AddressRequest { mac, ..request(addresses) };
+        let held = pods.ipam_mut().allocate(&attachment, record, &request)?;
+        docker.requested_ports.insert(endpoint.to_owned(), ports);
+        pods.report_free_addresses(cx);
+        Ok(held)
+    }
+
+    pub(super) fn create_veth(&self, held: &Allocation) -> Result<()> {
+        let mut netlink = Netlink::open()?;
+        let pair = Pair::new(device::fast_pair_id(&self.0.cx.config.network, &held.attachment));
+        netlink.create_veth(&pair.veth, &held.attachment.ifname, None)?;
+        let peer = netlink.link(&held.attachment.ifname)?.index;
+        netlink.set_mtu(peer, self.0.node.pod_mtu().into())?;
+        Ok(netlink.set_mac(peer, held.mac.0)?)
+    }
+
+    /// Records the path that an endpoint's namespace will have, and its rank there.
+    pub(super) fn start_join(&mut self, endpoint: &str, sandbox: PathBuf) -> Result<Allocation> {
+        let mut held = self.find(endpoint).context("unknown endpoint")?;
+        held.record.port = self.port(&held.attachment, device::awaited_netns(sandbox));
+        let rank = membership::rank_after(self.beside(&held).iter());
+        held.record.labels.extend(rank);
+        self.save(held)
+    }
+
+    /// Publishes the ports. Returns the gateways if this is the container's first endpoint.
+    pub(super) fn finish_join(&mut self, held: &Allocation) -> Result<Vec<IpAddr>> {
+        let endpoint = &held.attachment.container_id;
+        // Docker asks again later, but only on the network that it takes for the default route.
+        let ports = self.0.docker.requested_ports.remove(endpoint).unwrap_or_default();
+        self.publish(endpoint, &ports)?;
+        self.notify();
+        Ok(if self.beside(held).len() == 1 { gateways_of(self.0.node, held) } else { Vec::new() })
+    }
+
+    pub(super) fn notify(&mut self) {
+        self.0.docker.update(self.0.pods.ipam());
+    }
+
+    /// Returns the endpoints that `container` has in other namespaces than that of `held`.
+    pub(super) fn of_earlier_runs(&self, held: &Allocation, container: &Container) -> Vec<String> {
+        endpoints(self.0.pods.ipam())
+            .filter(|other| sandbox_of(other) != sandbox_of(held))
+            .map(DockerEndpoint::of)
+            .filter(|other| other.container.as_ref() == Some(&container.id))
+            .map(|other| other.id)
+            .collect()
+    }
+
+    /// Publishes a container's ports at its first endpoint, unless that already has them.
+    pub(crate) fn publish(&mut self, endpoint: &str, requests: &[PortRequest]) -> Result<()> {
+        let held = self.find(endpoint).context("unknown endpoint")?;
+        let held = self.beside(&held).into_iter().next().unwrap_or(held);
+        if requests.is_empty() || !held.record.extras.host_ports.is_empty() {
+            return Ok(());
+        }
+        let mut taken = Vec::from_iter(
+            self.0.pods.ipam().iter().flat_map(|held| &held.record.extras.host_ports).copied(),
+        );
+        let of_others = taken.len();
+        let mut requests = requests.to_vec();
+        if held.v6.is_none() {
+            drop_spare_ipv6(&mut requests, |port| {
+                (port.first.host_ip, (port.first.protocol, port.last))
+            });
+        }
+        for request in requests {
+            taken.push(request.choose(&taken)?);
+        }
+        self.set_ports(held, taken.split_off(of_others))
+    }
+
+    /// Withdraws a container's ports, because a bridge takes them over or the endpoint is leaving.
+    pub(crate) fn revoke(&mut self, endpoint: &str) -> Result<()> {
+        let Some(held) =
+            self.find(endpoint).filter(|held| !held.record.extras.host_ports.is_empty())
+        else {
+            return Ok(());
+        };
+        self.0
+            .docker
+            .revoked_ports
+            .insert(endpoint.to_owned(), held.record.extras.host_ports.clone());
+        self.set_ports(held, Vec::new())
+    }
+
+    fn set_ports(&mut self, mut held: Allocation, ports: Vec<HostPort>) -> Result<()> {
+        held.record.extras.host_ports = ports;
+        let Containers { pods, cx, node, cluster, .. } = &mut self.0;
+        pods.check_host_ports(cx, node, cluster, &held.attachment, &held.record)?;
+        let held = self.save(held)?;
+        host_ports::apply(self.0.cx, self.0.cluster, &held)?;
+        self.0.cx.dirty.pods = true;
+        Ok(())
+    }
+
+    /// Records the namespace into which Docker has moved an interface.
+    pub(super) fn place(&mut self, endpoint: &str) -> Result<()> {
+        let Some(mut held) = self.find(endpoint) else { return Ok(()) };
+        let netns = device::identify(sandbox_of(&held).context("the endpoint has not joined")?)?;
+        held.record.port = self.port(&held.attachment, netns);
+        let held = self.save(held)?;
+        Ok(self.0.pods.enter_netns(&held)?)
+    }
+
+    /// Keeps an endpoint's replies off the bridge that its container is also on.
+    pub(crate) fn route_beside_bridge(&self, endpoint: &str) -> Result<()> {
+        let Some(held) = self.find(endpoint) else { return Ok(()) };
+        Ok(LocalPods::route_replies(&held)?)
+    }
+
+    /// Forgets an endpoint's pending requests. Returns its allocation, with any revoked ports.
+    pub(super) fn start_delete(&mut self, endpoint: &str) -> Option<Allocation> {
+        self.0.docker.requested_ports.remove(endpoint);
+        let revoked = self.0.docker.revoked_ports.remove(endpoint);
+        let mut held = self.find(endpoint)?;
+        if let Some(revoked) = revoked {
+            held.record.extras.host_ports = revoked;
+        }
+        Some(held)
+    }
+
+    /// Remembers a detached endpoint's addresses for a restart, and passes its ports on.
+    pub(super) fn finish_delete(&mut self, held: Allocation) -> Result<()> {
+        let memberships = Membership::all(&held.record.labels.clone().into_iter().collect());
+        if let Some(name) = memberships.first().and_then(|own| own.aliases.first()) {
+            for address in held.addresses() {
+                self.0.docker.restarts.release(
+                    name,
+                    membership::rank(&held),
+                    address,
+                    Instant::now(),
+                );
+            }
+        }
+        if let PortKind::AfPacket { device, .. } = &held.record.port {
+            let mut netlink = Netlink::open()?;
+            netlink.find_link(device)?.map_or(Ok(()), |link| netlink.delete_link(link.index))?;
+        }
+        let others = self.beside(&held);
+        let Some(heir) = others.iter().find(|other| !membership::is_internal(other)) else {
+            // The first endpoint has the ports, even if it is internal.
+            let publisher =
+                others.into_iter().find(|other| !other.record.extras.host_ports.is_empty());
+            return publisher.map_or(Ok(()), |first| self.set_ports(first, Vec::new()));
+        };
+        let ports = held.record.extras.host_ports.into_iter();
+        let requests = ports.map(|first| PortRequest { first, last: first.host_port });
+        // A bridge of the container may be serving them.
+        let free = Vec::from_iter(requests.filter(|request| request.choose(&[]).is_ok()));
+        self.publish(&heir.attachment.container_id, &free)
+    }
+
+    /// Returns the endpoints whose namespace is gone, or whose interface is gone or back on the host.
+    /// Also reports those that stay in a namespace that this daemon cannot see.
+    pub(super) fn stale(&mut self) -> Result<Vec<String>> {
+        let (mut stale, mut hidden) = (Vec::new(), None);
+        let mut all = endpoints(self.0.pods.ipam()).peekable();
+        if all.peek().is_some() {
+            let mut netlink = Netlink::open()?;
+            let mut is_on_host = |name: &str| netlink.find_link(name).map(|link| link.is_some());
+            for held in &mut all {
+                let DockerEndpoint { id, is_placed, sandbox, .. } = DockerEndpoint::of(held);
+                let is_due = is_placed || held.record.created_unix_s + START_MAX_S < now_unix_s();
+                let host_end = device::pair_of(held)
+                    .map_or_else(|| held.attachment.ifname.clone(), |pair| pair.veth);
+                // In a known namespace, a deleted interface is created again.
+                let is_gone = device::netns_of(held).is_none() && !is_on_host(&host_end)?;
+                if is_gone
+                    || !device::may_be_alive(held)
+                    || (is_due && is_on_host(&docker_peer(&id))?)
+                {
+                    stale.push(id);
+                } else if is_due && !is_placed {
+                    hidden = sandbox;
+                }
+            }
+        }
+        drop(all);
+        let problem = hidden.map(|path| {
+            format!(
+                "a Docker container lacks cluster DNS and aliases because weftd cannot enter {}: \
+                 run dockerd in the host's mount namespace",
+                path.display()
+            )
+        });
+        self.0.cx.diagnostics.set_problem(Subject::DockerNamespaces, problem);
+        Ok(stale)
+    }
+
+    pub(crate) fn set_dns_failure(&mut self, sandbox: PathBuf, failure: Option<String>) {
+        let failures = &mut self.0.docker.dns_failures;
+        match failure {
+            Some(why) => failures.insert(sandbox, why),
+            None => failures.remove(&sandbox),
+        };
+        let problem = failures.values().next().map(|why| {
+            format!(
+                "a Docker container cannot resolve Services or containers on other hosts: {why}"
+            )
+        });
+        self.0.cx.diagnostics.set_problem(Subject::DockerDns, problem);
+    }
+}

@@ -1,0 +1,378 @@
+//! The names, labels and health of podman and Docker containers.
+//!
+//! A runtime cannot always be queried while it starts a container. The container is then attached
+//! with a marker label, which blocks its traffic until its labels, and thus its policies, are known.
+
+mod docker;
+mod endpoints;
+mod health;
+mod published;
+mod restarts;
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::path::PathBuf;
+use std::time::Instant;
+
+use cni::handler::{Attach, PodIdentity};
+use cni::result::Dns;
+use conf::Settings;
+use conf::cluster::{Labels, names};
+use dns::search_domains;
+use ipam::{AddressRequest, Allocation, Ipam, Record};
+use ipnetwork::IpNetwork;
+
+pub(super) use self::docker::Docker;
+pub(super) use self::docker::DockerState;
+pub(crate) use self::docker::{DockerEndpoint, docker_peer};
+pub(super) use self::endpoints::{EndpointHost, Endpoints};
+pub(crate) use self::health::FILE as HEALTH_FILE;
+pub(super) use self::health::HealthStates;
+pub(crate) use self::published::PortRequest;
+pub(crate) use self::restarts::Candidates;
+use super::cluster::ClusterView;
+use super::context::{Context, now_unix_s};
+use super::diagnostics::Subject;
+use super::node::NodeState;
+use super::pods::{AttachError, LocalPods, host_ports};
+use api::containers::{Container, Health, HealthReport, PODMAN};
+use kernel::host::iptables::UserRules;
+use plan::compile::container_view::{self, InterfaceView};
+use plan::compile::pod_parts::{self, PART};
+use plan::inputs::membership::{self, DEFAULT_NETWORK, ISOLATION, RANK};
+
+/// The marker label. Its value is for the runtime's driver.
+const UNIDENTIFIED: &str = "weft.io/unidentified";
+
+/// The label that selects a container's namespace.
+const NAMESPACE: &str = "weft.io/namespace";
+
+/// How many seconds a container may be blocked before that is a problem.
+const BLOCKED_MAX_S: u64 = 10;
+
+type Identity = (ipam::Pod, BTreeMap<String, String>);
+
+pub(super) fn unidentified(ipam: &Ipam) -> impl Iterator<Item = &Allocation> {
+    ipam.iter().filter(|held| held.record.labels.contains_key(UNIDENTIFIED))
+}
+
+/// Returns the interfaces of the identified container with this ID.
+pub(super) fn interfaces<'a>(ipam: &'a Ipam, id: &'a str) -> impl Iterator<Item = &'a Allocation> {
+    ipam.iter().filter(move |held| {
+        held.record.pod.as_ref().is_some_and(|pod| pod.uid.as_deref() == Some(id))
+    })
+}
+
+/// Returns the addresses that other machines may connect to, unless that is all of them. Named networks
+/// are closed, as Docker's bridges are, except where the operator has chosen to route to pods.
+pub(super) fn routable(config: &Settings, ipam: &Ipam) -> Option<Vec<IpAddr>> {
+    let is_closed = |held: &&Allocation| {
+        membership::is_internal(held)
+            || membership::network_of(held).is_some_and(|name| !is_routed(config, name))
+    };
+    ipam.iter().find(is_closed)?;
+    // Each change reloads the host's table, so a starting container must not cause any.
+    let open = ipam
+        .iter()
+        .filter(|held| !is_closed(held) && !held.record.labels.contains_key(UNIDENTIFIED));
+    Some(open.flat_map(Allocation::addresses).collect())
+}
+
+fn is_routed(config: &Settings, network: &str) -> bool {
+    network == DEFAULT_NETWORK
+        || !config.host.masquerade
+        || (config.bgp.is_enabled() && config.bgp.announce_pods)
+}
+
+/// The containers of both runtimes, with the parts that record them.
+pub(crate) struct Containers<'a> {
+    pub(super) docker: &'a mut DockerState,
+    pub(super) health: &'a mut HealthStates,
+    pub(super) cx: &'a mut Context,
+    pub(super) pods: &'a mut LocalPods,
+    pub(super) cluster: &'a mut ClusterView,
+    pub(super) node: &'a NodeState,
+}
+
+impl Containers<'_> {
+    pub(crate) fn views(&self) -> BTreeMap<PathBuf, Vec<InterfaceView>> {
+        container_view::compile(
+            self.pods.ipam(),
+            &self.cluster.shared().read(),
+            &self.node.gateways(),
+        )
+    }
+
+    /// Whether a network can have `prefix` for its fixed addresses. IPAM decides on all others.
+    fn is_translated(&self, prefix: IpNetwork) -> bool {
+        let of_pods = &self.cx.config.lease.ranges;
+        let mut ranges = of_pods.iter().chain(self.cluster.service_tables().ranges());
+        of_pods.iter().any(|range| range.is_ipv4() == prefix.is_ipv4())
+            && !ranges
+                .any(|range| range.contains(prefix.network()) || prefix.contains(range.network()))
+    }
+
+    /// Returns the pod that represents a container, with the labels that are valid in Kubernetes.
+    /// A new one is not ready before its runtime has reported its health.
+    fn identity_of(&mut self, container: &Container) -> Option<Identity> {
+        let mut labels = container.labels.clone()?;
+        let namespace = labels
+            .get(NAMESPACE)
+            .map_or_else(|| "default".to_owned(), |namespace| dns_label(namespace));
+        labels.retain(|key, value| {
+            ![UNIDENTIFIED, PART].contains(&key.as_str())
+                && !membership::is_reserved(key)
+                && names::qualified_name(key).and_then(|()| names::label_value(value)).is_ok()
+        });
+        labels.insert(Labels::CONTAINER.to_owned(), "true".to_owned());
+        if let Some(mut own) = container.membership.clone() {
+            own.network = membership::label_name(&own.network);
+            own.fixed.retain(|address| self.is_translated((*address).into()));
+            own.subnets.retain(|subnet| self.is_translated(*subnet));
+            labels.extend(own.labels(&container.name));
+        }
+        let known =
+            interfaces(self.pods.ipam(), &container.id).find_map(|held| held.record.pod.clone());
+        if known.is_none() && container.membership.is_some() {
+            self.health.set(&container.id, Health::Starting, Instant::now());
+        }
+        let pod = ipam::Pod {
+            namespace,
+            name: dns_label(&container.name),
+            uid: Some(container.id.clone()),
+        };
+        Some((known.unwrap_or_else(|| self.with_free_name(pod)), labels))
+    }
+
+    /// Runtimes keep names unique only on one host, and only before they are normalized.
+    fn with_free_name(&self, pod: ipam::Pod) -> ipam::Pod {
+        let (pods, node) = (&self.pods, &self.cx.identity);
+        let is_free = |name: &String| {
+            let mut own = pods.ipam().iter().filter_map(|held| held.record.pod.as_ref());
+            pods.pod_map().by_name(&pod.namespace, name).all(|entry| entry.node == node.id)
+                && own.all(|other| (&other.namespace, &other.name) != (&pod.namespace, name))
+        };
+        let with = |suffix: &str| dns_label(&format!("{:.40}-{suffix}", pod.name));
+        let name = [pod.name.clone(), with(&node.name)]
+            .into_iter()
+            .find(is_free)
+            .unwrap_or_else(|| with(&format!("{:.12}", pod.uid.as_deref().unwrap_or_default())));
+        ipam::Pod { name, ..pod }
+    }
+
+    /// Completes a request of the podman plugin with the container's identity and the cluster DNS.
+    pub(super) fn complete_attach(&mut self, attach: &mut Attach, container: &Container) {
+        let (pod, labels) = self.identity_of(container).unzip();
+        let fixed = container.membership.as_ref().map_or(&[][..], |own| &own.fixed);
+        attach
+            .ips
+            .retain(|address| !fixed.contains(address) || !self.is_translated((*address).into()));
+        let Self { cx, cluster, pods, .. } = &*self;
+        let namespace = pod.as_ref().map_or("default", |pod| &pod.namespace);
+        if cx.config.dns.enabled && attach.conf.dns.nameservers.is_empty() {
+            attach.conf.dns = Dns {
+                nameservers: cluster
+                    .service_tables()
+                    .names()
+                    .iter()
+                    .map(ToString::to_string)
+                    .collect(),
+                search: search_domains(&cx.config, namespace),
+                ..Dns::default()
+            };
+        }
+        // podman passes the ports to each of the container's networks.
+        let has_them = |held: &Allocation| {
+            held.attachment.container_id == attach.container_id
+                && held.attachment.ifname != attach.ifname
+                && !held.record.extras.host_ports.is_empty()
+        };
+        if pods.ipam().iter().any(has_them)
+            || container.membership.as_ref().is_some_and(|own| own.is_internal)
+        {
+            attach.conf.port_mappings.clear();
+        }
+        if pods.ipam().lease().1.is_none() {
+            published::drop_spare_ipv6(&mut attach.conf.port_mappings, |port| {
+                (port.host_ip, (port.protocol, port.host_port))
+            });
+        }
+        attach.conf.labels =
+            labels.unwrap_or_else(|| [(UNIDENTIFIED.to_owned(), String::new())].into());
+        let earlier =
+            pods.ipam().iter().filter(|held| held.attachment.container_id == attach.container_id);
+        attach.conf.labels.extend(membership::rank_after(earlier));
+        attach.pod =
+            pod.map(|ipam::Pod { namespace, name, uid }| PodIdentity { namespace, name, uid });
+    }
+
+    /// Moves the routes and published ports of an interface that is `gone` to the next one of its
+    /// podman container.
+    pub(super) fn replace_interface(&mut self, gone: Allocation) -> Result<(), AttachError> {
+        let others = self.pods.ipam().iter().filter(|held| {
+            held.record.network == PODMAN
+                && held.attachment.container_id == gone.attachment.container_id
+        });
+        let Some(mut heir) = others.min_by_key(|held| membership::rank(held)).cloned() else {
+            return Ok(());
+        };
+        LocalPods::configure(self.cx, self.node, self.cluster, &heir)?;
+        if gone.record.extras.host_ports.is_empty() || membership::is_internal(&heir) {
+            return Ok(());
+        }
+        heir.record.extras.host_ports = gone.record.extras.host_ports;
+        self.save(heir)
+    }
+
+    /// Names and unblocks a podman container. Does nothing if it is gone or already identified.
+    pub(crate) fn identify(&mut self, container: &Container) -> Result<(), AttachError> {
+        let held = unidentified(self.pods.ipam()).find(|held| {
+            held.attachment.container_id == container.id
+                && container.interface.as_ref().is_none_or(|name| *name == held.attachment.ifname)
+        });
+        held.cloned().map_or(Ok(()), |held| self.name(held, container))
+    }
+
+    fn name(&mut self, held: Allocation, container: &Container) -> Result<(), AttachError> {
+        let Some((pod, mut labels)) = self.identity_of(container) else { return Ok(()) };
+        labels.extend(held.record.labels.get(RANK).map(|rank| (RANK.to_owned(), rank.clone())));
+        let record = Record { pod: Some(pod), labels, ..held.record.clone() };
+        if record == held.record {
+            return Ok(());
+        }
+        self.save(Allocation { record, ..held })
+    }
+
+    fn save(&mut self, held: Allocation) -> Result<(), AttachError> {
+        let Self { cx, cluster, pods, node, .. } = self;
+        cx.dirty.pods = true;
+        pods.check_advertisable(node, &held.attachment, &held.record)?;
+        let held =
+            pods.ipam_mut().allocate(&held.attachment, held.record, &AddressRequest::default())?;
+        pods.set_named(cx, &held.attachment);
+        Ok(host_ports::apply(cx, cluster, &held)?)
+    }
+
+    /// Applies the results of health checks. Returns whether any of the containers is attached.
+    pub(crate) fn set_health(&mut self, reports: &[HealthReport]) -> bool {
+        let (mut is_attached, mut has_changed) = (false, false);
+        let known = &mut self.health;
+        for HealthReport { id, health, dns_failure } in reports {
+            if interfaces(self.pods.ipam(), id).next().is_some() {
+                has_changed |= known.set(id, *health, Instant::now());
+                known.set_dns_failure(id, dns_failure.clone(), Instant::now());
+                is_attached = true;
+            }
+        }
+        self.cx.dirty.readiness |= has_changed;
+        is_attached
+    }
+
+    /// Renames a container whose name another node has taken at the same time, or in a partition.
+    /// Of two such containers, the one on the node with the lower ID keeps it.
+    fn yield_name(&mut self) -> Result<(), AttachError> {
+        let (ipam, map, own) = (self.pods.ipam(), self.pods.pod_map(), self.cx.identity.id);
+        let has_lost = |pod: &&ipam::Pod| {
+            map.by_name(&pod.namespace, &pod.name).filter(|entry| entry.node != own).any(|other| {
+                other.node < own
+                    || pod_parts::whole(map, other)
+                        .is_some_and(|pod| !pod.labels.contains_key(ISOLATION))
+            })
+        };
+        let containers =
+            ipam.iter().filter(|held| held.record.labels.contains_key(Labels::CONTAINER));
+        let Some(old) = containers.filter_map(|held| held.record.pod.as_ref()).find(has_lost)
+        else {
+            return Ok(());
+        };
+        let new = self.with_free_name(old.clone());
+        let all = Vec::from_iter(
+            ipam.iter().filter(|held| held.record.pod.as_ref() == Some(old)).cloned(),
+        );
+        all.into_iter().try_for_each(|mut held| {
+            held.record.pod = Some(new.clone());
+            self.save(held)
+        })
+    }
+
+    /// Resolves name conflicts and reports problems. `released` is the result of
+    /// [`Endpoints::release_stale`].
+    pub(super) fn maintain(&mut self, released: anyhow::Result<()>, rules: &UserRules) {
+        let failure = released.and_then(|()| Ok(self.yield_name()?)).err();
+        let problem = failure.map(|why| format!("cannot release or rename a container: {why:#}"));
+        self.cx.diagnostics.set_problem(Subject::ContainerRelease, problem);
+        self.docker.update(self.pods.ipam());
+        let problem =
+            docker::firewall_problem(self.pods.ipam(), rules, &self.cx.config.host.interface);
+        self.cx.diagnostics.set_problem(Subject::DockerFirewall, problem);
+        if let Err(why) = self.health.save(&self.cx.config.paths.run) {
+            tracing::warn!("cannot save the health of the containers for the next daemon: {why:#}");
+        }
+        self.cx.dirty.readiness |= self.health.expire(Instant::now());
+        let problem = self.health.dns_problem();
+        self.cx.diagnostics.set_problem(Subject::PodmanDns, problem);
+        let blocked = unidentified(self.pods.ipam())
+            .find(|held| held.record.created_unix_s + BLOCKED_MAX_S < now_unix_s());
+        let problem = blocked.map(|held| {
+            format!(
+                "container {} is blocked because its runtime does not return its labels: see the \
+                 daemon's log, and restart the container",
+                held.attachment
+            )
+        });
+        self.cx.diagnostics.set_problem(Subject::BlockedContainer, problem);
+    }
+}
+
+/// Converts a name to a DNS label.
+fn dns_label(name: &str) -> String {
+    let name =
+        name.to_ascii_lowercase().replace(|letter: char| !letter.is_ascii_alphanumeric(), "-");
+    let name = format!("{:.63}", name.trim_matches('-'));
+    if name.is_empty() { "unnamed".to_owned() } else { name.trim_end_matches('-').to_owned() }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::control::test_parts::Parts;
+
+    #[test]
+    fn named_networks_are_routed_only_if_pods_are() {
+        let routed = |change: fn(&mut Settings)| {
+            let mut config = conf::NodeConfig::new("test", Vec::new()).into();
+            change(&mut config);
+            [DEFAULT_NETWORK, "back"].map(|network| is_routed(&config, network))
+        };
+        assert_eq!(routed(|_| {}), [true, false]);
+        assert_eq!(routed(|config| config.node.host.masquerade = false), [true, true]);
+        assert_eq!(
+            routed(|config| (config.bgp.kernel_table, config.bgp.announce_pods) = (Some(100), true)),
+            [true, true]
+        );
+        assert_eq!(
+            routed(
+                |config| (config.bgp.kernel_table, config.bgp.announce_pods) = (Some(100), false)
+            ),
+            [true, false]
+        );
+    }
+
+    fn container(name: &str, labels: serde_json::Value) -> Container {
+        let json = serde_json::json!({ "id": "c0ffee", "name": name, "labels": labels });
+        serde_json::from_value(json).unwrap()
+    }
+
+    #[test]
+    fn a_container_gets_a_valid_name_and_cannot_set_internal_labels() {
+        let Parts { cx, node, cluster, pods, .. } = &mut Parts::new("");
+        let (docker, health) = &mut Default::default();
+        let mut containers = Containers { docker, health, cx, pods, cluster, node };
+        let labels =
+            serde_json::json!({ NAMESPACE: "Shop", UNIDENTIFIED: "", "note": "two words" });
+        let (pod, labels) = containers.identity_of(&container("/Web_1", labels)).unwrap();
+        assert_eq!((&*pod.namespace, &*pod.name), ("shop", "web-1"));
+        assert_eq!(Vec::from_iter(labels.into_keys()), [Labels::CONTAINER, NAMESPACE]);
+        assert_eq!(containers.identity_of(&container("web", serde_json::Value::Null)), None);
+    }
+}

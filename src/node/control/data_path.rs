@@ -1,0 +1,230 @@
+//! The control plane's use of the kernel fast path.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Instant;
+
+use anyhow::Result;
+use conf::{Bypass, FastPathMode};
+use vswitch::mac::Mac;
+use vswitch::port::PortIx;
+use vswitch::runtime::engine::Engine;
+use vswitch::tables::Tables;
+
+use super::context::Context;
+use super::diagnostics::refused::REJECTED_LINES_MAX;
+use super::diagnostics::{Repaired, Subject};
+use super::encryption::refusing_peers;
+use super::node::NodeState;
+use super::observe::Observers;
+use super::pods::LocalPods;
+use super::pods::device;
+use api::fast_path::FastPathStatus;
+use kernel::fast_path::{self, FastPath, Links, Loaded};
+use plan::inputs::peer_capabilities::{PeerCapabilities, fast_path_software, userspace_software};
+
+/// The fast path, with the parts whose state it caches.
+pub(crate) struct DataPath<'a> {
+    pub(super) cx: &'a mut Context,
+    pub(super) node: &'a mut NodeState,
+    pub(super) pods: &'a LocalPods,
+    pub(super) engine: &'a Engine,
+    pub(super) observers: &'a Observers,
+}
+
+impl DataPath<'_> {
+    /// Starts the fast path with `programs`, or removes that of a previous daemon.
+    ///
+    /// # Errors
+    /// Fails if the fast path is required and unavailable.
+    pub(super) fn start_fast_path(&mut self, programs: Option<Result<Loaded>>) -> Result<()> {
+        let (config, vtep) = (&self.cx.config, self.cx.identity.id.vtep_mac());
+        let started =
+            programs.map(|loaded| FastPath::start(loaded?, config, vtep, self.engine.flows()));
+        match started.transpose() {
+            Ok(fast_path) => self.cx.fast_path = fast_path,
+            Err(error) if config.fast_path.mode == FastPathMode::Required => {
+                self.stop_fast_path();
+                return Err(error.context("the fast path is required but unavailable"));
+            }
+            Err(error) => {
+                tracing::info!(
+                    "forwarding in userspace, because the fast path is unavailable: {error:#}"
+                );
+                self.cx.fallback_reason = Some(format!("{error:#}"));
+            }
+        }
+        if self.cx.fast_path.is_none() {
+            self.stop_fast_path();
+        }
+        Ok(())
+    }
+
+    /// Removes the programs and frees the tunnel's port.
+    pub(crate) fn stop_fast_path(&mut self) {
+        self.cx.fast_path = None;
+        let pairs = self
+            .pods
+            .ipam()
+            .iter()
+            .filter_map(|held| device::fast_pair(&self.cx.config.network, held));
+        let problem = match fast_path::remove(&self.cx.config, pairs) {
+            Err(error) => Some(format!("cannot remove the eBPF programs of the previous daemon: {error:#}. Restart weftd")),
+            Ok(()) => self.cx.config.routing.direct.then(|| {
+                "direct routing needs the fast path, so VXLAN is used: set `mode` under [fast_path] \
+                 to \"auto\", and see the data path in `weft status`"
+                    .to_owned()
+            }),
+        };
+        self.cx.diagnostics.set_problem(Subject::FastPath, problem);
+    }
+
+    /// Returns the software version to advertise, which includes this node's data path.
+    pub(crate) fn software(&self) -> String {
+        match self.cx.fast_path {
+            // To its peers, a node that encrypts has no fast path.
+            Some(_) if self.node.links().is_none() => {
+                fast_path_software(self.cx.config.routing.direct)
+            }
+            Some(_) | None => userspace_software(self.cx.config.encryption.mode),
+        }
+    }
+
+    /// Prepares the fast path for the daemon's exit. Returns whether there is one.
+    pub(crate) fn wind_down(&mut self) -> bool {
+        let Some(fast_path) = &mut self.cx.fast_path else { return false };
+        if let Err(error) = fast_path.wind_down(&self.engine.tables(), self.engine.flows()) {
+            tracing::warn!("some connections pause until the next daemon runs: {error:#}");
+        }
+        true
+    }
+
+    /// Passes tables on to the kernel.
+    pub(super) fn publish_to_kernel(&mut self, tables: Arc<Tables>) {
+        let links = self.cx.fast_path.is_some().then(|| {
+            let veths = self.pods.fast_veths();
+            let ports = veths.keys().copied().chain([PortIx::HOST]);
+            let observed =
+                ports.filter(|port| self.observers.needs_in_switch(&tables, *port)).collect();
+            Links { observed, ..links(self.cx, self.node, veths) }
+        });
+        if let Some((fast_path, links)) = self.cx.fast_path.as_mut().zip(links) {
+            let published = fast_path.publish(tables, links);
+            report(self.cx, Subject::FastPathRoutes, published);
+        }
+    }
+
+    /// Restores the permanent neighbors of the host's interface, which configuring it may have flushed.
+    /// The daemon may be killed before the next [`DataPath::maintain`].
+    pub(super) fn open_host(&mut self) {
+        let Some(fast_path) = &mut self.cx.fast_path else { return };
+        match fast_path.open_host(&self.engine.tables()) {
+            Ok(has_changed) => self.cx.dirty.tables |= has_changed,
+            Err(error) => report(self.cx, Subject::FastPath, Err(error)),
+        }
+    }
+
+    /// Runs the fast path's periodic work. Also restores its devices if links have changed.
+    pub(super) fn maintain(&mut self, have_links_changed: bool) {
+        let Some(fast_path) = &mut self.cx.fast_path else { return };
+        let diagnostics = &mut self.cx.diagnostics;
+        let tables = self.engine.tables();
+        let may_differ = have_links_changed || diagnostics.is_open(Subject::FastPath);
+        let mut maintain = || {
+            // This comes first, because a failed repair must not keep a new firewall rule from applying.
+            let activity = self.node.tunnel().map(|tunnel| &*tunnel.probes().activity);
+            let ticked = fast_path.tick(&tables, activity);
+            if may_differ && let Some(drift) = fast_path.repair_tunnel()? {
+                diagnostics.repaired(Repaired::FastPath, &drift, Instant::now());
+            }
+            // No notification reports that its permanent neighbors were flushed.
+            self.cx.dirty.tables |= fast_path.open_host(&tables)?;
+            self.cx.dirty.tables |=
+                self.node.unattended.set_answering(fast_path.answering_nodes(), Instant::now());
+            self.cx.dirty.tables |= ticked?;
+            diagnostics.set_problem(Subject::DirectRouting, fast_path.direct_problem(&tables));
+            let mut lines = REJECTED_LINES_MAX;
+            for rejected in fast_path.take_rejected()? {
+                diagnostics.refused.note(&rejected, &mut lines, &diagnostics.events);
+            }
+            self.node.add_kernel_drops(fast_path.take_kernel_drops()?);
+            fast_path.stay_first(may_differ)?;
+            fast_path.take_cache_error()
+        };
+        let maintained = maintain();
+        report(self.cx, Subject::FastPath, maintained);
+    }
+}
+
+/// Decides how the kernel reaches each peer.
+fn links(cx: &Context, node: &NodeState, veths: BTreeMap<PortIx, u32>) -> Links {
+    let peers_with = |has: fn(PeerCapabilities) -> bool| -> BTreeSet<Mac> {
+        let peers = node.map().reachable(cx.identity.id);
+        peers.filter(|peer| has(PeerCapabilities::of(peer))).map(|peer| peer.vtep_mac).collect()
+    };
+    let blocked_peers = match cx.config.fast_path.bypass {
+        Bypass::Always => BTreeSet::new(),
+        Bypass::Auto | Bypass::Never | _ => node.peers_with_path_down(cx.identity.id),
+    };
+    Links {
+        veths,
+        observed: BTreeSet::new(),
+        fast_peers: peers_with(|peer| peer.has_fast_path),
+        direct_peers: &peers_with(|peer| peer.routes_directly) - &blocked_peers,
+        blocked_peers,
+        watched_nodes: node.unattended.watched().clone(),
+        refusing_peers: refusing_peers(cx, node.map()).map(|peer| peer.vtep_mac).collect(),
+        answering_peers: peers_with(|peer| peer.answers_all_probes),
+        subnets: node.leases(),
+    }
+}
+
+impl Context {
+    /// Returns the state of the kernel fast path.
+    pub(super) fn fast_path_status(&self) -> FastPathStatus {
+        let mut status = FastPathStatus::builder()
+            .mode(self.config.fast_path.mode)
+            .reason(self.fallback_reason.clone())
+            .build();
+        self.read_fast_path(|fast_path| fast_path.describe(&mut status));
+        status
+    }
+
+    /// Reads counters of the fast path, if it is running. A report is still useful without them.
+    pub(super) fn read_fast_path(&self, read: impl FnOnce(&FastPath) -> Result<()>) {
+        if let Some(Err(error)) = self.fast_path.as_ref().map(read) {
+            tracing::warn!("cannot read the counters of the fast path: {error:#}");
+        }
+    }
+}
+
+fn report(cx: &mut Context, subject: Subject, result: Result<()>) {
+    let problem = result
+        .err()
+        .map(|error| format!("the fast path may not forward correctly: {error:#}. Retrying"));
+    cx.diagnostics.set_problem(subject, problem);
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::control::test_parts::Parts;
+
+    #[test]
+    fn peers_are_reached_as_they_advertise() {
+        for (software, expected) in [
+            ("weft/0.1.0", [0, 0, 0]),
+            ("weft/0.1.1+ebpf", [1, 0, 0]),
+            ("weft/0.1.1+ebpf.direct", [1, 1, 0]),
+            ("weft/0.1.1+wg.only", [0, 0, 1]),
+        ] {
+            let Parts { cx, node, .. } = &Parts::new("").with_peer(software);
+            let Links { fast_peers, direct_peers, refusing_peers, .. } = links(cx, node, [].into());
+            assert_eq!(
+                [fast_peers.len(), direct_peers.len(), refusing_peers.len()],
+                expected,
+                "{software}"
+            );
+        }
+    }
+}

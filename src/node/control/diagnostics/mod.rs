@@ -1,0 +1,78 @@
+//! The node's problems. Each is logged once when it is raised and once when it is cleared.
+
+pub(super) mod refused;
+mod repairs;
+mod subject;
+
+use std::collections::BTreeMap;
+use std::time::Instant;
+
+use self::refused::Refused;
+pub(super) use self::repairs::Repaired;
+use self::repairs::Repairs;
+pub(crate) use self::subject::Subject;
+pub use self::subject::Topic;
+use api::events::{EventLog, ExtraCode};
+
+/// The node's events, open problems and rejected traffic.
+#[derive(Debug)]
+pub(super) struct Diagnostics {
+    pub(super) events: EventLog,
+    pub(super) problems: BTreeMap<Subject, String>,
+    pub(super) repairs: Repairs,
+    pub(super) refused: Refused,
+    /// Policy denials that were counted but not logged individually.
+    pub(super) denials_suppressed: u64,
+}
+
+impl Diagnostics {
+    pub(super) fn new(node: &str) -> Self {
+        Self {
+            events: EventLog::new(node),
+            problems: BTreeMap::new(),
+            repairs: Repairs::default(),
+            refused: Refused::default(),
+            denials_suppressed: 0,
+        }
+    }
+
+    /// Records a problem and logs it, unless it is already open with the same text.
+    pub(super) fn raise(&mut self, subject: impl Into<Subject>, problem: String) {
+        let subject = subject.into();
+        if self.problems.get(&subject) != Some(&problem) {
+            self.events.emit(subject.codes().0, problem.as_str(), &[]);
+            self.problems.insert(subject, problem);
+        }
+    }
+
+    /// Closes the problem with this subject, if there is one.
+    pub(super) fn clear(&mut self, subject: impl Into<Subject>) {
+        let subject = subject.into();
+        if let Some(problem) = self.problems.remove(&subject) {
+            self.events.emit(subject.codes().1, format!("solved: {problem}"), &[]);
+        }
+    }
+
+    pub(super) fn is_open(&self, subject: impl Into<Subject>) -> bool {
+        self.problems.contains_key(&subject.into())
+    }
+
+    /// Counts and logs that a change by another program was reverted.
+    pub(super) fn repaired(&mut self, subject: Repaired, drift: &str, now: Instant) {
+        if self.repairs.record(subject, drift, now) {
+            self.events.emit_extra(
+                ExtraCode::HostRepaired,
+                format!("host state restored: {drift}"),
+                &[],
+            );
+        }
+    }
+
+    /// Raises `problem`, or clears the subject if it is `None`.
+    pub(super) fn set_problem(&mut self, subject: impl Into<Subject>, problem: Option<String>) {
+        match problem {
+            Some(problem) => self.raise(subject, problem),
+            None => self.clear(subject),
+        }
+    }
+}

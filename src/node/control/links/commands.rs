@@ -1,0 +1,260 @@
+//! The commands that create, change and remove links.
+
+use std::collections::BTreeSet;
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use anyhow::{Context as _, Result, anyhow, bail, ensure};
+use clusterset::link::{
+    Endpoints, GATEWAYS_MAX, Gateway, Invitation, LINKS_MAX, Link, LinkId, Removed, Side, Taken,
+};
+use clusterset::ranges::overlaps;
+use cni::link::Netlink;
+use ipnetwork::IpNetwork;
+use overlay::alias::is_alias;
+use overlay::entries::Entry;
+use overlay::subnet::Member;
+
+use super::Links;
+use crate::control::context::now_unix_s;
+use api::links::{GatewaySpec, LinkRequest};
+use kernel::host::steering;
+use plan::inputs::peer_capabilities::PeerCapabilities;
+
+/// The number of gateways that a link gets unless they are named.
+const DEFAULT_GATEWAYS: usize = 2;
+
+/// Shorter routes are default routes, which VPN clients split in halves.
+const ROUTE_PREFIX_MIN: u8 = 8;
+
+impl Links<'_> {
+    /// Creates an invitation, and returns its text.
+    pub(crate) fn invite(&mut self, request: &LinkRequest) -> Result<String> {
+        let side = self.side(request)?;
+        let endpoints = self.endpoints(&side.gateways);
+        ensure!(
+            endpoints.iter().any(Option::is_some),
+            "the gateways are behind NAT: invite from the other cluster, or pass --gateway NODE=ADDRESS with a forwarded port"
+        );
+        let (link, invitation) =
+            Link::invite(side, endpoints, now_unix_s()).map_err(anyhow::Error::msg)?;
+        ensure!(
+            !self.state.table.links().contains_key(&link.id),
+            "the link's random number is in use: try again"
+        );
+        self.write(link.id, Some(&link))?;
+        Ok(invitation.to_string())
+    }
+
+    /// Accepts an invitation, and returns the number of its link.
+    pub(crate) fn accept(&mut self, request: &LinkRequest, invitation: &str) -> Result<String> {
+        let invitation: Invitation = invitation.parse().map_err(anyhow::Error::msg)?;
+        if let Some(link) = self.state.table.links().get(&invitation.id()) {
+            bail!(
+                "this cluster has made or already accepted the invitation: see {} in `weft link list`",
+                link.title()
+            );
+        }
+        let link = Link::accept(self.side(request)?, &invitation, &self.taken()?, now_unix_s());
+        self.write(invitation.id(), Some(&link.map_err(anyhow::Error::msg)?))?;
+        Ok(invitation.id().to_string())
+    }
+
+    pub(crate) fn remove(&mut self, name: &str) -> Result<()> {
+        let link = self.find(name)?;
+        if link.peer.is_none() || link.is_unconfirmed() {
+            return self.write(link.id, None);
+        }
+        let removed = Removed::of(link, now_unix_s());
+        self.store(&self.state.table.removal_entry(link.id, &removed, self.writer()))
+    }
+
+    pub(crate) fn set_gateways(&mut self, name: &str, gateways: &[GatewaySpec]) -> Result<()> {
+        let mut link = self.find(name)?.clone();
+        let mut gateways = self.select_gateways(gateways)?;
+        // A gateway that stays keeps its place, and with it its sessions.
+        for (place, old) in link.own.gateways.iter().enumerate().take(gateways.len()) {
+            if let Some(new) = gateways.iter().position(|new| new.node == old.node) {
+                gateways.swap(place, new);
+            }
+        }
+        // A cluster that lies wholly behind one router does not know that, and announces private addresses.
+        let announced =
+            Vec::from_iter(link.peer.iter().flat_map(|peer| peer.endpoints.iter().flatten()));
+        let is_translated = |via| !announced.contains(&&via);
+        let is_hidden = (link.peer.is_some() && announced.is_empty())
+            || self
+                .gateways(&link)
+                .any(|(_, state)| state.and_then(|state| state.via).is_some_and(is_translated));
+        let (before, after) = (self.endpoints(&link.own.gateways), self.endpoints(&gateways));
+        ensure!(
+            !is_hidden || before.iter().zip(&after).any(|(old, new)| old.is_some() && old == new),
+            "{name} is behind NAT, and learns of new gateways only through an old one: keep one in its place at first"
+        );
+        link.own.gateways = gateways;
+        self.write(link.id, Some(&link))
+    }
+
+    pub(super) fn remove_expired(&mut self) {
+        let expired =
+            self.state.table.links().values().filter(|link| link.has_expired(now_unix_s()));
+        let entries = Vec::from_iter(
+            expired.map(|link| self.state.table.link_entry(link.id, None, self.writer())),
+        );
+        self.state.table.merge(entries.iter());
+    }
+
+    fn find(&self, name: &str) -> Result<&Link> {
+        let mut links = self.state.table.links().values();
+        let found = links.rfind(|link| link.title() == name || link.id.to_string() == name);
+        found.with_context(|| format!("there is no link {name}: see `weft link list`"))
+    }
+
+    pub(super) fn write(&mut self, id: LinkId, link: Option<&Link>) -> Result<()> {
+        self.store(&self.state.table.link_entry(id, link, self.writer()))
+    }
+
+    fn store(&mut self, entry: &Arc<Entry>) -> Result<()> {
+        self.save_records(Some(entry))?;
+        self.state.table.merge([entry].into_iter());
+        self.share();
+        Ok(())
+    }
+
+    fn side(&self, request: &LinkRequest) -> Result<Side> {
+        ensure!(
+            !self.cx.config.secondary,
+            "a secondary network has no links: use the primary network's daemon"
+        );
+        ensure!(
+            self.cluster.is_synced(),
+            "this node has not loaded the cluster's objects yet: see `weft status`"
+        );
+        let links = self.state.table.links();
+        ensure!(
+            links.len() < LINKS_MAX,
+            "a cluster has at most {LINKS_MAX} links, including open invitations"
+        );
+        let name = match (links.values().next().map(|link| &link.own.name), &request.name) {
+            (Some(known), Some(given)) if known != given => {
+                bail!("this cluster is named {known} in its other links")
+            }
+            (Some(name), _) | (None, Some(name)) => name.clone(),
+            (None, None) => {
+                self.former_name().context("this cluster has no name yet: pass --name")?
+            }
+        };
+        let taken = self.taken()?.prefixes;
+        for pool in &request.aliases {
+            let mut own = taken.iter().filter(|other| {
+                !links.values().flat_map(Link::local_ranges).any(|range| range == **other)
+            });
+            if let Some(other) = own.find(|other| overlaps(**other, *pool)) {
+                bail!("the alias {pool} overlaps {other}, which is in use here");
+            }
+        }
+        Ok(Side {
+            name,
+            ranges: self.cx.config.lease.ranges.clone(),
+            gateways: self.select_gateways(&request.gateways)?,
+            alias_pools: request.aliases.clone(),
+        })
+    }
+
+    fn select_gateways(&self, named: &[GatewaySpec]) -> Result<Vec<Gateway>> {
+        let members = self.node.map().members.values();
+        let mut able =
+            Vec::from_iter(members.filter(|member| {
+                member.state.is_active() && PeerCapabilities::of(member).has_links
+            }));
+        ensure!(!able.is_empty(), "this node has not joined its cluster yet: see `weft status`");
+        if named.is_empty() {
+            // Reachable nodes come first, and of those the existing gateways, whose port is already open.
+            let existing = self.state.table.links().values().flat_map(|link| &link.own.gateways);
+            let existing =
+                |member: &Member| existing.clone().find(|gateway| gateway.node == member.name);
+            able.sort_by_key(|member| {
+                (
+                    is_alias(member.underlay),
+                    existing(member).is_none(),
+                    member.id != self.cx.identity.id,
+                    &member.name,
+                )
+            });
+            let gateway = |member: &&Member| {
+                existing(member)
+                    .cloned()
+                    .unwrap_or_else(|| Gateway { node: member.name.clone(), endpoint: None })
+            };
+            return Ok(able.iter().take(DEFAULT_GATEWAYS).map(gateway).collect());
+        }
+        ensure!(
+            named.len() <= GATEWAYS_MAX,
+            "a link has at most {GATEWAYS_MAX} gateways in each cluster"
+        );
+        let mut seen = BTreeSet::new();
+        let gateway = |GatewaySpec { node, address, port }: &GatewaySpec| {
+            let member = able.iter().find(|member| member.name == *node);
+            let member = member.ok_or_else(|| {
+                anyhow!("{node} is not a live node of release 0.1.2 or later: see `weft nodes`")
+            })?;
+            ensure!(seen.insert(node.clone()), "the gateway {node} is named twice");
+            ensure!(
+                address.is_none_or(|address| address.is_ipv4() == member.underlay.is_ipv4()),
+                "the address of {node} must be of the IP family of its underlay"
+            );
+            let endpoint = address
+                .map(|address| SocketAddr::new(address, port.unwrap_or(self.cx.config.links.port)));
+            Ok(Gateway { node: node.clone(), endpoint })
+        };
+        named.iter().map(gateway).collect()
+    }
+
+    /// Returns where the other cluster can reach each gateway.
+    pub(super) fn endpoints(&self, gateways: &[Gateway]) -> Endpoints {
+        let of_node = |gateway: &Gateway| {
+            let members =
+                self.node.map().members.values().filter(|member| member.name == gateway.node);
+            let address = members.max_by_key(|member| member.state.is_active())?.underlay;
+            (!is_alias(address)).then(|| SocketAddr::new(address, self.cx.config.links.port))
+        };
+        gateways.iter().map(|gateway| gateway.endpoint.or_else(|| of_node(gateway))).collect()
+    }
+
+    pub(super) fn taken(&self) -> Result<Taken> {
+        let mut netlink = Netlink::open()?;
+        let own =
+            netlink.links()?.into_iter().find(|link| link.name == self.cx.config.host.interface);
+        let routes = netlink.routes().context("cannot read the host's routes")?.into_iter();
+        let routes = routes.filter(|route| own.as_ref().is_none_or(|own| own.index != route.index));
+        let routed =
+            routes.map(|route| route.destination).filter(|to| to.prefix() >= ROUTE_PREFIX_MIN);
+        let (config, attributes, links) =
+            (&self.cx.config, &self.cx.attributes, self.state.table.links().values());
+        let state = self.cluster.shared().read();
+        let nodes = attributes.others.values().chain([&attributes.own]);
+        let hosts = (self.node.map().members.values().map(|member| member.underlay))
+            .chain(
+                nodes
+                    .clone()
+                    .flat_map(|node| &node.addresses)
+                    .chain(self.host.addresses())
+                    .copied(),
+            )
+            .chain(state.nodes().flat_map(|node| node.addresses.iter().copied()));
+        let prefixes = (config.lease.ranges.iter().chain(self.cluster.service_tables().ranges()))
+            .chain(&state.config().load_balancer_pool)
+            .chain(config.peers.vxlan.iter().map(|peer| &peer.subnet))
+            .chain(nodes.flat_map(|node| &node.prefixes))
+            .chain(self.host.subnets().iter().map(|subnet| &subnet.address))
+            .copied()
+            .chain(routed)
+            .chain(steering::ranges())
+            .chain(links.clone().flat_map(Link::local_ranges))
+            .chain(hosts.map(IpNetwork::from));
+        Ok(Taken {
+            prefixes: prefixes.collect(),
+            names: links.filter_map(|link| Some(link.peer.as_ref()?.name.clone())).collect(),
+        })
+    }
+}

@@ -1,0 +1,216 @@
+//! Nodes whose kernel forwards without a daemon. They remain peers although gossip has lost them.
+//!
+//! The answers to the fast path's probes are not authenticated, and a node that a key rotation has
+//! evicted looks just like one without a daemon. No node is therefore kept across the removal of a key.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
+use std::time::{Duration, Instant};
+
+use overlay::node_id::NodeId;
+use overlay::seal::KeyId;
+use overlay::subnet::{Claim, Member, MemberState, SubnetMap};
+use vswitch::mac::Mac;
+use vswitch::tables::Peer;
+
+use plan::inputs::peer_capabilities::PeerCapabilities;
+
+/// How long after the removal of its key a node may still be reported as alive.
+const EVICTION_MAX: Duration = Duration::from_secs(60);
+
+/// Time for the first probes of a node that leaves. One that dies is probed while it is suspected.
+const FIRST_ANSWER_MAX: Duration = Duration::from_secs(3);
+
+/// Maximum number of nodes that are kept. Each is compared with all others whenever the map changes.
+const WATCHED_MAX: usize = 500;
+
+/// Maximum number of nodes that the problem names.
+const NAMED_MAX: usize = 5;
+
+#[derive(Debug, Default)]
+pub(in crate::control) struct Unattended {
+    /// The path MTUs of the watched nodes that answer.
+    answering: BTreeMap<Mac, u16>,
+    /// The path MTUs of the peers whose kernels can be probed, as of the last tables.
+    mtus: BTreeMap<Mac, u16>,
+    /// The nodes that have just left, with their path MTUs and the time by which they have to answer.
+    presumed: BTreeMap<Mac, (u16, Instant)>,
+    own_keys: Vec<KeyId>,
+    key_removed: Option<Instant>,
+    /// The nodes that are suspected or gone, and that may be kept.
+    watched: BTreeSet<Mac>,
+    /// Those of them that are gone, without their MTU.
+    gone: BTreeMap<NodeId, Peer>,
+}
+
+impl Unattended {
+    pub(super) fn set_map(&mut self, map: &SubnetMap, own: NodeId, now: Instant) {
+        if let Some(keys) = map.members.get(&own).map(|member| &member.keys) {
+            if !self.own_keys.iter().all(|key| keys.contains(key)) {
+                self.key_removed = Some(now);
+            }
+            self.own_keys.clone_from(keys);
+        }
+        let silent = map.members.values().filter(|member| {
+            member.id != own
+                && member.state != MemberState::Alive
+                && PeerCapabilities::of(member).answers_all_probes
+                && !self.may_be_evicted(member)
+        });
+        let watched = Vec::from_iter(
+            silent
+                .take(WATCHED_MAX)
+                .filter(|member| !map.members.values().any(|other| replaces(other, member))),
+        );
+        self.watched = watched.iter().map(|member| member.vtep_mac).collect();
+        for member in watched.iter().filter(|member| member.state == MemberState::Left) {
+            if let Some(mtu) = self.mtus.remove(&member.vtep_mac) {
+                self.presumed.insert(member.vtep_mac, (mtu, now + FIRST_ANSWER_MAX));
+            }
+        }
+        let gone = watched.into_iter().filter(|member| !member.state.is_active());
+        self.gone = gone.map(|member| (member.id, peer(member))).collect();
+    }
+
+    /// Records the live peers. Call this only if this node can probe their kernels.
+    pub(super) fn set_peers(&mut self, peers: &[Peer]) {
+        self.mtus = peers.iter().map(|peer| (peer.vtep_mac, peer.mtu)).collect();
+    }
+
+    fn may_be_evicted(&self, member: &Member) -> bool {
+        let shares_key =
+            self.own_keys.is_empty() || self.own_keys.iter().any(|key| member.keys.contains(key));
+        !shares_key || self.key_removed.is_some_and(|removed| member.since < removed + EVICTION_MAX)
+    }
+
+    /// The VTEP addresses of the nodes to probe.
+    pub(in crate::control) fn watched(&self) -> &BTreeSet<Mac> {
+        &self.watched
+    }
+
+    /// Returns whether that is a change.
+    pub(in crate::control) fn set_answering(
+        &mut self,
+        answering: BTreeMap<Mac, u16>,
+        now: Instant,
+    ) -> bool {
+        let expired = self.presumed.extract_if(.., |_, (_, end)| *end <= now).count();
+        std::mem::replace(&mut self.answering, answering) != self.answering || expired > 0
+    }
+
+    /// Returns the nodes that are kept.
+    pub(in crate::control) fn peers(&self) -> impl Iterator<Item = (NodeId, Peer)> {
+        self.gone.iter().filter_map(|(id, peer)| {
+            let presumed = self.presumed.get(&peer.vtep_mac).map(|(mtu, _)| mtu);
+            Some((
+                *id,
+                Peer { mtu: *self.answering.get(&peer.vtep_mac).or(presumed)?, ..peer.clone() },
+            ))
+        })
+    }
+
+    pub(super) fn problem(&self) -> Option<String> {
+        let answering =
+            self.peers().filter(|(_, peer)| self.answering.contains_key(&peer.vtep_mac));
+        let names = Vec::from_iter(answering.take(NAMED_MAX).map(|(_, peer)| peer.name));
+        (!names.is_empty()).then(|| {
+            format!(
+                "weftd does not answer on {}, where the kernel still forwards by the last known \
+                 Services and policies, but no LoadBalancer IP is announced. Start weftd there, check that \
+                 its gossip port is open, or remove the node with `weft uninstall`",
+                names.join(", ")
+            )
+        })
+    }
+}
+
+/// Whether `other` has taken the address or a subnet of `member`.
+fn replaces(other: &Member, member: &Member) -> bool {
+    let mut pairs = other
+        .leases
+        .iter()
+        .flat_map(|one| member.leases.iter().map(|two| (one.prefix, two.prefix)));
+    other.id != member.id
+        && (other.state.is_active() || other.since > member.since)
+        && (other.underlay == member.underlay
+            || pairs.any(|(one, two)| one.contains(two.ip()) || two.contains(one.ip())))
+}
+
+fn peer(member: &Member) -> Peer {
+    let held = member.leases.iter().filter(|lease| lease.claim == Claim::Held && !lease.contested);
+    Peer {
+        name: member.name.clone(),
+        underlay: SocketAddr::new(member.underlay, member.vxlan_port),
+        vtep_mac: member.vtep_mac,
+        mtu: 0,
+        leases: held.map(|lease| lease.prefix).collect(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use overlay::subnet::Lease;
+
+    use super::*;
+    use crate::control::test_parts::member;
+
+    fn node(number: u8, state: MemberState, subnet: &str, keys: &[KeyId]) -> Member {
+        let lease = Lease {
+            prefix: subnet.parse().unwrap(),
+            claim: Claim::Held,
+            epoch: 1,
+            fixed: false,
+            contested: false,
+        };
+        let mut node =
+            Member { state, leases: [lease].into(), ..member(number, "weft/0.1.2+ebpf") };
+        Arc::make_mut(&mut node.profile).keys = keys.to_vec();
+        node
+    }
+
+    #[test]
+    fn at_most_500_nodes_are_watched() {
+        let members = (0..501_u16).map(|number| {
+            let [high, low] = number.to_be_bytes();
+            let mut dead = node(2, MemberState::Dead, &format!("10.{high}.{low}.0/24"), &[]);
+            let profile = Arc::make_mut(&mut dead.profile);
+            profile.id = NodeId(u128::from(number).to_be_bytes());
+            profile.vtep_mac = Mac([2, 0, 0, 0, high, low]);
+            profile.underlay = [198, 18, high, low].into();
+            (dead.id, dead)
+        });
+        let mut map = SubnetMap::default();
+        map.members.extend(members);
+        let mut unattended = Unattended::default();
+        unattended.set_map(&map, NodeId([1; 16]), Instant::now());
+        assert_eq!(unattended.watched().len(), 500);
+    }
+
+    #[test]
+    fn an_answering_node_is_kept_unless_it_is_evicted_or_replaced() {
+        let (old, new) = (KeyId([1; 8]), KeyId([2; 8]));
+        // This node's subnet, its keys in two maps, and the dead node's keys.
+        let is_kept = |subnet, own_keys: [&[KeyId]; 2], keys| {
+            let (mut unattended, mut map) = (Unattended::default(), SubnetMap::default());
+            let dead = node(2, MemberState::Dead, "10.244.2.0/24", keys);
+            for own in own_keys.map(|keys| node(1, MemberState::Alive, subnet, keys)) {
+                map.members = [(own.id, own.clone()), (dead.id, dead.clone())].into();
+                unattended.set_map(&map, own.id, Instant::now());
+            }
+            assert_eq!(unattended.problem(), None, "it has not answered yet");
+            unattended.set_answering([(dead.vtep_mac, 1400)].into(), Instant::now());
+            unattended.peers().map(|(id, peer)| (id, peer.mtu)).eq([(dead.id, 1400)])
+        };
+        let (only_old, only_new, both) = (&[old][..], &[new][..], &[old, new][..]);
+        assert!(is_kept("10.244.1.0/24", [only_old, both], only_old));
+        assert!(is_kept("10.244.1.0/24", [&[], &[]], &[]));
+        assert!(!is_kept("10.244.2.128/25", [only_old, only_old], only_old));
+        assert!(!is_kept("10.244.1.0/24", [only_new, only_new], only_old));
+        assert!(
+            !is_kept("10.244.1.0/24", [both, only_new], both),
+            "it may only claim to have the key"
+        );
+    }
+}

@@ -1,0 +1,555 @@
+//! Selection and monitoring of the underlay address.
+//!
+//! With `address = "auto"`, the interface is pinned once the node has a peer or is itself a seed:
+//! see [`overlay::underlay_pin`]. Until then the choice follows the route to the seeds.
+
+use std::net::{IpAddr, SocketAddr};
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, ensure};
+use cni::link::Netlink;
+use conf::{NodeConfig, Settings};
+use ipnetwork::IpNetwork;
+use overlay::interfaces::{InterfaceAddress, interfaces};
+use overlay::underlay::{Underlay, UnderlaySelector, select, source_towards};
+use overlay::underlay_pin::{self, Pin, routed_elsewhere};
+use tokio::task::JoinHandle;
+use tokio::time::timeout;
+
+use super::seeds::Seeds;
+use crate::control::{Control, SharedControl, Topic};
+use api::ProblemTopic;
+use api::events::Code;
+
+/// Consecutive checks that must miss the address before it is replaced: renewing a DHCP lease may
+/// remove it briefly.
+const GONE_CHECKS: u32 = 2;
+
+/// How long an exit waits for the pin to be saved.
+const FLUSH_MAX: Duration = Duration::from_secs(2);
+
+/// Link kinds of VPNs and other tunnels. Sockets are bound to such a device, so that packets cannot
+/// fall back to the default route when it or its routes disappear. Other devices are left to the
+/// routing table, because a multihomed host reaches its peers through several of them.
+const TUNNEL_KINDS: &[&str] = &[
+    "amneziawg",
+    "geneve",
+    "gre",
+    "gretap",
+    "ip6gre",
+    "ip6gretap",
+    "ip6tnl",
+    "ipip",
+    "macsec",
+    "ovpn",
+    "ovpn-dco",
+    "sit",
+    "tun",
+    "vti",
+    "vti6",
+    "vxlan",
+    "wireguard",
+    "xfrm",
+];
+
+const UNDERLAY: Topic = Topic::Node(ProblemTopic::Underlay);
+
+/// An underlay address and how it is used.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct Selected {
+    pub(super) underlay: Underlay,
+    /// The address that other nodes send to.
+    pub(super) advertised: IpAddr,
+    /// The interface's index if it is a tunnel. It changes when the interface is recreated.
+    tunnel_index: Option<u32>,
+}
+
+impl Selected {
+    pub(super) fn new(
+        mut underlay: Underlay,
+        config: &NodeConfig,
+        public: Option<IpAddr>,
+    ) -> Result<Self> {
+        underlay.mtu = config.underlay.mtu.unwrap_or(underlay.mtu);
+        let advertised = public.unwrap_or(underlay.address);
+        ensure!(
+            advertised.is_ipv4() == underlay.address.is_ipv4(),
+            "the advertised address {advertised} and the underlay address {} are of different IP \
+             families: change `address` under [advertise] or [underlay]",
+            underlay.address
+        );
+        let link = Netlink::open()?.link(link_name(&underlay))?;
+        let tunnel_index = TUNNEL_KINDS.contains(&link.kind.as_str()).then_some(link.index);
+        Ok(Self { underlay, advertised, tunnel_index })
+    }
+
+    /// The device to which sockets are bound, if any.
+    pub(super) fn device(&self) -> Option<String> {
+        self.tunnel_index.map(|_| link_name(&self.underlay).to_owned())
+    }
+
+    fn apply(&self, control: &mut Control) -> Result<()> {
+        control.set_tunnel_device(self.device());
+        control.set_underlay(self.underlay.clone())
+    }
+}
+
+/// The interface name without an IPv4 address label, as in `eth0:1`.
+fn link_name(underlay: &Underlay) -> &str {
+    underlay.interface.split_once(':').map_or(&underlay.interface, |(name, _label)| name)
+}
+
+/// The result of a successful selection.
+#[derive(Debug)]
+struct Choice {
+    /// `None` if the address in use was selected again.
+    selected: Option<Selected>,
+    /// Empty unless the selector is `auto`.
+    seeds: Seeds,
+    /// The pin that was read from the state file.
+    loaded: Option<Pin>,
+}
+
+/// The address that the Node object prescribes.
+#[derive(Debug, Clone, Copy)]
+enum Prescribed {
+    /// The host has it, so it is the underlay address.
+    Local(IpAddr),
+    /// It belongs to a NAT gateway, so it is advertised.
+    Translated(IpAddr),
+}
+
+/// The underlay address in use, and the selection of the next one.
+#[derive(Debug)]
+pub(super) struct UnderlayAddress {
+    /// `address` under `[advertise]`.
+    public: Option<IpAddr>,
+    /// Whether the configuration leaves the selection to Weft.
+    is_auto: bool,
+    prescribed: Option<Prescribed>,
+    known: Option<Selected>,
+    seeds: Seeds,
+    choosing: Option<JoinHandle<Result<Option<Choice>>>>,
+    checks_without_address: u32,
+    /// The interface through which the seeds are routed, if it is not the one in use.
+    routed_through: Option<String>,
+    is_pinned: bool,
+    file: PinFile,
+}
+
+impl UnderlayAddress {
+    pub(super) fn new(settings: &Settings) -> Self {
+        let path = settings.paths.state.join(underlay_pin::FILE);
+        Self {
+            public: settings.advertise.address,
+            is_auto: settings.underlay.address == UnderlaySelector::Auto,
+            prescribed: None,
+            known: None,
+            seeds: Seeds::default(),
+            choosing: None,
+            checks_without_address: 0,
+            routed_through: None,
+            is_pinned: false,
+            file: PinFile { path, saved: None, saving: None, error: None },
+        }
+    }
+
+    /// Reads the address that the Node object prescribes. It applies from the next check.
+    pub(super) async fn follow_node(&mut self, control: &SharedControl) -> Result<()> {
+        self.prescribed = match control
+            .with(|control| control.foreign().prescribed_address())
+            .await?
+        {
+            None => None,
+            Some(address) if interfaces()?.iter().any(|interface| interface.address == address) => {
+                Some(Prescribed::Local(address))
+            }
+            Some(address) => Some(Prescribed::Translated(address)),
+        };
+        Ok(())
+    }
+
+    /// Returns `config` and the address to advertise. Settings win over the Node object.
+    fn effective(&self, config: &Arc<NodeConfig>) -> (Arc<NodeConfig>, Option<IpAddr>) {
+        let mut config = Arc::clone(config);
+        match self.prescribed {
+            Some(Prescribed::Translated(address)) => {
+                return (config, self.public.or(Some(address)));
+            }
+            Some(Prescribed::Local(address)) if self.is_auto => {
+                Arc::make_mut(&mut config).underlay.address = UnderlaySelector::Address(address);
+            }
+            Some(Prescribed::Local(_)) | None => {}
+        }
+        (config, self.public)
+    }
+
+    /// The address in use.
+    pub(super) fn known(&self) -> Option<&Selected> {
+        self.known.as_ref()
+    }
+
+    pub(super) fn is_pinned(&self) -> bool {
+        self.is_pinned
+    }
+
+    /// Pins the interface in use, and starts to save it.
+    pub(super) fn pin(&mut self) {
+        self.is_pinned = true;
+        if let Some(known) = &self.known {
+            self.file.save(Pin::new(&known.underlay));
+        }
+    }
+
+    /// Waits, with a timeout, until the pin is saved.
+    pub(super) async fn flush(&mut self) {
+        if timeout(FLUSH_MAX, self.file.finish()).await.is_err() {
+            tracing::warn!(path = %self.file.path.display(), "timed out saving the underlay pin");
+        }
+    }
+
+    /// Why the pin cannot be saved.
+    pub(super) fn storage_problem(&self) -> Option<String> {
+        let error = self.file.error.as_ref()?;
+        Some(format!(
+            "{error}. A restart may select another underlay interface until that directory is \
+             writable and has space"
+        ))
+    }
+
+    /// Reports that the interface is a guess, or that the seeds are routed through another one.
+    pub(super) fn route_problem(&self) -> Option<String> {
+        let known = &self.known.as_ref()?.underlay;
+        if !self.is_pinned {
+            return self.seeds.guess_problem(known);
+        }
+        let (own, other) = (&known.interface, self.routed_through.as_ref()?);
+        Some(format!(
+            "the seeds are routed through {other}, but the underlay stays on {own}: restore the \
+             route, or set `address = \"{other}\"` under [underlay] and restart weftd to move"
+        ))
+    }
+
+    /// Starts the first selection.
+    pub(super) fn choose(&mut self, config: &Arc<NodeConfig>, control: &SharedControl) {
+        self.start(Limit::File(self.file.path.clone()), None, config, control);
+    }
+
+    fn start(
+        &mut self,
+        limit: Limit,
+        former: Option<Selected>,
+        config: &Arc<NodeConfig>,
+        control: &SharedControl,
+    ) {
+        let (config, public) = self.effective(config);
+        let choice = choose(config, control.clone(), public, limit, former);
+        self.choosing = Some(tokio::spawn(choice));
+    }
+
+    /// Waits for the running selection, or forever if there is none. Returns whether the address
+    /// has changed.
+    pub(super) async fn chosen(&mut self) -> Result<bool> {
+        let Some(choice) = &mut self.choosing else {
+            return std::future::pending().await;
+        };
+        let chosen = choice.await;
+        self.choosing = None;
+        let chosen = chosen.context("the underlay selection task panicked")??;
+        let Some(Choice { selected, seeds, loaded }) = chosen else { return Ok(false) };
+        let is_new = selected.is_some();
+        if is_new {
+            self.known = selected;
+            (self.checks_without_address, self.routed_through) = (0, None);
+        }
+        let own = self.known.iter().flat_map(|known| [known.underlay.address, known.advertised]);
+        let is_seed =
+            own.into_iter().any(|own| seeds.addresses.iter().any(|seed| seed.ip() == own));
+        self.seeds = seeds;
+        if loaded.is_some() {
+            (self.is_pinned, self.file.saved) = (true, loaded);
+        }
+        if self.is_pinned || is_seed {
+            self.pin();
+        }
+        Ok(is_new)
+    }
+
+    /// Checks the address in use, or starts a selection if there is none. Returns whether gossip
+    /// must be restarted.
+    pub(super) async fn look(
+        &mut self,
+        config: &Arc<NodeConfig>,
+        control: &SharedControl,
+    ) -> Result<bool> {
+        if self.file.saving.as_ref().is_some_and(JoinHandle::is_finished) {
+            self.file.finish().await;
+        }
+        if self.is_pinned {
+            self.pin();
+        }
+        let Some(known) = self.known.clone() else {
+            if self.choosing.is_none() {
+                self.choose(config, control);
+            }
+            return Ok(false);
+        };
+        let (config, public) = &self.effective(config);
+        let check = {
+            let (config, known, seeds) =
+                (Arc::clone(config), known.clone(), self.seeds.addresses.clone());
+            let public = *public;
+            move |control: &mut Control| check(control, &config, public, &known, &seeds)
+        };
+        let look = control.with(check).await??;
+        self.routed_through = None;
+        let limit = match look {
+            AddressState::Changed(changed) => {
+                (self.known, self.checks_without_address) = (Some(changed), 0);
+                return Ok(true);
+            }
+            AddressState::Same { routed_through } => {
+                (self.routed_through, self.checks_without_address) = (routed_through, 0);
+                let may_move = match config.underlay.address {
+                    // A seed's name may resolve only now, or the route to it may have changed.
+                    UnderlaySelector::Auto => !self.is_pinned && !config.seeds.is_empty(),
+                    // The Node object's address may have changed.
+                    UnderlaySelector::Address(wanted) => wanted != known.underlay.address,
+                    UnderlaySelector::Interface(_) | UnderlaySelector::Cidr(_) => false,
+                };
+                may_move.then_some(Limit::None)
+            }
+            AddressState::Gone => {
+                self.checks_without_address = self.checks_without_address.saturating_add(1);
+                let is_fixed =
+                    config.underlay.address == UnderlaySelector::Address(known.underlay.address);
+                (self.checks_without_address >= GONE_CHECKS && !is_fixed)
+                    .then(|| Limit::Pin(Pin::new(&known.underlay)))
+            }
+        };
+        if let Some(limit) = limit.filter(|_| self.choosing.is_none()) {
+            self.start(limit, Some(known), config, control);
+        }
+        Ok(false)
+    }
+}
+
+/// Saves the pin in the background, so that a slow disk does not block the daemon.
+#[derive(Debug)]
+struct PinFile {
+    path: PathBuf,
+    saved: Option<Pin>,
+    saving: Option<JoinHandle<Result<Pin>>>,
+    error: Option<String>,
+}
+
+impl PinFile {
+    fn save(&mut self, pin: Pin) {
+        if self.saving.is_none() && self.saved.as_ref() != Some(&pin) {
+            let path = self.path.clone();
+            let save = move || Ok(pin.save(&path).map(|()| pin)?);
+            self.saving = Some(tokio::task::spawn_blocking(save));
+        }
+    }
+
+    async fn finish(&mut self) {
+        let Some(saving) = self.saving.take() else { return };
+        match saving.await.unwrap_or_else(|panic| Err(panic.into())) {
+            Ok(pin) => (self.saved, self.error) = (Some(pin), None),
+            Err(error) => self.error = Some(error.to_string()),
+        }
+    }
+}
+
+/// The interfaces that `auto` may select.
+enum Limit {
+    None,
+    Pin(Pin),
+    /// The one pinned in this file, or any if the file does not exist.
+    File(PathBuf),
+}
+
+/// Selects an address and opens the tunnel there, replacing `former`. `None` if there is no new
+/// address yet.
+async fn choose(
+    config: Arc<NodeConfig>,
+    control: SharedControl,
+    public: Option<IpAddr>,
+    limit: Limit,
+    former: Option<Selected>,
+) -> Result<Option<Choice>> {
+    let is_auto = config.underlay.address == UnderlaySelector::Auto;
+    let mut seeds = if is_auto { Seeds::resolve(&config).await } else { Seeds::default() };
+    // A failed lookup is no reason to fall back to the default route.
+    if is_auto && seeds.addresses.is_empty() && matches!(limit, Limit::None) {
+        return Ok(None);
+    }
+    let limit = if is_auto { limit } else { Limit::None };
+    let work = move |control: &mut Control| {
+        let (selected, loaded) = match find(&config, public, limit, &mut seeds) {
+            Ok(found) => found,
+            // The loss of the former address is already reported.
+            Err(_) if former.is_some() => return Ok(None),
+            Err(error) => {
+                control.raise(UNDERLAY, error.to_string());
+                return Ok(None);
+            }
+        };
+        let Underlay { address, interface, mtu } = &selected.underlay;
+        let about: [(&str, &dyn ToString); 3] =
+            [("address", address), ("interface", interface), ("mtu", mtu)];
+        match former.as_ref().map(|former| &former.underlay.address) {
+            Some(before) if before == address => {
+                return Ok(Some(Choice { selected: None, seeds, loaded }));
+            }
+            Some(before) => {
+                let before: (&str, &dyn ToString) = ("before", before);
+                let about: Vec<_> = about.into_iter().chain([before]).collect();
+                control.events().emit(Code::UnderlayChanged, "underlay address changed", &about);
+            }
+            None => control.events().emit(Code::UnderlayChosen, "underlay", &about),
+        }
+        selected.apply(control)?;
+        Ok(Some(Choice { selected: Some(selected), seeds, loaded }))
+    };
+    control.with(work).await?
+}
+
+/// Returns the selection, and the pin if it was read from the state file.
+fn find(
+    config: &NodeConfig,
+    public: Option<IpAddr>,
+    limit: Limit,
+    seeds: &mut Seeds,
+) -> Result<(Selected, Option<Pin>)> {
+    let (pin, loaded) = match limit {
+        Limit::None => (None, None),
+        Limit::Pin(pin) => (Some(pin), None),
+        Limit::File(path) => {
+            let loaded = Pin::load(&path).map_err(|error| {
+                anyhow::anyhow!("{error}: remove the file, or set `address` under [underlay]")
+            })?;
+            (loaded.clone(), loaded)
+        }
+    };
+    let (mut all, mut expiring) = (interfaces()?, Netlink::open()?.expiring_addresses()?);
+    expiring.retain(IpAddr::is_ipv6);
+    all.sort_by_key(|found| expiring.contains(&found.address));
+    let source = |target| source_towards(target).map(|source| lasting(source, &all, &expiring));
+    let underlay = match pin {
+        Some(pin) => pin.select(&seeds.addresses, &all, source).with_context(|| {
+            let name = pin.interface();
+            format!("the underlay interface {name} is down or has no address: {}", pin_hint(name))
+        })?,
+        None => {
+            let found = select(&config.underlay.address, &seeds.addresses, &all, source)?;
+            seeds.review(found, &all)?
+        }
+    };
+    Ok((Selected::new(underlay, config, public)?, loaded))
+}
+
+/// Replaces an `expiring` address, which the kernel prefers with IPv6 privacy extensions, by a stable one
+/// in its /64.
+fn lasting(source: IpAddr, all: &[InterfaceAddress], expiring: &[IpAddr]) -> IpAddr {
+    let subnet = IpNetwork::new(source, 64).ok().filter(|_| expiring.contains(&source));
+    let interface = all.iter().find(|found| found.address == source).map(|found| &found.interface);
+    let stable = all.iter().find(|found| {
+        Some(&found.interface) == interface
+            && subnet.is_some_and(|subnet| subnet.contains(found.address))
+            && !expiring.contains(&found.address)
+    });
+    stable.map_or(source, |found| found.address)
+}
+
+fn pin_hint(interface: &str) -> String {
+    format!(
+        "other nodes are unreachable until {interface} is back. To move to another interface, \
+         name it in `address` under [underlay] and restart weftd"
+    )
+}
+
+/// The state of the address in use.
+enum AddressState {
+    Same {
+        routed_through: Option<String>,
+    },
+    /// Its interface or MTU has changed, and the tunnel was reopened.
+    Changed(Selected),
+    Gone,
+}
+
+/// Compares the address in use with the host's interfaces.
+fn check(
+    control: &mut Control,
+    config: &NodeConfig,
+    public: Option<IpAddr>,
+    known: &Selected,
+    seeds: &[SocketAddr],
+) -> Result<AddressState> {
+    let Underlay { address, interface, mtu } = &known.underlay;
+    let inspect = || -> Result<(Selected, Vec<InterfaceAddress>)> {
+        let all = interfaces()?;
+        let found = select(&UnderlaySelector::Address(*address), &[], &all, source_towards);
+        let found = found.ok().with_context(|| {
+            let fix = match &config.underlay.address {
+                UnderlaySelector::Auto => pin_hint(interface),
+                UnderlaySelector::Address(fixed) if fixed == address => {
+                    "restore it, or set another `address` under [underlay] and restart weftd".into()
+                }
+                selector @ (UnderlaySelector::Address(_)
+                | UnderlaySelector::Interface(_)
+                | UnderlaySelector::Cidr(_)) => {
+                    format!("waiting for an address that matches `{selector}`")
+                }
+            };
+            format!("the underlay address {address} is gone from this host: {fix}")
+        })?;
+        Ok((Selected::new(found, config, public)?, all))
+    };
+    let (found, all) = match inspect() {
+        Ok(found) => found,
+        Err(error) => {
+            control.raise(UNDERLAY, error.to_string());
+            return Ok(AddressState::Gone);
+        }
+    };
+    control.clear(&UNDERLAY);
+    if found == *known {
+        let routed_through = routed_elsewhere(interface, seeds, &all, source_towards);
+        return Ok(AddressState::Same { routed_through });
+    }
+    if found.underlay.mtu == *mtu {
+        let about: [(&str, &dyn ToString); 1] = [("interface", &found.underlay.interface)];
+        let text = "underlay interface was recreated or renamed";
+        control.events().emit(Code::UnderlayChanged, text, &about);
+    } else {
+        let about: [(&str, &dyn ToString); 2] = [("mtu", &found.underlay.mtu), ("before", mtu)];
+        control.events().emit(Code::UnderlayChanged, "the underlay's MTU has changed", &about);
+    }
+    found.apply(control)?;
+    Ok(AddressState::Changed(found))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_privacy_address_gives_way_to_the_stable_one_of_its_subnet() {
+        let addresses = ["fd01::1", "fd02::abcd", "fd02::1", "fd02::2", "fd03::abcd"]
+            .map(|text| text.parse().unwrap());
+        let [_, temporary, stable, second, lone] = addresses;
+        let all = addresses.map(|address| InterfaceAddress {
+            address,
+            interface: "eth0".into(),
+            mtu: 1500,
+            is_up: true,
+        });
+        let chosen =
+            [temporary, second, lone].map(|source| lasting(source, &all, &[temporary, lone]));
+        assert_eq!(chosen, [stable, second, lone]);
+    }
+}

@@ -1,0 +1,298 @@
+//! The DNS server inside a Docker container.
+//!
+//! Docker's embedded resolver knows only the containers of its host, healthy or not. This server
+//! takes its queries, answers those for Weft's names and passes the rest back to it. The container's
+//! `resolv.conf`, its `dns` settings and the names on its other networks are thus unaffected. If a
+//! policy with domain names applies, Weft's resolver also answers the names that have a dot.
+
+use std::convert::Infallible;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::{Result, ensure};
+use cni::netns;
+use dns::PORT;
+use dns::answer::Answer;
+use dns::message::{self, Request};
+use dns::resolver::Resolver;
+use dns::stats::{self, Part};
+use hickory_proto::op::{Message, ResponseCode};
+use socket2::{Domain, Socket, Type};
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::{TcpListener, TcpSocket, TcpStream, UdpSocket};
+use tokio::sync::{OnceCell, watch};
+use tokio::task::JoinSet;
+use tokio::time::{MissedTickBehavior, interval, timeout};
+
+use super::engine::Engine;
+use crate::control::{DockerEndpoint, LookupRecorder, SharedControl};
+use kernel::host::container_dns::{self, EMBEDDED, FORWARDER, INTERCEPTION_TIMEOUT};
+use share::tasks::run_blocking;
+
+/// Maximum number of queries and connections in progress per container.
+const TASKS_MAX: usize = 256;
+
+/// Deadline of a query, and of an idle connection.
+const QUERY_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Deadline of a lookup for the flow log, so that a dead upstream occupies few tasks.
+const NAMING_TIMEOUT: Duration = Duration::from_millis(500);
+
+const DATAGRAM_LEN_MAX: usize = 4096;
+
+/// The destination port of the datagrams that keep the interception active (RFC 863).
+const DISCARD: u16 = 9;
+
+/// Number of lost heartbeats after which the interception is set up again.
+const MISSES_MAX: u8 = 2;
+
+pub(super) struct Server {
+    control: SharedControl,
+    has_own_dns: OnceCell<bool>,
+    lookups: Arc<LookupRecorder>,
+    udp: UdpSocket,
+    tcp: TcpListener,
+    sandbox: PathBuf,
+    resolver: Arc<Resolver>,
+    endpoints: watch::Receiver<Vec<DockerEndpoint>>,
+}
+
+impl Server {
+    pub(super) async fn start(
+        control: SharedControl,
+        sandbox: &Path,
+        resolver: Arc<Resolver>,
+        endpoints: watch::Receiver<Vec<DockerEndpoint>>,
+    ) -> Result<Arc<Self>> {
+        let (udp, tcp) = inside(sandbox, || {
+            let (udp, tcp) = (bound(Type::DGRAM, EMBEDDED)?, bound(Type::STREAM, EMBEDDED)?);
+            tcp.listen(128)?;
+            let (udp, tcp) = (std::net::UdpSocket::from(udp), std::net::TcpListener::from(tcp));
+            container_dns::intercept(udp.local_addr()?.port(), tcp.local_addr()?.port())?;
+            Ok((udp, tcp))
+        })
+        .await?;
+        let (udp, tcp) = (UdpSocket::from_std(udp)?, TcpListener::from_std(tcp)?);
+        Ok(Arc::new(Self {
+            lookups: control.with(|control| control.lookup_recorder()).await?,
+            control,
+            has_own_dns: OnceCell::new(),
+            udp,
+            tcp,
+            sandbox: sandbox.to_owned(),
+            resolver,
+            endpoints,
+        }))
+    }
+
+    pub(super) async fn run(self: Arc<Self>) -> Result<Infallible> {
+        let (mut tasks, mut buffer) = (JoinSet::<Result<()>>::new(), vec![0; DATAGRAM_LEN_MAX]);
+        let (mut heartbeat, mut missed) = (interval(INTERCEPTION_TIMEOUT / 4), 0);
+        heartbeat.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        heartbeat.reset();
+        loop {
+            let (server, has_room) = (Arc::clone(&self), tasks.len() < TASKS_MAX);
+            tokio::select! {
+                _ = heartbeat.tick() => {
+                    ensure!(missed < MISSES_MAX, "its nftables table was removed, or its firewall blocks DNS");
+                    missed += 1;
+                    self.udp.send_to(&[], (EMBEDDED, DISCARD)).await?;
+                    // This one returns here as long as queries are intercepted.
+                    self.udp.send_to(&[], (EMBEDDED, PORT)).await?;
+                }
+                received = self.udp.recv_from(&mut buffer) => {
+                    let (len, client) = received?;
+                    if len == 0 {
+                        missed = 0;
+                    } else if has_room {
+                        let query = buffer[..len].to_vec();
+                        tasks.spawn(async move { timeout(QUERY_TIMEOUT, server.serve_udp(&query, client)).await? });
+                    } else {
+                        stats::count(&self.resolver.stats().overload);
+                    }
+                }
+                accepted = self.tcp.accept(), if has_room => {
+                    let (mut stream, _) = accepted?;
+                    tasks.spawn(async move {
+                        loop {
+                            timeout(QUERY_TIMEOUT, server.serve_tcp(&mut stream)).await??;
+                        }
+                    });
+                }
+                Some(ended) = tasks.join_next() => if let Err(why) = ended? {
+                    tracing::debug!("a container's DNS exchange has ended: {why:#}");
+                },
+            }
+        }
+    }
+
+    async fn serve_udp(&self, query: &[u8], client: SocketAddr) -> Result<()> {
+        if let Some((request, answer)) = self.answer(query).await? {
+            self.udp.send_to(&message::respond_udp(&request, &answer), client).await?;
+            return Ok(());
+        }
+        let (forwarded, named) =
+            tokio::join!(self.forward_udp(query, client), self.look_up_for_flow_log(query));
+        forwarded.and(named)
+    }
+
+    async fn forward_udp(&self, query: &[u8], client: SocketAddr) -> Result<()> {
+        let docker = inside(&self.sandbox, || bound(Type::DGRAM, FORWARDER)).await?;
+        let docker = UdpSocket::from_std(docker.into())?;
+        docker.connect((EMBEDDED, PORT)).await?;
+        docker.send(query).await?;
+        let mut response = Vec::with_capacity(DATAGRAM_LEN_MAX);
+        docker.recv_buf(&mut response).await?;
+        let instead = self.answer_instead(query, &response).await?;
+        let response =
+            instead.map_or(response, |(request, answer)| message::respond_udp(&request, &answer));
+        self.udp.send_to(&response, client).await?;
+        Ok(())
+    }
+
+    /// Learns the addresses of a name that Docker answers. The container could forge Docker's
+    /// response, so recording that would let it choose what a later rule allows.
+    async fn look_up_for_flow_log(&self, query: &[u8]) -> Result<()> {
+        if let Ok(request) = message::parse(query)
+            && request.kind.is_ip_addr()
+            && request.name.num_labels() > 1
+            && self.lookups.has_flow_log
+        {
+            timeout(NAMING_TIMEOUT, self.answer_from_upstream(request)).await??;
+        }
+        Ok(())
+    }
+
+    async fn serve_tcp(&self, client: &mut TcpStream) -> Result<()> {
+        let query = read_message(client).await?;
+        let response = match self.answer(&query).await? {
+            Some((request, answer)) => message::respond_tcp(&request, &answer),
+            None => {
+                let docker = inside(&self.sandbox, || bound(Type::STREAM, FORWARDER)).await?;
+                let mut docker = TcpSocket::from_std_stream(docker.into())
+                    .connect((EMBEDDED, PORT).into())
+                    .await?;
+                write_message(&mut docker, &query).await?;
+                let response = read_message(&mut docker).await?;
+                let instead = self.answer_instead(&query, &response).await?;
+                instead
+                    .map_or(response, |(request, answer)| message::respond_tcp(&request, &answer))
+            }
+        };
+        write_message(client, &response).await
+    }
+
+    /// Returns `None` for a query that is Docker's to answer.
+    async fn answer(&self, query: &[u8]) -> Result<Option<(Request, Answer)>> {
+        let (Ok(request), Some(client)) = (message::parse(query), self.client().await?) else {
+            return Ok(None);
+        };
+        if let Some(answer) = self.resolver.answer_for_docker(&request, client).await {
+            return self.recorded(request, (answer, Part::Cluster), client).map(Some);
+        }
+        // Docker would ask from inside the container, where the policy denies that.
+        if request.name.num_labels() > 1 && self.lookups.has_domain_rules(client) {
+            return self.answer_from_upstream(request).await;
+        }
+        Ok(None)
+    }
+
+    /// Returns the endpoint on the first network that is not internal.
+    fn first_ordinary(&self) -> Option<DockerEndpoint> {
+        let is_ordinary =
+            |endpoint: &&DockerEndpoint| endpoint.is_in(&self.sandbox) && !endpoint.is_internal;
+        self.endpoints.borrow().iter().find(is_ordinary).cloned()
+    }
+
+    /// Answers with Weft's upstream resolvers, unless the container must not use them.
+    async fn answer_from_upstream(&self, request: Request) -> Result<Option<(Request, Answer)>> {
+        let Some(DockerEndpoint { container: Some(id), addresses, .. }) = self.first_ordinary()
+        else {
+            return Ok(None);
+        };
+        // Docker still asks a container's own servers, and the host's must not see those queries.
+        let inspect = || async { Engine::of(&self.control).await?.has_own_dns(&id).await };
+        let (false, Some(client)) =
+            (*self.has_own_dns.get_or_try_init(inspect).await?, addresses.first())
+        else {
+            return Ok(None);
+        };
+        let answer = self.resolver.answer(&request, *client).await;
+        self.recorded(request, answer, *client).map(Some)
+    }
+
+    /// Lets policies see the addresses of an answer before the container does.
+    fn recorded(
+        &self,
+        request: Request,
+        (answer, part): (Answer, Part),
+        client: IpAddr,
+    ) -> Result<(Request, Answer)> {
+        let may_send = self.resolver.response(&request, &answer, part).record(client);
+        ensure!(may_send, "the daemon is stopping");
+        Ok((request, answer))
+    }
+
+    /// Answers a query that Docker has failed because it takes the container for an internal one.
+    /// Since version 26 it does so unless an ordinary network has the gateway, which is the first to join.
+    async fn answer_instead(
+        &self,
+        query: &[u8],
+        response: &[u8],
+    ) -> Result<Option<(Request, Answer)>> {
+        let has_failed = || {
+            Message::from_vec(response)
+                .is_ok_and(|response| response.metadata.response_code == ResponseCode::ServFail)
+        };
+        let is_mistaken =
+            self.first_ordinary().is_some_and(|first| !first.has_gateway) && has_failed();
+        match is_mistaken.then(|| message::parse(query)) {
+            Some(Ok(request)) => self.answer_from_upstream(request).await,
+            Some(Err(_)) | None => Ok(None),
+        }
+    }
+
+    /// Waits until the container's names and routes work, and returns one of its addresses.
+    async fn client(&self) -> Result<Option<IpAddr>> {
+        let is_own = |endpoint: &&DockerEndpoint| endpoint.is_in(&self.sandbox);
+        let works =
+            |endpoint: &DockerEndpoint| endpoint.is_placed && endpoint.unidentified_in.is_none();
+        let mut endpoints = self.endpoints.clone();
+        let all = endpoints.wait_for(|all| all.iter().filter(is_own).all(works)).await?;
+        Ok(all.iter().find(is_own).and_then(|endpoint| endpoint.addresses.first().copied()))
+    }
+}
+
+/// Returns the queries to Docker's resolver.
+pub(super) async fn stop(sandbox: &Path) -> Result<()> {
+    inside(sandbox, || Ok(container_dns::stop_intercepting()?)).await
+}
+
+async fn inside<T: Send + 'static>(
+    sandbox: &Path,
+    work: impl FnOnce() -> Result<T> + Send + 'static,
+) -> Result<T> {
+    let sandbox = sandbox.to_owned();
+    run_blocking(move || netns::run_in(&sandbox, work)).await??
+}
+
+/// Binds any free port, even while the loopback interface is still down.
+fn bound(kind: Type, address: Ipv4Addr) -> Result<Socket> {
+    let socket = Socket::new(Domain::IPV4, kind.nonblocking(), None)?;
+    rustix::net::sockopt::set_ip_freebind(&socket, true)?;
+    socket.bind(&SocketAddr::from((address, 0)).into())?;
+    Ok(socket)
+}
+
+async fn read_message(stream: &mut TcpStream) -> Result<Vec<u8>> {
+    let mut message = vec![0; stream.read_u16().await?.into()];
+    stream.read_exact(&mut message).await?;
+    Ok(message)
+}
+
+async fn write_message(stream: &mut TcpStream, message: &[u8]) -> Result<()> {
+    let len = u16::try_from(message.len())?.to_be_bytes();
+    Ok(stream.write_all(&[&len, message].concat()).await?)
+}

@@ -1,0 +1,165 @@
+//! Queries to the Docker Engine's API.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, bail};
+use cni::rpc::{Client, ClientError};
+use serde::Deserialize;
+use serde_json::Value;
+
+use crate::control::{Candidates, SharedControl, now_unix_s};
+use api::containers::{Container, Health};
+use plan::inputs::membership::Membership;
+
+/// Timeout of a query. A starting Engine does not respond while it restarts containers.
+const TIMEOUT: Duration = Duration::from_secs(1);
+
+/// For how many seconds a created container is expected to start.
+const NEW_S: u64 = 60;
+
+pub(super) struct Engine(Client);
+
+/// A container in the Engine's list.
+#[derive(Debug, Deserialize)]
+#[serde(rename_all = "PascalCase")]
+pub(super) struct Listed {
+    pub(super) id: String,
+    pub(super) names: Vec<String>,
+    labels: Option<BTreeMap<String, String>>,
+    created: u64,
+    state: String,
+    status: String,
+    network_settings: Value,
+}
+
+impl Listed {
+    pub(super) fn health(&self) -> Health {
+        match self.status.rsplit_once(" (").map(|(_, detail)| detail) {
+            Some("unhealthy)") => Health::Unhealthy,
+            Some("health: starting)") => Health::Starting,
+            Some("Paused)") => Health::Paused,
+            Some(_) | None => Health::Healthy,
+        }
+    }
+
+    /// Whether the container is in a network of another driver. Weft's addresses have no subnet.
+    pub(super) fn is_bridged(&self) -> bool {
+        let mut networks = self.network_settings["Networks"].as_object().into_iter().flatten();
+        networks.any(|(_, network)| matches!(network["IPPrefixLen"].as_u64(), Some(1..32)))
+    }
+
+    pub(super) fn has_endpoint(&self, endpoint: &str) -> bool {
+        find_endpoint(&self.network_settings["Networks"], endpoint).is_some()
+    }
+}
+
+impl Engine {
+    pub(super) async fn of(control: &SharedControl) -> Result<Self> {
+        let socket = control.with(|control| control.docker().engine_socket()).await??;
+        Ok(Self(Client::new(socket).with_answer_timeout(TIMEOUT)))
+    }
+
+    /// Returns null for an object that does not exist.
+    async fn get(&self, path: &str) -> Result<Value> {
+        match self.0.get(path).await {
+            Ok(value) => Ok(value),
+            Err(ClientError::Refused { status: 404, .. }) => Ok(Value::Null),
+            // The client's own message is about weftd.
+            Err(_) => bail!("Docker does not answer {path} on {}", self.0.socket().display()),
+        }
+    }
+
+    pub(super) async fn running(&self) -> Result<Vec<Listed>> {
+        Ok(Vec::deserialize(self.get("/containers/json").await?)?)
+    }
+
+    async fn all(&self) -> Result<Vec<Listed>> {
+        Ok(Vec::deserialize(self.get("/containers/json?all=1").await?)?)
+    }
+
+    pub(super) async fn candidates(&self) -> Result<Candidates> {
+        let mut candidates = Candidates::default();
+        for Listed { names, state, created, .. } in self.all().await? {
+            let names = names.iter().map(|name| name.trim_start_matches('/').to_ascii_lowercase());
+            if state == "created" && now_unix_s() < created + NEW_S {
+                candidates.new.extend(names.clone());
+            }
+            if ["created", "exited", "restarting"].contains(&state.as_str()) {
+                candidates.stopped.extend(names);
+            }
+        }
+        Ok(candidates)
+    }
+
+    /// Whether a container was started with `--dns`.
+    pub(super) async fn has_own_dns(&self, id: &str) -> Result<bool> {
+        let container = self.get(&format!("/containers/{id}/json")).await?;
+        Ok(container["HostConfig"]["Dns"].as_array().is_some_and(|servers| !servers.is_empty()))
+    }
+
+    /// Finds an endpoint's container, without its aliases. This works during `Join`, when
+    /// [`Engine::inspect`] would deadlock.
+    pub(super) async fn identify(&self, network: &str, endpoint: &str) -> Result<Container> {
+        let network = self.get(&format!("/networks/{network}")).await?;
+        let name = find_endpoint(&network["Containers"], endpoint)
+            .and_then(|entry| entry["Name"].as_str());
+        let name = name.context("the network does not list the endpoint")?;
+        let all = self.all().await?;
+        let found = all.into_iter().find(|listed| listed.names.contains(&format!("/{name}")));
+        let Listed { id, labels, network_settings, .. } =
+            found.context("the container is not listed")?;
+        let settings = &network_settings["Networks"][network["Name"].as_str().unwrap_or_default()];
+        Ok(Container {
+            id,
+            name: name.to_owned(),
+            labels: Some(labels.unwrap_or_default()),
+            membership: Some(membership(&network, settings, Vec::new())?),
+            interface: None,
+        })
+    }
+
+    /// Returns a container with its aliases, or `None` if it no longer has the endpoint.
+    pub(super) async fn inspect(&self, id: &str, endpoint: &str) -> Result<Option<Container>> {
+        let container = self.get(&format!("/containers/{id}/json")).await?;
+        let Some(settings) = find_endpoint(&container["NetworkSettings"]["Networks"], endpoint)
+        else {
+            return Ok(None);
+        };
+        let network = self
+            .get(&format!("/networks/{}", String::deserialize(&settings["NetworkID"])?))
+            .await?;
+        // Docker 25 moved the generated names to the second list.
+        let lists = ["Aliases", "DNSNames"].into_iter().filter_map(|key| settings[key].as_array());
+        let aliases = lists.flatten().filter_map(Value::as_str).map(str::to_owned).collect();
+        Ok(Some(Container {
+            id: id.to_owned(),
+            name: String::deserialize(&container["Name"])?.trim_start_matches('/').to_owned(),
+            labels: Some(Option::deserialize(&container["Config"]["Labels"])?.unwrap_or_default()),
+            membership: Some(membership(&network, settings, aliases)?),
+            interface: None,
+        }))
+    }
+}
+
+fn find_endpoint<'a>(map: &'a Value, endpoint: &str) -> Option<&'a Value> {
+    map.as_object()?.values().find(|entry| entry["EndpointID"] == endpoint)
+}
+
+/// `settings` are those of the container's endpoint in the network.
+fn membership(network: &Value, settings: &Value, aliases: Vec<String>) -> Result<Membership> {
+    let name = network["Name"].as_str().context("the network is gone")?;
+    let fixed = ["IPv4Address", "IPv6Address"]
+        .into_iter()
+        .filter_map(|key| settings["IPAMConfig"][key].as_str()?.parse().ok());
+    let pools = network["IPAM"]["Config"].as_array().into_iter().flatten();
+    let subnets = pools.filter_map(|pool| pool["Subnet"].as_str()?.parse().ok());
+    Ok(Membership {
+        network: name.to_owned(),
+        is_internal: network["Internal"] == true,
+        aliases,
+        addresses: Vec::new(),
+        fixed: fixed.collect(),
+        subnets: subnets.collect(),
+    })
+}

@@ -1,0 +1,20 @@
+//! The network and IPAM driver for Docker.
+//!
+//! | module | purpose |
+//! | --- | --- |
+//! | [`driver`] | the plugin protocol, on the admin socket |
+//! | [`relay`] | a process that answers for the driver while the daemon is down |
+//! | [`engine`] | queries to the Docker Engine |
+//! | [`sync`] | the names, aliases and health of running containers |
+//! | [`sandbox`] | a container's network namespace, from when Docker has created it |
+//! | [`dns`] | the DNS server in that namespace |
+
+mod dns;
+pub(crate) mod driver;
+mod engine;
+#[doc(hidden)]
+pub mod options;
+#[doc(hidden)]
+pub mod relay;
+pub(crate) mod sandbox;
+pub(crate) mod sync;

@@ -1,0 +1,152 @@
+//! A process between Docker and the driver that outlives the daemon.
+//!
+//! Docker retries each call to an absent plugin for 15 s, so stopping a container would take a
+//! minute. The relay confirms such calls itself, and the next daemon releases what is gone. It listens
+//! in [`SOCKETS`], which Docker prefers to the file in [`SPECS`] that names the admin socket.
+
+use std::fs::{self, DirBuilder, Permissions};
+use std::io::{self, ErrorKind};
+use std::os::fd::{AsFd as _, OwnedFd};
+use std::os::unix::fs::{DirBuilderExt as _, PermissionsExt as _};
+use std::os::unix::net::UnixListener;
+use std::path::{Path, PathBuf};
+use std::process::Stdio;
+use std::time::{Duration, Instant};
+
+use anyhow::Result;
+use axum::body::Bytes;
+use axum::http::{StatusCode, Uri};
+use axum::{Json, Router};
+use cni::rpc::{Client, ClientError};
+use serde_json::{Value, json};
+use tokio::net::UnixStream;
+use tokio::process::Command;
+use tokio::time::sleep;
+
+use super::driver::{self, CALLS, START_TIMEOUT};
+use crate::control::{SharedControl, Subject};
+
+const SPECS: &str = "/etc/docker/plugins";
+const SOCKETS: &str = "/run/docker/plugins";
+
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+const RETRY_INTERVAL: Duration = Duration::from_millis(100);
+
+/// The files by which Docker finds a driver.
+#[derive(Debug)]
+pub struct Plugin {
+    pub spec: PathBuf,
+    pub socket: PathBuf,
+}
+
+impl Plugin {
+    pub fn named(name: &str) -> Self {
+        Self {
+            spec: format!("{SPECS}/{name}.spec").into(),
+            socket: format!("{SOCKETS}/{name}.sock").into(),
+        }
+    }
+
+    /// Returns the contents of the file that names the admin socket `admin`.
+    pub fn address(admin: &Path) -> String {
+        format!("unix://{}", admin.display())
+    }
+
+    /// Returns the plugins of a daemon. Most hosts have no such directory.
+    pub(crate) fn all_of(admin: &Path) -> Vec<Self> {
+        let files = fs::read_dir(SPECS).into_iter().flatten().flatten();
+        let all = files.filter_map(|file| {
+            Some(Self::named(file.file_name().to_str()?.strip_suffix(".spec")?))
+        });
+        all.filter(|plugin| {
+            fs::read_to_string(&plugin.spec).is_ok_and(|text| text == Self::address(admin))
+        })
+        .collect()
+    }
+
+    fn start_relay(&self, admin: &Path) -> io::Result<()> {
+        DirBuilder::new().recursive(true).mode(0o700).create(SOCKETS)?;
+        match fs::remove_file(&self.socket) {
+            Err(error) if error.kind() != ErrorKind::NotFound => return Err(error),
+            Ok(()) | Err(_) => {}
+        }
+        let listener = UnixListener::bind(&self.socket)?;
+        fs::set_permissions(&self.socket, Permissions::from_mode(0o600))?;
+        let mut command = Command::new("/proc/self/exe");
+        command.arg0("weft").args(["containers", "relay", "--socket"]).arg(admin).process_group(0);
+        command.stdin(OwnedFd::from(listener)).stdout(Stdio::null()).stderr(Stdio::null());
+        command.spawn().map(drop)
+    }
+}
+
+/// Starts the relays that are not running. Returns a problem, if there is any.
+async fn start_missing(admin: &Path) -> Option<String> {
+    let mut problem = None;
+    for plugin in Plugin::all_of(admin) {
+        if (plugin.socket.is_symlink() || UnixStream::connect(&plugin.socket).await.is_err())
+            && let Err(error) = plugin.start_relay(admin)
+        {
+            problem = Some(format!("cannot serve Docker on {}: {error}", plugin.socket.display()));
+        }
+    }
+    problem
+}
+
+/// Keeps the relays of the daemon with this admin socket running.
+pub(crate) async fn supervise(control: SharedControl, admin: PathBuf) -> Result<()> {
+    let mut reported = None;
+    loop {
+        let problem = start_missing(&admin).await;
+        if problem != reported {
+            reported.clone_from(&problem);
+            control.with(|control| control.report_problem(Subject::DockerRelay, problem)).await?;
+        }
+        sleep(CHECK_INTERVAL).await;
+    }
+}
+
+/// Serves the listening socket on standard input until its file is removed.
+pub fn run(admin: &Path) -> Result<()> {
+    let listener = UnixListener::from(io::stdin().as_fd().try_clone_to_owned()?);
+    let (address, admin) = (listener.local_addr()?, Client::new(admin));
+    listener.set_nonblocking(true)?;
+    let router = Router::new().fallback(move |uri: Uri, body: Bytes| async move {
+        forward(&admin, uri.path(), &body).await.map(Json)
+    });
+    let removed = async move {
+        while address.as_pathname().is_some_and(Path::exists) {
+            sleep(CHECK_INTERVAL).await;
+        }
+    };
+    tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
+        let listener = tokio::net::UnixListener::from_std(listener)?;
+        Ok(axum::serve(listener, router).with_graceful_shutdown(removed).await?)
+    })
+}
+
+async fn forward(admin: &Client, path: &str, body: &[u8]) -> Result<Value, StatusCode> {
+    if !["/Plugin.", "/NetworkDriver.", "/IpamDriver."]
+        .iter()
+        .any(|prefix| path.starts_with(prefix))
+    {
+        return Err(StatusCode::NOT_FOUND);
+    }
+    let request = driver::parse(body).or(Err(StatusCode::BAD_REQUEST))?;
+    // A daemon of a later release may know more calls than this process.
+    let call = CALLS.iter().find(|(known, _)| *known == path).map(|(_, call)| *call);
+    let deadline = Instant::now() + START_TIMEOUT;
+    loop {
+        let error = match admin.post(path, &request).await {
+            Ok(response) => return Ok(response),
+            Err(ClientError::Refused { status: 404, .. }) => return Err(StatusCode::NOT_FOUND),
+            Err(error) => error,
+        };
+        if let Some(response) = call.ok_or(StatusCode::NOT_FOUND)?.response_without_daemon() {
+            return Ok(response);
+        }
+        if !error.is_transient() || Instant::now() >= deadline {
+            return Ok(json!({ driver::error_field(path): error.to_string() }));
+        }
+        sleep(RETRY_INTERVAL).await;
+    }
+}

@@ -1,0 +1,148 @@
+//! The tasks that follow the network namespaces of Docker containers.
+//!
+//! Docker makes no call to the driver between creating a namespace and starting the container's
+//! process. Each task therefore polls for its namespace, and intercepts DNS while Docker is still
+//! setting up its own resolver and moving the interface.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use anyhow::Result;
+use cni::link::ExistingInterface;
+use cni::netns;
+use tokio::sync::watch;
+use tokio::task::JoinSet;
+use tokio::time::sleep;
+
+use super::dns;
+use crate::control::{DockerEndpoint, SharedControl};
+use ::dns::resolver::Resolver;
+use share::tasks::run_blocking;
+
+const POLL_MIN: Duration = Duration::from_millis(2);
+const RETRY_INTERVAL: Duration = Duration::from_secs(5);
+
+type Endpoints = watch::Receiver<Vec<DockerEndpoint>>;
+
+pub(crate) async fn run(control: SharedControl) -> Result<()> {
+    let (mut endpoints, resolver) =
+        control.with(|control| (control.docker().subscribe(), control.dns().cloned())).await?;
+    let (mut tasks, mut running) = (JoinSet::new(), BTreeMap::new());
+    loop {
+        let paths = BTreeSet::from_iter(
+            endpoints.borrow_and_update().iter().filter_map(|endpoint| endpoint.sandbox.clone()),
+        );
+        for path in paths {
+            running.entry(path.clone()).or_insert_with(|| {
+                let sandbox =
+                    Sandbox { control: control.clone(), endpoints: endpoints.clone(), path };
+                tasks.spawn(sandbox.follow(resolver.clone()))
+            });
+        }
+        tokio::select! {
+            changed = endpoints.changed() => changed?,
+            Some(ended) = tasks.join_next() => drop(running.remove(&ended??)),
+        }
+    }
+}
+
+struct Sandbox {
+    control: SharedControl,
+    endpoints: Endpoints,
+    path: PathBuf,
+}
+
+impl Sandbox {
+    /// Runs until the namespace has no endpoint, and returns its path.
+    async fn follow(self, resolver: Option<Arc<Resolver>>) -> Result<PathBuf> {
+        let serve = async {
+            let since = Instant::now();
+            while !netns::is_netns(&self.path) {
+                pause(since).await;
+            }
+            tokio::try_join!(self.serve_dns(resolver), self.place_interfaces())
+        };
+        let mut endpoints = self.endpoints.clone();
+        let is_unused =
+            |all: &Vec<DockerEndpoint>| !all.iter().any(|endpoint| endpoint.is_in(&self.path));
+        tokio::select! {
+            served = serve => served.map(drop)?,
+            unused = async { endpoints.wait_for(is_unused).await.map(drop) } => unused?,
+        }
+        self.report(None).await?;
+        if let Err(why) = dns::stop(&self.path).await {
+            // The interception also expires by itself.
+            tracing::debug!("cannot return DNS to Docker in {}: {why:#}", self.path.display());
+        }
+        Ok(self.path)
+    }
+
+    async fn serve_dns(&self, resolver: Option<Arc<Resolver>>) -> Result<()> {
+        let Some(resolver) = resolver else { return Ok(()) };
+        loop {
+            let Err(why) = async {
+                let server = dns::Server::start(
+                    self.control.clone(),
+                    &self.path,
+                    Arc::clone(&resolver),
+                    self.endpoints.clone(),
+                )
+                .await?;
+                self.report(None).await?;
+                server.run().await
+            }
+            .await;
+            self.report(Some(format!("{why:#}"))).await?;
+            sleep(RETRY_INTERVAL).await;
+        }
+    }
+
+    async fn report(&self, failure: Option<String>) -> Result<()> {
+        let path = self.path.clone();
+        self.control.with(|control| control.docker().set_dns_failure(path, failure)).await
+    }
+
+    /// Tells the control plane about each interface that Docker has moved here.
+    async fn place_interfaces(&self) -> Result<()> {
+        let (mut endpoints, mut since) = (self.endpoints.clone(), Instant::now());
+        loop {
+            let is_awaited =
+                |endpoint: &&DockerEndpoint| endpoint.is_in(&self.path) && !endpoint.is_placed;
+            let awaited =
+                Vec::from_iter(endpoints.borrow_and_update().iter().filter(is_awaited).cloned());
+            if awaited.is_empty() {
+                endpoints.changed().await?;
+                since = Instant::now();
+            }
+            for DockerEndpoint { id, mac, .. } in awaited {
+                let path = self.path.clone();
+                // The first one that is placed gets the routes.
+                if !run_blocking(move || is_up(&path, mac)).await? {
+                    break;
+                }
+                if let Err(why) =
+                    self.control.update(move |control| control.endpoints().place(&id)).await?
+                {
+                    tracing::warn!(
+                        "cannot take over an interface in {}: {why:#}",
+                        self.path.display()
+                    );
+                    sleep(RETRY_INTERVAL).await;
+                }
+            }
+            pause(since).await;
+        }
+    }
+}
+
+/// A namespace that cannot be read has just been removed, and its endpoints follow.
+fn is_up(netns: &Path, mac: ipam::Mac) -> bool {
+    matches!(ExistingInterface::find(netns, mac.0), Ok(Some(found)) if found.link().is_up)
+}
+
+/// Sleeps between two polls, and longer once a start has stalled.
+async fn pause(since: Instant) {
+    sleep((since.elapsed() / 200).clamp(POLL_MIN, RETRY_INTERVAL)).await;
+}

@@ -1,0 +1,26 @@
+//! The node daemon, `weftd`.
+//!
+//! | module | purpose |
+//! | --- | --- |
+//! | [`daemon`] | startup, supervision and shutdown |
+//! | [`control`] | the control plane: attaches pods, gathers the plan's inputs and applies it |
+//! | [`admin`] | the admin socket and metrics servers, and their client |
+//! | [`kubernetes`] | node placement, object snapshots, leader election, API server writes |
+//! | [`networks`] | conflict checks between several networks on one node |
+//! | [`reload`], [`uninstall`] | configuration reload; removal from a node |
+
+pub mod admin;
+#[doc(hidden)]
+pub mod calls;
+mod check;
+pub mod control;
+pub mod daemon;
+#[doc(hidden)]
+pub mod docker;
+#[doc(hidden)]
+pub mod heap;
+pub mod kubernetes;
+pub mod networks;
+pub mod reload;
+mod segments;
+pub mod uninstall;

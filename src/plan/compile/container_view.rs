@@ -1,0 +1,99 @@
+//! What a container must know about the other members of its networks. No I/O.
+//!
+//! A bridge has a subnet, which selects the interface for each neighbor and holds the fixed addresses.
+//! Weft's networks share the pod subnets, so a container gets both by address instead.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+use std::path::PathBuf;
+
+use conf::cluster::{ClusterState, Labels};
+use ipam::{Allocation, Ipam};
+use ipnetwork::IpNetwork;
+
+use crate::inputs::membership::{self, Membership};
+
+/// One interface of a container.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct InterfaceView {
+    pub mac: [u8; 6],
+    pub addresses: Vec<IpAddr>,
+    pub gateways: Vec<IpAddr>,
+    /// The members of its network, unless it is the first interface, which reaches all other pods.
+    pub peers: BTreeSet<IpAddr>,
+    pub subnets: Vec<IpNetwork>,
+    /// The real address behind each fixed one in the network, including its own.
+    pub fixed: BTreeMap<IpAddr, IpAddr>,
+}
+
+/// The members of a network on all nodes.
+#[derive(Debug, Default)]
+struct Members {
+    addresses: BTreeSet<IpAddr>,
+    fixed: BTreeMap<IpAddr, IpAddr>,
+}
+
+/// Returns the interfaces in each network namespace that needs more than an ordinary pod's routes.
+pub fn compile(
+    ipam: &Ipam,
+    state: &ClusterState,
+    gateways: &[IpAddr],
+) -> BTreeMap<PathBuf, Vec<InterfaceView>> {
+    let mut local =
+        Vec::from_iter(ipam.iter().filter_map(|held| Some((held, membership_of(held)?))));
+    let mut views = BTreeMap::<PathBuf, Vec<InterfaceView>>::new();
+    if local.is_empty() {
+        return views;
+    }
+    let mut networks = BTreeMap::<String, Members>::new();
+    for pod in state.pods() {
+        for own in Membership::all(&pod.labels) {
+            let addresses = Vec::from_iter(own.addresses_among(&pod.addresses));
+            let members = networks.entry(own.network).or_default();
+            members.fixed.extend(pair(own.fixed, &addresses));
+            members.addresses.extend(addresses);
+        }
+    }
+    // If a service runs on several hosts, each host uses its own replica.
+    for (held, own) in &local {
+        let members = networks.entry(own.network.clone()).or_default();
+        members.fixed.extend(pair(own.fixed.clone(), &Vec::from_iter(held.addresses())));
+    }
+    local.sort_by_key(|(held, _)| membership::rank(held));
+    for (held, own) in local {
+        let (Some(netns), Some(members)) = (held.record.port.netns(), networks.get(&own.network))
+        else {
+            continue;
+        };
+        // As on a bridge, the first address of a subnet is the host.
+        let routers = own.subnets.iter().filter_map(|subnet| subnet.iter().nth(1));
+        let mut fixed = BTreeMap::from_iter(pair(routers, gateways));
+        fixed.extend(&members.fixed);
+        let interfaces = views.entry(netns.path.clone()).or_default();
+        interfaces.push(InterfaceView {
+            mac: held.mac.0,
+            addresses: held.addresses().collect(),
+            gateways: gateways.to_vec(),
+            peers: if interfaces.is_empty() { BTreeSet::new() } else { members.addresses.clone() },
+            subnets: own.subnets,
+            fixed,
+        });
+    }
+    views.retain(|_, interfaces| !matches!(&interfaces[..], [only] if only.fixed.is_empty()));
+    views
+}
+
+fn membership_of(interface: &Allocation) -> Option<Membership> {
+    membership::network_of(interface)?;
+    Membership::all(&Labels::from_iter(interface.record.labels.clone())).pop()
+}
+
+/// Pairs each `fixed` address with the `real` one of its family.
+fn pair(
+    fixed: impl IntoIterator<Item = IpAddr>,
+    real: &[IpAddr],
+) -> impl Iterator<Item = (IpAddr, IpAddr)> {
+    fixed.into_iter().filter_map(|fixed| {
+        Some((fixed, *real.iter().find(|real| real.is_ipv4() == fixed.is_ipv4())?))
+    })
+}

@@ -1,0 +1,226 @@
+//! The policies that keep the containers of different networks apart. No I/O.
+//!
+//! Containers with the same networks and published ports share one admin policy. It only passes or
+//! denies, so NetworkPolicies still apply within a network. It comes after all other admin policies,
+//! which can therefore make exceptions.
+//!
+//! Two further kinds apply to single addresses of containers with several networks. One closes the
+//! address to the other networks. The other reopens the ports of a Service, which uses one address for all.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use conf::cluster::policy::{
+    ClusterPolicy, NamespaceSelection, PodSelection, PolicyAction, PolicyPeer, PolicyPort,
+    PolicyRule, PolicyTier, PortRange,
+};
+use conf::cluster::{Change, LabelSelector, Labels, Object, ObjectKind, ObjectName, Protocol};
+use conf::cluster::{Operator, Requirement, Service, TargetPort};
+
+use super::policies::protocol_of;
+use crate::inputs::membership::{
+    self, ADDRESS_IN, DEFAULT_NETWORK, ISOLATION, Membership, NETWORK,
+};
+
+/// Follows the priorities of declared policies, which end at 1000.
+const PRIORITY: u16 = 1001;
+
+/// Derives the policies from the pods that come and go.
+#[derive(Debug, Default)]
+pub struct Isolation {
+    /// The labels of each container, by its name and node.
+    containers: BTreeMap<(ObjectName, Arc<str>), Labels>,
+    services: BTreeMap<ObjectName, Arc<Service>>,
+    /// By name.
+    policies: BTreeMap<Arc<str>, Arc<ClusterPolicy>>,
+}
+
+impl Isolation {
+    /// Appends the changes of the policies that `changes` cause.
+    pub fn extend(&mut self, changes: &mut Vec<Change>) {
+        let mut is_affected = false;
+        for change in &*changes {
+            if let Change::SetPod(pod) = change {
+                let key = (pod.id.clone(), Arc::clone(&pod.node));
+                is_affected |= self.containers.remove(&key).is_some();
+                if pod.labels.get(ISOLATION).is_some() {
+                    self.containers.insert(key, pod.labels.clone());
+                    is_affected = true;
+                }
+            } else if let Change::RemovePod { id, node } = change {
+                is_affected |= self.containers.remove(&(id.clone(), Arc::clone(node))).is_some();
+            } else if let Change::Set(Object::Service(service)) = change {
+                self.services.insert(service.id.clone(), Arc::clone(service));
+                is_affected = true;
+            } else if let Change::Remove(key) = change
+                && key.kind == ObjectKind::Service
+            {
+                is_affected |= self.services.remove(&key.id).is_some();
+            }
+        }
+        if !is_affected {
+            return;
+        }
+        let wanted = BTreeMap::from_iter(
+            self.wanted().into_iter().map(|policy| (Arc::clone(&policy.name), Arc::new(policy))),
+        );
+        let object = |policy| Object::ClusterPolicy(Arc::clone(policy));
+        let unused = self.policies.values().filter(|policy| !wanted.contains_key(&policy.name));
+        changes.extend(unused.map(|policy| Change::Remove(object(policy).key())));
+        let changed =
+            wanted.values().filter(|policy| self.policies.get(&policy.name) != Some(policy));
+        changes.extend(changed.map(|policy| Change::Set(object(policy))));
+        self.policies = wanted;
+    }
+
+    fn wanted(&self) -> Vec<ClusterPolicy> {
+        let groups =
+            self.containers.values().filter_map(|labels| Some((labels.get(ISOLATION)?, labels)));
+        let groups = BTreeMap::from_iter(groups);
+        // Any policy slows down new connections, and the default network alone needs none.
+        let is_default = |own: Membership| own.network == DEFAULT_NETWORK && !own.is_internal;
+        if groups.values().flat_map(|labels| Membership::all(labels)).all(is_default) {
+            return Vec::new();
+        }
+        let multihomed = Vec::from_iter(
+            self.containers.iter().filter(|(_, labels)| networks(labels).count() > 1),
+        );
+        let shared =
+            BTreeSet::from_iter(multihomed.iter().flat_map(|(_, labels)| networks(labels)));
+        let services = self.services.values().filter(|service| {
+            multihomed.iter().any(|((id, _), labels)| may_select(service, id, labels))
+        });
+        let mut policies =
+            Vec::from_iter(groups.into_iter().map(|(digest, labels)| policy(digest, labels)));
+        policies.extend(services.map(|service| service_policy(service)));
+        policies.extend(shared.into_iter().map(address_policy));
+        policies
+    }
+}
+
+fn networks(labels: &Labels) -> impl Iterator<Item = &str> {
+    labels.iter().filter_map(|(key, _)| key.strip_prefix(NETWORK))
+}
+
+/// A Pod manifest may add the labels that a container lacks.
+fn may_select(service: &Service, id: &ObjectName, labels: &Labels) -> bool {
+    service.id.namespace == id.namespace
+        && !service.selector.is_empty()
+        && !service.ports.is_empty()
+        && service
+            .selector
+            .iter()
+            .all(|(key, value)| labels.get(key).is_none_or(|own| own == value))
+}
+
+fn service_policy(service: &Service) -> ClusterPolicy {
+    let ports = service.ports.iter().map(|port| match &port.target {
+        TargetPort::Number(number) => PolicyPort::Numbers {
+            protocol: port.protocol,
+            ports: PortRange { first: *number, last: *number },
+        },
+        TargetPort::Name(name) => {
+            PolicyPort::Named { protocol: Some(port.protocol), name: Arc::clone(name) }
+        }
+    });
+    let open =
+        PolicyRule { ports: ports.collect(), ..rule("target ports", PolicyAction::Pass, None) };
+    let mut subject = pods([(ADDRESS_IN.to_owned(), Operator::Exists)]);
+    subject.namespaces = NamespaceSelection::Own(Arc::clone(&service.id.namespace));
+    subject.pods.labels = service.selector.clone();
+    admin_policy(&format!("service:{}", service.id), PRIORITY + 1, subject, [open].into())
+}
+
+fn address_policy(network: &str) -> ClusterPolicy {
+    let closed =
+        rule("address in another network", PolicyAction::Deny, Some(strangers(&[network])));
+    let subject = pods([(ADDRESS_IN.to_owned(), Operator::In([network.into()].into()))]);
+    admin_policy(network, PRIORITY + 2, subject, [closed].into())
+}
+
+fn admin_policy(
+    name: &str,
+    priority: u16,
+    subject: PodSelection,
+    ingress: Box<[PolicyRule]>,
+) -> ClusterPolicy {
+    ClusterPolicy {
+        kind: ObjectKind::ClusterNetworkPolicy,
+        // No declared object can have this name.
+        name: format!("networks:{name}").into(),
+        tier: PolicyTier::Admin,
+        priority,
+        subject,
+        ingress,
+        egress: Box::default(),
+        is_closed: false,
+    }
+}
+
+/// Selects the containers that are in none of the `networks`.
+fn strangers(networks: &[&str]) -> PodSelection {
+    let outside =
+        networks.iter().map(|network| (format!("{NETWORK}{network}"), Operator::DoesNotExist));
+    pods(outside.chain([(ISOLATION.to_owned(), Operator::Exists)]))
+}
+
+fn policy(digest: &Arc<str>, labels: &Labels) -> ClusterPolicy {
+    let networks = Vec::from_iter(networks(labels));
+    let ports: Box<[_]> = published(labels).collect();
+    let open = (!ports.is_empty())
+        .then(|| PolicyRule { ports, ..rule("published ports", PolicyAction::Pass, None) });
+    let closed = rule("no common network", PolicyAction::Deny, Some(strangers(&networks)));
+    let confined = [
+        rule("pods", PolicyAction::Pass, Some(pods([]))),
+        rule("internal network", PolicyAction::Deny, None),
+    ];
+    let name = format!("{}:{digest:.8}", networks.join(","));
+    let subject = pods([(ISOLATION.to_owned(), Operator::In([Arc::clone(digest)].into()))]);
+    let mut policy =
+        admin_policy(&name, PRIORITY, subject, open.into_iter().chain([closed]).collect());
+    if Membership::all(labels).iter().all(|own| own.is_internal) {
+        policy.egress = confined.into();
+    }
+    policy
+}
+
+/// Derives a policy from labels, one `KEY=VALUE` per line. This is the entry point for fuzzing.
+///
+/// # Panics
+/// If the policy would separate two containers that have these labels and a network.
+pub fn check_container_labels(text: &str) {
+    let labels: Labels = text.lines().filter_map(|line| line.split_once('=')).collect();
+    let policy = policy(&"digest".into(), &labels);
+    let mut peers = policy.ingress.iter().flat_map(|rule| rule.peers.iter().flatten());
+    let is_denied =
+        peers.any(|peer| matches!(peer, PolicyPeer::Pods(it) if it.pods.selects(&labels)));
+    assert!(!is_denied || Membership::all(&labels).is_empty());
+}
+
+fn published(labels: &Labels) -> impl Iterator<Item = PolicyPort> {
+    membership::published_ports(labels).filter_map(|(number, ports)| {
+        let wanted = vswitch::service::Protocol::from_number(number)?;
+        let all = [Protocol::Tcp, Protocol::Udp, Protocol::Sctp];
+        let protocol = all.into_iter().find(|protocol| protocol_of(*protocol) == wanted)?;
+        Some(PolicyPort::Numbers {
+            protocol,
+            ports: PortRange { first: *ports.start(), last: *ports.end() },
+        })
+    })
+}
+
+/// Selects the pods of all namespaces that meet the requirements.
+fn pods(requirements: impl IntoIterator<Item = (String, Operator)>) -> PodSelection {
+    let requirements = requirements.into_iter();
+    let expressions =
+        requirements.map(|(key, operator)| Requirement { key: key.into(), operator }).collect();
+    PodSelection {
+        namespaces: NamespaceSelection::Selected(LabelSelector::default()),
+        pods: LabelSelector { expressions, ..LabelSelector::default() },
+    }
+}
+
+fn rule(name: &str, action: PolicyAction, peers: Option<PodSelection>) -> PolicyRule {
+    let peers = peers.map(|pods| [PolicyPeer::Pods(pods)].into());
+    PolicyRule { name: Some(name.into()), action, peers, ports: Box::default() }
+}

@@ -1,0 +1,138 @@
+//! The labels of a container with all its interfaces, besides those of [`objects::membership`]. No I/O.
+//!
+//! They travel with the pod, so every node derives the same DNS names and isolation from them.
+//!
+//! | label | value |
+//! | --- | --- |
+//! | `port.weft.io/PROTOCOL-FIRST-LAST` | empty; these container ports are published |
+//! | `weft.io/isolation` | a digest of the networks and ports |
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+use std::ops::RangeInclusive;
+
+use aws_lc_rs::digest::{SHA256, digest};
+use conf::cluster::{Labels, names};
+use ipam::Allocation;
+use objects::membership::{INTERNAL, address_labels, is_membership_label};
+pub use objects::membership::{Membership, NETWORK};
+
+/// The network that `weft containers setup` creates by default.
+pub const DEFAULT_NETWORK: &str = "weft";
+
+pub const ISOLATION: &str = "weft.io/isolation";
+/// Only for policies: the network of the address that a connection goes to.
+pub(crate) const ADDRESS_IN: &str = "weft.io/address-in";
+const PORT: &str = "port.weft.io/";
+/// Only in the node's own records: the order in which a container got its interfaces.
+pub const RANK: &str = "weft.io/interface";
+
+/// Returns the labels that policies see at each address of a container with several networks.
+pub(crate) fn labels_by_address(labels: &Labels) -> Vec<(IpAddr, Labels)> {
+    let mut all = Vec::new();
+    for Membership { network, addresses, .. } in Membership::all(labels) {
+        let pairs =
+            || labels.pairs().iter().cloned().chain([(ADDRESS_IN.into(), network.as_str().into())]);
+        all.extend(addresses.into_iter().map(|address| (address, pairs().collect())));
+    }
+    all
+}
+
+/// Returns the name of an interface's network, as it is used in labels.
+pub fn network_of(interface: &Allocation) -> Option<&str> {
+    interface.record.labels.keys().find_map(|key| key.strip_prefix(NETWORK))
+}
+
+/// Whether only Weft may set this label. An image must not be able to join a network.
+pub fn is_reserved(key: &str) -> bool {
+    [ADDRESS_IN, ISOLATION, RANK].contains(&key)
+        || is_membership_label(key)
+        || key.starts_with(PORT)
+}
+
+/// Whether the network of this interface has no external access.
+pub fn is_internal(interface: &Allocation) -> bool {
+    interface.record.labels.iter().any(|(key, kind)| key.starts_with(NETWORK) && kind == INTERNAL)
+}
+
+/// Returns an interface's [`RANK`]. The first has a container's Services and published ports.
+pub fn rank(interface: &Allocation) -> u32 {
+    interface.record.labels.get(RANK).and_then(|rank| rank.parse().ok()).unwrap_or(0)
+}
+
+/// Returns the label of an interface that follows the `earlier` ones, if there are any.
+pub fn rank_after<'a>(earlier: impl Iterator<Item = &'a Allocation>) -> Option<(String, String)> {
+    Some((RANK.to_owned(), earlier.map(rank).max()?.saturating_add(1).to_string()))
+}
+
+/// Returns the labels of a container with these interfaces.
+pub fn merged_labels(interfaces: &[&Allocation]) -> BTreeMap<String, String> {
+    let mut labels =
+        BTreeMap::from_iter(interfaces.iter().flat_map(|held| held.record.labels.clone()));
+    labels.remove(RANK);
+    if !labels.keys().any(|key| key.starts_with(NETWORK)) {
+        return labels;
+    }
+    if interfaces.len() > 1 {
+        for interface in interfaces {
+            let Some(network) = network_of(interface) else { continue };
+            labels.extend(address_labels(network, interface.addresses()));
+        }
+    }
+    let ports = interfaces.iter().flat_map(|held| &held.record.extras.host_ports);
+    let public = ports.filter(|port| port.host_ip.is_none_or(|ip| !ip.is_loopback()));
+    let public = Vec::from_iter(BTreeSet::from_iter(
+        public.map(|port| (port.protocol, port.container_port)),
+    ));
+    for run in public.chunk_by(|one, next| one.0 == next.0 && next.1 - one.1 == 1) {
+        let ((protocol, first), (_, last)) = (run[0], run[run.len() - 1]);
+        labels.insert(format!("{PORT}{protocol}-{first}-{last}"), String::new());
+    }
+    let isolating =
+        labels.iter().filter(|(key, _)| key.starts_with(NETWORK) || key.starts_with(PORT));
+    let text = String::from_iter(isolating.map(|(key, value)| format!("{key}={value},")));
+    labels.insert(ISOLATION.to_owned(), short_digest(&text));
+    labels
+}
+
+/// Returns the published container ports in a pod's labels, with their IP protocol numbers.
+pub(crate) fn published_ports(labels: &Labels) -> impl Iterator<Item = (u8, RangeInclusive<u16>)> {
+    labels.iter().filter_map(|(key, _)| {
+        let (protocol, ports) = key.strip_prefix(PORT)?.split_once('-')?;
+        let (first, last) = ports.split_once('-')?;
+        let ports = first.parse().ok()?..=last.parse().ok()?;
+        (!ports.is_empty()).then_some((protocol.parse().ok()?, ports))
+    })
+}
+
+pub(crate) fn short_digest(text: &str) -> String {
+    let hash = digest(&SHA256, text.as_bytes());
+    format!("{:016x}", hash.as_ref()[..8].iter().fold(0, |all, byte| all << 8 | u64::from(*byte)))
+}
+
+/// Returns a network's name as it is used in label keys. Different networks stay different.
+pub fn label_name(network: &str) -> String {
+    if !network.is_empty() && names::label_value(network).is_ok() {
+        return network.to_owned();
+    }
+    let readable = String::from_iter(network.chars().filter(char::is_ascii_alphanumeric).take(40));
+    readable + &short_digest(network)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn any_network_name_gives_valid_and_distinct_labels() {
+        let long = "x".repeat(70);
+        let networks = ["a b", "a/b", "ab", "ab_", "", &long, &long[1..]];
+        let all = networks.map(|network| {
+            Membership { network: label_name(network), ..Membership::default() }.labels("c")
+        });
+        for (key, value) in all.iter().flatten() {
+            assert_eq!(overlay::pods::label_fault(key, value), None);
+        }
+        assert_eq!(BTreeSet::from(all).len(), networks.len());
+    }
+}

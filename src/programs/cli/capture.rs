@@ -1,0 +1,173 @@
+//! `weft capture`: packets with their verdicts, as text or as pcapng.
+
+use std::fs::File;
+use std::io::{self, IsTerminal as _, Write};
+use std::ops::ControlFlow;
+use std::os::unix::fs::OpenOptionsExt as _;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+
+use anyhow::{Context as _, Result, bail, ensure};
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use clap::Args;
+use ipnetwork::IpNetwork;
+
+use super::args::TargetArgs;
+use super::signals;
+use super::trace::steps;
+use api::observe::{CaptureLine, CaptureQuery};
+use lab::Interrupt;
+
+/// Capture packets in the switch, each with its verdict or drop reason
+///
+/// Packets appear as they entered the switch. Filters match before or after NAT, and all must
+/// match. Without --write, each packet is printed as a line.
+#[derive(Debug, Args)]
+#[command(after_help = "\
+Examples:
+  sudo weft capture --dropped
+  sudo weft capture --pod default/web --port 8080 --count 100 -w web.pcapng
+  sudo weft capture --address 10.244.1.0/24 -w - | wireshark -k -i -")]
+pub(super) struct CaptureArgs {
+    /// Only packets from or to this pod: NAMESPACE/NAME, or a unique name
+    #[arg(long, value_name = "POD")]
+    pod: Option<String>,
+    /// Only packets from or to this address or range
+    #[arg(long, value_name = "CIDR")]
+    address: Option<IpNetwork>,
+    /// Only packets from or to this port
+    #[arg(long, value_name = "PORT", value_parser = clap::value_parser!(u16).range(1..))]
+    port: Option<u16>,
+    /// Only dropped packets
+    #[arg(long)]
+    dropped: bool,
+    /// Write pcapng to this new file or named pipe, or with `-` to standard output
+    #[arg(short, long, value_name = "FILE")]
+    write: Option<PathBuf>,
+    /// Stop after this many packets
+    #[arg(short, long, default_value_t = 100_000, value_parser = clap::value_parser!(u64).range(1..))]
+    count: u64,
+    /// Stop after this many seconds
+    #[arg(long, value_name = "SECONDS")]
+    duration: Option<u32>,
+    /// Bytes to keep of each frame
+    #[arg(short, long, default_value_t = 2048, value_parser = clap::value_parser!(u32).range(14..=131_072))]
+    snaplen: u32,
+    #[command(flatten)]
+    target: TargetArgs,
+}
+
+pub(super) fn run(arguments: &CaptureArgs, out: &mut impl Write) -> Result<()> {
+    let CaptureArgs { pod, address, port, dropped, snaplen, .. } = arguments;
+    let query = CaptureQuery::builder()
+        .pod(pod.clone())
+        .address(*address)
+        .port(*port)
+        .dropped(*dropped)
+        .snaplen(Some(*snaplen))
+        .build();
+    let (admin, interrupt) = (arguments.target.admin()?, Interrupt::default());
+    let (mut file, mut started) = (None, None);
+    let (mut count, mut missed) = (0, 0);
+    let mut handle = |line| {
+        // The first line shows that the daemon has accepted the request.
+        if started.is_none() {
+            file = arguments.write.as_deref().map(|path| open(path, *snaplen)).transpose()?;
+            signals::install(&interrupt)?;
+            eprintln!("capturing; press Ctrl-C to stop");
+        }
+        let started = *started.get_or_insert_with(Instant::now);
+        match line {
+            CaptureLine::Missed { missed: total } => missed = total,
+            CaptureLine::Packet { time_us, len, data, hop } => {
+                let comment = steps(&hop).join(", ");
+                match &mut file {
+                    Some(file) => {
+                        file.write_all(&packet_block(
+                            time_us,
+                            len,
+                            &STANDARD.decode(data)?,
+                            &comment,
+                        ))?;
+                        file.flush()?;
+                    }
+                    None => {
+                        let time = jiff::Timestamp::from_microsecond(time_us.cast_signed())?;
+                        let ends = hop
+                            .before
+                            .map(|[from, to]| format!(" {from} > {to}"))
+                            .unwrap_or_default();
+                        writeln!(out, "{time:.6}{ends} {len} bytes: {comment}")?;
+                    }
+                }
+                count += 1;
+            }
+            _ => bail!("the daemon sent an unknown kind of line"),
+        }
+        let is_late = arguments
+            .duration
+            .is_some_and(|seconds| started.elapsed() >= Duration::from_secs(seconds.into()));
+        anyhow::Ok(count >= arguments.count || is_late || interrupt.is_set())
+    };
+    let mut outcome = Ok(false);
+    admin.capture(&query, |line| {
+        outcome = handle(line);
+        if matches!(outcome, Ok(false)) {
+            ControlFlow::Continue(())
+        } else {
+            ControlFlow::Break(())
+        }
+    })?;
+    let is_complete = outcome?;
+    let packets = if count == 1 { "packet" } else { "packets" };
+    eprintln!("{count} {packets} captured, {missed} missed because the buffer was full");
+    ensure!(is_complete, "the capture ended early because the daemon stopped");
+    Ok(())
+}
+
+/// Opens the output and writes the pcapng headers. An existing regular file is not replaced.
+fn open(path: &Path, snaplen: u32) -> Result<Box<dyn Write>> {
+    let mut file: Box<dyn Write> = if path == Path::new("-") {
+        ensure!(
+            !io::stdout().is_terminal(),
+            "pcapng is binary: redirect standard output or name a file"
+        );
+        Box::new(io::stdout())
+    } else {
+        let is_pipe = path.metadata().is_ok_and(|metadata| !metadata.is_file());
+        let opened = File::options().write(true).create_new(!is_pipe).mode(0o600).open(path);
+        Box::new(opened.with_context(|| format!("cannot create {}", path.display()))?)
+    };
+    // Byte order magic, version 1.0 and an unknown section length; then one Ethernet interface.
+    file.write_all(&block(0x0a0d_0d0a, &words(&[0x1a2b_3c4d, 1, u32::MAX, u32::MAX])))?;
+    file.write_all(&block(1, &words(&[1, snaplen])))?;
+    file.flush()?;
+    Ok(file)
+}
+
+/// An enhanced packet block with a comment (draft-ietf-opsawg-pcapng §4.3).
+fn packet_block(time_us: u64, len: usize, data: &[u8], comment: &str) -> Vec<u8> {
+    let [high, low] = [time_us >> 32, time_us & 0xffff_ffff].map(word);
+    let mut body = words(&[0, high, low, word(data.len()), word(len)]);
+    let pad = |body: &mut Vec<u8>| body.resize(body.len().next_multiple_of(4), 0);
+    body.extend(data);
+    pad(&mut body);
+    body.extend(words(&[1 | word(comment.len()) << 16]).iter().chain(comment.as_bytes()));
+    pad(&mut body);
+    body.extend([0; 4]);
+    block(6, &body)
+}
+
+fn block(kind: u32, body: &[u8]) -> Vec<u8> {
+    let len = word(body.len() + 12);
+    [&words(&[kind, len]), body, &words(&[len])].concat()
+}
+
+fn word(value: impl TryInto<u32>) -> u32 {
+    value.try_into().unwrap_or(u32::MAX)
+}
+
+fn words(values: &[u32]) -> Vec<u8> {
+    values.iter().flat_map(|value| value.to_le_bytes()).collect()
+}

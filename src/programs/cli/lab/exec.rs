@@ -1,0 +1,71 @@
+//! `weft lab exec` and `weft lab logs`.
+
+use std::ffi::OsString;
+use std::fs;
+use std::io::Write;
+use std::os::unix::process::CommandExt as _;
+use std::process::{Command, ExitCode, Stdio};
+
+use anyhow::{Context as _, Result};
+use serde_json::json;
+
+use super::{enter, run};
+use crate::args::OutputArgs;
+use lab::{
+    Labs, Namespace, fake_id_changes, hosts, namespace_in, program_files, resolv_conf_of, sandbox,
+};
+
+pub(super) fn exec(
+    labs: &Labs,
+    name: &str,
+    (place, words): (&str, &[OsString]),
+    output: &OutputArgs,
+    out: &mut impl Write,
+) -> Result<ExitCode> {
+    let (state, dir) = (labs.read(name)?, labs.dir(name));
+    enter(&state)?;
+    let (program, arguments) = words.split_first().context("no command")?;
+    let (mut command, namespace) = (Command::new(program), namespace_in(&dir, &state, place)?);
+    namespace.start_inside(command.args(arguments), false)?;
+    if let Ok((_, pod)) = state.pod(place) {
+        Namespace::show_resolv_conf(&mut command, &resolv_conf_of(&dir, &pod.namespace))?;
+        sandbox::set_hostname(place).context("cannot set the pod's host name")?;
+    }
+    if let Err(error) = sandbox::mount_hosts(&hosts(&dir)) {
+        eprintln!("weft: node and pod names will not resolve: {error:#}");
+    } else if let Err(error) = sandbox::mount_sysfs(&namespace, &dir) {
+        eprintln!("weft: /sys will show the interfaces of this machine: {error}");
+    }
+    if let Some(Err(error)) = state.holder.map(|_| fake_id_changes()) {
+        eprintln!("weft: programs that change their user will fail: {error}");
+    }
+    let failed = || format!("cannot run {}", program.to_string_lossy());
+    if !output.is_json() {
+        // `exec` returns only on failure.
+        return Err(command.exec()).with_context(failed);
+    }
+    let done = command.stdin(Stdio::inherit()).output().with_context(failed)?;
+    let [stdout, stderr] = [&done.stdout, &done.stderr].map(|bytes| String::from_utf8_lossy(bytes));
+    let code = run::code_of(done.status);
+    output.print(&json!({ "exit_code": code, "stdout": stdout, "stderr": stderr }), out, |_| {
+        Ok(())
+    })?;
+    Ok(code.into())
+}
+
+pub(super) fn logs(
+    labs: &Labs,
+    name: &str,
+    pod: &str,
+    output: &OutputArgs,
+    out: &mut impl Write,
+) -> Result<()> {
+    labs.read(name)?.pod(pod)?;
+    let running = program_files::is_running(&labs.dir(name), pod)?;
+    let running = running
+        .with_context(|| format!("pod {pod} has no `command` or `image` in the lab file"))?;
+    let file = program_files::log(&labs.dir(name), pod);
+    let log = fs::read(&file).with_context(|| format!("cannot read {}", file.display()))?;
+    let report = json!({ "running": running, "file": file, "log": String::from_utf8_lossy(&log) });
+    output.print(&report, out, |out| out.write_all(&log))
+}

@@ -1,0 +1,299 @@
+//! `weft-podman`: podman's network plugin, for both its netavark and CNI backends.
+//!
+//! It adds the container's name and labels to a CNI request. podman cannot inspect a container
+//! while it sets up the network, so the labels come from the event log. If the log has lost the
+//! container, a second process inspects it afterwards, and it is blocked until then. That process
+//! also reports the results of the container's health check.
+
+mod watcher;
+
+use std::collections::BTreeMap;
+use std::ffi::OsString;
+use std::io::{self, Read as _};
+use std::net::IpAddr;
+use std::os::unix::process::CommandExt as _;
+use std::path::Path;
+use std::process::{Command, ExitCode, Stdio};
+use std::time::{Duration, Instant};
+
+use anyhow::{Context as _, Result, bail, ensure};
+use cni::error::Code;
+use cni::link::Netlink;
+use cni::plugin::{self, Outcome};
+use dns::upstream::ResolvConf;
+use serde::Deserialize;
+use serde_json::{Value, json};
+
+use api::containers::{Container, PODMAN};
+use kernel::host::{container_dns, nft};
+use node::admin::client::Admin;
+use plan::inputs::membership::Membership;
+
+pub(super) const PLUGIN: &str = "weft-podman";
+
+const INPUT_LEN_MAX: u64 = 4 << 20;
+
+/// How long a starting container waits for the node. podman does not retry a failed start at boot.
+const START_TIMEOUT: Duration = Duration::from_secs(30);
+const RETRY_INTERVAL: Duration = Duration::from_millis(500);
+
+/// Where podman finds the name servers that it adds to those of a CNI result.
+const RESOLV_CONFS: [&str; 2] = ["/etc/resolv.conf", "/run/systemd/resolve/resolv.conf"];
+
+/// The servers that it adds if the host has only loopback addresses there.
+const FALLBACK_SERVERS: &str = "nameserver 8.8.8.8\nnameserver 8.8.4.4\n";
+
+/// The settings that `weft containers setup podman` stores with the network.
+#[derive(Debug, Deserialize)]
+struct Options {
+    podman: String,
+    socket: String,
+    network: String,
+}
+
+pub(super) fn main() -> ExitCode {
+    let arguments = Vec::from_iter(
+        std::env::args_os().skip(1).map(|argument| argument.to_string_lossy().into_owned()),
+    );
+    let is_cni = arguments.is_empty() && std::env::var_os("CNI_COMMAND").is_some();
+    let outcome = if is_cni {
+        cni()
+    } else {
+        netavark(&arguments).map(|output| Outcome { success: true, output })
+    };
+    let Outcome { success, output } = outcome.unwrap_or_else(|why| {
+        let why = format!("{why:#}");
+        let error = if is_cni {
+            json!({ "cniVersion": "1.0.0", "code": 7, "msg": why })
+        } else {
+            json!({ "error": why })
+        };
+        Outcome { success: false, output: Some(error) }
+    });
+    let written = output.map_or(Ok(()), |output| serde_json::to_writer(io::stdout(), &output));
+    if success && written.is_ok() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+}
+
+fn input() -> Result<Value> {
+    let input: Value =
+        serde_json::from_reader(io::stdin().take(INPUT_LEN_MAX)).context("invalid input")?;
+    ensure!(input.is_object(), "the input is not a JSON object");
+    Ok(input)
+}
+
+fn options(value: &Value) -> Result<Options> {
+    Options::deserialize(value).context("create the network with `weft containers setup podman`")
+}
+
+fn cni() -> Result<Outcome> {
+    let variable = |name: &str| std::env::var(name).unwrap_or_default();
+    if variable("CNI_COMMAND") == "VERSION" {
+        return Ok(plugin::run(|name| std::env::var_os(name), io::empty()));
+    }
+    let (mut config, arguments) = (input()?, variable("CNI_ARGS"));
+    let name = arguments.split(';').find_map(|pair| pair.strip_prefix("K8S_POD_NAME="));
+    let id = variable("CNI_CONTAINERID");
+    let network = String::deserialize(&config["name"])?;
+    let capabilities = config.get_mut("runtimeConfig").and_then(Value::as_object_mut);
+    let aliases =
+        capabilities.and_then(|capabilities| capabilities.remove("aliases")).unwrap_or_default();
+    let aliases = Option::deserialize(&aliases[&network])?.unwrap_or_default();
+    let container = Container {
+        name: name.unwrap_or(&id).to_owned(),
+        id,
+        labels: None,
+        membership: Some(Membership { network, aliases, ..Membership::default() }),
+        interface: Some(variable("CNI_IFNAME")),
+    };
+    let outcome = call(&options(&config["args"]["podman"])?, container, config, |name| {
+        std::env::var_os(name)
+    })?;
+    if let Some(servers) =
+        outcome.output.as_ref().and_then(|output| output.pointer("/dns/nameservers"))
+    {
+        redirect_dns(
+            variable("CNI_NETNS").as_ref(),
+            &variable("CNI_IFNAME"),
+            &Vec::deserialize(servers)?,
+        )?;
+    }
+    Ok(outcome)
+}
+
+/// Sends a container's queries for the host's name servers to those of the `cluster`. musl asks all
+/// servers at once, and would accept the host's NXDOMAIN for a cluster name.
+fn redirect_dns(netns: &Path, interface: &str, cluster: &[IpAddr]) -> Result<()> {
+    let servers = host_servers();
+    let index = Netlink::open_in(netns)?.link(interface)?.index;
+    match cni::netns::run_in(netns, || container_dns::redirect(index, &servers, cluster))? {
+        // `weft status` reports that, and the container cannot reach those servers then.
+        Err(nft::Error::Missing) => Ok(()),
+        redirected => Ok(redirected?),
+    }
+}
+
+/// Returns the name servers that podman takes from the host.
+fn host_servers() -> Vec<IpAddr> {
+    let servers_in = |text: &str| {
+        let servers = ResolvConf::parse(text).servers.into_iter().map(|server| server.ip());
+        Vec::from_iter(servers.filter(|server| !server.is_loopback()))
+    };
+    let texts = RESOLV_CONFS.into_iter().filter_map(|file| std::fs::read_to_string(file).ok());
+    let servers = texts.map(|text| servers_in(&text)).find(|servers| !servers.is_empty());
+    servers.unwrap_or_else(|| servers_in(FALLBACK_SERVERS))
+}
+
+/// Completes a network that was created without `weft containers setup`, as by Compose.
+fn create(mut network: Value) -> Result<Value> {
+    node::docker::options::check(&network["options"])?;
+    if options(&network["options"]).is_err() {
+        let admin = Admin::new(cni::config::DEFAULT_SOCKET);
+        network["options"] = json!({ "podman": "podman", "socket": admin.socket(), "network": admin.status()?.network });
+    }
+    // Weft assigns the addresses and resolves the names.
+    (network["ipam_options"], network["subnets"]) = (Value::Null, Value::Null);
+    network["dns_enabled"] = json!(false);
+    Ok(network)
+}
+
+fn netavark(arguments: &[String]) -> Result<Option<Value>> {
+    match Vec::from_iter(arguments.iter().map(String::as_str))[..] {
+        ["info"] => {
+            Ok(Some(json!({ "version": env!("CARGO_PKG_VERSION"), "api_version": "1.0.0" })))
+        }
+        ["create"] => create(input()?).map(Some),
+        ["setup", netns] => attach("ADD", netns, &input()?).map(Some),
+        ["teardown", netns] => attach("DEL", netns, &input()?).map(|_| None),
+        ["watch", podman, socket, container] => {
+            watcher::run(podman, &Admin::new(socket), serde_json::from_str(container)?)
+                .map(|()| None)
+        }
+        ["restore-dns", podman, socket, container] => {
+            watcher::restore_dns(podman, &Admin::new(socket), &serde_json::from_str(container)?)
+                .map(|()| None)
+        }
+        _ => bail!("{PLUGIN} is run by podman; see `weft containers setup --help`"),
+    }
+}
+
+/// Handles netavark's `setup` or `teardown` as a CNI command.
+fn attach(command: &str, netns: &str, request: &Value) -> Result<Value> {
+    let text = |path| {
+        request.pointer(path).and_then(Value::as_str).with_context(|| format!("{path} is missing"))
+    };
+    let (id, interface) = (text("/container_id")?, text("/network_options/interface_name")?);
+    let mut ports = Vec::new();
+    for mapping in request["port_mappings"].as_array().into_iter().flatten() {
+        let number = |name: &str| u16::deserialize(&mapping[name]).map(u32::from);
+        let (host, container) = (number("host_port")?, number("container_port")?);
+        for protocol in mapping["protocol"].as_str().unwrap_or_default().split(',') {
+            ports.extend((0..number("range")?.max(1)).map(|ix| {
+                json!({ "hostPort": host + ix, "containerPort": container + ix, "protocol": protocol, "hostIP": mapping["host_ip"] })
+            }));
+        }
+    }
+    let mut config = json!({ "cniVersion": "1.0.0", "type": PLUGIN, "runtimeConfig": { "portMappings": ports } });
+    for (from, to) in [("static_ips", "ips"), ("static_mac", "mac")] {
+        if !request["network_options"][from].is_null() {
+            config["runtimeConfig"][to] = request["network_options"][from].clone();
+        }
+    }
+    let variables = BTreeMap::from([
+        ("CNI_COMMAND", command),
+        ("CNI_CONTAINERID", id),
+        ("CNI_NETNS", netns),
+        ("CNI_IFNAME", interface),
+        ("CNI_PATH", "/"),
+    ]);
+    let options = options(&request["network"]["options"])?;
+    let container = Container {
+        id: id.to_owned(),
+        name: text("/container_name")?.to_owned(),
+        labels: None,
+        membership: Some(Membership {
+            network: text("/network/name")?.to_owned(),
+            is_internal: request["network"]["internal"] == true,
+            aliases: Option::deserialize(&request["network_options"]["aliases"])?
+                .unwrap_or_default(),
+            fixed: Option::deserialize(&request["network_options"]["static_ips"])?
+                .unwrap_or_default(),
+            ..Membership::default()
+        }),
+        interface: Some(interface.to_owned()),
+    };
+    let Outcome { success, output } =
+        call(&options, container, config, |name| variables.get(name).map(OsString::from))?;
+    let result = output.unwrap_or_default();
+    let [message, details] = ["msg", "details"].map(|key| result[key].as_str().unwrap_or_default());
+    ensure!(success, "{}", format!("{message}: {details}").trim_end_matches([':', ' ']));
+    let subnets = result["ips"]
+        .as_array()
+        .into_iter()
+        .flatten()
+        .map(|ip| json!({ "ipnet": ip["address"], "gateway": ip["gateway"] }));
+    Ok(json!({
+        "dns_server_ips": result["dns"]["nameservers"],
+        "dns_search_domains": result["dns"]["search"],
+        "interfaces": { interface: { "mac_address": result["interfaces"][0]["mac"], "subnets": Vec::from_iter(subnets) } },
+    }))
+}
+
+fn call(
+    options: &Options,
+    container: Container,
+    mut config: Value,
+    variable: impl Fn(&str) -> Option<OsString>,
+) -> Result<Outcome> {
+    (config["name"], config["network"], config["socket"]) =
+        (json!(PODMAN), json!(options.network), json!(options.socket));
+    let is_add = variable("CNI_COMMAND").is_some_and(|command| command == "ADD");
+    let labels = is_add.then(|| logged_labels(&options.podman, &container.id)).flatten();
+    config["args"] = json!({ "weft": Container { labels, ..container.clone() } });
+    let deadline = Instant::now() + START_TIMEOUT;
+    let outcome = loop {
+        let outcome = plugin::run(&variable, config.to_string().as_bytes());
+        let is_early =
+            outcome.output.as_ref().is_some_and(|output| output["code"] == Code::TRY_AGAIN_LATER.0);
+        if !is_add || !is_early || Instant::now() >= deadline {
+            break outcome;
+        }
+        #[expect(clippy::disallowed_methods, reason = "the interval between polls")]
+        std::thread::sleep(RETRY_INTERVAL);
+    };
+    if outcome.success
+        && (is_add || variable("CNI_COMMAND").is_some_and(|command| command == "DEL"))
+    {
+        let task = if is_add { "watch" } else { "restore-dns" };
+        let mut command = Command::new(std::env::current_exe()?);
+        let arguments = [task, &options.podman, &options.socket, &json!(container).to_string()];
+        command.arg0(PLUGIN).args(arguments).process_group(0);
+        // podman waits until the plugin's output is closed. `weft status` reports a failure.
+        command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null()).spawn()?;
+    }
+    Ok(outcome)
+}
+
+/// Returns the labels in the container's `create` event, if the log has it.
+fn logged_labels(podman: &str, id: &str) -> Option<BTreeMap<String, String>> {
+    let filter = format!("container={id}");
+    let event = query(
+        podman,
+        &[
+            "events",
+            "--stream=false",
+            "--filter",
+            &filter,
+            "--filter",
+            "event=create",
+            "--format",
+            "json",
+        ],
+    )
+    .ok()?;
+    Some(Option::deserialize(&event["Attributes"]).ok()?.unwrap_or_default())
+}
+
+fn query(podman: &str, arguments: &[&str]) -> Result<Value> {
+    let output = Command::new(podman).args(arguments).stdin(Stdio::null()).output()?;
+    Ok(serde_json::from_slice(&output.stdout)?)
+}

@@ -1,0 +1,372 @@
+//! `weft status`: a summary of node health.
+
+use std::collections::BTreeMap;
+use std::io::{self, Write};
+
+use anyhow::Result;
+use clap::Args;
+use conf::source::manifests::Counts;
+use serde::Serialize;
+
+use super::args::ViewArgs;
+use super::table::Table;
+use super::text::{duration, join};
+use api::capability::Capability;
+use api::egress::{EgressStatus, HeldAddress};
+use api::fast_path::FastPathStatus;
+use api::links::LinksStatus;
+use api::sites::SitesStatus;
+use api::{ProblemTopic, Status};
+
+/// Show node health: lease, addresses, and problems with suggested fixes
+#[derive(Debug, Args)]
+#[command(after_help = "\
+Examples:
+  sudo weft status
+  sudo weft status --network blue     the secondary network `blue` on this node
+  weft status --lab lab --node n2     a node of a lab
+  sudo weft status -o json | jq -e .ready")]
+pub(super) struct StatusArgs {
+    #[command(flatten)]
+    view: ViewArgs,
+}
+
+pub(super) fn run(arguments: &StatusArgs, out: &mut impl Write) -> Result<()> {
+    let admin = arguments.view.target.admin()?;
+    let report = Report {
+        status: admin.status()?,
+        fast_path: admin.fast_path()?,
+        egress_addresses: admin.egress_addresses()?,
+        sites: admin.sites()?,
+        links: admin.links()?,
+    };
+    arguments.view.output.print(&report, out, |out| print_status(&report, out))
+}
+
+#[derive(Debug, Serialize)]
+struct Report {
+    #[serde(flatten)]
+    status: Status,
+    fast_path: FastPathStatus,
+    egress_addresses: Vec<EgressStatus>,
+    sites: SitesStatus,
+    links: LinksStatus,
+}
+
+/// Describes which part of the node forwards packets.
+pub(super) fn data_path(fast_path: &FastPathStatus) -> String {
+    let FastPathStatus { pods, flows, packets, .. } = fast_path;
+    match &fast_path.reason {
+        _ if fast_path.active => {
+            format!("kernel (eBPF): {pods} pods, {flows} cached flows, {packets} packets")
+        }
+        Some(reason) => format!("userspace: {reason}"),
+        None => "userspace".to_owned(),
+    }
+}
+
+/// Describes how the kernel's packets reach other nodes.
+fn tunnel_route(fast_path: &FastPathStatus) -> Option<String> {
+    if !fast_path.userspace_nodes.is_empty() {
+        return Some(format!(
+            "in userspace to {}: a rule matches an owner or a cgroup, the route has a small MTU, or the \
+             probes of the vxlan device get no answer",
+            join(&fast_path.userspace_nodes)
+        ));
+    }
+    if let Some(obstacle) = &fast_path.bypass_obstacle {
+        return Some(format!("through the host's stack: {obstacle}"));
+    }
+    fast_path.bypass.then(|| match &fast_path.checksum_nodes[..] {
+        [] => "may bypass the host's stack".to_owned(),
+        nodes => format!(
+            "may bypass the host's stack, except to {}: packets without a UDP checksum do not arrive",
+            join(nodes)
+        ),
+    })
+}
+
+/// Describes an EgressAddress in one line, followed by its notes.
+fn egress_lines(object: &EgressStatus) -> impl Iterator<Item = String> {
+    let held =
+        Vec::from_iter(object.addresses.iter().map(|HeldAddress { address, holder, .. }| {
+            format!("{address} on {}", holder.as_deref().unwrap_or("NO NODE"))
+        }));
+    let held = if held.is_empty() { "INVALID".to_owned() } else { held.join(", ") };
+    let notes = object.notes.iter().map(|note| format!("  {note}"));
+    std::iter::once(format!("{}: {held}; {} pods", object.name, object.pods)).chain(notes)
+}
+
+/// Describes the node's place and its paths, if any node is behind NAT.
+fn sites_line(sites: &SitesStatus) -> Option<String> {
+    let alias = sites.alias.map(|alias| format!("alias {alias}"));
+    let public = sites.public.map(|public| format!("behind NAT at {public}"));
+    let counts = sites.counts().into_iter().filter(|(_, count)| *count > 0);
+    let counts = Vec::from_iter(counts.map(|(kind, count)| format!("{count} {kind}")));
+    let paths = (!counts.is_empty()).then(|| format!("paths: {}", counts.join(", ")));
+    let parts = Vec::from_iter(
+        [alias, public, sites.is_relay.then(|| "relay".to_owned()), paths].into_iter().flatten(),
+    );
+    (!parts.is_empty()).then(|| parts.join("; "))
+}
+
+fn print_status(report: &Report, out: &mut impl Write) -> io::Result<()> {
+    let Report { status, fast_path, egress_addresses, sites, links } = report;
+    let mut line = |name: &str, value: String| writeln!(out, "{name:<11}{value}");
+    line("node", format!("{} ({})", status.name, status.node_id))?;
+    line("network", status.network.clone())?;
+    line("ready", if status.ready { "yes" } else { "NO" }.to_owned())?;
+    line("lease", format!("{} ({})", join(&status.leases), status.lease_state.name()))?;
+    for (ix, pool) in status.addresses.iter().enumerate() {
+        let name = if ix == 0 { "addresses" } else { "" };
+        let free = match pool.free {
+            // An IPv6 lease cannot run out, and a 20-digit count is unreadable.
+            free if free > 1 << 32 => "plenty".to_owned(),
+            free => free.to_string(),
+        };
+        line(name, format!("{}: {} used, {free} free", pool.prefix, pool.used))?;
+    }
+    let underlay = status.underlay.map_or_else(|| "not known yet".to_owned(), |ip| ip.to_string());
+    line("underlay", format!("{underlay}, mtu {}", or_dash(status.underlay_mtu)))?;
+    if let Some(text) = sites_line(sites) {
+        line("sites", text)?;
+    }
+    if let Some(text) = super::link::summary(links) {
+        line("links", text)?;
+    }
+    line("pods", format!("{}, mtu {}", status.pods, or_dash(status.pod_mtu)))?;
+    line("data path", data_path(fast_path))?;
+    if let Some(route) = tunnel_route(fast_path) {
+        line("tunnel", route)?;
+    }
+    if !fast_path.direct_nodes.is_empty() {
+        line("direct", join(&fast_path.direct_nodes))?;
+    }
+    for (ix, text) in egress_addresses.iter().flat_map(egress_lines).enumerate() {
+        line(if ix == 0 { "egress" } else { "" }, text)?;
+    }
+    let Counts { accepted, refused, ignored, .. } = status.objects;
+    line("objects", format!("{accepted} accepted, {refused} refused, {ignored} ignored"))?;
+    if let Some(api) = &status.api_server {
+        let state = match (api.stale_s, api.synced) {
+            (Some(stale_s), _) if api.remembered => {
+                format!("STALE for {}, using the state cached on disk", duration(stale_s))
+            }
+            (None, true) => "up to date".to_owned(),
+            (None, false) => "syncing".to_owned(),
+            (Some(stale_s), true) => format!("STALE for {}", duration(stale_s)),
+            (Some(stale_s), false) => format!("UNKNOWN for {}", duration(stale_s)),
+        };
+        line("api server", format!("{}, {state}", api.server))?;
+    }
+    line("nodes", format!("{} alive, map version {}", status.nodes_alive, status.map_generation))?;
+    line("gossip", gossip_protection(status))?;
+    line("vtep", status.vtep_mac.to_string())?;
+    line("uptime", duration(status.uptime_s))?;
+    line("version", status.version.clone())?;
+    let (on, off): (Vec<_>, Vec<_>) = status.capabilities.iter().partition(|found| found.on);
+    match (on.len(), off.len()) {
+        (0, 0) => {}
+        (_, 0) => line("kernel", "all features in use".to_owned())?,
+        (on, off) => line("kernel", format!("{on} of {} features in use", on + off))?,
+    }
+    if !off.is_empty() {
+        write!(out, "\n{}", off_table(&off))?;
+    }
+    if !status.problems.is_empty() {
+        let mut table = Table::new(["PROBLEM", ""]);
+        for problem in &status.problems {
+            table.row([topic_name(problem.topic).to_owned(), problem.text.clone()]);
+        }
+        write!(out, "\n{table}")?;
+    }
+    Ok(())
+}
+
+/// Lists disabled capabilities. Ports that lack a capability for the same reason share a row.
+fn off_table(off: &[&Capability]) -> Table {
+    let mut rows: BTreeMap<_, Vec<&Capability>> = BTreeMap::new();
+    for capability in off {
+        let Capability { at, name, reason, .. } = capability;
+        rows.entry((at, name, reason)).or_default().push(capability);
+    }
+    let mut table = Table::new(["OFF", "AT", "SINCE", "NEXT TRY", "WHY, AND WHAT TO DO"]);
+    for ((at, name, reason), alike) in rows {
+        let at = match (&alike[..], alike[0].port.as_ref()) {
+            ([_], Some(port)) => port.clone(),
+            (many, Some(_)) => format!("{} ports", many.len()),
+            (_, None) => at.as_str().to_owned(),
+        };
+        let since = alike.iter().map(|capability| capability.since_s).max().unwrap_or(0);
+        let next = match alike.iter().filter_map(|capability| capability.next_try_s).min() {
+            Some(0) => "now".to_owned(),
+            Some(seconds) => format!("in {}", duration(seconds)),
+            None => "-".to_owned(),
+        };
+        let remedy = alike[0].remedy.as_deref().unwrap_or_default();
+        let text = format!("{}: {remedy}", reason.as_deref().unwrap_or_default());
+        table.row([name.to_string(), at, duration(since), next, text]);
+    }
+    table
+}
+
+/// Describes how gossip is protected.
+fn gossip_protection(status: &Status) -> String {
+    match (&status.keys[..], status.insecure) {
+        (_, true) => "UNENCRYPTED: insecure = true".to_owned(),
+        ([], false) => "not known yet".to_owned(),
+        ([used], false) => format!("key {used}"),
+        ([used, others @ ..], false) => {
+            format!("key {used} in use, also accepted: {}", join(others))
+        }
+    }
+}
+
+fn topic_name(topic: ProblemTopic) -> &'static str {
+    match topic {
+        ProblemTopic::Underlay => "underlay",
+        ProblemTopic::Tunnel => "tunnel",
+        ProblemTopic::Gossip => "gossip",
+        ProblemTopic::Storage => "storage",
+        ProblemTopic::Lease => "lease",
+        ProblemTopic::Host => "host",
+        ProblemTopic::Masquerade => "masquerade",
+        ProblemTopic::Sysctl => "sysctl",
+        ProblemTopic::Pod => "pod",
+        ProblemTopic::Tables => "tables",
+        ProblemTopic::Conflict => "conflict",
+        ProblemTopic::Objects => "objects",
+        ProblemTopic::Kubernetes => "kubernetes",
+        ProblemTopic::Path => "path",
+        ProblemTopic::Data => "data",
+        ProblemTopic::Dns => "dns",
+        ProblemTopic::Keys => "keys",
+        ProblemTopic::Addresses => "addresses",
+    }
+}
+
+fn or_dash(value: Option<u16>) -> String {
+    value.map_or_else(|| "-".to_owned(), |value| value.to_string())
+}
+
+#[cfg(test)]
+mod tests {
+    use overlay::seal::KeyId;
+    use vswitch::mac::Mac;
+
+    use super::*;
+    use api::capability::{CapabilityName, CapabilityScope};
+    use api::{LeasePhase, PoolStatus, Problem};
+
+    #[test]
+    fn status_lists_problems_last() {
+        let on = Capability {
+            name: CapabilityName::UdpGro,
+            at: CapabilityScope::Tunnel,
+            port: None,
+            on: true,
+            value: None,
+            reason: None,
+            remedy: None,
+            since_s: 61,
+            next_try_s: None,
+        };
+        let off = |name, at, port: Option<&str>, next_try_s| Capability {
+            name,
+            at,
+            port: port.map(str::to_owned),
+            on: false,
+            reason: Some("refused".to_owned()),
+            remedy: Some("do this".to_owned()),
+            next_try_s,
+            ..on.clone()
+        };
+        let pool =
+            |prefix: &str, used, free| PoolStatus { prefix: prefix.parse().unwrap(), used, free };
+        let (v4, v6) = ("10.244.1.0/24", "fd00:10:244:1::/64");
+        let mut status = Status {
+            secondary: false,
+            version: "0.1.0".to_owned(),
+            network: "prod".to_owned(),
+            name: "host1".to_owned(),
+            node_id: "00ff".to_owned(),
+            underlay: Some([192, 168, 10, 11].into()),
+            underlay_mtu: Some(1500),
+            pod_mtu: Some(1450),
+            vtep_mac: Mac([2, 0, 0, 0, 0, 1]),
+            leases: vec![v4.parse().unwrap(), v6.parse().unwrap()],
+            lease_state: LeasePhase::Held,
+            addresses: vec![pool(v4, 2, 251), pool(v6, 2, u64::MAX)],
+            insecure: false,
+            keys: vec![KeyId([1; 8]), KeyId([2; 8])],
+            nodes_alive: 3,
+            map_generation: 7,
+            tables_generation: 9,
+            pods: 2,
+            objects: Counts { files: 1, accepted: 3, refused: 1, ignored: 0 },
+            api_server: None,
+            uptime_s: 61,
+            ready: true,
+            problems: vec![Problem {
+                topic: ProblemTopic::Masquerade,
+                text: "`nft` is not there".to_owned(),
+            }],
+            capabilities: vec![
+                on.clone(),
+                off(CapabilityName::TapUso, CapabilityScope::Port, Some("a/web"), None),
+                off(CapabilityName::TapUso, CapabilityScope::Port, Some("a/db"), None),
+                off(CapabilityName::GsoWrite, CapabilityScope::Port, Some("a/db"), Some(0)),
+                off(CapabilityName::UdpGso, CapabilityScope::Tunnel, None, Some(20)),
+            ],
+        };
+        let print = |status: &Status| {
+            let mut text = Vec::new();
+            print_status(
+                &Report {
+                    status: status.clone(),
+                    fast_path: FastPathStatus::default(),
+                    egress_addresses: Vec::new(),
+                    sites: SitesStatus::default(),
+                    links: LinksStatus::default(),
+                },
+                &mut text,
+            )
+            .unwrap();
+            String::from_utf8(text).unwrap()
+        };
+        assert_eq!(
+            print(&status),
+            "\
+node       host1 (00ff)
+network    prod
+ready      yes
+lease      10.244.1.0/24, fd00:10:244:1::/64 (held)
+addresses  10.244.1.0/24: 2 used, 251 free
+           fd00:10:244:1::/64: 2 used, plenty free
+underlay   192.168.10.11, mtu 1500
+pods       2, mtu 1450
+data path  userspace
+objects    3 accepted, 1 refused, 0 ignored
+nodes      3 alive, map version 7
+gossip     key 0101010101010101 in use, also accepted: 0202020202020202
+vtep       02:00:00:00:00:01
+uptime     1 min 1 s
+version    0.1.0
+kernel     1 of 5 features in use
+
+OFF        AT       SINCE      NEXT TRY  WHY, AND WHAT TO DO
+udp_gso    tunnel   1 min 1 s  in 20 s   refused: do this
+tap_uso    2 ports  1 min 1 s  -         refused: do this
+gso_write  a/db     1 min 1 s  now       refused: do this
+
+PROBLEM
+masquerade  `nft` is not there
+"
+        );
+        status.capabilities.truncate(1);
+        let text = print(&status);
+        assert!(text.contains("version    0.1.0\nkernel     all features in use\n\nPROBLEM\n"));
+        status.capabilities.clear();
+        assert!(!print(&status).contains("kernel"), "no capabilities are known yet");
+    }
+}

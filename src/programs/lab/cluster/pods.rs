@@ -1,0 +1,149 @@
+//! A lab's pods.
+
+use super::Lab;
+use super::teardown::Errors;
+use crate::state::PodState;
+use crate::{hosts, plugin};
+use anyhow::{Context, Result, anyhow};
+use std::collections::BTreeMap;
+
+impl Lab {
+    /// Adds a pod on `node` through the CNI plugin.
+    ///
+    /// # Errors
+    /// Fails if there is no such node or the plugin fails. The pod is cleaned up.
+    pub fn add_pod(&mut self, node: &str) -> Result<String> {
+        self.add_pod_as(node, plugin::NAMESPACE, BTreeMap::new())
+    }
+
+    /// Adds a pod in the Kubernetes `namespace`, with `labels` in addition to the default ones.
+    ///
+    /// # Errors
+    /// As [`Lab::add_pod`].
+    pub fn add_pod_as(
+        &mut self,
+        node: &str,
+        namespace: &str,
+        labels: BTreeMap<String, String>,
+    ) -> Result<String> {
+        let state = self.state.node_mut(node)?;
+        let name = format!("{node}-p{}", state.next_pod);
+        state.next_pod += 1;
+        self.add_named_pod(node, &name, namespace, labels).map(|()| name)
+    }
+
+    /// Gives a pod another interface, named `segment`, in that L2 segment.
+    ///
+    /// # Errors
+    /// Fails if there is no such pod or the plugin fails.
+    pub fn join_segment(
+        &self,
+        pod: &str,
+        segment: &str,
+        addresses: &[ipnetwork::IpNetwork],
+    ) -> Result<()> {
+        let (node, state) = self.state.pod(pod)?;
+        let namespace = self.namespace(pod)?;
+        let call = plugin::Call::new(
+            &self.dir,
+            self.namespace(&node.name)?,
+            &node.name,
+            state,
+            &namespace,
+        );
+        call.join(segment, addresses)
+            .with_context(|| format!("adding pod {pod} to the segment {segment}"))
+    }
+
+    pub(crate) fn add_named_pod(
+        &mut self,
+        node: &str,
+        name: &str,
+        namespace: &str,
+        labels: BTreeMap<String, String>,
+    ) -> Result<()> {
+        self.interrupt.check()?;
+        if !hosts::resolv_conf_of(&self.dir, namespace).exists() {
+            hosts::write_resolv_conf(&self.dir, &self.state.config, namespace)
+                .context("writing the pod's resolv.conf")?;
+        }
+        let container_id = format!("{}-{name}", self.state.config.name);
+        let pod = PodState {
+            name: name.to_owned(),
+            namespace: namespace.to_owned(),
+            labels,
+            container_id,
+            addresses: Vec::new(),
+            mac: None,
+        };
+        self.state.node_mut(node)?.pods.push(pod.clone());
+        self.save()?;
+
+        let attachment = match self.attach(node, &pod) {
+            Ok(attachment) => attachment,
+            Err(error) => return Err(self.undo_pod(node, &pod, error)),
+        };
+        let pods = &mut self.state.node_mut(node)?.pods;
+        if let Some(pod) = pods.iter_mut().find(|pod| pod.name == name) {
+            (pod.addresses, pod.mac) = (attachment.addresses, attachment.mac);
+        }
+        self.save()
+    }
+
+    /// Cleans up after a failed ADD, as a runtime does. Returns `error` with any cleanup errors
+    /// appended.
+    fn undo_pod(&mut self, node: &str, pod: &PodState, error: anyhow::Error) -> anyhow::Error {
+        // DEL usually fails for the same reason as ADD, so its error is not repeated.
+        let detached =
+            self.detach(node, pod).map_err(|_| "DEL after that failed as well".to_owned());
+        let dropped = self.drop_pod(node, &pod.name).map_err(|error| format!("{error:#}"));
+        let failed: Vec<String> = [detached, dropped].into_iter().filter_map(Result::err).collect();
+        if failed.is_empty() { error } else { anyhow!("{error:#}; {}", failed.join("; ")) }
+    }
+
+    fn attach(&self, node: &str, pod: &PodState) -> Result<plugin::Attachment> {
+        let namespace = self.make_namespace(&pod.name)?;
+        let call = plugin::Call::new(&self.dir, self.namespace(node)?, node, pod, &namespace);
+        call.add().with_context(|| format!("attaching pod {}", pod.name))
+    }
+
+    /// Removes a pod through the CNI plugin.
+    ///
+    /// # Errors
+    /// Fails if there is no such pod or a part cannot be removed. Other parts are still removed.
+    pub fn remove_pod(&mut self, name: &str) -> Result<()> {
+        let (node, pod) = self.state.pod(name)?;
+        let (node, pod) = (node.name.clone(), pod.clone());
+        let mut errors = Errors::default();
+        errors.note(self.detach(&node, &pod));
+        errors.note(self.drop_pod(&node, name));
+        errors.note(self.clear_faults_of(name));
+        errors.into_result()
+    }
+
+    fn detach(&self, node: &str, pod: &PodState) -> Result<()> {
+        let namespace = self.namespace(&pod.name)?;
+        let call = plugin::Call::new(&self.dir, self.namespace(node)?, node, pod, &namespace);
+        call.del().with_context(|| format!("detaching pod {}", pod.name))
+    }
+
+    /// Removes a pod's namespace and its entry in the state.
+    fn drop_pod(&mut self, node: &str, name: &str) -> Result<()> {
+        let mut errors = Errors::default();
+        errors.note(self.tear_down_namespace(name));
+        self.state.node_mut(node)?.pods.retain(|pod| pod.name != name);
+        errors.note(self.save());
+        errors.into_result()
+    }
+
+    /// Calls the plugin's CHECK for a pod.
+    ///
+    /// # Errors
+    /// Fails if there is no such pod or the check fails.
+    pub fn check_pod(&self, name: &str) -> Result<()> {
+        let (node, pod) = self.state.pod(name)?;
+        let namespace = self.namespace(name)?;
+        let of_node = self.namespace(&node.name)?;
+        plugin::Call::new(&self.dir, of_node, &node.name, pod, &namespace).check()
+    }
+}
