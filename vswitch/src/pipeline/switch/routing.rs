@@ -1,13 +1,14 @@
 //! The route stage, and the properties of the egress that it selects.
 
 use super::sender::{Sender, is_martian};
+use crate::frame::{Frame, GsoKind};
 use crate::mac::Mac;
 use crate::pipeline::icmp_error::Error;
 use crate::pipeline::service::Translated;
 use crate::port::PortIx;
 use crate::tables::{Awaited, Gate, Port, PortKind, Route, Tables};
 use crate::verdict::{Egress, Reason};
-use crate::wire::{self, Ip, Transport};
+use crate::wire::{self, ETHERNET_LEN, Fragment, Ip, Transport, udp};
 use std::net::IpAddr;
 
 /// The result of the route stage.
@@ -158,4 +159,23 @@ impl Next {
     pub(super) fn address(&self, frame: &mut [u8]) {
         wire::set_macs(frame, self.destination, self.source);
     }
+}
+
+/// Length of the IP packet or, for a GSO frame, of its longest segment.
+#[inline(always)]
+pub(super) fn packet_len_max(frame: &Frame, ip: &Ip) -> Result<usize, Reason> {
+    let Some(gso) = frame.meta.gso else {
+        return Ok(ip.len);
+    };
+    let header_len = match (gso.kind, ip.transport, ip.source) {
+        (GsoKind::Tcp4, Transport::Tcp { header_len, .. }, IpAddr::V4(_))
+        | (GsoKind::Tcp6, Transport::Tcp { header_len, .. }, IpAddr::V6(_)) => header_len,
+        (GsoKind::Udp, Transport::Udp { .. }, _) => udp::HEADER_LEN,
+        (GsoKind::Tcp4 | GsoKind::Tcp6 | GsoKind::Udp, _, _) => return Err(Reason::BadOffload),
+    };
+    if ip.fragment != Fragment::Whole || gso.size == 0 {
+        return Err(Reason::BadOffload);
+    }
+    let headers_len = ip.transport_offset - ETHERNET_LEN + header_len;
+    Ok(ip.len.min(headers_len + usize::from(gso.size)))
 }

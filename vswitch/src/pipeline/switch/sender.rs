@@ -76,9 +76,9 @@ pub(super) fn admit(tables: &Tables, sender: Sender<'_>, ip: &Ip) -> Result<(), 
         Sender::Node(node) if tables.route(ip.source) == Route::Node(node) => Ok(()),
         Sender::Node(node) if tables.is_gateway_for(node, ip.source) => Ok(()),
         Sender::Node(_) => Err(Reason::VxlanSource),
-        Sender::Port(_) if is_to_router_on_link(ip) => Ok(()),
         Sender::Port(entry) => match entry.kind {
             PortKind::Pod if entry.addresses.contains(&ip.source) => Ok(()),
+            PortKind::Pod | PortKind::Host if is_to_router_on_link(ip) => Ok(()),
             PortKind::Pod => admit_routed(tables, entry, ip),
             PortKind::Host if is_martian(tables, ip.source) => Err(Reason::Martian),
             PortKind::Host if !tables.host_validates_sources() && is_of_pods(tables, ip.source) => {
