@@ -56,6 +56,7 @@ use std::net::IpAddr;
 use conf::cluster::Protocol;
 use conf::source::manifests::Counts;
 use ipnetwork::IpNetwork;
+use overlay::gossip::LeaseState;
 use overlay::path::probe::PathState;
 use overlay::seal::KeyId;
 use overlay::subnet::MemberState;
@@ -149,6 +150,20 @@ pub enum LeasePhase {
 }
 
 impl LeasePhase {
+    /// Returns the phase of a state of gossip's lease protocol.
+    pub fn of(state: &LeaseState) -> Self {
+        match state {
+            LeaseState::Waiting => Self::Waiting,
+            LeaseState::Claiming { .. } => Self::Claiming,
+            LeaseState::Returning { .. } => Self::Returning,
+            LeaseState::Held { .. } => Self::Held,
+            LeaseState::Blocked { .. } => Self::Blocked,
+            LeaseState::Exhausted { .. } => Self::Exhausted,
+            LeaseState::Suspended { .. } => Self::Suspended,
+            LeaseState::Left => Self::Left,
+        }
+    }
+
     /// Returns whether local pods may reach other nodes. They may not while a restored lease is
     /// unconfirmed or another node has this node's identity.
     pub fn may_reach_peers(self) -> bool {

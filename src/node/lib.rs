@@ -23,4 +23,5 @@ pub mod kubernetes;
 pub mod networks;
 pub mod reload;
 mod segments;
+mod sites;
 pub mod uninstall;

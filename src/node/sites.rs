@@ -9,13 +9,17 @@ use overlay::sites::{self, Sites};
 const BYTES_PER_MBIT: u64 = 125_000;
 
 /// Returns `None` unless encryption is required.
-pub fn open(config: &Settings) -> Option<Arc<Sites>> {
+pub(crate) fn open(config: &Settings) -> Option<Arc<Sites>> {
     let capacity = u64::from(config.sites.relay_mbit_max) * BYTES_PER_MBIT;
     (config.encryption.mode == EncryptionMode::Require).then(|| Arc::new(Sites::new(capacity)))
 }
 
 /// Returns gossip's options. A node that `has_public_address` advertises that instead of an alias.
-pub fn options(config: &Settings, sites: &Arc<Sites>, has_public_address: bool) -> SitesOptions {
+pub(crate) fn options(
+    config: &Settings,
+    sites: &Arc<Sites>,
+    has_public_address: bool,
+) -> SitesOptions {
     let policy = match config.sites.nat {
         NatMode::Always => AliasPolicy::Always,
         NatMode::Auto if !has_public_address => AliasPolicy::Detect,

@@ -17,7 +17,7 @@ struct Layers {
 const NODE: Layers = Layers {
     source: "src/node",
     modules: &[
-        "calls check heap kubernetes networks reload segments",
+        "calls check heap kubernetes networks reload segments sites",
         "control",
         "docker",
         "admin uninstall",
@@ -191,10 +191,10 @@ fn the_scan_finds_every_form_of_import() {
 
 /// A feature is a struct that borrows what it needs. A method of `Control` can reach everything.
 #[test]
-fn control_has_methods_in_five_files() {
+fn control_has_methods_in_few_files() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("src/node");
     let mut files = source_files(&root);
     files.retain(|file| fs::read_to_string(file).unwrap().contains("impl Control {"));
-    let allowed = ["attach", "cni_verbs", "mod", "reconcile", "startup"];
+    let allowed = ["apply", "attach", "cni_verbs", "gather", "mod", "reconcile", "startup"];
     assert_eq!(files, allowed.map(|name| root.join(format!("control/{name}.rs"))).into());
 }

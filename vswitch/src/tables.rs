@@ -76,7 +76,7 @@ pub struct Tables {
     pub(crate) is_unmasqueraded: bool,
     own_aliases: BTreeSet<IpAddr>,
     node_port_aliases: BTreeSet<IpAddr>,
-    /// The address that peers know, if this node is behind NAT.
+    /// The address at which a NAT gateway stands for this node.
     pub(crate) public_address: Option<IpAddr>,
     /// Whether peers may not know the host's addresses, behind any kind of NAT.
     pub(crate) is_behind_nat: bool,
@@ -163,7 +163,7 @@ impl Masquerade {
 }
 
 /// Addresses and ports of the local node.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Node {
     /// Inner source MAC address of tunnel packets sent by this node.
     pub vtep_mac: Mac,

@@ -5,6 +5,7 @@ use std::time::Instant;
 
 use anyhow::{Context as _, Result};
 use aya::programs::{TestRun as _, TestRunOptions};
+use plan::outputs::kernel::KernelRoutes;
 use vswitch::flows::FlowTable;
 use vswitch::port::PortIx;
 use vswitch::tables::Tables;
@@ -15,7 +16,7 @@ use super::capacities::Capacities;
 use super::host_routes;
 use super::observer::Observer;
 use super::programs::{Hook, Loaded, Maps, Programs};
-use super::routes::{Links, Paths, Routes};
+use super::routes::{Paths, Routes};
 use super::shared::Answers;
 use crate::host::source_validation::VALIDATED;
 
@@ -75,7 +76,7 @@ impl DryRun {
         let veths = pods.map(|ix| (ix, LOOPBACK + u32::from(ix != sender))).collect();
         self.routes.update(
             &tables,
-            &Links { veths, ..Links::default() },
+            &KernelRoutes { veths, ..KernelRoutes::default() },
             &Paths::default(),
             now,
         )?;

@@ -56,6 +56,7 @@ use conf::{Bypass, EncryptionMode, Settings};
 use overlay::decap::RejectedDatagram;
 use overlay::path::activity::Activity;
 use overlay::underlay::Underlay;
+use plan::outputs::kernel::KernelRoutes;
 use vswitch::counters::{PortTotals, Totals};
 use vswitch::device::tap::Tap;
 use vswitch::flows::{FlowTable, Tuple};
@@ -79,7 +80,6 @@ use self::predecessor::Predecessor;
 use self::probes::Findings;
 pub use self::programs::Loaded;
 use self::programs::{Hook, Maps, Programs, drain};
-pub use self::routes::Links;
 use self::routes::{Paths, Routes};
 use self::shared::{Answers, Shared};
 use api::fast_path::FastPathStatus;
@@ -122,7 +122,7 @@ pub struct FastPath {
     /// Why packets between nodes take the host's IP stack.
     obstacle: Option<String>,
     next_tcx_search: Instant,
-    links: Links,
+    links: KernelRoutes,
     monitor: PathMonitor,
     /// What the route map was last built from.
     paths: Paths,
@@ -225,7 +225,7 @@ impl FastPath {
             routes,
             config,
             tunnel: None,
-            links: Links::default(),
+            links: KernelRoutes::default(),
             limits: Limits::default(),
             obstacle: None,
             next_tcx_search: Instant::now(),
@@ -363,7 +363,7 @@ impl FastPath {
     }
 
     /// Applies new tables. They hold for new connections on return, and for others within milliseconds.
-    pub fn publish(&mut self, tables: Arc<Tables>, links: Links) -> Result<()> {
+    pub fn publish(&mut self, tables: Arc<Tables>, links: KernelRoutes) -> Result<()> {
         let services = tables.services().generation();
         let has_changed = std::mem::replace(&mut self.services, services) != services;
         // Just after a restart, the kernel knows more endpoints and clients than the switch.
@@ -399,14 +399,14 @@ impl FastPath {
     }
 
     fn describe_host(&mut self, tables: &Tables, interface: Option<u32>) -> Result<()> {
-        let Links { answering_peers, blocked_peers, .. } = &self.links;
+        let KernelRoutes { answering_peers, blocked_peers, .. } = &self.links;
         let answers = |peer: &&Peer| {
             answering_peers.contains(&peer.vtep_mac) && !blocked_peers.contains(&peer.vtep_mac)
         };
         let dns_peers =
             tables.peers().iter().filter(answers).map(|peer| peer.underlay.ip()).collect();
         let mut host = host_routes::settings(tables, interface, dns_peers);
-        host.route.port = self.links.observation(PortIx::HOST);
+        host.route.port = routes::observation(&self.links, PortIx::HOST);
         host.is_encrypted = self.paths.is_encrypted.into();
         host.requires_encryption = self.requires_encryption.into();
         if tables.is_incomplete() && answering_peers.is_empty() {
@@ -514,7 +514,7 @@ impl FastPath {
         Ok(())
     }
 
-    /// Returns those of [`Links::watched_nodes`] whose programs answer, with their path MTUs.
+    /// Returns those of [`KernelRoutes::watched_nodes`] whose programs answer, with their path MTUs.
     pub fn answering_nodes(&self) -> BTreeMap<Mac, u16> {
         self.monitor.answering_nodes()
     }

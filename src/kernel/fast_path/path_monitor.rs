@@ -4,12 +4,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::time::Instant;
 
+use plan::outputs::kernel::KernelRoutes;
 use vswitch::mac::Mac;
 use vswitch::tables::{Peer, Tables};
 
 use super::probes::{DirectProber, Findings, KernelProber, TunnelForm, TunnelProber};
 use super::route_mtus::RouteMtus;
-use super::routes::{Links, Paths};
+use super::routes::Paths;
 
 /// Maximum number of nodes that a problem names.
 const NODES_NAMED: usize = 5;
@@ -28,7 +29,7 @@ pub(super) struct PathMonitor {
 #[derive(Clone, Copy)]
 pub(super) struct Round<'a> {
     pub(super) tables: &'a Tables,
-    pub(super) links: &'a Links,
+    pub(super) links: &'a KernelRoutes,
     pub(super) findings: &'a Findings,
     /// The peers that the programs have sent to since the last round.
     pub(super) active: &'a BTreeSet<Mac>,

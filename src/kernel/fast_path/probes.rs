@@ -10,12 +10,12 @@ use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
 use ipnetwork::IpNetwork;
+use plan::outputs::kernel::KernelRoutes;
 use vswitch::mac::Mac;
 use vswitch::tables::{Peer, Tables};
 use vswitch::wire::{checksum, tcp, udp};
 
 use super::abi::Finding;
-use super::routes::Links;
 
 /// Number of unanswered rounds in a row after which a form is no longer used.
 const MISSES_MAX: u8 = 3;
@@ -71,7 +71,7 @@ impl DirectProber {
     pub(super) fn round(
         &mut self,
         tables: &Tables,
-        links: &Links,
+        links: &KernelRoutes,
         findings: &Findings,
         now: Instant,
     ) -> Vec<Vec<u8>> {
@@ -174,7 +174,7 @@ impl TunnelProber {
     pub(super) fn round(
         &mut self,
         tables: &Tables,
-        links: &Links,
+        links: &KernelRoutes,
         findings: &Findings,
         active: &BTreeSet<Mac>,
     ) -> Vec<Vec<u8>> {

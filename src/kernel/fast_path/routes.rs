@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, Result};
 use aya::maps::{LpmTrie, MapData};
 use ipnetwork::IpNetwork;
+use plan::outputs::kernel::KernelRoutes;
 use vswitch::mac::Mac;
 use vswitch::pipeline::cache::frontends::NodePorts;
 use vswitch::pipeline::cache::zones;
@@ -25,34 +26,9 @@ const SETTLING: Duration = Duration::from_secs(2);
 
 type Entries = BTreeMap<IpNetwork, Route>;
 
-/// What the switch's tables do not say about ports and peers.
-#[derive(Debug, Default)]
-pub struct Links {
-    /// The host end of each pod that the programs may forward for.
-    pub veths: BTreeMap<PortIx, u32>,
-    /// The peers that run the fast path, by VTEP address.
-    pub fast_peers: BTreeSet<Mac>,
-    /// Those of them that have direct routing enabled.
-    pub direct_peers: BTreeSet<Mac>,
-    /// Those of them that also answer TCP and tunnel probes.
-    pub answering_peers: BTreeSet<Mac>,
-    /// The peers whose path through the host's stack is down. An unknown rule may be the reason.
-    pub blocked_peers: BTreeSet<Mac>,
-    /// The nodes that may be forwarding without their daemon.
-    pub watched_nodes: BTreeSet<Mac>,
-    /// The peers that now require encryption. Their routes get no grace period.
-    pub refusing_peers: BTreeSet<Mac>,
-    /// The ports whose traffic a capture needs in the switch, for as long as the daemon runs.
-    pub observed: BTreeSet<PortIx>,
-    /// This node's subnets.
-    pub subnets: Vec<IpNetwork>,
-}
-
-impl Links {
-    /// Returns the `port` field for the route of a local port: see `is_observed` in `bpf/maps.h`.
-    pub(super) fn observation(&self, port: PortIx) -> [u8; 2] {
-        [self.observed.contains(&port).into(), 0]
-    }
+/// Returns the `port` field for the route of a local port: see `is_observed` in `bpf/maps.h`.
+pub(super) fn observation(links: &KernelRoutes, port: PortIx) -> [u8; 2] {
+    [links.observed.contains(&port).into(), 0]
 }
 
 /// The packet forms that work for each peer.
@@ -139,7 +115,7 @@ impl Routes {
     pub(super) fn update(
         &mut self,
         tables: &Tables,
-        links: &Links,
+        links: &KernelRoutes,
         paths: &Paths,
         now: Instant,
     ) -> Result<()> {
@@ -283,7 +259,7 @@ fn retain(
 }
 
 /// Returns the routes for `tables`.
-fn compile(tables: &Tables, links: &Links, paths: &Paths) -> Entries {
+fn compile(tables: &Tables, links: &KernelRoutes, paths: &Paths) -> Entries {
     let mut entries = Entries::new();
     let mut peers = Vec::new();
     let reached = if paths.is_encrypted { &[] } else { tables.peers() };
@@ -342,7 +318,7 @@ fn compile(tables: &Tables, links: &Links, paths: &Paths) -> Entries {
             mac: port.mac.0,
             mtu: port.mtu,
             index: ix.0,
-            port: links.observation(ix),
+            port: observation(links, ix),
             kind: if veth.is_some() { kind::POD } else { kind::LOCAL },
             flags: flags.into_iter().filter_map(|(flag, is_set)| is_set.then_some(flag)).sum(),
             traits: if is_known { traits::KNOWN } else { 0 },
@@ -415,9 +391,10 @@ mod tests {
     fn only_fast_peers_are_retained_until_their_grace_period_ends_or_their_subnet_is_reused() {
         let (now, none) = (Instant::now(), BTreeMap::new());
         let of = |links| compile(&tables(Some(4)), &links, &Paths::default());
-        assert_eq!(retain(&of(Links::default()), &none, &tables(None), now), none);
+        assert_eq!(retain(&of(KernelRoutes::default()), &none, &tables(None), now), none);
 
-        let entries = of(Links { fast_peers: [Mac([4; 6])].into(), ..Links::default() });
+        let entries =
+            of(KernelRoutes { fast_peers: [Mac([4; 6])].into(), ..KernelRoutes::default() });
         let retained = retain(&entries, &none, &tables(None), now);
         assert_eq!(retained.len(), 2, "the subnet and the underlay address");
         assert_eq!(retain(&entries, &retained, &tables(None), now + GRACE / 2), retained);

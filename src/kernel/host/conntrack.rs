@@ -11,9 +11,9 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use netlink_packet_core::{NLA_F_NESTED, NLM_F_ACK, NLM_F_DUMP};
+use plan::paths::egress::EgressRules;
 use rustix::net::netlink::NETFILTER;
 
-use super::egress::EgressRules;
 use super::netlink::{Socket, attribute, encode};
 
 /// Message types: the subsystem in the high byte.

@@ -6,11 +6,12 @@
 //!
 //! As with [`steering`], the packet has a substitute destination while it is routed.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 use ipnetwork::IpNetwork;
-use serde::{Deserialize, Serialize};
+use plan::inputs::attributes::HostPortRange;
+use plan::outputs::host::Detour;
 
 use super::nft::{family, list};
 use super::plaintext_guard::BEFORE_COUNTERS;
@@ -19,127 +20,70 @@ use super::steering;
 /// The host's output rules have seen the real destination by this priority.
 const AFTER_FILTERS: i32 = 200;
 
-/// Consecutive host ports: their address, IP protocol number, first port and last port.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub struct HostPortRange(IpAddr, u8, u16, u16);
-
-impl HostPortRange {
-    /// Merges single ports, each with its address and protocol.
-    pub fn merge(ports: BTreeSet<(IpAddr, u8, u16)>) -> Vec<Self> {
-        let mut ranges = Vec::<Self>::new();
-        for (address, protocol, port) in ports {
-            match ranges.last_mut() {
-                Some(Self(at, of, _, last))
-                    if (*at, *of) == (address, protocol) && port - *last == 1 =>
-                {
-                    *last = port;
-                }
-                Some(_) | None => ranges.push(Self(address, protocol, port, port)),
-            }
-        }
-        ranges
+/// Returns the chains, as part of a table's body. `gateways` are the addresses on `interface`.
+pub(super) fn rules(detour: &Detour, interface: &str, gateways: &[IpAddr]) -> String {
+    let mut text = String::new();
+    for (range, version) in steering::ranges().into_iter().zip([4, 6]) {
+        let elements =
+            list(detour.tunnelled.iter().filter(|prefix| prefix.is_ipv4() == range.is_ipv4()));
+        let gateway = gateways.iter().find(|gateway| gateway.is_ipv4() == range.is_ipv4());
+        let (Some(gateway), false) = (gateway, elements.is_empty()) else { continue };
+        let sources = detour.sources.iter().filter(|source| source.is_ipv4() == range.is_ipv4());
+        let sources = list(sources.chain([gateway]));
+        // Steering never allocates the first address of its range.
+        let (ip, substitute) = (family(&range), range.network());
+        let request = format!("ct direction original {ip} daddr @tunnelled_{ip}");
+        let divert = format!("{ip} daddr set {substitute}");
+        let restore = format!("{ip} daddr {substitute} {ip} daddr set ct reply {ip} saddr");
+        let host_ports = host_port_chains(detour, &range, &divert);
+        let hosts = list(detour.hosts.iter().filter(|host| host.is_ipv4() == range.is_ipv4()));
+        // The other host has a route back only to the gateway.
+        let [divert_hosts, translate_hosts] = [
+            format!("udp sport {} return\nct direction original {ip} daddr {{ {hosts} }} {divert}\n", detour.tunnel_port),
+            format!("{ip} daddr {substitute} ct original {ip} daddr {{ {hosts} }} snat {ip} to {gateway}\n"),
+        ]
+        .map(|rules| if hosts.is_empty() { String::new() } else { rules });
+        text += &format!(
+            "set tunnelled_{ip} {{ type ipv{version}_addr; flags interval; auto-merge; elements = {{ {elements} }}; }}\n\
+             {host_ports}\
+             chain detour_{ip} {{\ntype filter hook prerouting priority dstnat + 10; policy accept;\n\
+             iifname \"{interface}\" ct status dnat {request} {divert}\n}}\n\
+             chain detour_back_{ip} {{\ntype filter hook forward priority {BEFORE_COUNTERS}; policy accept;\n\
+             {restore}\n}}\n\
+             chain host_detour_{ip} {{\ntype route hook output priority {AFTER_FILTERS}; policy accept;\n\
+             {divert_hosts}{request} meta l4proto . th dport @node_ports{version} {divert}\n\
+             {request} jump host_ports_{ip}\n}}\n\
+             chain host_detour_source_{ip} {{\ntype nat hook postrouting priority srcnat - 20; policy accept;\n\
+             {translate_hosts}{ip} daddr {substitute} {ip} saddr != {{ {sources} }} snat {ip} to {gateway}\n}}\n\
+             chain host_detour_back_{ip} {{\ntype filter hook postrouting priority srcnat + 2; policy accept;\n\
+             oifname \"{interface}\" {restore}\n{ip} daddr {substitute} counter drop\n}}\n"
+        );
     }
+    text
 }
 
-/// The inputs of the chains.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Detour {
-    /// What pods must reach only through the tunnel, besides the cluster's ranges.
-    pub tunnelled: Vec<IpNetwork>,
-    /// The host ports of other nodes.
-    pub host_ports: BTreeSet<HostPortRange>,
-    /// The host's addresses that other nodes accept from the tunnel. Any other source is translated.
-    pub sources: BTreeSet<IpAddr>,
-    /// The addresses that the host reaches only through the tunnel, except from the tunnel's own port.
-    pub hosts: BTreeSet<IpAddr>,
-    pub tunnel_port: u16,
-}
-
-impl Detour {
-    /// Returns the chains, as part of a table's body. `gateways` are the addresses on `interface`.
-    pub(super) fn rules(&self, interface: &str, gateways: &[IpAddr]) -> String {
-        let mut text = String::new();
-        for (range, version) in steering::ranges().into_iter().zip([4, 6]) {
-            let elements =
-                list(self.tunnelled.iter().filter(|prefix| prefix.is_ipv4() == range.is_ipv4()));
-            let gateway = gateways.iter().find(|gateway| gateway.is_ipv4() == range.is_ipv4());
-            let (Some(gateway), false) = (gateway, elements.is_empty()) else { continue };
-            let sources = self.sources.iter().filter(|source| source.is_ipv4() == range.is_ipv4());
-            let sources = list(sources.chain([gateway]));
-            // Steering never allocates the first address of its range.
-            let (ip, substitute) = (family(&range), range.network());
-            let request = format!("ct direction original {ip} daddr @tunnelled_{ip}");
-            let divert = format!("{ip} daddr set {substitute}");
-            let restore = format!("{ip} daddr {substitute} {ip} daddr set ct reply {ip} saddr");
-            let host_ports = self.host_port_chains(&range, &divert);
-            let hosts = list(self.hosts.iter().filter(|host| host.is_ipv4() == range.is_ipv4()));
-            // The other host has a route back only to the gateway.
-            let [divert_hosts, translate_hosts] = [
-                format!("udp sport {} return\nct direction original {ip} daddr {{ {hosts} }} {divert}\n", self.tunnel_port),
-                format!("{ip} daddr {substitute} ct original {ip} daddr {{ {hosts} }} snat {ip} to {gateway}\n"),
-            ]
-            .map(|rules| if hosts.is_empty() { String::new() } else { rules });
-            text += &format!(
-                "set tunnelled_{ip} {{ type ipv{version}_addr; flags interval; auto-merge; elements = {{ {elements} }}; }}\n\
-                 {host_ports}\
-                 chain detour_{ip} {{\ntype filter hook prerouting priority dstnat + 10; policy accept;\n\
-                 iifname \"{interface}\" ct status dnat {request} {divert}\n}}\n\
-                 chain detour_back_{ip} {{\ntype filter hook forward priority {BEFORE_COUNTERS}; policy accept;\n\
-                 {restore}\n}}\n\
-                 chain host_detour_{ip} {{\ntype route hook output priority {AFTER_FILTERS}; policy accept;\n\
-                 {divert_hosts}{request} meta l4proto . th dport @node_ports{version} {divert}\n\
-                 {request} jump host_ports_{ip}\n}}\n\
-                 chain host_detour_source_{ip} {{\ntype nat hook postrouting priority srcnat - 20; policy accept;\n\
-                 {translate_hosts}{ip} daddr {substitute} {ip} saddr != {{ {sources} }} snat {ip} to {gateway}\n}}\n\
-                 chain host_detour_back_{ip} {{\ntype filter hook postrouting priority srcnat + 2; policy accept;\n\
-                 oifname \"{interface}\" {restore}\n{ip} daddr {substitute} counter drop\n}}\n"
-            );
+/// Returns the chains that apply `action` to the host ports in the family of `range`. Addresses with
+/// the same ports share a chain, because sets with ranges of concatenations need Linux 5.6.
+fn host_port_chains(detour: &Detour, range: &IpNetwork, action: &str) -> String {
+    let mut ports = BTreeMap::<IpAddr, BTreeMap<u8, Vec<String>>>::new();
+    for HostPortRange(address, protocol, first, last) in &detour.host_ports {
+        if address.is_ipv4() == range.is_ipv4() {
+            let text = if first < last { format!("{first}-{last}") } else { first.to_string() };
+            ports.entry(*address).or_default().entry(*protocol).or_default().push(text);
         }
-        text
     }
-
-    /// Returns the chains that apply `action` to the host ports in the family of `range`. Addresses with
-    /// the same ports share a chain, because sets with ranges of concatenations need Linux 5.6.
-    fn host_port_chains(&self, range: &IpNetwork, action: &str) -> String {
-        let mut ports = BTreeMap::<IpAddr, BTreeMap<u8, Vec<String>>>::new();
-        for HostPortRange(address, protocol, first, last) in &self.host_ports {
-            if address.is_ipv4() == range.is_ipv4() {
-                let text = if first < last { format!("{first}-{last}") } else { first.to_string() };
-                ports.entry(*address).or_default().entry(*protocol).or_default().push(text);
-            }
-        }
-        let ip = family(range);
-        let (mut text, mut chains, mut jumps) = (String::new(), BTreeMap::new(), Vec::new());
-        for (address, by_protocol) in &ports {
-            let number = chains.entry(by_protocol).or_insert_with(|| {
-                let rules = String::from_iter(by_protocol.iter().map(|(protocol, ranges)| {
-                    format!("meta l4proto {protocol} th dport {{ {} }} {action}\n", list(ranges))
-                }));
-                text += &format!("chain host_ports_{ip}_{} {{\n{rules}}}\n", jumps.len());
-                jumps.len()
-            });
-            jumps.push(format!("{address} : jump host_ports_{ip}_{number}"));
-        }
-        let lookup =
-            (!jumps.is_empty()).then(|| format!("{ip} daddr vmap {{ {} }}\n", list(&jumps)));
-        format!("{text}chain host_ports_{ip} {{\n{}}}\n", lookup.unwrap_or_default())
+    let ip = family(range);
+    let (mut text, mut chains, mut jumps) = (String::new(), BTreeMap::new(), Vec::new());
+    for (address, by_protocol) in &ports {
+        let number = chains.entry(by_protocol).or_insert_with(|| {
+            let rules = String::from_iter(by_protocol.iter().map(|(protocol, ranges)| {
+                format!("meta l4proto {protocol} th dport {{ {} }} {action}\n", list(ranges))
+            }));
+            text += &format!("chain host_ports_{ip}_{} {{\n{rules}}}\n", jumps.len());
+            jumps.len()
+        });
+        jumps.push(format!("{address} : jump host_ports_{ip}_{number}"));
     }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn only_consecutive_ports_of_one_address_and_protocol_merge() {
-        let [one, two] = [1, 2].map(|last| IpAddr::from([192, 0, 2, last]));
-        let ports = [(one, 6, 80), (one, 6, 81), (one, 6, 83), (one, 17, 84), (two, 17, 53)];
-        let expected = [
-            HostPortRange(one, 6, 80, 81),
-            HostPortRange(one, 6, 83, 83),
-            HostPortRange(one, 17, 84, 84),
-            HostPortRange(two, 17, 53, 53),
-        ];
-        assert_eq!(HostPortRange::merge(ports.into()), expected);
-    }
+    let lookup = (!jumps.is_empty()).then(|| format!("{ip} daddr vmap {{ {} }}\n", list(&jumps)));
+    format!("{text}chain host_ports_{ip} {{\n{}}}\n", lookup.unwrap_or_default())
 }

@@ -13,10 +13,8 @@ pub mod container_dns;
 pub mod container_networks;
 #[doc(hidden)]
 pub mod desired;
-#[doc(hidden)]
-pub mod detour;
-#[doc(hidden)]
-pub mod egress;
+mod detour;
+mod egress;
 mod firewall_drops;
 #[doc(hidden)]
 pub mod flannel_rules;
@@ -30,8 +28,7 @@ pub mod link_local;
 mod linked;
 #[doc(hidden)]
 pub mod local_sockets;
-#[doc(hidden)]
-pub mod nat;
+mod nat;
 mod netlink;
 pub mod nft;
 mod owner_rules;
@@ -46,8 +43,7 @@ pub mod steering;
 pub mod subnets;
 pub mod sysctl;
 mod table;
-#[doc(hidden)]
-pub mod tunnel_guard;
+mod tunnel_guard;
 #[doc(hidden)]
 pub mod tx_drops;
 mod unpublished;

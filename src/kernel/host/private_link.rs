@@ -1,13 +1,11 @@
 //! Detection of a local machine that has the same private address as a node at another site.
 
-use std::collections::BTreeSet;
 use std::net::{IpAddr, UdpSocket};
 
 use anyhow::Result;
 use cni::link::Netlink;
-use serde::{Deserialize, Serialize};
-
-use super::subnets::Subnet;
+use plan::inputs::attributes::PrivateLink;
+use plan::inputs::host::Subnet;
 
 /// Maximum number of MAC addresses that a node advertises.
 const MACS_MAX: usize = 16;
@@ -15,21 +13,11 @@ const MACS_MAX: usize = 16;
 /// The destination port of the datagram that makes the kernel resolve an address (RFC 863).
 const DISCARD: u16 = 9;
 
-/// The private address of a node behind NAT, and the MAC addresses that may answer for it.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct PrivateLink {
-    pub address: IpAddr,
-    macs: BTreeSet<[u8; 6]>,
-}
-
-impl PrivateLink {
-    /// Describes this host, which is attached to `subnets`.
-    pub fn read(address: IpAddr, subnets: &[Subnet]) -> Result<Self> {
-        let links = Netlink::open()?.links()?.into_iter();
-        let attached =
-            links.filter(|link| subnets.iter().any(|subnet| subnet.interface == link.name));
-        Ok(Self { address, macs: attached.filter_map(|link| link.mac).take(MACS_MAX).collect() })
-    }
+/// Describes this host, which is attached to `subnets`.
+pub fn read(address: IpAddr, subnets: &[Subnet]) -> Result<PrivateLink> {
+    let links = Netlink::open()?.links()?.into_iter();
+    let attached = links.filter(|link| subnets.iter().any(|subnet| subnet.interface == link.name));
+    Ok(PrivateLink { address, macs: attached.filter_map(|link| link.mac).take(MACS_MAX).collect() })
 }
 
 /// Returns a private address of the `peers` for which another machine answers on one of `subnets`.

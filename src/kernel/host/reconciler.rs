@@ -6,15 +6,15 @@ use std::time::{Duration, Instant};
 
 use cni::link::{self, HostInterface, LinkError, Netlink};
 use ipnetwork::IpNetwork;
+use plan::paths::egress::EgressRules;
 
-use super::desired::DesiredHost;
-use super::egress::EgressRules;
+use super::desired::{DesiredHost, is_needed};
 use super::firewall_drops::FirewallDrops;
 use super::iptables::{self, AcceptRules, UserRules};
 use super::netlink::RouteMonitor;
 use super::steering::SteeringRules;
 use super::table::TableState;
-use super::{Host, HostError, conflicts, nft};
+use super::{Host, HostError, conflicts, nft, sysctl};
 
 /// Interval of the comparison of links and routes in the absence of notifications.
 const RESYNC: Duration = Duration::from_secs(30);
@@ -250,7 +250,7 @@ impl Reconciler {
         self.table_pacing.finish(started, RETRY, backs_off);
         self.firewall.reset_counters();
         let problem = match result {
-            Err(nft::Error::Missing) if !table.is_needed(steering) => None,
+            Err(nft::Error::Missing) if !is_needed(table, steering) => None,
             result => result.err().map(|error| error.to_string()),
         };
         outcome.record(Part::Table, problem, None);
@@ -284,7 +284,8 @@ impl Reconciler {
         outcome: &mut Outcome,
     ) -> Result<(), HostError> {
         let Some(interface) = &desired.interface else { return Ok(()) };
-        let (name, addresses) = (host.tap().name(), interface.addresses());
+        let name = host.tap().name();
+        let addresses = [&interface.gateways[..], &interface.dns].concat();
         let wanted =
             Host::interface(&addresses, &interface.ranges, self.table.existed(), interface.mtu);
         let mut netlink = Netlink::open()?;
@@ -334,8 +335,9 @@ impl Reconciler {
 
     fn sync_sysctls(&mut self, desired: &DesiredHost, is_drift: bool, outcome: &mut Outcome) {
         let Some(sysctls) = &desired.sysctls else { return };
-        let differences = sysctls.differences();
-        let errors = if is_drift && differences.is_empty() { Vec::new() } else { sysctls.apply() };
+        let differences = sysctl::differences(sysctls);
+        let errors =
+            if is_drift && differences.is_empty() { Vec::new() } else { sysctl::apply(sysctls) };
         self.sysctls_failed = !errors.is_empty();
         let drift = differences.into_iter().next().filter(|_| is_drift);
         outcome.record(Part::Sysctls, joined(&errors), drift);

@@ -1,67 +1,47 @@
 //! The networks to which the host is attached, and the addresses that mean nothing to other hosts.
 
-use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 use cni::link::{Link, LinkError, Netlink, effective_sysctl};
 use ipnetwork::IpNetwork;
+use plan::inputs::host::{Subnet, Subnets};
 use vswitch::mac::Mac;
 
 /// How the names of the bridges of container runtimes and hypervisors start.
 const PRIVATE_BRIDGES: [&str; 9] =
     ["docker", "podman", "nerdctl", "cni", "virbr", "lxcbr", "lxdbr", "incusbr", "mpqemubr"];
 
-/// A network that the host shares with others.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Subnet {
-    pub interface: String,
-    /// The host's address, with the network's prefix length.
-    pub address: IpNetwork,
-    pub is_ethernet: bool,
-}
-
-#[derive(Debug, Default, PartialEq, Eq)]
-pub struct Subnets {
-    pub shared: Vec<Subnet>,
-    /// The addresses at which other hosts do not reach this one. They often have the same.
-    pub private: BTreeSet<IpAddr>,
-    /// The interfaces that are up and have a carrier.
-    pub up: BTreeSet<String>,
-}
-
-impl Subnets {
-    /// An address that `was_public` stays so when its link loses the carrier, which may be brief.
-    pub fn read(was_public: impl Fn(IpAddr) -> bool) -> Result<Self, LinkError> {
-        let mut netlink = Netlink::open()?;
-        let (links, mut all, mut hidden) = (netlink.links()?, Self::default(), Vec::new());
-        let up = links.iter().filter(|link| link.is_up && link.has_carrier);
-        all.up = up.map(|link| link.name.clone()).collect();
-        for held in netlink.addresses(None)? {
-            let address = held.address;
-            if matches!(address.ip(), IpAddr::V6(v6) if v6.is_unicast_link_local()) {
-                continue;
-            }
-            let Some(link) = links.iter().find(|link| link.index == held.index) else { continue };
-            let is_unplugged = !link.has_carrier && !was_public(address.ip());
-            if held.is_tentative || is_private(link) || is_unplugged {
-                all.private.insert(address.ip());
-            } else if link.name == "lo" || link.kind == "dummy" {
-                hidden.push(address.ip());
-            } else if address != IpNetwork::from(address.ip()) {
-                let is_ethernet = link.mac.is_some_and(|mac| Mac(mac).is_unicast());
-                all.shared.push(Subnet { interface: link.name.clone(), address, is_ethernet });
-            }
+/// An address that `was_public` stays so when its link loses the carrier, which may be brief.
+pub fn read(was_public: impl Fn(IpAddr) -> bool) -> Result<Subnets, LinkError> {
+    let mut netlink = Netlink::open()?;
+    let (links, mut all, mut hidden) = (netlink.links()?, Subnets::default(), Vec::new());
+    let up = links.iter().filter(|link| link.is_up && link.has_carrier);
+    all.up = up.map(|link| link.name.clone()).collect();
+    for held in netlink.addresses(None)? {
+        let address = held.address;
+        if matches!(address.ip(), IpAddr::V6(v6) if v6.is_unicast_link_local()) {
+            continue;
         }
-        // A backend of a load balancer with direct server return has its address, and hides it from ARP.
-        all.private.extend(hidden.into_iter().filter(|address| {
-            let mut around = all.shared.iter().filter(|subnet| subnet.address.contains(*address));
-            // Neighbor discovery never answers for an address of another interface.
-            around.any(|subnet| {
-                address.is_ipv6() || effective_sysctl(&subnet.interface, "arp_ignore") > 0
-            })
-        }));
-        Ok(all)
+        let Some(link) = links.iter().find(|link| link.index == held.index) else { continue };
+        let is_unplugged = !link.has_carrier && !was_public(address.ip());
+        if held.is_tentative || is_private(link) || is_unplugged {
+            all.private.insert(address.ip());
+        } else if link.name == "lo" || link.kind == "dummy" {
+            hidden.push(address.ip());
+        } else if address != IpNetwork::from(address.ip()) {
+            let is_ethernet = link.mac.is_some_and(|mac| Mac(mac).is_unicast());
+            all.shared.push(Subnet { interface: link.name.clone(), address, is_ethernet });
+        }
     }
+    // A backend of a load balancer with direct server return has its address, and hides it from ARP.
+    all.private.extend(hidden.into_iter().filter(|address| {
+        let mut around = all.shared.iter().filter(|subnet| subnet.address.contains(*address));
+        // Neighbor discovery never answers for an address of another interface.
+        around.any(|subnet| {
+            address.is_ipv6() || effective_sysctl(&subnet.interface, "arp_ignore") > 0
+        })
+    }));
+    Ok(all)
 }
 
 fn is_private(link: &Link) -> bool {

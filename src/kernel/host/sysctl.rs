@@ -3,6 +3,7 @@
 use std::fs;
 
 use cni::link::{LinkError, Sysctl, set_sysctl};
+use plan::outputs::host::Sysctls;
 
 /// A setting could not be read or written.
 #[derive(Debug, thiserror::Error)]
@@ -58,58 +59,44 @@ pub fn accept_own_addresses(interface: &str) -> Result<(), SettingError> {
     set(Sysctl::Ipv4 { ifname: interface, key: "accept_local" }, "1", consequence)
 }
 
-/// The sysctls that the node needs.
-#[derive(Debug, Clone, PartialEq, Eq)]
-#[doc(hidden)]
-pub struct Sysctls {
-    /// The node's interface to the switch.
-    pub interface: String,
-    /// The underlay's interface, once it is known.
-    pub underlay: Option<String>,
-    pub ipv6: bool,
+/// Describes the settings that have another value. Those of missing interfaces are ignored.
+pub(super) fn differences(sysctls: &Sysctls) -> Vec<String> {
+    let of = |key| Sysctl::Ipv4 { ifname: &sysctls.interface, key };
+    let ipv6 = sysctls.ipv6.then_some(Sysctl::Ipv6 { ifname: "all", key: "forwarding" });
+    let enabled = [Sysctl::Ipv4Forward, of("accept_local")]
+        .into_iter()
+        .chain(ipv6)
+        .chain(forwarding(sysctls));
+    let wanted = enabled.map(|setting| (setting, "1")).chain([(of("rp_filter"), "2")]);
+    let difference = |(setting, value): (Sysctl<'_>, &str)| {
+        let found = setting.get().filter(|found| found != value)?;
+        // Any other value than 0 enables a flag.
+        (value != "1" || found == "0").then(|| format!("{} was {found}", setting.path().display()))
+    };
+    wanted.filter_map(difference).collect()
 }
 
-impl Sysctls {
-    /// Describes the settings that have another value. Those of missing interfaces are ignored.
-    pub(super) fn differences(&self) -> Vec<String> {
-        let of = |key| Sysctl::Ipv4 { ifname: &self.interface, key };
-        let ipv6 = self.ipv6.then_some(Sysctl::Ipv6 { ifname: "all", key: "forwarding" });
-        let enabled = [Sysctl::Ipv4Forward, of("accept_local")]
-            .into_iter()
-            .chain(ipv6)
-            .chain(self.forwarding());
-        let wanted = enabled.map(|setting| (setting, "1")).chain([(of("rp_filter"), "2")]);
-        let difference = |(setting, value): (Sysctl<'_>, &str)| {
-            let found = setting.get().filter(|found| found != value)?;
-            // Any other value than 0 enables a flag.
-            (value != "1" || found == "0")
-                .then(|| format!("{} was {found}", setting.path().display()))
-        };
-        wanted.filter_map(difference).collect()
+/// Writes all settings and returns the errors.
+pub(super) fn apply(sysctls: &Sysctls) -> Vec<SettingError> {
+    let mut results = vec![enable_forwarding(sysctls.ipv6)];
+    if (Sysctl::Ipv4 { ifname: &sysctls.interface, key: "rp_filter" }).get().is_some() {
+        results.push(loosen_reverse_path_filter(&sysctls.interface));
+        results.push(accept_own_addresses(&sysctls.interface));
     }
+    let consequence = "traffic between pods and external hosts is not forwarded";
+    results.extend(
+        forwarding(sysctls)
+            .filter(|setting| setting.get().is_some())
+            .map(|setting| set(setting, "1", consequence)),
+    );
+    results.into_iter().filter_map(Result::err).collect()
+}
 
-    /// Writes all settings and returns the errors.
-    pub(super) fn apply(&self) -> Vec<SettingError> {
-        let mut results = vec![enable_forwarding(self.ipv6)];
-        if (Sysctl::Ipv4 { ifname: &self.interface, key: "rp_filter" }).get().is_some() {
-            results.push(loosen_reverse_path_filter(&self.interface));
-            results.push(accept_own_addresses(&self.interface));
-        }
-        let consequence = "traffic between pods and external hosts is not forwarded";
-        results.extend(
-            self.forwarding()
-                .filter(|setting| setting.get().is_some())
-                .map(|setting| set(setting, "1", consequence)),
-        );
-        results.into_iter().filter_map(Result::err).collect()
-    }
-
-    /// Returns the per-interface IPv4 switches, which network managers reset independently of
-    /// `ip_forward`.
-    fn forwarding(&self) -> impl Iterator<Item = Sysctl<'_>> {
-        let interfaces = std::iter::once(&self.interface).chain(&self.underlay);
-        interfaces.map(|ifname| Sysctl::Ipv4 { ifname, key: "forwarding" })
-    }
+/// Returns the per-interface IPv4 switches, which network managers reset independently of
+/// `ip_forward`.
+fn forwarding(sysctls: &Sysctls) -> impl Iterator<Item = Sysctl<'_>> {
+    let interfaces = std::iter::once(&sysctls.interface).chain(&sysctls.underlay);
+    interfaces.map(|ifname| Sysctl::Ipv4 { ifname, key: "forwarding" })
 }
 
 fn set(setting: Sysctl<'_>, value: &str, consequence: &'static str) -> Result<(), SettingError> {

@@ -6,8 +6,11 @@
 use std::collections::BTreeMap;
 use std::io;
 
-use super::desired::{Features, Table};
-use super::egress::EgressRules;
+use plan::outputs::host::Table;
+use plan::paths::egress::EgressRules;
+
+use super::desired::{self, Features};
+use super::egress;
 use super::inventory::Inventory;
 use super::netlink::{Family, NftChanges, NftMonitor};
 use super::nft;
@@ -85,12 +88,12 @@ impl TableState {
         self.applied = None;
         self.lacks_source_validation = true;
         let mut features = Features::ALL;
-        let mut result = self.load(&table.script(&self.name, contents, features));
+        let mut result = self.load(&desired::script(table, &self.name, contents, features));
         // An old kernel or `nft` must not cost masquerading and NodePorts.
         for reduced in Features::reduced() {
             let Err(error @ nft::Error::Refused { .. }) = result else { break };
             features = reduced;
-            result = self.load(&table.script(&self.name, contents, features));
+            result = self.load(&desired::script(table, &self.name, contents, features));
             if result.is_ok() {
                 tracing::warn!(?features, "loaded a reduced nftables table: {error}");
             }
@@ -140,7 +143,7 @@ impl TableState {
 
     /// Applies a change of the egress rules. If it cannot, the table becomes stale.
     pub(super) fn update_egress(&mut self, before: &EgressRules, after: &EgressRules) {
-        match after.update(&self.name, before) {
+        match egress::update(after, &self.name, before) {
             Some(script) => self.update(&script),
             None => self.applied = None,
         }

@@ -4,49 +4,38 @@
 //! fast path needs these rules instead. In both cases, a host that has just lost its address would
 //! forward the packets that peers still send to it along its default route.
 
-use std::net::SocketAddr;
+use plan::outputs::host::TunnelGuard;
 
 use super::nft::family;
 
 /// The distance in bits from the UDP header to the VNI.
 const VNI_OFFSET: u32 = 96;
 
-/// The tunnel's address and the only device that may carry it.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct TunnelGuard {
-    pub address: SocketAddr,
-    pub device: String,
-    pub vni: u32,
-    pub has_fast_path: bool,
-}
-
-impl TunnelGuard {
-    /// Returns a script that adds the chains to `table`.
-    pub(super) fn script(&self, table: &str) -> String {
-        let (address, port, device) = (self.address.ip(), self.address.port(), &self.device);
-        let ip = family(&address.into());
-        let mut chains = vec![(
-            "forward",
+/// Returns a script that adds the chains to `table`.
+pub(super) fn script(guard: &TunnelGuard, table: &str) -> String {
+    let (address, port, device) = (guard.address.ip(), guard.address.port(), &guard.device);
+    let ip = family(&address.into());
+    let mut chains = vec![(
+        "forward",
+        format!(
+            "udp dport {port} @th,{VNI_OFFSET},24 {} iifname \"{device}\" oifname != \"{device}\"",
+            guard.vni
+        ),
+    )];
+    if guard.has_fast_path {
+        let elsewhere = |end: &str, interface: &str| {
             format!(
-                "udp dport {port} @th,{VNI_OFFSET},24 {} iifname \"{device}\" oifname != \"{device}\"",
-                self.vni
-            ),
-        )];
-        if self.has_fast_path {
-            let elsewhere = |end: &str, interface: &str| {
-                format!(
-                    "{ip} {end} {address} udp dport {port} {interface} != {{ \"lo\", \"{device}\" }}"
-                )
-            };
-            chains.push(("input", elsewhere("daddr", "iifname")));
-            chains.push(("postrouting", elsewhere("saddr", "oifname")));
-        }
-        let chains = String::from_iter(chains.iter().map(|(hook, packets)| {
-            format!(
-                "chain tunnel_{hook} {{\ntype filter hook {hook} priority raw; policy accept;\n\
-                 {packets} counter drop\n}}\n"
+                "{ip} {end} {address} udp dport {port} {interface} != {{ \"lo\", \"{device}\" }}"
             )
-        }));
-        format!("table inet {table} {{\n{chains}}}\n")
+        };
+        chains.push(("input", elsewhere("daddr", "iifname")));
+        chains.push(("postrouting", elsewhere("saddr", "oifname")));
     }
+    let chains = String::from_iter(chains.iter().map(|(hook, packets)| {
+        format!(
+            "chain tunnel_{hook} {{\ntype filter hook {hook} priority raw; policy accept;\n\
+             {packets} counter drop\n}}\n"
+        )
+    }));
+    format!("table inet {table} {{\n{chains}}}\n")
 }

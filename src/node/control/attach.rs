@@ -81,7 +81,7 @@ impl Control {
         };
         let request = AddressRequest { avoid, ..request.clone() };
         let allocation = self.allocate(attachment, record, &request)?;
-        if let Err(error) = host_ports::apply(&mut self.cx, &mut self.cluster, &allocation) {
+        if let Err(error) = host_ports::apply(&mut self.cluster, &allocation) {
             match known {
                 None => self.detach(attachment)?,
                 Some(known) => {
@@ -226,7 +226,7 @@ impl Control {
         dropped?;
         let released = self.pods.ipam_mut().release(attachment, now_unix_s())?;
         self.host.forget(&self.cx, released.iter().flat_map(Allocation::addresses));
-        host_ports::remove(&mut self.cx, &mut self.cluster, attachment);
+        host_ports::remove(&mut self.cluster, attachment);
         self.clear(&Topic::Pod(attachment.clone()));
         self.clear(&Topic::Told(attachment.clone()));
         self.advertise_pods();
@@ -477,7 +477,7 @@ impl Control {
 
     /// Removes a port from the tables and then from the engine. Returns its device.
     fn unplug(&mut self, attachment: &Attachment) -> Result<Option<Device>, AttachError> {
-        let Some(attached) = self.pods.take_port(&mut self.cx, attachment)? else {
+        let Some(attached) = self.pods.take_port(attachment)? else {
             return Ok(None);
         };
         self.reconcile();

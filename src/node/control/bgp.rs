@@ -1,6 +1,6 @@
-//! The prefixes to announce over BGP, their export to a kernel table, and the sessions' problems.
+//! The BGP speaker, the export of its prefixes to a kernel table, and the sessions' problems.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 use anyhow::Result;
@@ -12,8 +12,7 @@ use super::cluster::ClusterView;
 use super::context::Context;
 use super::diagnostics::Subject;
 use super::node::NodeState;
-use announce::bgp::{Routes, Speaker};
-use api::LeasePhase;
+use announce::bgp::Speaker;
 use api::bgp::BgpStatus;
 
 /// The BGP speaker, with the parts that decide what it announces.
@@ -29,51 +28,11 @@ impl Bgp<'_> {
         self.speaker.clone()
     }
 
-    /// Recomputes the prefixes. Those of the previous run stay in effect until this one is ready.
-    pub(super) fn reconcile(&mut self) {
-        let config = &self.cx.config.bgp;
-        let Some(underlay) = self.node.underlay_address().filter(|_| config.is_enabled()) else {
-            return;
-        };
-        if !self.cluster.is_synced() || self.node.phase() == LeasePhase::Returning {
-            return;
-        }
-        let (mut prefixes, mut metrics) = (BTreeSet::new(), BTreeMap::new());
-        if self.node.phase() == LeasePhase::Held {
-            // A router keeps the route of a crashed holder for a while, so a later claim must beat it.
-            let own = &self.cx.attributes.own;
-            let is_routed =
-                |address: &IpAddr| !own.pool_subnets.iter().any(|subnet| subnet.contains(*address));
-            for (address, term) in own.egress.iter().filter(|(address, _)| is_routed(address)) {
-                metrics.insert(IpNetwork::from(*address), (u32::MAX - 1).saturating_sub(*term));
-            }
-            prefixes.extend(metrics.keys());
-            prefixes.extend(self.node.leases().into_iter().filter(|_| config.announce_pods));
-            let before = self.speaker.routes.borrow();
-            for (address, can_serve) in self.cluster.announcer().routes(self.cx.identity.id) {
-                let prefix = IpNetwork::from(address);
-                // While this node or another restarts, gossip may lack the endpoints for a moment.
-                let is_announced = match &*before {
-                    _ if can_serve || !self.node.is_in_grace() => can_serve,
-                    Some(before) => before.prefixes.contains(&prefix),
-                    // Only the routers know what the previous run has announced.
-                    None => return,
-                };
-                prefixes.extend(is_announced.then_some(prefix));
-            }
-        }
-        let (name, cluster) = (&self.cx.identity.name, self.cluster.shared());
-        let node = cluster.read().node(name).cloned();
-        let labels = node.as_ref().map(|node| &node.labels);
-        let mut routers = BTreeSet::<usize>::new();
-        for (ix, router) in config.routers.iter().enumerate() {
-            let is_repeated =
-                routers.iter().any(|earlier| config.routers[*earlier].is_same_peer(router));
-            routers.extend((router.is_for(name, underlay, labels) && !is_repeated).then_some(ix));
-        }
-        let routes = Some(Routes { underlay, prefixes, metrics, routers });
-        if *self.speaker.routes.borrow() != routes {
-            self.speaker.routes.send_replace(routes);
+    /// Passes the plan's prefixes to the speaker.
+    pub(super) fn apply(&mut self) {
+        let routes = &self.cx.plan.announcements.bgp;
+        if routes.is_some() && *self.speaker.routes.borrow() != *routes {
+            self.speaker.routes.send_replace(routes.clone());
             self.maintain(true);
         }
     }
@@ -118,7 +77,7 @@ impl Bgp<'_> {
                 .any(|router| router.is_for(&member.name, member.underlay, labels))
         });
         let peering = BTreeSet::from_iter(peering.map(|member| member.id));
-        let found = self.cluster.announcer().list().iter().find(|wanted| {
+        let found = self.cx.plan.announcements.list.iter().find(|wanted| {
             let mut subnets = self.cx.attributes.own.pool_subnets.iter();
             let is_on_link = wanted.layer2
                 && (!wanted.interfaces.is_empty()
@@ -161,6 +120,10 @@ impl Bgp<'_> {
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeMap;
+
+    use announce::bgp::Routes;
+
     use super::*;
     use crate::control::test_parts::Parts;
 

@@ -5,28 +5,22 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use conf::Settings;
 use conf::cluster::{Delta, Pools};
-use overlay::node_id::NodeId;
+use plan::Plan;
+use plan::inputs::Identity;
+use plan::inputs::stored::Stored;
 
 use super::attributes::NodeAttributes;
 use super::diagnostics::Diagnostics;
 use kernel::fast_path::FastPath;
-
-/// The identity of this node, fixed for the lifetime of the daemon.
-#[derive(Debug, Clone)]
-pub struct Identity {
-    /// The node ID, which persists across restarts.
-    pub id: NodeId,
-    /// The display name.
-    pub name: String,
-    /// The kernel's boot ID. Network namespaces do not survive a reboot.
-    pub boot_id: String,
-}
 
 /// The argument through which a part reads the configuration and records its effects.
 #[derive(Debug)]
 pub(super) struct Context {
     pub(super) config: Arc<Settings>,
     pub(super) identity: Identity,
+    /// The current plan.
+    pub(super) plan: Arc<Plan>,
+    pub(super) stored: Stored,
     pub(super) diagnostics: Diagnostics,
     pub(super) dirty: Dirty,
     pub(super) attributes: NodeAttributes,
@@ -44,6 +38,8 @@ impl Context {
         Self {
             config: Arc::new(config),
             identity,
+            plan: Arc::default(),
+            stored: Stored::default(),
             diagnostics,
             dirty: Dirty::default(),
             attributes,
@@ -53,11 +49,9 @@ impl Context {
     }
 }
 
-/// The work that the next `reconcile` has to do.
+/// The changes that the parts beside the plan have yet to follow. The plan itself is always made anew.
 #[derive(Debug, Default)]
 pub(super) struct Dirty {
-    /// Gossip's map or the foreign peers changed.
-    pub(super) map: bool,
     /// The peers or their attributes changed.
     pub(super) peers: bool,
     /// The declared readiness probes may have changed.
@@ -68,26 +62,10 @@ pub(super) struct Dirty {
     pub(super) pods: bool,
     /// The cluster objects that changed.
     pub(super) objects: Delta,
-    /// The initial sync of the cluster objects has completed.
-    pub(super) synced: bool,
-    /// The configured address ranges changed, or the addresses of nodes, DNS or API servers.
-    pub(super) ranges: bool,
-    /// An input of the switch's tables changed.
-    pub(super) tables: bool,
-    /// The desired host state changed, or the host has to be compared with it.
-    pub(super) host: bool,
-    /// The Service ports and addresses that the host steers to the switch may have changed.
-    pub(super) exposure: bool,
-    /// An input of the LoadBalancer announcements or health checks changed.
-    pub(super) announcements: bool,
-    /// The holder of an egress address may have changed.
-    pub(super) egress: bool,
-    /// The pods that EgressAddresses select may have changed.
-    pub(super) egress_pods: bool,
-    /// The state of a link or of its gateways may have changed.
-    pub(super) links: bool,
     /// The ServiceExports of the manifests may have changed.
     pub(super) exports: bool,
+    /// The fast path needs the tables again, although they are the same.
+    pub(super) kernel: bool,
 }
 
 /// Returns the seconds since the Unix epoch.

@@ -1,27 +1,20 @@
 //! The control plane's use of the kernel fast path.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Instant;
 
 use anyhow::Result;
-use conf::{Bypass, FastPathMode};
-use vswitch::mac::Mac;
-use vswitch::port::PortIx;
+use api::fast_path::FastPathStatus;
+use conf::FastPathMode;
+use kernel::fast_path::{self, FastPath, Loaded};
+use plan::inputs::peer_capabilities::{fast_path_software, userspace_software};
 use vswitch::runtime::engine::Engine;
-use vswitch::tables::Tables;
 
 use super::context::Context;
 use super::diagnostics::refused::REJECTED_LINES_MAX;
 use super::diagnostics::{Repaired, Subject};
-use super::encryption::refusing_peers;
 use super::node::NodeState;
-use super::observe::Observers;
-use super::pods::LocalPods;
-use super::pods::device;
-use api::fast_path::FastPathStatus;
-use kernel::fast_path::{self, FastPath, Links, Loaded};
-use plan::inputs::peer_capabilities::{PeerCapabilities, fast_path_software, userspace_software};
+use super::pods::{LocalPods, device};
 
 /// The fast path, with the parts whose state it caches.
 pub(crate) struct DataPath<'a> {
@@ -29,7 +22,6 @@ pub(crate) struct DataPath<'a> {
     pub(super) node: &'a mut NodeState,
     pub(super) pods: &'a LocalPods,
     pub(super) engine: &'a Engine,
-    pub(super) observers: &'a Observers,
 }
 
 impl DataPath<'_> {
@@ -99,17 +91,11 @@ impl DataPath<'_> {
         true
     }
 
-    /// Passes tables on to the kernel.
-    pub(super) fn publish_to_kernel(&mut self, tables: Arc<Tables>) {
-        let links = self.cx.fast_path.is_some().then(|| {
-            let veths = self.pods.fast_veths();
-            let ports = veths.keys().copied().chain([PortIx::HOST]);
-            let observed =
-                ports.filter(|port| self.observers.needs_in_switch(&tables, *port)).collect();
-            Links { observed, ..links(self.cx, self.node, veths) }
-        });
-        if let Some((fast_path, links)) = self.cx.fast_path.as_mut().zip(links) {
-            let published = fast_path.publish(tables, links);
+    /// Passes the plan's tables on to the kernel.
+    pub(super) fn publish_to_kernel(&mut self) {
+        let Context { fast_path, plan, .. } = &mut *self.cx;
+        if let (Some(fast_path), Some(routes)) = (fast_path, &plan.kernel) {
+            let published = fast_path.publish(Arc::clone(plan.tables()), routes.clone());
             report(self.cx, Subject::FastPathRoutes, published);
         }
     }
@@ -119,7 +105,7 @@ impl DataPath<'_> {
     pub(super) fn open_host(&mut self) {
         let Some(fast_path) = &mut self.cx.fast_path else { return };
         match fast_path.open_host(&self.engine.tables()) {
-            Ok(has_changed) => self.cx.dirty.tables |= has_changed,
+            Ok(has_changed) => self.cx.dirty.kernel |= has_changed,
             Err(error) => report(self.cx, Subject::FastPath, Err(error)),
         }
     }
@@ -138,10 +124,9 @@ impl DataPath<'_> {
                 diagnostics.repaired(Repaired::FastPath, &drift, Instant::now());
             }
             // No notification reports that its permanent neighbors were flushed.
-            self.cx.dirty.tables |= fast_path.open_host(&tables)?;
-            self.cx.dirty.tables |=
-                self.node.unattended.set_answering(fast_path.answering_nodes(), Instant::now());
-            self.cx.dirty.tables |= ticked?;
+            self.cx.dirty.kernel |= fast_path.open_host(&tables)?;
+            self.node.answering = fast_path.answering_nodes();
+            self.cx.dirty.kernel |= ticked?;
             diagnostics.set_problem(Subject::DirectRouting, fast_path.direct_problem(&tables));
             let mut lines = REJECTED_LINES_MAX;
             for rejected in fast_path.take_rejected()? {
@@ -153,29 +138,6 @@ impl DataPath<'_> {
         };
         let maintained = maintain();
         report(self.cx, Subject::FastPath, maintained);
-    }
-}
-
-/// Decides how the kernel reaches each peer.
-fn links(cx: &Context, node: &NodeState, veths: BTreeMap<PortIx, u32>) -> Links {
-    let peers_with = |has: fn(PeerCapabilities) -> bool| -> BTreeSet<Mac> {
-        let peers = node.map().reachable(cx.identity.id);
-        peers.filter(|peer| has(PeerCapabilities::of(peer))).map(|peer| peer.vtep_mac).collect()
-    };
-    let blocked_peers = match cx.config.fast_path.bypass {
-        Bypass::Always => BTreeSet::new(),
-        Bypass::Auto | Bypass::Never | _ => node.peers_with_path_down(cx.identity.id),
-    };
-    Links {
-        veths,
-        observed: BTreeSet::new(),
-        fast_peers: peers_with(|peer| peer.has_fast_path),
-        direct_peers: &peers_with(|peer| peer.routes_directly) - &blocked_peers,
-        blocked_peers,
-        watched_nodes: node.unattended.watched().clone(),
-        refusing_peers: refusing_peers(cx, node.map()).map(|peer| peer.vtep_mac).collect(),
-        answering_peers: peers_with(|peer| peer.answers_all_probes),
-        subnets: node.leases(),
     }
 }
 
@@ -203,28 +165,4 @@ fn report(cx: &mut Context, subject: Subject, result: Result<()>) {
         .err()
         .map(|error| format!("the fast path may not forward correctly: {error:#}. Retrying"));
     cx.diagnostics.set_problem(subject, problem);
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::control::test_parts::Parts;
-
-    #[test]
-    fn peers_are_reached_as_they_advertise() {
-        for (software, expected) in [
-            ("weft/0.1.0", [0, 0, 0]),
-            ("weft/0.1.1+ebpf", [1, 0, 0]),
-            ("weft/0.1.1+ebpf.direct", [1, 1, 0]),
-            ("weft/0.1.1+wg.only", [0, 0, 1]),
-        ] {
-            let Parts { cx, node, .. } = &Parts::new("").with_peer(software);
-            let Links { fast_peers, direct_peers, refusing_peers, .. } = links(cx, node, [].into());
-            assert_eq!(
-                [fast_peers.len(), direct_peers.len(), refusing_peers.len()],
-                expected,
-                "{software}"
-            );
-        }
-    }
 }

@@ -20,8 +20,8 @@ use overlay::pods::{Pod, PodMap};
 use overlay::state_file;
 use overlay::subnet::{MemberState, SubnetMap};
 
-use super::node::GRACE_PERIOD;
 use plan::inputs::peer_capabilities::PeerCapabilities;
+use plan::paths::GRACE_PERIOD;
 
 /// The file in the run directory for the next daemon, which cannot learn these pods from gossip.
 pub(crate) const FILE: &str = "departed-pods.json";

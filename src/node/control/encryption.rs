@@ -1,18 +1,16 @@
-//! Tunnel encryption: this node's key, the peers' keys, and the state of the links.
+//! Tunnel encryption: this node's key, and the state of the links.
 
 use std::fs;
 use std::io::ErrorKind;
-use std::net::SocketAddr;
 use std::sync::Arc;
-use std::time::Instant;
 
 use anyhow::{Context as _, Result};
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
-use conf::{EncryptionMode, Settings};
+use conf::EncryptionMode;
 use overlay::path::probe::PathState;
 use overlay::state_file;
-use overlay::subnet::{Member, SubnetMap};
+use overlay::subnet::Member;
 use overlay::wireguard::{Key, Links, Rejection};
 use rand::TryRng as _;
 use rand::rngs::SysRng;
@@ -20,34 +18,16 @@ use rand::rngs::SysRng;
 use super::context::Context;
 use super::node::NodeState;
 use api::encryption::{EncryptionStatus, LinkState, LinkStatus};
-use plan::inputs::peer_capabilities::PeerCapabilities;
+use plan::paths::tunnels::Protection;
 
 /// The private key's file in the run directory. It outlasts a restart, so peers need not wait for
 /// a new public key, and it does not reach a disk. Session keys are never stored.
 pub(crate) const KEY_FILE: &str = "tunnel-key";
 
-/// Whether one of this node and `peer` requires encryption and the other has none.
-pub(super) fn is_mismatch(mode: EncryptionMode, peer: &Member) -> bool {
-    match mode {
-        EncryptionMode::Off => PeerCapabilities::of(peer).requires_encryption,
-        EncryptionMode::Prefer => false,
-        EncryptionMode::Require | _ => !PeerCapabilities::of(peer).encrypts,
-    }
-}
-
-/// Returns the live peers that require encryption, if this node has none. Nothing is sent to them.
-pub(super) fn refusing_peers<'a>(
-    cx: &Context,
-    map: &'a SubnetMap,
-) -> impl Iterator<Item = &'a Member> + use<'a> {
-    let is_off = cx.config.encryption.mode == EncryptionMode::Off;
-    map.reachable(cx.identity.id)
-        .filter(move |peer| is_off && PeerCapabilities::of(peer).requires_encryption)
-}
-
-/// Loads or generates the private key, unless encryption is off.
-pub(super) fn open_links(config: &Settings) -> Result<Option<Arc<Links>>> {
-    let (mode, path) = (config.encryption.mode, config.paths.run.join(KEY_FILE));
+/// Loads or generates the private key and advertises the public one, unless encryption is off.
+pub(super) fn open_links(cx: &mut Context) -> Result<Option<Arc<Links>>> {
+    let mode = cx.config.encryption.mode;
+    let path = cx.config.paths.run.join(KEY_FILE);
     if mode == EncryptionMode::Off {
         return Ok(None);
     }
@@ -61,33 +41,21 @@ pub(super) fn open_links(config: &Settings) -> Result<Option<Arc<Links>>> {
         state_file::write_with_mode(&path, &key, 0o600)?;
         anyhow::Ok(key)
     })?;
-    Ok(Some(Arc::new(Links::new(key, mode == EncryptionMode::Require))))
+
+    let links = Links::new(key, mode == EncryptionMode::Require);
+    cx.attributes.edit(|own| own.tunnel_key = BASE64_STANDARD.encode(links.public_key()));
+    Ok(Some(Arc::new(links)))
 }
 
 /// The encrypted links, with the parts that they follow.
 pub(crate) struct Encryption<'a> {
-    pub(super) cx: &'a mut Context,
+    pub(super) cx: &'a Context,
     pub(super) node: &'a NodeState,
 }
 
 impl Encryption<'_> {
     pub(crate) fn links(&self) -> Option<Arc<Links>> {
         self.node.links().cloned()
-    }
-
-    /// Advertises the public key, and keeps one link per live peer that encrypts.
-    pub(super) fn update_links(&mut self) {
-        let Some(links) = self.node.links() else { return };
-        self.cx.attributes.edit(|own| own.tunnel_key = BASE64_STANDARD.encode(links.public_key()));
-        let key_of = |peer: &Member| {
-            let text = &self.cx.attributes.others.get(&peer.id)?.tunnel_key;
-            BASE64_STANDARD.decode(text).ok()?.try_into().ok()
-        };
-        let peers = self.node.map().reachable(self.cx.identity.id);
-        let peers = peers.filter(|peer| PeerCapabilities::of(peer).encrypts);
-        let peers =
-            peers.map(|peer| (SocketAddr::new(peer.underlay, peer.vxlan_port), key_of(peer)));
-        links.set_peers(peers, Instant::now());
     }
 
     pub(crate) fn status(&self) -> EncryptionStatus {
@@ -99,7 +67,9 @@ impl Encryption<'_> {
             let state = match age {
                 Some(_) if is_down => LinkState::Blocked,
                 Some(_) => LinkState::Encrypted,
-                None if is_mismatch(mode, peer) => LinkState::Blocked,
+                None if Protection::between(mode, peer) == Protection::Mismatch => {
+                    LinkState::Blocked
+                }
                 None if links.is_some_and(|links| links.encrypts(peer.underlay)) => {
                     LinkState::Handshake
                 }
@@ -126,6 +96,10 @@ impl Encryption<'_> {
 
 #[cfg(test)]
 mod tests {
+    use std::time::Instant;
+
+    use plan::paths::tunnels::Session;
+
     use super::*;
     use crate::control::test_parts::Parts;
 
@@ -140,8 +114,10 @@ mod tests {
         ] {
             let Parts { cx, node, .. } =
                 &mut Parts::new(&format!("encryption.mode = '{mode}'")).with_peer(peer);
-            let mut encryption = Encryption { cx, node };
-            encryption.update_links();
+            let session = Session { to: ([192, 0, 2, 2], 4789).into(), key: None };
+            let sessions = Vec::from_iter((expected == LinkState::Handshake).then_some(session));
+            node.set_sessions(&sessions, Instant::now());
+            let encryption = Encryption { cx, node };
             let states = encryption.status().links.into_values().map(|link| link.state);
             assert_eq!(Vec::from_iter(states), [expected], "{mode} with {peer}");
         }

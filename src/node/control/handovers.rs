@@ -9,8 +9,8 @@ use overlay::entries::{Entries, Key, Replica};
 use overlay::node_id::NodeId;
 use tokio::sync::watch;
 
-use super::attributes::Attributes;
 use announce::replace;
+use plan::inputs::attributes::Attributes;
 
 /// Keeps `handovers` current until the `replicas` channel closes.
 pub(crate) async fn follow_handovers(

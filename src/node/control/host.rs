@@ -1,4 +1,4 @@
-//! The desired state of the host's network, and the reporting of its problems.
+//! The host's network: what is observed there, the application of its planned state, and its problems.
 
 use std::collections::BTreeSet;
 use std::fmt::Display;
@@ -7,33 +7,27 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Instant;
 
-use conf::EncryptionMode;
+use api::ProblemTopic;
 use ipam::Attachment;
 use ipnetwork::IpNetwork;
-use overlay::alias::is_alias;
+use kernel::host::conntrack::{Cleaner, Stale, StaleEgress};
+use kernel::host::desired::DesiredHost;
+use kernel::host::iptables::{self, AcceptRules};
+use kernel::host::reconciler::{Outcome, Part, Reconciler};
+use kernel::host::{self, Host, link_local, nft, subnets};
+use plan::compile::exposure::Exposed;
+use plan::inputs::host::{Host as Observed, Subnet, Subnets};
+use plan::outputs::host::HostState;
+use plan::paths::egress::EgressRules;
 use tokio::sync::watch;
 use vswitch::runtime::engine::Port;
-use vswitch::service::{Family, Protocol};
+use vswitch::service::{Family, Protocol, ServiceTable};
 use vswitch::tables::LinkLocal;
 
 use super::cluster::ClusterView;
 use super::context::Context;
 use super::diagnostics::{Repaired, Subject, Topic};
 use super::node::NodeState;
-use api::ProblemTopic;
-use kernel::host::conntrack::{Cleaner, Stale, StaleEgress};
-use kernel::host::desired::{DesiredHost, Interface, Table, TableHost};
-use kernel::host::detour::Detour;
-use kernel::host::egress::EgressRules;
-use kernel::host::iptables::{self, AcceptRules};
-use kernel::host::nat::Nat;
-use kernel::host::reconciler::{Outcome, Part, Reconciler};
-use kernel::host::subnets::{Subnet, Subnets};
-use kernel::host::sysctl::Sysctls;
-use kernel::host::tunnel_guard::TunnelGuard;
-use kernel::host::{self, Host, link_local, nft};
-use plan::compile::exposure::Exposed;
-use plan::compile::ranges;
 
 /// The problem that `weft0` is unusable. It makes the node not ready.
 const INTERFACE: Topic = Topic::Node(ProblemTopic::Host);
@@ -44,6 +38,10 @@ pub(super) struct HostNetwork {
     device: Option<Host>,
     /// Whether the engine lacks the port of `device`.
     needs_port: bool,
+    /// The last planned state, unless `device` has changed since.
+    planned: Option<HostState>,
+    /// The Service table whose ports are steered.
+    steered: Option<Arc<ServiceTable>>,
     desired: DesiredHost,
     reconciler: Reconciler,
     conntrack: Cleaner,
@@ -55,12 +53,6 @@ pub(super) struct HostNetwork {
     link_local: LinkLocal,
     addresses: BTreeSet<IpAddr>,
     subnets: Subnets,
-    /// Whether the pods of flannel nodes reach the host from their own addresses.
-    expects_flannel_pods: bool,
-    detour: Detour,
-    nat: Option<Nat>,
-    routable: Option<Vec<IpAddr>>,
-    linked_ranges: Vec<IpNetwork>,
     /// Whether the nftables table drops spoofed cluster addresses.
     validates_sources: bool,
     kernel_drops: u64,
@@ -74,6 +66,8 @@ impl HostNetwork {
         let mut host = Self {
             device: None,
             needs_port: false,
+            planned: None,
+            steered: None,
             desired: DesiredHost::default(),
             validates_sources: reconciler.has_table(),
             reconciler,
@@ -83,11 +77,6 @@ impl HostNetwork {
             link_local: LinkLocal::None,
             addresses: BTreeSet::new(),
             subnets: Subnets::default(),
-            expects_flannel_pods: false,
-            detour: Detour::default(),
-            nat: None,
-            routable: None,
-            linked_ranges: Vec::new(),
             kernel_drops: 0,
             past_fallbacks: 0,
         };
@@ -96,13 +85,9 @@ impl HostNetwork {
         host
     }
 
-    /// Updates the host's inputs to the switch's tables: opens `weft0` if it is needed and not open,
-    /// and reads the host's addresses.
+    /// Opens `weft0` if it is needed and not open.
     pub(super) fn open(&mut self, cx: &mut Context, node: &NodeState) {
-        if cx.dirty.host {
-            self.read_addresses(cx);
-        }
-        if !cx.dirty.host || self.is_open(cx) || node.gateways().is_empty() {
+        if self.is_open(cx) || node.gateways().is_empty() {
             return;
         }
         match Host::open(&cx.config.host.interface) {
@@ -115,8 +100,7 @@ impl HostNetwork {
             Err(error) => return raise_unusable(cx, &error),
         }
         self.needs_port = true;
-        cx.dirty.tables = true;
-        cx.dirty.announcements = true;
+        self.planned = None;
     }
 
     /// Returns the switch port of a newly opened `weft0`. The tables must be published first.
@@ -126,38 +110,48 @@ impl HostNetwork {
     }
 
     /// Deletes `weft0` after the engine has dropped its port. The next `reconcile` recreates it.
-    pub(super) fn close(&mut self, cx: &mut Context) {
+    pub(super) fn close(&mut self, cx: &Context) {
         let Some(host) = self.device.take() else { return };
         self.past_fallbacks += host.tap().gso_refused();
         if let Err(error) = host.delete() {
             tracing::debug!("{} is already deleted: {error}", cx.config.host.interface);
         }
-        cx.dirty.tables = true;
-        cx.dirty.host = true;
     }
 
-    /// Recomputes the dirty parts of the desired state and applies them.
-    pub(super) fn reconcile(
-        &mut self,
-        cx: &mut Context,
-        node: &NodeState,
-        cluster: &mut ClusterView,
-    ) {
-        let (changed, exposure) =
-            (mem::take(&mut cx.dirty.host), mem::take(&mut cx.dirty.exposure));
-        if (changed || exposure) && cluster.is_synced() && !cx.config.secondary {
-            self.update_steering(cx, cluster, !changed);
+    pub(super) fn observed(&self) -> Observed {
+        Observed {
+            has_interface: self.device.is_some(),
+            addresses: self.addresses.clone(),
+            subnets: self.subnets.clone(),
+            link_local: self.link_local.clone(),
+            has_table: self.reconciler.has_table(),
+            has_rules: self.has_rules(),
+            validates_sources: self.validates_sources,
+            ..Observed::default()
         }
-        if changed {
-            self.update_desired(cx, node, cluster);
+    }
+
+    /// Applies what has changed in the plan and in the Services' ports. Returns whether the plan has.
+    pub(super) fn apply(&mut self, cx: &mut Context, cluster: &mut ClusterView) -> bool {
+        let is_new = self.planned.as_ref() != Some(&cx.plan.host);
+
+        let services = &cluster.compiled().services;
+        let is_steered = self.steered.as_ref().is_some_and(|table| Arc::ptr_eq(table, services));
+        if !is_steered && cluster.is_synced() && !cx.config.secondary {
+            self.steered = Some(Arc::clone(services));
+            self.update_steering(cx, cluster, !is_new);
+        }
+
+        if is_new {
+            self.update_desired(cx);
             let outcome = self.reconciler.apply(&self.desired, self.device.as_ref());
             self.report(cx, &outcome);
         }
+        is_new
     }
 
     /// Repairs drift and retries failed steps. `shared_subnets` may contain other plugins' routes.
     pub(super) fn check(&mut self, cx: &mut Context, shared_subnets: Vec<IpNetwork>) -> Outcome {
-        cx.dirty.host |= !self.is_open(cx);
         let outcome = self.reconciler.check(&self.desired, self.device.as_ref(), shared_subnets);
         self.report(cx, &outcome);
         if outcome.links_checked || self.link_local == LinkLocal::None {
@@ -166,27 +160,21 @@ impl HostNetwork {
         outcome
     }
 
-    fn read_addresses(&mut self, cx: &mut Context) {
+    pub(super) fn read_addresses(&mut self, cx: &mut Context) {
         if cx.config.secondary {
             return;
         }
         let found = host::addresses().and_then(|all| {
-            let subnets = Subnets::read(|address| {
+            self.subnets = subnets::read(|address| {
                 self.addresses.contains(&address) && !self.subnets.private.contains(&address)
             })?;
-            cx.dirty.announcements |= subnets.up != self.subnets.up;
-            if subnets.shared != self.subnets.shared {
-                cx.dirty.announcements = true;
-                cx.dirty.host |= cx.config.encryption.mode == EncryptionMode::Require;
-            }
-            self.subnets = subnets;
             Ok(all)
         });
         let problem = found.as_ref().err().map(|error| {
             format!("pods cannot reach this node's link-local addresses: {error}. Retrying")
         });
         cx.diagnostics.set_problem(Subject::LinkLocal, problem);
-        let link_local = match (&found, cx.config.link_local.forward) {
+        self.link_local = match (&found, cx.config.link_local.forward) {
             (_, true) => LinkLocal::All,
             (Ok(addresses), false) => LinkLocal::Assigned(link_local::assigned(addresses)),
             (Err(_), false) => LinkLocal::None,
@@ -194,30 +182,11 @@ impl HostNetwork {
         // The switch never forwards IPv6 link-local addresses, and every veth pod adds one.
         let mut addresses = found.unwrap_or_default();
         addresses.retain(|ip| !matches!(ip, IpAddr::V6(v6) if v6.is_unicast_link_local()));
-        cx.dirty.tables |= (&link_local, &addresses) != (&self.link_local, &self.addresses);
-        (self.link_local, self.addresses) = (link_local, addresses);
+        self.addresses = addresses;
     }
 
     pub(super) fn addresses(&self) -> &BTreeSet<IpAddr> {
         &self.addresses
-    }
-
-    pub(super) fn public_addresses(&self) -> impl Iterator<Item = IpAddr> {
-        self.addresses.difference(&self.subnets.private).copied()
-    }
-
-    pub(super) fn expect_flannel_pods(&mut self, cx: &mut Context, expects: bool) {
-        cx.dirty.host |= mem::replace(&mut self.expects_flannel_pods, expects) != expects;
-    }
-
-    pub(super) fn set_node_addresses(
-        &mut self,
-        cx: &mut Context,
-        detour: Detour,
-        nat: Option<Nat>,
-    ) {
-        cx.dirty.host |= (&detour, nat) != (&self.detour, self.nat);
-        (self.detour, self.nat) = (detour, nat);
     }
 
     pub(super) fn links(&self) -> &Subnets {
@@ -228,35 +197,8 @@ impl HostNetwork {
         &self.subnets.shared
     }
 
-    /// Returns the host's own networks that lie in `ranges` by mistake. It must keep them.
-    fn networks_in(&self, ranges: &[IpNetwork]) -> Vec<IpNetwork> {
-        let is_inside = |address: &IpNetwork| {
-            ranges
-                .iter()
-                .any(|range| range.contains(address.ip()) && range.prefix() < address.prefix())
-        };
-        let inside = self.subnets().iter().map(|subnet| subnet.address).filter(is_inside);
-        inside.flat_map(|address| IpNetwork::new(address.network(), address.prefix())).collect()
-    }
-
-    /// Sets the ranges of the linked clusters, which the host treats like the cluster's own.
-    pub(super) fn set_linked_ranges(&mut self, cx: &mut Context, ranges: Vec<IpNetwork>) {
-        cx.dirty.host |= self.linked_ranges != ranges;
-        self.linked_ranges = ranges;
-    }
-
-    /// Limits the pods that other machines may connect to directly.
-    pub(super) fn set_routable(&mut self, cx: &mut Context, addresses: Option<Vec<IpAddr>>) {
-        cx.dirty.host |= self.routable != addresses;
-        self.routable = addresses;
-    }
-
     pub(super) fn docker_user_rules(&self) -> &iptables::UserRules {
         &self.reconciler.user_rules
-    }
-
-    pub(super) fn link_local(&self) -> &LinkLocal {
-        &self.link_local
     }
 
     /// Updates the steering rules. `routes` is false if all routes are compared next anyway, as at
@@ -294,11 +236,11 @@ impl HostNetwork {
     pub(super) fn set_egress(
         &mut self,
         cx: &mut Context,
-        rules: EgressRules,
+        rules: &Arc<EgressRules>,
         subnets: &[IpNetwork],
     ) {
-        if *self.desired.egress != rules {
-            let before = mem::replace(&mut self.desired.egress, Arc::new(rules));
+        let before = mem::replace(&mut self.desired.egress, Arc::clone(rules));
+        if before != *rules {
             let outcome = self.reconciler.apply_egress(&self.desired, &before);
             self.report(cx, &outcome);
         }
@@ -315,7 +257,7 @@ impl HostNetwork {
     }
 
     /// Returns whether this daemon's nftables table is loaded, or `None` before the first attempt.
-    pub(super) fn has_rules(&self) -> Option<bool> {
+    fn has_rules(&self) -> Option<bool> {
         self.desired.table.as_ref().map(|_| !self.reconciler.table_failed())
     }
 
@@ -332,92 +274,24 @@ impl HostNetwork {
         self.conntrack.remove(Stale { assigned: addresses.collect(), ..Stale::default() });
     }
 
-    fn update_desired(&mut self, cx: &mut Context, node: &NodeState, cluster: &ClusterView) {
-        let service_ranges = cluster.service_tables().ranges();
-        let overlay = &cx.config.overlay;
-        let bound = node.tunnel_device().zip(node.underlay_address());
-        let guard = bound.map(|(device, address)| TunnelGuard {
-            address: (address, overlay.vxlan_port).into(),
-            device: device.to_owned(),
-            vni: overlay.vni,
-            has_fast_path: cx.fast_path.is_some(),
-        });
-        // The guard has to stay while the node has no address.
-        let may_replace_table = node.underlay().is_some() || !self.reconciler.has_table();
-        if cx.config.secondary {
-            let untracked = vec![overlay.vxlan_port, overlay.gossip_port];
-            if may_replace_table {
-                self.desired.table = Some(Table { untracked, guard, host: None });
+    /// Takes over the parts that the plan knows.
+    fn update_desired(&mut self, cx: &Context) {
+        let planned = self.planned.insert(cx.plan.host.clone());
+        let desired = &mut self.desired;
+        desired.interface = planned.interface.clone().or_else(|| desired.interface.take());
+        desired.sysctls = planned.sysctls.clone().or_else(|| desired.sysctls.take());
+        desired.table = planned.table.clone().or_else(|| desired.table.take());
+
+        let Some(interface) = &planned.interface else { return };
+        // This has to be read before the sysctls are applied.
+        let has_enabled_forwarding = iptables::has_enabled_forwarding(&cx.config.paths.run);
+        let name = &cx.config.host.interface;
+        desired.accept_rules = planned.has_accept_rules.map(|has_any| match has_any {
+            true => {
+                AcceptRules::new(name, &interface.gateways, &interface.dns, has_enabled_forwarding)
             }
-            return;
-        }
-        let overlap =
-            node.underlay_address().and_then(|own| ranges::underlay_problem(service_ranges, own));
-        cx.diagnostics.set_problem(Subject::UnderlayOverlap, overlap);
-        let mtu_problem = node.mtu_problem();
-        // Below its minimum MTU, the kernel removes IPv6 from an interface. Keep IPv4 working.
-        let is_usable = |address: IpAddr| address.is_ipv4() || mtu_problem.is_none();
-        let gateways: Vec<IpAddr> =
-            node.gateways().into_iter().filter(|ip| is_usable(*ip)).collect();
-        let dns: Vec<IpAddr> =
-            cluster.dns_addresses().borrow().iter().copied().filter(|ip| is_usable(*ip)).collect();
-        cx.diagnostics.set_problem(Subject::Mtu, mtu_problem.clone());
-        if gateways.is_empty() {
-            return;
-        }
-        let config = &cx.config;
-        let interface = &config.host.interface;
-        // Until all of its inputs are known, the table of the previous run keeps connections alive.
-        if cluster.is_synced() && may_replace_table {
-            let of_flannel = config.lease.ranges.iter().filter(|_| self.expects_flannel_pods);
-            let foreign = config.peers.vxlan.iter().map(|peer| &peer.subnet).chain(of_flannel);
-            let host = TableHost {
-                beside_tunnel: foreign
-                    .filter_map(|subnet| Some((*subnet, node.underlay_address()?)))
-                    .collect(),
-                interface: interface.clone(),
-                subnets: node.leases(),
-                masqueraded: if config.host.masquerade { node.leases() } else { Vec::new() },
-                exempt: config.routing.no_masquerade.clone(),
-                ranges: [&config.lease.ranges[..], &self.linked_ranges].concat(),
-                linked: self.linked_ranges.clone(),
-                service_ranges: service_ranges.to_vec(),
-                dns: dns.clone(),
-                gateways: gateways.clone(),
-                has_fast_path: cx.fast_path.is_some(),
-                detour: self.detour.clone(),
-                nat: self.nat,
-                routable: self.routable.clone(),
-                forwards_link_local: config.link_local.forward,
-                encrypted_beyond: (config.encryption.mode == EncryptionMode::Require)
-                    .then(|| [node.leases(), self.networks_in(service_ranges)].concat()),
-            };
-            // A node with an alias opens all its paths from the inside, as a stateful firewall expects.
-            let own = node.map().members.get(&cx.identity.id);
-            let has_alias = own.is_some_and(|own| is_alias(own.underlay));
-            let untracked = Vec::from_iter((!has_alias).then_some(overlay.vxlan_port));
-            self.desired.table = Some(Table { untracked, guard, host: Some(host) });
-        }
-        let has_enabled_forwarding = iptables::has_enabled_forwarding(&config.paths.run);
-        self.desired.accept_rules =
-            cluster.is_synced().then(|| match config.firewall.accept_rules {
-                true => AcceptRules::new(interface, &gateways, &dns, has_enabled_forwarding),
-                false => AcceptRules::default(),
-            });
-        // The programs' route lookups fail without forwarding.
-        let looks_up_routes = cx.fast_path.is_some() && (bound.is_some() || config.routing.direct);
-        let looked_up = node.underlay_address().filter(|_| looks_up_routes);
-        self.desired.sysctls = Some(Sysctls {
-            interface: interface.clone(),
-            underlay: node.underlay().map(|underlay| underlay.interface.clone()),
-            ipv6: gateways.iter().chain(&looked_up).any(IpAddr::is_ipv6),
+            false => AcceptRules::default(),
         });
-        let has_family =
-            |range: &&IpNetwork| gateways.iter().any(|ip| ip.is_ipv4() == range.is_ipv4());
-        let pod_ranges = config.lease.ranges.iter().filter(|range| is_usable(range.ip()));
-        let others = service_ranges.iter().chain(&self.linked_ranges).filter(has_family);
-        let ranges = pod_ranges.chain(others).copied().collect();
-        self.desired.interface = Some(Interface { mtu: node.pod_mtu(), gateways, dns, ranges });
     }
 
     fn report(&mut self, cx: &mut Context, outcome: &Outcome) {
@@ -440,14 +314,9 @@ impl HostNetwork {
         for (part, drift) in &outcome.repairs {
             cx.diagnostics.repaired(Repaired::Part(*part), drift, Instant::now());
         }
-        let validates = self.reconciler.validates_sources();
-        cx.dirty.tables |= mem::replace(&mut self.validates_sources, validates) != validates;
+        self.validates_sources = self.reconciler.validates_sources();
         let on_53 = self.reconciler.table_failed();
         self.dns_on_port_53.send_if_modified(|old| mem::replace(old, on_53) != on_53);
-    }
-
-    pub(super) fn validates_sources(&self) -> bool {
-        self.validates_sources
     }
 
     pub(super) fn dns_on_port_53(&self) -> watch::Receiver<bool> {

@@ -4,20 +4,21 @@
 //!
 //! | part | state |
 //! | --- | --- |
-//! | `NodeState` | lease, underlay, tunnel, peers |
+//! | `NodeState` | lease, underlay, tunnel |
 //! | `ClusterView` | objects, and the DNS records, policies and Services compiled from them |
 //! | `LocalPods` | addresses, devices and switch ports of the local pods |
 //! | `HostNetwork` | `weft0`, routes, sysctls, nftables |
 //!
-//! A method that changes something updates one part, which records the consequences in a `Dirty`
-//! value, and then calls `reconcile`. That publishes tables and applies the change to the host.
-//! Periodic maintenance also repairs the host and updates BGP and the fast path.
+//! A method that changes something updates one part and calls `reconcile`. That gathers the inputs
+//! from all parts, calls [`plan::plan`] and applies the differences. Periodic maintenance also repairs
+//! the host and the fast path.
 //!
 //! A feature, such as BGP or `weft apply`, is a struct that borrows the parts it needs.
 //!
 //! Methods sync files and call the kernel, so they must run on threads that may block.
 
 mod applied;
+mod apply;
 mod attach;
 mod attributes;
 mod bgp;
@@ -33,16 +34,15 @@ mod egress;
 mod encryption;
 mod flow_log;
 mod foreign;
+mod gather;
 mod handovers;
 mod host;
 mod links;
 mod lookups;
 mod node;
-mod node_addresses;
 mod observe;
 mod pods;
 mod ports;
-mod prefixes;
 mod readiness;
 mod reconcile;
 mod report;
@@ -50,6 +50,7 @@ mod saved_flows;
 mod shared;
 mod sites;
 mod startup;
+mod stored;
 #[cfg(test)]
 mod test_parts;
 
@@ -73,6 +74,8 @@ use overlay::path::probe::PathEvent;
 use overlay::pods::{LocalPod, PodMap};
 use overlay::subnet::SubnetMap;
 use overlay::underlay::Underlay;
+use plan::inputs::Run;
+use plan::outputs::kernel::KernelRoutes;
 use tokio::sync::watch;
 use vswitch::flows::Lookups;
 use vswitch::runtime::engine::Engine;
@@ -84,7 +87,6 @@ pub(crate) use self::containers::{
     Candidates, DockerEndpoint, HEALTH_FILE, PortRequest, docker_peer,
 };
 use self::context::Context;
-pub use self::context::Identity;
 pub(crate) use self::context::now_unix_s;
 pub(crate) use self::departures::FILE as DEPARTED_PODS_FILE;
 pub(crate) use self::diagnostics::Subject;
@@ -95,7 +97,6 @@ pub(crate) use self::handovers::follow_handovers;
 use self::host::HostNetwork;
 pub(crate) use self::links::{Wanted as WantedImports, save_catalogs};
 pub(crate) use self::lookups::LookupRecorder;
-pub use self::node::HeldLease;
 use self::node::NodeState;
 pub(crate) use self::node::is_up;
 pub(crate) use self::observe::{Names, Probe};
@@ -116,6 +117,7 @@ use api::{
     CountersReport, LeasePhase, LeasesReport, NodeStatus, PodStatus, PoliciesReport, ProblemTopic,
     Status,
 };
+pub use plan::inputs::{HeldLease, Identity};
 // Paths of release 0.1.0.
 use announce::health_check::HealthChecks;
 use api::events::EventLog;
@@ -147,7 +149,6 @@ pub struct Control {
     speaker: announce::bgp::Speaker,
     foreign: foreign::ForeignPeers,
     departures: departures::Departures,
-    withheld: node_addresses::Withheld,
     egress: egress::EgressState,
     sites: sites::SitesState,
     links: links::LinksState,
@@ -161,8 +162,9 @@ pub struct Control {
     /// the switch would treat those of existing connections as new ones.
     is_reattached: bool,
     started: Instant,
-    /// The generation of the published tables.
-    generation: u64,
+    run: Run,
+    /// What the fast path has last been given besides the tables.
+    kernel_routes: Option<KernelRoutes>,
     /// When socket buffers that are too small are next resized.
     next_growth: Instant,
 }
@@ -173,19 +175,12 @@ impl Control {
     pub fn set_map(&mut self, map: Arc<SubnetMap>) {
         self.departures.set_nodes(&self.foreign.gossip, &map, Instant::now());
         self.foreign.gossip = map;
-        self.cx.dirty.map = true;
         self.reconcile();
     }
 
     /// Applies gossip's view of the replicated table.
     pub(crate) fn set_replica(&mut self, replica: &Replica) {
-        let routed = |control: &mut Self| {
-            let are_known = node_addresses::are_known(&control.cx, control.node.map());
-            (control.prefixes().of_peers(), control.node_addresses().peer_addresses(), are_known)
-        };
-        let before = routed(self);
-        self.cx.dirty.announcements |= self.cx.attributes.update(&replica.entries);
-        self.cx.dirty.tables |= before != routed(self);
+        self.cx.attributes.update(&replica.entries);
         self.cx.dirty.peers = true;
         self.links().receive(&replica.entries);
         self.update(|control| control.applied().receive(replica));
@@ -209,7 +204,7 @@ impl Control {
         let changed = self.node.set_lease(&mut self.cx, lease, self.pods.ipam_mut());
         self.pods.report_free_addresses(&mut self.cx);
         if changed {
-            self.pods.schedule_all(&mut self.cx, &self.node);
+            self.pods.schedule_all(&self.node);
             self.configure_due();
         }
         self.devices().maintain();
@@ -230,9 +225,7 @@ impl Control {
     /// Applies a configuration with a changed `[lease]` section.
     pub fn set_lease_config(&mut self, config: Arc<NodeConfig>) {
         Arc::make_mut(&mut self.cx.config).node = Arc::unwrap_or_clone(config);
-        self.cx.dirty.ranges = true;
-        self.cx.dirty.tables = true;
-        self.cx.dirty.host = true;
+        self.cluster.check_ranges();
         self.reconcile();
     }
 
@@ -264,8 +257,9 @@ impl Control {
     /// # Errors
     /// Fails if the tunnel's sockets cannot be opened.
     pub fn set_underlay(&mut self, underlay: Underlay) -> anyhow::Result<()> {
+        self.host.read_addresses(&mut self.cx);
         let opened = self.node.set_underlay(&mut self.cx, &self.engine, underlay);
-        self.pods.schedule_all(&mut self.cx, &self.node);
+        self.pods.schedule_all(&self.node);
         self.configure_due();
         self.reconcile();
         opened
@@ -273,9 +267,11 @@ impl Control {
 
     /// Applies an event of the path monitor.
     pub fn apply_path_event(&mut self, id: NodeId, event: PathEvent) {
-        self.node.apply_path_event(&mut self.cx, id, event);
-        self.cx.dirty.links = true;
-        self.reconcile();
+        self.node.log_path_event(&self.cx, id, event);
+        // The first contact with each node is frequent at startup, and changes no plan.
+        if event != (PathEvent::Up { after: None }) {
+            self.reconcile();
+        }
     }
 
     #[doc(hidden)]
@@ -291,7 +287,7 @@ impl Control {
 
     /// Replaces the Service table. Its generation must differ from that of every earlier one.
     pub fn set_services(&mut self, services: Arc<ServiceTable>) {
-        self.cluster.set_services(&mut self.cx, services);
+        self.cluster.set_services(services);
         self.reconcile();
     }
 
@@ -353,8 +349,6 @@ impl Control {
             self.probes().apply();
         }
         self.pods.advertise(&mut self.cx, &mut self.cluster);
-        let routable = containers::routable(&self.cx.config, self.pods.ipam());
-        self.host.set_routable(&mut self.cx, routable);
         self.reconcile();
         self.docker.update(self.pods.ipam());
     }
@@ -382,7 +376,6 @@ impl Control {
     /// Records which node announces each LoadBalancer IP and egress address.
     pub fn set_announced(&mut self, report: announce::Report) {
         self.cluster.set_announced(&mut self.cx, self.node.map(), report);
-        self.cx.dirty.egress = true;
         self.reconcile();
     }
 
@@ -456,7 +449,7 @@ impl Control {
             cx: &mut self.cx,
             node: &self.node,
             cluster: &self.cluster,
-            host: &mut self.host,
+            host: &self.host,
             ipam: self.pods.ipam(),
             speaker: &self.speaker,
         }
@@ -482,8 +475,8 @@ impl Control {
         }
     }
 
-    pub(crate) fn encryption(&mut self) -> encryption::Encryption<'_> {
-        encryption::Encryption { cx: &mut self.cx, node: &self.node }
+    pub(crate) fn encryption(&self) -> encryption::Encryption<'_> {
+        encryption::Encryption { cx: &self.cx, node: &self.node }
     }
 
     pub(crate) fn sites(&mut self) -> sites::Sites<'_> {
@@ -501,7 +494,7 @@ impl Control {
             cx: &mut self.cx,
             node: &self.node,
             cluster: &self.cluster,
-            host: &mut self.host,
+            host: &self.host,
             pods: &mut self.pods,
             engine: &self.engine,
         }
@@ -513,18 +506,15 @@ impl Control {
             node: &mut self.node,
             pods: &self.pods,
             engine: &self.engine,
-            observers: &self.observers,
         }
     }
 
     pub(crate) fn foreign(&mut self) -> foreign::Foreign<'_> {
         foreign::Foreign {
             foreign: &mut self.foreign,
-            cx: &mut self.cx,
-            node: &self.node,
+            cx: &self.cx,
             cluster: &self.cluster,
             host: &self.host,
-            started: &self.started,
         }
     }
 
@@ -534,21 +524,6 @@ impl Control {
             cx: &mut self.cx,
             node: &self.node,
             pods: &self.pods,
-        }
-    }
-
-    fn prefixes(&self) -> prefixes::Prefixes<'_> {
-        prefixes::Prefixes { cx: &self.cx, node: &self.node, cluster: &self.cluster }
-    }
-
-    fn node_addresses(&mut self) -> node_addresses::NodeAddresses<'_> {
-        node_addresses::NodeAddresses {
-            withheld: &mut self.withheld,
-            cx: &mut self.cx,
-            node: &self.node,
-            cluster: &self.cluster,
-            host: &self.host,
-            gossip: &self.foreign.gossip,
         }
     }
 
@@ -658,7 +633,7 @@ impl Control {
 
     /// Subscribes to the Service health checks to serve.
     pub fn health_checks(&self) -> watch::Receiver<HealthChecks> {
-        self.cluster.balancers().health_checks()
+        self.cluster.announcer().health_checks()
     }
 
     /// Subscribes to the local pods that gossip has to advertise.
@@ -784,8 +759,8 @@ impl Control {
     }
 
     fn view(&self) -> View<'_> {
-        let Self { cx, engine, node, cluster, pods, host, egress, .. } = self;
-        let Self { started, generation, next_growth, .. } = *self;
-        View { cx, node, cluster, pods, host, egress, engine, started, generation, next_growth }
+        let Self { cx, engine, node, cluster, pods, host, foreign, links, .. } = self;
+        let Self { started, next_growth, .. } = *self;
+        View { cx, node, cluster, pods, host, foreign, links, engine, started, next_growth }
     }
 }

@@ -14,7 +14,7 @@ use overlay::node_id::NodeId;
 use serde::{Deserialize, Serialize};
 use vswitch::observe::{Filter, Observer, Place, Record};
 use vswitch::port::PortIx;
-use vswitch::tables::{OBSERVERS_MAX, Route, Tables};
+use vswitch::tables::OBSERVERS_MAX;
 
 use super::context::Context;
 use super::node::NodeState;
@@ -115,16 +115,6 @@ impl Observers {
         let captures = self.captures.iter().map(|(observer, _)| observer);
         captures.chain(self.watches.values().map(|watch| &watch.observer)).cloned().collect()
     }
-
-    /// Whether a capture may want packets of `port`, which the fast path must then leave to the switch.
-    pub(super) fn needs_in_switch(&self, tables: &Tables, port: PortIx) -> bool {
-        // The kernel passes every packet that would be dropped to the switch anyway.
-        self.running().iter().filter(|observer| !observer.filter().is_dropped).any(|observer| {
-            let routes = Vec::from_iter(observer.filter().pod.iter().map(|ip| tables.route(*ip)));
-            let is_local = routes.iter().any(|route| matches!(route, Route::Port(_)));
-            !is_local || routes.contains(&Route::Port(port))
-        })
-    }
 }
 
 impl View<'_> {
@@ -210,20 +200,18 @@ impl Observation<'_> {
         if self.observers.running().len() >= OBSERVERS_MAX {
             return Err(format!("this node already runs {OBSERVERS_MAX} captures and traces"));
         }
-        self.cx.dirty.tables = true;
         Ok(Arc::new(Observer::new(filter, snap_len, records)))
     }
 
     pub(super) fn expire(&mut self) {
-        let (before, now) = (self.observers.running().len(), Instant::now());
+        let now = Instant::now();
         self.observers.captures.retain(|(_, token)| token.strong_count() > 0);
         self.observers.watches.retain(|_, watch| now < watch.until);
-        self.cx.dirty.tables |= self.observers.running().len() != before;
     }
 
     /// Ends all captures and traces, which returns their pods to the fast path.
     pub(super) fn end_all(&mut self) {
-        self.cx.dirty.tables |= !std::mem::take(self.observers).running().is_empty();
+        *self.observers = Observers::default();
     }
 
     /// Resolves `NAMESPACE/NAME`, or a name that only one pod has.
@@ -376,6 +364,6 @@ mod tests {
             observation.receive_message(origin, request),
             Some(Message::Seen { id: 7, .. })
         ));
-        assert!(observation.cx.dirty.tables);
+        assert_eq!(observation.observers.running().len(), 1);
     }
 }

@@ -13,6 +13,7 @@ use ipam::{Attachment, Ipam, Policy};
 use overlay::node_id::NodeId;
 use overlay::path::monitor::PathMonitor;
 use overlay::path::probe::PathEvent;
+use plan::inputs::{Handover, HeldLease, Identity, Run};
 use rand::TryRng;
 use rand::rngs::SysRng;
 use tokio::sync::{mpsc, watch};
@@ -20,16 +21,16 @@ use vswitch::runtime::engine::Engine;
 use vswitch::tables::{Node, TablesBuilder};
 
 use super::cluster::ClusterView;
-use super::context::{Context, Identity, now_unix_s};
+use super::context::{Context, now_unix_s};
 use super::diagnostics::Topic;
 use super::host::HostNetwork;
 use super::lookups::LookupRecorder;
-use super::node::{HeldLease, NodeState};
+use super::node::NodeState;
 use super::pods::{AttachError, LocalPods, host_ports};
 use super::saved_flows::SavedFlows;
 use super::{
-    Control, applied, containers, departures, encryption, foreign, node_addresses, observe, ports,
-    readiness,
+    Control, applied, containers, departures, encryption, foreign, observe, ports, readiness,
+    stored,
 };
 use kernel::fast_path::Loaded;
 
@@ -92,9 +93,10 @@ impl Control {
             config.flow_log.enabled,
         ));
         let mut cx = Context::new(config, identity);
+        stored::load_addresses(&mut cx);
+        let links = encryption::open_links(&mut cx)?;
         Ok(Self {
-            node: NodeState::new(held, paths, encryption::open_links(&cx.config)?, started)
-                .with_sites(plan::inputs::sites::open(&cx.config)),
+            node: NodeState::new(held, paths, links).with_sites(crate::sites::open(&cx.config)),
             cluster: ClusterView::new(&cx, Some(Arc::clone(&lookups)), random()?, started),
             pods: LocalPods::new(ipam, cx.config.switch.ports_max, started),
             host: HostNetwork::new(&mut cx, started),
@@ -107,7 +109,6 @@ impl Control {
             speaker: announce::bgp::Speaker::default(),
             foreign: foreign::ForeignPeers::default(),
             departures: departures::Departures::default(),
-            withheld: node_addresses::Withheld::default(),
             egress: super::egress::EgressState::default(),
             sites: super::sites::SitesState::default(),
             links: super::links::LinksState::default(),
@@ -120,7 +121,8 @@ impl Control {
             started,
             stage: Stage::Running,
             is_reattached: false,
-            generation: 0,
+            run: Run::new(held != HeldLease::default(), started),
+            kernel_routes: None,
             next_growth: started,
         })
     }
@@ -190,7 +192,7 @@ impl Control {
 
     /// Returns captured pods to the fast path, and notifies the peers if a successor is waiting.
     pub(crate) fn prepare_exit(&mut self, is_handover: bool) {
-        self.cx.attributes.edit(|own| own.is_handing_over = is_handover);
+        self.run.handover = is_handover.then_some(Handover::Giving);
         self.update(|control| control.observation().end_all());
         self.self_test().end();
     }
@@ -232,7 +234,7 @@ impl Control {
         control.stage = Stage::Loading;
         control.load_applied()?;
         // Host ports take precedence over Services, so they come first.
-        control.pods.restore_host_ports(&mut control.cx, &mut control.cluster);
+        control.pods.restore_host_ports(&mut control.cluster);
         control.advertise_pods();
         Ok(control)
     }
@@ -246,28 +248,32 @@ impl Control {
     ) -> anyhow::Result<()> {
         let loaded: Vec<Attachment> =
             self.pods.ipam().iter().map(|held| held.attachment.clone()).collect();
+        let is_handover = locked.is_some();
         if let Some(mut ipam) = locked {
             configure_ipam(&mut ipam, &self.cx.config);
-            // The end of the grace period clears this, and a node without a lease has none.
-            self.cx
-                .attributes
-                .edit(|own| own.is_handing_over = lease_of(&ipam) != HeldLease::default());
             *self.pods.ipam_mut() = ipam;
             // The other daemon may have stored objects meanwhile.
             self.load_applied()?;
         }
         self.data_path().start_fast_path(programs)?;
-        self.node.restart(lease_of(self.pods.ipam()));
-        self.encryption().update_links();
-        self.node_addresses().update();
+
+        let held = lease_of(self.pods.ipam());
+        self.node.restart(held);
+        self.run = Run {
+            is_starting: true,
+            handover: is_handover.then_some(Handover::Taken),
+            ..Run::new(held != HeldLease::default(), Instant::now())
+        };
+        self.host.read_addresses(&mut self.cx);
+
         self.release_previous();
         for attachment in loaded {
             let held = self.pods.ipam().get(&attachment);
             if held.is_none_or(|held| held.record.extras.host_ports.is_empty()) {
-                host_ports::remove(&mut self.cx, &mut self.cluster, &attachment);
+                host_ports::remove(&mut self.cluster, &attachment);
             }
         }
-        self.pods.restore_host_ports(&mut self.cx, &mut self.cluster);
+        self.pods.restore_host_ports(&mut self.cluster);
         self.stage = Stage::Attaching;
         if let Err(why) = self.readiness.health.load(&self.cx.config.paths.run, Instant::now()) {
             tracing::warn!("containers count as healthy until their next report: {why:#}");
@@ -279,7 +285,12 @@ impl Control {
                 "the pods of nodes without a daemon are unknown until it returns: {why:#}"
             );
         }
+
+        // The plans so far knew only what the previous daemon had stored while it was running.
+        stored::load_addresses(&mut self.cx);
         self.egress().load();
+        self.cx.plan = Arc::default();
+
         self.ports().load();
         self.devices().maintain();
         self.advertise_pods();
@@ -294,7 +305,7 @@ impl Control {
             // The previous daemon may have died before it removed their conntrack entries.
             let released = self.pods.ipam().resting(now_unix_s()).map(|(address, ..)| address);
             self.host.forget(&self.cx, released);
-            self.node.finish_startup();
+            self.run = Run { is_starting: false, started: Instant::now(), ..self.run };
             if self.cx.config.flow_log.enabled {
                 let log = super::flow_log::FlowLog::start(
                     &self.cx,
@@ -317,7 +328,7 @@ impl Control {
     /// None at present: the release is saved later, so that a full disk does not prevent a start.
     pub fn recover_allocations(&mut self) -> Result<(), AttachError> {
         self.release_previous();
-        self.pods.restore_host_ports(&mut self.cx, &mut self.cluster);
+        self.pods.restore_host_ports(&mut self.cluster);
         self.reconcile();
         Ok(())
     }
@@ -347,7 +358,7 @@ impl Control {
         self.devices().maintain();
         self.plug_missing();
         self.is_reattached = true;
-        self.cx.dirty.tables = true;
+        self.cx.dirty.kernel = true;
         self.reconcile();
         self.configure_due();
         self.pods.report_free_addresses(&mut self.cx);

@@ -11,10 +11,11 @@ use overlay::subnet::{Member, MemberState, Profile, SubnetMap};
 use tempfile::TempDir;
 use vswitch::counters::WorkerCounters;
 
+use super::HeldLease;
 use super::cluster::ClusterView;
 use super::context::Context;
 use super::encryption::open_links;
-use super::node::{HeldLease, NodeState};
+use super::node::NodeState;
 use super::pods::LocalPods;
 
 pub(super) struct Parts {
@@ -33,7 +34,7 @@ impl Parts {
         let mut config = conf::parse_settings("weft.toml".as_ref(), &text).expect("valid settings");
         config.node.paths.run = state.path().to_owned();
         config.node.paths.state = state.path().to_owned();
-        let cx = Context { config: Arc::new(config), ..Context::for_test() };
+        let mut cx = Context { config: Arc::new(config), ..Context::for_test() };
         let paths = PathMonitor::new(
             cx.identity.id.vtep_mac(),
             Arc::new(WorkerCounters::new(0).into()),
@@ -44,8 +45,7 @@ impl Parts {
             node: NodeState::new(
                 HeldLease { v4: None, v6: None },
                 paths,
-                open_links(&cx.config).expect("a writable directory"),
-                now,
+                open_links(&mut cx).expect("a writable directory"),
             ),
             cluster: ClusterView::new(&cx, None, 0, now),
             pods: LocalPods::new(
@@ -69,7 +69,7 @@ impl Parts {
 }
 
 /// Returns a live node without a subnet.
-pub(super) fn member(number: u8, software: &str) -> Member {
+fn member(number: u8, software: &str) -> Member {
     let id = NodeId([number; 16]);
     let profile = Profile {
         id,

@@ -365,39 +365,31 @@ fn seeds(config: &NodeConfig) -> Vec<String> {
 }
 
 fn set_lease(control: &mut Control, state: &LeaseState) {
-    let (phase, problem) = match state {
+    let problem = match state {
         LeaseState::Held { prefixes } => return control.set_lease(HeldLease::new(prefixes)),
-        LeaseState::Waiting => (LeasePhase::Waiting, None),
-        LeaseState::Claiming { .. } => (LeasePhase::Claiming, None),
         LeaseState::Exhausted { ranges, .. } => {
             let ranges: Vec<_> = ranges.iter().map(ToString::to_string).collect();
-            let problem = format!(
+            Some(format!(
                 "every subnet of {} belongs to another node: add a range under [lease]. The subnet \
                  of an absent node is taken after `after_s` under [reclaim], or at once with \
                  `weft leases --reclaim NODE`",
                 ranges.join(", ")
-            );
-            (LeasePhase::Exhausted, Some(problem))
+            ))
         }
-        LeaseState::Returning { .. } => (LeasePhase::Returning, None),
-        LeaseState::Blocked { prefix, by, .. } => {
-            let problem = format!(
-                "the subnet {prefix} is fixed for both this node and node {by}, which holds it: \
-                 change `fixed` under [lease] on one of them (see `weft nodes`)"
-            );
-            (LeasePhase::Blocked, Some(problem))
-        }
-        LeaseState::Suspended { other } => {
-            let problem = format!(
-                "the node at {other} has this node's identity, for example from a cloned disk: \
-                 stop weftd here, remove the file node-id from its state directory, and restart \
-                 it"
-            );
-            (LeasePhase::Suspended, Some(problem))
-        }
-        LeaseState::Left => (LeasePhase::Left, None),
+        LeaseState::Blocked { prefix, by, .. } => Some(format!(
+            "the subnet {prefix} is fixed for both this node and node {by}, which holds it: \
+             change `fixed` under [lease] on one of them (see `weft nodes`)"
+        )),
+        LeaseState::Suspended { other } => Some(format!(
+            "the node at {other} has this node's identity, for example from a cloned disk: \
+             stop weftd here, remove the file node-id from its state directory, and restart it"
+        )),
+        LeaseState::Waiting
+        | LeaseState::Claiming { .. }
+        | LeaseState::Returning { .. }
+        | LeaseState::Left => None,
     };
-    control.set_no_lease(phase, problem);
+    control.set_no_lease(LeasePhase::of(state), problem);
 }
 
 #[cfg(test)]

@@ -15,8 +15,8 @@ use overlay::underlay::{UnderlaySelector, select, source_towards};
 use overlay::underlay_pin::{self, Pin};
 use tokio::time::timeout;
 
+use crate::sites;
 use plan::inputs::peer_capabilities::removed_software;
-use plan::inputs::sites;
 
 /// Name of the node ID's file in the state directory.
 pub(crate) const NODE_ID: &str = "node-id";

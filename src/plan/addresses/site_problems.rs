@@ -1,14 +1,17 @@
 //! What `weft status` reports about the nodes behind NAT.
 
+use std::collections::BTreeMap;
+use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
-use conf::ObjectSource;
 use overlay::alias::is_alias;
+use overlay::node_id::NodeId;
 use overlay::sites::PeerPath;
 use overlay::subnet::Member;
 
-use super::Sites;
-use plan::inputs::peer_capabilities::PeerCapabilities;
+use super::Addresses;
+use crate::draft::Draft;
+use crate::inputs::peer_capabilities::PeerCapabilities;
 
 /// How long a path may be missing before that is a problem. Changing the relay takes less.
 const PATIENCE: Duration = Duration::from_secs(5);
@@ -16,85 +19,82 @@ const PATIENCE: Duration = Duration::from_secs(5);
 /// Maximum number of nodes that a problem names.
 const NODES_NAMED: usize = 5;
 
-impl Sites<'_> {
-    /// Returns the most important problem.
-    pub(super) fn problem(&mut self, now: Instant) -> Option<String> {
-        (self.old_nodes().or_else(|| self.missing_paths(now)))
-            .or_else(|| self.split_segment())
-            .or_else(|| self.ambiguous_address())
-    }
+/// Returns the most important problem, and updates since when each path is `missing`.
+pub(super) fn first(
+    draft: &Draft<'_>,
+    addresses: &Addresses,
+    missing: &mut BTreeMap<NodeId, Instant>,
+) -> Option<String> {
+    (old_nodes(draft).or_else(|| missing_paths(draft, missing)))
+        .or_else(|| split_segment(draft))
+        .or_else(|| ambiguous_address(draft, addresses))
+}
 
-    fn old_nodes(&self) -> Option<String> {
-        let is_in_use = self.alias().is_some() || self.peers().any(|peer| is_alias(peer.underlay));
-        let members =
-            self.node.map().members.values().filter(|member| is_in_use && member.state.is_active());
-        let old = members.filter(|member| !PeerCapabilities::of(member).crosses_nat);
-        let names = list(old.map(|member| member.name.clone()))?;
-        Some(format!(
-            "{names} cannot reach the nodes behind NAT: each needs Weft 0.1.2 or later, and `mode = \"require\"` under [encryption]"
-        ))
-    }
+fn old_nodes(draft: &Draft<'_>) -> Option<String> {
+    let is_in_use = draft.has_alias() || draft.peers().any(|peer| is_alias(peer.underlay));
+    let members = draft.map.members.values().filter(|member| is_in_use && member.state.is_active());
+    let old = members.filter(|member| !PeerCapabilities::of(member).crosses_nat);
+    let names = list(old.map(|member| member.name.clone()))?;
+    Some(format!(
+        "{names} cannot reach the nodes behind NAT: each needs Weft 0.1.2 or later, and `mode = \"require\"` under [encryption]"
+    ))
+}
 
-    fn missing_paths(&mut self, now: Instant) -> Option<String> {
-        let report = &self.state.report;
-        let has_relay = !report.relays.is_empty();
-        // Without a relay, a node may be dead only as seen from here.
-        let may_be_cut_off = self.alias().is_some() && !report.is_relay && !has_relay;
-        let others =
-            self.node.map().members.values().filter(|member| member.id != self.cx.identity.id);
-        let missing = Vec::from_iter(others.filter(|member| match member.state.is_active() {
-            true => matches!(report.paths.get(&member.underlay), Some(PeerPath::Missing(_))),
-            false => may_be_cut_off && !PeerCapabilities::of(member).is_removed,
-        }));
-        let since = |member: &&Member| {
-            (member.id, self.state.missing.get(&member.id).copied().unwrap_or(now))
-        };
-        self.state.missing = missing.iter().map(since).collect();
-        let lasting =
-            missing.into_iter().filter(|member| self.state.missing[&member.id] + PATIENCE <= now);
-        let names = list(lasting.map(|member| match report.paths.get(&member.underlay) {
-            Some(PeerPath::Missing(tried)) if !tried.is_empty() => {
-                format!(
-                    "{} (no answer from {})",
-                    member.name,
-                    list(tried.iter().map(ToString::to_string)).unwrap_or_default()
-                )
-            }
-            Some(_) | None => member.name.clone(),
-        }))?;
-        let port = self.cx.config.overlay.vxlan_port;
-        Some(match list(report.relays.iter().map(|relay| self.name_of(*relay))) {
-            Some(relays) => format!(
-                "there is no path to {names}, neither directly nor through {relays}. Check that those nodes can reach a relay on UDP port {port}"
-            ),
-            None => format!(
-                "there is no direct path to {names}, and this node reaches no relay. A relay is a node whose UDP port {port} \
-                 is open to all sites, and whose `relay_mbit_max` under [sites] is not 0"
-            ),
+fn missing_paths(draft: &Draft<'_>, since: &mut BTreeMap<NodeId, Instant>) -> Option<String> {
+    let report = &draft.probes.sites;
+    // Without a relay, a node may be dead only as seen from here.
+    let may_be_cut_off = draft.has_alias() && !report.is_relay && report.relays.is_empty();
+    let others = draft.map.members.values().filter(|member| member.id != draft.id());
+    let missing = Vec::from_iter(others.filter(|member| match member.state.is_active() {
+        true => matches!(report.paths.get(&member.underlay), Some(PeerPath::Missing(_))),
+        false => may_be_cut_off && !PeerCapabilities::of(member).is_removed,
+    }));
+
+    let first_missed = |member: &&Member| (member.id, *since.get(&member.id).unwrap_or(&draft.now));
+    *since = missing.iter().map(first_missed).collect();
+
+    let lasting = missing.into_iter().filter(|member| since[&member.id] + PATIENCE <= draft.now);
+    let names = list(lasting.map(|member| match report.paths.get(&member.underlay) {
+        Some(PeerPath::Missing(tried)) if !tried.is_empty() => {
+            let tried = list(tried.iter().map(ToString::to_string)).unwrap_or_default();
+            format!("{} (no answer from {tried})", member.name)
+        }
+        Some(_) | None => member.name.clone(),
+    }))?;
+
+    let port = draft.config.overlay.vxlan_port;
+    let name_of = |relay: &IpAddr| {
+        let member = draft.peers().find(|member| member.underlay == *relay);
+        member.map_or_else(|| relay.to_string(), |member| member.name.clone())
+    };
+    Some(match list(report.relays.iter().map(name_of)) {
+        Some(relays) => format!(
+            "there is no path to {names}, neither directly nor through {relays}. Check that those nodes can reach a relay on UDP port {port}"
+        ),
+        None => format!(
+            "there is no direct path to {names}, and this node reaches no relay. A relay is a node whose UDP port {port} \
+             is open to all sites, and whose `relay_mbit_max` under [sites] is not 0"
+        ),
+    })
+}
+
+fn split_segment(draft: &Draft<'_>) -> Option<String> {
+    draft.advertising_peers().find_map(|(peer, attributes)| {
+        let segment = attributes.segments.intersection(&draft.own.segments).next()?;
+        (draft.has_alias() || is_alias(peer.underlay)).then(|| {
+            format!("the L2 segment {segment} does not reach {}, because segments cannot include a node behind NAT", peer.name)
         })
-    }
+    })
+}
 
-    fn split_segment(&self) -> Option<String> {
-        let mut peers = self.cx.attributes.peers(self.node.map(), self.cx.identity.id);
-        peers.find_map(|(peer, attributes)| {
-            let segment = attributes.segments.intersection(&self.cx.attributes.own.segments).next()?;
-            (self.alias().is_some() || is_alias(peer.underlay)).then(|| {
-                format!("the L2 segment {segment} does not reach {}, because segments cannot include a node behind NAT", peer.name)
-            })
-        })
-    }
-
-    fn ambiguous_address(&self) -> Option<String> {
-        let is_kubernetes = self.cx.config.objects.source == ObjectSource::Kubernetes;
-        let mut private = is_kubernetes.then(|| self.by_private_address()).into_iter().flatten();
-        let (address, nodes) =
-            private.find(|(address, nodes)| self.is_ambiguous(*address, nodes))?;
-        Some(format!(
-            "the private address {address} of {} is also in use at another site, so an API server on this host cannot reach \
-             its kubelet, as for `kubectl logs`. Give the sites different private ranges",
-            list(nodes.iter().map(|member| member.name.clone()))?
-        ))
-    }
+fn ambiguous_address(draft: &Draft<'_>, addresses: &Addresses) -> Option<String> {
+    let (address, kubelets) =
+        addresses.kubelets(draft).into_iter().find(|(_, kubelets)| kubelets.is_ambiguous)?;
+    Some(format!(
+        "the private address {address} of {} is also in use at another site, so an API server on this host cannot reach \
+         its kubelet, as for `kubectl logs`. Give the sites different private ranges",
+        list(kubelets.names.into_iter().map(str::to_owned))?
+    ))
 }
 
 /// Lists the first few items, or returns `None` if there are none.

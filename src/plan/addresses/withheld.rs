@@ -2,26 +2,21 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
-use std::path::Path;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use conf::Settings;
-use conf::cluster::ClusterState;
+use conf::ObjectSource;
 use ipnetwork::IpNetwork;
 use overlay::node_id::NodeId;
-use overlay::subnet::SubnetMap;
+use overlay::subnet::Member;
 
-use super::ledger::{self, KnownNode, Ledger};
-use super::saved::{self, SavedAddresses};
-use crate::control::attributes::NodeAttributes;
-use kernel::host::detour::HostPortRange;
-use plan::inputs::peer_capabilities::PeerCapabilities;
-
-/// Maximum number of addresses that a node advertises besides its underlay address.
-pub(super) const ADVERTISED_MAX: usize = 256;
-
-/// Maximum number of ranges of host ports that a node advertises.
-pub(super) const PORT_RANGES_MAX: usize = 512;
+use super::own::PORT_RANGES_MAX;
+use super::saved::SavedAddresses;
+use super::{Addresses, PREFIXES_MAX, are_known, everything, is_external};
+use crate::draft::Draft;
+use crate::inputs::attributes::HostPortRange;
+use crate::inputs::peer_capabilities::PeerCapabilities;
+use crate::inputs::stored::{KnownNode, Ledger, NODE_ADDRESSES, Stored};
+use crate::lingering::Lingering;
 
 /// How long an address or a prefix stays withheld after its node has stopped advertising it. It may
 /// be moving to another node, or the node's daemon may be restarting.
@@ -33,198 +28,171 @@ const KEPT_MAX: usize = 65_536;
 /// Maximum number of nodes that a problem names.
 const NODES_NAMED: usize = 5;
 
-pub(super) fn is_external(config: &Settings, address: IpAddr) -> bool {
-    config.encryption.external.iter().any(|range| range.contains(address))
-}
-
 /// What pods must not reach through the host while encryption is required.
-#[derive(Debug, Default)]
-pub(in crate::control) struct Withheld {
-    saved: SavedAddresses,
-    /// What the ledger's file has, once it has been read.
-    ledger: Option<Ledger>,
+#[derive(Debug, Clone)]
+pub(super) struct Withheld {
+    /// `None` while their file is damaged.
+    saved: Option<SavedAddresses>,
     /// The nodes that have not been removed, including those that gossip has forgotten.
     known: BTreeMap<NodeId, KnownNode>,
-    /// What each node has advertised, with the end of its [`LINGER`] time.
-    advertised: BTreeMap<(NodeId, IpNetwork), Instant>,
-    host_ports: BTreeMap<(NodeId, HostPortRange), Instant>,
+    advertised: Lingering<(NodeId, IpNetwork)>,
+    host_ports: Lingering<(NodeId, HostPortRange)>,
     /// The former identities of nodes that have been reinstalled at their address.
     superseded: BTreeSet<NodeId>,
     /// The nodes that are down or do not encrypt, and have not been removed.
     down: BTreeSet<NodeId>,
 }
 
-/// What gossip and the API server say about the nodes.
-pub(super) struct Nodes<'a> {
-    pub(super) config: &'a Settings,
-    pub(super) own: NodeId,
-    pub(super) map: &'a SubnetMap,
-    pub(super) attributes: &'a NodeAttributes,
-    pub(super) state: &'a ClusterState,
-    /// Whether every node has a Node object in `state`.
-    pub(super) are_listed: bool,
-    /// Whether every live peer that encrypts has advertised its addresses.
-    pub(super) have_attributes: bool,
-}
-
 impl Withheld {
-    /// Follows the nodes and saves the result. Returns a problem, if there is any.
-    pub(super) fn update(
-        &mut self,
-        nodes: &Nodes<'_>,
-        is_routable: impl Fn(IpNetwork) -> bool,
-        now: Instant,
-    ) -> Option<String> {
-        let ledger = nodes.config.paths.state.join(ledger::FILE);
-        if self.ledger.is_none() {
-            self.load(&ledger, now);
+    pub(super) fn resume(Stored { ledger, .. }: &Stored) -> Self {
+        Self {
+            saved: None,
+            known: ledger.nodes.iter().cloned().collect(),
+            advertised: ledger.advertised.iter().copied().collect(),
+            host_ports: ledger.host_ports.iter().copied().collect(),
+            superseded: BTreeSet::new(),
+            down: BTreeSet::new(),
         }
-        let former = self.known.get(&nodes.own).map(|own| own.underlay);
-        let addresses = self.follow(nodes, is_routable, now);
-        self.follow_host_ports(nodes, now);
-        let former = former.filter(|own| !addresses.contains(own));
+    }
+
+    pub(super) fn ledger(&self) -> Ledger {
+        Ledger {
+            version: 1,
+            nodes: self.known.clone().into_iter().collect(),
+            advertised: self.advertised.iter().collect(),
+            host_ports: self.host_ports.iter().collect(),
+        }
+    }
+
+    pub(super) fn saved(&self) -> Option<&BTreeSet<IpAddr>> {
+        self.saved.as_ref().map(|saved| &saved.known)
+    }
+
+    /// Follows the nodes. Returns a problem, if there is any.
+    pub(super) fn follow(&mut self, draft: &Draft<'_>, addresses: &Addresses) -> Option<String> {
+        let former = self.known.get(&draft.id()).map(|own| own.underlay);
+        let removed = self.follow_nodes(draft);
+        let members = draft.gossip.members.values();
+        let others = Vec::from_iter(
+            members.filter(|node| node.id != draft.id() && !removed.contains(&node.id)),
+        );
+
+        self.follow_advertised(draft, addresses, &others, &removed);
+        self.follow_host_ports(draft);
+
         // Once a peer has answered, the map also has the nodes that are down.
-        let is_complete = (nodes.map.members.len() > 1 && nodes.have_attributes)
-            || (nodes.are_listed && nodes.state.nodes().count() == 1);
-        let path = nodes.config.paths.state.join(saved::FILE);
-        let failure = self.saved.update(&path, addresses, is_complete, now).err();
-        former.into_iter().for_each(|own| self.saved.forget(own));
-        let unsaved = self.store(&ledger).err().map(|why| format!("{why:#}"));
-        failure
-            .map(|why| format!("cannot use {}: {why:#}", path.display()))
-            .or(unsaved)
-            .or_else(|| nodes.strangers())
-            .or_else(|| self.stranded(nodes))
+        let is_complete = (draft.gossip.members.len() > 1 && are_known(draft))
+            || (are_listed(draft) && draft.state.nodes().count() == 1);
+        let saved = match &draft.stored.damage {
+            Some(why) if self.saved.is_none() && !is_complete => {
+                return Some(format!(
+                    "cannot use {}: {why}. Pods cannot reach external hosts until another node \
+                     answers; on a single node, delete the file",
+                    draft.config.paths.state.join(NODE_ADDRESSES).display()
+                ));
+            }
+            Some(_) | None => self
+                .saved
+                .get_or_insert_with(|| SavedAddresses::resume(&draft.stored.node_addresses)),
+        };
+
+        let mut current = of_hosts(draft, addresses, &others);
+        current.extend(self.known.values().map(|node| node.underlay));
+        let former = former.filter(|own| !current.contains(own));
+        saved.follow(current, is_complete, draft.now);
+        former.into_iter().for_each(|own| saved.forget(own));
+
+        strangers(draft).or_else(|| self.stranded(draft, addresses))
     }
 
-    fn load(&mut self, path: &Path, now: Instant) {
-        let ledger = Ledger::read(path).unwrap_or_else(|error| {
-            tracing::warn!("ignoring {}; {} still applies: {error:#}", path.display(), saved::FILE);
-            Ledger::default()
-        });
-        self.known = ledger.nodes.iter().cloned().collect();
-        self.advertised = ledger.advertised.iter().map(|key| (*key, now + LINGER)).collect();
-        self.host_ports = ledger.host_ports.iter().map(|range| (*range, now + LINGER)).collect();
-        self.ledger = Some(ledger);
-    }
-
-    fn store(&mut self, path: &Path) -> anyhow::Result<()> {
-        let ledger = Ledger::new(
-            &self.known,
-            self.advertised.keys().copied().collect(),
-            self.host_ports.keys().copied().collect(),
-        );
-        if self.ledger.as_ref() != Some(&ledger) {
-            ledger.write(path)?;
-            self.ledger = Some(ledger);
-        }
-        Ok(())
-    }
-
-    /// Returns the addresses of the nodes that have not been removed, and notes what they advertise.
-    /// `is_routable` selects the prefixes that would be routed to them.
-    fn follow(
-        &mut self,
-        nodes: &Nodes<'_>,
-        is_routable: impl Fn(IpNetwork) -> bool,
-        now: Instant,
-    ) -> BTreeSet<IpAddr> {
-        let all = || nodes.map.members.values();
-        let in_use = BTreeSet::from_iter(
-            all().filter(|member| member.state.is_active()).map(|member| member.underlay),
-        );
-        self.known.extend(all().map(|member| {
+    /// Notes which nodes are down, and returns those that have been removed.
+    fn follow_nodes(&mut self, draft: &Draft<'_>) -> BTreeSet<NodeId> {
+        let members = &draft.gossip.members;
+        self.known.extend(members.values().map(|member| {
             (member.id, KnownNode { name: member.name.clone(), underlay: member.underlay })
         }));
-        let live =
-            |id: &NodeId| nodes.map.members.get(id).filter(|member| member.state.is_active());
-        let absent = || self.known.iter().filter(|(id, _)| **id != nodes.own && live(id).is_none());
+
+        let live = |id: &NodeId| members.get(id).filter(|member| member.state.is_active());
+        let absent =
+            || self.known.iter().filter(|(id, _)| **id != draft.id() && live(id).is_none());
+        let in_use = BTreeSet::from_iter(members.keys().filter_map(live).map(|node| node.underlay));
         self.superseded = absent()
             .filter(|(id, node)| in_use.contains(&node.underlay) || self.superseded.contains(id))
             .map(|(id, _)| *id)
             .collect();
+
         let is_removed = |(id, node): &(&NodeId, &KnownNode)| {
-            nodes.map.members.get(id).is_some_and(|member| PeerCapabilities::of(member).is_removed)
+            members.get(id).is_some_and(|member| PeerCapabilities::of(member).is_removed)
                 || self.superseded.contains(id)
-                || is_external(nodes.config, node.underlay)
-                || (nodes.are_listed && nodes.state.node(&node.name).is_none())
+                || is_external(draft.config, node.underlay)
+                || (are_listed(draft) && draft.state.node(&node.name).is_none())
         };
         let removed = BTreeSet::from_iter(absent().filter(is_removed).map(|(id, _)| *id));
         self.known.retain(|id, _| !removed.contains(id));
-        let others = self.known.keys().copied().filter(|id| *id != nodes.own);
+
+        let others = self.known.keys().copied().filter(|id| *id != draft.id());
         self.down = others
             .filter(|id| live(id).is_none_or(|member| !PeerCapabilities::of(member).encrypts))
             .collect();
-        // An address may have moved to a node that cannot say so.
-        if !self.down.is_empty() && self.advertised.len() < KEPT_MAX {
-            self.advertised.values_mut().for_each(|end| *end = now + LINGER);
-        }
-        self.advertised.retain(|(id, prefix), end| {
-            now < *end && !removed.contains(id) && !is_external(nodes.config, prefix.ip())
-        });
 
-        let mut addresses = BTreeSet::from_iter(self.known.values().map(|node| node.underlay));
-        let mut complete = BTreeSet::new();
-        for member in all().filter(|member| !removed.contains(&member.id)) {
-            if member.id == nodes.own {
-                complete.insert(&*member.name);
-                continue;
-            }
-            let Some(attributes) = nodes.attributes.others.get(&member.id) else { continue };
-            let own = attributes.addresses.iter().take(ADVERTISED_MAX);
-            let own = own.filter(|address| !is_external(nodes.config, **address));
-            addresses.extend(own.clone());
-            let prefixes = attributes.prefixes.iter().take(ADVERTISED_MAX).copied();
-            let all = own
-                .map(|address| IpNetwork::from(*address))
-                .chain(prefixes.filter(|prefix| is_routable(*prefix)));
-            self.advertised.extend(all.map(|prefix| ((member.id, prefix), now + LINGER)));
-            if !attributes.tunnel_key.is_empty() && !PeerCapabilities::of(member).hides_addresses {
-                complete.insert(&*member.name);
-            }
-        }
-        // A Node's other addresses, such as a cloud's ExternalIP, belong to a NAT gateway.
-        let others = nodes.state.nodes().filter(|node| !complete.contains(&*node.name));
-        addresses.extend(others.flat_map(|node| node.addresses.iter().copied()));
-        addresses
+        removed
+    }
+
+    /// Notes the further addresses of the `others`, and the prefixes of their guests.
+    fn follow_advertised(
+        &mut self,
+        draft: &Draft<'_>,
+        addresses: &Addresses,
+        others: &[&Member],
+        removed: &BTreeSet<NodeId>,
+    ) {
+        // An address may have moved to a node that cannot say so.
+        let is_kept = !self.down.is_empty() && self.advertised.iter().len() < KEPT_MAX;
+        self.advertised.renew(|_| is_kept);
+
+        let current = others.iter().flat_map(|member| {
+            let attributes = draft.attributes.others.get(&member.id);
+            let prefixes =
+                attributes.into_iter().flat_map(|node| &node.prefixes).take(PREFIXES_MAX);
+            let prefixes =
+                prefixes.copied().filter(|prefix| addresses.prefix_fault(*prefix).is_none());
+            let all = addresses.further_of(member.id).map(IpNetwork::from).chain(prefixes);
+            all.map(|prefix| (member.id, prefix))
+        });
+        self.advertised.follow(current, LINGER, draft.now);
+        self.advertised.retain(|(id, prefix)| {
+            !removed.contains(id) && !is_external(draft.config, prefix.ip())
+        });
     }
 
     /// Notes the host ports of the other nodes. A node that is down keeps those that it had.
-    fn follow_host_ports(&mut self, nodes: &Nodes<'_>, now: Instant) {
-        self.host_ports.retain(|(id, _), end| {
-            if self.down.contains(id) {
-                *end = now + LINGER;
-            }
-            now < *end
+    fn follow_host_ports(&mut self, draft: &Draft<'_>) {
+        self.host_ports.renew(|(id, _)| self.down.contains(id));
+
+        let current = draft.advertising_peers().flat_map(|(peer, attributes)| {
+            attributes.host_ports.iter().take(PORT_RANGES_MAX).map(|range| (peer.id, *range))
         });
-        for (peer, attributes) in nodes.attributes.peers(nodes.map, nodes.own) {
-            let ranges = attributes.host_ports.iter().take(PORT_RANGES_MAX);
-            self.host_ports.extend(ranges.map(|range| ((peer.id, *range), now + LINGER)));
-        }
+        self.host_ports.follow(current, LINGER, draft.now);
     }
 
     pub(super) fn host_ports(&self) -> BTreeSet<HostPortRange> {
-        self.host_ports.keys().map(|(_, range)| *range).collect()
+        self.host_ports.iter().map(|(_, range)| range).collect()
     }
 
     /// Describes the addresses that are withheld because of the nodes that are down. A host
     /// outside the cluster may have taken them over.
-    fn stranded(&self, nodes: &Nodes<'_>) -> Option<String> {
+    fn stranded(&self, draft: &Draft<'_>, addresses: &Addresses) -> Option<String> {
         let KnownNode { name, underlay } = self.known.get(self.down.first()?)?;
-        let live = nodes.attributes.peers(nodes.map, nodes.own).map(|(_, attributes)| attributes);
-        let mut served =
-            BTreeSet::from_iter(live.chain([&nodes.attributes.own]).flat_map(|attributes| {
-                attributes
-                    .addresses
-                    .iter()
-                    .copied()
-                    .map(IpNetwork::from)
-                    .chain(attributes.prefixes.iter().copied())
-            }));
+
         // A starting node also advertises its underlay address, until it has chosen that.
-        served.extend(nodes.map.reachable(nodes.own).map(|peer| IpNetwork::from(peer.underlay)));
-        served.insert((*underlay).into());
-        let all = BTreeSet::from_iter(self.advertised.keys().map(|(_, prefix)| *prefix));
+        let of_peers =
+            draft.peers().flat_map(|peer| addresses.further_of(peer.id).chain([peer.underlay]));
+        let hosts = of_peers.chain(draft.own.addresses.iter().copied()).chain([*underlay]);
+        let of_guests = addresses.guest_prefixes.iter().map(|guest| guest.prefix);
+        let prefixes = of_guests.chain(draft.own.prefixes.iter().copied());
+        let served = BTreeSet::from_iter(hosts.map(IpNetwork::from).chain(prefixes));
+
+        let all = BTreeSet::from_iter(self.advertised.iter().map(|(_, prefix)| prefix));
         let further = String::from_iter(
             all.difference(&served).take(NODES_NAMED).map(|prefix| format!("{prefix}, ")),
         );
@@ -235,29 +203,98 @@ impl Withheld {
         ))
     }
 
-    /// Lists it for a host that has the addresses `own`.
-    pub(super) fn list(&self, own: &BTreeSet<IpAddr>) -> BTreeSet<IpNetwork> {
-        let advertised = self.advertised.keys().map(|(_, prefix)| *prefix);
+    /// Lists what is withheld.
+    pub(super) fn list(&self, draft: &Draft<'_>) -> BTreeSet<IpNetwork> {
+        let saved = self.saved().into_iter().flatten().copied().map(IpNetwork::from);
+        let all = self.advertised.iter().map(|(_, prefix)| prefix).chain(saved);
+
         let is_own = |prefix: &IpNetwork| {
-            *prefix == IpNetwork::from(prefix.ip()) && own.contains(&prefix.ip())
+            *prefix == IpNetwork::from(prefix.ip()) && draft.host.addresses.contains(&prefix.ip())
         };
-        advertised.filter(|prefix| !is_own(prefix)).chain(self.saved.withheld(own)).collect()
+        let of_others =
+            all.filter(|prefix| !is_own(prefix) && !is_external(draft.config, prefix.ip()));
+        of_others.chain(everything().filter(|_| self.saved.is_none())).collect()
     }
 }
 
-impl Nodes<'_> {
-    /// Describes the Nodes that have never run Weft.
-    fn strangers(&self) -> Option<String> {
-        let members = BTreeSet::from_iter(self.map.members.values().map(|member| &*member.name));
-        let strangers = self.state.nodes().filter(|node| !members.contains(&*node.name));
-        let names = strangers
-            .filter_map(|node| Some(format!("{} ({})", node.name, node.addresses.first()?)));
-        let names = Vec::from_iter(names.take(NODES_NAMED)).join(", ");
-        (!names.is_empty() && !members.is_empty()).then(|| {
-            format!(
-                "pods cannot reach the hosts {names}, because encryption is required and no Weft \
-                 daemon has joined from them"
-            )
-        })
+/// Whether every node has a Node object.
+fn are_listed(draft: &Draft<'_>) -> bool {
+    draft.config.objects.source == ObjectSource::Kubernetes && draft.compiled.is_synced()
+}
+
+/// Returns the addresses that the hosts of the `others` have besides those in their records.
+fn of_hosts(draft: &Draft<'_>, addresses: &Addresses, others: &[&Member]) -> BTreeSet<IpAddr> {
+    let further = others.iter().flat_map(|member| addresses.further_of(member.id));
+    let further = further.filter(|address| !is_external(draft.config, *address));
+
+    // A Node's other addresses, such as a cloud's ExternalIP, belong to a NAT gateway.
+    let advertises_all = |member: &&Member| {
+        let attributes = draft.attributes.others.get(&member.id);
+        attributes.is_some_and(|node| !node.tunnel_key.is_empty())
+            && !PeerCapabilities::of(member).hides_addresses
+    };
+    let complete = others.iter().copied().filter(advertises_all);
+    let complete = complete.chain(draft.gossip.members.get(&draft.id()));
+    let complete = BTreeSet::from_iter(complete.map(|member| &*member.name));
+    let silent = draft.state.nodes().filter(|node| !complete.contains(&*node.name));
+
+    further.chain(silent.flat_map(|node| node.addresses.iter().copied())).collect()
+}
+
+/// Describes the Nodes that have never run Weft.
+fn strangers(draft: &Draft<'_>) -> Option<String> {
+    let members = BTreeSet::from_iter(draft.gossip.members.values().map(|member| &*member.name));
+    let strangers = draft.state.nodes().filter(|node| !members.contains(&*node.name));
+    let names =
+        strangers.filter_map(|node| Some(format!("{} ({})", node.name, node.addresses.first()?)));
+    let names = Vec::from_iter(names.take(NODES_NAMED)).join(", ");
+    (!names.is_empty() && !members.is_empty()).then(|| {
+        format!(
+            "pods cannot reach the hosts {names}, because encryption is required and no Weft \
+             daemon has joined from them"
+        )
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::Subject;
+    use crate::addresses::Owner;
+    use crate::testing::{ENCRYPTING, Node, REQUIRE};
+
+    const FORMER: [u8; 4] = [192, 0, 2, 77];
+
+    fn is_withheld(node: &mut Node) -> bool {
+        node.plan().addresses.owner(FORMER.into()) == Owner::PossiblyNode
+    }
+
+    #[test]
+    fn a_damaged_file_withholds_everything_until_the_nodes_are_known() {
+        let mut node = Node::new(REQUIRE);
+        node.stored.damage = Some("it is damaged".to_owned());
+        assert!(is_withheld(&mut node));
+        assert!(node.plan().problems[&Subject::EncryptedNodes].contains("delete the file"));
+        assert_eq!(node.plan().address_memory.node_addresses(), None);
+
+        let mut node = node.with_peer(2, ENCRYPTING);
+        assert!(is_withheld(&mut node), "the peer's addresses have yet to arrive");
+        node.attributes_of(2);
+        assert!(!is_withheld(&mut node));
+        assert_eq!(node.plan().address_memory.node_addresses().unwrap().len(), 2);
+    }
+
+    #[test]
+    fn a_saved_address_is_withheld_until_gossip_has_had_time_to_repeat_it() {
+        let mut node = Node::new(REQUIRE);
+        node.stored.node_addresses.insert(FORMER.into());
+        node.wait(100);
+        assert!(is_withheld(&mut node));
+
+        let mut node = node.with_peer(2, ENCRYPTING);
+        node.attributes_of(2);
+        node.wait(14);
+        assert!(is_withheld(&mut node));
+        node.wait(1);
+        assert!(!is_withheld(&mut node));
     }
 }

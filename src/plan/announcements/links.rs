@@ -3,14 +3,15 @@
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
+use conf::cluster::{AddressRange, Announce};
 use ipnetwork::IpNetwork;
 use overlay::config::overlaps;
 use overlay::node_id::NodeId;
 
-use super::announcer::{Announcement, Expected};
-use crate::control::attributes::Attributes;
-use crate::control::context::Context;
-use kernel::host::subnets::{Subnet, Subnets};
+use super::Announcement;
+use crate::draft::Draft;
+use crate::inputs::attributes::Attributes;
+use crate::inputs::host::{Subnet, Subnets};
 
 /// Maximum number of subnets that a node advertises.
 const SUBNETS_MAX: usize = 128;
@@ -18,39 +19,45 @@ const SUBNETS_MAX: usize = 128;
 /// Maximum number of missing interfaces that a node advertises.
 const MISSING_MAX: usize = 512;
 
+/// Advertises the subnets on which this node announces, and the named interfaces that it lacks.
+/// That covers all pools from the start, so that it keeps its addresses while it loads the objects.
+pub(super) fn advertise(draft: &mut Draft<'_>, list: &[Announcement]) {
+    let host = &draft.host.subnets;
+    let state = draft.state;
+    let pools =
+        || state.pools().iter().map(|(_, pool)| pool).filter(|pool| pool.announce != Announce::Bgp);
+    let ranges = pools().flat_map(|pool| &pool.addresses).flat_map(AddressRange::networks);
+    let ranges = Vec::from_iter(ranges);
+
+    let list = || list.iter().filter(|wanted| wanted.layer2);
+    let named = list()
+        .flat_map(|wanted| &wanted.interfaces)
+        .chain(pools().flat_map(|pool| &pool.interfaces));
+    let named = BTreeSet::from_iter(named);
+    let is_used = |subnet: &&Subnet| {
+        named.contains(&subnet.interface)
+            || ranges.iter().any(|range| overlaps(subnet.address, *range))
+            || list().any(|wanted| subnet.address.contains(wanted.address))
+    };
+    let subnets = host.shared.iter().filter(|subnet| subnet.is_ethernet).filter(is_used);
+    draft.own.pool_subnets = subnets.map(|subnet| subnet.address).take(SUBNETS_MAX).collect();
+
+    // The set is empty only until the links have been read.
+    let is_missing = |name: &&String| !host.up.is_empty() && !host.up.contains(*name);
+    draft.own.missing_interfaces =
+        named.into_iter().filter(is_missing).take(MISSING_MAX).cloned().collect();
+}
+
 /// This host's links, and what the other nodes advertise about theirs.
 pub(super) struct Links<'a> {
-    cx: &'a Context,
+    draft: &'a Draft<'a>,
     host: &'a Subnets,
     underlay: &'a str,
 }
 
 impl<'a> Links<'a> {
-    pub(super) fn new(cx: &'a Context, host: &'a Subnets, underlay: &'a str) -> Self {
-        Self { cx, host, underlay }
-    }
-
-    /// Advertises the subnets on which this node announces, and the named interfaces that it lacks.
-    pub(super) fn advertise(
-        cx: &mut Context,
-        host: &Subnets,
-        expected: &Expected,
-        list: &[Announcement],
-    ) {
-        let list = || list.iter().filter(|wanted| wanted.layer2);
-        let named = list().flat_map(|wanted| &wanted.interfaces).chain(&expected.interfaces);
-        let named = BTreeSet::from_iter(named);
-        let is_used = |subnet: &&Subnet| {
-            named.contains(&subnet.interface)
-                || expected.ranges.iter().any(|range| overlaps(subnet.address, *range))
-                || list().any(|wanted| subnet.address.contains(wanted.address))
-        };
-        let subnets = host.shared.iter().filter(|subnet| subnet.is_ethernet).filter(is_used);
-        let subnets = subnets.map(|subnet| subnet.address).take(SUBNETS_MAX).collect();
-        // The set is empty only until the links have been read.
-        let is_missing = |name: &&String| !host.up.is_empty() && !host.up.contains(*name);
-        let missing = named.into_iter().filter(is_missing).take(MISSING_MAX).cloned().collect();
-        cx.attributes.edit(|own| (own.pool_subnets, own.missing_interfaces) = (subnets, missing));
+    pub(super) fn new(draft: &'a Draft<'a>, underlay: &'a str) -> Self {
+        Self { draft, host: &draft.host.subnets, underlay }
     }
 
     /// Returns this node's interface for an address, or `None` if it has none of the named ones.
@@ -86,7 +93,7 @@ impl<'a> Links<'a> {
         address: IpAddr,
     ) -> bool {
         // A restarting node may not have advertised its subnets yet.
-        let shared = self.cx.attributes.own.pool_subnets.iter();
+        let shared = self.draft.own.pool_subnets.iter();
         let shared = shared.filter(|subnet| underlay.is_some_and(|ip| subnet.contains(*ip)));
         self.subnets(id).iter().chain(shared).any(|subnet| subnet.contains(address))
     }
@@ -107,6 +114,6 @@ impl<'a> Links<'a> {
     }
 
     fn attributes(&self, id: NodeId) -> Option<&Attributes> {
-        self.cx.attributes.of(id, self.cx.identity.id)
+        self.draft.attributes_of(id)
     }
 }

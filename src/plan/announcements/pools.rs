@@ -1,33 +1,19 @@
-//! What the LoadBalancer pools mean for this node: the links to prepare, and their problems.
+//! The problems of the LoadBalancer pools.
 
-use conf::cluster::{AddressRange, Announce, Authority, ClusterState, Pools};
-use overlay::subnet::SubnetMap;
+use conf::cluster::{Authority, ClusterState};
 
-use super::announcer::Expected;
-use crate::control::context::Context;
-use plan::inputs::peer_capabilities::PeerCapabilities;
-
-/// Returns the ranges and interfaces that layer 2 announcements may use.
-pub(super) fn expected(pools: &Pools) -> Expected {
-    let pools = pools.iter().map(|(_, pool)| pool).filter(|pool| pool.announce != Announce::Bgp);
-    Expected {
-        ranges: pools
-            .clone()
-            .flat_map(|pool| &pool.addresses)
-            .flat_map(AddressRange::networks)
-            .collect(),
-        interfaces: pools.flat_map(|pool| pool.interfaces.clone()).collect(),
-    }
-}
+use crate::addresses::Addresses;
+use crate::draft::Draft;
+use crate::inputs::peer_capabilities::PeerCapabilities;
 
 /// Describes the nodes whose pools differ from this node's.
-pub(super) fn disagreement(cx: &Context, map: &SubnetMap) -> Option<String> {
-    let mut differing = map.reachable(cx.identity.id).filter(|member| {
+pub(super) fn disagreement(draft: &Draft<'_>) -> Option<String> {
+    let mut differing = draft.peers().filter(|member| {
         if PeerCapabilities::of(member).lacks_named_pools {
-            return !cx.config.pools.is_empty();
+            return !draft.config.pools.is_empty();
         }
-        let attributes = cx.attributes.others.get(&member.id);
-        attributes.is_some_and(|attributes| attributes.pools != cx.attributes.own.pools)
+        let attributes = draft.attributes.others.get(&member.id);
+        attributes.is_some_and(|attributes| attributes.pools != draft.own.pools)
     });
     let first = &differing.next()?.name;
     Some(format!(
@@ -39,25 +25,20 @@ pub(super) fn disagreement(cx: &Context, map: &SubnetMap) -> Option<String> {
 }
 
 /// Describes the Services that lack the address that they ask for, or whose address is not announced.
-pub(super) fn unserved(state: &ClusterState, map: &SubnetMap) -> Option<String> {
+pub(super) fn unserved(state: &ClusterState, of_nodes: &Addresses) -> Option<String> {
     let pools = state.pools();
     if pools.is_empty() {
         return None;
     }
     // In a manifest, the status is the way to declare an address of another load balancer.
     let is_assigned = state.config().authority == Authority::Kubernetes;
-    let is_of_node = |address| {
-        map.members.values().any(|member| {
-            member.underlay == address || state.node_addresses(&member.name).contains(&address)
-        })
-    };
     let mut all = state.load_balancer_grants().filter_map(|(service, addresses, problems)| {
         let id = &service.id;
         if let Some(problem) = problems.first() {
             return Some(format!("Service {id}: {}: {}", problem.field, problem.reason));
         }
         let mut outside = addresses.iter().filter(|address| is_assigned && pools.of(**address).is_none());
-        let address = outside.find(|address| !is_of_node(**address))?;
+        let address = outside.find(|address| !of_nodes.is_official(**address))?;
         Some(format!(
             "Service {id}: {address} is in no pool, so Weft does not announce it. Add it to a pool, or \
              clear the Service's status to get another"
@@ -76,26 +57,20 @@ fn and_more(count: usize, noun: &str) -> String {
 
 #[cfg(test)]
 mod tests {
-    use conf::cluster::Change;
-    use conf::cluster::parse::parse;
-
-    use super::*;
-    use crate::control::attributes::Attributes;
-    use crate::control::test_parts::{Parts, member};
+    use crate::Subject;
+    use crate::testing::Node;
 
     const POOL: &str = "[pools.a]\naddresses = ['198.51.100.1']";
 
     #[test]
     fn nodes_with_other_pools_are_reported() {
-        let digest = |settings: &str| Parts::new(settings).cluster.shared().read().pools().digest();
         let is_reported = |own: &str, software: &str, theirs: Option<&str>| {
-            let Parts { cx, node, .. } = &mut Parts::new(own).with_peer(software);
-            cx.attributes.own.pools = digest(own);
-            let attributes =
-                theirs.map(|theirs| Attributes { pools: digest(theirs), ..Attributes::default() });
-            cx.attributes.others.extend(attributes.map(|theirs| (member(2, "").id, theirs)));
-            disagreement(cx, node.map())
-                .is_some_and(|problem| problem.contains("pools of n2 differ"))
+            let mut node = Node::new(own).with_peer(2, software);
+            if let Some(theirs) = theirs {
+                node.attributes_of(2).pools = Node::new(theirs).attributes.own.pools;
+            }
+            let problem = node.plan().problems.get(&Subject::PoolsDiffer);
+            problem.is_some_and(|problem| problem.contains("pools of n2 differ"))
         };
         let default = "services.load_balancer_pool = ['198.51.100.1/32']";
         assert!(!is_reported(POOL, "weft/9", Some(POOL)) && !is_reported(POOL, "weft/9", None));
@@ -110,19 +85,16 @@ mod tests {
     #[test]
     fn services_without_a_working_address_are_reported() {
         let problem = |source: &str, statuses: &[&str]| {
-            let parts =
-                Parts::new(&format!("objects.source = '{source}'\n{POOL}")).with_peer("weft/9");
-            let mut state = parts.cx.config.cluster_state();
+            let settings = format!("objects.source = '{source}'\n{POOL}");
+            let mut node = Node::new(&settings).with_peer(2, "weft/9");
             for (ix, status) in statuses.iter().enumerate() {
                 let text = format!(
                     "{{apiVersion: v1, kind: Service, metadata: {{name: s{ix}}}, spec: {{type: LoadBalancer, \
                      ports: [{{port: 80}}]}}, status: {{loadBalancer: {{ingress: [{status}]}}}}}}"
                 );
-                state.apply(
-                    parse(&text).accepted.into_iter().map(|found| Change::Set(found.object)),
-                );
+                node.apply(&text);
             }
-            unserved(&state, parts.node.map()).unwrap_or_default()
+            node.plan().problems.get(&Subject::PoolAddresses).cloned().unwrap_or_default()
         };
         assert_eq!(problem("kubernetes", &["", "{ip: 192.0.2.2}"]), "");
         assert_eq!(problem("manifests", &["{ip: 203.0.113.1}"]), "");

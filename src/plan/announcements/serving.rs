@@ -5,25 +5,21 @@
 use std::collections::{BTreeSet, HashMap};
 use std::net::IpAddr;
 
-use conf::cluster::ClusterState;
 use ipnetwork::IpNetwork;
 use overlay::node_id::NodeId;
 use vswitch::mac::Mac;
 use vswitch::tables::{Route, Tables};
 
-use crate::control::context::Context;
-use crate::control::diagnostics::Topic;
-use crate::control::node::NodeState;
-use api::ProblemTopic;
+use crate::draft::Draft;
 
 /// The state that decides it.
 pub(super) struct Serving<'a> {
-    cx: &'a Context,
+    own: NodeId,
     tables: &'a Tables,
     own_subnets: Vec<IpNetwork>,
     by_vtep: HashMap<Mac, NodeId>,
     /// The nodes that are marked for deletion.
-    pub(super) leaving: BTreeSet<NodeId>,
+    leaving: &'a BTreeSet<NodeId>,
     /// The addresses of the absent nodes, if this node's own underlay is why they are absent.
     cut_off: BTreeSet<IpAddr>,
 }
@@ -35,29 +31,30 @@ pub(super) struct Places {
     is_outside: bool,
 }
 
+/// Returns the nodes that are marked for deletion. Those that `were` still are once their Node object is gone.
+pub(super) fn leaving(draft: &Draft<'_>, were: &BTreeSet<NodeId>) -> BTreeSet<NodeId> {
+    let leaving = draft.map.members.values().filter(|member| {
+        let node = draft.state.node(&member.name);
+        node.map_or_else(|| were.contains(&member.id), |node| node.leaving)
+    });
+    leaving.map(|member| member.id).collect()
+}
+
 impl<'a> Serving<'a> {
-    /// The nodes that `were_leaving` still are once their Node object is gone.
     pub(super) fn new(
-        cx: &'a Context,
-        node: &NodeState,
-        state: &ClusterState,
+        draft: &Draft<'_>,
         tables: &'a Tables,
-        were_leaving: &BTreeSet<NodeId>,
+        leaving: &'a BTreeSet<NodeId>,
     ) -> Self {
-        let members = || node.map().members.values();
-        let leaving = members().filter(|member| {
-            state
-                .node(&member.name)
-                .map_or_else(|| were_leaving.contains(&member.id), |node| node.leaving)
-        });
-        let is_cut_off = cx.diagnostics.is_open(Topic::Node(ProblemTopic::Underlay));
+        let members = || draft.map.members.values();
+        let cut_off = members().filter(|_| draft.host.has_lost_underlay);
         Self {
-            cut_off: members().filter(|_| is_cut_off).map(|member| member.underlay).collect(),
-            cx,
+            own: draft.id(),
             tables,
-            own_subnets: node.leases(),
+            own_subnets: draft.lease.subnets(),
             by_vtep: members().map(|member| (member.vtep_mac, member.id)).collect(),
-            leaving: leaving.map(|member| member.id).collect(),
+            leaving,
+            cut_off: cut_off.map(|member| member.underlay).collect(),
         }
     }
 
@@ -67,11 +64,11 @@ impl<'a> Serving<'a> {
         for address in endpoints {
             let is_here = || self.own_subnets.iter().any(|subnet| subnet.contains(*address));
             places.nodes.extend(match self.tables.route(*address) {
-                Route::Port(_) | Route::Host => Some(self.cx.identity.id),
+                Route::Port(_) | Route::Host => Some(self.own),
                 Route::Node(ix) => {
                     self.tables.peer(ix).and_then(|peer| self.by_vtep.get(&peer.vtep_mac)).copied()
                 }
-                Route::Nobody | Route::Router => is_here().then_some(self.cx.identity.id),
+                Route::Nobody | Route::Router => is_here().then_some(self.own),
                 Route::Outside => {
                     places.is_outside |= !self.cut_off.contains(address);
                     None
@@ -82,17 +79,11 @@ impl<'a> Serving<'a> {
     }
 
     /// Whether a node should get the traffic of a Service that may use the endpoints of any node.
-    pub(super) fn can_serve(&self, id: NodeId, places: &Places) -> bool {
-        let attributes = &self.cx.attributes;
-        let of_node = if id == self.cx.identity.id {
-            Some(&attributes.own)
-        } else {
-            attributes.others.get(&id)
-        };
+    pub(super) fn can_serve(&self, draft: &Draft<'_>, id: NodeId, places: &Places) -> bool {
+        let of_node = draft.attributes_of(id);
         // Path probes go unanswered during a handover, which must not move any address.
-        let is_handing_over = |other: NodeId| {
-            attributes.of(other, self.cx.identity.id).is_some_and(|node| node.is_handing_over)
-        };
+        let is_handing_over =
+            |other: NodeId| draft.attributes_of(other).is_some_and(|node| node.is_handing_over);
         let reaches = |other: &NodeId| {
             *other == id
                 || is_handing_over(*other)

@@ -1,5 +1,7 @@
 //! Compilation of the cluster state into the switch's tables. No I/O: the same inputs give the same tables.
 
+pub(crate) mod balancer;
+mod compiler;
 #[doc(hidden)]
 pub mod container_view;
 #[doc(hidden)]
@@ -21,19 +23,19 @@ pub mod services;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::sync::Arc;
 
-use conf::PolicyConfig;
 use ipnetwork::IpNetwork;
 use vswitch::mac::Mac;
-use vswitch::policy::{Enforcement, Established, PolicyTable};
+use vswitch::policy::{Established, PolicyTable};
 use vswitch::port::PortIx;
-use vswitch::service::{LOOPBACKS, ServiceTable};
+use vswitch::service::ServiceTable;
 use vswitch::tables::{
     Awaited, Masquerade, Node, Peer, PortEntry, PortKind, Tables, TablesBuilder,
 };
 
 #[doc(hidden)]
+pub use self::compiler::{Compiler, Target};
+#[doc(hidden)]
 pub use self::isolation::check_container_labels;
-use self::policies::Mode;
 
 /// The inputs to table compilation.
 #[derive(Debug)]
@@ -61,7 +63,7 @@ pub struct Inputs {
 }
 
 /// A pod on this node.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Pod {
     /// Its port in the switch.
     pub port: PortIx,
@@ -124,27 +126,6 @@ fn with_undeclared_addresses(policies: Arc<PolicyTable>, pods: &[Pod]) -> Arc<Po
     match builder {
         Some(builder) => Arc::new(builder.build(policies.generation())),
         None => policies,
-    }
-}
-
-/// Returns the addresses that serve node ports: the underlay address, the Node object's first
-/// address of each family (as with kube-proxy's `--nodeport-addresses primary`), and loopback for
-/// local clients.
-pub fn primary_addresses(underlay: Option<IpAddr>, declared: &[IpAddr]) -> Vec<IpAddr> {
-    let first = |is_ipv4| declared.iter().copied().find(|address| address.is_ipv4() == is_ipv4);
-    let mut addresses: Vec<IpAddr> = underlay.into_iter().collect();
-    let primary = [first(true), first(false)].into_iter().flatten();
-    addresses.extend(primary.filter(|address| Some(*address) != underlay));
-    addresses.extend(LOOPBACKS.map(|loopback| loopback.address));
-    addresses
-}
-
-/// Returns the configured policy enforcement mode.
-pub fn policy_mode(config: &PolicyConfig) -> Mode {
-    let enforcement = if config.audit { Enforcement::Audit } else { Enforcement::On };
-    Mode {
-        enforcement,
-        audited: config.audit_namespaces.iter().map(|name| name.as_str().into()).collect(),
     }
 }
 

@@ -2,7 +2,6 @@
 
 use std::net::IpAddr;
 use std::sync::Arc;
-use std::time::Instant;
 
 use conf::cluster::names::domain_pattern;
 use vswitch::flows::FlowTable;
@@ -93,13 +92,13 @@ pub(super) fn looked_up(
         return (vec![name.to_owned()], None);
     }
     let own = known.own.zip(known.world.domains.flows.as_ref());
-    let Some(client) = own.and_then(|((_, tables), flows)| Client::find(tables, flows, from))
-    else {
+    let client = own.and_then(|((_, tables), flows)| Client::find(tables, flows, from));
+    let Some((client, live)) = client.zip(known.world.live.as_ref()) else {
         let note = "only the daemon on the pod's node knows its lookups; give a domain name as the \
                     destination instead";
         return (Vec::new(), (!is_internal(tables, to)).then(|| note.to_owned()));
     };
-    let all = client.names(to, Instant::now());
+    let all = client.names(to, live.shared.now);
     let note = match all.is_empty() {
         true => format!("the pod has not looked up {to} through the cluster's DNS"),
         false => format!("{to} was {}", listed(all.iter().map(describe_lookup))),

@@ -34,7 +34,10 @@ pub(super) fn add(known: &Known<'_>, tables: &Tables, pod: IpAddr, explained: &m
     let Some(object) = external.find_map(|to| applying(known.state, pod, to)) else { return };
     let title = format!("EgressAddress {}", object.name);
     let address = object.address(pod.is_ipv4());
-    let holder = known.world.egress_holders.as_ref().map(|all| all.get(&address?));
+    let holder = known.world.live.as_ref().map(|live| {
+        let holder = live.plan.egress.addresses.get(&address?)?.tenure.holder()?;
+        Some(&live.plan.nodes.map.members.get(&holder)?.name)
+    });
     let (verdict, why) = match (address, holder) {
         (None, _) if object.is_substitute() => (Verdict::Drop, format!("{title} is invalid")),
         (None, _) => {

@@ -1,6 +1,5 @@
 //! Evaluation of a [`Query`] against a node's switch tables.
 
-use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
@@ -18,7 +17,7 @@ use super::ends::{self, Caller, Destination};
 use super::policies;
 use super::world::Topology;
 use super::{Answer, Candidate, Details, Explained, Query, Verdict};
-use super::{domains, egress};
+use super::{domains, egress, path};
 use crate::compile::endpoints::port_name;
 
 /// Maximum number of nodes compared when the query names none.
@@ -333,17 +332,23 @@ fn at_node(
     title: &str,
     packets: &[Packet],
 ) -> Vec<Explained> {
-    let tables = match known.own {
-        Some((own, tables)) if own == node => Cow::Borrowed(tables),
-        Some(_) | None => {
+    let own = known.own.filter(|(own, _)| *own == node).map(|(_, tables)| tables);
+    let plan = match (own, &known.world.live) {
+        (Some(_), Some(live)) => Arc::clone(&live.plan),
+        _ => {
             let targets = packets.iter().map(|packet| (packet.to, packet.port)).collect();
-            Cow::Owned(known.world.tables(node, known.state, known.config, &targets))
+            Arc::new(known.world.plan(node, known.state, known.config, &targets))
         }
     };
-    packets
-        .iter()
-        .map(|packet| evaluate_packet(known, (node, &tables), caller, title, packet))
-        .collect()
+    let tables = own.unwrap_or_else(|| plan.tables());
+
+    let evaluate = |packet: &Packet| {
+        let mut explained = evaluate_packet(known, (node, tables), caller, title, packet);
+        let is_switched = explained.details.node.is_some() && explained.answer.service.is_none();
+        explained.details.notes.extend(path::note(&plan, packet.to).filter(|_| is_switched));
+        explained
+    };
+    packets.iter().map(evaluate).collect()
 }
 
 fn evaluate_packet(

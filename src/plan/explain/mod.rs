@@ -4,7 +4,7 @@
 //!   Query (names) ── ends ──► addresses, deciding node
 //!                                   │            world: topology from gossip or manifests
 //!                                   ▼               │
-//!          vswitch::pipeline::explain ◄── Tables of that node ◄── compile
+//!          vswitch::pipeline::explain ◄── Tables of that node ◄── plan
 //!                │
 //!                ▼
 //!            Explained: verdict and supporting details
@@ -21,7 +21,9 @@ mod ends;
 mod evaluate;
 #[doc(hidden)]
 pub mod links;
+mod path;
 mod policies;
+mod viewpoint;
 pub mod world;
 
 use serde::{Deserialize, Serialize};
@@ -32,6 +34,8 @@ pub use domains::{Names, Resolved, describe_lookup, domain_name};
 pub use endpoints::why_no_endpoints;
 pub use evaluate::resolve;
 pub use evaluate::{Known, explain};
+#[doc(hidden)]
+pub use viewpoint::Shared;
 
 /// The packet to explain, as entered by the user.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

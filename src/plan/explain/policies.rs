@@ -15,7 +15,7 @@ use super::evaluate::Known;
 use super::world::pod_at;
 use super::{Explained, Verdict};
 use crate::compile::policies::Scope;
-use crate::compile::policy_mode;
+use crate::compile::policies::policy_mode;
 use crate::policy::Evaluator;
 use crate::policy::explain::PolicyAnswer;
 

@@ -2,7 +2,6 @@
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
-use std::time::Instant;
 
 use conf::NodeConfig;
 use conf::cluster::ClusterState;
@@ -260,7 +259,7 @@ struct Seen {
 }
 
 fn run_switch(tables: &Tables, client: Client, (to, port): (&str, u16), protocol: &str) -> Seen {
-    let now = Instant::now();
+    let now = crate::testing::epoch();
     let config = vswitch::config::Config { flows_max: 1024, ..Default::default() };
     let mut switch = Switch::new(&config, now);
     let (mut pool, counters) = (Pool::new(256), Counters::new(1, 16));

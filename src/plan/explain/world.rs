@@ -4,32 +4,26 @@
 //! manifests.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::sync::Arc;
+use std::time::Instant;
 
 use conf::NodeConfig;
-use conf::cluster::{ClusterState, ObjectName, PodView, ServiceView};
-use dns::place;
+use conf::cluster::{ClusterState, PodView, ServiceView};
 use ipnetwork::IpNetwork;
+use overlay::node_id::NodeId;
 use overlay::pods::PodMap;
-use overlay::subnet::SubnetMap;
-use vswitch::mac::Mac;
-use vswitch::policy::{Established, PolicyTable};
-use vswitch::port::PortIx;
-use vswitch::tables::{Awaited, Node, Peer, Tables};
+use overlay::subnet::{Member, SubnetMap};
+use vswitch::tables::Tables;
 
 use super::Names;
-use crate::compile::endpoints::NodeContext;
-use crate::compile::primary_addresses;
-use crate::compile::services::ServiceTables;
-use crate::compile::{self, Inputs, Pod};
-use crate::compile::{ranges, reserved};
+use super::viewpoint::{MTU, Shared, Viewpoint};
+use crate::Plan;
+use crate::inputs::flannel::Endpoint;
+use crate::inputs::{HeldLease, gateway};
 
 #[doc(hidden)]
 pub use self::Topology as World;
-
-/// An arbitrary MTU: no query depends on packet size.
-const MTU: u16 = 1450;
 
 /// The nodes of a cluster, with their subnets and pods.
 #[derive(Debug, Clone, Default)]
@@ -39,10 +33,18 @@ pub struct Topology {
     unplaced: BTreeSet<IpAddr>,
     #[doc(hidden)]
     pub domains: Names,
-    /// The ranges of the linked clusters.
-    pub linked: Vec<IpNetwork>,
-    /// The name of the node that holds each egress address. `None` offline.
-    pub egress_holders: Option<BTreeMap<IpAddr, String>>,
+    /// What the daemon knows. `None` offline.
+    #[doc(hidden)]
+    pub live: Option<Live>,
+}
+
+/// The state of the daemon that answers a query.
+#[doc(hidden)]
+#[derive(Debug, Clone)]
+pub struct Live {
+    pub shared: Shared,
+    /// Its own plan.
+    pub plan: Arc<Plan>,
 }
 
 /// A node as seen by other nodes' switches.
@@ -151,7 +153,7 @@ impl Topology {
     /// Returns one of the node's own addresses in the given family.
     pub fn address_of(&self, node: &str, is_v4: bool) -> Option<IpAddr> {
         let node = self.nodes.get(node)?;
-        let gateways = node.leases.iter().filter_map(|lease| gateway(*lease));
+        let gateways = node.leases.iter().copied().map(gateway);
         node.underlay.into_iter().chain(gateways).find(|address| address.is_ipv4() == is_v4)
     }
 
@@ -163,96 +165,92 @@ impl Topology {
         config: &NodeConfig,
         targets: &BTreeSet<(IpAddr, u16)>,
     ) -> Tables {
-        let (ranges, _) = ranges::of_services(config, state);
-        let names = place::addresses(&config.dns, state);
-        let place =
-            NodeContext { node: node.into(), zone: None, balancing: config.services.balancing };
-        let mut services = ServiceTables::new(place, &ranges, &config.lease.ranges, names)
-            .with_reserved(reserved::own_ports(config));
+        Tables::clone(self.plan(node, state, config, targets).tables())
+    }
+
+    /// Returns the plan that those tables are part of.
+    pub(super) fn plan(
+        &self,
+        node: &str,
+        state: &ClusterState,
+        config: &NodeConfig,
+        targets: &BTreeSet<(IpAddr, u16)>,
+    ) -> Plan {
         let addresses = targets.iter().map(|(address, _)| *address).collect();
         let ports = targets.iter().map(|(_, port)| *port).collect();
-        let concerned: BTreeSet<ObjectName> = state
-            .services()
-            .filter(|view| may_match(view, &addresses, &ports))
-            .map(|view| view.service.id.clone())
-            .collect();
-        let node_addresses = primary_addresses(None, state.node_addresses(node));
-        let services = services.update(state, &concerned, node_addresses);
+        let concerned = state.services().filter(|view| may_match(view, &addresses, &ports));
+        let concerned = concerned.map(|view| view.service.id.clone()).collect();
 
         let own = self.nodes.get(node).cloned().unwrap_or_default();
-        let (v4, v6) = self.gateways(&own, &config.lease.ranges);
-        let pods = (1..).zip(&own.pods).map(|(ix, addresses)| Pod {
-            port: PortIx(ix),
-            mac: Mac::HOST,
-            mtu: MTU,
-            addresses: addresses.clone(),
-            is_pod: true,
-        });
-        let peers = self.nodes.iter().filter(|(name, _)| name.as_ref() != node);
-        let peer = |name: &str, underlay, leases| Peer {
-            name: name.to_owned(),
-            underlay: SocketAddr::new(underlay, config.overlay.vxlan_port),
-            vtep_mac: Mac::ROUTER,
-            mtu: MTU,
-            leases,
+        let mut viewpoint = Viewpoint {
+            id: NodeId([0xff; 16]),
+            name: node,
+            underlay: own.underlay.unwrap_or(UNKNOWN_UNDERLAY),
+            lease: self.lease(&own, &config.lease.ranges),
+            pods: &own.pods,
         };
-        let peers = peers.map(|(name, other)| {
-            let pods = other.pods.iter().flatten().map(|pod| IpNetwork::from(*pod));
-            peer(
+
+        if let Some(Live { shared, .. }) = &self.live
+            && let Some(member) = (shared.gossip.members.values())
+                .rfind(|member| member.name == node && member.state.is_active())
+        {
+            viewpoint.id = member.id;
+            return viewpoint.plan(shared, state, concerned);
+        }
+        viewpoint.plan(&self.without_daemon(node, config), state, concerned)
+    }
+
+    /// Returns what gossip would tell `node` if all other nodes were running.
+    fn without_daemon(&self, node: &str, config: &NodeConfig) -> Shared {
+        #[expect(clippy::disallowed_methods, reason = "a first plan is the same at any time")]
+        let now = Instant::now();
+
+        let unplaced = TopologyNode {
+            pods: vec![self.unplaced.iter().copied().collect()],
+            ..Default::default()
+        };
+        let others = self.nodes.iter().filter(|(name, _)| name.as_ref() != node);
+        let others = others.map(|(name, other)| (name.as_ref(), other)).chain([("", &unplaced)]);
+
+        let mut map = SubnetMap::default();
+        for (number, (name, other)) in (0_u128..).zip(others) {
+            let id = NodeId(number.to_be_bytes());
+            let address = other.underlay.unwrap_or(UNKNOWN_UNDERLAY);
+            let endpoint = Endpoint::new(
                 name,
-                other.underlay.unwrap_or(UNKNOWN_UNDERLAY),
-                other.leases.iter().copied().chain(pods).collect(),
-            )
-        });
-        let unplaced = self.unplaced.iter().map(|address| IpNetwork::from(*address));
-        let unplaced = unplaced.chain(self.linked.iter().copied()).collect();
-        let inputs = Inputs {
-            generation: 1,
-            node: Node {
-                vtep_mac: Mac::HOST,
-                gateway_v4: v4,
-                gateway_v6: v6,
-                underlay: own.underlay,
-                vxlan_port: config.overlay.vxlan_port,
-                gossip_port: config.overlay.gossip_port,
-            },
-            ranges: config.lease.ranges.clone(),
-            awaited: Awaited::Nobody,
-            host_mtu: Some(MTU),
-            pods: pods.collect(),
-            peers: peers.chain([peer("", UNKNOWN_UNDERLAY, unplaced)]).collect(),
-            services,
-            policies: Arc::new(PolicyTable::off()),
-            established: Established::default(),
-        };
-        compile::compile(inputs).0
+                (address, config.overlay.vxlan_port).into(),
+                id.vtep_mac(),
+                other.leases.clone(),
+            );
+            let member = Member {
+                exceptions: other.pods.concat(),
+                ..endpoint.into_member(id, config, MTU, now)
+            };
+            map.members.insert(id, member);
+        }
+
+        Shared {
+            config: Arc::new(config.clone().into()),
+            gossip: Arc::new(map),
+            attributes: BTreeMap::new(),
+            flannel: Vec::new(),
+            links: BTreeMap::new(),
+            removed_links: Vec::new(),
+            now,
+        }
     }
 
-    /// Returns a node's gateway addresses. A node without a subnet would lease one when it runs, so
-    /// an unused address near the end of the range stands in.
-    fn gateways(
-        &self,
-        node: &TopologyNode,
-        ranges: &[IpNetwork],
-    ) -> (Option<Ipv4Addr>, Option<Ipv6Addr>) {
+    /// Returns a node's subnets. A node without one would lease it when it runs, so two unused addresses
+    /// near the end of the range stand in.
+    fn lease(&self, node: &TopologyNode, ranges: &[IpNetwork]) -> HeldLease {
         let of_family = |is_v4: bool| {
-            let mut leases =
-                node.leases.iter().chain(ranges.iter()).filter(|lease| lease.is_ipv4() == is_v4);
-            let lease = *leases.next()?;
-            if node.leases.contains(&lease) { gateway(lease) } else { self.unused(lease) }
+            let find = |all: &[IpNetwork]| all.iter().copied().find(|net| net.is_ipv4() == is_v4);
+            find(&node.leases).or_else(|| Some(self.unused(find(ranges)?)?.into()))
         };
-        let v4 = of_family(true).and_then(|address| match address {
-            IpAddr::V4(v4) => Some(v4),
-            IpAddr::V6(_) => None,
-        });
-        let v6 = of_family(false).and_then(|address| match address {
-            IpAddr::V6(v6) => Some(v6),
-            IpAddr::V4(_) => None,
-        });
-        (v4, v6)
+        HeldLease::new(&Vec::from_iter([true, false].into_iter().filter_map(of_family)))
     }
 
-    /// Returns the highest address in `range` that is unused and whose predecessor is also unused.
+    /// Returns the highest address in `range` that is unused and whose successor is also unused.
     fn unused(&self, range: IpNetwork) -> Option<IpAddr> {
         let is_free = |address: IpAddr| {
             range.contains(address)
@@ -272,21 +270,13 @@ impl Topology {
         const TRIES: u32 = 1000;
         (0..TRIES).find_map(|count| {
             let (address, before) = (below(count)?, below(count + 1)?);
-            (is_free(address) && is_free(before)).then_some(address)
+            (is_free(address) && is_free(before)).then_some(before)
         })
     }
 }
 
 /// Placeholder for an unknown underlay address.
 const UNKNOWN_UNDERLAY: IpAddr = IpAddr::V4(Ipv4Addr::UNSPECIFIED);
-
-/// Returns the first address after a subnet's network address.
-fn gateway(lease: IpNetwork) -> Option<IpAddr> {
-    Some(match lease {
-        IpNetwork::V4(v4) => Ipv4Addr::from_bits(v4.network().to_bits().checked_add(1)?).into(),
-        IpNetwork::V6(v6) => Ipv6Addr::from_bits(v6.network().to_bits().checked_add(1)?).into(),
-    })
-}
 
 /// Whether the Service has one of `addresses`, or a node port in `ports`.
 fn may_match(view: &ServiceView, addresses: &BTreeSet<IpAddr>, ports: &BTreeSet<u16>) -> bool {

@@ -1,128 +1,180 @@
-//! The grace period for local pods after a daemon restart, and for nodes that just disappeared.
+//! The grace periods after a daemon restart, and for nodes that just disappeared.
 //!
-//! During it, packets to those destinations do not cause ICMP unreachable errors. It ends only in
-//! [`RestartGrace::ends`], which runs after the news of gossip are applied. By the clock alone, it would
-//! end while a busy daemon has yet to read them.
+//! During one, packets to the missing destinations do not cause ICMP unreachable errors.
 
+use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
-use vswitch::tables::Awaited;
+use api::LeasePhase;
+use ipnetwork::IpNetwork;
+use vswitch::tables::{Awaited, Peer};
 
-/// Length of the grace period.
-pub(in crate::control) const GRACE_PERIOD: Duration = Duration::from_secs(5);
+use crate::addresses::everything;
+use crate::draft::Draft;
+use crate::inputs::Run;
+use crate::lingering::Lingering;
 
-/// The state of the grace period.
-#[derive(Debug)]
-pub(super) struct RestartGrace {
-    /// When this daemon was started.
-    started: Instant,
-    is_restart: bool,
-    is_starting: bool,
-    /// Whether the grace period of the restart lasts, which also covers the local pods.
-    awaits_all: bool,
-    /// The end of the current grace period, if any.
+/// Length of a grace period.
+pub const GRACE_PERIOD: Duration = Duration::from_secs(5);
+
+/// How long established Service connections wait for a node that died or left. After that they are
+/// reset, so that clients of a node that never returns reconnect to another endpoint.
+const ABSENCE_MAX: Duration = Duration::from_secs(60);
+
+/// The peers that have been lost.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Grace {
+    /// The end of the grace period for the last one.
     until: Option<Instant>,
     /// The number of peers in the tables.
-    peers: usize,
+    count: usize,
+    /// The underlay addresses of current and recent peers. The map does not suffice, because it starts
+    /// empty whenever gossip is restarted.
+    addresses: Lingering<IpAddr>,
 }
 
-impl RestartGrace {
-    /// Creates the state at daemon startup. A restart begins a grace period.
-    pub(super) fn new(is_restart: bool, now: Instant) -> Self {
-        Self {
-            started: now,
-            is_restart,
-            is_starting: false,
-            awaits_all: is_restart,
-            until: is_restart.then(|| now + GRACE_PERIOD),
-            peers: 0,
+/// Whether the grace period of a restart lasts, which also covers the local pods.
+pub(super) fn awaits_all(run: Run) -> bool {
+    run.is_restart && (run.is_starting || run.caught_up < run.started + GRACE_PERIOD)
+}
+
+impl Grace {
+    /// Notes the peers. Fewer than before begin a grace period.
+    pub(super) fn follow(&mut self, draft: &Draft<'_>, peers: &[Peer]) {
+        self.until.take_if(|until| *until <= draft.run.caught_up);
+        if peers.len() < self.count {
+            self.until = Some(draft.now + GRACE_PERIOD);
         }
+
+        self.count = peers.len();
+        self.addresses.follow(peers.iter().map(|peer| peer.underlay.ip()), ABSENCE_MAX, draft.now);
     }
 
-    /// Stops or restarts the clock. Restoring many pods may take longer than the grace period, and
-    /// gossip is not read meanwhile.
-    pub(super) fn set_starting(&mut self, is_starting: bool, now: Instant) {
-        *self = Self { is_starting, peers: self.peers, ..Self::new(self.is_restart, now) };
-    }
-
-    /// Returns when this daemon was started, unless it is the node's first.
-    pub(super) fn restarted(&self) -> Option<Instant> {
-        self.is_restart.then_some(self.started)
-    }
-
-    /// Records the number of peers. A decrease begins a grace period.
-    pub(super) fn set_peers(&mut self, peers: usize, now: Instant) {
-        if peers < self.peers {
-            self.until = Some(now + GRACE_PERIOD);
-        }
-        self.peers = peers;
-    }
-
-    /// Returns `true` once when a grace period has ended.
-    pub(super) fn ends(&mut self, now: Instant) -> bool {
-        if self.is_starting {
-            return false;
-        }
-        let restart_ends = self.awaits_all && now >= self.started + GRACE_PERIOD;
-        self.awaits_all &= !restart_ends;
-        self.until.take_if(|until| *until <= now).is_some() || restart_ends
+    /// Whether this daemon has just restarted, or a peer has just disappeared.
+    pub(super) fn lasts(&self, run: Run) -> bool {
+        awaits_all(run) || self.until.is_some()
     }
 
     /// Returns the destinations in their grace period. Without a lease, that includes all nodes.
-    pub(super) fn awaited(&self, may_reach_peers: bool) -> Awaited {
-        if self.awaits_all {
+    pub(super) fn awaited(&self, draft: &Draft<'_>) -> Awaited {
+        if awaits_all(draft.run) {
             Awaited::All
-        } else if self.until.is_some() || !may_reach_peers {
+        } else if self.until.is_some() || !draft.phase.may_reach_peers() {
             Awaited::Nodes
         } else {
             Awaited::Nobody
         }
     }
+
+    /// Returns the pod and underlay addresses of nodes that are absent but may still return.
+    pub(super) fn absent(&self, draft: &Draft<'_>) -> Vec<IpNetwork> {
+        let in_map = draft.map.absent(ABSENCE_MAX, draft.now).map(|(prefix, _)| prefix);
+        let former = self.addresses.gone().map(IpNetwork::from);
+
+        // Before the first sync, any address may be a node's.
+        let is_alone = draft.phase == LeasePhase::Returning && awaits_all(draft.run);
+        in_map.chain(former).chain(everything().filter(|_| is_alone)).collect()
+    }
+}
+
+/// Returns where the pods of absent nodes may be without this daemon knowing. If all daemons
+/// were down together, none of them remembers a node that is slow to return.
+pub(super) fn possibly_absent(draft: &Draft<'_>) -> Vec<IpNetwork> {
+    if !draft.run.is_restart || draft.now >= draft.run.started + ABSENCE_MAX {
+        return Vec::new();
+    }
+
+    let leases = draft.lease.subnets();
+    let of_others = |range: &IpNetwork| match leases.iter().find(|own| range.contains(own.ip())) {
+        Some(own) => without(*range, *own),
+        None => vec![*range],
+    };
+    draft.config.lease.ranges.iter().flat_map(of_others).collect()
+}
+
+/// Returns the prefixes that cover `range` except for its `part`.
+fn without(range: IpNetwork, part: IpNetwork) -> Vec<IpNetwork> {
+    let sibling = |length: u8| {
+        let flipped: IpAddr = match part.ip() {
+            IpAddr::V4(v4) => (v4.to_bits() ^ (1 << (32 - length))).to_be_bytes().into(),
+            IpAddr::V6(v6) => (v6.to_bits() ^ (1 << (128 - length))).to_be_bytes().into(),
+        };
+        IpNetwork::new(IpNetwork::new(flipped, length)?.network(), length)
+    };
+    (range.prefix() + 1..=part.prefix()).flat_map(sibling).collect()
 }
 
 #[cfg(test)]
 mod tests {
+    use overlay::subnet::MemberState;
+
     use super::*;
+    use crate::testing::Node;
+
+    #[test]
+    fn a_range_without_a_part_is_the_parts_siblings() {
+        for prefixes in [
+            ["10.0.0.0/22", "10.0.1.0/24", "10.0.2.0/23", "10.0.0.0/24"],
+            ["fd00::/62", "fd00:0:0:2::/64", "fd00::/63", "fd00:0:0:3::/64"],
+        ] {
+            let [range, part, rest @ ..] = prefixes.map(|text| text.parse::<IpNetwork>().unwrap());
+            assert_eq!(without(range, part), rest);
+        }
+    }
+
+    /// Returns a restarted node with the peers 2 and 3.
+    fn restarted() -> Node {
+        let mut node = Node::new("").with_peer(2, "weft/9").with_peer(3, "weft/9");
+        node.run.is_restart = true;
+        node
+    }
+
+    fn awaited_after(node: &mut Node, seconds: u64) -> Awaited {
+        node.wait(seconds);
+        node.plan().paths().awaited
+    }
 
     #[test]
     fn a_slow_startup_does_not_use_up_the_grace_period() {
-        let start = Instant::now();
-        let at = |seconds| start + Duration::from_secs(seconds);
-        let mut grace = RestartGrace::new(true, start);
-        grace.set_starting(true, start);
-        assert!(!grace.ends(at(9)) && grace.awaited(true) == Awaited::All);
-        grace.set_starting(false, at(10));
-        assert!(grace.awaited(true) == Awaited::All && grace.ends(at(15)));
+        let mut node = restarted();
+        node.run.is_starting = true;
+        assert_eq!(awaited_after(&mut node, 10), Awaited::All);
+
+        node.run = Run::new(true, node.now);
+        assert_eq!(awaited_after(&mut node, 4), Awaited::All);
+        assert_eq!(awaited_after(&mut node, 1), Awaited::Nobody);
+    }
+
+    #[test]
+    fn the_grace_period_lasts_until_the_news_are_applied() {
+        let mut node = restarted();
+        node.now += 2 * GRACE_PERIOD;
+        assert_eq!(node.plan().paths().awaited, Awaited::All);
+        assert_eq!(awaited_after(&mut node, 0), Awaited::Nobody);
     }
 
     #[test]
     fn a_lost_peer_does_not_prolong_the_grace_period_of_local_pods() {
-        let start = Instant::now();
-        let at = |seconds| start + Duration::from_secs(seconds);
-        let mut grace = RestartGrace::new(true, start);
-        grace.set_peers(2, at(1));
-        grace.set_peers(1, at(3));
-        assert!(grace.ends(at(5)) && grace.awaited(true) == Awaited::Nodes);
-        assert!(grace.ends(at(8)) && grace.awaited(true) == Awaited::Nobody);
+        let mut node = restarted();
+        node.wait(3);
+        node.member(3).state = MemberState::Dead;
+        assert_eq!(awaited_after(&mut node, 2), Awaited::Nodes);
+        assert_eq!(awaited_after(&mut node, 3), Awaited::Nobody);
     }
 
     #[test]
-    fn grace_covers_pods_after_restart_and_nodes_after_loss() {
-        let start = Instant::now();
-        let at = |seconds| start + Duration::from_secs(seconds);
-        assert_eq!(RestartGrace::new(false, start).awaited(true), Awaited::Nobody);
-        assert_eq!(RestartGrace::new(false, start).awaited(false), Awaited::Nodes);
+    fn only_a_loss_or_a_missing_lease_begins_a_grace_period_on_a_new_node() {
+        let mut node = Node::new("");
+        assert_eq!(awaited_after(&mut node, 0), Awaited::Nobody);
 
-        let mut grace = RestartGrace::new(true, start);
-        grace.set_peers(3, at(1));
-        assert_eq!(grace.awaited(true), Awaited::All);
-        assert!(!grace.ends(at(4)) && grace.ends(at(5)) && !grace.ends(at(6)));
-        assert_eq!(grace.awaited(true), Awaited::Nobody);
+        let mut node = node.with_peer(2, "weft/9");
+        assert_eq!(awaited_after(&mut node, 0), Awaited::Nobody);
 
-        grace.set_peers(2, at(60));
-        assert_eq!(grace.awaited(true), Awaited::Nodes);
-        assert!(grace.ends(at(65)));
-        grace.set_peers(3, at(66));
-        assert_eq!(grace.awaited(true), Awaited::Nobody);
+        node.member(2).state = MemberState::Left;
+        assert_eq!(awaited_after(&mut node, 4), Awaited::Nodes);
+        assert_eq!(awaited_after(&mut node, 1), Awaited::Nobody);
+
+        node.phase = LeasePhase::Suspended;
+        assert_eq!(awaited_after(&mut node, 60), Awaited::Nodes);
     }
 }

@@ -5,6 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use overlay::node_id::NodeId;
@@ -13,7 +14,8 @@ use overlay::subnet::{Claim, Member, MemberState, SubnetMap};
 use vswitch::mac::Mac;
 use vswitch::tables::Peer;
 
-use plan::inputs::peer_capabilities::PeerCapabilities;
+use crate::draft::Draft;
+use crate::inputs::peer_capabilities::PeerCapabilities;
 
 /// How long after the removal of its key a node may still be reported as alive.
 const EVICTION_MAX: Duration = Duration::from_secs(60);
@@ -27,8 +29,10 @@ const WATCHED_MAX: usize = 500;
 /// Maximum number of nodes that the problem names.
 const NAMED_MAX: usize = 5;
 
-#[derive(Debug, Default)]
-pub(in crate::control) struct Unattended {
+#[derive(Debug, Clone, Default)]
+pub(super) struct Unattended {
+    /// The map that was followed last.
+    map: Arc<SubnetMap>,
     /// The path MTUs of the watched nodes that answer.
     answering: BTreeMap<Mac, u16>,
     /// The path MTUs of the peers whose kernels can be probed, as of the last tables.
@@ -44,7 +48,21 @@ pub(in crate::control) struct Unattended {
 }
 
 impl Unattended {
-    pub(super) fn set_map(&mut self, map: &SubnetMap, own: NodeId, now: Instant) {
+    /// Follows the nodes and the answers of their kernels. `peers` are the live ones.
+    pub(super) fn follow(&mut self, draft: &Draft<'_>, peers: &[Peer]) {
+        if !Arc::ptr_eq(&self.map, draft.map) {
+            self.map = Arc::clone(draft.map);
+            self.set_map(draft.map, draft.id(), draft.now);
+        }
+        self.set_answering(draft.probes.answering.clone(), draft.now);
+
+        let can_probe = draft.host.has_fast_path && !draft.encrypts();
+        if can_probe {
+            self.mtus = peers.iter().map(|peer| (peer.vtep_mac, peer.mtu)).collect();
+        }
+    }
+
+    fn set_map(&mut self, map: &SubnetMap, own: NodeId, now: Instant) {
         if let Some(keys) = map.members.get(&own).map(|member| &member.keys) {
             if !self.own_keys.iter().all(|key| keys.contains(key)) {
                 self.key_removed = Some(now);
@@ -72,11 +90,6 @@ impl Unattended {
         self.gone = gone.map(|member| (member.id, peer(member))).collect();
     }
 
-    /// Records the live peers. Call this only if this node can probe their kernels.
-    pub(super) fn set_peers(&mut self, peers: &[Peer]) {
-        self.mtus = peers.iter().map(|peer| (peer.vtep_mac, peer.mtu)).collect();
-    }
-
     fn may_be_evicted(&self, member: &Member) -> bool {
         let shares_key =
             self.own_keys.is_empty() || self.own_keys.iter().any(|key| member.keys.contains(key));
@@ -84,22 +97,17 @@ impl Unattended {
     }
 
     /// The VTEP addresses of the nodes to probe.
-    pub(in crate::control) fn watched(&self) -> &BTreeSet<Mac> {
+    pub(super) fn watched(&self) -> &BTreeSet<Mac> {
         &self.watched
     }
 
-    /// Returns whether that is a change.
-    pub(in crate::control) fn set_answering(
-        &mut self,
-        answering: BTreeMap<Mac, u16>,
-        now: Instant,
-    ) -> bool {
-        let expired = self.presumed.extract_if(.., |_, (_, end)| *end <= now).count();
-        std::mem::replace(&mut self.answering, answering) != self.answering || expired > 0
+    fn set_answering(&mut self, answering: BTreeMap<Mac, u16>, now: Instant) {
+        self.presumed.retain(|_, (_, end)| now < *end);
+        self.answering = answering;
     }
 
     /// Returns the nodes that are kept.
-    pub(in crate::control) fn peers(&self) -> impl Iterator<Item = (NodeId, Peer)> {
+    pub(super) fn peers(&self) -> impl Iterator<Item = (NodeId, Peer)> {
         self.gone.iter().filter_map(|(id, peer)| {
             let presumed = self.presumed.get(&peer.vtep_mac).map(|(mtu, _)| mtu);
             Some((
@@ -149,12 +157,10 @@ fn peer(member: &Member) -> Peer {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Arc;
-
     use overlay::subnet::Lease;
 
     use super::*;
-    use crate::control::test_parts::member;
+    use crate::testing::{epoch, member};
 
     fn node(number: u8, state: MemberState, subnet: &str, keys: &[KeyId]) -> Member {
         let lease = Lease {
@@ -184,7 +190,7 @@ mod tests {
         let mut map = SubnetMap::default();
         map.members.extend(members);
         let mut unattended = Unattended::default();
-        unattended.set_map(&map, NodeId([1; 16]), Instant::now());
+        unattended.set_map(&map, NodeId([1; 16]), epoch());
         assert_eq!(unattended.watched().len(), 500);
     }
 
@@ -197,10 +203,10 @@ mod tests {
             let dead = node(2, MemberState::Dead, "10.244.2.0/24", keys);
             for own in own_keys.map(|keys| node(1, MemberState::Alive, subnet, keys)) {
                 map.members = [(own.id, own.clone()), (dead.id, dead.clone())].into();
-                unattended.set_map(&map, own.id, Instant::now());
+                unattended.set_map(&map, own.id, epoch());
             }
             assert_eq!(unattended.problem(), None, "it has not answered yet");
-            unattended.set_answering([(dead.vtep_mac, 1400)].into(), Instant::now());
+            unattended.set_answering([(dead.vtep_mac, 1400)].into(), epoch());
             unattended.peers().map(|(id, peer)| (id, peer.mtu)).eq([(dead.id, 1400)])
         };
         let (only_old, only_new, both) = (&[old][..], &[new][..], &[old, new][..]);

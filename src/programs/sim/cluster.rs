@@ -112,7 +112,10 @@ impl Cluster {
         let node = Node(ix);
         let switch = self.settings.switch.clone();
         let offload = options.offload;
-        self.machines.push(Machine::new(Parts { node, local, seeds, gossip, switch, offload }));
+        self.machines.push(Machine::new(
+            Parts { node, local, seeds, gossip, switch, offload },
+            self.underlay.clock.now(),
+        ));
         if let Some(changes) = self.manifests.clone() {
             self.machines[ix].apply_objects(changes, self.underlay.clock.now());
         }

@@ -4,12 +4,14 @@
 //! what is on disk (gossip state, addresses) and in the kernel (pods and their interfaces).
 
 mod named;
+mod planning;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Instant;
 
+use api::LeasePhase;
 use crossbeam::queue::ArrayQueue;
 use ipam::Pool;
 use ipnetwork::IpNetwork;
@@ -19,7 +21,7 @@ use overlay::gossip::sim::Network;
 use overlay::gossip::{Gossip, GossipConfig, Holdings, LeaseState, LocalNode, Protection};
 use overlay::node_id::NodeId;
 use overlay::seal::{KeyRing, Secrets};
-use overlay::subnet::{SubnetMap, inner_mtu};
+use overlay::subnet::inner_mtu;
 use overlay::tunnel::source_of;
 use overlay::udp::Sent;
 use overlay::vxlan::Vni;
@@ -29,18 +31,19 @@ use vswitch::config::Config;
 use vswitch::counters::Totals;
 use vswitch::frame::{BATCH_MAX, Batch, Frame, Ingress};
 use vswitch::mac::Mac;
-use vswitch::policy::Established;
 use vswitch::port::{NodeIx, PortIx};
 use vswitch::sim::{Host, HostConfig, SwitchSim};
-use vswitch::tables::{Awaited, Node as OwnNode, ROUTER_V6, Tables, TablesBuilder};
+use vswitch::tables::{ROUTER_V6, Tables};
 use vswitch::verdict::Reason;
 use vswitch::wire;
 
+use super::objects::{self, Objects};
 use super::place::Node;
 use super::trace::TraceEvent;
 use super::underlay::{Datagram, Underlay, packet_len};
-use node::control::HeldLease;
-use plan::compile::{self, Inputs};
+use conf::Settings;
+use plan::inputs::{HeldLease, Run};
+use plan::{Plan, compile};
 
 /// The first VXLAN source port and the number of source ports.
 const SOURCE_PORT: u16 = 49_152;
@@ -78,6 +81,8 @@ pub(super) struct Machine {
     pub(super) local: LocalNode,
     seeds: Vec<SocketAddr>,
     gossip: GossipConfig,
+    config: Settings,
+    objects: Objects,
     switch: Config,
     offload: bool,
     lease: HeldLease,
@@ -105,9 +110,12 @@ struct Daemon {
     encapsulator: Encapsulator,
     decapsulator: Decapsulator,
     offences: Arc<ArrayQueue<RejectedDatagram>>,
-    generation: u64,
-    was_proven: bool,
-    published: Option<Arc<SubnetMap>>,
+    run: Run,
+    plan: Plan,
+    /// The lease phase of that plan.
+    phase: LeasePhase,
+    /// When the plan has to be made again although nothing happens.
+    replan_at: Option<Instant>,
     inbox: VecDeque<Datagram>,
     batch: Batch,
     /// Whether the network stacks need to be polled now.
@@ -126,8 +134,11 @@ pub(super) struct Parts {
 }
 
 impl Machine {
-    pub(super) fn new(parts: Parts) -> Self {
+    pub(super) fn new(parts: Parts, now: Instant) -> Self {
+        let config = objects::config(&parts.gossip.lease.ranges);
         Self {
+            objects: Objects::new(&config, &parts.local.name, now),
+            config,
             node: parts.node,
             local: parts.local,
             seeds: parts.seeds,
@@ -165,7 +176,8 @@ impl Machine {
             gossip.join(*seed, now);
         }
         let offences = Arc::new(ArrayQueue::new(OFFENCES_MAX));
-        let mut switch = SwitchSim::new(&self.switch, self.empty_tables(), now);
+        let plan = Plan::default();
+        let mut switch = SwitchSim::new(&self.switch, Tables::clone(plan.tables()), now);
         for (port, mut host) in std::mem::take(&mut self.hosts) {
             discard_unsent(&mut host, now);
             switch.attach(port, host);
@@ -178,9 +190,10 @@ impl Machine {
             encapsulator: Encapsulator::new(Vni::WEFT, SEGMENTS_MAX),
             decapsulator: Decapsulator::new(Vni::WEFT, self.pod_mtu(), Arc::clone(&offences)),
             offences,
-            generation: 0,
-            was_proven: false,
-            published: None,
+            run: Run::new(self.lease != HeldLease::default(), now),
+            plan,
+            phase: LeasePhase::Waiting,
+            replan_at: None,
             inbox: VecDeque::new(),
             batch: Batch::with_capacity(BATCH_MAX),
             needs_poll: true,
@@ -368,7 +381,10 @@ impl Machine {
         if daemon.needs_poll || !daemon.inbox.is_empty() {
             return Some(now);
         }
-        [daemon.gossip.poll_timeout(), daemon.hosts_wake].into_iter().flatten().min()
+        [daemon.gossip.poll_timeout(), daemon.hosts_wake, daemon.replan_at]
+            .into_iter()
+            .flatten()
+            .min()
     }
 
     /// Runs one iteration of the daemon's poll loop.
@@ -404,12 +420,10 @@ impl Machine {
         while let Some(event) = daemon.gossip.poll_event() {
             underlay.trace.note(underlay.clock.elapsed(), TraceEvent::Gossip(self.node, event));
         }
-        let is_new =
-            daemon.published.as_ref().is_none_or(|map| !Arc::ptr_eq(map, daemon.gossip.map()));
-        let is_proven = daemon.gossip.lease_state().may_reach_peers();
-        let is_new =
-            is_new || is_proven != daemon.was_proven || self.named.is_behind(&daemon.gossip);
-        daemon.was_proven = is_proven;
+        let is_new = !Arc::ptr_eq(&daemon.plan.nodes.map, daemon.gossip.map())
+            || LeasePhase::of(&daemon.gossip.lease_state()) != daemon.phase
+            || self.named.is_behind(&daemon.gossip)
+            || daemon.replan_at.is_some_and(|at| at <= now);
         let held = match daemon.gossip.lease_state() {
             LeaseState::Held { prefixes } => Some(prefixes),
             LeaseState::Waiting
@@ -503,65 +517,6 @@ impl Machine {
             gateways: addresses.iter().map(|(pool, _)| pool.gateway()).collect(),
             offload: self.offload,
             seed,
-        }
-    }
-
-    /// Rebuilds and applies the switch tables.
-    fn publish(&mut self, now: Instant) {
-        let (services, policies) = self.compile_objects(now);
-        let mut pods: Vec<_> = self.pods.values().cloned().collect();
-        let (node, mtu) = (self.own_node(), self.pod_mtu());
-        let Some(daemon) = &mut self.daemon else { return };
-        daemon.generation += 1;
-        let map = Arc::clone(daemon.gossip.map());
-        let cut_off = map.cut_off(self.local.id);
-        let is_suspended = daemon.gossip.lease_state().is_suspended();
-        for pod in &mut pods {
-            pod.addresses.retain(|address| !is_suspended && !cut_off.contains(address));
-        }
-        let is_proven = daemon.gossip.lease_state().may_reach_peers();
-        let inputs = Inputs {
-            generation: daemon.generation,
-            node,
-            ranges: self.gossip.lease.ranges.clone(),
-            awaited: Awaited::Nobody,
-            host_mtu: self.has_host_port.then_some(mtu),
-            pods,
-            peers: if is_proven {
-                map.peers(self.local.id, self.local.underlay_mtu)
-            } else {
-                Vec::new()
-            },
-            services,
-            policies,
-            established: Established::default(),
-        };
-        let (tables, left_out) = compile::compile(inputs);
-        assert_eq!(left_out, 0, "a simulated cluster is small");
-        daemon.switch.set_tables(tables);
-        daemon.published = Some(map);
-        daemon.needs_poll = true;
-    }
-
-    fn empty_tables(&self) -> Tables {
-        TablesBuilder::new(0, self.own_node(), &self.gossip.lease.ranges).build()
-    }
-
-    fn own_node(&self) -> OwnNode {
-        let gateways: Vec<_> = self.pools().iter().map(Pool::gateway).collect();
-        OwnNode {
-            vtep_mac: self.local.id.vtep_mac(),
-            gateway_v4: gateways.iter().find_map(|gateway| match gateway {
-                IpAddr::V4(v4) => Some(*v4),
-                IpAddr::V6(_) => None,
-            }),
-            gateway_v6: gateways.iter().find_map(|gateway| match gateway {
-                IpAddr::V6(v6) => Some(*v6),
-                IpAddr::V4(_) => None,
-            }),
-            underlay: Some(self.local.underlay),
-            vxlan_port: self.local.vxlan_port,
-            gossip_port: self.local.gossip_port,
         }
     }
 

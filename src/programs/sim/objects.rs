@@ -1,86 +1,74 @@
 //! A simulated node's Services, policies and DNS records, compiled as the daemon does.
 
+use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Instant;
 
-use conf::NodeConfig;
 use conf::cluster::{Change, ClusterState};
+use conf::{NodeConfig, Settings};
 use dns::resolver::Resolver;
 use dns::{message, names};
 use ipnetwork::IpNetwork;
-use overlay::gossip::Gossip;
+use overlay::gossip::{Gossip, LocalNode};
 use overlay::pods::LocalPod;
-use vswitch::policy::PolicyTable;
-use vswitch::service::ServiceTable;
-
-use plan::compile::endpoints::NodeContext;
 use plan::compile::facts::Facts;
-use plan::compile::policies::{PolicyTables, Scope};
-use plan::compile::services::ServiceTables;
-use plan::compile::{policy_mode, primary_addresses};
+use plan::compile::{Compiler, Target};
 
 #[derive(Debug)]
 pub(super) struct Objects {
-    state: ClusterState,
+    pub(super) state: ClusterState,
+    pub(super) compiled: Compiler,
     /// The changes that have not been compiled yet.
     pub(super) pending: Vec<Change>,
     facts: Facts,
-    services: ServiceTables,
-    policies: PolicyTables,
     resolver: Resolver,
-    pub(super) dns_address: IpAddr,
 }
 
 /// Returns the default configuration for a cluster with these pod ranges.
-pub(super) fn config(ranges: &[IpNetwork]) -> NodeConfig {
+pub(super) fn config(ranges: &[IpNetwork]) -> Settings {
     let mut config = NodeConfig::new("sim", Vec::new());
     config.lease.ranges = ranges.to_vec();
-    config
+    config.into()
 }
 
 impl Objects {
-    pub(super) fn new(config: &NodeConfig, node: &str, now: Instant) -> Self {
-        let place =
-            NodeContext { node: node.into(), zone: None, balancing: config.services.balancing };
-        let (pods, services) = (&config.lease.ranges, &config.services.ranges);
+    /// Starts without Services and policies, which stays so until [`Objects::compile`].
+    pub(super) fn new(config: &Settings, node: &str, now: Instant) -> Self {
+        let state = config.cluster_state();
+        let ranges = [&config.lease.ranges[..], &config.services.ranges].concat();
         Self {
-            state: ClusterState::new(config.allocation()),
+            compiled: Compiler::new(config, node, &state).without_policies(),
+            state,
             pending: Vec::new(),
             facts: Facts::new(node, now),
-            services: ServiceTables::new(place, services, pods, config.dns.addresses.clone()),
-            policies: PolicyTables::new(Scope::All, policy_mode(&config.policy)),
-            resolver: dns::resolver(&config.dns, &[&pods[..], services].concat(), 0),
-            dns_address: config.dns.addresses[0],
+            resolver: dns::resolver(&config.dns, &ranges, 0),
         }
     }
 
     pub(super) fn compile(
         &mut self,
+        config: &Settings,
+        local: &LocalNode,
         gossip: &Gossip,
         own: &[LocalPod],
-        underlay: IpAddr,
         now: Instant,
-    ) -> (Arc<ServiceTable>, Arc<PolicyTable>) {
+    ) {
         self.pending.extend(self.facts.set_nodes(gossip.map()));
         self.pending.extend(self.facts.set_pods(Arc::clone(gossip.pods())));
         self.pending.extend(self.facts.set_own(own.iter(), now));
         let delta = self.state.apply(self.pending.drain(..));
         self.resolver.update(|directory| names::update(directory, &self.state, &delta));
-        let services = self.services.update(
-            &self.state,
-            &delta.services,
-            primary_addresses(Some(underlay), &[]),
-        );
-        let policies = self.policies.update(&self.state, &delta);
-        (
-            services,
-            if self.policies.counts().policies > 0 {
-                policies
-            } else {
-                Arc::new(PolicyTable::off())
-            },
-        )
+
+        let target = Target {
+            config,
+            name: &local.name,
+            state: &self.state,
+            underlay: Some(local.underlay),
+            addresses: &BTreeSet::from([local.underlay]),
+        };
+        self.compiled.reserve_nodes(&self.state, gossip.map());
+        self.compiled.update(target, &delta, true);
     }
 
     /// Answers a DNS query from the cluster's zones. A malformed one gets no response.

@@ -10,7 +10,7 @@ use crate::ix::PortIx;
 use crate::verdict::Egress;
 
 /// What DHCP offers a port besides its addresses.
-#[derive(Debug, Clone, Default)]
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Guest {
     pub(crate) host_name: ArrayVec<u8, 63>,
     /// The first search domain, for clients that take only one.

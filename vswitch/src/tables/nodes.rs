@@ -129,17 +129,23 @@ impl Tables {
         })
     }
 
-    /// Sets this node's public address if it is behind 1:1 NAT. Packets for it go to the host, which
-    /// must translate them to the underlay address.
+    /// Sets the address at which a NAT gateway stands for this node. Packets for it go to the host,
+    /// which must translate them to the underlay address.
     #[must_use]
-    pub fn with_nat(mut self, own: Option<IpAddr>) -> Self {
+    pub fn with_public_address(mut self, own: Option<IpAddr>) -> Self {
         self.public_address = own;
-        self.is_behind_nat = own.is_some();
         own.into_iter().for_each(|address| self.service_filter.insert(address));
         self.with_node_aliases(&own.into_iter().collect(), BTreeMap::new())
     }
 
-    /// Marks this node as behind NAT without a public address of its own.
+    /// Like [`Tables::with_public_address`], for a node whose peers know only that address.
+    #[must_use]
+    pub fn with_nat(mut self, own: Option<IpAddr>) -> Self {
+        self.is_behind_nat = own.is_some();
+        self.with_public_address(own)
+    }
+
+    /// Marks this node as behind NAT, so that its peers may not know the host's addresses.
     #[must_use]
     pub fn behind_shared_nat(mut self) -> Self {
         self.is_behind_nat = true;

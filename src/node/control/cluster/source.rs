@@ -12,7 +12,7 @@ use conf::source::scan::Found;
 use conf::source::{self, Listing, SharedDirectory, Update};
 use overlay::subnet::SubnetMap;
 
-use super::ClusterView;
+use super::{ClusterView, node_name};
 use crate::control::context::{Context, now_unix_s};
 use crate::control::diagnostics::{Subject, Topic};
 use api::ProblemTopic;
@@ -74,10 +74,10 @@ impl ClusterView {
         self.apply(cx, update.changes);
         self.source.needs_scan |= self.load_egress_addresses(cx, None);
         let Some(health) = self.api_health() else { return };
-        self.reserve_api_server(cx, &health.server);
+        self.compiled.reserve_api_server(&self.shared.read(), &health.server);
         let was_remembered = health.complete && self.source.snapshot_unix_s.take().is_some();
         if health.complete && !self.shared.is_synced() {
-            self.set_synced(cx);
+            self.shared.set_synced();
         } else if !was_remembered {
             return self.report_api_health(cx, &health);
         }
@@ -120,7 +120,7 @@ impl ClusterView {
         let changes = objects.restore(remembered);
         self.source.snapshot_unix_s = Some(taken_unix_s);
         self.apply(cx, changes);
-        self.set_synced(cx);
+        self.shared.set_synced();
         tracing::info!(objects = count, taken_unix_s, "restored cluster objects from the snapshot");
         self.report_api_health(cx, &objects.health());
     }
@@ -140,9 +140,7 @@ impl ClusterView {
         }
         let all =
             self.source.objects.as_ref().and_then(source::Objects::egress_addresses).or(saved);
-        let has_changed = all.is_some_and(|all| self.shared.write().set_egress_addresses(all));
-        cx.dirty.egress_pods |= has_changed;
-        has_changed
+        all.is_some_and(|all| self.shared.write().set_egress_addresses(all))
     }
 
     /// Drops the snapshot's entry for a newly attached pod. It may have different labels than its
@@ -233,13 +231,6 @@ impl ClusterView {
         cx.diagnostics.raise(topic, text);
     }
 
-    /// Marks the initial sync complete: an object that is missing from the cache does not exist.
-    fn set_synced(&self, cx: &mut Context) {
-        self.shared.set_synced();
-        cx.dirty.synced = true;
-        cx.dirty.host = true;
-    }
-
     /// Applies changes in the manifest directory. The initial sync is complete once all of it has
     /// been read, because any part of it may contain a policy.
     pub(in crate::control) fn update_objects(&mut self, cx: &mut Context, mut update: Update) {
@@ -279,7 +270,7 @@ impl ClusterView {
         self.load_egress_addresses(cx, None);
         cx.dirty.exports = true;
         if self.source.is_whole && !self.source.awaits_applied && !self.shared.is_synced() {
-            self.set_synced(cx);
+            self.shared.set_synced();
         }
         self.report_rejected(cx);
         if changes > 0 {
@@ -344,14 +335,22 @@ impl ClusterView {
         let Some(source) = &self.source.objects else { return Listing::default() };
         let mut listing = source.listing(&self.shared.read());
         let mut problems: std::collections::BTreeMap<&ObjectName, Vec<&str>> = Default::default();
-        for (id, text) in self.service_tables.problems() {
+        for (id, text) in self.service_tables().problems() {
             problems.entry(id).or_default().push(text);
         }
         for object in listing.accepted.iter_mut().filter(|object| object.kind == "Service") {
             let id = ObjectName::new(object.namespace.as_str(), object.name.as_str());
             let found = problems.get(&id).into_iter().flatten();
             object.notes.extend(found.map(|text| (*text).to_owned()));
-            object.notes.extend(self.balancers.describe(cx, map, &self.announcer, &id));
+
+            let holders = self.announcer.holders();
+            let name_of = |node| node_name(cx, map, node);
+            object.notes.extend(cx.plan.announcements.describe(
+                &self.compiled,
+                &id,
+                holders,
+                name_of,
+            ));
         }
         if let Some(directory) = self.directory() {
             note_unsupported_probes(&directory.lock(), &mut listing);

@@ -24,13 +24,12 @@ pub(super) struct Successors {
 }
 
 impl Successors {
-    /// Returns whether `waiting` has changed.
     pub(super) fn update(
         &mut self,
         objects: &SharedObjects,
         state: &ClusterState,
         ipam: &ipam::Ipam,
-    ) -> bool {
+    ) {
         let mut before = mem::take(self);
         for held in ipam.iter() {
             let Some(ipam::Pod { namespace, name, uid: Some(uid) }) = &held.record.pod else {
@@ -52,6 +51,5 @@ impl Successors {
                 Some(_) | None => self.waiting.extend(held.addresses()),
             }
         }
-        self.waiting != before.waiting
     }
 }

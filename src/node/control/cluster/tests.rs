@@ -3,6 +3,7 @@ use std::os::unix::fs::symlink;
 use std::path::Path;
 
 use conf::source::Watcher;
+use vswitch::policy::Enforcement;
 
 use super::*;
 
@@ -12,33 +13,23 @@ fn sync(view: &mut ClusterView, cx: &mut Context, manifest: &str) {
     fs::write(dir.path().join("objects.yaml"), manifest).unwrap();
     let (watcher, first) = Watcher::start(dir.path(), |_| {}).unwrap();
     view.set_directory(cx, watcher.directory(), first, Vec::new());
-    view.reconcile(cx, None);
+    reconcile(view, cx);
+}
+
+fn reconcile(view: &mut ClusterView, cx: &mut Context) {
+    let dir = tempfile::tempdir().unwrap();
+    view.reconcile(cx, &Ipam::open(&dir.path().join("pods.json")).unwrap(), None, &BTreeSet::new());
 }
 
 #[test]
 fn pod_traffic_is_denied_until_the_first_sync() {
     let mut cx = Context::for_test();
     let mut view = ClusterView::new(&cx, None, 1, Instant::now());
-    view.reconcile(&mut cx, None);
+    reconcile(&mut view, &mut cx);
     assert_eq!((view.policies().enforcement(), view.policies().len()), (Enforcement::On, 0));
 
-    cx.dirty.tables = false;
     sync(&mut view, &mut cx, "");
     assert_eq!(view.policies().enforcement(), Enforcement::Off);
-    assert!(cx.dirty.tables && cx.dirty.host);
-}
-
-#[test]
-fn domain_names_without_the_dns_server_are_a_problem() {
-    let policy = "{apiVersion: policy.networking.k8s.io/v1alpha1, kind: AdminNetworkPolicy, \
-                  metadata: {name: a}, spec: {priority: 1, subject: {namespaces: {}}, \
-                  egress: [{action: Allow, to: [{domainNames: [example.org]}]}]}}";
-    for is_enabled in [true, false] {
-        let mut cx = Context::for_test();
-        Arc::make_mut(&mut cx.config).node.dns.enabled = is_enabled;
-        sync(&mut ClusterView::new(&cx, None, 1, Instant::now()), &mut cx, policy);
-        assert_eq!(cx.diagnostics.is_open(Subject::DomainNames), !is_enabled);
-    }
 }
 
 #[test]
@@ -49,7 +40,6 @@ fn dns_server_gets_a_new_address_before_the_tables_are_published() {
                    spec: {clusterIP: 10.96.0.53, ports: [{port: 53, protocol: UDP}]}}";
     sync(&mut view, &mut cx, service);
     assert_eq!(*view.dns_addresses().borrow(), [IpAddr::from([10, 96, 0, 53])]);
-    assert!(cx.dirty.tables, "publishing is still pending");
 }
 
 #[test]

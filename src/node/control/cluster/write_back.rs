@@ -64,7 +64,7 @@ impl ClusterView {
         let (writes, pending) = ingress(&state);
         all.ingress = writes;
         let pending = pending.into_iter().map(|(id, why)| (id, "NoAddress", why));
-        let conflicts = self.service_tables.problems();
+        let conflicts = self.service_tables().problems();
         let conflicts = conflicts.map(|(id, text)| (id, "AddressConflict", text.to_owned()));
         for (id, reason, note) in conflicts.chain(pending) {
             let kind = ObjectKind::Service.as_str().to_owned();

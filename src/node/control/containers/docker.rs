@@ -350,7 +350,7 @@ impl Docker<'_> {
         let Containers { pods, cx, node, cluster, .. } = &mut self.0;
         pods.check_host_ports(cx, node, cluster, &held.attachment, &held.record)?;
         let held = self.save(held)?;
-        host_ports::apply(self.0.cx, self.0.cluster, &held)?;
+        host_ports::apply(self.0.cluster, &held)?;
         self.0.cx.dirty.pods = true;
         Ok(())
     }

@@ -249,8 +249,8 @@ impl Containers<'_> {
         pods.check_advertisable(node, &held.attachment, &held.record)?;
         let held =
             pods.ipam_mut().allocate(&held.attachment, held.record, &AddressRequest::default())?;
-        pods.set_named(cx, &held.attachment);
-        Ok(host_ports::apply(cx, cluster, &held)?)
+        pods.set_named(&held.attachment);
+        Ok(host_ports::apply(cluster, &held)?)
     }
 
     /// Applies the results of health checks. Returns whether any of the containers is attached.

@@ -5,7 +5,10 @@ mod repairs;
 mod subject;
 
 use std::collections::BTreeMap;
+use std::mem;
 use std::time::Instant;
+
+use plan::Plan;
 
 use self::refused::Refused;
 pub(super) use self::repairs::Repaired;
@@ -19,6 +22,8 @@ use api::events::{EventLog, ExtraCode};
 pub(super) struct Diagnostics {
     pub(super) events: EventLog,
     pub(super) problems: BTreeMap<Subject, String>,
+    /// The subjects of those that come from the plan.
+    planned: Vec<plan::Subject>,
     pub(super) repairs: Repairs,
     pub(super) refused: Refused,
     /// Policy denials that were counted but not logged individually.
@@ -30,6 +35,7 @@ impl Diagnostics {
         Self {
             events: EventLog::new(node),
             problems: BTreeMap::new(),
+            planned: Vec::new(),
             repairs: Repairs::default(),
             refused: Refused::default(),
             denials_suppressed: 0,
@@ -50,6 +56,24 @@ impl Diagnostics {
         let subject = subject.into();
         if let Some(problem) = self.problems.remove(&subject) {
             self.events.emit(subject.codes().1, format!("solved: {problem}"), &[]);
+        }
+    }
+
+    /// Replaces the problems that come from the plan.
+    pub(super) fn set_planned(&mut self, plan: &Plan) {
+        let before = mem::replace(&mut self.planned, plan.problems.keys().copied().collect());
+        for subject in before.into_iter().filter(|subject| !plan.problems.contains_key(subject)) {
+            // A path that returns has an event of its own, and one whose node is gone is not solved.
+            let is_silent = matches!(subject, plan::Subject::PathDown(_))
+                || matches!(subject, plan::Subject::PathNarrow(node) if !plan.tunnels.probes(node));
+            match is_silent {
+                true => drop(self.problems.remove(&subject.into())),
+                false => self.clear(subject),
+            }
+        }
+
+        for (subject, text) in &plan.problems {
+            self.raise(*subject, text.clone());
         }
     }
 

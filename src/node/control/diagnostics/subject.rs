@@ -17,6 +17,7 @@ macro_rules! subjects {
             /// [`Topic`] is public and cannot grow.
             Released(Topic),
             Part(Part),
+            Planned(plan::Subject),
             $($($name,)*)*
         }
 
@@ -26,6 +27,10 @@ macro_rules! subjects {
                 match self {
                     Self::Released(topic) => topic.kind(),
                     Self::Part(_) => ProblemTopic::Host,
+                    Self::Planned(
+                        plan::Subject::Mtu | plan::Subject::Unattended | plan::Subject::Sites,
+                    ) => ProblemTopic::Host,
+                    Self::Planned(_) => ProblemTopic::Objects,
                     $($(Self::$name)|* => ProblemTopic::$topic,)*
                 }
             }
@@ -35,7 +40,7 @@ macro_rules! subjects {
 
 subjects! {
     Objects: [
-        AnnouncerLinks,
+        AddressFiles,
         Announcing,
         ApiWrites,
         AppliedFile,
@@ -48,16 +53,12 @@ subjects! {
         DockerFirewall,
         DockerNamespaces,
         DockerRelay,
-        DomainNames,
         EgressAddresses,
         EgressFile,
         EgressObjects,
-        EncryptedNodes,
         ExportObjects,
         Flannel,
         FlannelRules,
-        ForeignEndpoints,
-        ForeignPeers,
         ForeignTraffic,
         HealthChecks,
         ImportWrites,
@@ -68,25 +69,17 @@ subjects! {
         NodeAddress,
         OtherNetwork,
         PodmanDns,
-        PoolAddresses,
-        PoolsDiffer,
         PrivateAddresses,
-        Ranges,
         Replication,
-        SharedAddress,
-        UnderlayOverlap,
     ]
     Host: [
         PodDevices,
-        Mtu,
         MetricsPort,
         FastPath,
         FastPathRoutes,
         DirectRouting,
-        Unattended,
         Ports,
         Segments,
-        Sites,
         BgpSessions,
         BgpTable,
     ]
@@ -102,6 +95,18 @@ impl Subject {
             topic.codes()
         } else {
             Topic::Node(self.kind()).codes()
+        }
+    }
+}
+
+impl From<plan::Subject> for Subject {
+    #[expect(clippy::wildcard_enum_match_arm, reason = "only these three have a released topic")]
+    fn from(subject: plan::Subject) -> Self {
+        match subject {
+            plan::Subject::Tables => Topic::Node(ProblemTopic::Tables).into(),
+            plan::Subject::PathDown(node) => Topic::Data(node).into(),
+            plan::Subject::PathNarrow(node) => Topic::Path(node).into(),
+            other => Self::Planned(other),
         }
     }
 }

@@ -22,11 +22,11 @@ impl Egress<'_> {
     /// Advertises the obstacles that have lasted.
     pub(super) fn check_obstacles(&mut self, objects: &[EgressAddress], now: Instant) {
         // After a restart, the BGP sessions may not have begun.
-        if self.node.is_in_grace() {
+        if self.cx.plan.tunnels.is_in_grace {
             return;
         }
         let (mut since, mut lasting) = (BTreeMap::new(), BTreeMap::new());
-        for (address, state) in &self.state.addresses {
+        for (address, state) in &self.cx.plan.egress.addresses {
             let object = objects.iter().find(|object| object.name == state.object);
             let Some(obstacle) = object.and_then(|object| self.obstacle(object, *address)) else {
                 continue;

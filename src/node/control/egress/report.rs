@@ -23,7 +23,7 @@ impl Egress<'_> {
         let cluster = self.cluster.shared().read();
         let status = |object: &EgressAddress| {
             let shared = object.addresses.iter().find_map(|address| {
-                let first = &self.state.addresses.get(address)?.object;
+                let first = &self.cx.plan.egress.addresses.get(address)?.object;
                 let older = cluster.egress_addresses().iter().find(|older| older.name == *first)?;
                 (older.nodes != object.nodes).then(|| {
                     format!(
@@ -32,8 +32,13 @@ impl Egress<'_> {
                 })
             });
             let held = object.addresses.iter().map(|address| {
-                let holder =
-                    self.state.addresses.get(address).and_then(|state| state.tenure.holder());
+                let holder = self
+                    .cx
+                    .plan
+                    .egress
+                    .addresses
+                    .get(address)
+                    .and_then(|state| state.tenure.holder());
                 HeldAddress::builder()
                     .address(*address)
                     .holder(holder.map(|id| self.name_of(id)))
@@ -59,13 +64,12 @@ impl Egress<'_> {
     pub(crate) fn counts(&self) -> (usize, usize) {
         (
             self.cx.attributes.own.egress.len(),
-            self.state.addresses.len() - self.state.holders().count(),
+            self.cx.plan.egress.addresses.len() - self.cx.plan.egress.holders().count(),
         )
     }
 
-    /// Reports the first problem, and has the holders checked again. Call this once a second.
+    /// Reports the first problem. Call this once a second.
     pub(in crate::control) fn maintain(&mut self, now: Instant) {
-        self.cx.dirty.egress = true;
         let cluster = self.cluster.shared().read();
         self.check_obstacles(cluster.egress_addresses(), now);
         let problem = cluster.egress_addresses().iter().find_map(|object| {
@@ -73,8 +77,9 @@ impl Egress<'_> {
             Some(format!("EgressAddress {}: {problem}", object.name))
         });
         let (objects, state) = (cluster.egress_addresses(), &mut *self.state);
-        let bypass = (!objects.is_empty())
-            .then(|| state.bypasses.check(objects, &state.selection, self.ipam));
+        let bypass = (!objects.is_empty()).then(|| {
+            state.bypasses.check(objects, &self.cx.plan.egress.routes.selection, self.ipam)
+        });
         self.cx
             .diagnostics
             .set_problem(Subject::EgressAddresses, problem.or_else(|| bypass.flatten()));
@@ -87,7 +92,7 @@ impl Egress<'_> {
             return Some(format!("the object is invalid, {EFFECT}. See `weft objects`"));
         }
         object.addresses.iter().find_map(|address| {
-            let state = self.state.addresses.get(address)?;
+            let state = self.cx.plan.egress.addresses.get(address)?;
             if let Some(conflict) = state.conflict {
                 return Some(format!("{address} {conflict}, {EFFECT}. Choose an unused address"));
             }
@@ -101,13 +106,13 @@ impl Egress<'_> {
                 true => "No live node matches the nodeSelector, runs Weft 0.1.2 or later and has nftables",
                 false => "Check `weft status` on the nodes that the nodeSelector matches",
             };
-            let is_overdue = state.tenure.claim.is_none() && now >= state.tenure.since + ELECTION_MAX;
+            let is_overdue = state.tenure.holder().is_none() && now >= state.tenure.since + ELECTION_MAX;
             is_overdue.then(|| format!("no node holds {address}, {EFFECT}. {fix}"))
         })
     }
 
     fn obstacle_of_holder(&self, address: IpAddr) -> Option<(String, &str)> {
-        let holder = self.state.addresses.get(&address)?.tenure.holder()?;
+        let holder = self.cx.plan.egress.addresses.get(&address)?.tenure.holder()?;
         let obstacle =
             self.cx.attributes.of(holder, self.cx.identity.id)?.egress_obstacles.get(&address)?;
         Some((self.name_of(holder), obstacle))
@@ -118,7 +123,7 @@ impl Egress<'_> {
         if let Some((holder, obstacle)) = self.obstacle_of_holder(address) {
             return Some(format!("{holder} holds {address} but {obstacle}"));
         }
-        let holder = self.state.addresses.get(&address)?.tenure.holder()?;
+        let holder = self.cx.plan.egress.addresses.get(&address)?.tenure.holder()?;
         let mut subnets = self.cx.attributes.of(holder, self.cx.identity.id)?.pool_subnets.iter();
         (!self.cx.config.bgp.is_enabled() && !subnets.any(|subnet| subnet.contains(address))).then(|| {
             format!("{address} is in no subnet of its holder and BGP is off, so replies need a route to it on the nodes' link")

@@ -4,6 +4,7 @@ use std::time::{Duration, Instant};
 
 use conf::cluster::ClusterState;
 use conf::cluster::policy::PolicyPeer;
+use plan::Nodes;
 use vswitch::policy::denial::Denial;
 use vswitch::verdict::Reason;
 
@@ -16,10 +17,10 @@ use plan::inputs::flannel::Endpoint;
 const EXPIRY: Duration = Duration::from_secs(60);
 
 impl ForeignPeers {
-    pub(in crate::control) fn note_denial(&mut self, denial: &Denial, now: Instant) {
+    pub(in crate::control) fn note_denial(&mut self, nodes: &Nodes, denial: &Denial, now: Instant) {
         let is_source =
             |node: &&Endpoint| node.subnets.iter().any(|subnet| subnet.network() == denial.from);
-        let name = self.unmigrated().find(is_source).map(|node| node.name.clone());
+        let name = self.unmigrated(nodes).find(is_source).map(|node| node.name.clone());
         if let Some(name) = name.filter(|_| !denial.is_audited) {
             self.denied = Some((name, now));
         }
@@ -34,15 +35,15 @@ impl ForeignPeers {
         let mut recent = cx.diagnostics.refused.senders.iter().filter(|(_, at)| now < *at + EXPIRY);
         let problems = [
             recent.find_map(|(sender, _)| self.rejected(cx, state, sender)),
-            self.blind_policy(state),
-            self.recent_denial(now),
-            self.left_behind(state),
+            self.blind_policy(&cx.plan.nodes, state),
+            self.recent_denial(&cx.plan.nodes, now),
+            self.left_behind(&cx.plan.nodes, state),
         ];
         problems.into_iter().flatten().reduce(|all, next| format!("{all}; {next}"))
     }
 
-    fn unmigrated(&self) -> impl Iterator<Item = &Endpoint> {
-        self.flannel.iter().filter(|node| self.flannel_addresses.contains(&node.address.ip()))
+    fn unmigrated<'a>(&'a self, nodes: &'a Nodes) -> impl Iterator<Item = &'a Endpoint> {
+        self.flannel.iter().filter(|node| nodes.flannel.contains(&node.address.ip()))
     }
 
     fn rejected(
@@ -52,15 +53,17 @@ impl ForeignPeers {
         sender: &RejectedSender,
     ) -> Option<String> {
         let address = sender.address;
-        if self.addresses.contains(&address) && sender.reason == Reason::VxlanVni.to_string() {
+        if cx.plan.nodes.foreign.contains(&address) && sender.reason == Reason::VxlanVni.to_string()
+        {
             let vni = cx.config.overlay.vni;
             return Some(format!(
                 "the packets of the peer {address} are dropped: set its VNI to {vni}"
             ));
         }
         let has_it = |name| state.node(name).is_some_and(|node| node.addresses.contains(&address));
-        let node =
-            self.unmigrated().find(|node| node.address.ip() != address && has_it(&node.name))?;
+        let node = self
+            .unmigrated(&cx.plan.nodes)
+            .find(|node| node.address.ip() != address && has_it(&node.name))?;
         Some(format!(
             "the flannel node {} sends from {address} instead of its public-ip {}, so its packets \
              are dropped: make that the source address of its route to this node",
@@ -71,8 +74,8 @@ impl ForeignPeers {
 
     /// Describes a policy that admits a flannel node's SNAT address, and with it the clients that
     /// the policy excepts.
-    fn blind_policy(&self, state: &ClusterState) -> Option<String> {
-        let node = self.unmigrated().next()?;
+    fn blind_policy(&self, nodes: &Nodes, state: &ClusterState) -> Option<String> {
+        let node = self.unmigrated(nodes).next()?;
         let source = node.subnets.first()?.network();
         let is_blind = |peer: &PolicyPeer| {
             matches!(peer, PolicyPeer::Block(block) if block.cidr.contains(source)
@@ -94,9 +97,10 @@ impl ForeignPeers {
         ))
     }
 
-    fn recent_denial(&self, now: Instant) -> Option<String> {
+    fn recent_denial(&self, nodes: &Nodes, now: Instant) -> Option<String> {
         let (name, _) = self.denied.as_ref().filter(|(_, at)| now < *at + EXPIRY)?;
-        let source = self.unmigrated().find(|node| node.name == *name)?.subnets.first()?.network();
+        let source =
+            self.unmigrated(nodes).find(|node| node.name == *name)?.subnets.first()?.network();
         Some(format!(
             "a policy denies connections from {source}, the address behind which the flannel node {name} \
              masquerades NodePort clients, and its pods if it runs without --ip-masq. If they should pass, \
@@ -105,11 +109,11 @@ impl ForeignPeers {
     }
 
     /// Describes a Node that neither runs Weft nor has become a static peer, such as an appliance.
-    fn left_behind(&self, state: &ClusterState) -> Option<String> {
+    fn left_behind(&self, nodes: &Nodes, state: &ClusterState) -> Option<String> {
         let Endpoint { name, address, mac, subnets, .. } = self.former.iter().find(|node| {
             node.weft.is_none()
                 && state.node(&node.name).is_some()
-                && !self.addresses.contains(&node.address.ip())
+                && !nodes.foreign.contains(&node.address.ip())
                 && !self.gossip.members.values().any(|member| member.name == node.name)
         })?;
         Some(format!(

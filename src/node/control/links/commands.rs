@@ -84,7 +84,8 @@ impl Links<'_> {
         let is_translated = |via| !announced.contains(&&via);
         let is_hidden = (link.peer.is_some() && announced.is_empty())
             || self
-                .gateways(&link)
+                .gateways()
+                .live(&link)
                 .any(|(_, state)| state.and_then(|state| state.via).is_some_and(is_translated));
         let (before, after) = (self.endpoints(&link.own.gateways), self.endpoints(&gateways));
         ensure!(
@@ -233,15 +234,7 @@ impl Links<'_> {
             (&self.cx.config, &self.cx.attributes, self.state.table.links().values());
         let state = self.cluster.shared().read();
         let nodes = attributes.others.values().chain([&attributes.own]);
-        let hosts = (self.node.map().members.values().map(|member| member.underlay))
-            .chain(
-                nodes
-                    .clone()
-                    .flat_map(|node| &node.addresses)
-                    .chain(self.host.addresses())
-                    .copied(),
-            )
-            .chain(state.nodes().flat_map(|node| node.addresses.iter().copied()));
+        let hosts = self.cx.plan.addresses.all().chain(self.host.addresses().iter().copied());
         let prefixes = (config.lease.ranges.iter().chain(self.cluster.service_tables().ranges()))
             .chain(&state.config().load_balancer_pool)
             .chain(config.peers.vxlan.iter().map(|peer| &peer.subnet))

@@ -7,7 +7,6 @@ use std::collections::BTreeSet;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
-use std::time::{Duration, Instant};
 use std::{fs, mem};
 
 use anyhow::{Context as _, Result, ensure};
@@ -24,9 +23,6 @@ use crate::control::diagnostics::Subject;
 const RECORDS: &str = "links.json";
 const CATALOGS: &str = "link-catalogs.json";
 const VERSION: u32 = 1;
-
-/// How long a cluster that was reachable keeps its endpoints after a start.
-const START_GRACE: Duration = Duration::from_secs(8);
 
 /// The contents of either file.
 #[derive(Debug, Default, Serialize, Deserialize)]
@@ -84,8 +80,7 @@ impl Links<'_> {
             Saved::default()
         });
         self.state.table.merge(records.entries.iter().chain(&saved.entries));
-        let until = Instant::now() + START_GRACE;
-        self.state.reachable_until = saved.reachable.into_iter().map(|id| (id, until)).collect();
+        self.cx.stored.reachable_links = saved.reachable;
         if self.cx.config.objects.source == ObjectSource::Kubernetes {
             self.set_exports(
                 saved.exports.into_iter().map(|export| (export.id.clone(), export)).collect(),
@@ -120,7 +115,12 @@ impl Links<'_> {
         let exports = Vec::from_iter(state.exports.values().filter(|_| is_kubernetes).cloned());
         let current = (
             state.table.entries().objects_digest(),
-            state.reachable_until.keys().copied().collect(),
+            state
+                .routes
+                .iter()
+                .filter(|(_, route)| route.is_reachable)
+                .map(|(id, _)| *id)
+                .collect(),
             exports,
         );
         let is_saved = mem::replace(&mut state.files.saved, current.clone()) == current

@@ -10,8 +10,8 @@ use clusterset::catalog::Published;
 use clusterset::gateway::{self, Command, Config, Event, LinkState, Shared};
 use clusterset::link::{Endpoints, Link, LinkId};
 use conf::source::kubernetes::Health;
+use plan::inputs::ports::LinkPort;
 use vswitch::port::PortIx;
-use vswitch::tables::{PortEntry, PortKind};
 
 use super::Links;
 use crate::control::context::now_unix_s;
@@ -37,11 +37,8 @@ pub(super) struct State {
 }
 
 impl State {
-    pub(super) fn table_entry(&self) -> Option<(PortIx, PortEntry)> {
-        let mtu = self.mtu.unwrap_or(UNPROBED_MTU);
-        let entry =
-            PortEntry { kind: PortKind::Pod, mac: gateway::MAC, mtu, addresses: Vec::new() };
-        Some((self.bound.and(self.number)?, entry))
+    pub(super) fn port(&self) -> Option<LinkPort> {
+        Some(LinkPort { port: self.bound.and(self.number)?, mtu: self.mtu.unwrap_or(UNPROBED_MTU) })
     }
 
     /// The number of items that this cluster's catalog has no room for.
@@ -113,8 +110,7 @@ impl Links<'_> {
             own.links.retain(|id, _| configs.iter().any(|config| config.link.id == *id));
         });
         let mtu = self.cx.attributes.own.links.values().filter_map(|state| state.mtu).min();
-        let mtu = mtu.or(self.state.gateway.mtu);
-        self.cx.dirty.tables |= mem::replace(&mut self.state.gateway.mtu, mtu) != mtu;
+        self.state.gateway.mtu = mtu.or(self.state.gateway.mtu);
         [Command::Configure(configs)]
             .into_iter()
             .chain(self.state.gateway.commands.drain(..))
@@ -123,20 +119,15 @@ impl Links<'_> {
 
     /// Whether this node is the one that writes to the table what the other cluster says.
     fn leads(&self, link: &Link) -> bool {
-        self.carriers(link).next().is_some_and(|first| first.id == self.cx.identity.id)
+        self.gateways().carriers(link).next().is_some_and(|first| first.id == self.cx.identity.id)
     }
 
     fn config(&self, link: &Link, slot: u8) -> Config {
         let (own, tables) = (self.cx.identity.id, self.engine.tables());
-        let reached = self
-            .node
-            .map()
-            .reachable(own)
-            .count()
-            .saturating_sub(self.node.peers_with_path_down(own).len());
+        let reached =
+            self.node.map().reachable(own).count().saturating_sub(self.cx.plan.tunnels.down.len());
         let can_forward = self.node.phase().may_reach_peers() && self.cluster.is_synced();
-        let has_port =
-            self.state.gateway.table_entry().is_some_and(|(ix, _)| tables.port(ix).is_some());
+        let has_port = self.state.gateway.port().is_some_and(|own| tables.port(own.port).is_some());
         let catalog = self.state.table.catalog(link.id).filter(|_| self.leads(link));
         Config {
             link: link.clone(),
@@ -160,7 +151,6 @@ impl Links<'_> {
                 self.log_change(&link, &state);
                 self.cx.attributes.edit(|own| drop(own.links.insert(id, state)));
                 self.state.gateway.announced.extend(endpoints.map(|endpoints| (id, endpoints)));
-                self.cx.dirty.links = true;
             }
             Event::Offer(offer, from) => {
                 match self.taken().map(|taken| link.enrol(&offer, &taken, now_unix_s())) {
@@ -249,7 +239,6 @@ impl Links<'_> {
     fn bind(&mut self, address: Option<SocketAddr>) -> Result<()> {
         let state = &mut self.state.gateway;
         if let Some(number) = state.bound.take().and(state.number) {
-            self.cx.dirty.tables = true;
             self.engine.remove_port(number)?;
         }
         let Some((address, shared)) = address.zip(state.shared.as_ref()) else { return Ok(()) };
@@ -259,7 +248,7 @@ impl Links<'_> {
         let port = gateway::open(shared, address, number, self.engine.workers());
         let port = port.with_context(|| format!("cannot bind {address} (`port` under [links])"))?;
         self.engine.add_port(number, port)?;
-        (state.bound, self.cx.dirty.tables) = (Some(address), true);
+        state.bound = Some(address);
         Ok(())
     }
 

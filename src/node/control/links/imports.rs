@@ -54,7 +54,7 @@ impl Links<'_> {
         let mut gateways = down
             .filter_map(|(id, _)| self.state.table.links().get(id))
             .flat_map(|link| &link.own.gateways);
-        is_cut_off && gateways.any(|gateway| self.member(gateway).is_none())
+        is_cut_off && gateways.any(|gateway| self.gateways().member(gateway).is_none())
     }
 
     /// Returns the imports with their version, unless that is the `known` one.

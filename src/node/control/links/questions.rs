@@ -58,7 +58,7 @@ impl Links<'_> {
     /// Describes the link to `to`, if that address has one.
     pub(crate) fn crossing(&self, to: IpAddr) -> Option<Crossing> {
         let link = self.link_to(to)?;
-        let gateway = self.chosen(link).map(|member| member.name.clone());
+        let gateway = self.gateways().chosen(link).map(|member| member.name.clone());
         Some(Crossing { cluster: link.title(), gateway, address: link.ranges().to_remote(to)? })
     }
 
@@ -103,7 +103,7 @@ impl Links<'_> {
                 .fold(0, |id, byte| id << 8 | u64::from(*byte))
                 << 16;
         let way = self.link_to(to.ip()).and_then(|link| {
-            Some((link.id, self.chosen(link)?.id, link.ranges().to_remote(to.ip())?))
+            Some((link.id, self.gateways().chosen(link)?.id, link.ranges().to_remote(to.ip())?))
         });
         if let Some((link, gateway, address)) = way {
             let question = Question { id, from, to: address, protocol, port: to.port() };

@@ -43,7 +43,8 @@ impl Links<'_> {
     fn link_status(&self, link: &Link) -> LinkStatus {
         let gateway = |(gateway, endpoint): (&Gateway, _)| {
             let state = self
-                .gateways(link)
+                .gateways()
+                .live(link)
                 .find(|(member, _)| member.name == gateway.node)
                 .and_then(|(_, state)| state);
             let (via, mtu) = state.map_or((None, None), |state| (state.via, state.mtu));
@@ -86,20 +87,20 @@ impl Links<'_> {
             &peer.name,
             format!("Run `weft link remove {}`, and link the clusters again", link.id),
         );
-        if let Some(why) = self.clash(link) {
+        if let Some(why) = self.cx.plan.links.clashes.get(&link.id) {
             return (
                 LinkPhase::Down,
                 Some(format!("the link to {name} is not in effect, because {why}. {again}")),
             );
         }
-        let carriers = Vec::from_iter(self.carriers(link).map(|member| &member.name));
-        let refusal = self.gateways(link).find_map(|(_, state)| state?.refusal.as_ref());
+        let carriers = Vec::from_iter(self.gateways().carriers(link).map(|member| &member.name));
+        let refusal = self.gateways().live(link).find_map(|(_, state)| state?.refusal.as_ref());
         if let Some(why) = refusal.filter(|_| carriers.is_empty()) {
             return (LinkPhase::Refused, Some(format!("{name} has refused the link: {why}")));
         }
         let describe = |gateway: &Gateway| {
             let node = &gateway.node;
-            match self.gateways(link).find(|(member, _)| member.name == *node) {
+            match self.gateways().live(link).find(|(member, _)| member.name == *node) {
                 None => format!("{node} is not alive"),
                 Some((_, Some(state))) if state.via.is_some() => format!("{node} is unreachable"),
                 Some(_) => format!("{node} gets no answer"),
@@ -127,8 +128,10 @@ impl Links<'_> {
         }
         let is_new = |range: &&_| !link.own.ranges.contains(range);
         let rejected = self.state.table.catalog(link.id).map_or(0, |catalog| catalog.rejected());
-        let states =
-            self.gateways(link).filter_map(|(_, state)| state.filter(|state| state.via.is_some()));
+        let states = self
+            .gateways()
+            .live(link)
+            .filter_map(|(_, state)| state.filter(|state| state.via.is_some()));
         let mtu = states.map(|state| state.mtu).min().flatten();
         let has_ipv6 = link.local_ranges().any(|range| range.is_ipv6())
             && link.own.ranges.iter().any(IpNetwork::is_ipv6);

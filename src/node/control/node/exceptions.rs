@@ -27,11 +27,6 @@ pub(super) struct Exceptions {
 }
 
 impl NodeState {
-    /// Returns the local pod addresses that pods on other nodes own.
-    pub(in crate::control) fn cut_off(&self) -> &BTreeSet<IpAddr> {
-        &self.exceptions.cut_off
-    }
-
     /// Returns the pod addresses and grants for gossip to advertise. Call this after the map or the
     /// lease changes, and periodically.
     pub(in crate::control) fn holdings(&mut self, cx: &mut Context, ipam: &mut Ipam) -> Holdings {
@@ -85,7 +80,7 @@ impl NodeState {
         }
     }
 
-    /// Disconnects and reports the local pods whose addresses belong to pods on other nodes.
+    /// Reports the local pods whose addresses belong to pods on other nodes.
     pub(super) fn update_cut_off(&mut self, cx: &mut Context, ipam: &Ipam) {
         let is_suspended = self.lease.phase == LeasePhase::Suspended;
         // Another node has the same ID and may have pods with the same addresses.

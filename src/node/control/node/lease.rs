@@ -1,39 +1,17 @@
 //! The node's own lease: the subnets that its pods' addresses come from.
 
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::net::IpAddr;
 
 use ipam::Ipam;
-use ipnetwork::{IpNetwork, Ipv4Network, Ipv6Network};
+use ipnetwork::IpNetwork;
 use overlay::node_id::NodeId;
+use plan::inputs::HeldLease;
 
 use super::NodeState;
 use crate::control::context::Context;
 use crate::control::diagnostics::Topic;
 use api::events::Code;
 use api::{LeasePhase, ProblemTopic};
-
-/// The node's share of the cluster ranges.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct HeldLease {
-    /// IPv4 subnet.
-    pub v4: Option<Ipv4Network>,
-    /// IPv6 subnet.
-    pub v6: Option<Ipv6Network>,
-}
-
-impl HeldLease {
-    /// Creates a lease from at most one prefix per family.
-    pub fn new(prefixes: &[IpNetwork]) -> Self {
-        let mut lease = Self::default();
-        for prefix in prefixes {
-            match prefix {
-                IpNetwork::V4(v4) => lease.v4 = Some(*v4),
-                IpNetwork::V6(v6) => lease.v6 = Some(*v6),
-            }
-        }
-        lease
-    }
-}
 
 /// The node's lease and its phase.
 #[derive(Debug)]
@@ -74,9 +52,6 @@ impl NodeState {
         self.lease = OwnLease { held: lease, phase: LeasePhase::Held, unsaved: None };
         self.update_cut_off(cx, ipam);
         cx.diagnostics.clear(Topic::Node(ProblemTopic::Lease));
-        cx.dirty.tables = true;
-        cx.dirty.host = true;
-        cx.dirty.announcements = true;
         let events = &cx.diagnostics.events;
         if changed {
             let leases: Vec<_> = self.leases().iter().map(ToString::to_string).collect();
@@ -94,8 +69,6 @@ impl NodeState {
         phase: LeasePhase,
         ipam: &Ipam,
     ) {
-        cx.dirty.tables |= !(self.lease.phase.may_reach_peers() && phase.may_reach_peers());
-        cx.dirty.announcements = true;
         self.lease.phase = phase;
         self.lease.unsaved = None;
         self.update_cut_off(cx, ipam);
@@ -135,23 +108,14 @@ impl NodeState {
 
     /// Returns the first address of each subnet: the node's own, and the pods' default gateway.
     pub(in crate::control) fn gateways(&self) -> Vec<IpAddr> {
-        let v4 = self.lease.held.v4.map(|lease| IpAddr::from(gateway_v4(lease)));
-        let v6 = self.lease.held.v6.map(|lease| IpAddr::from(gateway_v6(lease)));
-        v4.into_iter().chain(v6).collect()
+        self.lease.held.gateways()
     }
 
     pub(in crate::control) fn leases(&self) -> Vec<IpNetwork> {
-        let v4 = self.lease.held.v4.map(IpNetwork::V4);
-        v4.into_iter().chain(self.lease.held.v6.map(IpNetwork::V6)).collect()
+        self.lease.held.subnets()
     }
-}
 
-/// Returns the first address after the network address.
-pub(in crate::control) fn gateway_v4(lease: Ipv4Network) -> Ipv4Addr {
-    Ipv4Addr::from_bits(lease.network().to_bits().saturating_add(1))
-}
-
-/// Returns the first address after the subnet-router anycast address (RFC 4291 §2.6.1).
-pub(in crate::control) fn gateway_v6(lease: Ipv6Network) -> Ipv6Addr {
-    Ipv6Addr::from_bits(lease.network().to_bits().saturating_add(1))
+    pub(in crate::control) fn lease(&self) -> HeldLease {
+        self.lease.held
+    }
 }

@@ -1,13 +1,15 @@
 //! The underlay address and the VXLAN tunnel that is bound to it.
 
 use std::net::IpAddr;
+use std::time::Instant;
 
 use anyhow::Context as _;
 use overlay::buffers::{RECEIVE_BUFFER, SEND_BUFFER};
-use overlay::subnet::inner_mtu;
 use overlay::tunnel::{Transport, Tunnel, TunnelConfig, TunnelStatus};
 use overlay::underlay::Underlay;
 use overlay::vxlan::Vni;
+use plan::paths::mtu;
+use plan::paths::tunnels::Session;
 use vswitch::runtime::engine::{Engine, TunnelPort};
 
 use super::NodeState;
@@ -29,9 +31,6 @@ impl NodeState {
         let address = underlay.address;
         self.underlay = Some(underlay);
         cx.diagnostics.clear(Topic::Node(ProblemTopic::Underlay));
-        cx.dirty.tables = true;
-        cx.dirty.host = true;
-        cx.dirty.announcements = true;
         self.open_tunnel(cx, engine, address)
     }
 
@@ -162,36 +161,21 @@ impl NodeState {
 
     /// Describes why the pods' MTU cannot carry IPv6, if they have IPv6 addresses.
     pub(in crate::control) fn mtu_problem(&self) -> Option<String> {
-        /// RFC 8200, section 5.
-        const IPV6_MTU_MIN: u16 = 1280;
-        let (underlay, mtu) = (self.underlay.as_ref()?, self.pod_mtu());
-        (self.lease.held.v6.is_some() && mtu < IPV6_MTU_MIN).then(|| {
-            format!(
-                "the underlay MTU of {} on {} leaves pods an MTU of {mtu}, but IPv6 needs {IPV6_MTU_MIN}. Raise it to at \
-                 least {}, or remove the IPv6 range from `ranges` under [lease]",
-                underlay.mtu,
-                underlay.interface,
-                underlay.mtu + (IPV6_MTU_MIN - mtu)
-            )
-        })
+        mtu::problem(self.underlay.as_ref()?, self.links.is_some(), self.lease.held)
     }
 
-    /// Returns the MTU of pod interfaces and `weft0`. Assumes Ethernet until the underlay is known.
+    /// Returns the MTU of pod interfaces and `weft0`.
     pub(in crate::control) fn pod_mtu(&self) -> u16 {
-        const ETHERNET_MTU: u16 = 1500;
-        let (mtu, address) = match &self.underlay {
-            Some(underlay) => (underlay.mtu, underlay.address),
-            None => (ETHERNET_MTU, IpAddr::from([0; 4])),
-        };
-        inner_mtu(if self.links.is_some() { before_encryption(mtu) } else { mtu }, address)
+        mtu::of_pods(self.underlay.as_ref(), self.links.is_some())
     }
-}
 
-/// Returns the length of the longest VXLAN packet that fits `mtu` once it is encrypted.
-pub(super) fn before_encryption(mtu: u16) -> u16 {
-    /// The encapsulator reserves room for the overhead of a whole run of datagrams.
-    const MTU_MAX: u16 = 63_000;
-    mtu.min(MTU_MAX).saturating_sub(overlay::wireguard::OVERHEAD)
+    /// Keeps one encrypted link per session.
+    pub(in crate::control) fn set_sessions(&mut self, sessions: &[Session], now: Instant) {
+        if let Some(links) = self.links.as_ref().filter(|_| sessions != self.sessions) {
+            links.set_peers(sessions.iter().map(|session| (session.to, session.key)), now);
+            self.sessions = sessions.to_vec();
+        }
+    }
 }
 
 fn fallbacks_of(tunnel: &TunnelStatus) -> u64 {

@@ -19,7 +19,7 @@ impl LocalPods {
     /// them from vanished pods and from this pod's previous sandbox.
     pub(in crate::control) fn check_host_ports(
         &mut self,
-        cx: &mut Context,
+        cx: &Context,
         node: &NodeState,
         cluster: &mut ClusterView,
         attachment: &Attachment,
@@ -35,7 +35,7 @@ impl LocalPods {
         let known = self.ipam.get(attachment);
         let addresses = known.map_or_else(|| node.gateways(), |known| known.addresses().collect());
         let ports = host_ports(record, &addresses)?;
-        self.reclaim(cx, cluster, attachment, record, &ports)?;
+        self.reclaim(cluster, attachment, record, &ports)?;
         cluster.service_tables().check_host_ports(&owner(attachment, record), &ports)?;
         check_host_addresses(cx, &ports)
     }
@@ -43,7 +43,6 @@ impl LocalPods {
     /// Takes the host ports that `ports` need from attachments whose pod is gone or is this one.
     fn reclaim(
         &mut self,
-        cx: &mut Context,
         cluster: &mut ClusterView,
         attachment: &Attachment,
         record: &Record,
@@ -66,23 +65,19 @@ impl LocalPods {
             tracing::info!(from = %theirs, to = %attachment, "reclaiming host ports from a pod that is gone");
             record.extras.host_ports.clear();
             let former = self.ipam.allocate(&theirs, record, &AddressRequest::default())?;
-            apply(cx, cluster, &former)?;
+            apply(cluster, &former)?;
         }
         Ok(())
     }
 
     /// Restores the host ports of the previous run. CHECK and `weft pods` report those that conflict.
-    pub(in crate::control) fn restore_host_ports(
-        &self,
-        cx: &mut Context,
-        cluster: &mut ClusterView,
-    ) {
+    pub(in crate::control) fn restore_host_ports(&self, cluster: &mut ClusterView) {
         for held in self.ipam.iter().filter(|held| !held.record.extras.host_ports.is_empty()) {
             let addresses: Vec<_> = held.addresses().collect();
             let owner = owner(&held.attachment, &held.record);
             match host_ports(&held.record, &addresses) {
                 Ok(ports) if ports == cluster.service_tables().host_ports_of(&owner.id) => {}
-                Ok(ports) => cluster.restore_host_ports(cx, &owner, ports),
+                Ok(ports) => cluster.restore_host_ports(&owner, ports),
                 Err(error) => tracing::warn!(attachment = %held.attachment, "{error}"),
             }
         }
@@ -91,7 +86,6 @@ impl LocalPods {
 
 /// Forwards the host ports of an allocation to it, in place of its previous ones.
 pub(in crate::control) fn apply(
-    cx: &mut Context,
     cluster: &mut ClusterView,
     allocation: &Allocation,
 ) -> Result<(), HostPortError> {
@@ -101,18 +95,14 @@ pub(in crate::control) fn apply(
     if cluster.service_tables().host_ports_of(&owner.id) == ports {
         return Ok(());
     }
-    cluster.set_host_ports(cx, &owner, ports)
+    cluster.set_host_ports(&owner, ports)
 }
 
 /// Removes the host ports of an attachment.
-pub(in crate::control) fn remove(
-    cx: &mut Context,
-    cluster: &mut ClusterView,
-    attachment: &Attachment,
-) {
+pub(in crate::control) fn remove(cluster: &mut ClusterView, attachment: &Attachment) {
     let id = attachment.to_string();
     if !cluster.service_tables().host_ports_of(&id).is_empty() {
-        cluster.restore_host_ports(cx, &Owner { name: id.clone(), id }, Vec::new());
+        cluster.restore_host_ports(&Owner { name: id.clone(), id }, Vec::new());
     }
 }
 

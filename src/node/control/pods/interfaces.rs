@@ -26,12 +26,11 @@ const FAILURES_MAX: u32 = 2;
 
 impl LocalPods {
     /// Schedules all interfaces for the current MTU and gateways.
-    pub(in crate::control) fn schedule_all(&mut self, cx: &mut Context, node: &NodeState) {
+    pub(in crate::control) fn schedule_all(&mut self, node: &NodeState) {
         let (mtu, now) = (node.pod_mtu(), Instant::now());
         for port in self.attached.values_mut() {
             (port.mtu, port.configure_at) = (mtu, Some(now));
         }
-        cx.dirty.tables = true;
     }
 
     /// Schedules the interface of a reattached pod for [`LocalPods::configure_due`].

@@ -10,7 +10,6 @@ use ipam::Attachment;
 use vswitch::mac::Mac;
 
 use super::LocalPods;
-use crate::control::context::Context;
 
 /// How long after ADD an interface is polled on every call, for the rest of the plugin chain.
 const CHAIN_TIME: Duration = Duration::from_secs(3);
@@ -24,7 +23,7 @@ const POLL_TIME_MAX: Duration = Duration::from_millis(50);
 impl LocalPods {
     /// Polls new interfaces and one other. Polls all if the node's count of `spoofed` frames has
     /// grown. Call this once a second.
-    pub(in crate::control) fn follow_macs(&mut self, cx: &mut Context, spoofed: u64) {
+    pub(in crate::control) fn follow_macs(&mut self, spoofed: u64) {
         let suspects_all = std::mem::replace(&mut self.spoofed, spoofed) != spoofed;
         let started = Instant::now();
         let mut ports: Vec<_> = self.attached.iter().collect();
@@ -36,7 +35,7 @@ impl LocalPods {
         let due: Vec<_> = due.map(|(_, (attachment, _))| attachment.clone()).collect();
         for attachment in due.iter().take_while(|_| started.elapsed() < POLL_TIME_MAX) {
             // The pod may be about to be deleted.
-            if let Err(error) = self.follow_mac(cx, attachment) {
+            if let Err(error) = self.follow_mac(attachment) {
                 tracing::debug!(%attachment, "cannot read the pod's MAC address: {error}");
             }
         }
@@ -45,7 +44,6 @@ impl LocalPods {
     /// Updates a port's MAC address from its interface. Returns it if it is not the assigned one.
     pub(in crate::control) fn follow_mac(
         &mut self,
-        cx: &mut Context,
         attachment: &Attachment,
     ) -> Result<Option<Mac>, LinkError> {
         let Some(port) = self.attached.get_mut(attachment) else { return Ok(None) };
@@ -61,7 +59,6 @@ impl LocalPods {
         if mac != port.mac {
             tracing::debug!(%attachment, %mac, "the pod's MAC address changed");
             port.mac = mac;
-            cx.dirty.tables = true;
         }
         Ok(changed)
     }

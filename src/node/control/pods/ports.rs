@@ -1,6 +1,6 @@
 //! The switch ports of local pods.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
@@ -55,15 +55,6 @@ impl Attached {
     /// Returns the active rate limits.
     fn limits(&self) -> Limits {
         self.shaper.as_ref().map(Shaper::limits).unwrap_or_default()
-    }
-
-    /// Returns the pod's table entry, without the addresses in `cut_off`.
-    fn to_table(&self, cut_off: &BTreeSet<IpAddr>, is_synced: bool) -> compile::Pod {
-        let addresses = self.addresses.iter().copied();
-        let addresses = addresses.filter(|address| !cut_off.contains(address)).collect();
-        let Self { port, mac, mtu, is_pod, .. } = *self;
-        // Before the initial sync, any attachment may turn out to be a declared Pod.
-        compile::Pod { port, mac, mtu, addresses, is_pod: is_pod || !is_synced }
     }
 }
 
@@ -145,7 +136,6 @@ impl LocalPods {
             kernel_dropped: 0,
         };
         self.attached.insert(attachment.clone(), attached);
-        cx.dirty.tables = true;
         Ok((port, halves))
     }
 
@@ -153,11 +143,9 @@ impl LocalPods {
     /// engine and calls [`LocalPods::retire_port`].
     pub(in crate::control) fn take_port(
         &mut self,
-        cx: &mut Context,
         attachment: &Attachment,
     ) -> Result<Option<Attached>, DeviceError> {
         let Some(attached) = self.attached.remove(attachment) else { return Ok(None) };
-        cx.dirty.tables = true;
         if let Some(shaper) = &attached.shaper {
             shaper.release().map_err(DeviceError::Shape)?;
         }
@@ -229,13 +217,15 @@ impl LocalPods {
         counts
     }
 
-    /// Returns the pods' entries in the switch's tables, without the addresses in `cut_off`.
-    pub(in crate::control) fn table_entries(
-        &self,
-        cut_off: &BTreeSet<IpAddr>,
-        is_synced: bool,
-    ) -> Vec<compile::Pod> {
-        self.attached.values().map(|pod| pod.to_table(cut_off, is_synced)).collect()
+    pub(in crate::control) fn table_entries(&self) -> Vec<compile::Pod> {
+        let entry = |&Attached { port, mac, mtu, ref addresses, is_pod, .. }| compile::Pod {
+            port,
+            mac,
+            mtu,
+            addresses: addresses.clone(),
+            is_pod,
+        };
+        self.attached.values().map(entry).collect()
     }
 
     /// Returns the host ends of the pods that the kernel may forward for. It cannot limit rates.
@@ -258,11 +248,10 @@ impl LocalPods {
     }
 
     /// Records that an attached container has received its name.
-    pub(in crate::control) fn set_named(&mut self, cx: &mut Context, attachment: &Attachment) {
+    pub(in crate::control) fn set_named(&mut self, attachment: &Attachment) {
         if let Some(port) = self.attached.get_mut(attachment) {
             port.is_pod = true;
         }
-        cx.dirty.tables = true;
     }
 
     pub(in crate::control) fn attachment_at(&self, port: PortIx) -> Option<Attachment> {

@@ -4,18 +4,20 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail, ensure};
+use conf::Settings;
 use ipam::{AddressRequest, PortKind};
+use plan::addresses::PREFIXES_MAX;
+use plan::inputs::ports::GuestPort;
 use vswitch::frame::Frame;
 use vswitch::mac::Mac;
 use vswitch::pipeline::autoconf;
 use vswitch::tables::{Guest, Tables};
-use vswitch::verdict::Egress;
 
-use super::PortTable;
+use super::{PortTable, Ports};
 use crate::control::device;
+use crate::control::pods::LocalPods;
 use crate::control::pods::device::Device;
 use crate::control::pods::device::device_attachment;
-use crate::control::prefixes::PREFIXES_MAX;
 use api::ports::PortSpec;
 
 /// Interval between unsolicited router advertisements.
@@ -49,6 +51,30 @@ impl<'a> GuestRequest<'a> {
     }
 }
 
+impl Ports {
+    /// Lists the guests that have a port.
+    pub(in crate::control) fn guests(&self, config: &Settings, pods: &LocalPods) -> Vec<GuestPort> {
+        // Docker fails to start a container that already has an advertised default route.
+        let guests =
+            pods.ipam().iter().filter(|held| !device::is_docker(held)).filter_map(|held| {
+                let PortKind::AfPacket { device, .. } = &held.record.port else { return None };
+                let pod = held.record.pod.as_ref();
+                let search =
+                    dns::search_domains(config, pod.map_or("default", |pod| &pod.namespace));
+                Some(GuestPort {
+                    port: pods.attached().get(&held.attachment)?.port,
+                    settings: Guest::new(pod.map_or("", |pod| &pod.name), &search),
+                    prefixes: self
+                        .saved
+                        .get(device)
+                        .map(|port| port.spec.prefixes.clone())
+                        .unwrap_or_default(),
+                })
+            });
+        guests.collect()
+    }
+}
+
 impl PortTable<'_> {
     pub(super) fn check_guest(&self, spec: &PortSpec) -> Result<()> {
         ensure!(spec.mac.is_some(), "pass the MAC address of the guest's interface");
@@ -73,9 +99,9 @@ impl PortTable<'_> {
             taken.len() + spec.prefixes.len() <= PREFIXES_MAX,
             "a node has at most {PREFIXES_MAX} prefixes"
         );
-        taken.extend(self.prefixes().of_peers().into_iter().map(|(prefix, _)| prefix));
+        taken.extend(self.cx.plan.addresses.guest_prefixes.iter().map(|guest| guest.prefix));
         for prefix in &spec.prefixes {
-            if let Some(why) = self.prefixes().fault(*prefix) {
+            if let Some(why) = self.cx.plan.addresses.prefix_fault(*prefix) {
                 bail!("the prefix {prefix} {why}");
             }
             ensure!(
@@ -90,33 +116,6 @@ impl PortTable<'_> {
         let prefixes =
             self.ports.saved.values().flat_map(|port| &port.spec.prefixes).copied().collect();
         self.cx.attributes.edit(|own| own.prefixes = prefixes);
-        self.cx.dirty.tables = true;
-    }
-
-    /// Adds the guests' settings and all routed prefixes to the tables.
-    pub(in crate::control) fn with_ports(&self, tables: Tables) -> Tables {
-        let (mut guests, mut prefixes) = (Vec::new(), Vec::new());
-        for held in self.pods.ipam().iter() {
-            let PortKind::AfPacket { device, .. } = &held.record.port else { continue };
-            let Some(attached) = self.pods.attached().get(&held.attachment) else { continue };
-            // Docker fails to start a container that already has an advertised default route.
-            if device::is_docker(held) {
-                continue;
-            }
-            let (namespace, name) =
-                held.record.pod.as_ref().map_or(("default", ""), |pod| (&pod.namespace, &pod.name));
-            guests.push((
-                attached.port,
-                Guest::new(name, &dns::search_domains(&self.cx.config, namespace)),
-            ));
-            let own = self.ports.saved.get(device).into_iter().flat_map(|port| &port.spec.prefixes);
-            prefixes.extend(own.map(|prefix| (*prefix, Egress::Port(attached.port))));
-        }
-        for (prefix, node) in self.prefixes().of_peers() {
-            prefixes.extend(tables.peer_by_underlay(node).map(|ix| (prefix, Egress::Node(ix))));
-        }
-        let segment_port = self.ports.segments.as_ref().map(|_| self.cx.config.segments.port);
-        tables.with_guests(guests).with_prefixes(prefixes).with_segment_port(segment_port)
     }
 
     /// Renews the guests' IPv6 default routes.

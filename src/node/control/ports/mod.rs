@@ -25,7 +25,6 @@ use super::context::Context;
 use super::node::NodeState;
 use super::pods::LocalPods;
 use super::pods::device::device_attachment;
-use super::prefixes::Prefixes;
 use crate::segments::Segments;
 use api::ports::PortSpec;
 
@@ -47,6 +46,12 @@ pub(super) struct Ports {
     advertised: Option<Instant>,
 }
 
+impl Ports {
+    pub(super) fn has_segments(&self) -> bool {
+        self.segments.is_some()
+    }
+}
+
 /// The ports, with the parts against which they are checked.
 pub(crate) struct PortTable<'a> {
     pub(super) ports: &'a mut Ports,
@@ -57,10 +62,6 @@ pub(crate) struct PortTable<'a> {
 }
 
 impl PortTable<'_> {
-    fn prefixes(&self) -> Prefixes<'_> {
-        Prefixes { cx: self.cx, node: self.node, cluster: self.cluster }
-    }
-
     /// Whether a device has addresses on the routed network.
     fn is_routed(&self, device: &str) -> bool {
         self.pods.ipam().get(&device_attachment(device)).is_some()

@@ -14,9 +14,9 @@ use vswitch::port::{PortIx, Source as _};
 use super::PortTable;
 use super::file::SavedPort;
 use crate::control::diagnostics::Subject;
-use crate::control::encryption::is_mismatch;
 use crate::segments::{Members, SEGMENTS_MAX, Segments, vni_of};
 use api::ports::{PortSpec, SegmentStatus};
+use plan::paths::tunnels::Protection;
 
 impl PortTable<'_> {
     /// Lists the segments that have members on this node.
@@ -97,9 +97,9 @@ impl PortTable<'_> {
             }
         }
         let peers = self.cx.attributes.peers(self.node.map(), self.cx.identity.id);
-        for (node, attributes) in
-            peers.filter(|(node, _)| !is_mismatch(self.cx.config.encryption.mode, node))
-        {
+        for (node, attributes) in peers.filter(|(node, _)| {
+            Protection::between(self.cx.config.encryption.mode, node) != Protection::Mismatch
+        }) {
             for (_, members) in
                 wanted.iter_mut().filter(|(name, _)| attributes.segments.contains(*name))
             {
@@ -110,7 +110,6 @@ impl PortTable<'_> {
         self.cx.attributes.edit(|own| {
             (own.segments, own.segment_port) = (wanted.keys().cloned().collect(), port);
         });
-        self.cx.dirty.tables |= wanted.is_empty() == self.ports.segments.is_some();
         let problem = self
             .run_segments(wanted)
             .err()

@@ -2,14 +2,15 @@
 
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::time::Instant;
 
 use conf::cluster::Protocol;
 
 use super::View;
-use crate::control::cluster::node_name;
+use crate::control::context::now_unix_s;
 use crate::control::diagnostics::Topic;
-use plan::explain::world::Topology;
-use plan::explain::{self, Explained, Known, Names, Query, Resolved, Verdict};
+use plan::explain::world::{Live, Topology};
+use plan::explain::{self, Explained, Known, Names, Query, Resolved, Shared, Verdict};
 
 impl View<'_> {
     pub(in crate::control) fn explain(
@@ -63,6 +64,21 @@ impl View<'_> {
         self.cx.diagnostics.is_open(Topic::Data(other.underlay)).then_some(&other.name)
     }
 
+    /// Returns the inputs from which the plans of other nodes are made.
+    fn shared_inputs(&self) -> Shared {
+        let mut attributes = self.cx.attributes.others.clone();
+        attributes.insert(self.cx.identity.id, self.cx.attributes.own.clone());
+        Shared {
+            config: Arc::clone(&self.cx.config),
+            gossip: Arc::clone(&self.foreign.gossip),
+            attributes,
+            flannel: self.foreign.flannel.clone(),
+            links: self.links.records().clone(),
+            removed_links: self.links.removed_ranges(now_unix_s()),
+            now: Instant::now(),
+        }
+    }
+
     fn with_known<T>(
         &self,
         resolved: Option<Resolved>,
@@ -73,13 +89,8 @@ impl View<'_> {
         world.add_unnamed(self.pods.pod_map());
         world.add(&self.cx.identity.name);
         world.domains = Names { resolved, flows: Some(Arc::clone(self.engine.flows())) };
-        let holders = self
-            .egress
-            .holders()
-            .map(|(address, id)| (address, node_name(self.cx, self.node.map(), id)));
-        world.egress_holders = Some(holders.collect());
+        world.live = Some(Live { shared: self.shared_inputs(), plan: Arc::clone(&self.cx.plan) });
         let tables = self.engine.tables();
-        world.linked = tables.linked_ranges().collect();
         let own = Some((self.cx.identity.name.as_str(), &*tables));
         evaluate(&Known { config: &self.cx.config, state: &state, world: &world, own })
     }

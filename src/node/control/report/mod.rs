@@ -69,10 +69,10 @@ pub(super) struct View<'a> {
     pub(super) cluster: &'a ClusterView,
     pub(super) pods: &'a LocalPods,
     pub(super) host: &'a HostNetwork,
-    pub(super) egress: &'a super::egress::EgressState,
+    pub(super) foreign: &'a super::foreign::ForeignPeers,
+    pub(super) links: &'a super::links::LinksState,
     pub(super) engine: &'a Engine,
     pub(super) started: Instant,
-    pub(super) generation: u64,
     /// When socket buffers that are too small are next resized.
     pub(super) next_growth: Instant,
 }
@@ -109,7 +109,7 @@ impl View<'_> {
                 .unwrap_or_default(),
             nodes_alive: alive,
             map_generation: self.node.map().generation,
-            tables_generation: self.generation,
+            tables_generation: self.engine.tables().generation,
             pods: self.pods.attached().len(),
             objects: self.cluster.object_counts(),
             api_server: self.cluster.api_health().map(|health| ApiServerStatus {
@@ -172,7 +172,7 @@ impl View<'_> {
             .peekable();
         others.peek()?;
         // A kernel that answers shows that the link works, and has a problem of its own.
-        if self.node.unattended.peers().next().is_some() {
+        if self.cx.plan.tunnels.unattended().next().is_some() {
             return None;
         }
         let port = self.cx.config.overlay.gossip_port;

@@ -1,41 +1,27 @@
-//! Nodes behind NAT: which of their private addresses count here, their paths, and their problems.
+//! Nodes behind NAT: the state of their paths, and the lookups on the host that concern them.
 
-mod addresses;
 mod neighbors;
-mod problems;
+mod private_link;
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::mem;
 use std::net::IpAddr;
+use std::sync::Arc;
 use std::time::Instant;
 
-use ipnetwork::IpNetwork;
 use overlay::agent::SitesOptions;
 use overlay::alias::is_alias;
-use overlay::node_id::NodeId;
 use overlay::sites::{DropReason, PeerPath, Report};
 use overlay::subnet::Member;
 
 use super::context::Context;
-use super::diagnostics::Subject;
 use super::host::HostNetwork;
 use super::node::NodeState;
 use api::sites::{SitePath, SitesStatus};
 
 #[derive(Debug, Default)]
 pub(super) struct SitesState {
-    report: Report,
-    /// Since when each peer has lacked a path.
-    missing: BTreeMap<NodeId, Instant>,
-    /// The peers' own addresses at which they have answered, and this node's private and public address then.
-    proven: BTreeSet<(NodeId, IpAddr)>,
-    place: (Option<IpAddr>, Option<IpAddr>),
+    pub(super) report: Arc<Report>,
     /// When the further networks were last searched.
     searched: Option<Instant>,
-    /// The addresses of nodes that the host itself reaches through the tunnel.
-    pub(super) tunnelled: BTreeSet<IpAddr>,
-    /// See [`Sites::shared_subnets`].
-    pub(super) shared_subnets: Vec<(IpAddr, IpNetwork)>,
 }
 
 /// The sites, with the parts that they follow.
@@ -48,7 +34,7 @@ pub(crate) struct Sites<'a> {
 
 impl Sites<'_> {
     pub(crate) fn gossip_options(&self, has_public_address: bool) -> Option<SitesOptions> {
-        Some(plan::inputs::sites::options(&self.cx.config, self.node.sites()?, has_public_address))
+        Some(crate::sites::options(&self.cx.config, self.node.sites()?, has_public_address))
     }
 
     pub(crate) fn status(&self) -> SitesStatus {
@@ -78,28 +64,17 @@ impl Sites<'_> {
             .build()
     }
 
-    /// Follows the paths and the peers' attributes. Call this before the nodes' addresses are updated.
-    pub(super) fn update(&mut self) {
-        let Some(sites) = self.node.sites() else { return };
-        self.state.report = sites.report();
-        let public = self.alias().and(self.state.report.public);
-        self.cx.attributes.edit(|own| own.site = public);
-        self.note_proven_addresses();
-        self.set_remote_addresses_aside();
-        let tunnelled = self.tunnelled();
-        self.cx.dirty.tables |=
-            mem::replace(&mut self.state.tunnelled, tunnelled) != self.state.tunnelled;
-        let shared = self.shared_subnets();
-        self.cx.dirty.tables |=
-            mem::replace(&mut self.state.shared_subnets, shared) != self.state.shared_subnets;
+    pub(super) fn read_report(&mut self) {
+        if let Some(sites) = self.node.sites() {
+            self.state.report = Arc::new(sites.report());
+        }
     }
 
-    /// Also reports the first problem. Call this once a second.
+    /// Call this once a second.
     pub(super) fn maintain(&mut self, now: Instant) {
-        self.update();
+        self.read_report();
         self.find_neighbors(now);
-        let problem = self.problem(now);
-        self.cx.diagnostics.set_problem(Subject::Sites, problem);
+        self.check_private_addresses();
     }
 
     fn alias(&self) -> Option<IpAddr> {

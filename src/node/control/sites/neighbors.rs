@@ -59,7 +59,7 @@ impl Sites<'_> {
                 Neighbor::new(peer.underlay, endpoint, (!is_beside_underlay).then_some(source))
             })
         };
-        let candidates = attributes.addresses.union(&attributes.set_aside).filter(is_candidate);
+        let candidates = attributes.addresses.iter().filter(is_candidate);
         Some(candidates.take(CANDIDATES_MAX).filter_map(neighbor).collect())
     }
 }

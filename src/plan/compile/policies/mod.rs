@@ -63,6 +63,15 @@ pub struct Mode {
     pub audited: BTreeSet<Arc<str>>,
 }
 
+/// Returns the configured policy enforcement mode.
+pub(crate) fn policy_mode(config: &conf::PolicyConfig) -> Mode {
+    let enforcement = if config.audit { Enforcement::Audit } else { Enforcement::On };
+    Mode {
+        enforcement,
+        audited: config.audit_namespaces.iter().map(|name| name.as_str().into()).collect(),
+    }
+}
+
 /// Builds each [`PolicyTable`] incrementally from the previous one.
 #[derive(Debug)]
 pub struct PolicyTables {

@@ -1,4 +1,4 @@
-//! Which node holds an egress address. No I/O.
+//! Which node holds an egress address.
 //!
 //! The announcer elects a node by probes that only a few nodes see. The winner therefore advertises a
 //! claim, and all nodes follow the claim with the highest term.
@@ -19,9 +19,10 @@ pub(super) struct Claim {
 
 /// The winning claim, and since when it has won.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Tenure {
+pub struct Tenure {
     pub(super) claim: Option<Claim>,
-    pub(super) since: Instant,
+    /// When the holder last changed.
+    pub since: Instant,
 }
 
 /// What a node knows about one address.
@@ -41,7 +42,8 @@ pub(super) struct Evidence {
 }
 
 impl Tenure {
-    pub(super) fn holder(&self) -> Option<NodeId> {
+    /// Returns the node whose claim wins.
+    pub fn holder(&self) -> Option<NodeId> {
         self.claim.map(|claim| claim.node)
     }
 
@@ -68,7 +70,8 @@ mod tests {
 
     #[test]
     fn a_node_yields_to_a_later_claim_unless_its_announcer_insists() {
-        let (start, [own, other]) = (Instant::now(), [1, 2].map(|byte| NodeId([byte; 16])));
+        let (start, [own, other]) =
+            (crate::testing::epoch(), [1, 2].map(|byte| NodeId([byte; 16])));
         let mut tenure = Tenure { claim: None, since: start };
         let mut evidence = Evidence {
             own,

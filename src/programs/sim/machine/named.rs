@@ -2,26 +2,23 @@
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
-use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use conf::cluster::Change;
 use overlay::gossip::Gossip;
 use overlay::pods::{LocalPod, Pod};
-use vswitch::policy::PolicyTable;
 use vswitch::port::PortIx;
-use vswitch::service::ServiceTable;
 use vswitch::sim::{Host, UdpHandle};
 
 use super::Machine;
-use crate::objects::{self, Objects};
 
 #[derive(Debug, Default)]
 pub(super) struct Named {
     pub(super) pods: BTreeMap<PortIx, LocalPod>,
     /// Whether a pod has ever been advertised.
     has_advertised: bool,
-    objects: Option<Objects>,
+    /// The address of the DNS server, once objects have been applied.
+    dns_address: Option<IpAddr>,
     /// The generation of the pod map that was compiled last.
     generation: u64,
     dns_socket: Option<UdpHandle>,
@@ -29,11 +26,11 @@ pub(super) struct Named {
 
 impl Named {
     pub(super) fn is_behind(&self, gossip: &Gossip) -> bool {
-        self.objects.is_some() && self.generation != gossip.pods().generation
+        self.dns_address.is_some() && self.generation != gossip.pods().generation
     }
 
     pub(super) fn dns_address(&self) -> Option<IpAddr> {
-        self.objects.as_ref().map(|objects| objects.dns_address)
+        self.dns_address
     }
 
     /// Binds the DNS server on a new network stack of the host.
@@ -45,10 +42,8 @@ impl Named {
 
 impl Machine {
     pub(crate) fn apply_objects(&mut self, changes: Vec<Change>, now: Instant) {
-        let is_first = self.named.objects.is_none();
-        let new =
-            || Objects::new(&objects::config(&self.gossip.lease.ranges), &self.local.name, now);
-        self.named.objects.get_or_insert_with(new).pending.extend(changes);
+        let is_first = self.named.dns_address.replace(self.config.dns.addresses[0]).is_none();
+        self.objects.pending.extend(changes);
         if is_first && self.has_host_port {
             self.set_up_host(now);
         }
@@ -71,31 +66,20 @@ impl Machine {
         self.publish(now);
     }
 
-    pub(super) fn compile_objects(
-        &mut self,
-        now: Instant,
-    ) -> (Arc<ServiceTable>, Arc<PolicyTable>) {
-        let (Some(objects), Some(daemon)) = (&mut self.named.objects, &self.daemon) else {
-            return (Arc::new(ServiceTable::empty()), Arc::new(PolicyTable::off()));
-        };
+    pub(super) fn compile_objects(&mut self, now: Instant) {
+        let (Some(_), Some(daemon)) = (self.named.dns_address, &self.daemon) else { return };
         self.named.generation = daemon.gossip.pods().generation;
-        objects.compile(
-            &daemon.gossip,
-            &Vec::from_iter(self.named.pods.values().cloned()),
-            self.local.underlay,
-            now,
-        )
+        let own = Vec::from_iter(self.named.pods.values().cloned());
+        self.objects.compile(&self.config, &self.local, &daemon.gossip, &own, now);
     }
 
     pub(super) fn serve_dns(&mut self) {
-        let (Some(objects), Some(socket), Some(daemon)) =
-            (&self.named.objects, self.named.dns_socket, &mut self.daemon)
-        else {
+        let (Some(socket), Some(daemon)) = (self.named.dns_socket, &mut self.daemon) else {
             return;
         };
         let host = daemon.switch.host(PortIx::HOST);
         while let Some((client, query)) = host.udp_receive(socket) {
-            let response = objects.answer(&query, client.ip());
+            let response = self.objects.answer(&query, client.ip());
             daemon.needs_poll |=
                 response.is_some_and(|response| host.udp_send(socket, client, &response));
         }

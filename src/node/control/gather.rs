@@ -1,0 +1,84 @@
+//! The inputs of the plan, gathered from the parts.
+
+use std::sync::Arc;
+use std::time::Instant;
+
+use api::ProblemTopic;
+use ipam::Allocation;
+use plan::compile::egress::Attached;
+use plan::inputs::host::Host;
+use plan::inputs::ports::Ports;
+use plan::inputs::{Inputs, Probes};
+use plan::{Plan, plan};
+
+use super::context::now_unix_s;
+use super::{Control, Topic, containers};
+
+impl Control {
+    /// Makes the next plan.
+    pub(super) fn plan(&self, now: Instant) -> Plan {
+        let unix_s = now_unix_s();
+        let inputs = Inputs {
+            config: &self.cx.config,
+            identity: &self.cx.identity,
+            run: self.run,
+            unix_s,
+            lease: self.node.lease(),
+            phase: self.node.phase(),
+            gossip: &self.foreign.gossip,
+            attributes: &self.cx.attributes,
+            flannel: &self.foreign.flannel,
+            links: self.links.records(),
+            removed_links: &self.links.removed_ranges(unix_s),
+            state: &self.cluster.shared().read(),
+            compiled: self.cluster.compiled(),
+            ports: &self.gather_ports(),
+            host: &self.gather_host(),
+            probes: &self.gather_probes(),
+            stored: &self.cx.stored,
+        };
+        plan(&inputs, &self.cx.plan, now)
+    }
+
+    pub(super) fn gather_host(&self) -> Host {
+        Host {
+            underlay: self.node.underlay().cloned(),
+            has_lost_underlay: self.cx.diagnostics.is_open(Topic::Node(ProblemTopic::Underlay)),
+            tunnel_device: self.node.tunnel_device().map(str::to_owned),
+            has_fast_path: self.cx.fast_path.is_some(),
+            ..self.host.observed()
+        }
+    }
+
+    fn gather_ports(&self) -> Ports {
+        let ipam = self.pods.ipam();
+        let awaiting_object = self.cluster.awaiting_object();
+        let allocations = ipam.iter().map(|held| Attached {
+            addresses: held.addresses().collect(),
+            namespace: held.record.pod.as_ref().map(|pod| pod.namespace.clone()),
+            awaits_object: held.addresses().any(|address| awaiting_object.contains(&address)),
+        });
+
+        Ports {
+            pods: self.pods.table_entries(),
+            allocations: allocations.collect(),
+            unidentified: containers::unidentified(ipam).flat_map(Allocation::addresses).collect(),
+            awaiting_object: awaiting_object.clone(),
+            routable: containers::routable(&self.cx.config, ipam),
+            veths: self.pods.fast_veths(),
+            guests: self.ports.guests(&self.cx.config, &self.pods),
+            link: self.links.port(),
+            has_segments: self.ports.has_segments(),
+            observers: self.observers.running(),
+        }
+    }
+
+    fn gather_probes(&self) -> Probes {
+        Probes {
+            paths: self.node.paths().reports(),
+            sites: Arc::clone(&self.sites.report),
+            answering: self.node.answering.clone(),
+            holders: self.cluster.announcer().holders().clone(),
+        }
+    }
+}

@@ -1,0 +1,310 @@
+//! Whose address is this?
+//!
+//! A node has addresses in several [`Role`]s, and each feature needs some of them. The methods of
+//! [`Addresses`] are the only place that says which.
+
+mod own;
+mod prefixes;
+mod saved;
+mod site_problems;
+mod sites;
+mod withheld;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use conf::{EncryptionMode, Settings};
+use ipnetwork::IpNetwork;
+use overlay::alias::is_alias;
+use overlay::node_id::NodeId;
+use overlay::subnet::Member;
+
+pub use self::own::{Nat, are_advertised};
+pub use self::prefixes::PREFIXES_MAX;
+use self::sites::Sites;
+use self::withheld::Withheld;
+use crate::draft::{Draft, Subject};
+use crate::inputs::attributes::HostPortRange;
+use crate::inputs::gateway;
+use crate::inputs::peer_capabilities::PeerCapabilities;
+use crate::inputs::stored::Ledger;
+
+/// Maximum number of addresses that a node advertises besides its underlay address.
+pub(crate) const ADVERTISED_MAX: usize = 256;
+
+/// How a node has an address, and how that is known.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Role {
+    /// It is in the node's gossip record. Behind NAT, that is a public address or an alias.
+    Underlay,
+    /// It is the first address of one of the node's subnets.
+    Gateway,
+    /// The node advertises it, and it does not mean another machine at this site.
+    Further,
+    /// Only the Node object has it.
+    Declared,
+}
+
+/// The answer of [`Addresses::owner`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Owner<'a> {
+    /// A node's host.
+    Node {
+        /// The node.
+        name: &'a str,
+        /// How it has the address.
+        role: Role,
+    },
+    /// Not known to be a node, but required encryption must assume so.
+    PossiblyNode,
+    /// No node.
+    Other,
+}
+
+/// The addresses of all nodes, as they count at this node's site.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub struct Addresses {
+    nodes: BTreeMap<NodeId, NodeAddresses>,
+    /// The addresses in Node objects, each with a node that has it.
+    declared: BTreeMap<IpAddr, Arc<str>>,
+    /// The underlay addresses in gossip, and this host's.
+    underlays: BTreeSet<IpAddr>,
+    /// The pod and Service ranges.
+    ranges: Vec<IpNetwork>,
+    /// This node's addresses, if it advertises another than its host's.
+    pub nat: Option<Nat>,
+    /// The prefixes that are routed to the guests of other nodes.
+    pub guest_prefixes: Vec<GuestPrefix>,
+    /// What may be another node's, so that pods must not reach it unencrypted. Empty unless
+    /// encryption is required.
+    pub(crate) withheld: BTreeSet<IpNetwork>,
+    /// The host ports of other nodes, which are withheld from the host too.
+    pub(crate) host_ports: BTreeSet<HostPortRange>,
+}
+
+/// The addresses of one member of the map.
+#[derive(Debug, PartialEq, Eq)]
+struct NodeAddresses {
+    name: Arc<str>,
+    /// Whether it is this node, or a peer that traffic is sent to.
+    is_live: bool,
+    /// Whether it is at another site, as far as that is known.
+    is_elsewhere: bool,
+    underlay: IpAddr,
+    gateways: Vec<IpAddr>,
+    further: BTreeSet<IpAddr>,
+    /// Those of them that pods reach through the tunnel.
+    tunnelled: Vec<IpAddr>,
+    /// What it advertises, but means another machine at this site.
+    set_aside: BTreeSet<IpAddr>,
+    /// The address of its host's underlay, if it is behind NAT.
+    private: Option<IpAddr>,
+}
+
+/// A prefix behind a guest of another node.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct GuestPrefix {
+    /// The prefix.
+    pub prefix: IpNetwork,
+    /// The underlay address of that node.
+    pub(crate) node: IpAddr,
+}
+
+/// What the next plan has to know about addresses.
+#[derive(Debug, Clone, Default)]
+pub struct Memory {
+    sites: Sites,
+    withheld: Option<Withheld>,
+}
+
+impl Memory {
+    /// The addresses to store for the next daemon, unless their file has to stay as it is.
+    pub fn node_addresses(&self) -> Option<&BTreeSet<IpAddr>> {
+        self.withheld.as_ref()?.saved()
+    }
+
+    /// The ledger to store for the next daemon, if encryption is required.
+    pub fn ledger(&self) -> Option<Ledger> {
+        self.withheld.as_ref().map(Withheld::ledger)
+    }
+}
+
+impl Addresses {
+    pub(crate) fn plan(draft: &mut Draft<'_>, memory: &mut Memory) -> Self {
+        let nat = Nat::of(draft);
+        let own_problem = own::advertise(draft, nat);
+        memory.sites.follow(draft);
+
+        let members = || draft.map.members.values();
+        let nodes =
+            members().map(|member| (member.id, NodeAddresses::of(draft, &memory.sites, member)));
+        let declared = draft.state.nodes().flat_map(|node| {
+            node.addresses.iter().map(|address| (*address, Arc::clone(&node.name)))
+        });
+        let mut addresses = Self {
+            nodes: nodes.collect(),
+            declared: declared.collect(),
+            underlays: members()
+                .map(|node| node.underlay)
+                .chain(draft.underlay_address())
+                .collect(),
+            ranges: draft.cluster_ranges().collect(),
+            nat,
+            ..Self::default()
+        };
+        addresses.guest_prefixes = prefixes::of_peers(draft, &addresses);
+
+        let mut problem = None;
+        if draft.requires_encryption() {
+            let withheld = memory.withheld.get_or_insert_with(|| Withheld::resume(draft.stored));
+            problem = withheld.follow(draft, &addresses);
+            addresses.withheld = withheld.list(draft);
+            addresses.host_ports = withheld.host_ports();
+        }
+        draft.report(Subject::EncryptedNodes, problem.or(own_problem));
+
+        let problem = site_problems::first(draft, &addresses, &mut memory.sites.missing);
+        draft.report(Subject::Sites, problem);
+
+        addresses
+    }
+
+    /// Says whose host `address` leads to.
+    pub fn owner(&self, address: IpAddr) -> Owner<'_> {
+        let live_first = [true, false]
+            .into_iter()
+            .flat_map(|is_live| self.nodes.values().filter(move |node| node.is_live == is_live));
+        for node in live_first {
+            if let Some(role) = node.role(address) {
+                return Owner::Node { name: &node.name, role };
+            }
+        }
+
+        match self.declared.get(&address) {
+            Some(name) => Owner::Node { name, role: Role::Declared },
+            None if self.withheld.iter().any(|prefix| prefix.contains(address)) => {
+                Owner::PossiblyNode
+            }
+            None => Owner::Other,
+        }
+    }
+
+    /// The addresses by which the cluster names its nodes: those in gossip and in Node objects. Egress
+    /// addresses do not apply to them, and none of them can be announced.
+    pub(crate) fn official(&self) -> impl Iterator<Item = IpAddr> {
+        self.nodes.values().map(|node| node.underlay).chain(self.declared.keys().copied())
+    }
+
+    pub(crate) fn is_official(&self, address: IpAddr) -> bool {
+        self.is_underlay(address) || self.declared.contains_key(&address)
+    }
+
+    pub(crate) fn is_underlay(&self, address: IpAddr) -> bool {
+        self.underlays.contains(&address)
+    }
+
+    /// Every address that is known to be a node's, in any role.
+    pub fn all(&self) -> impl Iterator<Item = IpAddr> {
+        self.nodes.values().flat_map(|node| &node.further).copied().chain(self.official())
+    }
+
+    /// The addresses of each live node that policies and the flow log add to its official ones.
+    pub fn further(&self) -> BTreeMap<Arc<str>, BTreeSet<IpAddr>> {
+        let live = self.nodes.values().filter(|node| node.is_live);
+        let of_node =
+            |node: &NodeAddresses| node.further.iter().chain(&node.gateways).copied().collect();
+        live.map(|node| (Arc::clone(&node.name), of_node(node))).collect()
+    }
+
+    /// The addresses that stand beside the alias of each live node that has one.
+    pub fn private(&self) -> BTreeMap<NodeId, IpAddr> {
+        let aliased = self.nodes.iter().filter(|(_, node)| node.is_live && is_alias(node.underlay));
+        let private = aliased.filter_map(|(id, node)| {
+            Some((*id, node.private.filter(|address| !node.set_aside.contains(address))?))
+        });
+        private.collect()
+    }
+
+    /// The further addresses of a node.
+    pub(crate) fn further_of(&self, id: NodeId) -> impl Iterator<Item = IpAddr> {
+        self.nodes.get(&id).into_iter().flat_map(|node| &node.further).copied()
+    }
+
+    /// Those of them that pods reach through the tunnel.
+    pub fn tunnelled_to(&self, id: NodeId) -> &[IpAddr] {
+        self.nodes.get(&id).map_or(&[], |node| &node.tunnelled)
+    }
+}
+
+impl NodeAddresses {
+    fn of(draft: &Draft<'_>, sites: &Sites, member: &Member) -> Self {
+        let is_own = member.id == draft.id();
+        let is_elsewhere = !is_own && sites.is_elsewhere(draft, member);
+        let attributes = draft.attributes_of(member.id);
+
+        let advertised =
+            attributes.into_iter().flat_map(|node| &node.addresses).take(ADVERTISED_MAX);
+        let (set_aside, further): (_, BTreeSet<IpAddr>) = advertised
+            .partition(|address| is_elsewhere && sites.is_local_here(draft, member.id, **address));
+
+        let private = match is_own {
+            true => draft.underlay_address().filter(|_| draft.has_alias()),
+            false => attributes.and_then(|node| Some(node.private_link.as_ref()?.address)),
+        };
+        let is_tunnelled = |address: &IpAddr| {
+            needs_tunnel(draft.config, PeerCapabilities::of(member).encrypts, *address)
+        };
+
+        Self {
+            name: member.name.as_str().into(),
+            is_live: is_own || (member.state.is_active() && !member.shadowed),
+            is_elsewhere,
+            underlay: member.underlay,
+            gateways: member.routes().map(gateway).collect(),
+            tunnelled: further.iter().copied().filter(is_tunnelled).collect(),
+            further,
+            set_aside,
+            private,
+        }
+    }
+
+    fn role(&self, address: IpAddr) -> Option<Role> {
+        if address == self.underlay {
+            Some(Role::Underlay)
+        } else if self.gateways.contains(&address) {
+            Some(Role::Gateway)
+        } else {
+            self.further.contains(&address).then_some(Role::Further)
+        }
+    }
+}
+
+/// Whether pods must reach a further address of a node through the tunnel: to encrypt the packets, or
+/// because the node drops pod addresses that arrive beside it.
+fn needs_tunnel(config: &Settings, node_encrypts: bool, address: IpAddr) -> bool {
+    let is_encrypted = config.encryption.mode != EncryptionMode::Off && node_encrypts;
+    (is_encrypted && !is_external(config, address)) || is_unmasqueraded(config, address)
+}
+
+/// Whether the operator has declared `address` not to be a node's.
+pub(crate) fn is_external(config: &Settings, address: IpAddr) -> bool {
+    config.encryption.external.iter().any(|range| range.contains(address))
+}
+
+pub(crate) fn is_unmasqueraded(config: &Settings, address: IpAddr) -> bool {
+    !config.host.masquerade
+        || config.routing.no_masquerade.iter().any(|range| range.contains(address))
+}
+
+/// Whether every live peer that encrypts has advertised its addresses. They arrive after the peer.
+pub(crate) fn are_known(draft: &Draft<'_>) -> bool {
+    let mut encrypting = draft.peers().filter(|peer| PeerCapabilities::of(peer).encrypts);
+    encrypting.all(|peer| draft.attributes.others.contains_key(&peer.id))
+}
+
+/// Returns the prefixes that cover all addresses.
+pub(crate) fn everything() -> impl Iterator<Item = IpNetwork> {
+    let any = [IpAddr::from([0; 4]), IpAddr::from([0; 16])];
+    any.into_iter().flat_map(|any| IpNetwork::new(any, 0))
+}

@@ -1,0 +1,103 @@
+//! The addresses and host ports that this node advertises.
+
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+
+use conf::cluster::names::reachable_address;
+use conf::{EncryptionMode, Settings};
+
+use super::{ADVERTISED_MAX, needs_tunnel};
+use crate::compile::exposure::Exposed;
+use crate::draft::Draft;
+use crate::inputs::attributes::HostPortRange;
+
+/// Maximum number of ranges of host ports that a node advertises.
+pub(super) const PORT_RANGES_MAX: usize = 512;
+
+/// The addresses of a node behind NAT.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Nat {
+    /// The one that other nodes know.
+    pub public: IpAddr,
+    /// The one that its host has.
+    pub private: IpAddr,
+}
+
+impl Nat {
+    pub(super) fn of(draft: &Draft<'_>) -> Option<Self> {
+        let public = draft.advertised_address()?;
+        let private = draft.underlay_address()?;
+        (public != private && public.is_ipv4() == private.is_ipv4())
+            .then_some(Self { public, private })
+    }
+}
+
+/// Whether a node with these settings advertises any address.
+pub fn are_advertised(config: &Settings) -> bool {
+    config.encryption.mode != EncryptionMode::Off
+        || !config.host.masquerade
+        || !config.routing.no_masquerade.is_empty()
+}
+
+/// Sets the attributes about this node's addresses. Returns a problem if they exceed a limit.
+pub(super) fn advertise(draft: &mut Draft<'_>, nat: Option<Nat>) -> Option<String> {
+    draft.own.site = draft.probes.sites.public.filter(|_| draft.has_alias());
+    if !are_advertised(draft.config) {
+        return None;
+    }
+
+    let further = further(draft);
+    let addresses = BTreeSet::from_iter(further.iter().copied().take(ADVERTISED_MAX));
+    let host_ports = host_ports(draft, &addresses, nat);
+    let serving = draft.compiled.service_tables.node_addresses().iter().copied();
+
+    draft.own.node_port_addresses = serving.filter(|own| addresses.contains(own)).collect();
+    draft.own.host_ports = host_ports.iter().copied().take(PORT_RANGES_MAX).collect();
+    draft.own.addresses = addresses;
+
+    if host_ports.len() > PORT_RANGES_MAX {
+        return Some(format!(
+            "this node has more than {PORT_RANGES_MAX} ranges of host ports; other hosts reach the rest unencrypted"
+        ));
+    }
+    (further.len() > ADVERTISED_MAX).then(|| {
+        format!("this host has more than {ADVERTISED_MAX} addresses; pods reach the rest beside the tunnel")
+    })
+}
+
+/// Returns the host's addresses that other nodes' pods must not reach beside the tunnel.
+fn further(draft: &Draft<'_>) -> Vec<IpAddr> {
+    let known = draft.advertised_address().or_else(|| draft.underlay_address());
+    let is_further = |address: &IpAddr| {
+        Some(*address) != known
+            && !draft.is_in_cluster(*address)
+            && needs_tunnel(draft.config, true, *address)
+            && reachable_address(&address.to_string()).is_ok()
+    };
+
+    let shared = draft.host.addresses.difference(&draft.host.subnets.private);
+    shared.copied().filter(is_further).collect()
+}
+
+/// Returns the host ports that other hosts may reach through the tunnel.
+fn host_ports(
+    draft: &Draft<'_>,
+    further: &BTreeSet<IpAddr>,
+    nat: Option<Nat>,
+) -> Vec<HostPortRange> {
+    if !draft.encrypts() {
+        return Vec::new();
+    }
+
+    let mut ports = BTreeSet::new();
+    for exposed in draft.compiled.service_tables.all_exposed_host_ports() {
+        let Exposed::Port(address, protocol, port) = exposed else { continue };
+        if further.contains(&address) {
+            ports.insert((address, protocol.number(), port));
+        }
+        if draft.underlay_address() == Some(address) {
+            ports.insert((nat.map_or(address, |nat| nat.public), protocol.number(), port));
+        }
+    }
+    HostPortRange::merge(ports)
+}

@@ -1,0 +1,137 @@
+//! The attributes that nodes share through the replicated table.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+
+use clusterset::gateway::LinkState;
+use clusterset::link::LinkId;
+use ipnetwork::IpNetwork;
+use overlay::node_id::NodeId;
+use overlay::subnet::{Member, SubnetMap};
+use serde::{Deserialize, Serialize};
+
+/// What a node advertises besides its record. Readers ignore unknown fields.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Attributes {
+    /// The L2 segments in which it has members.
+    pub segments: BTreeSet<String>,
+    /// The port that carries them.
+    pub segment_port: u16,
+    /// The prefixes that are routed to its ports.
+    pub prefixes: Vec<IpNetwork>,
+    /// The digest of the applied objects that it has stored.
+    pub objects: u64,
+    /// The digest of its manifest files.
+    pub manifests: u64,
+    /// Why the pod at each of these addresses fails its readiness probe.
+    pub unready: BTreeMap<IpAddr, String>,
+    /// Its WireGuard public key in Base64, if it encrypts.
+    pub tunnel_key: String,
+    /// The host's addresses besides the one in its record.
+    pub addresses: BTreeSet<IpAddr>,
+    /// Those of them that serve NodePorts.
+    pub node_port_addresses: BTreeSet<IpAddr>,
+    /// The host ports on all its addresses, if it encrypts.
+    pub host_ports: Vec<HostPortRange>,
+    /// Its place on its own network, if it is behind NAT.
+    pub private_link: Option<PrivateLink>,
+    /// The public address of its NAT router, if it has an alias.
+    pub site: Option<IpAddr>,
+    /// Some of the live nodes to which its data path is down.
+    pub unreachable: BTreeSet<NodeId>,
+    /// Whether it is down to all of them.
+    pub is_isolated: bool,
+    /// Its addresses in the subnets on which it announces addresses.
+    pub pool_subnets: Vec<IpNetwork>,
+    /// The interfaces that announcements name, and that it lacks or that are down.
+    pub missing_interfaces: BTreeSet<String>,
+    /// The digest of its LoadBalancer pools.
+    pub pools: u64,
+    /// The egress addresses that it holds, each with the term of its claim.
+    pub egress: BTreeMap<IpAddr, u32>,
+    /// Why it could not carry the traffic of some, as in `has no BGP session`.
+    pub egress_obstacles: BTreeMap<IpAddr, String>,
+    /// Whether it cannot hold any, because its nftables table does not load.
+    pub lacks_nftables: bool,
+    /// The state of the links of which it is a gateway.
+    pub links: BTreeMap<LinkId, LinkState>,
+    /// Whether its daemon is being replaced, so that ARP requests go unanswered for a moment.
+    pub is_handing_over: bool,
+}
+
+/// The attributes of all nodes.
+#[derive(Debug, Clone, Default)]
+pub struct Advertised {
+    /// This node's.
+    pub own: Attributes,
+    /// Those that gossip has received.
+    pub others: BTreeMap<NodeId, Attributes>,
+}
+
+impl Advertised {
+    /// Returns the attributes of any node. `own` is this one.
+    pub fn of(&self, id: NodeId, own: NodeId) -> Option<&Attributes> {
+        if id == own { Some(&self.own) } else { self.others.get(&id) }
+    }
+
+    /// Iterates over the reachable peers that have attributes.
+    pub fn peers<'a>(
+        &'a self,
+        map: &'a SubnetMap,
+        own: NodeId,
+    ) -> impl Iterator<Item = (&'a Member, &'a Attributes)> + use<'a> {
+        let has_any = !self.others.is_empty();
+        let peers = has_any.then(|| map.reachable(own)).into_iter().flatten();
+        peers.filter_map(|member| Some((member, self.others.get(&member.id)?)))
+    }
+}
+
+/// The private address of a node behind NAT.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PrivateLink {
+    /// The address.
+    pub address: IpAddr,
+    /// The MAC addresses that may answer for it.
+    pub macs: BTreeSet<[u8; 6]>,
+}
+
+/// Consecutive host ports: their address, IP protocol number, first port and last port.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct HostPortRange(pub IpAddr, pub u8, pub u16, pub u16);
+
+impl HostPortRange {
+    /// Merges single ports, each with its address and protocol.
+    pub(crate) fn merge(ports: BTreeSet<(IpAddr, u8, u16)>) -> Vec<Self> {
+        let mut ranges = Vec::<Self>::new();
+        for (address, protocol, port) in ports {
+            match ranges.last_mut() {
+                Some(Self(at, of, _, last))
+                    if (*at, *of) == (address, protocol) && port - *last == 1 =>
+                {
+                    *last = port;
+                }
+                Some(_) | None => ranges.push(Self(address, protocol, port, port)),
+            }
+        }
+        ranges
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_consecutive_ports_of_one_address_and_protocol_merge() {
+        let [one, two] = [1, 2].map(|last| IpAddr::from([192, 0, 2, last]));
+        let ports = [(one, 6, 80), (one, 6, 81), (one, 6, 83), (one, 17, 84), (two, 17, 53)];
+        let expected = [
+            HostPortRange(one, 6, 80, 81),
+            HostPortRange(one, 6, 83, 83),
+            HostPortRange(one, 17, 84, 84),
+            HostPortRange(two, 17, 53, 53),
+        ];
+        assert_eq!(HostPortRange::merge(ports.into()), expected);
+    }
+}

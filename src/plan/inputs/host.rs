@@ -1,0 +1,63 @@
+//! What the daemon observes on its host.
+
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+
+use ipnetwork::IpNetwork;
+use overlay::underlay::Underlay;
+use vswitch::tables::LinkLocal;
+
+/// The host, as far as the plan depends on it.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Host {
+    /// The interface that carries the tunnel, once it is chosen.
+    pub underlay: Option<Underlay>,
+    /// Whether that interface has lost its address or its link.
+    pub has_lost_underlay: bool,
+    /// The only device through which the tunnel may send.
+    pub tunnel_device: Option<String>,
+    /// Whether `weft0` is open.
+    pub has_interface: bool,
+    /// Whether the eBPF programs run.
+    pub has_fast_path: bool,
+    /// The addresses of all interfaces, except IPv6 link-local ones.
+    pub addresses: BTreeSet<IpAddr>,
+    /// The networks of those interfaces.
+    pub subnets: Subnets,
+    /// The link-local addresses that pods may reach.
+    pub link_local: LinkLocal,
+    /// Whether the nftables table exists, possibly from the previous run.
+    pub has_table: bool,
+    /// Whether this run has loaded it. `None` before the first attempt.
+    pub has_rules: Option<bool>,
+    /// Whether it drops spoofed cluster addresses.
+    pub validates_sources: bool,
+}
+
+/// The networks to which the host is attached, and the addresses that mean nothing to other hosts.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Subnets {
+    /// The networks that it shares with others.
+    pub shared: Vec<Subnet>,
+    /// The addresses at which other hosts do not reach this one. They often have the same.
+    pub private: BTreeSet<IpAddr>,
+    /// The interfaces that are up and have a carrier.
+    pub up: BTreeSet<String>,
+}
+
+impl Subnets {
+    pub(crate) fn is_on_link(&self, address: IpAddr) -> bool {
+        self.shared.iter().any(|subnet| subnet.address.contains(address))
+    }
+}
+
+/// A network that the host shares with others.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Subnet {
+    /// The host's interface to it.
+    pub interface: String,
+    /// The host's address, with the network's prefix length.
+    pub address: IpNetwork,
+    /// Whether it has ARP and neighbor discovery.
+    pub is_ethernet: bool,
+}

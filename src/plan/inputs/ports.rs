@@ -1,0 +1,58 @@
+//! What is attached to the node's switch.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use ipnetwork::IpNetwork;
+use vswitch::observe::Observer;
+use vswitch::port::PortIx;
+use vswitch::tables::Guest;
+
+use crate::compile::Pod;
+use crate::compile::egress::Attached;
+
+/// The local ports.
+#[derive(Debug, Clone, Default)]
+pub struct Ports {
+    /// The pods and guests that have a port.
+    pub pods: Vec<Pod>,
+    /// All allocations, including those without a port.
+    pub allocations: Vec<Attached>,
+    /// The addresses of the containers that their runtime has yet to identify.
+    pub unidentified: BTreeSet<IpAddr>,
+    /// The addresses of the pods whose Pod object is still that of a predecessor.
+    pub awaiting_object: BTreeSet<IpAddr>,
+    /// The pods that other machines may connect to directly, unless that is all of them.
+    pub routable: Option<Vec<IpAddr>>,
+    /// The host end of each pod that the eBPF programs may forward for.
+    pub veths: BTreeMap<PortIx, u32>,
+    /// The virtual machines.
+    pub guests: Vec<GuestPort>,
+    /// The port to the linked clusters, on a gateway.
+    pub link: Option<LinkPort>,
+    /// Whether any L2 segment has a member here.
+    pub has_segments: bool,
+    /// The running captures and traces.
+    pub observers: Vec<Arc<Observer>>,
+}
+
+/// A virtual machine on the routed network.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct GuestPort {
+    /// Its port.
+    pub port: PortIx,
+    /// What DHCP offers it.
+    pub settings: Guest,
+    /// The prefixes that are routed to it.
+    pub prefixes: Vec<IpNetwork>,
+}
+
+/// A gateway's port to the linked clusters.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct LinkPort {
+    /// Its number.
+    pub port: PortIx,
+    /// The least MTU of the links.
+    pub mtu: u16,
+}

@@ -1,0 +1,46 @@
+//! The parts of a plan that outlast the daemon.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+
+use clusterset::link::LinkId;
+use ipnetwork::IpNetwork;
+use overlay::node_id::NodeId;
+use serde::{Deserialize, Serialize};
+
+use super::attributes::HostPortRange;
+
+/// The file in the state directory with one node address per line.
+pub const NODE_ADDRESSES: &str = "node-addresses";
+
+/// The contents of the state files.
+#[derive(Debug, Clone, Default)]
+pub struct Stored {
+    /// The addresses of all nodes, which a node that starts alone would not know.
+    pub node_addresses: BTreeSet<IpAddr>,
+    /// Why their file cannot be used. Any address may then be a node's.
+    pub damage: Option<String>,
+    /// Whose addresses they are.
+    pub ledger: Ledger,
+    /// The egress addresses that this node has held, each with the term of its claim.
+    pub egress_claims: BTreeMap<IpAddr, u32>,
+    /// The linked clusters whose endpoints were in use.
+    pub reachable_links: BTreeSet<LinkId>,
+}
+
+/// The known nodes and what they have advertised. Gossip forgets a node that is down when all other
+/// daemons restart.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Ledger {
+    pub(crate) version: u32,
+    pub(crate) nodes: Vec<(NodeId, KnownNode)>,
+    pub(crate) advertised: BTreeSet<(NodeId, IpNetwork)>,
+    pub(crate) host_ports: BTreeSet<(NodeId, HostPortRange)>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct KnownNode {
+    pub(crate) name: String,
+    pub(crate) underlay: IpAddr,
+}

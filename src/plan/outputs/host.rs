@@ -1,0 +1,275 @@
+//! Everything that Weft needs from the host.
+
+use std::collections::BTreeSet;
+use std::net::{IpAddr, SocketAddr};
+
+use ipnetwork::IpNetwork;
+
+use crate::addresses::{Addresses, Nat};
+use crate::compile::ranges;
+use crate::draft::{Draft, Subject};
+use crate::inputs::attributes::HostPortRange;
+use crate::paths::{Paths, mtu};
+
+/// The desired state of the host. A part that is `None` is not known yet and is left as it is, so
+/// that the state of the previous run keeps working during startup.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct HostState {
+    /// `weft0`.
+    pub interface: Option<Interface>,
+    /// The kernel's settings.
+    pub sysctls: Option<Sysctls>,
+    /// The nftables table.
+    pub table: Option<Table>,
+    /// Whether iptables chains with the policy DROP get rules that accept the interface's traffic.
+    pub has_accept_rules: Option<bool>,
+}
+
+/// The node's interface to the switch, with its addresses and routes.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Interface {
+    /// The pods' MTU.
+    pub mtu: u16,
+    /// The node's addresses in its pod subnets, one per family.
+    pub gateways: Vec<IpAddr>,
+    /// The addresses of the DNS server.
+    pub dns: Vec<IpAddr>,
+    /// The pod and Service ranges.
+    pub ranges: Vec<IpNetwork>,
+}
+
+/// The sysctls that the node needs.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Sysctls {
+    /// The node's interface to the switch.
+    pub interface: String,
+    /// The underlay's interface, once it is known.
+    pub underlay: Option<String>,
+    /// Whether IPv6 is forwarded too.
+    pub ipv6: bool,
+}
+
+/// The nftables table, without the ports of Services and the rules for egress addresses.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Table {
+    /// The UDP ports that bypass conntrack.
+    pub untracked: Vec<u16>,
+    /// What keeps the tunnel on a VPN device.
+    pub guard: Option<TunnelGuard>,
+    /// `None` for a secondary network, which has no interface on the host.
+    pub host: Option<TableHost>,
+}
+
+/// The tunnel's address and the only device that may carry it.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct TunnelGuard {
+    /// The tunnel's socket.
+    pub address: SocketAddr,
+    /// The device.
+    pub device: String,
+    /// The network's VNI.
+    pub vni: u32,
+    /// Whether the kernel's vxlan device sends too.
+    pub has_fast_path: bool,
+}
+
+/// The part of the table that concerns the host's interface to the switch.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct TableHost {
+    /// Its name.
+    pub interface: String,
+    /// The node's subnets.
+    pub subnets: Vec<IpNetwork>,
+    /// Those whose external traffic is masqueraded.
+    pub masqueraded: Vec<IpNetwork>,
+    /// The external destinations that are exempt from masquerading.
+    pub exempt: Vec<IpNetwork>,
+    /// The pod ranges.
+    pub ranges: Vec<IpNetwork>,
+    /// Those of them that belong to linked clusters.
+    pub linked: Vec<IpNetwork>,
+    /// The Service ranges.
+    pub service_ranges: Vec<IpNetwork>,
+    /// The addresses of the DNS server.
+    pub dns: Vec<IpAddr>,
+    /// The node's addresses in its subnets.
+    pub gateways: Vec<IpAddr>,
+    /// Whether link-local traffic of pods may leave the node.
+    pub forwards_link_local: bool,
+    /// The subnets of foreign peers, each with the node's address that it reaches beside the tunnel.
+    pub beside_tunnel: Vec<(IpNetwork, IpAddr)>,
+    /// The node's subnets, if packets for all others must be encrypted.
+    pub encrypted_beyond: Option<Vec<IpNetwork>>,
+    /// Whether the eBPF programs run.
+    pub has_fast_path: bool,
+    /// What the host must send to the switch instead of routing it.
+    pub detour: Detour,
+    /// The address that the host translates in place of its NAT gateway.
+    pub nat: Option<Nat>,
+    /// The pods that other machines may connect to directly, unless that is all of them.
+    pub routable: Option<Vec<IpAddr>>,
+}
+
+/// What the host would route to another node unencrypted.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Detour {
+    /// What pods must reach only through the tunnel, besides the cluster's ranges.
+    pub tunnelled: Vec<IpNetwork>,
+    /// The host ports of other nodes.
+    pub host_ports: BTreeSet<HostPortRange>,
+    /// The host's addresses that other nodes accept from the tunnel. Any other source is translated.
+    pub sources: BTreeSet<IpAddr>,
+    /// The addresses that the host reaches only through the tunnel.
+    pub hosts: BTreeSet<IpAddr>,
+    /// The port from which it reaches them directly.
+    pub tunnel_port: u16,
+}
+
+impl HostState {
+    pub(crate) fn plan(draft: &mut Draft<'_>, addresses: &Addresses, paths: &Paths) -> Self {
+        let config = draft.config;
+        let host = draft.host;
+        let mut state = Self::default();
+
+        let guard = TunnelGuard::of(draft);
+        // The guard has to stay while the node has no address.
+        let may_replace_table = host.underlay.is_some() || !host.has_table;
+        if config.secondary {
+            let untracked = vec![config.overlay.vxlan_port, config.overlay.gossip_port];
+            state.table = may_replace_table.then_some(Table { untracked, guard, host: None });
+            return state;
+        }
+
+        let Some(interface) = Interface::plan(draft, paths) else { return state };
+
+        // The programs' route lookups fail without forwarding.
+        let looks_up_routes = host.has_fast_path && (guard.is_some() || config.routing.direct);
+        let looked_up = draft.underlay_address().filter(|_| looks_up_routes);
+        state.sysctls = Some(Sysctls {
+            interface: config.host.interface.clone(),
+            underlay: host.underlay.as_ref().map(|underlay| underlay.interface.clone()),
+            ipv6: interface.gateways.iter().chain(&looked_up).any(IpAddr::is_ipv6),
+        });
+
+        // Until all of its inputs are known, the table of the previous run keeps connections alive.
+        let is_synced = draft.compiled.is_synced();
+        state.table = (is_synced && may_replace_table).then(|| Table {
+            // A node with an alias opens all its paths from the inside, as a stateful firewall expects.
+            untracked: Vec::from_iter((!draft.has_alias()).then_some(config.overlay.vxlan_port)),
+            guard,
+            host: Some(TableHost::of(draft, addresses, paths, &interface)),
+        });
+        state.has_accept_rules = is_synced.then_some(config.firewall.accept_rules);
+        state.interface = Some(interface);
+
+        state
+    }
+}
+
+impl Interface {
+    /// Returns `None` until the node has a subnet.
+    fn plan(draft: &mut Draft<'_>, paths: &Paths) -> Option<Self> {
+        let underlay = draft.host.underlay.as_ref();
+        let services = &draft.compiled.service_tables;
+        let overlap =
+            underlay.and_then(|own| ranges::underlay_problem(services.ranges(), own.address));
+        draft.report(Subject::UnderlayOverlap, overlap);
+
+        // Below its minimum MTU, the kernel removes IPv6 from an interface. Keep IPv4 working.
+        let mtu_problem = underlay.and_then(|own| mtu::problem(own, draft.encrypts(), draft.lease));
+        let has_ipv6 = mtu_problem.is_none();
+        let is_usable = |address: &IpAddr| address.is_ipv4() || has_ipv6;
+        draft.report(Subject::Mtu, mtu_problem);
+
+        let gateways = Vec::from_iter(draft.lease.gateways().into_iter().filter(is_usable));
+        if gateways.is_empty() {
+            return None;
+        }
+
+        let has_family =
+            |range: &IpNetwork| gateways.iter().any(|ip| ip.is_ipv4() == range.is_ipv4());
+        let of_pods =
+            draft.config.lease.ranges.iter().copied().filter(|range| is_usable(&range.ip()));
+        let others =
+            services.ranges().iter().copied().chain(paths.linked_ranges()).filter(has_family);
+
+        Some(Self {
+            mtu: mtu::of_pods(underlay, draft.encrypts()),
+            dns: services.names().iter().copied().filter(is_usable).collect(),
+            ranges: of_pods.chain(others).collect(),
+            gateways,
+        })
+    }
+}
+
+impl TunnelGuard {
+    fn of(draft: &Draft<'_>) -> Option<Self> {
+        Some(Self {
+            address: SocketAddr::new(draft.underlay_address()?, draft.config.overlay.vxlan_port),
+            device: draft.host.tunnel_device.clone()?,
+            vni: draft.config.overlay.vni,
+            has_fast_path: draft.host.has_fast_path,
+        })
+    }
+}
+
+impl TableHost {
+    fn of(draft: &Draft<'_>, addresses: &Addresses, paths: &Paths, interface: &Interface) -> Self {
+        let config = draft.config;
+        let subnets = draft.lease.subnets();
+        let linked = paths.linked_ranges();
+        let service_ranges = draft.compiled.service_tables.ranges();
+
+        let of_flannel = config.lease.ranges.iter().filter(|_| paths.expects_flannel_pods);
+        let foreign = config.peers.vxlan.iter().map(|peer| &peer.subnet).chain(of_flannel);
+        let beside_tunnel = foreign.filter_map(|subnet| Some((*subnet, draft.underlay_address()?)));
+        let unencrypted = || [subnets.clone(), networks_in(draft, service_ranges)].concat();
+
+        Self {
+            interface: config.host.interface.clone(),
+            masqueraded: if config.host.masquerade { subnets.clone() } else { Vec::new() },
+            exempt: config.routing.no_masquerade.clone(),
+            ranges: [&config.lease.ranges[..], &linked].concat(),
+            linked,
+            service_ranges: service_ranges.to_vec(),
+            dns: interface.dns.clone(),
+            gateways: interface.gateways.clone(),
+            forwards_link_local: config.link_local.forward,
+            beside_tunnel: beside_tunnel.collect(),
+            encrypted_beyond: draft.requires_encryption().then(unencrypted),
+            has_fast_path: draft.host.has_fast_path,
+            detour: Detour::of(draft, addresses, paths),
+            nat: paths.translated,
+            routable: draft.ports.routable.clone(),
+            subnets,
+        }
+    }
+}
+
+/// Returns the host's own networks that lie in `ranges` by mistake. It must keep them.
+fn networks_in(draft: &Draft<'_>, ranges: &[IpNetwork]) -> Vec<IpNetwork> {
+    let is_inside = |own: &IpNetwork| {
+        ranges.iter().any(|range| range.contains(own.ip()) && range.prefix() < own.prefix())
+    };
+    let inside = draft.host.subnets.shared.iter().map(|subnet| subnet.address).filter(is_inside);
+    inside.flat_map(|own| IpNetwork::new(own.network(), own.prefix())).collect()
+}
+
+impl Detour {
+    fn of(draft: &Draft<'_>, addresses: &Addresses, paths: &Paths) -> Self {
+        let withheld = addresses.withheld.iter().copied();
+        let tunnelled = Vec::from_iter(withheld.filter(|prefix| prefix.prefix() > 0));
+
+        // Several nodes behind NAT may have the same private address.
+        let has_own_sources = !tunnelled.is_empty() && !paths.is_behind_nat;
+        let sources = paths.local.iter().copied().chain(draft.underlay_address());
+
+        Self {
+            tunnelled,
+            host_ports: addresses.host_ports.clone(),
+            sources: sources.filter(|_| has_own_sources).collect(),
+            hosts: addresses.reachable_kubelets(draft),
+            tunnel_port: draft.config.overlay.vxlan_port,
+        }
+    }
+}

@@ -1,0 +1,104 @@
+//! What the eBPF programs need to know besides the switch's tables.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use conf::Bypass;
+use ipnetwork::IpNetwork;
+use vswitch::mac::Mac;
+use vswitch::observe::Observer;
+use vswitch::port::PortIx;
+use vswitch::tables::{Route, Tables};
+
+use crate::draft::Draft;
+use crate::inputs::peer_capabilities::PeerCapabilities;
+use crate::paths::tunnels::{self, Tunnels};
+
+/// How the kernel reaches each port and peer.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct KernelRoutes {
+    /// The host end of each pod that the programs may forward for.
+    pub veths: BTreeMap<PortIx, u32>,
+    /// The peers that run the fast path, by VTEP address.
+    pub fast_peers: BTreeSet<Mac>,
+    /// Those of them that have direct routing enabled.
+    pub direct_peers: BTreeSet<Mac>,
+    /// Those of them that also answer TCP and tunnel probes.
+    pub answering_peers: BTreeSet<Mac>,
+    /// The peers whose path through the host's stack is down. An unknown rule may be the reason.
+    pub blocked_peers: BTreeSet<Mac>,
+    /// The nodes that may be forwarding without their daemon.
+    pub watched_nodes: BTreeSet<Mac>,
+    /// The peers that now require encryption. Their routes get no grace period.
+    pub refusing_peers: BTreeSet<Mac>,
+    /// The ports whose traffic a capture needs in the switch, for as long as the daemon runs.
+    pub observed: BTreeSet<PortIx>,
+    /// This node's subnets.
+    pub subnets: Vec<IpNetwork>,
+}
+
+impl KernelRoutes {
+    pub(crate) fn plan(draft: &Draft<'_>, tunnels: &Tunnels, tables: &Tables) -> Option<Self> {
+        if !draft.host.has_fast_path {
+            return None;
+        }
+
+        let peers_with = |has: fn(PeerCapabilities) -> bool| -> BTreeSet<Mac> {
+            let peers = draft.peers().filter(|peer| has(PeerCapabilities::of(peer)));
+            peers.map(|peer| peer.vtep_mac).collect()
+        };
+        let is_cautious = draft.config.fast_path.bypass != Bypass::Always;
+        let blocked = draft.peers().filter(|peer| is_cautious && tunnels.down.contains(&peer.id));
+        let blocked_peers = BTreeSet::from_iter(blocked.map(|peer| peer.vtep_mac));
+
+        let ports = draft.ports.veths.keys().copied().chain([PortIx::HOST]);
+        let is_observed = |port: &PortIx| {
+            draft.ports.observers.iter().any(|observer| needs_in_switch(observer, tables, *port))
+        };
+
+        Some(Self {
+            veths: draft.ports.veths.clone(),
+            fast_peers: peers_with(|peer| peer.has_fast_path),
+            direct_peers: &peers_with(|peer| peer.routes_directly) - &blocked_peers,
+            answering_peers: peers_with(|peer| peer.answers_all_probes),
+            blocked_peers,
+            watched_nodes: tunnels.watched().clone(),
+            refusing_peers: tunnels::refusing(draft).map(|peer| peer.vtep_mac).collect(),
+            observed: ports.filter(is_observed).collect(),
+            subnets: draft.lease.subnets(),
+        })
+    }
+}
+
+/// Whether a capture may want packets of `port`, which the fast path must then leave to the switch.
+fn needs_in_switch(observer: &Observer, tables: &Tables, port: PortIx) -> bool {
+    let routes = Vec::from_iter(observer.filter().pod.iter().map(|ip| tables.route(*ip)));
+    let is_local = routes.iter().any(|route| matches!(route, Route::Port(_)));
+    // The kernel passes every packet that would be dropped to the switch anyway.
+    !observer.filter().is_dropped && (!is_local || routes.contains(&Route::Port(port)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::Node;
+
+    #[test]
+    fn peers_are_reached_as_they_advertise() {
+        for (software, expected) in [
+            ("weft/0.1.0", [0, 0, 0]),
+            ("weft/0.1.1+ebpf", [1, 0, 0]),
+            ("weft/0.1.1+ebpf.direct", [1, 1, 0]),
+            ("weft/0.1.1+wg.only", [0, 0, 1]),
+        ] {
+            let mut node = Node::new("").with_peer(2, software);
+            node.host.has_fast_path = true;
+            let KernelRoutes { fast_peers, direct_peers, refusing_peers, .. } =
+                node.plan().kernel.as_ref().unwrap();
+            assert_eq!(
+                [fast_peers, direct_peers, refusing_peers].map(BTreeSet::len),
+                expected,
+                "{software}"
+            );
+        }
+    }
+}

@@ -1,0 +1,5 @@
+//! The translations of [`Paths`](crate::paths::Paths) for the switch, the eBPF programs and the host.
+
+pub mod host;
+pub mod kernel;
+pub(crate) mod switch;

@@ -1,0 +1,242 @@
+//! Which way does a packet go, encrypted or not, and from which source?
+//!
+//! The switch's tables, the eBPF maps and the nftables sets are translations of [`Paths`].
+
+pub mod egress;
+mod grace;
+pub mod links;
+pub mod mtu;
+pub mod tunnels;
+mod unattended;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use ipnetwork::IpNetwork;
+use vswitch::tables::{Awaited, EgressTable, Peer};
+
+use self::egress::Egress;
+pub use self::grace::GRACE_PERIOD;
+use self::links::{LinkRoute, LinkRoutes};
+use self::tunnels::Tunnels;
+use crate::addresses::{self, ADVERTISED_MAX, Addresses, GuestPrefix, Nat};
+use crate::draft::Draft;
+use crate::nodes::Nodes;
+
+/// The way to every destination that is not a local port or a Service. Anything else is external.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub struct Paths {
+    /// To the host: its further addresses.
+    pub(crate) local: BTreeSet<IpAddr>,
+    /// To the host, which stands in for its NAT gateway.
+    pub(crate) translated: Option<Nat>,
+    /// Whether the peers may not know the host's addresses, so that its packets need SNAT.
+    pub(crate) is_behind_nat: bool,
+
+    /// Through the tunnel: the subnets and underlay addresses of these nodes.
+    pub(crate) peers: Vec<Peer>,
+    /// Through the tunnel: further addresses, each with its node's underlay address.
+    pub(crate) tunnelled: BTreeMap<IpAddr, IpAddr>,
+    /// The further addresses that serve NodePorts.
+    pub(crate) node_ports: BTreeSet<IpAddr>,
+    /// Through the tunnel: the prefixes of guests.
+    pub(crate) guests: Vec<GuestPrefix>,
+    /// The peers that do not run Weft, and those of them that run flannel.
+    pub(crate) foreign: BTreeSet<IpAddr>,
+    pub(crate) flannel: BTreeSet<IpAddr>,
+    /// Whether the pods of flannel nodes reach the host from their own addresses.
+    pub(crate) expects_flannel_pods: bool,
+    /// The subnets of this host that mean other machines to a peer.
+    pub(crate) shared_subnets: Vec<(IpAddr, IpNetwork)>,
+
+    /// Through a gateway.
+    pub(crate) linked: Vec<LinkRoute>,
+    /// Through the holder of an egress address, for the pods that have one.
+    pub(crate) egress: Arc<EgressTable>,
+
+    /// Nowhere, unless one of the above applies.
+    pub(crate) blocked: Vec<Blocked>,
+    /// The destinations that may return, so that their connections wait instead of being reset.
+    pub(crate) absent: Vec<IpNetwork>,
+    pub(crate) awaited: Awaited,
+}
+
+/// A destination that must not count as external.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Blocked {
+    pub(crate) prefix: IpNetwork,
+    pub(crate) cause: Cause,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Cause {
+    /// It may be a node's, and this node requires encryption.
+    Unencrypted,
+    /// Its node requires encryption, and this one has none.
+    Refused,
+    /// It belongs to a linked cluster, or did until recently.
+    Linked,
+}
+
+impl Paths {
+    pub(crate) fn plan(
+        draft: &Draft<'_>,
+        nodes: &Nodes,
+        addresses: &Addresses,
+        tunnels: &Tunnels,
+        links: &LinkRoutes,
+        egress: &Egress,
+    ) -> Self {
+        let node_ports = draft
+            .advertising_peers()
+            .flat_map(|(_, node)| node.node_port_addresses.iter().take(ADVERTISED_MAX));
+        let is_unmasqueraded = |own| addresses::is_unmasqueraded(draft.config, own);
+        let absent_nodes = tunnels.grace.absent(draft);
+
+        Self {
+            local: draft.own.addresses.clone(),
+            // An alias must not reach the host, or it would bypass the rules for its real addresses.
+            translated: addresses.nat.filter(|_| !draft.has_alias()),
+            is_behind_nat: addresses.nat.is_some(),
+            peers: tunnels.peers.clone(),
+            tunnelled: tunnelled(draft, addresses),
+            node_ports: node_ports.copied().collect(),
+            guests: addresses.guest_prefixes.clone(),
+            foreign: nodes.foreign.clone(),
+            flannel: nodes.flannel.clone(),
+            expects_flannel_pods: !nodes.flannel.is_empty()
+                && draft.underlay_address().is_some_and(is_unmasqueraded),
+            shared_subnets: addresses.shared_subnets(draft),
+            linked: links.routes.values().cloned().collect(),
+            egress: Arc::clone(&egress.routes.table),
+            blocked: blocked(draft, addresses, links, &absent_nodes),
+            awaited: tunnels.grace.awaited(draft),
+            absent: absent(draft, addresses, links, absent_nodes),
+        }
+    }
+
+    /// Whether a destination is absent or in its grace period, so that time alone changes the paths.
+    pub fn awaits_any(&self) -> bool {
+        self.awaited != Awaited::Nobody || !self.absent.is_empty()
+    }
+
+    /// Returns why `address` is unreachable if it has no route.
+    pub(crate) fn cause(&self, address: IpAddr) -> Option<Cause> {
+        let covering = self.blocked.iter().filter(|blocked| blocked.prefix.contains(address));
+        covering.max_by_key(|blocked| blocked.prefix.prefix()).map(|blocked| blocked.cause)
+    }
+
+    /// The addresses of linked clusters, which the host treats like the cluster's own.
+    pub(crate) fn linked_ranges(&self) -> Vec<IpNetwork> {
+        let linked = self.blocked.iter().filter(|blocked| blocked.cause == Cause::Linked);
+        linked.map(|blocked| blocked.prefix).collect()
+    }
+}
+
+/// Maps each further address to its node. One that several nodes have, as with anycast, is left to the
+/// network unless encryption is required.
+fn tunnelled(draft: &Draft<'_>, addresses: &Addresses) -> BTreeMap<IpAddr, IpAddr> {
+    let mut owners = BTreeMap::<IpAddr, Option<IpAddr>>::new();
+    for peer in draft.peers() {
+        let node = Some(peer.underlay);
+        let choose = |owner: &mut Option<IpAddr>| {
+            *owner = node.min(*owner).filter(|_| draft.requires_encryption());
+        };
+        for address in addresses.tunnelled_to(peer.id) {
+            owners.entry(*address).and_modify(choose).or_insert(node);
+        }
+    }
+
+    owners.retain(|address, _| !draft.host.addresses.contains(address));
+    owners.into_iter().filter_map(|(address, owner)| Some((address, owner?))).collect()
+}
+
+fn blocked(
+    draft: &Draft<'_>,
+    addresses: &Addresses,
+    links: &LinkRoutes,
+    absent_nodes: &[IpNetwork],
+) -> Vec<Blocked> {
+    let because = |cause| move |prefix| Blocked { prefix, cause };
+
+    let is_withheld = |prefix: &IpNetwork| {
+        draft.requires_encryption()
+            && (prefix.prefix() == 0 || !addresses::is_external(draft.config, prefix.ip()))
+    };
+    let absent = absent_nodes.iter().copied().filter(is_withheld);
+    let unencrypted = absent.chain(addresses.withheld.iter().copied());
+
+    let refusing = tunnels::refusing(draft);
+    let refused = refusing.flat_map(|peer| addresses.further_of(peer.id).chain([peer.underlay]));
+    let refused = refused.filter(|address| !draft.host.addresses.contains(address));
+
+    let linked = links.routes.values().flat_map(|route| &route.ranges).chain(&links.quarantined);
+
+    (unencrypted.map(because(Cause::Unencrypted)))
+        .chain(refused.map(IpNetwork::from).map(because(Cause::Refused)))
+        .chain(linked.copied().map(because(Cause::Linked)))
+        .collect()
+}
+
+/// Adds what else may return to the subnets and underlay addresses of the `absent` nodes.
+fn absent(
+    draft: &Draft<'_>,
+    addresses: &Addresses,
+    links: &LinkRoutes,
+    mut absent: Vec<IpNetwork>,
+) -> Vec<IpNetwork> {
+    if grace::awaits_all(draft.run) && !addresses::are_known(draft) {
+        absent.extend(addresses::everything());
+    }
+
+    let inactive = draft.map.members.values().filter(|member| !member.state.is_active());
+    for member in inactive {
+        let further = addresses.tunnelled_to(member.id);
+        if !further.is_empty() && absent.contains(&member.underlay.into()) {
+            absent.extend(further.iter().copied().map(IpNetwork::from));
+        }
+    }
+
+    let reachable = links.routes.values().filter(|route| route.is_reachable);
+    absent.extend(reachable.flat_map(|route| &route.ranges));
+    absent.extend(grace::possibly_absent(draft));
+    absent
+}
+
+#[cfg(test)]
+mod tests {
+    use overlay::subnet::MemberState;
+    use vswitch::tables::Route;
+
+    use super::*;
+    use crate::testing::{ENCRYPTING, Node, REQUIRE};
+
+    #[test]
+    fn shared_addresses_have_an_owner_only_if_they_must() {
+        let [two, three, own, shared] =
+            [2, 3, 100, 101].map(|last| IpAddr::from([192, 0, 2, last]));
+        for (settings, expected) in [
+            ("encryption.mode = 'prefer'", vec![(own, three)]),
+            (REQUIRE, vec![(own, three), (shared, two)]),
+        ] {
+            let mut node = Node::new(settings).with_peer(2, ENCRYPTING).with_peer(3, ENCRYPTING);
+            node.attributes_of(2).addresses = [shared].into();
+            node.attributes_of(3).addresses = [own, shared].into();
+            assert_eq!(node.plan().paths().tunnelled, BTreeMap::from_iter(expected));
+        }
+    }
+
+    #[test]
+    fn only_required_encryption_withholds_an_absent_node() {
+        for (settings, expected) in [
+            ("mode = 'prefer'", Route::Outside),
+            ("mode = 'require'", Route::Nobody),
+            ("mode = 'require'\nexternal = ['192.0.2.0/24']", Route::Outside),
+        ] {
+            let mut node = Node::new(&format!("[encryption]\n{settings}")).with_peer(2, ENCRYPTING);
+            node.member(2).state = MemberState::Dead;
+            assert_eq!(node.plan().tables().route([192, 0, 2, 2].into()), expected, "{settings}");
+        }
+    }
+}

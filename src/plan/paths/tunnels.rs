@@ -1,0 +1,269 @@
+//! The tunnel to each other node: whether it is encrypted, its MTU, and its problems.
+
+use std::collections::BTreeSet;
+use std::net::{IpAddr, SocketAddr};
+
+use base64::Engine as _;
+use base64::prelude::BASE64_STANDARD;
+use conf::EncryptionMode;
+use overlay::alias::is_alias;
+use overlay::node_id::NodeId;
+use overlay::path::peers::PathTarget;
+use overlay::path::probe::{PathReport, PathState};
+use overlay::subnet::{Member, Profile, inner_mtu};
+use overlay::wireguard::{Key, OVERHEAD};
+use vswitch::mac::Mac;
+use vswitch::tables::Peer;
+
+use super::grace::{self, Grace};
+use super::mtu::before_encryption;
+use super::unattended::Unattended;
+use crate::draft::{Draft, Subject};
+use crate::inputs::Handover;
+use crate::inputs::peer_capabilities::PeerCapabilities;
+
+/// Maximum number of unreachable nodes that a node advertises by name.
+const UNREACHABLE_MAX: usize = 32;
+
+/// The tunnels of a node.
+#[derive(Debug, Default)]
+pub struct Tunnels {
+    /// The peers whose datagrams are encrypted.
+    pub sessions: Vec<Session>,
+    /// The peers whose paths are probed.
+    pub targets: Vec<PathTarget>,
+    /// Those whose probes get no answer.
+    pub down: BTreeSet<NodeId>,
+    /// Whether this daemon has just restarted, or a peer has just disappeared.
+    pub is_in_grace: bool,
+    pub(super) peers: Vec<Peer>,
+    pub(super) grace: Grace,
+    unattended: Unattended,
+}
+
+/// An encrypted tunnel.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Session {
+    /// The peer's socket.
+    pub to: SocketAddr,
+    /// Its public key. Until that arrives, nothing is sent.
+    pub key: Option<Key>,
+}
+
+/// How the packets to a peer are protected.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Protection {
+    /// Not at all.
+    Plaintext,
+    /// Both nodes encrypt.
+    Encrypted,
+    /// One node requires encryption and the other has none, so no packet passes.
+    Mismatch,
+}
+
+impl Protection {
+    /// Returns the protection between `peer` and a node with this `mode`.
+    pub fn between(mode: EncryptionMode, peer: &Member) -> Self {
+        let peer = PeerCapabilities::of(peer);
+        match mode {
+            EncryptionMode::Off if peer.requires_encryption => Self::Mismatch,
+            EncryptionMode::Off => Self::Plaintext,
+            _ if peer.encrypts => Self::Encrypted,
+            EncryptionMode::Prefer => Self::Plaintext,
+            EncryptionMode::Require | _ => Self::Mismatch,
+        }
+    }
+}
+
+/// Returns the live peers that require encryption, if this node has none. Nothing is sent to them.
+pub(crate) fn refusing<'a>(draft: &Draft<'a>) -> impl Iterator<Item = &'a Member> + use<'a> {
+    let mode = draft.config.encryption.mode;
+    draft.peers().filter(move |peer| refuses(mode, peer))
+}
+
+fn refuses(mode: EncryptionMode, peer: &Member) -> bool {
+    mode == EncryptionMode::Off && Protection::between(mode, peer) == Protection::Mismatch
+}
+
+impl Tunnels {
+    pub(crate) fn plan(draft: &mut Draft<'_>, previous: &Self) -> Self {
+        let mut tunnels = Self {
+            grace: previous.grace.clone(),
+            unattended: previous.unattended.clone(),
+            ..Self::default()
+        };
+        draft.own.unreachable.clear();
+
+        let underlay = draft.host.underlay.as_ref().filter(|_| draft.phase.may_reach_peers());
+        for member in draft.peers() {
+            let protection = Protection::between(draft.config.encryption.mode, member);
+            if protection == Protection::Encrypted {
+                tunnels.sessions.push(Session::with(draft, member));
+            }
+            if let Some(underlay) = underlay {
+                tunnels.add(draft, member, protection, underlay.mtu);
+            }
+        }
+
+        let unreachable = std::mem::take(&mut draft.own.unreachable);
+        draft.own.is_isolated =
+            !unreachable.is_empty() && unreachable.len() == tunnels.targets.len();
+        draft.own.unreachable = unreachable.into_iter().take(UNREACHABLE_MAX).collect();
+
+        tunnels.unattended.follow(draft, &tunnels.peers);
+        if underlay.is_some() {
+            tunnels.peers.extend(tunnels.unattended.peers().map(|(_, peer)| peer));
+        }
+        draft.report(Subject::Unattended, tunnels.unattended.problem());
+
+        tunnels.grace.follow(draft, &tunnels.peers);
+        tunnels.is_in_grace = tunnels.grace.lasts(draft.run);
+        draft.own.is_handing_over = match draft.run.handover {
+            Some(Handover::Giving) => true,
+            Some(Handover::Taken) => grace::awaits_all(draft.run),
+            None => false,
+        };
+
+        tunnels
+    }
+
+    /// Adds the tunnel to a live peer, and reports its problems.
+    fn add(
+        &mut self,
+        draft: &mut Draft<'_>,
+        member: &Member,
+        protection: Protection,
+        own_mtu: u16,
+    ) {
+        let to = SocketAddr::new(member.underlay, member.vxlan_port);
+        let is_encrypted = protection == Protection::Encrypted;
+        let both = own_mtu.min(member.underlay_mtu);
+        let max = if is_encrypted { before_encryption(both) } else { both };
+        self.targets.push(PathTarget {
+            id: member.id,
+            to,
+            vtep_mac: member.vtep_mac,
+            max,
+            // A VXLAN endpoint that is not a Weft daemon does not answer probes.
+            answers: PeerCapabilities::of(member).runs_weft,
+        });
+
+        let probes = draft.probes;
+        let report = probes.paths.get(&member.id);
+        if !refuses(draft.config.encryption.mode, member) {
+            let mtu = report.map_or(max, |report| report.mtu.min(max));
+            self.peers.push(Peer {
+                name: member.name.clone(),
+                underlay: to,
+                vtep_mac: member.vtep_mac,
+                mtu: inner_mtu(mtu, member.underlay),
+                leases: member.prefixes().collect(),
+            });
+        }
+
+        let is_down = report.is_some_and(|report| report.state == PathState::Down);
+        if is_down {
+            self.down.insert(member.id);
+        }
+        if is_down || protection == Protection::Mismatch {
+            draft.own.unreachable.insert(member.id);
+            let problem = describe_down(draft, member, protection);
+            draft.report(Subject::PathDown(member.underlay), Some(problem));
+        }
+
+        let overhead = if is_encrypted { OVERHEAD } else { 0 };
+        let problem = report.and_then(|report| describe_reduced_mtu(member, report, overhead));
+        draft.report(Subject::PathNarrow(member.underlay), problem);
+    }
+
+    /// The nodes that stay peers although gossip has lost them, because their kernel forwards.
+    pub fn unattended(&self) -> impl Iterator<Item = NodeId> {
+        self.unattended.peers().map(|(id, _)| id)
+    }
+
+    /// The VTEP addresses of the nodes whose kernel is probed for that.
+    pub(crate) fn watched(&self) -> &BTreeSet<Mac> {
+        self.unattended.watched()
+    }
+
+    /// Whether the path to the node at `address` is probed.
+    pub fn probes(&self, address: IpAddr) -> bool {
+        self.targets.iter().any(|target| target.to.ip() == address)
+    }
+}
+
+impl Session {
+    fn with(draft: &Draft<'_>, peer: &Member) -> Self {
+        let attributes = draft.attributes.others.get(&peer.id);
+        let bytes = attributes.and_then(|node| BASE64_STANDARD.decode(&node.tunnel_key).ok());
+        Self {
+            to: SocketAddr::new(peer.underlay, peer.vxlan_port),
+            key: bytes.and_then(|bytes| bytes.try_into().ok()),
+        }
+    }
+}
+
+fn describe_down(draft: &Draft<'_>, member: &Member, protection: Protection) -> String {
+    let Profile { name, underlay, vxlan_port, .. } = &*member.profile;
+    if protection == Protection::Mismatch {
+        format!(
+            "the pods of node {name} are unreachable, because one of the two nodes requires encryption and \
+             the other has none: set `mode` under [encryption] on both"
+        )
+    } else if draft.has_alias() || is_alias(*underlay) {
+        format!(
+            "data path to node {name} is down although the node is alive: its pods are unreachable. See PATH in \
+             `weft nodes` on both nodes, and `weft counters` on their relay"
+        )
+    } else {
+        format!(
+            "data path to node {name} ({underlay}) is down although the node is alive: its pods are \
+             unreachable. Check that UDP port {vxlan_port} is open between the nodes in both \
+             directions. Tunnel packets are untracked, so a rule for conntrack state NEW misses them. \
+             A node behind a firewall that admits only replies needs `nat = \"always\"` under [sites]"
+        )
+    }
+}
+
+/// Path MTUs exclude the `overhead` of encryption.
+fn describe_reduced_mtu(member: &Member, report: &PathReport, overhead: u16) -> Option<String> {
+    let Profile { name, underlay, .. } = &*member.profile;
+    let mtu = report.mtu + overhead;
+    let both = report.max + overhead;
+    (mtu < both).then(|| {
+        format!(
+            "path MTU to node {name} ({underlay}) is {mtu} bytes, below the interface MTU of {both}: pod \
+             traffic is limited to it. Find the link with the smaller MTU, or set `mtu = {mtu}` \
+             under [underlay]"
+        )
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::Node;
+
+    #[test]
+    fn a_tunnel_follows_the_modes_of_both_ends() {
+        for (mode, peer, protection, mtu) in [
+            ("off", "weft/0.1.1+wg", Protection::Plaintext, Some(1450)),
+            ("off", "weft/0.1.1+wg.only", Protection::Mismatch, None),
+            ("prefer", "weft/0.1.1", Protection::Plaintext, Some(1450)),
+            ("prefer", "weft/0.1.1+wg", Protection::Encrypted, Some(1418)),
+            ("require", "weft/0.1.1", Protection::Mismatch, Some(1450)),
+        ] {
+            let mut node = Node::new(&format!("encryption.mode = '{mode}'")).with_peer(2, peer);
+            let plan = node.plan();
+
+            let is_reported = plan.problems.contains_key(&Subject::PathDown([192, 0, 2, 2].into()));
+            assert_eq!(is_reported, protection == Protection::Mismatch, "{mode} with {peer}");
+            assert_eq!(plan.attributes.is_isolated, is_reported);
+            assert_eq!(
+                plan.tunnels.sessions.len(),
+                usize::from(protection == Protection::Encrypted)
+            );
+            assert_eq!(plan.tables().peers().first().map(|peer| peer.mtu), mtu);
+        }
+    }
+}
