@@ -21,6 +21,7 @@ use crate::common::{
     IP, NFT, StopOnDrop, TestLab, counted, daemon, eventually, fast_path_obstacle, nft,
     require_labs, require_programs, run, unexpected_problems, within,
 };
+use crate::control_plane::{Source, SourcedLab};
 
 const NODES: [&str; 2] = ["n1", "n2"];
 const REQUIRE: &str = "[encryption]\nmode = \"require\"\n";
@@ -258,6 +259,43 @@ fn every_address_of_a_node_is_reached_through_the_tunnel() {
     lab.wait_for_map(&["n1"], PATIENCE).unwrap();
     eventually("the address is named", || reports(&lab, "n1", "cannot reach 192.168.77.102"));
     assert!(targets.iter().all(|(to, _)| tcp(&client.namespace, to.parse().unwrap()).is_err()));
+    lab.finish();
+}
+
+#[test]
+fn the_external_ip_of_a_node_is_reached_through_the_tunnel() {
+    const PUBLIC: [u8; 4] = [198, 51, 100, 2];
+    require_labs();
+    require_programs(&[NFT]);
+    let extra = REQUIRE.to_owned();
+    let config = LabConfig { nodes: 2, pods_per_node: 1, extra, ..LabConfig::new("public") };
+    let lab = SourcedLab::up(Source::Kubernetes, config);
+
+    let store = lab.store().unwrap();
+    let mut object = store.get("nodes", "", "n2").unwrap();
+    let declared = object["status"]["addresses"].as_array_mut().unwrap();
+    declared.push(json!({"type": "ExternalIP", "address": IpAddr::from(PUBLIC)}));
+    store.set("nodes", &object);
+
+    serve(&lab, "n2", 80);
+    serve(&lab, "n2-p1", 80);
+    expose(&lab, 30_001, pod(&lab, "n2-p1").addresses[0]);
+    let reaches = |from: &str, port: u16, server: &str| {
+        tcp(&lab.namespace(from).unwrap(), (PUBLIC, port).into())
+            .is_ok_and(|reply| reply.server == server)
+    };
+    let cases = [
+        ("n1-p1", 80, "n2"),
+        ("n2-p1", 80, "n2"),
+        ("n1-p1", 30_001, "n2-p1"),
+        ("n1", 30_001, "n2-p1"),
+    ];
+
+    // The lab has no NAT gateway, so only the tunnel leads there.
+    for (from, port, server) in cases {
+        eventually(&format!("{from} reaches port {port}"), || reaches(from, port, server));
+    }
+    eventually("n1 has no problem", || unexpected_problems(&lab, "n1").is_empty());
     lab.finish();
 }
 

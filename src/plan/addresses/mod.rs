@@ -5,6 +5,7 @@
 
 mod own;
 mod prefixes;
+mod public;
 mod saved;
 mod site_problems;
 mod sites;
@@ -74,6 +75,8 @@ pub struct Addresses {
     ranges: Vec<IpNetwork>,
     /// This node's addresses, if it advertises another than its host's.
     pub nat: Option<Nat>,
+    /// Its public address, if a NAT gateway has one for it alone.
+    pub(crate) translated: Option<Nat>,
     /// The prefixes that are routed to the guests of other nodes.
     pub guest_prefixes: Vec<GuestPrefix>,
     /// What may be another node's, so that pods must not reach it unencrypted. Empty unless
@@ -133,7 +136,9 @@ impl Memory {
 impl Addresses {
     pub(crate) fn plan(draft: &mut Draft<'_>, memory: &mut Memory) -> Self {
         let nat = Nat::of(draft);
-        let own_problem = own::advertise(draft, nat);
+        draft.own.site = draft.probes.sites.public.filter(|_| draft.has_alias());
+        let translated = public::translated(draft, nat);
+        let own_problem = own::advertise(draft, nat, translated);
         memory.sites.follow(draft);
 
         let members = || draft.map.members.values();
@@ -151,6 +156,7 @@ impl Addresses {
                 .collect(),
             ranges: draft.cluster_ranges().collect(),
             nat,
+            translated,
             ..Self::default()
         };
         addresses.guest_prefixes = prefixes::of_peers(draft, &addresses);
@@ -207,6 +213,12 @@ impl Addresses {
     /// Every address that is known to be a node's, in any role.
     pub fn all(&self) -> impl Iterator<Item = IpAddr> {
         self.nodes.values().flat_map(|node| &node.further).copied().chain(self.official())
+    }
+
+    /// The addresses that nodes have told each other, including those that mean another machine here.
+    fn claimed(&self) -> BTreeSet<IpAddr> {
+        let advertised = self.nodes.values().flat_map(|node| node.further.union(&node.set_aside));
+        advertised.chain(&self.underlays).copied().collect()
     }
 
     /// The addresses of each live node that policies and the flow log add to its official ones.

@@ -40,16 +40,20 @@ pub fn are_advertised(config: &Settings) -> bool {
 }
 
 /// Sets the attributes about this node's addresses. Returns a problem if they exceed a limit.
-pub(super) fn advertise(draft: &mut Draft<'_>, nat: Option<Nat>) -> Option<String> {
-    draft.own.site = draft.probes.sites.public.filter(|_| draft.has_alias());
+pub(super) fn advertise(
+    draft: &mut Draft<'_>,
+    nat: Option<Nat>,
+    translated: Option<Nat>,
+) -> Option<String> {
     if !are_advertised(draft.config) {
         return None;
     }
 
-    let further = further(draft);
+    let public = translated.filter(|_| translated != nat).map(|nat| nat.public);
+    let further = Vec::from_iter(public.into_iter().chain(further(draft)));
     let addresses = BTreeSet::from_iter(further.iter().copied().take(ADVERTISED_MAX));
-    let host_ports = host_ports(draft, &addresses, nat);
-    let serving = draft.compiled.service_tables.node_addresses().iter().copied();
+    let host_ports = host_ports(draft, &addresses, nat, public);
+    let serving = draft.compiled.service_tables.node_addresses().iter().copied().chain(public);
 
     draft.own.node_port_addresses = serving.filter(|own| addresses.contains(own)).collect();
     draft.own.host_ports = host_ports.iter().copied().take(PORT_RANGES_MAX).collect();
@@ -84,6 +88,7 @@ fn host_ports(
     draft: &Draft<'_>,
     further: &BTreeSet<IpAddr>,
     nat: Option<Nat>,
+    public: Option<IpAddr>,
 ) -> Vec<HostPortRange> {
     if !draft.encrypts() {
         return Vec::new();
@@ -97,6 +102,7 @@ fn host_ports(
         }
         if draft.underlay_address() == Some(address) {
             ports.insert((nat.map_or(address, |nat| nat.public), protocol.number(), port));
+            ports.extend(public.map(|public| (public, protocol.number(), port)));
         }
     }
     HostPortRange::merge(ports)

@@ -10,6 +10,7 @@ use overlay::node_id::NodeId;
 use overlay::subnet::Member;
 
 use super::own::PORT_RANGES_MAX;
+use super::public::{Unclaimed, unclaimed};
 use super::saved::SavedAddresses;
 use super::{Addresses, PREFIXES_MAX, are_known, everything, is_external};
 use crate::draft::Draft;
@@ -102,7 +103,9 @@ impl Withheld {
         saved.follow(current, is_complete, draft.now);
         former.into_iter().for_each(|own| saved.forget(own));
 
-        strangers(draft).or_else(|| self.stranded(draft, addresses))
+        strangers(draft)
+            .or_else(|| self.stranded(draft, addresses))
+            .or_else(|| unreachable_public(draft, addresses))
     }
 
     /// Notes which nodes are down, and returns those that have been removed.
@@ -227,18 +230,8 @@ fn of_hosts(draft: &Draft<'_>, addresses: &Addresses, others: &[&Member]) -> BTr
     let further = others.iter().flat_map(|member| addresses.further_of(member.id));
     let further = further.filter(|address| !is_external(draft.config, *address));
 
-    // A Node's other addresses, such as a cloud's ExternalIP, belong to a NAT gateway.
-    let advertises_all = |member: &&Member| {
-        let attributes = draft.attributes.others.get(&member.id);
-        attributes.is_some_and(|node| !node.tunnel_key.is_empty())
-            && !PeerCapabilities::of(member).hides_addresses
-    };
-    let complete = others.iter().copied().filter(advertises_all);
-    let complete = complete.chain(draft.gossip.members.get(&draft.id()));
-    let complete = BTreeSet::from_iter(complete.map(|member| &*member.name));
-    let silent = draft.state.nodes().filter(|node| !complete.contains(&*node.name));
-
-    further.chain(silent.flat_map(|node| node.addresses.iter().copied())).collect()
+    let unclaimed = unclaimed(draft, addresses).map(|unclaimed| unclaimed.address);
+    further.chain(unclaimed).collect()
 }
 
 /// Describes the Nodes that have never run Weft.
@@ -252,6 +245,24 @@ fn strangers(draft: &Draft<'_>) -> Option<String> {
         format!(
             "pods cannot reach the hosts {names}, because encryption is required and no Weft \
              daemon has joined from them"
+        )
+    })
+}
+
+/// Describes a public address that its node cannot take, for example because other Nodes have it too.
+fn unreachable_public(draft: &Draft<'_>, addresses: &Addresses) -> Option<String> {
+    let is_withheld = |unclaimed: &Unclaimed<'_>| {
+        !is_external(draft.config, unclaimed.address)
+            && !draft.host.addresses.contains(&unclaimed.address)
+    };
+    let Unclaimed { address, node } = unclaimed(draft, addresses).find(is_withheld)?;
+
+    (draft.peers().next().is_some() && are_known(draft)).then(|| {
+        format!(
+            "pods cannot reach {address}, an address of the Node {}: encryption is required, and no \
+             tunnel leads there. If it belongs to a router or a load balancer, list it in `external` \
+             under [encryption]",
+            node.name
         )
     })
 }

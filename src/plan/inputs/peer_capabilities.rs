@@ -25,8 +25,6 @@ pub struct PeerCapabilities {
     pub routes_directly: bool,
     /// The programs of 0.1.1 answer only unencapsulated UDP probes.
     pub answers_all_probes: bool,
-    /// Release 0.1.1 encrypts, but advertises none of its host's further addresses.
-    pub hides_addresses: bool,
     /// Releases up to 0.1.1 elect an announcer whether or not it can serve the address.
     pub elects_any_announcer: bool,
     /// Releases up to 0.1.1 have only the default pool, and do not advertise it.
@@ -59,7 +57,6 @@ impl PeerCapabilities {
             has_fast_path: suffix.contains(FAST),
             routes_directly: suffix.contains(DIRECT),
             answers_all_probes: suffix.contains(FAST) && !is_second,
-            hides_addresses: is_second,
             elects_any_announcer: is_first || is_second,
             lacks_named_pools: is_first || is_second,
             has_egress_addresses: !(software.is_empty() || is_first || is_second),
@@ -101,7 +98,7 @@ mod tests {
                 .map(PeerCapabilities::parse);
         assert!(!foreign.runs_weft && !foreign.elects_any_announcer);
         assert!(first.runs_weft && first.lacks_long_names && !first.encrypts);
-        assert!(strict.encrypts && strict.requires_encryption && strict.hides_addresses);
+        assert!(strict.encrypts && strict.requires_encryption);
         assert!(!strict.crosses_nat && PeerCapabilities::parse("weft/0.1.2+wg.only").crosses_nat);
         assert!(direct.has_fast_path && direct.routes_directly && !direct.answers_all_probes);
         assert!(!PeerCapabilities::parse("weft/0.1.10").elects_any_announcer);
@@ -110,7 +107,7 @@ mod tests {
     #[test]
     fn own_versions_round_trip() {
         let lenient = PeerCapabilities::parse(&userspace_software(EncryptionMode::Prefer));
-        assert!(lenient.encrypts && !lenient.requires_encryption && !lenient.hides_addresses);
+        assert!(lenient.encrypts && !lenient.requires_encryption);
         let fast = PeerCapabilities::parse(&fast_path_software(false));
         assert!(fast.answers_all_probes && !fast.routes_directly);
         assert!(PeerCapabilities::parse(&removed_software()).is_removed);

@@ -96,8 +96,7 @@ impl Paths {
 
         Self {
             local: draft.own.addresses.clone(),
-            // An alias must not reach the host, or it would bypass the rules for its real addresses.
-            translated: addresses.nat.filter(|_| !draft.has_alias()),
+            translated: addresses.translated,
             is_behind_nat: addresses.nat.is_some(),
             peers: tunnels.peers.clone(),
             tunnelled: tunnelled(draft, addresses),

@@ -1,0 +1,145 @@
+//! The addresses that lead to a node although its host does not have them.
+
+use std::net::IpAddr;
+
+use conf::cluster::Node;
+
+use super::own::Nat;
+use super::{Addresses, needs_tunnel};
+use crate::draft::Draft;
+
+/// Returns the address that a NAT gateway translates to this node's underlay address, and to no other.
+/// Pods reach it through the tunnel, and the host stands in for the gateway.
+pub(super) fn translated(draft: &Draft<'_>, advertised: Option<Nat>) -> Option<Nat> {
+    // An alias must not reach the host, or it would bypass the rules for its real addresses.
+    if advertised.is_some() && !draft.has_alias() {
+        return advertised;
+    }
+
+    let private = draft.underlay_address()?;
+    let is_suitable = |public: &IpAddr| {
+        public.is_ipv4() == private.is_ipv4()
+            && !draft.host.addresses.contains(public)
+            && !draft.is_in_cluster(*public)
+            && draft.encrypts()
+            && needs_tunnel(draft.config, true, *public)
+    };
+
+    let mut candidates = external_ips(draft, private).chain(of_own_site(draft));
+    candidates.find(is_suitable).map(|public| Nat { public, private })
+}
+
+/// Returns the addresses that only this node's Node object has. They stand for the `private` address
+/// only if the object has that too.
+fn external_ips<'a>(draft: &'a Draft<'_>, private: IpAddr) -> impl Iterator<Item = IpAddr> + 'a {
+    let own = draft.state.node(&draft.identity.name).filter(|own| own.addresses.contains(&private));
+    let is_unique = move |address: &IpAddr| {
+        *address != private
+            && draft.state.nodes().filter(|node| node.addresses.contains(address)).count() == 1
+    };
+    own.into_iter().flat_map(|own| own.addresses.iter().copied()).filter(is_unique)
+}
+
+/// Returns the address of this node's site if the node is alone and reachable there, as a cloud server is.
+fn of_own_site(draft: &Draft<'_>) -> Option<IpAddr> {
+    let site = draft.own.site.filter(|_| draft.probes.sites.is_reachable)?;
+    let is_shared = draft.advertising_peers().any(|(_, node)| node.site == Some(site));
+    (!is_shared).then_some(site)
+}
+
+/// An address in a Node object that its node does not advertise, so that no tunnel leads there.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Unclaimed<'a> {
+    pub(super) address: IpAddr,
+    pub(super) node: &'a Node,
+}
+
+/// Returns those of the other nodes.
+pub(super) fn unclaimed<'a>(
+    draft: &Draft<'a>,
+    addresses: &Addresses,
+) -> impl Iterator<Item = Unclaimed<'a>> {
+    let others = draft.state.nodes().filter(|node| *node.name != draft.identity.name);
+    let all = others.flat_map(|node| {
+        node.addresses.iter().map(move |address| Unclaimed { address: *address, node })
+    });
+
+    let claimed = addresses.claimed();
+    all.filter(move |unclaimed| !claimed.contains(&unclaimed.address))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use overlay::sites::Report;
+    use vswitch::tables::Route;
+
+    use super::*;
+    use crate::Subject;
+    use crate::testing::{ENCRYPTING, Node, REQUIRE};
+
+    const PUBLIC: IpAddr = IpAddr::V4(std::net::Ipv4Addr::new(203, 0, 113, 7));
+
+    fn declare(node: &mut Node, number: u8) {
+        node.apply(&format!(
+            "{{apiVersion: v1, kind: Node, metadata: {{name: n{number}}}, status: {{addresses: [\
+             {{type: InternalIP, address: 192.0.2.{number}}}, {{type: ExternalIP, address: {PUBLIC}}}]}}}}"
+        ));
+    }
+
+    fn is_own(node: &mut Node) -> bool {
+        let plan = node.plan();
+        let is_advertised = plan.attributes.addresses.contains(&PUBLIC);
+        assert_eq!(plan.tables().route(PUBLIC) == Route::Host, is_advertised);
+        is_advertised
+    }
+
+    #[test]
+    fn a_node_that_encrypts_takes_its_external_ip_unless_that_is_shared_or_external() {
+        for (settings, expected) in [
+            ("", false),
+            ("encryption.mode = 'prefer'", true),
+            (REQUIRE, true),
+            ("[encryption]\nmode = 'require'\nexternal = ['203.0.113.0/24']", false),
+        ] {
+            let mut node = Node::new(settings);
+            declare(&mut node, 1);
+            assert_eq!(is_own(&mut node), expected, "{settings}");
+            assert!(!node.plan().paths().is_behind_nat);
+
+            declare(&mut node, 2);
+            assert!(!is_own(&mut node), "{settings}");
+        }
+    }
+
+    #[test]
+    fn an_external_ip_is_withheld_and_reported_until_its_node_advertises_it() {
+        let mut node = Node::new(REQUIRE).with_peer(2, ENCRYPTING);
+        node.attributes_of(2).tunnel_key = "key".to_owned();
+        declare(&mut node, 2);
+        assert_eq!(node.plan().tables().route(PUBLIC), Route::Nobody);
+        assert!(node.plan().problems[&Subject::EncryptedNodes].contains("203.0.113.7"));
+
+        node.attributes_of(2).addresses.insert(PUBLIC);
+        assert!(matches!(node.plan().tables().route(PUBLIC), Route::Node(_)));
+        assert!(!node.plan().problems.contains_key(&Subject::EncryptedNodes));
+    }
+
+    #[test]
+    fn a_node_takes_the_address_of_its_site_only_if_it_is_reachable_and_alone() {
+        let mut node = Node::new(REQUIRE).with_peer(2, ENCRYPTING);
+        Arc::make_mut(&mut node.member(1).profile).underlay = [248, 0, 0, 1].into();
+        let mut report = Report::default();
+        report.public = Some(PUBLIC);
+        node.probes.sites = Arc::new(report.clone());
+        assert!(!is_own(&mut node));
+
+        report.is_reachable = true;
+        node.probes.sites = Arc::new(report);
+        assert!(is_own(&mut node));
+
+        node.attributes_of(2).site = Some(PUBLIC);
+        assert!(!is_own(&mut node));
+    }
+}
