@@ -168,7 +168,7 @@ impl Endpoint {
             leases: subnets.into_iter().map(lease).collect(),
             exceptions: Vec::new(),
             state: MemberState::Alive,
-            since: since,
+            since,
             shadowed: false,
         }
     }

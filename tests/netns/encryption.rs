@@ -279,7 +279,16 @@ fn the_external_ip_of_a_node_is_reached_through_the_tunnel() {
 
     serve(&lab, "n2", 80);
     serve(&lab, "n2-p1", 80);
-    expose(&lab, 30_001, pod(&lab, "n2-p1").addresses[0]);
+    let endpoint = pod(&lab, "n2-p1").addresses[0];
+    let manifest = format!(
+        "{{apiVersion: v1, kind: Service, metadata: {{name: web}}, \
+         spec: {{type: NodePort, ports: [{{port: 80, nodePort: 30001}}]}}}}\n---\n\
+         {{apiVersion: discovery.k8s.io/v1, kind: EndpointSlice, addressType: IPv4, \
+         metadata: {{name: web, labels: {{kubernetes.io/service-name: web}}}}, \
+         ports: [{{port: 80}}], endpoints: [{{addresses: [{endpoint}], nodeName: n2}}]}}"
+    );
+    fs::write(lab.manifests().join("web.yaml"), manifest).unwrap();
+
     let reaches = |from: &str, port: u16, server: &str| {
         tcp(&lab.namespace(from).unwrap(), (PUBLIC, port).into())
             .is_ok_and(|reply| reply.server == server)

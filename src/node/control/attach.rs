@@ -57,7 +57,7 @@ impl Control {
         };
         self.pods.check_advertisable(&self.node, attachment, &record)?;
         let checked = self.pods.check_host_ports(
-            &mut self.cx,
+            &self.cx,
             &self.node,
             &mut self.cluster,
             attachment,

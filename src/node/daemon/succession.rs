@@ -193,7 +193,7 @@ mod tests {
     fn saved_configuration_round_trips() {
         let place = tempfile::tempdir().unwrap();
         let file = place.path().join(FORMER_CONFIG);
-        for sample in ["conf/examples/minimal.toml", "conf/examples/full.toml"] {
+        for sample in ["../../conf/examples/minimal.toml", "../../conf/examples/full.toml"] {
             let config = conf::load_settings(Path::new(sample)).unwrap();
             fs::write(&file, serde_json::to_vec(&config).unwrap()).unwrap();
             assert_eq!(in_force(&file).unwrap(), config, "{sample}");

@@ -199,6 +199,7 @@ mod tests {
             object.into(),
         ];
         let file = tempfile::NamedTempFile::new().unwrap();
+        #[expect(clippy::disallowed_methods, reason = "only a file can declare an EgressAddress")]
         std::fs::write(&file, text.join("\n---\n")).unwrap();
         let config = ServiceConfig { authority: Authority::Kubernetes, ..ServiceConfig::default() };
         let (_, state) = conf::source::load(file.path(), config).unwrap();

@@ -14,6 +14,7 @@
 //! through rtnetlink and measured with [`probe`], so no external programs are needed.
 //!
 //! ```no_run
+//! # mod weft { pub use ::lab; }
 //! use weft::lab::{Lab, LabConfig, Labs, probe::Ping};
 //!
 //! # fn main() -> anyhow::Result<()> {

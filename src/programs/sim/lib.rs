@@ -22,6 +22,7 @@
 //!
 //! ```
 //! use std::time::Duration;
+//! # mod weft { pub use ::sim; }
 //! use weft::sim::{Cluster, Faults, Family};
 //!
 //! // Two converged nodes, each with a subnet and one pod.
@@ -35,10 +36,10 @@
 //! let transfer = cluster.tcp(client, server, Family::V4, &data, Duration::from_secs(60));
 //! assert!(transfer.received == data);
 //!
-//! // Within ten seconds of a partition, the peer is declared dead and its pods are unreachable.
+//! // Within 15 seconds of a partition, the peer is declared dead and its grace period is over.
 //! let nodes = cluster.nodes();
 //! cluster.partition(&nodes[..1], &nodes[1..]);
-//! cluster.run_for(Duration::from_secs(10));
+//! cluster.run_for(Duration::from_secs(15));
 //! assert_eq!(cluster.ping(client, address, Duration::from_secs(3)), None);
 //! assert!(!cluster.host(client).take_icmp_errors().is_empty());
 //!

@@ -8,6 +8,7 @@ use super::support::*;
 use overlay::config::LeaseConfig;
 use overlay::gossip::{Event, PersistedState};
 use overlay::subnet::MemberState;
+use plan::paths::GRACE_PERIOD;
 use vswitch::verdict::Reason;
 use weft::sim::{Cluster, Family, Faults, Node, NodeOptions, Pod, PodError, TraceEvent};
 
@@ -24,8 +25,10 @@ fn is_gone(cluster: &Cluster, gone: Node) -> bool {
     })
 }
 
-/// Asserts that `from` cannot reach `to` and gets an ICMP error from its own node.
+/// Asserts that `from` cannot reach `to` and gets an ICMP error from its own node, once the
+/// grace period for the lost node is over.
 fn assert_unreachable(cluster: &mut Cluster, from: Pod, to: Pod) {
+    cluster.run_for(GRACE_PERIOD + SECOND);
     for family in Family::ALL {
         let target = of(cluster, to, family);
         let frame = udp_from(cluster, from, target, 9, b"still there?");
@@ -103,6 +106,11 @@ fn a_node_that_leaves_is_gone_within_a_second() {
         assert!(cluster.run_until(SECOND, |cluster| is_gone(cluster, nodes[2])), "seed {seed}");
         assert!(cluster.run_until(SECOND, |cluster| !cluster.is_running(nodes[2])));
         assert_eq!(cluster.state(nodes[0], nodes[2]), Some(MemberState::Left));
+
+        // It may only be restarting.
+        let target = v4(&cluster, pods[2]);
+        assert_eq!(cluster.ping(pods[0], target, SECOND), None);
+        assert!(cluster.host(pods[0]).take_icmp_errors().is_empty());
         assert_unreachable(&mut cluster, pods[0], pods[2]);
         assert_eq!(cluster.try_add_pod(nodes[2]), Err(PodError::NotRunning));
 

@@ -1,4 +1,4 @@
-//! A simulated daemon's call of [`plan`].
+//! A simulated daemon's call of [`plan()`].
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
