@@ -78,3 +78,21 @@ crash-resets-service-connection-to-node:
   steps:
   - Daemon: [2, Kill]
   - Wait: 6
+
+# It needs a false positive of the filter for Service addresses, which the virtual driver has with this set-up.
+new-tables-break-egress-connection:
+  cluster: {nodes: 2, features: [Egress], focus: External}
+  setup:
+  - {AddPod: {name: 1, node: 1, app: Db}}
+  - {AddPod: {name: 3, node: 2, app: Web}}
+  - {AddPod: {name: 4, node: 1, app: Db}}
+  - {SetBackend: [1, {Pods: Web}]}
+  - {SetService: [1, {exposure: {LoadBalancer: Second}, is_local: false}]}
+  - {SetBackend: [2, {Pods: Db}]}
+  - {SetService: [2, {exposure: NodePort, is_local: false}]}
+  - {SetPolicy: [Admin, {subject: null, direction: Egress, action: Accept, peer: ExternalName, protocol: Tcp}]}
+  - {SetPolicy: [First, {subject: Db, direction: Ingress, action: Accept, peer: {App: Db}, protocol: Udp}]}
+  - {SetPolicy: [Admin, {subject: Db, direction: Egress, action: Accept, peer: ExternalNetwork, protocol: Tcp}]}
+  - {SetEgress: {app: Web, holder: 1}}
+  steps:
+  - {RemovePod: 1}

@@ -332,7 +332,7 @@ impl<'t> Stage<'t> {
             if hit.is_checked(generation) || !self.may_be_asked(ip) {
                 return Served::Plain(Some(hit));
             }
-            if self.is_no_service(&tuple) {
+            if self.is_no_service(&tuple, hit.direction) {
                 // A reply does not validate the flow's original destination.
                 if hit.direction == Direction::Original {
                     self.flows.set_checked(&hit, generation);
@@ -373,15 +373,24 @@ impl<'t> Stage<'t> {
         Served::Translated(Translated::Packet(hit))
     }
 
-    /// Whether the packet is not addressed to a Service.
-    fn is_no_service(&self, tuple: &Tuple) -> bool {
+    /// Whether a packet of an untranslated flow still needs no NAT.
+    fn is_no_service(&self, tuple: &Tuple, direction: Direction) -> bool {
         let class = self.class(tuple.source.0);
-        matches!(decide(self.tables, class, tuple.source.0, target_of(tuple)), Decision::Pass)
+        match decide(self.tables, class, tuple.source.0, target_of(tuple)) {
+            Decision::Pass => true,
+            // The holder of an egress address returns external replies to the pods of other nodes.
+            Decision::HandOn => direction == Direction::Reply,
+            Decision::Choose(_) | Decision::Refuse(_) => false,
+        }
     }
 
     /// Whether the client's next ordinary packet would use the flow as it is.
     pub(super) fn keeps(&self, hit: &Hit, tuple: &Tuple) -> bool {
-        if hit.is_plain() { self.is_no_service(tuple) } else { self.stays(hit, tuple, 0) }
+        if hit.is_plain() {
+            self.is_no_service(tuple, hit.direction)
+        } else {
+            self.stays(hit, tuple, 0)
+        }
     }
 
     /// Whether a new connection with this tuple would find an endpoint.
