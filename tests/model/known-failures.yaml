@@ -17,7 +17,7 @@
   description: >-
     Policies do not always take a node's further address for the node. A `nodes` peer misses it, and an isolated
     pod cannot reach its own node there.
-  symptoms: [WrongExplanation, Unreachable, DeniedArrival, BrokenConnection]
+  symptoms: [WrongExplanation, Unreachable, SilentFault, DeniedArrival, BrokenConnection]
   clients: [Pod]
   targets: [SecondAddress, FloatingAddress]
   needs: [SetPolicy, Egress]
@@ -40,12 +40,14 @@
     - SetEgress: {app: Db, holder: 1}
 
 - name: egress-address-towards-new-node-address
-  description: A pod with an egress address uses it for a node's new address until gossip has announced that.
+  description: >-
+    A pod with an egress address uses it for a node's address that gossip has yet to announce, because the address is
+    new or gossip has restarted.
   symptoms: [WrongSource]
   clients: [Pod]
   targets: [Underlay, ClusterIp, NodePort, HostPort, LoadBalancer]
   needs: [SetEgress]
-  during: [Renumber]
+  during: [Renumber, ToggleMtu]
   scenario:
     cluster: {nodes: 2, features: [Egress], focus: Underlay}
     setup:
@@ -149,7 +151,7 @@
 
 - name: accept-misses-gateway
   description: A `Deny` rule for `nodes` covers the first address of a node's subnet, but an `Accept` rule does not.
-  symptoms: [WrongExplanation, Unreachable, BrokenConnection]
+  symptoms: [WrongExplanation, Unreachable, SilentFault, BrokenConnection]
   clients: [Pod]
   targets: [Gateway]
   needs: [Admin, Accept, Nodes]

@@ -10,14 +10,13 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use model::cluster::{Feature, Node};
-use model::objects::{Pool, SERVICE_NAMES};
 use model::operation::{DaemonEvent, StateFile};
 use rustix::process::{Pid, Signal, kill_process};
 
-use crate::addresses::{POD_RANGES, SERVICE_RANGES, load_balancer_ip, on_underlay};
-use crate::manifests::pool_name;
+use crate::addresses::{POD_RANGES, SERVICE_RANGES, on_underlay};
 use crate::network::{all_nodes, linked_node};
 use crate::testbed::{Daemon, Testbed, pause, retry, shell};
+use model_drivers::settings;
 
 const SNAPSHOT_AGE_MAX: Duration = Duration::from_secs(5);
 
@@ -260,24 +259,7 @@ paths.run = {run:?}
         }
 
         writeln!(text, "[objects]\n{}", self.objects.settings())?;
-        for (feature, mode) in
-            [(Feature::PreferEncryption, "prefer"), (Feature::RequireEncryption, "require")]
-        {
-            if has(feature) {
-                writeln!(text, "[encryption]\nmode = '{mode}'")?;
-            }
-        }
-        for service in 1..=SERVICE_NAMES {
-            for pool in [Pool::First, Pool::Second] {
-                writeln!(text, "[pools.{}]", pool_name(service, pool))?;
-                writeln!(
-                    text,
-                    "addresses = ['{}']\nauto_assign = false",
-                    load_balancer_ip(service, pool)
-                )?;
-            }
-        }
-        Ok(text)
+        Ok(text + &settings::sections(&self.cluster))
     }
 }
 

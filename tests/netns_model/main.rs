@@ -6,40 +6,33 @@
 #[macro_use]
 extern crate harness;
 
-mod addresses;
 mod daemons;
 mod hosts;
-mod manifests;
 mod network;
 mod objects;
 mod pods;
 mod probes;
 mod reports;
-mod run;
-mod search;
 mod testbed;
 mod traffic;
 mod wire;
 
+use std::env;
 use std::process::ExitCode;
-use std::time::Duration;
-use std::{env, fs};
 
 use model::cluster::{Feature, untested_pairs};
-use model::scenario::Scenario;
-use model::{generate, known, scenario};
+use model::{generate, known};
+use model_drivers::search::{self, Case};
+use model_drivers::{addresses, manifests};
 use test_support::common;
 
 use crate::common::{Missing, skip};
-use crate::search::Case;
+use crate::testbed::Testbed;
 
 /// Their clusters have every supported pair of features. They avoid the operations that provoke races
 /// which the list of known failures still lacks.
 const FIXED_SEEDS: [u64; 7] = [988, 4813, 9073, 13_274, 14_975, 18_683, 37_216];
 const FIXED_ROUNDS: usize = 2;
-
-/// Many faults are races, which one run may miss.
-const REPLAYS: usize = 4;
 
 fn main() -> ExitCode {
     // Each test runs several clusters at once.
@@ -61,25 +54,12 @@ fn the_fixed_seeds_have_every_pair_of_features_and_both_data_paths() {
     assert!(clusters.iter().any(|cluster| !cluster.has(Feature::FastPath)));
 }
 
-/// Runs the fixed seeds, or those in `WEFT_SEEDS`, or fresh ones for `WEFT_SOAK_SECONDS`.
 #[test]
 fn generated_scenarios_hold() {
     testbed::require_prerequisites();
 
-    if let Ok(seconds) = env::var("WEFT_SOAK_SECONDS") {
-        let first_seed = env::var("WEFT_SEED").map_or(1, |seed| seed.parse().unwrap());
-        return search::soak(first_seed, Duration::from_secs(seconds.parse().unwrap()));
-    }
-
-    let cases = match env::var("WEFT_SEEDS") {
-        Ok(seeds) => Vec::from_iter(
-            seeds
-                .split_whitespace()
-                .map(|seed| Case::of_seed(seed.parse().unwrap(), search::ROUNDS)),
-        ),
-        Err(_) => Vec::from(FIXED_SEEDS.map(|seed| Case::of_seed(seed, FIXED_ROUNDS))),
-    };
-    search::assert_hold(&cases);
+    let fixed = FIXED_SEEDS.map(|seed| Case::of_seed::<Testbed>(seed, FIXED_ROUNDS));
+    search::assert_generated_hold::<Testbed>(&fixed);
 }
 
 #[test]
@@ -90,33 +70,13 @@ fn generated_upgrades_hold() {
     }
 
     let case = |seed| Case { name: format!("upgrade-{seed}"), scenario: generate::upgrade(seed) };
-    search::assert_hold(&FIXED_SEEDS.map(case));
+    search::assert_hold::<Testbed>(&FIXED_SEEDS.map(case));
 }
 
-/// Runs the shrunk scenarios of fixed faults, or the file `WEFT_SCENARIO`, or shrinks the failure in the
-/// directory `WEFT_SHRINK`.
 #[test]
 fn saved_scenarios_hold() {
     testbed::require_prerequisites();
-
-    if let Some(dir) = env::var_os("WEFT_SHRINK") {
-        panic!("the failure shrinks to\n{}", search::shrink_saved(dir.as_ref()));
-    }
-
-    let cases = match env::var("WEFT_SCENARIO") {
-        Ok(path) => {
-            let scenario = fs::read_to_string(path).unwrap().parse::<Scenario>();
-            let scenario = scenario.unwrap_or_else(|error| panic!("{error}"));
-            let replay =
-                |number| Case { name: format!("replay-{number}"), scenario: scenario.clone() };
-            Vec::from_iter((1..=REPLAYS).map(replay))
-        }
-        Err(_) => {
-            let regressions = scenario::regressions().unwrap().into_iter();
-            regressions.map(|(name, scenario)| Case { name, scenario }).collect()
-        }
-    };
-    search::assert_hold(&cases);
+    search::assert_saved_hold::<Testbed>();
 }
 
 #[test]
@@ -126,5 +86,5 @@ fn known_failures_still_fail() {
     let is_soak = env::var_os("WEFT_SOAK_SECONDS").is_some();
     let mut failures = known::failures().unwrap();
     failures.retain(|failure| is_soak || !failure.is_rare);
-    search::assert_still_fail(&failures);
+    search::assert_still_fail::<Testbed>(&failures);
 }

@@ -5,6 +5,7 @@ use std::fs;
 use anyhow::{Context as _, Result};
 use model::cluster::{Cluster, Feature, Node, Site};
 use model::operation::Outage;
+use model::route::Family;
 use weft::lab::{Impairment, LabConfig, Namespace, Nat, UNDERLAY};
 
 use crate::addresses::{ALIASES, public_address, second_address};
@@ -162,7 +163,7 @@ impl Testbed {
     /// The kernel forgets the mappings of an address that it loses.
     pub(crate) fn reset_nat(&self, node: Node) -> Result<()> {
         let site = self.cluster.site_of(node);
-        let address = public_address(site.unwrap());
+        let address = public_address(site.unwrap(), Family::V4);
         let script = format!(
             "ip address del {address}/24 dev eth0; ip address add {address}/24 dev eth0; \
              ip route replace default via 192.168.77.254"

@@ -1,7 +1,7 @@
 //! What the daemons say: their status, their inventory, `weft explain` and DNS.
 
 use std::collections::BTreeSet;
-use std::net::{IpAddr, SocketAddr};
+use std::net::IpAddr;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
@@ -9,30 +9,30 @@ use hickory_proto::op::{self, Message, ResponseCode};
 use hickory_proto::rr::{Name, RecordType};
 use model::cluster::Node;
 use model::objects::{ObjectName, PodId, PolicyName, SERVICE_NAMES};
-use model::report::{Explanation, Inventory, NodeReport};
-use model::route::{Family, Host, Route};
-use model::violation::{Source, Symptom, Violation};
-use weft::explain::{Query, Verdict};
+use model::report::{Inventory, NodeReport};
+use model::route::Family;
+use model::violation::{Symptom, Violation};
+use model_drivers::explain::wrong_explanations;
+use weft::explain::Query;
 
-use crate::addresses::{Addresses, DNS, cluster_ip, external};
+use crate::addresses::{DNS, cluster_ip, external};
 use crate::common::is_expected;
 use crate::common::service::udp_socket;
-use crate::manifests::{EXTERNAL_NAME, SHOP, families, namespace_name, object_name, pod_name};
+use crate::manifests::{EXTERNAL_NAME, SHOP, families, object_name};
 use crate::pods::container_id;
 use crate::testbed::Testbed;
 
 const DNS_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl Testbed {
-    pub(crate) fn wrong_reports(&self) -> Vec<Violation> {
+    pub(crate) fn check_reports(&self) -> Vec<Violation> {
         match self.cluster.nodes().map(|node| self.report(node)).collect::<Result<Vec<_>>>() {
             Ok(reports) => self.world().check_reports(&reports),
             Err(error) => vec![Violation::new(Symptom::FailedOperation, format!("{error:#}"))],
         }
     }
 
-    /// Returns the wrong answers of `weft explain` and of DNS.
-    pub(crate) fn wrong_answers(&self) -> Vec<Violation> {
+    pub(crate) fn check_answers(&self) -> Vec<Violation> {
         let world = self.world();
         let addresses = self.addresses();
         let mut violations = Vec::new();
@@ -44,14 +44,8 @@ impl Testbed {
             }));
         }
 
-        for route in world.explained_routes() {
-            violations.extend(match self.explain(route, &addresses) {
-                Ok(explanation) => world.check_explanation(route, &explanation),
-                Err(error) => {
-                    Some(Violation::on(route, Symptom::WrongExplanation, format!("{error:#}")))
-                }
-            });
-        }
+        let ask = |node, query: &Query| self.admin(node).explain(query);
+        violations.extend(wrong_explanations(&world, &addresses, ask));
         violations
     }
 
@@ -81,14 +75,13 @@ impl Testbed {
         Ok(violations)
     }
 
-    /// Returns the allowed routes that do not work, unless a node reports a problem.
-    pub(crate) fn unexplained_outage(&self) -> Vec<Violation> {
+    pub(crate) fn check_diagnosis(&self) -> Vec<Violation> {
         let has_problem = |node| self.problems(node).is_ok_and(|problems| !problems.is_empty());
         if self.cluster.nodes().any(has_problem) {
             return Vec::new();
         }
 
-        let mut outages = self.judge().outages();
+        let mut outages = self.lock_judge().outages();
         for pod in self.running_pods() {
             if let Err(error) = self.look_up_external(pod) {
                 outages
@@ -152,49 +145,6 @@ impl Testbed {
             .chain([ObjectName::Egress])
             .filter(|name| names.contains(&object_name(*name)))
             .collect())
-    }
-
-    fn explain(&self, route: Route, addresses: &Addresses) -> Result<Explanation> {
-        let node = route.client.node().context("the client is not in the cluster")?;
-        let from = match route.client {
-            Host::Pod(pod) => format!("{}/{}", namespace_name(pod.namespace()), pod_name(pod)),
-            Host::Node(_) | Host::External | Host::LinkedPod => node.to_string(),
-        };
-
-        let to = addresses.destination(route).context("the target has no address")?;
-        let query = Query {
-            from,
-            to: to.ip().to_string(),
-            port: to.port().to_string(),
-            protocol: None,
-            node: None,
-        };
-        let explained = self.admin(node).explain(&query)?;
-
-        let mut endpoints = BTreeSet::new();
-        for candidate in explained.details.candidates.iter().filter(|candidate| candidate.chosen) {
-            let address = candidate.endpoint.parse::<SocketAddr>()?.ip();
-            endpoints.extend(self.current_owners(address, addresses));
-        }
-
-        let is_forwarded = explained.answer.verdict == Verdict::Forward;
-        Ok(Explanation { is_forwarded, endpoints, reason: explained.answer.reason })
-    }
-
-    /// Of several pods that have had the address, returns only the running one.
-    fn current_owners(&self, address: IpAddr, addresses: &Addresses) -> Vec<Host> {
-        let owners = addresses.owners(address, Host::External).into_iter();
-        let mut hosts = Vec::from_iter(owners.filter_map(|owner| match owner {
-            Source::Host(host) => Some(host),
-            Source::EgressAddress => None,
-        }));
-
-        if let Some(pod) =
-            self.running_pods().into_iter().find(|pod| hosts.contains(&Host::Pod(*pod)))
-        {
-            hosts = vec![Host::Pod(pod)];
-        }
-        hosts
     }
 
     /// Returns the name's addresses, or none for NXDOMAIN. Any other empty answer is an error.

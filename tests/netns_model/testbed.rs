@@ -1,19 +1,23 @@
 //! A lab under traffic, to which the model's operations are applied.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::DerefMut;
+use std::path::Path;
 use std::process::{Child, Command};
 use std::sync::{Arc, Mutex, MutexGuard, RwLock};
 use std::thread;
 use std::time::{Duration, Instant, SystemTime};
 
 use anyhow::{Context as _, Result, ensure};
-use model::cluster::{Cluster, Node};
+use model::cluster::{Cluster, Feature, Node};
 use model::judge::Judge;
 use model::objects::PodId;
 use model::operation::Operation;
 use model::route::Host;
 use model::scenario::Scenario;
+use model::violation::Violation;
 use model::world::World;
+use model_drivers::Driver;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use weft::lab::{Admin, Namespace, WORLD};
 
@@ -48,6 +52,7 @@ pub(crate) struct Shared {
 pub(crate) struct Testbed {
     pub(crate) cluster: Cluster,
     pub(crate) shared: Arc<Shared>,
+    created: Instant,
     /// When the open connections were last renewed.
     pub(crate) settled_at: SystemTime,
     pub(crate) traffic: Traffic,
@@ -68,20 +73,33 @@ impl Drop for Daemon {
     }
 }
 
-impl Testbed {
+impl Driver for Testbed {
+    const TEST: &str = "netns_model";
+    // A cluster mostly waits.
+    const CLUSTERS_PER_CPU: usize = 2;
+    const LACKS: &[Feature] = &[];
+
+    fn can_apply(_: Operation) -> bool {
+        true
+    }
+
     /// Creates the hosts and their networks.
-    pub(crate) fn create(scenario: &Scenario) -> Self {
+    fn create(scenario: &Scenario) -> Self {
         let cluster = &scenario.cluster;
         let lab = network::create(cluster).unwrap();
         let shared = Arc::new(Shared {
             judge: Mutex::new(Judge::new(cluster.clone())),
-            addresses: RwLock::new(Addresses::new(cluster, &lab)),
+            addresses: RwLock::new(Addresses::new(
+                cluster,
+                lab.nodes().iter().map(|node| node.underlay),
+            )),
         });
 
         Self {
             cluster: cluster.clone(),
             traffic: Traffic::new(Arc::clone(&shared)),
             shared,
+            created: Instant::now(),
             settled_at: SystemTime::now(),
             daemons: BTreeMap::new(),
             released: scenario.released_nodes(),
@@ -92,7 +110,7 @@ impl Testbed {
     }
 
     /// Starts the daemons, the servers and the observation of the wires.
-    pub(crate) fn start(&mut self) -> Result<()> {
+    fn start(&mut self) -> Result<()> {
         for name in network::routers(&self.cluster) {
             self.traffic.observe(name, &self.lab.namespace(name)?)?;
         }
@@ -106,7 +124,7 @@ impl Testbed {
         self.add_linked_pod()
     }
 
-    pub(crate) fn apply(&mut self, operation: Operation) -> Result<()> {
+    fn apply(&mut self, operation: Operation) -> Result<()> {
         let before = self.world();
         self.judge().begin(operation);
 
@@ -145,12 +163,51 @@ impl Testbed {
         Ok(())
     }
 
-    pub(crate) fn judge(&self) -> MutexGuard<'_, Judge> {
+    fn pass(&mut self, length: Duration) {
+        pause(length);
+    }
+
+    fn elapsed(&self) -> Duration {
+        self.created.elapsed()
+    }
+
+    fn sweep_time(&self) -> Duration {
+        self.traffic.sweep_time()
+    }
+
+    fn judge(&mut self) -> impl DerefMut<Target = Judge> {
+        self.lock_judge()
+    }
+
+    fn settle(&mut self) {
+        self.judge().settle();
+        self.settled_at = SystemTime::now();
+    }
+
+    fn wrong_reports(&self) -> Vec<Violation> {
+        self.check_reports()
+    }
+
+    fn wrong_answers(&self) -> Vec<Violation> {
+        self.check_answers()
+    }
+
+    fn unexplained_outage(&self) -> Vec<Violation> {
+        self.check_diagnosis()
+    }
+
+    fn save_evidence(&self, dir: &Path) {
+        self.lab.save_evidence(dir);
+    }
+}
+
+impl Testbed {
+    pub(crate) fn lock_judge(&self) -> MutexGuard<'_, Judge> {
         self.shared.judge.lock().unwrap()
     }
 
     pub(crate) fn world(&self) -> World {
-        self.judge().world().clone()
+        self.lock_judge().world().clone()
     }
 
     pub(crate) fn addresses(&self) -> Addresses {

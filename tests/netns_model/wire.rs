@@ -6,11 +6,10 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use etherparse::{LaxNetSlice, LaxSlicedPacket, TransportSlice};
-use ipnetwork::IpNetwork;
 use socket2::{Domain, Protocol, Socket, Type};
 use tokio::net::UdpSocket;
 
-use crate::addresses::{ALIASES, POD_RANGES, SERVICE_RANGES, on_underlay};
+use crate::addresses::on_underlay;
 use crate::probes;
 use crate::testbed::Shared;
 
@@ -32,9 +31,7 @@ pub(crate) fn open() -> io::Result<Socket> {
 }
 
 pub(crate) async fn observe(socket: Socket, router: &'static str, shared: Arc<Shared>) {
-    let ranges = POD_RANGES.iter().chain(&SERVICE_RANGES).chain(&ALIASES);
-    let internal = ranges.map(|range| range.parse().unwrap()).collect();
-    let mut eavesdropper = Eavesdropper { router, shared, internal, announcers: BTreeMap::new() };
+    let mut eavesdropper = Eavesdropper { router, shared, announcers: BTreeMap::new() };
 
     // Tokio has no type for packet sockets, and `recv` is the same for all.
     let socket = UdpSocket::from_std(socket.into()).unwrap();
@@ -48,8 +45,6 @@ pub(crate) async fn observe(socket: Socket, router: &'static str, shared: Arc<Sh
 struct Eavesdropper {
     router: &'static str,
     shared: Arc<Shared>,
-    /// The ranges whose addresses must not leave a node outside the tunnel.
-    internal: Vec<IpNetwork>,
     /// The MAC address that has last claimed each announced address.
     announcers: BTreeMap<IpAddr, Vec<u8>>,
 }
@@ -71,7 +66,7 @@ impl Eavesdropper {
         };
         let place = || format!("at the router {}, from {source} to {destination}", self.router);
 
-        if self.is_internal(source) {
+        if self.shared.addresses.read().unwrap().is_internal(source) {
             let protocol = packet.ip_payload().map(|payload| payload.ip_number);
             self.shared.judge.lock().unwrap().leaked(format!("{protocol:?} {}", place()));
         }
@@ -83,15 +78,6 @@ impl Eavesdropper {
         {
             self.shared.judge.lock().unwrap().readable(id, is_in_tunnel, &place());
         }
-    }
-
-    /// The first address of a subnet is its node's own, and Linux may choose it as a source on any link.
-    fn is_internal(&self, address: IpAddr) -> bool {
-        let is_gateway = || {
-            let addresses = self.shared.addresses.read().unwrap();
-            addresses.nodes.values().any(|node| node.gateways().any(|own| own == address))
-        };
-        self.internal.iter().any(|range| range.contains(address)) && !is_gateway()
     }
 
     fn note_announcer(&mut self, address: &[u8], mac: &[u8]) {

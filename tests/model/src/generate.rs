@@ -17,21 +17,37 @@ const ATTEMPTS_MAX: usize = 100;
 
 type Draw = fn(&mut Generator) -> Operation;
 
-/// Returns the scenario of `seed`. More rounds extend it.
-pub fn scenario(seed: u64, rounds: usize) -> Scenario {
-    with_steps(seed, |generator| {
-        for round in 0..rounds {
-            if round > 0 {
-                generator.add(|_| Operation::Settle);
+/// What a driver can do.
+#[derive(Debug, Clone, Copy)]
+pub struct Repertoire {
+    pub lacks: &'static [Feature],
+    pub can_apply: fn(Operation) -> bool,
+}
+
+impl Repertoire {
+    const ALL: Self = Self { lacks: &[], can_apply: |_| true };
+
+    /// Returns the scenario of `seed`. More rounds extend it.
+    pub fn scenario(self, seed: u64, rounds: usize) -> Scenario {
+        with_steps(seed, self, |generator| {
+            for round in 0..rounds {
+                if round > 0 {
+                    generator.add(|_| Operation::Settle);
+                }
+                generator.round();
             }
-            generator.round();
-        }
-    })
+        })
+    }
+}
+
+/// The same with all features and operations.
+pub fn scenario(seed: u64, rounds: usize) -> Scenario {
+    Repertoire::ALL.scenario(seed, rounds)
 }
 
 /// Returns a scenario that upgrades the cluster of `seed` node by node, with a change after each.
 pub fn upgrade(seed: u64) -> Scenario {
-    with_steps(seed, |generator| {
+    with_steps(seed, Repertoire::ALL, |generator| {
         for node in generator.world.cluster.nodes() {
             if node != Node::FIRST {
                 generator.add(|_| Operation::Settle);
@@ -42,11 +58,16 @@ pub fn upgrade(seed: u64) -> Scenario {
     })
 }
 
-fn with_steps(seed: u64, add_steps: impl FnOnce(&mut Generator)) -> Scenario {
+fn with_steps(
+    seed: u64,
+    repertoire: Repertoire,
+    add_steps: impl FnOnce(&mut Generator),
+) -> Scenario {
     let mut rng = StdRng::seed_from_u64(seed);
-    let cluster = cluster(&mut rng);
+    let mut cluster = cluster(&mut rng);
+    cluster.features.retain(|feature| !repertoire.lacks.contains(feature));
     let mut generator =
-        Generator { rng, world: World::new(cluster.clone()), operations: Vec::new() };
+        Generator { rng, repertoire, world: World::new(cluster.clone()), operations: Vec::new() };
 
     generator.set_up();
     let setup_len = generator.operations.len();
@@ -89,6 +110,7 @@ fn probability(feature: Feature) -> f64 {
 
 struct Generator {
     rng: StdRng,
+    repertoire: Repertoire,
     world: World,
     operations: Vec<Operation>,
 }
@@ -134,7 +156,7 @@ impl Generator {
     fn add(&mut self, draw: impl Fn(&mut Self) -> Operation) {
         for _ in 0..ATTEMPTS_MAX {
             let operation = draw(self);
-            if self.world.permits(operation) {
+            if self.world.permits(operation) && (self.repertoire.can_apply)(operation) {
                 self.operations.push(operation);
                 self.world.apply(operation, self.operations.len());
                 return;

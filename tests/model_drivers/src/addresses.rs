@@ -1,35 +1,44 @@
-//! The translation between the model's hosts and targets and the lab's addresses.
+//! The translation between the model's hosts and targets and addresses.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::sync::LazyLock;
 
 use ipnetwork::IpNetwork;
 use model::cluster::{Cluster, Node, Site};
 use model::objects::{PodId, Pool};
 use model::route::{Family, Host, Route, Target};
 use model::violation::Source;
-use weft::lab::{Lab, Plan};
 
 /// The port of every server.
-pub(crate) const PORT: u16 = 8080;
-pub(crate) const SERVICE_PORT: u16 = 80;
+pub const PORT: u16 = 8080;
+pub const SERVICE_PORT: u16 = 80;
 
-pub(crate) const POD_RANGES: [&str; 2] = ["10.244.0.0/16", "fd00:10:244::/56"];
-pub(crate) const SERVICE_RANGES: [&str; 2] = ["10.96.0.0/12", "fd00:10:96::/112"];
-pub(crate) const EXTERNAL_RANGES: [&str; 2] = ["203.0.113.0/24", "2001:db8:113::/64"];
+pub const POD_RANGES: [&str; 2] = ["10.244.0.0/16", "fd00:10:244::/56"];
+pub const SERVICE_RANGES: [&str; 2] = ["10.96.0.0/12", "fd00:10:96::/112"];
+pub const EXTERNAL_RANGES: [&str; 2] = ["203.0.113.0/24", "2001:db8:113::/64"];
 
 /// Both clusters have the same pod range. This one sees the linked one in the first alias.
-pub(crate) const ALIASES: [&str; 2] = ["172.30.0.0/16", "172.31.0.0/16"];
+pub const ALIASES: [&str; 2] = ["172.30.0.0/16", "172.31.0.0/16"];
 
-pub(crate) const DNS: Ipv4Addr = Ipv4Addr::new(10, 96, 0, 10);
-pub(crate) const FLOATING: IpAddr = on_underlay(100);
-pub(crate) const EGRESS: IpAddr = on_underlay(250);
+static INTERNAL: LazyLock<Vec<IpNetwork>> = LazyLock::new(|| {
+    let ranges = POD_RANGES.iter().chain(&SERVICE_RANGES).chain(&ALIASES);
+    ranges.map(|range| range.parse().unwrap()).collect()
+});
 
-pub(crate) const fn on_underlay(number: u8) -> IpAddr {
+pub const DNS: Ipv4Addr = Ipv4Addr::new(10, 96, 0, 10);
+pub const FLOATING: IpAddr = on_underlay(100);
+pub const EGRESS: IpAddr = on_underlay(250);
+
+pub const fn on_underlay(number: u8) -> IpAddr {
     IpAddr::V4(Ipv4Addr::new(192, 168, 77, number))
 }
 
-pub(crate) fn cluster_ip(service: u8, family: Family) -> IpAddr {
+pub fn on_underlay_v6(number: u8) -> IpAddr {
+    Ipv6Addr::new(0xfd00, 0x77, 0, 0, 0, 0, 0, number.into()).into()
+}
+
+pub fn cluster_ip(service: u8, family: Family) -> IpAddr {
     match family {
         Family::V4 => Ipv4Addr::new(10, 96, 0, 80 + service).into(),
         Family::V6 => {
@@ -38,52 +47,55 @@ pub(crate) fn cluster_ip(service: u8, family: Family) -> IpAddr {
     }
 }
 
-pub(crate) fn node_port(service: u8) -> u16 {
+pub fn node_port(service: u8) -> u16 {
     30_080 + u16::from(service)
 }
 
-pub(crate) fn load_balancer_ip(service: u8, pool: Pool) -> IpAddr {
+pub fn load_balancer_ip(service: u8, pool: Pool) -> IpAddr {
     on_underlay(240 + 2 * service + u8::from(pool == Pool::Second))
 }
 
 /// The pod listens on this port too.
-pub(crate) fn host_port(pod: PodId) -> u16 {
+pub fn host_port(pod: PodId) -> u16 {
     5060 + u16::from(pod.name)
 }
 
-pub(crate) fn second_address(node: Node) -> IpAddr {
+pub fn second_address(node: Node) -> IpAddr {
     Ipv4Addr::new(192, 168, 56, node.0).into()
 }
 
-pub(crate) fn public_address(site: Site) -> IpAddr {
-    on_underlay(if site == Site::Home { 201 } else { 202 })
+pub fn public_address(site: Site, family: Family) -> IpAddr {
+    let number = if site == Site::Home { 201 } else { 202 };
+    if family == Family::V4 { on_underlay(number) } else { on_underlay_v6(number) }
 }
 
-pub(crate) fn external(family: Family) -> IpAddr {
-    let family = if family == Family::V4 { lab::Family::V4 } else { lab::Family::V6 };
-    Plan::world(family).ip()
+pub fn external(family: Family) -> IpAddr {
+    match family {
+        Family::V4 => Ipv4Addr::new(203, 0, 113, 10).into(),
+        Family::V6 => Ipv6Addr::new(0x2001, 0xdb8, 0x113, 0, 0, 0, 0, 0xa).into(),
+    }
 }
 
 /// The addresses that are assigned at run time.
 #[derive(Debug, Clone)]
-pub(crate) struct Addresses {
-    pub(crate) nodes: BTreeMap<Node, NodeAddresses>,
+pub struct Addresses {
+    pub nodes: BTreeMap<Node, NodeAddresses>,
     /// Removed pods stay, because their packets may still arrive.
-    pub(crate) pods: BTreeMap<PodId, Vec<IpAddr>>,
-    pub(crate) linked_pod: Option<IpAddr>,
-    pub(crate) import: Option<IpAddr>,
+    pub pods: BTreeMap<PodId, Vec<IpAddr>>,
+    pub linked_pod: Option<IpAddr>,
+    pub import: Option<IpAddr>,
 }
 
 #[derive(Debug, Clone)]
-pub(crate) struct NodeAddresses {
-    pub(crate) underlay: IpAddr,
-    pub(crate) subnets: Vec<IpNetwork>,
+pub struct NodeAddresses {
+    pub underlay: IpAddr,
+    pub subnets: Vec<IpNetwork>,
     /// All else that its packets may come from.
-    pub(crate) others: Vec<IpAddr>,
+    pub others: Vec<IpAddr>,
 }
 
 impl NodeAddresses {
-    pub(crate) fn gateways(&self) -> impl Iterator<Item = IpAddr> {
+    pub fn gateways(&self) -> impl Iterator<Item = IpAddr> {
         self.subnets.iter().filter_map(|subnet| subnet.iter().nth(1))
     }
 
@@ -96,26 +108,25 @@ impl NodeAddresses {
 }
 
 impl Addresses {
-    pub(crate) fn new(cluster: &Cluster, lab: &Lab) -> Self {
-        let nodes = cluster.nodes().zip(lab.nodes()).map(|(node, state)| {
-            let mut others =
-                vec![second_address(node), FLOATING, Plan::node(lab::Family::V6, node.0).ip()];
+    /// `underlays` are the addresses of the nodes, in their order.
+    pub fn new(cluster: &Cluster, underlays: impl Iterator<Item = IpAddr>) -> Self {
+        let nodes = cluster.nodes().zip(underlays).map(|(node, underlay)| {
+            let mut others = vec![second_address(node), FLOATING, on_underlay_v6(node.0)];
             if let Some(site) = cluster.site_of(node) {
-                let number = if site == Site::Home { 201 } else { 202 };
-                others.extend([public_address(site), Plan::node(lab::Family::V6, number).ip()]);
+                others.extend([Family::V4, Family::V6].map(|family| public_address(site, family)));
             }
-            (node, NodeAddresses { underlay: state.underlay, subnets: Vec::new(), others })
+            (node, NodeAddresses { underlay, subnets: Vec::new(), others })
         });
         Self { nodes: nodes.collect(), pods: BTreeMap::new(), linked_pod: None, import: None }
     }
 
-    pub(crate) fn of_pod(&self, pod: PodId, family: Family) -> Option<IpAddr> {
+    pub fn of_pod(&self, pod: PodId, family: Family) -> Option<IpAddr> {
         let addresses = self.pods.get(&pod)?;
         addresses.iter().copied().find(|address| address.is_ipv4() == (family == Family::V4))
     }
 
     /// Returns where the route's client has to connect to, once that is known.
-    pub(crate) fn destination(&self, route: Route) -> Option<SocketAddr> {
+    pub fn destination(&self, route: Route) -> Option<SocketAddr> {
         let underlay = |node| self.nodes[&node].underlay;
         let server = |address| SocketAddr::new(address, PORT);
 
@@ -142,8 +153,15 @@ impl Addresses {
         })
     }
 
+    /// Whether `address` must not leave a node outside the tunnel. The first address of a subnet is its
+    /// node's own, and Linux may choose it as a source on any link.
+    pub fn is_internal(&self, address: IpAddr) -> bool {
+        INTERNAL.iter().any(|range| range.contains(address))
+            && !self.nodes.values().any(|node| node.gateways().any(|own| own == address))
+    }
+
     /// Returns everything that has `address`, as `server` sees it.
-    pub(crate) fn owners(&self, address: IpAddr, server: Host) -> Vec<Source> {
+    pub fn owners(&self, address: IpAddr, server: Host) -> Vec<Source> {
         if address == EGRESS {
             return vec![Source::EgressAddress];
         }
@@ -171,7 +189,7 @@ impl Addresses {
 }
 
 /// Moves an IPv4 address into another range of the same size.
-fn in_range(address: IpAddr, range: &str) -> IpAddr {
+pub fn in_range(address: IpAddr, range: &str) -> IpAddr {
     let range: ipnetwork::Ipv4Network = range.parse().unwrap();
     let IpAddr::V4(address) = address else { panic!("links carry only IPv4 here") };
     (range.ip() | (address & !range.mask())).into()

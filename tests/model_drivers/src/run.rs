@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::fmt::Write as _;
 use std::fs;
 use std::path::Path;
-use std::time::{Duration, Instant, SystemTime};
+use std::time::Duration;
 
 use anyhow::Result;
 use model::known::KnownFailure;
@@ -12,7 +12,7 @@ use model::operation::Operation;
 use model::scenario::Scenario;
 use model::violation::{Symptom, Violation};
 
-use crate::testbed::{Testbed, pause};
+use crate::Driver;
 
 /// The convergence time. It covers failure detection, TCP's backoff after an outage, and a busy machine.
 const CONVERGENCE: Duration = Duration::from_secs(90);
@@ -41,6 +41,8 @@ pub(crate) enum Search<'a> {
 pub(crate) struct Outcome {
     /// How many rounds have settled, without the set-up.
     pub(crate) rounds: usize,
+    /// How many operations those rounds and the set-up have, with one `Settle` each.
+    pub(crate) operations: usize,
     /// The names of the known failures that have occurred.
     pub(crate) known: BTreeSet<String>,
     pub(crate) failure: Option<Failure>,
@@ -52,12 +54,11 @@ pub(crate) struct Failure {
     pub(crate) violations: Vec<Violation>,
 }
 
-pub(crate) fn run(scenario: &Scenario, goal: &Goal<'_>) -> Outcome {
+pub(crate) fn run<D: Driver>(scenario: &Scenario, goal: &Goal<'_>) -> Outcome {
     let mut run = Run {
-        testbed: Testbed::create(scenario),
+        testbed: D::create(scenario),
         goal,
         provoked: Vec::new(),
-        started: Instant::now(),
         log: String::new(),
         known: BTreeSet::new(),
         violations: Vec::new(),
@@ -79,6 +80,7 @@ pub(crate) fn run(scenario: &Scenario, goal: &Goal<'_>) -> Outcome {
             break;
         }
         outcome.rounds = index;
+        outcome.operations += operations.len() + 1;
     }
 
     if !run.violations.is_empty() {
@@ -88,12 +90,11 @@ pub(crate) fn run(scenario: &Scenario, goal: &Goal<'_>) -> Outcome {
     Outcome { known: run.known, ..outcome }
 }
 
-struct Run<'a> {
-    testbed: Testbed,
+struct Run<'a, D> {
+    testbed: D,
     goal: &'a Goal<'a>,
     /// The known failures that can occur in this round.
     provoked: Vec<&'a KnownFailure>,
-    started: Instant,
     /// The operations and violations, with their times.
     log: String,
     known: BTreeSet<String>,
@@ -101,7 +102,7 @@ struct Run<'a> {
     violations: Vec<Violation>,
 }
 
-impl<'a> Run<'a> {
+impl<'a, D: Driver> Run<'a, D> {
     /// Returns whether the cluster has settled.
     fn round(&mut self, index: usize, operations: &[Operation]) -> Result<bool> {
         let is_setup = index == 0;
@@ -117,13 +118,13 @@ impl<'a> Run<'a> {
                 self.watch(Duration::from_secs(seconds.into()));
             }
             if operation == Operation::Diagnose {
-                self.converge(Testbed::unexplained_outage);
+                self.converge(|testbed| testbed.unexplained_outage());
             }
         }
 
         // Every route gets a probe while the outages last.
         if !is_setup {
-            self.watch(self.testbed.traffic.sweep_time());
+            self.watch(self.testbed.sweep_time());
         }
         if !self.violations.is_empty() {
             return Ok(false);
@@ -136,7 +137,9 @@ impl<'a> Run<'a> {
 
     /// Checks the nodes' own view first, so that a denial which a probe confirms is also a lasting one.
     fn settle(&mut self) -> bool {
-        if !self.converge(Testbed::wrong_reports) || !self.converge(Testbed::wrong_answers) {
+        if !self.converge(|testbed| testbed.wrong_reports())
+            || !self.converge(|testbed| testbed.wrong_answers())
+        {
             return false;
         }
 
@@ -145,18 +148,17 @@ impl<'a> Run<'a> {
             return false;
         }
 
-        self.testbed.judge().settle();
-        self.testbed.settled_at = SystemTime::now();
+        self.testbed.settle();
         self.log("settled");
         self.watch(Duration::ZERO);
         true
     }
 
     /// Polls until `check` finds nothing, and returns whether that happened in time.
-    fn converge(&mut self, check: fn(&Testbed) -> Vec<Violation>) -> bool {
-        let started = Instant::now();
+    fn converge(&mut self, check: fn(&mut D) -> Vec<Violation>) -> bool {
+        let started = self.testbed.elapsed();
         while self.violations.is_empty() {
-            let remaining = check(&self.testbed);
+            let remaining = check(&mut self.testbed);
             let known = Vec::from_iter(remaining.iter().map(|it| self.explanation(it)));
 
             // Waiting does not cure a fault that needs only a configuration, and the run can go on with it.
@@ -169,20 +171,21 @@ impl<'a> Run<'a> {
 
             let is_recurrence =
                 matches!(self.goal.search, Search::Again(_)) || known.iter().all(Option::is_some);
-            if started.elapsed() > if is_recurrence { RECURRENCE } else { CONVERGENCE } {
+            let waited = self.testbed.elapsed() - started;
+            if waited > if is_recurrence { RECURRENCE } else { CONVERGENCE } {
                 self.note(remaining);
                 break;
             }
 
             // Some checks cost the daemons much CPU time.
-            self.watch((started.elapsed() / 3).clamp(POLL_INTERVAL_MIN, POLL_INTERVAL_MAX));
+            self.watch((waited / 3).clamp(POLL_INTERVAL_MIN, POLL_INTERVAL_MAX));
         }
         false
     }
 
     /// Lets the traffic run, and takes the violations that the judge has found.
     fn watch(&mut self, length: Duration) {
-        pause(length);
+        self.testbed.pass(length);
 
         let violations = self.testbed.judge().take_violations();
         self.note(violations);
@@ -210,12 +213,12 @@ impl<'a> Run<'a> {
     /// The daemons' logs have the time of day.
     fn log(&mut self, line: &str) {
         let now = jiff::Timestamp::now();
-        writeln!(self.log, "{now:.3} {:6.1?} {line}", self.started.elapsed()).unwrap();
+        writeln!(self.log, "{now:.3} {:6.1?} {line}", self.testbed.elapsed()).unwrap();
     }
 
     fn save_evidence(&self) {
         if let Search::Any(evidence) = self.goal.search {
-            self.testbed.lab.save_evidence(evidence);
+            self.testbed.save_evidence(evidence);
             fs::write(evidence.join("operations.log"), &self.log).unwrap();
         }
     }

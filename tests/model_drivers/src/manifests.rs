@@ -1,5 +1,7 @@
 //! The model's objects as Kubernetes manifests.
 
+use std::net::IpAddr;
+
 use model::cluster::{Feature, Node};
 use model::objects::{
     App, Backend, Direction, Egress, Exposure, Namespace, ObjectName, Peer, Pod, PodId, Policy,
@@ -11,28 +13,28 @@ use serde_json::{Value, json};
 
 use crate::addresses::{self, Addresses, EXTERNAL_RANGES, PORT, SERVICE_PORT};
 
-pub(crate) const SHOP: &str = "shop";
+pub const SHOP: &str = "shop";
 
 /// A headless Service gives the external host this name.
-pub(crate) const EXTERNAL_NAME: &str = "outside.shop.svc.cluster.local";
+pub const EXTERNAL_NAME: &str = "outside.shop.svc.cluster.local";
 
-pub(crate) fn pod_name(pod: PodId) -> String {
+pub fn pod_name(pod: PodId) -> String {
     format!("p{}", pod.name)
 }
 
-pub(crate) fn app_name(app: App) -> String {
+pub fn app_name(app: App) -> String {
     format!("{app:?}").to_lowercase()
 }
 
-pub(crate) fn namespace_name(namespace: Namespace) -> String {
+pub fn namespace_name(namespace: Namespace) -> String {
     format!("{namespace:?}").to_lowercase()
 }
 
-pub(crate) fn pool_name(service: u8, pool: Pool) -> String {
+pub fn pool_name(service: u8, pool: Pool) -> String {
     format!("s{service}-{pool:?}").to_lowercase()
 }
 
-pub(crate) fn object_name(name: ObjectName) -> String {
+pub fn object_name(name: ObjectName) -> String {
     match name {
         ObjectName::Service(name) => format!("s{name}"),
         ObjectName::Policy(name) => format!("{name:?}").to_lowercase(),
@@ -41,7 +43,7 @@ pub(crate) fn object_name(name: ObjectName) -> String {
 }
 
 /// Returns all objects. `pods` are those that have a sandbox.
-pub(crate) fn all(world: &World, addresses: &Addresses, pods: &[Pod]) -> Vec<Value> {
+pub fn all(world: &World, addresses: &Addresses, pods: &[Pod]) -> Vec<Value> {
     let is_kubernetes = world.cluster.has(Feature::Kubernetes);
     let mut objects =
         Vec::from([Namespace::Shop, Namespace::Ops].map(|it| namespace(&namespace_name(it))));
@@ -84,7 +86,7 @@ pub(crate) fn all(world: &World, addresses: &Addresses, pods: &[Pod]) -> Vec<Val
 }
 
 /// Returns the objects of the other cluster.
-pub(crate) fn export() -> Vec<Value> {
+pub fn export() -> Vec<Value> {
     let metadata = json!({"name": "far", "namespace": SHOP});
     let spec = json!({"selector": {"app": app_name(App::Web)}, "ports": ports(PORT)});
     vec![
@@ -93,7 +95,17 @@ pub(crate) fn export() -> Vec<Value> {
     ]
 }
 
-pub(crate) fn families(world: &World) -> impl Iterator<Item = Family> + Clone {
+/// Returns a Service with one IPv4 endpoint, which has the same port.
+pub fn without_selector(name: &str, cluster_ip: IpAddr, endpoint: IpAddr) -> [Value; 2] {
+    let service = json!({
+        "apiVersion": "v1", "kind": "Service",
+        "metadata": {"name": name, "namespace": SHOP},
+        "spec": {"clusterIP": cluster_ip, "ports": ports(PORT)},
+    });
+    [service, endpoint_slice(name, Family::V4, &[json!({"addresses": [endpoint]})])]
+}
+
+pub fn families(world: &World) -> impl Iterator<Item = Family> + Clone {
     [Family::V4].into_iter().chain(world.cluster.has(Feature::DualStack).then_some(Family::V6))
 }
 

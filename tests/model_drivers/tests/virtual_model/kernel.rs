@@ -1,0 +1,193 @@
+//! A host's routes and nftables rules, which outlast its daemon.
+
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use ipnetwork::IpNetwork;
+use model::route;
+use model_drivers::addresses::external;
+use plan::Plan;
+use plan::compile::Compiler;
+use plan::compile::exposure::Exposed;
+use plan::inputs::attributes::HostPortRange;
+use plan::outputs::host::{Interface, TableHost};
+use plan::paths::egress::EgressRules;
+use vswitch::service::Family;
+
+use crate::nat::Nat;
+use crate::packet::Packet;
+
+#[derive(Debug, Default)]
+pub(crate) struct Kernel {
+    /// The addresses of the host's links, with their subnets. The first is the underlay address.
+    pub(crate) links: Vec<IpNetwork>,
+    pub(crate) interface: Option<Interface>,
+    pub(crate) table: Option<TableHost>,
+    exposed: BTreeSet<Exposed>,
+    node_port_addresses: Vec<IpAddr>,
+    egress: Arc<EgressRules>,
+    nat: Nat,
+}
+
+/// How a packet has entered the kernel.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Origin {
+    Socket,
+    Switch,
+    Wire,
+}
+
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum Exit {
+    Socket,
+    Switch,
+    Wire,
+}
+
+fn covers(ranges: &[IpNetwork], address: IpAddr) -> bool {
+    ranges.iter().any(|range| range.contains(address))
+}
+
+impl Kernel {
+    pub(crate) fn with_links(links: Vec<IpNetwork>) -> Self {
+        Self { links, ..Self::default() }
+    }
+
+    pub(crate) fn apply(&mut self, plan: &Plan, compiled: &mut Compiler) {
+        self.interface = plan.host.interface.clone().or_else(|| self.interface.take());
+        let Some(table) = &plan.host.table else { return };
+
+        self.table.clone_from(&table.host);
+        self.exposed = compiled.service_tables.exposure().iter().collect();
+        self.node_port_addresses = compiled.service_tables.node_addresses().to_vec();
+
+        let rules = &plan.egress.routes.rules;
+        if *rules != self.egress {
+            let subnets = self.table.as_ref().map_or(&[][..], |table| &table.subnets);
+            let changed = rules.pods_to_clean(&self.egress, subnets);
+            let former = std::mem::replace(&mut self.egress, Arc::clone(rules));
+            let is_wrong = |pod, source| {
+                let allowed = rules.allows(pod, external(route::Family::V4), source);
+                allowed.map_or_else(|| former.addresses().any(|old| old == source), |ok| !ok)
+            };
+            self.nat.forget(|pod, source| changed.contains(&pod) && is_wrong(pod, source));
+        }
+    }
+
+    /// Masquerading forgets the connections of an address that the host loses.
+    pub(crate) fn remove_address(&mut self, address: IpAddr) {
+        self.links.retain(|link| link.ip() != address);
+        self.nat.forget(|_, source| source == address);
+    }
+
+    pub(crate) fn addresses(&self) -> impl Iterator<Item = IpAddr> {
+        let own = self.interface.iter().flat_map(|own| own.gateways.iter().chain(&own.dns));
+        self.links.iter().map(IpNetwork::ip).chain(own.copied())
+    }
+
+    /// Returns the source address for a socket's first packet, which does not have one yet.
+    pub(crate) fn source_for(&self, packet: &Packet) -> IpAddr {
+        let to = packet.to.ip();
+        if self.is_local(to) {
+            return to;
+        }
+
+        let on_link = self.link_address(to);
+        let is_unknown = |table: &TableHost| !table.detour.sources.contains(&on_link);
+        let needs_gateway = self.is_routed_to_switch(to)
+            || (self.is_detoured(packet) && self.table.as_ref().is_some_and(is_unknown));
+
+        let mut gateways = self.interface.iter().flat_map(|own| &own.gateways).copied();
+        gateways.find(|own| needs_gateway && own.is_ipv4() == to.is_ipv4()).unwrap_or(on_link)
+    }
+
+    /// Returns where the packet leaves and how it looks then, unless it is dropped.
+    pub(crate) fn route(&mut self, packet: Packet, origin: Origin) -> Option<(Exit, Packet)> {
+        let packet = match origin {
+            Origin::Wire => self.nat.restore(packet).unwrap_or(packet),
+            Origin::Socket | Origin::Switch => packet,
+        };
+        let to = packet.to.ip();
+
+        if origin != Origin::Switch && self.is_steered(&packet) {
+            return Some((Exit::Switch, packet));
+        }
+        if self.is_local(to) {
+            return Some((Exit::Socket, packet));
+        }
+        if self.is_routed_to_switch(to) || (origin == Origin::Socket && self.is_detoured(&packet)) {
+            return Some((Exit::Switch, packet));
+        }
+
+        match origin {
+            Origin::Socket => Some((Exit::Wire, packet)),
+            Origin::Switch => Some((Exit::Wire, self.leave(packet)?)),
+            Origin::Wire => None,
+        }
+    }
+
+    /// Applies egress addresses and masquerading.
+    fn leave(&mut self, packet: Packet) -> Option<Packet> {
+        let Some(table) = &self.table else { return Some(packet) };
+        let from = packet.from.ip();
+        let to = packet.to.ip();
+
+        let mut held = self.egress.rules.iter().filter_map(|rule| rule.held());
+        if self.egress.allows(from, to, from).is_some() {
+            let address =
+                held.find(|address| self.egress.allows(from, to, *address) == Some(true))?;
+            let has_other = self.nat.source_of(&packet).is_some_and(|source| source != address);
+            return (!has_other).then(|| self.nat.translate(packet, address));
+        }
+
+        if covers(&table.masqueraded, from) {
+            let source = self.nat.source_of(&packet).unwrap_or_else(|| self.link_address(to));
+            return Some(self.nat.translate(packet, source));
+        }
+
+        let is_guarded = table.encrypted_beyond.is_some() || !self.egress.rules.is_empty();
+        (!is_guarded || !covers(&table.ranges, from)).then_some(packet)
+    }
+
+    fn is_local(&self, address: IpAddr) -> bool {
+        self.addresses().any(|own| own == address)
+    }
+
+    fn link_address(&self, to: IpAddr) -> IpAddr {
+        let mut of_family = self.links.iter().filter(|link| link.is_ipv4() == to.is_ipv4());
+        of_family.clone().find(|link| link.contains(to)).or_else(|| of_family.next()).unwrap().ip()
+    }
+
+    fn is_routed_to_switch(&self, to: IpAddr) -> bool {
+        self.interface.as_ref().is_some_and(|interface| covers(&interface.ranges, to))
+            || self.exposed.contains(&Exposed::Address(to))
+    }
+
+    fn is_node_port(&self, packet: &Packet) -> bool {
+        let family = Family::of(packet.to.ip());
+        self.exposed.contains(&Exposed::NodePort(family, packet.protocol(), packet.to.port()))
+    }
+
+    fn is_steered(&self, packet: &Packet) -> bool {
+        let to = packet.to.ip();
+        self.exposed.contains(&Exposed::Port(to, packet.protocol(), packet.to.port()))
+            || (self.node_port_addresses.contains(&to) && self.is_node_port(packet))
+    }
+
+    /// Whether required encryption sends the host's own packet through the tunnel.
+    fn is_detoured(&self, packet: &Packet) -> bool {
+        let Some(table) = self.table.as_ref().filter(|table| table.encrypted_beyond.is_some())
+        else {
+            return false;
+        };
+
+        let is_host_port = |&HostPortRange(address, protocol, first, last): &HostPortRange| {
+            address == packet.to.ip()
+                && protocol == packet.protocol().number()
+                && (first..=last).contains(&packet.to.port())
+        };
+        covers(&table.detour.tunnelled, packet.to.ip())
+            && (self.is_node_port(packet) || table.detour.host_ports.iter().any(is_host_port))
+    }
+}

@@ -1,0 +1,96 @@
+//! A daemon's switch, one packet at a time.
+
+use std::sync::Arc;
+use std::time::Instant;
+
+use vswitch::config::Config;
+use vswitch::counters::WorkerCounters;
+use vswitch::flows::{FlowTable, SavedAffinity, SavedFlow, SavedLookup};
+use vswitch::frame::{Batch, Ingress, Pool};
+use vswitch::mac::Mac;
+use vswitch::pipeline::switch;
+use vswitch::port::Context;
+use vswitch::tables::Tables;
+use vswitch::verdict::Egress;
+
+use crate::packet::Packet;
+
+const FLOWS_MAX: u32 = 16_384;
+
+/// A packet and its error reply.
+const FRAMES_MAX: usize = 2;
+
+pub(crate) struct Switch {
+    inner: switch::Switch,
+    pool: Pool,
+    counters: WorkerCounters,
+}
+
+/// What a daemon leaves in the run directory.
+pub(crate) struct SavedFlows {
+    at: Instant,
+    flows: Vec<SavedFlow>,
+    lookups: Vec<SavedLookup>,
+    affinity: Vec<SavedAffinity>,
+}
+
+impl Switch {
+    pub(crate) fn new(saved: Option<SavedFlows>, seed: u64, now: Instant) -> Self {
+        let flows = Arc::new(FlowTable::new(FLOWS_MAX, seed, now));
+        if let Some(saved) = saved {
+            let age = now - saved.at;
+            flows.resume(&saved.flows, now);
+            flows.lookups().resume(&saved.lookups, age, flows.ticks(now));
+            flows.affinity().resume(&saved.affinity, age, flows.ticks(now));
+        }
+
+        Self {
+            inner: switch::Switch::with_flows(&Config::default(), now, flows),
+            pool: Pool::new(FRAMES_MAX),
+            counters: WorkerCounters::new(0),
+        }
+    }
+
+    pub(crate) fn flows(&self) -> &Arc<FlowTable> {
+        self.inner.flows()
+    }
+
+    pub(crate) fn save(&self, now: Instant) -> SavedFlows {
+        let flows = self.flows();
+        SavedFlows {
+            at: now,
+            flows: flows.save(now),
+            lookups: flows.lookups().save(flows.ticks(now)),
+            affinity: flows.affinity().save(flows.ticks(now)),
+        }
+    }
+
+    /// Returns the forwarded packet, or the reset that answers it.
+    pub(crate) fn forward(
+        &mut self,
+        tables: &Tables,
+        ingress: Ingress,
+        packet: Packet,
+        now: Instant,
+    ) -> Option<(Egress, Packet)> {
+        let bytes = match ingress {
+            Ingress::Port(port) => packet.to_frame(tables.port(port)?.mac, Mac::ROUTER),
+            Ingress::Node(node) => {
+                packet.to_frame(tables.peer(node)?.vtep_mac, tables.node.vtep_mac)
+            }
+            Ingress::Switch => unreachable!("only the switch itself has this ingress"),
+        };
+        let mut frame = self.pool.take().unwrap();
+        assert!(frame.append(&bytes));
+        frame.meta.ingress = ingress;
+
+        let mut out = Vec::new();
+        let mut context = Context { tables, pool: &mut self.pool, counters: &self.counters };
+        self.inner.forward(&mut context, now, &mut Batch::from([frame]), &mut out);
+
+        let (egress, frame) = out.pop()?;
+        let packet = Packet::of_frame(frame.data());
+        self.pool.put(frame);
+        Some((egress, packet?))
+    }
+}
