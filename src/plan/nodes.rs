@@ -91,7 +91,8 @@ fn usable_peers(inputs: &Inputs<'_>) -> (Vec<Endpoint>, Vec<String>) {
     let mut macs: HashMap<_, _> =
         live().map(|member| (member.vtep_mac, member.name.clone())).collect();
     let encrypts = inputs.encrypts();
-    let (mut peers, mut conflicts) = (Vec::new(), Vec::new());
+    let mut peers = Vec::new();
+    let mut conflicts = Vec::new();
     for (kind, peer) in all.chain(flannel.map(|peer| ("flannel node", peer))) {
         let address = peer.address.ip();
         let by_subnet = peer.subnets.iter().find_map(|net| {

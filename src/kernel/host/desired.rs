@@ -102,7 +102,8 @@ pub(super) fn script(
     let linked =
         String::from_iter(table.host.iter().map(|host| super::linked::rules(&host.linked)));
     let replies = features.conntrack_labels.then(|| steering::reply_rules(name));
-    let (replies, invalid) = (replies.unwrap_or_default(), invalid_packets::rules(&host));
+    let replies = replies.unwrap_or_default();
+    let invalid = invalid_packets::rules(&host);
     let checks = firewall_drops::rules(&host, &[link_local, sources, invalid].concat());
     let exempt =
         table.host.iter().filter(|host| !host.masqueraded.is_empty()).flat_map(|host| &host.exempt);

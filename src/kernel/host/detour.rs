@@ -31,7 +31,8 @@ pub(super) fn rules(detour: &Detour, interface: &str, gateways: &[IpAddr]) -> St
         let sources = detour.sources.iter().filter(|source| source.is_ipv4() == range.is_ipv4());
         let sources = list(sources.chain([gateway]));
         // Steering never allocates the first address of its range.
-        let (ip, substitute) = (family(&range), range.network());
+        let ip = family(&range);
+        let substitute = range.network();
         let request = format!("ct direction original {ip} daddr @tunnelled_{ip}");
         let divert = format!("{ip} daddr set {substitute}");
         let restore = format!("{ip} daddr {substitute} {ip} daddr set ct reply {ip} saddr");
@@ -73,7 +74,9 @@ fn host_port_chains(detour: &Detour, range: &IpNetwork, action: &str) -> String 
         }
     }
     let ip = family(range);
-    let (mut text, mut chains, mut jumps) = (String::new(), BTreeMap::new(), Vec::new());
+    let mut text = String::new();
+    let mut chains = BTreeMap::new();
+    let mut jumps = Vec::new();
     for (address, by_protocol) in &ports {
         let number = chains.entry(by_protocol).or_insert_with(|| {
             let rules = String::from_iter(by_protocol.iter().map(|(protocol, ranges)| {

@@ -73,7 +73,9 @@ pub(super) fn script(egress: &EgressRules, host: &Surroundings<'_>) -> String {
         each(subnets, "return"),
         each(ranges, "counter drop")
     );
-    let (mut check, mut replies, mut source) = (String::new(), String::new(), String::new());
+    let mut check = String::new();
+    let mut replies = String::new();
+    let mut source = String::new();
     for (ip, kind) in FAMILIES {
         body += &chains_of_family(egress, ip, kind, ranges);
         // The current or a former holder would send a stray packet back, or answer it with an error.
@@ -107,7 +109,9 @@ pub(super) fn script(egress: &EgressRules, host: &Surroundings<'_>) -> String {
 fn chains_of_family(egress: &EgressRules, ip: &str, kind: &str, ranges: &[IpNetwork]) -> String {
     let sets = ["pods", "addresses", "exempt"]
         .map(|set| format!("set egress_{set}_{ip} {{ type {kind}; }}\n"));
-    let (mut text, mut check, mut source) = (sets.concat(), String::new(), String::new());
+    let mut text = sets.concat();
+    let mut check = String::new();
+    let mut source = String::new();
     text += &format!("set egress_settled_{ip} {{ type {kind} . {kind}; }}\n");
     let ranges = ranges.iter().filter(|range| family(range) == ip).map(ToString::to_string);
     let internal = ranges.chain((ip == "ip").then(|| "169.254.0.0/16".to_owned()));

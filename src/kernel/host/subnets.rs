@@ -14,7 +14,9 @@ const PRIVATE_BRIDGES: [&str; 9] =
 /// An address that `was_public` stays so when its link loses the carrier, which may be brief.
 pub fn read(was_public: impl Fn(IpAddr) -> bool) -> Result<Subnets, LinkError> {
     let mut netlink = Netlink::open()?;
-    let (links, mut all, mut hidden) = (netlink.links()?, Subnets::default(), Vec::new());
+    let links = netlink.links()?;
+    let mut all = Subnets::default();
+    let mut hidden = Vec::new();
     let up = links.iter().filter(|link| link.is_up && link.has_carrier);
     all.up = up.map(|link| link.name.clone()).collect();
     for held in netlink.addresses(None)? {

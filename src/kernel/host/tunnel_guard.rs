@@ -13,7 +13,9 @@ const VNI_OFFSET: u32 = 96;
 
 /// Returns a script that adds the chains to `table`.
 pub(super) fn script(guard: &TunnelGuard, table: &str) -> String {
-    let (address, port, device) = (guard.address.ip(), guard.address.port(), &guard.device);
+    let address = guard.address.ip();
+    let port = guard.address.port();
+    let device = &guard.device;
     let ip = family(&address.into());
     let mut chains = vec![(
         "forward",

@@ -95,7 +95,8 @@ fn served_only_by_foreign_nodes(draft: &Draft<'_>) -> Option<String> {
         draft.map.members.values().filter(|member| !PeerCapabilities::of(member).runs_weft);
     let foreign = BTreeSet::from_iter(foreign.map(|member| &*member.name));
     draft.compiled.balancers.iter().find_map(|(id, balancer)| {
-        let (address, nodes) = (balancer.addresses.first()?, balancer.nodes.as_ref()?);
+        let address = balancer.addresses.first()?;
+        let nodes = balancer.nodes.as_ref()?;
         (!nodes.is_empty() && nodes.iter().all(|name| foreign.contains(&**name))).then(|| {
             format!(
                 "{address} of the Service {id} is not announced: its externalTrafficPolicy is Local, \

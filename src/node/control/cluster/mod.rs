@@ -73,7 +73,8 @@ impl ClusterView {
         dns_secret: u64,
         now: Instant,
     ) -> Self {
-        let (config, node) = (&cx.config, cx.identity.name.as_str());
+        let config = &cx.config;
+        let node = cx.identity.name.as_str();
         let shared = SharedCluster::new(config.cluster_state());
         let compiled = Compiler::new(config, node, &shared.read());
         let ranges = [&config.lease.ranges[..], &config.services.ranges].concat();

@@ -32,7 +32,8 @@ impl NodeState {
         let Some(member) = self.map.reachable(cx.identity.id).find(|member| member.id == id) else {
             return;
         };
-        let (name, to) = (&member.name, member.underlay);
+        let name = &member.name;
+        let to = member.underlay;
         match event {
             PathEvent::Down => {}
             PathEvent::Up { after } => {

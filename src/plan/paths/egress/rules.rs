@@ -53,7 +53,8 @@ impl EgressRules {
     /// Returns the pods whose conntrack entries may be wrong after the change from `before`. Those that
     /// are no longer selected count only if they are in the node's `subnets`.
     pub fn pods_to_clean(&self, before: &Self, subnets: &[IpNetwork]) -> BTreeSet<IpAddr> {
-        let (mut pods, selected) = (self.changed_pods(before), BTreeSet::from_iter(self.pods()));
+        let mut pods = self.changed_pods(before);
+        let selected = BTreeSet::from_iter(self.pods());
         pods.retain(|pod| {
             selected.contains(pod) || subnets.iter().any(|subnet| subnet.contains(*pod))
         });
