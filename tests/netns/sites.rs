@@ -209,14 +209,16 @@ fn a_cloud_server_is_enough_as_the_reachable_node_over_ipv6() {
     let mut connection = connect(&lab, "n2", "n3");
     assert!(lab.admin("n1").unwrap().sites().unwrap().is_relay);
 
-    // Beside the tunnel, the server would see the address of n2's router.
-    serve(&lab, "n1", 80);
-    let public = lab.admin("n1").unwrap().sites().unwrap().public.unwrap();
+    // Beside the tunnel, a server would see the address of n2's router. Only n1 is a seed.
     let client = pod(&lab, "n2-p1");
-    eventually("a pod reaches the public address through the tunnel", || {
-        tcp(&client.namespace, (public, 80).into())
-            .is_ok_and(|reply| reply.server == "n1" && client.addresses.contains(&reply.seen))
-    });
+    for server in ["n1", "n4"] {
+        serve(&lab, server, 80);
+        let public = lab.admin(server).unwrap().sites().unwrap().public.unwrap();
+        eventually("a pod reaches the public address through the tunnel", || {
+            tcp(&client.namespace, (public, 80).into())
+                .is_ok_and(|reply| reply.server == server && client.addresses.contains(&reply.seen))
+        });
+    }
 
     // Each server takes over from the other, also after a restart.
     for (server, other) in [("n1", "n4"), ("n4", "n1")] {

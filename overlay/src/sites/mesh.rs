@@ -261,7 +261,6 @@ impl Mesh {
         };
         Report {
             public: self.memory.public,
-            is_reachable: self.memory.is_reachable,
             is_relay: self.is_active && self.role() == Role::Relay,
             relays: self.relays.iter().copied().collect(),
             paths: self.peers.iter().filter(|_| self.is_active).map(path).collect(),

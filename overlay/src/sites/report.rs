@@ -9,8 +9,6 @@ use std::net::{IpAddr, SocketAddr};
 pub struct Report {
     /// The address that reachable nodes see as this node's, if NAT translates it.
     pub public: Option<IpAddr>,
-    /// Whether the gateway at that address lets other nodes in unasked.
-    pub is_reachable: bool,
     /// Whether other nodes may use this one as a relay.
     pub is_relay: bool,
     /// The relays to which this node has a direct path.

@@ -118,6 +118,8 @@ pub struct GuestPrefix {
 #[derive(Debug, Clone, Default)]
 pub struct Memory {
     sites: Sites,
+    /// Whether this node was last known to be the only one at its site.
+    is_alone: bool,
     withheld: Option<Withheld>,
 }
 
@@ -137,7 +139,8 @@ impl Addresses {
     pub(crate) fn plan(draft: &mut Draft<'_>, memory: &mut Memory) -> Self {
         let nat = Nat::of(draft);
         draft.own.site = draft.probes.sites.public.filter(|_| draft.has_alias());
-        let translated = public::translated(draft, nat);
+        memory.is_alone = public::is_alone(draft).unwrap_or(memory.is_alone);
+        let translated = public::translated(draft, nat, memory.is_alone);
         let own_problem = own::advertise(draft, nat, translated);
         memory.sites.follow(draft);
 

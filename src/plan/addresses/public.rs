@@ -3,14 +3,20 @@
 use std::net::IpAddr;
 
 use conf::cluster::Node;
+use overlay::subnet::Member;
 
 use super::own::Nat;
-use super::{Addresses, needs_tunnel};
+use super::{Addresses, are_known, needs_tunnel};
 use crate::draft::Draft;
+use crate::inputs::peer_capabilities::PeerCapabilities;
 
 /// Returns the address that a NAT gateway translates to this node's underlay address, and to no other.
 /// Pods reach it through the tunnel, and the host stands in for the gateway.
-pub(super) fn translated(draft: &Draft<'_>, advertised: Option<Nat>) -> Option<Nat> {
+pub(super) fn translated(
+    draft: &Draft<'_>,
+    advertised: Option<Nat>,
+    is_alone: bool,
+) -> Option<Nat> {
     // An alias must not reach the host, or it would bypass the rules for its real addresses.
     if advertised.is_some() && !draft.has_alias() {
         return advertised;
@@ -25,7 +31,7 @@ pub(super) fn translated(draft: &Draft<'_>, advertised: Option<Nat>) -> Option<N
             && needs_tunnel(draft.config, true, *public)
     };
 
-    let mut candidates = external_ips(draft, private).chain(of_own_site(draft));
+    let mut candidates = external_ips(draft, private).chain(draft.own.site.filter(|_| is_alone));
     candidates.find(is_suitable).map(|public| Nat { public, private })
 }
 
@@ -40,11 +46,22 @@ fn external_ips<'a>(draft: &'a Draft<'_>, private: IpAddr) -> impl Iterator<Item
     own.into_iter().flat_map(|own| own.addresses.iter().copied()).filter(is_unique)
 }
 
-/// Returns the address of this node's site if the node is alone and reachable there, as a cloud server is.
-fn of_own_site(draft: &Draft<'_>) -> Option<IpAddr> {
-    let site = draft.own.site.filter(|_| draft.probes.sites.is_reachable)?;
-    let is_shared = draft.advertising_peers().any(|(_, node)| node.site == Some(site));
-    (!is_shared).then_some(site)
+/// Returns whether no other node has the address of this node's site, or `None` until that is known.
+///
+/// From the inside, a cloud's 1:1 NAT looks like any router, so the address may then be this node's.
+pub(super) fn is_alone(draft: &Draft<'_>) -> Option<bool> {
+    let site = draft.own.site?;
+    let shares_it = |member: &Member| {
+        let attributes = draft.attributes.others.get(&member.id);
+        member.underlay == site
+            || attributes.is_some_and(|it| it.site == Some(site) || it.addresses.contains(&site))
+    };
+
+    // A node that is down still counts, unless it is this machine before a reinstallation.
+    let mut others = draft.map.members.values().filter(|member| {
+        member.name != draft.identity.name && !PeerCapabilities::of(member).is_removed
+    });
+    (draft.peers().next().is_some() && are_known(draft)).then(|| !others.any(shares_it))
 }
 
 /// An address in a Node object that its node does not advertise, so that no tunnel leads there.
@@ -72,7 +89,7 @@ pub(super) fn unclaimed<'a>(
 mod tests {
     use std::sync::Arc;
 
-    use overlay::sites::Report;
+    use overlay::subnet::MemberState;
     use vswitch::tables::Route;
 
     use super::*;
@@ -126,20 +143,40 @@ mod tests {
         assert!(!node.plan().problems.contains_key(&Subject::EncryptedNodes));
     }
 
-    #[test]
-    fn a_node_takes_the_address_of_its_site_only_if_it_is_reachable_and_alone() {
+    /// Returns a node with an alias, whose site has the address [`PUBLIC`].
+    fn behind_nat() -> Node {
         let mut node = Node::new(REQUIRE).with_peer(2, ENCRYPTING);
         Arc::make_mut(&mut node.member(1).profile).underlay = [248, 0, 0, 1].into();
-        let mut report = Report::default();
-        report.public = Some(PUBLIC);
-        node.probes.sites = Arc::new(report.clone());
-        assert!(!is_own(&mut node));
+        Arc::make_mut(&mut node.probes.sites).public = Some(PUBLIC);
+        node
+    }
 
-        report.is_reachable = true;
-        node.probes.sites = Arc::new(report);
+    #[test]
+    fn a_node_takes_the_address_of_its_site_while_it_is_known_to_be_alone() {
+        let mut node = behind_nat();
+        assert!(!is_own(&mut node), "the peer may be a neighbor");
+        node.attributes_of(2);
         assert!(is_own(&mut node));
 
-        node.attributes_of(2).site = Some(PUBLIC);
+        let mut node = node.with_peer(3, ENCRYPTING);
+        assert!(is_own(&mut node), "a new node changes nothing until its attributes arrive");
+        node.attributes_of(3).site = Some(PUBLIC);
+        assert!(!is_own(&mut node));
+
+        node.member(3).state = MemberState::Left;
+        assert!(!is_own(&mut node), "the neighbor may be restarting");
+        Arc::make_mut(&mut node.member(3).profile).name = "n1".to_owned();
+        assert!(is_own(&mut node));
+    }
+
+    #[test]
+    fn a_node_leaves_the_address_of_its_site_to_a_router_that_is_a_node() {
+        let mut node = behind_nat();
+        node.attributes_of(2).addresses.insert(PUBLIC);
+        assert!(!is_own(&mut node));
+
+        node.attributes_of(2).addresses.clear();
+        Arc::make_mut(&mut node.member(2).profile).underlay = PUBLIC;
         assert!(!is_own(&mut node));
     }
 }
