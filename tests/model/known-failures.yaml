@@ -40,14 +40,12 @@
     - SetEgress: {app: Db, holder: 1}
 
 - name: egress-address-towards-new-node-address
-  description: >-
-    A pod with an egress address uses it for a node's address that gossip has yet to announce, because the address is
-    new or gossip has restarted.
+  description: A pod with an egress address uses it for a node's new address until gossip has announced that.
   symptoms: [WrongSource]
   clients: [Pod]
   targets: [Underlay, ClusterIp, NodePort, HostPort, LoadBalancer]
   needs: [SetEgress]
-  during: [Renumber, ToggleMtu]
+  during: [Renumber]
   scenario:
     cluster: {nodes: 2, features: [Egress], focus: Underlay}
     setup:

@@ -96,3 +96,12 @@ new-tables-break-egress-connection:
   - {SetEgress: {app: Web, holder: 1}}
   steps:
   - {RemovePod: 1}
+
+# A new MTU restarts gossip, and the node took the others for external hosts until it had rejoined.
+egress-address-towards-forgotten-node:
+  cluster: {nodes: 2, features: [Egress], focus: Underlay}
+  setup:
+  - AddPod: {name: 4, node: 1, app: Web}
+  - SetEgress: {app: Web, holder: 1}
+  steps:
+  - ToggleMtu: 1

@@ -14,6 +14,7 @@ mod withheld;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
+use std::time::Duration;
 
 use conf::{EncryptionMode, Settings};
 use ipnetwork::IpNetwork;
@@ -30,9 +31,13 @@ use crate::inputs::attributes::HostPortRange;
 use crate::inputs::gateway;
 use crate::inputs::peer_capabilities::PeerCapabilities;
 use crate::inputs::stored::Ledger;
+use crate::lingering::Lingering;
 
 /// Maximum number of addresses that a node advertises besides its underlay address.
 pub(crate) const ADVERTISED_MAX: usize = 256;
+
+/// How long a node keeps its underlay address after gossip has forgotten it, as it does when it restarts.
+const FORGOTTEN_FOR: Duration = Duration::from_secs(60);
 
 /// How a node has an address, and how that is known.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -69,7 +74,7 @@ pub struct Addresses {
     nodes: BTreeMap<NodeId, NodeAddresses>,
     /// The addresses in Node objects, each with a node that has it.
     declared: BTreeMap<IpAddr, Arc<str>>,
-    /// The underlay addresses in gossip, and this host's.
+    /// The underlay addresses of the current and the just forgotten nodes, and this host's.
     underlays: BTreeSet<IpAddr>,
     /// The pod and Service ranges.
     ranges: Vec<IpNetwork>,
@@ -117,6 +122,7 @@ pub struct GuestPrefix {
 /// What the next plan has to know about addresses.
 #[derive(Debug, Clone, Default)]
 pub struct Memory {
+    underlays: Lingering<(NodeId, IpAddr)>,
     sites: Sites,
     /// Whether this node was last known to be the only one at its site.
     is_alone: bool,
@@ -132,6 +138,15 @@ impl Memory {
     /// The ledger to store for the next daemon, if encryption is required.
     pub fn ledger(&self) -> Option<Ledger> {
         self.withheld.as_ref().map(Withheld::ledger)
+    }
+
+    fn follow_underlays(&mut self, draft: &Draft<'_>) -> BTreeSet<IpAddr> {
+        let members = &draft.map.members;
+        let current = members.values().map(|member| (member.id, member.underlay));
+        self.underlays.follow(current, FORGOTTEN_FOR, draft.now);
+        self.underlays.retain(|(id, known)| members.get(id).is_none_or(|it| it.underlay == *known));
+
+        self.underlays.iter().map(|(_, address)| address).chain(draft.underlay_address()).collect()
     }
 }
 
@@ -153,10 +168,7 @@ impl Addresses {
         let mut addresses = Self {
             nodes: nodes.collect(),
             declared: declared.collect(),
-            underlays: members()
-                .map(|node| node.underlay)
-                .chain(draft.underlay_address())
-                .collect(),
+            underlays: memory.follow_underlays(draft),
             ranges: draft.cluster_ranges().collect(),
             nat,
             translated,
@@ -202,7 +214,7 @@ impl Addresses {
     /// The addresses by which the cluster names its nodes: those in gossip and in Node objects. Egress
     /// addresses do not apply to them, and none of them can be announced.
     pub(crate) fn official(&self) -> impl Iterator<Item = IpAddr> {
-        self.nodes.values().map(|node| node.underlay).chain(self.declared.keys().copied())
+        self.underlays.iter().chain(self.declared.keys()).copied()
     }
 
     pub(crate) fn is_official(&self, address: IpAddr) -> bool {
@@ -322,4 +334,25 @@ pub(crate) fn are_known(draft: &Draft<'_>) -> bool {
 pub(crate) fn everything() -> impl Iterator<Item = IpNetwork> {
     let any = [IpAddr::from([0; 4]), IpAddr::from([0; 16])];
     any.into_iter().flat_map(|any| IpNetwork::new(any, 0))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::Node;
+
+    #[test]
+    fn an_address_outlasts_a_restart_of_gossip_but_not_a_move_of_its_node() {
+        let [first, second] = [2, 102].map(|last| IpAddr::from([192, 0, 2, last]));
+        let mut node = Node::new("").with_peer(2, "weft/9");
+        node.plan();
+        Arc::make_mut(&mut node.member(2).profile).underlay = second;
+        assert!(!node.plan().addresses.is_official(first));
+
+        node.gossip = Arc::default();
+        node.wait(59);
+        assert!(node.plan().addresses.official().any(|address| address == second));
+        node.wait(1);
+        assert!(!node.plan().addresses.is_official(second));
+    }
 }
