@@ -28,6 +28,7 @@ pub mod link_local;
 mod linked;
 #[doc(hidden)]
 pub mod local_sockets;
+mod names;
 mod nat;
 mod netlink;
 pub mod nft;

@@ -22,10 +22,8 @@ use conf::NodeConfig;
 use ipnetwork::IpNetwork;
 
 use super::command;
+pub use super::names::TABLE;
 use super::steering::SteeringRules;
-
-/// Name of the primary network's table, in the `inet` family.
-pub const TABLE: &str = "weft";
 
 /// Deadline of one `nft` run, well below the 30 s after which the watchdog ends the daemon.
 const TIMEOUT: Duration = Duration::from_secs(10);

@@ -30,7 +30,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use ipnetwork::{IpNetwork, Ipv4Network, Ipv6Network};
 use vswitch::service::{Family, LOOPBACKS, Loopback, Protocol};
 
-use super::nft::TABLE;
+use super::names::TABLE;
 use plan::compile::exposure::Exposed;
 
 #[doc(hidden)]

@@ -2,9 +2,22 @@
 //! deadlines.
 
 use std::io;
+use std::time::Duration;
 
 use tokio::runtime::{Builder, Handle, Runtime};
 use vswitch::runtime::slice::Turn;
+
+/// Runs a task that must last as long as the daemon, and fails if it returns.
+pub(super) async fn endless(name: &str, task: impl Future<Output = ()>) -> anyhow::Result<()> {
+    task.await;
+    anyhow::bail!("the {name} exited unexpectedly")
+}
+
+/// Sleeps without depending on the async runtime.
+#[allow(clippy::disallowed_methods)]
+pub(super) fn pause(time: Duration) {
+    std::thread::sleep(time);
+}
 
 /// A runtime that can be dropped inside another one. That cancels its tasks.
 #[derive(Debug)]

@@ -12,7 +12,7 @@ use std::time::{Duration, SystemTime};
 use anyhow::Context as _;
 use overlay::state_file;
 
-use super::watchdog::pause;
+use super::executor::pause;
 
 /// Name of the heartbeat file next to the health file. Its modification time reveals a completely
 /// frozen process, in which even [`super::watchdog`] cannot run.

@@ -4,11 +4,11 @@
 //! configuration and admin socket. Existing local pods can communicate before any other node has
 //! answered. Only objects are loaded before this daemon holds the lock: see [`succession`].
 
-use std::future::Future;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use super::executor::endless;
 use anyhow::{Context as _, Result, bail};
 use conf::source::{Update, Watcher};
 use conf::{NodeConfig, Settings};
@@ -510,12 +510,6 @@ impl StopSignals {
             _ = self.interrupt.recv() => {}
         }
     }
-}
-
-/// Runs a task that must last as long as the daemon, and fails if it returns.
-pub(super) async fn endless(name: &str, task: impl Future<Output = ()>) -> Result<()> {
-    task.await;
-    bail!("the {name} exited unexpectedly")
 }
 
 /// Applies gossip updates until the previous run's lease is confirmed or lost, with a timeout.

@@ -10,8 +10,7 @@ use overlay::node_id::NodeId;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
-use super::executor::Executor;
-use super::run::endless;
+use super::executor::{Executor, endless};
 use crate::control::{SharedControl, Subject, follow_handovers};
 use announce::health_check;
 use announce::{self, Report};

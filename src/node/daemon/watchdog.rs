@@ -11,6 +11,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::Duration;
 
+use super::executor::pause;
 use rustix::process::{DumpableBehavior, set_dumpable_behavior};
 
 use super::health_file::{Health, HealthFile};
@@ -98,12 +99,6 @@ fn waits_for_kernel() -> bool {
 /// Parses the state that follows the thread name, which may contain any character.
 fn state(stat: &str) -> Option<char> {
     stat.rsplit_once(") ")?.1.chars().next()
-}
-
-/// Sleeps without depending on the async runtime.
-#[allow(clippy::disallowed_methods)]
-pub(super) fn pause(time: Duration) {
-    thread::sleep(time);
 }
 
 /// The number of checks that may still be missed.

@@ -3,9 +3,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use super::protocol::protocol_of;
 use conf::Balancing;
 use conf::cluster::{
-    Endpoint, IpFamily, Protocol, Service, ServicePort, ServiceType, ServiceView, TrafficPolicy,
+    Endpoint, IpFamily, Service, ServicePort, ServiceType, ServiceView, TrafficPolicy,
 };
 use vswitch::service::{self, Algorithm, EndpointState, Family, Frontend};
 
@@ -65,11 +66,7 @@ fn service_port(
             IpFamily::V4 => Family::V4,
             IpFamily::V6 => Family::V6,
         },
-        protocol: match port.protocol {
-            Protocol::Tcp => service::Protocol::Tcp,
-            Protocol::Udp => service::Protocol::Udp,
-            Protocol::Sctp => service::Protocol::Sctp,
-        },
+        protocol: protocol_of(port.protocol),
         frontends: frontends(view, (ix, port), family),
         endpoints: endpoints(view, port, family, place),
         internal_policy: policy(service.internal_policy),

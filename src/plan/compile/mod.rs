@@ -15,6 +15,7 @@ pub mod isolation;
 #[doc(hidden)]
 pub mod pod_parts;
 pub mod policies;
+mod protocol;
 pub mod ranges;
 #[doc(hidden)]
 pub mod reserved;

@@ -1,14 +1,12 @@
 //! Domain names as destinations, and the names under which a pod has looked up an address.
 
 use std::net::IpAddr;
-use std::sync::Arc;
 
 use conf::cluster::names::domain_pattern;
-use vswitch::flows::FlowTable;
 use vswitch::pipeline::domains::{Client, LookedUp, State, is_internal};
 use vswitch::tables::Tables;
 
-use super::evaluate::Known;
+use super::world::{Known, Resolved};
 
 /// The addresses that stand in for a name that is not resolved. They are from the benchmarking ranges
 /// (RFC 2544, RFC 5180), which only a rule for all addresses is likely to cover.
@@ -19,24 +17,6 @@ const PLACEHOLDERS: [IpAddr; 2] = [
 
 /// Maximum number of addresses or names in a note.
 const SHOWN_MAX: usize = 8;
-
-/// What the cluster's DNS returns for a name.
-#[derive(Debug, Clone, Default)]
-#[doc(hidden)]
-pub struct Resolved {
-    pub addresses: Vec<IpAddr>,
-    /// Whether no upstream resolver contributed.
-    pub is_local: bool,
-}
-
-/// What a daemon knows about names. It is empty offline.
-#[derive(Debug, Clone, Default)]
-pub struct Names {
-    /// The result for the query's destination, if that is a domain name.
-    pub resolved: Option<Resolved>,
-    /// The table with the lookups of the daemon's own pods.
-    pub flows: Option<Arc<FlowTable>>,
-}
 
 /// Returns `text` as rules match it, if it has the form of a domain name.
 pub fn domain_name(text: &str) -> Option<String> {

@@ -5,7 +5,7 @@ use std::net::{IpAddr, SocketAddr};
 use vswitch::tables::{EgressPath, Route, Tables};
 use vswitch::verdict::Reason;
 
-use super::evaluate::Known;
+use super::world::Known;
 use super::{Explained, Verdict};
 use crate::compile::egress::applying;
 

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use conf::cluster::{ClusterState, PodView, Protocol, ServiceView};
 
 use super::domains;
-use super::evaluate::Known;
+use super::world::Known;
 use super::world::pod_at;
 use crate::inputs::membership::Membership;
 

@@ -4,8 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
-use conf::NodeConfig;
-use conf::cluster::{ClusterState, Protocol, ServicePort, ServiceType, ServiceView};
+use super::world::Known;
+use crate::compile::policies::protocol_of;
+use conf::cluster::{Protocol, ServicePort, ServiceType, ServiceView};
 use vswitch::pipeline::explain::{Explanation, Outcome, Question, explain as explain_in_switch};
 use vswitch::service::{
     self, Class, Decision, EndpointState, Family, FrontendKind, Target, TrafficPolicy, decide,
@@ -15,26 +16,12 @@ use vswitch::verdict::Reason;
 
 use super::ends::{self, Caller, Destination};
 use super::policies;
-use super::world::Topology;
 use super::{Answer, Candidate, Details, Explained, Query, Verdict};
 use super::{domains, egress, path};
 use crate::compile::endpoints::port_name;
 
 /// Maximum number of nodes compared when the query names none.
 const NODES_MAX: usize = 64;
-
-/// The cluster data that a query is evaluated against.
-#[derive(Debug, Clone, Copy)]
-pub struct Known<'k> {
-    /// The node configuration. The settings used here are the same on all nodes.
-    pub config: &'k NodeConfig,
-    /// The cluster's objects.
-    pub state: &'k ClusterState,
-    /// The cluster's topology.
-    pub world: &'k Topology,
-    /// The local node and its active tables, when called from a daemon.
-    pub own: Option<(&'k str, &'k Tables)>,
-}
 
 /// A packet with resolved addresses and port.
 #[derive(Debug, Clone, Copy)]
@@ -359,7 +346,7 @@ fn evaluate_packet(
     packet: &Packet,
 ) -> Explained {
     let Packet { from, to, protocol, port } = *packet;
-    let protocol = switch_protocol(protocol);
+    let protocol = protocol_of(protocol);
     let question = Question { from, to, port, protocol };
     let mut details = Details {
         from: titled(caller, Some(&from)),
@@ -574,13 +561,5 @@ fn titled(caller: &Caller, address: Option<&IpAddr>) -> String {
     match address {
         Some(address) => format!("{}, {address}", caller.title),
         None => caller.title.clone(),
-    }
-}
-
-fn switch_protocol(protocol: Protocol) -> service::Protocol {
-    match protocol {
-        Protocol::Tcp => service::Protocol::Tcp,
-        Protocol::Udp => service::Protocol::Udp,
-        Protocol::Sctp => service::Protocol::Sctp,
     }
 }

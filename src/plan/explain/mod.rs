@@ -30,12 +30,12 @@ use serde::{Deserialize, Serialize};
 
 use crate::policy::explain::SideAnswer;
 
-pub use domains::{Names, Resolved, describe_lookup, domain_name};
+pub use domains::{describe_lookup, domain_name};
 pub use endpoints::why_no_endpoints;
-pub use evaluate::resolve;
-pub use evaluate::{Known, explain};
+pub use evaluate::{explain, resolve};
 #[doc(hidden)]
 pub use viewpoint::Shared;
+pub use world::{Known, Names, Resolved};
 
 /// The packet to explain, as entered by the user.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -11,7 +11,7 @@ use vswitch::tables::Route;
 use vswitch::verdict::Reason;
 
 use super::ends::{node_at, node_of};
-use super::evaluate::Known;
+use super::world::Known;
 use super::world::pod_at;
 use super::{Explained, Verdict};
 use crate::compile::policies::Scope;

@@ -14,9 +14,9 @@ use ipnetwork::IpNetwork;
 use overlay::node_id::NodeId;
 use overlay::pods::PodMap;
 use overlay::subnet::{Member, SubnetMap};
+use vswitch::flows::FlowTable;
 use vswitch::tables::Tables;
 
-use super::Names;
 use super::viewpoint::{MTU, Shared, Viewpoint};
 use crate::Plan;
 use crate::inputs::flannel::Endpoint;
@@ -38,6 +38,19 @@ pub struct Topology {
     pub live: Option<Live>,
 }
 
+/// The cluster data that a query is evaluated against.
+#[derive(Debug, Clone, Copy)]
+pub struct Known<'k> {
+    /// The node configuration. The settings used here are the same on all nodes.
+    pub config: &'k NodeConfig,
+    /// The cluster's objects.
+    pub state: &'k ClusterState,
+    /// The cluster's topology.
+    pub world: &'k Topology,
+    /// The local node and its active tables, when called from a daemon.
+    pub own: Option<(&'k str, &'k Tables)>,
+}
+
 /// The state of the daemon that answers a query.
 #[doc(hidden)]
 #[derive(Debug, Clone)]
@@ -45,6 +58,24 @@ pub struct Live {
     pub shared: Shared,
     /// Its own plan.
     pub plan: Arc<Plan>,
+}
+
+/// What the cluster's DNS returns for a name.
+#[derive(Debug, Clone, Default)]
+#[doc(hidden)]
+pub struct Resolved {
+    pub addresses: Vec<IpAddr>,
+    /// Whether no upstream resolver contributed.
+    pub is_local: bool,
+}
+
+/// What a daemon knows about names. It is empty offline.
+#[derive(Debug, Clone, Default)]
+pub struct Names {
+    /// The result for the query's destination, if that is a domain name.
+    pub resolved: Option<Resolved>,
+    /// The table with the lookups of the daemon's own pods.
+    pub flows: Option<Arc<FlowTable>>,
 }
 
 /// A node as seen by other nodes' switches.

@@ -13,6 +13,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command};
 use std::time::Duration;
 
+use super::names::{UNDERLAY, WORLD};
 use anyhow::{Context, Result, bail, ensure};
 
 use super::config::{Family, LabConfig, NODES_MAX};
@@ -24,12 +25,6 @@ use super::state::{self, LabState, Labs, NodeState};
 use super::wait::Interrupt;
 use super::{daemon, hosts};
 use node::admin::client::Admin;
-
-/// Name of the namespace with the bridge between the nodes.
-pub const UNDERLAY: &str = "underlay";
-
-/// Name of the namespace that represents the external network.
-pub const WORLD: &str = "world";
 
 /// The bridge in the underlay.
 pub(super) const BRIDGE: &str = "br0";

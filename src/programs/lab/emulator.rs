@@ -19,9 +19,10 @@ use serde::{Deserialize, Serialize};
 use vswitch::device::veth::{PacketBuffers, Veth};
 use vswitch::mac::Mac;
 
-use super::cluster::{BRIDGE, Lab, NODE_LINK, UNDERLAY};
+use super::cluster::{BRIDGE, Lab, NODE_LINK};
 use super::daemon;
 use super::impairments::{Impairments, Links};
+use super::names::UNDERLAY;
 use super::netlink::{self, End};
 use super::process::ProcessId;
 use super::traffic::{Ports, Traffic};

@@ -6,6 +6,7 @@ use std::io::Read as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use crate::names::NAMESPACE;
 use anyhow::{Context as _, Result, anyhow, ensure};
 use conf::cluster::names;
 use conf::source::scan::Found;
@@ -18,7 +19,7 @@ use super::clusters::{Cluster, Clusters};
 use super::config::{Family, LabConfig};
 use super::programs::{Check, Program, Runtime, Words};
 use super::sites::{Nat, Sites, is_reserved};
-use super::{daemon, plugin};
+use super::daemon;
 
 const FILE_LEN_MAX: u64 = 1 << 20;
 const NODES_MAX: u8 = 50;
@@ -405,8 +406,7 @@ impl LabFile {
         }
         lab.add_nodes(*self.nodes.get_ref())?;
         for (name, Pod { node, namespace, labels, .. }) in &self.pods {
-            let namespace =
-                namespace.as_ref().map_or(plugin::NAMESPACE, |namespace| namespace.get_ref());
+            let namespace = namespace.as_ref().map_or(NAMESPACE, |namespace| namespace.get_ref());
             let labels =
                 labels.iter().map(|(key, value)| (key.get_ref().clone(), value.clone())).collect();
             lab.add_named_pod(node.get_ref(), name.get_ref(), namespace, labels)?;

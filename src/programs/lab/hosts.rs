@@ -8,10 +8,9 @@ use std::path::{Path, PathBuf};
 
 use conf::DnsConfig;
 
-use super::cluster::{UNDERLAY, WORLD};
 use super::config::{Family, LabConfig, Plan};
 use super::daemon;
-use super::plugin::NAMESPACE;
+use super::names::{NAMESPACE, UNDERLAY, WORLD};
 use super::state::LabState;
 
 /// Returns the path of the hosts file of the lab in `dir`.

@@ -40,6 +40,7 @@ mod fake_ids;
 mod file;
 mod hosts;
 mod impairments;
+mod names;
 mod namespace;
 mod netlink;
 mod plugin;
@@ -54,7 +55,7 @@ mod state;
 mod traffic;
 mod wait;
 
-pub use cluster::{Lab, UNDERLAY, WORLD, address_of, namespace_in};
+pub use cluster::{Lab, address_of, namespace_in};
 pub use clusters::Cluster;
 pub use config::{Family, LabConfig, NODES_MAX, Plan};
 pub use daemon::config_file;
@@ -66,6 +67,7 @@ pub use file::LabFile;
 pub use hosts::resolv_conf_of;
 pub use hosts::{hosts, resolv_conf};
 pub use impairments::{Impairment, Impairments, LinkRule};
+pub use names::{UNDERLAY, WORLD};
 pub use namespace::Namespace;
 pub use namespace::die_with_parent;
 #[doc(hidden)]

@@ -19,9 +19,6 @@ use super::state::PodState;
 /// The interface in every pod.
 const INTERFACE: &str = "eth0";
 
-/// The default Kubernetes namespace of lab pods.
-pub(super) const NAMESPACE: &str = "lab";
-
 /// The CNI specification version to use.
 const CNI_VERSION: &str = "1.0.0";
 

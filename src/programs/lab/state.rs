@@ -80,7 +80,7 @@ pub struct PodState {
 }
 
 fn lab_namespace() -> String {
-    super::plugin::NAMESPACE.to_owned()
+    super::names::NAMESPACE.to_owned()
 }
 
 impl Labs {

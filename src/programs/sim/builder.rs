@@ -7,12 +7,7 @@ use overlay::gossip::Timing;
 use vswitch::config::Config;
 use vswitch::sim::Faults;
 
-use super::cluster::Cluster;
-
-/// Time limit for nodes to discover each other and lease their subnets.
-const SETTLE_MAX: Duration = Duration::from_secs(60);
-
-/// Settings for a new [`Cluster`]. The default is one dual-stack node without pods, on a lossless
+/// Settings for a new [`Cluster`](crate::Cluster). The default is one dual-stack node without pods, on a lossless
 /// underlay with 200 µs of delay.
 #[derive(Debug, Clone)]
 pub struct ClusterBuilder {
@@ -133,27 +128,5 @@ impl ClusterBuilder {
     pub fn node_options(mut self, options: NodeOptions) -> Self {
         self.node = options;
         self
-    }
-
-    /// Builds the cluster, runs it in virtual time until it converges, and adds the pods.
-    ///
-    /// # Panics
-    /// If the cluster does not converge within a minute, or a lease has no room for the pods.
-    pub fn build(self) -> Cluster {
-        let pods_per_node = self.pods_per_node;
-        let mut cluster = self.build_unsettled();
-        cluster.settle(SETTLE_MAX);
-        for node in cluster.nodes() {
-            for _ in 0..pods_per_node {
-                cluster.add_pod(node);
-            }
-        }
-        cluster
-    }
-
-    /// Builds the cluster with its nodes just started: they have not discovered each other and have
-    /// no pods.
-    pub fn build_unsettled(self) -> Cluster {
-        Cluster::new(self)
     }
 }

@@ -50,13 +50,40 @@ pub struct Cluster {
     pub(super) manifests: Option<Vec<conf::cluster::Change>>,
 }
 
+/// Time limit for nodes to discover each other and lease their subnets.
+const SETTLE_MAX: Duration = Duration::from_secs(60);
+
+impl ClusterBuilder {
+    /// Builds the cluster, runs it in virtual time until it converges, and adds the pods.
+    ///
+    /// # Panics
+    /// If the cluster does not converge within a minute, or a lease has no room for the pods.
+    pub fn build(self) -> Cluster {
+        let pods_per_node = self.pods_per_node;
+        let mut cluster = self.build_unsettled();
+        cluster.settle(SETTLE_MAX);
+        for node in cluster.nodes() {
+            for _ in 0..pods_per_node {
+                cluster.add_pod(node);
+            }
+        }
+        cluster
+    }
+
+    /// Builds the cluster with its nodes just started: they have not discovered each other and have
+    /// no pods.
+    pub fn build_unsettled(self) -> Cluster {
+        Cluster::new(self)
+    }
+}
+
 impl Cluster {
     /// Returns a builder with default settings.
     pub fn builder() -> ClusterBuilder {
         ClusterBuilder::default()
     }
 
-    pub(super) fn new(mut settings: ClusterBuilder) -> Self {
+    fn new(mut settings: ClusterBuilder) -> Self {
         let (address, len) = RANGE_V6;
         let ranges = &mut settings.lease.ranges;
         if settings.ipv6 && !ranges.iter().any(IpNetwork::is_ipv6) {

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use conf::cluster::{ClusterState, Protocol, ServiceView};
+use plan::compile::policies::protocol_of;
 use vswitch::flows::{FlowTable, FlowView};
 use vswitch::service;
 use vswitch::tables::Tables;
@@ -57,7 +58,7 @@ impl ServiceViews {
             }
         }
         let count = |protocol: Protocol, endpoint: (IpAddr, u16)| {
-            flows.get(&(of_switch(protocol), endpoint)).copied().unwrap_or(0)
+            flows.get(&(protocol_of(protocol), endpoint)).copied().unwrap_or(0)
         };
         let state = self.cluster.read();
         state.services().flat_map(|view| endpoint_statuses(view, &count)).collect()
@@ -195,14 +196,6 @@ fn endpoint_statuses(
         }))
     });
     ports.flatten().collect()
-}
-
-fn of_switch(protocol: Protocol) -> service::Protocol {
-    match protocol {
-        Protocol::Tcp => service::Protocol::Tcp,
-        Protocol::Udp => service::Protocol::Udp,
-        Protocol::Sctp => service::Protocol::Sctp,
-    }
 }
 
 #[cfg(test)]

@@ -31,9 +31,9 @@ use vswitch::policy::{
 use self::pods::{Pod, Pods};
 pub(super) use self::pods::{is_policy_subject, owner};
 pub use self::report::Miss;
-pub use self::rules::protocol_of;
 use self::rules::{Compiled, Compiler, Order, Source};
 use self::selectors::{NamedPort, Selector, Selectors, selects_namespace};
+pub use super::protocol::protocol_of;
 
 /// The pods to compile rules for. Other pods are still known as peers.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]

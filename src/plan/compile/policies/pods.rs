@@ -8,8 +8,8 @@ use conf::cluster::{Authority, ClusterState, LabelSelector, Labels, ObjectName, 
 use vswitch::policy::Subject;
 use vswitch::service::Protocol;
 
-use super::rules::protocol_of;
 use super::selectors::NamedPort;
+use crate::compile::protocol::protocol_of;
 use crate::inputs::membership::labels_by_address;
 
 /// Pods indexed by name and by named port.

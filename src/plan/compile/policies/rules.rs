@@ -9,6 +9,7 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::sync::Arc;
 
+use crate::compile::protocol::protocol_of;
 use conf::cluster::policy::{
     ClusterPolicy, IpBlock, NamespaceSelection, NetworkPolicy, PodSelection, PolicyAction,
     PolicyPeer, PolicyPort, PolicyRule, PolicyTier,
@@ -470,14 +471,5 @@ pub(super) fn action(action: PolicyAction) -> Action {
         PolicyAction::Accept => Action::Accept,
         PolicyAction::Deny => Action::Deny,
         PolicyAction::Pass => Action::Pass,
-    }
-}
-
-/// Converts a protocol to the switch's type.
-pub fn protocol_of(protocol: conf::cluster::Protocol) -> Protocol {
-    match protocol {
-        conf::cluster::Protocol::Tcp => Protocol::Tcp,
-        conf::cluster::Protocol::Udp => Protocol::Udp,
-        conf::cluster::Protocol::Sctp => Protocol::Sctp,
     }
 }

@@ -2,6 +2,7 @@
 
 use super::Lab;
 use super::teardown::Errors;
+use crate::names::NAMESPACE;
 use crate::state::PodState;
 use crate::{hosts, plugin};
 use anyhow::{Context, Result, anyhow};
@@ -13,7 +14,7 @@ impl Lab {
     /// # Errors
     /// Fails if there is no such node or the plugin fails. The pod is cleaned up.
     pub fn add_pod(&mut self, node: &str) -> Result<String> {
-        self.add_pod_as(node, plugin::NAMESPACE, BTreeMap::new())
+        self.add_pod_as(node, NAMESPACE, BTreeMap::new())
     }
 
     /// Adds a pod in the Kubernetes `namespace`, with `labels` in addition to the default ones.

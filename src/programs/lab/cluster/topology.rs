@@ -4,11 +4,12 @@ use super::teardown::Errors;
 use super::{BRIDGE, Lab, NODE_LINK, UNDERLAY, WORLD};
 use crate::clusters::{self, Cluster, Clusters};
 use crate::config::{NODES_MAX, Plan};
+use crate::names::NAMESPACE;
 use crate::namespace::{self, Namespace};
 use crate::netlink::{self, End};
 use crate::sites::{self, Sites};
 use crate::state::NodeState;
-use crate::{daemon, hosts, plugin};
+use crate::{daemon, hosts};
 use anyhow::{Context, Result, bail};
 use std::fs::{self};
 use std::os::unix::fs::symlink;
@@ -30,7 +31,7 @@ impl Lab {
         for name in ["weft", "weftd", "weft-cni"] {
             symlink(&program, self.dir.join("bin").join(name))?;
         }
-        hosts::write_resolv_conf(&self.dir, &self.state.config, plugin::NAMESPACE)
+        hosts::write_resolv_conf(&self.dir, &self.state.config, NAMESPACE)
             .context("writing pods' resolv.conf")?;
         namespace::make_private(&self.dir.join("ns"))
             .context("mounting the namespace directory")?;
