@@ -165,7 +165,6 @@ impl AppliedObjects<'_> {
         if !self.applied.is_unsaved {
             self.cx.attributes.edit(|own| own.objects = digest);
         }
-        self.cx.dirty.probes = true;
     }
 
     /// Merges the objects that gossip has received. Call [`Self::flush`] once they are in effect.

@@ -54,16 +54,14 @@ impl Context {
 pub(super) struct Dirty {
     /// The peers or their attributes changed.
     pub(super) peers: bool,
-    /// The declared readiness probes may have changed.
-    pub(super) probes: bool,
+    /// The manifests or the applied objects changed, with their readiness probes and ServiceExports.
+    pub(super) manifests: bool,
     /// The health of a container changed.
     pub(super) readiness: bool,
     /// The name, labels or host ports of a local pod changed.
     pub(super) pods: bool,
     /// The cluster objects that changed.
     pub(super) objects: Delta,
-    /// The ServiceExports of the manifests may have changed.
-    pub(super) exports: bool,
     /// The fast path needs the tables again, although they are the same.
     pub(super) kernel: bool,
 }

@@ -109,7 +109,6 @@ pub use self::report::{Report, ServiceViews};
 pub use self::saved_flows::SavedFlows;
 pub use self::shared::SharedControl;
 use self::startup::Stage;
-use announce;
 use api::fast_path::FastPathStatus;
 use api::ipam::IpamReport;
 use api::policy::PolicyStatus;
@@ -294,14 +293,12 @@ impl Control {
     /// Sets a manifest directory as the source of objects and applies its initial contents.
     pub fn set_directory(&mut self, directory: SharedDirectory, first: Update) {
         self.cluster.set_directory(&mut self.cx, directory, first, self.applied.files());
-        self.probes().select();
         self.reconcile();
     }
 
     /// Applies changes in the manifest directory.
     pub fn update_objects(&mut self, update: Update) {
         self.cluster.update_objects(&mut self.cx, update);
-        self.probes().select();
         self.reconcile();
     }
 
@@ -343,14 +340,8 @@ impl Control {
 
     /// Applies the local pods to DNS, policies and Services, and passes them to gossip.
     pub fn advertise_pods(&mut self) {
-        self.cx.dirty.pods = false;
-        self.probes().select();
-        if self.readiness.health.failures().next().is_some() {
-            self.probes().apply();
-        }
-        self.pods.advertise(&mut self.cx, &mut self.cluster);
+        self.cx.dirty.pods = true;
         self.reconcile();
-        self.docker.update(self.pods.ipam());
     }
 
     #[doc(hidden)]

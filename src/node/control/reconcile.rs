@@ -25,9 +25,9 @@ impl Control {
     /// Plans and applies the result. If that changes what is known about the host, such as whether it has
     /// its nftables table, it does so again.
     pub(super) fn reconcile(&mut self) {
-        if self.cx.dirty.pods {
-            // That clears the flag and returns here.
-            return self.advertise_pods();
+        let has_new_pods = mem::take(&mut self.cx.dirty.pods);
+        if has_new_pods {
+            self.pass_on_pods();
         }
 
         let now = Instant::now();
@@ -39,6 +39,18 @@ impl Control {
             self.replan(now);
             self.apply(now);
         }
+        if has_new_pods {
+            self.docker.update(self.pods.ipam());
+        }
+    }
+
+    /// Passes the local pods to their probes, the objects and gossip. Their readiness comes first.
+    fn pass_on_pods(&mut self) {
+        self.probes().select();
+        if self.readiness.health.failures().next().is_some() {
+            self.probes().apply();
+        }
+        self.pods.advertise(&mut self.cx, &mut self.cluster);
     }
 
     /// Plans until the compiled objects and the probes agree with the plan.
@@ -57,16 +69,17 @@ impl Control {
     /// Brings the inputs up to date that are kept incrementally: readiness, imports, DNS records,
     /// policies and Services.
     fn compile(&mut self) {
-        if mem::take(&mut self.cx.dirty.peers) {
+        let has_new_peers = mem::take(&mut self.cx.dirty.peers);
+        if has_new_peers {
             self.sites().read_report();
             self.ports().configure_segments();
-            self.cx.dirty.readiness = true;
         }
-        if mem::take(&mut self.cx.dirty.readiness) {
+        if mem::take(&mut self.cx.dirty.readiness) || has_new_peers {
             self.probes().apply();
         }
-        if mem::take(&mut self.cx.dirty.probes) {
+        if mem::take(&mut self.cx.dirty.manifests) {
             self.probes().select();
+            self.links().read_exports();
         }
         if !self.cx.dirty.objects.pods.is_empty() {
             self.pod_changes.send_replace(());

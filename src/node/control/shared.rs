@@ -19,7 +19,7 @@ impl SharedControl {
 
     /// Locks the control plane. Call this only on threads that may block.
     ///
-    /// Ignores poisoning: every change ends in `publish`, which rebuilds the tables from scratch.
+    /// Ignores poisoning: every change ends with a new plan.
     pub fn lock(&self) -> MutexGuard<'_, Control> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }

@@ -268,7 +268,7 @@ impl ClusterView {
         let changes = update.changes.len();
         self.apply(cx, update.changes);
         self.load_egress_addresses(cx, None);
-        cx.dirty.exports = true;
+        cx.dirty.manifests = true;
         if self.source.is_whole && !self.source.awaits_applied && !self.shared.is_synced() {
             self.shared.set_synced();
         }

@@ -155,14 +155,16 @@ impl Links<'_> {
 
 /// Reconciliation.
 impl Links<'_> {
-    /// Follows the links, the gateways and the objects. Call this before the objects are compiled.
-    pub(super) fn reconcile(&mut self) {
-        if mem::take(&mut self.cx.dirty.exports)
-            && let Some(directory) = self.cluster.directory()
-        {
+    /// Takes the ServiceExports from the manifests, if those are the source of objects.
+    pub(super) fn read_exports(&mut self) {
+        if let Some(directory) = self.cluster.directory() {
             let exports = directory.lock().service_exports();
             self.set_exports(exports);
         }
+    }
+
+    /// Follows the links, the gateways and the objects. Call this before the objects are compiled.
+    pub(super) fn reconcile(&mut self) {
         if self.state.table.entries().is_empty() {
             return self.state.stale.clear();
         }
