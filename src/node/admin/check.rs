@@ -6,13 +6,11 @@ use std::time::Duration;
 
 use axum::Json;
 use axum::extract::State;
-use axum::http::StatusCode;
-use axum::response::Response;
 use futures_util::StreamExt as _;
 use serde::de::DeserializeOwned;
 
+use super::handlers::{Failure, Result, run_blocking};
 use super::peers::{CONCURRENT_MAX, Peers, Request};
-use super::{failure, run_blocking};
 use crate::check::{Run, Step};
 use crate::control::SharedControl;
 use api::check::{CheckRequest, Finding};
@@ -24,21 +22,15 @@ const PROBES_MAX: Duration = Duration::from_secs(25);
 pub(super) async fn check(
     State(control): State<SharedControl>,
     Json(request): Json<CheckRequest>,
-) -> Result<Json<Vec<Finding>>, Response> {
+) -> Result<Json<Vec<Finding>>> {
     let mut peers = run_blocking(|| Peers::of(control)).await?;
     if let Some(name) =
         request.nodes.iter().find(|name| peers.nodes.iter().all(|node| node.name != **name))
     {
-        return Err(failure(
-            StatusCode::BAD_REQUEST,
-            format!("there is no node {name:.80}: see `weft nodes`"),
-        ));
+        return Err(Failure::bad_request(format!("there is no node {name:.80}: see `weft nodes`")));
     }
     if peers.nodes.is_empty() {
-        return Err(failure(
-            StatusCode::CONFLICT,
-            "this node has not joined a network: see `weft status`".to_owned(),
-        ));
+        return Err(Failure::conflict("this node has not joined a network: see `weft status`"));
     }
     peers.nodes.retain(|node| request.nodes.is_empty() || request.nodes.contains(&node.name));
     let (random, untested) = (RandomState::new(), peers.nodes.len().saturating_sub(CONCURRENT_MAX));
@@ -58,9 +50,7 @@ pub(super) async fn check(
         let health = take(&peers, id, run.for_all(&Step::Finish), STEP_MAX).await;
         run.finish(health)
     });
-    task.await
-        .map(Json)
-        .map_err(|panic| failure(StatusCode::INTERNAL_SERVER_ERROR, panic.to_string()))
+    task.await.map(Json).map_err(Failure::of_panic)
 }
 
 async fn take<T: DeserializeOwned + Send + 'static>(

@@ -11,6 +11,7 @@ use conf::source::Listing;
 use dns::report::{DnsAnswer, DnsStatus};
 use dns::stats::LogLine;
 use ipnetwork::IpNetwork;
+use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 
 use api::applied::{self, AppliedList, ApplyRequest, DeleteRequest, Outcome, Replication};
 use api::bgp::BgpStatus;
@@ -291,8 +292,7 @@ impl Admin {
         begun: impl FnOnce(),
         each: impl FnMut(LogLine) -> ControlFlow<()>,
     ) -> Result<()> {
-        let client = client.map(|client| format!("?client={}", escaped(client)));
-        let path = format!("/v1/dns/log{}", client.unwrap_or_default());
+        let path = with_query("/v1/dns/log", &[("client", client)]);
         wait(self.client.lines(&path, begun, each))
     }
 
@@ -301,11 +301,8 @@ impl Admin {
     /// # Errors
     /// When the daemon does not answer or refuses.
     pub fn dns_query(&self, name: &str, kind: &str, from: Option<&str>) -> Result<DnsAnswer> {
-        let mut path = format!("/v1/dns/query?name={}&type={}", escaped(name), escaped(kind));
-        if let Some(from) = from {
-            path.push_str("&from=");
-            path.push_str(&escaped(from));
-        }
+        let fields = [("name", Some(name)), ("type", Some(kind)), ("from", from)];
+        let path = with_query("/v1/dns/query", &fields);
         self.ask(self.client.get(&path))
     }
 
@@ -314,15 +311,7 @@ impl Admin {
     /// # Errors
     /// When the daemon does not answer or the query is invalid.
     pub fn explain(&self, query: &Query) -> Result<Explained> {
-        let Query { from, to, port, protocol, node } = query;
-        let given = |(name, value): (&str, &Option<String>)| {
-            let value = value.as_deref()?;
-            Some(format!("&{name}={}", escaped(value)))
-        };
-        let more: String =
-            [("protocol", protocol), ("node", node)].into_iter().filter_map(given).collect();
-        let [from, to, port] = [from, to, port].map(|value| escaped(value));
-        self.ask(self.client.get(&format!("/v1/explain?from={from}&to={to}&port={port}{more}")))
+        self.ask(self.client.get(&with_query("/v1/explain", query)))
     }
 
     /// Lists the Services.
@@ -346,13 +335,7 @@ impl Admin {
     /// # Errors
     /// When the daemon does not answer or the client in the query is unknown.
     pub fn flows(&self, query: &FlowsQuery) -> Result<FlowsReport> {
-        let FlowsQuery { max, service, client } = query;
-        let max = max.map(|max| max.to_string());
-        let given = [("max", &max), ("service", service), ("client", client)];
-        let given = given
-            .into_iter()
-            .filter_map(|(name, value)| Some(format!("{name}={}", escaped(value.as_deref()?))));
-        self.ask(self.client.get(&format!("/v1/flows?{}", given.collect::<Vec<_>>().join("&"))))
+        self.ask(self.client.get(&with_query("/v1/flows", query)))
     }
 
     /// Lists the accepted, refused and ignored objects.
@@ -377,8 +360,8 @@ impl Admin {
     /// When the daemon does not answer or refuses.
     pub fn policy_matrix(&self, probe: &Probe) -> Result<Matrix> {
         let protocol = probe.protocol.map_or("ICMP", vswitch::service::Protocol::as_str);
-        let port = escaped(&probe.port.to_string());
-        self.ask(self.client.get(&format!("/v1/policy/matrix?protocol={protocol}&port={port}")))
+        let fields = [("protocol", protocol), ("port", &probe.port.to_string())];
+        self.ask(self.client.get(&with_query("/v1/policy/matrix", &fields)))
     }
 
     /// Returns the enforced policies and their counters.
@@ -410,12 +393,7 @@ impl Admin {
     /// # Errors
     /// When the daemon does not answer.
     pub fn encryption(&self) -> Result<EncryptionStatus> {
-        self.ask(async {
-            match self.client.get(api::encryption::PATH).await {
-                Err(ClientError::Refused { status: 404, .. }) => Ok(EncryptionStatus::default()),
-                answer => answer,
-            }
-        })
+        self.get_or_default(api::encryption::PATH)
     }
 
     /// Returns the BGP sessions and routes.
@@ -444,18 +422,7 @@ impl Admin {
         query: &CaptureQuery,
         each: impl FnMut(CaptureLine) -> ControlFlow<()>,
     ) -> Result<()> {
-        let CaptureQuery { pod, address, port, dropped, snaplen, .. } = query;
-        let given = [
-            ("pod", pod.clone()),
-            ("address", address.map(|address| address.to_string())),
-            ("port", port.map(|port| port.to_string())),
-            ("snaplen", snaplen.map(|len| len.to_string())),
-        ];
-        let given: String = given
-            .into_iter()
-            .filter_map(|(name, value)| Some(format!("&{name}={}", escaped(&value?))))
-            .collect();
-        wait(self.client.lines(&format!("/v1/capture?dropped={dropped}{given}"), || (), each))
+        wait(self.client.lines(&with_query("/v1/capture", query), || (), each))
     }
 
     /// Sends a probe from a local pod and reports its way.
@@ -515,23 +482,15 @@ impl Admin {
     /// # Errors
     /// When the daemon does not answer or refuses.
     pub fn remove_port(&self, device: &str) -> Result<()> {
-        let path = format!("/v1/ports/{}", escaped(device));
+        let path = format!("/v1/ports/{}", utf8_percent_encode(device, NON_ALPHANUMERIC));
         self.ask(self.client.delete::<serde_json::Value>(&path)).map(drop)
     }
 }
 
-/// Percent-encodes a query string value (RFC 3986 §2.1).
-fn escaped(text: &str) -> String {
-    let mut encoded = String::with_capacity(text.len());
-    for byte in text.bytes() {
-        match byte {
-            b'a'..=b'z' | b'A'..=b'Z' | b'0'..=b'9' | b'-' | b'.' | b'_' | b'/' | b':' => {
-                encoded.push(char::from(byte));
-            }
-            other => encoded.push_str(&format!("%{other:02X}")),
-        }
-    }
-    encoded
+/// Appends a query string with the `fields` that have a value.
+fn with_query(path: &str, fields: &impl serde::Serialize) -> String {
+    let query = serde_urlencoded::to_string(fields).expect("the fields are text, numbers or flags");
+    format!("{path}?{query}")
 }
 
 fn wait<T>(answer: impl Future<Output = Result<T, ClientError>>) -> Result<T> {

@@ -6,14 +6,12 @@ use std::time::Duration;
 
 use axum::Json;
 use axum::extract::{Query, State};
-use axum::http::StatusCode;
-use axum::response::Response;
 use dns::resolver::Resolver;
 use futures_util::future::join_all;
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 
-use super::{blocking, failure};
+use super::handlers::{Failure, Result, blocking};
 use crate::control::{Control, SharedControl};
 use plan::explain::links::{self, Answer, Crossing};
 use plan::explain::{self, Explained, Resolved};
@@ -25,8 +23,7 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
 pub(super) async fn explain(
     State(control): State<SharedControl>,
     Query(query): Query<explain::Query>,
-) -> Result<Json<Explained>, Response> {
-    let bad_request = |why| failure(StatusCode::BAD_REQUEST, why);
+) -> Result<Json<Explained>> {
     let mut resolved = None;
     if let Some(name) = explain::domain_name(&query.to) {
         let to = query.to.clone();
@@ -34,16 +31,16 @@ pub(super) async fn explain(
         let resolver =
             move |control: &mut Control| control.dns().filter(|_| !is_node(control)).cloned();
         if let Some(resolver) = blocking(control.clone(), resolver).await? {
-            resolved = Some(resolve(&resolver, &name).await.map_err(bad_request)?);
+            resolved = Some(resolve(&resolver, &name).await.map_err(Failure::bad_request)?);
         }
     }
     let explained = blocking(control, move |control| {
         let mut explained = control.explain_resolved(&query, resolved)?;
         links::keep_out(&mut explained, |from, to| control.links().keeps_out(from, to));
         let questions = ask_linked_clusters(control, &explained);
-        Ok((explained, questions))
+        Ok::<_, String>((explained, questions))
     });
-    let (mut explained, questions) = explained.await?.map_err(bad_request)?;
+    let (mut explained, questions) = explained.await?.map_err(Failure::bad_request)?;
     let answers = questions.into_iter().map(|(endpoint, crossing, answer)| async move {
         let answer = async { timeout(ANSWER_TIMEOUT, answer?).await.ok()?.ok() };
         (endpoint, crossing, answer.await)

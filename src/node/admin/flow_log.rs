@@ -13,8 +13,8 @@ use flowlog::{Query, Report};
 use futures_util::{StreamExt as _, stream};
 use tokio::sync::mpsc;
 
+use super::handlers::{Result, read_then, run_blocking};
 use super::peers::{Peers, Request};
-use super::{blocking, run_blocking};
 use crate::control::SharedControl;
 use api::flow_log::{self, Health, NodeReport};
 
@@ -22,25 +22,18 @@ const TIME_MAX: Duration = Duration::from_secs(45);
 const CHUNK_LEN: usize = 64 << 10;
 
 pub(super) fn routes() -> Router<SharedControl> {
-    let workloads = async |State(control)| {
-        let cluster = blocking(control, |control| control.cluster()).await?;
-        run_blocking(move || Json(flowlog::workloads(&cluster.read()))).await
-    };
+    let workloads = read_then(|control| control.cluster(), |all| flowlog::workloads(&all.read()));
     Router::new()
         .route(flow_log::PATH, post(|State(control), Json(query)| records(control, query, false)))
         .route(
             flow_log::CLUSTER_PATH,
             post(|State(control), Json(query)| records(control, query, true)),
         )
-        .route(flow_log::WORKLOADS_PATH, get(workloads))
+        .route(flow_log::WORKLOADS_PATH, workloads)
         .route(flow_log::NODES_PATH, get(nodes))
 }
 
-async fn records(
-    control: SharedControl,
-    query: Query,
-    of_cluster: bool,
-) -> Result<Response, Response> {
+async fn records(control: SharedControl, query: Query, of_cluster: bool) -> Result<Response> {
     let mut peers = run_blocking(|| Peers::of(control)).await?;
     peers.nodes.retain(|node| of_cluster || node.this_node);
     let mut responses = peers.ask(peers.for_all(|| Request::Flows(query.clone())), TIME_MAX);
@@ -88,7 +81,7 @@ impl Write for Chunks {
     }
 }
 
-async fn nodes(State(control): State<SharedControl>) -> Result<Json<Vec<NodeReport>>, Response> {
+async fn nodes(State(control): State<SharedControl>) -> Result<Json<Vec<NodeReport>>> {
     let peers = run_blocking(|| Peers::of(control)).await?;
     let mut responses: Vec<_> =
         peers.ask::<Health>(peers.for_all(|| Request::Health), TIME_MAX).collect().await;

@@ -5,52 +5,50 @@ mod check;
 pub mod client;
 mod explain;
 mod flow_log;
+mod handlers;
 mod links;
 pub mod metrics;
+mod names;
 mod observe;
 mod peers;
 mod probes;
 
 use std::fs;
 use std::io;
-use std::net::{IpAddr, SocketAddr};
+use std::net::SocketAddr;
 use std::os::unix::fs::{FileTypeExt, PermissionsExt};
 use std::path::Path;
 use std::sync::Arc;
 
-use axum::body::Body;
+use api::containers::{Container, HealthReport};
+use api::ipam::{ReclaimRequest, ReleaseRequest};
+use api::services::{FlowsQuery, FlowsReport};
 use axum::extract::{Path as UrlPath, Query, State};
-use axum::http::{StatusCode, header};
-use axum::response::{IntoResponse, Response};
+use axum::http::StatusCode;
+use axum::response::Response;
 use axum::routing::{delete, get, post};
 use axum::{Json, Router};
 use cni::rpc::{CniRequest, CniResponse};
-use dns::report::DnsAnswer;
-use dns::resolver::Resolver;
-use dns::stats::{LogLine, QueryLine};
 use futures_util::stream;
+use plan::compile::policies::Scope;
+use plan::policy::Evaluator;
+use plan::policy::matrix::{Matrix, Probe, ProbePort};
 use serde::Deserialize;
 use share::{LimitedListener, Limiter, Limits};
 use tokio::net::{TcpListener, UnixListener};
-use tokio::sync::broadcast::error::RecvError;
 use tokio::sync::{Notify, watch};
 use vswitch::service::Protocol;
 
+use self::handlers::{
+    Failure, Result, blocking, json_lines, read, read_then, run_blocking, update, write,
+};
 pub(crate) use self::peers::answer_other_nodes;
-use crate::control::{Control, ServiceViews, SharedControl};
-use api::ErrorBody;
-use api::HAND_OVER_PATH;
-use api::ipam::{ReclaimRequest, ReleaseRequest};
-use api::ports::{AddedPort, PortSpec};
-use api::services::{FlowsQuery, FlowsReport};
-use plan::compile::policies::Scope;
-// Paths of release 0.1.0.
+use crate::control::{Control, SharedControl};
 use crate::networks::Footprint;
-use api::policy::PolicyStatus;
+
+// Paths of release 0.1.0.
 #[doc(hidden)]
 pub use api::{self, capability, ipam, services};
-use plan::policy::Evaluator;
-use plan::policy::matrix::{Matrix, Probe, ProbePort};
 
 /// Limit on the connections to the metrics port, which every local user can reach.
 const METRICS_CONNECTIONS: Limits = Limits { all: 128, each: 128 };
@@ -98,103 +96,20 @@ pub async fn serve(
     hand_over: Arc<Notify>,
     stop: watch::Receiver<bool>,
 ) -> io::Result<()> {
-    let (watched, logged, captured) = (stop.clone(), stop.clone(), stop.clone());
-    let router = Router::new()
-        .route("/v1/status", get(async |State(control)| read(control, Control::status).await))
+    let router = reports()
+        .merge(changes())
+        .merge(streams(&stop))
+        .merge(applied::routes())
+        .merge(links::routes())
+        .merge(flow_log::routes())
+        .merge(crate::docker::driver::routes())
         // Bypasses the control plane, which may be busy: a starting daemon waits for this, and clients
         // tell a busy daemon from a hung one by it.
         .route("/v1/network", get(move || async move { Json(footprint) }))
         .route(
-            HAND_OVER_PATH,
+            api::HAND_OVER_PATH,
             post(move |State(control), query| request_handover(control, query, hand_over)),
         )
-        .route(
-            api::fast_path::PATH,
-            get(async |State(control)| read(control, Control::fast_path_status).await),
-        )
-        .route("/v1/nodes", get(async |State(control)| read(control, Control::nodes).await))
-        .route(
-            "/v1/leases",
-            get(async |State(control)| read(control, Control::leases_report).await),
-        )
-        .route("/v1/leases/reclaim", post(reclaim))
-        .route("/v1/watch", get(move |State(control)| watch(control, watched)))
-        .route("/v1/pods", get(async |State(control)| read(control, Control::pods).await))
-        .route("/v1/map/pods", get(map_pods))
-        .route("/v1/ipam", get(async |State(control)| read(control, Control::ipam).await))
-        .route("/v1/ipam/release", post(release_address))
-        .route("/v1/counters", get(async |State(control)| read(control, Control::counters).await))
-        .route("/v1/dns", get(async |State(control)| read(control, Control::dns_status).await))
-        .route("/v1/dns/query", get(dns_query))
-        .route("/v1/dns/log", get(move |State(control), query| dns_log(control, query, logged)))
-        .route("/v1/explain", get(explain::explain))
-        .route(
-            "/v1/services",
-            get(async |State(control)| list(control, ServiceViews::services).await),
-        )
-        .route(
-            "/v1/endpoints",
-            get(async |State(control)| list(control, ServiceViews::endpoints).await),
-        )
-        .route("/v1/flows", get(flows))
-        .route("/v1/policies", get(async |State(control)| read(control, Control::policies).await))
-        .route("/v1/objects", get(async |State(control)| read(control, Control::objects).await))
-        .route("/v1/policy/list", get(policy_list))
-        .route("/v1/policy/matrix", get(policy_matrix))
-        .route(
-            "/v1/capture",
-            get(move |State(control), query| observe::capture(control, query, captured)),
-        )
-        .route("/v1/trace", post(observe::trace))
-        .route(
-            "/v1/segments",
-            get(async |State(control)| {
-                blocking(control, |control| control.ports().segments()).await.map(Json)
-            }),
-        )
-        .route(
-            api::encryption::PATH,
-            get(async |State(control)| {
-                blocking(control, |control| control.encryption().status()).await.map(Json)
-            }),
-        )
-        .route(
-            api::sites::PATH,
-            get(async |State(control)| {
-                blocking(control, |control| control.sites().status()).await.map(Json)
-            }),
-        )
-        .route(
-            api::egress::PATH,
-            get(async |State(control)| {
-                blocking(control, |control| control.egress().status()).await.map(Json)
-            }),
-        )
-        .route(
-            api::bgp::PATH,
-            get(async |State(control)| {
-                blocking(control, |control| control.bgp().status()).await.map(Json)
-            }),
-        )
-        .route("/v1/ports", post(add_port))
-        .route("/v1/ports/{device}", delete(remove_port))
-        .route("/v1/cni", post(cni))
-        .route(api::containers::IDENTIFY_PATH, post(identify_container))
-        .route(api::containers::HEALTH_PATH, post(report_health))
-        .route(api::containers::DRAIN_PATH, post(drain_container))
-        .route(
-            api::containers::UNREADY_PATH,
-            get(async |State(control)| {
-                blocking(control, |control| control.probes().unready()).await.map(Json)
-            }),
-        )
-        .merge(applied::routes())
-        .merge(links::routes())
-        .merge(flow_log::routes())
-        .route(api::check::PATH, post(check::check))
-        .route("/v1/settings", get(async |State(control)| read(control, Control::settings).await))
-        .route("/v1/log", get(async || Json(api::events::recent::lines())))
-        .merge(crate::docker::driver::routes())
         .with_state(control);
     axum::serve(listener, router).with_graceful_shutdown(stopped(stop)).await
 }
@@ -229,33 +144,73 @@ async fn stopped(mut stop: watch::Receiver<bool>) {
     let _ = stop.wait_for(|stop| *stop).await;
 }
 
-/// Runs `action` on a blocking thread, because the control plane writes files and calls the kernel.
-async fn blocking<T: Send + 'static>(
-    control: SharedControl,
-    action: impl FnOnce(&mut Control) -> T + Send + 'static,
-) -> Result<T, Response> {
-    run_blocking(move || action(&mut control.lock())).await
+fn reports() -> Router<SharedControl> {
+    Router::new()
+        .route("/v1/status", read(|control| control.status()))
+        .route("/v1/settings", read(|control| control.settings()))
+        .route("/v1/nodes", read(|control| control.nodes()))
+        .route("/v1/leases", read(|control| control.leases_report()))
+        .route("/v1/pods", read(|control| control.pods()))
+        .route("/v1/ipam", read(|control| control.ipam()))
+        .route("/v1/counters", read(|control| control.counters()))
+        .route("/v1/dns", read(|control| control.dns_status()))
+        .route("/v1/policies", read(|control| control.policies()))
+        .route("/v1/policy/list", read(|control| control.policy_list()))
+        .route("/v1/objects", read(|control| control.objects()))
+        .route("/v1/segments", read(|control| control.ports().segments()))
+        .route(api::fast_path::PATH, read(|control| control.fast_path_status()))
+        .route(api::encryption::PATH, read(|control| control.encryption().status()))
+        .route(api::sites::PATH, read(|control| control.sites().status()))
+        .route(api::egress::PATH, read(|control| control.egress().status()))
+        .route(api::bgp::PATH, read(|control| control.bgp().status()))
+        .route(api::containers::UNREADY_PATH, read(|control| control.probes().unready()))
+        .route("/v1/map/pods", read_then(|control| control.map_pods(), |pods| pods.list()))
+        .route("/v1/services", read_then(|control| control.service_views(), |all| all.services()))
+        .route("/v1/endpoints", read_then(|control| control.service_views(), |all| all.endpoints()))
+        .route("/v1/flows", get(flows))
+        .route("/v1/policy/matrix", get(policy_matrix))
+        .route("/v1/dns/query", get(names::query))
+        .route("/v1/explain", get(explain::explain))
+        .route("/v1/log", get(async || Json(api::events::recent::lines())))
 }
 
-/// Runs `work` on a blocking thread without the control lock.
-async fn run_blocking<T: Send + 'static>(
-    work: impl FnOnce() -> T + Send + 'static,
-) -> Result<T, Response> {
-    share::tasks::run_blocking(work).await.map_err(|panic| {
-        let error = format!("internal error in the daemon: {panic}; see its log");
-        failure(StatusCode::INTERNAL_SERVER_ERROR, error)
-    })
+fn changes() -> Router<SharedControl> {
+    let reclaim =
+        write(|control, ReclaimRequest { node }| control.reclaim(&node).map_err(Failure::conflict));
+    let release = write(|control, ReleaseRequest { address, force }| {
+        control.release_address(address, force).map_err(Failure::conflict)
+    });
+    let add_port =
+        write(|control, spec| control.devices().add_port(spec).map_err(Failure::conflict));
+    let identify = write(|control, container: Container| {
+        control.containers().identify(&container).map_err(Failure::conflict)
+    });
+    let health =
+        write(|control, report: HealthReport| Ok(control.containers().set_health(&[report])));
+
+    Router::new()
+        .route("/v1/cni", post(cni))
+        .route("/v1/leases/reclaim", reclaim)
+        .route("/v1/ipam/release", release)
+        .route("/v1/ports", add_port)
+        .route("/v1/ports/{device}", delete(remove_port))
+        .route("/v1/trace", post(observe::trace))
+        .route(api::check::PATH, post(check::check))
+        .route(api::containers::IDENTIFY_PATH, identify)
+        .route(api::containers::HEALTH_PATH, health)
+        .route(api::containers::DRAIN_PATH, write(drain_container))
 }
 
-fn failure(status: StatusCode, error: String) -> Response {
-    (status, Json(ErrorBody { error })).into_response()
-}
-
-async fn read<T: serde::Serialize + Send + 'static>(
-    control: SharedControl,
-    action: fn(&Control) -> T,
-) -> Result<Json<T>, Response> {
-    blocking(control, move |control| action(control)).await.map(Json)
+/// Returns the routes whose responses last until `stop` is set.
+fn streams(stop: &watch::Receiver<bool>) -> Router<SharedControl> {
+    let [watched, logged, captured] = [stop; 3].map(Clone::clone);
+    Router::new()
+        .route("/v1/watch", get(move |State(control)| watch(control, watched)))
+        .route("/v1/dns/log", get(move |State(control), query| names::log(control, query, logged)))
+        .route(
+            "/v1/capture",
+            get(move |State(control), query| observe::capture(control, query, captured)),
+        )
 }
 
 /// The parameters of a handover request.
@@ -270,7 +225,7 @@ async fn request_handover(
     control: SharedControl,
     Query(query): Query<HandoverQuery>,
     hand_over: Arc<Notify>,
-) -> Result<Json<()>, Response> {
+) -> Result<Json<()>> {
     if !query.keep_fast_path {
         blocking(control, |control| control.data_path().stop_fast_path()).await?;
     }
@@ -279,7 +234,7 @@ async fn request_handover(
 }
 
 /// Streams new events as JSON lines until the client disconnects or the daemon stops.
-async fn watch(control: SharedControl, stop: watch::Receiver<bool>) -> Result<Response, Response> {
+async fn watch(control: SharedControl, stop: watch::Receiver<bool>) -> Result<Response> {
     let events = blocking(control, |control| control.events().watch()).await?;
     let lines = stream::unfold((events, stop), async |(mut events, mut stop)| {
         let record = tokio::select! {
@@ -290,202 +245,36 @@ async fn watch(control: SharedControl, stop: watch::Receiver<bool>) -> Result<Re
         let line = serde_json::to_string(&*record).map(|line| line + "\n");
         Some((line, (events, stop)))
     });
-    Ok(([(header::CONTENT_TYPE, "application/x-ndjson")], Body::from_stream(lines)).into_response())
-}
-
-/// The filter of the DNS query log.
-#[derive(Debug, Deserialize)]
-struct DnsLog {
-    /// The client to show: a pod as `namespace/name`, or an address.
-    client: Option<String>,
-}
-
-/// Streams DNS queries as JSON lines until the client disconnects or the daemon stops.
-async fn dns_log(
-    control: SharedControl,
-    Query(query): Query<DnsLog>,
-    stop: watch::Receiver<bool>,
-) -> Result<Response, Response> {
-    let resolver = dns_resolver(control).await?;
-    // Match pods by name, because the pod may be created later or change its address.
-    let wanted = query.client.map(|client| client.parse::<IpAddr>().map_err(|_name| client));
-    let is_wanted = move |line: &QueryLine| match &wanted {
-        None => true,
-        Some(Ok(address)) => line.client == *address,
-        Some(Err(pod)) => line.pod.as_ref() == Some(pod),
-    };
-    let lines = stream::unfold(
-        (resolver.stats().watch(), stop, is_wanted),
-        async |(mut log, mut stop, is_wanted)| {
-            let line = loop {
-                let line = tokio::select! {
-                    line = log.recv() => line,
-                    _ = stop.wait_for(|stop| *stop) => return None,
-                };
-                match line {
-                    Ok(line) if is_wanted(&line) => break LogLine::Query(line),
-                    Ok(_) => {}
-                    Err(RecvError::Lagged(missed)) => break LogLine::Missed { missed },
-                    Err(RecvError::Closed) => return None,
-                }
-            };
-            let line = serde_json::to_string(&line).map(|line| line + "\n");
-            Some((line, (log, stop, is_wanted)))
-        },
-    );
-    Ok(([(header::CONTENT_TYPE, "application/x-ndjson")], Body::from_stream(lines)).into_response())
-}
-
-/// Returns the resolver, or an error response if cluster DNS is disabled.
-async fn dns_resolver(control: SharedControl) -> Result<Arc<Resolver>, Response> {
-    let resolver = blocking(control, |control| control.dns().cloned()).await?;
-    resolver.ok_or_else(|| {
-        let why = "cluster DNS is disabled on this node: enabled = false under [dns]".to_owned();
-        failure(StatusCode::NOT_FOUND, why)
-    })
-}
-
-/// Serializes without the control lock, because there may be tens of thousands of pods.
-async fn map_pods(State(control): State<SharedControl>) -> Result<Response, Response> {
-    let pods = blocking(control, |control| control.map_pods()).await?;
-    Ok(Json(pods.list()).into_response())
+    Ok(json_lines(lines))
 }
 
 async fn cni(
     State(control): State<SharedControl>,
     Json(request): Json<CniRequest>,
-) -> Result<Json<CniResponse>, Response> {
+) -> Result<Json<CniResponse>> {
     blocking(control, move |control| control.cni(&request)).await.map(Json)
 }
 
-async fn identify_container(
-    State(control): State<SharedControl>,
-    Json(container): Json<api::containers::Container>,
-) -> Result<Json<()>, Response> {
-    let done = blocking(control, move |control| {
-        control.update(|control| control.containers().identify(&container))
-    })
-    .await?;
-    done.map(Json).map_err(|error| failure(StatusCode::CONFLICT, error.to_string()))
-}
-
-async fn report_health(
-    State(control): State<SharedControl>,
-    Json(report): Json<api::containers::HealthReport>,
-) -> Result<Json<bool>, Response> {
-    blocking(control, move |control| {
-        control.update(|control| control.containers().set_health(&[report]))
-    })
-    .await
-    .map(Json)
-}
-
-async fn drain_container(
-    State(control): State<SharedControl>,
-    Json(id): Json<String>,
-) -> Result<Json<()>, Response> {
-    let is_found =
-        blocking(control, move |control| control.update(|control| control.probes().drain(&id)))
-            .await?;
-    is_found
-        .then_some(Json(()))
-        .ok_or_else(|| failure(StatusCode::NOT_FOUND, "no such container".to_owned()))
-}
-
-async fn release_address(
-    State(control): State<SharedControl>,
-    Json(ReleaseRequest { address, force }): Json<ReleaseRequest>,
-) -> Result<Response, Response> {
-    let released =
-        blocking(control, move |control| control.release_address(address, force)).await?;
-    released
-        .map(|released| Json(released).into_response())
-        .map_err(|error| failure(StatusCode::CONFLICT, error.to_string()))
-}
-
-async fn reclaim(
-    State(control): State<SharedControl>,
-    Json(ReclaimRequest { node }): Json<ReclaimRequest>,
-) -> Result<Response, Response> {
-    let subnets = blocking(control, move |control| control.reclaim(&node)).await?;
-    subnets.map(|all| Json(all).into_response()).map_err(|why| failure(StatusCode::CONFLICT, why))
-}
-
-async fn add_port(
-    State(control): State<SharedControl>,
-    Json(spec): Json<PortSpec>,
-) -> Result<Json<AddedPort>, Response> {
-    let added = blocking(control, move |control| {
-        control.update(|control| control.devices().add_port(spec))
-    })
-    .await?;
-    added.map(Json).map_err(|error| failure(StatusCode::CONFLICT, format!("{error:#}")))
+fn drain_container(control: &mut Control, id: String) -> Result<()> {
+    let is_found = control.probes().drain(&id);
+    is_found.then_some(()).ok_or_else(|| Failure::not_found("no such container"))
 }
 
 async fn remove_port(
     State(control): State<SharedControl>,
     UrlPath(device): UrlPath<String>,
-) -> Result<StatusCode, Response> {
-    let removed = blocking(control, move |control| {
-        control.update(|control| control.devices().remove_port(&device))
-    })
-    .await?;
-    removed
-        .map(|()| StatusCode::NO_CONTENT)
-        .map_err(|error| failure(StatusCode::NOT_FOUND, format!("{error:#}")))
-}
-
-/// The parameters of a DNS query.
-#[derive(Debug, Deserialize)]
-struct DnsQuery {
-    name: String,
-    #[serde(rename = "type", default = "address")]
-    kind: String,
-    /// The client: a pod as `namespace/name`, or an address.
-    from: Option<String>,
-}
-
-fn address() -> String {
-    "A".to_owned()
-}
-
-async fn dns_query(
-    State(control): State<SharedControl>,
-    Query(query): Query<DnsQuery>,
-) -> Result<Json<DnsAnswer>, Response> {
-    let resolver = dns_resolver(control).await?;
-    let bad_request = |why| failure(StatusCode::BAD_REQUEST, why);
-    let request = dns::question(&query.name, &query.kind).map_err(bad_request)?;
-    let client = match &query.from {
-        Some(from) => dns::client(&resolver, from).map_err(bad_request)?,
-        None => IpAddr::from([127, 0, 0, 1]),
-    };
-    let (answer, part) = resolver.answer(&request, client).await;
-    Ok(Json(DnsAnswer::new(&answer, part)))
-}
-
-/// Takes a snapshot under the control lock and builds the list without it.
-async fn list<T: serde::Serialize + Send + 'static>(
-    control: SharedControl,
-    action: fn(&ServiceViews) -> T,
-) -> Result<Json<T>, Response> {
-    let views = blocking(control, |control| control.service_views()).await?;
-    run_blocking(move || action(&views)).await.map(Json)
+) -> Result<StatusCode> {
+    let removed = update(control, move |control| control.devices().remove_port(&device)).await?;
+    removed.map(|()| StatusCode::NO_CONTENT).map_err(Failure::not_found)
 }
 
 async fn flows(
     State(control): State<SharedControl>,
     Query(query): Query<FlowsQuery>,
-) -> Result<Json<FlowsReport>, Response> {
+) -> Result<Json<FlowsReport>> {
     let views = blocking(control, |control| control.service_views()).await?;
     let report = run_blocking(move || views.flows(&query)).await?;
-    report.map(Json).map_err(|why| failure(StatusCode::BAD_REQUEST, why))
-}
-
-async fn policy_list(
-    State(control): State<SharedControl>,
-) -> Result<Json<Vec<PolicyStatus>>, Response> {
-    blocking(control, |control| control.policy_list()).await.map(Json)
+    report.map(Json).map_err(Failure::bad_request)
 }
 
 /// The protocol and port for which the policy matrix is computed.
@@ -499,28 +288,23 @@ struct MatrixQuery {
 async fn policy_matrix(
     State(control): State<SharedControl>,
     Query(query): Query<MatrixQuery>,
-) -> Result<Json<Matrix>, Response> {
-    let bad_request = |why| failure(StatusCode::BAD_REQUEST, why);
+) -> Result<Json<Matrix>> {
     let protocol = match query.protocol.as_str() {
         "TCP" => Some(Protocol::Tcp),
         "UDP" => Some(Protocol::Udp),
         "SCTP" => Some(Protocol::Sctp),
         "ICMP" => None,
         other => {
-            return Err(bad_request(format!(
+            return Err(Failure::bad_request(format!(
                 "protocol: {other:?} is not one of TCP, UDP, SCTP, ICMP"
             )));
         }
     };
     let probe = Probe { protocol, port: ProbePort::parse(&query.port) };
     let cluster = blocking(control, |control| control.cluster()).await?;
-    let made = share::tasks::run_blocking(move || {
+    let made = run_blocking(move || {
         let state = cluster.read().clone();
         Evaluator::new(state, Scope::All).matrix(&probe)
     });
-    let made = made.await.map_err(|panic| {
-        let error = format!("internal error in the daemon: {panic}; see its log");
-        failure(StatusCode::INTERNAL_SERVER_ERROR, error)
-    })?;
-    made.map(Json).map_err(bad_request)
+    made.await?.map(Json).map_err(Failure::bad_request)
 }

@@ -6,10 +6,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use axum::Json;
-use axum::body::Body;
 use axum::extract::{Query, State};
-use axum::http::{StatusCode, header};
-use axum::response::{IntoResponse, Response};
+use axum::response::Response;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use conf::cluster::Protocol;
@@ -19,7 +17,7 @@ use tokio::sync::watch;
 use tokio::time::sleep;
 use vswitch::observe::{Observer, Record};
 
-use super::{blocking, failure, run_blocking};
+use super::handlers::{Failure, Result, blocking, json_lines, run_blocking, update};
 use crate::control::{Names, Probe, SharedControl};
 use api::observe::{CaptureLine, CaptureQuery, Trace};
 use plan::explain;
@@ -51,12 +49,10 @@ pub(super) async fn capture(
     control: SharedControl,
     Query(query): Query<CaptureQuery>,
     stop: watch::Receiver<bool>,
-) -> Result<Response, Response> {
-    let started = blocking(control.clone(), move |control| {
-        control.update(|control| control.observation().start_capture(&query))
-    })
-    .await?;
-    let (observer, token) = started.map_err(|why| failure(StatusCode::BAD_REQUEST, why))?;
+) -> Result<Response> {
+    let started =
+        update(control.clone(), move |control| control.observation().start_capture(&query)).await?;
+    let (observer, token) = started.map_err(Failure::bad_request)?;
     let capture = Capture {
         control,
         observer,
@@ -69,8 +65,7 @@ pub(super) async fn capture(
     let chunks = stream::unfold(capture, async |mut capture| {
         Some((capture.next().await.transpose()?, capture))
     });
-    Ok(([(header::CONTENT_TYPE, "application/x-ndjson")], Body::from_stream(chunks))
-        .into_response())
+    Ok(json_lines(chunks))
 }
 
 impl Capture {
@@ -113,26 +108,24 @@ fn line(names: &Names, record: &Record) -> CaptureLine {
 pub(super) async fn trace(
     State(control): State<SharedControl>,
     Json(query): Json<explain::Query>,
-) -> Result<Json<Trace>, Response> {
-    let bad_request = |why| failure(StatusCode::BAD_REQUEST, why);
+) -> Result<Json<Trace>> {
     let id = std::hash::BuildHasher::hash_one(&std::hash::RandomState::new(), ());
     let planned = blocking(control.clone(), move |control| control.plan_probe(&query, id)).await?;
-    let mut probe = planned.map_err(bad_request)?;
+    let mut probe = planned.map_err(Failure::bad_request)?;
     let (socket, source) = run_blocking({
         let probe = probe.clone();
         move || open(&probe)
     })
     .await?
-    .map_err(bad_request)?;
+    .map_err(Failure::bad_request)?;
     probe.ends[0] = source;
     let ask = async || {
         let probe = probe.clone();
-        let is_complete = blocking(control.clone(), move |control| {
-            control.update(|control| control.observation().watch_probe(&probe))
-        })
-        .await?;
+        let is_complete =
+            update(control.clone(), move |control| control.observation().watch_probe(&probe))
+                .await?;
         sleep(ASK_INTERVAL).await;
-        is_complete.map_err(bad_request)
+        is_complete.map_err(Failure::bad_request)
     };
     for _ in 0..ASKS_BEFORE {
         if ask().await? {
@@ -144,12 +137,10 @@ pub(super) async fn trace(
     for _ in 0..ASKS_AFTER {
         ask().await?;
     }
-    blocking(control, move |control| {
-        control.update(|control| control.observation().finish_probe(probe, result))
-    })
-    .await?
-    .map(Json)
-    .map_err(bad_request)
+    update(control, move |control| control.observation().finish_probe(probe, result))
+        .await?
+        .map(Json)
+        .map_err(Failure::bad_request)
 }
 
 /// Binds a socket in the pod's network namespace.

@@ -15,6 +15,7 @@ use axum::routing::get;
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, timeout};
 
+use super::handlers::Failure;
 use super::metrics;
 use crate::control::{Report, SharedControl};
 
@@ -115,7 +116,7 @@ async fn metrics_text(State(snapshots): State<Arc<Snapshots>>) -> Result<Respons
     });
     let text = encoded
         .clone()
-        .map_err(|error| super::failure(StatusCode::INTERNAL_SERVER_ERROR, error))?;
+        .map_err(|error| Failure::new(StatusCode::INTERNAL_SERVER_ERROR, error).into_response())?;
     let content = "application/openmetrics-text; version=1.0.0; charset=utf-8";
     Ok(([(header::CONTENT_TYPE, content)], text).into_response())
 }

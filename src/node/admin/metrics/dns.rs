@@ -2,6 +2,7 @@
 
 use super::writer::Writer;
 use crate::control::Report;
+use dns::stats::LATENCY_BOUNDS_US;
 use std::fmt;
 
 /// Labels are bounded: zones are those of the configuration.
@@ -16,7 +17,15 @@ pub(super) fn write(report: &Report, out: &mut Writer<'_>) -> fmt::Result {
         (labels, response.count)
     });
     out.counters("weft_dns_responses", "DNS responses, by zone and response code", responses)?;
-    out.latency("weft_dns_response_seconds", "Time from DNS query to response", dns)?;
+    let bounds = LATENCY_BOUNDS_US.map(|bound| bound as f64 / 1e6);
+    let sum = dns.latency_sum_us as f64 / 1e6;
+    out.histogram(
+        "weft_dns_response_seconds",
+        "Time from DNS query to response",
+        &bounds,
+        &dns.latency,
+        sum,
+    )?;
     let events = dns.totals.iter().map(|(what, count)| ([("event", what.clone())], *count));
     out.counters("weft_dns_events", "Other DNS server events", events)?;
     let servers = dns.upstreams.iter().map(|server| {

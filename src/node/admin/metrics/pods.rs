@@ -4,6 +4,7 @@ use super::writer::Writer;
 use crate::control::{PodNumbers, Report};
 use api::PodStatus;
 use api::ipam::IpamPool;
+use overlay::gossip::Ages;
 use std::fmt;
 
 pub(super) fn write(report: &Report, out: &mut Writer<'_>) -> fmt::Result {
@@ -77,9 +78,11 @@ pub(super) fn write(report: &Report, out: &mut Writer<'_>) -> fmt::Result {
         "Advertised pods that are ignored because an address does not belong to their node",
         *kept_out as f64,
     )?;
-    out.ages(
+    out.histogram(
         "weft_map_pod_learned_seconds",
         "Age of new remote pods when this node learned of them",
-        learned,
+        &Ages::BOUNDS_MS.map(|bound| bound as f64 / 1000.0),
+        &learned.counts,
+        learned.sum.as_secs_f64(),
     )
 }

@@ -1,15 +1,13 @@
 //! The encoding of metrics.
 
-use dns::report::DnsStatus;
-use dns::stats::LATENCY_BOUNDS_US;
-use overlay::gossip::Ages;
+use std::fmt;
+use std::sync::Arc;
+
 use prometheus_client::collector::Collector;
-use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric, MetricEncoder, NoLabelSet};
+use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric, NoLabelSet};
 use prometheus_client::metrics::MetricType;
 use prometheus_client::metrics::counter::ConstCounter;
 use prometheus_client::metrics::gauge::ConstGauge;
-use std::fmt;
-use std::sync::Arc;
 
 type Write = dyn Fn(&mut Writer<'_>) -> fmt::Result + Send + Sync;
 
@@ -69,14 +67,19 @@ impl Writer<'_> {
         Ok(())
     }
 
-    pub(super) fn ages(&mut self, name: &str, help: &str, ages: &Ages) -> fmt::Result {
-        let encoder = self.encoder.encode_descriptor(name, help, None, MetricType::Histogram)?;
-        AgesMetric(ages).encode(encoder)
-    }
-
-    pub(super) fn latency(&mut self, name: &str, help: &str, dns: &DnsStatus) -> fmt::Result {
-        let encoder = self.encoder.encode_descriptor(name, help, None, MetricType::Histogram)?;
-        LatencyMetric(dns).encode(encoder)
+    /// `counts` has one more bucket than the `bounds`, which are in seconds like the `sum`.
+    pub(super) fn histogram(
+        &mut self,
+        name: &str,
+        help: &str,
+        bounds: &[f64],
+        counts: &[u64],
+        sum: f64,
+    ) -> fmt::Result {
+        let buckets = Vec::from_iter(bounds.iter().copied().chain([f64::MAX]).zip(counts.to_vec()));
+        let mut encoder =
+            self.encoder.encode_descriptor(name, help, None, MetricType::Histogram)?;
+        encoder.encode_histogram::<NoLabelSet>(sum, counts.iter().sum(), &buckets, None)
     }
 
     pub fn gauges<const N: usize>(
@@ -90,45 +93,5 @@ impl Writer<'_> {
             ConstGauge::new(value).encode(family.encode_family(&labels)?)?;
         }
         Ok(())
-    }
-}
-
-/// Ages as a histogram.
-#[derive(Debug)]
-struct AgesMetric<'a>(&'a Ages);
-
-impl EncodeMetric for AgesMetric<'_> {
-    fn encode(&self, mut encoder: MetricEncoder<'_>) -> fmt::Result {
-        let Ages { counts, sum } = self.0;
-        let bounds = Ages::BOUNDS_MS.iter().map(|bound| *bound as f64 / 1000.0);
-        let buckets: Vec<_> = bounds.chain([f64::MAX]).zip(counts.iter().copied()).collect();
-        encoder.encode_histogram::<NoLabelSet>(
-            sum.as_secs_f64(),
-            counts.iter().sum(),
-            &buckets,
-            None,
-        )
-    }
-
-    fn metric_type(&self) -> MetricType {
-        MetricType::Histogram
-    }
-}
-
-/// DNS response latency as a histogram.
-#[derive(Debug)]
-struct LatencyMetric<'a>(&'a DnsStatus);
-
-impl EncodeMetric for LatencyMetric<'_> {
-    fn encode(&self, mut encoder: MetricEncoder<'_>) -> fmt::Result {
-        let counts = &self.0.latency;
-        let bounds = LATENCY_BOUNDS_US.iter().map(|bound| *bound as f64 / 1e6);
-        let buckets: Vec<_> = bounds.chain([f64::MAX]).zip(counts.iter().copied()).collect();
-        let sum = self.0.latency_sum_us as f64 / 1e6;
-        encoder.encode_histogram::<NoLabelSet>(sum, counts.iter().sum(), &buckets, None)
-    }
-
-    fn metric_type(&self) -> MetricType {
-        MetricType::Histogram
     }
 }
