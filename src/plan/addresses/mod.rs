@@ -12,6 +12,7 @@ mod sites;
 mod withheld;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::iter;
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -72,8 +73,10 @@ pub enum Owner<'a> {
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Addresses {
     nodes: BTreeMap<NodeId, NodeAddresses>,
-    /// The addresses in Node objects, each with a node that has it.
-    declared: BTreeMap<IpAddr, Arc<str>>,
+    /// The addresses in the Node objects, by name.
+    declared: BTreeMap<Arc<str>, Box<[IpAddr]>>,
+    /// Those and the `underlays`.
+    official: BTreeSet<IpAddr>,
     /// The underlay addresses of the current and the just forgotten nodes, and this host's.
     underlays: BTreeSet<IpAddr>,
     /// The pod and Service ranges.
@@ -158,17 +161,17 @@ impl Addresses {
         let translated = public::translated(draft, nat, memory.is_alone);
         let own_problem = own::advertise(draft, nat, translated);
         memory.sites.follow(draft);
+        let underlays = memory.follow_underlays(draft);
 
         let members = || draft.map.members.values();
         let nodes =
             members().map(|member| (member.id, NodeAddresses::of(draft, &memory.sites, member)));
-        let declared = draft.state.nodes().flat_map(|node| {
-            node.addresses.iter().map(|address| (*address, Arc::clone(&node.name)))
-        });
+        let declared = || draft.state.nodes();
         let mut addresses = Self {
             nodes: nodes.collect(),
-            declared: declared.collect(),
-            underlays: memory.follow_underlays(draft),
+            declared: declared().map(|it| (Arc::clone(&it.name), it.addresses.clone())).collect(),
+            official: declared().flat_map(|it| &it.addresses).chain(&underlays).copied().collect(),
+            underlays,
             ranges: draft.cluster_ranges().collect(),
             nat,
             translated,
@@ -202,8 +205,8 @@ impl Addresses {
             }
         }
 
-        match self.declared.get(&address) {
-            Some(name) => Owner::Node { name, role: Role::Declared },
+        match self.declared.iter().find(|(_, declared)| declared.contains(&address)) {
+            Some((name, _)) => Owner::Node { name, role: Role::Declared },
             None if self.withheld.iter().any(|prefix| prefix.contains(address)) => {
                 Owner::PossiblyNode
             }
@@ -211,14 +214,34 @@ impl Addresses {
         }
     }
 
+    /// The addresses that a node's name stands for, the primary one first.
+    pub(crate) fn of_name(&self, name: &str) -> impl Iterator<Item = IpAddr> {
+        let declared = self.declared.get(name).into_iter().flatten();
+        let in_gossip = self
+            .live(name)
+            .into_iter()
+            .flat_map(|node| iter::once(&node.underlay).chain(&node.gateways));
+        declared.chain(in_gossip).copied().filter(|address| !address.is_unspecified())
+    }
+
+    /// The source of the packets that the host at `address` sends through the tunnel to `destination`.
+    pub fn tunnel_source(&self, address: IpAddr, destination: IpAddr) -> Option<IpAddr> {
+        let Owner::Node { name, .. } = self.owner(address) else { return None };
+        self.live(name)?.gateways.iter().copied().find(|own| own.is_ipv4() == destination.is_ipv4())
+    }
+
+    fn live(&self, name: &str) -> Option<&NodeAddresses> {
+        self.nodes.values().find(|node| node.is_live && *node.name == *name)
+    }
+
     /// The addresses by which the cluster names its nodes: those in gossip and in Node objects. Egress
     /// addresses do not apply to them, and none of them can be announced.
     pub(crate) fn official(&self) -> impl Iterator<Item = IpAddr> {
-        self.underlays.iter().chain(self.declared.keys()).copied()
+        self.official.iter().copied()
     }
 
     pub(crate) fn is_official(&self, address: IpAddr) -> bool {
-        self.is_underlay(address) || self.declared.contains_key(&address)
+        self.official.contains(&address)
     }
 
     pub(crate) fn is_underlay(&self, address: IpAddr) -> bool {

@@ -3,6 +3,7 @@
 use std::net::IpAddr;
 use std::sync::Arc;
 
+use crate::addresses::Owner;
 use conf::cluster::{ClusterState, PodView, Protocol, ServiceView};
 
 use super::domains;
@@ -77,7 +78,7 @@ pub(super) fn caller(known: &Known<'_>, text: &str) -> Result<Caller, String> {
             }
             Ok(Caller {
                 title: format!("node {node}"),
-                addresses: node_addresses(known, node),
+                addresses: known.addresses().of_name(node).collect(),
                 node: Some(node.into()),
                 looked_up: None,
             })
@@ -131,8 +132,13 @@ fn caller_at(known: &Known<'_>, address: IpAddr) -> Caller {
 
 /// Returns the node that has `address` as a host address or within its subnet.
 pub(super) fn node_at(known: &Known<'_>, address: IpAddr) -> Option<Arc<str>> {
-    let declared = || known.state.nodes().find(|node| node.addresses.contains(&address));
-    known.world.node_at(address).or_else(|| declared().map(|node| &node.name)).cloned()
+    if let Some(name) = known.world.node_at(address) {
+        return Some(Arc::clone(name));
+    }
+
+    // A node whose underlay address is unknown has the unspecified one.
+    let Owner::Node { name, .. } = known.addresses().owner(address) else { return None };
+    (!address.is_unspecified()).then(|| name.into())
 }
 
 /// Returns the node of a pod. In a running cluster, a Pod that describes an unnamed attachment is
@@ -141,15 +147,6 @@ pub(super) fn node_of(known: &Known<'_>, pod: &PodView) -> Option<Arc<str>> {
     let is_located_by_address = known.own.is_some() && !pod.attached && !pod.host_network;
     let address = pod.addresses.first().filter(|_| is_located_by_address);
     address.and_then(|address| known.world.node_at(*address)).or(pod.node.as_ref()).cloned()
-}
-
-fn node_addresses(known: &Known<'_>, node: &str) -> Vec<IpAddr> {
-    let mut addresses = known.state.node_addresses(node).to_vec();
-    for is_v4 in [true, false] {
-        let own = known.world.address_of(node, is_v4);
-        addresses.extend(own.filter(|own| !addresses.contains(own)));
-    }
-    addresses
 }
 
 /// Resolves the destination argument.
@@ -182,7 +179,7 @@ pub(super) fn destination(
         }
         Name::Node(node) if known.world.has(node) => Ok(Destination::Addresses {
             title: format!("node {node}"),
-            addresses: node_addresses(known, node),
+            addresses: known.addresses().of_name(node).collect(),
             pod: None,
             service: None,
         }),

@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Instant;
 
 use conf::NodeConfig;
@@ -19,6 +19,7 @@ use vswitch::tables::Tables;
 
 use super::viewpoint::{MTU, Shared, Viewpoint};
 use crate::Plan;
+use crate::addresses::Addresses;
 use crate::inputs::flannel::Endpoint;
 use crate::inputs::{HeldLease, gateway};
 
@@ -36,6 +37,8 @@ pub struct Topology {
     /// What the daemon knows. `None` offline.
     #[doc(hidden)]
     pub live: Option<Live>,
+    /// The addresses that the nodes would plan with, if there is no daemon.
+    planned: OnceLock<Arc<Addresses>>,
 }
 
 /// The cluster data that a query is evaluated against.
@@ -49,6 +52,16 @@ pub struct Known<'k> {
     pub world: &'k Topology,
     /// The local node and its active tables, when called from a daemon.
     pub own: Option<(&'k str, &'k Tables)>,
+}
+
+impl Known<'_> {
+    pub(super) fn addresses(&self) -> &Addresses {
+        let offline = || self.world.plan("", self.state, self.config, &BTreeSet::new()).addresses;
+        match &self.world.live {
+            Some(live) => &live.plan.addresses,
+            None => self.world.planned.get_or_init(offline),
+        }
+    }
 }
 
 /// The state of the daemon that answers a query.

@@ -79,17 +79,7 @@ impl Links<'_> {
         to: SocketAddr,
         protocol: Protocol,
     ) -> oneshot::Receiver<Answer> {
-        // A host sends from the first address of its subnet.
-        let from = {
-            let (state, ranges) = (self.cluster.shared().read(), &self.cx.config.lease.ranges);
-            let host = state.known_nodes().find(|node| node.addresses.contains(&from));
-            let mut further = host.into_iter().flat_map(|host| state.further_addresses(host.name));
-            further
-                .find(|own| {
-                    own.is_ipv4() == to.is_ipv4() && ranges.iter().any(|range| range.contains(*own))
-                })
-                .unwrap_or(from)
-        };
+        let from = self.cx.plan.addresses.tunnel_source(from, to.ip()).unwrap_or(from);
         let (sender, receiver) = oneshot::channel();
         self.state.questions.asked += 1;
         let id = self.state.questions.asked
