@@ -2,9 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use serde::{Deserialize, Serialize};
-
 use objects::membership::Membership;
+use serde::{Deserialize, Serialize};
 
 /// The CNI network of all podman containers. A name of its own keeps another runtime's GC from
 /// releasing them.

@@ -64,10 +64,9 @@ use serde::{Deserialize, Serialize};
 use vswitch::counters::PortTotals;
 use vswitch::mac::Mac;
 
-use self::capability::{Capability, CapabilityName, CapabilityScope};
-
 #[doc(hidden)]
 pub use self::RejectedSender as Offender;
+use self::capability::{Capability, CapabilityName, CapabilityScope};
 
 /// The route that asks a daemon to hand the node over to its successor.
 pub const HAND_OVER_PATH: &str = "/v1/hand-over";

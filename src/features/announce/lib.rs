@@ -27,6 +27,7 @@ use std::time::{Duration, Instant};
 use cni::link::{LinkError, Netlink, effective_sysctl};
 use overlay::interfaces::interfaces;
 use overlay::node_id::NodeId;
+use share::tasks::run_blocking;
 use tokio::sync::watch;
 use tokio::time::{MissedTickBehavior, interval, sleep, sleep_until};
 use vswitch::mac::Mac;
@@ -38,7 +39,6 @@ use self::groups::Groups;
 pub use self::incumbency::Incumbents;
 pub use self::links::{Plans, run_all};
 use self::socket::PacketSocket;
-use share::tasks::run_blocking;
 
 /// Maximum number of queued frames that are read from a socket before the timers run.
 const BACKLOG_MAX: usize = 8192;

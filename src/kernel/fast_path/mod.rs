@@ -51,6 +51,7 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
+use api::fast_path::FastPathStatus;
 use cni::link::{Difference, LinkError, Pair};
 use conf::{Bypass, EncryptionMode, Settings};
 use overlay::decap::RejectedDatagram;
@@ -82,7 +83,6 @@ pub use self::programs::Loaded;
 use self::programs::{Hook, Maps, Programs, drain};
 use self::routes::{Paths, Routes};
 use self::shared::{Answers, Shared};
-use api::fast_path::FastPathStatus;
 
 /// The port index of the tunnel's TAP. It is above any real port's, so it has no counters.
 const NO_PORT: PortIx = PortIx(u16::MAX);

@@ -17,12 +17,10 @@
 //! without waiting for a timeout.
 
 use std::collections::VecDeque;
-use std::fmt;
-use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::sync::mpsc::{self, RecvTimeoutError, Sender};
-use std::thread;
 use std::time::{Duration, Instant};
+use std::{fmt, io, thread};
 
 use anyhow::{Context as _, anyhow};
 use cni::link::Netlink;

@@ -1,13 +1,12 @@
 //! Execution of `nft` and `iptables` with a deadline.
 
-use std::env;
 use std::ffi::OsStr;
 use std::io::{self, Write as _};
 use std::path::PathBuf;
 use std::process::{Command, Output, Stdio};
 use std::sync::mpsc;
-use std::thread;
 use std::time::Duration;
+use std::{env, thread};
 
 use rustix::process::{Pid, Signal, kill_process};
 

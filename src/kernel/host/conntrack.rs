@@ -4,11 +4,10 @@
 //! pod forever. Constants are from `linux/netfilter/nfnetlink_conntrack.h`.
 
 use std::collections::BTreeSet;
-use std::io;
 use std::net::IpAddr;
 use std::sync::{Arc, mpsc};
-use std::thread;
 use std::time::{Duration, Instant};
+use std::{io, thread};
 
 use netlink_packet_core::{NLA_F_NESTED, NLM_F_ACK, NLM_F_DUMP};
 use plan::paths::egress::EgressRules;

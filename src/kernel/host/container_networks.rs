@@ -11,9 +11,9 @@ use anyhow::Result;
 use cni::link::ExistingInterface;
 use cni::netns;
 use ipnetwork::IpNetwork;
+use plan::compile::container_view::InterfaceView;
 
 use super::nft::{self, family};
-use plan::compile::container_view::InterfaceView;
 
 const TABLE: &str = "weft-networks";
 

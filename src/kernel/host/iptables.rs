@@ -11,12 +11,11 @@ mod direct_access;
 mod rule;
 mod user_rules;
 
-use std::fs;
-use std::io;
 use std::net::IpAddr;
 use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
+use std::{fs, io};
 
 pub(super) use self::rule::COMMENT_PREFIX;
 use self::rule::{Comparison, Rule};

@@ -28,13 +28,12 @@ use std::fmt::Write as _;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use ipnetwork::{IpNetwork, Ipv4Network, Ipv6Network};
-use vswitch::service::{Family, LOOPBACKS, Loopback, Protocol};
-
-use super::names::TABLE;
 use plan::compile::exposure::Exposed;
+use vswitch::service::{Family, LOOPBACKS, Loopback, Protocol};
 
 #[doc(hidden)]
 pub use self::SteeringRules as Ways;
+use super::names::TABLE;
 
 /// Base of the IPv4 steering addresses, in the reserved Class E range (RFC 1112 §4). These
 /// addresses never leave the host.

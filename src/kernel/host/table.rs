@@ -10,11 +10,10 @@ use plan::outputs::host::Table;
 use plan::paths::egress::EgressRules;
 
 use super::desired::{self, Features};
-use super::egress;
 use super::inventory::Inventory;
 use super::netlink::{Family, NftChanges, NftMonitor};
-use super::nft;
 use super::steering::SteeringRules;
+use super::{egress, nft};
 
 /// The table as it is in the kernel.
 #[derive(Debug)]

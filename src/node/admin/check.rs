@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::hash::{BuildHasher as _, RandomState};
 use std::time::Duration;
 
+use api::check::{CheckRequest, Finding};
 use axum::Json;
 use axum::extract::State;
 use futures_util::StreamExt as _;
@@ -13,7 +14,6 @@ use super::handlers::{Failure, Result, run_blocking};
 use super::peers::{CONCURRENT_MAX, Peers, Request};
 use crate::check::{Run, Step};
 use crate::control::SharedControl;
-use api::check::{CheckRequest, Finding};
 
 /// The limits of the steps add up to less than a minute.
 const STEP_MAX: Duration = Duration::from_secs(10);

@@ -6,13 +6,6 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::Result;
-use cni::rpc::{Client, ClientError};
-use conf::source::Listing;
-use dns::report::{DnsAnswer, DnsStatus};
-use dns::stats::LogLine;
-use ipnetwork::IpNetwork;
-use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
-
 use api::applied::{self, AppliedList, ApplyRequest, DeleteRequest, Outcome, Replication};
 use api::bgp::BgpStatus;
 use api::check::{CheckRequest, Finding};
@@ -21,7 +14,6 @@ use api::egress::EgressStatus;
 use api::encryption::EncryptionStatus;
 use api::events::EventRecord;
 use api::fast_path::{self, FastPathStatus};
-use api::flow_log;
 use api::ipam::{IpamReport, ReclaimRequest, ReleaseRequest, Released};
 use api::links::{self, ImportStatus, LinkCommand, LinksStatus};
 use api::observe::{CaptureLine, CaptureQuery, Trace};
@@ -30,8 +22,14 @@ use api::ports::{AddedPort, PortSpec, SegmentStatus};
 use api::services::{EndpointStatus, FlowsQuery, FlowsReport, ServiceStatus};
 use api::{
     CountersReport, LeasesReport, MapPod, NodeStatus, PodStatus, PoliciesReport, PortRequest,
-    Status,
+    Status, flow_log,
 };
+use cni::rpc::{Client, ClientError};
+use conf::source::Listing;
+use dns::report::{DnsAnswer, DnsStatus};
+use dns::stats::LogLine;
+use ipnetwork::IpNetwork;
+use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use plan::explain::{Explained, Query};
 use plan::policy::matrix::{Matrix, Probe};
 

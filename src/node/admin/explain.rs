@@ -8,13 +8,13 @@ use axum::Json;
 use axum::extract::{Query, State};
 use dns::resolver::Resolver;
 use futures_util::future::join_all;
+use plan::explain::links::{self, Answer, Crossing};
+use plan::explain::{self, Explained, Resolved};
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 
 use super::handlers::{Failure, Result, blocking};
 use crate::control::{Control, SharedControl};
-use plan::explain::links::{self, Answer, Crossing};
-use plan::explain::{self, Explained, Resolved};
 
 /// Maximum number of endpoints about which linked clusters are asked, and how long they may take.
 const QUESTIONS_MAX: usize = 8;

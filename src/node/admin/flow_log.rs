@@ -3,6 +3,7 @@
 use std::io::{self, BufWriter, Write};
 use std::time::Duration;
 
+use api::flow_log::{self, Health, NodeReport};
 use axum::body::Body;
 use axum::extract::State;
 use axum::http::header;
@@ -16,7 +17,6 @@ use tokio::sync::mpsc;
 use super::handlers::{Result, read_then, run_blocking};
 use super::peers::{Peers, Request};
 use crate::control::SharedControl;
-use api::flow_log::{self, Health, NodeReport};
 
 const TIME_MAX: Duration = Duration::from_secs(45);
 const CHUNK_LEN: usize = 64 << 10;

@@ -13,16 +13,18 @@ mod observe;
 mod peers;
 mod probes;
 
-use std::fs;
-use std::io;
 use std::net::SocketAddr;
 use std::os::unix::fs::{FileTypeExt, PermissionsExt};
 use std::path::Path;
 use std::sync::Arc;
+use std::{fs, io};
 
 use api::containers::{Container, HealthReport};
 use api::ipam::{ReclaimRequest, ReleaseRequest};
 use api::services::{FlowsQuery, FlowsReport};
+// Paths of release 0.1.0.
+#[doc(hidden)]
+pub use api::{self, capability, ipam, services};
 use axum::extract::{Path as UrlPath, Query, State};
 use axum::http::StatusCode;
 use axum::response::Response;
@@ -45,10 +47,6 @@ use self::handlers::{
 pub(crate) use self::peers::answer_other_nodes;
 use crate::control::{Control, SharedControl};
 use crate::networks::Footprint;
-
-// Paths of release 0.1.0.
-#[doc(hidden)]
-pub use api::{self, capability, ipam, services};
 
 /// Limit on the connections to the metrics port, which every local user can reach.
 const METRICS_CONNECTIONS: Limits = Limits { all: 128, each: 128 };

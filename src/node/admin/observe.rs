@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
+use api::observe::{CaptureLine, CaptureQuery, Trace};
 use axum::Json;
 use axum::extract::{Query, State};
 use axum::response::Response;
@@ -12,6 +13,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use conf::cluster::Protocol;
 use futures_util::stream;
+use plan::explain;
 use socket2::{Domain, Socket, Type};
 use tokio::sync::watch;
 use tokio::time::sleep;
@@ -19,8 +21,6 @@ use vswitch::observe::{Observer, Record};
 
 use super::handlers::{Failure, Result, blocking, json_lines, run_blocking, update};
 use crate::control::{Names, Probe, SharedControl};
-use api::observe::{CaptureLine, CaptureQuery, Trace};
-use plan::explain;
 
 /// Interval for reading an idle capture.
 const IDLE: Duration = Duration::from_millis(10);

@@ -3,21 +3,21 @@
 use std::time::Duration;
 
 use anyhow::Result;
+use api::NodeStatus;
+use api::flow_log::{Health, Link};
 use futures_util::{FutureExt as _, Stream, StreamExt as _, stream};
 use overlay::agent::Sharing;
 use overlay::path::probe::PathState;
 use overlay::subnet::MemberState;
+use plan::inputs::peer_capabilities::PeerCapabilities;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
+use share::tasks::run_blocking;
 use tokio::time::{Instant, timeout_at};
 
 use crate::calls::{self, pack};
 use crate::check::Step;
 use crate::control::{Control, SharedControl};
-use api::NodeStatus;
-use api::flow_log::{Health, Link};
-use plan::inputs::peer_capabilities::PeerCapabilities;
-use share::tasks::run_blocking;
 
 pub(super) const CONCURRENT_MAX: usize = 64;
 const LINKS_MAX: usize = 32;

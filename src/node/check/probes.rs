@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 use std::{fs, thread};
 
+use api::check::{Outcome, Test};
 use cni::netns::Netns;
 use hickory_proto::op::{Message, Query, ResponseCode};
 use hickory_proto::rr::{Name, RecordType};
@@ -15,7 +16,6 @@ use vswitch::service::Protocol;
 
 use super::messages::{Probed, Targets};
 use super::pod::{CLOSED_PORT, GREETING, OPEN_PORT};
-use api::check::{Outcome, Test};
 
 const TIMEOUT: Duration = Duration::from_millis(1500);
 /// Long enough for gossip to announce the pods, and for a node to notice a dead path.

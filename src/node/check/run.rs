@@ -3,11 +3,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 
-use super::messages::{BUSY, Endpoint, Probed, Served, Step, Targets};
-use super::probes::in_family;
 use api::NodeStatus;
 use api::check::{Finding, Outcome, REJECTED_OBJECTS, Test};
 use api::flow_log::Health;
+
+use super::messages::{BUSY, Endpoint, Probed, Served, Step, Targets};
+use super::probes::in_family;
 
 /// The number of following nodes that each node probes.
 const TARGETS_MAX: usize = 6;

@@ -9,6 +9,11 @@ use std::time::{Duration, Instant};
 use std::{fs, io, mem};
 
 use anyhow::{Context as _, Result, bail, ensure};
+use api::applied::{
+    Action, AppliedList, AppliedObject, BYTES_MAX, DeleteRequest, ListQuery, ObjectId, Outcome,
+    Replication,
+};
+use api::events::ExtraCode;
 use clusterset::table::is_of_link;
 use conf::ObjectSource;
 use conf::source::manifests::APPLIED;
@@ -17,6 +22,8 @@ use overlay::entries::{Entries, Entry, Key, Merge, Replica};
 use overlay::gossip::replicates_entries;
 use overlay::node_id::NodeId;
 use overlay::state_file;
+use overlay::subnet::SubnetMap;
+use plan::inputs::applied::{Submitted, pin_addresses, record_age, redacted};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
@@ -24,13 +31,6 @@ use super::cluster::ClusterView;
 use super::context::Context;
 use super::diagnostics::Subject;
 use super::node::NodeState;
-use api::applied::{
-    Action, AppliedList, AppliedObject, BYTES_MAX, DeleteRequest, ListQuery, ObjectId, Outcome,
-    Replication,
-};
-use api::events::ExtraCode;
-use overlay::subnet::SubnetMap;
-use plan::inputs::applied::{Submitted, pin_addresses, record_age, redacted};
 
 const FILE: &str = "applied.json";
 

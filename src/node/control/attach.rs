@@ -5,6 +5,9 @@ use std::net::IpAddr;
 use std::path::Path;
 use std::slice;
 
+use api::PodStatus;
+use api::events::Code;
+use api::ipam::Released;
 use cni::config::DeviceKind;
 use cni::journal::Journal;
 use cni::link;
@@ -13,16 +16,12 @@ use ipnetwork::IpNetwork;
 use vswitch::mac::Mac;
 use vswitch::port::PortIx;
 
-use super::check;
 use super::containers::{Docker, EndpointHost};
 use super::context::now_unix_s;
 use super::pods::device::{self, Device, device_attachment};
 use super::pods::{AttachError, LocalPods, ReleaseError, host_ports};
 use super::ports::{DeviceHost, GuestRequest, PortTable};
-use super::{Control, Topic};
-use api::PodStatus;
-use api::events::Code;
-use api::ipam::Released;
+use super::{Control, Topic, check};
 
 /// The addresses of a host device.
 struct DeviceAllocation {

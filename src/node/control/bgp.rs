@@ -3,7 +3,9 @@
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
+use announce::bgp::Speaker;
 use anyhow::Result;
+use api::bgp::BgpStatus;
 use cni::link::{Netlink, Route};
 use ipnetwork::IpNetwork;
 use vswitch::tables::{ROUTER_V4, ROUTER_V6};
@@ -12,8 +14,6 @@ use super::cluster::ClusterView;
 use super::context::Context;
 use super::diagnostics::Subject;
 use super::node::NodeState;
-use announce::bgp::Speaker;
-use api::bgp::BgpStatus;
 
 /// The BGP speaker, with the parts that decide what it announces.
 pub(crate) struct Bgp<'a> {

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use api::events::Code as EventCode;
 use cni::args::Command;
 use cni::config::NetConf;
 use cni::error::{CniError, Code};
@@ -10,12 +11,11 @@ use cni::link::{self, LinkError, PodInterface};
 use cni::rpc::{CniRequest, CniResponse};
 use conf::ObjectSource;
 use ipam::{AddressRequest, Allocation, Attachment, Bandwidth, Extras, HostPort, PortKind};
+use plan::compile::host_ports::HostPortError;
 use serde::Deserialize as _;
 
 use super::Control;
 use super::pods::{self, AttachError, device, gateways_of};
-use api::events::Code as EventCode;
-use plan::compile::host_ports::HostPortError;
 
 /// The reason for rejecting ADD before the initial sync.
 const UNKNOWN_OBJECTS: &str =

@@ -5,13 +5,13 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use conf::Settings;
 use conf::cluster::{Delta, Pools};
+use kernel::fast_path::FastPath;
 use plan::Plan;
 use plan::inputs::Identity;
 use plan::inputs::stored::Stored;
 
 use super::attributes::NodeAttributes;
 use super::diagnostics::Diagnostics;
-use kernel::fast_path::FastPath;
 
 /// The argument through which a part reads the configuration and records its effects.
 #[derive(Debug)]

@@ -19,7 +19,6 @@ use overlay::pods::saved::{self, SavedPods};
 use overlay::pods::{Pod, PodMap};
 use overlay::state_file;
 use overlay::subnet::{MemberState, SubnetMap};
-
 use plan::inputs::peer_capabilities::PeerCapabilities;
 use plan::paths::GRACE_PERIOD;
 

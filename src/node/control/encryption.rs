@@ -5,6 +5,7 @@ use std::io::ErrorKind;
 use std::sync::Arc;
 
 use anyhow::{Context as _, Result};
+use api::encryption::{EncryptionStatus, LinkState, LinkStatus};
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use conf::EncryptionMode;
@@ -12,13 +13,12 @@ use overlay::path::probe::PathState;
 use overlay::state_file;
 use overlay::subnet::Member;
 use overlay::wireguard::{Key, Links, Rejection};
+use plan::paths::tunnels::Protection;
 use rand::TryRng as _;
 use rand::rngs::SysRng;
 
 use super::context::Context;
 use super::node::NodeState;
-use api::encryption::{EncryptionStatus, LinkState, LinkStatus};
-use plan::paths::tunnels::Protection;
 
 /// The private key's file in the run directory. It outlasts a restart, so peers need not wait for
 /// a new public key, and it does not reach a disk. Session keys are never stored.

@@ -5,12 +5,11 @@
 
 use std::collections::BTreeSet;
 
+use announce::replace;
 use overlay::entries::{Entries, Key, Replica};
 use overlay::node_id::NodeId;
-use tokio::sync::watch;
-
-use announce::replace;
 use plan::inputs::attributes::Attributes;
+use tokio::sync::watch;
 
 /// Keeps `handovers` current until the `replicas` channel closes.
 pub(crate) async fn follow_handovers(

@@ -59,6 +59,15 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use announce::health_check::HealthChecks;
+use api::events::EventLog;
+use api::fast_path::FastPathStatus;
+use api::ipam::IpamReport;
+use api::policy::PolicyStatus;
+use api::{
+    CountersReport, LeasePhase, LeasesReport, NodeStatus, PodStatus, PoliciesReport, ProblemTopic,
+    Status,
+};
 use conf::NodeConfig;
 use conf::source::kubernetes::SharedObjects;
 use conf::source::kubernetes::snapshot::Snapshot;
@@ -74,7 +83,12 @@ use overlay::path::probe::PathEvent;
 use overlay::pods::{LocalPod, PodMap};
 use overlay::subnet::SubnetMap;
 use overlay::underlay::Underlay;
+// Paths of release 0.1.0.
+#[doc(hidden)]
+pub use plan::compile::{self, endpoints, exposure, facts, host_ports, policies, ranges, services};
+use plan::explain::{Explained, Query, Resolved};
 use plan::inputs::Run;
+pub use plan::inputs::{HeldLease, Identity};
 use plan::outputs::kernel::KernelRoutes;
 use tokio::sync::watch;
 use vswitch::flows::Lookups;
@@ -109,20 +123,6 @@ pub use self::report::{Report, ServiceViews};
 pub use self::saved_flows::SavedFlows;
 pub use self::shared::SharedControl;
 use self::startup::Stage;
-use api::fast_path::FastPathStatus;
-use api::ipam::IpamReport;
-use api::policy::PolicyStatus;
-use api::{
-    CountersReport, LeasePhase, LeasesReport, NodeStatus, PodStatus, PoliciesReport, ProblemTopic,
-    Status,
-};
-pub use plan::inputs::{HeldLease, Identity};
-// Paths of release 0.1.0.
-use announce::health_check::HealthChecks;
-use api::events::EventLog;
-#[doc(hidden)]
-pub use plan::compile::{self, endpoints, exposure, facts, host_ports, policies, ranges, services};
-use plan::explain::{Explained, Query, Resolved};
 
 #[doc(hidden)]
 pub mod ipam_report {

@@ -9,8 +9,11 @@ use std::path::PathBuf;
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
+use api::observe::{CaptureQuery, Hop, Trace};
 use conf::cluster::Protocol;
 use overlay::node_id::NodeId;
+use plan::explain::Query;
+use plan::inputs::peer_capabilities::PeerCapabilities;
 use serde::{Deserialize, Serialize};
 use vswitch::observe::{Filter, Observer, Place, Record};
 use vswitch::port::PortIx;
@@ -20,9 +23,6 @@ use super::context::Context;
 use super::node::NodeState;
 use super::pods::LocalPods;
 use super::report::View;
-use api::observe::{CaptureQuery, Hop, Trace};
-use plan::explain::Query;
-use plan::inputs::peer_capabilities::PeerCapabilities;
 
 /// Memory for the unread packets of one capture.
 const BUFFER_BYTES: usize = 16 << 20;

@@ -12,11 +12,12 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use super::lookups::LookupRecorder;
 use rustix::time::{ClockId, clock_gettime};
 use share::tasks::run_blocking;
 use vswitch::flows::{FlowTable, SavedAffinity, SavedFlow, SavedLookup};
 use zerocopy::{FromBytes, Immutable, IntoBytes};
+
+use super::lookups::LookupRecorder;
 
 /// Minimum interval between saves.
 const INTERVAL_MIN: Duration = Duration::from_secs(1);

@@ -3,9 +3,9 @@
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use anyhow::Context as _;
+use share::tasks::run_blocking;
 
 use super::Control;
-use share::tasks::run_blocking;
 
 /// A cloneable handle to the control plane.
 #[derive(Debug, Clone)]

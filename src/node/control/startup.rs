@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 use anyhow::Context as _;
 use conf::{NodeConfig, Settings};
 use ipam::{Attachment, Ipam, Policy};
+use kernel::fast_path::Loaded;
 use overlay::node_id::NodeId;
 use overlay::path::monitor::PathMonitor;
 use overlay::path::probe::PathEvent;
@@ -32,7 +33,6 @@ use super::{
     Control, applied, containers, departures, encryption, foreign, observe, ports, readiness,
     stored,
 };
-use kernel::fast_path::Loaded;
 
 /// How much of its work `reconcile` does.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -6,12 +6,12 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result};
 use cni::netns;
-use tokio::time::timeout;
-
-use crate::control::{SharedControl, Subject};
 use kernel::host::container_networks;
 use plan::compile::container_view::InterfaceView;
 use share::tasks::run_blocking;
+use tokio::time::timeout;
+
+use crate::control::{SharedControl, Subject};
 
 /// The bounds of the interval between attempts. A container's process starts soon after its namespace exists.
 const POLL_MIN: Duration = Duration::from_millis(5);

@@ -1,10 +1,9 @@
 //! The decision whether this daemon uses the kernel fast path.
 
 use anyhow::{Context as _, Result, ensure};
+use api::fast_path::{FastPathStatus, PATH};
 use cni::rpc::{Client, ClientError};
 use conf::{FastPathMode, Settings};
-
-use api::fast_path::{FastPathStatus, PATH};
 use kernel::fast_path::Loaded;
 use share::tasks::run_blocking;
 

@@ -12,17 +12,17 @@ use conf::source::kubernetes::{Api, mirror};
 use conf::{EncryptionMode, Settings};
 use http::Method;
 use ipnetwork::IpNetwork;
+use kernel::host::flannel_rules;
 use overlay::node_id::NodeId;
 use overlay::state_file;
 use overlay::underlay::{UnderlaySelector, source_towards};
+use plan::inputs::flannel::{self, Endpoint, Mark};
 use serde::{Deserialize, Serialize};
+use share::tasks::run_blocking;
 use tokio::sync::mpsc;
 
 use super::recovery;
 use crate::control::{SharedControl, Subject};
-use kernel::host::flannel_rules;
-use plan::inputs::flannel::{self, Endpoint, Mark};
-use share::tasks::run_blocking;
 
 /// The flannel nodes in the state directory, for a start without the API server.
 const FILE: &str = "flannel-nodes.json";

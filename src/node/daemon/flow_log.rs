@@ -5,11 +5,11 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result};
+use share::tasks::run_blocking;
 use tokio::sync::oneshot;
 use tokio::time::{sleep, timeout};
 
 use crate::control::{FlowLog, SharedControl, Subject};
-use share::tasks::run_blocking;
 
 const COLLECT_INTERVAL: Duration = Duration::from_millis(100);
 const SAVE_INTERVAL: Duration = Duration::from_secs(60);

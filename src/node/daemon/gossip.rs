@@ -6,6 +6,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail};
+use api::events::{Code, log_gossip};
+use api::{LeasePhase, ProblemTopic};
 use conf::{NodeConfig, ReclaimConfig};
 use overlay::agent::{Agent, AgentConfig, AgentHandle, AgentOptions};
 use overlay::gossip::{Event, GossipConfig, Holdings, LeaseState, LocalNode, PersistedState};
@@ -19,8 +21,6 @@ use super::node_names::{self, FullNames};
 use super::underlay::Selected;
 use crate::control::{Control, HeldLease, SharedControl, Topic};
 pub(super) use crate::uninstall::GOSSIP_STATE as STATE_FILE;
-use api::events::{Code, log_gossip};
-use api::{LeasePhase, ProblemTopic};
 
 /// Timeout for sending the leave message.
 const LEAVE_MAX: Duration = Duration::from_secs(3);

@@ -3,11 +3,10 @@
 //! During an update a node has two daemons, and the socket and HTTP port reach only the active one.
 
 use std::fs::{self, File};
-use std::io;
 use std::path::PathBuf;
 use std::sync::{Mutex, PoisonError};
-use std::thread;
 use std::time::{Duration, SystemTime};
+use std::{io, thread};
 
 use anyhow::Context as _;
 use overlay::state_file;

@@ -5,11 +5,11 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, Result, bail};
 use clusterset::gateway::{Agent, Command, Event};
 use clusterset::link::LinkId;
+use share::tasks::run_blocking;
 use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
 
 use crate::control::{SharedControl, save_catalogs};
-use share::tasks::run_blocking;
 
 /// The longest and the shortest interval between two exchanges with the agent.
 const EXCHANGE_INTERVAL: Duration = Duration::from_millis(250);

@@ -34,21 +34,21 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result};
+use api;
 use clap::Parser;
 use clap::builder::{PossibleValuesParser, TypedValueParser as _};
 use conf::text::{escape_line, escape_lines};
 use conf::{FastPathMode, NodeConfig, NodeName, Settings};
 use overlay::seal::KeyFile;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+#[doc(hidden)]
+pub use {crate::uninstall::FORMER_CONFIG, api::HAND_OVER_PATH};
 
 use self::source::Source;
 use self::succession::Handover;
 use crate::networks::Collision;
 use crate::reload::Origin;
 use crate::uninstall;
-use api;
-#[doc(hidden)]
-pub use {crate::uninstall::FORMER_CONFIG, api::HAND_OVER_PATH};
 
 /// How long shutdown waits for requests in progress.
 const STOP_TIMEOUT: Duration = Duration::from_secs(5);

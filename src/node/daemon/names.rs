@@ -10,16 +10,16 @@ use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result};
+use api::ProblemTopic;
 use conf::DnsConfig;
 use dns::{Dns, ReservedSockets};
+use kernel::host::local_sockets::DNS_PORT;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
 use super::executor::Executor;
 use crate::control::{SharedControl, Topic};
-use api::ProblemTopic;
-use kernel::host::local_sockets::DNS_PORT;
 
 /// Number of threads for TCP and for the queries that need an upstream.
 const THREADS: usize = 2;

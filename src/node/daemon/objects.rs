@@ -10,13 +10,13 @@ use conf::{NodeConfig, ObjectSource, Settings};
 use dns::ReservedSockets;
 use ipam::Ipam;
 use overlay::node_id::NodeId;
+use share::tasks::run_blocking;
 use tokio::time::timeout;
 
 use super::cluster::Cluster;
 use super::recovery;
 use crate::control::{Control, Identity, SharedControl};
 use crate::uninstall::ALLOCATIONS;
-use share::tasks::run_blocking;
 
 /// How long a handover waits for the API server's objects before it falls back to the snapshot.
 const SYNC_MAX: Duration = Duration::from_secs(30);

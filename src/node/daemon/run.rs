@@ -8,8 +8,9 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use super::executor::endless;
 use anyhow::{Context as _, Result, bail};
+use api::events::{Code, EventLog};
+use api::{self, LeasePhase, ProblemTopic};
 use conf::source::{Update, Watcher};
 use conf::{NodeConfig, Settings};
 use futures_util::FutureExt as _;
@@ -17,11 +18,13 @@ use overlay::node_id::NodeId;
 use overlay::path::probe::PathEvent;
 use overlay::seal::KeyFile;
 use sd_notify::NotifyState;
+use share::tasks::run_blocking;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::{interval, timeout, timeout_at};
 
+use super::executor::endless;
 use super::gossip::{Gossip, GossipUpdate, next_gossip_update};
 use super::health_file::{Health, HealthFile};
 use super::names::DnsServer;
@@ -37,9 +40,6 @@ use crate::daemon::cluster::{Cluster, Place};
 use crate::daemon::writer;
 use crate::reload::Reload;
 use crate::{docker, networks};
-use api::events::{Code, EventLog};
-use api::{self, LeasePhase, ProblemTopic};
-use share::tasks::run_blocking;
 
 /// Interval for checking health, collecting reports and feeding the watchdog.
 const TICK: Duration = Duration::from_secs(1);

@@ -15,8 +15,7 @@ use tokio::time::{Instant, timeout_at};
 
 use super::STOP_TIMEOUT;
 use crate::admin;
-use crate::control::SharedControl;
-use crate::control::Subject;
+use crate::control::{SharedControl, Subject};
 use crate::networks::Footprint;
 
 /// Interval between attempts to bind the metrics port.

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
 
+use announce::{self, Report, health_check};
 use anyhow::{Context as _, Result};
 use conf::BgpConfig;
 use futures_util::FutureExt as _;
@@ -12,8 +13,6 @@ use tokio::task::JoinSet;
 
 use super::executor::{Executor, endless};
 use crate::control::{SharedControl, Subject, follow_handovers};
-use announce::health_check;
-use announce::{self, Report};
 
 /// Starts both tasks and forwards their reports to the control plane.
 pub(super) async fn start(control: &SharedControl, tasks: &mut JoinSet<Result<()>>) -> Result<()> {

@@ -20,9 +20,11 @@ use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result};
+use api::HAND_OVER_PATH;
 use cni::rpc::Client;
 use conf::{NodeConfig, Settings};
 use ipam::Ipam;
+use kernel::fast_path;
 use overlay::state_file;
 use tokio::time::{Instant, sleep};
 
@@ -30,8 +32,6 @@ use super::objects::Loaded;
 use super::recovery;
 use super::source::Source;
 use crate::uninstall::FORMER_CONFIG;
-use api::HAND_OVER_PATH;
-use kernel::fast_path;
 
 /// Interval for polling the lock during a takeover. Pod traffic is interrupted meanwhile.
 const TAKEOVER_POLL: Duration = Duration::from_millis(5);

@@ -9,6 +9,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
+use api::ProblemTopic;
+use api::events::Code;
 use cni::link::Netlink;
 use conf::{NodeConfig, Settings};
 use ipnetwork::IpNetwork;
@@ -20,8 +22,6 @@ use tokio::time::timeout;
 
 use super::seeds::Seeds;
 use crate::control::{Control, SharedControl, Topic};
-use api::ProblemTopic;
-use api::events::Code;
 
 /// Consecutive checks that must miss the address before it is replaced: renewing a DHCP lease may
 /// remove it briefly.

@@ -4,16 +4,14 @@
 //! update. A completely frozen process is left to the kubelet's probe, which checks the heartbeat
 //! file ([`super::health_file`]).
 
-use std::fs;
-use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::thread;
 use std::time::Duration;
+use std::{fs, io, thread};
 
-use super::executor::pause;
 use rustix::process::{DumpableBehavior, set_dumpable_behavior};
 
+use super::executor::pause;
 use super::health_file::{Health, HealthFile};
 
 /// Interval between liveness checks.

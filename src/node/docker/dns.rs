@@ -19,6 +19,8 @@ use dns::message::{self, Request};
 use dns::resolver::Resolver;
 use dns::stats::{self, Part};
 use hickory_proto::op::{Message, ResponseCode};
+use kernel::host::container_dns::{self, EMBEDDED, FORWARDER, INTERCEPTION_TIMEOUT};
+use share::tasks::run_blocking;
 use socket2::{Domain, Socket, Type};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpSocket, TcpStream, UdpSocket};
@@ -28,8 +30,6 @@ use tokio::time::{MissedTickBehavior, interval, timeout};
 
 use super::engine::Engine;
 use crate::control::{DockerEndpoint, LookupRecorder, SharedControl};
-use kernel::host::container_dns::{self, EMBEDDED, FORWARDER, INTERCEPTION_TIMEOUT};
-use share::tasks::run_blocking;
 
 /// Maximum number of queries and connections in progress per container.
 const TASKS_MAX: usize = 256;

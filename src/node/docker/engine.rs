@@ -4,13 +4,13 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail};
+use api::containers::{Container, Health};
 use cni::rpc::{Client, ClientError};
+use plan::inputs::membership::Membership;
 use serde::Deserialize;
 use serde_json::Value;
 
 use crate::control::{Candidates, SharedControl, now_unix_s};
-use api::containers::{Container, Health};
-use plan::inputs::membership::Membership;
 
 /// Timeout of a query. A starting Engine does not respond while it restarts containers.
 const TIMEOUT: Duration = Duration::from_secs(1);

@@ -9,17 +9,17 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use ::dns::resolver::Resolver;
 use anyhow::Result;
 use cni::link::ExistingInterface;
 use cni::netns;
+use share::tasks::run_blocking;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
 use super::dns;
 use crate::control::{DockerEndpoint, SharedControl};
-use ::dns::resolver::Resolver;
-use share::tasks::run_blocking;
 
 const POLL_MIN: Duration = Duration::from_millis(2);
 const RETRY_INTERVAL: Duration = Duration::from_secs(5);

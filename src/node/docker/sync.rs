@@ -4,11 +4,11 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use anyhow::Result;
+use api::containers::HealthReport;
 use tokio::time::timeout;
 
 use super::engine::{Engine, Listed};
 use crate::control::{DockerEndpoint, SharedControl, Subject};
-use api::containers::HealthReport;
 
 const INTERVAL: Duration = Duration::from_secs(1);
 

@@ -13,6 +13,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::thread::{self, JoinHandle};
 use std::time::Instant;
 
+use api::ports::{LearnedMac, SegmentStatus};
 use aws_lc_rs::digest::{SHA256, digest};
 use overlay::vxlan::{self, HEADER_LEN, Vni};
 use overlay::wireguard::{Links, Scratch, Sealed};
@@ -22,7 +23,6 @@ use socket2::{Domain, Socket, Type};
 use vswitch::device::veth::{PacketBuffers, RECEIVE_BUFFER, Veth};
 
 use self::bridge::{Bridge, Drop, Place, Target};
-use api::ports::{LearnedMac, SegmentStatus};
 
 /// Maximum number of segments with members on one node.
 pub(crate) const SEGMENTS_MAX: usize = 256;

@@ -13,10 +13,10 @@ use overlay::interfaces::interfaces;
 use overlay::node_id::NodeId;
 use overlay::underlay::{UnderlaySelector, select, source_towards};
 use overlay::underlay_pin::{self, Pin};
+use plan::inputs::peer_capabilities::removed_software;
 use tokio::time::timeout;
 
 use crate::sites;
-use plan::inputs::peer_capabilities::removed_software;
 
 /// Name of the node ID's file in the state directory.
 pub(crate) const NODE_ID: &str = "node-id";

@@ -9,14 +9,14 @@ use std::path::Path;
 use cni::plugin::PODS_MARKER;
 use conf::{NodeConfig, Settings};
 use ipam::Ipam;
+use kernel::host::iptables::FORWARDING_MARKER;
+use kernel::{fast_path, host};
 
 pub(crate) use self::farewell::{GOSSIP_STATE, NODE_ID};
 use crate::control::{
     DEPARTED_PODS_FILE, HEALTH_FILE, TUNNEL_KEY_FILE, device, now_unix_s, remove_ports,
 };
 use crate::docker::relay::Plugin;
-use kernel::host::iptables::FORWARDING_MARKER;
-use kernel::{fast_path, host};
 
 /// Name of the file with the pods' addresses, in the state directory.
 pub const ALLOCATIONS: &str = "pods.json";

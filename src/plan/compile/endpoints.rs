@@ -3,7 +3,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::protocol::protocol_of;
 use conf::Balancing;
 use conf::cluster::{
     Endpoint, IpFamily, Service, ServicePort, ServiceType, ServiceView, TrafficPolicy,
@@ -12,6 +11,7 @@ use vswitch::service::{self, Algorithm, EndpointState, Family, Frontend};
 
 #[doc(hidden)]
 pub use self::NodeContext as Place;
+use super::protocol::protocol_of;
 
 /// The node context in which Services are compiled.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]

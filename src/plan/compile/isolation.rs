@@ -14,8 +14,10 @@ use conf::cluster::policy::{
     ClusterPolicy, NamespaceSelection, PodSelection, PolicyAction, PolicyPeer, PolicyPort,
     PolicyRule, PolicyTier, PortRange,
 };
-use conf::cluster::{Change, LabelSelector, Labels, Object, ObjectKind, ObjectName, Protocol};
-use conf::cluster::{Operator, Requirement, Service, TargetPort};
+use conf::cluster::{
+    Change, LabelSelector, Labels, Object, ObjectKind, ObjectName, Operator, Protocol, Requirement,
+    Service, TargetPort,
+};
 
 use super::policies::protocol_of;
 use crate::inputs::membership::{

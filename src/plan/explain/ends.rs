@@ -3,12 +3,11 @@
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use crate::addresses::Owner;
 use conf::cluster::{ClusterState, PodView, Protocol, ServiceView};
 
 use super::domains;
-use super::world::Known;
-use super::world::pod_at;
+use super::world::{Known, pod_at};
+use crate::addresses::Owner;
 use crate::inputs::membership::Membership;
 
 /// The source of a packet.

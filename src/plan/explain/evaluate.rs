@@ -4,8 +4,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
-use super::world::Known;
-use crate::compile::policies::protocol_of;
 use conf::cluster::{Protocol, ServicePort, ServiceType, ServiceView};
 use vswitch::pipeline::explain::{Explanation, Outcome, Question, explain as explain_in_switch};
 use vswitch::service::{
@@ -15,10 +13,12 @@ use vswitch::tables::{Route, Tables};
 use vswitch::verdict::Reason;
 
 use super::ends::{self, Caller, Destination};
-use super::policies;
-use super::{Answer, Candidate, Details, Explained, Query, Verdict};
-use super::{domains, egress, path};
+use super::world::Known;
+use super::{
+    Answer, Candidate, Details, Explained, Query, Verdict, domains, egress, path, policies,
+};
 use crate::compile::endpoints::port_name;
+use crate::compile::policies::protocol_of;
 
 /// Maximum number of nodes compared when the query names none.
 const NODES_MAX: usize = 64;

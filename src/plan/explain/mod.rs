@@ -26,16 +26,15 @@ mod policies;
 mod viewpoint;
 pub mod world;
 
-use serde::{Deserialize, Serialize};
-
-use crate::policy::explain::SideAnswer;
-
 pub use domains::{describe_lookup, domain_name};
 pub use endpoints::why_no_endpoints;
 pub use evaluate::{explain, resolve};
+use serde::{Deserialize, Serialize};
 #[doc(hidden)]
 pub use viewpoint::Shared;
 pub use world::{Known, Names, Resolved};
+
+use crate::policy::explain::SideAnswer;
 
 /// The packet to explain, as entered by the user.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

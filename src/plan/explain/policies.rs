@@ -11,11 +11,9 @@ use vswitch::tables::Route;
 use vswitch::verdict::Reason;
 
 use super::ends::{node_at, node_of};
-use super::world::Known;
-use super::world::pod_at;
+use super::world::{Known, pod_at};
 use super::{Explained, Verdict};
-use crate::compile::policies::Scope;
-use crate::compile::policies::policy_mode;
+use crate::compile::policies::{Scope, policy_mode};
 use crate::policy::Evaluator;
 use crate::policy::explain::PolicyAnswer;
 

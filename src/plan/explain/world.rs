@@ -17,14 +17,13 @@ use overlay::subnet::{Member, SubnetMap};
 use vswitch::flows::FlowTable;
 use vswitch::tables::Tables;
 
+#[doc(hidden)]
+pub use self::Topology as World;
 use super::viewpoint::{MTU, Shared, Viewpoint};
 use crate::Plan;
 use crate::addresses::Addresses;
 use crate::inputs::flannel::Endpoint;
 use crate::inputs::{HeldLease, gateway};
-
-#[doc(hidden)]
-pub use self::Topology as World;
 
 /// The nodes of a cluster, with their subnets and pods.
 #[derive(Debug, Clone, Default)]

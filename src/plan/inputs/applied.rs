@@ -2,14 +2,13 @@
 
 use std::collections::BTreeSet;
 
+use api::applied::{ApplyRequest, ObjectId};
 use conf::cluster::gateway::Kind;
 use conf::cluster::parse::probe::probes;
 use conf::cluster::parse::{ProxyObjects, documents, parse, parse_for_proxy};
 use conf::cluster::{Change, ClusterState, EgressAddress, Object, ObjectKind, ServiceExport};
 use overlay::entries::VALUE_LEN_MAX;
 use serde_json::{Value, json};
-
-use api::applied::{ApplyRequest, ObjectId};
 
 /// What is shown in place of a Secret's value.
 const REDACTED: &str = "***";

@@ -13,6 +13,8 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::path::Path;
 use std::sync::Arc;
 
+#[doc(hidden)]
+pub use api::policy as list;
 use conf::cluster::parse::Workload;
 use conf::cluster::{Change, ClusterState, Object, ObjectName, Pod, PodView};
 use conf::source::{self, Listing};
@@ -21,8 +23,6 @@ use ipnetwork::IpNetwork;
 use vswitch::policy::{PolicyVerdict, Question, Traffic, evaluate};
 
 use crate::compile::policies::{Mode, PolicyTables, Scope};
-#[doc(hidden)]
-pub use api::policy as list;
 
 /// A cluster state with its compiled policy rules.
 #[derive(Debug)]

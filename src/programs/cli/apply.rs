@@ -7,20 +7,20 @@ use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, anyhow, bail, ensure};
+use api::applied::{ApplyRequest, BYTES_MAX, DeleteRequest, ObjectId, Outcome, Replication};
 use clap::Args;
 use conf::cluster::gateway::Kind;
 use conf::cluster::parse::{documents, parse};
 use conf::source::scan::Found;
 use conf::text::{decode, escape_lines};
+use node::admin::client::Admin;
+use plan::inputs::applied::{identify, prepare, record_age};
 use serde_json::{Value, json};
 use similar::TextDiff;
 
 use super::args::{TargetArgs, ViewArgs};
 use super::get::{named, yaml};
 use super::ingress::{complaints, unsupported};
-use api::applied::{ApplyRequest, BYTES_MAX, DeleteRequest, ObjectId, Outcome, Replication};
-use node::admin::client::Admin;
-use plan::inputs::applied::{identify, prepare, record_age};
 
 #[derive(Debug, Args)]
 struct FileArgs {

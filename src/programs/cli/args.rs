@@ -7,10 +7,9 @@ use std::sync::LazyLock;
 use anyhow::Result;
 use clap::{Args, ValueEnum};
 use conf::PathsConfig;
-use serde::Serialize;
-
 use lab::{self, Labs};
 use node::admin::client::Admin;
+use serde::Serialize;
 
 /// Arguments of a read-only command with no options of its own.
 #[derive(Debug, Args)]

@@ -5,16 +5,16 @@ use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, bail};
+use api::NodeStatus;
 use bench::{self, DEFAULT_PORT, Direction, Outcome, Plan, Protocol, Server, Test};
 use clap::{Args, Subcommand, ValueEnum};
 use ipnetwork::IpNetwork;
+use lab::{self, Labs};
 use serde::Serialize;
 
 use super::args::{OutputArgs, TargetArgs};
 use super::table::Table;
 use super::text::join;
-use api::NodeStatus;
-use lab::{self, Labs};
 
 /// Time before measurement starts, so that TCP leaves slow start and caches and neighbour tables
 /// are filled.

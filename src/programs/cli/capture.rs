@@ -8,16 +8,16 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail, ensure};
+use api::observe::{CaptureLine, CaptureQuery};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use clap::Args;
 use ipnetwork::IpNetwork;
+use lab::Interrupt;
 
 use super::args::TargetArgs;
 use super::signals;
 use super::trace::steps;
-use api::observe::{CaptureLine, CaptureQuery};
-use lab::Interrupt;
 
 /// Capture packets in the switch, each with its verdict or drop reason
 ///

@@ -6,11 +6,11 @@ use std::net::ToSocketAddrs as _;
 use std::process::ExitCode;
 
 use anyhow::{Context as _, Result};
+use api::check::{CheckRequest, Finding, Outcome, Test};
 use axum::http::uri::Authority;
 use clap::Args;
 
 use super::args::{OutputArgs, TargetArgs};
-use api::check::{CheckRequest, Finding, Outcome, Test};
 
 /// The results with the same cause that are printed. JSON has all.
 const PLACES_SHOWN: usize = 4;

@@ -7,14 +7,14 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
+use api::Status;
 use clap::{Args, Subcommand};
 use cni::args::is_name;
 use cni::config::{CAPABILITIES, DEFAULT_NAME, PLUGIN, PORT_MAPPINGS};
+use node::admin::client::Admin;
 use serde_json::{Value, json};
 
 use super::args::TargetArgs;
-use api::Status;
-use node::admin::client::Admin;
 
 /// Interval between readiness checks.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);

@@ -10,14 +10,14 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, Result, ensure};
 use clap::{Args, Subcommand, ValueEnum};
 use cni::config::CAPABILITIES;
+use node::admin::client::Admin;
+use node::docker::relay::{self, Plugin};
+use plan::inputs::membership::DEFAULT_NETWORK;
 use serde_json::{Value, json};
 
 use super::args::TargetArgs;
 use super::cni::replace;
 use super::podman::PLUGIN;
-use node::admin::client::Admin;
-use node::docker::relay::{self, Plugin};
-use plan::inputs::membership::DEFAULT_NETWORK;
 
 /// How long the daemon may take to notice a new Docker plugin.
 const RELAY_TIMEOUT: Duration = Duration::from_secs(5);

@@ -4,13 +4,13 @@ use std::collections::BTreeMap;
 use std::io::{self, Write};
 
 use anyhow::Result;
+use api::capability::CapabilityScope;
+use api::{CountersReport, FallbackCount, KernelDropped};
 use clap::Args;
 use vswitch::verdict::Reason;
 
 use super::args::ViewArgs;
 use super::table::Table;
-use api::capability::CapabilityScope;
-use api::{CountersReport, FallbackCount, KernelDropped};
 
 /// Show packet counters and drop reasons
 #[derive(Debug, Args)]
@@ -129,9 +129,10 @@ fn print_counters(counters: &CountersReport, out: &mut impl Write) -> io::Result
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use api::ProbesReport;
     use api::capability::CapabilityName;
+
+    use super::*;
 
     #[test]
     fn counters_show_totals_and_drop_reasons() {

@@ -8,13 +8,13 @@ use clap::{Args, Subcommand};
 use dns::report::{DnsAnswer, DnsRecord, DnsStatus};
 use dns::stats::{LogLine, Part, QueryLine};
 use jiff::tz::TimeZone;
+use plan::policy::{Manifests, read_with_replicas};
 
 use super::args::{OutputArgs, TargetArgs, ViewArgs};
 use super::lines::{self, Lines};
 use super::offline::{OfflineArgs, configuration, warn_of_refused};
 use super::table::{Table, sanitize};
 use super::text::join;
-use plan::policy::{Manifests, read_with_replicas};
 
 /// Inspect and query the node's DNS server
 #[derive(Debug, Args)]

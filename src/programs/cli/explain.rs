@@ -3,20 +3,20 @@
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
+use ::ingress::RouteArgs;
 use anyhow::{Context, Result, ensure};
 use clap::Args;
+use lab::{self, Labs};
+use node::admin::client::Admin;
+use plan::explain::world::Topology;
+use plan::explain::{self, Answer, Details, Explained, Known, Query, Verdict};
+use plan::policy::{Manifests, Pods, read_with_pools};
 use proxy::explain::UrlQuery;
 
 use super::args::{OutputArgs, admin_of};
 use super::ingress::{self, Routes};
 use super::offline::{configuration, warn_of_refused};
 use super::table::{Table, sanitize};
-use ::ingress::RouteArgs;
-use lab::{self, Labs};
-use node::admin::client::Admin;
-use plan::explain::world::Topology;
-use plan::explain::{self, Answer, Details, Explained, Known, Query, Verdict};
-use plan::policy::{Manifests, Pods, read_with_pools};
 
 /// Explain how a connection would be handled, without sending traffic
 ///

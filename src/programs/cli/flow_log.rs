@@ -5,16 +5,16 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use anyhow::{Result, ensure};
+use api::services::ServiceStatus;
 use clap::Args;
 use flowlog::{Connection, Edge, EdgeTotal, Kind, Party, Query, Report, Verdict};
 use jiff::tz::TimeZone;
 use jiff::{Span, SpanRelativeTo, Timestamp};
+use node::admin::client::Admin;
 
 use super::args::OutputArgs;
 use super::table::Table;
 use super::text::bytes;
-use api::services::ServiceStatus;
-use node::admin::client::Admin;
 
 #[derive(Debug, Args)]
 #[command(next_help_heading = "Flow log")]

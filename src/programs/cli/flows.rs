@@ -3,13 +3,13 @@
 use std::io::Write;
 
 use anyhow::Result;
+use api::services::{FlowStatus, FlowsQuery};
 use clap::Args;
 
 use super::args::{OutputArgs, TargetArgs};
 use super::flow_log::LogArgs;
 use super::table::Table;
 use super::text::{bytes, short_duration};
-use api::services::{FlowStatus, FlowsQuery};
 
 /// List tracked connections with their client, Service, state, age and byte counts
 ///

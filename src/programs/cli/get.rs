@@ -3,13 +3,13 @@
 use std::io::Write;
 
 use anyhow::{Context as _, Result, ensure};
+use api::applied::ObjectId;
 use clap::{Args, ValueEnum};
+use plan::inputs::applied::is_namespaced;
 use serde_json::{Value, json};
 
 use super::args::TargetArgs;
 use super::table::Table;
-use api::applied::ObjectId;
-use plan::inputs::applied::is_namespaced;
 
 /// The kinds that can be applied, with their short names.
 const KINDS: [(&str, &str); 34] = [

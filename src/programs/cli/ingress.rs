@@ -7,14 +7,14 @@ use std::process::ExitCode;
 
 use anyhow::{Context as _, Result};
 use clap::{Args, Subcommand};
+use ingress::process::{self, ServeArgs};
+use ingress::{Offline, RouteArgs, admin};
 use proxy::explain::{Explanation, UrlQuery, Verdict};
 use proxy::report::{Finding, ObjectReport, Report, RouteReport, Support};
 
 use super::args::OutputArgs;
 use super::offline::configuration;
 use super::table::{Table, sanitize};
-use ingress::process::{self, ServeArgs};
-use ingress::{Offline, RouteArgs, admin};
 
 /// Serve Ingresses and Gateway API routes, and check their manifests
 #[derive(Debug, Args)]

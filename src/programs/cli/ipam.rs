@@ -4,12 +4,12 @@ use std::io::{self, Write};
 use std::net::IpAddr;
 
 use anyhow::Result;
+use api::ipam::{IpamReport, ReleaseRequest};
 use clap::{Args, Subcommand};
 
 use super::args::{OutputArgs, TargetArgs};
 use super::table::Table;
 use super::text::{duration, join};
-use api::ipam::{IpamReport, ReleaseRequest};
 
 /// Show pod IP allocations and addresses waiting for reuse
 ///
@@ -143,8 +143,9 @@ fn show(report: &IpamReport, out: &mut impl Write) -> io::Result<()> {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use api::ipam::{HeldAddress, IpamPool, KeptAddress, QuarantinedAddress};
+
+    use super::*;
 
     #[test]
     fn addresses_are_listed_with_holder_and_age() {

@@ -10,7 +10,9 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail, ensure};
+use api::NodeStatus;
 use clap::{Args, Subcommand};
+use lab::{self, Interrupt, Wait};
 use overlay::seal::{ClusterKey, FileError, KeyFile, KeyId, KeyLine};
 use overlay::subnet::MemberState;
 use rustix::fs::{FlockOperation, flock};
@@ -19,8 +21,6 @@ use serde::Serialize;
 use super::args::{OutputArgs, TargetArgs};
 use super::table::Table;
 use super::text::join;
-use api::NodeStatus;
-use lab::{self, Interrupt, Wait};
 
 /// Time allowed for the local daemon to reload the key file and discover all nodes.
 const RELOAD_TIMEOUT: Duration = Duration::from_secs(15);

@@ -16,6 +16,10 @@ use std::process::ExitCode;
 
 use anyhow::{Context, Result, bail};
 use clap::{Args, Subcommand, ValueEnum};
+use lab::{
+    Family, Impairments, Interrupt, Lab, LabConfig, LabFile, LabState, Labs, ProcessId, emulate,
+    impairments, program_files, sandbox,
+};
 use serde::Serialize;
 use serde_json::json;
 
@@ -23,10 +27,6 @@ use super::args::{OutputArgs, default_lab};
 use super::signals;
 use super::table::Table;
 use super::text::join;
-use lab::{
-    Family, Impairments, Interrupt, Lab, LabConfig, LabFile, LabState, Labs, ProcessId, emulate,
-    impairments, program_files, sandbox,
-};
 
 /// Create local test clusters, inject faults and remove them
 ///

@@ -3,12 +3,12 @@
 use std::io::{self, Write};
 
 use anyhow::Result;
+use api::{ExceptionStatus, LeaseStatus, LeasesReport};
 use clap::Args;
 
 use super::args::ViewArgs;
 use super::table::Table;
 use super::text::{duration, join};
-use api::{ExceptionStatus, LeaseStatus, LeasesReport};
 
 /// List subnet leases, reservations and conflicts
 #[derive(Debug, Args)]
@@ -95,10 +95,10 @@ fn lease_note(lease: &LeaseStatus) -> String {
 
 #[cfg(test)]
 mod tests {
+    use api::{ConflictStatus, LeaseHolding};
     use overlay::subnet::MemberState;
 
     use super::*;
-    use api::{ConflictStatus, LeaseHolding};
 
     #[test]
     fn leases_show_holder_and_reservation_time() {

@@ -4,18 +4,18 @@ use std::io::{self, IsTerminal as _, Read as _, Write};
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail};
-use clap::{Args, Subcommand};
-use ipnetwork::IpNetwork;
-
-use super::args::{OutputArgs, TargetArgs};
-use super::table::Table;
-use super::text::join;
 use api::links::{
     GatewaySpec, ImportStatus, LinkCommand, LinkPhase, LinkRequest, LinkStatus, LinkedRange,
     LinksStatus,
 };
+use clap::{Args, Subcommand};
+use ipnetwork::IpNetwork;
 use lab::{Interrupt, Wait};
 use node::admin::client::Admin;
+
+use super::args::{OutputArgs, TargetArgs};
+use super::table::Table;
+use super::text::join;
 
 /// How long `accept` waits for the other cluster.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(20);

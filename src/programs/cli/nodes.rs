@@ -4,6 +4,9 @@ use std::collections::BTreeMap;
 use std::io::Write;
 
 use anyhow::Result;
+use api::encryption::{LinkState, LinkStatus};
+use api::sites::SitePath;
+use api::{NodeStatus, PathStatus};
 use clap::Args;
 use overlay::path::probe::PathState;
 use overlay::seal::KeyId;
@@ -12,9 +15,6 @@ use serde::Serialize;
 use super::args::ViewArgs;
 use super::table::Table;
 use super::text::short_duration;
-use api::encryption::{LinkState, LinkStatus};
-use api::sites::SitePath;
-use api::{NodeStatus, PathStatus};
 
 /// List the known nodes and their leases
 #[derive(Debug, Args)]

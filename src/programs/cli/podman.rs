@@ -17,17 +17,16 @@ use std::process::{Command, ExitCode, Stdio};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail, ensure};
+use api::containers::{Container, PODMAN};
 use cni::error::Code;
 use cni::link::Netlink;
 use cni::plugin::{self, Outcome};
 use dns::upstream::ResolvConf;
-use serde::Deserialize;
-use serde_json::{Value, json};
-
-use api::containers::{Container, PODMAN};
 use kernel::host::{container_dns, nft};
 use node::admin::client::Admin;
 use plan::inputs::membership::Membership;
+use serde::Deserialize;
+use serde_json::{Value, json};
 
 pub(super) const PLUGIN: &str = "weft-podman";
 

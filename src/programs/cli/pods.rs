@@ -4,12 +4,12 @@ use std::io::Write;
 use std::net::SocketAddr;
 
 use anyhow::{Result, bail};
+use api::{HostPortStatus, MapPod, PodStatus};
 use clap::Args;
 
 use super::args::{OutputArgs, TargetArgs};
 use super::table::Table;
 use super::text::{duration, join};
-use api::{HostPortStatus, MapPod, PodStatus};
 
 /// List the pods of all nodes
 ///

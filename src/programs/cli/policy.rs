@@ -6,19 +6,19 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use anyhow::{Context as _, Result, anyhow, bail};
+use api::policy::{DirectionStatus, PolicyStatus};
 use clap::{Args, Subcommand, ValueEnum};
+use plan::compile::policies::Scope;
+use plan::policy::diff::{self, Difference};
+use plan::policy::expect::{self, Report};
+use plan::policy::matrix::{Matrix, Probe, ProbePort};
+use plan::policy::{Evaluator, Manifests, Pods, read_manifests};
 use vswitch::service::Protocol;
 
 use super::args::{OutputArgs, TargetArgs};
 use super::offline::{OfflineArgs, configuration, warn_of_refused};
 use super::suggest;
 use super::table::Table;
-use api::policy::{DirectionStatus, PolicyStatus};
-use plan::compile::policies::Scope;
-use plan::policy::diff::{self, Difference};
-use plan::policy::expect::{self, Report};
-use plan::policy::matrix::{Matrix, Probe, ProbePort};
-use plan::policy::{Evaluator, Manifests, Pods, read_manifests};
 
 /// Maximum number of selected pods listed per policy.
 const PODS_SHOWN: usize = 3;

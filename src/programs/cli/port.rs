@@ -4,12 +4,12 @@ use std::io::{self, Write};
 use std::net::IpAddr;
 
 use anyhow::Result;
+use api::ports::{AddedPort, PortSpec};
 use clap::{Args, Subcommand};
 use ipnetwork::IpNetwork;
 use vswitch::mac::Mac;
 
 use super::args::{OutputArgs, TargetArgs};
-use api::ports::{AddedPort, PortSpec};
 
 /// Attach virtual machines and other host interfaces to the switch
 #[derive(Debug, Args)]

@@ -14,11 +14,11 @@ use clap::Args;
 use flate2::Compression;
 use flate2::write::GzEncoder;
 use jiff::Timestamp;
-
-use super::args::TargetArgs;
 use kernel::host::command;
 use lab::{self, Labs, Namespace};
 use node::admin::client::Admin;
+
+use super::args::TargetArgs;
 
 const ROUTES: [&str; 22] = [
     "status",

@@ -3,13 +3,13 @@
 use std::io::Write;
 
 use anyhow::Result;
+use api::services::{EndpointStatus, ServiceStatus};
 use clap::Args;
 use conf::cluster::ServiceType;
 
 use super::args::{OutputArgs, TargetArgs};
 use super::table::Table;
 use super::text::join;
-use api::services::{EndpointStatus, ServiceStatus};
 
 /// List Services with their addresses, ports and endpoints
 #[derive(Debug, Args)]
@@ -152,10 +152,10 @@ fn endpoints_table(endpoints: &[EndpointStatus]) -> Table {
 
 #[cfg(test)]
 mod tests {
+    use api::services::ServicePortStatus;
     use conf::cluster::Protocol;
 
     use super::*;
-    use api::services::ServicePortStatus;
 
     #[test]
     fn services_table_has_one_row_per_service() {

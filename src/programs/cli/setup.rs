@@ -7,19 +7,19 @@ use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, anyhow, bail, ensure};
+use api::NodeStatus;
 use clap::Args;
 use conf::text::escape_line;
 use conf::{NodeConfig, Seed};
 use ipnetwork::IpNetwork;
+use lab::{Interrupt, Wait};
+use node::admin::client::Admin;
 use overlay::seal::{ClusterKey, FileError, KeyFile};
 use overlay::state_file;
 use overlay::underlay::{self, UnderlaySelector};
 use serde_json::json;
 
 use super::key;
-use api::NodeStatus;
-use lab::{Interrupt, Wait};
-use node::admin::client::Admin;
 
 /// How long `join` waits for contact with another node.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(20);

@@ -1,9 +1,8 @@
 //! Signal handling that lets a command clean up on Ctrl-C.
 
 use anyhow::{Context, Result};
-use tokio::signal::unix::{SignalKind, signal};
-
 use lab::Interrupt;
+use tokio::signal::unix::{SignalKind, signal};
 
 /// Sets `interrupt` on SIGINT, SIGTERM or SIGHUP, from a dedicated thread. Further signals are
 /// ignored so that they cannot abort the cleanup.

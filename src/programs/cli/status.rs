@@ -4,6 +4,12 @@ use std::collections::BTreeMap;
 use std::io::{self, Write};
 
 use anyhow::Result;
+use api::capability::Capability;
+use api::egress::{EgressStatus, HeldAddress};
+use api::fast_path::FastPathStatus;
+use api::links::LinksStatus;
+use api::sites::SitesStatus;
+use api::{ProblemTopic, Status};
 use clap::Args;
 use conf::source::manifests::Counts;
 use serde::Serialize;
@@ -11,12 +17,6 @@ use serde::Serialize;
 use super::args::ViewArgs;
 use super::table::Table;
 use super::text::{duration, join};
-use api::capability::Capability;
-use api::egress::{EgressStatus, HeldAddress};
-use api::fast_path::FastPathStatus;
-use api::links::LinksStatus;
-use api::sites::SitesStatus;
-use api::{ProblemTopic, Status};
 
 /// Show node health: lease, addresses, and problems with suggested fixes
 #[derive(Debug, Args)]
@@ -251,12 +251,12 @@ fn or_dash(value: Option<u16>) -> String {
 
 #[cfg(test)]
 mod tests {
+    use api::capability::{CapabilityName, CapabilityScope};
+    use api::{LeasePhase, PoolStatus, Problem};
     use overlay::seal::KeyId;
     use vswitch::mac::Mac;
 
     use super::*;
-    use api::capability::{CapabilityName, CapabilityScope};
-    use api::{LeasePhase, PoolStatus, Problem};
 
     #[test]
     fn status_lists_problems_last() {

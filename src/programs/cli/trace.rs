@@ -4,14 +4,14 @@ use std::io::{self, Write};
 use std::process::ExitCode;
 
 use anyhow::Result;
+use api::observe::{Hop, Trace};
 use clap::Args;
+use plan::explain::Query;
 use vswitch::verdict::Reason;
 
 use super::args::ViewArgs;
 use super::table::Table;
 use super::text::join;
-use api::observe::{Hop, Trace};
-use plan::explain::Query;
 
 /// Send a probe from a pod and show what each node does with it
 ///

@@ -4,13 +4,13 @@ use std::io::Write;
 use std::ops::ControlFlow;
 
 use anyhow::Result;
+use api::events::{EventRecord, Level};
 use clap::{Args, ValueEnum};
 use jiff::tz::TimeZone;
 
 use super::args::{OutputArgs, TargetArgs};
 use super::lines::{self, Lines};
 use super::table::sanitize;
-use api::events::{EventRecord, Level};
 
 /// Stream node and cluster events
 ///
@@ -86,8 +86,9 @@ fn line(record: &EventRecord, zone: &TimeZone) -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use api::events::Level;
+
+    use super::*;
 
     #[test]
     fn event_is_one_sanitized_line() {

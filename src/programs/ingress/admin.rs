@@ -11,6 +11,7 @@ use axum::http::{StatusCode, header};
 use axum::routing::{get, post};
 use axum::{Json, Router};
 use cni::rpc::{Client, ClientError};
+use node::admin::metrics::Writer;
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::{DescriptorEncoder, NoLabelSet};
 use prometheus_client::metrics::MetricType;
@@ -19,8 +20,6 @@ use proxy::explain::{self, Explanation, UrlQuery};
 use proxy::live::Live;
 use proxy::report::Report;
 use proxy::server::stats::{DURATION_BOUNDS_MS, FAILURES, Stats};
-
-use node::admin::metrics::Writer;
 use share::tasks::run_blocking;
 
 pub const DEFAULT_SOCKET: &str = "/run/weft-ingress/admin.sock";

@@ -20,15 +20,15 @@ use conf::NodeConfig;
 use conf::cluster::ClusterState;
 use conf::source::scan::Found;
 use conf::source::scan_loop::Scan;
+use plan::policy::{Pods, read_manifests};
+#[doc(hidden)]
+pub use proxy::check_parsers;
 use proxy::explain::{self, Explanation, UrlQuery};
 use proxy::report::Report;
 use proxy::translate::{Binding, Compiled, Compiler, NO_ENDPOINT, Options};
 
 pub use self::process::RouteArgs;
 use self::source::manifests::Manifests;
-use plan::policy::{Pods, read_manifests};
-#[doc(hidden)]
-pub use proxy::check_parsers;
 
 /// The routes of a manifest directory, without a running proxy.
 #[derive(Debug)]

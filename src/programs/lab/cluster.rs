@@ -13,10 +13,11 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command};
 use std::time::Duration;
 
-use super::names::{UNDERLAY, WORLD};
 use anyhow::{Context, Result, bail, ensure};
+use node::admin::client::Admin;
 
 use super::config::{Family, LabConfig, NODES_MAX};
+use super::names::{UNDERLAY, WORLD};
 use super::namespace::Namespace;
 use super::netlink::{self};
 use super::process::ProcessId;
@@ -24,7 +25,6 @@ use super::sites::Sites;
 use super::state::{self, LabState, Labs, NodeState};
 use super::wait::Interrupt;
 use super::{daemon, hosts};
-use node::admin::client::Admin;
 
 /// The bridge in the underlay.
 pub(super) const BRIDGE: &str = "br0";

@@ -6,7 +6,6 @@ use std::io::Read as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use crate::names::NAMESPACE;
 use anyhow::{Context as _, Result, anyhow, ensure};
 use conf::cluster::names;
 use conf::source::scan::Found;
@@ -17,9 +16,10 @@ use toml::Spanned;
 use super::cluster::Lab;
 use super::clusters::{Cluster, Clusters};
 use super::config::{Family, LabConfig};
+use super::daemon;
 use super::programs::{Check, Program, Runtime, Words};
 use super::sites::{Nat, Sites, is_reserved};
-use super::daemon;
+use crate::names::NAMESPACE;
 
 const FILE_LEN_MAX: u64 = 1 << 20;
 const NODES_MAX: u8 = 50;

@@ -1,10 +1,9 @@
 //! The `/etc/hosts` for commands in a lab and the `/etc/resolv.conf` for its pods.
 
 use std::fmt::Write as _;
-use std::fs;
-use std::io;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
+use std::{fs, io};
 
 use conf::DnsConfig;
 

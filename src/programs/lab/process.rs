@@ -1,8 +1,7 @@
 //! Process handles that can be persisted and are safe against PID reuse.
 
-use std::fs;
-use std::io;
 use std::time::Duration;
+use std::{fs, io};
 
 use rustix::process::{Pid, Signal};
 use serde::{Deserialize, Serialize};

@@ -80,6 +80,11 @@ mod trace;
 mod traffic;
 mod underlay;
 
+pub use overlay::decap::RejectedDatagram;
+pub use vswitch::sim::{Arrival, Faults, Host, IcmpError, TcpHandle, UdpHandle};
+
+#[doc(hidden)]
+pub use self::RejectedDatagram as Offence;
 pub use self::builder::{ClusterBuilder, NodeOptions};
 pub use self::cluster::Cluster;
 pub use self::machine::PodError;
@@ -88,8 +93,3 @@ pub use self::place::{Family, Node, Place, Pod};
 pub use self::trace::{Trace, TraceEvent};
 pub use self::traffic::{Heard, Transfer};
 pub use self::underlay::{Captured, UnderlayTotals};
-pub use overlay::decap::RejectedDatagram;
-pub use vswitch::sim::{Arrival, Faults, Host, IcmpError, TcpHandle, UdpHandle};
-
-#[doc(hidden)]
-pub use self::RejectedDatagram as Offence;

@@ -12,6 +12,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use api::LeasePhase;
+use conf::Settings;
 use crossbeam::queue::ArrayQueue;
 use ipam::Pool;
 use ipnetwork::IpNetwork;
@@ -25,6 +26,8 @@ use overlay::subnet::inner_mtu;
 use overlay::tunnel::source_of;
 use overlay::udp::Sent;
 use overlay::vxlan::Vni;
+use plan::inputs::{HeldLease, Run};
+use plan::{Plan, compile};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use vswitch::config::Config;
@@ -41,9 +44,6 @@ use super::objects::{self, Objects};
 use super::place::Node;
 use super::trace::TraceEvent;
 use super::underlay::{Datagram, Underlay, packet_len};
-use conf::Settings;
-use plan::inputs::{HeldLease, Run};
-use plan::{Plan, compile};
 
 /// The first VXLAN source port and the number of source ports.
 const SOURCE_PORT: u16 = 49_152;

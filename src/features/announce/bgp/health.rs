@@ -3,11 +3,11 @@
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
+use api::bgp::BgpSession;
 use conf::BgpRouter;
 use ipnetwork::IpNetwork;
 
 use super::session::Progress;
-use api::bgp::BgpSession;
 
 /// How long a session may be down before that is a problem.
 const DOWN_MAX: Duration = Duration::from_secs(5);

@@ -20,9 +20,11 @@ use std::panic::AssertUnwindSafe;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, anyhow, ensure};
+use api::bgp::BgpSession;
 use conf::{BgpConfig, BgpRouter};
 use futures_util::FutureExt as _;
 use ipnetwork::IpNetwork;
+use share::tasks::run_blocking;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::sync::watch;
 use tokio::time::timeout;
@@ -32,8 +34,6 @@ pub use self::messages::Local;
 use self::session::Progress;
 pub use self::session::Session;
 pub use self::withdrawal::withdraw_all;
-use api::bgp::BgpSession;
-use share::tasks::run_blocking;
 
 const TICK: Duration = Duration::from_millis(250);
 

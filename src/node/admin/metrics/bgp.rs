@@ -1,8 +1,9 @@
 //! The metrics of BGP sessions.
 
+use api::bgp::BgpSession;
+
 use super::writer::Sample;
 use crate::control::Control;
-use api::bgp::BgpSession;
 
 pub(super) fn sample(control: Option<&mut Control>) -> Sample {
     let sessions = control.map(|control| control.bgp().status().sessions).unwrap_or_default();

@@ -1,10 +1,12 @@
 //! The kernel capabilities in use.
 
-use super::writer::Writer;
-use crate::control::Report;
-use api::capability::{CapabilityName, CapabilityScope};
 use std::collections::BTreeMap;
 use std::fmt;
+
+use api::capability::{CapabilityName, CapabilityScope};
+
+use super::writer::Writer;
+use crate::control::Report;
 
 /// A port capability is reported as on only if every port has it, which avoids one series per
 /// port. `weft status` lists the ports that lack it.

@@ -1,9 +1,11 @@
 //! The metrics of the DNS server.
 
+use std::fmt;
+
+use dns::stats::LATENCY_BOUNDS_US;
+
 use super::writer::Writer;
 use crate::control::Report;
-use dns::stats::LATENCY_BOUNDS_US;
-use std::fmt;
 
 /// Labels are bounded: zones are those of the configuration.
 pub(super) fn write(report: &Report, out: &mut Writer<'_>) -> fmt::Result {

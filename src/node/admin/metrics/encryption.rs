@@ -1,8 +1,9 @@
 //! The metrics of tunnel encryption.
 
+use api::encryption::{EncryptionStatus, LinkState};
+
 use super::writer::Sample;
 use crate::control::Control;
-use api::encryption::{EncryptionStatus, LinkState};
 
 pub(super) fn sample(control: Option<&mut Control>) -> Sample {
     let encryption = control.map(|control| control.encryption().status()).unwrap_or_default();

@@ -1,8 +1,9 @@
 //! The metrics of the kernel fast path.
 
+use api::fast_path::FastPathStatus;
+
 use super::writer::Sample;
 use crate::control::Control;
-use api::fast_path::FastPathStatus;
 
 pub(super) fn sample(control: Option<&mut Control>) -> Sample {
     let fast_path = control.map(|control| control.fast_path_status()).unwrap_or_default();

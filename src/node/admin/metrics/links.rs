@@ -1,8 +1,9 @@
 //! The metrics of the links to other clusters.
 
+use api::links::LinkPhase;
+
 use super::writer::Sample;
 use crate::control::Control;
-use api::links::LinkPhase;
 
 pub(super) fn sample(control: Option<&mut Control>) -> Sample {
     let status = control.map(|control| control.links().status()).unwrap_or_default();

@@ -1,10 +1,12 @@
 //! The metrics of the cluster's nodes and objects.
 
-use super::writer::Writer;
-use crate::control::Report;
+use std::fmt;
+
 use conf::source::manifests::Counts;
 use overlay::subnet::MemberState;
-use std::fmt;
+
+use super::writer::Writer;
+use crate::control::Report;
 
 pub(super) fn write(report: &Report, out: &mut Writer<'_>) -> fmt::Result {
     let status = &report.status;

@@ -1,11 +1,13 @@
 //! Packet counters.
 
-use super::writer::Writer;
-use crate::control::Report;
+use std::fmt;
+
 use api::KernelDropped;
 use api::capability::CapabilityScope;
-use std::fmt;
 use vswitch::verdict::Reason;
+
+use super::writer::Writer;
+use crate::control::Report;
 
 pub(super) fn write(report: &Report, out: &mut Writer<'_>) -> fmt::Result {
     let counters = &report.counters;

@@ -1,9 +1,11 @@
 //! The metrics of the paths to other nodes.
 
+use std::fmt;
+
+use api::{PathStatus, ProbesReport};
+
 use super::writer::Writer;
 use crate::control::{Report, is_up};
-use api::{PathStatus, ProbesReport};
-use std::fmt;
 
 /// Writes one series per reachable node.
 pub(super) fn write(report: &Report, out: &mut Writer<'_>) -> fmt::Result {

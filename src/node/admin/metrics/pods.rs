@@ -1,11 +1,13 @@
 //! The metrics of pods and their addresses.
 
-use super::writer::Writer;
-use crate::control::{PodNumbers, Report};
+use std::fmt;
+
 use api::PodStatus;
 use api::ipam::IpamPool;
 use overlay::gossip::Ages;
-use std::fmt;
+
+use super::writer::Writer;
+use crate::control::{PodNumbers, Report};
 
 pub(super) fn write(report: &Report, out: &mut Writer<'_>) -> fmt::Result {
     let labelled = |value: fn(&PodStatus) -> u64| {

@@ -1,9 +1,11 @@
 //! The metrics of network policies.
 
+use std::fmt;
+
+use api::PolicyCounts;
+
 use super::writer::Writer;
 use crate::control::Report;
-use api::PolicyCounts;
-use std::fmt;
 
 /// Maximum number of per-policy series. Those with the most denials are kept.
 const POLICIES_SHOWN: usize = 100;

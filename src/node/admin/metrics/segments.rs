@@ -1,8 +1,9 @@
 //! The metrics of L2 segments.
 
+use std::collections::BTreeMap;
+
 use super::writer::Sample;
 use crate::control::Control;
-use std::collections::BTreeMap;
 
 pub(super) fn sample(control: Option<&mut Control>) -> Sample {
     let ports = control.map(Control::ports);

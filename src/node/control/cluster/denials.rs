@@ -5,6 +5,8 @@ use std::iter;
 use std::net::IpAddr;
 use std::time::Instant;
 
+use api::events::{Code, EventLog};
+use plan::explain::describe_lookup;
 use vswitch::flows::FlowTable;
 use vswitch::pipeline::domains::{Client, LookedUp};
 use vswitch::policy::denial::Denial;
@@ -12,8 +14,6 @@ use vswitch::policy::{Direction, RuleName};
 use vswitch::tables::Tables;
 
 use crate::control::diagnostics::Diagnostics;
-use api::events::{Code, EventLog};
-use plan::explain::describe_lookup;
 
 /// Maximum number of denials logged individually per collection.
 const DENIALS_LOGGED: usize = 10;

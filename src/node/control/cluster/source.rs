@@ -3,6 +3,8 @@
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
+use api::ProblemTopic;
+use api::check::REJECTED_OBJECTS;
 use conf::cluster::parse::parse;
 use conf::cluster::{EgressAddress, Object, ObjectName};
 use conf::source::kubernetes::snapshot::Snapshot;
@@ -15,8 +17,6 @@ use overlay::subnet::SubnetMap;
 use super::{ClusterView, node_name};
 use crate::control::context::{Context, now_unix_s};
 use crate::control::diagnostics::{Subject, Topic};
-use api::ProblemTopic;
-use api::check::REJECTED_OBJECTS;
 
 /// Maximum number of rejected objects logged per change.
 const LINES_MAX: usize = 20;

@@ -13,12 +13,15 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
+use api::containers::Container;
 use cni::link::{Netlink, Pair};
 use ipam::{
     AddressRequest, Allocation, Attachment, Extras, HostPort, Ipam, Netns, PortKind, Record,
 };
 use ipnetwork::IpNetwork;
+use kernel::host::iptables::UserRules;
 use overlay::state_file;
+use plan::inputs::membership::{self, Membership};
 use tokio::sync::watch;
 
 use super::published::{PortRequest, Reservations, drop_spare_ipv6};
@@ -28,9 +31,6 @@ use crate::control::context::now_unix_s;
 use crate::control::diagnostics::Subject;
 use crate::control::pods::device::{self, DOCKER};
 use crate::control::pods::{LocalPods, gateways_of, host_ports};
-use api::containers::Container;
-use kernel::host::iptables::UserRules;
-use plan::inputs::membership::{self, Membership};
 
 /// The file in the state directory with the path of the Docker Engine's socket.
 const ENGINE_FILE: &str = "docker-socket";

@@ -4,13 +4,13 @@ use std::net::IpAddr;
 use std::path::PathBuf;
 
 use anyhow::Result;
+use api::containers::Container;
 use ipam::{Allocation, Attachment};
 
 use super::docker::{Docker, DockerEndpoint};
 use super::published::PortRequest;
 use super::restarts::Candidates;
 use crate::control::pods::AttachError;
-use api::containers::Container;
 
 /// What [`Endpoints`] needs of the node.
 pub(in crate::control) trait EndpointHost {

@@ -7,10 +7,9 @@ use std::time::{Duration, Instant};
 use std::{fs, mem};
 
 use anyhow::Result;
+use api::containers::Health;
 use overlay::state_file;
 use serde::{Deserialize, Serialize};
-
-use api::containers::Health;
 
 /// The file in the run directory that keeps them unready through a restart of the daemon.
 pub(crate) const FILE: &str = "unhealthy.json";

@@ -14,6 +14,7 @@ use std::net::IpAddr;
 use std::path::PathBuf;
 use std::time::Instant;
 
+use api::containers::{Container, Health, HealthReport, PODMAN};
 use cni::handler::{Attach, PodIdentity};
 use cni::result::Dns;
 use conf::Settings;
@@ -21,9 +22,12 @@ use conf::cluster::{Labels, names};
 use dns::search_domains;
 use ipam::{AddressRequest, Allocation, Ipam, Record};
 use ipnetwork::IpNetwork;
+use kernel::host::iptables::UserRules;
+use plan::compile::container_view::{self, InterfaceView};
+use plan::compile::pod_parts::{self, PART};
+use plan::inputs::membership::{self, DEFAULT_NETWORK, ISOLATION, RANK};
 
-pub(super) use self::docker::Docker;
-pub(super) use self::docker::DockerState;
+pub(super) use self::docker::{Docker, DockerState};
 pub(crate) use self::docker::{DockerEndpoint, docker_peer};
 pub(super) use self::endpoints::{EndpointHost, Endpoints};
 pub(crate) use self::health::FILE as HEALTH_FILE;
@@ -35,11 +39,6 @@ use super::context::{Context, now_unix_s};
 use super::diagnostics::Subject;
 use super::node::NodeState;
 use super::pods::{AttachError, LocalPods, host_ports};
-use api::containers::{Container, Health, HealthReport, PODMAN};
-use kernel::host::iptables::UserRules;
-use plan::compile::container_view::{self, InterfaceView};
-use plan::compile::pod_parts::{self, PART};
-use plan::inputs::membership::{self, DEFAULT_NETWORK, ISOLATION, RANK};
 
 /// The marker label. Its value is for the runtime's driver.
 const UNIDENTIFIED: &str = "weft.io/unidentified";

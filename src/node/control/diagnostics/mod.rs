@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use std::mem;
 use std::time::Instant;
 
+use api::events::{EventLog, ExtraCode};
 use plan::Plan;
 
 use self::refused::Refused;
@@ -15,7 +16,6 @@ pub(super) use self::repairs::Repaired;
 use self::repairs::Repairs;
 pub(crate) use self::subject::Subject;
 pub use self::subject::Topic;
-use api::events::{EventLog, ExtraCode};
 
 /// The node's events, open problems and rejected traffic.
 #[derive(Debug)]

@@ -3,11 +3,10 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Instant;
 
-use overlay::decap::RejectedDatagram;
-use overlay::gossip::UnauthenticatedPeer;
-
 use api::RejectedSender;
 use api::events::{Code, EventLog};
+use overlay::decap::RejectedDatagram;
+use overlay::gossip::UnauthenticatedPeer;
 
 /// Maximum number of log lines about new senders of rejected tunnel packets, per collection.
 pub(in crate::control) const REJECTED_LINES_MAX: u32 = 3;

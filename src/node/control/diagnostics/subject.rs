@@ -2,10 +2,9 @@
 
 use std::net::IpAddr;
 
-use ipam::Attachment;
-
 use api::ProblemTopic;
 use api::events::Code;
+use ipam::Attachment;
 use kernel::host::reconciler::Part;
 
 /// Declares [`Subject`], with the variants grouped by their [`ProblemTopic`].

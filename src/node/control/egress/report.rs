@@ -4,16 +4,16 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
+use api::egress::{EgressStatus, HeldAddress};
 use conf::cluster::{ClusterState, EgressAddress};
 use overlay::node_id::NodeId;
+use plan::compile::egress::{overlap, pods};
+use plan::inputs::peer_capabilities::PeerCapabilities;
 
 use super::Egress;
 use super::obstacles::NO_DEFAULT_ROUTE;
 use crate::control::cluster::node_name;
 use crate::control::diagnostics::Subject;
-use api::egress::{EgressStatus, HeldAddress};
-use plan::compile::egress::{overlap, pods};
-use plan::inputs::peer_capabilities::PeerCapabilities;
 
 /// How long an address may lack a holder before that is a problem.
 const ELECTION_MAX: Duration = Duration::from_secs(3);

@@ -8,7 +8,6 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, UdpSocket};
 use cni::netns;
 use conf::cluster::EgressAddress;
 use ipnetwork::IpNetwork;
-
 use plan::compile::egress::Selection;
 
 /// Number of destinations per object and family whose routes are checked.

@@ -2,16 +2,16 @@
 
 use std::time::{Duration, Instant};
 
+use api::RejectedSender;
 use conf::cluster::ClusterState;
 use conf::cluster::policy::PolicyPeer;
 use plan::Nodes;
+use plan::inputs::flannel::Endpoint;
 use vswitch::policy::denial::Denial;
 use vswitch::verdict::Reason;
 
 use super::ForeignPeers;
 use crate::control::context::Context;
-use api::RejectedSender;
-use plan::inputs::flannel::Endpoint;
 
 /// How long a dropped packet is reported.
 const EXPIRY: Duration = Duration::from_secs(60);

@@ -5,21 +5,21 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use anyhow::{Context as _, Result, anyhow, bail, ensure};
+use api::links::{GatewaySpec, LinkRequest};
 use clusterset::link::{
     Endpoints, GATEWAYS_MAX, Gateway, Invitation, LINKS_MAX, Link, LinkId, Removed, Side, Taken,
 };
 use clusterset::ranges::overlaps;
 use cni::link::Netlink;
 use ipnetwork::IpNetwork;
+use kernel::host::steering;
 use overlay::alias::is_alias;
 use overlay::entries::Entry;
 use overlay::subnet::Member;
+use plan::inputs::peer_capabilities::PeerCapabilities;
 
 use super::Links;
 use crate::control::context::now_unix_s;
-use api::links::{GatewaySpec, LinkRequest};
-use kernel::host::steering;
-use plan::inputs::peer_capabilities::PeerCapabilities;
 
 /// The number of gateways that a link gets unless they are named.
 const DEFAULT_GATEWAYS: usize = 2;

@@ -12,14 +12,14 @@ use clusterset::gateway::{Command, Question, Verdict};
 use clusterset::link::{Link, LinkId};
 use conf::cluster::Protocol;
 use overlay::node_id::NodeId;
+use plan::compile::policies::protocol_of;
+use plan::explain::links::{Answer, Crossing};
 use serde::{Deserialize, Serialize};
 use tokio::sync::oneshot;
 use vswitch::policy::{self, Traffic, Why, evaluate_ingress};
 use vswitch::tables::Route;
 
 use super::Links;
-use plan::compile::policies::protocol_of;
-use plan::explain::links::{Answer, Crossing};
 
 const PENDING_MAX: usize = 64;
 const LIFE: Duration = Duration::from_secs(5);

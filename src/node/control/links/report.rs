@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
+use api::links::{GatewayStatus, ImportStatus, LinkPhase, LinkStatus, LinkedRange, LinksStatus};
 use clusterset::catalog::{EXPORTS_MAX, Export};
 use clusterset::gateway::DropReason;
 use clusterset::imports::Import;
@@ -11,11 +12,10 @@ use clusterset::table::BYTES_MAX;
 use conf::ObjectSource;
 use conf::cluster::{ClusterState, ObjectName};
 use ipnetwork::IpNetwork;
+use plan::inputs::peer_capabilities::PeerCapabilities;
 
 use super::Links;
 use crate::control::diagnostics::Subject;
-use api::links::{GatewayStatus, ImportStatus, LinkPhase, LinkStatus, LinkedRange, LinksStatus};
-use plan::inputs::peer_capabilities::PeerCapabilities;
 
 /// How long something may be wrong before it is a problem. Setting up a link takes less.
 const PATIENCE: Duration = Duration::from_secs(3);

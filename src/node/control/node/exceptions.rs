@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
+use api::LeasePhase;
 use ipam::{Allocation, Ipam};
 use overlay::gossip::Holdings;
 use overlay::node_id::NodeId;
@@ -15,7 +16,6 @@ use overlay::node_id::NodeId;
 use super::NodeState;
 use crate::control::context::Context;
 use crate::control::diagnostics::Topic;
-use api::LeasePhase;
 
 /// The state of conflicting and granted addresses.
 #[derive(Debug, Default)]

@@ -2,6 +2,8 @@
 
 use std::net::IpAddr;
 
+use api::events::Code;
+use api::{LeasePhase, ProblemTopic};
 use ipam::Ipam;
 use ipnetwork::IpNetwork;
 use overlay::node_id::NodeId;
@@ -10,8 +12,6 @@ use plan::inputs::HeldLease;
 use super::NodeState;
 use crate::control::context::Context;
 use crate::control::diagnostics::Topic;
-use api::events::Code;
-use api::{LeasePhase, ProblemTopic};
 
 /// The node's lease and its phase.
 #[derive(Debug)]

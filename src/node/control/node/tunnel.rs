@@ -4,6 +4,7 @@ use std::net::IpAddr;
 use std::time::Instant;
 
 use anyhow::Context as _;
+use api::ProblemTopic;
 use overlay::buffers::{RECEIVE_BUFFER, SEND_BUFFER};
 use overlay::tunnel::{Transport, Tunnel, TunnelConfig, TunnelStatus};
 use overlay::underlay::Underlay;
@@ -15,7 +16,6 @@ use vswitch::runtime::engine::{Engine, TunnelPort};
 use super::NodeState;
 use crate::control::context::Context;
 use crate::control::diagnostics::Topic;
-use api::ProblemTopic;
 
 impl NodeState {
     /// Moves the tunnel to `underlay`. If opening fails, [`NodeState::reopen_tunnel`] retries.

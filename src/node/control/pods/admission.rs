@@ -1,11 +1,12 @@
 //! The checks of the node that come before an attachment.
 
+use api::{LeasePhase, ProblemTopic};
+
 use super::device;
 use super::error::AttachError;
 use crate::control::context::Context;
 use crate::control::diagnostics::Topic;
 use crate::control::node::NodeState;
-use api::{LeasePhase, ProblemTopic};
 
 impl NodeState {
     /// Checks that addresses can be allocated. A lost lease must not be used for new pods.

@@ -4,11 +4,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use api::MapPod;
 use conf::cluster::Labels;
 use ipam::{Allocation, Attachment, PortKind, Record};
 use overlay::gossip::Ages;
 use overlay::pods::{LocalPod, PODS_PER_NODE_MAX, Pod, PodError, PodMap};
 use overlay::subnet::SubnetMap;
+use plan::compile::pod_parts;
+use plan::inputs::membership;
 use tokio::sync::watch;
 
 use super::LocalPods;
@@ -16,9 +19,6 @@ use crate::control::cluster::ClusterView;
 use crate::control::context::{Context, now_unix_s};
 use crate::control::diagnostics::Topic;
 use crate::control::node::NodeState;
-use api::MapPod;
-use plan::compile::pod_parts;
-use plan::inputs::membership;
 
 /// The pod state that is exchanged with gossip.
 #[derive(Debug, Default)]

@@ -1,8 +1,7 @@
 //! Pods that disappear without a DEL reaching the daemon, and the marker file for the CNI plugin.
 
-use std::fs;
-use std::io;
 use std::time::{Duration, Instant};
+use std::{fs, io};
 
 use cni::plugin::PODS_MARKER;
 use ipam::{Allocation, Attachment, PortKind};

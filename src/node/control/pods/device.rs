@@ -1,16 +1,15 @@
 //! Creation and removal of the devices behind switch ports.
 
-use std::fs;
-use std::io;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
-use std::thread;
 use std::time::Instant;
+use std::{fs, io, thread};
 
 use aws_lc_rs::digest::{SHA256, digest};
 use cni::link::{ExistingInterface, LinkError, Netlink, Pair, keep_host_off, set_ipv6};
 use cni::netns::{self, NetnsError};
 use ipam::{Allocation, Attachment, Netns, PortKind};
+use kernel::host::tx_drops::{self, TxDrops};
 use vswitch::device::shape::{Limits, Shaper};
 use vswitch::device::tap::{Tap, TapError};
 use vswitch::device::veth::{Veth, VethError};
@@ -21,7 +20,6 @@ use vswitch::port::{PortIx, Sink};
 use vswitch::runtime::engine::Port;
 
 use super::connections::Connections;
-use kernel::host::tx_drops::{self, TxDrops};
 
 /// The network in the records of Docker's endpoints.
 pub(in crate::control) const DOCKER: &str = "docker";

@@ -5,11 +5,11 @@ use std::net::IpAddr;
 use cni::link::LinkError;
 use ipam::Attachment;
 use overlay::pods::PodError;
+use plan::compile::host_ports::HostPortError;
 use vswitch::mac::Mac;
 use vswitch::runtime::engine::EngineError;
 
 use super::device::DeviceError;
-use plan::compile::host_ports::HostPortError;
 
 /// An error from attaching or detaching a pod. A failed attach leaves nothing behind.
 #[derive(Debug, thiserror::Error)]

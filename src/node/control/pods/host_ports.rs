@@ -3,16 +3,16 @@
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
+use api::HostPortStatus;
 use ipam::{AddressRequest, Allocation, Attachment, Record};
 use overlay::interfaces::interfaces;
+use plan::compile::host_ports::{HostPort, HostPortError, Owner};
 use vswitch::service::Protocol;
 
 use super::{AttachError, LocalPods, device};
 use crate::control::cluster::ClusterView;
 use crate::control::context::Context;
 use crate::control::node::NodeState;
-use api::HostPortStatus;
-use plan::compile::host_ports::{HostPort, HostPortError, Owner};
 
 impl LocalPods {
     /// Checks that the host ports in `record` are available, before anything is created. Reclaims

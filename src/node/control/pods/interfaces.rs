@@ -4,9 +4,11 @@ use std::net::IpAddr;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
+use api::containers::PODMAN;
 use cni::link::{self, ExistingInterface, PodInterface};
 use ipam::{Allocation, Attachment};
 use ipnetwork::IpNetwork;
+use plan::inputs::membership;
 use vswitch::mac::Mac;
 
 use super::{AttachError, LocalPods, device, wiring};
@@ -14,8 +16,6 @@ use crate::control::cluster::ClusterView;
 use crate::control::context::Context;
 use crate::control::diagnostics::{Repaired, Subject, Topic};
 use crate::control::node::NodeState;
-use api::containers::PODMAN;
-use plan::inputs::membership;
 
 /// Bounds of the backoff after configuring an interface fails. An attempt can take a second.
 const BACKOFF_MIN: Duration = Duration::from_secs(10);

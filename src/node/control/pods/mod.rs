@@ -16,7 +16,9 @@ pub(super) mod wiring;
 use std::collections::BTreeMap;
 use std::time::Instant;
 
+use api::ProblemTopic;
 use ipam::{Allocation, Attachment, Ipam, PortKind};
+use kernel::host::big_tcp::{self, Probed};
 use vswitch::port::PortIx;
 
 use self::advertise::KnownPods;
@@ -27,8 +29,6 @@ use self::numbers::PortNumbers;
 pub(super) use self::ports::{Attached, PortCounts};
 use super::context::{Context, now_unix_s};
 use super::diagnostics::Topic;
-use api::ProblemTopic;
-use kernel::host::big_tcp::{self, Probed};
 
 /// The local pods.
 #[derive(Debug)]

@@ -6,6 +6,8 @@ use std::time::{Duration, Instant};
 
 use ipam::{Allocation, Attachment, Bandwidth};
 use ipnetwork::IpNetwork;
+use kernel::fast_path::Wiring;
+use plan::compile;
 use vswitch::device::shape::{Limits, Rate, Shaper};
 use vswitch::device::veth;
 use vswitch::mac::Mac;
@@ -16,8 +18,6 @@ use vswitch::runtime::engine::Port;
 use super::device::{self, Device, DeviceError};
 use super::{AttachError, LocalPods, wiring};
 use crate::control::context::Context;
-use kernel::fast_path::Wiring;
-use plan::compile;
 
 /// Maximum number of ports whose kernel drops are read per poll. With more ports, each one's
 /// counter lags by a few seconds.

@@ -2,10 +2,10 @@
 
 use cni::link::{Difference, LinkError, Pair, is_host_off, keep_host_off};
 use ipam::{Allocation, PortKind};
+use kernel::fast_path::{FastPath, Wiring};
 
 use super::device::{self, DeviceError};
 use crate::control::context::Context;
-use kernel::fast_path::{FastPath, Wiring};
 
 /// Returns whether the programs connect the allocation's pair.
 pub(super) fn is_fast(cx: &Context, allocation: &Allocation) -> bool {

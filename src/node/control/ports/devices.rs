@@ -1,6 +1,8 @@
 //! The operations that open and close ports.
 
 use anyhow::{Context as _, Result, ensure};
+use api::PodStatus;
+use api::ports::{AddedPort, PortSpec};
 use cni::link::Netlink;
 use ipam::Allocation;
 use rand::TryRng as _;
@@ -12,8 +14,6 @@ use super::file::SavedPort;
 use super::guests::GuestRequest;
 use crate::control::diagnostics::Subject;
 use crate::control::pods::AttachError;
-use api::PodStatus;
-use api::ports::{AddedPort, PortSpec};
 
 /// What [`HostDevices`] needs of the node.
 pub(in crate::control) trait DeviceHost {

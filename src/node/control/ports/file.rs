@@ -5,12 +5,11 @@ use std::path::{Path, PathBuf};
 use std::{fs, io};
 
 use anyhow::{Context as _, Result, ensure};
+use api::ports::PortSpec;
 use cni::link::{Netlink, set_ipv6};
 use ipam::Attachment;
 use overlay::state_file;
 use serde::{Deserialize, Serialize};
-
-use api::ports::PortSpec;
 
 const FILE: &str = "ports.json";
 const FORMAT: u32 = 1;

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail, ensure};
+use api::ports::PortSpec;
 use conf::Settings;
 use ipam::{AddressRequest, PortKind};
 use plan::addresses::PREFIXES_MAX;
@@ -16,9 +17,7 @@ use vswitch::tables::{Guest, Tables};
 use super::{PortTable, Ports};
 use crate::control::device;
 use crate::control::pods::LocalPods;
-use crate::control::pods::device::Device;
-use crate::control::pods::device::device_attachment;
-use api::ports::PortSpec;
+use crate::control::pods::device::{Device, device_attachment};
 
 /// Interval between unsolicited router advertisements.
 const ADVERTISEMENT_INTERVAL: Duration = Duration::from_secs(60);

@@ -11,6 +11,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use anyhow::{Context as _, Result, bail, ensure};
+use api::ports::PortSpec;
 use cni::link::{Netlink, keep_host_off};
 use conf::cluster::names;
 use vswitch::device::tap::Tap;
@@ -26,7 +27,6 @@ use super::node::NodeState;
 use super::pods::LocalPods;
 use super::pods::device::device_attachment;
 use crate::segments::Segments;
-use api::ports::PortSpec;
 
 /// Maximum number of saved ports, including segment members.
 const PORTS_MAX: usize = 4096;

@@ -2,6 +2,7 @@
 //! end is a member like any other.
 
 use anyhow::Result;
+use api::ports::PortSpec;
 use cni::error::{CniError, Code};
 use cni::handler::Attach;
 use cni::link::Netlink;
@@ -16,7 +17,6 @@ use super::devices::HostDevices;
 use super::file::SavedPort;
 use super::{ETHERNET_MTU, PortTable};
 use crate::control::pods::device;
-use api::ports::PortSpec;
 
 /// The maximum for a veth. Only the pod's own MTU limits its frames, and the pod may raise that.
 const HOST_END_MTU: u32 = 65_535;

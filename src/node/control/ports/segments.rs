@@ -6,8 +6,10 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use anyhow::{Context as _, Result, anyhow, ensure};
+use api::ports::{PortSpec, SegmentStatus};
 use cni::link::keep_host_off;
 use conf::cluster::names;
+use plan::paths::tunnels::Protection;
 use vswitch::device::veth::Veth;
 use vswitch::port::{PortIx, Source as _};
 
@@ -15,8 +17,6 @@ use super::PortTable;
 use super::file::SavedPort;
 use crate::control::diagnostics::Subject;
 use crate::segments::{Members, SEGMENTS_MAX, Segments, vni_of};
-use api::ports::{PortSpec, SegmentStatus};
-use plan::paths::tunnels::Protection;
 
 impl PortTable<'_> {
     /// Lists the segments that have members on this node.

@@ -12,6 +12,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 use std::time::Instant;
 
+use api::FallbackCount;
+use api::capability::{Capability, CapabilityName, CapabilityScope};
+use kernel::host::big_tcp::{NotTaken, Probed};
 use overlay::buffers::{RECEIVE_BUFFER, SEND_BUFFER};
 use overlay::send_offload::Fallback;
 use overlay::tunnel::TunnelStatus;
@@ -24,9 +27,6 @@ use vswitch::port::GsoFallback;
 use super::View;
 use crate::control::pods::device::Device;
 use crate::control::pods::{Attached, PortCounts};
-use api::FallbackCount;
-use api::capability::{Capability, CapabilityName, CapabilityScope};
-use kernel::host::big_tcp::{NotTaken, Probed};
 
 /// Maximum number of destinations named in a reason. There may be thousands.
 const NAMED_MAX: usize = 3;
@@ -332,8 +332,9 @@ fn bytes(count: usize) -> String {
 mod tests {
     use std::time::Duration;
 
-    use super::*;
     use kernel::host::big_tcp::Family;
+
+    use super::*;
 
     fn to(number: u8) -> SocketAddr {
         SocketAddr::from(([192, 0, 2, number], 4789))

@@ -5,12 +5,12 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use conf::cluster::Protocol;
+use plan::explain::world::{Live, Topology};
+use plan::explain::{self, Explained, Known, Names, Query, Resolved, Shared, Verdict};
 
 use super::View;
 use crate::control::context::now_unix_s;
 use crate::control::diagnostics::Topic;
-use plan::explain::world::{Live, Topology};
-use plan::explain::{self, Explained, Known, Names, Query, Resolved, Shared, Verdict};
 
 impl View<'_> {
     pub(in crate::control) fn explain(

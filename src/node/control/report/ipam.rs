@@ -1,9 +1,10 @@
 //! The report of allocated, quarantined and reserved pod addresses.
 
+use api::ipam::{HeldAddress, IpamPool, IpamReport, KeptAddress, QuarantinedAddress};
+
 use super::View;
 use crate::control::context::now_unix_s;
 use crate::control::pods::device;
-use api::ipam::{HeldAddress, IpamPool, IpamReport, KeptAddress, QuarantinedAddress};
 
 impl View<'_> {
     /// Returns the addresses that are allocated, quarantined or reserved.

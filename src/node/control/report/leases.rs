@@ -3,10 +3,10 @@
 use std::net::IpAddr;
 use std::time::Instant;
 
+use api::{ConflictStatus, ExceptionStatus, LeaseHolding, LeaseStatus, LeasesReport};
 use overlay::subnet::{Claim, Conflict, Lease, Member};
 
 use super::View;
-use api::{ConflictStatus, ExceptionStatus, LeaseHolding, LeaseStatus, LeasesReport};
 
 impl View<'_> {
     /// Returns all leases in address order, and their conflicts.

@@ -10,10 +10,16 @@ mod services;
 use std::time::Instant;
 
 use ::ipam::{Allocation, PortKind};
+use api::ipam::IpamReport;
+use api::{
+    ApiServerStatus, CountersReport, INSECURE, KernelDropped, LeasePhase, NodeStatus, PodStatus,
+    PoliciesReport, PoolStatus, ProbesReport, Problem, ProblemTopic, Status,
+};
 use dns::report::DnsStatus;
 use overlay::gossip::{Refused, UnauthenticatedPeer};
 use overlay::path::peers::ProbeCounters;
 use overlay::subnet::{Claim, MemberState};
+use plan::inputs::peer_capabilities::PeerCapabilities;
 use vswitch::counters::PortTotals;
 use vswitch::mac::Mac;
 use vswitch::port::PortIx;
@@ -27,13 +33,6 @@ use super::diagnostics::Topic;
 use super::host::HostNetwork;
 use super::node::{NodeState, path_status};
 use super::pods::{LocalPods, PodNumbers, gateways_of, host_ports};
-use api::PoliciesReport;
-use api::ipam::IpamReport;
-use api::{
-    ApiServerStatus, CountersReport, INSECURE, KernelDropped, LeasePhase, NodeStatus, PodStatus,
-    PoolStatus, ProbesReport, Problem, ProblemTopic, Status,
-};
-use plan::inputs::peer_capabilities::PeerCapabilities;
 
 /// Maximum number of unauthenticated senders listed as problems.
 const UNAUTHENTICATED_SHOWN: usize = 8;

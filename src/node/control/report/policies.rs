@@ -1,9 +1,9 @@
 //! The report of the active policies and their counters.
 
+use api::{PoliciesReport, PolicyCounts, PolicyEnforcement, PolicyRuleCounts};
 use vswitch::policy::{Direction, Enforcement, Policy};
 
 use super::View;
-use api::{PoliciesReport, PolicyCounts, PolicyEnforcement, PolicyRuleCounts};
 
 impl View<'_> {
     pub(in crate::control) fn policies(&self) -> PoliciesReport {

@@ -5,20 +5,20 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use api::services::{
+    EndpointStatus, FlowStatus, FlowsQuery, FlowsReport, ServicePortStatus, ServiceStatus,
+};
 use conf::cluster::{ClusterState, Protocol, ServiceView};
+use plan::compile::endpoints::port_name;
 use plan::compile::policies::protocol_of;
+use plan::explain::why_no_endpoints;
+use plan::explain::world::pod_at;
 use vswitch::flows::{FlowTable, FlowView};
 use vswitch::service;
 use vswitch::tables::Tables;
 
 use super::View;
 use crate::control::cluster::SharedCluster;
-use api::services::{
-    EndpointStatus, FlowStatus, FlowsQuery, FlowsReport, ServicePortStatus, ServiceStatus,
-};
-use plan::compile::endpoints::port_name;
-use plan::explain::why_no_endpoints;
-use plan::explain::world::pod_at;
 
 /// Maximum number of flows per response, about ten megabytes.
 const FLOWS_MAX: usize = 50_000;

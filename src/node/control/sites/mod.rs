@@ -7,6 +7,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Instant;
 
+use api::sites::{SitePath, SitesStatus};
 use overlay::agent::SitesOptions;
 use overlay::alias::is_alias;
 use overlay::sites::{DropReason, PeerPath, Report};
@@ -15,7 +16,6 @@ use overlay::subnet::Member;
 use super::context::Context;
 use super::host::HostNetwork;
 use super::node::NodeState;
-use api::sites::{SitePath, SitesStatus};
 
 #[derive(Debug, Default)]
 pub(super) struct SitesState {

@@ -3,6 +3,7 @@
 use std::fmt;
 use std::net::IpAddr;
 
+use api::policy::{DirectionStatus, PolicyStatus, RuleStatus};
 use conf::cluster::{ClusterState, ObjectName, linked};
 use serde::{Deserialize, Serialize};
 use vswitch::policy::{Action, BitSet, Direction, Peers, PortMatch, Tier, Traffic};
@@ -10,7 +11,6 @@ use vswitch::policy::{Action, BitSet, Direction, Peers, PortMatch, Tier, Traffic
 use super::rules::{Compiled, Source};
 use super::selectors::selects_namespace;
 use super::{PolicyTables, of_namespace};
-use api::policy::{DirectionStatus, PolicyStatus, RuleStatus};
 
 /// A rule that does not match, with the parts of it that do.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

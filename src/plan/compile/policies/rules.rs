@@ -9,7 +9,6 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use crate::compile::protocol::protocol_of;
 use conf::cluster::policy::{
     ClusterPolicy, IpBlock, NamespaceSelection, NetworkPolicy, PodSelection, PolicyAction,
     PolicyPeer, PolicyPort, PolicyRule, PolicyTier,
@@ -24,6 +23,7 @@ use vswitch::service::Protocol;
 
 use super::pods::{Pods, owner};
 use super::selectors::{NamedPort, Selector, Selectors};
+use crate::compile::protocol::protocol_of;
 
 /// A policy as declared.
 #[derive(Debug, Clone, PartialEq, Eq)]

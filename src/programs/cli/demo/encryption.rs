@@ -1,11 +1,11 @@
 //! The encryption step: switch two running nodes to an encrypted link, and use it.
 
 use anyhow::{Context, Result};
+use api::encryption::LinkState;
+use lab::{Family, Interrupt, Lab, Wait};
 
 use super::DEADLINE;
 use super::measure::{self, Endpoint};
-use api::encryption::LinkState;
-use lab::{Family, Interrupt, Lab, Wait};
 
 /// Returns a description of the link.
 pub(super) fn show(lab: &mut Lab, endpoints: &[Endpoint], interrupt: &Interrupt) -> Result<String> {

@@ -1,13 +1,14 @@
 //! The Ingress step: HTTPS requests routed by an Ingress and by an HTTPRoute.
 
-use std::fs;
 use std::io::{self, BufRead as _, BufReader, Read as _, Write as _};
 use std::net::{TcpListener, TcpStream};
 use std::process::Stdio;
 use std::sync::Arc;
-use std::thread;
+use std::{fs, thread};
 
 use anyhow::{Context as _, Result, ensure};
+use ingress::admin;
+use lab::{Interrupt, Lab, Namespace, ProcessId, Wait};
 use rustix::process::Signal;
 use serde::Serialize;
 use serde_json::json;
@@ -16,8 +17,6 @@ use tokio_rustls::rustls::{ClientConfig, ClientConnection, RootCertStore, Stream
 
 use super::DEADLINE;
 use super::measure::Endpoint;
-use ingress::admin;
-use lab::{Interrupt, Lab, Namespace, ProcessId, Wait};
 
 /// The host and path of each route, and the index of its backend.
 const ROUTES: [(&str, &str, usize); 3] =

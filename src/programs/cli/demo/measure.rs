@@ -4,12 +4,12 @@ use std::net::{IpAddr, SocketAddr};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
-use serde::Serialize;
-
-use super::DEADLINE;
 use api::CountersReport;
 use lab::probe::{Amount, EchoServer, Ping, PingReport, Transfer, TransferReport, tcp_seen_as};
 use lab::{Family, Interrupt, Lab, Namespace, Plan, Wait, address_of};
+use serde::Serialize;
+
+use super::DEADLINE;
 
 /// Duration of one throughput measurement.
 const TRANSFER_TIME: Duration = Duration::from_millis(1500);

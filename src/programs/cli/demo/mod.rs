@@ -12,16 +12,16 @@ use std::io::{self, Write};
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result};
-use clap::Args;
-
-use super::args::OutputArgs;
-use super::{lab, signals};
 use ::lab::{Family, Interrupt, Lab, LabConfig, Labs, Plan, sandbox};
+use anyhow::{Context, Result};
 use api::ProblemTopic;
+use clap::Args;
 use measure::Endpoint;
 use progress::{Outcome, Progress};
 use report::{NodeFailure, Report};
+
+use super::args::OutputArgs;
+use super::{lab, signals};
 
 /// Deadline for every state that the demo waits for. It only detects a hang: the demo reports how
 /// long each step takes, but does not fail because a machine is slow.

@@ -5,14 +5,14 @@ use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
+use api::events::Code;
+use lab::probe::{Reach, ReachServer, reach};
+use lab::{Family, Interrupt, Lab, address_of};
 use serde::Serialize;
 use vswitch::service::Protocol;
 
 use super::DEADLINE;
 use super::measure::{Endpoint, probe_timeout};
-use api::events::Code;
-use lab::probe::{Reach, ReachServer, reach};
-use lab::{Family, Interrupt, Lab, address_of};
 
 /// Initial time after which an unanswered connection attempt counts as denied.
 const ANSWER_TIMEOUT: Duration = Duration::from_millis(300);

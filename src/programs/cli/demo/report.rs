@@ -2,6 +2,8 @@
 
 use std::io::{self, Write};
 
+use api::NodeStatus;
+use api::fast_path::FastPathStatus;
 use serde::Serialize;
 
 use super::ingress::Routed;
@@ -10,8 +12,6 @@ use super::policy::Denied;
 use super::service::ServiceShown;
 use crate::nodes::nodes_table;
 use crate::table::Table;
-use api::NodeStatus;
-use api::fast_path::FastPathStatus;
 
 /// Maximum number of rows and columns of a ping matrix. Larger ones are summarized.
 const MATRIX_MAX: usize = 12;
@@ -267,8 +267,9 @@ fn seconds(ms: u64) -> f64 {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use lab::probe::PingReport;
+
+    use super::*;
 
     #[test]
     fn a_matrix_shows_times_and_losses() {

@@ -7,16 +7,16 @@ use std::net::{IpAddr, SocketAddr, UdpSocket};
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
+use api::services::FlowsQuery;
 use hickory_proto::op::{Message, MessageType, OpCode, Query, ResponseCode};
 use hickory_proto::rr::{Name, RData, RecordType};
+use lab::probe::{EchoServer, tcp_seen_as};
+use lab::{Family, Interrupt, Lab, Namespace, Wait, address_of};
 use serde::Serialize;
 
 use super::DEADLINE;
 use super::measure::Endpoint;
 use super::progress::Outcome;
-use api::services::FlowsQuery;
-use lab::probe::{EchoServer, tcp_seen_as};
-use lab::{Family, Interrupt, Lab, Namespace, Wait, address_of};
 
 /// The Service's namespace, which is also that of the lab's pods.
 const NAMESPACE: &str = "lab";

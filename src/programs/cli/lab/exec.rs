@@ -7,13 +7,13 @@ use std::os::unix::process::CommandExt as _;
 use std::process::{Command, ExitCode, Stdio};
 
 use anyhow::{Context as _, Result};
+use lab::{
+    Labs, Namespace, fake_id_changes, hosts, namespace_in, program_files, resolv_conf_of, sandbox,
+};
 use serde_json::json;
 
 use super::{enter, run};
 use crate::args::OutputArgs;
-use lab::{
-    Labs, Namespace, fake_id_changes, hosts, namespace_in, program_files, resolv_conf_of, sandbox,
-};
 
 pub(super) fn exec(
     labs: &Labs,

@@ -5,9 +5,9 @@ use std::io::{self, Write};
 
 use anyhow::{Result, bail, ensure};
 use clap::{ArgGroup, Args};
+use lab::{Impairment, Impairments, Lab, LinkRule};
 
 use crate::table::Table;
-use lab::{Impairment, Impairments, Lab, LinkRule};
 
 const FAULTS: [&str; 7] = ["loss", "delay", "jitter", "reorder", "duplicate", "rate", "cut"];
 

@@ -11,9 +11,8 @@ use std::process::{Command, ExitCode, ExitStatus, Stdio};
 
 use anyhow::{Context as _, Result, ensure};
 use clap::Args;
-use tokio::signal::unix::{SignalKind, signal};
-
 use lab::{LabFile, Labs, die_with_parent};
+use tokio::signal::unix::{SignalKind, signal};
 
 /// The exit code if the lab cannot be created or removed, as with `env` and `docker run`.
 const LAB_FAILED: u8 = 125;

@@ -9,16 +9,16 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use anyhow::Result;
+use api::containers::{Container, Health, HealthReport};
 use cni::link::Netlink;
 use dns::upstream::ResolvConf;
+use kernel::host::container_dns::{self, Names};
+use kernel::host::nft;
+use node::admin::client::Admin;
 use serde::Deserialize as _;
 use serde_json::Value;
 
 use super::{host_servers, query};
-use api::containers::{Container, Health, HealthReport};
-use kernel::host::container_dns::{self, Names};
-use kernel::host::nft;
-use node::admin::client::Admin;
 
 /// The domain of the containers on podman's bridges.
 const BRIDGE_DOMAIN: &str = "dns.podman";

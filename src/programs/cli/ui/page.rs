@@ -5,9 +5,8 @@ use aws_lc_rs::digest::{SHA256, digest};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use flowlog::Query;
-use serde_json::{Value, json};
-
 use node::admin::client::Admin;
+use serde_json::{Value, json};
 
 const STYLE: &str = include_str!("web/style.css");
 /// Each file uses only those before it.

@@ -15,12 +15,12 @@ use axum::{Json, Router};
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use cni::rpc::ClientError;
+use node::admin::client::Admin;
 use serde_json::json;
+use share::tasks::{block_on, run_blocking};
 use share::{LimitedListener, Limiter, Limits};
 
 use super::page;
-use node::admin::client::Admin;
-use share::tasks::{block_on, run_blocking};
 
 const CONNECTIONS: Limits = Limits { all: 128, each: 128 };
 

@@ -8,7 +8,6 @@ use conf::source::kubernetes::Api;
 use conf::source::kubernetes::reflector::Failure;
 use http::Method;
 use jiff::Timestamp;
-
 use node::kubernetes::election::{Election, RENEW_PAUSE, Turn};
 use node::kubernetes::writes::OBJECT;
 

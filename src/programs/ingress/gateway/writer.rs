@@ -12,6 +12,7 @@ use conf::source::kubernetes::reflector::Failure;
 use futures_util::future::join_all;
 use http::Method;
 use jiff::Timestamp;
+use node::kubernetes::writes::{MERGE, OBJECT};
 use proxy::live::Live;
 use proxy::translate::gateway::{CLASS, CONTROLLER, Outcome, Outcomes};
 use serde_json::{Value, json};
@@ -21,7 +22,6 @@ use super::leader::Leader;
 use super::observed::{Observed, Services, Stored, elements};
 use super::services::{self, Allocator};
 use super::statuses::Context;
-use node::kubernetes::writes::{MERGE, OBJECT};
 
 /// Minimum interval between rounds.
 const PAUSE: Duration = Duration::from_millis(100);

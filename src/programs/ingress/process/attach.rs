@@ -10,6 +10,10 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail};
+use api::applied::{self, AppliedList};
+use api::containers::{DRAIN_PATH, UNREADY_PATH};
+use api::links::{self, ImportObjects};
+use api::{MapPod, Status};
 use cni::args::{Command, Environment};
 use cni::link::{LinkError, Netlink};
 use cni::netns::Netns;
@@ -23,11 +27,6 @@ use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 use serde::de::DeserializeOwned;
 use serde_json::json;
 use tokio::sync::watch;
-
-use api::applied::{self, AppliedList};
-use api::containers::{DRAIN_PATH, UNREADY_PATH};
-use api::links::{self, ImportObjects};
-use api::{MapPod, Status};
 
 /// The pod's namespace, its container ID and the value of its label.
 const NAME: &str = "weft-ingress";

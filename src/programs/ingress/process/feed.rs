@@ -15,6 +15,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
+use api::MapPod;
 use conf::cluster::{Change, ObjectName, PodFact};
 use conf::source::scan::Found;
 use conf::source::scan_loop::Scan;
@@ -28,7 +29,6 @@ use super::binder::Remote;
 use super::descriptors;
 use super::listeners::{Listeners, Role};
 use crate::source::manifests::Manifests;
-use api::MapPod;
 
 /// The byte that carries the binder. A child of release 0.1.1 skips it as white space.
 const BINDER: u8 = b' ';

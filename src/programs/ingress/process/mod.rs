@@ -13,10 +13,10 @@ mod server;
 mod supervisor;
 
 use anyhow::{Context as _, Result};
+use node::daemon;
 use tokio::signal::unix::{SignalKind, signal};
 
 pub use self::options::{RouteArgs, ServeArgs};
-use node::daemon;
 
 /// Runs until the process is asked to stop.
 pub fn run(arguments: &ServeArgs) -> Result<()> {

@@ -198,13 +198,13 @@ impl OwnObjects {
 mod tests {
     use std::collections::BTreeMap;
 
+    use proxy::report::Report;
+    use proxy::translate::{Compiler, Options};
     use rand::rngs::StdRng;
     use rand::seq::IndexedRandom as _;
     use rand::{RngExt as _, SeedableRng as _};
 
     use super::*;
-    use proxy::report::Report;
-    use proxy::translate::{Compiler, Options};
 
     /// Returns a valid object from a small set of names, so that objects often meet.
     fn random_object(rng: &mut StdRng) -> String {

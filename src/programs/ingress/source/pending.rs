@@ -4,12 +4,12 @@ use std::time::Duration;
 
 use conf::cluster::ObjectName;
 use conf::source::kubernetes::Api;
+use node::kubernetes::writes::Notice;
 use tokio::sync::watch;
 use tokio::time::timeout;
 use vswitch::service::stable_hash;
 
 use super::write_back::post_event;
-use node::kubernetes::writes::Notice;
 
 /// How long a load balancer may take. A failed write is retried at the same interval.
 const PATIENCE: Duration = Duration::from_secs(30);

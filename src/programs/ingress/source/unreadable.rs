@@ -6,10 +6,9 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use conf::cluster::gateway::{self, Key, Kind, Spec, TlsPolicy};
-use conf::cluster::linked;
 use conf::cluster::parse::ingress::{HttpObject, Ingress};
 use conf::cluster::parse::{FieldProblem, parse_for_proxy};
-use conf::cluster::{ObjectName, names};
+use conf::cluster::{ObjectName, linked, names};
 use serde_json::json;
 
 /// Maximum number of paths, and of Services, that are taken from one file.

@@ -12,13 +12,12 @@ use conf::source::kubernetes::Api;
 use conf::source::kubernetes::reflector::Failure;
 use http::Method;
 use jiff::Timestamp;
+use node::kubernetes::writes::{self, Notice};
 use proxy::live::Live;
 use proxy::translate::Compiled;
 use serde_json::json;
 use tokio::sync::watch;
 use vswitch::service::stable_hash;
-
-use node::kubernetes::writes::{self, Notice};
 
 /// Minimum interval between rounds of writes. It limits a conflict with another controller.
 const PAUSE: Duration = Duration::from_secs(1);

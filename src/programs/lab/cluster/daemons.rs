@@ -1,14 +1,16 @@
 //! A lab's daemons: starting them, waiting for them and stopping them.
 
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, Result, bail};
+use rustix::process::Signal;
+
 use super::{KILL_LIMIT, Lab, READY_LIMIT, STOP_LIMIT};
 use crate::clusters::Clusters;
 use crate::daemon;
 use crate::process::ProcessId;
 use crate::state::NodeState;
 use crate::wait::{Interrupted, Wait};
-use anyhow::{Context, Result, bail};
-use rustix::process::Signal;
-use std::time::{Duration, Instant};
 
 impl Lab {
     /// Kills a node's daemon with SIGKILL, so it sends no leave message.

@@ -1,12 +1,14 @@
 //! A lab's pods.
 
+use std::collections::BTreeMap;
+
+use anyhow::{Context, Result, anyhow};
+
 use super::Lab;
 use super::teardown::Errors;
 use crate::names::NAMESPACE;
 use crate::state::PodState;
 use crate::{hosts, plugin};
-use anyhow::{Context, Result, anyhow};
-use std::collections::BTreeMap;
 
 impl Lab {
     /// Adds a pod on `node` through the CNI plugin.

@@ -2,13 +2,13 @@
 
 use anyhow::{Context as _, Result, ensure};
 use ipnetwork::IpNetwork;
+use kernel::host::nft;
 
 use super::{BRIDGE, Lab, NODE_LINK, UNDERLAY};
 use crate::config::{Family, Plan};
 use crate::namespace::Namespace;
 use crate::netlink::{self, End};
 use crate::sites::{self, Nat, Site, Sites};
-use kernel::host::nft;
 
 impl Lab {
     /// Adds a private network behind a NAT router, for `nodes` that are added later. The router's

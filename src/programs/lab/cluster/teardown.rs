@@ -1,15 +1,17 @@
 //! The removal of a lab's processes, namespaces and files.
 
+use std::fs::{self};
+use std::time::Instant;
+
+use anyhow::{Context, Result, bail};
+use rustix::process::Signal;
+
 use super::{KILL_LIMIT, Lab, READY_LIMIT, STOP_LIMIT};
 use crate::namespace::{self, Namespace};
 use crate::process::{self};
 use crate::program_files;
 use crate::state::{self};
 use crate::wait::{Interrupt, Wait};
-use anyhow::{Context, Result, bail};
-use rustix::process::Signal;
-use std::fs::{self};
-use std::time::Instant;
 
 impl Lab {
     /// Removes everything: processes, namespaces, mounts, files.

@@ -1,5 +1,10 @@
 //! A lab's nodes and the links between them.
 
+use std::fs::{self};
+use std::os::unix::fs::symlink;
+
+use anyhow::{Context, Result, bail};
+
 use super::teardown::Errors;
 use super::{BRIDGE, Lab, NODE_LINK, UNDERLAY, WORLD};
 use crate::clusters::{self, Cluster, Clusters};
@@ -10,9 +15,6 @@ use crate::netlink::{self, End};
 use crate::sites::{self, Sites};
 use crate::state::NodeState;
 use crate::{daemon, hosts};
-use anyhow::{Context, Result, bail};
-use std::fs::{self};
-use std::os::unix::fs::symlink;
 
 /// The bridge for partitioned nodes.
 const SECOND_BRIDGE: &str = "divided";
