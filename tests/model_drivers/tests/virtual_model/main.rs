@@ -11,17 +11,20 @@
 extern crate harness;
 
 mod daemon;
+mod driver;
 mod kernel;
 mod link;
 mod machine;
 mod nat;
 mod network;
 mod observations;
+mod operations;
 mod packet;
 mod probes;
 mod reports;
 mod simulation;
 mod switch;
+mod time;
 
 use std::process::ExitCode;
 
