@@ -22,6 +22,5 @@ pub mod heap;
 pub mod kubernetes;
 pub mod networks;
 pub mod reload;
-mod segments;
 mod sites;
 pub mod uninstall;

@@ -17,7 +17,7 @@ struct Layers {
 const NODE: Layers = Layers {
     source: "src/node",
     modules: &[
-        "calls check heap kubernetes networks reload segments sites",
+        "calls check heap kubernetes networks reload sites",
         "control",
         "docker",
         "admin uninstall",

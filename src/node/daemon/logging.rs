@@ -23,7 +23,7 @@ const CURRENT: [(&str, &str); 14] = [
     ("weft::host", "kernel::host"),
     ("weft::ingress", "ingress"),
     ("weft::networks", "node::networks"),
-    ("weft::segments", "node::segments"),
+    ("weft::segments", "segments"),
 ];
 
 /// Log targets of earlier releases and their names in 0.1.2.

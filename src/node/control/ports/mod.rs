@@ -26,7 +26,7 @@ use super::context::Context;
 use super::node::NodeState;
 use super::pods::LocalPods;
 use super::pods::device::device_attachment;
-use crate::segments::Segments;
+use ::segments::Segments;
 
 /// Maximum number of saved ports, including segment members.
 const PORTS_MAX: usize = 4096;

@@ -16,7 +16,7 @@ use vswitch::port::{PortIx, Source as _};
 use super::PortTable;
 use super::file::SavedPort;
 use crate::control::diagnostics::Subject;
-use crate::segments::{Members, SEGMENTS_MAX, Segments, vni_of};
+use ::segments::{Members, SEGMENTS_MAX, Segments, vni_of};
 
 impl PortTable<'_> {
     /// Lists the segments that have members on this node.

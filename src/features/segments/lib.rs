@@ -25,12 +25,12 @@ use vswitch::device::veth::{PacketBuffers, RECEIVE_BUFFER, Veth};
 use self::bridge::{Bridge, Drop, Place, Target};
 
 /// Maximum number of segments with members on one node.
-pub(crate) const SEGMENTS_MAX: usize = 256;
+pub const SEGMENTS_MAX: usize = 256;
 /// Frames read from one source before the next has its turn.
 const BATCH_MAX: usize = 32;
 
 /// Derives a segment's VNI from its name, in the upper half of the range.
-pub(crate) fn vni_of(name: &str) -> Vni {
+pub fn vni_of(name: &str) -> Vni {
     let hash = digest(&SHA256, name.as_bytes());
     let number = hash.as_ref()[..3].iter().fold(0, |all, byte| all << 8 | u32::from(*byte));
     Vni::new(number | 1 << 23).unwrap_or(Vni::WEFT)
@@ -38,15 +38,16 @@ pub(crate) fn vni_of(name: &str) -> Vni {
 
 /// The members of a segment.
 #[derive(Debug, Default)]
-pub(crate) struct Members {
-    pub(crate) devices: Vec<Arc<Veth>>,
+pub struct Members {
+    /// The local interfaces.
+    pub devices: Vec<Arc<Veth>>,
     /// The port and the name of each other node, by its underlay address.
-    pub(crate) nodes: BTreeMap<IpAddr, (u16, String)>,
+    pub nodes: BTreeMap<IpAddr, (u16, String)>,
 }
 
 /// The running bridges. The thread ends when this is dropped.
 #[derive(Debug)]
-pub(crate) struct Segments {
+pub struct Segments {
     state: Arc<Mutex<State>>,
     wake: Wake,
     thread: JoinHandle<io::Result<()>>,
@@ -78,7 +79,8 @@ struct Segment {
 }
 
 impl Segments {
-    pub(crate) fn start(links: Option<Arc<Links>>) -> io::Result<Self> {
+    /// Starts the thread. With `links`, frames to other nodes are encrypted.
+    pub fn start(links: Option<Arc<Links>>) -> io::Result<Self> {
         let wake = Arc::new(eventfd(0, EventfdFlags::CLOEXEC | EventfdFlags::NONBLOCK)?);
         let state = Arc::new(Mutex::new(State { links, ..State::default() }));
         let (shared, woken) = (Arc::downgrade(&state), Arc::clone(&wake));
@@ -88,12 +90,13 @@ impl Segments {
         Ok(Self { state, wake: Wake(wake), thread })
     }
 
-    pub(crate) fn is_running(&self) -> bool {
+    /// Whether the thread has not failed.
+    pub fn is_running(&self) -> bool {
         !self.thread.is_finished()
     }
 
     /// Binds the socket to `address` and optionally to a device, unless it already is.
-    pub(crate) fn bind(&self, address: SocketAddr, device: Option<&str>) -> io::Result<()> {
+    pub fn bind(&self, address: SocketAddr, device: Option<&str>) -> io::Result<()> {
         let mut state = lock(&self.state);
         if let Some(socket) = &state.socket
             && socket.local_addr()? == address
@@ -113,11 +116,7 @@ impl Segments {
     }
 
     /// Replaces the members of all segments, and forgets idle addresses.
-    pub(crate) fn configure(
-        &self,
-        wanted: BTreeMap<String, Members>,
-        now: Instant,
-    ) -> io::Result<()> {
+    pub fn configure(&self, wanted: BTreeMap<String, Members>, now: Instant) -> io::Result<()> {
         let mut state = lock(&self.state);
         let mut old = std::mem::take(&mut state.segments);
         for (name, members) in wanted {
@@ -132,7 +131,8 @@ impl Segments {
         self.wake.signal()
     }
 
-    pub(crate) fn status(&self, now: Instant) -> Vec<SegmentStatus> {
+    /// Describes the segments, by name.
+    pub fn status(&self, now: Instant) -> Vec<SegmentStatus> {
         let mut all = Vec::from_iter(
             lock(&self.state).segments.iter().map(|(vni, segment)| segment.status(*vni, now)),
         );
@@ -141,7 +141,7 @@ impl Segments {
     }
 
     /// Number of received datagrams that belong to no local segment.
-    pub(crate) fn strays(&self) -> u64 {
+    pub fn strays(&self) -> u64 {
         lock(&self.state).strays
     }
 }
