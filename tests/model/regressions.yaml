@@ -105,3 +105,23 @@ egress-address-towards-forgotten-node:
   - SetEgress: {app: Web, holder: 1}
   steps:
   - ToggleMtu: 1
+
+# A daemon that started alone took the absent node for an external host.
+egress-address-towards-absent-node:
+  cluster: {nodes: 2, features: [Egress], focus: Underlay}
+  setup:
+  - AddPod: {name: 4, node: 1, app: Web}
+  - SetEgress: {app: Web, holder: 1}
+  steps:
+  - Outage: {Unplug: 2}
+  - Daemon: [1, Restart]
+  - Wait: 6
+
+# Without gossip's file, a restarted daemon did not wait for the other nodes.
+lost-gossip-file-resets-connections:
+  cluster: {nodes: 2, features: [], focus: NodePort}
+  setup:
+  - SetBackend: [1, {Host: 1}]
+  - SetService: [1, {exposure: NodePort, is_local: false}]
+  steps:
+  - Daemon: [2, {LoseFile: Gossip}]

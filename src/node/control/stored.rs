@@ -1,4 +1,4 @@
-//! The files with the addresses of nodes, which the next daemon must withhold before gossip has them.
+//! The files with the addresses of nodes, which the next daemon must know before gossip has them.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -18,13 +18,11 @@ use super::diagnostics::Subject;
 const LEDGER: &str = "withheld.json";
 
 pub(super) fn load_addresses(cx: &mut Context) {
-    if cx.config.encryption.mode != EncryptionMode::Require {
-        return;
+    if cx.config.encryption.mode == EncryptionMode::Require {
+        let read = read_addresses(&cx.config.paths.state.join(NODE_ADDRESSES));
+        cx.stored.damage = read.as_ref().err().map(|why| format!("{why:#}"));
+        cx.stored.node_addresses = read.unwrap_or_default();
     }
-
-    let read = read_addresses(&cx.config.paths.state.join(NODE_ADDRESSES));
-    cx.stored.damage = read.as_ref().err().map(|why| format!("{why:#}"));
-    cx.stored.node_addresses = read.unwrap_or_default();
 
     let path = cx.config.paths.state.join(LEDGER);
     cx.stored.ledger = read_ledger(&path).unwrap_or_else(|error| {
@@ -49,7 +47,8 @@ fn save(Context { config, plan, stored, .. }: &mut Context) -> Result<()> {
         stored.damage = None;
     }
 
-    if let Some(ledger) = plan.address_memory.ledger().filter(|ledger| *ledger != stored.ledger) {
+    let ledger = plan.address_memory.ledger();
+    if ledger != stored.ledger {
         state_file::write(&config.paths.state.join(LEDGER), &serde_json::to_vec(&ledger)?)?;
         stored.ledger = ledger;
     }

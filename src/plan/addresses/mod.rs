@@ -9,13 +9,13 @@ mod public;
 mod saved;
 mod site_problems;
 mod sites;
+mod underlays;
 mod withheld;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::iter;
 use std::net::IpAddr;
 use std::sync::Arc;
-use std::time::Duration;
 
 use conf::{EncryptionMode, Settings};
 use ipnetwork::IpNetwork;
@@ -26,19 +26,16 @@ use overlay::subnet::Member;
 pub use self::own::{Nat, are_advertised};
 pub use self::prefixes::PREFIXES_MAX;
 use self::sites::Sites;
+use self::underlays::Underlays;
 use self::withheld::Withheld;
 use crate::draft::{Draft, Subject};
 use crate::inputs::attributes::HostPortRange;
 use crate::inputs::gateway;
 use crate::inputs::peer_capabilities::PeerCapabilities;
 use crate::inputs::stored::Ledger;
-use crate::lingering::Lingering;
 
 /// Maximum number of addresses that a node advertises besides its underlay address.
 pub(crate) const ADVERTISED_MAX: usize = 256;
-
-/// How long a node keeps its underlay address after gossip has forgotten it, as it does when it restarts.
-const FORGOTTEN_FOR: Duration = Duration::from_secs(60);
 
 /// How a node has an address, and how that is known.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -125,7 +122,7 @@ pub struct GuestPrefix {
 /// What the next plan has to know about addresses.
 #[derive(Debug, Clone, Default)]
 pub struct Memory {
-    underlays: Lingering<(NodeId, IpAddr)>,
+    underlays: Underlays,
     sites: Sites,
     /// Whether this node was last known to be the only one at its site.
     is_alone: bool,
@@ -138,18 +135,11 @@ impl Memory {
         self.withheld.as_ref()?.saved()
     }
 
-    /// The ledger to store for the next daemon, if encryption is required.
-    pub fn ledger(&self) -> Option<Ledger> {
-        self.withheld.as_ref().map(Withheld::ledger)
-    }
-
-    fn follow_underlays(&mut self, draft: &Draft<'_>) -> BTreeSet<IpAddr> {
-        let members = &draft.map.members;
-        let current = members.values().map(|member| (member.id, member.underlay));
-        self.underlays.follow(current, FORGOTTEN_FOR, draft.now);
-        self.underlays.retain(|(id, known)| members.get(id).is_none_or(|it| it.underlay == *known));
-
-        self.underlays.iter().map(|(_, address)| address).chain(draft.underlay_address()).collect()
+    /// The ledger to store for the next daemon.
+    pub fn ledger(&self) -> Ledger {
+        let mut ledger = self.withheld.as_ref().map(Withheld::ledger).unwrap_or_default();
+        ledger.underlays.clone_from(&self.underlays.lasting);
+        ledger
     }
 }
 
@@ -161,7 +151,7 @@ impl Addresses {
         let translated = public::translated(draft, nat, memory.is_alone);
         let own_problem = own::advertise(draft, nat, translated);
         memory.sites.follow(draft);
-        let underlays = memory.follow_underlays(draft);
+        let underlays = memory.underlays.follow(draft);
 
         let members = || draft.map.members.values();
         let nodes =
@@ -357,25 +347,4 @@ pub(crate) fn are_known(draft: &Draft<'_>) -> bool {
 pub(crate) fn everything() -> impl Iterator<Item = IpNetwork> {
     let any = [IpAddr::from([0; 4]), IpAddr::from([0; 16])];
     any.into_iter().flat_map(|any| IpNetwork::new(any, 0))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::testing::Node;
-
-    #[test]
-    fn an_address_outlasts_a_restart_of_gossip_but_not_a_move_of_its_node() {
-        let [first, second] = [2, 102].map(|last| IpAddr::from([192, 0, 2, last]));
-        let mut node = Node::new("").with_peer(2, "weft/9");
-        node.plan();
-        Arc::make_mut(&mut node.member(2).profile).underlay = second;
-        assert!(!node.plan().addresses.is_official(first));
-
-        node.gossip = Arc::default();
-        node.wait(59);
-        assert!(node.plan().addresses.official().any(|address| address == second));
-        node.wait(1);
-        assert!(!node.plan().addresses.is_official(second));
-    }
 }

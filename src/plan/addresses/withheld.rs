@@ -58,10 +58,10 @@ impl Withheld {
 
     pub(super) fn ledger(&self) -> Ledger {
         Ledger {
-            version: 1,
             nodes: self.known.clone().into_iter().collect(),
             advertised: self.advertised.iter().collect(),
             host_ports: self.host_ports.iter().collect(),
+            ..Ledger::default()
         }
     }
 

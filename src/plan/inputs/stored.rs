@@ -33,10 +33,21 @@ pub struct Stored {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Ledger {
-    pub(crate) version: u32,
+    pub(crate) version: Version,
     pub(crate) nodes: Vec<(NodeId, KnownNode)>,
     pub(crate) advertised: BTreeSet<(NodeId, IpNetwork)>,
     pub(crate) host_ports: BTreeSet<(NodeId, HostPortRange)>,
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub(crate) underlays: BTreeSet<(NodeId, IpAddr)>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Version(u32);
+
+impl Default for Version {
+    fn default() -> Self {
+        Self(1)
+    }
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

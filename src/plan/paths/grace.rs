@@ -71,8 +71,8 @@ impl Grace {
         let in_map = draft.map.absent(ABSENCE_MAX, draft.now).map(|(prefix, _)| prefix);
         let former = self.addresses.gone().map(IpNetwork::from);
 
-        // Before the first sync, any address may be a node's.
-        let is_alone = draft.phase == LeasePhase::Returning && awaits_all(draft.run);
+        // Before the first sync, any address may be a node's. Gossip may have lost its record of the lease.
+        let is_alone = draft.phase != LeasePhase::Held && awaits_all(draft.run);
         in_map.chain(former).chain(everything().filter(|_| is_alone)).collect()
     }
 }
