@@ -114,7 +114,7 @@ impl Server {
         let Some(id) = parse(bytes) else { return };
         let address = client.ip().to_canonical();
         let owners = self.shared.addresses.read().unwrap().owners(address, self.host);
-        self.shared.judge.lock().unwrap().arrived(id, self.host, &address.to_string(), &owners);
+        self.shared.judge.lock().unwrap().arrived(id, self.host, address, &owners);
     }
 
     async fn echo_datagrams(self, socket: UdpSocket) {

@@ -76,7 +76,7 @@ impl Eavesdropper {
             .filter(|at| frame[*at] == b'W')
             .find_map(|at| probes::parse(&frame[at..]))
         {
-            self.shared.judge.lock().unwrap().readable(id, is_in_tunnel, &place());
+            self.shared.judge.lock().unwrap().readable(id, is_in_tunnel, place());
         }
     }
 

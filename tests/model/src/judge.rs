@@ -3,8 +3,9 @@
 //! While operations run, a probe may have any fate that some belief of the [`Round`] allows. Anything else
 //! is a violation at once. At the end of the round, each route must also confirm the new state.
 
-use std::collections::BTreeMap;
-use std::mem;
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt::Display;
+use std::{mem, slice};
 
 use crate::affinity::{has_affinity, stays_eligible};
 use crate::arrival::Arrival;
@@ -61,6 +62,9 @@ struct Check {
 #[derive(Debug)]
 pub struct Judge {
     world: World,
+    /// The same state as a round without doubt, and its routes. Every probe needs them.
+    latest: Round,
+    routes: BTreeSet<Route>,
     operations: usize,
     /// Empty during the set-up, which has no earlier state to compare with.
     rounds: Vec<Round>,
@@ -79,8 +83,11 @@ pub struct Judge {
 /// Operations.
 impl Judge {
     pub fn new(cluster: Cluster) -> Self {
+        let world = World::new(cluster);
         Self {
-            world: World::new(cluster),
+            latest: Round::new(world.clone()),
+            routes: world.routes(),
+            world,
             operations: 0,
             rounds: Vec::new(),
             probes: Vec::new(),
@@ -97,11 +104,17 @@ impl Judge {
         &self.world
     }
 
+    pub fn routes(&self) -> &BTreeSet<Route> {
+        &self.routes
+    }
+
     /// Call this before the operation can have any effect.
     pub fn begin(&mut self, operation: Operation) {
         self.operations += 1;
         self.check = None;
         self.world.apply(operation, self.operations);
+        self.latest = Round::new(self.world.clone());
+        self.routes = self.world.routes();
 
         if let Some(round) = self.rounds.last_mut() {
             round.apply(operation, self.operations);
@@ -115,7 +128,7 @@ impl Judge {
 
     /// Returns what keeps the check from passing.
     pub fn unconfirmed(&self) -> Vec<Violation> {
-        let routes = self.world.routes().into_iter();
+        let routes = self.routes.iter().copied();
         let pending = routes.filter_map(|route| match self.result(route) {
             Some(result) => result.clone().err(),
             None => Some(Violation::on(route, Symptom::Unreachable, "no probe has ended")),
@@ -202,7 +215,7 @@ impl Judge {
     }
 
     /// Notes that `server` has received a probe from `address`, which belongs to `owners`.
-    pub fn arrived(&mut self, id: ProbeId, server: Host, address: &str, owners: &[Source]) {
+    pub fn arrived(&mut self, id: ProbeId, server: Host, address: impl Display, owners: &[Source]) {
         self.probes[id].server = Some(server);
 
         let probe = &self.probes[id];
@@ -214,7 +227,7 @@ impl Judge {
             Some(Violation::on(probe.route, symptom, detail()))
         };
 
-        let contradiction = fault_in(&[Round::new(self.world.clone())]);
+        let contradiction = fault_in(slice::from_ref(&self.latest));
         let violation = contradiction.as_ref().and_then(|_| fault_in(self.rounds_since(probe)));
         let violation = violation.or_else(|| self.lost_affinity(probe, server));
         self.contradict(id, contradiction);
@@ -222,7 +235,7 @@ impl Judge {
     }
 
     /// Notes that a probe's payload was readable on a wire, possibly inside a tunnel packet.
-    pub fn readable(&mut self, id: ProbeId, is_in_tunnel: bool, place: &str) {
+    pub fn readable(&mut self, id: ProbeId, is_in_tunnel: bool, place: impl Display) {
         let probe = &self.probes[id];
         let route = probe.route;
         let is_secret = |world: &World| world.is_secret(route, is_in_tunnel);

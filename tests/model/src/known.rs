@@ -85,16 +85,36 @@ impl KnownFailure {
         })
     }
 
-    /// Whether this fault can occur in the last round of `scenario`.
-    pub fn is_provoked_by(&self, scenario: &Scenario) -> bool {
-        let last_round = scenario.rounds().skip(1).last().unwrap_or_default();
-        let disturbed = BTreeSet::from_iter(last_round.iter().filter_map(|it| it.ended_daemon()));
+    /// Whether this fault can occur in that round.
+    pub fn is_provoked_by(&self, round: &LastRound) -> bool {
+        let causes = if self.lasts { &round.step_words } else { &round.words };
 
-        let causes = if self.lasts { &scenario.steps[..] } else { last_round };
+        self.needs.is_subset(&round.scenario_words)
+            && (self.during.is_empty() || !self.during.is_disjoint(causes))
+            && round.daemons >= self.daemons
+    }
+}
 
-        self.needs.is_subset(&words(scenario))
-            && (self.during.is_empty() || !self.during.is_disjoint(&words(&causes)))
-            && disturbed.len() >= self.daemons
+/// What the entries ask about a scenario's last round.
+#[derive(Debug)]
+pub struct LastRound {
+    words: BTreeSet<String>,
+    step_words: BTreeSet<String>,
+    scenario_words: BTreeSet<String>,
+    /// How many nodes have had their daemon stopped or replaced.
+    daemons: usize,
+}
+
+impl LastRound {
+    pub fn of(scenario: &Scenario) -> Self {
+        let round = scenario.rounds().skip(1).last().unwrap_or_default();
+        let disturbed = BTreeSet::from_iter(round.iter().filter_map(|it| it.ended_daemon()));
+        Self {
+            words: words(&round),
+            step_words: words(&scenario.steps),
+            scenario_words: words(scenario),
+            daemons: disturbed.len(),
+        }
     }
 }
 
@@ -121,7 +141,7 @@ mod tests {
     #[test]
     fn each_entry_matches_its_own_scenario() {
         for failure in failures().unwrap() {
-            assert!(failure.is_provoked_by(&failure.scenario), "{}", failure.name);
+            assert!(failure.is_provoked_by(&LastRound::of(&failure.scenario)), "{}", failure.name);
         }
     }
 }

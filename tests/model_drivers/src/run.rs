@@ -7,7 +7,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::Result;
-use model::known::KnownFailure;
+use model::known::{KnownFailure, LastRound};
 use model::operation::Operation;
 use model::scenario::Scenario;
 use model::violation::{Symptom, Violation};
@@ -68,7 +68,8 @@ pub(crate) fn run<D: Driver>(scenario: &Scenario, goal: &Goal<'_>) -> Outcome {
     let mut so_far = scenario.until_round(0);
     for (index, operations) in scenario.rounds().enumerate() {
         so_far = scenario.until_round(index);
-        run.provoked = goal.known.iter().filter(|it| it.is_provoked_by(&so_far)).collect();
+        let round = LastRound::of(&so_far);
+        run.provoked = goal.known.iter().filter(|it| it.is_provoked_by(&round)).collect();
 
         let has_settled = run.round(index, operations).unwrap_or_else(|error| {
             run.note(vec![Violation::new(Symptom::FailedOperation, format!("{error:#}"))]);

@@ -158,12 +158,12 @@ impl Simulation {
 
     /// Sends a packet on one of the node's links, where an eavesdropper sees it.
     fn leave(&mut self, node: Node, mut packet: Packet) -> Option<Hop> {
-        let place = || format!("at {node}, from {} to {}", packet.from, packet.to);
+        let place = format_args!("at {node}, from {} to {}", packet.from, packet.to);
         if self.addresses.is_internal(packet.from.ip()) {
-            self.judge.leaked(place());
+            self.judge.leaked(place.to_string());
         }
         if let Some(id) = packet.probe {
-            self.judge.readable(id, false, &place());
+            self.judge.readable(id, false, place);
         }
 
         let to = packet.to.ip();

@@ -40,7 +40,7 @@ impl Simulation {
     /// Adds and removes clients, so that each route has one.
     pub(crate) fn follow_routes(&mut self) {
         let mut before = std::mem::take(&mut self.sockets.clients);
-        for route in self.judge.world().routes() {
+        for route in self.judge.routes().iter().copied() {
             let Some(destination) = self.addresses.destination(route) else { continue };
             let fresh = Client { destination, source: None, sequence: 0, pending: None };
             let known = before.remove(&route).filter(|client| client.destination == destination);
@@ -183,7 +183,7 @@ impl Simulation {
     fn echo(&mut self, server: Host, packet: Packet, segment: Option<Segment>) -> Packet {
         let address = packet.from.ip();
         let owners = self.addresses.owners(address, server);
-        self.judge.arrived(packet.probe.unwrap(), server, &address.to_string(), &owners);
+        self.judge.arrived(packet.probe.unwrap(), server, address, &owners);
         packet.reply(segment, packet.probe)
     }
 }
