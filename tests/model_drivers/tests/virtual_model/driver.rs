@@ -139,8 +139,15 @@ impl Driver for Simulation {
         self.publish();
         self.follow_routes();
 
-        // No other node has heard of the operation yet.
-        self.probe_every(1);
+        // No other node has heard of the operation yet. An edit has reached none, so it has no effect.
+        let is_idle = operation.edits_objects()
+            || matches!(operation, Operation::Wait(_))
+            || (operation == Operation::Settle
+                && before.outages.is_empty()
+                && before.stopped.is_empty());
+        if !is_idle {
+            self.probe_every(1);
+        }
         Ok(())
     }
 

@@ -58,7 +58,7 @@ impl Packet {
         Self { from: self.to, to: self.from, segment, probe }
     }
 
-    pub(crate) fn to_frame(self, source: Mac, destination: Mac) -> Vec<u8> {
+    pub(crate) fn write(self, source: Mac, destination: Mac, frame: &mut Vec<u8>) {
         let ethernet = PacketBuilder::ethernet2(source.0, destination.0);
         let ip = match (self.from.ip(), self.to.ip()) {
             (IpAddr::V4(from), IpAddr::V4(to)) => ethernet.ipv4(from.octets(), to.octets(), TTL),
@@ -68,10 +68,9 @@ impl Packet {
 
         let number = self.probe.map(usize::to_be_bytes);
         let payload = number.as_ref().map_or(&[][..], |bytes| bytes);
-        let mut frame = Vec::with_capacity(128);
         let Some(segment) = self.segment else {
-            ip.udp(self.from.port(), self.to.port()).write(&mut frame, payload).unwrap();
-            return frame;
+            ip.udp(self.from.port(), self.to.port()).write(frame, payload).unwrap();
+            return;
         };
 
         let tcp = ip.tcp(self.from.port(), self.to.port(), segment.sequence, WINDOW);
@@ -81,8 +80,7 @@ impl Packet {
             Kind::Ack => tcp.ack(segment.acknowledged),
             Kind::Reset => tcp.rst().ack(segment.acknowledged),
         };
-        tcp.write(&mut frame, payload).unwrap();
-        frame
+        tcp.write(frame, payload).unwrap();
     }
 
     /// Returns `None` for an ICMP error, which ends no connection.

@@ -1,6 +1,6 @@
 //! Clients that send numbered probes, and servers that report their arrival and echo them.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::net::SocketAddr;
 
 use model::judge::{Outcome, ProbeId};
@@ -19,7 +19,8 @@ const PORTS: u16 = 28_000;
 
 #[derive(Debug, Default)]
 pub(crate) struct Sockets {
-    pub(crate) clients: BTreeMap<Route, Client>,
+    /// One for each route, in the order of the routes.
+    pub(crate) clients: Vec<Client>,
     /// The TCP connections that each server has accepted.
     accepted: BTreeSet<(Host, Tuple)>,
     port_count: u16,
@@ -27,6 +28,7 @@ pub(crate) struct Sockets {
 
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Client {
+    route: Route,
     destination: SocketAddr,
     /// The address of its open socket.
     source: Option<SocketAddr>,
@@ -39,12 +41,14 @@ pub(crate) struct Client {
 impl Simulation {
     /// Adds and removes clients, so that each route has one.
     pub(crate) fn follow_routes(&mut self) {
-        let mut before = std::mem::take(&mut self.sockets.clients);
-        for route in self.judge.routes().iter().copied() {
+        let mut before = std::mem::take(&mut self.sockets.clients).into_iter().peekable();
+        for &route in self.judge.routes() {
             let Some(destination) = self.addresses.destination(route) else { continue };
-            let fresh = Client { destination, source: None, sequence: 0, pending: None };
-            let known = before.remove(&route).filter(|client| client.destination == destination);
-            self.sockets.clients.insert(route, known.unwrap_or(fresh));
+            while before.next_if(|client| client.route < route).is_some() {}
+
+            let known = before.next_if(|it| it.route == route && it.destination == destination);
+            let fresh = Client { route, destination, source: None, sequence: 0, pending: None };
+            self.sockets.clients.push(known.unwrap_or(fresh));
         }
     }
 
@@ -53,8 +57,9 @@ impl Simulation {
         self.sockets.accepted.retain(|(server, _)| *server != host);
     }
 
-    pub(crate) fn probe(&mut self, route: Route) {
-        let mut client = self.sockets.clients[&route];
+    pub(crate) fn probe(&mut self, index: usize) {
+        let mut client = self.sockets.clients[index];
+        let route = client.route;
         let Some(id) = client.pending.or_else(|| self.judge.send(route)) else { return };
 
         let is_tcp = route.transport.protocol() == Protocol::Tcp;
@@ -68,7 +73,7 @@ impl Simulation {
         if !keeps_stream && route.transport != Transport::OpenUdp {
             self.close(route, &mut client, &outcome);
         }
-        self.sockets.clients.insert(route, client);
+        self.sockets.clients[index] = client;
     }
 
     fn exchange_datagrams(&mut self, route: Route, client: &mut Client, id: ProbeId) -> Outcome {

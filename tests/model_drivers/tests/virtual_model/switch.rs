@@ -6,7 +6,7 @@ use std::time::Instant;
 use vswitch::config::Config;
 use vswitch::counters::WorkerCounters;
 use vswitch::flows::{FlowTable, SavedAffinity, SavedFlow, SavedLookup};
-use vswitch::frame::{Batch, Ingress, Pool};
+use vswitch::frame::{Batch, Frame, Ingress, Pool};
 use vswitch::mac::Mac;
 use vswitch::pipeline::switch;
 use vswitch::port::Context;
@@ -24,6 +24,10 @@ pub(crate) struct Switch {
     inner: switch::Switch,
     pool: Pool,
     counters: WorkerCounters,
+    /// These are empty between packets, and only save allocations.
+    bytes: Vec<u8>,
+    batch: Batch,
+    out: Vec<(Egress, Frame)>,
 }
 
 /// What a daemon leaves in the run directory.
@@ -48,6 +52,9 @@ impl Switch {
             inner: switch::Switch::with_flows(&Config::default(), now, flows),
             pool: Pool::new(FRAMES_MAX),
             counters: WorkerCounters::new(0),
+            bytes: Vec::new(),
+            batch: Batch::new(),
+            out: Vec::new(),
         }
     }
 
@@ -73,22 +80,25 @@ impl Switch {
         packet: Packet,
         now: Instant,
     ) -> Option<(Egress, Packet)> {
-        let bytes = match ingress {
-            Ingress::Port(port) => packet.to_frame(tables.port(port)?.mac, Mac::ROUTER),
+        match ingress {
+            Ingress::Port(port) => {
+                packet.write(tables.port(port)?.mac, Mac::ROUTER, &mut self.bytes)
+            }
             Ingress::Node(node) => {
-                packet.to_frame(tables.peer(node)?.vtep_mac, tables.node.vtep_mac)
+                packet.write(tables.peer(node)?.vtep_mac, tables.node.vtep_mac, &mut self.bytes);
             }
             Ingress::Switch => unreachable!("only the switch itself has this ingress"),
-        };
+        }
         let mut frame = self.pool.take().unwrap();
-        assert!(frame.append(&bytes));
+        assert!(frame.append(&self.bytes));
+        self.bytes.clear();
         frame.meta.ingress = ingress;
 
-        let mut out = Vec::new();
+        self.batch.push(frame);
         let mut context = Context { tables, pool: &mut self.pool, counters: &self.counters };
-        self.inner.forward(&mut context, now, &mut Batch::from([frame]), &mut out);
+        self.inner.forward(&mut context, now, &mut self.batch, &mut self.out);
 
-        let (egress, frame) = out.pop()?;
+        let (egress, frame) = self.out.pop()?;
         let packet = Packet::of_frame(frame.data());
         self.pool.put(frame);
         Some((egress, packet?))

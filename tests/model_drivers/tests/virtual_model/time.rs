@@ -48,9 +48,8 @@ impl Simulation {
     /// Sends a probe on one in `period` routes, which changes with each step.
     pub(crate) fn probe_every(&mut self, period: u32) {
         let first = (self.steps % period) as usize;
-        let due = self.sockets.clients.keys().skip(first).step_by(period as usize);
-        for route in Vec::from_iter(due.copied()) {
-            self.probe(route);
+        for index in (first..self.sockets.clients.len()).step_by(period as usize) {
+            self.probe(index);
         }
     }
 
