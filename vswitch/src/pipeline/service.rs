@@ -500,8 +500,7 @@ impl<'t> Stage<'t> {
             Decision::Refuse(refusal) => return Err(refused(&refusal)),
             Decision::HandOn => (HANDED_ON, tuple.destination),
             Decision::Choose(choice) => {
-                let endpoint = self.choose(&choice, tuple);
-                (choice.service.id(), endpoint.ok_or_else(|| drop(Reason::NoEndpoint))?)
+                (choice.service.id(), self.choose(&choice, tuple).map_err(drop)?)
             }
         };
         let masquerade =
@@ -572,18 +571,21 @@ impl<'t> Stage<'t> {
     }
 
     /// Selects an endpoint, applying session affinity.
-    fn choose(&self, choice: &Choice<'_>, tuple: &Tuple) -> Option<(IpAddr, u16)> {
-        let Choice { service, pool, .. } = *choice;
+    fn choose(&self, choice: &Choice<'_>, tuple: &Tuple) -> Result<(IpAddr, u16), Reason> {
+        let Choice { service, pool, policy, .. } = *choice;
         let timeout = service.spec().affinity.map(Ticks::from_duration);
         let client = tuple.source.0;
         let last = timeout
             .map(|timeout| self.flows.affinity().find(service.id(), client, timeout, self.now));
         let chosen = match last {
             Some(Last::Has(had)) if service.is_member(pool, had.0, had.1) => had,
+            // It may also have been removed, so the client has to wait until that is known.
             Some(Last::Has(had))
-                if self.may_be_unknown(had.0) && service.endpoint(had.0, had.1).is_none() =>
+                if policy == TrafficPolicy::Cluster
+                    && self.may_be_unknown(had.0)
+                    && service.endpoint(had.0, had.1).is_none() =>
             {
-                had
+                return Err(Reason::Awaited);
             }
             Some(Last::Has(_) | Last::Unknown) => self.choose_anew(choice, tuple, true)?,
             None | Some(Last::Over) => self.choose_anew(choice, tuple, false)?,
@@ -591,7 +593,7 @@ impl<'t> Stage<'t> {
         if timeout.is_some() {
             self.flows.affinity().note(service.id(), client, chosen, self.now);
         }
-        Some(chosen)
+        Ok(chosen)
     }
 
     /// Runs the balancing algorithm. With `by_address`, Maglev hashes only the client's address.
@@ -600,7 +602,7 @@ impl<'t> Stage<'t> {
         choice: &Choice<'_>,
         tuple: &Tuple,
         by_address: bool,
-    ) -> Option<(IpAddr, u16)> {
+    ) -> Result<(IpAddr, u16), Reason> {
         let service: &Service = choice.service;
         let pick = Pick {
             client: tuple.source,
@@ -611,8 +613,8 @@ impl<'t> Stage<'t> {
         let connections = |endpoint: &crate::service::Endpoint| {
             self.flows.connections((endpoint.address, endpoint.port))
         };
-        let endpoint = service.choose(choice.pool, &pick, connections)?;
-        Some((endpoint.address, endpoint.port))
+        let endpoint = service.choose(choice.pool, &pick, connections).ok_or(Reason::NoEndpoint)?;
+        Ok((endpoint.address, endpoint.port))
     }
 
     /// Routes an ICMP error like a reply to the packet that it quotes.
