@@ -130,13 +130,13 @@
 
 - name: denied-pod-is-reachable-at-port-of-absent-node
   description: >-
-    While gossip does not list a node as alive, egress policies take its host ports and NodePorts for the node's own
-    ports. A pod then reaches a denied pod there.
+    While gossip does not list a node as alive, its host ports and NodePorts count as external, and get SNAT. A pod
+    then reaches a denied pod there.
   symptoms: [DeniedArrival]
   clients: [Pod]
   targets: [HostPort, NodePort]
-  needs: [SetPolicy, Egress]
-  during: [Daemon, Reboot, Outage]
+  needs: [SetPolicy]
+  during: [Daemon, Reboot, Outage, ToggleMtu, Renumber]
   scenario:
     cluster: {nodes: 2, features: [], focus: HostPort}
     setup:
@@ -227,25 +227,6 @@
     steps:
     - SetService: [1, {exposure: NodePort, is_local: false}]
 
-- name: affinity-overrides-local-policy-after-restart
-  description: >-
-    After a restart, a client's saved affinity can lead its connections to the cluster IP to a removed endpoint on
-    another node, although the traffic policy is `Local`.
-  symptoms: [WrongServer]
-  targets: [ClusterIp]
-  needs: [SetService, SetBackend]
-  during: [Daemon]
-  scenario:
-    cluster: {nodes: 2, features: []}
-    setup:
-    - AddPod: {name: 4, node: 1, app: Web}
-    - SetBackend: [2, {Host: 2}]
-    - SetService: [2, {exposure: {LoadBalancer: First}, is_local: true}]
-    steps:
-    - Daemon: [1, Restart]
-    - SetBackend: [2, {Host: 1}]
-    - Wait: 1
-
 - name: reordered-fragments-are-dropped
   description: >-
     Fragments of a tracked flow are dropped if they overtake the first one, so a link that reorders packets loses most
@@ -283,7 +264,7 @@
 
 - name: restart-forgets-last-valid-version
   description: After an invalid edit, an object's last valid version applies only until the daemon restarts.
-  symptoms: [WrongInventory, WrongExplanation, WrongDnsAnswer, Unreachable, BrokenConnection, LostAffinity]
+  symptoms: [WrongInventory, WrongExplanation, WrongDnsAnswer, Unreachable, BrokenConnection, LostAffinity, Plaintext]
   needs: [Invalidate]
   during: [Daemon, Reboot]
   lasts: true
@@ -356,6 +337,21 @@
     - AddPod: {name: 4, node: 1, app: Db}
     steps:
     - Damage: [1, FlushRuleset]
+
+- name: pod-address-leaks-from-former-owner
+  description: >-
+    With `prefer`, a node that has just lost an address passes on the tunnelled packets for it, with their pods' source
+    addresses.
+  symptoms: [LeakedAddress]
+  needs: [PreferEncryption]
+  during: [MoveAddress]
+  scenario:
+    cluster: {nodes: 3, features: [PreferEncryption], focus: FloatingAddress}
+    setup:
+    - AddPod: {name: 2, node: 2, app: Web}
+    - MoveAddress: 3
+    steps:
+    - MoveAddress: 1
 
 - name: plaintext-to-new-node-address
   description: With `require`, pods reach a node's new address in plaintext until gossip has announced it.

@@ -125,3 +125,25 @@ lost-gossip-file-resets-connections:
   - SetService: [1, {exposure: NodePort, is_local: false}]
   steps:
   - Daemon: [2, {LoseFile: Gossip}]
+
+# After a restart, saved affinity led to an endpoint that the Service no longer had.
+affinity-overrides-local-policy-after-restart:
+  cluster: {nodes: 2, features: []}
+  setup:
+  - AddPod: {name: 4, node: 1, app: Web}
+  - SetBackend: [2, {Host: 2}]
+  - SetService: [2, {exposure: {LoadBalancer: First}, is_local: true}]
+  steps:
+  - Daemon: [1, Restart]
+  - SetBackend: [2, {Host: 1}]
+  - Wait: 1
+
+# A daemon that started alone sent open connections to the absent node through the host, which reset them.
+start-in-outage-resets-connections:
+  cluster: {nodes: 2, features: [], focus: Underlay}
+  setup:
+  - AddPod: {name: 4, node: 1, app: Db}
+  steps:
+  - Outage: {Partition: 1}
+  - Daemon: [1, Crash]
+  - Wait: 6

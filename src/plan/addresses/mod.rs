@@ -76,6 +76,8 @@ pub struct Addresses {
     official: BTreeSet<IpAddr>,
     /// The underlay addresses of the current and the just forgotten nodes, and this host's.
     underlays: BTreeSet<IpAddr>,
+    /// Those of the forgotten nodes.
+    pub(crate) forgotten: BTreeSet<IpAddr>,
     /// The pod and Service ranges.
     ranges: Vec<IpNetwork>,
     /// This node's addresses, if it advertises another than its host's.
@@ -138,7 +140,7 @@ impl Memory {
     /// The ledger to store for the next daemon.
     pub fn ledger(&self) -> Ledger {
         let mut ledger = self.withheld.as_ref().map(Withheld::ledger).unwrap_or_default();
-        ledger.underlays.clone_from(&self.underlays.lasting);
+        ledger.underlays = self.underlays.iter().collect();
         ledger
     }
 }
@@ -151,17 +153,24 @@ impl Addresses {
         let translated = public::translated(draft, nat, memory.is_alone);
         let own_problem = own::advertise(draft, nat, translated);
         memory.sites.follow(draft);
-        let underlays = memory.underlays.follow(draft);
+        memory.underlays.follow(draft);
 
         let members = || draft.map.members.values();
         let nodes =
             members().map(|member| (member.id, NodeAddresses::of(draft, &memory.sites, member)));
         let declared = || draft.state.nodes();
+        let forgotten =
+            memory.underlays.iter().filter(|(id, _)| !draft.map.members.contains_key(id));
+        let forgotten = BTreeSet::from_iter(forgotten.map(|(_, address)| address));
+        let mut underlays = forgotten.clone();
+        underlays.extend(members().map(|member| member.underlay).chain(draft.underlay_address()));
+
         let mut addresses = Self {
             nodes: nodes.collect(),
             declared: declared().map(|it| (Arc::clone(&it.name), it.addresses.clone())).collect(),
             official: declared().flat_map(|it| &it.addresses).chain(&underlays).copied().collect(),
             underlays,
+            forgotten,
             ranges: draft.cluster_ranges().collect(),
             nat,
             translated,

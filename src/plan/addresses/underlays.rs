@@ -1,6 +1,5 @@
 //! The nodes' underlay addresses. Gossip forgets them when it restarts, alone or with the daemon.
 
-use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::time::Duration;
 
@@ -12,30 +11,24 @@ use crate::lingering::Lingering;
 /// How long a node keeps its address after gossip has forgotten it.
 const FORGOTTEN_FOR: Duration = Duration::from_secs(600);
 
+/// `None` before the first plan.
 #[derive(Debug, Clone, Default)]
-pub(super) struct Underlays {
-    /// `None` before the first plan.
-    known: Option<Lingering<(NodeId, IpAddr)>>,
-    /// Those for the next daemon. It needs them only to exempt them from egress addresses.
-    pub(super) lasting: BTreeSet<(NodeId, IpAddr)>,
-}
+pub(super) struct Underlays(Option<Lingering<(NodeId, IpAddr)>>);
 
 impl Underlays {
-    /// Returns the addresses of the current and the just forgotten nodes, and this host's.
-    pub(super) fn follow(&mut self, draft: &Draft<'_>) -> BTreeSet<IpAddr> {
-        let stored = &draft.stored.ledger.underlays;
-        let known = self.known.get_or_insert_with(|| stored.iter().copied().collect());
+    pub(super) fn follow(&mut self, draft: &Draft<'_>) {
+        let stored = draft.stored.ledger.underlays.iter().copied();
+        let known = self.0.get_or_insert_with(|| stored.collect());
 
         let members = &draft.map.members;
-        known.follow(members.values().map(|it| (it.id, it.underlay)), FORGOTTEN_FOR, draft.now);
+        let others = members.values().filter(|member| member.id != draft.id());
+        known.follow(others.map(|it| (it.id, it.underlay)), FORGOTTEN_FOR, draft.now);
         known.retain(|(id, address)| members.get(id).is_none_or(|it| it.underlay == *address));
+    }
 
-        self.lasting = match draft.compiled.is_synced() {
-            true if draft.state.egress_addresses().is_empty() => BTreeSet::new(),
-            true => known.iter().collect(),
-            false => stored.clone(),
-        };
-        known.iter().map(|(_, address)| address).chain(draft.underlay_address()).collect()
+    /// Iterates over the other nodes, including the just forgotten ones.
+    pub(super) fn iter(&self) -> impl Iterator<Item = (NodeId, IpAddr)> {
+        self.0.iter().flat_map(Lingering::iter)
     }
 }
 
@@ -62,13 +55,16 @@ mod tests {
     }
 
     #[test]
-    fn a_stored_address_counts_and_is_not_stored_again_without_a_need() {
+    fn a_stored_node_is_awaited_for_a_minute_after_a_restart() {
         let address = IpAddr::from([192, 0, 2, 2]);
         let mut node = Node::new("");
         node.stored.ledger.underlays.insert((id(2), address));
+        node.run.is_restart = true;
 
-        let plan = node.plan();
-        assert!(plan.addresses.is_official(address));
-        assert!(plan.address_memory.ledger().underlays.is_empty());
+        node.wait(59);
+        assert!(node.plan().paths().absent.contains(&address.into()));
+        node.wait(1);
+        assert!(!node.plan().paths().absent.contains(&address.into()));
+        assert!(node.plan().addresses.is_official(address));
     }
 }

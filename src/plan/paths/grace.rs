@@ -9,7 +9,7 @@ use api::LeasePhase;
 use ipnetwork::IpNetwork;
 use vswitch::tables::{Awaited, Peer};
 
-use crate::addresses::everything;
+use crate::addresses::{Addresses, everything};
 use crate::draft::Draft;
 use crate::inputs::Run;
 use crate::lingering::Lingering;
@@ -72,14 +72,14 @@ impl Grace {
         let former = self.addresses.gone().map(IpNetwork::from);
 
         // Before the first sync, any address may be a node's. Gossip may have lost its record of the lease.
-        let is_alone = draft.phase != LeasePhase::Held && awaits_all(draft.run);
+        let is_alone = draft.phase != LeasePhase::Held && self.lasts(draft.run);
         in_map.chain(former).chain(everything().filter(|_| is_alone)).collect()
     }
 }
 
-/// Returns where the pods of absent nodes may be without this daemon knowing. If all daemons
+/// Returns where absent nodes and their pods may be without this daemon knowing. If all daemons
 /// were down together, none of them remembers a node that is slow to return.
-pub(super) fn possibly_absent(draft: &Draft<'_>) -> Vec<IpNetwork> {
+pub(super) fn possibly_absent(draft: &Draft<'_>, addresses: &Addresses) -> Vec<IpNetwork> {
     if !draft.run.is_restart || draft.now >= draft.run.started + ABSENCE_MAX {
         return Vec::new();
     }
@@ -89,7 +89,8 @@ pub(super) fn possibly_absent(draft: &Draft<'_>) -> Vec<IpNetwork> {
         Some(own) => without(*range, *own),
         None => vec![*range],
     };
-    draft.config.lease.ranges.iter().flat_map(of_others).collect()
+    let hosts = addresses.forgotten.iter().copied().map(IpNetwork::from);
+    draft.config.lease.ranges.iter().flat_map(of_others).chain(hosts).collect()
 }
 
 /// Returns the prefixes that cover `range` except for its `part`.

@@ -111,7 +111,7 @@ impl Paths {
             egress: Arc::clone(&egress.routes.table),
             blocked: blocked(draft, addresses, links, &absent_nodes),
             awaited: tunnels.grace.awaited(draft),
-            absent: absent(draft, addresses, links, absent_nodes),
+            absent: absent(draft, addresses, tunnels, links, absent_nodes),
         }
     }
 
@@ -182,10 +182,11 @@ fn blocked(
 fn absent(
     draft: &Draft<'_>,
     addresses: &Addresses,
+    tunnels: &Tunnels,
     links: &LinkRoutes,
     mut absent: Vec<IpNetwork>,
 ) -> Vec<IpNetwork> {
-    if grace::awaits_all(draft.run) && !addresses::are_known(draft) {
+    if tunnels.is_in_grace && !addresses::are_known(draft) {
         absent.extend(addresses::everything());
     }
 
@@ -199,7 +200,7 @@ fn absent(
 
     let reachable = links.routes.values().filter(|route| route.is_reachable);
     absent.extend(reachable.flat_map(|route| &route.ranges));
-    absent.extend(grace::possibly_absent(draft));
+    absent.extend(grace::possibly_absent(draft, addresses));
     absent
 }
 

@@ -23,6 +23,8 @@ pub(crate) struct Sockets {
     pub(crate) clients: Vec<Client>,
     /// The TCP connections that each server has accepted.
     accepted: BTreeSet<(Host, Tuple)>,
+    /// The addresses of the open sockets.
+    bound: BTreeSet<SocketAddr>,
     port_count: u16,
 }
 
@@ -73,6 +75,7 @@ impl Simulation {
         if !keeps_stream && route.transport != Transport::OpenUdp {
             self.close(route, &mut client, &outcome);
         }
+        self.sockets.bound.extend(client.source);
         self.sockets.clients[index] = client;
     }
 
@@ -120,7 +123,9 @@ impl Simulation {
         if is_connected {
             self.round_trip(route.client, client.segment(Kind::Reset, None));
         }
-        client.source = None;
+        if let Some(source) = client.source.take() {
+            self.sockets.bound.remove(&source);
+        }
     }
 
     fn bind(&mut self, route: Route, to: SocketAddr, segment: Option<Segment>) -> SocketAddr {
@@ -136,8 +141,13 @@ impl Simulation {
             Host::LinkedPod => link::POD,
         };
 
-        self.sockets.port_count = (self.sockets.port_count + 1) % PORTS;
-        SocketAddr::new(address, FIRST_PORT + self.sockets.port_count)
+        loop {
+            self.sockets.port_count = (self.sockets.port_count + 1) % PORTS;
+            let source = SocketAddr::new(address, FIRST_PORT + self.sockets.port_count);
+            if !self.sockets.bound.contains(&source) {
+                return source;
+            }
+        }
     }
 
     /// Sends a request, and returns the reply that reaches its socket.
