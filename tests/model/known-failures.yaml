@@ -118,7 +118,7 @@
   clients: [Pod]
   targets: [Gateway, Underlay, ClusterIp, NodePort, LoadBalancer]
   needs: [Deny, Nodes]
-  during: [Daemon, Reboot, Outage, ToggleMtu]
+  during: [Daemon, Reboot, Outage, ToggleMtu, Renumber]
   scenario:
     cluster: {nodes: 2, features: [FastPath], focus: Gateway}
     setup:
@@ -264,7 +264,7 @@
 
 - name: restart-forgets-last-valid-version
   description: After an invalid edit, an object's last valid version applies only until the daemon restarts.
-  symptoms: [WrongInventory, WrongExplanation, WrongDnsAnswer, Unreachable, BrokenConnection, LostAffinity, Plaintext]
+  symptoms: [WrongInventory, WrongExplanation, WrongDnsAnswer, Unreachable, BrokenConnection, LostAffinity, Plaintext, DeniedArrival]
   needs: [Invalidate]
   during: [Daemon, Reboot]
   lasts: true
@@ -293,22 +293,6 @@
     steps:
     - Outage: DelayWatches
     - Daemon: [1, Crash]
-    - Wait: 6
-
-- name: start-forgets-absent-node
-  description: >-
-    A daemon that starts while another is down forgets the addresses which that node has or announces. Connections
-    to them are reset, and with `require` new ones can be plaintext.
-  symptoms: [BrokenConnection, Plaintext]
-  targets: [Underlay, SecondAddress, NodePort, HostPort, LoadBalancer, ClusterIp, External]
-  daemons: 2
-  scenario:
-    cluster: {nodes: 2, features: [], focus: Underlay}
-    setup:
-    - AddPod: {name: 3, node: 1, app: Web}
-    steps:
-    - Daemon: [2, Kill]
-    - Daemon: [1, Restart]
     - Wait: 6
 
 - name: stalled-watch-is-not-reported

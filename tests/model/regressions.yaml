@@ -147,3 +147,13 @@ start-in-outage-resets-connections:
   - Outage: {Partition: 1}
   - Daemon: [1, Crash]
   - Wait: 6
+
+# A daemon that started while another was down forgot the addresses of that node.
+start-forgets-absent-node:
+  cluster: {nodes: 2, features: [], focus: Underlay}
+  setup:
+  - AddPod: {name: 3, node: 1, app: Web}
+  steps:
+  - Daemon: [2, Kill]
+  - Daemon: [1, Restart]
+  - Wait: 6

@@ -258,6 +258,11 @@ impl Judge {
     /// Notes that another node has begun to announce a LoadBalancer IP or the egress address.
     pub fn failed_over(&mut self) {
         self.has_failed_over = true;
+
+        // A connection that the check has opened may have just ended.
+        if self.is_checking() {
+            self.start_check();
+        }
     }
 
     /// Notes how a probe ended. Returns whether the client has to keep its TCP connection.

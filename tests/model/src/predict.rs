@@ -132,6 +132,13 @@ impl World {
         if !self.keeps_source(route, server) {
             sources.extend(self.cluster.nodes().map(Host::Node).map(Source::Host));
         }
+
+        // A pool's address is external until it is a Service's.
+        let is_unassigned = matches!(route.target, Target::LoadBalancer(..))
+            && self.service_at(route.target).is_none();
+        sources.extend(
+            (is_unassigned && self.has_egress_address(client)).then_some(Source::EgressAddress),
+        );
         sources
     }
 

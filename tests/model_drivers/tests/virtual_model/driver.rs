@@ -24,6 +24,7 @@ use crate::link;
 use crate::machine::{MTU, Machine, with_subnet};
 use crate::probes::Sockets;
 
+use crate::operations::READ_STEPS_MAX;
 use crate::simulation::Simulation;
 use crate::time::STEP;
 
@@ -96,6 +97,11 @@ impl Driver for Simulation {
         {
             self.wait_until_ready(node)?;
         }
+        // Only a version that a daemon has read can be its last valid one.
+        if let Operation::Invalidate(_) = operation {
+            self.pass(STEP * READ_STEPS_MAX);
+        }
+
         let before = self.judge.world().clone();
         self.judge.begin(operation);
 

@@ -22,7 +22,7 @@ use crate::machine::{Machine, with_subnet};
 use crate::simulation::Simulation;
 
 /// A daemon notices new objects within this many steps.
-const READ_STEPS_MAX: u32 = 6;
+pub(crate) const READ_STEPS_MAX: u32 = 6;
 
 impl Simulation {
     /// The first node has the second as its seed once it has a lease, so that it can rejoin.
