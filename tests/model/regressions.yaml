@@ -157,3 +157,13 @@ start-forgets-absent-node:
   - Daemon: [2, Kill]
   - Daemon: [1, Restart]
   - Wait: 6
+
+# A daemon that started alone had forgotten that a tunnel leads to the further addresses of the absent node.
+start-in-outage-resets-connections-to-second-address:
+  cluster: {nodes: 2, features: [PreferEncryption, SecondNetwork], focus: SecondAddress}
+  setup:
+  - AddPod: {name: 3, node: 1, app: Db}
+  steps:
+  - Outage: {Partition: 2}
+  - Daemon: [1, Restart]
+  - Wait: 6

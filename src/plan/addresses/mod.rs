@@ -3,13 +3,13 @@
 //! A node has addresses in several [`Role`]s, and each feature needs some of them. The methods of
 //! [`Addresses`] are the only place that says which.
 
+mod forgotten;
 mod own;
 mod prefixes;
 mod public;
 mod saved;
 mod site_problems;
 mod sites;
-mod underlays;
 mod withheld;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -23,10 +23,10 @@ use overlay::alias::is_alias;
 use overlay::node_id::NodeId;
 use overlay::subnet::Member;
 
+use self::forgotten::Remembered;
 pub use self::own::{Nat, are_advertised};
 pub use self::prefixes::PREFIXES_MAX;
 use self::sites::Sites;
-use self::underlays::Underlays;
 use self::withheld::Withheld;
 use crate::draft::{Draft, Subject};
 use crate::inputs::attributes::HostPortRange;
@@ -72,11 +72,11 @@ pub struct Addresses {
     nodes: BTreeMap<NodeId, NodeAddresses>,
     /// The addresses in the Node objects, by name.
     declared: BTreeMap<Arc<str>, Box<[IpAddr]>>,
-    /// Those and the `underlays`.
+    /// Those, the `underlays` and the `forgotten` ones.
     official: BTreeSet<IpAddr>,
-    /// The underlay addresses of the current and the just forgotten nodes, and this host's.
+    /// The underlay addresses in gossip, and this host's.
     underlays: BTreeSet<IpAddr>,
-    /// Those of the forgotten nodes.
+    /// The addresses of the nodes that gossip has just forgotten.
     pub(crate) forgotten: BTreeSet<IpAddr>,
     /// The pod and Service ranges.
     ranges: Vec<IpNetwork>,
@@ -124,7 +124,7 @@ pub struct GuestPrefix {
 /// What the next plan has to know about addresses.
 #[derive(Debug, Clone, Default)]
 pub struct Memory {
-    underlays: Underlays,
+    remembered: Remembered,
     sites: Sites,
     /// Whether this node was last known to be the only one at its site.
     is_alone: bool,
@@ -140,7 +140,7 @@ impl Memory {
     /// The ledger to store for the next daemon.
     pub fn ledger(&self) -> Ledger {
         let mut ledger = self.withheld.as_ref().map(Withheld::ledger).unwrap_or_default();
-        ledger.underlays = self.underlays.iter().collect();
+        ledger.tunnelled = self.remembered.all();
         ledger
     }
 }
@@ -153,22 +153,27 @@ impl Addresses {
         let translated = public::translated(draft, nat, memory.is_alone);
         let own_problem = own::advertise(draft, nat, translated);
         memory.sites.follow(draft);
-        memory.underlays.follow(draft);
 
-        let members = || draft.map.members.values();
+        let members = draft.map.members.values();
         let nodes =
-            members().map(|member| (member.id, NodeAddresses::of(draft, &memory.sites, member)));
+            members.map(|member| (member.id, NodeAddresses::of(draft, &memory.sites, member)));
+        let nodes = BTreeMap::from_iter(nodes);
+
+        let others = nodes.iter().filter(|(id, _)| **id != draft.id());
+        let tunnelled = others.flat_map(|(id, node)| {
+            node.tunnelled.iter().chain([&node.underlay]).map(|address| (*id, *address))
+        });
+        let forgotten = memory.remembered.follow(draft, tunnelled);
+
+        let underlays = nodes.values().map(|node| node.underlay).chain(draft.underlay_address());
+        let underlays = BTreeSet::from_iter(underlays);
         let declared = || draft.state.nodes();
-        let forgotten =
-            memory.underlays.iter().filter(|(id, _)| !draft.map.members.contains_key(id));
-        let forgotten = BTreeSet::from_iter(forgotten.map(|(_, address)| address));
-        let mut underlays = forgotten.clone();
-        underlays.extend(members().map(|member| member.underlay).chain(draft.underlay_address()));
+        let official = declared().flat_map(|it| &it.addresses).chain(&underlays).chain(&forgotten);
 
         let mut addresses = Self {
-            nodes: nodes.collect(),
+            nodes,
             declared: declared().map(|it| (Arc::clone(&it.name), it.addresses.clone())).collect(),
-            official: declared().flat_map(|it| &it.addresses).chain(&underlays).copied().collect(),
+            official: official.copied().collect(),
             underlays,
             forgotten,
             ranges: draft.cluster_ranges().collect(),

@@ -37,8 +37,8 @@ pub struct Ledger {
     pub(crate) nodes: Vec<(NodeId, KnownNode)>,
     pub(crate) advertised: BTreeSet<(NodeId, IpNetwork)>,
     pub(crate) host_ports: BTreeSet<(NodeId, HostPortRange)>,
-    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
-    pub(crate) underlays: BTreeSet<(NodeId, IpAddr)>,
+    /// The addresses to which a tunnel leads. Only these are stored without required encryption.
+    pub(crate) tunnelled: BTreeSet<(NodeId, IpAddr)>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]

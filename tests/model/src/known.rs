@@ -40,9 +40,6 @@ pub struct KnownFailure {
     /// Whether its effect can first show in a later round than that.
     #[serde(default)]
     lasts: bool,
-    /// How many nodes must have their daemon stopped or replaced in that round.
-    #[serde(default)]
-    daemons: usize,
 
     /// Whether its scenario often misses the race, so that only the soak has the time to replay it.
     #[serde(default)]
@@ -91,7 +88,6 @@ impl KnownFailure {
 
         self.needs.is_subset(&round.scenario_words)
             && (self.during.is_empty() || !self.during.is_disjoint(causes))
-            && round.daemons >= self.daemons
     }
 }
 
@@ -101,19 +97,15 @@ pub struct LastRound {
     words: BTreeSet<String>,
     step_words: BTreeSet<String>,
     scenario_words: BTreeSet<String>,
-    /// How many nodes have had their daemon stopped or replaced.
-    daemons: usize,
 }
 
 impl LastRound {
     pub fn of(scenario: &Scenario) -> Self {
         let round = scenario.rounds().skip(1).last().unwrap_or_default();
-        let disturbed = BTreeSet::from_iter(round.iter().filter_map(|it| it.ended_daemon()));
         Self {
             words: words(&round),
             step_words: words(&scenario.steps),
             scenario_words: words(scenario),
-            daemons: disturbed.len(),
         }
     }
 }

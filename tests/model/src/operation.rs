@@ -151,12 +151,6 @@ impl Operation {
         }
     }
 
-    /// Returns the node whose daemon the operation stops or replaces.
-    pub(crate) fn ended_daemon(self) -> Option<Node> {
-        let (Self::Daemon(node, _) | Self::Reboot(node)) = self else { return None };
-        Some(node)
-    }
-
     /// Whether the operation changes the objects that the nodes share.
     pub fn edits_objects(self) -> bool {
         matches!(

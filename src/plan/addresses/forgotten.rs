@@ -1,5 +1,6 @@
-//! The nodes' underlay addresses. Gossip forgets them when it restarts, alone or with the daemon.
+//! The addresses of the nodes that gossip has forgotten, as it does when it restarts.
 
+use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::time::Duration;
 
@@ -8,27 +9,30 @@ use overlay::node_id::NodeId;
 use crate::draft::Draft;
 use crate::lingering::Lingering;
 
-/// How long a node keeps its address after gossip has forgotten it.
+/// How long such a node keeps its addresses.
 const FORGOTTEN_FOR: Duration = Duration::from_secs(600);
 
-/// `None` before the first plan.
+/// The addresses to which a tunnel has led. `None` before the first plan.
 #[derive(Debug, Clone, Default)]
-pub(super) struct Underlays(Option<Lingering<(NodeId, IpAddr)>>);
+pub(super) struct Remembered(Option<Lingering<(NodeId, IpAddr)>>);
 
-impl Underlays {
-    pub(super) fn follow(&mut self, draft: &Draft<'_>) {
-        let stored = draft.stored.ledger.underlays.iter().copied();
+impl Remembered {
+    /// Notes the `current` addresses of the other nodes, and returns those of the forgotten ones.
+    pub(super) fn follow(
+        &mut self,
+        draft: &Draft<'_>,
+        current: impl Iterator<Item = (NodeId, IpAddr)>,
+    ) -> BTreeSet<IpAddr> {
+        let stored = draft.stored.ledger.tunnelled.iter().copied();
         let known = self.0.get_or_insert_with(|| stored.collect());
 
-        let members = &draft.map.members;
-        let others = members.values().filter(|member| member.id != draft.id());
-        known.follow(others.map(|it| (it.id, it.underlay)), FORGOTTEN_FOR, draft.now);
-        known.retain(|(id, address)| members.get(id).is_none_or(|it| it.underlay == *address));
+        known.retain(|(id, _)| !draft.map.members.contains_key(id));
+        known.follow(current, FORGOTTEN_FOR, draft.now);
+        known.gone().map(|(_, address)| address).collect()
     }
 
-    /// Iterates over the other nodes, including the just forgotten ones.
-    pub(super) fn iter(&self) -> impl Iterator<Item = (NodeId, IpAddr)> {
-        self.0.iter().flat_map(Lingering::iter)
+    pub(super) fn all(&self) -> BTreeSet<(NodeId, IpAddr)> {
+        self.0.iter().flat_map(Lingering::iter).collect()
     }
 }
 
@@ -58,7 +62,7 @@ mod tests {
     fn a_stored_node_is_awaited_for_a_minute_after_a_restart() {
         let address = IpAddr::from([192, 0, 2, 2]);
         let mut node = Node::new("");
-        node.stored.ledger.underlays.insert((id(2), address));
+        node.stored.ledger.tunnelled.insert((id(2), address));
         node.run.is_restart = true;
 
         node.wait(59);
