@@ -5,8 +5,10 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use overlay::node_id::NodeId;
+use overlay::subnet::Member;
 
 use crate::draft::Draft;
+use crate::inputs::peer_capabilities::PeerCapabilities;
 use crate::lingering::Lingering;
 
 /// How long such a node keeps its addresses.
@@ -26,7 +28,12 @@ impl Remembered {
         let stored = draft.stored.ledger.tunnelled.iter().copied();
         let known = self.0.get_or_insert_with(|| stored.collect());
 
-        known.retain(|(id, _)| !draft.map.members.contains_key(id));
+        // A node's further addresses arrive after the node.
+        let is_described = |member: &Member| {
+            !PeerCapabilities::of(member).encrypts
+                || draft.attributes.others.contains_key(&member.id)
+        };
+        known.retain(|(id, _)| !draft.map.members.get(id).is_some_and(is_described));
         known.follow(current, FORGOTTEN_FOR, draft.now);
         known.gone().map(|(_, address)| address).collect()
     }

@@ -82,7 +82,7 @@ impl Switch {
     ) -> Option<(Egress, Packet)> {
         match ingress {
             Ingress::Port(port) => {
-                packet.write(tables.port(port)?.mac, Mac::ROUTER, &mut self.bytes)
+                packet.write(tables.port(port)?.mac, Mac::ROUTER, &mut self.bytes);
             }
             Ingress::Node(node) => {
                 packet.write(tables.peer(node)?.vtep_mac, tables.node.vtep_mac, &mut self.bytes);
