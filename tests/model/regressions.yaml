@@ -167,3 +167,17 @@ start-in-outage-resets-connections-to-second-address:
   - Outage: {Partition: 2}
   - Daemon: [1, Restart]
   - Wait: 6
+
+# After a restart, a saved UDP flow kept its remote endpoint, although the traffic policy had become `Local`.
+saved-flow-ignores-traffic-policy:
+  cluster: {nodes: 2, features: [], focus: NodePort}
+  setup:
+  - AddPod: {name: 2, node: 2, app: Web}
+  - AddPod: {name: 3, node: 1, app: Web}
+  - SetService: [1, {exposure: NodePort, is_local: false}]
+  steps:
+  - SetService: [1, {exposure: ClusterIp, is_local: false}]
+  - Settle
+  - Daemon: [1, Kill]
+  - Settle
+  - SetService: [1, {exposure: NodePort, is_local: true}]

@@ -407,7 +407,7 @@ impl<'t> Stage<'t> {
         if hit.is_checked(generation) && !opens {
             return true;
         }
-        if !opens && self.may_be_unknown(hit.to().destination.0) {
+        if !opens && self.may_be_unknown(hit.to().destination.0) && !self.is_local_only(tuple) {
             return true;
         }
         let is_right = self.is_right(hit, tuple, opens);
@@ -421,11 +421,23 @@ impl<'t> Stage<'t> {
     /// yet to learn the pods of other nodes.
     fn may_be_unknown(&self, endpoint: IpAddr) -> bool {
         self.tables.who_is_awaited() == Awaited::All
+            && self.tables.policies().subject(endpoint).is_none()
             && match self.tables.route(endpoint) {
                 Route::Node(_) => true,
                 Route::Nobody => self.tables.is_absent(endpoint),
                 Route::Port(_) | Route::Host | Route::Router | Route::Outside => false,
             }
+    }
+
+    /// Whether the traffic policy keeps this client from the endpoints of other nodes.
+    #[cold]
+    fn is_local_only(&self, tuple: &Tuple) -> bool {
+        let client = tuple.source.0;
+        match decide(self.tables, self.class(client), client, target_of(tuple)) {
+            Decision::Choose(choice) => choice.policy == TrafficPolicy::Local,
+            Decision::Refuse(refusal) => refusal.reason == Reason::NoLocalEndpoint,
+            Decision::Pass | Decision::HandOn => false,
+        }
     }
 
     /// Implements the revalidation table in the module documentation.
