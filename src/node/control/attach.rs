@@ -55,15 +55,7 @@ impl Control {
             boot_id: self.cx.identity.boot_id.clone(),
         };
         self.pods.check_advertisable(&self.node, attachment, &record)?;
-        let checked = self.pods.check_host_ports(
-            &self.cx,
-            &self.node,
-            &mut self.cluster,
-            attachment,
-            &record,
-        );
-        self.reconcile();
-        checked?;
+        self.pods.check_host_ports(&self.cx, &self.node, &mut self.cluster, attachment, &record)?;
         let known = self.pods.ipam().get(attachment).cloned();
         if let Some(moved) = known.as_ref().filter(|known| known.record.port != record.port) {
             // The runtime created a new sandbox with the same ID, so the old device is obsolete.
@@ -96,14 +88,14 @@ impl Control {
         if known.is_some() && self.host.missing_host_ports(&self.cluster, attachment).is_some() {
             self.check_host();
         }
-        // Do this before the port opens, so that its first frame is subject to the pod's policies
-        // or denied.
+        // The plan that opens the port also has these changes, so its first frame is subject to the
+        // pod's policies or denied.
         if known.is_none()
             && let Some(pod) = &allocation.record.pod
         {
             self.cluster.forget_remembered_pod(&mut self.cx, pod);
         }
-        self.advertise_pods();
+        self.cx.dirty.pods = true;
         let routes = self.plug_or_release(known.is_none(), &allocation)?;
         if !self.pods.apply_limits(&allocation)? {
             // Reopen the port with a shaper. The device stays.

@@ -1,6 +1,6 @@
 //! Advertisement of the local pods, and the view of the pods on all nodes.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -120,20 +120,23 @@ impl LocalPods {
     ) -> Result<(), PodError> {
         let mut pod = to_pod(attachment, record);
         let own = identity(attachment, record);
-        let mut others = BTreeSet::new();
+        let mut others = Vec::new();
         for held in self.own_interfaces() {
-            let identity = identity(&held.attachment, &held.record);
+            let identity = owner(held);
             if identity == own {
                 pod.addresses.extend(held.addresses());
             } else {
-                others.insert(identity);
+                others.push(identity);
             }
         }
         if self.ipam.get(attachment).is_none() {
             // The gateways stand in for the future addresses, which have the same encoded size.
             pod.addresses.extend(node.gateways());
         }
-        if others.len() >= PODS_PER_NODE_MAX {
+        // Several interfaces may belong to one pod.
+        if others.len() >= PODS_PER_NODE_MAX
+            && BTreeSet::from_iter(others).len() >= PODS_PER_NODE_MAX
+        {
             return Err(too_many_pods(&pod));
         }
         pod_parts::split(LocalPod { pod, age: Duration::ZERO }).map(drop)
@@ -142,23 +145,22 @@ impl LocalPods {
     /// Returns the local pods. The interfaces of one pod are merged into one entry.
     fn local_pods(&self) -> Vec<(Attachment, LocalPod)> {
         let now = now_unix_s();
-        let mut pods: BTreeMap<_, Vec<&Allocation>> = BTreeMap::new();
-        for held in self.own_interfaces() {
-            pods.entry(identity(&held.attachment, &held.record)).or_default().push(held);
-        }
-        let merge = |mut interfaces: Vec<&Allocation>| {
+        let mut all = Vec::from_iter(self.own_interfaces());
+        all.sort_by_key(|held| owner(held));
+
+        let merge = |interfaces: &mut [&Allocation]| {
             let Allocation { attachment, record, .. } = interfaces[0];
             let mut pod = to_pod(attachment, record);
             if pod.labels.contains_key(Labels::CONTAINER) {
                 interfaces.sort_by_key(|held| membership::rank(held));
-                pod.labels = membership::merged_labels(&interfaces);
+                pod.labels = membership::merged_labels(interfaces);
             }
             pod.addresses = interfaces.iter().flat_map(|held| held.addresses()).collect();
             let created =
                 interfaces.iter().map(|held| held.record.created_unix_s).fold(now, u64::min);
             (attachment.clone(), LocalPod { pod, age: Duration::from_secs(now - created) })
         };
-        pods.into_values().map(merge).collect()
+        all.chunk_by_mut(|one, next| owner(one) == owner(next)).map(merge).collect()
     }
 }
 
@@ -214,6 +216,10 @@ fn identity<'a>(
         }
         (None, PortKind::AfPacket { device, .. }) => ("", device, None),
     }
+}
+
+fn owner(held: &Allocation) -> (&str, &str, Option<&str>) {
+    identity(&held.attachment, &held.record)
 }
 
 fn too_many_pods(pod: &Pod) -> PodError {
