@@ -79,6 +79,25 @@ fn an_upgrade_keeps_the_ports_open() {
 }
 
 #[test]
+fn an_invalid_edit_leaves_the_previous_version_after_a_restart() {
+    isolated(async {
+        let files = Files::new();
+        files.apply("site", &objects("rules: [{to: web}]"));
+        let proxy = Proxy::start(&files, &[]).await.unwrap();
+        expect_response("200").await;
+
+        fs::write(files.path("manifests/site.json"), "{").unwrap();
+        let is_reported = async || files.list().await.unwrap()["errors"] != json!([]);
+        assert!(eventually(is_reported).await);
+        proxy.stop().await.unwrap();
+
+        let proxy = Proxy::start(&files, &[]).await.unwrap();
+        expect_response("200").await;
+        proxy.stop().await.unwrap();
+    });
+}
+
+#[test]
 fn an_unreadable_file_closes_the_services_that_it_may_protect() {
     with_proxy(objects("rules: [{to: web}]"), async |files, _| {
         let file = files.path("manifests/policy.yaml");

@@ -262,21 +262,6 @@
     - Daemon: [2, Stop]
     - AddPod: {name: 3, node: 1, app: Web}
 
-- name: restart-forgets-last-valid-version
-  description: After an invalid edit, an object's last valid version applies only until the daemon restarts.
-  symptoms: [WrongInventory, WrongExplanation, WrongDnsAnswer, Unreachable, BrokenConnection, LostAffinity, Plaintext, DeniedArrival]
-  needs: [Invalidate]
-  during: [Daemon, Reboot]
-  lasts: true
-  scenario:
-    cluster: {nodes: 2, features: [], focus: ClusterIp}
-    setup:
-    - SetService: [1, {exposure: ClusterIp, is_local: false}]
-    steps:
-    - Invalidate: {Service: 1}
-    - Settle
-    - Daemon: [1, Restart]
-
 - name: crash-restores-older-objects
   description: >-
     Kubernetes objects are saved at most every 30 s. After a crash, the node applies the saved ones until the API

@@ -181,3 +181,13 @@ saved-flow-ignores-traffic-policy:
   - Daemon: [1, Kill]
   - Settle
   - SetService: [1, {exposure: NodePort, is_local: true}]
+
+# After an invalid edit, an object's last valid version applied only until the daemon restarted.
+restart-forgets-last-valid-version:
+  cluster: {nodes: 2, features: [], focus: ClusterIp}
+  setup:
+  - SetService: [1, {exposure: ClusterIp, is_local: false}]
+  steps:
+  - Invalidate: {Service: 1}
+  - Settle
+  - Daemon: [1, Restart]

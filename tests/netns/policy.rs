@@ -573,12 +573,33 @@ fn changes(source: Source) {
 }
 
 #[test]
-fn invalid_policy_fails_closed_after_restart() {
+fn invalid_edit_keeps_the_last_valid_policy_after_restart() {
+    require_labs();
+    let mut world = World::up(Source::Manifests, "policy-kept");
+    let rule = "[{from: [{namespaceSelector: {matchLabels: {kubernetes.io/metadata.name: y}}}]}]";
+    let from_y: Expect = |from, to, _, _| to.0 != "x" || from.0 == "y";
+    world.apply(&policy("x", "p", &format!("{{podSelector: {{}}, ingress: {rule}}}")));
+    world.expect("x admits only y", from_y);
+
+    // One node is down during the edit.
+    world.lab.kill("n1").unwrap();
+    world.apply(&policy("x", "p", &format!("{{podSelector: {{}}, ingres: {rule}}}")));
+    world.lab.start("n1").unwrap();
+    for node in ["n1", "n2", "n3"] {
+        let refused = |lab: &SourcedLab| lab.admin(node).unwrap().objects().unwrap().refused;
+        eventually("the invalid policy is reported", || refused(&world.lab).len() == 1);
+        world.lab.kill(node).unwrap();
+        world.lab.start(node).unwrap();
+    }
+    world.expect("the last valid version applies", from_y);
+    world.finish();
+}
+
+#[test]
+fn invalid_policy_without_a_previous_version_fails_closed() {
     require_labs();
     let mut world = World::up(Source::Manifests, "policy-broken");
     let shut: Expect = |_, to, _, _| to.0 != "x";
-    world.apply(&policy("x", "p", "{podSelector: {}, policyTypes: [Ingress], ingress: []}"));
-    world.expect("x is isolated", shut);
     world.apply(&policy("x", "p", "{podSelector: {}, policyTypes: [Ingress], ingres: []}"));
     for node in ["n1", "n2", "n3"] {
         let refused = |lab: &SourcedLab| lab.admin(node).unwrap().objects().unwrap().refused;
@@ -591,7 +612,7 @@ fn invalid_policy_fails_closed_after_restart() {
         let is_told = problems.iter().any(|one| one.text.contains("deny traffic for their pods"));
         assert!(is_told, "{problems:?}");
     }
-    world.expect("the last valid version is lost", shut);
+    world.expect("x is isolated", shut);
     world.finish();
 }
 

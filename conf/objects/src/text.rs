@@ -66,6 +66,13 @@ fn escape(text: &str, is_unsafe: fn(char) -> bool) -> Cow<'_, str> {
     Cow::Owned(escaped)
 }
 
+/// FNV-1a from zero. Nodes compare and store the result, so it must not change between releases.
+pub(crate) fn fnv(text: &str) -> u64 {
+    text.trim_end()
+        .bytes()
+        .fold(0, |hash, byte| (hash ^ u64::from(byte)).wrapping_mul(0x100_0000_01b3))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

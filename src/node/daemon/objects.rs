@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use conf::source::Watcher;
+use conf::source::history::History;
 use conf::{NodeConfig, ObjectSource, Settings};
 use dns::ReservedSockets;
 use ipam::Ipam;
@@ -20,6 +21,9 @@ use crate::uninstall::ALLOCATIONS;
 
 /// How long a handover waits for the API server's objects before it falls back to the snapshot.
 const SYNC_MAX: Duration = Duration::from_secs(30);
+
+/// Name of the directory with the manifests' earlier texts, in the state directory.
+const HISTORY: &str = "manifest-history";
 
 /// A control plane that has not touched the node yet, and the source of its objects.
 pub(super) struct Loaded {
@@ -82,10 +86,12 @@ fn build(config: &Settings, ipam: Ipam) -> Result<Control> {
 /// Loads the manifests and starts to watch them.
 async fn watch_objects(config: &NodeConfig, control: &SharedControl) -> Result<Watcher> {
     let (dir, shared) = (config.objects.dir.clone(), control.clone());
+    let history = config.paths.state.join(HISTORY);
     run_blocking(move || {
+        let history = History::open(history, &dir);
         let changed = shared.clone();
         let deliver = move |update| changed.lock().update_objects(update);
-        let (watcher, first) = Watcher::start(&dir, deliver)
+        let (watcher, first) = Watcher::start_with(dir.clone(), Some(history), deliver)
             .with_context(|| format!("cannot watch {}", dir.display()))?;
         shared.lock().set_directory(watcher.directory(), first);
         Ok(watcher)

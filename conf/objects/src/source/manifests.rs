@@ -153,6 +153,13 @@ impl Directory {
         found.min_by_key(|(file, ix, found)| (found.is_kept, found.object.is_closed(), *file, *ix))
     }
 
+    /// Whether a file has no rejected object, and none from an earlier text.
+    pub(super) fn is_valid(&self, file: &str) -> bool {
+        self.files.get(file).is_some_and(|File { manifests, .. }| {
+            manifests.refused.is_empty() && !manifests.accepted.iter().any(|found| found.is_kept)
+        })
+    }
+
     fn own_files(&self) -> usize {
         self.files.keys().filter(|name| !name.starts_with(APPLIED)).count()
     }

@@ -2,6 +2,8 @@
 //! the same kind of changes.
 
 mod egress;
+#[doc(hidden)]
+pub mod history;
 #[cfg(feature = "kube")]
 pub mod kubernetes;
 mod listing;

@@ -4,6 +4,7 @@ use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use super::history::History;
 use super::manifests::Directory;
 use super::scan::Found;
 use super::scan_loop::{Scan, ScanLoop, ScanThread};
@@ -12,6 +13,7 @@ use crate::cluster::parse::egress::declared;
 use crate::cluster::parse::export::exports;
 use crate::cluster::parse::probe::probes;
 use crate::cluster::parse::{Manifests, parse};
+use crate::text::fnv;
 
 /// A batch of changes from a source.
 #[derive(Debug)]
@@ -38,16 +40,37 @@ impl Watcher {
     /// Fails if the thread cannot be spawned.
     pub fn start(
         root: impl Into<PathBuf>,
+        deliver: impl FnMut(Update) + Send + 'static,
+    ) -> std::io::Result<(Self, Update)> {
+        Self::start_with(root.into(), None, deliver)
+    }
+
+    /// Like [`Watcher::start`]. With a `history`, the last valid version of an object outlives the
+    /// process.
+    #[doc(hidden)]
+    pub fn start_with(
+        root: PathBuf,
+        mut history: Option<History>,
         mut deliver: impl FnMut(Update) + Send + 'static,
     ) -> std::io::Result<(Self, Update)> {
-        let (directory, mut scans) = (SharedDirectory::default(), ScanLoop::new(root));
-        let first = directory.apply(scans.scan(), |_, text| parse(text));
+        let directory = SharedDirectory::default();
         let shared = directory.clone();
-        let thread = scans.spawn(move |scan| {
+        let mut follow = move |mut scan: Scan, deliver: &mut dyn FnMut(Update)| {
+            let edits = history.as_mut().map(|history| history.replay(&mut scan));
             if let Some(update) = shared.apply(scan, |_, text| parse(text)) {
                 deliver(update);
             }
-        })?;
+
+            if let Some((history, edits)) = history.as_ref().zip(edits) {
+                history.save(edits, |file, _| shared.lock().is_valid(file));
+            }
+        };
+
+        let mut scans = ScanLoop::new(root);
+        let mut first = None;
+        follow(scans.scan(), &mut |update| first = Some(update));
+        let thread = scans.spawn(move |scan| follow(scan, &mut deliver))?;
+
         let first = first.unwrap_or(Update { changes: Vec::new(), files: 0 });
         Ok((Self { directory, _thread: thread }, first))
     }
@@ -139,11 +162,4 @@ impl SharedDirectory {
         }
         update
     }
-}
-
-/// FNV-1a from zero. Nodes compare the result, so it must not change between releases.
-fn fnv(text: &str) -> u64 {
-    text.trim_end()
-        .bytes()
-        .fold(0, |hash, byte| (hash ^ u64::from(byte)).wrapping_mul(0x100_0000_01b3))
 }

@@ -204,6 +204,12 @@ impl ServeArgs {
         }
     }
 
+    /// Returns the directory that systemd provides, or else one beside the admin socket.
+    pub(super) fn state_directory(&self) -> PathBuf {
+        std::env::var_os("STATE_DIRECTORY")
+            .map_or_else(|| self.socket.with_extension("state"), PathBuf::from)
+    }
+
     /// Returns the address on which Gateways listen without Kubernetes.
     pub(super) fn gateway_address(&self) -> IpAddr {
         self.http

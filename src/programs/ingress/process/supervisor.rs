@@ -9,6 +9,8 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, bail};
 use cni::netns::Netns;
 use conf::NodeConfig;
+use conf::cluster::parse::parse_for_proxy;
+use conf::source::history::History;
 use conf::source::scan_loop::ScanLoop;
 use sd_notify::NotifyState;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -35,10 +37,19 @@ struct Child {
     alive: oneshot::Sender<()>,
 }
 
+/// Where a child's objects come from.
+struct Sources {
+    scans: ScanLoop,
+    history: History,
+    network: watch::Receiver<Option<Network>>,
+}
+
 struct Supervisor<'a> {
     /// The path at which an upgrade replaces the binary.
     program: PathBuf,
     directory: &'a Path,
+    /// The directory with the earlier texts of its files.
+    history: PathBuf,
     listeners: Listeners,
     ports: Arc<OnNode>,
     network: watch::Receiver<Option<Network>>,
@@ -60,6 +71,7 @@ pub(super) async fn run(arguments: &ServeArgs, config: &NodeConfig) -> Result<()
     let mut supervisor = Supervisor {
         program,
         directory: &config.objects.dir,
+        history: arguments.state_directory().join("manifest-history"),
         listeners,
         network,
         ports: Arc::new(OnNode::new(arguments.gateway_address(), node)),
@@ -146,11 +158,15 @@ impl Supervisor<'_> {
             .unwrap_or_default();
         let hello =
             Hello { roles: self.listeners.iter().map(|(role, _)| *role).collect(), resolver };
-        let (scans, network) = (ScanLoop::new(self.directory), self.network.clone());
+        let sources = Sources {
+            scans: ScanLoop::new(self.directory),
+            history: History::open(self.history.clone(), self.directory),
+            network: self.network.clone(),
+        };
         let ((is_ready, ready), (alive, dismissed)) = (oneshot::channel(), oneshot::channel());
         self.children.spawn(async move {
             tokio::select! {
-                Err(error) = feed(socket, (hello, scans, network), is_ready) => tracing::warn!("lost the proxy process: {error:#}"),
+                Err(error) = feed(socket, hello, sources, is_ready) => tracing::warn!("lost the proxy process: {error:#}"),
                 _ = dismissed => {}
             }
             match process.wait().await {
@@ -163,10 +179,16 @@ impl Supervisor<'_> {
     }
 }
 
+fn is_valid(_file: &str, text: &str) -> bool {
+    let (manifests, _) = parse_for_proxy(text);
+    manifests.refused.is_empty()
+}
+
 /// Sends a child its objects. Ends only with an error.
 async fn feed(
     mut socket: UnixStream,
-    (hello, mut scans, mut network): (Hello, ScanLoop, watch::Receiver<Option<Network>>),
+    hello: Hello,
+    Sources { mut scans, mut history, mut network }: Sources,
     is_ready: oneshot::Sender<()>,
 ) -> Result<()> {
     socket.write_all(&feed::line(&hello)?).await?;
@@ -179,15 +201,22 @@ async fn feed(
         let unready = (had_unready || has_unready).then_some(Message::Unready(network.unready));
         Vec::from_iter([Some(Message::Pods(network.pods)), applied, unready].into_iter().flatten())
     };
-    for message in changes(&mut network).into_iter().chain([Message::Scan(scans.scan())]) {
+    let mut scan = scans.scan();
+    let edits = history.replay(&mut scan);
+    for message in changes(&mut network).into_iter().chain([Message::Scan(scan)]) {
         socket.write_all(&feed::line(&message)?).await?;
     }
+    history.save(edits, is_valid);
     node::heap::release_free();
     // Declared first, so that the thread is joined after the channel has closed.
     let _thread;
     let (sender, mut found) = mpsc::channel(4);
-    // Sending fails only when this function has ended.
-    _thread = scans.spawn(move |scan| drop(sender.blocking_send(scan)))?;
+    _thread = scans.spawn(move |mut scan| {
+        let edits = history.replay(&mut scan);
+        // Sending fails only when this function has ended.
+        drop(sender.blocking_send(scan));
+        history.save(edits, is_valid);
+    })?;
     let mut is_ready = Some(is_ready);
     loop {
         let messages = tokio::select! {

@@ -9,7 +9,6 @@ use std::time::{Duration, Instant};
 use api::LeasePhase;
 use clusterset::gateway::LinkState;
 use clusterset::link::{Link, LinkId};
-use conf::cluster::parse::Manifests;
 use conf::cluster::{Change, ClusterState, Delta};
 use conf::source::SharedDirectory;
 use conf::source::scan::Found;
@@ -42,7 +41,7 @@ use vswitch::mac::Mac;
 use vswitch::service::Protocol;
 
 use crate::link::{self, LINK_PORT};
-use crate::machine::{Machine, Sandbox};
+use crate::machine::{File, Machine, Sandbox};
 use crate::switch::Switch;
 
 /// The interval of the daemon's periodic work.
@@ -63,13 +62,6 @@ pub(crate) struct Published {
     pub(crate) files: BTreeMap<String, Arc<File>>,
     pub(crate) links: BTreeMap<LinkId, Link>,
     pub(crate) removed_links: Vec<IpNetwork>,
-}
-
-/// A manifest file, which is parsed once for all nodes.
-#[derive(Debug)]
-pub(crate) struct File {
-    pub(crate) text: String,
-    pub(crate) parsed: Manifests,
 }
 
 /// The pods of a node that has just left.
@@ -148,6 +140,18 @@ impl Daemon {
         daemon
     }
 
+    /// Reads the earlier texts of the files that have become invalid.
+    pub(crate) fn replay_history(&mut self, machine: &Machine, published: &Published) {
+        let invalid = published.files.iter().filter(|(_, file)| !file.parsed.refused.is_empty());
+        for (name, _) in invalid {
+            for file in machine.history.get(name).into_iter().flatten() {
+                let found = vec![Found::Text { file: name.clone(), text: file.text.clone() }];
+                let update = self.directory.set_files(found, |_, _| file.parsed.clone());
+                self.change(update.changes);
+            }
+        }
+    }
+
     /// Starts gossip again, for a new underlay address or MTU.
     pub(crate) fn rejoin(
         &mut self,
@@ -188,7 +192,7 @@ impl Daemon {
             self.compiled.service_tables.restore_host_ports(&self.state, &owner, ports);
     }
 
-    pub(crate) fn read(&mut self, published: &Published, now: Instant) {
+    pub(crate) fn read(&mut self, machine: &mut Machine, published: &Published, now: Instant) {
         let before = mem::replace(&mut self.published, published.clone());
 
         let gone = before.files.keys().filter(|name| !published.files.contains_key(*name));
@@ -196,8 +200,14 @@ impl Daemon {
         for (name, file) in &published.files {
             if before.files.get(name).is_none_or(|old| !Arc::ptr_eq(old, file)) {
                 found.push(Found::Text { file: name.clone(), text: file.text.clone() });
+
+                let texts = machine.history.entry(name.clone()).or_default();
+                texts.retain(|_| !file.parsed.refused.is_empty());
+                texts.push(Arc::clone(file));
             }
         }
+        machine.history.retain(|name, _| published.files.contains_key(name));
+
         let update =
             self.directory.set_files(found, |name, _| published.files[name].parsed.clone());
         self.change(update.changes);

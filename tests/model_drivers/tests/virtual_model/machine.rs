@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use conf::Settings;
+use conf::cluster::parse::Manifests;
 use ipnetwork::IpNetwork;
 use model::cluster::{Cluster, Feature, Node, Site};
 use model::objects::{App, PodId};
@@ -42,6 +43,15 @@ pub(crate) struct Machine {
     pub(crate) gossip: PersistedState,
     pub(crate) stored: Stored,
     pub(crate) flows: Option<SavedFlows>,
+    /// The last valid text of each manifest, and the invalid ones after it.
+    pub(crate) history: BTreeMap<String, Vec<Arc<File>>>,
+}
+
+/// A manifest file, which is parsed once for all nodes.
+#[derive(Debug)]
+pub(crate) struct File {
+    pub(crate) text: String,
+    pub(crate) parsed: Manifests,
 }
 
 pub(crate) struct Sandbox {
@@ -75,6 +85,7 @@ impl Machine {
             gossip: PersistedState::default(),
             stored: Stored::default(),
             flows: None,
+            history: BTreeMap::new(),
         }
     }
 

@@ -15,9 +15,9 @@ use plan::inputs::Handover;
 use rand::RngExt as _;
 use serde_json::Value;
 
-use crate::daemon::{Daemon, File};
+use crate::daemon::Daemon;
 use crate::link;
-use crate::machine::{Machine, with_subnet};
+use crate::machine::{File, Machine, with_subnet};
 
 use crate::simulation::Simulation;
 
@@ -38,7 +38,8 @@ impl Simulation {
         let seed = self.seed_of(node);
         let machine = self.machines.get_mut(&node).unwrap();
         let mut daemon = Daemon::start(machine, seed, handover, &mut self.random, self.now);
-        daemon.read(&self.published, self.now);
+        daemon.replay_history(machine, &self.published);
+        daemon.read(machine, &self.published, self.now);
         self.daemons.insert(node, daemon);
         self.poll(node);
     }

@@ -64,7 +64,7 @@ impl Simulation {
 
         if self.read_at.get(&node).is_some_and(|step| *step <= self.steps) {
             self.read_at.remove(&node);
-            daemon.read(&self.published, self.now);
+            daemon.read(machine, &self.published, self.now);
         }
         if daemon.gossip.poll_timeout().is_some_and(|due| due <= self.now) {
             daemon.gossip.handle_timeout(self.now);
