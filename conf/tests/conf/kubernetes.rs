@@ -565,6 +565,29 @@ fn policy_crd_installed_after_startup_is_read() {
 }
 
 #[test]
+fn only_the_api_server_says_that_a_kind_is_gone() {
+    const PATH: &str = "/apis/policy.networking.k8s.io/v1alpha2/clusternetworkpolicies";
+
+    runtime().block_on(async {
+        let store = Store::new(1);
+        let server =
+            ApiServer::start(store.clone(), SocketAddr::from(([127, 0, 0, 1], 0))).unwrap();
+        let folder = tempfile::tempdir().unwrap();
+        let kubeconfig = folder.path().join("kubeconfig");
+        std::fs::write(&kubeconfig, server.kubeconfig()).unwrap();
+        let access = Access { kubeconfig: Some(kubeconfig), ..Access::default() };
+        let api = Api::new(access).await.unwrap();
+
+        store.set_absent(&["clusternetworkpolicies"]);
+        assert_eq!(api.get(PATH).await, Err(Failure::NotServed));
+
+        store.set_hidden(true);
+        assert!(matches!(api.get(PATH).await, Err(Failure::Unreachable(_))));
+        assert!(matches!(api.watch(PATH).await, Err(Failure::Unreachable(_))));
+    });
+}
+
+#[test]
 fn client_fails_over_to_the_next_server() {
     let runtime = runtime();
     runtime.block_on(async {

@@ -79,6 +79,8 @@ struct World {
     requests: Vec<Recorded>,
     /// Resources that the server does not serve.
     absent: Vec<String>,
+    /// Whether a load balancer answers all requests with its own 404 page.
+    is_hidden: bool,
     /// Accepted bearer tokens; `None` disables authentication.
     tokens: Option<Vec<String>>,
     changed: watch::Sender<u64>,
@@ -110,6 +112,7 @@ impl Store {
             rng: StdRng::seed_from_u64(seed),
             requests: Vec::new(),
             absent: Vec::new(),
+            is_hidden: false,
             tokens: None,
             changed: watch::Sender::new(0),
             held: watch::Sender::new(Vec::new()),
@@ -134,6 +137,11 @@ impl Store {
     /// An entry such as `v1/tlsroutes` stands for one version.
     pub fn set_absent(&self, plurals: &[&str]) {
         self.lock().absent = plurals.iter().map(|plural| (*plural).to_owned()).collect();
+    }
+
+    /// Lets a load balancer answer all new requests with its own 404 page.
+    pub fn set_hidden(&self, is_hidden: bool) {
+        self.lock().is_hidden = is_hidden;
     }
 
     /// Blocks list requests for these resources until a later call omits them.
@@ -416,6 +424,12 @@ async fn answer(State(store): State<Store>, request: Request) -> Response {
         let value = pairs.filter_map(|pair| pair.split_once('=')).find(|(key, _)| *key == name);
         value.map(|(_, value)| value.to_owned()).filter(|value| !value.is_empty())
     };
+    if store.lock().is_hidden {
+        return (StatusCode::NOT_FOUND, "404 page not found\n").into_response();
+    }
+    if uri.path() == "/version" {
+        return axum::Json(json!({"major": "1"})).into_response();
+    }
     let Some(target) = Target::of(uri.path()) else {
         return refusal(StatusCode::NOT_FOUND, "NotFound", "no such path");
     };

@@ -48,6 +48,9 @@ const RESPONSE_LEN_MAX: usize = 768 << 20;
 /// Maximum size of a watch event in bytes. etcd limits objects to 1.5 MB.
 const LINE_LEN_MAX: usize = 16 << 20;
 
+/// A header of every response from Kubernetes 1.22 or later, unless a proxy removes it.
+const AUDIT_ID: &str = "audit-id";
+
 /// How to reach an API server.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Access {
@@ -220,9 +223,7 @@ impl Api {
         let request = request.body(body).map_err(|error| {
             Failure::Unreachable(format!("cannot build request for {path}: {error}"))
         })?;
-        let sent = timeout(attempt.stall_timeout, attempt.client.send(request)).await;
-        let sent = sent.map_err(|_elapsed| self.on_stall(attempt, attempt.stall_timeout))?;
-        let response = sent.map_err(|error| self.on_connection_error(attempt, &error))?;
+        let response = self.exchange(attempt, request).await?;
         let status = response.status();
         if status.is_success() {
             return Ok(response);
@@ -232,9 +233,41 @@ impl Api {
         }
         let retry_after = response.headers().get(RETRY_AFTER);
         let retry_after = retry_after.and_then(|value| value.to_str().ok()?.parse().ok());
+        let is_marked = response.headers().contains_key(AUDIT_ID);
         let body = self.collect(attempt, response).await.unwrap_or_default();
+        if status == http::StatusCode::NOT_FOUND && !is_marked && !wire::is_not_found(&body) {
+            self.confirm_unmarked_server(attempt).await?;
+        }
+
         let failure = wire::failure(status.as_u16(), retry_after.map(Duration::from_secs), &body);
         Err(self.on_error_response(attempt.ix, failure))
+    }
+
+    /// Fails unless a plain 404 without an audit ID can be the API server's own, which says that a kind
+    /// and its objects are gone. A load balancer in front of it may answer any request that way.
+    async fn confirm_unmarked_server(&self, attempt: &Attempt<'_>) -> Result<(), Failure> {
+        let mut request = Request::new(Body::empty());
+        *request.uri_mut() = Uri::from_static("/version");
+        let response = self.exchange(attempt, request).await?;
+
+        let is_success = response.status().is_success();
+        let is_marked = response.headers().contains_key(AUDIT_ID);
+        if is_success && !is_marked {
+            return Ok(());
+        }
+
+        self.fail_over(attempt.ix);
+        Err(Failure::Unreachable("status 404 from a proxy in front of the API server".into()))
+    }
+
+    async fn exchange(
+        &self,
+        attempt: &Attempt<'_>,
+        request: Request<Body>,
+    ) -> Result<Response<Body>, Failure> {
+        let sent = timeout(attempt.stall_timeout, attempt.client.send(request)).await;
+        let sent = sent.map_err(|_elapsed| self.on_stall(attempt, attempt.stall_timeout))?;
+        sent.map_err(|error| self.on_connection_error(attempt, &error))
     }
 
     async fn collect(

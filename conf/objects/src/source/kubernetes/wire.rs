@@ -87,6 +87,11 @@ pub fn failure(status: u16, retry_after: Option<Duration>, body: &[u8]) -> Failu
     }
 }
 
+/// Whether `body` is a `Status` object with the code 404.
+pub(super) fn is_not_found(body: &[u8]) -> bool {
+    serde_json::from_slice::<ApiObject>(body).is_ok_and(|status| status.number("code") == Some(404))
+}
+
 fn failure_of(status: u16, retry_after: Option<Duration>, object: &ApiObject) -> Failure {
     let message: String = object.text("message").chars().take(MESSAGE_LEN_MAX).collect();
     match (status, object.text("reason")) {
