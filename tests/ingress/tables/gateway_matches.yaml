@@ -34,6 +34,17 @@ rows:
   - {headers: {A: One}, status: 404}
   - {headers: {A: one, B: two}, reached: api}
   - {headers: {A: one, B: twofold}}
+- name: forwarding headers are those of the proxy
+  rules:
+  - {matches: [{headers: [{name: X-Forwarded-For, value: 192.0.2.70}]}], to: api}
+  - {matches: [{headers: [{name: X-Real-IP, value: 203.0.113.9}]}], to: trio}
+  - {matches: [{headers: [{name: X-Forwarded-User, value: admin}]}, {headers: [{name: Forwarded, value: for=a}]}], to: canary}
+  - {matches: [{headers: [{name: X-Forwarded-Proto, value: http}]}], to: web}
+  requests:
+  - {from: 192.0.2.70, reached: api}
+  - {headers: {X-Forwarded-For: 192.0.2.70}}
+  - {headers: {X-Real-IP: 203.0.113.9, X-Forwarded-Proto: https}}
+  - {headers: {X-Forwarded-User: admin, Forwarded: for=a}}
 - name: query parameters
   rules:
   - {matches: [{queryParams: [{name: a, value: x y}]}], to: web}

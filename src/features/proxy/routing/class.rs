@@ -68,6 +68,11 @@ impl Forwarding {
         request.peer.address.is_some_and(|address| is_in(&self.trusted, address))
     }
 
+    /// Whether the peer may describe its own client.
+    pub(super) fn believes(&self, request: &Request<'_>) -> bool {
+        self.believes_all || self.trusts(request)
+    }
+
     /// Sets the request's client, scheme and host from the headers that are believed.
     pub(super) fn identify(&self, request: &mut Request<'_>) {
         let fields = &request.head.fields;
@@ -83,7 +88,7 @@ impl Forwarding {
                 }
             }
         }
-        if (self.believes_all || self.trusts(request))
+        if self.believes(request)
             && let Some(scheme) = fields.elements("x-forwarded-proto").next_back()
         {
             request.is_https =

@@ -6,6 +6,8 @@ use std::sync::Arc;
 use http::Method;
 use percent_encoding::percent_decode_str;
 
+use super::class::Forwarding;
+use super::origin;
 use super::pattern::Pattern;
 use super::reply::Reply;
 use super::request::Request;
@@ -37,7 +39,11 @@ impl Expected {
 }
 
 impl Conditions {
-    pub(super) fn hold(&self, request: &Request<'_>) -> Result<bool, Reply> {
+    pub(super) fn hold(
+        &self,
+        request: &Request<'_>,
+        forwarding: &Forwarding,
+    ) -> Result<bool, Reply> {
         let fields = &request.head.fields;
         let is_grpc = || {
             request.head.method == Method::POST
@@ -52,10 +58,11 @@ impl Conditions {
         }
         for (name, expected) in &self.headers {
             let separator: &[u8] = if name.eq_ignore_ascii_case("cookie") { b"; " } else { b"," };
-            let value = match fields.get_all(name).count() {
+            let sent = match fields.get_all(name).count() {
                 0 | 1 => fields.get(name).map(Cow::Borrowed),
                 _ => fields.joined(name, separator).map(Cow::Owned),
             };
+            let value = origin::value(forwarding, request, name, sent);
             if !expected.accepts(value.as_deref())? {
                 return Ok(false);
             }

@@ -7,7 +7,7 @@ use super::policy::ExternalAuth;
 use super::request::Request;
 use super::route::Route;
 use super::snippet::Edit;
-use super::{path, variables};
+use super::{origin, path, variables};
 use crate::message::fields::{Fields, is, is_hop_by_hop, starts_with};
 use crate::message::head::{RequestHead, ResponseHead};
 
@@ -118,25 +118,14 @@ fn append_unless_empty(fields: &mut Fields, name: &str, value: &str) {
 fn forwarded_fields(route: &Route, matched: &Matched<'_>, request: &Request<'_>) -> Fields {
     let (class, sent) = (&route.policy.class, request.fields());
     let forwarding = &matched.server.map_or(class, |server| &server.class).forwarding;
-    let is_trusted = forwarding.trusts(request);
-    let is_believed = is_trusted || forwarding.believes_all;
-    let believed = |name| if is_believed { sent.text(name) } else { None };
-    let (client, scheme) = (request.client_text(), request.scheme());
+    let is_believed = forwarding.believes(request);
+    let scheme = request.scheme();
     let mut fields = sent.with_room_for();
     fields.append("Host", forwarding.original_host(request).unwrap_or(request.authority));
     if class.adds_request_id || sent.contains("x-request-id") {
         fields.append("X-Request-ID", request.id());
     }
-    fields.append("X-Real-IP", &*client);
-    if is_trusted || forwarding.passes_chain {
-        fields.append("X-Forwarded-For", variables::forwarded_chain(request));
-    } else {
-        fields.append("X-Forwarded-For", &*client);
-    }
-    let host = forwarding.original_host(request).or_else(|| believed("x-forwarded-host"));
-    fields.append("X-Forwarded-Host", host.unwrap_or(request.authority));
-    fields.append("X-Forwarded-Port", believed("x-forwarded-port").unwrap_or(&request.port()));
-    fields.append("X-Forwarded-Proto", scheme);
+    origin::describe(forwarding, request, |name, value| fields.append(name, value));
     if class.is_nginx {
         fields.append("X-Forwarded-Scheme", scheme);
         fields.append("X-Scheme", scheme);
@@ -230,17 +219,14 @@ impl Filter<'_> {
                     || is_any(&["x-forwarded-port", "x-forwarded-proto"])
                     || (policy.class.adds_original_uri && is(name, "x-original-uri"))
                     || (policy.class.is_nginx && starts_with(name, "x-original-forwarded-"))
-                    || ((policy.class.is_nginx || !self.is_believed)
-                        && is_any(&["x-scheme", "x-forwarded-scheme"]))
-                    || (!self.is_believed && starts_with(name, "x-forwarded-"))
+                    || (policy.class.is_nginx && is_any(&["x-scheme", "x-forwarded-scheme"]))
             }
-            Some(b's') => {
-                (self.has_client_auth || !self.is_believed) && starts_with(name, "ssl-client-")
-            }
-            Some(b'f') => !self.is_believed && is(name, "forwarded"),
+            Some(b's') => self.has_client_auth && starts_with(name, "ssl-client-"),
             _ => is_hop_by_hop(name) || is_any(&["host", "expect", "proxy", "http2-settings"]),
         };
         let mut from_auth = policy.access.external.iter().flat_map(|auth| &auth.response_headers);
-        is_own || from_auth.any(|own| is(name, own) || is(name, &own.replace('_', "-")))
+        is_own
+            || (!self.is_believed && origin::is_claim(name))
+            || from_auth.any(|own| is(name, own) || is(name, &own.replace('_', "-")))
     }
 }

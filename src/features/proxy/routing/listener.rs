@@ -82,7 +82,8 @@ impl Listener {
     /// Finds the match for a request, given the match key of its path.
     pub(super) fn find(&self, request: &Request<'_>, key: &str) -> Result<Option<&Entry>, Reply> {
         let mut hosts = covering_keys(&request.host).filter_map(|host| self.hosts.get(host));
-        hosts.find_map(|rules| rules.find(request, key).transpose()).transpose()
+        let forwarding = &self.settings.server.class.forwarding;
+        hosts.find_map(|rules| rules.find(request, forwarding, key).transpose()).transpose()
     }
 
     /// Returns the rule for a TLS or TCP connection, or for a UDP session.

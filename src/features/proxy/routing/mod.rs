@@ -17,6 +17,7 @@ mod gateway;
 pub(crate) mod htpasswd;
 pub(crate) mod listener;
 pub(crate) mod matched;
+mod origin;
 pub(crate) mod path;
 pub(crate) mod pattern;
 pub(crate) mod policy;

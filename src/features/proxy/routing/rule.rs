@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use foldhash::fast::FixedState;
 
+use super::class::Forwarding;
 use super::conditions::Conditions;
 use super::filters::{Filters, Step};
 use super::reply::Reply;
@@ -109,7 +110,12 @@ impl HostRules {
     }
 
     /// Finds the first match for a request, given the match key of its path.
-    pub(super) fn find(&self, request: &Request<'_>, key: &str) -> Result<Option<&Entry>, Reply> {
+    pub(super) fn find(
+        &self,
+        request: &Request<'_>,
+        forwarding: &Forwarding,
+        key: &str,
+    ) -> Result<Option<&Entry>, Reply> {
         let mut first = self.entries.len();
         let ends = (0..=key.len().min(self.stem_len_max)).rev();
         for end in ends.filter(|end| key.as_bytes().get(*end).is_none_or(|byte| *byte == b'/')) {
@@ -118,7 +124,7 @@ impl HostRules {
                 [0, first].map(|ix| self.by_stem.partition_point(|found| *found < (stem, ix)));
             for &(_, ix) in &self.by_stem[start..stop] {
                 let Selector { path, conditions, .. } = &*self.entries[ix].selector;
-                if path.matches(key)? && conditions.hold(request)? {
+                if path.matches(key)? && conditions.hold(request, forwarding)? {
                     first = ix;
                     break;
                 }

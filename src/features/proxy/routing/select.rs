@@ -1,14 +1,16 @@
 //! The choice of a request's backend and endpoint: canaries, affinity and hashing.
 
+use std::borrow::Cow;
 use std::sync::Arc;
 use std::time::SystemTime;
 
 use super::backend::{self, Backend, Choice, Protocol};
-use super::forward;
+use super::class::Class;
 use super::policy::{Affinity, BackendProtocol, Balance, Canary, HeaderMatch};
 use super::reply::Reply;
 use super::request::Request;
 use super::route::Route;
+use super::{forward, origin};
 
 /// Where a request goes.
 #[derive(Debug)]
@@ -66,7 +68,7 @@ pub(crate) fn select<'r>(
         let is_canary = match session {
             Some(session) if session.belongs_to(backend) => false,
             Some(session) if canary.is_sticky && session.belongs_to(&other.backend) => true,
-            Some(_) | None => asks_for(canary, request)?
+            Some(_) | None => asks_for(canary, &policy.class, request)?
                 .unwrap_or_else(|| random(canary.weight_total.into()) < u64::from(canary.weight)),
         };
         if is_canary {
@@ -125,16 +127,19 @@ fn is_grpc(request: &Request<'_>) -> bool {
 }
 
 /// Returns whether the request asks for the canary, or `None` if it leaves that to chance.
-fn asks_for(canary: &Canary, request: &Request<'_>) -> Result<Option<bool>, Reply> {
+fn asks_for(canary: &Canary, class: &Class, request: &Request<'_>) -> Result<Option<bool>, Reply> {
     let keyword = |value: &[u8]| match value {
         b"always" => Some(true),
         b"never" => Some(false),
         _ => None,
     };
-    let header = canary.header.as_ref();
-    let by_header = match header
-        .and_then(|(name, rule)| Some((rule, request.head.fields.get(name)?)))
-    {
+    let value = canary.header.as_ref().and_then(|(name, _)| {
+        let sent = request.head.fields.get(name).map(Cow::Borrowed);
+        // ingress-nginx reads the client's own forwarding headers.
+        if class.is_nginx { sent } else { origin::value(&class.forwarding, request, name, sent) }
+    });
+    let rule = canary.header.as_ref().map(|(_, rule)| rule);
+    let by_header = match rule.zip(value.as_deref()) {
         Some((HeaderMatch::Keywords, value)) => keyword(value),
         Some((HeaderMatch::Value(expected), value)) => {
             (value == expected.as_bytes()).then_some(true)
