@@ -28,9 +28,9 @@ pub(crate) struct Grace {
     until: Option<Instant>,
     /// The number of peers in the tables.
     count: usize,
-    /// The underlay addresses of current and recent peers. The map does not suffice, because it starts
-    /// empty whenever gossip is restarted.
-    addresses: Lingering<IpAddr>,
+    /// The subnets and underlay addresses of current and recent peers. The map does not suffice,
+    /// because it starts empty whenever gossip is restarted.
+    prefixes: Lingering<IpNetwork>,
 }
 
 /// Whether the grace period of a restart lasts, which also covers the local pods.
@@ -47,7 +47,13 @@ impl Grace {
         }
 
         self.count = peers.len();
-        self.addresses.follow(peers.iter().map(|peer| peer.underlay.ip()), ABSENCE_MAX, draft.now);
+
+        let subnets = peers.iter().flat_map(|peer| &peer.leases).copied();
+        let hosts = peers.iter().map(|peer| peer.underlay.ip().into());
+        self.prefixes.follow(subnets.chain(hosts), ABSENCE_MAX, draft.now);
+
+        let own = draft.lease.subnets();
+        self.prefixes.retain(|prefix| !own.contains(prefix));
     }
 
     /// Whether this daemon has just restarted, or a peer has just disappeared.
@@ -69,7 +75,7 @@ impl Grace {
     /// Returns the pod and underlay addresses of nodes that are absent but may still return.
     pub(super) fn absent(&self, draft: &Draft<'_>) -> Vec<IpNetwork> {
         let in_map = draft.map.absent(ABSENCE_MAX, draft.now).map(|(prefix, _)| prefix);
-        let former = self.addresses.gone().map(IpNetwork::from);
+        let former = self.prefixes.gone();
 
         // Before the first sync, any address may be a node's. Gossip may have lost its record of the lease.
         let is_alone = draft.phase != LeasePhase::Held && self.lasts(draft.run);
@@ -107,7 +113,7 @@ fn without(range: IpNetwork, part: IpNetwork) -> Vec<IpNetwork> {
 
 #[cfg(test)]
 mod tests {
-    use overlay::subnet::MemberState;
+    use overlay::subnet::{Claim, Lease, MemberState};
 
     use super::*;
     use crate::testing::Node;
@@ -161,6 +167,22 @@ mod tests {
         node.member(3).state = MemberState::Dead;
         assert_eq!(awaited_after(&mut node, 2), Awaited::Nodes);
         assert_eq!(awaited_after(&mut node, 3), Awaited::Nobody);
+    }
+
+    #[test]
+    fn the_subnet_of_a_peer_that_gossip_has_forgotten_is_absent_for_a_minute() {
+        let mut node = Node::new("").with_peer(2, "weft/9");
+        let subnet = "10.244.2.0/24".parse().unwrap();
+        let lease =
+            Lease { prefix: subnet, claim: Claim::Held, epoch: 1, fixed: false, contested: false };
+        node.member(2).leases = [lease].into();
+        node.plan();
+
+        node.gossip = std::sync::Arc::default();
+        node.wait(59);
+        assert!(node.plan().paths().absent.contains(&subnet));
+        node.wait(1);
+        assert!(!node.plan().paths().absent.contains(&subnet));
     }
 
     #[test]
