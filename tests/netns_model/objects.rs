@@ -13,7 +13,7 @@ use test_support::apiserver::{ApiServer, Store};
 use weft::lab::{Lab, UNDERLAY};
 
 use crate::manifests::{self, namespace_name, pod_name};
-use crate::testbed::Testbed;
+use crate::testbed::{Testbed, shell};
 
 /// It runs on the underlay's router.
 pub(crate) const API_SERVER: SocketAddrV4 =
@@ -72,7 +72,11 @@ impl Objects {
 
         if cluster.has(Feature::Kubernetes) {
             let store = Store::new(1);
-            let listener = lab.namespace(UNDERLAY)?.run(|| TcpListener::bind(API_SERVER))??;
+            let router = lab.namespace(UNDERLAY)?;
+
+            // The bridge drops segments above a node's new MTU, which would stall its open watches.
+            shell(&router, "sysctl -w net.ipv4.tcp_mtu_probing=1")?;
+            let listener = router.run(|| TcpListener::bind(API_SERVER))??;
             let server = ApiServer::serve(store.clone(), listener)?;
 
             let kubeconfig = lab.dir().join("kubeconfig");

@@ -5,8 +5,6 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use ipnetwork::IpNetwork;
-use model::route;
-use model_drivers::addresses::external;
 use plan::Plan;
 use plan::compile::Compiler;
 use plan::compile::exposure::Exposed;
@@ -15,7 +13,7 @@ use plan::outputs::host::{Interface, TableHost};
 use plan::paths::egress::EgressRules;
 use vswitch::service::Family;
 
-use crate::nat::Nat;
+use crate::nat::{Entry, Nat};
 use crate::packet::Packet;
 
 #[derive(Debug, Default)]
@@ -67,18 +65,18 @@ impl Kernel {
             let subnets = self.table.as_ref().map_or(&[][..], |table| &table.subnets);
             let changed = rules.pods_to_clean(&self.egress, subnets);
             let former = std::mem::replace(&mut self.egress, Arc::clone(rules));
-            let is_wrong = |pod, source| {
-                let allowed = rules.allows(pod, external(route::Family::V4), source);
+            let is_wrong = |Entry { client, server, source }| {
+                let allowed = rules.allows(client, server, source);
                 allowed.map_or_else(|| former.addresses().any(|old| old == source), |ok| !ok)
             };
-            self.nat.forget(|pod, source| changed.contains(&pod) && is_wrong(pod, source));
+            self.nat.forget(|entry| changed.contains(&entry.client) && is_wrong(entry));
         }
     }
 
     /// Masquerading forgets the connections of an address that the host loses.
     pub(crate) fn remove_address(&mut self, address: IpAddr) {
         self.links.retain(|link| link.ip() != address);
-        self.nat.forget(|_, source| source == address);
+        self.nat.forget(|entry| entry.source == address);
     }
 
     pub(crate) fn addresses(&self) -> impl Iterator<Item = IpAddr> {

@@ -13,6 +13,15 @@ pub(crate) struct Nat {
     replies: BTreeMap<Tuple, SocketAddr>,
 }
 
+/// The addresses of a translated connection.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Entry {
+    pub(crate) client: IpAddr,
+    pub(crate) server: IpAddr,
+    /// What the server sees instead of the client's.
+    pub(crate) source: IpAddr,
+}
+
 impl Nat {
     /// Returns the source address that the packet's connection already has.
     pub(crate) fn source_of(&self, packet: &Packet) -> Option<IpAddr> {
@@ -39,8 +48,12 @@ impl Nat {
         Some(Packet { to: *self.replies.get(&packet.tuple())?, ..packet })
     }
 
-    pub(crate) fn forget(&mut self, is_stale: impl Fn(IpAddr, IpAddr) -> bool) {
-        self.requests.retain(|tuple, own| !is_stale(tuple.from.ip(), own.ip()));
-        self.replies.retain(|tuple, client| !is_stale(client.ip(), tuple.to.ip()));
+    pub(crate) fn forget(&mut self, is_stale: impl Fn(Entry) -> bool) {
+        self.requests.retain(|tuple, own| {
+            !is_stale(Entry { client: tuple.from.ip(), server: tuple.to.ip(), source: own.ip() })
+        });
+        self.replies.retain(|tuple, client| {
+            !is_stale(Entry { client: client.ip(), server: tuple.from.ip(), source: tuple.to.ip() })
+        });
     }
 }
