@@ -116,6 +116,7 @@ fn another_implementations_policy_gets_a_warning() {
     assert!(output.contains("ranges]: not enforced: move it"), "{output}");
     assert!(output.contains("plugins]: not enforced"), "{output}");
     assert!(output.contains("LoginPolicy a: not enforced"), "{output}");
+    assert!(output.contains("pass --ignore-foreign=konghq.com/plugins"), "{output}");
 }
 
 fn objects(row: &str) -> Vec<Value> {

@@ -91,7 +91,20 @@ fn a_gateway_is_programmed_once_its_service_serves_and_then_nothing_is_written()
             port: Some(service["spec"]["ports"][0]["targetPort"].clone()),
             ..Request::default()
         };
-        assert_eq!(Call::new(&SITE, request).send().await.status(), "200");
+        let expect_status = async |status| {
+            let has_it = async || Call::new(&SITE, request.clone()).send().await.status() == status;
+            assert!(eventually(has_it).await, "expected {status}");
+        };
+        expect_status("200").await;
+
+        let metadata = json!({"namespace": SITE.namespace(), "name": "login"});
+        let spec = json!({"targetRefs": [{"kind": "HTTPRoute", "name": "main"}]});
+        store.set("securitypolicies", &json!({"metadata": metadata, "spec": spec}));
+        let route = ("httproutes", "/status/parents/0");
+        expect_reason(&store, route, "ResolvedRefs", "InvalidKind").await;
+        expect_status("500").await;
+        store.delete("securitypolicies", &SITE.namespace(), "login");
+        expect_reason(&store, route, "ResolvedRefs", "ResolvedRefs").await;
 
         // The absent kind is polled in two versions, so this lasts at least one interval.
         let start = store.requests().len();

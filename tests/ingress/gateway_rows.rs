@@ -2,7 +2,7 @@
 //!
 //! A row has the Gateway `main`, with the listeners `http` on `<port0>` and `https` on `<port1>`, and
 //! may use ports up to `<port9>`. Routes and ListenerSets belong to it by default. In a rule,
-//! `to: SERVICE` stands for a single backend.
+//! `to: SERVICE` stands for a single backend. A LoginPolicy belongs to another implementation.
 
 use serde_json::{Value, json};
 
@@ -41,7 +41,8 @@ fn object(title: &str, mut spec: Value, first_port: u16) -> Value {
         Some((namespace, name)) => json!({"namespace": namespace, "name": name}),
         None => json!({"name": name}),
     };
-    json!({"apiVersion": "gateway.networking.k8s.io/v1", "kind": kind, "metadata": metadata, "spec": spec})
+    let group = if kind == "LoginPolicy" { "example.com" } else { "gateway.networking.k8s.io" };
+    json!({"apiVersion": format!("{group}/v1"), "kind": kind, "metadata": metadata, "spec": spec})
 }
 
 /// Flattens a report into the form of [`Row::status`]. Names in `namespace` are given without it.

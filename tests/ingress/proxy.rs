@@ -88,7 +88,7 @@ impl Files {
     /// Returns the report of `weft ingress check`, given the flags of `serve`.
     pub(crate) async fn check(&self, flags: &[String]) -> Result<Value> {
         let flags = flags.iter().filter(|flag| {
-            ["--allow-snippets", "--configmap", "--nginx-controller"]
+            ["--allow-snippets", "--configmap", "--ignore-foreign", "--nginx-controller"]
                 .iter()
                 .any(|name| flag.starts_with(name))
         });

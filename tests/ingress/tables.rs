@@ -27,6 +27,8 @@ tables!(
     cors,
     error_pages,
     external_auth,
+    foreign,
+    foreign_ignored,
     forwarding,
     gateway_filters,
     gateway_matches,

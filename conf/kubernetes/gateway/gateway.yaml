@@ -15,6 +15,22 @@ rules:
     resources: [gatewayclasses/status, gateways/status, listenersets/status, backendtlspolicies/status,
       httproutes/status, grpcroutes/status, tlsroutes/status, tcproutes/status, udproutes/status]
     verbs: [patch]
+  # Other implementations' access controls close their routes.
+  - apiGroups: [gateway.envoyproxy.io]
+    resources: [clienttrafficpolicies, envoyextensionpolicies, securitypolicies]
+    verbs: [list, watch]
+  - apiGroups: [gateway.kgateway.dev]
+    resources: [trafficpolicies]
+    verbs: [list, watch]
+  - apiGroups: [kuadrant.io]
+    resources: [authpolicies]
+    verbs: [list, watch]
+  - apiGroups: [networking.gke.io]
+    resources: [gcpbackendpolicies]
+    verbs: [list, watch]
+  - apiGroups: [security.istio.io]
+    resources: [authorizationpolicies]
+    verbs: [list, watch]
   # The proxy creates its class, because the CRDs may be installed after Weft.
   - {apiGroups: [gateway.networking.k8s.io], resources: [gatewayclasses], verbs: [create]}
 ---

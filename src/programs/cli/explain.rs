@@ -111,7 +111,7 @@ pub(super) struct ExplainArgs {
 pub(super) fn run(arguments: &ExplainArgs, out: &mut impl Write) -> Result<()> {
     ensure!(
         !arguments.routes.is_given() || (arguments.url.is_some() && arguments.manifests.is_some()),
-        "--allow-snippets, --configmap, --default-backend and --nginx-controller need --url and --manifests"
+        "--allow-snippets, --configmap, --default-backend, --ignore-foreign and --nginx-controller need --url and --manifests"
     );
     if let Some(url) = &arguments.url {
         let is_default = arguments.socket == Path::new(cni::config::DEFAULT_SOCKET);

@@ -44,7 +44,7 @@ impl Offline {
         manifests.apply(Scan::Found(conf::source::read(path)?));
         manifests.objects.state = read_manifests(path, config, Pods::OfWorkloads)?.state;
         manifests.import_own_exports();
-        let compiled = Compiler::new(arguments.options()).compile(&mut manifests.objects);
+        let compiled = arguments.compiler(arguments.options()).compile(&mut manifests.objects);
         Ok(Self { compiled, state: manifests.objects.state })
     }
 

@@ -13,6 +13,7 @@ mod objects;
 mod options;
 mod parsed;
 mod paths;
+mod protections;
 mod reader;
 mod references;
 mod resources;
@@ -37,6 +38,7 @@ pub use self::known::Support;
 pub use self::objects::{Exposure, GatewayObjects, Ingresses, Objects, Target};
 pub use self::options::{Binding, Options};
 use self::parsed::Parsed;
+use self::protections::Ignored;
 pub use self::reader::Finding;
 use self::reader::Reader;
 pub use self::references::NO_ENDPOINT;
@@ -51,6 +53,7 @@ use super::routing::table::host_key;
 #[derive(Debug)]
 pub struct Compiler {
     options: Options,
+    ignored: Ignored,
     weft: Arc<Dialect>,
     nginx: Globals,
     /// The policy for requests that go to `--default-backend` because no host matches.
@@ -83,6 +86,7 @@ impl Compiler {
         Self {
             nginx: config_map::read(&inputs, &options),
             options,
+            ignored: Ignored::default(),
             weft,
             fallback,
             inputs,
@@ -96,6 +100,13 @@ impl Compiler {
             references: References::default(),
             gateways: GatewayCompiler::default(),
         }
+    }
+
+    /// Names the annotations and kinds of policy of other proxies that do not close their routes.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn ignoring(self, names: Vec<String>) -> Self {
+        Self { ignored: Ignored(names), ..self }
     }
 
     /// Takes note of changed Services and Secrets. Returns whether the table is now out of date.
@@ -126,8 +137,13 @@ impl Compiler {
         let are_all_stale = self.update_classes(objects);
         self.update_ingresses(objects, are_all_stale);
         let Self { options, references, latest, .. } = self;
-        let (gateways, ports) =
-            self.gateways.compile(objects, references, (&self.weft.class, options.binding));
+        let (gateways, ports) = self.gateways.compile(
+            objects,
+            references,
+            &self.weft.class,
+            options.binding,
+            &self.ignored,
+        );
         (latest.table.gateways, latest.ports) = (Arc::new(gateways), Arc::new(ports));
         latest.outcomes = self.gateways.outcomes.clone();
         let (state, config_maps) = (&objects.state, &objects.config_maps);
@@ -250,11 +266,9 @@ impl Compiler {
                         && known.flavor == flavor
                         && Arc::ptr_eq(&known.dialect, dialect)
                 });
-                Entry::Served(
-                    known
-                        .cloned()
-                        .unwrap_or_else(|| Arc::new(Parsed::new(ingress, flavor, dialect))),
-                )
+                Entry::Served(known.cloned().unwrap_or_else(|| {
+                    Arc::new(Parsed::new(ingress, flavor, dialect, &self.ignored))
+                }))
             }
         }
     }

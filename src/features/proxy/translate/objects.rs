@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use objects::cluster::gateway::{Key, Kind, Object};
+use objects::cluster::gateway::{Key, Kind, Object, Protection};
 use objects::cluster::parse::ingress::{Ingress, IngressClass};
 use objects::cluster::{ClusterState, ObjectName};
 
@@ -71,6 +71,9 @@ impl Ingresses {
 pub struct GatewayObjects {
     all: BTreeMap<Key, Arc<Object>>,
     changed: BTreeSet<Key>,
+    /// By the file or the object that has them.
+    protections: BTreeMap<String, Vec<Protection>>,
+    has_new_protections: bool,
     /// The Service of each Gateway that has one.
     pub exposures: BTreeMap<ObjectName, Exposure>,
     /// The ports that the proxy cannot open, each with the cause.
@@ -112,6 +115,23 @@ impl GatewayObjects {
         };
         self.changed.insert(key);
         true
+    }
+
+    /// Replaces the protections from a file or an object, and returns whether that changes them.
+    pub fn set_protections(&mut self, origin: String, protections: Vec<Protection>) -> bool {
+        let before = self.protections.remove(&origin).unwrap_or_default();
+        let is_changed = before != protections;
+        if !protections.is_empty() {
+            self.protections.insert(origin, protections);
+        }
+
+        self.has_new_protections |= is_changed;
+        is_changed
+    }
+
+    /// Returns all protections, if any have changed since the last call.
+    pub(super) fn take_protections(&mut self) -> Option<impl Iterator<Item = &Protection>> {
+        std::mem::take(&mut self.has_new_protections).then(|| self.protections.values().flatten())
     }
 
     /// Whether a port could not be opened. Publishing the table again retries it.

@@ -8,6 +8,7 @@ use objects::cluster::parse::ingress::{Ingress, IngressBackend, IngressPath, Pat
 
 use super::annotations::{self, Annotated, Dialect, Role, Wishes};
 use super::class::Flavor;
+use super::protections::Ignored;
 use super::reader::Finding;
 use super::{known, paths};
 use crate::routing::policy::Policy;
@@ -29,8 +30,13 @@ pub(crate) struct Parsed {
 }
 
 impl Parsed {
-    pub(super) fn new(ingress: &Arc<Ingress>, flavor: Flavor, dialect: &Arc<Dialect>) -> Self {
-        let annotated = annotations::read(ingress, flavor, dialect);
+    pub(super) fn new(
+        ingress: &Arc<Ingress>,
+        flavor: Flavor,
+        dialect: &Arc<Dialect>,
+        ignored: &Ignored,
+    ) -> Self {
+        let annotated = annotations::read(ingress, flavor, dialect, ignored);
         let errors: Vec<String> = ingress.problems.iter().map(ToString::to_string).collect();
         let blocking = annotated.findings.iter().filter(|finding| finding.blocks).map(describe);
         let fault = errors.iter().cloned().chain(blocking).next().map(Arc::from);

@@ -2,10 +2,12 @@
 
 use std::collections::BTreeMap;
 
+use objects::cluster::gateway::is_protective;
 use objects::cluster::parse::ingress::Ingress;
 use serde::{Deserialize, Serialize};
 
 use super::known::{self, Support};
+use super::protections::Ignored;
 
 const PREFIX: &str = "nginx.ingress.kubernetes.io/";
 
@@ -140,6 +142,18 @@ impl<'a> Reader<'a> {
                     known::annotation(name, value.trim()).unwrap_or(unknown),
                 ),
                 Err(status) => self.list(key, status),
+            }
+        }
+    }
+
+    /// Rejects the added annotations that are another proxy's access controls.
+    pub(super) fn reject_foreign(&mut self, ingress: &Ingress, ignored: &Ignored) {
+        for ((key, value), finding) in ingress.annotations.iter().zip(&mut self.findings) {
+            let is_own = key.starts_with(PREFIX) || key.starts_with(LEGACY_PREFIX);
+            if !is_own && is_protective(key, value) {
+                finding.status = Support::Rejected;
+                finding.reason = format!("it {}", ignored.consequence(key));
+                finding.blocks = !ignored.has(key);
             }
         }
     }

@@ -8,7 +8,7 @@ use clap::{ArgGroup, Args, ValueEnum};
 use conf::cluster::{ObjectName, names};
 use conf::{NodeConfig, ObjectSource};
 use ipnetwork::IpNetwork;
-use proxy::translate::{Binding, Options};
+use proxy::translate::{Binding, Compiler, Options};
 
 use crate::admin::DEFAULT_SOCKET;
 
@@ -18,6 +18,10 @@ pub struct RouteArgs {
     /// Translate the nginx snippets of Ingresses instead of closing their routes
     #[arg(long)]
     allow_snippets: bool,
+
+    /// Serve routes without this annotation or kind of policy of another proxy, or without `all`, instead of closing them (repeatable)
+    #[arg(long, value_name = "NAME", value_delimiter = ',')]
+    ignore_foreign: Vec<String>,
 
     /// ingress-nginx's ConfigMap, which applies to its classes [default: the one with its usual name]
     #[arg(long, value_name = "NAMESPACE/NAME", value_parser = object_name)]
@@ -39,10 +43,15 @@ pub struct RouteArgs {
 impl RouteArgs {
     pub fn is_given(&self) -> bool {
         self.allow_snippets
+            || !self.ignore_foreign.is_empty()
             || self.configmap.is_some()
             || self.default_backend.is_some()
             || !self.nginx_controller.is_empty()
             || !self.nginx_class.is_empty()
+    }
+
+    pub(crate) fn compiler(&self, options: Options) -> Compiler {
+        Compiler::new(options).ignoring(self.ignore_foreign.clone())
     }
 
     pub(crate) fn options(&self) -> Options {
@@ -202,6 +211,10 @@ impl ServeArgs {
             trusted: self.trusted_proxy.clone(),
             ..self.routes.options()
         }
+    }
+
+    pub(super) fn compiler(&self) -> Compiler {
+        self.routes.compiler(self.options())
     }
 
     /// Returns the directory that systemd provides, or else one beside the admin socket.

@@ -17,7 +17,6 @@ use futures_util::FutureExt as _;
 use futures_util::future::select_all;
 use proxy::live::{Live, Publisher};
 use proxy::server::{Proxy, Settings};
-use proxy::translate::Compiler;
 use rustix::io::Errno;
 use rustix::process::{Gid, Uid, geteuid};
 use rustix::thread::{self as kernel, CapabilitySet, CapabilitySets};
@@ -67,7 +66,7 @@ pub(super) async fn run_child(arguments: &ServeArgs, config: &NodeConfig) -> Res
     let (feed, listeners, resolver, binder) =
         Feed::open(socket.try_clone()?).context("--child is for internal use")?;
     let live = Arc::<Live>::default();
-    let publisher = Publisher::new(Compiler::new(arguments.options()), Arc::clone(&live), binder);
+    let publisher = Publisher::new(arguments.compiler(), Arc::clone(&live), binder);
     let (manifests, (sender, ended)) = (Manifests::new(config), oneshot::channel());
     thread::Builder::new()
         .name("weft-routes".into())
@@ -107,7 +106,7 @@ pub(super) async fn run_in_cluster(arguments: &ServeArgs) -> Result<()> {
         &api.map_err(anyhow::Error::msg)?,
         &arguments.options(),
         publish,
-        Publisher::new(Compiler::new(arguments.options()), Arc::clone(&live), InPod),
+        Publisher::new(arguments.compiler(), Arc::clone(&live), InPod),
     )?;
     serve(arguments, (live, listeners, Resolver::default()), || Ok(()), termination).await
 }

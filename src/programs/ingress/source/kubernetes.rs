@@ -7,7 +7,7 @@ use std::{io, thread};
 use conf::cluster::gateway::{GROUP, Key, Kind as GatewayKind};
 use conf::cluster::parse::config_map::{ConfigMap, config_map_of_api};
 use conf::cluster::parse::ingress::{class_of_api, ingress_of_api, load_balancer_addresses};
-use conf::cluster::parse::{gateway_of_api, parse_api};
+use conf::cluster::parse::{gateway_of_api, parse_api, protections_of_api};
 use conf::cluster::{Authority, Change, ClusterState, ObjectKey, ObjectKind, ServiceConfig};
 use conf::source::kubernetes::Api;
 use conf::source::kubernetes::mirror::{self, Event};
@@ -16,6 +16,7 @@ use proxy::live::Publisher;
 use proxy::translate::{Objects, Options, USUAL_NAME};
 use tokio::sync::{mpsc, watch};
 
+use super::foreign::{FOREIGN_KINDS, ForeignKind};
 pub(crate) use super::write_back::Publish;
 use super::{pending, write_back};
 use crate::gateway::{self, Observed};
@@ -35,6 +36,7 @@ enum Kind {
     Class,
     ConfigMap,
     Gateway(GatewayKind),
+    Foreign(&'static ForeignKind),
     /// The CRD of GatewayClass, which names the installed release.
     Definition,
     Other(ObjectKind),
@@ -48,6 +50,7 @@ impl Kind {
             Self::Ingress => (NETWORKING, "ingresses"),
             Self::Class => (NETWORKING, "ingressclasses"),
             Self::Gateway(kind) => ("apis/gateway.networking.k8s.io/v1", kind.plural()),
+            Self::Foreign(kind) => (kind.root, kind.plural),
             Self::Definition => ("apis/apiextensions.k8s.io/v1", "customresourcedefinitions"),
             Self::Other(ObjectKind::Namespace) => ("api/v1", "namespaces"),
             Self::ConfigMap => ("api/v1", "configmaps"),
@@ -97,6 +100,10 @@ pub(crate) fn start(
                     sender,
                     wrap,
                 ));
+                continue;
+            }
+            Kind::Foreign(_) => {
+                tokio::spawn(mirror::run_optional(api, vec![path], sender, wrap));
                 continue;
             }
             Kind::Other(ObjectKind::Secret) => SECRETS,
@@ -164,6 +171,10 @@ fn streams(namespaces: &[String], options: &Options, publish: &Publish) -> Vec<S
                 if kind == GatewayKind::GatewayClass { "" } else { namespace },
                 true,
             );
+        }
+        // The role of release 0.1.2 cannot list them, which the proxy reports.
+        for kind in FOREIGN_KINDS.iter().filter(|_| publish.gateway_namespace.is_some()) {
+            add(Kind::Foreign(kind), namespace, false);
         }
         // The role of release 0.1.1 cannot list them. An annotation that names one then closes its routes.
         add(Kind::ConfigMap, namespace, false);
@@ -273,7 +284,15 @@ impl Mirror {
                 );
                 let stored = object.as_ref().zip(parsed.as_ref().map(|parsed| parsed.generation));
                 self.observed.send_modify(|observed| observed.set_object(key.clone(), stored));
-                return gateways.set(key, parsed.map(Arc::new));
+
+                let protections = object.map(|object| protections_of_api(kind.as_str(), &object));
+                return gateways.set_protections(key.to_string(), protections.unwrap_or_default())
+                    | gateways.set(key, parsed.map(Arc::new));
+            }
+            Kind::Foreign(ForeignKind { name, .. }) => {
+                let protections = object.map(|object| protections_of_api(name, &object));
+                return gateways
+                    .set_protections(format!("{name} {id}"), protections.unwrap_or_default());
             }
             Kind::Definition => {
                 self.observed.send_modify(|observed| observed.set_definition(object.as_ref()));

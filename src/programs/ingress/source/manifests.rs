@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use clusterset::imports::{Imports, Sources};
 use conf::NodeConfig;
-use conf::cluster::gateway::{self, Key, Kind};
+use conf::cluster::gateway::{self, Key, Kind, Protection};
 use conf::cluster::parse::config_map::ConfigMap;
 use conf::cluster::parse::ingress::{HttpObject, Ingress, IngressClass};
 use conf::cluster::parse::{self, ProxyObjects, parse_for_proxy};
@@ -35,6 +35,10 @@ struct OwnObjects {
     classes: Definitions<IngressClass>,
     /// The warnings about policies that are not enforced, by file.
     foreign_policies: BTreeMap<String, Vec<String>>,
+    /// By file.
+    protections: BTreeMap<String, Vec<Protection>>,
+    /// The files whose protections may have changed.
+    changed: BTreeSet<String>,
     /// For each of [`Kind::ALL`].
     gateway: [Definitions<Arc<gateway::Object>>; Kind::ALL.len()],
     /// `None` stands for an invalid one.
@@ -110,6 +114,10 @@ impl Manifests {
             }
             errors.extend(definitions.duplicates(kind.as_str()));
         }
+        for file in std::mem::take(&mut self.own.changed) {
+            let protections = self.own.protections.get(&file).cloned().unwrap_or_default();
+            gateways.set_protections(file, protections);
+        }
         *warnings = self.own.config_maps.duplicates("ConfigMap").collect();
         warnings.extend(self.own.foreign_policies.values().flatten().cloned());
         let directory = self.directory.lock();
@@ -141,7 +149,7 @@ impl OwnObjects {
 
     /// Parses a file, and returns the objects that are not the proxy's own.
     fn read(&mut self, file: &str, text: &str) -> parse::Manifests {
-        let (manifests, ProxyObjects { http, config_maps, mut gateway, .. }) =
+        let (manifests, ProxyObjects { http, config_maps, mut gateway, mut protections, .. }) =
             parse_for_proxy(text);
         self.foreign_policies.remove(file);
         for policy in manifests.ignored.iter().filter(|ignored| ignored.is_gateway_policy()) {
@@ -153,6 +161,19 @@ impl OwnObjects {
         let titles = || manifests.refused.iter().map(|refused| &refused.title);
         // A document that cannot be identified may be any of the previous objects.
         let keeps_missing = titles().any(|title| title.kind.is_empty() || title.name.is_empty());
+
+        // An invalid document may have been one of the previous protections.
+        let previous = self.protections.remove(file).filter(|_| !manifests.refused.is_empty());
+        if keeps_missing && previous.is_none() {
+            protections.extend(unreadable::protection_stand_in(file, text));
+        }
+        let lost = previous.into_iter().flatten().filter(|old| !protections.contains(old));
+        protections.extend(Vec::from_iter(lost));
+        if !protections.is_empty() {
+            self.protections.insert(file.to_owned(), protections);
+        }
+        self.changed.insert(file.to_owned());
+
         let (mut ingresses, mut classes) = (Vec::new(), Vec::new());
         for object in http {
             match object {
@@ -270,6 +291,25 @@ mod tests {
             let expected = report(&mut start(), files.values().cloned().collect());
             assert_eq!(report(&mut running, vec![found]), expected, "step {step}");
         }
+    }
+
+    #[test]
+    fn a_syntax_error_does_not_open_what_a_foreign_policy_has_closed() {
+        let file = |file: &str, text: &str| Found::Text { file: file.into(), text: text.into() };
+        let routes = "{apiVersion: gateway.networking.k8s.io/v1, kind: Gateway, metadata: {name: edge}, \
+            spec: {gatewayClassName: weft, listeners: [{name: a, port: 80, protocol: HTTP}]}}\n---\n\
+            {apiVersion: gateway.networking.k8s.io/v1, kind: HTTPRoute, metadata: {name: admin}, \
+            spec: {parentRefs: [{name: edge}], rules: [{backendRefs: [{name: web, port: 80}]}]}}";
+        let policy = "{apiVersion: example.com/v1, kind: LoginPolicy, metadata: {name: a}, \
+            spec: {targetRefs: [{kind: HTTPRoute, name: admin}]}}";
+
+        let mut running = start();
+        let mut is_closed = |found| report(&mut running, vec![found]).contains("routes are closed");
+        assert!(!is_closed(file("routes.yaml", routes)));
+        assert!(is_closed(file("policy.yaml", policy)));
+        assert!(is_closed(file("policy.yaml", "{")));
+        assert!(!is_closed(Found::Gone { file: "policy.yaml".into() }));
+        assert!(is_closed(file("policy.yaml", policy.trim_end_matches('}'))));
     }
 
     #[test]

@@ -1,6 +1,7 @@
 //! Where the proxy's objects come from.
 
 mod definitions;
+mod foreign;
 pub(super) mod kubernetes;
 pub(super) mod manifests;
 mod pending;

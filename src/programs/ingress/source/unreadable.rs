@@ -5,7 +5,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use conf::cluster::gateway::{self, Key, Kind, Spec, TlsPolicy};
+use conf::cluster::gateway::{self, Key, Kind, Protection, Spec, Target, TlsPolicy};
 use conf::cluster::parse::ingress::{HttpObject, Ingress};
 use conf::cluster::parse::{FieldProblem, parse_for_proxy};
 use conf::cluster::{ObjectName, linked, names};
@@ -55,35 +55,12 @@ pub(super) fn stand_in(
 /// Returns an invalid BackendTLSPolicy for all Services that the unreadable documents of `text` may
 /// protect with TLS or authentication. Gateways then send them no requests.
 pub(super) fn gateway_stand_in(file: &str, text: &str) -> Option<gateway::Object> {
-    let is_protective = |document: &&str| {
-        words(document)
-            .any(|word| ["BackendTLSPolicy", "ExternalAuth", "ExtensionRef"].contains(&word))
-    };
-    let is_unreadable = |document: &&str| {
-        parse_for_proxy(document)
-            .0
-            .refused
-            .iter()
-            .any(|refused| refused.title.kind.is_empty() || refused.title.name.is_empty())
-    };
-    let mut targets = Vec::new();
-    for document in text.split("\n---").filter(is_protective).filter(is_unreadable) {
-        let values = |key| {
-            words(document)
-                .zip(words(document).skip(1))
-                .filter(move |pair| pair.0 == key)
-                .map(|pair| pair.1)
-        };
-        let (names, namespaces) = (
-            BTreeSet::from_iter(values("name")),
-            BTreeSet::from_iter(values("namespace").chain(["default"])),
-        );
-        let all = namespaces
-            .iter()
-            .flat_map(|namespace| names.iter().map(|name| ObjectName::new(*namespace, *name)));
-        let all = all.flat_map(|id| [(linked::derived_id(&id), None), (id, None)]);
-        targets.extend(all.take(2 * PATHS_MAX - targets.len()));
-    }
+    let is_protective =
+        |word: &str| ["BackendTLSPolicy", "ExternalAuth", "ExtensionRef"].contains(&word);
+    let services = mentioned(text, |document| words(document).any(is_protective));
+    let targets = services.into_iter().flat_map(|id| [(linked::derived_id(&id), None), (id, None)]);
+    let targets = Vec::from_iter(targets);
+
     (!targets.is_empty()).then(|| gateway::Object {
         key: Key { kind: Kind::BackendTlsPolicy, id: ObjectName::new(NAMESPACE, file) },
         // As the oldest, it wins against readable policies.
@@ -93,6 +70,47 @@ pub(super) fn gateway_stand_in(file: &str, text: &str) -> Option<gateway::Object
         errors: vec!["the file has a syntax error, and may protect this Service".into()],
         warnings: Vec::new(),
     })
+}
+
+/// Returns a protection for the objects that another implementation's unreadable policy may target.
+pub(super) fn protection_stand_in(file: &str, text: &str) -> Option<Protection> {
+    let is_policy =
+        |document: &str| document.contains("targetRef") && !document.contains("BackendTLSPolicy");
+    let targets = mentioned(text, is_policy).into_iter().map(|id| Target {
+        namespace: Some(id.namespace),
+        name: Some(id.name),
+        ..Target::default()
+    });
+    let targets = Vec::from_iter(targets);
+
+    let title = format!("the unreadable policy in {file}");
+    (!targets.is_empty()).then(|| Protection { name: file.into(), title, targets })
+}
+
+/// Returns the objects that the selected unreadable documents of `text` may refer to.
+fn mentioned(text: &str, is_selected: impl Fn(&str) -> bool) -> Vec<ObjectName> {
+    let is_unreadable = |document: &str| {
+        let refused = parse_for_proxy(document).0.refused;
+        refused.iter().any(|refused| refused.title.kind.is_empty() || refused.title.name.is_empty())
+    };
+
+    let mut found = Vec::new();
+    for document in text.split("\n---").filter(|it| is_selected(it) && is_unreadable(it)) {
+        let values = |key| {
+            words(document)
+                .zip(words(document).skip(1))
+                .filter(move |pair| pair.0 == key)
+                .map(|pair| pair.1)
+        };
+        let names = BTreeSet::from_iter(values("name"));
+        let namespaces = BTreeSet::from_iter(values("namespace").chain(["default"]));
+
+        let all = namespaces
+            .iter()
+            .flat_map(|namespace| names.iter().map(|name| ObjectName::new(*namespace, *name)));
+        found.extend(all.take(PATHS_MAX - found.len()));
+    }
+    found
 }
 
 fn words(text: &str) -> impl Iterator<Item = &str> + Clone {

@@ -11,6 +11,7 @@ use super::meta::{Meta, meta};
 use super::reader::{Fields, Findings, Item, Report};
 use super::tree::Node;
 use super::{ApiObject, FieldProblem, Origin};
+use crate::cluster::gateway::is_protective;
 use crate::cluster::names;
 use crate::cluster::object::ObjectName;
 
@@ -223,8 +224,10 @@ fn ingress(mut object: Fields<'_>, is_beta: bool) -> Option<Ingress> {
     let mut text = |name| metadata.get(name).and_then(|item| item.text());
     let annotations = meta.annotations.iter().map(|(key, value)| {
         // Others, such as kubectl's copy of the whole object, would only use memory.
-        let is_kept = key.contains("ingress") || key.starts_with("weft.io/");
-        (Box::from(*key), value.text().filter(|_| is_kept).unwrap_or_default().into())
+        let is_kept = |text: &&str| {
+            key.contains("ingress") || key.starts_with("weft.io/") || is_protective(key, text)
+        };
+        (Box::from(*key), value.text().filter(is_kept).unwrap_or_default().into())
     });
     let mut ingress = Ingress {
         id: meta.id(),

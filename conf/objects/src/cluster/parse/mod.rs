@@ -55,7 +55,7 @@ use self::tree::{Node, Value};
 pub use self::workload::Workload;
 pub(crate) use self::workload::Workloads;
 use super::egress::EgressAddress;
-use super::gateway::{Kind as GatewayKind, Object as GatewayObject};
+use super::gateway::{Kind as GatewayKind, Object as GatewayObject, Protection};
 use super::linked::ServiceExport;
 use super::object::{Object, ObjectKind, Pod};
 
@@ -231,14 +231,18 @@ pub struct ProxyObjects {
     pub config_maps: Vec<ConfigMap>,
     /// The objects of Gateway API.
     pub gateway: Vec<GatewayObject>,
+    /// Other implementations' policies and annotations for those.
+    #[doc(hidden)]
+    pub protections: Vec<Protection>,
 }
 
 /// Like [`parse`], and also returns the proxy's objects. Unlike the other functions, it rejects
 /// invalid ConfigMaps.
 pub fn parse_for_proxy(text: &str) -> (Manifests, ProxyObjects) {
     let parser = Parser { reads_config_maps: true, ..Parser::default() };
-    let Parser { manifests, http, config_maps, gateway, .. } = parse_documents(text, parser);
-    (manifests, ProxyObjects { http, config_maps, gateway })
+    let Parser { manifests, http, config_maps, gateway, protections, .. } =
+        parse_documents(text, parser);
+    (manifests, ProxyObjects { http, config_maps, gateway, protections })
 }
 
 fn parse_documents(text: &str, mut parser: Parser) -> Parser {
@@ -280,6 +284,7 @@ struct Parser {
     workloads: Workloads,
     http: Vec<HttpObject>,
     gateway: Vec<GatewayObject>,
+    protections: Vec<Protection>,
     egress: Vec<egress::Declared>,
     exports: Vec<ServiceExport>,
     reads_config_maps: bool,
@@ -334,9 +339,13 @@ impl Parser {
             if let Some(pod) = &pod {
                 self.workloads.add(kind, node, Arc::clone(pod));
             }
-            let reason =
-                if gateway::is_policy(node) { FOREIGN_POLICY } else { why_ignored(group, kind) }
-                    .to_owned();
+            self.protections.extend(gateway::protections(kind, node));
+            let reason = if gateway::is_policy(kind, node) {
+                FOREIGN_POLICY
+            } else {
+                why_ignored(group, kind)
+            }
+            .to_owned();
             return self.manifests.ignored.push(Ignored { title, line: node.line, reason, pod });
         };
         // Consumers select errors by kind, so the title has the correct spelling.
@@ -441,6 +450,7 @@ impl Parser {
     fn read_gateway(&mut self, kind: GatewayKind, node: &Node, mistake: Option<FieldProblem>) {
         let (found, problems) = gateway::read(kind, node, Origin::File, mistake);
         self.gateway.extend(found);
+        self.protections.extend(gateway::protections(kind.as_str(), node));
         self.record_for_proxy(title_of(node, kind.as_str()), node.line, problems);
     }
 
@@ -636,6 +646,12 @@ pub fn parse_api(kind: ObjectKind, object: &ApiObject) -> Result<Accepted, Box<R
 #[doc(hidden)]
 pub fn gateway_of_api(kind: GatewayKind, object: &ApiObject) -> Option<GatewayObject> {
     gateway::read(kind, &object.0, Origin::Api, None).0
+}
+
+/// Returns the protections that an object from an API server is, or has as annotations.
+#[doc(hidden)]
+pub fn protections_of_api(kind: &str, object: &ApiObject) -> Vec<Protection> {
+    gateway::protections(kind, &object.0)
 }
 
 /// Parses a ServiceExport from an API server. Returns `None` if it is invalid.

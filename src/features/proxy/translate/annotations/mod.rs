@@ -15,6 +15,7 @@ use objects::cluster::parse::ingress::Ingress;
 use self::host::HostWishes;
 use self::upstream::TlsWishes;
 use super::class::Flavor;
+use super::protections::Ignored;
 use super::reader::{Defaults, Finding, Reader};
 use super::snippet::{self, Context, Overrides};
 use super::{known, values};
@@ -132,7 +133,12 @@ pub(super) enum Role {
     Canary(Option<Arc<Canary>>),
 }
 
-pub(super) fn read(ingress: &Ingress, flavor: Flavor, dialect: &Dialect) -> Annotated {
+pub(super) fn read(
+    ingress: &Ingress,
+    flavor: Flavor,
+    dialect: &Dialect,
+    ignored: &Ignored,
+) -> Annotated {
     let paths = ingress.rules.iter().flat_map(|rule| &rule.paths).map(|path| &path.path);
     let texts = ingress.annotations.iter().map(|(_, value)| value).chain(paths);
     let variables: Vec<String> = texts
@@ -143,6 +149,9 @@ pub(super) fn read(ingress: &Ingress, flavor: Flavor, dialect: &Dialect) -> Anno
         if flavor.is_nginx() { known::closes_nginx_routes } else { known::closes_weft_routes };
     let mut reader = Reader::new(&dialect.defaults, &variables, closes);
     reader.add_annotations(ingress, flavor.is_nginx(), flavor != Flavor::Nginx);
+    if !flavor.is_nginx() {
+        reader.reject_foreign(ingress, ignored);
+    }
 
     let is_canary = reader.flag("canary");
     let canary = reader.feature(is_canary == Some(true), "canary is not true", balance::canary);

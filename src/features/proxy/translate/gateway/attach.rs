@@ -4,7 +4,9 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use foldhash::HashMap;
-use objects::cluster::gateway::{self as api, GROUP, Key, Kind, ListenerProtocol, ParentRef, Spec};
+use objects::cluster::gateway::{
+    self as api, GROUP, Key, Kind, ListenerProtocol, ParentRef, Protection, Spec,
+};
 use objects::cluster::{ClusterState, ObjectName};
 
 use super::parents::{ListenerEdit, Parent, Parents, admits};
@@ -94,30 +96,43 @@ impl Attachment {
         warnings: &mut Vec<String>,
     ) -> Vec<Condition> {
         let (parsed, gateway) = (&self.parsed, &mut parents.gateways[gateway_ix]);
+        let protections = resolver.protections;
+        let class = ObjectName::new("", Arc::clone(&gateway.spec.class));
+        let mut of_gateway = protections.of(Kind::GatewayClass.as_str(), &class, "");
+        if parent_ix > 0 {
+            of_gateway.extend(protections.of(Kind::Gateway.as_str(), gateway.id(), ""));
+        }
+
         let (route, parent, rejection) =
             (&parsed.object.key, &mut gateway.parents[parent_ix], parsed.rejection());
         let selected = select(parent, (route, spec), reference, &resolver.objects.state);
         let (identity, mut unresolved) = (&gateway.identity, None);
-        let mut resolve = |is_decrypted: bool| {
+        let mut resolve = |is_decrypted: bool, inherited: &[&Protection]| {
             Rules {
                 resolver,
                 route,
                 policies,
                 identity,
                 is_decrypted,
+                inherited,
                 unresolved: &mut unresolved,
                 warnings,
             }
             .entries(spec, parsed)
         };
-        let usual = resolve(route.kind.is_http());
+        let usual = resolve(route.kind.is_http(), &[]);
         for (slot_ix, hosts) in selected.iter().flatten() {
             let (slot, at) = (&mut parent.slots[*slot_ix], (parent.object.key.clone(), *slot_ix));
             // Two references may select the same listener.
             if self.places.iter().all(|(known, _)| *known != at) {
-                let decrypted = (slot.spec.protocol == Some(ListenerProtocol::TlsTerminate))
-                    .then(|| resolve(true));
-                slot.attach(&parsed.object, hosts, decrypted.as_ref().unwrap_or(&usual));
+                let Key { kind, id } = &parent.object.key;
+                let mut inherited = protections.of(kind.as_str(), id, &slot.spec.name);
+                inherited.extend(&of_gateway);
+
+                let terminates = slot.spec.protocol == Some(ListenerProtocol::TlsTerminate);
+                let own = (terminates || !inherited.is_empty())
+                    .then(|| resolve(terminates || route.kind.is_http(), &inherited));
+                slot.attach(&parsed.object, hosts, own.as_ref().unwrap_or(&usual));
                 slot.attached_routes += usize::from(rejection.is_none());
                 self.places.push((at, hosts.clone()));
             }

@@ -33,6 +33,7 @@ pub use self::status::{Condition, ListenerStatus, Outcome, ParentStatus, Status}
 use self::tls_policies::TlsPolicies;
 use super::objects::Objects;
 use super::options::Binding;
+use super::protections::{Ignored, Protections};
 use super::references::References;
 use crate::routing::class::Class;
 use crate::routing::listener::Gateways;
@@ -46,6 +47,7 @@ pub(super) struct GatewayCompiler {
     policies: TlsPolicies,
     /// The Secrets and ConfigMaps that those two depend on.
     inputs: BTreeSet<ObjectName>,
+    protections: Arc<Protections>,
     needs_rebuild: bool,
     /// Whether a Gateway waits for a port of any other Service.
     has_rival: bool,
@@ -112,8 +114,15 @@ impl GatewayCompiler {
         &mut self,
         objects: &mut Objects,
         references: &mut References,
-        (class, binding): (&Arc<Class>, Binding),
+        class: &Arc<Class>,
+        binding: Binding,
+        ignored: &Ignored,
     ) -> (Gateways, BTreeSet<Port>) {
+        if let Some(all) = objects.gateways.take_protections() {
+            self.protections = Arc::new(Protections::new(all, ignored.clone()));
+            self.stale_routes.extend(self.routes.keys().cloned());
+        }
+
         for key in objects.gateways.take_changed() {
             self.outcomes.0.remove_mut(&key);
             self.needs_rebuild |= !key.kind.is_route();
@@ -126,7 +135,9 @@ impl GatewayCompiler {
             }
             self.stale_routes.extend(key.kind.is_route().then_some(key));
         }
-        let mut resolver = Resolver { objects, references, used: BTreeSet::new() };
+        let protections = Arc::clone(&self.protections);
+        let mut resolver =
+            Resolver { objects, references, protections: &protections, used: BTreeSet::new() };
         if std::mem::take(&mut self.needs_rebuild) {
             self.rebuild(class, binding, &mut resolver);
         }

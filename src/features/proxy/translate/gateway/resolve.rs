@@ -10,11 +10,13 @@ use super::status::Problem;
 use crate::routing::certificates::Identity;
 use crate::routing::trust::Trust;
 use crate::translate::objects::Objects;
+use crate::translate::protections::Protections;
 use crate::translate::references::References;
 
 pub(super) struct Resolver<'a> {
     pub(super) objects: &'a Objects,
     pub(super) references: &'a mut References,
+    pub(super) protections: &'a Protections,
     /// The Secrets, ConfigMaps and Services that have been referred to.
     pub(super) used: BTreeSet<ObjectName>,
 }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use objects::cluster::gateway::{
-    self as api, AuthProtocol, BackendRef, Filter, Key, Kind, Rewrite,
+    self as api, AuthProtocol, BackendRef, Filter, Key, Kind, Protection, Rewrite,
 };
 use objects::cluster::{Protocol as Transport, TargetPort};
 
@@ -26,6 +26,8 @@ pub(super) struct Rules<'a, 'r> {
     pub(super) policies: &'a TlsPolicies,
     /// Whether the proxy has the plaintext. If not, the client's bytes may be TLS already.
     pub(super) is_decrypted: bool,
+    /// The protections of the listener and its owners.
+    pub(super) inherited: &'a [&'a Protection],
     pub(super) identity: &'a Result<Option<Arc<Identity>>, Problem>,
     pub(super) unresolved: &'a mut Option<Problem>,
     pub(super) warnings: &'a mut Vec<String>,
@@ -72,7 +74,9 @@ impl Rules<'_, '_> {
         let service = backend.ok_or_else(|| "the rule has no backend".to_owned());
         let service =
             service.and_then(|backend| self.service(backend, self.route.kind == Kind::GrpcRoute));
-        let filters = self.filters(rule, backend.map_or(&[], |backend| &backend.filters));
+        let filters = self
+            .check_protections(rule, backend)
+            .and_then(|()| self.filters(rule, backend.map_or(&[], |backend| &backend.filters)));
         let fault = match (&parsed.problem, &filters, &service) {
             (Some(Problem { message: why, .. }), ..) | (_, Err(why), _) => Some(why),
             (_, Ok(Some(filters)), _) if filters.redirect.is_some() => None,
@@ -92,6 +96,32 @@ impl Rules<'_, '_> {
             fault,
             ..Route::new("".into(), Arc::clone(&parsed.policy), backend, Arc::new(resources))
         }
+    }
+
+    /// Fails if another implementation would have restricted access to a backend's share of a rule.
+    fn check_protections(
+        &mut self,
+        rule: &api::Rule,
+        backend: Option<&BackendRef>,
+    ) -> Result<(), String> {
+        let protections = self.resolver.protections;
+        let section = rule.name.as_deref().unwrap_or_default();
+        let mut all = protections.of(self.route.kind.as_str(), &self.route.id, section);
+        all.extend(self.inherited);
+        if let Some(BackendRef { target, .. }) = backend {
+            all.extend(protections.of(&target.kind, &target.id, ""));
+        }
+
+        for Protection { name, title, .. } in all {
+            let message = format!("{title} {}", protections.ignored.consequence(name));
+            if !protections.ignored.has(name) {
+                return Err(self.report(Problem::new("InvalidKind", message)));
+            }
+            if !self.warnings.contains(&message) {
+                self.warnings.push(message);
+            }
+        }
+        Ok(())
     }
 
     fn filters(

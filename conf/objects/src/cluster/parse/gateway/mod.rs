@@ -6,9 +6,11 @@
 mod filter;
 mod listener;
 mod policy;
+mod protection;
 mod route;
 mod values;
 
+pub(super) use self::protection::{is_policy, protections};
 use self::values::{line, map};
 use super::meta::meta;
 use super::reader::{Fields, Findings, Report};
@@ -35,21 +37,6 @@ const SERVICE_DOMAINS: [&str; 3] = ["lbipam.cilium.io/", "metallb.", "service.be
 pub(super) fn is_earlier_version(kind: &str, api_version: &str) -> bool {
     Kind::named(kind).is_some()
         && matches!(api_version.strip_prefix(GROUP), Some("/v1beta1" | "/v1alpha2" | "/v1alpha3"))
-}
-
-/// Whether an object of an unknown kind is a policy for a Gateway or a route.
-pub(super) fn is_policy(node: &Node) -> bool {
-    let field = |name| node.field("spec")?.field(name);
-    let lists =
-        ["targetRefs", "targetSelectors"].into_iter().filter_map(|name| field(name)?.as_list());
-    // Istio also selects the pods of a Gateway.
-    let selected = field("selector").and_then(|selector| {
-        selector.field("matchLabels")?.field("gateway.networking.k8s.io/gateway-name")
-    });
-    selected.is_some()
-        || lists.flatten().chain(field("targetRef")).any(|target| {
-            target.field("kind").and_then(Node::as_text).and_then(Kind::named).is_some()
-        })
 }
 
 /// Returns an object with its errors. `mistake` is an error in its `kind` or `apiVersion`.
