@@ -65,7 +65,7 @@ fn linked(extra: &str) -> TestLab {
     let mut west = Cluster::of(&WEST);
     west.lease = Some("ranges = ['10.10.0.0/16']".to_owned());
     let lab = clusters_lab(config, &[("east", Cluster::of(&EAST)), ("west", west)]);
-    link(&lab, ("n1", "--name east"), ("n4", "--name west"));
+    link(&lab, ("n1", "--name east --alias 10.10.0.0/16"), ("n4", "--name west"));
     wait_for_link(&lab, &EAST, "west");
     wait_for_link(&lab, &WEST, "east");
     lab

@@ -26,7 +26,7 @@ pub(crate) fn run(lab: &mut Lab, weft: &Path) -> Result<()> {
     let node = lab.add_node()?;
     let [client, server] =
         [lab.add_pod_as("n1", "home", [].into())?, lab.add_pod_as(&node, "home", [].into())?];
-    let invitation = link(weft, lab, "n1", &["invite", "--name", "east"])?;
+    let invitation = link(weft, lab, "n1", &["invite", "--name=east", "--alias=10.10.0.0/16"])?;
     link(weft, lab, &node, &["accept", "--name", "west", invitation.trim()])?;
     let ping = Ping::new(*lab.state().pod(&server)?.1.addresses.first().context("no address")?);
     eventually(|| {

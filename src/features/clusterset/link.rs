@@ -168,6 +168,9 @@ pub struct Invitation {
 pub struct Removed {
     /// This cluster's name, which policies may use.
     pub own_name: String,
+    /// The other cluster's. Release 0.1.2 does not record it.
+    #[serde(default)]
+    peer_name: String,
     pub(crate) removed_unix_s: u64,
     ranges: Vec<IpNetwork>,
 }
@@ -177,6 +180,7 @@ impl Removed {
     pub fn of(link: &Link, now_unix_s: u64) -> Self {
         Self {
             own_name: link.own.name.clone(),
+            peer_name: link.title(),
             removed_unix_s: now_unix_s,
             ranges: link.local_ranges().collect(),
         }
@@ -189,6 +193,20 @@ impl Removed {
         } else {
             &[]
         }
+    }
+
+    /// Those that a new link to the cluster `name` must not take. It would get those connections.
+    #[doc(hidden)]
+    pub fn ranges_closed_to(&self, name: &str, now_unix_s: u64) -> &[IpNetwork] {
+        if self.peer_name == name { &[] } else { self.ranges(now_unix_s) }
+    }
+}
+
+impl Offer {
+    /// The name of its cluster.
+    #[doc(hidden)]
+    pub fn name(&self) -> &str {
+        &self.name
     }
 }
 
@@ -317,6 +335,12 @@ impl Invitation {
     pub fn id(&self) -> LinkId {
         self.id
     }
+
+    /// The name of the inviting cluster.
+    #[doc(hidden)]
+    pub fn name(&self) -> &str {
+        &self.offer.name
+    }
 }
 
 impl fmt::Display for Invitation {
@@ -389,6 +413,15 @@ mod tests {
             let offer = Offer { name: name.into(), ..invitation.offer.clone() };
             assert!(east.enrol(&offer, &taken, 0).unwrap_err().contains(why));
         }
+    }
+
+    #[test]
+    fn only_the_same_cluster_may_take_a_removed_range_within_a_day() {
+        let [east, _] = linked();
+        let removed = Removed::of(&east, 0);
+        assert_eq!(removed.ranges_closed_to("north", 86_399), Vec::from_iter(east.local_ranges()));
+        assert!(removed.ranges_closed_to("north", 86_400).is_empty());
+        assert!(removed.ranges_closed_to("west", 0).is_empty());
     }
 
     #[test]

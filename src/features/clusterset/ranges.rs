@@ -1,4 +1,4 @@
-//! The address ranges that two clusters have agreed on, and the aliases of those that overlap.
+//! The address ranges that two clusters have agreed on, and their aliases.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
@@ -77,11 +77,6 @@ pub fn overlaps(one: IpNetwork, other: IpNetwork) -> bool {
     one.contains(other.network()) || other.contains(one.network())
 }
 
-/// Whether a range cannot hide hosts of the internet.
-fn is_private(range: IpNetwork) -> bool {
-    [range.network(), range.broadcast()].into_iter().all(overlay::alias::is_private)
-}
-
 fn check_range(range: IpNetwork) -> Result<(), String> {
     let (is_special, len_min) = match range.ip() {
         IpAddr::V4(v4) => {
@@ -117,8 +112,9 @@ pub fn check(ranges: &[IpNetwork]) -> Result<(), String> {
     })
 }
 
-/// Decides where this cluster reaches the `remote` ranges. One that is public or overlaps a `taken` prefix
-/// gets an alias. If `pools` are given for its family, it always gets one, from those.
+/// Gives each `remote` range an alias that overlaps no `taken` prefix, from the `pools` if its family has any.
+///
+/// A range keeps its addresses only if it is such a pool. No node can know what lies behind its default route.
 pub(crate) fn map(
     remote: &[IpNetwork],
     pools: &[IpNetwork],
@@ -129,14 +125,16 @@ pub(crate) fn map(
     let place = |remote: &IpNetwork| {
         let pools = pools.iter().filter(|pool| pool.is_ipv4() == remote.is_ipv4());
         let mut pools = Vec::from_iter(pools.map(|pool| [bits(pool.ip()), last(*pool)]));
-        let is_free = !taken.iter().any(|other| overlaps(*other, *remote));
-        let kept = (pools.is_empty() && is_free && is_private(*remote)).then_some(*remote);
         if pools.is_empty() {
             pools.push(match remote {
                 IpNetwork::V4(_) => POOL_V4.map(|address| bits(address.into())),
                 IpNetwork::V6(_) => POOL_V6.map(Ipv6Addr::to_bits),
             });
         }
+
+        let is_chosen = pools.contains(&[bits(remote.ip()), last(*remote)]);
+        let is_free = !taken.iter().any(|other| overlaps(*other, *remote));
+        let kept = (is_chosen && is_free).then_some(*remote);
         let local =
             kept.or_else(|| pools.iter().find_map(|pool| first_free(*remote, *pool, &taken)));
         let local = local.ok_or_else(|| {
@@ -173,16 +171,22 @@ mod tests {
     }
 
     #[test]
-    fn only_free_private_ranges_keep_their_addresses() {
+    fn a_range_keeps_its_addresses_only_on_request() {
         for (remote, pools, taken, local) in [
-            ("10.245.0.0/16", "", "10.244.0.0/16", "10.245.0.0/16"),
+            ("10.245.0.0/16", "", "10.244.0.0/16", "241.0.0.0/16"),
+            ("10.2.0.0/16 10.1.0.0/16", "10.1.0.0/16 10.2.0.0/16", "", "10.2.0.0/16 10.1.0.0/16"),
             ("10.244.0.0/16", "", "10.244.0.0/16", "241.0.0.0/16"),
             ("10.244.0.0/16", "", "10.244.7.9/32 241.0.0.0/20", "241.1.0.0/16"),
             ("10.0.0.0/8", "", "10.96.0.0/12 241.0.0.0/16", "242.0.0.0/8"),
             ("8.8.8.0/24 9.0.0.0/8", "", "", "241.0.0.0/24 242.0.0.0/8"),
             ("192.0.0.0/8", "", "", "241.0.0.0/8"),
             ("fd00:10:244::/56", "", "fd00:10:244::/48", "fd77:8000::/56"),
-            ("10.1.0.0/16 fd01::/48", "172.20.0.0/14", "172.20.0.0/16", "172.21.0.0/16 fd01::/48"),
+            (
+                "10.1.0.0/16 fd01::/48",
+                "172.20.0.0/14",
+                "172.20.0.0/16",
+                "172.21.0.0/16 fd77:8000::/48",
+            ),
         ] {
             assert_eq!(mapped(remote, pools, taken).as_deref(), Ok(local));
         }

@@ -83,7 +83,7 @@ struct SideArgs {
     /// Node that carries the link, with its public address if that differs (repeatable) [default: two nodes]
     #[arg(long, value_name = "NODE[=ADDRESS[:PORT]]")]
     gateway: Vec<GatewaySpec>,
-    /// Reach the other cluster's pods in this range (repeatable) [default: at their own addresses if those are free]
+    /// Reach the other cluster's pods in this range, which may be their own (repeatable) [default: a reserved range]
     #[arg(long, value_name = "CIDR")]
     alias: Vec<IpNetwork>,
 }

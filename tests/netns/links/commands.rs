@@ -77,7 +77,9 @@ fn an_invitation_works_once_and_either_cluster_can_end_the_link() {
     // Without links, a cluster may take another name.
     link(&lab, ("n3", "--name north"), ("n1", "--name east"));
     wait_for_link(&lab, &["n1", "n2"], "north");
+    let former = to;
     let to = server(&lab, "n2", "north", "n3-p1");
+    assert_ne!(to, former, "north has the alias of the removed link");
     within(PATIENCE, || Connection::open(&client, to));
     lab.finish();
 }

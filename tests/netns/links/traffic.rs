@@ -80,7 +80,7 @@ fn pods_with_equal_ranges_reach_each_other_encrypted() {
 }
 
 #[test]
-fn distinct_ranges_keep_their_addresses_over_a_narrow_ipv6_path() {
+fn distinct_ranges_can_keep_their_addresses_over_a_narrow_ipv6_path() {
     require_labs();
     require_programs(&[IP, NFT]);
     let lease = Some("ranges = ['10.10.0.0/16', 'fd00:10:10::/56']".to_owned());
@@ -98,7 +98,9 @@ fn distinct_ranges_keep_their_addresses_over_a_narrow_ipv6_path() {
     for node in ["n1", "n3"] {
         run(&lab.namespace(node).unwrap(), "ip link set eth0 gso_max_segs 1");
     }
-    link(&lab, ("n1", "--name east --gateway n1"), ("n3", "--name west --gateway n3"));
+    let east = "--name east --gateway n1 --alias 10.10.0.0/16 --alias fd00:10:10::/56";
+    let west = "--name west --gateway n3 --alias 10.244.0.0/16 --alias fd00:10:244::/56";
+    link(&lab, ("n1", east), ("n3", west));
     wait_for_link(&lab, &["n1", "n2"], "west");
     wait_for_link(&lab, &["n3", "n4"], "east");
     // IPv6, UDP, WireGuard, VXLAN and Ethernet take 102 of 1400 bytes.

@@ -55,7 +55,8 @@ impl Links<'_> {
                 link.title()
             );
         }
-        let link = Link::accept(self.side(request)?, &invitation, &self.taken()?, now_unix_s());
+        let taken = self.closed_to(invitation.name())?;
+        let link = Link::accept(self.side(request)?, &invitation, &taken, now_unix_s());
         self.write(invitation.id(), Some(&link.map_err(anyhow::Error::msg)?))?;
         Ok(invitation.id().to_string())
     }
@@ -222,7 +223,16 @@ impl Links<'_> {
         gateways.iter().map(|gateway| gateway.endpoint.or_else(|| of_node(gateway))).collect()
     }
 
-    pub(super) fn taken(&self) -> Result<Taken> {
+    /// Returns what a new link to the cluster `name` must not take.
+    pub(super) fn closed_to(&self, name: &str) -> Result<Taken> {
+        let mut taken = self.taken()?;
+        for (_, removed) in self.state.table.removed() {
+            taken.prefixes.extend(removed.ranges_closed_to(name, now_unix_s()));
+        }
+        Ok(taken)
+    }
+
+    fn taken(&self) -> Result<Taken> {
         let mut netlink = Netlink::open()?;
         let own =
             netlink.links()?.into_iter().find(|link| link.name == self.cx.config.host.interface);

@@ -153,7 +153,10 @@ impl Links<'_> {
                 self.state.gateway.announced.extend(endpoints.map(|endpoints| (id, endpoints)));
             }
             Event::Offer(offer, from) => {
-                match self.taken().map(|taken| link.enrol(&offer, &taken, now_unix_s())) {
+                match self
+                    .closed_to(offer.name())
+                    .map(|taken| link.enrol(&offer, &taken, now_unix_s()))
+                {
                     Ok(Ok(enrolled)) => self.change(&link, &enrolled),
                     Ok(Err(why)) => {
                         self.state.gateway.commands.push(Command::Refuse(id, offer, from, why));
