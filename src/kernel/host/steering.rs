@@ -6,12 +6,12 @@
 //! the switch sees the packet unmodified.
 //!
 //! ```text
-//!            mangle prerouting          route          mangle postrouting
+//!               prerouting              route             postrouting
 //!   192.168.77.1:30080 ──► 240.119.0.1:30080 ──► weft0 ──► 192.168.77.1:30080
 //! ```
 //!
 //! The rewrite is stateless, so port changes apply to the next packet. Conntrack, if in use, sees
-//! the original addresses.
+//! the original addresses, and so do the host's `raw` and `mangle` rules before and after routing.
 //!
 //! A reply to a connection of the node may have a steered port as its destination, so replies are
 //! left alone. A conntrack entry can also begin with a packet from the switch, after a flush or a
@@ -47,6 +47,9 @@ const STEERING_MAX: u16 = 60_000;
 
 /// The conntrack label of a Service connection whose entry began with a reply.
 const REVERSED_LABEL: u8 = 119;
+
+/// The priority of the rewrite. As with kube-proxy, the host's `mangle` rules come before it.
+const BEFORE_DNAT: i32 = -101;
 
 /// The chain that sees the switch's packets before any other does.
 pub(super) const FROM_SWITCH: &str = "prerouting_seen";
@@ -269,19 +272,19 @@ fn chains(interface: &str, tunnel: &[u16]) -> String {
         "\tchain tunnel_ports {{\n{passes}\t}}\n\
          \tchain divert {{\n\t\tmeta l4proto udp jump tunnel_ports\n{divert}\t}}\n\
          \tchain services_in {{\n\
-         \t\ttype filter hook prerouting priority mangle; policy accept;\n\
+         \t\ttype filter hook prerouting priority {BEFORE_DNAT}; policy accept;\n\
          \t\tip daddr {v4} counter drop\n\
          \t\tip6 daddr {v6} counter drop\n\
          \t\tiifname != \"{interface}\" goto divert\n\
          \t\tgoto own_routed\n\
          \t}}\n\
          \tchain services_out {{\n\
-         \t\ttype route hook output priority mangle; policy accept;\n\
+         \t\ttype route hook output priority {BEFORE_DNAT}; policy accept;\n\
          \t\tjump divert\n\
          \t\tct direction original jump own\n\
          \t}}\n\
          \tchain services_back {{\n\
-         \t\ttype filter hook postrouting priority mangle; policy accept;\n\
+         \t\ttype filter hook postrouting priority raw; policy accept;\n\
          \t\toifname != \"{interface}\" accept\n{back}\
          \t}}\n"
     )
@@ -333,7 +336,7 @@ fn loopback_chains(interface: &str, gateways: &[IpAddr]) -> String {
          \tchain from_switch {{\n\t\tjump {FROM_SWITCH}\n\t\tgoto own_restored\n\t}}\n\
          \tchain untracked_in {{\n\t\tiifname \"{interface}\" goto from_switch\n\t}}\n\
          \tchain own_in {{\n\
-         \t\ttype filter hook input priority mangle; policy accept;\n\
+         \t\ttype filter hook input priority raw; policy accept;\n\
          \t\tiifname \"{interface}\" goto own_restored\n\
          \t}}\n"
     )

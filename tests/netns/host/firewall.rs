@@ -3,7 +3,7 @@
 use std::fs;
 
 use super::{assert_no_problems, assert_recovers, broken_paths, cluster, on_node, problems};
-use crate::common::{IPTABLES, Missing, TestLab, eventually, require_programs, skip};
+use crate::common::{IPTABLES, Missing, TestLab, eventually, nft, require_programs, skip};
 
 /// Sets policies as ufw does, with Weft's two ports open.
 fn drop_by_default(lab: &TestLab, backend: &str) {
@@ -73,6 +73,27 @@ fn other_nodes_reach_node_ports_where_invalid_packets_are_dropped() {
     eventually("the NodePort answers", || {
         super::Connection::open_within(&client, node_port, super::PATIENCE).is_ok()
     });
+    lab.finish();
+}
+
+#[test]
+fn a_mangle_rule_from_before_the_start_closes_a_node_port() {
+    let mut lab = cluster("mangle", "");
+    let rule = "ip daddr 192.168.77.1 tcp dport 30080 counter drop";
+    let chain = format!("chain early {{ type filter hook prerouting priority mangle; {rule}; }}");
+
+    lab.stop("n1").unwrap();
+    let node = lab.namespace("n1").unwrap();
+    nft(&node, "flush ruleset");
+    nft(&node, &format!("table ip guard {{ {chain}; }}"));
+    lab.start("n1").unwrap();
+    eventually(
+        "only the NodePort is closed",
+        || matches!(&broken_paths(&lab)[..], [path] if path.contains(":30080")),
+    );
+
+    nft(&node, "delete table ip guard");
+    assert_recovers(&lab, "the removal of the rule");
     lab.finish();
 }
 
