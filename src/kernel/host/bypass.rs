@@ -11,20 +11,13 @@ use cni::link::Netlink;
 use netlink_packet_core::NLM_F_DUMP;
 use rustix::net::netlink::NETFILTER;
 
+use super::chains::{BaseChain, NFT_MSG_GETRULE, NFTA_RULE_CHAIN, NFTA_TABLE, base_chains};
 use super::iptables::{self, Backend};
-use super::netlink::{Family, NFT_MSG_GETCHAIN, Socket, attribute, encode, generation, text};
+use super::netlink::{Family, Socket, encode, generation};
 use super::nft;
-use super::owner_rules::{self, NFT_MSG_GETRULE};
+use super::owner_rules;
 
-const NFTA_TABLE: u16 = 1;
-const NFTA_RULE_CHAIN: u16 = 2;
-const NFTA_CHAIN_NAME: u16 = 3;
-const NFTA_CHAIN_HOOK: u16 = 4;
-const NFTA_CHAIN_POLICY: u16 = 5;
-const NFTA_CHAIN_TYPE: u16 = 7;
-const NFTA_HOOK_HOOKNUM: u16 = 1;
 const NF_INET_FORWARD: u32 = 2;
-const NF_DROP: u32 = 0;
 const NFPROTO_NETDEV: u8 = 5;
 
 /// Minimum interval between readings of the firewall, which may run `iptables`.
@@ -79,15 +72,6 @@ impl<T> Reading<T> {
     fn is_current(&self, generation: Option<u32>, legacy_tables: &[String], now: Instant) -> bool {
         now < self.at + INTERVAL || (self.generation == generation && legacy_tables.is_empty())
     }
-}
-
-/// An nftables chain that is attached to a hook.
-#[derive(Debug)]
-struct BaseChain {
-    family: u8,
-    table: String,
-    name: String,
-    drops: bool,
 }
 
 impl HostRules {
@@ -152,8 +136,9 @@ impl HostRules {
 
 fn find_in_nftables(socket: &mut Socket, is_ipv4: bool) -> io::Result<Option<String>> {
     let own_family = if is_ipv4 { Family::Ipv4 } else { Family::Ipv6 } as u8;
-    let chains = base_chains(socket, own_family)?;
-    for BaseChain { family, table, name, drops } in &chains {
+    let mut chains = base_chains(socket)?;
+    chains.retain(|chain| is_passed(chain, own_family));
+    for BaseChain { family, table, name, drops, .. } in &chains {
         let is_wefts = *family == Family::Inet as u8
             && table.split('-').next() == Some(nft::TABLE)
             && chains.iter().any(|chain| chain.table == *table && chain.name == WEFTS_CHAIN);
@@ -182,27 +167,11 @@ fn find_in_nftables(socket: &mut Socket, is_ipv4: bool) -> io::Result<Option<Str
     Ok(None)
 }
 
-/// Lists the chains that a tunnel packet of `own_family` passes, and that a bypass would skip.
-fn base_chains(socket: &mut Socket, own_family: u8) -> io::Result<Vec<BaseChain>> {
-    let number = |bytes: Option<&[u8]>| Some(u32::from_be_bytes(bytes?.try_into().ok()?));
-    let read = |family: u8, body: &[u8]| {
-        let hook = number(attribute(attribute(body, NFTA_CHAIN_HOOK)?, NFTA_HOOK_HOOKNUM))?;
-        let is_passed = family == NFPROTO_NETDEV
-            || ([own_family, Family::Inet as u8].contains(&family) && hook != NF_INET_FORWARD);
-        let is_nat = text(attribute(body, NFTA_CHAIN_TYPE)) == Some("nat");
-        let name = |kind| text(attribute(body, kind)).unwrap_or("?").to_owned();
-        (is_passed && !is_nat).then(|| BaseChain {
-            family,
-            table: name(NFTA_TABLE),
-            name: name(NFTA_CHAIN_NAME),
-            drops: number(attribute(body, NFTA_CHAIN_POLICY)) == Some(NF_DROP),
-        })
-    };
-    let mut chains = Vec::new();
-    socket.exchange(NFT_MSG_GETCHAIN, NLM_F_DUMP, 0, &[], |family, body| {
-        chains.extend(read(family, body));
-    })?;
-    Ok(chains)
+/// Whether a tunnel packet of `own_family` passes a chain, which a bypass would skip.
+fn is_passed(chain: &BaseChain, own_family: u8) -> bool {
+    let is_of_family = [own_family, Family::Inet as u8].contains(&chain.family);
+    !chain.is_nat
+        && (chain.family == NFPROTO_NETDEV || (is_of_family && chain.hook != NF_INET_FORWARD))
 }
 
 fn count_rules(socket: &mut Socket, family: u8, table: &str, chain: &str) -> io::Result<usize> {

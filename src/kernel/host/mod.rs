@@ -2,6 +2,7 @@
 
 pub mod big_tcp;
 pub(crate) mod bypass;
+mod chains;
 #[doc(hidden)]
 pub mod command;
 mod conflicts;

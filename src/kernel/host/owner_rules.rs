@@ -5,10 +5,10 @@ use std::io;
 
 use netlink_packet_core::{NLM_F_DUMP, NlasIterator};
 
+use super::chains::{BaseChain, NFT_MSG_GETRULE, NFTA_RULE_CHAIN, NFTA_TABLE, base_chains};
 use super::iptables::{self, Backend};
 use super::netlink::{Socket, attribute, text};
 
-pub(super) const NFT_MSG_GETRULE: u16 = 10 << 8 | 7;
 const NFTA_RULE_EXPRESSIONS: u16 = 4;
 const NFTA_EXPR_NAME: u16 = 1;
 const NFTA_EXPR_DATA: u16 = 2;
@@ -20,10 +20,16 @@ const NFT_META_SKGID: u8 = 11;
 const NFT_META_CGROUP: u8 = 23;
 const NFT_SOCKET_CGROUPV2: u8 = 3;
 
+/// Tunnel packets are not tracked, so NAT rules do not count.
 pub(super) fn exist(nftables: Option<&mut Socket>, is_ipv4: bool) -> io::Result<bool> {
     let mut is_found = false;
     if let Some(socket) = nftables {
-        socket.exchange(NFT_MSG_GETRULE, NLM_F_DUMP, 0, &[], |_, rule| {
+        let chains = base_chains(socket)?;
+        socket.exchange(NFT_MSG_GETRULE, NLM_F_DUMP, 0, &[], |family, rule| {
+            if !may_apply(&chains, family, rule) {
+                return;
+            }
+
             let expressions =
                 NlasIterator::new(attribute(rule, NFTA_RULE_EXPRESSIONS).unwrap_or_default());
             is_found |= expressions
@@ -31,7 +37,6 @@ pub(super) fn exist(nftables: Option<&mut Socket>, is_ipv4: bool) -> io::Result<
                 .any(|expression| matches_owner(expression.value()));
         })?;
     }
-    // Tunnel packets are not tracked, so no NAT rule applies to them.
     for table in iptables::legacy_tables(is_ipv4).iter().filter(|table| *table != "nat") {
         let listing = Backend::legacy(is_ipv4).save(table)?;
         is_found |= listing.is_none_or(|listing| {
@@ -39,6 +44,19 @@ pub(super) fn exist(nftables: Option<&mut Socket>, is_ipv4: bool) -> io::Result<
         });
     }
     Ok(is_found)
+}
+
+/// Whether a rule is in a chain that an untracked packet may pass, or that such a chain may jump to.
+fn may_apply(chains: &[BaseChain], family: u8, rule: &[u8]) -> bool {
+    let table = text(attribute(rule, NFTA_TABLE));
+    let name = text(attribute(rule, NFTA_RULE_CHAIN));
+    let mut of_table =
+        chains.iter().filter(|chain| chain.family == family && Some(&*chain.table) == table);
+
+    match of_table.clone().find(|chain| Some(&*chain.name) == name) {
+        Some(own) => !own.is_nat,
+        None => of_table.any(|chain| !chain.is_nat),
+    }
 }
 
 fn matches_owner(expression: &[u8]) -> bool {

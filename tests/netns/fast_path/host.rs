@@ -172,6 +172,13 @@ fn a_host_that_marks_by_owner_sends_from_the_daemons_socket() {
     nft(&lab.namespace("n1").unwrap(), rules);
     eventually("n1 uses the switch", || status(&lab, "n1").userspace_nodes == ["n2"]);
     eventually("pods connect", || pings_by_ipv4(&lab));
+
+    // A NAT rule cannot apply to the tunnel, which is not tracked.
+    let rules = "table ip mesh { chain probes { meta skuid 0 meta l4proto tcp masquerade; }; \
+        chain out { type nat hook postrouting priority 100; jump probes; }; }";
+    nft(&lab.namespace("n1").unwrap(), rules);
+    on_n1(&lab, "nft delete table ip vpn");
+    eventually("n1 returns", || status(&lab, "n1").userspace_nodes.is_empty());
     lab.finish();
 }
 
