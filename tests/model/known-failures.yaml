@@ -13,39 +13,13 @@
     - AddPod: {name: 2, node: 2, app: Db}
     - SetPolicy: [First, {direction: Ingress, action: Accept, peer: {App: Db}}]
 
-- name: policies-miss-further-addresses
-  description: >-
-    Policies do not always take a node's further address for the node. A `nodes` peer misses it, and an isolated
-    pod cannot reach its own node there.
-  symptoms: [WrongExplanation, Unreachable, SilentFault, DeniedArrival, BrokenConnection]
-  clients: [Pod]
-  targets: [SecondAddress, FloatingAddress]
-  needs: [SetPolicy, Egress]
-  scenario:
-    cluster: {nodes: 2, features: [SecondNetwork], focus: SecondAddress}
-    setup:
-    - AddPod: {name: 3, node: 1, app: Db}
-    - SetPolicy: [Admin, {direction: Egress, action: Deny, peer: Nodes}]
-
-- name: egress-address-towards-node
-  description: A pod with an egress address uses it for a node's further address, as if that were an external host.
-  symptoms: [WrongSource, Unreachable, BrokenConnection]
-  clients: [Pod]
-  targets: [SecondAddress, FloatingAddress]
-  needs: [SetEgress]
-  scenario:
-    cluster: {nodes: 2, features: [SecondNetwork, Egress], focus: SecondAddress}
-    setup:
-    - AddPod: {name: 1, node: 1, app: Db}
-    - SetEgress: {app: Db, holder: 1}
-
 - name: egress-address-towards-new-node-address
   description: A pod with an egress address uses it for a node's new address until gossip has announced that.
   symptoms: [WrongSource]
   clients: [Pod]
-  targets: [Underlay, ClusterIp, NodePort, HostPort, LoadBalancer]
+  targets: [Underlay, FloatingAddress, ClusterIp, NodePort, HostPort, LoadBalancer]
   needs: [SetEgress]
-  during: [Renumber]
+  during: [Renumber, MoveAddress]
   scenario:
     cluster: {nodes: 2, features: [Egress], focus: Underlay}
     setup:
@@ -101,9 +75,9 @@
   description: A `Deny` rule for `nodes` misses a node's new address until gossip has announced it.
   symptoms: [DeniedArrival]
   clients: [Pod]
-  targets: [Underlay, NodePort, HostPort]
+  targets: [Underlay, FloatingAddress, NodePort, HostPort]
   needs: [Deny, Nodes]
-  during: [Renumber]
+  during: [Renumber, MoveAddress]
   scenario:
     cluster: {nodes: 2, features: [], focus: Underlay}
     setup:
@@ -111,22 +85,6 @@
     - SetPolicy: [Baseline, {direction: Egress, action: Deny, peer: Nodes}]
     steps:
     - Renumber: 2
-
-- name: denied-node-is-reachable-while-away
-  description: A `Deny` rule for `nodes` stops covering a node that gossip does not list as alive.
-  symptoms: [DeniedArrival]
-  clients: [Pod]
-  targets: [Gateway, Underlay, ClusterIp, NodePort, LoadBalancer]
-  needs: [Deny, Nodes]
-  during: [Daemon, Reboot, Outage, ToggleMtu, Renumber]
-  scenario:
-    cluster: {nodes: 2, features: [FastPath], focus: Gateway}
-    setup:
-    - AddPod: {name: 1, node: 1, app: Db}
-    - SetPolicy: [Admin, {direction: Egress, action: Deny, peer: Nodes}]
-    steps:
-    - Daemon: [2, Stop]
-    - Wait: 1
 
 - name: denied-pod-is-reachable-at-port-of-absent-node
   description: >-
@@ -146,19 +104,6 @@
     steps:
     - Outage: {Unplug: 2}
     - Wait: 6
-
-- name: accept-misses-gateway
-  description: A `Deny` rule for `nodes` covers the first address of a node's subnet, but an `Accept` rule does not.
-  symptoms: [WrongExplanation, Unreachable, SilentFault, BrokenConnection]
-  clients: [Pod]
-  targets: [Gateway]
-  needs: [Admin, Accept, Nodes]
-  scenario:
-    cluster: {nodes: 2, features: [], focus: Gateway}
-    setup:
-    - AddPod: {name: 3, node: 1, app: Db}
-    - SetPolicy: [Admin, {direction: Egress, action: Accept, peer: Nodes}]
-    - SetPolicy: [First, {direction: Egress, action: Accept, peer: {App: Db}}]
 
 - name: first-policy-reverses-connections
   description: >-

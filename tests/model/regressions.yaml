@@ -191,3 +191,35 @@ restart-forgets-last-valid-version:
   - Invalidate: {Service: 1}
   - Settle
   - Daemon: [1, Restart]
+
+# A `nodes` peer missed a node's further address, and an isolated pod could not reach its own node there.
+policies-miss-further-addresses:
+  cluster: {nodes: 2, features: [SecondNetwork], focus: SecondAddress}
+  setup:
+  - AddPod: {name: 3, node: 1, app: Db}
+  - SetPolicy: [Admin, {direction: Egress, action: Deny, peer: Nodes}]
+
+# A pod used its egress address for a node's further address.
+egress-address-towards-node:
+  cluster: {nodes: 2, features: [SecondNetwork, Egress], focus: SecondAddress}
+  setup:
+  - AddPod: {name: 1, node: 1, app: Db}
+  - SetEgress: {app: Db, holder: 1}
+
+# A `Deny` rule for `nodes` missed a node that gossip did not list as alive.
+denied-node-is-reachable-while-away:
+  cluster: {nodes: 2, features: [FastPath], focus: Gateway}
+  setup:
+  - AddPod: {name: 1, node: 1, app: Db}
+  - SetPolicy: [Admin, {direction: Egress, action: Deny, peer: Nodes}]
+  steps:
+  - Daemon: [2, Stop]
+  - Wait: 1
+
+# An `Accept` rule for `nodes` missed the first address of a node's subnet.
+accept-misses-gateway:
+  cluster: {nodes: 2, features: [], focus: Gateway}
+  setup:
+  - AddPod: {name: 3, node: 1, app: Db}
+  - SetPolicy: [Admin, {direction: Egress, action: Accept, peer: Nodes}]
+  - SetPolicy: [First, {direction: Egress, action: Accept, peer: {App: Db}}]

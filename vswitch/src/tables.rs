@@ -548,9 +548,10 @@ impl Tables {
         leases.into_iter().find(|lease| lease.contains(address))
     }
 
-    /// Whether `address` is one of this node's own, which policies always allow.
+    /// Whether `address` is one of this node's own, which policies always allow. Its public address is
+    /// not, because a NAT gateway may give that to other clients too.
     pub(crate) fn is_own(&self, address: IpAddr) -> bool {
-        (self.route(address) == Route::Host && !self.own_aliases.contains(&address))
+        (self.route(address) == Route::Host && self.public_address != Some(address))
             || self.services.is_node_own(address)
     }
 

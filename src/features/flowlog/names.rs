@@ -197,7 +197,8 @@ fn node_at(Cluster { node, state, tables, .. }: Cluster<'_>, address: IpAddr) ->
         {
             Some(node.to_owned())
         }
-        Route::Node(_) | Route::Outside | Route::Port(_) | Route::Router | Route::Nobody => None,
+        Route::Outside => state.node_with_further(address).map(ToString::to_string),
+        Route::Node(_) | Route::Port(_) | Route::Router | Route::Nobody => None,
     }
 }
 

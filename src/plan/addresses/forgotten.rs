@@ -1,52 +1,97 @@
 //! The addresses of the nodes that gossip has forgotten, as it does when it restarts.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
+use std::sync::Arc;
 use std::time::Duration;
 
 use overlay::node_id::NodeId;
-use overlay::subnet::Member;
 
+use super::NodeAddresses;
 use crate::draft::Draft;
 use crate::inputs::peer_capabilities::PeerCapabilities;
+use crate::inputs::stored::Ledger;
 use crate::lingering::Lingering;
 
 /// How long such a node keeps its addresses.
 const FORGOTTEN_FOR: Duration = Duration::from_secs(600);
 
-/// The addresses to which a tunnel has led. `None` before the first plan.
+/// The addresses that the other nodes have had. `None` before the first plan.
 #[derive(Debug, Clone, Default)]
-pub(super) struct Remembered(Option<Lingering<(NodeId, IpAddr)>>);
+pub(super) struct Remembered(Option<Known>);
+
+#[derive(Debug, Clone)]
+struct Known {
+    all: Lingering<(NodeId, IpAddr)>,
+    /// Those of them to which a tunnel has led.
+    tunnelled: Lingering<(NodeId, IpAddr)>,
+    names: BTreeMap<NodeId, Arc<str>>,
+}
+
+/// The addresses that gossip does not have at the moment.
+#[derive(Debug)]
+pub(super) struct Forgotten {
+    pub(super) by_name: BTreeMap<Arc<str>, BTreeSet<IpAddr>>,
+    /// Those to which a tunnel has led.
+    pub(super) tunnelled: BTreeSet<IpAddr>,
+}
 
 impl Remembered {
-    /// Notes the `current` addresses of the other nodes, and returns those of the forgotten ones.
+    /// Notes the addresses of the `nodes` in gossip.
     pub(super) fn follow(
         &mut self,
         draft: &Draft<'_>,
-        current: impl Iterator<Item = (NodeId, IpAddr)>,
-    ) -> BTreeSet<IpAddr> {
-        let stored = draft.stored.ledger.tunnelled.iter().copied();
-        let known = self.0.get_or_insert_with(|| stored.collect());
+        nodes: &BTreeMap<NodeId, NodeAddresses>,
+    ) -> Forgotten {
+        let ledger = &draft.stored.ledger;
+        let Known { all, tunnelled, names } = self.0.get_or_insert_with(|| Known {
+            all: ledger.addresses.iter().copied().collect(),
+            tunnelled: ledger.tunnelled.iter().copied().collect(),
+            names: ledger.names.iter().cloned().collect(),
+        });
+        let others = || nodes.iter().filter(|(id, _)| **id != draft.id());
 
         // A node's further addresses arrive after the node.
-        let is_described = |member: &Member| {
-            !PeerCapabilities::of(member).encrypts
-                || draft.attributes.others.contains_key(&member.id)
+        let is_described =
+            |id: &NodeId| nodes.contains_key(id) && draft.attributes.others.contains_key(id);
+        let lacks = |id: &NodeId, has: fn(PeerCapabilities) -> bool| {
+            draft.map.members.get(id).is_some_and(|member| !has(PeerCapabilities::of(member)))
         };
-        known.retain(|(id, _)| !draft.map.members.get(id).is_some_and(is_described));
-        known.follow(current, FORGOTTEN_FOR, draft.now);
-        known.gone().map(|(_, address)| address).collect()
+
+        all.retain(|(id, _)| !is_described(id) && !lacks(id, |peer| peer.runs_weft));
+        let current = others().flat_map(|(id, node)| node.all().map(|address| (*id, address)));
+        all.follow(current, FORGOTTEN_FOR, draft.now);
+
+        tunnelled.retain(|(id, _)| !is_described(id) && !lacks(id, |peer| peer.encrypts));
+        let current = others().flat_map(|(id, node)| {
+            node.tunnelled.iter().chain([&node.underlay]).map(|address| (*id, *address))
+        });
+        tunnelled.follow(current, FORGOTTEN_FOR, draft.now);
+
+        names.extend(others().map(|(id, node)| (*id, Arc::clone(&node.name))));
+        let in_use = BTreeSet::from_iter(all.iter().map(|(id, _)| id));
+        names.retain(|id, _| in_use.contains(id));
+
+        let mut by_name = BTreeMap::<_, BTreeSet<_>>::new();
+        for (name, address) in
+            all.gone().filter_map(|(id, address)| Some((names.get(&id)?, address)))
+        {
+            by_name.entry(Arc::clone(name)).or_default().insert(address);
+        }
+        Forgotten { by_name, tunnelled: tunnelled.gone().map(|(_, address)| address).collect() }
     }
 
-    pub(super) fn all(&self) -> BTreeSet<(NodeId, IpAddr)> {
-        self.0.iter().flat_map(Lingering::iter).collect()
+    pub(super) fn save(&self, ledger: &mut Ledger) {
+        if let Some(Known { all, tunnelled, names }) = &self.0 {
+            ledger.addresses = all.iter().collect();
+            ledger.tunnelled = tunnelled.iter().collect();
+            ledger.names = names.clone().into_iter().collect();
+        }
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Arc;
-
     use super::*;
     use crate::testing::{Node, id};
 
@@ -63,6 +108,19 @@ mod tests {
         assert!(node.plan().addresses.is_official(second));
         node.wait(1);
         assert!(!node.plan().addresses.is_official(second));
+    }
+
+    #[test]
+    fn a_node_keeps_all_its_addresses_while_it_is_down_and_across_a_restart() {
+        let [underlay, second] = [2, 102].map(|last| IpAddr::from([192, 0, 2, last]));
+        let mut node = Node::new("").with_peer(2, "weft/9");
+        node.attributes_of(2).addresses = [second].into();
+        node.member(2).state = overlay::subnet::MemberState::Dead;
+        assert_eq!(node.plan().addresses.further()["n2"], [underlay, second].into());
+
+        let mut restarted = Node::new("");
+        restarted.stored.ledger = node.plan().address_memory.ledger();
+        assert_eq!(restarted.plan().addresses.further()["n2"], [underlay, second].into());
     }
 
     #[test]

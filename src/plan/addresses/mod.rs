@@ -21,10 +21,10 @@ use conf::{EncryptionMode, Settings};
 use ipnetwork::IpNetwork;
 use overlay::alias::is_alias;
 use overlay::node_id::NodeId;
-use overlay::subnet::Member;
+use overlay::subnet::{Claim, Member};
 
-use self::forgotten::Remembered;
-pub use self::own::{Nat, are_advertised};
+use self::forgotten::{Forgotten, Remembered};
+pub use self::own::{Nat, are_tunnelled};
 pub use self::prefixes::PREFIXES_MAX;
 use self::sites::Sites;
 use self::withheld::Withheld;
@@ -76,8 +76,12 @@ pub struct Addresses {
     official: BTreeSet<IpAddr>,
     /// The underlay addresses in gossip, and this host's.
     underlays: BTreeSet<IpAddr>,
-    /// The addresses of the nodes that gossip has just forgotten.
+    /// The addresses to which tunnels have led, of the nodes that gossip has just forgotten.
     pub(crate) forgotten: BTreeSet<IpAddr>,
+    /// All addresses of each node that gossip has or has just forgotten.
+    by_name: BTreeMap<Arc<str>, BTreeSet<IpAddr>>,
+    /// Those, and the `official` ones.
+    all: BTreeSet<IpAddr>,
     /// The pod and Service ranges.
     ranges: Vec<IpNetwork>,
     /// This node's addresses, if it advertises another than its host's.
@@ -99,6 +103,8 @@ struct NodeAddresses {
     name: Arc<str>,
     /// Whether it is this node, or a peer that traffic is sent to.
     is_live: bool,
+    /// Whether it was uninstalled.
+    is_removed: bool,
     /// Whether it is at another site, as far as that is known.
     is_elsewhere: bool,
     underlay: IpAddr,
@@ -140,7 +146,7 @@ impl Memory {
     /// The ledger to store for the next daemon.
     pub fn ledger(&self) -> Ledger {
         let mut ledger = self.withheld.as_ref().map(Withheld::ledger).unwrap_or_default();
-        ledger.tunnelled = self.remembered.all();
+        self.remembered.save(&mut ledger);
         ledger
     }
 }
@@ -159,21 +165,31 @@ impl Addresses {
             members.map(|member| (member.id, NodeAddresses::of(draft, &memory.sites, member)));
         let nodes = BTreeMap::from_iter(nodes);
 
-        let others = nodes.iter().filter(|(id, _)| **id != draft.id());
-        let tunnelled = others.flat_map(|(id, node)| {
-            node.tunnelled.iter().chain([&node.underlay]).map(|address| (*id, *address))
-        });
-        let forgotten = memory.remembered.follow(draft, tunnelled);
+        let Forgotten { tunnelled: forgotten, mut by_name } =
+            memory.remembered.follow(draft, &nodes);
+
+        // A node that is down is still a node, unless another has replaced it.
+        let live = nodes.values().filter(|node| node.is_live);
+        let live = BTreeSet::from_iter(live.map(|node| &node.name));
+        let counts =
+            |node: &&NodeAddresses| node.is_live || !(node.is_removed || live.contains(&node.name));
+        for node in nodes.values().filter(counts) {
+            by_name.entry(Arc::clone(&node.name)).or_default().extend(node.all());
+        }
 
         let underlays = nodes.values().map(|node| node.underlay).chain(draft.underlay_address());
         let underlays = BTreeSet::from_iter(underlays);
         let declared = || draft.state.nodes();
         let official = declared().flat_map(|it| &it.addresses).chain(&underlays).chain(&forgotten);
+        let official = BTreeSet::from_iter(official.copied());
+        let all = by_name.values().flatten().chain(&official).copied().collect();
 
         let mut addresses = Self {
             nodes,
             declared: declared().map(|it| (Arc::clone(&it.name), it.addresses.clone())).collect(),
-            official: official.copied().collect(),
+            official,
+            by_name,
+            all,
             underlays,
             forgotten,
             ranges: draft.cluster_ranges().collect(),
@@ -238,12 +254,8 @@ impl Addresses {
         self.nodes.values().find(|node| node.is_live && *node.name == *name)
     }
 
-    /// The addresses by which the cluster names its nodes: those in gossip and in Node objects. Egress
-    /// addresses do not apply to them, and none of them can be announced.
-    pub(crate) fn official(&self) -> impl Iterator<Item = IpAddr> {
-        self.official.iter().copied()
-    }
-
+    /// Whether the cluster names a node by `address`, in gossip or in a Node object. Such an address
+    /// cannot be announced.
     pub(crate) fn is_official(&self, address: IpAddr) -> bool {
         self.official.contains(&address)
     }
@@ -252,9 +264,13 @@ impl Addresses {
         self.underlays.contains(&address)
     }
 
-    /// Every address that is known to be a node's, in any role.
+    /// Every address that is known to be a node's, in any role. Egress addresses do not apply to them.
     pub fn all(&self) -> impl Iterator<Item = IpAddr> {
-        self.nodes.values().flat_map(|node| &node.further).copied().chain(self.official())
+        self.all.iter().copied()
+    }
+
+    pub(crate) fn is_of_node(&self, address: IpAddr) -> bool {
+        self.all.contains(&address)
     }
 
     /// The addresses that nodes have told each other, including those that mean another machine here.
@@ -263,12 +279,9 @@ impl Addresses {
         advertised.chain(&self.underlays).copied().collect()
     }
 
-    /// The addresses of each live node that policies and the flow log add to its official ones.
+    /// The addresses of each node that policies and the flow log add to those in its Node object.
     pub fn further(&self) -> BTreeMap<Arc<str>, BTreeSet<IpAddr>> {
-        let live = self.nodes.values().filter(|node| node.is_live);
-        let of_node =
-            |node: &NodeAddresses| node.further.iter().chain(&node.gateways).copied().collect();
-        live.map(|node| (Arc::clone(&node.name), of_node(node))).collect()
+        self.by_name.clone()
     }
 
     /// The addresses that stand beside the alias of each live node that has one.
@@ -310,17 +323,27 @@ impl NodeAddresses {
             needs_tunnel(draft.config, PeerCapabilities::of(member).encrypts, *address)
         };
 
+        let subnets = member
+            .leases
+            .iter()
+            .filter(|lease| lease.claim == Claim::Held && !lease.contested && !member.shadowed);
+
         Self {
             name: member.name.as_str().into(),
             is_live: is_own || (member.state.is_active() && !member.shadowed),
+            is_removed: PeerCapabilities::of(member).is_removed,
             is_elsewhere,
             underlay: member.underlay,
-            gateways: member.routes().map(gateway).collect(),
+            gateways: subnets.map(|lease| gateway(lease.prefix)).collect(),
             tunnelled: further.iter().copied().filter(is_tunnelled).collect(),
             further,
             set_aside,
             private,
         }
+    }
+
+    fn all(&self) -> impl Iterator<Item = IpAddr> {
+        self.further.iter().chain(&self.gateways).copied().chain([self.underlay])
     }
 
     fn role(&self, address: IpAddr) -> Option<Role> {

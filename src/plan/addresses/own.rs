@@ -6,7 +6,7 @@ use std::net::IpAddr;
 use conf::cluster::names::reachable_address;
 use conf::{EncryptionMode, Settings};
 
-use super::{ADVERTISED_MAX, needs_tunnel};
+use super::{ADVERTISED_MAX, is_external, is_unmasqueraded};
 use crate::compile::exposure::Exposed;
 use crate::draft::Draft;
 use crate::inputs::attributes::HostPortRange;
@@ -32,8 +32,8 @@ impl Nat {
     }
 }
 
-/// Whether a node with these settings advertises any address.
-pub fn are_advertised(config: &Settings) -> bool {
+/// Whether a node with these settings may reach further addresses through the tunnel.
+pub fn are_tunnelled(config: &Settings) -> bool {
     config.encryption.mode != EncryptionMode::Off
         || !config.host.masquerade
         || !config.routing.no_masquerade.is_empty()
@@ -45,10 +45,6 @@ pub(super) fn advertise(
     nat: Option<Nat>,
     translated: Option<Nat>,
 ) -> Option<String> {
-    if !are_advertised(draft.config) {
-        return None;
-    }
-
     let public = translated.filter(|_| translated != nat).map(|nat| nat.public);
     let further = Vec::from_iter(public.into_iter().chain(further(draft)));
     let addresses = BTreeSet::from_iter(further.iter().copied().take(ADVERTISED_MAX));
@@ -64,18 +60,18 @@ pub(super) fn advertise(
             "this node has more than {PORT_RANGES_MAX} ranges of host ports; other hosts reach the rest unencrypted"
         ));
     }
-    (further.len() > ADVERTISED_MAX).then(|| {
+    (further.len() > ADVERTISED_MAX && are_tunnelled(draft.config)).then(|| {
         format!("this host has more than {ADVERTISED_MAX} addresses; pods reach the rest beside the tunnel")
     })
 }
 
-/// Returns the host's addresses that other nodes' pods must not reach beside the tunnel.
+/// Returns the host's other addresses that other nodes can reach.
 fn further(draft: &Draft<'_>) -> Vec<IpAddr> {
     let known = draft.advertised_address().or_else(|| draft.underlay_address());
     let is_further = |address: &IpAddr| {
         Some(*address) != known
             && !draft.is_in_cluster(*address)
-            && needs_tunnel(draft.config, true, *address)
+            && (!is_external(draft.config, *address) || is_unmasqueraded(draft.config, *address))
             && reachable_address(&address.to_string()).is_ok()
     };
 

@@ -15,7 +15,7 @@ pub(super) fn add(known: &Known<'_>, tables: &Tables, pod: IpAddr, explained: &m
     let is_external = |address: &IpAddr| {
         tables.route(*address) == Route::Outside
             && !matches!(address, IpAddr::V4(v4) if v4.is_link_local())
-            && !known.addresses().is_official(*address)
+            && !known.addresses().is_of_node(*address)
     };
     let endpoints = answer.endpoints.iter().filter_map(|text| text.parse::<SocketAddr>().ok());
     let mut external = endpoints.map(|endpoint| endpoint.ip()).filter(is_external);

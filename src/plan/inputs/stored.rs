@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
+use std::sync::Arc;
 
 use clusterset::link::LinkId;
 use ipnetwork::IpNetwork;
@@ -37,7 +38,10 @@ pub struct Ledger {
     pub(crate) nodes: Vec<(NodeId, KnownNode)>,
     pub(crate) advertised: BTreeSet<(NodeId, IpNetwork)>,
     pub(crate) host_ports: BTreeSet<(NodeId, HostPortRange)>,
-    /// The addresses to which a tunnel leads. Only these are stored without required encryption.
+    /// All addresses of the other nodes. This and the following are also stored without required encryption.
+    pub(crate) addresses: BTreeSet<(NodeId, IpAddr)>,
+    pub(crate) names: Vec<(NodeId, Arc<str>)>,
+    /// The addresses to which a tunnel leads.
     pub(crate) tunnelled: BTreeSet<(NodeId, IpAddr)>,
 }
 

@@ -117,6 +117,8 @@ pub struct ClusterState {
     unready: BTreeMap<IpAddr, String>,
     cluster_set: linked::ClusterSet,
     further_addresses: BTreeMap<Arc<str>, BTreeSet<IpAddr>>,
+    /// The same by address.
+    nodes_by_address: BTreeMap<IpAddr, Arc<str>>,
 }
 
 type ByLabel = BTreeMap<(Arc<str>, Arc<str>), BTreeSet<Arc<str>>>;
@@ -187,6 +189,7 @@ impl ClusterState {
             services_by_address: BTreeSet::new(),
             unready: BTreeMap::new(),
             further_addresses: BTreeMap::new(),
+            nodes_by_address: BTreeMap::new(),
             cluster_set: linked::ClusterSet::default(),
         }
     }
@@ -264,6 +267,10 @@ impl ClusterState {
 
     /// Replaces the [further addresses](Self::further_addresses) of all nodes.
     pub fn set_further_addresses(&mut self, all: BTreeMap<Arc<str>, BTreeSet<IpAddr>>) -> Delta {
+        let by_address =
+            all.iter().flat_map(|(name, own)| own.iter().map(|ip| (*ip, Arc::clone(name))));
+        self.nodes_by_address = by_address.collect();
+
         let (before, after) =
             (std::mem::replace(&mut self.further_addresses, all), &self.further_addresses);
         let changed =

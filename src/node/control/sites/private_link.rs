@@ -3,7 +3,7 @@
 use std::net::IpAddr;
 
 use kernel::host::private_link;
-use plan::addresses::are_advertised;
+use plan::addresses::are_tunnelled;
 
 use super::Sites;
 use crate::control::diagnostics::Subject;
@@ -11,7 +11,7 @@ use crate::control::diagnostics::Subject;
 impl Sites<'_> {
     /// Advertises this node's own private address, and reports a local machine that pods miss.
     pub(super) fn check_private_addresses(&mut self) {
-        if !are_advertised(&self.cx.config) {
+        if !are_tunnelled(&self.cx.config) {
             return;
         }
         let problem = match self.find_private_conflict() {

@@ -324,13 +324,8 @@ impl Compiler<'_> {
                 }
                 PolicyPeer::Nodes(selector) => {
                     compiled.needs_nodes = true;
-                    let nodes = self.state.known_nodes();
-                    for node in nodes.filter(|node| selector.selects(&node.labels)) {
-                        let further = self.state.further_addresses(node.name);
-                        let further = further.filter(|_| rule.action == PolicyAction::Deny);
-                        let addresses = node.addresses.iter().copied().chain(further);
-                        blocks.extend(addresses.map(|address| block_of(address.into())));
-                    }
+                    let addresses = self.state.addresses_of_nodes(selector);
+                    blocks.extend(addresses.into_iter().map(|address| block_of(address.into())));
                 }
             }
         }

@@ -63,7 +63,7 @@ pub(super) fn plan(
         usable: usable.map(|(address, _)| *address).collect(),
         held: draft.own.egress.keys().copied().collect(),
         paths: paths.collect(),
-        node_addresses: of_nodes.official().collect(),
+        node_addresses: of_nodes.all().collect(),
         host_addresses: draft.host.addresses.clone(),
     };
     if basis == previous.basis {

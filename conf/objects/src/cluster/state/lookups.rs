@@ -9,7 +9,7 @@ use ipnetwork::IpNetwork;
 use super::{ClusterState, NodeEntry};
 use crate::cluster::egress::EgressAddress;
 use crate::cluster::fact::PodView;
-use crate::cluster::labels::Labels;
+use crate::cluster::labels::{LabelSelector, Labels};
 use crate::cluster::linked;
 use crate::cluster::object::{EndpointSlice, Namespace, Node, ObjectKind, ObjectName, Secret};
 use crate::cluster::policy::{ClusterPolicy, NetworkPolicy};
@@ -196,6 +196,27 @@ impl ClusterState {
     /// Returns the other addresses at which pods reach a node's host, such as the first one of its subnet.
     pub fn further_addresses(&self, node: &str) -> impl Iterator<Item = IpAddr> {
         self.further_addresses.get(node).into_iter().flatten().copied()
+    }
+
+    /// Returns all addresses of the selected nodes, including the nodes that are down.
+    #[doc(hidden)]
+    pub fn addresses_of_nodes(&self, selector: &LabelSelector) -> BTreeSet<IpAddr> {
+        let none = Labels::default();
+        let is_selected =
+            |name: &&Arc<str>| selector.selects(self.node(name).map_or(&none, |node| &node.labels));
+
+        let names = self.nodes.keys().chain(self.further_addresses.keys()).filter(is_selected);
+        names
+            .flat_map(|name| {
+                self.further_addresses(name).chain(self.node_addresses(name).iter().copied())
+            })
+            .collect()
+    }
+
+    /// Returns the node that has a [further address](Self::further_addresses).
+    #[doc(hidden)]
+    pub fn node_with_further(&self, address: IpAddr) -> Option<&Arc<str>> {
+        self.nodes_by_address.get(&address)
     }
 
     /// Returns a node's zone.
