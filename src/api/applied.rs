@@ -84,6 +84,8 @@ pub struct Outcome {
 #[serde(default)]
 pub struct ListQuery {
     pub secrets: bool,
+    /// Includes the records of the Services' addresses and ports.
+    pub allocations: bool,
     /// Omits the objects if the digest is this one.
     pub unless: Option<String>,
 }

@@ -113,6 +113,61 @@ fn partitions_merge_and_report_the_losing_write() {
 }
 
 #[test]
+fn a_service_keeps_its_addresses_whatever_is_added_and_after_all_daemons_restart() {
+    require_labs();
+    let extra =
+        "[services]\nnode_ports = '30000-30011'\nload_balancer_pool = ['192.168.77.224/28']\n";
+    let config =
+        LabConfig { nodes: 2, pods_per_node: 0, extra: extra.into(), ..LabConfig::new("keep") };
+    let mut lab = TestLab::up(config);
+    let has_all = r#"
+        for node in n1 n2; do
+            weft services --node $node | tr -s ' ' >now
+            while read -r line; do grep -qxF "$line" now || { echo "$node lacks $line"; cat now; exit 1; }; done <"$first"
+        done
+    "#;
+    let first = format!("first='{}'", lab.dir().join("first").display());
+
+    // Each name sorts before the earlier ones, and there are so few values that hashes collide.
+    let add = format!(
+        r#"{first}
+        for name in z y x w v u t s r q; do
+            service $name 80 | sed 's/spec: {{/&type: LoadBalancer, /' >'{manifests}'/$name.yaml
+            has "Allocation/default/$name" cat '{state}/applied.json'
+            has "^default/$name " weft services --node n2
+            tr -s ' ' <out | grep "^default/$name " >>"$first"
+        done"#,
+        manifests = lab.manifests().display(),
+        state = lab.dir().join("nodes/n2/state").display(),
+    );
+    run(&lab, &add);
+    run(&lab, &format!("{first}\n{has_all}\n! weft get -A --node n1 | grep -i allocation"));
+
+    ["n1", "n2"].into_iter().for_each(|node| lab.stop(node).unwrap());
+    ["n1", "n2"].into_iter().for_each(|node| lab.start(node).unwrap());
+    run(&lab, &format!("{first}\n{has_all}"));
+    lab.finish();
+}
+
+#[test]
+fn a_node_with_another_service_range_is_reported() {
+    let mut lab = cluster("ranges", 2);
+    lab.stop("n2").unwrap();
+    let config = fs::read_to_string(lab.config_file("n2")).unwrap();
+    fs::write(lab.config_file("n2"), config + "\n[services]\nranges = ['10.96.0.0/16']\n").unwrap();
+    run(
+        &lab,
+        r#"
+        nsenter --net="$WEFT_LAB_DIR/$WEFT_LAB/ns/n2" weft daemon --config "$WEFT_LAB_DIR/$WEFT_LAB/nodes/n2/weft.toml" 2>log &
+        trap 'kill $!; wait' EXIT
+        has 'n2 has the Service ranges 10.96.0.0/16' weft status --node n1
+    "#,
+    );
+    lab.start("n2").unwrap();
+    lab.finish();
+}
+
+#[test]
 fn waiting_fails_if_a_later_write_replaces_the_change() {
     let lab = cluster("replaced", 2);
     run(

@@ -161,13 +161,10 @@ fn pools_follow_their_interfaces_and_protocols() {
     let thief = "{apiVersion: v1, kind: Service, metadata: {name: a, namespace: lab}, \
                  spec: {type: LoadBalancer, loadBalancerIP: 172.22.0.10, ports: [{port: 1}]}}";
     let output = shell(&lab, &format!("! echo '{thief}' | weft apply -f - --node n1 2>&1"));
-    assert!(output.contains("has requested the LoadBalancer IP 172.22.0.10"), "{output}");
+    assert!(output.contains("has the LoadBalancer IP 172.22.0.10"), "{output}");
     let output = apply(&lab, "earlier", "routed", web);
-    assert!(
-        output.contains("Service lab/routed loses its LoadBalancer IP 192.168.77.240"),
-        "{output}"
-    );
-    reports(&lab, "n2", "Service lab/routed: spec.type: pool routed is full");
+    assert!(output.contains("pool routed is full"), "{output}");
+    reports(&lab, "n2", "Service lab/earlier: spec.type: pool routed is full");
     lab.restart_with("n1", "[pools.more]\naddresses = ['192.0.2.1']\n").unwrap();
     reports(&lab, "n2", "pools of n1 differ");
     reports(&lab, "n1", "pools of n2 differ");

@@ -83,7 +83,7 @@ codes! {
         "Another program changed a device, route, sysctl or firewall rule that Weft needs, and Weft restored it." =>
         "If this repeats, exclude Weft's devices and tables from the program that changes them.";
     ObjectConflict = "object-conflict", Warn:
-        "An object was applied on two nodes concurrently, and this node's version was discarded." =>
+        "An object was applied on two nodes concurrently, and this node's version was discarded. Or two Services got the same address during a partition, and the newer one has got another." =>
         "Compare it with `weft diff`, and apply the intended version again.";
 }
 

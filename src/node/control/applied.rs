@@ -27,6 +27,7 @@ use plan::inputs::applied::{Submitted, pin_addresses, record_age, redacted};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
+use super::allocations::{self, Recorded, is_record};
 use super::cluster::ClusterView;
 use super::context::Context;
 use super::diagnostics::Subject;
@@ -61,6 +62,9 @@ pub(super) struct Applied {
     conflicts: BTreeMap<Key, String>,
     /// Since when each peer has differed, and how.
     differences: BTreeMap<(String, &'static str), Instant>,
+    /// What this node has last recorded the allocations for, and whether that failed.
+    pub(super) recorded: Option<Recorded>,
+    pub(super) is_record_failing: bool,
 }
 
 impl Applied {
@@ -130,7 +134,7 @@ impl AppliedObjects<'_> {
         Ok(())
     }
 
-    fn applies_objects(&self) -> bool {
+    pub(super) fn applies_objects(&self) -> bool {
         self.cx.config.objects.source == ObjectSource::Manifests
     }
 
@@ -180,6 +184,13 @@ impl AppliedObjects<'_> {
         for new in replica.entries.differing(&known).filter(|new| !is_of_link(new.key())) {
             let Key::Object(key) = new.key() else { continue };
             let Merge::Stored(Some(old)) = objects.merge(Arc::clone(new)) else { continue };
+            if is_record(new) {
+                if let Some(again) = allocations::reasserted(&old, new) {
+                    objects.merge(Arc::new(again));
+                }
+                continue;
+            }
+
             self.applied.conflicts.remove(new.key());
             if new.value() != old.value()
                 && let Some(again) = old.reasserted_over(new)
@@ -271,7 +282,11 @@ impl AppliedObjects<'_> {
             });
             outcomes.push(Outcome { id, action, warnings, versions });
         }
-        self.write_objects(writes, dry_run).map(|()| outcomes)
+        self.write_objects(writes, dry_run)?;
+        if !dry_run {
+            self.record_own_allocations();
+        }
+        Ok(outcomes)
     }
 
     /// Deletes all objects or none.
@@ -292,17 +307,23 @@ impl AppliedObjects<'_> {
                 );
             }
         }
-        self.write_objects(outcomes.iter().map(|outcome| (outcome.id.key(), None)).collect(), false)
-            .map(|()| outcomes)
+        self.write_objects(
+            outcomes.iter().map(|outcome| (outcome.id.key(), None)).collect(),
+            false,
+        )?;
+        self.record_own_allocations();
+        Ok(outcomes)
     }
 
-    fn write_objects(
+    pub(super) fn write_objects(
         &mut self,
         writes: Vec<(String, Option<String>)>,
         dry_run: bool,
     ) -> Result<()> {
         let size = |all: &Entries| {
-            [all.iter().filter(|entry| entry.value().is_some()).count(), all.len(), all.bytes()]
+            let texts =
+                || all.iter().filter(|entry| !is_record(entry)).filter_map(|entry| entry.value());
+            [texts().count(), all.len(), texts().map(str::len).sum()]
         };
         let (mut objects, is_empty) = (self.applied.objects.clone(), writes.is_empty());
         let now_ms = u64::try_from(jiff::Timestamp::now().as_millisecond()).unwrap_or(0);
@@ -350,6 +371,10 @@ impl AppliedObjects<'_> {
             self.applied.objects.iter().take_while(|_| query.unless.as_ref() != Some(&digest))
         {
             let (Key::Object(key), Some(text)) = (entry.key(), entry.value()) else { continue };
+            if is_record(entry) && !query.allocations {
+                continue;
+            }
+
             let object = serde_json::from_str(text)?;
             objects.push(AppliedObject {
                 id: ObjectId::of_key(key),
@@ -398,10 +423,15 @@ impl AppliedObjects<'_> {
             return;
         }
         self.flush();
+        self.maintain_allocations();
+
+        let has_objects = || self.applied.objects.iter().any(|entry| !is_record(entry));
         let mut found = Vec::from_iter(self.replication().into_iter().filter_map(
             |(name, state)| match state {
                 Replication::Differs => Some((name, "has other applied objects")),
-                Replication::TooOld => Some((name, "is too old to receive applied objects")),
+                Replication::TooOld => {
+                    has_objects().then_some((name, "is too old to receive applied objects"))
+                }
                 Replication::Current | Replication::Unreachable => None,
             },
         ));

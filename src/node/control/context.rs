@@ -34,7 +34,13 @@ impl Context {
         let diagnostics = Diagnostics::new(&identity.name);
         let mut attributes = NodeAttributes::default();
         let pools = Pools::new(&config.services.load_balancer_pool, &config.pools);
-        attributes.edit(|own| own.pools = pools.digest());
+        let ranges = Vec::from_iter(config.services.ranges.iter().map(ToString::to_string));
+        let ports = config.services.node_ports;
+        attributes.edit(|own| {
+            own.pools = pools.digest();
+            own.service_ranges =
+                format!("{} and NodePorts {}-{}", ranges.join(", "), ports.first, ports.last);
+        });
         Self {
             config: Arc::new(config),
             identity,

@@ -17,6 +17,7 @@
 //!
 //! Methods sync files and call the kernel, so they must run on threads that may block.
 
+mod allocations;
 mod applied;
 mod apply;
 mod attach;

@@ -42,6 +42,9 @@ impl Control {
         if has_new_pods {
             self.docker.update(self.pods.ipam());
         }
+        if self.stage == Stage::Running {
+            self.applied().record_allocations();
+        }
     }
 
     /// Passes the local pods to their probes, the objects and gossip. Their readiness comes first.

@@ -1,12 +1,15 @@
 //! The conversion of manifest files into objects to store, and of those for display. No I/O.
 
 use std::collections::BTreeSet;
+use std::net::IpAddr;
 
 use api::applied::{ApplyRequest, ObjectId};
 use conf::cluster::gateway::Kind;
 use conf::cluster::parse::probe::probes;
 use conf::cluster::parse::{ProxyObjects, documents, parse, parse_for_proxy};
-use conf::cluster::{Change, ClusterState, EgressAddress, Object, ObjectKind, ServiceExport};
+use conf::cluster::{
+    Change, ClusterState, EgressAddress, Object, ObjectKind, ServiceExport, ServiceView,
+};
 use overlay::entries::VALUE_LEN_MAX;
 use serde_json::{Value, json};
 
@@ -163,6 +166,9 @@ pub fn pin_addresses(all: &mut [Submitted], state: &ClusterState) -> Result<(), 
         if let Some(refused) = &view.refused {
             return Err(format!("{id}: {}: {}", refused.field, refused.reason));
         }
+        if let Some(why) = taken_request(view, &trial) {
+            return Err(why);
+        }
         warnings.extend(
             view.problems.iter().map(|problem| format!("{}: {}", problem.field, problem.reason)),
         );
@@ -207,8 +213,23 @@ pub fn pin_addresses(all: &mut [Submitted], state: &ClusterState) -> Result<(), 
     }
 }
 
+/// Describes a LoadBalancer IP that a Service requests, and that another one has.
+fn taken_request(view: &ServiceView, state: &ClusterState) -> Option<String> {
+    let is_missed =
+        |ip: &&IpAddr| view.service.requests(**ip) && !view.load_balancer_ips.contains(ip);
+    let mut others = state.services().take_while(|_| !view.problems.is_empty());
+
+    others.find_map(|other| {
+        let address = other.load_balancer_ips.iter().find(is_missed)?;
+        Some(format!(
+            "Service {} has the LoadBalancer IP {address}; choose another",
+            other.service.id
+        ))
+    })
+}
+
 /// Sets the cluster IPs of a Service that has none, or adds the second one.
-fn pin(service: &mut Value, addresses: &[std::net::IpAddr]) {
+fn pin(service: &mut Value, addresses: &[IpAddr]) {
     let (Some(first), Some(spec)) = (addresses.first(), service.get_mut("spec")) else { return };
     if spec["type"] == "ExternalName" || spec["clusterIPs"][0].is_string() {
         return;

@@ -48,6 +48,8 @@ pub struct Attributes {
     pub missing_interfaces: BTreeSet<String>,
     /// The digest of its LoadBalancer pools.
     pub pools: u64,
+    /// The ranges from which it gives Services their cluster IPs and NodePorts, in words.
+    pub service_ranges: String,
     /// The egress addresses that it holds, each with the term of its claim.
     pub egress: BTreeMap<IpAddr, u32>,
     /// Why it could not carry the traffic of some, as in `has no BGP session`.

@@ -35,6 +35,8 @@ pub struct PeerCapabilities {
     pub has_links: bool,
     /// Releases up to 0.1.1 do not answer other nodes' queries.
     pub answers_calls: bool,
+    /// Releases up to 0.1.2 ignore the recorded addresses of Services.
+    pub keeps_allocations: bool,
     /// Whether it can reach nodes that have an alias.
     pub crosses_nat: bool,
     /// Release 0.1.0 cannot match a shortened gossip name with a Node object or an endpoint.
@@ -62,6 +64,10 @@ impl PeerCapabilities {
             has_egress_addresses: !(software.is_empty() || is_first || is_second),
             has_links: !(software.is_empty() || is_first || is_second),
             answers_calls: !(software.is_empty() || is_first || is_second),
+            keeps_allocations: !(software.is_empty()
+                || is_first
+                || is_second
+                || release == "weft/0.1.2"),
             crosses_nat: suffix.contains(REQUIRES) && !is_second,
             lacks_long_names: is_first,
         }

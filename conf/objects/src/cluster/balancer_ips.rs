@@ -1,6 +1,6 @@
 //! Assignment of LoadBalancer IPs to Services, as a function of the pools and the Services.
 //!
-//! Addresses in statuses and requested addresses come first. The other Services follow in name
+//! Recorded addresses, those in statuses and requested ones come first. The other Services follow in name
 //! order, and each takes the first free address in a sequence derived from its name. With
 //! Kubernetes, the status records the result, and a Service never loses its address except to move
 //! to one that it asks for, or because another Service has the same.
@@ -11,6 +11,7 @@ use std::net::IpAddr;
 use ipnetwork::IpNetwork;
 
 use super::address_pools::{PoolConfig, Pools};
+use super::holding::Holding;
 use super::object::{FamilyPolicy, IpFamily, Service};
 use super::pool::{Space, preferences};
 use super::service_map::{Authority, ServiceProblem, ServiceView};
@@ -45,6 +46,7 @@ pub fn grant_load_balancers<'a>(
         service: &view.service,
         families: &view.families,
         edited: 0,
+        holding: None,
     }));
     services.sort_by_key(|applicant| &applicant.service.id);
     let all = assign(&Pools::new(pool, &BTreeMap::new()), Authority::Kubernetes, &services);
@@ -59,6 +61,8 @@ pub(super) struct Applicant<'a> {
     /// Greater for a later edit of its ports or its sharing. Of two Services that can no longer share
     /// an address, the one that was edited last gives it up.
     pub(super) edited: u64,
+    /// Its record, which stands in for the status without Kubernetes.
+    pub(super) holding: Option<&'a Holding>,
 }
 
 /// Returns a grant for each of the `services` that the pools serve, with the addresses in its status
@@ -74,7 +78,12 @@ pub(super) fn assign<'a>(
         services.iter().copied().partition(|applicant| pools.serve(applicant.service));
     let mut all = Vec::from_iter(own.into_iter().map(Claim::new));
     match authority {
-        Authority::Weft => all.iter_mut().for_each(|claim| ledger.take_declared(claim)),
+        Authority::Weft => {
+            let mut by_age = Vec::from_iter(&mut all);
+            by_age.sort_by_key(|claim| claim.holding.map(|holding| &holding.since));
+            by_age.into_iter().for_each(|claim| ledger.keep_held(claim));
+            all.iter_mut().for_each(|claim| ledger.take_declared(claim));
+        }
         Authority::Kubernetes => {
             for Applicant { service, .. } in foreign {
                 service.load_balancer.ingress.iter().for_each(|ip| ledger.hold(*ip, service));
@@ -105,6 +114,7 @@ struct Claim<'a> {
     service: &'a Service,
     families: &'a [IpFamily],
     edited: u64,
+    holding: Option<&'a Holding>,
     addresses: [Option<IpAddr>; 2],
     forfeited: Vec<IpAddr>,
     /// The families for which any address of a suitable pool is still wanted.
@@ -113,9 +123,9 @@ struct Claim<'a> {
 }
 
 impl<'a> Claim<'a> {
-    fn new(Applicant { service, families, edited }: Applicant<'a>) -> Self {
+    fn new(Applicant { service, families, edited, holding }: Applicant<'a>) -> Self {
         let (forfeited, open, problems) = Default::default();
-        Self { service, families, edited, addresses: [None; 2], forfeited, open, problems }
+        Self { service, families, edited, holding, addresses: [None; 2], forfeited, open, problems }
     }
 
     fn address(&self, family: IpFamily) -> Option<IpAddr> {
@@ -140,9 +150,32 @@ struct Ledger<'a, 'p> {
 }
 
 impl<'a, 'p> Ledger<'a, 'p> {
+    /// Grants the recorded addresses that are still in a pool, unless the manifest names others.
+    fn keep_held(&mut self, claim: &mut Claim<'a>) {
+        let service = claim.service;
+        for address in claim.holding.into_iter().flat_map(|holding| &holding.load_balancer_ips) {
+            let family = IpFamily::of(*address);
+            let declared =
+                claim.in_status(family).or_else(|| Some(service.requested_address(family)?.0));
+            let is_wanted = claim.families.contains(&family)
+                && declared.is_none_or(|declared| declared == *address);
+            let is_free =
+                self.holders_of(*address).iter().all(|holder| conflict(service, holder).is_none());
+
+            if is_wanted && is_free && self.pools.of(*address).is_some() {
+                self.grant(claim, *address);
+            }
+        }
+    }
+
     /// Grants the addresses that a manifest has in its status, or else requests.
     fn take_declared(&mut self, claim: &mut Claim<'a>) {
         for family in claim.families.iter().copied() {
+            if let Some(kept) = claim.address(family) {
+                self.review(claim, kept);
+                continue;
+            }
+
             let given = claim.in_status(family).map(|address| (address, STATUS_FIELD));
             match given.or_else(|| claim.service.requested_address(family)) {
                 // The address is managed by another controller.
@@ -182,26 +215,36 @@ impl<'a, 'p> Ledger<'a, 'p> {
                 self.request(claim, address, field);
                 continue;
             }
-            let Some(kept) = kept else {
-                claim.open.push(family);
-                continue;
-            };
-            let Some((name, pool)) = self.pools.of(kept) else {
-                claim.problems.extend(self.pools.requested_by(service).map(|wanted| {
-                    let reason = format!("{kept} is kept, but is not in the pool {}; add it there, or clear the status", quoted(wanted));
-                    ServiceProblem::new(STATUS_FIELD, reason)
-                }));
-                continue;
-            };
-            if self.pools.requested_by(service).is_some_and(|wanted| wanted != name) {
-                match requested {
-                    Some((_, field)) => self.request(claim, kept, field),
-                    None => claim.open.push(family),
-                }
-            } else if let Some(objection) = pool.objection(service) {
-                let reason = format!("{kept} is kept, but its pool {name} {objection}");
-                claim.problems.push(ServiceProblem::new(STATUS_FIELD, reason));
+            match kept {
+                Some(kept) => self.review(claim, kept),
+                None => claim.open.push(family),
             }
+        }
+    }
+
+    /// Compares an address that a Service keeps with its pool.
+    fn review(&mut self, claim: &mut Claim<'a>, kept: IpAddr) {
+        let service = claim.service;
+        let family = IpFamily::of(kept);
+        let Some((name, pool)) = self.pools.of(kept) else {
+            claim.problems.extend(self.pools.requested_by(service).map(|wanted| {
+                let reason = format!(
+                    "{kept} is kept, but is not in the pool {}; add it there, or clear the status",
+                    quoted(wanted)
+                );
+                ServiceProblem::new(STATUS_FIELD, reason)
+            }));
+            return;
+        };
+
+        if self.pools.requested_by(service).is_some_and(|wanted| wanted != name) {
+            match service.requested_address(family) {
+                Some((_, field)) => self.request(claim, kept, field),
+                None => claim.open.push(family),
+            }
+        } else if let Some(objection) = pool.objection(service) {
+            let reason = format!("{kept} is kept, but its pool {name} {objection}");
+            claim.problems.push(ServiceProblem::new(STATUS_FIELD, reason));
         }
     }
 

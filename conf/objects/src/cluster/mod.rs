@@ -9,8 +9,8 @@
 //!                               ServiceView (addresses, ports, endpoints), PodView, indexes
 //! ```
 //!
-//! This module performs no I/O and reads no clock. The same objects produce the same state in any
-//! order, so nodes agree on addresses without coordination.
+//! This module performs no I/O and reads no clock. The same objects and [records](holding) produce
+//! the same state in any order, so nodes agree on addresses.
 
 mod address_pools;
 mod address_range;
@@ -21,6 +21,8 @@ mod endpoints;
 mod fact;
 #[doc(hidden)]
 pub mod gateway;
+#[doc(hidden)]
+pub mod holding;
 mod labels;
 pub mod linked;
 pub mod names;

@@ -1,7 +1,7 @@
 //! Deterministic allocation of numbers from a fixed range, without coordination between nodes.
 //!
 //! Requests for a specific number are served first. If several claimants request the same number,
-//! the first by name gets it and the others get nothing. The remaining claimants, in name order,
+//! the one that holds it or else the first by name gets it. The remaining claimants, in name order,
 //! each take the first free number in a probe sequence derived from a hash of the name. The result
 //! therefore depends only on the current set of claimants, not on arrival order or history.
 //!
@@ -86,7 +86,7 @@ enum Claim {
 pub(crate) enum Outcome<C> {
     /// The claimant holds this number.
     Has(u64),
-    /// Another claimant requested the same number and sorts first.
+    /// Another claimant requested the same number and takes precedence.
     Taken { by: C },
     /// All numbers are in use.
     Exhausted,
@@ -99,6 +99,8 @@ pub(crate) struct Pool<C> {
     claims: BTreeMap<C, Claim>,
     /// The claimants that explicitly request each number.
     fixed: BTreeMap<u64, BTreeSet<C>>,
+    /// Those of them that have been given their number before.
+    holding: BTreeSet<C>,
     /// The holder of each dynamically allocated number.
     taken: BTreeMap<u64, C>,
     takers: BTreeSet<C>,
@@ -114,6 +116,7 @@ impl<C: Ord + Clone> Pool<C> {
             space,
             claims: BTreeMap::new(),
             fixed: BTreeMap::new(),
+            holding: BTreeSet::new(),
             taken: BTreeMap::new(),
             takers: BTreeSet::new(),
             passed: BTreeMap::new(),
@@ -127,6 +130,7 @@ impl<C: Ord + Clone> Pool<C> {
         debug_assert!(number < self.space.len);
         if let Some(Claim::Fixed(before)) = self.claims.get(&claimant)
             && *before == number
+            && !self.holding.contains(&claimant)
         {
             return;
         }
@@ -138,6 +142,18 @@ impl<C: Ord + Clone> Pool<C> {
         claimants.insert(claimant);
         if let Some(displaced) = self.taken.remove(&number) {
             self.pass_on(displaced, number);
+        }
+    }
+
+    /// Like [`Self::claim`], but takes precedence over the other requests for the number.
+    pub(crate) fn hold(&mut self, claimant: C, number: u64) {
+        let is_same =
+            matches!(self.claims.get(&claimant), Some(Claim::Fixed(before)) if *before == number);
+        if !is_same {
+            self.claim(claimant.clone(), number);
+        }
+        if self.holding.insert(claimant) {
+            self.changed.extend(self.fixed.get(&number).into_iter().flatten().cloned());
         }
     }
 
@@ -161,6 +177,7 @@ impl<C: Ord + Clone> Pool<C> {
     pub(crate) fn release(&mut self, claimant: &C) {
         let Some(claim) = self.claims.remove(claimant) else { return };
         self.changed.insert(claimant.clone());
+        self.holding.remove(claimant);
         match claim {
             Claim::Fixed(number) => {
                 let Some(claimants) = self.fixed.get_mut(&number) else { return };
@@ -188,7 +205,12 @@ impl<C: Ord + Clone> Pool<C> {
     /// Returns the result of a claim, or `None` if there is no such claim.
     pub(crate) fn outcome(&self, claimant: &C) -> Option<Outcome<C>> {
         Some(match self.claims.get(claimant)? {
-            Claim::Fixed(number) => match self.fixed.get(number)?.first()? {
+            Claim::Fixed(number) => match self
+                .fixed
+                .get(number)?
+                .iter()
+                .min_by_key(|one| !self.holding.contains(one))?
+            {
                 first if first == claimant => Outcome::Has(*number),
                 first => Outcome::Taken { by: first.clone() },
             },

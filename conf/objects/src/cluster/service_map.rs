@@ -11,6 +11,7 @@ use super::address_pools::Pools;
 use super::address_range::AddressRange;
 use super::balancer_ips::{Applicant, assign};
 use super::endpoints::ServiceEndpoints;
+use super::holding::{Edit, Holdings, Value};
 use super::object::{ClusterIp, FamilyPolicy, IpFamily, ObjectName, Service, ServiceType};
 use super::pool::{Outcome, Pool, Space};
 
@@ -147,6 +148,9 @@ pub(super) struct Allocations {
     /// Counts the updates of `balancers`.
     updates: u64,
     node_ports: Pool<PortClaim>,
+    pub(super) holdings: Holdings,
+    /// Counts the changes of all Services and records.
+    pub(super) version: u64,
 }
 
 impl Allocations {
@@ -162,6 +166,8 @@ impl Allocations {
             balancers: BTreeMap::new(),
             has_unassigned: false,
             updates: 0,
+            holdings: Holdings::default(),
+            version: 0,
             node_ports: Pool::new(Space::new(len, low, [])),
             config,
         }
@@ -175,6 +181,12 @@ impl Allocations {
         &self.pools
     }
 
+    /// Replaces a record. Returns the Services that need an [update](Self::update).
+    pub(super) fn edit_holding(&mut self, edit: Edit) -> BTreeSet<ObjectName> {
+        self.version += 1;
+        self.holdings.set(edit)
+    }
+
     /// Updates a Service's claims. Returns the Services whose cluster IPs or node ports may have
     /// changed, including this one.
     pub(super) fn update(
@@ -182,6 +194,7 @@ impl Allocations {
         id: &ObjectName,
         service: Option<&Arc<Service>>,
     ) -> BTreeSet<ObjectName> {
+        self.version += 1;
         let families = service.and_then(|service| self.families(service).ok()).unwrap_or_default();
         if self.config.authority == Authority::Weft {
             self.claim_cluster_ips(id, service.map(AsRef::as_ref), &families);
@@ -224,6 +237,7 @@ impl Allocations {
             service: &it.service,
             families: &it.families,
             edited: it.edited,
+            holding: self.holdings.by_service.get(&it.service.id),
         });
         let grants = assign(&self.pools, self.config.authority, &Vec::from_iter(services));
         let grants = grants
@@ -267,7 +281,10 @@ impl Allocations {
                     },
                 }
             });
-            range.want(id, want);
+
+            let held =
+                self.holdings.cluster_ip(id, family).and_then(|ip| range.addresses.offset(ip));
+            range.want(id, want.map(|want| want.or_held(held)));
         }
     }
 
@@ -295,9 +312,26 @@ impl Allocations {
                 self.node_ports.release(&claim);
             }
         }
+
+        // After an edit of its ports, two of them may have the same record.
+        let mut used = BTreeSet::from_iter(wants.values().filter_map(|want| want.number()));
         for (claim, want) in wants {
+            let held = match want {
+                Want::Any(port) => self
+                    .holdings
+                    .node_port(id, port)
+                    .and_then(|own| self.node_port_number(own))
+                    .filter(|number| used.insert(*number)),
+                Want::This(number) | Want::Held(number) => {
+                    let port = u16::try_from(u64::from(*self.config.node_ports.start()) + number);
+                    port.is_ok_and(|port| self.holdings.holds(id, Value::NodePort(port)))
+                        .then_some(number)
+                }
+            };
+
             let claim = (id.clone(), claim);
-            match want {
+            match want.or_held(held) {
+                Want::Held(number) => self.node_ports.hold(claim, number),
                 Want::This(number) => self.node_ports.claim(claim, number),
                 Want::Any(port) => self.node_ports.request(claim, &format!("{id}:{port}")),
             }
@@ -602,8 +636,25 @@ const HEALTH_CHECK: u16 = u16::MAX;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Want {
     This(u64),
+    /// This one, which the Service has been given before.
+    Held(u64),
     /// Any free number. For a node port, the value is the Service port.
     Any(u16),
+}
+
+impl Want {
+    fn number(self) -> Option<u64> {
+        match self {
+            Self::This(number) | Self::Held(number) => Some(number),
+            Self::Any(_) => None,
+        }
+    }
+
+    /// Returns the `held` number, unless the Service asks for another.
+    fn or_held(self, held: Option<u64>) -> Self {
+        held.filter(|held| self.number().is_none_or(|number| number == *held))
+            .map_or(self, Self::Held)
+    }
 }
 
 /// The cluster IPs of one family.
@@ -627,6 +678,7 @@ impl ClusterRange {
         match want {
             None => self.pool.release(id),
             Some(Want::This(number)) => self.pool.claim(id.clone(), number),
+            Some(Want::Held(number)) => self.pool.hold(id.clone(), number),
             Some(Want::Any(_)) => self.pool.request(id.clone(), &id.to_string()),
         }
     }

@@ -1,5 +1,6 @@
 //! The indexed, incrementally updated state of a cluster.
 
+mod holdings;
 mod lookups;
 
 use std::collections::{BTreeMap, BTreeSet};

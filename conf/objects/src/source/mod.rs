@@ -18,10 +18,34 @@ pub use manifests::{Directory, Listing};
 pub use watch::{SharedDirectory, Update, Watcher};
 
 use self::manifests::{Counts, RefusedObject};
+use crate::cluster::holding::{Edit, Holding};
 use crate::cluster::parse::egress::declared;
 use crate::cluster::parse::{Workload, Workloads, parse_with_workloads};
 use crate::cluster::{ClusterState, EgressAddress, ServiceConfig};
 use scan::{Found, Scanner};
+
+/// Removes the records of allocations from the files of applied objects, and returns them.
+#[doc(hidden)]
+pub fn take_holdings(files: &mut Vec<Found>) -> Vec<Edit> {
+    let edit_of = |found: &Found| {
+        let (file, text) = match found {
+            Found::Text { file, text } => (file, Some(text)),
+            Found::Gone { file } => (file, None),
+            Found::Unreadable { .. } => return None,
+        };
+        let id = Holding::service_of(file.strip_prefix(manifests::APPLIED)?)?;
+
+        let holding = text.map(|text| Holding::parse(text)).transpose().unwrap_or_else(|error| {
+            tracing::warn!("ignoring the recorded addresses of Service {id}: {error}");
+            None
+        });
+        Some(Edit { id, holding })
+    };
+
+    let mut edits = Vec::new();
+    files.retain(|found| edit_of(found).map(|edit| edits.push(edit)).is_none());
+    edits
+}
 
 /// Loads a manifest directory or a single file once, for offline queries.
 ///

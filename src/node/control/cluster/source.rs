@@ -56,8 +56,9 @@ impl ClusterView {
         cx: &mut Context,
         directory: SharedDirectory,
         mut first: Update,
-        applied: Vec<Found>,
+        mut applied: Vec<Found>,
     ) {
+        self.edit_holdings(cx, &mut applied);
         first.changes.extend(directory.set_files(applied, |_, text| parse(text)).changes);
         self.source.objects = Some(source::Objects::Manifests(directory));
         self.update_objects(cx, first);
@@ -247,14 +248,21 @@ impl ClusterView {
     pub(in crate::control) fn update_applied(
         &mut self,
         cx: &mut Context,
-        files: Vec<Found>,
+        mut files: Vec<Found>,
         is_complete: bool,
     ) {
         self.source.awaits_applied = !is_complete;
+        self.edit_holdings(cx, &mut files);
         if let Some(directory) = self.directory() {
             let update = directory.set_files(files, |_, text| parse(text));
             self.apply_update(cx, update);
         }
+    }
+
+    /// Applies the records of allocations among `files`, and removes them there.
+    fn edit_holdings(&self, cx: &mut Context, files: &mut Vec<Found>) {
+        let edits = source::take_holdings(files);
+        cx.dirty.objects.merge(self.shared.write().edit_holdings(edits));
     }
 
     pub(in crate::control) fn directory(&self) -> Option<&SharedDirectory> {

@@ -40,6 +40,8 @@ macro_rules! subjects {
 subjects! {
     Objects: [
         AddressFiles,
+        AllocationRecords,
+        Allocations,
         Announcing,
         ApiWrites,
         AppliedFile,

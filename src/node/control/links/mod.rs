@@ -158,7 +158,16 @@ impl Links<'_> {
     /// Takes the ServiceExports from the manifests, if those are the source of objects.
     pub(super) fn read_exports(&mut self) {
         if let Some(directory) = self.cluster.directory() {
-            let exports = directory.lock().service_exports();
+            let mut exports = directory.lock().service_exports();
+
+            // One without a time is as old as its first record.
+            let state = self.cluster.shared().read();
+            for (id, export) in exports.iter_mut().filter(|(_, export)| export.created.is_none()) {
+                export.created =
+                    state.holding(id).and_then(|it| it.exported.as_deref()).map(Box::from);
+            }
+            drop(state);
+
             self.set_exports(exports);
         }
     }

@@ -131,7 +131,7 @@ impl Attachment {
             .as_ref()
             .map(|known| (known.digest.clone(), Arc::clone(&known.applied)))
             .unwrap_or_default();
-        let path = format!("{}?secrets=true&unless={known}", applied::PATH);
+        let path = format!("{}?secrets=true&allocations=true&unless={known}", applied::PATH);
         let AppliedList { digest, objects } = self.get_optional(&path).await?;
         let unready = self.get_optional(UNREADY_PATH).await?;
         let is_same = network.borrow().as_ref().is_some_and(|known| known.unready == unready);

@@ -10,9 +10,9 @@ use conf::cluster::parse::config_map::ConfigMap;
 use conf::cluster::parse::ingress::{HttpObject, Ingress, IngressClass};
 use conf::cluster::parse::{self, ProxyObjects, parse_for_proxy};
 use conf::cluster::{Change, ClusterState, Delta, IpFamily, ObjectName};
-use conf::source::SharedDirectory;
 use conf::source::scan::Found;
 use conf::source::scan_loop::Scan;
+use conf::source::{SharedDirectory, take_holdings};
 use proxy::translate::Objects;
 
 use super::definitions::Definitions;
@@ -67,10 +67,13 @@ impl Manifests {
     }
 
     /// Applies changes in the daemon's applied objects.
-    pub(crate) fn set_applied(&mut self, found: Vec<Found>) -> Delta {
+    pub(crate) fn set_applied(&mut self, mut found: Vec<Found>) -> Delta {
+        let mut delta = self.objects.state.edit_holdings(take_holdings(&mut found));
+
         self.own.forget_removed(&found);
         let update = self.directory.set_files(found, |file, text| self.own.read(file, text));
-        self.update(update.changes)
+        delta.merge(self.update(update.changes));
+        delta
     }
 
     /// Adds the imports that the directory's own ServiceExports would lead to, for a check without a daemon.
