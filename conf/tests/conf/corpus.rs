@@ -12,6 +12,11 @@ fn node_file() {
 }
 
 #[test]
+fn allocation() {
+    replay("allocation", targets::allocation);
+}
+
+#[test]
 fn manifests() {
     replay("manifests", targets::manifests);
 }

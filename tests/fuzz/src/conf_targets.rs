@@ -1,9 +1,10 @@
-//! Fuzz targets for `weft.toml` and manifests.
+//! Fuzz targets for `weft.toml`, manifests and allocations.
 
 use std::path::Path;
 
-use conf::cluster::ClusterState;
+use conf::cluster::holding::{Edit, Holding};
 use conf::cluster::parse::parse;
+use conf::cluster::{ClusterState, ObjectName};
 use conf::source::Directory;
 
 /// Parses a configuration file. Every error must have a message and a position in the file.
@@ -15,6 +16,16 @@ pub fn node_file(input: &[u8]) {
         assert!(!errors.problems().is_empty());
         assert!(errors.to_string().contains("weft.toml"), "{errors}");
     }
+}
+
+/// Parses the record of a Service's addresses. An accepted one must survive a round trip.
+pub fn allocation(input: &[u8]) {
+    let Ok(holding) = Holding::parse(&String::from_utf8_lossy(input)) else { return };
+    let id = ObjectName::new("default", "web");
+    assert_eq!(Holding::parse(&holding.text(&id)).expect("a record parses"), holding);
+
+    let edits = [Some(holding), None].map(|holding| Edit { id: id.clone(), holding });
+    assert!(ClusterState::default().edit_holdings(edits).is_empty());
 }
 
 /// Parses a manifest file. Every rejection must have a reason and a line in the file, and applying
