@@ -223,3 +223,13 @@ accept-misses-gateway:
   - AddPod: {name: 3, node: 1, app: Db}
   - SetPolicy: [Admin, {direction: Egress, action: Accept, peer: Nodes}]
   - SetPolicy: [First, {direction: Egress, action: Accept, peer: {App: Db}}]
+
+# After a node's address had changed, its wildcard UDP server answered open flows from the former one.
+host-replies-from-former-address:
+  cluster: {nodes: 2, features: [], focus: ClusterIp}
+  setup:
+  - AddPod: {name: 2, node: 2, app: Db}
+  - SetBackend: [1, {Host: 2}]
+  - SetService: [1, {exposure: ClusterIp, is_local: false}]
+  steps:
+  - Renumber: 2

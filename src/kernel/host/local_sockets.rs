@@ -6,7 +6,8 @@
 //!
 //! **UDP replies.** The kernel gives the reply of a wildcard UDP socket the source address of the
 //! route, which for pods is the gateway address. A pod that sent to another address of the node
-//! discards such a reply. A map records the address that each client used and restores it.
+//! discards such a reply. A map records the address that each client used and restores it. A request
+//! only prolongs an entry, so a reply deletes one whose address the host has lost.
 
 use std::fmt::Write as _;
 
@@ -67,7 +68,8 @@ pub(super) fn rules(host: &HostRules<'_>, udp_replies: bool) -> String {
         );
         let _ = writeln!(
             output,
-            "{ip} saddr {gateway} {set_reply} != @udp_to_gateway{v} {ip} saddr set {map_reply} map @udp_to_other{v}"
+            "{ip} saddr {gateway} {set_reply} != @udp_to_gateway{v} {ip} saddr set {map_reply} map @udp_to_other{v} \
+             fib saddr type != local delete @udp_to_other{v} {{ {map_reply} : {ip} saddr }}"
         );
     }
     format!(
