@@ -279,26 +279,6 @@
     steps:
     - MoveAddress: 2
 
-- name: plaintext-to-second-network-after-restart
-  description: >-
-    With `require` and NAT, a daemon forgets on which further networks the other nodes have answered. If such a network
-    is down when it starts, pods reach their addresses there in plaintext.
-  symptoms: [Plaintext]
-  clients: [Pod]
-  targets: [SecondAddress]
-  needs: [Nat]
-  during: [Daemon, Reboot]
-  is_rare: true
-  scenario:
-    cluster: {nodes: 3, features: [RequireEncryption, Nat, SecondNetwork], focus: SecondAddress}
-    setup:
-    - AddPod: {name: 2, node: 2, app: Web}
-    - AddPod: {name: 3, node: 3, app: Web}
-    steps:
-    - Outage: SecondNetwork
-    - Daemon: [3, Restart]
-    - Wait: 14
-
 - name: plaintext-from-unprepared-host
   description: >-
     With `require`, a host's own requests and replies for pods and Services leave in plaintext after a boot until its

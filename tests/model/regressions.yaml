@@ -233,3 +233,14 @@ host-replies-from-former-address:
   - SetService: [1, {exposure: ClusterIp, is_local: false}]
   steps:
   - Renumber: 2
+
+# A restarted daemon forgot on which further networks its peers had answered, and took their addresses there for external ones.
+plaintext-to-second-network-after-restart:
+  cluster: {nodes: 3, features: [RequireEncryption, Nat, SecondNetwork], focus: SecondAddress}
+  setup:
+  - AddPod: {name: 2, node: 2, app: Web}
+  - AddPod: {name: 3, node: 3, app: Web}
+  steps:
+  - Outage: SecondNetwork
+  - Daemon: [3, Restart]
+  - Wait: 14

@@ -81,6 +81,11 @@ impl Remembered {
         Forgotten { by_name, tunnelled: tunnelled.gone().map(|(_, address)| address).collect() }
     }
 
+    /// Whether a node may still have addresses here.
+    pub(super) fn has(&self, id: NodeId) -> bool {
+        self.0.as_ref().is_none_or(|known| known.names.contains_key(&id))
+    }
+
     pub(super) fn save(&self, ledger: &mut Ledger) {
         if let Some(Known { all, tunnelled, names }) = &self.0 {
             ledger.addresses = all.iter().collect();

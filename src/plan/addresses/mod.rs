@@ -131,7 +131,8 @@ pub struct GuestPrefix {
 #[derive(Debug, Clone, Default)]
 pub struct Memory {
     remembered: Remembered,
-    sites: Sites,
+    /// `None` before the first plan.
+    sites: Option<Sites>,
     /// Whether this node was last known to be the only one at its site.
     is_alone: bool,
     withheld: Option<Withheld>,
@@ -147,6 +148,7 @@ impl Memory {
     pub fn ledger(&self) -> Ledger {
         let mut ledger = self.withheld.as_ref().map(Withheld::ledger).unwrap_or_default();
         self.remembered.save(&mut ledger);
+        self.sites.iter().for_each(|sites| sites.save(&mut ledger));
         ledger
     }
 }
@@ -158,11 +160,11 @@ impl Addresses {
         memory.is_alone = public::is_alone(draft).unwrap_or(memory.is_alone);
         let translated = public::translated(draft, nat, memory.is_alone);
         let own_problem = own::advertise(draft, nat, translated);
-        memory.sites.follow(draft);
+        let sites = memory.sites.get_or_insert_with(|| Sites::resume(&draft.stored.ledger));
+        sites.follow(draft, |id| memory.remembered.has(id));
 
         let members = draft.map.members.values();
-        let nodes =
-            members.map(|member| (member.id, NodeAddresses::of(draft, &memory.sites, member)));
+        let nodes = members.map(|member| (member.id, NodeAddresses::of(draft, sites, member)));
         let nodes = BTreeMap::from_iter(nodes);
 
         let Forgotten { tunnelled: forgotten, mut by_name } =
@@ -208,7 +210,7 @@ impl Addresses {
         }
         draft.report(Subject::EncryptedNodes, problem.or(own_problem));
 
-        let problem = site_problems::first(draft, &addresses, &mut memory.sites.missing);
+        let problem = site_problems::first(draft, &addresses, &mut sites.missing);
         draft.report(Subject::Sites, problem);
 
         addresses

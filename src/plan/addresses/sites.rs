@@ -13,6 +13,7 @@ use overlay::subnet::Member;
 
 use super::{Addresses, is_external};
 use crate::draft::Draft;
+use crate::inputs::stored::{Ledger, Place};
 
 /// What the probes between sites have shown.
 #[derive(Debug, Clone, Default)]
@@ -26,16 +27,23 @@ pub(super) struct Sites {
     pub(super) missing: BTreeMap<NodeId, Instant>,
 }
 
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-struct Place {
-    private: Option<IpAddr>,
-    public: Option<IpAddr>,
-}
-
 impl Sites {
-    pub(super) fn follow(&mut self, draft: &Draft<'_>) {
+    pub(super) fn resume(ledger: &Ledger) -> Self {
+        Self { proven: ledger.proven.clone(), place: ledger.place, missing: BTreeMap::new() }
+    }
+
+    pub(super) fn save(&self, ledger: &mut Ledger) {
+        ledger.proven.clone_from(&self.proven);
+        ledger.place = self.place;
+    }
+
+    /// `is_remembered` says whether a node still counts although gossip lacks its addresses.
+    pub(super) fn follow(&mut self, draft: &Draft<'_>, is_remembered: impl Fn(NodeId) -> bool) {
         let report = &draft.probes.sites;
-        let place = Place { private: draft.underlay_address(), public: report.public };
+
+        // A daemon that starts has yet to learn where it is.
+        let private = draft.underlay_address().or(self.place.private);
+        let place = Place { private, public: report.public.or(self.place.public) };
         if place != self.place {
             self.proven.clear();
             self.place = place;
@@ -49,7 +57,8 @@ impl Sites {
             }
         }
         self.proven.retain(|(id, address)| {
-            draft.attributes.others.get(id).is_some_and(|node| node.addresses.contains(address))
+            let attributes = draft.attributes.others.get(id);
+            attributes.map_or_else(|| is_remembered(*id), |node| node.addresses.contains(address))
         });
     }
 

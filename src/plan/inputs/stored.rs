@@ -43,6 +43,16 @@ pub struct Ledger {
     pub(crate) names: Vec<(NodeId, Arc<str>)>,
     /// The addresses to which a tunnel leads.
     pub(crate) tunnelled: BTreeSet<(NodeId, IpAddr)>,
+    /// The private addresses at which nodes have answered, and where this node was at that time.
+    pub(crate) proven: BTreeSet<(NodeId, IpAddr)>,
+    pub(crate) place: Place,
+}
+
+/// This node's address on its network, and that of its NAT router.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Place {
+    pub(crate) private: Option<IpAddr>,
+    pub(crate) public: Option<IpAddr>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
