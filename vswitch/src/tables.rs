@@ -75,6 +75,8 @@ pub struct Tables {
     /// Whether their pods reach this node's address without SNAT.
     pub(crate) is_unmasqueraded: bool,
     own_aliases: BTreeSet<IpAddr>,
+    /// The host's further addresses to which no tunnel leads.
+    own_addresses: BTreeSet<IpAddr>,
     node_port_aliases: BTreeSet<IpAddr>,
     /// The address at which a NAT gateway stands for this node.
     pub(crate) public_address: Option<IpAddr>,
@@ -553,6 +555,7 @@ impl Tables {
     pub(crate) fn is_own(&self, address: IpAddr) -> bool {
         (self.route(address) == Route::Host && self.public_address != Some(address))
             || self.services.is_node_own(address)
+            || self.own_addresses.contains(&address)
     }
 
     /// Whether `address` is the underlay address or an alias of a live node, or of this one.

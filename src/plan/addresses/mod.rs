@@ -361,7 +361,7 @@ impl NodeAddresses {
 
 /// Whether pods must reach a further address of a node through the tunnel: to encrypt the packets, or
 /// because the node drops pod addresses that arrive beside it.
-fn needs_tunnel(config: &Settings, node_encrypts: bool, address: IpAddr) -> bool {
+pub(crate) fn needs_tunnel(config: &Settings, node_encrypts: bool, address: IpAddr) -> bool {
     let is_encrypted = config.encryption.mode != EncryptionMode::Off && node_encrypts;
     (is_encrypted && !is_external(config, address)) || is_unmasqueraded(config, address)
 }

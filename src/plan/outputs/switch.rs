@@ -197,6 +197,7 @@ fn with_host(tables: Tables, local: &Local, paths: &Paths) -> Tables {
         .with_source_validation(local.validates_sources)
         .with_host_addresses(local.host_addresses.clone())
         .with_node_aliases(&paths.local, BTreeMap::new())
+        .with_own_addresses(paths.local_beside.clone())
         .with_public_address(paths.translated.map(|nat| nat.public));
     if paths.is_behind_nat { tables.behind_shared_nat() } else { tables }
 }

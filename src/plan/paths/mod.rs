@@ -27,8 +27,10 @@ use crate::nodes::Nodes;
 /// The way to every destination that is not a local port or a Service. Anything else is external.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Paths {
-    /// To the host: its further addresses.
+    /// To the host: the further addresses that peers reach through the tunnel.
     pub(crate) local: BTreeSet<IpAddr>,
+    /// To the host: those that they reach beside it.
+    pub(crate) local_beside: BTreeSet<IpAddr>,
     /// To the host, which stands in for its NAT gateway.
     pub(crate) translated: Option<Nat>,
     /// Whether the peers may not know the host's addresses, so that its packets need SNAT.
@@ -93,9 +95,12 @@ impl Paths {
             .flat_map(|(_, node)| node.node_port_addresses.iter().take(ADVERTISED_MAX));
         let is_unmasqueraded = |own| addresses::is_unmasqueraded(draft.config, own);
         let absent_nodes = tunnels.grace.absent(draft);
+        let is_tunnelled = |own: &IpAddr| addresses::needs_tunnel(draft.config, true, *own);
+        let (local, local_beside) = draft.own.addresses.iter().copied().partition(is_tunnelled);
 
         Self {
-            local: draft.own.addresses.clone(),
+            local,
+            local_beside,
             translated: addresses.translated,
             is_behind_nat: addresses.nat.is_some(),
             peers: tunnels.peers.clone(),

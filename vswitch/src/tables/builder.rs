@@ -42,6 +42,7 @@ impl TablesBuilder {
             flannel_nodes: BTreeSet::new(),
             is_unmasqueraded: false,
             own_aliases: BTreeSet::new(),
+            own_addresses: BTreeSet::new(),
             node_port_aliases: BTreeSet::new(),
             public_address: None,
             is_behind_nat: false,

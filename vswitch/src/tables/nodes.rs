@@ -111,6 +111,15 @@ impl Tables {
         builder.tables
     }
 
+    /// Names further addresses of this node that peers do not accept in the tunnel. Only policies treat
+    /// them like the underlay address.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_own_addresses(mut self, addresses: BTreeSet<IpAddr>) -> Self {
+        self.own_addresses = addresses;
+        self
+    }
+
     /// Names the further addresses at which peers serve NodePorts.
     #[must_use]
     pub fn with_node_port_aliases(mut self, addresses: BTreeSet<IpAddr>) -> Self {

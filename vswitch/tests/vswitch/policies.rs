@@ -910,9 +910,14 @@ fn the_workloads_of_a_static_peer_are_not_awaited_as_pods() {
 }
 
 #[test]
-fn an_alias_of_the_node_is_not_exempt_from_policies() {
-    let tables = tables_of(policies(1, egress_of(A, isolated(vec![]))), Established::Recheck, &[]);
-    let mut bench = Bench::with_tables(tables.with_node_aliases(&[ip(EXTERNAL)].into(), [].into()));
-    assert_eq!(tcp(&mut bench, (A, 5000), (NODE, 80), SYN), None);
-    assert_eq!(tcp(&mut bench, (A, 5000), (EXTERNAL, 80), SYN), EGRESS);
+fn all_addresses_of_the_node_are_exempt_from_policies_except_that_of_its_nat_gateway() {
+    let verdict = |with: fn(Tables) -> Tables| {
+        let tables =
+            tables_of(policies(1, egress_of(A, isolated(vec![]))), Established::Recheck, &[]);
+        tcp(&mut Bench::with_tables(with(tables)), (A, 5000), (EXTERNAL, 80), SYN)
+    };
+    assert_eq!(verdict(|tables| tables), EGRESS);
+    assert_eq!(verdict(|tables| tables.with_node_aliases(&[ip(EXTERNAL)].into(), [].into())), None);
+    assert_eq!(verdict(|tables| tables.with_own_addresses([ip(EXTERNAL)].into())), None);
+    assert_eq!(verdict(|tables| tables.with_public_address(Some(ip(EXTERNAL)))), EGRESS);
 }
