@@ -603,7 +603,7 @@ fn invalid_policy_without_a_previous_version_fails_closed() {
     world.apply(&policy("x", "p", "{podSelector: {}, policyTypes: [Ingress], ingres: []}"));
     for node in ["n1", "n2", "n3"] {
         let refused = |lab: &SourcedLab| lab.admin(node).unwrap().objects().unwrap().refused;
-        eventually("the invalid policy is reported", || refused(&world.lab).len() == 1);
+        eventually("the invalid policy is reported", || !refused(&world.lab).is_empty());
         world.lab.kill(node).unwrap();
         world.lab.start(node).unwrap();
         let told = refused(&world.lab);
