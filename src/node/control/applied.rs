@@ -365,7 +365,20 @@ impl AppliedObjects<'_> {
     }
 
     pub(crate) fn list(&self, query: &ListQuery) -> Result<AppliedList> {
-        let digest = format!("{:016x}", self.applied.objects.objects_digest());
+        // Digests combine by XOR.
+        let mut hidden = Entries::default();
+        for entry in self
+            .applied
+            .objects
+            .iter()
+            .take_while(|_| !query.allocations)
+            .filter(|entry| is_record(entry))
+        {
+            hidden.merge(Arc::clone(entry));
+        }
+        let digest = self.applied.objects.objects_digest() ^ hidden.objects_digest();
+        let digest = format!("{digest:016x}");
+
         let mut objects = Vec::new();
         for entry in
             self.applied.objects.iter().take_while(|_| query.unless.as_ref() != Some(&digest))

@@ -149,7 +149,7 @@ pub(super) struct Allocations {
     updates: u64,
     node_ports: Pool<PortClaim>,
     pub(super) holdings: Holdings,
-    /// Counts the changes of all Services and records.
+    /// Counts the changes of all Services and records, if Weft allocates.
     pub(super) version: u64,
 }
 
@@ -194,9 +194,9 @@ impl Allocations {
         id: &ObjectName,
         service: Option<&Arc<Service>>,
     ) -> BTreeSet<ObjectName> {
-        self.version += 1;
         let families = service.and_then(|service| self.families(service).ok()).unwrap_or_default();
         if self.config.authority == Authority::Weft {
+            self.version += 1;
             self.claim_cluster_ips(id, service.map(AsRef::as_ref), &families);
             self.claim_node_ports(id, service.map(AsRef::as_ref));
         }
