@@ -134,8 +134,8 @@ fn a_service_keeps_its_addresses_whatever_is_added_and_after_all_daemons_restart
         for name in z y x w v u t s r q; do
             service $name 80 | sed 's/spec: {{/&type: LoadBalancer, /' >'{manifests}'/$name.yaml
             has "Allocation/default/$name" cat '{state}/applied.json'
-            has "^default/$name " weft services --node n2
-            tr -s ' ' <out | grep "^default/$name " >>"$first"
+            has "^default  *$name " weft services --node n2
+            tr -s ' ' <out | grep "^default $name " >>"$first"
         done"#,
         manifests = lab.manifests().display(),
         state = lab.dir().join("nodes/n2/state").display(),
