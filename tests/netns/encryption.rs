@@ -614,7 +614,11 @@ fn pods_and_hosts_find_node_ports_at_the_same_further_addresses() {
                 it.server == server && it.seen.to_canonical() == client.addresses[0]
             })
         });
-        assert_eq!(within(PATIENCE, || tcp(&lab.namespace(UNDERLAY).unwrap(), to)).server, server);
+
+        // The host steers a new address only after the switch has it.
+        eventually("an external client gets there too", || {
+            tcp(&lab.namespace(UNDERLAY).unwrap(), to).is_ok_and(|it| it.server == server)
+        });
     }
 
     nft(
