@@ -13,6 +13,7 @@ fn failed_add_on_a_full_disk_is_reported_until_there_is_space() {
     lab.stop("n1").unwrap();
     let state = lab.dir().join("nodes/n1/state");
     let files = fs::read_dir(&state).unwrap().map(|entry| entry.unwrap().path());
+    let files = files.filter(|path| path.is_file());
     let files: Vec<_> = files.map(|path| (fs::read(&path).unwrap(), path)).collect();
     mount("tmpfs", &state, "tmpfs", MountFlags::empty(), c"size=256k,mode=700").unwrap();
     files.iter().for_each(|(bytes, path)| fs::write(path, bytes).unwrap());
