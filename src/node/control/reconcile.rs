@@ -30,6 +30,11 @@ impl Control {
             self.pass_on_pods();
         }
 
+        // An address is stored before any client can use it.
+        if self.stage == Stage::Running {
+            self.applied().record_allocations();
+        }
+
         let now = Instant::now();
         self.replan(now);
         let before = self.gather_host();
@@ -41,9 +46,6 @@ impl Control {
         }
         if has_new_pods {
             self.docker.update(self.pods.ipam());
-        }
-        if self.stage == Stage::Running {
-            self.applied().record_allocations();
         }
     }
 

@@ -22,7 +22,7 @@ use share::tasks::run_blocking;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
-use tokio::time::{interval, timeout, timeout_at};
+use tokio::time::{MissedTickBehavior, interval, timeout, timeout_at};
 
 use super::executor::endless;
 use super::gossip::{Gossip, GossipUpdate, next_gossip_update};
@@ -272,7 +272,14 @@ impl Daemon {
     ) -> Result<End> {
         let mut tick = interval(TICK);
         let mut look = interval(UNDERLAY_INTERVAL);
+        // On a busy machine, missed repair passes must not run back to back.
+        tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
+
         loop {
+            // `select!` picks any of the ready events, so a stop could wait for several slow ones.
+            if signals.stop.recv().now_or_never().is_some() {
+                return Ok(End::Stop);
+            }
             if let (None, Some(underlay), Some(placed)) =
                 (&self.gossip, self.underlay.known(), &self.placed)
             {
