@@ -207,24 +207,6 @@
     - Daemon: [2, Stop]
     - AddPod: {name: 3, node: 1, app: Web}
 
-- name: crash-restores-older-objects
-  description: >-
-    Kubernetes objects are saved at most every 30 s. After a crash, the node applies the saved ones until the API
-    server has answered, so newer policies and Services are missing.
-  symptoms: [DeniedArrival, WrongServer, WrongSource, BypassedEgress, BrokenConnection, Plaintext]
-  needs: [Kubernetes]
-  during: [Crash, Kill, Reboot]
-  scenario:
-    cluster: {nodes: 2, features: [Kubernetes], focus: Pod}
-    setup:
-    - AddPod: {name: 3, node: 1, app: Web}
-    - AddPod: {name: 4, node: 1, app: Db}
-    - SetPolicy: [First, {subject: Db, direction: Ingress, action: Accept, peer: {App: Db}}]
-    steps:
-    - Outage: DelayWatches
-    - Daemon: [1, Crash]
-    - Wait: 6
-
 - name: stalled-watch-is-not-reported
   description: >-
     While a connection to the API server delivers nothing, new pods and endpoints do not work, and `weft status`

@@ -244,3 +244,15 @@ plaintext-to-second-network-after-restart:
   - Outage: SecondNetwork
   - Daemon: [3, Restart]
   - Wait: 14
+
+# A crash restored the Kubernetes objects of up to 30 s before.
+crash-restores-older-objects:
+  cluster: {nodes: 2, features: [Kubernetes], focus: Pod}
+  setup:
+  - AddPod: {name: 3, node: 1, app: Web}
+  - AddPod: {name: 4, node: 1, app: Db}
+  - SetPolicy: [First, {subject: Db, direction: Ingress, action: Accept, peer: {App: Db}}]
+  steps:
+  - Outage: DelayWatches
+  - Daemon: [1, Crash]
+  - Wait: 6

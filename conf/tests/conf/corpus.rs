@@ -7,6 +7,11 @@ mod targets;
 use harness::replay;
 
 #[test]
+fn journal() {
+    replay("journal", targets::journal);
+}
+
+#[test]
 fn node_file() {
     replay("node_file", targets::node_file);
 }

@@ -1,5 +1,6 @@
 //! The daemon's connection to Kubernetes: the object source and this node's placement.
 
+use std::io;
 use std::sync::Arc;
 use std::time::Instant;
 
@@ -12,6 +13,7 @@ use rand::TryRng as _;
 use rand::rngs::SysRng;
 
 use crate::control::{Control, SharedControl, Subject, Topic, now_unix_s};
+use crate::kubernetes::journal::Journal;
 use crate::kubernetes::memory::{self, SnapshotWriter};
 use crate::kubernetes::placement::{self, Decision, Placement, decide};
 
@@ -24,19 +26,38 @@ pub struct Cluster {
     source: Option<Source>,
     objects: SharedObjects,
     memory: SnapshotWriter,
+    /// `None` while there is no snapshot to which it could apply.
+    journal: Option<Journal>,
+    /// Why a change is missing from it, until that is reported.
+    journal_error: Option<io::Error>,
     placement: Option<Placement>,
     /// When the Node objects were first listed.
     known_since: Option<Instant>,
 }
 
-/// Restores the object snapshot from disk, if there is one.
-fn restore_snapshot(config: &NodeConfig, control: &mut Control) {
+/// Restores the object snapshot from disk, if there is one. Returns its journal.
+fn restore_snapshot(config: &NodeConfig, control: &mut Control) -> Option<Journal> {
     match memory::load(&config.paths.state, &config.network, now_unix_s()) {
-        Ok(Some(snapshot)) => control.restore_kubernetes(snapshot),
-        Ok(None) => {}
+        Ok(Some(mut snapshot)) => {
+            let journal = Journal::new(&config.paths.state);
+            match journal.replay(&mut snapshot) {
+                Ok(0) => {}
+                Ok(count) => {
+                    tracing::warn!(count, "the journal of the cluster objects has damaged changes");
+                }
+                Err(error) => {
+                    tracing::warn!("cannot read the journal of the cluster objects: {error}");
+                }
+            }
+
+            control.restore_kubernetes(snapshot);
+            Some(journal)
+        }
+        Ok(None) => None,
         Err(error) => {
             let file = config.paths.state.join(memory::FILE);
             tracing::warn!("ignoring {}: {error}", file.display());
+            None
         }
     }
 }
@@ -80,7 +101,17 @@ impl Cluster {
             .await?;
         let memory = SnapshotWriter::new(state, &config.network);
         let config = Arc::clone(config);
-        Ok(Self { config, name, source: None, objects, memory, placement, known_since: None })
+        Ok(Self {
+            config,
+            name,
+            source: None,
+            objects,
+            memory,
+            journal: None,
+            journal_error: None,
+            placement,
+            known_since: None,
+        })
     }
 
     /// Restores the object snapshot and starts the watches. The API server need not be reachable.
@@ -89,7 +120,7 @@ impl Cluster {
     /// Fails if the control plane panics.
     pub async fn start(&mut self, control: &SharedControl) -> Result<()> {
         let config = Arc::clone(&self.config);
-        control.with(move |control| restore_snapshot(&config, control)).await?;
+        self.journal = control.with(move |control| restore_snapshot(&config, control)).await?;
         self.source = Some(Source::resume(self.objects.clone()));
         Ok(())
     }
@@ -130,6 +161,11 @@ impl Cluster {
         let update = source.next().await;
         if !update.changes.is_empty() {
             self.memory.note_change();
+            if let Some(journal) = &self.journal
+                && let Err(error) = journal.append(&update.changes, now_unix_s())
+            {
+                self.journal_error = Some(error);
+            }
         }
         update
     }
@@ -153,7 +189,11 @@ impl Cluster {
         if !health.complete || health.stale_since.is_some() {
             return;
         }
-        let Some(outcome) = self.memory.keep(&self.objects, now, now_unix_s()) else { return };
+        self.journal.get_or_insert_with(|| Journal::new(&self.config.paths.state));
+        let written = self.memory.keep(&self.objects, now, now_unix_s());
+        let unjournaled = self.journal_error.take().map(|error| Err(error.to_string()));
+        let Some(outcome) = unjournaled.or(written) else { return };
+
         let mut control = control.lock();
         match outcome {
             Ok(()) => control.clear(&Topic::Snapshot),

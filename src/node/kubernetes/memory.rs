@@ -1,7 +1,8 @@
 //! The on-disk [`Snapshot`] of the active objects, which lets a node start without the API server.
 //!
 //! The file is rewritten after changes, at a limited rate and on a separate thread because the disk
-//! may hang. It is replaced atomically, so a crash never leaves a partial file.
+//! may hang. It is replaced atomically, so a crash never leaves a partial file. A journal has the
+//! changes between two writes.
 
 use std::fs::File;
 use std::io::{self, Read as _};
@@ -12,6 +13,8 @@ use std::time::{Duration, Instant};
 use conf::source::kubernetes::SharedObjects;
 use conf::source::kubernetes::snapshot::{LEN_MAX, Snapshot};
 use overlay::state_file;
+
+use super::journal::Journal;
 
 #[doc(hidden)]
 pub use self::SnapshotWriter as Memory;
@@ -95,6 +98,7 @@ impl Schedule {
 #[derive(Debug)]
 pub struct SnapshotWriter {
     path: PathBuf,
+    journal: Journal,
     network: String,
     schedule: Schedule,
     writing: Option<JoinHandle<Result<usize, String>>>,
@@ -104,7 +108,13 @@ impl SnapshotWriter {
     /// Creates a writer for `network` in the state directory `state`.
     pub fn new(state: &Path, network: &str) -> Self {
         let (path, network) = (state.join(FILE), network.to_owned());
-        Self { path, network, schedule: Schedule::default(), writing: None }
+        Self {
+            path,
+            journal: Journal::new(state),
+            network,
+            schedule: Schedule::default(),
+            writing: None,
+        }
     }
 
     /// Records that objects have changed.
@@ -128,8 +138,18 @@ impl SnapshotWriter {
             return outcome;
         }
         self.schedule.begin(now);
+        if let Err(error) = self.journal.rotate() {
+            self.schedule.fail();
+            return Some(Err(error.to_string()));
+        }
+
+        let journal = self.journal.clone();
         let (objects, path, network) = (objects.clone(), self.path.clone(), self.network.clone());
-        let write = move || write(&path, network, &objects, now_unix_s);
+        let write = move || {
+            let len = write(&path, network, &objects, now_unix_s)?;
+            journal.discard_previous().map_err(|error| error.to_string())?;
+            Ok(len)
+        };
         match std::thread::Builder::new().name("objects".to_owned()).spawn(write) {
             Ok(writing) => self.writing = Some(writing),
             Err(error) => {
@@ -147,7 +167,8 @@ impl SnapshotWriter {
     pub fn finish(self, objects: &SharedObjects, taken_unix_s: u64) -> Result<(), String> {
         // Wait for the previous write, so that it cannot overwrite this one.
         drop(self.writing.map(JoinHandle::join));
-        write(&self.path, self.network, objects, taken_unix_s).map(drop)
+        write(&self.path, self.network, objects, taken_unix_s)?;
+        self.journal.discard().map_err(|error| error.to_string())
     }
 
     fn join_write(&mut self, writing: JoinHandle<Result<usize, String>>) -> Result<(), String> {

@@ -6,6 +6,18 @@ use conf::cluster::holding::{Edit, Holding};
 use conf::cluster::parse::parse;
 use conf::cluster::{ClusterState, ObjectName};
 use conf::source::Directory;
+use conf::source::kubernetes::journal;
+use conf::source::kubernetes::snapshot::Snapshot;
+
+/// Replays the journal of the Kubernetes objects. The result must be fit for the next snapshot.
+pub fn journal(input: &[u8]) {
+    let mut snapshot =
+        Snapshot { network: "prod".to_owned(), taken_unix_s: 1, objects: Vec::new() };
+    journal::replay(&mut snapshot, input);
+
+    let bytes = snapshot.encode().expect("replayed objects encode");
+    assert_eq!(Snapshot::decode(&bytes), Ok(snapshot));
+}
 
 /// Parses a configuration file. Every error must have a message and a position in the file.
 pub fn node_file(input: &[u8]) {

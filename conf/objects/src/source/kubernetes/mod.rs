@@ -8,6 +8,8 @@
 pub mod client;
 mod cursor;
 mod egress;
+#[doc(hidden)]
+pub mod journal;
 pub mod mirror;
 pub mod objects;
 pub mod reflector;
