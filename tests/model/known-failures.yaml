@@ -140,23 +140,6 @@
     steps:
     - SetPolicy: [Second, {direction: Egress, action: Accept, peer: {App: Db}}]
 
-- name: udp-flow-reaches-new-owner-of-host-port
-  description: >-
-    When a new pod takes over a host port, an external client's open UDP flow can reach it against its policies, or
-    with SNAT.
-  symptoms: [DeniedArrival, WrongSource]
-  clients: [External]
-  targets: [HostPort]
-  transports: [OpenUdp]
-  during: [AddPod]
-  scenario:
-    cluster: {nodes: 2, features: [], focus: HostPort}
-    setup:
-    - AddPod: {name: 1, node: 1, app: Web}
-    - SetPolicy: [First, {subject: Db, direction: Ingress, action: Accept, peer: {App: Web}}]
-    steps:
-    - AddPod: {name: 1, node: 1, app: Db}
-
 - name: new-traffic-policy-resets-connections
   description: A change from `Local` to `Cluster` resets the connections of pods and hosts to another node's NodePort.
   symptoms: [BrokenConnection]

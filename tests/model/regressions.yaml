@@ -256,3 +256,12 @@ crash-restores-older-objects:
   - Outage: DelayWatches
   - Daemon: [1, Crash]
   - Wait: 6
+
+# An open UDP flow to a host port could get SNAT when a new pod took the port over.
+udp-flow-reaches-new-owner-of-host-port:
+  cluster: {nodes: 2, features: [], focus: HostPort}
+  setup:
+  - AddPod: {name: 1, node: 1, app: Web}
+  - SetPolicy: [First, {subject: Db, direction: Ingress, action: Accept, peer: {App: Web}}]
+  steps:
+  - AddPod: {name: 1, node: 1, app: Db}

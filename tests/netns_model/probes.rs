@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use model::judge::{Outcome, ProbeId};
-use model::route::{Host, Route, Target, Transport};
+use model::route::{Host, Route, Transport};
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 use socket2::{Domain, Socket, Type};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -290,8 +290,6 @@ impl Client {
 
     /// See [`crate::traffic::Traffic::greet`].
     fn source_port(&self) -> Option<u16> {
-        let Route { client, target, transport } = self.route;
-        let was_greeted = client == Host::External && matches!(target, Target::HostPort(_));
-        (was_greeted && transport == Transport::OpenUdp).then_some(self.destination.port())
+        self.route.was_greeted().then_some(self.destination.port())
     }
 }

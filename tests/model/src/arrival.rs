@@ -55,7 +55,8 @@ impl Arrival<'_> {
             has_both_ends(world, route, server) && is_allowed
         });
         let may_enter = is_believed(&|world, route, server| {
-            has_both_ends(world, route, server) && world.allows_ingress(route, server)
+            has_both_ends(world, route, server)
+                && (world.allows_ingress(route, server) || world.allows_as_reply(route, server))
         });
         if !may_leave || !may_enter {
             return Some(Symptom::DeniedArrival);

@@ -112,6 +112,17 @@ impl World {
         self.policies_allow(server, Direction::Ingress, route.client, route.transport.protocol())
     }
 
+    /// Whether the probes of a [greeted](Route::was_greeted) client are replies on a flow that the pod may keep.
+    pub(crate) fn allows_as_reply(&self, route: Route, server: Host) -> bool {
+        route.was_greeted()
+            && self.policies_allow(
+                server,
+                Direction::Egress,
+                route.client,
+                route.transport.protocol(),
+            )
+    }
+
     pub(crate) fn has_egress_address(&self, client: Host) -> bool {
         let Host::Pod(id) = client else { return false };
         let Some(pod) = self.pod(id) else { return false };

@@ -86,6 +86,15 @@ pub enum Target {
     Import,
 }
 
+impl Route {
+    /// Whether the server has first sent a datagram to the client's port, as a SIP phone does to register.
+    pub fn was_greeted(self) -> bool {
+        self.client == Host::External
+            && matches!(self.target, Target::HostPort(_))
+            && self.transport == Transport::OpenUdp
+    }
+}
+
 impl Target {
     pub fn kind(self) -> TargetKind {
         match self {

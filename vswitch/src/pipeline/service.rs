@@ -49,8 +49,8 @@ use crate::flows::{
 use crate::frame::Frame;
 use crate::pipeline::nat::{self, Quoted};
 use crate::service::{
-    Choice, Class, Decision, EndpointState, Pick, Refusal, Service, Target, TrafficPolicy, decide,
-    is_handed_on, must_masquerade,
+    Choice, Class, Decision, EndpointState, FrontendKind, Pick, Refusal, Service, Target,
+    TrafficPolicy, decide, is_handed_on, must_masquerade,
 };
 use crate::tables::{Awaited, PortKind, Route, Tables};
 use crate::verdict::Reason;
@@ -480,7 +480,8 @@ impl<'t> Stage<'t> {
         let class = self.class(tuple.source.0);
         let client = tuple.source.0;
         let may_be_first = opens || tuple.protocol == FlowProtocol::Udp;
-        let (service, endpoint) = match decide(self.tables, class, client, target_of(tuple)) {
+        let decision = decide(self.tables, class, client, target_of(tuple));
+        let (service, endpoint) = match decision {
             Decision::Pass if self.is_via_host(client, tuple.destination.0) => {
                 (VIA_HOST, tuple.destination)
             }
@@ -515,13 +516,18 @@ impl<'t> Stage<'t> {
                 (choice.service.id(), self.choose(&choice, tuple).map_err(drop)?)
             }
         };
-        let masquerade =
-            if !is_direct(service) && must_masquerade(self.tables, class, client, endpoint.0) {
-                let address = self.tables.masquerade().for_family_of(endpoint.0);
-                Some(address.ok_or_else(|| drop(Reason::NatPorts))?)
-            } else {
-                None
-            };
+        // A local pod that is still being attached will need no SNAT.
+        let awaits_pod =
+            is_for_local_endpoint(&decision) && self.tables.route(endpoint.0) == Route::Nobody;
+        let masquerade = if !is_direct(service)
+            && !awaits_pod
+            && must_masquerade(self.tables, class, client, endpoint.0)
+        {
+            let address = self.tables.masquerade().for_family_of(endpoint.0);
+            Some(address.ok_or_else(|| drop(Reason::NatPorts))?)
+        } else {
+            None
+        };
         // With the former flow's reply tuple, a stray reply is a late one of that flow. With any
         // other, it reveals a direct connection.
         let is_repeated = former == Some(Tuple { destination: endpoint, ..*tuple });
@@ -721,6 +727,11 @@ pub(super) fn is_for_host(tables: &Tables, hit: &Hit) -> bool {
 #[inline(never)]
 fn is_datagram_to_flannel_node(tables: &Tables, to: &Tuple) -> bool {
     to.protocol == FlowProtocol::Udp && tables.is_flannel_node(to.destination.0)
+}
+
+fn is_for_local_endpoint(decision: &Decision<'_>) -> bool {
+    matches!(decision, Decision::Choose(choice)
+        if choice.kind == FrontendKind::HostPort || choice.policy == TrafficPolicy::Local)
 }
 
 /// Whether a pseudo Service ID stands for a flow that keeps both of its addresses.

@@ -81,6 +81,10 @@ fn service(protocol: Protocol, endpoints: Vec<Endpoint>) -> ServicePort {
 
 /// Builds the shared test node's tables with these Services.
 fn serving(generation: u64, services: Vec<ServicePort>) -> Tables {
+    serving_builder(generation, services).build()
+}
+
+fn serving_builder(generation: u64, services: Vec<ServicePort>) -> vswitch::tables::TablesBuilder {
     let ranges = vec!["10.96.0.0/16".parse().unwrap(), "fd00:10:96::/112".parse().unwrap()];
     let mut table = ServiceTableBuilder::new(ranges);
     services.into_iter().for_each(|service| table.set(service).unwrap());
@@ -91,7 +95,7 @@ fn serving(generation: u64, services: Vec<ServicePort>) -> Tables {
         v4: Some([10, 244, 1, 0].into()),
         v6: Some(SWITCH6.parse().unwrap()),
     });
-    builder.build()
+    builder
 }
 
 fn bench(protocol: Protocol, endpoints: &[&str]) -> Bench {
@@ -397,6 +401,32 @@ fn local_policy_without_local_endpoints_drops_only_external_traffic() {
     bench.change(2, vec![ServicePort { endpoints: ready(&[REMOTE, B]), ..local }]);
     let out = bench.goes(FROM_HOST, &tcp(FROM_HOST, (EXTERNAL, 5000), (BALANCER, 80), SYN));
     assert_eq!(out, (Egress::Port(POD_B), end(EXTERNAL, 5000), end(B, 8080)));
+}
+
+#[test]
+fn a_flow_that_precedes_its_local_pod_keeps_the_clients_address() {
+    const NEW: &str = "10.244.1.77";
+    let endpoint = Endpoint { is_local: true, ..endpoint(NEW, 8080, EndpointState::Ready) };
+    let local = ServicePort {
+        external_policy: TrafficPolicy::Local,
+        ..service(Protocol::Udp, vec![endpoint])
+    };
+    let request = datagram(FROM_HOST, (EXTERNAL, 5000), (BALANCER, 80));
+    let mut bench = Bench::with_tables(serving(1, vec![local.clone()]));
+    assert_eq!(bench.reason_for(FROM_HOST, &request).0, Some(Reason::NoSuchAddress));
+
+    let port = PortIx(9);
+    let entry = vswitch::tables::PortEntry {
+        addresses: vec![ip(NEW)],
+        ..bench.tables.port(POD_B).unwrap().clone()
+    };
+    let mut builder = serving_builder(1, vec![local]);
+    builder.port(port, entry);
+    bench.tables = builder.build();
+    assert_eq!(
+        bench.goes(FROM_HOST, &request),
+        (Egress::Port(port), end(EXTERNAL, 5000), end(NEW, 8080))
+    );
 }
 
 #[test]
