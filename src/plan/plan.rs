@@ -78,7 +78,7 @@ pub fn plan(inputs: &Inputs<'_>, previous: &Plan, now: Instant) -> Plan {
     let egress = Egress::plan(&mut draft, &addresses, &previous.egress);
     let paths = Paths::plan(&draft, &nodes, &addresses, &tunnels, &links, &egress);
 
-    let host = HostState::plan(&mut draft, &addresses, &paths);
+    let host = HostState::plan(&mut draft, &addresses, &paths, &egress);
     let switch = Switch::plan(&mut draft, paths, &previous.switch);
     let kernel = KernelRoutes::plan(&draft, &tunnels, &switch.tables);
     let announcements = Announcements::plan(

@@ -265,3 +265,56 @@ udp-flow-reaches-new-owner-of-host-port:
   - SetPolicy: [First, {subject: Db, direction: Ingress, action: Accept, peer: {App: Web}}]
   steps:
   - AddPod: {name: 1, node: 1, app: Db}
+
+# A pod used its egress address for a node's new address.
+egress-address-towards-new-node-address:
+  cluster: {nodes: 2, features: [Egress], focus: Underlay}
+  setup:
+  - AddPod: {name: 4, node: 1, app: Web}
+  - SetEgress: {app: Web, holder: 1}
+  steps:
+  - Renumber: 2
+
+# A `Deny` rule for `nodes` missed a node's new address.
+denied-node-is-reachable-at-new-address:
+  cluster: {nodes: 2, features: [], focus: Underlay}
+  setup:
+  - AddPod: {name: 4, node: 1, app: Db}
+  - SetPolicy: [Baseline, {direction: Egress, action: Deny, peer: Nodes}]
+  steps:
+  - Renumber: 2
+
+# Pods reached a node's new address in plaintext.
+plaintext-to-new-node-address:
+  cluster: {nodes: 2, features: [RequireEncryption], focus: FloatingAddress}
+  setup:
+  - AddPod: {name: 3, node: 1, app: Web}
+  steps:
+  - MoveAddress: 2
+
+# UDP flows kept an egress address that was deleted while its holder's daemon was down.
+udp-flow-keeps-deleted-egress-address:
+  cluster: {nodes: 2, features: [FastPath, Egress], focus: External}
+  setup:
+  - AddPod: {name: 1, node: 1, app: Web}
+  - SetEgress: {app: Web, holder: 1}
+  steps:
+  - Daemon: [1, Kill]
+  - Delete: Egress
+
+# Pods' addresses left the node until the nftables table was restored.
+pod-addresses-leak-without-rules:
+  cluster: {nodes: 2, features: [], focus: External}
+  setup:
+  - AddPod: {name: 4, node: 1, app: Db}
+  steps:
+  - Damage: [1, FlushRuleset]
+
+# A node passed on the tunnelled packets for an address that it had just lost.
+pod-address-leaks-from-former-owner:
+  cluster: {nodes: 3, features: [PreferEncryption], focus: FloatingAddress}
+  setup:
+  - AddPod: {name: 2, node: 2, app: Web}
+  - MoveAddress: 3
+  steps:
+  - MoveAddress: 1

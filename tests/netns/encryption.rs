@@ -360,6 +360,50 @@ fn the_host_routes_no_pod_traffic_beside_the_tunnel() {
 }
 
 #[test]
+fn an_address_that_its_node_has_not_announced_is_dropped_and_reported() {
+    require_programs(&[IP, NFT]);
+    let mut lab = cluster("unannounced", Family::V4, REQUIRE);
+    let client = lab.namespace("n1-p1").unwrap();
+    let [n1, n2] = NODES.map(|node| lab.namespace(node).unwrap());
+    let addresses = ["192.168.77.102/24", "fd00:77::102/64"];
+    eventually("n1 knows the MAC address", || {
+        run(&n1, "nft list ruleset").contains("goto to_node")
+    });
+
+    // Without its daemon, n2 announces nothing.
+    lab.kill("n2").unwrap();
+    let sockets = addresses.map(|address| {
+        run(&n2, &format!("ip address add {address} dev eth0 nodad"));
+        let address = address.parse::<ipnetwork::IpNetwork>().unwrap().ip();
+        udp_socket(&client, (address, 9).into()).unwrap()
+    });
+    let wire = tap_wire(&lab, "n1");
+
+    let mut buffers = PacketBuffers::default();
+    let mut inspect = |frame: Result<&[u8], _>| {
+        assert!(
+            !frame.is_ok_and(|it| it.windows(SECRET.len()).any(|it| it == SECRET)),
+            "it has leaked"
+        );
+    };
+    within(PATIENCE, || {
+        for socket in &sockets {
+            socket.send(SECRET).unwrap();
+        }
+        while wire.read_packets(&mut buffers, &mut inspect).unwrap() {}
+        reports(&lab, "n1", "has the MAC address of a node").then_some(()).ok_or("no report")
+    });
+
+    // The guard leaves the host's own packets and other neighbors alone.
+    assert!(Ping::new([192, 168, 77, 102].into()).run(&n1).unwrap().is_ok());
+    assert!(Ping::new([192, 168, 77, 254].into()).run(&client).unwrap().is_ok());
+
+    lab.start("n2").unwrap();
+    eventually("the announcement ends the report", || !reports(&lab, "n1", "MAC address"));
+    lab.finish();
+}
+
+#[test]
 fn packets_for_the_hosts_own_pods_do_not_follow_the_default_route() {
     require_programs(&[IP, NFT]);
     let mut lab = cluster("own-pods", Family::V4, REQUIRE);
@@ -369,9 +413,17 @@ fn packets_for_the_hosts_own_pods_do_not_follow_the_default_route() {
     run(&n1, "ip link set weft0 down");
     // Another CNI plugin routes its pods to a bridge like this one.
     run(&n1, "ip link add cni0 up type bridge");
+    run(&n1, "ip tuntap add ppp mode tun");
+    run(&n1, "ip link set ppp up");
     for address in own {
         let send = || udp_socket(&n1, (address, 9).into()).unwrap().send(SECRET);
         assert_eq!(send().unwrap_err().kind(), ErrorKind::PermissionDenied, "{address}");
+
+        // A point-to-point link needs no gateway.
+        run(&n1, &format!("ip route add {address} dev ppp"));
+        assert_eq!(send().unwrap_err().kind(), ErrorKind::PermissionDenied, "{address}");
+        run(&n1, &format!("ip route del {address} dev ppp"));
+
         run(&n1, &format!("ip route add {address} dev cni0"));
         send().unwrap();
     }

@@ -21,6 +21,9 @@ impl Mac {
     /// The address of the node's own interface `weft0`.
     pub const HOST: Self = Self([0x02, b'W', b'E', b'F', b'T', 0x02]);
 
+    /// [`Mac::HOST`] with the group bit. Linux does not forward such a frame.
+    pub(crate) const HOST_GROUP: Self = Self([0x03, b'W', b'E', b'F', b'T', 0x02]);
+
     /// Reads the first six bytes of `bytes`; `None` if there are fewer.
     pub fn from_slice(bytes: &[u8]) -> Option<Self> {
         bytes.first_chunk().map(|octets| Self(*octets))

@@ -199,6 +199,15 @@ pub struct PortEntry {
 pub(crate) struct Port {
     pub(crate) entry: PortEntry,
     pub(crate) gate: Gate,
+    /// The destination address of the frames that are forwarded to it.
+    pub(crate) destination: Mac,
+}
+
+impl Port {
+    /// Returns a port without policies.
+    pub(crate) fn new(entry: PortEntry) -> Self {
+        Self { destination: entry.mac, entry, gate: Gate::OPEN }
+    }
 }
 
 impl Deref for Port {
@@ -222,8 +231,6 @@ impl Gate {
     pub(crate) const SHUT: Self = Self(2);
     /// An egress address applies, which needs the same connection tracking as policies.
     pub(crate) const STEERED: Self = Self(4);
-    /// The packet goes to the host, which has to give it an egress address.
-    pub(crate) const FOR_SNAT: Self = Self(8);
 
     /// Combines the gates of both ends of a packet.
     #[inline]
@@ -239,11 +246,6 @@ impl Gate {
     #[inline]
     pub(crate) fn is_steered(self) -> bool {
         self.0 & Self::STEERED.0 != 0
-    }
-
-    #[inline]
-    pub(crate) fn is_for_snat(self) -> bool {
-        self.0 & Self::FOR_SNAT.0 != 0
     }
 
     pub(crate) fn is_shut(self) -> bool {
@@ -388,6 +390,23 @@ impl Tables {
     #[inline]
     pub(crate) fn host_validates_sources(&self) -> bool {
         self.host_validates_sources
+    }
+
+    /// Sends the host its packets as multicast frames, which Weft's nftables table turns back into unicast
+    /// ones. If another program deletes the table, the host then cannot forward them without SNAT.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn depending_on_host_rules(mut self) -> Self {
+        if let Some(Some(host)) = self.ports.get_mut(PortIx::HOST.ix()) {
+            host.destination = Mac::HOST_GROUP;
+        }
+        self
+    }
+
+    /// The destination address of the frames that are forwarded to the host.
+    #[doc(hidden)]
+    pub fn host_destination(&self) -> Mac {
+        self.gated_port(PortIx::HOST).map_or(Mac::HOST, |host| host.destination)
     }
 
     /// Whether `address` is link-local and allowed by [`Tables::with_link_local`].

@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use ipnetwork::IpNetwork;
-use vswitch::mac::Mac;
 use vswitch::pipeline::cache::frontends::Client;
 use vswitch::pipeline::cache::zones::{self, NodeAddress};
 use vswitch::port::PortIx;
@@ -16,7 +15,7 @@ use crate::host::local_sockets::DNS_PORT;
 /// Returns the route of an external address.
 fn external(tables: &Tables) -> Route {
     Route {
-        mac: Mac::HOST.0,
+        mac: tables.host_destination().0,
         mtu: tables.port(PortIx::HOST).map_or(0, |port| port.mtu),
         index: PortIx::HOST.0,
         kind: kind::OUTSIDE,

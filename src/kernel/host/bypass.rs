@@ -13,12 +13,12 @@ use rustix::net::netlink::NETFILTER;
 
 use super::chains::{BaseChain, NFT_MSG_GETRULE, NFTA_RULE_CHAIN, NFTA_TABLE, base_chains};
 use super::iptables::{self, Backend};
+use super::neighbor_guard;
 use super::netlink::{Family, Socket, encode, generation};
 use super::nft;
 use super::owner_rules;
 
 const NF_INET_FORWARD: u32 = 2;
-const NFPROTO_NETDEV: u8 = 5;
 
 /// Minimum interval between readings of the firewall, which may run `iptables`.
 const INTERVAL: Duration = Duration::from_secs(2);
@@ -142,7 +142,8 @@ fn find_in_nftables(socket: &mut Socket, is_ipv4: bool) -> io::Result<Option<Str
         let is_wefts = *family == Family::Inet as u8
             && table.split('-').next() == Some(nft::TABLE)
             && chains.iter().any(|chain| chain.table == *table && chain.name == WEFTS_CHAIN);
-        if is_wefts || HARMLESS_TABLES.contains(&table.as_str()) {
+        let is_guard = table == nft::TABLE && name == neighbor_guard::GUARD;
+        if is_wefts || is_guard || HARMLESS_TABLES.contains(&table.as_str()) {
             continue;
         }
         let rules = count_rules(socket, *family, table, name)?;
@@ -171,7 +172,7 @@ fn find_in_nftables(socket: &mut Socket, is_ipv4: bool) -> io::Result<Option<Str
 fn is_passed(chain: &BaseChain, own_family: u8) -> bool {
     let is_of_family = [own_family, Family::Inet as u8].contains(&chain.family);
     !chain.is_nat
-        && (chain.family == NFPROTO_NETDEV || (is_of_family && chain.hook != NF_INET_FORWARD))
+        && (chain.family == Family::Netdev as u8 || (is_of_family && chain.hook != NF_INET_FORWARD))
 }
 
 fn count_rules(socket: &mut Socket, family: u8, table: &str, chain: &str) -> io::Result<usize> {

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use plan::outputs::host::{Interface, Sysctls, Table};
+use plan::outputs::neighbor_guard::NeighborGuard;
 use plan::paths::egress::EgressRules;
 
 use super::egress::{self, Surroundings};
@@ -10,8 +11,8 @@ use super::iptables::AcceptRules;
 use super::nft::{HostRules, Ruleset, family};
 use super::steering::{self, SteeringRules};
 use super::{
-    detour, firewall_drops, invalid_packets, link_local, local_sockets, nat, plaintext_guard,
-    source_validation, tunnel_guard,
+    detour, firewall_drops, invalid_packets, leaving, link_local, local_sockets, nat,
+    plaintext_guard, source_validation, tunnel_guard,
 };
 
 /// The [planned state](plan::outputs::host::HostState) that has been applied so far, with the parts that
@@ -21,6 +22,7 @@ pub struct DesiredHost {
     pub interface: Option<Interface>,
     pub sysctls: Option<Sysctls>,
     pub table: Option<Table>,
+    pub neighbor_guard: Option<NeighborGuard>,
     pub accept_rules: Option<AcceptRules>,
     /// The Service ports and addresses to steer to the switch. Updated incrementally.
     pub steering: Option<SteeringRules>,
@@ -104,7 +106,8 @@ pub(super) fn script(
     let replies = features.conntrack_labels.then(|| steering::reply_rules(name));
     let replies = replies.unwrap_or_default();
     let invalid = invalid_packets::rules(&host);
-    let checks = firewall_drops::rules(&host, &[link_local, sources, invalid].concat());
+    let leaving = table.host.as_ref().map(leaving::rules).unwrap_or_default();
+    let checks = firewall_drops::rules(&host, &[leaving, link_local, sources, invalid].concat());
     let exempt =
         table.host.iter().filter(|host| !host.masqueraded.is_empty()).flat_map(|host| &host.exempt);
     // Without SNAT, replies may take another path, which makes packets invalid for conntrack.
@@ -116,13 +119,7 @@ pub(super) fn script(
     let egress = String::from_iter(table.host.iter().map(|host| {
         egress::script(
             egress,
-            &Surroundings {
-                table: name,
-                interface: &host.interface,
-                subnets: &host.subnets,
-                ranges: &host.ranges,
-                guards_plaintext: host.encrypted_beyond.is_some(),
-            },
+            &Surroundings { table: name, interface: &host.interface, ranges: &host.ranges },
         )
     }));
     format!(

@@ -13,8 +13,8 @@ use ipnetwork::IpNetwork;
 use plan::inputs::attributes::HostPortRange;
 use plan::outputs::host::Detour;
 
+use super::firewall_drops::BEFORE_COUNTERS;
 use super::nft::{family, list};
-use super::plaintext_guard::BEFORE_COUNTERS;
 use super::steering;
 
 /// The host's output rules have seen the real destination by this priority.

@@ -3,8 +3,6 @@
 //! One chain applies SNAT. Another checks every forwarded packet of a selected pod, and drops it unless
 //! it is about to get its egress address. The check needs nothing from the switch, the fast path or the
 //! daemon, so it also covers the moments in which they disagree.
-//!
-//! The switch delivers these packets with a TTL of zero, so that they cannot leave without the table.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
@@ -14,8 +12,8 @@ use ipnetwork::IpNetwork;
 use plan::paths::egress::{EgressRules, Rule};
 
 use super::firewall_drops::FORWARD_CHECKS;
+use super::leaving::{FOREIGN_SOURCES, LEAVING};
 use super::nft::{family, list};
-use super::steering::FROM_SWITCH;
 
 /// The keyword and the set type of each family.
 const FAMILIES: [(&str, &str); 2] = [("ip", "ipv4_addr"), ("ip6", "ipv6_addr")];
@@ -28,12 +26,8 @@ const FIRST_NAT: i32 = -199;
 pub(super) struct Surroundings<'a> {
     pub(super) table: &'a str,
     pub(super) interface: &'a str,
-    /// The node's pod subnets.
-    pub(super) subnets: &'a [IpNetwork],
     /// The cluster's pod ranges.
     pub(super) ranges: &'a [IpNetwork],
-    /// Whether the table has [`super::plaintext_guard`].
-    pub(super) guards_plaintext: bool,
 }
 
 fn family_of(rule: &Rule) -> &'static str {
@@ -61,18 +55,8 @@ pub(super) fn script(egress: &EgressRules, host: &Surroundings<'_>) -> String {
     if egress.rules.is_empty() {
         return String::new();
     }
-    let Surroundings { table, interface, subnets, ranges, guards_plaintext } = *host;
-    let each = |all: &[IpNetwork], action: &str| {
-        String::from_iter(
-            all.iter().map(|range| format!("{} saddr {range} {action}\n", family(range))),
-        )
-    };
-    // The switch relays for other nodes' pods, which masquerading would let out unchanged.
-    let mut body = format!(
-        "chain egress_foreign {{\n{}iifname != \"{interface}\" return\nct status dnat return\n{}}}\n",
-        each(subnets, "return"),
-        each(ranges, "counter drop")
-    );
+    let Surroundings { table, interface, ranges } = *host;
+    let mut body = String::new();
     let mut check = String::new();
     let mut replies = String::new();
     let mut source = String::new();
@@ -91,17 +75,12 @@ pub(super) fn script(egress: &EgressRules, host: &Surroundings<'_>) -> String {
             "{ip} saddr @egress_pods_{ip} oifname != \"{interface}\" goto egress_source_{ip}\n"
         );
     }
-    let relays =
-        format!("insert rule inet {table} plaintext_forward iifname \"{interface}\" accept\n");
     format!(
-        "table inet {table} {{\n{body}chain egress_check {{\nct direction reply return\n{check}goto egress_foreign\n}}\n\
+        "table inet {table} {{\n{body}chain egress_check {{\n{check}goto {FOREIGN_SOURCES}\n}}\n\
          chain egress_replies {{\n{replies}}}\n\
          chain egress_source {{\ntype nat hook postrouting priority {FIRST_NAT}; policy accept;\n{source}}}\n}}\n\
-         insert rule inet {table} {FROM_SWITCH} ip6 hoplimit 0 ip6 hoplimit set 64\n\
-         insert rule inet {table} {FROM_SWITCH} ip ttl 0 ip ttl set 64\n\
          insert rule inet {table} {FORWARD_CHECKS} ct direction reply ct status snat jump egress_replies\n\
-         insert rule inet {table} {FORWARD_CHECKS} oifname != \"{interface}\" jump egress_check\n{}{}",
-        if guards_plaintext { &relays } else { "" },
+         insert rule inet {table} {LEAVING} goto egress_check\n{}",
         fill(egress, table, None)
     )
 }
@@ -120,7 +99,7 @@ fn chains_of_family(egress: &EgressRules, ip: &str, kind: &str, ranges: &[IpNetw
     for exempt in
         exempt.chain(["", "ct original "].map(|of| format!("{of}{ip} daddr @egress_exempt_{ip}")))
     {
-        check += &format!("{exempt} goto egress_foreign\n");
+        check += &format!("{exempt} goto {FOREIGN_SOURCES}\n");
         source += &format!("{exempt} return\n");
     }
     for (ix, rule) in egress.rules.iter().enumerate().filter(|(_, rule)| family_of(rule) == ip) {
@@ -142,7 +121,7 @@ fn chains_of_family(egress: &EgressRules, ip: &str, kind: &str, ranges: &[IpNetw
         );
     }
     format!(
-        "{text}chain egress_check_{ip} {{\n{check}goto egress_foreign\n}}\n\
+        "{text}chain egress_check_{ip} {{\n{check}goto {FOREIGN_SOURCES}\n}}\n\
          chain egress_source_{ip} {{\n{source}}}\n"
     )
 }

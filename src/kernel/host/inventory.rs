@@ -9,7 +9,7 @@
 use std::collections::BTreeSet;
 use std::io;
 
-use super::netlink::{NFT_MSG_GETCHAIN, NFT_MSG_GETOBJ, NftMonitor, attribute, text};
+use super::netlink::{Family, NFT_MSG_GETCHAIN, NFT_MSG_GETOBJ, NftMonitor, attribute, text};
 
 const NFT_MSG_GETSET: u16 = 10 << 8 | 10;
 
@@ -56,9 +56,9 @@ pub(super) struct Inventory {
 impl Inventory {
     /// Lists the `inet` table `table`. A missing table is empty.
     pub(super) fn read(monitor: &mut NftMonitor, table: &str) -> io::Result<Self> {
-        let mut objects = monitor.list(NFT_MSG_GETSET, table, named_set)?;
-        objects.extend(monitor.list(NFT_MSG_GETCHAIN, table, chain)?);
-        let counter_handles = monitor.list(NFT_MSG_GETOBJ, table, counter_handle)?;
+        let mut objects = monitor.list(NFT_MSG_GETSET, Family::Inet, table, named_set)?;
+        objects.extend(monitor.list(NFT_MSG_GETCHAIN, Family::Inet, table, chain)?);
+        let counter_handles = monitor.list(NFT_MSG_GETOBJ, Family::Inet, table, counter_handle)?;
         Ok(Self { objects, counter_handles })
     }
 

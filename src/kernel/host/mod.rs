@@ -24,6 +24,7 @@ mod inventory;
 pub(crate) mod ipsec;
 #[doc(hidden)]
 pub mod iptables;
+mod leaving;
 #[doc(hidden)]
 pub mod link_local;
 mod linked;
@@ -31,6 +32,7 @@ mod linked;
 pub mod local_sockets;
 mod names;
 mod nat;
+mod neighbor_guard;
 mod netlink;
 pub mod nft;
 mod owner_rules;
@@ -236,5 +238,9 @@ pub fn remove(config: &NodeConfig) -> Vec<String> {
             .map(drop),
     };
     let rules = rules.map_err(|error| error.to_string());
-    [link, table, rules].into_iter().filter_map(Result::err).collect()
+    let guard = match config.secondary {
+        true => Ok(()),
+        false => neighbor_guard::remove().map_err(|error| error.to_string()),
+    };
+    [link, table, rules, guard].into_iter().filter_map(Result::err).collect()
 }

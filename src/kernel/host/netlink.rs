@@ -46,6 +46,7 @@ const NOTIFICATIONS_MAX: usize = 4096;
 pub(super) enum Family {
     Inet = 1,
     Ipv4 = 2,
+    Netdev = 5,
     Ipv6 = 10,
 }
 
@@ -89,12 +90,14 @@ impl NftMonitor {
         Ok(Self { events: open(&[NFNLGRP_NFTABLES])?, queries: open(&[])? })
     }
 
-    /// Returns what changed since the last call. `table` is the watched `inet` table.
+    /// Returns what changed since the last call. `table` names the watched `inet` and `netdev` tables.
     pub(super) fn poll(&mut self, table: &str) -> io::Result<NftChanges> {
         let mut changes = NftChanges::default();
         let complete = self.events.drain(NOTIFICATIONS_MAX, |kind, payload| {
             if kind != NFT_MSG_NEWGEN {
-                let is_own = payload.first() == Some(&(Family::Inet as u8))
+                let is_own = [Family::Inet, Family::Netdev]
+                    .iter()
+                    .any(|own| payload.first() == Some(&(*own as u8)))
                     && text(attribute(body(payload), NFTA_TABLE)) == Some(table);
                 *if is_own { &mut changes.own } else { &mut changes.foreign } = true;
             }
@@ -114,26 +117,31 @@ impl NftMonitor {
         }
     }
 
-    /// Returns the packet counts of the named counters in the `inet` table `table`.
-    pub(super) fn counters(&mut self, table: &str) -> io::Result<BTreeMap<String, u64>> {
+    /// Returns the packet counts of the named counters in a table.
+    pub(super) fn counters(
+        &mut self,
+        family: Family,
+        table: &str,
+    ) -> io::Result<BTreeMap<String, u64>> {
         let counter = |body: &[u8]| {
             let packets = attribute(attribute(body, NFTA_OBJ_DATA)?, NFTA_COUNTER_PACKETS)?;
             let name = text(attribute(body, NFTA_OBJ_NAME))?;
             Some((name.to_owned(), u64::from_be_bytes(packets.try_into().ok()?)))
         };
-        self.list(NFT_MSG_GETOBJ, table, counter).map(BTreeMap::from_iter)
+        self.list(NFT_MSG_GETOBJ, family, table, counter).map(BTreeMap::from_iter)
     }
 
-    /// Dumps the objects of one kind in the `inet` table `table`, and returns those that `decode` accepts.
+    /// Dumps the objects of one kind in a table, and returns those that `decode` accepts.
     pub(super) fn list<T>(
         &mut self,
         kind: u16,
+        family: Family,
         table: &str,
         decode: impl Fn(&[u8]) -> Option<T>,
     ) -> io::Result<Vec<T>> {
         let mut objects = Vec::new();
         // The kernel cannot filter every kind by table.
-        self.queries.request(kind, NLM_F_DUMP, Family::Inet, None, |body| {
+        self.queries.request(kind, NLM_F_DUMP, family, None, |body| {
             if text(attribute(body, NFTA_TABLE)) == Some(table) {
                 objects.extend(decode(body));
             }

@@ -29,7 +29,7 @@ pub fn find_conflict<'a>(
     let on_link = Vec::from_iter(peers.filter_map(|peer| {
         let subnet = subnets
             .iter()
-            .find(|subnet| subnet.is_ethernet && subnet.address.contains(peer.address))?;
+            .find(|subnet| subnet.mac.is_some() && subnet.address.contains(peer.address))?;
         Some((peer, subnet.address))
     }));
     if on_link.is_empty() {

@@ -41,6 +41,8 @@ pub enum Part {
     AcceptRules,
     /// Rules of other programs that drop Weft's traffic. Reported, never changed.
     Firewall,
+    /// The drops of the guard for the new addresses of nodes.
+    Neighbors,
 }
 
 /// The result of one pass.
@@ -216,6 +218,12 @@ impl Reconciler {
         if let Some(host) = host {
             self.watch_firewall(host, changes.foreign, &mut outcome);
         }
+
+        let problem = self
+            .table
+            .guard_problem(now)
+            .unwrap_or_else(|error| Some(format!("cannot read the nftables counters: {error}")));
+        outcome.record(Part::Neighbors, problem, None);
         outcome
     }
 
@@ -235,6 +243,18 @@ impl Reconciler {
     }
 
     fn sync_table(&mut self, desired: &DesiredHost, outcome: &mut Outcome) {
+        self.sync_main_table(desired, outcome);
+        self.apply_guard(desired);
+    }
+
+    /// Applies a change of `desired.neighbor_guard`.
+    pub fn apply_guard(&mut self, desired: &DesiredHost) {
+        if let Some(guard) = &desired.neighbor_guard {
+            self.table.set_guard(guard);
+        }
+    }
+
+    fn sync_main_table(&mut self, desired: &DesiredHost, outcome: &mut Outcome) {
         let Some(table) = desired.table.as_ref().filter(|table| !self.table.matches(table)) else {
             return;
         };

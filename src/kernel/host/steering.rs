@@ -290,7 +290,8 @@ fn chains(interface: &str, tunnel: &[u16]) -> String {
     )
 }
 
-/// Renders the chains for connections from the node to its loopback address.
+/// Renders the chains for connections from the node to its loopback address. `from_switch` also undoes
+/// [`vswitch::tables::Tables::depending_on_host_rules`].
 fn loopback_chains(interface: &str, gateways: &[IpAddr]) -> String {
     let (mut own, mut ways, mut restored) = (String::new(), String::new(), String::new());
     let mut routed = String::new();
@@ -333,7 +334,7 @@ fn loopback_chains(interface: &str, gateways: &[IpAddr]) -> String {
          \tchain own_restored {{\n{restored}\t}}\n\
          \tchain own_routed {{\n{routed}\t}}\n\
          \tchain {FROM_SWITCH} {{\n\t}}\n\
-         \tchain from_switch {{\n\t\tjump {FROM_SWITCH}\n\t\tgoto own_restored\n\t}}\n\
+         \tchain from_switch {{\n\t\tmeta pkttype set host\n\t\tjump {FROM_SWITCH}\n\t\tgoto own_restored\n\t}}\n\
          \tchain untracked_in {{\n\t\tiifname \"{interface}\" goto from_switch\n\t}}\n\
          \tchain own_in {{\n\
          \t\ttype filter hook input priority raw; policy accept;\n\

@@ -31,8 +31,8 @@ pub fn read(was_public: impl Fn(IpAddr) -> bool) -> Result<Subnets, LinkError> {
         } else if link.name == "lo" || link.kind == "dummy" {
             hidden.push(address.ip());
         } else if address != IpNetwork::from(address.ip()) {
-            let is_ethernet = link.mac.is_some_and(|mac| Mac(mac).is_unicast());
-            all.shared.push(Subnet { interface: link.name.clone(), address, is_ethernet });
+            let mac = link.mac.map(Mac).filter(|mac| mac.is_unicast());
+            all.shared.push(Subnet { interface: link.name.clone(), address, mac });
         }
     }
     // A backend of a load balancer with direct server return has its address, and hides it from ARP.

@@ -83,6 +83,18 @@ pub(super) fn apply(sysctls: &Sysctls) -> Vec<SettingError> {
         results.push(loosen_reverse_path_filter(&sysctls.interface));
         results.push(accept_own_addresses(&sysctls.interface));
     }
+
+    // The switch's frames are multicast until they reach the nftables table.
+    let multicast =
+        Sysctl::Ipv6 { ifname: &sysctls.interface, key: "drop_unicast_in_l2_multicast" };
+    if multicast.get().is_some() {
+        results.push(set(
+            multicast,
+            "0",
+            "pods cannot reach this node or external hosts over IPv6",
+        ));
+    }
+
     let consequence = "traffic between pods and external hosts is not forwarded";
     results.extend(
         forwarding(sysctls)

@@ -5,12 +5,15 @@
 
 use std::collections::BTreeMap;
 use std::io;
+use std::time::Instant;
 
 use plan::outputs::host::Table;
+use plan::outputs::neighbor_guard::NeighborGuard;
 use plan::paths::egress::EgressRules;
 
 use super::desired::{self, Features};
 use super::inventory::Inventory;
+use super::neighbor_guard::{self, Drops};
 use super::netlink::{Family, NftChanges, NftMonitor};
 use super::steering::SteeringRules;
 use super::{egress, nft};
@@ -23,6 +26,9 @@ pub(super) struct TableState {
     monitor: Option<NftMonitor>,
     /// What the kernel has, or `None` if that is unknown.
     applied: Option<Table>,
+    /// The same for the `netdev` table. It also has a value after a failed attempt.
+    guard: Option<NeighborGuard>,
+    guard_drops: Drops,
     /// Whether the table has existed, in this run or at its start.
     existed: bool,
     /// Changes by other programs that [`TableState::poll`] has not returned yet.
@@ -37,6 +43,8 @@ impl TableState {
             name,
             monitor: None,
             applied: None,
+            guard: None,
+            guard_drops: Drops::default(),
             existed: false,
             pending: NftChanges::default(),
             lacks_source_validation: false,
@@ -72,6 +80,7 @@ impl TableState {
         self.pending.foreign |= changes.foreign || changes.overflow;
         if changes.own || changes.overflow {
             self.applied = None;
+            self.guard = None;
         }
     }
 
@@ -98,6 +107,8 @@ impl TableState {
             }
         }
         self.applied = result?.then(|| table.clone());
+        // Another program may have changed both tables meanwhile.
+        self.guard.take_if(|_| self.applied.is_none());
         self.existed = true;
         self.lacks_source_validation = !features.source_validation;
         Ok(())
@@ -122,6 +133,50 @@ impl TableState {
         self.commit(before, &(nft::removal(&self.name) + script))
     }
 
+    /// Loads the guard if it has changed and the table is current.
+    pub(super) fn set_guard(&mut self, guard: &NeighborGuard) {
+        if self.applied.is_none() || self.guard.as_ref() == Some(guard) {
+            return;
+        }
+
+        let result = self.load_guard(guard);
+        self.guard = Some(guard.clone());
+        self.guard_drops = Drops::default();
+        match result {
+            Ok(true) => {}
+            Ok(false) => {
+                self.applied = None;
+                self.guard = None;
+            }
+            Err(error) => tracing::warn!(
+                "the new address of a node counts as external until gossip has announced it, because the \
+                 guard needs Linux 5.16 and nft 1.0.1: {error}"
+            ),
+        }
+    }
+
+    /// Returns like [`Self::commit`].
+    fn load_guard(&mut self, guard: &NeighborGuard) -> Result<bool, nft::Error> {
+        let exists =
+            self.monitor.as_mut().map(|monitor| monitor.has_table(Family::Netdev, &self.name));
+        let exists = exists.transpose().map_err(|cause| nft::Error::Run { cause })?;
+        let Some(script) = neighbor_guard::script(guard, exists == Some(true)) else {
+            return Ok(true);
+        };
+
+        let before = self.generation()?;
+        self.commit(before, &script)
+    }
+
+    /// Describes lasting drops of the guard.
+    pub(super) fn guard_problem(&mut self, now: Instant) -> io::Result<Option<String>> {
+        let is_active = self.guard.as_ref().is_some_and(|guard| !guard.links.is_empty());
+        let Some(monitor) = self.monitor.as_mut().filter(|_| is_active) else { return Ok(None) };
+
+        let counters = monitor.counters(Family::Netdev, &self.name)?;
+        Ok(self.guard_drops.update(counters.values().sum(), now))
+    }
+
     pub(super) fn lacks_source_validation(&self) -> bool {
         self.lacks_source_validation
     }
@@ -137,6 +192,7 @@ impl TableState {
             .inspect_err(|error| tracing::warn!("{error}; replacing the table"));
         if !matches!(committed, Ok(true)) {
             self.applied = None;
+            self.guard = None;
         }
     }
 
@@ -172,7 +228,12 @@ impl TableState {
 
     /// Returns the named counters, or `None` if the table is stale.
     pub(super) fn counters(&mut self) -> Option<io::Result<BTreeMap<String, u64>>> {
-        Some(self.monitor.as_mut().filter(|_| self.applied.is_some())?.counters(&self.name))
+        Some(
+            self.monitor
+                .as_mut()
+                .filter(|_| self.applied.is_some())?
+                .counters(Family::Inet, &self.name),
+        )
     }
 
     pub(super) fn matches(&self, table: &Table) -> bool {

@@ -7,8 +7,8 @@ use std::net::IpAddr;
 
 use ipnetwork::IpNetwork;
 
+use super::firewall_drops::BEFORE_COUNTERS;
 use super::nft::family;
-use super::plaintext_guard::BEFORE_COUNTERS;
 
 /// Returns the chain, as part of a table's body. In the node's `subnets`, only the `routable`
 /// addresses accept forwarded connections from outside the pod `ranges`.

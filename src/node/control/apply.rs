@@ -23,6 +23,7 @@ impl Control {
         // What protects a packet comes before the tables that send it.
         stored::save_addresses(&mut self.cx);
         self.node.set_sessions(&plan.tunnels.sessions, now);
+        self.host.tighten_guard(&plan.host);
         self.host.set_egress(&mut self.cx, &plan.egress.routes.rules, &self.node.leases());
         self.publish();
         self.attach_host();

@@ -22,7 +22,7 @@ use plan::paths::egress::EgressRules;
 use tokio::sync::watch;
 use vswitch::runtime::engine::Port;
 use vswitch::service::{Family, Protocol, ServiceTable};
-use vswitch::tables::LinkLocal;
+use vswitch::tables::{LinkLocal, PortKind};
 
 use super::cluster::ClusterView;
 use super::context::Context;
@@ -45,8 +45,8 @@ pub(super) struct HostNetwork {
     desired: DesiredHost,
     reconciler: Reconciler,
     conntrack: Cleaner,
-    /// The egress rules that conntrack was last brought in line with.
-    cleaned_egress: Arc<EgressRules>,
+    /// The egress rules that this daemon has last brought conntrack in line with.
+    cleaned_egress: Option<Arc<EgressRules>>,
     /// Whether the DNS server has to listen on port 53, because nftables does not redirect it.
     dns_on_port_53: watch::Sender<bool>,
     /// The link-local addresses that pods may reach.
@@ -72,7 +72,7 @@ impl HostNetwork {
             validates_sources: reconciler.has_table(),
             reconciler,
             conntrack: Cleaner::default(),
-            cleaned_egress: Arc::default(),
+            cleaned_egress: None,
             dns_on_port_53: watch::Sender::new(false),
             link_local: LinkLocal::None,
             addresses: BTreeSet::new(),
@@ -232,6 +232,16 @@ impl HostNetwork {
         self.conntrack.remove(Stale { udp_ports, ..Stale::default() });
     }
 
+    /// Guards the addresses that the switch is about to take for external ones. Those that it learns stay
+    /// guarded until [`HostNetwork::apply`].
+    pub(super) fn tighten_guard(&mut self, planned: &HostState) {
+        let Some(planned) = &planned.neighbor_guard else { return };
+        let Some(guard) = &mut self.desired.neighbor_guard else { return };
+
+        guard.known.retain(|address| planned.known.contains(address));
+        self.reconciler.apply_guard(&self.desired);
+    }
+
     /// Applies the rules for egress addresses at once, so that they precede the switch's tables.
     pub(super) fn set_egress(
         &mut self,
@@ -244,16 +254,25 @@ impl HostNetwork {
             let outcome = self.reconciler.apply_egress(&self.desired, &before);
             self.report(cx, &outcome);
         }
-        if self.has_rules() == Some(true) && self.cleaned_egress != self.desired.egress {
-            let rules = Arc::clone(&self.desired.egress);
-            let before = mem::replace(&mut self.cleaned_egress, Arc::clone(&rules));
-            let egress = StaleEgress {
-                pods: rules.pods_to_clean(&before, subnets),
-                former: before.addresses().collect(),
-                rules,
-            };
-            self.conntrack.remove(Stale { egress, ..Stale::default() });
+        if self.has_rules() != Some(true) || self.cleaned_egress.as_ref() == Some(rules) {
+            return;
         }
+
+        let before = self.cleaned_egress.replace(Arc::clone(rules));
+        let mut pods = rules.pods_to_clean(&before.clone().unwrap_or_default(), subnets);
+        let former = match before {
+            Some(before) => before.addresses().collect(),
+            // The objects may have changed while no daemon ran.
+            None => {
+                let ports = cx.plan.tables().ports().filter(|(_, port)| port.kind == PortKind::Pod);
+                let local = ports.flat_map(|(_, port)| &port.addresses);
+                pods.extend(local.filter(|_| !cx.stored.egress_claims.is_empty()));
+                cx.stored.egress_claims.keys().copied().collect()
+            }
+        };
+
+        let egress = StaleEgress { pods, former, rules: Arc::clone(rules) };
+        self.conntrack.remove(Stale { egress, ..Stale::default() });
     }
 
     /// Returns whether this daemon's nftables table is loaded, or `None` before the first attempt.
@@ -280,6 +299,8 @@ impl HostNetwork {
         let desired = &mut self.desired;
         desired.interface = planned.interface.clone().or_else(|| desired.interface.take());
         desired.sysctls = planned.sysctls.clone().or_else(|| desired.sysctls.take());
+        desired.neighbor_guard =
+            planned.neighbor_guard.clone().or_else(|| desired.neighbor_guard.take());
         desired.table = planned.table.clone().or_else(|| desired.table.take());
 
         let Some(interface) = &planned.interface else { return };
@@ -307,7 +328,9 @@ impl HostNetwork {
                 (Part::Routes, _) => Subject::BalancerRoutes,
                 (Part::Sysctls, _) => Topic::Sysctl("host").into(),
                 (Part::Table, _) => Topic::Node(ProblemTopic::Masquerade).into(),
-                (Part::Conflicts | Part::AcceptRules | Part::Firewall, _) => Subject::Part(*part),
+                (Part::Conflicts | Part::AcceptRules | Part::Firewall | Part::Neighbors, _) => {
+                    Subject::Part(*part)
+                }
             };
             cx.diagnostics.set_problem(topic, problem.clone());
         }

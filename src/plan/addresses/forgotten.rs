@@ -6,8 +6,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use overlay::node_id::NodeId;
+use vswitch::mac::Mac;
 
-use super::NodeAddresses;
+use super::{MACS_MAX, NodeAddresses};
 use crate::draft::Draft;
 use crate::inputs::peer_capabilities::PeerCapabilities;
 use crate::inputs::stored::Ledger;
@@ -26,6 +27,7 @@ struct Known {
     /// Those of them to which a tunnel has led.
     tunnelled: Lingering<(NodeId, IpAddr)>,
     names: BTreeMap<NodeId, Arc<str>>,
+    macs: Lingering<(NodeId, Mac)>,
 }
 
 /// The addresses that gossip does not have at the moment.
@@ -44,10 +46,11 @@ impl Remembered {
         nodes: &BTreeMap<NodeId, NodeAddresses>,
     ) -> Forgotten {
         let ledger = &draft.stored.ledger;
-        let Known { all, tunnelled, names } = self.0.get_or_insert_with(|| Known {
+        let Known { all, tunnelled, names, macs } = self.0.get_or_insert_with(|| Known {
             all: ledger.addresses.iter().copied().collect(),
             tunnelled: ledger.tunnelled.iter().copied().collect(),
             names: ledger.names.iter().cloned().collect(),
+            macs: ledger.macs.iter().copied().collect(),
         });
         let others = || nodes.iter().filter(|(id, _)| **id != draft.id());
 
@@ -68,6 +71,15 @@ impl Remembered {
         });
         tunnelled.follow(current, FORGOTTEN_FOR, draft.now);
 
+        let is_removed = |id: &NodeId| nodes.get(id).is_some_and(|node| node.is_removed);
+        macs.retain(|(id, _)| !is_described(id) && !is_removed(id));
+        let current = others().filter(|(id, _)| !is_removed(id)).flat_map(|(id, _)| {
+            let advertised =
+                draft.attributes.others.get(id).into_iter().flat_map(|node| &node.macs);
+            advertised.take(MACS_MAX).map(|mac| (*id, *mac))
+        });
+        macs.follow(current, FORGOTTEN_FOR, draft.now);
+
         names.extend(others().map(|(id, node)| (*id, Arc::clone(&node.name))));
         let in_use = BTreeSet::from_iter(all.iter().map(|(id, _)| id));
         names.retain(|id, _| in_use.contains(id));
@@ -86,10 +98,15 @@ impl Remembered {
         self.0.as_ref().is_none_or(|known| known.names.contains_key(&id))
     }
 
+    pub(super) fn macs(&self) -> BTreeSet<Mac> {
+        self.0.iter().flat_map(|known| known.macs.iter()).map(|(_, mac)| mac).collect()
+    }
+
     pub(super) fn save(&self, ledger: &mut Ledger) {
-        if let Some(Known { all, tunnelled, names }) = &self.0 {
+        if let Some(Known { all, tunnelled, names, macs }) = &self.0 {
             ledger.addresses = all.iter().collect();
             ledger.tunnelled = tunnelled.iter().collect();
+            ledger.macs = macs.iter().collect();
             ledger.names = names.clone().into_iter().collect();
         }
     }

@@ -22,8 +22,10 @@ use ipnetwork::IpNetwork;
 use overlay::alias::is_alias;
 use overlay::node_id::NodeId;
 use overlay::subnet::{Claim, Member};
+use vswitch::mac::Mac;
 
 use self::forgotten::{Forgotten, Remembered};
+pub(crate) use self::own::ethernet_subnets;
 pub use self::own::{Nat, are_tunnelled};
 pub use self::prefixes::PREFIXES_MAX;
 use self::sites::Sites;
@@ -36,6 +38,9 @@ use crate::inputs::stored::Ledger;
 
 /// Maximum number of addresses that a node advertises besides its underlay address.
 pub(crate) const ADVERTISED_MAX: usize = 256;
+
+/// Maximum number of MAC addresses that a node advertises.
+const MACS_MAX: usize = 16;
 
 /// How a node has an address, and how that is known.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -82,6 +87,8 @@ pub struct Addresses {
     by_name: BTreeMap<Arc<str>, BTreeSet<IpAddr>>,
     /// Those, and the `official` ones.
     all: BTreeSet<IpAddr>,
+    /// The MAC addresses of the other nodes' hosts. Any address that they answer for is possibly a node's.
+    pub(crate) macs: BTreeSet<Mac>,
     /// The pod and Service ranges.
     ranges: Vec<IpNetwork>,
     /// This node's addresses, if it advertises another than its host's.
@@ -194,6 +201,7 @@ impl Addresses {
             all,
             underlays,
             forgotten,
+            macs: memory.remembered.macs(),
             ranges: draft.cluster_ranges().collect(),
             nat,
             translated,

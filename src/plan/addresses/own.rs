@@ -6,10 +6,11 @@ use std::net::IpAddr;
 use conf::cluster::names::reachable_address;
 use conf::{EncryptionMode, Settings};
 
-use super::{ADVERTISED_MAX, is_external, is_unmasqueraded};
+use super::{ADVERTISED_MAX, MACS_MAX, is_external, is_unmasqueraded};
 use crate::compile::exposure::Exposed;
 use crate::draft::Draft;
 use crate::inputs::attributes::HostPortRange;
+use crate::inputs::host::Subnet;
 
 /// Maximum number of ranges of host ports that a node advertises.
 pub(super) const PORT_RANGES_MAX: usize = 512;
@@ -55,6 +56,9 @@ pub(super) fn advertise(
     draft.own.host_ports = host_ports.iter().copied().take(PORT_RANGES_MAX).collect();
     draft.own.addresses = addresses;
 
+    let macs = BTreeSet::from_iter(ethernet_subnets(draft).filter_map(|subnet| subnet.mac));
+    draft.own.macs = macs.into_iter().take(MACS_MAX).collect();
+
     if host_ports.len() > PORT_RANGES_MAX {
         return Some(format!(
             "this node has more than {PORT_RANGES_MAX} ranges of host ports; other hosts reach the rest unencrypted"
@@ -63,6 +67,15 @@ pub(super) fn advertise(
     (further.len() > ADVERTISED_MAX && are_tunnelled(draft.config)).then(|| {
         format!("this host has more than {ADVERTISED_MAX} addresses; pods reach the rest beside the tunnel")
     })
+}
+
+/// Iterates over the networks on which the host has neighbors.
+pub(crate) fn ethernet_subnets<'a>(
+    draft: &Draft<'a>,
+) -> impl Iterator<Item = &'a Subnet> + use<'a> {
+    let switch = &draft.config.host.interface;
+    let shared = draft.host.subnets.shared.iter();
+    shared.filter(move |subnet| subnet.mac.is_some() && subnet.interface != *switch)
 }
 
 /// Returns the host's other addresses that other nodes can reach.

@@ -111,7 +111,7 @@ mod tests {
         let subnet = |(interface, address): (&str, &str)| Subnet {
             interface: interface.to_owned(),
             address: address.parse().unwrap(),
-            is_ethernet: true,
+            mac: Some(vswitch::mac::Mac([2; 6])),
         };
         node.host.subnets = Subnets {
             shared: [("eth0", "192.0.2.1/24"), ("eth1", "198.51.100.1/24")].map(subnet).into(),

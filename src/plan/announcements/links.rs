@@ -39,7 +39,7 @@ pub(super) fn advertise(draft: &mut Draft<'_>, list: &[Announcement]) {
             || ranges.iter().any(|range| overlaps(subnet.address, *range))
             || list().any(|wanted| subnet.address.contains(wanted.address))
     };
-    let subnets = host.shared.iter().filter(|subnet| subnet.is_ethernet).filter(is_used);
+    let subnets = host.shared.iter().filter(|subnet| subnet.mac.is_some()).filter(is_used);
     draft.own.pool_subnets = subnets.map(|subnet| subnet.address).take(SUBNETS_MAX).collect();
 
     // The set is empty only until the links have been read.
@@ -73,7 +73,7 @@ impl<'a> Links<'a> {
             return up.min_by_key(|name| !is_around(name)).map(String::as_str);
         }
         let around = self.host.shared.iter();
-        let around = around.filter(|own| own.is_ethernet && own.address.contains(wanted.address));
+        let around = around.filter(|own| own.mac.is_some() && own.address.contains(wanted.address));
         let best = around.min_by_key(|subnet| subnet.interface != self.underlay);
         Some(best.map_or(self.underlay, |subnet| &subnet.interface))
     }

@@ -9,6 +9,7 @@ use ipnetwork::IpNetwork;
 use overlay::node_id::NodeId;
 use overlay::subnet::{Member, SubnetMap};
 use serde::{Deserialize, Serialize};
+use vswitch::mac::Mac;
 
 /// What a node advertises besides its record. Readers ignore unknown fields.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -32,6 +33,8 @@ pub struct Attributes {
     pub addresses: BTreeSet<IpAddr>,
     /// Those of them that serve NodePorts.
     pub node_port_addresses: BTreeSet<IpAddr>,
+    /// The MAC addresses that answer for the host on its networks.
+    pub macs: BTreeSet<Mac>,
     /// The host ports on all its addresses, if it encrypts.
     pub host_ports: Vec<HostPortRange>,
     /// Its place on its own network, if it is behind NAT.

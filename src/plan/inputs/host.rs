@@ -5,6 +5,7 @@ use std::net::IpAddr;
 
 use ipnetwork::IpNetwork;
 use overlay::underlay::Underlay;
+use vswitch::mac::Mac;
 use vswitch::tables::LinkLocal;
 
 /// The host, as far as the plan depends on it.
@@ -58,6 +59,6 @@ pub struct Subnet {
     pub interface: String,
     /// The host's address, with the network's prefix length.
     pub address: IpNetwork,
-    /// Whether it has ARP and neighbor discovery.
-    pub is_ethernet: bool,
+    /// The interface's address, if it has ARP and neighbor discovery.
+    pub mac: Option<Mac>,
 }

@@ -8,6 +8,7 @@ use clusterset::link::LinkId;
 use ipnetwork::IpNetwork;
 use overlay::node_id::NodeId;
 use serde::{Deserialize, Serialize};
+use vswitch::mac::Mac;
 
 use super::attributes::HostPortRange;
 
@@ -41,6 +42,7 @@ pub struct Ledger {
     /// All addresses of the other nodes. This and the following are also stored without required encryption.
     pub(crate) addresses: BTreeSet<(NodeId, IpAddr)>,
     pub(crate) names: Vec<(NodeId, Arc<str>)>,
+    pub(crate) macs: BTreeSet<(NodeId, Mac)>,
     /// The addresses to which a tunnel leads.
     pub(crate) tunnelled: BTreeSet<(NodeId, IpAddr)>,
     /// The private addresses at which nodes have answered, and where this node was at that time.

@@ -5,10 +5,12 @@ use std::net::{IpAddr, SocketAddr};
 
 use ipnetwork::IpNetwork;
 
+use super::neighbor_guard::NeighborGuard;
 use crate::addresses::{Addresses, Nat};
 use crate::compile::ranges;
 use crate::draft::{Draft, Subject};
 use crate::inputs::attributes::HostPortRange;
+use crate::paths::egress::Egress;
 use crate::paths::{Paths, mtu};
 
 /// The desired state of the host. A part that is `None` is not known yet and is left as it is, so
@@ -21,6 +23,8 @@ pub struct HostState {
     pub sysctls: Option<Sysctls>,
     /// The nftables table.
     pub table: Option<Table>,
+    /// The guard for the new addresses of other nodes.
+    pub neighbor_guard: Option<NeighborGuard>,
     /// Whether iptables chains with the policy DROP get rules that accept the interface's traffic.
     pub has_accept_rules: Option<bool>,
 }
@@ -104,6 +108,8 @@ pub struct TableHost {
     pub has_fast_path: bool,
     /// What the host must send to the switch instead of routing it.
     pub detour: Detour,
+    /// The interfaces of the [`NeighborGuard`].
+    pub guarded_links: BTreeSet<String>,
     /// The address that the host translates in place of its NAT gateway.
     pub nat: Option<Nat>,
     /// The pods that other machines may connect to directly, unless that is all of them.
@@ -126,7 +132,12 @@ pub struct Detour {
 }
 
 impl HostState {
-    pub(crate) fn plan(draft: &mut Draft<'_>, addresses: &Addresses, paths: &Paths) -> Self {
+    pub(crate) fn plan(
+        draft: &mut Draft<'_>,
+        addresses: &Addresses,
+        paths: &Paths,
+        egress: &Egress,
+    ) -> Self {
         let config = draft.config;
         let host = draft.host;
         let mut state = Self::default();
@@ -153,11 +164,14 @@ impl HostState {
 
         // Until all of its inputs are known, the table of the previous run keeps connections alive.
         let is_synced = draft.compiled.is_synced();
+        let neighbor_guard = NeighborGuard::plan(draft, addresses, egress);
+        let guarded_links = neighbor_guard.links.clone();
+        state.neighbor_guard = is_synced.then_some(neighbor_guard);
         state.table = (is_synced && may_replace_table).then(|| Table {
             // A node with an alias opens all its paths from the inside, as a stateful firewall expects.
             untracked: Vec::from_iter((!draft.has_alias()).then_some(config.overlay.vxlan_port)),
             guard,
-            host: Some(TableHost::of(draft, addresses, paths, &interface)),
+            host: Some(TableHost::of(draft, addresses, paths, &interface, guarded_links)),
         });
         state.has_accept_rules = is_synced.then_some(config.firewall.accept_rules);
         state.interface = Some(interface);
@@ -214,7 +228,13 @@ impl TunnelGuard {
 }
 
 impl TableHost {
-    fn of(draft: &Draft<'_>, addresses: &Addresses, paths: &Paths, interface: &Interface) -> Self {
+    fn of(
+        draft: &Draft<'_>,
+        addresses: &Addresses,
+        paths: &Paths,
+        interface: &Interface,
+        guarded_links: BTreeSet<String>,
+    ) -> Self {
         let config = draft.config;
         let subnets = draft.lease.subnets();
         let linked = paths.linked_ranges();
@@ -239,6 +259,7 @@ impl TableHost {
             encrypted_beyond: draft.requires_encryption().then(unencrypted),
             has_fast_path: draft.host.has_fast_path,
             detour: Detour::of(draft, addresses, paths),
+            guarded_links,
             nat: paths.translated,
             routable: draft.ports.routable.clone(),
             subnets,

@@ -2,4 +2,5 @@
 
 pub mod host;
 pub mod kernel;
+pub mod neighbor_guard;
 pub(crate) mod switch;

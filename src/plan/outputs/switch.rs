@@ -42,6 +42,7 @@ struct Local {
     host_addresses: BTreeSet<IpAddr>,
     link_local: LinkLocal,
     validates_sources: bool,
+    has_rules: bool,
     pods: Vec<Pod>,
     awaiting_object: BTreeSet<IpAddr>,
     guests: Vec<GuestPort>,
@@ -118,6 +119,7 @@ impl Local {
             host_addresses: host.addresses.clone(),
             link_local: host.link_local.clone(),
             validates_sources: host.validates_sources,
+            has_rules: host.has_rules == Some(true),
             pods: pods(draft),
             awaiting_object: ports.awaiting_object.clone(),
             guests: ports.guests.clone(),
@@ -199,6 +201,7 @@ fn with_host(tables: Tables, local: &Local, paths: &Paths) -> Tables {
         .with_node_aliases(&paths.local, BTreeMap::new())
         .with_own_addresses(paths.local_beside.clone())
         .with_public_address(paths.translated.map(|nat| nat.public));
+    let tables = if local.has_rules { tables.depending_on_host_rules() } else { tables };
     if paths.is_behind_nat { tables.behind_shared_nat() } else { tables }
 }
 

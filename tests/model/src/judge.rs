@@ -14,6 +14,7 @@ use crate::operation::{Operation, Outage};
 use crate::round::{Round, beliefs};
 use crate::route::{Host, Route, Transport};
 use crate::survival::Connection;
+use crate::unannounced::may_be_unannounced;
 use crate::violation::{Source, Symptom, Violation};
 use crate::world::World;
 
@@ -229,6 +230,8 @@ impl Judge {
 
         let contradiction = fault_in(slice::from_ref(&self.latest));
         let violation = contradiction.as_ref().and_then(|_| fault_in(self.rounds_since(probe)));
+        let violation =
+            violation.filter(|_| !may_be_unannounced(probe.route, self.rounds_since(probe)));
         let violation = violation.or_else(|| self.lost_affinity(probe, server));
         self.contradict(id, contradiction);
         self.report(violation);
@@ -246,7 +249,8 @@ impl Judge {
         let violation =
             Violation::on(route, Symptom::Plaintext, format!("it was readable {place}"));
         let was_always_secret = beliefs(self.rounds_since(probe)).all(is_secret);
-        self.report(was_always_secret.then(|| violation.clone()));
+        let is_exempt = !is_in_tunnel && may_be_unannounced(route, self.rounds_since(probe));
+        self.report((was_always_secret && !is_exempt).then(|| violation.clone()));
         self.contradict(id, Some(violation));
     }
 

@@ -24,6 +24,7 @@ mod policy;
 mod predict;
 mod round;
 mod survival;
+mod unannounced;
 
 // Whether it did.
 pub mod judge;

@@ -34,7 +34,7 @@ use crate::observe::Record;
 use crate::pipeline::icmp_error::ErrorBudget;
 use crate::pipeline::metering;
 use crate::port::{Context, NodeIx, PortIx};
-use crate::tables::{Gate, OBSERVERS_MAX, Port, PortEntry, PortKind, Tables};
+use crate::tables::{OBSERVERS_MAX, Port, PortEntry, PortKind, Tables};
 use crate::verdict::{Egress, Reason, Verdict};
 use crate::wire::Ip;
 
@@ -211,7 +211,7 @@ pub(crate) enum Prediction {
 /// Predicts the outcome of the stages after load balancing, for a packet from a `kind` port.
 pub(crate) fn predict(tables: &Tables, kind: PortKind, ip: &Ip, is_translated: bool) -> Prediction {
     let entry = PortEntry { kind, mac: Mac::HOST, mtu: u16::MAX, addresses: Vec::new() };
-    let port = Port { entry, gate: Gate::OPEN };
+    let port = Port::new(entry);
     let sender = Sender::Port(&port);
     if sender.is_pod() && is_for_tunnel(tables, ip) {
         return Prediction::Dropped(Reason::TunnelPort);

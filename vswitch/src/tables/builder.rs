@@ -101,7 +101,7 @@ impl TablesBuilder {
             ports.resize(ix.ix() + 1, None);
         }
         // `build` sets the gate.
-        ports[ix.ix()] = Some(Port { entry, gate: Gate::OPEN });
+        ports[ix.ix()] = Some(Port::new(entry));
         self
     }
 

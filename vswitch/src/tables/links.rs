@@ -4,7 +4,7 @@ use std::net::IpAddr;
 
 use ipnetwork::IpNetwork;
 
-use super::{Gate, Port, PortEntry, Route, Tables, offset};
+use super::{Port, PortEntry, Route, Tables, offset};
 use crate::ix::{NodeIx, PortIx};
 use crate::verdict::Egress;
 
@@ -32,7 +32,7 @@ impl Tables {
     ) -> Self {
         if let Some((ix, entry)) = port {
             self.ports.resize(self.ports.len().max(ix.ix() + 1), None);
-            self.ports[ix.ix()] = Some(Port { entry, gate: Gate::OPEN });
+            self.ports[ix.ix()] = Some(Port::new(entry));
         }
         self = self
             .with_prefixes(ranges.iter().filter_map(|linked| Some((linked.range, linked.egress?))));

@@ -107,18 +107,6 @@ pub fn decrement_ttl(frame: &mut [u8]) {
     }
 }
 
-/// Sets the TTL or hop limit of the IP packet in `frame` to zero.
-pub(crate) fn clear_ttl(frame: &mut [u8]) {
-    let packet = &mut frame[ETHERNET_LEN..];
-    if packet[0] >> 4 == 4 {
-        let header_len = usize::from(packet[0] & 0x0f) * 4;
-        packet[8] = 0;
-        checksum::set_ipv4_header(&mut packet[..header_len]);
-    } else {
-        packet[7] = 0;
-    }
-}
-
 /// Converts a length or offset within an IP packet to a 16-bit header field.
 pub(crate) fn field_16(value: usize) -> u16 {
     debug_assert!(value <= usize::from(u16::MAX), "longer than an IP packet");

@@ -26,7 +26,6 @@ struct decision {
     const struct route *from, *to;
     const struct flow *flow;  // Set if the packet is tracked.
     enum ingress ingress;
-    int needs_egress_address;
 };
 
 INLINE int is_request(const struct packet *p) { return (p->tcp_flags & (SYN | ACK | RST)) == SYN; }
@@ -109,7 +108,6 @@ OUTLINE enum outcome follow(const struct packet *p, struct decision *d) {
     if (p->tcp_flags & FIN && c->service == PLAIN) note_closed(&p->tuple);
     d->flow = flow;
     d->to = is_reply && state & BESIDE_TUNNEL ? &d->host->route : route_of(p, DESTINATION, &flow->to.destination);
-    d->needs_egress_address = !is_reply && state & ON_HOLDER;
     if (!is_reply && state & VIA_HOLDER) {
         d->to = route_of(p, DESTINATION, &d->from->underlay);
         if (!d->to || d->to->kind != NODE) return TO_SWITCH;

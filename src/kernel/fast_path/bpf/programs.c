@@ -16,7 +16,7 @@
 enum { OVERHEAD = 50, OVERHEAD_IPV6 = 70, VXLAN_FLAGS = 1 << 27, ECN = 3, PROBE_PORT = 7, REPLY_PORT = 9 };
 // No route has a lower MTU than this (`min_pmtu`).
 enum { PATH_MTU_MIN = 552 };
-enum { HOST_PORT = 0, PROBE_TTL_MAX = 32 };
+enum { HOST_PORT = 0 };
 // The priority that Weft's nftables table gives the packets whose source it has validated. Release
 // 0.1.1 does not remove `weft_host` after a rollback, but its table makes that program pass everything.
 enum { VALIDATED = 0x7765 << 16 };
@@ -49,9 +49,7 @@ OUTLINE void forward(skb_t *skb, __u32 at, struct packet *p, const struct decisi
         translate(skb, at, p, &d->flow->to);
     }
     // The switch and the host count as one router.
-    int hops = d->ingress != FROM_HOST && !is_via_host(d->to), ttl = p->is_ipv6 ? p->v6.hop_limit : p->v4.ttl;
-    // Follows `disarm` of the switch.
-    store_headers(skb, at, p, d->needs_egress_address && ttl > PROBE_TTL_MAX ? ttl : hops);
+    store_headers(skb, at, p, d->ingress != FROM_HOST && !is_via_host(d->to));
     // Firewall marks do not pass the switch either.
     skb->mark = 0;
 }

@@ -162,6 +162,14 @@ impl PolicyTables {
         Some(policies.find(|compiled| !compiled.domains.is_empty())?.policy.name.as_str())
     }
 
+    /// Whether any policy has `nodes` as a peer.
+    pub(crate) fn names_nodes(&self) -> bool {
+        self.ordered
+            .values()
+            .filter_map(|key| self.policies.get(key))
+            .any(|policy| policy.needs_nodes)
+    }
+
     /// Applies `delta` and returns the new table. The generation stays the same if nothing changed.
     pub fn update(&mut self, state: &ClusterState, delta: &Delta) -> Arc<PolicyTable> {
         let mut builder = self.table.edit();

@@ -396,7 +396,7 @@ impl Daemon {
             let is_second = address.is_ipv4() && !address.contains(machine.underlay());
             let interface = if is_second { "eth1" } else { "eth0" }.to_owned();
             host.subnets.up.insert(interface.clone());
-            host.subnets.shared.push(Subnet { interface, address, is_ethernet: true });
+            host.subnets.shared.push(Subnet { interface, address, mac: Some(machine.mac()) });
         }
         host
     }

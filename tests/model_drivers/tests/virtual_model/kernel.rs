@@ -10,6 +10,7 @@ use plan::compile::Compiler;
 use plan::compile::exposure::Exposed;
 use plan::inputs::attributes::HostPortRange;
 use plan::outputs::host::{Interface, TableHost};
+use plan::outputs::neighbor_guard::NeighborGuard;
 use plan::paths::egress::EgressRules;
 use vswitch::service::Family;
 
@@ -22,6 +23,7 @@ pub(crate) struct Kernel {
     pub(crate) links: Vec<IpNetwork>,
     pub(crate) interface: Option<Interface>,
     pub(crate) table: Option<TableHost>,
+    pub(crate) guard: NeighborGuard,
     exposed: BTreeSet<Exposed>,
     node_port_addresses: Vec<IpAddr>,
     egress: Arc<EgressRules>,
@@ -57,6 +59,7 @@ impl Kernel {
         let Some(table) = &plan.host.table else { return };
 
         self.table.clone_from(&table.host);
+        self.guard = plan.host.neighbor_guard.clone().unwrap_or_default();
         self.exposed = compiled.service_tables.exposure().iter().collect();
         self.node_port_addresses = compiled.service_tables.node_addresses().to_vec();
 
@@ -144,8 +147,7 @@ impl Kernel {
             return Some(self.nat.translate(packet, source));
         }
 
-        let is_guarded = table.encrypted_beyond.is_some() || !self.egress.rules.is_empty();
-        (!is_guarded || !covers(&table.ranges, from)).then_some(packet)
+        (!covers(&table.ranges, from)).then_some(packet)
     }
 
     fn is_local(&self, address: IpAddr) -> bool {

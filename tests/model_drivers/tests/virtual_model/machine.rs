@@ -18,6 +18,7 @@ use overlay::gossip::PersistedState;
 use overlay::node_id::NodeId;
 use plan::inputs::stored::Stored;
 use plan::inputs::{HeldLease, Identity};
+use vswitch::mac::Mac;
 use vswitch::port::PortIx;
 
 use crate::kernel::Kernel;
@@ -91,6 +92,11 @@ impl Machine {
 
     pub(crate) fn underlay(&self) -> IpAddr {
         self.kernel.links[0].ip()
+    }
+
+    /// All its links have this one.
+    pub(crate) fn mac(&self) -> Mac {
+        Mac([2, 0, 0, 0, 1, self.node.0])
     }
 
     /// The address in its gossip record.

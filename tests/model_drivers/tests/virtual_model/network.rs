@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use model::cluster::Node;
 use model::operation::Outage;
 use model::route::{Family, Host};
-use model_drivers::addresses::{external, public_address, second_address};
+use model_drivers::addresses::{external, on_underlay, public_address, second_address};
 use rand::RngExt as _;
 use vswitch::frame::Ingress;
 use vswitch::port::{NodeIx, PortIx};
@@ -147,13 +147,32 @@ impl Simulation {
     }
 
     fn route(&mut self, node: Node, origin: Origin, packet: Packet) -> Option<Hop> {
+        let is_of_pod = origin == Origin::Switch && self.addresses.is_internal(packet.from.ip());
         let (exit, packet) = self.machines.get_mut(&node).unwrap().kernel.route(packet, origin)?;
         let place = match exit {
             Exit::Socket => Place::Socket(Host::Node(node)),
             Exit::Switch => Place::Switch(node, Ingress::Port(PortIx::HOST)),
+            Exit::Wire if is_of_pod && self.is_guarded(node, packet.to.ip()) => return None,
+            // Nothing answers ARP for the address that the node has just given up.
+            Exit::Wire if self.is_former_underlay(node, packet.to.ip()) => return None,
             Exit::Wire => return self.leave(node, packet),
         };
         Some(Hop { place, packet })
+    }
+
+    fn is_former_underlay(&self, node: Node, address: IpAddr) -> bool {
+        let own = [on_underlay(node.0), on_underlay(node.0 + 10)];
+        self.cluster.is_public(node) && own.contains(&address)
+    }
+
+    /// Whether the node's guard knows the neighbor that answers for `address`.
+    fn is_guarded(&self, node: Node, address: IpAddr) -> bool {
+        let site = self.cluster.site_of(node);
+        let is_second = with_subnet(second_address(node)).contains(address);
+        let owner = self.owner(address, |other| is_second || self.cluster.site_of(other) == site);
+        owner.is_some_and(|owner| {
+            self.machines[&node].kernel.guard.drops(address, self.machines[&owner].mac())
+        })
     }
 
     /// Sends a packet on one of the node's links, where an eavesdropper sees it.

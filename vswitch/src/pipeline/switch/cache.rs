@@ -58,9 +58,7 @@ impl Switch {
         let stage = policy::Stage { tables, flows: &self.flows, now: round.ticks };
         // A flow that no longer needs NAT or policies is not refreshed, so do not cache it.
         let stays = if gate.is_open() { !hit.is_plain() } else { stage.stays(hit) };
-        if let Some(entrance) =
-            Entrance::new(tables.stamp(), ingress).filter(|_| stays && !gate.is_for_snat())
-        {
+        if let Some(entrance) = Entrance::new(tables.stamp(), ingress).filter(|_| stays) {
             self.flows.set_shortcut(hit, entrance, egress);
         }
     }

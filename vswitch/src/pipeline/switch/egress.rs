@@ -6,9 +6,6 @@
 //!
 //! Such packets have an external address inside the tunnel, which the other stages reject. Both
 //! switches track the connection, and accept external sources only in its replies.
-//!
-//! The holder's host gets the packets with a TTL of zero, which Weft's nftables table restores. If
-//! another program deletes that table, the host therefore cannot forward them with another address.
 
 use super::routing::waits_for_node;
 use super::sender::{Sender, is_martian};
@@ -21,18 +18,7 @@ use crate::pipeline::service::{Translated, fragment_key};
 use crate::port::PortIx;
 use crate::tables::{EgressPath, Gate, Route, Tables};
 use crate::verdict::{Egress, Reason};
-use crate::wire::{self, Fragment, Ip};
-
-/// The highest TTL that the host gets unchanged, so that traceroute works.
-const PROBE_TTL_MAX: u8 = 32;
-
-/// Gives a packet for the holder's host a TTL of zero.
-#[cold]
-pub(super) fn disarm(frame: &mut [u8], ip: &Ip) {
-    if ip.ttl > PROBE_TTL_MAX {
-        wire::clear_ttl(frame);
-    }
-}
+use crate::wire::{Fragment, Ip};
 
 /// The route of a selected pod's external packet.
 pub(super) enum Steered {
@@ -64,7 +50,7 @@ impl Packet<'_> {
             EgressPath::Host if waits_for_node(tables, sender, ip, translated) => {
                 Steered::Drop(Reason::Awaited)
             }
-            EgressPath::Host => Steered::Out(Egress::Port(PortIx::HOST), Gate::FOR_SNAT),
+            EgressPath::Host => Steered::Out(Egress::Port(PortIx::HOST), Gate::STEERED),
             EgressPath::Node(holder) => match tables.peer_by_underlay(holder) {
                 Some(node) => Steered::Out(Egress::Node(node), Gate::STEERED),
                 None => Steered::Drop(Reason::NatPorts),

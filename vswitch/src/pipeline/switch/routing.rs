@@ -143,9 +143,14 @@ impl Next {
     pub(super) fn find(tables: &Tables, egress: Egress) -> Result<Self, Reason> {
         match egress {
             Egress::Port(port) => {
-                let Port { entry, gate } = tables.gated_port(port).ok_or(Reason::PortGone)?;
-                let (source, destination) = (Mac::ROUTER, entry.mac);
-                Ok(Self { mtu: entry.mtu, source, destination, gate: *gate })
+                let Port { entry, gate, destination } =
+                    tables.gated_port(port).ok_or(Reason::PortGone)?;
+                Ok(Self {
+                    mtu: entry.mtu,
+                    source: Mac::ROUTER,
+                    destination: *destination,
+                    gate: *gate,
+                })
             }
             Egress::Node(node) => {
                 let peer = tables.peer(node).ok_or(Reason::NodeGone)?;

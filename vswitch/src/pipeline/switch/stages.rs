@@ -95,7 +95,7 @@ impl Switch {
         let fragment_len = self.check_mtu(round, frame, packet, flow, next.mtu)?;
 
         // All checks have passed. The headers change before fragmenting, so that all fragments get them.
-        rewrite(frame, ip, flow, is_hop, gate, &next)?;
+        rewrite(frame, ip, flow, is_hop, &next)?;
         if let Some(mtu) = fragment_len {
             fragment::fragment(frame, ip, mtu, round.context.pool, &mut self.later_fragments)?;
         }
@@ -211,8 +211,7 @@ impl Switch {
             RouteResult::Nowhere(Reason::NotForUs | Reason::ForeignSource)
                 if let Some(egress) = self.for_egress(round, sender, frame, ip).relay() =>
             {
-                let tracking = if sender.is_host() { Gate::JUDGED } else { Gate::FOR_SNAT };
-                Ok(Way { egress, tracking })
+                Ok(Way { egress, tracking: Gate::JUDGED })
             }
             RouteResult::Nowhere(reason) => Err(reason.into()),
             RouteResult::Unreachable(error) => Err(Stop(match translated {
@@ -413,7 +412,6 @@ fn rewrite(
     ip: &Ip,
     flow: Flow<'_>,
     is_hop: bool,
-    gate: Gate,
     next: &Next,
 ) -> Result<(), Reason> {
     if let Some(translated) = flow.translated {
@@ -423,8 +421,6 @@ fn rewrite(
     let data = frame.data_mut();
     if is_hop {
         wire::decrement_ttl(data);
-    } else if gate.is_for_snat() {
-        egress::disarm(data, ip);
     }
     next.address(data);
     Ok(())
