@@ -21,7 +21,7 @@ use conf::cluster::{
 
 use super::policies::protocol_of;
 use crate::inputs::membership::{
-    self, ADDRESS_IN, DEFAULT_NETWORK, ISOLATION, Membership, NETWORK,
+    self, ADDRESS_IN, DEFAULT_NETWORK, ISOLATION, ISOLATION_PREFIX, Membership, NETWORK,
 };
 
 /// Follows the priorities of declared policies, which end at 1000.
@@ -148,8 +148,7 @@ fn admin_policy(
 ) -> ClusterPolicy {
     ClusterPolicy {
         kind: ObjectKind::ClusterNetworkPolicy,
-        // No declared object can have this name.
-        name: format!("networks:{name}").into(),
+        name: format!("{ISOLATION_PREFIX}{name}").into(),
         tier: PolicyTier::Admin,
         priority,
         subject,

@@ -21,6 +21,8 @@ pub use objects::membership::{Membership, NETWORK};
 pub const DEFAULT_NETWORK: &str = "weft";
 
 pub const ISOLATION: &str = "weft.io/isolation";
+/// How the names of the policies that isolate networks begin. No declared object can have such a name.
+pub(crate) const ISOLATION_PREFIX: &str = "networks:";
 /// Only for policies: the network of the address that a connection goes to.
 pub(crate) const ADDRESS_IN: &str = "weft.io/address-in";
 const PORT: &str = "port.weft.io/";

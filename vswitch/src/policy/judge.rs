@@ -181,7 +181,12 @@ pub(crate) fn judge_side<'t>(
         Match::Isolated => (true, Why::NoMatch),
         Match::Nothing => (false, Why::NotIsolated),
     };
-    let is_audited = subject.audit || table.enforcement() == Enforcement::Audit;
+    let is_audited = is_denied && (subject.audit || table.enforcement() == Enforcement::Audit);
+    if is_audited && let Some(rule) = rules.unaudited_denial(question.traffic, peer, selectors) {
+        let why = Why::Rule(&rule.name);
+        return DirectionVerdict { is_denied, is_audited: false, isolating, passed: None, why };
+    }
+
     let passed = found.passed.map(|rule| &rule.name);
-    DirectionVerdict { is_denied, is_audited: is_denied && is_audited, isolating, passed, why }
+    DirectionVerdict { is_denied, is_audited, isolating, passed, why }
 }

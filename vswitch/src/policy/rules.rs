@@ -17,6 +17,8 @@ pub struct RuleSet {
     namespace: Rules,
     baseline: Rules,
     domains: Domains,
+    /// The rules that also apply in audit mode.
+    unaudited: Option<Box<Self>>,
 }
 
 /// The result of a rule lookup.
@@ -54,7 +56,7 @@ impl RuleSet {
         };
         let [admin, namespace, baseline] =
             [spec.admin, namespace, spec.baseline].map(|rules| Rules::new(rules, Index::new));
-        Self { admin, isolating, namespace, baseline, domains: Domains::default() }
+        Self { admin, isolating, namespace, baseline, domains: Domains::default(), unaudited: None }
     }
 
     /// Lets selectors match the addresses that the pod has looked up under these patterns. Each is a
@@ -66,6 +68,27 @@ impl RuleSet {
         patterns: impl IntoIterator<Item = (&'p str, SelectorIx)>,
     ) -> Self {
         Self { domains: Domains::new(patterns), ..self }
+    }
+
+    /// Sets the rules that decide on the traffic whose denial is only audited.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_unaudited(self, rules: Self) -> Self {
+        Self { unaudited: Some(Box::new(rules)), ..self }
+    }
+
+    /// Returns the rule that denies traffic in audit mode too.
+    #[cold]
+    pub(super) fn unaudited_denial(
+        &self,
+        traffic: Traffic,
+        address: IpAddr,
+        selectors: &BitSet,
+    ) -> Option<&Rule> {
+        match self.unaudited.as_ref()?.find(traffic, address, selectors).by {
+            Match::Rule(rule) if rule.action == Action::Deny => Some(rule),
+            Match::Rule(_) | Match::Isolated | Match::Nothing => None,
+        }
     }
 
     /// Whether any rule has domain names.

@@ -24,8 +24,8 @@ use std::sync::{Arc, Weak};
 use conf::cluster::policy::{NamespaceSelection, PodSelection};
 use conf::cluster::{ClusterState, Delta, Labels, ObjectKey, ObjectKind, ObjectName, linked};
 use vswitch::policy::{
-    Direction, Enforcement, Isolation, PolicyTable, PolicyTableBuilder, RuleSet, RuleSetSpec,
-    Subject, Tier,
+    Action, Direction, Enforcement, Isolation, PolicyTable, PolicyTableBuilder, Rule, RuleSet,
+    RuleSetSpec, Subject, Tier,
 };
 
 use self::pods::{Pod, Pods};
@@ -34,6 +34,7 @@ pub use self::report::Miss;
 use self::rules::{Compiled, Compiler, Order, Source};
 use self::selectors::{NamedPort, Selector, Selectors, selects_namespace};
 pub use super::protocol::protocol_of;
+use crate::inputs::membership::ISOLATION_PREFIX;
 
 /// The pods to compile rules for. Other pods are still known as peers.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -479,12 +480,26 @@ fn compile_rules(direction: Direction, covering: &[&Compiled], ports: &[NamedPor
             }
         }
     }
-    let rules = RuleSet::new(spec);
+    let rules = match network_isolation(&spec) {
+        Some(isolation) => RuleSet::new(spec).with_unaudited(isolation),
+        None => RuleSet::new(spec),
+    };
     if direction == Direction::Ingress {
         return rules;
     }
     let domains = covering.iter().flat_map(|compiled| &compiled.domains);
     rules.with_domains(domains.map(|(name, selector)| (&**name, *selector)))
+}
+
+/// Returns the rules that keep container networks apart, with the admin rules that make exceptions.
+fn network_isolation(spec: &RuleSetSpec) -> Option<RuleSet> {
+    let isolates = |rule: &Rule| rule.name.policy.as_str().starts_with(ISOLATION_PREFIX);
+    let admin = spec.admin.iter().filter(|rule| isolates(rule) || rule.action != Action::Deny);
+
+    let has_any = spec.admin.iter().any(isolates);
+    has_any.then(|| {
+        RuleSet::new(RuleSetSpec { admin: admin.cloned().collect(), ..RuleSetSpec::default() })
+    })
 }
 
 fn is_same<T>(one: Option<&Arc<T>>, other: Option<&Arc<T>>) -> bool {

@@ -205,3 +205,42 @@ fn misses_report_peer_and_port_matches() {
     let seen: Vec<_> = misses.iter().map(|miss| (miss.rule, miss.peer, miss.port)).collect();
     assert_eq!(seen, [(0, true, false), (1, true, false), (2, false, true)]);
 }
+
+#[test]
+fn audit_mode_keeps_container_networks_apart() {
+    use vswitch::policy::{Question, evaluate};
+
+    use crate::inputs::membership::{ISOLATION, NETWORK};
+
+    let mut node = Node::new();
+    node.tables =
+        PolicyTables::new(Scope::All, Mode { enforcement: Enforcement::Audit, ..Mode::default() });
+
+    let container = |(number, network): (u8, &str)| {
+        let key = format!("{NETWORK}{network}");
+        let labels = [(key.as_str(), ""), (ISOLATION, network)].into_iter().collect();
+        Change::SetPod(PodFact {
+            labels,
+            ..attached(&format!("c{number}"), &format!("10.0.0.{number}"))
+        })
+    };
+    let mut changes = Vec::from([(1, "front"), (2, "front"), (3, "back")].map(container));
+    crate::compile::isolation::Isolation::default().extend(&mut changes);
+    let delta = node.state.apply(changes);
+    node.tables.update(&node.state, &delta);
+
+    let mut passing_with = |action: &str| {
+        let policy = format!(
+            "{{apiVersion: policy.networking.k8s.io/v1alpha2, kind: ClusterNetworkPolicy, metadata: {{name: a}}, spec: {{tier: Admin, \
+             priority: 1, subject: {{namespaces: {{}}}}, ingress: [{{action: {action}, from: [{{namespaces: {{}}}}]}}]}}}}"
+        );
+        node.set("admin", &policy);
+        [2, 3].map(|server| {
+            let [from, to] = [1, server].map(|last| IpAddr::from([10, 0, 0, last]));
+            let question = Question { from, to, traffic: Traffic::Portless, is_own_node: false };
+            evaluate(node.tables.table(), &question).passes()
+        })
+    };
+    assert_eq!(passing_with("Deny"), [true, false], "the declared rule is only audited");
+    assert_eq!(passing_with("Pass"), [true, true], "it makes an exception");
+}
