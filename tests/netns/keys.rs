@@ -13,7 +13,7 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use crate::common::stream::SteadyStream;
-use crate::common::{TestLab, eventually, require_labs, unexpected_problems};
+use crate::common::{TestLab, eventually, require_labs, unexpected_problems, within};
 use overlay::node_id::NodeId;
 use rustix::process::{Pid, Signal, kill_process};
 use socket2::{Domain, Protocol, Socket, Type};
@@ -92,6 +92,13 @@ fn key_rotation_loses_no_traffic() {
         assert_done(&key(&lab, node, &["remove", &new, "--force"], ""));
     }
     lab.wait_for_map(&["n1", "n2"], Duration::from_secs(15)).unwrap();
+    let ping = Ping::new(crate::common::place::pod(&lab, "n1-p1").addresses[0]);
+    let evicted = lab.namespace("n3-p1").unwrap();
+    // The fast path would otherwise keep the routes of a lost node for a minute.
+    within(LIMIT, || {
+        (!ping.run(&evicted).unwrap().is_ok()).then_some(()).ok_or("its pods are still answered")
+    });
+
     let locked_out = lab.state().node("n3").unwrap().underlay;
     eventually("the locked-out node is reported", || {
         let problems = lab.admin("n1").unwrap().status().unwrap().problems;

@@ -28,7 +28,7 @@ pub struct KernelRoutes {
     pub blocked_peers: BTreeSet<Mac>,
     /// The nodes that may be forwarding without their daemon.
     pub watched_nodes: BTreeSet<Mac>,
-    /// The peers that now require encryption. Their routes get no grace period.
+    /// The peers that now require encryption, or have lost the cluster key. Their routes get no grace period.
     pub refusing_peers: BTreeSet<Mac>,
     /// The ports whose traffic a capture needs in the switch, for as long as the daemon runs.
     pub observed: BTreeSet<PortIx>,
@@ -50,6 +50,8 @@ impl KernelRoutes {
         let blocked = draft.peers().filter(|peer| is_cautious && tunnels.down.contains(&peer.id));
         let blocked_peers = BTreeSet::from_iter(blocked.map(|peer| peer.vtep_mac));
 
+        let refusing = tunnels::refusing(draft).map(|peer| peer.vtep_mac);
+
         let ports = draft.ports.veths.keys().copied().chain([PortIx::HOST]);
         let is_observed = |port: &PortIx| {
             draft.ports.observers.iter().any(|observer| needs_in_switch(observer, tables, *port))
@@ -62,7 +64,7 @@ impl KernelRoutes {
             answering_peers: peers_with(|peer| peer.answers_all_probes),
             blocked_peers,
             watched_nodes: tunnels.watched().clone(),
-            refusing_peers: tunnels::refusing(draft).map(|peer| peer.vtep_mac).collect(),
+            refusing_peers: refusing.chain(tunnels.evicted().iter().copied()).collect(),
             observed: ports.filter(is_observed).collect(),
             subnets: draft.lease.subnets(),
         })

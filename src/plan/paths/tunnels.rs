@@ -186,6 +186,11 @@ impl Tunnels {
         self.unattended.watched()
     }
 
+    /// Those of the nodes that a key rotation may have evicted.
+    pub(crate) fn evicted(&self) -> &BTreeSet<Mac> {
+        &self.unattended.evicted
+    }
+
     /// Whether the path to the node at `address` is probed.
     pub fn probes(&self, address: IpAddr) -> bool {
         self.targets.iter().any(|target| target.to.ip() == address)

@@ -45,6 +45,8 @@ pub(super) struct Unattended {
     watched: BTreeSet<Mac>,
     /// Those of them that are gone, without their MTU.
     gone: BTreeMap<NodeId, Peer>,
+    /// The nodes that are gone, and that a key rotation may have evicted.
+    pub(super) evicted: BTreeSet<Mac>,
 }
 
 impl Unattended {
@@ -69,6 +71,11 @@ impl Unattended {
             }
             self.own_keys.clone_from(keys);
         }
+
+        let inactive = map.members.values().filter(|member| !member.state.is_active());
+        let evicted = inactive.filter(|member| self.may_be_evicted(member));
+        self.evicted = evicted.map(|member| member.vtep_mac).collect();
+
         let silent = map.members.values().filter(|member| {
             member.id != own
                 && member.state != MemberState::Alive
