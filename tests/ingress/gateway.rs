@@ -49,6 +49,38 @@ fn changes_to_routes_grants_and_services_take_effect() {
 }
 
 #[test]
+fn a_tcp_connection_ends_with_its_grant() {
+    const ROUTE: &str = "api:
+        Gateway main: {listeners: [{name: a, port: <port0>, protocol: TCP}]}
+        TCPRoute a: {rules: [{backendRefs: [{name: manual, namespace: row-2, port: 8000}]}]}";
+    const GRANT: &str = "api: {ReferenceGrant a: {to: [{kind: Service}], \
+        from: [{group: gateway.networking.k8s.io, kind: TCPRoute, namespace: row-1}]}}";
+    let of_owner = |row| {
+        let site = Site { number: 2, ..SITE };
+        site.objects(&site.expand(&serde_saphyr::from_str(row).unwrap()))
+    };
+    let services = of_owner("api: {TCPRoute unused: {rules: [{to: manual}]}}");
+    let services = Vec::from_iter(
+        services
+            .into_iter()
+            .filter(|object| object["kind"] == "Service" || object["kind"] == "EndpointSlice"),
+    );
+    let grant = of_owner(GRANT).into_iter().filter(|object| object["kind"] == "ReferenceGrant");
+    let ungranted = [objects(ROUTE), services].concat();
+
+    with_proxy(ungranted.iter().cloned().chain(grant).collect(), async |files, _| {
+        let listener = backend::listen(MANUAL, 1);
+        let mut client = TcpStream::connect((ADDRESS, SITE.port(0))).await.unwrap();
+        let (mut server, _) = listener.accept().await.unwrap();
+        server.write_u8(1).await.unwrap();
+        assert_eq!(client.read_u8().await.unwrap(), 1);
+
+        files.apply("row", &ungranted);
+        client.read_u8().await.unwrap_err();
+    });
+}
+
+#[test]
 fn a_port_opens_once_it_is_free_and_closes_with_its_listener() {
     with_proxy(Vec::new(), async |files, _| {
         let rival = backend::listen(SITE.port(0), 1);

@@ -15,6 +15,7 @@ use super::snippet::{Block, Edit};
 use super::template::Template;
 use super::tls::{BackendTls, Handshake};
 use super::trust::Trust;
+use objects::cluster::ObjectName;
 
 /// A map whose copies share the entries that have not changed.
 pub(crate) type SharedMap<K, V> = rpds::HashTrieMapSync<K, V, foldhash::quality::RandomState>;
@@ -85,6 +86,10 @@ pub(crate) struct Alternative {
 /// The other objects that a policy refers to.
 #[derive(Debug, Default)]
 pub(crate) struct Resources {
+    /// The Service that a Gateway's route names.
+    pub(crate) target: Option<ObjectName>,
+    /// Whether no ReferenceGrant allows that.
+    pub(crate) lacks_grant: bool,
     /// The users for basic authentication.
     pub(crate) users: Option<Arc<Users>>,
     /// The external authentication service, if it is a Service of the cluster.

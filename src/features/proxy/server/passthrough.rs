@@ -19,6 +19,7 @@ use crate::message::head::RequestHead;
 use crate::routing::backend::Choice;
 use crate::routing::reply::Reply;
 use crate::routing::route::Route;
+use crate::routing::rule::Rule;
 
 /// The least time for which a connection may be silent. The proxy cannot see whether a request is
 /// in progress, and ingress-nginx has no such limit.
@@ -55,7 +56,7 @@ pub(super) async fn run(
             let watched = record.endpoint.filter(|_| route.resources.service.is_some());
             tokio::select! {
                 () = tunnel::run(record, [wire, backend], idle_max, watched.is_some()) => {}
-                Some(Err(error)) = async { Some(watch(client, watched?, &socket).await) } => {
+                Some(error) = async { Some(watch(client, route, watched?, &socket).await) } => {
                     record.reason = Some(error.to_string().into());
                 }
             }
@@ -64,24 +65,38 @@ pub(super) async fn run(
     }
 }
 
-/// Limits the time for unacknowledged data once a Gateway's route has lost the endpoint. Before that,
-/// the limit would also close the connections of a backend that only pauses reading.
+/// Follows the changes of a Gateway's route, and returns why the connection has to end.
+///
+/// Limits the time for unacknowledged data once the route has lost the endpoint. Before that, the limit
+/// would also close the connections of a backend that only pauses reading.
 async fn watch(
     Client { worker, peer, .. }: &Client,
+    route: &Route,
     endpoint: SocketAddr,
     socket: &Socket,
-) -> io::Result<()> {
+) -> io::Error {
     let host = peer.server_name.as_deref().unwrap_or_default();
-    let is_listed = || {
+    let current_rule = |holds: &dyn Fn(&Rule) -> bool| {
         let table = &worker.shared.live.compiled.load().table;
-        table.listener(&peer.entrance, host).is_some_and(|listener| {
-            listener.stream_rule(host).is_ok_and(|rule| rule.has_endpoint(endpoint))
-        })
+        table
+            .listener(&peer.entrance, host)
+            .is_some_and(|listener| listener.stream_rule(host).is_ok_and(|rule| holds(rule)))
     };
-    while is_listed() {
+    let is_refused = |(_, share): &(u32, Route)| {
+        share.resources.lacks_grant && share.resources.target == route.resources.target
+    };
+
+    loop {
+        if current_rule(&|rule| rule.shares.iter().any(is_refused)) {
+            return io::Error::other("its ReferenceGrant was removed");
+        }
+        if !current_rule(&|rule| rule.has_endpoint(endpoint))
+            && let Err(error) = socket.set_tcp_user_timeout(Some(UNACKNOWLEDGED_MAX))
+        {
+            return error;
+        }
         tokio::time::sleep(WATCH_INTERVAL).await;
     }
-    socket.set_tcp_user_timeout(Some(UNACKNOWLEDGED_MAX))
 }
 
 async fn connect(

@@ -83,11 +83,16 @@ impl Rules<'_, '_> {
             (_, _, service) => service.as_ref().err(),
         };
         let fault = fault.map(|why| why.as_str().into());
+        let target = backend.map(|backend| &backend.target);
+        let lacks_grant =
+            target.is_some_and(|target| self.resolver.permit(self.route, target).is_err());
         let backend = match &service {
             Ok(service) => Arc::clone(&service.backend),
             Err(_) => Arc::new(Backend::new("", Targets::NotFound, Protocol::default())),
         };
         let resources = Resources {
+            target: target.map(|target| target.id.clone()),
+            lacks_grant,
             service: service.ok(),
             filters: filters.ok().flatten(),
             ..Resources::default()
