@@ -15,9 +15,11 @@ use anyhow::{Context as _, Result, bail, ensure};
 use cni::link::Netlink;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::io::Errno;
+use rustix::process::setpriority_process;
 use serde::{Deserialize, Serialize};
 use vswitch::device::veth::{PacketBuffers, Veth};
 use vswitch::mac::Mac;
+use vswitch::runtime::slice::URGENT_NICE;
 
 use super::cluster::{BRIDGE, Lab, NODE_LINK};
 use super::daemon;
@@ -205,6 +207,11 @@ impl Lab {
 
 /// Runs the emulator of the lab in `dir` until it is killed. Call this in the underlay's namespace.
 pub fn emulate(dir: &Path) -> Result<()> {
+    // The daemons' workers have this priority. A wire that waits for the CPU delays frames by seconds.
+    if let Err(error) = setpriority_process(None, URGENT_NICE) {
+        eprintln!("the emulator keeps its normal priority: {error}");
+    }
+
     let mut ports = BTreeMap::from([(ROUTER, Veth::open(ROUTER_PORT)?)]);
     let (mut links, mut macs, mut buffers) =
         (Links::default(), HashMap::new(), PacketBuffers::default());
