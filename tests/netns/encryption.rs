@@ -493,6 +493,22 @@ fn hosts_reach_the_node_ports_and_host_ports_of_other_nodes_through_the_tunnel()
     let before = bare();
     let datagrams = udp_socket(&client, targets[0]).unwrap();
     within(PATIENCE, || ask_at_length(&datagrams, 3000));
+
+    // The replies to closed sockets cause ICMP errors, which quote them.
+    let wire = tap_wire(&lab, "n1");
+    eventually("the host drops such an error", || {
+        udp_socket(&client, targets[0]).unwrap().send(SECRET).unwrap();
+        counted(&client, "inet weft host_detour_ip") > 0
+    });
+    let mut inspect = |frame: Result<&[u8], _>| {
+        let packet = etherparse::SlicedPacket::from_ethernet(frame.unwrap()).unwrap();
+        assert!(
+            !matches!(packet.transport, Some(etherparse::TransportSlice::Icmpv4(_))),
+            "{packet:?}"
+        );
+    };
+    while wire.read_packets(&mut PacketBuffers::default(), &mut inspect).unwrap() {}
+
     let mut connections = targets.map(|to| Connection::open(&client, to).unwrap());
     for node in NODES {
         lab.stop(node).unwrap();

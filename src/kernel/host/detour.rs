@@ -37,6 +37,12 @@ pub(super) fn rules(detour: &Detour, interface: &str, gateways: &[IpAddr]) -> St
         let divert = format!("{ip} daddr set {substitute}");
         let restore = format!("{ip} daddr {substitute} {ip} daddr set ct reply {ip} saddr");
         let host_ports = host_port_chains(detour, &range, &divert);
+        let icmp = if range.is_ipv4() { "icmp" } else { "icmpv6" };
+        // An error about a late or incomplete reply would quote it.
+        let errors = format!(
+            "{request} {icmp} type destination-unreachable {icmp} code port-unreachable counter drop\n\
+             {request} {icmp} type time-exceeded counter drop\n"
+        );
         let hosts = list(detour.hosts.iter().filter(|host| host.is_ipv4() == range.is_ipv4()));
         // The other host has a route back only to the gateway.
         let [divert_hosts, translate_hosts] = [
@@ -52,7 +58,7 @@ pub(super) fn rules(detour: &Detour, interface: &str, gateways: &[IpAddr]) -> St
              chain detour_back_{ip} {{\ntype filter hook forward priority {BEFORE_COUNTERS}; policy accept;\n\
              {restore}\n}}\n\
              chain host_detour_{ip} {{\ntype route hook output priority {AFTER_FILTERS}; policy accept;\n\
-             {divert_hosts}{request} meta l4proto . th dport @node_ports{version} {divert}\n\
+             {errors}{divert_hosts}{request} meta l4proto . th dport @node_ports{version} {divert}\n\
              {request} jump host_ports_{ip}\n}}\n\
              chain host_detour_source_{ip} {{\ntype nat hook postrouting priority srcnat - 20; policy accept;\n\
              {translate_hosts}{ip} daddr {substitute} {ip} saddr != {{ {sources} }} snat {ip} to {gateway}\n}}\n\
