@@ -24,7 +24,10 @@ pub(super) const GUARD: &str = "neighbor_guard";
 const PATIENCE: Duration = Duration::from_secs(10);
 
 /// How long after the last drop a report expires.
-const EXPIRY: Duration = Duration::from_secs(60);
+const EXPIRY: Duration = Duration::from_secs(30);
+
+/// How long the kernel may keep a node's MAC address for an address that the node has given up.
+const NEIGHBOR_AGE_MAX: Duration = Duration::from_secs(60);
 
 /// Returns the rule that tags the packets from `interface` to `links`.
 pub(super) fn tag(interface: &str, links: &BTreeSet<String>) -> String {
@@ -104,6 +107,8 @@ fn is_unsupported(error: &io::Error) -> bool {
 pub(super) struct Drops {
     count: u64,
     series: Option<Series>,
+    /// Until when drops are expected.
+    ignored_until: Option<Instant>,
 }
 
 /// Drops with less than [`EXPIRY`] between them.
@@ -114,10 +119,18 @@ struct Series {
 }
 
 impl Drops {
+    /// Begins to count for a new table. `has_lost_address` says whether it knows fewer addresses.
+    pub(super) fn reset(&mut self, has_lost_address: bool, now: Instant) {
+        let ignored_until =
+            has_lost_address.then_some(now + NEIGHBOR_AGE_MAX).or(self.ignored_until);
+        *self = Self { ignored_until, ..Self::default() };
+    }
+
     /// Applies a reading of the counter. Returns a problem if no announcement has ended the drops.
     pub(super) fn update(&mut self, count: u64, now: Instant) -> Option<String> {
         self.series.take_if(|series| now >= series.last + EXPIRY);
-        if count > self.count {
+        self.ignored_until.take_if(|until| now >= *until);
+        if count > self.count && self.ignored_until.is_none() {
             self.series.get_or_insert(Series { first: now, last: now }).last = now;
         }
         self.count = count;
@@ -144,9 +157,21 @@ mod tests {
             |count, seconds| drops.update(count, start + Duration::from_secs(seconds)).is_some();
 
         assert!(!is_reported(5, 0));
-        assert!(!is_reported(5, 30), "the drops have stopped");
+        assert!(!is_reported(5, 20), "the drops have stopped");
         assert!(!is_reported(6, 100), "this is another series");
         assert!(is_reported(7, 110));
-        assert!(!is_reported(7, 170));
+        assert!(!is_reported(7, 140));
+    }
+
+    #[test]
+    fn a_former_address_is_not_reported_while_the_kernel_may_remember_it() {
+        let start = Instant::now();
+        let mut drops = Drops::default();
+        drops.reset(true, start);
+        drops.reset(false, start);
+
+        let first = (1..100)
+            .find(|second| drops.update(*second, start + Duration::from_secs(*second)).is_some());
+        assert_eq!(first, Some(70));
     }
 }

@@ -140,8 +140,10 @@ impl TableState {
         }
 
         let result = self.load_guard(guard);
-        self.guard = Some(guard.clone());
-        self.guard_drops = Drops::default();
+        let before = self.guard.replace(guard.clone());
+        let has_lost_address = before.is_some_and(|before| !before.known.is_subset(&guard.known));
+        self.guard_drops.reset(has_lost_address, Instant::now());
+
         match result {
             Ok(true) => {}
             Ok(false) => {
