@@ -40,6 +40,24 @@
     - AddPod: {name: 2, node: 2, app: Web}
     - AddPod: {name: 2, node: 2, app: Db}
 
+- name: denied-holder-is-reachable-at-new-address
+  description: >-
+    A `Deny` rule for `nodes` misses a new address of the node that holds the pod's egress address, until gossip has
+    announced it. The tunnel carries these packets, so no MAC address gives it away.
+  symptoms: [DeniedArrival]
+  clients: [Pod]
+  targets: [Underlay, FloatingAddress, NodePort, HostPort]
+  needs: [Deny, Nodes, SetEgress]
+  during: [Renumber, MoveAddress]
+  scenario:
+    cluster: {nodes: 2, features: [Egress], focus: FloatingAddress}
+    setup:
+    - AddPod: {name: 4, node: 1, app: Db}
+    - SetPolicy: [Admin, {direction: Egress, action: Deny, peer: Nodes}]
+    - SetEgress: {app: Db, holder: 2}
+    steps:
+    - MoveAddress: 2
+
 - name: denied-pod-is-reachable-at-port-of-absent-node
   description: >-
     While gossip does not list a node as alive, its host ports and NodePorts count as external, and get SNAT. A pod
@@ -178,7 +196,7 @@
 - name: plaintext-from-host-to-node-port
   description: >-
     With `require`, a host's own packets for another node's NodePorts, host ports and LoadBalancer IPs are plaintext
-    while its daemon starts. Single datagrams are also plaintext later, for a reason that is not known.
+    until its daemon has started and has heard of the port.
   symptoms: [Plaintext]
   clients: [Node]
   targets: [NodePort, HostPort, LoadBalancer]

@@ -318,3 +318,13 @@ pod-address-leaks-from-former-owner:
   - MoveAddress: 3
   steps:
   - MoveAddress: 1
+
+# An isolated pod followed an address of its own node to the next owner.
+isolated-pod-follows-address-of-its-node:
+  cluster: {nodes: 3, features: [], focus: FloatingAddress}
+  setup:
+  - AddPod: {name: 2, node: 2, app: Db}
+  - SetPolicy: [Second, {direction: Egress, action: Accept, peer: {App: Db}, protocol: Tcp}]
+  - MoveAddress: 2
+  steps:
+  - MoveAddress: 3

@@ -2,12 +2,13 @@
 //!
 //! Masquerading covers only this node's pods. The packets of other nodes' pods arrive for one of the
 //! host's addresses or for an egress address. Once the host has lost that, it would forward them unchanged.
+//! It would also forward those of its own pods, which policies have let reach only their node.
 
 use plan::outputs::host::TableHost;
 
 use super::firewall_drops::FORWARD_CHECKS;
 use super::neighbor_guard;
-use super::nft::family;
+use super::nft::{family, list};
 
 /// The chain for all such requests. Egress addresses insert their own check.
 pub(super) const LEAVING: &str = "leaving";
@@ -19,6 +20,14 @@ pub(super) const FOREIGN_SOURCES: &str = "foreign_sources";
 pub(super) fn rules(host: &TableHost) -> String {
     let interface = &host.interface;
     let tag = neighbor_guard::tag(interface, &host.guarded_links);
+
+    let mut former = String::new();
+    for (ip, is_ipv4) in [("ip", true), ("ip6", false)] {
+        let own = list(host.own_addresses.iter().filter(|own| own.is_ipv4() == is_ipv4));
+        if !own.is_empty() {
+            former += &format!("iifname \"{interface}\" {ip} daddr {{ {own} }} counter drop\n");
+        }
+    }
 
     let mut checks = String::new();
     for subnet in &host.subnets {
@@ -37,7 +46,7 @@ pub(super) fn rules(host: &TableHost) -> String {
     format!(
         "chain {FOREIGN_SOURCES} {{\n{checks}}}\n\
          chain {LEAVING} {{\ngoto {FOREIGN_SOURCES}\n}}\n\
-         chain leaving_requests {{\nct direction reply return\n{tag}goto {LEAVING}\n}}\n\
+         chain leaving_requests {{\nct direction reply return\n{former}{tag}goto {LEAVING}\n}}\n\
          chain {FORWARD_CHECKS} {{\noifname != \"{interface}\" jump leaving_requests\n}}\n"
     )
 }

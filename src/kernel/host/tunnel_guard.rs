@@ -2,11 +2,12 @@
 //!
 //! The switch binds its sockets to the device. The kernel's vxlan device cannot be bound, so the
 //! fast path needs these rules instead. In both cases, a host that has just lost its address would
-//! forward the packets that peers still send to it along its default route.
+//! forward the packets that peers still send to it along its default route. So would one
+//! without its VPN routes the packets of pods for other nodes.
 
 use plan::outputs::host::TunnelGuard;
 
-use super::nft::family;
+use super::nft::{family, list};
 
 /// The distance in bits from the UDP header to the VNI.
 const VNI_OFFSET: u32 = 96;
@@ -24,6 +25,16 @@ pub(super) fn script(guard: &TunnelGuard, table: &str) -> String {
             guard.vni
         ),
     )];
+
+    let nodes = list(guard.nodes.iter().filter(|node| node.is_ipv4() == address.is_ipv4()));
+    if !nodes.is_empty() {
+        let from_pods = format!("iifname \"{}\"", guard.interface);
+        chains.push((
+            "forward",
+            format!("{from_pods} {ip} daddr {{ {nodes} }} oifname != \"{device}\""),
+        ));
+    }
+
     if guard.has_fast_path {
         let elsewhere = |end: &str, interface: &str| {
             format!(

@@ -274,6 +274,11 @@ impl Addresses {
         self.underlays.contains(&address)
     }
 
+    /// The underlay addresses, and those to which tunnels have led until gossip forgot their nodes.
+    pub(crate) fn tunnel_ends(&self) -> impl Iterator<Item = IpAddr> {
+        self.underlays.union(&self.forgotten).copied()
+    }
+
     /// Every address that is known to be a node's, in any role. Egress addresses do not apply to them.
     pub fn all(&self) -> impl Iterator<Item = IpAddr> {
         self.all.iter().copied()

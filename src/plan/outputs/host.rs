@@ -71,6 +71,10 @@ pub struct TunnelGuard {
     pub address: SocketAddr,
     /// The device.
     pub device: String,
+    /// The addresses of the nodes, which pods must not reach beside the device while their tunnel is down.
+    pub nodes: BTreeSet<IpAddr>,
+    /// The host's interface to the switch.
+    pub interface: String,
     /// The network's VNI.
     pub vni: u32,
     /// Whether the kernel's vxlan device sends too.
@@ -108,6 +112,8 @@ pub struct TableHost {
     pub has_fast_path: bool,
     /// What the host must send to the switch instead of routing it.
     pub detour: Detour,
+    /// The host's addresses that every pod may reach. Their packets must not follow one to another machine.
+    pub own_addresses: BTreeSet<IpAddr>,
     /// The interfaces of the [`NeighborGuard`].
     pub guarded_links: BTreeSet<String>,
     /// The address that the host translates in place of its NAT gateway.
@@ -142,7 +148,7 @@ impl HostState {
         let host = draft.host;
         let mut state = Self::default();
 
-        let guard = TunnelGuard::of(draft);
+        let guard = TunnelGuard::of(draft, addresses);
         // The guard has to stay while the node has no address.
         let may_replace_table = host.underlay.is_some() || !host.has_table;
         if config.secondary {
@@ -217,10 +223,12 @@ impl Interface {
 }
 
 impl TunnelGuard {
-    fn of(draft: &Draft<'_>) -> Option<Self> {
+    fn of(draft: &Draft<'_>, addresses: &Addresses) -> Option<Self> {
         Some(Self {
             address: SocketAddr::new(draft.underlay_address()?, draft.config.overlay.vxlan_port),
             device: draft.host.tunnel_device.clone()?,
+            nodes: addresses.tunnel_ends().filter(|_| !draft.config.secondary).collect(),
+            interface: draft.config.host.interface.clone(),
             vni: draft.config.overlay.vni,
             has_fast_path: draft.host.has_fast_path,
         })
@@ -243,6 +251,8 @@ impl TableHost {
         let of_flannel = config.lease.ranges.iter().filter(|_| paths.expects_flannel_pods);
         let foreign = config.peers.vxlan.iter().map(|peer| &peer.subnet).chain(of_flannel);
         let beside_tunnel = foreign.filter_map(|subnet| Some((*subnet, draft.underlay_address()?)));
+        let own_addresses =
+            paths.local.union(&paths.local_beside).copied().chain(draft.underlay_address());
         let unencrypted = || [subnets.clone(), networks_in(draft, service_ranges)].concat();
 
         Self {
@@ -259,6 +269,7 @@ impl TableHost {
             encrypted_beyond: draft.requires_encryption().then(unencrypted),
             has_fast_path: draft.host.has_fast_path,
             detour: Detour::of(draft, addresses, paths),
+            own_addresses: own_addresses.filter(|own| draft.host.addresses.contains(own)).collect(),
             guarded_links,
             nat: paths.translated,
             routable: draft.ports.routable.clone(),

@@ -1,7 +1,8 @@
 //! Session affinity: a client keeps its endpoint for as long as that is eligible.
 
+use crate::cluster::Node;
 use crate::objects::SERVICE_WITH_AFFINITY;
-use crate::operation::Operation;
+use crate::operation::{DaemonEvent, Operation, StateFile};
 use crate::round::{Round, beliefs};
 use crate::route::{Host, HostKind, Route, Target};
 
@@ -20,7 +21,19 @@ pub(crate) fn stays_eligible(route: Route, server: Host, rounds: &[Round]) -> bo
     let mut operations = rounds.iter().flat_map(|round| &round.operations);
     let may_seem_failed = operations.any(|operation| may_cut_off(*operation, server));
 
-    is_endpoint && (is_local || !may_seem_failed)
+    is_endpoint && (is_local || !(may_seem_failed || may_be_alone(route.client, rounds)))
+}
+
+/// Whether the client's node has forgotten its peers while its seed was down.
+fn may_be_alone(client: Host, rounds: &[Round]) -> bool {
+    let Some(node) = client.node() else { return false };
+    let seed = if node == Node::FIRST { Node(2) } else { Node::FIRST };
+
+    rounds.iter().any(|round| {
+        let has = |node, event| round.operations.contains(&Operation::Daemon(node, event));
+        has(node, DaemonEvent::LoseFile(StateFile::Gossip))
+            && (has(seed, DaemonEvent::Stop) || has(seed, DaemonEvent::Kill))
+    })
 }
 
 fn may_cut_off(operation: Operation, server: Host) -> bool {

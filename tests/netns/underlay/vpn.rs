@@ -72,6 +72,7 @@ fn cluster_with(name: &str, extra: &str) -> (TestLab, [Vpn; 2], [Child; 2]) {
             "nft add counter ip watch bare",
             "nft add chain ip watch out { type filter hook postrouting priority 0 ; }",
             "nft add rule ip watch out oifname eth0 udp dport 4789 counter name bare",
+            "nft add rule ip watch out oifname eth0 udp dport 9 counter name bare",
             "nft add rule ip watch out oifname eth0 ip daddr 10.244.0.0/16 counter name bare",
         ];
         on(&lab, node, &rules);
@@ -135,6 +136,16 @@ fn packets_do_not_follow_the_default_route_when_vpn_routes_vanish() {
     on(&lab, "n1", &["ip route del 100.64.0.0/24"]);
     on(&lab, "n2", &["ip link set vpn0 down"]);
     send_into_outage(&lab);
+
+    // Without a tunnel, the switch leaves the packets for n2 itself to the host.
+    let pod = lab.namespace("n1-p1").unwrap();
+    let socket = pod.run(|| UdpSocket::bind("0.0.0.0:0")).unwrap().unwrap();
+    eventually("the host drops them", || {
+        socket.send_to(b"a", "100.64.0.2:9").unwrap();
+        let chain = run(&lab.namespace("n1").unwrap(), "nft list chain inet weft tunnel_forward");
+        chain.lines().any(|rule| rule.contains("100.64.0.2") && !rule.contains("packets 0 "))
+    });
+
     on(&lab, "n1", &["ip route add 100.64.0.0/24 dev vpn0"]);
     on(&lab, "n2", &["ip link set vpn0 up"]);
     kill_process(socat, Signal::CONT).unwrap();

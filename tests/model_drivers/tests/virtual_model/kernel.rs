@@ -134,6 +134,10 @@ impl Kernel {
         let from = packet.from.ip();
         let to = packet.to.ip();
 
+        if table.own_addresses.contains(&to) {
+            return None;
+        }
+
         let mut held = self.egress.rules.iter().filter_map(|rule| rule.held());
         if self.egress.allows(from, to, from).is_some() {
             let address =
