@@ -52,11 +52,13 @@
   scenario:
     cluster: {nodes: 2, features: [Egress], focus: FloatingAddress}
     setup:
-    - AddPod: {name: 4, node: 1, app: Db}
-    - SetPolicy: [Admin, {direction: Egress, action: Deny, peer: Nodes}]
-    - SetEgress: {app: Db, holder: 2}
+    - AddPod: {name: 2, node: 2, app: Web}
     steps:
-    - MoveAddress: 2
+    - SetEgress: {app: Web, holder: 1}
+    - Settle
+    - SetPolicy: [Admin, {direction: Egress, action: Deny, peer: Nodes}]
+    - Settle
+    - MoveAddress: 1
 
 - name: denied-pod-is-reachable-at-port-of-absent-node
   description: >-

@@ -203,6 +203,12 @@ fn absent(
         }
     }
 
+    // Gossip that has restarted may find some peers before the others.
+    let forgotten = || addresses.forgotten.iter().copied().map(IpNetwork::from);
+    if forgotten().any(|address| absent.contains(&address)) {
+        absent.extend(forgotten());
+    }
+
     let reachable = links.routes.values().filter(|route| route.is_reachable);
     absent.extend(reachable.flat_map(|route| &route.ranges));
     absent.extend(grace::possibly_absent(draft, addresses));
@@ -230,6 +236,20 @@ mod tests {
             node.attributes_of(3).addresses = [own, shared].into();
             assert_eq!(node.plan().paths().tunnelled, BTreeMap::from_iter(expected));
         }
+    }
+
+    #[test]
+    fn the_further_address_of_a_forgotten_node_is_absent_with_it() {
+        let second = IpAddr::from([198, 51, 100, 2]);
+        let mut node = Node::new("encryption.mode = 'prefer'").with_peer(2, ENCRYPTING);
+        node.attributes_of(2).addresses = [second].into();
+        node.plan();
+
+        node.gossip = Arc::default();
+        node.wait(59);
+        assert!(node.plan().paths().absent.contains(&second.into()));
+        node.wait(1);
+        assert!(!node.plan().paths().absent.contains(&second.into()));
     }
 
     #[test]
