@@ -88,7 +88,9 @@ impl Driver for Testbed {
         let cluster = &scenario.cluster;
         let lab = network::create(cluster).unwrap();
         let shared = Arc::new(Shared {
-            judge: Mutex::new(Judge::new(cluster.clone())),
+            judge: Mutex::new(
+                Judge::new(cluster.clone()).with_release(!scenario.released_nodes().is_empty()),
+            ),
             addresses: RwLock::new(Addresses::new(
                 cluster,
                 lab.nodes().iter().map(|node| node.underlay),

@@ -101,6 +101,13 @@ impl Judge {
         }
     }
 
+    /// Leaves out the routes on which the last release differs on purpose, if any node runs it.
+    #[must_use]
+    pub fn with_release(mut self, has_release: bool) -> Self {
+        self.world.has_release = has_release;
+        self
+    }
+
     pub fn world(&self) -> &World {
         &self.world
     }

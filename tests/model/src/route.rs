@@ -246,7 +246,9 @@ impl World {
             Target::Underlay(node) => is_pod && cluster.is_public(node),
             Target::SecondAddress(node) => {
                 let is_near = client.node().is_some_and(|own| cluster.is_on_second_network(own));
-                is_pod && is_near && cluster.is_on_second_network(node)
+                // The last release applies a pod's policies to its own node's further addresses.
+                let has_changed = self.has_release && client.node() == Some(node);
+                is_pod && is_near && cluster.is_on_second_network(node) && !has_changed
             }
             Target::Gateway(_)
             | Target::FloatingAddress

@@ -25,6 +25,9 @@ pub struct World {
     /// The nodes whose link has the smaller MTU.
     pub narrow: BTreeSet<Node>,
 
+    /// Whether some nodes begin with the last release.
+    pub(crate) has_release: bool,
+
     // These last until the end of the round.
     pub outages: BTreeSet<Outage>,
     /// The nodes whose daemon is down.
@@ -47,6 +50,7 @@ impl World {
             was_ever_linked: false,
             floating: None,
             narrow: BTreeSet::new(),
+            has_release: false,
             outages: BTreeSet::new(),
             stopped: BTreeSet::new(),
             restarted: BTreeSet::new(),
