@@ -304,7 +304,6 @@ impl Agent {
                     // `None` means that the handle was dropped, which also ends the agent.
                     left = Some(asked);
                     give_up = Some(Instant::now() + LEAVE_MAX);
-                    self.gossip.remember_peers();
                     self.gossip.leave(Instant::now());
                     continue;
                 }
@@ -395,10 +394,6 @@ impl Agent {
 
     /// Starts saving pending state on a blocking thread.
     fn start_saving(&mut self) {
-        // A seed has no other way back to its peers, so they are saved as soon as they are known.
-        if self.map.borrow().generation != self.gossip.map().generation {
-            self.gossip.remember_peers();
-        }
         if self.saving.is_none()
             && let Some(memory) = self.gossip.poll_memory()
         {

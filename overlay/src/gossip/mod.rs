@@ -445,6 +445,7 @@ impl Gossip {
     pub fn leave(&mut self, now: Instant) {
         self.advance(now);
         if self.departure.is_none() {
+            self.remember_peers();
             self.departure = Some(Departure::new(now));
             self.publish();
             self.send_leave();
@@ -527,7 +528,6 @@ impl Gossip {
             let pause = self.sync_pause();
             self.next_sync = now + pause.mul_f64(self.rng.random_range(0.9..1.1));
             self.forget_expired();
-            self.remember_peers();
             self.start_sync(None);
             self.start_entry_sync();
             self.notice_suspicions();

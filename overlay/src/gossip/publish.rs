@@ -190,11 +190,11 @@ impl Gossip {
         &self.peers
     }
 
-    /// Resamples the persisted peers when fewer than half of the possible number are alive. This
+    /// Resamples the persisted peers when fewer than half of the maximum are alive, and others are. This
     /// rarely causes a write in a stable cluster.
     pub(crate) fn remember_peers(&mut self) {
         let alive = self.swim.active().filter(|member| self.peers.contains(&member.address));
-        if alive.count() < PEERS_MAX.min(self.swim.len() - 1).div_ceil(2) {
+        if alive.count() < (PEERS_MAX / 2).min(self.swim.len() - 1) {
             self.peers = self.some_members(PEERS_MAX);
             self.peers.sort_unstable();
             self.persistence.unsaved = true;

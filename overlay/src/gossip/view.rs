@@ -36,6 +36,8 @@ impl Gossip {
         self.viewed = self.now;
         if std::mem::take(&mut self.dirty) {
             self.view_nodes();
+            // A seed has no other way back to its peers, so they are saved as soon as they are known.
+            self.remember_peers();
         }
         self.view_pods();
     }
