@@ -42,6 +42,16 @@ pub(crate) async fn observe(socket: Socket, router: &'static str, shared: Arc<Sh
     }
 }
 
+/// Whether the packet is a tunnel's datagram, or an ICMP error that quotes one.
+fn is_of_tunnel(packet: &LaxSlicedPacket<'_>) -> bool {
+    let quoted = match &packet.transport {
+        Some(TransportSlice::Udp(udp)) => return udp.destination_port() == VXLAN_PORT,
+        Some(TransportSlice::Icmpv4(icmp)) => icmp.payload(),
+        _ => return false,
+    };
+    LaxSlicedPacket::from_ip(quoted).is_ok_and(|quoted| is_of_tunnel(&quoted))
+}
+
 struct Eavesdropper {
     router: &'static str,
     shared: Arc<Shared>,
@@ -71,7 +81,7 @@ impl Eavesdropper {
             self.shared.judge.lock().unwrap().leaked(format!("{protocol:?} {}", place()));
         }
 
-        let is_in_tunnel = matches!(&packet.transport, Some(TransportSlice::Udp(udp)) if udp.destination_port() == VXLAN_PORT);
+        let is_in_tunnel = is_of_tunnel(&packet);
         if let Some(id) = (0..frame.len())
             .filter(|at| frame[*at] == b'W')
             .find_map(|at| probes::parse(&frame[at..]))
