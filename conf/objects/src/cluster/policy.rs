@@ -91,6 +91,9 @@ impl ClusterPolicy {
     }
 }
 
+/// How the name of the substitute for a NetworkPolicy with an unreadable namespace ends.
+pub(crate) const UNKNOWN_NAMESPACE: &str = " (unknown namespace)";
+
 impl Object {
     /// Whether this is a fail-closed substitute for a rejected policy.
     pub fn is_closed(&self) -> bool {
@@ -107,6 +110,8 @@ impl Object {
             policy.shuts()
         } else if matches!(self, Self::ClusterPolicy(policy) if policy.denies_all()) {
             "it denies all ingress and egress traffic for all pods in the cluster".to_owned()
+        } else if self.key().id.name.ends_with(UNKNOWN_NAMESPACE) {
+            "it isolates the pods that it selects in any namespace".to_owned()
         } else {
             "invalid peers match everything in Deny rules and nothing in other rules".to_owned()
         };

@@ -444,7 +444,9 @@ fn closed(kept: &[Accepted], refused: &mut [Refused]) -> Vec<Accepted> {
         if kept_keys.contains(&key) {
             continue;
         }
-        let earlier = unclaimed.iter().position(|kind| *kind == key.kind);
+        let earlier = unclaimed
+            .iter()
+            .position(|kind| *kind == key.kind || kind.as_str() == refused.title.kind);
         if let Some(ix) = earlier.filter(|_| is_unknown(refused)) {
             unclaimed.swap_remove(ix);
         } else {
@@ -671,6 +673,7 @@ mod tests {
             ("p", "apiVersion: networking.k8s.io/v1\n", ""),
             ("p", "name: p", "name: P"),
             ("p", "name: p", "name: p\n  namespace: Default"),
+            ("p", "name: p", "name: p\n  namespace: a_b"),
             ("p", "name: p", "nmae: p"),
             ("p", "metadata:\n  name: p", "metadata: p"),
             (&long, "podSelector", "podSelektor"),
@@ -691,6 +694,17 @@ mod tests {
         let mut cluster = Cluster::new();
         cluster.set("x.yaml", &policy("p"));
         assert_eq!(cluster.set("x.yaml", &policy("p").replace("NetworkPolicy", "Ingress")), 1);
+    }
+
+    #[test]
+    fn a_never_valid_namespace_has_its_valid_labels() {
+        let mut cluster = Cluster::new();
+        let text = "{apiVersion: v1, kind: Namespace, metadata: {name: shop, labels: {zone: dmz, mesh: true}}}";
+        cluster.set("x.yaml", text);
+
+        let labels = &cluster.state.namespace("shop").unwrap().labels;
+        assert_eq!(labels.get("zone").map(AsRef::as_ref), Some("dmz"));
+        assert_eq!(cluster.refused().len(), 1, "{:?}", cluster.refused());
     }
 
     #[test]

@@ -8,16 +8,20 @@
 //! | rules of a NetworkPolicy | none, so the pods are isolated and nothing is allowed |
 //! | its `podSelector` | all pods in the namespace |
 //! | its `policyTypes` | both directions |
+//! | its namespace | all namespaces |
 //! | peer of a cluster-scoped policy | all peers in a Deny rule, none in an Accept rule |
 //! | port | all ports in a Deny rule, none in an Accept rule |
 //! | any part of a Pass rule | a Deny rule |
 //! | subject, tier or priority | all pods, or evaluated first; only Deny rules remain |
 //! | the whole `spec`, or the YAML syntax | all pods in the policy's scope, both directions |
+//!
+//! A rejected Namespace keeps its valid labels, because a Deny rule may select it by one of them.
 
 use std::sync::Arc;
 
 use super::cluster_policy::{self, Shape, Side, has_domain_names, peer, rule, shape, subject};
 use super::meta::DEFAULT_NAMESPACE;
+use super::plain;
 use super::policy::{EGRESS, INGRESS, policy_type, selector};
 use super::reader::{Fields, Item, Report};
 use super::tree::{Node, Value};
@@ -27,22 +31,27 @@ use crate::cluster::names;
 use crate::cluster::object::{Object, ObjectKind, ObjectName};
 use crate::cluster::policy::{
     ClusterPolicy, NamespaceSelection, NetworkPolicy, PodSelection, PolicyAction, PolicyPeer,
-    PolicyPort, PolicyRule, PolicyTier,
+    PolicyPort, PolicyRule, PolicyTier, UNKNOWN_NAMESPACE,
 };
 use crate::suggest::nearest;
 
-/// Builds the substitute for a rejected object. Returns `None` if the object is not a policy or the
-/// affected pods cannot be determined.
+/// Builds the substitute for a rejected object. Returns `None` if policies do not depend on it.
 pub(super) fn closed(kind: ObjectKind, node: &Node, origin: Origin) -> Option<Accepted> {
-    if !kind.is_policy() {
+    if !kind.is_policy() && kind != ObjectKind::Namespace {
         return None;
     }
     // The errors were already reported when the policy was validated.
     let report = Report::new(origin);
     let mut fields = report.root(node).fields()?;
-    let id = id_of(kind, node, origin)?;
-    let object = if kind == ObjectKind::NetworkPolicy {
-        Object::NetworkPolicy(Arc::new(network_policy(id, &mut fields)))
+    let id = ObjectName::new(namespace_of(node).unwrap_or_default(), name_of(node, origin));
+    let object = if kind == ObjectKind::Namespace {
+        Object::Namespace(plain::namespace(&mut fields)?)
+    } else if kind == ObjectKind::NetworkPolicy {
+        let policy = network_policy(id, &mut fields);
+        match policy.id.namespace.is_empty() {
+            true => Object::ClusterPolicy(Arc::new(in_all_namespaces(policy))),
+            false => Object::NetworkPolicy(Arc::new(policy)),
+        }
     } else {
         Object::ClusterPolicy(Arc::new(cluster_policy(kind, id.name, &mut fields)?))
     };
@@ -50,12 +59,13 @@ pub(super) fn closed(kind: ObjectKind, node: &Node, origin: Origin) -> Option<Ac
     Some(Accepted { object, line: node.line, notes, is_kept: true, places })
 }
 
-/// Returns the object's name. A file object without a valid name is named after its line.
-fn id_of(kind: ObjectKind, node: &Node, origin: Origin) -> Option<ObjectName> {
-    let meta = |name| {
-        let field = node.field("metadata").and_then(|meta| meta.field(name));
-        field.filter(|field| field.value != Value::Null)
-    };
+fn meta<'n>(node: &'n Node, name: &str) -> Option<&'n Node> {
+    let field = node.field("metadata")?.field(name);
+    field.filter(|field| field.value != Value::Null)
+}
+
+/// Returns the object's namespace, unless that is unreadable.
+fn namespace_of(node: &Node) -> Option<String> {
     // A mistake in the key, the letter case or the punctuation still identifies the namespace.
     let misspelled = || {
         let Value::Map(entries) = &node.field("metadata")?.value else { return None };
@@ -63,21 +73,40 @@ fn id_of(kind: ObjectKind, node: &Node, origin: Origin) -> Option<ObjectName> {
         entry.map(|entry| &entry.value).filter(|field| field.value != Value::Null)
     };
     let misindented = || node.field("namespace").filter(|field| field.value != Value::Null);
-    let namespace = match meta("namespace").or_else(misspelled).or_else(misindented) {
-        _ if !kind.is_namespaced() => String::new(),
-        None => DEFAULT_NAMESPACE.to_owned(),
-        Some(field) => match field.as_text()? {
-            "" => DEFAULT_NAMESPACE.to_owned(),
-            text => {
-                let text = text.trim_matches(|c: char| !c.is_alphanumeric()).to_ascii_lowercase();
-                names::dns1123_label(&text).ok().map(|()| text)?
-            }
-        },
-    };
+    let field = meta(node, "namespace").or_else(misspelled).or_else(misindented);
+
+    match field.map_or(Some(""), Node::as_text)? {
+        "" => Some(DEFAULT_NAMESPACE.to_owned()),
+        // A placeholder of a template does not.
+        text if text.contains(['$', '{', '<']) => None,
+        text => {
+            let text = text.trim_matches(|c: char| !c.is_alphanumeric()).to_ascii_lowercase();
+            names::dns1123_label(&text).ok().map(|()| text)
+        }
+    }
+}
+
+/// Returns the object's name. A file object without a valid name is named after its line.
+fn name_of(node: &Node, origin: Origin) -> String {
     let is_valid = |name: &&str| origin == Origin::Api || names::dns1123_subdomain(name).is_ok();
-    let name = meta("name").and_then(Node::as_text).filter(is_valid);
-    let name = name.map_or_else(|| format!("(line {})", node.line), str::to_owned);
-    Some(ObjectName::new(namespace, name))
+    let name = meta(node, "name").and_then(Node::as_text).filter(is_valid);
+    name.map_or_else(|| format!("(line {})", node.line), str::to_owned)
+}
+
+/// Returns the policy that has the effect of a closed one in each namespace. Other NetworkPolicies still
+/// allow what they name, because the baseline tier follows them.
+fn in_all_namespaces(policy: NetworkPolicy) -> ClusterPolicy {
+    let namespaces = NamespaceSelection::Selected(LabelSelector::default());
+    ClusterPolicy {
+        kind: ObjectKind::ClusterNetworkPolicy,
+        name: format!("{}{UNKNOWN_NAMESPACE}", policy.id.name).into(),
+        tier: PolicyTier::Baseline,
+        priority: 0,
+        subject: PodSelection { namespaces, pods: policy.pods },
+        ingress: policy.ingress.iter().map(|_| deny_all()).collect(),
+        egress: policy.egress.iter().map(|_| deny_all()).collect(),
+        is_closed: true,
+    }
 }
 
 fn network_policy(id: ObjectName, object: &mut Fields<'_>) -> NetworkPolicy {

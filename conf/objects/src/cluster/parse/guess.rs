@@ -155,7 +155,7 @@ fn policies_in_object(text: &str, line: usize) -> Vec<(ObjectKind, Node)> {
             let kind = policy_kind(group_of(version.unwrap_or_default()), pair[1].0)?;
             Some((kind, if is_single { head } else { &head[ix..] }, pair[0].1))
         });
-        found.extend(policy.map(|(kind, words, line)| (kind, outline(words, line))));
+        found.extend(policy.map(|(kind, words, line)| (kind, outline(text, words, line))));
         if found.len() == POLICIES_MAX {
             break;
         }
@@ -182,12 +182,30 @@ fn policy_kind(group: &str, written: &str) -> Option<ObjectKind> {
     kind(group, written.strip_suffix("List").unwrap_or(written)).filter(|kind| kind.is_policy())
 }
 
-fn outline(words: &[Word<'_>], line: usize) -> Node {
+/// Returns the value of `namespace` in the metadata `words`, which are parts of `text`. It is invalid if there
+/// are several.
+fn namespace(text: &str, words: &[Word<'_>]) -> Option<Value> {
+    // The word may also occur in an annotation, and the missing colon may be the syntax error.
+    let is_key = |word: &str| {
+        let (before, after) = text.split_at(word.as_ptr().addr() - text.as_ptr().addr());
+        before.trim_end_matches([' ', '\t']).ends_with(['\n', '{'])
+            || after[word.len()..].trim_start_matches(['"', '\'', '\\', ' ']).starts_with(':')
+    };
+    let keys = words.windows(2).filter(|pair| pair[0].0 == "namespace" && is_key(pair[0].0));
+    let mut values = keys.map(|pair| pair[1].0);
+
+    let first = values.next()?;
+    let is_unique = values.all(|other| other == first);
+    Some(if is_unique { Value::Text(first.to_owned()) } else { Value::Bool(false) })
+}
+
+fn outline(text: &str, words: &[Word<'_>], line: usize) -> Node {
     let entry = |key: &str, value| Entry { key: key.to_owned(), line, value: Node { line, value } };
     let start = words.iter().position(|(word, _)| *word == "metadata").unwrap_or(0);
     let meta = words[start..].split(|(word, _)| *word == "spec").next().unwrap_or_default();
-    let field = |key| Some(entry(key, Value::Text(value(meta, key)?.to_owned())));
-    let meta = ["name", "namespace"].into_iter().filter_map(field).collect();
+    let name = value(meta, "name").map(|name| entry("name", Value::Text(name.to_owned())));
+    let namespace = namespace(text, meta).map(|value| entry("namespace", value));
+    let meta = name.into_iter().chain(namespace).collect();
     let fields = vec![entry("metadata", Value::Map(meta)), entry("spec", Value::Bool(false))];
     Node { line, value: Value::Map(fields) }
 }

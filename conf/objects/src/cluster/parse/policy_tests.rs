@@ -550,9 +550,6 @@ fn substitute_requires_identifiable_policy() {
         (text("apiVersion: networking.k8s.oi/v1,", "name: p", "spec: {}"), Some("default/p")),
         (text(right, "name: p, namespace: A.", "spec: {}"), Some("a/p")),
         (text(right, "name: p, namspace: a", "spec: {}"), Some("a/p")),
-        // An invalid namespace cannot contain pods.
-        (text(right, "name: p, namespace: a_b", "spec: {}"), None),
-        (text(right, "name: p, namespace: 1", "spec: {}"), None),
         (
             "{apiVersion: v1, kind: Service, metadata: {name: p}, spec: {prots: []}}".to_owned(),
             None,
@@ -561,6 +558,44 @@ fn substitute_requires_identifiable_policy() {
     ] {
         let found = closed(&text).map(|object| object.key().id.to_string());
         assert_eq!(found.as_deref(), expected, "{text}");
+    }
+}
+
+#[test]
+fn an_unreadable_namespace_isolates_the_selected_pods_everywhere() {
+    for namespace in ["a_b", "1", "'${NAMESPACE}'", "'{{ shop }}'", "[a]"] {
+        let text = format!(
+            "{{apiVersion: networking.k8s.io/v1, kind: NetworkPolicy, metadata: {{name: p, namespace: {namespace}}}, \
+             spec: {{podSelector: {{matchLabels: {{app: db}}}}, ingress: [{{}}]}}}}"
+        );
+        let Some(Object::ClusterPolicy(policy)) = closed(&text) else { panic!("{namespace}") };
+
+        assert_eq!(policy.tier, PolicyTier::Baseline);
+        assert_eq!(
+            policy.subject.namespaces,
+            NamespaceSelection::Selected(LabelSelector::default())
+        );
+        assert_ne!(policy.subject.pods, LabelSelector::default());
+        assert!(
+            matches!(&*policy.ingress, [rule] if rule.action == PolicyAction::Deny && rule.peers.is_none())
+        );
+        assert!(policy.egress.is_empty());
+    }
+}
+
+#[test]
+fn an_annotation_does_not_give_an_unparsable_policy_its_namespace() {
+    for (lines, expected) in [
+        ("  namespace: shop\n", "shop/p"),
+        ("  namespace shop\n", "shop/p"),
+        ("", "default/p"),
+        ("  namespace: shop\n  labels: {namespace: ops}\n", "p (unknown namespace)"),
+    ] {
+        let text = format!(
+            "apiVersion: networking.k8s.io/v1\nkind: NetworkPolicy\nmetadata:\n  name: p\n  \
+             annotations: {{note: Closes this namespace to everyone}}\n{lines}spec: {{\n"
+        );
+        assert_eq!(closed(&text).unwrap().key().id.to_string(), expected);
     }
 }
 
