@@ -54,8 +54,15 @@ impl History {
         Self { dir, manifests: manifests.to_owned(), unread }
     }
 
-    /// Inserts the earlier texts of each file that `scan` delivers for the first time.
+    /// Inserts the earlier texts of each file that `scan` delivers for the first time. A missing
+    /// directory that had files counts as unreadable, as it does for a running process.
     pub fn replay(&mut self, scan: &mut Scan) -> Edits {
+        if let Scan::Missing(problem) = scan
+            && self.had_files()
+        {
+            *scan = Scan::Failed(std::mem::take(problem));
+        }
+
         let mut edits = Vec::new();
         let Scan::Found(all) = scan else { return Edits(edits) };
 
@@ -114,12 +121,14 @@ impl History {
         }
     }
 
-    fn read(&self, file: &str) -> Vec<String> {
-        let path = self.path_of(file);
-        let record =
-            fs::read(&path).and_then(|bytes| Ok(serde_json::from_slice::<Record>(&bytes)?));
+    /// The records of another directory do not count.
+    fn had_files(&self) -> bool {
+        let mut records = self.unread.iter().filter_map(|path| read_record(path));
+        records.any(|record| Path::new(&record.manifest).starts_with(&self.manifests))
+    }
 
-        unless_missing(record, "read", &path)
+    fn read(&self, file: &str) -> Vec<String> {
+        read_record(&self.path_of(file))
             .filter(|record| record.version == VERSION && record.manifest == self.manifest(file))
             .map(|record| record.texts)
             .unwrap_or_default()
@@ -155,6 +164,11 @@ impl History {
     fn path_of(&self, file: &str) -> PathBuf {
         self.dir.join(format!("{:016x}.json", fnv(&self.manifest(file))))
     }
+}
+
+fn read_record(path: &Path) -> Option<Record> {
+    let record = fs::read(path).and_then(|bytes| Ok(serde_json::from_slice(&bytes)?));
+    unless_missing(record, "read", path)
 }
 
 fn remove(path: &Path) {
@@ -227,6 +241,21 @@ mod tests {
         let unreadable = Found::Unreadable { file: "a.yaml".to_owned(), reason: String::new() };
         run(state.path(), &[&[unreadable]]);
         assert_eq!(run(state.path(), &[&[text("bad")]]), ["good", "bad"].map(text));
+    }
+
+    #[test]
+    fn a_directory_that_had_files_is_not_empty_when_it_is_missing() {
+        let state = tempfile::tempdir().unwrap();
+        let is_unreadable = |manifests: &str| {
+            let mut scan = Scan::Missing(String::new());
+            _ = History::open(state.path().join("history"), manifests.as_ref()).replay(&mut scan);
+            matches!(scan, Scan::Failed(_))
+        };
+        assert!(!is_unreadable("/manifests"));
+
+        run(state.path(), &[&[text("good")]]);
+        assert!(is_unreadable("/manifests"));
+        assert!(!is_unreadable("/other"));
     }
 
     #[test]
