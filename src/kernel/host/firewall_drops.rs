@@ -206,7 +206,7 @@ impl FirewallDrops {
         };
         Some(format!(
             "a host firewall drops {} ({chains}). Unless that is intended, accept traffic from and to {interface}; with firewalld, add \
-             {interface} to the trusted zone",
+             {interface} to the trusted zone, and a policy that accepts from ANY to that zone",
             traffic.join(" and ")
         ))
     }

@@ -190,13 +190,14 @@ impl Ruleset<'_> {
 }
 
 impl HostRules<'_> {
+    /// The host's own SNAT rules come first, whenever they were loaded.
     fn masquerade(&self) -> String {
         if self.masqueraded.is_empty() {
             return String::new();
         }
         let mut text = format!(
             "\tchain postrouting {{\n\
-             \t\ttype nat hook postrouting priority srcnat; policy accept;\n\
+             \t\ttype nat hook postrouting priority srcnat + 10; policy accept;\n\
              \t\toifname \"{}\" return\n",
             self.interface
         );
@@ -269,7 +270,7 @@ mod tests {
             text,
             "table inet weft {\n\
              \tchain postrouting {\n\
-             \t\ttype nat hook postrouting priority srcnat; policy accept;\n\
+             \t\ttype nat hook postrouting priority srcnat + 10; policy accept;\n\
              \t\toifname \"weft0\" return\n\
              \t\tip daddr 10.244.0.0/16 return\n\
              \t\tip6 daddr fd00:10:244::/56 return\n\

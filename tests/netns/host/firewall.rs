@@ -2,7 +2,10 @@
 
 use std::fs;
 
+use weft::lab::WORLD;
+
 use super::{assert_no_problems, assert_recovers, broken_paths, cluster, on_node, problems};
+use crate::common::service::{serve, tcp};
 use crate::common::{IPTABLES, Missing, TestLab, eventually, nft, require_programs, skip};
 
 /// Sets policies as ufw does, with Weft's two ports open.
@@ -151,5 +154,21 @@ fn other_firewalls_are_named_until_they_are_opened() {
         assert_recovers(&lab, "the firewall is removed");
         assert_no_problems(&lab);
     }
+    lab.finish();
+}
+
+#[test]
+fn a_snat_rule_from_before_the_start_precedes_masquerading() {
+    let mut lab = cluster("own-snat", "");
+    lab.stop("n1").unwrap();
+    on_node(&lab, "nft delete table inet weft; ip address add 192.168.77.101/24 dev eth0");
+    let chain = "type nat hook postrouting priority srcnat; tcp dport 81 snat to 192.168.77.101;";
+    nft(&lab.namespace("n1").unwrap(), &format!("table ip own {{ chain out {{ {chain} }}; }}"));
+    lab.start("n1").unwrap();
+    assert_recovers(&lab, "the start");
+
+    serve(&lab, WORLD, 81);
+    let answer = tcp(&lab.namespace("n1-p1").unwrap(), ([203, 0, 113, 10], 81).into()).unwrap();
+    assert_eq!(answer.seen.to_canonical().to_string(), "192.168.77.101");
     lab.finish();
 }
