@@ -15,11 +15,13 @@ use weft::lab::{Family, Lab, LabConfig, UNDERLAY};
 
 use crate::common::container::{Container, addresses};
 use crate::common::place::{node, pod};
-use crate::common::service::{Connection, ask_at_length, expose, serve, serve_in, tcp, udp_socket};
+use crate::common::service::{
+    Connection, ask_at_length, expose, serve, serve_in, silent, tcp, udp_socket,
+};
 use crate::common::traffic::both_ways;
 use crate::common::{
-    IP, NFT, StopOnDrop, TestLab, counted, daemon, eventually, fast_path_obstacle, nft,
-    require_labs, require_programs, run, unexpected_problems, within,
+    IP, NFT, SYSCTL, StopOnDrop, TestLab, counted, daemon, eventually, fast_path_obstacle, nft,
+    require_labs, require_programs, run, unexpected_problems, wait_for_problem, within,
 };
 use crate::control_plane::{Source, SourcedLab};
 
@@ -496,10 +498,17 @@ fn hosts_reach_the_node_ports_and_host_ports_of_other_nodes_through_the_tunnel()
 
     // The replies to closed sockets cause ICMP errors, which quote them.
     let wire = tap_wire(&lab, "n1");
-    eventually("the host drops such an error", || {
-        udp_socket(&client, targets[0]).unwrap().send(SECRET).unwrap();
-        counted(&client, "inet weft host_detour_ip") > 0
-    });
+    let drops = || counted(&client, "inet weft host_detour_ip");
+    for verdict in ["accept", "reject with icmp type host-prohibited"] {
+        let chain = format!("type filter hook input priority 0; udp sport 81 {verdict};");
+        nft(&client, &format!("table ip wall {{ chain in {{ {chain} }}; }}"));
+        let before = drops();
+        eventually("the host drops such an error", || {
+            udp_socket(&client, targets[0]).unwrap().send(SECRET).unwrap();
+            drops() > before
+        });
+        nft(&client, "delete table ip wall");
+    }
     let mut inspect = |frame: Result<&[u8], _>| {
         let packet = etherparse::SlicedPacket::from_ethernet(frame.unwrap()).unwrap();
         assert!(
@@ -542,6 +551,45 @@ fn private_and_external_addresses_are_left_to_the_network() {
     let known = || fs::read_to_string(&file).unwrap();
     eventually("n1 knows the other address", || known().contains("192.168.77.102"));
     assert!(!known().contains("172.17.") && !known().contains("100\n"), "{}", known());
+    lab.finish();
+}
+
+#[test]
+fn a_hosts_connection_stays_in_the_tunnel_without_its_conntrack_entry_or_its_port() {
+    require_programs(&[NFT, SYSCTL]);
+    let lab = cluster("host-lasting", Family::V4, REQUIRE);
+    let [host, server] = ["n1", "n2-p1"].map(|place| lab.namespace(place).unwrap());
+    let service = "{apiVersion: v1, kind: Service, metadata: {name: a, namespace: lab}, spec: {type: NodePort, \
+                   selector: {lab/pod: n2-p1}, ports: [{port: 80, protocol: UDP, nodePort: 30001}]}}";
+    let manifest = lab.manifests().join("a.yaml");
+    fs::write(&manifest, service).unwrap();
+    run(&host, "sysctl net.netfilter.nf_conntrack_udp_timeout=1");
+
+    let pod = server.run(|| UdpSocket::bind("0.0.0.0:80")).unwrap().unwrap();
+    pod.set_read_timeout(Some(Duration::from_millis(200))).unwrap();
+    let client = udp_socket(&host, ([192, 168, 77, 2], 30_001).into()).unwrap();
+    let request = || client.send(b"x").and_then(|_| pod.recv_from(&mut [0]));
+    let (_, seen) = within(PATIENCE, request);
+    let bare = count_bare_ports(&lab);
+
+    // A late reply begins the next entry.
+    let entries =
+        || host.run(|| fs::read_to_string("/proc/thread-self/net/nf_conntrack")).unwrap().unwrap();
+    eventually("the entry expires", || !entries().contains("port=30001"));
+    run(&host, "sysctl net.netfilter.nf_conntrack_udp_timeout=100");
+    pod.send_to(b"x", seen).unwrap();
+    client.recv(&mut [0]).unwrap();
+    within(PATIENCE, request);
+
+    let second = udp_socket(&host, ([192, 168, 77, 2], 30_001).into()).unwrap();
+    second.send(b"x").unwrap();
+    fs::remove_file(manifest).unwrap();
+    eventually("the port is gone", || {
+        !run(&host, "nft list set inet weft node_ports4").contains("30001")
+    });
+    second.send(b"x").unwrap();
+
+    assert_eq!(bare(), 0);
     lab.finish();
 }
 

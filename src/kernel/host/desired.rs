@@ -87,7 +87,12 @@ pub(super) fn script(
         let own = host.encrypted_beyond.as_ref()?;
         Some(
             plaintext_guard::rules(&host.interface, own, &host.ranges, &host.service_ranges)
-                + &detour::rules(&host.detour, &host.interface, &host.gateways),
+                + &detour::rules(
+                    &host.detour,
+                    &host.interface,
+                    &host.gateways,
+                    features.conntrack_labels,
+                ),
         )
     }));
     let nat = String::from_iter(

@@ -20,8 +20,19 @@ use super::steering;
 /// The host's output rules have seen the real destination by this priority.
 const AFTER_FILTERS: i32 = 200;
 
+/// The conntrack label of a connection of the host that has used the tunnel, and therefore stays in it.
+const TUNNELLED_LABEL: u8 = 120;
+
+/// The label of a TCP connection whose entry began in its middle, so that its direction means nothing.
+const RESUMED_LABEL: u8 = 121;
+
 /// Returns the chains, as part of a table's body. `gateways` are the addresses on `interface`.
-pub(super) fn rules(detour: &Detour, interface: &str, gateways: &[IpAddr]) -> String {
+pub(super) fn rules(
+    detour: &Detour,
+    interface: &str,
+    gateways: &[IpAddr],
+    has_labels: bool,
+) -> String {
     let mut text = String::new();
     for (range, version) in steering::ranges().into_iter().zip([4, 6]) {
         let elements =
@@ -36,11 +47,14 @@ pub(super) fn rules(detour: &Detour, interface: &str, gateways: &[IpAddr]) -> St
         let request = format!("ct direction original {ip} daddr @tunnelled_{ip}");
         let divert = format!("{ip} daddr set {substitute}");
         let restore = format!("{ip} daddr {substitute} {ip} daddr set ct reply {ip} saddr");
-        let host_ports = host_port_chains(detour, &range, &divert);
+        let Labels { set: label, of_arrivals, diversion } =
+            Labels::new(has_labels, interface, &range);
+        let host_ports = host_port_chains(detour, &range, &format!("{label}{divert}"));
         let icmp = if range.is_ipv4() { "icmp" } else { "icmpv6" };
         // An error about a late or incomplete reply would quote it.
+        let except_mtu = if range.is_ipv4() { "icmp code != frag-needed " } else { "" };
         let errors = format!(
-            "{request} {icmp} type destination-unreachable {icmp} code port-unreachable counter drop\n\
+            "{request} {icmp} type destination-unreachable {except_mtu}counter drop\n\
              {request} {icmp} type time-exceeded counter drop\n"
         );
         let hosts = list(detour.hosts.iter().filter(|host| host.is_ipv4() == range.is_ipv4()));
@@ -53,20 +67,56 @@ pub(super) fn rules(detour: &Detour, interface: &str, gateways: &[IpAddr]) -> St
         text += &format!(
             "set tunnelled_{ip} {{ type ipv{version}_addr; flags interval; auto-merge; elements = {{ {elements} }}; }}\n\
              {host_ports}\
+             chain frontends_{ip} {{\nmeta l4proto . th dport @node_ports{version} {label}{divert} return\n\
+             jump host_ports_{ip}\n}}\n\
              chain detour_{ip} {{\ntype filter hook prerouting priority dstnat + 10; policy accept;\n\
-             iifname \"{interface}\" ct status dnat {request} {divert}\n}}\n\
+             iifname \"{interface}\" ct status dnat {request} {divert}\n{of_arrivals}}}\n\
              chain detour_back_{ip} {{\ntype filter hook forward priority {BEFORE_COUNTERS}; policy accept;\n\
              {restore}\n}}\n\
              chain host_detour_{ip} {{\ntype route hook output priority {AFTER_FILTERS}; policy accept;\n\
-             {errors}{divert_hosts}{request} meta l4proto . th dport @node_ports{version} {divert}\n\
-             {request} jump host_ports_{ip}\n}}\n\
+             {errors}{divert_hosts}{request} jump frontends_{ip}\n{diversion}}}\n\
              chain host_detour_source_{ip} {{\ntype nat hook postrouting priority srcnat - 20; policy accept;\n\
              {translate_hosts}{ip} daddr {substitute} {ip} saddr != {{ {sources} }} snat {ip} to {gateway}\n}}\n\
              chain host_detour_back_{ip} {{\ntype filter hook postrouting priority srcnat + 2; policy accept;\n\
+             oifname \"{interface}\" ct direction reply {ip} daddr {substitute} {ip} daddr set ct original {ip} saddr\n\
              oifname \"{interface}\" {restore}\n{ip} daddr {substitute} counter drop\n}}\n"
         );
     }
     text
+}
+
+/// The rules that keep a connection in the tunnel when its port is closed, or when its conntrack entry is lost
+/// and a reply begins the next one. They are empty without conntrack labels.
+#[derive(Default)]
+struct Labels {
+    set: String,
+    of_arrivals: String,
+    diversion: String,
+}
+
+impl Labels {
+    fn new(are_supported: bool, interface: &str, steering: &IpNetwork) -> Self {
+        if !are_supported {
+            return Self::default();
+        }
+
+        let ip = family(steering);
+        let substitute = steering.network();
+        let set = format!("ct label set {TUNNELLED_LABEL} ");
+        let arrival = format!("ct state new {ip} saddr @tunnelled_{ip}");
+        let to_node = format!("{ip} daddr @tunnelled_{ip}");
+        Self {
+            of_arrivals: format!(
+                "iifname \"{interface}\" {arrival} {set}\n\
+                 tcp flags & syn == 0 {arrival} ct label set {RESUMED_LABEL}\n"
+            ),
+            diversion: format!(
+                "ct label {RESUMED_LABEL} {to_node} jump frontends_{ip}\n\
+                 ct label {TUNNELLED_LABEL} {to_node} {ip} daddr set {substitute}\n"
+            ),
+            set,
+        }
+    }
 }
 
 /// Returns the chains that apply `action` to the host ports in the family of `range`. Addresses with
