@@ -372,6 +372,12 @@ fn an_address_that_its_node_has_not_announced_is_dropped_and_reported() {
         run(&n1, "nft list ruleset").contains("goto to_node")
     });
 
+    // keepalived prepares such an interface for `use_vmac`.
+    run(&n2, "ip link add vrrp.9 link eth0 address 00:00:5e:00:01:09 up type macvlan mode private");
+    eventually("n1 knows its MAC address", || {
+        run(&n1, "nft list table netdev weft").contains("5e000109")
+    });
+
     // Without its daemon, n2 announces nothing.
     lab.kill("n2").unwrap();
     let sockets = addresses.map(|address| {

@@ -19,6 +19,9 @@ pub fn read(was_public: impl Fn(IpAddr) -> bool) -> Result<Subnets, LinkError> {
     let mut hidden = Vec::new();
     let up = links.iter().filter(|link| link.is_up && link.has_carrier);
     all.up = up.map(|link| link.name.clone()).collect();
+    let macs = links.iter().filter_map(|link| link.mac);
+    all.virtual_macs =
+        macs.filter(|mac| matches!(mac, [0, 0, 0x5e, 0, 1 | 2, _])).map(Mac).collect();
     for held in netlink.addresses(None)? {
         let address = held.address;
         if matches!(address.ip(), IpAddr::V6(v6) if v6.is_unicast_link_local()) {

@@ -56,12 +56,13 @@ pub(super) fn advertise(
     draft.own.host_ports = host_ports.iter().copied().take(PORT_RANGES_MAX).collect();
     draft.own.addresses = addresses;
 
-    let macs = BTreeSet::from_iter(ethernet_subnets(draft).filter_map(|subnet| subnet.mac));
+    let mut macs = BTreeSet::from_iter(ethernet_subnets(draft).filter_map(|subnet| subnet.mac));
+    macs.extend(&draft.host.subnets.virtual_macs);
     draft.own.macs = macs.into_iter().take(MACS_MAX).collect();
 
-    if host_ports.len() > PORT_RANGES_MAX {
+    if host_ports.len() > PORT_RANGES_MAX && (draft.encrypts() || draft.has_policies()) {
         return Some(format!(
-            "this node has more than {PORT_RANGES_MAX} ranges of host ports; other hosts reach the rest unencrypted"
+            "this node has more than {PORT_RANGES_MAX} ranges of host ports; other nodes may reach the rest beside the tunnel"
         ));
     }
     (further.len() > ADVERTISED_MAX && are_tunnelled(draft.config)).then(|| {

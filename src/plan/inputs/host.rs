@@ -44,6 +44,8 @@ pub struct Subnets {
     pub private: BTreeSet<IpAddr>,
     /// The interfaces that are up and have a carrier.
     pub up: BTreeSet<String>,
+    /// The MAC addresses of the virtual routers (RFC 9568 §7.3) that it may become.
+    pub virtual_macs: BTreeSet<Mac>,
 }
 
 impl Subnets {
