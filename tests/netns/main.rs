@@ -46,6 +46,7 @@ mod paths;
 mod policy;
 mod policy_attachments;
 mod policy_birth;
+mod policy_older_flows;
 mod pool_link;
 mod ports;
 mod report;

@@ -155,7 +155,13 @@ impl FastPath {
         vtep: Mac,
         flows: &Arc<FlowTable>,
     ) -> Result<Self> {
-        let Loaded { programs, mut maps, mut routes, cache, observer, meter, shares_maps } = loaded;
+        let Loaded { programs, mut maps, mut routes, cache, observer, meter, openers, shares_maps } =
+            loaded;
+        flows.start_openers(
+            openers,
+            Duration::from_nanos(abi::clock_after(Duration::ZERO)),
+            Instant::now(),
+        );
         if let Some(meter) = meter {
             flows.start_meter(|| meter);
         }

@@ -41,6 +41,11 @@ const SHARED: [&str; 14] = [
 /// This one has the traffic since the previous daemon stopped. Its size depends on the settings.
 pub(super) const METER: &str = "meter_1";
 
+pub(super) const OPENERS: &str = "openers_1";
+
+/// The programs share the others without these.
+const OPTIONAL: [&str; 2] = [METER, OPENERS];
+
 /// The IDs of a program's maps by name.
 pub(super) struct Predecessor(BTreeMap<Vec<u8>, u32>);
 
@@ -64,8 +69,8 @@ impl Predecessor {
             return Ok(false);
         }
         let mut pairs = Vec::new();
-        for name in SHARED.into_iter().chain(self.0.contains_key(METER.as_bytes()).then_some(METER))
-        {
+        let optional = OPTIONAL.into_iter().filter(|name| self.0.contains_key(name.as_bytes()));
+        for name in SHARED.into_iter().chain(optional) {
             let Some(Map::Array(own) | Map::HashMap(own) | Map::LpmTrie(own)) = object.map(name)
             else {
                 bail!("the programs have no map {name}")
@@ -73,7 +78,7 @@ impl Predecessor {
             let existing = self.map(name)?;
             if existing.info()?.max_entries() == own.info()?.max_entries() {
                 pairs.push((name, existing, own));
-            } else if name != METER {
+            } else if !OPTIONAL.contains(&name) {
                 return Ok(false);
             }
         }

@@ -9,7 +9,7 @@ use aya::maps::{Array, HashMap, Map, MapData, PerCpuArray};
 use aya::programs::SchedClassifier;
 use aya::util::KernelVersion;
 use aya::{Ebpf, EbpfLoader, VerifierLogLevel};
-use vswitch::flows::Meter;
+use vswitch::flows::{Meter, Openers};
 
 use super::abi::{
     CLOSED_WORDS, CONNECTIONS_MAX, Config, FLOWS_MAX, Host, Limits, Notice, PEERS_MAX, PortTraffic,
@@ -25,7 +25,7 @@ use super::mapped::Mapped;
 use super::marks::Marks;
 use super::observer::Observer;
 use super::pools::Pools;
-use super::predecessor::{METER, Predecessor};
+use super::predecessor::{METER, OPENERS, Predecessor};
 use super::routes::Routes;
 use super::shared::Shared;
 use super::source_ranges::SourceRanges;
@@ -111,6 +111,7 @@ pub struct Loaded {
     pub(super) cache: Cache,
     pub(super) observer: Arc<Observer>,
     pub(super) meter: Option<Meter>,
+    pub(super) openers: Mapped,
     /// Whether the maps are those of the programs that are attached.
     pub(super) shares_maps: bool,
 }
@@ -189,6 +190,7 @@ impl Loaded {
         let marks = Marks::new(&array(take("marks_2")?)?)?;
         let mut map = |name, len| Mapped::new(&array(take(name)?)?, len);
         let meter = has_meter.then(|| map(METER, Meter::WORDS)).transpose()?.map(Meter::over);
+        let openers = map(OPENERS, Openers::WORDS)?;
         let connections = Connections::new(
             map("connections_1", CONNECTION_WORDS * CONNECTIONS_MAX)?,
             map("usage_1", USAGE_WORDS * FLOWS_MAX)?,
@@ -216,6 +218,7 @@ impl Loaded {
             cache,
             observer,
             meter,
+            openers,
             shares_maps,
         })
     }

@@ -56,11 +56,7 @@ impl Control {
         }
         self.kernel_routes = self.cx.plan.kernel.clone();
 
-        let adopted = self.pods.adopt_connections(&tables, self.engine.flows());
-        if let Some(log) = self.flow_log.as_ref().filter(|_| !adopted.is_empty()) {
-            log.adopt_udp_flows(&adopted);
-        }
-
+        self.pods.adopt_connections(&tables, self.engine.flows());
         self.lookups.set_tables(&tables, self.is_reattached);
         self.engine.publish(Arc::clone(&tables));
         if let Some(log) = &self.flow_log {

@@ -1,6 +1,5 @@
 //! The node's flow log with its inputs and its file. Using it does not take the control plane's lock.
 
-use std::collections::HashSet;
 use std::fs;
 use std::io::ErrorKind;
 use std::net::IpAddr;
@@ -138,18 +137,6 @@ impl FlowLog {
             self.collect_unless_finished();
         }
         lock(&self.log).query(query, Timestamp::now())
-    }
-
-    /// Tracks the UDP flows of pods that get their first policy, which would take a server's next
-    /// datagram for a new flow. Sockets show the direction only for TCP.
-    pub(super) fn adopt_udp_flows(&self, pods: &HashSet<IpAddr>) {
-        let flows = lock(&self.log).direct_udp_flows();
-        for flow in flows
-            .iter()
-            .filter(|flow| pods.contains(&flow.source.0) || pods.contains(&flow.destination.0))
-        {
-            self.flows.adopt(flow, Instant::now());
-        }
     }
 
     /// Returns the number of edges, and of the packets that were not recorded.

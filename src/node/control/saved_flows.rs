@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 
 use rustix::time::{ClockId, clock_gettime};
 use share::tasks::run_blocking;
-use vswitch::flows::{FlowTable, SavedAffinity, SavedFlow, SavedLookup};
+use vswitch::flows::{FlowTable, Openers, SavedAffinity, SavedFlow, SavedLookup, SavedOpener};
 use zerocopy::{FromBytes, Immutable, IntoBytes};
 
 use super::lookups::LookupRecorder;
@@ -32,6 +32,7 @@ pub struct SavedFlows {
     flow_file: RecordFile<SavedFlow>,
     affinity_file: RecordFile<SavedAffinity>,
     lookup_file: RecordFile<SavedLookup>,
+    opener_file: RecordFile<SavedOpener>,
     recorder: Option<Arc<LookupRecorder>>,
 }
 
@@ -43,6 +44,7 @@ impl SavedFlows {
             flow_file: RecordFile::new(run, "flows", boot_id),
             affinity_file: RecordFile::new(run, "affinity", boot_id),
             lookup_file: RecordFile::new(run, "lookups", boot_id),
+            opener_file: RecordFile::new(run, "openers", boot_id),
             recorder: None,
         }
     }
@@ -92,6 +94,8 @@ impl SavedFlows {
         let now = Instant::now();
         self.flow_file.write(&self.flows.save(now))?;
         self.lookup_file.write(&self.flows.lookups().save(self.flows.ticks(now)))?;
+        let openers = self.flows.openers().map(|openers| openers.save(self.flows.ticks(now)));
+        self.opener_file.write(&openers.unwrap_or_default())?;
         self.affinity_file.write(&self.flows.affinity().save(self.flows.ticks(now)))
     }
 
@@ -101,6 +105,7 @@ impl SavedFlows {
     /// Fails if a file is unreadable or has a different header.
     pub(super) fn resume(&self) -> io::Result<usize> {
         let now = Instant::now();
+        let openers = self.resume_openers(now);
         let flows = self.flow_file.read().map(|(flows, _)| self.flows.resume(&flows, now));
         let ticks = self.flows.ticks(now);
         let lookups = self.lookup_file.read();
@@ -108,7 +113,19 @@ impl SavedFlows {
             lookups.map(|(entries, age)| self.flows.lookups().resume(&entries, age, ticks));
         let (entries, age) = self.affinity_file.read()?;
         self.flows.affinity().resume(&entries, age, ticks);
-        lookups.and(flows)
+        openers.and(lookups).and(flows)
+    }
+
+    /// Also starts their record, unless the fast path has.
+    fn resume_openers(&self, now: Instant) -> io::Result<()> {
+        let uptime = clock_gettime(ClockId::Monotonic).try_into().unwrap_or_default();
+        if self.flows.openers().is_none() {
+            self.flows.start_openers(Openers::memory(), uptime, now);
+        }
+
+        let (saved, _) = self.opener_file.read()?;
+        self.flows.openers().into_iter().for_each(|openers| openers.resume(&saved));
+        Ok(())
     }
 }
 

@@ -75,6 +75,8 @@ fn remove(config: &NodeConfig, files: bool, prepare: impl FnOnce()) -> Vec<Strin
         "affinity.new",
         "lookups",
         "lookups.new",
+        "openers",
+        "openers.new",
         HEALTH_FILE,
         DEPARTED_PODS_FILE,
         FORWARDING_MARKER,

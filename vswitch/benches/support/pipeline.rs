@@ -148,7 +148,7 @@ impl Forward {
         Self {
             counters: Counters::new(1, tables.ports().count()).worker(0),
             tables,
-            switch: Switch::new(config, now),
+            switch: with_openers(Switch::new(config, now), now),
             pool: Pool::new(BATCH_MAX),
             now,
             batch: Batch::with_capacity(BATCH_MAX),
@@ -219,4 +219,11 @@ impl Round for Forward {
         let mut context = Context { tables, pool, counters };
         self.switch.forward(&mut context, self.now, &mut self.batch, &mut self.out);
     }
+}
+
+/// Makes the switch record the openers of UDP flows, as the daemon's does.
+fn with_openers(switch: Switch, now: Instant) -> Switch {
+    let memory = vswitch::flows::Openers::memory();
+    switch.flows().start_openers(memory, std::time::Duration::ZERO, now);
+    switch
 }

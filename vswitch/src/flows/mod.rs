@@ -36,6 +36,7 @@ mod fragments;
 mod lookups;
 mod meter;
 mod observer;
+mod openers;
 mod resume;
 mod shortcut;
 mod slot;
@@ -60,6 +61,8 @@ pub(crate) use lookups::{Entry as LookupEntry, Lookup};
 pub use lookups::{Lookups, SavedLookup};
 pub use meter::{Meter, Sample};
 pub use observer::NatObserver;
+#[doc(hidden)]
+pub use openers::{Openers, SavedOpener};
 pub use resume::SavedFlow;
 pub(crate) use shortcut::Entrance;
 use slot::{
@@ -138,6 +141,7 @@ pub struct FlowTable {
     lookups: Lookups,
     observer: OnceLock<Arc<dyn NatObserver>>,
     meter: OnceLock<Meter>,
+    openers: OnceLock<Openers>,
 }
 
 /// Slot allocation state. The shard's lock also serializes updates to its buckets.
@@ -376,6 +380,7 @@ impl FlowTable {
             lookups: Lookups::default(),
             observer: OnceLock::new(),
             meter: OnceLock::new(),
+            openers: OnceLock::new(),
         }
     }
 

@@ -87,10 +87,14 @@ impl FlowTable {
     /// Tracks an existing connection that is not to a Service. Policies have yet to evaluate
     /// it. A connection that is already tracked keeps its direction.
     pub fn adopt(&self, connection: &Tuple, now: Instant) {
+        self.adopt_at(connection, self.ticks(now));
+    }
+
+    pub(crate) fn adopt_at(&self, connection: &Tuple, now: Ticks) {
         let new = NewFlow { admitted: None, ..NewFlow::plain(*connection, BEFORE, BEFORE) };
         debug_assert!(new.service == PLAIN, "adopted connections are not translated");
         let seen = Seen::REPLIED.with(Seen::CONFIRMED);
-        self.go_on(&new, &connection.inverse(), seen, self.ticks(now));
+        self.go_on(&new, &connection.inverse(), seen, now);
     }
 
     #[doc(hidden)]

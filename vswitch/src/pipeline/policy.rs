@@ -23,6 +23,7 @@
 //! | a flow that is now denied | Stays tracked, so that further packets are not mistaken for a new flow or a reply to one. |
 //! | a connection request | Never counts as a reply. A SYN, INIT or echo request in the reply direction is evaluated separately. |
 //! | an untracked TCP segment | Starts a flow, whatever its flags. Older connections are adopted beforehand ([`connections`]). |
+//! | an untracked datagram | Starts a flow, unless its destination is the [opener](flows::Openers) of an older one. |
 //! | an ICMP error | Follows the flow of the quoted packet. Without one, it is evaluated as a packet without ports. |
 //! | later fragments | Follow the first fragment, and are dropped without it. |
 //! | a rule with domain names | Matches the addresses that the pod has looked up ([`domains`]). A flow that it has allowed outlives the lookup. |
@@ -231,6 +232,7 @@ impl<'t> Stage<'t> {
         if let Some(tuple) = Tuple::of(ip) {
             let admitted = match packet.hit {
                 Some(hit) => self.check_tracked(packet, hit, &tuple),
+                None if self.is_older_reply(&tuple) => self.adopt(packet, &tuple),
                 None => self.begin(packet, &tuple),
             };
             return admitted.inspect(|()| self.note_fragment(packet, tuple));
@@ -331,6 +333,19 @@ impl<'t> Stage<'t> {
                 Err(reason)
             }
         }
+    }
+
+    /// Whether a datagram answers a flow that began without policies.
+    fn is_older_reply(&self, tuple: &Tuple) -> bool {
+        tuple.protocol == FlowProtocol::Udp
+            && self.flows.openers().is_some_and(|openers| openers.is_reply(tuple, self.now))
+    }
+
+    /// Tracks the flow of such a `reply`, and evaluates it in its original direction.
+    fn adopt(&self, packet: &Packet<'_>, reply: &Tuple) -> Result<(), Reason> {
+        self.flows.adopt_at(&reply.inverse(), self.now);
+        let hit = self.flows.find(reply, self.now).ok_or(Reason::FlowsFull)?;
+        self.check_tracked(packet, &hit, reply)
     }
 
     /// Evaluates the first observed packet of a flow, and tracks the flow if it is allowed.

@@ -228,9 +228,14 @@ OUTLINE enum outcome begin(const struct packet *p, struct decision *d) {
         enum outcome outcome = may_open ? check_replies(p, d) : UNTRACKED;
         // Without an entry, the replies to an absent node's datagram would look like requests.
         needs_entry = is_request(p) ? needs_entry : may_open && from->kind == NODE && traits(from) & ABSENT;
+        if (outcome != TRACKED && outcome != UNTRACKED) return outcome;
+        int is_gated = (from->flags | to->flags) & GATED;
+        int passes = outcome == UNTRACKED && !is_gated && !needs_entry;
+        int is_reply = follow_opener(p, passes);
+        if (passes) return UNTRACKED;
+        // The flow is older than the policies, and the switch adopts it.
+        if (is_reply && is_gated) return UNCACHED;
         if (outcome == TRACKED) new->service = APART;
-        else if (outcome != UNTRACKED) return outcome;
-        else if (!((from->flags | to->flags) & GATED) && !needs_entry) return UNTRACKED;
     } else if (needs_snat(d)) {
         new->translated.source = d->host->snat[p->is_ipv6 % 2];
         if (!new->translated.source.word[0] && !new->translated.source.word[3]) return TO_SWITCH;

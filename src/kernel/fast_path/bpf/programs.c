@@ -10,6 +10,7 @@
 #include "connections.h"
 #include "unusual.h"
 #include "answers.h"
+#include "openers.h"
 #include "decide.h"
 #include "meter.h"
 

@@ -26,8 +26,8 @@ const TIME_MAX: Duration = Duration::from_secs(1);
 
 /// States of a socket (`include/net/tcp_states.h`).
 const LISTEN: u8 = 10;
-/// The synchronized states, from ESTABLISHED to CLOSING.
-const CONNECTED: [u8; 6] = [1, 4, 5, 8, 9, 11];
+/// The states from SYN_SENT to CLOSING, in which the next segment would otherwise decide the direction.
+const CONNECTED: [u8; 8] = [1, 2, 3, 4, 5, 8, 9, 11];
 
 /// The open socket tables of one network namespace.
 #[derive(Debug)]
@@ -134,13 +134,9 @@ impl LocalPods {
     }
 
     /// Adds the existing connections of pods that get policies or an egress address in `tables` to
-    /// the flow table, and returns their addresses. Call this before publishing the tables.
-    pub(in crate::control) fn adopt_connections(
-        &mut self,
-        tables: &Tables,
-        flows: &FlowTable,
-    ) -> HashSet<IpAddr> {
-        let (deadline, mut adopted) = (Instant::now() + TIME_MAX, HashSet::new());
+    /// the flow table. Call this before publishing the tables.
+    pub(in crate::control) fn adopt_connections(&mut self, tables: &Tables, flows: &FlowTable) {
+        let deadline = Instant::now() + TIME_MAX;
         for (attachment, pod) in &mut self.attached {
             let has_policies = |address: &IpAddr| {
                 tables
@@ -153,7 +149,6 @@ impl LocalPods {
             if std::mem::replace(&mut pod.is_judged, is_judged) || !is_judged {
                 continue;
             }
-            adopted.extend(pod.addresses.iter().copied());
             if let Some(connections) = pod.device.connections(deadline) {
                 match connections {
                     Ok(connections) => {
@@ -171,7 +166,6 @@ impl LocalPods {
                 }
             }
         }
-        adopted
     }
 }
 

@@ -1,11 +1,11 @@
 //! A daemon's switch, one packet at a time.
 
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use vswitch::config::Config;
 use vswitch::counters::WorkerCounters;
-use vswitch::flows::{FlowTable, SavedAffinity, SavedFlow, SavedLookup};
+use vswitch::flows::{FlowTable, Openers, SavedAffinity, SavedFlow, SavedLookup, SavedOpener};
 use vswitch::frame::{Batch, Frame, Ingress, Pool};
 use vswitch::mac::Mac;
 use vswitch::pipeline::switch;
@@ -22,6 +22,7 @@ const FRAMES_MAX: usize = 2;
 
 pub(crate) struct Switch {
     inner: switch::Switch,
+    booted: Instant,
     pool: Pool,
     counters: WorkerCounters,
     /// These are empty between packets, and only save allocations.
@@ -36,12 +37,17 @@ pub(crate) struct SavedFlows {
     flows: Vec<SavedFlow>,
     lookups: Vec<SavedLookup>,
     affinity: Vec<SavedAffinity>,
+    openers: Vec<SavedOpener>,
+    uptime: Duration,
 }
 
 impl Switch {
     pub(crate) fn new(saved: Option<SavedFlows>, seed: u64, now: Instant) -> Self {
         let flows = Arc::new(FlowTable::new(FLOWS_MAX, seed, now));
+        let uptime = saved.as_ref().map_or(Duration::ZERO, |saved| saved.uptime + (now - saved.at));
+        flows.start_openers(Openers::memory(), uptime, now);
         if let Some(saved) = saved {
+            flows.openers().unwrap().resume(&saved.openers);
             let age = now - saved.at;
             flows.resume(&saved.flows, now);
             flows.lookups().resume(&saved.lookups, age, flows.ticks(now));
@@ -50,6 +56,7 @@ impl Switch {
 
         Self {
             inner: switch::Switch::with_flows(&Config::default(), now, flows),
+            booted: now.checked_sub(uptime).unwrap(),
             pool: Pool::new(FRAMES_MAX),
             counters: WorkerCounters::new(0),
             bytes: Vec::new(),
@@ -69,6 +76,8 @@ impl Switch {
             flows: flows.save(now),
             lookups: flows.lookups().save(flows.ticks(now)),
             affinity: flows.affinity().save(flows.ticks(now)),
+            openers: flows.openers().unwrap().save(flows.ticks(now)),
+            uptime: now - self.booted,
         }
     }
 

@@ -150,11 +150,13 @@ pub fn udp_socket(namespace: &Namespace, to: SocketAddr) -> io::Result<UdpSocket
     namespace.run(open)?
 }
 
-/// Returns a connected IPv4 socket whose source port other sockets may share.
+/// Returns a connected socket whose source port other sockets may share.
 pub fn udp_socket_from(namespace: &Namespace, port: u16, to: SocketAddr) -> UdpSocket {
-    let socket = namespace.run(|| Socket::new(Domain::IPV4, Type::DGRAM, None)).unwrap().unwrap();
+    let socket =
+        namespace.run(|| Socket::new(Domain::for_address(to), Type::DGRAM, None)).unwrap().unwrap();
+    let any = if to.is_ipv4() { IpAddr::from([0; 4]) } else { IpAddr::from([0; 16]) };
     socket.set_reuse_address(true).unwrap();
-    socket.bind(&SocketAddr::from(([0; 4], port)).into()).unwrap();
+    socket.bind(&SocketAddr::new(any, port).into()).unwrap();
     socket.connect(&to.into()).unwrap();
     socket.set_read_timeout(Some(PATIENCE)).unwrap();
     socket.into()

@@ -10,7 +10,7 @@ use super::sender::{
     is_link_local_request, is_tunnel,
 };
 use super::{Round, Switch};
-use crate::flows::Hit;
+use crate::flows::{Hit, Tuple};
 use crate::frame::Frame;
 use crate::pipeline::icmp_error::Error;
 use crate::pipeline::service::{Rejection, Served, Stage, Translated};
@@ -18,7 +18,7 @@ use crate::pipeline::{autoconf, dhcp, fragment, neighbor, policy};
 use crate::port::PortIx;
 use crate::tables::{Awaited, Gate, Tables};
 use crate::verdict::{Egress, Reason, Verdict};
-use crate::wire::{self, ETHERNET_LEN, Headers, Ip, Network};
+use crate::wire::{self, ETHERNET_LEN, Headers, Ip, Network, Transport};
 
 /// The verdict of a stage that ends a frame's way early.
 pub(super) struct Stop(Verdict);
@@ -236,6 +236,12 @@ impl Switch {
         let gate = sender.gate().and(of_egress).and(of_service);
         if !gate.is_open() {
             self.pass(round, gate, &policy::Packet { frame, ip, translated, hit })?;
+        } else if matches!(ip.transport, Transport::Udp { .. })
+            && translated.is_none()
+            && let Some(openers) = self.flows.openers()
+            && let Some(tuple) = Tuple::of(ip)
+        {
+            openers.note(&tuple, round.ticks);
         }
         Ok(gate)
     }
