@@ -203,9 +203,9 @@ fn absent(
         }
     }
 
-    // Gossip that has restarted may find some peers before the others.
+    // Gossip that has restarted may find some peers before the others, and each before its addresses.
     let forgotten = || addresses.forgotten.iter().copied().map(IpNetwork::from);
-    if forgotten().any(|address| absent.contains(&address)) {
+    if !addresses::are_known(draft) || forgotten().any(|address| absent.contains(&address)) {
         absent.extend(forgotten());
     }
 
@@ -250,6 +250,20 @@ mod tests {
         assert!(node.plan().paths().absent.contains(&second.into()));
         node.wait(1);
         assert!(!node.plan().paths().absent.contains(&second.into()));
+    }
+
+    #[test]
+    fn the_further_address_of_a_node_is_absent_until_gossip_has_repeated_it() {
+        let second = IpAddr::from([198, 51, 100, 2]);
+        let mut node = Node::new("encryption.mode = 'prefer'").with_peer(2, ENCRYPTING);
+        node.attributes_of(2).addresses = [second].into();
+        node.plan();
+
+        node.attributes.others.clear();
+        node.wait(10);
+        assert!(node.plan().paths().absent.contains(&second.into()));
+        node.attributes_of(2);
+        assert!(node.plan().paths().absent.is_empty());
     }
 
     #[test]
