@@ -12,6 +12,7 @@ use ipnetwork::IpNetwork;
 use overlay::alias::is_alias;
 use overlay::node_id::NodeId;
 use overlay::subnet::{Member, SubnetMap};
+use vswitch::policy::Enforcement;
 
 use crate::inputs::Inputs;
 use crate::inputs::attributes::Attributes;
@@ -144,6 +145,11 @@ impl<'a> Draft<'a> {
 
     pub(crate) fn cluster_ranges(&self) -> impl Iterator<Item = IpNetwork> + use<'a> {
         self.config.lease.ranges.iter().chain(self.compiled.service_tables.ranges()).copied()
+    }
+
+    /// Whether any policy exists, or may exist because the objects are not loaded.
+    pub(crate) fn has_policies(&self) -> bool {
+        self.compiled.policies().enforcement() != Enforcement::Off
     }
 
     pub(crate) fn requires_encryption(&self) -> bool {

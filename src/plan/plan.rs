@@ -18,6 +18,7 @@ use crate::outputs::switch::Switch;
 use crate::paths::Paths;
 use crate::paths::egress::Egress;
 use crate::paths::links::LinkRoutes;
+use crate::paths::precautions::{self, News};
 use crate::paths::tunnels::Tunnels;
 
 /// Everything that a node should do. The default is the plan that precedes a daemon's first one.
@@ -45,6 +46,7 @@ pub struct Plan {
     pub attributes: Attributes,
     /// What `weft status` reports.
     pub problems: BTreeMap<Subject, String>,
+    news: News,
     switch: Switch,
 }
 
@@ -70,15 +72,18 @@ pub fn plan(inputs: &Inputs<'_>, previous: &Plan, now: Instant) -> Plan {
     draft.report(Subject::Ranges, inputs.compiled.range_problem.clone());
     draft.report(Subject::DomainNames, inputs.compiled.domain_problem(inputs.config));
 
+    draft.own.audited = Some(precautions::audited(&draft));
+
     let mut address_memory = previous.address_memory.clone();
     let addresses = Addresses::plan(&mut draft, &mut address_memory);
 
     let tunnels = Tunnels::plan(&mut draft, &previous.tunnels);
     let links = LinkRoutes::plan(&draft, &tunnels, &previous.links);
     let egress = Egress::plan(&mut draft, &addresses, &previous.egress);
-    let paths = Paths::plan(&draft, &nodes, &addresses, &tunnels, &links, &egress);
+    let news = News::plan(&draft, &previous.news);
+    let paths = Paths::plan(&draft, &nodes, &addresses, &tunnels, &links, &egress, &news);
 
-    let host = HostState::plan(&mut draft, &addresses, &paths, &egress);
+    let host = HostState::plan(&mut draft, &addresses, &paths, &egress, &news);
     let switch = Switch::plan(&mut draft, paths, &previous.switch);
     let kernel = KernelRoutes::plan(&draft, &tunnels, &switch.tables);
     let announcements = Announcements::plan(
@@ -103,6 +108,7 @@ pub fn plan(inputs: &Inputs<'_>, previous: &Plan, now: Instant) -> Plan {
         announcements,
         attributes,
         problems,
+        news,
         switch,
     }
 }

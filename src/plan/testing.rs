@@ -23,6 +23,7 @@ use crate::{Plan, plan};
 
 pub(crate) const REQUIRE: &str = "encryption.mode = 'require'";
 pub(crate) const ENCRYPTING: &str = "weft/9+wg.only";
+pub(crate) const DENY_ALL: &str = "{apiVersion: networking.k8s.io/v1, kind: NetworkPolicy, metadata: {name: a}, spec: {podSelector: {}}}";
 
 /// Returns an arbitrary start for virtual time.
 #[expect(clippy::disallowed_methods, reason = "there is no other way to make an `Instant`")]
@@ -43,6 +44,7 @@ pub(crate) struct Node {
     pub(crate) gossip: Arc<SubnetMap>,
     pub(crate) attributes: Advertised,
     pub(crate) host: Host,
+    pub(crate) ports: Ports,
     pub(crate) probes: Probes,
     pub(crate) stored: Stored,
 }
@@ -74,6 +76,7 @@ impl Node {
             phase: LeasePhase::Held,
             attributes: Advertised::default(),
             host,
+            ports: Ports::default(),
             probes: Probes::default(),
             stored: Stored::default(),
         };
@@ -142,7 +145,7 @@ impl Node {
             removed_links: &[],
             state: &self.state,
             compiled: &self.compiled,
-            ports: &Ports::default(),
+            ports: &self.ports,
             host: &self.host,
             probes: &self.probes,
             stored: &self.stored,

@@ -439,10 +439,11 @@ fn packets_for_the_hosts_own_pods_do_not_follow_the_default_route() {
 }
 
 #[test]
-fn a_host_that_has_booted_uses_node_ports_before_its_daemon_runs() {
+fn a_host_that_has_booted_gets_no_plaintext_connection_unless_it_is_external() {
     require_programs(&[IP, NFT]);
-    let services = "[services]\nranges = ['10.96.0.0/12']\n";
-    let mut lab = cluster("host-clients", Family::V4, &format!("{REQUIRE}{services}"));
+    let settings =
+        format!("[fast_path]\nmode = 'auto'\n[services]\nranges = ['10.96.0.0/12']\n{REQUIRE}");
+    let mut lab = cluster("host-clients", Family::V4, &settings);
     let [n1, n2] = NODES.map(|node| lab.namespace(node).unwrap());
     run(&n2, "ip address add 192.168.77.102/24 dev eth0");
     ["n2", "n1-p1"].iter().for_each(|server| serve(&lab, server, 80));
@@ -451,10 +452,27 @@ fn a_host_that_has_booted_uses_node_ports_before_its_daemon_runs() {
     let file = lab.config_file("n1").with_file_name("state/node-addresses");
     eventually("n1 knows the address", || fs::read_to_string(&file).unwrap().contains(".102"));
     within(PATIENCE, || tcp(&n1, ([192, 168, 77, 1], 30_001).into()));
+
     lab.stop("n2").unwrap();
     lab.wait_for_map(&["n1"], PATIENCE).unwrap();
     nft(&n2, "delete table inet weft");
-    within(PATIENCE, || tcp(&n2, ([192, 168, 77, 1], 30_002).into()));
+    let node_port = SocketAddr::from(([192, 168, 77, 1], 30_002));
+
+    // These attempts outlast the time in which the port counts as new.
+    for _ in 0..3 {
+        let before = lab.dropped("n1", Reason::Awaited);
+        silent("a plaintext connection", &tcp(&n2, node_port));
+        assert!(lab.dropped("n1", Reason::Awaited) > before);
+    }
+    wait_for_problem(&lab, "n1", "`external` under [encryption]");
+
+    let config = lab.config_file("n1");
+    let text = fs::read_to_string(&config).unwrap();
+    fs::write(config, text.replace(REQUIRE, &format!("{REQUIRE}external = ['192.168.77.2/32']\n")))
+        .unwrap();
+    lab.stop("n1").unwrap();
+    lab.start("n1").unwrap();
+    within(PATIENCE, || tcp(&n2, node_port));
     lab.finish();
 }
 
@@ -538,29 +556,6 @@ fn hosts_reach_the_node_ports_and_host_ports_of_other_nodes_through_the_tunnel()
 }
 
 #[test]
-fn private_and_external_addresses_are_left_to_the_network() {
-    require_programs(&[NFT, IP]);
-    let lab = cluster("bridges", Family::V4, &format!("{REQUIRE}external = ['172.17.2.0/24']\n"));
-    let n2 = lab.namespace("n2").unwrap();
-    n2.run(|| fs::write("/proc/sys/net/ipv4/conf/all/arp_ignore", "1")).unwrap().unwrap();
-    run(&n2, "ip address add 192.168.77.100/32 dev lo");
-    run(&n2, "ip link add spare type veth peer name other");
-    run(&n2, "ip address add 172.17.1.1/24 dev spare");
-    run(&n2, "ip link set other up");
-    run(&n2, "ip address add 172.17.3.1/24 dev other");
-    run(&n2, "ip address add fd00:77::100/128 dev lo");
-    run(&n2, "ip address add 172.17.2.1/24 dev eth0");
-    run(&n2, "ip link add docker0 up type bridge");
-    run(&n2, "ip address add 172.17.0.1/16 dev docker0");
-    run(&n2, "ip address add 192.168.77.102/24 dev eth0");
-    let file = lab.config_file("n1").with_file_name("state/node-addresses");
-    let known = || fs::read_to_string(&file).unwrap();
-    eventually("n1 knows the other address", || known().contains("192.168.77.102"));
-    assert!(!known().contains("172.17.") && !known().contains("100\n"), "{}", known());
-    lab.finish();
-}
-
-#[test]
 fn a_hosts_connection_stays_in_the_tunnel_without_its_conntrack_entry_or_its_port() {
     require_programs(&[NFT, SYSCTL]);
     let lab = cluster("host-lasting", Family::V4, REQUIRE);
@@ -596,6 +591,29 @@ fn a_hosts_connection_stays_in_the_tunnel_without_its_conntrack_entry_or_its_por
     second.send(b"x").unwrap();
 
     assert_eq!(bare(), 0);
+    lab.finish();
+}
+
+#[test]
+fn private_and_external_addresses_are_left_to_the_network() {
+    require_programs(&[NFT, IP]);
+    let lab = cluster("bridges", Family::V4, &format!("{REQUIRE}external = ['172.17.2.0/24']\n"));
+    let n2 = lab.namespace("n2").unwrap();
+    n2.run(|| fs::write("/proc/sys/net/ipv4/conf/all/arp_ignore", "1")).unwrap().unwrap();
+    run(&n2, "ip address add 192.168.77.100/32 dev lo");
+    run(&n2, "ip link add spare type veth peer name other");
+    run(&n2, "ip address add 172.17.1.1/24 dev spare");
+    run(&n2, "ip link set other up");
+    run(&n2, "ip address add 172.17.3.1/24 dev other");
+    run(&n2, "ip address add fd00:77::100/128 dev lo");
+    run(&n2, "ip address add 172.17.2.1/24 dev eth0");
+    run(&n2, "ip link add docker0 up type bridge");
+    run(&n2, "ip address add 172.17.0.1/16 dev docker0");
+    run(&n2, "ip address add 192.168.77.102/24 dev eth0");
+    let file = lab.config_file("n1").with_file_name("state/node-addresses");
+    let known = || fs::read_to_string(&file).unwrap();
+    eventually("n1 knows the other address", || known().contains("192.168.77.102"));
+    assert!(!known().contains("172.17.") && !known().contains("100\n"), "{}", known());
     lab.finish();
 }
 

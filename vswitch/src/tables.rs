@@ -8,6 +8,7 @@ mod egress;
 mod guests;
 mod links;
 mod nodes;
+mod precautions;
 mod sites;
 
 use std::collections::{BTreeSet, HashMap};
@@ -23,6 +24,8 @@ pub use self::builder::TablesBuilder;
 pub use self::egress::{EgressPath, EgressTable};
 pub use self::guests::Guest;
 pub use self::links::LinkedRange;
+#[doc(hidden)]
+pub use self::precautions::{NewFrontends, PortRange, Precautions};
 use crate::ix::{NodeIx, PortIx};
 use crate::mac::Mac;
 use crate::observe::Observer;
@@ -83,6 +86,7 @@ pub struct Tables {
     /// Whether peers may not know the host's addresses, behind any kind of NAT.
     pub(crate) is_behind_nat: bool,
     withheld_hosts: BTreeSet<IpAddr>,
+    precautions: Precautions,
     guests: Vec<(PortIx, Guest)>,
     routed_prefixes: Vec<IpNetwork>,
     linked: Vec<LinkedRange>,
@@ -358,7 +362,8 @@ impl Tables {
     pub(crate) fn prefixes(&self) -> impl Iterator<Item = IpNetwork> {
         let v4 = self.routes_v4.prefixes().chain(self.absent_v4.prefixes());
         let v6 = self.routes_v6.prefixes().chain(self.absent_v6.prefixes());
-        crate::prefix_map::networks(v4, v6).chain(self.host_addresses().map(IpNetwork::from))
+        let hosts = self.host_addresses().chain(self.precautions.absent.keys().copied());
+        crate::prefix_map::networks(v4, v6).chain(hosts.map(IpNetwork::from))
     }
 
     pub(crate) fn host_addresses(&self) -> impl Iterator<Item = IpAddr> {

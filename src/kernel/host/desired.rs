@@ -124,7 +124,13 @@ pub(super) fn script(
     let egress = String::from_iter(table.host.iter().map(|host| {
         egress::script(
             egress,
-            &Surroundings { table: name, interface: &host.interface, ranges: &host.ranges },
+            &Surroundings {
+                table: name,
+                interface: &host.interface,
+                ranges: &host.ranges,
+                subnets: &host.subnets,
+                announced: host.announced.as_ref(),
+            },
         )
     }));
     format!(

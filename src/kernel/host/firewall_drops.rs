@@ -111,7 +111,7 @@ const HOOKS: [(&str, Option<i32>, &str); 4] = [
 /// The only path that overlaps others. Those do not have a pod's address as their source.
 const ALL_OF_PODS: &str = "pods";
 
-/// Drops at this priority of the forward hook are not blamed on a firewall.
+/// Drops at this priority of the forward and input hooks are not blamed on a firewall.
 pub(super) const BEFORE_COUNTERS: i32 = -351;
 
 /// The priority of the counters that follow all filter chains.

@@ -4,9 +4,11 @@
 //! [`Addresses`] are the only place that says which.
 
 mod forgotten;
+mod host_ports;
 mod own;
 mod prefixes;
 mod public;
+mod reused;
 mod saved;
 mod site_problems;
 mod sites;
@@ -16,6 +18,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::iter;
 use std::net::IpAddr;
 use std::sync::Arc;
+use std::time::Duration;
 
 use conf::{EncryptionMode, Settings};
 use ipnetwork::IpNetwork;
@@ -25,9 +28,11 @@ use overlay::subnet::{Claim, Member};
 use vswitch::mac::Mac;
 
 use self::forgotten::{Forgotten, Remembered};
+use self::host_ports::HostPorts;
 pub(crate) use self::own::ethernet_subnets;
 pub use self::own::{Nat, are_tunnelled};
 pub use self::prefixes::PREFIXES_MAX;
+use self::reused::Reused;
 use self::sites::Sites;
 use self::withheld::Withheld;
 use crate::draft::{Draft, Subject};
@@ -41,6 +46,9 @@ pub(crate) const ADVERTISED_MAX: usize = 256;
 
 /// Maximum number of MAC addresses that a node advertises.
 const MACS_MAX: usize = 16;
+
+/// How long news take at most to reach a node that gossip does not suspect.
+pub(crate) const NEWS_TIME: Duration = Duration::from_secs(5);
 
 /// How a node has an address, and how that is known.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -100,8 +108,10 @@ pub struct Addresses {
     /// What may be another node's, so that pods must not reach it unencrypted. Empty unless
     /// encryption is required.
     pub(crate) withheld: BTreeSet<IpNetwork>,
-    /// The host ports of other nodes, which are withheld from the host too.
+    /// The host ports of other nodes, if encryption is required or any policy exists.
     pub(crate) host_ports: BTreeSet<HostPortRange>,
+    /// The local pods' addresses that the nodes with these VTEP addresses may take for those of former pods.
+    pub(crate) reused: BTreeMap<IpAddr, BTreeSet<Mac>>,
 }
 
 /// The addresses of one member of the map.
@@ -143,6 +153,8 @@ pub struct Memory {
     /// Whether this node was last known to be the only one at its site.
     is_alone: bool,
     withheld: Option<Withheld>,
+    host_ports: HostPorts,
+    reused: Option<Reused>,
 }
 
 impl Memory {
@@ -155,6 +167,8 @@ impl Memory {
     pub fn ledger(&self) -> Ledger {
         let mut ledger = self.withheld.as_ref().map(Withheld::ledger).unwrap_or_default();
         self.remembered.save(&mut ledger);
+        self.host_ports.save(&mut ledger);
+        self.reused.iter().for_each(|reused| reused.save(&mut ledger));
         self.sites.iter().for_each(|sites| sites.save(&mut ledger));
         ledger
     }
@@ -214,9 +228,19 @@ impl Addresses {
             let withheld = memory.withheld.get_or_insert_with(|| Withheld::resume(draft.stored));
             problem = withheld.follow(draft, &addresses);
             addresses.withheld = withheld.list(draft);
-            addresses.host_ports = withheld.host_ports();
         }
         draft.report(Subject::EncryptedNodes, problem.or(own_problem));
+
+        let is_down = |id| {
+            let is_described = addresses.nodes.get(&id).is_some_and(|node| node.is_live)
+                && draft.attributes.others.contains_key(&id);
+            (!is_described && memory.remembered.has(id))
+                || memory.withheld.as_ref().is_some_and(|withheld| withheld.is_down(id))
+        };
+        addresses.host_ports = memory.host_ports.follow(draft, is_down);
+
+        let reused = memory.reused.get_or_insert_with(|| Reused::resume(draft));
+        addresses.reused = reused.follow(draft, |id| memory.remembered.has(id));
 
         let problem = site_problems::first(draft, &addresses, &mut sites.missing);
         draft.report(Subject::Sites, problem);
@@ -277,6 +301,17 @@ impl Addresses {
     /// The underlay addresses, and those to which tunnels have led until gossip forgot their nodes.
     pub(crate) fn tunnel_ends(&self) -> impl Iterator<Item = IpAddr> {
         self.underlays.union(&self.forgotten).copied()
+    }
+
+    /// The addresses to which a tunnel should lead, of the nodes to whose underlay address none does.
+    pub(crate) fn of_absent_nodes(
+        &self,
+        has_tunnel: impl Fn(IpAddr) -> bool,
+    ) -> impl Iterator<Item = IpAddr> {
+        let absent =
+            self.nodes.values().filter(move |node| !node.is_removed && !has_tunnel(node.underlay));
+        let of_absent = absent.flat_map(|node| node.tunnelled.iter().chain([&node.underlay]));
+        of_absent.chain(&self.forgotten).copied()
     }
 
     /// Every address that is known to be a node's, in any role. Egress addresses do not apply to them.

@@ -93,17 +93,13 @@ fn further(draft: &Draft<'_>) -> Vec<IpAddr> {
     shared.copied().filter(is_further).collect()
 }
 
-/// Returns the host ports that other hosts may reach through the tunnel.
+/// Returns the host ports, which other nodes must not reach beside the tunnel.
 fn host_ports(
     draft: &Draft<'_>,
     further: &BTreeSet<IpAddr>,
     nat: Option<Nat>,
     public: Option<IpAddr>,
 ) -> Vec<HostPortRange> {
-    if !draft.encrypts() {
-        return Vec::new();
-    }
-
     let mut ports = BTreeSet::new();
     for exposed in draft.compiled.service_tables.all_exposed_host_ports() {
         let Exposed::Port(address, protocol, port) = exposed else { continue };

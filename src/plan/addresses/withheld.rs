@@ -9,12 +9,10 @@ use ipnetwork::IpNetwork;
 use overlay::node_id::NodeId;
 use overlay::subnet::Member;
 
-use super::own::PORT_RANGES_MAX;
 use super::public::{Unclaimed, unclaimed};
 use super::saved::SavedAddresses;
 use super::{Addresses, PREFIXES_MAX, are_known, everything, is_external};
 use crate::draft::Draft;
-use crate::inputs::attributes::HostPortRange;
 use crate::inputs::peer_capabilities::PeerCapabilities;
 use crate::inputs::stored::{KnownNode, Ledger, NODE_ADDRESSES, Stored};
 use crate::lingering::Lingering;
@@ -37,7 +35,6 @@ pub(super) struct Withheld {
     /// The nodes that have not been removed, including those that gossip has forgotten.
     known: BTreeMap<NodeId, KnownNode>,
     advertised: Lingering<(NodeId, IpNetwork)>,
-    host_ports: Lingering<(NodeId, HostPortRange)>,
     /// The former identities of nodes that have been reinstalled at their address.
     superseded: BTreeSet<NodeId>,
     /// The nodes that are down or do not encrypt, and have not been removed.
@@ -50,7 +47,6 @@ impl Withheld {
             saved: None,
             known: ledger.nodes.iter().cloned().collect(),
             advertised: ledger.advertised.iter().copied().collect(),
-            host_ports: ledger.host_ports.iter().copied().collect(),
             superseded: BTreeSet::new(),
             down: BTreeSet::new(),
         }
@@ -60,13 +56,16 @@ impl Withheld {
         Ledger {
             nodes: self.known.clone().into_iter().collect(),
             advertised: self.advertised.iter().collect(),
-            host_ports: self.host_ports.iter().collect(),
             ..Ledger::default()
         }
     }
 
     pub(super) fn saved(&self) -> Option<&BTreeSet<IpAddr>> {
         self.saved.as_ref().map(|saved| &saved.known)
+    }
+
+    pub(super) fn is_down(&self, id: NodeId) -> bool {
+        self.down.contains(&id)
     }
 
     /// Follows the nodes. Returns a problem, if there is any.
@@ -79,7 +78,6 @@ impl Withheld {
         );
 
         self.follow_advertised(draft, addresses, &others, &removed);
-        self.follow_host_ports(draft);
 
         // Once a peer has answered, the map also has the nodes that are down.
         let is_complete = (draft.gossip.members.len() > 1 && are_known(draft))
@@ -166,20 +164,6 @@ impl Withheld {
         self.advertised.retain(|(id, prefix)| {
             !removed.contains(id) && !is_external(draft.config, prefix.ip())
         });
-    }
-
-    /// Notes the host ports of the other nodes. A node that is down keeps those that it had.
-    fn follow_host_ports(&mut self, draft: &Draft<'_>) {
-        self.host_ports.renew(|(id, _)| self.down.contains(id));
-
-        let current = draft.advertising_peers().flat_map(|(peer, attributes)| {
-            attributes.host_ports.iter().take(PORT_RANGES_MAX).map(|range| (peer.id, *range))
-        });
-        self.host_ports.follow(current, LINGER, draft.now);
-    }
-
-    pub(super) fn host_ports(&self) -> BTreeSet<HostPortRange> {
-        self.host_ports.iter().map(|(_, range)| range).collect()
     }
 
     /// Describes the addresses that are withheld because of the nodes that are down. A host

@@ -175,6 +175,10 @@ impl ServiceTables {
         &mut self.exposure
     }
 
+    pub(crate) fn exposed(&self) -> impl Iterator<Item = Exposed> {
+        self.exposure.iter()
+    }
+
     /// Returns this node's addresses that serve node ports.
     pub fn node_addresses(&self) -> &[IpAddr] {
         &self.node_addresses

@@ -35,7 +35,7 @@ pub struct Attributes {
     pub node_port_addresses: BTreeSet<IpAddr>,
     /// The MAC addresses that answer for the host on its networks.
     pub macs: BTreeSet<Mac>,
-    /// The host ports on all its addresses, if it encrypts.
+    /// The host ports on all its addresses.
     pub host_ports: Vec<HostPortRange>,
     /// Its place on its own network, if it is behind NAT.
     pub private_link: Option<PrivateLink>,
@@ -53,6 +53,8 @@ pub struct Attributes {
     pub pools: u64,
     /// The ranges from which it gives Services their cluster IPs and NodePorts, in words.
     pub service_ranges: String,
+    /// The namespaces whose policies it only audits, or `*` for all. Release 0.1.2 does not say.
+    pub audited: Option<BTreeSet<String>>,
     /// The egress addresses that it holds, each with the term of its claim.
     pub egress: BTreeMap<IpAddr, u32>,
     /// Why it could not carry the traffic of some, as in `has no BGP session`.

@@ -48,6 +48,9 @@ pub struct Ledger {
     /// The private addresses at which nodes have answered, and where this node was at that time.
     pub(crate) proven: BTreeSet<(NodeId, IpAddr)>,
     pub(crate) place: Place,
+    /// The released pod addresses with digests of their former pods, and the nodes that may not have heard of them.
+    pub(crate) released: BTreeMap<IpAddr, String>,
+    pub(crate) uninformed: BTreeSet<NodeId>,
 }
 
 /// This node's address on its network, and that of its NAT router.

@@ -11,6 +11,7 @@ use crate::compile::ranges;
 use crate::draft::{Draft, Subject};
 use crate::inputs::attributes::HostPortRange;
 use crate::paths::egress::Egress;
+use crate::paths::precautions::News;
 use crate::paths::{Paths, mtu};
 
 /// The desired state of the host. A part that is `None` is not known yet and is left as it is, so
@@ -114,6 +115,9 @@ pub struct TableHost {
     pub detour: Detour,
     /// The host's addresses that every pod may reach. Their packets must not follow one to another machine.
     pub own_addresses: BTreeSet<IpAddr>,
+    /// The only ones that the pods of other nodes may reach through an egress address, if a policy names nodes.
+    /// Their own nodes would take a newer one for an external address.
+    pub announced: Option<BTreeSet<IpAddr>>,
     /// The interfaces of the [`NeighborGuard`].
     pub guarded_links: BTreeSet<String>,
     /// The address that the host translates in place of its NAT gateway.
@@ -143,6 +147,7 @@ impl HostState {
         addresses: &Addresses,
         paths: &Paths,
         egress: &Egress,
+        news: &News,
     ) -> Self {
         let config = draft.config;
         let host = draft.host;
@@ -173,11 +178,24 @@ impl HostState {
         let neighbor_guard = NeighborGuard::plan(draft, addresses, egress);
         let guarded_links = neighbor_guard.links.clone();
         state.neighbor_guard = is_synced.then_some(neighbor_guard);
+        let is_misleading =
+            !egress.addresses.is_empty() && draft.compiled.policy_tables().names_nodes();
+        let announced = is_misleading.then(|| {
+            let of_interface = interface.gateways.iter().chain(&interface.dns).copied();
+            news.announced(draft).into_iter().chain(of_interface).collect()
+        });
         state.table = (is_synced && may_replace_table).then(|| Table {
             // A node with an alias opens all its paths from the inside, as a stateful firewall expects.
             untracked: Vec::from_iter((!draft.has_alias()).then_some(config.overlay.vxlan_port)),
             guard,
-            host: Some(TableHost::of(draft, addresses, paths, &interface, guarded_links)),
+            host: Some(TableHost::of(
+                draft,
+                addresses,
+                paths,
+                &interface,
+                guarded_links,
+                announced,
+            )),
         });
         state.has_accept_rules = is_synced.then_some(config.firewall.accept_rules);
         state.interface = Some(interface);
@@ -242,6 +260,7 @@ impl TableHost {
         paths: &Paths,
         interface: &Interface,
         guarded_links: BTreeSet<String>,
+        announced: Option<BTreeSet<IpAddr>>,
     ) -> Self {
         let config = draft.config;
         let subnets = draft.lease.subnets();
@@ -270,6 +289,7 @@ impl TableHost {
             has_fast_path: draft.host.has_fast_path,
             detour: Detour::of(draft, addresses, paths),
             own_addresses: own_addresses.filter(|own| draft.host.addresses.contains(own)).collect(),
+            announced,
             guarded_links,
             nat: paths.translated,
             routable: draft.ports.routable.clone(),
@@ -298,7 +318,12 @@ impl Detour {
 
         Self {
             tunnelled,
-            host_ports: addresses.host_ports.clone(),
+            host_ports: addresses
+                .host_ports
+                .iter()
+                .copied()
+                .filter(|_| draft.requires_encryption())
+                .collect(),
             sources: sources.filter(|_| has_own_sources).collect(),
             hosts: addresses.reachable_kubelets(draft),
             tunnel_port: draft.config.overlay.vxlan_port,

@@ -185,6 +185,7 @@ fn build(generation: u64, local: &Local, paths: &Paths) -> (Arc<Tables>, usize) 
     let tables = with_nodes(tables, local, paths);
     let tables = with_links(tables, local.link, paths);
     let tables = with_guests(tables, &local.guests, paths)
+        .with_precautions(paths.precautions.clone())
         .with_egress(Arc::clone(&paths.egress))
         .with_segment_port(local.segment_port)
         .with_observers(

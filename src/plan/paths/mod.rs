@@ -6,6 +6,7 @@ pub mod egress;
 mod grace;
 pub mod links;
 pub mod mtu;
+pub(crate) mod precautions;
 pub mod tunnels;
 mod unattended;
 
@@ -14,11 +15,12 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use ipnetwork::IpNetwork;
-use vswitch::tables::{Awaited, EgressTable, Peer};
+use vswitch::tables::{Awaited, EgressTable, Peer, Precautions};
 
 use self::egress::Egress;
 pub use self::grace::GRACE_PERIOD;
 use self::links::{LinkRoute, LinkRoutes};
+use self::precautions::News;
 use self::tunnels::Tunnels;
 use crate::addresses::{self, ADVERTISED_MAX, Addresses, GuestPrefix, Nat};
 use crate::draft::Draft;
@@ -62,6 +64,8 @@ pub struct Paths {
     /// The destinations that may return, so that their connections wait instead of being reset.
     pub(crate) absent: Vec<IpNetwork>,
     pub(crate) awaited: Awaited,
+    /// Not while the nodes' views may differ.
+    pub(crate) precautions: Precautions,
 }
 
 /// A destination that must not count as external.
@@ -89,6 +93,7 @@ impl Paths {
         tunnels: &Tunnels,
         links: &LinkRoutes,
         egress: &Egress,
+        news: &News,
     ) -> Self {
         let node_ports = draft
             .advertising_peers()
@@ -97,6 +102,20 @@ impl Paths {
         let absent_nodes = tunnels.grace.absent(draft);
         let is_tunnelled = |own: &IpAddr| addresses::needs_tunnel(draft.config, true, *own);
         let (local, local_beside) = draft.own.addresses.iter().copied().partition(is_tunnelled);
+        let tunnelled = tunnelled(draft, addresses);
+
+        let precautions = Precautions {
+            reused: addresses.reused.clone(),
+            absent: precautions::of_absent_nodes(
+                draft,
+                addresses,
+                news,
+                &tunnels.peers,
+                &tunnelled,
+            ),
+            new_frontends: news.frontends(draft),
+            stricter: precautions::stricter_nodes(draft),
+        };
 
         Self {
             local,
@@ -104,7 +123,8 @@ impl Paths {
             translated: addresses.translated,
             is_behind_nat: addresses.nat.is_some(),
             peers: tunnels.peers.clone(),
-            tunnelled: tunnelled(draft, addresses),
+            tunnelled,
+            precautions,
             node_ports: node_ports.copied().collect(),
             guests: addresses.guest_prefixes.clone(),
             foreign: nodes.foreign.clone(),

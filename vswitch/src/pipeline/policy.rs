@@ -28,6 +28,7 @@
 //! | later fragments | Follow the first fragment, and are dropped without it. |
 //! | a rule with domain names | Matches the addresses that the pod has looked up ([`domains`]). A flow that it has allowed outlives the lookup. |
 //! | an unknown pod | Matches no selector. If that could bypass a label-based deny rule, its packets are dropped ([`Reason::PolicyPending`]). |
+//! | a pod with a reused address | The same happens between it and the nodes that may take it for its predecessor. |
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -424,8 +425,9 @@ impl<'t> Stage<'t> {
         let question =
             Question { from: ends.from, to: ends.to, traffic: ends.traffic(), is_own_node };
         let to_elsewhere = ends.is_masqueraded && tables.is_cluster_pod_elsewhere(ends.to);
-        // The node that applied SNAT has already evaluated the real client.
-        let is_decided = to_here && tables.is_masquerade_elsewhere(ends.from);
+        // The node that applied SNAT has already evaluated the real client, if it knew the endpoint.
+        let is_decided =
+            to_here && !ends.is_translated && tables.is_masquerade_elsewhere(ends.from);
         let asks_ingress = to_elsewhere || (to_here && !is_decided);
         // The sender's node only evaluated the address before DNAT.
         let from_elsewhere = ends.is_translated && tables.is_cluster_pod_elsewhere(ends.from);
@@ -433,12 +435,24 @@ impl<'t> Stage<'t> {
         let is_pending = (asks_egress && self.waits_for(Direction::Egress, ends.from, ends.to))
             || (asks_ingress && self.waits_for(Direction::Ingress, ends.to, ends.from))
             || (to_elsewhere && policies.subject(ends.to).is_none())
-            || (from_elsewhere && policies.subject(ends.from).is_none());
+            || (from_elsewhere && policies.subject(ends.from).is_none())
+            || tables.is_mistaken(ends.from, ends.to)
+            || tables.is_mistaken(ends.to, ends.from);
         Sides {
-            egress: asks_egress.then(|| self.egress(&question, ends.frontend, lookups)),
-            ingress: asks_ingress.then(|| self.ingress(&question, to_elsewhere)),
+            egress: asks_egress
+                .then(|| self.for_pod(ends.from, self.egress(&question, ends.frontend, lookups))),
+            ingress: asks_ingress
+                .then(|| self.for_pod(ends.to, self.ingress(&question, to_elsewhere))),
             // Egress addresses use this stage only to track connections.
             is_pending: is_pending && policies.enforcement() != Enforcement::Off,
+        }
+    }
+
+    /// This node's audit mode must not open a pod whose own node enforces its rules.
+    fn for_pod(&self, pod: IpAddr, verdict: DirectionVerdict<'t>) -> DirectionVerdict<'t> {
+        DirectionVerdict {
+            is_audited: verdict.is_audited && !self.tables.is_on_stricter_node(pod),
+            ..verdict
         }
     }
 

@@ -212,7 +212,9 @@ impl<'t> Stage<'t> {
         opens
             || ip.fragment != Fragment::Whole
             || match ip.transport {
-                Transport::Tcp { .. } | Transport::Sctp { .. } => false,
+                Transport::Tcp { .. } | Transport::Sctp { .. } => {
+                    self.may_have_entered_tunnel(ip.source)
+                }
                 Transport::Udp { .. } => Packed::of(ip)
                     .is_some_and(|own| self.flows.find_packed(&own.inverse(), self.now).is_some()),
                 Transport::Icmp { .. } | Transport::Other => true,
@@ -262,6 +264,25 @@ impl<'t> Stage<'t> {
     #[inline]
     fn is_tunnelled_host(&self, source: IpAddr) -> bool {
         self.client.is_none() && self.tables.is_other_host(source)
+    }
+
+    /// Whether the packet's connection may have begun in plaintext, before its host had Weft's rules.
+    #[inline]
+    fn may_have_entered_tunnel(&self, source: IpAddr) -> bool {
+        self.tables.requires_encryption() && self.is_tunnelled_host(source)
+    }
+
+    /// Removes the flow that would keep sending the replies to `tuple` beside the tunnel. The client's own
+    /// node translates its connection now.
+    fn end_plaintext_flow(&self, tuple: &Tuple) {
+        let reply = self.flows.find(&tuple.inverse(), self.now);
+        if let Some(reply) = reply.filter(|hit| {
+            hit.direction == Direction::Reply
+                && hit.service != VIA_HOST
+                && is_for_host(self.tables, hit)
+        }) {
+            self.flows.remove(&reply);
+        }
     }
 
     /// A quick check that the packet can use its flow without revalidation.
@@ -319,6 +340,11 @@ impl<'t> Stage<'t> {
 
     fn serve_tuple(&self, frame: &Frame, ip: &Ip, tuple: Tuple, found: Option<Hit>) -> Served {
         let mark = flows::mark(frame, ip);
+        let continues = tuple.protocol != FlowProtocol::Udp && !flows::opens(tuple.protocol, mark);
+        if found.is_none() && continues && self.may_have_entered_tunnel(ip.source) {
+            self.end_plaintext_flow(&tuple);
+        }
+
         let former = found.map(|hit| hit.to());
         let found = found.filter(|hit| {
             let has_changed_path = self.has_changed_path(hit, ip);
@@ -512,6 +538,12 @@ impl<'t> Stage<'t> {
             Decision::Pass => return Ok(None),
             Decision::Refuse(refusal) => return Err(refused(&refusal)),
             Decision::HandOn => (HANDED_ON, tuple.destination),
+            Decision::Choose(_)
+                if class == Class::Outside
+                    && self.tables.is_unprepared_host(client, tuple.destination, may_be_first) =>
+            {
+                return Err(drop(Reason::Awaited));
+            }
             Decision::Choose(choice) => {
                 (choice.service.id(), self.choose(&choice, tuple).map_err(drop)?)
             }
@@ -739,7 +771,7 @@ fn is_direct(service: u64) -> bool {
     matches!(service, APART | VIA_HOST | BESIDE_TUNNEL)
 }
 
-fn target_of(tuple: &Tuple) -> Target {
+pub(super) fn target_of(tuple: &Tuple) -> Target {
     let (address, port) = tuple.destination;
     Target { address, port: tuple.protocol.service().map(|protocol| (protocol, port)) }
 }

@@ -9,8 +9,8 @@ use foldhash::fast::RandomState;
 use ipnetwork::IpNetwork;
 
 use super::{
-    Awaited, Gate, LinkLocal, Masquerade, Node, Peer, Port, PortEntry, PortKind, ROUTER_V4,
-    ROUTER_V6, Route, Stamp, Tables,
+    Awaited, Gate, LinkLocal, Masquerade, Node, Peer, Port, PortEntry, PortKind, Precautions,
+    ROUTER_V4, ROUTER_V6, Route, Stamp, Tables,
 };
 use crate::ix::{NodeIx, PortIx};
 use crate::policy::{Enforcement, Established, PolicyTable};
@@ -47,6 +47,7 @@ impl TablesBuilder {
             public_address: None,
             is_behind_nat: false,
             withheld_hosts: BTreeSet::new(),
+            precautions: Precautions::default(),
             guests: Vec::new(),
             routed_prefixes: Vec::new(),
             linked: Vec::new(),

@@ -63,7 +63,7 @@ impl Tables {
     }
 
     /// Names the hosts that are among the builder's ranges only so that pods cannot reach them. They
-    /// still get the replies of Services, like any external client.
+    /// still get the replies of Services.
     #[must_use]
     pub fn with_withheld_hosts(mut self, addresses: BTreeSet<IpAddr>) -> Self {
         self.withheld_hosts = addresses;

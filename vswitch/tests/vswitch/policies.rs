@@ -24,7 +24,7 @@ use vswitch::service::{
     Algorithm, Endpoint, EndpointState, Family, Frontend, Protocol, ServicePort,
     ServiceTableBuilder, TrafficPolicy,
 };
-use vswitch::tables::{Masquerade, Tables};
+use vswitch::tables::{Masquerade, Precautions, Tables};
 use vswitch::verdict::{Egress, Reason};
 use vswitch::wire::checksum;
 
@@ -533,8 +533,36 @@ fn service_traffic_is_evaluated_on_real_client_and_endpoint() {
     let mut near = of(B, policies(1, ingress_of(B, isolated(vec![]))));
     assert_eq!(tcp(&mut near, (OTHER_SWITCH, 4000), (B, 8080), SYN), None);
     assert_eq!(tcp(&mut near, (OTHER_GATEWAY, 4000), (B, 8080), SYN), INGRESS);
+    assert_eq!(
+        tcp(&mut near, (OTHER_SWITCH, 4001), (NODE, 8443), SYN),
+        INGRESS,
+        "it has not seen the pod"
+    );
     let forged = tcp_bytes((OTHER_SWITCH, 4000), (B, 8080), SYN);
     assert_eq!(near.reason_for(Ingress::Node(OTHER_PEER), &forged).0, Some(Reason::VxlanSource));
+}
+
+#[test]
+fn audit_mode_does_not_open_the_pods_of_a_stricter_node() {
+    let audited = |address: &str, subject: &mut Subject| {
+        subject.audit = true;
+        ingress_of(REMOTE, isolated(vec![]))(address, subject);
+    };
+    let verdict = |precautions| {
+        let tables = tables_of(policies(1, audited), Established::Recheck, &[REMOTE]);
+        tcp(
+            &mut Bench::with_tables(tables.with_precautions(precautions)),
+            (EXTERNAL, 4000),
+            (NODE, 30080),
+            SYN,
+        )
+    };
+
+    assert_eq!(verdict(Precautions::default()), None);
+    assert_eq!(
+        verdict(Precautions { stricter: [PEER_VTEP].into(), ..Precautions::default() }),
+        INGRESS
+    );
 }
 
 #[test]

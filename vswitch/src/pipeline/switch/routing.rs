@@ -1,10 +1,11 @@
 //! The route stage, and the properties of the egress that it selects.
 
 use super::sender::{Sender, is_martian};
+use crate::flows::{Hit, Tuple};
 use crate::frame::{Frame, GsoKind};
 use crate::mac::Mac;
 use crate::pipeline::icmp_error::Error;
-use crate::pipeline::service::Translated;
+use crate::pipeline::service::{Translated, target_of};
 use crate::port::PortIx;
 use crate::tables::{Awaited, Gate, Port, PortKind, Route, Tables};
 use crate::verdict::{Egress, Reason};
@@ -86,6 +87,10 @@ pub(super) fn waits_for_node(
     ip: &Ip,
     translated: Option<&Translated>,
 ) -> bool {
+    if tables.guards_absent_nodes() && sender.is_pod() && evades_policies(tables, ip, translated) {
+        return true;
+    }
+
     let is_tcp = matches!(ip.transport, Transport::Tcp { .. });
     match translated {
         None => {
@@ -100,6 +105,16 @@ pub(super) fn waits_for_node(
                 && !translated.is_for_host(tables)
         }
     }
+}
+
+/// Whether a pod's packet would reach another pod through an absent node, which would see only the SNAT address.
+#[cold]
+fn evades_policies(tables: &Tables, ip: &Ip, translated: Option<&Translated>) -> bool {
+    let request = match translated {
+        None => Tuple::of(ip),
+        Some(translated) => translated.hit().filter(|_| translated.is_original()).map(Hit::to),
+    };
+    request.is_some_and(|request| tables.is_frontend_of_absent_node(target_of(&request)))
 }
 
 fn route_unassigned(tables: &Tables) -> RouteResult {

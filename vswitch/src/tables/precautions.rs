@@ -1,0 +1,112 @@
+//! The traffic that is held back because the nodes' views may differ.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+use std::ops::RangeInclusive;
+
+use super::{Gate, Route, Tables};
+use crate::mac::Mac;
+use crate::policy::Enforcement;
+use crate::service::{Family, Target};
+
+/// See the module documentation. The default holds nothing back.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Precautions {
+    /// The local pods that have a predecessor's address, each with the VTEP addresses of the nodes that may
+    /// still apply the predecessor's policies.
+    pub reused: BTreeMap<IpAddr, BTreeSet<Mac>>,
+    /// The addresses of the nodes without a tunnel, each with its host ports. Pods must not reach those or its
+    /// NodePorts, because SNAT would hide them from the policies. The same holds for a Service's former
+    /// address, which another node may still serve.
+    pub absent: BTreeMap<IpAddr, Vec<PortRange>>,
+    /// The frontends that other hosts may not know yet. `None` unless encryption is required.
+    pub new_frontends: Option<NewFrontends>,
+    /// The VTEP addresses of the nodes that enforce some policies which this one only audits.
+    pub stricter: BTreeSet<Mac>,
+}
+
+/// Consecutive ports.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct PortRange {
+    /// Their IP protocol number.
+    pub protocol: u8,
+    /// Their numbers.
+    pub ports: RangeInclusive<u16>,
+}
+
+/// The ports and the addresses that this node has just begun to serve.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct NewFrontends {
+    /// The ports, on any address.
+    pub ports: BTreeSet<u16>,
+    /// The addresses, with any port.
+    pub addresses: BTreeSet<IpAddr>,
+}
+
+impl Tables {
+    /// Sets the precautions.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_precautions(mut self, precautions: Precautions) -> Self {
+        let is_enforcing = self.policies.enforcement() != Enforcement::Off;
+        for port in self.ports.iter_mut().flatten().filter(|_| is_enforcing) {
+            if port.entry.addresses.iter().any(|address| precautions.reused.contains_key(address)) {
+                port.gate = port.gate.and(Gate::JUDGED);
+            }
+        }
+
+        self.precautions = precautions;
+        self
+    }
+
+    /// Whether the node of `peer` may take the local `pod` for its predecessor.
+    pub(crate) fn is_mistaken(&self, pod: IpAddr, peer: IpAddr) -> bool {
+        self.precautions.reused.get(&pod).is_some_and(|nodes| self.is_on_any(peer, nodes))
+    }
+
+    pub(crate) fn is_on_stricter_node(&self, pod: IpAddr) -> bool {
+        self.is_on_any(pod, &self.precautions.stricter)
+    }
+
+    fn is_on_any(&self, address: IpAddr, nodes: &BTreeSet<Mac>) -> bool {
+        let Route::Node(node) = self.route(address) else { return false };
+        self.peer(node).is_some_and(|node| nodes.contains(&node.vtep_mac))
+    }
+
+    #[inline]
+    pub(crate) fn guards_absent_nodes(&self) -> bool {
+        !self.precautions.absent.is_empty()
+    }
+
+    /// Whether `target` is a NodePort or a host port of a node without a tunnel.
+    pub(crate) fn is_frontend_of_absent_node(&self, target: Target) -> bool {
+        let Some(host_ports) = self.precautions.absent.get(&target.address) else { return false };
+        let Some((protocol, port)) = target.port else { return false };
+
+        let has_port =
+            |range: &PortRange| range.protocol == protocol.number() && range.ports.contains(&port);
+        host_ports.iter().any(has_port)
+            || self.services.node_port(Family::of(target.address), port, protocol).is_some()
+    }
+
+    #[inline]
+    pub(crate) fn requires_encryption(&self) -> bool {
+        self.precautions.new_frontends.is_some()
+    }
+
+    /// Whether `client` is another node's host that would have used the tunnel, had it had its rules and known the
+    /// frontend. Unless its packet `may_be_first`, that connection has begun there.
+    pub(crate) fn is_unprepared_host(
+        &self,
+        client: IpAddr,
+        frontend: (IpAddr, u16),
+        may_be_first: bool,
+    ) -> bool {
+        let Some(new) = &self.precautions.new_frontends else { return false };
+        let (address, port) = frontend;
+
+        let is_new = new.addresses.contains(&address) || new.ports.contains(&port);
+        self.is_other_host(client)
+            && (is_new || !may_be_first || self.route(client) == Route::Nobody)
+    }
+}
