@@ -40,63 +40,6 @@
     - AddPod: {name: 2, node: 2, app: Web}
     - AddPod: {name: 2, node: 2, app: Db}
 
-- name: denied-holder-is-reachable-at-new-address
-  description: >-
-    A `Deny` rule for `nodes` misses a new address of the node that holds the pod's egress address, until gossip has
-    announced it. The tunnel carries these packets, so no MAC address gives it away.
-  symptoms: [DeniedArrival]
-  clients: [Pod]
-  targets: [Underlay, FloatingAddress, NodePort, HostPort]
-  needs: [Deny, Nodes, SetEgress]
-  during: [Renumber, MoveAddress]
-  scenario:
-    cluster: {nodes: 2, features: [Egress], focus: FloatingAddress}
-    setup:
-    - AddPod: {name: 2, node: 2, app: Web}
-    steps:
-    - SetEgress: {app: Web, holder: 1}
-    - Settle
-    - SetPolicy: [Admin, {direction: Egress, action: Deny, peer: Nodes}]
-    - Settle
-    - MoveAddress: 1
-
-- name: denied-pod-is-reachable-at-port-of-absent-node
-  description: >-
-    While gossip does not list a node as alive, its host ports and NodePorts count as external, and get SNAT. A pod
-    then reaches a denied pod there.
-  symptoms: [DeniedArrival]
-  clients: [Pod]
-  targets: [HostPort, NodePort]
-  needs: [SetPolicy]
-  during: [Daemon, Reboot, Outage, ToggleMtu, Renumber]
-  scenario:
-    cluster: {nodes: 2, features: [], focus: HostPort}
-    setup:
-    - AddPod: {name: 1, node: 1, app: Web}
-    - AddPod: {name: 4, node: 2, app: Db}
-    - SetPolicy: [Admin, {direction: Egress, action: Deny, peer: {App: Web}}]
-    steps:
-    - Outage: {Unplug: 2}
-    - Wait: 6
-
-- name: first-policy-reverses-connections
-  description: >-
-    When a pod gets its first policy, Weft guesses which side has opened its older connections. A wrong guess
-    keeps a denied connection, or stops an allowed one.
-  symptoms: [DeniedArrival, BrokenConnection, Unreachable]
-  transports: [OpenTcp, OpenUdp]
-  during: [SetPolicy, Relabel]
-  scenario:
-    cluster: {nodes: 2, features: [DualStack]}
-    setup:
-    - AddPod: {name: 4, node: 1, app: Web}
-    - AddPod: {name: 3, node: 2, app: Db}
-    steps:
-    - Outage: Degrade
-    - Wait: 1
-    - SetPolicy: [First, {subject: Web, direction: Egress, action: Accept, peer: {App: Web}}]
-    - Wait: 1
-
 - name: denied-flow-blocks-allowed-peer
   description: >-
     After an egress policy has ended a pod's UDP flow, its peer's datagrams still count as replies. They are
@@ -147,23 +90,6 @@
     - Outage: Degrade
     - Diagnose
 
-- name: reused-address-inherits-access
-  description: >-
-    A new pod has the access and the Service traffic of the pod that had its address, on every node that has not
-    heard of the change, such as one whose daemon is down.
-  symptoms: [DeniedArrival, WrongServer]
-  needs: [StickyAddresses]
-  during: [AddPod]
-  scenario:
-    cluster: {nodes: 2, features: [FastPath, StickyAddresses], focus: Pod}
-    setup:
-    - AddPod: {name: 3, node: 1, app: Db}
-    - AddPod: {name: 4, node: 2, app: Db}
-    - SetPolicy: [First, {subject: Db, direction: Ingress, action: Accept, peer: {App: Db}}]
-    steps:
-    - Daemon: [2, Stop]
-    - AddPod: {name: 3, node: 1, app: Web}
-
 - name: stalled-watch-is-not-reported
   description: >-
     While a connection to the API server delivers nothing, new pods and endpoints do not work, and `weft status`
@@ -180,32 +106,32 @@
     - AddPod: {name: 4, node: 2, app: Db}
     - Diagnose
 
-- name: plaintext-from-unprepared-host
+- name: idle-udp-flow-reaches-former-endpoint
   description: >-
-    With `require`, a host's own requests and replies for pods and Services leave in plaintext after a boot until its
-    daemon has run, and after damage to the host until that is repaired.
-  symptoms: [Plaintext]
-  needs: [RequireEncryption]
-  during: [Reboot, Damage]
+    For 5 s after a restart, a saved UDP flow keeps an endpoint on another node, even if that had left the Service
+    while the flow was idle. Policies still apply.
+  symptoms: [WrongServer]
+  clients: [External]
+  targets: [LoadBalancer]
+  transports: [OpenUdp]
+  during: [Daemon]
+  lasts: true
+  is_rare: true
   scenario:
-    cluster: {nodes: 2, features: [RequireEncryption], focus: Pod}
+    cluster: {nodes: 3, features: [], focus: LoadBalancer}
     setup:
-    - AddPod: {name: 3, node: 1, app: Db}
+    - AddPod: {name: 1, node: 1, app: Web}
+    - AddPod: {name: 2, node: 2, app: Db}
+    - AddPod: {name: 3, node: 3, app: Db}
+    - AddPod: {name: 4, node: 1, app: Db}
+    - SetBackend: [1, {Pods: Web}]
+    - SetService: [1, {exposure: {LoadBalancer: Second}, is_local: false}]
+    - SetBackend: [2, {Pods: Db}]
+    - SetService: [2, {exposure: {LoadBalancer: First}, is_local: false}]
     steps:
-    - Damage: [2, DeleteRoutes]
-    - Damage: [2, FlushRuleset]
-
-- name: plaintext-from-host-to-node-port
-  description: >-
-    With `require`, a host's own packets for another node's NodePorts, host ports and LoadBalancer IPs are plaintext
-    until its daemon has started and has heard of the port.
-  symptoms: [Plaintext]
-  clients: [Node]
-  targets: [NodePort, HostPort, LoadBalancer]
-  needs: [RequireEncryption]
-  scenario:
-    cluster: {nodes: 2, features: [RequireEncryption]}
-    setup:
-    - AddPod: {name: 2, node: 1, app: Db}
-    steps:
-    - Reboot: 2
+    - Daemon: [2, Kill]
+    - Settle
+    - SetBackend: [2, {Pods: Web}]
+    - Settle
+    - Daemon: [2, Stop]
+    - Daemon: [1, Crash]

@@ -328,3 +328,112 @@ isolated-pod-follows-address-of-its-node:
   - MoveAddress: 2
   steps:
   - MoveAddress: 3
+
+# The holder of an egress address delivered relayed packets to its new address, which a rule for `nodes` denied.
+denied-holder-is-reachable-at-new-address:
+  cluster: {nodes: 2, features: [Egress], focus: FloatingAddress}
+  setup:
+  - AddPod: {name: 2, node: 2, app: Web}
+  steps:
+  - SetEgress: {app: Web, holder: 1}
+  - Settle
+  - SetPolicy: [Admin, {direction: Egress, action: Deny, peer: Nodes}]
+  - Settle
+  - MoveAddress: 1
+
+# SNAT hid a denied pod from the host ports of a node that gossip had lost.
+denied-pod-is-reachable-at-port-of-absent-node:
+  cluster: {nodes: 2, features: [], focus: HostPort}
+  setup:
+  - AddPod: {name: 1, node: 1, app: Web}
+  - AddPod: {name: 4, node: 2, app: Db}
+  - SetPolicy: [Admin, {direction: Egress, action: Deny, peer: {App: Web}}]
+  steps:
+  - Outage: {Unplug: 2}
+  - Wait: 6
+
+# After a first policy, a late reply counted as the start of its UDP flow.
+first-policy-reverses-connections:
+  cluster: {nodes: 2, features: [DualStack]}
+  setup:
+  - AddPod: {name: 4, node: 1, app: Web}
+  - AddPod: {name: 3, node: 2, app: Db}
+  steps:
+  - Outage: Degrade
+  - Wait: 1
+  - SetPolicy: [First, {subject: Web, direction: Egress, action: Accept, peer: {App: Web}}]
+  - Wait: 1
+
+# A node without a daemon applied a former pod's policies to its successor.
+reused-address-inherits-access:
+  cluster: {nodes: 2, features: [FastPath, StickyAddresses], focus: Pod}
+  setup:
+  - AddPod: {name: 3, node: 1, app: Db}
+  - AddPod: {name: 4, node: 2, app: Db}
+  - SetPolicy: [First, {subject: Db, direction: Ingress, action: Accept, peer: {App: Db}}]
+  steps:
+  - Daemon: [2, Stop]
+  - AddPod: {name: 3, node: 1, app: Web}
+
+# A node remembered only a former address of one peer, so that the cluster split after two restarts.
+restart-after-renumbering:
+  cluster: {nodes: 3, features: [], focus: ClusterIp}
+  setup:
+  - AddPod: {name: 2, node: 2, app: Web}
+  - AddPod: {name: 3, node: 3, app: Web}
+  - AddPod: {name: 4, node: 1, app: Db}
+  - SetService: [2, {exposure: {LoadBalancer: Second}, is_local: false}]
+  - SetPolicy: [Baseline, {subject: Web, direction: Ingress, action: Deny, peer: {App: Web}, protocol: Tcp}]
+  steps:
+  - Renumber: 2
+  - Settle
+  - Renumber: 2
+  - Renumber: 2
+  - Settle
+  - Daemon: [3, Restart]
+  - Daemon: [1, Restart]
+
+# A node that was cut off took its silent peers for informed about a reused address.
+reused-address-in-partition:
+  cluster: {nodes: 3, features: [RequireEncryption, Nat, StickyAddresses], focus: Pod}
+  setup:
+  - AddPod: {name: 2, node: 2, app: Db}
+  - AddPod: {name: 3, node: 3, app: Web}
+  - SetPolicy: [First, {direction: Ingress, action: Accept, peer: {App: Web}}]
+  steps:
+  - Outage: {Partition: 3}
+  - AddPod: {name: 3, node: 3, app: Db}
+  - Wait: 14
+
+# SNAT hid a denied pod from a node that still served a removed LoadBalancer IP.
+denied-pod-at-removed-load-balancer:
+  cluster: {nodes: 3, features: [], focus: LoadBalancer}
+  setup:
+  - AddPod: {name: 1, node: 1, app: Db}
+  - AddPod: {name: 3, node: 2, app: Web}
+  - AddPod: {name: 4, node: 3, app: Db}
+  - SetBackend: [1, {Pods: Web}]
+  - SetBackend: [2, {Pods: Web}]
+  - SetService: [2, {exposure: {LoadBalancer: First}, is_local: false}]
+  - SetPolicy: [Baseline, {subject: Web, direction: Ingress, action: Deny, peer: {App: Web}}]
+  steps:
+  - AddPod: {name: 1, node: 1, app: Web}
+  - Settle
+  - SetService: [2, {exposure: ClusterIp, is_local: false}]
+
+# A booting host opened a connection in plaintext, and its replies stayed so after the daemon had started.
+replies-after-quick-reboot:
+  cluster: {nodes: 3, features: [RequireEncryption, SecondNetwork]}
+  setup:
+  - AddPod: {name: 1, node: 1, app: Db}
+  - AddPod: {name: 3, node: 3, app: Web}
+  - AddPod: {name: 4, node: 1, app: Web}
+  - SetBackend: [1, {Pods: Web}]
+  - SetService: [1, {exposure: NodePort, is_local: false}]
+  - SetBackend: [2, {Host: 2}]
+  - SetService: [2, {exposure: NodePort, is_local: false}]
+  - SetPolicy: [Baseline, {subject: Db, direction: Ingress, action: Deny, peer: {App: Web}}]
+  steps:
+  - Wait: 1
+  - Settle
+  - Reboot: 2

@@ -24,15 +24,17 @@ pub(crate) fn stays_eligible(route: Route, server: Host, rounds: &[Round]) -> bo
     is_endpoint && (is_local || !(may_seem_failed || may_be_alone(route.client, rounds)))
 }
 
-/// Whether the client's node has forgotten its peers while its seed was down.
+/// Whether the client's node has forgotten its peers while its seed was down or had another address.
 fn may_be_alone(client: Host, rounds: &[Round]) -> bool {
     let Some(node) = client.node() else { return false };
     let seed = if node == Node::FIRST { Node(2) } else { Node::FIRST };
 
     rounds.iter().any(|round| {
         let has = |node, event| round.operations.contains(&Operation::Daemon(node, event));
-        has(node, DaemonEvent::LoseFile(StateFile::Gossip))
-            && (has(seed, DaemonEvent::Stop) || has(seed, DaemonEvent::Kill))
+        let lacks_seed = has(seed, DaemonEvent::Stop)
+            || has(seed, DaemonEvent::Kill)
+            || round.beliefs[0].renumbered.contains(&seed);
+        has(node, DaemonEvent::LoseFile(StateFile::Gossip)) && lacks_seed
     })
 }
 

@@ -46,7 +46,9 @@ impl Arrival<'_> {
                 .into_iter()
                 .all(|end| !matches!(end, Host::Pod(id) if world.pod(id).is_none()))
         };
-        let may_leave = is_believed(&|world, route, server| {
+        // A Service may still lead to a former pod's address, but no policy may take one pod for another.
+        let route = self.route;
+        let may_leave = beliefs(rounds).any(|world| {
             // An open connection also keeps the node that translates it, so only its server counts.
             let is_allowed = match is_established {
                 true => world.allows_egress_to(route, server),
@@ -54,7 +56,7 @@ impl Arrival<'_> {
             };
             has_both_ends(world, route, server) && is_allowed
         });
-        let may_enter = is_believed(&|world, route, server| {
+        let may_enter = beliefs(rounds).any(|world| {
             has_both_ends(world, route, server)
                 && (world.allows_ingress(route, server) || world.allows_as_reply(route, server))
         });

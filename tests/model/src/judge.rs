@@ -14,7 +14,7 @@ use crate::operation::{Operation, Outage};
 use crate::round::{Round, beliefs};
 use crate::route::{Host, Route, Transport};
 use crate::survival::Connection;
-use crate::unannounced::may_be_unannounced;
+use crate::unannounced::{may_be_unannounced, may_get_snat, may_lack_rules};
 use crate::violation::{Source, Symptom, Violation};
 use crate::world::World;
 
@@ -237,8 +237,12 @@ impl Judge {
 
         let contradiction = fault_in(slice::from_ref(&self.latest));
         let violation = contradiction.as_ref().and_then(|_| fault_in(self.rounds_since(probe)));
-        let violation =
-            violation.filter(|_| !may_be_unannounced(probe.route, self.rounds_since(probe)));
+        let violation = violation.filter(|violation| {
+            let rounds = self.rounds_since(probe);
+            let is_hidden =
+                violation.symptom == Symptom::DeniedArrival && may_get_snat(probe.route, rounds);
+            !is_hidden && !may_be_unannounced(probe.route, rounds)
+        });
         let violation = violation.or_else(|| self.lost_affinity(probe, server));
         self.contradict(id, contradiction);
         self.report(violation);
@@ -255,8 +259,10 @@ impl Judge {
 
         let violation =
             Violation::on(route, Symptom::Plaintext, format!("it was readable {place}"));
-        let was_always_secret = beliefs(self.rounds_since(probe)).all(is_secret);
-        let is_exempt = !is_in_tunnel && may_be_unannounced(route, self.rounds_since(probe));
+        let rounds = self.rounds_since(probe);
+        let was_always_secret = beliefs(rounds).all(is_secret);
+        let is_exempt =
+            !is_in_tunnel && (may_be_unannounced(route, rounds) || may_lack_rules(route, rounds));
         self.report((was_always_secret && !is_exempt).then(|| violation.clone()));
         self.contradict(id, Some(violation));
     }

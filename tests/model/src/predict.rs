@@ -79,14 +79,15 @@ impl World {
 
     /// Whether a new connection has to work, whichever endpoint it gets.
     pub(crate) fn must_connect(&self, route: Route) -> bool {
-        // Kubernetes does not say whether policies see a host's address, or that of the node that forwards.
+        let endpoints = self.endpoints(route);
+        !endpoints.is_empty() && endpoints.iter().all(|server| self.must_allow(route, *server))
+    }
+
+    /// Kubernetes does not say whether policies see a host's address, or that of the node that forwards.
+    pub(crate) fn must_allow(&self, route: Route, server: Host) -> bool {
         let forwarder = route.target.entry_node().filter(|_| route.client.kind() == HostKind::Node);
         let forwarded = Route { client: forwarder.map_or(route.client, Host::Node), ..route };
-        let is_allowed =
-            |server: &Host| self.allows(route, *server) && self.allows_ingress(forwarded, *server);
-
-        let endpoints = self.endpoints(route);
-        !endpoints.is_empty() && endpoints.iter().all(is_allowed)
+        self.allows(route, server) && self.allows_ingress(forwarded, server)
     }
 
     pub(crate) fn allows(&self, route: Route, server: Host) -> bool {

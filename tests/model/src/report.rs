@@ -37,6 +37,8 @@ pub struct Explanation {
     pub is_forwarded: bool,
     /// The eligible endpoints, before policies.
     pub endpoints: BTreeSet<Host>,
+    /// The node that it names as the destination.
+    pub node: Option<Node>,
     pub reason: String,
 }
 
@@ -140,8 +142,12 @@ impl World {
         let has_right_endpoints =
             !is_own_choice || explanation.endpoints == BTreeSet::from_iter(self.endpoints(route));
 
+        // The last release names no node for a further address.
+        let is_floating = route.target == Target::FloatingAddress && !self.has_release;
+        let has_right_node = !is_floating || explanation.node == self.floating;
+
         let detail = format!("{explanation:?}, but it may reach {allowed:?}");
-        (!has_right_verdict || !has_right_endpoints)
+        (!has_right_verdict || !has_right_endpoints || !has_right_node)
             .then(|| Violation::on(route, Symptom::WrongExplanation, detail))
     }
 

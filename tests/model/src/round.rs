@@ -32,19 +32,20 @@ impl Round {
         }
     }
 
-    /// Returns the host, and the former pods that a node may briefly take it for, because they had its address.
+    /// Whether nothing but the configuration changes.
+    pub(crate) fn is_undisturbed(&self) -> bool {
+        self.operations.iter().all(|operation| {
+            operation.is_configuration()
+                || matches!(operation, Operation::Wait(_) | Operation::Settle)
+        })
+    }
+
+    /// Returns the host, and the former pods that had its address.
     pub(crate) fn identities(&self, host: Host) -> Vec<Host> {
         let mut identities = vec![host];
         let Host::Pod(id) = host else { return identities };
 
-        // An outage or a restart is no excuse: a node that cannot know an identity must deny.
-        let is_sticky = self.beliefs[0].cluster.has(Feature::StickyAddresses);
-        let is_undisturbed = self.operations.iter().all(|operation| {
-            operation.is_configuration()
-                || matches!(operation, Operation::Wait(_) | Operation::Settle)
-        });
-
-        if is_sticky && is_undisturbed {
+        if self.beliefs[0].cluster.has(Feature::StickyAddresses) {
             let namesakes = self.beliefs.iter().filter_map(|world| world.pods.get(&id.name));
             let neighbors = namesakes.filter(|pod| pod.id.node == id.node);
             identities.extend(neighbors.map(|pod| Host::Pod(pod.id)));

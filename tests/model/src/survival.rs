@@ -64,7 +64,7 @@ impl Connection {
         exists(self.route.client)
             && exists(self.server)
             && has_frontend
-            && world.allows(self.route, self.server)
+            && world.must_allow(self.route, self.server)
     }
 
     fn ending_by(self, operation: Operation, settled: &World) -> Option<Ending> {

@@ -1,9 +1,8 @@
-//! The exemption for a node's new address, as other networks see it.
-//!
-//! Until gossip has announced it, nothing distinguishes it there from an external host's.
+//! The exemptions for what a sender cannot know: an address or a port that gossip has yet to announce, and
+//! anything on a host without Weft's rules.
 
 use crate::cluster::Node;
-use crate::objects::Backend;
+use crate::objects::{Backend, Protocol};
 use crate::operation::Operation;
 use crate::round::Round;
 use crate::route::{Host, Route, Target};
@@ -13,10 +12,46 @@ pub(crate) fn may_be_unannounced(route: Route, rounds: &[Round]) -> bool {
     let Host::Pod(client) = route.client else { return false };
 
     rounds.iter().any(|round| {
-        let is_renumbered = |operation: &Operation| {
-            matches!(operation, Operation::Renumber(node) if uses_address_of(route, *node, round))
+        !round.beliefs[0].cluster.is_public(client.node) && has_new_address(route, round)
+    })
+}
+
+/// Whether a pod may have taken a new NodePort, host port or LoadBalancer IP for a port of an external host.
+pub(crate) fn may_get_snat(route: Route, rounds: &[Round]) -> bool {
+    let is_forwarded = matches!(route.client, Host::Pod(_))
+        && route.target.entry_node().is_some_and(|node| Some(node) != route.client.node());
+
+    let is_unknown = |round: &Round| {
+        let is_new = round.beliefs[0].endpoints(route).is_empty();
+        has_new_address(route, round) || (is_new && !round.is_undisturbed())
+    };
+    let is_new_balancer = |round: &Round| {
+        matches!((route.client, route.target), (Host::Pod(_), Target::LoadBalancer(..)))
+            && round.beliefs[0].service_at(route.target).is_none()
+    };
+    rounds.iter().any(|round| (is_forwarded && is_unknown(round)) || is_new_balancer(round))
+}
+
+/// Whether a host may have sent its own packet without the rule that encrypts it.
+pub(crate) fn may_lack_rules(route: Route, rounds: &[Round]) -> bool {
+    rounds.iter().any(|round| {
+        let is_client = |node| route.client == Host::Node(node);
+        let is_server =
+            |node| round.beliefs.iter().any(|world| world.endpoints(route).contains(&Host::Node(node)));
+        let removes_rules = |operation: &Operation| {
+            matches!(*operation, Operation::Reboot(node) if is_client(node))
+                || matches!(*operation, Operation::Damage(node, _) if is_client(node) || is_server(node))
         };
-        !round.beliefs[0].cluster.is_public(client.node) && round.operations.iter().any(is_renumbered)
+
+        // The other node accepts no such connection, so only a datagram has a payload.
+        let is_datagram = matches!(route.client, Host::Node(_)) && route.transport.protocol() == Protocol::Udp;
+        round.operations.iter().any(removes_rules) || (is_datagram && has_new_address(route, round))
+    })
+}
+
+fn has_new_address(route: Route, round: &Round) -> bool {
+    round.operations.iter().any(|operation| {
+        matches!(operation, Operation::Renumber(node) if uses_address_of(route, *node, round))
     })
 }
 
@@ -32,8 +67,15 @@ fn uses_address_of(route: Route, node: Node, round: &Round) -> bool {
 #[cfg(test)]
 mod tests {
     #[test]
-    fn the_manual_states_the_exemption() {
+    fn the_manual_states_each_exemption() {
         let limits = include_str!("../../../docs/limits.md");
-        assert!(limits.contains("Behind a router, a node's new address counts as external"));
+        for words in [
+            "Behind a router, a node's new address counts as external",
+            "Until a pod's node has heard of a new",
+            "Weft cannot encrypt a host's own packets without its rules",
+            "A node that has not heard of a pod's removal",
+        ] {
+            assert!(limits.contains(words), "docs/limits.md lacks: {words}");
+        }
     }
 }

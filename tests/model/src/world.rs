@@ -24,6 +24,8 @@ pub struct World {
     pub floating: Option<Node>,
     /// The nodes whose link has the smaller MTU.
     pub narrow: BTreeSet<Node>,
+    /// The nodes that no longer have the address in the others' `seeds`.
+    pub(crate) renumbered: BTreeSet<Node>,
 
     /// Whether some nodes begin with the last release.
     pub(crate) has_release: bool,
@@ -50,6 +52,7 @@ impl World {
             was_ever_linked: false,
             floating: None,
             narrow: BTreeSet::new(),
+            renumbered: BTreeSet::new(),
             has_release: false,
             outages: BTreeSet::new(),
             stopped: BTreeSet::new(),
@@ -199,6 +202,11 @@ impl World {
                     self.narrow.insert(node);
                 }
             }
+            Operation::Renumber(node) => {
+                if !self.renumbered.remove(&node) {
+                    self.renumbered.insert(node);
+                }
+            }
             Operation::MoveAddress(node) => self.floating = Some(node),
 
             Operation::Outage(outage) => {
@@ -217,7 +225,6 @@ impl World {
             }
             Operation::Damage(..)
             | Operation::Adjust(..)
-            | Operation::Renumber(_)
             | Operation::ResetNat(_)
             | Operation::Wait(_)
             | Operation::Diagnose => {}

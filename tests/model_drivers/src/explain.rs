@@ -57,7 +57,9 @@ fn explanation(explained: Explained, world: &World, addresses: &Addresses) -> Re
     }
 
     let is_forwarded = explained.answer.verdict == Verdict::Forward;
-    Ok(Explanation { is_forwarded, endpoints, reason: explained.answer.reason })
+    let node =
+        world.cluster.nodes().find(|node| explained.details.to.contains(&format!("node {node},")));
+    Ok(Explanation { is_forwarded, endpoints, node, reason: explained.answer.reason })
 }
 
 /// Of several pods that have had the address, returns only the running one.

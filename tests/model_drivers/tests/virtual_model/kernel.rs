@@ -115,7 +115,8 @@ impl Kernel {
             return Some((Exit::Switch, packet));
         }
         if self.is_local(to) {
-            return Some((Exit::Socket, packet));
+            let is_dropped = origin == Origin::Switch && self.is_for_new_address(&packet);
+            return (!is_dropped).then_some((Exit::Socket, packet));
         }
         if self.is_routed_to_switch(to) || (origin == Origin::Socket && self.is_detoured(&packet)) {
             return Some((Exit::Switch, packet));
@@ -152,6 +153,16 @@ impl Kernel {
         }
 
         (!covers(&table.ranges, from)).then_some(packet)
+    }
+
+    /// Whether another node's pod with an egress address sends to an address that may not be announced.
+    fn is_for_new_address(&self, packet: &Packet) -> bool {
+        let Some(table) = &self.table else { return false };
+        let from = packet.from.ip();
+
+        table.announced.as_ref().is_some_and(|announced| !announced.contains(&packet.to.ip()))
+            && !covers(&table.subnets, from)
+            && self.egress.pods().any(|pod| pod == from)
     }
 
     fn is_local(&self, address: IpAddr) -> bool {

@@ -36,13 +36,9 @@ use crate::simulation::Simulation;
 const FIXED_SEEDS: u64 = 40;
 const FIXED_ROUNDS: usize = 3;
 
-/// The known failures that need fragments, delayed packets, or a pod that greets its client.
-const NOT_SIMULATED: [&str; 4] = [
-    "reordered-fragments-are-dropped",
-    "first-policy-reverses-connections",
-    "denied-flow-blocks-allowed-peer",
-    "udp-flow-reaches-new-owner-of-host-port",
-];
+/// The known failures that need fragments, or a pod that greets its client.
+const NOT_SIMULATED: [&str; 2] =
+    ["reordered-fragments-are-dropped", "denied-flow-blocks-allowed-peer"];
 
 fn main() -> ExitCode {
     // Each test uses all CPUs.
