@@ -37,7 +37,9 @@ use crate::suggest::nearest;
 
 /// Builds the substitute for a rejected object. Returns `None` if policies do not depend on it.
 pub(super) fn closed(kind: ObjectKind, node: &Node, origin: Origin) -> Option<Accepted> {
-    if !kind.is_policy() && kind != ObjectKind::Namespace {
+    // An API server accepts no invalid label.
+    let is_namespace_file = kind == ObjectKind::Namespace && origin == Origin::File;
+    if !kind.is_policy() && !is_namespace_file {
         return None;
     }
     // The errors were already reported when the policy was validated.
