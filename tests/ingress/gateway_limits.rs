@@ -29,8 +29,18 @@ fn the_address_with_the_most_udp_sessions_loses_one_at_the_limit() {
         };
         let modest = session_of(("198.19.0.1", 10_000)).await;
         let mut ports = (10_000..).filter(|port| *port != SITE.port(0));
+        let mut sessions = vec![modest];
+        let mut refreshed = Instant::now();
         for port in ports.by_ref().take(9_999) {
-            session_of(("198.19.0.2", port)).await;
+            sessions.push(session_of(("198.19.0.2", port)).await);
+
+            // On a busy machine, the first sessions would expire before the last one opens.
+            if refreshed.elapsed().as_secs() >= 20 {
+                refreshed = Instant::now();
+                for session in &sessions {
+                    server.send_to(b"b", session).await.unwrap();
+                }
+            }
         }
         assert_eq!(failures("udp_session_limit").await, 0);
         session_of(("198.19.0.2", ports.next().unwrap())).await;
