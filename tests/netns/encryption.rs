@@ -466,12 +466,7 @@ fn a_host_that_has_booted_gets_no_plaintext_connection_unless_it_is_external() {
     }
     wait_for_problem(&lab, "n1", "`external` under [encryption]");
 
-    let config = lab.config_file("n1");
-    let text = fs::read_to_string(&config).unwrap();
-    fs::write(config, text.replace(REQUIRE, &format!("{REQUIRE}external = ['192.168.77.2/32']\n")))
-        .unwrap();
-    lab.stop("n1").unwrap();
-    lab.start("n1").unwrap();
+    lab.restart_with("n1", &format!("{settings}external = ['192.168.77.2/32']\n")).unwrap();
     within(PATIENCE, || tcp(&n2, node_port));
     lab.finish();
 }
