@@ -13,6 +13,7 @@ mod ranges;
 mod ready;
 mod snapshot;
 mod subnets;
+mod successors;
 
 use std::fs;
 use std::net::{IpAddr, SocketAddr, TcpListener};

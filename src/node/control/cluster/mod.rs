@@ -52,6 +52,7 @@ pub(super) struct ClusterView {
     source: SourceState,
     facts: Facts,
     successors: successors::Successors,
+    remote_successors: successors::RemoteSuccessors,
     isolation: Isolation,
     /// The addresses of nodes that the objects have.
     addresses: Arc<Addresses>,
@@ -89,6 +90,7 @@ impl ClusterView {
             source: SourceState::default(),
             facts: Facts::new(node, now),
             successors: successors::Successors::default(),
+            remote_successors: successors::RemoteSuccessors::default(),
             isolation: Isolation::default(),
             addresses: Arc::default(),
             dns_addresses: watch::Sender::new(compiled.service_tables.names().to_vec()),
@@ -103,14 +105,15 @@ impl ClusterView {
 
     /// Applies the pods that gossip advertises.
     pub(super) fn set_pod_map(&mut self, cx: &mut Context, pods: Arc<PodMap>) {
+        self.remote_successors.pods = Arc::clone(&pods);
         let changes = self.facts.set_pods(pods);
-        self.apply(cx, changes);
+        self.apply_gossip(cx, changes);
     }
 
     /// Applies the nodes that gossip advertises.
     pub(super) fn set_nodes(&mut self, cx: &mut Context, map: &SubnetMap) {
         let changes = self.facts.set_nodes(map);
-        self.apply(cx, changes);
+        self.apply_gossip(cx, changes);
         self.compiled.reserve_nodes(&self.shared.read(), map);
     }
 
@@ -159,6 +162,13 @@ impl ClusterView {
         }
     }
 
+    fn apply_gossip(&mut self, cx: &mut Context, mut changes: Vec<Change>) {
+        if let Some(conf::source::Objects::Kubernetes(objects)) = &self.source.objects {
+            self.remote_successors.withhold(objects, &self.shared.read(), &mut changes);
+        }
+        self.apply(cx, changes);
+    }
+
     fn apply(&mut self, cx: &mut Context, mut changes: Vec<Change>) {
         // With Kubernetes, a container has no Pod object, so any policy would block it entirely.
         if cx.config.objects.source == ObjectSource::Manifests {
@@ -177,6 +187,11 @@ impl ClusterView {
         underlay: Option<IpAddr>,
         addresses: &BTreeSet<IpAddr>,
     ) {
+        if let Some(conf::source::Objects::Kubernetes(objects)) = &self.source.objects {
+            let released = self.remote_successors.release(objects, &self.shared.read());
+            self.apply(cx, released);
+        }
+
         let delta = mem::take(&mut cx.dirty.objects);
         let shared = self.shared.clone();
         let state = &shared.read();

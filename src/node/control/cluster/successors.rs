@@ -1,20 +1,51 @@
-//! Local pods whose Pod object is still that of a predecessor with the same name.
+//! Pods whose Pod object is still that of a predecessor with the same name.
 //!
 //! The kubelet may attach a recreated pod before the watch delivers its object. The old labels must
 //! not apply to it, so it counts as unknown until then.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::mem;
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use conf::cluster::{ClusterState, Object};
+use conf::cluster::{Change, ClusterState, Object, ObjectName, PodFact};
 use conf::source::kubernetes::SharedObjects;
+use overlay::pods::PodMap;
+use plan::compile::pod_parts;
 
 /// The length of the UIDs that an API server assigns. A static pod has a shorter hash, which its
 /// mirror pod does not share.
 const UID_LEN: usize = 36;
 
+/// Whose Pod object has an attached pod's name.
+#[derive(Debug, PartialEq, Eq)]
+enum Owner {
+    ThePod,
+    Predecessor,
+    /// There is no object, or no UID to compare.
+    Unknown,
+}
+
+fn owner(
+    objects: &SharedObjects,
+    state: &ClusterState,
+    namespace: &str,
+    name: &str,
+    uid: &str,
+) -> Owner {
+    let view = state.pod(namespace, name).filter(|_| uid.len() == UID_LEN);
+    let Some(applied) = view.and_then(|view| view.manifest.as_ref()) else { return Owner::Unknown };
+
+    match objects.pod(&applied.id).filter(|(latest, _)| *latest == Object::Pod(Arc::clone(applied)))
+    {
+        Some((_, Some(own))) if own == uid => Owner::ThePod,
+        // The snapshot has no UIDs, and already omits the local pods that are newer than it.
+        Some((_, None)) => Owner::Unknown,
+        Some(_) | None => Owner::Predecessor,
+    }
+}
+
+/// Those of this node, which the switch holds back.
 #[derive(Debug, Default)]
 pub(super) struct Successors {
     /// The UIDs of the local pods whose own object has arrived.
@@ -39,17 +70,72 @@ impl Successors {
                 self.confirmed.insert(uid);
                 continue;
             }
-            let view = state.pod(namespace, name).filter(|_| uid.len() == UID_LEN);
-            let Some(applied) = view.and_then(|view| view.manifest.as_ref()) else { continue };
-            match objects
-                .pod(&applied.id)
-                .filter(|(latest, _)| *latest == Object::Pod(Arc::clone(applied)))
-            {
-                Some((_, Some(own))) if own == *uid => drop(self.confirmed.insert(own)),
-                // The snapshot has no UIDs, and already omits the pods that are newer than it.
-                Some((_, None)) => {}
-                Some(_) | None => self.waiting.extend(held.addresses()),
+            match owner(objects, state, namespace, name, uid) {
+                Owner::ThePod => drop(self.confirmed.insert(uid.clone())),
+                Owner::Predecessor => self.waiting.extend(held.addresses()),
+                Owner::Unknown => {}
             }
         }
     }
+}
+
+/// Those of other nodes, which are treated as if gossip had not announced them.
+#[derive(Debug, Default)]
+pub(super) struct RemoteSuccessors {
+    /// The source of their UIDs.
+    pub(super) pods: Arc<PodMap>,
+    /// By name and node.
+    withheld: BTreeMap<(ObjectName, Arc<str>), PodFact>,
+}
+
+impl RemoteSuccessors {
+    /// Turns the announcement of each such pod into a removal.
+    pub(super) fn withhold(
+        &mut self,
+        objects: &SharedObjects,
+        state: &ClusterState,
+        changes: &mut [Change],
+    ) {
+        for change in changes {
+            let (id, node) = match change {
+                Change::SetPod(PodFact { id, node, .. }) | Change::RemovePod { id, node } => {
+                    (id.clone(), Arc::clone(node))
+                }
+                Change::Set(_) | Change::Remove(_) | Change::SetNode(_) | Change::RemoveNode(_) => {
+                    continue;
+                }
+            };
+            let key = (id.clone(), Arc::clone(&node));
+            self.withheld.remove(&key);
+
+            if let Change::SetPod(fact) = change
+                && is_successor(&self.pods, objects, state, fact)
+            {
+                self.withheld.insert(key, fact.clone());
+                *change = Change::RemovePod { id, node };
+            }
+        }
+    }
+
+    /// Returns the announcements of the pods that no longer have to wait.
+    pub(super) fn release(&mut self, objects: &SharedObjects, state: &ClusterState) -> Vec<Change> {
+        let released =
+            self.withheld.extract_if(.., |_, fact| !is_successor(&self.pods, objects, state, fact));
+        released.map(|(_, fact)| Change::SetPod(fact)).collect()
+    }
+}
+
+fn is_successor(
+    pods: &PodMap,
+    objects: &SharedObjects,
+    state: &ClusterState,
+    fact: &PodFact,
+) -> bool {
+    let ObjectName { namespace, name } = &fact.id;
+    let mut namesakes =
+        pods.by_name(namespace, name).filter_map(|entry| pod_parts::whole(pods, entry));
+    let pod = namesakes.find(|pod| *pod.addresses == *fact.addresses);
+
+    let uid = pod.as_ref().and_then(|pod| pod.uid.as_deref());
+    uid.is_some_and(|uid| owner(objects, state, namespace, name, uid) == Owner::Predecessor)
 }

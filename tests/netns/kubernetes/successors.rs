@@ -1,0 +1,78 @@
+//! A pod that has the name of a deleted one, as a node with a lagging watch sees it.
+
+use serde_json::{Value, json};
+use weft::explain::{Query, Verdict};
+
+use super::Cluster;
+use crate::common::container::{Container, call};
+use crate::common::{eventually, require_labs};
+
+fn pod(name: &str, app: &str) -> Value {
+    json!({
+        "apiVersion": "v1", "kind": "Pod",
+        "metadata": {"name": name, "namespace": "default", "labels": {"app": app}},
+        "spec": {"containers": [{"name": "c", "image": "c"}]},
+    })
+}
+
+#[test]
+fn a_recreated_pod_on_another_node_does_not_inherit_labels() {
+    require_labs();
+    let mut cluster = Cluster::new("namesake", 2, "");
+    cluster.lab.add_nodes(2).unwrap();
+    let server = cluster.lab.add_pod_as("n1", "default", [].into()).unwrap();
+    let Cluster { lab, store, .. } = &cluster;
+    let admin = lab.admin("n1").unwrap();
+
+    let policy = json!({
+        "apiVersion": "networking.k8s.io/v1", "kind": "NetworkPolicy",
+        "metadata": {"name": "only-trusted", "namespace": "default"},
+        "spec": {"podSelector": {}, "ingress": [{"from": [{"podSelector": {"matchLabels": {"app": "trusted"}}}]}]},
+    });
+    store.set("pods", &pod(&server, "server"));
+    store.set("pods", &pod("client", "trusted"));
+    store.set("networkpolicies", &policy);
+    eventually("n1 has the objects", || {
+        let accepted = admin.objects().unwrap().accepted;
+        ["client", "only-trusted"].iter().all(|name| accepted.iter().any(|it| it.name == *name))
+    });
+
+    let container = Container::new(lab, "n2", "client");
+    let attach = |uid: &str| {
+        let mut add = container.command("ADD");
+        let arguments = format!("K8S_POD_NAMESPACE=default;K8S_POD_NAME=client;K8S_POD_UID={uid}");
+        add.env("CNI_ARGS", arguments);
+        call(add, &container.config()).unwrap();
+
+        eventually("n1 has heard of the pod", || {
+            admin.map_pods().unwrap().iter().any(|pod| pod.uid.as_deref() == Some(uid))
+        });
+        lab.admin("n2").unwrap().pods().unwrap()[0].addresses[0].to_string()
+    };
+    let explain = |from: &str| {
+        admin.explain(&Query {
+            from: from.to_owned(),
+            to: format!("default/{server}"),
+            port: "80".into(),
+            protocol: None,
+            node: Some("n1".into()),
+        })
+    };
+    let is_admitted = |from: &str| explain(from).unwrap().answer.verdict == Verdict::Forward;
+
+    let original = store.get("pods", "default", "client").unwrap();
+    let address = attach(original["metadata"]["uid"].as_str().unwrap());
+    eventually("the object's own pod is admitted", || is_admitted(&address));
+    container.del();
+
+    let address = attach("0d1f5a2c-0000-4000-8000-00000000a001");
+    assert!(!is_admitted(&address));
+
+    // Without the predecessor's object, gossip alone identifies the pod.
+    store.delete("pods", "default", "client");
+    eventually("the pod is known by its name", || {
+        explain("default/client").is_ok_and(|explained| explained.details.from.contains(&address))
+    });
+
+    cluster.lab.finish();
+}
