@@ -37,7 +37,7 @@ struct Flow {
 }
 
 impl Flow {
-    /// Both ends have the same port and the same kind of socket, so only the first datagram tells them apart.
+    /// Both ends have the same port and the same kind of socket, so only the first datagram distinguishes them.
     fn open(lab: &TestLab, port: u16, family: usize) -> Self {
         let socket = |from, to| {
             let to = SocketAddr::new(pod(lab, to).addresses[family], port);

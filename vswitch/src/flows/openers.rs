@@ -1,7 +1,7 @@
 //! A record of which end has opened each untracked UDP flow.
 //!
 //! Pods without policies have no entries in the flow table. When one gets its first policy, the next datagram of
-//! each flow would decide who counts as the client, and a server that kept sending would keep a denied client.
+//! each flow would decide which end is the client, and a server that kept sending would keep a denied client.
 //!
 //! Each flow has one word, at the place that a secret hash of both ends selects:
 //!
