@@ -1,4 +1,4 @@
-//! The Gateway API controller against a mock API server. `tests/kubeadm/gateway` uses a real one.
+//! The proxy and its Gateway API controller against a mock API server. `tests/kubeadm/gateway` uses a real one.
 
 use std::fs;
 use std::process::Stdio;
@@ -128,6 +128,40 @@ fn a_gateway_is_programmed_once_its_service_serves_and_then_nothing_is_written()
                 && store.all("httproutes")[0]["status"]["parents"] == json!([]))
             .await
         );
+    });
+}
+
+#[test]
+fn the_settings_of_ingress_nginx_outlast_their_configmap_and_a_restart() {
+    isolated(async {
+        let (files, store) = (Files::new(), Store::new(1));
+        let server = ApiServer::start(store.clone(), ([127, 0, 0, 1], 0).into()).unwrap();
+        fs::write(files.path("kubeconfig"), server.kubeconfig()).unwrap();
+        let start = || {
+            let mut command = Command::new(WEFT);
+            command.args(["ingress", "serve", "--kubernetes", "--nginx=own", "--threads=1"]);
+            command.arg("--publish-service=edge/proxy");
+            command.arg("--kubeconfig").arg(files.path("kubeconfig"));
+            command.arg("--socket").arg(files.path("admin.sock"));
+            command.env_clear().stdout(Stdio::null()).kill_on_drop(true).spawn().unwrap()
+        };
+
+        let metadata = json!({"namespace": "ingress-nginx", "name": "ingress-nginx-controller"});
+        let data = json!({"whitelist-source-range": "10.0.0.0/8"});
+        store.set("configmaps", &json!({"metadata": metadata, "data": data}));
+        let mut first = start();
+        let saved = || store.get("configmaps", "edge", "weft-nginx-settings");
+        assert!(eventually(async || saved().is_some_and(|copy| copy["data"] == data)).await);
+
+        store.delete("configmaps", "ingress-nginx", "ingress-nginx-controller");
+        first.kill().await.unwrap();
+        let _second = start();
+        assert!(eventually(is_ready).await);
+
+        let report = files.list().await.unwrap();
+        assert_eq!(report["errors"], json!([]));
+        assert!(report["configmap"].to_string().contains("whitelist-source-range"), "{report}");
+        assert!(report["warnings"].to_string().contains("its copy"), "{report}");
     });
 }
 

@@ -42,6 +42,19 @@ metadata: {name: weft-ingress-cluster}
 roleRef: {apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: weft-ingress-cluster}
 subjects: [{kind: ServiceAccount, name: weft-ingress, namespace: weft-ingress}]
 ---
+# With --nginx, the proxy keeps a copy of ingress-nginx's ConfigMap.
+apiVersion: rbac.authorization.k8s.io/v1
+kind: Role
+metadata: {name: weft-ingress-settings, namespace: weft-ingress}
+rules:
+  - {apiGroups: [""], resources: [configmaps], resourceNames: [weft-nginx-settings], verbs: [create, patch]}
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: RoleBinding
+metadata: {name: weft-ingress-settings, namespace: weft-ingress}
+roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: weft-ingress-settings}
+subjects: [{kind: ServiceAccount, name: weft-ingress, namespace: weft-ingress}]
+---
 apiVersion: v1
 kind: Service
 metadata: {name: weft-ingress, namespace: weft-ingress}

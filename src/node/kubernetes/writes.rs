@@ -14,6 +14,9 @@ pub const MERGE: &str = "application/merge-patch+json";
 /// Media type of a patch that merges keyed lists, such as conditions.
 pub const STRATEGIC: &str = "application/strategic-merge-patch+json";
 
+/// Media type of server-side apply.
+pub const APPLY: &str = "application/apply-patch+yaml";
+
 /// Media type of a whole object.
 pub const OBJECT: &str = "application/json";
 

@@ -12,7 +12,7 @@ use conf::source::kubernetes::reflector::Failure;
 use futures_util::future::join_all;
 use http::Method;
 use jiff::Timestamp;
-use node::kubernetes::writes::{MERGE, OBJECT};
+use node::kubernetes::writes::{APPLY, MERGE, OBJECT};
 use proxy::live::Live;
 use proxy::translate::gateway::{CLASS, CONTROLLER, Outcome, Outcomes};
 use serde_json::{Value, json};
@@ -35,9 +35,6 @@ const RETRY: Duration = Duration::from_secs(10);
 /// Maximum numbers of statuses in a round, and of those that are written at a time.
 const ROUND_MAX: usize = 256;
 const CONCURRENCY: usize = 8;
-
-/// The media type of server-side apply.
-const APPLY: &str = "application/apply-patch+yaml";
 
 /// Keeps the API server current, from the first table until the watches end.
 pub(crate) async fn run(api: Api, live: Arc<Live>, mut observed: watch::Receiver<Observed>) {

@@ -17,6 +17,7 @@ use proxy::translate::{Objects, Options, USUAL_NAME};
 use tokio::sync::{mpsc, watch};
 
 use super::foreign::{FOREIGN_KINDS, ForeignKind};
+use super::settings_copy::SettingsCopy;
 pub(crate) use super::write_back::Publish;
 use super::{pending, write_back};
 use crate::gateway::{self, Observed};
@@ -128,6 +129,8 @@ pub(crate) fn start(
     if let Some(id) = publish.service.clone() {
         tokio::spawn(pending::report(api.clone(), id, pending.subscribe()));
     }
+    let settings_copy =
+        copy_namespace(options, &publish).map(|own| SettingsCopy::start(api.clone(), own));
     let state = ClusterState::new(ServiceConfig {
         authority: Authority::Kubernetes,
         ..ServiceConfig::default()
@@ -143,8 +146,16 @@ pub(crate) fn start(
         own_uid: String::new(),
         observed,
         pending,
+        settings_copy,
     };
     thread::Builder::new().name("weft-routes".into()).spawn(move || mirror.run(events)).map(drop)
+}
+
+/// Returns the namespace for the copy of ingress-nginx's ConfigMap. One that a flag names needs none, because
+/// its routes are closed without it.
+fn copy_namespace<'p>(options: &Options, publish: &'p Publish) -> Option<&'p str> {
+    let own = publish.service.as_ref()?;
+    (options.serves_nginx && options.config_map.is_none()).then_some(&*own.namespace)
 }
 
 fn streams(namespaces: &[String], options: &Options, publish: &Publish) -> Vec<Stream> {
@@ -202,6 +213,9 @@ fn streams(namespaces: &[String], options: &Options, publish: &Publish) -> Vec<S
             true,
         );
     }
+    if let Some(own) = copy_namespace(options, publish) {
+        add(Kind::ConfigMap, own, false);
+    }
     streams
 }
 
@@ -218,6 +232,7 @@ struct Mirror {
     observed: watch::Sender<Observed>,
     /// The same while that Service waits for a load balancer.
     pending: watch::Sender<Option<String>>,
+    settings_copy: Option<SettingsCopy>,
 }
 
 impl Mirror {
@@ -236,6 +251,10 @@ impl Mirror {
                 self.publisher.log(self.objects.errors.iter().cloned().collect());
                 continue;
             }
+            if let Some(copy) = &self.settings_copy {
+                self.objects.warnings = Vec::from_iter(copy.follow(&mut self.objects.config_maps));
+            }
+
             let exposures = gateway::exposures(&self.observed.borrow(), &self.objects.state);
             let gateways = &mut self.objects.gateways;
             is_changed |= exposures != gateways.exposures || gateways.lacks_ports();
@@ -303,6 +322,10 @@ impl Mirror {
                 None => drop(classes.remove(&id.name)),
             },
             Kind::ConfigMap => {
+                if let Some(copy) = &mut self.settings_copy {
+                    copy.note(&id, object.is_some());
+                }
+
                 let Some(object) = object else { return config_maps.remove(&id).is_some() };
                 let is_small = |map: &ConfigMap| {
                     map.data.values().map(|value| value.len()).sum::<usize>() <= CONFIG_MAP_MAX

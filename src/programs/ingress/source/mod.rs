@@ -5,5 +5,6 @@ mod foreign;
 pub(super) mod kubernetes;
 pub(super) mod manifests;
 mod pending;
+mod settings_copy;
 mod unreadable;
 mod write_back;
