@@ -104,6 +104,7 @@ impl Withheld {
         strangers(draft)
             .or_else(|| self.stranded(draft, addresses))
             .or_else(|| unreachable_public(draft, addresses))
+            .or_else(|| shared_off_link(draft, addresses))
     }
 
     /// Notes which nodes are down, and returns those that have been removed.
@@ -251,6 +252,27 @@ fn unreachable_public(draft: &Draft<'_>, addresses: &Addresses) -> Option<String
     })
 }
 
+/// Describes an address outside the host's subnets that another node has too, as the backends of a load balancer
+/// with direct server return do. Only one node gets the pods' packets for it.
+fn shared_off_link(draft: &Draft<'_>, addresses: &Addresses) -> Option<String> {
+    let is_shared = |address: &IpAddr| {
+        draft.own.addresses.contains(address)
+            && draft.host.addresses.contains(address)
+            && !draft.host.subnets.is_on_link(*address)
+            && !is_external(draft.config, *address)
+    };
+
+    draft.peers().find_map(|peer| {
+        let address = addresses.further_of(peer.id).find(is_shared)?;
+        Some(format!(
+            "this host and {} both have the address {address}. Encryption is required, so the pods of \
+             other nodes reach only one of them there. If it is a load balancer's or an anycast address, \
+             list it in `external` under [encryption] on all nodes",
+            peer.name
+        ))
+    })
+}
+
 #[cfg(test)]
 mod tests {
     use crate::Subject;
@@ -276,6 +298,21 @@ mod tests {
         node.attributes_of(2);
         assert!(!is_withheld(&mut node));
         assert_eq!(node.plan().address_memory.node_addresses().unwrap().len(), 2);
+    }
+
+    #[test]
+    fn an_address_on_the_loopback_of_two_nodes_is_reported_until_it_is_external() {
+        let external = "[encryption]\nmode = 'require'\nexternal = ['203.0.113.0/24']";
+        for (settings, is_reported) in [(REQUIRE, true), (external, false)] {
+            let balancer = [203, 0, 113, 80].into();
+            let mut node = Node::new(settings).with_peer(2, ENCRYPTING);
+            node.attributes_of(2).addresses.insert(balancer);
+            assert_eq!(node.plan().problems.get(&Subject::EncryptedNodes), None);
+
+            node.host.addresses.insert(balancer);
+            let problem = node.plan().problems.get(&Subject::EncryptedNodes).cloned();
+            assert_eq!(problem.is_some_and(|text| text.contains("203.0.113.80")), is_reported);
+        }
     }
 
     #[test]
