@@ -7,11 +7,12 @@ use plan::outputs::neighbor_guard::NeighborGuard;
 use plan::paths::egress::EgressRules;
 
 use super::egress::{self, Surroundings};
+use super::endpoint_view::{self, EndpointView};
 use super::iptables::AcceptRules;
 use super::nft::{HostRules, Ruleset, family};
 use super::steering::{self, SteeringRules};
 use super::{
-    detour, firewall_drops, invalid_packets, leaving, link_local, local_sockets, nat,
+    detour, firewall_drops, invalid_packets, leaving, link_local, local_sockets, nat, new_bridges,
     plaintext_guard, source_validation, tunnel_guard,
 };
 
@@ -28,6 +29,25 @@ pub struct DesiredHost {
     pub steering: Option<SteeringRules>,
     /// Also updated incrementally.
     pub egress: Arc<EgressRules>,
+    /// So is this.
+    pub endpoints: EndpointView,
+}
+
+/// The parts of the table that depend on other programs' rules.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(super) struct Adaptations {
+    pub(super) bridge_guard: Option<new_bridges::Guard>,
+    /// The frontends' ports that the host's firewall keeps seeing, in nft syntax.
+    pub(super) kept_ports: Vec<String>,
+}
+
+/// What the table has besides the planned [`Table`].
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Contents<'a> {
+    pub(super) steering: &'a SteeringRules,
+    pub(super) egress: &'a EgressRules,
+    pub(super) endpoints: &'a EndpointView,
+    pub(super) adaptations: &'a Adaptations,
 }
 
 /// The parts of the table that an old kernel or `nft` may reject.
@@ -36,19 +56,26 @@ pub(super) struct Features {
     pub(super) udp_replies: bool,
     pub(super) source_validation: bool,
     pub(super) conntrack_labels: bool,
+    pub(super) endpoint_view: bool,
 }
 
 impl Features {
-    pub(super) const ALL: Self =
-        Self { udp_replies: true, source_validation: true, conntrack_labels: true };
+    pub(super) const ALL: Self = Self {
+        udp_replies: true,
+        source_validation: true,
+        conntrack_labels: true,
+        endpoint_view: true,
+    };
 
     /// Returns the other combinations, from the most to the least desirable.
     pub(super) fn reduced() -> impl Iterator<Item = Self> {
-        (1..8).map(|missing: u8| Self {
-            conntrack_labels: missing & 1 == 0,
-            udp_replies: missing & 2 == 0,
-            source_validation: missing & 4 == 0,
-        })
+        let all = (1..16).map(|missing: u8| Self {
+            endpoint_view: missing & 1 == 0,
+            conntrack_labels: missing & 2 == 0,
+            udp_replies: missing & 4 == 0,
+            source_validation: missing & 8 == 0,
+        });
+        all.filter(|features| features.conntrack_labels || !features.endpoint_view)
     }
 }
 
@@ -56,7 +83,7 @@ impl Features {
 pub(super) fn script(
     table: &Table,
     name: &str,
-    (steering, egress): (&SteeringRules, &EgressRules),
+    Contents { steering, egress, endpoints, adaptations }: Contents<'_>,
     features: Features,
 ) -> String {
     let host = table.host.as_ref().map(|host| HostRules {
@@ -112,7 +139,19 @@ pub(super) fn script(
     let replies = replies.unwrap_or_default();
     let invalid = invalid_packets::rules(&host);
     let leaving = table.host.as_ref().map(leaving::rules).unwrap_or_default();
-    let checks = firewall_drops::rules(&host, &[leaving, link_local, sources, invalid].concat());
+    let bridges = adaptations.bridge_guard.as_ref();
+    let bridges =
+        bridges.map(|guard| new_bridges::rules(guard, host.interface)).unwrap_or_default();
+
+    // Weft's own checks have to see the packets as they are, so the view comes last.
+    let showing = table.host.as_ref().filter(|host| host.shows_endpoints && features.endpoint_view);
+    let view = showing.map(|host| endpoint_view::rules(host, &adaptations.kept_ports));
+    let restoration = showing.map(|_| endpoint_view::restoration(name)).unwrap_or_default();
+    let view = endpoint_view::maps() + &view.unwrap_or_default();
+    let endpoints = endpoints.script(name);
+
+    let checks = [leaving, link_local, sources, invalid, bridges, view].concat();
+    let checks = firewall_drops::rules(&host, &checks);
     let exempt =
         table.host.iter().filter(|host| !host.masqueraded.is_empty()).flat_map(|host| &host.exempt);
     // Without SNAT, replies may take another path, which makes packets invalid for conntrack.
@@ -135,7 +174,7 @@ pub(super) fn script(
     }));
     format!(
         "{script}table inet {name} {{\n\
-         {sockets}{checks}{plaintext}{nat}{unpublished}{linked}{tag}}}\n{replies}{exempt}{egress}"
+         {sockets}{checks}{plaintext}{nat}{unpublished}{linked}{tag}}}\n{replies}{restoration}{endpoints}{exempt}{egress}"
     )
 }
 

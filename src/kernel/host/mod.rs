@@ -16,6 +16,8 @@ pub mod container_networks;
 pub mod desired;
 mod detour;
 mod egress;
+#[doc(hidden)]
+pub mod endpoint_view;
 mod firewall_drops;
 #[doc(hidden)]
 pub mod flannel_rules;
@@ -34,6 +36,7 @@ mod names;
 mod nat;
 mod neighbor_guard;
 mod netlink;
+mod new_bridges;
 pub mod nft;
 mod owner_rules;
 mod plaintext_guard;

@@ -8,10 +8,11 @@ use cni::link::{self, HostInterface, LinkError, Netlink};
 use ipnetwork::IpNetwork;
 use plan::paths::egress::EgressRules;
 
-use super::desired::{DesiredHost, is_needed};
+use super::desired::{Adaptations, Contents, DesiredHost, is_needed};
 use super::firewall_drops::FirewallDrops;
 use super::iptables::{self, AcceptRules, UserRules};
 use super::netlink::RouteMonitor;
+use super::new_bridges::{self, Bridges};
 use super::steering::SteeringRules;
 use super::table::TableState;
 use super::{Host, HostError, conflicts, nft, sysctl};
@@ -105,6 +106,8 @@ pub struct Reconciler {
     accept_rules: Option<AcceptRules>,
     accept_pacing: Pacing,
     pub user_rules: UserRules,
+    bridges: Bridges,
+    adaptations: Adaptations,
     firewall: FirewallDrops,
     /// The subnets in which other CNI plugins may have routes.
     shared_subnets: Vec<IpNetwork>,
@@ -127,6 +130,8 @@ impl Reconciler {
             table_failed: false,
             accept_rules: None,
             user_rules: UserRules::default(),
+            bridges: Bridges::default(),
+            adaptations: Adaptations::default(),
             accept_pacing: Pacing::new(now),
             firewall: FirewallDrops::default(),
             shared_subnets: Vec::new(),
@@ -136,13 +141,14 @@ impl Reconciler {
     /// Applies a changed desired state. Differences do not count as drift.
     pub fn apply(&mut self, desired: &DesiredHost, host: Option<&Host>) -> Outcome {
         let mut outcome = Outcome::default();
-        // The table comes first: it drops foreign packets to the steering addresses.
-        self.sync_table(desired, &mut outcome);
-        self.sync_links(desired, host, false, &mut outcome);
-        self.sync_sysctls(desired, false, &mut outcome);
+        // The table adapts to what iptables has.
         if self.accept_rules != desired.accept_rules {
             self.sync_accept_rules(desired, &mut outcome);
         }
+        // It precedes the routes, because it drops foreign packets to the steering addresses.
+        self.sync_table(desired, &mut outcome);
+        self.sync_links(desired, host, false, &mut outcome);
+        self.sync_sysctls(desired, false, &mut outcome);
         outcome
     }
 
@@ -209,11 +215,13 @@ impl Reconciler {
         }
         self.sync_sysctls(desired, !self.sysctls_failed, &mut outcome);
 
-        self.accept_pacing.pending |= changes.foreign;
+        self.accept_pacing.pending |=
+            changes.foreign || (outcome.links_checked && self.has_new_bridge());
         if now >= self.accept_pacing.not_before
             && (self.accept_pacing.is_due() || iptables::uses_legacy())
         {
             self.sync_accept_rules(desired, &mut outcome);
+            self.sync_table(desired, &mut outcome);
         }
         if let Some(host) = host {
             self.watch_firewall(host, changes.foreign, &mut outcome);
@@ -263,7 +271,13 @@ impl Reconciler {
         }
         let (started, empty) = (Instant::now(), SteeringRules::default());
         let steering = desired.steering.as_ref().unwrap_or(&empty);
-        let result = self.table.replace(table, (steering, &desired.egress));
+        let contents = Contents {
+            steering,
+            egress: &desired.egress,
+            endpoints: &desired.endpoints,
+            adaptations: &self.adaptations,
+        };
+        let result = self.table.replace(table, contents);
         self.table_failed = result.is_err();
         // Probing for a missing program is cheap, and Services may start to need it at any time.
         let backs_off = !matches!(result, Ok(()) | Err(nft::Error::Missing));
@@ -368,6 +382,7 @@ impl Reconciler {
         let started = Instant::now();
         let was_failing = self.accept_pacing.failed;
         let is_drift = self.accept_rules == desired.accept_rules && !was_failing;
+        let present = new_bridges::candidates();
         let result = rules.apply(self.table.monitor()).map(|(is_repaired, user_rules)| {
             self.user_rules = user_rules;
             is_repaired
@@ -382,7 +397,35 @@ impl Reconciler {
         if let (Err(error), false) = (result, was_failing) {
             tracing::warn!("cannot update the iptables accept rules: {error}");
         }
-        outcome.record(Part::AcceptRules, None, drift);
+
+        let problem =
+            present.as_ref().err().map(|error| format!("cannot list the bridges: {error}"));
+        outcome.record(Part::AcceptRules, problem, drift);
+        if let Ok(present) = present {
+            self.bridges.note_update(present);
+        }
+        self.accept_pacing.pending = self.has_new_bridge();
+        self.adapt_table(desired, rules);
+    }
+
+    /// A failure counts too, so that the next update of the accept rules reports it.
+    fn has_new_bridge(&self) -> bool {
+        !new_bridges::candidates().is_ok_and(|present| present == *self.bridges.covered())
+    }
+
+    fn adapt_table(&mut self, desired: &DesiredHost, rules: &AcceptRules) {
+        let host = desired.table.as_ref().and_then(|table| table.host.as_ref());
+        let adaptations = Adaptations {
+            bridge_guard: rules.interim_guard(&self.bridges),
+            kept_ports: host
+                .map(|host| self.user_rules.ports_of(&host.interface))
+                .unwrap_or_default(),
+        };
+
+        if adaptations != self.adaptations {
+            self.adaptations = adaptations;
+            self.table.invalidate();
+        }
     }
 
     fn watch_firewall(&mut self, host: &Host, ruleset_changed: bool, outcome: &mut Outcome) {

@@ -414,7 +414,7 @@ fn name(set: &str, address: IpAddr) -> &'static str {
     }
 }
 
-fn word(protocol: Protocol) -> &'static str {
+pub(super) fn word(protocol: Protocol) -> &'static str {
     match protocol {
         Protocol::Tcp => "tcp",
         Protocol::Udp => "udp",

@@ -11,11 +11,10 @@ use plan::outputs::host::Table;
 use plan::outputs::neighbor_guard::NeighborGuard;
 use plan::paths::egress::EgressRules;
 
-use super::desired::{self, Features};
+use super::desired::{self, Contents, Features};
 use super::inventory::Inventory;
 use super::neighbor_guard::{self, Drops};
 use super::netlink::{Family, NftChanges, NftMonitor};
-use super::steering::SteeringRules;
 use super::{egress, nft};
 
 /// The table as it is in the kernel.
@@ -29,6 +28,8 @@ pub(super) struct TableState {
     /// The same for the `netdev` table. It also has a value after a failed attempt.
     guard: Option<NeighborGuard>,
     guard_drops: Drops,
+    /// Why that attempt has failed.
+    guard_error: Option<String>,
     /// Whether the table has existed, in this run or at its start.
     existed: bool,
     /// Changes by other programs that [`TableState::poll`] has not returned yet.
@@ -45,6 +46,7 @@ impl TableState {
             applied: None,
             guard: None,
             guard_drops: Drops::default(),
+            guard_error: None,
             existed: false,
             pending: NftChanges::default(),
             lacks_source_validation: false,
@@ -88,7 +90,7 @@ impl TableState {
     pub(super) fn replace(
         &mut self,
         table: &Table,
-        contents: (&SteeringRules, &EgressRules),
+        contents: Contents<'_>,
     ) -> Result<(), nft::Error> {
         if self.monitor.is_none() {
             self.open_monitor();
@@ -144,17 +146,12 @@ impl TableState {
         let has_lost_address = before.is_some_and(|before| !before.known.is_subset(&guard.known));
         self.guard_drops.reset(has_lost_address, Instant::now());
 
-        match result {
-            Ok(true) => {}
-            Ok(false) => {
-                self.applied = None;
-                self.guard = None;
-            }
-            Err(error) => tracing::warn!(
-                "the new address of a node counts as external until gossip has announced it, because the \
-                 guard needs Linux 5.16 and nft 1.0.1: {error}"
-            ),
+        if matches!(result, Ok(false)) {
+            self.applied = None;
+            self.guard = None;
         }
+
+        self.guard_error = result.err().map(|error| error.to_string());
     }
 
     /// Returns like [`Self::commit`].
@@ -170,8 +167,15 @@ impl TableState {
         self.commit(before, &script)
     }
 
-    /// Describes lasting drops of the guard.
+    /// Describes why the guard is missing, or its lasting drops.
     pub(super) fn guard_problem(&mut self, now: Instant) -> io::Result<Option<String>> {
+        if let Some(error) = &self.guard_error {
+            return Ok(Some(format!(
+                "the new address of a node counts as external until gossip has announced it, because the \
+                 guard needs Linux 5.16 and nft 1.0.1: {error}"
+            )));
+        }
+
         let is_active = self.guard.as_ref().is_some_and(|guard| !guard.links.is_empty());
         let Some(monitor) = self.monitor.as_mut().filter(|_| is_active) else { return Ok(None) };
 
@@ -204,6 +208,11 @@ impl TableState {
             Some(script) => self.update(&script),
             None => self.applied = None,
         }
+    }
+
+    /// Has the table replaced, because an input has changed that [`Self::matches`] does not compare.
+    pub(super) fn invalidate(&mut self) {
+        self.applied = None;
     }
 
     fn generation(&mut self) -> Result<Option<u32>, nft::Error> {

@@ -25,6 +25,7 @@ impl Control {
         self.node.set_sessions(&plan.tunnels.sessions, now);
         self.host.tighten_guard(&plan.host);
         self.host.set_egress(&mut self.cx, &plan.egress.routes.rules, &self.node.leases());
+        self.host.show_endpoints(&mut self.cx, &mut self.cluster);
         self.publish();
         self.attach_host();
 

@@ -207,6 +207,7 @@ impl HostNetwork {
         let steering = self.desired.steering.get_or_insert_default();
         let mut script = steering.set_nodes(cluster.service_tables().node_addresses());
         let exposure = cluster.exposure();
+        script += &self.desired.endpoints.finish();
         let changed = exposure.take_changed();
         let changed: Vec<_> =
             changed.into_iter().map(|item| (item, exposure.holds(item))).collect();
@@ -230,6 +231,18 @@ impl HostNetwork {
         self.report(cx, &outcome);
         // Peers of a program that used such a port would otherwise keep sending it replies.
         self.conntrack.remove(Stale { udp_ports, ..Stale::default() });
+    }
+
+    /// Lets the host's firewall see the pods that the switch is about to forward to.
+    pub(super) fn show_endpoints(&mut self, cx: &mut Context, cluster: &mut ClusterView) {
+        let changes = cluster.exposure().destinations.take_changes();
+        let script = self.desired.endpoints.begin(changes, &cx.config.lease.ranges);
+        if script.is_empty() || cx.config.secondary {
+            return;
+        }
+
+        let outcome = self.reconciler.apply_steering(&self.desired, None, &script, [&[], &[]]);
+        self.report(cx, &outcome);
     }
 
     /// Guards the addresses that the switch is about to take for external ones. Those that it learns stay

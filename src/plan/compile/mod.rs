@@ -5,6 +5,8 @@ mod compiler;
 #[doc(hidden)]
 pub mod container_view;
 #[doc(hidden)]
+pub mod destinations;
+#[doc(hidden)]
 pub mod egress;
 pub mod endpoints;
 pub mod exposure;

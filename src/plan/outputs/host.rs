@@ -105,6 +105,8 @@ pub struct TableHost {
     pub gateways: Vec<IpAddr>,
     /// Whether link-local traffic of pods may leave the node.
     pub forwards_link_local: bool,
+    /// Whether the host's filter rules see the endpoints of Services.
+    pub shows_endpoints: bool,
     /// The subnets of foreign peers, each with the node's address that it reaches beside the tunnel.
     pub beside_tunnel: Vec<(IpNetwork, IpAddr)>,
     /// The node's subnets, if packets for all others must be encrypted.
@@ -284,6 +286,7 @@ impl TableHost {
             dns: interface.dns.clone(),
             gateways: interface.gateways.clone(),
             forwards_link_local: config.link_local.forward,
+            shows_endpoints: config.firewall.show_endpoints,
             beside_tunnel: beside_tunnel.collect(),
             encrypted_beyond: draft.requires_encryption().then(unencrypted),
             has_fast_path: draft.host.has_fast_path,

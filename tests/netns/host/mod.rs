@@ -3,6 +3,7 @@
 mod conflicts;
 mod drift;
 mod firewall;
+mod firewall_view;
 mod pods;
 mod probes;
 mod sockets;

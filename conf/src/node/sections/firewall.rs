@@ -11,24 +11,35 @@ use crate::node::field::{Default as Omitted, Field, Kind, Section};
 pub struct FirewallConfig {
     /// Whether Weft adds accept rules for its traffic to iptables chains that drop by default.
     pub accept_rules: bool,
+    /// Whether filter rules see the endpoint of a Service or host port instead of its frontend.
+    pub show_endpoints: bool,
 }
 
 impl Default for FirewallConfig {
     fn default() -> Self {
-        Self { accept_rules: true }
+        Self { accept_rules: true, show_endpoints: true }
     }
 }
 
 pub(crate) const SCHEMA: Section = Section {
     name: "firewall",
     doc: "Interaction with the host's firewall.",
-    fields: &[Field {
-        name: "accept_rules",
-        kind: Kind::Switch,
-        default: Omitted::Fixed,
-        doc: "Add accept rules for pod egress, NodePorts and cluster DNS to the iptables `FORWARD` and `INPUT` \
+    fields: &[
+        Field {
+            name: "accept_rules",
+            kind: Kind::Switch,
+            default: Omitted::Fixed,
+            doc: "Add accept rules for pod egress, NodePorts and cluster DNS to the iptables `FORWARD` and `INPUT` \
               chains when those drop by default, as with Docker and ufw. The rules carry a comment that starts with `weft:` and \
               are removed by `weft uninstall`. With `false`, Weft removes its rules, and `weft status` reports \
               the chains that block traffic.",
-    }],
+        },
+        Field {
+            name: "show_endpoints",
+            kind: Kind::Switch,
+            default: Omitted::Fixed,
+            doc: "Let rules in `FORWARD` and `OUTPUT` see the pod's address and port behind a Service or host port, as under \
+              kube-proxy and Docker. With `false`, they see the port that the client has used, and no pod address.",
+        },
+    ],
 };

@@ -108,8 +108,8 @@ pub(super) fn firewall_problem(ipam: &Ipam, rules: &UserRules, interface: &str) 
     let mut ports = endpoints(ipam).flat_map(|held| &held.record.extras.host_ports);
     let port = ports.find(|port| port.host_ip.is_none_or(|ip| !ip.is_loopback()))?.host_port;
     Some(format!(
-        "the firewall rule `{rule}` does not protect the published port {port}, because the host does not \
-         see the container's address and port. Add a rule with `-o {interface}` and the host port to \
+        "the firewall rule `{rule}` does not protect the published port {port}, because its container is not \
+         behind a bridge or DNAT. Add a rule with `-o {interface}` to \
          DOCKER-USER, or `-o {interface} -j RETURN` to leave such ports open"
     ))
 }

@@ -1,0 +1,94 @@
+//! The nftables chain that closes a new Docker bridge until the [iptables rules](super::iptables) cover it.
+//!
+//! Those follow a few seconds later, and a container with a restart policy starts sooner than that.
+
+use std::collections::BTreeSet;
+
+use cni::link::{LinkError, Netlink};
+
+use super::firewall_drops::FORWARD_CHECKS;
+use super::nft::list;
+
+const DEFAULT_BRIDGE: &str = "docker0";
+const BRIDGE_PREFIX: &str = "br-";
+
+/// Returns the interfaces that may be Docker's bridges. nft can match only a prefix, and cannot quote a quote.
+pub(super) fn candidates() -> Result<BTreeSet<String>, LinkError> {
+    let names = Netlink::open()?.links()?.into_iter().map(|link| link.name);
+    let is_candidate = |name: &String| {
+        (name == DEFAULT_BRIDGE || name.starts_with(BRIDGE_PREFIX)) && !name.contains('"')
+    };
+    Ok(names.filter(is_candidate).collect())
+}
+
+/// The bridges that the iptables rules take care of.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(super) struct Bridges {
+    /// The [`candidates`] at the last update of those rules, if there has been any.
+    seen: Option<BTreeSet<String>>,
+    covered: BTreeSet<String>,
+}
+
+impl Bridges {
+    /// Notes an update of the rules. Docker adds its own rules after the bridge, so that takes two updates.
+    pub(super) fn note_update(&mut self, present: BTreeSet<String>) {
+        let before = self.seen.as_ref().unwrap_or(&present);
+        self.covered = before.intersection(&present).cloned().collect();
+        self.seen = Some(present);
+    }
+
+    pub(super) fn covered(&self) -> &BTreeSet<String> {
+        &self.covered
+    }
+}
+
+/// What the chain closes.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct Guard {
+    pub(super) covered: BTreeSet<String>,
+    /// Whether other hosts are kept out besides the pods, because IPv4 would not be forwarded without Weft.
+    pub(super) has_enabled_forwarding: bool,
+}
+
+/// Returns the chains, as part of a table's body.
+pub(super) fn rules(guard: &Guard, interface: &str) -> String {
+    let covered = list(guard.covered.iter().map(|name| format!("\"{name}\"")));
+    let covered = if covered.is_empty() {
+        String::new()
+    } else {
+        format!("oifname {{ {covered} }} return\n")
+    };
+    let others = match guard.has_enabled_forwarding {
+        // Docker isolates its bridges from each other.
+        true => format!(
+            "meta nfproto ipv4 iifname != \"{DEFAULT_BRIDGE}\" iifname != \"{BRIDGE_PREFIX}*\" counter drop\n"
+        ),
+        false => String::new(),
+    };
+
+    format!(
+        "chain new_bridge {{\n{covered}ct status dnat return\n\
+         iifname \"{interface}\" counter drop\n{others}}}\n\
+         chain to_bridges {{\noifname \"{DEFAULT_BRIDGE}\" goto new_bridge\n\
+         oifname \"{BRIDGE_PREFIX}*\" goto new_bridge\n}}\n\
+         chain {FORWARD_CHECKS} {{\nct state new jump to_bridges\n}}\n"
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_new_bridge_is_covered_by_the_second_update() {
+        let names = |names: &[&str]| BTreeSet::from_iter(names.iter().map(ToString::to_string));
+        let mut bridges = Bridges::default();
+        bridges.note_update(names(&["docker0"]));
+        assert_eq!(*bridges.covered(), names(&["docker0"]), "it is older than the daemon");
+
+        bridges.note_update(names(&["br-a"]));
+        assert_eq!(*bridges.covered(), names(&[]));
+        bridges.note_update(names(&["br-a"]));
+        assert_eq!(*bridges.covered(), names(&["br-a"]));
+    }
+}
