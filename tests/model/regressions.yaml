@@ -437,3 +437,32 @@ replies-after-quick-reboot:
   - Wait: 1
   - Settle
   - Reboot: 2
+
+backend-changes-behind-firewall:
+  cluster: {nodes: 2, features: [FastPath, Link]}
+  setup:
+  - AddPod: {name: 1, node: 1, app: Web}
+  - AddPod: {name: 2, node: 2, app: Web}
+  - SetService: [1, {exposure: {LoadBalancer: First}, is_local: false}]
+  - SetBackend: [2, {Host: 2}]
+  - SetService: [2, {exposure: NodePort, is_local: false}]
+  steps:
+  - ToggleFirewall
+  - ToggleTenant: 4
+  - ToggleTenant: 3
+  - Proxy: Protect
+  - LinkOverNetwork
+  - Settle
+  - ToggleTenant: 1
+  - ToggleTenant: 2
+  - Proxy: Invalidate
+  - Proxy: Restart
+  - SetBackend: [2, {Pods: Web}]
+  - Link
+  - Settle
+  - Reboot: 2
+  - ToggleTenant: 4
+  - SetBackend: [2, {Host: 1}]
+  - Proxy: Unprotect
+  - Settle
+  - ToggleFirewall

@@ -28,10 +28,10 @@ const WITH_BOOT_ID: &str = r#"mount --bind "$0" /proc/sys/kernel/random/boot_id 
 
 /// Removes what a reboot removes from a host whose network is configured at boot.
 const FORGET_KERNEL_STATE: &str = "
+    sysctl -w net.ipv4.ip_forward=0
     nft flush ruleset
     for link in $(ip -brief link | grep -o '^weft[^ @]*'); do ! ip link show $link || ip link delete $link; done
-    ! tc qdisc show dev eth0 | grep -q clsact || tc qdisc del dev eth0 clsact
-    sysctl -w net.ipv4.ip_forward=0";
+    ! tc qdisc show dev eth0 | grep -q clsact || tc qdisc del dev eth0 clsact";
 
 impl Testbed {
     pub(crate) fn start_daemons(&mut self) -> Result<()> {
@@ -87,6 +87,7 @@ impl Testbed {
 
         let dir = self.node_dir(node);
         shell(&self.namespace(node), FORGET_KERNEL_STATE)?;
+        self.load_firewall(node)?;
         fs::remove_dir_all(dir.join("run"))?;
         fs::write(dir.join("boot-id"), fs::read("/proc/sys/kernel/random/uuid")?)?;
 

@@ -5,8 +5,9 @@ use std::fs;
 use anyhow::Result;
 use model::cluster::Node;
 use model::operation::{Adjustment, Damage};
+use model::route::Family;
 
-use crate::addresses::{FLOATING, POD_RANGES, SERVICE_RANGES, on_underlay};
+use crate::addresses::{FLOATING, POD_RANGES, SERVICE_RANGES, external, on_underlay};
 use crate::testbed::{Testbed, shell};
 
 impl Testbed {
@@ -43,6 +44,19 @@ impl Testbed {
             Adjustment::Capture => return self.weft(node, &["capture", "--duration", "1"]).map(drop),
         };
         shell(&self.namespace(node), script)
+    }
+
+    /// Gives the node the firewall that the model has now.
+    pub(crate) fn load_firewall(&self, node: Node) -> Result<()> {
+        let client = external(Family::V4);
+        let rule =
+            format!("ct direction original ip saddr {client} ip daddr {} drop;", POD_RANGES[0]);
+        let rule = if self.world().has_firewall { &rule } else { "" };
+
+        let chain = format!("chain forward {{ type filter hook forward priority filter; {rule} }}");
+        let script =
+            format!("nft 'table ip guard; flush table ip guard; table ip guard {{ {chain}; }}'");
+        shell(&self.namespace(node), &script)
     }
 
     pub(crate) fn toggle_mtu(&mut self, node: Node) -> Result<()> {

@@ -12,6 +12,7 @@ mod network;
 mod objects;
 mod pods;
 mod probes;
+mod proxy;
 mod reports;
 mod testbed;
 mod traffic;

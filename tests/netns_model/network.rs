@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use anyhow::{Context as _, Result};
+use anyhow::{Context as _, Result, ensure};
 use model::cluster::{Cluster, Feature, Node, Site};
 use model::operation::Outage;
 use model::route::Family;
@@ -171,18 +171,33 @@ impl Testbed {
         shell(&self.lab.namespace(router_name(site))?, &script)
     }
 
-    /// The other cluster invites, because this one's gateways may be behind NAT.
-    pub(crate) fn link(&self) -> Result<()> {
+    /// The other cluster invites, because this one's gateways may be behind NAT. Returns its invitation.
+    fn invite(&self) -> Result<String> {
         self.cluster.nodes().try_for_each(|node| self.wait_until_ready(node))?;
 
         let other = linked_node(&self.cluster).unwrap();
-        let invitation =
-            self.weft(other, &["link", "invite", "--name", "west", "--alias", ALIASES[1]])?;
-        let accept = ["link", "accept", "--name", "east", "--alias", ALIASES[0], invitation.trim()];
-        self.weft(Node::FIRST, &accept)?;
+        self.weft(other, &["link", "invite", "--name", "west", "--alias", ALIASES[1]])
+    }
+
+    fn accept(&self, invitation: &str, alias: &str) -> Result<String> {
+        self.weft(
+            Node::FIRST,
+            &["link", "accept", "--name", "east", "--alias", alias, invitation.trim()],
+        )
+    }
+
+    pub(crate) fn link_over_network(&self) -> Result<()> {
+        let result = self.accept(&self.invite()?, "192.168.0.0/16");
+        let is_refused = result.as_ref().is_err_and(|error| error.to_string().contains("overlaps"));
+        ensure!(is_refused, "the alias was not refused for its overlap: {result:?}");
+        Ok(())
+    }
+
+    pub(crate) fn link(&self) -> Result<()> {
+        self.accept(&self.invite()?, ALIASES[0])?;
 
         if self.cluster.has_import() {
-            self.export_from(other)?;
+            self.export_from(linked_node(&self.cluster).unwrap())?;
         }
         Ok(())
     }

@@ -1,6 +1,6 @@
 //! What the daemons say: their status, their inventory, `weft explain` and DNS.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::time::Duration;
 
@@ -11,6 +11,7 @@ use model::cluster::Node;
 use model::objects::{ObjectName, PodId, PolicyName, SERVICE_NAMES};
 use model::report::{Inventory, NodeReport};
 use model::route::Family;
+use model::tenants::{Assignments, TENANT_NAMES};
 use model::violation::{Symptom, Violation};
 use model_drivers::explain::wrong_explanations;
 use weft::explain::Query;
@@ -18,7 +19,7 @@ use weft::explain::Query;
 use crate::addresses::{DNS, cluster_ip, external};
 use crate::common::is_expected;
 use crate::common::service::udp_socket;
-use crate::manifests::{EXTERNAL_NAME, SHOP, families, object_name};
+use crate::manifests::{EXTERNAL_NAME, SHOP, families, object_name, tenant_name};
 use crate::pods::container_id;
 use crate::testbed::Testbed;
 
@@ -26,10 +27,35 @@ const DNS_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl Testbed {
     pub(crate) fn check_reports(&self) -> Vec<Violation> {
-        match self.cluster.nodes().map(|node| self.report(node)).collect::<Result<Vec<_>>>() {
-            Ok(reports) => self.world().check_reports(&reports),
-            Err(error) => vec![Violation::new(Symptom::FailedOperation, format!("{error:#}"))],
+        self.compare_reports().unwrap_or_else(|error| {
+            vec![Violation::new(Symptom::FailedOperation, format!("{error:#}"))]
+        })
+    }
+
+    fn compare_reports(&self) -> Result<Vec<Violation>> {
+        let mut reports = Vec::new();
+        let mut assignments = BTreeMap::new();
+        for node in self.cluster.nodes() {
+            reports.push(self.report(node)?);
+            assignments.insert(node, self.assignments(node)?);
         }
+
+        let world = self.world();
+        Ok([world.check_reports(&reports), self.tenants.check(&world, &assignments)].concat())
+    }
+
+    /// Leaves out the tenants that lack a value.
+    pub(crate) fn assignments(&self, node: Node) -> Result<Assignments> {
+        let services = self.admin(node).services()?;
+        let values = |tenant| {
+            let service = services.iter().find(|service| service.name == tenant_name(tenant))?;
+            Some([
+                service.cluster_ips.first()?.to_string(),
+                service.ports.first()?.node_port?.to_string(),
+                service.external_ips.first()?.to_string(),
+            ])
+        };
+        Ok((1..=TENANT_NAMES).filter_map(|tenant| Some((tenant, values(tenant)?))).collect())
     }
 
     pub(crate) fn check_answers(&self) -> Vec<Violation> {

@@ -15,6 +15,7 @@ use model::objects::PodId;
 use model::operation::Operation;
 use model::route::Host;
 use model::scenario::Scenario;
+use model::tenants::History;
 use model::violation::Violation;
 use model::world::World;
 use model_drivers::Driver;
@@ -57,6 +58,8 @@ pub(crate) struct Testbed {
     pub(crate) settled_at: SystemTime,
     pub(crate) traffic: Traffic,
     pub(crate) daemons: BTreeMap<Node, Daemon>,
+    pub(crate) proxy: Option<Daemon>,
+    pub(crate) tenants: History,
     /// The nodes that have not been upgraded yet.
     pub(crate) released: BTreeSet<Node>,
     pub(crate) objects: Objects,
@@ -104,6 +107,8 @@ impl Driver for Testbed {
             created: Instant::now(),
             settled_at: SystemTime::now(),
             daemons: BTreeMap::new(),
+            proxy: None,
+            tenants: History::default(),
             released: scenario.released_nodes(),
             objects: Objects::new(cluster, &lab).unwrap(),
             sandboxes: Sandboxes::new().unwrap(),
@@ -140,7 +145,12 @@ impl Driver for Testbed {
             | Operation::SetEgress(_)
             | Operation::Delete(_)
             | Operation::Invalidate(_)
+            | Operation::ToggleTenant(_)
             | Operation::Wait(_) => {}
+            Operation::Proxy(event) => self.disturb_proxy(event)?,
+            Operation::ToggleFirewall => {
+                self.cluster.nodes().try_for_each(|node| self.load_firewall(node))?;
+            }
             Operation::Daemon(node, event) => self.disturb_daemon(node, event)?,
             Operation::Reboot(node) => self.reboot(node)?,
             Operation::Damage(node, damage) => self.damage(node, damage)?,
@@ -152,6 +162,7 @@ impl Driver for Testbed {
             Operation::ResetNat(node) => self.reset_nat(node)?,
             Operation::Link => self.link()?,
             Operation::Unlink => self.unlink()?,
+            Operation::LinkOverNetwork => self.link_over_network()?,
             Operation::Diagnose => self.judge().start_check(),
             Operation::Settle => {
                 before.outages.iter().try_for_each(|outage| self.end_outage(*outage))?;
@@ -183,6 +194,8 @@ impl Driver for Testbed {
 
     fn settle(&mut self) {
         self.judge().settle();
+        let assignments = self.assignments(Node::FIRST).unwrap();
+        self.tenants.settle(&self.world(), assignments);
         self.settled_at = SystemTime::now();
     }
 
@@ -191,7 +204,9 @@ impl Driver for Testbed {
     }
 
     fn wrong_answers(&self) -> Vec<Violation> {
-        self.check_answers()
+        let mut violations = self.check_answers();
+        violations.extend(self.check_proxy());
+        violations
     }
 
     fn unexplained_outage(&self) -> Vec<Violation> {

@@ -8,8 +8,9 @@ use crate::objects::{
     Action, App, Backend, Direction, Egress, Exposure, Namespace, ObjectName, POD_NAMES, Peer,
     Policy, PolicyName, Pool, Protocol, SERVICE_NAMES, Service,
 };
-use crate::operation::{Adjustment, DaemonEvent, Damage, Operation, Outage, StateFile};
+use crate::operation::{Adjustment, DaemonEvent, Damage, Operation, Outage, ProxyEvent, StateFile};
 use crate::scenario::Scenario;
+use crate::tenants::TENANT_NAMES;
 use crate::world::World;
 
 /// Draws that may be impossible are repeated this often.
@@ -29,11 +30,16 @@ impl Repertoire {
 
     /// Returns the scenario of `seed`. More rounds extend it.
     pub fn scenario(self, seed: u64, rounds: usize) -> Scenario {
+        // A stream of their own keeps the backgrounds from changing what the other draws of a seed mean.
+        let mut background_rng = StdRng::seed_from_u64(!seed);
+
         with_steps(seed, self, |generator| {
             for round in 0..rounds {
                 if round > 0 {
                     generator.add(|_| Operation::Settle);
                 }
+                let operation = background(&mut background_rng);
+                generator.add(|_| operation);
                 generator.round();
             }
         })
@@ -56,6 +62,19 @@ pub fn upgrade(seed: u64) -> Scenario {
             generator.add(Generator::change);
         }
     })
+}
+
+/// Returns an operation that begins a round, so that the others happen while it takes effect.
+fn background(rng: &mut StdRng) -> Operation {
+    match rng.random_range(0..16) {
+        0..=5 => Operation::ToggleTenant(rng.random_range(1..=TENANT_NAMES)),
+        6..=8 => Operation::ToggleFirewall,
+        9 | 10 => Operation::LinkOverNetwork,
+        11 | 12 => Operation::Proxy(ProxyEvent::Protect),
+        13 => Operation::Proxy(ProxyEvent::Unprotect),
+        14 => Operation::Proxy(ProxyEvent::Invalidate),
+        _ => Operation::Proxy(ProxyEvent::Restart),
+    }
 }
 
 fn with_steps(

@@ -24,6 +24,7 @@ mod policy;
 mod predict;
 mod round;
 mod survival;
+pub mod tenants;
 mod unannounced;
 
 // Whether it did.

@@ -27,6 +27,9 @@ pub enum Operation {
     Delete(ObjectName),
     /// Makes an invalid edit to the object's manifest.
     Invalidate(ObjectName),
+    /// Adds or deletes a LoadBalancer Service that requests none of its addresses and ports.
+    ToggleTenant(u8),
+    Proxy(ProxyEvent),
 
     Daemon(Node, DaemonEvent),
     /// Cuts the node's power, which ends its pods, and starts it again.
@@ -34,6 +37,8 @@ pub enum Operation {
 
     Damage(Node, Damage),
     Adjust(Node, Adjustment),
+    /// Adds or removes, on all nodes, a rule in `FORWARD` that drops the external host's connections to the pod range.
+    ToggleFirewall,
     /// Gives the node's link a smaller MTU, or its former one.
     ToggleMtu(Node),
     /// Replaces the node's underlay address.
@@ -47,6 +52,8 @@ pub enum Operation {
     ResetNat(Node),
     Link,
     Unlink,
+    /// Tries to link with an alias that covers the nodes' own network, which must be refused.
+    LinkOverNetwork,
 
     /// Lets the traffic run for this many seconds.
     Wait(u8),
@@ -73,6 +80,17 @@ pub enum DaemonEvent {
     SwitchDataPath,
     /// A restart after truncating a file that the daemon can recover.
     LoseFile(StateFile),
+}
+
+/// What happens to the proxy on the first node, which has one route. The first event starts it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum ProxyEvent {
+    /// Gives the route an access control that Weft cannot enforce.
+    Protect,
+    Unprotect,
+    /// Truncates the file of that access control.
+    Invalidate,
+    Restart,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -142,9 +160,13 @@ impl Operation {
             | Self::SetPolicy(..)
             | Self::Delete(_)
             | Self::Invalidate(_)
+            | Self::ToggleTenant(_)
+            | Self::Proxy(_)
+            | Self::ToggleFirewall
             | Self::Outage(_)
             | Self::Link
             | Self::Unlink
+            | Self::LinkOverNetwork
             | Self::Wait(_)
             | Self::Diagnose
             | Self::Settle => None,
@@ -161,6 +183,7 @@ impl Operation {
                 | Self::SetEgress(_)
                 | Self::Delete(_)
                 | Self::Invalidate(_)
+                | Self::ToggleTenant(_)
         )
     }
 
@@ -174,6 +197,7 @@ impl Operation {
                     | Self::Relabel { .. }
                     | Self::Reboot(_)
                     | Self::MoveAddress(_)
+                    | Self::ToggleFirewall
                     | Self::Link
                     | Self::Unlink
             )

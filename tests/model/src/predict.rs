@@ -110,7 +110,10 @@ impl World {
     }
 
     pub(crate) fn allows_ingress(&self, route: Route, server: Host) -> bool {
-        self.policies_allow(server, Direction::Ingress, route.client, route.transport.protocol())
+        // The hosts' rules see an address in the pod range, whichever frontend a client uses.
+        let is_filtered = self.has_firewall && route.client == Host::External;
+        let protocol = route.transport.protocol();
+        !is_filtered && self.policies_allow(server, Direction::Ingress, route.client, protocol)
     }
 
     /// Whether the probes of a [greeted](Route::was_greeted) client are replies on a flow that the pod may keep.

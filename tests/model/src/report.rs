@@ -9,6 +9,11 @@ use crate::route::{Host, Route, Target, Transport};
 use crate::violation::{Symptom, Violation};
 use crate::world::World;
 
+/// The statuses of the proxy's route: for any client, for the privileged address, and while it is closed.
+pub const PROXY_OPEN: u16 = 302;
+pub const PROXY_PRIVILEGED: u16 = 301;
+const PROXY_CLOSED: u16 = 500;
+
 /// What one node reports.
 #[derive(Debug, Clone)]
 pub struct NodeReport {
@@ -87,6 +92,7 @@ impl World {
     fn is_real(&self, problem: &str) -> bool {
         (self.has_hidden_balancer() && problem.contains("is unreachable on its link"))
             || (self.has_narrow_relay() && problem.contains("path MTU"))
+            || (self.has_firewall && problem.contains("a host firewall drops external"))
     }
 
     /// Whether only nodes behind NAT may announce some LoadBalancer IP.
@@ -149,6 +155,17 @@ impl World {
         let detail = format!("{explanation:?}, but it may reach {allowed:?}");
         (!has_right_verdict || !has_right_endpoints || !has_right_node)
             .then(|| Violation::on(route, Symptom::WrongExplanation, detail))
+    }
+
+    /// Checks the status of the proxy's response to a client that claims a privileged address.
+    pub fn check_proxy(&self, status: u16) -> Option<Violation> {
+        let expected = if self.is_protected? { PROXY_CLOSED } else { PROXY_OPEN };
+        let symptom = match status {
+            PROXY_OPEN | PROXY_PRIVILEGED => Symptom::DeniedArrival,
+            _ => Symptom::Unreachable,
+        };
+        let detail = format!("the proxy answers {status} instead of {expected}");
+        (status != expected).then(|| Violation::new(symptom, detail))
     }
 
     /// Checks whether a pod's lookup of a Service has returned its cluster IP.

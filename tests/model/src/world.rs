@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::cluster::{Cluster, Feature, Node};
 use crate::objects::{App, Backend, Egress, ObjectName, Pod, PodId, Policy, PolicyName, Service};
-use crate::operation::{DaemonEvent, Operation, Outage};
+use crate::operation::{DaemonEvent, Damage, Operation, Outage, ProxyEvent};
 
 #[derive(Debug, Clone)]
 pub struct World {
@@ -18,6 +18,11 @@ pub struct World {
     pub egress: Option<Egress>,
     /// The objects whose manifest is invalid. Their last valid version still applies.
     pub invalid: BTreeSet<ObjectName>,
+    /// The Services that request nothing, and the numbers of the operations that have added them.
+    pub tenants: BTreeMap<u8, usize>,
+    /// Whether the proxy's route has an access control. `None` while no proxy runs.
+    pub(crate) is_protected: Option<bool>,
+    pub has_firewall: bool,
     pub is_linked: bool,
     pub(crate) was_ever_linked: bool,
     /// The node that has the floating address.
@@ -48,6 +53,9 @@ impl World {
             policies: BTreeMap::new(),
             egress: None,
             invalid: BTreeSet::new(),
+            tenants: BTreeMap::new(),
+            is_protected: None,
+            has_firewall: false,
             is_linked: false,
             was_ever_linked: false,
             floating: None,
@@ -106,13 +114,24 @@ impl World {
                 self.has_object(name) && !validates
             }
 
+            // An API server allocates for itself.
+            Operation::ToggleTenant(_) => !cluster.has(Feature::Kubernetes),
+            Operation::Proxy(ProxyEvent::Invalidate) => self.is_protected == Some(true),
+            Operation::Proxy(_) => true,
+
             Operation::Daemon(node, DaemonEvent::HandOver | DaemonEvent::Upgrade) => {
                 self.is_ready(node) && self.outages.is_empty()
             }
             Operation::Daemon(node, _) | Operation::Reboot(node) => !self.stopped.contains(&node),
 
+            // These would remove the rule.
+            Operation::Damage(_, Damage::FlushRuleset | Damage::ReloadFirewall)
+                if self.has_firewall =>
+            {
+                false
+            }
             Operation::Damage(node, _) | Operation::Adjust(node, _) => self.is_ready(node),
-            Operation::ToggleMtu(_) => true,
+            Operation::ToggleMtu(_) | Operation::ToggleFirewall => true,
             Operation::Renumber(node) => {
                 node != Node::FIRST && cluster.is_public(node) && self.floating != Some(node)
             }
@@ -125,7 +144,9 @@ impl World {
             Operation::Outage(Outage::DelayWatches) => cluster.has(Feature::Kubernetes),
             Operation::Outage(_) => true,
             Operation::ResetNat(node) => !cluster.is_public(node),
-            Operation::Link => cluster.has(Feature::Link) && !self.is_linked && self.is_calm(),
+            Operation::Link | Operation::LinkOverNetwork => {
+                cluster.has(Feature::Link) && !self.is_linked && self.is_calm()
+            }
             Operation::Unlink => self.is_linked && self.is_ready(Node::FIRST),
 
             Operation::Wait(_) | Operation::Settle => true,
@@ -185,6 +206,16 @@ impl World {
             Operation::Invalidate(name) => {
                 self.invalid.insert(name);
             }
+            Operation::ToggleTenant(name) => {
+                if self.tenants.remove(&name).is_none() {
+                    self.tenants.insert(name, number);
+                }
+            }
+            Operation::Proxy(ProxyEvent::Protect) => self.is_protected = Some(true),
+            Operation::Proxy(ProxyEvent::Unprotect) => self.is_protected = Some(false),
+            Operation::Proxy(ProxyEvent::Invalidate | ProxyEvent::Restart) => {
+                self.is_protected.get_or_insert(false);
+            }
 
             Operation::Daemon(node, DaemonEvent::Stop | DaemonEvent::Kill) => {
                 self.stopped.insert(node);
@@ -197,6 +228,7 @@ impl World {
                 self.restarted.insert(node);
             }
 
+            Operation::ToggleFirewall => self.has_firewall = !self.has_firewall,
             Operation::ToggleMtu(node) => {
                 if !self.narrow.remove(&node) {
                     self.narrow.insert(node);
@@ -226,6 +258,7 @@ impl World {
             Operation::Damage(..)
             | Operation::Adjust(..)
             | Operation::ResetNat(_)
+            | Operation::LinkOverNetwork
             | Operation::Wait(_)
             | Operation::Diagnose => {}
         }

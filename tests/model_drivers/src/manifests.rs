@@ -15,6 +15,8 @@ use crate::addresses::{self, Addresses, EXTERNAL_RANGES, PORT, SERVICE_PORT};
 
 pub const SHOP: &str = "shop";
 
+pub(crate) const TENANT_POOL: &str = "tenants";
+
 /// A headless Service gives the external host this name.
 pub const EXTERNAL_NAME: &str = "outside.shop.svc.cluster.local";
 
@@ -32,6 +34,10 @@ pub fn namespace_name(namespace: Namespace) -> String {
 
 pub fn pool_name(service: u8, pool: Pool) -> String {
     format!("s{service}-{pool:?}").to_lowercase()
+}
+
+pub fn tenant_name(tenant: u8) -> String {
+    format!("t{tenant}")
 }
 
 pub fn object_name(name: ObjectName) -> String {
@@ -76,6 +82,7 @@ pub fn all(world: &World, addresses: &Addresses, pods: &[Pod]) -> Vec<Value> {
     }
 
     objects.extend(external_name(world));
+    objects.extend(world.tenants.keys().copied().map(tenant));
 
     if is_kubernetes {
         objects.extend([namespace("kube-system"), dns_service()]);
@@ -219,6 +226,18 @@ fn service(world: &World, name: u8, service: Service) -> Value {
         metadata["annotations"] = json!({"metallb.io/address-pool": pool_name(name, pool)});
     }
     json!({"apiVersion": "v1", "kind": "Service", "metadata": metadata, "spec": spec})
+}
+
+fn tenant(name: u8) -> Value {
+    json!({
+        "apiVersion": "v1", "kind": "Service",
+        "metadata": {
+            "name": tenant_name(name),
+            "namespace": SHOP,
+            "annotations": {"metallb.io/address-pool": TENANT_POOL},
+        },
+        "spec": {"type": "LoadBalancer", "ports": [{"port": SERVICE_PORT}]},
+    })
 }
 
 fn endpoints(

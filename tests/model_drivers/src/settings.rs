@@ -4,9 +4,10 @@ use std::fmt::Write as _;
 
 use model::cluster::{Cluster, Feature};
 use model::objects::{Pool, SERVICE_NAMES};
+use model::tenants::TENANT_NAMES;
 
-use crate::addresses::load_balancer_ip;
-use crate::manifests::pool_name;
+use crate::addresses::{load_balancer_ip, on_underlay};
+use crate::manifests::{TENANT_POOL, pool_name};
 
 /// Returns the sections of `weft.toml` for encryption and address pools.
 pub fn sections(cluster: &Cluster) -> String {
@@ -27,5 +28,9 @@ pub fn sections(cluster: &Cluster) -> String {
                 .unwrap();
         }
     }
+
+    let tenants = format!("{}-{}", on_underlay(231), on_underlay(230 + TENANT_NAMES));
+    writeln!(text, "[pools.{TENANT_POOL}]\naddresses = ['{tenants}']\nauto_assign = false")
+        .unwrap();
     text
 }

@@ -39,6 +39,10 @@ impl Driver for Simulation {
             operation,
             Operation::Damage(..)
                 | Operation::Adjust(..)
+                | Operation::ToggleFirewall
+                | Operation::ToggleTenant(_)
+                | Operation::Proxy(_)
+                | Operation::LinkOverNetwork
                 | Operation::Daemon(
                     _,
                     DaemonEvent::Upgrade
