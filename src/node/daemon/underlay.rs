@@ -388,7 +388,7 @@ async fn choose(
     }
     let limit = if is_auto { limit } else { Limit::None };
     let work = move |control: &mut Control| {
-        let (selected, loaded) = match find(&config, public, limit, &mut seeds) {
+        let (selected, loaded) = match find(&config, public, limit, former.as_ref(), &mut seeds) {
             Ok(found) => found,
             // The loss of the former address is already reported.
             Err(_) if former.is_some() => return Ok(None),
@@ -422,6 +422,7 @@ fn find(
     config: &NodeConfig,
     public: Option<IpAddr>,
     limit: Limit,
+    former: Option<&Selected>,
     seeds: &mut Seeds,
 ) -> Result<(Selected, Option<Pin>)> {
     let (pin, loaded) = match limit {
@@ -437,6 +438,7 @@ fn find(
     let (mut all, mut expiring) = (interfaces()?, Netlink::open()?.expiring_addresses()?);
     expiring.retain(IpAddr::is_ipv6);
     all.sort_by_key(|found| expiring.contains(&found.address));
+    all.retain(|found| has_usable_family(found.address, config, former));
     let source = |target| source_towards(target).map(|source| lasting(source, &all, &expiring));
     let underlay = match pin {
         Some(pin) => pin.select(&seeds.addresses, &all, source).with_context(|| {
@@ -449,6 +451,23 @@ fn find(
         }
     };
     Ok((Selected::new(underlay, config, public)?, loaded))
+}
+
+/// A named interface may have only its other family's address for a moment, as while DHCP is pending. The node
+/// would stay there, where no peer reaches it.
+fn has_usable_family(address: IpAddr, config: &NodeConfig, former: Option<&Selected>) -> bool {
+    if !matches!(config.underlay.address, UnderlaySelector::Interface(_)) {
+        return true;
+    }
+
+    let has_family = |other: IpAddr| other.is_ipv4() == address.is_ipv4();
+    match former {
+        Some(former) => has_family(former.underlay.address),
+        None => {
+            config.seeds.is_empty()
+                || config.seeds.iter().any(|seed| seed.ip().is_none_or(has_family))
+        }
+    }
 }
 
 /// Replaces an `expiring` address, which the kernel prefers with IPv6 privacy extensions, by a stable one

@@ -1,11 +1,12 @@
-//! LoadBalancer announcements while the underlay link changes.
+//! Changes of the underlay link.
 
 use std::fs;
 
+use weft::api::ProblemTopic;
 use weft::lab::{LabConfig, UNDERLAY};
 
-use super::{config, on};
-use crate::common::{IP, TestLab, eventually, require_labs, require_programs, run};
+use super::{config, on, reports, wait_for_traffic};
+use crate::common::{IP, TestLab, daemon, eventually, require_labs, require_programs, run};
 
 const SERVICE: &str = "\
 apiVersion: v1
@@ -41,4 +42,36 @@ fn announcements_follow_a_new_mac_address_and_a_recreated_link() {
     on(&lab, UNDERLAY, &["ip link del n1", &create]);
     on(&lab, "n1", &["ip address add 192.168.77.1/24 dev eth0", "ip link set eth0 up"]);
     resolves_to("02:00:00:00:fb:02");
+}
+
+#[test]
+fn a_node_waits_for_an_address_of_its_peers_family() {
+    require_labs();
+    require_programs(&[IP]);
+    let mut lab = TestLab::up(LabConfig { ipv6: true, ..config("family", 2) });
+    lab.stop("n2").unwrap();
+    let start =
+        || daemon::start(&lab, "n2", &[], |text| text.replace("\"192.168.77.2\"", "\"eth0\""));
+    let mut n2 = start();
+    daemon::wait_until_ready(&lab, "n2");
+
+    let alive = || lab.admin("n1").unwrap().status().unwrap().nodes_alive;
+    for (former, next, restarts) in [(2, 12, false), (12, 22, true)] {
+        on(&lab, "n2", &[&format!("ip address del 192.168.77.{former}/24 dev eth0")]);
+        if restarts {
+            daemon::stop(n2);
+            n2 = start();
+        }
+
+        // The daemon has looked for another address several times by then.
+        eventually("n1 misses n2", || alive() == 1);
+        eventually("n2 reports its underlay", || {
+            reports(&lab, "n2", ProblemTopic::Underlay, "eth0")
+        });
+
+        on(&lab, "n2", &[&format!("ip address add 192.168.77.{next}/24 dev eth0")]);
+        eventually("n2 is back", || alive() == 2);
+        wait_for_traffic(&lab);
+    }
+    daemon::stop(n2);
 }
