@@ -159,6 +159,8 @@ impl<'a, D: Driver> Run<'a, D> {
     fn converge(&mut self, check: fn(&mut D) -> Vec<Violation>) -> bool {
         let started = self.testbed.elapsed();
         while self.violations.is_empty() {
+            // A check can take long on a busy machine, and shows the state at its beginning.
+            let waited = self.testbed.elapsed() - started;
             let remaining = check(&mut self.testbed);
             let known = Vec::from_iter(remaining.iter().map(|it| self.explanation(it)));
 
@@ -172,7 +174,6 @@ impl<'a, D: Driver> Run<'a, D> {
 
             let is_recurrence =
                 matches!(self.goal.search, Search::Again(_)) || known.iter().all(Option::is_some);
-            let waited = self.testbed.elapsed() - started;
             if waited > if is_recurrence { RECURRENCE } else { CONVERGENCE } {
                 self.note(remaining);
                 break;
