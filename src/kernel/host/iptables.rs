@@ -1,7 +1,7 @@
 //! Accept rules in iptables chains whose policy is DROP, as set by Docker and ufw.
 //!
 //! An accept verdict in Weft's own table does not override a drop in another table, so these rules
-//! go into the `filter` table. They are appended, which leaves explicit deny rules effective. Each
+//! go into the `filter` table. They stay last, which leaves explicit deny rules effective. Each
 //! rule is identified by a comment that starts with `weft:`.
 //!
 //! Docker before version 28 relies on that policy to close the unpublished ports of its bridges, and
@@ -134,8 +134,8 @@ impl AcceptRules {
         let Comparison { deletions: mut edits, present, missing } =
             Comparison::new(guards.iter().chain(rules).collect(), listing);
         edits.extend(missing.iter().map(|rule| rule.edit("-A")));
-        if missing.iter().any(|rule| guards.contains(rule)) {
-            // Move the accept rules behind the new guard. A deletion takes the first of two copies.
+        if missing.iter().any(|rule| guards.contains(rule)) || has_later_rule(listing) {
+            // Move the accept rules to the end. A deletion takes the first of two copies.
             let accepting = present.iter().filter(|rule| !guards.contains(rule));
             edits.extend(accepting.flat_map(|rule| [rule.edit("-A"), rule.edit("-D")]));
         }
@@ -162,6 +162,13 @@ impl AcceptRules {
         };
         bridges.filter(|bridge| !bridge.contains(' ')).filter_map(guard).collect()
     }
+}
+
+/// Whether another program's rule follows one of Weft's accept rules in `listing`.
+fn has_later_rule(listing: &str) -> bool {
+    let is_own = |line: &str| line.contains(COMMENT_PREFIX);
+    let mut rest = listing.lines().skip_while(|line| !(is_own(line) && line.ends_with("ACCEPT")));
+    rest.any(|line| !is_own(line))
 }
 
 /// One family of one iptables implementation.
@@ -257,6 +264,14 @@ mod tests {
         let edits = rules().edits(true, "FORWARD", &format!("-P FORWARD DROP\n{INSTALLED}"));
         assert_eq!(edits, ["-A FORWARD -o weft0 -m comment --comment weft:o,weft0 -j ACCEPT"]);
         assert!(rules().edits(false, "FORWARD", "-P FORWARD DROP\n").is_empty());
+    }
+
+    #[test]
+    fn accept_rules_move_behind_a_later_rule() {
+        let listing = format!("-P FORWARD DROP\n{INSTALLED}-A FORWARD -j ufw-before-forward\n");
+        let edits = rules().edits(true, "FORWARD", &listing);
+        let starts = Vec::from_iter(edits.iter().map(|edit| edit.split(" -m").next().unwrap()));
+        assert_eq!(starts, ["-A FORWARD -o weft0", "-A FORWARD -i weft0", "-D FORWARD -i weft0"]);
     }
 
     #[test]

@@ -80,6 +80,21 @@ fn other_nodes_reach_node_ports_where_invalid_packets_are_dropped() {
 }
 
 #[test]
+fn a_deny_rule_that_is_appended_later_holds() {
+    let lab = cluster("ipt-later", "");
+    require_programs(&[IPTABLES]);
+    drop_by_default(&lab, "nft");
+    assert_recovers(&lab, "DROP policies");
+
+    on_node(&lab, "iptables-nft -w -A FORWARD -s 203.0.113.10 -m conntrack --ctstate NEW -j DROP");
+    eventually(
+        "only the NodePort is closed",
+        || matches!(&broken_paths(&lab)[..], [path] if path.contains(":30080")),
+    );
+    lab.finish();
+}
+
+#[test]
 fn a_mangle_rule_from_before_the_start_closes_a_node_port() {
     let mut lab = cluster("mangle", "");
     let rule = "ip daddr 192.168.77.1 tcp dport 30080 counter drop";
