@@ -551,6 +551,38 @@ fn hosts_reach_the_node_ports_and_host_ports_of_other_nodes_through_the_tunnel()
 }
 
 #[test]
+fn a_hosts_packets_that_cannot_take_the_tunnel_are_dropped() {
+    require_programs(&[IP, NFT]);
+    let lab = cluster("host-untracked", Family::V4, REQUIRE);
+    let host = lab.namespace("n1").unwrap();
+    serve_in(&lab.namespace("n2-p1").unwrap(), "server", 80);
+    let service = "{apiVersion: v1, kind: Service, metadata: {name: a, namespace: lab}, spec: {type: NodePort, \
+                   selector: {lab/pod: n2-p1}, ports: [{port: 80, protocol: UDP, nodePort: 30001}]}}";
+    fs::write(lab.manifests().join("a.yaml"), service).unwrap();
+
+    let socket_to = |node| udp_socket(&host, ([192, 168, 77, node], 30_001).into()).unwrap();
+    for node in [1, 2] {
+        within(PATIENCE, || ask_at_length(&socket_to(node), 3));
+    }
+    let is_dropped = |node| {
+        socket_to(node).send(SECRET).is_err_and(|error| error.kind() == ErrorKind::PermissionDenied)
+    };
+
+    let chain = "type filter hook output priority raw; udp dport 30001 notrack;";
+    nft(&host, &format!("table ip tuning {{ chain out {{ {chain} }}; }}"));
+    eventually("the status names the rule", || {
+        assert!(is_dropped(2));
+        reports(&lab, "n1", "NOTRACK")
+    });
+    nft(&host, "delete table ip tuning");
+
+    run(&host, "ip route add default via 192.168.77.254 table 100");
+    run(&host, "ip rule add from 192.168.77.1 to 240.0.0.0/4 lookup 100");
+    assert!(is_dropped(1));
+    lab.finish();
+}
+
+#[test]
 fn a_hosts_connection_stays_in_the_tunnel_without_its_conntrack_entry_or_its_port() {
     require_programs(&[NFT, SYSCTL]);
     let lab = cluster("host-lasting", Family::V4, REQUIRE);

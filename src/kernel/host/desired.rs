@@ -69,13 +69,12 @@ impl Features {
 
     /// Returns the other combinations, from the most to the least desirable.
     pub(super) fn reduced() -> impl Iterator<Item = Self> {
-        let all = (1..16).map(|missing: u8| Self {
+        (1..16).map(|missing: u8| Self {
             endpoint_view: missing & 1 == 0,
             conntrack_labels: missing & 2 == 0,
             udp_replies: missing & 4 == 0,
             source_validation: missing & 8 == 0,
-        });
-        all.filter(|features| features.conntrack_labels || !features.endpoint_view)
+        })
     }
 }
 
@@ -145,8 +144,8 @@ pub(super) fn script(
 
     // Weft's own checks have to see the packets as they are, so the view comes last.
     let showing = table.host.as_ref().filter(|host| host.shows_endpoints && features.endpoint_view);
-    let view = showing.map(|host| endpoint_view::rules(host, &adaptations.kept_ports));
-    let restoration = showing.map(|_| endpoint_view::restoration(name)).unwrap_or_default();
+    let view = showing.map(|host| endpoint_view::chains::rules(host, &adaptations.kept_ports));
+    let restoration = showing.map(|_| endpoint_view::chains::restoration(name)).unwrap_or_default();
     let view = endpoint_view::maps() + &view.unwrap_or_default();
     let endpoints = endpoints.script(name);
 

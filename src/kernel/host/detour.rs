@@ -13,7 +13,7 @@ use ipnetwork::IpNetwork;
 use plan::inputs::attributes::HostPortRange;
 use plan::outputs::host::Detour;
 
-use super::firewall_drops::BEFORE_COUNTERS;
+use super::firewall_drops::{BEFORE_COUNTERS, UNTRACKED};
 use super::nft::{family, list};
 use super::steering;
 
@@ -57,6 +57,9 @@ pub(super) fn rules(
             "{request} {icmp} type destination-unreachable {except_mtu}counter drop\n\
              {request} {icmp} type time-exceeded counter drop\n"
         );
+        // Without conntrack, the destination cannot be restored, so such a packet is dropped in the end.
+        let untracked =
+            format!("ct state invalid,untracked {ip} daddr @tunnelled_{ip} jump frontends_{ip}\n");
         let hosts = list(detour.hosts.iter().filter(|host| host.is_ipv4() == range.is_ipv4()));
         // The other host has a route back only to the gateway.
         let [divert_hosts, translate_hosts] = [
@@ -74,12 +77,14 @@ pub(super) fn rules(
              chain detour_back_{ip} {{\ntype filter hook forward priority {BEFORE_COUNTERS}; policy accept;\n\
              {restore}\n}}\n\
              chain host_detour_{ip} {{\ntype route hook output priority {AFTER_FILTERS}; policy accept;\n\
-             {errors}{divert_hosts}{request} jump frontends_{ip}\n{diversion}}}\n\
+             {errors}{divert_hosts}{request} jump frontends_{ip}\n{untracked}{diversion}}}\n\
              chain host_detour_source_{ip} {{\ntype nat hook postrouting priority srcnat - 20; policy accept;\n\
              {translate_hosts}{ip} daddr {substitute} {ip} saddr != {{ {sources} }} snat {ip} to {gateway}\n}}\n\
              chain host_detour_back_{ip} {{\ntype filter hook postrouting priority srcnat + 2; policy accept;\n\
              oifname \"{interface}\" ct direction reply {ip} daddr {substitute} {ip} daddr set ct original {ip} saddr\n\
-             oifname \"{interface}\" {restore}\n{ip} daddr {substitute} counter drop\n}}\n"
+             oifname \"{interface}\" {restore}\n\
+             {ip} daddr {substitute} ct state untracked counter name {UNTRACKED}_seen\n\
+             {ip} daddr {substitute} counter drop\n}}\n"
         );
     }
     text

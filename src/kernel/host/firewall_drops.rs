@@ -36,7 +36,7 @@ struct Path {
     description: &'static str,
 }
 
-const PATHS: [Path; 9] = [
+const PATHS: [Path; 10] = [
     Path {
         name: "egress",
         hook: "forward",
@@ -72,6 +72,12 @@ const PATHS: [Path; 9] = [
         hook: "output",
         matches: &["oifname WEFT"],
         description: "packets from this node to pods",
+    },
+    Path {
+        name: UNTRACKED,
+        hook: "output",
+        matches: &[],
+        description: "this host's packets for the ports of other nodes, which need conntrack to be encrypted (remove the NOTRACK rule)",
     },
     Path {
         name: ALL_OF_PODS,
@@ -110,6 +116,9 @@ const HOOKS: [(&str, Option<i32>, &str); 4] = [
 
 /// The only path that overlaps others. Those do not have a pod's address as their source.
 const ALL_OF_PODS: &str = "pods";
+
+/// The path of the packets that [`super::detour`] counts and drops.
+pub(super) const UNTRACKED: &str = "untracked";
 
 /// Drops at this priority of the forward and input hooks are not blamed on a firewall.
 pub(super) const BEFORE_COUNTERS: i32 = -351;

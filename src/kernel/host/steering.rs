@@ -283,9 +283,12 @@ fn chains(interface: &str, tunnel: &[u16]) -> String {
          \t\tjump divert\n\
          \t\tct direction original jump own\n\
          \t}}\n\
+         \tchain steered_back {{\n{back}\t}}\n\
          \tchain services_back {{\n\
          \t\ttype filter hook postrouting priority raw; policy accept;\n\
-         \t\toifname != \"{interface}\" accept\n{back}\
+         \t\toifname \"{interface}\" goto steered_back\n\
+         \t\tip daddr {v4} counter drop\n\
+         \t\tip6 daddr {v6} counter drop\n\
          \t}}\n"
     )
 }

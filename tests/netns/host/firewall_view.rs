@@ -1,14 +1,18 @@
 //! The host's filter rules see what they would see after the DNAT of kube-proxy or Docker.
 
+use std::fs;
 use std::io::ErrorKind;
-use std::net::SocketAddr;
+use std::net::{SocketAddr, UdpSocket};
+use std::time::Duration;
 
 use weft::lab::{Namespace, WORLD};
 
 use super::{PATIENCE, PORT, assert_recovers, cluster, on_node};
 use crate::common::place::{add_pod_with_host_port, pod};
-use crate::common::service::{Connection, address, serve, tcp, udp};
-use crate::common::{IPTABLES, TestLab, counted, eventually, nft, require_programs, run};
+use crate::common::service::{Connection, address, ask, serve, tcp, udp, udp_socket};
+use crate::common::{
+    IPTABLES, SYSCTL, TestLab, counted, eventually, nft, require_programs, run, within,
+};
 
 const NODE_PORT: &str = "192.168.77.1:30080";
 const HOST_PORT: &str = "192.168.77.1:8081";
@@ -109,6 +113,49 @@ fn flannels_accept_rules_and_a_bogon_filter_let_everything_pass() {
     filter(&lab, "forward", "ip daddr 10.244.0.0/16 meta l4proto tcp reject with tcp reset");
     let refusal = tcp(&world, NODE_PORT.parse().unwrap()).unwrap_err();
     assert_eq!(refusal.kind(), ErrorKind::ConnectionRefused);
+    lab.finish();
+}
+
+/// Such an entry has no room for conntrack labels.
+#[test]
+fn a_client_that_conntrack_has_seen_before_the_start_is_served() {
+    let mut lab = cluster("view-early", "");
+    publish(&mut lab);
+    lab.stop("n1").unwrap();
+    on_node(&lab, "nft flush ruleset");
+    filter(&lab, "input", "ct state established accept");
+
+    let socket = udp_socket(&lab.namespace(WORLD).unwrap(), HOST_PORT.parse().unwrap()).unwrap();
+    assert_eq!(ask(&socket).unwrap_err().kind(), ErrorKind::ConnectionRefused);
+    lab.start("n1").unwrap();
+    eventually("the same socket gets an answer", || ask(&socket).is_ok());
+    lab.finish();
+}
+
+#[test]
+fn a_rule_holds_for_a_flow_whose_entry_has_begun_with_the_server() {
+    let mut lab = cluster("view-reversed", "");
+    require_programs(&[SYSCTL]);
+    on_node(&lab, "sysctl net.netfilter.nf_conntrack_udp_timeout=1");
+    let published = add_pod_with_host_port(&mut lab, "n1", "published", (8081, PORT));
+    let server = lab.namespace(&published).unwrap().run(|| UdpSocket::bind(("0.0.0.0", PORT)));
+    let server = server.unwrap().unwrap();
+    server.set_read_timeout(Some(PATIENCE)).unwrap();
+
+    let client = udp_socket(&lab.namespace(WORLD).unwrap(), HOST_PORT.parse().unwrap()).unwrap();
+    client.set_read_timeout(Some(PATIENCE)).unwrap();
+    let arrival = || client.send(b"?").and_then(|_| server.recv_from(&mut [0; 8]));
+    let (_, seen) = within(Duration::from_secs(20), arrival);
+
+    filter(&lab, "forward", "iifname eth0 ip daddr 10.244.0.0/16 drop");
+    let node = lab.namespace("n1").unwrap();
+    let entries = || node.run(|| fs::read_to_string("/proc/thread-self/net/nf_conntrack"));
+    eventually("the entry expires", || !entries().unwrap().unwrap().contains("port=8081"));
+
+    on_node(&lab, "sysctl net.netfilter.nf_conntrack_udp_timeout=100");
+    server.send_to(b"!", seen).unwrap();
+    eventually("the server's datagram has passed", || client.recv(&mut [0; 8]).is_ok());
+    assert_eq!(arrival().unwrap_err().kind(), ErrorKind::WouldBlock);
     lab.finish();
 }
 
