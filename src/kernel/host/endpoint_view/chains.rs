@@ -113,10 +113,12 @@ impl Kind<'_> {
             format!("{address} {} {} {HAS_PORTS}", self.pod_ranges(), self.is_frontend());
         let port = self.set_port(&tracked_port);
 
-        // A routing rule of the host may have diverted the packet.
+        let loopback = if self.subnet.is_ipv4() { "127.0.0.1" } else { "::1" };
         let check = match self.end {
+            // A routing rule of the host may have diverted the packet.
             End::Destination => format!("oifname != \"{}\" counter drop\n", self.host.interface),
-            End::Source => String::new(),
+            // Steering gives such a client the gateway's address.
+            End::Source => format!("{tracked_address} {loopback} return\n"),
         };
         format!(
             "chain restore_{chain} {{\n{check}{address} set {tracked_address}\n{port}}}\n\
