@@ -71,7 +71,7 @@ pub(super) fn keep_sources(interface: &str, own: &[IpNetwork], ranges: &[IpNetwo
     format!(
         "chain keep_source {{\nmeta nfproto ipv4 snat ip to ip saddr\nmeta nfproto ipv6 snat ip6 to ip6 saddr\n}}\n\
          chain forwarded {{\ntype nat hook postrouting priority srcnat - 10; policy accept;\n\
-         oifname != \"{interface}\" return\nct status dnat return\n\
-         {of_pods}fib saddr type local return\n{to_own}{to_others}goto keep_source\n}}\n"
+         oifname != \"{interface}\" return\n\
+         {of_pods}fib saddr type local return\n{to_own}ct status dnat return\n{to_others}goto keep_source\n}}\n"
     )
 }
