@@ -98,7 +98,7 @@ impl AcceptRules {
             for chain in ["FORWARD", "INPUT"] {
                 let Some(listing) = backend.run(&format!("-S {chain}"))? else { break };
                 if listing.contains("-A FORWARD -j DOCKER-USER") {
-                    user_rules.0.extend(backend.run("-S DOCKER-USER")?);
+                    user_rules.read(|arguments| backend.run(arguments))?;
                 }
                 if direct_access::may_be_filtered(&listing) {
                     of_docker.push(backend);

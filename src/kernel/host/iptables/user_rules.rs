@@ -1,20 +1,83 @@
-//! The operator's rules in the chain `DOCKER-USER`. No I/O.
+//! The operator's rules in the chain `DOCKER-USER`, and in the chains that it calls.
 
-/// The output of `iptables -S DOCKER-USER`, for all families.
+use std::io;
+
+const CHAIN: &str = "DOCKER-USER";
+
+/// Those rules as `iptables -S` lists them, for all families.
 #[derive(Debug, Clone, Default)]
-pub struct UserRules(pub(super) String);
+pub struct UserRules(String);
 
 impl UserRules {
-    /// Returns a rule that restricts only the traffic to a bridge, or after DNAT. A rule that names Weft's
-    /// `interface` shows that the operator has taken care of its ports.
-    pub fn ineffective(&self, interface: &str) -> Option<&str> {
-        if self.rules_for(interface).next().is_some() {
-            return None;
+    /// Adds the rules of one family. `iptables` runs the program with the given arguments.
+    pub(super) fn read(
+        &mut self,
+        iptables: impl Fn(&str) -> io::Result<Option<String>>,
+    ) -> io::Result<()> {
+        let mut listing = iptables(&format!("-S {CHAIN}"))?.unwrap_or_default();
+        // The whole table may be large.
+        if listing
+            .lines()
+            .filter_map(target)
+            .any(|target| !["RETURN", "ACCEPT", "DROP"].contains(&target))
+        {
+            listing = iptables("-S")?.unwrap_or_default();
         }
-        self.0.lines().find(|rule| {
-            let has_any = |parts: &[&str]| parts.iter().any(|part| rule.contains(part));
-            has_any(&[" -o docker", " -o br-", "DNAT"])
-                && !has_any(&["-j RETURN", "-j ACCEPT", "-j LOG "])
+
+        let mut chains = vec![CHAIN];
+        let mut next = 0;
+        while let Some(chain) = chains.get(next) {
+            let prefix = format!("-A {chain} ");
+            for rule in listing.lines().filter(|line| line.starts_with(&prefix)) {
+                chains.extend(target(rule).filter(|target| !chains.contains(target)));
+                self.0 += rule;
+                self.0.push('\n');
+            }
+            next += 1;
+        }
+
+        self.0.push('\n');
+        Ok(())
+    }
+
+    /// Describes why a rule may fail to restrict the ports that are published through Weft's `interface`.
+    pub fn fault(&self, interface: &str) -> Option<String> {
+        if let Some(rule) = self.unreachable() {
+            return Some(format!(
+                "`{rule}` follows a rule that returns for all packets, as `ufw-docker install --docker-subnets` \
+                 adds for a network with the subnet 0.0.0.0/0. Remove that rule"
+            ));
+        }
+
+        // A rule that names the interface shows that the operator has taken care of its ports.
+        if self.rules_for(interface).next().is_none() {
+            let rule =
+                self.restriction(|rule| has_any(rule, &[" -o docker", " -o br-", "DNAT"]))?;
+            return Some(format!(
+                "`{rule}` applies only behind a bridge or DNAT. Add a rule with `-o {interface}` to {CHAIN}, \
+                 or `-o {interface} -j RETURN` to leave such ports open"
+            ));
+        }
+
+        let kept = self.ports_of(interface).into_iter().next()?;
+        let is_general = |rule: &str| !rule.contains(" -o ") && rule.contains(" --dport");
+        let rule = self.restriction(is_general)?;
+        Some(format!(
+            "`{rule}` sees the published port instead of the container's for {kept}, because a rule with \
+             `-o {interface}` names that. Use `-m conntrack --ctorigdstport` in the latter"
+        ))
+    }
+
+    fn restriction(&self, matches: impl Fn(&str) -> bool) -> Option<&str> {
+        self.0.lines().find(|rule| matches(rule) && is_restriction(rule))
+    }
+
+    /// An empty line ends each family.
+    fn unreachable(&self) -> Option<&str> {
+        let [own, end] = [format!("-A {CHAIN} "), format!("-A {CHAIN} -j RETURN")];
+        self.0.split("\n\n").find_map(|family| {
+            let mut later = family.lines().skip_while(|rule| *rule != end);
+            later.find(|rule| rule.starts_with(&own) && is_restriction(rule))
         })
     }
 
@@ -35,18 +98,59 @@ impl UserRules {
     }
 }
 
+fn target(rule: &str) -> Option<&str> {
+    rule.split(' ').skip_while(|word| !["-j", "-g"].contains(word)).nth(1)
+}
+
+fn is_restriction(rule: &str) -> bool {
+    target(rule).is_some_and(|target| !["RETURN", "ACCEPT", "LOG"].contains(&target))
+}
+
+fn has_any(rule: &str, parts: &[&str]) -> bool {
+    parts.iter().any(|part| rule.contains(part))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
 
+    fn fault(listing: &str) -> String {
+        let mut rules = UserRules::default();
+        // Both families have the same rules.
+        for _ in 0..2 {
+            rules.read(|_| Ok(Some(listing.to_owned()))).unwrap();
+        }
+        rules.fault("weft0").unwrap_or_default()
+    }
+
     #[test]
     fn rules_about_a_bridge_count_until_one_names_the_interface() {
-        let counts = |rules: &str| UserRules(rules.to_owned()).ineffective("weft0").is_some();
         let by_bridge = "-A DOCKER-USER -i eth0 -o docker0 -j DROP";
-        assert!(counts(by_bridge));
-        assert!(!counts(&format!("{by_bridge}\n-A DOCKER-USER -o weft0 -j RETURN")));
-        assert!(!counts("-A DOCKER-USER -d 10.0.0.0/8 -j ufw-docker-logging-deny"));
-        assert!(!counts("-A DOCKER-USER -o docker0 -j RETURN"));
+        assert!(fault(by_bridge).contains(by_bridge));
+        assert_eq!(fault(&format!("{by_bridge}\n-A DOCKER-USER -o weft0 -j RETURN")), "");
+        assert_eq!(fault("-A DOCKER-USER -d 10.0.0.0/8 -j ufw-docker-logging-deny"), "");
+        assert_eq!(fault("-A DOCKER-USER -o docker0 -j RETURN"), "");
+    }
+
+    #[test]
+    fn only_the_chains_that_docker_user_calls_count() {
+        let by_status = "-A own -m conntrack --ctstate DNAT -j DROP";
+        assert_eq!(fault(by_status), "");
+        assert!(
+            fault(&format!("{by_status}\n-A own -j own\n-A DOCKER-USER -j own"))
+                .contains(by_status)
+        );
+    }
+
+    #[test]
+    fn a_rule_behind_a_return_or_beside_a_kept_port_is_reported() {
+        let deny = "-A DOCKER-USER -p tcp -m tcp --dport 80 -j DROP";
+        assert_eq!(fault(&format!("{deny}\n-A DOCKER-USER -j RETURN")), "");
+        assert!(fault(&format!("-A DOCKER-USER -j RETURN\n{deny}")).contains("0.0.0.0/0"));
+
+        let kept = "-A DOCKER-USER -o weft0 -p tcp -m tcp --dport 8000:9000 -j DROP";
+        assert_eq!(fault(kept), "");
+        assert!(fault(&format!("{kept}\n{deny}")).contains("8000-9000"));
     }
 
     #[test]

@@ -104,14 +104,10 @@ impl DockerState {
 
 /// Reports that published ports are open although the operator's rules are meant to close them.
 pub(super) fn firewall_problem(ipam: &Ipam, rules: &UserRules, interface: &str) -> Option<String> {
-    let rule = rules.ineffective(interface)?;
+    let fault = rules.fault(interface)?;
     let mut ports = endpoints(ipam).flat_map(|held| &held.record.extras.host_ports);
     let port = ports.find(|port| port.host_ip.is_none_or(|ip| !ip.is_loopback()))?.host_port;
-    Some(format!(
-        "the firewall rule `{rule}` does not protect the published port {port}, because its container is not \
-         behind a bridge or DNAT. Add a rule with `-o {interface}` to \
-         DOCKER-USER, or `-o {interface} -j RETURN` to leave such ports open"
-    ))
+    Some(format!("the firewall may not protect published ports such as {port}: {fault}"))
 }
 
 /// Returns the name of the end that Docker moves into the container.
