@@ -16,7 +16,7 @@ use weft::lab::{Family, Lab, LabConfig, UNDERLAY};
 use crate::common::container::{Container, addresses};
 use crate::common::place::{node, pod};
 use crate::common::service::{
-    Connection, ask_at_length, expose, serve, serve_in, silent, tcp, udp_socket,
+    Connection, ask, ask_at_length, expose, serve, serve_in, silent, tcp, udp_socket,
 };
 use crate::common::traffic::both_ways;
 use crate::common::{
@@ -553,16 +553,20 @@ fn hosts_reach_the_node_ports_and_host_ports_of_other_nodes_through_the_tunnel()
 #[test]
 fn a_hosts_packets_that_cannot_take_the_tunnel_are_dropped() {
     require_programs(&[IP, NFT]);
-    let lab = cluster("host-untracked", Family::V4, REQUIRE);
+    let lab = cluster(
+        "host-untracked",
+        Family::V4,
+        &format!("{REQUIRE}[services]\nload_balancer_pool = ['192.168.77.240/32']"),
+    );
     let host = lab.namespace("n1").unwrap();
     serve_in(&lab.namespace("n2-p1").unwrap(), "server", 80);
-    let service = "{apiVersion: v1, kind: Service, metadata: {name: a, namespace: lab}, spec: {type: NodePort, \
-                   selector: {lab/pod: n2-p1}, ports: [{port: 80, protocol: UDP, nodePort: 30001}]}}";
+    let service = "{apiVersion: v1, kind: Service, metadata: {name: a, namespace: lab}, spec: {type: LoadBalancer, \
+                   selector: {lab/pod: n2-p1}, ports: [{port: 30001, targetPort: 80, protocol: UDP, nodePort: 30001}]}}";
     fs::write(lab.manifests().join("a.yaml"), service).unwrap();
 
     let socket_to = |node| udp_socket(&host, ([192, 168, 77, node], 30_001).into()).unwrap();
-    for node in [1, 2] {
-        within(PATIENCE, || ask_at_length(&socket_to(node), 3));
+    for node in [1, 2, 240] {
+        within(PATIENCE, || ask(&socket_to(node)));
     }
     let is_dropped = |node| {
         socket_to(node).send(SECRET).is_err_and(|error| error.kind() == ErrorKind::PermissionDenied)
@@ -579,6 +583,9 @@ fn a_hosts_packets_that_cannot_take_the_tunnel_are_dropped() {
     run(&host, "ip route add default via 192.168.77.254 table 100");
     run(&host, "ip rule add from 192.168.77.1 to 240.0.0.0/4 lookup 100");
     assert!(is_dropped(1));
+
+    run(&host, "ip rule add to 192.168.77.240 lookup 100");
+    assert!(is_dropped(240));
     lab.finish();
 }
 

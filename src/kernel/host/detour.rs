@@ -13,7 +13,7 @@ use ipnetwork::IpNetwork;
 use plan::inputs::attributes::HostPortRange;
 use plan::outputs::host::Detour;
 
-use super::firewall_drops::{BEFORE_COUNTERS, UNTRACKED};
+use super::firewall_drops::{BEFORE_COUNTERS, UNENCRYPTED};
 use super::nft::{family, list};
 use super::steering;
 
@@ -83,7 +83,7 @@ pub(super) fn rules(
              chain host_detour_back_{ip} {{\ntype filter hook postrouting priority srcnat + 2; policy accept;\n\
              oifname \"{interface}\" ct direction reply {ip} daddr {substitute} {ip} daddr set ct original {ip} saddr\n\
              oifname \"{interface}\" {restore}\n\
-             {ip} daddr {substitute} ct state untracked counter name {UNTRACKED}_seen\n\
+             {ip} daddr {substitute} ct state untracked counter name {UNENCRYPTED}_seen\n\
              {ip} daddr {substitute} counter drop\n}}\n"
         );
     }

@@ -2,7 +2,7 @@
 //!
 //! Under kube-proxy and Docker, DNAT precedes the filter chains, so operators write rules for pod
 //! addresses and target ports. Weft's NAT follows them. A packet therefore carries its endpoint only
-//! while it passes the hooks `forward` and `output`, and gets its frontend back from conntrack.
+//! while it passes their chains, and gets its frontend back from conntrack.
 //!
 //! The switch has yet to select among several endpoints, so the node's SNAT address stands in for those,
 //! and for any that is not a pod.

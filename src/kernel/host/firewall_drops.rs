@@ -74,10 +74,10 @@ const PATHS: [Path; 10] = [
         description: "packets from this node to pods",
     },
     Path {
-        name: UNTRACKED,
+        name: UNENCRYPTED,
         hook: "output",
         matches: &[],
-        description: "this host's packets for the ports of other nodes, which need conntrack to be encrypted (remove the NOTRACK rule)",
+        description: "this host's packets for pods, because a NOTRACK rule or a routing rule keeps them from being encrypted",
     },
     Path {
         name: ALL_OF_PODS,
@@ -117,8 +117,8 @@ const HOOKS: [(&str, Option<i32>, &str); 4] = [
 /// The only path that overlaps others. Those do not have a pod's address as their source.
 const ALL_OF_PODS: &str = "pods";
 
-/// The path of the packets that [`super::detour`] counts and drops.
-pub(super) const UNTRACKED: &str = "untracked";
+/// The path of the packets that Weft's own rules count and drop, because they would miss the tunnel.
+pub(super) const UNENCRYPTED: &str = "unencrypted";
 
 /// Drops at this priority of the forward and input hooks are not blamed on a firewall.
 pub(super) const BEFORE_COUNTERS: i32 = -351;
@@ -214,8 +214,8 @@ impl FirewallDrops {
             Err(error) => format!("cannot list its chains: {error}"),
         };
         Some(format!(
-            "a host firewall drops {} ({chains}). Unless that is intended, accept traffic from and to {interface}; with firewalld, add \
-             {interface} to the trusted zone, and a policy that accepts from ANY to that zone",
+            "a host firewall drops {} ({chains}). Unless that is intended, accept traffic from and to {interface}; with firewalld, give \
+             {interface} a zone that accepts, add a policy that accepts from ANY to that zone, and set IPv6_rpfilter=no",
             traffic.join(" and ")
         ))
     }

@@ -5,6 +5,7 @@
 
 use ipnetwork::IpNetwork;
 
+use super::firewall_drops::UNENCRYPTED;
 use super::nft::family;
 
 /// Returns the chain, as part of a table's body. The `own` subnets are the node's leases, which other
@@ -30,9 +31,16 @@ pub(super) fn rules(
     let to_others = String::from_iter(
         others.map(|range| format!("{} daddr {range} counter drop\n", family(range))),
     );
+    // Only these maps of `endpoint_view` have the LoadBalancer IPs, and only a statement can test a map.
+    let to_frontends = String::from_iter(["ip", "ip6"].map(|ip| {
+        format!(
+            "meta iif 0 ct direction original {ip} daddr set {ip} daddr . meta l4proto . th dport map @frontend_hosts_{ip} \
+             counter name {UNENCRYPTED}_seen drop\n"
+        )
+    }));
 
     format!(
         "chain plaintext_out {{\ntype filter hook postrouting priority srcnat + 1; policy accept;\n\
-         oifname {{ \"lo\", \"{interface}\" }} accept\n{to_own}{to_others}}}\n"
+         oifname {{ \"lo\", \"{interface}\" }} accept\n{to_own}{to_others}{to_frontends}}}\n"
     )
 }

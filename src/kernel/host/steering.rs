@@ -19,8 +19,8 @@
 //!
 //! Loopback is a special case, because the kernel rejects loopback addresses on other interfaces.
 //! The switch sees a substitute address ([`LOOPBACKS`]). The host restores the loopback address in
-//! replies twice: before conntrack, so that a firewall recognizes them, and again after routing,
-//! which needs the substitute. Replies of ordinary loopback connections can have any destination
+//! replies twice: before conntrack, so that a firewall recognizes them, and again after routing
+//! and filtering, which need the substitute. Replies of ordinary loopback connections can have any destination
 //! port, so they are excluded by their conntrack direction.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -50,6 +50,9 @@ const REVERSED_LABEL: u8 = 119;
 
 /// The priority of the rewrite. As with kube-proxy, the host's `mangle` rules come before it.
 const BEFORE_DNAT: i32 = -101;
+
+/// The host's filter rules have run by this priority. They commonly drop loopback addresses on other interfaces.
+const AFTER_FILTERS: i32 = 200;
 
 /// The chain that sees the switch's packets before any other does.
 pub(super) const FROM_SWITCH: &str = "prerouting_seen";
@@ -340,7 +343,7 @@ fn loopback_chains(interface: &str, gateways: &[IpAddr]) -> String {
          \tchain from_switch {{\n\t\tmeta pkttype set host\n\t\tjump {FROM_SWITCH}\n\t\tgoto own_restored\n\t}}\n\
          \tchain untracked_in {{\n\t\tiifname \"{interface}\" goto from_switch\n\t}}\n\
          \tchain own_in {{\n\
-         \t\ttype filter hook input priority raw; policy accept;\n\
+         \t\ttype filter hook input priority {AFTER_FILTERS}; policy accept;\n\
          \t\tiifname \"{interface}\" goto own_restored\n\
          \t}}\n"
     )

@@ -66,6 +66,7 @@ fn filter_rules_see_the_endpoint_in_both_directions() {
     ] {
         assert_closes(&lab, "forward", &format!("iifname eth0 {request}"), WORLD, to);
         assert_closes(&lab, "forward", &format!("oifname eth0 {reply}"), WORLD, to);
+        assert_closes(&lab, "prerouting", &request, WORLD, to);
         assert_closes(&lab, "output", &request, "n1", to);
     }
     assert_closes(&lab, "output", &is("n2-p1", true)[0], "n1", "192.168.77.240:80");
@@ -156,6 +157,15 @@ fn a_rule_holds_for_a_flow_whose_entry_has_begun_with_the_server() {
     server.send_to(b"!", seen).unwrap();
     eventually("the server's datagram has passed", || client.recv(&mut [0; 8]).is_ok());
     assert_eq!(arrival().unwrap_err().kind(), ErrorKind::WouldBlock);
+    lab.finish();
+}
+
+#[test]
+fn a_rule_against_spoofed_loopback_addresses_leaves_the_hosts_own_ports_open() {
+    let lab = cluster("view-loopback", "");
+    filter(&lab, "input", "iifname lo accept; ip saddr 127.0.0.0/8 drop");
+    let node = lab.namespace("n1").unwrap();
+    eventually("the NodePort answers on loopback", || connects(&node, "127.0.0.1:30080"));
     lab.finish();
 }
 

@@ -6,14 +6,14 @@
 use ipnetwork::IpNetwork;
 use plan::outputs::host::TableHost;
 
-use crate::host::firewall_drops::FORWARD_CHECKS;
+use crate::host::firewall_drops::{FORWARD_CHECKS, LAST};
 use crate::host::nft::{family, list};
 use crate::host::steering;
 
 /// A rule needs this condition before it can use conntrack's ports.
 const HAS_PORTS: &str = "meta l4proto { tcp, udp, sctp }";
 
-/// The priority in the hook `output`.
+/// The priority in the hooks `prerouting` and `output`.
 const AFTER_DNAT: i32 = -99;
 
 /// Returns the chains, as part of a table's body. Frontends with one of the `kept_ports` show that
@@ -31,11 +31,22 @@ pub(in crate::host) fn rules(host: &TableHost, kept_ports: &[String]) -> String 
                 text += &(kind.showing(kept_ports) + &kind.restoring());
             }
         }
+
+        let request = Kind { host, subnet: *subnet, end: End::Destination, direction: "original" };
+        text += &request.steering_again();
     }
+
+    // Every packet passes `prerouting`, so only the first of a connection is shown there.
+    text += &format!(
+        "chain show_first {{\ntype filter hook prerouting priority {AFTER_DNAT}; policy accept;\n\
+         ct state new iifname != \"{interface}\" goto show_daddr\n}}\n\
+         chain steer_first {{\ntype filter hook prerouting priority {LAST}; policy accept;\n\
+         ct state new iifname != \"{interface}\" goto steer_again\n}}\n"
+    );
 
     // In `output`, a steered packet still has the interface of its first route.
     text + &format!(
-        "chain show_daddr {{\n}}\nchain show_saddr {{\n}}\nchain restore_frontends {{\n}}\n\
+        "chain show_daddr {{\n}}\nchain show_saddr {{\n}}\nchain restore_frontends {{\n}}\nchain steer_again {{\n}}\n\
          chain {FORWARD_CHECKS} {{\n\
          oifname \"{interface}\" jump show_daddr\n\
          iifname \"{interface}\" jump show_saddr\n}}\n\
@@ -109,21 +120,37 @@ impl Kind<'_> {
 
     fn restoring(&self) -> String {
         let Names { chain, address, tracked_address, tracked_port, .. } = self.names();
-        let is_shown =
-            format!("{address} {} {} {HAS_PORTS}", self.pod_ranges(), self.is_frontend());
+        let is_shown = self.is_shown();
         let port = self.set_port(&tracked_port);
 
         let loopback = if self.subnet.is_ipv4() { "127.0.0.1" } else { "::1" };
         let check = match self.end {
             // A routing rule of the host may have diverted the packet.
-            End::Destination => format!("oifname != \"{}\" counter drop\n", self.host.interface),
+            End::Destination => format!("oifname != \"{}\" counter drop", self.host.interface),
             // Steering gives such a client the gateway's address.
-            End::Source => format!("{tracked_address} {loopback} return\n"),
+            End::Source => format!("{tracked_address} {loopback} return"),
         };
         format!(
-            "chain restore_{chain} {{\n{check}{address} set {tracked_address}\n{port}}}\n\
-             chain restore_frontends {{\n{is_shown} jump restore_{chain}\n}}\n"
+            "chain restore_{chain} {{\n{address} set {tracked_address}\n{port}}}\n\
+             chain leaving_{chain} {{\n{check}\ngoto restore_{chain}\n}}\n\
+             chain restore_frontends {{\n{is_shown} jump leaving_{chain}\n}}\n"
         )
+    }
+
+    /// Returns the rules that give a request back the address by which it is routed.
+    fn steering_again(&self) -> String {
+        let Names { chain, address, .. } = self.names();
+        let is_shown = self.is_shown();
+        let version = if self.subnet.is_ipv4() { 4 } else { 6 };
+        format!(
+            "chain steer_{chain} {{\njump restore_{chain}\n{address} set {address} map @ways{version}\n}}\n\
+             chain steer_again {{\n{is_shown} goto steer_{chain}\n}}\n"
+        )
+    }
+
+    fn is_shown(&self) -> String {
+        let address = self.names().address;
+        format!("{address} {} {} {HAS_PORTS}", self.pod_ranges(), self.is_frontend())
     }
 
     /// Returns the condition that conntrack may have a frontend at this end, and does not translate it.
