@@ -30,7 +30,7 @@ impl Testbed {
             ProxyEvent::Protect => self.write_for_proxy(POLICY_FILE, POLICY)?,
             ProxyEvent::Unprotect => self.write_for_proxy(POLICY_FILE, "")?,
             ProxyEvent::Invalidate => {
-                self.write_for_proxy(POLICY_FILE, POLICY.trim_end_matches('}'))?
+                self.write_for_proxy(POLICY_FILE, POLICY.trim_end_matches('}'))?;
             }
             ProxyEvent::Restart => self.proxy = None,
         }

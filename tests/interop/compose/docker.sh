@@ -101,13 +101,17 @@ for host in 127.0.0.1 172.17.0.1; do on n1 curl -fsS -m 5 $host:8081; done
 refuses 'in use' n1 docker run --rm --network weft -p 53:53/udp busybox true
 refuses 'in use' n1 docker run --rm -p 8081:80 busybox true
 
-# A firewall rule that was written for a bridge is reported, and the documented one works.
-on n1 iptables -I DOCKER-USER -i eth0 -p tcp --dport 80 -j DROP
-eventually answers 'not protect the published port 8081' n1 weft status -o json
-on n1 iptables -I DOCKER-USER -i eth0 -o weft0 -p tcp --dport 8081 ! -s 192.0.2.0/24 -j DROP
-not is_published 192.168.77.1:8081
-eventually is_healthy n1
+# Firewall rules work as on a bridge, and one that cannot is reported.
+for rule in '--dport 80' '-m conntrack --ctorigdstport 8081 ! -s 192.0.2.0/24'; do
+    on n1 iptables -I DOCKER-USER -i eth0 -p tcp $rule -j DROP
+    not is_published 192.168.77.1:8081
+    on n1 iptables -F DOCKER-USER
+    eventually is_published 192.168.77.1:8081
+done
+on n1 iptables -I DOCKER-USER -i eth0 -m conntrack --ctstate DNAT -j DROP
+eventually answers 'not protect published ports' n1 weft status -o json
 on n1 iptables -F DOCKER-USER
+eventually is_healthy n1
 
 # A container is on a bridge too, and changes its Weft networks while it runs.
 on n1 docker network create bridged

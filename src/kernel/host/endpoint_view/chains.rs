@@ -94,7 +94,7 @@ impl Kind<'_> {
         let mut lookups = String::new();
         for (map, condition, key) in [
             ("frontend", String::new(), format!("{tracked_address} . {ports}")),
-            ("node_port", format!("{tracked_address} @nodes{version} "), ports.clone()),
+            ("node_port", format!("{tracked_address} @nodes{version} "), ports),
         ] {
             lookups += &format!(
                 "{HAS_PORTS} {condition}{address} set {key} map @{map}_hosts_{ip} goto show_{map}_{chain}\n"
@@ -137,13 +137,12 @@ impl Kind<'_> {
         )
     }
 
-    /// Returns the rules that give a request back the address by which it is routed.
+    /// Returns the rules that restore a request before routing, and repeat its steering.
     fn steering_again(&self) -> String {
-        let Names { chain, address, .. } = self.names();
+        let chain = self.names().chain;
         let is_shown = self.is_shown();
-        let version = if self.subnet.is_ipv4() { 4 } else { 6 };
         format!(
-            "chain steer_{chain} {{\njump restore_{chain}\n{address} set {address} map @ways{version}\n}}\n\
+            "chain steer_{chain} {{\njump restore_{chain}\ngoto divert\n}}\n\
              chain steer_again {{\n{is_shown} goto steer_{chain}\n}}\n"
         )
     }
