@@ -29,6 +29,7 @@ const WITH_BOOT_ID: &str = r#"mount --bind "$0" /proc/sys/kernel/random/boot_id 
 /// Removes what a reboot removes from a host whose network is configured at boot.
 const FORGET_KERNEL_STATE: &str = "
     sysctl -w net.ipv4.ip_forward=0
+    ss --kill --tcp
     nft flush ruleset
     for link in $(ip -brief link | grep -o '^weft[^ @]*'); do ! ip link show $link || ip link delete $link; done
     ! tc qdisc show dev eth0 | grep -q clsact || tc qdisc del dev eth0 clsact";

@@ -35,7 +35,7 @@ pub(crate) const PATIENCE: Duration = Duration::from_secs(90);
 /// Skips the test unless the machine can run every scenario. Call it before starting a thread.
 pub(crate) fn require_prerequisites() {
     require_fast_path();
-    require_programs(&[IP, NFT, SYSCTL, ("tc", "iproute2")]);
+    require_programs(&[IP, NFT, SYSCTL, ("tc", "iproute2"), ("ss", "iproute2")]);
     harness::require_namespaces();
 
     // Each route has a socket.
