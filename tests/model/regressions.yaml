@@ -466,3 +466,12 @@ backend-changes-behind-firewall:
   - Proxy: Unprotect
   - Settle
   - ToggleFirewall
+
+watches-after-new-address:
+  cluster: {nodes: 2, features: [Kubernetes], focus: ClusterIp}
+  setup:
+  - AddPod: {name: 1, node: 2, app: Db}
+  - SetBackend: [2, {Host: 2}]
+  - SetService: [2, {exposure: ClusterIp, is_local: false}]
+  steps:
+  - Renumber: 2

@@ -305,6 +305,9 @@ impl Daemon {
                     self.leave().await;
                 },
                 is_new = self.underlay.chosen() => if is_new? {
+                    if let Some(cluster) = self.cluster.as_ref().filter(|_| self.gossip.is_some()) {
+                        cluster.api().reconnect();
+                    }
                     self.leave().await;
                 },
                 update = next_gossip_update(&mut self.gossip) => if let Some(gossip) = &mut self.gossip {

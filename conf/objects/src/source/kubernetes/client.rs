@@ -349,21 +349,34 @@ impl Api {
             current.renewing = true;
         }
         let api = self.clone();
+        tokio::spawn(async move { api.reload().await });
+    }
+
+    /// Replaces all connections, including those of open watches. They go silent when the host's address changes.
+    #[doc(hidden)]
+    pub fn reconnect(&self) {
+        let api = self.clone();
         tokio::spawn(async move {
-            let clients = clients(&api.access).await;
-            let mut current = api.lock();
-            current.renewing = false;
-            current.made = Instant::now();
-            match clients {
-                Ok(clients) => {
-                    current.ix %= clients.len();
-                    current.clients = clients;
-                }
-                Err(error) => tracing::warn!(
-                    "cannot reload API server credentials; keeping the current ones: {error}"
-                ),
-            }
+            api.reload().await;
+            let ix = api.lock().ix;
+            api.stalled.send_replace(ix);
         });
+    }
+
+    async fn reload(&self) {
+        let clients = clients(&self.access).await;
+        let mut current = self.lock();
+        current.renewing = false;
+        current.made = Instant::now();
+        match clients {
+            Ok(clients) => {
+                current.ix %= clients.len();
+                current.clients = clients;
+            }
+            Err(error) => tracing::warn!(
+                "cannot reload API server credentials; keeping the current ones: {error}"
+            ),
+        }
     }
 }
 
