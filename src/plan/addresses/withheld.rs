@@ -140,7 +140,7 @@ impl Withheld {
         removed
     }
 
-    /// Notes the further addresses of the `others`, and the prefixes of their guests.
+    /// Notes the addresses of the `others`, and the prefixes of their guests.
     fn follow_advertised(
         &mut self,
         draft: &Draft<'_>,
@@ -158,7 +158,8 @@ impl Withheld {
                 attributes.into_iter().flat_map(|node| &node.prefixes).take(PREFIXES_MAX);
             let prefixes =
                 prefixes.copied().filter(|prefix| addresses.prefix_fault(*prefix).is_none());
-            let all = addresses.further_of(member.id).map(IpNetwork::from).chain(prefixes);
+            let hosts = addresses.further_of(member.id).chain([member.underlay]);
+            let all = hosts.map(IpNetwork::from).chain(prefixes);
             all.map(|prefix| (member.id, prefix))
         });
         self.advertised.follow(current, LINGER, draft.now);
@@ -275,6 +276,8 @@ fn shared_off_link(draft: &Draft<'_>, addresses: &Addresses) -> Option<String> {
 
 #[cfg(test)]
 mod tests {
+    use std::sync::Arc;
+
     use crate::Subject;
     use crate::addresses::Owner;
     use crate::testing::{ENCRYPTING, Node, REQUIRE};
@@ -313,6 +316,21 @@ mod tests {
             let problem = node.plan().problems.get(&Subject::EncryptedNodes).cloned();
             assert_eq!(problem.is_some_and(|text| text.contains("203.0.113.80")), is_reported);
         }
+    }
+
+    #[test]
+    fn the_former_underlay_address_of_a_peer_stays_withheld_for_a_while() {
+        let mut node = Node::new(REQUIRE).with_peer(2, ENCRYPTING);
+        node.attributes_of(2);
+        for underlay in [FORMER, [192, 0, 2, 2]] {
+            Arc::make_mut(&mut node.member(2).profile).underlay = underlay.into();
+            node.plan();
+        }
+
+        node.wait(14);
+        assert!(is_withheld(&mut node));
+        node.wait(1);
+        assert!(!is_withheld(&mut node));
     }
 
     #[test]
