@@ -53,9 +53,13 @@ impl Withheld {
     }
 
     pub(super) fn ledger(&self) -> Ledger {
+        let is_in_nodes = |(id, prefix): &(NodeId, IpNetwork)| {
+            self.known.get(id).is_some_and(|node| IpNetwork::from(node.underlay) == *prefix)
+        };
+
         Ledger {
             nodes: self.known.clone().into_iter().collect(),
-            advertised: self.advertised.iter().collect(),
+            advertised: self.advertised.iter().filter(|entry| !is_in_nodes(entry)).collect(),
             ..Ledger::default()
         }
     }
