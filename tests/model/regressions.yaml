@@ -475,3 +475,22 @@ watches-after-new-address:
   - SetService: [2, {exposure: ClusterIp, is_local: false}]
   steps:
   - Renumber: 2
+
+idle-udp-flow-reaches-former-endpoint:
+  cluster: {nodes: 3, features: [], focus: LoadBalancer}
+  setup:
+  - AddPod: {name: 1, node: 1, app: Web}
+  - AddPod: {name: 2, node: 2, app: Db}
+  - AddPod: {name: 3, node: 3, app: Db}
+  - AddPod: {name: 4, node: 1, app: Db}
+  - SetBackend: [1, {Pods: Web}]
+  - SetService: [1, {exposure: {LoadBalancer: Second}, is_local: false}]
+  - SetBackend: [2, {Pods: Db}]
+  - SetService: [2, {exposure: {LoadBalancer: First}, is_local: false}]
+  steps:
+  - Daemon: [2, Kill]
+  - Settle
+  - SetBackend: [2, {Pods: Web}]
+  - Settle
+  - Daemon: [2, Stop]
+  - Daemon: [1, Crash]

@@ -65,6 +65,11 @@ impl LookupRecorder {
         client.is_some_and(|client| client.has_domain_rules())
     }
 
+    /// Returns the switch's tables, once it has any.
+    pub(super) fn tables(&self) -> Option<Arc<Tables>> {
+        self.tables.load_full()
+    }
+
     /// Applies tables before the workers get them. If they `have_all_pods`, the lookups of any other
     /// pod are forgotten.
     pub(super) fn set_tables(&self, tables: &Arc<Tables>, have_all_pods: bool) {

@@ -15,6 +15,7 @@ use std::time::{Duration, Instant};
 use rustix::time::{ClockId, clock_gettime};
 use share::tasks::run_blocking;
 use vswitch::flows::{FlowTable, Openers, SavedAffinity, SavedFlow, SavedLookup, SavedOpener};
+use vswitch::pipeline::cache::Checker;
 use zerocopy::{FromBytes, Immutable, IntoBytes};
 
 use super::lookups::LookupRecorder;
@@ -49,7 +50,7 @@ impl SavedFlows {
         }
     }
 
-    /// Sets the recorder to close before the final save.
+    /// Sets the recorder, which has the current tables and is closed before the final save.
     pub(super) fn with_recorder(self, recorder: Arc<LookupRecorder>) -> Self {
         Self { recorder: Some(recorder), ..self }
     }
@@ -92,7 +93,12 @@ impl SavedFlows {
 
     fn write(&self) -> io::Result<()> {
         let now = Instant::now();
-        self.flow_file.write(&self.flows.save(now))?;
+        let flows = match self.recorder.as_ref().and_then(|recorder| recorder.tables()) {
+            Some(tables) => Checker { tables: &tables, flows: &self.flows, now }.flows_to_save(),
+            None => self.flows.save(now),
+        };
+
+        self.flow_file.write(&flows)?;
         self.lookup_file.write(&self.flows.lookups().save(self.flows.ticks(now)))?;
         let openers = self.flows.openers().map(|openers| openers.save(self.flows.ticks(now)));
         self.opener_file.write(&openers.unwrap_or_default())?;

@@ -25,6 +25,11 @@ pub struct SavedFlow {
 }
 
 impl SavedFlow {
+    /// Returns the tuple of the client's packets.
+    pub(crate) fn original(&self) -> Tuple {
+        split(&self.names).0.unpacked()
+    }
+
     /// Returns the real client with its destination before and after DNAT, if the flow was allowed or has had a reply.
     pub(super) fn open_ends(&self) -> Option<(IpAddr, [IpAddr; 2])> {
         let (original, reply) = split(&self.names);

@@ -10,7 +10,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Instant;
 
-use crate::flows::{Direction, FlowProtocol, FlowTable, Hit, Ticks, Tuple, VIA_HOST};
+use crate::flows::{Direction, FlowProtocol, FlowTable, Hit, SavedFlow, Ticks, Tuple, VIA_HOST};
 use crate::ix::PortIx;
 use crate::pipeline::{policy, service};
 use crate::policy::{Enforcement, Subject};
@@ -126,6 +126,26 @@ impl Checker<'_> {
         has_local_end
             && !moves
             && before.iter().zip(&current).all(|(a, b)| has_same_rules(a.as_deref(), b.as_deref()))
+    }
+
+    /// Returns the flows for the next process, without the UDP flows that have lost their endpoint on
+    /// another node. It would trust those until it has learned that node's pods.
+    pub fn flows_to_save(&self) -> Vec<SavedFlow> {
+        let mut flows = self.flows.save(self.now);
+        flows.retain(|flow| !self.has_lost_remote_endpoint(&flow.original()));
+        flows
+    }
+
+    fn has_lost_remote_endpoint(&self, original: &Tuple) -> bool {
+        if original.protocol != FlowProtocol::Udp {
+            return false;
+        }
+        let Some(hit) = self.find(original).filter(|hit| !hit.is_plain()) else { return false };
+
+        let flow = CachedFlow::inherited(*original, hit.to());
+        let route = self.tables.route(flow.translated.destination.0);
+        matches!(route, Route::Node(_) | Route::Nobody)
+            && !self.service_stage(&flow).keeps(&hit, original)
     }
 
     /// Counts packets with `tuple` that the cache has forwarded, which also keeps their flow alive.

@@ -57,7 +57,7 @@ impl Simulation {
 
         let daemon = self.daemons.remove(&node).unwrap();
         let machine = self.machines.get_mut(&node).unwrap();
-        machine.flows = Some(daemon.switch.save(self.now));
+        machine.flows = Some(daemon.switch.save(daemon.plan.tables(), self.now));
         if event == DaemonEvent::LoseFile(StateFile::Gossip) {
             machine.gossip = PersistedState::default();
         }

@@ -8,6 +8,7 @@ use vswitch::counters::WorkerCounters;
 use vswitch::flows::{FlowTable, Openers, SavedAffinity, SavedFlow, SavedLookup, SavedOpener};
 use vswitch::frame::{Batch, Frame, Ingress, Pool};
 use vswitch::mac::Mac;
+use vswitch::pipeline::cache::Checker;
 use vswitch::pipeline::switch;
 use vswitch::port::Context;
 use vswitch::tables::Tables;
@@ -69,11 +70,11 @@ impl Switch {
         self.inner.flows()
     }
 
-    pub(crate) fn save(&self, now: Instant) -> SavedFlows {
+    pub(crate) fn save(&self, tables: &Tables, now: Instant) -> SavedFlows {
         let flows = self.flows();
         SavedFlows {
             at: now,
-            flows: flows.save(now),
+            flows: Checker { tables, flows, now }.flows_to_save(),
             lookups: flows.lookups().save(flows.ticks(now)),
             affinity: flows.affinity().save(flows.ticks(now)),
             openers: flows.openers().unwrap().save(flows.ticks(now)),

@@ -1,5 +1,9 @@
 //! Flows across changes of a Service, port collisions, and the selection of endpoints.
 
+use std::time::Instant;
+
+use vswitch::pipeline::cache::Checker;
+
 use super::*;
 
 fn deliver(bench: &mut Bench, bytes: &[u8]) -> Delivery {
@@ -440,4 +444,22 @@ fn random_and_least_connections_spread_load() {
             assert!(spread.contains(&count), "{algorithm:?}: {count} at {address}");
         }
     }
+}
+
+#[test]
+fn an_idle_udp_flow_is_saved_only_while_its_endpoint_is_in_the_service() {
+    let mut bench = bench(Protocol::Udp, &[REMOTE]);
+    let saved = |bench: &Bench| {
+        let checker =
+            Checker { tables: &bench.tables, flows: bench.switch.flows(), now: Instant::now() };
+        checker.flows_to_save().len()
+    };
+    bench.goes(FROM_A, &datagram(FROM_A, (A, 4000), (VIP, 80)));
+    bench.goes(FROM_HOST, &datagram(FROM_HOST, (EXTERNAL, 4000), (BALANCER, 80)));
+
+    bench.change(2, vec![service(Protocol::Udp, ready(&[B, REMOTE]))]);
+    assert_eq!(saved(&bench), 2);
+
+    bench.change(3, vec![service(Protocol::Udp, ready(&[B]))]);
+    assert_eq!(saved(&bench), 0);
 }
