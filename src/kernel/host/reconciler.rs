@@ -44,6 +44,8 @@ pub enum Part {
     Firewall,
     /// The drops of the guard for the new addresses of nodes.
     Neighbors,
+    /// The rules that show endpoints to the host's firewall.
+    EndpointView,
 }
 
 /// The result of one pass.
@@ -288,6 +290,7 @@ impl Reconciler {
             result => result.err().map(|error| error.to_string()),
         };
         outcome.record(Part::Table, problem, None);
+        outcome.record(Part::EndpointView, self.table.view_problem(), None);
     }
 
     fn sync_links(

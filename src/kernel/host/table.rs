@@ -36,6 +36,8 @@ pub(super) struct TableState {
     pending: NftChanges,
     /// Whether the last attempt to load the table left the host without source validation.
     lacks_source_validation: bool,
+    /// Why the table has been loaded without the rules that show endpoints.
+    view_error: Option<String>,
 }
 
 impl TableState {
@@ -50,6 +52,7 @@ impl TableState {
             existed: false,
             pending: NftChanges::default(),
             lacks_source_validation: false,
+            view_error: None,
         };
         state.open_monitor();
         state
@@ -97,6 +100,7 @@ impl TableState {
         }
         self.applied = None;
         self.lacks_source_validation = true;
+        self.view_error = None;
         let mut features = Features::ALL;
         let mut result = self.load(&desired::script(table, &self.name, contents, features));
         // An old kernel or `nft` must not cost masquerading and NodePorts.
@@ -106,6 +110,7 @@ impl TableState {
             result = self.load(&desired::script(table, &self.name, contents, features));
             if result.is_ok() {
                 tracing::warn!(?features, "loaded a reduced nftables table: {error}");
+                self.view_error = (!features.endpoint_view).then(|| error.to_string());
             }
         }
         self.applied = result?.then(|| table.clone());
@@ -181,6 +186,15 @@ impl TableState {
 
         let counters = monitor.counters(Family::Netdev, &self.name)?;
         Ok(self.guard_drops.update(counters.values().sum(), now))
+    }
+
+    /// Describes why the host's firewall sees no endpoints although it should.
+    pub(super) fn view_problem(&self) -> Option<String> {
+        let error = self.view_error.as_ref()?;
+        Some(format!(
+            "the host's firewall rules for pod addresses do not apply to Services and host ports: {error}. \
+             Upgrade nft and the kernel, or accept this with `show_endpoints = false` under [firewall]"
+        ))
     }
 
     pub(super) fn lacks_source_validation(&self) -> bool {

@@ -341,9 +341,14 @@ impl HostNetwork {
                 (Part::Routes, _) => Subject::BalancerRoutes,
                 (Part::Sysctls, _) => Topic::Sysctl("host").into(),
                 (Part::Table, _) => Topic::Node(ProblemTopic::Masquerade).into(),
-                (Part::Conflicts | Part::AcceptRules | Part::Firewall | Part::Neighbors, _) => {
-                    Subject::Part(*part)
-                }
+                (
+                    Part::Conflicts
+                    | Part::AcceptRules
+                    | Part::Firewall
+                    | Part::Neighbors
+                    | Part::EndpointView,
+                    _,
+                ) => Subject::Part(*part),
             };
             cx.diagnostics.set_problem(topic, problem.clone());
         }

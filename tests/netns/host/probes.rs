@@ -1,35 +1,61 @@
-//! A hanging `nft` blocks neither the probes nor, for long, the daemon.
+//! An `nft` that hangs, or rejects a part of the table.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
-use std::process::Stdio;
+use std::process::{Child, Stdio};
 
 use super::{assert_no_problems, assert_recovers, cluster, http_status, on_node};
-use crate::common::{daemon, eventually, find};
+use crate::common::{TestLab, daemon, eventually, find};
+
+/// Restarts the daemon of `n1` with an `nft` that runs `script`, in which `$nft` is the real one.
+fn restart_with_nft(lab: &mut TestLab, script: &str) -> Child {
+    lab.stop("n1").unwrap();
+    let bin = lab.dir().join("nodes/n1/bin");
+    let real = find("nft").unwrap();
+    fs::write(bin.join("nft"), format!("#!/bin/sh\nnft={}\n{script}\n", real.display())).unwrap();
+    fs::set_permissions(bin.join("nft"), fs::Permissions::from_mode(0o755)).unwrap();
+
+    let mut command = lab.command("n1", &lab.dir().join("bin/weftd").to_string_lossy()).unwrap();
+    command.arg("--config").arg(lab.dir().join("nodes/n1/weft.toml")).env("PATH", &bin);
+    let log = fs::File::create(daemon::log(lab, "n1")).unwrap();
+    let weftd = command.stdout(Stdio::null()).stderr(log).spawn().unwrap();
+
+    eventually("the daemon is ready", || {
+        lab.admin("n1").unwrap().status().is_ok_and(|status| status.ready)
+    });
+    weftd
+}
+
+#[test]
+fn the_status_reports_an_nft_that_cannot_show_endpoints() {
+    let mut lab = cluster("nft-old", "");
+    let script = format!(
+        "rules=$({cat})\n\
+         case $rules in *'chain show_own {{'*) echo 'Error: not supported' >&2; exit 1;; esac\n\
+         printf '%s\\n' \"$rules\" | $nft \"$@\"",
+        cat = find("cat").unwrap().display()
+    );
+    let weftd = restart_with_nft(&mut lab, &script);
+
+    assert_recovers(&lab, "a restart");
+    let problems = lab.admin("n1").unwrap().status().unwrap().problems;
+    assert!(problems.iter().any(|problem| problem.text.contains("show_endpoints")), "{problems:?}");
+    daemon::stop(weftd);
+    lab.finish();
+}
 
 #[test]
 fn probes_answer_while_nft_hangs_and_nft_is_killed() {
     let mut lab = cluster("nft-hang", "");
-    lab.stop("n1").unwrap();
-    let bin = lab.dir().join("nodes/n1/bin");
-    let (hang, hanging) = (bin.join("hang"), bin.join("hanging"));
+    let hang = lab.dir().join("hang");
+    let hanging = lab.dir().join("hanging");
     let script = format!(
-        "#!/bin/sh\nif [ -e {} ]; then echo $$ >{}; exec {} 600; fi\nexec {} \"$@\"\n",
+        "if [ -e {} ]; then echo $$ >{}; exec {} 600; fi\nexec $nft \"$@\"",
         hang.display(),
         hanging.display(),
         find("sleep").unwrap().display(),
-        find("nft").unwrap().display()
     );
-    fs::write(bin.join("nft"), script).unwrap();
-    fs::set_permissions(bin.join("nft"), fs::Permissions::from_mode(0o755)).unwrap();
-    let mut command = lab.command("n1", &lab.dir().join("bin/weftd").to_string_lossy()).unwrap();
-    command.arg("--config").arg(lab.dir().join("nodes/n1/weft.toml")).env("PATH", &bin);
-    let log = daemon::log(&lab, "n1");
-    let weftd =
-        command.stdout(Stdio::null()).stderr(fs::File::create(&log).unwrap()).spawn().unwrap();
-    eventually("the daemon is ready", || {
-        lab.admin("n1").unwrap().status().is_ok_and(|status| status.ready)
-    });
+    let weftd = restart_with_nft(&mut lab, &script);
     eventually("the probe is ready", || http_status(&lab, "/readyz") == 200);
 
     fs::write(&hang, "").unwrap();
@@ -46,7 +72,7 @@ fn probes_answer_while_nft_hangs_and_nft_is_killed() {
     eventually("nft is killed", || !fs::exists(&process).unwrap());
     assert_recovers(&lab, "nft works again");
     assert_no_problems(&lab);
-    assert!(fs::read_to_string(log).unwrap().contains("killed after 10s"));
+    assert!(fs::read_to_string(daemon::log(&lab, "n1")).unwrap().contains("killed after 10s"));
     daemon::stop(weftd);
     lab.finish();
 }
