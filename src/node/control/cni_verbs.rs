@@ -17,10 +17,6 @@ use serde::Deserialize as _;
 use super::Control;
 use super::pods::{self, AttachError, device, gateways_of};
 
-/// The reason for rejecting ADD before the initial sync.
-const UNKNOWN_OBJECTS: &str =
-    "the cluster's Services and policies are not loaded yet: see the API server in `weft status`";
-
 impl Control {
     /// Executes a CNI request.
     pub fn cni(&mut self, request: &CniRequest) -> CniResponse {
@@ -107,9 +103,8 @@ impl Control {
             return self.add_addresses(attach, &attachment, pod, &request);
         }
         attach.conf.check_network(&self.cx.config.network)?;
-        // The pod's first connections to Services would fail.
-        if !self.cluster().is_synced() {
-            return Err(CniError::new(Code::TRY_AGAIN_LATER, UNKNOWN_OBJECTS));
+        if let Some(gap) = self.cluster.gap_in_objects() {
+            return Err(CniError::new(Code::TRY_AGAIN_LATER, gap));
         }
         let (allocation, routes) = self
             .attach(
@@ -262,15 +257,14 @@ impl Control {
         // The kubelet treats an error as a failure of the whole node, whose pods are then removed
         // from Services and eventually evicted. So a full subnet is not an error in Kubernetes.
         let is_kubernetes = self.cx.config.objects.source == ObjectSource::Kubernetes;
-        if status.ready && (!is_full || is_kubernetes) {
+        let gap = self.cluster.gap_in_objects();
+        if status.ready && gap.is_none() && (!is_full || is_kubernetes) {
             return Ok(());
         }
         let is_cut_off = !status.ready && status.pods > 0;
         let code = if is_cut_off { Code::LIMITED } else { Code::NOT_AVAILABLE };
         let mut texts: Vec<_> = status.problems.into_iter().map(|problem| problem.text).collect();
-        if !self.cluster().is_synced() {
-            texts.push(UNKNOWN_OBJECTS.to_owned());
-        }
+        texts.extend(gap);
         if texts.is_empty() {
             texts.push(format!("the lease is {}", status.lease_state.name()));
         }

@@ -47,6 +47,24 @@ fn policies_survive_a_restart_with_many_or_unreadable_files() {
 }
 
 #[test]
+fn no_pod_starts_while_its_policy_may_be_in_an_unreadable_file() {
+    let mut lab = cluster("new-unreadable", "");
+    let target = lab.dir().join("policy");
+    symlink(&target, lab.manifests().join("policy.yaml")).unwrap();
+    eventually("the file is reported", || problems(&lab, "n1").contains("policy.yaml"));
+
+    let refusal = format!("{:#}", lab.add_pod("n1").unwrap_err());
+    assert!(refusal.contains("policy.yaml"), "{refusal}");
+    tcp(&lab.namespace(BUSY).unwrap(), at(&lab, SERVER)).unwrap();
+
+    fs::write(target, POLICY).unwrap();
+    eventually("the file is read", || !problems(&lab, "n1").contains("policy.yaml"));
+    lab.add_pod("n1").unwrap();
+    assert_quiet_pod_is_closed(&lab, Reason::PolicyDeniedIngress);
+    lab.finish();
+}
+
+#[test]
 fn taken_metrics_port_is_reported_and_retried() {
     let mut lab = cluster("metrics-taken", "");
     lab.stop("n1").unwrap();

@@ -18,6 +18,10 @@ use super::{ClusterView, node_name};
 use crate::control::context::{Context, now_unix_s};
 use crate::control::diagnostics::{Subject, Topic};
 
+/// The reason for refusing pods before the initial sync.
+const UNKNOWN_OBJECTS: &str =
+    "the cluster's Services and policies are not loaded yet: see the API server in `weft status`";
+
 /// Maximum number of rejected objects logged per change.
 const LINES_MAX: usize = 20;
 
@@ -44,6 +48,8 @@ pub(super) struct SourceState {
     snapshot_unix_s: Option<u64>,
     /// Whether the manifest directory has been read completely.
     is_whole: bool,
+    /// Why that is not possible now.
+    read_error: Option<String>,
     /// Whether the node has yet to receive the applied objects for the first time.
     awaits_applied: bool,
 }
@@ -272,6 +278,14 @@ impl ClusterView {
         }
     }
 
+    /// Describes why a new pod might lack its Services or its policies.
+    pub(in crate::control) fn gap_in_objects(&self) -> Option<String> {
+        match &self.source.read_error {
+            Some(error) => Some(format!("policies may be missing: {error}")),
+            None => (!self.shared.is_synced()).then(|| UNKNOWN_OBJECTS.to_owned()),
+        }
+    }
+
     fn apply_update(&mut self, cx: &mut Context, update: Update) {
         let changes = update.changes.len();
         self.apply(cx, update.changes);
@@ -309,12 +323,14 @@ impl ClusterView {
         self.source.rejected_count = counts.refused;
         self.source.logged = refused;
         self.source.logged.truncate(LINES_MAX * 50);
+        self.source.read_error.clone_from(&problem);
         let topic = Topic::Node(ProblemTopic::Objects);
         match (problem, counts.refused) {
             (Some(problem), _) => {
                 let effect = match self.shared.is_synced() {
                     true => {
-                        "The previously loaded objects stay active, but a restart would deny all pod traffic"
+                        "The previously loaded objects stay active, but new pods are refused, and a restart \
+                         would deny all pod traffic"
                     }
                     false => {
                         "Policies may be missing, so pod traffic is denied until this is fixed"

@@ -12,7 +12,7 @@ use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use anyhow::{Context as _, Result, ensure};
+use anyhow::{Context as _, Result};
 use api::containers::Container;
 use cni::link::{Netlink, Pair};
 use ipam::{
@@ -158,11 +158,7 @@ impl Docker<'_> {
 
     pub(crate) fn check_ready(&self) -> Result<()> {
         self.0.node.check_ready(self.0.cx)?;
-        ensure!(
-            self.0.cluster.is_synced(),
-            "the cluster's Services and policies are not loaded yet"
-        );
-        Ok(())
+        self.0.cluster.gap_in_objects().map_or(Ok(()), |gap| Err(anyhow::Error::msg(gap)))
     }
 
     /// Whether a container has stopped recently, so that the offer of an address needs candidates.
