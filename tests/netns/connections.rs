@@ -253,6 +253,54 @@ fn a_node_connects_from_ports_that_are_also_frontends() {
     lab.finish();
 }
 
+/// Policies admit the address of the pod's own node, which masquerading would give to every client.
+#[test]
+fn a_masquerading_port_forward_keeps_the_clients_address() {
+    require_programs(&[NFT]);
+    let mut lab = cluster("own-forward");
+    let target = lab.add_pod_as("n1", "lab", [("app".into(), "own".into())].into()).unwrap();
+    serve(&lab, &target, PORT);
+    let service = SERVICE.replace("web", "own").replace(".80", ".81").replace("30080", "30081");
+    fs::write(lab.manifests().join("own.yaml"), service).unwrap();
+
+    let table = format!(
+        "table ip own {{ chain in {{ type nat hook prerouting priority dstnat; \
+         meta l4proto {{ tcp, udp }} th dport 7000 dnat to {}:{PORT}; \
+         meta l4proto {{ tcp, udp }} th dport 7001 dnat to 10.96.0.81:80; }}; \
+         chain out {{ type nat hook postrouting priority srcnat; masquerade; }}; }}",
+        address(&lab, &target)
+    );
+    nft(&lab.namespace("n1").unwrap(), &table);
+
+    let ports = [at("192.168.77.1:7000"), at("192.168.77.1:7001")];
+    let clients = [
+        (WORLD, at(WORLD_SERVER).ip()),
+        (CLIENT, address(&lab, CLIENT)),
+        (SERVER, address(&lab, SERVER)),
+    ];
+    for port in ports {
+        for (name, source) in clients {
+            let client = lab.namespace(name).unwrap();
+            assert_eq!(within(LIMIT, || tcp(&client, port)).seen, source, "{name} to {port}");
+            assert_eq!(udp(&client, port).unwrap().seen, source, "{name} to {port}");
+        }
+
+        let itself = lab.namespace(&target).unwrap();
+        assert_eq!(tcp(&itself, port).unwrap().server, target, "hairpin to {port}");
+    }
+
+    let deny = "{apiVersion: networking.k8s.io/v1, kind: NetworkPolicy, metadata: {name: d, namespace: lab}, \
+                spec: {podSelector: {matchLabels: {app: own}}}}";
+    fs::write(lab.manifests().join("deny.yaml"), deny).unwrap();
+    for (name, _) in clients {
+        let client = lab.namespace(name).unwrap();
+        let is_denied =
+            |port| Connection::open_within(&client, port, Duration::from_millis(500)).is_err();
+        eventually(&format!("the policy denies {name}"), || ports.into_iter().all(is_denied));
+    }
+    lab.finish();
+}
+
 #[test]
 fn replies_return_through_dnat_rules_of_the_host() {
     require_programs(&[NFT]);

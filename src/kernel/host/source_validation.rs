@@ -59,9 +59,6 @@ pub(super) fn rules<'a>(
 /// Services. Another program's masquerading, such as Docker's, would give it the node's address, which
 /// all policies admit. Only the pods of other nodes need that address for their replies.
 pub(super) fn keep_sources(interface: &str, own: &[IpNetwork], ranges: &[IpNetwork]) -> String {
-    let of_pods = String::from_iter(
-        ranges.iter().map(|range| format!("{} saddr {range} return\n", family(range))),
-    );
     let to_own = String::from_iter(
         own.iter().map(|subnet| format!("{} daddr {subnet} goto keep_source\n", family(subnet))),
     );
@@ -72,6 +69,6 @@ pub(super) fn keep_sources(interface: &str, own: &[IpNetwork], ranges: &[IpNetwo
         "chain keep_source {{\nmeta nfproto ipv4 snat ip to ip saddr\nmeta nfproto ipv6 snat ip6 to ip6 saddr\n}}\n\
          chain forwarded {{\ntype nat hook postrouting priority srcnat - 10; policy accept;\n\
          oifname != \"{interface}\" return\n\
-         {of_pods}fib saddr type local return\n{to_own}ct status dnat return\n{to_others}goto keep_source\n}}\n"
+         fib saddr type local return\n{to_own}{to_others}goto keep_source\n}}\n"
     )
 }

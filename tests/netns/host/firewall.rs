@@ -5,7 +5,6 @@ use std::fs;
 use weft::lab::WORLD;
 
 use super::{assert_no_problems, assert_recovers, broken_paths, cluster, on_node, problems};
-use crate::common::place::pod;
 use crate::common::service::{serve, tcp};
 use crate::common::{IPTABLES, Missing, TestLab, eventually, nft, require_programs, skip};
 
@@ -186,22 +185,5 @@ fn a_snat_rule_from_before_the_start_precedes_masquerading() {
     serve(&lab, WORLD, 81);
     let answer = tcp(&lab.namespace("n1-p1").unwrap(), ([203, 0, 113, 10], 81).into()).unwrap();
     assert_eq!(answer.seen.to_canonical().to_string(), "192.168.77.101");
-    lab.finish();
-}
-
-/// Policies admit the node's own address.
-#[test]
-fn a_masquerading_port_forward_keeps_the_clients_address() {
-    let lab = cluster("own-forward", "");
-    let target = pod(&lab, "n1-p1").addresses[0];
-    let forward =
-        format!("type nat hook prerouting priority dstnat; tcp dport 7000 dnat to {target}:8080;");
-    let masquerade = "type nat hook postrouting priority srcnat; masquerade;";
-    let table =
-        format!("table ip own {{ chain in {{ {forward} }}; chain out {{ {masquerade} }}; }}");
-    nft(&lab.namespace("n1").unwrap(), &table);
-
-    let answer = tcp(&lab.namespace(WORLD).unwrap(), ([192, 168, 77, 1], 7000).into()).unwrap();
-    assert_eq!(answer.seen.to_canonical().to_string(), "203.0.113.10");
     lab.finish();
 }

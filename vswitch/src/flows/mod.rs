@@ -269,6 +269,12 @@ impl Hit {
         self.service == BESIDE_TUNNEL || self.seen.has(Seen::DETOURED)
     }
 
+    /// Whether the client is a pod whose packets pass the host, so that the replies have to pass it too.
+    #[inline(always)]
+    pub(crate) fn is_via_host(&self) -> bool {
+        self.service == VIA_HOST || self.seen.has(Seen::FORWARDED)
+    }
+
     /// Whether one side has begun to close.
     pub fn is_closing(&self) -> bool {
         self.seen.is_closing()
@@ -600,6 +606,12 @@ impl FlowTable {
     #[cold]
     pub(crate) fn set_detoured(&self, hit: &mut Hit) {
         self.set_flag(hit, Seen::DETOURED);
+    }
+
+    /// Records that the host has forwarded the first packet of a pod's Service flow.
+    #[cold]
+    pub(crate) fn set_forwarded(&self, hit: &mut Hit) {
+        self.set_flag(hit, Seen::FORWARDED);
     }
 
     fn set_flag(&self, hit: &mut Hit, flag: Seen) {

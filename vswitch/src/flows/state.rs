@@ -39,6 +39,8 @@ impl Seen {
     pub(super) const CACHED: Self = Self(1 << 10);
     /// The endpoint was the address of an absent node, so the connection began through the host.
     pub(super) const DETOURED: Self = Self(1 << 11);
+    /// The client is a pod, and the host has forwarded its packets to a Service.
+    pub(super) const FORWARDED: Self = Self(1 << 12);
 
     pub(super) fn has(self, all: Self) -> bool {
         self.0 & all.0 == all.0
@@ -56,7 +58,8 @@ impl Seen {
 
     /// The flags that describe the connection, without the table's bookkeeping flags.
     pub(super) fn progress(self) -> Self {
-        let all = Self::REPLIED.with(Self::CONFIRMED).with(Self::TUNNELLED).with(Self::DETOURED);
+        let path = Self::TUNNELLED.with(Self::DETOURED).with(Self::FORWARDED);
+        let all = Self::REPLIED.with(Self::CONFIRMED).with(path);
         Self(self.0 & all.with(Self::FINISHED_ORIGINAL).with(Self::FINISHED_REPLY).0)
     }
 

@@ -10,7 +10,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Instant;
 
-use crate::flows::{Direction, FlowProtocol, FlowTable, Hit, SavedFlow, Ticks, Tuple, VIA_HOST};
+use crate::flows::{Direction, FlowProtocol, FlowTable, Hit, SavedFlow, Ticks, Tuple};
 use crate::ix::PortIx;
 use crate::pipeline::{policy, service};
 use crate::policy::{Enforcement, Subject};
@@ -206,7 +206,7 @@ impl Checker<'_> {
                 && hit.to() == flow.translated
                 && !hit.is_tunnelled()
                 && !hit.is_detoured()
-                && hit.service != VIA_HOST
+                && !hit.is_via_host()
         })
     }
 

@@ -44,7 +44,7 @@ use std::net::IpAddr;
 
 use crate::flows::{
     self, APART, BESIDE_TUNNEL, Direction, FlowProtocol, FlowTable, FragmentKey, HANDED_ON, Hit,
-    Last, NewFlow, PLAIN, Packed, Refused, Ticks, Tuple, VIA_HOST,
+    Last, NewFlow, PLAIN, Packed, Refused, SERVICE_MIN, Ticks, Tuple, VIA_HOST,
 };
 use crate::frame::Frame;
 use crate::pipeline::nat::{self, Quoted};
@@ -245,6 +245,13 @@ impl<'t> Stage<'t> {
                 (Route::Port(_) | Route::Node(_), Route::Port(_))
                     | (Route::Port(_), Route::Node(_))
             )
+    }
+
+    /// Whether the host forwarded a pod's packet, as after its own DNAT.
+    fn is_forwarded_pod(&self, source: IpAddr) -> bool {
+        self.client == Some(PortKind::Host)
+            && matches!(self.tables.route(source), Route::Port(_) | Route::Node(_))
+            && !self.tables.is_node(source)
     }
 
     /// Whether a client's packet took another path than the flow that has its tuple. The client has
@@ -551,10 +558,12 @@ impl<'t> Stage<'t> {
         // A local pod that is still being attached will need no SNAT.
         let awaits_pod =
             is_for_local_endpoint(&decision) && self.tables.route(endpoint.0) == Route::Nobody;
-        let masquerade = if !is_direct(service)
-            && !awaits_pod
-            && must_masquerade(self.tables, class, client, endpoint.0)
-        {
+        let is_forwarded_pod = self.is_forwarded_pod(client);
+        let needs_snat = (is_forwarded_pod && client == endpoint.0)
+            || (!is_direct(service)
+                && !awaits_pod
+                && must_masquerade(self.tables, class, client, endpoint.0));
+        let masquerade = if needs_snat {
             let address = self.tables.masquerade().for_family_of(endpoint.0);
             Some(address.ok_or_else(|| drop(Reason::NatPorts))?)
         } else {
@@ -583,6 +592,9 @@ impl<'t> Stage<'t> {
             })?;
         if self.is_tunnelled_host(client) {
             self.flows.set_tunnelled(&mut hit);
+        }
+        if is_forwarded_pod && service >= SERVICE_MIN {
+            self.flows.set_forwarded(&mut hit);
         }
         if opens && self.tables.is_absent_node(endpoint.0) {
             self.flows.set_detoured(&mut hit);
@@ -678,10 +690,13 @@ impl<'t> Stage<'t> {
         }
     }
 
-    fn is_request_beside_tunnel(&self, tuple: &Tuple) -> bool {
-        self.flows
-            .find(tuple, self.now)
-            .is_some_and(|hit| hit.direction == Direction::Original && !hit.is_tunnelled())
+    /// Whether `request` is that of a pod or of another node's host, and its replies go to this host.
+    fn has_come_through_host(&self, request: &Tuple) -> bool {
+        let is_other_host = self.tables.is_other_host(request.source.0);
+        self.flows.find(request, self.now).is_some_and(|hit| {
+            hit.direction == Direction::Original
+                && (hit.is_via_host() || (is_other_host && !hit.is_tunnelled()))
+        })
     }
 
     fn serve_later_fragment(&self, frame: &Frame, ip: &Ip) -> Served {
@@ -694,10 +709,7 @@ impl<'t> Stage<'t> {
                 let is_for_host = match flow {
                     Some(hit) => is_for_host(self.tables, &hit),
                     None if is_datagram_to_flannel_node(self.tables, &to) => true,
-                    None => {
-                        self.tables.is_other_host(to.destination.0)
-                            && self.is_request_beside_tunnel(&to.inverse())
-                    }
+                    None => self.has_come_through_host(&to.inverse()),
                 };
                 Served::Translated(Translated::Fragment { to: to.packed(), is_for_host })
             }
@@ -746,7 +758,7 @@ pub(super) fn is_for_host(tables: &Tables, hit: &Hit) -> bool {
         }
         Direction::Reply => {
             let client = hit.packed().destination();
-            hit.service == VIA_HOST
+            hit.is_via_host()
                 || (!hit.is_plain()
                     && hit.service != APART
                     && tables.is_other_host(client)
