@@ -4,6 +4,7 @@ use std::fs;
 use std::net::TcpListener;
 use std::os::unix::fs::symlink;
 
+use rustix::mount::{UnmountFlags, mount_bind, unmount};
 use vswitch::verdict::Reason;
 
 use super::{BUSY, QUIET, SERVER, at, cluster, problems};
@@ -61,6 +62,35 @@ fn no_pod_starts_while_its_policy_may_be_in_an_unreadable_file() {
     eventually("the file is read", || !problems(&lab, "n1").contains("policy.yaml"));
     lab.add_pod("n1").unwrap();
     assert_quiet_pod_is_closed(&lab, Reason::PolicyDeniedIngress);
+    lab.finish();
+}
+
+#[test]
+fn an_unmounted_directory_deletes_no_policy() {
+    let mut lab = cluster("unmounted", "");
+    lab.stop("n2").unwrap();
+    lab.stop("n1").unwrap();
+    let share = lab.dir().join("share");
+    fs::rename(lab.manifests(), &share).unwrap();
+    fs::create_dir(lab.manifests()).unwrap();
+    fs::write(share.join("policy.yaml"), POLICY).unwrap();
+
+    mount_bind(&share, lab.manifests()).unwrap();
+    lab.start("n1").unwrap();
+    assert_quiet_pod_is_closed(&lab, Reason::PolicyDeniedIngress);
+
+    unmount(lab.manifests(), UnmountFlags::DETACH).unwrap();
+    eventually("the mount is missed", || problems(&lab, "n1").contains("no longer mounted"));
+    assert_quiet_pod_is_closed(&lab, Reason::PolicyDeniedIngress);
+
+    lab.stop("n1").unwrap();
+    lab.launch("n1").unwrap();
+    eventually("the daemon answers", || lab.admin("n1").unwrap().status().is_ok());
+    assert_quiet_pod_is_closed(&lab, Reason::PolicyPending);
+    assert!(problems(&lab, "n1").contains("no longer mounted"));
+
+    fs::write(lab.manifests().join("policy.yaml"), POLICY).unwrap();
+    lab.wait_until_ready("n1").unwrap();
     lab.finish();
 }
 

@@ -13,7 +13,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use serde::{Deserialize, Serialize};
 
-use super::scan::Found;
+use super::scan::{Found, is_mount_point, lost_mount};
 use super::scan_loop::Scan;
 use crate::text::fnv;
 
@@ -21,6 +21,9 @@ const VERSION: u32 = 1;
 
 /// Maximum number of texts of one file. The oldest is dropped first.
 const TEXTS_MAX: usize = 16;
+
+/// The file that exists if the manifest directory was a mount point when it last had files.
+const MOUNT_MARKER: &str = "mounted";
 
 /// A directory with one record for each file of a manifest directory.
 #[derive(Debug)]
@@ -49,13 +52,14 @@ impl History {
     pub fn open(dir: PathBuf, manifests: &Path) -> Self {
         let entries = fs::read_dir(&dir)
             .and_then(|entries| entries.map(|entry| Ok(entry?.path())).collect::<io::Result<_>>());
-        let unread = unless_missing(entries, "list", &dir).unwrap_or_default();
+        let mut unread: BTreeSet<_> = unless_missing(entries, "list", &dir).unwrap_or_default();
+        unread.remove(&dir.join(MOUNT_MARKER));
 
         Self { dir, manifests: manifests.to_owned(), unread }
     }
 
     /// Inserts the earlier texts of each file that `scan` delivers for the first time. A missing
-    /// directory that had files counts as unreadable, as it does for a running process.
+    /// or unmounted directory that had files counts as unreadable, as it does for a running process.
     pub fn replay(&mut self, scan: &mut Scan) -> Edits {
         if let Scan::Missing(problem) = scan
             && self.had_files()
@@ -63,8 +67,15 @@ impl History {
             *scan = Scan::Failed(std::mem::take(problem));
         }
 
+        if matches!(scan, Scan::Found(all) if all.is_empty()) && self.has_lost_mount() {
+            *scan = Scan::Failed(lost_mount(&self.manifests));
+        }
+
         let mut edits = Vec::new();
         let Scan::Found(all) = scan else { return Edits(edits) };
+        if !all.is_empty() {
+            self.note_mount();
+        }
 
         let mut earlier = Vec::new();
         for found in all.iter() {
@@ -121,6 +132,26 @@ impl History {
         }
     }
 
+    fn has_lost_mount(&self) -> bool {
+        self.had_files() && self.dir.join(MOUNT_MARKER).exists() && !is_mount_point(&self.manifests)
+    }
+
+    fn note_mount(&self) {
+        let marker = self.dir.join(MOUNT_MARKER);
+        if !is_mount_point(&self.manifests) {
+            remove(&marker);
+        } else if !marker.exists() {
+            let created = self.create_dir().and_then(|()| File::create(&marker));
+            unless_missing(created, "write", &marker);
+        }
+    }
+
+    /// Manifests may contain Secrets.
+    fn create_dir(&self) -> io::Result<()> {
+        self.dir.parent().map_or(Ok(()), fs::create_dir_all)?;
+        DirBuilder::new().recursive(true).mode(0o700).create(&self.dir)
+    }
+
     /// The records of another directory do not count.
     fn had_files(&self) -> bool {
         let mut records = self.unread.iter().filter_map(|path| read_record(path));
@@ -140,10 +171,7 @@ impl History {
         let number = WRITES.fetch_add(1, Ordering::Relaxed);
         let temporary = self.dir.join(format!("{}-{number}.new", process::id()));
 
-        // Manifests may contain Secrets.
-        self.dir.parent().map_or(Ok(()), fs::create_dir_all)?;
-        DirBuilder::new().recursive(true).mode(0o700).create(&self.dir)?;
-
+        self.create_dir()?;
         let mut file = File::create(&temporary)?;
         file.write_all(&serde_json::to_vec(record)?)?;
 

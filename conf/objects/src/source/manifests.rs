@@ -160,6 +160,14 @@ impl Directory {
         })
     }
 
+    /// Whether a file has any object that is in use.
+    pub(super) fn has_objects(&self, file: &str) -> bool {
+        let has_accepted = |known: &File| !known.manifests.accepted.is_empty();
+        self.files.get(file).is_some_and(has_accepted)
+            || self.egress.has(file)
+            || self.exports.contains_key(file)
+    }
+
     fn own_files(&self) -> usize {
         self.files.keys().filter(|name| !name.starts_with(APPLIED)).count()
     }

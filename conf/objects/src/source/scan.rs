@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant, SystemTime};
 
+use rustix::fs::{AtFlags, CWD, StatxAttributes, StatxFlags, statx};
 use serde::{Deserialize, Serialize};
 
 use crate::cluster::parse::FILE_LEN_MAX;
@@ -54,6 +55,8 @@ pub struct Scanner {
     known: BTreeMap<String, Known>,
     /// The files and subdirectories that the last scan could not read.
     unreadable: BTreeSet<String>,
+    /// Whether the root was a mount point when it last had files.
+    was_mounted: bool,
     pub(super) writes: Writes,
 }
 
@@ -117,6 +120,7 @@ impl Scanner {
             root: root.into(),
             known: BTreeMap::new(),
             unreadable: BTreeSet::new(),
+            was_mounted: false,
             writes: Writes::default(),
         }
     }
@@ -144,6 +148,13 @@ impl Scanner {
                 self.root.display()
             ));
         }
+
+        if !paths.is_empty() {
+            self.was_mounted = is_mount_point(&self.root);
+        } else if self.was_mounted && !self.known.is_empty() && !is_mount_point(&self.root) {
+            return Err(lost_mount(&self.root));
+        }
+
         let mut found = Vec::new();
         let mut unreadable = std::mem::take(&mut self.unreadable);
         for (file, path) in &paths {
@@ -243,6 +254,20 @@ pub(super) fn read_one(path: &Path) -> Result<Found, String> {
         Ok(text) => Ok(Found::Text { file: name.unwrap_or_default(), text }),
         Err(error) => Err(format!("cannot read {}: {error}", path.display())),
     }
+}
+
+/// Linux reports this from version 5.8.
+pub(super) fn is_mount_point(path: &Path) -> bool {
+    statx(CWD, path, AtFlags::empty(), StatxFlags::empty())
+        .is_ok_and(|status| status.stx_attributes.contains(StatxAttributes::MOUNT_ROOT))
+}
+
+/// Describes an empty directory whose files were on a mounted file system.
+pub(super) fn lost_mount(root: &Path) -> String {
+    format!(
+        "directory {} is empty and no longer mounted; mount it, or put any manifest into it",
+        root.display()
+    )
 }
 
 fn is_link(path: &Path) -> bool {

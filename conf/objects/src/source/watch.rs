@@ -12,7 +12,7 @@ use crate::cluster::Change;
 use crate::cluster::parse::egress::declared;
 use crate::cluster::parse::export::exports;
 use crate::cluster::parse::probe::probes;
-use crate::cluster::parse::{Manifests, parse};
+use crate::cluster::parse::{FieldProblem, Manifests, Refused, Title, parse};
 use crate::text::fnv;
 
 /// A batch of changes from a source.
@@ -146,10 +146,13 @@ impl SharedDirectory {
             match found {
                 Found::Text { file, text } => {
                     // Parse outside the lock, since a large file takes a while.
-                    let (manifests, probes, egress, hash) =
+                    let (mut manifests, probes, egress, hash) =
                         (parse(&file, &text), probes(&text), declared(&text), fnv(&text));
                     let exports = exports(&text);
                     let mut directory = self.lock();
+                    if is_failed_output(&text, &manifests) && directory.has_objects(&file) {
+                        manifests.refused.push(no_objects());
+                    }
                     update.changes.extend(directory.set_file(&file, manifests));
                     directory.set_text(&file, probes, hash);
                     directory.set_egress_addresses(&file, egress);
@@ -161,5 +164,43 @@ impl SharedDirectory {
             }
         }
         update
+    }
+}
+
+/// Whether a file is what a failed command leaves behind: nothing, or an API server's error.
+fn is_failed_output(text: &str, manifests: &Manifests) -> bool {
+    let is_error = matches!(&manifests.ignored[..], [only] if only.title.kind == "Status");
+    text.trim().is_empty() || (is_error && manifests.accepted.is_empty())
+}
+
+/// The error for such a file. It names no object, so all of the previous ones stay.
+fn no_objects() -> Refused {
+    let reason =
+        "the file has lost all its objects; to remove them, delete it or leave a comment in it";
+    let problem = FieldProblem { line: 1, field: String::new(), reason: reason.to_owned() };
+    Refused { title: Title::default(), problems: vec![problem], closed: None }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_file_keeps_its_objects_if_a_failed_command_overwrites_it() {
+        let namespace = "{apiVersion: v1, kind: Namespace, metadata: {name: shop}}";
+        let error = r#"{"kind": "Status", "apiVersion": "v1", "status": "Failure", "code": 401}"#;
+        let directory = SharedDirectory::default();
+        let write = |text: &str| {
+            let found = Found::Text { file: "a.yaml".to_owned(), text: text.to_owned() };
+            let update = directory.set_files(vec![found], |_, text| parse(text));
+            (update.changes.len(), directory.lock().is_valid("a.yaml"))
+        };
+
+        assert_eq!(write(""), (0, true));
+        assert_eq!(write(namespace), (1, true));
+        for text in ["", "\n", error] {
+            assert_eq!(write(text), (0, false), "{text:?}");
+        }
+        assert_eq!(write("# Disabled.\n"), (1, true));
     }
 }
