@@ -24,7 +24,7 @@ use super::meta::DEFAULT_NAMESPACE;
 use super::plain;
 use super::policy::{EGRESS, INGRESS, policy_type, selector};
 use super::reader::{Fields, Item, Report};
-use super::tree::{Node, Value};
+use super::tree::{Entry, Node, Value};
 use super::{Accepted, Origin};
 use crate::cluster::labels::LabelSelector;
 use crate::cluster::names;
@@ -45,9 +45,10 @@ pub(super) fn closed(kind: ObjectKind, node: &Node, origin: Origin) -> Option<Ac
     // The errors were already reported when the policy was validated.
     let report = Report::new(origin);
     let mut fields = report.root(node).fields()?;
-    let id = ObjectName::new(namespace_of(node).unwrap_or_default(), name_of(node, origin));
+    let head = repaired_head(node);
+    let id = ObjectName::new(namespace_of(&head).unwrap_or_default(), name_of(&head, origin));
     let object = if kind == ObjectKind::Namespace {
-        Object::Namespace(plain::namespace(&mut fields)?)
+        Object::Namespace(plain::namespace(&mut report.root(&head).fields()?)?)
     } else if kind == ObjectKind::NetworkPolicy {
         let policy = network_policy(id, &mut fields);
         match policy.id.namespace.is_empty() {
@@ -61,23 +62,40 @@ pub(super) fn closed(kind: ObjectKind, node: &Node, origin: Origin) -> Option<Ac
     Some(Accepted { object, line: node.line, notes, is_kept: true, places })
 }
 
+/// Returns an object with only the name, namespace and labels of `node`, even if their keys or `metadata`
+/// are misspelled, or if they are not indented.
+fn repaired_head(node: &Node) -> Node {
+    let line = node.line;
+    let metadata = field_like(node, "metadata");
+
+    let entries = ["name", "namespace", "labels"].into_iter().filter_map(|key| {
+        let inside = metadata.and_then(|metadata| field_like(metadata, key));
+        let value = inside.or_else(|| node.field(key))?.clone();
+        Some(Entry { key: key.to_owned(), line, value })
+    });
+    let value = Node { line, value: Value::Map(entries.collect()) };
+    Node { line, value: Value::Map(vec![Entry { key: "metadata".to_owned(), line, value }]) }
+}
+
+/// Returns the value of `key`, or else that of a similar key.
+fn field_like<'n>(node: &'n Node, key: &str) -> Option<&'n Node> {
+    let Value::Map(entries) = &node.value else { return None };
+    let filled = || entries.iter().filter(|entry| entry.value.value != Value::Null);
+
+    let exact = filled().find(|entry| entry.key == key);
+    let entry = exact.or_else(|| filled().find(|entry| nearest(&entry.key, [key]).is_some()))?;
+    Some(&entry.value)
+}
+
 fn meta<'n>(node: &'n Node, name: &str) -> Option<&'n Node> {
     let field = node.field("metadata")?.field(name);
     field.filter(|field| field.value != Value::Null)
 }
 
-/// Returns the object's namespace, unless that is unreadable.
+/// Returns the object's namespace, unless that is unreadable. A mistake in the letter case or the
+/// punctuation still identifies it.
 fn namespace_of(node: &Node) -> Option<String> {
-    // A mistake in the key, the letter case or the punctuation still identifies the namespace.
-    let misspelled = || {
-        let Value::Map(entries) = &node.field("metadata")?.value else { return None };
-        let entry = entries.iter().find(|entry| nearest(&entry.key, ["namespace"]).is_some());
-        entry.map(|entry| &entry.value).filter(|field| field.value != Value::Null)
-    };
-    let misindented = || node.field("namespace").filter(|field| field.value != Value::Null);
-    let field = meta(node, "namespace").or_else(misspelled).or_else(misindented);
-
-    match field.map_or(Some(""), Node::as_text)? {
+    match meta(node, "namespace").map_or(Some(""), Node::as_text)? {
         "" => Some(DEFAULT_NAMESPACE.to_owned()),
         // A placeholder of a template does not.
         text if text.contains(['$', '{', '<']) => None,

@@ -128,9 +128,13 @@ fn split_objects(text: &str, first_line: usize) -> Vec<(&str, usize)> {
         offset += line.len();
     }
     // A remainder with a single key is a duplicate key of the last object.
-    if objects.is_empty() || seen.iter().filter(|seen| **seen).count() > 1 {
-        objects.push((&text[start..], start_line));
+    if seen.iter().filter(|seen| **seen).count() <= 1
+        && let Some((last, line)) = objects.pop()
+    {
+        start -= last.len();
+        start_line = line;
     }
+    objects.push((&text[start..], start_line));
     objects
 }
 

@@ -600,6 +600,29 @@ fn an_annotation_does_not_give_an_unparsable_policy_its_namespace() {
 }
 
 #[test]
+fn a_mistake_in_the_key_metadata_does_not_move_a_policy() {
+    for key in ["metdata", "Metadata", "metadata:\nmetadata"] {
+        let text = format!(
+            "apiVersion: networking.k8s.io/v1\nkind: NetworkPolicy\n{key}:\n  name: p\n  namespace: shop\n\
+             spec: {{podSelector: {{}}}}\n"
+        );
+        assert_eq!(closed(&text).unwrap().key().id.to_string(), "shop/p", "{key}");
+    }
+}
+
+#[test]
+fn a_rejected_namespace_keeps_its_misplaced_labels() {
+    for key in ["labels", "  lables"] {
+        let text = format!(
+            "apiVersion: v1\nkind: Namespace\nmetadata:\n  name: shop\n{key}:\n    tier: secret\n"
+        );
+        let substitute = parse(&text).refused.remove(0).closed.unwrap();
+        let Object::Namespace(namespace) = substitute.object else { panic!("{key}") };
+        assert_eq!(namespace.labels.get("tier").map(AsRef::as_ref), Some("secret"), "{key}");
+    }
+}
+
+#[test]
 fn third_party_policies_are_ignored() {
     for (api_version, kind) in [
         ("crd.projectcalico.org/v1", "NetworkPolicy"),
