@@ -5,7 +5,8 @@
 //! rule is identified by a comment that starts with `weft:`.
 //!
 //! Docker before version 28 relies on that policy to close the unpublished ports of its bridges, and
-//! sets it only if it enables forwarding itself. Drop rules keep Weft from opening those ports.
+//! sets it only if it enables forwarding itself. Drop rules keep Weft from opening those ports, and from
+//! making the host a router between its other networks.
 
 mod direct_access;
 mod rule;
@@ -27,6 +28,11 @@ use super::new_bridges::{Bridges, Guard};
 /// Deadline of one `iptables` run, and the part of it that may be spent waiting for its lock.
 const TIMEOUT: Duration = Duration::from_secs(3);
 const LOCK_WAIT_S: &str = "2";
+
+const JUMP_TO_DOCKER: &str = "-A FORWARD -j DOCKER-USER";
+
+/// Exists if the frames that only pass a bridge also pass `FORWARD`.
+const BRIDGE_NETFILTER: &str = "/proc/sys/net/bridge";
 
 /// The file in the run directory that exists if IPv4 forwarding was off when Weft started.
 pub const FORWARDING_MARKER: &str = "enabled-forwarding";
@@ -92,18 +98,19 @@ impl AcceptRules {
     /// Makes the rules of all backends that are in use match. Returns whether any was repaired, and the
     /// rules in `DOCKER-USER`.
     pub(super) fn apply(&self, nft: Option<&mut NftMonitor>) -> io::Result<(bool, UserRules)> {
+        let filters_bridges = Path::new(BRIDGE_NETFILTER).exists();
         let mut user_rules = UserRules::default();
         let (mut changed, mut of_docker) = (false, Vec::new());
         for backend in backends(nft)? {
             for chain in ["FORWARD", "INPUT"] {
                 let Some(listing) = backend.run(&format!("-S {chain}"))? else { break };
-                if listing.contains("-A FORWARD -j DOCKER-USER") {
+                if listing.contains(JUMP_TO_DOCKER) {
                     user_rules.read(|arguments| backend.run(arguments))?;
                 }
                 if direct_access::may_be_filtered(&listing) {
                     of_docker.push(backend);
                 }
-                let edits = self.edits(backend.is_ipv4, chain, &listing);
+                let edits = self.edits(backend.is_ipv4, chain, &listing, filters_bridges);
                 // Docker's bridges come and go, which is no damage.
                 let is_repair = !edits.iter().any(|edit| edit.ends_with("DROP"));
                 for edit in edits {
@@ -124,22 +131,44 @@ impl AcceptRules {
     }
 
     /// Returns the arguments that turn `listing`, the output of `iptables -S`, into the wanted rules.
-    fn edits(&self, is_ipv4: bool, chain: &str, listing: &str) -> Vec<String> {
+    fn edits(
+        &self,
+        is_ipv4: bool,
+        chain: &str,
+        listing: &str,
+        filters_bridges: bool,
+    ) -> Vec<String> {
         let drops = listing.lines().any(|line| line == format!("-P {chain} DROP"));
         let rules = self
             .rules
             .iter()
             .filter(|rule| drops && rule.is_ipv4 == is_ipv4 && rule.chain == chain);
         let guards = self.bridge_guards(is_ipv4, drops, listing);
+        let policy = self.missed_policy(listing, filters_bridges).filter(|_| is_ipv4 && !drops);
         let Comparison { deletions: mut edits, present, missing } =
-            Comparison::new(guards.iter().chain(rules).collect(), listing);
+            Comparison::new(guards.iter().chain(rules).chain(&policy).collect(), listing);
         edits.extend(missing.iter().map(|rule| rule.edit("-A")));
         if missing.iter().any(|rule| guards.contains(rule)) || has_later_rule(listing) {
-            // Move the accept rules to the end. A deletion takes the first of two copies.
+            // Move the other rules to the end. A deletion takes the first of two copies.
             let accepting = present.iter().filter(|rule| !guards.contains(rule));
             edits.extend(accepting.flat_map(|rule| [rule.edit("-A"), rule.edit("-D")]));
         }
         edits
+    }
+
+    /// Returns the rule that stands in for the DROP policy that Docker would have set without Weft.
+    fn missed_policy(&self, listing: &str, filters_bridges: bool) -> Option<Rule> {
+        let interface = self.interface.as_ref()?;
+        let has_docker = listing.contains(JUMP_TO_DOCKER);
+
+        // This match would load the module.
+        let routed = if filters_bridges { " -m physdev ! --physdev-is-bridged" } else { "" };
+        (has_docker && self.has_enabled_forwarding).then(|| Rule {
+            is_ipv4: true,
+            chain: "FORWARD",
+            matches: format!("! -i {interface} ! -o {interface}{routed}"),
+            target: "DROP",
+        })
     }
 
     /// Returns the rules that drop what Docker has not accepted for the bridges in `listing`.
@@ -164,10 +193,12 @@ impl AcceptRules {
     }
 }
 
-/// Whether another program's rule follows one of Weft's accept rules in `listing`.
+/// Whether another program's rule follows one of Weft's that has to be last in `listing`.
 fn has_later_rule(listing: &str) -> bool {
     let is_own = |line: &str| line.contains(COMMENT_PREFIX);
-    let mut rest = listing.lines().skip_while(|line| !(is_own(line) && line.ends_with("ACCEPT")));
+    let is_last =
+        |line: &str| is_own(line) && (line.ends_with("ACCEPT") || line.contains(" ! -o "));
+    let mut rest = listing.lines().skip_while(|line| !is_last(line));
     rest.any(|line| !is_own(line))
 }
 
@@ -261,15 +292,15 @@ mod tests {
 
     #[test]
     fn only_missing_rules_are_appended_to_a_chain_that_drops() {
-        let edits = rules().edits(true, "FORWARD", &format!("-P FORWARD DROP\n{INSTALLED}"));
+        let edits = rules().edits(true, "FORWARD", &format!("-P FORWARD DROP\n{INSTALLED}"), false);
         assert_eq!(edits, ["-A FORWARD -o weft0 -m comment --comment weft:o,weft0 -j ACCEPT"]);
-        assert!(rules().edits(false, "FORWARD", "-P FORWARD DROP\n").is_empty());
+        assert!(rules().edits(false, "FORWARD", "-P FORWARD DROP\n", false).is_empty());
     }
 
     #[test]
     fn accept_rules_move_behind_a_later_rule() {
         let listing = format!("-P FORWARD DROP\n{INSTALLED}-A FORWARD -j ufw-before-forward\n");
-        let edits = rules().edits(true, "FORWARD", &listing);
+        let edits = rules().edits(true, "FORWARD", &listing, false);
         let starts = Vec::from_iter(edits.iter().map(|edit| edit.split(" -m").next().unwrap()));
         assert_eq!(starts, ["-A FORWARD -o weft0", "-A FORWARD -i weft0", "-D FORWARD -i weft0"]);
     }
@@ -278,18 +309,21 @@ mod tests {
     fn rules_that_are_not_needed_are_deleted() {
         let delete = ["-D FORWARD -i weft0 -m comment --comment weft:i,weft0 -j ACCEPT"];
         assert_eq!(
-            rules().edits(true, "FORWARD", &format!("-P FORWARD ACCEPT\n{INSTALLED}")),
+            rules().edits(true, "FORWARD", &format!("-P FORWARD ACCEPT\n{INSTALLED}"), false),
             delete
         );
         let none = AcceptRules::default();
-        assert_eq!(none.edits(true, "FORWARD", &format!("-P FORWARD DROP\n{INSTALLED}")), delete);
+        assert_eq!(
+            none.edits(true, "FORWARD", &format!("-P FORWARD DROP\n{INSTALLED}"), false),
+            delete
+        );
     }
 
     #[test]
     fn a_docker_bridge_is_guarded_unless_the_host_forwards_anyway() {
         let bridge = "-A FORWARD -o docker0 -j DOCKER\n";
         let edits =
-            rules().edits(true, "FORWARD", &format!("-P FORWARD DROP\n{bridge}{INSTALLED}"));
+            rules().edits(true, "FORWARD", &format!("-P FORWARD DROP\n{bridge}{INSTALLED}"), false);
         let starts = Vec::from_iter(edits.iter().map(|edit| edit.split(" -m").next().unwrap()));
         assert_eq!(
             starts,
@@ -301,9 +335,10 @@ mod tests {
             ]
         );
         let open = format!("-P FORWARD ACCEPT\n{bridge}");
-        assert!(rules().edits(true, "FORWARD", &open).is_empty());
+        assert!(rules().edits(true, "FORWARD", &open, false).is_empty());
         assert_eq!(
-            AcceptRules { has_enabled_forwarding: true, ..rules() }.edits(true, "FORWARD", &open),
+            AcceptRules { has_enabled_forwarding: true, ..rules() }
+                .edits(true, "FORWARD", &open, false),
             [
                 "-A FORWARD ! -i docker0 -o docker0 -m comment --comment weft:!,i,docker0,o,docker0 -j DROP"
             ]

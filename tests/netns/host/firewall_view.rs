@@ -243,3 +243,40 @@ fn a_new_docker_bridge_is_never_open_to_other_hosts() {
     eventually("a port that Docker accepts is open", || connects(&neighbor, "172.18.0.2:8080"));
     lab.finish();
 }
+
+/// The test plays Docker, which would have set the policy DROP if it had enabled forwarding itself.
+#[test]
+fn a_host_with_docker_does_not_route_between_other_networks() {
+    let lab = cluster("no-router", "");
+    require_programs(&[IPTABLES]);
+    let [neighbor, server] = ["n2", "n1-p1"].map(|name| lab.namespace(name).unwrap());
+    let path = server.path().display();
+    on_node(
+        &lab,
+        &format!(
+            "ip link add private up type veth peer name eth9 netns {path}; \
+             ip address add 172.19.0.1/16 dev private"
+        ),
+    );
+    for command in [
+        "ip link set eth9 up",
+        "ip address add 172.19.0.2/16 dev eth9",
+        "ip route add 192.168.77.2 via 172.19.0.1",
+    ] {
+        run(&server, command);
+    }
+    run(&neighbor, "ip route add 172.19.0.0/16 via 192.168.77.1");
+    let is_routed = || connects(&neighbor, "172.19.0.2:8080");
+    eventually("a host without Docker routes", is_routed);
+
+    on_node(&lab, "iptables-nft -N DOCKER-USER; iptables-nft -A FORWARD -j DOCKER-USER");
+    eventually("the private network is closed", || !is_routed());
+    assert!(connects(&lab.namespace(WORLD).unwrap(), NODE_PORT));
+
+    on_node(
+        &lab,
+        "iptables-nft -A FORWARD -o private -j ACCEPT; iptables-nft -A FORWARD -i private -j ACCEPT",
+    );
+    eventually("later accept rules open it", is_routed);
+    lab.finish();
+}
