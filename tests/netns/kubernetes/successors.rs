@@ -1,10 +1,13 @@
 //! A pod that has the name of a deleted one, as a node with a lagging watch sees it.
 
 use serde_json::{Value, json};
+use vswitch::verdict::Reason;
 use weft::explain::{Query, Verdict};
+use weft::lab::WORLD;
 
 use super::Cluster;
 use crate::common::container::{Container, call};
+use crate::common::service::{serve, udp_socket};
 use crate::common::{eventually, require_labs};
 
 fn pod(name: &str, app: &str) -> Value {
@@ -73,6 +76,47 @@ fn a_recreated_pod_on_another_node_does_not_inherit_labels() {
     eventually("the pod is known by its name", || {
         explain("default/client").is_ok_and(|explained| explained.details.from.contains(&address))
     });
+
+    cluster.lab.finish();
+}
+
+#[test]
+fn a_force_deleted_pod_does_not_take_the_labels_of_its_successor() {
+    require_labs();
+    let mut cluster = Cluster::new("outlived", 1, "");
+    cluster.lab.add_nodes(1).unwrap();
+    let Cluster { lab, store, .. } = &cluster;
+
+    let policy = json!({
+        "apiVersion": "networking.k8s.io/v1", "kind": "NetworkPolicy",
+        "metadata": {"name": "closed", "namespace": "default"},
+        "spec": {"podSelector": {"matchLabels": {"app": "closed"}}, "policyTypes": ["Egress"]},
+    });
+    store.set("networkpolicies", &policy);
+    store.set("pods", &pod("client", "closed"));
+
+    let object = store.get("pods", "default", "client").unwrap();
+    let uid = object["metadata"]["uid"].as_str().unwrap();
+    let container = Container::new(lab, "n1", "client");
+    let mut add = container.command("ADD");
+    add.env("CNI_ARGS", format!("K8S_POD_NAMESPACE=default;K8S_POD_NAME=client;K8S_POD_UID={uid}"));
+    call(add, &container.config()).unwrap();
+
+    serve(lab, WORLD, 8080);
+    let socket = udp_socket(&container.namespace, ([203, 0, 113, 10], 8080).into()).unwrap();
+    socket.set_nonblocking(true).unwrap();
+    let await_drop = |reason: Reason| {
+        let before = lab.dropped("n1", reason);
+        eventually(reason.as_str(), || {
+            socket.send(b"?").is_ok() && lab.dropped("n1", reason) > before
+        });
+    };
+    await_drop(Reason::PolicyDeniedEgress);
+
+    store.delete("pods", "default", "client");
+    store.set("pods", &pod("client", "open"));
+    await_drop(Reason::PolicyPending);
+    assert!(socket.recv(&mut [0; 99]).is_err(), "the pod has reached the server");
 
     cluster.lab.finish();
 }

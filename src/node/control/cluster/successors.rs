@@ -1,7 +1,8 @@
 //! Pods whose Pod object is still that of a predecessor with the same name.
 //!
 //! The kubelet may attach a recreated pod before the watch delivers its object. The old labels must
-//! not apply to it, so it counts as unknown until then.
+//! not apply to it, so it counts as unknown until then. So does a force-deleted pod that outlives its object,
+//! once a successor has taken the name.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::mem;
@@ -21,7 +22,10 @@ const UID_LEN: usize = 36;
 #[derive(Debug, PartialEq, Eq)]
 enum Owner {
     ThePod,
-    Predecessor,
+    /// Its predecessor or its successor.
+    Namesake,
+    /// The watch has a newer version than the one that is applied.
+    Pending,
     /// There is no object, or no UID to compare.
     Unknown,
 }
@@ -41,7 +45,8 @@ fn owner(
         Some((_, Some(own))) if own == uid => Owner::ThePod,
         // The snapshot has no UIDs, and already omits the local pods that are newer than it.
         Some((_, None)) => Owner::Unknown,
-        Some(_) | None => Owner::Predecessor,
+        Some(_) => Owner::Namesake,
+        None => Owner::Pending,
     }
 }
 
@@ -61,18 +66,18 @@ impl Successors {
         state: &ClusterState,
         ipam: &ipam::Ipam,
     ) {
-        let mut before = mem::take(self);
+        let before = mem::take(self);
         for held in ipam.iter() {
             let Some(ipam::Pod { namespace, name, uid: Some(uid) }) = &held.record.pod else {
                 continue;
             };
-            if let Some(uid) = before.confirmed.take(uid) {
-                self.confirmed.insert(uid);
-                continue;
-            }
+            let was_confirmed = before.confirmed.contains(uid);
             match owner(objects, state, namespace, name, uid) {
                 Owner::ThePod => drop(self.confirmed.insert(uid.clone())),
-                Owner::Predecessor => self.waiting.extend(held.addresses()),
+                Owner::Pending | Owner::Unknown if was_confirmed => {
+                    self.confirmed.insert(uid.clone());
+                }
+                Owner::Namesake | Owner::Pending => self.waiting.extend(held.addresses()),
                 Owner::Unknown => {}
             }
         }
@@ -137,5 +142,7 @@ fn is_successor(
     let pod = namesakes.find(|pod| *pod.addresses == *fact.addresses);
 
     let uid = pod.as_ref().and_then(|pod| pod.uid.as_deref());
-    uid.is_some_and(|uid| owner(objects, state, namespace, name, uid) == Owner::Predecessor)
+    uid.is_some_and(|uid| {
+        matches!(owner(objects, state, namespace, name, uid), Owner::Namesake | Owner::Pending)
+    })
 }
