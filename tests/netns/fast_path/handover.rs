@@ -4,6 +4,7 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr, UdpSocket};
 use std::path::PathBuf;
 use std::process::Child;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::mpsc;
 use std::time::Duration;
 use std::{fs, thread};
 
@@ -42,17 +43,28 @@ fn no_datagram_and_no_lookup_is_lost() {
 /// The peer answers in time, but the new daemon is busy until after the end of its grace period.
 #[test]
 fn a_busy_successor_loses_no_datagram() {
+    const SILENCE_MAX: Duration = Duration::from_secs(2);
+
     require_programs(&[STRACE]);
     lose_nothing("busy-next", |lab, next| {
         filter_wire(lab, "udp dport 7946 drop");
         next.release();
         within(STARTUP_MAX, || next.has_logged("daemon-started"));
 
+        // With many pods, the daemon is already busy before it runs `nft`, and the peer must not wait for that.
+        let wire = lab.namespace(UNDERLAY).unwrap();
+        let (is_busy, has_become_busy) = mpsc::channel::<()>();
+        let opening = thread::spawn(move || {
+            _ = has_become_busy.recv_timeout(SILENCE_MAX);
+            nft(&wire, "delete table netdev wire");
+        });
+
         let threads = Threads::Of(next.process.id().try_into().unwrap());
         let slow_nft = SlowCalls::start(lab, threads, "execve", GRACE_PERIOD_MAX);
         nft(&lab.namespace("n1").unwrap(), "add chain inet weft foreign");
         slow_nft.wait_for(1, "execve(");
-        nft(&lab.namespace(UNDERLAY).unwrap(), "delete table netdev wire");
+        drop(is_busy);
+        opening.join().unwrap();
         slow_nft.wait_for(1, "DELAYED");
         drop(slow_nft);
         next.wait_until_ready();
