@@ -494,3 +494,15 @@ idle-udp-flow-reaches-former-endpoint:
   - Settle
   - Daemon: [2, Stop]
   - Daemon: [1, Crash]
+
+damaged-egress-file-exposes-node-address:
+  cluster: {nodes: 2, features: [Kubernetes, Egress], focus: External}
+  setup:
+  - AddPod: {name: 2, node: 2, app: Web}
+  - AddPod: {name: 4, node: 2, app: Db}
+  - SetEgress: {app: Web, holder: 1}
+  steps:
+  - Outage: DelayWatches
+  - Daemon: [2, {LoseFile: Egress}]
+  - Wait: 1
+  - Diagnose

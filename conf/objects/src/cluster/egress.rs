@@ -36,6 +36,20 @@ impl EgressAddress {
     /// The name in API paths and RBAC rules.
     pub const PLURAL: &str = "egressaddresses";
 
+    /// Returns the object that drops the external traffic of all pods.
+    #[doc(hidden)]
+    pub fn substitute(name: Arc<str>) -> Self {
+        Self {
+            name,
+            created: None,
+            addresses: Box::default(),
+            namespaces: LabelSelector::default(),
+            pods: LabelSelector::default(),
+            nodes: LabelSelector::default(),
+            destinations: Box::default(),
+        }
+    }
+
     /// Whether this stands in for a rejected object, and drops the traffic that it may have meant.
     pub fn is_substitute(&self) -> bool {
         self.addresses.is_empty()

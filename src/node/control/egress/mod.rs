@@ -46,7 +46,7 @@ impl Egress<'_> {
         let dir = &self.cx.config.paths.state;
         let saved = Saved::load(dir).unwrap_or_else(|why| {
             tracing::warn!("ignoring {}: {why:#}", dir.join(saved::FILE).display());
-            Saved::default()
+            Saved::closed()
         });
         self.cx.stored.egress_claims.clone_from(&saved.claims);
         if self.cx.config.objects.source == ObjectSource::Kubernetes {

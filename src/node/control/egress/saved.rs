@@ -42,6 +42,13 @@ impl Saved {
         Ok(saved)
     }
 
+    /// Returns what stands in for a damaged file. Its objects may have selected any pod, so one without an
+    /// address drops all external traffic until the API server has listed them.
+    pub(super) fn closed() -> Self {
+        let substitute = EgressAddress::substitute(format!("(damaged {FILE})").into());
+        Self { claims: BTreeMap::new(), objects: vec![substitute] }
+    }
+
     pub(super) fn save(&self, dir: &Path) -> Result<()> {
         let bytes = serde_json::to_vec(&Versioned { version: VERSION, saved: self.clone() })?;
         Ok(state_file::write(&dir.join(FILE), &bytes)?)

@@ -13,7 +13,7 @@ use super::policy::{cidr, selector};
 use super::reader::{Item, Report};
 use super::tree::Node;
 use super::{FieldProblem, Origin, Parser, parse_documents};
-use crate::cluster::{EgressAddress, LabelSelector, names};
+use crate::cluster::{EgressAddress, names};
 
 /// Maximum number of destinations per object.
 const DESTINATIONS_MAX: usize = 256;
@@ -63,15 +63,7 @@ pub(super) fn in_invalid_text(text: &str, line: usize) -> Option<Declared> {
 }
 
 fn substitute(name: Option<&str>, line: usize) -> EgressAddress {
-    EgressAddress {
-        name: name.map_or_else(|| format!("(line {line})").into(), Arc::from),
-        created: None,
-        addresses: Box::default(),
-        namespaces: LabelSelector::default(),
-        pods: LabelSelector::default(),
-        nodes: LabelSelector::default(),
-        destinations: Box::default(),
-    }
+    EgressAddress::substitute(name.map_or_else(|| format!("(line {line})").into(), Arc::from))
 }
 
 /// Sets the fields of `object` that are valid.
@@ -125,6 +117,7 @@ fn destinations(list: &Item<'_>) -> Box<[IpNetwork]> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::cluster::LabelSelector;
     use crate::cluster::parse::parse;
 
     const VALID: &str = "apiVersion: weft.io/v1alpha1\nkind: EgressAddress\nmetadata: {name: billing}\n\
