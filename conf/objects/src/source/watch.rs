@@ -150,7 +150,7 @@ impl SharedDirectory {
                         (parse(&file, &text), probes(&text), declared(&text), fnv(&text));
                     let exports = exports(&text);
                     let mut directory = self.lock();
-                    if is_failed_output(&text, &manifests) && directory.has_objects(&file) {
+                    if is_api_error(&manifests) && directory.has_objects(&file) {
                         manifests.refused.push(no_objects());
                     }
                     update.changes.extend(directory.set_file(&file, manifests));
@@ -167,16 +167,15 @@ impl SharedDirectory {
     }
 }
 
-/// Whether a file is what a failed command leaves behind: nothing, or an API server's error.
-fn is_failed_output(text: &str, manifests: &Manifests) -> bool {
-    let is_error = matches!(&manifests.ignored[..], [only] if only.title.kind == "Status");
-    text.trim().is_empty() || (is_error && manifests.accepted.is_empty())
+/// Whether a file has only an API server's error, as a failed download leaves it.
+fn is_api_error(manifests: &Manifests) -> bool {
+    let is_status = matches!(&manifests.ignored[..], [only] if only.title.kind == "Status");
+    is_status && manifests.accepted.is_empty()
 }
 
 /// The error for such a file. It names no object, so all of the previous ones stay.
 fn no_objects() -> Refused {
-    let reason =
-        "the file has lost all its objects; to remove them, delete it or leave a comment in it";
+    let reason = "the file has an API server's error instead of its objects";
     let problem = FieldProblem { line: 1, field: String::new(), reason: reason.to_owned() };
     Refused { title: Title::default(), problems: vec![problem], closed: None }
 }
@@ -186,7 +185,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_file_keeps_its_objects_if_a_failed_command_overwrites_it() {
+    fn a_file_keeps_its_objects_if_an_api_error_overwrites_it() {
         let namespace = "{apiVersion: v1, kind: Namespace, metadata: {name: shop}}";
         let error = r#"{"kind": "Status", "apiVersion": "v1", "status": "Failure", "code": 401}"#;
         let directory = SharedDirectory::default();
@@ -196,11 +195,8 @@ mod tests {
             (update.changes.len(), directory.lock().is_valid("a.yaml"))
         };
 
-        assert_eq!(write(""), (0, true));
         assert_eq!(write(namespace), (1, true));
-        for text in ["", "\n", error] {
-            assert_eq!(write(text), (0, false), "{text:?}");
-        }
-        assert_eq!(write("# Disabled.\n"), (1, true));
+        assert_eq!(write(error), (0, false));
+        assert_eq!(write(""), (1, true), "an empty file deletes its objects");
     }
 }
