@@ -215,10 +215,12 @@ fn address_moves(name: &str, target: SocketAddr) {
     declare(&lab, &[("n1-p1", ""), ("n2-p1", ""), ("n3-p1", "")]);
     let world = lab.namespace(WORLD).unwrap();
     eventually("the external client reaches the address", || tcp(&world, target).is_ok());
-    let first = announcer(&lab, "n1");
-    for node in ["n1", "n2", "n3"] {
-        eventually("all nodes agree on the announcer", || announcer(&lab, node) == first);
-    }
+    // One node may answer before the others have read the file.
+    let mut first = String::new();
+    eventually("all nodes agree on the announcer", || {
+        first = announcer(&lab, "n1");
+        !first.is_empty() && ["n2", "n3"].iter().all(|node| announcer(&lab, node) == first)
+    });
     // Keep endpoints off the failing node, so that only address failover is measured.
     let others: Vec<_> = ["n1-p1", "n2-p1", "n3-p1"]
         .into_iter()
