@@ -35,6 +35,7 @@ pub use node::sections::ipam::IpamConfig;
 pub use node::sections::link_local::LinkLocalConfig;
 pub use node::sections::links::LinksConfig;
 pub use node::sections::log::{LogConfig, LogLevel};
+pub use node::sections::manifests::ManifestsConfig;
 pub use node::sections::metrics::{MetricsConfig, MetricsListen};
 pub use node::sections::node_ports::NodePortsConfig;
 pub use node::sections::objects::{ApiServer, ObjectSource, ObjectsConfig, PodCidrs};

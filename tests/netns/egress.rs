@@ -377,7 +377,7 @@ fn an_object_changes_only_the_external_connections_of_its_pods() {
     }
     site.apply(&object("billing", &ADDRESSES, "n1", ""));
     wait_for_flow(ADDRESSES[0]);
-    site.apply("");
+    site.apply("# No objects.");
     wait_for_flow("192.168.77.1");
     assert!(!run(&site.at("n1"), "nft list table inet weft").contains("chain egress"));
     site.0.finish();

@@ -194,6 +194,9 @@ impl World {
 }
 
 /// Writes a manifest file atomically.
+/// An empty file would keep its objects.
+const NO_OBJECTS: &str = "# No objects.\n";
+
 fn write(lab: &SourcedLab, name: &str, text: &str) {
     let dir = lab.manifests();
     fs::write(dir.join(format!("{name}.new")), text).unwrap();
@@ -486,7 +489,7 @@ fn each_policy(source: Source, protocols: &[Protocol]) {
     for (ix, (what, yaml, expected)) in cases.into_iter().enumerate() {
         let start = Instant::now();
         if yaml.is_empty() {
-            world.apply("");
+            world.apply(NO_OBJECTS);
         } else {
             world.apply_and_wait(&yaml, &format!("case-{ix}"));
         }
@@ -532,7 +535,7 @@ fn changes(source: Source) {
         world.expect("without the label", nobody);
         world.apply(&(allow.clone() + &pod("pod: a, role: web")));
         world.expect("with the label", one);
-        world.apply("");
+        world.apply(NO_OBJECTS);
         world.expect("without policies", |_, _, _, _| true);
     }
 
@@ -540,14 +543,14 @@ fn changes(source: Source) {
     let (client, server) = (world.pod(("y", "a")), world.pod(("x", "a")));
     for (ns, kind) in [("x", "Ingress"), ("y", "Egress")] {
         for is_upload in [true, false] {
-            world.apply("");
+            world.apply(NO_OBJECTS);
             world.expect("all is open", |_, _, _, _| true);
             let mut stream = Stream::open(&client.namespace, &server.namespace, server.address);
             stream.exchange();
             world.apply(&policy(ns, "p", &format!("{{podSelector: {{}}, policyTypes: [{kind}]}}")));
             let stops = stream.time_until_silent(is_upload, SETTLE_MAX);
             eprintln!("{kind}: the connection stopped {stops:?} after the change was written");
-            world.apply("");
+            world.apply(NO_OBJECTS);
             stream.exchange();
         }
     }

@@ -32,6 +32,7 @@ pub static SECTIONS: &[Section] = &[
     sections::firewall::SCHEMA,
     sections::link_local::SCHEMA,
     sections::objects::SCHEMA,
+    sections::manifests::SCHEMA,
     sections::services::SCHEMA,
     sections::policy::SCHEMA,
     sections::domain_policy::SCHEMA,

@@ -19,6 +19,7 @@ use super::sections::firewall::FirewallConfig;
 use super::sections::flow_log::FlowLogConfig;
 use super::sections::link_local::LinkLocalConfig;
 use super::sections::links::LinksConfig;
+use super::sections::manifests::ManifestsConfig;
 use super::sections::node_ports::NodePortsConfig;
 use super::sections::peers::PeersConfig;
 use super::sections::reclaim::ReclaimConfig;
@@ -34,6 +35,9 @@ pub struct Settings {
     /// The top-level keys and the core sections.
     #[serde(flatten)]
     pub node: NodeConfig,
+    /// Faults in the manifest directory.
+    #[serde(default)]
+    pub manifests: ManifestsConfig,
     /// Interaction with the host's firewall.
     #[serde(default)]
     pub firewall: FirewallConfig,
@@ -99,6 +103,7 @@ impl From<NodeConfig> for Settings {
     fn from(node: NodeConfig) -> Self {
         Self {
             node,
+            manifests: ManifestsConfig::default(),
             firewall: FirewallConfig::default(),
             advertise: AdvertiseConfig::default(),
             link_local: LinkLocalConfig::default(),

@@ -364,6 +364,10 @@ impl Control {
             }
             Some(known) => Record { pod, labels, ..known.record.clone() },
             None => {
+                if let Some(gap) = self.cluster.gap_in_manifests() {
+                    return Err(AttachError::UnreadableManifest(gap));
+                }
+
                 let had_ipv6 = must_exist && self.node.check_host_device(&self.cx, device)?;
                 Record {
                     network: self.cx.config.network.clone(),

@@ -313,6 +313,7 @@ fn attach_error(error: &AttachError) -> CniError {
         | AttachError::TooManyPorts(_) => Code::EXHAUSTED,
         AttachError::Ipam(ipam::Error::NoLease)
         | AttachError::NoLease(_)
+        | AttachError::UnreadableManifest(_)
         | AttachError::NoUnderlay => Code::TRY_AGAIN_LATER,
         AttachError::Ipam(ipam::Error::Rests { .. }) => Code::TRY_AGAIN_LATER,
         AttachError::Ipam(ipam::Error::Taken { .. } | ipam::Error::MacTaken { .. })

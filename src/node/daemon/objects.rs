@@ -5,9 +5,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
-use conf::source::Watcher;
 use conf::source::history::History;
-use conf::{NodeConfig, ObjectSource, Settings};
+use conf::source::{SharedDirectory, Watcher};
+use conf::{ObjectSource, Settings};
 use dns::ReservedSockets;
 use ipam::Ipam;
 use overlay::node_id::NodeId;
@@ -62,7 +62,7 @@ impl Loaded {
         let control = SharedControl::new(build(settings, ipam)?);
         let config = Arc::new(settings.node.clone());
         let (watcher, cluster) = match config.objects.source {
-            ObjectSource::Manifests => (Some(watch_objects(&config, &control).await?), None),
+            ObjectSource::Manifests => (Some(watch_objects(settings, &control).await?), None),
             ObjectSource::Kubernetes => (None, Some(Cluster::open(&config, &control).await?)),
         };
         Ok(Self { control, watcher, cluster, dns_sockets: ReservedSockets::default() })
@@ -84,14 +84,19 @@ fn build(config: &Settings, ipam: Ipam) -> Result<Control> {
 }
 
 /// Loads the manifests and starts to watch them.
-async fn watch_objects(config: &NodeConfig, control: &SharedControl) -> Result<Watcher> {
+async fn watch_objects(config: &Settings, control: &SharedControl) -> Result<Watcher> {
     let (dir, shared) = (config.objects.dir.clone(), control.clone());
     let history = config.paths.state.join(HISTORY);
+    let directory = match config.manifests.fail_open {
+        true => SharedDirectory::default(),
+        false => SharedDirectory::keeping_emptied_files(),
+    };
+
     run_blocking(move || {
         let history = History::open(history, &dir);
         let changed = shared.clone();
         let deliver = move |update| changed.lock().update_objects(update);
-        let (watcher, first) = Watcher::start_with(dir.clone(), Some(history), deliver)
+        let (watcher, first) = Watcher::start_with(dir.clone(), directory, Some(history), deliver)
             .with_context(|| format!("cannot watch {}", dir.display()))?;
         shared.lock().set_directory(watcher.directory(), first);
         Ok(watcher)

@@ -14,6 +14,10 @@ use crate::common::{TestLab, eventually};
 const POLICY: &str = "{apiVersion: networking.k8s.io/v1, kind: NetworkPolicy, \
                       metadata: {name: closed, namespace: lab}, spec: {podSelector: {matchLabels: {app: quiet}}}}";
 
+fn has_policy(lab: &TestLab) -> bool {
+    !lab.admin("n1").unwrap().policy_list().unwrap().is_empty()
+}
+
 #[track_caller]
 fn assert_quiet_pod_is_closed(lab: &TestLab, reason: Reason) {
     let socket = udp_socket(&lab.namespace(BUSY).unwrap(), at(lab, QUIET)).unwrap();
@@ -56,12 +60,52 @@ fn no_pod_starts_while_its_policy_may_be_in_an_unreadable_file() {
 
     let refusal = format!("{:#}", lab.add_pod("n1").unwrap_err());
     assert!(refusal.contains("policy.yaml"), "{refusal}");
+    let mut command = lab.command("n1", env!("CARGO_BIN_EXE_weft")).unwrap();
+    command.args(["port", "add", "guest0", "02:00:00:00:00:07", "--socket"]);
+    let output = command.arg(lab.admin("n1").unwrap().socket()).output().unwrap();
+    assert!(String::from_utf8_lossy(&output.stderr).contains("policy.yaml"), "{output:?}");
     tcp(&lab.namespace(BUSY).unwrap(), at(&lab, SERVER)).unwrap();
 
     fs::write(target, POLICY).unwrap();
     eventually("the file is read", || !problems(&lab, "n1").contains("policy.yaml"));
     lab.add_pod("n1").unwrap();
     assert_quiet_pod_is_closed(&lab, Reason::PolicyDeniedIngress);
+    lab.finish();
+}
+
+#[test]
+fn an_emptied_file_keeps_its_policy_also_through_a_restart() {
+    let mut lab = cluster("emptied", "");
+    let file = lab.manifests().join("policy.yaml");
+    fs::write(&file, POLICY).unwrap();
+    eventually("the policy applies", || has_policy(&lab));
+
+    fs::write(&file, "").unwrap();
+    eventually("the file is reported", || problems(&lab, "n1").contains("rejected"));
+    lab.stop("n1").unwrap();
+    lab.start("n1").unwrap();
+    assert_quiet_pod_is_closed(&lab, Reason::PolicyDeniedIngress);
+
+    fs::write(&file, "# Disabled.").unwrap();
+    eventually("a comment deletes the policy", || !has_policy(&lab));
+    lab.finish();
+}
+
+#[test]
+fn failing_open_deletes_an_emptied_file_and_admits_pods_beside_an_unreadable_one() {
+    let mut lab = cluster("fail-open", "[manifests]\nfail_open = true\n");
+    let file = lab.manifests().join("policy.yaml");
+    fs::write(&file, POLICY).unwrap();
+    eventually("the policy applies", || has_policy(&lab));
+    fs::write(&file, "").unwrap();
+    eventually("the policy is deleted", || !has_policy(&lab));
+
+    let link = lab.manifests().join("dangling.yaml");
+    symlink(lab.dir().join("absent"), &link).unwrap();
+    eventually("the setting is reported", || problems(&lab, "n1").contains("`fail_open`"));
+    lab.add_pod("n1").unwrap();
+
+    fs::remove_file(link).unwrap();
     lab.finish();
 }
 

@@ -42,18 +42,18 @@ impl Watcher {
         root: impl Into<PathBuf>,
         deliver: impl FnMut(Update) + Send + 'static,
     ) -> std::io::Result<(Self, Update)> {
-        Self::start_with(root.into(), None, deliver)
+        Self::start_with(root.into(), SharedDirectory::default(), None, deliver)
     }
 
-    /// Like [`Watcher::start`]. With a `history`, the last valid version of an object outlives the
-    /// process.
+    /// Like [`Watcher::start`], into the empty `directory`. With a `history`, the last valid version of an
+    /// object outlives the process.
     #[doc(hidden)]
     pub fn start_with(
         root: PathBuf,
+        directory: SharedDirectory,
         mut history: Option<History>,
         mut deliver: impl FnMut(Update) + Send + 'static,
     ) -> std::io::Result<(Self, Update)> {
-        let directory = SharedDirectory::default();
         let shared = directory.clone();
         let mut follow = move |mut scan: Scan, deliver: &mut dyn FnMut(Update)| {
             let edits = history.as_mut().map(|history| history.replay(&mut scan));
@@ -86,9 +86,17 @@ impl Watcher {
 pub struct SharedDirectory {
     directory: Arc<Mutex<Directory>>,
     is_whole: Arc<AtomicBool>,
+    keeps_emptied_files: bool,
 }
 
 impl SharedDirectory {
+    /// Creates a directory in which a file that becomes empty keeps its objects, because a failed
+    /// command or a full disk leaves it so.
+    #[doc(hidden)]
+    pub fn keeping_emptied_files() -> Self {
+        Self { keeps_emptied_files: true, ..Self::default() }
+    }
+
     /// Whether the updates up to the one that is being delivered cover every file. Only the receiver
     /// of the updates can rely on this.
     pub fn is_delivered_whole(&self) -> bool {
@@ -149,10 +157,10 @@ impl SharedDirectory {
                     let (mut manifests, probes, egress, hash) =
                         (parse(&file, &text), probes(&text), declared(&text), fnv(&text));
                     let exports = exports(&text);
+                    let damage = self.damage(&text, &manifests);
                     let mut directory = self.lock();
-                    if is_api_error(&manifests) && directory.has_objects(&file) {
-                        manifests.refused.push(no_objects());
-                    }
+                    let damage = damage.filter(|_| directory.has_objects(&file));
+                    manifests.refused.extend(damage.map(no_objects));
                     update.changes.extend(directory.set_file(&file, manifests));
                     directory.set_text(&file, probes, hash);
                     directory.set_egress_addresses(&file, egress);
@@ -165,17 +173,23 @@ impl SharedDirectory {
         }
         update
     }
-}
 
-/// Whether a file has only an API server's error, as a failed download leaves it.
-fn is_api_error(manifests: &Manifests) -> bool {
-    let is_status = matches!(&manifests.ignored[..], [only] if only.title.kind == "Status");
-    is_status && manifests.accepted.is_empty()
+    /// Describes a file that has only what a failed command leaves behind.
+    fn damage(&self, text: &str, manifests: &Manifests) -> Option<&'static str> {
+        if self.keeps_emptied_files && text.trim().is_empty() {
+            return Some(
+                "the file has become empty; to remove its objects, delete it or leave a comment in it",
+            );
+        }
+
+        let is_status = matches!(&manifests.ignored[..], [only] if only.title.kind == "Status");
+        let is_api_error = is_status && manifests.accepted.is_empty();
+        is_api_error.then_some("the file has an API server's error instead of its objects")
+    }
 }
 
 /// The error for such a file. It names no object, so all of the previous ones stay.
-fn no_objects() -> Refused {
-    let reason = "the file has an API server's error instead of its objects";
+fn no_objects(reason: &str) -> Refused {
     let problem = FieldProblem { line: 1, field: String::new(), reason: reason.to_owned() };
     Refused { title: Title::default(), problems: vec![problem], closed: None }
 }
@@ -184,19 +198,33 @@ fn no_objects() -> Refused {
 mod tests {
     use super::*;
 
+    const NAMESPACE: &str = "{apiVersion: v1, kind: Namespace, metadata: {name: shop}}";
+
+    /// Returns the number of changed objects, and whether the file is valid.
+    fn write(directory: &SharedDirectory, text: &str) -> (usize, bool) {
+        let found = Found::Text { file: "a.yaml".to_owned(), text: text.to_owned() };
+        let update = directory.set_files(vec![found], |_, text| parse(text));
+        (update.changes.len(), directory.lock().is_valid("a.yaml"))
+    }
+
     #[test]
     fn a_file_keeps_its_objects_if_an_api_error_overwrites_it() {
-        let namespace = "{apiVersion: v1, kind: Namespace, metadata: {name: shop}}";
         let error = r#"{"kind": "Status", "apiVersion": "v1", "status": "Failure", "code": 401}"#;
         let directory = SharedDirectory::default();
-        let write = |text: &str| {
-            let found = Found::Text { file: "a.yaml".to_owned(), text: text.to_owned() };
-            let update = directory.set_files(vec![found], |_, text| parse(text));
-            (update.changes.len(), directory.lock().is_valid("a.yaml"))
-        };
 
-        assert_eq!(write(namespace), (1, true));
-        assert_eq!(write(error), (0, false));
-        assert_eq!(write(""), (1, true), "an empty file deletes its objects");
+        assert_eq!(write(&directory, NAMESPACE), (1, true));
+        assert_eq!(write(&directory, error), (0, false));
+        assert_eq!(write(&directory, ""), (1, true), "an empty file deletes its objects");
+    }
+
+    #[test]
+    fn an_emptied_file_can_keep_its_objects_until_it_has_a_comment() {
+        let directory = SharedDirectory::keeping_emptied_files();
+
+        assert_eq!(write(&directory, ""), (0, true));
+        assert_eq!(write(&directory, NAMESPACE), (1, true));
+        assert_eq!(write(&directory, ""), (0, false));
+        assert_eq!(write(&directory, "\n"), (0, false));
+        assert_eq!(write(&directory, "# Disabled.\n"), (1, true));
     }
 }

@@ -16,6 +16,7 @@ pub(crate) mod lease;
 pub(crate) mod link_local;
 pub(crate) mod links;
 pub(crate) mod log;
+pub(crate) mod manifests;
 pub(crate) mod metrics;
 pub(crate) mod node_ports;
 pub(crate) mod objects;

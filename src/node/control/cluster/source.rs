@@ -48,7 +48,7 @@ pub(super) struct SourceState {
     snapshot_unix_s: Option<u64>,
     /// Whether the manifest directory has been read completely.
     is_whole: bool,
-    /// Why that is not possible now.
+    /// Why that is not possible now, if it keeps new pods from starting.
     read_error: Option<String>,
     /// Whether the node has yet to receive the applied objects for the first time.
     awaits_applied: bool,
@@ -280,10 +280,14 @@ impl ClusterView {
 
     /// Describes why a new pod might lack its Services or its policies.
     pub(in crate::control) fn gap_in_objects(&self) -> Option<String> {
-        match &self.source.read_error {
-            Some(error) => Some(format!("policies may be missing: {error}")),
-            None => (!self.shared.is_synced()).then(|| UNKNOWN_OBJECTS.to_owned()),
-        }
+        let is_synced = self.shared.is_synced();
+        self.gap_in_manifests().or_else(|| (!is_synced).then(|| UNKNOWN_OBJECTS.to_owned()))
+    }
+
+    /// Describes a manifest that cannot be read, and may hold a new pod's policy.
+    pub(in crate::control) fn gap_in_manifests(&self) -> Option<String> {
+        let error = self.source.read_error.as_ref()?;
+        Some(format!("policies may be missing: {error}"))
     }
 
     fn apply_update(&mut self, cx: &mut Context, update: Update) {
@@ -323,11 +327,16 @@ impl ClusterView {
         self.source.rejected_count = counts.refused;
         self.source.logged = refused;
         self.source.logged.truncate(LINES_MAX * 50);
-        self.source.read_error.clone_from(&problem);
+        let fails_open = cx.config.manifests.fail_open;
+        self.source.read_error = problem.clone().filter(|_| !fails_open);
         let topic = Topic::Node(ProblemTopic::Objects);
         match (problem, counts.refused) {
             (Some(problem), _) => {
                 let effect = match self.shared.is_synced() {
+                    true if fails_open => {
+                        "With `fail_open` under [manifests], new pods may start without their policies. A \
+                         restart would deny all pod traffic"
+                    }
                     true => {
                         "The previously loaded objects stay active, but new pods are refused, and a restart \
                          would deny all pod traffic"

@@ -30,6 +30,9 @@ pub enum AttachError {
     /// The underlay is not known, so neither is the MTU.
     #[error("the underlay address and its MTU are not known yet; try again later")]
     NoUnderlay,
+    /// The pod's policies may be in a manifest that cannot be read.
+    #[error("{0}")]
+    UnreadableManifest(String),
     /// The underlay's MTU is too small for the pods' address families.
     #[error("{0}")]
     MtuTooSmall(String),
