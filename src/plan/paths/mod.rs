@@ -114,6 +114,7 @@ impl Paths {
                 &tunnelled,
             ),
             new_frontends: news.frontends(draft),
+            plaintext_hosts: precautions::plaintext_hosts(draft, addresses),
             stricter: precautions::stricter_nodes(draft),
         };
 

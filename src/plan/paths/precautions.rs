@@ -10,10 +10,11 @@ use vswitch::mac::Mac;
 use vswitch::service::{Protocol, ServiceTable};
 use vswitch::tables::{NewFrontends, Peer, PortRange};
 
-use crate::addresses::{Addresses, NEWS_TIME};
+use crate::addresses::{Addresses, NEWS_TIME, is_external};
 use crate::compile::exposure::Exposed;
 use crate::draft::Draft;
 use crate::inputs::attributes::HostPortRange;
+use crate::inputs::peer_capabilities::PeerCapabilities;
 
 const ALL_NAMESPACES: &str = "*";
 
@@ -146,6 +147,16 @@ pub(super) fn of_absent_nodes(
     absent
 }
 
+/// Returns the addresses of the nodes that run Weft without encryption, if this node requires it.
+pub(super) fn plaintext_hosts(draft: &Draft<'_>, addresses: &Addresses) -> BTreeSet<IpAddr> {
+    let is_blocked = |peer: PeerCapabilities| peer.runs_weft && !peer.encrypts;
+    let peers = draft.peers().filter(|_| draft.requires_encryption());
+    let blocked = peers.filter(|peer| is_blocked(PeerCapabilities::of(peer)));
+
+    let hosts = blocked.flat_map(|peer| addresses.further_of(peer.id).chain([peer.underlay]));
+    hosts.filter(|host| !is_external(draft.config, *host)).collect()
+}
+
 /// Returns the namespaces whose policies this node only audits, as it advertises them.
 pub(crate) fn audited(draft: &Draft<'_>) -> BTreeSet<String> {
     match draft.config.policy.audit {
@@ -172,7 +183,7 @@ mod tests {
     use overlay::subnet::MemberState;
 
     use super::*;
-    use crate::testing::{DENY_ALL, Node, REQUIRE};
+    use crate::testing::{DENY_ALL, ENCRYPTING, Node, REQUIRE};
 
     #[test]
     fn only_policies_close_the_host_ports_of_an_absent_node() {
@@ -210,6 +221,21 @@ mod tests {
         for (theirs, expected) in [(None, 0), (Some("*"), 0), (Some("shop"), 0), (Some("ops"), 1)] {
             node.attributes_of(2).audited = theirs.map(|name| [name.to_owned()].into());
             assert_eq!(node.plan().paths().precautions.stricter.len(), expected, "{theirs:?}");
+        }
+    }
+
+    #[test]
+    fn the_host_of_a_node_without_encryption_is_refused_unless_it_is_external() {
+        let external = "[encryption]\nmode = 'require'\nexternal = ['192.0.2.2/32']";
+        for (settings, software, refused) in [
+            (REQUIRE, "weft/9", 1),
+            (REQUIRE, ENCRYPTING, 0),
+            (external, "weft/9", 0),
+            ("", "weft/9", 0),
+        ] {
+            let mut node = Node::new(settings).with_peer(2, software);
+            let hosts = node.plan().paths().precautions.plaintext_hosts.len();
+            assert_eq!(hosts, refused, "{settings} {software}");
         }
     }
 

@@ -21,6 +21,8 @@ pub struct Precautions {
     pub absent: BTreeMap<IpAddr, Vec<PortRange>>,
     /// The frontends that other hosts may not know yet. `None` unless encryption is required.
     pub new_frontends: Option<NewFrontends>,
+    /// The addresses of the nodes that do not encrypt, although this one requires it.
+    pub plaintext_hosts: BTreeSet<IpAddr>,
     /// The VTEP addresses of the nodes that enforce some policies which this one only audits.
     pub stricter: BTreeSet<Mac>,
 }
@@ -94,8 +96,8 @@ impl Tables {
         self.precautions.new_frontends.is_some()
     }
 
-    /// Whether `client` is another node's host that would have used the tunnel, had it had its rules and known the
-    /// frontend. Unless its packet `may_be_first`, that connection has begun there.
+    /// Whether `client` is another node's host that would have used the tunnel, had it had its rules, encryption
+    /// and the frontend. Unless its packet `may_be_first`, that connection has begun there.
     pub(crate) fn is_unprepared_host(
         &self,
         client: IpAddr,
@@ -103,8 +105,11 @@ impl Tables {
         may_be_first: bool,
     ) -> bool {
         let Some(new) = &self.precautions.new_frontends else { return false };
-        let (address, port) = frontend;
+        if self.precautions.plaintext_hosts.contains(&client) {
+            return true;
+        }
 
+        let (address, port) = frontend;
         let is_new = new.addresses.contains(&address) || new.ports.contains(&port);
         self.is_other_host(client)
             && (is_new || !may_be_first || self.route(client) == Route::Nobody)
