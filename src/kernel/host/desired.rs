@@ -112,13 +112,18 @@ pub(super) fn script(
     let plaintext = String::from_iter(table.host.iter().filter_map(|host| {
         let own = host.encrypted_beyond.as_ref()?;
         Some(
-            plaintext_guard::rules(&host.interface, own, &host.ranges, &host.service_ranges)
-                + &detour::rules(
-                    &host.detour,
-                    &host.interface,
-                    &host.gateways,
-                    features.conntrack_labels,
-                ),
+            plaintext_guard::rules(
+                &host.interface,
+                own,
+                &host.ranges,
+                &host.service_ranges,
+                &host.closed_pools,
+            ) + &detour::rules(
+                &host.detour,
+                &host.interface,
+                &host.gateways,
+                features.conntrack_labels,
+            ),
         )
     }));
     let nat = String::from_iter(

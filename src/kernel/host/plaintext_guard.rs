@@ -4,6 +4,7 @@
 //! routing daemon has learned, or by a routing rule. The chain outlasts the daemon.
 
 use ipnetwork::IpNetwork;
+use plan::outputs::closed_pools::ClosedPools;
 
 use super::firewall_drops::UNENCRYPTED;
 use super::nft::family;
@@ -15,6 +16,7 @@ pub(super) fn rules(
     own: &[IpNetwork],
     pods: &[IpNetwork],
     services: &[IpNetwork],
+    pools: &ClosedPools,
 ) -> String {
     let to_own = own.iter().map(|subnet| {
         let ip = family(subnet);
@@ -38,9 +40,15 @@ pub(super) fn rules(
              counter name {UNENCRYPTED}_seen drop\n"
         )
     }));
+    let exceptions =
+        pools.exceptions.iter().map(|range| format!("{} daddr {range} accept\n", family(range)));
+    let closed = pools.ranges.iter().map(|range| {
+        format!("{} daddr {range} ct direction original counter drop\n", family(range))
+    });
+    let to_pools = String::from_iter(exceptions.chain(closed));
 
     format!(
         "chain plaintext_out {{\ntype filter hook postrouting priority srcnat + 1; policy accept;\n\
-         oifname {{ \"lo\", \"{interface}\" }} accept\n{to_own}{to_others}{to_frontends}}}\n"
+         oifname {{ \"lo\", \"{interface}\" }} accept\n{to_own}{to_others}{to_frontends}{to_pools}}}\n"
     )
 }

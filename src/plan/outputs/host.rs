@@ -5,6 +5,7 @@ use std::net::{IpAddr, SocketAddr};
 
 use ipnetwork::IpNetwork;
 
+use super::closed_pools::ClosedPools;
 use super::neighbor_guard::NeighborGuard;
 use crate::addresses::{Addresses, Nat};
 use crate::compile::ranges;
@@ -111,6 +112,8 @@ pub struct TableHost {
     pub beside_tunnel: Vec<(IpNetwork, IpAddr)>,
     /// The node's subnets, if packets for all others must be encrypted.
     pub encrypted_beyond: Option<Vec<IpNetwork>>,
+    /// The LoadBalancer pools that such packets must not follow the host's routes to.
+    pub closed_pools: ClosedPools,
     /// Whether the eBPF programs run.
     pub has_fast_path: bool,
     /// What the host must send to the switch instead of routing it.
@@ -289,6 +292,7 @@ impl TableHost {
             shows_endpoints: config.firewall.show_endpoints,
             beside_tunnel: beside_tunnel.collect(),
             encrypted_beyond: draft.requires_encryption().then(unencrypted),
+            closed_pools: ClosedPools::plan(draft, addresses),
             has_fast_path: draft.host.has_fast_path,
             detour: Detour::of(draft, addresses, paths),
             own_addresses: own_addresses.filter(|own| draft.host.addresses.contains(own)).collect(),

@@ -1,0 +1,66 @@
+//! The LoadBalancer pools that required encryption keeps from the host's routes.
+//!
+//! When a Service is deleted, its clients keep sending to its address. On one of the host's networks,
+//! nothing answers ARP for it. Elsewhere, their packets would leave by the default route.
+
+use conf::cluster::AddressRange;
+use ipnetwork::IpNetwork;
+use overlay::config::overlaps;
+
+use crate::addresses::Addresses;
+use crate::draft::Draft;
+
+/// See the module documentation. Empty unless encryption is required.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct ClosedPools {
+    /// The ranges of the pools that lie on none of the host's networks.
+    pub ranges: Vec<IpNetwork>,
+    /// What stays open in them: the addresses of nodes, and those declared `external`.
+    pub exceptions: Vec<IpNetwork>,
+}
+
+impl ClosedPools {
+    pub(super) fn plan(draft: &Draft<'_>, addresses: &Addresses) -> Self {
+        if !draft.requires_encryption() {
+            return Self::default();
+        }
+
+        let shared = &draft.host.subnets.shared;
+        let is_routed = |range: &IpNetwork| !shared.iter().any(|own| overlaps(own.address, *range));
+        let pools = draft.state.pools().iter().flat_map(|(_, pool)| &pool.addresses);
+        let ranges = Vec::from_iter(pools.flat_map(AddressRange::networks).filter(is_routed));
+
+        let is_inside = |open: &IpNetwork| ranges.iter().any(|range| overlaps(*range, *open));
+        let external = draft.config.encryption.external.iter().copied();
+        let open = addresses.all().map(IpNetwork::from).chain(external);
+        let exceptions = open.filter(is_inside).collect();
+
+        Self { ranges, exceptions }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::inputs::host::Subnet;
+    use crate::testing::{ENCRYPTING, Node, REQUIRE};
+
+    const POOL: &str = "[pools.a]\naddresses = ['192.0.2.0/28', '198.51.100.0/28']\n";
+
+    fn plan(settings: &str) -> ClosedPools {
+        let mut node = Node::new(&format!("{settings}\n{POOL}")).with_peer(2, ENCRYPTING);
+        let address = "198.51.100.99/24".parse().unwrap();
+        node.host.subnets.shared.push(Subnet { interface: "eth1".to_owned(), address, mac: None });
+
+        node.plan().host.table.clone().unwrap().host.unwrap().closed_pools
+    }
+
+    #[test]
+    fn a_routed_pool_is_closed_except_for_the_nodes_in_it() {
+        let closed = plan(REQUIRE);
+        assert_eq!(closed.ranges, ["192.0.2.0/28".parse().unwrap()]);
+        assert!(closed.exceptions.contains(&"192.0.2.2/32".parse().unwrap()));
+
+        assert_eq!(plan(""), ClosedPools::default());
+    }
+}
