@@ -83,6 +83,9 @@ impl Route {
 /// The number of the MTU among a route's metrics (linux/rtnetlink.h).
 const RTAX_MTU: u32 = 2;
 
+/// The table of the host's own addresses (linux/rtnetlink.h).
+const RT_TABLE_LOCAL: u32 = 255;
+
 /// Default metric of IPv6 routes (linux/ipv6_route.h, `IP6_RT_PRIO_USER`).
 const IPV6_METRIC: u32 = 1024;
 
@@ -104,22 +107,37 @@ impl Netlink {
 
     /// Like [`Self::routes`], for the given table.
     pub(super) fn routes_in(&mut self, table: u32) -> Result<Vec<Route>, LinkError> {
-        self.list_routes(Some(table))
+        self.list_routes(Some(table), RouteType::Unicast)
     }
 
     /// Like [`Self::routes`], for all tables.
     pub(super) fn routes_of_all_tables(&mut self) -> Result<Vec<Route>, LinkError> {
-        self.list_routes(None)
+        self.list_routes(None, RouteType::Unicast)
     }
 
-    fn list_routes(&mut self, table: Option<u32>) -> Result<Vec<Route>, LinkError> {
+    /// Lists the destinations of the `local` routes in the table `local`.
+    ///
+    /// # Errors
+    /// Fails if the netlink query fails.
+    pub fn local_destinations(&mut self) -> Result<Vec<IpNetwork>, LinkError> {
+        let routes = self.list_routes(Some(RT_TABLE_LOCAL), RouteType::Local)?;
+        Ok(routes.iter().map(|route| route.destination).collect())
+    }
+
+    fn list_routes(
+        &mut self,
+        table: Option<u32>,
+        kind: RouteType,
+    ) -> Result<Vec<Route>, LinkError> {
         let mut routes = Vec::new();
         for family in [AddressFamily::Inet, AddressFamily::Inet6] {
             let mut request = RouteMessage::default();
             request.header.address_family = family;
             let list = self.dump(&RouteNetlinkMessage::GetRoute(request), "list the routes")?;
             routes.extend(list.into_iter().filter_map(|message| match message {
-                RouteNetlinkMessage::NewRoute(route) => read_route(&route, table),
+                RouteNetlinkMessage::NewRoute(route) if route.header.kind == kind => {
+                    read_route(&route, table)
+                }
                 _ => None,
             }));
         }
@@ -293,7 +311,7 @@ fn read_route(message: &RouteMessage, table: Option<u32>) -> Option<Route> {
         _ => None,
     });
     let of_table = of_table.unwrap_or_else(|| header.table.into());
-    if table.is_some_and(|table| table != of_table) || header.kind != RouteType::Unicast {
+    if table.is_some_and(|table| table != of_table) {
         return None;
     }
     let is_ipv4 = header.address_family == AddressFamily::Inet;

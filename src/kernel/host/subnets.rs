@@ -1,5 +1,6 @@
 //! The networks to which the host is attached, and the addresses that mean nothing to other hosts.
 
+use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 use cni::link::{Link, LinkError, Netlink, effective_sysctl};
@@ -11,12 +12,39 @@ use vswitch::mac::Mac;
 const PRIVATE_BRIDGES: [&str; 9] =
     ["docker", "podman", "nerdctl", "cni", "virbr", "lxcbr", "lxdbr", "incusbr", "mpqemubr"];
 
-/// An address that `was_public` stays so when its link loses the carrier, which may be brief.
-pub fn read(was_public: impl Fn(IpAddr) -> bool) -> Result<Subnets, LinkError> {
+/// What the host accepts by `local` routes.
+#[derive(Debug, Default)]
+pub struct LocalRoutes {
+    /// The single addresses, which need not be on any interface.
+    pub addresses: BTreeSet<IpAddr>,
+    /// The ranges, except the loopback range.
+    pub ranges: BTreeSet<IpNetwork>,
+}
+
+/// Reads the routes that an address with a prefix on `lo` implies, or that a cloud's agent has added.
+pub fn local_routes() -> Result<LocalRoutes, LinkError> {
+    let mut all = LocalRoutes::default();
+    for destination in Netlink::open()?.local_destinations()? {
+        let address = destination.ip();
+        if destination == IpNetwork::from(address) {
+            all.addresses.insert(address);
+        } else if !address.is_loopback() {
+            all.ranges.insert(destination);
+        }
+    }
+    Ok(all)
+}
+
+/// An address that `was_public` stays so when its link goes down or loses the carrier, which may be brief.
+/// The host has the `routed` addresses on no interface.
+pub fn read(
+    routed: &BTreeSet<IpAddr>,
+    was_public: impl Fn(IpAddr) -> bool,
+) -> Result<Subnets, LinkError> {
     let mut netlink = Netlink::open()?;
     let links = netlink.links()?;
     let mut all = Subnets::default();
-    let mut hidden = Vec::new();
+    let mut hidden = Vec::from_iter(routed.iter().copied());
     let up = links.iter().filter(|link| link.is_up && link.has_carrier);
     all.up = up.map(|link| link.name.clone()).collect();
     let macs = links.iter().filter_map(|link| link.mac);
@@ -28,12 +56,12 @@ pub fn read(was_public: impl Fn(IpAddr) -> bool) -> Result<Subnets, LinkError> {
             continue;
         }
         let Some(link) = links.iter().find(|link| link.index == held.index) else { continue };
-        let is_unplugged = !link.has_carrier && !was_public(address.ip());
+        let is_unplugged = !(link.is_up && link.has_carrier) && !was_public(address.ip());
         if held.is_tentative || is_private(link) || is_unplugged {
             all.private.insert(address.ip());
         } else if link.name == "lo" || link.kind == "dummy" {
             hidden.push(address.ip());
-        } else if address != IpNetwork::from(address.ip()) {
+        } else if link.is_up && address != IpNetwork::from(address.ip()) {
             let mac = link.mac.map(Mac).filter(|mac| mac.is_unicast());
             all.shared.push(Subnet { interface: link.name.clone(), address, mac });
         }
@@ -54,5 +82,5 @@ fn is_private(link: &Link) -> bool {
     let is_dockers = id.len() == 12 && id.bytes().all(|byte| byte.is_ascii_hexdigit());
     let is_of_runtime =
         is_dockers || PRIVATE_BRIDGES.iter().any(|prefix| link.name.starts_with(prefix));
-    !link.is_up || (link.kind == "bridge" && (is_of_runtime || !link.has_carrier))
+    link.kind == "bridge" && (is_of_runtime || !link.has_carrier)
 }

@@ -164,10 +164,19 @@ impl HostNetwork {
         if cx.config.secondary {
             return;
         }
-        let found = host::addresses().and_then(|all| {
-            self.subnets = subnets::read(|address| {
+        let found = host::addresses().and_then(|mut all| {
+            // These are often a load balancer's, and count as a node's only if a mistake would leak.
+            let local = match cx.config.encryption.mode == conf::EncryptionMode::Require {
+                true => subnets::local_routes()?,
+                false => subnets::LocalRoutes::default(),
+            };
+            let routed = &local.addresses - &all;
+
+            self.subnets = subnets::read(&routed, |address| {
                 self.addresses.contains(&address) && !self.subnets.private.contains(&address)
             })?;
+            self.subnets.local_ranges = local.ranges;
+            all.extend(routed);
             Ok(all)
         });
         let problem = found.as_ref().err().map(|error| {

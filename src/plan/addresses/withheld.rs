@@ -109,6 +109,7 @@ impl Withheld {
             .or_else(|| self.stranded(draft, addresses))
             .or_else(|| unreachable_public(draft, addresses))
             .or_else(|| shared_off_link(draft, addresses))
+            .or_else(|| local_range(draft))
     }
 
     /// Notes which nodes are down, and returns those that have been removed.
@@ -276,6 +277,19 @@ fn shared_off_link(draft: &Draft<'_>, addresses: &Addresses) -> Option<String> {
             peer.name
         ))
     })
+}
+
+/// Describes a range that the host accepts as a whole. It is not advertised, because a prefix on `lo` is often a
+/// slip, which would then take a network away from the other nodes.
+fn local_range(draft: &Draft<'_>) -> Option<String> {
+    let mut ranges = draft.host.subnets.local_ranges.iter();
+    let range = ranges.find(|range| !is_external(draft.config, range.ip()))?;
+
+    Some(format!(
+        "this host accepts all of {range} by a `local` route, but the pods of other nodes encrypt only for \
+         its single addresses. Add each address that they use to `lo`, or list the range in `external` under \
+         [encryption]"
+    ))
 }
 
 #[cfg(test)]

@@ -42,6 +42,8 @@ pub struct Subnets {
     pub shared: Vec<Subnet>,
     /// The addresses at which other hosts do not reach this one. They often have the same.
     pub private: BTreeSet<IpAddr>,
+    /// The ranges that the host accepts as a whole, if encryption is required.
+    pub local_ranges: BTreeSet<IpNetwork>,
     /// The interfaces that are up and have a carrier.
     pub up: BTreeSet<String>,
     /// The MAC addresses of the virtual routers (RFC 9568 §7.3) that it may become.
