@@ -2,6 +2,7 @@
 
 use std::fs;
 use std::io::ErrorKind;
+use std::net::IpAddr;
 use std::sync::Arc;
 
 use anyhow::{Context as _, Result};
@@ -13,12 +14,14 @@ use overlay::path::probe::PathState;
 use overlay::state_file;
 use overlay::subnet::Member;
 use overlay::wireguard::{Key, Links, Rejection};
+use plan::inputs::host::Subnet;
 use plan::paths::tunnels::Protection;
 use rand::TryRng as _;
 use rand::rngs::SysRng;
 
 use super::context::Context;
 use super::node::NodeState;
+use super::pod_routes::{Bypass, Bypasses, Watched};
 
 /// The private key's file in the run directory. It outlasts a restart, so peers need not wait for
 /// a new public key, and it does not reach a disk. Session keys are never stored.
@@ -45,6 +48,33 @@ pub(super) fn open_links(cx: &mut Context) -> Result<Option<Arc<Links>>> {
     let links = Links::new(key, mode == EncryptionMode::Require);
     cx.attributes.edit(|own| own.tunnel_key = BASE64_STANDARD.encode(links.public_key()));
     Ok(Some(Arc::new(links)))
+}
+
+/// Describes a pod that reaches other nodes through a container runtime's bridge, if encryption is required.
+/// A pod with an interface on one of the host's `subnets` is a machine of that network.
+pub(super) fn pod_beside_tunnel(
+    cx: &Context,
+    ipam: &ipam::Ipam,
+    subnets: &[Subnet],
+    bypasses: &mut Bypasses,
+) -> Option<String> {
+    if cx.config.encryption.mode != EncryptionMode::Require {
+        return None;
+    }
+
+    let node = cx.plan.tunnels.sessions.first()?.to.ip();
+    let watched_by = |address: IpAddr| {
+        let watched = Watched { destination: node.into(), owner: node.to_string() };
+        Vec::from_iter((address.is_ipv4() == node.is_ipv4()).then_some(watched))
+    };
+    let is_private =
+        |bypass: &&Bypass| !subnets.iter().any(|subnet| subnet.address.contains(bypass.source));
+
+    let Bypass { pod, owner, source } = bypasses.check(ipam, watched_by).find(is_private)?;
+    Some(format!(
+        "pod {pod} reaches the node {owner} unencrypted, through its other interface with {source}. Remove that \
+         interface, or give Weft's the default route"
+    ))
 }
 
 /// The encrypted links, with the parts that they follow.

@@ -42,6 +42,7 @@ mod links;
 mod lookups;
 mod node;
 mod observe;
+mod pod_routes;
 mod pods;
 mod ports;
 mod readiness;
@@ -150,6 +151,8 @@ pub struct Control {
     foreign: foreign::ForeignPeers,
     departures: departures::Departures,
     egress: egress::EgressState,
+    /// The pods that reach other nodes beside the tunnel.
+    unencrypted_pods: pod_routes::Bypasses,
     sites: sites::SitesState,
     links: links::LinksState,
     flow_log: Option<Arc<FlowLog>>,

@@ -136,6 +136,13 @@ impl Control {
         }
         self.check_host();
         self.egress().maintain(Instant::now());
+        let problem = super::encryption::pod_beside_tunnel(
+            &self.cx,
+            self.pods.ipam(),
+            self.host.subnets(),
+            &mut self.unencrypted_pods,
+        );
+        self.cx.diagnostics.set_problem(Subject::UnencryptedPod, problem);
         self.sites().maintain(Instant::now());
         self.links().maintain(Instant::now());
         if self.cx.stored.damage.is_some() {

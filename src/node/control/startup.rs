@@ -110,6 +110,7 @@ impl Control {
             foreign: foreign::ForeignPeers::default(),
             departures: departures::Departures::default(),
             egress: super::egress::EgressState::default(),
+            unencrypted_pods: super::pod_routes::Bypasses::default(),
             sites: super::sites::SitesState::default(),
             links: super::links::LinksState::default(),
             flow_log: None,

@@ -2,7 +2,6 @@
 
 mod obstacles;
 mod report;
-mod routes;
 mod saved;
 
 use std::collections::BTreeMap;
@@ -19,12 +18,16 @@ use super::context::Context;
 use super::diagnostics::Subject;
 use super::host::HostNetwork;
 use super::node::NodeState;
+use super::pod_routes::Bypasses;
+
+/// Number of destinations per object and family whose routes are checked.
+const ROUTES_CHECKED: usize = 4;
 
 #[derive(Debug, Default)]
 pub(super) struct EgressState {
     /// Since when this node has had an obstacle for each address.
     obstructed_since: BTreeMap<IpAddr, Instant>,
-    bypasses: routes::Bypasses,
+    bypasses: Bypasses,
     /// The contents of the file.
     saved: Saved,
 }
@@ -45,7 +48,11 @@ impl Egress<'_> {
     pub(super) fn load(&mut self) {
         let dir = &self.cx.config.paths.state;
         let saved = Saved::load(dir).unwrap_or_else(|why| {
-            tracing::warn!("ignoring {}: {why:#}", dir.join(saved::FILE).display());
+            tracing::warn!(
+                "cannot use {}: {why:#}. On Kubernetes, pods' external traffic is dropped until the API \
+                 server has listed the EgressAddresses",
+                dir.join(saved::FILE).display()
+            );
             Saved::closed()
         });
         self.cx.stored.egress_claims.clone_from(&saved.claims);

@@ -9,8 +9,8 @@ use std::time::{Duration, Instant};
 use conf::cluster::EgressAddress;
 use ipnetwork::IpNetwork;
 
-use super::Egress;
-use super::routes::{ROUTES_CHECKED, source_for};
+use super::{Egress, ROUTES_CHECKED};
+use crate::control::pod_routes::source_for;
 
 /// How long an obstacle must last before it moves an address.
 const PATIENCE: Duration = Duration::from_secs(2);

@@ -10,10 +10,11 @@ use overlay::node_id::NodeId;
 use plan::compile::egress::{overlap, pods};
 use plan::inputs::peer_capabilities::PeerCapabilities;
 
-use super::Egress;
 use super::obstacles::NO_DEFAULT_ROUTE;
+use super::{Egress, ROUTES_CHECKED};
 use crate::control::cluster::node_name;
 use crate::control::diagnostics::Subject;
+use crate::control::pod_routes::{Bypass, Watched};
 
 /// How long an address may lack a holder before that is a problem.
 const ELECTION_MAX: Duration = Duration::from_secs(3);
@@ -76,13 +77,30 @@ impl Egress<'_> {
             let problem = self.outage(object, now).or_else(|| self.leak(&cluster, object))?;
             Some(format!("EgressAddress {}: {problem}", object.name))
         });
-        let (objects, state) = (cluster.egress_addresses(), &mut *self.state);
-        let bypass = (!objects.is_empty()).then(|| {
-            state.bypasses.check(objects, &self.cx.plan.egress.routes.selection, self.ipam)
-        });
-        self.cx
-            .diagnostics
-            .set_problem(Subject::EgressAddresses, problem.or_else(|| bypass.flatten()));
+        let bypass = self.bypass(cluster.egress_addresses());
+        self.cx.diagnostics.set_problem(Subject::EgressAddresses, problem.or(bypass));
+    }
+
+    /// Describes a selected pod that routes past the switch.
+    fn bypass(&mut self, objects: &[EgressAddress]) -> Option<String> {
+        let selection = &self.cx.plan.egress.routes.selection;
+        let watched_by = |address: IpAddr| {
+            let all = objects.iter().zip(&selection.by_object);
+            let selecting = all.filter(|(_, pods)| pods.contains(&address));
+            let watched = selecting.flat_map(|(object, _)| {
+                let ranges =
+                    object.destinations_of(address.is_ipv4()).into_iter().take(ROUTES_CHECKED);
+                ranges.map(|destination| Watched { destination, owner: object.name.to_string() })
+            });
+            watched.collect()
+        };
+
+        let Bypass { pod, owner, source } =
+            self.state.bypasses.check(self.ipam, watched_by).next()?;
+        Some(format!(
+            "EgressAddress {owner}: pod {pod} bypasses it, because it routes external traffic through its other \
+             interface with {source}. Remove that interface, or its route"
+        ))
     }
 
     /// Says why an object's traffic is dropped.

@@ -1,0 +1,93 @@
+//! Route lookups on the host and in pods. A pod with a second interface may route past the switch,
+//! where neither egress addresses nor encryption apply.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, UdpSocket};
+
+use cni::netns;
+use ipnetwork::IpNetwork;
+
+/// Number of pod addresses that are checked at a time.
+const PODS_IN_TURN: usize = 8;
+
+/// Returns the source address for `range`, by connecting a UDP socket. That sends nothing.
+pub(super) fn source_for(range: IpNetwork) -> io::Result<IpAddr> {
+    // Only a default route covers the benchmarking ranges (RFC 2544, RFC 5180).
+    let (any, distant): (IpAddr, IpAddr) = match range {
+        IpNetwork::V4(_) => (Ipv4Addr::UNSPECIFIED.into(), Ipv4Addr::new(198, 19, 255, 254).into()),
+        IpNetwork::V6(_) => {
+            (Ipv6Addr::UNSPECIFIED.into(), Ipv6Addr::new(0x2001, 2, 0, 0, 0, 0, 0, 1).into())
+        }
+    };
+    let sample = range.iter().nth(1).unwrap_or_else(|| range.ip());
+    let socket = UdpSocket::bind((any, 0))?;
+    socket.connect((if range.prefix() == 0 { distant } else { sample }, 9))?;
+    Ok(socket.local_addr()?.ip())
+}
+
+/// A destination that a pod must reach through the switch.
+#[derive(Debug)]
+pub(super) struct Watched {
+    pub(super) destination: IpNetwork,
+    /// The name of what it belongs to.
+    pub(super) owner: String,
+}
+
+/// A route that leads past the switch.
+#[derive(Debug)]
+pub(super) struct Bypass {
+    /// The pod's namespace and name.
+    pub(super) pod: String,
+    /// The owner of the destination.
+    pub(super) owner: String,
+    /// The address of the pod's other interface.
+    pub(super) source: IpAddr,
+}
+
+/// The local pods that route past the switch.
+#[derive(Debug, Default)]
+pub(super) struct Bypasses {
+    /// By the pod's address.
+    found: BTreeMap<IpAddr, Bypass>,
+    turn: usize,
+}
+
+impl Bypasses {
+    /// Checks the next few pods, and returns all that is known. `watched_by` gets a pod's address.
+    pub(super) fn check(
+        &mut self,
+        ipam: &ipam::Ipam,
+        watched_by: impl Fn(IpAddr) -> Vec<Watched>,
+    ) -> impl Iterator<Item = &Bypass> {
+        let pods =
+            ipam.iter().flat_map(|held| held.addresses().map(move |address| (address, held)));
+        let pods = BTreeMap::from_iter(pods);
+        let selected = pods.keys().copied().filter(|address| !watched_by(*address).is_empty());
+        let selected = BTreeSet::from_iter(selected);
+        self.found.retain(|address, _| selected.contains(address));
+
+        self.turn = (self.turn + PODS_IN_TURN) % selected.len().max(1);
+        let count = PODS_IN_TURN.min(selected.len());
+        for address in selected.iter().cycle().skip(self.turn).take(count) {
+            let record = &pods[address].record;
+            let (Some(netns), Some(pod)) = (record.port.netns(), &record.pod) else { continue };
+
+            let watched = watched_by(*address);
+            let find = || {
+                watched.into_iter().find_map(|Watched { destination, owner }| {
+                    let source =
+                        source_for(destination).ok().filter(|it| !pods.contains_key(it))?;
+                    Some(Bypass { pod: format!("{}/{}", pod.namespace, pod.name), owner, source })
+                })
+            };
+
+            // A namespace that is gone has no traffic.
+            match netns::run_in(&netns.path, find).ok().flatten() {
+                Some(bypass) => self.found.insert(*address, bypass),
+                None => self.found.remove(address),
+            };
+        }
+        self.found.values()
+    }
+}
