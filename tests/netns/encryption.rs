@@ -1,5 +1,7 @@
 //! Encrypted tunnels, observed on the underlay.
 
+mod edges;
+
 use std::io::ErrorKind;
 use std::net::{IpAddr, SocketAddr, UdpSocket};
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};

@@ -1,0 +1,125 @@
+//! Required encryption where an address or a client is not plainly the cluster's.
+
+use std::fs;
+use std::net::{IpAddr, SocketAddr};
+
+use vswitch::verdict::Reason;
+use weft::api::encryption::LinkState;
+use weft::lab::{Family, Lab};
+
+use super::{PATIENCE, REQUIRE, cluster, count_bare, reports, wait_for};
+use crate::common::place::pod;
+use crate::common::service::{expose, serve, silent, tcp, udp_socket};
+use crate::common::{IP, NFT, eventually, require_programs, run, wait_for_problem, within};
+
+/// Waits until a server of `n2` at `address` sees the pod's own address, as it does only through the tunnel.
+#[track_caller]
+fn wait_for_tunnel(lab: &Lab, address: [u8; 4]) {
+    let client = pod(lab, "n1-p1");
+    eventually("the node sees the pod's address", || {
+        tcp(&client.namespace, (address, 80).into())
+            .is_ok_and(|reply| reply.seen.to_canonical() == client.addresses[0])
+    });
+}
+
+#[test]
+fn the_host_of_a_node_without_encryption_gets_no_connection() {
+    require_programs(&[NFT]);
+    let mut lab = cluster("off-host", Family::V4, REQUIRE);
+    let host = lab.namespace("n2").unwrap();
+    let node_port = SocketAddr::from(([192, 168, 77, 1], 30_001));
+    serve(&lab, "n1-p1", 80);
+    expose(&lab, node_port.port(), pod(&lab, "n1-p1").addresses[0]);
+    within(PATIENCE, || tcp(&host, node_port));
+
+    lab.restart_with("n2", "").unwrap();
+    wait_for(&lab, LinkState::Blocked);
+
+    // These attempts outlast the time in which the port counts as new.
+    for _ in 0..3 {
+        let before = lab.dropped("n1", Reason::Awaited);
+        silent("a plaintext connection", &tcp(&host, node_port));
+        assert!(lab.dropped("n1", Reason::Awaited) > before);
+    }
+
+    lab.restart_with("n2", REQUIRE).unwrap();
+    within(PATIENCE, || tcp(&host, node_port));
+    lab.finish();
+}
+
+#[test]
+fn the_address_of_a_deleted_service_does_not_follow_the_default_route() {
+    require_programs(&[IP, NFT]);
+    let pool = "[services]\nload_balancer_pool = ['203.0.113.240/32']\n";
+    let lab = cluster("routed-pool", Family::V4, &format!("{pool}{REQUIRE}"));
+    let [host, client] = ["n1", "n1-p1"].map(|place| lab.namespace(place).unwrap());
+    let balancer = SocketAddr::from(([203, 0, 113, 240], 80));
+    let service = "{apiVersion: v1, kind: Service, metadata: {name: a, namespace: lab}, \
+                   spec: {type: LoadBalancer, selector: {lab/pod: n2-p1}, ports: [{port: 80}]}}";
+    let manifest = lab.manifests().join("a.yaml");
+    fs::write(&manifest, service).unwrap();
+    serve(&lab, "n2-p1", 80);
+    within(PATIENCE, || tcp(&client, balancer));
+
+    let bare = count_bare(&lab, "n1", balancer.ip());
+    fs::remove_file(manifest).unwrap();
+    eventually("the route is gone", || !run(&host, "ip route show").contains("203.0.113.240"));
+    silent("a pod's connection", &tcp(&client, balancer));
+    udp_socket(&host, balancer).unwrap().send(b"x").unwrap_err();
+
+    assert_eq!(bare(), 0);
+    lab.finish();
+}
+
+#[test]
+fn an_address_stays_a_nodes_while_its_interface_is_down() {
+    require_programs(&[IP, NFT]);
+    let lab = cluster("ifdown", Family::V4, REQUIRE);
+    let n2 = lab.namespace("n2").unwrap();
+    let file = lab.config_file("n1").with_file_name("state/node-addresses");
+    run(&n2, "ip link add second up type veth peer name other");
+    run(&n2, "ip link set other up");
+    run(&n2, "ip address add 172.30.0.2/24 dev second");
+    serve(&lab, "n2", 80);
+    wait_for_tunnel(&lab, [172, 30, 0, 2]);
+
+    // A later change shows that n1 has heard of the first.
+    run(&n2, "ip link set second down");
+    run(&n2, "ip address add 192.168.77.102/24 dev eth0");
+    eventually("n1 knows the next address", || fs::read_to_string(&file).unwrap().contains(".102"));
+    wait_for_tunnel(&lab, [172, 30, 0, 2]);
+    lab.finish();
+}
+
+#[test]
+fn the_address_of_a_local_route_is_tunnelled_and_a_range_is_reported() {
+    require_programs(&[IP, NFT]);
+    let lab = cluster("local-routes", Family::V4, REQUIRE);
+    let n2 = lab.namespace("n2").unwrap();
+    serve(&lab, "n2", 80);
+    run(&n2, "ip route add local 172.30.5.1 dev eth0");
+    wait_for_tunnel(&lab, [172, 30, 5, 1]);
+
+    run(&n2, "ip address add 172.30.12.1/24 dev lo");
+    wait_for_problem(&lab, "n2", "accepts all of 172.30.12.0/24");
+    run(&n2, "ip address del 172.30.12.1/24 dev lo");
+    eventually("the report ends", || !reports(&lab, "n2", "172.30.12.0/24"));
+    lab.finish();
+}
+
+#[test]
+fn a_pod_that_reaches_nodes_through_another_interface_is_reported() {
+    require_programs(&[IP, NFT]);
+    let lab = cluster("second-bridge", Family::V4, REQUIRE);
+    let client = lab.namespace("n1-p1").unwrap();
+    let other = IpAddr::from([172, 18, 0, 2]);
+    run(&client, "ip link add bridged up type veth peer name peer");
+    run(&client, "ip link set peer up");
+    run(&client, &format!("ip address add {other}/16 dev bridged"));
+    run(&client, "ip route add 192.168.77.0/24 via 172.18.0.1");
+    wait_for_problem(&lab, "n1", &format!("unencrypted, through its other interface with {other}"));
+
+    run(&client, "ip link del bridged");
+    eventually("the report ends", || !reports(&lab, "n1", "unencrypted"));
+    lab.finish();
+}
