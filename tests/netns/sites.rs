@@ -424,6 +424,47 @@ fn two_nodes_behind_nat_meet_on_a_second_network() {
     lab.finish();
 }
 
+/// Returns the node that announces the only LoadBalancer IP, as `node` sees it.
+fn announcer(lab: &Lab, node: &str) -> Option<String> {
+    let objects = lab.admin(node).unwrap().objects().ok()?;
+    let mut notes = objects.accepted.iter().flat_map(|object| &object.notes);
+    notes.find_map(|note| Some(note.split_once(" is announced by ")?.1.to_owned()))
+}
+
+#[test]
+fn nodes_behind_one_router_agree_on_an_announcer_after_restarts() {
+    require_labs();
+    require_programs(&[NFT]);
+    let extra = "[services]\nload_balancer_pool = ['198.51.100.240/32']\n".to_owned();
+    let config = LabConfig { nodes: 3, pods_per_node: 1, extra, ..LabConfig::new("site-pool") };
+    let mut lab = cluster(config, &[("home", Nat::Masquerade, &["n2", "n3"])]);
+
+    let endpoints = ["n2", "n3"]
+        .map(|node| format!("{{ip: {}, nodeName: {node}}}", server(&lab, node).ip()))
+        .join(", ");
+    let manifest = format!(
+        "{{apiVersion: v1, kind: Service, metadata: {{name: a}}, \
+         spec: {{type: LoadBalancer, externalTrafficPolicy: Local, ports: [{{port: 80}}]}}}}\n---\n\
+         {{apiVersion: v1, kind: Endpoints, metadata: {{name: a}}, \
+         subsets: [{{addresses: [{endpoints}], ports: [{{port: 80}}]}}]}}"
+    );
+    fs::write(lab.manifests().join("a.yaml"), manifest).unwrap();
+
+    for [restarted, other] in [["n2", "n3"], ["n3", "n2"]] {
+        lab.stop(restarted).unwrap();
+        eventually("the other node takes over", || {
+            announcer(&lab, other).as_deref() == Some(other)
+        });
+
+        lab.start(restarted).unwrap();
+        eventually("both nodes follow the ranking", || {
+            let [first, second, third] = ["n1", "n2", "n3"].map(|node| announcer(&lab, node));
+            first.is_some() && first == second && first == third
+        });
+    }
+    lab.finish();
+}
+
 #[test]
 fn the_status_explains_a_pair_without_a_path() {
     require_labs();

@@ -106,7 +106,15 @@ impl<'a> Links<'a> {
             own.any(|subnet| subnet.interface == interface && subnet.address.contains(*address))
         };
         let advertised = self.subnets(id).iter().map(IpNetwork::ip);
-        [underlay].into_iter().chain(advertised).find(is_on_link).unwrap_or(underlay)
+        let mut all = [underlay].into_iter().chain(advertised).chain(self.private_address(id));
+        all.find(is_on_link).unwrap_or(underlay)
+    }
+
+    /// Returns the address of a node behind the same NAT router. Nothing answers ARP for its alias.
+    fn private_address(&self, id: NodeId) -> Option<IpAddr> {
+        let node = self.attributes(id)?;
+        let link = node.private_link.as_ref()?;
+        (node.site == self.draft.own.site).then_some(link.address)
     }
 
     fn subnets(&self, id: NodeId) -> &[IpNetwork] {
