@@ -43,8 +43,8 @@
 - name: denied-flow-blocks-allowed-peer
   description: >-
     After an egress policy has ended a pod's UDP flow, its peer's datagrams still count as replies. They are
-    dropped for as long as it sends, although the policies let it open a flow.
-  symptoms: [Unreachable]
+    dropped for as long as it sends, although the policies let it open a flow. `weft status` reports nothing.
+  symptoms: [Unreachable, SilentFault]
   clients: [External]
   targets: [HostPort]
   transports: [OpenUdp]
