@@ -279,7 +279,7 @@ impl Reconciler {
             endpoints: &desired.endpoints,
             adaptations: &self.adaptations,
         };
-        let result = self.table.replace(table, contents);
+        let result = self.table.replace(table, desired.neighbor_guard.as_ref(), contents);
         self.table_failed = result.is_err();
         // Probing for a missing program is cheap, and Services may start to need it at any time.
         let backs_off = !matches!(result, Ok(()) | Err(nft::Error::Missing));

@@ -89,15 +89,22 @@ impl TableState {
         }
     }
 
-    /// Replaces the table.
+    /// Replaces the table. Its `guard` comes first, because the table lets the pods' packets out.
     pub(super) fn replace(
         &mut self,
         table: &Table,
+        guard: Option<&NeighborGuard>,
         contents: Contents<'_>,
     ) -> Result<(), nft::Error> {
         if self.monitor.is_none() {
             self.open_monitor();
         }
+
+        self.collect();
+        if let Some(guard) = guard {
+            self.replace_guard(guard);
+        }
+
         self.applied = None;
         self.lacks_source_validation = true;
         self.view_error = None;
@@ -142,11 +149,22 @@ impl TableState {
 
     /// Loads the guard if it has changed and the table is current.
     pub(super) fn set_guard(&mut self, guard: &NeighborGuard) {
-        if self.applied.is_none() || self.guard.as_ref() == Some(guard) {
+        if self.applied.is_some() {
+            self.replace_guard(guard);
+        }
+    }
+
+    fn replace_guard(&mut self, guard: &NeighborGuard) {
+        if self.guard.as_ref() == Some(guard) {
             return;
         }
 
         let result = self.load_guard(guard);
+        if matches!(result, Err(nft::Error::Missing)) {
+            // That is the main table's problem.
+            return;
+        }
+
         let before = self.guard.replace(guard.clone());
         let has_lost_address = before.is_some_and(|before| !before.known.is_subset(&guard.known));
         self.guard_drops.reset(has_lost_address, Instant::now());

@@ -92,6 +92,23 @@ fn an_address_stays_a_nodes_while_its_interface_is_down() {
 }
 
 #[test]
+fn after_a_flush_the_guard_returns_before_the_table_that_lets_packets_out() {
+    require_programs(&[NFT]);
+    let lab = cluster("flush-order", Family::V4, REQUIRE);
+    let host = lab.namespace("n1").unwrap();
+    let tables = || run(&host, "nft list tables");
+    eventually("the guard exists", || tables().contains("netdev weft"));
+
+    // The kernel lists tables in the order of their creation.
+    eventually("the guard is the older table", || {
+        run(&host, "nft flush ruleset");
+        eventually("both tables are back", || tables().matches("weft").count() == 2);
+        tables().starts_with("table netdev weft")
+    });
+    lab.finish();
+}
+
+#[test]
 fn the_address_of_a_local_route_is_tunnelled_and_a_range_is_reported() {
     require_programs(&[IP, NFT]);
     let lab = cluster("local-routes", Family::V4, REQUIRE);
