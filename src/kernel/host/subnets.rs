@@ -56,7 +56,8 @@ pub fn read(
             continue;
         }
         let Some(link) = links.iter().find(|link| link.index == held.index) else { continue };
-        let is_unplugged = !(link.is_up && link.has_carrier) && !was_public(address.ip());
+        let is_connected = link.is_up && link.has_carrier;
+        let is_unplugged = !is_connected && !was_public(address.ip());
         if held.is_tentative || is_private(link) || is_unplugged {
             all.private.insert(address.ip());
         } else if link.name == "lo" || link.kind == "dummy" {
