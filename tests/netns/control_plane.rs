@@ -281,6 +281,10 @@ impl Work {
             for document in documents {
                 let read = serde_saphyr::from_str_with_options::<Value>(document, options());
                 let mut object = read.ok()?;
+                // A document may have only a comment.
+                if object.is_null() {
+                    continue;
+                }
                 let is_of_cluster = ["Node", "Namespace", EgressAddress::KIND]
                     .iter()
                     .any(|kind| object["kind"] == **kind)

@@ -126,7 +126,7 @@ fn too_many_frontends_are_reported_and_left_to_the_switch() {
          spec: {{ipFamilyPolicy: RequireDualStack, ports: [{}]}}}}",
         ports(1..1 + ENTRIES_MAX / 2)
     );
-    for (objects, is_exceeded) in [(&*many, true), ("", false)] {
+    for (objects, is_exceeded) in [(&*many, true), ("# None.", false)] {
         write(&lab, "many.yaml", objects);
         within(PATIENCE, || {
             let problems = format!("{:?}", lab.admin("n1")?.status()?.problems);
