@@ -40,17 +40,19 @@
 //! ([`crate::pipeline::policy`]). Both stages use the same flow table, so the lookup result is
 //! passed on.
 
+mod opening;
+mod portless;
+
 use std::net::IpAddr;
 
 use crate::flows::{
     self, APART, BESIDE_TUNNEL, Direction, FlowProtocol, FlowTable, FragmentKey, HANDED_ON, Hit,
-    Last, NewFlow, PLAIN, Packed, Refused, SERVICE_MIN, Ticks, Tuple, VIA_HOST,
+    PLAIN, Packed, Ticks, Tuple, VIA_HOST,
 };
 use crate::frame::Frame;
 use crate::pipeline::nat::{self, Quoted};
 use crate::service::{
-    Choice, Class, Decision, EndpointState, FrontendKind, Pick, Refusal, Service, Target,
-    TrafficPolicy, decide, is_handed_on, must_masquerade,
+    Choice, Class, Decision, EndpointState, Refusal, Target, TrafficPolicy, decide, is_handed_on,
 };
 use crate::tables::{Awaited, PortKind, Route, Tables};
 use crate::verdict::Reason;
@@ -500,235 +502,6 @@ impl<'t> Stage<'t> {
         };
         service.is_member(pool, address, port) || (!opens && (lives_on || serves()))
     }
-
-    /// Inserts the flow for a client's first packet, or returns `None` if it needs no NAT. `former`
-    /// is the translated tuple of the flow that it replaces.
-    fn begin(
-        &self,
-        tuple: &Tuple,
-        mark: u8,
-        former: Option<Tuple>,
-    ) -> Result<Option<Hit>, Rejection> {
-        let opens = flows::opens(tuple.protocol, mark);
-        let class = self.class(tuple.source.0);
-        let client = tuple.source.0;
-        let may_be_first = opens || tuple.protocol == FlowProtocol::Udp;
-        let decision = decide(self.tables, class, client, target_of(tuple));
-        let (service, endpoint) = match decision {
-            Decision::Pass if self.is_via_host(client, tuple.destination.0) => {
-                (VIA_HOST, tuple.destination)
-            }
-            Decision::Pass
-                if opens
-                    && class == Class::Pod
-                    && self.tables.is_absent_node(tuple.destination.0) =>
-            {
-                (BESIDE_TUNNEL, tuple.destination)
-            }
-            Decision::Pass
-                if may_be_first
-                    && class == Class::Pod
-                    && self.tables.is_flannel_node(tuple.destination.0) =>
-            {
-                (BESIDE_TUNNEL, tuple.destination)
-            }
-            // The pod's replies must not be taken for the above.
-            Decision::Pass
-                if may_be_first && class == Class::Peer && self.tables.is_flannel_node(client) =>
-            {
-                (APART, tuple.destination)
-            }
-            Decision::Pass if may_be_first && self.is_mistakable(tuple) => {
-                (APART, tuple.destination)
-            }
-            Decision::Pass if opens && self.is_from_frontend(tuple) => (APART, tuple.destination),
-            Decision::Pass => return Ok(None),
-            Decision::Refuse(refusal) => return Err(refused(&refusal)),
-            Decision::HandOn => (HANDED_ON, tuple.destination),
-            Decision::Choose(_)
-                if class == Class::Outside
-                    && self.tables.is_unprepared_host(client, tuple.destination, may_be_first) =>
-            {
-                return Err(drop(Reason::Awaited));
-            }
-            Decision::Choose(choice) => {
-                (choice.service.id(), self.choose(&choice, tuple).map_err(drop)?)
-            }
-        };
-        // A local pod that is still being attached will need no SNAT.
-        let awaits_pod =
-            is_for_local_endpoint(&decision) && self.tables.route(endpoint.0) == Route::Nobody;
-        let is_forwarded_pod = self.is_forwarded_pod(client);
-        let needs_snat = (is_forwarded_pod && client == endpoint.0)
-            || (!is_direct(service)
-                && !awaits_pod
-                && must_masquerade(self.tables, class, client, endpoint.0));
-        let masquerade = if needs_snat {
-            let address = self.tables.masquerade().for_family_of(endpoint.0);
-            Some(address.ok_or_else(|| drop(Reason::NatPorts))?)
-        } else {
-            None
-        };
-        // With the former flow's reply tuple, a stray reply is a late one of that flow. With any
-        // other, it reveals a direct connection.
-        let is_repeated = former == Some(Tuple { destination: endpoint, ..*tuple });
-        // A stray reset, like a request, must not take the ports of a direct connection.
-        let is_reset = tuple.protocol == FlowProtocol::Tcp && mark & tcp::flag::RST != 0;
-        let new = NewFlow {
-            original: *tuple,
-            endpoint,
-            masquerade,
-            service,
-            opens: opens && !is_repeated && !matches!(service, VIA_HOST | BESIDE_TUNNEL),
-            generation: self.tables.services().generation(),
-            admitted: None,
-        };
-        let mut hit =
-            self.flows.insert_with(&new, new.opens || is_reset, self.now).map_err(|refused| {
-                match refused {
-                    Refused::Full => drop(Reason::FlowsFull),
-                    Refused::NoPort => drop(Reason::NatPorts),
-                }
-            })?;
-        if self.is_tunnelled_host(client) {
-            self.flows.set_tunnelled(&mut hit);
-        }
-        if is_forwarded_pod && service >= SERVICE_MIN {
-            self.flows.set_forwarded(&mut hit);
-        }
-        if opens && self.tables.is_absent_node(endpoint.0) {
-            self.flows.set_detoured(&mut hit);
-        }
-        Ok(Some(hit))
-    }
-
-    /// Replaces the flow in `hit` with the direct connection that the reply `tuple` belongs to.
-    /// When the Service's client retransmits, it gets another source port. Returns `None` if the
-    /// table is full; the packet then passes unchanged and the next one retries.
-    fn track_direct(&self, hit: &Hit, tuple: &Tuple) -> Option<Hit> {
-        self.flows.remove(hit);
-        let generation = self.tables.services().generation();
-        self.flows.set_apart(&tuple.inverse(), generation, self.now)?;
-        self.flows.find(tuple, self.now)
-    }
-
-    /// Whether replies to `tuple` would match a translated flow, because the client has reached the
-    /// same endpoint from the same port through a Service.
-    fn is_mistakable(&self, tuple: &Tuple) -> bool {
-        let reply = self.flows.find(&tuple.inverse(), self.now);
-        reply.is_some_and(|hit| hit.direction == Direction::Reply && !hit.is_plain())
-    }
-
-    /// Whether a pod's replies to `tuple` would be load balanced, because a node connects
-    /// from a port that is also a NodePort or host port.
-    fn is_from_frontend(&self, tuple: &Tuple) -> bool {
-        let (reply, pod) = (tuple.inverse(), tuple.destination.0);
-        let is_from_node = match self.tables.route(pod) {
-            Route::Port(_) => self.tables.is_node(tuple.source.0),
-            Route::Node(_) => self.tables.route(tuple.source.0) == Route::Host,
-            Route::Host | Route::Router | Route::Nobody | Route::Outside => false,
-        };
-        is_from_node
-            && !matches!(decide(self.tables, Class::Pod, pod, target_of(&reply)), Decision::Pass)
-    }
-
-    /// Selects an endpoint, applying session affinity.
-    fn choose(&self, choice: &Choice<'_>, tuple: &Tuple) -> Result<(IpAddr, u16), Reason> {
-        let Choice { service, pool, policy, .. } = *choice;
-        let timeout = service.spec().affinity.map(Ticks::from_duration);
-        let client = tuple.source.0;
-        let last = timeout
-            .map(|timeout| self.flows.affinity().find(service.id(), client, timeout, self.now));
-        let chosen = match last {
-            Some(Last::Has(had)) if service.is_member(pool, had.0, had.1) => had,
-            // It may also have been removed, so the client has to wait until that is known.
-            Some(Last::Has(had))
-                if policy == TrafficPolicy::Cluster
-                    && self.may_be_unknown(had.0)
-                    && service.endpoint(had.0, had.1).is_none() =>
-            {
-                return Err(Reason::Awaited);
-            }
-            Some(Last::Has(_) | Last::Unknown) => self.choose_anew(choice, tuple, true)?,
-            None | Some(Last::Over) => self.choose_anew(choice, tuple, false)?,
-        };
-        if timeout.is_some() {
-            self.flows.affinity().note(service.id(), client, chosen, self.now);
-        }
-        Ok(chosen)
-    }
-
-    /// Runs the balancing algorithm. With `by_address`, Maglev hashes only the client's address.
-    fn choose_anew(
-        &self,
-        choice: &Choice<'_>,
-        tuple: &Tuple,
-        by_address: bool,
-    ) -> Result<(IpAddr, u16), Reason> {
-        let service: &Service = choice.service;
-        let pick = Pick {
-            client: tuple.source,
-            frontend: tuple.destination,
-            by_address,
-            chance: self.flows.chance(tuple, self.chance),
-        };
-        let connections = |endpoint: &crate::service::Endpoint| {
-            self.flows.connections((endpoint.address, endpoint.port))
-        };
-        let endpoint = service.choose(choice.pool, &pick, connections).ok_or(Reason::NoEndpoint)?;
-        Ok((endpoint.address, endpoint.port))
-    }
-
-    /// Routes an ICMP error like a reply to the packet that it quotes.
-    fn serve_error(&self, ip: &Ip, quoted: Quoted) -> Served {
-        let tuple = quoted.tuple.inverse();
-        let is_its_sender = ip.destination == tuple.destination.0;
-        match self.flows.find(&tuple, self.now).filter(|_| is_its_sender) {
-            Some(hit) if hit.is_plain() => Served::Plain(Some(hit)),
-            Some(hit) => Served::Translated(Translated::Error(quoted, hit)),
-            None => self.decide_portless(ip),
-        }
-    }
-
-    /// Whether `request` is that of a pod or of another node's host, and its replies go to this host.
-    fn has_come_through_host(&self, request: &Tuple) -> bool {
-        let is_other_host = self.tables.is_other_host(request.source.0);
-        self.flows.find(request, self.now).is_some_and(|hit| {
-            hit.direction == Direction::Original
-                && (hit.is_via_host() || (is_other_host && !hit.is_tunnelled()))
-        })
-    }
-
-    fn serve_later_fragment(&self, frame: &Frame, ip: &Ip) -> Served {
-        let found =
-            fragment_key(frame, ip).and_then(|key| self.flows.fragments().find(&key, self.now));
-        match found {
-            Some(to) => {
-                // If the flow is not translated, `to` is the packet's own tuple.
-                let flow = self.flows.find(&to, self.now);
-                let is_for_host = match flow {
-                    Some(hit) => is_for_host(self.tables, &hit),
-                    None if is_datagram_to_flannel_node(self.tables, &to) => true,
-                    None => self.has_come_through_host(&to.inverse()),
-                };
-                Served::Translated(Translated::Fragment { to: to.packed(), is_for_host })
-            }
-            None => match self.decide_portless(ip) {
-                Served::Refused(_) => Served::Refused(drop(Reason::FragmentUnknown)),
-                Served::Plain(_) | Served::Translated(_) => Served::Plain(None),
-            },
-        }
-    }
-
-    /// Handles a packet without ports. Service addresses do not accept such packets.
-    fn decide_portless(&self, ip: &Ip) -> Served {
-        let class = self.class(ip.source);
-        let target = Target { address: ip.destination, port: None };
-        match decide(self.tables, class, ip.source, target) {
-            Decision::Refuse(refusal) => Served::Refused(refused(&refusal)),
-            Decision::Pass | Decision::HandOn | Decision::Choose(_) => Served::Plain(None),
-        }
-    }
 }
 
 /// Whether a reply belongs to an earlier connection on the same ports instead of answering the
@@ -771,11 +544,6 @@ pub(super) fn is_for_host(tables: &Tables, hit: &Hit) -> bool {
 #[inline(never)]
 fn is_datagram_to_flannel_node(tables: &Tables, to: &Tuple) -> bool {
     to.protocol == FlowProtocol::Udp && tables.is_flannel_node(to.destination.0)
-}
-
-fn is_for_local_endpoint(decision: &Decision<'_>) -> bool {
-    matches!(decision, Decision::Choose(choice)
-        if choice.kind == FrontendKind::HostPort || choice.policy == TrafficPolicy::Local)
 }
 
 /// Whether a pseudo Service ID stands for a flow that keeps both of its addresses.
