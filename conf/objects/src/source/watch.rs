@@ -159,8 +159,7 @@ impl SharedDirectory {
                     let exports = exports(&text);
                     let damage = self.damage(&text, &manifests);
                     let mut directory = self.lock();
-                    let damage = damage.filter(|_| directory.has_objects(&file));
-                    manifests.refused.extend(damage.map(no_objects));
+                    manifests.refused.extend(damage.filter(|_| directory.has_objects(&file)));
                     update.changes.extend(directory.set_file(&file, manifests));
                     directory.set_text(&file, probes, hash);
                     directory.set_egress_addresses(&file, egress);
@@ -174,17 +173,23 @@ impl SharedDirectory {
         update
     }
 
-    /// Describes a file that has only what a failed command leaves behind.
-    fn damage(&self, text: &str, manifests: &Manifests) -> Option<&'static str> {
+    /// Returns the error for a file that has only what a failed command leaves behind, unless it has one.
+    #[doc(hidden)]
+    pub fn damage(&self, text: &str, manifests: &Manifests) -> Option<Refused> {
+        if !manifests.refused.is_empty() {
+            return None;
+        }
+
         if self.keeps_emptied_files && text.trim().is_empty() {
-            return Some(
+            return Some(no_objects(
                 "the file has become empty; to remove its objects, delete it or leave a comment in it",
-            );
+            ));
         }
 
         let is_status = matches!(&manifests.ignored[..], [only] if only.title.kind == "Status");
         let is_api_error = is_status && manifests.accepted.is_empty();
-        is_api_error.then_some("the file has an API server's error instead of its objects")
+        is_api_error
+            .then(|| no_objects("the file has an API server's error instead of its objects"))
     }
 }
 

@@ -10,7 +10,6 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result};
-use conf::NodeConfig;
 use conf::source::kubernetes::{Access, Api};
 use dns::lookup::Resolver;
 use futures_util::FutureExt as _;
@@ -61,13 +60,19 @@ pub(super) fn drop_privileges() -> rustix::io::Result<()> {
 }
 
 /// Serves under a supervisor, which sends the listeners and the manifests on standard input.
-pub(super) async fn run_child(arguments: &ServeArgs, config: &NodeConfig) -> Result<()> {
+pub(super) async fn run_child(arguments: &ServeArgs, config: &conf::Settings) -> Result<()> {
     let socket = UnixStream::from(io::stdin().as_fd().try_clone_to_owned()?);
     let (feed, listeners, resolver, binder) =
         Feed::open(socket.try_clone()?).context("--child is for internal use")?;
     let live = Arc::<Live>::default();
     let publisher = Publisher::new(arguments.compiler(), Arc::clone(&live), binder);
-    let (manifests, (sender, ended)) = (Manifests::new(config), oneshot::channel());
+
+    let mut manifests = Manifests::new(config);
+    if !config.manifests.fail_open {
+        manifests.keep_emptied_files();
+    }
+
+    let (sender, ended) = oneshot::channel();
     thread::Builder::new()
         .name("weft-routes".into())
         .spawn(move || sender.send(feed.run(manifests, publisher)))?;

@@ -10,6 +10,7 @@ use anyhow::{Context as _, Result, bail};
 use cni::netns::Netns;
 use conf::NodeConfig;
 use conf::cluster::parse::parse_for_proxy;
+use conf::source::SharedDirectory;
 use conf::source::history::History;
 use conf::source::scan_loop::ScanLoop;
 use sd_notify::NotifyState;
@@ -181,7 +182,8 @@ impl Supervisor<'_> {
 
 fn is_valid(_file: &str, text: &str) -> bool {
     let (manifests, _) = parse_for_proxy(text);
-    manifests.refused.is_empty()
+    let damage = SharedDirectory::keeping_emptied_files().damage(text, &manifests);
+    manifests.refused.is_empty() && damage.is_none()
 }
 
 /// Sends a child its objects. Ends only with an error.

@@ -52,6 +52,11 @@ impl Manifests {
         Self { objects, directory: SharedDirectory::default(), own: OwnObjects::default() }
     }
 
+    /// Lets a file that becomes empty keep its objects. Call this before the first scan.
+    pub(crate) fn keep_emptied_files(&mut self) {
+        self.directory = SharedDirectory::keeping_emptied_files();
+    }
+
     /// Whether every file has been read. A missing Ingress could expose its paths through another.
     pub(crate) fn is_whole(&self) -> bool {
         self.directory.is_delivered_whole()
@@ -62,7 +67,8 @@ impl Manifests {
         if let Scan::Found(found) = &scan {
             self.own.forget_removed(found);
         }
-        let update = self.directory.apply(scan, |file, text| self.own.read(file, text))?;
+        let update =
+            self.directory.apply(scan, |file, text| self.own.read(&self.directory, file, text))?;
         Some(self.update(update.changes))
     }
 
@@ -71,7 +77,9 @@ impl Manifests {
         let mut delta = self.objects.state.edit_holdings(take_holdings(&mut found));
 
         self.own.forget_removed(&found);
-        let update = self.directory.set_files(found, |file, text| self.own.read(file, text));
+        let update = self
+            .directory
+            .set_files(found, |file, text| self.own.read(&self.directory, file, text));
         delta.merge(self.update(update.changes));
         delta
     }
@@ -145,15 +153,26 @@ impl OwnObjects {
     fn forget_removed(&mut self, found: &[Found]) {
         for found in found {
             if let Found::Gone { file } = found {
-                self.read(file, "");
+                self.read(&SharedDirectory::default(), file, "");
             }
         }
     }
 
-    /// Parses a file, and returns the objects that are not the proxy's own.
-    fn read(&mut self, file: &str, text: &str) -> parse::Manifests {
-        let (manifests, ProxyObjects { http, config_maps, mut gateway, mut protections, .. }) =
+    fn has_file(&self, file: &str) -> bool {
+        self.ingresses.has_file(file)
+            || self.classes.has_file(file)
+            || self.config_maps.has_file(file)
+            || self.protections.contains_key(file)
+            || self.gateway.iter().any(|definitions| definitions.has_file(file))
+    }
+
+    /// Parses a file of `directory`, and returns the objects that are not the proxy's own.
+    fn read(&mut self, directory: &SharedDirectory, file: &str, text: &str) -> parse::Manifests {
+        let (mut manifests, ProxyObjects { http, config_maps, mut gateway, mut protections, .. }) =
             parse_for_proxy(text);
+        let damage = directory.damage(text, &manifests);
+        manifests.refused.extend(damage.filter(|_| self.has_file(file)));
+
         self.foreign_policies.remove(file);
         for policy in manifests.ignored.iter().filter(|ignored| ignored.is_gateway_policy()) {
             self.foreign_policies
@@ -275,6 +294,28 @@ mod tests {
         let mut names: Vec<_> = compiled.table.host_names().collect();
         names.sort();
         format!("{names:?} {} {:?}", compiled.table.serves_nginx, Report::new(&compiled))
+    }
+
+    #[test]
+    fn a_file_that_a_failed_command_has_overwritten_keeps_its_routes() {
+        let ingress = "{apiVersion: networking.k8s.io/v1, kind: Ingress, metadata: {name: a}, spec: {ingressClassName: nginx, \
+                       rules: [{host: a.test, http: {paths: [{path: /, pathType: Prefix, backend: {service: {name: a, port: {number: 80}}}}]}}]}}";
+        let api_error =
+            r#"{"kind": "Status", "apiVersion": "v1", "status": "Failure", "code": 401}"#;
+
+        let mut running = start();
+        running.0.keep_emptied_files();
+        let mut write = |text: &str| {
+            report(&mut running, vec![Found::Text { file: "a.yaml".into(), text: text.into() }])
+        };
+
+        assert!(write(ingress).starts_with(r#"["a.test"]"#));
+        for (text, error) in [("", "has become empty"), (api_error, "API server's error")] {
+            let report = write(text);
+            assert!(report.starts_with(r#"["a.test"]"#), "{report}");
+            assert_eq!(report.matches(error).count(), 1, "{report}");
+        }
+        assert!(write("# Disabled.").starts_with("[]"));
     }
 
     #[test]
