@@ -82,7 +82,7 @@ pub(super) fn group_of(api_version: &str) -> &str {
     api_version.split_once('/').map_or("", |(group, _)| group)
 }
 
-/// Returns the policy kind that `node` resembles, by its `kind` or else by its `spec`.
+/// Returns the kind that `node` resembles, by its `kind` or else by its `spec`, if policies depend on it.
 pub(super) fn policy(node: &Node) -> Option<ObjectKind> {
     let text = |name| {
         let text = node.field(name).and_then(Node::as_text).map(str::trim);
@@ -96,19 +96,53 @@ pub(super) fn policy(node: &Node) -> Option<ObjectKind> {
         "" if has("subject") => "BaselineAdminNetworkPolicy",
         written => written,
     };
-    kind(group_of(text("apiVersion")), written).filter(|kind| kind.is_policy())
+    let found = kind(group_of(text("apiVersion")), written);
+    found.filter(|kind| kind.is_policy() || *kind == ObjectKind::Namespace)
 }
 
-/// Finds the policies in a document that is not valid YAML and starts on `line`. Each is returned
-/// with its name and namespace, and with a `spec` that is invalid as a whole.
+/// Finds the policies and Namespaces in a document that is not valid YAML and starts on `line`. A policy is
+/// returned with its name and namespace, and with a `spec` that is invalid as a whole.
 pub(super) fn policies_in_text(text: &str, line: usize) -> Vec<(ObjectKind, Node)> {
     // UTF-16 without a byte order mark has a NUL beside each character.
     let text = text.replace('\0', "");
-    if !text.to_ascii_lowercase().contains("networkpolicy") {
-        return Vec::new();
+    let has_policy = text.to_ascii_lowercase().contains("networkpolicy");
+
+    let found = split_objects(&text, line).into_iter().flat_map(|(text, line)| {
+        let policies = if has_policy { policies_in_object(text, line) } else { Vec::new() };
+        let namespace = namespace_in_object(text, line).map(|node| (ObjectKind::Namespace, node));
+        policies.into_iter().chain(namespace)
+    });
+    found.take(POLICIES_MAX).collect()
+}
+
+/// Returns the name and the labels of an unparsable Namespace, whatever their indentation and brackets.
+fn namespace_in_object(text: &str, line: usize) -> Option<Node> {
+    let code = text.lines().map(|line| line.split('#').next().unwrap_or(line));
+    let pairs = code.flat_map(|line| line.split([',', '{', '}'])).filter_map(|part| {
+        let mut words = words(part);
+        Some((words.next()?, words.next().unwrap_or_default()))
+    });
+    let pairs = Vec::from_iter(pairs);
+
+    let (_, written) = pairs.iter().find(|(key, _)| *key == "kind")?;
+    if kind("", written) != Some(ObjectKind::Namespace) {
+        return None;
     }
-    let objects = split_objects(&text, line).into_iter();
-    objects.flat_map(|(text, line)| policies_in_object(text, line)).take(POLICIES_MAX).collect()
+
+    // A label may be called `name` too, and `kubectl get` prints the object's own after the labels.
+    let is_section = |key: &str| ["annotations", "apiVersion", "spec", "status"].contains(&key);
+    let start = pairs.iter().position(|(key, _)| *key == "labels")?;
+    let labels = pairs[start + 1..].split(|(key, _)| is_section(key)).next()?;
+    let mut in_order = pairs[..start].iter().chain(pairs[start..].iter().rev());
+    let (_, name) = in_order.find(|(key, _)| *key == "name")?;
+
+    let entry = |key: &str, value| Entry { key: key.to_owned(), line, value: Node { line, value } };
+    let labels = labels.iter().map(|(key, value)| entry(key, Value::Text((*value).to_owned())));
+    let metadata = vec![
+        entry("name", Value::Text((*name).to_owned())),
+        entry("labels", Value::Map(labels.collect())),
+    ];
+    Some(Node { line, value: Value::Map(vec![entry("metadata", Value::Map(metadata))]) })
 }
 
 /// Splits objects that were concatenated without `---`. Returns each with its first line.

@@ -179,6 +179,30 @@ fn a_never_valid_namespace_has_its_valid_labels() {
 }
 
 #[test]
+fn a_namespace_that_cannot_be_parsed_or_identified_has_its_labels() {
+    let valid = "apiVersion: v1\nkind: Namespace\nmetadata:\n  name: shop\n  labels:\n    zone: dmz\n    team: a\n";
+    let mistakes = [
+        ("    team", "\tteam"),
+        ("    team", "   team"),
+        ("team: a", "team: \"a"),
+        ("zone: dmz", "zone dmz"),
+        ("labels:\n    zone: dmz\n    team: a", "labels: {zone: dmz, team: a"),
+        ("  name: shop\n  labels:\n", "  labels:\n    name: other\n   name: shop\n"),
+        ("kind: Namespace", "kind: Namespce"),
+        ("apiVersion: v1\n", ""),
+    ];
+
+    for (right, wrong) in mistakes {
+        let mut cluster = Cluster::new();
+        cluster.set("x.yaml", &valid.replace(right, wrong));
+
+        let labels = &cluster.state.namespace("shop").expect(wrong).labels;
+        assert_eq!(labels.get("zone").map(AsRef::as_ref), Some("dmz"), "{wrong}");
+        assert_eq!(cluster.refused().len(), 1, "{:?}", cluster.refused());
+    }
+}
+
+#[test]
 fn never_valid_policy_fails_closed() {
     let policy = |name: &str, spec: &str| {
         format!(
