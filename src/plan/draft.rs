@@ -1,6 +1,6 @@
 //! What all stages of planning share: the inputs, and the attributes and problems so far.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::ops::Deref;
 use std::sync::Arc;
@@ -33,6 +33,8 @@ pub enum Subject {
     DomainNames,
     /// Required encryption makes addresses unreachable, or cannot cover them.
     EncryptedNodes,
+    /// A pod reaches other nodes beside the tunnel, although encryption is required.
+    UnencryptedPod,
     /// A Service's endpoints are all on nodes without Weft.
     ForeignEndpoints,
     /// A static peer or a flannel node is ignored.
@@ -68,6 +70,8 @@ pub(crate) struct Draft<'a> {
     inputs: &'a Inputs<'a>,
     /// All nodes, including those that do not gossip.
     pub(crate) map: &'a Arc<SubnetMap>,
+    /// The addresses of the local pods whose Pod object is still that of a predecessor.
+    pub(crate) awaiting_object: &'a BTreeSet<IpAddr>,
     pub(crate) now: Instant,
     /// This node's attributes, as far as they are planned.
     pub(crate) own: Attributes,
@@ -83,8 +87,20 @@ impl<'a> Deref for Draft<'a> {
 }
 
 impl<'a> Draft<'a> {
-    pub(crate) fn new(inputs: &'a Inputs<'a>, map: &'a Arc<SubnetMap>, now: Instant) -> Self {
-        Self { inputs, map, now, own: inputs.attributes.own.clone(), problems: BTreeMap::new() }
+    pub(crate) fn new(
+        inputs: &'a Inputs<'a>,
+        map: &'a Arc<SubnetMap>,
+        awaiting_object: &'a BTreeSet<IpAddr>,
+        now: Instant,
+    ) -> Self {
+        Self {
+            inputs,
+            map,
+            awaiting_object,
+            now,
+            own: inputs.attributes.own.clone(),
+            problems: BTreeMap::new(),
+        }
     }
 
     pub(crate) fn report(&mut self, subject: Subject, problem: Option<String>) {

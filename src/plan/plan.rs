@@ -8,6 +8,7 @@ use vswitch::tables::Tables;
 
 use crate::addresses::{self, Addresses};
 use crate::announcements::Announcements;
+use crate::compile::successors::Successors;
 use crate::draft::{Draft, Subject};
 use crate::inputs::Inputs;
 use crate::inputs::attributes::Attributes;
@@ -46,6 +47,7 @@ pub struct Plan {
     pub attributes: Attributes,
     /// What `weft status` reports.
     pub problems: BTreeMap<Subject, String>,
+    successors: Successors,
     news: News,
     switch: Switch,
 }
@@ -67,7 +69,8 @@ impl Plan {
 /// What the node has to remember is part of the `previous` plan, whether or not that was applied.
 pub fn plan(inputs: &Inputs<'_>, previous: &Plan, now: Instant) -> Plan {
     let nodes = Nodes::merge(inputs, &previous.nodes);
-    let mut draft = Draft::new(inputs, &nodes.map, now);
+    let successors = Successors::plan(&inputs.ports.named, &previous.successors);
+    let mut draft = Draft::new(inputs, &nodes.map, &successors.waiting, now);
     draft.report(Subject::ForeignPeers, nodes.problem.clone());
     draft.report(Subject::Ranges, inputs.compiled.range_problem.clone());
     draft.report(Subject::DomainNames, inputs.compiled.domain_problem(inputs.config));
@@ -108,6 +111,7 @@ pub fn plan(inputs: &Inputs<'_>, previous: &Plan, now: Instant) -> Plan {
         announcements,
         attributes,
         problems,
+        successors,
         news,
         switch,
     }

@@ -1,6 +1,6 @@
 //! A node's inputs, for the unit tests of planning.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -127,7 +127,9 @@ impl Node {
 
     /// Runs a single stage.
     pub(crate) fn with_draft<T>(&self, stage: impl FnOnce(&mut Draft<'_>) -> T) -> T {
-        self.with_inputs(|inputs| stage(&mut Draft::new(inputs, &self.gossip, self.now)))
+        self.with_inputs(|inputs| {
+            stage(&mut Draft::new(inputs, &self.gossip, &BTreeSet::new(), self.now))
+        })
     }
 
     fn with_inputs<T>(&self, work: impl FnOnce(&Inputs<'_>) -> T) -> T {

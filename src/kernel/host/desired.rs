@@ -33,21 +33,12 @@ pub struct DesiredHost {
     pub endpoints: EndpointView,
 }
 
-/// The parts of the table that depend on other programs' rules.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(super) struct Adaptations {
-    pub(super) bridge_guard: Option<new_bridges::Guard>,
-    /// The frontends' ports that the host's firewall keeps seeing, in nft syntax.
-    pub(super) kept_ports: Vec<String>,
-}
-
 /// What the table has besides the planned [`Table`].
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Contents<'a> {
     pub(super) steering: &'a SteeringRules,
     pub(super) egress: &'a EgressRules,
     pub(super) endpoints: &'a EndpointView,
-    pub(super) adaptations: &'a Adaptations,
 }
 
 /// The parts of the table that an old kernel or `nft` may reject.
@@ -82,7 +73,7 @@ impl Features {
 pub(super) fn script(
     table: &Table,
     name: &str,
-    Contents { steering, egress, endpoints, adaptations }: Contents<'_>,
+    Contents { steering, egress, endpoints }: Contents<'_>,
     features: Features,
 ) -> String {
     let host = table.host.as_ref().map(|host| HostRules {
@@ -143,13 +134,13 @@ pub(super) fn script(
     let replies = replies.unwrap_or_default();
     let invalid = invalid_packets::rules(&host);
     let leaving = table.host.as_ref().map(leaving::rules).unwrap_or_default();
-    let bridges = adaptations.bridge_guard.as_ref();
+    let bridges = table.host.as_ref().and_then(|host| host.bridge_guard.as_ref());
     let bridges =
         bridges.map(|guard| new_bridges::rules(guard, host.interface)).unwrap_or_default();
 
     // Weft's own checks have to see the packets as they are, so the view comes last.
     let showing = table.host.as_ref().filter(|host| host.shows_endpoints && features.endpoint_view);
-    let view = showing.map(|host| endpoint_view::chains::rules(host, &adaptations.kept_ports));
+    let view = showing.map(endpoint_view::chains::rules);
     let restoration = showing.map(|_| endpoint_view::chains::restoration(name)).unwrap_or_default();
     let view = endpoint_view::maps() + &view.unwrap_or_default();
     let endpoints = endpoints.script(name);

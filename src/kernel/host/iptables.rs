@@ -23,7 +23,6 @@ use self::rule::{Comparison, Rule};
 pub use self::user_rules::UserRules;
 use super::command;
 use super::netlink::{Family, NftMonitor};
-use super::new_bridges::{Bridges, Guard};
 
 /// Deadline of one `iptables` run, and the part of it that may be spent waiting for its lock.
 const TIMEOUT: Duration = Duration::from_secs(3);
@@ -85,14 +84,6 @@ impl AcceptRules {
             }));
         }
         Self { rules, interface: Some(interface.to_owned()), has_enabled_forwarding }
-    }
-
-    /// Returns what has to close the bridges that these rules do not cover yet.
-    pub(super) fn interim_guard(&self, bridges: &Bridges) -> Option<Guard> {
-        self.interface.as_ref().map(|_| Guard {
-            covered: bridges.covered().clone(),
-            has_enabled_forwarding: self.has_enabled_forwarding,
-        })
     }
 
     /// Makes the rules of all backends that are in use match. Returns whether any was repaired, and the

@@ -5,6 +5,7 @@
 use std::collections::BTreeSet;
 
 use cni::link::{LinkError, Netlink};
+use plan::outputs::host::BridgeGuard;
 
 use super::firewall_drops::FORWARD_CHECKS;
 use super::nft::list;
@@ -42,23 +43,15 @@ impl Bridges {
     }
 }
 
-/// What the chain closes.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Guard {
-    pub(super) covered: BTreeSet<String>,
-    /// Whether other hosts are kept out besides the pods, because IPv4 would not be forwarded without Weft.
-    pub(super) has_enabled_forwarding: bool,
-}
-
 /// Returns the chains, as part of a table's body.
-pub(super) fn rules(guard: &Guard, interface: &str) -> String {
+pub(super) fn rules(guard: &BridgeGuard, interface: &str) -> String {
     let covered = list(guard.covered.iter().map(|name| format!("\"{name}\"")));
     let covered = if covered.is_empty() {
         String::new()
     } else {
         format!("oifname {{ {covered} }} return\n")
     };
-    let others = match guard.has_enabled_forwarding {
+    let others = match guard.closes_to_hosts {
         // Docker isolates its bridges from each other.
         true => format!(
             "meta nfproto ipv4 iifname != \"{DEFAULT_BRIDGE}\" iifname != \"{BRIDGE_PREFIX}*\" counter drop\n"

@@ -1,6 +1,6 @@
 //! Comparison of the host with its desired state, and repair of the differences.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
@@ -8,7 +8,7 @@ use cni::link::{self, HostInterface, LinkError, Netlink};
 use ipnetwork::IpNetwork;
 use plan::paths::egress::EgressRules;
 
-use super::desired::{Adaptations, Contents, DesiredHost, is_needed};
+use super::desired::{Contents, DesiredHost, is_needed};
 use super::firewall_drops::FirewallDrops;
 use super::iptables::{self, AcceptRules, UserRules};
 use super::netlink::RouteMonitor;
@@ -109,7 +109,6 @@ pub struct Reconciler {
     accept_pacing: Pacing,
     pub user_rules: UserRules,
     bridges: Bridges,
-    adaptations: Adaptations,
     firewall: FirewallDrops,
     /// The subnets in which other CNI plugins may have routes.
     shared_subnets: Vec<IpNetwork>,
@@ -133,21 +132,30 @@ impl Reconciler {
             accept_rules: None,
             user_rules: UserRules::default(),
             bridges: Bridges::default(),
-            adaptations: Adaptations::default(),
             accept_pacing: Pacing::new(now),
             firewall: FirewallDrops::default(),
             shared_subnets: Vec::new(),
         }
     }
 
-    /// Applies a changed desired state. Differences do not count as drift.
-    pub fn apply(&mut self, desired: &DesiredHost, host: Option<&Host>) -> Outcome {
+    /// Applies a change of `desired.accept_rules`.
+    pub fn apply_accept_rules(&mut self, desired: &DesiredHost) -> Outcome {
         let mut outcome = Outcome::default();
-        // The table adapts to what iptables has.
         if self.accept_rules != desired.accept_rules {
             self.sync_accept_rules(desired, &mut outcome);
         }
-        // It precedes the routes, because it drops foreign packets to the steering addresses.
+        outcome
+    }
+
+    /// Returns the bridges of Docker that those rules take care of.
+    pub fn covered_bridges(&self) -> &BTreeSet<String> {
+        self.bridges.covered()
+    }
+
+    /// Applies a change of the other parts. Differences do not count as drift.
+    pub fn apply(&mut self, desired: &DesiredHost, host: Option<&Host>) -> Outcome {
+        let mut outcome = Outcome::default();
+        // The table precedes the routes, because it drops foreign packets to the steering addresses.
         self.sync_table(desired, &mut outcome);
         self.sync_links(desired, host, false, &mut outcome);
         self.sync_sysctls(desired, false, &mut outcome);
@@ -223,7 +231,6 @@ impl Reconciler {
             && (self.accept_pacing.is_due() || iptables::uses_legacy())
         {
             self.sync_accept_rules(desired, &mut outcome);
-            self.sync_table(desired, &mut outcome);
         }
         if let Some(host) = host {
             self.watch_firewall(host, changes.foreign, &mut outcome);
@@ -273,12 +280,8 @@ impl Reconciler {
         }
         let (started, empty) = (Instant::now(), SteeringRules::default());
         let steering = desired.steering.as_ref().unwrap_or(&empty);
-        let contents = Contents {
-            steering,
-            egress: &desired.egress,
-            endpoints: &desired.endpoints,
-            adaptations: &self.adaptations,
-        };
+        let contents =
+            Contents { steering, egress: &desired.egress, endpoints: &desired.endpoints };
         let result = self.table.replace(table, desired.neighbor_guard.as_ref(), contents);
         self.table_failed = result.is_err();
         // Probing for a missing program is cheap, and Services may start to need it at any time.
@@ -408,27 +411,11 @@ impl Reconciler {
             self.bridges.note_update(present);
         }
         self.accept_pacing.pending = self.has_new_bridge();
-        self.adapt_table(desired, rules);
     }
 
     /// A failure counts too, so that the next update of the accept rules reports it.
     fn has_new_bridge(&self) -> bool {
         !new_bridges::candidates().is_ok_and(|present| present == *self.bridges.covered())
-    }
-
-    fn adapt_table(&mut self, desired: &DesiredHost, rules: &AcceptRules) {
-        let host = desired.table.as_ref().and_then(|table| table.host.as_ref());
-        let adaptations = Adaptations {
-            bridge_guard: rules.interim_guard(&self.bridges),
-            kept_ports: host
-                .map(|host| self.user_rules.ports_of(&host.interface))
-                .unwrap_or_default(),
-        };
-
-        if adaptations != self.adaptations {
-            self.adaptations = adaptations;
-            self.table.invalidate();
-        }
     }
 
     fn watch_firewall(&mut self, host: &Host, ruleset_changed: bool, outcome: &mut Outcome) {

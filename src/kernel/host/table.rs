@@ -242,11 +242,6 @@ impl TableState {
         }
     }
 
-    /// Has the table replaced, because an input has changed that [`Self::matches`] does not compare.
-    pub(super) fn invalidate(&mut self) {
-        self.applied = None;
-    }
-
     fn generation(&mut self) -> Result<Option<u32>, nft::Error> {
         let generation = self.monitor.as_mut().map(NftMonitor::generation);
         generation.transpose().map_err(|cause| nft::Error::Run { cause })

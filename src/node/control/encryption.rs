@@ -14,14 +14,13 @@ use overlay::path::probe::PathState;
 use overlay::state_file;
 use overlay::subnet::Member;
 use overlay::wireguard::{Key, Links, Rejection};
-use plan::inputs::host::Subnet;
 use plan::paths::tunnels::Protection;
 use rand::TryRng as _;
 use rand::rngs::SysRng;
 
 use super::context::Context;
 use super::node::NodeState;
-use super::pod_routes::{Bypass, Bypasses, Watched};
+use super::pod_routes::{Bypasses, Watched};
 
 /// The private key's file in the run directory. It outlasts a restart, so peers need not wait for
 /// a new public key, and it does not reach a disk. Session keys are never stored.
@@ -50,31 +49,15 @@ pub(super) fn open_links(cx: &mut Context) -> Result<Option<Arc<Links>>> {
     Ok(Some(Arc::new(links)))
 }
 
-/// Describes a pod that reaches other nodes through a container runtime's bridge, if encryption is required.
-/// A pod with an interface on one of the host's `subnets` is a machine of that network.
-pub(super) fn pod_beside_tunnel(
-    cx: &Context,
-    ipam: &ipam::Ipam,
-    subnets: &[Subnet],
-    bypasses: &mut Bypasses,
-) -> Option<String> {
-    if cx.config.encryption.mode != EncryptionMode::Require {
-        return None;
-    }
-
-    let node = cx.plan.tunnels.sessions.first()?.to.ip();
+/// Looks up the routes of the next few pods to a node that they must reach through the tunnel.
+pub(super) fn check_pod_routes(cx: &Context, ipam: &ipam::Ipam, bypasses: &mut Bypasses) {
     let watched_by = |address: IpAddr| {
-        let watched = Watched { destination: node.into(), owner: node.to_string() };
-        Vec::from_iter((address.is_ipv4() == node.is_ipv4()).then_some(watched))
+        let node = cx.plan.tunnels.watched.filter(|node| node.is_ipv4() == address.is_ipv4());
+        Vec::from_iter(
+            node.map(|node| Watched { destination: node.into(), owner: node.to_string() }),
+        )
     };
-    let is_private =
-        |bypass: &&Bypass| !subnets.iter().any(|subnet| subnet.address.contains(bypass.source));
-
-    let Bypass { pod, owner, source } = bypasses.check(ipam, watched_by).find(is_private)?;
-    Some(format!(
-        "pod {pod} reaches the node {owner} unencrypted, through its other interface with {source}. Remove that \
-         interface, or give Weft's the default route"
-    ))
+    bypasses.check(ipam, watched_by);
 }
 
 /// The encrypted links, with the parts that they follow.

@@ -18,6 +18,7 @@ impl Control {
     /// Makes the next plan.
     pub(super) fn plan(&self, now: Instant) -> Plan {
         let unix_s = now_unix_s();
+        let ports = self.gather_ports();
         let inputs = Inputs {
             config: &self.cx.config,
             identity: &self.cx.identity,
@@ -32,7 +33,7 @@ impl Control {
             removed_links: &self.links.removed_ranges(unix_s),
             state: &self.cluster.shared().read(),
             compiled: self.cluster.compiled(),
-            ports: &self.gather_ports(),
+            ports: &ports,
             host: &self.gather_host(),
             probes: &self.gather_probes(),
             stored: &self.cx.stored,
@@ -46,24 +47,23 @@ impl Control {
             has_lost_underlay: self.cx.diagnostics.is_open(Topic::Node(ProblemTopic::Underlay)),
             tunnel_device: self.node.tunnel_device().map(str::to_owned),
             has_fast_path: self.cx.fast_path.is_some(),
-            ..self.host.observed()
+            ..self.host.observed(&self.cx)
         }
     }
 
     fn gather_ports(&self) -> Ports {
         let ipam = self.pods.ipam();
-        let awaiting_object = self.cluster.awaiting_object();
         let allocations = ipam.iter().map(|held| Attached {
             addresses: held.addresses().collect(),
             namespace: held.record.pod.as_ref().map(|pod| pod.namespace.clone()),
-            awaits_object: held.addresses().any(|address| awaiting_object.contains(&address)),
         });
 
         Ports {
             pods: self.pods.table_entries(),
             allocations: allocations.collect(),
             unidentified: containers::unidentified(ipam).flat_map(Allocation::addresses).collect(),
-            awaiting_object: awaiting_object.clone(),
+            named: self.cluster.named_pods(ipam),
+            bypasses: self.unencrypted_pods.found().cloned().collect(),
             routable: containers::routable(&self.cx.config, ipam),
             veths: self.pods.fast_veths(),
             guests: self.ports.guests(&self.cx.config, &self.pods),

@@ -15,8 +15,9 @@ use kernel::host::desired::DesiredHost;
 use kernel::host::iptables::{self, AcceptRules};
 use kernel::host::reconciler::{Outcome, Part, Reconciler};
 use kernel::host::{self, Host, link_local, nft, subnets};
+use plan::addresses;
 use plan::compile::exposure::Exposed;
-use plan::inputs::host::{Host as Observed, Subnet, Subnets};
+use plan::inputs::host::{Firewall, Host as Observed, Subnet, Subnets};
 use plan::outputs::host::HostState;
 use plan::paths::egress::EgressRules;
 use tokio::sync::watch;
@@ -55,6 +56,8 @@ pub(super) struct HostNetwork {
     subnets: Subnets,
     /// Whether the nftables table drops spoofed cluster addresses.
     validates_sources: bool,
+    /// Whether the host would not forward without Weft.
+    has_enabled_forwarding: bool,
     kernel_drops: u64,
     /// GSO fallbacks of devices that have been closed.
     past_fallbacks: u64,
@@ -77,6 +80,7 @@ impl HostNetwork {
             link_local: LinkLocal::None,
             addresses: BTreeSet::new(),
             subnets: Subnets::default(),
+            has_enabled_forwarding: false,
             kernel_drops: 0,
             past_fallbacks: 0,
         };
@@ -118,7 +122,7 @@ impl HostNetwork {
         }
     }
 
-    pub(super) fn observed(&self) -> Observed {
+    pub(super) fn observed(&self, cx: &Context) -> Observed {
         Observed {
             has_interface: self.device.is_some(),
             addresses: self.addresses.clone(),
@@ -127,8 +131,43 @@ impl HostNetwork {
             has_table: self.reconciler.has_table(),
             has_rules: self.has_rules(),
             validates_sources: self.validates_sources,
+            firewall: self.firewall(cx),
             ..Observed::default()
         }
+    }
+
+    fn firewall(&self, cx: &Context) -> Firewall {
+        Firewall {
+            covered_bridges: self.reconciler.covered_bridges().clone(),
+            has_enabled_forwarding: self.has_enabled_forwarding,
+            named_ports: self.reconciler.user_rules.ports_of(&cx.config.host.interface),
+        }
+    }
+
+    /// Applies the plan's iptables rules, and thereby reads those of other programs. Returns whether
+    /// that has changed what is known about them.
+    pub(super) fn apply_accept_rules(&mut self, cx: &mut Context) -> bool {
+        let planned = &cx.plan.host;
+        let is_new = self.planned.as_ref() != Some(planned);
+        let Some(interface) = planned.interface.as_ref().filter(|_| is_new) else { return false };
+        let before = self.firewall(cx);
+
+        // This has to be read before the sysctls are applied.
+        self.has_enabled_forwarding = iptables::has_enabled_forwarding(&cx.config.paths.run);
+        let name = &cx.config.host.interface;
+        self.desired.accept_rules = planned.has_accept_rules.map(|has_any| match has_any {
+            true => AcceptRules::new(
+                name,
+                &interface.gateways,
+                &interface.dns,
+                self.has_enabled_forwarding,
+            ),
+            false => AcceptRules::default(),
+        });
+
+        let outcome = self.reconciler.apply_accept_rules(&self.desired);
+        self.report(cx, &outcome);
+        self.firewall(cx) != before
     }
 
     /// Applies what has changed in the plan and in the Services' ports. Returns whether the plan has.
@@ -165,15 +204,16 @@ impl HostNetwork {
             return;
         }
         let found = host::addresses().and_then(|mut all| {
-            // These are often a load balancer's, and count as a node's only if a mistake would leak.
-            let local = match cx.config.encryption.mode == conf::EncryptionMode::Require {
+            let local = match addresses::include_local_routes(&cx.config) {
                 true => subnets::local_routes()?,
                 false => subnets::LocalRoutes::default(),
             };
             let routed = &local.addresses - &all;
 
             self.subnets = subnets::read(&routed, |address| {
-                self.addresses.contains(&address) && !self.subnets.private.contains(&address)
+                let was_shared =
+                    self.addresses.contains(&address) && !self.subnets.private.contains(&address);
+                was_shared || cx.stored.ledger.has_advertised(address)
             })?;
             self.subnets.local_ranges = local.ranges;
             all.extend(routed);
@@ -324,17 +364,6 @@ impl HostNetwork {
         desired.neighbor_guard =
             planned.neighbor_guard.clone().or_else(|| desired.neighbor_guard.take());
         desired.table = planned.table.clone().or_else(|| desired.table.take());
-
-        let Some(interface) = &planned.interface else { return };
-        // This has to be read before the sysctls are applied.
-        let has_enabled_forwarding = iptables::has_enabled_forwarding(&cx.config.paths.run);
-        let name = &cx.config.host.interface;
-        desired.accept_rules = planned.has_accept_rules.map(|has_any| match has_any {
-            true => {
-                AcceptRules::new(name, &interface.gateways, &interface.dns, has_enabled_forwarding)
-            }
-            false => AcceptRules::default(),
-        });
     }
 
     fn report(&mut self, cx: &mut Context, outcome: &Outcome) {

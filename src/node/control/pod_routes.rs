@@ -7,6 +7,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, UdpSocket};
 
 use cni::netns;
 use ipnetwork::IpNetwork;
+use plan::inputs::ports::Bypass;
 
 /// Number of pod addresses that are checked at a time.
 const PODS_IN_TURN: usize = 8;
@@ -34,17 +35,6 @@ pub(super) struct Watched {
     pub(super) owner: String,
 }
 
-/// A route that leads past the switch.
-#[derive(Debug)]
-pub(super) struct Bypass {
-    /// The pod's namespace and name.
-    pub(super) pod: String,
-    /// The owner of the destination.
-    pub(super) owner: String,
-    /// The address of the pod's other interface.
-    pub(super) source: IpAddr,
-}
-
 /// The local pods that route past the switch.
 #[derive(Debug, Default)]
 pub(super) struct Bypasses {
@@ -54,12 +44,8 @@ pub(super) struct Bypasses {
 }
 
 impl Bypasses {
-    /// Checks the next few pods, and returns all that is known. `watched_by` gets a pod's address.
-    pub(super) fn check(
-        &mut self,
-        ipam: &ipam::Ipam,
-        watched_by: impl Fn(IpAddr) -> Vec<Watched>,
-    ) -> impl Iterator<Item = &Bypass> {
+    /// Checks the next few pods. `watched_by` gets a pod's address.
+    pub(super) fn check(&mut self, ipam: &ipam::Ipam, watched_by: impl Fn(IpAddr) -> Vec<Watched>) {
         let pods =
             ipam.iter().flat_map(|held| held.addresses().map(move |address| (address, held)));
         let pods = BTreeMap::from_iter(pods);
@@ -88,6 +74,9 @@ impl Bypasses {
                 None => self.found.remove(address),
             };
         }
+    }
+
+    pub(super) fn found(&self) -> impl Iterator<Item = &Bypass> {
         self.found.values()
     }
 }

@@ -36,17 +36,26 @@ impl Control {
         }
 
         let now = Instant::now();
-        self.replan(now);
-        let before = self.gather_host();
-        self.apply(now);
-
-        if self.gather_host() != before {
-            self.replan(now);
-            self.apply(now);
+        if self.plan_and_apply(now) {
+            self.plan_and_apply(now);
         }
         if has_new_pods {
             self.docker.update(self.pods.ipam());
         }
+    }
+
+    /// Returns whether that has changed what is known about the host.
+    fn plan_and_apply(&mut self, now: Instant) -> bool {
+        self.replan(now);
+
+        // The first nftables table must already fit the other programs' iptables rules.
+        if self.stage == Stage::Running && self.host.apply_accept_rules(&mut self.cx) {
+            self.replan(now);
+        }
+
+        let before = self.gather_host();
+        self.apply(now);
+        self.gather_host() != before
     }
 
     /// Passes the local pods to their probes, the objects and gossip. Their readiness comes first.
@@ -96,7 +105,6 @@ impl Control {
 
         if self.stage != Stage::Loading {
             self.host.open(&mut self.cx, &self.node);
-            self.cluster.identify_pods(self.pods.ipam());
         }
     }
 
@@ -136,13 +144,7 @@ impl Control {
         }
         self.check_host();
         self.egress().maintain(Instant::now());
-        let problem = super::encryption::pod_beside_tunnel(
-            &self.cx,
-            self.pods.ipam(),
-            self.host.subnets(),
-            &mut self.unencrypted_pods,
-        );
-        self.cx.diagnostics.set_problem(Subject::UnencryptedPod, problem);
+        super::encryption::check_pod_routes(&self.cx, self.pods.ipam(), &mut self.unencrypted_pods);
         self.sites().maintain(Instant::now());
         self.links().maintain(Instant::now());
         if self.cx.stored.damage.is_some() {

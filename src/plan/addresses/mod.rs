@@ -30,7 +30,7 @@ use vswitch::mac::Mac;
 use self::forgotten::{Forgotten, Remembered};
 use self::host_ports::HostPorts;
 pub(crate) use self::own::ethernet_subnets;
-pub use self::own::{Nat, are_tunnelled};
+pub use self::own::{Nat, are_tunnelled, include_local_routes};
 pub use self::prefixes::PREFIXES_MAX;
 use self::reused::Reused;
 use self::sites::Sites;
@@ -148,6 +148,8 @@ pub struct GuestPrefix {
 #[derive(Debug, Clone, Default)]
 pub struct Memory {
     remembered: Remembered,
+    /// The further addresses that this node advertises.
+    own: BTreeSet<IpAddr>,
     /// `None` before the first plan.
     sites: Option<Sites>,
     /// Whether this node was last known to be the only one at its site.
@@ -166,6 +168,7 @@ impl Memory {
     /// The ledger to store for the next daemon.
     pub fn ledger(&self) -> Ledger {
         let mut ledger = self.withheld.as_ref().map(Withheld::ledger).unwrap_or_default();
+        ledger.own.clone_from(&self.own);
         self.remembered.save(&mut ledger);
         self.host_ports.save(&mut ledger);
         self.reused.iter().for_each(|reused| reused.save(&mut ledger));
@@ -181,6 +184,8 @@ impl Addresses {
         memory.is_alone = public::is_alone(draft).unwrap_or(memory.is_alone);
         let translated = public::translated(draft, nat, memory.is_alone);
         let own_problem = own::advertise(draft, nat, translated);
+        memory.own.clone_from(&draft.own.addresses);
+
         let sites = memory.sites.get_or_insert_with(|| Sites::resume(&draft.stored.ledger));
         sites.follow(draft, |id| memory.remembered.has(id));
 

@@ -40,6 +40,12 @@ pub fn are_tunnelled(config: &Settings) -> bool {
         || !config.routing.no_masquerade.is_empty()
 }
 
+/// Whether the addresses of a host's `local` routes are its own. They are often a load balancer's, so they
+/// count only if a mistake would leak.
+pub fn include_local_routes(config: &Settings) -> bool {
+    config.encryption.mode == EncryptionMode::Require
+}
+
 /// Sets the attributes about this node's addresses. Returns a problem if they exceed a limit.
 pub(super) fn advertise(
     draft: &mut Draft<'_>,

@@ -103,7 +103,7 @@ impl Reused {
         let mut before = std::mem::take(&mut self.holders);
 
         for &address in draft.ports.allocations.iter().flat_map(|pod| &pod.addresses) {
-            let is_current = !draft.ports.awaiting_object.contains(&address);
+            let is_current = !draft.awaiting_object.contains(&address);
             let view =
                 draft.state.pods_at(address).max_by_key(|pod| pod.attached).filter(|_| is_current);
             let last_view = before.remove(&address).flatten();
@@ -118,7 +118,7 @@ impl Reused {
         }
 
         // The other nodes read the same Pod objects, so they are no further than this one.
-        for address in &draft.ports.awaiting_object {
+        for address in draft.awaiting_object {
             self.released.entry(*address).and_modify(|release| release.known_by = known_by);
         }
     }
@@ -211,8 +211,7 @@ mod tests {
              spec: {{containers: [{{name: c, image: i}}]}}, status: {{podIP: 10.244.1.2}}}}"
         ));
         let addresses = vec![ADDRESS.into()];
-        node.ports.allocations =
-            vec![Attached { addresses, namespace: None, awaits_object: false }];
+        node.ports.allocations = vec![Attached { addresses, namespace: None }];
     }
 
     fn unaware(node: &mut Node) -> Vec<u8> {

@@ -18,8 +18,6 @@ pub struct Attached {
     pub addresses: Vec<IpAddr>,
     /// The namespace of its pod, if the runtime has named one.
     pub namespace: Option<String>,
-    /// Whether the Pod object of its name is still a predecessor's.
-    pub awaits_object: bool,
 }
 
 /// The addresses of the pods that concern one node.
@@ -36,12 +34,14 @@ impl Selection {
     pub fn new(
         state: &ClusterState,
         local: &[Attached],
+        awaiting_object: &BTreeSet<IpAddr>,
         is_held: impl Fn(&EgressAddress) -> bool,
     ) -> Self {
         let objects = state.egress_addresses();
         let mut selection =
             Self { by_object: vec![BTreeSet::new(); objects.len()], ..Self::default() };
-        for Attached { addresses, namespace, awaits_object } in local {
+        for Attached { addresses, namespace } in local {
+            let awaits_object = addresses.iter().any(|address| awaiting_object.contains(address));
             let view = addresses.iter().find_map(|address| owner(state, *address));
             match (
                 view.filter(|view| !awaits_object && is_declared(state, &view.id.namespace)),
@@ -213,12 +213,11 @@ mod tests {
                 Attached {
                     addresses: Vec::from_iter(set(&[last])),
                     namespace: Some(namespace.into()),
-                    awaits_object: false,
                 }
             });
         for (is_held, selected) in [(false, set(&[1])), (true, set(&[1, 2]))] {
             let expected = Selection { pending: set(&[4, 5]), by_object: vec![selected] };
-            assert_eq!(Selection::new(&state, &local, |_| is_held), expected);
+            assert_eq!(Selection::new(&state, &local, &set(&[]), |_| is_held), expected);
         }
     }
 }

@@ -22,6 +22,8 @@ pub mod ranges;
 #[doc(hidden)]
 pub mod reserved;
 pub mod services;
+#[doc(hidden)]
+pub mod successors;
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::sync::Arc;

@@ -33,6 +33,19 @@ pub struct Host {
     pub has_rules: Option<bool>,
     /// Whether it drops spoofed cluster addresses.
     pub validates_sources: bool,
+    /// What other programs' iptables rules depend on.
+    pub firewall: Firewall,
+}
+
+/// The state of iptables, as far as Weft's nftables table has to fit it.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Firewall {
+    /// The bridges of Docker that Weft's iptables rules take care of.
+    pub covered_bridges: BTreeSet<String>,
+    /// Whether the host would not forward without Weft.
+    pub has_enabled_forwarding: bool,
+    /// The ports that the operator's rules in `DOCKER-USER` name for `weft0`, in nft syntax.
+    pub named_ports: Vec<String>,
 }
 
 /// The networks to which the host is attached, and the addresses that mean nothing to other hosts.

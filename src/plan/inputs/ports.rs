@@ -11,6 +11,7 @@ use vswitch::tables::Guest;
 
 use crate::compile::Pod;
 use crate::compile::egress::Attached;
+use crate::compile::successors::NamedPod;
 
 /// The local ports.
 #[derive(Debug, Clone, Default)]
@@ -21,8 +22,10 @@ pub struct Ports {
     pub allocations: Vec<Attached>,
     /// The addresses of the containers that their runtime has yet to identify.
     pub unidentified: BTreeSet<IpAddr>,
-    /// The addresses of the pods whose Pod object is still that of a predecessor.
-    pub awaiting_object: BTreeSet<IpAddr>,
+    /// The pods that the Kubernetes API server may know.
+    pub named: Vec<NamedPod>,
+    /// The pods' routes to another node that lead past the switch.
+    pub bypasses: Vec<Bypass>,
     /// The pods that other machines may connect to directly, unless that is all of them.
     pub routable: Option<Vec<IpAddr>>,
     /// The host end of each pod that the eBPF programs may forward for.
@@ -35,6 +38,17 @@ pub struct Ports {
     pub has_segments: bool,
     /// The running captures and traces.
     pub observers: Vec<Arc<Observer>>,
+}
+
+/// A pod's route that leads past the switch.
+#[derive(Debug, Clone)]
+pub struct Bypass {
+    /// The pod's namespace and name.
+    pub pod: String,
+    /// The owner of the destination.
+    pub owner: String,
+    /// The address of the pod's other interface.
+    pub source: IpAddr,
 }
 
 /// A virtual machine on the routed network.

@@ -51,6 +51,15 @@ pub struct Ledger {
     /// The released pod addresses with digests of their former pods, and the nodes that may not have heard of them.
     pub(crate) released: BTreeMap<IpAddr, String>,
     pub(crate) uninformed: BTreeSet<NodeId>,
+    /// The further addresses of this node.
+    pub(crate) own: BTreeSet<IpAddr>,
+}
+
+impl Ledger {
+    /// Whether this node has last advertised `address`. It then keeps doing so while its interface is down.
+    pub fn has_advertised(&self, address: IpAddr) -> bool {
+        self.own.contains(&address)
+    }
 }
 
 /// This node's address on its network, and that of its NAT router.

@@ -108,6 +108,10 @@ pub struct TableHost {
     pub forwards_link_local: bool,
     /// Whether the host's filter rules see the endpoints of Services.
     pub shows_endpoints: bool,
+    /// The frontends' ports that those rules keep seeing instead, in nft syntax.
+    pub kept_ports: Vec<String>,
+    /// What closes Docker's new bridges until the accept rules cover them.
+    pub bridge_guard: Option<BridgeGuard>,
     /// The subnets of foreign peers, each with the node's address that it reaches beside the tunnel.
     pub beside_tunnel: Vec<(IpNetwork, IpAddr)>,
     /// The node's subnets, if packets for all others must be encrypted.
@@ -129,6 +133,15 @@ pub struct TableHost {
     pub nat: Option<Nat>,
     /// The pods that other machines may connect to directly, unless that is all of them.
     pub routable: Option<Vec<IpAddr>>,
+}
+
+/// The rules for Docker's new bridges.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct BridgeGuard {
+    /// The bridges that need none.
+    pub covered: BTreeSet<String>,
+    /// Whether other hosts are kept out besides the pods, because IPv4 would not be forwarded without Weft.
+    pub closes_to_hosts: bool,
 }
 
 /// What the host would route to another node unencrypted.
@@ -279,6 +292,12 @@ impl TableHost {
             paths.local.union(&paths.local_beside).copied().chain(draft.underlay_address());
         let unencrypted = || [subnets.clone(), networks_in(draft, service_ranges)].concat();
 
+        let firewall = &draft.host.firewall;
+        let bridge_guard = config.firewall.accept_rules.then(|| BridgeGuard {
+            covered: firewall.covered_bridges.clone(),
+            closes_to_hosts: firewall.has_enabled_forwarding,
+        });
+
         Self {
             interface: config.host.interface.clone(),
             masqueraded: if config.host.masquerade { subnets.clone() } else { Vec::new() },
@@ -290,6 +309,8 @@ impl TableHost {
             gateways: interface.gateways.clone(),
             forwards_link_local: config.link_local.forward,
             shows_endpoints: config.firewall.show_endpoints,
+            kept_ports: firewall.named_ports.clone(),
+            bridge_guard,
             beside_tunnel: beside_tunnel.collect(),
             encrypted_beyond: draft.requires_encryption().then(unencrypted),
             closed_pools: ClosedPools::plan(draft, addresses),

@@ -121,7 +121,7 @@ impl Local {
             validates_sources: host.validates_sources,
             has_rules: host.has_rules == Some(true),
             pods: pods(draft),
-            awaiting_object: ports.awaiting_object.clone(),
+            awaiting_object: draft.awaiting_object.clone(),
             guests: ports.guests.clone(),
             link: ports.link,
             segment_port: ports.has_segments.then_some(config.segments.port),

@@ -21,6 +21,7 @@ use super::unattended::Unattended;
 use crate::draft::{Draft, Subject};
 use crate::inputs::Handover;
 use crate::inputs::peer_capabilities::PeerCapabilities;
+use crate::inputs::ports::Bypass;
 
 /// Maximum number of unreachable nodes that a node advertises by name.
 const UNREACHABLE_MAX: usize = 32;
@@ -30,6 +31,8 @@ const UNREACHABLE_MAX: usize = 32;
 pub struct Tunnels {
     /// The peers whose datagrams are encrypted.
     pub sessions: Vec<Session>,
+    /// One of them, if encryption is required. The pods' routes to it show whether they use the tunnel.
+    pub watched: Option<IpAddr>,
     /// The peers whose paths are probed.
     pub targets: Vec<PathTarget>,
     /// Those whose probes get no answer.
@@ -85,6 +88,18 @@ fn refuses(mode: EncryptionMode, peer: &Member) -> bool {
     mode == EncryptionMode::Off && Protection::between(mode, peer) == Protection::Mismatch
 }
 
+/// Describes a pod that reaches other nodes through a container runtime's bridge. A pod with an interface
+/// on one of the host's subnets is a machine of that network.
+fn pod_beside_tunnel(draft: &Draft<'_>) -> Option<String> {
+    let is_private = |bypass: &&Bypass| !draft.host.subnets.is_on_link(bypass.source);
+    let Bypass { pod, owner, source } = draft.ports.bypasses.iter().find(is_private)?;
+
+    Some(format!(
+        "pod {pod} reaches the node {owner} unencrypted, through its other interface with {source}. Remove that \
+         interface, or give Weft's the default route"
+    ))
+}
+
 impl Tunnels {
     pub(crate) fn plan(draft: &mut Draft<'_>, previous: &Self) -> Self {
         let mut tunnels = Self {
@@ -104,6 +119,10 @@ impl Tunnels {
                 tunnels.add(draft, member, protection, underlay.mtu);
             }
         }
+
+        let first = tunnels.sessions.first().filter(|_| draft.requires_encryption());
+        tunnels.watched = first.map(|session| session.to.ip());
+        draft.report(Subject::UnencryptedPod, pod_beside_tunnel(draft));
 
         let unreachable = std::mem::take(&mut draft.own.unreachable);
         draft.own.is_isolated =

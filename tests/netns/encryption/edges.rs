@@ -74,7 +74,7 @@ fn the_address_of_a_deleted_service_does_not_follow_the_default_route() {
 #[test]
 fn an_address_stays_a_nodes_while_its_interface_is_down() {
     require_programs(&[IP, NFT]);
-    let lab = cluster("ifdown", Family::V4, REQUIRE);
+    let mut lab = cluster("ifdown", Family::V4, REQUIRE);
     let n2 = lab.namespace("n2").unwrap();
     let file = lab.config_file("n1").with_file_name("state/node-addresses");
     run(&n2, "ip link add second up type veth peer name other");
@@ -87,6 +87,14 @@ fn an_address_stays_a_nodes_while_its_interface_is_down() {
     run(&n2, "ip link set second down");
     run(&n2, "ip address add 192.168.77.102/24 dev eth0");
     eventually("n1 knows the next address", || fs::read_to_string(&file).unwrap().contains(".102"));
+    wait_for_tunnel(&lab, [172, 30, 0, 2]);
+
+    lab.stop("n2").unwrap();
+    run(&n2, "ip address add 192.168.77.103/24 dev eth0");
+    lab.start("n2").unwrap();
+    eventually("n1 has heard from the next daemon", || {
+        fs::read_to_string(&file).unwrap().contains(".103")
+    });
     wait_for_tunnel(&lab, [172, 30, 0, 2]);
     lab.finish();
 }

@@ -16,9 +16,9 @@ const HAS_PORTS: &str = "meta l4proto { tcp, udp, sctp }";
 /// The priority in the hooks `prerouting` and `output`.
 const AFTER_DNAT: i32 = -99;
 
-/// Returns the chains, as part of a table's body. Frontends with one of the `kept_ports` show that
+/// Returns the chains, as part of a table's body. Frontends with one of its `kept_ports` show that
 /// instead of their target port.
-pub(in crate::host) fn rules(host: &TableHost, kept_ports: &[String]) -> String {
+pub(in crate::host) fn rules(host: &TableHost) -> String {
     let interface = &host.interface;
     let [steering_v4, steering_v6] = steering::ranges();
 
@@ -28,7 +28,7 @@ pub(in crate::host) fn rules(host: &TableHost, kept_ports: &[String]) -> String 
             // An entry begins with the server's packet if it was lost in the middle of a connection.
             for direction in ["original", "reply"] {
                 let kind = Kind { host, subnet: *subnet, end, direction };
-                text += &(kind.showing(kept_ports) + &kind.restoring());
+                text += &(kind.showing(&host.kept_ports) + &kind.restoring());
             }
         }
 

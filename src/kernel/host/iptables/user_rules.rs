@@ -83,7 +83,7 @@ impl UserRules {
 
     /// Returns the destination ports and ranges in the rules for `interface`, in nft syntax. Up to
     /// release 0.1.2, such a rule was the way to restrict a published port.
-    pub(in crate::host) fn ports_of(&self, interface: &str) -> Vec<String> {
+    pub fn ports_of(&self, interface: &str) -> Vec<String> {
         let lists = self.rules_for(interface).filter_map(|rule| {
             rule.split(' ').skip_while(|word| !["--dport", "--dports"].contains(word)).nth(1)
         });

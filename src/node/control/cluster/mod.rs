@@ -3,9 +3,9 @@
 mod announcer;
 mod denials;
 mod host_ports;
+mod pod_objects;
 mod shared;
 mod source;
-mod successors;
 mod write_back;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -31,6 +31,7 @@ use plan::compile::facts::Facts;
 use plan::compile::isolation::Isolation;
 use plan::compile::policies::PolicyTables;
 use plan::compile::services::ServiceTables;
+use plan::compile::successors::{NamedPod, RemoteSuccessors};
 use plan::compile::{Compiler, Target};
 use tokio::sync::watch;
 use vswitch::policy::PolicyTable;
@@ -39,6 +40,7 @@ use vswitch::service::ServiceTable;
 use self::announcer::Announcer;
 pub(super) use self::announcer::node_name;
 pub(super) use self::denials::log_denials;
+use self::pod_objects::PodObjects;
 pub use self::shared::SharedCluster;
 use self::source::SourceState;
 pub use self::write_back::WriteBack;
@@ -51,8 +53,7 @@ pub(super) struct ClusterView {
     shared: SharedCluster,
     source: SourceState,
     facts: Facts,
-    successors: successors::Successors,
-    remote_successors: successors::RemoteSuccessors,
+    remote_successors: RemoteSuccessors,
     isolation: Isolation,
     /// The addresses of nodes that the objects have.
     addresses: Arc<Addresses>,
@@ -89,8 +90,7 @@ impl ClusterView {
             shared,
             source: SourceState::default(),
             facts: Facts::new(node, now),
-            successors: successors::Successors::default(),
-            remote_successors: successors::RemoteSuccessors::default(),
+            remote_successors: RemoteSuccessors::default(),
             isolation: Isolation::default(),
             addresses: Arc::default(),
             dns_addresses: watch::Sender::new(compiled.service_tables.names().to_vec()),
@@ -163,8 +163,11 @@ impl ClusterView {
     }
 
     fn apply_gossip(&mut self, cx: &mut Context, mut changes: Vec<Change>) {
-        if let Some(conf::source::Objects::Kubernetes(objects)) = &self.source.objects {
-            self.remote_successors.withhold(objects, &self.shared.read(), &mut changes);
+        if let Some(conf::source::Objects::Kubernetes(watched)) = &self.source.objects {
+            let objects = PodObjects { watched, state: &self.shared.read() };
+            let owner =
+                |namespace: &str, name: &str, uid: &str| objects.owner(namespace, name, uid);
+            self.remote_successors.withhold(&owner, &mut changes);
         }
         self.apply(cx, changes);
     }
@@ -187,8 +190,10 @@ impl ClusterView {
         underlay: Option<IpAddr>,
         addresses: &BTreeSet<IpAddr>,
     ) {
-        if let Some(conf::source::Objects::Kubernetes(objects)) = &self.source.objects {
-            let released = self.remote_successors.release(objects, &self.shared.read());
+        if let Some(conf::source::Objects::Kubernetes(watched)) = &self.source.objects {
+            let released = self.remote_successors.release(&|namespace, name, uid| {
+                PodObjects { watched, state: &self.shared.read() }.owner(namespace, name, uid)
+            });
             self.apply(cx, released);
         }
 
@@ -292,16 +297,12 @@ impl ClusterView {
         self.compiled.policy_tables()
     }
 
-    /// Finds the local pods that must not inherit the labels of their predecessor.
-    pub(super) fn identify_pods(&mut self, ipam: &Ipam) {
-        if let Some(conf::source::Objects::Kubernetes(objects)) = &self.source.objects {
-            self.successors.update(objects, &self.shared.read(), ipam);
-        }
-    }
-
-    /// The addresses of those pods.
-    pub(super) fn awaiting_object(&self) -> &BTreeSet<IpAddr> {
-        &self.successors.waiting
+    /// Returns the local pods with the owners of their Pod objects. Manifests have no UIDs.
+    pub(super) fn named_pods(&self, ipam: &Ipam) -> Vec<NamedPod> {
+        let Some(conf::source::Objects::Kubernetes(watched)) = &self.source.objects else {
+            return Vec::new();
+        };
+        PodObjects { watched, state: &self.shared.read() }.of_local(ipam)
     }
 
     pub(super) fn compiled(&self) -> &Compiler {

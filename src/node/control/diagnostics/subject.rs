@@ -72,7 +72,6 @@ subjects! {
         PodmanDns,
         PrivateAddresses,
         Replication,
-        UnencryptedPod,
     ]
     Host: [
         PodDevices,

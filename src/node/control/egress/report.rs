@@ -9,12 +9,13 @@ use conf::cluster::{ClusterState, EgressAddress};
 use overlay::node_id::NodeId;
 use plan::compile::egress::{overlap, pods};
 use plan::inputs::peer_capabilities::PeerCapabilities;
+use plan::inputs::ports::Bypass;
 
 use super::obstacles::NO_DEFAULT_ROUTE;
 use super::{Egress, ROUTES_CHECKED};
 use crate::control::cluster::node_name;
 use crate::control::diagnostics::Subject;
-use crate::control::pod_routes::{Bypass, Watched};
+use crate::control::pod_routes::Watched;
 
 /// How long an address may lack a holder before that is a problem.
 const ELECTION_MAX: Duration = Duration::from_secs(3);
@@ -95,8 +96,9 @@ impl Egress<'_> {
             watched.collect()
         };
 
-        let Bypass { pod, owner, source } =
-            self.state.bypasses.check(self.ipam, watched_by).next()?;
+        self.state.bypasses.check(self.ipam, watched_by);
+
+        let Bypass { pod, owner, source } = self.state.bypasses.found().next()?;
         Some(format!(
             "EgressAddress {owner}: pod {pod} bypasses it, because it routes external traffic through its other \
              interface with {source}. Remove that interface, or its route"

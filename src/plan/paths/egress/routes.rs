@@ -32,6 +32,7 @@ struct Basis {
     objects: Vec<EgressAddress>,
     pods_version: u64,
     attached: Vec<Attached>,
+    awaiting_object: BTreeSet<IpAddr>,
     /// The addresses without a conflict.
     usable: BTreeSet<IpAddr>,
     /// Those that this node holds.
@@ -60,6 +61,7 @@ pub(super) fn plan(
         objects: draft.state.egress_addresses().to_vec(),
         pods_version: draft.compiled.pods_version(),
         attached: draft.ports.allocations.clone(),
+        awaiting_object: draft.awaiting_object.clone(),
         usable: usable.map(|(address, _)| *address).collect(),
         held: draft.own.egress.keys().copied().collect(),
         paths: paths.collect(),
@@ -72,7 +74,7 @@ pub(super) fn plan(
 
     let is_held =
         |object: &EgressAddress| object.addresses.iter().any(|ip| basis.held.contains(ip));
-    let selection = Selection::new(draft.state, &basis.attached, is_held);
+    let selection = Selection::new(draft.state, &basis.attached, &basis.awaiting_object, is_held);
     Arc::new(EgressRoutes::new(basis, selection))
 }
 

@@ -412,7 +412,6 @@ impl Daemon {
         let allocations = machine.pods.iter().map(|(id, pod)| Attached {
             addresses: pod.addresses.clone(),
             namespace: Some(namespace_name(id.namespace())),
-            awaits_object: false,
         });
 
         let mut gateways = self.published.links.values().flat_map(|link| &link.own.gateways);
