@@ -208,7 +208,9 @@ pub fn verify(frame: &[u8], ip: &Ip) -> Verification {
     } else {
         pseudo_header(ip.source, ip.destination, ip.protocol, segment.len())
     };
-    if pseudo.add_bytes(segment).checksum() == 0 {
+    // A message of only zeros has the other zero of one's complement (RFC 1071 §1). Linux sends
+    // it in reply to an empty echo request.
+    if matches!(pseudo.add_bytes(segment).checksum(), 0 | 0xffff) {
         return Verification::Right;
     }
     // Completion sums to the end of the packet, so the segment must end there.
