@@ -5,6 +5,12 @@ use std::fs;
 use cni::link::{LinkError, Sysctl, set_sysctl};
 use plan::outputs::host::Sysctls;
 
+const CLOSE_WAIT: &str = "/proc/sys/net/netfilter/nf_conntrack_tcp_timeout_close_wait";
+
+/// Linux's default, and what kube-proxy sets.
+const CLOSE_WAIT_DEFAULT_S: &str = "60";
+const CLOSE_WAIT_S: &str = "3600";
+
 /// A setting could not be read or written.
 #[derive(Debug, thiserror::Error)]
 #[error("{cause}: {consequence}")]
@@ -59,6 +65,19 @@ pub fn accept_own_addresses(interface: &str) -> Result<(), SettingError> {
     set(Sysctl::Ipv4 { ifname: interface, key: "accept_local" }, "1", consequence)
 }
 
+/// Lets conntrack remember a half-closed connection for as long as the switch does, unless the operator
+/// has chosen a timeout. The setting exists once the first rule has loaded conntrack.
+fn keep_half_closed() -> Result<(), SettingError> {
+    if !fs::read_to_string(CLOSE_WAIT).is_ok_and(|value| value.trim() == CLOSE_WAIT_DEFAULT_S) {
+        return Ok(());
+    }
+
+    fs::write(CLOSE_WAIT, CLOSE_WAIT_S).map_err(|cause| SettingError {
+        cause: LinkError::Sysctl { path: CLOSE_WAIT.into(), value: CLOSE_WAIT_S.to_owned(), cause },
+        consequence: "half-closed connections with external hosts end after a minute of silence",
+    })
+}
+
 /// Describes the settings that have another value. Those of missing interfaces are ignored.
 pub(super) fn differences(sysctls: &Sysctls) -> Vec<String> {
     let of = |key| Sysctl::Ipv4 { ifname: &sysctls.interface, key };
@@ -78,7 +97,7 @@ pub(super) fn differences(sysctls: &Sysctls) -> Vec<String> {
 
 /// Writes all settings and returns the errors.
 pub(super) fn apply(sysctls: &Sysctls) -> Vec<SettingError> {
-    let mut results = vec![enable_forwarding(sysctls.ipv6)];
+    let mut results = vec![enable_forwarding(sysctls.ipv6), keep_half_closed()];
     if (Sysctl::Ipv4 { ifname: &sysctls.interface, key: "rp_filter" }).get().is_some() {
         results.push(loosen_reverse_path_filter(&sysctls.interface));
         results.push(accept_own_addresses(&sysctls.interface));
