@@ -181,6 +181,29 @@ fn a_firewall_that_rejects_the_pods_fails_the_egress_test() {
 }
 
 #[test]
+fn the_advice_names_an_egress_address_that_has_no_route_and_runs_as_printed() {
+    let lab = TestLab::up(config("advice", 1));
+    serve(&lab, WORLD, 443);
+    let object = "{apiVersion: weft.io/v1alpha1, kind: EgressAddress, metadata: {name: fixed}, \
+                  spec: {addresses: [198.18.0.9], namespaceSelector: {}}}";
+    fs::write(lab.manifests().join("egress.yaml"), object).unwrap();
+    eventually("the object applies", || {
+        !lab.admin("n1").unwrap().egress_addresses().unwrap().is_empty()
+    });
+
+    let output = shell(&lab, "if weft check --node n1 --egress 203.0.113.10:443; then exit 1; fi");
+    assert!(output.contains("EgressAddress fixed"), "{output}");
+
+    let commands = output.split('`').skip(1).step_by(2).filter(|text| text.starts_with("weft "));
+    let commands = Vec::from_iter(commands);
+    assert!(!commands.is_empty(), "{output}");
+    for command in commands {
+        shell(&lab, &format!("{command} --node n1"));
+    }
+    lab.finish();
+}
+
+#[test]
 fn it_cuts_off_no_pod_and_names_an_admin_policy_that_denies_it() {
     let lab = TestLab::up(config("careful", 1));
     run(&lab.namespace("n1").unwrap(), "ip link add vm up type veth peer name guest");

@@ -48,6 +48,9 @@ pub(crate) struct Probed {
     pub(super) target: Option<SocketAddr>,
     pub(super) outcome: Outcome,
     pub(super) detail: String,
+    /// Advice for a failure that is better than the usual one.
+    #[serde(default)]
+    pub(super) fix: Option<String>,
 }
 
 /// The error of a node that takes part in another run.

@@ -8,6 +8,7 @@ use std::{fs, thread};
 
 use api::check::{Outcome, Test};
 use cni::netns::Netns;
+use conf::cluster::EgressAddress;
 use hickory_proto::op::{Message, Query, ResponseCode};
 use hickory_proto::rr::{Name, RecordType};
 use overlay::underlay::{route_towards, source_towards};
@@ -42,6 +43,8 @@ pub(crate) struct Prober {
     pub(crate) lookup: Option<Lookup>,
     /// A secondary network has none.
     pub(crate) has_egress: bool,
+    /// The objects that select the pod, in the order in which they apply.
+    pub(crate) egress_addresses: Vec<EgressAddress>,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -61,7 +64,9 @@ impl Prober {
         let probes = self.plan(targets);
         let probe = |probe: &Probe| {
             let (outcome, detail) = self.probe(probe, || self.denial(probe, &policies()));
-            Probed { test: probe.test, target: Some(probe.to), outcome, detail }
+            let fix =
+                (probe.test == Test::Egress).then(|| self.egress_fix(probe.to.ip())).flatten();
+            Probed { test: probe.test, target: Some(probe.to), outcome, detail, fix }
         };
         let mut results: Vec<_> = thread::scope(|scope| {
             let threads = Vec::from_iter(probes.iter().map(|one| scope.spawn(|| probe(one))));
@@ -94,6 +99,7 @@ impl Prober {
                     target: None,
                     outcome: Outcome::Skipped,
                     detail: why.to_owned(),
+                    fix: None,
                 });
             }
         }
@@ -180,6 +186,19 @@ impl Prober {
             }
             Err(error) => (Outcome::Failed, error.to_string()),
         }
+    }
+
+    /// Returns the advice for a failure to reach `to` with an egress address.
+    fn egress_fix(&self, to: IpAddr) -> Option<String> {
+        let applies = |object: &&EgressAddress| {
+            object.destinations_of(to.is_ipv4()).iter().any(|range| range.contains(to))
+        };
+        let name = &self.egress_addresses.iter().find(applies)?.name;
+
+        Some(format!(
+            "The host reaches it, but pods leave with the EgressAddress {name}. The router needs a route to that \
+             address, and `weft status` shows its holder"
+        ))
     }
 
     fn probe_policy(
@@ -311,7 +330,9 @@ fn upstream_caveat(server: SocketAddr) -> String {
             Err(error) if error.kind() == ErrorKind::WouldBlock => "no response".to_owned(),
             Err(error) => error.to_string(),
         };
-    format!("external names do not resolve ({outcome}); `weft dns` lists the upstream servers")
+    format!(
+        "external names do not resolve ({outcome}); `weft dns status` lists the upstream servers"
+    )
 }
 
 fn look_up(server: SocketAddr, Lookup { name, expected, .. }: &Lookup) -> io::Result<String> {

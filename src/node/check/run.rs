@@ -98,7 +98,7 @@ impl<'a> Run<'a> {
             failures.filter_map(|(ix, result)| Some((ix, self.owner(result.target?)?))),
         );
         for (ix, results) in all {
-            for Probed { test, target, mut outcome, mut detail } in results {
+            for Probed { test, target, mut outcome, mut detail, fix: own_fix } in results {
                 let owner = target.and_then(|target| self.owner(target));
                 let entry = owner.filter(|_| test == Test::NodePort).unwrap_or(ix);
                 let path = match test {
@@ -114,8 +114,8 @@ impl<'a> Run<'a> {
                 }
                 let (from, to) = (&self.nodes[ix], owner.map(|owner| &self.nodes[owner]));
                 let finding = self.add(ix, test, outcome, detail);
-                finding.fix =
-                    (outcome == Outcome::Failed).then(|| fix(test, from, to.unwrap_or(from)));
+                finding.fix = (outcome == Outcome::Failed)
+                    .then(|| own_fix.unwrap_or_else(|| fix(test, from, to.unwrap_or(from))));
                 finding.target = match (to, target) {
                     (Some(to), Some(target)) => format!("{} ({target})", to.name),
                     (_, target) => target.map(|target| target.to_string()).unwrap_or_default(),
@@ -210,7 +210,7 @@ fn fix(test: Test, from: &NodeStatus, to: &NodeStatus) -> String {
             "Run `weft counters` and `weft services` on {node}. With `flows_full`, raise `flows_max` under [switch]"
         ),
         Test::Dns => format!(
-            "Run `weft dns` on {node}, and let its firewall accept input from Weft's interface"
+            "Run `weft dns status` on {node}, and let its firewall accept input from Weft's interface"
         ),
         Test::NodePort => format!(
             "Install nftables on {other}, and allow the NodePort range in its firewall, in its forward chain too, and in the network in front of it"

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::Result;
-use conf::cluster::{Change, Object, ObjectKey};
+use conf::cluster::{Change, EgressAddress, Object, ObjectKey};
 use ipam::Attachment;
 use vswitch::policy::{Enforcement, PolicyTable};
 
@@ -137,6 +137,7 @@ impl SelfTest<'_> {
             mtu,
             cluster_ips,
             lookup: parts.lookup(),
+            egress_addresses: parts.egress_addresses(),
             has_egress: !parts.cx.config.secondary,
         })
     }
@@ -199,6 +200,17 @@ impl Parts<'_> {
             .into_iter()
             .flat_map(|held| held.addresses())
             .collect()
+    }
+
+    /// Returns the objects that select the client.
+    fn egress_addresses(&self) -> Vec<EgressAddress> {
+        let addresses = self.addresses(ROLES[0]);
+        let state = self.cluster.shared().read();
+
+        let all =
+            state.egress_addresses().iter().zip(&self.cx.plan.egress.routes.selection.by_object);
+        let selecting = all.filter(|(_, pods)| addresses.iter().any(|own| pods.contains(own)));
+        selecting.map(|(object, _)| object.clone()).collect()
     }
 
     fn is_host_port(&self, port: u16) -> bool {
