@@ -168,8 +168,14 @@ impl Control {
         self.containers().maintain(released, &rules);
         self.plug_missing();
         self.configure_due();
-        let spoofed = self.engine.counters().sum().dropped(Reason::Spoofed);
-        self.pods.follow_macs(spoofed);
+
+        let counters = self.engine.counters().sum();
+        self.pods.follow_macs(counters.dropped(Reason::Spoofed));
+        let stray = counters.dropped(Reason::ForeignSource);
+        let problem =
+            self.cx.diagnostics.stray_replies.follow(&self.cx.config, stray, Instant::now());
+        self.cx.diagnostics.set_problem(Subject::StrayReplies, problem);
+
         self.reconcile();
         self.cluster.scan_rejected(&mut self.cx);
     }

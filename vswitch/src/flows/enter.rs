@@ -1,6 +1,7 @@
 //! Flow insertion, port allocation and eviction.
 
 use std::net::IpAddr;
+use std::ops::RangeInclusive;
 use std::time::Instant;
 
 use crate::flows::evict::{Candidate, Sample};
@@ -20,8 +21,10 @@ use crate::sync::{AtomicU32, MutexGuard, Ordering};
 pub(super) const VICTIMS_MAX: usize = 64;
 /// Number of ports tried before a flow is rejected.
 const PORTS_TRIED: u64 = 128;
-/// Lowest allocated source port. Lower ports imply a privileged sender.
+/// Lowest source port that is allocated for an ordinary client. Lower ports imply a privileged sender.
 pub(super) const PORT_MIN: u16 = 1024;
+/// Lowest one for a privileged client, as in Linux.
+const PRIVILEGED_MIN: u16 = 600;
 
 /// The first of Linux's default ephemeral ports.
 const EPHEMERAL_MIN: u16 = 32_768;
@@ -31,6 +34,20 @@ pub(super) enum Attempt {
     /// This existing flow has the same reply tuple.
     Taken(Hit),
     Full,
+}
+
+/// Returns the source ports among which attempt `turn` chooses.
+fn port_range(new: &NewFlow, turn: u64) -> RangeInclusive<u16> {
+    // NFS servers accept only privileged ports. Those are few, so other clients get the rest.
+    let is_privileged =
+        new.original.source.1 < PORT_MIN && new.original.protocol.service().is_some();
+    if is_privileged && turn < PORTS_TRIED / 2 {
+        return PRIVILEGED_MIN..=PORT_MIN - 1;
+    }
+
+    // A client's own address has its other connections in the ephemeral range.
+    let last = if new.masquerade.is_none() && turn == 1 { EPHEMERAL_MIN - 1 } else { u16::MAX };
+    PORT_MIN..=last
 }
 
 impl FlowTable {
@@ -106,18 +123,16 @@ impl FlowTable {
     fn port(&self, new: &NewFlow, turn: u64, hash: u64) -> Option<u16> {
         let own = new.original.source.1;
         if turn == 0 {
-            return (new.masquerade.is_none() || own >= PORT_MIN).then_some(own);
+            return (new.masquerade.is_none() || own >= PRIVILEGED_MIN).then_some(own);
         }
         let packed = new.original.packed();
         let [meta, addresses @ ..] = packed.words();
         let start = stable_hash(*meta, addresses);
-        // A client's own address has its other connections in the ephemeral range.
-        let last = if new.masquerade.is_none() && turn == 1 { EPHEMERAL_MIN - 1 } else { u16::MAX };
+        let range = port_range(new, turn);
         // Switch to a hashed stride halfway, because linear probes of nearby flows collide.
-        let ports = u64::from(last - PORT_MIN) + 1;
         let jump = if turn < PORTS_TRIED / 2 { turn } else { turn.wrapping_mul(hash | 1) };
-        let offset = start.wrapping_add(jump) % ports;
-        Some(PORT_MIN + u16::try_from(offset).unwrap_or(0))
+        let offset = start.wrapping_add(jump) % range.len() as u64;
+        Some(range.start() + u16::try_from(offset).unwrap_or(0))
     }
 
     pub(super) fn try_insert(

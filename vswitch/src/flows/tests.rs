@@ -118,10 +118,24 @@ fn snat_keeps_free_unprivileged_port() {
     let second = table.insert(&new(original(2, 40_000), 9, Some(50)), Ticks(0)).unwrap();
     assert_eq!(second.to().source.0, address(50));
     assert_ne!(second.to().source.1, 40_000);
-    let low = table.insert(&new(original(3, 22), 9, Some(50)), Ticks(0)).unwrap();
-    assert!(low.to().source.1 >= PORT_MIN);
     let elsewhere = table.insert(&new(original(4, 40_000), 8, Some(50)), Ticks(0)).unwrap();
     assert_eq!(elsewhere.to().source.1, 40_000, "the port is free for another endpoint");
+}
+
+#[test]
+fn snat_gives_privileged_clients_privileged_ports_while_they_last() {
+    let table = table(4096);
+    let port = |client, own| {
+        table.insert(&new(original(client, own), 9, Some(50)), Ticks(0)).unwrap().to().source.1
+    };
+
+    assert_eq!(port(1, 700), 700);
+    for (client, own) in [(2, 700), (3, 22)] {
+        assert!((600..PORT_MIN).contains(&port(client, own)));
+    }
+
+    let all = Vec::from_iter((1..PORT_MIN).map(|own| port(4, own)));
+    assert!(all.iter().any(|port| *port >= PORT_MIN));
 }
 
 #[test]

@@ -32,8 +32,9 @@ pub fn translate(frame: &mut Frame, ip: &Ip, to: &Packed) -> Result<(), Reason> 
         Transport::Tcp { .. } => translate_summed::<{ tcp::CHECKSUM_OFFSET }>(frame, ip, to),
         Transport::Udp { .. } => translate_summed::<{ udp::CHECKSUM_OFFSET }>(frame, ip, to),
         Transport::Sctp { .. } => return translate_sctp(frame, ip, to),
+        Transport::Icmp { .. } => translate_echo(frame, ip, to),
         // A later fragment.
-        Transport::Icmp { .. } | Transport::Other => {
+        Transport::Other => {
             set_addresses(&mut frame.data_mut()[ETHERNET_LEN..], to);
         }
     }
@@ -59,6 +60,27 @@ fn translate_summed<const OFFSET: usize>(frame: &mut Frame, ip: &Ip, to: &Packed
             |field| update(change, is_udp, field),
         );
     }
+}
+
+/// Translates an echo request or reply, or its first fragment.
+#[inline(never)]
+fn translate_echo(frame: &mut Frame, ip: &Ip, to: &Packed) {
+    let data = frame.data_mut();
+    let addresses = set_addresses(&mut data[ETHERNET_LEN..], to);
+    set_identifier(&mut data[ip.transport_offset..], to, addresses);
+}
+
+/// Writes the identifier into an echo header, and updates its checksum. Only that of ICMPv6 covers the
+/// `addresses`.
+fn set_identifier(message: &mut [u8], to: &Packed, addresses: Change) {
+    // The port of the answering end is 0.
+    let identifier = to.source_port() | to.destination_port();
+    let pseudo = if to.is_v4() { Change::default() } else { addresses };
+
+    let Some(field) = message[IDENTIFIER_OFFSET..].first_chunk_mut::<2>() else { return };
+    let change = pseudo.between(Sum::of(field), Sum::of(&identifier.to_be_bytes()));
+    *field = identifier.to_be_bytes();
+    write_at(message, icmp::CHECKSUM_OFFSET, |field| change.update(field));
 }
 
 fn translate_sctp(frame: &mut Frame, ip: &Ip, to: &Packed) -> Result<(), Reason> {
@@ -178,7 +200,12 @@ pub fn translate_error(
     let (header, rest) = data[quoted.start..end].split_at_mut(quoted.transport - quoted.start);
     let packed = quote.packed();
     let inner = set_addresses(header, &packed);
-    let change = set_ports(rest, packed.port_bytes(), inner);
+    let change = if quote.protocol == FlowProtocol::Echo {
+        set_identifier(rest, &packed, inner);
+        inner
+    } else {
+        set_ports(rest, packed.port_bytes(), inner)
+    };
     // Update the quoted checksum if present. An SCTP CRC would need the whole packet.
     let offset = match quote.protocol {
         FlowProtocol::Tcp => Some(tcp::CHECKSUM_OFFSET),
@@ -275,6 +302,9 @@ fn write_at(bytes: &mut [u8], offset: usize, change: impl FnOnce([u8; 2]) -> [u8
 }
 
 const V4_CHECKSUM_OFFSET: usize = 10;
+
+/// Offset of the identifier in an echo header (RFC 792).
+const IDENTIFIER_OFFSET: usize = 4;
 
 /// Offset of the quoted packet in an ICMP error (RFC 792, RFC 4443 §3).
 const QUOTE_OFFSET: usize = 8;

@@ -238,7 +238,7 @@ impl<'t> Stage<'t> {
             };
             return admitted.inspect(|()| self.note_fragment(packet, tuple));
         }
-        if let Some(hit) = packet.hit {
+        if let Some(hit) = packet.hit.filter(|_| echo(ip).is_none()) {
             return self.admit_error(packet, hit);
         }
         self.admit_portless(packet)

@@ -336,7 +336,7 @@ impl<'t> Stage<'t> {
             Some(tuple) => self.serve_tuple(frame, ip, tuple, self.flows.find(&tuple, self.now)),
             None => match nat::quoted(frame.data(), ip) {
                 Some(quoted) => self.serve_error(ip, quoted),
-                None => self.decide_portless(ip),
+                None => self.serve_portless(frame, ip),
             },
         };
         if let (Served::Translated(translated), Some(key)) = (&served, fragment_key(frame, ip))

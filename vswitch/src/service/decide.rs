@@ -123,7 +123,6 @@ pub fn decide(tables: &Tables, class: Class, source: IpAddr, target: Target) -> 
         None if table.owns(address) && !tables.is_node(address) => refuse(None, Reason::NoSuchPort),
         None if table.is_in_range(address) => drop(None, Reason::NoSuchService),
         None if matches!(class, Class::Outside | Class::Node)
-            && target.port.is_some()
             && is_handed_on(tables, source, address) =>
         {
             Decision::HandOn

@@ -210,10 +210,10 @@ fn only_external_traffic_to_remote_pods_gets_snat() {
         let found = outcome(&tables, class, source, to, 443);
         assert_eq!(found, expected, "{class:?} {source} to {to}");
     }
-    // Replies could not be translated back without ports.
+
     let ping = Target { address: ip(pod_elsewhere), port: None };
     let decision = decide(&tables, Class::Outside, ip(stranger), ping);
-    assert!(matches!(decision, Decision::Pass), "{decision:?}");
+    assert!(matches!(decision, Decision::HandOn), "{decision:?}");
 }
 
 #[test]

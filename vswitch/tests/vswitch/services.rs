@@ -6,6 +6,7 @@
 mod changes;
 mod explanations;
 mod protocols;
+mod routed_clients;
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;

@@ -2,6 +2,7 @@
 
 pub(super) mod refused;
 mod repairs;
+mod stray_replies;
 mod subject;
 
 use std::collections::BTreeMap;
@@ -14,6 +15,7 @@ use plan::Plan;
 use self::refused::Refused;
 pub(super) use self::repairs::Repaired;
 use self::repairs::Repairs;
+use self::stray_replies::StrayReplies;
 pub(crate) use self::subject::Subject;
 pub use self::subject::Topic;
 
@@ -26,6 +28,7 @@ pub(super) struct Diagnostics {
     planned: Vec<plan::Subject>,
     pub(super) repairs: Repairs,
     pub(super) refused: Refused,
+    pub(super) stray_replies: StrayReplies,
     /// Policy denials that were counted but not logged individually.
     pub(super) denials_suppressed: u64,
 }
@@ -38,6 +41,7 @@ impl Diagnostics {
             planned: Vec::new(),
             repairs: Repairs::default(),
             refused: Refused::default(),
+            stray_replies: StrayReplies::default(),
             denials_suppressed: 0,
         }
     }

@@ -83,6 +83,7 @@ subjects! {
         Segments,
         BgpSessions,
         BgpTable,
+        StrayReplies,
     ]
     Storage: [
         FlowLogFile,

@@ -58,6 +58,12 @@ impl Stage<'_> {
             Decision::Pass if opens && self.is_from_frontend(tuple) => (APART, tuple.destination),
             Decision::Pass => return Ok(None),
             Decision::Refuse(refusal) => return Err(refused(&refusal)),
+            // The pod has connected through its own node, and would reset a reply from the SNAT address.
+            Decision::HandOn
+                if tuple.protocol == FlowProtocol::Tcp && mark & tcp::flag::SYN != 0 && !opens =>
+            {
+                return Err(drop(Reason::ForeignSource));
+            }
             Decision::HandOn => (HANDED_ON, tuple.destination),
             Decision::Choose(_)
                 if class == Class::Outside

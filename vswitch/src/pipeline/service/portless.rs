@@ -2,14 +2,14 @@
 
 use super::{
     Served, Stage, Translated, drop, fragment_key, is_datagram_to_flannel_node, is_for_host,
-    refused,
+    refused, target_of,
 };
-use crate::flows::{Direction, Tuple};
+use crate::flows::{Direction, FlowProtocol, Tuple};
 use crate::frame::Frame;
 use crate::pipeline::nat::Quoted;
 use crate::service::{Decision, Target, decide};
 use crate::verdict::Reason;
-use crate::wire::Ip;
+use crate::wire::{Ip, Transport, icmp};
 
 impl Stage<'_> {
     /// Routes an ICMP error like a reply to the packet that it quotes.
@@ -53,8 +53,29 @@ impl Stage<'_> {
         }
     }
 
+    /// Handles any other packet without ports. Only a ping that is handed on to another node has a flow.
+    pub(super) fn serve_portless(&self, frame: &Frame, ip: &Ip) -> Served {
+        let tuple = Tuple::of_portless(frame.data(), ip);
+        let Some(tuple) = tuple.filter(|tuple| tuple.protocol == FlowProtocol::Echo) else {
+            return self.decide_portless(ip);
+        };
+
+        let found = self.flows.find(&tuple, self.now);
+        let has_nat = match found {
+            Some(hit) => !hit.is_plain(),
+            None => {
+                let is_request = matches!(ip.transport, Transport::Icmp { kind, .. }
+                    if icmp::echo(ip.source.is_ipv4(), kind) == Some(icmp::Echo::Request));
+                let decision =
+                    decide(self.tables, self.class(ip.source), ip.source, target_of(&tuple));
+                is_request && matches!(decision, Decision::HandOn)
+            }
+        };
+        if has_nat { self.serve_tuple(frame, ip, tuple, found) } else { self.decide_portless(ip) }
+    }
+
     /// Handles a packet without ports. Service addresses do not accept such packets.
-    pub(super) fn decide_portless(&self, ip: &Ip) -> Served {
+    fn decide_portless(&self, ip: &Ip) -> Served {
         let class = self.class(ip.source);
         let target = Target { address: ip.destination, port: None };
         match decide(self.tables, class, ip.source, target) {

@@ -85,7 +85,6 @@ impl Switch {
 
         let packet = Packet { sender, headers, ip };
         let tracking = self.admit(round, frame, packet)?;
-        guard(tables, packet)?;
         let served = self.serve(round, frame, packet, found.as_ref());
         let flow = self.unless_refused(round, frame, packet, &served)?;
         let way = self.route(round, frame, packet, flow, tracking)?;
@@ -382,23 +381,20 @@ fn answer_neighbors<'h>(
     Ok(ip)
 }
 
-/// Blocks pods from the nodes' VXLAN and gossip ports.
-#[inline(always)]
-fn guard(tables: &Tables, packet: Packet<'_>) -> Result<(), Reason> {
-    if packet.sender.is_pod() && is_for_tunnel(tables, packet.ip) {
-        return Err(Reason::TunnelPort);
-    }
-    Ok(())
-}
-
-/// Looks up the route to the destination, or to the endpoint that replaces it.
+/// Looks up the route to the destination, or to the endpoint that replaces it. Pods must not reach the
+/// nodes' VXLAN and gossip ports.
 #[inline(always)]
 fn look_up(
     tables: &Tables,
     Packet { sender, ip, .. }: Packet<'_>,
     translated: Option<&Translated>,
 ) -> Result<RouteResult, Reason> {
-    let Some(translated) = translated else { return Ok(route(tables, sender, ip)) };
+    let Some(translated) = translated else {
+        if sender.is_pod() && is_for_tunnel(tables, ip) {
+            return Err(Reason::TunnelPort);
+        }
+        return Ok(route(tables, sender, ip));
+    };
 
     let (address, port) = translated.destination();
     if sender.is_pod() && is_tunnel(tables, ip, address, port) {
