@@ -34,6 +34,9 @@ use crate::wireguard::{self, Links, Scratch};
 /// runs of small datagrams stay long.
 const SOURCES: usize = 8;
 
+/// Number of address pairs whose later fragments follow their first one.
+const FRAGMENT_SOURCES: usize = 64;
+
 /// Number of receive sockets. More sockets reduce head-of-line blocking behind large flows, but
 /// each needs its own system calls.
 const RECEIVERS: usize = 8;
@@ -263,7 +266,12 @@ impl Tunnel {
             fallbacks.push(offload.fallbacks());
             let sender =
                 Sender { sockets, offload, narrow: Arc::clone(&narrow), cipher: cipher()? };
-            uplinks.push(TunnelUplink { encapsulator, sender, activity: Arc::clone(&activity) });
+            uplinks.push(TunnelUplink {
+                encapsulator,
+                sender,
+                activity: Arc::clone(&activity),
+                fragment_sources: [0; FRAGMENT_SOURCES],
+            });
         }
         let probes = ProbePort {
             underlay,
@@ -478,6 +486,8 @@ pub struct TunnelUplink {
     encapsulator: Encapsulator,
     sender: Sender,
     activity: Arc<Activity>,
+    /// The socket of the last first fragment, by a hash of its addresses.
+    fragment_sources: [usize; FRAGMENT_SOURCES],
 }
 
 /// One worker's send sockets and GSO state.
@@ -512,12 +522,29 @@ impl TunnelUplink {
     ) -> Result<(), Reason> {
         let peer = context.tables.peer(node).ok_or(Reason::NodeGone)?;
         let headers = wire::parse(frame.data())?;
-        let Self { encapsulator, sender, activity } = self;
+        let socket_ix = self.source(&headers);
+
+        let Self { encapsulator, sender, activity, .. } = self;
         activity.mark(node);
-        let socket_ix = source_of(&headers, sender.sockets.len());
         encapsulator.push(peer, socket_ix, frame, &headers, &mut |transmit| {
             sender.send(context, transmit);
         })
+    }
+
+    /// Like [`source_of`], but fragments take the socket of their flow, so that no other datagram overtakes them.
+    fn source(&mut self, headers: &Headers) -> usize {
+        let sockets = self.sender.sockets.len();
+        let ip = match headers.network {
+            Network::Ip(ip) if ip.fragment != Fragment::Whole => ip,
+            Network::Ip(_) | Network::Arp => return source_of(headers, sockets),
+        };
+
+        let remembered = &mut self.fragment_sources[source_of(headers, FRAGMENT_SOURCES)];
+        if ip.fragment != Fragment::Later {
+            let network = Network::Ip(Ip { fragment: Fragment::Whole, ..ip });
+            *remembered = source_of(&Headers { network, ..*headers }, sockets);
+        }
+        *remembered
     }
 }
 
