@@ -34,6 +34,7 @@ mod keys;
 mod kubernetes;
 mod lab;
 mod lab_files;
+mod like_linux;
 mod link_local;
 mod links;
 mod marks;

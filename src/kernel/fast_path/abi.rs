@@ -118,6 +118,8 @@ pub(super) mod form {
     pub(in crate::fast_path) const MASQUERADED: u8 = 4;
     pub(in crate::fast_path) const TRANSLATED_FOR_PEER: u8 = 8;
     pub(in crate::fast_path) const UNGUARDED: u8 = 16;
+    pub(in crate::fast_path) const FREE_CLIENT: u8 = 32;
+    pub(in crate::fast_path) const FREE_SERVER: u8 = 64;
 }
 
 pub(super) mod flag {

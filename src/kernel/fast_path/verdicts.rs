@@ -1,7 +1,7 @@
 //! The verdict map: the connections that policies allow, without their source port.
 //!
 //! The programs ask for a verdict when they lack it, so the first connection between two ends goes to the
-//! switch. Denials are not stored, because the switch counts and reports each.
+//! switch, unless neither has rules for its role. Denials are not stored, because the switch counts and reports each.
 
 use std::collections::{HashMap, HashSet, VecDeque};
 use std::mem::offset_of;
@@ -33,6 +33,8 @@ pub(super) struct Verdicts {
     /// Beyond this number of verdicts, the pod with the most loses its oldest.
     learned_max: usize,
     unguarded: HashSet<IpAddr>,
+    /// The roles in which local pods with a policy have no rules.
+    free: HashSet<Question>,
     /// Whether the fields match the map, which they do not at first and after an error.
     is_read: bool,
 }
@@ -45,10 +47,28 @@ fn key_len(peers: IpNetwork) -> u32 {
 }
 
 fn unguarded_key(pod: IpAddr) -> Key<Question> {
-    Key::new(
-        key_len(pod.into()),
-        Question { subject: abi::address(pod), form: form::UNGUARDED, ..Question::default() },
-    )
+    whole_key(about(pod, form::UNGUARDED))
+}
+
+/// Returns a question that concerns all peers of `pod`.
+fn about(pod: IpAddr, form: u8) -> Question {
+    Question { subject: abi::address(pod), form, ..Question::default() }
+}
+
+fn whole_key(question: Question) -> Key<Question> {
+    Key::new(key_len(abi::ip(question.subject).into()), question)
+}
+
+fn free_roles(checker: &Checker<'_>) -> HashSet<Question> {
+    let roles = [(Direction::Egress, form::FREE_CLIENT), (Direction::Ingress, form::FREE_SERVER)];
+    let gated = checker.tables.ports().filter(|(ix, _)| checker.tables.is_gated(*ix));
+
+    let mut free = HashSet::new();
+    for &pod in gated.flat_map(|(_, port)| &port.addresses) {
+        let own = roles.into_iter().filter(|(direction, _)| checker.is_free(pod, *direction));
+        free.extend(own.map(|(_, form)| about(pod, form)));
+    }
+    free
 }
 
 /// Returns the length of the key for which the answer is yes, if it is.
@@ -94,6 +114,7 @@ impl Verdicts {
             learned_count: 0,
             learned_max: capacities.verdicts as usize,
             unguarded: HashSet::new(),
+            free: HashSet::new(),
             is_read: false,
         }
     }
@@ -154,7 +175,15 @@ impl Verdicts {
                 || ((is_incomplete || exposed.contains(pod)) && checker.is_unguarded(*pod))
         };
         revoked.extend(self.unguarded.extract_if(|pod| !stays(pod)).map(unguarded_key));
+        let free = free_roles(checker);
+        revoked.extend(self.free.difference(&free).copied().map(whole_key));
         revoked.iter().try_for_each(|key| self.map.remove(key))?;
+
+        for role in free.difference(&self.free) {
+            self.map.insert(&whole_key(*role), 1, 0)?;
+        }
+        self.free = free;
+
         for pod in exposed {
             if self.unguarded.len() < UNGUARDED_MAX
                 && checker.is_unguarded(*pod)
@@ -168,11 +197,13 @@ impl Verdicts {
     }
 
     fn read(&mut self) -> Result<()> {
-        (self.learned, self.unguarded) = Default::default();
+        (self.learned, self.unguarded, self.free) = Default::default();
         for key in self.map.keys() {
             let (question, len) = key.map(|key| (key.data(), key.prefix_len()))?;
             if question.form == form::UNGUARDED {
                 self.unguarded.insert(abi::ip(question.subject));
+            } else if [form::FREE_CLIENT, form::FREE_SERVER].contains(&question.form) {
+                self.free.insert(question);
             } else {
                 self.learned.entry(question.subject).or_default().push_back((
                     question,

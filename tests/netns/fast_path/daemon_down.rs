@@ -150,6 +150,32 @@ fn only_known_verdicts_and_the_own_node_pass_a_policy() {
 }
 
 #[test]
+fn a_policy_stops_nothing_in_the_direction_that_it_leaves_open() {
+    require_programs(&[NFT]);
+    let mut lab = cluster("one-way", "");
+    let policies = [("n1-p1", "Ingress"), ("n1-p2", "Egress")].map(|(pod, closed)| {
+        format!(
+            "{{apiVersion: networking.k8s.io/v1, kind: NetworkPolicy, metadata: {{name: {pod}, namespace: lab}}, \
+             spec: {{podSelector: {{matchLabels: {{lab/pod: {pod}}}}}, policyTypes: [{closed}]}}}}"
+        )
+    });
+    write(&lab, "policy.yaml", &policies.join("\n---\n"));
+    let [client, server_only, remote] =
+        ["n1-p1", "n1-p2", "n2-p2"].map(|pod| server(&lab, pod, true));
+    eventually("the policies apply", || is_blocked(&lab, "n2-p2", client));
+    until_opened_in_kernel(&lab, "n1", "n1-p1", server(&lab, "n2-p1", true));
+
+    kill(&mut lab, "n1", "n2");
+    connect(&lab, "n1-p1", remote);
+    connect(&lab, "n2-p2", server_only);
+    connect(&lab, "n1-p1", server_only);
+    assert!(is_blocked(&lab, "n2-p2", client));
+    assert!(is_blocked(&lab, "n1-p2", remote));
+    assert!(is_blocked(&lab, "n1-p2", client));
+    lab.finish();
+}
+
+#[test]
 fn a_flood_neither_evicts_nor_blocks_another_pod() {
     let mut lab = cluster("flood", "");
     let services = SERVICE.map(|service| service.parse::<SocketAddr>().unwrap());

@@ -71,7 +71,7 @@ fn cached_flows_survive_crashes_and_the_peers_verdict() {
     let known = server(&lab, "n2-p2", true);
     let unknown = server(&lab, "n2-p2", false);
     without_loss(&sockets, || {
-        // A new connection needs a verdict of the server's node. These attempts leave one on `n1`.
+        // A new connection needs a verdict of the server's node.
         crash(&mut lab, "n2", "n1");
         assert!(is_blocked(&lab, "n1-p1", known));
         assert!(is_blocked(&lab, "n1-p2", known));
@@ -83,8 +83,8 @@ fn cached_flows_survive_crashes_and_the_peers_verdict() {
         let denied = lab.dropped("n2", Reason::PolicyDeniedIngress);
         assert!(is_blocked(&lab, "n1-p2", known));
         eventually("n2 has denied it", || lab.dropped("n2", Reason::PolicyDeniedIngress) > denied);
-        // The client's node needs a verdict too.
-        assert!(is_blocked(&lab, "n1-p1", unknown));
+        // The client has no egress rules, so its own node needs no verdict.
+        connect(&lab, "n1-p1", unknown);
         restart(&mut lab, "n1");
     });
     lab.finish();

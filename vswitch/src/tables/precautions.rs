@@ -66,6 +66,11 @@ impl Tables {
         self.precautions.reused.get(&pod).is_some_and(|nodes| self.is_on_any(peer, nodes))
     }
 
+    /// Whether any node may.
+    pub(crate) fn is_reused(&self, pod: IpAddr) -> bool {
+        self.precautions.reused.contains_key(&pod)
+    }
+
     pub(crate) fn is_on_stricter_node(&self, pod: IpAddr) -> bool {
         self.is_on_any(pod, &self.precautions.stricter)
     }

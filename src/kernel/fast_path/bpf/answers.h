@@ -74,6 +74,14 @@ INLINE int do_verdicts_hold(const struct shared *s) {
     return s->verdicts.applied == s->verdicts.wanted || (s->verdicts.applied && !is_daemon_alive(s));
 }
 
+// Whether an end has no rules for its role in a connection. `key` is scratch space.
+INLINE int is_free(struct verdict_key *key, const struct route *route, const struct address *address, enum form role) {
+    if (!(route->flags & GATED)) return 1;
+    key->question.subject = *address;
+    key->question.form = role;
+    return !!bpf_map_lookup_elem(&verdicts_1, key);
+}
+
 // Whether the switch has allowed such a connection. If that is not known, the daemon is asked.
 OUTLINE int is_allowed(const struct shared *s, const struct connection *new, const struct route *from,
                        const struct route *to) {
@@ -84,7 +92,12 @@ OUTLINE int is_allowed(const struct shared *s, const struct connection *new, con
     if (!has_rules && !(is_masqueraded && to->kind == PEER)) return 1;
     struct verdict_key key = { 8 * sizeof key.question, { new->translated.destination, .form = UNGUARDED } };
     if (!has_rules && bpf_map_lookup_elem(&verdicts_1, &key)) return do_verdicts_hold(s);
+    if (!is_for_peer && !is_masqueraded && is_free(&key, from, &new->original.source, FREE_CLIENT) &&
+        is_free(&key, to, &new->translated.destination, FREE_SERVER)) {
+        return do_verdicts_hold(s);
+    }
     struct question *q = &key.question;
+    q->subject = new->translated.destination;
     q->port = new->translated.ports[1];
     q->protocol = new->translated.protocol;
     q->form = (is_masqueraded ? MASQUERADED : 0) | (is_for_peer ? TRANSLATED_FOR_PEER : 0);

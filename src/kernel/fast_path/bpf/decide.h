@@ -7,6 +7,8 @@
 enum { MISSES_PER_REQUEST = 4 };
 // A source port that is in use is replaced by one below Linux's ephemeral range.
 enum { PORTS_TRIED = 6, PORT_MIN = 1024, PORT_COUNT = 32768 - PORT_MIN, PORT_STRIDE = 7919 };
+// A privileged one is replaced by another.
+enum { PRIVILEGED_MIN = 600, PRIVILEGED_COUNT = PORT_MIN - PRIVILEGED_MIN };
 // Most resolvers wait at least a second before they repeat a query.
 enum { DNS_PORT = 53, DNS_PATIENCE_TICKS = TICKS_PER_S * 4 / 5 };
 #define DNS_REPLY_NS (30 * NS_PER_S)
@@ -160,11 +162,14 @@ OUTLINE int choose_port(const struct shared *s, struct tuple *t, int is_masquera
     __u32 first = hash_tuple(t);
     // A mark may be a collision, and the switch knows whether the client can keep its port.
     if (is_marked(first) && is_switch_ready(s)) return 0;
-    if (is_masqueraded && be16(t->ports[0]) < PORT_MIN) t->ports[0] = be16(PORT_MIN + first % PORT_COUNT);
+    __u32 own = be16(t->ports[0]);
+    __u32 lowest = own < PORT_MIN ? PRIVILEGED_MIN : PORT_MIN;
+    __u32 ports = own < PORT_MIN ? PRIVILEGED_COUNT : PORT_COUNT;
+    if (is_masqueraded && own < PRIVILEGED_MIN) t->ports[0] = be16(lowest + first % ports);
     for (int i = 1; i <= PORTS_TRIED; i++) {
         // The filter of closed connections may be saturated, so it is ignored for the later ports.
         if (is_port_free(t, i <= PORTS_TRIED / 2)) return 1;
-        t->ports[0] = be16(PORT_MIN + (first + i * PORT_STRIDE) % PORT_COUNT);
+        t->ports[0] = be16(lowest + (first + i * PORT_STRIDE) % ports);
     }
     return 0;
 }
@@ -211,14 +216,14 @@ OUTLINE enum outcome begin(const struct packet *p, struct decision *d) {
     int needs_entry = p->has_ports && is_marked(hash_tuple(&p->tuple));
     if (needs_entry && (!may_open || is_daemon_alive(d->shared))) return UNCACHED;
     d->to = route_of(p, DESTINATION, &p->tuple.destination);
-    if (!d->to || is_guarded(d, &p->tuple)) return TO_SWITCH;
+    if (!d->to) return TO_SWITCH;
     struct connection *new = new_connection(p);
     new->state = 0;
     new->service = PLAIN;
     new->original = new->translated = p->tuple;
     if (!balance(p, d, new)) return UNCACHED;
     const struct route *from = d->from, *to = d->to;
-    if (!to || !is_carried(d, to) || is_withheld(d)) return TO_SWITCH;
+    if (!to || !is_carried(d, to) || is_withheld(d) || is_guarded(d, &new->translated)) return TO_SWITCH;
     // Peers without Weft have their own rules for SNAT.
     if (to->flags & ANY_VTEP && d->ingress != FROM_POD) return UNCACHED;
     // The switch reaches absent nodes beside the tunnel. Without it, they may have returned.
@@ -240,7 +245,7 @@ OUTLINE enum outcome begin(const struct packet *p, struct decision *d) {
         new->translated.source = d->host->snat[p->is_ipv6 % 2];
         if (!new->translated.source.word[0] && !new->translated.source.word[3]) return TO_SWITCH;
     }
-    if (!may_open || !(traits(from) & traits(to) & KNOWN) || is_guarded(d, &new->translated)) return UNCACHED;
+    if (!may_open || !(traits(from) & traits(to) & KNOWN)) return UNCACHED;
     // A DNS response of another node cannot open a connection.
     if (d->ingress == FROM_TUNNEL && !is_remote(from)) return TO_SWITCH;
     return NEW;

@@ -213,6 +213,8 @@ enum form {
     MASQUERADED = 4,
     TRANSLATED_FOR_PEER = 8,
     UNGUARDED = 16,  // `subject` is a pod of another node that accepts every client on every port.
+    FREE_CLIENT = 32,  // `subject` is a local pod that may connect to anything.
+    FREE_SERVER = 64,  // `subject` is a local pod that anything may connect to.
 };
 // A connection as policies see it. An entry may cover a whole prefix of `peer`.
 struct question { struct address subject; __be16 port; __u8 protocol, form; struct address peer; };

@@ -45,7 +45,7 @@ OUTLINE void meter(struct positions *positions, const struct packet *p, const st
     struct record *record = p->tcp_flags & SYN ? 0 : find_record(*chain, positions->floor, before, route);
     if (record) {
         if (p->tcp_flags & (FIN | RST)) __sync_fetch_and_or(&record->tcp_flags, p->tcp_flags);
-        if (p->ip_len != p->headers_len) __sync_fetch_and_add(&record->bytes, p->ip_len - p->headers_len);
+        if (p->payload_len) __sync_fetch_and_add(&record->bytes, p->payload_len);
         __sync_fetch_and_add(&record->packets, p->packets);
         return;
     }
@@ -61,7 +61,7 @@ OUTLINE void meter(struct positions *positions, const struct packet *p, const st
     if (d->flow) *tuple = d->flow->to;
     copy(record->after, before, sizeof *tuple);
     record->packets = p->packets;
-    record->bytes = p->ip_len - p->headers_len;
+    record->bytes = p->payload_len;
     record->tcp_flags = p->tcp_flags;
     // The exchange orders the record's contents before both links.
     __sync_lock_test_and_set(&record->own_link, number + 1);

@@ -16,7 +16,7 @@ struct __attribute__((aligned(8))) packet {
     __u32 longest;  // The IP length of the longest segment.
     __u32 packets;
     __u8 is_ipv6, traffic_class, has_ports, tcp_flags, is_bare_ack, shape;
-    __u16 headers_len;     // Of the IP and transport headers.
+    __u16 payload_len;     // After the transport header. A first fragment stands for its datagram.
     __be16 echo_ports[2];  // The identifier of an echo, as the port of its requester.
 };
 
@@ -162,7 +162,7 @@ INLINE int read_transport(skb_t *skb, __u32 at, struct packet *p, int may_be_pad
     if (headers > p->ip_len) return 0;
     p->has_ports = p->tuple.protocol == TCP || p->tuple.protocol == UDP;
     if (p->has_ports) copy(p->tuple.ports, l4.ports, 4);
-    p->headers_len = headers;
+    p->payload_len = p->ip_len - headers;
     p->longest = p->ip_len;
     p->packets = 1;
     if (segment && headers + segment < p->ip_len) {

@@ -41,7 +41,7 @@ OUTLINE void forward(skb_t *skb, __u32 at, struct packet *p, const struct decisi
         add(&port->delivered, p->packets, bytes);
     }
     struct positions *positions = element(&meter_1, RECORDS + INDEX_ROWS);
-    if (positions && p->shape == WHOLE) meter(positions, p, d);
+    if (positions && p->shape <= FIRST_FRAGMENT) meter(positions, p, d);
     struct usage *usage;
     if (d->flow && (usage = element(&usage_1, d->flow->slot))) {
         __sync_fetch_and_add(&usage->packets, p->packets);
@@ -202,7 +202,7 @@ INLINE int send(skb_t *skb, struct packet *p, const struct decision *d) {
 INLINE const struct route *read_from_port(skb_t *skb, struct packet *p) {
     const __u8 router[6] __attribute__((aligned(2))) = ROUTER_MAC;
     if (!read_addresses(skb, 0, p) || !is_same_mac(p->eth.h_dest, router)) return 0;
-    return read_transport(skb, 0, p, 0) || read_unusual(skb, p) ? route_of(p, SOURCE, &p->tuple.source) : 0;
+    return read_transport(skb, 0, p, 0) || read_unusual(skb, 0, p) ? route_of(p, SOURCE, &p->tuple.source) : 0;
 }
 
 // Ingress of the host end of a pod's veth pair.
@@ -249,8 +249,7 @@ SECTION("classifier") int weft_deliver(skb_t *skb) {
 INLINE const struct route *read_from_tunnel(skb_t *skb, __u32 at, const struct config *c, const struct address *sender,
                                             struct packet *p) {
     if (!read_addresses(skb, at, p) || !is_same_mac(p->eth.h_dest, c->vtep)) return 0;
-    // Unusual packets take the vxlan device.
-    if (!read_transport(skb, at, p, 0) && (at || !read_unusual(skb, p))) return 0;
+    if (!read_transport(skb, at, p, 0) && !read_unusual(skb, at, p)) return 0;
     const struct route *from = route_of(p, SOURCE, &p->tuple.source);
     if (!from) return 0;
     if (is_external(from)) {

@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: BSD-2-Clause OR GPL-2.0-only
 //
-// UDP fragments and ICMP errors. They are the switch's job, but without a daemon, path MTU
-// discovery and large datagrams have to keep working.
+// UDP fragments and ICMP errors. Fragments take the way of their flow's other datagrams, which keeps
+// the order. Errors are the switch's job, but path MTU discovery has to work without a daemon too.
 
 enum { OFFSET_BITS = 0x1fff, OFFSET_BITS_IPV6 = 0xfff8, FRAGMENT_HEADER = 44 };
 enum { ICMP_HEADER_LEN = 8, ICMP_CHECKSUM_AT = 2 };
@@ -13,12 +13,12 @@ struct datagram { struct address source, destination; __u32 id, ifindex; };
 MAP(fragments_1, LRU_HASH, struct datagram, __u32, 4096, 0);
 
 // Gives a UDP fragment the ports of its datagram. The first fragment has to arrive first.
-OUTLINE int read_fragment(skb_t *skb, struct packet *p) {
+OUTLINE int read_fragment(skb_t *skb, __u32 at, struct packet *p) {
     struct datagram key = { p->tuple.source, p->tuple.destination, p->v4.id, skb->ifindex };
     __u32 protocol = p->tuple.protocol, is_later = p->v4.frag_off & be16(OFFSET_BITS);
     if (p->is_ipv6) {
         struct { __u8 protocol, reserved; __be16 offset; __be32 id; } header;
-        if (bpf_skb_load_bytes(skb, ETH_HLEN + 40, &header, sizeof header)) return 0;
+        if (bpf_skb_load_bytes(skb, at + ETH_HLEN + 40, &header, sizeof header)) return 0;
         protocol = header.protocol;
         is_later = header.offset & be16(OFFSET_BITS_IPV6);
         key.id = header.id;
@@ -27,7 +27,8 @@ OUTLINE int read_fragment(skb_t *skb, struct packet *p) {
     p->shape = is_later ? LATER_FRAGMENT : FIRST_FRAGMENT;
     if (!is_later) {
         struct udphdr udp;
-        if (bpf_skb_load_bytes(skb, transport_offset(p), &udp, sizeof udp)) return 0;
+        if (bpf_skb_load_bytes(skb, at + transport_offset(p), &udp, sizeof udp) || be16(udp.len) < sizeof udp) return 0;
+        p->payload_len = be16(udp.len) - sizeof udp;
         if (bpf_map_update_elem(&fragments_1, &key, &udp, BPF_ANY)) return 0;
     }
     const __u32 *ports = bpf_map_lookup_elem(&fragments_1, &key);
@@ -70,14 +71,16 @@ OUTLINE int read_error(skb_t *skb, struct packet *p) {
     return is_same_address(&t->destination, &p->tuple.destination);
 }
 
-// Reads a packet that `read_transport` has refused, unless the switch is there to take it.
-INLINE int read_unusual(skb_t *skb, struct packet *p) {
+// Reads a packet that `read_transport` has refused, unless it is one for the switch.
+INLINE int read_unusual(skb_t *skb, __u32 at, struct packet *p) {
     const struct shared *s = element(&shared_1, 0);
-    if (!s || is_switch_ready(s) || skb->gso_size || ETH_HLEN + p->ip_len != skb->len || !may_take_hop(p)) return 0;
+    if (!s || skb->gso_size || at + ETH_HLEN + p->ip_len != skb->len || !may_take_hop(p)) return 0;
     p->longest = p->ip_len;
     p->packets = 1;
     int is_fragment = p->is_ipv6 ? p->tuple.protocol == FRAGMENT_HEADER : p->v4.frag_off & be16(FRAGMENT_BITS);
-    return is_fragment ? read_fragment(skb, p) : read_error(skb, p);
+    if (is_fragment) return read_fragment(skb, at, p);
+    // Errors take the vxlan device.
+    return !at && !is_switch_ready(s) && read_error(skb, p);
 }
 
 // Makes the ICMP error at `at` quote the inverse of `to`. Its checksum then expects the addresses of

@@ -112,6 +112,16 @@ impl Checker<'_> {
         is_anonymous.then(|| largest_prefix(peer, ranges)).flatten().unwrap_or_else(|| peer.into())
     }
 
+    /// Whether the switch allows all connections of the local `pod` in this direction.
+    #[doc(hidden)]
+    pub fn is_free(&self, pod: IpAddr, direction: Direction) -> bool {
+        let subject = self.tables.policies().subject(pod);
+        subject.is_some_and(|subject| subject.rules(direction).is_none())
+            && zones::is_end(self.tables, pod)
+            && !self.tables.is_reused(pod)
+            && !self.tables.has_egress_rules(pod)
+    }
+
     /// Whether `pod` accepts every client on every port.
     pub fn is_unguarded(&self, pod: IpAddr) -> bool {
         let policies = self.tables.policies();

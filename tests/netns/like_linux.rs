@@ -1,0 +1,184 @@
+//! What works under flannel and kube-proxy, in both data paths.
+
+use std::fs;
+use std::io::Write as _;
+use std::net::{IpAddr, Shutdown, SocketAddr, TcpListener, TcpStream, UdpSocket};
+use std::time::Duration;
+
+use socket2::{Domain, Protocol, Socket, Type};
+use weft::lab::probe::Ping;
+use weft::lab::{Lab, LabConfig, UNDERLAY, WORLD};
+
+use crate::common::place::pod;
+use crate::common::service::{Connection, expose, serve, udp, udp_socket};
+use crate::common::{
+    IP, NFT, TestLab, eventually, require_labs, require_programs, run, wait_for_problem, within,
+};
+
+const PATIENCE: Duration = Duration::from_secs(20);
+const WORLD_ADDRESS: [u8; 4] = [203, 0, 113, 10];
+
+fn cluster(name: &str, extra: &str) -> TestLab {
+    require_labs();
+    require_programs(&[IP, NFT]);
+    TestLab::up(LabConfig {
+        nodes: 2,
+        pods_per_node: 1,
+        extra: extra.to_owned(),
+        ..LabConfig::new(name)
+    })
+}
+
+fn remote_pod(lab: &Lab) -> IpAddr {
+    pod(lab, "n2-p1").addresses[0]
+}
+
+/// Routes the pod of `n2` through `n1`, from the external host.
+fn route_through_n1(lab: &Lab) {
+    let pod = remote_pod(lab);
+    run(&lab.namespace(UNDERLAY).unwrap(), &format!("ip route add {pod} via 192.168.77.1"));
+    run(&lab.namespace(WORLD).unwrap(), &format!("ip route add {pod} via 203.0.113.1"));
+}
+
+#[test]
+fn conntrack_remembers_a_half_closed_connection_for_an_hour() {
+    let lab = cluster("half-closed", "");
+    let server = SocketAddr::from((WORLD_ADDRESS, 9000));
+    let _listener =
+        lab.namespace(WORLD).unwrap().run(|| TcpListener::bind(server)).unwrap().unwrap();
+
+    let client = lab.namespace("n1-p1").unwrap();
+    let mut stream = within(PATIENCE, || client.run(|| TcpStream::connect(server)).unwrap());
+    stream.write_all(b"request").unwrap();
+    stream.shutdown(Shutdown::Write).unwrap();
+
+    let host = lab.namespace("n1").unwrap();
+    let seconds: u32 = within(PATIENCE, || {
+        let table =
+            host.run(|| fs::read_to_string("/proc/thread-self/net/nf_conntrack")).unwrap().unwrap();
+        let words = Vec::from_iter(table.split_whitespace());
+        let state = words.iter().position(|word| *word == "CLOSE_WAIT");
+        state.map(|ix| words[ix - 1].parse().unwrap()).ok_or_else(|| table.clone())
+    });
+    assert!((3500..=3600).contains(&seconds), "{seconds}");
+    lab.finish();
+}
+
+#[test]
+fn a_privileged_source_port_stays_privileged_through_a_node_port() {
+    let lab = cluster("privileged", "");
+    let listener =
+        lab.namespace("n2-p1").unwrap().run(|| TcpListener::bind("0.0.0.0:80")).unwrap().unwrap();
+    expose(&lab, 30_080, remote_pod(&lab));
+
+    let world = lab.namespace(WORLD).unwrap();
+    let node_port = SocketAddr::from(([192, 168, 77, 1], 30_080));
+    for port in [700, 701, 22, 23] {
+        let _stream = within(PATIENCE, || {
+            let socket = world.run(|| Socket::new(Domain::IPV4, Type::STREAM, None)).unwrap()?;
+            socket.bind(&SocketAddr::from(([0; 4], port)).into())?;
+            socket.connect_timeout(&node_port.into(), Duration::from_secs(2)).map(|()| socket)
+        });
+        let (_, client) = listener.accept().unwrap();
+        assert!(client.port() < 1024, "{port} has become {client}");
+    }
+    lab.finish();
+}
+
+#[test]
+fn a_routed_client_pings_the_pods_of_other_nodes_unless_a_policy_denies_it() {
+    let lab = cluster("routed-ping", "");
+    route_through_n1(&lab);
+    let world = lab.namespace(WORLD).unwrap();
+    let answers = |payload_len| {
+        Ping { payload_len, ..Ping::new(remote_pod(&lab)) }.run(&world).unwrap().is_ok()
+    };
+    let allow = |cidr: &str| {
+        let policy = format!(
+            "{{apiVersion: networking.k8s.io/v1, kind: NetworkPolicy, metadata: {{name: p, namespace: lab}}, \
+             spec: {{podSelector: {{}}, ingress: [{{from: [{{ipBlock: {{cidr: {cidr}}}}}]}}]}}}}"
+        );
+        fs::write(lab.manifests().join("policy.yaml"), policy).unwrap();
+    };
+
+    eventually("the pod answers", || answers(56) && answers(4000));
+    allow("198.51.100.0/24");
+    eventually("the policy denies the client", || !answers(56));
+    allow("203.0.113.0/24");
+    eventually("the policy allows the client", || answers(56) && answers(4000));
+    lab.finish();
+}
+
+#[test]
+fn replies_that_a_router_sends_to_the_wrong_node_are_reported() {
+    let lab = cluster("one-route", "[routing]\nno_masquerade = ['203.0.113.0/24']\n");
+    route_through_n1(&lab);
+    serve(&lab, WORLD, 9000);
+
+    let client = lab.namespace("n2-p1").unwrap();
+    let server = SocketAddr::from((WORLD_ADDRESS, 9000));
+    assert!(Connection::open_within(&client, server, Duration::from_secs(4)).is_err());
+    wait_for_problem(&lab, "n1", "a route to each node's subnet");
+    lab.finish();
+}
+
+#[test]
+fn a_cluster_ip_may_have_the_port_of_gossip() {
+    let lab = cluster("memberlist", "");
+    serve(&lab, "n2-p1", 7946);
+    let service = "{apiVersion: v1, kind: Service, metadata: {name: members, namespace: lab}, spec: {\
+                   clusterIP: 10.96.0.81, selector: {lab/pod: n2-p1}, ports: [{port: 7946, protocol: UDP}]}}";
+    fs::write(lab.manifests().join("service.yaml"), service).unwrap();
+
+    let client = lab.namespace("n1-p1").unwrap();
+    let answer = within(PATIENCE, || udp(&client, ([10, 96, 0, 81], 7946).into()));
+    assert_eq!(answer.server, "n2-p1");
+    lab.finish();
+}
+
+#[test]
+fn an_empty_echo_request_is_answered_from_another_node() {
+    let lab = cluster("empty-echo", "");
+    let open = || Socket::new(Domain::IPV4, Type::RAW, Some(Protocol::ICMPV4));
+    let socket = UdpSocket::from(lab.namespace("n1-p1").unwrap().run(open).unwrap().unwrap());
+    socket.set_read_timeout(Some(Duration::from_secs(1))).unwrap();
+
+    let mut reply = [0; 100];
+    let len = within(PATIENCE, || {
+        socket.send_to(&[8, 0, 0xf7, 0xff, 0, 0, 0, 0], (remote_pod(&lab), 0))?;
+        socket.recv(&mut reply)
+    });
+    assert_eq!((len, reply[20]), (28, 0));
+    lab.finish();
+}
+
+#[test]
+fn fragmented_datagrams_keep_their_place_in_their_flow() {
+    const BURST: u8 = 30;
+
+    let lab = cluster("order", "");
+    let to = SocketAddr::new(remote_pod(&lab), 9000);
+    let server = lab.namespace("n2-p1").unwrap().run(|| UdpSocket::bind(to)).unwrap().unwrap();
+    server.set_read_timeout(Some(PATIENCE)).unwrap();
+    let client = lab.namespace("n1-p1").unwrap();
+    eventually("the path works", || Ping::new(to.ip()).run(&client).unwrap().is_ok());
+
+    // Linux itself reorders the packets of a sender that moves between CPUs.
+    let mut one_cpu = rustix::thread::CpuSet::new();
+    one_cpu.set(rustix::thread::sched_getcpu());
+    rustix::thread::sched_setaffinity(None, &one_cpu).unwrap();
+
+    // Each flow may take another socket of the tunnel.
+    for _ in 0..16 {
+        let socket = udp_socket(&client, to).unwrap();
+        for number in 0..BURST {
+            let len = if number % 5 == 0 { 2000 } else { 100 };
+            socket.send(&vec![number; len]).unwrap();
+        }
+
+        let mut first = [0];
+        let order = (0..BURST).map(|_| server.recv(&mut first).map(|_| first[0]).unwrap());
+        assert_eq!(Vec::from_iter(order), Vec::from_iter(0..BURST));
+    }
+    lab.finish();
+}
