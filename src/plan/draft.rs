@@ -49,6 +49,8 @@ pub enum Subject {
     SharedAddress,
     /// The Service range contains the underlay address.
     UnderlayOverlap,
+    /// A rule of the host's firewall names traffic that never passes it.
+    MissedRule,
     /// The pods' MTU cannot carry IPv6.
     Mtu,
     /// A node forwards without its daemon.

@@ -95,6 +95,9 @@ impl AcceptRules {
         for backend in backends(nft)? {
             for chain in ["FORWARD", "INPUT"] {
                 let Some(listing) = backend.run(&format!("-S {chain}"))? else { break };
+                if chain == "FORWARD" {
+                    listing.lines().for_each(|rule| user_rules.note(rule));
+                }
                 if listing.contains(JUMP_TO_DOCKER) {
                     user_rules.read(|arguments| backend.run(arguments))?;
                 }

@@ -141,6 +141,7 @@ impl HostNetwork {
             covered_bridges: self.reconciler.covered_bridges().clone(),
             has_enabled_forwarding: self.has_enabled_forwarding,
             named_ports: self.reconciler.user_rules.ports_of(&cx.config.host.interface),
+            restrictions: self.reconciler.user_rules.restrictions.clone(),
         }
     }
 

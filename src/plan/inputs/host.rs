@@ -46,6 +46,19 @@ pub struct Firewall {
     pub has_enabled_forwarding: bool,
     /// The ports that the operator's rules in `DOCKER-USER` name for `weft0`, in nft syntax.
     pub named_ports: Vec<String>,
+    /// The operator's rules that stop the forwarding from certain addresses to any interface.
+    pub restrictions: Vec<Restriction>,
+}
+
+/// A rule in `FORWARD` or `DOCKER-USER` that drops or rejects.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Restriction {
+    /// The rule as `iptables -S` lists it.
+    pub rule: String,
+    /// The addresses that it restricts.
+    pub source: IpNetwork,
+    /// What it keeps them from, if it names that.
+    pub destination: Option<IpNetwork>,
 }
 
 /// The networks to which the host is attached, and the addresses that mean nothing to other hosts.

@@ -6,6 +6,7 @@ use std::net::{IpAddr, SocketAddr};
 use ipnetwork::IpNetwork;
 
 use super::closed_pools::ClosedPools;
+use super::missed_rule;
 use super::neighbor_guard::NeighborGuard;
 use crate::addresses::{Addresses, Nat};
 use crate::compile::ranges;
@@ -217,6 +218,7 @@ impl HostState {
         });
         state.has_accept_rules = is_synced.then_some(config.firewall.accept_rules);
         state.interface = Some(interface);
+        draft.report(Subject::MissedRule, missed_rule::problem(draft, addresses));
 
         state
     }

@@ -3,5 +3,6 @@
 pub mod closed_pools;
 pub mod host;
 pub mod kernel;
+mod missed_rule;
 pub mod neighbor_guard;
 pub(crate) mod switch;

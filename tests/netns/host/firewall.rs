@@ -95,6 +95,20 @@ fn a_deny_rule_that_is_appended_later_holds() {
 }
 
 #[test]
+fn a_rule_for_traffic_that_stays_in_the_switch_is_reported_until_it_says_so() {
+    let lab = cluster("missed-rule", "");
+    require_programs(&[IPTABLES]);
+    let advice = "add `! -o weft0`";
+
+    on_node(&lab, "iptables-nft -w -A FORWARD -s 10.244.0.0/16 -j DROP");
+    eventually("the rule is reported", || problems(&lab).contains(advice));
+
+    on_node(&lab, "iptables-nft -w -R FORWARD 1 -s 10.244.0.0/16 ! -o weft0 -j DROP");
+    eventually("the report ends", || !problems(&lab).contains(advice));
+    lab.finish();
+}
+
+#[test]
 fn a_mangle_rule_from_before_the_start_closes_a_node_port() {
     let mut lab = cluster("mangle", "");
     let rule = "ip daddr 192.168.77.1 tcp dport 30080 counter drop";

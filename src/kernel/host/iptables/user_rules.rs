@@ -2,11 +2,20 @@
 
 use std::io;
 
+use plan::inputs::host::Restriction;
+
 const CHAIN: &str = "DOCKER-USER";
+
+/// Maximum number of restrictions that are examined.
+const RESTRICTIONS_MAX: usize = 256;
 
 /// Those rules as `iptables -S` lists them, for all families.
 #[derive(Debug, Clone, Default)]
-pub struct UserRules(String);
+pub struct UserRules {
+    text: String,
+    /// Those of them, and of the rules in `FORWARD` itself, that restrict a source.
+    pub restrictions: Vec<Restriction>,
+}
 
 impl UserRules {
     /// Adds the rules of one family. `iptables` runs the program with the given arguments.
@@ -30,14 +39,22 @@ impl UserRules {
             let prefix = format!("-A {chain} ");
             for rule in listing.lines().filter(|line| line.starts_with(&prefix)) {
                 chains.extend(target(rule).filter(|target| !chains.contains(target)));
-                self.0 += rule;
-                self.0.push('\n');
+                self.note(rule);
+                self.text += rule;
+                self.text.push('\n');
             }
             next += 1;
         }
 
-        self.0.push('\n');
+        self.text.push('\n');
         Ok(())
+    }
+
+    /// Adds a rule to the restrictions, if it is one.
+    pub(super) fn note(&mut self, rule: &str) {
+        if self.restrictions.len() < RESTRICTIONS_MAX {
+            self.restrictions.extend(restriction_of_source(rule));
+        }
     }
 
     /// Describes why a rule may fail to restrict the ports that are published through Weft's `interface`.
@@ -69,13 +86,13 @@ impl UserRules {
     }
 
     fn restriction(&self, matches: impl Fn(&str) -> bool) -> Option<&str> {
-        self.0.lines().find(|rule| matches(rule) && is_restriction(rule))
+        self.text.lines().find(|rule| matches(rule) && is_restriction(rule))
     }
 
     /// An empty line ends each family.
     fn unreachable(&self) -> Option<&str> {
         let [own, end] = [format!("-A {CHAIN} "), format!("-A {CHAIN} -j RETURN")];
-        self.0.split("\n\n").find_map(|family| {
+        self.text.split("\n\n").find_map(|family| {
             let mut later = family.lines().skip_while(|rule| *rule != end);
             later.find(|rule| rule.starts_with(&own) && is_restriction(rule))
         })
@@ -94,8 +111,21 @@ impl UserRules {
 
     fn rules_for(&self, interface: &str) -> impl Iterator<Item = &str> {
         let condition = format!(" -o {interface} ");
-        self.0.lines().filter(move |rule| rule.contains(&condition))
+        self.text.lines().filter(move |rule| rule.contains(&condition))
     }
+}
+
+/// A rule that names an output interface, or only some packets of a connection, is meant for other traffic.
+fn restriction_of_source(rule: &str) -> Option<Restriction> {
+    let value =
+        |option: &str| rule.split(' ').skip_while(|word| *word != option).nth(1)?.parse().ok();
+    let is_general = !has_any(rule, &[" -o ", " ! -s ", "INVALID"]);
+    if !is_general || !["DROP", "REJECT"].contains(&target(rule)?) {
+        return None;
+    }
+
+    let destination = value("-d").filter(|_| !rule.contains(" ! -d "));
+    Some(Restriction { rule: rule.to_owned(), source: value("-s")?, destination })
 }
 
 fn target(rule: &str) -> Option<&str> {
@@ -154,11 +184,34 @@ mod tests {
     }
 
     #[test]
+    fn a_restriction_has_a_source_and_no_output_interface() {
+        let destination = |matches: &str| {
+            let restriction = restriction_of_source(&format!("-A FORWARD {matches}"))?;
+            Some(restriction.destination.map(|range| range.to_string()).unwrap_or_default())
+        };
+
+        assert_eq!(destination("-s 10.244.1.2/32 -j DROP").unwrap(), "");
+        assert_eq!(destination("-s 10.244.0.0/16 -d 10.0.0.0/8 -j REJECT").unwrap(), "10.0.0.0/8");
+        assert_eq!(destination("-s 10.244.0.0/16 ! -d 10.0.0.0/8 -j DROP").unwrap(), "");
+        for other in [
+            "-d 10.244.1.2/32 -j DROP",
+            "-s 10.244.1.2/32 ! -o weft0 -j DROP",
+            "! -s 10.244.1.2/32 -j DROP",
+            "-s 10.244.1.2/32 -j ACCEPT",
+        ] {
+            assert_eq!(destination(other), None, "{other}");
+        }
+    }
+
+    #[test]
     fn only_the_ports_of_rules_for_the_interface_are_kept() {
         let rules = "-A DOCKER-USER -i eth0 -p tcp -m tcp --dport 80 -j DROP\n\
                      -A DOCKER-USER -o weft0 -p tcp -m tcp --dport 8081 -j DROP\n\
                      -A DOCKER-USER -o weft0 -p udp -m multiport --dports 53,90:99 -j DROP\n\
                      -A DOCKER-USER -o weft0 -m comment --comment \"no --dport } here\" -j DROP";
-        assert_eq!(UserRules(rules.to_owned()).ports_of("weft0"), ["8081", "53", "90-99"]);
+        assert_eq!(
+            UserRules { text: rules.to_owned(), restrictions: Vec::new() }.ports_of("weft0"),
+            ["8081", "53", "90-99"]
+        );
     }
 }
