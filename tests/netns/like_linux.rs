@@ -10,7 +10,7 @@ use weft::lab::probe::Ping;
 use weft::lab::{Lab, LabConfig, UNDERLAY, WORLD};
 
 use crate::common::place::pod;
-use crate::common::service::{Connection, expose, serve, udp, udp_socket};
+use crate::common::service::{Connection, ask, ask_at_length, expose, serve, udp, udp_socket};
 use crate::common::{
     IP, NFT, TestLab, eventually, require_labs, require_programs, run, wait_for_problem, within,
 };
@@ -106,6 +106,27 @@ fn a_routed_client_pings_the_pods_of_other_nodes_unless_a_policy_denies_it() {
     eventually("the policy denies the client", || !answers(56));
     allow("203.0.113.0/24");
     eventually("the policy allows the client", || answers(56) && answers(4000));
+    lab.finish();
+}
+
+#[test]
+fn a_datagram_that_a_node_fragments_further_passes_a_policy() {
+    let lab = cluster("refragmented", "");
+    route_through_n1(&lab);
+    serve(&lab, "n2-p1", 9000);
+    let policy = "{apiVersion: networking.k8s.io/v1, kind: NetworkPolicy, metadata: {name: p, namespace: lab}, \
+                  spec: {podSelector: {}, ingress: [{ports: [{port: 9000, protocol: UDP}]}]}}";
+    fs::write(lab.manifests().join("policy.yaml"), policy).unwrap();
+
+    let world = lab.namespace(WORLD).unwrap();
+    let socket = udp_socket(&world, SocketAddr::new(remote_pod(&lab), 9000)).unwrap();
+    let is_closed = || !Ping::new(remote_pod(&lab)).run(&world).unwrap().is_ok();
+    eventually("the policy applies", || is_closed() && ask(&socket).is_ok());
+
+    // Only the last fragment of each fits the tunnel.
+    for _ in 0..50 {
+        ask_at_length(&socket, 3000).unwrap();
+    }
     lab.finish();
 }
 

@@ -17,7 +17,10 @@ struct __attribute__((aligned(8))) packet {
     __u32 packets;
     __u8 is_ipv6, traffic_class, has_ports, tcp_flags, is_bare_ack, shape;
     __u16 payload_len;     // After the transport header. A first fragment stands for its datagram.
-    __be16 echo_ports[2];  // The identifier of an echo, as the port of its requester.
+    union {
+        __be16 echo_ports[2];  // The identifier of an echo, as the port of its requester.
+        __u32 fragment_id;
+    };
 };
 
 // The result of a route lookup, which holds while the route map has that version.

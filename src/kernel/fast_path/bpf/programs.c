@@ -42,6 +42,7 @@ OUTLINE void forward(skb_t *skb, __u32 at, struct packet *p, const struct decisi
     }
     struct positions *positions = element(&meter_1, RECORDS + INDEX_ROWS);
     if (positions && p->shape <= FIRST_FRAGMENT) meter(positions, p, d);
+    if (p->shape == FIRST_FRAGMENT) note_first_fragment(skb, p);
     struct usage *usage;
     if (d->flow && (usage = element(&usage_1, d->flow->slot))) {
         __sync_fetch_and_add(&usage->packets, p->packets);

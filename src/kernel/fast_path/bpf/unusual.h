@@ -12,6 +12,12 @@ enum { ERROR_TYPES = 1 << 3 | 1 << 11 | 1 << 12, ERROR_TYPES_IPV6 = 0x1e };
 struct datagram { struct address source, destination; __u32 id, ifindex; };
 MAP(fragments_1, LRU_HASH, struct datagram, __u32, 4096, 0);
 
+// Lets the later fragments follow a first one that is being forwarded. If the switch gets that, it gets all.
+OUTLINE void note_first_fragment(const skb_t *skb, const struct packet *p) {
+    struct datagram key = { p->tuple.source, p->tuple.destination, p->fragment_id, skb->ifindex };
+    bpf_map_update_elem(&fragments_1, &key, p->tuple.ports, BPF_ANY);
+}
+
 // Gives a UDP fragment the ports of its datagram. The first fragment has to arrive first.
 OUTLINE int read_fragment(skb_t *skb, __u32 at, struct packet *p) {
     struct datagram key = { p->tuple.source, p->tuple.destination, p->v4.id, skb->ifindex };
@@ -25,15 +31,19 @@ OUTLINE int read_fragment(skb_t *skb, __u32 at, struct packet *p) {
     }
     if (protocol != UDP) return 0;
     p->shape = is_later ? LATER_FRAGMENT : FIRST_FRAGMENT;
-    if (!is_later) {
-        struct udphdr udp;
+    if (is_later) {
+        const __u32 *ports = bpf_map_lookup_elem(&fragments_1, &key);
+        if (!ports) return 0;
+        copy(p->tuple.ports, ports, 4);
+    } else {
+        // An earlier datagram may have had this ID.
+        bpf_map_delete_elem(&fragments_1, &key);
+        struct udphdr udp __attribute__((aligned(4)));
         if (bpf_skb_load_bytes(skb, at + transport_offset(p), &udp, sizeof udp) || be16(udp.len) < sizeof udp) return 0;
+        copy(p->tuple.ports, &udp, 4);
         p->payload_len = be16(udp.len) - sizeof udp;
-        if (bpf_map_update_elem(&fragments_1, &key, &udp, BPF_ANY)) return 0;
+        p->fragment_id = key.id;
     }
-    const __u32 *ports = bpf_map_lookup_elem(&fragments_1, &key);
-    if (!ports) return 0;
-    copy(p->tuple.ports, ports, 4);
     p->tuple.protocol = UDP;
     return p->has_ports = 1;
 }
