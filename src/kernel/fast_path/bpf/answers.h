@@ -75,7 +75,8 @@ INLINE int do_verdicts_hold(const struct shared *s) {
 }
 
 // Whether an end has no rules for its role in a connection. `key` is scratch space.
-INLINE int is_free(struct verdict_key *key, const struct route *route, const struct address *address, enum form role) {
+INLINE int is_free(struct verdict_key *key, const struct route *route, const struct address *address,
+                   enum later_form role) {
     if (!(route->flags & GATED)) return 1;
     key->question.subject = *address;
     key->question.form = role;

@@ -213,6 +213,9 @@ enum form {
     MASQUERADED = 4,
     TRANSLATED_FOR_PEER = 8,
     UNGUARDED = 16,  // `subject` is a pod of another node that accepts every client on every port.
+};
+// Release 0.1.2 removes the verdicts that have one of these.
+enum later_form {
     FREE_CLIENT = 32,  // `subject` is a local pod that may connect to anything.
     FREE_SERVER = 64,  // `subject` is a local pod that anything may connect to.
 };
