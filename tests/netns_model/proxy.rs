@@ -28,7 +28,7 @@ impl Testbed {
         fs::create_dir_all(self.proxy_dir().join("manifests"))?;
         match event {
             ProxyEvent::Protect => self.write_for_proxy(POLICY_FILE, POLICY)?,
-            ProxyEvent::Unprotect => self.write_for_proxy(POLICY_FILE, "")?,
+            ProxyEvent::Unprotect => self.write_for_proxy(POLICY_FILE, "# Removed.\n")?,
             ProxyEvent::Invalidate => {
                 self.write_for_proxy(POLICY_FILE, POLICY.trim_end_matches('}'))?;
             }

@@ -29,7 +29,11 @@ fn failing_endpoint_is_ejected_and_policy_applies() {
         "POST / HTTP/1.1\r\nHost: a.test\r\nConnection: close\r\nContent-Length: 2\r\n\r\nhi";
     let responses: Vec<_> = (0..20).map(|_| site.send(post)).collect();
     assert!(responses.iter().all(|(status, _)| *status == 200), "{responses:?}");
-    assert_eq!(route()["ejected"].as_array().unwrap().len(), 1);
+    // Each request draws its endpoint, so twenty may include too few for the third.
+    eventually("the third endpoint is ejected", || {
+        assert_eq!(site.send(post).0, 200);
+        route()["ejected"].as_array().unwrap().len() == 1
+    });
     for pod in &pods[..2] {
         let (_, response) = responses.iter().find(|(_, text)| text.contains(pod)).unwrap();
         let cookie = format!(
