@@ -119,7 +119,13 @@ impl Testbed {
             config["args"] = json!({"cni": {"labels": [{"key": "app", "value": app_name(app)}]}});
         }
 
-        let result: Value = serde_json::from_str(&self.call_plugin("ADD", pod, config)?)?;
+        // Only the code 11 asks a runtime to try again (CNI specification, "Error").
+        let output = retry(|| match self.call_plugin("ADD", pod, config.clone()) {
+            Err(error) if error.to_string().contains(r#""code":11,"#) => Err(error),
+            result => Ok(result),
+        })??;
+
+        let result: Value = serde_json::from_str(&output)?;
         let ips = result["ips"].as_array().context("the CNI result has no addresses")?;
         ips.iter()
             .map(|ip| Ok(serde_json::from_value::<IpNetwork>(ip["address"].clone())?.ip()))
