@@ -8,6 +8,9 @@
 //! A node keeps an address until its successor has claimed it: a returning node counts as silent
 //! until it replies. A returning node probes the link first. It announces an unclaimed address
 //! immediately, and takes over a claimed one only after its startup period.
+//!
+//! A node that was only cut off does not know that another has stood in for it. The stand-in therefore
+//! claims the address once more, to that node alone, which then announces it to the link.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -63,8 +66,7 @@ const CLAIMS: [Duration; 5] = [
 /// Maximum number of repeated announcements per tick, which leaves time to answer probes.
 const REPEATS_MAX: usize = 64;
 
-/// Delay before re-announcing an address that another host claims, and the minimum time since the
-/// last announcement.
+/// Delay before re-announcing an address that another host claims.
 const CONTESTED: Duration = Duration::from_secs(1);
 
 /// The addresses to announce and their candidate nodes.
@@ -134,7 +136,6 @@ struct Guard {
     not_before: Instant,
     /// Times of the pending announcements.
     claims: Vec<Instant>,
-    last_claim: Option<Instant>,
     next_ask: Instant,
     /// The holder when the indexes were last updated.
     indexed: Option<NodeId>,
@@ -273,7 +274,11 @@ impl Core {
                 if let Some(guard) = self.guards.get_mut(&address)
                     && mac != self.speaker.mac
                 {
+                    let was_held = guard.is_held_by(self.me);
                     guard.handle_claim(claimant, self.me, now);
+                    if was_held && !guard.is_held_by(self.me) {
+                        out.extend(frames::answer(&self.speaker, address, (mac, address)));
+                    }
                     if now < self.learns_until && !guard.is_mine {
                         guard.not_before = self.learns_until.min(now + DEFER);
                     }
@@ -339,7 +344,6 @@ impl Core {
             let due = guard.claims.partition_point(|due| *due <= now);
             if due > 0 && (!was_mine || repeats.next().is_some()) {
                 guard.claims.drain(..due);
-                guard.last_claim = Some(now);
                 out.extend(frames::claim(&self.speaker, *address));
             }
             if guard.claims.is_empty() {
@@ -408,7 +412,6 @@ impl Guard {
             is_mine: false,
             not_before: now,
             claims: Vec::new(),
-            last_claim: None,
             next_ask: now,
             indexed: None,
         }
@@ -429,6 +432,11 @@ impl Guard {
 
     fn holder(&self) -> Option<NodeId> {
         self.rank.iter().copied().find(|id| !self.silent.contains(id))
+    }
+
+    /// Whether this node has the address and is not about to give it up.
+    fn is_held_by(&self, me: NodeId) -> bool {
+        self.is_mine && self.holder() == Some(me)
     }
 
     /// Whether to probe the whole link for a current holder now, before claiming the address.
@@ -457,8 +465,7 @@ impl Guard {
                 self.silent.extend(self.rank.iter().take(theirs).copied());
             }
         }
-        let recently = self.last_claim.is_some_and(|last| now < last + CONTESTED);
-        if self.is_mine && self.holder() == Some(me) && self.claims.is_empty() && !recently {
+        if self.is_held_by(me) && self.claims.is_empty() {
             self.claims.push(now + CONTESTED);
         }
     }

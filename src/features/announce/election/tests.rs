@@ -117,7 +117,7 @@ impl Link {
                 return;
             }
             let message = frames::read(&frame).unwrap();
-            if frame[..6] == [0xff; 6] && matches!(message, Message::Claim { .. }) {
+            if frame[0] & 1 == 1 && matches!(message, Message::Claim { .. }) {
                 self.claims.push((from, self.now - self.start));
             }
             // The kernel replies for a node's own address even if its daemon is dead.
@@ -131,7 +131,8 @@ impl Link {
                 core.handle_frame(&reply, self.now, &mut Vec::new());
             }
             for to in self.nodes.keys().copied().collect::<Vec<_>>() {
-                if to == from || self.dead.contains(&to) || self.cut == Some(to) {
+                let is_addressed = frame[0] & 1 == 1 || frame[..6] == [2, 0, 0, 0, 0, to];
+                if to == from || !is_addressed || self.dead.contains(&to) || self.cut == Some(to) {
                     continue;
                 }
                 let mut out = Vec::new();
@@ -265,6 +266,25 @@ fn returning_node_takes_over_without_gap() {
         assert!(!link.holders().is_empty(), "at {:?}", link.now - link.start);
     }
     assert_eq!(link.holders(), [first]);
+}
+
+#[test]
+fn a_holder_that_was_cut_off_announces_the_address_again() {
+    for address in [VIP, "2001:db8::f0"] {
+        let mut link = Link::with_addresses(3, vec![ip(address)]);
+        link.run(Duration::from_secs(12));
+        let [holder] = link.holders()[..] else { panic!("one node announces") };
+        let last_announcer = |link: &Link| link.claims.last().unwrap().0;
+
+        link.cut = Some(holder);
+        link.run(Duration::from_secs(6));
+        assert_ne!(last_announcer(&link), holder);
+
+        link.cut = None;
+        link.run(SILENT_PROBE_INTERVAL + CONTESTED + 2 * TICK);
+        assert_eq!(link.holders(), [holder]);
+        assert_eq!(last_announcer(&link), holder, "routers still send to the stand-in");
+    }
 }
 
 #[test]
