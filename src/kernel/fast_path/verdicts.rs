@@ -197,9 +197,13 @@ impl Verdicts {
     }
 
     fn read(&mut self) -> Result<()> {
-        (self.learned, self.unguarded, self.free) = Default::default();
+        self.learned.clear();
+        self.unguarded.clear();
+        self.free.clear();
+
         for key in self.map.keys() {
-            let (question, len) = key.map(|key| (key.data(), key.prefix_len()))?;
+            let key = key?;
+            let question = key.data();
             if question.form == form::UNGUARDED {
                 self.unguarded.insert(abi::ip(question.subject));
             } else if [form::FREE_CLIENT, form::FREE_SERVER].contains(&question.form) {
@@ -207,7 +211,7 @@ impl Verdicts {
             } else {
                 self.learned.entry(question.subject).or_default().push_back((
                     question,
-                    len,
+                    key.prefix_len(),
                     Basis::INHERITED,
                 ));
             }

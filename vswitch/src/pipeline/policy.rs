@@ -201,7 +201,7 @@ impl<'t> Stage<'t> {
         let Some(tuple) = Tuple::of(ip).or_else(|| Tuple::of_portless(frame.data(), ip)) else {
             return hit.is_some();
         };
-        let opens = flows::opens(tuple.protocol, flows::mark(frame, ip)) || is_echo_request(ip);
+        let opens = flows::opens(tuple.protocol, flows::mark(frame, ip)) || ip.is_echo_request();
         let found = self.flows.find(&tuple, self.now);
         !opens && found.is_some_and(|hit| hit.direction == FlowDirection::Reply)
     }
@@ -238,7 +238,7 @@ impl<'t> Stage<'t> {
             };
             return admitted.inspect(|()| self.note_fragment(packet, tuple));
         }
-        if let Some(hit) = packet.hit.filter(|_| echo(ip).is_none()) {
+        if let Some(hit) = packet.hit.filter(|_| ip.echo().is_none()) {
             return self.admit_error(packet, hit);
         }
         self.admit_portless(packet)
@@ -259,7 +259,7 @@ impl<'t> Stage<'t> {
     /// Checks a packet of a tracked flow. `tuple` is the packet's own tuple.
     fn check_tracked(&self, packet: &Packet<'_>, hit: &Hit, tuple: &Tuple) -> Result<(), Reason> {
         let mark = flows::mark(packet.frame, packet.ip);
-        let opens = flows::opens(tuple.protocol, mark) || is_echo_request(packet.ip);
+        let opens = flows::opens(tuple.protocol, mark) || packet.ip.is_echo_request();
         if opens && hit.direction == FlowDirection::Reply {
             let ends = Ends {
                 from: tuple.source.0,
@@ -376,7 +376,7 @@ impl<'t> Stage<'t> {
         let admitted = match tuple {
             Some(tuple) => match self.flows.find(&tuple, self.now) {
                 Some(hit) => self.check_tracked(packet, &hit, &tuple),
-                None if is_echo_reply(ip) => {
+                None if ip.echo() == Some(icmp::Echo::Reply) => {
                     self.evaluate(&Ends::of(&tuple), packet.frame.packets())
                 }
                 None => self.begin(packet, &tuple),
@@ -577,24 +577,6 @@ impl Ends {
             Some(protocol) => Traffic::Port { protocol, port: self.port },
             None => Traffic::Portless,
         }
-    }
-}
-
-pub(super) fn is_echo_request(ip: &Ip) -> bool {
-    echo(ip) == Some(icmp::Echo::Request)
-}
-
-fn is_echo_reply(ip: &Ip) -> bool {
-    echo(ip) == Some(icmp::Echo::Reply)
-}
-
-fn echo(ip: &Ip) -> Option<icmp::Echo> {
-    match ip.transport {
-        Transport::Icmp { kind, .. } => icmp::echo(ip.source.is_ipv4(), kind),
-        Transport::Tcp { .. }
-        | Transport::Udp { .. }
-        | Transport::Sctp { .. }
-        | Transport::Other => None,
     }
 }
 

@@ -176,6 +176,18 @@ pub struct Ip {
     pub transport: Transport,
 }
 
+impl Ip {
+    /// Returns the kind of echo message, if the packet is one.
+    pub(crate) fn echo(&self) -> Option<icmp::Echo> {
+        let Transport::Icmp { kind, .. } = self.transport else { return None };
+        icmp::echo(self.source.is_ipv4(), kind)
+    }
+
+    pub(crate) fn is_echo_request(&self) -> bool {
+        self.echo() == Some(icmp::Echo::Request)
+    }
+}
+
 /// Whether a packet is a fragment.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Fragment {

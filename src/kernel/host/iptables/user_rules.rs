@@ -1,4 +1,4 @@
-//! The operator's rules in the chain `DOCKER-USER`, and in the chains that it calls.
+//! The operator's forwarding rules in iptables: `DOCKER-USER` with the chains that it calls, and `FORWARD`.
 
 use std::io;
 

@@ -9,7 +9,7 @@ use crate::frame::Frame;
 use crate::pipeline::nat::Quoted;
 use crate::service::{Decision, Target, decide};
 use crate::verdict::Reason;
-use crate::wire::{Ip, Transport, icmp};
+use crate::wire::Ip;
 
 impl Stage<'_> {
     /// Routes an ICMP error like a reply to the packet that it quotes.
@@ -64,11 +64,9 @@ impl Stage<'_> {
         let has_nat = match found {
             Some(hit) => !hit.is_plain(),
             None => {
-                let is_request = matches!(ip.transport, Transport::Icmp { kind, .. }
-                    if icmp::echo(ip.source.is_ipv4(), kind) == Some(icmp::Echo::Request));
                 let decision =
                     decide(self.tables, self.class(ip.source), ip.source, target_of(&tuple));
-                is_request && matches!(decision, Decision::HandOn)
+                ip.is_echo_request() && matches!(decision, Decision::HandOn)
             }
         };
         if has_nat { self.serve_tuple(frame, ip, tuple, found) } else { self.decide_portless(ip) }

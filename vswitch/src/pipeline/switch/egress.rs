@@ -13,7 +13,6 @@ use crate::flows::{self, Direction, FlowTable, Ticks, Tuple};
 use crate::frame::Frame;
 use crate::pipeline::icmp_error::Error;
 use crate::pipeline::nat;
-use crate::pipeline::policy::is_echo_request;
 use crate::pipeline::service::{Translated, fragment_key};
 use crate::port::PortIx;
 use crate::tables::{EgressPath, Gate, Route, Tables};
@@ -99,7 +98,7 @@ impl Packet<'_> {
             Some(quoted.tuple.inverse()).filter(|tuple| tuple.destination.0 == ip.destination)
         } else {
             let opens = |tuple: &Tuple| {
-                flows::opens(tuple.protocol, flows::mark(frame, ip)) || is_echo_request(ip)
+                flows::opens(tuple.protocol, flows::mark(frame, ip)) || ip.is_echo_request()
             };
             Tuple::of(ip).or_else(|| Tuple::of_portless(frame.data(), ip)).filter(|t| !opens(t))
         };

@@ -88,10 +88,14 @@ impl Switch {
         sender: Sender<'_>,
     ) -> Verdict {
         match ip.transport {
-            Transport::Icmp { .. } if is_echo_request(ip) => match write_echo_reply(frame, ip) {
-                Ok(()) => Verdict::Answered,
-                Err(reason) => Verdict::Drop(reason),
-            },
+            Transport::Icmp { code: 0, .. }
+                if ip.is_echo_request() && ip.fragment == Fragment::Whole =>
+            {
+                match write_echo_reply(frame, ip) {
+                    Ok(()) => Verdict::Answered,
+                    Err(reason) => Verdict::Drop(reason),
+                }
+            }
             Transport::Tcp { .. } | Transport::Udp { .. } => {
                 if let Sender::Port(asker) = sender
                     && dhcp::is_question(asker, ip)
@@ -222,12 +226,6 @@ fn error_ends(tables: &Tables, egress: Egress, sender: IpAddr) -> Option<Ends> {
     })
 }
 
-fn is_echo_request(ip: &Ip) -> bool {
-    let request = if ip.source.is_ipv4() { V4_ECHO_REQUEST } else { V6_ECHO_REQUEST };
-    ip.fragment == Fragment::Whole
-        && matches!(ip.transport, Transport::Icmp { kind, code: 0 } if kind == request)
-}
-
 /// Turns an echo request into its reply in place (RFC 792 p. 14, RFC 4443 §4.2).
 fn write_echo_reply(frame: &mut Frame, ip: &Ip) -> Result<(), Reason> {
     checksum::complete(frame)?;
@@ -261,12 +259,10 @@ fn write_echo_reply(frame: &mut Frame, ip: &Ip) -> Result<(), Reason> {
 }
 
 // RFC 792.
-const V4_ECHO_REQUEST: u8 = 8;
 
 const V4_ECHO_REPLY: u8 = 0;
 
 // RFC 4443 §4.
-const V6_ECHO_REQUEST: u8 = 128;
 
 const V6_ECHO_REPLY: u8 = 129;
 

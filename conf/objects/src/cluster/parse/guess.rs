@@ -102,7 +102,7 @@ pub(super) fn policy(node: &Node) -> Option<ObjectKind> {
 
 /// Finds the policies and Namespaces in a document that is not valid YAML and starts on `line`. A policy is
 /// returned with its name and namespace, and with a `spec` that is invalid as a whole.
-pub(super) fn policies_in_text(text: &str, line: usize) -> Vec<(ObjectKind, Node)> {
+pub(super) fn protections_in_text(text: &str, line: usize) -> Vec<(ObjectKind, Node)> {
     // UTF-16 without a byte order mark has a NUL beside each character.
     let text = text.replace('\0', "");
     let has_policy = text.to_ascii_lowercase().contains("networkpolicy");

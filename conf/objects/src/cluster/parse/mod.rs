@@ -258,8 +258,8 @@ fn parse_documents(text: &str, mut parser: Parser) -> Parser {
             Err(error) => {
                 let reason = format!("invalid YAML: {}", shorten(&error.reason));
                 parser.egress.extend(egress::in_invalid_text(document.text, document.line));
-                let policies = guess::policies_in_text(document.text, document.line);
-                let closed = policies.iter().map(|(kind, node)| (*kind, node));
+                let protections = guess::protections_in_text(document.text, document.line);
+                let closed = protections.iter().map(|(kind, node)| (*kind, node));
                 parser.refuse_with(&Title::default(), error.line, "", &reason, closed);
             }
         }
