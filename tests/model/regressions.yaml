@@ -506,3 +506,28 @@ damaged-egress-file-exposes-node-address:
   - Daemon: [2, {LoseFile: Egress}]
   - Wait: 1
   - Diagnose
+
+new-pod-reaches-new-address-of-holder:
+  cluster: {nodes: 2, features: [RequireEncryption, Egress], focus: FloatingAddress}
+  setup:
+  - AddPod: {name: 1, node: 1, app: Db}
+  - AddPod: {name: 3, node: 2, app: Db}
+  - AddPod: {name: 4, node: 1, app: Web}
+  - SetBackend: [1, {Pods: Db}]
+  - SetBackend: [2, {Pods: Web}]
+  - SetEgress: {app: Db, holder: null}
+  steps:
+  - SetPolicy: [Admin, {subject: Db, direction: Egress, action: Deny, peer: Nodes, protocol: Udp}]
+  - Settle
+  - MoveAddress: 1
+  - AddPod: {name: 6, node: 2, app: Db}
+
+new-address-of-former-holder:
+  cluster: {nodes: 2, features: [RequireEncryption, Egress], focus: FloatingAddress}
+  setup:
+  - AddPod: {name: 3, node: 2, app: Db}
+  - SetEgress: {app: Db, holder: 1}
+  - SetPolicy: [Admin, {subject: Db, direction: Egress, action: Deny, peer: Nodes, protocol: Udp}]
+  steps:
+  - Delete: Egress
+  - MoveAddress: 1

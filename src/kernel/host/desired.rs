@@ -12,8 +12,8 @@ use super::iptables::AcceptRules;
 use super::nft::{HostRules, Ruleset, family};
 use super::steering::{self, SteeringRules};
 use super::{
-    detour, firewall_drops, invalid_packets, leaving, link_local, local_sockets, nat, new_bridges,
-    plaintext_guard, source_validation, tunnel_guard,
+    detour, firewall_drops, invalid_packets, leaving, link_local, local_sockets, nat,
+    new_addresses, new_bridges, plaintext_guard, source_validation, tunnel_guard,
 };
 
 /// The [planned state](plan::outputs::host::HostState) that has been applied so far, with the parts that
@@ -134,6 +134,7 @@ pub(super) fn script(
     let replies = replies.unwrap_or_default();
     let invalid = invalid_packets::rules(&host);
     let leaving = table.host.as_ref().map(leaving::rules).unwrap_or_default();
+    let new_addresses = table.host.as_ref().map(new_addresses::rules).unwrap_or_default();
     let bridges = table.host.as_ref().and_then(|host| host.bridge_guard.as_ref());
     let bridges =
         bridges.map(|guard| new_bridges::rules(guard, host.interface)).unwrap_or_default();
@@ -158,18 +159,12 @@ pub(super) fn script(
     let egress = String::from_iter(table.host.iter().map(|host| {
         egress::script(
             egress,
-            &Surroundings {
-                table: name,
-                interface: &host.interface,
-                ranges: &host.ranges,
-                subnets: &host.subnets,
-                announced: host.announced.as_ref(),
-            },
+            &Surroundings { table: name, interface: &host.interface, ranges: &host.ranges },
         )
     }));
     format!(
         "{script}table inet {name} {{\n\
-         {sockets}{checks}{plaintext}{nat}{unpublished}{linked}{tag}}}\n{replies}{restoration}{endpoints}{exempt}{egress}"
+         {sockets}{checks}{plaintext}{nat}{unpublished}{linked}{new_addresses}{tag}}}\n{replies}{restoration}{endpoints}{exempt}{egress}"
     )
 }
 

@@ -11,7 +11,7 @@ use std::net::IpAddr;
 use ipnetwork::IpNetwork;
 use plan::paths::egress::{EgressRules, Rule};
 
-use super::firewall_drops::{BEFORE_COUNTERS, FORWARD_CHECKS};
+use super::firewall_drops::FORWARD_CHECKS;
 use super::leaving::{FOREIGN_SOURCES, LEAVING};
 use super::nft::{family, list};
 
@@ -28,10 +28,6 @@ pub(super) struct Surroundings<'a> {
     pub(super) interface: &'a str,
     /// The cluster's pod ranges.
     pub(super) ranges: &'a [IpNetwork],
-    /// The node's own subnets.
-    pub(super) subnets: &'a [IpNetwork],
-    /// The host's addresses that the selected pods of other nodes may reach, unless that is all of them.
-    pub(super) announced: Option<&'a BTreeSet<IpAddr>>,
 }
 
 fn family_of(rule: &Rule) -> &'static str {
@@ -79,7 +75,6 @@ pub(super) fn script(egress: &EgressRules, host: &Surroundings<'_>) -> String {
             "{ip} saddr @egress_pods_{ip} oifname != \"{interface}\" goto egress_source_{ip}\n"
         );
     }
-    body += &input_chain(host);
     format!(
         "table inet {table} {{\n{body}chain egress_check {{\n{check}goto {FOREIGN_SOURCES}\n}}\n\
          chain egress_replies {{\n{replies}}}\n\
@@ -87,27 +82,6 @@ pub(super) fn script(egress: &EgressRules, host: &Surroundings<'_>) -> String {
          insert rule inet {table} {FORWARD_CHECKS} ct direction reply ct status snat jump egress_replies\n\
          insert rule inet {table} {LEAVING} goto egress_check\n{}",
         fill(egress, table, None)
-    )
-}
-
-/// Returns the chain that keeps relayed packets from the host's new addresses.
-fn input_chain(host: &Surroundings<'_>) -> String {
-    let Some(announced) = host.announced else { return String::new() };
-
-    let mut rules =
-        format!("iifname != \"{}\" accept\nct direction reply accept\n", host.interface);
-    for subnet in host.subnets {
-        rules += &format!("{} saddr {subnet} accept\n", family(subnet));
-    }
-    for (ip, _) in FAMILIES {
-        let own = list(announced.iter().filter(|own| family(&(**own).into()) == ip));
-        if !own.is_empty() {
-            rules += &format!("{ip} daddr {{ {own} }} accept\n");
-        }
-        rules += &format!("{ip} saddr @egress_pods_{ip} counter drop\n");
-    }
-    format!(
-        "chain egress_input {{\ntype filter hook input priority {BEFORE_COUNTERS}; policy accept;\n{rules}}}\n"
     )
 }
 

@@ -36,6 +36,7 @@ mod names;
 mod nat;
 mod neighbor_guard;
 mod netlink;
+mod new_addresses;
 mod new_bridges;
 pub mod nft;
 mod owner_rules;

@@ -125,7 +125,7 @@ pub struct TableHost {
     pub detour: Detour,
     /// The host's addresses that every pod may reach. Their packets must not follow one to another machine.
     pub own_addresses: BTreeSet<IpAddr>,
-    /// The only ones that the pods of other nodes may reach through an egress address, if a policy names nodes.
+    /// The only ones that the pods of other nodes may reach, if an egress address exists and a policy names nodes.
     /// Their own nodes would take a newer one for an external address.
     pub announced: Option<BTreeSet<IpAddr>>,
     /// The interfaces of the [`NeighborGuard`].
@@ -197,8 +197,8 @@ impl HostState {
         let neighbor_guard = NeighborGuard::plan(draft, addresses, egress);
         let guarded_links = neighbor_guard.links.clone();
         state.neighbor_guard = is_synced.then_some(neighbor_guard);
-        let is_misleading =
-            !egress.addresses.is_empty() && draft.compiled.policy_tables().names_nodes();
+        let may_relay = !egress.addresses.is_empty() || news.has_lost_egress_address();
+        let is_misleading = may_relay && draft.compiled.policy_tables().names_nodes();
         let announced = is_misleading.then(|| {
             let of_interface = interface.gateways.iter().chain(&interface.dns).copied();
             news.announced(draft).into_iter().chain(of_interface).collect()

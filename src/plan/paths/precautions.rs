@@ -22,6 +22,7 @@ const ALL_NAMESPACES: &str = "*";
 #[derive(Debug, Default)]
 pub(crate) struct News {
     addresses: Recent<IpAddr>,
+    egress_addresses: Recent<IpAddr>,
     frontends: Recent<Exposed>,
     /// The table that has these frontends.
     services: Option<Arc<ServiceTable>>,
@@ -68,9 +69,13 @@ impl News {
         let is_same = |before: &Arc<ServiceTable>| Arc::ptr_eq(before, &compiled.services);
         let has_changed = is_needed && !previous.services.as_ref().is_some_and(is_same);
         let frontends = has_changed.then(|| compiled.service_tables.exposed().collect());
+        let egress = draft.state.egress_addresses().iter().flat_map(|object| &object.addresses);
 
         Self {
             addresses: previous.addresses.next(Some(draft.host.addresses.clone()), draft.now),
+            egress_addresses: previous
+                .egress_addresses
+                .next(Some(egress.copied().collect()), draft.now),
             frontends: if is_needed {
                 previous.frontends.next(frontends, draft.now)
             } else {
@@ -91,6 +96,11 @@ impl News {
             };
         }
         draft.requires_encryption().then_some(new)
+    }
+
+    /// Whether other nodes may still use an egress address that has been deleted.
+    pub(crate) fn has_lost_egress_address(&self) -> bool {
+        !self.egress_addresses.removed.is_empty()
     }
 
     /// Returns the host's addresses that the other nodes' policies do not mistake for external ones.

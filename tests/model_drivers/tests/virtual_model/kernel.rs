@@ -155,14 +155,14 @@ impl Kernel {
         (!covers(&table.ranges, from)).then_some(packet)
     }
 
-    /// Whether another node's pod with an egress address sends to an address that may not be announced.
+    /// Whether another node's pod sends to an address that may not be announced.
     fn is_for_new_address(&self, packet: &Packet) -> bool {
         let Some(table) = &self.table else { return false };
         let from = packet.from.ip();
 
         table.announced.as_ref().is_some_and(|announced| !announced.contains(&packet.to.ip()))
             && !covers(&table.subnets, from)
-            && self.egress.pods().any(|pod| pod == from)
+            && covers(&table.ranges, from)
     }
 
     fn is_local(&self, address: IpAddr) -> bool {

@@ -259,11 +259,9 @@ fn write_echo_reply(frame: &mut Frame, ip: &Ip) -> Result<(), Reason> {
 }
 
 // RFC 792.
-
 const V4_ECHO_REPLY: u8 = 0;
 
 // RFC 4443 §4.
-
 const V6_ECHO_REPLY: u8 = 129;
 
 const REPLY_TTL: u8 = 64;
