@@ -158,6 +158,22 @@ fn a_cluster_ip_may_have_the_port_of_gossip() {
 }
 
 #[test]
+fn a_node_reuses_a_udp_source_port_from_another_of_its_addresses() {
+    let lab = cluster("reused-port", "");
+    serve(&lab, "n2-p1", 9000);
+    let node = lab.namespace("n1").unwrap();
+    let server = SocketAddr::new(remote_pod(&lab), 9000);
+
+    for source in ["192.168.77.1:20000", "0.0.0.0:20000"] {
+        let socket = node.run(|| UdpSocket::bind(source)).unwrap().unwrap();
+        socket.connect(server).unwrap();
+        let answer = within(PATIENCE, || ask(&socket));
+        assert_eq!(answer.seen, socket.local_addr().unwrap().ip());
+    }
+    lab.finish();
+}
+
+#[test]
 fn an_empty_echo_request_is_answered_from_another_node() {
     let lab = cluster("empty-echo", "");
     let open = || Socket::new(Domain::IPV4, Type::RAW, Some(Protocol::ICMPV4));

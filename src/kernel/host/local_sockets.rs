@@ -7,7 +7,8 @@
 //! **UDP replies.** The kernel gives the reply of a wildcard UDP socket the source address of the
 //! route, which for pods is the gateway address. A pod that sent to another address of the node
 //! discards such a reply. A map records the address that each client used and restores it. A request
-//! only prolongs an entry, so a reply deletes one whose address the host has lost.
+//! only prolongs an entry, so a reply deletes one whose address the host has lost. The replies to the
+//! host's own requests make no entry, or its next request from that port would be taken for a reply.
 
 use std::fmt::Write as _;
 
@@ -64,6 +65,7 @@ pub(super) fn rules(host: &HostRules<'_>, udp_replies: bool) -> String {
         let _ = write!(
             input,
             "iifname \"{interface}\" {ip} daddr {gateway} update @udp_to_gateway{v} {{ {set_request} }}\n\
+             iifname \"{interface}\" meta l4proto udp {ip} daddr != {gateway} ct direction reply accept\n\
              iifname \"{interface}\" {ip} daddr != {gateway} update @udp_to_other{v} {{ {map_request} : {ip} daddr }}\n"
         );
         let _ = writeln!(
