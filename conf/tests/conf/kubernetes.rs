@@ -437,6 +437,36 @@ fn one_successful_request_ends_backoff_for_all_kinds() {
 }
 
 #[test]
+fn a_slow_reader_gets_all_kinds_in_one_update() {
+    let store = Store::new(1);
+    let objects = ["nodes", "services", "pods"].map(|plural| {
+        store.set(plural, &sent(&written(plural, 1, 1)));
+        written(plural, 1, 1)
+    });
+    let server = ApiServer::start(store.clone(), "127.0.0.1:0".parse().unwrap()).unwrap();
+    let folder = tempfile::tempdir().unwrap();
+
+    runtime().block_on(async {
+        let mut reader = Reader::start(&server, folder.path(), TIMING).await;
+
+        // A kind is watched after its list has been queued.
+        let deadline = Instant::now() + SETTLE_MAX;
+        while store.requests().iter().filter(|request| request.verb == "watch").count()
+            <= WATCHED.len()
+        {
+            assert!(Instant::now() < deadline, "{:?}", store.requests());
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+
+        reader.state.apply(reader.source.next_queued().await.changes);
+        assert_eq!(
+            format!("{:?}", reader.state),
+            format!("{:?}", of_directory(objects.into_iter()))
+        );
+    });
+}
+
+#[test]
 fn repeated_watch_expiry_does_not_flood_lists() {
     let timing = Timing { list_pause: Duration::from_secs(3600), ..TIMING };
     let runtime = runtime();

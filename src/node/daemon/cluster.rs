@@ -158,7 +158,7 @@ impl Cluster {
     /// Waits for the next update. Cancel-safe.
     pub async fn next(&mut self) -> Update {
         let Some(source) = &mut self.source else { return std::future::pending().await };
-        let update = source.next().await;
+        let update = source.next_queued().await;
         if !update.changes.is_empty() {
             self.memory.note_change();
             if let Some(journal) = &self.journal

@@ -86,16 +86,29 @@ impl Source {
     /// Waits for the next update. An empty update means that only the sync status changed. The
     /// caller must apply the update before it queries the sync status. Cancel-safe.
     pub async fn next(&mut self) -> Update {
-        match self.updates.recv().await {
-            Some(KindUpdate { ix, update, complete }) => {
-                if complete {
-                    self.objects.set_passed_on(ix);
-                }
-                update
-            }
+        self.combine(1).await
+    }
+
+    /// Like [`Source::next`], but combines all queued updates, so that a slow caller does not fall behind.
+    pub async fn next_queued(&mut self) -> Update {
+        self.combine(UPDATES_MAX).await
+    }
+
+    async fn combine(&mut self, limit: usize) -> Update {
+        let mut queued = Vec::new();
+        if self.updates.recv_many(&mut queued, limit).await == 0 {
             // The tasks only end when the source is dropped.
-            None => std::future::pending().await,
+            return std::future::pending().await;
         }
+
+        let mut changes = Vec::new();
+        for KindUpdate { ix, update, complete } in queued {
+            if complete {
+                self.objects.set_passed_on(ix);
+            }
+            changes.extend(update.changes);
+        }
+        Update { changes, files: 0 }
     }
 }
 
