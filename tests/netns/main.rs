@@ -16,6 +16,7 @@ mod cni_ports;
 mod conflict;
 mod connections;
 mod control_plane;
+mod differential;
 mod dns;
 mod domains;
 mod egress;

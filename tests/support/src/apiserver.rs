@@ -23,6 +23,8 @@ use tokio_rustls::TlsAcceptor;
 use tokio_rustls::rustls::ServerConfig;
 use tokio_rustls::server::TlsStream;
 
+const JSON: [(&str, &str); 1] = [("Content-Type", "application/json")];
+
 /// Fault probabilities.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Faults {
@@ -229,6 +231,14 @@ impl World {
         let version = self.version;
         self.history.push(Happened { version, plural: plural.to_owned(), what, object });
         self.changed.send_replace(version);
+    }
+
+    /// Returns an empty object with the type of a resource, which Go clients check. `suffix` extends its kind.
+    fn typed(&self, plural: &str, suffix: &str) -> Value {
+        let example = self.history.iter().find(|event| event.plural == plural);
+        let field = |name: &str| example.and_then(|event| event.object[name].as_str());
+        let kind = field("kind").unwrap_or("Unknown");
+        json!({"kind": format!("{kind}{suffix}"), "apiVersion": field("apiVersion").unwrap_or("v1")})
     }
 
     fn by_chance(&mut self, probability: f64) -> bool {
@@ -552,8 +562,9 @@ fn list(store: &Store, target: &Target, limit: Option<String>, from: Option<Stri
         meta["continue"] = format!("{number}-{end}").into();
         meta["remainingItemCount"] = (items.len() - end).into();
     }
-    let body =
-        json!({"kind": "List", "apiVersion": "v1", "metadata": meta, "items": items[offset..end]});
+    let mut body = world.typed(&target.plural, "List");
+    body["metadata"] = meta;
+    body["items"] = json!(items[offset..end]);
     let mut bytes = body.to_string().into_bytes();
     let probability = world.faults.cut;
     if world.by_chance(probability) {
@@ -561,7 +572,7 @@ fn list(store: &Store, target: &Target, limit: Option<String>, from: Option<Stri
         bytes.truncate(len);
         return broken(vec![bytes.into()]);
     }
-    bytes.into_response()
+    (JSON, bytes).into_response()
 }
 
 /// A response that is cut short by a connection error.
@@ -596,7 +607,7 @@ fn watch_kind(store: &Store, target: &Target, version: Option<String>) -> Respon
         let next: Option<Result<Bytes, std::io::Error>> = receive.recv().await;
         next.map(|next| (next, receive))
     });
-    Body::from_stream(stream).into_response()
+    (JSON, Body::from_stream(stream)).into_response()
 }
 
 /// How a watch proceeds.
@@ -644,11 +655,11 @@ async fn tell(
             more = changed.changed() => if more.is_err() { return },
             () = tokio::time::sleep(Duration::from_millis(200)) => {
                 // A real server sends these once a minute.
-                let mark = json!({"type": "BOOKMARK", "object": {
-                    "kind": "Bookmark", "apiVersion": "v1",
-                    "metadata": {"resourceVersion": version.to_string(), "creationTimestamp": null},
-                    "spec": {}, "status": {}
-                }});
+                let mut object = store.lock().typed(&plural, "");
+                object["metadata"] = json!({"resourceVersion": version.to_string(), "creationTimestamp": null});
+                object["spec"] = json!({});
+                object["status"] = json!({});
+                let mark = json!({"type": "BOOKMARK", "object": object});
                 if send.send(Ok((mark.to_string() + "\n").into())).await.is_err() {
                     return;
                 }

@@ -1,0 +1,156 @@
+//! The differences that `docs/limits.md` states.
+
+use std::io::ErrorKind;
+
+use weft::lab::Family;
+
+use super::exchange::{Action, Exchange, Frontend, Host, Target};
+use super::sockets::Event;
+
+/// What the two sides have seen of one exchange.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Comparison<'a> {
+    pub(super) exchange: &'a Exchange,
+    pub(super) linux: &'a [Event],
+    pub(super) weft: &'a [Event],
+}
+
+impl Comparison<'_> {
+    /// An event without a counterpart follows the end of the other side, which differs and has been judged.
+    pub(super) fn is_acceptable(&self) -> bool {
+        let exchange = self.exchange;
+        let mut pairs =
+            self.linux.iter().zip(self.weft).map(|(&linux, &weft)| Pair { exchange, linux, weft });
+        pairs
+            .all(|pair| pair.linux == pair.weft || LIMITS.iter().any(|limit| (limit.covers)(&pair)))
+    }
+}
+
+/// The events at the same step of an exchange.
+struct Pair<'a> {
+    exchange: &'a Exchange,
+    linux: Event,
+    weft: Event,
+}
+
+struct Limit {
+    /// How the manual begins to state it.
+    words: &'static str,
+    covers: fn(&Pair<'_>) -> bool,
+}
+
+const LIMITS: [Limit; 10] = [
+    Limit { words: "A server sees its real client", covers: keeps_the_client },
+    Limit {
+        words: "An endpoint on a node's own network sees",
+        covers: hides_the_client_from_a_host,
+    },
+    Limit { words: "Every Service has the pods' MTU", covers: has_the_mtu_of_pods },
+    Limit { words: "The switch counts as a router", covers: counts_other_hops },
+    Limit { words: "A node's datagram for a Service without endpoints", covers: refuses_by_icmp },
+    Limit { words: "Some exchanges work only under Weft", covers: works_without_nat },
+    Limit { words: "Fragments that arrive before the first one", covers: drops_early_fragments },
+    Limit { words: "Conntrack helpers do not apply to Services", covers: has_no_helpers },
+    Limit { words: "Path MTU discovery does not work from a node", covers: hides_the_path_mtu },
+    Limit { words: "A client may get no error when the TTL", covers: hides_an_expired_ttl },
+];
+
+const EXPIRED: Event = Event::Error(ErrorKind::HostUnreachable);
+
+fn keeps_the_client(pair: &Pair<'_>) -> bool {
+    let Exchange { client, target, .. } = *pair.exchange;
+    let is_masqueraded = matches!(pair.linux, Event::Client(Some(Host::Node1 | Host::Node2)));
+    let is_nearer = matches!(pair.weft, Event::Client(Some(seen)) if seen == client || Some(seen) == client.node());
+    let is_in_cluster = target.server().is_some_and(|server| server.node().is_some());
+    is_masqueraded && is_nearer && (is_in_cluster || pair.weft == Event::Client(client.node()))
+}
+
+fn hides_the_client_from_a_host(pair: &Pair<'_>) -> bool {
+    let is_host = |seen| pair.exchange.target.server() == Some(seen) && Host::NODES.contains(&seen);
+    pair.is_for_service()
+        && matches!(pair.linux, Event::Client(_))
+        && matches!(pair.weft, Event::Client(Some(seen)) if is_host(seen))
+}
+
+fn has_the_mtu_of_pods(pair: &Pair<'_>) -> bool {
+    pair.is_for_service() && pair.weft == Event::TooBig(1450)
+}
+
+fn counts_other_hops(pair: &Pair<'_>) -> bool {
+    let Exchange { client, target, action, .. } = *pair.exchange;
+    let is_local = Host::PODS.contains(&client)
+        && target == Target::Direct(Host::Pod)
+        && client.node() == Some(Host::Node1);
+    let events = [pair.linux, pair.weft];
+    matches!(action, Action::Ttl(_))
+        && (pair.is_for_service() || is_local)
+        && events.contains(&EXPIRED)
+        && !events.contains(&Event::Silence)
+}
+
+fn refuses_by_icmp(pair: &Pair<'_>) -> bool {
+    // A socket without a peer, as in TFTP, is told of no ICMP error.
+    let is_unconnected = pair.exchange.action == Action::Tftp;
+    let refusal =
+        if is_unconnected { Event::Silence } else { Event::Error(ErrorKind::ConnectionRefused) };
+    pair.linux == Event::Error(ErrorKind::PermissionDenied) && pair.weft == refusal
+}
+
+fn works_without_nat(pair: &Pair<'_>) -> bool {
+    let Exchange { target, family, action, .. } = *pair.exchange;
+    let is_large =
+        family == Family::V6 && action.is_large() && matches!(action, Action::Datagram { .. });
+    let has_answer = action == Action::Tftp && matches!(pair.weft, Event::FromAskedAddress(_));
+    pair.linux == Event::Silence && (has_answer || (is_large && reaches_an_endpoint(target)))
+}
+
+/// Whether the target is a NodePort whose traffic policy lets any client's packets in.
+fn reaches_an_endpoint(target: Target) -> bool {
+    let Target::Service(service, Frontend::NodePort(node)) = target else { return false };
+    !service.is_local || service.endpoint.and_then(Host::node) == Some(node)
+}
+
+fn drops_early_fragments(pair: &Pair<'_>) -> bool {
+    pair.exchange.action == Action::ReversedFragments
+        && pair.is_for_service()
+        && pair.weft == Event::Silence
+}
+
+fn has_no_helpers(pair: &Pair<'_>) -> bool {
+    let Exchange { client, target, source_port, .. } = *pair.exchange;
+    let is_handed_on = client.node().is_none() && target == Target::Direct(Host::RemotePod);
+    // An earlier flow to a Service may still have a fixed port.
+    let may_be_translated = pair.is_for_service() || is_handed_on || source_port != 0;
+
+    may_be_translated
+        && matches!(pair.linux, Event::FromAskedAddress(_))
+        && matches!(pair.weft, Event::FromAskedAddress(false) | Event::Silence)
+}
+
+fn hides_the_path_mtu(pair: &Pair<'_>) -> bool {
+    let Exchange { client, target, action, .. } = *pair.exchange;
+    let Target::Service(_, frontend) = target else { return false };
+    let is_steered = [Frontend::NodePort(client), Frontend::ExternalIp].contains(&frontend);
+    Host::NODES.contains(&client) && is_steered && action.is_large() && pair.weft == Event::Silence
+}
+
+fn hides_an_expired_ttl(pair: &Pair<'_>) -> bool {
+    let Exchange { target, action, .. } = *pair.exchange;
+    let is_steered =
+        matches!(target, Target::Service(_, Frontend::NodePort(_) | Frontend::ExternalIp));
+    matches!(action, Action::Ttl(_)) && is_steered && pair.weft == Event::Silence
+}
+
+impl Pair<'_> {
+    fn is_for_service(&self) -> bool {
+        matches!(self.exchange.target, Target::Service(..))
+    }
+}
+
+#[test]
+fn the_manual_states_each_difference() {
+    let manual = include_str!("../../../docs/limits.md");
+    for Limit { words, .. } in LIMITS {
+        assert!(manual.contains(words), "docs/limits.md lacks: {words}");
+    }
+}

@@ -1,0 +1,120 @@
+//! The same seeded traffic through Weft and through Linux with kube-proxy, compared by what sockets see.
+
+mod exchange;
+mod limits;
+mod linux;
+mod sockets;
+mod testbed;
+
+use std::env;
+use std::time::{Duration, Instant};
+
+use rand::SeedableRng as _;
+use rand::rngs::StdRng;
+use weft::lab::Family;
+
+use self::exchange::{Action, Ending, Exchange, Frontend, Host, SERVICES, Target};
+use self::limits::Comparison;
+use self::linux::{KUBE_PROXY, Reference};
+use self::sockets::{Event, perform};
+use self::testbed::Testbed;
+use crate::common::{IP, NFT, require_labs, require_programs, wait_until_healthy, within};
+
+const EXCHANGES_PER_SEED: usize = 250;
+
+/// How long silence has to last if it is an acceptable result.
+const BRIEF: Duration = Duration::from_millis(100);
+
+/// The same if it is not.
+const PATIENT: Duration = Duration::from_secs(2);
+
+const STARTUP: Duration = Duration::from_secs(60);
+
+/// Runs one seed, or consecutive ones from `WEFT_SEED` for `WEFT_SOAK_SECONDS`.
+#[test]
+fn sockets_see_what_they_see_under_kube_proxy() {
+    require_labs();
+    require_programs(&[IP, NFT, KUBE_PROXY]);
+    let number = |name| env::var(name).ok().map(|value| value.parse::<u64>().unwrap());
+    let first_seed = number("WEFT_SEED").unwrap_or(1);
+    let length = Duration::from_secs(number("WEFT_SOAK_SECONDS").unwrap_or(0));
+
+    let reference = Reference::start();
+    let weft = Testbed::with_weft();
+    wait_for_services(&reference.testbed);
+    wait_for_services(&weft);
+    wait_until_healthy(&weft.lab, STARTUP);
+
+    let started = Instant::now();
+    let mut differences = 0;
+    let mut history = Vec::new();
+    for seed in (first_seed..).take_while(|seed| *seed == first_seed || started.elapsed() < length)
+    {
+        let mut rng = StdRng::seed_from_u64(seed);
+        for _ in 0..EXCHANGES_PER_SEED {
+            let exchange = Exchange::draw(&mut rng);
+            if let Some(difference) = compare(&reference.testbed, &weft, &exchange) {
+                println!("seed {seed}: {difference}");
+                print_users_of_port(&exchange, &history);
+                differences += 1;
+            }
+            history.push(exchange);
+        }
+        println!("seed {seed} has ended after {:.0?}", started.elapsed());
+    }
+
+    assert_eq!(differences, 0, "fix each difference, or state it in docs/limits.md");
+    weft.lab.finish();
+}
+
+/// Prints the last exchanges with the same source port, whose flows may still exist.
+fn print_users_of_port(exchange: &Exchange, history: &[Exchange]) {
+    let shares_port = |earlier: &&Exchange| {
+        earlier.client == exchange.client
+            && earlier.source_port == exchange.source_port
+            && earlier.family == exchange.family
+    };
+    for earlier in history.iter().rev().filter(shares_port).take(16) {
+        println!("  after {earlier:?}");
+    }
+}
+
+fn wait_for_services(testbed: &Testbed) {
+    for node in Host::NODES {
+        for family in Family::ALL {
+            for service in &SERVICES[..2] {
+                let exchange = Exchange {
+                    client: Host::World,
+                    target: Target::Service(*service, Frontend::NodePort(node)),
+                    family,
+                    source_port: 0,
+                    action: Action::Stream { len: 8, ending: Ending::ClientCloses },
+                    salt: 0,
+                };
+                within(STARTUP, || match perform(testbed, &exchange, &|_| PATIENT)[..] {
+                    [.., Event::End] => Ok(()),
+                    ref events => Err(format!("{exchange:?}: {events:?}")),
+                });
+            }
+        }
+    }
+}
+
+/// Describes a difference that the manual does not state. Weft gets only one attempt.
+fn compare(reference: &Testbed, testbed: &Testbed, exchange: &Exchange) -> Option<String> {
+    let is_acceptable =
+        |linux: &[Event], weft: &[Event]| Comparison { exchange, linux, weft }.is_acceptable();
+
+    let mut linux = perform(reference, exchange, &|_| BRIEF);
+    let weft = perform(testbed, exchange, &|events| {
+        let with_silence = [events, &[Event::Silence]].concat();
+        if is_acceptable(&linux, &with_silence) { BRIEF } else { PATIENT }
+    });
+
+    // On a busy machine, Linux may only have been slow.
+    if !is_acceptable(&linux, &weft) && linux.contains(&Event::Silence) {
+        linux = perform(reference, exchange, &|_| PATIENT);
+    }
+    (!is_acceptable(&linux, &weft))
+        .then(|| format!("{exchange:?}\n  Linux: {linux:?}\n  Weft:  {weft:?}"))
+}
