@@ -69,6 +69,12 @@ pub fn public_address(site: Site, family: Family) -> IpAddr {
     if family == Family::V4 { on_underlay(number) } else { on_underlay_v6(number) }
 }
 
+/// Returns the IPv6 address that a node behind NAT has beside its private IPv4 address.
+fn private_v6(underlay: IpAddr) -> IpAddr {
+    let IpAddr::V4(underlay) = underlay else { return underlay };
+    Ipv6Addr::new(0xfd00, 1, 0, 0, 0, 0, 0, underlay.octets()[3].into()).into()
+}
+
 pub fn external(family: Family) -> IpAddr {
     match family {
         Family::V4 => Ipv4Addr::new(203, 0, 113, 10).into(),
@@ -114,6 +120,7 @@ impl Addresses {
             let mut others = vec![second_address(node), FLOATING, on_underlay_v6(node.0)];
             if let Some(site) = cluster.site_of(node) {
                 others.extend([Family::V4, Family::V6].map(|family| public_address(site, family)));
+                others.push(private_v6(underlay));
             }
             (node, NodeAddresses { underlay, subnets: Vec::new(), others })
         });
