@@ -191,11 +191,10 @@ impl Exchange {
             self.target,
             Target::Direct(Host::Node2) | Target::Service(_, Frontend::NodePort(Host::Node2))
         );
-        let has_route = match self.client {
-            // Only the first node knows the way back to the branch.
-            Host::Branch => !passes_second_node && self.target != Target::Direct(Host::World),
-            client => self.target != Target::Direct(client),
-        };
+        // Only the first node knows the way back to the branch.
+        let leaves_first_node = passes_second_node || self.target == Target::Direct(Host::World);
+        let has_route = self.target != Target::Direct(self.client)
+            && !(self.client == Host::Branch && leaves_first_node);
 
         has_route
             && match self.action {
