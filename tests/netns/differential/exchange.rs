@@ -1,4 +1,4 @@
-//! The seeded traffic: who sends what to whom.
+//! The seeded traffic: the clients, targets and actions of exchanges.
 
 use rand::RngExt as _;
 use rand::rngs::StdRng;
@@ -159,7 +159,7 @@ pub(super) struct Exchange {
     /// With 0, the kernel chooses.
     pub(super) source_port: u16,
     pub(super) action: Action,
-    /// Tells its payload from that of earlier exchanges.
+    /// Distinguishes its payload from that of earlier exchanges.
     pub(super) salt: u64,
 }
 
