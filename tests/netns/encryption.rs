@@ -1,6 +1,7 @@
 //! Encrypted tunnels, observed on the underlay.
 
 mod edges;
+mod host_guard;
 mod hosts;
 
 use std::io::ErrorKind;

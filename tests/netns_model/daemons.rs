@@ -26,11 +26,12 @@ const FAST_PATH_OFF: &str = "[fast_path]\nmode = 'off'";
 /// Runs its arguments with the boot ID in the file `$0`.
 const WITH_BOOT_ID: &str = r#"mount --bind "$0" /proc/sys/kernel/random/boot_id && exec "$@""#;
 
-/// Removes what a reboot removes from a host whose network is configured at boot.
+/// Removes what a reboot removes from a host whose network is configured at boot. The guard stays, because
+/// a real host has no network until it is loaded.
 const FORGET_KERNEL_STATE: &str = "
     sysctl -w net.ipv4.ip_forward=0
     ss --kill --tcp
-    nft flush ruleset
+    nft list tables | grep -v weft.guard | sed 's/^/delete /' | nft -f -
     for link in $(ip -brief link | grep -o '^weft[^ @]*'); do ! ip link show $link || ip link delete $link; done
     ! tc qdisc show dev eth0 | grep -q clsact || tc qdisc del dev eth0 clsact";
 
@@ -83,6 +84,10 @@ impl Testbed {
     }
 
     pub(crate) fn reboot(&mut self, node: Node) -> Result<()> {
+        let [program, config] = [self.program(node)?, self.config_file(node)];
+        let guard = format!("{} --guard --config {}", program.display(), config.display());
+        shell(&self.namespace(node), &guard)?;
+
         self.daemons.remove(&node);
         let lost = self.remove_sandboxes_on(node)?;
 

@@ -73,9 +73,24 @@ fn the_unit_agrees_with_the_defaults() {
     assert_eq!(unit.one("Install", "WantedBy"), "multi-user.target");
 }
 
+/// systemd.special(7): a unit that sets up a firewall pulls in `network-pre.target` and precedes it.
+#[test]
+fn the_guard_runs_before_the_network_and_after_a_flush() {
+    let text = std::fs::read_to_string(file("systemd/weft-guard.service")).expect("is readable");
+    let unit = Unit::parse(&text);
+    let has = |key, name| unit.one("Unit", key).split(' ').any(|word| word == name);
+
+    assert!(has("Wants", "network-pre.target") && has("Before", "network-pre.target"));
+    assert!(has("After", "nftables.service"));
+    assert_eq!(
+        unit.one("Service", "ExecStart"),
+        format!("/usr/local/bin/weftd --guard --config {}", conf::DEFAULT_PATH)
+    );
+}
+
 /// For `systemctl start weftd@blue`, `%i` expands to `blue` (systemd.unit(5)).
 #[test]
-fn template_unit_differs_only_in_description_and_paths() {
+fn template_unit_differs_only_in_description_guard_and_paths() {
     let read = |name| std::fs::read_to_string(file("systemd").join(name)).expect("is readable");
     let (own, template) = (read("weftd.service"), read("weftd@.service"));
     let mut expected = own;
@@ -84,6 +99,7 @@ fn template_unit_differs_only_in_description_and_paths() {
             "Description=Weft virtual switch",
             "Description=Weft virtual switch for secondary network %i",
         ),
+        (" weft-guard.service", ""),
         (conf::DEFAULT_PATH, "/etc/weft/%i.toml"),
         ("StateDirectory=weft\n", "StateDirectory=weft-%i\n"),
         ("RuntimeDirectory=weft\n", "RuntimeDirectory=weft-%i\n"),

@@ -12,6 +12,7 @@ use netlink_packet_core::NLM_F_DUMP;
 use rustix::net::netlink::NETFILTER;
 
 use super::chains::{BaseChain, NFT_MSG_GETRULE, NFTA_RULE_CHAIN, NFTA_TABLE, base_chains};
+use super::host_guard;
 use super::iptables::{self, Backend};
 use super::neighbor_guard;
 use super::netlink::{Family, Socket, encode, generation};
@@ -142,7 +143,8 @@ fn find_in_nftables(socket: &mut Socket, is_ipv4: bool) -> io::Result<Option<Str
         let is_wefts = *family == Family::Inet as u8
             && table.split('-').next() == Some(nft::TABLE)
             && chains.iter().any(|chain| chain.table == *table && chain.name == WEFTS_CHAIN);
-        let is_guard = table == nft::TABLE && name == neighbor_guard::GUARD;
+        let is_guard =
+            (table == nft::TABLE && name == neighbor_guard::GUARD) || host_guard::is_guard(table);
         if is_wefts || is_guard || HARMLESS_TABLES.contains(&table.as_str()) {
             continue;
         }

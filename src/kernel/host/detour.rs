@@ -18,10 +18,10 @@ use super::nft::{family, list};
 use super::steering;
 
 /// The host's output rules have seen the real destination by this priority.
-const AFTER_FILTERS: i32 = 200;
+pub(super) const AFTER_FILTERS: i32 = 200;
 
 /// The conntrack label of a connection of the host that has used the tunnel, and therefore stays in it.
-const TUNNELLED_LABEL: u8 = 120;
+pub(super) const TUNNELLED_LABEL: u8 = 120;
 
 /// The label of a TCP connection whose entry began in its middle, so that its direction means nothing.
 const RESUMED_LABEL: u8 = 121;

@@ -21,6 +21,8 @@ pub mod endpoint_view;
 mod firewall_drops;
 #[doc(hidden)]
 pub mod flannel_rules;
+#[doc(hidden)]
+pub mod host_guard;
 mod invalid_packets;
 mod inventory;
 pub(crate) mod ipsec;
@@ -246,5 +248,9 @@ pub fn remove(config: &NodeConfig) -> Vec<String> {
         true => Ok(()),
         false => neighbor_guard::remove().map_err(|error| error.to_string()),
     };
-    [link, table, rules, guard].into_iter().filter_map(Result::err).collect()
+    let boot_guard = match config.secondary {
+        true => Ok(()),
+        false => host_guard::remove_boot_table().map_err(|error| error.to_string()),
+    };
+    [link, table, rules, guard, boot_guard].into_iter().filter_map(Result::err).collect()
 }

@@ -98,7 +98,7 @@ pub(super) fn remove() -> Result<(), nft::Error> {
     if has_table { nft::run(TABLE, &removal()) } else { Ok(()) }
 }
 
-fn is_unsupported(error: &io::Error) -> bool {
+pub(super) fn is_unsupported(error: &io::Error) -> bool {
     matches!(error.raw_os_error(), Some(libc::EPROTONOSUPPORT | libc::EINVAL))
 }
 

@@ -225,7 +225,7 @@ impl Socket {
         kind: u16,
         flags: u16,
         payload: &[u8],
-        mut each: impl FnMut(&[u8]),
+        each: impl FnMut(&[u8]),
     ) -> io::Result<()> {
         let mut request = vec![0; size_of::<libc::nlmsghdr>()];
         request.extend(payload);
@@ -234,9 +234,20 @@ impl Socket {
         header.set_length(len);
         header.set_message_type(kind);
         header.set_flags(NLM_F_REQUEST | flags);
-        rustix::net::send(&self.fd, &request, SendFlags::empty())?;
+        self.send(&request, each)
+    }
+
+    /// Sends encoded messages that have no response unless they fail.
+    pub(super) fn transact(&mut self, messages: &[u8]) -> io::Result<()> {
+        self.send(messages, |_| {})
+    }
+
+    /// Passes the payload of each response to `each`, and returns the first error.
+    fn send(&mut self, messages: &[u8], mut each: impl FnMut(&[u8])) -> io::Result<()> {
+        rustix::net::send(&self.fd, messages, SendFlags::empty())?;
         let mut errno = 0;
         let complete = self.drain(usize::MAX, |kind, payload| match kind {
+            NLMSG_ERROR | NLMSG_DONE if errno < 0 => {}
             NLMSG_ERROR | NLMSG_DONE => {
                 errno = payload.first_chunk().map_or(0, |code| i32::from_ne_bytes(*code));
             }

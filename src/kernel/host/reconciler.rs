@@ -10,6 +10,7 @@ use plan::paths::egress::EgressRules;
 
 use super::desired::{Contents, DesiredHost, is_needed};
 use super::firewall_drops::FirewallDrops;
+use super::host_guard::HostGuard;
 use super::iptables::{self, AcceptRules, UserRules};
 use super::netlink::RouteMonitor;
 use super::new_bridges::{self, Bridges};
@@ -269,6 +270,11 @@ impl Reconciler {
         if let Some(guard) = &desired.neighbor_guard {
             self.table.set_guard(guard);
         }
+    }
+
+    /// Loads the table that covers the host while the main one is missing.
+    pub fn apply_host_guard(&mut self, guard: &HostGuard) -> anyhow::Result<()> {
+        self.table.set_host_guard(guard)
     }
 
     fn sync_main_table(&mut self, desired: &DesiredHost, outcome: &mut Outcome) {

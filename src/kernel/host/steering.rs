@@ -146,6 +146,10 @@ impl SteeringRules {
         addresses.collect()
     }
 
+    pub(super) fn items(&self) -> impl Iterator<Item = Exposed> {
+        self.items.iter().copied()
+    }
+
     /// Whether `item` is steered.
     pub fn has(&self, item: &Exposed) -> bool {
         self.items.contains(item)

@@ -12,6 +12,7 @@ use plan::outputs::neighbor_guard::NeighborGuard;
 use plan::paths::egress::EgressRules;
 
 use super::desired::{self, Contents, Features};
+use super::host_guard::{HostGuard, OwnedTable};
 use super::inventory::Inventory;
 use super::neighbor_guard::{self, Drops};
 use super::netlink::{Family, NftChanges, NftMonitor};
@@ -30,6 +31,7 @@ pub(super) struct TableState {
     guard_drops: Drops,
     /// Why that attempt has failed.
     guard_error: Option<String>,
+    host_guard: Option<OwnedTable>,
     /// Whether the table has existed, in this run or at its start.
     existed: bool,
     /// Changes by other programs that [`TableState::poll`] has not returned yet.
@@ -49,6 +51,7 @@ impl TableState {
             guard: None,
             guard_drops: Drops::default(),
             guard_error: None,
+            host_guard: None,
             existed: false,
             pending: NftChanges::default(),
             lacks_source_validation: false,
@@ -190,6 +193,26 @@ impl TableState {
         self.commit(before, &script)
     }
 
+    /// Makes the table that outlasts a flush equal to `guard`.
+    pub(super) fn set_host_guard(&mut self, guard: &HostGuard) -> anyhow::Result<()> {
+        let owned = self.host_guard.take();
+        if guard.is_empty() {
+            return Ok(());
+        }
+
+        let mut owned = owned.map_or_else(OwnedTable::open, Ok)?;
+        for transaction in owned.update(guard) {
+            let before = self.generation()?;
+            if !self.transact(before, || anyhow::Ok(owned.commit(&transaction)?))? {
+                self.applied = None;
+                self.guard = None;
+            }
+        }
+
+        self.host_guard = Some(owned);
+        Ok(())
+    }
+
     /// Describes why the guard is missing, or its lasting drops.
     pub(super) fn guard_problem(&mut self, now: Instant) -> io::Result<Option<String>> {
         if let Some(error) = &self.guard_error {
@@ -250,9 +273,19 @@ impl TableState {
     /// Runs one transaction and discards its notifications. Returns `false` if another program may
     /// have committed one since the generation `before`, whose notifications were discarded too.
     fn commit(&mut self, before: Option<u32>, script: &str) -> Result<bool, nft::Error> {
+        let name = self.name.clone();
+        self.transact(before, || nft::run(&name, script))
+    }
+
+    /// Like [`Self::commit`], for the transaction that `run` makes.
+    fn transact<E: From<nft::Error>>(
+        &mut self,
+        before: Option<u32>,
+        run: impl FnOnce() -> Result<(), E>,
+    ) -> Result<bool, E> {
         let failed = |cause| nft::Error::Run { cause };
         self.collect();
-        nft::run(&self.name, script)?;
+        run()?;
         let (Some(monitor), Some(before)) = (&mut self.monitor, before) else { return Ok(true) };
         monitor.poll(&self.name).map_err(failed)?;
         let alone = monitor.generation().map_err(failed)? == before.wrapping_add(1);

@@ -12,6 +12,7 @@ use ipam::Attachment;
 use ipnetwork::IpNetwork;
 use kernel::host::conntrack::{Cleaner, Stale, StaleEgress};
 use kernel::host::desired::DesiredHost;
+use kernel::host::host_guard::HostGuard;
 use kernel::host::iptables::{self, AcceptRules};
 use kernel::host::reconciler::{Outcome, Part, Reconciler};
 use kernel::host::{self, Host, link_local, nft, subnets};
@@ -28,6 +29,7 @@ use vswitch::tables::{LinkLocal, PortKind};
 use super::cluster::ClusterView;
 use super::context::Context;
 use super::diagnostics::{Repaired, Subject, Topic};
+use super::host_guard::Keeper;
 use super::node::NodeState;
 
 /// The problem that `weft0` is unusable. It makes the node not ready.
@@ -45,6 +47,7 @@ pub(super) struct HostNetwork {
     steered: Option<Arc<ServiceTable>>,
     desired: DesiredHost,
     reconciler: Reconciler,
+    guard: Keeper,
     conntrack: Cleaner,
     /// The egress rules that this daemon has last brought conntrack in line with.
     cleaned_egress: Option<Arc<EgressRules>>,
@@ -66,6 +69,7 @@ pub(super) struct HostNetwork {
 impl HostNetwork {
     pub(super) fn new(cx: &mut Context, now: Instant) -> Self {
         let reconciler = Reconciler::new(nft::table_of(&cx.config), now);
+        let guard = Keeper::start(&cx.config, &reconciler);
         let mut host = Self {
             device: None,
             needs_port: false,
@@ -74,6 +78,7 @@ impl HostNetwork {
             desired: DesiredHost::default(),
             validates_sources: reconciler.has_table(),
             reconciler,
+            guard,
             conntrack: Cleaner::default(),
             cleaned_egress: None,
             dns_on_port_53: watch::Sender::new(false),
@@ -177,7 +182,8 @@ impl HostNetwork {
 
         let services = &cluster.compiled().services;
         let is_steered = self.steered.as_ref().is_some_and(|table| Arc::ptr_eq(table, services));
-        if !is_steered && cluster.is_synced() && !cx.config.secondary {
+        let steers = !is_steered && cluster.is_synced() && !cx.config.secondary;
+        if steers {
             self.steered = Some(Arc::clone(services));
             self.update_steering(cx, cluster, !is_new);
         }
@@ -187,6 +193,12 @@ impl HostNetwork {
             let outcome = self.reconciler.apply(&self.desired, self.device.as_ref());
             self.report(cx, &outcome);
         }
+
+        if (is_new || steers)
+            && let Some(guard) = HostGuard::of(&self.desired)
+        {
+            self.guard.set(guard, &mut self.reconciler);
+        }
         is_new
     }
 
@@ -194,6 +206,10 @@ impl HostNetwork {
     pub(super) fn check(&mut self, cx: &mut Context, shared_subnets: Vec<IpNetwork>) -> Outcome {
         let outcome = self.reconciler.check(&self.desired, self.device.as_ref(), shared_subnets);
         self.report(cx, &outcome);
+
+        let problem = self.guard.complete(&mut self.reconciler).err();
+        cx.diagnostics.set_problem(Subject::HostGuard, problem.map(|error| format!("{error:#}")));
+
         if outcome.links_checked || self.link_local == LinkLocal::None {
             self.read_addresses(cx);
         }

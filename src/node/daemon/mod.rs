@@ -46,6 +46,7 @@ pub use {crate::uninstall::FORMER_CONFIG, api::HAND_OVER_PATH};
 
 use self::source::Source;
 use self::succession::Handover;
+use crate::control::guard_host;
 use crate::networks::Collision;
 use crate::reload::Origin;
 use crate::uninstall;
@@ -102,6 +103,11 @@ struct Options {
     /// Validate the configuration file and its key file, and exit.
     #[arg(long)]
     check: bool,
+
+    /// With required encryption: drop the host's packets for the NodePorts and host ports of other
+    /// nodes until a daemon encrypts them, and exit. weft-guard.service runs this at boot.
+    #[arg(long, conflicts_with_all = ["check", "uninstall"])]
+    guard: bool,
 
     /// Remove pods' interfaces, weft0, routes and the nftables table, and exit. Stop the daemon first.
     #[arg(long, conflicts_with = "check")]
@@ -162,6 +168,9 @@ pub fn main(arguments: impl IntoIterator<Item = OsString>) -> ExitCode {
     if options.check {
         return check(&config, &source.origin.file);
     }
+    if options.guard {
+        return guard(&config);
+    }
     if options.uninstall {
         let warn = |text: String| eprintln!("warning: {}", escape_line(&text));
         return report(&uninstall::uninstall_node(&config, options.files, warn));
@@ -198,6 +207,13 @@ fn check(config: &NodeConfig, file: &Path) -> ExitCode {
         eprintln!("warning: {}", escape_line(&warning));
     }
     ExitCode::SUCCESS
+}
+
+fn guard(config: &Settings) -> ExitCode {
+    let Err(error) = guard_host(config) else { return ExitCode::SUCCESS };
+
+    eprintln!("{}", escape_lines(&format!("{error:#}")));
+    ExitCode::FAILURE
 }
 
 /// Returns whether an automatic restart would fail in the same way.

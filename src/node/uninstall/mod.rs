@@ -14,7 +14,8 @@ use kernel::{fast_path, host};
 
 pub(crate) use self::farewell::{GOSSIP_STATE, NODE_ID};
 use crate::control::{
-    DEPARTED_PODS_FILE, HEALTH_FILE, TUNNEL_KEY_FILE, device, now_unix_s, remove_ports,
+    DEPARTED_PODS_FILE, HEALTH_FILE, HOST_GUARD_FILE, TUNNEL_KEY_FILE, device, now_unix_s,
+    remove_ports,
 };
 use crate::docker::relay::Plugin;
 
@@ -88,6 +89,9 @@ fn remove(config: &NodeConfig, files: bool, prepare: impl FnOnce()) -> Vec<Strin
             if path.is_dir() { fs::remove_dir_all(&path) } else { fs::remove_file(&path) };
         note(&mut problems, &path, removed);
     }
+    let guard = config.paths.state.join(HOST_GUARD_FILE);
+    note(&mut problems, &guard, fs::remove_file(&guard));
+
     // Sysctls such as forwarding stay, because other software may rely on them by now.
     if files {
         let paths = &config.paths;

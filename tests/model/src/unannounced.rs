@@ -1,9 +1,9 @@
 //! The exemptions for what a sender cannot know: an address or a port that gossip has yet to announce, and
-//! anything on a host without Weft's rules.
+//! anything on a host that has lost both Weft's rules and their guard.
 
 use crate::cluster::Node;
 use crate::objects::{Backend, Protocol};
-use crate::operation::Operation;
+use crate::operation::{Damage, Operation};
 use crate::round::Round;
 use crate::route::{Host, Route, Target};
 
@@ -35,18 +35,29 @@ pub(crate) fn may_get_snat(route: Route, rounds: &[Round]) -> bool {
 /// Whether a host may have sent its own packet without the rule that encrypts it.
 pub(crate) fn may_lack_rules(route: Route, rounds: &[Round]) -> bool {
     rounds.iter().any(|round| {
-        let is_client = |node| route.client == Host::Node(node);
-        let is_server =
-            |node| round.beliefs.iter().any(|world| world.endpoints(route).contains(&Host::Node(node)));
-        let removes_rules = |operation: &Operation| {
-            matches!(*operation, Operation::Reboot(node) if is_client(node))
-                || matches!(*operation, Operation::Damage(node, _) if is_client(node) || is_server(node))
+        let is_server = |node| {
+            round.beliefs.iter().any(|world| world.endpoints(route).contains(&Host::Node(node)))
         };
+        let is_involved = |node: &Node| route.client == Host::Node(*node) || is_server(*node);
+        let mut involved = round.beliefs[0].cluster.nodes().filter(is_involved);
 
         // The other node accepts no such connection, so only a datagram has a payload.
-        let is_datagram = matches!(route.client, Host::Node(_)) && route.transport.protocol() == Protocol::Udp;
-        round.operations.iter().any(removes_rules) || (is_datagram && has_new_address(route, round))
+        let is_datagram =
+            matches!(route.client, Host::Node(_)) && route.transport.protocol() == Protocol::Udp;
+        involved.any(|node| is_unguarded(node, round))
+            || (is_datagram && has_new_address(route, round))
     })
+}
+
+/// Whether the node's ruleset is flushed while it may also lack its daemon or its routes.
+fn is_unguarded(node: Node, round: &Round) -> bool {
+    let has = |damage| round.operations.contains(&Operation::Damage(node, damage));
+    let is_restart =
+        |operation: &Operation| matches!(*operation, Operation::Daemon(of, _) if of == node);
+
+    let is_flushed = has(Damage::FlushRuleset) || has(Damage::ReloadFirewall);
+    let lacks_routes = has(Damage::DeleteInterface) || has(Damage::DeleteRoutes);
+    is_flushed && (lacks_routes || round.operations.iter().any(is_restart))
 }
 
 fn has_new_address(route: Route, round: &Round) -> bool {
@@ -72,7 +83,7 @@ mod tests {
         for words in [
             "Behind a router, a node's new address counts as external",
             "Until a pod's node has heard of a new",
-            "Weft cannot encrypt a host's own packets without its rules",
+            "Nothing guards a host's own packets",
             "A node that has not heard of a pod's removal",
         ] {
             assert!(limits.contains(words), "docs/limits.md lacks: {words}");

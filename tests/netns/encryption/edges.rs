@@ -110,8 +110,8 @@ fn after_a_flush_the_guard_returns_before_the_table_that_lets_packets_out() {
     // The kernel lists tables in the order of their creation.
     eventually("the guard is the older table", || {
         run(&host, "nft flush ruleset");
-        eventually("both tables are back", || tables().matches("weft").count() == 2);
-        tables().starts_with("table netdev weft")
+        eventually("both tables are back", || tables().matches("weft\n").count() == 2);
+        tables().find("netdev weft\n") < tables().find("inet weft\n")
     });
     lab.finish();
 }

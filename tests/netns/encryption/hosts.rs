@@ -54,7 +54,7 @@ fn a_host_that_has_booted_gets_no_plaintext_connection_unless_it_is_external() {
 }
 
 /// Counts what the nodes send without encapsulation from or to the ports 81, 82 and 30001.
-fn count_bare_ports(lab: &Lab) -> impl Fn() -> u64 + use<> {
+pub(super) fn count_bare_ports(lab: &Lab) -> impl Fn() -> u64 + use<> {
     let underlay = lab.namespace(UNDERLAY).unwrap();
     let rules = ["sport", "dport"]
         .map(|end| format!("meta l4proto {{ tcp, udp }} th {end} {{ 81, 82, 30001 }} counter;"))

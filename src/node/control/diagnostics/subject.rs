@@ -74,6 +74,7 @@ subjects! {
         Replication,
     ]
     Host: [
+        HostGuard,
         PodDevices,
         MetricsPort,
         FastPath,
