@@ -72,24 +72,6 @@
     steps:
     - SetService: [1, {exposure: NodePort, is_local: false}]
 
-- name: reordered-fragments-are-dropped
-  description: >-
-    Fragments of a tracked flow are dropped if they overtake the first one, so a link that reorders packets loses most
-    large datagrams. `weft status` reports nothing.
-  symptoms: [SilentFault]
-  transports: [Fragments]
-  during: [Degrade]
-  scenario:
-    cluster: {nodes: 2, features: [], focus: ClusterIp}
-    setup:
-    - AddPod: {name: 1, node: 1, app: Web}
-    - AddPod: {name: 2, node: 2, app: Db}
-    - SetService: [1, {exposure: ClusterIp, is_local: false}]
-    - SetService: [2, {exposure: ClusterIp, is_local: false}]
-    steps:
-    - Outage: Degrade
-    - Diagnose
-
 - name: stalled-watch-is-not-reported
   description: >-
     While a connection to the API server delivers nothing, new pods and endpoints do not work, and `weft status`

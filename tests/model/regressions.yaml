@@ -531,3 +531,14 @@ new-address-of-former-holder:
   steps:
   - Delete: Egress
   - MoveAddress: 1
+
+reordered-fragments-are-dropped:
+  cluster: {nodes: 2, features: [], focus: ClusterIp}
+  setup:
+  - AddPod: {name: 1, node: 1, app: Web}
+  - AddPod: {name: 2, node: 2, app: Db}
+  - SetService: [1, {exposure: ClusterIp, is_local: false}]
+  - SetService: [2, {exposure: ClusterIp, is_local: false}]
+  steps:
+  - Outage: Degrade
+  - Diagnose

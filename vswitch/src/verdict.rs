@@ -153,7 +153,7 @@ reasons! {
     /// status`).
     NatPorts => "nat_ports",
     /// The packet is a fragment to a Service or subject to a policy, and its first fragment is
-    /// missing or too short.
+    /// missing or too short. If that arrives within 3 s, a copy follows it.
     FragmentUnknown => "fragment_unknown",
     /// The sending pod's egress policies deny the packet (`weft policies`, `weft watch`).
     PolicyDeniedEgress => "policy_denied_egress",

@@ -39,7 +39,7 @@ struct Limit {
     covers: fn(&Pair<'_>) -> bool,
 }
 
-const LIMITS: [Limit; 10] = [
+const LIMITS: [Limit; 9] = [
     Limit { words: "A server sees its real client", covers: keeps_the_client },
     Limit {
         words: "An endpoint on a node's own network sees",
@@ -49,7 +49,6 @@ const LIMITS: [Limit; 10] = [
     Limit { words: "The switch counts as a router", covers: counts_other_hops },
     Limit { words: "A node's datagram for a Service without endpoints", covers: refuses_by_icmp },
     Limit { words: "Some exchanges work only under Weft", covers: works_without_nat },
-    Limit { words: "Fragments that arrive before the first one", covers: drops_early_fragments },
     Limit { words: "Conntrack helpers do not apply to Services", covers: has_no_helpers },
     Limit { words: "Path MTU discovery does not work from a node", covers: hides_the_path_mtu },
     Limit { words: "A client may get no error when the TTL", covers: hides_an_expired_ttl },
@@ -108,12 +107,6 @@ fn works_without_nat(pair: &Pair<'_>) -> bool {
 fn reaches_an_endpoint(target: Target) -> bool {
     let Target::Service(service, Frontend::NodePort(node)) = target else { return false };
     !service.is_local || service.endpoint.and_then(Host::node) == Some(node)
-}
-
-fn drops_early_fragments(pair: &Pair<'_>) -> bool {
-    pair.exchange.action == Action::ReversedFragments
-        && pair.is_for_service()
-        && pair.weft == Event::Silence
 }
 
 fn has_no_helpers(pair: &Pair<'_>) -> bool {

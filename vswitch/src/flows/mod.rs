@@ -30,6 +30,7 @@ mod affinity;
 mod cached;
 mod cell;
 mod closed;
+mod early_fragments;
 mod enter;
 mod evict;
 mod fragments;
@@ -55,6 +56,8 @@ use crossbeam::utils::CachePadded;
 pub use affinity::{Affinity, Last, SavedAffinity};
 pub use cached::{Connection, FlowHandle, Progress};
 use cell::Words;
+pub(crate) use early_fragments::COPIES_MAX as EARLY_FRAGMENTS_MAX;
+use early_fragments::EarlyFragments;
 use enter::VICTIMS_MAX;
 pub use fragments::{FragmentKey, Fragments};
 pub(crate) use lookups::{Entry as LookupEntry, Lookup};
@@ -137,6 +140,7 @@ pub struct FlowTable {
     affinity: Affinity,
     fragments: Fragments,
     admitted_fragments: Fragments,
+    early_fragments: EarlyFragments,
     denials: Denials,
     lookups: Lookups,
     observer: OnceLock<Arc<dyn NatObserver>>,
@@ -382,6 +386,7 @@ impl FlowTable {
             affinity: Affinity::new(slots.div_ceil(FLOWS_PER_CLIENT)),
             fragments: Fragments::new(),
             admitted_fragments: Fragments::new(),
+            early_fragments: EarlyFragments::new(),
             denials: Denials::new(),
             lookups: Lookups::default(),
             observer: OnceLock::new(),
@@ -424,6 +429,10 @@ impl FlowTable {
     /// Packets whose first fragment was allowed by policies, keyed by their addresses before NAT.
     pub fn admitted_fragments(&self) -> &Fragments {
         &self.admitted_fragments
+    }
+
+    pub(crate) fn early_fragments(&self) -> &EarlyFragments {
+        &self.early_fragments
     }
 
     /// Policy denials waiting to be reported.

@@ -25,7 +25,7 @@
 //! | an untracked TCP segment | Starts a flow, whatever its flags. Older connections are adopted beforehand ([`connections`]). |
 //! | an untracked datagram | Starts a flow, unless its destination is the [opener](flows::Openers) of an older one. |
 //! | an ICMP error | Follows the flow of the quoted packet. Without one, it is evaluated as a packet without ports. |
-//! | later fragments | Follow the first fragment, and are dropped without it. |
+//! | later fragments | Follow the first fragment, and are dropped without it. The switch repeats those that were early. |
 //! | a rule with domain names | Matches the addresses that the pod has looked up ([`domains`]). A flow that it has allowed outlives the lookup. |
 //! | an unknown pod | Matches no selector. If that could bypass a label-based deny rule, its packets are dropped ([`Reason::PolicyPending`]). |
 //! | a pod with a reused address | The same happens between it and the nodes that may take it for its predecessor. |

@@ -15,6 +15,7 @@
 
 mod cache;
 mod egress;
+mod reordering;
 mod replies;
 mod routing;
 pub(super) mod sender;
@@ -27,7 +28,7 @@ use self::routing::{RouteResult, route, route_translated};
 use self::sender::{Sender, is_for_tunnel};
 use self::stages::Stop;
 use crate::config::Config;
-use crate::flows::{FlowTable, Ticks};
+use crate::flows::{EARLY_FRAGMENTS_MAX, FlowTable, Ticks};
 use crate::frame::{BATCH_MAX, Batch, Frame, Ingress};
 use crate::mac::Mac;
 use crate::observe::Record;
@@ -48,6 +49,8 @@ pub struct Switch {
     chances: u64,
     /// The current frame's fragments after the first.
     later_fragments: Vec<Frame>,
+    /// Fragments that follow the batch, because it had their first one.
+    early_fragments: Vec<Frame>,
     /// Nodes whose frames failed source or VTEP validation in the last batch.
     foreign: Vec<(NodeIx, Reason)>,
 }
@@ -66,6 +69,7 @@ impl Switch {
             flows,
             chances: 0,
             later_fragments: Vec::with_capacity(BATCH_MAX),
+            early_fragments: Vec::with_capacity(EARLY_FRAGMENTS_MAX),
             foreign: Vec::with_capacity(BATCH_MAX),
         }
     }
@@ -85,15 +89,26 @@ impl Switch {
         self.flows.catch_up(now);
         let ticks = self.flows.ticks(now);
         let mut round = Round { context, now, ticks, out };
+
+        while !batch.is_empty() {
+            self.forward_batch(&mut round, batch);
+            if !self.early_fragments.is_empty() {
+                batch.append(&mut self.early_fragments);
+            }
+        }
+    }
+
+    #[inline(always)]
+    fn forward_batch(&mut self, round: &mut Round<'_, '_>, batch: &mut Batch) {
         if !round.context.tables.observers.is_empty() || self.flows.meter().is_some() {
-            return self.forward_observed(&mut round, batch);
+            return self.forward_observed(round, batch);
         }
         for mut frame in batch.drain(..) {
             self.chances = self.chances.wrapping_add(1);
             let (ingress, packets) = (frame.meta.ingress, frame.packets());
             let verdict =
-                self.decide(&mut round, &mut frame).map_or_else(Stop::verdict, Verdict::Forward);
-            self.apply_verdict(&mut round, verdict, ingress, packets, frame);
+                self.decide(round, &mut frame).map_or_else(Stop::verdict, Verdict::Forward);
+            self.apply_verdict(round, verdict, ingress, packets, frame);
         }
     }
 

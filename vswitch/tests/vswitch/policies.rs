@@ -673,6 +673,12 @@ fn fragments_follow_the_first() {
     cut[20..22].copy_from_slice(&0x2000_u16.to_be_bytes());
     checksum::set_ipv4_header(&mut cut[14..34]);
     assert_eq!(run(cut), LOST);
+
+    // An early fragment follows its first one, unless that is denied.
+    for (port, id, delivered) in [(53, 9, 2), (54, 10, 0)] {
+        assert!(bench.run(FROM_A, &fragment(port, id, false, 48)).is_empty());
+        assert_eq!(bench.run(FROM_A, &fragment(port, id, true, 0)).len(), delivered);
+    }
 }
 
 /// Builds an IPv6 packet from A to B with payload `behind` and next header `next`.

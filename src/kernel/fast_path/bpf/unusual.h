@@ -18,7 +18,8 @@ OUTLINE void note_first_fragment(const skb_t *skb, const struct packet *p) {
     bpf_map_update_elem(&fragments_1, &key, p->tuple.ports, BPF_ANY);
 }
 
-// Gives a UDP fragment the ports of its datagram. The first fragment has to arrive first.
+// Gives a UDP fragment the ports of its datagram. The switch gets a fragment that has overtaken the first one,
+// and therefore all others too. Such a datagram has no ports in the map.
 OUTLINE int read_fragment(skb_t *skb, __u32 at, struct packet *p) {
     struct datagram key = { p->tuple.source, p->tuple.destination, p->v4.id, skb->ifindex };
     __u32 protocol = p->tuple.protocol, is_later = p->v4.frag_off & be16(OFFSET_BITS);
@@ -31,13 +32,17 @@ OUTLINE int read_fragment(skb_t *skb, __u32 at, struct packet *p) {
     }
     if (protocol != UDP) return 0;
     p->shape = is_later ? LATER_FRAGMENT : FIRST_FRAGMENT;
+    const __u32 *ports = bpf_map_lookup_elem(&fragments_1, &key);
     if (is_later) {
-        const __u32 *ports = bpf_map_lookup_elem(&fragments_1, &key);
-        if (!ports) return 0;
+        __u32 none = 0;
+        if (!ports) bpf_map_update_elem(&fragments_1, &key, &none, BPF_NOEXIST);
+        if (!ports || !*ports) return 0;
         copy(p->tuple.ports, ports, 4);
     } else {
+        int is_overtaken = ports && !*ports;
         // An earlier datagram may have had this ID.
         bpf_map_delete_elem(&fragments_1, &key);
+        if (is_overtaken) return 0;
         struct udphdr udp __attribute__((aligned(4)));
         if (bpf_skb_load_bytes(skb, at + transport_offset(p), &udp, sizeof udp) || be16(udp.len) < sizeof udp) return 0;
         copy(p->tuple.ports, &udp, 4);

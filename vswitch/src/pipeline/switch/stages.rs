@@ -18,7 +18,7 @@ use crate::pipeline::{autoconf, dhcp, fragment, neighbor, policy};
 use crate::port::PortIx;
 use crate::tables::{Awaited, Gate, Tables};
 use crate::verdict::{Egress, Reason, Verdict};
-use crate::wire::{self, ETHERNET_LEN, Headers, Ip, Network, Transport};
+use crate::wire::{self, ETHERNET_LEN, Fragment, Headers, Ip, Network, Transport};
 
 /// The verdict of a stage that ends a frame's way early.
 pub(super) struct Stop(Verdict);
@@ -85,6 +85,10 @@ impl Switch {
 
         let packet = Packet { sender, headers, ip };
         let tracking = self.admit(round, frame, packet)?;
+        if ip.fragment != Fragment::Whole {
+            self.keep_early_fragment(round, frame, ip);
+        }
+
         let served = self.serve(round, frame, packet, found.as_ref());
         let flow = self.unless_refused(round, frame, packet, &served)?;
         let way = self.route(round, frame, packet, flow, tracking)?;
@@ -92,6 +96,11 @@ impl Switch {
         let gate = self.gate(round, frame, packet, flow, next.gate.and(way.tracking))?;
         let is_hop = self.check_ttl(round, frame, packet, flow, way.egress)?;
         let fragment_len = self.check_mtu(round, frame, packet, flow, next.mtu)?;
+
+        if ip.fragment != Fragment::Whole {
+            let needed_nothing = flow.translated.is_none() && gate.is_open();
+            self.release_early_fragments(round, frame, ip, needed_nothing);
+        }
 
         // All checks have passed. The headers change before fragmenting, so that all fragments get them.
         rewrite(frame, ip, flow, is_hop, &next)?;

@@ -133,9 +133,16 @@ fn fragments_follow_the_first() {
         together.extend_from_slice(&bytes[34..]);
     }
     assert!(checksum::is_right(ip(A), ip(REMOTE), 17, &together));
-    // Later fragments cannot be translated without the first.
-    let (reason, _) = bench.reason_for(FROM_A, &piece(8, 1200, 1200));
-    assert_eq!(reason, Some(Reason::FragmentUnknown));
+
+    // Later fragments cannot be translated until the first has arrived.
+    for (from, len) in [(1200, 1200), (2400, 608)] {
+        let (reason, _) = bench.reason_for(FROM_A, &piece(8, from, len));
+        assert_eq!(reason, Some(Reason::FragmentUnknown));
+    }
+    let out = bench.run(FROM_A, &piece(8, 0, 1200));
+    let late = Vec::from_iter(out.iter().flat_map(|(_, bytes)| &bytes[34..]).copied());
+    assert_eq!(late, together);
+    assert!(out.iter().all(|(_, bytes)| bytes[30..34] == [10, 244, 2, 9]));
 }
 
 #[test]
