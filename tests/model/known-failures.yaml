@@ -40,38 +40,6 @@
     - AddPod: {name: 2, node: 2, app: Web}
     - AddPod: {name: 2, node: 2, app: Db}
 
-- name: denied-flow-blocks-allowed-peer
-  description: >-
-    After an egress policy has ended a pod's UDP flow, its peer's datagrams still count as replies. They are
-    dropped for as long as it sends, although the policies let it open a flow. `weft status` reports nothing.
-  symptoms: [Unreachable, SilentFault]
-  clients: [External]
-  targets: [HostPort]
-  transports: [OpenUdp]
-  needs: [SetPolicy, Egress]
-  scenario:
-    cluster: {nodes: 2, features: [], focus: HostPort}
-    setup:
-    - SetPolicy: [First, {direction: Ingress, action: Accept, peer: Any}]
-    - AddPod: {name: 1, node: 1, app: Web}
-    steps:
-    - SetPolicy: [Second, {direction: Egress, action: Accept, peer: {App: Db}}]
-
-- name: new-traffic-policy-resets-connections
-  description: A change from `Local` to `Cluster` resets the connections of pods and hosts to another node's NodePort.
-  symptoms: [BrokenConnection]
-  clients: [Pod, Node]
-  targets: [NodePort]
-  during: [SetService]
-  scenario:
-    cluster: {nodes: 2, features: [], focus: NodePort}
-    setup:
-    - AddPod: {name: 3, node: 1, app: Web}
-    - AddPod: {name: 4, node: 2, app: Web}
-    - SetService: [1, {exposure: NodePort, is_local: true}]
-    steps:
-    - SetService: [1, {exposure: NodePort, is_local: false}]
-
 - name: stalled-watch-is-not-reported
   description: >-
     While a connection to the API server delivers nothing, new pods and endpoints do not work, and `weft status`

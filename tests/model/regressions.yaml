@@ -542,3 +542,20 @@ reordered-fragments-are-dropped:
   steps:
   - Outage: Degrade
   - Diagnose
+
+new-traffic-policy-resets-connections:
+  cluster: {nodes: 2, features: [], focus: NodePort}
+  setup:
+  - AddPod: {name: 3, node: 1, app: Web}
+  - AddPod: {name: 4, node: 2, app: Web}
+  - SetService: [1, {exposure: NodePort, is_local: true}]
+  steps:
+  - SetService: [1, {exposure: NodePort, is_local: false}]
+
+denied-flow-blocks-allowed-peer:
+  cluster: {nodes: 2, features: [], focus: HostPort}
+  setup:
+  - SetPolicy: [First, {direction: Ingress, action: Accept, peer: Any}]
+  - AddPod: {name: 1, node: 1, app: Web}
+  steps:
+  - SetPolicy: [Second, {direction: Egress, action: Accept, peer: {App: Db}}]

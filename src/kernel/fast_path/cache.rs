@@ -15,6 +15,7 @@ use super::abi::{FlowKey, Question};
 use super::affinity::Sessions;
 use super::flows::FlowCache;
 use super::frontends::Frontends;
+use super::overflow::Overflow;
 use super::shared::{Answers, Shared};
 use super::verdicts::Verdicts;
 use super::view::View;
@@ -32,6 +33,7 @@ pub(super) struct Update {
 
 pub(super) struct Cache {
     pub(super) connections: FlowCache,
+    pub(super) overflow: Overflow,
     pub(super) frontends: Frontends,
     pub(super) sessions: Sessions,
     pub(super) verdicts: Verdicts,
@@ -57,8 +59,11 @@ impl Cache {
         let Some(update @ Update { view, .. }) = &self.current else { return Ok(()) };
         self.shared.beat();
         let checker = Checker { tables: &view.tables, flows, now };
+        let was_crowded = self.connections.is_crowded();
         self.connections.check_all(view, &checker, !self.is_applied);
         if !self.is_applied {
+            self.overflow.check(view, &checker)?;
+
             let frontends = self.frontends.update(view);
             self.shared
                 .set_applied(Answers::Frontends, frontends.is_ok().then_some(update.frontends));
@@ -68,7 +73,8 @@ impl Cache {
             self.is_applied = true;
         }
         self.sessions.update(&checker)?;
-        self.connections.cache_idle(view, &checker)
+        self.connections.cache_idle(view, &checker)?;
+        self.overflow.update(view, &checker, was_crowded)
     }
 
     /// Serves a batch of the programs' requests, and returns whether there were any.

@@ -42,7 +42,7 @@ pub(super) struct FlowCache {
 }
 
 /// Returns the state flags that describe the path of a flow.
-fn path_of(checker: &Checker<'_>, flow: &CachedFlow) -> u64 {
+pub(super) fn path_of(checker: &Checker<'_>, flow: &CachedFlow) -> u64 {
     egress_flag(checker, flow)
         | if checker.is_beside_tunnel(flow) { state::BESIDE_TUNNEL } else { 0 }
 }
@@ -53,6 +53,22 @@ fn egress_flag(checker: &Checker<'_>, flow: &CachedFlow) -> u64 {
         Some(_) => state::VIA_HOLDER,
         None => 0,
     }
+}
+
+pub(super) fn is_carried(view: &View, checker: &Checker<'_>, flow: &CachedFlow) -> bool {
+    view.carries(flow, egress_flag(checker, flow) == state::VIA_HOLDER)
+}
+
+/// Whether the flow may go on. See [`Checker::survives_absence`] for `keeps_endpoint`.
+pub(super) fn is_valid(
+    view: &View,
+    checker: &Checker<'_>,
+    flow: &mut CachedFlow,
+    keeps_endpoint: bool,
+) -> bool {
+    checker.holds(flow)
+        || (flow.ends().into_iter().any(|end| view.is_unknown(end))
+            && checker.survives_absence(flow, keeps_endpoint))
 }
 
 /// Puts a flow of the switch into the kernel with the state flags `path`, unless it is there or the
@@ -111,6 +127,11 @@ impl FlowCache {
         self.open.values().sum()
     }
 
+    /// Whether connections may be missing for lack of room.
+    pub(super) fn is_crowded(&self) -> bool {
+        self.len() >= CROWDED
+    }
+
     /// Caches the flow of a packet that missed, if the switch allows it. Returns whether it does.
     pub(super) fn request(
         &mut self,
@@ -139,7 +160,7 @@ impl FlowCache {
     }
 
     fn cache(&self, view: &View, checker: &Checker<'_>, flow: &CachedFlow) -> Result<bool> {
-        if !view.carries(flow, egress_flag(checker, flow) == state::VIA_HOLDER) {
+        if !is_carried(view, checker, flow) {
             return Ok(false);
         }
         let Some(connection) = checker.flows.connection(&flow.original, checker.now) else {
@@ -191,9 +212,7 @@ impl FlowCache {
             // removing the flow would lose a reply that is on its way.
             let keeps_endpoint =
                 is_recent(last_packets[1], REPLY_AGE_MAX) || checker.tables.is_incomplete();
-            let is_valid = checker.holds(flow)
-                || (flow.ends().into_iter().any(|end| view.is_unknown(end))
-                    && checker.survives_absence(flow, keeps_endpoint));
+            let is_valid = is_valid(view, checker, flow, keeps_endpoint);
             let makes_room =
                 is_open && may_evict && !last_packets.iter().any(|last| is_recent(*last, IDLE_MAX));
             let stays = is_valid

@@ -30,6 +30,7 @@ mod host_routes;
 mod mapped;
 mod marks;
 mod observer;
+mod overflow;
 mod path_monitor;
 mod pools;
 mod predecessor;

@@ -24,6 +24,7 @@ use super::frontends::Frontends;
 use super::mapped::Mapped;
 use super::marks::Marks;
 use super::observer::Observer;
+use super::overflow::Overflow;
 use super::pools::Pools;
 use super::predecessor::{METER, OPENERS, Predecessor};
 use super::routes::Routes;
@@ -202,6 +203,7 @@ impl Loaded {
         let ranges = SourceRanges::new(take("sources_1")?.try_into()?, capacities);
         let cache = Cache {
             connections: FlowCache::new(Arc::clone(&observer), installer),
+            overflow: Overflow::new(take("overflow_1")?.try_into()?),
             frontends: Frontends::new(take("frontends_1")?.try_into()?, pools, ranges, capacities),
             sessions: Sessions::new(take("sessions_1")?.try_into()?, capacities),
             verdicts: Verdicts::new(take("verdicts_1")?.try_into()?, capacities),

@@ -4,6 +4,8 @@ use std::io::{ErrorKind, Read as _, Write as _};
 use std::net::{Ipv4Addr, Shutdown, SocketAddr, TcpListener, TcpStream, UdpSocket};
 use std::time::Duration;
 
+use nix::sys::socket::setsockopt;
+use nix::sys::socket::sockopt::TcpRepair;
 use weft::lab::{Family, LabConfig, Plan, UNDERLAY};
 
 use super::{
@@ -238,5 +240,59 @@ fn a_closed_connection_keeps_its_slot_for_retransmissions() {
     nft(&client, "delete table ip loss");
     request.set_read_timeout(Some(PATIENCE)).unwrap();
     assert_eq!(request.read_to_end(&mut Vec::new()).unwrap(), 1000);
+    lab.finish();
+}
+
+#[test]
+fn connections_that_do_not_fit_the_table_outlive_the_daemon() {
+    const TABLE_LEN: usize = 32_768;
+    const PORTS: std::ops::Range<u16> = 81..85;
+
+    require_programs(&[NFT]);
+    let mut lab = single_node("overflow");
+    let service = format!(
+        "{{apiVersion: v1, kind: Service, metadata: {{name: idle, namespace: lab}}, \
+         spec: {{clusterIP: 10.96.0.82, selector: {{lab/pod: n1-p2}}, ports: [{}]}}}}",
+        ports(PORTS)
+    );
+    write(&lab, "idle.yaml", &service);
+    let [client, endpoint] = ["n1-p1", "n1-p2"].map(|pod| lab.namespace(pod).unwrap());
+    let listen = |port| endpoint.run(|| TcpListener::bind(("0.0.0.0", port))).unwrap().unwrap();
+    let listeners = Vec::from_iter(PORTS.map(listen));
+    let open = |number: usize| {
+        let listener = &listeners[number % listeners.len()];
+        let to = SocketAddr::from(([10, 96, 0, 82], listener.local_addr()?.port()));
+        let stream = TcpStream::connect_timeout(&to, PATIENCE)?;
+        std::io::Result::Ok([stream, listener.accept()?.0])
+    };
+    within(PATIENCE, || client.run(|| open(0)).unwrap());
+    until_service_is_in_kernel(&lab);
+
+    // A socket in repair mode closes silently, so the connection keeps its slot without a file descriptor.
+    let mut sample = Vec::new();
+    let open_all = || {
+        for number in 0..TABLE_LEN + 3000 {
+            let ends = open(number).unwrap();
+            if number % 199 == 0 {
+                sample.push(ends);
+            } else {
+                ends.iter().for_each(|end| setsockopt(end, TcpRepair, &1).unwrap());
+            }
+        }
+    };
+    client.run(open_all).unwrap();
+
+    let uptime = || lab.admin("n1").unwrap().status().unwrap().uptime_s;
+    let opened = uptime();
+    eventually("the daemon has copied the connections", || uptime() > opened + 4);
+    lab.kill("n1").unwrap();
+
+    for [request, response] in &sample {
+        for (mut from, mut to) in [(request, response), (response, request)] {
+            from.write_all(b"x").unwrap();
+            to.set_read_timeout(Some(PATIENCE)).unwrap();
+            to.read_exact(&mut [0]).unwrap();
+        }
+    }
     lab.finish();
 }

@@ -4,9 +4,9 @@ use std::time::Instant;
 
 use crate::flows::enter::Attempt;
 use crate::flows::resume::BEFORE;
-use crate::flows::slot::{SERVICE, join, lower_32, split, upper_32};
+use crate::flows::slot::{SERVICE, Slot, join, lower_32, split, upper_32};
 use crate::flows::state::Seen;
-use crate::flows::{Direction, FlowTable, Hit, NewFlow, Tuple, ix_of};
+use crate::flows::{Direction, FlowProtocol, FlowTable, Hit, NewFlow, Tuple, ix_of};
 use crate::sync::Ordering;
 
 /// The state of a connection.
@@ -63,6 +63,31 @@ impl FlowTable {
             service: hit.service,
             progress: Progress::from_bits(hit.seen.0.into()),
         })
+    }
+
+    /// Returns the established TCP connections that no cache has.
+    #[doc(hidden)]
+    pub fn uncached_streams(&self, now: Instant) -> Vec<Connection> {
+        let now = self.ticks(now);
+        let describe = |slot: &Slot| {
+            let state = Seen(lower_32(slot.state.load(Ordering::Acquire)));
+            if !state.has(Seen::CONFIRMED) || state.has(Seen::CACHED) || state.is_over() {
+                return None;
+            }
+
+            let (epoch, names) = slot.names.read()?;
+            let seen = slot.live(epoch)?;
+            let (original, reply) = split(&names);
+            let is_stream = original.protocol() == FlowProtocol::Tcp;
+
+            (is_stream && !slot.is_expired(seen, FlowProtocol::Tcp, now)).then(|| Connection {
+                original: original.unpacked(),
+                translated: reply.inverse().unpacked(),
+                service: names[SERVICE],
+                progress: Progress::from_bits(seen.0.into()),
+            })
+        };
+        self.slots.iter().filter_map(describe).collect()
     }
 
     /// Tracks a connection of the cache. Unless it `was_admitted`, policies have yet to count it.

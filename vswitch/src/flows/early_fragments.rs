@@ -59,7 +59,8 @@ impl EarlyFragments {
 
         let mut copies = self.lock();
         if copies.entries.is_empty() {
-            *copies = Copies { entries: vec![None; COPIES_MAX], bytes: vec![0; COPIES_MAX * LEN_MAX] };
+            *copies =
+                Copies { entries: vec![None; COPIES_MAX], bytes: vec![0; COPIES_MAX * LEN_MAX] };
         }
 
         let place = copies.place_for(&key, now);
@@ -102,8 +103,12 @@ impl Copies {
 
         let is_own = |entry: &Entry| entry.key.source == key.source;
         let is_heavy = self.entries.iter().flatten().filter(|entry| is_own(entry)).count() >= SHARE;
-        let candidates =
-            self.entries.iter().flatten().enumerate().filter(|(_, entry)| !is_heavy || is_own(entry));
+        let candidates = self
+            .entries
+            .iter()
+            .flatten()
+            .enumerate()
+            .filter(|(_, entry)| !is_heavy || is_own(entry));
         candidates.min_by_key(|(_, entry)| entry.since).map_or(0, |(place, _)| place)
     }
 }

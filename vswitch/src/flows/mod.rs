@@ -652,6 +652,12 @@ impl FlowTable {
         }
     }
 
+    /// Returns the time since the client's last packet, whether or not that has passed.
+    pub(crate) fn silence_of_client(&self, hit: &Hit, now: Ticks) -> Option<Ticks> {
+        let slot = self.slots.get(ix_of(hit.ix))?;
+        Some(now.since(Ticks(slot.original.last.load(Ordering::Relaxed))))
+    }
+
     /// Removes a flow. The next packet starts a new one.
     pub fn remove(&self, hit: &Hit) {
         self.kill(hit.ix, hit.epoch);

@@ -20,7 +20,7 @@
 //! | case | handling |
 //! |---|---|
 //! | a flow | Evaluated in its original direction, and tagged with the policy generation. After a change, its next packet in either direction is re-evaluated ([`Established::Recheck`]). |
-//! | a flow that is now denied | Stays tracked, so that further packets are not mistaken for a new flow or a reply to one. |
+//! | a flow that is now denied | Stays tracked, so that further packets are not mistaken for a new flow or a reply to one. Once its client is silent, the server's datagrams may open a flow. |
 //! | a connection request | Never counts as a reply. A SYN, INIT or echo request in the reply direction is evaluated separately. |
 //! | an untracked TCP segment | Starts a flow, whatever its flags. Older connections are adopted beforehand ([`connections`]). |
 //! | an untracked datagram | Starts a flow, unless its destination is the [opener](flows::Openers) of an older one. |
@@ -49,6 +49,9 @@ use crate::policy::{
 use crate::tables::{Route, Tables};
 use crate::verdict::Reason;
 use crate::wire::{Fragment, Ip, Transport, icmp, sctp, tcp, udp};
+
+/// A datagram that comes this long after the last request of a denied flow is not taken for a reply.
+const REPLY_DELAY_MAX_S: u32 = 3;
 
 /// Inputs of the stage.
 #[derive(Debug, Clone, Copy)]
@@ -278,11 +281,29 @@ impl<'t> Stage<'t> {
             }
             return self.evaluate(&ends, packet.frame.packets());
         }
+        if self.outlasts_denied_client(hit, tuple) {
+            self.flows.remove(hit);
+            return self.begin(packet, tuple);
+        }
+
         self.recheck(packet, hit, tuple)?;
         if hit.is_plain() {
             self.note(packet, hit, mark);
         }
         Ok(())
+    }
+
+    /// Whether the server of a denied UDP flow sends of its own accord, and may open a flow.
+    fn outlasts_denied_client(&self, hit: &Hit, tuple: &Tuple) -> bool {
+        let is_stopped = hit.is_plain() && !hit.was_admitted();
+        let is_long = |silence| silence >= Ticks::from_secs(REPLY_DELAY_MAX_S);
+
+        is_stopped
+            && hit.direction == FlowDirection::Reply
+            && tuple.protocol == FlowProtocol::Udp
+            && self.flows.silence_of_client(hit, self.now).is_some_and(is_long)
+            && self.sides(&Ends::of(&tuple.inverse()), Lookups::for_flow(hit)).verdict().is_err()
+            && self.sides(&Ends::of(tuple), Lookups::Current).verdict().is_ok()
     }
 
     /// Checks an ICMP error for a flow. The Service stage has verified that it is addressed to the

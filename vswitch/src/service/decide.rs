@@ -211,6 +211,16 @@ pub(crate) fn is_own_address(tables: &Tables, address: IpAddr) -> bool {
         || tables.services().node_addresses().contains(&address)
 }
 
+/// Whether a client of `class` leaves the choice of an endpoint to the other node that it addresses.
+pub(crate) fn is_left_to_peer(tables: &Tables, class: Class, target: Target) -> bool {
+    let Target { address, port: Some((protocol, port)) } = target else { return false };
+    let service = tables.services().node_port(Family::of(address), port, protocol);
+
+    service.is_some_and(|service| is_left_to_node(service, FrontendKind::NodePort))
+        && is_node_address(tables, class, address)
+        && !is_own_address(tables, address)
+}
+
 /// Whether the destination node load balances the packet even if a remote pod sent it. With
 /// `Local`, a node uses only its own endpoints and treats remote pods as external clients.
 fn is_left_to_node(service: &Service, kind: FrontendKind) -> bool {

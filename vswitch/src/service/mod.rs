@@ -29,7 +29,7 @@ use std::time::Duration;
 use ipnetwork::IpNetwork;
 
 pub use decide::{Choice, Class, Decision, Refusal, Target, decide, must_masquerade};
-pub(crate) use decide::{is_handed_on, is_own_address};
+pub(crate) use decide::{is_handed_on, is_left_to_peer, is_own_address};
 pub(crate) use filter::AddressFilter;
 pub use loopback::{LOOPBACKS, Loopback};
 pub(crate) use loopback::{meant_by, seen_as};

@@ -472,6 +472,25 @@ fn denied_flow_is_not_mistaken_for_a_new_one() {
     }
 }
 
+#[test]
+fn the_peer_of_a_denied_flow_opens_its_own_once_the_client_is_silent() {
+    let (client, peer) = ((A, 4000), (B, 5060));
+    let mut bench = bench(policies(1, egress_of(A, isolated(vec![allow(Peers::Everybody, &[])]))));
+    assert_eq!(datagram(&mut bench, client, peer), None);
+    bench.tables =
+        tables_of(policies(2, egress_of(A, isolated(vec![]))), Established::Recheck, &[]);
+
+    for _ in 0..5 {
+        assert_eq!(datagram(&mut bench, client, peer), EGRESS);
+        bench.now += std::time::Duration::from_secs(2);
+        assert_eq!(datagram(&mut bench, peer, client), EGRESS, "it may be a reply");
+    }
+
+    bench.now += std::time::Duration::from_secs(2);
+    assert_eq!(datagram(&mut bench, peer, client), None);
+    assert_eq!(datagram(&mut bench, client, peer), None);
+}
+
 /// An endpoint's reply can reveal a port collision, but must not allow new connections.
 #[test]
 fn endpoint_reply_does_not_open_client_ingress() {

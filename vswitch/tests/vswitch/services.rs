@@ -457,6 +457,22 @@ fn local_node_port_is_served_by_the_addressed_node() {
 }
 
 #[test]
+fn a_connection_to_another_nodes_port_survives_a_new_traffic_policy() {
+    let cluster = service(Protocol::Tcp, ready(&[B]));
+    let local = ServicePort { external_policy: TrafficPolicy::Local, ..cluster.clone() };
+    let (client, node_port) = ((A, 40_000), ("192.0.2.2", 30080));
+    let mut bench = Bench::with_tables(serving(1, vec![local]));
+    bench.goes(FROM_A, &tcp(FROM_A, client, node_port, SYN));
+    bench.goes(FROM_PEER, &tcp(FROM_PEER, node_port, client, SYN | ACK));
+
+    bench.change(2, vec![cluster]);
+    let old = bench.goes(FROM_A, &tcp(FROM_A, client, node_port, ACK));
+    assert_eq!(old, (Egress::Node(PEER), end(A, 40_000), end("192.0.2.2", 30080)));
+    let new = bench.goes(FROM_A, &tcp(FROM_A, (A, 40_001), node_port, SYN));
+    assert_eq!(new.2, end(B, 8080));
+}
+
+#[test]
 fn service_cannot_target_the_tunnel_port() {
     let endpoints = vec![endpoint("192.0.2.2", 4789, EndpointState::Ready)];
     let mut bench = Bench::with_tables(serving(1, vec![service(Protocol::Udp, endpoints)]));

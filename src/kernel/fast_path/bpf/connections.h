@@ -21,6 +21,11 @@ enum { CONNECTIONS_PER_WAKE = 2048 };
 #define TIME_WAIT_NS (64 * NS_PER_S)
 #define NEXT_USE (1ULL << 32)
 
+// The established connections that do not fit: see ../overflow.rs. A slot has the state flags of the path, and
+// whether the tuple is that of the replies.
+struct overflow_key { __u32 bits; struct tuple tuple; };
+MAP(overflow_1, LPM_TRIE, struct overflow_key, struct flow, 1 << 30, BPF_F_NO_PREALLOC);
+
 INLINE __u32 ticks(void) { return bpf_ktime_get_coarse_ns() >> TICK_SHIFT; }
 
 INLINE struct tuple inverse(const struct tuple *t) {

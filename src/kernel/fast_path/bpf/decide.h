@@ -70,6 +70,34 @@ INLINE int needs_snat(const struct decision *d) {
     return is_remote(from) || !is_remote(to) || traits(from) & NEEDS_SNAT || traits(from) & traits(to) & IS_NODE;
 }
 
+// Whether a packet has arrived another way than those of its direction of the connection.
+INLINE int is_off_path(const struct decision *d, __u64 state, __u32 is_reply) {
+    int is_beside_tunnel = d->ingress == FROM_HOST && d->from->kind == NODE;
+    int is_from_holder = d->ingress == FROM_TUNNEL && is_external(d->from);
+    return (is_beside_tunnel != (!is_reply && state & BESIDE_TUNNEL)) | (is_from_holder != (is_reply && state & VIA_HOLDER));
+}
+
+// Sends a packet along the path of its connection.
+INLINE enum outcome take_path(const struct packet *p, struct decision *d, const struct flow *flow, __u64 state, __u32 is_reply) {
+    d->flow = flow;
+    d->to = is_reply && state & BESIDE_TUNNEL ? &d->host->route : route_of(p, DESTINATION, &flow->to.destination);
+    if (!is_reply && state & VIA_HOLDER) {
+        d->to = route_of(p, DESTINATION, &d->from->underlay);
+        if (!d->to || d->to->kind != NODE) return TO_SWITCH;
+    }
+    return TRACKED;
+}
+
+// Does the switch's work for a connection that did not fit the table. Returns UNTRACKED for any other.
+OUTLINE enum outcome follow_overflow(const struct packet *p, struct decision *d) {
+    if (p->tuple.protocol != TCP || p->tcp_flags & SYN || is_daemon_alive(d->shared)) return UNTRACKED;
+    struct overflow_key key = { 8 * sizeof key.tuple, p->tuple };
+    const struct flow *flow = bpf_map_lookup_elem(&overflow_1, &key);
+    if (!flow) return UNTRACKED;
+    __u32 state = flow->slot, is_reply = state % 2;
+    return is_off_path(d, state, is_reply) ? TO_SWITCH : take_path(p, d, flow, state, is_reply);
+}
+
 // Applies a packet to its connection. Returns UNTRACKED if it has none.
 OUTLINE enum outcome follow(const struct packet *p, struct decision *d) {
     const struct flow *flow = bpf_map_lookup_elem(&flows_1, &p->tuple);
@@ -78,10 +106,7 @@ OUTLINE enum outcome follow(const struct packet *p, struct decision *d) {
     struct shared *s = d->shared;
     __u64 state = c->state;
     __u32 slot = flow->slot / 2, is_reply = flow->slot % 2;
-    int is_beside_tunnel = d->ingress == FROM_HOST && d->from->kind == NODE;
-    int is_unusual = is_beside_tunnel != (!is_reply && state & BESIDE_TUNNEL);
-    int is_from_holder = d->ingress == FROM_TUNNEL && is_external(d->from);
-    is_unusual |= is_from_holder != (is_reply && state & VIA_HOLDER);
+    int is_unusual = is_off_path(d, state, is_reply);
     if (is_request(p)) {
         int is_closing = state & (CLIENT_FINISHED | SERVER_FINISHED) && !is_reply && c->service != PLAIN;
         if (is_over(state) || is_closing) goto ended;
@@ -108,13 +133,7 @@ OUTLINE enum outcome follow(const struct packet *p, struct decision *d) {
         advance(s, c, flow->slot, p->tcp_flags);
     }
     if (p->tcp_flags & FIN && c->service == PLAIN) note_closed(&p->tuple);
-    d->flow = flow;
-    d->to = is_reply && state & BESIDE_TUNNEL ? &d->host->route : route_of(p, DESTINATION, &flow->to.destination);
-    if (!is_reply && state & VIA_HOLDER) {
-        d->to = route_of(p, DESTINATION, &d->from->underlay);
-        if (!d->to || d->to->kind != NODE) return TO_SWITCH;
-    }
-    return TRACKED;
+    return take_path(p, d, flow, state, is_reply);
 ended:
     end_connection(s, c, slot);
     return UNTRACKED;
@@ -182,7 +201,11 @@ INLINE int balance(const struct packet *p, struct decision *d, struct connection
     __u64 client = d->ingress == FROM_POD ? POD_CLIENT : d->ingress == FROM_TUNNEL ? PEER_CLIENT : client_class(d->from);
     OPAQUE(client);
     enum answer answer = client < CLIENTS ? frontend->answers[client] : ASK_SWITCH;
-    if (answer == NO_SERVICE) return 1;
+    if (answer == NO_SERVICE) {
+        // The other node selects the endpoint, and keeps doing so if the traffic policy changes.
+        if (d->ingress == FROM_POD && d->to->kind == NODE && is_request(p)) new->service = APART;
+        return 1;
+    }
     if (frontend->has_ranges && !is_in_source_ranges(&p->tuple)) return 0;
     const struct versions *versions = &d->shared->frontends;
     int is_exact = frontend->selection == BY_CONNECTION && versions->applied == versions->wanted;
@@ -283,6 +306,7 @@ INLINE int decide(const struct packet *p, struct decision *d) {
     d->host = element(&host_1, 0);
     if (!d->shared || !d->host || !is_carried(d, d->from)) return 0;
     enum outcome outcome = p->has_ports ? follow(p, d) : UNTRACKED;
+    if (outcome == UNTRACKED && p->has_ports) outcome = follow_overflow(p, d);
     if (p->shape == ICMP_ERROR) {
         outcome = follow_error(p, d);
     } else if (outcome == UNTRACKED) {

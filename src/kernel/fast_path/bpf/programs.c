@@ -47,6 +47,8 @@ OUTLINE void forward(skb_t *skb, __u32 at, struct packet *p, const struct decisi
     if (d->flow && (usage = element(&usage_1, d->flow->slot))) {
         __sync_fetch_and_add(&usage->packets, p->packets);
         __sync_fetch_and_add(&usage->bytes, bytes);
+    }
+    if (d->flow) {
         if (p->shape == ICMP_ERROR) translate_error(skb, at, p, &d->flow->to);
         translate(skb, at, p, &d->flow->to);
     }

@@ -8,7 +8,8 @@ use crate::flows::{
     SERVICE_MIN, Ticks, Tuple, VIA_HOST,
 };
 use crate::service::{
-    Choice, Class, Decision, FrontendKind, Pick, Service, TrafficPolicy, decide, must_masquerade,
+    Choice, Class, Decision, FrontendKind, Pick, Service, TrafficPolicy, decide, is_left_to_peer,
+    must_masquerade,
 };
 use crate::tables::Route;
 use crate::verdict::Reason;
@@ -56,6 +57,10 @@ impl Stage<'_> {
                 (APART, tuple.destination)
             }
             Decision::Pass if opens && self.is_from_frontend(tuple) => (APART, tuple.destination),
+            // This node must not choose an endpoint for it when the traffic policy changes.
+            Decision::Pass if opens && is_left_to_peer(self.tables, class, target_of(tuple)) => {
+                (APART, tuple.destination)
+            }
             Decision::Pass => return Ok(None),
             Decision::Refuse(refusal) => return Err(refused(&refusal)),
             // The pod has connected through its own node, and would reset a reply from the SNAT address.
