@@ -23,10 +23,7 @@ use tokio::sync::watch;
 use tokio::time::timeout;
 
 use super::reflector::Failure;
-use super::wire;
-
-/// Connection timeout.
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+use super::{connection, wire};
 
 /// Response timeout.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
@@ -422,10 +419,7 @@ async fn clients(access: &Access) -> Result<Vec<(String, Client)>, String> {
         let name = url.to_string().trim_end_matches('/').to_owned();
         let mut config = config.clone();
         config.cluster_url = url;
-        config.connect_timeout = Some(CONNECT_TIMEOUT);
-        // The caller handles retries.
-        config.default_retry = false;
-        let client = Client::try_from(config).map_err(|error| format!("{name}: {error}"))?;
+        let client = connection::client(config).map_err(|error| format!("{name}: {error}"))?;
         Ok((name, client))
     };
     urls.into_iter().map(client).collect()

@@ -6,6 +6,7 @@
 //! machine) and [`snapshot`] (on-disk cache for starting without the server).
 
 pub mod client;
+mod connection;
 mod cursor;
 mod egress;
 #[doc(hidden)]
