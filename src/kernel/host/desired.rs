@@ -13,7 +13,7 @@ use super::nft::{HostRules, Ruleset, family};
 use super::steering::{self, SteeringRules};
 use super::{
     detour, firewall_drops, invalid_packets, leaving, link_local, local_sockets, nat,
-    new_addresses, new_bridges, plaintext_guard, source_validation, tunnel_guard,
+    new_addresses, new_bridges, plaintext_guard, segment_size, source_validation, tunnel_guard,
 };
 
 /// The [planned state](plan::outputs::host::HostState) that has been applied so far, with the parts that
@@ -135,6 +135,8 @@ pub(super) fn script(
     let invalid = invalid_packets::rules(&host);
     let leaving = table.host.as_ref().map(leaving::rules).unwrap_or_default();
     let new_addresses = table.host.as_ref().map(new_addresses::rules).unwrap_or_default();
+    let segments =
+        table.host.as_ref().map(|host| segment_size::rules(host, name)).unwrap_or_default();
     let bridges = table.host.as_ref().and_then(|host| host.bridge_guard.as_ref());
     let bridges =
         bridges.map(|guard| new_bridges::rules(guard, host.interface)).unwrap_or_default();
@@ -164,7 +166,7 @@ pub(super) fn script(
     }));
     format!(
         "{script}table inet {name} {{\n\
-         {sockets}{checks}{plaintext}{nat}{unpublished}{linked}{new_addresses}{tag}}}\n{replies}{restoration}{endpoints}{exempt}{egress}"
+         {sockets}{checks}{plaintext}{nat}{unpublished}{linked}{new_addresses}{tag}}}\n{replies}{segments}{restoration}{endpoints}{exempt}{egress}"
     )
 }
 

@@ -89,6 +89,8 @@ pub struct TunnelGuard {
 pub struct TableHost {
     /// Its name.
     pub interface: String,
+    /// The MTU of that interface.
+    pub mtu: u16,
     /// The node's subnets.
     pub subnets: Vec<IpNetwork>,
     /// Those whose external traffic is masqueraded.
@@ -302,6 +304,7 @@ impl TableHost {
 
         Self {
             interface: config.host.interface.clone(),
+            mtu: interface.mtu,
             masqueraded: if config.host.masquerade { subnets.clone() } else { Vec::new() },
             exempt: config.routing.no_masquerade.clone(),
             ranges: [&config.lease.ranges[..], &linked].concat(),

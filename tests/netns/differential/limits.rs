@@ -124,7 +124,8 @@ fn hides_the_path_mtu(pair: &Pair<'_>) -> bool {
     let Exchange { client, target, action, .. } = *pair.exchange;
     let Target::Service(_, frontend) = target else { return false };
     let is_steered = [Frontend::NodePort(client), Frontend::ExternalIp].contains(&frontend);
-    Host::NODES.contains(&client) && is_steered && action.is_large() && pair.weft == Event::Silence
+    let is_large = action.is_large() && matches!(action, Action::Datagram { .. });
+    Host::NODES.contains(&client) && is_steered && is_large && pair.weft == Event::Silence
 }
 
 fn hides_an_expired_ttl(pair: &Pair<'_>) -> bool {
