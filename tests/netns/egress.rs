@@ -409,6 +409,30 @@ fn a_holder_without_a_route_passes_the_address_on() {
 }
 
 #[test]
+fn a_restart_of_the_holder_moves_no_address_and_a_stop_does() {
+    let mut site = Site::up(Source::Manifests, "eg-restart", 2, "");
+    let pods = ["n1", "n2"].map(|node| site.add_selected(node));
+    site.apply(&object("billing", &ADDRESSES[..1], "n1, n2", ""));
+    pods.iter().for_each(|pod| site.wait_for_source(pod, SERVERS[0], ADDRESSES[0]));
+
+    let before = site.holders("n1");
+    let holder = before[0].clone().unwrap();
+    let other = if holder == "n1" { "n2" } else { "n1" };
+    let open = |pod: &String| Connection::open(&site.at(pod), server(SERVERS[0])).unwrap();
+    let mut connections = pods.each_ref().map(open);
+
+    site.0.stop(&holder).unwrap();
+    site.0.start(&holder).unwrap();
+    for connection in &mut connections {
+        connection.again().unwrap();
+    }
+    assert_eq!(site.holders(other), before);
+
+    site.0.stop(&holder).unwrap();
+    eventually("the other node takes over", || site.holders(other) == [Some(other.to_owned())]);
+}
+
+#[test]
 fn addresses_beyond_the_limit_are_reported_and_carry_nothing() {
     let mut site = Site::up(Source::Manifests, "limit", 1, "");
     let client = site.add_selected("n1");

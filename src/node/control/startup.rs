@@ -192,10 +192,15 @@ impl Control {
     }
 
     /// Returns captured pods to the fast path, and notifies the peers if a successor is waiting.
-    pub(crate) fn prepare_exit(&mut self, is_handover: bool) {
-        self.run.handover = is_handover.then_some(Handover::Giving);
+    ///
+    /// Returns whether other nodes should wait for the next daemon. They do for the holder of an egress
+    /// address, because a stop is usually half of a restart, and a failover would end the connections.
+    pub(crate) fn prepare_exit(&mut self, is_handover: bool) -> bool {
+        let expects_successor = is_handover || !self.cx.attributes.own.egress.is_empty();
+        self.run.handover = expects_successor.then_some(Handover::Giving);
         self.update(|control| control.observation().end_all());
         self.self_test().end();
+        expects_successor
     }
 
     /// Stops the data path. Pods keep their interfaces and addresses. Returns the IPAM store, which
@@ -290,6 +295,9 @@ impl Control {
         // The plans so far knew only what the previous daemon had stored while it was running.
         stored::load_addresses(&mut self.cx);
         self.egress().load();
+        if !self.cx.stored.egress_claims.is_empty() {
+            self.run.handover = Some(Handover::Taken);
+        }
         self.cx.plan = Arc::default();
 
         self.ports().load();

@@ -99,11 +99,12 @@ pub(super) async fn run(
     let mut daemon = Daemon::start(config, source, loaded).await?;
     let end = daemon.main_loop(&mut signals, &watchdog, &status).await?;
     let is_handover = matches!(end, End::HandOver);
-    daemon.control.with(move |control| control.prepare_exit(is_handover)).await?;
+    let expects_successor =
+        daemon.control.with(move |control| control.prepare_exit(is_handover)).await?;
     super::flow_log::finish(&daemon.control, STOP_TIMEOUT).await;
     super::names::drain(&daemon.control).await?;
     match end {
-        End::Stop => daemon.stop().await,
+        End::Stop => daemon.stop(expects_successor).await,
         End::HandOver => daemon.hand_over(health_file.as_deref()).await,
     }
 }
@@ -449,15 +450,21 @@ impl Daemon {
             .context("cannot stand by for the next daemon")
     }
 
-    async fn stop(mut self) -> Result<()> {
+    /// Stops the daemon. If it `expects_successor`, other nodes notice only as they would a crash.
+    async fn stop(mut self, expects_successor: bool) -> Result<()> {
         let text = "stopping: pods keep their interfaces and addresses";
         self.events.emit(Code::DaemonStopping, text, &[]);
         sd_notify::notify(&[NotifyState::Stopping])
             .context("cannot notify systemd that weftd is stopping")?;
         save_objects(self.cluster.take()).await;
         super::links::finish(&self.control, STOP_TIMEOUT).await;
+        if let Some(gossip) = self.gossip.as_ref().filter(|_| expects_successor) {
+            gossip.flush().await;
+        }
         self.tasks.shutdown().await;
-        self.leave().await;
+        if !expects_successor {
+            self.leave().await;
+        }
         self.underlay.flush().await;
         self.servers.stop().await;
         // Dropping joins the watcher's thread, which may be delivering a change.
