@@ -51,6 +51,13 @@ impl TargetArgs {
         })
     }
 
+    /// Whether this selects the primary daemon of this host.
+    pub(super) fn is_default(&self) -> bool {
+        self.node.is_none()
+            && self.network.is_none()
+            && self.socket == Path::new(cni::config::DEFAULT_SOCKET)
+    }
+
     /// Returns the lab directory and node name, if a lab node is selected.
     pub(super) fn lab_node(&self) -> Result<Option<(PathBuf, &str)>> {
         let Some(node) = &self.node else { return Ok(None) };

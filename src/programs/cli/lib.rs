@@ -32,6 +32,7 @@ mod podman;
 mod pods;
 mod policy;
 mod port;
+mod proxy_health;
 mod report;
 mod segments;
 mod services;

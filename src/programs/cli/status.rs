@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::io::{self, Write};
+use std::path::{Path, PathBuf};
 
 use anyhow::Result;
 use api::capability::Capability;
@@ -15,6 +16,7 @@ use conf::source::manifests::Counts;
 use serde::Serialize;
 
 use super::args::ViewArgs;
+use super::proxy_health;
 use super::table::Table;
 use super::text::{duration, join};
 
@@ -29,12 +31,24 @@ Examples:
 pub(super) struct StatusArgs {
     #[command(flatten)]
     view: ViewArgs,
+
+    /// Also check the Ingress proxy at this admin socket [default: this host's proxy, if it has one]
+    #[arg(long, value_name = "PATH")]
+    proxy_socket: Option<PathBuf>,
 }
 
 pub(super) fn run(arguments: &StatusArgs, out: &mut impl Write) -> Result<()> {
     let admin = arguments.view.target.admin()?;
+    let mut status = admin.status()?;
+
+    let has_own_proxy = arguments.view.target.is_default() && proxy_health::is_expected();
+    let own_proxy = has_own_proxy.then_some(Path::new(ingress::admin::DEFAULT_SOCKET));
+    if let Some(socket) = arguments.proxy_socket.as_deref().or(own_proxy) {
+        status.problems.extend(proxy_health::problem(ingress::admin::list(socket)));
+    }
+
     let report = Report {
-        status: admin.status()?,
+        status,
         fast_path: admin.fast_path()?,
         egress_addresses: admin.egress_addresses()?,
         sites: admin.sites()?,

@@ -233,3 +233,30 @@ fn http2_connection_window_has_room_for_all_streams() {
     let needed = settings[&MAX_CONCURRENT_STREAMS] * settings[&INITIAL_WINDOW_SIZE];
     assert!(65_535 + increment >= needed, "{increment} for {settings:?}");
 }
+
+#[test]
+fn the_status_reports_closed_routes_and_a_proxy_that_is_down() {
+    let mut site = Site::start("ing-status");
+    site.backend("web");
+    let status = |site: &Site| {
+        let mut command = std::process::Command::new(env!("CARGO_BIN_EXE_weft"));
+        command.args(["status", "--socket"]).arg(lab::socket(site.lab.dir(), "n1"));
+        let output =
+            command.arg("--proxy-socket").arg(site.lab.dir().join("ingress.sock")).output();
+        String::from_utf8(output.unwrap().stdout).unwrap()
+    };
+
+    site.route("basic", "web", &[("auth-type", "basic"), ("auth-secret", "users")]);
+    site.expect("basic.test", "/", 503);
+    let text = status(&site);
+    assert!(text.contains("rejects all requests") && text.contains("basic.test/"), "{text}");
+
+    site.secret("users", serde_json::json!({"auth": "ada:{PLAIN}secret"}));
+    site.expect("basic.test", "/", 401);
+    let text = status(&site);
+    assert!(text.contains("ready") && !text.contains("Ingress proxy"), "{text}");
+
+    site.signal(Signal::TERM);
+    site.proxy.wait().unwrap();
+    assert!(status(&site).contains("cannot query the Ingress proxy"));
+}
