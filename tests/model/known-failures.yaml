@@ -1,18 +1,6 @@
 # The faults that the model finds in Weft. Each scenario must keep failing until its fault is fixed; then
 # move it to regressions.yaml. `src/known.rs` describes the fields.
 
-- name: explain-stops-at-other-node
-  description: >-
-    `weft explain` does not follow a connection to another node's host port or NodePort, and reports it as
-    forwarded although a policy or a missing endpoint stops it.
-  symptoms: [WrongExplanation]
-  targets: [HostPort, NodePort]
-  scenario:
-    cluster: {nodes: 2, features: [], focus: HostPort}
-    setup:
-    - AddPod: {name: 2, node: 2, app: Db}
-    - SetPolicy: [First, {direction: Ingress, action: Accept, peer: {App: Db}}]
-
 - name: pod-change-resets-egress-connection
   description: >-
     With the fast path, a change of the pods that an EgressAddress selects sometimes resets the connection of another
@@ -39,22 +27,6 @@
     - AddPod: {name: 2, node: 2, app: Db}
     - AddPod: {name: 2, node: 2, app: Web}
     - AddPod: {name: 2, node: 2, app: Db}
-
-- name: stalled-watch-is-not-reported
-  description: >-
-    While a connection to the API server delivers nothing, new pods and endpoints do not work, and `weft status`
-    reports no problem.
-  symptoms: [SilentFault]
-  during: [DelayWatches]
-  scenario:
-    cluster: {nodes: 2, features: [Kubernetes], focus: Pod}
-    setup:
-    - AddPod: {name: 3, node: 1, app: Web}
-    - SetPolicy: [First, {subject: Web, direction: Egress, action: Accept, peer: {App: Db}}]
-    steps:
-    - Outage: DelayWatches
-    - AddPod: {name: 4, node: 2, app: Db}
-    - Diagnose
 
 - name: start-without-gossip-file-loses-affinity
   description: >-

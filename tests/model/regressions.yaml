@@ -559,3 +559,19 @@ denied-flow-blocks-allowed-peer:
   - AddPod: {name: 1, node: 1, app: Web}
   steps:
   - SetPolicy: [Second, {direction: Egress, action: Accept, peer: {App: Db}}]
+
+stalled-watch-is-not-reported:
+  cluster: {nodes: 2, features: [Kubernetes], focus: Pod}
+  setup:
+  - AddPod: {name: 3, node: 1, app: Web}
+  - SetPolicy: [First, {subject: Web, direction: Egress, action: Accept, peer: {App: Db}}]
+  steps:
+  - Outage: DelayWatches
+  - AddPod: {name: 4, node: 2, app: Db}
+  - Diagnose
+
+explain-stops-at-other-node:
+  cluster: {nodes: 2, features: [], focus: HostPort}
+  setup:
+  - AddPod: {name: 2, node: 2, app: Db}
+  - SetPolicy: [First, {direction: Ingress, action: Accept, peer: {App: Db}}]

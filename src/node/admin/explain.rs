@@ -1,4 +1,4 @@
-//! The route of `weft explain`, which waits for DNS and for linked clusters without the control lock.
+//! The route of `weft explain`, which waits for DNS, other nodes and linked clusters without the control lock.
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
@@ -7,13 +7,16 @@ use std::time::Duration;
 use axum::Json;
 use axum::extract::{Query, State};
 use dns::resolver::Resolver;
+use futures_util::StreamExt as _;
 use futures_util::future::join_all;
 use plan::explain::links::{self, Answer, Crossing};
+use plan::explain::onward::{self, Onward};
 use plan::explain::{self, Explained, Resolved};
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 
-use super::handlers::{Failure, Result, blocking};
+use super::handlers::{Failure, Result, blocking, run_blocking};
+use super::peers::{Peers, Request};
 use crate::control::{Control, SharedControl};
 
 /// Maximum number of endpoints about which linked clusters are asked, and how long they may take.
@@ -34,19 +37,45 @@ pub(super) async fn explain(
             resolved = Some(resolve(&resolver, &name).await.map_err(Failure::bad_request)?);
         }
     }
-    let explained = blocking(control, move |control| {
-        let mut explained = control.explain_resolved(&query, resolved)?;
-        links::keep_out(&mut explained, |from, to| control.links().keeps_out(from, to));
-        let questions = ask_linked_clusters(control, &explained);
-        Ok::<_, String>((explained, questions))
+
+    let first = blocking(control.clone(), move |control| {
+        let explained = control.explain_resolved(&query, resolved)?;
+        Ok::<_, String>((control.onward(&explained), explained))
     });
-    let (mut explained, questions) = explained.await?.map_err(Failure::bad_request)?;
+    let (next, mut explained) = first.await?.map_err(Failure::bad_request)?;
+    if let Some(next) = next {
+        ask_next_node(control.clone(), next, &mut explained).await?;
+    }
+
+    let asked = blocking(control, move |control| {
+        links::keep_out(&mut explained, |from, to| control.links().keeps_out(from, to));
+        (ask_linked_clusters(control, &explained), explained)
+    });
+    let (questions, mut explained) = asked.await?;
     let answers = questions.into_iter().map(|(endpoint, crossing, answer)| async move {
         let answer = async { timeout(ANSWER_TIMEOUT, answer?).await.ok()?.ok() };
         (endpoint, crossing, answer.await)
     });
     links::add(&mut explained, join_all(answers).await);
     Ok(Json(explained))
+}
+
+async fn ask_next_node(
+    control: SharedControl,
+    next: Onward,
+    explained: &mut Explained,
+) -> Result<()> {
+    let peers = run_blocking(|| Peers::of(control)).await?;
+    // A node that does not run Weft cannot be asked.
+    let Some(ix) = peers.nodes.iter().position(|node| *node.name == *next.node) else {
+        return Ok(());
+    };
+
+    let mut responses = peers.ask(vec![(ix, Request::Explain(next.arrival))], ANSWER_TIMEOUT);
+    if let Some((_, response)) = responses.next().await {
+        onward::add(explained, &next.node, response);
+    }
+    Ok(())
 }
 
 /// Returns the first endpoints in linked clusters, each with its link and that cluster's future answer.

@@ -9,6 +9,7 @@ use futures_util::{FutureExt as _, Stream, StreamExt as _, stream};
 use overlay::agent::Sharing;
 use overlay::path::probe::PathState;
 use overlay::subnet::MemberState;
+use plan::explain::onward::Arrival;
 use plan::inputs::peer_capabilities::PeerCapabilities;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -31,6 +32,7 @@ pub(super) enum Request {
     Health,
     /// A step of the check with this number.
     Check(u64, Step),
+    Explain(Arrival),
 }
 
 /// Answers the requests of other nodes.
@@ -53,6 +55,7 @@ async fn respond(control: SharedControl, request: Option<Request>) -> Vec<u8> {
             packed
         }
         Some(Request::Health) => pack(&Ok(health(&mut control.lock()))),
+        Some(Request::Explain(arrival)) => pack(&control.lock().explain_arrival(&arrival)),
         Some(Request::Check(id, Step::Attach)) => pack(&control.lock().self_test().attach(id)),
         Some(Request::Check(id, Step::Serve(endpoint))) => {
             pack(&control.lock().self_test().serve(id, &endpoint))

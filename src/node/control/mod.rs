@@ -89,6 +89,7 @@ use overlay::underlay::Underlay;
 // Paths of release 0.1.0.
 #[doc(hidden)]
 pub use plan::compile::{self, endpoints, exposure, facts, host_ports, policies, ranges, services};
+use plan::explain::onward::{Arrival, Onward};
 use plan::explain::{Explained, Query, Resolved};
 use plan::inputs::Run;
 pub use plan::inputs::{HeldLease, Identity};
@@ -689,6 +690,16 @@ impl Control {
         resolved: Option<Resolved>,
     ) -> Result<Explained, String> {
         self.view().explain(query, resolved)
+    }
+
+    /// Returns the other node at which an explanation may continue.
+    pub(crate) fn onward(&self, explained: &Explained) -> Option<Onward> {
+        self.view().onward(explained)
+    }
+
+    /// Continues another node's explanation.
+    pub(crate) fn explain_arrival(&self, arrival: &Arrival) -> Result<Option<Explained>, String> {
+        self.view().explain_arrival(arrival)
     }
 
     /// Returns the names that the local pods have looked up.

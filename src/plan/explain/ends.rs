@@ -111,7 +111,7 @@ fn find_pod<'s>(state: &'s ClusterState, namespace: &str, name: &str) -> Option<
     state.pod(namespace, name).or_else(|| flowlog::pod_of_workload(state, namespace, name))
 }
 
-fn caller_at(known: &Known<'_>, address: IpAddr) -> Caller {
+pub(super) fn caller_at(known: &Known<'_>, address: IpAddr) -> Caller {
     let addresses = vec![address];
     if let Some(pod) = pod_at(known.state, address) {
         return Caller {

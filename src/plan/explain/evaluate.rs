@@ -5,7 +5,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
 use conf::cluster::{Protocol, ServicePort, ServiceType, ServiceView};
-use vswitch::pipeline::explain::{Explanation, Outcome, Question, explain as explain_in_switch};
+use vswitch::pipeline::explain::{Explanation, Outcome, Question, explain_as};
 use vswitch::service::{
     self, Class, Decision, EndpointState, Family, FrontendKind, Target, TrafficPolicy, decide,
 };
@@ -25,11 +25,11 @@ const NODES_MAX: usize = 64;
 
 /// A packet with resolved addresses and port.
 #[derive(Debug, Clone, Copy)]
-struct Packet {
-    from: IpAddr,
-    to: IpAddr,
-    protocol: Protocol,
-    port: u16,
+pub(super) struct Packet {
+    pub(super) from: IpAddr,
+    pub(super) to: IpAddr,
+    pub(super) protocol: Protocol,
+    pub(super) port: u16,
 }
 
 /// Evaluates a query.
@@ -330,7 +330,8 @@ fn at_node(
     let tables = own.unwrap_or_else(|| plan.tables());
 
     let evaluate = |packet: &Packet| {
-        let mut explained = evaluate_packet(known, (node, tables), caller, title, packet);
+        let class = Class::of(tables, packet.from);
+        let mut explained = evaluate_packet(known, (node, tables), caller, title, packet, class);
         let is_switched = explained.details.node.is_some() && explained.answer.service.is_none();
         explained.details.notes.extend(path::note(&plan, packet.to).filter(|_| is_switched));
         explained
@@ -338,12 +339,13 @@ fn at_node(
     packets.iter().map(evaluate).collect()
 }
 
-fn evaluate_packet(
+pub(super) fn evaluate_packet(
     known: &Known<'_>,
     (node, tables): (&str, &Tables),
     caller: &Caller,
     title: &str,
     packet: &Packet,
+    class: Class,
 ) -> Explained {
     let Packet { from, to, protocol, port } = *packet;
     let protocol = protocol_of(protocol);
@@ -354,7 +356,7 @@ fn evaluate_packet(
         node: Some(node.to_owned()),
         ..Details::default()
     };
-    if let Some(reason) = bypass_reason(tables, &question) {
+    if let Some(reason) = bypass_reason(tables, class, &question) {
         details.node = None;
         let answer = Answer {
             verdict: Verdict::Forward,
@@ -367,7 +369,7 @@ fn evaluate_packet(
         };
         return Explained { answer, details };
     }
-    let explanation = explain_in_switch(tables, &question);
+    let explanation = explain_as(tables, class, &question);
     describe_rule(&explanation, &mut details);
     describe_source(tables, &explanation, from, &mut details);
     describe_candidates(known, tables, &explanation, to, &mut details);
@@ -427,8 +429,7 @@ fn remote_node_port_note(tables: &Tables, question: &Question) -> Option<String>
 
 /// Returns the reason if a packet bypasses the switch. The kernel routes or delivers packets from a
 /// node or an external client that are not for a pod or a Service.
-fn bypass_reason(tables: &Tables, question: &Question) -> Option<&'static str> {
-    let class = Class::of(tables, question.from);
+fn bypass_reason(tables: &Tables, class: Class, question: &Question) -> Option<&'static str> {
     let target = Target { address: question.to, port: Some((question.protocol, question.port)) };
     let is_plain = matches!(decide(tables, class, question.from, target), Decision::Pass);
     if class == Class::Pod || !is_plain {

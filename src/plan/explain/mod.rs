@@ -21,6 +21,8 @@ mod ends;
 mod evaluate;
 #[doc(hidden)]
 pub mod links;
+#[doc(hidden)]
+pub mod onward;
 mod path;
 mod policies;
 mod viewpoint;

@@ -135,7 +135,16 @@ impl World {
         let mut routes = self.routes();
         routes
             .retain(|route| route.transport == Transport::OpenTcp && route.client.node().is_some());
-        routes.into_iter().filter(|route| !is_former(route.target)).collect()
+
+        // The last release does not continue an explanation at another node.
+        let is_cut_short = |route: &Route| {
+            self.has_release
+                && route.target.entry_node().is_some_and(|node| Some(node) != route.client.node())
+        };
+        routes
+            .into_iter()
+            .filter(|route| !is_former(route.target) && !is_cut_short(route))
+            .collect()
     }
 
     pub fn check_explanation(&self, route: Route, explanation: &Explanation) -> Option<Violation> {

@@ -70,7 +70,12 @@ pub struct Explanation {
 
 /// Predicts how the client's node would handle the packet. `tables` must be that node's tables.
 pub fn explain(tables: &Tables, question: &Question) -> Explanation {
-    let class = Class::of(tables, question.from);
+    explain_as(tables, Class::of(tables, question.from), question)
+}
+
+/// Like [`explain`], for a packet that arrives as that of a client of `class`.
+#[doc(hidden)]
+pub fn explain_as(tables: &Tables, class: Class, question: &Question) -> Explanation {
     let target = Target { address: question.to, port: Some((question.protocol, question.port)) };
     match decide(tables, class, question.from, target) {
         Decision::Pass => {

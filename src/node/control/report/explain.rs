@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use conf::cluster::Protocol;
+use plan::explain::onward::{self, Arrival, Onward};
 use plan::explain::world::{Live, Topology};
 use plan::explain::{self, Explained, Known, Names, Query, Resolved, Shared, Verdict};
 
@@ -77,6 +78,17 @@ impl View<'_> {
             removed_links: self.links.removed_ranges(now_unix_s()),
             now: Instant::now(),
         }
+    }
+
+    pub(in crate::control) fn onward(&self, explained: &Explained) -> Option<Onward> {
+        self.with_known(None, |known| onward::next(known, explained))
+    }
+
+    pub(in crate::control) fn explain_arrival(
+        &self,
+        arrival: &Arrival,
+    ) -> Result<Option<Explained>, String> {
+        self.with_known(None, |known| onward::arrive(known, arrival))
     }
 
     fn with_known<T>(

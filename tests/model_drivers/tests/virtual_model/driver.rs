@@ -191,7 +191,7 @@ impl Driver for Simulation {
         let topologies =
             BTreeMap::from_iter(self.cluster.nodes().map(|node| (node, self.topology(node))));
         wrong_explanations(self.judge.world(), &self.addresses, |node, query| {
-            self.explain(node, &topologies[&node], query)
+            self.explain(node, &topologies, query)
         })
     }
 

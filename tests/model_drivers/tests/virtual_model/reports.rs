@@ -1,6 +1,6 @@
 //! What the daemons say: their problems, their inventory and `weft explain`.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use anyhow::{Result, anyhow};
@@ -11,7 +11,7 @@ use model::report::{Inventory, NodeReport};
 use model_drivers::addresses::external;
 use model_drivers::manifests::{EXTERNAL_NAME, families, object_name};
 use plan::explain::world::{Live, Topology};
-use plan::explain::{Explained, Known, Names, Query, Shared, explain};
+use plan::explain::{Explained, Known, Names, Query, Shared, explain, onward};
 use vswitch::pipeline::domains::Client;
 
 use crate::simulation::Simulation;
@@ -110,17 +110,26 @@ impl Simulation {
     pub(crate) fn explain(
         &self,
         node: Node,
-        topology: &Topology,
+        topologies: &BTreeMap<Node, Topology>,
         query: &Query,
     ) -> Result<Explained> {
-        let machine = &self.machines[&node];
-        let daemon = &self.daemons[&node];
-        let known = Known {
-            config: &machine.config,
-            state: &daemon.state,
-            world: topology,
-            own: Some((&machine.identity.name, daemon.plan.tables())),
+        let known = |node| {
+            let machine = &self.machines[&node];
+            let daemon = &self.daemons[&node];
+            Known {
+                config: &machine.config,
+                state: &daemon.state,
+                world: &topologies[&node],
+                own: Some((&machine.identity.name, daemon.plan.tables())),
+            }
         };
-        explain(&known, query).map_err(|why| anyhow!(why))
+
+        let mut explained = explain(&known(node), query).map_err(|why| anyhow!(why))?;
+        if let Some(next) = onward::next(&known(node), &explained) {
+            let other =
+                self.cluster.nodes().find(|other| *other.to_string() == *next.node).unwrap();
+            onward::add(&mut explained, &next.node, onward::arrive(&known(other), &next.arrival));
+        }
+        Ok(explained)
     }
 }
