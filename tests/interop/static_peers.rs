@@ -9,7 +9,8 @@ use crate::common::place::{leases, pod};
 use crate::common::service::{serve, tcp};
 use crate::common::traffic::{End, both_ways};
 use crate::common::{
-    IP, NFT, TestLab, daemon, eventually, require_labs, require_programs, run, unexpected_problems,
+    IP, NFT, TestLab, daemon, eventually, nft, require_labs, require_programs, run,
+    unexpected_problems, wait_for_problem,
 };
 
 #[test]
@@ -133,5 +134,34 @@ fn a_peer_resolves_ipv6_pods_by_neighbor_discovery() {
     eventually("the pod answers", || {
         tcp(&peer, (pod(&lab, "n1-p1").addresses[1], 80).into()).is_ok()
     });
+    lab.finish();
+}
+
+#[test]
+fn a_narrow_path_and_a_dead_peer_are_reported() {
+    require_labs();
+    require_programs(&[NFT]);
+    let mut lab = TestLab::up(LabConfig {
+        nodes: 1,
+        pods_per_node: 0,
+        ipv6: false,
+        lease: Some("ranges = ['10.244.0.0/16']\nreserved = ['10.244.9.0/24']".to_owned()),
+        extra: "[peers]\nvxlan = ['10.244.9.0/24 via 192.168.77.2 mac 02:00:00:00:00:09']\n"
+            .to_owned(),
+        ..LabConfig::new("static-dead")
+    });
+    let name = lab.add_idle_node().unwrap();
+    let peer = lab.namespace(&name).unwrap();
+
+    for (rule, words) in
+        [("meta length > 1400 drop", "none of 1500 bytes"), ("drop", "no longer answers")]
+    {
+        let chain = format!("type filter hook input priority 0; {rule};");
+        nft(&peer, &format!("table ip path {{ chain in {{ {chain} }}; }}"));
+        wait_for_problem(&lab, "n1", words);
+
+        nft(&peer, "delete table ip path");
+        eventually("the report ends", || unexpected_problems(&lab, "n1").is_empty());
+    }
     lab.finish();
 }

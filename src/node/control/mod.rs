@@ -117,7 +117,7 @@ pub(crate) use self::host_guard::{FILE as HOST_GUARD_FILE, guard_host};
 pub(crate) use self::links::{Wanted as WantedImports, save_catalogs};
 pub(crate) use self::lookups::LookupRecorder;
 use self::node::NodeState;
-pub(crate) use self::node::is_up;
+pub(crate) use self::node::{ForeignPeer, is_up};
 pub(crate) use self::observe::{Names, Probe};
 use self::pods::LocalPods;
 pub use self::pods::{AttachError, MapPods, PodNumbers, ReleaseError, device};
@@ -719,6 +719,10 @@ impl Control {
 
     pub(crate) fn lease_phase(&self) -> LeasePhase {
         self.node.phase()
+    }
+
+    pub(crate) fn foreign_peers(&self) -> Vec<ForeignPeer> {
+        self.node.foreign_peers()
     }
 
     /// Returns all known nodes.

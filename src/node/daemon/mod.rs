@@ -6,6 +6,7 @@ mod executor;
 mod fast_path;
 mod flannel;
 mod flow_log;
+mod foreign_paths;
 mod gossip;
 mod health_file;
 mod imports;

@@ -86,6 +86,9 @@ subjects! {
         BgpTable,
         StrayReplies,
     ]
+    Path: [
+        ForeignPaths,
+    ]
     Storage: [
         FlowLogFile,
     ]

@@ -25,8 +25,8 @@ use vswitch::mac::Mac;
 
 use self::exceptions::Exceptions;
 use self::lease::OwnLease;
-pub(crate) use self::paths::is_up;
 pub(super) use self::paths::path_status;
+pub(crate) use self::paths::{ForeignPeer, is_up};
 use super::context::Context;
 
 /// The node's lease, underlay and view of the other nodes.

@@ -1,5 +1,6 @@
 //! The probes of the paths to other nodes, and their events.
 
+use std::net::IpAddr;
 use std::time::Instant;
 
 use api::PathStatus;
@@ -16,7 +17,33 @@ use super::NodeState;
 use crate::control::context::Context;
 use crate::control::diagnostics::Subject;
 
+/// A peer that does not run Weft.
+#[derive(Debug)]
+pub(crate) struct ForeignPeer {
+    pub(crate) name: String,
+    pub(crate) address: IpAddr,
+    /// The size up to which the tunnel sends to it.
+    pub(crate) mtu: u16,
+}
+
 impl NodeState {
+    pub(in crate::control) fn foreign_peers(&self) -> Vec<ForeignPeer> {
+        let foreign = Vec::from_iter(self.targets.iter().filter(|target| !target.answers));
+        if foreign.is_empty() {
+            return Vec::new();
+        }
+
+        let reports = self.paths.reports();
+        let describe = |target: &PathTarget| {
+            Some(ForeignPeer {
+                name: self.map.members.get(&target.id)?.name.clone(),
+                address: target.to.ip(),
+                mtu: reports.get(&target.id).map_or(target.max, |report| report.mtu),
+            })
+        };
+        foreign.into_iter().filter_map(describe).collect()
+    }
+
     /// Sets the paths to probe. Returns whether they differ.
     pub(in crate::control) fn set_targets(&mut self, targets: &[PathTarget]) -> bool {
         let is_new = targets != self.targets;

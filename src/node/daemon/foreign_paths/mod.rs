@@ -1,0 +1,72 @@
+//! The task that pings static peers and flannel nodes, which answer none of the tunnel's probes.
+
+mod echo;
+mod health;
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::time::Duration;
+
+use anyhow::Result;
+use tokio::time::sleep;
+
+use self::echo::{Pinger, Size};
+use self::health::Health;
+use crate::control::{ForeignPeer, SharedControl, Subject};
+
+const ROUND: Duration = Duration::from_secs(2);
+
+/// The number of peers per round. Further ones take turns.
+const PEERS_PER_ROUND: usize = 64;
+
+/// Maximum number of peers that the problem names.
+const PEERS_NAMED: usize = 3;
+
+pub(super) async fn run(control: SharedControl) -> Result<()> {
+    let mut known = BTreeMap::<IpAddr, Health>::new();
+    let mut turn = 0;
+    loop {
+        let peers = control.with(|control| control.foreign_peers()).await?;
+        known = peers
+            .iter()
+            .map(|peer| (peer.address, known.remove(&peer.address).unwrap_or_default()))
+            .collect();
+
+        let due = peers.iter().cycle().skip(turn % peers.len().max(1));
+        let due = Vec::from_iter(due.take(peers.len().min(PEERS_PER_ROUND)));
+        turn += due.len();
+
+        let failure = ping(&due, &mut known).await.err();
+        if failure.is_some() || due.is_empty() {
+            sleep(ROUND).await;
+        }
+
+        // A node without the capability for raw sockets still forwards.
+        if let Some(error) = failure {
+            tracing::debug!("cannot ping the peers that do not run Weft: {error}");
+        }
+
+        let problems = peers.iter().filter_map(|peer| known[&peer.address].problem(peer));
+        let problems = Vec::from_iter(problems.take(PEERS_NAMED));
+        let problem = (!problems.is_empty()).then(|| problems.join("; "));
+        control.with(|control| control.report_problem(Subject::ForeignPaths, problem)).await?;
+    }
+}
+
+/// Runs one round. The underlay has one address family.
+async fn ping(peers: &[&ForeignPeer], known: &mut BTreeMap<IpAddr, Health>) -> std::io::Result<()> {
+    let Some(first) = peers.first() else { return Ok(()) };
+    let pinger = Pinger::open(first.address)?;
+
+    for peer in peers {
+        pinger.send(peer, Size::Small);
+        pinger.send(peer, Size::Full);
+    }
+
+    let replies = pinger.collect(ROUND).await?;
+    for peer in peers {
+        let largest = replies.get(&peer.address).copied();
+        known.entry(peer.address).or_default().note(largest);
+    }
+    Ok(())
+}
