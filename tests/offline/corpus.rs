@@ -50,3 +50,8 @@ fn links() {
 fn flow_log() {
     replay("flow_log", targets::flow_log);
 }
+
+#[test]
+fn host_guard() {
+    replay("host_guard", targets::host_guard);
+}

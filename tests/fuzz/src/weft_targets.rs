@@ -126,3 +126,12 @@ pub fn flow_log(input: &[u8]) {
     flowlog::fuzz(input);
     weft::calls::fuzz(input);
 }
+
+/// Parses `host-guard.json`. Whatever is accepted must fit a netlink socket's default send buffer.
+pub fn host_guard(input: &[u8]) {
+    let Ok(guard) = serde_json::from_slice::<weft::host::host_guard::HostGuard>(input) else {
+        return;
+    };
+
+    assert!(guard.boot_transactions().iter().all(|transaction| transaction.len() < 200_000));
+}

@@ -115,11 +115,16 @@ impl HostGuard {
         }
 
         let mut socket = open()?;
-        let structure = messages::table(self, Table::Boot);
-        let elements =
-            messages::changes(Table::Boot, &BTreeSet::new(), &ranges::of(self, Table::Boot));
+        self.boot_transactions().iter().try_for_each(|transaction| socket.transact(transaction))
+    }
 
-        [structure].iter().chain(&elements).try_for_each(|batch| socket.transact(&batch.encode()))
+    /// Returns the netlink messages that load it.
+    pub fn boot_transactions(&self) -> Vec<Vec<u8>> {
+        let structure = messages::table(self, Table::Boot);
+        let elements = ranges::of(self, Table::Boot);
+        let additions = messages::changes(Table::Boot, &BTreeSet::new(), &elements);
+
+        [structure].iter().chain(&additions).map(Transaction::encode).collect()
     }
 }
 
