@@ -36,7 +36,7 @@ struct Path {
     description: &'static str,
 }
 
-const PATHS: [Path; 10] = [
+const PATHS: [Path; 11] = [
     Path {
         name: "egress",
         hook: "forward",
@@ -80,6 +80,12 @@ const PATHS: [Path; 10] = [
         description: "this host's packets for pods, because a NOTRACK rule or a routing rule keeps them from being encrypted",
     },
     Path {
+        name: UNTRACKED,
+        hook: "prerouting",
+        matches: &[],
+        description: "the replies to pods, because a NOTRACK rule keeps their connections from being masqueraded",
+    },
+    Path {
         name: ALL_OF_PODS,
         hook: "prerouting",
         matches: &["meta l4proto { tcp, udp }"],
@@ -119,6 +125,9 @@ const ALL_OF_PODS: &str = "pods";
 
 /// The path of the packets that Weft's own rules count and drop, because they would miss the tunnel.
 pub(super) const UNENCRYPTED: &str = "unencrypted";
+
+/// The path of the connections that leave without masquerading.
+pub(super) const UNTRACKED: &str = "untracked";
 
 /// Drops at this priority of the forward and input hooks are not blamed on a firewall.
 pub(super) const BEFORE_COUNTERS: i32 = -351;

@@ -4,10 +4,12 @@
 //! An outgoing one would leave with the pod's address, so it is dropped. An incoming one is
 //! delivered to the node, which has no socket for it and would reset the pod's connection. That
 //! reset is invalid too and is dropped instead, so that the node's own sockets miss no packet.
+//!
+//! Untracked packets are not masqueraded either. That may be intended, so they are only counted.
 
 use std::fmt::Write as _;
 
-use super::firewall_drops::FORWARD_CHECKS;
+use super::firewall_drops::{FORWARD_CHECKS, UNTRACKED};
 use super::nft::{HostRules, family};
 
 /// Returns the chains, as part of a table's body.
@@ -22,12 +24,14 @@ pub(super) fn rules(host: &HostRules<'_>) -> String {
         let _ = writeln!(forward, "{} daddr {range} return", family(range));
     }
     for lease in host.masqueraded {
-        let _ = writeln!(forward, "{} saddr {lease} counter drop", family(lease));
+        let of_pods = format!("{} saddr {lease}", family(lease));
+        let _ = writeln!(forward, "{of_pods} ct state invalid counter drop");
+        let _ = writeln!(forward, "{of_pods} tcp flags == syn counter name {UNTRACKED}_seen");
     }
     format!(
         "chain unmasqueraded {{\n{forward}}}\n\
          chain {FORWARD_CHECKS} {{\n\
-         ct state invalid oifname != \"{interface}\" jump unmasqueraded\n}}\n\
+         ct state invalid,untracked oifname != \"{interface}\" jump unmasqueraded\n}}\n\
          chain invalid_out {{\ntype filter hook output priority mangle; policy accept;\n\
          ct state invalid tcp flags rst oifname != {{ \"lo\", \"{interface}\" }} counter drop\n}}\n"
     )

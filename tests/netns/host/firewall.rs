@@ -187,6 +187,21 @@ fn other_firewalls_are_named_until_they_are_opened() {
 }
 
 #[test]
+fn a_notrack_rule_that_breaks_masquerading_is_reported() {
+    let lab = cluster("notrack", "");
+    let node = lab.namespace("n1").unwrap();
+    nft(
+        &node,
+        "table ip tuning { chain early { type filter hook prerouting priority raw; notrack; }; }",
+    );
+    assert_reported(&lab, &["NOTRACK", "`ip tuning early`"]);
+
+    nft(&node, "delete table ip tuning");
+    assert_recovers(&lab, "the rule is removed");
+    lab.finish();
+}
+
+#[test]
 fn a_snat_rule_from_before_the_start_precedes_masquerading() {
     let mut lab = cluster("own-snat", "");
     lab.stop("n1").unwrap();
