@@ -42,7 +42,7 @@ impl Entry {
     /// Returns the map's elements for both directions. The slot lies beyond those with counters.
     fn elements(&self) -> impl Iterator<Item = (Key<FlowKey>, Flow)> {
         let CachedFlow { original, translated, .. } = self.flow;
-        let slot = FLOWS_MAX as u32 | self.path as u32;
+        let slot = u32::try_from(FLOWS_MAX as u64 | self.path).expect("the flags have 13 bits");
 
         let halves =
             [(original, translated, slot), (translated.inverse(), original.inverse(), slot + 1)];
@@ -85,7 +85,7 @@ impl Overflow {
         for connection in checker.flows.uncached_streams(checker.now) {
             match self.entries.get_mut(&connection.original) {
                 Some(entry) if entry.flow.translated == connection.translated => {
-                    entry.is_open = true
+                    entry.is_open = true;
                 }
                 Some(_) | None => new.push(connection.original),
             }

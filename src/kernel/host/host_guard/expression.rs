@@ -9,6 +9,7 @@ use netlink_packet_netfilter::nftables::{
 use vswitch::service::Protocol;
 
 use super::ranges::Set;
+use crate::host::netlink::Family;
 
 const NFTA_CT_DREG: u16 = 1;
 const NFTA_CT_KEY: u16 = 2;
@@ -32,7 +33,7 @@ pub(super) enum End {
 pub(super) const PORT_LEN: u32 = 2;
 
 pub(super) fn has_family(is_ipv4: bool) -> Steps {
-    let family = if is_ipv4 { libc::NFPROTO_IPV4 } else { libc::NFPROTO_IPV6 };
+    let family = if is_ipv4 { Family::Ipv4 } else { Family::Ipv6 };
     vec![meta(MetaKey::Nfproto), compare(Operator::Equal, &[family as u8])]
 }
 
@@ -128,7 +129,7 @@ fn has_conntrack_bit(key: libc::c_int, bit: &[u8]) -> Steps {
     let masked = Expressions::Bitwise(vec![
         Bitwise::SourceRegister(FIRST),
         Bitwise::DestinationRegister(FIRST),
-        Bitwise::Length(bit.len() as u32),
+        Bitwise::Length(u32::try_from(bit.len()).expect("a register has 16 bytes")),
         Bitwise::Mask(DataAttribute::Value(bit.to_vec())),
         Bitwise::Xor(DataAttribute::Value(zero.clone())),
     ]);

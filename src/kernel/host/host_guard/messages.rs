@@ -22,6 +22,7 @@ use super::ranges::{Element, Kind, PROTOCOLS, Set};
 use super::{HostGuard, Table};
 use crate::host::detour::{AFTER_FILTERS, TUNNELLED_LABEL};
 
+const NFNL_SUBSYS_NFTABLES: u16 = 10;
 const NFTA_LIST_ELEM: u16 = 1;
 const NFTA_SET_FIELD_LEN: u16 = 1;
 const NFTA_DATA_VALUE: u16 = 1;
@@ -40,8 +41,7 @@ pub(in crate::host) struct Transaction(Vec<NfTablesMessage>);
 
 impl Transaction {
     pub(super) fn encode(&self) -> Vec<u8> {
-        let subsystem = libc::NFNL_SUBSYS_NFTABLES as u16;
-        let of_batch = NetfilterHeader::new(NetfilterProtoFamily::Unspec, 0, subsystem);
+        let of_batch = NetfilterHeader::new(NetfilterProtoFamily::Unspec, 0, NFNL_SUBSYS_NFTABLES);
         let of_table = NetfilterHeader::new(NetfilterProtoFamily::Inet, 0, 0);
 
         let mut bytes = encode(NetfilterMessage::new(of_batch.clone(), ControlMessage::BatchBegin));
