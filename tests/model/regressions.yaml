@@ -575,3 +575,11 @@ explain-stops-at-other-node:
   setup:
   - AddPod: {name: 2, node: 2, app: Db}
   - SetPolicy: [First, {direction: Ingress, action: Accept, peer: {App: Db}}]
+
+greeted-peer-passes-rule-for-requests:
+  cluster: {nodes: 2, features: [], focus: HostPort}
+  setup:
+  - AddPod: {name: 1, node: 1, app: Web}
+  - SetPolicy: [First, {direction: Egress, action: Accept, peer: {App: Db}}]
+  steps:
+  - ToggleFirewall

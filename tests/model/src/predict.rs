@@ -116,15 +116,14 @@ impl World {
         !is_filtered && self.policies_allow(server, Direction::Ingress, route.client, protocol)
     }
 
-    /// Whether the probes of a [greeted](Route::was_greeted) client are replies on a flow that the pod may keep.
+    /// Whether the probes of a [greeted](Route::was_greeted) client may arrive as replies. They are replies for
+    /// the host's conntrack, so its rule for the original direction misses them. The policies must either
+    /// let the pod keep its flow, or let the client open one.
     pub(crate) fn allows_as_reply(&self, route: Route, server: Host) -> bool {
-        route.was_greeted()
-            && self.policies_allow(
-                server,
-                Direction::Egress,
-                route.client,
-                route.transport.protocol(),
-            )
+        let allows = |direction| {
+            self.policies_allow(server, direction, route.client, route.transport.protocol())
+        };
+        route.was_greeted() && (allows(Direction::Egress) || allows(Direction::Ingress))
     }
 
     pub(crate) fn has_egress_address(&self, client: Host) -> bool {
