@@ -28,6 +28,8 @@ pub(crate) struct Kernel {
     node_port_addresses: Vec<IpAddr>,
     egress: Arc<EgressRules>,
     nat: Nat,
+    /// The rules from before a boot, which `weft-guard.service` turns into drops until there is a table.
+    saved: Option<Box<Self>>,
 }
 
 /// How a packet has entered the kernel.
@@ -54,10 +56,19 @@ impl Kernel {
         Self { links, ..Self::default() }
     }
 
+    pub(crate) fn reboot(&mut self) {
+        let mut before = std::mem::replace(self, Self::with_links(self.links.clone()));
+        let requires_encryption =
+            before.table.as_ref().is_some_and(|table| table.encrypted_beyond.is_some());
+
+        self.saved = before.saved.take().or_else(|| requires_encryption.then(|| Box::new(before)));
+    }
+
     pub(crate) fn apply(&mut self, plan: &Plan, compiled: &mut Compiler) {
         self.interface = plan.host.interface.clone().or_else(|| self.interface.take());
         let Some(table) = &plan.host.table else { return };
 
+        self.saved = None;
         self.table.clone_from(&table.host);
         self.guard = plan.host.neighbor_guard.clone().unwrap_or_default();
         self.exposed = compiled.service_tables.exposure().iter().collect();
@@ -123,7 +134,7 @@ impl Kernel {
         }
 
         match origin {
-            Origin::Socket => Some((Exit::Wire, packet)),
+            Origin::Socket => (!self.is_guarded(&packet)).then_some((Exit::Wire, packet)),
             Origin::Switch => Some((Exit::Wire, self.leave(packet)?)),
             Origin::Wire => None,
         }
@@ -163,6 +174,14 @@ impl Kernel {
         table.announced.as_ref().is_some_and(|announced| !announced.contains(&packet.to.ip()))
             && !covers(&table.subnets, from)
             && covers(&table.ranges, from)
+    }
+
+    fn is_guarded(&self, packet: &Packet) -> bool {
+        self.saved.as_ref().is_some_and(|saved| {
+            saved.is_routed_to_switch(packet.to.ip())
+                || saved.is_steered(packet)
+                || saved.is_detoured(packet)
+        })
     }
 
     fn is_local(&self, address: IpAddr) -> bool {

@@ -133,7 +133,7 @@ impl Machine {
     }
 
     pub(crate) fn reboot(&mut self) {
-        self.kernel = Kernel::with_links(self.kernel.links.clone());
+        self.kernel.reboot();
         self.pods.clear();
         self.flows = None;
     }
