@@ -583,3 +583,15 @@ greeted-peer-passes-rule-for-requests:
   - SetPolicy: [First, {direction: Egress, action: Accept, peer: {App: Db}}]
   steps:
   - ToggleFirewall
+
+denied-node-ends-connection-to-former-local-port:
+  cluster: {nodes: 2, features: [], focus: NodePort}
+  setup:
+  - AddPod: {name: 1, node: 1, app: Db}
+  - AddPod: {name: 2, node: 2, app: Web}
+  - SetBackend: [1, {Pods: Web}]
+  - SetService: [1, {exposure: NodePort, is_local: true}]
+  steps:
+  - SetService: [1, {exposure: NodePort, is_local: false}]
+  - Settle
+  - SetPolicy: [Admin, {subject: Db, direction: Egress, action: Deny, peer: Nodes, protocol: Tcp}]

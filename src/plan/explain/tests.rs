@@ -358,8 +358,9 @@ fn all_combinations_match_kube_proxy_and_switch() {
                             let seen = run_switch(&tables, client, (to, port), protocol);
                             assert_eq!(seen.verdict, answer.verdict, "{context}");
                             assert_eq!(seen.masquerade, answer.masquerade, "{context}");
-                            // The other node tracks this flow.
-                            let reported = answer.endpoints.into_iter().filter(|_| !is_left);
+                            // Only the other node tracks such a UDP flow.
+                            let is_tracked = !is_left || protocol == "TCP";
+                            let reported = answer.endpoints.into_iter().filter(|_| is_tracked);
                             let reported: BTreeSet<String> = reported.collect();
                             assert_eq!(seen.endpoints, reported, "{context}");
                             asked += 1;

@@ -61,7 +61,12 @@ impl Connection {
         let target = self.route.target;
         let has_frontend = target.service().is_none() || world.service_at(target).is_some();
 
-        exists(self.route.client)
+        // It may have begun under the traffic policy `Local`, and its packets are then still for that node.
+        let entry = target.entry_node().filter(|node| Some(*node) == self.server.node());
+        let entry = entry.filter(|node| Some(*node) != self.route.client.node());
+
+        entry.is_none_or(|node| world.allows_egress_to(self.route, Host::Node(node)))
+            && exists(self.route.client)
             && exists(self.server)
             && has_frontend
             && world.must_allow(self.route, self.server)
