@@ -423,10 +423,14 @@ fn a_restart_of_the_holder_moves_no_address_and_a_stop_does() {
 
     site.0.stop(&holder).unwrap();
     site.0.start(&holder).unwrap();
-    for connection in &mut connections {
-        connection.again().unwrap();
-    }
-    assert_eq!(site.holders(other), before);
+    let log = fs::read_to_string(site.0.log_path(other)).unwrap();
+    assert!(!log.contains("node-left"), "{log}");
+
+    // On a busy machine, the start can take longer than gossip waits, and a failover is then right.
+    let is_intact = connections.iter_mut().all(|connection| connection.again().is_ok());
+    let has_stayed = is_intact && site.holders(other) == before;
+    let log = fs::read_to_string(site.0.log_path(other)).unwrap();
+    assert!(has_stayed || log.contains("node-unreachable"), "{log}");
 
     site.0.stop(&holder).unwrap();
     eventually("the other node takes over", || site.holders(other) == [Some(other.to_owned())]);

@@ -463,7 +463,10 @@ impl Daemon {
             gossip.flush().await;
         }
         self.tasks.shutdown().await;
-        if !expects_successor {
+        if expects_successor {
+            // Dropping the agent would send a leave message. It ends with the process instead.
+            std::mem::forget(self.gossip.take());
+        } else {
             self.leave().await;
         }
         self.underlay.flush().await;
