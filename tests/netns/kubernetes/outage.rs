@@ -185,10 +185,11 @@ fn cluster_survives_api_server_outage() {
     eventually("the nodes report the outage", || {
         ["n1", "n2", "n3"].iter().all(|node| cluster.api(node).stale_s.is_some())
     });
-    let status = cluster.lab.admin("n2").unwrap().status().unwrap();
-    assert!(status.ready);
-    let topics: Vec<_> = status.problems.iter().map(|problem| problem.topic).collect();
-    assert!(topics.contains(&ProblemTopic::Kubernetes), "{:?}", status.problems);
+    eventually("the outage is a problem", || {
+        let status = cluster.lab.admin("n2").unwrap().status().unwrap();
+        assert!(status.ready);
+        status.problems.iter().any(|problem| problem.topic == ProblemTopic::Kubernetes)
+    });
     assert!(is_served(&pods[0]));
     let late = cluster.lab.add_pod("n2").unwrap();
     both_ways(&pods[0], &pod(&cluster.lab, &late), 10_000);
