@@ -50,3 +50,21 @@
     - Daemon: [1, {LoseFile: Gossip}]
     - AddPod: {name: 2, node: 1, app: Web}
     - Wait: 14
+
+- name: plaintext-between-renumbered-hosts
+  description: >-
+    While two nodes both have addresses that gossip has yet to announce, each takes the other for an external host. One
+    host's connection to the other's port is then accepted in plaintext.
+  symptoms: [Plaintext]
+  clients: [Node]
+  targets: [HostPort, NodePort]
+  transports: [Tcp, OpenTcp]
+  during: [Renumber]
+  # The fault does not need the fast path, but the virtual driver, which lacks it, does not show the race.
+  scenario:
+    cluster: {nodes: 3, features: [FastPath, RequireEncryption], focus: HostPort}
+    setup:
+    - AddPod: {name: 2, node: 2, app: Web}
+    steps:
+    - Renumber: 2
+    - Renumber: 3
