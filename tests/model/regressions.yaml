@@ -595,3 +595,11 @@ denied-node-ends-connection-to-former-local-port:
   - SetService: [1, {exposure: NodePort, is_local: false}]
   - Settle
   - SetPolicy: [Admin, {subject: Db, direction: Egress, action: Deny, peer: Nodes, protocol: Tcp}]
+
+plaintext-between-renumbered-hosts:
+  cluster: {nodes: 3, features: [FastPath, RequireEncryption], focus: HostPort}
+  setup:
+  - AddPod: {name: 2, node: 2, app: Web}
+  steps:
+  - Renumber: 2
+  - Renumber: 3

@@ -13,7 +13,8 @@ use super::nft::{HostRules, Ruleset, family};
 use super::steering::{self, SteeringRules};
 use super::{
     detour, firewall_drops, invalid_packets, leaving, link_local, local_sockets, nat,
-    new_addresses, new_bridges, plaintext_guard, segment_size, source_validation, tunnel_guard,
+    neighbor_guard, new_addresses, new_bridges, plaintext_guard, segment_size, source_validation,
+    tunnel_guard,
 };
 
 /// The [planned state](plan::outputs::host::HostState) that has been applied so far, with the parts that
@@ -114,7 +115,7 @@ pub(super) fn script(
                 &host.interface,
                 &host.gateways,
                 features.conntrack_labels,
-            ),
+            ) + &neighbor_guard::arrivals(&host.interface, &host.neighbors),
         )
     }));
     let nat = String::from_iter(

@@ -19,7 +19,7 @@ pub(super) const FOREIGN_SOURCES: &str = "foreign_sources";
 /// Returns the chains, as part of a table's body.
 pub(super) fn rules(host: &TableHost) -> String {
     let interface = &host.interface;
-    let tag = neighbor_guard::tag(interface, &host.guarded_links);
+    let tag = neighbor_guard::tag(interface, &host.neighbors.links);
 
     let mut former = String::new();
     for (ip, is_ipv4) in [("ip", true), ("ip6", false)] {

@@ -1,4 +1,4 @@
-//! The nftables table of the [`NeighborGuard`].
+//! The nftables rules of the [`NeighborGuard`].
 //!
 //! Only the egress hook of a `netdev` table sees the destination's MAC address, and by then masquerading
 //! has hidden that a pod has sent the packet. The `inet` table therefore tags its priority.
@@ -11,6 +11,7 @@ use ipnetwork::IpNetwork;
 use plan::outputs::neighbor_guard::NeighborGuard;
 use vswitch::mac::Mac;
 
+use super::firewall_drops::BEFORE_COUNTERS;
 use super::netlink::{Family, NftMonitor};
 use super::nft::{self, TABLE, list};
 
@@ -58,14 +59,7 @@ pub(super) fn script(guard: &NeighborGuard, has_table: bool) -> Option<String> {
         false => format!("@ll,0,48 {{ {macs} }} goto to_node\n"),
     };
 
-    let known = Vec::from_iter(guard.known.iter().copied().map(IpNetwork::from));
-    let mut verdicts = matching(&known, "accept");
-    for range in &guard.external {
-        verdicts += &matching(&[*range], "accept");
-    }
-    for network in &guard.networks {
-        verdicts += &matching(&[*network], &format!("counter name {GUARD} drop"));
-    }
+    let verdicts = verdicts(guard, "daddr");
 
     Some(format!(
         "{}table netdev {TABLE} {{\ncounter {GUARD} {{ }}\nchain to_node {{\n{verdicts}}}\n\
@@ -75,12 +69,42 @@ pub(super) fn script(guard: &NeighborGuard, has_table: bool) -> Option<String> {
     ))
 }
 
-/// Returns the rules that apply `action` to `destinations`, which must not overlap.
-fn matching(destinations: &[IpNetwork], action: &str) -> String {
+/// Returns the chain of the `inet` table that keeps a node's unannounced address from the switch behind `interface`.
+///
+/// The switch would take that host for an external client, and serve a port that it has yet to hear of in plaintext.
+pub(super) fn arrivals(interface: &str, guard: &NeighborGuard) -> String {
+    if guard.macs.is_empty() {
+        return String::new();
+    }
+
+    let macs = list(&guard.macs);
+    let verdicts = verdicts(guard, "saddr");
+    format!(
+        "counter {GUARD} {{ }}\nchain from_node {{\nct direction reply accept\n{verdicts}}}\n\
+         chain {GUARD} {{\ntype filter hook forward priority {BEFORE_COUNTERS}; policy accept;\n\
+         oifname \"{interface}\" ether saddr {{ {macs} }} goto from_node\n}}\n"
+    )
+}
+
+/// Returns the rules that drop a packet with an unannounced address in `field`.
+fn verdicts(guard: &NeighborGuard, field: &str) -> String {
+    let known = Vec::from_iter(guard.known.iter().copied().map(IpNetwork::from));
+    let mut rules = matching(field, &known, "accept");
+    for range in &guard.external {
+        rules += &matching(field, &[*range], "accept");
+    }
+    for network in &guard.networks {
+        rules += &matching(field, &[*network], &format!("counter name {GUARD} drop"));
+    }
+    rules
+}
+
+/// Returns the rules that apply `action` if `field` is in `prefixes`, which must not overlap.
+fn matching(field: &str, prefixes: &[IpNetwork], action: &str) -> String {
     let rules = ["ip", "ip6"].map(|ip| {
-        let elements = list(destinations.iter().filter(|prefix| nft::family(prefix) == ip));
+        let elements = list(prefixes.iter().filter(|prefix| nft::family(prefix) == ip));
         (!elements.is_empty())
-            .then(|| format!("meta protocol {ip} {ip} daddr {{ {elements} }} {action}\n"))
+            .then(|| format!("meta protocol {ip} {ip} {field} {{ {elements} }} {action}\n"))
     });
     rules.into_iter().flatten().collect()
 }
@@ -137,7 +161,7 @@ impl Drops {
 
         let Series { first, last } = self.series?;
         (last >= first + PATIENCE).then(|| {
-            "pods cannot reach an address on this host's network that has the MAC address of a node, \
+            "pods cannot talk to an address on this host's network that has the MAC address of a node, \
              because that node does not announce it (see `ip neighbor`). If it belongs to a guest of that \
              node, list it in `external` under [encryption]"
                 .to_owned()

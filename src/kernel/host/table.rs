@@ -225,8 +225,12 @@ impl TableState {
         let is_active = self.guard.as_ref().is_some_and(|guard| !guard.links.is_empty());
         let Some(monitor) = self.monitor.as_mut().filter(|_| is_active) else { return Ok(None) };
 
-        let counters = monitor.counters(Family::Netdev, &self.name)?;
-        Ok(self.guard_drops.update(counters.values().sum(), now))
+        let mut drops = 0;
+        for family in [Family::Netdev, Family::Inet] {
+            let counters = monitor.counters(family, &self.name)?;
+            drops += counters.get(neighbor_guard::GUARD).unwrap_or(&0);
+        }
+        Ok(self.guard_drops.update(drops, now))
     }
 
     /// Describes why the host's firewall sees no endpoints although it should.

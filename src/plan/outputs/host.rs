@@ -130,8 +130,8 @@ pub struct TableHost {
     /// The only ones that the pods of other nodes may reach, if an egress address exists and a policy names nodes.
     /// Their own nodes would take a newer one for an external address.
     pub announced: Option<BTreeSet<IpAddr>>,
-    /// The interfaces of the [`NeighborGuard`].
-    pub guarded_links: BTreeSet<String>,
+    /// How to recognize a node at an address that it has not announced.
+    pub neighbors: NeighborGuard,
     /// The address that the host translates in place of its NAT gateway.
     pub nat: Option<Nat>,
     /// The pods that other machines may connect to directly, unless that is all of them.
@@ -196,9 +196,8 @@ impl HostState {
 
         // Until all of its inputs are known, the table of the previous run keeps connections alive.
         let is_synced = draft.compiled.is_synced();
-        let neighbor_guard = NeighborGuard::plan(draft, addresses, egress);
-        let guarded_links = neighbor_guard.links.clone();
-        state.neighbor_guard = is_synced.then_some(neighbor_guard);
+        let neighbors = NeighborGuard::plan(draft, addresses, egress);
+        state.neighbor_guard = is_synced.then(|| neighbors.clone());
         let may_relay = !egress.addresses.is_empty() || news.has_lost_egress_address();
         let is_misleading = may_relay && draft.compiled.policy_tables().names_nodes();
         let announced = is_misleading.then(|| {
@@ -209,14 +208,7 @@ impl HostState {
             // A node with an alias opens all its paths from the inside, as a stateful firewall expects.
             untracked: Vec::from_iter((!draft.has_alias()).then_some(config.overlay.vxlan_port)),
             guard,
-            host: Some(TableHost::of(
-                draft,
-                addresses,
-                paths,
-                &interface,
-                guarded_links,
-                announced,
-            )),
+            host: Some(TableHost::of(draft, addresses, paths, &interface, neighbors, announced)),
         });
         state.has_accept_rules = is_synced.then_some(config.firewall.accept_rules);
         state.interface = Some(interface);
@@ -281,7 +273,7 @@ impl TableHost {
         addresses: &Addresses,
         paths: &Paths,
         interface: &Interface,
-        guarded_links: BTreeSet<String>,
+        neighbors: NeighborGuard,
         announced: Option<BTreeSet<IpAddr>>,
     ) -> Self {
         let config = draft.config;
@@ -323,7 +315,7 @@ impl TableHost {
             detour: Detour::of(draft, addresses, paths),
             own_addresses: own_addresses.filter(|own| draft.host.addresses.contains(own)).collect(),
             announced,
-            guarded_links,
+            neighbors,
             nat: paths.translated,
             routable: draft.ports.routable.clone(),
             subnets,

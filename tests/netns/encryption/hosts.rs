@@ -53,6 +53,35 @@ fn a_host_that_has_booted_gets_no_plaintext_connection_unless_it_is_external() {
     lab.finish();
 }
 
+#[test]
+fn a_host_gets_no_plaintext_connection_from_an_address_that_it_has_not_announced() {
+    require_programs(&[IP, NFT]);
+    let settings = format!("[services]\nranges = ['10.96.0.0/12']\n{REQUIRE}");
+    let mut lab = cluster("host-renumbered", Family::V4, &settings);
+    let [n1, n2, router] = ["n1", "n2", UNDERLAY].map(|place| lab.namespace(place).unwrap());
+    eventually("n1 knows the MAC address", || {
+        run(&n1, "nft list ruleset").contains("goto to_node")
+    });
+
+    // Without its daemon, n2 neither announces its address nor hears of the port.
+    lab.kill("n2").unwrap();
+    run(&n2, "ip address add 192.168.77.102/24 dev eth0");
+    run(&n2, "ip route add 192.168.77.1 dev eth0 src 192.168.77.102");
+    serve(&lab, "n1-p1", 80);
+    expose(&lab, 30_002, pod(&lab, "n1-p1").addresses[0]);
+    let node_port = SocketAddr::from(([192, 168, 77, 1], 30_002));
+    within(PATIENCE, || tcp(&router, node_port));
+
+    within(PATIENCE, || {
+        silent("a plaintext connection", &tcp(&n2, node_port));
+        reports(&lab, "n1", "has the MAC address of a node").then_some(()).ok_or("no report")
+    });
+
+    lab.start("n2").unwrap();
+    within(PATIENCE, || tcp(&n2, node_port));
+    lab.finish();
+}
+
 /// Counts what the nodes send without encapsulation from or to the ports 81, 82 and 30001.
 pub(super) fn count_bare_ports(lab: &Lab) -> impl Fn() -> u64 + use<> {
     let underlay = lab.namespace(UNDERLAY).unwrap();
