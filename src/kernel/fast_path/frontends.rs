@@ -7,6 +7,7 @@ use anyhow::{Result, ensure};
 use aya::maps::{self, MapData};
 use vswitch::pipeline::cache::frontends::{self, Answer, Answers, NodePorts, Place};
 use vswitch::service::{Algorithm, Family, FrontendKind, Protocol, Service, TrafficPolicy};
+use vswitch::wire::udp::TFTP_PORT;
 
 use super::abi::{self, Frontend, FrontendKey, Pool, answer, selection};
 use super::capacities::Capacities;
@@ -147,8 +148,13 @@ impl Frontends {
             Answer::Pool(_) | Answer::AskSwitch => answer::ASK_SWITCH,
         });
         let spec = service.spec();
+        // Only the switch gives TFTP the SNAT that it needs.
+        let has_tftp = spec.protocol == Protocol::Udp
+            && spec.endpoints.iter().any(|endpoint| endpoint.port == TFTP_PORT);
         let selection = if spec.affinity.is_some() {
             selection::BY_CLIENT
+        } else if has_tftp {
+            selection::APPROXIMATE
         } else if spec.algorithm == Algorithm::Maglev || spec.endpoints.len() == 1 {
             selection::BY_CONNECTION
         } else {

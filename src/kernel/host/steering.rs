@@ -48,6 +48,9 @@ const STEERING_MAX: u16 = 60_000;
 /// The conntrack label of a Service connection whose entry began with a reply.
 const REVERSED_LABEL: u8 = 119;
 
+/// The label of a UDP flow that the switch has begun. It is a TFTP transfer if its source is a steered address.
+const BEGUN_BY_SWITCH_LABEL: u8 = 122;
+
 /// The priority of the rewrite. As with kube-proxy, the host's `mangle` rules come before it.
 const BEFORE_DNAT: i32 = -101;
 
@@ -223,11 +226,16 @@ impl SteeringRules {
     }
 }
 
-/// Returns the commands that exempt replies from steering in the table `name`. They need the
-/// kernel's conntrack labels.
+/// Returns the commands that steer only the replies that are a client's packets, in the table `name`. They need
+/// the kernel's conntrack labels.
 pub(super) fn reply_rules(name: &str) -> String {
-    let mut labels = String::new();
+    let mut labels = format!("meta l4proto udp ct label set {BEGUN_BY_SWITCH_LABEL}\n");
+    let mut transfers = String::new();
     for (digit, ip) in [("4", "ip"), ("6", "ip6")] {
+        // Masquerading gives the replies to a pod a steered destination too.
+        transfers += &format!(
+            "ct label {BEGUN_BY_SWITCH_LABEL} ct status ! snat {ip} daddr set {ip} daddr map @ways{digit} accept\n"
+        );
         let _ = write!(
             labels,
             "{ip} saddr . meta l4proto . th sport @ports{digit} ct label set {REVERSED_LABEL}\n\
@@ -236,9 +244,10 @@ pub(super) fn reply_rules(name: &str) -> String {
         );
     }
     format!(
-        "table inet {name} {{\nchain label_reversed {{\n{labels}}}\n}}\n\
-         insert rule inet {name} own_routed ct state new jump label_reversed\n\
-         insert rule inet {name} divert ct direction reply ct label ! {REVERSED_LABEL} accept\n"
+        "table inet {name} {{\nchain label_reversed {{\n{labels}}}\n\
+         chain divert_replies {{\n{transfers}accept\n}}\n}}\n\
+         insert rule inet {name} own_routed ct state new,related jump label_reversed\n\
+         insert rule inet {name} divert ct direction reply ct label ! {REVERSED_LABEL} goto divert_replies\n"
     )
 }
 

@@ -39,17 +39,18 @@ struct Limit {
     covers: fn(&Pair<'_>) -> bool,
 }
 
-const LIMITS: [Limit; 9] = [
+const LIMITS: [Limit; 10] = [
     Limit { words: "A server sees its real client", covers: keeps_the_client },
     Limit {
         words: "An endpoint on a node's own network sees",
         covers: hides_the_client_from_a_host,
     },
+    Limit { words: "So does a TFTP server", covers: hides_the_client_from_tftp },
     Limit { words: "Every Service has the pods' MTU", covers: has_the_mtu_of_pods },
     Limit { words: "The switch counts as a router", covers: counts_other_hops },
     Limit { words: "A node's datagram for a Service without endpoints", covers: refuses_by_icmp },
     Limit { words: "Some exchanges work only under Weft", covers: works_without_nat },
-    Limit { words: "Conntrack helpers do not apply to Services", covers: has_no_helpers },
+    Limit { words: "Conntrack helpers do not apply to the flows", covers: has_no_helpers },
     Limit { words: "Path MTU discovery does not work from a node", covers: hides_the_path_mtu },
     Limit { words: "A client may get no error when the TTL", covers: hides_an_expired_ttl },
 ];
@@ -111,13 +112,22 @@ fn reaches_an_endpoint(target: Target) -> bool {
 
 fn has_no_helpers(pair: &Pair<'_>) -> bool {
     let Exchange { client, target, source_port, .. } = *pair.exchange;
-    let is_handed_on = client.node().is_none() && target == Target::Direct(Host::RemotePod);
-    // An earlier flow to a Service may still have a fixed port.
-    let may_be_translated = pair.is_for_service() || is_handed_on || source_port != 0;
+    let lacks_snat = match target {
+        Target::Service(service, _) => service.is_local || Host::PODS.contains(&client),
+        // An earlier flow to a Service may still have a fixed port.
+        Target::Direct(_) => source_port != 0,
+    };
 
-    may_be_translated
+    lacks_snat
         && matches!(pair.linux, Event::FromAskedAddress(_))
         && matches!(pair.weft, Event::FromAskedAddress(false) | Event::Silence)
+}
+
+fn hides_the_client_from_tftp(pair: &Pair<'_>) -> bool {
+    pair.exchange.action == Action::Tftp
+        && pair.is_for_service()
+        && matches!(pair.linux, Event::Client(_))
+        && matches!(pair.weft, Event::Client(Some(Host::Node1 | Host::Node2)))
 }
 
 fn hides_the_path_mtu(pair: &Pair<'_>) -> bool {

@@ -173,8 +173,10 @@ pub(crate) const VIA_HOST: u64 = 3;
 /// Pseudo Service ID of a pod's connection to a node that was absent when it began. It keeps
 /// leaving through the host, which masquerades it, when the node is back.
 pub(crate) const BESIDE_TUNNEL: u64 = 4;
+/// Pseudo Service ID of the flow on which a TFTP server answers another flow's request.
+pub(crate) const TRANSFER: u64 = 5;
 /// The lowest real Service ID.
-pub(crate) const SERVICE_MIN: u64 = 5;
+pub(crate) const SERVICE_MIN: u64 = 6;
 /// Maximum number of shards. Enough to make lock contention rare.
 const SHARDS_MAX: usize = 64;
 /// Size of the per-endpoint and per-client count arrays.

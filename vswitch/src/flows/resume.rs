@@ -7,7 +7,7 @@ use std::time::Instant;
 use crate::flows::enter::Attempt;
 use crate::flows::slot::{NAMES, NEVER, SERVICE, join, join_names, lower_32, split, upper_32};
 use crate::flows::state::Seen;
-use crate::flows::{APART, FlowTable, NewFlow, PLAIN, Ticks, Tuple};
+use crate::flows::{APART, FlowTable, Hit, NewFlow, PLAIN, Ticks, Tuple};
 use crate::sync::Ordering;
 
 /// The serialized form of a flow.
@@ -117,6 +117,13 @@ impl FlowTable {
             ..NewFlow::plain(*connection, services, BEFORE)
         };
         self.go_on(&new, &connection.inverse(), Seen(0), now)
+    }
+
+    /// Tracks a flow that begins with the endpoint's packet, and returns the lookup result for that `reply`.
+    /// Returns `None` if the table is full or a tuple is taken.
+    pub(crate) fn insert_answered(&self, new: &NewFlow, reply: &Tuple, now: Ticks) -> Option<Hit> {
+        self.go_on(new, reply, Seen(0), now)?;
+        self.find(reply, now)
     }
 
     /// Inserts a flow with the reply tuple `reply` and the state `seen`.

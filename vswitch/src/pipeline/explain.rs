@@ -119,11 +119,13 @@ fn explain_choice(
 ) -> Explanation {
     let Choice { service, pool, policy, kind } = *choice;
     let all = || service.members(pool).map(|endpoint| (endpoint.address, endpoint.port));
-    let masquerades = |address: IpAddr| must_masquerade(tables, class, question.from, address);
-    let masquerade = all().any(|(address, _)| masquerades(address));
+    let masquerades = |(address, port): (IpAddr, u16)| {
+        must_masquerade(tables, class, question.from, address) || choice.hides_client(class, port)
+    };
+    let masquerade = all().any(masquerades);
     // If no endpoint is reachable, report the reason.
     let prediction = all().map(|endpoint| {
-        if masquerades(endpoint.0) && tables.masquerade().for_family_of(endpoint.0).is_none() {
+        if masquerades(endpoint) && tables.masquerade().for_family_of(endpoint.0).is_none() {
             return Prediction::Dropped(Reason::NatPorts);
         }
         predict_packet(tables, class, question, endpoint, true)

@@ -34,7 +34,8 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use crate::flows::{
-    self, Direction as FlowDirection, FlowProtocol, FlowTable, Hit, NewFlow, Refused, Ticks, Tuple,
+    self, Direction as FlowDirection, FlowProtocol, FlowTable, Hit, NewFlow, Refused, TRANSFER,
+    Ticks, Tuple,
 };
 use crate::frame::Frame;
 #[cfg(doc)]
@@ -331,7 +332,7 @@ impl<'t> Stage<'t> {
                 from: hit.to().destination.0,
                 to: tuple.source.0,
                 protocol: tuple.protocol,
-                port: tuple.source.1,
+                port: judged_port(hit, tuple.source.1),
                 frontend: Some(hit.to().source.0).filter(|frontend| *frontend != tuple.source.0),
                 is_translated: !hit.is_plain(),
                 is_masqueraded: hit.to().destination.0 != tuple.destination.0,
@@ -588,6 +589,7 @@ impl Ends {
     /// The ends of a flow, given the tuple and lookup result of its client's packets.
     fn of_flow(tuple: &Tuple, hit: &Hit) -> Self {
         let Tuple { source, destination: (to, port), protocol } = hit.to();
+        let port = judged_port(hit, port);
         let (from, is_translated) = (tuple.source.0, !hit.is_plain());
         let frontend = Some(tuple.destination.0).filter(|frontend| *frontend != to);
         Self { from, to, protocol, port, frontend, is_translated, is_masqueraded: source.0 != from }
@@ -599,6 +601,11 @@ impl Ends {
             None => Traffic::Portless,
         }
     }
+}
+
+/// Returns the port by which policies judge a flow to the endpoint's `port`. A TFTP transfer counts as its request.
+fn judged_port(hit: &Hit, port: u16) -> u16 {
+    if hit.service == TRANSFER { udp::TFTP_PORT } else { port }
 }
 
 /// Whether the first fragment ends before its ports or ICMP type.

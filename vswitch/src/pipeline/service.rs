@@ -21,6 +21,7 @@
 //! |---|---|
 //! | UDP, or unreplied TCP and SCTP | while the endpoint is in the Service, is ready or draining, and is allowed by the traffic policy |
 //! | a new TCP SYN or SCTP INIT on an old flow | while the endpoint is eligible and the old connection is not closing |
+//! | a TFTP transfer | always |
 //! | established TCP and SCTP | always, as with kube-proxy. If the endpoint's address is no longer assigned, TCP is reset immediately |
 //!
 //! Otherwise the flow is removed and the packet starts a new one, which may go to another endpoint,
@@ -42,12 +43,13 @@
 
 mod opening;
 mod portless;
+mod tftp;
 
 use std::net::IpAddr;
 
 use crate::flows::{
     self, APART, BESIDE_TUNNEL, Direction, FlowProtocol, FlowTable, FragmentKey, HANDED_ON, Hit,
-    PLAIN, Packed, Ticks, Tuple, VIA_HOST,
+    PLAIN, Packed, TRANSFER, Ticks, Tuple, VIA_HOST,
 };
 use crate::frame::Frame;
 use crate::pipeline::nat::{self, Quoted};
@@ -217,10 +219,16 @@ impl<'t> Stage<'t> {
                 Transport::Tcp { .. } | Transport::Sctp { .. } => {
                     self.may_have_entered_tunnel(ip.source)
                 }
+                Transport::Udp { .. } if self.is_snat_address(ip.destination) => true,
                 Transport::Udp { .. } => Packed::of(ip)
                     .is_some_and(|own| self.flows.find_packed(&own.inverse(), self.now).is_some()),
                 Transport::Icmp { .. } | Transport::Other => true,
             }
+    }
+
+    #[inline(always)]
+    fn is_snat_address(&self, address: IpAddr) -> bool {
+        self.tables.masquerade().for_family_of(address) == Some(address)
     }
 
     /// Whether the packet may be addressed to a Service. False positives are rare, and there are no
@@ -396,7 +404,7 @@ impl<'t> Stage<'t> {
             }
             is_right
         });
-        let hit = match found {
+        let hit = match found.or_else(|| self.begin_transfer(&tuple)) {
             Some(hit) => hit,
             None => match self.begin(&tuple, mark, former) {
                 Ok(Some(hit)) => hit,
@@ -480,6 +488,9 @@ impl<'t> Stage<'t> {
     fn is_right(&self, hit: &Hit, tuple: &Tuple, opens: bool) -> bool {
         if opens && hit.is_closing() {
             return false;
+        }
+        if hit.service == TRANSFER {
+            return true;
         }
         let lives_on = !opens && tuple.protocol != FlowProtocol::Udp && hit.is_established();
         let class = self.class(tuple.source.0);

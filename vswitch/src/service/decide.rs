@@ -5,6 +5,7 @@ use std::net::IpAddr;
 use crate::service::{Family, FrontendKind, Pool, Protocol, Service, TrafficPolicy, meant_by};
 use crate::tables::{Route, Tables};
 use crate::verdict::Reason;
+use crate::wire::udp::TFTP_PORT;
 
 /// The kind of client, which selects the traffic policy.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -73,6 +74,17 @@ pub struct Choice<'t> {
     pub kind: FrontendKind,
     /// The traffic policy that applies to this client.
     pub policy: TrafficPolicy,
+}
+
+impl Choice<'_> {
+    /// Whether an endpoint at `port` gets SNAT even if its ordinary replies would pass the switch. A TFTP
+    /// server's do not have the flow's ports, so the fast path would take them for another flow.
+    pub(crate) fn hides_client(&self, class: Class, port: u16) -> bool {
+        port == TFTP_PORT
+            && self.service.spec().protocol == Protocol::Udp
+            && self.policy == TrafficPolicy::Cluster
+            && class != Class::Pod
+    }
 }
 
 /// Why a packet is rejected or dropped.

@@ -7,6 +7,7 @@ mod changes;
 mod explanations;
 mod protocols;
 mod routed_clients;
+mod tftp;
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;

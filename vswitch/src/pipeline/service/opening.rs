@@ -84,7 +84,10 @@ impl Stage<'_> {
         let awaits_pod =
             is_for_local_endpoint(&decision) && self.tables.route(endpoint.0) == Route::Nobody;
         let is_forwarded_pod = self.is_forwarded_pod(client);
+        let hides_client =
+            matches!(&decision, Decision::Choose(choice) if choice.hides_client(class, endpoint.1));
         let needs_snat = (is_forwarded_pod && client == endpoint.0)
+            || hides_client
             || (!is_direct(service)
                 && !awaits_pod
                 && must_masquerade(self.tables, class, client, endpoint.0));
