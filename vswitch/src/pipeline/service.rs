@@ -404,6 +404,13 @@ impl<'t> Stage<'t> {
             }
             is_right
         });
+        if found.is_none()
+            && continues
+            && let Some(hit) = self.resume_egress(&tuple)
+        {
+            return Served::Plain(Some(hit));
+        }
+
         let hit = match found.or_else(|| self.begin_transfer(&tuple)) {
             Some(hit) => hit,
             None => match self.begin(&tuple, mark, former) {

@@ -11,7 +11,7 @@ use crate::service::{
     Choice, Class, Decision, FrontendKind, Pick, Service, TrafficPolicy, decide, is_left_to_peer,
     must_masquerade,
 };
-use crate::tables::Route;
+use crate::tables::{EgressPath, PortKind, Route};
 use crate::verdict::Reason;
 use crate::wire::tcp;
 
@@ -128,6 +128,21 @@ impl Stage<'_> {
             self.flows.set_detoured(&mut hit);
         }
         Ok(Some(hit))
+    }
+
+    /// Tracks the connection that a server's `reply` continues, if this node holds the egress address of its pod.
+    /// As an external client's packet it would get SNAT, and the pod would reset the connection.
+    pub(super) fn resume_egress(&self, reply: &Tuple) -> Option<Hit> {
+        let (server, pod) = (reply.source.0, reply.destination.0);
+        let is_relayed = self.client == Some(PortKind::Host)
+            && self.tables.is_pod_elsewhere(pod)
+            && self.tables.egress_path(pod, server) == Some(EgressPath::Host);
+        if !is_relayed || reply.protocol != FlowProtocol::Tcp {
+            return None;
+        }
+
+        self.flows.adopt_at(&reply.inverse(), self.now);
+        self.flows.find(reply, self.now)
     }
 
     /// Replaces the flow in `hit` with the direct connection that the reply `tuple` belongs to.

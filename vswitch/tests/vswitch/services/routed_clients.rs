@@ -1,5 +1,7 @@
 //! External machines that route the pod range through this node.
 
+use vswitch::tables::{EgressPath, EgressTable};
+
 use super::*;
 
 /// Returns an echo request or reply.
@@ -56,4 +58,23 @@ fn a_reply_to_a_remote_pod_is_dropped() {
     for reply in [accepted, echo(FROM_HOST, [EXTERNAL, REMOTE], 1, false)] {
         assert_eq!(bench.reason_for(FROM_HOST, &reply).0, Some(Reason::ForeignSource));
     }
+}
+
+#[test]
+fn a_servers_segment_is_no_clients_even_if_the_egress_holder_has_lost_its_flow() {
+    let mut egress = EgressTable::new([]);
+    egress.push(&[ip(REMOTE)].into(), &["0.0.0.0/0".parse().unwrap()], EgressPath::Host);
+    let mut bench = Bench::with_tables(serving(1, Vec::new()).with_egress(egress.into()));
+
+    let data = tcp(FROM_HOST, (EXTERNAL, 443), (REMOTE, 4000), ACK);
+    let unchanged = (Egress::Node(PEER), end(EXTERNAL, 443), end(REMOTE, 4000));
+    assert_eq!(bench.goes(FROM_HOST, &data), unchanged);
+    assert_eq!(
+        bench.goes(FROM_PEER, &tcp(FROM_PEER, (REMOTE, 4000), (EXTERNAL, 443), ACK)).0,
+        TO_HOST
+    );
+
+    let (_, source, _) =
+        bench.goes(FROM_HOST, &tcp(FROM_HOST, (EXTERNAL, 5000), (REMOTE, 80), SYN));
+    assert_eq!(source, end(SWITCH, 5000), "a routed client gets SNAT");
 }
