@@ -457,9 +457,8 @@ fn nodes_behind_one_router_agree_on_an_announcer_after_restarts() {
         });
 
         lab.start(restarted).unwrap();
-        eventually("both nodes follow the ranking", || {
-            let [first, second, third] = ["n1", "n2", "n3"].map(|node| announcer(&lab, node));
-            first.is_some() && first == second && first == third
+        eventually("all nodes see that it keeps the address", || {
+            ["n1", "n2", "n3"].iter().all(|node| announcer(&lab, node).as_deref() == Some(other))
         });
     }
     lab.finish();

@@ -221,55 +221,60 @@ fn address_moves(name: &str, target: SocketAddr) {
         first = announcer(&lab, "n1");
         !first.is_empty() && ["n2", "n3"].iter().all(|node| announcer(&lab, node) == first)
     });
+
     // Keep endpoints off the failing node, so that only address failover is measured.
-    let others: Vec<_> = ["n1-p1", "n2-p1", "n3-p1"]
-        .into_iter()
-        .filter(|pod| !pod.starts_with(&first))
-        .map(|pod| (pod, ""))
-        .collect();
-    declare(&lab, &others);
-    let witness = others[0].0.split_once('-').unwrap().0.to_owned();
-    eventually("the new endpoints serve", || {
-        (0..10).all(|_| tcp(&world, target).is_ok_and(|answer| !answer.server.starts_with(&first)))
-    });
-    let mut gaps = Vec::new();
-    for how in ["the daemon is killed", "the node is cut off"] {
-        let last = Instant::now();
-        if how.contains("killed") {
-            lab.kill(&first).unwrap();
-        } else {
-            lab.cut(&first).unwrap();
-        }
+    let prepare_failure = |lab: &TestLab, node: &str| {
+        let pods = ["n1-p1", "n2-p1", "n3-p1"].into_iter().filter(|pod| !pod.starts_with(node));
+        declare(lab, &Vec::from_iter(pods.map(|pod| (pod, ""))));
+        eventually("the new endpoints serve", || {
+            (0..10)
+                .all(|_| tcp(&world, target).is_ok_and(|answer| !answer.server.starts_with(node)))
+        });
+        Instant::now()
+    };
+    let assert_fails_over = |how: &str, last: Instant, limit: Duration| {
         let gap = gap(&world, target, last);
         eprintln!("{target}, {how}: {gap:?} until the next connection was answered");
-        gaps.push(gap);
-        eventually("another node announces", || announcer(&lab, &witness) != first);
-        if how.contains("killed") {
-            lab.start(&first).unwrap();
-        } else {
-            lab.heal(&first).unwrap();
-        }
-        // Failback may lose only the request in flight, because the new announcer does not track
-        // its connection.
-        let deadline = Instant::now() + Duration::from_secs(30);
-        let mut lost = Vec::new();
-        while announcer(&lab, &witness) != first {
-            assert!(Instant::now() < deadline, "the address did not fail back");
-            lost.extend(tcp(&world, target).err());
-        }
-        for _ in 0..20 {
-            lost.extend(tcp(&world, target).err());
-        }
-        assert!(lost.len() <= 1, "{lost:?}");
-    }
-    assert!(gaps.iter().all(|gap| *gap < FAILOVER_MAX), "{gaps:?}");
+        assert!(gap < limit, "{how}: {gap:?}");
+    };
+
+    let last = prepare_failure(&lab, &first);
+    lab.kill(&first).unwrap();
+    assert_fails_over("the daemon is killed", last, FAILOVER_MAX);
+
+    // The returning node leaves the address alone, also beyond its startup period.
+    let witness = if first == "n1" { "n2" } else { "n1" };
+    eventually("another node announces", || announcer(&lab, witness) != first);
+    let second = announcer(&lab, witness);
+    let mut connection = Connection::open(&world, target).unwrap();
+    lab.start(&first).unwrap();
+    let returned = Instant::now();
+    eventually("the startup period ends", || {
+        connection.again().unwrap();
+        returned.elapsed() > Duration::from_secs(7)
+    });
+    assert_eq!(announcer(&lab, &first), second);
+
+    let last = prepare_failure(&lab, &second);
+    lab.cut(&second).unwrap();
+    assert_fails_over("the node is cut off", last, FAILOVER_MAX);
+
+    // Both have announced the address. Only the request in flight may be lost while one of them yields.
+    lab.heal(&second).unwrap();
+    let mut lost = Vec::new();
+    eventually("one node has yielded", || {
+        lost.extend(tcp(&world, target).err());
+        let holder = announcer(&lab, &first);
+        !holder.is_empty() && holder == announcer(&lab, &second)
+    });
+    lost.extend((0..20).filter_map(|_| tcp(&world, target).err()));
+    assert!(lost.len() <= 1, "{lost:?}");
 
     // A graceful leave needs no failure detection.
-    let last = Instant::now();
-    lab.stop(&first).unwrap();
-    let gap = gap(&world, target, last);
-    eprintln!("{target}, graceful stop: {gap:?}");
-    assert!(gap < FAILOVER_MAX + Duration::from_secs(1), "{gap:?}");
+    let third = announcer(&lab, &first);
+    let last = prepare_failure(&lab, &third);
+    lab.stop(&third).unwrap();
+    assert_fails_over("graceful stop", last, FAILOVER_MAX + Duration::from_secs(1));
     lab.finish();
 }
 

@@ -5,9 +5,9 @@
 //! ordinary ARP requests or neighbor solicitations. If it stops replying, the next in rank takes
 //! over about a second later, well before gossip declares the node dead.
 //!
-//! A node keeps an address until its successor has claimed it: a returning node counts as silent
-//! until it replies. A returning node probes the link first. It announces an unclaimed address
-//! immediately, and takes over a claimed one only after its startup period.
+//! Every move can reset connections, so a node that has been heard to announce an address ranks first
+//! until it falls silent. A returning node probes the link, and announces only an unclaimed address. If it
+//! cannot tell whose claim it hears, it takes the address after its startup period.
 //!
 //! A node that was only cut off does not know that another has stood in for it. The stand-in therefore
 //! claims the address once more, to that node alone, which then announces it to the link.
@@ -129,6 +129,8 @@ struct Guard {
     incumbent: Option<NodeId>,
     /// Whether the incumbent has been heard.
     has_heard_incumbent: bool,
+    /// The other candidate that has last announced it, unless that has fallen silent since.
+    keeper: Option<NodeId>,
     /// Nodes that do not answer for it.
     silent: BTreeSet<NodeId>,
     is_mine: bool,
@@ -210,9 +212,8 @@ impl Core {
                 && guard.rank.len() == candidates.len()
                 && guard.rank.iter().all(|id| candidates.contains(id));
             if !is_same {
-                let mut ranked = rank(*address, candidates);
-                ranked.sort_by_key(|id| Some(*id) != incumbent);
-                guard.set_rank(ranked, self.me, not_before);
+                guard.keeper.take_if(|keeper| !candidates.contains(keeper));
+                guard.set_rank(guard.ranked(*address, candidates), self.me, not_before);
                 guard.silent.retain(|id| keeps_incumbent || Some(*id) != incumbent);
                 guard.has_heard_incumbent &= keeps_incumbent;
                 if self.incumbency.yields(*address) && !guard.is_mine {
@@ -238,7 +239,8 @@ impl Core {
             self.busy.insert(address);
         }
         let superiors = guard.superiors(self.me);
-        let mut nearest = superiors.iter().rev().take(WATCHERS);
+        let mut nearest =
+            superiors.iter().rev().filter(|id| !guard.silent.contains(id)).take(WATCHERS);
         self.probes.watch(address, holder.filter(|holder| nearest.any(|id| id == holder)));
         let silent =
             Vec::from_iter(superiors.iter().copied().filter(|id| guard.silent.contains(id)));
@@ -278,6 +280,13 @@ impl Core {
                     guard.handle_claim(claimant, self.me, now);
                     if was_held && !guard.is_held_by(self.me) {
                         out.extend(frames::answer(&self.speaker, address, (mac, address)));
+                    }
+                    let follows_claims = !self.incumbency.known.holders.contains_key(&address);
+                    if let Some(id) = claimant.filter(|id| guard.rank.contains(id))
+                        && follows_claims
+                        && !guard.is_held_by(self.me)
+                    {
+                        guard.set_keeper(address, Some(id));
                     }
                     if now < self.learns_until && !guard.is_mine {
                         guard.not_before = self.learns_until.min(now + DEFER);
@@ -377,6 +386,7 @@ impl Core {
                 continue;
             }
             guard.silent.insert(id);
+            guard.set_keeper(address, guard.keeper.filter(|keeper| *keeper != id));
             (guard.not_before, guard.next_ask) = (not_before, now);
             self.index(address);
         }
@@ -408,12 +418,27 @@ impl Guard {
             rank: Vec::new(),
             incumbent: None,
             has_heard_incumbent: false,
+            keeper: None,
             silent: BTreeSet::new(),
             is_mine: false,
             not_before: now,
             claims: Vec::new(),
             next_ask: now,
             indexed: None,
+        }
+    }
+
+    fn ranked(&self, address: IpAddr, candidates: &BTreeSet<NodeId>) -> Vec<NodeId> {
+        let first = self.incumbent.or(self.keeper);
+        let mut ranked = rank(address, candidates);
+        ranked.sort_by_key(|id| Some(*id) != first);
+        ranked
+    }
+
+    fn set_keeper(&mut self, address: IpAddr, keeper: Option<NodeId>) {
+        if std::mem::replace(&mut self.keeper, keeper) != keeper {
+            let candidates = self.rank.iter().copied().collect();
+            self.rank = self.ranked(address, &candidates);
         }
     }
 

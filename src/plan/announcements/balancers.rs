@@ -122,7 +122,8 @@ impl Announcements {
                 return format!("{address} is not announced yet");
             };
             let wanted = &self.list[ix];
-            let holder = self.elsewhere.get(address).or_else(|| holders.get(address)).copied();
+            let expected = self.elsewhere.get(address).or_else(|| holders.get(address)).copied();
+            let holder = self.kept_by.get(address).map(|id| Some(*id)).or(expected);
             let why = match (holder, &balancer.nodes) {
                 (Some(Some(holder)), _) => {
                     return format!("{address} is announced by {}", name_of(holder));

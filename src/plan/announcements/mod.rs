@@ -3,6 +3,7 @@
 
 mod balancers;
 mod bgp;
+mod kept;
 mod layer2;
 mod links;
 mod pools;
@@ -58,6 +59,8 @@ pub struct Announcements {
     pub health_checks: HealthChecks,
     /// The first candidate for each address whose interface this node lacks.
     elsewhere: BTreeMap<IpAddr, Option<NodeId>>,
+    /// The other nodes that announce an address out of turn.
+    kept_by: BTreeMap<IpAddr, NodeId>,
     /// The nodes that are marked for deletion, or were until they were deleted.
     leaving: BTreeSet<NodeId>,
 }
@@ -87,6 +90,7 @@ impl Announcements {
             all.plan_layer2(draft);
 
             all.incumbents = egress.incumbents(draft);
+            all.kept_by = kept::exchange(draft, &all);
             all.health_checks = balancers::health_checks(draft);
             draft.report(Subject::PoolsDiffer, pools::disagreement(draft));
             draft.report(Subject::PoolAddresses, pools::unserved(draft.state, addresses));

@@ -49,6 +49,8 @@ pub struct Attributes {
     pub pool_subnets: Vec<IpNetwork>,
     /// The interfaces that announcements name, and that it lacks or that are down.
     pub missing_interfaces: BTreeSet<String>,
+    /// Some of the LoadBalancer IPs that it announces although another node ranks first.
+    pub kept: BTreeSet<IpAddr>,
     /// The digest of its LoadBalancer pools.
     pub pools: u64,
     /// The ranges from which it gives Services their cluster IPs and NodePorts, in words.

@@ -1,5 +1,8 @@
 //! Elections among simulated nodes on one link.
 
+use rand::rngs::StdRng;
+use rand::{RngExt as _, SeedableRng as _};
+
 use super::super::probes::IN_TURN;
 use super::*;
 
@@ -249,7 +252,7 @@ fn fails_over_when_two_nodes_die_together() {
 }
 
 #[test]
-fn returning_node_takes_over_without_gap() {
+fn a_returning_node_takes_the_address_only_when_its_stand_in_dies() {
     let mut link = Link::new(3);
     link.run(Duration::from_secs(12));
     let [first, second, third] = link.ranked()[..] else { panic!("three nodes") };
@@ -263,9 +266,54 @@ fn returning_node_takes_over_without_gap() {
     link.set(&[1, 2, 3]);
     for _ in 0..200 {
         link.run(Duration::from_millis(50));
-        assert!(!link.holders().is_empty(), "at {:?}", link.now - link.start);
+        assert_eq!(link.holders(), [second], "at {:?}", link.now - link.start);
     }
+
+    link.dead.insert(second);
+    link.run(Duration::from_millis(1250));
     assert_eq!(link.holders(), [first]);
+}
+
+#[test]
+fn new_candidates_take_nothing_from_the_last_in_rank() {
+    let mut link = Link::new(4);
+    let last = link.ranked()[3];
+    let mut wanted = link.wanted(&[1, 2, 3, 4]);
+    wanted.addresses.insert(ip(VIP), [id(last)].into());
+    link.nodes.values_mut().for_each(|core| core.set(&wanted, link.now));
+    link.run(Duration::from_secs(12));
+
+    link.set(&[1, 2, 3, 4]);
+    for _ in 0..200 {
+        link.run(TICK);
+        assert_eq!(link.holders(), [last], "at {:?}", link.now - link.start);
+    }
+}
+
+#[test]
+fn one_node_holds_the_address_soon_after_any_series_of_failures() {
+    let mut rng = StdRng::seed_from_u64(1);
+    let mut link = Link::new(5);
+    for step in 0..300 {
+        let node = rng.random_range(1..=5);
+        match rng.random_range(0..4) {
+            0 if link.dead.len() < 4 => drop(link.dead.insert(node)),
+            1 => link.cut = Some(node),
+            _ => {
+                link.dead.remove(&node);
+                link.add(node);
+                link.set(&[1, 2, 3, 4, 5]);
+            }
+        }
+        link.run(TICK * rng.random_range(0..60));
+
+        // Gossip reports the dead nodes only later.
+        link.cut = None;
+        link.run(Duration::from_secs(3));
+        link.set(&Vec::from_iter((1..=5).filter(|node| !link.dead.contains(node))));
+        link.run(Duration::from_secs(6));
+        assert!(link.is_settled(), "step {step}: {:?}", link.holders());
+    }
 }
 
 #[test]
@@ -358,7 +406,7 @@ fn idle_traffic_does_not_grow_with_the_addresses() {
 }
 
 #[test]
-fn all_addresses_of_a_node_fail_over_together_and_return() {
+fn all_addresses_of_a_node_fail_over_together_and_stay() {
     let mut link = Link::with_many(600);
     link.dead.insert(1);
     assert!(!link.is_settled());
@@ -369,7 +417,7 @@ fn all_addresses_of_a_node_fail_over_together_and_return() {
     link.set(&[1, 2, 3]);
     link.run(LEARN + Duration::from_secs(1));
     assert!(link.is_settled());
-    assert_eq!(link.holders(), [1, 2, 3]);
+    assert_eq!(link.holders(), [2, 3]);
 }
 
 #[test]
