@@ -34,7 +34,11 @@ impl Site {
     }
 
     fn on(lab: TestLab) -> Self {
-        let mut command = lab.command("n1", env!("CARGO_BIN_EXE_weft")).unwrap();
+        let command = lab.command("n1", env!("CARGO_BIN_EXE_weft")).unwrap();
+        Self::with_command(lab, command, "--drain-timeout=5")
+    }
+
+    fn with_command(lab: TestLab, mut command: std::process::Command, flag: &str) -> Self {
         command.args([
             "ingress",
             "serve",
@@ -42,7 +46,7 @@ impl Site {
             // The later of two values counts.
             "--threads=1",
             "--threads=2",
-            "--drain-timeout=5",
+            flag,
             "--config",
         ]);
         command.arg(lab.config_file("n1")).arg("--socket").arg(lab.dir().join("ingress.sock"));

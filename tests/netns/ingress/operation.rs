@@ -3,15 +3,16 @@
 use std::collections::BTreeMap;
 use std::fs;
 use std::io::{Read as _, Write as _};
+use std::os::unix::net::{UnixDatagram, UnixStream};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 
 use rustix::process::Signal;
 use serde_json::json;
-use weft::lab::ProcessId;
+use weft::lab::{LabConfig, ProcessId};
 
 use super::Site;
-use crate::common::eventually;
+use crate::common::{TestLab, eventually, require_labs};
 
 #[test]
 fn failing_endpoint_is_ejected_and_policy_applies() {
@@ -189,6 +190,32 @@ fn a_second_proxy_waits_while_the_first_serves_and_drains() {
     drop(held);
     assert!(std::mem::replace(&mut site.proxy, second).wait().unwrap().success());
     eventually("the second takes over", || has_logged("attached as") && unready().is_empty());
+}
+
+#[test]
+fn under_systemd_a_stopping_proxy_serves_new_clients_until_its_long_requests_end() {
+    require_labs();
+    let lab = TestLab::up(LabConfig { nodes: 2, pods_per_node: 0, ..LabConfig::new("ing-stop") });
+    let notifications = lab.dir().join("notify.sock");
+    let _systemd = UnixDatagram::bind(&notifications).unwrap();
+    let mut command = lab.command("n1", env!("CARGO_BIN_EXE_weft")).unwrap();
+    command.env("NOTIFY_SOCKET", notifications);
+    let mut site = Site::with_command(lab, command, "--drain-timeout=600");
+    site.backend("web");
+    site.route("a", "web", &[]);
+    site.expect("a.test", "/", 200);
+
+    let mut held = site.connect().unwrap();
+    held.write_all(b"GET /hang HTTP/1.1\r\nHost: a.test\r\n\r\n").unwrap();
+    site.signal(Signal::TERM);
+    let admin_socket = site.lab.dir().join("ingress.sock");
+    eventually("the proxy drains", || UnixStream::connect(&admin_socket).is_err());
+    site.route("b", "web", &[]);
+    site.expect("b.test", "/", 200);
+
+    drop(held);
+    eventually("the proxy exits", || site.proxy.try_wait().unwrap().is_some());
+    assert!(site.proxy.wait().unwrap().success());
 }
 
 #[test]

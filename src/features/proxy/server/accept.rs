@@ -5,8 +5,8 @@ use std::convert::Infallible;
 use std::io;
 use std::net::SocketAddr;
 use std::os::fd::OwnedFd;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::time::Duration;
 
 use anyhow::{Context as _, Result};
@@ -18,7 +18,7 @@ use share::{Limiter, Limits};
 use tokio::net::TcpListener;
 use tokio::sync::{mpsc, oneshot};
 
-use super::connection::Accepted;
+use super::connection::{Accepted, Cohort};
 use super::stats::{Failure, Stats};
 use crate::live::Live;
 use crate::routing::port::{Entrance, Port};
@@ -42,6 +42,7 @@ pub struct Acceptor {
     pub(super) connections: Arc<Limiter>,
     queues: Vec<mpsc::UnboundedSender<Job>>,
     next: AtomicUsize,
+    cohort: Mutex<Cohort>,
 }
 
 impl Acceptor {
@@ -51,7 +52,20 @@ impl Acceptor {
         queues: Vec<mpsc::UnboundedSender<Job>>,
     ) -> Self {
         let connections = Limiter::new(Limits { all: CONNECTIONS_MAX, each: CONNECTIONS_MAX });
-        Self { live, stats, connections, queues, next: AtomicUsize::new(0) }
+        Self {
+            live,
+            stats,
+            connections,
+            queues,
+            next: AtomicUsize::new(0),
+            cohort: Mutex::default(),
+        }
+    }
+
+    /// Ends the current cohort. The result can be upgraded while any of its connections is open.
+    pub(super) fn end_cohort(&self) -> Weak<()> {
+        let mut current = self.cohort.lock().unwrap_or_else(PoisonError::into_inner);
+        Arc::downgrade(&std::mem::take(&mut *current))
     }
 
     /// Accepts connections on a port for Ingresses. Returns only after a failure.
@@ -137,7 +151,9 @@ impl Acceptor {
             };
             let peer = SocketAddr::new(peer.ip().to_canonical(), peer.port());
             let permit = self.connections.displace(owner(peer.ip()));
-            self.dispatch(Job::Connection(Accepted { stream, peer, entrance, protocol, permit }))?;
+            let cohort = Arc::clone(&self.cohort.lock().unwrap_or_else(PoisonError::into_inner));
+            let accepted = Accepted { stream, peer, entrance, protocol, permit, cohort };
+            self.dispatch(Job::Connection(accepted))?;
         }
     }
 }

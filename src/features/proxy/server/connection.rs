@@ -45,6 +45,9 @@ const CLOSING_S: u32 = 6;
 /// The first byte of a TLS handshake record.
 const TLS_HANDSHAKE: u8 = 0x16;
 
+/// The connections that were accepted in one period. Each of them has a clone.
+pub(super) type Cohort = Arc<()>;
+
 /// A connection on its way to a worker.
 pub(super) struct Accepted {
     pub(super) stream: std::net::TcpStream,
@@ -53,11 +56,12 @@ pub(super) struct Accepted {
     /// That of any listener on the port. The listeners of a TLS port may differ.
     pub(super) protocol: ListenerProtocol,
     pub(super) permit: Permit,
+    pub(super) cohort: Cohort,
 }
 
 /// Serves a connection until it ends, times out or is displaced.
 pub(super) async fn supervise(worker: Rc<Worker>, accepted: Accepted) {
-    let Accepted { stream, peer, entrance, protocol, permit } = accepted;
+    let Accepted { stream, peer, entrance, protocol, permit, cohort: _cohort } = accepted;
     let (stats, activity) = (&worker.stats, Rc::<Activity>::default());
     stats::add(&stats.opened, 1);
     let opening = Opening { worker: Rc::clone(&worker), activity: Rc::clone(&activity), protocol };

@@ -118,6 +118,23 @@ impl Proxy {
         self.shared.is_draining.store(true, Ordering::Relaxed);
     }
 
+    /// Completes once every open connection is younger than about `age`.
+    #[doc(hidden)]
+    pub async fn outlast_long_connections(&self, age: Duration) {
+        let mut older = Vec::new();
+        loop {
+            older.push(self.acceptor.end_cohort());
+            let deadline = Instant::now() + age;
+            while Instant::now() < deadline {
+                older.retain(|cohort| cohort.strong_count() > 0);
+                if older.is_empty() {
+                    return;
+                }
+                tokio::time::sleep(Duration::from_millis(20)).await;
+            }
+        }
+    }
+
     /// Closes the ports of Gateways, so that clients do not wait in their backlogs.
     pub fn close_gateway_ports(&self) {
         self.shared.live.sockets.send_modify(BTreeMap::clear);

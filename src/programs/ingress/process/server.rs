@@ -36,6 +36,18 @@ use crate::source::manifests::Manifests;
 /// The conventional unprivileged user and group ID.
 const NOBODY: u32 = 65534;
 
+/// How long before its exit a proxy with [`Successor::Waits`] stops accepting.
+const LAST_REQUESTS: Duration = Duration::from_secs(1);
+
+/// The process that gets the new connections of one that stops.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Successor {
+    /// It runs already, or can start as soon as the ports are free.
+    Independent,
+    /// It starts only after this one has exited.
+    Waits,
+}
+
 /// Gives up root and all capabilities. Must be called before any thread starts.
 pub(super) fn drop_privileges() -> rustix::io::Result<()> {
     let (uid, gid) = (Uid::from_raw(NOBODY), Gid::from_raw(NOBODY));
@@ -79,10 +91,13 @@ pub(super) async fn run_child(arguments: &ServeArgs, config: &conf::Settings) ->
     let termination = super::termination()?;
     let stop = async {
         tokio::select! {
-            () = termination => {}
-            ended = ended => if let Ok(Err(error)) = ended {
-                tracing::error!("lost the supervisor: {error:#}");
-            },
+            () = termination => Successor::Waits,
+            ended = ended => {
+                if let Ok(Err(error)) = ended {
+                    tracing::error!("lost the supervisor: {error:#}");
+                }
+                Successor::Independent
+            }
         }
     };
     serve(arguments, (live, listeners, resolver), || (&socket).write_all(b"\n"), stop).await
@@ -113,7 +128,8 @@ pub(super) async fn run_in_cluster(arguments: &ServeArgs) -> Result<()> {
         publish,
         Publisher::new(arguments.compiler(), Arc::clone(&live), InPod),
     )?;
-    serve(arguments, (live, listeners, Resolver::default()), || Ok(()), termination).await
+    let stop = termination.map(|()| Successor::Independent);
+    serve(arguments, (live, listeners, Resolver::default()), || Ok(()), stop).await
 }
 
 /// Serves from the first table until `stop` completes, and then drains the connections.
@@ -121,7 +137,7 @@ async fn serve(
     arguments: &ServeArgs,
     (live, listeners, resolver): (Arc<Live>, Listeners, Resolver),
     on_ready: impl FnOnce() -> io::Result<()>,
-    stop: impl Future<Output = ()>,
+    stop: impl Future<Output = Successor>,
 ) -> Result<()> {
     let threads = arguments
         .threads
@@ -140,7 +156,7 @@ async fn serve(
     if arguments.child {
         tokio::select! {
             () = &mut loaded => {}
-            () = &mut stop => return Ok(()),
+            _ = &mut stop => return Ok(()),
         }
     }
     for (role, socket) in listeners {
@@ -176,24 +192,37 @@ async fn serve(
         let loops = ports
             .into_iter()
             .map(|(listener, is_tls)| proxy.acceptor().accept(listener, is_tls).boxed_local());
-        select_all(loops.chain([proxy.acceptor().serve_gateways().boxed_local()])).await.0.map(drop)
+        select_all(loops.chain([proxy.acceptor().serve_gateways().boxed_local()]))
+            .await
+            .0
+            .map(|never| match never {})
     };
     let stopped = async {
-        stop.await;
+        let successor = stop.await;
         proxy.start_draining();
         // New connections keep arriving until all nodes have removed this endpoint.
         tokio::time::sleep(Duration::from_secs(arguments.shutdown_delay.into())).await;
+        drop(servers);
+
+        let drain_timeout = Duration::from_secs(arguments.drain_timeout.into());
+        let deadline = Instant::now() + drain_timeout;
+        if successor == Successor::Waits {
+            tokio::select! {
+                () = proxy.outlast_long_connections(LAST_REQUESTS) => {}
+                () = tokio::time::sleep(drain_timeout.saturating_sub(LAST_REQUESTS)) => {}
+            }
+        }
+        deadline
     };
-    let result: Result<()> = tokio::select! {
+    let result: Result<Instant> = tokio::select! {
         failed = accept => failed,
-        () = stopped => Ok(()),
+        deadline = stopped => Ok(deadline),
     };
-    drop(servers);
+
     proxy.close_gateway_ports();
-    let deadline = Instant::now() + Duration::from_secs(arguments.drain_timeout.into());
-    while result.is_ok() && !proxy.is_drained() && Instant::now() < deadline {
+    while result.as_ref().is_ok_and(|deadline| Instant::now() < *deadline) && !proxy.is_drained() {
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
     proxy.stop().await;
-    result
+    result.map(drop)
 }

@@ -3,6 +3,7 @@
 use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixStream as StdStream;
 use std::path::{Path, PathBuf};
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -13,6 +14,7 @@ use conf::cluster::parse::parse_for_proxy;
 use conf::source::SharedDirectory;
 use conf::source::history::History;
 use conf::source::scan_loop::ScanLoop;
+use rustix::process::{Pid, Signal, kill_process};
 use sd_notify::NotifyState;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::UnixStream;
@@ -34,7 +36,7 @@ const RESTART_DELAY: Duration = Duration::from_millis(200);
 struct Child {
     /// Completes when the child serves, and fails if it exits before that.
     ready: oneshot::Receiver<()>,
-    /// Closes when the child exits.
+    /// Closes when the child exits. A message terminates the child, which then accepts connections until its last moment.
     alive: oneshot::Sender<()>,
 }
 
@@ -86,10 +88,7 @@ pub(super) async fn run(arguments: &ServeArgs, config: &NodeConfig) -> Result<()
             tracing::warn!("cannot leave the proxy's Services before draining: {error:#}");
         }
     };
-    let result = tokio::select! {
-        () = withdrawn => Ok(()),
-        result = supervisor.supervise() => result,
-    };
+    let result = supervisor.supervise(withdrawn).await;
     supervisor.listeners.clear();
     while supervisor.children.join_next().await.is_some() {}
     maintenance.inspect(|task| task.abort());
@@ -102,14 +101,14 @@ pub(super) async fn run(arguments: &ServeArgs, config: &NodeConfig) -> Result<()
 }
 
 impl Supervisor<'_> {
-    async fn supervise(&mut self) -> Result<()> {
+    /// Keeps a child serving until `stop` completes.
+    async fn supervise(&mut self, stop: impl Future<Output = ()>) -> Result<()> {
+        let mut stop = pin!(stop);
         let mut hangup = signal(SignalKind::hangup())?;
-        // Without an attachment the channel is closed, and there is nothing to wait for.
-        drop(self.network.wait_for(Option::is_some).await);
-        let mut current = self.start()?;
-        if (&mut current.ready).await.is_err() {
-            bail!("the proxy process failed to start");
-        }
+        let mut current = tokio::select! {
+            () = &mut stop => return Ok(()),
+            first = self.start_first() => first?,
+        };
         if let Err(error) = sd_notify::notify(&[NotifyState::Ready]) {
             tracing::warn!(%error, "cannot notify systemd");
         }
@@ -126,8 +125,25 @@ impl Supervisor<'_> {
                     current = self.start()?;
                 }
                 Some(_) = self.children.join_next() => {}
+                () = &mut stop => break,
             }
         }
+
+        // systemd starts the next proxy only after this one has exited.
+        if std::env::var_os("NOTIFY_SOCKET").is_some() && current.alive.send(()).is_err() {
+            tracing::debug!("the proxy process has exited already");
+        }
+        Ok(())
+    }
+
+    async fn start_first(&mut self) -> Result<Child> {
+        // Without an attachment the channel is closed, and there is nothing to wait for.
+        drop(self.network.wait_for(Option::is_some).await);
+        let mut first = self.start()?;
+        if (&mut first.ready).await.is_err() {
+            bail!("the proxy process failed to start");
+        }
+        Ok(first)
     }
 
     fn start(&mut self) -> Result<Child> {
@@ -166,10 +182,17 @@ impl Supervisor<'_> {
         };
         let ((is_ready, ready), (alive, dismissed)) = (oneshot::channel(), oneshot::channel());
         self.children.spawn(async move {
+            let mut feeding = Box::pin(feed(socket, hello, sources, is_ready));
             tokio::select! {
-                Err(error) = feed(socket, hello, sources, is_ready) => tracing::warn!("lost the proxy process: {error:#}"),
-                _ = dismissed => {}
+                Err(error) = &mut feeding => tracing::warn!("lost the proxy process: {error:#}"),
+                message = dismissed => if message.is_ok() {
+                    terminate(&process);
+                    // It needs the objects as long as it accepts. Its exit ends the feed.
+                    drop((&mut feeding).await);
+                },
             }
+            drop(feeding);
+
             match process.wait().await {
                 Ok(status) if status.success() => {}
                 Ok(status) => tracing::error!("the proxy process ended with {status}"),
@@ -177,6 +200,13 @@ impl Supervisor<'_> {
             }
         });
         Ok(Child { ready, alive })
+    }
+}
+
+fn terminate(process: &tokio::process::Child) {
+    let pid = process.id().and_then(|id| Pid::from_raw(id.cast_signed()));
+    if let Some(Err(error)) = pid.map(|pid| kill_process(pid, Signal::TERM)) {
+        tracing::error!(%error, "cannot stop the proxy process");
     }
 }
 
