@@ -125,14 +125,20 @@ fn endpoints(
         .filter(|(endpoint, _)| IpFamily::of(endpoint.address) == family)
         .collect();
     let near = Near::of(&found, place);
+    let has_ready = found.iter().any(|(endpoint, _)| endpoint.ready);
+    let is_local = |endpoint: &Endpoint| endpoint.node.as_ref() == Some(&place.node);
     let endpoint = |(endpoint, port): (&Endpoint, u16)| service::Endpoint {
         address: endpoint.address,
         port,
-        is_local: endpoint.node.as_ref() == Some(&place.node),
+        is_local: is_local(endpoint),
         is_near: near.holds(endpoint, place),
         state: match endpoint {
             Endpoint { ready: true, .. } => EndpointState::Ready,
             Endpoint { serving: true, terminating: true, .. } => EndpointState::Draining,
+            // Its node's daemon may be restarting. The ready ones get all new flows.
+            Endpoint { serving: true, .. } if has_ready && !is_local(endpoint) => {
+                EndpointState::Draining
+            }
             Endpoint { .. } => EndpointState::Unavailable,
         },
     };

@@ -70,12 +70,21 @@ pub struct EndpointPort {
     pub targets: Box<[(u32, u16)]>,
 }
 
-/// Collects a Service's endpoints. Each pod comes with its readiness, and its addresses are limited
+/// Which traffic a pod can take.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Health {
+    Ready,
+    /// Only that of its existing flows.
+    Paused,
+    Failed,
+}
+
+/// Collects a Service's endpoints. Each pod comes with its health, and its addresses are limited
 /// to `families`. An endpoint in a slice takes precedence over a pod with the same address.
 pub(super) fn gather<'a>(
     service: &Service,
     families: &[IpFamily],
-    pods: impl IntoIterator<Item = (&'a PodView, bool)>,
+    pods: impl IntoIterator<Item = (&'a PodView, Health)>,
     slices: impl IntoIterator<Item = &'a EndpointSlice>,
 ) -> ServiceEndpoints {
     let mut gathering = Gathering::default();
@@ -89,7 +98,7 @@ pub(super) fn gather<'a>(
         }
     }
     let from_slices = gathering.endpoints.len();
-    for (pod, serving) in pods.into_iter().filter(|(pod, _)| !pod.is_finished()) {
+    for (pod, health) in pods.into_iter().filter(|(pod, _)| !pod.is_finished()) {
         // Additional addresses belong to secondary interfaces.
         let addresses = one_of_each(&pod.addresses);
         for address in addresses.iter().filter(|ip| families.contains(&IpFamily::of(**ip))) {
@@ -106,7 +115,7 @@ pub(super) fn gather<'a>(
             if gathering.is_known(*address, from_slices) {
                 continue;
             }
-            gathering.add(from_pod(service, pod, serving, *address), ports);
+            gathering.add(from_pod(service, pod, health, *address), ports);
         }
     }
     gathering.finish()
@@ -128,7 +137,7 @@ fn from_slice(endpoint: &SliceEndpoint) -> Endpoint {
 }
 
 /// Builds the endpoint that the Kubernetes EndpointSlice controller would write for a pod.
-fn from_pod(service: &Service, pod: &PodView, serving: bool, address: IpAddr) -> Endpoint {
+fn from_pod(service: &Service, pod: &PodView, health: Health, address: IpAddr) -> Endpoint {
     let terminating = pod.is_terminating();
     let one = |name: &Option<Arc<str>>| name.iter().cloned().collect::<Box<[_]>>();
     let hints = match service.distribution {
@@ -143,8 +152,8 @@ fn from_pod(service: &Service, pod: &PodView, serving: bool, address: IpAddr) ->
     let in_subdomain = pod.subdomain() == Some(&service.id.name);
     Endpoint {
         address,
-        ready: service.publish_not_ready || (serving && !terminating),
-        serving,
+        ready: service.publish_not_ready || (health == Health::Ready && !terminating),
+        serving: health != Health::Failed,
         terminating,
         hostname: pod.hostname().filter(|_| in_subdomain).cloned(),
         node: pod.node.clone(),

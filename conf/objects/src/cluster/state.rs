@@ -11,7 +11,7 @@ pub use self::lookups::KnownNode;
 use super::address_pools::{PoolConfig, Pools};
 use super::address_range::AddressRange;
 use super::egress::EgressAddress;
-use super::endpoints::{self, ServiceEndpoints};
+use super::endpoints::{self, Health, ServiceEndpoints};
 use super::fact::{NodeFact, PodFact, PodView};
 use super::labels::Labels;
 use super::linked;
@@ -25,7 +25,7 @@ use super::policy::{ClusterPolicy, NetworkPolicy};
 use super::service_map::{Allocations, Authority, ServiceConfig, ServiceProblem, ServiceView};
 
 /// The reason in [`ClusterState::set_unready`] for a pod whose node's daemon has just stopped and
-/// may be restarting. Such a pod remains an endpoint of the Services that have no other ready pod.
+/// may be restarting. Such a pod keeps its flows, and remains ready in the Services that have no other ready pod.
 pub const DAEMON_STOPPED: &str = "the daemon on its node has stopped";
 
 /// A change to the declared or observed state.
@@ -575,10 +575,16 @@ impl ClusterState {
         let has_ready = pods.iter().any(|pod| {
             passes(pod) && !pod.is_terminating() && !pod.is_finished() && !pod.addresses.is_empty()
         });
-        let is_last_resort = |pod: &PodView| {
-            !has_ready && pod.is_ready() && self.probe_failure(pod) == Some(DAEMON_STOPPED)
+        let health = |pod: &PodView| {
+            let is_paused = pod.is_ready() && self.probe_failure(pod) == Some(DAEMON_STOPPED);
+            match is_paused {
+                true if has_ready => Health::Paused,
+                true => Health::Ready,
+                false if passes(pod) => Health::Ready,
+                false => Health::Failed,
+            }
         };
-        let pods = pods.into_iter().map(|pod| (pod, passes(pod) || is_last_resort(pod)));
+        let pods = pods.into_iter().map(|pod| (pod, health(pod)));
         endpoints::gather(service, families, pods, slices)
     }
 

@@ -1,5 +1,5 @@
 use conf::cluster::parse::parse;
-use conf::cluster::{Change, Delta};
+use conf::cluster::{Change, DAEMON_STOPPED, Delta, Labels, ObjectName, PodFact};
 use conf::source::Directory;
 use vswitch::service::EndpointState;
 
@@ -490,4 +490,34 @@ fn host_port_costs_a_service_only_the_conflicting_frontend() {
     node.set("lb.yaml", &balancer("198.51.100.7", "80"));
     assert!(node.table.service("default/lb:80", Family::V4).is_some());
     assert!(node.problems().concat().contains("svclb"), "{:?}", node.problems());
+}
+
+#[test]
+fn a_pod_keeps_its_flows_while_its_nodes_daemon_restarts() {
+    let mut node = Node::new("n1");
+    node.set(
+        "a.yaml",
+        "{apiVersion: v1, kind: Service, metadata: {name: web}, \
+         spec: {clusterIP: 10.96.0.7, selector: {app: web}, ports: [{port: 80, protocol: UDP}]}}",
+    );
+    let pods = [2, 3].map(|number| PodFact {
+        id: ObjectName::new("default", format!("web-{number}")),
+        node: format!("n{number}").into(),
+        addresses: [[10, 244, number, 2].into()].into(),
+        labels: Labels::from_iter([("app", "web")]),
+        host_network: false,
+        since_ms: 0,
+    });
+    node.apply_changes(pods.map(Change::SetPod).into());
+
+    for (reason, expected) in [(DAEMON_STOPPED, "draining"), ("its probe fails", "unavailable")] {
+        let delta = node.state.set_unready([([10, 244, 2, 2].into(), reason.to_owned())].into());
+        node.table = node.tables.update(&node.state, &delta.services, Vec::new());
+
+        let entries = node.entries().concat();
+        assert!(
+            entries.contains(&format!("[10.244.2.2:80~ {expected}, 10.244.3.2:80~ ready]")),
+            "{entries}"
+        );
+    }
 }
