@@ -113,7 +113,8 @@ impl Gossip {
         options.pods = own_pods.borrow_and_update().clone();
         let mut agent = match Agent::spawn_with(agent_config, &options).await {
             Err(overlay::error::Error::BindGossip { cause, .. })
-                if cause.kind() == ErrorKind::AddrNotAvailable =>
+                if cause.kind() == ErrorKind::AddrNotAvailable
+                    || cause.raw_os_error() == Some(libc::ENODEV) =>
             {
                 return Ok(None);
             }

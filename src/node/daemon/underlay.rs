@@ -94,6 +94,19 @@ impl Selected {
         control.set_tunnel_device(self.device());
         control.set_underlay(self.underlay.clone())
     }
+
+    /// Like [`Self::apply`], for a host that may be in the middle of further changes. The control plane reports
+    /// a closed tunnel and retries.
+    fn move_to(&self, control: &mut Control) {
+        if let Err(error) = self.apply(control) {
+            tracing::warn!("cannot move the tunnel yet: {error}");
+        }
+    }
+
+    fn is_gone(&self) -> bool {
+        let has_address = |found: &InterfaceAddress| found.address == self.underlay.address;
+        interfaces().is_ok_and(|all| !all.iter().any(has_address))
+    }
 }
 
 /// The interface name without an IPv4 address label, as in `eth0:1`.
@@ -411,7 +424,13 @@ async fn choose(
             }
             None => control.events().emit(Code::UnderlayChosen, "underlay", &about),
         }
-        selected.apply(control)?;
+        if former.is_some() {
+            selected.move_to(control);
+        } else if let Err(error) = selected.apply(control)
+            && !selected.is_gone()
+        {
+            return Err(error);
+        }
         Ok(Some(Choice { selected: Some(selected), seeds, loaded }))
     };
     control.with(work).await?
@@ -548,7 +567,7 @@ fn check(
         let about: [(&str, &dyn ToString); 2] = [("mtu", &found.underlay.mtu), ("before", mtu)];
         control.events().emit(Code::UnderlayChanged, "the underlay's MTU has changed", &about);
     }
-    found.apply(control)?;
+    found.move_to(control);
     Ok(AddressState::Changed(found))
 }
 

@@ -6,7 +6,7 @@ use weft::api::ProblemTopic;
 use weft::lab::{LabConfig, UNDERLAY};
 
 use super::{config, on, reports, wait_for_traffic};
-use crate::common::{IP, TestLab, daemon, eventually, require_labs, require_programs, run};
+use crate::common::{IP, SYSCTL, TestLab, daemon, eventually, require_labs, require_programs, run};
 
 const SERVICE: &str = "\
 apiVersion: v1
@@ -73,5 +73,33 @@ fn a_node_waits_for_an_address_of_its_peers_family() {
         eventually("n2 is back", || alive() == 2);
         wait_for_traffic(&lab);
     }
+    daemon::stop(n2);
+}
+
+#[test]
+fn a_daemon_outlives_a_failure_to_move_its_tunnel() {
+    require_labs();
+    require_programs(&[IP, SYSCTL]);
+    let mut lab = TestLab::up(config("move-fails", 2));
+    lab.stop("n2").unwrap();
+    let edit = |text: String| text.replace("\"192.168.77.2\"", "\"eth0\"");
+    let n2 = daemon::start(&lab, "n2", &["--fast-path", "off"], edit);
+    daemon::wait_until_ready(&lab, "n2");
+    wait_for_traffic(&lab);
+
+    on(&lab, "n2", &["sysctl net.ipv4.ip_nonlocal_bind=1"]);
+    let bind = || std::net::UdpSocket::bind("192.168.77.12:4789");
+    let obstacle = lab.namespace("n2").unwrap().run(bind).unwrap().unwrap();
+    on(
+        &lab,
+        "n2",
+        &["ip address del 192.168.77.2/24 dev eth0", "ip address add 192.168.77.12/24 dev eth0"],
+    );
+    eventually("n2 reports its tunnel", || {
+        reports(&lab, "n2", ProblemTopic::Tunnel, "cannot receive VXLAN")
+    });
+
+    drop(obstacle);
+    wait_for_traffic(&lab);
     daemon::stop(n2);
 }
