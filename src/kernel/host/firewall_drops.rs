@@ -36,7 +36,29 @@ struct Path {
     description: &'static str,
 }
 
-const PATHS: [Path; 11] = [
+/// The first match counts. The families have separate firewalls, so one's traffic must not hide the other's drops.
+const PATHS: [Path; 14] = [
+    Path {
+        name: "egress6",
+        hook: "forward",
+        matches: &["meta nfproto ipv6 ct state new iifname WEFT"],
+        description: "IPv6 connections from pods to external hosts",
+    },
+    Path {
+        name: "ingress6",
+        hook: "forward",
+        matches: &["meta nfproto ipv6 ct state new oifname WEFT"],
+        description: "external IPv6 connections to NodePorts, LoadBalancer IPs and host ports",
+    },
+    Path {
+        name: "replies6",
+        hook: "forward",
+        matches: &[
+            "meta nfproto ipv6 iifname WEFT ct direction reply",
+            "meta nfproto ipv6 oifname WEFT ct direction reply",
+        ],
+        description: "IPv6 replies between pods and external hosts",
+    },
     Path {
         name: "egress",
         hook: "forward",

@@ -108,6 +108,8 @@ pub struct Reconciler {
     table_failed: bool,
     accept_rules: Option<AcceptRules>,
     accept_pacing: Pacing,
+    /// Why the last update of the accept rules has failed.
+    accept_error: Option<String>,
     pub user_rules: UserRules,
     bridges: Bridges,
     firewall: FirewallDrops,
@@ -131,6 +133,7 @@ impl Reconciler {
             table_pacing: Pacing::new(now),
             table_failed: false,
             accept_rules: None,
+            accept_error: None,
             user_rules: UserRules::default(),
             bridges: Bridges::default(),
             accept_pacing: Pacing::new(now),
@@ -406,7 +409,8 @@ impl Reconciler {
         let drift = drift
             .then(|| "the iptables accept rules did not match the chains' policies".to_owned());
         // Not a problem by itself: if traffic is dropped as a result, the counters show that.
-        if let (Err(error), false) = (result, was_failing) {
+        self.accept_error = result.err().map(|error| error.to_string());
+        if let (Some(error), false) = (&self.accept_error, was_failing) {
             tracing::warn!("cannot update the iptables accept rules: {error}");
         }
 
@@ -429,7 +433,14 @@ impl Reconciler {
             Some(Ok(counters))
                 if self.firewall.update(&counters, ruleset_changed, Instant::now()) =>
             {
-                outcome.record(Part::Firewall, self.firewall.describe(host.tap().name()), None);
+                let drops = self.firewall.describe(host.tap().name());
+                let problem = drops.map(|drops| match &self.accept_error {
+                    Some(error) => {
+                        format!("{drops}. Weft cannot add its own accept rules: {error}")
+                    }
+                    None => drops,
+                });
+                outcome.record(Part::Firewall, problem, None);
             }
             Some(Err(error)) => tracing::debug!("cannot read the nftables counters: {error}"),
             Some(Ok(_)) | None => {}

@@ -153,6 +153,22 @@ fn drop_policy_is_reported_if_accept_rules_are_off() {
 }
 
 #[test]
+fn a_filter_table_that_iptables_cannot_read_is_named_with_its_drops() {
+    let lab = cluster("ipt-foreign", "");
+    require_programs(&[IPTABLES]);
+
+    // IPv6 keeps working.
+    let chain = "type filter hook forward priority 0; policy drop; ct state vmap { invalid : drop, untracked : accept };";
+    nft(
+        &lab.namespace("n1").unwrap(),
+        &format!("table ip filter {{ chain FORWARD {{ {chain} }}; }}"),
+    );
+
+    assert_reported(&lab, &["from pods to external hosts", "cannot add its own accept rules"]);
+    lab.finish();
+}
+
+#[test]
 fn other_firewalls_are_named_until_they_are_opened() {
     let lab = cluster("firewalld", "");
     let file = lab.dir().join("firewall.nft");
