@@ -17,6 +17,17 @@ use crate::control::ForeignPeer;
 
 const HEADER_LEN: usize = 8;
 
+/// What differs between ICMP and ICMPv6.
+#[derive(Debug)]
+struct Version {
+    request_type: u8,
+    reply_type: u8,
+    ip_header_len: usize,
+}
+
+const V4: Version = Version { request_type: 8, reply_type: 0, ip_header_len: 20 };
+const V6: Version = Version { request_type: 128, reply_type: 129, ip_header_len: 40 };
+
 /// The sequence number of a request, which its reply repeats.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Size {
@@ -52,16 +63,20 @@ impl Pinger {
         Ok(Self { socket, is_ipv4, identifier: rand::random() })
     }
 
+    fn version(&self) -> Version {
+        if self.is_ipv4 { V4 } else { V6 }
+    }
+
     /// A request that cannot be sent counts as unanswered.
     pub(super) fn send(&self, peer: &ForeignPeer, size: Size) {
-        let (kind, ip_len) = if self.is_ipv4 { (8, 20) } else { (128, 40) };
+        let Version { request_type, ip_header_len, .. } = self.version();
         let len = match size {
             Size::Small => HEADER_LEN,
-            Size::Full => usize::from(peer.mtu).saturating_sub(ip_len).max(HEADER_LEN),
+            Size::Full => usize::from(peer.mtu).saturating_sub(ip_header_len).max(HEADER_LEN),
         };
 
         let mut request = vec![0; len];
-        request[0] = kind;
+        request[0] = request_type;
         request[4..6].copy_from_slice(&self.identifier);
         request[7] = size as u8;
 
@@ -98,11 +113,10 @@ impl Pinger {
     /// Only an IPv4 socket includes the IP header.
     fn read_reply(&self, packet: &[u8]) -> Option<Size> {
         let header_len = usize::from(packet.first()? & 0x0f) * 4;
-        let (kind, message) =
-            if self.is_ipv4 { (0, packet.get(header_len..)?) } else { (129, packet) };
+        let message = if self.is_ipv4 { packet.get(header_len..)? } else { packet };
 
         let header = message.first_chunk::<HEADER_LEN>()?;
-        let is_own = header[0] == kind && header[4..6] == self.identifier;
+        let is_own = header[0] == self.version().reply_type && header[4..6] == self.identifier;
         [Size::Small, Size::Full].into_iter().find(|size| is_own && header[7] == *size as u8)
     }
 }

@@ -25,6 +25,7 @@ const PEERS_NAMED: usize = 3;
 pub(super) async fn run(control: SharedControl) -> Result<()> {
     let mut known = BTreeMap::<IpAddr, Health>::new();
     let mut turn = 0;
+    let mut has_failed = false;
     loop {
         let peers = control.with(|control| control.foreign_peers()).await?;
         known = peers
@@ -42,8 +43,11 @@ pub(super) async fn run(control: SharedControl) -> Result<()> {
         }
 
         // A node without the capability for raw sockets still forwards.
-        if let Some(error) = failure {
-            tracing::debug!("cannot ping the peers that do not run Weft: {error}");
+        let had_failed = std::mem::replace(&mut has_failed, failure.is_some());
+        if let Some(error) = failure.filter(|_| !had_failed) {
+            tracing::warn!(
+                "cannot ping the peers that do not run Weft, so their outages go unreported: {error}"
+            );
         }
 
         let problems = peers.iter().filter_map(|peer| known[&peer.address].problem(peer));
