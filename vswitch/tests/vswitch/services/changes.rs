@@ -463,3 +463,21 @@ fn an_idle_udp_flow_is_saved_only_while_its_endpoint_is_in_the_service() {
     bench.change(3, vec![service(Protocol::Udp, ready(&[B]))]);
     assert_eq!(saved(&bench), 0);
 }
+
+#[test]
+fn affinity_can_be_switched_under_the_local_policy() {
+    let mut bench = bench(Protocol::Tcp, &[]);
+    let timeout = Some(Duration::from_secs(10_800));
+    for (generation, affinity, expected) in [(2, timeout, 1), (3, None, 2), (4, timeout, 1)] {
+        let all = service(Protocol::Tcp, ready(&[A, B, REMOTE]));
+        let local = ServicePort { external_policy: TrafficPolicy::Local, affinity, ..all };
+        bench.change(generation, vec![local]);
+
+        let first_port = u16::try_from(generation).unwrap() * 1000;
+        let servers = BTreeSet::from_iter((first_port..first_port + 40).map(|port| {
+            bench.goes(FROM_HOST, &tcp(FROM_HOST, (EXTERNAL, port), (BALANCER, 80), SYN)).2
+        }));
+        assert_eq!(servers.len(), expected, "{affinity:?}");
+        assert!(!servers.contains(&end(REMOTE, 8080)));
+    }
+}
