@@ -45,7 +45,15 @@ pub(super) fn rules(
     let closed = pools.ranges.iter().map(|range| {
         format!("{} daddr {range} ct direction original counter drop\n", family(range))
     });
-    let to_pools = String::from_iter(exceptions.chain(closed));
+    // Masquerading has replaced the source by now.
+    let of_nodes = pools.of_nodes.iter().flat_map(|range| {
+        let ip = family(range);
+        let sources = pods.iter().filter(move |pods| family(pods) == ip);
+        sources.map(move |pods| {
+            format!("{ip} daddr {range} ct direction original ct original {ip} saddr {pods} counter drop\n")
+        })
+    });
+    let to_pools = String::from_iter(exceptions.chain(closed).chain(of_nodes));
 
     format!(
         "chain plaintext_out {{\ntype filter hook postrouting priority srcnat + 1; policy accept;\n\

@@ -15,6 +15,9 @@ use crate::inputs::host::Subnet;
 /// Maximum number of ranges of host ports that a node advertises.
 pub(super) const PORT_RANGES_MAX: usize = 512;
 
+/// Maximum number of ranges of `local` routes that a node advertises.
+const LOCAL_RANGES_MAX: usize = 16;
+
 /// The addresses of a node behind NAT.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Nat {
@@ -61,6 +64,10 @@ pub(super) fn advertise(
     draft.own.node_port_addresses = serving.filter(|own| addresses.contains(own)).collect();
     draft.own.host_ports = host_ports.iter().copied().take(PORT_RANGES_MAX).collect();
     draft.own.addresses = addresses;
+
+    let ranges = draft.host.subnets.local_ranges.iter().copied();
+    let ranges = ranges.filter(|range| !is_external(draft.config, range.ip()));
+    draft.own.local_ranges = ranges.take(LOCAL_RANGES_MAX).collect();
 
     let mut macs = BTreeSet::from_iter(ethernet_subnets(draft).filter_map(|subnet| subnet.mac));
     macs.extend(&draft.host.subnets.virtual_macs);

@@ -279,15 +279,15 @@ fn shared_off_link(draft: &Draft<'_>, addresses: &Addresses) -> Option<String> {
     })
 }
 
-/// Describes a range that the host accepts as a whole. It is not advertised, because a prefix on `lo` is often a
-/// slip, which would then take a network away from the other nodes.
+/// Describes a range that the host accepts as a whole. The tunnel does not carry it, because a prefix on `lo` is often a
+/// slip, which would then attract another network's traffic.
 fn local_range(draft: &Draft<'_>) -> Option<String> {
     let mut ranges = draft.host.subnets.local_ranges.iter();
     let range = ranges.find(|range| !is_external(draft.config, range.ip()))?;
 
     Some(format!(
-        "this host accepts all of {range} by a `local` route, but the pods of other nodes encrypt only for \
-         its single addresses. Add each address that they use to `lo`, or list the range in `external` under \
+        "this host accepts all of {range} by a `local` route, but encryption is required, so the pods of other \
+         nodes reach only its single addresses there. Add each address that they use to `lo`, or list the range in `external` under \
          [encryption]"
     ))
 }

@@ -33,6 +33,8 @@ pub struct Attributes {
     pub addresses: BTreeSet<IpAddr>,
     /// Those of them that serve NodePorts.
     pub node_port_addresses: BTreeSet<IpAddr>,
+    /// The ranges that the host accepts as a whole, if it requires encryption.
+    pub local_ranges: BTreeSet<IpNetwork>,
     /// The MAC addresses that answer for the host on its networks.
     pub macs: BTreeSet<Mac>,
     /// The host ports on all its addresses.

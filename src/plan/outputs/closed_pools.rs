@@ -1,7 +1,8 @@
 //! The LoadBalancer pools that required encryption keeps from the host's routes.
 //!
 //! When a Service is deleted, its clients keep sending to its address. On one of the host's networks,
-//! nothing answers ARP for it. Elsewhere, their packets would leave by the default route.
+//! nothing answers ARP for it. Elsewhere, their packets would leave by the default route. So would those for
+//! a range that another node's host accepts as a whole.
 
 use conf::cluster::AddressRange;
 use ipnetwork::IpNetwork;
@@ -15,6 +16,8 @@ use crate::draft::Draft;
 pub struct ClosedPools {
     /// The ranges of the pools that lie on none of the host's networks.
     pub ranges: Vec<IpNetwork>,
+    /// Such ranges of other nodes' hosts, which are closed only to pods.
+    pub of_nodes: Vec<IpNetwork>,
     /// What stays open in them: the addresses of nodes, and those declared `external`.
     pub exceptions: Vec<IpNetwork>,
 }
@@ -30,12 +33,18 @@ impl ClosedPools {
         let pools = draft.state.pools().iter().flat_map(|(_, pool)| &pool.addresses);
         let ranges = Vec::from_iter(pools.flat_map(AddressRange::networks).filter(is_routed));
 
-        let is_inside = |open: &IpNetwork| ranges.iter().any(|range| overlaps(*range, *open));
+        let others = draft.map.members.keys().filter(|id| **id != draft.id());
+        let accepted =
+            others.filter_map(|id| draft.attributes_of(*id)).flat_map(|node| &node.local_ranges);
+        let of_nodes = Vec::from_iter(accepted.copied().filter(is_routed));
+
+        let is_inside =
+            |open: &IpNetwork| ranges.iter().chain(&of_nodes).any(|range| overlaps(*range, *open));
         let external = draft.config.encryption.external.iter().copied();
         let open = addresses.all().map(IpNetwork::from).chain(external);
         let exceptions = open.filter(is_inside).collect();
 
-        Self { ranges, exceptions }
+        Self { ranges, of_nodes, exceptions }
     }
 }
 

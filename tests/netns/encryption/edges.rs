@@ -5,7 +5,7 @@ use std::net::{IpAddr, SocketAddr};
 
 use vswitch::verdict::Reason;
 use weft::api::encryption::LinkState;
-use weft::lab::{Family, Lab};
+use weft::lab::{Family, Lab, UNDERLAY};
 
 use super::{PATIENCE, REQUIRE, cluster, count_bare, reports, wait_for};
 use crate::common::place::pod;
@@ -117,7 +117,7 @@ fn after_a_flush_the_guard_returns_before_the_table_that_lets_packets_out() {
 }
 
 #[test]
-fn the_address_of_a_local_route_is_tunnelled_and_a_range_is_reported() {
+fn the_address_of_a_local_route_is_tunnelled_and_a_range_is_closed() {
     require_programs(&[IP, NFT]);
     let lab = cluster("local-routes", Family::V4, REQUIRE);
     let n2 = lab.namespace("n2").unwrap();
@@ -125,8 +125,15 @@ fn the_address_of_a_local_route_is_tunnelled_and_a_range_is_reported() {
     run(&n2, "ip route add local 172.30.5.1 dev eth0");
     wait_for_tunnel(&lab, [172, 30, 5, 1]);
 
+    let client = lab.namespace("n1-p1").unwrap();
+    let rest = SocketAddr::from(([172, 30, 12, 2], 80));
+    run(&lab.namespace(UNDERLAY).unwrap(), "ip route add 172.30.12.0/24 via 192.168.77.2");
     run(&n2, "ip address add 172.30.12.1/24 dev lo");
     wait_for_problem(&lab, "n2", "accepts all of 172.30.12.0/24");
+    wait_for_tunnel(&lab, [172, 30, 12, 1]);
+    eventually("the rest is closed to pods", || tcp(&client, rest).is_err());
+    assert_eq!(tcp(&lab.namespace("n1").unwrap(), rest).unwrap().server, "n2");
+
     run(&n2, "ip address del 172.30.12.1/24 dev lo");
     eventually("the report ends", || !reports(&lab, "n2", "172.30.12.0/24"));
     lab.finish();
