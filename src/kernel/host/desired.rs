@@ -109,7 +109,7 @@ pub(super) fn script(
                 own,
                 &host.ranges,
                 &host.service_ranges,
-                &host.closed_pools,
+                &host.closed_ranges,
             ) + &detour::rules(
                 &host.detour,
                 &host.interface,

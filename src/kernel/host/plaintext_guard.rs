@@ -4,7 +4,7 @@
 //! routing daemon has learned, or by a routing rule. The chain outlasts the daemon.
 
 use ipnetwork::IpNetwork;
-use plan::outputs::closed_pools::ClosedPools;
+use plan::outputs::closed_ranges::ClosedRanges;
 
 use super::firewall_drops::UNENCRYPTED;
 use super::nft::family;
@@ -16,7 +16,7 @@ pub(super) fn rules(
     own: &[IpNetwork],
     pods: &[IpNetwork],
     services: &[IpNetwork],
-    pools: &ClosedPools,
+    closed: &ClosedRanges,
 ) -> String {
     let to_own = own.iter().map(|subnet| {
         let ip = family(subnet);
@@ -41,22 +41,22 @@ pub(super) fn rules(
         )
     }));
     let exceptions =
-        pools.exceptions.iter().map(|range| format!("{} daddr {range} accept\n", family(range)));
-    let closed = pools.ranges.iter().map(|range| {
+        closed.exceptions.iter().map(|range| format!("{} daddr {range} accept\n", family(range)));
+    let pools = closed.pools.iter().map(|range| {
         format!("{} daddr {range} ct direction original counter drop\n", family(range))
     });
     // Masquerading has replaced the source by now.
-    let of_nodes = pools.of_nodes.iter().flat_map(|range| {
+    let of_nodes = closed.of_nodes.iter().flat_map(|range| {
         let ip = family(range);
         let sources = pods.iter().filter(move |pods| family(pods) == ip);
         sources.map(move |pods| {
             format!("{ip} daddr {range} ct direction original ct original {ip} saddr {pods} counter drop\n")
         })
     });
-    let to_pools = String::from_iter(exceptions.chain(closed).chain(of_nodes));
+    let to_closed = String::from_iter(exceptions.chain(pools).chain(of_nodes));
 
     format!(
         "chain plaintext_out {{\ntype filter hook postrouting priority srcnat + 1; policy accept;\n\
-         oifname {{ \"lo\", \"{interface}\" }} accept\n{to_own}{to_others}{to_frontends}{to_pools}}}\n"
+         oifname {{ \"lo\", \"{interface}\" }} accept\n{to_own}{to_others}{to_frontends}{to_closed}}}\n"
     )
 }

@@ -5,6 +5,7 @@
 
 mod forgotten;
 mod host_ports;
+mod local_ranges;
 mod own;
 mod prefixes;
 mod public;
@@ -108,6 +109,8 @@ pub struct Addresses {
     /// What may be another node's, so that pods must not reach it unencrypted. Empty unless
     /// encryption is required.
     pub(crate) withheld: BTreeSet<IpNetwork>,
+    /// The ranges that other nodes' hosts accept as a whole, if encryption is required.
+    pub(crate) local_ranges: BTreeSet<IpNetwork>,
     /// The host ports of other nodes, if encryption is required or any policy exists.
     pub(crate) host_ports: BTreeSet<HostPortRange>,
     /// The local pods' addresses that the nodes with these VTEP addresses may take for those of former pods.
@@ -233,6 +236,7 @@ impl Addresses {
             let withheld = memory.withheld.get_or_insert_with(|| Withheld::resume(draft.stored));
             problem = withheld.follow(draft, &addresses);
             addresses.withheld = withheld.list(draft);
+            addresses.local_ranges = withheld.local_ranges();
         }
         draft.report(Subject::EncryptedNodes, problem.or(own_problem));
 

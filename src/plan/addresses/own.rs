@@ -6,7 +6,7 @@ use std::net::IpAddr;
 use conf::cluster::names::reachable_address;
 use conf::{EncryptionMode, Settings};
 
-use super::{ADVERTISED_MAX, MACS_MAX, is_external, is_unmasqueraded};
+use super::{ADVERTISED_MAX, MACS_MAX, is_external, is_unmasqueraded, local_ranges};
 use crate::compile::exposure::Exposed;
 use crate::draft::Draft;
 use crate::inputs::attributes::HostPortRange;
@@ -14,9 +14,6 @@ use crate::inputs::host::Subnet;
 
 /// Maximum number of ranges of host ports that a node advertises.
 pub(super) const PORT_RANGES_MAX: usize = 512;
-
-/// Maximum number of ranges of `local` routes that a node advertises.
-const LOCAL_RANGES_MAX: usize = 16;
 
 /// The addresses of a node behind NAT.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -64,10 +61,7 @@ pub(super) fn advertise(
     draft.own.node_port_addresses = serving.filter(|own| addresses.contains(own)).collect();
     draft.own.host_ports = host_ports.iter().copied().take(PORT_RANGES_MAX).collect();
     draft.own.addresses = addresses;
-
-    let ranges = draft.host.subnets.local_ranges.iter().copied();
-    let ranges = ranges.filter(|range| !is_external(draft.config, range.ip()));
-    draft.own.local_ranges = ranges.take(LOCAL_RANGES_MAX).collect();
+    draft.own.local_ranges = local_ranges::own(draft);
 
     let mut macs = BTreeSet::from_iter(ethernet_subnets(draft).filter_map(|subnet| subnet.mac));
     macs.extend(&draft.host.subnets.virtual_macs);

@@ -9,6 +9,7 @@ use ipnetwork::IpNetwork;
 use overlay::node_id::NodeId;
 use overlay::subnet::Member;
 
+use super::local_ranges::{self, LOCAL_RANGES_MAX};
 use super::public::{Unclaimed, unclaimed};
 use super::saved::SavedAddresses;
 use super::{Addresses, PREFIXES_MAX, are_known, everything, is_external};
@@ -35,6 +36,8 @@ pub(super) struct Withheld {
     /// The nodes that have not been removed, including those that gossip has forgotten.
     known: BTreeMap<NodeId, KnownNode>,
     advertised: Lingering<(NodeId, IpNetwork)>,
+    /// The ranges that their hosts accept as a whole.
+    local_ranges: Lingering<(NodeId, IpNetwork)>,
     /// The former identities of nodes that have been reinstalled at their address.
     superseded: BTreeSet<NodeId>,
     /// The nodes that are down or do not encrypt, and have not been removed.
@@ -47,6 +50,7 @@ impl Withheld {
             saved: None,
             known: ledger.nodes.iter().cloned().collect(),
             advertised: ledger.advertised.iter().copied().collect(),
+            local_ranges: ledger.local_ranges.iter().copied().collect(),
             superseded: BTreeSet::new(),
             down: BTreeSet::new(),
         }
@@ -60,12 +64,17 @@ impl Withheld {
         Ledger {
             nodes: self.known.clone().into_iter().collect(),
             advertised: self.advertised.iter().filter(|entry| !is_in_nodes(entry)).collect(),
+            local_ranges: self.local_ranges.iter().collect(),
             ..Ledger::default()
         }
     }
 
     pub(super) fn saved(&self) -> Option<&BTreeSet<IpAddr>> {
         self.saved.as_ref().map(|saved| &saved.known)
+    }
+
+    pub(super) fn local_ranges(&self) -> BTreeSet<IpNetwork> {
+        self.local_ranges.iter().map(|(_, range)| range).collect()
     }
 
     pub(super) fn is_down(&self, id: NodeId) -> bool {
@@ -82,6 +91,7 @@ impl Withheld {
         );
 
         self.follow_advertised(draft, addresses, &others, &removed);
+        self.follow_local_ranges(draft, &others);
 
         // Once a peer has answered, the map also has the nodes that are down.
         let is_complete = (draft.gossip.members.len() > 1 && are_known(draft))
@@ -109,7 +119,7 @@ impl Withheld {
             .or_else(|| self.stranded(draft, addresses))
             .or_else(|| unreachable_public(draft, addresses))
             .or_else(|| shared_off_link(draft, addresses))
-            .or_else(|| local_range(draft))
+            .or_else(|| local_ranges::problem(draft))
     }
 
     /// Notes which nodes are down, and returns those that have been removed.
@@ -171,6 +181,19 @@ impl Withheld {
         self.advertised.retain(|(id, prefix)| {
             !removed.contains(id) && !is_external(draft.config, prefix.ip())
         });
+    }
+
+    /// Notes the ranges of the `others`. Those of a node that is down or has yet to describe itself stay.
+    fn follow_local_ranges(&mut self, draft: &Draft<'_>, others: &[&Member]) {
+        let described = &draft.attributes.others;
+        self.local_ranges.renew(|(id, _)| self.down.contains(id) || !described.contains_key(id));
+
+        let current = others.iter().flat_map(|member| {
+            let ranges = described.get(&member.id).into_iter().flat_map(|node| &node.local_ranges);
+            ranges.take(LOCAL_RANGES_MAX).map(|range| (member.id, *range))
+        });
+        self.local_ranges.follow(current, LINGER, draft.now);
+        self.local_ranges.retain(|(id, _)| self.known.contains_key(id));
     }
 
     /// Describes the addresses that are withheld because of the nodes that are down. A host
@@ -277,19 +300,6 @@ fn shared_off_link(draft: &Draft<'_>, addresses: &Addresses) -> Option<String> {
             peer.name
         ))
     })
-}
-
-/// Describes a range that the host accepts as a whole. The tunnel does not carry it, because a prefix on `lo` is often a
-/// slip, which would then attract another network's traffic.
-fn local_range(draft: &Draft<'_>) -> Option<String> {
-    let mut ranges = draft.host.subnets.local_ranges.iter();
-    let range = ranges.find(|range| !is_external(draft.config, range.ip()))?;
-
-    Some(format!(
-        "this host accepts all of {range} by a `local` route, but encryption is required, so the pods of other \
-         nodes reach only its single addresses there. Add each address that they use to `lo`, or list the range in `external` under \
-         [encryption]"
-    ))
 }
 
 #[cfg(test)]

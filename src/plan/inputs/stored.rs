@@ -38,6 +38,7 @@ pub struct Ledger {
     pub(crate) version: Version,
     pub(crate) nodes: Vec<(NodeId, KnownNode)>,
     pub(crate) advertised: BTreeSet<(NodeId, IpNetwork)>,
+    pub(crate) local_ranges: BTreeSet<(NodeId, IpNetwork)>,
     pub(crate) host_ports: BTreeSet<(NodeId, HostPortRange)>,
     /// All addresses of the other nodes. This and the following are also stored without required encryption.
     pub(crate) addresses: BTreeSet<(NodeId, IpAddr)>,

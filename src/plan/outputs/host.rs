@@ -5,7 +5,7 @@ use std::net::{IpAddr, SocketAddr};
 
 use ipnetwork::IpNetwork;
 
-use super::closed_pools::ClosedPools;
+use super::closed_ranges::ClosedRanges;
 use super::missed_rule;
 use super::neighbor_guard::NeighborGuard;
 use crate::addresses::{Addresses, Nat};
@@ -120,7 +120,7 @@ pub struct TableHost {
     /// The node's subnets, if packets for all others must be encrypted.
     pub encrypted_beyond: Option<Vec<IpNetwork>>,
     /// The LoadBalancer pools that such packets must not follow the host's routes to.
-    pub closed_pools: ClosedPools,
+    pub closed_ranges: ClosedRanges,
     /// Whether the eBPF programs run.
     pub has_fast_path: bool,
     /// What the host must send to the switch instead of routing it.
@@ -310,7 +310,7 @@ impl TableHost {
             bridge_guard,
             beside_tunnel: beside_tunnel.collect(),
             encrypted_beyond: draft.requires_encryption().then(unencrypted),
-            closed_pools: ClosedPools::plan(draft, addresses),
+            closed_ranges: ClosedRanges::plan(draft, addresses),
             has_fast_path: draft.host.has_fast_path,
             detour: Detour::of(draft, addresses, paths),
             own_addresses: own_addresses.filter(|own| draft.host.addresses.contains(own)).collect(),

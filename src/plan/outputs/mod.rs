@@ -1,6 +1,6 @@
 //! The translations of [`Paths`](crate::paths::Paths) for the switch, the eBPF programs and the host.
 
-pub mod closed_pools;
+pub mod closed_ranges;
 pub mod host;
 pub mod kernel;
 mod missed_rule;

@@ -136,6 +136,13 @@ fn the_address_of_a_local_route_is_tunnelled_and_a_range_is_closed() {
 
     run(&n2, "ip address del 172.30.12.1/24 dev lo");
     eventually("the report ends", || !reports(&lab, "n2", "172.30.12.0/24"));
+
+    // The host answers ARP for a range on the nodes' own network.
+    let on_link = SocketAddr::from(([192, 168, 77, 201], 80));
+    run(&n2, "ip route add local 192.168.77.200/29 dev lo");
+    wait_for_problem(&lab, "n2", "accepts all of 192.168.77.200/29");
+    assert_eq!(tcp(&lab.namespace("n1").unwrap(), on_link).unwrap().server, "n2");
+    assert!(tcp(&client, on_link).is_err());
     lab.finish();
 }
 
