@@ -59,7 +59,7 @@ pub(super) struct Devices {
 struct OwnDevice {
     name: String,
     hook: Hook,
-    /// Present if another program would otherwise come first.
+    /// Present on the underlay if another program would otherwise come first.
     link: Option<TcxLink>,
 }
 
@@ -410,8 +410,16 @@ impl OwnDevice {
                  Remove it, or use Linux 6.6 or later"
             );
             // A program can be attached only once.
-            self.link = None;
-            self.link = Some(tcx::attach(programs, self.hook, name, LinkOrder::first())?);
+            if is_shared {
+                self.link = None;
+                self.link = Some(tcx::attach(programs, self.hook, name, LinkOrder::first())?);
+            } else {
+                if attached.iter().any(|program| program.id == own) {
+                    tcx::detach_lasting(name, index, None)?;
+                }
+                tcx::attach_lasting(programs.fd(self.hook)?, name, index)?;
+                tcx::detach_lasting(name, index, Some(own))?;
+            }
         }
         Ok(())
     }
@@ -424,6 +432,7 @@ pub fn remove(config: &NodeConfig, pairs: impl IntoIterator<Item = Pair>) -> Res
     for name in pairs.into_iter().flat_map(|pair| [pair.veth, pair.tap]) {
         if let Some(link) = devices.netlink.find_link(&name)? {
             devices.netlink.detach_program(link.index, devices.filter)?;
+            tcx::detach_lasting(&name, link.index, None)?;
         }
     }
     if let Some(host) = devices.find_host()? {

@@ -226,7 +226,8 @@ fn a_shaper_and_foreign_filters_work_in_either_order() {
     );
     let links = on_n1(&lab, "ip -br link");
     let names = links.lines().filter_map(|line| line.split(['@', ' ']).next());
-    for name in names.filter(|name| name.starts_with("weft") && *name != "weft0") {
+    for name in names.filter(|name| name.starts_with("weft") && !["weft0", "weftD"].contains(name))
+    {
         on_n1(
             &lab,
             &format!("tc filter add dev {name} ingress prio 1 u32 match u32 0 0 flowid :1"),
@@ -237,8 +238,16 @@ fn a_shaper_and_foreign_filters_work_in_either_order() {
         connect(&lab, "n1-p1", SERVICE[0].parse().unwrap());
         kernel_forwards(&lab);
         lab.stop("n1").unwrap();
+        connect(&lab, "n1-p1", SERVICE[0].parse().unwrap());
         lab.start("n1").unwrap();
     }
+
+    // A program that stayed attached would take the pods' packets from the switch.
+    lab.stop("n1").unwrap();
+    let userspace = daemon::start(&lab, "n1", &["--fast-path", "off"], |text| text);
+    daemon::wait_until_ready(&lab, "n1");
+    connect(&lab, "n1-p1", SERVICE[0].parse().unwrap());
+    daemon::stop(userspace);
     lab.finish();
 }
 
