@@ -47,6 +47,8 @@ pub struct Attributes {
     pub unreachable: BTreeSet<NodeId>,
     /// Whether it is down to all of them.
     pub is_isolated: bool,
+    /// Some of the nodes without a daemon whose kernels answer its probes. Only a few nodes list them.
+    pub unattended: BTreeSet<NodeId>,
     /// Its addresses in the subnets on which it announces addresses.
     pub pool_subnets: Vec<IpNetwork>,
     /// The interfaces that announcements name, and that it lacks or that are down.

@@ -1,5 +1,7 @@
 //! Nodes whose kernel forwards without a daemon. They remain peers although gossip has lost them.
 //!
+//! Only the fast path can probe them, and only if it has their routes. A few nodes therefore tell the others.
+//!
 //! The answers to the fast path's probes are not authenticated, and a node that a key rotation has
 //! evicted looks just like one without a daemon. No node is therefore kept across the removal of a key.
 
@@ -10,7 +12,7 @@ use std::time::{Duration, Instant};
 
 use overlay::node_id::NodeId;
 use overlay::seal::KeyId;
-use overlay::subnet::{Claim, Member, MemberState, SubnetMap};
+use overlay::subnet::{Claim, Member, MemberState, SubnetMap, inner_mtu};
 use vswitch::mac::Mac;
 use vswitch::tables::Peer;
 
@@ -26,6 +28,10 @@ const FIRST_ANSWER_MAX: Duration = Duration::from_secs(3);
 /// Maximum number of nodes that are kept. Each is compared with all others whenever the map changes.
 const WATCHED_MAX: usize = 500;
 
+/// Number of nodes that advertise which kernels answer them, and how many of those each lists at most.
+const WITNESSES: usize = 3;
+const ADVERTISED_MAX: usize = 32;
+
 /// Maximum number of nodes that the problem names.
 const NAMED_MAX: usize = 5;
 
@@ -39,6 +45,8 @@ pub(super) struct Unattended {
     mtus: BTreeMap<Mac, u16>,
     /// The nodes that have just left, with their path MTUs and the time by which they have to answer.
     presumed: BTreeMap<Mac, (u16, Instant)>,
+    /// The nodes that this daemon's own probes have had a chance to reach.
+    tried: BTreeSet<Mac>,
     own_keys: Vec<KeyId>,
     key_removed: Option<Instant>,
     /// The nodes that are suspected or gone, and that may be kept.
@@ -51,7 +59,7 @@ pub(super) struct Unattended {
 
 impl Unattended {
     /// Follows the nodes and the answers of their kernels. `peers` are the live ones.
-    pub(super) fn follow(&mut self, draft: &Draft<'_>, peers: &[Peer]) {
+    pub(super) fn follow(&mut self, draft: &mut Draft<'_>, peers: &[Peer]) {
         if !Arc::ptr_eq(&self.map, draft.map) {
             self.map = Arc::clone(draft.map);
             self.set_map(draft.map, draft.id(), draft.now);
@@ -61,6 +69,37 @@ impl Unattended {
         let can_probe = draft.host.has_fast_path && !draft.encrypts();
         if can_probe {
             self.mtus = peers.iter().map(|peer| (peer.vtep_mac, peer.mtu)).collect();
+        }
+
+        let answering =
+            self.gone.iter().filter(|(_, it)| self.answering.contains_key(&it.vtep_mac));
+        let advertised = answering.take(ADVERTISED_MAX).filter(|_| is_witness(draft));
+        draft.own.unattended = advertised.map(|(id, _)| *id).collect();
+
+        if !draft.encrypts() {
+            self.follow_witnesses(draft);
+        }
+    }
+
+    /// Keeps the nodes that answer a witness. With the fast path, that only gives the own probes a start.
+    fn follow_witnesses(&mut self, draft: &Draft<'_>) {
+        self.tried.retain(|node| self.watched.contains(node));
+        self.tried.extend(self.answering.keys());
+
+        let Some(underlay) = draft.host.underlay.as_ref().filter(|_| !self.gone.is_empty()) else {
+            return;
+        };
+        let lists = draft.advertising_peers().map(|(_, witness)| &witness.unattended);
+        let heard = lists.flat_map(|list| list.iter().take(ADVERTISED_MAX));
+        let heard = heard.filter(|id| self.gone.contains_key(id));
+
+        for member in heard.filter_map(|id| draft.map.members.get(id)) {
+            let mtu = inner_mtu(underlay.mtu.min(member.underlay_mtu), member.underlay);
+            if !draft.host.has_fast_path {
+                self.answering.insert(member.vtep_mac, mtu);
+            } else if draft.phase.may_reach_peers() && self.tried.insert(member.vtep_mac) {
+                self.presumed.insert(member.vtep_mac, (mtu, draft.now + FIRST_ANSWER_MAX));
+            }
         }
     }
 
@@ -139,6 +178,13 @@ impl Unattended {
     }
 }
 
+/// Whether this node is among the first by ID that can probe.
+fn is_witness(draft: &Draft<'_>) -> bool {
+    let earlier = draft.peers().filter(|peer| peer.id < draft.id());
+    let mut probing = earlier.filter(|peer| PeerCapabilities::of(peer).answers_all_probes);
+    probing.nth(WITNESSES - 1).is_none()
+}
+
 /// Whether `other` has taken the address or a subnet of `member`.
 fn replaces(other: &Member, member: &Member) -> bool {
     let mut pairs = other
@@ -167,7 +213,7 @@ mod tests {
     use overlay::subnet::Lease;
 
     use super::*;
-    use crate::testing::{epoch, member};
+    use crate::testing::{Node, epoch, member};
 
     fn node(number: u8, state: MemberState, subnet: &str, keys: &[KeyId]) -> Member {
         let lease = Lease {
@@ -181,6 +227,38 @@ mod tests {
             Member { state, leases: [lease].into(), ..member(number, "weft/0.1.2+ebpf") };
         Arc::make_mut(&mut node.profile).keys = keys.to_vec();
         node
+    }
+
+    /// Returns a node whose peer 3 says that the kernel of the dead peer 2 answers.
+    fn informed(has_fast_path: bool) -> Node {
+        let software = "weft/0.1.2+ebpf";
+        let mut node = Node::new("").with_peer(2, software).with_peer(3, software);
+        node.host.has_fast_path = has_fast_path;
+        node.member(2).state = MemberState::Dead;
+        assert_eq!(node.plan().tunnels.unattended().count(), 0);
+
+        let dead = node.member(2).id;
+        node.attributes_of(3).unattended.insert(dead);
+        assert!(node.plan().tunnels.unattended().eq([dead]));
+        node
+    }
+
+    #[test]
+    fn a_node_that_cannot_probe_follows_a_witness() {
+        let mut node = informed(false);
+        node.wait(100);
+        assert_eq!(node.plan().tunnels.unattended().count(), 1);
+        assert!(node.plan().attributes.unattended.is_empty(), "hearsay would keep itself alive");
+
+        node.attributes_of(3).unattended.clear();
+        assert_eq!(node.plan().tunnels.unattended().count(), 0);
+    }
+
+    #[test]
+    fn a_node_that_can_probe_needs_an_answer_of_its_own() {
+        let mut node = informed(true);
+        node.wait(3);
+        assert_eq!(node.plan().tunnels.unattended().count(), 0);
     }
 
     #[test]
