@@ -122,6 +122,13 @@ pub(super) mod form {
     pub(in crate::fast_path) const FREE_SERVER: u8 = 64;
 }
 
+/// The values of the verdict map.
+pub(super) mod grant {
+    pub(in crate::fast_path) const ORDINARY: u8 = 1;
+    pub(in crate::fast_path) const WITH_HOLDER: u8 = 2;
+    pub(in crate::fast_path) const WITH_OWN_HOST: u8 = 3;
+}
+
 pub(super) mod flag {
     pub(in crate::fast_path) const GATED: u8 = 1;
     pub(in crate::fast_path) const VIA_DEVICE: u8 = 2;

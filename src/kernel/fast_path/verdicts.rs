@@ -15,9 +15,10 @@ use vswitch::flows::FlowProtocol;
 use vswitch::pipeline::cache::Checker;
 use vswitch::pipeline::cache::verdicts::{Attempt, Basis};
 use vswitch::policy::Direction;
+use vswitch::tables::EgressPath;
 use vswitch::wire::tcp;
 
-use super::abi::{self, Address, Question, form};
+use super::abi::{self, Address, Question, form, grant};
 use super::capacities::Capacities;
 use super::view::View;
 
@@ -27,8 +28,8 @@ const UNGUARDED_MAX: usize = 131_072;
 #[derive(Debug)]
 pub(super) struct Verdicts {
     map: LpmTrie<MapData, Question, u8>,
-    /// The questions with their prefix lengths by subject, oldest first.
-    learned: HashMap<Address, VecDeque<(Question, u32, Basis)>>,
+    /// By subject, oldest first.
+    learned: HashMap<Address, VecDeque<Learned>>,
     learned_count: usize,
     /// Beyond this number of verdicts, the pod with the most loses its oldest.
     learned_max: usize,
@@ -37,6 +38,27 @@ pub(super) struct Verdicts {
     free: HashSet<Question>,
     /// Whether the fields match the map, which they do not at first and after an error.
     is_read: bool,
+}
+
+/// A question whose answer is in the map.
+#[derive(Debug)]
+struct Learned {
+    question: Question,
+    answer: Answer,
+    basis: Basis,
+}
+
+impl Learned {
+    fn key(&self) -> Key<Question> {
+        Key::new(self.answer.key_len, self.question)
+    }
+}
+
+#[derive(Debug, Clone, Copy)]
+struct Answer {
+    key_len: u32,
+    /// One of [`grant`].
+    grant: u8,
 }
 
 /// Returns the length of a key that covers the prefix `peers`.
@@ -71,13 +93,13 @@ fn free_roles(checker: &Checker<'_>) -> HashSet<Question> {
     free
 }
 
-/// Returns the length of the key for which the answer is yes, if it is.
-fn allowed_len(
+/// Returns `None` if the answer is no.
+fn answer(
     view: &View,
     checker: &Checker<'_>,
     question: &Question,
     basis: &mut Basis,
-) -> Option<u32> {
+) -> Option<Answer> {
     let (subject, peer) = (abi::ip(question.subject), abi::ip(question.peer));
     let has = |form| question.form & form != 0;
     let (client, endpoint) = if has(form::TO_OUTSIDE) { (subject, peer) } else { (peer, subject) };
@@ -103,7 +125,15 @@ fn allowed_len(
         || [subject, peer]
             .into_iter()
             .any(|end| view.is_unknown(end) && checker.still_allows(&attempt, end, basis));
-    is_allowed.then(|| key_len(peers))
+
+    let grant = if is_allowed {
+        grant::ORDINARY
+    } else if checker.would_allow_egress(&attempt, basis)? == EgressPath::Host {
+        grant::WITH_OWN_HOST
+    } else {
+        grant::WITH_HOLDER
+    };
+    Some(Answer { key_len: key_len(peers), grant })
 }
 
 impl Verdicts {
@@ -127,21 +157,22 @@ impl Verdicts {
         question: Question,
     ) -> Result<()> {
         let mut basis = Basis::default();
-        let Some(len) = allowed_len(view, checker, &question, &mut basis) else { return Ok(()) };
-        let key = Key::new(len, question);
+        let Some(answer) = answer(view, checker, &question, &mut basis) else { return Ok(()) };
+        let new = Learned { question, answer, basis };
+        let key = new.key();
         if !self.is_read || self.map.get(&key, 0).is_ok() {
             return Ok(());
         }
         self.is_read = false;
         if self.learned_count >= self.learned_max {
             let heaviest = self.learned.values_mut().max_by_key(|questions| questions.len());
-            if let Some((oldest, len, _)) = heaviest.and_then(VecDeque::pop_front) {
-                self.map.remove(&Key::new(len, oldest))?;
+            if let Some(oldest) = heaviest.and_then(VecDeque::pop_front) {
+                self.map.remove(&oldest.key())?;
                 self.learned_count -= 1;
             }
         }
-        self.map.insert(&key, 1, 0)?;
-        self.learned.entry(question.subject).or_default().push_back((question, len, basis));
+        self.map.insert(&key, answer.grant, 0)?;
+        self.learned.entry(question.subject).or_default().push_back(new);
         self.learned_count += 1;
         self.is_read = true;
         Ok(())
@@ -159,10 +190,12 @@ impl Verdicts {
         }
         let mut revoked = Vec::new();
         self.learned.retain(|_, questions| {
-            questions.retain_mut(|(question, len, basis)| {
-                let holds = allowed_len(view, checker, question, basis)
-                    .is_some_and(|needed| needed <= *len);
-                revoked.extend((!holds).then(|| Key::new(*len, *question)));
+            questions.retain_mut(|old| {
+                let new = answer(view, checker, &old.question, &mut old.basis);
+                let holds = new.is_some_and(|new| {
+                    new.key_len <= old.answer.key_len && new.grant == old.answer.grant
+                });
+                revoked.extend((!holds).then(|| old.key()));
                 holds
             });
             !questions.is_empty()
@@ -180,7 +213,7 @@ impl Verdicts {
         revoked.iter().try_for_each(|key| self.map.remove(key))?;
 
         for role in free.difference(&self.free) {
-            self.map.insert(&whole_key(*role), 1, 0)?;
+            self.map.insert(&whole_key(*role), grant::ORDINARY, 0)?;
         }
         self.free = free;
 
@@ -189,7 +222,7 @@ impl Verdicts {
                 && checker.is_unguarded(*pod)
                 && self.unguarded.insert(*pod)
             {
-                self.map.insert(&unguarded_key(*pod), 1, 0)?;
+                self.map.insert(&unguarded_key(*pod), grant::ORDINARY, 0)?;
             }
         }
         self.is_read = true;
@@ -201,19 +234,17 @@ impl Verdicts {
         self.unguarded.clear();
         self.free.clear();
 
-        for key in self.map.keys() {
-            let key = key?;
+        for entry in self.map.iter() {
+            let (key, grant) = entry?;
             let question = key.data();
             if question.form == form::UNGUARDED {
                 self.unguarded.insert(abi::ip(question.subject));
             } else if [form::FREE_CLIENT, form::FREE_SERVER].contains(&question.form) {
                 self.free.insert(question);
             } else {
-                self.learned.entry(question.subject).or_default().push_back((
-                    question,
-                    key.prefix_len(),
-                    Basis::INHERITED,
-                ));
+                let answer = Answer { key_len: key.prefix_len(), grant };
+                let inherited = Learned { question, answer, basis: Basis::INHERITED };
+                self.learned.entry(question.subject).or_default().push_back(inherited);
             }
         }
         Ok(())

@@ -15,6 +15,8 @@ pub mod container_networks;
 #[doc(hidden)]
 pub mod desired;
 mod detour;
+#[doc(hidden)]
+pub mod dns_device;
 mod egress;
 #[doc(hidden)]
 pub mod endpoint_view;
@@ -103,6 +105,14 @@ pub enum HostError {
     /// Addresses or routes could not be set, or the interface could not be removed.
     #[error(transparent)]
     Link(#[from] LinkError),
+    /// A device could not be made to end with the process.
+    #[error("cannot make {name} transient: {cause}")]
+    Transient {
+        /// The device.
+        name: &'static str,
+        /// The error of the ioctl.
+        cause: std::io::Error,
+    },
 }
 
 impl Host {

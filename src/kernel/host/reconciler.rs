@@ -9,6 +9,7 @@ use ipnetwork::IpNetwork;
 use plan::paths::egress::EgressRules;
 
 use super::desired::{Contents, DesiredHost, is_needed};
+use super::dns_device::{self, DnsDevice};
 use super::firewall_drops::FirewallDrops;
 use super::host_guard::HostGuard;
 use super::iptables::{self, AcceptRules, UserRules};
@@ -100,6 +101,7 @@ pub struct Reconciler {
     links: Pacing,
     /// The index of the interface and what it was last configured with.
     configured: Option<(u32, HostInterface)>,
+    dns_device: DnsDevice,
     next_resync: Instant,
     sysctls_failed: bool,
     table: TableState,
@@ -127,6 +129,7 @@ impl Reconciler {
             route_monitor: route_monitor.ok(),
             links: Pacing::new(now),
             configured: None,
+            dns_device: DnsDevice::default(),
             next_resync: now,
             sysctls_failed: false,
             table: TableState::new(table),
@@ -334,10 +337,19 @@ impl Reconciler {
     ) -> Result<(), HostError> {
         let Some(interface) = &desired.interface else { return Ok(()) };
         let name = host.tap().name();
-        let addresses = [&interface.gateways[..], &interface.dns].concat();
+        let mut netlink = Netlink::open()?;
+
+        // An address that moves is on its new device before it leaves the old one.
+        let mut addresses = interface.gateways.clone();
+        let mut dns_difference = None;
+        if interface.has_dns_device {
+            dns_difference = self.dns_device.set(&mut netlink, &interface.dns)?;
+        } else {
+            addresses.extend(&interface.dns);
+        }
+
         let wanted =
             Host::interface(&addresses, &interface.ranges, self.table.existed(), interface.mtu);
-        let mut netlink = Netlink::open()?;
         let index = netlink.link(name)?.index;
         let mut routes = netlink.routes()?;
         let differences = link::check_host(&mut netlink, name, &wanted, &routes)?;
@@ -347,8 +359,13 @@ impl Reconciler {
             self.configured = Some((index, wanted.clone()));
             routes = netlink.routes()?;
         }
-        let drift = differences.first().filter(|_| is_drift).map(|first| format!("{name} {first}"));
-        outcome.record(Part::Interface, None, drift);
+        if !interface.has_dns_device {
+            self.dns_device = DnsDevice::default();
+        }
+
+        let drift = differences.first().map(|first| format!("{name} {first}"));
+        let drift = drift.or_else(|| Some(format!("{} {}", dns_device::NAME, dns_difference?)));
+        outcome.record(Part::Interface, None, drift.filter(|_| is_drift));
 
         if let Some(steering) = &desired.steering {
             let balancers = steering.routed_addresses();

@@ -11,6 +11,8 @@ const CLOSE_WAIT: &str = "/proc/sys/net/netfilter/nf_conntrack_tcp_timeout_close
 const CLOSE_WAIT_DEFAULT_S: &str = "60";
 const CLOSE_WAIT_S: &str = "3600";
 
+const IGNORES_LINKDOWN: &str = "ignore_routes_with_linkdown";
+
 /// A setting could not be read or written.
 #[derive(Debug, thiserror::Error)]
 #[error("{cause}: {consequence}")]
@@ -78,6 +80,45 @@ fn keep_half_closed() -> Result<(), SettingError> {
     })
 }
 
+/// Keeps the routes through `interface` in use while it has no carrier. For IPv4, a value for `all` would
+/// override the interface's, so it moves to each of the other interfaces.
+fn use_without_carrier(interface: &str) -> Result<(), SettingError> {
+    let consequence = "the host's traffic stops while the daemon is down";
+    let of = |ifname| Sysctl::Ipv4 { ifname, key: IGNORES_LINKDOWN };
+
+    if of("all").get().is_some_and(|value| value != "0") {
+        set(of("default"), "1", consequence)?;
+
+        let path = "/proc/sys/net/ipv4/conf";
+        let entries = fs::read_dir(path).and_then(Iterator::collect::<Result<Vec<_>, _>>);
+        let entries = entries.map_err(|cause| SettingError {
+            cause: LinkError::Sysctl { path: path.into(), value: "1".to_owned(), cause },
+            consequence,
+        })?;
+        for entry in entries {
+            let name = entry.file_name();
+            set(
+                Sysctl::Ipv4 { ifname: &name.to_string_lossy(), key: IGNORES_LINKDOWN },
+                "1",
+                consequence,
+            )?;
+        }
+    }
+
+    let mut present = without_carrier(interface).into_iter().filter(|it| it.get().is_some());
+    present.try_for_each(|setting| set(setting, "0", consequence))
+}
+
+/// Returns the settings that must be off for that.
+fn without_carrier(ifname: &str) -> [Sysctl<'_>; 3] {
+    let key = IGNORES_LINKDOWN;
+    [
+        Sysctl::Ipv4 { ifname: "all", key },
+        Sysctl::Ipv4 { ifname, key },
+        Sysctl::Ipv6 { ifname, key },
+    ]
+}
+
 /// Describes the settings that have another value. Those of missing interfaces are ignored.
 pub(super) fn differences(sysctls: &Sysctls) -> Vec<String> {
     let of = |key| Sysctl::Ipv4 { ifname: &sysctls.interface, key };
@@ -86,7 +127,10 @@ pub(super) fn differences(sysctls: &Sysctls) -> Vec<String> {
         .into_iter()
         .chain(ipv6)
         .chain(forwarding(sysctls));
+    let disabled =
+        without_carrier(&sysctls.interface).into_iter().filter(|_| sysctls.has_fast_path);
     let wanted = enabled.map(|setting| (setting, "1")).chain([(of("rp_filter"), "2")]);
+    let wanted = wanted.chain(disabled.map(|setting| (setting, "0")));
     let difference = |(setting, value): (Sysctl<'_>, &str)| {
         let found = setting.get().filter(|found| found != value)?;
         // Any other value than 0 enables a flag.
@@ -101,6 +145,10 @@ pub(super) fn apply(sysctls: &Sysctls) -> Vec<SettingError> {
     if (Sysctl::Ipv4 { ifname: &sysctls.interface, key: "rp_filter" }).get().is_some() {
         results.push(loosen_reverse_path_filter(&sysctls.interface));
         results.push(accept_own_addresses(&sysctls.interface));
+    }
+
+    if sysctls.has_fast_path {
+        results.push(use_without_carrier(&sysctls.interface));
     }
 
     // The switch's frames are multicast until they reach the nftables table.

@@ -11,7 +11,9 @@ use super::neighbor_guard::NeighborGuard;
 use crate::addresses::{Addresses, Nat};
 use crate::compile::ranges;
 use crate::draft::{Draft, Subject};
+use crate::inputs::Handover;
 use crate::inputs::attributes::HostPortRange;
+use crate::inputs::peer_capabilities::PeerCapabilities;
 use crate::paths::egress::Egress;
 use crate::paths::precautions::News;
 use crate::paths::{Paths, mtu};
@@ -41,6 +43,8 @@ pub struct Interface {
     pub gateways: Vec<IpAddr>,
     /// The addresses of the DNS server.
     pub dns: Vec<IpAddr>,
+    /// Whether they are on a device that ends with the daemon, so that other nodes then answer the host.
+    pub has_dns_device: bool,
     /// The pod and Service ranges.
     pub ranges: Vec<IpNetwork>,
 }
@@ -54,6 +58,8 @@ pub struct Sysctls {
     pub underlay: Option<String>,
     /// Whether IPv6 is forwarded too.
     pub ipv6: bool,
+    /// Whether the kernel forwards while the interface has no daemon, and therefore no carrier.
+    pub has_fast_path: bool,
 }
 
 /// The nftables table, without the ports of Services and the rules for egress addresses.
@@ -192,6 +198,7 @@ impl HostState {
             interface: config.host.interface.clone(),
             underlay: host.underlay.as_ref().map(|underlay| underlay.interface.clone()),
             ipv6: interface.gateways.iter().chain(&looked_up).any(IpAddr::is_ipv6),
+            has_fast_path: host.has_fast_path,
         });
 
         // Until all of its inputs are known, the table of the previous run keeps connections alive.
@@ -245,9 +252,17 @@ impl Interface {
         let others =
             services.ranges().iter().copied().chain(paths.linked_ranges()).filter(has_family);
 
+        let dns = Vec::from_iter(services.names().iter().copied().filter(is_usable));
+        let has_stand_in = draft.host.has_fast_path
+            && !draft.encrypts()
+            && draft.peers().any(|peer| PeerCapabilities::of(peer).answers_all_probes);
+        // A successor already receives the queries, and may be a release without the device.
+        let has_successor = draft.run.handover == Some(Handover::Giving);
+
         Some(Self {
             mtu: mtu::of_pods(underlay, draft.encrypts()),
-            dns: services.names().iter().copied().filter(is_usable).collect(),
+            has_dns_device: has_stand_in && !has_successor && !dns.is_empty(),
+            dns,
             ranges: of_pods.chain(others).collect(),
             gateways,
         })

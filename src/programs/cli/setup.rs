@@ -149,6 +149,7 @@ fn warn_about_shared_address(chosen: IpAddr, config: &NodeConfig) -> Result<()> 
     let others = overlay::interfaces::interfaces()?.into_iter().filter(|other| {
         other.address != chosen
             && other.interface != config.host.interface
+            && other.interface != kernel::host::dns_device::NAME
             && conf::cluster::names::reachable_address(&other.address.to_string()).is_ok()
     });
     if let Some(other) = others.min_by_key(|other| other.address.is_ipv6()) {

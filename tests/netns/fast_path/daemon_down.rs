@@ -1,14 +1,18 @@
 //! New connections on a node whose daemon is down.
 
+use std::fs;
 use std::net::{SocketAddr, TcpStream, UdpSocket};
 use std::process::Command;
 use std::time::Duration;
 
+use nix::sys::socket::setsockopt;
+use nix::sys::socket::sockopt::UdpGsoSegment;
 use weft::lab::{Family, Lab, LabConfig, Plan, WORLD, socket};
 
 use super::{
     PATIENCE, PORT, RANGES, REQUIRED, SERVICE, allow_only, array, cluster, connect, filter_wire,
-    is_blocked, reaches, server, start, status, sticky_service, until_opened_in_kernel, write,
+    is_blocked, reaches, server, start, status, sticky_service, until_cached,
+    until_opened_in_kernel, write,
 };
 use crate::common::service::{Connection, ask, ask_at_length, serve, silent, udp_socket};
 use crate::common::{
@@ -77,6 +81,15 @@ fn every_path_works_and_the_next_daemon_adopts_its_connections() {
         &host,
         "table inet qos { chain c { type filter hook postrouting priority 0; meta priority set 1:10 ; }; }",
     );
+    // As for a routing daemon. Without the daemon, `weft0` has no carrier.
+    let linkdown = |path: &str| format!("/proc/sys/net/{path}/ignore_routes_with_linkdown");
+    for path in ["ipv4/conf/all", "ipv6/conf/all"] {
+        host.run(|| fs::write(linkdown(path), "1")).unwrap().unwrap();
+    }
+    eventually("only weft0 is exempt", || {
+        let read = |path| host.run(|| fs::read_to_string(linkdown(path))).unwrap().unwrap();
+        ["ipv4/conf/eth0", "ipv4/conf/all", "ipv6/conf/weft0"].map(read) == ["1\n", "0\n", "0\n"]
+    });
     run(&host, "ip neighbor flush dev weft0 nud all");
     eventually("the neighbors are restored", || {
         run(&host, "ip neighbor show dev weft0 nud permanent").lines().count() == 2
@@ -97,7 +110,10 @@ fn every_path_works_and_the_next_daemon_adopts_its_connections() {
     }
     for server in ["@10.96.0.10", "+tcp @10.96.0.10", "@fd00:10:96::a"] {
         let dig = format!("dig +short {server} web.lab.svc.cluster.local");
-        assert_eq!(run(&lab.namespace("n1-p2").unwrap(), &dig).trim(), "10.96.0.80", "{dig}");
+        for client in ["n1-p2", "n1"] {
+            let answer = run(&lab.namespace(client).unwrap(), &dig);
+            assert_eq!(answer.trim(), "10.96.0.80", "{client}: {dig}");
+        }
     }
 
     // In the end only the switch forwards, so it must have learned the translations.
@@ -279,6 +295,92 @@ fn peers_keep_a_node_and_its_endpoints_while_its_kernel_answers() {
         attempt.is_err_and(|error| error.kind() == std::io::ErrorKind::ConnectionRefused)
     });
     assert!(!is_reported());
+    lab.finish();
+}
+
+#[test]
+fn a_peer_without_routes_to_such_a_node_learns_of_it_from_another() {
+    require_programs(&[NFT]);
+    let extra = format!("{REQUIRED}{RANGES}");
+    let mut lab =
+        start(LabConfig { nodes: 3, pods_per_node: 1, extra, ..LabConfig::new("witness") });
+    let unattended = server(&lab, "n2-p1", true);
+    lab.kill("n2").unwrap();
+    let is_reported = |lab: &Lab| {
+        format!("{:?}", unexpected_problems(lab, "n1")).contains("weftd does not answer on n2")
+    };
+
+    // Turning the fast path off removes its maps, as a reboot does.
+    lab.stop("n1").unwrap();
+    let userspace = daemon::start(&lab, "n1", &["--fast-path", "off"], |text| text);
+    daemon::wait_until_ready(&lab, "n1");
+    eventually("the userspace peer keeps the node", || is_reported(&lab));
+    connect(&lab, "n1-p1", unattended);
+    daemon::stop(userspace);
+
+    lab.launch("n1").unwrap();
+    daemon::wait_until_ready(&lab, "n1");
+    eventually("its own probes are answered", || is_reported(&lab));
+    connect(&lab, "n1-p1", unattended);
+    lab.finish();
+}
+
+#[test]
+fn large_writes_and_a_smaller_route_mtu_need_no_daemon() {
+    const SEGMENT_LEN: usize = 1000;
+    require_programs(&[NFT]);
+    let mut lab = cluster("large", "");
+    let client = lab.namespace("n1-p1").unwrap();
+    let to = SocketAddr::new(server(&lab, "n2-p1", true).ip(), 9000);
+    let receiver = lab.namespace("n2-p1").unwrap().run(|| UdpSocket::bind(to)).unwrap().unwrap();
+    receiver.set_read_timeout(Some(Duration::from_secs(1))).unwrap();
+    let sender = udp_socket(&client, to).unwrap();
+    setsockopt(&sender, UdpGsoSegment, &SEGMENT_LEN.try_into().unwrap()).unwrap();
+    let arrives = || {
+        sender.send(&[7; 3 * SEGMENT_LEN]).unwrap();
+        (0..3).all(|_| receiver.recv(&mut [0; 3 * SEGMENT_LEN]).is_ok_and(|len| len == SEGMENT_LEN))
+    };
+
+    kill(&mut lab, "n1", "n2");
+    // This ends the bypass, as does the absence of the daemon after a while.
+    array::<[u64; 3]>(&lab, "n1", "limits_1").set(0, [0; 3], 0).unwrap();
+    eventually("the segments arrive", arrives);
+
+    run(&lab.namespace("n1").unwrap(), "ip route add 192.168.77.2 dev eth0 mtu 900");
+    eventually("they arrive in outer fragments", arrives);
+    lab.finish();
+}
+
+#[test]
+fn a_pod_with_an_egress_address_reconnects_to_its_servers() {
+    const ADDRESS: &str = "192.168.77.250";
+    require_programs(&[NFT]);
+    let mut lab = cluster("egress", "");
+    serve(&lab, WORLD, PORT);
+    let world = SocketAddr::new(Plan::world(Family::V4).ip(), PORT);
+    let object = format!(
+        "{{apiVersion: weft.io/v1alpha1, kind: EgressAddress, metadata: {{name: out}}, spec: {{addresses: [{ADDRESS}], \
+         namespaceSelector: {{}}, nodeSelector: {{matchLabels: {{kubernetes.io/hostname: n2}}}}}}}}"
+    );
+    write(&lab, "egress.yaml", &object);
+    let has_address = |connection: &Connection| connection.first.seen.to_string() == ADDRESS;
+
+    // The last pod is on the holder.
+    for (node, client) in [("n1", "n1-p1"), ("n2", "n2-p1")] {
+        eventually("the address applies", || has_address(&connect(&lab, client, world)));
+        until_cached(&lab, &[node], {
+            let mut connection = connect(&lab, client, world);
+            move || drop(connection.again().unwrap())
+        });
+
+        lab.kill(node).unwrap();
+        let mut connection = connect(&lab, client, world);
+        assert!(has_address(&connection), "{client}");
+
+        lab.start(node).unwrap();
+        lab.wait_for_map(&["n1", "n2"], PATIENCE).unwrap();
+        connection.many(20).unwrap();
+    }
     lab.finish();
 }
 

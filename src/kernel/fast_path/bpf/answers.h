@@ -4,6 +4,9 @@
 
 #define CONNECTION_SEED 0x636f6e6e65637400
 
+// The value of a verdict. Release 0.1.2 removes those of the last two, because it would not give them.
+enum grant { ORDINARY = 1, WITH_HOLDER, WITH_OWN_HOST };
+
 INLINE const struct frontend *find_frontend(const struct address *address, __be16 port, const struct packet *p,
                                             const struct route *route) {
     struct frontend_key key = { *address, port, p->tuple.protocol };
@@ -83,8 +86,9 @@ INLINE int is_free(struct verdict_key *key, const struct route *route, const str
     return !!bpf_map_lookup_elem(&verdicts_1, key);
 }
 
-// Whether the switch has allowed such a connection. If that is not known, the daemon is asked.
-OUTLINE int is_allowed(const struct shared *s, const struct connection *new, const struct route *from,
+// Whether the switch has allowed such a connection. If that is not known, the daemon is asked. Also sets
+// the path to an egress address.
+OUTLINE int is_allowed(const struct shared *s, struct connection *new, const struct route *from,
                        const struct route *to) {
     int is_masqueraded = !is_same_address(&new->original.source, &new->translated.source);
     int is_for_peer = from->kind == PEER && new->service != PLAIN;
@@ -110,7 +114,15 @@ OUTLINE int is_allowed(const struct shared *s, const struct connection *new, con
     } else if (from->kind == OUTSIDE) {
         q->form |= FROM_OUTSIDE;
     }
-    if (bpf_map_lookup_elem(&verdicts_1, &key)) return do_verdicts_hold(s);
-    bpf_ringbuf_output(&requests_1, q, sizeof *q, 0);
-    return 0;
+    const __u8 *grant = bpf_map_lookup_elem(&verdicts_1, &key);
+    if (!grant) {
+        bpf_ringbuf_output(&requests_1, q, sizeof *q, 0);
+        return 0;
+    }
+    if (*grant != ORDINARY) {
+        // The switch is the first to know when an egress address moves.
+        if (is_switch_ready(s)) return 0;
+        new->state |= *grant == WITH_HOLDER ? VIA_HOLDER : ON_HOLDER;
+    }
+    return do_verdicts_hold(s);
 }

@@ -32,6 +32,10 @@ struct decision {
 
 INLINE int is_request(const struct packet *p) { return (p->tcp_flags & (SYN | ACK | RST)) == SYN; }
 
+INLINE int is_query(const struct packet *p, const struct route *to) {
+    return traits(to) & IS_DNS && p->tuple.ports[1] == be16(DNS_PORT);
+}
+
 // Whether the programs forward from and to such an address.
 OUTLINE int is_carried(const struct decision *d, const struct route *route) {
     if (route->kind == PEER) return 1;
@@ -51,11 +55,9 @@ INLINE int is_guarded(const struct decision *d, const struct tuple *t) {
 INLINE int is_routed(const struct packet *p, const struct decision *d) {
     const struct route *from = d->from, *to = d->to;
     // The DNS server also answers the pods of a node without a daemon.
-    if (d->ingress == FROM_TUNNEL) {
-        int is_query = traits(to) & IS_DNS && from->kind == PEER && p->tuple.ports[1] == be16(DNS_PORT);
-        return to->kind == POD || to->kind == HOST || is_query;
-    }
+    if (d->ingress == FROM_TUNNEL) return to->kind == POD || to->kind == HOST || (from->kind == PEER && is_query(p, to));
     if (d->ingress == FROM_HOST) {
+        if (from->kind == HOST && is_query(p, to)) return 1;
         int is_response = traits(from) & IS_DNS && p->tuple.ports[0] == be16(DNS_PORT);
         return to->kind == POD ? from->kind != NODE : to->kind == PEER && (from->kind == HOST || is_response);
     }
@@ -287,8 +289,8 @@ INLINE enum outcome admit(const struct packet *p, struct decision *d) {
         if (is_request(p) && !is_masqueraded) new->state |= REQUESTED;
     }
     if (!open_connection(d->shared, new, d->from)) return TO_SWITCH;
-    d->flow = bpf_map_lookup_elem(&flows_1, &p->tuple);
-    return d->flow ? TRACKED : TO_SWITCH;
+    const struct flow *flow = bpf_map_lookup_elem(&flows_1, &p->tuple);
+    return flow ? take_path(p, d, flow, new->state, 0) : TO_SWITCH;
 }
 
 INLINE void request_flow(const struct packet *p) {
@@ -348,7 +350,7 @@ INLINE __u32 choose_dns_peer(struct shared *s, const struct packet *p) {
     return s->dns_peer;
 }
 
-// Sends a pod's query to another node if this one has no DNS server. That node has the same address.
+// Sends a query to another node if this one has no DNS server. That node has the same address.
 // Returns 0 if there is none: the host would refuse the query, and resolvers retry only after a timeout.
 OUTLINE int divert_query(skb_t *skb, const struct packet *p, struct decision *d) {
     int has_server = has_socket(skb, p, d->host->dns_port) || has_socket(skb, p, be16(DNS_PORT));

@@ -36,7 +36,7 @@ enum flag {
     VIA_DEVICE = 2,   // The vxlan device can send to the peer.
     OWN_HEADER = 4,   // The peer accepts a header written here, which has no UDP checksum.
     DIRECT = 8,       // The peer answers unencapsulated probes.
-    OUTLIVES = 16,    // The peer forwards without its daemon. Only the daemon reads this flag.
+    OUTLIVES = 16,    // The peer forwards without its daemon.
 };
 // More flags. Release 0.1.1 ignores them when it copies the routes.
 enum later_flag {

@@ -121,14 +121,21 @@ INLINE int takes_device(const struct route *peer) { return peer->flags & (VIA_DE
 INLINE int set_tunnel_key(skb_t *skb, const struct config *c, const struct route *peer, const struct packet *p,
                           struct bpf_fib_lookup *hop) {
     const struct limits *limits = element(&limits_1, 0);
-    if (!limits) return 0;
+    const struct shared *s = element(&shared_1, 0);
+    if (!limits || !s) return 0;
+    __u64 flags = c->is_ipv6 ? BPF_F_TUNINFO_IPV6 : BPF_F_DONT_FRAGMENT;
     __u32 bound = limits->bound_index, len = p->longest + (c->is_ipv6 ? OVERHEAD_IPV6 : OVERHEAD);
     if (bound || len > PATH_MTU_MIN) {
         __builtin_memset(hop, 0, sizeof *hop);
         hop->tot_len = len;
         long found = look_up(skb, c, peer, hop);
         int has_route = found == BPF_FIB_LKUP_RET_SUCCESS || found == BPF_FIB_LKUP_RET_NO_NEIGH;
-        if (found == BPF_FIB_LKUP_RET_FRAG_NEEDED || (bound && !(has_route && hop->ifindex == bound))) return 0;
+        if (bound && !(has_route && hop->ifindex == bound)) return 0;
+        if (found == BPF_FIB_LKUP_RET_FRAG_NEEDED) {
+            if (c->is_ipv6 || is_daemon_alive(s)) return 0;
+            // Nothing tells the sender of the new MTU, so the host has to fragment the outer packet.
+            flags = 0;
+        }
     }
     struct bpf_tunnel_key key = { .tunnel_id = c->vni, .tunnel_tos = p->traffic_class, .tunnel_ttl = 64 };
     if (c->is_ipv6) {
@@ -138,7 +145,7 @@ INLINE int set_tunnel_key(skb_t *skb, const struct config *c, const struct route
         key.remote_ipv4 = be32(peer->underlay.word[3]);
         key.local_ipv4 = be32(c->underlay.word[3]);
     }
-    return !bpf_skb_set_tunnel_key(skb, &key, sizeof key, c->is_ipv6 ? BPF_F_TUNINFO_IPV6 : BPF_F_DONT_FRAGMENT);
+    return !bpf_skb_set_tunnel_key(skb, &key, sizeof key, flags);
 }
 
 // Inserts the outer headers. The inner Ethernet header is left to `rewrite`. This fails, without a
@@ -186,9 +193,10 @@ OUTLINE __u32 prepare_for_peer(skb_t *skb, const struct config *c, struct packet
         return c->underlay_index;
     }
     if (has_hop && peer->flags & OWN_HEADER) return encapsulate(skb, c, peer, p, &hop) ? c->underlay_index : 0;
-    // Over a link with offloads, a socket would receive a UDP GSO frame as one datagram.
-    int is_udp_gso = skb->gso_size && p->tuple.protocol == UDP;
-    return !is_udp_gso && takes_device(peer) && set_tunnel_key(skb, c, peer, p, &hop) ? c->vxlan_index : 0;
+    // Over a link with offloads, the socket of a peer without the fast path would receive a UDP GSO frame
+    // as one datagram.
+    int needs_segments = skb->gso_size && p->tuple.protocol == UDP && !(peer->flags & OUTLIVES);
+    return !needs_segments && takes_device(peer) && set_tunnel_key(skb, c, peer, p, &hop) ? c->vxlan_index : 0;
 }
 
 // Sends a packet of a pod or of the host. Returns TC_ACT_UNSPEC if the switch has to.
@@ -213,8 +221,7 @@ PROGRAM(weft_pod, drop(skb, UNSENT)) {
     const struct route *from = read_from_port(skb, p);
     struct decision d = { .from = from, .ingress = FROM_POD };
     if (from && from->kind == POD && from->veth == skb->ifindex && is_same_mac(p->eth.h_source, from->mac) && decide(p, &d)) {
-        int is_query = traits(d.to) & IS_DNS && p->tuple.ports[1] == be16(DNS_PORT);
-        int action = !is_query || divert_query(skb, p, &d) ? send(skb, p, &d) : TC_ACT_UNSPEC;
+        int action = !is_query(p, d.to) || divert_query(skb, p, &d) ? send(skb, p, &d) : TC_ACT_UNSPEC;
         if (action != TC_ACT_UNSPEC) return action;
     }
     __u32 *tap = element(&partners_1, skb->ifindex);
@@ -227,7 +234,10 @@ PROGRAM(weft_host, TC_ACT_UNSPEC) {
     skb->priority = 0;
     const struct route *from = read_from_port(skb, p);
     struct decision d = { .from = from, .ingress = FROM_HOST };
-    return from && !is_pod(from) && decide(p, &d) ? send(skb, p, &d) : TC_ACT_UNSPEC;
+    if (!from || is_pod(from) || !decide(p, &d)) return TC_ACT_UNSPEC;
+    // The host sends its queries here once the DNS address has gone with the daemon.
+    if (is_query(p, d.to) && !(divert_query(skb, p, &d) && is_remote(d.to))) return TC_ACT_UNSPEC;
+    return send(skb, p, &d);
 }
 
 // Inserts the connection that follows an Ethernet header. The daemon runs this for the switch's flows.

@@ -163,8 +163,9 @@ fn check_host_addresses(cx: &Context, ports: &[HostPort]) -> Result<(), AttachEr
         return Ok(());
     }
     let all = interfaces()?;
-    // Exclude Weft's interface, which has the cluster DNS address.
-    let own = all.iter().filter(|found| found.interface != cx.config.host.interface);
+    // Exclude Weft's interfaces, which have the cluster DNS address.
+    let wefts = [cx.config.host.interface.as_str(), kernel::host::dns_device::NAME];
+    let own = all.iter().filter(|found| !wefts.contains(&found.interface.as_str()));
     let own: BTreeSet<IpAddr> = own.map(|found| found.address).collect();
     match asked.into_iter().find(|address| !own.contains(address)) {
         Some(address) => Err(HostPortError::Foreign(address).into()),

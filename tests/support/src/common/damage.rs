@@ -17,7 +17,7 @@ pub const DAMAGES: [(&str, &str); 25] = [
     ("ip link del weft0", "interface"),
     ("ip addr flush dev weft0", "interface"),
     ("ip -6 addr flush dev weft0 scope link", "interface"),
-    ("ip addr del 10.96.0.10/32 dev weft0", "interface"),
+    ("ip addr flush to 10.96.0.10/32", "interface"),
     ("ip route del 10.96.0.0/12", "interface"),
     ("ip route replace 10.244.0.0/16 dev weft0", "interface"),
     ("ip -6 route del fd00:10:244::/56", "interface"),

@@ -9,7 +9,7 @@ use super::{Checker, has_same_rules, zones};
 use crate::flows::FlowProtocol;
 use crate::pipeline::policy::{Ends, Stage};
 use crate::policy::{Direction, Enforcement, Subject};
-use crate::tables::Route;
+use crate::tables::{EgressPath, Route};
 
 /// A connection without its source port, which no policy looks at.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -42,10 +42,28 @@ impl Basis {
 impl Checker<'_> {
     /// Whether the switch would let `attempt` pass, in which case `basis` is updated. Nothing is counted.
     pub fn would_allow(&self, attempt: &Attempt, basis: &mut Basis) -> bool {
+        self.tables.egress_path(attempt.client, attempt.endpoint.0).is_none()
+            && self.would_allow_any(attempt, basis)
+    }
+
+    /// Like [`Checker::would_allow`] for a local pod's connection with an egress address. Returns its path.
+    #[doc(hidden)]
+    pub fn would_allow_egress(&self, attempt: &Attempt, basis: &mut Basis) -> Option<EgressPath> {
+        let client = attempt.client;
+        let path = self.tables.egress_path(client, attempt.endpoint.0)?;
+        let is_cached = match path {
+            EgressPath::Host => true,
+            EgressPath::Node(holder) => self.tables.first_egress_holder(client) == Some(holder),
+            EgressPath::NoHolder | EgressPath::Pending | EgressPath::NoAddress => false,
+        };
+
+        let is_local = matches!(self.tables.route(client), Route::Port(_));
+        (is_cached && is_local && self.would_allow_any(attempt, basis)).then_some(path)
+    }
+
+    fn would_allow_any(&self, attempt: &Attempt, basis: &mut Basis) -> bool {
         let ends = [attempt.client, attempt.endpoint.0];
         let allows = ends.into_iter().all(|end| zones::is_end(self.tables, end))
-            // A cache opens only ordinary connections.
-            && self.tables.egress_path(ends[0], ends[1]).is_none()
             && self.rules_allow(attempt);
         if allows {
             *basis = Basis { subjects: Some(self.subjects(ends)), is_inherited: false };
