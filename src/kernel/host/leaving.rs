@@ -34,6 +34,9 @@ pub(super) fn rules(host: &TableHost) -> String {
         checks += &format!("{} saddr {subnet} return\n", family(subnet));
     }
 
+    // A routed client has asked for what a conntrack helper expects.
+    checks += "ct status expected return\n";
+
     // Another CNI plugin may serve a part of the node's subnets.
     checks += &format!("iifname != \"{interface}\" return\nct status dnat return\n");
     for subnet in &host.subnets {
