@@ -124,6 +124,39 @@ impl Netlink {
         Ok(routes.iter().map(|route| route.destination).collect())
     }
 
+    /// Lists the destinations of the main table's `blackhole`, `unreachable` and `prohibit` routes.
+    ///
+    /// # Errors
+    /// Fails if the netlink query fails.
+    #[doc(hidden)]
+    pub fn rejected_destinations(&mut self) -> Result<Vec<IpNetwork>, LinkError> {
+        let kinds = [RouteType::BlackHole, RouteType::Unreachable, RouteType::Prohibit];
+        let destination = |message| {
+            let RouteNetlinkMessage::NewRoute(RouteMessage { header, attributes, .. }) = message
+            else {
+                return None;
+            };
+            if header.table != RouteHeader::RT_TABLE_MAIN || !kinds.contains(&header.kind) {
+                return None;
+            }
+
+            let address = attributes.iter().find_map(|attribute| match attribute {
+                RouteAttribute::Destination(address) => read_ip(address),
+                _ => None,
+            });
+            IpNetwork::new(address?, header.destination_prefix_length).ok()
+        };
+
+        let mut destinations = Vec::new();
+        for family in [AddressFamily::Inet, AddressFamily::Inet6] {
+            let mut request = RouteMessage::default();
+            request.header.address_family = family;
+            let list = self.dump(&RouteNetlinkMessage::GetRoute(request), "list the routes")?;
+            destinations.extend(list.into_iter().filter_map(destination));
+        }
+        Ok(destinations)
+    }
+
     fn list_routes(
         &mut self,
         table: Option<u32>,

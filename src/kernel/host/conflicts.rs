@@ -47,6 +47,18 @@ pub(super) fn describe(
             overlaps.iter().map(text).collect::<Vec<_>>().join("; ")
         )));
     }
+
+    let hides_a_part = |part: &IpNetwork| {
+        ranges.iter().any(|range| part.prefix() > range.prefix() && range.contains(part.ip()))
+            && !shared.iter().any(|subnet| subnet.contains(part.ip()))
+    };
+    if let Some(part) = netlink.rejected_destinations()?.into_iter().find(hides_a_part) {
+        return Ok(Some(format!(
+            "a blackhole, unreachable or prohibit route keeps this host from the pods or Services in {part}. \
+             Remove it with `ip route del {part}`, and from the program that has added it"
+        )));
+    }
+
     let mut diverted = Vec::new();
     let sources = sources_with_rules(netlink)?;
     for range in ranges {

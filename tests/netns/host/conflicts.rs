@@ -27,6 +27,12 @@ fn conflicting_routes_and_rules_are_named() {
             true,
         ),
         (
+            "ip route add blackhole 10.244.200.0/26",
+            "`ip route del 10.244.200.0/26`",
+            "ip route del 10.244.200.0/26",
+            true,
+        ),
+        (
             "ip route replace 10.244.0.0/16 dev storage",
             "storage",
             "ip route del 10.244.0.0/16",
