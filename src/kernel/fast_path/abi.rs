@@ -120,6 +120,7 @@ pub(super) mod form {
     pub(in crate::fast_path) const UNGUARDED: u8 = 16;
     pub(in crate::fast_path) const FREE_CLIENT: u8 = 32;
     pub(in crate::fast_path) const FREE_SERVER: u8 = 64;
+    pub(in crate::fast_path) const FOR_ROUTED_CLIENT: u8 = 128;
 }
 
 /// The values of the verdict map.

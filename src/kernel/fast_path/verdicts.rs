@@ -103,6 +103,11 @@ fn answer(
     let (subject, peer) = (abi::ip(question.subject), abi::ip(question.peer));
     let has = |form| question.form & form != 0;
     let (client, endpoint) = if has(form::TO_OUTSIDE) { (subject, peer) } else { (peer, subject) };
+    // A datagram for such a pod may be a reply to the egress address that this node holds.
+    if has(form::FOR_ROUTED_CLIENT) && checker.tables.has_egress_rules(endpoint) {
+        return None;
+    }
+
     let attempt = Attempt {
         client,
         endpoint: (endpoint, u16::from_be_bytes(question.port)),

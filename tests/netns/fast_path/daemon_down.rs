@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use nix::sys::socket::setsockopt;
 use nix::sys::socket::sockopt::UdpGsoSegment;
-use weft::lab::{Family, Lab, LabConfig, Plan, WORLD, socket};
+use weft::lab::{Family, Lab, LabConfig, Plan, UNDERLAY, WORLD, socket};
 
 use super::{
     PATIENCE, PORT, RANGES, REQUIRED, SERVICE, allow_only, array, cluster, connect, filter_wire,
@@ -381,6 +381,37 @@ fn a_pod_with_an_egress_address_reconnects_to_its_servers() {
         lab.wait_for_map(&["n1", "n2"], PATIENCE).unwrap();
         connection.many(20).unwrap();
     }
+    lab.finish();
+}
+
+#[test]
+fn routed_clients_and_the_other_ports_of_a_foreign_balancer_ip_keep_working() {
+    require_programs(&[NFT]);
+    let mut lab = cluster("routed", "load_balancer_pool = [\"198.18.0.1/32\"]\n");
+    serve(&lab, WORLD, PORT);
+    let balancer = Plan::world(Family::V4).ip();
+    let service = format!(
+        "{{apiVersion: v1, kind: Service, metadata: {{name: front, namespace: lab}}, spec: {{type: LoadBalancer, \
+         selector: {{lab/pod: n2-p1}}, ports: [{{port: 80, targetPort: {PORT}}}]}}, \
+         status: {{loadBalancer: {{ingress: [{{ip: {balancer}}}]}}}}}}"
+    );
+    write(&lab, "front.yaml", &service);
+    until_opened_in_kernel(&lab, "n1", "n1-p1", (balancer, 80).into());
+
+    run(&lab.namespace(UNDERLAY).unwrap(), "ip route add 10.244.0.0/16 via 192.168.77.1");
+    run(&lab.namespace(WORLD).unwrap(), "ip route add 10.244.0.0/16 via 203.0.113.1");
+    let remote = server(&lab, "n2-p2", true);
+    let mut earlier = connect(&lab, WORLD, remote);
+    until_cached(&lab, &["n1"], || drop(earlier.again().unwrap()));
+
+    lab.kill("n1").unwrap();
+    assert_eq!(connect(&lab, "n1-p1", (balancer, PORT).into()).first.server, WORLD);
+    let mut routed = connect(&lab, WORLD, remote);
+    assert_eq!(routed.first.seen, earlier.first.seen);
+
+    lab.start("n1").unwrap();
+    lab.wait_for_map(&["n1", "n2"], PATIENCE).unwrap();
+    routed.many(20).unwrap();
     lab.finish();
 }
 

@@ -342,7 +342,7 @@ impl ServiceTable {
 
     /// The cluster IP ranges, and all other addresses that are special to this table.
     pub(crate) fn prefixes(&self) -> impl Iterator<Item = IpNetwork> {
-        let owned = self.owned.keys().filter(|address| !self.ranges.contain(**address));
+        let owned = self.owned.keys().filter(|ip| self.owns(**ip) && !self.ranges.contain(**ip));
         let singles = owned.chain(&self.answered).chain(&self.node_addresses);
         singles.map(|address| IpNetwork::from(*address)).chain(self.ranges.networks())
     }

@@ -4,6 +4,9 @@
 
 #define CONNECTION_SEED 0x636f6e6e65637400
 
+// The Service ID of a routed client's connection to another node's pod, and the form of its question.
+enum { HANDED_ON = 1, FOR_ROUTED_CLIENT = 128 };
+
 // The value of a verdict. Release 0.1.2 removes those of the last two, because it would not give them.
 enum grant { ORDINARY = 1, WITH_HOLDER, WITH_OWN_HOST };
 
@@ -92,7 +95,8 @@ OUTLINE int is_allowed(const struct shared *s, struct connection *new, const str
                        const struct route *to) {
     int is_masqueraded = !is_same_address(&new->original.source, &new->translated.source);
     int is_for_peer = from->kind == PEER && new->service != PLAIN;
-    int has_rules = is_for_peer || ((from->flags | to->flags) & GATED && !((traits(from) | traits(to)) & OWN_NODE));
+    int is_handed_on = new->service == HANDED_ON;
+    int has_rules = is_for_peer || is_handed_on || ((from->flags | to->flags) & GATED && !((traits(from) | traits(to)) & OWN_NODE));
     // After SNAT, only this node can apply the rules of a remote endpoint.
     if (!has_rules && !(is_masqueraded && to->kind == PEER)) return 1;
     struct verdict_key key = { 8 * sizeof key.question, { new->translated.destination, .form = UNGUARDED } };
@@ -105,7 +109,8 @@ OUTLINE int is_allowed(const struct shared *s, struct connection *new, const str
     q->subject = new->translated.destination;
     q->port = new->translated.ports[1];
     q->protocol = new->translated.protocol;
-    q->form = (is_masqueraded ? MASQUERADED : 0) | (is_for_peer ? TRANSLATED_FOR_PEER : 0);
+    q->form = (is_masqueraded ? MASQUERADED : 0) | (is_for_peer ? TRANSLATED_FOR_PEER : 0) |
+              (is_handed_on ? FOR_ROUTED_CLIENT : 0);
     q->peer = new->original.source;
     if (to->kind == OUTSIDE) {
         q->form |= TO_OUTSIDE;

@@ -64,6 +64,11 @@ INLINE int is_routed(const struct packet *p, const struct decision *d) {
     return 1;
 }
 
+// Follows `is_handed_on` of the switch.
+INLINE int is_from_routed_client(const struct packet *p, const struct decision *d) {
+    return d->ingress == FROM_HOST && p->has_ports && is_external(d->from) && d->to->kind == PEER;
+}
+
 // Follows `must_masquerade` of the switch.
 INLINE int needs_snat(const struct decision *d) {
     const struct route *from = d->from, *to = d->to;
@@ -253,6 +258,11 @@ OUTLINE enum outcome begin(const struct packet *p, struct decision *d) {
     if (to->flags & ANY_VTEP && d->ingress != FROM_POD) return UNCACHED;
     // The switch reaches absent nodes beside the tunnel. Without it, they may have returned.
     if (to->kind == NODE && traits(to) & ABSENT && may_open && is_daemon_alive(d->shared)) return UNCACHED;
+    if (new->service == PLAIN && is_from_routed_client(p, d)) {
+        new->service = HANDED_ON;
+        // Only the switch tells the replies to an egress address apart.
+        if (is_switch_ready(d->shared)) new->state |= PAUSED;
+    }
     if (new->service == PLAIN) {
         if (!is_routed(p, d)) return UNCACHED;
         enum outcome outcome = may_open ? check_replies(p, d) : UNTRACKED;
