@@ -51,6 +51,8 @@ pub enum Subject {
     UnderlayOverlap,
     /// A rule of the host's firewall names traffic that never passes it.
     MissedRule,
+    /// The rules of kube-proxy are on the host.
+    KubeProxy,
     /// The pods' MTU cannot carry IPv6.
     Mtu,
     /// A node forwards without its daemon.

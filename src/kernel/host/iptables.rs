@@ -30,6 +30,10 @@ const LOCK_WAIT_S: &str = "2";
 
 const JUMP_TO_DOCKER: &str = "-A FORWARD -j DOCKER-USER";
 
+/// What kube-proxy adds to `FORWARD` in its modes iptables and IPVS, and its table in the mode nftables.
+const JUMP_TO_KUBE_PROXY: &str = "-j KUBE-PROXY-FIREWALL";
+const KUBE_PROXY_TABLE: &str = "kube-proxy";
+
 /// Exists if the frames that only pass a bridge also pass `FORWARD`.
 const BRIDGE_NETFILTER: &str = "/proc/sys/net/bridge";
 
@@ -88,15 +92,20 @@ impl AcceptRules {
 
     /// Makes the rules of all backends that are in use match. Returns whether any was repaired, and the
     /// rules in `DOCKER-USER`.
-    pub(super) fn apply(&self, nft: Option<&mut NftMonitor>) -> io::Result<(bool, UserRules)> {
+    pub(super) fn apply(&self, mut nft: Option<&mut NftMonitor>) -> io::Result<(bool, UserRules)> {
         let filters_bridges = Path::new(BRIDGE_NETFILTER).exists();
         let mut user_rules = UserRules::default();
         let (mut changed, mut of_docker) = (false, Vec::new());
+        if let Some(nft) = &mut nft {
+            user_rules.has_kube_proxy = nft.has_table(Family::Ipv4, KUBE_PROXY_TABLE)?
+                || nft.has_table(Family::Ipv6, KUBE_PROXY_TABLE)?;
+        }
         for backend in backends(nft)? {
             for chain in ["FORWARD", "INPUT"] {
                 let Some(listing) = backend.run(&format!("-S {chain}"))? else { break };
                 if chain == "FORWARD" {
                     listing.lines().for_each(|rule| user_rules.note(rule));
+                    user_rules.has_kube_proxy |= listing.contains(JUMP_TO_KUBE_PROXY);
                 }
                 if listing.contains(JUMP_TO_DOCKER) {
                     user_rules.read(|arguments| backend.run(arguments))?;

@@ -147,6 +147,7 @@ impl HostNetwork {
             has_enabled_forwarding: self.has_enabled_forwarding,
             named_ports: self.reconciler.user_rules.ports_of(&cx.config.host.interface),
             restrictions: self.reconciler.user_rules.restrictions.clone(),
+            has_kube_proxy: self.reconciler.user_rules.has_kube_proxy,
         }
     }
 

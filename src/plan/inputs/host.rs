@@ -48,6 +48,8 @@ pub struct Firewall {
     pub named_ports: Vec<String>,
     /// The operator's rules that stop the forwarding from certain addresses to any interface.
     pub restrictions: Vec<Restriction>,
+    /// Whether kube-proxy has rules on the host.
+    pub has_kube_proxy: bool,
 }
 
 /// A rule in `FORWARD` or `DOCKER-USER` that drops or rejects.

@@ -3,7 +3,9 @@
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
 
+use conf::ObjectSource;
 use ipnetwork::IpNetwork;
+use vswitch::tables::Awaited;
 
 use super::closed_ranges::ClosedRanges;
 use super::missed_rule;
@@ -220,6 +222,7 @@ impl HostState {
         state.has_accept_rules = is_synced.then_some(config.firewall.accept_rules);
         state.interface = Some(interface);
         draft.report(Subject::MissedRule, missed_rule::problem(draft, addresses));
+        draft.report(Subject::KubeProxy, kube_proxy_problem(draft));
 
         state
     }
@@ -253,9 +256,10 @@ impl Interface {
             services.ranges().iter().copied().chain(paths.linked_ranges()).filter(has_family);
 
         let dns = Vec::from_iter(services.names().iter().copied().filter(is_usable));
-        let has_stand_in = draft.host.has_fast_path
-            && !draft.encrypts()
-            && draft.peers().any(|peer| PeerCapabilities::of(peer).answers_all_probes);
+        // The daemon may crash again before it has found its peers.
+        let may_have_peer = paths.awaited == Awaited::All
+            || draft.peers().any(|peer| PeerCapabilities::of(peer).answers_all_probes);
+        let has_stand_in = draft.host.has_fast_path && !draft.encrypts() && may_have_peer;
         // A successor already receives the queries, and may be a release without the device.
         let has_successor = draft.run.handover == Some(Handover::Giving);
 
@@ -338,6 +342,17 @@ impl TableHost {
     }
 }
 
+/// Describes the rules of a kube-proxy that has served the same cluster. They translate before the switch does.
+fn kube_proxy_problem(draft: &Draft<'_>) -> Option<String> {
+    let is_kubernetes = draft.config.objects.source == ObjectSource::Kubernetes;
+
+    (is_kubernetes && draft.host.firewall.has_kube_proxy).then(|| {
+        "the host has rules of kube-proxy, which send its own connections and those to its NodePorts to the \
+         endpoints that kube-proxy last knew. Stop kube-proxy on this node, and run `kube-proxy --cleanup` or reboot"
+            .to_owned()
+    })
+}
+
 /// Returns the host's own networks that lie in `ranges` by mistake. It must keep them.
 fn networks_in(draft: &Draft<'_>, ranges: &[IpNetwork]) -> Vec<IpNetwork> {
     let is_inside = |own: &IpNetwork| {
@@ -368,5 +383,32 @@ impl Detour {
             hosts: addresses.reachable_kubelets(draft),
             tunnel_port: draft.config.overlay.vxlan_port,
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::Node;
+
+    fn has_dns_device(node: &mut Node) -> bool {
+        node.plan().host.interface.as_ref().unwrap().has_dns_device
+    }
+
+    #[test]
+    fn the_dns_address_ends_with_the_daemon_while_another_node_may_answer() {
+        let mut node = Node::new("");
+        node.host.has_fast_path = true;
+        assert!(!has_dns_device(&mut node));
+
+        node.run.is_restart = true;
+        assert!(has_dns_device(&mut node), "its peers are not known yet");
+        node.wait(5);
+        assert!(!has_dns_device(&mut node));
+
+        let mut node = node.with_peer(2, "weft/0.1.2+ebpf");
+        assert!(has_dns_device(&mut node));
+        node.run.handover = Some(Handover::Giving);
+        assert!(!has_dns_device(&mut node));
     }
 }

@@ -1,4 +1,4 @@
-//! Node readiness, which waits for the initial sync of Services.
+//! Node readiness, which waits for the initial sync of Services, and what a former kube-proxy leaves.
 
 use std::net::SocketAddr;
 
@@ -10,7 +10,7 @@ use weft::lab::probe::EchoServer;
 use super::{CLUSTER_IP, Cluster, SERVER, SERVER_SERVICE, is_served, service, slice};
 use crate::common::container::Container;
 use crate::common::place::pod;
-use crate::common::{NFT, eventually, require_labs, require_programs};
+use crate::common::{NFT, eventually, require_labs, require_programs, run, unexpected_problems};
 
 #[test]
 fn node_accepts_pods_after_services_sync() {
@@ -72,5 +72,29 @@ fn node_accepts_pods_after_services_sync() {
         runtime.block_on(async { Api::new(access).await.unwrap().get("/api/v1/nodes").await })
     };
     client.namespace.run(ask).unwrap().unwrap();
+    cluster.lab.finish();
+}
+
+#[test]
+fn the_rules_that_kube_proxy_has_left_are_reported() {
+    require_labs();
+    require_programs(&[NFT, ("iptables-nft", "iptables")]);
+    let mut cluster = Cluster::new("leftover", 1, "");
+    cluster.lab.add_node().unwrap();
+    let host = cluster.lab.namespace("n1").unwrap();
+    let is_reported = || {
+        format!("{:?}", unexpected_problems(&cluster.lab, "n1")).contains("kube-proxy --cleanup")
+    };
+
+    run(&host, "iptables-nft -N KUBE-PROXY-FIREWALL");
+    for (rules, cleanup) in [
+        ("nft add table ip kube-proxy", "nft delete table ip kube-proxy"),
+        ("iptables-nft -I FORWARD -j KUBE-PROXY-FIREWALL", "iptables-nft -F FORWARD"),
+    ] {
+        run(&host, rules);
+        eventually(rules, is_reported);
+        run(&host, cleanup);
+        eventually(cleanup, || !is_reported());
+    }
     cluster.lab.finish();
 }

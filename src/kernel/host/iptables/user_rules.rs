@@ -15,6 +15,8 @@ pub struct UserRules {
     text: String,
     /// Those of them, and of the rules in `FORWARD` itself, that restrict a source.
     pub restrictions: Vec<Restriction>,
+    /// Whether kube-proxy has rules too.
+    pub has_kube_proxy: bool,
 }
 
 impl UserRules {
@@ -210,7 +212,7 @@ mod tests {
                      -A DOCKER-USER -o weft0 -p udp -m multiport --dports 53,90:99 -j DROP\n\
                      -A DOCKER-USER -o weft0 -m comment --comment \"no --dport } here\" -j DROP";
         assert_eq!(
-            UserRules { text: rules.to_owned(), restrictions: Vec::new() }.ports_of("weft0"),
+            UserRules { text: rules.to_owned(), ..UserRules::default() }.ports_of("weft0"),
             ["8081", "53", "90-99"]
         );
     }

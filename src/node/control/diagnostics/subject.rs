@@ -27,7 +27,7 @@ macro_rules! subjects {
                     Self::Released(topic) => topic.kind(),
                     Self::Part(_) => ProblemTopic::Host,
                     Self::Planned(
-                        plan::Subject::MissedRule | plan::Subject::Mtu | plan::Subject::Unattended | plan::Subject::Sites,
+                        plan::Subject::KubeProxy | plan::Subject::MissedRule | plan::Subject::Mtu | plan::Subject::Unattended | plan::Subject::Sites,
                     ) => ProblemTopic::Host,
                     Self::Planned(_) => ProblemTopic::Objects,
                     $($(Self::$name)|* => ProblemTopic::$topic,)*
