@@ -195,6 +195,7 @@ impl Core {
             self.learns_until = now + LEARN;
         }
         let not_before = self.not_before(now);
+        let has_new_node = wanted.nodes.keys().any(|id| !self.nodes.contains_key(id));
         self.nodes.clone_from(&wanted.nodes);
         self.macs.retain(|id, _| wanted.nodes.contains_key(id));
         let gone = self.guards.extract_if(.., |address, _| !wanted.addresses.contains_key(address));
@@ -220,8 +221,15 @@ impl Core {
                     guard.not_before = guard.not_before.max(now + HOLD);
                 }
             }
+
+            // A node that was out of reach may have stood in, and yields to this one's claim without a frame.
+            let announces_again = has_new_node && guard.is_mine && incumbent == Some(self.me);
+            if announces_again {
+                guard.claims = CLAIMS.iter().map(|after| now + *after).collect();
+            }
+
             self.superiors.extend(guard.superiors(self.me));
-            if !is_same {
+            if !is_same || announces_again {
                 self.index(*address);
             }
         }

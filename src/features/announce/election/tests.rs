@@ -336,6 +336,24 @@ fn a_holder_that_was_cut_off_announces_the_address_again() {
 }
 
 #[test]
+fn an_incumbent_announces_the_address_again_when_it_meets_the_other_nodes() {
+    let mut link = Link::new(3);
+    link.set_incumbent(2);
+    link.run(Duration::from_secs(7));
+
+    // Gossip ends the isolation before the holder has heard a stand-in.
+    link.set(&[2]);
+    link.claims.clear();
+    link.set(&[1, 2, 3]);
+    link.run(Duration::from_secs(5));
+
+    // An announcement has two frames.
+    link.claims.dedup();
+    let announcers = Vec::from_iter(link.claims.iter().map(|(node, _)| *node));
+    assert_eq!(announcers, [2; CLAIMS.len()]);
+}
+
+#[test]
 fn returning_node_takes_over_early_if_holder_dies() {
     let mut link = Link::new(2);
     link.run(Duration::from_secs(12));
