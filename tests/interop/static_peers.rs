@@ -41,11 +41,13 @@ fn pods_reach_a_static_peer_also_after_a_restart() {
         run(&namespace, &line.replace("NODE_MAC", &mac).replace("10.244.1.0", &subnet));
     }
     let peer = End { name, namespace, addresses: vec![[10, 244, 9, 2].into()] };
-    for _ in 0..2 {
-        both_ways(&pod(&lab, "n1-p1"), &peer, 1 << 20);
-        lab.stop("n1").unwrap();
-        lab.start("n1").unwrap();
-    }
+    both_ways(&pod(&lab, "n1-p1"), &peer, 1 << 20);
+
+    // The lab would rewrite the configuration and make the peer a seed, which never answers.
+    lab.stop("n1").unwrap();
+    let daemon = daemon::start(&lab, "n1", &[], |text| text);
+    daemon::wait_until_ready(&lab, "n1");
+    both_ways(&pod(&lab, "n1-p1"), &peer, 1 << 20);
     eventually("there is no problem", || unexpected_problems(&lab, "n1").is_empty());
 
     serve(&lab, "n1", 80);
@@ -79,6 +81,7 @@ fn pods_reach_a_static_peer_also_after_a_restart() {
             .iter()
             .any(|problem| problem.text.contains("set its VNI to 1"))
     });
+    daemon::stop(daemon);
     lab.finish();
 }
 
