@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use nix::sys::socket::setsockopt;
 use nix::sys::socket::sockopt::UdpGsoSegment;
+use socket2::{Domain, Protocol, Socket, Type};
 use weft::lab::{Family, Lab, LabConfig, Plan, UNDERLAY, WORLD, socket};
 
 use super::{
@@ -489,6 +490,54 @@ fn fragments_and_icmp_errors_pass_also_after_a_capture() {
             request(to, 1).is_err_and(|error| error.kind() == std::io::ErrorKind::ConnectionRefused)
         });
     }
+    lab.finish();
+}
+
+#[test]
+fn protocols_without_ports_pass_unless_a_policy_applies() {
+    const ESP: i32 = 50;
+    const GRE: i32 = 47;
+    require_programs(&[NFT]);
+    let mut lab = cluster("portless", "");
+    serve(&lab, WORLD, PORT);
+    let policy = "{apiVersion: networking.k8s.io/v1, kind: NetworkPolicy, metadata: {name: closed, namespace: lab}, \
+        spec: {podSelector: {matchLabels: {lab/pod: n1-p2}}}}";
+    write(&lab, "policy.yaml", policy);
+    let guarded = server(&lab, "n1-p2", true);
+    eventually("the policy applies", || is_blocked(&lab, "n1-p1", guarded));
+    kill(&mut lab, "n1", "n2");
+
+    let is_answered = |place: &str, to: SocketAddr, protocol: i32, len: usize| {
+        let [client, server] = ["n1-p1", place].map(|place| {
+            let open =
+                || Socket::new(Domain::for_address(to), Type::RAW, Some(Protocol::from(protocol)));
+            // This type has the same calls for datagrams.
+            let socket = UdpSocket::from(lab.namespace(place).unwrap().run(open).unwrap().unwrap());
+            socket.set_read_timeout(Some(Duration::from_secs(1))).unwrap();
+            socket
+        });
+        let payload = vec![0; len];
+
+        client.send_to(&payload, (to.ip(), 0)).unwrap();
+        server.recv_from(&mut [0]).is_ok_and(|(_, from)| {
+            server.send_to(&payload, from).unwrap();
+            client.recv(&mut [0]).is_ok()
+        })
+    };
+
+    for family in Family::ALL {
+        let remote = server(&lab, "n2-p1", family == Family::V4);
+        let world = SocketAddr::new(Plan::world(family).ip(), 0);
+        for (place, to) in [("n2-p1", remote), (WORLD, world)] {
+            for protocol in [ESP, GRE] {
+                eventually(&format!("{to} answers protocol {protocol}"), || {
+                    is_answered(place, to, protocol, 100)
+                });
+            }
+        }
+        assert!(is_answered("n2-p1", remote, ESP, 4000), "fragments for {remote}");
+    }
+    assert!(!is_answered("n1-p2", guarded, ESP, 100));
     lab.finish();
 }
 

@@ -34,7 +34,7 @@ OUTLINE void meter(struct positions *positions, const struct packet *p, const st
     *tuple = p->tuple;
     if (!p->has_ports) {
         copy(tuple->ports, p->echo_ports, 4);
-        tuple->protocol = ICMP;
+        if (tuple->protocol == ICMPV6) tuple->protocol = ICMP;
     }
     __u64 hash = 0, route = (d->ingress == FROM_TUNNEL ? SAMPLE_FROM_TUNNEL : 0) | (is_remote(d->to) ? SAMPLE_TO_TUNNEL : 0);
     for (int i = 0; i < TUPLE_WORDS; i++) hash = ((hash << 29 | hash >> 35) ^ before[i]) * 0x9e3779b97f4a7c15ULL;

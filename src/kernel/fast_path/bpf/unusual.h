@@ -1,9 +1,11 @@
 // SPDX-License-Identifier: BSD-2-Clause OR GPL-2.0-only
 //
-// UDP fragments and ICMP errors. Fragments take the way of their flow's other datagrams, which keeps
-// the order. Errors are the switch's job, but path MTU discovery has to work without a daemon too.
+// UDP fragments, ICMP errors and protocols without ports. Fragments take the way of their flow's other
+// datagrams, which keeps the order. The rest is the switch's job, but has to work without a daemon too.
 
-enum { OFFSET_BITS = 0x1fff, OFFSET_BITS_IPV6 = 0xfff8, FRAGMENT_HEADER = 44 };
+enum { OFFSET_BITS = 0x1fff, OFFSET_BITS_IPV6 = 0xfff8, SCTP = 132 };
+// The IPv6 extension headers that the switch looks behind.
+enum { HOP_BY_HOP = 0, ROUTING_HEADER = 43, FRAGMENT_HEADER = 44, AUTHENTICATION = 51, DESTINATION_OPTIONS = 60 };
 enum { ICMP_HEADER_LEN = 8, ICMP_CHECKSUM_AT = 2 };
 // Destination unreachable, packet too big, time exceeded and parameter problem, as sets of bits.
 enum { ERROR_TYPES = 1 << 3 | 1 << 11 | 1 << 12, ERROR_TYPES_IPV6 = 0x1e };
@@ -18,9 +20,17 @@ OUTLINE void note_first_fragment(const skb_t *skb, const struct packet *p) {
     bpf_map_update_elem(&fragments_1, &key, p->tuple.ports, BPF_ANY);
 }
 
+// Whether the switch would decide on such a packet by its addresses alone, as for ESP, GRE and IPIP.
+INLINE int is_opaque(const struct packet *p, __u32 protocol) {
+    int is_extension = protocol == HOP_BY_HOP || protocol == ROUTING_HEADER || protocol == FRAGMENT_HEADER ||
+                       protocol == AUTHENTICATION || protocol == DESTINATION_OPTIONS;
+    int has_ports = protocol == TCP || protocol == UDP || protocol == SCTP;
+    return !has_ports && protocol != ICMP && protocol != ICMPV6 && !(p->is_ipv6 && is_extension);
+}
+
 // Gives a UDP fragment the ports of its datagram. The switch gets a fragment that has overtaken the first one,
 // and therefore all others too. Such a datagram has no ports in the map.
-OUTLINE int read_fragment(skb_t *skb, __u32 at, struct packet *p) {
+OUTLINE int read_fragment(skb_t *skb, __u32 at, struct packet *p, int replaces_switch) {
     struct datagram key = { p->tuple.source, p->tuple.destination, p->v4.id, skb->ifindex };
     __u32 protocol = p->tuple.protocol, is_later = p->v4.frag_off & be16(OFFSET_BITS);
     if (p->is_ipv6) {
@@ -30,7 +40,12 @@ OUTLINE int read_fragment(skb_t *skb, __u32 at, struct packet *p) {
         is_later = header.offset & be16(OFFSET_BITS_IPV6);
         key.id = header.id;
     }
-    if (protocol != UDP) return 0;
+    if (protocol != UDP) {
+        if (!replaces_switch || !is_opaque(p, protocol)) return 0;
+        p->tuple.protocol = protocol;
+        p->shape = is_later ? LATER_FRAGMENT : WHOLE;
+        return 1;
+    }
     p->shape = is_later ? LATER_FRAGMENT : FIRST_FRAGMENT;
     const __u32 *ports = bpf_map_lookup_elem(&fragments_1, &key);
     if (is_later) {
@@ -89,13 +104,17 @@ OUTLINE int read_error(skb_t *skb, struct packet *p) {
 // Reads a packet that `read_transport` has refused, unless it is one for the switch.
 INLINE int read_unusual(skb_t *skb, __u32 at, struct packet *p) {
     const struct shared *s = element(&shared_1, 0);
-    if (!s || skb->gso_size || at + ETH_HLEN + p->ip_len != skb->len || !may_take_hop(p)) return 0;
-    p->longest = p->ip_len;
-    p->packets = 1;
+    if (!s || at + ETH_HLEN + p->ip_len != skb->len || !may_take_hop(p)) return 0;
+    // Such packets take the vxlan device.
+    int replaces_switch = !at && !is_switch_ready(s);
+    __u32 segment = skb->gso_size;
+    // The length of a tunnel's inner headers is unknown, but its sender has made them fit.
+    p->longest = segment ?: p->ip_len;
+    p->packets = skb->gso_segs ?: 1;
+    p->payload_len = p->ip_len - (p->is_ipv6 ? 40 : 20);
     int is_fragment = p->is_ipv6 ? p->tuple.protocol == FRAGMENT_HEADER : p->v4.frag_off & be16(FRAGMENT_BITS);
-    if (is_fragment) return read_fragment(skb, at, p);
-    // Errors take the vxlan device.
-    return !at && !is_switch_ready(s) && read_error(skb, p);
+    if (is_fragment) return !segment && read_fragment(skb, at, p, replaces_switch);
+    return replaces_switch && (is_opaque(p, p->tuple.protocol) || (!segment && read_error(skb, p)));
 }
 
 // Makes the ICMP error at `at` quote the inverse of `to`. Its checksum then expects the addresses of
