@@ -12,8 +12,8 @@ use aya::maps::lpm_trie::Key;
 use aya::maps::{LpmTrie, MapData};
 use ipnetwork::IpNetwork;
 use vswitch::flows::FlowProtocol;
-use vswitch::pipeline::cache::Checker;
 use vswitch::pipeline::cache::verdicts::{Attempt, Basis};
+use vswitch::pipeline::cache::{Checker, zones};
 use vswitch::policy::Direction;
 use vswitch::tables::EgressPath;
 use vswitch::wire::tcp;
@@ -24,6 +24,9 @@ use super::view::View;
 
 /// Maximum number of endpoints that are listed as accepting every client.
 const UNGUARDED_MAX: usize = 131_072;
+
+/// The form of a verdict that lets all routed clients reach all ports of another node's pod.
+const OPEN_TO_ROUTED_CLIENTS: u8 = form::FOR_ROUTED_CLIENT | form::UNGUARDED;
 
 #[derive(Debug)]
 pub(super) struct Verdicts {
@@ -108,6 +111,12 @@ fn answer(
         return None;
     }
 
+    if question.form == OPEN_TO_ROUTED_CLIENTS {
+        let is_open = checker.is_unguarded(subject) && zones::is_end(checker.tables, subject);
+        return is_open
+            .then(|| Answer { key_len: key_len(subject.into()), grant: grant::ORDINARY });
+    }
+
     let attempt = Attempt {
         client,
         endpoint: (endpoint, u16::from_be_bytes(question.port)),
@@ -161,6 +170,10 @@ impl Verdicts {
         checker: &Checker<'_>,
         question: Question,
     ) -> Result<()> {
+        let subject = abi::ip(question.subject);
+        let is_open = question.form & form::FOR_ROUTED_CLIENT != 0 && checker.is_unguarded(subject);
+        let question = if is_open { about(subject, OPEN_TO_ROUTED_CLIENTS) } else { question };
+
         let mut basis = Basis::default();
         let Some(answer) = answer(view, checker, &question, &mut basis) else { return Ok(()) };
         let new = Learned { question, answer, basis };

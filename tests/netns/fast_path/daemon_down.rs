@@ -1,7 +1,7 @@
 //! New connections on a node whose daemon is down.
 
 use std::fs;
-use std::net::{SocketAddr, TcpStream, UdpSocket};
+use std::net::{Ipv4Addr, SocketAddr, TcpStream, UdpSocket};
 use std::process::Command;
 use std::time::Duration;
 
@@ -65,6 +65,7 @@ fn every_path_works_and_the_next_daemon_adopts_its_connections() {
         write(&lab, &format!("{pod}.yaml"), &service);
         until_opened_in_kernel(&lab, "n1", WORLD, (node, port).into());
         paths.extend([WORLD, "n1", "n2", "n1-p1"].map(|from| (from, (node, port).into(), pod)));
+        paths.push(("n1", (Ipv4Addr::LOCALHOST, port).into(), pod));
     }
     for (family, service) in Family::ALL.into_iter().zip(SERVICE) {
         paths.push(("n1-p2", (Plan::world(family).ip(), PORT).into(), WORLD));
@@ -409,10 +410,69 @@ fn routed_clients_and_the_other_ports_of_a_foreign_balancer_ip_keep_working() {
     assert_eq!(connect(&lab, "n1-p1", (balancer, PORT).into()).first.server, WORLD);
     let mut routed = connect(&lab, WORLD, remote);
     assert_eq!(routed.first.seen, earlier.first.seen);
+    within(PATIENCE, || ask(&udp_socket(&lab.namespace(WORLD).unwrap(), remote).unwrap()));
 
     lab.start("n1").unwrap();
     lab.wait_for_map(&["n1", "n2"], PATIENCE).unwrap();
     routed.many(20).unwrap();
+    lab.finish();
+}
+
+#[test]
+fn the_hosts_own_dnat_and_a_local_node_port_keep_working() {
+    require_programs(&[NFT]);
+    let mut lab = cluster("forwarded", "");
+    let node = Plan::node(Family::V4, 1).ip();
+    let rule = format!(
+        "meta l4proto {{ tcp, udp }} th dport 9000 dnat to {}",
+        server(&lab, "n1-p1", true)
+    );
+    nft(
+        &lab.namespace("n1").unwrap(),
+        &format!(
+            "table ip t {{ chain c {{ type nat hook prerouting priority dstnat; {rule}; }}; }}"
+        ),
+    );
+    let service = format!(
+        "{{apiVersion: v1, kind: Service, metadata: {{name: local, namespace: lab}}, spec: {{type: NodePort, \
+         externalTrafficPolicy: Local, selector: {{lab/pod: n1-p1}}, ports: [{{protocol: UDP, port: {PORT}, nodePort: 30001}}]}}}}"
+    );
+    write(&lab, "local.yaml", &service);
+    let ask_from = |lab: &Lab, client: &str, port: u16| {
+        let client = lab.namespace(client).unwrap();
+        within(PATIENCE, || {
+            let socket = udp_socket(&client, (node, port).into()).unwrap();
+            socket.set_read_timeout(Some(Duration::from_secs(1))).unwrap();
+            ask(&socket)
+        })
+    };
+    ask_from(&lab, "n2-p1", 30_001);
+
+    let clients = ["n1-p2", "n2-p1", "n2"];
+    let forwarded = SocketAddr::new(node, 9000);
+    let mut open = Vec::from(clients.map(|client| connect(&lab, client, forwarded)));
+    for client in clients {
+        ask_from(&lab, client, 9000);
+    }
+    eventually("the kernel has the connections", || {
+        open.iter_mut().for_each(|connection| drop(connection.again().unwrap()));
+        status(&lab, "n1").flows >= open.len()
+    });
+
+    kill(&mut lab, "n1", "n2");
+    lab.kill("n2").unwrap();
+    for (client, earlier) in clients.into_iter().zip(&mut open) {
+        assert_eq!(ask_from(&lab, client, 9000).seen, earlier.again().unwrap().seen, "{client}");
+    }
+    open.extend(clients.map(|client| connect(&lab, client, forwarded)));
+    assert_eq!(ask_from(&lab, "n2-p1", 30_001).server, "n1-p1");
+
+    lab.launch("n1").unwrap();
+    lab.start("n2").unwrap();
+    lab.wait_for_map(&["n1", "n2"], PATIENCE).unwrap();
+    for mut connection in open {
+        connection.many(20).unwrap();
+    }
     lab.finish();
 }
 

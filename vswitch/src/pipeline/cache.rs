@@ -10,7 +10,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Instant;
 
-use crate::flows::{Direction, FlowProtocol, FlowTable, Hit, SavedFlow, Ticks, Tuple};
+use crate::flows::{Direction, FlowProtocol, FlowTable, Hit, SavedFlow, Ticks, Tuple, VIA_HOST};
 use crate::ix::PortIx;
 use crate::pipeline::{policy, service};
 use crate::policy::{Enforcement, Subject};
@@ -155,12 +155,14 @@ impl Checker<'_> {
         }
     }
 
-    /// Whether the client is another node's host, whose packets and replies pass through this host.
+    /// Whether the client's packets and the replies pass through this host. The client is then another
+    /// node's host, or has reached a pod by this host's own DNAT.
     pub fn is_beside_tunnel(&self, flow: &CachedFlow) -> bool {
-        self.tables.is_other_host(flow.original.source.0)
-            && self
-                .find(&flow.translated.inverse())
-                .is_some_and(|reply| service::is_for_host(self.tables, &reply))
+        self.find(&flow.translated.inverse()).is_some_and(|reply| {
+            reply.service == VIA_HOST
+                || (self.tables.is_other_host(flow.original.source.0)
+                    && service::is_for_host(self.tables, &reply))
+        })
     }
 
     /// Returns the flow's path, if its client has an egress address for it.
@@ -188,7 +190,7 @@ impl Checker<'_> {
         flow.ends().into_iter().all(|end| {
             matches!(self.tables.route(end), Route::Port(_) | Route::Node(_))
                 && !self.tables.is_node(end)
-        })
+        }) && !self.is_beside_tunnel(flow)
     }
 
     fn ticks(&self) -> Ticks {
@@ -206,7 +208,8 @@ impl Checker<'_> {
                 && hit.to() == flow.translated
                 && !hit.is_tunnelled()
                 && !hit.is_detoured()
-                && !hit.is_via_host()
+                && (!hit.is_via_host()
+                    || (hit.service == VIA_HOST && hit.to().source.0 == flow.original.source.0))
         })
     }
 
@@ -216,11 +219,10 @@ impl Checker<'_> {
 
     fn service_stage(&self, flow: &CachedFlow) -> service::Stage<'_> {
         let client = match self.tables.route(flow.original.source.0) {
-            Route::Port(_) => Some(PortKind::Pod),
             Route::Host | Route::Outside => Some(PortKind::Host),
-            Route::Node(_) | Route::Router | Route::Nobody => {
-                self.is_beside_tunnel(flow).then_some(PortKind::Host)
-            }
+            _ if self.is_beside_tunnel(flow) => Some(PortKind::Host),
+            Route::Port(_) => Some(PortKind::Pod),
+            Route::Node(_) | Route::Router | Route::Nobody => None,
         };
         let Self { tables, flows, .. } = *self;
         service::Stage { tables, flows, now: self.ticks(), client, chance: 0 }

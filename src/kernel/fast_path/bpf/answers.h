@@ -7,6 +7,9 @@
 // The Service ID of a routed client's connection to another node's pod, and the form of its question.
 enum { HANDED_ON = 1, FOR_ROUTED_CLIENT = 128 };
 
+// The Service ID of a connection that the host's own DNAT has led to a pod. It has the state BESIDE_TUNNEL.
+enum { VIA_HOST = 3 };
+
 // The value of a verdict. Release 0.1.2 removes those of the last two, because it would not give them.
 enum grant { ORDINARY = 1, WITH_HOLDER, WITH_OWN_HOST };
 
@@ -100,7 +103,8 @@ OUTLINE int is_allowed(const struct shared *s, struct connection *new, const str
     // After SNAT, only this node can apply the rules of a remote endpoint.
     if (!has_rules && !(is_masqueraded && to->kind == PEER)) return 1;
     struct verdict_key key = { 8 * sizeof key.question, { new->translated.destination, .form = UNGUARDED } };
-    if (!has_rules && bpf_map_lookup_elem(&verdicts_1, &key)) return do_verdicts_hold(s);
+    if (is_handed_on) key.question.form |= FOR_ROUTED_CLIENT;
+    if ((!has_rules || is_handed_on) && bpf_map_lookup_elem(&verdicts_1, &key)) return do_verdicts_hold(s);
     if (!is_for_peer && !is_masqueraded && is_free(&key, from, &new->original.source, FREE_CLIENT) &&
         is_free(&key, to, &new->translated.destination, FREE_SERVER)) {
         return do_verdicts_hold(s);

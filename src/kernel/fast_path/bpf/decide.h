@@ -69,6 +69,12 @@ INLINE int is_from_routed_client(const struct packet *p, const struct decision *
     return d->ingress == FROM_HOST && p->has_ports && is_external(d->from) && d->to->kind == PEER;
 }
 
+// Follows `is_via_host` of the switch.
+INLINE int is_forwarded_by_host(const struct packet *p, const struct decision *d) {
+    int is_direct = d->to->kind == POD ? d->from->kind == POD || is_remote(d->from) : d->from->kind == POD && is_remote(d->to);
+    return d->ingress == FROM_HOST && p->has_ports && is_direct;
+}
+
 // Follows `must_masquerade` of the switch.
 INLINE int needs_snat(const struct decision *d) {
     const struct route *from = d->from, *to = d->to;
@@ -79,7 +85,7 @@ INLINE int needs_snat(const struct decision *d) {
 
 // Whether a packet has arrived another way than those of its direction of the connection.
 INLINE int is_off_path(const struct decision *d, __u64 state, __u32 is_reply) {
-    int is_beside_tunnel = d->ingress == FROM_HOST && d->from->kind == NODE;
+    int is_beside_tunnel = d->ingress == FROM_HOST && (d->from->kind == NODE || is_pod(d->from));
     int is_from_holder = d->ingress == FROM_TUNNEL && is_external(d->from);
     return (is_beside_tunnel != (!is_reply && state & BESIDE_TUNNEL)) | (is_from_holder != (is_reply && state & VIA_HOLDER));
 }
@@ -232,7 +238,8 @@ INLINE int balance(const struct packet *p, struct decision *d, struct connection
 // Decides whether the first packet of a direct connection needs a flow to tell its replies apart.
 OUTLINE enum outcome check_replies(const struct packet *p, const struct decision *d) {
     const struct tuple *t = &p->tuple;
-    if (!is_pod(d->from) && find_frontend(&t->source, t->ports[0], p, d->from)) return UNCACHED;
+    // Follows `is_from_frontend` of the switch.
+    if (is_request(p) && !is_pod(d->from) && find_frontend(&t->source, t->ports[0], p, d->from)) return UNCACHED;
     const struct flow *flow = find_replies(t);
     if (!connection_of(flow) || !flow) return UNTRACKED;
     return flow->slot % 2 ? TRACKED : TO_SWITCH;
@@ -258,7 +265,13 @@ OUTLINE enum outcome begin(const struct packet *p, struct decision *d) {
     if (to->flags & ANY_VTEP && d->ingress != FROM_POD) return UNCACHED;
     // The switch reaches absent nodes beside the tunnel. Without it, they may have returned.
     if (to->kind == NODE && traits(to) & ABSENT && may_open && is_daemon_alive(d->shared)) return UNCACHED;
-    if (new->service == PLAIN && is_from_routed_client(p, d)) {
+    if (new->service == PLAIN && is_forwarded_by_host(p, d) && !is_same_address(&p->tuple.source, &p->tuple.destination)) {
+        new->service = VIA_HOST;
+        new->state = is_switch_ready(d->shared) ? BESIDE_TUNNEL | PAUSED : BESIDE_TUNNEL;
+    } else if (d->ingress == FROM_HOST && is_pod(from)) {
+        // The host's DNAT has led to a Service, or back to the client.
+        return UNCACHED;
+    } else if (new->service == PLAIN && is_from_routed_client(p, d)) {
         new->service = HANDED_ON;
         // Only the switch tells the replies to an egress address apart.
         if (is_switch_ready(d->shared)) new->state |= PAUSED;
@@ -296,7 +309,7 @@ INLINE enum outcome admit(const struct packet *p, struct decision *d) {
         int is_masqueraded = !is_same_address(&new->original.source, &new->translated.source);
         if (!choose_port(d->shared, &new->translated, is_masqueraded)) return TO_SWITCH;
         // No direct connection has the SNAT address.
-        if (is_request(p) && !is_masqueraded) new->state |= REQUESTED;
+        if (is_request(p) && !is_masqueraded && new->service != VIA_HOST) new->state |= REQUESTED;
     }
     if (!open_connection(d->shared, new, d->from)) return TO_SWITCH;
     const struct flow *flow = bpf_map_lookup_elem(&flows_1, &p->tuple);

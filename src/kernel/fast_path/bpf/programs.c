@@ -234,7 +234,7 @@ PROGRAM(weft_host, TC_ACT_UNSPEC) {
     skb->priority = 0;
     const struct route *from = read_from_port(skb, p);
     struct decision d = { .from = from, .ingress = FROM_HOST };
-    if (!from || is_pod(from) || !decide(p, &d)) return TC_ACT_UNSPEC;
+    if (!from || !decide(p, &d)) return TC_ACT_UNSPEC;
     // The host sends its queries here once the DNS address has gone with the daemon.
     if (is_query(p, d.to) && !(divert_query(skb, p, &d) && is_remote(d.to))) return TC_ACT_UNSPEC;
     return send(skb, p, &d);

@@ -4,7 +4,10 @@ use std::net::{IpAddr, Ipv4Addr};
 
 use ipnetwork::IpNetwork;
 
-use crate::service::{Class, Decision, Family, Frontend, Service, Target, TrafficPolicy, decide};
+use crate::service::{
+    Class, Decision, Family, Frontend, LOOPBACKS, Service, Target, TrafficPolicy, decide,
+    is_own_address, seen_as,
+};
 use crate::tables::Tables;
 
 /// The clients that Services distinguish.
@@ -98,15 +101,24 @@ pub fn of<'s>(
             let by_client = Client::ALL.map(|client| answer(tables, client, target, source_ranges));
             all.push(Answers { place, port, by_client, source_ranges });
         };
-        if let Some(address) = address {
-            add(Place::Address(address), address);
+        let is_vacant =
+            |address| tables.services().frontend(address, port, spec.protocol).is_none();
+
+        // The node's own packets for a loopback address arrive with a substitute.
+        let loopback = LOOPBACKS.iter().map(|one| one.address).find(|own| {
+            Family::of(*own) == spec.family && is_own_address(tables, *own) && is_vacant(*own)
+        });
+        for seen in address.or(loopback).into_iter().flat_map(seen_as) {
+            add(Place::Address(seen), seen);
+        }
+        if address.is_some() {
             continue;
         }
+
         for group in [NodePorts::Own, NodePorts::Peer] {
             // Any member stands for its group, unless it has a frontend of its own on this port.
             let member = node_addresses.iter().find(|(own, address)| {
-                (*own, Family::of(*address)) == (group, spec.family)
-                    && tables.services().frontend(*address, port, spec.protocol).is_none()
+                (*own, Family::of(*address)) == (group, spec.family) && is_vacant(*address)
             });
             if let Some((_, address)) = member {
                 add(Place::NodePorts(group), *address);
