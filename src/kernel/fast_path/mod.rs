@@ -503,7 +503,7 @@ impl FastPath {
         let findings: Findings =
             drain(&mut self.maps.answered)?.iter().filter_map(Finding::of).collect();
         let Some((tap, _)) = &self.tunnel else { return Ok(()) };
-        let watched = self.routes.probe_targets(&self.links.watched_nodes);
+        let watched = self.routes.probe_targets(&self.links);
         let round = Round {
             tables,
             links: &self.links,

@@ -13,7 +13,7 @@ use vswitch::mac::Mac;
 use vswitch::pipeline::cache::frontends::NodePorts;
 use vswitch::pipeline::cache::zones;
 use vswitch::port::PortIx;
-use vswitch::tables::{self, Tables};
+use vswitch::tables::{self, Peer, Tables};
 
 use super::abi::{self, Address, Route, flag, kind, traits};
 use super::host_routes;
@@ -23,6 +23,9 @@ use super::view::View;
 const GRACE: Duration = Duration::from_secs(60);
 /// How long gossip may take to list the pods of a node that has returned.
 const SETTLING: Duration = Duration::from_secs(2);
+
+/// The index in a route that serves only probes. The switch has no such node.
+const PROBE_ONLY: u16 = u16::MAX;
 
 type Entries = BTreeMap<IpNetwork, Route>;
 
@@ -97,7 +100,7 @@ impl Routes {
                 self.map.insert(&key, route, 0)?;
             }
             self.entries.insert(prefix, route);
-            if matches!(route.kind, kind::PEER | kind::NODE) {
+            if matches!(route.kind, kind::PEER | kind::NODE) && route.index != PROBE_ONLY {
                 self.retained.insert(prefix, now + GRACE);
                 self.has_inherited_nodes = true;
             }
@@ -152,6 +155,9 @@ impl Routes {
             };
             Some((*prefix, Route { flags, traits, ..*route }))
         }));
+        if !paths.is_encrypted {
+            add_probe_routes(&mut wanted, tables, &links.gone_nodes);
+        }
         if !tables.is_incomplete() {
             self.inherited_reserved.clear();
         }
@@ -213,12 +219,12 @@ impl Routes {
         }
     }
 
-    /// Returns the SNAT addresses of those `nodes` that have routes, each with its node and path MTU.
-    pub(super) fn probe_targets(&self, nodes: &BTreeSet<Mac>) -> Vec<(IpAddr, Mac, u16)> {
+    /// Returns the SNAT addresses of the watched nodes, each with its node and path MTU.
+    pub(super) fn probe_targets(&self, links: &KernelRoutes) -> Vec<(IpAddr, Mac, u16)> {
         let subnets = self.entries.iter().filter(|(prefix, route)| {
             route.kind == kind::PEER
-                && nodes.contains(&Mac(route.mac))
-                && **prefix != prefix.ip().into()
+                && links.watched_nodes.contains(&Mac(route.mac))
+                && (**prefix != prefix.ip().into() || route.index == PROBE_ONLY)
         });
         subnets.map(|(subnet, route)| (subnet.network(), Mac(route.mac), route.mtu)).collect()
     }
@@ -256,6 +262,27 @@ fn retain(
         Some((*prefix, before.get(prefix).copied().or(fresh)?))
     });
     ends.filter(|(_, end)| now < *end).collect()
+}
+
+/// Gives each of the `nodes` that has no routes one to its SNAT address, which passes only probes.
+fn add_probe_routes(entries: &mut Entries, tables: &Tables, nodes: &[Peer]) {
+    for node in nodes.iter().filter(|node| node.underlay.port() == tables.node.vxlan_port) {
+        let route = Route {
+            underlay: abi::address(node.underlay.ip()),
+            mac: node.vtep_mac.0,
+            mtu: node.mtu,
+            index: PROBE_ONLY,
+            port: node.underlay.port().to_be_bytes(),
+            kind: kind::PEER,
+            flags: flag::GATED,
+            ..Route::default()
+        };
+        for subnet in &node.leases {
+            if !entries.contains_key(subnet) {
+                entries.insert(subnet.network().into(), route);
+            }
+        }
+    }
 }
 
 /// Returns the routes for `tables`.
@@ -359,7 +386,7 @@ fn compile(tables: &Tables, links: &KernelRoutes, paths: &Paths) -> Entries {
 
 #[cfg(test)]
 mod tests {
-    use vswitch::tables::{Node, Peer, TablesBuilder};
+    use vswitch::tables::{Node, TablesBuilder};
 
     use super::*;
 

@@ -7,7 +7,7 @@ use ipnetwork::IpNetwork;
 use vswitch::mac::Mac;
 use vswitch::observe::Observer;
 use vswitch::port::PortIx;
-use vswitch::tables::{Route, Tables};
+use vswitch::tables::{Peer, Route, Tables};
 
 use crate::draft::Draft;
 use crate::inputs::peer_capabilities::PeerCapabilities;
@@ -28,6 +28,8 @@ pub struct KernelRoutes {
     pub blocked_peers: BTreeSet<Mac>,
     /// The nodes that may be forwarding without their daemon.
     pub watched_nodes: BTreeSet<Mac>,
+    /// Those of them that gossip has lost. They are probed even if they have no routes.
+    pub gone_nodes: Vec<Peer>,
     /// The peers that now require encryption, or have lost the cluster key. Their routes get no grace period.
     pub refusing_peers: BTreeSet<Mac>,
     /// The ports whose traffic a capture needs in the switch, for as long as the daemon runs.
@@ -64,6 +66,7 @@ impl KernelRoutes {
             answering_peers: peers_with(|peer| peer.answers_all_probes),
             blocked_peers,
             watched_nodes: tunnels.watched().clone(),
+            gone_nodes: tunnels.gone(draft),
             refusing_peers: refusing.chain(tunnels.evicted().iter().copied()).collect(),
             observed: ports.filter(is_observed).collect(),
             subnets: draft.lease.subnets(),

@@ -205,6 +205,11 @@ impl Tunnels {
         self.unattended.watched()
     }
 
+    /// Those of them that gossip has lost.
+    pub(crate) fn gone(&self, draft: &Draft<'_>) -> Vec<Peer> {
+        self.unattended.gone(draft)
+    }
+
     /// Those of the nodes that a key rotation may have evicted.
     pub(crate) fn evicted(&self) -> &BTreeSet<Mac> {
         &self.unattended.evicted

@@ -1,6 +1,6 @@
 //! Nodes whose kernel forwards without a daemon. They remain peers although gossip has lost them.
 //!
-//! Only the fast path can probe them, and only if it has their routes. A few nodes therefore tell the others.
+//! Only the fast path can probe them. A few nodes therefore tell the peers that lack it.
 //!
 //! The answers to the fast path's probes are not authenticated, and a node that a key rotation has
 //! evicted looks just like one without a daemon. No node is therefore kept across the removal of a key.
@@ -45,8 +45,6 @@ pub(super) struct Unattended {
     mtus: BTreeMap<Mac, u16>,
     /// The nodes that have just left, with their path MTUs and the time by which they have to answer.
     presumed: BTreeMap<Mac, (u16, Instant)>,
-    /// The nodes that this daemon's own probes have had a chance to reach.
-    tried: BTreeSet<Mac>,
     own_keys: Vec<KeyId>,
     key_removed: Option<Instant>,
     /// The nodes that are suspected or gone, and that may be kept.
@@ -76,31 +74,26 @@ impl Unattended {
         let advertised = answering.take(ADVERTISED_MAX).filter(|_| is_witness(draft));
         draft.own.unattended = advertised.map(|(id, _)| *id).collect();
 
-        if !draft.encrypts() {
+        if !draft.encrypts() && !can_probe {
             self.follow_witnesses(draft);
         }
     }
 
-    /// Keeps the nodes that answer a witness. With the fast path, that only gives the own probes a start.
+    /// Keeps the nodes that answer a witness.
     fn follow_witnesses(&mut self, draft: &Draft<'_>) {
-        self.tried.retain(|node| self.watched.contains(node));
-        self.tried.extend(self.answering.keys());
-
-        let Some(underlay) = draft.host.underlay.as_ref().filter(|_| !self.gone.is_empty()) else {
-            return;
-        };
         let lists = draft.advertising_peers().map(|(_, witness)| &witness.unattended);
         let heard = lists.flat_map(|list| list.iter().take(ADVERTISED_MAX));
-        let heard = heard.filter(|id| self.gone.contains_key(id));
 
-        for member in heard.filter_map(|id| draft.map.members.get(id)) {
-            let mtu = inner_mtu(underlay.mtu.min(member.underlay_mtu), member.underlay);
-            if !draft.host.has_fast_path {
-                self.answering.insert(member.vtep_mac, mtu);
-            } else if draft.phase.may_reach_peers() && self.tried.insert(member.vtep_mac) {
-                self.presumed.insert(member.vtep_mac, (mtu, draft.now + FIRST_ANSWER_MAX));
-            }
+        for id in heard.filter(|id| self.gone.contains_key(id)) {
+            self.answering.extend(path_mtu(draft, *id).map(|mtu| (self.gone[id].vtep_mac, mtu)));
         }
+    }
+
+    /// Returns the nodes that are gone but may answer again, as after an outage of their link.
+    pub(super) fn gone(&self, draft: &Draft<'_>) -> Vec<Peer> {
+        let gone = self.gone.iter().filter(|_| draft.phase.may_reach_peers());
+        gone.filter_map(|(id, peer)| Some(Peer { mtu: path_mtu(draft, *id)?, ..peer.clone() }))
+            .collect()
     }
 
     fn set_map(&mut self, map: &SubnetMap, own: NodeId, now: Instant) {
@@ -178,6 +171,13 @@ impl Unattended {
     }
 }
 
+/// Returns the MTU for the pods of the node `id`, as far as the two underlays tell it.
+fn path_mtu(draft: &Draft<'_>, id: NodeId) -> Option<u16> {
+    let own = draft.host.underlay.as_ref()?;
+    let member = draft.map.members.get(&id)?;
+    Some(inner_mtu(own.mtu.min(member.underlay_mtu), member.underlay))
+}
+
 /// Whether this node is among the first by ID that can probe.
 fn is_witness(draft: &Draft<'_>) -> bool {
     let earlier = draft.peers().filter(|peer| peer.id < draft.id());
@@ -239,7 +239,6 @@ mod tests {
 
         let dead = node.member(2).id;
         node.attributes_of(3).unattended.insert(dead);
-        assert!(node.plan().tunnels.unattended().eq([dead]));
         node
     }
 
@@ -257,8 +256,10 @@ mod tests {
     #[test]
     fn a_node_that_can_probe_needs_an_answer_of_its_own() {
         let mut node = informed(true);
-        node.wait(3);
         assert_eq!(node.plan().tunnels.unattended().count(), 0);
+
+        node.wait(3600);
+        assert_eq!(node.plan().kernel.as_ref().unwrap().gone_nodes.len(), 1, "it is still probed");
     }
 
     #[test]

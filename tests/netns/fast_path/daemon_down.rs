@@ -301,7 +301,7 @@ fn peers_keep_a_node_and_its_endpoints_while_its_kernel_answers() {
 }
 
 #[test]
-fn a_peer_without_routes_to_such_a_node_learns_of_it_from_another() {
+fn a_peer_without_routes_to_such_a_node_finds_it() {
     require_programs(&[NFT]);
     let extra = format!("{REQUIRED}{RANGES}");
     let mut lab =

@@ -335,15 +335,16 @@ PROGRAM(weft_vxlan, drop(skb, UNSENT)) {
     d.from = key.tunnel_id == c->vni ? read_from_tunnel(skb, 0, c, &sender, p) : 0;
     if (d.from && decide(p, &d) && !is_remote(d.to)) return to_port(skb, p, &d);
 
+    // A node that gossip has lost may have no other route than the one for its probes.
+    if (d.from && d.from->kind == PEER && p->has_ports && is_probe(p, find_route(&p->tuple.destination))) {
+        return answer_tunnel_probe(skb, c, d.from, p);
+    }
+
     const struct route *node = find_route(&sender);
     if (!node || node->kind != NODE || !is_same_address(&node->underlay, &sender)) return reject(skb, &sender, NOT_MEMBER);
     if (key.tunnel_id != c->vni) return reject(skb, &sender, WRONG_VNI);
     if (bpf_skb_load_bytes(skb, 0, &p->eth, ETH_HLEN) || !(node->flags & ANY_VTEP || is_same_mac(p->eth.h_dest, c->vtep))) {
         return reject(skb, &sender, WRONG_VTEP);
-    }
-    if (p->has_ports && is_probe(p, find_route(&p->tuple.destination))) {
-        const struct route *source = find_route(&p->tuple.source);
-        if (source && is_same_address(&source->underlay, &sender)) return answer_tunnel_probe(skb, c, node, p);
     }
     return to_switch(skb, c, node);
 }
