@@ -59,6 +59,19 @@ pub(super) fn describe(
         )));
     }
 
+    let in_ranges = |address: IpAddr| ranges.iter().any(|range| range.contains(address));
+    let mut own = routes.iter().filter(|route| route.index == index);
+    let via_pod = own.find_map(|route| {
+        let pod = route.gateway.filter(|gateway| in_ranges(*gateway))?;
+        (!in_ranges(route.destination.ip())).then(|| format!("{} via {pod}", route.destination))
+    });
+    if let Some(route) = via_pod {
+        return Ok(Some(format!(
+            "the host route to {route} carries no traffic, because a pod cannot be a next hop. Let that pod \
+             masquerade, or attach it as a guest with routed prefixes, and run `ip route del {route}`"
+        )));
+    }
+
     let mut diverted = Vec::new();
     let sources = sources_with_rules(netlink)?;
     for range in ranges {

@@ -13,8 +13,8 @@ use super::nft::{HostRules, Ruleset, family};
 use super::steering::{self, SteeringRules};
 use super::{
     detour, firewall_drops, invalid_packets, leaving, link_local, local_sockets, nat,
-    neighbor_guard, new_addresses, new_bridges, plaintext_guard, segment_size, source_validation,
-    tunnel_guard,
+    neighbor_guard, new_addresses, new_bridges, plaintext_guard, refused_clients, segment_size,
+    source_validation, tunnel_guard,
 };
 
 /// The [planned state](plan::outputs::host::HostState) that has been applied so far, with the parts that
@@ -133,6 +133,7 @@ pub(super) fn script(
         String::from_iter(table.host.iter().map(|host| super::linked::rules(&host.linked)));
     let replies = features.conntrack_labels.then(|| steering::reply_rules(name));
     let replies = replies.unwrap_or_default();
+    let refusals = refused_clients::rules();
     let invalid = invalid_packets::rules(&host);
     let leaving = table.host.as_ref().map(leaving::rules).unwrap_or_default();
     let new_addresses = table.host.as_ref().map(new_addresses::rules).unwrap_or_default();
@@ -167,7 +168,7 @@ pub(super) fn script(
     }));
     format!(
         "{script}table inet {name} {{\n\
-         {sockets}{checks}{plaintext}{nat}{unpublished}{linked}{new_addresses}{tag}}}\n{replies}{segments}{restoration}{endpoints}{exempt}{egress}"
+         {sockets}{checks}{plaintext}{nat}{unpublished}{linked}{new_addresses}{refusals}{tag}}}\n{replies}{segments}{restoration}{endpoints}{exempt}{egress}"
     )
 }
 

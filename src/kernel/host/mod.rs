@@ -49,6 +49,7 @@ mod plaintext_guard;
 pub mod private_link;
 #[doc(hidden)]
 pub mod reconciler;
+mod refused_clients;
 mod segment_size;
 pub(crate) mod source_validation;
 pub mod steering;

@@ -15,6 +15,7 @@ use super::host_guard::HostGuard;
 use super::iptables::{self, AcceptRules, UserRules};
 use super::netlink::RouteMonitor;
 use super::new_bridges::{self, Bridges};
+use super::refused_clients::RefusedClients;
 use super::steering::SteeringRules;
 use super::table::TableState;
 use super::{Host, HostError, conflicts, nft, sysctl};
@@ -48,6 +49,8 @@ pub enum Part {
     Neighbors,
     /// The rules that show endpoints to the host's firewall.
     EndpointView,
+    /// Clients of NodePorts at addresses that serve none. Reported, never changed.
+    RefusedClients,
 }
 
 /// The result of one pass.
@@ -115,6 +118,7 @@ pub struct Reconciler {
     pub user_rules: UserRules,
     bridges: Bridges,
     firewall: FirewallDrops,
+    refused_clients: RefusedClients,
     /// The subnets in which other CNI plugins may have routes.
     shared_subnets: Vec<IpNetwork>,
 }
@@ -141,6 +145,7 @@ impl Reconciler {
             bridges: Bridges::default(),
             accept_pacing: Pacing::new(now),
             firewall: FirewallDrops::default(),
+            refused_clients: RefusedClients::default(),
             shared_subnets: Vec::new(),
         }
     }
@@ -240,7 +245,7 @@ impl Reconciler {
             self.sync_accept_rules(desired, &mut outcome);
         }
         if let Some(host) = host {
-            self.watch_firewall(host, changes.foreign, &mut outcome);
+            self.watch_counters(host, changes.foreign, &mut outcome);
         }
 
         let problem = self
@@ -445,22 +450,26 @@ impl Reconciler {
         !new_bridges::candidates().is_ok_and(|present| present == *self.bridges.covered())
     }
 
-    fn watch_firewall(&mut self, host: &Host, ruleset_changed: bool, outcome: &mut Outcome) {
-        match self.table.counters() {
-            Some(Ok(counters))
-                if self.firewall.update(&counters, ruleset_changed, Instant::now()) =>
-            {
-                let drops = self.firewall.describe(host.tap().name());
-                let problem = drops.map(|drops| match &self.accept_error {
-                    Some(error) => {
-                        format!("{drops}. Weft cannot add its own accept rules: {error}")
-                    }
-                    None => drops,
-                });
-                outcome.record(Part::Firewall, problem, None);
+    fn watch_counters(&mut self, host: &Host, ruleset_changed: bool, outcome: &mut Outcome) {
+        let counters = match self.table.counters() {
+            Some(Ok(counters)) => counters,
+            Some(Err(error)) => {
+                tracing::debug!("cannot read the nftables counters: {error}");
+                return;
             }
-            Some(Err(error)) => tracing::debug!("cannot read the nftables counters: {error}"),
-            Some(Ok(_)) | None => {}
+            None => return,
+        };
+        let now = Instant::now();
+
+        outcome.record(Part::RefusedClients, self.refused_clients.update(&counters, now), None);
+
+        if self.firewall.update(&counters, ruleset_changed, now) {
+            let drops = self.firewall.describe(host.tap().name());
+            let problem = drops.map(|drops| match &self.accept_error {
+                Some(error) => format!("{drops}. Weft cannot add its own accept rules: {error}"),
+                None => drops,
+            });
+            outcome.record(Part::Firewall, problem, None);
         }
     }
 }

@@ -402,7 +402,8 @@ impl HostNetwork {
                     | Part::AcceptRules
                     | Part::Firewall
                     | Part::Neighbors
-                    | Part::EndpointView,
+                    | Part::EndpointView
+                    | Part::RefusedClients,
                     _,
                 ) => Subject::Part(*part),
             };

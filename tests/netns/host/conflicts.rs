@@ -1,7 +1,10 @@
 //! What Weft cannot repair appears in the status.
 
+use weft::lab::WORLD;
+
 use super::{assert_no_problems, assert_recovers, cluster, http_status, on_node, problems};
 use crate::common::eventually;
+use crate::common::service::tcp;
 
 #[test]
 fn conflicting_routes_and_rules_are_named() {
@@ -33,6 +36,12 @@ fn conflicting_routes_and_rules_are_named() {
             true,
         ),
         (
+            "ip route add 10.8.0.0/24 via 10.244.200.2 dev weft0 onlink",
+            "a pod cannot be a next hop",
+            "ip route del 10.8.0.0/24 via 10.244.200.2",
+            true,
+        ),
+        (
             "ip route replace 10.244.0.0/16 dev storage",
             "storage",
             "ip route del 10.244.0.0/16",
@@ -46,6 +55,26 @@ fn conflicting_routes_and_rules_are_named() {
         assert_no_problems(&lab);
     }
     assert_recovers(&lab, "the conflicts are gone");
+    lab.finish();
+}
+
+#[test]
+fn clients_of_a_node_port_at_an_address_that_serves_none_are_reported() {
+    let lab = cluster("refused", "");
+    on_node(&lab, "ip address add 192.168.77.100/32 dev eth0");
+    let client = lab.namespace(WORLD).unwrap();
+    let connect = |host, port| tcp(&client, ([192, 168, 77, host], port).into());
+
+    for _ in 0..5 {
+        connect(1, 30_080).unwrap();
+        connect(100, 30_081).unwrap_err();
+    }
+    assert_no_problems(&lab);
+
+    eventually("the status names the setting", || {
+        connect(100, 30_080).unwrap_err();
+        problems(&lab).contains("`addresses` under [node_ports]")
+    });
     lab.finish();
 }
 
