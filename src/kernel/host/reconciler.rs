@@ -36,6 +36,8 @@ const WAIT_MAX: Duration = Duration::from_secs(10);
 pub enum Part {
     /// The interface's attributes, addresses and range routes.
     Interface,
+    /// The device that has the cluster DNS address. Without it, the interface has that.
+    DnsDevice,
     /// The routes to LoadBalancer IPs.
     Routes,
     /// Routes and rules of other programs. Reported, never changed.
@@ -346,10 +348,10 @@ impl Reconciler {
 
         // An address that moves is on its new device before it leaves the old one.
         let mut addresses = interface.gateways.clone();
-        let mut dns_difference = None;
-        if interface.has_dns_device {
-            dns_difference = self.dns_device.set(&mut netlink, &interface.dns)?;
-        } else {
+        let dns_result =
+            interface.has_dns_device.then(|| self.dns_device.set(&mut netlink, &interface.dns));
+        let has_dns_device = matches!(dns_result, Some(Ok(_)));
+        if !has_dns_device {
             addresses.extend(&interface.dns);
         }
 
@@ -364,10 +366,17 @@ impl Reconciler {
             self.configured = Some((index, wanted.clone()));
             routes = netlink.routes()?;
         }
-        if !interface.has_dns_device {
+        if !has_dns_device {
             self.dns_device = DnsDevice::default();
         }
 
+        let dns_result = dns_result.transpose().map(Option::flatten);
+        let dns_problem = dns_result.as_ref().err().map(|error| {
+            format!("the host will resolve no cluster names while the daemon is down: {error}")
+        });
+        outcome.record(Part::DnsDevice, dns_problem, None);
+
+        let dns_difference = dns_result.ok().flatten();
         let drift = differences.first().map(|first| format!("{name} {first}"));
         let drift = drift.or_else(|| Some(format!("{} {}", dns_device::NAME, dns_difference?)));
         outcome.record(Part::Interface, None, drift.filter(|_| is_drift));

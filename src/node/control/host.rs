@@ -398,7 +398,8 @@ impl HostNetwork {
                 (Part::Sysctls, _) => Topic::Sysctl("host").into(),
                 (Part::Table, _) => Topic::Node(ProblemTopic::Masquerade).into(),
                 (
-                    Part::Conflicts
+                    Part::DnsDevice
+                    | Part::Conflicts
                     | Part::AcceptRules
                     | Part::Firewall
                     | Part::Neighbors

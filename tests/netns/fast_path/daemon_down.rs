@@ -18,7 +18,7 @@ use super::{
 use crate::common::service::{Connection, ask, ask_at_length, serve, silent, udp_socket};
 use crate::common::{
     IP, NFT, TestLab, daemon, eventually, nft, require_fast_path, require_programs, run,
-    unexpected_problems, within,
+    unexpected_problems, wait_for_problem, within,
 };
 
 fn kill(lab: &mut Lab, node: &str, other: &str) {
@@ -613,6 +613,28 @@ fn lookups_move_on_from_a_silent_node() {
         let dig = "dig +short +time=2 +tries=3 @10.96.0.10 web.lab.svc.cluster.local";
         assert!(run(&lab.namespace("n1-p1").unwrap(), dig).ends_with("10.96.0.80\n"));
     }
+    lab.finish();
+}
+
+#[test]
+fn the_interface_has_the_dns_address_if_its_device_cannot_be_created() {
+    require_programs(&[NFT, ("dig", "bind9-dnsutils")]);
+    let mut lab = cluster("no-device", "");
+    let host = lab.namespace("n1").unwrap();
+    lab.stop("n1").unwrap();
+    run(&host, "ip link add weftD type bridge");
+
+    lab.start("n1").unwrap();
+    wait_for_problem(&lab, "n1", "will resolve no cluster names");
+    assert!(run(&host, "ip address show dev weft0").contains("10.96.0.10"));
+
+    run(&host, "ip link delete weftD");
+    eventually("the address moves", || {
+        !run(&host, "ip address show dev weft0").contains("10.96.0.10")
+    });
+    assert!(
+        run(&host, "dig +short @10.96.0.10 web.lab.svc.cluster.local").ends_with("10.96.0.80\n")
+    );
     lab.finish();
 }
 

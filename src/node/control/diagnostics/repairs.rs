@@ -28,7 +28,7 @@ impl Repaired {
     /// Returns the value of the metric's `part` label.
     fn label(self) -> &'static str {
         match self {
-            Self::Part(Part::Interface) => "interface",
+            Self::Part(Part::Interface | Part::DnsDevice) => "interface",
             Self::Part(Part::Routes | Part::Conflicts) => "routes",
             Self::Part(Part::Sysctls) => "sysctls",
             Self::Part(
