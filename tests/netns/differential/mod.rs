@@ -22,6 +22,19 @@ use crate::common::{IP, NFT, require_labs, require_programs, wait_until_healthy,
 
 const EXCHANGES_PER_SEED: usize = 250;
 
+/// Exchanges that have differed, and that few seeds draw.
+const RARE: [Exchange; 1] = [
+    // The TTL expires at a router that lies on the way to both the endpoint and the client.
+    Exchange {
+        client: Host::World,
+        target: Target::Service(SERVICES[5], Frontend::ClusterIp),
+        family: Family::V4,
+        source_port: 0,
+        action: Action::Ttl(4),
+        salt: 0,
+    },
+];
+
 /// How long silence has to last if it is an acceptable result.
 const BRIEF: Duration = Duration::from_millis(100);
 
@@ -51,8 +64,8 @@ fn sockets_see_what_they_see_under_kube_proxy() {
     for seed in (first_seed..).take_while(|seed| *seed == first_seed || started.elapsed() < length)
     {
         let mut rng = StdRng::seed_from_u64(seed);
-        for _ in 0..EXCHANGES_PER_SEED {
-            let exchange = Exchange::draw(&mut rng);
+        let drawn = (0..EXCHANGES_PER_SEED).map(|_| Exchange::draw(&mut rng));
+        for exchange in drawn.chain(RARE) {
             if let Some(difference) = compare(&reference.testbed, &weft, &exchange) {
                 println!("seed {seed}: {difference}");
                 print_users_of_port(&exchange, &history);

@@ -169,10 +169,12 @@ pub fn error_addresses(
     from: &Tuple,
     to: &Tuple,
 ) -> (IpAddr, IpAddr) {
-    // On an SNAT flow, errors from the client's side need the SNAT address too, or the endpoint's
-    // node would drop them. Other routers keep their own address.
-    let is_masqueraded = direction == Direction::Original && to.source.0 != from.source.0;
-    let is_translated = is_masqueraded || ip.source == from.source.0;
+    // On an SNAT flow, errors from the client's side need the SNAT address too, or the endpoint's node would
+    // drop them. Those from the other side get the frontend's, as in Linux: their way to the client may lead
+    // through their own sender, which drops its address as a source. Other routers keep their address.
+    let is_masqueraded = direction == Direction::Original || to.destination.0 != from.destination.0;
+    let is_translated =
+        (is_masqueraded && to.source.0 != from.source.0) || ip.source == from.source.0;
     (if is_translated { to.source.0 } else { ip.source }, to.destination.0)
 }
 

@@ -483,8 +483,8 @@ proptest! {
                     let (egress, bytes) = &out[0];
                     prop_assert_eq!(*egress, egress_of(written.0.0));
                     let seen = look(bytes);
-                    // With SNAT, client-side router addresses are hidden from the endpoint too.
-                    let is_masqueraded = is_to_client && flow.seen_as.0 != client.0;
+                    // With SNAT, the addresses of routers are hidden from both ends.
+                    let is_masqueraded = flow.seen_as.0 != client.0;
                     let speaker = router.filter(|_| !is_masqueraded).unwrap_or(written.1.0);
                     prop_assert_eq!((seen.source, seen.destination), (speaker, written.0.0));
                     if let Egress::Node(_) = egress {

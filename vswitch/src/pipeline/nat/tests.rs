@@ -249,9 +249,10 @@ proptest! {
         let after = ip_of(&frame);
         prop_assert_eq!((after.source, after.destination), (source, destination));
         prop_assert_eq!(destination, sent.source.0);
-        // Towards the endpoint, SNAT covers every sender on the client's side.
-        let is_masqueraded = direction == Direction::Original && sent.destination.0 != seen.destination.0;
-        let is_translated = by_endpoint || is_masqueraded;
+        // Towards the endpoint, SNAT covers every sender. So does DNAT towards a masqueraded client.
+        let changes_source = sent.destination.0 != seen.destination.0;
+        let is_masqueraded = direction == Direction::Original || sent.source.0 != seen.source.0;
+        let is_translated = by_endpoint || (changes_source && is_masqueraded);
         prop_assert_eq!(source, if is_translated { sent.destination.0 } else { router });
         // The checksum of the error itself.
         let message = &frame.data()[after.transport_offset..];

@@ -11,7 +11,7 @@ fn icmp_errors_are_translated_back_to_the_sender() {
     let error = too_big(FROM_PEER, "10.244.2.1", SWITCH, &sent);
     let (egress, bytes) = single(bench.run(FROM_PEER, &error));
     let seen = look(&bytes);
-    assert_eq!((egress, seen.source, seen.destination), (TO_HOST, ip("10.244.2.1"), ip(EXTERNAL)));
+    assert_eq!((egress, seen.source, seen.destination), (TO_HOST, ip(NODE), ip(EXTERNAL)));
     assert_eq!(bytes[40..42], 1300_u16.to_be_bytes());
     // The quote matches the client's original packet, except for the TTL.
     assert_eq!(bytes[14 + 28 + 12..14 + 28 + 24], question[14 + 12..14 + 24]);
