@@ -131,11 +131,7 @@ impl Netlink {
     #[doc(hidden)]
     pub fn rejected_destinations(&mut self) -> Result<Vec<IpNetwork>, LinkError> {
         let kinds = [RouteType::BlackHole, RouteType::Unreachable, RouteType::Prohibit];
-        let destination = |message| {
-            let RouteNetlinkMessage::NewRoute(RouteMessage { header, attributes, .. }) = message
-            else {
-                return None;
-            };
+        let destination = |RouteMessage { header, attributes, .. }| {
             if header.table != RouteHeader::RT_TABLE_MAIN || !kinds.contains(&header.kind) {
                 return None;
             }
@@ -147,14 +143,7 @@ impl Netlink {
             IpNetwork::new(address?, header.destination_prefix_length).ok()
         };
 
-        let mut destinations = Vec::new();
-        for family in [AddressFamily::Inet, AddressFamily::Inet6] {
-            let mut request = RouteMessage::default();
-            request.header.address_family = family;
-            let list = self.dump(&RouteNetlinkMessage::GetRoute(request), "list the routes")?;
-            destinations.extend(list.into_iter().filter_map(destination));
-        }
-        Ok(destinations)
+        Ok(self.dump_routes()?.into_iter().filter_map(destination).collect())
     }
 
     fn list_routes(
@@ -162,15 +151,20 @@ impl Netlink {
         table: Option<u32>,
         kind: RouteType,
     ) -> Result<Vec<Route>, LinkError> {
+        let all = self.dump_routes()?;
+        let of_kind = all.iter().filter(|route| route.header.kind == kind);
+        Ok(of_kind.filter_map(|route| read_route(route, table)).collect())
+    }
+
+    /// Returns the IPv4 and IPv6 routes of all tables.
+    fn dump_routes(&mut self) -> Result<Vec<RouteMessage>, LinkError> {
         let mut routes = Vec::new();
         for family in [AddressFamily::Inet, AddressFamily::Inet6] {
             let mut request = RouteMessage::default();
             request.header.address_family = family;
             let list = self.dump(&RouteNetlinkMessage::GetRoute(request), "list the routes")?;
             routes.extend(list.into_iter().filter_map(|message| match message {
-                RouteNetlinkMessage::NewRoute(route) if route.header.kind == kind => {
-                    read_route(&route, table)
-                }
+                RouteNetlinkMessage::NewRoute(route) => Some(route),
                 _ => None,
             }));
         }

@@ -3,13 +3,12 @@
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
 
-use conf::ObjectSource;
 use ipnetwork::IpNetwork;
 use vswitch::tables::Awaited;
 
 use super::closed_ranges::ClosedRanges;
-use super::missed_rule;
 use super::neighbor_guard::NeighborGuard;
+use super::{kube_proxy, missed_rule};
 use crate::addresses::{Addresses, Nat};
 use crate::compile::ranges;
 use crate::draft::{Draft, Subject};
@@ -222,7 +221,7 @@ impl HostState {
         state.has_accept_rules = is_synced.then_some(config.firewall.accept_rules);
         state.interface = Some(interface);
         draft.report(Subject::MissedRule, missed_rule::problem(draft, addresses));
-        draft.report(Subject::KubeProxy, kube_proxy_problem(draft));
+        draft.report(Subject::KubeProxy, kube_proxy::problem(draft));
 
         state
     }
@@ -340,17 +339,6 @@ impl TableHost {
             subnets,
         }
     }
-}
-
-/// Describes the rules of a kube-proxy that has served the same cluster. They translate before the switch does.
-fn kube_proxy_problem(draft: &Draft<'_>) -> Option<String> {
-    let is_kubernetes = draft.config.objects.source == ObjectSource::Kubernetes;
-
-    (is_kubernetes && draft.host.firewall.has_kube_proxy).then(|| {
-        "the host has rules of kube-proxy, which send its own connections and those to its NodePorts to the \
-         endpoints that kube-proxy last knew. Stop kube-proxy on this node, and run `kube-proxy --cleanup` or reboot"
-            .to_owned()
-    })
 }
 
 /// Returns the host's own networks that lie in `ranges` by mistake. It must keep them.

@@ -3,6 +3,7 @@
 pub mod closed_ranges;
 pub mod host;
 pub mod kernel;
+mod kube_proxy;
 mod missed_rule;
 pub mod neighbor_guard;
 pub(crate) mod switch;
