@@ -93,6 +93,7 @@ pub(super) mod traits {
 
 pub(super) mod state {
     pub(in crate::fast_path) const LIVE: u64 = 1;
+    pub(in crate::fast_path) const CONFIRMED: u64 = 8;
     pub(in crate::fast_path) const PAUSED: u64 = 512;
     pub(in crate::fast_path) const BESIDE_TUNNEL: u64 = 1024;
     pub(in crate::fast_path) const VIA_HOLDER: u64 = 2048;

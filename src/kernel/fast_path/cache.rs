@@ -60,7 +60,8 @@ impl Cache {
         self.shared.beat();
         let checker = Checker { tables: &view.tables, flows, now };
         let was_crowded = self.connections.is_crowded();
-        self.connections.check_all(view, &checker, !self.is_applied);
+        self.connections
+            .check_all(view, &checker, !self.is_applied, |flow| self.overflow.has(flow));
         if !self.is_applied {
             self.overflow.check(view, &checker)?;
 
@@ -74,7 +75,7 @@ impl Cache {
         }
         self.sessions.update(&checker)?;
         self.connections.cache_idle(view, &checker)?;
-        self.overflow.update(view, &checker, was_crowded)
+        self.overflow.update(view, &checker, was_crowded, self.connections.take_leaving())
     }
 
     /// Serves a batch of the programs' requests, and returns whether there were any.

@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 
-use vswitch::flows::{Connection, FlowHandle, FlowTable, Progress};
+use vswitch::flows::{Connection, FlowHandle, FlowProtocol, FlowTable, Progress};
 use vswitch::pipeline::cache::CachedFlow;
 
 use super::abi::{self, state};
@@ -56,6 +56,11 @@ pub(super) struct Entry {
 impl Entry {
     pub(super) fn is_over(&self) -> bool {
         Progress::from_bits(self.state).is_over()
+    }
+
+    /// Whether it is a TCP connection that has completed its handshake.
+    pub(super) fn is_established_stream(&self) -> bool {
+        self.flow.original.protocol == FlowProtocol::Tcp && self.state & state::CONFIRMED != 0
     }
 
     pub(super) fn egress_flag(&self) -> u64 {

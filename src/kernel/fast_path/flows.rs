@@ -37,6 +37,8 @@ pub(super) struct FlowCache {
     open: HashMap<u32, usize>,
     /// How many of them are TCP.
     open_streams: usize,
+    /// The idle streams that have to make room, and stay until they have a copy that outlives the daemon.
+    leaving: Vec<CachedFlow>,
     /// The requests to consider again, and when.
     deferred: VecDeque<(Instant, Tuple)>,
 }
@@ -118,6 +120,7 @@ impl FlowCache {
             installer,
             open: HashMap::new(),
             open_streams: 0,
+            leaving: Vec::new(),
             deferred: VecDeque::new(),
         }
     }
@@ -130,6 +133,11 @@ impl FlowCache {
     /// Whether connections may be missing for lack of room.
     pub(super) fn is_crowded(&self) -> bool {
         self.len() >= CROWDED
+    }
+
+    /// Returns the streams that wait for their copy.
+    pub(super) fn take_leaving(&mut self) -> Vec<CachedFlow> {
+        std::mem::take(&mut self.leaving)
     }
 
     /// Caches the flow of a packet that missed, if the switch allows it. Returns whether it does.
@@ -171,11 +179,18 @@ impl FlowCache {
 
     /// Checks the connections that are new. That also counts them for their policies.
     pub(super) fn check_new(&mut self, view: &View, checker: &Checker<'_>) {
-        self.check(view, checker, |entry| !entry.is_checked, false, |_| false);
+        self.check(view, checker, |entry| !entry.is_checked, false, |_| false, |_| false);
     }
 
     /// Updates the switch's counters and timeouts, and removes the connections that are no longer valid.
-    pub(super) fn check_all(&mut self, view: &View, checker: &Checker<'_>, is_view_new: bool) {
+    pub(super) fn check_all(
+        &mut self,
+        view: &View,
+        checker: &Checker<'_>,
+        is_view_new: bool,
+        has_copy: impl Fn(&CachedFlow) -> bool,
+    ) {
+        self.leaving.clear();
         self.observer.clear_removal();
         let (total, mut heavy) = (self.len(), std::mem::take(&mut self.open));
         let owners = heavy.len();
@@ -186,10 +201,10 @@ impl FlowCache {
             heavy.contains_key(&entry.owner)
                 && (evicts_streams || entry.flow.original.protocol != FlowProtocol::Tcp)
         };
-        self.check(view, checker, |_| true, is_view_new, may_evict);
+        self.check(view, checker, |_| true, is_view_new, may_evict, has_copy);
     }
 
-    /// The idle connections that it `may_evict` return to the switch.
+    /// The idle connections that it `may_evict` return to the switch, a stream only once it `has_copy`.
     fn check(
         &mut self,
         view: &View,
@@ -197,6 +212,7 @@ impl FlowCache {
         is_due: fn(&Entry) -> bool,
         is_view_new: bool,
         may_evict: impl Fn(&Entry) -> bool,
+        has_copy: impl Fn(&CachedFlow) -> bool,
     ) {
         let now = checker.now;
         self.observer.connections.retain(checker.flows, now, is_due, |entry| {
@@ -205,6 +221,7 @@ impl FlowCache {
                 return true;
             }
             let (may_evict, egress) = (may_evict(entry), entry.egress_flag());
+            let needs_copy = entry.is_established_stream();
             let is_recent = |last: Option<Instant>, age| last.is_some_and(|last| now < last + age);
             let (is_open, Entry { flow, last_packets, owner, is_checked, .. }) =
                 (!entry.is_over(), entry);
@@ -215,10 +232,14 @@ impl FlowCache {
             let is_valid = is_valid(view, checker, flow, keeps_endpoint);
             let makes_room =
                 is_open && may_evict && !last_packets.iter().any(|last| is_recent(*last, IDLE_MAX));
+            let awaits_copy = makes_room && needs_copy && !has_copy(flow);
             let stays = is_valid
                 && egress == egress_flag(checker, flow)
                 && view.carries(flow, egress == state::VIA_HOLDER)
-                && !makes_room;
+                && (!makes_room || awaits_copy);
+            if stays && awaits_copy {
+                self.leaving.push(flow.clone());
+            }
             if stays && is_open {
                 *self.open.entry(*owner).or_default() += 1;
                 self.open_streams += usize::from(flow.original.protocol == FlowProtocol::Tcp);

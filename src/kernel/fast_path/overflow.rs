@@ -67,12 +67,20 @@ impl Overflow {
         self.remove_ended()
     }
 
-    /// Follows the switch's flows.
+    /// Whether the map has this connection.
+    pub(super) fn has(&self, flow: &CachedFlow) -> bool {
+        self.entries
+            .get(&flow.original)
+            .is_some_and(|entry| entry.flow.translated == flow.translated)
+    }
+
+    /// Follows the switch's flows, and those that are `leaving` the connection table.
     pub(super) fn update(
         &mut self,
         view: &View,
         checker: &Checker<'_>,
         is_crowded: bool,
+        leaving: Vec<CachedFlow>,
     ) -> Result<()> {
         let is_due = self.next_search.is_none_or(|at| at <= checker.now);
         if !is_crowded && !is_due && self.entries.is_empty() {
@@ -82,12 +90,12 @@ impl Overflow {
 
         self.entries.values_mut().for_each(|entry| entry.is_open = false);
         let mut new = Vec::new();
-        for connection in checker.flows.uncached_streams(checker.now) {
-            match self.entries.get_mut(&connection.original) {
-                Some(entry) if entry.flow.translated == connection.translated => {
-                    entry.is_open = true;
-                }
-                Some(_) | None => new.push(connection.original),
+        let uncached = checker.flows.uncached_streams(checker.now).into_iter();
+        let uncached = uncached.map(|it| CachedFlow::inherited(it.original, it.translated));
+        for flow in uncached.chain(leaving) {
+            match self.entries.get_mut(&flow.original) {
+                Some(entry) if entry.flow.translated == flow.translated => entry.is_open = true,
+                Some(_) | None => new.push(flow.original),
             }
         }
 

@@ -1,16 +1,19 @@
 //! Traffic when the kernel's tables are full.
 
 use std::io::{ErrorKind, Read as _, Write as _};
-use std::net::{Ipv4Addr, Shutdown, SocketAddr, TcpListener, TcpStream, UdpSocket};
+use std::net::{IpAddr, Ipv4Addr, Shutdown, SocketAddr, TcpListener, TcpStream, UdpSocket};
 use std::time::Duration;
 
+use aya::maps::lpm_trie::Key;
+use aya::maps::{HashMap, LpmTrie, Map};
 use nix::sys::socket::setsockopt;
 use nix::sys::socket::sockopt::TcpRepair;
-use weft::lab::{Family, LabConfig, Plan, UNDERLAY};
+use socket2::{Domain, Socket, Type};
+use weft::lab::{Family, Lab, LabConfig, Plan, UNDERLAY};
 
 use super::{
-    PATIENCE, PORT, RANGES, REQUIRED, SERVICE, allow_only, connect, is_blocked, select, server,
-    start, sticky_service, until_opened_in_kernel, write,
+    PATIENCE, PORT, RANGES, REQUIRED, SERVICE, allow_only, array, connect, is_blocked, map, select,
+    server, start, sticky_service, until_opened_in_kernel, write,
 };
 use crate::common::service::{ask, serve};
 use crate::common::{
@@ -243,10 +246,48 @@ fn a_closed_connection_keeps_its_slot_for_retransmissions() {
     lab.finish();
 }
 
+/// Where the programs find a connection without the daemon.
+#[derive(Debug, PartialEq, Eq)]
+enum Place {
+    Table,
+    Overflow,
+}
+
+/// Returns a function that looks a client's stream up in the maps of `n1`.
+fn stream_lookup(lab: &Lab) -> impl Fn(&TcpStream) -> Option<Place> + use<> {
+    // A flow is a tuple and its slot, and a slot's usage has `is_open` in its third word.
+    type Tuple = [u8; 40];
+    type Flow = [u32; 11];
+    let flows: HashMap<_, Tuple, Flow> =
+        Map::HashMap(map(lab, "n1", "flows_1")).try_into().unwrap();
+    let overflow: LpmTrie<_, Tuple, Flow> =
+        Map::LpmTrie(map(lab, "n1", "overflow_1")).try_into().unwrap();
+    let usage = array::<[u64; 4]>(lab, "n1", "usage_1");
+
+    move |stream| {
+        let ends = [stream.local_addr().unwrap(), stream.peer_addr().unwrap()];
+        let addresses = ends.map(|end| match end.ip() {
+            IpAddr::V4(v4) => v4.to_ipv6_mapped().octets(),
+            IpAddr::V6(v6) => v6.octets(),
+        });
+        let ports = ends.map(|end| end.port().to_be_bytes());
+        let bytes =
+            [addresses.as_flattened(), ports.as_flattened(), &libc::IPPROTO_TCP.to_ne_bytes()];
+        let tuple: Tuple = bytes.concat().try_into().unwrap();
+
+        let is_open = |[.., slot]: Flow| usage.get(&slot, 0).unwrap()[2] != 0;
+        if flows.get(&tuple, 0).is_ok_and(is_open) {
+            return Some(Place::Table);
+        }
+        overflow.get(&Key::new(320, tuple), 0).is_ok().then_some(Place::Overflow)
+    }
+}
+
 #[test]
 fn connections_that_do_not_fit_the_table_outlive_the_daemon() {
     const TABLE_LEN: usize = 32_768;
     const PORTS: std::ops::Range<u16> = 81..85;
+    const GAP: &str = "a crash would lose a connection that has just made room";
 
     require_programs(&[NFT]);
     let mut lab = single_node("overflow");
@@ -262,15 +303,23 @@ fn connections_that_do_not_fit_the_table_outlive_the_daemon() {
     let open = |number: usize| {
         let listener = &listeners[number % listeners.len()];
         let to = SocketAddr::from(([10, 96, 0, 82], listener.local_addr()?.port()));
-        let stream = TcpStream::connect_timeout(&to, PATIENCE)?;
-        std::io::Result::Ok([stream, listener.accept()?.0])
+
+        // The kernel would choose the ports of silently closed connections again.
+        let port = u16::try_from(2000 + number / listeners.len()).unwrap();
+        let socket = Socket::new(Domain::IPV4, Type::STREAM, None)?;
+        socket.set_reuse_address(true)?;
+        socket.bind(&SocketAddr::from((Ipv4Addr::UNSPECIFIED, port)).into())?;
+        socket.connect_timeout(&to.into(), PATIENCE)?;
+        std::io::Result::Ok([socket.into(), listener.accept()?.0])
     };
-    within(PATIENCE, || client.run(|| open(0)).unwrap());
+    within(PATIENCE, || client.run(|| open(2 * TABLE_LEN)).unwrap());
     until_service_is_in_kernel(&lab);
 
     // A socket in repair mode closes silently, so the connection keeps its slot without a file descriptor.
     let mut sample = Vec::new();
+    let find = stream_lookup(&lab);
     let open_all = || {
+        let mut had_oldest = false;
         for number in 0..TABLE_LEN + 3000 {
             let ends = open(number).unwrap();
             if number % 199 == 0 {
@@ -278,13 +327,20 @@ fn connections_that_do_not_fit_the_table_outlive_the_daemon() {
             } else {
                 ends.iter().for_each(|end| setsockopt(end, TcpRepair, &1).unwrap());
             }
+
+            let has_oldest = find(&sample[0][0]).is_some();
+            assert!(has_oldest || !had_oldest, "{GAP}");
+            had_oldest = has_oldest;
         }
     };
     client.run(open_all).unwrap();
 
-    let uptime = || lab.admin("n1").unwrap().status().unwrap().uptime_s;
-    let opened = uptime();
-    eventually("the daemon has copied the connections", || uptime() > opened + 4);
+    let has_all = || sample.iter().all(|[request, _]| find(request).is_some());
+    within(3 * PATIENCE, || {
+        let oldest = find(&sample[0][0]).expect(GAP);
+        if oldest == Place::Overflow { Ok(()) } else { Err("no connection has made room") }
+    });
+    eventually("the daemon has copied the connections", has_all);
     lab.kill("n1").unwrap();
 
     for [request, response] in &sample {

@@ -120,7 +120,12 @@ fn status(lab: &Lab, node: &str) -> FastPathStatus {
 
 /// Opens an array of the programs of `node`, as a successor would find it.
 fn array<T: aya::Pod>(lab: &Lab, node: &str, name: &str) -> Array<MapData, T> {
-    require_programs(&[TC]);
+    Map::Array(map(lab, node, name)).try_into().unwrap()
+}
+
+/// The same for any kind of map.
+fn map(lab: &Lab, node: &str, name: &str) -> MapData {
+    require_programs(&[IP, TC]);
     let host = lab.namespace(node).unwrap();
     let links = run(&host, "ip -brief link show type vxlan");
     let vxlan = links.split_whitespace().next().unwrap();
@@ -130,8 +135,7 @@ fn array<T: aya::Pod>(lab: &Lab, node: &str, name: &str) -> Array<MapData, T> {
         loaded_programs().flatten().find(|program| program.id().to_string() == id).unwrap();
     let mut maps =
         program.map_ids().unwrap().unwrap().into_iter().map(|id| MapData::from_id(id).unwrap());
-    let map = maps.find(|map| map.info().unwrap().name() == name.as_bytes()).unwrap();
-    Map::Array(map).try_into().unwrap()
+    maps.find(|map| map.info().unwrap().name() == name.as_bytes()).unwrap()
 }
 
 fn server(lab: &Lab, name: &str, is_ipv4: bool) -> SocketAddr {
