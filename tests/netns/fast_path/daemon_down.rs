@@ -415,6 +415,14 @@ fn routed_clients_and_the_other_ports_of_a_foreign_balancer_ip_keep_working() {
     lab.start("n1").unwrap();
     lab.wait_for_map(&["n1", "n2"], PATIENCE).unwrap();
     routed.many(20).unwrap();
+
+    // A policy ends the verdict for all ports.
+    let mut last = connect(&lab, WORLD, remote);
+    until_cached(&lab, &["n1"], || drop(last.again().unwrap()));
+    allow_only(&lab, "n1-p1");
+    eventually("the policy applies", || is_blocked(&lab, WORLD, remote));
+    kill(&mut lab, "n1", "n2");
+    assert!(is_blocked(&lab, WORLD, remote));
     lab.finish();
 }
 
