@@ -265,6 +265,9 @@ fn http2_connection_window_has_room_for_all_streams() {
 fn the_status_reports_closed_routes_and_a_proxy_that_is_down() {
     let mut site = Site::start("ing-status");
     site.backend("web");
+    // A route without endpoints is reported too, so wait until gossip has brought this one.
+    site.route("open", "web", &[]);
+    site.expect("open.test", "/", 200);
     let status = |site: &Site| {
         let mut command = std::process::Command::new(env!("CARGO_BIN_EXE_weft"));
         command.args(["status", "--socket"]).arg(lab::socket(site.lab.dir(), "n1"));
@@ -277,6 +280,7 @@ fn the_status_reports_closed_routes_and_a_proxy_that_is_down() {
     site.expect("basic.test", "/", 503);
     let text = status(&site);
     assert!(text.contains("rejects all requests") && text.contains("basic.test/"), "{text}");
+    assert!(text.contains("Secret default/users does not exist"), "{text}");
 
     site.secret("users", serde_json::json!({"auth": "ada:{PLAIN}secret"}));
     site.expect("basic.test", "/", 401);
