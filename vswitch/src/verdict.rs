@@ -83,7 +83,7 @@ reasons! {
     TtlExpired => "ttl_expired",
     /// The destination is in the cluster range but is not assigned.
     NoSuchAddress => "no_such_address",
-    /// The packet has to wait for a node that is down, has just restarted, or may not know its destination yet.
+    /// The packet has to wait for a link or a node that is down, has just restarted, or may not know its destination yet.
     Awaited => "awaited",
     /// The packet exceeds the next-hop MTU and cannot be fragmented.
     TooBig => "too_big",

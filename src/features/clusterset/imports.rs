@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use objects::cluster::{
     Authority, Change, ClusterIp, ClusterState, EndpointSlice, FamilyPolicy, Hints, IpFamily,
-    LoadBalancer, Namespace, Object, ObjectKey, ObjectKind, ObjectName, Pod, Service,
+    LoadBalancer, Namespace, Object, ObjectKey, ObjectKind, ObjectName, Pod, Protocol, Service,
     ServiceExport, ServicePort, ServiceType, SliceEndpoint, SlicePort, TargetPort,
     TrafficDistribution, TrafficPolicy, linked,
 };
@@ -34,7 +34,7 @@ pub struct Import {
 pub struct Remote<'a> {
     /// Its catalog.
     pub catalog: &'a Catalog,
-    /// Whether its endpoints count.
+    /// Whether its endpoints are ready. Otherwise, they only keep their connections.
     pub is_reachable: bool,
 }
 
@@ -57,6 +57,7 @@ pub struct Sources<'a> {
 struct Part<'a> {
     cluster: &'a str,
     is_own: bool,
+    is_reachable: bool,
     export: Export,
     endpoints: Vec<Endpoint>,
 }
@@ -163,10 +164,12 @@ impl Sources<'_> {
         }
         let mut parts = Vec::from_iter(self.own_part(id));
         parts.extend(self.remotes.iter().filter_map(|(cluster, remote)| {
-            let endpoints = remote.catalog.endpoints(id).filter(|_| remote.is_reachable).cloned();
-            let export = remote.catalog.export(id)?.clone();
-            Some(Part { cluster, is_own: false, export, endpoints: endpoints.collect() })
+            let Remote { catalog, is_reachable } = *remote;
+            let export = catalog.export(id)?.clone();
+            let endpoints = catalog.endpoints(id).cloned().collect();
+            Some(Part { cluster, is_own: false, is_reachable, export, endpoints })
         }));
+        drain_unreachable(&mut parts);
         parts.sort_by_cached_key(|part| {
             (part.export.created.is_none(), part.export.created.clone(), part.cluster)
         });
@@ -197,7 +200,25 @@ impl Sources<'_> {
     fn own_part(&self, id: &ObjectName) -> Option<Part<'_>> {
         let export = Export::of(self.state, self.exports.get(id)?).ok()?;
         let endpoints = endpoints_of(self.state.service(&id.namespace, &id.name)?);
-        Some(Part { cluster: self.name?, is_own: true, export, endpoints })
+        Some(Part { cluster: self.name?, is_own: true, is_reachable: true, export, endpoints })
+    }
+}
+
+/// Makes the endpoints of unreachable clusters terminating. Their connections then outlast the outage,
+/// and new ones wait for its end only if no other cluster serves them.
+fn drain_unreachable(parts: &mut [Part<'_>]) {
+    let is_ready = |endpoint: &Endpoint| matches!(endpoint.conditions, [true, _, _]);
+    let is_served =
+        parts.iter().any(|part| part.is_reachable && part.endpoints.iter().any(is_ready));
+
+    let unreachable = parts.iter_mut().filter(|part| !part.is_reachable);
+    for endpoint in unreachable.flat_map(|part| &mut part.endpoints) {
+        let [ready, serving, _] = endpoint.conditions;
+        endpoint.conditions = [false, ready || serving, true];
+        if is_served {
+            // A UDP flow never times out while its client sends, so it has to be moved.
+            endpoint.ports.retain(|port| port.protocol != Protocol::Udp);
+        }
     }
 }
 
@@ -442,10 +463,19 @@ mod tests {
     }
 
     #[test]
-    fn an_unreachable_cluster_keeps_its_service_and_loses_its_endpoints() {
-        let west = exported("web", "{ports: [{port: 80}]}", &["10.244.1.5"]);
+    fn an_unreachable_cluster_keeps_its_connections_and_only_its_udp_flows_move() {
+        let spec = "{ports: [{name: tcp, port: 80}, {name: udp, port: 53, protocol: UDP}]}";
+        let west = exported("web", spec, &["10.244.1.5"]);
         let (state, import) = imported("", &west, false);
-        assert_eq!(targets(&state, &import), ["/80"]);
+        assert_eq!(targets(&state, &import), ["tcp/80 241.0.1.5:80", "udp/53 241.0.1.5:53"]);
+        let endpoint = &import.slices[0].1.endpoints[0];
+        assert!(!endpoint.ready && endpoint.serving && endpoint.terminating);
+
+        let (state, import) = imported(&exported("web", spec, &["10.244.0.5"]), &west, false);
+        assert_eq!(
+            targets(&state, &import),
+            ["tcp/80 10.244.0.5:80 241.0.1.5:80", "udp/53 10.244.0.5:53"]
+        );
     }
 
     #[test]

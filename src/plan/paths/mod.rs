@@ -230,8 +230,7 @@ fn absent(
         absent.extend(forgotten());
     }
 
-    let reachable = links.routes.values().filter(|route| route.is_reachable);
-    absent.extend(reachable.flat_map(|route| &route.ranges));
+    absent.extend(links.routes.values().flat_map(|route| &route.ranges));
     absent.extend(grace::possibly_absent(draft, addresses));
     absent
 }

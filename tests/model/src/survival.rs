@@ -1,7 +1,7 @@
 //! Which open TCP connections a round may end. All others must survive it.
 
 use crate::cluster::Node;
-use crate::operation::{DaemonEvent, Operation, Outage};
+use crate::operation::Operation;
 use crate::round::Round;
 use crate::route::{Host, Route, Target};
 use crate::world::World;
@@ -18,8 +18,6 @@ pub(crate) enum Ending {
 const SOURCE_CHANGE: &str = "A connection ends when one of its addresses changes";
 const FAILOVER: &str = "Failover of a LoadBalancer IP or an egress address can reset";
 const HOST_DAMAGE: &str = "Until Weft has repaired another program's change to the host";
-const LOST_LINK: &str =
-    "Connections to an imported Service end when its cluster has been unreachable";
 
 /// An open connection.
 #[derive(Debug, Clone, Copy)]
@@ -89,15 +87,6 @@ impl Connection {
             Operation::ResetNat(_) if is_external && is_behind_nat(self.route.client) => {
                 Some(Ending::Limit(SOURCE_CHANGE))
             }
-            Operation::Outage(
-                Outage::Partition(_) | Outage::Unplug(_) | Outage::BlockTunnel(_),
-            )
-            | Operation::Daemon(_, DaemonEvent::Stop | DaemonEvent::Kill)
-            | Operation::Reboot(_)
-                if self.route.target == Target::Import =>
-            {
-                Some(Ending::Limit(LOST_LINK))
-            }
             _ => None,
         }
     }
@@ -130,7 +119,7 @@ mod tests {
     #[test]
     fn the_manual_states_each_exemption() {
         let limits = include_str!("../../../docs/limits.md");
-        for words in [SOURCE_CHANGE, FAILOVER, HOST_DAMAGE, LOST_LINK] {
+        for words in [SOURCE_CHANGE, FAILOVER, HOST_DAMAGE] {
             assert!(limits.contains(words), "docs/limits.md lacks: {words}");
         }
     }

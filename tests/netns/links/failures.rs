@@ -1,12 +1,13 @@
 //! Lost gateways, lost clusters and restarts. The benchmark `links` measures how long they take.
 
 use std::fs;
+use std::time::Duration;
 
 use weft::lab::LabConfig;
 
 use super::{DIG, PATIENCE, WEB, linked, resolve, server, wait_for_endpoints};
 use crate::common::links::{apply, exported, link_status, wait_for_link};
-use crate::common::service::{Connection, tcp};
+use crate::common::service::{Connection, silent, tcp};
 use crate::common::{
     NFT, daemon, eventually, nft, require_programs, wait_for_problem, wait_until_healthy, within,
 };
@@ -46,7 +47,7 @@ fn connections_survive_the_loss_of_either_gateway_in_either_cluster() {
 }
 
 #[test]
-fn endpoints_leave_with_their_cluster_and_stay_across_a_restart() {
+fn a_restart_or_an_outage_resets_and_refuses_no_connection() {
     require_programs(&[DIG]);
     let mut lab = linked(LabConfig::new("outage"), &["n1"], &["n2"]);
     apply(&lab, "n1", &exported("web", WEB));
@@ -65,13 +66,16 @@ fn endpoints_leave_with_their_cluster_and_stay_across_a_restart() {
     connection.again().unwrap();
     assert_eq!(resolve(&lab, "n1-p1", "db"), db);
 
-    lab.cut("n2").unwrap();
+    // The only gateway of the other cluster restarts, and takes longer than the link's patience.
+    lab.stop("n2").unwrap();
     wait_for_endpoints(&lab, "n1", "web", &[("east", 1), ("west", 0)]);
     wait_for_problem(&lab, "n1", "the link to west is down");
     (0..20).for_each(|_| assert_eq!(tcp(&client, web).unwrap().server, "n1-p1"));
-    assert_eq!(tcp(&client, db).unwrap_err().kind(), std::io::ErrorKind::ConnectionRefused);
-    lab.heal("n2").unwrap();
-    assert_eq!(within(PATIENCE, || tcp(&client, db)).server, "n2-p1");
+    let attempt = Connection::open_within(&client, db, Duration::from_secs(1));
+    silent("the import of the absent cluster", &attempt.map(|connection| connection.first));
+    lab.start("n2").unwrap();
+    connection.again().unwrap();
+    assert_eq!(Connection::open_within(&client, db, PATIENCE).unwrap().first.server, "n2-p1");
     wait_until_healthy(&lab, PATIENCE);
     lab.finish();
 }

@@ -122,7 +122,9 @@ fn the_api_server_gets_the_imports_and_the_status_of_exports() {
     );
     wait_for_endpoints(&lab, leader, "db", &[("west", 0)]);
     wait_for_problem(&lab, leader, "the link to west is down");
-    assert_eq!(objects_of(&store, "endpointslices", "db").len(), 1);
+    let slices = objects_of(&store, "endpointslices", "db");
+    assert_eq!(slices.len(), 1);
+    assert_eq!(slices[0]["endpoints"][0]["conditions"]["ready"], true);
     nft(&host, "delete table inet cut");
     wait_until_healthy(&lab, PATIENCE);
 

@@ -48,7 +48,7 @@ fn route_uncommon(tables: &Tables, sender: Sender<'_>, ip: &Ip, route: Route) ->
             RouteResult::Nowhere(Reason::Awaited)
         }
         (Route::Host, _) => RouteResult::Out(HOST),
-        (Route::Nobody, _) => route_unassigned(tables),
+        (Route::Nobody, _) => route_unassigned(tables, ip.destination),
 
         // Tunnel traffic is never forwarded through this node.
         (Route::Node(_) | Route::Router | Route::Outside, Sender::Node(_)) => {
@@ -117,7 +117,12 @@ fn evades_policies(tables: &Tables, ip: &Ip, translated: Option<&Translated>) ->
     request.is_some_and(|request| tables.is_frontend_of_absent_node(target_of(&request)))
 }
 
-fn route_unassigned(tables: &Tables) -> RouteResult {
+fn route_unassigned(tables: &Tables, destination: IpAddr) -> RouteResult {
+    // The link may return, as after a restart of its gateway.
+    if tables.is_linked(destination) {
+        return RouteResult::Nowhere(Reason::Awaited);
+    }
+
     match tables.who_is_awaited() {
         Awaited::Nobody => RouteResult::Unreachable(Error::HostUnreachable),
         Awaited::Nodes | Awaited::All => RouteResult::Nowhere(Reason::Awaited),
@@ -133,7 +138,7 @@ pub(super) fn route_translated(tables: &Tables, destination: IpAddr) -> RouteRes
         Route::Node(node) => RouteResult::Out(Egress::Node(node)),
         Route::Host => RouteResult::Out(HOST),
         Route::Outside if tables.port(PortIx::HOST).is_some() => RouteResult::Out(HOST),
-        Route::Nobody => route_unassigned(tables),
+        Route::Nobody => route_unassigned(tables, destination),
         Route::Outside => RouteResult::Unreachable(Error::HostUnreachable),
         Route::Router => RouteResult::Nowhere(Reason::NoService),
     }
