@@ -8,6 +8,7 @@ use plan::paths::egress::EgressRules;
 
 use super::egress::{self, Surroundings};
 use super::endpoint_view::{self, EndpointView};
+use super::features::Features;
 use super::iptables::AcceptRules;
 use super::nft::{HostRules, Ruleset, family};
 use super::steering::{self, SteeringRules};
@@ -42,34 +43,6 @@ pub(super) struct Contents<'a> {
     pub(super) endpoints: &'a EndpointView,
 }
 
-/// The parts of the table that an old kernel or `nft` may reject.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Features {
-    pub(super) udp_replies: bool,
-    pub(super) source_validation: bool,
-    pub(super) conntrack_labels: bool,
-    pub(super) endpoint_view: bool,
-}
-
-impl Features {
-    pub(super) const ALL: Self = Self {
-        udp_replies: true,
-        source_validation: true,
-        conntrack_labels: true,
-        endpoint_view: true,
-    };
-
-    /// Returns the other combinations, from the most to the least desirable.
-    pub(super) fn reduced() -> impl Iterator<Item = Self> {
-        (1..16).map(|missing: u8| Self {
-            endpoint_view: missing & 1 == 0,
-            conntrack_labels: missing & 2 == 0,
-            udp_replies: missing & 4 == 0,
-            source_validation: missing & 8 == 0,
-        })
-    }
-}
-
 /// Returns the script that fills the empty table `name`.
 pub(super) fn script(
     table: &Table,
@@ -88,7 +61,7 @@ pub(super) fn script(
     let mut script = Ruleset { table: name, untracked: &table.untracked, host }.text();
     script.extend(table.guard.as_ref().map(|guard| tunnel_guard::script(guard, name)));
     let Some(host) = host else { return script };
-    let sockets = local_sockets::rules(&host, features.udp_replies);
+    let sockets = local_sockets::rules(&host, features);
     let confined = table.host.as_ref().filter(|host| !host.forwards_link_local);
     let link_local = confined.map(|host| link_local::rules(&host.interface)).unwrap_or_default();
     let sources = table.host.as_ref().filter(|_| features.source_validation).map(|host| {

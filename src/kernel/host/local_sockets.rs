@@ -3,6 +3,7 @@
 //! **Port 53.** A DNS server on `0.0.0.0:53` and a listener on port 53 of the cluster DNS address
 //! exclude each other. The daemon therefore listens on [`DNS_PORT`]. The port is rewritten after
 //! the last input filter and before the first output filter, so conntrack and firewalls see 53.
+//! While the daemon is down, a server that has bound that very address gets the queries, as NodeLocal DNSCache does.
 //!
 //! **UDP replies.** The kernel gives the reply of a wildcard UDP socket the source address of the
 //! route, which for pods is the gateway address. A pod that sent to another address of the node
@@ -12,6 +13,7 @@
 
 use std::fmt::Write as _;
 
+use super::features::Features;
 use super::nft::HostRules;
 
 /// The port on which the daemon listens for queries to port 53 of the cluster DNS address. It is
@@ -25,25 +27,21 @@ pub const DNS_PORT: u16 = 553;
 /// which costs an idle node about 1% of a CPU.
 const CLIENT_SET: &str = "flags dynamic,timeout; timeout 2m;";
 
-/// Returns the sets and chains, as part of a table's body. `udp_replies` selects the rules for
-/// UDP replies, which need dynamic maps.
-pub(super) fn rules(host: &HostRules<'_>, udp_replies: bool) -> String {
+/// Returns the sets and chains, as part of a table's body.
+pub(super) fn rules(host: &HostRules<'_>, features: Features) -> String {
     let interface = host.interface;
     let (mut sets, mut input, mut output) = (String::new(), String::new(), String::new());
     for address in host.dns {
         let ip = if address.is_ipv4() { "ip" } else { "ip6" };
         for l4 in ["udp", "tcp"] {
-            let _ = writeln!(
-                input,
-                "{ip} daddr {address} {l4} dport 53 {l4} dport set {DNS_PORT} accept"
-            );
+            input += &queries(&format!("{ip} daddr {address}"), l4, features);
             let _ = writeln!(
                 output,
                 "{ip} saddr {address} {l4} sport {DNS_PORT} {l4} sport set 53 accept"
             );
         }
     }
-    for gateway in host.gateways.iter().filter(|_| udp_replies) {
+    for gateway in host.gateways.iter().filter(|_| features.udp_replies) {
         let (ip, v) = if gateway.is_ipv4() { ("ip", 4) } else { ("ip6", 6) };
         // Each key as its type, its value in a request and its value in the reply.
         let ports =
@@ -78,5 +76,22 @@ pub(super) fn rules(host: &HostRules<'_>, udp_replies: bool) -> String {
         "{sets}\
          chain sockets_in {{\ntype filter hook input priority 2000000001; policy accept;\n{input}}}\n\
          chain sockets_out {{\ntype filter hook output priority -310; policy accept;\n{output}}}\n"
+    )
+}
+
+/// Returns the rules that take the queries which match `destination` to the daemon's port.
+fn queries(destination: &str, l4: &str, features: Features) -> String {
+    let query = format!("{destination} {l4} dport 53");
+    let to_daemon = format!("{l4} dport set {DNS_PORT}");
+    if !features.socket_lookups {
+        return format!("{query} {to_daemon} accept\n");
+    }
+
+    // A server on the wildcard address would deny that the cluster's names exist.
+    // Unlike `wildcard`, `transparent` also finds the socket of a handshake.
+    format!(
+        "{query} socket wildcard 1 {to_daemon} accept\n\
+         {query} {to_daemon} socket transparent 0 accept\n\
+         {destination} {l4} dport {DNS_PORT} {l4} dport set 53 accept\n"
     )
 }

@@ -20,6 +20,7 @@ pub mod dns_device;
 mod egress;
 #[doc(hidden)]
 pub mod endpoint_view;
+mod features;
 mod firewall_drops;
 #[doc(hidden)]
 pub mod flannel_rules;

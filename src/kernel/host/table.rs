@@ -11,7 +11,8 @@ use plan::outputs::host::Table;
 use plan::outputs::neighbor_guard::NeighborGuard;
 use plan::paths::egress::EgressRules;
 
-use super::desired::{self, Contents, Features};
+use super::desired::{self, Contents};
+use super::features::Features;
 use super::host_guard::{HostGuard, OwnedTable};
 use super::inventory::Inventory;
 use super::neighbor_guard::{self, Drops};

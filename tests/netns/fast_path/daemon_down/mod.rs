@@ -1,5 +1,7 @@
 //! New connections on a node whose daemon is down.
 
+mod dns;
+
 use std::fs;
 use std::net::{Ipv4Addr, SocketAddr, TcpStream, UdpSocket};
 use std::process::Command;
@@ -606,43 +608,6 @@ fn protocols_without_ports_pass_unless_a_policy_applies() {
         assert!(is_answered("n2-p1", remote, ESP, 4000), "fragments for {remote}");
     }
     assert!(!is_answered("n1-p2", guarded, ESP, 100));
-    lab.finish();
-}
-
-#[test]
-fn lookups_move_on_from_a_silent_node() {
-    require_programs(&[NFT, ("dig", "bind9-dnsutils")]);
-    let extra = format!("{REQUIRED}{RANGES}");
-    let mut lab =
-        start(LabConfig { nodes: 3, pods_per_node: 1, extra, ..LabConfig::new("silent") });
-    lab.kill("n1").unwrap();
-    lab.kill("n2").unwrap();
-    for _ in 0..10 {
-        let dig = "dig +short +time=2 +tries=3 @10.96.0.10 web.lab.svc.cluster.local";
-        assert!(run(&lab.namespace("n1-p1").unwrap(), dig).ends_with("10.96.0.80\n"));
-    }
-    lab.finish();
-}
-
-#[test]
-fn the_interface_has_the_dns_address_if_its_device_cannot_be_created() {
-    require_programs(&[NFT, ("dig", "bind9-dnsutils")]);
-    let mut lab = cluster("no-device", "");
-    let host = lab.namespace("n1").unwrap();
-    lab.stop("n1").unwrap();
-    run(&host, "ip link add weftD type bridge");
-
-    lab.start("n1").unwrap();
-    wait_for_problem(&lab, "n1", "will resolve no cluster names");
-    assert!(run(&host, "ip address show dev weft0").contains("10.96.0.10"));
-
-    run(&host, "ip link delete weftD");
-    eventually("the address moves", || {
-        !run(&host, "ip address show dev weft0").contains("10.96.0.10")
-    });
-    assert!(
-        run(&host, "dig +short @10.96.0.10 web.lab.svc.cluster.local").ends_with("10.96.0.80\n")
-    );
     lab.finish();
 }
 
