@@ -17,7 +17,7 @@ use weft::lab::{LabConfig, Namespace, UNDERLAY, WORLD};
 use crate::common::container::{Container, call};
 use crate::common::place::{leases, pod, set_mtu};
 use crate::common::service::{
-    self, Connection, address, ask, ask_at_length, serve, tcp, udp, udp_socket,
+    self, Connection, address, ask, ask_at_length, serve, tcp, udp, udp_socket, udp_socket_from,
 };
 use crate::common::{
     IP, NFT, StopOnDrop, counted, daemon, eventually, manual, nft, require_labs, require_programs,
@@ -321,6 +321,8 @@ fn an_object_changes_only_the_external_connections_of_its_pods() {
     site.apply(&format!("{narrow}{}{database}", object("billing", &ADDRESSES, "n2", "")));
     site.wait_for_addresses(&[&client]);
     wait_for_flow(ADDRESSES[0]);
+    let from_tunnel_port = udp_socket_from(&inside, 4789, server(SERVERS[0]));
+    assert_eq!(within(PATIENCE, || ask(&from_tunnel_port)).seen, ip(ADDRESSES[0]));
     site.wait_for_source(&client, "198.51.100.7:80", "192.168.77.251");
     site.wait_for_source(&client, "10.96.0.80:80", "192.168.77.251");
     site.wait_for_source(&client, "198.51.100.200:80", ADDRESSES[0]);

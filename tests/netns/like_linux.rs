@@ -7,10 +7,12 @@ use std::time::Duration;
 
 use socket2::{Domain, Protocol, Socket, Type};
 use weft::lab::probe::Ping;
-use weft::lab::{Lab, LabConfig, UNDERLAY, WORLD};
+use weft::lab::{Family, Lab, LabConfig, Plan, UNDERLAY, WORLD};
 
 use crate::common::place::pod;
-use crate::common::service::{Connection, ask, ask_at_length, expose, serve, udp, udp_socket};
+use crate::common::service::{
+    Connection, ask, ask_at_length, expose, serve, udp, udp_socket, udp_socket_from,
+};
 use crate::common::{
     IP, NFT, TestLab, eventually, require_labs, require_programs, run, wait_for_problem, within,
 };
@@ -154,6 +156,18 @@ fn a_cluster_ip_may_have_the_port_of_gossip() {
     let client = lab.namespace("n1-p1").unwrap();
     let answer = within(PATIENCE, || udp(&client, ([10, 96, 0, 81], 7946).into()));
     assert_eq!(answer.server, "n2-p1");
+    lab.finish();
+}
+
+#[test]
+fn a_pod_may_send_from_the_port_of_the_tunnel() {
+    let lab = cluster("source-port", "");
+    serve(&lab, WORLD, 8080);
+    let client = lab.namespace("n1-p1").unwrap();
+    for family in Family::ALL {
+        let socket = udp_socket_from(&client, 4789, (Plan::world(family).ip(), 8080).into());
+        assert_eq!(within(PATIENCE, || ask(&socket)).server, WORLD);
+    }
     lab.finish();
 }
 

@@ -136,7 +136,12 @@ pub(super) fn script(
     let egress = String::from_iter(table.host.iter().map(|host| {
         egress::script(
             egress,
-            &Surroundings { table: name, interface: &host.interface, ranges: &host.ranges },
+            &Surroundings {
+                table: name,
+                interface: &host.interface,
+                ranges: &host.ranges,
+                untracked: &table.untracked,
+            },
         )
     }));
     format!(

@@ -13,7 +13,7 @@ use plan::paths::egress::{EgressRules, Rule};
 
 use super::firewall_drops::FORWARD_CHECKS;
 use super::leaving::{FOREIGN_SOURCES, LEAVING};
-use super::nft::{family, list};
+use super::nft::{family, list, source_nat};
 
 /// The keyword and the set type of each family.
 const FAMILIES: [(&str, &str); 2] = [("ip", "ipv4_addr"), ("ip6", "ipv6_addr")];
@@ -28,6 +28,8 @@ pub(super) struct Surroundings<'a> {
     pub(super) interface: &'a str,
     /// The cluster's pod ranges.
     pub(super) ranges: &'a [IpNetwork],
+    /// The UDP ports that conntrack ignores.
+    pub(super) untracked: &'a [u16],
 }
 
 fn family_of(rule: &Rule) -> &'static str {
@@ -55,13 +57,13 @@ pub(super) fn script(egress: &EgressRules, host: &Surroundings<'_>) -> String {
     if egress.rules.is_empty() {
         return String::new();
     }
-    let Surroundings { table, interface, ranges, .. } = *host;
+    let Surroundings { table, interface, .. } = *host;
     let mut body = String::new();
     let mut check = String::new();
     let mut replies = String::new();
     let mut source = String::new();
     for (ip, kind) in FAMILIES {
-        body += &chains_of_family(egress, ip, kind, ranges);
+        body += &chains_of_family(egress, ip, kind, host);
         // The current or a former holder would send a stray packet back, or answer it with an error.
         check += &format!(
             "{ip} saddr . ct reply {ip} daddr @egress_settled_{ip} return\n\
@@ -85,7 +87,8 @@ pub(super) fn script(egress: &EgressRules, host: &Surroundings<'_>) -> String {
     )
 }
 
-fn chains_of_family(egress: &EgressRules, ip: &str, kind: &str, ranges: &[IpNetwork]) -> String {
+fn chains_of_family(egress: &EgressRules, ip: &str, kind: &str, host: &Surroundings<'_>) -> String {
+    let Surroundings { ranges, untracked, .. } = *host;
     let sets = ["pods", "addresses", "exempt"]
         .map(|set| format!("set egress_{set}_{ip} {{ type {kind}; }}\n"));
     let mut text = sets.concat();
@@ -117,7 +120,7 @@ fn chains_of_family(egress: &EgressRules, ip: &str, kind: &str, ranges: &[IpNetw
         check += &format!("{matches} goto egress_{ix}\n");
         source += &rule.address.map_or_else(
             || format!("{matches} return\n"),
-            |address| format!("{matches} snat {ip} to {address}\n"),
+            |address| source_nat(&matches, &format!("snat {ip} to {address}"), untracked),
         );
     }
     format!(

@@ -139,7 +139,7 @@ impl Ruleset<'_> {
         let Self { table, untracked, host } = self;
         let mut text = format!("table inet {table} {{\n");
         if let Some(host) = host {
-            text.push_str(&host.masquerade());
+            text.push_str(&host.masquerade(untracked));
         }
         text.push_str(&self.raw_chains());
         if let Some(host) = host {
@@ -191,7 +191,7 @@ impl Ruleset<'_> {
 
 impl HostRules<'_> {
     /// The host's own SNAT rules come first, whenever they were loaded.
-    fn masquerade(&self) -> String {
+    fn masquerade(&self, untracked: &[u16]) -> String {
         if self.masqueraded.is_empty() {
             return String::new();
         }
@@ -205,10 +205,18 @@ impl HostRules<'_> {
             let _ = writeln!(text, "\t\t{} daddr {range} return", family(range));
         }
         for lease in self.masqueraded {
-            let _ = writeln!(text, "\t\t{} saddr {lease} masquerade", family(lease));
+            let matches = format!("\t\t{} saddr {lease}", family(lease));
+            text += &source_nat(&matches, "masquerade", untracked);
         }
         text + "\t}\n"
     }
+}
+
+/// Returns the rules that apply the statement `nat` to `matches`. Replies to an `untracked` port would
+/// not be translated back, so a flow from such a port gets another.
+pub(super) fn source_nat(matches: &str, nat: &str, untracked: &[u16]) -> String {
+    let moved = untracked.iter().map(|port| format!("{matches} udp sport {port} {nat} random\n"));
+    String::from_iter(moved) + &format!("{matches} {nat}\n")
 }
 
 pub(super) fn family(prefix: &IpNetwork) -> &'static str {
@@ -274,7 +282,9 @@ mod tests {
              \t\toifname \"weft0\" return\n\
              \t\tip daddr 10.244.0.0/16 return\n\
              \t\tip6 daddr fd00:10:244::/56 return\n\
+             \t\tip saddr 10.244.1.0/24 udp sport 4789 masquerade random\n\
              \t\tip saddr 10.244.1.0/24 masquerade\n\
+             \t\tip6 saddr fd00:10:244:1::/64 udp sport 4789 masquerade random\n\
              \t\tip6 saddr fd00:10:244:1::/64 masquerade\n\
              \t}\n\
              \tchain untracked_ports {\n\
