@@ -22,6 +22,28 @@ impl Netlink {
         Ok(self.dump(&request, "list the neighbours")?.into_iter().filter_map(resolved).collect())
     }
 
+    /// Returns the source addresses that `bridge` has seen on its ports, apart from the port `except`.
+    pub(super) fn learned_macs(
+        &mut self,
+        bridge: u32,
+        except: u32,
+    ) -> Result<Vec<[u8; 6]>, LinkError> {
+        let mut request = NeighbourMessage::default();
+        request.header.family = AddressFamily::Bridge;
+        let request = RouteNetlinkMessage::GetNeighbour(request);
+
+        let mut macs = Vec::new();
+        for reply in self.dump(&request, "list the forwarding database")? {
+            let RouteNetlinkMessage::NewNeighbour(entry) = reply else { continue };
+            let is_learned = entry.attributes.contains(&NeighbourAttribute::Controller(bridge))
+                && entry.header.state != NeighbourState::Permanent;
+            if is_learned && entry.header.ifindex != except {
+                macs.extend(entry.attributes.iter().find_map(mac_of));
+            }
+        }
+        Ok(macs)
+    }
+
     /// Deletes a neighbour entry, so that the kernel resolves it again on next use. Succeeds if
     /// there is no entry.
     ///
@@ -56,6 +78,11 @@ impl Netlink {
             || format!("add neighbour {neighbor} to interface {index}"),
         )
     }
+}
+
+fn mac_of(attribute: &NeighbourAttribute) -> Option<[u8; 6]> {
+    let NeighbourAttribute::LinkLayerAddress(bytes) = attribute else { return None };
+    bytes.as_slice().try_into().ok()
 }
 
 fn resolved(reply: RouteNetlinkMessage) -> Option<(IpAddr, [u8; 6])> {

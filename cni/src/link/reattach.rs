@@ -100,7 +100,7 @@ impl ExistingInterface {
 
     /// Returns the interface's MAC address if the pod's kernel sends from it, which is the case
     /// while the interface has one of the pod's `addresses`. A sandbox or virtual machine removes
-    /// them and uses the assigned MAC address.
+    /// them.
     ///
     /// # Errors
     /// Fails if the netlink query fails.
@@ -108,6 +108,17 @@ impl ExistingInterface {
         let found = self.netlink.addresses(Some(self.link.index))?;
         let is_used = found.iter().any(|held| addresses.contains(&held.address.ip()));
         Ok(self.link.mac.filter(|_| is_used))
+    }
+
+    /// If the interface is a bridge's port, returns the MAC addresses that have recently sent from
+    /// its other ports, as a virtual machine does.
+    ///
+    /// # Errors
+    /// Fails if the netlink query fails.
+    #[doc(hidden)]
+    pub fn bridged_macs(&mut self) -> Result<Option<Vec<[u8; 6]>>, LinkError> {
+        let Link { master, index, .. } = self.link;
+        master.map(|bridge| self.netlink.learned_macs(bridge, index)).transpose()
     }
 
     /// Returns those of `ranges` that have a route through another interface and none through this

@@ -81,3 +81,25 @@ fn the_switch_follows_a_changed_mac_address() {
     eventually("the pod has a network after a restart", works);
     lab.finish();
 }
+
+/// The pod is set up as by KubeVirt's bridge binding, and a veth device plays the guest.
+#[test]
+fn a_bridged_guest_may_have_its_own_mac_address() {
+    let lab = cluster("mac-guest", "");
+    let own = address(&pod(&lab, "n1-p1").addresses, true);
+    let gateway = address(&crate::common::place::gateways(&lab, "n1"), true);
+    let guest = format!(
+        "ip address flush dev eth0; ip link add k6t up type bridge; ip link set eth0 master k6t; \
+         ip link set k6t address 02:aa:00:00:00:01 arp off; ip link set eth0 address 02:aa:00:00:00:02; \
+         ip link add tap0 mtu 1450 master k6t up type veth peer name guest mtu 1450 address 02:bb:00:00:00:01; \
+         ip link set guest up; ip address add {own}/32 dev guest; \
+         ip route replace default via {gateway} dev guest onlink"
+    );
+    in_pod(&lab, "n1-p1", &guest);
+
+    let client = lab.namespace("n1-p1").unwrap();
+    eventually("the guest has a network", || tcp(&client, ([10, 96, 0, 80], 80).into()).is_ok());
+    let remote = lab.namespace("n2-p1").unwrap();
+    assert_eq!(tcp(&remote, (own, super::PORT).into()).unwrap().server, "n1-p1");
+    lab.finish();
+}

@@ -1,4 +1,4 @@
-//! Tracking of MAC addresses that change after ADD, as with the `tuning` plugin.
+//! Tracking of MAC addresses that change after ADD, as with the `tuning` plugin or KubeVirt.
 //!
 //! The switch accepts one source address per port and sends to that address. A netlink subscription
 //! would keep the pod's namespace alive, so the interfaces are polled.
@@ -41,7 +41,7 @@ impl LocalPods {
         }
     }
 
-    /// Updates a port's MAC address from its interface. Returns it if it is not the assigned one.
+    /// Updates a port's MAC address from its interface. Returns the interface's, if it has replaced the assigned one.
     pub(in crate::control) fn follow_mac(
         &mut self,
         attachment: &Attachment,
@@ -50,16 +50,30 @@ impl LocalPods {
         port.mac_polled = Instant::now();
         let Some(held) = self.ipam.get(attachment) else { return Ok(None) };
         let Some(netns) = super::device::netns_of(held) else { return Ok(None) };
-        let in_use = match ExistingInterface::find(&netns.path, held.mac.0)? {
-            Some(mut interface) => interface.mac_in_use(&port.addresses)?,
-            None => None,
-        };
-        let changed = in_use.filter(|mac| *mac != held.mac.0).map(Mac);
-        let mac = changed.unwrap_or(Mac(held.mac.0));
+        let assigned = Mac(held.mac.0);
+        let mut changed = None;
+        let mut mac = assigned;
+        if let Some(mut interface) = ExistingInterface::find(&netns.path, assigned.0)? {
+            if let Some(in_use) = interface.mac_in_use(&port.addresses)? {
+                mac = Mac(in_use);
+                changed = Some(mac).filter(|mac| *mac != assigned);
+            } else if let Some(seen) = interface.bridged_macs()? {
+                mac = of_guest(&seen, assigned).unwrap_or(port.mac);
+            }
+        }
+
         if mac != port.mac {
             tracing::debug!(%attachment, %mac, "the pod's MAC address changed");
             port.mac = mac;
         }
         Ok(changed)
+    }
+}
+
+/// Returns the address of a virtual machine, if those that its bridge has `seen` leave no doubt.
+fn of_guest(seen: &[[u8; 6]], assigned: Mac) -> Option<Mac> {
+    match seen {
+        [only] => Some(Mac(*only)),
+        _ => seen.contains(&assigned.0).then_some(assigned),
     }
 }
