@@ -12,12 +12,15 @@ use weft::lab::{Lab, LabConfig, Namespace, UNDERLAY, WORLD};
 use crate::common::place::pod;
 use crate::common::service::{Connection, serve};
 use crate::common::{
-    IP, NFT, TestLab, eventually, require_labs, require_programs, run, unexpected_problems,
+    IP, NFT, TestLab, eventually, require_fast_path, require_labs, require_programs, run,
+    unexpected_problems, within,
 };
 use crate::policy_attachments::{apply, policy};
 
 const ADDRESS: &str = "169.254.20.10";
 const PORT: u16 = 8080;
+const FAST_PATH: &str = "[fast_path]\nmode = \"required\"\n";
+const PATIENCE: Duration = Duration::from_secs(20);
 
 #[test]
 fn pod_and_node_use_an_assigned_address_subject_to_policy() {
@@ -54,12 +57,7 @@ fn pod_answers_probes_with_snat_to_an_address_that_the_node_does_not_have() {
     let lab = cluster("link-local-snat", "");
     let node = lab.namespace("n1").unwrap();
     assign_beyond_node(&lab);
-    run(&node, "nft add table ip probes");
-    run(&node, "nft add chain ip probes out { type nat hook postrouting priority 90 ; }");
-    run(
-        &node,
-        &format!("nft add rule ip probes out oifname weft0 tcp dport {PORT} snat to {ADDRESS}"),
-    );
+    snat_probes(&node);
     let to = SocketAddr::new(pod(&lab, "n1-p1").addresses[0], PORT);
     let mut probe = Connection::open(&node, to).unwrap();
     assert_eq!(probe.first.seen.to_string(), ADDRESS);
@@ -70,6 +68,52 @@ fn pod_answers_probes_with_snat_to_an_address_that_the_node_does_not_have() {
     Connection::open(&node, to).unwrap();
     apply(&lab, &policy("ingress", "{podSelector: {}, policyTypes: [Ingress]}"), "ingress");
     assert!(Connection::open(&node, to).is_err());
+    lab.finish();
+}
+
+#[test]
+fn such_probes_need_no_daemon_with_the_fast_path() {
+    require_fast_path();
+    let mut lab = cluster("link-local-down", FAST_PATH);
+    let node = lab.namespace("n1").unwrap();
+    assign_beyond_node(&lab);
+    snat_probes(&node);
+    let to = SocketAddr::new(pod(&lab, "n1-p1").addresses[0], PORT);
+    let probe = || Connection::open_within(&node, to, Duration::from_secs(1));
+
+    lab.kill("n1").unwrap();
+    assert_eq!(within(PATIENCE, probe).first.seen.to_string(), ADDRESS);
+    assert_eq!(server(&lab), None, "the probe does not open the address to the pod");
+
+    lab.start("n1").unwrap();
+    let peer = format!("[{{ipBlock: {{cidr: {ADDRESS}/32}}}}]");
+    let allow = format!("{{podSelector: {{}}, ingress: [{{from: {peer}}}]}}");
+    apply(&lab, &policy("allow", &allow), "allow");
+    // The daemon learns the verdict from the first probe, and does not say when it has.
+    eventually("the verdict outlives the daemon", || {
+        (0..5).for_each(|_| drop(within(PATIENCE, probe)));
+        lab.stop("n1").unwrap();
+        let works = probe().is_ok();
+        lab.start("n1").unwrap();
+        works
+    });
+
+    apply(&lab, &policy("deny", "{podSelector: {}, policyTypes: [Ingress]}"), "deny");
+    eventually("the policy denies the probe", || probe().is_err());
+    lab.stop("n1").unwrap();
+    assert!(probe().is_err());
+    lab.finish();
+}
+
+#[test]
+fn addresses_beyond_the_node_need_no_daemon_if_they_are_allowed() {
+    require_fast_path();
+    let mut lab =
+        cluster("link-local-kernel", &format!("{FAST_PATH}[link_local]\nforward = true\n"));
+    assign_beyond_node(&lab);
+    eventually("the pod reaches the other host", || server(&lab).is_some());
+    lab.stop("n1").unwrap();
+    eventually("it still does", || server(&lab).as_deref() == Some(WORLD));
     lab.finish();
 }
 
@@ -104,6 +148,16 @@ fn cluster(name: &str, extra: &str) -> TestLab {
         serve(&lab, place, PORT);
     }
     lab
+}
+
+/// Gives the node's connections to its pods the address as their source, as Istio does.
+fn snat_probes(node: &Namespace) {
+    run(node, "nft add table ip probes");
+    run(node, "nft add chain ip probes out { type nat hook postrouting priority 90 ; }");
+    run(
+        node,
+        &format!("nft add rule ip probes out oifname weft0 tcp dport {PORT} snat to {ADDRESS}"),
+    );
 }
 
 /// Assigns the address to the lab's external host, and checks that the node reaches it there.

@@ -425,6 +425,11 @@ impl Tables {
             }
     }
 
+    /// Whether link-local addresses are like other external ones.
+    pub(crate) fn routes_all_link_local(&self) -> bool {
+        matches!(self.link_local, LinkLocal::All)
+    }
+
     /// Whether `address` was marked by [`Tables::with_absent`].
     pub(crate) fn is_absent(&self, address: IpAddr) -> bool {
         match address {

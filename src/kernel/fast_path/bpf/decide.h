@@ -44,6 +44,13 @@ OUTLINE int is_carried(const struct decision *d, const struct route *route) {
     return traits(route) & KNOWN && d->host->route.veth && d->shared->frontends.applied;
 }
 
+// Lets a link-local address that the host does not have count as external, if it is a client's.
+// Follows `is_link_local_request` of the switch.
+INLINE const struct route *of_client(const struct decision *d, const struct route *route, const struct address *address) {
+    int is_link_local = is_mapped(address) && (address->word[3] & be32(0xffff0000)) == be32(0xa9fe0000);
+    return route && route->kind == RESERVED && is_link_local ? &d->host->route : route;
+}
+
 // Whether a pod addresses the tunnel or gossip port of what may be a node.
 INLINE int is_guarded(const struct decision *d, const struct tuple *t) {
     const __be16 port = t->ports[1], *guarded = d->host->guarded_ports;
@@ -94,6 +101,7 @@ INLINE int is_off_path(const struct decision *d, __u64 state, __u32 is_reply) {
 INLINE enum outcome take_path(const struct packet *p, struct decision *d, const struct flow *flow, __u64 state, __u32 is_reply) {
     d->flow = flow;
     d->to = is_reply && state & BESIDE_TUNNEL ? &d->host->route : route_of(p, DESTINATION, &flow->to.destination);
+    if (is_reply) d->to = of_client(d, d->to, &flow->to.destination);
     if (!is_reply && state & VIA_HOLDER) {
         d->to = route_of(p, DESTINATION, &d->from->underlay);
         if (!d->to || d->to->kind != NODE) return TO_SWITCH;
@@ -261,6 +269,11 @@ OUTLINE enum outcome begin(const struct packet *p, struct decision *d) {
     if (!balance(p, d, new)) return UNCACHED;
     const struct route *from = d->from, *to = d->to;
     if (!to || !is_carried(d, to) || is_withheld(d) || is_guarded(d, &new->translated)) return TO_SWITCH;
+    int is_link_local = from == &d->host->route;
+    if (is_link_local) {
+        if (to->kind != POD || new->service != PLAIN) return TO_SWITCH;
+        if (is_switch_ready(d->shared)) new->state |= PAUSED;
+    }
     // Peers without Weft have their own rules for SNAT.
     if (to->flags & ANY_VTEP && d->ingress != FROM_POD) return UNCACHED;
     // The switch reaches absent nodes beside the tunnel. Without it, they may have returned.
@@ -283,7 +296,7 @@ OUTLINE enum outcome begin(const struct packet *p, struct decision *d) {
         needs_entry = is_request(p) ? needs_entry : may_open && from->kind == NODE && traits(from) & ABSENT;
         if (outcome != TRACKED && outcome != UNTRACKED) return outcome;
         int is_gated = (from->flags | to->flags) & GATED;
-        int passes = outcome == UNTRACKED && !is_gated && !needs_entry;
+        int passes = outcome == UNTRACKED && !is_gated && !needs_entry && !is_link_local;
         int is_reply = follow_opener(p, passes);
         if (passes) return UNTRACKED;
         // The flow is older than the policies, and the switch adopts it.
@@ -329,7 +342,9 @@ INLINE void request_flow(const struct packet *p) {
 INLINE int decide(const struct packet *p, struct decision *d) {
     d->shared = element(&shared_1, 0);
     d->host = element(&host_1, 0);
-    if (!d->shared || !d->host || !is_carried(d, d->from)) return 0;
+    if (!d->shared || !d->host) return 0;
+    if (d->ingress == FROM_HOST && p->has_ports) d->from = of_client(d, d->from, &p->tuple.source);
+    if (!d->from || !is_carried(d, d->from)) return 0;
     enum outcome outcome = p->has_ports ? follow(p, d) : UNTRACKED;
     if (outcome == UNTRACKED && p->has_ports) outcome = follow_overflow(p, d);
     if (p->shape == ICMP_ERROR) {

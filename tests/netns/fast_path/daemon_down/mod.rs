@@ -20,7 +20,7 @@ use super::{
 use crate::common::service::{Connection, ask, ask_at_length, serve, silent, udp_socket};
 use crate::common::{
     IP, NFT, TestLab, daemon, eventually, nft, require_fast_path, require_programs, run,
-    unexpected_problems, wait_for_problem, within,
+    unexpected_problems, within,
 };
 
 fn kill(lab: &mut Lab, node: &str, other: &str) {

@@ -63,7 +63,8 @@ impl Checker<'_> {
 
     fn would_allow_any(&self, attempt: &Attempt, basis: &mut Basis) -> bool {
         let ends = [attempt.client, attempt.endpoint.0];
-        let allows = ends.into_iter().all(|end| zones::is_end(self.tables, end))
+        let allows = zones::is_client(self.tables, attempt.client, attempt.endpoint.0)
+            && zones::is_end(self.tables, attempt.endpoint.0)
             && self.rules_allow(attempt);
         if allows {
             *basis = Basis { subjects: Some(self.subjects(ends)), is_inherited: false };

@@ -9,11 +9,13 @@ use crate::pipeline::switch::sender::is_martian;
 use crate::service::{LOOPBACKS, is_own_address};
 use crate::tables::{Route, Tables};
 
+const LINK_LOCAL: IpAddr = IpAddr::V4(Ipv4Addr::new(169, 254, 0, 0));
+
 /// The ranges that are never routed, apart from the host's own addresses in them.
 const MARTIANS: [(IpAddr, u8); 7] = [
     (IpAddr::V4(Ipv4Addr::UNSPECIFIED), 8),
     (IpAddr::V4(Ipv4Addr::new(127, 0, 0, 0)), 8),
-    (IpAddr::V4(Ipv4Addr::new(169, 254, 0, 0)), 16),
+    (LINK_LOCAL, 16),
     (IpAddr::V4(Ipv4Addr::new(224, 0, 0, 0)), 3),
     (IpAddr::V6(Ipv6Addr::UNSPECIFIED), 127),
     (IpAddr::V6(Ipv6Addr::new(0xfe80, 0, 0, 0, 0, 0, 0, 0)), 10),
@@ -42,6 +44,8 @@ pub struct NodeAddress {
 /// description have pods, or are left to the switch.
 pub fn special(tables: &Tables) -> impl Iterator<Item = (IpNetwork, Option<NodeAddress>)> {
     let martians = MARTIANS.into_iter().filter_map(|(first, len)| IpNetwork::new(first, len).ok());
+    let martians =
+        martians.filter(|range| !tables.routes_all_link_local() || range.ip() != LINK_LOCAL);
     let substitutes =
         LOOPBACKS.into_iter().flat_map(|loopback| [loopback.for_others, loopback.for_itself]);
     let fixed = martians.chain(substitutes.map(IpNetwork::from)).map(|prefix| (prefix, None));
@@ -85,6 +89,12 @@ pub fn is_end(tables: &Tables, address: IpAddr) -> bool {
         Route::Host | Route::Outside => !is_martian(tables, address),
         Route::Router | Route::Nobody => false,
     }
+}
+
+/// Whether `client` may open a cached connection to `endpoint`. The host may reach its pods from any link-local address.
+pub(super) fn is_client(tables: &Tables, client: IpAddr, endpoint: IpAddr) -> bool {
+    let is_link_local = matches!(client, IpAddr::V4(v4) if v4.is_link_local());
+    is_end(tables, client) || (is_link_local && matches!(tables.route(endpoint), Route::Port(_)))
 }
 
 /// Whether a cache may trust the source addresses of the host's packets.
