@@ -1,7 +1,6 @@
 //! The fast path's interfaces and tc filters on the host.
 
 use std::collections::BTreeMap;
-use std::net::IpAddr;
 use std::path::Path;
 
 use anyhow::{Context as _, Result, anyhow, ensure};
@@ -9,7 +8,6 @@ use aws_lc_rs::digest::{SHA256, digest};
 use aya::programs::LinkOrder;
 use cni::link::{Difference, Link, LinkError, Netlink, Pair, is_host_off, keep_host_off};
 use conf::NodeConfig;
-use vswitch::mac::Mac;
 
 use super::programs::{Hook, Programs};
 use super::tcx::{self, TcxLink};
@@ -111,14 +109,9 @@ impl Devices {
         self.attach(programs, vxlan, Hook::Vxlan)
     }
 
-    /// Attaches the program of the host's interface, and returns its index if it exists. The `routers` get
-    /// permanent neighbor entries, because nothing answers for them without the daemon.
-    pub(super) fn open_host(
-        &mut self,
-        programs: &Programs,
-        routers: impl Iterator<Item = IpAddr>,
-    ) -> Result<Option<u32>> {
-        let Some(Link { index, is_up, .. }) = self.find_host()? else { return Ok(None) };
+    /// Attaches the program of the host's interface, and returns its index if it exists.
+    pub(super) fn open_host(&mut self, programs: &Programs) -> Result<Option<u32>> {
+        let Some(Link { index, .. }) = self.find_host()? else { return Ok(None) };
         let hook = Hook::Host;
         if self.netlink.attached_egress_program(index, self.filter)? != Some(programs.id(hook)) {
             self.netlink.attach_egress_program(
@@ -127,11 +120,6 @@ impl Devices {
                 hook.name(),
                 programs.fd(hook)?,
             )?;
-        }
-        if is_up {
-            for router in routers {
-                self.netlink.pin_neighbor(index, router, Mac::ROUTER.0)?;
-            }
         }
         Ok(Some(index))
     }

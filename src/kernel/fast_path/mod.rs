@@ -66,7 +66,7 @@ use vswitch::mac::Mac;
 use vswitch::offload::LongFrames;
 use vswitch::pipeline::cache::{Checker, zones};
 use vswitch::port::{NodeIx, PortIx, Source, Uplink};
-use vswitch::tables::{Peer, ROUTER_V4, ROUTER_V6, Tables};
+use vswitch::tables::{Peer, Tables};
 
 use self::abi::{Config, Finding, Limits, Statistic};
 use self::bypass::{BypassCheck, UnderlayDevice};
@@ -458,11 +458,9 @@ impl FastPath {
 
     /// Sets up or repairs the host's interface. Returns whether the tables have to be published again.
     pub fn open_host(&mut self, tables: &Tables) -> Result<bool> {
-        let v4 = tables.node.gateway_v4.map(|_| ROUTER_V4.into());
-        let routers = v4.into_iter().chain(tables.node.gateway_v6.map(|_| ROUTER_V6.into()));
         // Without the port, an interface of that name may be another program's.
         let index = match tables.port(PortIx::HOST) {
-            Some(_) => self.devices.open_host(&self.programs, routers)?,
+            Some(_) => self.devices.open_host(&self.programs)?,
             None => None,
         };
         Ok(std::mem::replace(&mut self.host_index, index) != index)

@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 use cni::link::{self, HostInterface, LinkError, Netlink};
 use ipnetwork::IpNetwork;
 use plan::paths::egress::EgressRules;
+use vswitch::mac::Mac;
 
 use super::desired::{Contents, DesiredHost, is_needed};
 use super::dns_device::{self, DnsDevice};
@@ -365,6 +366,12 @@ impl Reconciler {
             host.configure(&addresses, &interface.ranges, self.table.existed(), interface.mtu)?;
             self.configured = Some((index, wanted.clone()));
             routes = netlink.routes()?;
+        }
+        // Without the daemon, nothing answers for the routers, and new connections would fail.
+        for router in &wanted.routers {
+            if addresses.iter().any(|own| own.is_ipv4() == router.is_ipv4()) {
+                netlink.pin_neighbor(index, *router, Mac::ROUTER.0)?;
+            }
         }
         if !has_dns_device {
             self.dns_device = DnsDevice::default();

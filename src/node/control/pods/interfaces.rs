@@ -134,7 +134,6 @@ impl LocalPods {
         let wanted = pod_interface(cx, node, allocation);
         wiring::connect_macvlan(cx, allocation)?;
         prepare_for_ecmp(cx, &netns.path);
-        let is_fast = wiring::is_fast(cx, allocation);
         if existing.has_stale_gateways(&wanted) {
             let (name, pinned) = (&existing.link().name, cluster_ranges(cx, cluster));
             link::configure_pod_with(&netns.path, name, &wanted, &pinned)?;
@@ -148,10 +147,10 @@ impl LocalPods {
             existing.route_beside(&wanted, &cluster_ranges(cx, cluster), is_fallback)?;
         }
         // A pod that has set its interface down cannot have neighbours.
-        match is_fast && existing.link().is_up {
-            true => Ok(existing.pin_gateways(&wanted, Mac::ROUTER.0)?),
-            false => Ok(existing.forget_gateways(&wanted)?),
+        if existing.link().is_up {
+            existing.pin_gateways(&wanted, Mac::ROUTER.0)?;
         }
+        Ok(())
     }
 
     /// Sends all packets from an interface's addresses through it, whatever the default route.
@@ -182,9 +181,7 @@ impl LocalPods {
         }
         let routes =
             link::configure_pod_with(&netns.path, ifname, &wanted, &cluster_ranges(cx, cluster))?;
-        if wiring::is_fast(cx, allocation)
-            && let Some(mut interface) = ExistingInterface::find(&netns.path, allocation.mac.0)?
-        {
+        if let Some(mut interface) = ExistingInterface::find(&netns.path, allocation.mac.0)? {
             interface.pin_gateways(&wanted, Mac::ROUTER.0)?;
         }
         Ok(routes)

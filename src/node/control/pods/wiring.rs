@@ -8,7 +8,7 @@ use super::device::{self, DeviceError};
 use crate::control::context::Context;
 
 /// Returns whether the programs connect the allocation's pair.
-pub(super) fn is_fast(cx: &Context, allocation: &Allocation) -> bool {
+fn is_fast(cx: &Context, allocation: &Allocation) -> bool {
     cx.fast_path.is_some() && device::fast_pair(&cx.config.network, allocation).is_some()
 }
 
