@@ -10,7 +10,7 @@
 //!   192.168.77.1:30080 ──► 240.119.0.1:30080 ──► weft0 ──► 192.168.77.1:30080
 //! ```
 //!
-//! The rewrite is stateless, so port changes apply to the next packet. Conntrack, if in use, sees
+//! The rewrite is stateless, so port changes apply to the next packet, except in an open TCP connection. Conntrack, if in use, sees
 //! the original addresses, and so do the host's `raw` and `mangle` rules before and after routing.
 //!
 //! A reply to a connection of the node may have a steered port as its destination, so replies are
@@ -50,6 +50,9 @@ const REVERSED_LABEL: u8 = 119;
 
 /// The label of a UDP flow that the switch has begun. It is a TFTP transfer if its source is a steered address.
 const BEGUN_BY_SWITCH_LABEL: u8 = 122;
+
+/// The label of a steered TCP connection, which stays steered when its port no longer is.
+const STEERED_LABEL: u8 = 123;
 
 /// The priority of the rewrite. As with kube-proxy, the host's `mangle` rules come before it.
 const BEFORE_DNAT: i32 = -101;
@@ -226,28 +229,36 @@ impl SteeringRules {
     }
 }
 
-/// Returns the commands that steer only the replies that are a client's packets, in the table `name`. They need
-/// the kernel's conntrack labels.
+/// Returns the commands that steer only the replies that are a client's packets, and that keep steering
+/// open connections, in the table `name`. They need the kernel's conntrack labels.
 pub(super) fn reply_rules(name: &str) -> String {
     let mut labels = format!("meta l4proto udp ct label set {BEGUN_BY_SWITCH_LABEL}\n");
     let mut transfers = String::new();
+    let mut answered = String::new();
+    let mut lasting = String::new();
     for (digit, ip) in [("4", "ip"), ("6", "ip6")] {
         // Masquerading gives the replies to a pod a steered destination too.
         transfers += &format!(
             "ct label {BEGUN_BY_SWITCH_LABEL} ct status ! snat {ip} daddr set {ip} daddr map @ways{digit} accept\n"
         );
-        let _ = write!(
-            labels,
-            "{ip} saddr . meta l4proto . th sport @ports{digit} ct label set {REVERSED_LABEL}\n\
-             {ip} saddr @nodes{digit} meta l4proto . th sport @node_ports{digit} \
-             ct label set {REVERSED_LABEL}\n"
-        );
+        for from_frontend in [
+            format!("{ip} saddr . meta l4proto . th sport @ports{digit}"),
+            format!("{ip} saddr @nodes{digit} meta l4proto . th sport @node_ports{digit}"),
+        ] {
+            labels += &format!("{from_frontend} ct label set {REVERSED_LABEL}\n");
+            answered += &format!("{from_frontend} ct label set {STEERED_LABEL}\n");
+        }
+        lasting += &format!("{ip} daddr set {ip} daddr map @ways{digit} accept\n");
     }
     format!(
         "table inet {name} {{\nchain label_reversed {{\n{labels}}}\n\
+         chain label_answered {{\n{answered}}}\n\
+         chain divert_open {{\n{lasting}}}\n\
          chain divert_replies {{\n{transfers}accept\n}}\n}}\n\
          insert rule inet {name} own_routed ct state new,related jump label_reversed\n\
-         insert rule inet {name} divert ct direction reply ct label ! {REVERSED_LABEL} goto divert_replies\n"
+         insert rule inet {name} own_routed tcp flags & syn == syn jump label_answered\n\
+         insert rule inet {name} divert ct direction reply ct label ! {REVERSED_LABEL} goto divert_replies\n\
+         add rule inet {name} divert ct label {STEERED_LABEL} tcp flags & syn == 0 goto divert_open\n"
     )
 }
 
