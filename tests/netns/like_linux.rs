@@ -1,8 +1,11 @@
 //! What works under flannel and kube-proxy, in both data paths.
 
+use std::collections::BTreeSet;
 use std::fs;
-use std::io::Write as _;
+use std::io::{ErrorKind, Write as _};
 use std::net::{IpAddr, Shutdown, SocketAddr, TcpListener, TcpStream, UdpSocket};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::thread;
 use std::time::Duration;
 
 use socket2::{Domain, Protocol, Socket, Type};
@@ -11,10 +14,12 @@ use weft::lab::{Family, Lab, LabConfig, Plan, UNDERLAY, WORLD};
 
 use crate::common::place::pod;
 use crate::common::service::{
-    Connection, ask, ask_at_length, expose, serve, udp, udp_socket, udp_socket_from,
+    Connection, ask, ask_at_length, expose, refused_at_once, serve, tcp, udp, udp_socket,
+    udp_socket_from,
 };
 use crate::common::{
-    IP, NFT, TestLab, eventually, require_labs, require_programs, run, wait_for_problem, within,
+    IP, NFT, StopOnDrop, TestLab, eventually, require_labs, require_programs, run,
+    wait_for_problem, within,
 };
 
 const PATIENCE: Duration = Duration::from_secs(20);
@@ -231,5 +236,94 @@ fn fragmented_datagrams_keep_their_place_in_their_flow() {
         let order = (0..BURST).map(|_| server.recv(&mut first).map(|_| first[0]).unwrap());
         assert_eq!(Vec::from_iter(order), Vec::from_iter(0..BURST));
     }
+    lab.finish();
+}
+
+#[test]
+fn new_connections_wait_for_a_restart_that_outlasts_arp() {
+    const ARP_TIME: Duration = Duration::from_secs(5);
+    let mut lab = cluster("slow-restart", "");
+    serve(&lab, "n2-p1", 8080);
+    let to = SocketAddr::new(remote_pod(&lab), 8080);
+    let clients = ["n1-p1", "n1"].map(|place| lab.namespace(place).unwrap());
+
+    lab.stop("n1").unwrap();
+    for client in &clients {
+        run(client, "ip neighbor flush all");
+    }
+    let attempts = clients.clone().map(|client| {
+        thread::spawn(move || Connection::open_within(&client, to, ARP_TIME).map(drop))
+    });
+    for attempt in attempts {
+        // With the fast path, it succeeds.
+        if let Err(error) = attempt.join().unwrap() {
+            assert_eq!(error.kind(), ErrorKind::TimedOut, "{error}");
+        }
+    }
+
+    lab.start("n1").unwrap();
+    for client in &clients {
+        within(PATIENCE, || tcp(client, to));
+    }
+    lab.finish();
+}
+
+#[test]
+fn a_connection_outlives_its_node_port() {
+    let lab = cluster("deleted-port", "");
+    serve(&lab, "n2-p1", 80);
+    expose(&lab, 30_080, remote_pod(&lab));
+    let to = SocketAddr::from(([192, 168, 77, 1], 30_080));
+    let clients = [WORLD, "n1", "n2"].map(|place| lab.namespace(place).unwrap());
+    let mut connections =
+        clients.each_ref().map(|client| within(PATIENCE, || Connection::open(client, to)));
+
+    fs::remove_file(lab.manifests().join("30080.yaml")).unwrap();
+    let host = lab.namespace("n1").unwrap();
+    eventually("the port is no longer steered", || {
+        !run(&host, "nft list set inet weft node_ports4").contains("30080")
+    });
+    refused_at_once("a new connection", || tcp(&clients[0], to));
+    for connection in &mut connections {
+        connection.many(100).unwrap();
+    }
+    lab.finish();
+}
+
+#[test]
+fn a_udp_flow_to_another_nodes_host_keeps_its_source_through_a_restart() {
+    let mut lab = cluster("host-endpoint", "");
+    serve(&lab, "n2", 8080);
+    let service = "{apiVersion: v1, kind: Service, metadata: {name: host}, \
+                   spec: {clusterIP: 10.96.0.82, ports: [{port: 80, protocol: UDP}]}}\n---\n\
+                   {apiVersion: v1, kind: Endpoints, metadata: {name: host}, \
+                   subsets: [{addresses: [{ip: 192.168.77.2}], ports: [{port: 8080, protocol: UDP}]}]}";
+    fs::write(lab.manifests().join("service.yaml"), service).unwrap();
+    let socket =
+        udp_socket(&lab.namespace("n1-p1").unwrap(), ([10, 96, 0, 82], 80).into()).unwrap();
+    let source = within(PATIENCE, || ask(&socket)).seen;
+    socket.set_read_timeout(Some(Duration::from_millis(10))).unwrap();
+
+    let is_done = AtomicBool::new(false);
+    let seen = thread::scope(|scope| {
+        let client = scope.spawn(|| {
+            let mut seen = BTreeSet::new();
+            while !is_done.load(Ordering::Relaxed) {
+                // Datagrams are lost while the daemon is down.
+                seen.extend(ask_at_length(&socket, 3).map(|answer| answer.seen));
+                thread::park_timeout(Duration::from_millis(2));
+            }
+            seen
+        });
+        let stop = StopOnDrop(&is_done);
+        lab.stop("n1").unwrap();
+        lab.start("n1").unwrap();
+        lab.wait_for_map(&["n1", "n2"], PATIENCE).unwrap();
+        drop(stop);
+        client.join().unwrap()
+    });
+
+    assert!(seen.iter().all(|seen| *seen == source), "{source} became {seen:?}");
+    assert_eq!(within(PATIENCE, || ask(&socket)).seen, source);
     lab.finish();
 }

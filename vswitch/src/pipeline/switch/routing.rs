@@ -92,14 +92,11 @@ pub(super) fn waits_for_node(
     }
 
     let is_tcp = matches!(ip.transport, Transport::Tcp { .. });
+    let may_wait = is_tcp || tables.who_is_awaited() != Awaited::Nobody;
     match translated {
-        None => {
-            sender.is_pod()
-                && tables.is_absent_node(ip.destination)
-                && (is_tcp || tables.who_is_awaited() != Awaited::Nobody)
-        }
+        None => may_wait && sender.is_pod() && tables.is_absent_node(ip.destination),
         Some(translated) => {
-            is_tcp
+            may_wait
                 && translated.is_original()
                 && tables.is_absent_node(translated.destination().0)
                 && !translated.is_for_host(tables)
