@@ -1,6 +1,6 @@
-//! Detection of clients that use a NodePort at an address of the host that serves none.
+//! Detection of clients that use a NodePort or a host port at an address of the host that serves none.
 //!
-//! kube-proxy's iptables mode serves NodePorts on every address, so such clients are common after a
+//! kube-proxy's iptables mode serves NodePorts on every address, as `portmap` does host ports, so such clients are common after a
 //! migration. Only the host's resets count: a port that a firewall closes, or on which a program
 //! listens, is as its operator wants it.
 
@@ -17,18 +17,21 @@ const EXPIRY: Duration = Duration::from_secs(30);
 
 /// Returns the counter and its chains, as part of a table's body.
 pub(super) fn rules() -> String {
-    let counting = [("ip", 4), ("ip6", 6)].map(|(ip, version)| {
-        format!(
-            "{ip} saddr != @nodes{version} meta l4proto . th sport @node_ports{version} counter name {COUNTER}\n"
-        )
-    });
+    let mut counting = String::new();
+    for (ip, version) in [("ip", 4), ("ip6", 6)] {
+        // A host port without a `hostIP` is among those of the loopback address.
+        for ports in ["node_ports", "own_ports"] {
+            counting += &format!(
+                "{ip} saddr != @nodes{version} meta l4proto . th sport @{ports}{version} counter name {COUNTER}\n"
+            );
+        }
+    }
 
     // Only the reset that answers a SYN has the sequence number 0 (RFC 9293 §3.5.2).
     format!(
         "counter {COUNTER} {{ }}\n\
-         chain refusals {{\n{}}}\n\
-         chain untracked_out {{\ntcp sequence 0 tcp flags rst oifname != \"lo\" jump refusals\n}}\n",
-        counting.concat()
+         chain refusals {{\n{counting}}}\n\
+         chain untracked_out {{\ntcp sequence 0 tcp flags rst oifname != \"lo\" jump refusals\n}}\n"
     )
 }
 
@@ -59,7 +62,7 @@ impl RefusedClients {
         self.counted = counted;
 
         (self.recent >= REFUSALS_MIN).then(|| {
-            "clients are refused at a NodePort, because they use an address of this host that serves none, such as \
+            "clients are refused at a NodePort or a host port, because they use an address of this host that serves none, such as \
              a virtual IP or a second interface. Add its range to `addresses` under [node_ports], or \
              close the port in the firewall"
                 .to_owned()

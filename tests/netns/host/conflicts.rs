@@ -79,6 +79,20 @@ fn clients_of_a_node_port_at_an_address_that_serves_none_are_reported() {
 }
 
 #[test]
+fn clients_of_a_host_port_at_such_an_address_are_reported() {
+    let mut lab = cluster("refused-host", "");
+    on_node(&lab, "ip address add 192.168.77.100/32 dev eth0");
+    crate::common::place::add_pod_with_host_port(&mut lab, "n1", "published", (8081, 80));
+    let client = lab.namespace(WORLD).unwrap();
+
+    eventually("the status names the setting", || {
+        tcp(&client, ([192, 168, 77, 100], 8081).into()).unwrap_err();
+        problems(&lab).contains("`addresses` under [node_ports]")
+    });
+    lab.finish();
+}
+
+#[test]
 fn mtu_too_small_for_ipv6_is_named_and_fails_readiness() {
     let mut lab = cluster("small-mtu", "");
     lab.set_mtu("n1", 1280).unwrap();
