@@ -66,6 +66,7 @@ impl Control {
             bypasses: self.unencrypted_pods.found().cloned().collect(),
             routable: containers::routable(&self.cx.config, ipam),
             veths: self.pods.fast_veths(),
+            rate_limited: self.pods.rate_limited(),
             guests: self.ports.guests(&self.cx.config, &self.pods),
             link: self.links.port(),
             has_segments: self.ports.has_segments(),

@@ -30,6 +30,8 @@ pub struct Ports {
     pub routable: Option<Vec<IpAddr>>,
     /// The host end of each pod that the eBPF programs may forward for.
     pub veths: BTreeMap<PortIx, u32>,
+    /// The pods with a bandwidth limit, which only the switch applies.
+    pub rate_limited: BTreeSet<PortIx>,
     /// The virtual machines.
     pub guests: Vec<GuestPort>,
     /// The port to the linked clusters, on a gateway.

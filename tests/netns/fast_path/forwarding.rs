@@ -149,6 +149,7 @@ fn spoofed_sources_and_strangers_are_dropped_and_counted() {
 
 #[test]
 fn tap_veth_and_rate_limited_pods_are_served_by_the_switch() {
+    require_programs(&[NFT]);
     let mut lab = cluster("kinds", "");
     let limit = json!({"bandwidth": {"egressRate": 800_000_000, "egressBurst": 8_000_000}});
     let file = lab.config_file("n1").with_file_name("cni/10-weft.conflist");
@@ -169,6 +170,14 @@ fn tap_veth_and_rate_limited_pods_are_served_by_the_switch() {
         }
     }
     assert_eq!(status(&lab, "n1").pods, 2);
+
+    // The last pod loses its limit with the daemon, but not its network.
+    let limited = "n1-p5";
+    lab.stop("n1").unwrap();
+    for client in ["n1", "n2-p1"] {
+        connect(&lab, client, server(&lab, limited, true));
+    }
+    connect(&lab, limited, SERVICE[0].parse().unwrap());
     lab.finish();
 }
 

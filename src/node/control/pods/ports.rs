@@ -1,6 +1,6 @@
 //! The switch ports of local pods.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
@@ -228,10 +228,13 @@ impl LocalPods {
         self.attached.values().map(entry).collect()
     }
 
-    /// Returns the host ends of the pods that the kernel may forward for. It cannot limit rates.
+    /// Returns the host ends of the pods that the kernel may forward for.
     pub(in crate::control) fn fast_veths(&self) -> BTreeMap<PortIx, u32> {
-        let unlimited = self.attached.values().filter(|pod| pod.shaper.is_none());
-        unlimited.filter_map(|pod| Some((pod.port, pod.wiring?.veth))).collect()
+        self.attached.values().filter_map(|pod| Some((pod.port, pod.wiring?.veth))).collect()
+    }
+
+    pub(in crate::control) fn rate_limited(&self) -> BTreeSet<PortIx> {
+        self.attached.values().filter(|pod| pod.shaper.is_some()).map(|pod| pod.port).collect()
     }
 
     /// Starts to use the namespace that an interface was moved into.
