@@ -167,10 +167,18 @@ INLINE int is_withheld(const struct decision *d) {
            !is_daemon_alive(d->shared);
 }
 
+// Whether the sender of an ICMP error may report on the packet that it quotes.
+INLINE int may_report(const struct packet *p, const struct decision *d) {
+    // Pods are no routers, so they report only on the packets for themselves.
+    if (d->ingress == FROM_HOST || is_same_address(&related(p)->source, &p->tuple.source)) return 1;
+    // Another node's switch reports the MTU of its pods from an address in their subnet.
+    const struct route *pod = d->from->kind == PEER && p->is_too_big ? find_route(&related(p)->source) : 0;
+    return pod && pod->kind == PEER && pod->index == d->from->index;
+}
+
 // Sends an ICMP error the way of the packets that it relates to.
 OUTLINE enum outcome follow_error(const struct packet *p, struct decision *d) {
-    // Pods are no routers, so they report only on the packets for themselves.
-    if (d->ingress != FROM_HOST && !is_same_address(&related(p)->source, &p->tuple.source)) return TO_SWITCH;
+    if (!may_report(p, d)) return TO_SWITCH;
     const struct flow *flow = bpf_map_lookup_elem(&flows_1, related(p));
     const struct connection *c = connection_of(flow);
     if (c && flow) {
@@ -255,7 +263,7 @@ OUTLINE enum outcome check_replies(const struct packet *p, const struct decision
 
 // Decides on a packet without a connection. It needs one for NAT, or if a policy applies.
 OUTLINE enum outcome begin(const struct packet *p, struct decision *d) {
-    int may_open = p->tuple.protocol == UDP || is_request(p);
+    int may_open = (p->tuple.protocol == UDP && p->has_ports) || is_request(p);
     // The switch may have a flow with this tuple. Without it, the connection needs an entry, which
     // takes precedence over the mark.
     int needs_entry = p->has_ports && is_marked(hash_tuple(&p->tuple));
@@ -355,7 +363,9 @@ INLINE int decide(const struct packet *p, struct decision *d) {
         if (outcome == NEW) outcome = admit(p, d);
     }
     if (outcome == UNCACHED) request_flow(p);
-    return outcome >= UNTRACKED && d->to && is_carried(d, d->to) && p->longest <= d->to->mtu;
+    if (outcome < UNTRACKED || !d->to || !is_carried(d, d->to)) return 0;
+    // Only the switch fragments, or tells the sender. An external client's packets may be longer than a pod's.
+    return p->longest <= d->to->mtu || (d->ingress != FROM_POD && !is_switch_ready(d->shared));
 }
 
 INLINE int has_socket(skb_t *skb, const struct packet *p, __be16 port) {

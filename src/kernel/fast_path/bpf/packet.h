@@ -20,6 +20,7 @@ struct __attribute__((aligned(8))) packet {
     union {
         __be16 echo_ports[2];  // The identifier of an echo, as the port of its requester.
         __u32 fragment_id;
+        __u32 is_too_big;  // An ICMP error reports an MTU.
     };
 };
 

@@ -67,7 +67,11 @@ INLINE int to_port(skb_t *skb, struct packet *p, const struct decision *d) {
     bpf_skb_change_type(skb, TYPE_HOST);
     if (d->to->kind != POD) return bpf_redirect(d->host->route.veth, BPF_F_INGRESS);
     // The shortcut into the pod's namespace exists only at ingress.
-    return d->ingress == FROM_HOST ? bpf_redirect(d->to->veth, 0) : bpf_redirect_peer(d->to->veth, 0);
+    if (d->ingress != FROM_HOST) return bpf_redirect_peer(d->to->veth, 0);
+    if (p->longest <= d->to->mtu) return bpf_redirect(d->to->veth, 0);
+    // The veth would drop such a packet, but the shortcut from the pod's TAP does not.
+    const __u32 *tap = element(&partners_1, d->to->veth);
+    return tap ? bpf_redirect(*tap, BPF_F_INGRESS) : drop(skb, PORT_GONE);
 }
 
 // Passes a frame of another node to the switch. The destination MAC address names the sender.
@@ -185,7 +189,8 @@ INLINE int may_be_direct(const struct packet *p, const struct decision *d) {
 OUTLINE __u32 prepare_for_peer(skb_t *skb, const struct config *c, struct packet *p, const struct decision *d) {
     const struct route *peer = d->to;
     struct bpf_fib_lookup hop = {};
-    int has_hop = peer->flags & (OWN_HEADER | DIRECT) && may_skip_host(c) && find_next_hop(skb, c, peer, &hop);
+    int fits = p->longest <= peer->mtu;
+    int has_hop = fits && peer->flags & (OWN_HEADER | DIRECT) && may_skip_host(c) && find_next_hop(skb, c, peer, &hop);
     set_macs(p, peer->mac, c->vtep);
     if (has_hop && may_be_direct(p, d) && reaches_pods(c, peer, &hop)) {
         set_macs(p, hop.dmac, hop.smac);

@@ -7,6 +7,7 @@ enum { OFFSET_BITS = 0x1fff, OFFSET_BITS_IPV6 = 0xfff8, SCTP = 132 };
 // The IPv6 extension headers that the switch looks behind.
 enum { HOP_BY_HOP = 0, ROUTING_HEADER = 43, FRAGMENT_HEADER = 44, AUTHENTICATION = 51, DESTINATION_OPTIONS = 60 };
 enum { ICMP_HEADER_LEN = 8, ICMP_CHECKSUM_AT = 2 };
+enum { PACKET_TOO_BIG = 2, UNREACHABLE = 3, FRAGMENTATION_NEEDED = 4 };
 // Destination unreachable, packet too big, time exceeded and parameter problem, as sets of bits.
 enum { ERROR_TYPES = 1 << 3 | 1 << 11 | 1 << 12, ERROR_TYPES_IPV6 = 0x1e };
 
@@ -50,6 +51,11 @@ OUTLINE int read_fragment(skb_t *skb, __u32 at, struct packet *p, int replaces_s
     const __u32 *ports = bpf_map_lookup_elem(&fragments_1, &key);
     if (is_later) {
         __u32 none = 0;
+        // Without the switch, it passes like a packet without ports, which suits all but a translated flow.
+        if (!ports && replaces_switch) {
+            p->tuple.protocol = UDP;
+            return 1;
+        }
         if (!ports) bpf_map_update_elem(&fragments_1, &key, &none, BPF_NOEXIST);
         if (!ports || !*ports) return 0;
         copy(p->tuple.ports, ports, 4);
@@ -76,9 +82,10 @@ OUTLINE int read_error(skb_t *skb, struct packet *p) {
     struct tuple *t = related(p);
     union { struct iphdr v4; struct ipv6hdr v6; } quoted;
     __u32 at = transport_offset(p), types = p->is_ipv6 ? ERROR_TYPES_IPV6 : ERROR_TYPES;
-    __u8 type;
-    if (p->tuple.protocol != (p->is_ipv6 ? ICMPV6 : ICMP) || bpf_skb_load_bytes(skb, at, &type, 1)) return 0;
-    if (type >= 32 || !(types >> type & 1)) return 0;
+    struct { __u8 type, code; } icmp;
+    if (p->tuple.protocol != (p->is_ipv6 ? ICMPV6 : ICMP) || bpf_skb_load_bytes(skb, at, &icmp, sizeof icmp)) return 0;
+    if (icmp.type >= 32 || !(types >> icmp.type & 1)) return 0;
+    p->is_too_big = p->is_ipv6 ? icmp.type == PACKET_TOO_BIG : icmp.type == UNREACHABLE && icmp.code == FRAGMENTATION_NEEDED;
     at += ICMP_HEADER_LEN;
     if (p->is_ipv6) {
         if (bpf_skb_load_bytes(skb, at, &quoted, 40)) return 0;

@@ -356,6 +356,44 @@ fn large_writes_and_a_smaller_route_mtu_need_no_daemon() {
 }
 
 #[test]
+fn external_datagrams_above_the_pods_mtu_reach_node_ports() {
+    const LENGTHS: [usize; 2] = [1472, 3000];
+    require_programs(&[NFT]);
+    let mut lab = cluster("oversize", "");
+    let client = lab.namespace(WORLD).unwrap();
+    let targets = [("n1-p1", 30_001), ("n2-p1", 30_002)].map(|(pod, port)| {
+        let service = format!(
+            "{{apiVersion: v1, kind: Service, metadata: {{name: {pod}, namespace: lab}}, spec: {{type: NodePort, \
+             selector: {{lab/pod: {pod}}}, ports: [{{protocol: UDP, port: {PORT}, nodePort: {port}}}]}}}}"
+        );
+        write(&lab, &format!("{pod}.yaml"), &service);
+        SocketAddr::new(Plan::node(Family::V4, 1).ip(), port)
+    });
+    for to in targets {
+        let socket = udp_socket(&client, to).unwrap();
+        within(PATIENCE, || ask(&socket));
+        until_cached(&lab, &["n1"], || drop(ask(&socket).unwrap()));
+    }
+
+    for node in ["n1", "n2"] {
+        lab.stop(node).unwrap();
+        for to in targets {
+            for len in LENGTHS {
+                run(&client, "ip route flush cache");
+                // As under Linux, the first one may only teach the client the path's MTU.
+                let socket = udp_socket(&client, to).unwrap();
+                socket.set_read_timeout(Some(Duration::from_secs(1))).unwrap();
+                within(PATIENCE, || {
+                    let answer = ask_at_length(&socket, len);
+                    answer.map_err(|error| format!("{len} bytes to {to} without {node}: {error}"))
+                });
+            }
+        }
+    }
+    lab.finish();
+}
+
+#[test]
 fn a_pod_with_an_egress_address_reconnects_to_its_servers() {
     const ADDRESS: &str = "192.168.77.250";
     require_programs(&[NFT]);
