@@ -43,6 +43,8 @@ pub enum Subject {
     PoolAddresses,
     /// The nodes have different LoadBalancer pools.
     PoolsDiffer,
+    /// A pod has no network, because it has no Pod object.
+    Orphans,
     /// A Service range is ignored.
     Ranges,
     /// No node can serve all Services that share an address.

@@ -8,6 +8,7 @@ use vswitch::tables::Tables;
 
 use crate::addresses::{self, Addresses};
 use crate::announcements::Announcements;
+use crate::compile::orphans::Orphans;
 use crate::compile::successors::Successors;
 use crate::draft::{Draft, Subject};
 use crate::inputs::Inputs;
@@ -48,6 +49,7 @@ pub struct Plan {
     /// What `weft status` reports.
     pub problems: BTreeMap<Subject, String>,
     successors: Successors,
+    orphans: Orphans,
     news: News,
     switch: Switch,
 }
@@ -87,7 +89,10 @@ pub fn plan(inputs: &Inputs<'_>, previous: &Plan, now: Instant) -> Plan {
     let paths = Paths::plan(&draft, &nodes, &addresses, &tunnels, &links, &egress, &news);
 
     let host = HostState::plan(&mut draft, &addresses, &paths, &egress, &news);
-    let switch = Switch::plan(&mut draft, paths, &previous.switch);
+    let named = &inputs.ports.named;
+    let orphans = Orphans::plan(named, inputs.compiled, &successors, &previous.orphans, now);
+    draft.report(Subject::Orphans, orphans.problem(now));
+    let switch = Switch::plan(&mut draft, paths, &orphans, &previous.switch);
     let kernel = KernelRoutes::plan(&draft, &tunnels, &switch.tables);
     let announcements = Announcements::plan(
         &mut draft,
@@ -112,6 +117,7 @@ pub fn plan(inputs: &Inputs<'_>, previous: &Plan, now: Instant) -> Plan {
         attributes,
         problems,
         successors,
+        orphans,
         news,
         switch,
     }

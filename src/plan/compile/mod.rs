@@ -14,6 +14,7 @@ pub mod facts;
 pub mod host_ports;
 #[doc(hidden)]
 pub mod isolation;
+pub(crate) mod orphans;
 #[doc(hidden)]
 pub mod pod_parts;
 pub mod policies;

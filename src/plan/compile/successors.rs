@@ -31,7 +31,10 @@ pub type OwnerOf<'a> = dyn Fn(&str, &str, &str) -> Owner + 'a;
 /// A local pod that has a UID.
 #[derive(Debug, Clone)]
 pub struct NamedPod {
+    pub id: ObjectName,
     pub uid: String,
+    /// Whether the kubelet runs it from a file, with or without an object.
+    pub is_static: bool,
     pub addresses: Vec<IpAddr>,
     pub owner: Owner,
 }
@@ -48,7 +51,7 @@ pub(crate) struct Successors {
 impl Successors {
     pub(crate) fn plan(pods: &[NamedPod], previous: &Self) -> Self {
         let mut next = Self::default();
-        for NamedPod { uid, addresses, owner } in pods {
+        for NamedPod { uid, addresses, owner, .. } in pods {
             let is_confirmed = match owner {
                 Owner::ThePod => true,
                 Owner::Pending | Owner::Unknown => previous.confirmed.contains(uid),
@@ -62,6 +65,11 @@ impl Successors {
             }
         }
         next
+    }
+
+    /// Whether the pod has had an object of its own.
+    pub(super) fn was_confirmed(&self, pod: &NamedPod) -> bool {
+        self.confirmed.contains(&pod.uid)
     }
 }
 
@@ -123,7 +131,13 @@ mod tests {
     /// Returns whether a pod waits after its object has had these owners.
     fn waits(owners: &[Owner]) -> bool {
         let last = owners.iter().fold(Successors::default(), |previous, &owner| {
-            let pod = NamedPod { uid: "a".into(), addresses: vec![[10, 244, 1, 2].into()], owner };
+            let pod = NamedPod {
+                id: ObjectName::new("default", "a"),
+                uid: "a".into(),
+                is_static: false,
+                addresses: vec![[10, 244, 1, 2].into()],
+                owner,
+            };
             Successors::plan(&[pod], &previous)
         });
         !last.waiting.is_empty()

@@ -16,6 +16,7 @@ use vswitch::service::ServiceTable;
 use vswitch::tables::{LinkLocal, LinkedRange, Node, PortEntry, PortKind, Tables, TablesBuilder};
 use vswitch::verdict::Egress;
 
+use crate::compile::orphans::Orphans;
 use crate::compile::{self, Pod};
 use crate::draft::{Draft, Subject};
 use crate::inputs::ports::{GuestPort, LinkPort};
@@ -80,8 +81,13 @@ impl Default for Switch {
 }
 
 impl Switch {
-    pub(crate) fn plan(draft: &mut Draft<'_>, paths: Paths, previous: &Self) -> Self {
-        let local = Local::of(draft);
+    pub(crate) fn plan(
+        draft: &mut Draft<'_>,
+        paths: Paths,
+        orphans: &Orphans,
+        previous: &Self,
+    ) -> Self {
+        let local = Local::of(draft, orphans);
         let is_same = paths == previous.paths && Some(&local) == previous.local.as_ref();
         let (tables, left_out) = match is_same {
             true => (Arc::clone(&previous.tables), previous.left_out),
@@ -97,7 +103,7 @@ impl Switch {
 }
 
 impl Local {
-    fn of(draft: &Draft<'_>) -> Self {
+    fn of(draft: &Draft<'_>, orphans: &Orphans) -> Self {
         let config = draft.config;
         let host = draft.host;
         let ports = draft.ports;
@@ -120,7 +126,7 @@ impl Local {
             link_local: host.link_local.clone(),
             validates_sources: host.validates_sources,
             has_rules: host.has_rules == Some(true),
-            pods: pods(draft),
+            pods: pods(draft, orphans),
             awaiting_object: draft.awaiting_object.clone(),
             guests: ports.guests.clone(),
             link: ports.link,
@@ -148,7 +154,7 @@ impl Local {
 }
 
 /// Returns the pods without the addresses that they must not use.
-fn pods(draft: &Draft<'_>) -> Vec<Pod> {
+fn pods(draft: &Draft<'_>, orphans: &Orphans) -> Vec<Pod> {
     // Another node has the same ID and may have pods with the same addresses.
     let is_suspended = draft.phase == LeasePhase::Suspended;
     let cut_off = draft.map.cut_off(draft.id());
@@ -159,6 +165,7 @@ fn pods(draft: &Draft<'_>) -> Vec<Pod> {
     let mut pods = draft.ports.pods.clone();
     for pod in &mut pods {
         pod.addresses.retain(is_usable);
+        pod.is_pod &= !pod.addresses.iter().any(|address| orphans.open.contains(address));
         // Before the initial sync, any attachment may turn out to be a declared Pod.
         pod.is_pod |= !draft.compiled.is_synced();
     }

@@ -1,4 +1,4 @@
-//! A pod that has the name of a deleted one, as a node with a lagging watch sees it.
+//! A pod that has no object, or the name of a deleted one, as a node with a lagging watch sees it.
 
 use serde_json::{Value, json};
 use vswitch::verdict::Reason;
@@ -7,8 +7,8 @@ use weft::lab::WORLD;
 
 use super::Cluster;
 use crate::common::container::{Container, call};
-use crate::common::service::{serve, udp_socket};
-use crate::common::{eventually, require_labs};
+use crate::common::service::{serve, tcp, udp_socket};
+use crate::common::{eventually, require_labs, wait_for_problem};
 
 fn pod(name: &str, app: &str) -> Value {
     json!({
@@ -118,5 +118,57 @@ fn a_force_deleted_pod_does_not_take_the_labels_of_its_successor() {
     await_drop(Reason::PolicyPending);
     assert!(socket.recv(&mut [0; 99]).is_err(), "the pod has reached the server");
 
+    cluster.lab.finish();
+}
+
+#[test]
+fn a_pod_without_an_object_is_closed_and_reported_only_if_a_policy_could_select_it() {
+    require_labs();
+    let mut cluster = Cluster::new("orphans", 1, "");
+    cluster.lab.add_nodes(1).unwrap();
+    let Cluster { lab, store, .. } = &cluster;
+    serve(lab, "n1", 8080);
+
+    let set_policy = |namespace: &str| {
+        let policy = json!({
+            "apiVersion": "networking.k8s.io/v1", "kind": "NetworkPolicy",
+            "metadata": {"name": "db", "namespace": namespace},
+            "spec": {"podSelector": {"matchLabels": {"app": "db"}}},
+        });
+        store.set("networkpolicies", &policy);
+    };
+    let attach = |name: &str, uid: &str| {
+        let container = Container::new(lab, "n1", name);
+        let mut add = container.command("ADD");
+        add.env(
+            "CNI_ARGS",
+            format!("K8S_POD_NAMESPACE=default;K8S_POD_NAME={name};K8S_POD_UID={uid}"),
+        );
+        call(add, &container.config()).unwrap();
+        container
+    };
+    let is_listed = |name: &str| {
+        let accepted = lab.admin("n1").unwrap().objects().unwrap().accepted;
+        accepted.iter().any(|object| object.name == name)
+    };
+    let works = |pod: &Container| tcp(&pod.namespace, ([192, 168, 77, 1], 8080).into()).is_ok();
+
+    set_policy("other");
+    store.set("pods", &pod("deleted", "web"));
+    eventually("n1 has the objects", || is_listed("db") && is_listed("deleted"));
+    let object = store.get("pods", "default", "deleted").unwrap();
+    let deleted = attach("deleted", object["metadata"]["uid"].as_str().unwrap());
+    let from_file = attach("static", "5a2c0d1f5a2c0d1f5a2c0d1f5a2c0d1f");
+    let late = attach("late", "0d1f5a2c-0000-4000-8000-00000000a001");
+    eventually("the pod with an object works", || works(&deleted));
+
+    store.delete("pods", "default", "deleted");
+    eventually("the object is gone", || !is_listed("deleted"));
+    assert!(!works(&late));
+    assert!(works(&deleted) && works(&from_file));
+    wait_for_problem(lab, "n1", "the pod default/late has no network");
+
+    set_policy("default");
+    eventually("the others are closed too", || !works(&deleted) && !works(&from_file));
     cluster.lab.finish();
 }

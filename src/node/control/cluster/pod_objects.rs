@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use conf::cluster::{ClusterState, Object};
+use conf::cluster::{ClusterState, Object, ObjectName};
 use conf::source::kubernetes::SharedObjects;
 use ipam::Ipam;
 use plan::compile::successors::{NamedPod, Owner};
@@ -39,7 +39,13 @@ impl PodObjects<'_> {
             let ipam::Pod { namespace, name, uid } = held.record.pod.as_ref()?;
             let uid = uid.clone()?;
             let owner = self.owner(namespace, name, &uid);
-            Some(NamedPod { uid, addresses: held.addresses().collect(), owner })
+            Some(NamedPod {
+                id: ObjectName::new(namespace.as_str(), name.as_str()),
+                is_static: uid.len() != UID_LEN,
+                uid,
+                addresses: held.addresses().collect(),
+                owner,
+            })
         });
         named.collect()
     }

@@ -163,6 +163,11 @@ impl PolicyTables {
         Some(policies.find(|compiled| !compiled.domains.is_empty())?.policy.name.as_str())
     }
 
+    /// Whether a policy could select a pod of `namespace`, whatever its labels.
+    pub(super) fn may_select_in(&self, namespace: &Arc<str>) -> bool {
+        !self.ordered.is_empty() || of_namespace(&self.policies, namespace).next().is_some()
+    }
+
     /// Whether any policy has `nodes` as a peer.
     pub(crate) fn names_nodes(&self) -> bool {
         self.ordered
