@@ -18,7 +18,7 @@ use crate::common::service::{
     udp_socket_from,
 };
 use crate::common::{
-    IP, NFT, StopOnDrop, TestLab, eventually, require_labs, require_programs, run,
+    IP, NFT, StopOnDrop, TestLab, eventually, nft, require_labs, require_programs, run,
     wait_for_problem, within,
 };
 
@@ -325,5 +325,24 @@ fn a_udp_flow_to_another_nodes_host_keeps_its_source_through_a_restart() {
 
     assert!(seen.iter().all(|seen| *seen == source), "{source} became {seen:?}");
     assert_eq!(within(PATIENCE, || ask(&socket)).seen, source);
+    lab.finish();
+}
+
+#[test]
+fn the_host_resolves_names_although_it_masquerades_all_private_sources() {
+    require_programs(&[("dig", "bind9-dnsutils")]);
+    let lab = cluster("masquerade-all", "");
+    let host = lab.namespace("n1").unwrap();
+    expose(&lab, 30_080, remote_pod(&lab));
+    nft(
+        &host,
+        "table ip vpn { chain c { type nat hook postrouting priority srcnat; ip saddr 10.0.0.0/8 masquerade; }; }",
+    );
+
+    for transport in ["+notcp", "+tcp"] {
+        let dig =
+            format!("dig +short +time=5 {transport} @10.96.0.10 s30080.default.svc.cluster.local");
+        eventually(&dig, || run(&host, &dig).starts_with("10."));
+    }
     lab.finish();
 }

@@ -164,11 +164,13 @@ impl Ruleset<'_> {
                 "\t\t{ip} daddr {address} udp dport {port} notrack\n\
                  \t\t{ip} daddr {address} meta l4proto sctp counter drop\n"
             );
+            // NAT of the host's own query would not be undone for the untracked response.
             // Nothing listens during a daemon restart. Resolvers retry on a timeout but give up on a
             // refusal. Only the reset that answers a SYN has the sequence number 0 (RFC 9293 §3.5.2).
             let _ = write!(
                 outgoing,
-                "\t\t{ip} saddr {address} udp sport {port} notrack\n\
+                "\t\t{ip} daddr {address} udp dport {port} oifname \"lo\" notrack\n\
+                 \t\t{ip} saddr {address} udp sport {port} notrack\n\
                  \t\t{ip} saddr {address} {icmp} type destination-unreachable {icmp} code port-unreachable counter drop\n\
                  \t\t{ip} saddr {address} tcp sport {port} tcp flags rst tcp sequence 0 counter drop\n"
             );
@@ -302,9 +304,11 @@ mod tests {
              \tchain untracked_out {\n\
              \t\ttype filter hook output priority raw; policy accept;\n\
              \t\tudp dport 4789 notrack\n\
+             \t\tip daddr 10.96.0.10 udp dport 53 oifname \"lo\" notrack\n\
              \t\tip saddr 10.96.0.10 udp sport 53 notrack\n\
              \t\tip saddr 10.96.0.10 icmp type destination-unreachable icmp code port-unreachable counter drop\n\
              \t\tip saddr 10.96.0.10 tcp sport 53 tcp flags rst tcp sequence 0 counter drop\n\
+             \t\tip6 daddr fd00:10:96::a udp dport 53 oifname \"lo\" notrack\n\
              \t\tip6 saddr fd00:10:96::a udp sport 53 notrack\n\
              \t\tip6 saddr fd00:10:96::a icmpv6 type destination-unreachable icmpv6 code port-unreachable counter drop\n\
              \t\tip6 saddr fd00:10:96::a tcp sport 53 tcp flags rst tcp sequence 0 counter drop\n\
