@@ -248,6 +248,8 @@ INLINE int balance(const struct packet *p, struct decision *d, struct connection
     if (!has_session && !select_endpoint(frontend, &frontend->pools[answer % 2], &new->translated)) return 0;
     new->service = frontend->service;
     d->to = route_of(p, DESTINATION, &new->translated.destination);
+    // The switch has no route to an absent node, which may be forwarding without its daemon.
+    if (d->to && d->to->kind == PEER && traits(d->to) & ABSENT) new->state &= ~PAUSED;
     return 1;
 }
 

@@ -20,7 +20,7 @@ use super::{
 use crate::common::service::{Connection, ask, ask_at_length, serve, silent, udp_socket};
 use crate::common::{
     IP, NFT, TestLab, daemon, eventually, nft, require_fast_path, require_programs, run,
-    unexpected_problems, within,
+    unexpected_problems, wait_for_problem, within,
 };
 
 fn kill(lab: &mut Lab, node: &str, other: &str) {
@@ -326,6 +326,24 @@ fn a_peer_without_routes_to_such_a_node_finds_it() {
     daemon::wait_until_ready(&lab, "n1");
     eventually("its own probes are answered", || is_reported(&lab));
     connect(&lab, "n1-p1", unattended);
+    lab.finish();
+}
+
+#[test]
+fn a_session_with_such_a_node_survives_a_restart_of_the_only_other_daemon() {
+    let mut lab = cluster("alone", "");
+    let service = sticky_service(&lab, &["n2-p1"]);
+    connect(&lab, "n1-p1", service);
+    kill(&mut lab, "n2", "n1");
+
+    lab.stop("n1").unwrap();
+    lab.launch("n1").unwrap();
+    daemon::wait_until_ready(&lab, "n1");
+    // Without a peer, the switch then has no route to that node.
+    wait_for_problem(&lab, "n1", "answers");
+    for client in ["n1-p1", "n1-p2"] {
+        connect(&lab, client, service).many(20).unwrap();
+    }
     lab.finish();
 }
 
