@@ -83,6 +83,23 @@ fn libc_lookups_survive_upstream_packet_loss() {
     lab.finish();
 }
 
+#[test]
+fn an_outage_of_all_upstreams_is_reported() {
+    require_labs();
+    require_programs(&PROGRAMS);
+    let config =
+        LabConfig { nodes: 1, pods_per_node: 1, extra: DNS.to_owned(), ..LabConfig::new("dead") };
+    let lab = SourcedLab::up(Source::Manifests, config);
+
+    let mut names = (0..).map(|number| format!("n{number}.example.test"));
+    eventually("the status names the resolver", || {
+        exec(&lab, "n1-p1", &format!("dig +time=1 +tries=1 @{SERVER} {}", names.next().unwrap()));
+        let problems = lab.admin("n1").unwrap().status().unwrap().problems;
+        problems.iter().any(|problem| problem.text.contains("no upstream resolver answers"))
+    });
+    lab.finish();
+}
+
 fn pods_resolve_names(source: Source) {
     require_labs();
     require_programs(&PROGRAMS);

@@ -153,6 +153,17 @@ impl Resolver {
         self.search.store(Arc::new(search));
     }
 
+    /// Describes an outage of all default upstream resolvers.
+    #[doc(hidden)]
+    pub fn upstream_problem(&self, now: Instant) -> Option<String> {
+        let servers = lock(&self.upstreams).all_down(now)?;
+        let servers = Vec::from_iter(servers.iter().map(ToString::to_string)).join(", ");
+        Some(format!(
+            "external names do not resolve, because no upstream resolver answers ({servers}). \
+             Check that the node reaches them, or set `upstreams` under [dns]"
+        ))
+    }
+
     /// Returns the status of the upstream resolvers.
     pub fn upstreams(&self) -> Vec<ServerStatus> {
         lock(&self.upstreams).status(Instant::now())

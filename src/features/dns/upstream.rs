@@ -22,6 +22,9 @@ const BACKOFF_MAX: Duration = Duration::from_secs(10);
 /// How long a server with a forwarding loop is skipped.
 const LOOP_BACKOFF: Duration = Duration::from_secs(60);
 
+/// How long after its last backoff a server that keeps failing counts as down.
+const DOWN_TIME: Duration = Duration::from_secs(20);
+
 /// An upstream resolver and its health.
 #[derive(Debug, Clone)]
 struct Server {
@@ -175,6 +178,18 @@ impl Upstreams {
         all
     }
 
+    /// Returns the default servers if all of them have failed until their backoff reached its maximum.
+    pub(crate) fn all_down(&self, now: Instant) -> Option<Vec<SocketAddr>> {
+        let is_down = |server: &Server| {
+            let is_recent = server.until.is_some_and(|until| now < until + DOWN_TIME);
+            is_recent && server.backoff == BACKOFF_MAX
+        };
+        let (_, servers) = self.zones.iter().find(|(zone, _)| zone.is_root())?;
+
+        let addresses = servers.iter().map(|server| server.address);
+        (!servers.is_empty() && servers.iter().all(is_down)).then(|| addresses.collect())
+    }
+
     /// Returns the status of all servers.
     pub fn status(&self, now: Instant) -> Vec<ServerStatus> {
         let of_zone = |(zone, servers): &(Name, Vec<Server>)| {
@@ -223,6 +238,21 @@ mod tests {
         assert_eq!(upstreams.choose(&name("a.dev.corp.example."), now), [at(4)]);
         assert_eq!(upstreams.choose(&name("CORP.example."), now), [at(3)]);
         assert_eq!(upstreams.choose(&name("example."), now), [at(1), at(2)]);
+    }
+
+    #[test]
+    fn the_default_servers_are_down_while_all_keep_failing() {
+        let (mut upstreams, now) = (upstreams(), Instant::now());
+        (0..9).for_each(|_| upstreams.failed(at(1), now));
+        (0..2).for_each(|_| upstreams.failed(at(2), now));
+        assert_eq!(upstreams.all_down(now), None);
+
+        (0..7).for_each(|_| upstreams.failed(at(2), now));
+        assert_eq!(upstreams.all_down(now), Some(vec![at(1), at(2)]));
+        assert_eq!(upstreams.all_down(now + BACKOFF_MAX + DOWN_TIME), None, "nobody asks");
+
+        upstreams.answered(at(2));
+        assert_eq!(upstreams.all_down(now), None);
     }
 
     #[test]

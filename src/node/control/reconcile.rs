@@ -176,6 +176,9 @@ impl Control {
             self.cx.diagnostics.stray_replies.follow(&self.cx.config, stray, Instant::now());
         self.cx.diagnostics.set_problem(Subject::StrayReplies, problem);
 
+        let problem = self.dns().and_then(|resolver| resolver.upstream_problem(Instant::now()));
+        self.cx.diagnostics.set_problem(Subject::DnsUpstreams, problem);
+
         self.reconcile();
         self.cluster.scan_rejected(&mut self.cx);
     }

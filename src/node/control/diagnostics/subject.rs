@@ -86,6 +86,9 @@ subjects! {
         BgpTable,
         StrayReplies,
     ]
+    Dns: [
+        DnsUpstreams,
+    ]
     Path: [
         ForeignPaths,
     ]
