@@ -1,33 +1,6 @@
 # The faults that the model finds in Weft. Each scenario must keep failing until its fault is fixed; then
 # move it to regressions.yaml. `src/known.rs` describes the fields.
 
-- name: pod-change-resets-egress-connection
-  description: >-
-    With the fast path, a change of the pods that an EgressAddress selects sometimes resets the connection of another
-    node's pod. The cause is not known.
-  symptoms: [BrokenConnection]
-  clients: [Pod]
-  targets: [External]
-  needs: [FastPath, SetEgress]
-  during: [AddPod, RemovePod]
-  is_rare: true
-  # The repetitions make the race likelier.
-  scenario:
-    cluster: {nodes: 3, features: [FastPath, PreferEncryption, Egress], focus: External}
-    setup:
-    - AddPod: {name: 2, node: 2, app: Web}
-    - AddPod: {name: 3, node: 3, app: Web}
-    - AddPod: {name: 4, node: 1, app: Web}
-    - AddPod: {name: 5, node: 3, app: Web}
-    - AddPod: {name: 6, node: 1, app: Web}
-    - SetEgress: {app: Web, holder: 2}
-    steps:
-    - AddPod: {name: 2, node: 2, app: Db}
-    - AddPod: {name: 2, node: 2, app: Web}
-    - AddPod: {name: 2, node: 2, app: Db}
-    - AddPod: {name: 2, node: 2, app: Web}
-    - AddPod: {name: 2, node: 2, app: Db}
-
 - name: start-without-gossip-file-loses-affinity
   description: >-
     In a cluster with nodes behind NAT, a daemon that has lost `gossip.json` can give a client another endpoint than the

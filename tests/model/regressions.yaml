@@ -603,3 +603,20 @@ plaintext-between-renumbered-hosts:
   steps:
   - Renumber: 2
   - Renumber: 3
+
+# The repetitions make the race likelier.
+pod-change-resets-egress-connection:
+  cluster: {nodes: 3, features: [FastPath, PreferEncryption, Egress], focus: External}
+  setup:
+  - AddPod: {name: 2, node: 2, app: Web}
+  - AddPod: {name: 3, node: 3, app: Web}
+  - AddPod: {name: 4, node: 1, app: Web}
+  - AddPod: {name: 5, node: 3, app: Web}
+  - AddPod: {name: 6, node: 1, app: Web}
+  - SetEgress: {app: Web, holder: 2}
+  steps:
+  - AddPod: {name: 2, node: 2, app: Db}
+  - AddPod: {name: 2, node: 2, app: Web}
+  - AddPod: {name: 2, node: 2, app: Db}
+  - AddPod: {name: 2, node: 2, app: Web}
+  - AddPod: {name: 2, node: 2, app: Db}
