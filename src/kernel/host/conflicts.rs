@@ -42,8 +42,8 @@ pub(super) fn describe(
             )
         };
         return Ok(Some(format!(
-            "{}: pods cannot reach that network, and this node cannot reach pods or Services in it. Remove the \
-             route, or change `ranges` under [lease] or [services]. A linked cluster's range needs a new link with `--alias`",
+            "{}: pods cannot reach that network, its hosts may reach no NodePort, and this node cannot reach pods or Services in it. \
+             Change `ranges` under [lease] or [services], or remove the route. A linked cluster's range needs a new link with `--alias`",
             overlaps.iter().map(text).collect::<Vec<_>>().join("; ")
         )));
     }

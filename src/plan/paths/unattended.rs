@@ -164,7 +164,7 @@ impl Unattended {
             format!(
                 "weftd does not answer on {}, where the kernel still forwards by the last known \
                  Services and policies, but no LoadBalancer IP is announced. Start weftd there, check that \
-                 its gossip port is open, or remove the node with `weft uninstall`",
+                 the gossip port is open on both nodes, or remove the node with `weft uninstall`",
                 names.join(", ")
             )
         })
