@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use overlay::gossip::replicates_entries;
+use overlay::path::probe::PathState;
 use vswitch::mac::Mac;
 use vswitch::service::{Protocol, ServiceTable};
 use vswitch::tables::{NewFrontends, Peer, PortRange};
@@ -22,6 +23,8 @@ const ALL_NAMESPACES: &str = "*";
 #[derive(Debug, Default)]
 pub(crate) struct News {
     addresses: Recent<IpAddr>,
+    /// The same addresses. They stay recent while a peer that has to hear of them may be out of touch.
+    frontend_addresses: Recent<IpAddr>,
     egress_addresses: Recent<IpAddr>,
     frontends: Recent<Exposed>,
     /// The table that has these frontends.
@@ -59,6 +62,11 @@ impl<T: Ord + Copy> Recent<T> {
         }
         next
     }
+
+    /// Treats the recent additions as made just now.
+    fn renew(&mut self, now: Instant) {
+        self.added.values_mut().for_each(|until| *until = now + NEWS_TIME);
+    }
 }
 
 impl News {
@@ -71,8 +79,15 @@ impl News {
         let frontends = has_changed.then(|| compiled.service_tables.exposed().collect());
         let egress = draft.state.egress_addresses().iter().flat_map(|object| &object.addresses);
 
+        let mut frontend_addresses = previous.frontend_addresses.clone();
+        if draft.peers().next().is_none() || has_silent_peer(draft) {
+            frontend_addresses.renew(draft.now);
+        }
+
         Self {
             addresses: previous.addresses.next(Some(draft.host.addresses.clone()), draft.now),
+            frontend_addresses: frontend_addresses
+                .next(Some(draft.host.addresses.clone()), draft.now),
             egress_addresses: previous
                 .egress_addresses
                 .next(Some(egress.copied().collect()), draft.now),
@@ -87,7 +102,7 @@ impl News {
 
     /// Returns the frontends that other hosts would still reach in plaintext, if encryption is required.
     pub(super) fn frontends(&self, draft: &Draft<'_>) -> Option<NewFrontends> {
-        let addresses = self.addresses.added.keys().copied().collect();
+        let addresses = self.frontend_addresses.added.keys().copied().collect();
         let mut new = NewFrontends { addresses, ports: BTreeSet::new() };
         for frontend in self.frontends.added.keys() {
             match *frontend {
@@ -111,6 +126,14 @@ impl News {
         // No tunnel leads to this node before its underlay address is known.
         older.chain(draft.underlay_address()).collect()
     }
+}
+
+/// Whether a live peer that requires encryption does not answer through the tunnel, as when it has yet
+/// to learn this node's new address.
+fn has_silent_peer(draft: &Draft<'_>) -> bool {
+    let mut peers = draft.peers().filter(|peer| PeerCapabilities::of(peer).requires_encryption);
+    peers
+        .any(|peer| draft.probes.paths.get(&peer.id).is_none_or(|path| path.state != PathState::Up))
 }
 
 /// Returns the host ports at each address of the nodes without a tunnel, and the ports at the former addresses
@@ -190,9 +213,11 @@ pub(super) fn stricter_nodes(draft: &Draft<'_>) -> BTreeSet<Mac> {
 
 #[cfg(test)]
 mod tests {
+    use conf::EncryptionMode;
     use overlay::subnet::MemberState;
 
     use super::*;
+    use crate::inputs::peer_capabilities::userspace_software;
     use crate::testing::{DENY_ALL, ENCRYPTING, Node, REQUIRE};
 
     #[test]
@@ -247,6 +272,24 @@ mod tests {
             let hosts = node.plan().paths().precautions.plaintext_hosts.len();
             assert_eq!(hosts, refused, "{settings} {software}");
         }
+    }
+
+    #[test]
+    fn an_address_stays_new_while_a_peer_does_not_answer() {
+        let is_new = |node: &mut Node| {
+            !node.plan().paths().precautions.new_frontends.clone().unwrap().addresses.is_empty()
+        };
+        let mut node =
+            Node::new(REQUIRE).with_peer(2, &userspace_software(EncryptionMode::Require));
+        assert!(!is_new(&mut node));
+
+        node.host.addresses.insert([192, 0, 2, 50].into());
+        node.wait(20);
+        assert!(is_new(&mut node));
+
+        *node.member(2) = crate::testing::member(2, &userspace_software(EncryptionMode::Prefer));
+        node.wait(6);
+        assert!(!is_new(&mut node));
     }
 
     #[test]
