@@ -20,7 +20,7 @@ use super::{
 use crate::common::service::{Connection, ask, ask_at_length, serve, silent, udp_socket};
 use crate::common::{
     IP, NFT, TestLab, daemon, eventually, nft, require_fast_path, require_programs, run,
-    unexpected_problems, wait_for_problem, within,
+    unexpected_problems, within,
 };
 
 fn kill(lab: &mut Lab, node: &str, other: &str) {
@@ -338,9 +338,12 @@ fn a_session_with_such_a_node_survives_a_restart_of_the_only_other_daemon() {
 
     lab.stop("n1").unwrap();
     lab.launch("n1").unwrap();
-    daemon::wait_until_ready(&lab, "n1");
-    // Without a peer, the switch then has no route to that node.
-    wait_for_problem(&lab, "n1", "answers");
+    // The grace period of the restart hides that the switch has no route to that node.
+    within(3 * PATIENCE, || {
+        let admin = lab.admin("n1").map_err(|error| error.to_string())?;
+        let status = admin.status().map_err(|error| error.to_string())?;
+        (status.ready && status.uptime_s > 7).then_some(()).ok_or_else(|| format!("{status:?}"))
+    });
     for client in ["n1-p1", "n1-p2"] {
         connect(&lab, client, service).many(20).unwrap();
     }
