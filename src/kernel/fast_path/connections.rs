@@ -136,7 +136,9 @@ impl Connections {
                 let slot = ix * GROUP_LEN + at;
                 self.update(slot, place, false, flows, now);
                 let leaves = |entry: &mut Entry| {
-                    let has_flow = entry.handle.is_some_and(|handle| flows.has_cached(handle));
+                    let has_flow = entry.handle.is_some_and(|handle| {
+                        flows.has_cached(handle) && !flows.has_timed_out(handle, now)
+                    });
                     !has_flow || entry.state & state::PAUSED != 0 || !stays(entry)
                 };
                 if let Some(entry) = place.take_if(leaves) {

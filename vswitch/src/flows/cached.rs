@@ -161,6 +161,17 @@ impl FlowTable {
         self.slots.get(ix_of(flow.ix)).is_some_and(|slot| slot.live(flow.epoch).is_some())
     }
 
+    /// Whether the flow has been idle for its timeout, so that the cache has to release it.
+    #[doc(hidden)]
+    pub fn has_timed_out(&self, flow: FlowHandle, now: Instant) -> bool {
+        self.slots.get(ix_of(flow.ix)).is_some_and(|slot| {
+            let (Some(seen), Some(protocol)) = (slot.live(flow.epoch), slot.protocol()) else {
+                return false;
+            };
+            slot.is_expired(seen.without(Seen::CACHED), protocol, self.ticks(now))
+        })
+    }
+
     /// Returns a flow to the switch. Call this before the cache forgets it.
     pub fn release_cached(&self, flow: FlowHandle, now: Instant) {
         if self.change(flow, |seen| seen.without(Seen::CACHED)).is_some()

@@ -21,6 +21,9 @@ pub(super) const REPLY: usize = TUPLE_WORDS;
 pub(super) const SERVICE: usize = 2 * TUPLE_WORDS;
 /// Positions per bucket: one per byte of a tag word.
 pub(super) const WAYS: usize = 8;
+/// The time that a cache has to return a flow after its timeout. Until then the cache still translates
+/// the replies, so no other flow may get their tuple.
+const CACHE_GRACE_S: u32 = 30;
 
 /// A hash bucket. Each position encodes an epoch, a slot and a direction, or is 0 if empty.
 #[derive(Debug)]
@@ -113,7 +116,8 @@ impl Slot {
     }
 
     pub(super) fn is_expired(&self, seen: Seen, protocol: FlowProtocol, now: Ticks) -> bool {
-        now.since(self.last()) > seen.timeout(protocol)
+        let grace = Ticks::from_secs(if seen.has(Seen::CACHED) { CACHE_GRACE_S } else { 0 });
+        now.since(self.last()) > seen.timeout(protocol).plus(grace)
     }
 
     /// Returns the endpoint, if the slot holds the flow of `epoch`.

@@ -79,6 +79,31 @@ fn both_directions_find_and_translate() {
 }
 
 #[test]
+fn a_cached_flow_keeps_its_reply_tuple_until_the_cache_releases_it() {
+    let start = Instant::now();
+    let table = FlowTable::new(1024, 5, start);
+    let first = new(original(1, 40_000), 9, Some(100));
+    let taken = table.insert(&first, Ticks(0)).unwrap().to();
+    let connection = table.connection(&first.original, start).unwrap();
+    let cached = table.adopt_cached(&connection, true, start).unwrap();
+
+    let timeout = Duration::from_secs(120);
+    let late = start + timeout + Duration::from_secs(1);
+    assert!(!table.has_timed_out(cached, start + timeout));
+    assert!(table.has_timed_out(cached, late));
+
+    let port_of = |client| {
+        let flow = new(original(client, 40_000), 9, Some(100));
+        table.insert(&flow, table.ticks(late)).unwrap().to().source
+    };
+    assert_ne!(port_of(2), taken.source);
+
+    table.release_cached(cached, late);
+    assert!(!table.has_cached(cached));
+    assert_eq!(port_of(3), taken.source);
+}
+
+#[test]
 fn cached_egress_is_invalidated_by_changes() {
     let table = table(1024);
     let (now, flow) = (Ticks(0), original(1, 40_000));
