@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::fs;
 use std::io::{ErrorKind, Write as _};
-use std::net::{IpAddr, Shutdown, SocketAddr, TcpListener, TcpStream, UdpSocket};
+use std::net::{IpAddr, Ipv4Addr, Shutdown, SocketAddr, TcpListener, TcpStream, UdpSocket};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::Duration;
@@ -40,11 +40,10 @@ fn remote_pod(lab: &Lab) -> IpAddr {
     pod(lab, "n2-p1").addresses[0]
 }
 
-/// Routes the pod of `n2` through `n1`, from the external host.
-fn route_through_n1(lab: &Lab) {
-    let pod = remote_pod(lab);
-    run(&lab.namespace(UNDERLAY).unwrap(), &format!("ip route add {pod} via 192.168.77.1"));
-    run(&lab.namespace(WORLD).unwrap(), &format!("ip route add {pod} via 203.0.113.1"));
+/// Routes an address through `n1`, from the external host.
+fn route_through_n1(lab: &Lab, address: IpAddr) {
+    run(&lab.namespace(UNDERLAY).unwrap(), &format!("ip route add {address} via 192.168.77.1"));
+    run(&lab.namespace(WORLD).unwrap(), &format!("ip route add {address} via 203.0.113.1"));
 }
 
 #[test]
@@ -95,7 +94,7 @@ fn a_privileged_source_port_stays_privileged_through_a_node_port() {
 #[test]
 fn a_routed_client_pings_the_pods_of_other_nodes_unless_a_policy_denies_it() {
     let lab = cluster("routed-ping", "");
-    route_through_n1(&lab);
+    route_through_n1(&lab, remote_pod(&lab));
     let world = lab.namespace(WORLD).unwrap();
     let answers = |payload_len| {
         Ping { payload_len, ..Ping::new(remote_pod(&lab)) }.run(&world).unwrap().is_ok()
@@ -119,7 +118,7 @@ fn a_routed_client_pings_the_pods_of_other_nodes_unless_a_policy_denies_it() {
 #[test]
 fn a_datagram_that_a_node_fragments_further_passes_a_policy() {
     let lab = cluster("refragmented", "");
-    route_through_n1(&lab);
+    route_through_n1(&lab, remote_pod(&lab));
     serve(&lab, "n2-p1", 9000);
     let policy = "{apiVersion: networking.k8s.io/v1, kind: NetworkPolicy, metadata: {name: p, namespace: lab}, \
                   spec: {podSelector: {}, ingress: [{ports: [{port: 9000, protocol: UDP}]}]}}";
@@ -140,7 +139,7 @@ fn a_datagram_that_a_node_fragments_further_passes_a_policy() {
 #[test]
 fn replies_that_a_router_sends_to_the_wrong_node_are_reported() {
     let lab = cluster("one-route", "[routing]\nno_masquerade = ['203.0.113.0/24']\n");
-    route_through_n1(&lab);
+    route_through_n1(&lab, remote_pod(&lab));
     serve(&lab, WORLD, 9000);
 
     let client = lab.namespace("n2-p1").unwrap();
@@ -269,21 +268,38 @@ fn new_connections_wait_for_a_restart_that_outlasts_arp() {
 }
 
 #[test]
-fn a_connection_outlives_its_node_port() {
+fn a_connection_outlives_its_node_port_and_external_ip() {
+    const EXTERNAL_IP: Ipv4Addr = Ipv4Addr::new(198, 51, 100, 7);
+
     let lab = cluster("deleted-port", "");
     serve(&lab, "n2-p1", 80);
-    expose(&lab, 30_080, remote_pod(&lab));
-    let to = SocketAddr::from(([192, 168, 77, 1], 30_080));
-    let clients = [WORLD, "n1", "n2"].map(|place| lab.namespace(place).unwrap());
-    let mut connections =
-        clients.each_ref().map(|client| within(PATIENCE, || Connection::open(client, to)));
+    route_through_n1(&lab, EXTERNAL_IP.into());
+    let endpoint = remote_pod(&lab);
+    let service = format!(
+        "{{apiVersion: v1, kind: Service, metadata: {{name: web}}, spec: {{type: NodePort, \
+         externalIPs: [{EXTERNAL_IP}], ports: [{{port: 80, nodePort: 30080}}]}}}}\n---\n\
+         {{apiVersion: v1, kind: Endpoints, metadata: {{name: web}}, \
+         subsets: [{{addresses: [{{ip: {endpoint}}}], ports: [{{port: 80}}]}}]}}"
+    );
+    let manifest = lab.manifests().join("web.yaml");
+    fs::write(&manifest, service).unwrap();
 
-    fs::remove_file(lab.manifests().join("30080.yaml")).unwrap();
-    let host = lab.namespace("n1").unwrap();
-    eventually("the port is no longer steered", || {
-        !run(&host, "nft list set inet weft node_ports4").contains("30080")
-    });
-    refused_at_once("a new connection", || tcp(&clients[0], to));
+    let node_port = SocketAddr::from(([192, 168, 77, 1], 30_080));
+    let clients = [WORLD, "n1", "n2"].map(|place| lab.namespace(place).unwrap());
+    let mut connections = Vec::new();
+    for to in [node_port, SocketAddr::from((EXTERNAL_IP, 80))] {
+        for client in &clients {
+            connections.push(within(PATIENCE, || Connection::open(client, to)));
+        }
+    }
+
+    fs::remove_file(manifest).unwrap();
+    for node in &clients[1..] {
+        eventually("the ports are no longer steered", || {
+            !run(node, "nft list set inet weft node_ports4").contains("30080")
+        });
+    }
+    refused_at_once("a new connection", || tcp(&clients[0], node_port));
     for connection in &mut connections {
         connection.many(100).unwrap();
     }

@@ -23,7 +23,7 @@
 //! and filtering, which need the substitute. Replies of ordinary loopback connections can have any destination
 //! port, so they are excluded by their conntrack direction.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fmt::Write as _;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
@@ -44,6 +44,9 @@ const STEERING_V6: Ipv6Addr = Ipv6Addr::new(0x100, 0, 0, 0, 0x7765, 0x6674, 0, 0
 
 /// Maximum number of steered addresses, counting node addresses and external IPs.
 const STEERING_MAX: u16 = 60_000;
+
+/// How many addresses keep their steering address after their last port has gone, for their open connections.
+const WITHDRAWN_MAX: usize = 256;
 
 /// The conntrack label of a Service connection whose entry began with a reply.
 const REVERSED_LABEL: u8 = 119;
@@ -78,6 +81,8 @@ pub struct SteeringRules {
     items: BTreeSet<Exposed>,
     /// Steering index and reference count of each address. Being a node address is one reference.
     slots: BTreeMap<IpAddr, (u16, usize)>,
+    /// The addresses in `slots` without a reference, the oldest first.
+    withdrawn: VecDeque<IpAddr>,
     free: BTreeSet<u16>,
     /// The highest steering index allocated so far.
     next: u16,
@@ -168,9 +173,16 @@ impl SteeringRules {
 
     fn acquire(&mut self, address: IpAddr, script: &mut Script) -> bool {
         if let Some((_, count)) = self.slots.get_mut(&address) {
+            if *count == 0 {
+                self.withdrawn.retain(|other| *other != address);
+            }
             *count += 1;
             return true;
         }
+        if self.slots.len() >= usize::from(STEERING_MAX) {
+            self.forget_oldest_withdrawn(script);
+        }
+
         let number = match self.free.pop_first() {
             Some(number) => number,
             None if self.next < STEERING_MAX => {
@@ -188,12 +200,22 @@ impl SteeringRules {
     }
 
     fn release(&mut self, address: IpAddr, script: &mut Script) {
-        let Some((number, count)) = self.slots.get_mut(&address) else { return };
+        let Some((_, count)) = self.slots.get_mut(&address) else { return };
         *count -= 1;
         if *count == 0 {
-            script.delete.extend(map_elements(address, *number));
-            self.free.insert(*number);
-            self.slots.remove(&address);
+            self.withdrawn.push_back(address);
+        }
+        if self.withdrawn.len() > WITHDRAWN_MAX {
+            self.forget_oldest_withdrawn(script);
+        }
+    }
+
+    fn forget_oldest_withdrawn(&mut self, script: &mut Script) {
+        if let Some(address) = self.withdrawn.pop_front()
+            && let Some((number, _)) = self.slots.remove(&address)
+        {
+            script.delete.extend(map_elements(address, number));
+            self.free.insert(number);
         }
     }
 
@@ -494,14 +516,30 @@ mod tests {
         );
         assert_eq!(
             rules.update([(external(53), false), (external(54), false), (node_port(30081), false)]),
-            "delete element inet weft back4 { 240.119.0.3 : 192.0.2.1 }\n\
-             delete element inet weft node_ports4 { tcp . 30081 }\n\
-             delete element inet weft ports4 { 192.0.2.1 . udp . 53, 192.0.2.1 . udp . 54 }\n\
-             delete element inet weft ways4 { 192.0.2.1 : 240.119.0.3 }\n"
+            "delete element inet weft node_ports4 { tcp . 30081 }\n\
+             delete element inet weft ports4 { 192.0.2.1 . udp . 53, 192.0.2.1 . udp . 54 }\n"
         );
-        // The steering index is reused.
-        let script = rules.update([(Exposed::Port(ip("192.0.2.2"), Protocol::Tcp, 80), true)]);
-        assert!(script.contains("240.119.0.3 : 192.0.2.2"), "{script}");
+    }
+
+    #[test]
+    fn only_the_latest_withdrawn_addresses_keep_their_steering_address() {
+        let mut rules = SteeringRules::default();
+        let mut serve_briefly = |number: usize| {
+            let address = Ipv4Addr::from_bits(0xc612_0000 + u32::try_from(number).unwrap());
+            let port = Exposed::Port(address.into(), Protocol::Tcp, 80);
+            rules.update([(port, true)]) + &rules.update([(port, false)])
+        };
+        for number in (0..WITHDRAWN_MAX).chain([0]) {
+            let script = serve_briefly(number);
+            assert!(!script.contains("delete element inet weft ways4"), "{script}");
+        }
+
+        let script = serve_briefly(WITHDRAWN_MAX);
+        let oldest = "delete element inet weft ways4 { 198.18.0.1 : 240.119.0.2 }";
+        assert!(script.contains(oldest), "{script}");
+
+        let script = serve_briefly(WITHDRAWN_MAX + 1);
+        assert!(script.contains("add element inet weft back4 { 240.119.0.2 :"), "{script}");
     }
 
     #[test]
@@ -528,7 +566,9 @@ mod tests {
             "add element inet weft ports4 { 192.168.77.1 . tcp . 80 }\n"
         );
         assert_eq!(rules.set_nodes(&[]), "delete element inet weft nodes4 { 192.168.77.1 }\n");
-        let script = rules.update([(own, false)]);
-        assert!(script.contains("ways4 { 192.168.77.1 : 240.119.0.1 }"), "{script}");
+        assert!(rules.withdrawn.is_empty());
+
+        rules.update([(own, false)]);
+        assert_eq!(rules.withdrawn, [ip("192.168.77.1")]);
     }
 }
