@@ -101,7 +101,14 @@ fn works_without_nat(pair: &Pair<'_>) -> bool {
     let is_large =
         family == Family::V6 && action.is_large() && matches!(action, Action::Datagram { .. });
     let has_answer = action == Action::Tftp && matches!(pair.weft, Event::FromAskedAddress(_));
-    pair.linux == Event::Silence && (has_answer || (is_large && reaches_an_endpoint(target)))
+
+    // If masquerading happens to draw the client's own port, the answer arrives without reverse NAT.
+    let is_lucky = pair.linux == Event::FromAskedAddress(false)
+        && pair.weft == Event::FromAskedAddress(true)
+        && Host::NODES.contains(&pair.exchange.client);
+
+    is_lucky
+        || (pair.linux == Event::Silence && (has_answer || (is_large && reaches_an_endpoint(target))))
 }
 
 /// Whether the target is a NodePort whose traffic policy lets any client's packets in.

@@ -57,6 +57,11 @@ pub(super) fn perform(
     exchange: &Exchange,
     patience: Patience<'_>,
 ) -> Vec<Event> {
+    // Closed sockets may go on retransmitting, so after an exchange would be too early.
+    if exchange.action.is_large() {
+        testbed.forget_path_mtus(exchange.family);
+    }
+
     let mut run = Run { testbed, exchange, patience, events: Vec::new() };
     let result = match exchange.action {
         Action::Stream { len, ending } => run.stream(len, ending),
@@ -70,10 +75,6 @@ pub(super) fn perform(
         Action::Tftp => run.tftp(),
         Action::Ping { len } => run.ping(len),
     };
-
-    if exchange.action.is_large() {
-        testbed.forget_path_mtus(exchange.family);
-    }
 
     run.events.extend(result.err());
     run.events
