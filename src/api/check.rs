@@ -79,3 +79,9 @@ pub enum Outcome {
 /// How the problem begins that counts the rejected objects. Any user of the cluster can cause it, so
 /// it does not fail the check.
 pub const REJECTED_OBJECTS: &str = "objects are rejected";
+
+/// How two problems begin that an ordinary user's lab cannot avoid. They do not fail it either.
+#[doc(hidden)]
+pub const NO_PRIORITY: &str = "cannot set the workers' time slice and priority";
+#[doc(hidden)]
+pub const NO_REWRITES: &str = "this kernel lets no rule in a user namespace rewrite a header";

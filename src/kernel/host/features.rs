@@ -1,5 +1,22 @@
 //! The parts of the table that an old kernel or `nft` may reject.
 
+use super::nft;
+
+/// How each statement that writes to a packet's header begins its value.
+const REWRITES: [&str; 5] = ["saddr set ", "daddr set ", "sport set ", "dport set ", "size set "];
+
+/// Whether the kernel refuses such statements, as some do in a user namespace.
+pub(super) fn refuses_rewrites() -> bool {
+    let script = "table inet weft-probe { chain probe { ip daddr set 192.0.2.1; }; }\n";
+    matches!(nft::check(script), Err(nft::Error::Refused { .. }))
+}
+
+/// Removes the rules that have one.
+pub(super) fn without_rewrites(script: &str) -> String {
+    let rewrites = |line: &str| REWRITES.iter().any(|statement| line.contains(statement));
+    script.split_inclusive('\n').filter(|line| !rewrites(line)).collect()
+}
+
 /// Those that a table has.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Features {

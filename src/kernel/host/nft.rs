@@ -237,6 +237,11 @@ pub(super) fn run(table: &str, script: &str) -> Result<(), Error> {
     execute(table, &["-f", "-"], script).map(drop)
 }
 
+/// Asks the kernel whether it would accept a script.
+pub(super) fn check(script: &str) -> Result<(), Error> {
+    execute(TABLE, &["--check", "-f", "-"], script).map(drop)
+}
+
 /// Returns the output of `nft --json list chains`.
 pub(super) fn list_chains() -> Result<Vec<u8>, Error> {
     execute(TABLE, &["--json", "list", "chains"], "")

@@ -11,8 +11,10 @@ use plan::outputs::host::Table;
 use plan::outputs::neighbor_guard::NeighborGuard;
 use plan::paths::egress::EgressRules;
 
+use api::check::NO_REWRITES;
+
 use super::desired::{self, Contents};
-use super::features::Features;
+use super::features::{Features, refuses_rewrites, without_rewrites};
 use super::host_guard::{HostGuard, OwnedTable};
 use super::inventory::Inventory;
 use super::neighbor_guard::{self, Drops};
@@ -41,6 +43,7 @@ pub(super) struct TableState {
     lacks_source_validation: bool,
     /// Why the table has been loaded without the rules that show endpoints.
     view_error: Option<String>,
+    lacks_rewrites: bool,
 }
 
 impl TableState {
@@ -57,6 +60,7 @@ impl TableState {
             pending: NftChanges::default(),
             lacks_source_validation: false,
             view_error: None,
+            lacks_rewrites: false,
         };
         state.open_monitor();
         state
@@ -114,11 +118,20 @@ impl TableState {
         self.view_error = None;
         let mut features = Features::ALL;
         let mut result = self.load(&desired::script(table, &self.name, contents, features));
+
+        // Required encryption depends on the rewrites, so its table has to fail without them.
+        let encrypts = table.host.as_ref().is_some_and(|host| host.encrypted_beyond.is_some());
+        self.lacks_rewrites =
+            matches!(result, Err(nft::Error::Refused { .. })) && !encrypts && refuses_rewrites();
+        if self.lacks_rewrites {
+            result = self.load(&self.script(table, contents, features));
+        }
+
         // An old kernel or `nft` must not cost masquerading and NodePorts.
         for reduced in Features::reduced() {
             let Err(error @ nft::Error::Refused { .. }) = result else { break };
             features = reduced;
-            result = self.load(&desired::script(table, &self.name, contents, features));
+            result = self.load(&self.script(table, contents, features));
             if result.is_ok() {
                 tracing::warn!(?features, "loaded a reduced nftables table: {error}");
                 self.view_error = (!features.endpoint_view).then(|| error.to_string());
@@ -130,6 +143,11 @@ impl TableState {
         self.existed = true;
         self.lacks_source_validation = !features.source_validation;
         Ok(())
+    }
+
+    fn script(&self, table: &Table, contents: Contents<'_>, features: Features) -> String {
+        let script = desired::script(table, &self.name, contents, features);
+        if self.lacks_rewrites { without_rewrites(&script) } else { script }
     }
 
     /// Replaces the contents with those of `script`, in place if possible. Returns like [`Self::commit`].
@@ -236,6 +254,13 @@ impl TableState {
 
     /// Describes why the host's firewall sees no endpoints although it should.
     pub(super) fn view_problem(&self) -> Option<String> {
+        if self.lacks_rewrites {
+            return Some(format!(
+                "{NO_REWRITES}, so node ports, host ports and external IPs are reachable only from \
+                 pods. Run weftd, or the lab, as root"
+            ));
+        }
+
         let error = self.view_error.as_ref()?;
         Some(format!(
             "the host's firewall rules for pod addresses do not apply to Services and host ports: {error}. \

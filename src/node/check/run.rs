@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 
 use api::NodeStatus;
-use api::check::{Finding, Outcome, REJECTED_OBJECTS, Test};
+use api::check::{Finding, NO_PRIORITY, NO_REWRITES, Outcome, REJECTED_OBJECTS, Test};
 use api::flow_log::Health;
 
 use super::messages::{BUSY, Endpoint, Probed, Served, Step, Targets};
@@ -126,7 +126,12 @@ impl<'a> Run<'a> {
 
     pub(crate) fn finish(mut self, responses: Responses<Health>) -> Vec<Finding> {
         for (ix, Health { mut problems, mut notes, .. }) in self.successes(responses) {
-            notes.extend(problems.extract_if(.., |problem| problem.starts_with(REJECTED_OBJECTS)));
+            let is_note = |problem: &mut String| {
+                [REJECTED_OBJECTS, NO_PRIORITY, NO_REWRITES]
+                    .iter()
+                    .any(|it| problem.starts_with(it))
+            };
+            notes.extend(problems.extract_if(.., is_note));
             if problems.is_empty() && !self.failed.contains(&ix) {
                 self.add(ix, Test::Node, Outcome::Passed, String::new());
             }
