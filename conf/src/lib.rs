@@ -47,6 +47,7 @@ pub use node::sections::routing::RoutingConfig;
 pub use node::sections::segments::SegmentsConfig;
 pub use node::sections::services::{Balancing, PortRange, ServicesConfig};
 pub use node::sections::sites::{NatMode, SitesConfig};
+pub use node::sections::testing::TestingConfig;
 pub use node::sections::top::{NodeName, Seed};
 pub use node::sections::underlay::UnderlayConfig;
 pub use node::settings::Settings;

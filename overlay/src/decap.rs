@@ -227,7 +227,11 @@ impl Decapsulator {
         context: &mut Context<'_>,
         batch: &mut Batch,
     ) {
-        let merged = self.coalescer.push(inner, Ingress::Node(sender), context.pool, batch);
+        let ingress = Ingress::Node(sender);
+        let merged = match context.tables.has_offloads() {
+            true => self.coalescer.push(inner, ingress, context.pool, batch),
+            false => self.coalescer.push_apart(inner, ingress, context.pool, batch),
+        };
         if let Err(reason) = merged {
             self.decline(inner, reason, sender, context);
         }
@@ -245,6 +249,7 @@ impl Decapsulator {
         };
         if let Err(reason) = taken {
             context.counters.count_drop(reason, 1);
+            context.tables.observe_drop(inner, Ingress::Node(sender), reason);
         }
     }
 

@@ -60,6 +60,8 @@ pub struct Record {
     pub before: Option<[SocketAddr; 2]>,
     /// The same after NAT, if it was forwarded.
     pub after: Option<[SocketAddr; 2]>,
+    /// Whether a test's fault has lost it after the switch. Its `bytes` are then those after NAT.
+    pub is_lost: bool,
 }
 
 /// A running capture.
@@ -100,9 +102,9 @@ impl Observer {
     }
 
     /// Copies a frame before the pipeline changes it.
-    pub(crate) fn copy(&self, frame: &Frame) -> Option<Vec<u8>> {
+    pub(crate) fn copy(&self, frame: &[u8]) -> Option<Vec<u8>> {
         let mut bytes = self.free.pop()?;
-        bytes.extend_from_slice(&frame.data()[..frame.len().min(self.snap_len)]);
+        bytes.extend_from_slice(&frame[..frame.len().min(self.snap_len)]);
         Some(bytes)
     }
 
@@ -133,26 +135,59 @@ impl Observer {
         (pod.is_empty() || is_sender || ends().any(|end| pod.contains(&end.ip())))
             && range.is_none_or(|range| ends().any(|end| range.contains(end.ip())))
             && port.is_none_or(|port| ends().any(|end| end.port() == port))
-            && (!is_dropped || record.to.is_err())
+            && (!is_dropped || record.to.is_err() || record.is_lost)
+    }
+}
+
+/// Drops outside the pipeline.
+impl Tables {
+    /// Shows the observers a frame that a port or the tunnel has dropped.
+    #[cold]
+    #[doc(hidden)]
+    pub fn observe_drop(&self, frame: &[u8], ingress: Ingress, reason: Reason) {
+        self.observe(frame, ingress, Err(reason));
+    }
+
+    /// The same for one that a fault has lost on its way to `port`.
+    #[doc(hidden)]
+    pub fn observe_fault(&self, frame: &[u8], ingress: Ingress, port: PortIx) {
+        self.observe(frame, ingress, Ok(place(self, Egress::Port(port))));
+    }
+
+    fn observe(&self, frame: &[u8], ingress: Ingress, to: Result<Place, Reason>) {
+        for observer in &self.observers {
+            let begun = Record::begin(self, frame, ingress, Instant::now());
+            let record = Record { to, is_lost: to.is_ok(), ..begun };
+            observer.offer(self, &record, observer.copy(frame));
+        }
     }
 }
 
 impl Record {
     /// Describes a frame before the pipeline has run.
-    pub(crate) fn begin(tables: &Tables, frame: &Frame, at: Instant) -> Self {
-        let from = match frame.meta.ingress {
+    pub(crate) fn begin(tables: &Tables, frame: &[u8], ingress: Ingress, at: Instant) -> Self {
+        let from = match ingress {
             Ingress::Port(port) => place(tables, Egress::Port(port)),
             Ingress::Node(node) => place(tables, Egress::Node(node)),
             Ingress::Switch => Place::Switch,
         };
         let (bytes, to) = (Vec::new(), Ok(Place::Switch));
-        Self { at, bytes, len: frame.len(), from, to, before: ends(frame), after: None }
+        Self {
+            at,
+            bytes,
+            len: frame.len(),
+            from,
+            to,
+            before: ends(frame),
+            after: None,
+            is_lost: false,
+        }
     }
 
     pub(crate) fn finish(&mut self, tables: &Tables, frame: &Frame, verdict: Verdict) {
         match verdict {
             Verdict::Forward(egress) => {
-                (self.to, self.after) = (Ok(place(tables, egress)), ends(frame));
+                (self.to, self.after) = (Ok(place(tables, egress)), ends(frame.data()));
             }
             Verdict::Answered => {}
             Verdict::Drop(reason) => self.to = Err(reason),
@@ -169,8 +204,8 @@ fn place(tables: &Tables, egress: Egress) -> Place {
     }
 }
 
-fn ends(frame: &Frame) -> Option<[SocketAddr; 2]> {
-    let Network::Ip(ip) = wire::parse(frame.data()).ok()?.network else { return None };
+fn ends(frame: &[u8]) -> Option<[SocketAddr; 2]> {
+    let Network::Ip(ip) = wire::parse(frame).ok()?.network else { return None };
     let (from, to) = match ip.transport {
         Transport::Tcp { source, destination, .. }
         | Transport::Udp { source, destination }

@@ -39,19 +39,26 @@ impl Context<'_> {
 
     /// Counts a frame as delivered to local `port` and releases its buffer.
     pub fn finish_delivered(&mut self, port: PortIx, frame: Frame) {
-        let (packets, bytes) = (frame.packets(), frame.len() as u64);
+        self.count_delivered(port, frame.packets(), frame.len() as u64);
+        self.pool.put(frame);
+    }
+
+    /// Counts packets as delivered to local `port`.
+    #[inline]
+    #[doc(hidden)]
+    pub fn count_delivered(&self, port: PortIx, packets: u64, bytes: u64) {
         self.counters.delivered.add(packets);
         self.counters.delivered_bytes.add(bytes);
         if let Some(port) = self.counters.port(port) {
             port.delivered.add(packets);
             port.delivered_bytes.add(bytes);
         }
-        self.pool.put(frame);
     }
 
     /// Counts a frame as dropped at local `port` and releases its buffer.
     pub fn finish_dropped(&mut self, port: PortIx, reason: Reason, frame: Frame) {
         self.count_dropped(port, reason, frame.packets());
+        self.tables.observe_drop(frame.data(), frame.meta.ingress, reason);
         self.pool.put(frame);
     }
 

@@ -92,6 +92,7 @@ pub struct Tables {
     linked: Vec<LinkedRange>,
     shared_subnets: Vec<(NodeIx, IpNetwork)>,
     pub(crate) observers: Vec<Arc<Observer>>,
+    has_offloads: bool,
     /// The port of L2 segments, or the tunnel's port if this node has none.
     pub(crate) segment_port: u16,
 }
@@ -349,6 +350,21 @@ impl Tables {
     pub fn with_observers(mut self, observers: Vec<Arc<Observer>>) -> Self {
         self.observers = observers;
         self
+    }
+
+    /// Sets whether packets may be merged, and whether the tunnel verifies their checksums.
+    #[must_use]
+    #[doc(hidden)]
+    pub fn with_offloads(mut self, has_offloads: bool) -> Self {
+        self.has_offloads = has_offloads;
+        self
+    }
+
+    /// See [`Tables::with_offloads`].
+    #[inline]
+    #[doc(hidden)]
+    pub fn has_offloads(&self) -> bool {
+        self.has_offloads
     }
 
     /// Blocks pods from the nodes' port for L2 segments, as from the tunnel's.

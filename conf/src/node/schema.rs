@@ -41,6 +41,7 @@ pub static SECTIONS: &[Section] = &[
     sections::node_ports::SCHEMA,
     sections::paths::SCHEMA,
     sections::flow_log::SCHEMA,
+    sections::testing::SCHEMA,
     sections::metrics::SCHEMA,
     sections::log::SCHEMA,
 ];

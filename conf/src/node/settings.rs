@@ -26,6 +26,7 @@ use super::sections::reclaim::ReclaimConfig;
 use super::sections::routing::RoutingConfig;
 use super::sections::segments::SegmentsConfig;
 use super::sections::sites::SitesConfig;
+use super::sections::testing::TestingConfig;
 use crate::cluster::{ClusterState, PoolConfig};
 
 /// Every section of `weft.toml`. Dereferences to the sections in [`NodeConfig`].
@@ -74,6 +75,9 @@ pub struct Settings {
     /// The flow log.
     #[serde(default)]
     pub flow_log: FlowLogConfig,
+    /// Packet-level tests.
+    #[serde(default)]
+    pub testing: TestingConfig,
     /// Encryption of the tunnel.
     #[serde(default)]
     pub encryption: EncryptionConfig,
@@ -116,6 +120,7 @@ impl From<NodeConfig> for Settings {
             segments: SegmentsConfig::default(),
             links: LinksConfig::default(),
             flow_log: FlowLogConfig::default(),
+            testing: TestingConfig::default(),
             encryption: EncryptionConfig::default(),
             sites: SitesConfig::default(),
             bgp: BgpConfig::default(),

@@ -15,6 +15,7 @@ use std::time::Instant;
 
 use api::ports::{LearnedMac, SegmentStatus};
 use aws_lc_rs::digest::{SHA256, digest};
+use faults::Wire;
 use overlay::vxlan::{self, HEADER_LEN, Vni};
 use overlay::wireguard::{Links, Scratch, Sealed};
 use rustix::event::{EventfdFlags, PollFd, PollFlags, eventfd, poll};
@@ -61,6 +62,7 @@ struct State {
     socket: Option<Arc<UdpSocket>>,
     /// `None` if encryption is off.
     links: Option<Arc<Links>>,
+    wire: Option<Wire>,
     scratch: Scratch,
     /// By VNI.
     segments: BTreeMap<u32, Segment>,
@@ -73,6 +75,7 @@ struct Segment {
     name: String,
     header: [u8; HEADER_LEN],
     members: Members,
+    wire: Option<Wire>,
     bridge: Bridge,
     forwarded: u64,
     dropped: BTreeMap<Drop, u64>,
@@ -88,6 +91,12 @@ impl Segments {
             .name("weft-segments".to_owned())
             .spawn(move || run(&shared, &woken))?;
         Ok(Self { state, wake: Wake(wake), thread })
+    }
+
+    /// Lets the members that are configured from now on get their frames through `wire`.
+    #[doc(hidden)]
+    pub fn set_wire(&self, wire: Option<Wire>) {
+        lock(&self.state).wire = wire;
     }
 
     /// Whether the thread has not failed.
@@ -123,9 +132,10 @@ impl Segments {
             let vni = vni_of(&name);
             let mut segment = old.remove(&vni.get()).unwrap_or_default();
             segment.bridge.expire(now, |place| members.name_of(place).is_some());
+            let wire = state.wire.clone();
             state.segments.insert(
                 vni.get(),
-                Segment { name, header: vxlan::encode(vni), members, ..segment },
+                Segment { name, header: vxlan::encode(vni), members, wire, ..segment },
             );
         }
         self.wake.signal()
@@ -291,7 +301,10 @@ impl Segment {
         let nodes = self.members.nodes.iter().filter(|(ip, _)| is_target(Place::Node(**ip)));
         let sent = nodes.map(|(ip, (port, _))| send((*ip, *port).into(), datagram));
         let failures = devices
-            .map(|device| device.write(frame).is_ok())
+            .map(|device| match &self.wire {
+                Some(wire) => wire.send_to_member(device, frame),
+                None => device.write(frame).is_ok(),
+            })
             .chain(sent)
             .filter(|is_sent| !is_sent)
             .count();

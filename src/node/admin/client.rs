@@ -14,6 +14,7 @@ use api::egress::EgressStatus;
 use api::encryption::EncryptionStatus;
 use api::events::EventRecord;
 use api::fast_path::{self, FastPathStatus};
+use api::faults::{self, FaultStatus, FaultsRequest};
 use api::ipam::{IpamReport, ReclaimRequest, ReleaseRequest, Released};
 use api::links::{self, ImportStatus, LinkCommand, LinksStatus};
 use api::observe::{CaptureLine, CaptureQuery, Trace};
@@ -115,6 +116,16 @@ impl Admin {
     /// When the daemon does not answer.
     pub fn imports(&self) -> Result<Vec<ImportStatus>> {
         self.get_or_default(links::SERVICES_PATH)
+    }
+
+    #[doc(hidden)]
+    pub fn faults(&self) -> Result<Vec<FaultStatus>> {
+        self.get_or_default(faults::PATH)
+    }
+
+    #[doc(hidden)]
+    pub fn set_faults(&self, request: &FaultsRequest) -> Result<Vec<FaultStatus>> {
+        self.ask(self.client.post(faults::PATH, request))
     }
 
     #[doc(hidden)]

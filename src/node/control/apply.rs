@@ -73,8 +73,8 @@ impl Control {
     /// Adds the port of a newly opened `weft0` to the switch.
     fn attach_host(&mut self) {
         if self.is_reattached
-            && let Some(port) = self.host.take_port(self.engine.workers())
-            && let Err(error) = self.engine.add_port(PortIx::HOST, port)
+            && let Some(port) = self.host.take_port(self.sinks_per_port())
+            && let Err(error) = self.add_port(PortIx::HOST, port)
         {
             self.host.close(&self.cx);
             let problem =

@@ -427,14 +427,14 @@ impl Control {
 
     /// Opens the devices and switch ports of allocations that have none, with one table update.
     fn plug_all(&mut self, allocations: &[Allocation]) -> Vec<Result<(), AttachError>> {
-        let (mtu, workers) = (self.node.pod_mtu(), self.engine.workers());
-        let open = |allocation| self.pods.open_port(&mut self.cx, allocation, mtu, workers);
+        let (mtu, sinks) = (self.node.pod_mtu(), self.sinks_per_port());
+        let open = |allocation| self.pods.open_port(&mut self.cx, allocation, mtu, sinks);
         let opened: Vec<_> = allocations.iter().map(open).collect();
         // Publish first, so that source validation and policies apply to the first frame.
         self.reconcile();
         let add = |(allocation, opened): (&Allocation, Result<_, AttachError>)| {
             let (ix, port) = opened?;
-            if let Err(error) = self.engine.add_port(ix, port) {
+            if let Err(error) = self.add_port(ix, port) {
                 // Only close the device: it may belong to a running pod.
                 self.unplug(&allocation.attachment)?;
                 return Err(error.into());

@@ -5,6 +5,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use conf::Settings;
 use conf::cluster::{Delta, Pools};
+use faults::Wire;
 use kernel::fast_path::FastPath;
 use plan::Plan;
 use plan::inputs::Identity;
@@ -27,6 +28,8 @@ pub(super) struct Context {
     pub(super) fast_path: Option<FastPath>,
     /// Why the fast path is not running although it is enabled.
     pub(super) fallback_reason: Option<String>,
+    /// Only a node for tests has one.
+    pub(super) wire: Option<Wire>,
 }
 
 impl Context {
@@ -51,6 +54,7 @@ impl Context {
             attributes,
             fast_path: None,
             fallback_reason: None,
+            wire: None,
         }
     }
 }

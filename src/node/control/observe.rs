@@ -35,6 +35,8 @@ const WATCHERS_MAX: usize = 64;
 const ADDRESSES_MAX: usize = 16;
 /// Keeps two hops within one gossip message.
 const TITLE_LEN_MAX: usize = 64;
+/// The drop reason of a packet that a test's fault has lost.
+const FAULT: &str = "fault";
 
 #[derive(Debug, Default)]
 pub(super) struct Observers {
@@ -84,10 +86,12 @@ pub(crate) struct Names {
 impl Names {
     pub(crate) fn hop(&self, record: &Record) -> Hop {
         let has_policy = |place| matches!(place, Place::Port(_, true));
+        let reason = record.to.err().map(|reason| reason.as_str());
+        let reason = reason.or(record.is_lost.then_some(FAULT));
         Hop::builder()
             .from(self.title(record.from))
-            .to(record.to.ok().map(|place| self.title(place)))
-            .dropped(record.to.err().map(|reason| reason.as_str().to_owned()))
+            .to(record.to.ok().filter(|_| !record.is_lost).map(|place| self.title(place)))
+            .dropped(reason.map(str::to_owned))
             .before(record.before)
             .after(record.after.filter(|after| Some(*after) != record.before))
             .has_policy(has_policy(record.from) || record.to.is_ok_and(has_policy))

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::Context as _;
+use api::check::NO_PRIORITY;
 use conf::{NodeConfig, Settings};
 use ipam::{Attachment, Ipam, Policy};
 use kernel::fast_path::Loaded;
@@ -94,6 +95,7 @@ impl Control {
         ));
         let mut cx = Context::new(config, identity);
         stored::load_addresses(&mut cx);
+        cx.wire = super::faults::start(&cx.config)?;
         let links = encryption::open_links(&mut cx)?;
         Ok(Self {
             node: NodeState::new(held, paths, links).with_sites(crate::sites::open(&cx.config)),
@@ -179,7 +181,7 @@ impl Control {
             }
             if let Some(why) = worker.slice_refused {
                 let problem = format!(
-                    "cannot set the workers' time slice and priority: {why}; latency rises \
+                    "{NO_PRIORITY}: {why}; latency rises \
                      while the CPUs are busy. Allow weftd a nice value of {} (systemd's \
                      `LimitNICE=`, or the capability CAP_SYS_NICE), and allow `sched_setattr` \
                      in any seccomp filter",

@@ -32,7 +32,7 @@ pub struct KernelRoutes {
     pub gone_nodes: Vec<Peer>,
     /// The peers that now require encryption, or have lost the cluster key. Their routes get no grace period.
     pub refusing_peers: BTreeSet<Mac>,
-    /// The ports whose traffic a capture or a bandwidth limit needs in the switch, for as long as the daemon runs.
+    /// The ports whose traffic a capture, a bandwidth limit or a test needs in the switch, for as long as the daemon runs.
     pub observed: BTreeSet<PortIx>,
     /// This node's subnets.
     pub subnets: Vec<IpNetwork>,
@@ -56,7 +56,8 @@ impl KernelRoutes {
 
         let ports = draft.ports.veths.keys().copied().chain([PortIx::HOST]);
         let is_observed = |port: &PortIx| {
-            draft.ports.rate_limited.contains(port)
+            draft.config.testing.is_active()
+                || draft.ports.rate_limited.contains(port)
                 || draft
                     .ports
                     .observers

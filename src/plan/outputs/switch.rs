@@ -50,6 +50,7 @@ struct Local {
     link: Option<LinkPort>,
     segment_port: Option<u16>,
     observers: Vec<Same<Observer>>,
+    has_offloads: bool,
     services: Same<ServiceTable>,
     policies: Same<PolicyTable>,
     established: Established,
@@ -132,6 +133,7 @@ impl Local {
             link: ports.link,
             segment_port: ports.has_segments.then_some(config.segments.port),
             observers: ports.observers.iter().cloned().map(Same).collect(),
+            has_offloads: config.testing.offloads,
             services: Same(Arc::clone(&draft.compiled.services)),
             policies: Same(Arc::clone(draft.compiled.policies())),
             established: config.policy.established,
@@ -195,6 +197,7 @@ fn build(generation: u64, local: &Local, paths: &Paths) -> (Arc<Tables>, usize) 
         .with_precautions(paths.precautions.clone())
         .with_egress(Arc::clone(&paths.egress))
         .with_segment_port(local.segment_port)
+        .with_offloads(local.has_offloads)
         .with_observers(
             local.observers.iter().map(|Same(observer)| Arc::clone(observer)).collect(),
         );

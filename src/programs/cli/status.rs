@@ -8,6 +8,7 @@ use anyhow::Result;
 use api::capability::Capability;
 use api::egress::{EgressStatus, HeldAddress};
 use api::fast_path::FastPathStatus;
+use api::faults::FaultStatus;
 use api::links::LinksStatus;
 use api::sites::SitesStatus;
 use api::{ProblemTopic, Status};
@@ -53,6 +54,7 @@ pub(super) fn run(arguments: &StatusArgs, out: &mut impl Write) -> Result<()> {
         egress_addresses: admin.egress_addresses()?,
         sites: admin.sites()?,
         links: admin.links()?,
+        faults: admin.faults()?,
     };
     arguments.view.output.print(&report, out, |out| print_status(&report, out))
 }
@@ -65,6 +67,7 @@ struct Report {
     egress_addresses: Vec<EgressStatus>,
     sites: SitesStatus,
     links: LinksStatus,
+    faults: Vec<FaultStatus>,
 }
 
 /// Describes which part of the node forwards packets.
@@ -125,7 +128,7 @@ fn sites_line(sites: &SitesStatus) -> Option<String> {
 }
 
 fn print_status(report: &Report, out: &mut impl Write) -> io::Result<()> {
-    let Report { status, fast_path, egress_addresses, sites, links } = report;
+    let Report { status, fast_path, egress_addresses, sites, links, faults } = report;
     let mut line = |name: &str, value: String| writeln!(out, "{name:<11}{value}");
     line("node", format!("{} ({})", status.name, status.node_id))?;
     line("network", status.network.clone())?;
@@ -158,6 +161,11 @@ fn print_status(report: &Report, out: &mut impl Write) -> io::Result<()> {
     }
     for (ix, text) in egress_addresses.iter().flat_map(egress_lines).enumerate() {
         line(if ix == 0 { "egress" } else { "" }, text)?;
+    }
+    for (ix, FaultStatus { title, counters, .. }) in faults.iter().enumerate() {
+        let title = conf::text::escape_lines(title);
+        let packets = format!("{} packets, {} dropped", counters.matched, counters.dropped);
+        line(if ix == 0 { "FAULTS" } else { "" }, format!("{title} ({packets})"))?;
     }
     let Counts { accepted, refused, ignored, .. } = status.objects;
     line("objects", format!("{accepted} accepted, {refused} refused, {ignored} ignored"))?;
@@ -342,6 +350,7 @@ mod tests {
                     egress_addresses: Vec::new(),
                     sites: SitesStatus::default(),
                     links: LinksStatus::default(),
+                    faults: Vec::new(),
                 },
                 &mut text,
             )

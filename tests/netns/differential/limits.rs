@@ -108,7 +108,8 @@ fn works_without_nat(pair: &Pair<'_>) -> bool {
         && Host::NODES.contains(&pair.exchange.client);
 
     is_lucky
-        || (pair.linux == Event::Silence && (has_answer || (is_large && reaches_an_endpoint(target))))
+        || (pair.linux == Event::Silence
+            && (has_answer || (is_large && reaches_an_endpoint(target))))
 }
 
 /// Whether the target is a NodePort whose traffic policy lets any client's packets in.

@@ -168,6 +168,24 @@ impl Coalescer {
         Ok(())
     }
 
+    /// Like [`Coalescer::push`], but keeps the packet apart, and leaves a wrong checksum to its receiver.
+    #[cold]
+    #[doc(hidden)]
+    pub fn push_apart(
+        &mut self,
+        packet: &[u8],
+        ingress: Ingress,
+        pool: &mut Pool,
+        batch: &mut Batch,
+    ) -> Result<(), Reason> {
+        let pushed = self.push(packet, ingress, pool, batch);
+        self.finish(batch);
+        if pushed == Err(Reason::BadChecksum) {
+            return add_frame(packet, ingress, Checksum::Filled, pool, batch);
+        }
+        pushed
+    }
+
     /// Coalesces a batch of frames from local ports in place. GSO frames are left unchanged.
     pub fn merge(&mut self, batch: &mut Batch, pool: &mut Pool) {
         let mut merged = std::mem::take(&mut self.merged);

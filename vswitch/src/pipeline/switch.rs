@@ -121,8 +121,8 @@ impl Switch {
             let (ingress, packets) = (frame.meta.ingress, frame.packets());
             let observed = (!tables.observers.is_empty()).then(|| {
                 let copies: [_; OBSERVERS_MAX] =
-                    std::array::from_fn(|ix| tables.observers.get(ix)?.copy(&frame));
-                (Record::begin(tables, &frame, Instant::now()), copies)
+                    std::array::from_fn(|ix| tables.observers.get(ix)?.copy(frame.data()));
+                (Record::begin(tables, frame.data(), ingress, Instant::now()), copies)
             });
             let metered = self.flows.meter().and_then(|_| metering::sample(&frame));
             let verdict =

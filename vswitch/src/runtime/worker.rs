@@ -297,7 +297,7 @@ impl Worker {
         slot.is_bulky = queue::is_bulky(&self.batch);
         self.has_bulk |= slot.is_bulky;
         // The tunnel source coalesces its own packets.
-        if slot.port.is_some() && self.batch.len() > 1 {
+        if slot.port.is_some() && self.batch.len() > 1 && context.tables.has_offloads() {
             self.coalescer.merge(&mut self.batch, context.pool);
         }
         self.switch.forward(&mut context, Instant::now(), &mut self.batch, &mut self.out);

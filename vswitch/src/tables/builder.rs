@@ -53,6 +53,7 @@ impl TablesBuilder {
             linked: Vec::new(),
             shared_subnets: Vec::new(),
             observers: Vec::new(),
+            has_offloads: true,
             node,
             awaited: Awaited::Nobody,
             absent_v4: PrefixMap::new(seed),

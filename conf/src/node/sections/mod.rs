@@ -31,5 +31,6 @@ pub(crate) mod segments;
 pub(crate) mod services;
 pub(crate) mod sites;
 pub(crate) mod switch;
+pub(crate) mod testing;
 pub(crate) mod top;
 pub(crate) mod underlay;

@@ -63,7 +63,7 @@ impl HostDevices<'_> {
         }
         let own = json!({
             "cniVersion": Version::LATEST.as_str(),
-            "interfaces": [{ "name": attach.ifname, "mac": joined.map_err(failed)?, "sandbox": attach.netns }],
+            "interfaces": [{ "name": attach.ifname, "mac": joined.map_err(failed)?, "sandbox": attach.netns }, { "name": port.spec.device }],
             "ips": Vec::from_iter(addresses.iter().map(|address| json!({ "address": address, "interface": 0 }))),
         });
         let mut result = conf.previous.clone().unwrap_or_default();

@@ -124,6 +124,7 @@ impl PortTable<'_> {
         }
         let running = running.map_or_else(|| Segments::start(self.node.links().cloned()), Ok)?;
         let segments = self.ports.segments.insert(running);
+        segments.set_wire(self.cx.wire.clone());
         segments.configure(wanted, Instant::now())?;
         let Some(underlay) = self.node.underlay_address() else { return Ok(()) };
         let address = SocketAddr::new(underlay, self.cx.config.segments.port);
