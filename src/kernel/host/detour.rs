@@ -35,6 +35,8 @@ pub(super) fn rules(
 ) -> String {
     let mut text = String::new();
     for (range, version) in steering::ranges().into_iter().zip([4, 6]) {
+        text += &released_chains(detour, interface, &range, has_labels);
+
         let elements =
             list(detour.tunnelled.iter().filter(|prefix| prefix.is_ipv4() == range.is_ipv4()));
         let gateway = gateways.iter().find(|gateway| gateway.is_ipv4() == range.is_ipv4());
@@ -88,6 +90,33 @@ pub(super) fn rules(
         );
     }
     text
+}
+
+/// Returns the chains that end the connections that began in the tunnel, to the addresses in the family of
+/// `range` that no node has any more. The host has seen none of the pods', so they begin in their middle.
+fn released_chains(
+    detour: &Detour,
+    interface: &str,
+    range: &IpNetwork,
+    has_labels: bool,
+) -> String {
+    let elements =
+        list(detour.released.iter().filter(|prefix| prefix.is_ipv4() == range.is_ipv4()));
+    if elements.is_empty() {
+        return String::new();
+    }
+
+    let ip = family(range);
+    let version = if range.is_ipv4() { 4 } else { 6 };
+    let leaving = format!("{ip} daddr @released_{ip} oifname != {{ \"lo\", \"{interface}\" }}");
+    let of_host =
+        has_labels.then(|| format!("{leaving} ct label {TUNNELLED_LABEL} counter drop\n"));
+    format!(
+        "set released_{ip} {{ type ipv{version}_addr; flags interval; auto-merge; elements = {{ {elements} }}; }}\n\
+         chain to_released_{ip} {{\ntype filter hook postrouting priority mangle; policy accept;\n\
+         {leaving} tcp flags & (syn | rst) == 0 ct state new,invalid counter drop\n{}}}\n",
+        of_host.unwrap_or_default()
+    )
 }
 
 /// The rules that keep a connection in the tunnel when its port is closed, or when its conntrack entry is lost

@@ -109,6 +109,8 @@ pub struct Addresses {
     /// What may be another node's, so that pods must not reach it unencrypted. Empty unless
     /// encryption is required.
     pub(crate) withheld: BTreeSet<IpNetwork>,
+    /// What has lately stopped being withheld.
+    pub(crate) released: BTreeSet<IpNetwork>,
     /// The ranges that other nodes' hosts accept as a whole, if encryption is required.
     pub(crate) local_ranges: BTreeSet<IpNetwork>,
     /// The host ports of other nodes, if encryption is required or any policy exists.
@@ -236,6 +238,7 @@ impl Addresses {
             let withheld = memory.withheld.get_or_insert_with(|| Withheld::resume(draft.stored));
             problem = withheld.follow(draft, &addresses);
             addresses.withheld = withheld.list(draft);
+            addresses.released = withheld.released(&addresses.withheld, draft.now);
             addresses.local_ranges = withheld.local_ranges();
         }
         draft.report(Subject::EncryptedNodes, problem.or(own_problem));

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use conf::ObjectSource;
 use ipnetwork::IpNetwork;
@@ -22,6 +22,9 @@ use crate::lingering::Lingering;
 /// be moving to another node, or the node's daemon may be restarting.
 const LINGER: Duration = Duration::from_secs(15);
 
+/// How long TCP may go on retransmitting to such an address: Linux gives up after 15.4 minutes.
+const RETRANSMISSIONS: Duration = Duration::from_secs(16 * 60);
+
 /// Maximum number of addresses and prefixes that stay withheld for longer, because a node is down.
 const KEPT_MAX: usize = 65_536;
 
@@ -38,6 +41,8 @@ pub(super) struct Withheld {
     advertised: Lingering<(NodeId, IpNetwork)>,
     /// The ranges that their hosts accept as a whole.
     local_ranges: Lingering<(NodeId, IpNetwork)>,
+    /// What has been withheld.
+    history: Lingering<IpNetwork>,
     /// The former identities of nodes that have been reinstalled at their address.
     superseded: BTreeSet<NodeId>,
     /// The nodes that are down or do not encrypt, and have not been removed.
@@ -51,6 +56,7 @@ impl Withheld {
             known: ledger.nodes.iter().cloned().collect(),
             advertised: ledger.advertised.iter().copied().collect(),
             local_ranges: ledger.local_ranges.iter().copied().collect(),
+            history: Lingering::default(),
             superseded: BTreeSet::new(),
             down: BTreeSet::new(),
         }
@@ -220,6 +226,17 @@ impl Withheld {
         ))
     }
 
+    /// Returns what is no longer `withheld`, but may still have connections that began encrypted.
+    pub(super) fn released(
+        &mut self,
+        withheld: &BTreeSet<IpNetwork>,
+        now: Instant,
+    ) -> BTreeSet<IpNetwork> {
+        let current = withheld.iter().copied().filter(|prefix| prefix.prefix() > 0);
+        self.history.follow(current, RETRANSMISSIONS, now);
+        self.history.gone().take(KEPT_MAX).collect()
+    }
+
     /// Lists what is withheld.
     pub(super) fn list(&self, draft: &Draft<'_>) -> BTreeSet<IpNetwork> {
         let saved = self.saved().into_iter().flatten().copied().map(IpNetwork::from);
@@ -359,6 +376,14 @@ mod tests {
         assert!(is_withheld(&mut node));
         node.wait(1);
         assert!(!is_withheld(&mut node));
+
+        let released = |node: &mut Node| Vec::from_iter(node.plan().addresses.released.clone());
+        assert_eq!(
+            released(&mut node),
+            [ipnetwork::IpNetwork::from(std::net::IpAddr::from(FORMER))]
+        );
+        node.wait(16 * 60);
+        assert_eq!(released(&mut node), []);
     }
 
     #[test]

@@ -159,6 +159,8 @@ pub struct BridgeGuard {
 pub struct Detour {
     /// What pods must reach only through the tunnel, besides the cluster's ranges.
     pub tunnelled: Vec<IpNetwork>,
+    /// What lately was among those. Only new connections may reach it in plaintext.
+    pub released: BTreeSet<IpNetwork>,
     /// The host ports of other nodes.
     pub host_ports: BTreeSet<HostPortRange>,
     /// The host's addresses that other nodes accept from the tunnel. Any other source is translated.
@@ -361,6 +363,7 @@ impl Detour {
 
         Self {
             tunnelled,
+            released: addresses.released.clone(),
             host_ports: addresses
                 .host_ports
                 .iter()

@@ -82,6 +82,43 @@ fn a_host_gets_no_plaintext_connection_from_an_address_that_it_has_not_announced
     lab.finish();
 }
 
+#[test]
+fn a_connection_does_not_follow_an_address_out_of_the_cluster() {
+    require_programs(&[IP, NFT]);
+    let settings = format!("[node_ports]\naddresses = ['192.168.77.0/24']\n{REQUIRE}");
+    let lab = cluster("released", Family::V4, &settings);
+    let [n1, n2, client, router] =
+        ["n1", "n2", "n1-p1", UNDERLAY].map(|place| lab.namespace(place).unwrap());
+    run(&n2, "ip address add 192.168.77.102/24 dev eth0");
+    serve(&lab, "n2", 81);
+    serve(&lab, "n2-p1", 80);
+    expose(&lab, 30_001, pod(&lab, "n2-p1").addresses[0]);
+    eventually("n1 knows the address", || {
+        run(&n1, "nft list set inet weft tunnelled_ip").contains("192.168.77.102")
+    });
+
+    let [node_port, to] = [30_001, 81].map(|port| SocketAddr::from(([192, 168, 77, 102], port)));
+    let connections = [
+        within(PATIENCE, || Connection::open(&n1, node_port)),
+        within(PATIENCE, || Connection::open(&client, to)),
+    ];
+
+    run(&n2, "ip address del 192.168.77.102/24 dev eth0");
+    run(&router, "ip address add 192.168.77.102/24 dev br0");
+    serve(&lab, UNDERLAY, 81);
+    run(&n1, "ip neighbor flush to 192.168.77.102");
+    within(2 * PATIENCE, || match tcp(&client, to) {
+        Ok(answer) if answer.server == UNDERLAY => Ok(()),
+        other => Err(format!("{other:?}")),
+    });
+
+    // The address's new owner would answer with a reset.
+    for mut connection in connections {
+        silent("an old connection", &connection.again());
+    }
+    lab.finish();
+}
+
 /// Counts what the nodes send without encapsulation from or to the ports 81, 82 and 30001.
 pub(super) fn count_bare_ports(lab: &Lab) -> impl Fn() -> u64 + use<> {
     let underlay = lab.namespace(UNDERLAY).unwrap();
