@@ -269,6 +269,12 @@ impl Reconciler {
         self.table_failed
     }
 
+    /// Returns whether the table is loaded without its rules that rewrite headers.
+    #[doc(hidden)]
+    pub fn lacks_rewrites(&self) -> bool {
+        self.table.lacks_rewrites()
+    }
+
     /// Returns whether the host drops spoofed cluster addresses, as far as is known.
     pub fn validates_sources(&self) -> bool {
         !self.table.lacks_source_validation()

@@ -268,6 +268,10 @@ impl TableState {
         ))
     }
 
+    pub(super) fn lacks_rewrites(&self) -> bool {
+        self.lacks_rewrites
+    }
+
     pub(super) fn lacks_source_validation(&self) -> bool {
         self.lacks_source_validation
     }

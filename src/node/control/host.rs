@@ -414,7 +414,7 @@ impl HostNetwork {
             cx.diagnostics.repaired(Repaired::Part(*part), drift, Instant::now());
         }
         self.validates_sources = self.reconciler.validates_sources();
-        let on_53 = self.reconciler.table_failed();
+        let on_53 = self.reconciler.table_failed() || self.reconciler.lacks_rewrites();
         self.dns_on_port_53.send_if_modified(|old| mem::replace(old, on_53) != on_53);
     }
 
