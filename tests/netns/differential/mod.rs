@@ -124,9 +124,12 @@ fn compare(reference: &Testbed, testbed: &Testbed, exchange: &Exchange) -> Optio
         if is_acceptable(&linux, &with_silence) { BRIEF } else { PATIENT }
     });
 
-    // On a busy machine, Linux may only have been slow.
-    if !is_acceptable(&linux, &weft) && linux.contains(&Event::Silence) {
-        linux = perform(reference, exchange, &|_| PATIENT);
+    // On a busy machine, Linux may only have been slow. The abandoned attempt may still have its port.
+    let other_port = if exchange.source_port == 0 { 0 } else { exchange.source_port + 100 };
+    for source_port in [exchange.source_port, other_port] {
+        if !is_acceptable(&linux, &weft) && linux.contains(&Event::Silence) {
+            linux = perform(reference, &Exchange { source_port, ..*exchange }, &|_| PATIENT);
+        }
     }
     (!is_acceptable(&linux, &weft))
         .then(|| format!("{exchange:?}\n  Linux: {linux:?}\n  Weft:  {weft:?}"))
