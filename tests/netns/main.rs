@@ -43,6 +43,7 @@ mod networks;
 mod nodes;
 mod objects;
 mod observe;
+mod packet_tests;
 mod partition;
 mod paths;
 mod policy;

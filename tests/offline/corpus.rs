@@ -55,3 +55,8 @@ fn flow_log() {
 fn host_guard() {
     replay("host_guard", targets::host_guard);
 }
+
+#[test]
+fn fault_rule() {
+    replay("fault_rule", targets::fault_rule);
+}

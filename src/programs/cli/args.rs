@@ -72,10 +72,15 @@ impl TargetArgs {
     }
 }
 
-/// Returns the lab that commands use without `--lab`. `weft lab run` sets the variable.
+/// Returns the lab that commands use without `--lab`.
 pub(super) fn default_lab() -> &'static str {
+    lab_of_environment().unwrap_or("lab")
+}
+
+/// Returns the lab that `$WEFT_LAB` names. `weft lab run` sets it.
+pub(super) fn lab_of_environment() -> Option<&'static str> {
     static NAME: LazyLock<Option<String>> = LazyLock::new(|| std::env::var("WEFT_LAB").ok());
-    NAME.as_deref().filter(|name| !name.is_empty()).unwrap_or("lab")
+    NAME.as_deref().filter(|name| !name.is_empty())
 }
 
 /// Returns a client for the daemon of the secondary `network` if given, otherwise for `socket`.

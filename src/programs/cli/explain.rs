@@ -149,7 +149,12 @@ pub(super) fn run(arguments: &ExplainArgs, out: &mut impl Write) -> Result<()> {
 }
 
 fn query_daemon(arguments: &ExplainArgs, query: &Query) -> Result<Explained> {
-    let Some(name) = &arguments.lab else {
+    // Under `weft lab run`, commands use that lab.
+    let is_default =
+        arguments.network.is_none() && arguments.socket.as_os_str() == cni::config::DEFAULT_SOCKET;
+    let of_run = super::args::lab_of_environment().filter(|_| is_default);
+
+    let Some(name) = arguments.lab.as_deref().or(of_run) else {
         let admin = admin_of(&arguments.socket, arguments.network.as_deref());
         return match &arguments.node {
             // In other commands `--node` alone selects a lab node, so hint at the difference.

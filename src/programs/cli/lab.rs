@@ -6,6 +6,8 @@
 mod exec;
 mod faults;
 mod run;
+mod serve;
+mod workloads;
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
@@ -15,10 +17,12 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use anyhow::{Context, Result, bail};
+use api::faults::FaultStatus;
 use clap::{Args, Subcommand, ValueEnum};
 use lab::{
-    Family, Impairments, Interrupt, Lab, LabConfig, LabFile, LabState, Labs, ProcessId, emulate,
-    impairments, program_files, sandbox,
+    ChangedFaults, Family, FaultScope, Impairments, Interrupt, Lab, LabConfig, LabFile, LabState,
+    Labs, ProcessId, ProgramAction, Testing, emulate, fault_status, impairments, program_files,
+    sandbox,
 };
 use serde::Serialize;
 use serde_json::json;
@@ -69,6 +73,19 @@ Examples:
     /// code is 125 if the lab cannot be created or removed, and 127 if the command cannot be started.
     #[command(after_help = "Example:\n  weft lab run -f lab.toml -- pytest")]
     Run(run::RunArgs),
+
+    /// Check a lab file and its manifests
+    #[command(after_help = "Example:\n  weft lab validate lab.toml")]
+    Validate {
+        /// Lab file
+        file: PathBuf,
+    },
+    /// Print the JSON schema of lab files
+    #[command(after_help = "Example:\n  weft lab schema > lab.schema.json")]
+    Schema,
+    /// Answer a test client, whose Unix socket is standard input
+    #[command(after_help = "Example:\n  weft lab serve -f lab.toml --faults workloads <&3")]
+    Serve(serve::ServeArgs),
 
     /// Remove a lab with its daemons, pods, namespaces and files
     #[command(after_help = "Examples:\n  weft lab down\n  weft lab down --all")]
@@ -165,6 +182,8 @@ pub(super) enum LabChange {
     },
 
     /// Reconnect a node's underlay link, or end a partition
+    ///
+    /// With faults = "workloads", ends all faults, those that name a place, or the one with an ID.
     #[command(after_help = "Examples:\n  weft lab heal n2\n  weft lab heal")]
     Heal {
         /// Node name [default: end the partition]
@@ -173,12 +192,14 @@ pub(super) enum LabChange {
     /// Add loss, delay and other faults to the links between nodes, or between two pods
     ///
     /// Replaces the earlier faults of the selected links, in both directions unless --one-way is
-    /// given.
+    /// given. With faults = "workloads", FROM and TO are comma-separated lists of any pods, nodes,
+    /// sites and `world`.
     #[command(after_help = "\
 Examples:
   weft lab impair --loss 5% --delay 20ms --seed 7
   weft lab impair n1 n2 --cut --one-way
   weft lab impair n1-p1 n2-p1 --rate 64kbit
+  weft lab impair client web --cut --only tcp --first 1
   weft lab impair --clear")]
     Impair(faults::ImpairArgs),
     /// Split the nodes into groups that cannot reach each other
@@ -197,32 +218,46 @@ Examples:
         mtu: u16,
     },
 
-    /// Kill a node's daemon with SIGKILL
+    /// Kill a node's daemon, or all processes of a pod, with SIGKILL
     #[command(after_help = "Example:\n  weft lab kill n2 ; weft nodes --node n1")]
     Kill {
-        /// Node name
+        /// Node or pod name
         node: String,
     },
 
-    /// Stop a node's daemon gracefully, so that it announces its departure
+    /// Stop a node's daemon or a pod's program gracefully
     #[command(after_help = "Example:\n  weft lab stop n2")]
     Stop {
-        /// Node name
+        /// Node or pod name
         node: String,
     },
 
-    /// Start a node's daemon
+    /// Start a node's daemon or a pod's program, and wait until it is ready
     #[command(after_help = "Example:\n  weft lab start n2")]
     Start {
-        /// Node name
+        /// Node or pod name
         node: String,
+    },
+
+    /// Freeze a pod's program
+    #[command(after_help = "Example:\n  weft lab pause web")]
+    Pause {
+        /// Pod name
+        pod: String,
+    },
+
+    /// Let a frozen program go on
+    #[command(after_help = "Example:\n  weft lab resume web")]
+    Resume {
+        /// Pod name
+        pod: String,
     },
 }
 
 #[derive(Debug, Args)]
 pub(super) struct LabUpArgs {
     /// Lab file that declares the nodes, pods, segments and manifests
-    #[arg(short, long, value_name = "FILE", conflicts_with_all = ["nodes", "pods", "mtu", "underlay", "no_ipv6", "extra"])]
+    #[arg(short, long, value_name = "FILE", conflicts_with_all = ["nodes", "pods", "mtu", "underlay", "no_ipv6", "extra", "no_offloads"])]
     file: Option<PathBuf>,
     /// Number of nodes
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u8).range(1..=50))]
@@ -244,6 +279,14 @@ pub(super) struct LabUpArgs {
     #[arg(long)]
     no_ipv6: bool,
 
+    /// What faults affect, unless the lab file says so [default: links]
+    #[arg(long, value_enum)]
+    faults: Option<FaultsArg>,
+
+    /// Deliver packets as they were sent: unmerged, and with finished checksums
+    #[arg(long)]
+    no_offloads: bool,
+
     /// File with extra sections for every node's weft.toml
     #[arg(long, value_name = "FILE")]
     extra: Option<PathBuf>,
@@ -261,7 +304,40 @@ pub(super) enum UnderlayFamily {
     V6,
 }
 
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+enum FaultsArg {
+    /// Every frame between nodes, including gossip
+    Links,
+    /// Only the packets of pods
+    Workloads,
+}
+
+impl FaultsArg {
+    fn scope(self) -> FaultScope {
+        match self {
+            Self::Links => FaultScope::Links,
+            Self::Workloads => FaultScope::Workloads,
+        }
+    }
+
+    fn flag(self) -> &'static str {
+        match self {
+            Self::Links => "--faults=links",
+            Self::Workloads => "--faults=workloads",
+        }
+    }
+}
+
 pub(super) fn run(arguments: LabArgs, out: &mut impl Write) -> Result<ExitCode> {
+    let is_json = arguments.output.is_json();
+    let result = run_command(arguments, out);
+    if is_json && let Err(error) = &result {
+        writeln!(out, "{}", json!({ "error": format!("{error:#}") }))?;
+    }
+    result
+}
+
+fn run_command(arguments: LabArgs, out: &mut impl Write) -> Result<ExitCode> {
     // Must precede entering the user namespace, where every user appears as root.
     let labs = Labs::of_user();
     let (name, output) =
@@ -274,6 +350,16 @@ pub(super) fn run(arguments: LabArgs, out: &mut impl Write) -> Result<ExitCode> 
             output.print(&json!({ "lab": name, "exit_code": code }), out, |_| Ok(()))?;
             return Ok(code.into());
         }
+        LabCommand::Serve(serve) => {
+            let own = serve.file.as_ref().map(|_| format!("test-{}", std::process::id()));
+            serve::serve(&labs, &arguments.lab.or(own).unwrap_or(name), &serve)?;
+        }
+        LabCommand::Validate { file } => {
+            LabFile::load(&file)?;
+            let valid = json!({ "valid": true });
+            output.print(&valid, out, |out| writeln!(out, "{} is valid", file.display()))?;
+        }
+        LabCommand::Schema => out.write_all(LabFile::SCHEMA.as_bytes())?,
         LabCommand::Guard { file } => return run::guard(&name, &file),
         LabCommand::Emulate { dir } => emulate(&dir)?,
         LabCommand::Down { all: true } => print_removed(&down_all(&labs)?, output, out)?,
@@ -289,7 +375,10 @@ pub(super) fn run(arguments: LabArgs, out: &mut impl Write) -> Result<ExitCode> 
             return exec::exec(&labs, &name, (&place, &command), output, out);
         }
         LabCommand::Logs { pod } => exec::logs(&labs, &name, &pod, output, out)?,
-        LabCommand::Hold => sandbox::hold()?,
+        LabCommand::Hold => match arguments.lab {
+            Some(name) => sandbox::hold_lab(&labs.dir(&name))?,
+            None => sandbox::hold()?,
+        },
         LabCommand::Change(change) => apply(&labs, &name, change, output, out)?,
     }
     Ok(ExitCode::SUCCESS)
@@ -302,11 +391,16 @@ struct Report {
     state: LabState,
     dir: PathBuf,
     impairments: Impairments,
-    /// Whether the program of each pod that has one is `running` or has `exited`.
+    /// The faults of its workloads.
+    faults: Vec<FaultStatus>,
+    /// Whether the program of each pod that has one is `running` or `paused`, or has `exited`.
     programs: BTreeMap<String, &'static str>,
     /// The node or pod that the command added.
     #[serde(skip_serializing_if = "Option::is_none")]
     added: Option<String>,
+    /// The ID of the fault that it added.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    added_fault: Option<u64>,
 }
 
 impl Report {
@@ -314,13 +408,43 @@ impl Report {
         let dir = labs.dir(&state.config.name);
         let mut programs = BTreeMap::new();
         for (_, pod) in state.pods() {
-            let running = program_files::is_running(&dir, &pod.name)?;
-            programs.extend(running.map(|is_running| {
-                (pod.name.clone(), if is_running { "running" } else { "exited" })
-            }));
+            let program = program_files::state(&dir, &pod.name)?;
+            programs.extend(program.map(|program| (pod.name.clone(), program.name())));
         }
-        Ok(Self { impairments: impairments(&dir)?, programs, state, dir, added: None })
+        Ok(Self {
+            impairments: impairments(&dir)?,
+            faults: fault_status(&dir, &state)?,
+            programs,
+            state,
+            dir,
+            added: None,
+            added_fault: None,
+        })
     }
+}
+
+/// Changes the state of a pod's program or of a node's daemon, and says so.
+fn control(lab: &mut Lab, place: &str, action: ProgramAction) -> Result<String> {
+    let done = match action {
+        ProgramAction::Kill => "killed",
+        ProgramAction::Stop => "stopped",
+        ProgramAction::Pause => "paused",
+        ProgramAction::Resume => "resumed",
+        ProgramAction::Start => "started",
+    };
+    let is_pod = lab.state().pod(place).is_ok();
+
+    match action {
+        ProgramAction::Kill if !is_pod => lab.kill(place)?,
+        ProgramAction::Stop if !is_pod => lab.stop(place)?,
+        ProgramAction::Start if !is_pod => lab.start(place)?,
+        ProgramAction::Kill
+        | ProgramAction::Stop
+        | ProgramAction::Start
+        | ProgramAction::Pause
+        | ProgramAction::Resume => lab.control_program(place, action)?,
+    }
+    Ok(format!("{done} the {} of {place}", if is_pod { "program" } else { "daemon" }))
 }
 
 fn apply(
@@ -332,7 +456,23 @@ fn apply(
 ) -> Result<()> {
     enter(&labs.read(name)?)?;
     let (mut lab, mut added) = (Lab::open(labs, name)?, None);
+    let rules = lab.fault_rules()?;
+    let mut added_fault = None;
+    let mut describe = |changed: ChangedFaults| {
+        added_fault = changed.begun;
+        workloads::describe(&changed)
+    };
+
     let message = match change {
+        LabChange::Heal { node } if let Some(rules) = &rules => {
+            describe(workloads::heal(&mut lab, rules, node.as_deref())?)
+        }
+        LabChange::Impair(arguments) if let Some(rules) = &rules => {
+            describe(faults::impair_workloads(&lab, rules, &arguments)?)
+        }
+        LabChange::Partition { groups } if let Some(rules) = &rules => {
+            describe(workloads::partition(&lab, rules, &groups)?)
+        }
         LabChange::AddNode { cluster } => {
             format!("added {}", added.insert(lab.add_node_to(cluster.as_deref())?))
         }
@@ -345,12 +485,8 @@ fn apply(
         }
         LabChange::RemovePod { pod } => lab.remove_pod(&pod).map(|()| format!("removed {pod}"))?,
         LabChange::Cut { node } => lab.cut(&node).map(|()| format!("disconnected {node}"))?,
-        LabChange::Heal { node: Some(node) } => {
-            lab.heal(&node).map(|()| format!("reconnected {node}"))?
-        }
-        LabChange::Heal { node: None } => {
-            lab.impair(|all| all.groups.clear()).map(|()| "ended the partition".to_owned())?
-        }
+        LabChange::Heal { node: Some(node) } => faults::heal_node(&mut lab, &node)?,
+        LabChange::Heal { node: None } => faults::heal_all(&mut lab)?,
         LabChange::Impair(arguments) => {
             faults::impair(&mut lab, &arguments).map(|()| "changed the links' faults".to_owned())?
         }
@@ -360,17 +496,13 @@ fn apply(
         LabChange::SetMtu { node, mtu } => {
             lab.set_mtu(&node, mtu).map(|()| format!("set the link MTU of {node} to {mtu}"))?
         }
-        LabChange::Kill { node } => {
-            lab.kill(&node).map(|()| format!("killed the daemon of {node}"))?
-        }
-        LabChange::Stop { node } => {
-            lab.stop(&node).map(|()| format!("stopped the daemon of {node}"))?
-        }
-        LabChange::Start { node } => {
-            lab.start(&node).map(|()| format!("started the daemon of {node}"))?
-        }
+        LabChange::Kill { node } => control(&mut lab, &node, ProgramAction::Kill)?,
+        LabChange::Stop { node } => control(&mut lab, &node, ProgramAction::Stop)?,
+        LabChange::Start { node } => control(&mut lab, &node, ProgramAction::Start)?,
+        LabChange::Pause { pod } => control(&mut lab, &pod, ProgramAction::Pause)?,
+        LabChange::Resume { pod } => control(&mut lab, &pod, ProgramAction::Resume)?,
     };
-    let report = Report { added, ..Report::of(labs, lab.state().clone())? };
+    let report = Report { added, added_fault, ..Report::of(labs, lab.state().clone())? };
     output.print(&report, out, |out| writeln!(out, "{message}"))
 }
 
@@ -381,7 +513,12 @@ fn up(
     output: &OutputArgs,
     out: &mut impl Write,
 ) -> Result<()> {
-    let file = arguments.file.as_deref().map(LabFile::load).transpose()?;
+    let faults = arguments.faults.map(FaultsArg::scope);
+    let mut file = arguments.file.as_deref().map(LabFile::load).transpose()?;
+    if let Some(file) = &mut file {
+        file.default_faults(faults);
+    }
+
     if labs.names()?.iter().any(|other| other == name) {
         bail!("lab `{name}` already exists: remove it with `weft lab down --lab {name}`");
     }
@@ -391,7 +528,7 @@ fn up(
         }
         None => String::new(),
     };
-    let config = LabConfig {
+    let mut config = LabConfig {
         nodes: arguments.nodes,
         pods_per_node: arguments.pods,
         ipv6: !arguments.no_ipv6,
@@ -403,6 +540,8 @@ fn up(
         extra,
         ..LabConfig::new(name)
     };
+    let testing = Testing { faults, offloads: arguments.no_offloads.then_some(false) };
+    testing.apply(&mut config).map_err(anyhow::Error::msg)?;
     let config = file.as_ref().map_or(config, |file| file.config(name));
     let mut lab = make_kept(
         labs,
@@ -443,7 +582,7 @@ pub(super) fn make_kept(labs: &Labs, config: LabConfig, interrupt: &Interrupt) -
         None
     } else {
         let program = std::env::current_exe().context("cannot locate the weft executable")?;
-        Some(sandbox::start_holder(&program, &["lab", "hold"])?)
+        Some(sandbox::start_holder(&program, &["lab", "hold", "--lab", &config.name])?)
     };
     let made = holder.map_or(Ok(()), sandbox::join).and_then(|()| {
         signals::install(interrupt)?;
@@ -542,7 +681,7 @@ fn list(labs: &Labs, output: &OutputArgs, out: &mut impl Write) -> Result<()> {
 }
 
 fn show(
-    Report { state, dir, impairments, programs, .. }: &Report,
+    Report { state, dir, impairments, faults: of_workloads, programs, .. }: &Report,
     out: &mut impl Write,
 ) -> std::io::Result<()> {
     let mut table = Table::new(["NODE", "UNDERLAY", "MTU", "LINK", "DAEMON", "PODS"]).right([2]);
@@ -573,5 +712,6 @@ fn show(
         writeln!(out, "{table}")?;
     }
     faults::show(impairments, out)?;
+    workloads::show(of_workloads, out)?;
     writeln!(out, "Files, logs and sockets: {}/nodes/NODE", dir.display())
 }

@@ -28,6 +28,7 @@ mod link;
 mod nodes;
 mod objects;
 mod offline;
+mod pcapng;
 mod podman;
 mod pods;
 mod policy;

@@ -24,7 +24,7 @@ use super::process::ProcessId;
 use super::sites::Sites;
 use super::state::{self, LabState, Labs, NodeState};
 use super::wait::Interrupt;
-use super::{daemon, hosts};
+use super::{daemon, faults, hosts};
 
 /// The bridge in the underlay.
 pub(super) const BRIDGE: &str = "br0";
@@ -119,6 +119,9 @@ impl Lab {
         fs::create_dir(lab.manifests())
             .with_context(|| format!("cannot create {}", lab.manifests().display()))?;
         lab.save()?;
+        if lab.testing().faults {
+            faults::enable(&lab.dir)?;
+        }
         lab.lay_out()?;
         Ok(lab)
     }
@@ -207,6 +210,12 @@ impl Lab {
     /// Returns the lab's current state.
     pub fn state(&self) -> &LabState {
         &self.state
+    }
+
+    /// Returns the nodes' settings for tests. The daemons report invalid settings.
+    #[doc(hidden)]
+    pub fn testing(&self) -> conf::TestingConfig {
+        daemon::check_extra(&self.state.config).map(|all| all.testing).unwrap_or_default()
     }
 
     /// Returns the lab's directory.

@@ -50,9 +50,9 @@ pub struct LabConfig {
     /// share.
     #[serde(default)]
     pub objects: Option<String>,
-    /// Text appended to every node's `weft.toml`: complete sections other than `underlay`, `lease`,
-    /// `objects`, `paths`, `metrics` and `log`. The lab adds the node's `key_file` to `[overlay]`
-    /// unless that section sets `key_file` or `insecure`.
+    /// Settings for every node's `weft.toml`, other than `name` and `[paths]`. They replace the lab's
+    /// own. The lab adds the node's `key_file` to `[overlay]` unless that section sets `key_file` or
+    /// `insecure`.
     pub extra: String,
     /// Like `extra`, for individual nodes by name.
     pub extra_of_node: BTreeMap<String, String>,

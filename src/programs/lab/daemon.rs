@@ -1,6 +1,5 @@
 //! Configuration, startup and logs of a lab node's daemon.
 
-use std::fmt::Write as _;
 use std::fs::{self, File};
 use std::io;
 use std::net::IpAddr;
@@ -10,6 +9,7 @@ use std::process::{Child, Command, Stdio};
 
 use anyhow::{Context, Result};
 use overlay::seal::KeyFile;
+use toml::{Table, Value};
 
 use super::clusters::{self, Clusters};
 use super::config::{Family, LabConfig, Plan};
@@ -34,7 +34,8 @@ pub(super) fn launch(
     let file = dir.join("weft.toml");
     let clusters = Clusters::read(lab)?;
     give_keys(lab, &clusters, node)?;
-    fs::write(&file, config_text(lab, state, (&Sites::read(lab)?, &clusters), node))
+    let text = config_text(lab, state, (&Sites::read(lab)?, &clusters), node);
+    fs::write(&file, text.map_err(anyhow::Error::msg)?)
         .with_context(|| format!("writing {}", file.display()))?;
     let log = File::options().create(true).append(true).open(dir.join("weftd.log"))?;
     let mut command = Command::new(lab.join("bin/weftd"));
@@ -44,6 +45,7 @@ pub(super) fn launch(
         .stdin(Stdio::null())
         .stdout(log.try_clone()?)
         .stderr(log)
+        .env("PATH", std::env::join_paths(kernel::host::command::search_dirs())?)
         .env_remove("NOTIFY_SOCKET")
         // Cargo sets this, and it would affect library lookup in programs that the daemon runs.
         .env_remove("LD_LIBRARY_PATH")
@@ -88,7 +90,7 @@ fn config_text(
     state: &LabState,
     (sites, clusters): (&Sites, &Clusters),
     node: &NodeState,
-) -> String {
+) -> Result<String, String> {
     let config = clusters.of(&node.name).map(|(_, cluster)| cluster.config(&state.config));
     let seeds = seeds(state, (sites, clusters), node);
     settings_text(
@@ -101,18 +103,19 @@ fn config_text(
 
 /// Returns the settings that a node of such a lab would have, or the first error in them.
 pub(super) fn check_extra(config: &LabConfig) -> Result<conf::Settings, String> {
-    let text =
-        settings_text(Path::new("/lab"), config, ("n1", Plan::node(config.underlay, 1).ip()), &[]);
+    let node = ("n1", Plan::node(config.underlay, 1).ip());
+    let text = settings_text(Path::new("/lab"), config, node, &[])?;
     conf::parse_settings(Path::new("weft.toml"), &text)
         .map_err(|errors| errors.to_string().replace('\n', "; "))
 }
 
+/// The user's settings replace the lab's own, key by key.
 fn settings_text(
     lab: &Path,
     config: &LabConfig,
     (name, underlay): (&str, IpAddr),
     seeds: &[String],
-) -> String {
+) -> Result<String, String> {
     let dir = dir(lab, name);
     let seeds: Vec<String> = seeds.iter().map(|seed| quote(seed)).collect();
     let lease = match (&config.lease, config.ipv6) {
@@ -122,10 +125,7 @@ fn settings_text(
     };
     let shared = || format!("dir = {}", quote_path(&lab.join(MANIFESTS)));
     let objects = config.objects.clone().unwrap_or_else(shared);
-    let mut text = String::new();
-    // Writing to a string cannot fail.
-    let _ = write!(
-        text,
+    let mut settings = parse(&format!(
         "network = {}\nname = {}\nseeds = [{}]\n\n\
          [underlay]\naddress = {}\n\n\
          [lease]\n{lease}\n\n\
@@ -141,33 +141,56 @@ fn settings_text(
         quote_path(&dir.join("state")),
         quote_path(&dir.join("run")),
         quote(&config.log),
-    );
-    let of_node = config.extra_of_node.get(name).map_or("", String::as_str);
-    let extra = format!("{}\n{of_node}", config.extra);
-    if !extra.lines().any(|line| line.trim() == "[dns]") {
-        // The host's resolvers are unreachable from a lab.
-        text.push_str("[dns]\nresolv_conf = \"/dev/null\"\n\n");
+    ))?;
+
+    let mut extra = parse(&config.extra)?;
+    merge(&mut extra, parse(config.extra_of_node.get(name).map_or("", String::as_str))?);
+    if let Some(key) = ["name", "paths"].into_iter().find(|key| extra.contains_key(*key)) {
+        return Err(format!("the lab sets `{key}` for each node: remove it"));
     }
-    text.push_str(&with_keys(&extra, &key_file(lab, name)));
-    text
+
+    if !extra.contains_key("dns") {
+        // The host's resolvers are unreachable from a lab.
+        merge(&mut settings, parse("dns.resolv_conf = '/dev/null'")?);
+    }
+    let is_set = |key| extra.get("overlay").and_then(|overlay| overlay.get(key)).is_some();
+    if !is_set("insecure") {
+        let keys = format!("overlay.key_file = {}", quote_path(&key_file(lab, name)));
+        merge(&mut settings, parse(&keys)?);
+    }
+
+    merge(&mut settings, extra);
+    Ok(settings.to_string())
+}
+
+/// Returns `extra` with the keys of `more`, which replace its own.
+pub(super) fn merged(extra: &str, more: &str) -> Result<String, String> {
+    let mut table = parse(extra)?;
+    merge(&mut table, parse(more)?);
+    Ok(table.to_string())
+}
+
+fn parse(text: &str) -> Result<Table, String> {
+    text.parse().map_err(|error: toml::de::Error| {
+        let start = error.span().map_or(0, |span| span.start);
+        let start = text[..start].rfind('\n').map_or(0, |end| end + 1);
+        let line = text[start..].lines().next().unwrap_or_default();
+        format!("{} in `{line}`", error.message())
+    })
+}
+
+fn merge(table: &mut Table, more: Table) {
+    for (key, value) in more {
+        match (table.get_mut(&key), value) {
+            (Some(Value::Table(section)), Value::Table(more)) => merge(section, more),
+            (_, value) => _ = table.insert(key, value),
+        }
+    }
 }
 
 /// Returns the path of a node's key file.
 pub fn key_file(lab: &Path, node: &str) -> PathBuf {
     dir(lab, node).join("keys")
-}
-
-/// Adds `key_file` to `extra`, unless it already sets `key_file` or `insecure`.
-fn with_keys(extra: &str, key_file: &Path) -> String {
-    let line = format!("[overlay]\nkey_file = {}", quote_path(key_file));
-    if !extra.lines().any(|line| line.trim() == "[overlay]") {
-        return format!("{line}\n\n{extra}");
-    }
-    let sets_keys = |line: &str| ["key_file", "insecure"].iter().any(|name| line.starts_with(name));
-    if extra.lines().any(|line| sets_keys(line.trim())) {
-        return extra.to_owned();
-    }
-    extra.replacen("[overlay]", &line, 1)
 }
 
 /// Copies the lab's keys to a new node. An existing node keeps its key file.
@@ -270,7 +293,8 @@ mod tests {
             &state,
             (&Sites::default(), &Clusters::default()),
             &node(2),
-        );
+        )
+        .unwrap();
         let file = std::env::temp_dir().join(format!("weft-lab-{}.toml", std::process::id()));
         fs::write(&file, &text).unwrap();
         let loaded = conf::load(&file);
@@ -282,11 +306,17 @@ mod tests {
     }
 
     #[test]
-    fn key_file_is_added_unless_configured() {
-        let keys = |extra| with_keys(extra, Path::new("/k"));
-        assert_eq!(keys("[host]\n"), "[overlay]\nkey_file = \"/k\"\n\n[host]\n");
-        assert_eq!(keys("[overlay]\nvni = 7\n"), "[overlay]\nkey_file = \"/k\"\nvni = 7\n");
-        assert_eq!(keys("[overlay]\ninsecure = true\n"), "[overlay]\ninsecure = true\n");
+    fn settings_of_the_user_replace_those_of_the_lab() {
+        let settings = |extra: &str| {
+            check_extra(&LabConfig { extra: extra.to_owned(), ..LabConfig::new("a") }).unwrap()
+        };
+        let has_keys = |extra| settings(extra).overlay.key_file.starts_with("/lab");
+        assert!(has_keys("[overlay] # a comment\nvni = 7"));
+        assert!(!has_keys("overlay.insecure = true"));
+
+        let ranges = settings("[lease]\nranges = ['10.42.0.0/16']").lease.ranges.clone();
+        assert_eq!(ranges, ["10.42.0.0/16".parse::<ipnetwork::IpNetwork>().unwrap()]);
+        assert!(!settings("testing.offloads = false").testing.offloads);
     }
 
     #[test]

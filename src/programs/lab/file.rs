@@ -1,8 +1,11 @@
 //! `lab.toml`: a lab's nodes, sites, clusters, pods, programs, segments and manifests.
 
+mod addresses;
+
 use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::Read as _;
+use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -19,6 +22,7 @@ use super::config::{Family, LabConfig};
 use super::daemon;
 use super::programs::{Check, Program, Runtime, Words};
 use super::sites::{Nat, Sites, is_reserved};
+use super::testing::{FaultScope, Testing};
 use crate::names::NAMESPACE;
 
 const FILE_LEN_MAX: u64 = 1 << 20;
@@ -35,6 +39,8 @@ pub struct LabFile {
     ipv6: Option<bool>,
     #[serde(default)]
     underlay: Family,
+    faults: Option<FaultScope>,
+    offloads: Option<bool>,
     /// Sections for every node's `weft.toml`.
     config: Option<Spanned<String>>,
     #[serde(default)]
@@ -94,6 +100,8 @@ struct Pod {
     node: Spanned<String>,
     namespace: Option<Spanned<String>>,
     #[serde(default)]
+    addresses: Vec<Spanned<IpAddr>>,
+    #[serde(default)]
     labels: BTreeMap<Spanned<String>, String>,
     command: Option<Words>,
     image: Option<String>,
@@ -135,20 +143,21 @@ impl Pod {
         }
     }
 
-    fn program<'a>(&'a self, name: &'a str, working_dir: &'a Path) -> Result<Program<'a>> {
+    fn program(&self, name: &str, working_dir: &Path) -> Result<Program> {
         let image = self
             .image
-            .as_deref()
-            .map(|image| anyhow::Ok((Runtime::with_image(self.runtime, image)?, image)));
+            .as_ref()
+            .map(|image| anyhow::Ok((Runtime::with_image(self.runtime, image)?, image.clone())));
         Ok(Program {
-            pod: name,
-            words: self.command.iter().flat_map(Words::to_vec).collect(),
+            pod: name.to_owned(),
+            words: self.command.iter().flat_map(Words::to_vec).map(str::to_owned).collect(),
             image: image.transpose()?,
-            options: &self.run_options,
-            env: &self.env,
-            check: self.ready.as_ref(),
+            options: self.run_options.clone(),
+            env: self.env.clone(),
+            check: self.ready.clone(),
             timeout: Duration::from_secs(self.ready_timeout_s.unwrap_or(READY_TIMEOUT_S).into()),
-            working_dir,
+            working_dir: std::path::absolute(working_dir)?,
+            creator: std::process::id(),
         })
     }
 }
@@ -168,6 +177,16 @@ fn require<T>(value: &Spanned<T>, holds: bool, why: &str) -> Result<(), Fault> {
 }
 
 impl LabFile {
+    /// The JSON schema of lab files, for editors.
+    #[doc(hidden)]
+    pub const SCHEMA: &str = include_str!("../../../conf/lab/lab.schema.json");
+
+    /// Sets what faults affect, unless the file does.
+    #[doc(hidden)]
+    pub fn default_faults(&mut self, scope: Option<FaultScope>) {
+        self.faults = self.faults.or(scope);
+    }
+
     /// Reads a lab file and its manifests.
     ///
     /// # Errors
@@ -211,6 +230,19 @@ impl LabFile {
 
     /// Returns the settings of the lab `name`, which has no pods yet.
     pub fn config(&self, name: &str) -> LabConfig {
+        let written = self.written_config(name);
+        let mut config = written.clone();
+        let testing = Testing { faults: self.faults, offloads: self.offloads };
+        // Only settings that `validate` rejects can fail.
+        if testing.apply(&mut config).is_err() {
+            return written;
+        }
+
+        config.extra_of_node = self.subnet_settings(&written);
+        config
+    }
+
+    fn written_config(&self, name: &str) -> LabConfig {
         let default = LabConfig::new(name);
         LabConfig {
             nodes: *self.nodes.get_ref(),
@@ -316,6 +348,7 @@ impl LabFile {
             check(name, clusters.add(name.get_ref(), cluster.cluster()))?;
         }
         self.validate_sites(&config, &clusters)?;
+        self.validate_addresses()?;
         self.start_order().map(drop)
     }
 
@@ -405,11 +438,15 @@ impl LabFile {
             lab.add_cluster(name.get_ref(), cluster.cluster())?;
         }
         lab.add_nodes(*self.nodes.get_ref())?;
-        for (name, Pod { node, namespace, labels, .. }) in &self.pods {
+        // No other pod may get a fixed address first.
+        let mut pods = Vec::from_iter(&self.pods);
+        pods.sort_by_key(|(_, pod)| std::cmp::Reverse(pod.addresses.len()));
+        for (name, Pod { node, namespace, labels, addresses, .. }) in pods {
             let namespace = namespace.as_ref().map_or(NAMESPACE, |namespace| namespace.get_ref());
             let labels =
                 labels.iter().map(|(key, value)| (key.get_ref().clone(), value.clone())).collect();
-            lab.add_named_pod(node.get_ref(), name.get_ref(), namespace, labels)?;
+            let addresses = addresses.iter().map(|address| *address.get_ref()).collect();
+            lab.add_named_pod(node.get_ref(), name.get_ref(), namespace, labels, addresses)?;
         }
         for (segment, members) in &self.segments {
             for (pod, addresses) in members {
@@ -437,7 +474,8 @@ fn read_manifests(path: &Path, file: &LabFile) -> Result<Vec<String>, String> {
 
 fn at(path: &Path, text: &str, (offset, why): Fault) -> anyhow::Error {
     let line = text.bytes().take(offset).filter(|byte| *byte == b'\n').count() + 1;
-    anyhow!("{}:{line}: {why:.500}", path.display())
+    let source = text.lines().nth(line - 1).unwrap_or_default().trim();
+    anyhow!("{}:{line}: {why:.500}\n    {source:.200}", path.display())
 }
 
 #[cfg(test)]
@@ -471,6 +509,18 @@ mod tests {
                 "[pods.a]\nnode = 'n1'\ncommand = 'x'\nafter = ['a']",
                 "lab.toml:2: after: the programs wait",
             ),
+            (
+                "[pods.a]\nnode = 'n2'\naddresses = ['10.244.1.5']",
+                "lab.toml:4: addresses: choose one in the subnets of n2, 10.244.2.0/24 and fd00:10:244:2::/64\n    addresses = ['10.244.1.5']",
+            ),
+            (
+                "[pods.a]\nnode = 'n2'\naddresses = ['10.244.2.1']",
+                "lab.toml:4: addresses: the node",
+            ),
+            (
+                "faults = 'pods'",
+                "lab.toml:2: unknown variant `pods`, expected `links` or `workloads`",
+            ),
             ("[segments.lan]\na = []", "lab.toml:3: there is no such pod"),
             (
                 "[pods.a]\nnode = 'n1'\n[segments.lan]\na = ['10.0.0.1']",
@@ -480,6 +530,24 @@ mod tests {
             let error =
                 LabFile::parse(Path::new("lab.toml"), &format!("nodes = 2\n{rest}")).unwrap_err();
             assert!(error.to_string().starts_with(expected), "{error}");
+        }
+    }
+
+    #[test]
+    fn the_schema_has_the_keys_that_the_parser_knows() {
+        let schema: serde_json::Value = serde_json::from_str(LabFile::SCHEMA).unwrap();
+        for table in ["", "pods", "sites", "clusters"] {
+            let (header, object) = match table {
+                "" => (String::new(), &schema),
+                _ => (format!("[{table}.a]"), &schema["properties"][table]["additionalProperties"]),
+            };
+            let error = toml::from_str::<LabFile>(&format!("{header}\nunknown = 1")).unwrap_err();
+            let mut known = Vec::from_iter(error.message().split('`').skip(3).step_by(2));
+            known.sort_unstable();
+
+            let mut keys = Vec::from_iter(object["properties"].as_object().unwrap().keys());
+            keys.sort_unstable();
+            assert_eq!(keys, known);
         }
     }
 

@@ -37,7 +37,9 @@ mod config;
 mod daemon;
 mod emulator;
 mod fake_ids;
+mod faults;
 mod file;
+mod foreground;
 mod hosts;
 mod impairments;
 mod names;
@@ -52,6 +54,7 @@ mod programs;
 pub mod sandbox;
 mod sites;
 mod state;
+mod testing;
 mod traffic;
 mod wait;
 
@@ -61,7 +64,11 @@ pub use config::{Family, LabConfig, NODES_MAX, Plan};
 pub use daemon::{config_file, key_file, socket};
 pub use emulator::{emulate, impairments};
 pub use fake_ids::fake_id_changes;
+#[doc(hidden)]
+pub use faults::{ChangedFaults, FaultChange, FaultRule, OTHERS, OTHERS_IN_CLUSTER, fault_status};
 pub use file::LabFile;
+#[doc(hidden)]
+pub use foreground::run_in_foreground;
 pub use hosts::{hosts, resolv_conf, resolv_conf_of};
 pub use impairments::{Impairment, Impairments, LinkRule};
 pub use names::{UNDERLAY, WORLD};
@@ -69,6 +76,10 @@ pub use namespace::{Namespace, die_with_parent};
 #[doc(hidden)]
 pub use node::admin::client::Admin;
 pub use process::ProcessId;
+#[doc(hidden)]
+pub use programs::ProgramAction;
 pub use sites::Nat;
 pub use state::{LabState, Labs, NodeState, PodState};
+#[doc(hidden)]
+pub use testing::{FaultScope, Testing, bind_packet_socket};
 pub use wait::{Interrupt, Interrupted, Wait};

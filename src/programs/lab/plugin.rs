@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use anyhow::{Context, Result, bail, ensure};
+use api::faults::Member;
 use ipnetwork::IpNetwork;
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -17,7 +18,7 @@ use super::namespace::Namespace;
 use super::state::PodState;
 
 /// The interface in every pod.
-const INTERFACE: &str = "eth0";
+pub(super) const INTERFACE: &str = "eth0";
 
 /// The CNI specification version to use.
 const CNI_VERSION: &str = "1.0.0";
@@ -55,7 +56,12 @@ impl<'a> Call<'a> {
 
     /// Runs ADD and validates the result against the specification.
     pub(super) fn add(&self) -> Result<Attachment> {
-        let text = self.run("ADD", &Value::Null)?;
+        let mut config = self.config(&Value::Null)?;
+        if !self.pod.addresses.is_empty() {
+            config["args"]["cni"]["ips"] = json!(self.pod.addresses);
+        }
+
+        let text = self.run_for(INTERFACE, "ADD", &config)?;
         let attachment = parse(&text, &self.namespace.path().to_string_lossy())
             .with_context(|| format!("invalid CNI result: {text}"))?;
         fs::write(self.cache_path(), attachment.raw.to_string())?;
@@ -81,6 +87,7 @@ impl<'a> Call<'a> {
         }
         if !segments.is_empty() {
             fs::remove_file(self.segments_path())?;
+            fs::write(members_path(self.lab, self.node, &self.pod.name), "[]")?;
         }
         self.run("DEL", &cached)?;
         if !cached.is_null() {
@@ -93,7 +100,15 @@ impl<'a> Call<'a> {
     pub(super) fn join(&self, segment: &str, addresses: &[IpNetwork]) -> Result<()> {
         let mut config = self.config(&Value::Null)?;
         (config["segment"], config["args"]["cni"]["ips"]) = (json!(segment), json!(addresses));
-        self.run_for(segment, "ADD", &config)?;
+        let result: CniResult = serde_json::from_str(&self.run_for(segment, "ADD", &config)?)?;
+
+        // An older daemon does not name the host's device.
+        let mut all = members(self.lab, self.node, &self.pod.name)?;
+        if let [ResultInterface { mac: Some(mac), .. }, device] = &result.interfaces[..] {
+            all.push(Member { mac: mac.parse()?, device: device.name.clone() });
+        }
+        fs::write(members_path(self.lab, self.node, &self.pod.name), serde_json::to_vec(&all)?)?;
+
         Ok(fs::write(self.segments_path(), format!("{}{segment}\n", self.segments()?))?)
     }
 
@@ -187,10 +202,23 @@ impl<'a> Call<'a> {
     }
 }
 
+/// Returns a pod's interfaces in L2 segments.
+pub(super) fn members(lab: &Path, node: &str, pod: &str) -> Result<Vec<Member>> {
+    match fs::read(members_path(lab, node, pod)) {
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(Vec::new()),
+        bytes => Ok(serde_json::from_slice(&bytes?)?),
+    }
+}
+
+fn members_path(lab: &Path, node: &str, pod: &str) -> PathBuf {
+    daemon::dir(lab, node).join(format!("{pod}.members.json"))
+}
+
 /// The parts of a CNI result (specification 1.0.0, section 5) that a runtime relies on.
 #[derive(Debug, Deserialize)]
 struct CniResult {
     interfaces: Vec<ResultInterface>,
+    #[serde(default)]
     ips: Vec<ResultIp>,
 }
 

@@ -72,19 +72,40 @@ impl ProcessId {
 
 /// Lists all other processes in the network namespaces with these inode numbers.
 pub(super) fn inside(inodes: &[u64]) -> Vec<ProcessId> {
+    others(|pid| {
+        fs::read_link(format!("/proc/{pid}/ns/net")).is_ok_and(|link| {
+            let text = link.to_string_lossy();
+            let inode = text.strip_prefix("net:[").and_then(|rest| rest.strip_suffix(']'));
+            inode.and_then(|inode| inode.parse().ok()).is_some_and(|ino| inodes.contains(&ino))
+        })
+    })
+}
+
+/// Lists the processes that are `wanted`, without this one.
+pub(super) fn others(wanted: impl Fn(u32) -> bool) -> Vec<ProcessId> {
     let own = std::process::id();
     let Ok(entries) = fs::read_dir("/proc") else { return Vec::new() };
     let pids = entries.flatten().filter_map(|entry| entry.file_name().to_str()?.parse().ok());
-    pids.filter(|pid| *pid != own)
-        .filter(|pid| {
-            fs::read_link(format!("/proc/{pid}/ns/net")).is_ok_and(|link| {
-                let text = link.to_string_lossy();
-                let inode = text.strip_prefix("net:[").and_then(|rest| rest.strip_suffix(']'));
-                inode.and_then(|inode| inode.parse().ok()).is_some_and(|ino| inodes.contains(&ino))
-            })
-        })
+    pids.filter(|pid| *pid != own && wanted(*pid))
         .filter_map(|pid| ProcessId::of(pid).ok())
         .collect()
+}
+
+/// Waits until a process group has no running member.
+pub(super) fn wait_for_group(group: Pid, limit: Duration) -> anyhow::Result<()> {
+    // The group is the third field after the name.
+    let is_member = |pid: u32| {
+        let text = fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
+        let field =
+            text.rsplit_once(')').and_then(|(_, rest)| rest.split_ascii_whitespace().nth(2));
+        field.and_then(|number| number.parse().ok()) == Some(group.as_raw_nonzero())
+    };
+    Interrupt::default().wait_for(limit, || {
+        Ok(match others(is_member).into_iter().find(|process| process.is_alive()) {
+            None => Wait::Done(()),
+            Some(process) => Wait::NotYet(format!("process {} is still running", process.pid)),
+        })
+    })
 }
 
 /// Whether a process whose main thread is in `state` has exited. The main thread of a killed

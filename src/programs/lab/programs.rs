@@ -1,10 +1,13 @@
 //! The commands and container images that a lab file runs in its pods.
 
+mod life_cycle;
+
 use std::collections::BTreeMap;
-use std::fs::{self, File};
+use std::fs::{self, File, Permissions};
 use std::io::Write as _;
 use std::net::{SocketAddr, TcpStream};
 use std::num::NonZeroU16;
+use std::os::unix::fs::PermissionsExt as _;
 use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
@@ -12,8 +15,9 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, anyhow, bail, ensure};
 use cni::netns::Netns;
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 
+pub use self::life_cycle::ProgramAction;
 use super::cluster::Lab;
 use super::process::{self, ProcessId};
 use super::wait::Wait;
@@ -25,10 +29,14 @@ const SETTLE_TIME: Duration = Duration::from_millis(500);
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 const CHECK_TIMEOUT: Duration = Duration::from_secs(10);
 
+/// Names the private directory of a program, and says where a container has it.
+const DATA_VARIABLE: &str = "WEFT_DATA";
+const DATA_IN_CONTAINER: &str = "/weft-data";
+
 /// The empty image of the container that holds a pod's namespace for Docker.
 const PAUSE_IMAGE: &str = "weft-lab-pause";
 
-#[derive(Debug, Clone, Deserialize)]
+#[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(untagged, expecting = "expected a shell command, or a list of a program and its arguments")]
 pub(super) enum Words {
     Shell(String),
@@ -44,7 +52,7 @@ impl Words {
     }
 }
 
-#[derive(Debug, Clone, Deserialize)]
+#[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub(super) enum Check {
     /// The pod's address accepts a TCP connection.
@@ -53,7 +61,7 @@ pub(super) enum Check {
     Command(Words),
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub(super) enum Runtime {
     Podman,
@@ -98,23 +106,25 @@ impl Runtime {
     }
 }
 
-/// What runs in one pod.
-#[derive(Debug)]
-pub(super) struct Program<'a> {
-    pub(super) pod: &'a str,
-    pub(super) words: Vec<&'a str>,
-    pub(super) image: Option<(Runtime, &'a str)>,
+/// What runs in one pod. The lab stores it, to start it again.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct Program {
+    pub(super) pod: String,
+    pub(super) words: Vec<String>,
+    pub(super) image: Option<(Runtime, String)>,
     /// Further options of the runtime's `run`.
-    pub(super) options: &'a [String],
-    pub(super) env: &'a BTreeMap<String, String>,
-    pub(super) check: Option<&'a Check>,
+    pub(super) options: Vec<String>,
+    pub(super) env: BTreeMap<String, String>,
+    pub(super) check: Option<Check>,
     pub(super) timeout: Duration,
-    pub(super) working_dir: &'a Path,
+    pub(super) working_dir: PathBuf,
+    /// The process that has created the lab. It tells the containers of labs with one name apart.
+    pub(super) creator: u32,
 }
 
-impl Program<'_> {
+impl Program {
     fn container(&self, lab: &Lab) -> String {
-        format!("weft-{}-{}-{}", lab.state().config.name, self.pod, std::process::id())
+        format!("weft-{}-{}-{}", lab.state().config.name, self.pod, self.creator)
     }
 
     fn uses_docker(&self) -> bool {
@@ -141,29 +151,36 @@ impl Program<'_> {
         let mut run =
             vec!["run", "--detach", "--rm", "--network=none", "--security-opt=label=disable"];
         run.extend(volumes.iter().map(String::as_str));
-        run.extend(["--name", &name, "--hostname", self.pod, PAUSE_IMAGE, "sleep", "infinity"]);
+        run.extend(["--name", &name, "--hostname", &self.pod, PAUSE_IMAGE, "sleep", "infinity"]);
         docker.output(&run, &[])?;
         let pin = || {
             let pid = docker.output(&["inspect", "--format={{.State.Pid}}", &name], &[])?;
             let netns = Netns::open(&PathBuf::from(format!("/proc/{pid}/ns/net")))?;
-            anyhow::Ok(netns.pin(&lab.dir().join("ns").join(self.pod))?)
+            anyhow::Ok(netns.pin(&lab.dir().join("ns").join(&self.pod))?)
         };
         pin().or_else(|error| docker.output(&["kill", &name], &[]).and(Err(error)))
     }
 
     pub(super) fn start(&self, lab: &mut Lab) -> Result<()> {
-        let mut command = match self.image {
-            Some((runtime, image)) => self.run_container(lab, runtime, image)?,
+        // Only its owner can enter the lab's directory, and a container may run as any user.
+        let data = program_files::data(lab.dir(), &self.pod);
+        if !data.exists() {
+            fs::create_dir_all(&data)?;
+            fs::set_permissions(&data, Permissions::from_mode(0o777))?;
+        }
+        fs::write(program_files::description(lab.dir(), &self.pod), serde_json::to_vec(self)?)?;
+
+        let mut command = match &self.image {
+            Some((runtime, image)) => self.run_container(lab, *runtime, image)?,
             None => self.exec(lab),
         };
-        let log = program_files::log(lab.dir(), self.pod);
-        fs::create_dir_all(log.with_file_name(""))?;
+        let log = program_files::log(lab.dir(), &self.pod);
         let log = File::options().create(true).append(true).open(log)?;
-        command.args(&self.words).current_dir(self.working_dir).process_group(0);
+        command.args(&self.words).current_dir(&self.working_dir).process_group(0);
         let child = command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log).spawn()?;
         let process = ProcessId::of(child.id())?;
-        lab.children.insert(self.pod.to_owned(), child);
-        program_files::save(lab.dir(), self.pod, process)
+        lab.children.insert(self.pod.clone(), child);
+        program_files::save(lab.dir(), &self.pod, process)
     }
 
     fn run_container(&self, lab: &Lab, runtime: Runtime, image: &str) -> Result<Command> {
@@ -171,19 +188,23 @@ impl Program<'_> {
         command.args(["run", "--rm", "--pull=never", "--name", &name]);
         match runtime {
             Runtime::Podman => {
-                let netns = lab.namespace(self.pod)?;
+                let netns = lab.namespace(&self.pod)?;
                 command
                     .arg(format!("--network=ns:{}", netns.path().display()))
-                    .args(["--hostname", self.pod])
+                    .args(["--hostname", &self.pod])
             }
             Runtime::Docker => command.arg(format!("--network=container:{name}-pause")),
         };
-        let resolv_conf = hosts::resolv_conf_of(lab.dir(), &lab.state().pod(self.pod)?.1.namespace);
+        let resolv_conf =
+            hosts::resolv_conf_of(lab.dir(), &lab.state().pod(&self.pod)?.1.namespace);
         for (file, name) in [(hosts(lab.dir()), "hosts"), (resolv_conf, "resolv.conf")] {
             command.arg(format!("--volume={}:/etc/{name}:ro,z", file.display()));
         }
+        let data = program_files::data(lab.dir(), &self.pod);
+        command.arg(format!("--volume={}:{DATA_IN_CONTAINER}:z", data.display()));
+        command.arg(format!("--env={DATA_VARIABLE}={DATA_IN_CONTAINER}"));
         command.args(self.env.iter().map(|(key, value)| format!("--env={key}={value}")));
-        command.args(self.options).args(["--", image]);
+        command.args(&self.options).args(["--", image]);
         Ok(command)
     }
 
@@ -195,7 +216,8 @@ impl Program<'_> {
             command.args(["exec", &self.container(lab)]);
         } else {
             command = Command::new(lab.dir().join("bin/weft"));
-            command.args(["lab", "exec", self.pod, "--"]).envs(self.env);
+            command.args(["lab", "exec", &self.pod, "--"]).envs(&self.env);
+            command.env(DATA_VARIABLE, program_files::data(lab.dir(), &self.pod));
             command
                 .env("WEFT_LAB", &lab.state().config.name)
                 .env("WEFT_LAB_DIR", lab.dir().with_file_name(""));
@@ -210,7 +232,7 @@ impl Program<'_> {
             let has_ended = self.has_ended(lab)?;
             if Instant::now() >= next_check {
                 next_check = Instant::now() + CHECK_INTERVAL;
-                let is_ready = match self.check {
+                let is_ready = match &self.check {
                     // A program that has ended may have left a daemon behind.
                     Some(check) => self.passes(lab, check, &mut attempt)?,
                     None if has_ended => true,
@@ -236,14 +258,14 @@ impl Program<'_> {
 
     /// Fails if it has ended without success.
     fn has_ended(&self, lab: &mut Lab) -> Result<bool> {
-        match lab.children.get_mut(self.pod).map(Child::try_wait).transpose()?.flatten() {
+        match lab.children.get_mut(&self.pod).map(Child::try_wait).transpose()?.flatten() {
             Some(status) if !status.success() => bail!("it has ended with {status}"),
             status => Ok(status.is_some()),
         }
     }
 
     fn failure(&self, lab: &Lab, why: &anyhow::Error) -> anyhow::Error {
-        let mut logs = daemon::log_tail(&program_files::log(lab.dir(), self.pod));
+        let mut logs = daemon::log_tail(&program_files::log(lab.dir(), &self.pod));
         if self.check_log(lab).metadata().is_ok_and(|metadata| metadata.len() > 0) {
             logs += &format!(
                 "\nand that of its readiness check with\n{}",
@@ -254,7 +276,7 @@ impl Program<'_> {
     }
 
     fn check_log(&self, lab: &Lab) -> PathBuf {
-        program_files::log(lab.dir(), self.pod).with_extension("check")
+        program_files::log(lab.dir(), &self.pod).with_extension("check")
     }
 
     fn is_running(&self, lab: &Lab) -> Result<bool> {
@@ -263,7 +285,7 @@ impl Program<'_> {
             let name = fs::read_to_string(format!("/proc/{}/comm", process.pid));
             name.is_ok_and(|name| !name.starts_with("runc:"))
         };
-        let inside = process::inside(&[lab.namespace(self.pod)?.inode()?]);
+        let inside = process::inside(&[lab.namespace(&self.pod)?.inode()?]);
         Ok(inside.iter().filter(is_program).count() > usize::from(self.uses_docker()))
     }
 
@@ -276,12 +298,12 @@ impl Program<'_> {
     ) -> Result<bool> {
         match (check, &mut *attempt) {
             (Check::Port(port), _) => {
-                let addresses = &lab.state().pod(self.pod)?.1.addresses;
+                let addresses = &lab.state().pod(&self.pod)?.1.addresses;
                 let accepts = |ip: &_| {
                     TcpStream::connect_timeout(&SocketAddr::new(*ip, port.get()), CHECK_INTERVAL)
                         .is_ok()
                 };
-                return Ok(lab.namespace(self.pod)?.run(|| addresses.iter().any(accepts))?);
+                return Ok(lab.namespace(&self.pod)?.run(|| addresses.iter().any(accepts))?);
             }
             (Check::Command(_), Some((child, deadline))) => match child.try_wait()? {
                 Some(status) if status.success() => return Ok(true),
@@ -292,7 +314,7 @@ impl Program<'_> {
             (Check::Command(words), None) => {
                 let log = File::options().create(true).append(true).open(self.check_log(lab))?;
                 let mut command = self.exec(lab);
-                command.args(words.to_vec()).current_dir(self.working_dir);
+                command.args(words.to_vec()).current_dir(&self.working_dir);
                 let child =
                     command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log).spawn()?;
                 *attempt = Some((child, Instant::now() + CHECK_TIMEOUT));

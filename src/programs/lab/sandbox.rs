@@ -11,21 +11,26 @@ use std::fs::{self, File};
 use std::io::{self, BufRead, BufReader, Write};
 use std::path::Path;
 use std::process::{Command, Stdio};
+use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, anyhow, bail};
+use rustix::event::{Timespec, poll};
 use rustix::fs::{StatVfsMountFlags, statvfs};
 use rustix::mount::{
     MountFlags, MountPropagationFlags, mount, mount_bind, mount_bind_recursive, mount_change,
     mount_move,
 };
-use rustix::process::{Pid, PidfdFlags, getegid, geteuid, pidfd_open};
+use rustix::process::{Pid, PidfdFlags, Signal, getegid, geteuid, pidfd_open};
 use rustix::thread::{ThreadNameSpaceType, UnshareFlags, move_into_thread_name_spaces};
 
 use super::namespace::Namespace;
-use super::process::ProcessId;
+use super::process::{self, ProcessId};
 
 /// The line that a holder prints once its namespaces exist.
 const READY: &str = "ready";
+
+/// How long a lab may lack its state. Creating and removing it take a moment.
+const ORPHAN_LIMIT: Duration = Duration::from_secs(10);
 
 /// Whether this process can create and enter namespaces without a user namespace.
 pub fn is_privileged() -> bool {
@@ -114,15 +119,43 @@ pub fn start_holder(program: &Path, arguments: &[&str]) -> Result<ProcessId> {
 /// # Errors
 /// Fails if the system does not permit it.
 pub fn hold() -> Result<()> {
+    begin_holding()?;
+    loop {
+        rustix::event::pause();
+    }
+}
+
+/// The same for an ordinary user's lab in `dir`. If that directory is lost, as `$XDG_RUNTIME_DIR` is
+/// at the last logout, nobody could remove the lab any more, so this ends its processes.
+#[doc(hidden)]
+pub fn hold_lab(dir: &Path) -> Result<()> {
+    let state = std::path::absolute(dir.join("lab.json"))?;
+    let user_namespace = |pid| fs::read_link(format!("/proc/{pid}/ns/user")).ok();
+    let outer = user_namespace(std::process::id());
+    begin_holding()?;
+
+    let mut last_seen = Instant::now();
+    while last_seen.elapsed() < ORPHAN_LIMIT {
+        poll(&mut [], Some(&Timespec { tv_sec: 1, tv_nsec: 0 }))?;
+        if fs::exists(&state).unwrap_or(true) {
+            last_seen = Instant::now();
+        }
+    }
+
+    let own = user_namespace(std::process::id()).filter(|own| Some(own) != outer.as_ref());
+    for process in process::others(|pid| own.is_some() && user_namespace(pid) == own) {
+        process.signal(Signal::KILL)?;
+    }
+    Ok(())
+}
+
+fn begin_holding() -> Result<()> {
     enter_own()?;
     rustix::process::setsid().context("leaving the terminal")?;
     std::env::set_current_dir("/")?;
     let mut stdout = io::stdout();
     writeln!(stdout, "{READY}")?;
-    stdout.flush()?;
-    loop {
-        rustix::event::pause();
-    }
+    Ok(stdout.flush()?)
 }
 
 /// Moves this process into the namespaces of `holder`.
@@ -130,6 +163,16 @@ pub fn hold() -> Result<()> {
 /// # Errors
 /// Fails if the holder has exited or its namespaces cannot be entered.
 pub fn join(holder: ProcessId) -> Result<()> {
+    join_namespaces(holder, ThreadNameSpaceType::MOUNT | ThreadNameSpaceType::NETWORK)
+}
+
+/// The same without its network namespace, for a process that also has sockets outside the lab.
+#[doc(hidden)]
+pub fn join_from_outside(holder: ProcessId) -> Result<()> {
+    join_namespaces(holder, ThreadNameSpaceType::MOUNT)
+}
+
+fn join_namespaces(holder: ProcessId, mut types: ThreadNameSpaceType) -> Result<()> {
     let gone = || format!("process {}, which holds the lab's namespaces, is gone", holder.pid);
     let pid = Pid::from_raw(holder.pid).with_context(gone)?;
     let fd = pidfd_open(pid, PidfdFlags::empty()).with_context(gone)?;
@@ -138,7 +181,6 @@ pub fn join(holder: ProcessId) -> Result<()> {
         bail!(gone());
     }
     let directory = std::env::current_dir();
-    let mut types = ThreadNameSpaceType::MOUNT | ThreadNameSpaceType::NETWORK;
     // The kernel refuses to enter the user namespace that a process is already in.
     let theirs = fs::read_link(format!("/proc/{}/ns/user", holder.pid)).with_context(gone)?;
     types.set(ThreadNameSpaceType::USER, theirs != fs::read_link("/proc/self/ns/user")?);

@@ -80,6 +80,16 @@ pub fn http(input: &[u8]) {
     ingress::check_parsers(input);
 }
 
+/// A test client's fault, with its filter. One that is accepted stays valid when the lab stores it.
+pub fn fault_rule(input: &[u8]) {
+    let Ok(rule) = serde_json::from_slice::<lab::FaultRule>(input) else { return };
+    if rule.check().is_ok() {
+        let stored: lab::FaultRule = serde_json::from_value(serde_json::json!(rule)).unwrap();
+        assert_eq!(stored.check(), Ok(()));
+        assert_eq!(stored.title(), rule.title());
+    }
+}
+
 /// A lab file is either valid or rejected with its name.
 pub fn lab_file(input: &[u8]) {
     match lab::LabFile::parse("lab.toml".as_ref(), &String::from_utf8_lossy(input)) {

@@ -1,15 +1,17 @@
 //! `weft lab exec` and `weft lab logs`.
 
 use std::ffi::OsString;
-use std::fs;
-use std::io::Write;
+use std::fs::{self, File};
+use std::io::{self, Read as _, Seek as _, Write};
 use std::os::unix::process::CommandExt as _;
-use std::process::{Command, ExitCode, Stdio};
+use std::process::{Command, ExitCode};
 
 use anyhow::{Context as _, Result};
 use lab::{
-    Labs, Namespace, fake_id_changes, hosts, namespace_in, program_files, resolv_conf_of, sandbox,
+    Labs, Namespace, fake_id_changes, hosts, namespace_in, program_files, resolv_conf_of,
+    run_in_foreground, sandbox,
 };
+use rustix::fs::{MemfdFlags, memfd_create};
 use serde_json::json;
 
 use super::{enter, run};
@@ -27,6 +29,8 @@ pub(super) fn exec(
     let (program, arguments) = words.split_first().context("no command")?;
     let (mut command, namespace) = (Command::new(program), namespace_in(&dir, &state, place)?);
     namespace.start_inside(command.args(arguments), false)?;
+    // An ordinary user appears as root in there, whose labs are elsewhere.
+    command.env("WEFT_LAB", name).env("WEFT_LAB_DIR", dir.with_file_name(""));
     if let Ok((_, pod)) = state.pod(place) {
         Namespace::show_resolv_conf(&mut command, &resolv_conf_of(&dir, &pod.namespace))?;
         sandbox::set_hostname(place).context("cannot set the pod's host name")?;
@@ -44,13 +48,27 @@ pub(super) fn exec(
         // `exec` returns only on failure.
         return Err(command.exec()).with_context(failed);
     }
-    let done = command.stdin(Stdio::inherit()).output().with_context(failed)?;
-    let [stdout, stderr] = [&done.stdout, &done.stderr].map(|bytes| String::from_utf8_lossy(bytes));
-    let code = run::code_of(done.status);
+    let [stdout, stderr] = [scratch_file()?, scratch_file()?];
+    command.stdout(stdout.try_clone()?).stderr(stderr.try_clone()?);
+    let code = run::code_of(run_in_foreground(command).with_context(failed)?);
+
+    let [stdout, stderr] = [contents(stdout)?, contents(stderr)?];
     output.print(&json!({ "exit_code": code, "stdout": stdout, "stderr": stderr }), out, |_| {
         Ok(())
     })?;
     Ok(code.into())
+}
+
+/// Unlike a pipe, it needs no reader while the command runs.
+fn scratch_file() -> io::Result<File> {
+    Ok(memfd_create("output", MemfdFlags::CLOEXEC)?.into())
+}
+
+fn contents(mut file: File) -> io::Result<String> {
+    let mut bytes = Vec::new();
+    file.rewind()?;
+    file.read_to_end(&mut bytes)?;
+    Ok(String::from_utf8_lossy(&bytes).into_owned())
 }
 
 pub(super) fn logs(

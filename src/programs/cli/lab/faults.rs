@@ -4,18 +4,23 @@ use std::collections::BTreeSet;
 use std::io::{self, Write};
 
 use anyhow::{Result, bail, ensure};
+use api::faults::Effect;
 use clap::{ArgGroup, Args};
-use lab::{Impairment, Impairments, Lab, LinkRule};
+use lab::{ChangedFaults, FaultRule, Impairment, Impairments, Lab, LinkRule, impairments};
 
+use super::workloads::{self, Rules};
 use crate::table::Table;
 
-const FAULTS: [&str; 7] = ["loss", "delay", "jitter", "reorder", "duplicate", "rate", "cut"];
+const WORKLOADS: &str = "With faults = \"workloads\"";
+
+const FAULTS: [&str; 10] =
+    ["loss", "delay", "jitter", "reorder", "duplicate", "rate", "cut", "corrupt", "reset", "hold"];
 
 #[derive(Debug, Args)]
 #[command(group = ArgGroup::new("change").args(FAULTS).arg("clear").multiple(true).required(true))]
 #[command(override_usage = "weft lab impair [OPTIONS] [FROM] [TO]")]
 pub(crate) struct ImpairArgs {
-    /// Only the links of this node [default: all nodes]
+    /// Only the links of this node or site [default: all nodes]
     from: Option<String>,
     /// Only the link to this node. FROM and TO may also be two pods on different nodes
     to: Option<String>,
@@ -40,6 +45,21 @@ pub(crate) struct ImpairArgs {
     /// Lose all frames
     #[arg(long)]
     cut: bool,
+    /// Share of packets with a flipped bit
+    #[arg(long, value_name = "PERCENT", value_parser = share, help_heading = WORKLOADS)]
+    corrupt: Option<f64>,
+    /// Reset TCP connections at their next segment
+    #[arg(long, help_heading = WORKLOADS)]
+    reset: bool,
+    /// Keep the packets, and deliver them when the fault ends
+    #[arg(long, help_heading = WORKLOADS)]
+    hold: bool,
+    /// Only the packets that match, such as "udp" or "tcp dst port 80"
+    #[arg(long, value_name = "FILTER", conflicts_with = "clear", help_heading = WORKLOADS)]
+    only: Option<String>,
+    /// Only the first N packets from each sender to each receiver
+    #[arg(long, value_name = "N", conflicts_with = "clear", help_heading = WORKLOADS)]
+    first: Option<u64>,
     /// Impair only the frames that FROM sends
     #[arg(long, requires = "from")]
     one_way: bool,
@@ -91,13 +111,45 @@ fn bits_per_second(text: &str) -> Result<u64, String> {
     .round() as u64)
 }
 
+pub(super) fn impair_workloads(
+    lab: &Lab,
+    rules: &Rules,
+    arguments: &ImpairArgs,
+) -> Result<ChangedFaults> {
+    let groups = workloads::between(arguments.from.as_deref(), arguments.to.as_deref());
+    if arguments.clear {
+        let named = usize::from(arguments.from.is_some()) + usize::from(arguments.to.is_some());
+        return workloads::clear(lab, rules, &groups[..named]);
+    }
+
+    let effect = Effect {
+        loss: if arguments.cut { 1.0 } else { arguments.loss.unwrap_or(0.0) },
+        duplicate: arguments.duplicate.unwrap_or(0.0),
+        reorder: arguments.reorder.unwrap_or(0.0),
+        corrupt: arguments.corrupt.unwrap_or(0.0),
+        delay_us: arguments.delay.unwrap_or(0),
+        jitter_us: arguments.jitter.unwrap_or(0),
+        rate_bps: arguments.rate,
+        hold: arguments.hold,
+        reset: arguments.reset,
+        first: arguments.first,
+        seed: arguments.seed,
+    };
+    let only = arguments.only.clone().unwrap_or_default();
+    workloads::impair(lab, rules, FaultRule { groups, one_way: arguments.one_way, only, effect })
+}
+
 pub(super) fn impair(lab: &mut Lab, arguments: &ImpairArgs) -> Result<()> {
+    let ImpairArgs { corrupt, reset, hold, only, first, .. } = arguments;
+    ensure!(
+        corrupt.is_none() && !reset && !hold && only.is_none() && first.is_none(),
+        "--corrupt, --reset, --hold, --only and --first need `faults = \"workloads\"` in the lab file"
+    );
+
     let (from, to) = (arguments.from.as_deref(), arguments.to.as_deref());
     ensure!(from.is_none() || from != to, "name two different nodes or pods");
     match [from, to].map(|name| lab.state().pod(name?).ok()) {
-        [None, None] => {
-            from.iter().chain(&to).try_for_each(|node| lab.state().node(node).map(drop))?;
-        }
+        [None, None] => from.iter().chain(&to).try_for_each(|name| check_link(lab, name))?,
         [Some((one, _)), Some((other, _))] => ensure!(
             one.name != other.name,
             "both pods are on {}, so their packets cross no link: put them on different nodes",
@@ -138,7 +190,7 @@ pub(super) fn partition(lab: &mut Lab, groups: &[String]) -> Result<()> {
     );
     let mut seen = BTreeSet::new();
     for node in groups.iter().flatten() {
-        lab.state().node(node)?;
+        check_link(lab, node)?;
         ensure!(seen.insert(node), "{node} is named twice");
     }
     ensure!(
@@ -146,6 +198,43 @@ pub(super) fn partition(lab: &mut Lab, groups: &[String]) -> Result<()> {
         "a partition needs at least two groups"
     );
     lab.impair(|all| all.groups = groups)
+}
+
+/// Fails unless `name` is a node or a site.
+fn check_link(lab: &Lab, name: &str) -> Result<()> {
+    let is_site = lab.underlay_ports()?.iter().any(|(_, port)| port == name);
+    if is_site { Ok(()) } else { lab.state().node(name).map(drop) }
+}
+
+/// Ends the partition. Without one, ends the cuts.
+pub(super) fn heal_all(lab: &mut Lab) -> Result<String> {
+    if !impairments(lab.dir())?.groups.is_empty() {
+        lab.impair(|all| all.groups.clear())?;
+        return Ok("ended the partition".to_owned());
+    }
+
+    let cut = lab.nodes().iter().filter(|node| node.cut);
+    for node in Vec::from_iter(cut.map(|node| node.name.clone())) {
+        lab.heal(&node)?;
+    }
+    lab.impair(|all| all.rules.iter_mut().for_each(|rule| rule.impairment.cut = false))?;
+    Ok("ended all cuts".to_owned())
+}
+
+/// Takes the node's link up. If it is up, ends the partition and the node's cuts.
+pub(super) fn heal_node(lab: &mut Lab, node: &str) -> Result<String> {
+    if lab.state().node(node)?.cut {
+        lab.heal(node)?;
+    } else {
+        lab.impair(|all| {
+            all.groups.clear();
+            let covers = |end: &Option<String>| end.as_ref().is_none_or(|name| name == node);
+            for rule in all.rules.iter_mut().filter(|rule| covers(&rule.from) || covers(&rule.to)) {
+                rule.impairment.cut = false;
+            }
+        })?;
+    }
+    Ok(format!("reconnected {node}"))
 }
 
 pub(super) fn show(impairments: &Impairments, out: &mut impl Write) -> io::Result<()> {

@@ -1,18 +1,20 @@
 //! `weft lab run`: a lab that lasts for one command.
 //!
-//! A guard process creates the lab, and removes it when its standard input closes. That happens
+//! It is a client of `weft lab serve`, which removes the lab when its socket closes. That happens
 //! however this process ends, even by SIGKILL.
 
 use std::ffi::OsString;
 use std::io::{self, BufRead as _, BufReader, Write as _};
+use std::os::fd::OwnedFd;
+use std::os::unix::net::UnixStream;
 use std::os::unix::process::{CommandExt as _, ExitStatusExt as _};
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode, ExitStatus, Stdio};
 
-use anyhow::{Context as _, Result, ensure};
+use anyhow::{Context as _, Result, bail, ensure};
 use clap::Args;
-use lab::{LabFile, Labs, die_with_parent};
-use tokio::signal::unix::{SignalKind, signal};
+use lab::{LabFile, Labs, run_in_foreground};
+use serde_json::{Value, json};
 
 /// The exit code if the lab cannot be created or removed, as with `env` and `docker run`.
 const LAB_FAILED: u8 = 125;
@@ -23,6 +25,9 @@ pub(crate) struct RunArgs {
     /// Lab file
     #[arg(short, long, value_name = "FILE")]
     file: PathBuf,
+    /// Directory for the logs and packets of a failed run [default: a new one in $TMPDIR]
+    #[arg(long, value_name = "DIR")]
+    artifacts: Option<PathBuf>,
     /// The command and its arguments
     #[arg(last = true, required = true)]
     command: Vec<OsString>,
@@ -38,15 +43,50 @@ pub(super) fn run(labs: &Labs, name: &str, arguments: &RunArgs) -> u8 {
 
 fn run_guarded(labs: &Labs, name: &str, arguments: &RunArgs) -> Result<u8> {
     LabFile::load(&arguments.file)?;
-    let mut guard = weft_lab(name, "guard")?;
-    guard.arg(&arguments.file).stdin(Stdio::piped()).stdout(Stdio::piped()).process_group(0);
-    let mut guard = guard.spawn().context("cannot start the lab")?;
+    let (socket, theirs) = UnixStream::pair()?;
+    let mut server = weft_lab(name, "serve")?
+        .arg("--file")
+        .arg(&arguments.file)
+        .stdin(OwnedFd::from(theirs))
+        .process_group(0)
+        .spawn()
+        .context("cannot start the lab")?;
+
+    let code = run_served(labs, name, arguments, BufReader::new(socket));
+    let is_clean = server.wait()?.success();
+    code.map(|code| if is_clean || code != 0 { code } else { LAB_FAILED })
+}
+
+fn run_served(
+    labs: &Labs,
+    name: &str,
+    arguments: &RunArgs,
+    mut socket: BufReader<UnixStream>,
+) -> Result<u8> {
+    read_response(&mut socket)?;
+    let code = run_command(labs, name, &arguments.command)?;
+    if code == 0 || code == NOT_STARTED {
+        return Ok(code);
+    }
+
+    let request = json!({ "op": "save", "dir": arguments.artifacts });
+    let sent = writeln!(socket.get_mut(), "{request}").map_err(anyhow::Error::from);
+    match sent.and_then(|()| read_response(&mut socket)) {
+        Ok(dir) => eprintln!("weft: the lab's logs, status and packets are in {dir}"),
+        Err(error) => eprintln!("weft: cannot keep the lab's logs: {error:#}"),
+    }
+    Ok(code)
+}
+
+fn read_response(socket: &mut BufReader<UnixStream>) -> Result<Value> {
     let mut line = String::new();
-    guard.stdout.take().map(|output| BufReader::new(output).read_line(&mut line)).transpose()?;
-    let code = (!line.is_empty()).then(|| run_command(labs, name, &arguments.command));
-    // Waiting closes the guard's standard input.
-    let is_clean = guard.wait()?.success();
-    Ok(code.transpose()?.filter(|code| is_clean || *code != 0).unwrap_or(LAB_FAILED))
+    socket.read_line(&mut line)?;
+    let mut response: Value = serde_json::from_str(&line).context("the lab has ended")?;
+
+    if let Some(error) = response["error"].as_str() {
+        bail!("{error}");
+    }
+    Ok(response["ok"].take())
 }
 
 fn run_command(labs: &Labs, name: &str, words: &[OsString]) -> Result<u8> {
@@ -57,30 +97,11 @@ fn run_command(labs: &Labs, name: &str, words: &[OsString]) -> Result<u8> {
     )?;
     let mut command = Command::new(program);
     command.args(arguments).env("WEFT_LAB", name).env("PATH", path);
-    die_with_parent(&mut command);
-    tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
-        let [mut interrupt, mut terminate] =
-            [signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?];
-        let mut child = match tokio::process::Command::from(command).spawn() {
-            Ok(child) => child,
-            Err(error) => {
-                eprintln!("weft: cannot run {program:?}: {error}");
-                return Ok(NOT_STARTED);
-            }
-        };
-        let pid = child
-            .id()
-            .and_then(|id| rustix::process::Pid::from_raw(id.cast_signed()))
-            .context("the command has no PID")?;
-        loop {
-            let forwarded = tokio::select! {
-                status = child.wait() => return Ok(code_of(status?)),
-                _ = interrupt.recv() => rustix::process::Signal::INT,
-                _ = terminate.recv() => rustix::process::Signal::TERM,
-            };
-            rustix::process::kill_process(pid, forwarded)?;
-        }
-    })
+
+    Ok(run_in_foreground(command).map(code_of).unwrap_or_else(|error| {
+        eprintln!("weft: cannot run {program:?}: {error}");
+        NOT_STARTED
+    }))
 }
 
 pub(super) fn code_of(status: ExitStatus) -> u8 {
@@ -88,6 +109,7 @@ pub(super) fn code_of(status: ExitStatus) -> u8 {
     code.and_then(|code| code.try_into().ok()).unwrap_or(LAB_FAILED)
 }
 
+/// Serves the `weft lab run` of release 0.1.2.
 pub(super) fn guard(name: &str, file: &Path) -> Result<ExitCode> {
     // A failed `up` reports its error and leaves nothing behind.
     if !weft_lab(name, "up")?
@@ -109,7 +131,7 @@ pub(super) fn guard(name: &str, file: &Path) -> Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-fn weft_lab(name: &str, subcommand: &str) -> Result<Command> {
+pub(super) fn weft_lab(name: &str, subcommand: &str) -> Result<Command> {
     let mut command =
         Command::new(std::env::current_exe().context("cannot locate the weft executable")?);
     command.args(["lab", subcommand, "--lab", name]);

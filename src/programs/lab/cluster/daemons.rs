@@ -3,6 +3,7 @@
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
+use overlay::path::probe::PathState;
 use rustix::process::Signal;
 
 use super::{KILL_LIMIT, Lab, READY_LIMIT, STOP_LIMIT};
@@ -88,7 +89,7 @@ impl Lab {
         let ready = self.interrupt.wait_for(READY_LIMIT, || {
             self.check_daemon(state)?;
             Ok(match admin.status() {
-                Ok(status) if status.ready => Wait::Done(()),
+                Ok(status) if status.ready => Wait::Done(status.leases),
                 Ok(status) => {
                     let problems: Vec<_> = status.problems.into_iter().map(|p| p.text).collect();
                     let lease = status.lease_state.name();
@@ -97,7 +98,7 @@ impl Lab {
                 Err(error) => Wait::NotYet(format!("{error:#}")),
             })
         });
-        ready.map_err(|error| {
+        let subnets = ready.map_err(|error| {
             if error.is::<Interrupted>() || self.check_daemon(state).is_err() {
                 return error;
             }
@@ -105,7 +106,8 @@ impl Lab {
             error.context(format!(
                 "the daemon of {node} did not become ready; its log ends with\n{tail}"
             ))
-        })
+        })?;
+        self.note_subnets(node, subnets)
     }
 
     /// Waits until every running daemon sees exactly the nodes `alive` alive.
@@ -139,6 +141,33 @@ impl Lab {
             Ok(Wait::Done(()))
         })?;
         Ok(start.elapsed())
+    }
+
+    /// Waits until the running, connected nodes of each cluster have working paths to each other.
+    #[doc(hidden)]
+    pub fn wait_for_paths(&self, limit: Duration) -> Result<()> {
+        let clusters = Clusters::read(&self.dir)?;
+        let is_up = |node: &&NodeState| node.daemon.is_some_and(ProcessId::is_alive) && !node.cut;
+        let up = Vec::from_iter(self.state.nodes.iter().filter(is_up).map(|node| &node.name));
+
+        self.interrupt.wait_for(limit, || {
+            for node in &up {
+                let seen = self.admin(node)?.nodes()?;
+                let reaches = |peer: &str| {
+                    let mut records = seen.iter().filter(|record| record.name == peer);
+                    records.any(|record| {
+                        let path = record.path.as_ref().map(|path| path.state);
+                        record.state.is_active() && path == Some(PathState::Up)
+                    })
+                };
+                let mut peers =
+                    up.iter().filter(|peer| *peer != node && clusters.are_together(peer, node));
+                if let Some(peer) = peers.find(|peer| !reaches(peer)) {
+                    return Ok(Wait::NotYet(format!("{node} has no path to {peer}")));
+                }
+            }
+            Ok(Wait::Done(()))
+        })
     }
 
     /// Waits until every node knows all pods of its cluster, and every segment all of its nodes.

@@ -1,14 +1,16 @@
 //! A lab's pods.
 
 use std::collections::BTreeMap;
+use std::net::IpAddr;
 
 use anyhow::{Context, Result, anyhow};
 
 use super::Lab;
 use super::teardown::Errors;
 use crate::names::NAMESPACE;
+use crate::namespace::Namespace;
 use crate::state::PodState;
-use crate::{hosts, plugin};
+use crate::{hosts, plugin, testing};
 
 impl Lab {
     /// Adds a pod on `node` through the CNI plugin.
@@ -32,7 +34,7 @@ impl Lab {
         let state = self.state.node_mut(node)?;
         let name = format!("{node}-p{}", state.next_pod);
         state.next_pod += 1;
-        self.add_named_pod(node, &name, namespace, labels).map(|()| name)
+        self.add_named_pod(node, &name, namespace, labels, Vec::new()).map(|()| name)
     }
 
     /// Gives a pod another interface, named `segment`, in that L2 segment.
@@ -55,15 +57,24 @@ impl Lab {
             &namespace,
         );
         call.join(segment, addresses)
-            .with_context(|| format!("adding pod {pod} to the segment {segment}"))
+            .with_context(|| format!("adding pod {pod} to the segment {segment}"))?;
+
+        self.set_offloads(&namespace, segment)?;
+        self.update_faults()
     }
 
+    fn set_offloads(&self, pod: &Namespace, interface: &str) -> Result<()> {
+        if self.testing().offloads { Ok(()) } else { testing::disable_offloads(pod, interface) }
+    }
+
+    /// The pod gets other addresses in the families that `addresses` lacks.
     pub(crate) fn add_named_pod(
         &mut self,
         node: &str,
         name: &str,
         namespace: &str,
         labels: BTreeMap<String, String>,
+        addresses: Vec<IpAddr>,
     ) -> Result<()> {
         self.interrupt.check()?;
         if !hosts::resolv_conf_of(&self.dir, namespace).exists() {
@@ -76,7 +87,7 @@ impl Lab {
             namespace: namespace.to_owned(),
             labels,
             container_id,
-            addresses: Vec::new(),
+            addresses,
             mac: None,
         };
         self.state.node_mut(node)?.pods.push(pod.clone());
@@ -90,7 +101,8 @@ impl Lab {
         if let Some(pod) = pods.iter_mut().find(|pod| pod.name == name) {
             (pod.addresses, pod.mac) = (attachment.addresses, attachment.mac);
         }
-        self.save()
+        self.save()?;
+        self.update_faults()
     }
 
     /// Cleans up after a failed ADD, as a runtime does. Returns `error` with any cleanup errors
@@ -107,7 +119,10 @@ impl Lab {
     fn attach(&self, node: &str, pod: &PodState) -> Result<plugin::Attachment> {
         let namespace = self.make_namespace(&pod.name)?;
         let call = plugin::Call::new(&self.dir, self.namespace(node)?, node, pod, &namespace);
-        call.add().with_context(|| format!("attaching pod {}", pod.name))
+        let attachment = call.add().with_context(|| format!("attaching pod {}", pod.name))?;
+
+        self.set_offloads(&namespace, plugin::INTERFACE)?;
+        Ok(attachment)
     }
 
     /// Removes a pod through the CNI plugin.
@@ -121,6 +136,7 @@ impl Lab {
         errors.note(self.detach(&node, &pod));
         errors.note(self.drop_pod(&node, name));
         errors.note(self.clear_faults_of(name));
+        errors.note(self.update_faults());
         errors.into_result()
     }
 

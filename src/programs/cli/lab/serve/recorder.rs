@@ -1,0 +1,214 @@
+//! The latest packets of all nodes, each with its verdict.
+
+use std::collections::VecDeque;
+use std::ops::ControlFlow;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, mpsc};
+use std::thread;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context as _, Result};
+use api::observe::{CaptureLine, CaptureQuery, Hop};
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use lab::{Admin, Interrupt, Lab, ProcessId, Wait};
+use serde::Serialize;
+use vswitch::wire::{self, ETHERNET_LEN, Network, Transport, udp};
+
+use crate::pcapng;
+use crate::trace::steps;
+
+const PACKETS_MAX: usize = 20_000;
+const SNAP_LEN: u32 = 2048;
+
+/// The most drops in an answer.
+const DROPS_MAX: usize = 20;
+
+/// How long a packet may take to reach the record, on a busy machine.
+const PATIENCE: Duration = Duration::from_secs(5);
+
+/// A fault's record follows that of the switch. A node's capture sends what it has every 10 ms.
+const FAULT_LAG: Duration = Duration::from_millis(30);
+
+#[derive(Debug, Clone, Default)]
+pub(super) struct Recorder(Arc<Mutex<VecDeque<Packet>>>);
+
+#[derive(Debug)]
+struct Packet {
+    step: Step,
+    len: usize,
+    bytes: Vec<u8>,
+}
+
+/// What one node has done with a packet.
+#[derive(Debug, Clone, Serialize)]
+pub(super) struct Step {
+    node: String,
+    time_us: u64,
+    #[serde(flatten)]
+    hop: Hop,
+}
+
+impl Recorder {
+    /// Returns once all running nodes are recorded. A lab that is not for tests keeps its
+    /// fast path, so only its drops are.
+    pub(super) fn start(lab: &Lab) -> Result<Self> {
+        let recorder = Self::default();
+        let only_drops = !lab.testing().is_active();
+        let query = CaptureQuery::builder().dropped(only_drops).snaplen(Some(SNAP_LEN)).build();
+
+        let mut starting = Vec::new();
+        for node in lab.nodes() {
+            let (started, has_started) = mpsc::channel();
+            starting.extend(node.daemon.is_some_and(ProcessId::is_alive).then_some(has_started));
+
+            let tap = NodeTap {
+                recorder: recorder.clone(),
+                node: node.name.clone(),
+                admin: lab.admin(&node.name)?,
+                query: query.clone(),
+                started: Some(started),
+            };
+            thread::Builder::new().name("recorder".to_owned()).spawn(move || tap.run())?;
+        }
+
+        for has_started in starting {
+            has_started.recv()?.context("cannot record the lab's packets")?;
+        }
+        Ok(recorder)
+    }
+
+    pub(super) fn clear(&self) {
+        self.lock().clear();
+    }
+
+    /// Returns the latest drops since that time.
+    pub(super) fn drops(&self, since_us: u64) -> Vec<Step> {
+        let packets = self.lock();
+        let steps = packets.iter().rev().map(|packet| &packet.step);
+        let drops = steps.filter(|step| step.time_us >= since_us && step.hop.dropped.is_some());
+
+        let mut drops = Vec::from_iter(drops.take(DROPS_MAX).cloned());
+        drops.sort_by_key(|step| step.time_us);
+        drops
+    }
+
+    /// Waits until the first such frame since that time is delivered or dropped, and returns its way.
+    pub(super) fn fate(&self, frame: &[u8], since_us: u64) -> Result<Vec<Step>> {
+        let mut delivered: Option<Instant> = None;
+        Interrupt::default().wait_for(PATIENCE, || {
+            let way = way_of(&self.lock(), frame, since_us);
+            let Some(last) = way.last() else {
+                return Ok(Wait::NotYet("no switch has recorded the packet".to_owned()));
+            };
+            if let Some(node) = last.hop.to.as_ref().filter(|to| to.starts_with("node ")) {
+                return Ok(Wait::NotYet(format!("the packet has not reached {node}")));
+            }
+
+            let is_final = last.hop.dropped.is_some()
+                || delivered.get_or_insert_with(Instant::now).elapsed() > FAULT_LAG;
+            Ok(if is_final { Wait::Done(way) } else { Wait::NotYet(String::new()) })
+        })
+    }
+
+    /// Returns the packets as a pcapng file.
+    pub(super) fn pcapng(&self) -> Vec<u8> {
+        let packets = self.lock();
+        let mut sorted = Vec::from_iter(packets.iter());
+        sorted.sort_by_key(|packet| packet.step.time_us);
+
+        let mut file = pcapng::headers(SNAP_LEN);
+        for Packet { step, len, bytes } in sorted {
+            let comment = format!("{}: {}", step.node, steps(&step.hop).join(", "));
+            file.extend(pcapng::packet_block(step.time_us, *len, bytes, &comment));
+        }
+        file
+    }
+
+    fn lock(&self) -> MutexGuard<'_, VecDeque<Packet>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+fn way_of(packets: &VecDeque<Packet>, frame: &[u8], since_us: u64) -> Vec<Step> {
+    let mut recent = Vec::from_iter(packets.iter().filter(|it| it.step.time_us >= since_us));
+    recent.sort_by_key(|packet| packet.step.time_us);
+    let frame = &frame[..frame.len().min(SNAP_LEN as usize)];
+
+    let mut later = recent.into_iter().skip_while(|packet| packet.bytes != frame);
+    let mut way = Vec::from_iter(later.next().map(|first| first.step.clone()));
+    for packet in later.filter(|packet| unchanging(&packet.bytes) == unchanging(frame)) {
+        let Some(Step { node, hop: last, .. }) = way.last() else { break };
+        let Step { node: next_node, hop: next, .. } = &packet.step;
+
+        // After the tunnel comes the other node. After a delivery, only a port or a fault can drop it.
+        let is_next = match &last.to {
+            Some(to) if to.starts_with("node ") => to.strip_prefix("node ") == Some(next_node),
+            Some(_) => next_node == node && next.dropped.is_some(),
+            None => false,
+        };
+        if is_next && next.before == last.after.or(last.before) {
+            way.push(packet.step.clone());
+        }
+    }
+    way
+}
+
+/// Returns the parts of a frame that NAT and routing leave as they are.
+fn unchanging(frame: &[u8]) -> [&[u8]; 2] {
+    let Ok(Network::Ip(ip)) = wire::parse(frame).map(|headers| headers.network) else {
+        return [&[], frame.get(frame.len().saturating_sub(64)..).unwrap_or_default()];
+    };
+
+    let segment = &frame[ip.transport_offset..ETHERNET_LEN + ip.len];
+    match ip.transport {
+        Transport::Tcp { header_len, .. } => [&segment[4..14], &segment[header_len..]],
+        Transport::Udp { .. } | Transport::Sctp { .. } | Transport::Icmp { .. } => {
+            [&[], segment.get(udp::HEADER_LEN..).unwrap_or_default()]
+        }
+        Transport::Other => [&[], segment],
+    }
+}
+
+struct NodeTap {
+    recorder: Recorder,
+    node: String,
+    admin: Admin,
+    query: CaptureQuery,
+    /// Gets the result of the first attempt.
+    started: Option<mpsc::Sender<Result<()>>>,
+}
+
+impl NodeTap {
+    /// Runs until the process ends, also through restarts of the daemon.
+    fn run(mut self) {
+        let _never = Interrupt::default().wait_for(Duration::MAX, || {
+            let ended = self.admin.clone().capture(&self.query.clone(), |line| {
+                self.report(Ok(()));
+                self.record(line);
+                ControlFlow::Continue(())
+            });
+            self.report(ended);
+            Ok(Wait::<()>::NotYet(String::new()))
+        });
+    }
+
+    fn report(&mut self, result: Result<()>) {
+        if let Some(started) = self.started.take() {
+            // Nobody waits for a node that was down.
+            _ = started.send(result);
+        }
+    }
+
+    fn record(&self, line: CaptureLine) {
+        if let CaptureLine::Packet { time_us, len, data, hop } = line
+            && let Ok(bytes) = STANDARD.decode(data)
+        {
+            let mut packets = self.recorder.lock();
+            if packets.len() == PACKETS_MAX {
+                packets.pop_front();
+            }
+            let step = Step { node: self.node.clone(), time_us, hop: *hop };
+            packets.push_back(Packet { step, len, bytes });
+        }
+    }
+}
