@@ -1,0 +1,6 @@
+apiVersion: networking.k8s.io/v1
+kind: NetworkPolicy
+metadata: {name: db, namespace: lab}
+spec:
+  podSelector: {matchLabels: {app: db}}
+  policyTypes: [Ingress]

@@ -1,0 +1,111 @@
+"""Comparing and completing scapy packets. Only this module needs scapy."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+try:
+    from scapy.layers.inet import IP
+    from scapy.layers.inet6 import IPv6
+    from scapy.layers.l2 import ARP, Ether
+    from scapy.packet import NoPayload, Packet, Padding, Raw
+except ImportError as error:
+    raise ImportError("expecting packets needs scapy: install `weft-test[scapy]`") from error
+
+if TYPE_CHECKING:
+    from .wire import Pattern
+
+#: The ICMPv6 types of multicast listener and neighbor discovery.
+CHATTER_TYPES = {130, 131, 132, 133, 134, 135, 136, 143}
+
+
+def dissect(frame: bytes) -> Packet:
+    return Ether(frame)
+
+
+def complete(packet: Packet, mac: str, gateway_mac: str, addresses: list[str]) -> bytes:
+    """Fills in the unset addresses, which scapy would take from this machine's own interfaces."""
+    frame = packet.copy() if isinstance(packet, Ether) else Ether() / packet
+    frame.fields.setdefault("src", mac)
+    frame.fields.setdefault("dst", gateway_mac)
+
+    for address in addresses:
+        layer = frame.getlayer(IPv6 if ":" in address else IP)
+        if layer is not None:
+            layer.fields.setdefault("src", address)
+    return bytes(frame)
+
+
+def matches(pattern: Pattern, packet: Packet) -> bool:
+    if pattern is None:
+        return not is_chatter(packet)
+    if isinstance(pattern, Packet):
+        return not differences(pattern, packet)
+    return bool(pattern(packet))
+
+
+def is_chatter(packet: Packet) -> bool:
+    """Whether a kernel sends such packets by itself."""
+    layers = [layer for layer in _layers(packet) if type(layer).__name__.startswith("ICMPv6")]
+    return bool(packet.haslayer(ARP)) or any(layer.fields.get("type") in CHATTER_TYPES for layer in layers[:1])
+
+
+def nearest(pattern: Pattern, packets: list[Packet]) -> list[Packet]:
+    """Sorts packets by their number of differences, and then the latest first."""
+    relevant = [packet for packet in reversed(packets) if not is_chatter(packet)]
+    return sorted(
+        relevant, key=lambda packet: sum(100 if it.startswith("no ") else 1 for it in differences(pattern, packet))
+    )
+
+
+def differences(pattern: Pattern, packet: Packet) -> list[str]:
+    """Describes the fields that are set in `pattern`, and have another value in `packet`."""
+    if not isinstance(pattern, Packet):
+        return []
+
+    found = []
+    rest = _layers(packet)
+    for wanted in _layers(pattern):
+        name = type(wanted).__name__
+        if type(wanted) is Raw and wanted is not pattern:
+            # Scapy may have taken the payload for a protocol that it knows.
+            payload = _without_padding(rest)
+            if "load" in wanted.fields and payload != wanted.load:
+                found.append(f"payload is {payload[:80]!r}, expected {wanted.load[:80]!r}")
+            continue
+
+        position = next((at for at, layer in enumerate(rest) if type(layer) is type(wanted)), None)
+        if position is None:
+            return [*found, f"no {name} layer"]
+
+        for field, value in wanted.fields.items():
+            actual = rest[position].getfieldval(field)
+            if value is not None and not _is_equal(wanted, field, value, actual):
+                found.append(f"{name}.{field} is {actual}, expected {value}")
+        rest = rest[position + 1 :]
+    return found
+
+
+def _is_equal(layer: Packet, field: str, wanted: object, actual: object) -> bool:
+    if wanted == actual:
+        return True
+
+    # Addresses have several spellings, and scapy makes a generator of one with a prefix length.
+    if isinstance(actual, str) and isinstance(wanted, str):
+        codec = layer.get_field(field)
+        return bool(codec.i2m(layer, wanted) == codec.i2m(layer, actual))
+    return isinstance(actual, str) and hasattr(wanted, "net") and actual in wanted  # type: ignore[operator]
+
+
+def _layers(packet: Packet) -> list[Packet]:
+    layers = []
+    while not isinstance(packet, NoPayload):
+        layers.append(packet)
+        packet = packet.payload
+    return layers
+
+
+def _without_padding(layers: list[Packet]) -> bytes:
+    payload = bytes(layers[0]) if layers else b""
+    padding = sum(len(layer.load) for layer in layers if isinstance(layer, Padding))
+    return payload[: len(payload) - padding]

@@ -1,0 +1,147 @@
+"""A pod, a node or the external host: its sockets, commands and program."""
+
+from __future__ import annotations
+
+import os
+import socket as sockets
+import subprocess
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+from .protocol import LabError
+from .wire import Sent, Tap
+
+if TYPE_CHECKING:
+    from scapy.packet import Packet
+
+    from .lab import Lab
+
+#: How long a socket waits, in seconds, unless the test says otherwise.
+TIMEOUT = 10.0
+
+
+@dataclass(frozen=True)
+class Place:
+    """What it opens or starts ends with the test."""
+
+    lab: Lab = field(repr=False)
+    name: str
+    addresses: list[str] = field(compare=False)
+    #: The node of a pod.
+    node: str | None = None
+    labels: dict[str, str] = field(default_factory=dict, compare=False, repr=False)
+
+    def __str__(self) -> str:
+        return self.name
+
+    @property
+    def ip(self) -> str:
+        return _of_family(self.addresses, sockets.AF_INET, self.name)
+
+    @property
+    def ip6(self) -> str:
+        return _of_family(self.addresses, sockets.AF_INET6, self.name)
+
+    def socket(self, family: int = sockets.AF_INET, kind: int = sockets.SOCK_STREAM, proto: int = 0) -> sockets.socket:
+        """Opens an ordinary, raw or packet socket in this place."""
+        opened = self.lab.connection.request("socket", place=self.name, domain=family, type=kind, protocol=proto).socket
+        assert opened is not None
+        opened.settimeout(TIMEOUT)
+        return self.lab.resources.enter_context(opened)
+
+    def connect(
+        self, target: Place | str, port: int, kind: int = sockets.SOCK_STREAM, *, timeout: float = TIMEOUT
+    ) -> sockets.socket:
+        """Connects to a place, a Service or an address."""
+        address = self.lab.resolve(target)[0]
+        client = self.socket(_family_of(address), kind)
+        client.settimeout(timeout)
+        client.connect((address, port))
+        return client
+
+    def listen(self, port: int, kind: int = sockets.SOCK_STREAM) -> sockets.socket:
+        """Returns a TCP listener or a bound UDP socket, for all of its addresses."""
+        server = self.socket(_family_of(self.addresses[-1]), kind)
+        server.setsockopt(sockets.SOL_SOCKET, sockets.SO_REUSEADDR, 1)
+        server.bind(("", port))
+        if kind == sockets.SOCK_STREAM:
+            server.listen()
+        return server
+
+    def forward(self, port: int) -> str:
+        """Returns a local `HOST:PORT` that leads to this TCP port. No fault affects it."""
+        return str(self.lab.connection.call("forward", place=self.name, port=port))
+
+    def tap(self, interface: str = "eth0") -> Tap:
+        """Watches the frames of both directions from now on."""
+        return self.lab.resources.enter_context(Tap(self, interface))
+
+    def send(self, packet: Packet | bytes, interface: str = "eth0") -> Sent:
+        """Injects a frame or a scapy packet. The source and the Ethernet header are filled in if they are unset."""
+        with Tap(self, interface) as tap:
+            return tap.send(packet)
+
+    def run(self, *command: str, timeout: float = 60, check: bool = True) -> subprocess.CompletedProcess[str]:
+        """Runs a command here, and returns its output."""
+        process = self.popen(*command, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True)
+        stdout, stderr = process.communicate(timeout=timeout)
+        if check and process.returncode != 0:
+            raise LabError(f"`{' '.join(command)}` in {self} has exit code {process.returncode}:\n{stdout}{stderr}")
+        return subprocess.CompletedProcess(command, process.returncode, stdout, stderr)
+
+    def popen(self, *command: str, **options: Any) -> subprocess.Popen[Any]:
+        """Starts a command here, with the options of `subprocess.Popen`."""
+        environment = {**options.pop("env", os.environ), "WEFT_LAB_DIR": str(self.lab.dir.parent)}
+        arguments = [self.lab.weft, "lab", "exec", "--lab", self.lab.name, self.name, "--", *command]
+        process = self.lab.resources.enter_context(subprocess.Popen(arguments, env=environment, **options))
+        self.lab.resources.callback(process.kill)
+        return process
+
+    def kill(self) -> None:
+        """Kills all processes of a pod, or the daemon of a node."""
+        self._control("kill")
+
+    def stop(self) -> None:
+        """The same with SIGTERM."""
+        self._control("stop")
+
+    def start(self) -> None:
+        """Starts it again with the same address and data, and waits until it is ready."""
+        self._control("start")
+
+    def pause(self) -> None:
+        """Freezes the processes of a pod."""
+        self._control("pause")
+
+    def resume(self) -> None:
+        self._control("resume")
+
+    @property
+    def state(self) -> str | None:
+        """Whether a pod's program is "running", "paused" or "exited"."""
+        programs: dict[str, str] = self.lab.show()["programs"]
+        return programs.get(self.name)
+
+    @property
+    def data_dir(self) -> Path:
+        """What a pod's program has as `$WEFT_DATA`."""
+        return self.lab.dir / "programs" / f"{self.name}.data"
+
+    def logs(self) -> str:
+        """Returns the output of a pod's program."""
+        return (self.lab.dir / "programs" / f"{self.name}.log").read_text(errors="replace")
+
+    def _control(self, action: str) -> None:
+        self.lab.connection.call("control", place=self.name, action=action)
+
+
+def _family_of(address: str) -> int:
+    return sockets.AF_INET6 if ":" in address else sockets.AF_INET
+
+
+def _of_family(addresses: list[str], family: int, name: str) -> str:
+    for address in addresses:
+        if _family_of(address) == family:
+            return address
+    raise LabError(f"{name} has only the addresses {', '.join(addresses)}")

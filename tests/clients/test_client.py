@@ -1,0 +1,82 @@
+"""The Python client and its pytest plugin. `run` copies this beside the examples' lab file."""
+
+import socket
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+from scapy.layers.inet import ICMP, IP, TCP, UDP
+from scapy.layers.inet6 import ICMPv6EchoReply, ICMPv6EchoRequest, IPv6
+from scapy.packet import Raw
+from weft_test import LabError
+
+
+def test_injected_packets_are_answered(lab):
+    a, b = lab["a"], lab["b"]
+    with a.tap() as wire:
+        assert a.send(IP(dst=b.ip) / ICMP()).drop_reason is None
+        a.send(IPv6(dst=b.ip6) / ICMPv6EchoRequest(data=b"six"))
+
+        wire.expect(IP(src=b.ip) / ICMP(type="echo-reply"))
+        wire.expect(IPv6(src=b.ip6.upper()) / ICMPv6EchoReply(data=b"six"))
+
+
+def test_a_payload_matches_whatever_scapy_takes_it_for(lab):
+    with lab["b"].tap() as wire:
+        lab["a"].connect("b", 53, socket.SOCK_DGRAM).send(b"twelve bytes")
+        wire.expect(IP(src="10.244.1.0/24") / UDP(dport=53) / Raw(b"twelve bytes"))
+
+
+def test_a_failed_expectation_shows_the_nearest_packet_and_the_drops(lab):
+    with lab["a"].tap() as wire:
+        assert lab["a"].send(IP(dst=lab["db"].ip) / TCP(dport=5432)).drop_reason
+        with pytest.raises(ConnectionRefusedError):
+            lab["a"].connect("b", 80)
+
+        with pytest.raises(AssertionError) as failure:
+            wire.expect(TCP(sport=80, flags="SA"), timeout=0.1)
+
+    lines = str(failure.value).splitlines()
+    assert lines[2] == "    TCP.flags is RA, expected SA"
+    assert any(line.endswith(":5432: policy_denied_ingress") for line in lines)
+
+
+def test_a_reset_ends_faults_and_closes_sockets(lab):
+    server = lab["b"].listen(9000, socket.SOCK_DGRAM)
+    client = lab["a"].connect("b", 9000, socket.SOCK_DGRAM)
+    held = lab.hold("a", "b")
+    client.send(b"held")
+    lab.eventually(lambda: held.held == 1)
+    held.release()
+    assert server.recv(99) == b"held"
+    assert held.held == 1
+
+    lab.partition("a")
+    lab.reset()
+    assert server.fileno() == -1
+    assert lab.show()["faults"] == []
+
+
+def test_commands_and_raw_sockets_run_in_the_pod(lab):
+    assert lab["a"].run("uname", "-n").stdout == "a\n"
+    assert lab["a"].socket(socket.AF_INET, socket.SOCK_RAW, socket.IPPROTO_ICMP).type == socket.SOCK_RAW
+    assert lab.pods(app="db") == [lab["db"]]
+
+    with pytest.raises(LabError, match="exit code 1"):
+        lab["a"].run("false")
+    with pytest.raises(LabError, match="invalid filter"):
+        lab.drop("a", "b", "tpc")
+
+
+def test_a_failed_test_keeps_its_evidence(tmp_path):
+    lab_file = Path(__file__).with_name("lab.toml")
+    marker = f"@pytest.mark.weft({str(lab_file)!r}, fresh=True)"
+    (tmp_path / "test_it.py").write_text(f"import pytest\n{marker}\ndef test_it(lab):\n    lab['a'].connect('b', 80)\n")
+
+    command = [sys.executable, "-m", "pytest", "--weft-artifacts", "kept"]
+    output = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, check=False).stdout
+
+    [kept] = (tmp_path / "kept").iterdir()
+    assert f"are in {kept}" in output
+    assert b"n2: received from node n1" in (kept / "packets.pcapng").read_bytes()
