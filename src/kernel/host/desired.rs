@@ -118,7 +118,7 @@ pub(super) fn script(
 
     // Weft's own checks have to see the packets as they are, so the view comes last.
     let showing = table.host.as_ref().filter(|host| host.shows_endpoints && features.endpoint_view);
-    let view = showing.map(endpoint_view::chains::rules);
+    let view = showing.map(|host| endpoint_view::chains::rules(host, features.conntrack_labels));
     let restoration = showing.map(|_| endpoint_view::chains::restoration(name)).unwrap_or_default();
     let view = endpoint_view::maps() + &view.unwrap_or_default();
     let endpoints = endpoints.script(name);

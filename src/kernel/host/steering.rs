@@ -55,7 +55,7 @@ const REVERSED_LABEL: u8 = 119;
 const BEGUN_BY_SWITCH_LABEL: u8 = 122;
 
 /// The label of a steered TCP connection, which stays steered when its port no longer is.
-const STEERED_LABEL: u8 = 123;
+pub(super) const STEERED_LABEL: u8 = 123;
 
 /// The priority of the rewrite. As with kube-proxy, the host's `mangle` rules come before it.
 const BEFORE_DNAT: i32 = -101;

@@ -98,6 +98,24 @@ fn several_endpoints_show_the_pod_range_and_their_port() {
 }
 
 #[test]
+fn a_connection_to_a_deleted_node_port_still_shows_the_pod_range() {
+    let lab = cluster("view-deleted", "");
+    let node = lab.namespace("n1").unwrap();
+    let world = lab.namespace(WORLD).unwrap();
+    let mut connection = Connection::open(&world, NODE_PORT.parse().unwrap()).unwrap();
+
+    fs::remove_file(lab.manifests().join("web.yaml")).unwrap();
+    eventually("the port is gone", || !run(&node, "nft list table inet weft").contains("30080"));
+
+    for rule in ["iifname eth0 ip daddr 10.244.0.0/16", "oifname eth0 ip saddr 10.244.0.0/16"] {
+        filter(&lab, "forward", &format!("{rule} counter"));
+        connection.many(10).unwrap();
+        assert!(counted(&node, "inet wall rules") > 0, "{rule}");
+    }
+    lab.finish();
+}
+
+#[test]
 fn flannels_accept_rules_and_a_bogon_filter_let_everything_pass() {
     let mut lab = cluster("view-flannel", "");
     publish(&mut lab);

@@ -8,7 +8,7 @@ use plan::outputs::host::TableHost;
 
 use crate::host::firewall_drops::{FORWARD_CHECKS, LAST};
 use crate::host::nft::{family, list};
-use crate::host::steering;
+use crate::host::steering::{self, STEERED_LABEL};
 
 /// A rule needs this condition before it can use conntrack's ports.
 const HAS_PORTS: &str = "meta l4proto { tcp, udp, sctp }";
@@ -18,7 +18,7 @@ const AFTER_DNAT: i32 = -99;
 
 /// Returns the chains, as part of a table's body. Frontends with one of its `kept_ports` show that
 /// instead of their target port.
-pub(in crate::host) fn rules(host: &TableHost) -> String {
+pub(in crate::host) fn rules(host: &TableHost, has_labels: bool) -> String {
     let interface = &host.interface;
     let [steering_v4, steering_v6] = steering::ranges();
 
@@ -29,6 +29,9 @@ pub(in crate::host) fn rules(host: &TableHost) -> String {
             for direction in ["original", "reply"] {
                 let kind = Kind { host, subnet: *subnet, end, direction };
                 text += &(kind.showing(&host.kept_ports) + &kind.restoring());
+                if has_labels && kind.is_server() {
+                    text += &kind.showing_deleted();
+                }
             }
         }
 
@@ -118,6 +121,22 @@ impl Kind<'_> {
         )
     }
 
+    /// A connection outlives its frontend, which the maps then lack. Rules for the pod ranges still apply to it.
+    fn showing_deleted(&self) -> String {
+        let Names { chain, address, tracked_address, tracked_port, .. } = self.names();
+        let version = if self.subnet.is_ipv4() { 4 } else { 6 };
+        let stand_in = self.subnet.network();
+        let ports = format!("ct {} protocol . {tracked_port}", self.direction);
+
+        format!(
+            "chain show_deleted_{chain} {{\n\
+             {HAS_PORTS} {tracked_address} . {ports} @ports{version} return\n\
+             {HAS_PORTS} {tracked_address} @nodes{version} {ports} @node_ports{version} return\n\
+             {address} set {stand_in}\n}}\n\
+             chain show_{chain} {{\nct label {STEERED_LABEL} goto show_deleted_{chain}\n}}\n"
+        )
+    }
+
     fn restoring(&self) -> String {
         let Names { chain, address, tracked_address, tracked_port, .. } = self.names();
         let is_shown = self.is_shown();
@@ -154,14 +173,18 @@ impl Kind<'_> {
 
     /// Returns the condition that conntrack may have a frontend at this end, and does not translate it.
     fn is_frontend(&self) -> String {
-        let is_server = (self.end == End::Destination) == (self.direction == "original");
-        let nat = if is_server { "dnat" } else { "snat" };
+        let nat = if self.is_server() { "dnat" } else { "snat" };
         let tracked_address = self.names().tracked_address;
         format!(
             "ct direction {} {tracked_address} != {} ct status & {nat} == 0",
             self.direction,
             self.pod_ranges()
         )
+    }
+
+    /// Whether conntrack takes this end for the server.
+    fn is_server(&self) -> bool {
+        (self.end == End::Destination) == (self.direction == "original")
     }
 
     /// nft turns a set of one element into a comparison, which is faster.
