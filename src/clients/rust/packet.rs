@@ -96,7 +96,7 @@ impl Pattern {
     pub fn protocol(number: u8) -> Self {
         Self::any().with(
             "protocol",
-            IpNumber(number).keyword_str().map_or(number.to_string(), str::to_owned),
+            IpNumber(number).keyword_str().map_or_else(|| number.to_string(), str::to_owned),
         )
     }
 

@@ -87,7 +87,7 @@ impl Names {
     pub(crate) fn hop(&self, record: &Record) -> Hop {
         let has_policy = |place| matches!(place, Place::Port(_, true));
         let reason = record.to.err().map(|reason| reason.as_str());
-        let reason = reason.or(record.is_lost.then_some(FAULT));
+        let reason = reason.or_else(|| record.is_lost.then_some(FAULT));
         Hop::builder()
             .from(self.title(record.from))
             .to(record.to.ok().filter(|_| !record.is_lost).map(|place| self.title(place)))

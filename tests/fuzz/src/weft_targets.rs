@@ -84,7 +84,8 @@ pub fn http(input: &[u8]) {
 pub fn fault_rule(input: &[u8]) {
     let Ok(rule) = serde_json::from_slice::<lab::FaultRule>(input) else { return };
     if rule.check().is_ok() {
-        let stored: lab::FaultRule = serde_json::from_value(serde_json::json!(rule)).unwrap();
+        let stored = serde_json::from_value::<lab::FaultRule>(serde_json::json!(rule));
+        let stored = stored.expect("a stored fault can be read");
         assert_eq!(stored.check(), Ok(()));
         assert_eq!(stored.title(), rule.title());
     }

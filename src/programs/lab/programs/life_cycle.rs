@@ -99,7 +99,7 @@ impl Program {
         let main = program_files::process(lab.dir(), &self.pod)?.filter(|main| main.is_alive());
         match (&self.image, main) {
             (Some((runtime, _)), Some(_)) => {
-                _ = runtime.output(&["stop", &self.container(lab)], &[])?
+                _ = runtime.output(&["stop", &self.container(lab)], &[])?;
             }
             // A shell does not pass the signal on, so it goes to the program's process group.
             (None, Some(main)) => {

@@ -87,7 +87,8 @@ impl Target {
         thread::scope(|scope| {
             let requests = thread::Builder::new().spawn_scoped(scope, || pass(client, server))?;
             let responses = pass(server, client);
-            responses.and(requests.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)))
+            let requests = requests.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic));
+            responses.and(requests)
         })
     }
 }
