@@ -1,5 +1,9 @@
 """The Python client and its pytest plugin. `run` copies this beside the examples' lab file."""
 
+import multiprocessing
+import os
+import select
+import signal
 import socket
 import subprocess
 import sys
@@ -9,7 +13,7 @@ import pytest
 from scapy.layers.inet import ICMP, IP, TCP, UDP
 from scapy.layers.inet6 import ICMPv6EchoReply, ICMPv6EchoRequest, IPv6
 from scapy.packet import Raw
-from weft_test import LabError
+from weft_test import Lab, LabError
 
 
 def test_injected_packets_are_answered(lab):
@@ -80,3 +84,48 @@ def test_a_failed_test_keeps_its_evidence(tmp_path):
     [kept] = (tmp_path / "kept").iterdir()
     assert f"are in {kept}" in output
     assert b"n2: received from node n1" in (kept / "packets.pcapng").read_bytes()
+
+
+@pytest.mark.parametrize("pattern", [UDP(dport=[7000, 7001]), UDP(dport=(6000, 7001)), UDP])
+def test_a_pattern_may_have_alternatives_and_listing_claims_nothing(lab, pattern):
+    with lab["b"].tap() as wire:
+        lab["a"].connect("b", 7001, socket.SOCK_DGRAM).send(b"x")
+        lab.eventually(lambda: wire.packets(pattern))
+
+        wire.expect_nothing(UDP(dport=[7000, (7002, 8000)]))
+        with pytest.raises(AssertionError):
+            wire.expect_nothing(pattern)
+
+
+def test_a_reset_ends_the_descendants_of_a_command(lab):
+    process = lab["b"].popen("sh", "-c", "setsid sleep 600 & echo started", stdout=subprocess.PIPE)
+    assert process.stdout.readline() == b"started\n"
+    with open(os.dup(process.stdout.fileno()), "rb") as output:
+        lab.reset()
+        assert select.select([output], [], [], 30)[0]
+        assert output.read() == b""
+
+
+def test_a_reset_discards_what_a_fault_has_kept_back(lab):
+    server = lab["b"].listen(7010)
+    client = lab["a"].connect("b", 7010)
+    with server.accept()[0] as accepted:
+        fault = lab.partition("a", "b")
+        client.send(b"stale")
+        lab.eventually(lambda: fault.dropped)
+        lab.reset()
+
+        accepted.settimeout(1.5)
+        with pytest.raises((TimeoutError, ConnectionResetError)):
+            accepted.recv(5)
+
+
+def test_a_forked_child_does_not_keep_the_lab():
+    lab = Lab(Path(__file__).with_name("lab.toml"))
+    child = multiprocessing.get_context("fork").Process(target=signal.pause, daemon=True)
+    child.start()
+
+    lab.close()
+    assert child.is_alive()
+    assert not lab.dir.exists()
+    child.kill()

@@ -41,6 +41,8 @@ def matches(pattern: Pattern, packet: Packet) -> bool:
         return not is_chatter(packet)
     if isinstance(pattern, Packet):
         return not differences(pattern, packet)
+    if isinstance(pattern, type):
+        return bool(packet.haslayer(pattern))
     return bool(pattern(packet))
 
 
@@ -89,6 +91,13 @@ def differences(pattern: Pattern, packet: Packet) -> list[str]:
 def _is_equal(layer: Packet, field: str, wanted: object, actual: object) -> bool:
     if wanted == actual:
         return True
+
+    # As in scapy, a list holds alternatives, and a pair of numbers is a range.
+    if isinstance(wanted, list) and not isinstance(actual, list):
+        return any(_is_equal(layer, field, choice, actual) for choice in wanted)
+    if isinstance(wanted, tuple) and isinstance(actual, int):
+        lowest, highest = wanted
+        return bool(lowest <= actual <= highest)
 
     # Addresses have several spellings, and scapy makes a generator of one with a prefix length.
     if isinstance(actual, str) and isinstance(wanted, str):

@@ -8,7 +8,9 @@ import subprocess
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
+from uuid import uuid4
 
+from .leftovers import COMMAND_MARK, abort, kill_marked
 from .protocol import LabError
 from .wire import Sent, Tap
 
@@ -48,7 +50,8 @@ class Place:
         opened = self.lab.connection.request("socket", place=self.name, domain=family, type=kind, protocol=proto).socket
         assert opened is not None
         opened.settimeout(TIMEOUT)
-        return self.lab.resources.enter_context(opened)
+        self.lab.resources.callback(abort, opened)
+        return opened
 
     def connect(
         self, target: Place | str, port: int, kind: int = sockets.SOCK_STREAM, *, timeout: float = TIMEOUT
@@ -92,9 +95,11 @@ class Place:
 
     def popen(self, *command: str, **options: Any) -> subprocess.Popen[Any]:
         """Starts a command here, with the options of `subprocess.Popen`."""
-        environment = {**options.pop("env", os.environ), "WEFT_LAB_DIR": str(self.lab.dir.parent)}
+        mark = uuid4().hex
+        environment = {**options.pop("env", os.environ), "WEFT_LAB_DIR": str(self.lab.dir.parent), COMMAND_MARK: mark}
         arguments = [self.lab.weft, "lab", "exec", "--lab", self.lab.name, self.name, "--", *command]
         process = self.lab.resources.enter_context(subprocess.Popen(arguments, env=environment, **options))
+        self.lab.resources.callback(kill_marked, mark)
         self.lab.resources.callback(process.kill)
         return process
 
@@ -130,7 +135,10 @@ class Place:
 
     def logs(self) -> str:
         """Returns the output of a pod's program."""
-        return (self.lab.dir / "programs" / f"{self.name}.log").read_text(errors="replace")
+        file = self.lab.dir / "programs" / f"{self.name}.log"
+        if not file.exists():
+            raise LabError(f"{self} has no program; `lab.save()` keeps the logs of the daemons")
+        return file.read_text(errors="replace")
 
     def _control(self, action: str) -> None:
         self.lab.connection.call("control", place=self.name, action=action)

@@ -79,6 +79,9 @@ class Connection:
             return self._receive()
 
     def close(self) -> None:
+        if self._socket.fileno() != -1:
+            # A forked child may still have the socket.
+            self._socket.shutdown(socket.SHUT_WR)
         self._socket.close()
         if self._server.wait() != 0:
             raise LabError("the lab was not removed cleanly: see the messages of `weft`")

@@ -92,8 +92,13 @@ class Tap:
             raise LabError(f"the tap on {self._place} has lost {lost} frames, because they were not read in time")
 
     def packets(self, pattern: Pattern = None, *, timeout: float = 0.2) -> list[Packet]:
-        """Returns the matching packets so far, and those within the time."""
-        return list(self._claim(pattern, timeout))
+        """Returns the matching packets so far, and those within the time. They remain for expectations."""
+        from .matching import dissect, matches
+
+        deadline = time.monotonic() + timeout
+        while (frame := self._read(deadline)) is not None:
+            self._unclaimed.append(dissect(frame))
+        return [packet for packet in self._unclaimed if matches(pattern, packet)]
 
     def close(self) -> None:
         self._socket.close()
@@ -123,6 +128,9 @@ class Tap:
 
     def _read(self, deadline: float) -> bytes | None:
         """Returns the next frame. Those that are waiting are still read for a second after the deadline."""
+        if self._socket.fileno() == -1:
+            raise LabError(f"the tap on {self._place} is closed: use it inside its `with` block")
+
         left = deadline - time.monotonic()
         if left < -1:
             return None

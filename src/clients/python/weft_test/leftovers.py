@@ -1,0 +1,41 @@
+"""Ending what a test has left, so that it cannot reach the next test."""
+
+from __future__ import annotations
+
+import os
+import signal
+import socket
+import struct
+from contextlib import suppress
+from pathlib import Path
+
+#: The environment variable by which the descendants of a command are found, even after its end.
+COMMAND_MARK = "WEFT_TEST_COMMAND"
+
+
+def abort(opened: socket.socket) -> None:
+    """Closes a socket, and discards the data that TCP would go on retransmitting."""
+    if opened.fileno() != -1:
+        opened.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
+    opened.close()
+
+
+def kill_marked(mark: str) -> None:
+    """Kills the processes that have this `COMMAND_MARK`, and those that they start meanwhile."""
+    killed: set[int] = set()
+    while found := _marked(mark) - killed:
+        for pid in found:
+            with suppress(ProcessLookupError):
+                os.kill(pid, signal.SIGKILL)
+        killed |= found
+
+
+def _marked(mark: str) -> set[int]:
+    entry = f"{COMMAND_MARK}={mark}".encode()
+    found = set()
+    for pid in filter(str.isdigit, os.listdir("/proc")):
+        # The process has ended, or is another user's.
+        with suppress(FileNotFoundError, ProcessLookupError, PermissionError):
+            if entry in Path("/proc", pid, "environ").read_bytes().split(b"\0"):
+                found.add(int(pid))
+    return found
