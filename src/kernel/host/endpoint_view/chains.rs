@@ -132,7 +132,7 @@ impl Kind<'_> {
             "chain show_deleted_{chain} {{\n\
              {HAS_PORTS} {tracked_address} . {ports} @ports{version} return\n\
              {HAS_PORTS} {tracked_address} @nodes{version} {ports} @node_ports{version} return\n\
-             {address} set {stand_in}\n}}\n\
+             {HAS_PORTS} {address} set {stand_in}\n}}\n\
              chain show_{chain} {{\nct label {STEERED_LABEL} goto show_deleted_{chain}\n}}\n"
         )
     }
