@@ -15,6 +15,7 @@ use ipam::{AddressRequest, Allocation, Attachment, Extras, Netns, PortKind, Reco
 use ipnetwork::IpNetwork;
 use vswitch::mac::Mac;
 use vswitch::port::PortIx;
+use vswitch::runtime::engine::{EngineError, Port};
 
 use super::containers::{Docker, EndpointHost};
 use super::context::now_unix_s;
@@ -423,6 +424,20 @@ impl Control {
             return Ok(());
         }
         self.plug_all(slice::from_ref(allocation)).into_iter().collect()
+    }
+
+    /// Returns how many sinks [`Control::add_port`] needs.
+    pub(super) fn sinks_per_port(&self) -> usize {
+        self.engine.workers() + usize::from(self.cx.wire.is_some())
+    }
+
+    /// Adds the port of a pod or of the host to the switch.
+    pub(super) fn add_port(&self, ix: PortIx, port: Port) -> Result<(), EngineError> {
+        let port = match &self.cx.wire {
+            Some(wire) => wire.before(&self.engine, ix, port),
+            None => port,
+        };
+        self.engine.add_port(ix, port)
     }
 
     /// Opens the devices and switch ports of allocations that have none, with one table update.

@@ -10,10 +10,8 @@ use api::faults::{Fault, FaultStatus, FaultsRequest};
 use conf::Settings;
 use overlay::state_file;
 use serde::{Deserialize, Serialize};
-use vswitch::port::PortIx;
-use vswitch::runtime::engine::{EngineError, Port};
 
-use super::Control;
+use super::context::Context;
 
 /// Its name in the run directory, so that no fault outlasts a boot.
 pub(crate) const FILE: &str = "faults.json";
@@ -56,34 +54,13 @@ fn restore(wire: &Wire, path: &Path) -> Result<()> {
     wire.set(&FaultsRequest { faults, discard: false }).map(drop).map_err(|why| anyhow!(why))
 }
 
-impl Control {
-    pub(crate) fn faults(&self) -> Vec<FaultStatus> {
-        self.cx.wire.as_ref().map(Wire::status).unwrap_or_default()
-    }
+/// Replaces the faults. Returns those that have ended.
+pub(super) fn replace(cx: &Context, request: FaultsRequest) -> Result<Vec<FaultStatus>> {
+    let wire = cx.wire.as_ref().filter(|_| cx.config.testing.faults);
+    let wire = wire.context("this node accepts no faults: set `faults = true` under [testing]")?;
+    let ended = wire.set(&request).map_err(|why| anyhow!(why))?;
 
-    /// Replaces the faults. Returns those that have ended.
-    pub(crate) fn set_faults(&self, request: FaultsRequest) -> Result<Vec<FaultStatus>> {
-        let wire = self.cx.wire.as_ref().filter(|_| self.cx.config.testing.faults);
-        let wire =
-            wire.context("this node accepts no faults: set `faults = true` under [testing]")?;
-        let ended = wire.set(&request).map_err(|why| anyhow!(why))?;
-
-        let saved = Saved { version: VERSION, faults: request.faults };
-        state_file::write(&path_in(&self.cx.config), &serde_json::to_vec(&saved)?)?;
-        Ok(ended)
-    }
-
-    /// Returns how many sinks [`Control::add_port`] needs.
-    pub(super) fn sinks_per_port(&self) -> usize {
-        self.engine.workers() + usize::from(self.cx.wire.is_some())
-    }
-
-    /// Adds the port of a pod or of the host to the switch.
-    pub(super) fn add_port(&self, ix: PortIx, port: Port) -> Result<(), EngineError> {
-        let port = match &self.cx.wire {
-            Some(wire) => wire.before(&self.engine, ix, port),
-            None => port,
-        };
-        self.engine.add_port(ix, port)
-    }
+    let saved = Saved { version: VERSION, faults: request.faults };
+    state_file::write(&path_in(&cx.config), &serde_json::to_vec(&saved)?)?;
+    Ok(ended)
 }
