@@ -344,7 +344,8 @@ impl LabFile {
                     &format!("nodes: expected n1 to n{count}"),
                 )?;
             }
-            check(name, daemon::check_extra(&cluster.cluster().config(&config)).map(drop))?;
+            let own = cluster.cluster().config(&self.written_config("lab"));
+            check(name, daemon::check_extra(&own).map(drop))?;
             check(name, clusters.add(name.get_ref(), cluster.cluster()))?;
         }
         self.validate_sites(&config, &clusters)?;
@@ -557,6 +558,15 @@ mod tests {
         let file = LabFile::parse(Path::new("lab.toml"), text).unwrap();
         let command = file.pods.values().next().unwrap().command.as_ref();
         assert_eq!(command.unwrap().to_vec(), ["sh", "-c", "a\nb"]);
+    }
+
+    #[test]
+    fn the_first_node_may_be_in_a_cluster_with_other_ranges() {
+        let text = "nodes = 2\nclusters.west = { nodes = ['n1'], ranges = ['10.10.0.0/16'] }";
+        let config = LabFile::parse(Path::new("lab.toml"), text).unwrap().config("lab");
+
+        let lease = daemon::check_extra(&config).unwrap().node.lease;
+        assert_eq!(lease.fixed, ["10.10.1.0/24".parse().unwrap()]);
     }
 
     #[test]

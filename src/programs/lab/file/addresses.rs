@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use ipnetwork::IpNetwork;
+use overlay::config::LeaseConfig;
 
 use super::{Fault, LabFile, check, require};
 use crate::config::LabConfig;
@@ -18,24 +19,31 @@ impl LabFile {
     /// Returns the settings of each node that has fixed subnets.
     pub(super) fn subnet_settings(&self, config: &LabConfig) -> BTreeMap<String, String> {
         let settings = |(node, subnets): (String, Vec<IpNetwork>)| {
+            // The lab reads the settings of `n1` without those of its cluster, so they name its ranges.
+            let ranges = serde_json::json!(self.lease_of(&node, config)?.ranges);
             let fixed = serde_json::json!(subnets);
             let text = format!(
-                "[lease]\nfixed = {fixed}\nclaim_wait_ms = {CLAIM_MS}\nclaim_confirm_ms = {CLAIM_MS}\n"
+                "[lease]\nranges = {ranges}\nfixed = {fixed}\n\
+                 claim_wait_ms = {CLAIM_MS}\nclaim_confirm_ms = {CLAIM_MS}\n"
             );
-            (node, text)
+            Some((node, text))
         };
-        self.subnets(config).into_iter().map(settings).collect()
+        self.subnets(config).into_iter().filter_map(settings).collect()
+    }
+
+    /// Returns `None` for settings that `validate` rejects.
+    fn lease_of(&self, node: &str, config: &LabConfig) -> Option<LeaseConfig> {
+        let mut clusters = self.clusters.values().map(super::OwnCluster::cluster);
+        let cluster = clusters.find(|cluster| cluster.nodes.iter().any(|member| member == node));
+        let own = cluster.map_or_else(|| config.clone(), |cluster| cluster.config(config));
+        Some(daemon::check_extra(&own).ok()?.node.lease)
     }
 
     /// No node has any if the file chooses subnets itself, or if the first range of a family is too small.
     fn subnets(&self, config: &LabConfig) -> BTreeMap<String, Vec<IpNetwork>> {
         let of_node = |number: u8| {
             let node = format!("n{number}");
-            let mut clusters = self.clusters.values().map(super::OwnCluster::cluster);
-            let cluster = clusters.find(|cluster| cluster.nodes.contains(&node));
-            let own = cluster.map_or_else(|| config.clone(), |cluster| cluster.config(config));
-
-            let lease = daemon::check_extra(&own).ok()?.node.lease;
+            let lease = self.lease_of(&node, config)?;
             if !lease.fixed.is_empty() || !lease.reserved.is_empty() {
                 return None;
             }
