@@ -146,7 +146,8 @@ fn too_many_frontends_are_reported_and_left_to_the_switch() {
     // A daemon with a higher limit must not take over the small tables.
     lab.stop("n1").unwrap();
     write(&lab, "many.yaml", &many);
-    let raise = |text: String| text.replace(&settings(ENTRIES_MAX), &settings(2 * ENTRIES_MAX));
+    let limit = |entries_max: u16| format!("entries_max = {entries_max}\n");
+    let raise = |text: String| text.replace(&limit(ENTRIES_MAX), &limit(2 * ENTRIES_MAX));
     let next = daemon::start(&lab, "n1", &[], raise);
     daemon::wait_until_ready(&lab, "n1");
     until_service_is_in_kernel(&lab);
