@@ -442,7 +442,8 @@ impl Control {
 
     /// Opens the devices and switch ports of allocations that have none, with one table update.
     fn plug_all(&mut self, allocations: &[Allocation]) -> Vec<Result<(), AttachError>> {
-        let (mtu, sinks) = (self.node.pod_mtu(), self.sinks_per_port());
+        let mtu = self.node.pod_mtu();
+        let sinks = self.sinks_per_port();
         let open = |allocation| self.pods.open_port(&mut self.cx, allocation, mtu, sinks);
         let opened: Vec<_> = allocations.iter().map(open).collect();
         // Publish first, so that source validation and policies apply to the first frame.
