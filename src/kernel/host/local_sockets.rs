@@ -7,9 +7,10 @@
 //!
 //! **UDP replies.** The kernel gives the reply of a wildcard UDP socket the source address of the
 //! route, which for pods is the gateway address. A pod that sent to another address of the node
-//! discards such a reply. A map records the address that each client used and restores it. A request
-//! only prolongs an entry, so a reply deletes one whose address the host has lost. The replies to the
-//! host's own requests make no entry, or its next request from that port would be taken for a reply.
+//! discards such a reply. A map records the address that each client used and restores it. An update
+//! only prolongs an entry, so a flow's first request deletes the old one, and so does a reply if the host
+//! has lost its address. The replies to the host's own requests make no entry, or its next request from
+//! that port would be taken for a reply.
 
 use std::fmt::Write as _;
 
@@ -64,12 +65,13 @@ pub(super) fn rules(host: &HostRules<'_>, features: Features) -> String {
             input,
             "iifname \"{interface}\" {ip} daddr {gateway} update @udp_to_gateway{v} {{ {set_request} }}\n\
              iifname \"{interface}\" meta l4proto udp {ip} daddr != {gateway} ct direction reply accept\n\
+             iifname \"{interface}\" ct status & confirmed == 0 delete @udp_to_other{v} {{ {map_request} : {ip} daddr }}\n\
              iifname \"{interface}\" {ip} daddr != {gateway} update @udp_to_other{v} {{ {map_request} : {ip} daddr }}\n"
         );
         let _ = writeln!(
             output,
             "{ip} saddr {gateway} {set_reply} != @udp_to_gateway{v} {ip} saddr set {map_reply} map @udp_to_other{v} \
-             fib saddr type != local delete @udp_to_other{v} {{ {map_reply} : {ip} saddr }}"
+             fib saddr type != local delete @udp_to_other{v} {{ {map_reply} : {ip} saddr }} {ip} saddr set {gateway}"
         );
     }
     format!(

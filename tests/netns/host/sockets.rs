@@ -2,13 +2,14 @@
 
 use std::io::{Read as _, Write as _};
 use std::net::{SocketAddr, TcpListener, TcpStream, UdpSocket};
+use std::time::Duration;
 
 use weft::lab::{Namespace, WORLD};
 
 use super::{DNS, PORT, assert_no_problems, cluster, is_answer, query, resolves};
-use crate::common::eventually;
 use crate::common::place::gateways;
 use crate::common::service::{serve, udp, udp_socket};
+use crate::common::{eventually, run};
 
 fn resolves_over_tcp(from: &Namespace) -> bool {
     let mut stream = from.run(|| TcpStream::connect(DNS)).unwrap().unwrap();
@@ -41,7 +42,7 @@ fn cluster_dns_shares_port_53_with_a_host_server_in_either_start_order() {
     let outside =
         udp_socket(&lab.namespace(WORLD).unwrap(), "192.168.77.1:53".parse().unwrap()).unwrap();
     outside.send(b"for the host").unwrap();
-    host_udp.set_read_timeout(Some(std::time::Duration::from_secs(20))).unwrap();
+    host_udp.set_read_timeout(Some(Duration::from_secs(20))).unwrap();
     assert_eq!(host_udp.recv(&mut [0; 512]).unwrap(), b"for the host".len());
     lab.finish();
 }
@@ -65,6 +66,24 @@ fn wildcard_udp_server_replies_from_the_address_that_the_client_used() {
     for clients in ["set inet weft udp_to_gateway4", "map inet weft udp_to_other6"] {
         let listing = super::on_node(&lab, &format!("nft list {clients}"));
         assert!(listing.contains("size 65535"), "{listing}");
+    }
+    lab.finish();
+}
+
+#[test]
+fn a_client_port_that_is_used_again_gets_replies_from_its_new_destination() {
+    let lab = cluster("host-udp-again", "");
+    let [host, client] = ["n2", "n2-p1"].map(|place| lab.namespace(place).unwrap());
+    run(&host, "ip address add 192.168.77.102/24 dev eth0");
+    serve(&lab, "n2", PORT);
+
+    for address in ["192.168.77.102", "192.168.77.2"] {
+        let socket = client.run(|| UdpSocket::bind("0.0.0.0:40000")).unwrap().unwrap();
+        socket.connect((address, PORT)).unwrap();
+        socket.set_read_timeout(Some(Duration::from_secs(20))).unwrap();
+
+        socket.send(b"?").unwrap();
+        socket.recv(&mut [0; 512]).unwrap_or_else(|error| panic!("{address}: {error}"));
     }
     lab.finish();
 }
