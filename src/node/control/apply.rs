@@ -24,6 +24,7 @@ impl Control {
         stored::save_addresses(&mut self.cx);
         self.node.set_sessions(&plan.tunnels.sessions, now);
         self.host.tighten_guard(&plan.host);
+        self.host.guard_released(&mut self.cx);
         self.host.set_egress(&mut self.cx, &plan.egress.routes.rules, &self.node.leases());
         self.host.show_endpoints(&mut self.cx, &mut self.cluster);
         self.publish();

@@ -322,6 +322,20 @@ impl HostNetwork {
         self.reconciler.apply_guard(&self.desired);
     }
 
+    /// Loads the planned table early if the switch is about to release an address, because only the table
+    /// keeps the connections that began encrypted from leaving in plaintext.
+    pub(super) fn guard_released(&mut self, cx: &mut Context) {
+        let Some(planned) = &cx.plan.host.table else { return };
+        let Some(loaded) = &mut self.desired.table else { return };
+        if !planned.releases_more_than(loaded) {
+            return;
+        }
+
+        loaded.clone_from(planned);
+        let outcome = self.reconciler.apply(&self.desired, self.device.as_ref());
+        self.report(cx, &outcome);
+    }
+
     /// Applies the rules for egress addresses at once, so that they precede the switch's tables.
     pub(super) fn set_egress(
         &mut self,

@@ -74,6 +74,14 @@ pub struct Table {
     pub host: Option<TableHost>,
 }
 
+impl Table {
+    /// Returns whether it has a [released](Detour::released) address that `other` lacks.
+    pub fn releases_more_than(&self, other: &Self) -> bool {
+        let (Some(own), Some(other)) = (&self.host, &other.host) else { return false };
+        !own.detour.released.is_subset(&other.detour.released)
+    }
+}
+
 /// The tunnel's address and the only device that may carry it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TunnelGuard {
