@@ -107,9 +107,14 @@ fn works_without_nat(pair: &Pair<'_>) -> bool {
         && pair.weft == Event::FromAskedAddress(true)
         && Host::NODES.contains(&pair.exchange.client);
 
+    // A node that forwards with NAT may drop the rest of an established stream, which Weft delivers intact.
+    let is_delivered = matches!(action, Action::Stream { .. })
+        && matches!(target, Target::Service(..))
+        && pair.weft == Event::Data;
+
     is_lucky
         || (pair.linux == Event::Silence
-            && (has_answer || (is_large && reaches_an_endpoint(target))))
+            && (has_answer || is_delivered || (is_large && reaches_an_endpoint(target))))
 }
 
 /// Whether the target is a NodePort whose traffic policy lets any client's packets in.

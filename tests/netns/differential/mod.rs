@@ -126,8 +126,9 @@ fn compare(reference: &Testbed, testbed: &Testbed, exchange: &Exchange) -> Optio
 
     // On a busy machine, Linux may only have been slow. The abandoned attempt may still have its port.
     let other_port = if exchange.source_port == 0 { 0 } else { exchange.source_port + 100 };
+    let was_silent = linux.contains(&Event::Silence);
     for source_port in [exchange.source_port, other_port] {
-        if !is_acceptable(&linux, &weft) && linux.contains(&Event::Silence) {
+        if was_silent && !is_acceptable(&linux, &weft) {
             linux = perform(reference, &Exchange { source_port, ..*exchange }, &|_| PATIENT);
         }
     }
