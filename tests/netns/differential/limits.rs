@@ -145,10 +145,16 @@ fn hides_the_client_from_tftp(pair: &Pair<'_>) -> bool {
 
 fn hides_the_path_mtu(pair: &Pair<'_>) -> bool {
     let Exchange { client, target, action, .. } = *pair.exchange;
-    let Target::Service(_, frontend) = target else { return false };
+    let Target::Service(service, frontend) = target else { return false };
     let is_steered = [Frontend::NodePort(client), Frontend::ExternalIp].contains(&frontend);
     let is_large = action.is_large() && matches!(action, Action::Datagram { .. });
-    Host::NODES.contains(&client) && is_steered && is_large && pair.weft == Event::Silence
+
+    // Linux remembers the MTU that it has discovered for another port of the address.
+    let is_refused = service.endpoint.is_none()
+        && matches!(pair.linux, Event::TooBig(_))
+        && pair.weft == Event::Error(ErrorKind::ConnectionRefused);
+
+    Host::NODES.contains(&client) && is_steered && is_large && (pair.weft == Event::Silence || is_refused)
 }
 
 fn hides_an_expired_ttl(pair: &Pair<'_>) -> bool {
