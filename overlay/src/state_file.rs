@@ -22,10 +22,25 @@ pub fn write(path: &Path, content: &[u8]) -> Result<(), Error> {
 /// # Errors
 /// See [`write()`].
 pub fn write_with_mode(path: &Path, content: &[u8], mode: u32) -> Result<(), Error> {
-    replace(path, content, mode).map_err(|cause| Error::WriteState { path: path.to_owned(), cause })
+    replace(path, content, mode, File::sync_all)
+        .map_err(|cause| Error::WriteState { path: path.to_owned(), cause })
 }
 
-fn replace(path: &Path, content: &[u8], mode: u32) -> io::Result<()> {
+/// Like [`write()`] without waiting for the disk, for a file that means nothing after a boot.
+///
+/// # Errors
+/// Fails on an I/O error. The old file remains.
+pub fn write_volatile(path: &Path, content: &[u8]) -> Result<(), Error> {
+    replace(path, content, 0o666, |_| Ok(()))
+        .map_err(|cause| Error::WriteState { path: path.to_owned(), cause })
+}
+
+fn replace(
+    path: &Path,
+    content: &[u8],
+    mode: u32,
+    sync: fn(&File) -> io::Result<()>,
+) -> io::Result<()> {
     let directory = match path.parent() {
         Some(parent) if !parent.as_os_str().is_empty() => parent,
         Some(_) | None => Path::new("."),
@@ -39,9 +54,9 @@ fn replace(path: &Path, content: &[u8], mode: u32) -> io::Result<()> {
     }
     let mut file = File::options().write(true).create_new(true).mode(mode).open(&beside)?;
     file.write_all(content)?;
-    file.sync_all()?;
+    sync(&file)?;
     fs::rename(&beside, path)?;
-    File::open(directory)?.sync_all()
+    sync(&File::open(directory)?)
 }
 
 fn beside(path: &Path) -> PathBuf {

@@ -152,7 +152,7 @@ pub struct FaultStatus {
     pub id: u64,
     /// See [`Fault::title`].
     pub title: String,
-    /// Its packets since it began, or since the daemon started.
+    /// Its packets since it began.
     pub counters: Counters,
 }
 

@@ -120,6 +120,15 @@ def test_a_reset_discards_what_a_fault_has_kept_back(lab):
             accepted.recv(5)
 
 
+def test_a_reset_closes_accepted_connections(lab):
+    server = lab["b"].listen(7011)
+    lab["a"].connect("b", 7011)
+    accepted, _ = server.accept()
+
+    lab.reset()
+    assert accepted.fileno() == -1
+
+
 def test_a_forked_child_does_not_keep_the_lab():
     lab = Lab(Path(__file__).with_name("lab.toml"))
     child = multiprocessing.get_context("fork").Process(target=signal.pause, daemon=True)

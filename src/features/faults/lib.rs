@@ -12,6 +12,7 @@ mod link;
 mod packet;
 mod port;
 mod schedule;
+mod store;
 
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Instant;
@@ -21,13 +22,17 @@ use api::faults::{FaultStatus, FaultsRequest};
 use vswitch::device::veth::Veth;
 use vswitch::mac::Mac;
 
-use self::packet::{Packet, Party};
+use self::packet::{Packet, Party, Route};
 use self::schedule::{Fate, Schedule};
+pub use self::store::{FILE, StoreError};
 
 /// A receiver of frames that need no offloads.
 trait Outlet: Send + Sync + fmt::Debug {
     /// Returns whether the frame was accepted.
     fn write(&self, frame: &[u8]) -> bool;
+
+    /// Tells captures that a fault has dropped the frame. They do not see segments.
+    fn report_loss(&self, _frame: &[u8]) {}
 }
 
 impl Outlet for Veth {
@@ -77,6 +82,11 @@ impl Wire {
         let mut state = self.shared().lock();
         let ended = state.schedule.set(request, now)?;
 
+        state.schedule.report_losses(|outlet, frame| {
+            if let Some(outlet) = outlet.upgrade() {
+                outlet.report_loss(frame);
+            }
+        });
         state.deliver(now);
         self.shared().changed.notify_one();
         Ok(ended)
@@ -90,7 +100,9 @@ impl Wire {
     /// Sends a frame to a member of an L2 segment. Returns `false` if the device refuses it at once.
     pub fn send_to_member(&self, device: &Arc<Veth>, frame: &[u8]) -> bool {
         let source = frame.get(6..).and_then(Mac::from_slice).unwrap_or_default();
-        let packet = Packet::new(frame, Party::Mac(source), Party::Device(device.name()));
+        let receiver = Party::Device(device.name().to_owned());
+        let route = Route { sender: Party::Mac(source), source_port: None, receiver };
+        let packet = Packet::new(frame, &route);
         let outlet: Arc<dyn Outlet> = Arc::<Veth>::clone(device);
         self.pass(&packet, &outlet) != Fate::Unaffected || outlet.write(frame)
     }

@@ -5,8 +5,7 @@ use std::time::{Duration, Instant};
 
 use api::faults::Effect;
 use blake2::{Blake2s256, Digest as _};
-use rand::rngs::StdRng;
-use rand::{RngExt as _, SeedableRng as _};
+use serde::{Deserialize, Serialize};
 
 /// How much longer a reordered packet takes.
 const REORDER_DELAY: Duration = Duration::from_millis(10);
@@ -15,14 +14,18 @@ const QUEUE_MAX: Duration = Duration::from_millis(100);
 /// What that queue holds at any rate, so that TCP can recover from a loss without a timeout.
 const QUEUE_LEN_MIN: usize = 6000;
 
-#[derive(Debug)]
+/// Stands for the protocol of a frame that is not IP.
+const NOT_IP: u16 = 256;
+
+#[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Link {
     /// The names of the ends.
     title: String,
-    packets: u64,
-    /// One sequence per IP protocol, so that a stray ICMP message does not shift the losses of a test.
-    randoms: BTreeMap<Option<u8>, StdRng>,
+    /// By IP protocol. Each has its own random sequence, so that a stray ICMP message does not shift the
+    /// losses of a test.
+    packets: BTreeMap<u16, u64>,
     /// When the rate limit has passed the packets so far.
+    #[serde(skip)]
     busy_until: Option<Instant>,
 }
 
@@ -42,9 +45,8 @@ pub(crate) struct Change {
 }
 
 impl Link {
-    pub(crate) fn new(from: &str, to: &str) -> Self {
-        let title = format!("{from} {to}");
-        Self { title, packets: 0, randoms: BTreeMap::new(), busy_until: None }
+    pub(crate) fn new(title: String) -> Self {
+        Self { title, packets: BTreeMap::new(), busy_until: None }
     }
 
     pub(crate) fn decide(
@@ -54,18 +56,22 @@ impl Link {
         len: usize,
         now: Instant,
     ) -> Decision {
-        self.packets += 1;
-        if effect.first.is_some_and(|first| self.packets > first) {
+        let protocol = protocol.map_or(NOT_IP, u16::from);
+        let count = self.packets.entry(protocol).or_default();
+        *count += 1;
+        let number = *count;
+        if effect.first.is_some_and(|first| self.packets.values().sum::<u64>() > first) {
             return Decision::Spare;
         }
 
-        let random = self.randoms.entry(protocol).or_insert_with(|| {
-            let name = format!("{} {} {protocol:?}", effect.seed, self.title);
-            StdRng::from_seed(Blake2s256::digest(name).into())
-        });
         // Each packet draws the same numbers, so that adding a delay leaves the losses as they are.
-        let [loss, duplicate, reorder, corrupt, jitter] = [(); 5].map(|()| random.random::<f64>());
-        let bit = random.random();
+        let name = format!("{} {} {protocol} {number}", effect.seed, self.title);
+        let digest = Blake2s256::digest(name);
+        let (words, _) = digest.as_chunks();
+        let word = |index: usize| u32::from_le_bytes(words[index]);
+        let [loss, duplicate, reorder, corrupt, jitter] =
+            std::array::from_fn(|index| f64::from(word(index)) / (f64::from(u32::MAX) + 1.0));
+        let bit = word(5);
 
         if loss < effect.loss {
             return Decision::Lose;

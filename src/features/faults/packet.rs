@@ -11,36 +11,44 @@ use vswitch::wire::{
 };
 
 /// The sender or the receiver of a packet.
-#[derive(Debug, Clone, Copy)]
-pub(crate) enum Party<'a> {
+#[derive(Debug, Clone)]
+pub(crate) enum Party {
     Address(IpAddr),
     /// The sender in an L2 segment.
     Mac(Mac),
     /// The receiver there.
-    Device(&'a str),
+    Device(String),
 }
 
-impl Party<'_> {
+impl Party {
     /// Returns how closely `end` describes it, if at all.
-    pub(crate) fn closeness(self, end: &End) -> Option<u8> {
+    pub(crate) fn closeness(&self, end: &End) -> Option<u8> {
         let mut members = end.members.iter();
         match self {
             Self::Address(address) => {
-                let ranges = end.ranges.iter().filter(|range| range.contains(address));
+                let ranges = end.ranges.iter().filter(|range| range.contains(*address));
                 ranges.map(|range| range.prefix()).max()
             }
-            Self::Mac(mac) => members.any(|member| member.mac == mac).then_some(0),
-            Self::Device(name) => members.any(|member| member.device == name).then_some(0),
+            Self::Mac(mac) => members.any(|member| member.mac == *mac).then_some(0),
+            Self::Device(name) => members.any(|member| member.device == *name).then_some(0),
         }
     }
+}
+
+/// The real ends of a packet.
+#[derive(Debug, Clone)]
+pub(crate) struct Route {
+    pub(crate) sender: Party,
+    /// The port that the sender has used, if NAT may have replaced it.
+    pub(crate) source_port: Option<u16>,
+    pub(crate) receiver: Party,
 }
 
 /// One packet on its way to the receiver.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Packet<'a> {
     pub(crate) frame: &'a [u8],
-    pub(crate) sender: Party<'a>,
-    pub(crate) receiver: Party<'a>,
+    pub(crate) route: &'a Route,
     network: Option<Network>,
     ports: Option<Ports>,
 }
@@ -52,22 +60,18 @@ struct Ports {
 }
 
 impl<'a> Packet<'a> {
-    pub(crate) fn new(frame: &'a [u8], sender: Party<'a>, receiver: Party<'a>) -> Self {
+    pub(crate) fn new(frame: &'a [u8], route: &'a Route) -> Self {
         let network = wire::parse(frame).ok().map(|headers| headers.network);
-        let mut packet = Self { frame, sender, receiver, network, ports: None };
+        let mut packet = Self { frame, route, network, ports: None };
         packet.ports = packet.ip().and_then(|ip| match ip.transport {
             Transport::Tcp { source, destination, .. }
             | Transport::Udp { source, destination }
-            | Transport::Sctp { source, destination } => Some(Ports { source, destination }),
+            | Transport::Sctp { source, destination } => {
+                Some(Ports { source: route.source_port.unwrap_or(source), destination })
+            }
             Transport::Icmp { .. } | Transport::Other => None,
         });
         packet
-    }
-
-    /// Sets the port that the sender has used, which NAT has replaced.
-    pub(crate) fn with_source_port(mut self, source: u16) -> Self {
-        self.ports = self.ports.map(|ports| Ports { source, ..ports });
-        self
     }
 
     fn ip(&self) -> Option<Ip> {

@@ -1,11 +1,12 @@
 //! The wire in front of a port of the switch.
 
+use std::fmt;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Instant;
 
 use vswitch::counters::WorkerCounters;
 use vswitch::flows::{FlowTable, Tuple};
-use vswitch::frame::{Frame, Pool};
+use vswitch::frame::{Frame, Ingress, Pool};
 use vswitch::offload::Segmenter;
 use vswitch::port::{Context, PortIx, Sink};
 use vswitch::runtime::engine::{Engine, Port};
@@ -13,7 +14,7 @@ use vswitch::tables::Tables;
 use vswitch::verdict::Reason;
 use vswitch::wire::{self, Headers, Network};
 
-use crate::packet::{Packet, Party};
+use crate::packet::{Packet, Party, Route};
 use crate::schedule::Fate;
 use crate::{Outlet, Wire};
 
@@ -24,7 +25,8 @@ impl Wire {
         let Some(sink) = port.sinks.pop() else { return port };
         let outlet: Arc<dyn Outlet> = Arc::new(PortOutlet {
             writer: Mutex::new(Writer { sink, pool: Pool::new(1) }),
-            tables: engine.tables(),
+            ix,
+            tables: Box::new(engine.tables_loader()),
             counters: WorkerCounters::new(0),
         });
 
@@ -43,16 +45,20 @@ impl Wire {
 }
 
 /// A sink that any thread can use.
-#[derive(Debug)]
 struct PortOutlet {
     writer: Mutex<Writer>,
-    /// No sink reads them, so they need not be current.
-    tables: Arc<Tables>,
+    ix: PortIx,
+    tables: Box<dyn Fn() -> Arc<Tables> + Send + Sync>,
     /// Its own, because the switch has counted the packets as delivered.
     counters: WorkerCounters,
 }
 
-#[derive(Debug)]
+impl fmt::Debug for PortOutlet {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("PortOutlet").field("ix", &self.ix).finish_non_exhaustive()
+    }
+}
+
 struct Writer {
     sink: Box<dyn Sink>,
     pool: Pool,
@@ -69,10 +75,15 @@ impl Outlet for PortOutlet {
         }
 
         let delivered = self.counters.delivered.get();
-        let mut context = Context { tables: &self.tables, pool, counters: &self.counters };
+        let tables = (self.tables)();
+        let mut context = Context { tables: &tables, pool, counters: &self.counters };
         sink.send(&mut context, frame);
         sink.flush(&mut context);
         self.counters.delivered.get() > delivered
+    }
+
+    fn report_loss(&self, frame: &[u8]) {
+        (self.tables)().observe_fault(frame, Ingress::Switch, self.ix);
     }
 }
 
@@ -105,14 +116,17 @@ impl Sink for WireSink {
         let now = self.flows.ticks(Instant::now());
         let answer = Tuple::of(&ip).and_then(|tuple| self.flows.find(&tuple.inverse(), now));
         let real = answer.map(|hit| hit.to().destination);
-        let sender = Party::Address(real.map_or(ip.source, |(address, _)| address));
+        let route = Route {
+            sender: Party::Address(real.map_or(ip.source, |(address, _)| address)),
+            source_port: real.map(|(_, port)| port),
+            receiver: Party::Address(ip.destination),
+        };
 
         for number in 0..segmenter.segments() {
             let len = segmenter.write(number, self.segment.spare_mut(0));
             self.segment.set_len(len);
             let bytes = self.segment.data();
-            let packet = Packet::new(bytes, sender, Party::Address(ip.destination));
-            let packet = real.map_or(packet, |(_, port)| packet.with_source_port(port));
+            let packet = Packet::new(bytes, &route);
 
             // The wire may write at once, and must not overtake what the sink has queued.
             self.sink.flush(context);

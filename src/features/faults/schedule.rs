@@ -4,9 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use api::faults::{Counters, ENDS_MAX, FAULTS_MAX, Fault, FaultStatus, FaultsRequest};
+use serde::{Deserialize, Serialize};
 
 use crate::link::{Decision, Link};
-use crate::packet::{Packet, Party};
+use crate::packet::{Packet, Party, Route};
 
 /// The most packets that are delayed or held, and their total length.
 const WAITING_MAX: usize = 100_000;
@@ -18,17 +19,20 @@ pub(crate) struct Schedule<O> {
     faults: Vec<Running>,
     queue: BTreeMap<Turn, Parcel<O>>,
     /// In the order of their arrival.
-    held: Vec<Parcel<O>>,
+    held: Vec<Held<O>>,
+    /// Those that a fault has dropped after their release.
+    lost: Vec<Parcel<O>>,
     waiting_len: usize,
     turns: u64,
 }
 
-#[derive(Debug)]
-struct Running {
+/// A fault and its progress.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct Running {
     fault: Fault,
     counters: Counters,
     /// By the names of the sender and the receiver.
-    links: BTreeMap<[String; 2], Link>,
+    links: BTreeMap<String, Link>,
 }
 
 /// Packets that are due at the same time keep their order.
@@ -38,15 +42,20 @@ struct Turn {
     number: u64,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 struct Parcel<O> {
     outlet: O,
     frame: Vec<u8>,
     delay: Duration,
-    /// The faults that hold it.
-    holders: Vec<u64>,
-    /// The fault that counts it if it is lost.
-    fault: u64,
+    /// The faults that it has passed. The last one counts it if it is lost.
+    met: Vec<u64>,
+}
+
+/// It goes on to the other faults when the last one that it has met ends.
+#[derive(Debug)]
+struct Held<O> {
+    parcel: Parcel<O>,
+    route: Route,
 }
 
 /// What the faults have done with a packet.
@@ -63,6 +72,7 @@ impl<O> Default for Schedule<O> {
             faults: Vec::new(),
             queue: BTreeMap::new(),
             held: Vec::new(),
+            lost: Vec::new(),
             waiting_len: 0,
             turns: 0,
         }
@@ -70,6 +80,17 @@ impl<O> Default for Schedule<O> {
 }
 
 impl<O: Clone> Schedule<O> {
+    /// Continues the faults of a previous daemon.
+    pub(crate) fn resume(&mut self, faults: Vec<Running>) -> Result<(), String> {
+        check(&Vec::from_iter(faults.iter().map(|running| running.fault.clone())))?;
+        self.faults = faults;
+        Ok(())
+    }
+
+    pub(crate) fn faults(&self) -> &[Running] {
+        &self.faults
+    }
+
     /// Returns the faults that have ended.
     pub(crate) fn set(
         &mut self,
@@ -92,11 +113,32 @@ impl<O: Clone> Schedule<O> {
             self.held.clear();
             self.waiting_len = 0;
         }
-        for mut parcel in std::mem::take(&mut self.held) {
-            parcel.holders.retain(|id| request.faults.iter().any(|fault| fault.id == *id));
-            self.park(parcel, now);
+
+        let holds = |held: &Held<O>| {
+            request.faults.iter().any(|fault| held.parcel.met.last() == Some(&fault.id))
+        };
+        let released = Vec::from_iter(self.held.extract_if(.., |held| !holds(held)));
+        for held in released {
+            self.release(held, now);
         }
         Ok(former.iter().map(Running::status).collect())
+    }
+
+    fn release(&mut self, Held { parcel, route }: Held<O>, now: Instant) {
+        self.waiting_len -= parcel.frame.len();
+
+        let packet = Packet::new(&parcel.frame, &route);
+        match self.apply(&packet, &parcel.outlet, Some(parcel.clone()), now) {
+            Fate::Lost => self.lost.push(parcel),
+            Fate::Taken | Fate::Unaffected => {}
+        }
+    }
+
+    /// Passes each packet that was dropped after its release to `report`.
+    pub(crate) fn report_losses(&mut self, report: impl Fn(&O, &[u8])) {
+        for parcel in self.lost.drain(..) {
+            report(&parcel.outlet, &parcel.frame);
+        }
     }
 
     pub(crate) fn status(&self) -> Vec<FaultStatus> {
@@ -115,14 +157,30 @@ impl<O: Clone> Schedule<O> {
         if packet.is_exempt() {
             return Fate::Unaffected;
         }
+        self.apply(packet, outlet, None, now)
+    }
 
+    /// Takes a packet through the faults that its `parcel` has not met, as far as one that holds it.
+    fn apply(
+        &mut self,
+        packet: &Packet<'_>,
+        outlet: &O,
+        mut parcel: Option<Parcel<O>>,
+        now: Instant,
+    ) -> Fate {
         let is_full = self.queue.len() + self.held.len() >= WAITING_MAX
             || self.waiting_len >= WAITING_LEN_MAX;
-        let mut parcel: Option<Parcel<O>> = None;
+        let mut met = parcel.as_ref().map(|parcel| parcel.met.clone()).unwrap_or_default();
         let mut reset = None;
         let mut is_duplicated = false;
+        let mut is_held = false;
 
         for running in &mut self.faults {
+            if met.contains(&running.fault.id) {
+                continue;
+            }
+            met.push(running.fault.id);
+
             let change = match running.decide(packet, now) {
                 Decision::Spare => continue,
                 Decision::Change(change)
@@ -137,7 +195,8 @@ impl<O: Clone> Schedule<O> {
             };
 
             let Running { fault, counters, .. } = running;
-            let parcel = parcel.get_or_insert_with(|| Parcel::new(outlet, packet.frame, fault.id));
+            let parcel = parcel.get_or_insert_with(|| Parcel::new(outlet, packet.frame));
+            parcel.met.clone_from(&met);
             parcel.delay += change.delay;
             counters.delayed += u64::from(!change.delay.is_zero());
             is_duplicated |= change.is_duplicated;
@@ -147,23 +206,31 @@ impl<O: Clone> Schedule<O> {
                 packet.corrupt(&mut parcel.frame, random);
                 counters.corrupted += 1;
             }
-            if fault.effect.hold {
-                parcel.holders.push(fault.id);
-                counters.held += 1;
-            }
             if fault.effect.reset {
                 reset = packet.reset();
                 counters.reset += u64::from(reset.is_some());
+            }
+            if fault.effect.hold {
+                counters.held += 1;
+                is_held = true;
+                break;
             }
         }
 
         let Some(parcel) = parcel else { return Fate::Unaffected };
         let duplicate = is_duplicated.then(|| parcel.frame.clone());
-        for frame in reset.into_iter().chain(duplicate) {
-            let holders = parcel.holders.clone();
-            self.admit(Parcel { outlet: outlet.clone(), frame, holders, ..parcel }, now);
+        let extra = reset.into_iter().chain(duplicate);
+        let extra = Vec::from_iter(extra.map(|frame| Parcel { frame, ..parcel.clone() }));
+
+        for parcel in extra.into_iter().chain([parcel]) {
+            self.waiting_len += parcel.frame.len();
+            if is_held {
+                self.held.push(Held { parcel, route: packet.route.clone() });
+            } else {
+                self.turns += 1;
+                self.queue.insert(Turn { due: now + parcel.delay, number: self.turns }, parcel);
+            }
         }
-        self.admit(parcel, now);
         Fate::Taken
     }
 
@@ -174,37 +241,24 @@ impl<O: Clone> Schedule<O> {
             self.waiting_len -= parcel.frame.len();
 
             if !write(&parcel.outlet, &parcel.frame)
-                && let Some(running) =
-                    self.faults.iter_mut().find(|running| running.fault.id == parcel.fault)
+                && let Some(running) = self
+                    .faults
+                    .iter_mut()
+                    .find(|running| parcel.met.last() == Some(&running.fault.id))
             {
                 running.counters.dropped += 1;
             }
         }
     }
-
-    fn admit(&mut self, parcel: Parcel<O>, now: Instant) {
-        self.waiting_len += parcel.frame.len();
-        self.park(parcel, now);
-    }
-
-    fn park(&mut self, parcel: Parcel<O>, now: Instant) {
-        if parcel.holders.is_empty() {
-            self.turns += 1;
-            self.queue.insert(Turn { due: now + parcel.delay, number: self.turns }, parcel);
-        } else {
-            self.held.push(parcel);
-        }
-    }
 }
 
 impl<O: Clone> Parcel<O> {
-    fn new(outlet: &O, frame: &[u8], fault: u64) -> Self {
+    fn new(outlet: &O, frame: &[u8]) -> Self {
         Self {
             outlet: outlet.clone(),
             frame: frame.to_vec(),
             delay: Duration::ZERO,
-            holders: Vec::new(),
-            fault,
+            met: Vec::new(),
         }
     }
 }
@@ -226,23 +280,22 @@ impl Running {
             return Decision::Spare;
         }
 
-        let sender = place_of(fault, packet.sender);
-        let receiver = place_of(fault, packet.receiver);
+        let sender = place_of(fault, &packet.route.sender);
+        let receiver = place_of(fault, &packet.route.receiver);
         let Some((sender, receiver)) = sender.zip(receiver) else { return Decision::Spare };
         if sender.group == receiver.group || (fault.one_way && sender.group != 0) {
             return Decision::Spare;
         }
 
         counters.matched += 1;
-        let link = links
-            .entry([sender.name, receiver.name].map(str::to_owned))
-            .or_insert_with(|| Link::new(sender.name, receiver.name));
+        let title = format!("{} {}", sender.name, receiver.name);
+        let link = links.entry(title).or_insert_with_key(|title| Link::new(title.clone()));
         link.decide(&fault.effect, packet.protocol(), packet.frame.len(), now)
     }
 }
 
 /// Of the ends that describe `party` equally well, returns the first.
-fn place_of<'a>(fault: &'a Fault, party: Party<'_>) -> Option<Place<'a>> {
+fn place_of<'a>(fault: &'a Fault, party: &Party) -> Option<Place<'a>> {
     let mut best = None;
     let mut closest = None;
     for (group, ends) in fault.groups.iter().enumerate() {

@@ -260,7 +260,7 @@ async fn set_faults(
     State(control): State<SharedControl>,
     Json(request): Json<FaultsRequest>,
 ) -> Result<Json<Vec<FaultStatus>>> {
-    let ended = blocking(control, move |control| control.set_faults(request)).await?;
+    let ended = blocking(control, move |control| control.set_faults(&request)).await?;
     ended.map(Json).map_err(Failure::bad_request)
 }
 

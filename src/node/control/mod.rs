@@ -112,7 +112,6 @@ pub(crate) use self::departures::FILE as DEPARTED_PODS_FILE;
 pub(crate) use self::diagnostics::Subject;
 pub use self::diagnostics::Topic;
 pub(crate) use self::encryption::KEY_FILE as TUNNEL_KEY_FILE;
-pub(crate) use self::faults::FILE as FAULTS_FILE;
 pub(crate) use self::flow_log::FlowLog;
 pub(crate) use self::handovers::follow_handovers;
 use self::host::HostNetwork;
@@ -434,7 +433,7 @@ impl Control {
     }
 
     /// Replaces the faults. Returns those that have ended.
-    pub(crate) fn set_faults(&self, request: FaultsRequest) -> anyhow::Result<Vec<FaultStatus>> {
+    pub(crate) fn set_faults(&self, request: &FaultsRequest) -> anyhow::Result<Vec<FaultStatus>> {
         faults::replace(&self.cx, request)
     }
 

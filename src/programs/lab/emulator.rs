@@ -182,7 +182,10 @@ impl Lab {
 
     fn apply_settings(&self, mut settings: Settings) -> Result<()> {
         settings.version += 1;
-        overlay::state_file::write(&self.dir().join(SETTINGS), &serde_json::to_vec(&settings)?)?;
+        overlay::state_file::write_volatile(
+            &self.dir().join(SETTINGS),
+            &serde_json::to_vec(&settings)?,
+        )?;
         Interrupt::default().wait_for(START_TIMEOUT, || {
             if !settings.process.is_some_and(ProcessId::is_alive) {
                 bail!("the link emulator has exited:\n{}", daemon::log_tail(&self.dir().join(LOG)));

@@ -5,10 +5,11 @@ mod selector;
 use std::collections::BTreeMap;
 use std::fs;
 use std::io::ErrorKind;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result, anyhow, ensure};
 use api::faults::{Counters, Effect, FAULTS_MAX, Fault, FaultStatus, FaultsRequest};
+use faults::Wire;
 use ipnetwork::IpNetwork;
 use node::admin::client::Admin;
 use serde::{Deserialize, Serialize};
@@ -18,7 +19,7 @@ use self::selector::{Places, parse_filter};
 use super::cluster::Lab;
 use super::process::ProcessId;
 use super::sites::Sites;
-use super::state::LabState;
+use super::state::{LabState, NodeState};
 use super::{daemon, plugin};
 
 /// Only a lab with `faults = "workloads"` has this file.
@@ -108,7 +109,7 @@ impl Saved {
     }
 
     fn write(&self, dir: &Path) -> Result<()> {
-        Ok(overlay::state_file::write(&dir.join(FILE), &serde_json::to_vec(self)?)?)
+        Ok(overlay::state_file::write_volatile(&dir.join(FILE), &serde_json::to_vec(self)?)?)
     }
 }
 
@@ -117,7 +118,7 @@ pub(super) fn enable(dir: &Path) -> Result<()> {
     Saved::default().write(dir)
 }
 
-/// Lists the faults of the lab in `dir`, with the counters of its running daemons.
+/// Lists the faults of the lab in `dir`, with the counters of all nodes.
 ///
 /// # Errors
 /// Fails if a running daemon does not answer.
@@ -127,13 +128,53 @@ pub fn fault_status(dir: &Path, state: &LabState) -> Result<Vec<FaultStatus>> {
         return Ok(Vec::new());
     }
 
-    let of_nodes = running(dir, state).map(|admin| admin.faults()).collect::<Result<Vec<_>>>()?;
-    Ok(add_up(&rules, &of_nodes.concat()))
+    let mut of_nodes = Vec::new();
+    for node in &state.nodes {
+        of_nodes.extend(NodeFaults::of(dir, node)?.status()?);
+    }
+    Ok(add_up(&rules, &of_nodes))
 }
 
-fn running(dir: &Path, state: &LabState) -> impl Iterator<Item = Admin> {
-    let nodes = state.nodes.iter().filter(|node| node.daemon.is_some_and(ProcessId::is_alive));
-    nodes.map(|node| Admin::new(daemon::socket(dir, &node.name)))
+/// Where a node's faults are kept.
+enum NodeFaults {
+    Daemon(Admin),
+    /// The next daemon reads them from its run directory before it delivers a packet.
+    Stored {
+        wire: Wire,
+        run: PathBuf,
+    },
+}
+
+impl NodeFaults {
+    fn of(dir: &Path, node: &NodeState) -> Result<Self> {
+        if node.daemon.is_some_and(ProcessId::is_alive) {
+            return Ok(Self::Daemon(Admin::new(daemon::socket(dir, &node.name))));
+        }
+
+        let run = daemon::dir(dir, &node.name).join("run");
+        let wire = Wire::start()?;
+        wire.restore(&run)?;
+        Ok(Self::Stored { wire, run })
+    }
+
+    fn status(&self) -> Result<Vec<FaultStatus>> {
+        match self {
+            Self::Daemon(admin) => admin.faults(),
+            Self::Stored { wire, .. } => Ok(wire.status()),
+        }
+    }
+
+    /// Returns those that have ended.
+    fn replace(&self, request: &FaultsRequest) -> Result<Vec<FaultStatus>> {
+        match self {
+            Self::Daemon(admin) => admin.set_faults(request),
+            Self::Stored { wire, run } => {
+                let ended = wire.set(request).map_err(|why| anyhow!(why))?;
+                wire.save(run)?;
+                Ok(ended)
+            }
+        }
+    }
 }
 
 fn add_up(rules: &BTreeMap<u64, FaultRule>, of_nodes: &[FaultStatus]) -> Vec<FaultStatus> {
@@ -174,7 +215,7 @@ impl Lab {
         Ok(Saved::read(self.dir())?.map(|saved| saved.rules))
     }
 
-    /// Applies a change to all running nodes.
+    /// Applies a change to all nodes.
     pub fn change_faults(&self, change: FaultChange) -> Result<ChangedFaults> {
         let mut saved = Saved::require(self.dir())?;
         let ending = saved.rules.extract_if(.., |id, _| change.ending.contains(id)).collect();
@@ -206,7 +247,7 @@ impl Lab {
         Ok(())
     }
 
-    /// The same after a change of the pods.
+    /// The same after a change of the pods. The daemons thereby also save their counters.
     pub(super) fn update_faults(&self) -> Result<()> {
         if let Some(saved) = Saved::read(self.dir())?.filter(|saved| !saved.rules.is_empty()) {
             self.push_faults(&saved, false)?;
@@ -230,8 +271,8 @@ impl Lab {
         }
 
         let mut ended = Vec::new();
-        for admin in running(self.dir(), self.state()) {
-            ended.extend(admin.set_faults(&request)?);
+        for node in self.nodes() {
+            ended.extend(NodeFaults::of(self.dir(), node)?.replace(&request)?);
         }
         Ok(ended)
     }

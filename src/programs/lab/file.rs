@@ -272,7 +272,8 @@ impl LabFile {
             require(
                 name,
                 !is_reserved(name.get_ref()),
-                "this name is reserved for the lab's own hosts and pods",
+                "this name is reserved: use one that is not `world`, `underlay` or `localhost`, and does \
+                 not begin with `n` and a digit",
             )?;
             let pods = pods_on.get_mut(pod.node.get_ref());
             let pods = pods

@@ -118,7 +118,7 @@ impl Sites {
     }
 
     pub(super) fn write(&self, dir: &Path) -> Result<()> {
-        Ok(overlay::state_file::write(&dir.join(FILE), &serde_json::to_vec(self)?)?)
+        Ok(overlay::state_file::write_volatile(&dir.join(FILE), &serde_json::to_vec(self)?)?)
     }
 
     pub(super) fn add(&mut self, name: &str, nat: Nat, nodes: &[&str]) -> Result<&Site> {

@@ -184,7 +184,10 @@ impl Labs {
 impl LabState {
     /// Writes the state to `dir` atomically.
     pub(super) fn write(&self, dir: &Path) -> Result<()> {
-        Ok(overlay::state_file::write(&dir.join("lab.json"), &serde_json::to_vec_pretty(self)?)?)
+        Ok(overlay::state_file::write_volatile(
+            &dir.join("lab.json"),
+            &serde_json::to_vec_pretty(self)?,
+        )?)
     }
 
     /// Whether the owning process exited without removing the lab.

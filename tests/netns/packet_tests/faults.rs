@@ -2,6 +2,7 @@
 
 use std::io::{ErrorKind, Read as _, Write as _};
 use std::net::UdpSocket;
+use std::thread;
 use std::time::{Duration, Instant};
 
 use weft_test::{Fault, Lab};
@@ -68,6 +69,35 @@ fn a_seed_repeats_on_one_node_between_nodes_and_with_encryption() {
         }
     }
     assert_eq!(all[..2], all[2..]);
+}
+
+#[test]
+fn faults_begin_and_go_on_while_a_daemon_is_down() {
+    let lab = Bench::up("", "");
+    let flow = Flow::direct(&lab, "a", "b");
+    let receiver = lab.pod("n2").unwrap();
+    let once = lab.link("a", "b").loss(1.0).first(1).apply().unwrap();
+    flow.send(1);
+    eventually("the first is dropped", || once.counters().unwrap().dropped == 1);
+
+    receiver.kill().unwrap();
+    assert_eq!(once.counters().unwrap().dropped, 1);
+    let cut = lab.link("a", "b").loss(1.0).apply().unwrap();
+    thread::scope(|scope| {
+        let starting = scope.spawn(|| lab.weft("lab start n2"));
+        eventually("it has started under traffic", || {
+            flow.send(2);
+            starting.is_finished()
+        });
+    });
+
+    eventually("the new fault drops", || {
+        flow.send(2);
+        cut.counters().unwrap().dropped > 0
+    });
+    flow.server.set_nonblocking(true).unwrap();
+    assert_eq!(flow.server.recv(&mut [0]).unwrap_err().kind(), ErrorKind::WouldBlock);
+    assert_eq!(once.counters().unwrap().dropped, 1);
 }
 
 #[test]

@@ -8,6 +8,7 @@ use vswitch::wire::{ETHERNET_LEN, checksum};
 use weft_test::{Lab, Pattern};
 
 use super::Bench;
+use crate::common::eventually;
 
 const DENY_B: &str = "{apiVersion: networking.k8s.io/v1, kind: NetworkPolicy, metadata: {name: b, \
                       namespace: lab}, spec: {podSelector: {matchLabels: {lab/pod: b}}}}";
@@ -73,6 +74,27 @@ fn every_drop_has_its_reason() {
 
     let error = wire.expect_within(&Pattern::tcp(), Duration::ZERO).unwrap_err().to_string();
     assert!(error.contains(":9000: policy_denied_ingress"), "{error}");
+}
+
+#[test]
+fn a_drop_reason_belongs_to_its_own_packet() {
+    let lab = Bench::up("", "");
+    let sender = lab.pod("a").unwrap().tap().unwrap();
+    let mut wire = lab.pod("b").unwrap().tap().unwrap();
+    let packet = segment(&lab, "b", 1);
+
+    let delivered = sender.send_ip(&packet).unwrap();
+    wire.expect(&Pattern::tcp().destination_port(9000)).unwrap();
+    let holder = lab.link("a", "b").hold().unwrap();
+    let held = sender.send_ip(&packet).unwrap();
+    assert_eq!(held.drop_reason().unwrap(), None);
+
+    let _later = lab.link("a", "b").loss(1.0).apply().unwrap();
+    holder.release().unwrap();
+    eventually("the held one is dropped", || {
+        held.drop_reason().unwrap().as_deref() == Some("fault")
+    });
+    assert_eq!(delivered.drop_reason().unwrap(), None);
 }
 
 #[test]

@@ -322,6 +322,12 @@ impl Engine {
         self.tables.load()
     }
 
+    /// Returns a function that does the same on any thread.
+    #[doc(hidden)]
+    pub fn tables_loader(&self) -> impl Fn() -> Arc<Tables> + Send + Sync + use<> {
+        self.tables.loader()
+    }
+
     /// The counters of all workers.
     pub fn counters(&self) -> &Counters {
         &self.counters

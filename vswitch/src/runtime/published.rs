@@ -43,6 +43,12 @@ impl<T> Published<T> {
     pub(crate) fn reader(&self) -> Reader<T> {
         Reader(Cache::new(Arc::clone(&self.current)))
     }
+
+    /// Returns a function that loads the current value, and holds none between its calls.
+    pub(crate) fn loader(&self) -> impl Fn() -> Arc<T> + use<T> {
+        let current = Arc::clone(&self.current);
+        move || current.load_full()
+    }
 }
 
 impl<T> Reader<T> {

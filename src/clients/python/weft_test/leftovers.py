@@ -6,8 +6,9 @@ import os
 import signal
 import socket
 import struct
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from pathlib import Path
+from typing import Any
 
 #: The environment variable by which the descendants of a command are found, even after its end.
 COMMAND_MARK = "WEFT_TEST_COMMAND"
@@ -18,6 +19,24 @@ def abort(opened: socket.socket) -> None:
     if opened.fileno() != -1:
         opened.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
     opened.close()
+
+
+class Listener(socket.socket):
+    """A listening socket whose connections are aborted with it."""
+
+    def __init__(self, listening: socket.socket, resources: ExitStack) -> None:
+        timeout = listening.gettimeout()
+        super().__init__(fileno=listening.detach())
+        self.settimeout(timeout)
+
+        self._resources = resources
+        resources.callback(self.close)
+
+    def accept(self) -> tuple[socket.socket, Any]:
+        connection, client = super().accept()
+        connection.settimeout(self.gettimeout() or None)
+        self._resources.callback(abort, connection)
+        return connection, client
 
 
 def kill_marked(mark: str) -> None:

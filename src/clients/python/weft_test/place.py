@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 from uuid import uuid4
 
-from .leftovers import COMMAND_MARK, abort, kill_marked
+from .leftovers import COMMAND_MARK, Listener, abort, kill_marked
 from .protocol import LabError
 from .wire import Sent, Tap
 
@@ -68,9 +68,11 @@ class Place:
         server = self.socket(_family_of(self.addresses[-1]), kind)
         server.setsockopt(sockets.SOL_SOCKET, sockets.SO_REUSEADDR, 1)
         server.bind(("", port))
-        if kind == sockets.SOCK_STREAM:
-            server.listen()
-        return server
+        if kind != sockets.SOCK_STREAM:
+            return server
+
+        server.listen()
+        return Listener(server, self.lab.resources)
 
     def forward(self, port: int) -> str:
         """Returns a local `HOST:PORT` that leads to this TCP port. No fault affects it."""

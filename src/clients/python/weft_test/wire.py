@@ -6,7 +6,6 @@ import socket
 import struct
 import time
 from collections.abc import Callable, Iterator
-from functools import cached_property
 from typing import TYPE_CHECKING, Any, Union
 
 from .protocol import LabError, now_us
@@ -34,14 +33,14 @@ class Sent:
         self._time_us = time_us
         self.frame = frame
 
-    @cached_property
+    @property
     def way(self) -> list[dict[str, Any]]:
-        """What each node has done with it. This waits until it is delivered or dropped."""
+        """What each node has done with it. This waits until it is delivered, dropped or kept by a fault."""
         return list(self._place.lab.connection.call("fate", frame=self.frame.hex(), since_us=self._time_us))
 
     @property
     def drop_reason(self) -> str | None:
-        """Why it was dropped, or `None` if it was not."""
+        """Why it was dropped, or `None` if it has not been so far."""
         reason: str | None = self.way[-1]["dropped"]
         return reason
 

@@ -77,7 +77,8 @@ impl Bench {
     fn send(&mut self, frame: &[u8]) -> Fate {
         let address =
             |at: usize| Party::Address(IpAddr::from(*frame[at..].first_chunk::<4>().unwrap()));
-        self.schedule.pass(&Packet::new(frame, address(26), address(30)), &(), self.now())
+        let route = Route { sender: address(26), source_port: None, receiver: address(30) };
+        self.schedule.pass(&Packet::new(frame, &route), &(), self.now())
     }
 
     fn wait(&mut self, ms: u64) {
@@ -179,6 +180,43 @@ fn held_packets_arrive_in_order_when_the_last_holder_ends() {
     bench.set(&[]);
     bench.wait(1);
     assert_eq!(bench.numbers(), [0, 1, 2]);
+}
+
+#[test]
+fn a_released_packet_meets_each_other_fault_once() {
+    let delay = from_a_to_b(Effect { delay_us: 5000, ..Effect::default() });
+    let hold = Fault { id: 2, ..from_a_to_b(Effect { hold: true, ..Effect::default() }) };
+    let first = Effect { loss: 1.0, first: Some(1), ..Effect::default() };
+    let later = Fault { id: 3, ..from_a_to_b(first) };
+
+    let mut bench = Bench::new(&[delay.clone(), hold.clone()]);
+    bench.send(&datagram(A, B, 0));
+    bench.send(&datagram(A, B, 1));
+    bench.set(&[delay.clone(), hold, later.clone()]);
+    bench.set(&[delay, later]);
+    bench.wait(100);
+
+    assert_eq!(bench.arrivals, [Arrival { frame: datagram(A, B, 1), ms: 5 }]);
+    assert_eq!(bench.counters().matched, 2);
+}
+
+#[test]
+fn a_resumed_fault_continues_its_sequence() {
+    let lossy = Effect { loss: 0.2, first: Some(700), ..Effect::default() };
+    let mut bench = Bench::new(&[from_a_to_b(lossy)]);
+    for number in 0..1000 {
+        if number == 500 {
+            let saved = serde_json::to_string(bench.schedule.faults()).unwrap();
+            bench.schedule = Schedule::default();
+            bench.schedule.resume(serde_json::from_str(&saved).unwrap()).unwrap();
+        }
+        bench.send(&datagram(A, B, number));
+        bench.wait(1);
+    }
+
+    let undisturbed = run(lossy);
+    assert_eq!(bench.numbers(), undisturbed.numbers());
+    assert_eq!(bench.counters(), undisturbed.counters());
 }
 
 #[test]

@@ -36,6 +36,11 @@ impl Lab {
 
     fn end_daemon(&mut self, node: &str, signal: Signal, limit: Duration) -> Result<()> {
         let Some(daemon) = self.state.node(node)?.daemon else { return Ok(()) };
+        if let Err(error) = self.update_faults() {
+            // A daemon that does not answer has to end all the more.
+            eprintln!("the faults on {node} may lose counts: {error:#}");
+        }
+
         daemon.signal(signal).with_context(|| format!("signalling the daemon of {node}"))?;
         daemon.wait_for_end(limit)?;
         if let Some(mut child) = self.children.remove(node) {

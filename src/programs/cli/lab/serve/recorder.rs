@@ -140,6 +140,13 @@ fn way_of(packets: &VecDeque<Packet>, frame: &[u8], since_us: u64) -> Vec<Step> 
         let Some(Step { node, hop: last, .. }) = way.last() else { break };
         let Step { node: next_node, hop: next, .. } = &packet.step;
 
+        // A repetition of the frame has got as far, so what follows is its fate.
+        let is_delivered = last.to.as_ref().is_some_and(|to| !to.starts_with("node "));
+        if is_delivered && next_node == node && next.before == last.before && next.dropped.is_none()
+        {
+            break;
+        }
+
         // After the tunnel comes the other node. After a delivery, only a port or a fault can drop it.
         let is_next = match &last.to {
             Some(to) if to.starts_with("node ") => to.strip_prefix("node ") == Some(next_node),
