@@ -364,8 +364,11 @@ impl Gossip {
                 if !is_synced
                     && sync.ask_at.is_some()
                     && sync.unsynced.len() < self.config.nodes_max
+                    && sync.unsynced.insert(from)
+                    && sync.unsynced.len() <= FANOUT
                 {
-                    sync.unsynced.insert(from);
+                    // That peer has nothing to send, so a small new cluster need not wait for it.
+                    sync.ask_at = Some(now);
                 }
                 if wants_reply {
                     self.send_root(&[from], false);

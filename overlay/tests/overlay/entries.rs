@@ -94,6 +94,18 @@ fn writes_on_both_sides_of_a_partition_converge_and_deletions_stay() {
 }
 
 #[test]
+fn a_new_cluster_is_synced_without_waiting_for_a_retry() {
+    for seed in seeds(20) {
+        let mut network = Network::new(seed);
+        (0..3).for_each(|_| _ = add(&mut network, "weft/0.1.1"));
+        assert!(network.run_until(secs(60), |it| it.agrees_on(3)), "seed {seed}");
+
+        let is_synced = |network: &Network| replicas(network).all(|replica| replica.is_synced);
+        assert!(network.run_until(Duration::from_millis(50), is_synced), "seed {seed}");
+    }
+}
+
+#[test]
 fn new_nodes_count_as_synced_only_with_all_objects() {
     for seed in seeds(20) {
         let mut network = cluster(seed, 2);
