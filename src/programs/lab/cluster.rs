@@ -26,6 +26,8 @@ use super::state::{self, LabState, Labs, NodeState};
 use super::wait::Interrupt;
 use super::{daemon, faults, hosts};
 
+pub(crate) use pods::NewPod;
+
 /// The bridge in the underlay.
 pub(super) const BRIDGE: &str = "br0";
 

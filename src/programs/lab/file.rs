@@ -16,7 +16,7 @@ use ipnetwork::IpNetwork;
 use serde::Deserialize;
 use toml::Spanned;
 
-use super::cluster::Lab;
+use super::cluster::{Lab, NewPod};
 use super::clusters::{Cluster, Clusters};
 use super::config::{Family, LabConfig};
 use super::daemon;
@@ -118,6 +118,17 @@ struct Pod {
 }
 
 impl Pod {
+    fn named<'a>(&'a self, name: &'a str) -> NewPod<'a> {
+        let labels = self.labels.iter().map(|(key, value)| (key.get_ref().clone(), value.clone()));
+        NewPod {
+            node: self.node.get_ref(),
+            name,
+            namespace: self.namespace.as_ref().map_or(NAMESPACE, |namespace| namespace.get_ref()),
+            labels: labels.collect(),
+            addresses: self.addresses.iter().map(|address| *address.get_ref()).collect(),
+        }
+    }
+
     fn has_program(&self) -> bool {
         self.command.is_some() || self.image.is_some()
     }
@@ -440,16 +451,13 @@ impl LabFile {
             lab.add_cluster(name.get_ref(), cluster.cluster())?;
         }
         lab.add_nodes(*self.nodes.get_ref())?;
+
         // No other pod may get a fixed address first.
-        let mut pods = Vec::from_iter(&self.pods);
-        pods.sort_by_key(|(_, pod)| std::cmp::Reverse(pod.addresses.len()));
-        for (name, Pod { node, namespace, labels, addresses, .. }) in pods {
-            let namespace = namespace.as_ref().map_or(NAMESPACE, |namespace| namespace.get_ref());
-            let labels =
-                labels.iter().map(|(key, value)| (key.get_ref().clone(), value.clone())).collect();
-            let addresses = addresses.iter().map(|address| *address.get_ref()).collect();
-            lab.add_named_pod(node.get_ref(), name.get_ref(), namespace, labels, addresses)?;
-        }
+        let mut pods =
+            Vec::from_iter(self.pods.iter().map(|(name, pod)| pod.named(name.get_ref())));
+        pods.sort_by_key(|pod| std::cmp::Reverse(pod.addresses.len()));
+        lab.add_named_pods(pods)?;
+
         for (segment, members) in &self.segments {
             for (pod, addresses) in members {
                 let addresses: Result<Vec<_>, _> =

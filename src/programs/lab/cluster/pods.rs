@@ -1,7 +1,8 @@
 //! A lab's pods.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
+use std::{panic, thread};
 
 use anyhow::{Context, Result, anyhow};
 
@@ -11,6 +12,16 @@ use crate::names::NAMESPACE;
 use crate::namespace::Namespace;
 use crate::state::PodState;
 use crate::{hosts, plugin, testing};
+
+/// A pod that is about to be added.
+pub(crate) struct NewPod<'a> {
+    pub(crate) node: &'a str,
+    pub(crate) name: &'a str,
+    pub(crate) namespace: &'a str,
+    pub(crate) labels: BTreeMap<String, String>,
+    /// The pod gets other addresses in the families that these lack.
+    pub(crate) addresses: Vec<IpAddr>,
+}
 
 impl Lab {
     /// Adds a pod on `node` through the CNI plugin.
@@ -34,7 +45,10 @@ impl Lab {
         let state = self.state.node_mut(node)?;
         let name = format!("{node}-p{}", state.next_pod);
         state.next_pod += 1;
-        self.add_named_pod(node, &name, namespace, labels, Vec::new()).map(|()| name)
+
+        let pod = NewPod { node, name: &name, namespace, labels, addresses: Vec::new() };
+        self.add_named_pods(vec![pod])?;
+        Ok(name)
     }
 
     /// Gives a pod another interface, named `segment`, in that L2 segment.
@@ -67,42 +81,73 @@ impl Lab {
         if self.testing().offloads { Ok(()) } else { testing::disable_offloads(pod, interface) }
     }
 
-    /// The pod gets other addresses in the families that `addresses` lacks.
-    pub(crate) fn add_named_pod(
+    /// Each node adds its pods in the given order, so that their addresses repeat.
+    pub(crate) fn add_named_pods(&mut self, mut waiting: Vec<NewPod<'_>>) -> Result<()> {
+        while !waiting.is_empty() {
+            self.interrupt.check()?;
+
+            let mut busy_nodes = BTreeSet::new();
+            let mut pods = BTreeMap::new();
+            for pod in waiting.extract_if(.., |pod| busy_nodes.insert(pod.node)) {
+                pods.insert(pod.node, self.record_pod(pod)?);
+            }
+            self.save()?;
+
+            self.attach_at_once(&pods)?;
+        }
+        self.update_faults()
+    }
+
+    fn record_pod(&mut self, new: NewPod<'_>) -> Result<PodState> {
+        if !hosts::resolv_conf_of(&self.dir, new.namespace).exists() {
+            hosts::write_resolv_conf(&self.dir, &self.state.config, new.namespace)
+                .context("writing the pod's resolv.conf")?;
+        }
+
+        let pod = PodState {
+            name: new.name.to_owned(),
+            namespace: new.namespace.to_owned(),
+            labels: new.labels,
+            container_id: format!("{}-{}", self.state.config.name, new.name),
+            addresses: new.addresses,
+            mac: None,
+        };
+        self.state.node_mut(new.node)?.pods.push(pod.clone());
+        Ok(pod)
+    }
+
+    /// Attaches a pod on each of several nodes, and removes those that fail.
+    fn attach_at_once(&mut self, pods: &BTreeMap<&str, PodState>) -> Result<()> {
+        let lab = &*self;
+        let results: Vec<_> = thread::scope(|scope| {
+            let calls = pods.iter().map(|(node, pod)| scope.spawn(|| lab.attach(node, pod)));
+            let results = Vec::from_iter(calls).into_iter().map(|call| call.join());
+            results.map(|result| result.unwrap_or_else(|why| panic::resume_unwind(why))).collect()
+        });
+
+        let mut errors = Errors::default();
+        for ((node, pod), result) in pods.iter().zip(results) {
+            match result {
+                Ok(attachment) => errors.note(self.record_attachment(node, &pod.name, attachment)),
+                Err(error) => errors.note(Err(self.undo_pod(node, pod, error))),
+            }
+        }
+        errors.note(self.save());
+        errors.into_result()
+    }
+
+    fn record_attachment(
         &mut self,
         node: &str,
         name: &str,
-        namespace: &str,
-        labels: BTreeMap<String, String>,
-        addresses: Vec<IpAddr>,
+        attachment: plugin::Attachment,
     ) -> Result<()> {
-        self.interrupt.check()?;
-        if !hosts::resolv_conf_of(&self.dir, namespace).exists() {
-            hosts::write_resolv_conf(&self.dir, &self.state.config, namespace)
-                .context("writing the pod's resolv.conf")?;
-        }
-        let container_id = format!("{}-{name}", self.state.config.name);
-        let pod = PodState {
-            name: name.to_owned(),
-            namespace: namespace.to_owned(),
-            labels,
-            container_id,
-            addresses,
-            mac: None,
-        };
-        self.state.node_mut(node)?.pods.push(pod.clone());
-        self.save()?;
-
-        let attachment = match self.attach(node, &pod) {
-            Ok(attachment) => attachment,
-            Err(error) => return Err(self.undo_pod(node, &pod, error)),
-        };
         let pods = &mut self.state.node_mut(node)?.pods;
         if let Some(pod) = pods.iter_mut().find(|pod| pod.name == name) {
-            (pod.addresses, pod.mac) = (attachment.addresses, attachment.mac);
+            pod.addresses = attachment.addresses;
+            pod.mac = attachment.mac;
         }
-        self.save()?;
-        self.update_faults()
+        Ok(())
     }
 
     /// Cleans up after a failed ADD, as a runtime does. Returns `error` with any cleanup errors
