@@ -20,7 +20,7 @@ use node::admin::client::Admin;
 
 use super::args::TargetArgs;
 
-const ROUTES: [&str; 22] = [
+const ROUTES: [&str; 23] = [
     "status",
     "settings",
     "network",
@@ -36,6 +36,7 @@ const ROUTES: [&str; 22] = [
     "bgp",
     "egress",
     "segments",
+    "faults",
     "dns",
     "services",
     "endpoints",
