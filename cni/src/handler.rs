@@ -243,12 +243,7 @@ pub fn broken_promises(check: &Check, assigned: &Assigned) -> Vec<String> {
     if !promised_mac.is_empty() && !promised_mac.eq_ignore_ascii_case(&mac) {
         broken.push(format!("MAC: {promised_mac:.64} in prevResult, assigned {mac}"));
     }
-    let given: Vec<IpAddr> = promised
-        .ips
-        .iter()
-        .filter(|ip| ip.interface == Some(ix))
-        .map(|ip| ip.address.ip())
-        .collect();
+    let given = promised_addresses(check);
     for address in given.iter().filter(|address| !assigned.addresses.contains(address)) {
         broken.push(format!("address {address}: in prevResult, but not assigned"));
     }
@@ -256,6 +251,17 @@ pub fn broken_promises(check: &Check, assigned: &Assigned) -> Vec<String> {
         broken.push(format!("address {address}: assigned, but not in prevResult"));
     }
     broken
+}
+
+/// Returns this interface's addresses in `prevResult`.
+pub(crate) fn promised_addresses(check: &Check) -> Vec<IpAddr> {
+    let Check { attach, promised } = check;
+    let ours =
+        |interface: &Interface| interface.name == attach.ifname && !interface.sandbox.is_empty();
+    let Some(ix) = promised.interfaces.iter().position(ours) else { return Vec::new() };
+
+    let own = promised.ips.iter().filter(|ip| ip.interface == Some(ix));
+    own.map(|ip| ip.address.ip()).collect()
 }
 
 /// Returns the destinations of this interface's non-default routes in `prevResult`.

@@ -2,6 +2,7 @@
 
 use std::ffi::OsString;
 use std::io::{Read, Write};
+use std::net::IpAddr;
 use std::path::Path;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
@@ -12,8 +13,9 @@ use crate::args::{Command, Environment};
 use crate::config::{self, NetConf, Strictness};
 use crate::delegate::{Choice, Delegate};
 use crate::error::{CniError, Code};
-use crate::handler::{self, Verb};
+use crate::handler::{self, Attach, Check, Verb};
 use crate::journal::{Deletion, Journal};
+use crate::link::{LinkError, Netlink};
 use crate::result::{CniResult, Dns, Version};
 use crate::rpc::{Client, ClientError, CniRequest, CniResponse};
 
@@ -196,8 +198,8 @@ fn call_daemon_once(request: &CniRequest, verb: &Verb) -> Result<Option<Value>, 
     }
 }
 
-/// Handles an unreachable daemon: STATUS reports it, DEL is journaled, and other commands ask the
-/// runtime to retry.
+/// Handles an unreachable daemon: STATUS reports it, DEL is journaled, CHECK looks at the pod, and
+/// other commands ask the runtime to retry.
 fn handle_unavailable(verb: &Verb, socket: &Path, error: &ClientError) -> Result<(), CniError> {
     let unavailable =
         |code| CniError::new(code, "weftd is not available").with_details(error.to_string());
@@ -216,8 +218,27 @@ fn handle_unavailable(verb: &Verb, socket: &Path, error: &ClientError) -> Result
                 CniError::new(Code::TRY_AGAIN_LATER, "weftd is not available").with_details(details)
             })
         }
+        // A starting CRI-O recreates each pod whose CHECK fails.
+        Verb::Check(check) if is_intact(check, socket) => Ok(()),
         Verb::Add(_) | Verb::Check(_) | Verb::Gc(_) => Err(unavailable(Code::TRY_AGAIN_LATER)),
     }
+}
+
+/// Whether the pod evidently has its interface and addresses, and the next daemon will resume it.
+fn is_intact(check: &Check, socket: &Path) -> bool {
+    let Attach { container_id, ifname, netns, .. } = &check.attach;
+    let deletion = Deletion { container_id: container_id.clone(), ifname: ifname.clone() };
+    let is_kept = Journal::beside(socket).read().is_ok_and(|(all, _)| !all.contains(&deletion));
+
+    let promised = handler::promised_addresses(check);
+    let has_all = |held: Vec<IpAddr>| promised.iter().all(|address| held.contains(address));
+    is_kept && !promised.is_empty() && addresses_of(netns, ifname).is_ok_and(has_all)
+}
+
+fn addresses_of(netns: &Path, ifname: &str) -> Result<Vec<IpAddr>, LinkError> {
+    let mut netlink = Netlink::open_in(netns)?;
+    let index = netlink.link(ifname)?.index;
+    Ok(netlink.addresses(Some(index))?.iter().map(|held| held.address.ip()).collect())
 }
 
 /// Name of the file next to the socket that exists while the node has pods, even if the daemon is

@@ -332,6 +332,26 @@ fn check_reports_missing_state(lab: &TestLab) {
     assert_eq!(error["code"], 3, "{error}");
 }
 
+/// systemd's `sysctl.d/50-default.conf` has udev do this for each new device.
+#[test]
+fn check_accepts_the_reverse_path_filter_that_udev_sets() {
+    require_labs();
+    let extra = "[fast_path]\nmode = \"auto\"".to_owned();
+    let lab = TestLab::up(LabConfig { pods_per_node: 0, extra, ..dual_stack("udev", 1) });
+    let pod = Container::new(&lab, NODE, "loose");
+    let result = pod.add();
+
+    let loosen = || {
+        for device in std::fs::read_dir("/proc/sys/net/ipv4/conf").unwrap() {
+            std::fs::write(device.unwrap().path().join("rp_filter"), "2").unwrap();
+        }
+    };
+    lab.namespace(NODE).unwrap().run(loosen).unwrap();
+
+    pod.check(&result).unwrap();
+    lab.finish();
+}
+
 #[test]
 fn add_reports_an_address_that_receives_no_packets() {
     require_labs();
@@ -530,7 +550,15 @@ fn address_is_released_manually(lab: &TestLab) {
 
 fn calls_are_retryable_without_daemon(lab: &mut TestLab) {
     let pod = Container::new(lab, NODE, "patient");
+    let running = Container::new(lab, NODE, "running");
+    let result = running.add();
     lab.stop(NODE).unwrap();
+
+    running.check(&result).unwrap();
+    assert_eq!(pod.check(&result).unwrap_err()["code"], 11);
+    running.call("DEL", &running.config()).unwrap();
+    assert_eq!(running.check(&result).unwrap_err()["code"], 11);
+
     for (verb, code) in [("ADD", 11), ("GC", 11), ("STATUS", 51)] {
         let mut config = pod.config();
         config["cni.dev/valid-attachments"] = json!([]);

@@ -224,8 +224,8 @@ impl World {
         let promised = self.results.get(&who).cloned().unwrap_or_else(|| json!({}));
         let outcome = self.call("CHECK", who, &promised);
         let expected = match (self.is_up, self.held.contains_key(&who)) {
-            (false, _) => Some(11),
-            (true, true) => None,
+            (_, true) => None,
+            (false, false) => Some(11),
             (true, false) => Some(3),
         };
         assert_eq!(code(&outcome), expected, "{outcome:?}");

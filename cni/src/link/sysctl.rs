@@ -91,9 +91,11 @@ pub fn keep_host_off(ifname: &str) -> Result<(), LinkError> {
 
 /// Returns whether the settings of [`keep_host_off`] are in place, or the interface is gone.
 pub fn is_host_off(ifname: &str) -> bool {
-    let settings =
-        [Sysctl::Ipv4 { ifname, key: "rp_filter" }, Sysctl::Ipv6 { ifname, key: "disable_ipv6" }];
-    settings.iter().all(|setting| setting.get().is_none_or(|value| value == "1"))
+    let rp_filter = Sysctl::Ipv4 { ifname, key: "rp_filter" }.get();
+    let disable_ipv6 = Sysctl::Ipv6 { ifname, key: "disable_ipv6" }.get();
+
+    // udev sets the loose mode on new devices, which also drops everything on one without an address.
+    rp_filter.is_none_or(|mode| mode != "0") && disable_ipv6.is_none_or(|value| value == "1")
 }
 
 /// Enables or disables IPv6 on an interface. Does nothing if the kernel lacks IPv6.
