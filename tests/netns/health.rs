@@ -57,7 +57,7 @@ fn blocked_vxlan_is_detected_without_traffic() {
     assert_eq!(line.state, "alive", "gossip passes");
     assert!(metric(&lab, "up") < 1.0 && metric(&lab, "loss_ratio") > 0.0);
     let status = lab.admin("n1").unwrap().status().unwrap();
-    let problem = status.problems.iter().find(|problem| problem.text.contains("is down although"));
+    let problem = status.problems.iter().find(|problem| problem.text.contains("is down: its pods"));
     assert!(problem.is_some_and(|problem| problem.text.contains("n2")), "{:?}", status.problems);
 
     let event = watch.wait_for("path-down");

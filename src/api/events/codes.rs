@@ -120,8 +120,8 @@ codes! {
     Synced = "synced", Info:
         "The gossip state was synchronized with another node." => "";
     SeedUnreachable = "seed-unreachable", Warn:
-        "A seed does not answer. Weft retries indefinitely." =>
-        "If it is gone permanently, remove it from `seeds`.";
+        "A seed, or a peer from before the restart, does not answer. Weft retries." =>
+        "If a seed is gone permanently, remove it from `seeds`.";
     AddressTranslated = "address-translated", Error:
         "A node's gossip arrives from a different address than it advertises: there is NAT \
          between the nodes, or it selected the wrong interface." =>
@@ -146,8 +146,8 @@ codes! {
     PathUp = "path-up", Info:
         "The data path to a node came up or recovered." => "";
     PathDown = "path-down", Error:
-        "The data path to a node is down although gossip works." =>
-        "Check that UDP 4789 is open between the nodes in both directions.";
+        "The data path to a node is down, and gossip has not lost the node." =>
+        "If the node is running, check that UDP 4789 is open between the nodes in both directions.";
     PathNarrow = "path-narrow", Warn:
         "The path MTU to a node is below the interface MTU at both ends. Pod traffic is limited \
          to it." =>

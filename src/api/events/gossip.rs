@@ -80,7 +80,8 @@ pub fn log_gossip(log: &EventLog, event: &Event) {
         Event::SeedUnreachable { address, unanswered } => {
             let about: [(&str, &dyn ToString); 2] =
                 [("address", address), ("unanswered", unanswered)];
-            log.emit(Code::SeedUnreachable, "a seed does not answer; retrying", &about);
+            let text = "a seed, or a peer from before the restart, does not answer; retrying";
+            log.emit(Code::SeedUnreachable, text, &about);
         }
         Event::AddressTranslated { claimed, seen } => {
             let text = "a node's gossip arrives from a different address than it advertises: there is \

@@ -133,7 +133,7 @@ impl Tunnels {
         if underlay.is_some() {
             tunnels.peers.extend(tunnels.unattended.peers().map(|(_, peer)| peer));
         }
-        draft.report(Subject::Unattended, tunnels.unattended.problem());
+        draft.report(Subject::Unattended, tunnels.unattended.problem(draft.now));
 
         tunnels.grace.follow(draft, &tunnels.peers);
         tunnels.is_in_grace = tunnels.grace.lasts(draft.run);
@@ -241,13 +241,13 @@ fn describe_down(draft: &Draft<'_>, member: &Member, protection: Protection) -> 
         )
     } else if draft.has_alias() || is_alias(*underlay) {
         format!(
-            "data path to node {name} is down although the node is alive: its pods are unreachable. See PATH in \
+            "data path to node {name} is down: its pods are unreachable. If the node is running, see PATH in \
              `weft nodes` on both nodes, and `weft counters` on their relay"
         )
     } else {
         format!(
-            "data path to node {name} ({underlay}) is down although the node is alive: its pods are \
-             unreachable. Check that UDP port {vxlan_port} is open between the nodes in both \
+            "data path to node {name} ({underlay}) is down: its pods are unreachable. If the node is \
+             running, check that UDP port {vxlan_port} is open between the nodes in both \
              directions. Tunnel packets are untracked, so a rule for conntrack state NEW misses them. \
              A node behind a firewall that admits only replies needs `nat = \"always\"` under [sites]"
         )

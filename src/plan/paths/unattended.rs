@@ -25,6 +25,9 @@ const EVICTION_MAX: Duration = Duration::from_secs(60);
 /// Time for the first probes of a node that leaves. One that dies is probed while it is suspected.
 const FIRST_ANSWER_MAX: Duration = Duration::from_secs(3);
 
+/// How long a daemon that was stopped may take to restart before that is a problem.
+const RESTART_MAX: Duration = Duration::from_mins(2);
+
 /// Maximum number of nodes that are kept. Each is compared with all others whenever the map changes.
 const WATCHED_MAX: usize = 500;
 
@@ -156,9 +159,14 @@ impl Unattended {
         })
     }
 
-    pub(super) fn problem(&self) -> Option<String> {
-        let answering =
-            self.peers().filter(|(_, peer)| self.answering.contains_key(&peer.vtep_mac));
+    pub(super) fn problem(&self, now: Instant) -> Option<String> {
+        let may_be_restarting = |id: &NodeId| {
+            let member = self.map.members.get(id);
+            member.is_some_and(|it| it.state == MemberState::Left && now < it.since + RESTART_MAX)
+        };
+        let answering = self.peers().filter(|(id, peer)| {
+            self.answering.contains_key(&peer.vtep_mac) && !may_be_restarting(id)
+        });
         let names = Vec::from_iter(answering.take(NAMED_MAX).map(|(_, peer)| peer.name));
         (!names.is_empty()).then(|| {
             format!(
@@ -213,6 +221,7 @@ mod tests {
     use overlay::subnet::Lease;
 
     use super::*;
+    use crate::draft::Subject;
     use crate::testing::{Node, epoch, member};
 
     fn node(number: u8, state: MemberState, subnet: &str, keys: &[KeyId]) -> Member {
@@ -254,6 +263,20 @@ mod tests {
     }
 
     #[test]
+    fn a_stopped_daemon_has_time_to_restart_before_it_is_reported() {
+        let is_reported = |node: &mut Node| node.plan().problems.contains_key(&Subject::Unattended);
+        let mut node = informed(false);
+        assert!(is_reported(&mut node), "it has crashed");
+
+        node.member(2).state = MemberState::Left;
+        node.member(2).since = node.now;
+        assert!(!is_reported(&mut node));
+
+        node.wait(RESTART_MAX.as_secs());
+        assert!(is_reported(&mut node));
+    }
+
+    #[test]
     fn a_node_that_can_probe_needs_an_answer_of_its_own() {
         let mut node = informed(true);
         assert_eq!(node.plan().tunnels.unattended().count(), 0);
@@ -291,7 +314,7 @@ mod tests {
                 map.members = [(own.id, own.clone()), (dead.id, dead.clone())].into();
                 unattended.set_map(&map, own.id, epoch());
             }
-            assert_eq!(unattended.problem(), None, "it has not answered yet");
+            assert_eq!(unattended.problem(epoch()), None, "it has not answered yet");
             unattended.set_answering([(dead.vtep_mac, 1400)].into(), epoch());
             unattended.peers().map(|(id, peer)| (id, peer.mtu)).eq([(dead.id, 1400)])
         };
