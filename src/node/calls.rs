@@ -37,8 +37,6 @@ static WINDOWS: Semaphore = Semaphore::const_new(4);
 const WINDOW_PAUSE: Duration = Duration::from_millis(2);
 
 const RETRY: Duration = Duration::from_millis(500);
-/// The number of unanswered messages after which a call fails.
-const ATTEMPTS_MAX: u32 = 6;
 /// The responses that a callee keeps, and for how long after the last request.
 const KEPT_MAX: usize = 64;
 const KEPT_FOR: Duration = Duration::from_secs(10);
@@ -112,18 +110,16 @@ impl Response {
     }
 }
 
-/// Returns the packed response of the node `to`. It waits for as long as that node is working.
+/// Returns the packed response of the node `to`. The caller decides how long to wait.
 pub(crate) async fn call(channels: &Sharing, to: NodeId, request: Value) -> Result<Vec<u8>> {
     ensure!(
         request.to_string().len() <= REQUEST_LEN_MAX,
         "the request exceeds {REQUEST_LEN_MAX} bytes"
     );
     let call = (to, std::hash::BuildHasher::hash_one(&std::hash::RandomState::new(), ()));
-    let (mut incoming, mut response, mut attempts) =
-        (channels.incoming.subscribe(), Response::default(), 0);
+    let mut incoming = channels.incoming.subscribe();
+    let mut response = Response::default();
     while let wanted @ [.., last] = &response.missing()[..] {
-        ensure!(attempts < ATTEMPTS_MAX, "it does not answer");
-        attempts += 1;
         let (message, _permit) = match response.count {
             0 => (Message::Call(request.clone()), None),
             _ => (Message::Fetch(wanted.to_vec()), Some(WINDOWS.acquire().await?)),
@@ -136,7 +132,6 @@ pub(crate) async fn call(channels: &Sharing, to: NodeId, request: Value) -> Resu
             if let Some((_, text)) = received.ok().filter(|(from, _)| *from == to)
                 && let Some((_, message)) = parse(&text).filter(|(id, _)| *id == call.1)
             {
-                attempts = 0;
                 response.add(message)?;
             }
         }

@@ -15,9 +15,9 @@ use super::peers::{CONCURRENT_MAX, Peers, Request};
 use crate::check::{Run, Step};
 use crate::control::SharedControl;
 
-/// The limits of the steps add up to less than a minute.
-const STEP_MAX: Duration = Duration::from_secs(10);
-const PROBES_MAX: Duration = Duration::from_secs(25);
+/// The limits of the steps add up to less than two minutes.
+const STEP_MAX: Duration = Duration::from_secs(25);
+const PROBES_MAX: Duration = Duration::from_secs(40);
 
 pub(super) async fn check(
     State(control): State<SharedControl>,

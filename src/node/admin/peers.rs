@@ -1,5 +1,6 @@
 //! The requests that nodes send to each other for the routes that cover the whole cluster.
 
+use std::convert::Infallible;
 use std::time::Duration;
 
 use anyhow::Result;
@@ -14,7 +15,7 @@ use plan::inputs::peer_capabilities::PeerCapabilities;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use share::tasks::run_blocking;
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, sleep, timeout_at};
 
 use crate::calls::{self, pack};
 use crate::check::Step;
@@ -22,6 +23,9 @@ use crate::control::{Control, SharedControl};
 
 pub(super) const CONCURRENT_MAX: usize = 64;
 const LINKS_MAX: usize = 32;
+
+/// Interval for checking that a node that has not answered yet is still a member.
+const FOLLOW_INTERVAL: Duration = Duration::from_secs(1);
 
 const LOG_IS_OFF: &str =
     "its flow log is off. Set `enabled = true` under [flow_log], and restart weftd";
@@ -161,20 +165,41 @@ impl Peers {
     }
 
     async fn call(&self, node: &NodeStatus, request: Request) -> Result<Vec<u8>, String> {
-        match node.state {
-            _ if node.this_node => return Ok(respond(self.control.clone(), Some(request)).await),
-            MemberState::Left => return Err(format!("its daemon stopped {} s ago", node.since_s)),
-            MemberState::Dead => {
-                return Err(format!("it has been unreachable for {} s", node.since_s));
-            }
-            MemberState::Alive | MemberState::Suspect => {}
+        if node.this_node {
+            return Ok(respond(self.control.clone(), Some(request)).await);
         }
+        check_present(node)?;
         if !PeerCapabilities::parse(&node.software).answers_calls {
             return Err(format!("it runs {}, and needs release 0.1.2 or later", node.software));
         }
         let id = node.node_id.parse().map_err(|_| "its ID is invalid")?;
-        calls::call(&self.channels, id, serde_json::json!(request))
-            .await
-            .map_err(|error| error.to_string())
+
+        // Only gossip can tell a slow node from one that has failed.
+        tokio::select! {
+            response = calls::call(&self.channels, id, serde_json::json!(request)) => {
+                response.map_err(|error| error.to_string())
+            }
+            Err(why) = self.follow(node) => Err(why),
+        }
+    }
+
+    /// Fails as soon as gossip has lost `node`.
+    async fn follow(&self, node: &NodeStatus) -> Result<Infallible, String> {
+        loop {
+            sleep(FOLLOW_INTERVAL).await;
+
+            let nodes = self.control.with(|control| control.nodes()).await;
+            let nodes = nodes.map_err(|error| error.to_string())?;
+            let current = nodes.iter().find(|current| current.node_id == node.node_id);
+            check_present(current.ok_or("it has been removed")?)?;
+        }
+    }
+}
+
+fn check_present(node: &NodeStatus) -> Result<(), String> {
+    match node.state {
+        MemberState::Left => Err(format!("its daemon stopped {} s ago", node.since_s)),
+        MemberState::Dead => Err(format!("it has been unreachable for {} s", node.since_s)),
+        MemberState::Alive | MemberState::Suspect => Ok(()),
     }
 }

@@ -203,7 +203,7 @@ fn fix(test: Test, from: &NodeStatus, to: &NodeStatus) -> String {
     let [first, second] = [node.min(other), node.max(other)];
     match test {
         Test::Node => format!(
-            "Run `weft status` on {node}. Start weftd if it is not running, and allow the gossip port (UDP 7946 by default). A removed node stays listed until its lease ends; leave it out with --on"
+            "Run `weft status` on {node}. If weftd runs there, allow the gossip port (UDP 7946 by default), or repeat the check when the node is less busy. Start weftd otherwise. A removed node stays listed until its lease ends; leave it out with --on"
         ),
         Test::Pod => format!(
             "Allow the tunnel's port (UDP 4789 by default) between {first} and {second}, in both directions. If it is open, `weft counters` on both shows the drops"

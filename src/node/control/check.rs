@@ -19,7 +19,7 @@ use crate::check::{
 };
 
 /// How long the pods stay if the coordinator does not finish.
-const LIFETIME: Duration = Duration::from_secs(60);
+const LIFETIME: Duration = Duration::from_secs(120);
 const ROLES: [&str; 2] = ["client", "server"];
 
 #[derive(Debug)]
