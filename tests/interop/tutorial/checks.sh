@@ -70,13 +70,24 @@ for server in $(on n1 podman exec web1 grep nameserver /etc/resolv.conf | cut -d
     answers 10.244 "${inside[@]}" dig +short "@$server" web2
 done
 
-# A lab runs the images of both runtimes, and removes their containers.
+# A lab runs the images of both runtimes, ends and restarts their containers, and removes them.
 cat >lab.toml <<END
 nodes = 1
 pods.one = { node = "n1", image = "busybox", command = "echo \$TEXT; httpd -f -h /www", env.TEXT = "up", ready.port = 80 }
-pods.two = { node = "n1", image = "busybox", runtime = "docker", command = ["sleep", "999"], ready.command = "wget -qO- one" }
+pods.two = { node = "n1", image = "busybox", runtime = "docker", command = ["sleep", "999"], run_options = ["--stop-timeout=0"], ready.command = "wget -qO- one" }
 END
-answers up n3 "$lab/bin/weft" lab run -f lab.toml -- weft lab logs one
+cat >life-cycle <<'END'
+for pod in one two; do
+    for end in pause kill stop; do
+        weft lab "$end" "$pod"
+        weft lab show | grep -Eq "$pod .*(paused|exited)"
+        weft lab start "$pod"
+        if weft lab show | grep -Eq 'paused|exited'; then exit 1; fi
+    done
+done
+weft lab logs one
+END
+answers up n3 "$lab/bin/weft" lab run -f lab.toml -- sh -e life-cycle
 has_no_lab() { ! answers weft-run "$@" ps -a; }
 eventually has_no_lab n1 podman
 eventually has_no_lab n2 docker
