@@ -10,11 +10,16 @@ use std::{env, thread};
 
 use rustix::process::{Pid, Signal, kill_process};
 
+use super::activity::{Activity, Patience};
+
+/// Interval for checking whether a program is still working.
+const CHECK_INTERVAL: Duration = Duration::from_millis(250);
+
 /// Runs `command` with `input` on its standard input and captures its output.
 ///
 /// # Errors
 /// Fails with [`io::ErrorKind::NotFound`] if the program is not installed, and with
-/// [`io::ErrorKind::TimedOut`] if it had to be killed after `timeout`.
+/// [`io::ErrorKind::TimedOut`] if it had to be killed after `timeout` without progress.
 pub fn run(command: &mut Command, input: String, timeout: Duration) -> io::Result<Output> {
     let spawned =
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn();
@@ -24,6 +29,7 @@ pub fn run(command: &mut Command, input: String, timeout: Duration) -> io::Resul
             true => io::Error::new(io::ErrorKind::NotFound, error),
             false => error,
         })?;
+    let id = child.id();
     let pid = Pid::from_child(&child);
     let (sender, receiver) = mpsc::channel();
     // The thread also reaps a killed child, however long the kernel takes to release it.
@@ -38,10 +44,22 @@ pub fn run(command: &mut Command, input: String, timeout: Duration) -> io::Resul
         // The receiver is gone after a timeout.
         sender.send(result).is_ok()
     })?;
-    receiver.recv_timeout(timeout).unwrap_or_else(|_| {
-        kill_process(pid, Signal::KILL)?;
-        Err(io::Error::new(io::ErrorKind::TimedOut, format!("killed after {timeout:?}")))
-    })
+
+    let interval = timeout.min(CHECK_INTERVAL);
+    let mut patience = Patience::new(timeout);
+    let mut waited = Duration::ZERO;
+    loop {
+        if let Ok(result) = receiver.recv_timeout(interval) {
+            return result;
+        }
+
+        waited += interval;
+        if !patience.lasts_after(interval, Activity::of(id)) {
+            kill_process(pid, Signal::KILL)?;
+            let why = format!("killed after {} s, because it hangs", waited.as_secs());
+            return Err(io::Error::new(io::ErrorKind::TimedOut, why));
+        }
+    }
 }
 
 /// Returns the directories in `PATH`, followed by the `sbin` beside each `bin`, which an ordinary
@@ -74,6 +92,15 @@ mod tests {
     fn only_the_sbin_beside_a_bin_is_added() {
         let dirs = with_sbin("/usr/bin:/opt/tools".as_ref());
         assert_eq!(dirs, ["/usr/bin", "/opt/tools", "/usr/sbin"].map(PathBuf::from));
+    }
+
+    #[test]
+    fn a_program_that_works_outlasts_the_timeout() {
+        let mut busy = Command::new("bash");
+        busy.args(["-c", "while ((SECONDS < 3)); do :; done"]);
+
+        let output = run(&mut busy, String::new(), Duration::from_secs(1));
+        assert!(output.unwrap().status.success());
     }
 
     #[test]

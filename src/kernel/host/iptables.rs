@@ -24,7 +24,7 @@ pub use self::user_rules::UserRules;
 use super::command;
 use super::netlink::{Family, NftMonitor};
 
-/// Deadline of one `iptables` run, and the part of it that may be spent waiting for its lock.
+/// How long `iptables` may be idle, and the part of that that may be spent waiting for its lock.
 const TIMEOUT: Duration = Duration::from_secs(3);
 const LOCK_WAIT_S: &str = "2";
 

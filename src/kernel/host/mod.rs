@@ -1,5 +1,7 @@
 //! Host network configuration: the `weft0` interface, its addresses and routes, and masquerading.
 
+#[doc(hidden)]
+pub mod activity;
 pub mod big_tcp;
 pub(crate) mod bypass;
 mod chains;

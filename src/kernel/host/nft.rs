@@ -25,7 +25,7 @@ use super::command;
 pub use super::names::TABLE;
 use super::steering::SteeringRules;
 
-/// Deadline of one `nft` run, well below the 30 s after which the watchdog ends the daemon.
+/// How long `nft` may be idle, which is well below the 30 s after which the watchdog ends the daemon.
 const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Returns the table name of a network. Each network has its own table.

@@ -30,6 +30,7 @@ use conf::source::Listing;
 use dns::report::{DnsAnswer, DnsStatus};
 use dns::stats::LogLine;
 use ipnetwork::IpNetwork;
+use kernel::host::activity::Activity;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use plan::explain::{Explained, Query};
 use plan::policy::matrix::{Matrix, Probe};
@@ -51,7 +52,7 @@ const LIVENESS_PATH: &str = "/v1/network";
 const WRITE_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// The limit for requests that involve all nodes.
-const CLUSTER_TIMEOUT: Duration = Duration::from_secs(60);
+const CLUSTER_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// A client for a daemon's admin socket.
 #[derive(Debug, Clone)]
@@ -189,10 +190,19 @@ impl Admin {
             // A daemon that is stopping accepts no connection, but still answers the pending request.
             if let Err(timeout @ ClientError::Timeout { .. }) =
                 client.get::<serde::de::IgnoredAny>(LIVENESS_PATH).await
+                && !self.is_working().await
             {
                 return timeout;
             }
         }
+    }
+
+    /// Whether the daemon is only short of CPU time. One in another PID namespace cannot be seen.
+    async fn is_working(&self) -> bool {
+        let stream = tokio::net::UnixStream::connect(self.socket()).await;
+        let pid = stream.and_then(|stream| stream.peer_cred()).ok().and_then(|peer| peer.pid());
+        let pid = pid.and_then(|pid| u32::try_from(pid).ok());
+        pid.is_some_and(|pid| Activity::of(pid) != Activity::Idle)
     }
 
     fn for_cluster(&self) -> Client {

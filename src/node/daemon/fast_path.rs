@@ -30,6 +30,8 @@ async fn load(settings: &Settings) -> Result<Loaded> {
         "the previous daemon is of release 0.1.0, which could not resume after this one if the \
          kernel held the tunnel's port. Restart weftd once that daemon is gone"
     );
+
+    super::startup::step("loading the eBPF programs");
     let settings = settings.clone();
     run_blocking(move || kernel::fast_path::load(&settings)).await?
 }

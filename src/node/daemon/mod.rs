@@ -24,6 +24,7 @@ mod servers;
 mod services;
 mod sharing;
 mod source;
+mod startup;
 mod succession;
 mod underlay;
 mod watchdog;

@@ -31,6 +31,7 @@ use super::names::DnsServer;
 use super::objects::Loaded;
 use super::servers::Servers;
 use super::source::Source;
+use super::startup::{self, Startup};
 use super::succession::{self, Handover};
 use super::underlay::UnderlayAddress;
 use super::watchdog::Watchdog;
@@ -69,6 +70,7 @@ pub(super) async fn run(
     };
     // Write this first, because a crashed process may have left a stale state.
     let status = Arc::new(HealthFile::new(health_file.clone(), health)?);
+    let starting = Startup::begin()?;
     check_keys(&config)?;
     networks::check(&config)
         .await
@@ -95,8 +97,12 @@ pub(super) async fn run(
     if source.flannel.is_some() {
         flannel::delete_device(&config)?;
     }
+    startup::step("loading the objects");
     let loaded = acquired.activate(&config, programs).await?;
+    startup::step("attaching the pods and configuring the host");
     let mut daemon = Daemon::start(config, source, loaded).await?;
+    drop(starting);
+
     let end = daemon.main_loop(&mut signals, &watchdog, &status).await?;
     let is_handover = matches!(end, End::HandOver);
     let expects_successor =
@@ -224,12 +230,13 @@ impl Daemon {
         tasks.spawn(docker::sandbox::run(control.clone()).boxed());
         tasks.spawn(super::container_networks::run(control.clone()).boxed());
         tasks.spawn(docker::sync::run(control.clone()).boxed());
+        tasks.spawn(docker::restart::run(control.clone(), config.paths.socket()).boxed());
         services::start(&control, &mut tasks).await?;
         services::start_bgp(&settings.bgp, &control, &mut tasks).await?;
         let flows = control.with(|control| control.saved_flows()).await?;
         tasks.spawn(endless("flow saver", flows.clone().run()).boxed());
         let servers = Servers::start(&config, &control).await?;
-        sd_notify::notify(&[NotifyState::Ready])
+        sd_notify::notify(&[NotifyState::Ready, NotifyState::Status("running")])
             .context("cannot notify systemd that weftd is ready")?;
         let events = control.with(|control| control.events().clone()).await?;
         let version = env!("CARGO_PKG_VERSION");

@@ -7,8 +7,9 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
-use std::{fs, io, thread};
+use std::{io, process, thread};
 
+use kernel::host::activity::{Activity, Patience};
 use rustix::process::{DumpableBehavior, set_dumpable_behavior};
 
 use super::executor::pause;
@@ -17,12 +18,12 @@ use super::health_file::{Health, HealthFile};
 /// Interval between liveness checks.
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Consecutive missed checks that abort the daemon. Checks are counted instead of timed, because
-/// the clock jumps when a virtual machine is paused.
-const MISSED_MAX: u32 = 6;
+/// How long the daemon may be idle without feeding the watchdog. Checks are counted instead of timed,
+/// because the clock jumps when a virtual machine is paused.
+const IDLE_MAX: Duration = Duration::from_secs(30);
 
 /// The limit during startup, which may reattach hundreds of pods.
-const START_MAX: u32 = 18;
+const START_IDLE_MAX: Duration = Duration::from_secs(90);
 
 /// Consecutive checks in uninterruptible sleep after which the daemon is reported as not ready.
 const BLOCKED_CHECKS: u32 = 2;
@@ -41,23 +42,26 @@ impl Watchdog {
         let alive = Arc::new(AtomicBool::new(false));
         let fed = Arc::clone(&alive);
         thread::Builder::new().name("watchdog".to_owned()).spawn(move || {
-            let mut budget = MissBudget(START_MAX);
-            // Consecutive checks that found the daemon blocked in the kernel.
-            let mut blocked: u32 = 0;
+            let mut watch = Watch::new(START_IDLE_MAX);
             loop {
                 pause(CHECK_INTERVAL);
-                let alive = fed.swap(false, Ordering::Relaxed);
-                blocked = if !alive && waits_for_kernel() { blocked.saturating_add(1) } else { 0 };
-                // Checks do not count as missed while the daemon is blocked in the kernel.
-                if blocked == 0 && !budget.check(alive) {
+                if fed.swap(false, Ordering::Relaxed) {
+                    watch = Watch::new(IDLE_MAX);
+                    continue;
+                }
+
+                let verdict = watch.missed(Activity::of_other_threads());
+                if verdict == Verdict::Hangs {
                     break;
                 }
-                // Brief I/O waits are normal.
-                if blocked == BLOCKED_CHECKS {
+                if verdict == Verdict::Blocked {
                     let health = Arc::clone(&health);
                     spawn_detached(move || {
                         health.set(Health::NotReady);
-                        tracing::warn!("weftd is blocked in the kernel; check for a hung disk");
+                        tracing::warn!(
+                            "weftd is waiting for the kernel; /proc/pressure shows whether the \
+                             CPUs, the memory or a disk hold it up"
+                        );
                     });
                 }
             }
@@ -67,7 +71,7 @@ impl Watchdog {
             let _best_effort = set_dumpable_behavior(DumpableBehavior::NotDumpable);
             // PID 1 of a container ignores signals that it sends to itself, but `abort` still ends
             // it.
-            std::process::abort();
+            process::abort();
         })?;
         Ok(Self(alive))
     }
@@ -84,29 +88,38 @@ fn spawn_detached(work: impl FnOnce() + Send + 'static) {
     let _best_effort = thread::Builder::new().spawn(work);
 }
 
-/// Returns whether a thread is in uninterruptible sleep (state `D` in proc_pid_stat(5)), as on a
-/// hung disk. An abort would then neither end the process nor free its resources, and the workers
-/// may still be carrying traffic.
-fn waits_for_kernel() -> bool {
-    let threads = fs::read_dir("/proc/self/task").into_iter().flatten().flatten();
-    let mut stats =
-        threads.filter_map(|thread| fs::read_to_string(thread.path().join("stat")).ok());
-    stats.any(|stat| state(&stat) == Some('D'))
+/// The checks since the watchdog was last fed.
+struct Watch {
+    patience: Patience,
+    /// Consecutive checks that found the daemon blocked in the kernel.
+    blocked: u32,
 }
 
-/// Parses the state that follows the thread name, which may contain any character.
-fn state(stat: &str) -> Option<char> {
-    stat.rsplit_once(") ")?.1.chars().next()
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Verdict {
+    Wait,
+    Blocked,
+    Hangs,
 }
 
-/// The number of checks that may still be missed.
-struct MissBudget(u32);
+impl Watch {
+    fn new(idle_max: Duration) -> Self {
+        Self { patience: Patience::new(idle_max), blocked: 0 }
+    }
 
-impl MissBudget {
-    /// Records a check. Returns `false` when the limit is reached.
-    fn check(&mut self, alive: bool) -> bool {
-        self.0 = if alive { MISSED_MAX } else { self.0.saturating_sub(1) };
-        self.0 > 0
+    fn missed(&mut self, activity: Activity) -> Verdict {
+        // An abort would neither end such a process nor free its resources, and the workers may still
+        // be carrying traffic.
+        if activity == Activity::InKernel {
+            self.blocked = self.blocked.saturating_add(1);
+            return if self.blocked == BLOCKED_CHECKS { Verdict::Blocked } else { Verdict::Wait };
+        }
+
+        self.blocked = 0;
+        match self.patience.lasts_after(CHECK_INTERVAL, activity) {
+            true => Verdict::Wait,
+            false => Verdict::Hangs,
+        }
     }
 }
 
@@ -114,22 +127,22 @@ impl MissBudget {
 mod tests {
     use super::*;
 
-    #[test]
-    fn state_is_parsed_after_the_thread_name() {
-        assert_eq!(state("4711 (a) R (b) D 1 4711 4711 0 -1"), Some('D'));
-        assert_eq!(state(""), None);
-        assert!(state(&fs::read_to_string("/proc/thread-self/stat").unwrap()).is_some());
+    /// Returns the seconds until `verdict`, if it comes within an hour.
+    fn seconds_until(verdict: Verdict, activity: Activity) -> Option<u64> {
+        let mut watch = Watch::new(IDLE_MAX);
+        let checks = (1..720).find(|_| watch.missed(activity) == verdict)?;
+        Some(checks * CHECK_INTERVAL.as_secs())
     }
 
     #[test]
-    fn only_consecutive_misses_abort() {
-        let mut budget = MissBudget(START_MAX);
-        let silence = |budget: &mut MissBudget| (1..).find(|_| !budget.check(false)).unwrap();
-        assert_eq!(silence(&mut budget), START_MAX, "a start may take longer");
-        for _ in 0..100 {
-            assert!(budget.check(true) && budget.check(false) && budget.check(false));
-        }
-        assert!(budget.check(true));
-        assert_eq!(silence(&mut budget), MISSED_MAX);
+    fn an_idle_daemon_is_aborted_long_before_a_slow_one() {
+        assert_eq!(seconds_until(Verdict::Hangs, Activity::Idle), Some(30));
+        assert_eq!(seconds_until(Verdict::Hangs, Activity::Running), Some(300));
+    }
+
+    #[test]
+    fn a_daemon_that_is_blocked_in_the_kernel_is_only_reported() {
+        assert_eq!(seconds_until(Verdict::Blocked, Activity::InKernel), Some(10));
+        assert_eq!(seconds_until(Verdict::Hangs, Activity::InKernel), None);
     }
 }

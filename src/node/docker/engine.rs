@@ -1,6 +1,6 @@
 //! Queries to the Docker Engine's API.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail};
@@ -9,11 +9,15 @@ use cni::rpc::{Client, ClientError};
 use plan::inputs::membership::Membership;
 use serde::Deserialize;
 use serde_json::Value;
+use tokio::net::UnixStream;
 
 use crate::control::{Candidates, SharedControl, now_unix_s};
 
 /// Timeout of a query. A starting Engine does not respond while it restarts containers.
 const TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Timeout of a container's start, which calls the driver several times.
+const START_TIMEOUT: Duration = Duration::from_mins(2);
 
 /// For how many seconds a created container is expected to start.
 const NEW_S: u64 = 60;
@@ -90,6 +94,45 @@ impl Engine {
             }
         }
         Ok(candidates)
+    }
+
+    pub(super) async fn is_listening(&self) -> bool {
+        UnixStream::connect(self.0.socket()).await.is_ok()
+    }
+
+    /// Returns the IDs of the containers that should be running, whose last start has failed, and that
+    /// are in a network of one of the `drivers`.
+    pub(super) async fn failed_restarts(&self, drivers: &BTreeSet<String>) -> Result<Vec<String>> {
+        let networks = self.get("/networks").await?;
+        let has_driver = |network: &&Value| drivers.iter().any(|name| network["Driver"] == **name);
+        let own = networks.as_array().into_iter().flatten().filter(has_driver);
+        let own = Vec::from_iter(own.filter_map(|network| network["Name"].as_str()));
+
+        let mut failed = Vec::new();
+        for listed in self.all().await? {
+            let joined = &listed.network_settings["Networks"];
+            if listed.state != "exited" || own.iter().all(|name| joined.get(name).is_none()) {
+                continue;
+            }
+
+            let container = self.get(&format!("/containers/{}/json", listed.id)).await?;
+            let policy = container["HostConfig"]["RestartPolicy"]["Name"].as_str();
+            let error = container["State"]["Error"].as_str().unwrap_or_default();
+            if matches!(policy, Some("always" | "unless-stopped")) && !error.is_empty() {
+                failed.push(listed.id);
+            }
+        }
+        Ok(failed)
+    }
+
+    pub(super) async fn start(&self, id: &str) -> Result<()> {
+        let client = self.0.clone().with_answer_timeout(START_TIMEOUT);
+        match client.post(&format!("/containers/{id}/start"), &()).await {
+            // With 304, someone else has started it.
+            Ok(()) | Err(ClientError::Refused { status: 304, .. }) => Ok(()),
+            Err(ClientError::Refused { message, .. }) => bail!(message),
+            Err(_) => bail!("Docker does not answer on {}", self.0.socket().display()),
+        }
     }
 
     /// Whether a container was started with `--dns`.

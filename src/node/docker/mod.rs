@@ -6,6 +6,7 @@
 //! | [`relay`] | a process that answers for the driver while the daemon is down |
 //! | [`engine`] | queries to the Docker Engine |
 //! | [`sync`] | the names, aliases and health of running containers |
+//! | [`restart`] | the containers that Docker could not restart after a boot |
 //! | [`sandbox`] | a container's network namespace, from when Docker has created it |
 //! | [`dns`] | the DNS server in that namespace |
 
@@ -16,5 +17,6 @@ mod engine;
 pub mod options;
 #[doc(hidden)]
 pub mod relay;
+pub(crate) mod restart;
 pub(crate) mod sandbox;
 pub(crate) mod sync;

@@ -52,6 +52,15 @@ for host in n1 n2; do
     eventually is_published 192.168.77.1:8080
 done
 eventually works
+
+# Docker has given up on its containers by the time that a late weftd starts.
+power_off n1
+power_on n1
+start_docker n1
+not answers shop-web n1 docker ps
+start_weftd n1
+eventually works
+
 for host in n1 n2; do
     eventually is_healthy $host
     on $host docker compose down --timeout 0

@@ -2,13 +2,15 @@
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
-use std::process::{Child, Stdio};
+use std::os::unix::net::UnixDatagram;
+use std::process::{Child, Command, Stdio};
+use std::time::Duration;
 
 use super::{assert_no_problems, assert_recovers, cluster, http_status, on_node};
 use crate::common::{TestLab, daemon, eventually, find};
 
 /// Restarts the daemon of `n1` with an `nft` that runs `script`, in which `$nft` is the real one.
-fn restart_with_nft(lab: &mut TestLab, script: &str) -> Child {
+fn command_with_nft(lab: &mut TestLab, script: &str) -> Command {
     lab.stop("n1").unwrap();
     let bin = lab.dir().join("nodes/n1/bin");
     let real = find("nft").unwrap();
@@ -18,12 +20,40 @@ fn restart_with_nft(lab: &mut TestLab, script: &str) -> Child {
     let mut command = lab.command("n1", &lab.dir().join("bin/weftd").to_string_lossy()).unwrap();
     command.arg("--config").arg(lab.dir().join("nodes/n1/weft.toml")).env("PATH", &bin);
     let log = fs::File::create(daemon::log(lab, "n1")).unwrap();
-    let weftd = command.stdout(Stdio::null()).stderr(log).spawn().unwrap();
+    command.stdout(Stdio::null()).stderr(log);
+    command
+}
 
-    eventually("the daemon is ready", || {
-        lab.admin("n1").unwrap().status().is_ok_and(|status| status.ready)
-    });
+fn restart_with_nft(lab: &mut TestLab, script: &str) -> Child {
+    let weftd = command_with_nft(lab, script).spawn().unwrap();
+    daemon::wait_until_ready(lab, "n1");
     weftd
+}
+
+/// The messages are those of sd_notify(3).
+#[test]
+fn a_slow_start_asks_systemd_for_more_time() {
+    let mut lab = cluster("slow-start", "");
+    let path = lab.dir().join("notify");
+    let systemd = UnixDatagram::bind(&path).unwrap();
+    systemd.set_read_timeout(Some(Duration::from_secs(60))).unwrap();
+    let receive = |expected: &str| {
+        let mut message = [0; 256];
+        while !message.starts_with(expected.as_bytes()) {
+            assert_ne!(systemd.recv(&mut message).expect(expected), 0);
+        }
+    };
+
+    let done = lab.dir().join("done");
+    let script = format!("until [ -e {} ]; do :; done\nexec $nft \"$@\"", done.display());
+    let weftd = command_with_nft(&mut lab, &script).env("NOTIFY_SOCKET", &path).spawn().unwrap();
+    receive("STATUS=");
+    receive("EXTEND_TIMEOUT_USEC=60000000");
+
+    fs::write(&done, "").unwrap();
+    receive("READY=1");
+    daemon::stop(weftd);
+    lab.finish();
 }
 
 #[test]
@@ -72,7 +102,7 @@ fn probes_answer_while_nft_hangs_and_nft_is_killed() {
     eventually("nft is killed", || !fs::exists(&process).unwrap());
     assert_recovers(&lab, "nft works again");
     assert_no_problems(&lab);
-    assert!(fs::read_to_string(daemon::log(&lab, "n1")).unwrap().contains("killed after 10s"));
+    assert!(fs::read_to_string(daemon::log(&lab, "n1")).unwrap().contains("because it hangs"));
     daemon::stop(weftd);
     lab.finish();
 }
