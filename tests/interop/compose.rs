@@ -61,6 +61,11 @@ fn docker_containers_work_beside_bridges_and_policies() {
 }
 
 #[test]
+fn containers_work_with_user_namespaces_and_are_named_when_their_range_is_gone() {
+    on_hosts("settings", "", include_str!("compose/settings.sh"));
+}
+
+#[test]
 fn each_network_has_its_own_addresses() {
     on_hosts("addresses", "", include_str!("compose/addresses.sh"));
 }

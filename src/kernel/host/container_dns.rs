@@ -21,18 +21,34 @@ const TABLE: &str = "weft-dns";
 /// Rewrites the queries for Docker's resolver to these ports of its address, ahead of Docker's DNAT.
 /// Port 53 stays free for a DNS server in the container.
 pub fn intercept(udp: u16, tcp: u16) -> Result<(), Error> {
-    let rules = [("udp", udp), ("tcp", tcp)].map(|(l4, port)| {
+    let ports = [("udp", udp), ("tcp", tcp)];
+    let queries = |l4| format!("ip daddr @served ip saddr != {FORWARDER} {l4} dport 53");
+
+    let rewriting = ports.map(|(l4, port)| {
         format!(
-            "ip daddr @served ip saddr != {FORWARDER} {l4} dport 53 {l4} dport set {port} notrack accept\n\
-             ip saddr {EMBEDDED} {l4} sport {port} {l4} sport set 53 notrack\n"
+            "{} {l4} dport set {port} notrack accept\n\
+             ip saddr {EMBEDDED} {l4} sport {port} {l4} sport set 53 notrack\n",
+            queries(l4)
         )
     });
+    match load_interception(udp, "filter", "raw", &rewriting.concat()) {
+        Err(Error::Refused { .. }) => {}
+        result => return result,
+    }
+
+    // In a user namespace, as with `--userns-remap`, recent kernels let only NAT change a packet. That is
+    // the second choice, because its mappings outlast the interception.
+    let nat = ports.map(|(l4, port)| format!("{} dnat ip to {EMBEDDED}:{port}\n", queries(l4)));
+    load_interception(udp, "nat", "-101", &nat.concat())
+}
+
+fn load_interception(udp: u16, kind: &str, priority: &str, rules: &str) -> Result<(), Error> {
     let body = format!(
         "set served {{ type ipv4_addr; size 16; flags dynamic,timeout; timeout {}s; elements = {{ {EMBEDDED} }}; }}\n\
-         chain output {{\ntype filter hook output priority raw; policy accept;\n\
-         ip saddr {EMBEDDED} udp sport {udp} update @served {{ ip saddr }}\n{}}}\n",
+         chain heartbeat {{\ntype filter hook output priority raw - 1; policy accept;\n\
+         ip saddr {EMBEDDED} udp sport {udp} update @served {{ ip saddr }}\n}}\n\
+         chain output {{\ntype {kind} hook output priority {priority}; policy accept;\n{rules}}}\n",
         INTERCEPTION_TIMEOUT.as_secs(),
-        rules.concat(),
     );
     nft::run(
         TABLE,

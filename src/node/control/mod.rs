@@ -55,6 +55,7 @@ mod shared;
 mod sites;
 mod startup;
 mod stored;
+mod stranded;
 #[cfg(test)]
 mod test_parts;
 

@@ -166,6 +166,10 @@ impl Control {
         let released = self.endpoints().release_stale();
         let rules = self.host.docker_user_rules().clone();
         self.containers().maintain(released, &rules);
+        // In Kubernetes, the ranges are certain only once the node has its subnet.
+        let known = self.pods.ipam().iter().filter(|_| self.lease_phase() == api::LeasePhase::Held);
+        let problem = super::stranded::problem(known, &self.cx.config.lease.ranges);
+        self.cx.diagnostics.set_problem(Subject::StrandedPods, problem);
         self.plug_missing();
         self.configure_due();
 

@@ -59,7 +59,7 @@ start_weftd() {
 }
 
 start_docker() {
-    on "$1" dockerd --storage-driver vfs --cgroup-parent "$cgroup" >>"$1/dockerd.log" 2>&1 &
+    on "$1" dockerd --storage-driver vfs --cgroup-parent "$cgroup" "${@:2}" >>"$1/dockerd.log" 2>&1 &
     eventually on "$1" docker version >/dev/null
 }
 

@@ -72,6 +72,7 @@ subjects! {
         PodmanDns,
         PrivateAddresses,
         Replication,
+        StrandedPods,
     ]
     Host: [
         HostGuard,

@@ -1,0 +1,23 @@
+# Follows hosts.sh: settings that change under containers.
+
+# Each container of this Docker has a network namespace that belongs to a user namespace of its own.
+# It cannot mount /proc while a file there is covered.
+crash n1 docker
+on n1 umount /proc/sys/kernel/random/boot_id
+on n1 sh -c 'printf "%s:200000:65536\n" nobody nogroup | tee /etc/subuid >/etc/subgid'
+start_docker n1 --userns-remap nobody:nogroup
+on n1 docker import image.tar busybox
+
+for host in n1 n2; do on $host weft containers setup docker; done
+serve n1 remapped --network weft
+serve n2 plain --network weft
+eventually gets n1 remapped plain
+eventually is_healthy n1
+
+# A container keeps its address when the pod range is replaced.
+crash n1 weftd
+on n1 weft init --no-start --force --pod-range 10.50.0.0/16
+start_weftd n1
+eventually answers 'default/remapped (1 in all)' n1 weft status -o json
+on n1 docker rm -f remapped
+eventually not answers 'in all' n1 weft status -o json
