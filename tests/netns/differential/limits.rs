@@ -154,7 +154,10 @@ fn hides_the_path_mtu(pair: &Pair<'_>) -> bool {
         && matches!(pair.linux, Event::TooBig(_))
         && pair.weft == Event::Error(ErrorKind::ConnectionRefused);
 
-    Host::NODES.contains(&client) && is_steered && is_large && (pair.weft == Event::Silence || is_refused)
+    Host::NODES.contains(&client)
+        && is_steered
+        && is_large
+        && (pair.weft == Event::Silence || is_refused)
 }
 
 fn hides_an_expired_ttl(pair: &Pair<'_>) -> bool {
