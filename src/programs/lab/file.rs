@@ -29,6 +29,7 @@ const FILE_LEN_MAX: u64 = 1 << 20;
 const NODES_MAX: u8 = 50;
 const PODS_PER_NODE_MAX: usize = 250;
 const READY_TIMEOUT_S: u16 = 60;
+const ATTACH_PATIENCE: Duration = Duration::from_secs(30);
 
 /// A validated lab file.
 #[derive(Debug, Deserialize)]
@@ -456,7 +457,7 @@ impl LabFile {
         let mut pods =
             Vec::from_iter(self.pods.iter().map(|(name, pod)| pod.named(name.get_ref())));
         pods.sort_by_key(|pod| std::cmp::Reverse(pod.addresses.len()));
-        lab.add_named_pods(pods)?;
+        lab.add_named_pods(pods, ATTACH_PATIENCE)?;
 
         for (segment, members) in &self.segments {
             for (pod, addresses) in members {

@@ -257,6 +257,11 @@ fn parse(text: &str, sandbox: &str) -> Result<Attachment> {
     })
 }
 
+/// Whether the plugin has failed with "try again later" (specification 1.0.0, section 5).
+pub(super) fn is_retryable(error: &anyhow::Error) -> bool {
+    format!("{error:#}").ends_with("(code 11)")
+}
+
 /// The plugin's error (specification 1.0.0, section 5) as one line, or whatever it wrote instead.
 fn explain(stdout: &str, stderr: &str) -> String {
     let error: Value = serde_json::from_str(stdout).unwrap_or_default();

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
+use std::time::{Duration, Instant};
 use std::{panic, thread};
 
 use anyhow::{Context, Result, anyhow};
@@ -11,6 +12,7 @@ use super::teardown::Errors;
 use crate::names::NAMESPACE;
 use crate::namespace::Namespace;
 use crate::state::PodState;
+use crate::wait::Wait;
 use crate::{hosts, plugin, testing};
 
 /// A pod that is about to be added.
@@ -47,7 +49,7 @@ impl Lab {
         state.next_pod += 1;
 
         let pod = NewPod { node, name: &name, namespace, labels, addresses: Vec::new() };
-        self.add_named_pods(vec![pod])?;
+        self.add_named_pods(vec![pod], Duration::ZERO)?;
         Ok(name)
     }
 
@@ -81,8 +83,13 @@ impl Lab {
         if self.testing().offloads { Ok(()) } else { testing::disable_offloads(pod, interface) }
     }
 
-    /// Each node adds its pods in the given order, so that their addresses repeat.
-    pub(crate) fn add_named_pods(&mut self, mut waiting: Vec<NewPod<'_>>) -> Result<()> {
+    /// Each node adds its pods in the given order, so that their addresses repeat. A node that asks
+    /// to try again later, as one does that has just found itself behind NAT, gets `patience`.
+    pub(crate) fn add_named_pods(
+        &mut self,
+        mut waiting: Vec<NewPod<'_>>,
+        patience: Duration,
+    ) -> Result<()> {
         while !waiting.is_empty() {
             self.interrupt.check()?;
 
@@ -93,7 +100,7 @@ impl Lab {
             }
             self.save()?;
 
-            self.attach_at_once(&pods)?;
+            self.attach_at_once(&pods, patience)?;
         }
         self.update_faults()
     }
@@ -117,10 +124,15 @@ impl Lab {
     }
 
     /// Attaches a pod on each of several nodes, and removes those that fail.
-    fn attach_at_once(&mut self, pods: &BTreeMap<&str, PodState>) -> Result<()> {
+    fn attach_at_once(
+        &mut self,
+        pods: &BTreeMap<&str, PodState>,
+        patience: Duration,
+    ) -> Result<()> {
         let lab = &*self;
         let results: Vec<_> = thread::scope(|scope| {
-            let calls = pods.iter().map(|(node, pod)| scope.spawn(|| lab.attach(node, pod)));
+            let calls =
+                pods.iter().map(|(node, pod)| scope.spawn(move || lab.attach(node, pod, patience)));
             let results = Vec::from_iter(calls).into_iter().map(|call| call.join());
             results.map(|result| result.unwrap_or_else(|why| panic::resume_unwind(why))).collect()
         });
@@ -161,10 +173,17 @@ impl Lab {
         if failed.is_empty() { error } else { anyhow!("{error:#}; {}", failed.join("; ")) }
     }
 
-    fn attach(&self, node: &str, pod: &PodState) -> Result<plugin::Attachment> {
+    fn attach(&self, node: &str, pod: &PodState, patience: Duration) -> Result<plugin::Attachment> {
         let namespace = self.make_namespace(&pod.name)?;
         let call = plugin::Call::new(&self.dir, self.namespace(node)?, node, pod, &namespace);
-        let attachment = call.add().with_context(|| format!("attaching pod {}", pod.name))?;
+
+        let deadline = Instant::now() + patience;
+        let attachment = self.interrupt.wait_for(Duration::MAX, || match call.add() {
+            Err(error) if Instant::now() < deadline && plugin::is_retryable(&error) => {
+                Ok(Wait::NotYet(error.to_string()))
+            }
+            added => added.map(Wait::Done).with_context(|| format!("attaching pod {}", pod.name)),
+        })?;
 
         self.set_offloads(&namespace, plugin::INTERFACE)?;
         Ok(attachment)
