@@ -38,6 +38,12 @@ fn a_request_waits_for_a_busy_control_plane_but_not_for_a_stopped_daemon() {
 
     let daemon = lab.state().node("n1").unwrap().daemon.unwrap();
     daemon.signal(Signal::STOP).unwrap();
+    // The other threads go on until one has taken the signal.
+    eventually("the daemon has stopped", || {
+        let threads = fs::read_dir(format!("/proc/{}/task", daemon.pid)).unwrap();
+        let mut stats = threads.flat_map(|it| fs::read_to_string(it.unwrap().path().join("stat")));
+        stats.all(|stat| stat.contains(") T "))
+    });
     let answer = admin.status();
     daemon.signal(Signal::CONT).unwrap();
     let error = answer.unwrap_err();
