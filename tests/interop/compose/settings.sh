@@ -3,8 +3,10 @@
 # Each container of this Docker has a network namespace that belongs to a user namespace of its own.
 # It cannot mount /proc while a file there is covered.
 crash n1 docker
+crash n1 weftd
 on n1 umount /proc/sys/kernel/random/boot_id
 on n1 sh -c 'printf "%s:200000:65536\n" nobody nogroup | tee /etc/subuid >/etc/subgid'
+start_weftd n1
 start_docker n1 --userns-remap nobody:nogroup
 on n1 docker import image.tar busybox
 
