@@ -109,7 +109,8 @@ def test_a_reset_ends_the_descendants_of_a_command(lab):
 def test_a_reset_discards_what_a_fault_has_kept_back(lab):
     server = lab["b"].listen(7010)
     client = lab["a"].connect("b", 7010)
-    with server.accept()[0] as accepted:
+    # The reset closes the accepted socket, but not its duplicate.
+    with server.accept()[0].dup() as accepted:
         fault = lab.partition("a", "b")
         client.send(b"stale")
         lab.eventually(lambda: fault.dropped)
