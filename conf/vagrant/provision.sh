@@ -1,30 +1,113 @@
-#!/bin/sh
-# Makes a Debian guest a Weft node. Repeating it upgrades the node.
+#!/bin/bash
+# Makes a Debian or RPM guest a Weft node with one container. Repeating it upgrades the node.
 #
-#   provision.sh DIR ADDRESS SEED
-#
-# DIR holds weft, weftd.service and keys. ADDRESS and SEED are the private addresses of this node and
-# of the first.
-set -eu
-dir=$1 address=$2 seed=$3
+# The Vagrantfile uploads the files in $setup, and sets NAME, NODE_ID, ADDRESS, SEEDS and ENCRYPTION.
+set -euo pipefail
 
-if ! command -v nft >/dev/null; then
-    apt-get update -q
-    DEBIAN_FRONTEND=noninteractive apt-get install -q -y nftables
-fi
+PATH=$PATH:/usr/local/bin
+setup=/tmp/weft-setup
+image=docker.io/library/busybox
 
-install -m 755 "$dir/weft" /usr/local/bin/weft
-ln -sf weft /usr/local/bin/weftd
-install -m 644 "$dir/weftd.service" /etc/systemd/system/
-install -D -m 600 "$dir/keys" /etc/weft/keys
-systemctl daemon-reload
+main() {
+    trap 'rm -r "$setup"' EXIT
+    command -v nft >/dev/null || install_packages nftables
+    command -v podman >/dev/null || install_packages podman
+    if systemctl is-active --quiet firewalld; then open_firewalld; fi
 
-if [ -e /etc/weft/weft.toml ]; then
+    install_weft
+    configure_weft
+    systemctl enable --quiet weftd
     systemctl restart weftd
-elif [ "$address" = "$seed" ]; then
-    weft init --underlay "$address"
-else
-    weft join "$seed" --secret-file "$dir/keys"
-fi
-rm "$dir/keys"
-weft cni install --wait 120
+    wait_until_ready
+
+    set_up_podman
+    start_container
+}
+
+install_packages() {
+    if command -v apt-get >/dev/null; then
+        apt-get update -q
+        DEBIAN_FRONTEND=noninteractive apt-get install -q -y "$@"
+    else
+        dnf install -y "$@"
+    fi
+}
+
+install_weft() {
+    case $(echo "$setup"/package.*) in
+    *.deb) dpkg --install "$setup/package.deb" ;;
+    *.rpm) rpm --upgrade --force "$setup/package.rpm" ;;
+    *) tar -C / -xzf "$setup"/package.* ;;
+    esac
+    systemctl daemon-reload
+}
+
+configure_weft() {
+    install -D -m 600 "$setup/keys" /etc/weft/keys
+    install -D -m 644 "$setup/web.yaml" /etc/weft/manifests/web.yaml
+    install -d -m 700 /var/lib/weft
+    [[ -e /var/lib/weft/node-id ]] || echo "$NODE_ID" >/var/lib/weft/node-id
+
+    cat >/etc/weft/weft.toml <<END
+network = "vagrant"
+seeds = ["${SEEDS// /\", \"}"]
+
+[underlay]
+address = "$ADDRESS"
+
+[fast_path]
+mode = "auto"
+
+[encryption]
+mode = "$ENCRYPTION"
+END
+}
+
+wait_until_ready() {
+    local deadline=$((SECONDS + 300))
+    until [[ $(weft status -o json) == *'"ready": true'* ]]; do
+        ((SECONDS < deadline)) || { weft status; exit 1; }
+        sleep 1
+    done
+}
+
+# Has the effect of the commands in docs/operations.md.
+open_firewalld() {
+    [[ ! -e /etc/firewalld/zones/weft.xml ]] || return 0
+
+    echo '<zone><interface name="weft0"/><service name="dns"/></zone>' >/etc/firewalld/zones/weft.xml
+    write_policy from-weft weft ANY ACCEPT -1
+    write_policy to-weft ANY weft ACCEPT -1
+    write_policy drop-to-weft drop weft DROP -2
+
+    firewall-cmd --quiet --permanent --add-port 4788-4789/udp --add-port 7946/udp
+    firewall-cmd --quiet --reload
+}
+
+# write_policy NAME FROM TO TARGET PRIORITY
+write_policy() {
+    cat >"/etc/firewalld/policies/$1.xml" <<END
+<policy target="$4" priority="$5"><ingress-zone name="$2"/><egress-zone name="$3"/></policy>
+END
+}
+
+set_up_podman() {
+    # Before 4.6, podman takes network plugins only through CNI.
+    if [[ $(podman --version) == *" 4."[0-5].* && ! -e /etc/containers/containers.conf ]]; then
+        [[ -d /usr/lib/cni ]] || install_packages containernetworking-plugins
+        printf '[network]\nnetwork_backend = "cni"\n' >/etc/containers/containers.conf
+    fi
+
+    weft containers setup podman
+    systemctl enable --quiet podman-restart
+}
+
+start_container() {
+    if podman container exists "web-$NAME"; then return; fi
+
+    podman image exists "$image" || podman pull --quiet "$image"
+    podman run --detach --name "web-$NAME" --label app=web --network weft --restart always --stop-timeout 0 \
+        "$image" sh -c "echo hello from $NAME >/index.html; exec httpd -f -h /"
+}
+
+main
