@@ -4,7 +4,7 @@
 //! reader. Without an observer, the switch pays one branch per batch.
 
 use std::net::{IpAddr, SocketAddr};
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::Instant;
 
 use crossbeam::queue::ArrayQueue;
@@ -71,16 +71,49 @@ pub struct Observer {
     snap_len: usize,
     free: ArrayQueue<Vec<u8>>,
     records: ArrayQueue<Record>,
+    /// The number of buffers that do not exist yet.
+    lacking: AtomicUsize,
     missed: AtomicU64,
 }
+
+/// The buffers that one call of [`Observer::grow`] adds.
+const GROWTH: usize = 1024;
 
 impl Observer {
     /// Creates an observer that holds up to `records_max` unread packets of `snap_len` bytes.
     pub fn new(filter: Filter, snap_len: usize, records_max: usize) -> Self {
-        let free = ArrayQueue::new(records_max.max(1));
-        while free.push(Vec::with_capacity(snap_len)).is_ok() {}
-        let records = ArrayQueue::new(free.capacity());
-        Self { filter, snap_len, free, records, missed: AtomicU64::new(0) }
+        let observer = Self::growing(filter, snap_len, records_max);
+        while observer.grow() {}
+        observer
+    }
+
+    /// Like [`Observer::new`], with only the first buffers. The page faults for all take tens of milliseconds.
+    #[doc(hidden)]
+    pub fn growing(filter: Filter, snap_len: usize, records_max: usize) -> Self {
+        let capacity = records_max.max(1);
+        let observer = Self {
+            filter,
+            snap_len,
+            free: ArrayQueue::new(capacity),
+            records: ArrayQueue::new(capacity),
+            lacking: AtomicUsize::new(capacity),
+            missed: AtomicU64::new(0),
+        };
+        observer.grow();
+        observer
+    }
+
+    /// Adds some buffers. Returns whether any were lacking.
+    #[doc(hidden)]
+    pub fn grow(&self) -> bool {
+        let reduce = |lacking: usize| Some(lacking.saturating_sub(GROWTH));
+        let (Ok(lacking) | Err(lacking)) =
+            self.lacking.fetch_update(Ordering::Relaxed, Ordering::Relaxed, reduce);
+
+        for _ in 0..lacking.min(GROWTH) {
+            self.recycle(Vec::with_capacity(self.snap_len));
+        }
+        lacking > 0
     }
 
     /// The filter.
@@ -123,7 +156,7 @@ impl Observer {
 
     fn recycle(&self, mut bytes: Vec<u8>) {
         bytes.clear();
-        // The buffer came from this queue.
+        // The queue has room for all buffers.
         _ = self.free.push(bytes);
     }
 

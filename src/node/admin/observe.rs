@@ -72,6 +72,11 @@ impl Capture {
     async fn next(&mut self) -> anyhow::Result<Option<String>> {
         let mut chunk = String::new();
         while chunk.is_empty() && !*self.stop.borrow() {
+            // The client waits for the first line.
+            if self.reported.is_some() {
+                self.observer.grow();
+            }
+
             let is_due = self.reported.is_none_or(|at| at.elapsed() >= REPORT_INTERVAL);
             if is_due {
                 self.names = self.control.with(|control| control.observation().names()).await?;

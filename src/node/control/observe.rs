@@ -204,7 +204,7 @@ impl Observation<'_> {
         if self.observers.running().len() >= OBSERVERS_MAX {
             return Err(format!("this node already runs {OBSERVERS_MAX} captures and traces"));
         }
-        Ok(Arc::new(Observer::new(filter, snap_len, records)))
+        Ok(Arc::new(Observer::growing(filter, snap_len, records)))
     }
 
     pub(super) fn expire(&mut self) {
