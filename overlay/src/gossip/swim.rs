@@ -367,8 +367,15 @@ impl Swim {
 
     /// Declares a suspect dead once it has been silent for a full suspicion timeout. Under heavy
     /// loss its refutation may be dropped while its other messages arrive.
+    ///
+    /// A node that is short of CPU time has sent few probes meanwhile, and the silence may be its own.
     fn judge(&mut self, suspect: Identity, verdict: Timer<Identity>, now: Instant) {
-        match self.suspects.heard(suspect).map(|heard| heard + self.timing.suspect) {
+        let Timing { suspect: patience, swim_gossip: probe_pause, .. } = self.timing;
+        if probe_pause * self.suspects.missed_probes(suspect) < patience / 2 {
+            return self.schedule(now + probe_pause, verdict);
+        }
+
+        match self.suspects.heard(suspect).map(|heard| heard + patience) {
             Some(later) if later > now => self.schedule(later, verdict),
             Some(_) | None => {
                 self.fire(verdict, now);
@@ -529,6 +536,19 @@ mod tests {
         assert!(after <= Timing::default().suspect + Duration::from_millis(200), "{after:?}");
         pair.judge.handle_timeout(pair.now + Duration::from_secs(1));
         assert_eq!(pair.judge.suspects.poll_timeout(), None, "dead members are not probed");
+    }
+
+    #[test]
+    fn a_stalled_node_probes_a_suspect_before_it_judges() {
+        let now = Instant::now();
+        let mut pair = Pair { now, judge: swim(1), suspect: swim(2), is_heard: false };
+        pair.judge.introduce(pair.suspect.identity(), now);
+        pair.until(State::Suspect);
+
+        pair.now += Duration::from_secs(4);
+        let (state, after) = pair.until(State::Down);
+        assert_eq!(state, State::Down);
+        assert!(after >= Duration::from_secs(1), "{after:?}");
     }
 
     /// Sends a suspicion to `suspect` and returns the headers of its responses.
