@@ -21,8 +21,8 @@ use std::{fs, io};
 pub(super) use self::rule::COMMENT_PREFIX;
 use self::rule::{Comparison, Rule};
 pub use self::user_rules::UserRules;
-use super::command;
 use super::netlink::{Family, NftMonitor};
+use super::{command, docker_nftables};
 
 /// How long `iptables` may be idle, and the part of that that may be spent waiting for its lock.
 const TIMEOUT: Duration = Duration::from_secs(3);
@@ -99,6 +99,7 @@ impl AcceptRules {
         if let Some(nft) = &mut nft {
             user_rules.has_kube_proxy = nft.has_table(Family::Ipv4, KUBE_PROXY_TABLE)?
                 || nft.has_table(Family::Ipv6, KUBE_PROXY_TABLE)?;
+            docker_nftables::apply(nft, self.interface.as_deref())?;
         }
         for backend in backends(nft)? {
             for chain in ["FORWARD", "INPUT"] {

@@ -19,6 +19,7 @@ pub mod desired;
 mod detour;
 #[doc(hidden)]
 pub mod dns_device;
+mod docker_nftables;
 mod egress;
 #[doc(hidden)]
 pub mod endpoint_view;

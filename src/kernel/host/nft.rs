@@ -28,6 +28,9 @@ use super::steering::SteeringRules;
 /// How long `nft` may be idle, which is well below the 30 s after which the watchdog ends the daemon.
 const TIMEOUT: Duration = Duration::from_secs(10);
 
+/// The oldest `nft` that is known to accept all rules.
+pub(super) const VERSION_MIN: &str = "1.0.6";
+
 /// Returns the table name of a network. Each network has its own table.
 pub fn table_of(config: &NodeConfig) -> String {
     match config.secondary {
@@ -245,6 +248,22 @@ pub(super) fn check(script: &str) -> Result<(), Error> {
 /// Returns the output of `nft --json list chains`.
 pub(super) fn list_chains() -> Result<Vec<u8>, Error> {
     execute(TABLE, &["--json", "list", "chains"], "")
+}
+
+/// Returns a table's rules with their handles, and without the values of counters.
+pub(super) fn list_table(family: &str, table: &str) -> Result<String, Error> {
+    let output = execute(table, &["--handle", "--stateless", "list", "table", family, table], "")?;
+    Ok(String::from_utf8_lossy(&output).into_owned())
+}
+
+/// Returns the version of `nft` if that is older than [`VERSION_MIN`].
+pub(super) fn outdated_version() -> Result<Option<String>, Error> {
+    let output = execute(TABLE, &["--version"], "")?;
+    let output = String::from_utf8_lossy(&output);
+    let version = output.split(' ').find_map(|word| word.strip_prefix('v'));
+
+    let numbers = |text: &str| Vec::from_iter(text.split('.').map(|part| part.parse::<u32>().ok()));
+    Ok(version.filter(|version| numbers(version) < numbers(VERSION_MIN)).map(str::to_owned))
 }
 
 fn execute(table: &str, arguments: &[&str], input: &str) -> Result<Vec<u8>, Error> {

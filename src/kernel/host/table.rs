@@ -44,6 +44,8 @@ pub(super) struct TableState {
     /// Why the table has been loaded without the rules that show endpoints.
     view_error: Option<String>,
     lacks_rewrites: bool,
+    /// The version of an old `nft` that has refused the table.
+    old_nft: Option<String>,
 }
 
 impl TableState {
@@ -61,6 +63,7 @@ impl TableState {
             lacks_source_validation: false,
             view_error: None,
             lacks_rewrites: false,
+            old_nft: None,
         };
         state.open_monitor();
         state
@@ -126,6 +129,9 @@ impl TableState {
         if self.lacks_rewrites {
             result = self.load(&self.script(table, contents, features));
         }
+
+        let is_refused = matches!(result, Err(nft::Error::Refused { .. }));
+        self.old_nft = if is_refused { nft::outdated_version()? } else { None };
 
         // An old kernel or `nft` must not cost masquerading and NodePorts.
         for reduced in Features::reduced() {
@@ -252,8 +258,16 @@ impl TableState {
         Ok(self.guard_drops.update(drops, now))
     }
 
-    /// Describes why the host's firewall sees no endpoints although it should.
+    /// Describes what a reduced table lacks.
     pub(super) fn view_problem(&self) -> Option<String> {
+        if let Some(version) = &self.old_nft {
+            return Some(format!(
+                "nft {version} is too old for some of Weft's rules, so connections between pods, nodes \
+                 and Services may fail. Install nft {} or later",
+                nft::VERSION_MIN
+            ));
+        }
+
         if self.lacks_rewrites {
             return Some(format!(
                 "{NO_REWRITES}, so node ports, host ports and external IPs are reachable only from \

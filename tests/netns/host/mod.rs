@@ -1,6 +1,7 @@
 //! Weft on a host that other programs change, filter and share.
 
 mod conflicts;
+mod docker_nftables;
 mod drift;
 mod firewall;
 mod firewall_view;

@@ -6,7 +6,7 @@ use std::os::unix::net::UnixDatagram;
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
-use super::{assert_no_problems, assert_recovers, cluster, http_status, on_node};
+use super::{assert_no_problems, assert_recovers, cluster, http_status, on_node, problems};
 use crate::common::{TestLab, daemon, eventually, find};
 
 /// Restarts the daemon of `n1` with an `nft` that runs `script`, in which `$nft` is the real one.
@@ -70,6 +70,23 @@ fn the_status_reports_an_nft_that_cannot_show_endpoints() {
     assert_recovers(&lab, "a restart");
     let problems = lab.admin("n1").unwrap().status().unwrap().problems;
     assert!(problems.iter().any(|problem| problem.text.contains("show_endpoints")), "{problems:?}");
+    daemon::stop(weftd);
+    lab.finish();
+}
+
+#[test]
+fn the_status_names_an_old_nft_that_refuses_rules() {
+    let mut lab = cluster("nft-0-9", "");
+    let script = format!(
+        "[ \"$1\" != --version ] || {{ echo 'nftables v0.9.8 (E.D.S.)'; exit; }}\n\
+         rules=$({cat})\n\
+         case $rules in *udp_to_other*) exit 1;; esac\n\
+         printf '%s\\n' \"$rules\" | $nft \"$@\"",
+        cat = find("cat").unwrap().display()
+    );
+    let weftd = restart_with_nft(&mut lab, &script);
+
+    eventually("the status names it", || problems(&lab).contains("nft 0.9.8 is too old"));
     daemon::stop(weftd);
     lab.finish();
 }
