@@ -97,6 +97,17 @@ pub struct Netns {
     path: PathBuf,
 }
 
+/// A runtime's path may not be mounted in the daemon's container. With the host's PID namespace, the
+/// first process shows the host's files.
+fn open_on_host(path: &Path) -> io::Result<File> {
+    match (File::open(path), path.strip_prefix("/")) {
+        (Err(missing), Ok(relative)) if missing.kind() == io::ErrorKind::NotFound => {
+            File::open(Path::new("/proc/1/root").join(relative)).or(Err(missing))
+        }
+        (opened, _) => opened,
+    }
+}
+
 /// The identity of a namespace, equal for all paths that refer to it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Identity {
@@ -112,7 +123,7 @@ impl Netns {
     /// # Errors
     /// When the path is missing, is not a network namespace, or permission is denied.
     pub fn open(path: &Path) -> Result<Self, NetnsError> {
-        let file = File::open(path).map_err(|source| NetnsError::new("open", path, source))?;
+        let file = open_on_host(path).map_err(|source| NetnsError::new("open", path, source))?;
         // A deleted namespace can leave a plain file behind.
         if !is_network_namespace(&file).map_err(|source| NetnsError::new("open", path, source))? {
             return Err(NetnsError::NotANamespace { path: path.to_owned() });

@@ -168,6 +168,8 @@ spec:
       serviceAccountName: weft
       priorityClassName: system-node-critical
       hostNetwork: true
+      # Some runtimes name a pod's network namespace by a process, or by a path outside /run/netns.
+      hostPID: true
       # The daemon forwards external names to the node's own resolvers.
       dnsPolicy: Default
       nodeSelector: {kubernetes.io/os: linux}
@@ -233,8 +235,7 @@ spec:
             - /bin/sh
             - -c
             - |
-              # PID 1 ignores signals without a handler, so every update would otherwise wait
-              # for the full grace period.
+              # An update ends this container at once, and without an error.
               trap 'exit 0' TERM INT
               set -e
               # Copy, then rename atomically: the runtime may read the file at any time.
