@@ -71,6 +71,16 @@ fn each_network_has_its_own_addresses() {
 }
 
 #[test]
+fn a_later_network_can_have_the_default_route() {
+    on_hosts("routes", "", include_str!("compose/routes.sh"));
+}
+
+#[test]
+fn pods_start_whose_namespaces_only_the_host_has_mounted() {
+    on_hosts("hidden", "", include_str!("compose/hidden.sh"));
+}
+
+#[test]
 fn containers_keep_running_through_a_rollback() {
     let Some(released) = std::env::var_os("WEFT_RELEASED") else {
         skip(Missing::Program, "no binary of a release; `.ci/run upgrade` builds it");

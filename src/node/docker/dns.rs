@@ -236,7 +236,7 @@ impl Server {
     }
 
     /// Answers a query that Docker has failed because it takes the container for an internal one.
-    /// Since version 26 it does so unless an ordinary network has the gateway, which is the first to join.
+    /// Since version 26 it does so unless an ordinary network has a gateway.
     async fn answer_instead(
         &self,
         query: &[u8],

@@ -19,7 +19,7 @@ use vswitch::mac::Mac;
 
 use super::engine::Engine;
 use super::options;
-use crate::control::{Candidates, DockerEndpoint, PortRequest, SharedControl, docker_peer};
+use crate::control::{Candidates, DockerEndpoint, Joined, PortRequest, SharedControl, docker_peer};
 
 /// How long a starting container waits for the node. Docker gives up on a call after 30 s.
 pub(super) const START_TIMEOUT: Duration = Duration::from_secs(20);
@@ -244,10 +244,12 @@ async fn join(control: &SharedControl, request: &Value) -> Result<Value> {
     let joined = control.update(move |control| {
         control.endpoints().join(&endpoint, sandbox, container.ok().as_ref())
     });
-    let gateways = joined.await??;
-    // The container has host addresses, so each gateway needs an on-link route (type 1).
+    // Without gateways, an endpoint could not win the default route against a bridge.
+    let Joined { gateways, is_first } = joined.await??;
+    // The container has host addresses, so each gateway needs an on-link route (type 1), but only one.
     let routes = gateways
         .iter()
+        .filter(|_| is_first)
         .map(|gateway| json!({ "Destination": IpNetwork::from(*gateway), "RouteType": 1 }));
     let [v4, v6] = by_family(&gateways);
     Ok(json!({

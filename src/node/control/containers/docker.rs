@@ -51,8 +51,16 @@ pub(crate) struct DockerEndpoint {
     pub(crate) sandbox: Option<PathBuf>,
     pub(crate) is_placed: bool,
     pub(crate) is_internal: bool,
-    /// Whether Docker has configured its gateway.
+    /// Whether Docker is sure to know its gateway. Up to release 0.1.2, only the first endpoint had one.
     pub(crate) has_gateway: bool,
+}
+
+/// What Docker has to configure for an endpoint that has joined its container.
+#[derive(Debug)]
+pub(crate) struct Joined {
+    pub(crate) gateways: Vec<IpAddr>,
+    /// Whether it is the container's first. The gateways are the same for all.
+    pub(crate) is_first: bool,
 }
 
 impl DockerEndpoint {
@@ -276,14 +284,17 @@ impl Docker<'_> {
         self.save(held)
     }
 
-    /// Publishes the ports. Returns the gateways if this is the container's first endpoint.
-    pub(super) fn finish_join(&mut self, held: &Allocation) -> Result<Vec<IpAddr>> {
+    /// Publishes the ports.
+    pub(super) fn finish_join(&mut self, held: &Allocation) -> Result<Joined> {
         let endpoint = &held.attachment.container_id;
         // Docker asks again later, but only on the network that it takes for the default route.
         let ports = self.0.docker.requested_ports.remove(endpoint).unwrap_or_default();
         self.publish(endpoint, &ports)?;
         self.notify();
-        Ok(if self.beside(held).len() == 1 { gateways_of(self.0.node, held) } else { Vec::new() })
+        Ok(Joined {
+            gateways: gateways_of(self.0.node, held),
+            is_first: self.beside(held).len() == 1,
+        })
     }
 
     pub(super) fn notify(&mut self) {

@@ -7,7 +7,7 @@ use anyhow::Result;
 use api::containers::Container;
 use ipam::{Allocation, Attachment};
 
-use super::docker::{Docker, DockerEndpoint};
+use super::docker::{Docker, DockerEndpoint, Joined};
 use super::published::PortRequest;
 use super::restarts::Candidates;
 use crate::control::pods::AttachError;
@@ -58,14 +58,13 @@ impl Endpoints<'_> {
         }
     }
 
-    /// Records an endpoint's namespace and container. Returns the gateways for Docker to configure,
-    /// which it can do only once per container.
+    /// Records an endpoint's namespace and container.
     pub(crate) fn join(
         &mut self,
         endpoint: &str,
         sandbox: PathBuf,
         container: Option<&Container>,
-    ) -> Result<Vec<IpAddr>> {
+    ) -> Result<Joined> {
         let held = self.host.records().start_join(endpoint, sandbox)?;
         if let Some(container) = container {
             self.identify(endpoint, container)?;

@@ -28,7 +28,7 @@ use plan::compile::pod_parts::{self, PART};
 use plan::inputs::membership::{self, DEFAULT_NETWORK, ISOLATION, RANK};
 
 pub(super) use self::docker::{Docker, DockerState};
-pub(crate) use self::docker::{DockerEndpoint, docker_peer};
+pub(crate) use self::docker::{DockerEndpoint, Joined, docker_peer};
 pub(super) use self::endpoints::{EndpointHost, Endpoints};
 pub(crate) use self::health::FILE as HEALTH_FILE;
 pub(super) use self::health::HealthStates;

@@ -1,0 +1,20 @@
+# Any Weft network of a container can win the default route against a bridge, not only the first to join.
+# Docker chooses by `gw_priority`, and else by the networks' names.
+
+for network in weft above; do on n1 weft containers setup docker --name $network; done
+on n1 docker network create bridged
+serve n1 routed --network weft
+sandbox=$(on n1 docker inspect -f '{{.NetworkSettings.SandboxKey}}' routed)
+leaves_by() { answers "src $(address n1 routed "$1") " n1 nsenter --net="$sandbox" ip route get 203.0.113.10; }
+
+on n1 docker network connect bridged routed
+eventually leaves_by bridged
+
+# The gateway is behind the first Weft interface.
+on n1 docker network connect above routed
+eventually leaves_by weft
+eventually on n1 docker exec routed busybox ping -c1 -w2 203.0.113.10
+
+on n1 docker network disconnect weft routed
+eventually leaves_by above
+eventually on n1 docker exec routed busybox ping -c1 -w2 203.0.113.10
