@@ -26,6 +26,7 @@ cp -a "%{weft_root}/." %{buildroot}
 %dir /etc/weft
 %dir /etc/weft/manifests
 /usr/bin/*
+/usr/lib/systemd/network/*
 /usr/lib/systemd/system/*
 /usr/share/bash-completion/completions/weft
 /usr/share/fish/vendor_completions.d/weft.fish

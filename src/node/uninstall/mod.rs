@@ -25,6 +25,10 @@ pub const ALLOCATIONS: &str = "pods.json";
 /// Name of the file with the configuration of a daemon on standby, in the run directory.
 pub const FORMER_CONFIG: &str = "former.json";
 
+/// Name of the file in the run directory whose time says when podman's plugin has last stopped waiting.
+#[doc(hidden)]
+pub const GAVE_UP_MARKER: &str = "podman-gave-up";
+
 /// Removes the pods' interfaces, `weft0`, its routes and the nftables table. With `files`, also
 /// removes the node's identity, lease and allocations. The daemon must be stopped. Other networks
 /// on the node are not affected, and directories that are mount points are only emptied.
@@ -82,6 +86,7 @@ fn remove(config: &NodeConfig, files: bool, prepare: impl FnOnce()) -> Vec<Strin
         DEPARTED_PODS_FILE,
         faults::FILE,
         FORWARDING_MARKER,
+        GAVE_UP_MARKER,
     ];
     for name in [PODS_MARKER, "deletions", FORMER_CONFIG, TUNNEL_KEY_FILE].into_iter().chain(saved)
     {

@@ -32,7 +32,7 @@ pub(super) const PLUGIN: &str = "weft-podman";
 
 const INPUT_LEN_MAX: u64 = 4 << 20;
 
-/// How long a starting container waits for the node. podman does not retry a failed start at boot.
+/// How long a starting container waits for the node. At boot, `weft-podman-retry.service` starts it later.
 const START_TIMEOUT: Duration = Duration::from_secs(30);
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
@@ -248,17 +248,8 @@ fn call(
     let is_add = variable("CNI_COMMAND").is_some_and(|command| command == "ADD");
     let labels = is_add.then(|| logged_labels(&options.podman, &container.id)).flatten();
     config["args"] = json!({ "weft": Container { labels, ..container.clone() } });
-    let deadline = Instant::now() + START_TIMEOUT;
-    let outcome = loop {
-        let outcome = plugin::run(&variable, config.to_string().as_bytes());
-        let is_early =
-            outcome.output.as_ref().is_some_and(|output| output["code"] == Code::TRY_AGAIN_LATER.0);
-        if !is_add || !is_early || Instant::now() >= deadline {
-            break outcome;
-        }
-        #[expect(clippy::disallowed_methods, reason = "the interval between polls")]
-        std::thread::sleep(RETRY_INTERVAL);
-    };
+    let run = || plugin::run(&variable, config.to_string().as_bytes());
+    let outcome = if is_add { add_when_ready(options.socket.as_ref(), run) } else { run() };
     if outcome.success
         && (is_add || variable("CNI_COMMAND").is_some_and(|command| command == "DEL"))
     {
@@ -270,6 +261,33 @@ fn call(
         command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null()).spawn()?;
     }
     Ok(outcome)
+}
+
+/// Repeats `add` while the node is not ready. podman starts containers one by one, so the next does not
+/// wait again, which would hold up the boot.
+fn add_when_ready(socket: &Path, add: impl Fn() -> Outcome) -> Outcome {
+    let marker = socket.with_file_name(node::uninstall::GAVE_UP_MARKER);
+    let gave_up = marker.metadata().and_then(|file| file.modified());
+    let has_waited = gave_up.is_ok_and(|at| at.elapsed().is_ok_and(|age| age < START_TIMEOUT));
+
+    let deadline = Instant::now() + START_TIMEOUT;
+    loop {
+        let outcome = add();
+        let is_early =
+            outcome.output.as_ref().is_some_and(|output| output["code"] == Code::TRY_AGAIN_LATER.0);
+        if !is_early || has_waited {
+            return outcome;
+        }
+
+        if Instant::now() >= deadline {
+            if let Err(error) = std::fs::write(&marker, "\n") {
+                eprintln!("{PLUGIN}: cannot write {}: {error}", marker.display());
+            }
+            return outcome;
+        }
+        #[expect(clippy::disallowed_methods, reason = "the interval between polls")]
+        std::thread::sleep(RETRY_INTERVAL);
+    }
 }
 
 /// Returns the labels in the container's `create` event, if the log has it.
