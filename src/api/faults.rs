@@ -4,6 +4,8 @@ use ipnetwork::IpNetwork;
 use serde::{Deserialize, Serialize};
 use vswitch::mac::Mac;
 
+use crate::fault_rules::FaultRule;
+
 /// GET lists the node's faults. POST replaces them, and lists those that have ended.
 pub const PATH: &str = "/v1/faults";
 
@@ -43,6 +45,9 @@ pub struct Fault {
     pub filter: Filter,
     /// What happens to them.
     pub effect: Effect,
+    /// If it is given, the node keeps `groups` in line with its names.
+    #[serde(default)]
+    pub rule: Option<FaultRule>,
 }
 
 /// A sender or receiver. An address belongs to the end with the longest matching range.
@@ -53,6 +58,8 @@ pub struct End {
     pub name: String,
     /// Its addresses on the routed network.
     pub ranges: Vec<IpNetwork>,
+    /// The parts of those that are not its addresses.
+    pub except: Vec<IpNetwork>,
     /// Its interfaces in L2 segments.
     pub members: Vec<Member>,
 }
@@ -72,6 +79,8 @@ pub struct Member {
 pub struct Filter {
     /// The protocol.
     pub protocol: Option<Protocol>,
+    /// Whether the packet has to carry a payload.
+    pub has_data: bool,
     /// Either port.
     pub port: Option<u16>,
     /// The sender's port.
@@ -116,6 +125,8 @@ pub struct Effect {
     pub hold: bool,
     /// Whether TCP connections are reset at their next segment.
     pub reset: bool,
+    /// Whether new TCP connections are refused, by a reset in place of the server's answer.
+    pub refuse: bool,
     /// Affects only this many packets.
     pub first: Option<u64>,
     /// The seed of the random choices.

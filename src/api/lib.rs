@@ -41,6 +41,8 @@ pub mod encryption;
 pub mod events;
 pub mod fast_path;
 #[doc(hidden)]
+pub mod fault_rules;
+#[doc(hidden)]
 pub mod faults;
 #[doc(hidden)]
 pub mod flow_log;

@@ -12,7 +12,7 @@ fn main() -> ExitCode {
 /// The modules in a host's `nsswitch.conf` belong to its own C library, and crash a static program
 /// that was linked with another version.
 #[cfg(all(target_env = "gnu", target_feature = "crt-static"))]
-#[allow(unsafe_code)]
+#[allow(unsafe_code, reason = "glibc has only a C function for this")]
 fn use_built_in_name_services() {
     use std::ffi::{c_char, c_int};
 

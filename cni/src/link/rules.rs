@@ -212,6 +212,24 @@ impl Netlink {
         }))
     }
 
+    /// Adds or deletes the rule that leaves the namespace's own packets of a family without a route.
+    ///
+    /// # Errors
+    /// Fails if the kernel rejects the request.
+    #[doc(hidden)]
+    pub fn set_mute(&mut self, is_ipv4: bool, is_mute: bool) -> Result<(), LinkError> {
+        let mut rule = RuleMessage::default();
+        rule.header.family = family(is_ipv4);
+        rule.header.action = RuleAction::Blackhole;
+        rule.attributes = vec![RuleAttribute::Priority(1), RuleAttribute::Iifname("lo".to_owned())];
+
+        let what = || "change the rule `iif lo blackhole`".to_owned();
+        match is_mute {
+            true => self.execute(RouteNetlinkMessage::NewRule(rule), NLM_F_CREATE, what),
+            false => self.execute(RouteNetlinkMessage::DelRule(rule), 0, what),
+        }
+    }
+
     /// Adds a rule unless it exists.
     pub(super) fn set_rule(&mut self, rule: &Rule) -> Result<(), LinkError> {
         let message = RouteNetlinkMessage::NewRule(rule.message());

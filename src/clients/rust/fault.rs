@@ -83,12 +83,17 @@ impl<'a> Link<'a> {
         self.with("reset", true)
     }
 
+    /// Refuses new TCP connections. The fault must affect the direction from the server to the client.
+    pub fn refuse(self) -> Self {
+        self.with("refuse", true)
+    }
+
     /// Keeps the packets until [`Fault::release`].
     pub fn hold(self) -> Result<Fault<'a>> {
         self.with("hold", true).apply()
     }
 
-    /// Puts the fault in force.
+    /// Begins the fault.
     pub fn apply(self) -> Result<Fault<'a>> {
         let id = self.lab.connection.call(&json!({ "op": "add_fault", "fault": self.fault }))?;
         Ok(Fault { lab: self.lab, id: Some(id) })
@@ -104,7 +109,7 @@ fn microseconds(duration: Duration) -> u64 {
     duration.as_micros().try_into().unwrap_or(u64::MAX)
 }
 
-/// A fault that is in force until this is dropped.
+/// A fault that lasts until this is dropped.
 #[derive(Debug)]
 #[must_use = "the fault ends when this is dropped"]
 pub struct Fault<'a> {

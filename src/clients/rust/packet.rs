@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::fmt;
 use std::net::IpAddr;
+use std::time::SystemTime;
 
 use etherparse::{IpNumber, LaxNetSlice, LaxSlicedPacket, TransportSlice};
 
@@ -19,6 +20,7 @@ pub struct Packet {
     frame: Vec<u8>,
     fields: Fields,
     is_chatter: bool,
+    time: SystemTime,
 }
 
 impl Packet {
@@ -31,7 +33,16 @@ impl Packet {
                 || matches!(&sliced.transport, Some(TransportSlice::Icmpv6(icmp))
                     if matches!(icmp.type_u8(), 130..=136 | 143));
         }
-        Self { frame, fields, is_chatter }
+        Self { frame, fields, is_chatter, time: SystemTime::UNIX_EPOCH }
+    }
+
+    pub(crate) fn seen_at(self, time: SystemTime) -> Self {
+        Self { time, ..self }
+    }
+
+    /// Returns when it passed the interface.
+    pub fn time(&self) -> SystemTime {
+        self.time
     }
 
     /// Returns its bytes, from the Ethernet header on. [`etherparse`] can read all of their fields.

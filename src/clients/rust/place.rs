@@ -92,7 +92,12 @@ impl<'a> Place<'a> {
 
     /// The same for the interface in a segment.
     pub fn tap_on(&self, interface: &str) -> Result<Tap<'a>> {
-        Tap::open(self.lab, &self.name, interface)
+        Tap::open(self.lab, &self.name, interface, false)
+    }
+
+    /// Like [`Self::tap`], while the kernel here sends nothing. The test then plays its part.
+    pub fn exclusive_tap(&self) -> Result<Tap<'a>> {
+        Tap::open(self.lab, &self.name, "eth0", true)
     }
 
     /// Returns a command that runs here.

@@ -1,31 +1,28 @@
 //! Sending frames, and expecting them.
 
-use std::io::{ErrorKind, Read as _};
-use std::time::{Duration, Instant};
+use std::collections::VecDeque;
+use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use serde_json::{Value, json};
-use socket2::Socket;
 
 use crate::connection::{items, now_us};
 use crate::{Error, Lab, Packet, Pattern, Result};
 
 const TIMEOUT: Duration = Duration::from_secs(10);
-const FRAME_LEN_MAX: usize = 1 << 17;
 const NEAREST_SHOWN: usize = 3;
-
-/// How long the frames that are waiting are still read after a deadline.
-const OVERTIME: Duration = Duration::from_secs(1);
 
 /// The frames of an interface, in both directions. Each satisfies only one expectation.
 #[derive(Debug)]
 pub struct Tap<'a> {
     lab: &'a Lab,
     place: String,
-    socket: Socket,
+    id: Value,
     since_us: u64,
     /// The destination and the source of a frame for the gateway.
     macs: Vec<u8>,
-    unclaimed: Vec<Packet>,
+    unclaimed: VecDeque<Packet>,
+    /// The frames that were not read in time.
+    lost: u64,
 }
 
 /// An injected frame.
@@ -44,18 +41,22 @@ impl Sent<'_> {
 }
 
 impl<'a> Tap<'a> {
-    pub(crate) fn open(lab: &'a Lab, place: &str, interface: &str) -> Result<Self> {
+    pub(crate) fn open(
+        lab: &'a Lab,
+        place: &str,
+        interface: &str,
+        exclusive: bool,
+    ) -> Result<Self> {
         let since_us = now_us();
-        let request = json!({ "op": "tap", "place": place, "interface": interface });
-        let mut response = lab.connection.request(&request)?;
+        let request = json!({ "op": "open_tap", "place": place, "interface": interface, "exclusive": exclusive });
+        let opened = lab.connection.call(&request)?;
 
-        let texts =
-            ["gateway_mac", "mac"].map(|key| response.value[key].as_str().unwrap_or_default());
-        let bytes = texts.iter().flat_map(|text| text.split(':'));
-        let macs = bytes.filter_map(|byte| u8::from_str_radix(byte, 16).ok()).collect();
+        let texts = ["gateway_mac", "mac"].map(|key| opened[key].as_str().unwrap_or_default());
+        let macs = from_hex(&texts.concat().replace(':', ""));
 
-        let socket = response.take_socket()?;
-        Ok(Self { lab, place: place.to_owned(), socket, since_us, macs, unclaimed: Vec::new() })
+        let id = opened["tap"].clone();
+        let place = place.to_owned();
+        Ok(Self { lab, place, id, since_us, macs, unclaimed: VecDeque::new(), lost: 0 })
     }
 
     /// Injects an IPv4 or IPv6 packet for the gateway. This tap does not see it.
@@ -71,7 +72,7 @@ impl<'a> Tap<'a> {
         let hex = String::from_iter(digits.filter_map(|digit| char::from_digit(digit.into(), 16)));
         let request = json!({ "op": "fate", "frame": hex, "since_us": now_us() });
 
-        self.socket.send(frame)?;
+        self.lab.connection.call(&json!({ "op": "write_tap", "tap": self.id, "frame": hex }))?;
         Ok(Sent { lab: self.lab, request })
     }
 
@@ -92,33 +93,47 @@ impl<'a> Tap<'a> {
     pub fn expect_nothing(&mut self, pattern: &Pattern, timeout: Duration) -> Result<()> {
         match self.claim(pattern, timeout)? {
             Some(packet) => Err(Error::Expectation(format!("{} has seen {packet}", self.place))),
+            None if self.lost > 0 => Err(Error::Lab(format!(
+                "the tap on {} has lost {} frames, because they were not read in time",
+                self.place, self.lost
+            ))),
             None => Ok(()),
         }
     }
 
     fn claim(&mut self, pattern: &Pattern, timeout: Duration) -> Result<Option<Packet>> {
-        if let Some(at) = self.unclaimed.iter().position(|packet| pattern.matches(packet)) {
-            return Ok(Some(self.unclaimed.remove(at)));
-        }
-
         let deadline = Instant::now() + timeout;
-        let mut buffer = vec![0; FRAME_LEN_MAX];
-        while Instant::now() < deadline + OVERTIME {
-            let left = deadline.saturating_duration_since(Instant::now());
-            self.socket.set_read_timeout(Some(left.max(Duration::from_millis(1))))?;
-            let len = match self.socket.read(&mut buffer) {
-                Err(error) if error.kind() == ErrorKind::WouldBlock => break,
-                Err(error) if error.kind() == ErrorKind::Interrupted => continue,
-                len => len?,
-            };
-
-            let packet = Packet::new(buffer[..len].to_vec());
-            if pattern.matches(&packet) {
-                return Ok(Some(packet));
+        let mut examined = 0;
+        let mut is_late = false;
+        loop {
+            let mut new = self.unclaimed.range(examined..);
+            if let Some(at) = new.position(|packet| pattern.matches(packet)) {
+                return Ok(self.unclaimed.remove(examined + at));
             }
-            self.unclaimed.push(packet);
+            if is_late {
+                return Ok(None);
+            }
+
+            examined = self.unclaimed.len();
+            let left = deadline.saturating_duration_since(Instant::now());
+            is_late = left.is_zero();
+            self.read(left)?;
         }
-        Ok(None)
+    }
+
+    /// Fetches all frames so far, or waits a little for one.
+    fn read(&mut self, timeout: Duration) -> Result<()> {
+        let timeout_us = u64::try_from(timeout.as_micros()).unwrap_or(u64::MAX);
+        let request = json!({ "op": "read_tap", "tap": self.id, "timeout_us": timeout_us });
+        let read = self.lab.connection.call(&request)?;
+
+        self.lost += read["lost"].as_u64().unwrap_or_default();
+        for frame in items(&read["frames"]) {
+            let bytes = from_hex(frame["frame"].as_str().unwrap_or_default());
+            let time = Duration::from_micros(frame["time_us"].as_u64().unwrap_or_default());
+            self.unclaimed.push_back(Packet::new(bytes).seen_at(UNIX_EPOCH + time));
+        }
+        Ok(())
     }
 
     fn explain(&self, pattern: &Pattern, timeout: Duration) -> Result<String> {
@@ -141,4 +156,18 @@ impl<'a> Tap<'a> {
         }
         Ok(lines.join("\n"))
     }
+}
+
+impl Drop for Tap<'_> {
+    fn drop(&mut self) {
+        if let Err(error) = self.lab.connection.call(&json!({ "op": "close_tap", "tap": self.id }))
+        {
+            eprintln!("cannot close a tap: {error}");
+        }
+    }
+}
+
+fn from_hex(text: &str) -> Vec<u8> {
+    let byte = |at: usize| u8::from_str_radix(text.get(at..at + 2)?, 16).ok();
+    (0..text.len()).step_by(2).filter_map(byte).collect()
 }

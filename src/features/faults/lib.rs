@@ -10,6 +10,7 @@
 
 mod link;
 mod packet;
+mod places;
 mod port;
 mod schedule;
 mod store;
@@ -18,11 +19,12 @@ use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Instant;
 use std::{fmt, io, thread};
 
-use api::faults::{FaultStatus, FaultsRequest};
+use api::faults::{Fault, FaultStatus, FaultsRequest};
 use vswitch::device::veth::Veth;
 use vswitch::mac::Mac;
 
 use self::packet::{Packet, Party, Route};
+pub use self::places::{NodePlace, Places};
 use self::schedule::{Fate, Schedule};
 pub use self::store::{FILE, StoreError};
 
@@ -95,6 +97,16 @@ impl Wire {
     /// Lists the faults.
     pub fn status(&self) -> Vec<FaultStatus> {
         self.shared().lock().schedule.status()
+    }
+
+    /// Returns the faults as they were set.
+    pub fn faults(&self) -> Vec<Fault> {
+        self.shared().lock().schedule.faults().iter().map(|running| running.fault.clone()).collect()
+    }
+
+    /// Returns the highest ID that a fault has had.
+    pub fn last_id(&self) -> u64 {
+        self.shared().lock().schedule.last_id()
     }
 
     /// Sends a frame to a member of an L2 segment. Returns `false` if the device refuses it at once.

@@ -2,7 +2,7 @@
 
 use std::net::IpAddr;
 
-use api::faults::{End, Filter, Protocol};
+use api::faults::{Effect, End, Filter, Protocol};
 use vswitch::mac::Mac;
 use vswitch::pipeline::neighbor::is_discovery;
 use vswitch::wire::tcp::flag::{ACK, RST, SYN};
@@ -25,6 +25,9 @@ impl Party {
     pub(crate) fn closeness(&self, end: &End) -> Option<u8> {
         let mut members = end.members.iter();
         match self {
+            Self::Address(address) if end.except.iter().any(|range| range.contains(*address)) => {
+                None
+            }
             Self::Address(address) => {
                 let ranges = end.ranges.iter().filter(|range| range.contains(*address));
                 ranges.map(|range| range.prefix()).max()
@@ -105,6 +108,7 @@ impl<'a> Packet<'a> {
         let is_to = |port| self.ports.is_some_and(|ports| ports.destination == port);
 
         filter.protocol.is_none_or(has_protocol)
+            && (!filter.has_data || self.ip().is_some_and(has_tcp_data))
             && filter.port.is_none_or(|port| is_from(port) || is_to(port))
             && filter.source_port.is_none_or(is_from)
             && filter.destination_port.is_none_or(is_to)
@@ -134,10 +138,14 @@ impl<'a> Packet<'a> {
 
     /// Returns a reset that the receiver accepts in place of this TCP segment (RFC 9293 §3.10.7.4).
     /// It then answers the segment itself with a reset for the sender.
-    pub(crate) fn reset(&self) -> Option<Vec<u8>> {
+    pub(crate) fn reset(&self, effect: &Effect) -> Option<Vec<u8>> {
         let ip = self.ip().filter(|ip| ip.fragment == Fragment::Whole)?;
         let Transport::Tcp { .. } = ip.transport else { return None };
-        if self.frame[ip.transport_offset + tcp::FLAGS_OFFSET] & (SYN | RST) != 0 {
+
+        let flags = self.frame[ip.transport_offset + tcp::FLAGS_OFFSET];
+        let is_open = flags & (SYN | RST) == 0;
+        let is_accepting = flags & (SYN | ACK | RST) == SYN | ACK;
+        if !(effect.reset && is_open || effect.refuse && is_accepting) {
             return None;
         }
 
@@ -159,4 +167,9 @@ impl<'a> Packet<'a> {
         segment[tcp::CHECKSUM_OFFSET..][..2].copy_from_slice(&sum.to_be_bytes());
         Some(reset)
     }
+}
+
+fn has_tcp_data(ip: Ip) -> bool {
+    let end = ETHERNET_LEN + ip.len;
+    matches!(ip.transport, Transport::Tcp { header_len, .. } if ip.transport_offset + header_len < end)
 }

@@ -17,6 +17,8 @@ const WAITING_LEN_MAX: usize = 64 << 20;
 #[derive(Debug)]
 pub(crate) struct Schedule<O> {
     faults: Vec<Running>,
+    /// The highest ID before the last change.
+    former_id: u64,
     queue: BTreeMap<Turn, Parcel<O>>,
     /// In the order of their arrival.
     held: Vec<Held<O>>,
@@ -29,7 +31,7 @@ pub(crate) struct Schedule<O> {
 /// A fault and its progress.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Running {
-    fault: Fault,
+    pub(crate) fault: Fault,
     counters: Counters,
     /// By the names of the sender and the receiver.
     links: BTreeMap<String, Link>,
@@ -70,6 +72,7 @@ impl<O> Default for Schedule<O> {
     fn default() -> Self {
         Self {
             faults: Vec::new(),
+            former_id: 0,
             queue: BTreeMap::new(),
             held: Vec::new(),
             lost: Vec::new(),
@@ -91,6 +94,10 @@ impl<O: Clone> Schedule<O> {
         &self.faults
     }
 
+    pub(crate) fn last_id(&self) -> u64 {
+        self.faults.iter().map(|running| running.fault.id).fold(self.former_id, u64::max)
+    }
+
     /// Returns the faults that have ended.
     pub(crate) fn set(
         &mut self,
@@ -99,6 +106,7 @@ impl<O: Clone> Schedule<O> {
     ) -> Result<Vec<FaultStatus>, String> {
         check(&request.faults)?;
 
+        self.former_id = self.last_id();
         let mut former = std::mem::take(&mut self.faults);
         for fault in request.faults.iter().cloned() {
             let same = former.extract_if(.., |running| running.fault.id == fault.id).next();
@@ -206,9 +214,9 @@ impl<O: Clone> Schedule<O> {
                 packet.corrupt(&mut parcel.frame, random);
                 counters.corrupted += 1;
             }
-            if fault.effect.reset {
-                reset = packet.reset();
-                counters.reset += u64::from(reset.is_some());
+            if let Some(frame) = packet.reset(&fault.effect) {
+                reset = Some(frame);
+                counters.reset += 1;
             }
             if fault.effect.hold {
                 counters.held += 1;

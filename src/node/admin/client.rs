@@ -14,6 +14,7 @@ use api::egress::EgressStatus;
 use api::encryption::EncryptionStatus;
 use api::events::EventRecord;
 use api::fast_path::{self, FastPathStatus};
+use api::fault_rules::{self, ChangedFaults, ClusterFaults, FaultChange};
 use api::faults::{self, FaultStatus, FaultsRequest};
 use api::ipam::{IpamReport, ReclaimRequest, ReleaseRequest, Released};
 use api::links::{self, ImportStatus, LinkCommand, LinksStatus};
@@ -127,6 +128,16 @@ impl Admin {
     #[doc(hidden)]
     pub fn set_faults(&self, request: &FaultsRequest) -> Result<Vec<FaultStatus>> {
         self.ask(self.client.post(faults::PATH, request))
+    }
+
+    #[doc(hidden)]
+    pub fn cluster_faults(&self) -> Result<ClusterFaults> {
+        wait(self.for_cluster().get(fault_rules::PATH))
+    }
+
+    #[doc(hidden)]
+    pub fn change_cluster_faults(&self, change: &FaultChange) -> Result<ChangedFaults> {
+        wait(self.for_cluster().post(fault_rules::PATH, change))
     }
 
     #[doc(hidden)]

@@ -42,6 +42,10 @@ impl Failure {
         Self::new(StatusCode::CONFLICT, why)
     }
 
+    pub(super) fn with_advice(self, advice: &str) -> Self {
+        Self { error: format!("{}. {advice}", self.error), ..self }
+    }
+
     pub(super) fn of_panic(panic: impl Display) -> Self {
         let why = format!("internal error in the daemon: {panic}; see its log");
         Self::new(StatusCode::INTERNAL_SERVER_ERROR, why)

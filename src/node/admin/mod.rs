@@ -4,6 +4,7 @@ mod applied;
 mod check;
 pub mod client;
 mod explain;
+mod faults;
 mod flow_log;
 mod handlers;
 mod links;
@@ -20,7 +21,6 @@ use std::sync::Arc;
 use std::{fs, io};
 
 use api::containers::{Container, HealthReport};
-use api::faults::{FaultStatus, FaultsRequest};
 use api::ipam::{ReclaimRequest, ReleaseRequest};
 use api::services::{FlowsQuery, FlowsReport};
 // Paths of release 0.1.0.
@@ -100,6 +100,7 @@ pub async fn serve(
         .merge(streams(&stop))
         .merge(applied::routes())
         .merge(links::routes())
+        .merge(faults::routes())
         .merge(flow_log::routes())
         .merge(crate::docker::driver::routes())
         // Bypasses the control plane, which may be busy: a starting daemon waits for this, and clients
@@ -193,7 +194,6 @@ fn changes() -> Router<SharedControl> {
         .route("/v1/ipam/release", release)
         .route("/v1/ports", add_port)
         .route("/v1/ports/{device}", delete(remove_port))
-        .route(api::faults::PATH, read(|control| control.faults()).post(set_faults))
         .route("/v1/trace", post(observe::trace))
         .route(api::check::PATH, post(check::check))
         .route(api::containers::IDENTIFY_PATH, identify)
@@ -253,15 +253,6 @@ async fn cni(
     Json(request): Json<CniRequest>,
 ) -> Result<Json<CniResponse>> {
     blocking(control, move |control| control.cni(&request)).await.map(Json)
-}
-
-/// Skips the plan, on which faults have no effect.
-async fn set_faults(
-    State(control): State<SharedControl>,
-    Json(request): Json<FaultsRequest>,
-) -> Result<Json<Vec<FaultStatus>>> {
-    let ended = blocking(control, move |control| control.set_faults(&request)).await?;
-    ended.map(Json).map_err(Failure::bad_request)
 }
 
 fn drain_container(control: &mut Control, id: String) -> Result<()> {

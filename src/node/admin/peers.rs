@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use anyhow::Result;
 use api::NodeStatus;
+use api::fault_rules::FaultChange;
 use api::flow_log::{Health, Link};
 use futures_util::{FutureExt as _, Stream, StreamExt as _, stream};
 use overlay::agent::Sharing;
@@ -37,6 +38,12 @@ pub(super) enum Request {
     /// A step of the check with this number.
     Check(u64, Step),
     Explain(Arrival),
+    Faults,
+    /// `id` is for the fault that begins.
+    ChangeFaults {
+        id: u64,
+        change: FaultChange,
+    },
 }
 
 /// Answers the requests of other nodes.
@@ -50,6 +57,7 @@ pub(crate) async fn answer_other_nodes(control: SharedControl) -> Result<()> {
 
 async fn respond(control: SharedControl, request: Option<Request>) -> Vec<u8> {
     let refuse = |why: &str| pack(&Err::<(), _>(why.to_owned()));
+    let describe = |error: anyhow::Error| format!("{error:#}");
     let respond = move || match request {
         None => refuse("its release does not know this request"),
         Some(Request::Flows(query)) => {
@@ -60,6 +68,10 @@ async fn respond(control: SharedControl, request: Option<Request>) -> Vec<u8> {
         }
         Some(Request::Health) => pack(&Ok(health(&mut control.lock()))),
         Some(Request::Explain(arrival)) => pack(&control.lock().explain_arrival(&arrival)),
+        Some(Request::Faults) => pack(&control.lock().fault_rules().map_err(describe)),
+        Some(Request::ChangeFaults { id, change }) => {
+            pack(&control.lock().change_faults(id, change).map_err(describe))
+        }
         Some(Request::Check(id, Step::Attach)) => pack(&control.lock().self_test().attach(id)),
         Some(Request::Check(id, Step::Serve(endpoint))) => {
             pack(&control.lock().self_test().serve(id, &endpoint))

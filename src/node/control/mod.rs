@@ -67,7 +67,6 @@ use std::time::{Duration, Instant};
 use announce::health_check::HealthChecks;
 use api::events::EventLog;
 use api::fast_path::FastPathStatus;
-use api::faults::{FaultStatus, FaultsRequest};
 use api::ipam::IpamReport;
 use api::policy::PolicyStatus;
 use api::{
@@ -105,7 +104,7 @@ use vswitch::service::ServiceTable;
 use self::cluster::ClusterView;
 pub use self::cluster::{SharedCluster, WriteBack};
 pub(crate) use self::containers::{
-    Candidates, DockerEndpoint, HEALTH_FILE, PortRequest, docker_peer,
+    Candidates, DockerEndpoint, HEALTH_FILE, Joined, PortRequest, docker_peer,
 };
 use self::context::Context;
 pub(crate) use self::context::now_unix_s;
@@ -427,15 +426,6 @@ impl Control {
     /// The active configuration.
     pub(crate) fn settings(&self) -> Arc<conf::Settings> {
         Arc::clone(&self.cx.config)
-    }
-
-    pub(crate) fn faults(&self) -> Vec<FaultStatus> {
-        self.cx.wire.as_ref().map(::faults::Wire::status).unwrap_or_default()
-    }
-
-    /// Replaces the faults. Returns those that have ended.
-    pub(crate) fn set_faults(&self, request: &FaultsRequest) -> anyhow::Result<Vec<FaultStatus>> {
-        faults::replace(&self.cx, request)
     }
 
     /// The flow log, if it is on.

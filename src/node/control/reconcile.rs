@@ -53,6 +53,10 @@ impl Control {
             self.replan(now);
         }
 
+        let problem = self.follow_fault_rules().err();
+        let problem = problem.map(|why| format!("the faults do not apply to new pods: {why:#}"));
+        self.cx.diagnostics.set_problem(Subject::Faults, problem);
+
         let before = self.gather_host();
         self.apply(now);
         self.gather_host() != before

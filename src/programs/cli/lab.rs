@@ -5,11 +5,12 @@
 
 mod exec;
 mod faults;
+mod machines;
+mod report;
 mod run;
 mod serve;
 mod workloads;
 
-use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::fs;
 use std::io::Write;
@@ -17,16 +18,16 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use anyhow::{Context, Result, bail};
-use api::faults::FaultStatus;
+use api::fault_rules::ChangedFaults;
 use clap::{Args, Subcommand, ValueEnum};
+use cni::config::DEFAULT_SOCKET;
 use lab::{
-    ChangedFaults, Family, FaultScope, Impairments, Interrupt, Lab, LabConfig, LabFile, LabState,
-    Labs, ProcessId, ProgramAction, Testing, emulate, fault_status, impairments, program_files,
-    sandbox,
+    Admin, Family, FaultScope, Interrupt, Lab, LabConfig, LabFile, LabState, Labs, ProcessId,
+    ProgramAction, Testing, emulate, sandbox,
 };
-use serde::Serialize;
 use serde_json::json;
 
+use self::report::{Report, show};
 use super::args::{OutputArgs, default_lab};
 use super::signals;
 use super::table::Table;
@@ -49,6 +50,12 @@ pub(super) struct LabArgs {
     /// Name of the lab [default: $WEFT_LAB, or else lab]
     #[arg(long, global = true, value_name = "NAME")]
     lab: Option<String>,
+    /// Address the cluster of this host instead of a lab: for impair, partition, heal and show
+    #[arg(long, global = true, conflicts_with = "lab")]
+    machines: bool,
+    /// With --machines, the path of the daemon's admin socket
+    #[arg(long, global = true, value_name = "PATH", requires = "machines")]
+    socket: Option<PathBuf>,
     #[command(flatten)]
     output: OutputArgs,
 
@@ -200,7 +207,8 @@ Examples:
   weft lab impair n1 n2 --cut --one-way
   weft lab impair n1-p1 n2-p1 --rate 64kbit
   weft lab impair client web --cut --only tcp --first 1
-  weft lab impair --clear")]
+  weft lab impair --clear
+  sudo weft lab impair --machines n1 n2 --delay 50ms")]
     Impair(faults::ImpairArgs),
     /// Split the nodes into groups that cannot reach each other
     #[command(after_help = "Example:\n  weft lab partition n1,n2 n3")]
@@ -338,6 +346,12 @@ pub(super) fn run(arguments: LabArgs, out: &mut impl Write) -> Result<ExitCode> 
 }
 
 fn run_command(arguments: LabArgs, out: &mut impl Write) -> Result<ExitCode> {
+    if arguments.machines {
+        let admin = Admin::new(arguments.socket.unwrap_or_else(|| DEFAULT_SOCKET.into()));
+        machines::run(&admin, arguments.command, &arguments.output, out)?;
+        return Ok(ExitCode::SUCCESS);
+    }
+
     // Must precede entering the user namespace, where every user appears as root.
     let labs = Labs::of_user();
     let (name, output) =
@@ -382,45 +396,6 @@ fn run_command(arguments: LabArgs, out: &mut impl Write) -> Result<ExitCode> {
         LabCommand::Change(change) => apply(&labs, &name, change, output, out)?,
     }
     Ok(ExitCode::SUCCESS)
-}
-
-/// A lab as the commands print it.
-#[derive(Debug, Serialize)]
-struct Report {
-    #[serde(flatten)]
-    state: LabState,
-    dir: PathBuf,
-    impairments: Impairments,
-    /// The faults of its workloads.
-    faults: Vec<FaultStatus>,
-    /// Whether the program of each pod that has one is `running` or `paused`, or has `exited`.
-    programs: BTreeMap<String, &'static str>,
-    /// The node or pod that the command added.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    added: Option<String>,
-    /// The ID of the fault that it added.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    added_fault: Option<u64>,
-}
-
-impl Report {
-    fn of(labs: &Labs, state: LabState) -> Result<Self> {
-        let dir = labs.dir(&state.config.name);
-        let mut programs = BTreeMap::new();
-        for (_, pod) in state.pods() {
-            let program = program_files::state(&dir, &pod.name)?;
-            programs.extend(program.map(|program| (pod.name.clone(), program.name())));
-        }
-        Ok(Self {
-            impairments: impairments(&dir)?,
-            faults: fault_status(&dir, &state)?,
-            programs,
-            state,
-            dir,
-            added: None,
-            added_fault: None,
-        })
-    }
 }
 
 /// Changes the state of a pod's program or of a node's daemon, and says so.
@@ -468,10 +443,10 @@ fn apply(
             describe(workloads::heal(&mut lab, rules, node.as_deref())?)
         }
         LabChange::Impair(arguments) if let Some(rules) = &rules => {
-            describe(faults::impair_workloads(&lab, rules, &arguments)?)
+            describe(lab.change_faults(faults::impair_workloads(rules, &arguments))?)
         }
         LabChange::Partition { groups } if let Some(rules) = &rules => {
-            describe(workloads::partition(&lab, rules, &groups)?)
+            describe(lab.change_faults(workloads::partition(rules, &groups))?)
         }
         LabChange::AddNode { cluster } => {
             format!("added {}", added.insert(lab.add_node_to(cluster.as_deref())?))
@@ -678,40 +653,4 @@ fn list(labs: &Labs, output: &OutputArgs, out: &mut impl Write) -> Result<()> {
         }
     }
     output.print(&states, out, |out| write!(out, "{table}"))
-}
-
-fn show(
-    Report { state, dir, impairments, faults: of_workloads, programs, .. }: &Report,
-    out: &mut impl Write,
-) -> std::io::Result<()> {
-    let mut table = Table::new(["NODE", "UNDERLAY", "MTU", "LINK", "DAEMON", "PODS"]).right([2]);
-    for node in &state.nodes {
-        let daemon = match node.daemon {
-            Some(daemon) if daemon.is_alive() => format!("running, pid {}", daemon.pid),
-            Some(_) => "died".to_owned(),
-            None => "stopped".to_owned(),
-        };
-        table.row([
-            node.name.clone(),
-            node.underlay.to_string(),
-            node.mtu.to_string(),
-            if node.cut { "CUT" } else { "up" }.to_owned(),
-            daemon,
-            node.pods.len().to_string(),
-        ]);
-    }
-    writeln!(out, "{table}")?;
-    let mut table = Table::new(["POD", "NODE", "ADDRESSES"]);
-    for (node, pod) in state.pods() {
-        table.row([pod.name.clone(), node.name.clone(), join(&pod.addresses)]);
-    }
-    writeln!(out, "{table}")?;
-    if !programs.is_empty() {
-        let mut table = Table::new(["POD", "PROGRAM"]);
-        programs.iter().for_each(|(pod, state)| table.row([pod.clone(), (*state).to_owned()]));
-        writeln!(out, "{table}")?;
-    }
-    faults::show(impairments, out)?;
-    workloads::show(of_workloads, out)?;
-    writeln!(out, "Files, logs and sockets: {}/nodes/NODE", dir.display())
 }

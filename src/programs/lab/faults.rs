@@ -1,6 +1,6 @@
 //! The faults of a lab's workloads. The lab keeps the list, and each node applies it to the packets that it delivers.
 
-mod selector;
+mod places;
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -8,92 +8,40 @@ use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result, anyhow, ensure};
-use api::faults::{Counters, Effect, FAULTS_MAX, Fault, FaultStatus, FaultsRequest};
-use faults::Wire;
+use api::fault_rules::{ChangedFaults, FaultChange, Rules, add_up};
+use api::faults::{FAULTS_MAX, FaultStatus, FaultsRequest, Member};
+use faults::{Places, Wire};
 use ipnetwork::IpNetwork;
 use node::admin::client::Admin;
 use serde::{Deserialize, Serialize};
+use vswitch::mac::Mac;
 
-pub use self::selector::{OTHERS, OTHERS_IN_CLUSTER};
-use self::selector::{Places, parse_filter};
 use super::cluster::Lab;
+use super::daemon;
 use super::process::ProcessId;
-use super::sites::Sites;
 use super::state::{LabState, NodeState};
-use super::{daemon, plugin};
+
+/// The number of [`Sender`]s that are remembered.
+const SENDERS_MAX: usize = 256;
 
 /// Only a lab with `faults = "workloads"` has this file.
 const FILE: &str = "faults.json";
 
-/// A fault as its user describes it.
-#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
-#[serde(default, deny_unknown_fields)]
-pub struct FaultRule {
-    /// It affects the packets between different groups of pods, nodes, sites and `world`, or [`OTHERS`].
-    /// Without groups, it affects all.
-    pub groups: Vec<Vec<String>>,
-    /// Whether it affects only those that the first group sends.
-    pub one_way: bool,
-    /// Selects among them, as in `tcp port 80`.
-    pub only: String,
-    /// What happens to them.
-    pub effect: Effect,
-}
-
-impl FaultRule {
-    /// Checks all but the names.
-    ///
-    /// # Errors
-    /// Says what is wrong.
-    pub fn check(&self) -> Result<(), String> {
-        if self.groups.len() == 1 || self.groups.iter().any(Vec::is_empty) {
-            return Err("a fault needs two or more groups, each with a name".to_owned());
-        }
-        if self.one_way && self.groups.is_empty() {
-            return Err("a one-way fault needs its senders".to_owned());
-        }
-        parse_filter(&self.only)?;
-        self.effect.problem().map_or(Ok(()), Err)
-    }
-
-    /// Describes it, as in `a > b, tcp: loss 5%`.
-    pub fn title(&self) -> String {
-        let groups = Vec::from_iter(self.groups.iter().map(|group| group.join(",")));
-        let mut title = groups.join(if self.one_way { " > " } else { " | " });
-        if title.is_empty() {
-            title.push_str("all");
-        }
-        if !self.only.is_empty() {
-            title = format!("{title}, {}", self.only);
-        }
-
-        let effect = &self.effect;
-        let values = [
-            ("loss", effect.loss * 100.0, "%"),
-            ("duplicate", effect.duplicate * 100.0, "%"),
-            ("reorder", effect.reorder * 100.0, "%"),
-            ("corrupt", effect.corrupt * 100.0, "%"),
-            ("delay", effect.delay_us as f64 / 1e3, "ms"),
-            ("jitter", effect.jitter_us as f64 / 1e3, "ms"),
-            ("rate", effect.rate_bps.unwrap_or(0) as f64 / 1e6, "mbit"),
-        ];
-        let mut parts = Vec::new();
-        for (name, value, unit) in values.into_iter().filter(|(_, value, _)| *value > 0.0) {
-            parts.push(format!("{name} {}{unit}", (value * 1e6).round() / 1e6));
-        }
-        parts.extend(effect.hold.then(|| "hold".to_owned()));
-        parts.extend(effect.reset.then(|| "reset".to_owned()));
-        parts.extend(effect.first.map(|first| format!("first {first}")));
-        format!("{title}: {}", if parts.is_empty() { "count".to_owned() } else { parts.join(", ") })
-    }
-}
-
 #[derive(Debug, Default, Serialize, Deserialize)]
 struct Saved {
     last_id: u64,
-    rules: BTreeMap<u64, FaultRule>,
+    rules: Rules,
     /// By node. They are known even while its daemon is down.
     subnets: BTreeMap<String, Vec<IpNetwork>>,
+    /// The pods that have sent from other MAC addresses than their own, the latest last.
+    #[serde(default)]
+    senders: Vec<Sender>,
+}
+
+#[derive(Debug, PartialEq, Serialize, Deserialize)]
+struct Sender {
+    mac: Mac,
+    pod: String,
 }
 
 impl Saved {
@@ -177,41 +125,10 @@ impl NodeFaults {
     }
 }
 
-fn add_up(rules: &BTreeMap<u64, FaultRule>, of_nodes: &[FaultStatus]) -> Vec<FaultStatus> {
-    let status = |(id, rule): (&u64, &FaultRule)| {
-        let mut counters = Counters::default();
-        for part in of_nodes.iter().filter(|part| part.id == *id) {
-            counters += part.counters;
-        }
-        FaultStatus { id: *id, title: rule.title(), counters }
-    };
-    rules.iter().map(status).collect()
-}
-
-/// Which faults end, and what begins with that.
-#[derive(Debug, Clone, Default)]
-pub struct FaultChange {
-    /// The IDs of the faults that end.
-    pub ending: Vec<u64>,
-    /// A new fault.
-    pub beginning: Option<FaultRule>,
-    /// Whether the delayed and held packets are lost instead of delivered.
-    pub discard: bool,
-}
-
-/// The result of a [`FaultChange`].
-#[derive(Debug)]
-pub struct ChangedFaults {
-    /// The ID of the new fault.
-    pub begun: Option<u64>,
-    /// The faults that have ended, with their last counters.
-    pub ended: Vec<FaultStatus>,
-}
-
 #[doc(hidden)]
 impl Lab {
     /// Returns the faults by their IDs, or `None` if the lab's faults affect links.
-    pub fn fault_rules(&self) -> Result<Option<BTreeMap<u64, FaultRule>>> {
+    pub fn fault_rules(&self) -> Result<Option<Rules>> {
         Ok(Saved::read(self.dir())?.map(|saved| saved.rules))
     }
 
@@ -222,8 +139,7 @@ impl Lab {
 
         let mut begun = None;
         if let Some(rule) = change.beginning {
-            rule.check().map_err(|why| anyhow!(why))?;
-            self.places(&saved)?.check(&rule.groups).map_err(|why| anyhow!(why))?;
+            self.places(&saved)?.check(&rule).map_err(|why| anyhow!(why))?;
             ensure!(saved.rules.len() < FAULTS_MAX, "a lab has at most {FAULTS_MAX} faults");
 
             saved.last_id += 1;
@@ -234,6 +150,21 @@ impl Lab {
         let ended = self.push_faults(&saved, change.discard)?;
         saved.write(self.dir())?;
         Ok(ChangedFaults { begun, ended: add_up(&ending, &ended) })
+    }
+
+    /// Makes the frames from `mac` in segments count as those of `pod`.
+    pub fn note_sender(&self, pod: &str, mac: Mac) -> Result<()> {
+        let sender = Sender { mac, pod: pod.to_owned() };
+        let saved = Saved::read(self.dir())?.filter(|saved| !saved.senders.contains(&sender));
+        let Some(mut saved) = saved else { return Ok(()) };
+
+        saved.senders.retain(|other| other.mac != mac);
+        if saved.senders.len() == SENDERS_MAX {
+            saved.senders.remove(0);
+        }
+        saved.senders.push(sender);
+        saved.write(self.dir())?;
+        self.update_faults()
     }
 
     /// Gives the nodes the faults again, after one of them has started with `subnets`.
@@ -260,14 +191,7 @@ impl Lab {
         let places = self.places(saved)?;
         let mut request = FaultsRequest { faults: Vec::new(), discard };
         for (id, rule) in &saved.rules {
-            request.faults.push(Fault {
-                id: *id,
-                title: rule.title(),
-                groups: places.expand(&rule.groups),
-                one_way: rule.one_way,
-                filter: parse_filter(&rule.only).map_err(|why| anyhow!(why))?,
-                effect: rule.effect,
-            });
+            request.faults.push(places.fault(*id, rule).map_err(|why| anyhow!(why))?);
         }
 
         let mut ended = Vec::new();
@@ -277,13 +201,12 @@ impl Lab {
         Ok(ended)
     }
 
-    fn places<'a>(&'a self, saved: &'a Saved) -> Result<Places<'a>> {
-        let mut members = BTreeMap::new();
-        for (node, pod) in self.state().pods() {
-            members.insert(pod.name.as_str(), plugin::members(self.dir(), &node.name, &pod.name)?);
+    fn places(&self, saved: &Saved) -> Result<Places> {
+        let mut places = places::of_lab(self.dir(), self.state(), &saved.subnets)?;
+        for pod in places.nodes.iter_mut().flat_map(|node| &mut node.pods) {
+            let own = saved.senders.iter().filter(|sender| sender.pod == pod.name);
+            pod.members.extend(own.map(|sender| Member { mac: sender.mac, device: String::new() }));
         }
-
-        let sites = Sites::read(self.dir())?;
-        Ok(Places { state: self.state(), sites, subnets: &saved.subnets, members })
+        Ok(places)
     }
 }

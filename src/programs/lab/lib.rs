@@ -54,6 +54,7 @@ mod programs;
 pub mod sandbox;
 mod sites;
 mod state;
+mod tap;
 mod testing;
 mod traffic;
 mod wait;
@@ -65,7 +66,7 @@ pub use daemon::{config_file, key_file, socket};
 pub use emulator::{emulate, impairments};
 pub use fake_ids::fake_id_changes;
 #[doc(hidden)]
-pub use faults::{ChangedFaults, FaultChange, FaultRule, OTHERS, OTHERS_IN_CLUSTER, fault_status};
+pub use faults::fault_status;
 pub use file::LabFile;
 #[doc(hidden)]
 pub use foreground::run_in_foreground;
@@ -81,5 +82,7 @@ pub use programs::ProgramAction;
 pub use sites::Nat;
 pub use state::{LabState, Labs, NodeState, PodState};
 #[doc(hidden)]
-pub use testing::{FaultScope, Testing, bind_packet_socket};
+pub use tap::{Tap, TappedFrame};
+#[doc(hidden)]
+pub use testing::{FaultScope, Testing};
 pub use wait::{Interrupt, Interrupted, Wait};

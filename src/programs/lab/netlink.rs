@@ -33,6 +33,24 @@ fn write_setting(namespace: &Namespace, path: &str, value: &str) -> Result<()> {
     namespace.run(|| fs::write(path, value))?.with_context(|| format!("writing {value} to {path}"))
 }
 
+/// Whether the interface `name` has these `addresses`, and their families have default routes.
+pub(super) fn is_configured(
+    namespace: &Namespace,
+    name: &str,
+    addresses: &[IpAddr],
+) -> Result<bool> {
+    let mut netlink = open(namespace)?;
+    let Some(link) = netlink.find_link(name)? else { return Ok(false) };
+    let held = netlink.addresses(Some(link.index))?;
+    let mut defaults = netlink.routes()?;
+    defaults.retain(|route| route.destination.prefix() == 0);
+
+    Ok(addresses.iter().all(|address| {
+        held.iter().any(|held| held.address.ip() == *address)
+            && defaults.iter().any(|route| route.destination.is_ipv4() == address.is_ipv4())
+    }))
+}
+
 /// Creates a bridge and brings it up.
 pub(super) fn add_bridge(namespace: &Namespace, name: &str, mtu: u16) -> Result<()> {
     let mut netlink = open(namespace)?;

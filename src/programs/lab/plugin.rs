@@ -157,7 +157,11 @@ impl<'a> Call<'a> {
         let text = String::from_utf8_lossy(&output.stdout).trim().to_owned();
         if !output.status.success() {
             let stderr = String::from_utf8_lossy(&output.stderr);
-            bail!("weft-cni {verb}: {}", explain(&text, stderr.trim()));
+            let answer: Value = serde_json::from_str(&text).unwrap_or_default();
+            bail!(Refusal {
+                message: format!("weft-cni {verb}: {}", explain(&text, stderr.trim())),
+                is_temporary: answer["code"] == cni::error::Code::TRY_AGAIN_LATER.0,
+            });
         }
         Ok(text)
     }
@@ -257,9 +261,17 @@ fn parse(text: &str, sandbox: &str) -> Result<Attachment> {
     })
 }
 
-/// Whether the plugin has failed with "try again later" (specification 1.0.0, section 5).
+/// The plugin has failed.
+#[derive(Debug, thiserror::Error)]
+#[error("{message}")]
+struct Refusal {
+    message: String,
+    /// Whether its code is "try again later" (specification 1.0.0, section 5).
+    is_temporary: bool,
+}
+
 pub(super) fn is_retryable(error: &anyhow::Error) -> bool {
-    format!("{error:#}").ends_with("(code 11)")
+    error.downcast_ref::<Refusal>().is_some_and(|refusal| refusal.is_temporary)
 }
 
 /// The plugin's error (specification 1.0.0, section 5) as one line, or whatever it wrote instead.

@@ -1,6 +1,6 @@
 //! The settings and interfaces of a lab for packet-level tests.
 
-// rustix has neither the ioctl for offloads nor the address of a packet socket.
+// rustix lacks the ioctl for offloads.
 #![allow(unsafe_code)]
 
 use std::io;
@@ -9,7 +9,6 @@ use std::os::fd::AsRawFd as _;
 
 use anyhow::{Context as _, Result};
 use serde::Deserialize;
-use socket2::Socket;
 
 use super::config::LabConfig;
 use super::daemon;
@@ -75,21 +74,4 @@ pub(super) fn disable_offloads(namespace: &Namespace, interface: &str) -> Result
         unsafe { libc::ioctl(socket.as_raw_fd(), libc::SIOCETHTOOL as _, &raw mut request) };
     let result = if result == 0 { Ok(()) } else { Err(io::Error::last_os_error()) };
     result.with_context(|| format!("cannot turn off the offloads of {interface}"))
-}
-
-/// Binds a packet socket to all frames of the interface with this index.
-///
-/// # Errors
-/// Fails if there is no such interface.
-pub fn bind_packet_socket(socket: &Socket, index: u32) -> io::Result<()> {
-    // SAFETY: `sockaddr_ll` is plain integers, for which all zeroes are valid.
-    let mut address: libc::sockaddr_ll = unsafe { std::mem::zeroed() };
-    address.sll_family = libc::AF_PACKET.try_into().map_err(io::Error::other)?;
-    address.sll_protocol = u16::try_from(libc::ETH_P_ALL).map_err(io::Error::other)?.to_be();
-    address.sll_ifindex = index.cast_signed();
-    let len = size_of_val(&address).try_into().map_err(io::Error::other)?;
-
-    // SAFETY: the address has that length, and outlives the call.
-    let result = unsafe { libc::bind(socket.as_raw_fd(), (&raw const address).cast(), len) };
-    if result == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
 }

@@ -82,9 +82,9 @@ pub fn http(input: &[u8]) {
 
 /// A test client's fault, with its filter. One that is accepted stays valid when the lab stores it.
 pub fn fault_rule(input: &[u8]) {
-    let Ok(rule) = serde_json::from_slice::<lab::FaultRule>(input) else { return };
+    let Ok(rule) = serde_json::from_slice::<api::fault_rules::FaultRule>(input) else { return };
     if rule.check().is_ok() {
-        let stored = serde_json::from_value::<lab::FaultRule>(serde_json::json!(rule));
+        let stored = serde_json::from_value::<api::fault_rules::FaultRule>(serde_json::json!(rule));
         let stored = stored.expect("a stored fault can be read");
         assert_eq!(stored.check(), Ok(()));
         assert_eq!(stored.title(), rule.title());

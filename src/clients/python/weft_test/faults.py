@@ -19,11 +19,13 @@ class Faults:
 
 
 class Fault:
-    """A fault that is in force until `end`, the end of a `with` block, `Lab.heal` or the end of the test."""
+    """A fault that lasts until `end`, the end of a `with` block, `Lab.heal` or the end of the test."""
 
     def __init__(self, faults: Faults, number: int) -> None:
         self._faults = faults
         self.id = number
+        # A cluster whose daemons have all restarted may use an ID again.
+        faults.ended.pop(number, None)
 
     def end(self) -> None:
         """Ends the fault. The packets that it has delayed or held still arrive."""

@@ -3,15 +3,19 @@
 from __future__ import annotations
 
 import os
+import subprocess
 import time
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
 from contextlib import ExitStack
 from pathlib import Path
 from typing import Any, TypeVar, Union
+from uuid import uuid4
 
 from .faults import Fault, Faults
+from .leftovers import COMMAND_MARK, kill_marked
 from .place import Place
-from .protocol import Connection, LabError, find_weft
+from .protocol import CommandError, Connection, LabError, find_weft
+from .record import Record
 
 T = TypeVar("T")
 
@@ -28,12 +32,17 @@ class Lab:
     def __init__(self, file: str | os.PathLike[str] | None = None) -> None:
         self.weft = find_weft()
         arguments = [] if file is None else ["--file", os.fspath(file), "--faults", "workloads"]
-        self.connection = Connection(self.weft, arguments)
-        self.name: str = self.connection.greeting["lab"]
-        self.dir = Path(self.connection.greeting["dir"])
+        connection = Connection([self.weft, "lab", "serve", *arguments])
+        self.name: str = connection.greeting["lab"]
+        self.dir = Path(connection.greeting["dir"])
+        self._begin(connection, Record(connection))
+
+    def _begin(self, connection: Connection, record: Record) -> None:
+        self.connection = connection
+        self.record = record
         #: Closes the sockets, taps and processes of a test.
         self.resources = ExitStack()
-        self._faults = Faults(self.connection)
+        self._faults = Faults(connection)
         self._places: dict[str, Place] = {}
         self._read_places()
 
@@ -75,6 +84,7 @@ class Lab:
         rate: float | None = None,
         hold: bool = False,
         reset: bool = False,
+        refuse: bool = False,
         first: int | None = None,
         seed: int = 0,
     ) -> Fault:
@@ -82,6 +92,10 @@ class Lab:
 
         Probabilities are from 0 to 1, times in seconds, and the rate in bits per second.
         """
+        for name, value in {"delay": delay, "jitter": jitter, "rate": rate or 0}.items():
+            if not isinstance(value, (int, float)) or value < 0:
+                raise LabError(f"{name} is {value!r}: expected a number of {'bit/s' if name == 'rate' else 'seconds'}")
+
         effect = {
             "loss": loss,
             "duplicate": duplicate,
@@ -92,6 +106,7 @@ class Lab:
             "rate_bps": None if rate is None else round(rate),
             "hold": hold,
             "reset": reset,
+            "refuse": refuse,
             "first": first,
             "seed": seed,
         }
@@ -105,6 +120,11 @@ class Lab:
     def hold(self, source: Places, target: Places, only: str = "") -> Fault:
         """Keeps the packets of one direction until `release`."""
         return self.impair(source, target, only, hold=True)
+
+    def refuse(self, clients: Places, servers: Places, *, port: int | None = None) -> Fault:
+        """Refuses new TCP connections and resets the open ones, while the servers keep running."""
+        only = "tcp" if port is None else f"tcp src port {port}"
+        return self.impair(servers, clients, only, reset=True, refuse=True)
 
     def isolate(self, places: Places, only: str = "", *, port: int | None = None) -> Fault:
         """Drops the packets between `places` and all others."""
@@ -122,7 +142,7 @@ class Lab:
     def eventually(self, check: Callable[[], T | None], timeout: float = 30) -> T:
         """Calls `check` until it returns a true value, which is the result.
 
-        An `OSError` or a failed assertion counts as not yet.
+        An `OSError`, a failed command or a failed assertion counts as not yet.
         """
         __tracebackhide__ = True
         deadline = time.monotonic() + timeout
@@ -132,7 +152,7 @@ class Lab:
                 if value:
                     return value
                 failure: Exception = AssertionError(f"it returned {value!r}")
-            except (OSError, AssertionError) as error:
+            except (OSError, CommandError, AssertionError) as error:
                 failure = error
 
             if time.monotonic() > deadline:
@@ -161,11 +181,34 @@ class Lab:
     def __exit__(self, *_: object) -> None:
         self.close()
 
+    def connection_to(self, place: Place) -> Connection:
+        """Returns the server that has the namespace of `place`."""
+        return self.connection
+
+    def run_in(self, place: Place, command: Sequence[str], timeout: float) -> subprocess.CompletedProcess[str]:
+        """Implements `Place.run`."""
+        process = self.popen_in(place, command, stdout=subprocess.PIPE, stderr=subprocess.PIPE, errors="replace")
+        stdout, stderr = process.communicate(timeout=timeout)
+        return subprocess.CompletedProcess(command, process.returncode, stdout, stderr)
+
+    def popen_in(self, place: Place, command: Sequence[str], **options: Any) -> subprocess.Popen[Any]:
+        """Implements `Place.popen`."""
+        mark = uuid4().hex
+        environment = {**options.pop("env", os.environ), "WEFT_LAB_DIR": str(self.dir.parent), COMMAND_MARK: mark}
+        arguments = [self.weft, "lab", "exec", "--lab", self.name, place.name, "--", *command]
+        process = self.resources.enter_context(subprocess.Popen(arguments, env=environment, **options))
+        self.resources.callback(kill_marked, mark)
+        self.resources.callback(process.kill)
+        return process
+
+    def _world(self) -> Place:
+        return Place(self, "world", self.resolve("world"))
+
     def _add(self, **fault: object) -> Fault:
         return Fault(self._faults, self.connection.call("add_fault", fault=fault))
 
     def _read_places(self) -> None:
-        places = [Place(self, "world", self.resolve("world"))]
+        places = [self._world()]
         for node in self.show()["nodes"]:
             places.append(Place(self, node["name"], [node["underlay"]]))
             places += [Place(self, pod["name"], pod["addresses"], node["name"], pod["labels"]) for pod in node["pods"]]

@@ -18,7 +18,16 @@ def abort(opened: socket.socket) -> None:
     """Closes a socket, and discards the data that TCP would go on retransmitting."""
     if opened.fileno() != -1:
         opened.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
+        if opened.type != socket.SOCK_STREAM or isinstance(opened, Listener):
+            _wake_threads(opened)
     opened.close()
+
+
+def _wake_threads(opened: socket.socket) -> None:
+    """A thread that waits for a socket would keep it open, and thus its port."""
+    # This reports that a socket is not connected, but has its effect.
+    with suppress(OSError):
+        opened.shutdown(socket.SHUT_RD)
 
 
 class Listener(socket.socket):
@@ -30,7 +39,7 @@ class Listener(socket.socket):
         self.settimeout(timeout)
 
         self._resources = resources
-        resources.callback(self.close)
+        resources.callback(abort, self)
 
     def accept(self) -> tuple[socket.socket, Any]:
         connection, client = super().accept()

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 try:
     from scapy.layers.inet import IP
     from scapy.layers.inet6 import IPv6
-    from scapy.layers.l2 import ARP, Ether
+    from scapy.layers.l2 import ARP, Dot3, Ether
     from scapy.packet import NoPayload, Packet, Padding, Raw
 except ImportError as error:
     raise ImportError("expecting packets needs scapy: install `weft-test[scapy]`") from error
@@ -19,20 +19,27 @@ if TYPE_CHECKING:
 CHATTER_TYPES = {130, 131, 132, 133, 134, 135, 136, 143}
 
 
-def dissect(frame: bytes) -> Packet:
-    return Ether(frame)
+def dissect(frame: bytes, time: float) -> Packet:
+    packet = Ether(frame)
+    packet.time = time
+    return packet
 
 
 def complete(packet: Packet, mac: str, gateway_mac: str, addresses: list[str]) -> bytes:
     """Fills in the unset addresses, which scapy would take from this machine's own interfaces."""
-    frame = packet.copy() if isinstance(packet, Ether) else Ether() / packet
+    frame = packet.copy() if isinstance(packet, (Ether, Dot3)) else Ether() / packet
     frame.fields.setdefault("src", mac)
     frame.fields.setdefault("dst", gateway_mac)
 
-    for address in addresses:
-        layer = frame.getlayer(IPv6 if ":" in address else IP)
-        if layer is not None:
-            layer.fields.setdefault("src", address)
+    ipv4 = next((address for address in addresses if ":" not in address), "0.0.0.0")
+    ipv6 = [address for address in addresses if ":" in address]
+    # A link-local address is the last choice.
+    ipv6.sort(key=lambda address: address.startswith("fe80:"))
+    sources = {IP: {"src": ipv4}, IPv6: {"src": [*ipv6, "::"][0]}, ARP: {"psrc": ipv4, "hwsrc": frame.src}}
+
+    for kind, fields in sources.items():
+        if (layer := frame.getlayer(kind)) is not None:
+            layer.fields = fields | layer.fields
     return bytes(frame)
 
 
@@ -91,6 +98,11 @@ def differences(pattern: Pattern, packet: Packet) -> list[str]:
 def _is_equal(layer: Packet, field: str, wanted: object, actual: object) -> bool:
     if wanted == actual:
         return True
+
+    # TCP's options are padded, and have several spellings.
+    if isinstance(wanted, list) and isinstance(actual, list):
+        codec = layer.get_field(field)
+        return bool(codec.addfield(layer, b"", wanted) == codec.addfield(layer, b"", actual))
 
     # As in scapy, a list holds alternatives, and a pair of numbers is a range.
     if isinstance(wanted, list) and not isinstance(actual, list):

@@ -2,16 +2,16 @@
 
 from __future__ import annotations
 
-import os
+import select
 import socket as sockets
 import subprocess
+import time
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
-from uuid import uuid4
 
-from .leftovers import COMMAND_MARK, Listener, abort, kill_marked
-from .protocol import LabError
+from .leftovers import Listener, abort
+from .protocol import CommandError, LabError
 from .wire import Sent, Tap
 
 if TYPE_CHECKING:
@@ -78,32 +78,50 @@ class Place:
         """Returns a local `HOST:PORT` that leads to this TCP port. No fault affects it."""
         return str(self.lab.connection.call("forward", place=self.name, port=port))
 
-    def tap(self, interface: str = "eth0") -> Tap:
-        """Watches the frames of both directions from now on."""
-        return self.lab.resources.enter_context(Tap(self, interface))
+    def tap(self, interface: str = "eth0", *, exclusive: bool = False) -> Tap:
+        """Watches the frames of both directions from now on.
+
+        With `exclusive`, the kernel here sends nothing meanwhile, so that the test can play its part.
+        """
+        return self.lab.resources.enter_context(Tap(self, interface, exclusive=exclusive))
 
     def send(self, packet: Packet | bytes, interface: str = "eth0") -> Sent:
         """Injects a frame or a scapy packet. The source and the Ethernet header are filled in if they are unset."""
         with Tap(self, interface) as tap:
             return tap.send(packet)
 
-    def run(self, *command: str, timeout: float = 60, check: bool = True) -> subprocess.CompletedProcess[str]:
-        """Runs a command here, and returns its output."""
-        process = self.popen(*command, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True)
-        stdout, stderr = process.communicate(timeout=timeout)
-        if check and process.returncode != 0:
-            raise LabError(f"`{' '.join(command)}` in {self} has exit code {process.returncode}:\n{stdout}{stderr}")
-        return subprocess.CompletedProcess(command, process.returncode, stdout, stderr)
+    def throughput(self, target: Place, seconds: float = 2) -> float:
+        """Sends a TCP stream for that long, and returns the bits per second that have arrived."""
+        with target.listen(0) as listener, self.connect(target, listener.getsockname()[1]) as client:
+            server, _ = listener.accept()
+            client.setblocking(False)
+            received = 0
+            chunk = bytes(1 << 17)
 
-    def popen(self, *command: str, **options: Any) -> subprocess.Popen[Any]:
+            deadline = time.monotonic() + seconds
+            while (left := deadline - time.monotonic()) > 0:
+                readable, writable, _ = select.select([server], [client], [], left)
+                if readable:
+                    received += len(server.recv(len(chunk)))
+                if writable:
+                    client.send(chunk)
+
+            abort(client)
+            abort(server)
+        return received * 8 / seconds
+
+    def run(self, *command: object, timeout: float = 60, check: bool = True) -> subprocess.CompletedProcess[str]:
+        """Runs a command here, and returns its output."""
+        words = [str(word) for word in command]
+        ended = self.lab.run_in(self, words, timeout)
+        if check and ended.returncode != 0:
+            output = ended.stdout + ended.stderr
+            raise CommandError(f"`{' '.join(words)}` in {self} has exit code {ended.returncode}:\n{output}")
+        return ended
+
+    def popen(self, *command: object, **options: Any) -> subprocess.Popen[Any]:
         """Starts a command here, with the options of `subprocess.Popen`."""
-        mark = uuid4().hex
-        environment = {**options.pop("env", os.environ), "WEFT_LAB_DIR": str(self.lab.dir.parent), COMMAND_MARK: mark}
-        arguments = [self.lab.weft, "lab", "exec", "--lab", self.lab.name, self.name, "--", *command]
-        process = self.lab.resources.enter_context(subprocess.Popen(arguments, env=environment, **options))
-        self.lab.resources.callback(kill_marked, mark)
-        self.lab.resources.callback(process.kill)
-        return process
+        return self.lab.popen_in(self, [str(word) for word in command], **options)
 
     def kill(self) -> None:
         """Kills all processes of a pod, or the daemon of a node."""

@@ -10,6 +10,7 @@ from typing import Any
 
 import pytest
 
+from .cluster import Cluster
 from .lab import Lab
 from .protocol import LabError
 
@@ -23,6 +24,13 @@ def pytest_addoption(parser: pytest.Parser) -> None:
         "--weft-artifacts",
         metavar="DIR",
         help="where a failed test's logs, status and packets are kept (default: a new directory in $TMPDIR)",
+    )
+    parser.addoption("--weft-cluster", metavar="HOST", help="use the cluster of this host instead of `lab.toml`")
+    parser.addoption(
+        "--weft-ssh",
+        metavar="COMMAND",
+        default="ssh",
+        help="how to reach that host, and each other node by its name (default: ssh)",
     )
 
 
@@ -44,17 +52,23 @@ def weft_labs() -> Iterator[dict[Path | None, Lab]]:
 
 @pytest.fixture
 def lab(request: pytest.FixtureRequest, weft_labs: dict[Path | None, Lab]) -> Iterator[Lab]:
-    """The lab of the test's `weft` marker, or else that of `weft lab run`, or else the `lab.toml` beside the test."""
+    """The lab of the test's `weft` marker, or else of --weft-cluster or `weft lab run`, or else `lab.toml`."""
     marker = request.node.get_closest_marker("weft")
+    host = request.config.getoption("weft_cluster")
     file = None
     if marker is not None and marker.args:
         file = request.path.parent / marker.args[0]
-    elif not os.environ.get("WEFT_LAB"):
+    elif not host and not os.environ.get("WEFT_LAB"):
         file = request.path.parent / DEFAULT_FILE
 
     is_fresh = marker is not None and marker.kwargs.get("fresh", False)
     # The lab is shared again only after a successful reset.
-    own = Lab(file) if is_fresh or file not in weft_labs else weft_labs.pop(file)
+    if file in weft_labs and not is_fresh:
+        own = weft_labs.pop(file)
+    elif host and file is None:
+        own = Cluster(host, request.config.getoption("weft_ssh"))
+    else:
+        own = Lab(file)
     request.node.stash[LAB_OF_TEST] = own
     yield own
 
@@ -76,7 +90,7 @@ def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, Any, None]:
     parent = item.config.getoption("weft_artifacts")
     directory = parent and Path(parent) / re.sub(r"[^\w.-]+", "_", item.nodeid)[-200:]
     try:
-        text = f"logs, status and packets.pcapng are in {item.stash[LAB_OF_TEST].save(directory)}"
+        text = f"the status, the packets and any logs are in {item.stash[LAB_OF_TEST].save(directory)}"
     except LabError as error:
         text = f"cannot keep the lab's logs: {error}"
     report.sections.append(("weft", text))

@@ -18,6 +18,10 @@ class LabError(Exception):
     """The lab has refused a request, or has ended."""
 
 
+class CommandError(LabError):
+    """A command in a place has failed."""
+
+
 class Response(NamedTuple):
     value: Any
     socket: socket.socket | None
@@ -36,24 +40,24 @@ def find_weft() -> str:
 
 
 class Connection:
-    """Starts a server, which ends when the connection closes, however this process ends."""
+    """Starts a server with `command`. It ends when the connection closes, however this process ends."""
 
-    def __init__(self, weft: str, arguments: list[str]) -> None:
+    def __init__(self, command: list[str]) -> None:
         self._lock = threading.Lock()
         self._unanswered = 1
-        self._received = b""
+        self._received = bytearray()
         self._fds: list[int] = []
         self._socket, theirs = socket.socketpair()
         with theirs:
             # In a session of its own, Ctrl-C does not interrupt its cleanup.
             self._server = subprocess.Popen(
-                [weft, "lab", "serve", *arguments], stdin=theirs.fileno(), start_new_session=True
+                command, stdin=theirs.fileno(), stdout=theirs.fileno(), start_new_session=True
             )
 
         try:
             self.greeting: dict[str, Any] = self._receive().value
             if self.greeting["protocol"] != PROTOCOL:
-                raise LabError(f"{weft} has protocol {self.greeting['protocol']}, not {PROTOCOL}: upgrade weft-test")
+                raise LabError(f"`weft` has protocol {self.greeting['protocol']}, not {PROTOCOL}: upgrade weft-test")
         except BaseException:
             self._socket.close()
             self._server.wait()
@@ -82,8 +86,9 @@ class Connection:
         if self._socket.fileno() != -1:
             # A forked child may still have the socket.
             self._socket.shutdown(socket.SHUT_WR)
+        code = self._server.wait()
         self._socket.close()
-        if self._server.wait() != 0:
+        if code != 0:
             raise LabError("the lab was not removed cleanly: see the messages of `weft`")
 
     def _receive(self) -> Response:
@@ -96,7 +101,7 @@ class Connection:
         while not self._received.endswith(b"\n"):
             data, fds, _, _ = socket.recv_fds(self._socket, 1 << 16, 1)
             if not data:
-                raise LabError("`weft lab serve` has ended; it needs Weft 0.1.3 or later")
+                raise LabError("`weft lab serve` has ended: see its messages. It needs Weft 0.1.3 or later")
             self._received += data
             self._fds += fds
 
@@ -105,6 +110,6 @@ class Connection:
         if passed is not None:
             passed.set_inheritable(False)
 
-        self._received = b""
+        self._received.clear()
         self._unanswered = 0
         return Response(value, passed)

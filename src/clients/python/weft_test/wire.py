@@ -2,13 +2,12 @@
 
 from __future__ import annotations
 
-import socket
-import struct
 import time
+from collections import deque
 from collections.abc import Callable, Iterator
 from typing import TYPE_CHECKING, Any, Union
 
-from .protocol import LabError, now_us
+from .protocol import LabError
 
 if TYPE_CHECKING:
     from scapy.packet import Packet
@@ -18,25 +17,21 @@ if TYPE_CHECKING:
 #: A scapy packet whose unset fields match anything, or a function. `None` matches all but the kernel's chatter.
 Pattern = Union["Packet", Callable[["Packet"], object], None]
 
-# From `linux/if_packet.h`.
-SOL_PACKET = 263
-PACKET_STATISTICS = 6
-
 NEAREST_SHOWN = 3
 
 
 class Sent:
     """An injected frame."""
 
-    def __init__(self, place: Place, frame: bytes, time_us: int) -> None:
+    def __init__(self, place: Place, frame: bytes) -> None:
         self._place = place
-        self._time_us = time_us
+        self._since = place.lab.record.now()
         self.frame = frame
 
     @property
     def way(self) -> list[dict[str, Any]]:
         """What each node has done with it. This waits until it is delivered, dropped or kept by a fault."""
-        return list(self._place.lab.connection.call("fate", frame=self.frame.hex(), since_us=self._time_us))
+        return self._place.lab.record.way(self._place, self.frame, self._since)
 
     @property
     def drop_reason(self) -> str | None:
@@ -48,16 +43,21 @@ class Sent:
 class Tap:
     """The frames of an interface, in both directions. Each satisfies only one expectation."""
 
-    def __init__(self, place: Place, interface: str) -> None:
+    def __init__(self, place: Place, interface: str, *, exclusive: bool = False) -> None:
         self._place = place
-        self._since_us = now_us()
-        response = place.lab.connection.request("tap", place=place.name, interface=interface)
-        assert response.socket is not None
-        self._socket = response.socket
-        self.mac: str = response.value["mac"]
+        self._since = place.lab.record.now()
+        self._connection = place.lab.connection_to(place)
+        opened = self._connection.call("open_tap", place=place.name, interface=interface, exclusive=exclusive)
+        self._id: int | None = opened["tap"]
+        self._addresses: list[str] = opened["addresses"]
+        self.mac: str = opened["mac"]
         #: Where a frame goes unless it says otherwise. A segment has no gateway.
-        self.gateway_mac: str = response.value["gateway_mac"] if interface == "eth0" else "ff:ff:ff:ff:ff:ff"
+        self.gateway_mac: str = opened["gateway_mac"] if interface == "eth0" else "ff:ff:ff:ff:ff:ff"
+
         self._unclaimed: list[Packet] = []
+        #: The frames that follow those. Dissecting takes time, so it waits until one is needed.
+        self._unread: deque[dict[str, Any]] = deque()
+        self._lost = 0
 
     def send(self, packet: Packet | bytes) -> Sent:
         """Injects a frame, which this tap does not see."""
@@ -66,10 +66,10 @@ class Tap:
         else:
             from .matching import complete
 
-            frame = complete(packet, self.mac, self.gateway_mac, self._place.addresses)
+            frame = complete(packet, self.mac, self.gateway_mac, self._addresses)
 
-        sent = Sent(self._place, frame, now_us())
-        self._socket.send(frame)
+        sent = Sent(self._place, frame)
+        self._call("write_tap", frame=frame.hex())
         return sent
 
     def expect(self, pattern: Pattern = None, *, count: int = 1, timeout: float = 10) -> Packet:
@@ -87,20 +87,20 @@ class Tap:
         __tracebackhide__ = True
         for packet in self._claim(pattern, timeout):
             raise AssertionError(f"{self._place} has seen {packet.summary()}\n  {packet!r}")
-        if lost := self._lost():
-            raise LabError(f"the tap on {self._place} has lost {lost} frames, because they were not read in time")
+        self._check_complete()
 
     def packets(self, pattern: Pattern = None, *, timeout: float = 0.2) -> list[Packet]:
         """Returns the matching packets so far, and those within the time. They remain for expectations."""
-        from .matching import dissect, matches
+        from .matching import matches
 
-        deadline = time.monotonic() + timeout
-        while (frame := self._read(deadline)) is not None:
-            self._unclaimed.append(dissect(frame))
+        self._unclaimed += self._arrivals(timeout)
+        self._check_complete()
         return [packet for packet in self._unclaimed if matches(pattern, packet)]
 
     def close(self) -> None:
-        self._socket.close()
+        if self._id is not None:
+            self._call("close_tap")
+            self._id = None
 
     def __enter__(self) -> Tap:  # noqa: PYI034 (`Self` needs Python 3.11)
         return self
@@ -109,42 +109,47 @@ class Tap:
         self.close()
 
     def _claim(self, pattern: Pattern, timeout: float) -> Iterator[Packet]:
-        from .matching import dissect, matches
+        from .matching import matches
+
+        index = 0
+        while index < len(self._unclaimed):
+            if matches(pattern, self._unclaimed[index]):
+                yield self._unclaimed.pop(index)
+            else:
+                index += 1
+
+        for packet in self._arrivals(timeout):
+            if matches(pattern, packet):
+                yield packet
+            else:
+                self._unclaimed.append(packet)
+
+    def _arrivals(self, timeout: float) -> Iterator[Packet]:
+        """Yields every further frame that passes within the time, however long that takes."""
+        from .matching import dissect
 
         deadline = time.monotonic() + timeout
-        index = 0
-        while True:
-            while index < len(self._unclaimed):
-                if matches(pattern, self._unclaimed[index]):
-                    yield self._unclaimed.pop(index)
-                else:
-                    index += 1
+        is_late = False
+        while self._unread or not is_late:
+            if self._unread:
+                frame = self._unread.popleft()
+                yield dissect(bytes.fromhex(frame["frame"]), frame["time_us"] / 1e6)
+                continue
 
-            frame = self._read(deadline)
-            if frame is None:
-                return
-            self._unclaimed.append(dissect(frame))
+            left = max(deadline - time.monotonic(), 0)
+            is_late = left == 0
+            read = self._call("read_tap", timeout_us=round(left * 1e6))
+            self._unread += read["frames"]
+            self._lost += read["lost"]
 
-    def _read(self, deadline: float) -> bytes | None:
-        """Returns the next frame. Those that are waiting are still read for a second after the deadline."""
-        if self._socket.fileno() == -1:
+    def _check_complete(self) -> None:
+        if self._lost:
+            raise LabError(f"the tap on {self._place} has lost {self._lost} frames, because they were not read in time")
+
+    def _call(self, op: str, **fields: object) -> Any:
+        if self._id is None:
             raise LabError(f"the tap on {self._place} is closed: use it inside its `with` block")
-
-        left = deadline - time.monotonic()
-        if left < -1:
-            return None
-
-        self._socket.settimeout(max(left, 0))
-        try:
-            return self._socket.recv(1 << 17)
-        except (socket.timeout, BlockingIOError):
-            return None
-        finally:
-            self._socket.settimeout(None)
-
-    def _lost(self) -> int:
-        _, lost = struct.unpack("II", self._socket.getsockopt(SOL_PACKET, PACKET_STATISTICS, 8))
-        return int(lost)
+        return self._connection.call(op, tap=self._id, **fields)
 
     def _explain(self, pattern: Pattern, outcome: str) -> str:
         from .matching import differences, nearest
@@ -154,11 +159,11 @@ class Tap:
             lines.append(f"  nearest: {packet.summary()}")
             lines += [f"    {difference}" for difference in differences(pattern, packet)]
 
-        for drop in self._place.lab.connection.call("drops", since_us=self._since_us):
+        for drop in self._place.lab.record.drops(self._since):
             ends = " > ".join(drop["before"] or ["a frame"])
             if drop["dropped"] != "multicast":
                 lines.append(f"  dropped on {drop['node']}: {ends}: {drop['dropped']}")
 
-        if lost := self._lost():
-            lines.append(f"  the tap has lost {lost} frames, because they were not read in time")
+        if self._lost:
+            lines.append(f"  the tap has lost {self._lost} frames, because they were not read in time")
         return "\n".join(lines)

@@ -12,7 +12,7 @@ const B: [u8; 4] = [10, 0, 2, 2];
 const C: [u8; 4] = [10, 0, 1, 3];
 
 fn end(name: &str, range: &str) -> Vec<End> {
-    vec![End { name: name.to_owned(), ranges: vec![range.parse().unwrap()], members: Vec::new() }]
+    vec![End { name: name.to_owned(), ranges: vec![range.parse().unwrap()], ..End::default() }]
 }
 
 fn from_a_to_b(effect: Effect) -> Fault {
@@ -23,6 +23,7 @@ fn from_a_to_b(effect: Effect) -> Fault {
         one_way: true,
         filter: Filter::default(),
         effect,
+        rule: None,
     }
 }
 

@@ -80,6 +80,7 @@ subjects! {
         MetricsPort,
         FastPath,
         FastPathRoutes,
+        Faults,
         DirectRouting,
         Ports,
         Segments,

@@ -60,11 +60,11 @@ pub(super) fn exec(
 }
 
 /// Unlike a pipe, it needs no reader while the command runs.
-fn scratch_file() -> io::Result<File> {
+pub(super) fn scratch_file() -> io::Result<File> {
     Ok(memfd_create("output", MemfdFlags::CLOEXEC)?.into())
 }
 
-fn contents(mut file: File) -> io::Result<String> {
+pub(super) fn contents(mut file: File) -> io::Result<String> {
     let mut bytes = Vec::new();
     file.rewind()?;
     file.read_to_end(&mut bytes)?;

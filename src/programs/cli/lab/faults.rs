@@ -4,11 +4,12 @@ use std::collections::BTreeSet;
 use std::io::{self, Write};
 
 use anyhow::{Result, bail, ensure};
+use api::fault_rules::{FaultChange, FaultRule, Rules};
 use api::faults::Effect;
 use clap::{ArgGroup, Args};
-use lab::{ChangedFaults, FaultRule, Impairment, Impairments, Lab, LinkRule, impairments};
+use lab::{Impairment, Impairments, Lab, LinkRule, impairments};
 
-use super::workloads::{self, Rules};
+use super::workloads;
 use crate::table::Table;
 
 const WORKLOADS: &str = "With faults = \"workloads\"";
@@ -111,15 +112,11 @@ fn bits_per_second(text: &str) -> Result<u64, String> {
     .round() as u64)
 }
 
-pub(super) fn impair_workloads(
-    lab: &Lab,
-    rules: &Rules,
-    arguments: &ImpairArgs,
-) -> Result<ChangedFaults> {
+pub(super) fn impair_workloads(rules: &Rules, arguments: &ImpairArgs) -> FaultChange {
     let groups = workloads::between(arguments.from.as_deref(), arguments.to.as_deref());
     if arguments.clear {
         let named = usize::from(arguments.from.is_some()) + usize::from(arguments.to.is_some());
-        return workloads::clear(lab, rules, &groups[..named]);
+        return workloads::clear(rules, &groups[..named]);
     }
 
     let effect = Effect {
@@ -132,11 +129,12 @@ pub(super) fn impair_workloads(
         rate_bps: arguments.rate,
         hold: arguments.hold,
         reset: arguments.reset,
+        refuse: false,
         first: arguments.first,
         seed: arguments.seed,
     };
     let only = arguments.only.clone().unwrap_or_default();
-    workloads::impair(lab, rules, FaultRule { groups, one_way: arguments.one_way, only, effect })
+    workloads::impair(rules, FaultRule { groups, one_way: arguments.one_way, only, effect })
 }
 
 pub(super) fn impair(lab: &mut Lab, arguments: &ImpairArgs) -> Result<()> {

@@ -1,19 +1,17 @@
-//! The faults of a lab with `faults = "workloads"`, as the commands and the test clients change them.
+//! The faults of workloads, as the commands and the test clients change them.
 
-use std::collections::BTreeMap;
 use std::io::{self, Write};
 use std::time::Duration;
 
-use anyhow::{Context as _, Result, ensure};
+use anyhow::{Context as _, Result, bail};
+use api::fault_rules::{ChangedFaults, FaultChange, FaultRule, OTHERS, OTHERS_IN_CLUSTER, Rules};
 use api::faults::{Effect, FaultStatus};
-use lab::{ChangedFaults, FaultChange, FaultRule, Lab, OTHERS, OTHERS_IN_CLUSTER};
+use lab::Lab;
 
 use crate::table::Table;
 
 /// How long nodes may take to find each other again.
 const RECONNECT_LIMIT: Duration = Duration::from_secs(60);
-
-pub(super) type Rules = BTreeMap<u64, FaultRule>;
 
 /// Returns the groups for the packets between two lists of places.
 pub(super) fn between(from: Option<&str>, to: Option<&str>) -> Vec<Vec<String>> {
@@ -34,46 +32,60 @@ fn ids(rules: &Rules, wanted: impl Fn(&FaultRule) -> bool) -> Vec<u64> {
 }
 
 /// Adds a fault in place of the earlier ones for the same packets.
-pub(super) fn impair(lab: &Lab, rules: &Rules, new: FaultRule) -> Result<ChangedFaults> {
+pub(super) fn impair(rules: &Rules, new: FaultRule) -> FaultChange {
     let ending = ids(rules, |rule| {
         rule.groups == new.groups && rule.one_way == new.one_way && rule.only == new.only
     });
-    lab.change_faults(FaultChange { ending, beginning: Some(new), discard: false })
+    FaultChange { ending, beginning: Some(new), discard: false }
 }
 
 /// Ends the faults between `groups` in both directions, or without groups all but a partition.
-pub(super) fn clear(lab: &Lab, rules: &Rules, groups: &[Vec<String>]) -> Result<ChangedFaults> {
+pub(super) fn clear(rules: &Rules, groups: &[Vec<String>]) -> FaultChange {
     let ending = ids(rules, |rule| {
         !is_partition(rule) && groups.iter().all(|group| rule.groups.contains(group))
     });
-    lab.change_faults(FaultChange { ending, ..FaultChange::default() })
+    FaultChange { ending, ..FaultChange::default() }
 }
 
 /// Replaces the partition.
-pub(super) fn partition(lab: &Lab, rules: &Rules, lists: &[String]) -> Result<ChangedFaults> {
+pub(super) fn partition(rules: &Rules, lists: &[String]) -> FaultChange {
     let groups = lists.iter().map(String::as_str).chain([OTHERS_IN_CLUSTER]).map(names).collect();
     let effect = Effect { loss: 1.0, ..Effect::default() };
     let beginning = Some(FaultRule { groups, effect, ..FaultRule::default() });
-    lab.change_faults(FaultChange { ending: ids(rules, is_partition), beginning, discard: false })
+    FaultChange { ending: ids(rules, is_partition), beginning, discard: false }
 }
 
-/// Ends the fault with the ID `which`, those that name it, or all. Returns when traffic flows.
-pub(super) fn heal(lab: &mut Lab, rules: &Rules, which: Option<&str>) -> Result<ChangedFaults> {
-    let is_meant = |name: &String| which.is_none_or(|which| which == name);
-    let ending = match which.and_then(|text| text.parse().ok()) {
-        Some(id) => Vec::from_iter(rules.contains_key(&id).then_some(id)),
-        None => ids(rules, |rule| which.is_none() || rule.groups.iter().flatten().any(is_meant)),
+/// Ends the fault with the ID `which`, those that name it, or all.
+pub(super) fn end(rules: &Rules, which: Option<&str>) -> FaultChange {
+    let ending = match which {
+        None => ids(rules, |_| true),
+        Some(text) if let Ok(id) = text.parse() => {
+            Vec::from_iter(rules.contains_key(&id).then_some(id))
+        }
+        Some(name) => ids(rules, |rule| rule.groups.iter().flatten().any(|own| own == name)),
     };
+    FaultChange { ending, ..FaultChange::default() }
+}
+
+/// Fails if the user has asked for a fault that does not exist.
+pub(super) fn check_found(which: Option<&str>, is_found: bool) -> Result<()> {
+    match which {
+        Some(which) if !is_found => {
+            bail!("no fault has the ID {which} or names it: see `weft lab show`")
+        }
+        Some(_) | None => Ok(()),
+    }
+}
+
+/// Like [`end`], and also for nodes that are cut. Returns when traffic flows.
+pub(super) fn heal(lab: &mut Lab, rules: &Rules, which: Option<&str>) -> Result<ChangedFaults> {
+    let change = end(rules, which);
+    let is_meant = |name: &String| which.is_none_or(|which| which == name);
     let cut = lab.nodes().iter().filter(|node| node.cut && is_meant(&node.name));
     let cut = Vec::from_iter(cut.map(|node| node.name.clone()));
 
-    if let Some(which) = which {
-        ensure!(
-            !ending.is_empty() || !cut.is_empty(),
-            "no fault has the ID {which} or names it: see `weft lab show`"
-        );
-    }
-    let changed = lab.change_faults(FaultChange { ending, ..FaultChange::default() })?;
+    check_found(which, !change.ending.is_empty() || !cut.is_empty())?;
+    let changed = lab.change_faults(change)?;
 
     for node in &cut {
         lab.heal(node)?;

@@ -11,6 +11,7 @@ use super::Lab;
 use super::teardown::Errors;
 use crate::names::NAMESPACE;
 use crate::namespace::Namespace;
+use crate::netlink;
 use crate::state::PodState;
 use crate::wait::Wait;
 use crate::{hosts, plugin, testing};
@@ -187,6 +188,18 @@ impl Lab {
 
         self.set_offloads(&namespace, plugin::INTERFACE)?;
         Ok(attachment)
+    }
+
+    /// Configures each pod again whose interface is down, or has lost an address or a default route.
+    #[doc(hidden)]
+    pub fn restore_interfaces(&self) -> Result<()> {
+        for (node, pod) in self.state.pods() {
+            let namespace = self.namespace(&pod.name)?;
+            if !netlink::is_configured(&namespace, plugin::INTERFACE, &pod.addresses)? {
+                self.attach(&node.name, pod, super::READY_LIMIT)?;
+            }
+        }
+        Ok(())
     }
 
     /// Removes a pod through the CNI plugin.

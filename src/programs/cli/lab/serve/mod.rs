@@ -3,9 +3,12 @@
 //! The process has the lab's privileges, and passes sockets to a client that has none.
 
 mod evidence;
+pub(super) mod machine;
+mod protocol;
 mod recorder;
-mod request;
+mod session;
 mod sockets;
+mod taps;
 
 use std::io::{self, BufRead as _, BufReader, ErrorKind, IoSlice, Read as _, Write as _};
 use std::mem::MaybeUninit;
@@ -22,15 +25,11 @@ use rustix::net::{SendAncillaryBuffer, SendAncillaryMessage, SendFlags, sendmsg}
 use rustix::process::{WaitOptions, wait};
 use serde_json::json;
 
-use self::request::{Answer, Session};
+use self::protocol::{PROTOCOL, REQUEST_LEN_MAX};
+use self::session::{Answer, Session};
 use super::run::weft_lab;
 use super::{FaultsArg, down};
 use crate::signals;
-
-/// It changes only if a request or a field of an earlier version stops working.
-const PROTOCOL: u32 = 1;
-
-const REQUEST_LEN_MAX: usize = 1 << 20;
 
 /// How often an idle server looks for a signal.
 const IDLE: Duration = Duration::from_millis(200);

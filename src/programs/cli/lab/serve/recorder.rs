@@ -11,7 +11,7 @@ use api::observe::{CaptureLine, CaptureQuery, Hop};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use lab::{Admin, Interrupt, Lab, ProcessId, Wait};
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 use vswitch::wire::{self, ETHERNET_LEN, Network, Transport, udp};
 
 use crate::pcapng;
@@ -30,7 +30,11 @@ const PATIENCE: Duration = Duration::from_secs(5);
 const FAULT_LAG: Duration = Duration::from_millis(30);
 
 #[derive(Debug, Clone, Default)]
-pub(super) struct Recorder(Arc<Mutex<VecDeque<Packet>>>);
+pub(super) struct Recorder {
+    packets: Arc<Mutex<VecDeque<Packet>>>,
+    /// Whether it has only one node of its cluster.
+    is_partial: bool,
+}
 
 #[derive(Debug)]
 struct Packet {
@@ -40,7 +44,7 @@ struct Packet {
 }
 
 /// What one node has done with a packet.
-#[derive(Debug, Clone, Serialize)]
+#[derive(Debug, Clone, Serialize, Deserialize)]
 pub(super) struct Step {
     node: String,
     time_us: u64,
@@ -51,30 +55,46 @@ pub(super) struct Step {
 impl Recorder {
     /// Returns once all running nodes are recorded. A lab that is not for tests keeps its
     /// fast path, so only its drops are.
-    pub(super) fn start(lab: &Lab) -> Result<Self> {
+    pub(super) fn of_lab(lab: &Lab) -> Result<Self> {
         let recorder = Self::default();
         let only_drops = !lab.testing().is_active();
-        let query = CaptureQuery::builder().dropped(only_drops).snaplen(Some(SNAP_LEN)).build();
 
         let mut starting = Vec::new();
         for node in lab.nodes() {
-            let (started, has_started) = mpsc::channel();
+            let has_started = recorder.add(&node.name, lab.admin(&node.name)?, only_drops)?;
             starting.extend(node.daemon.is_some_and(ProcessId::is_alive).then_some(has_started));
-
-            let tap = NodeTap {
-                recorder: recorder.clone(),
-                node: node.name.clone(),
-                admin: lab.admin(&node.name)?,
-                query: query.clone(),
-                started: Some(started),
-            };
-            thread::Builder::new().name("recorder".to_owned()).spawn(move || tap.run())?;
         }
 
         for has_started in starting {
             has_started.recv()?.context("cannot record the lab's packets")?;
         }
         Ok(recorder)
+    }
+
+    /// The same for one node of a cluster.
+    pub(super) fn of_node(node: &str, admin: Admin) -> Result<Self> {
+        let recorder = Self { is_partial: true, ..Self::default() };
+        recorder.add(node, admin, false)?.recv()?.context("cannot record the node's packets")?;
+        Ok(recorder)
+    }
+
+    /// Returns a channel with the result of the first attempt.
+    fn add(
+        &self,
+        node: &str,
+        admin: Admin,
+        only_drops: bool,
+    ) -> Result<mpsc::Receiver<Result<()>>> {
+        let (started, has_started) = mpsc::channel();
+        let tap = NodeTap {
+            recorder: self.clone(),
+            node: node.to_owned(),
+            admin,
+            query: CaptureQuery::builder().dropped(only_drops).snaplen(Some(SNAP_LEN)).build(),
+            started: Some(started),
+        };
+        thread::Builder::new().name("recorder".to_owned()).spawn(move || tap.run())?;
+        Ok(has_started)
     }
 
     pub(super) fn clear(&self) {
@@ -93,15 +113,23 @@ impl Recorder {
     }
 
     /// Waits until the first such frame since that time is delivered or dropped, and returns its way.
-    pub(super) fn fate(&self, frame: &[u8], since_us: u64) -> Result<Vec<Step>> {
+    /// A partial recorder's way begins with `after`, if another node has sent it, and may end at the tunnel.
+    pub(super) fn fate(
+        &self,
+        frame: &[u8],
+        since_us: u64,
+        after: Option<&Step>,
+    ) -> Result<Vec<Step>> {
         let mut delivered: Option<Instant> = None;
         Interrupt::default().wait_for(PATIENCE, || {
-            let way = way_of(&self.lock(), frame, since_us);
+            let way = way_of(&self.lock(), frame, since_us, after);
             let Some(last) = way.last() else {
                 return Ok(Wait::NotYet("no switch has recorded the packet".to_owned()));
             };
             if let Some(node) = last.hop.to.as_ref().filter(|to| to.starts_with("node ")) {
-                return Ok(Wait::NotYet(format!("the packet has not reached {node}")));
+                let has_left = self.is_partial && way.len() > usize::from(after.is_some());
+                let waiting = Wait::NotYet(format!("the packet has not reached {node}"));
+                return Ok(if has_left { Wait::Done(way) } else { waiting });
             }
 
             let is_final = last.hop.dropped.is_some()
@@ -125,17 +153,23 @@ impl Recorder {
     }
 
     fn lock(&self) -> MutexGuard<'_, VecDeque<Packet>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.packets.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-fn way_of(packets: &VecDeque<Packet>, frame: &[u8], since_us: u64) -> Vec<Step> {
+fn way_of(
+    packets: &VecDeque<Packet>,
+    frame: &[u8],
+    since_us: u64,
+    after: Option<&Step>,
+) -> Vec<Step> {
     let mut recent = Vec::from_iter(packets.iter().filter(|it| it.step.time_us >= since_us));
     recent.sort_by_key(|packet| packet.step.time_us);
     let frame = &frame[..frame.len().min(SNAP_LEN as usize)];
 
-    let mut later = recent.into_iter().skip_while(|packet| packet.bytes != frame);
-    let mut way = Vec::from_iter(later.next().map(|first| first.step.clone()));
+    let mut later = recent.into_iter();
+    let first = after.or_else(|| Some(&later.find(|packet| packet.bytes == frame)?.step));
+    let mut way = Vec::from_iter(first.cloned());
     for packet in later.filter(|packet| unchanging(&packet.bytes) == unchanging(frame)) {
         let Some(Step { node, hop: last, .. }) = way.last() else { break };
         let Step { node: next_node, hop: next, .. } = &packet.step;

@@ -6,11 +6,8 @@ use std::time::Duration;
 use std::{io, thread};
 
 use anyhow::{Context as _, Result};
-use cni::link::Netlink;
 use lab::Namespace;
-use socket2::{Domain, Socket, Type};
-use vswitch::device::veth::RECEIVE_BUFFER;
-use vswitch::mac::Mac;
+use socket2::Socket;
 
 /// The most connections through one forwarded port.
 const CONNECTIONS_MAX: usize = 1024;
@@ -20,22 +17,6 @@ pub(super) fn open(namespace: &Namespace, domain: i32, kind: i32, protocol: i32)
     let socket =
         namespace.run(|| Socket::new(domain.into(), kind.into(), Some(protocol.into())))?;
     socket.context("cannot open the socket")
-}
-
-pub(super) struct Tap {
-    pub(super) socket: Socket,
-    pub(super) mac: Option<Mac>,
-}
-
-/// Opens a packet socket that sends on an interface, and receives its frames of both directions.
-pub(super) fn tap(namespace: &Namespace, interface: &str) -> Result<Tap> {
-    let link = Netlink::open_in(namespace.path())?.link(interface)?;
-    // Without a protocol, it receives nothing until it is bound.
-    let socket = namespace.run(|| Socket::new(Domain::PACKET, Type::RAW, None))??;
-    socket.set_recv_buffer_size(RECEIVE_BUFFER)?;
-
-    lab::bind_packet_socket(&socket, link.index)?;
-    Ok(Tap { socket, mac: link.mac.map(Mac) })
 }
 
 /// Listens on a free local port, whose connections reach `port` from within the namespace. No fault affects them.

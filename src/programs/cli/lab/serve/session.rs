@@ -1,45 +1,25 @@
-//! The requests of a test client, and their answers.
+//! The answers to a test client in a lab.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 use std::os::fd::OwnedFd;
-use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail};
-use lab::{
-    Family, FaultChange, FaultRule, Lab, Labs, Plan, ProcessId, ProgramAction, WORLD, fault_status,
-    program_files,
-};
-use serde::{Deserialize, Serialize};
-use serde_json::{Value, json};
+use api::fault_rules::FaultChange;
+use lab::{Admin, Family, Lab, Labs, Plan, ProcessId, WORLD, fault_status, program_files};
+use serde::Serialize;
+use serde_json::Value;
 use vswitch::mac::Mac;
 
+use super::protocol::{Request, from_hex};
 use super::recorder::Recorder;
+use super::taps::{OpenTap, Taps};
 use super::{evidence, sockets};
 use crate::lab::{Report, control, workloads};
 
 /// How long restarted nodes may take to find each other.
 const RESTART_LIMIT: Duration = Duration::from_secs(60);
-
-#[derive(Debug, Deserialize)]
-#[serde(tag = "op", rename_all = "snake_case", deny_unknown_fields)]
-pub(super) enum Request {
-    Show,
-    Resolve { name: String },
-    Socket { place: String, domain: i32, r#type: i32, protocol: i32 },
-    Tap { place: String, interface: String },
-    Forward { place: String, port: u16 },
-    Control { place: String, action: ProgramAction },
-    AddFault { fault: FaultRule },
-    Faults,
-    EndFault { id: u64 },
-    Heal,
-    Reset,
-    Fate { frame: String, since_us: u64 },
-    Drops { since_us: u64 },
-    Save { dir: Option<PathBuf> },
-}
 
 #[derive(Debug)]
 pub(super) struct Answer {
@@ -57,6 +37,7 @@ pub(super) struct Session<'a> {
     labs: &'a Labs,
     name: &'a str,
     recorder: Recorder,
+    taps: Taps,
     /// The local address of each forwarded port, by the place and its port.
     forwards: BTreeMap<String, SocketAddr>,
     /// The pods whose programs ran at the start. The others have done their work.
@@ -73,50 +54,78 @@ impl<'a> Session<'a> {
             }
         }
 
-        let recorder = Recorder::start(&lab)?;
-        Ok(Self { labs, name, recorder, forwards: BTreeMap::new(), programs })
+        let recorder = Recorder::of_lab(&lab)?;
+        Ok(Self {
+            labs,
+            name,
+            recorder,
+            taps: Taps::default(),
+            forwards: BTreeMap::new(),
+            programs,
+        })
     }
 
-    /// The lab is locked only meanwhile, so that commands can change it too.
     pub(super) fn answer(&mut self, request: Request) -> Result<Answer> {
-        let mut lab = Lab::open(self.labs, self.name)?;
+        // The lab is locked only meanwhile, so that commands can change it too.
+        let Self { labs, name, .. } = *self;
+        let lab = || Lab::open(labs, name);
+
         match request {
-            Request::Show => Answer::of(Report::of(self.labs, lab.state().clone())?),
-            Request::Resolve { name } => Answer::of(resolve(&lab, &name)?),
+            Request::Show => Answer::of(Report::of(labs, lab()?.state().clone())?),
+            Request::Resolve { name } => Answer::of(resolve(&lab()?, &name)?),
             Request::Socket { place, domain, r#type, protocol } => {
-                let socket = sockets::open(&lab.namespace(&place)?, domain, r#type, protocol)?;
+                let socket = sockets::open(&lab()?.namespace(&place)?, domain, r#type, protocol)?;
                 Ok(Answer { value: Value::Null, socket: Some(socket.into()) })
             }
-            Request::Tap { place, interface } => {
-                let tap = sockets::tap(&lab.namespace(&place)?, &interface)?;
-                let value = json!({ "mac": tap.mac, "gateway_mac": Mac::ROUTER });
-                Ok(Answer { value, socket: Some(tap.socket.into()) })
+            Request::OpenTap(spec) => {
+                Answer::of(self.taps.open(lab()?.namespace(&spec.place)?, spec)?)
             }
-            Request::Forward { place, port } => Answer::of(self.forward(&lab, &place, port)?),
-            Request::Control { place, action } => Answer::of(control(&mut lab, &place, action)?),
+            Request::ReadTap { tap, timeout_us } => Answer::of(self.taps.read(tap, timeout_us)?),
+            Request::WriteTap { tap, frame } => Answer::of(self.send(tap, &from_hex(&frame)?)?),
+            Request::CloseTap { tap } => Answer::of(self.taps.close(tap)),
+            Request::Forward { place, port } => Answer::of(self.forward(&lab()?, &place, port)?),
+            Request::Control { place, action } => Answer::of(control(&mut lab()?, &place, action)?),
             Request::AddFault { fault } => {
                 let change = FaultChange { beginning: Some(fault), ..FaultChange::default() };
-                Answer::of(lab.change_faults(change)?.begun)
+                Answer::of(lab()?.change_faults(change)?.begun)
             }
-            Request::Faults => Answer::of(fault_status(lab.dir(), lab.state())?),
+            Request::Faults => {
+                let lab = lab()?;
+                Answer::of(fault_status(lab.dir(), lab.state())?)
+            }
             Request::EndFault { id } => {
                 let change = FaultChange { ending: vec![id], ..FaultChange::default() };
-                Answer::of(lab.change_faults(change)?.ended)
+                Answer::of(lab()?.change_faults(change)?.ended)
             }
             Request::Heal => {
+                let mut lab = lab()?;
                 let rules = lab.fault_rules()?.unwrap_or_default();
                 Answer::of(workloads::heal(&mut lab, &rules, None)?.ended)
             }
-            Request::Reset => Answer::of(self.reset(&mut lab)?),
-            Request::Fate { frame, since_us } => {
-                Answer::of(self.recorder.fate(&from_hex(&frame)?, since_us)?)
+            Request::Reset => Answer::of(self.reset(&mut lab()?)?),
+            Request::Fate { frame, since_us, after } => {
+                Answer::of(self.recorder.fate(&from_hex(&frame)?, since_us, after.as_deref())?)
             }
             Request::Drops { since_us } => Answer::of(self.recorder.drops(since_us)),
             Request::Save { dir } => {
-                let report = Report::of(self.labs, lab.state().clone());
+                let lab = lab()?;
+                let report = Report::of(labs, lab.state().clone());
                 Answer::of(evidence::save(&lab, report, &self.recorder, dir)?)
             }
+            Request::Now | Request::Run { .. } | Request::Evidence => {
+                bail!("this request works only with --machines")
+            }
         }
+    }
+
+    /// In a segment, faults know the sender only by its MAC address, which a test may choose.
+    fn send(&self, tap: u64, frame: &[u8]) -> Result<()> {
+        let OpenTap { spec, tap } = self.taps.get(tap)?;
+        let source = frame.get(6..).and_then(Mac::from_slice);
+        if let Some(source) = source.filter(|_| source != tap.mac) {
+            Lab::open(self.labs, self.name)?.note_sender(&spec.place, source)?;
+        }
+        tap.send(frame)
     }
 
     fn forward(&mut self, lab: &Lab, place: &str, port: u16) -> Result<SocketAddr> {
@@ -131,8 +140,9 @@ impl<'a> Session<'a> {
         Ok(local)
     }
 
-    /// Undoes what a test has done to the network, the daemons and the programs.
-    fn reset(&self, lab: &mut Lab) -> Result<()> {
+    /// Undoes what a test has done to the network, the daemons, the pods' interfaces and the programs.
+    fn reset(&mut self, lab: &mut Lab) -> Result<()> {
+        self.taps.close_all();
         if let Some(rules) = lab.fault_rules()? {
             let ending = rules.into_keys().collect();
             lab.change_faults(FaultChange { ending, beginning: None, discard: true })?;
@@ -148,6 +158,7 @@ impl<'a> Session<'a> {
             lab.wait_for_paths(RESTART_LIMIT)?;
         }
 
+        lab.restore_interfaces()?;
         lab.start_programs(&self.programs)?;
         self.recorder.clear();
         Ok(())
@@ -170,7 +181,11 @@ fn resolve(lab: &Lab, name: &str) -> Result<Vec<IpAddr>> {
     }
 
     let node = lab.nodes().iter().find(|node| node.daemon.is_some_and(ProcessId::is_alive));
-    let mut services = lab.admin(&node.context("no daemon is running")?.name)?.services()?;
+    resolve_service(&lab.admin(&node.context("no daemon is running")?.name)?, name)
+}
+
+pub(super) fn resolve_service(admin: &Admin, name: &str) -> Result<Vec<IpAddr>> {
+    let mut services = admin.services()?;
     let mut labels = name.split('.');
     let [short, namespace] = [labels.next(), labels.next()];
     services.retain(|service| {
@@ -183,10 +198,4 @@ fn resolve(lab: &Lab, name: &str) -> Result<Vec<IpAddr>> {
         [] => bail!("the lab has no pod, node or Service {name:.80?}"),
         _ => bail!("several Services are named {name}: use NAME.NAMESPACE"),
     }
-}
-
-fn from_hex(text: &str) -> Result<Vec<u8>> {
-    let byte = |at: usize| u8::from_str_radix(text.get(at..at + 2)?, 16).ok();
-    let bytes: Option<_> = (0..text.len()).step_by(2).map(byte).collect();
-    bytes.context("`frame` must be hexadecimal")
 }
