@@ -28,6 +28,23 @@ def test_a_frame_arrives_as_it_was_sent(lab, frame):
         assert bytes(wire.expect(lambda packet: packet.src == FOREIGN)) == bytes(frame)
 
 
+@pytest.mark.parametrize(
+    "frame",
+    [Dot3(src=FOREIGN) / LLC() / STP() / bytes(8), Ether() / ARP() / bytes(18), Ether() / IP() / UDP() / b"a" / b"b"],
+)
+def test_a_padded_packet_matches_itself(lab, frame):
+    with lab["b"].tap("lan") as wire:
+        sent = lab["a"].send(frame, "lan")
+        assert bytes(wire.expect(frame)) == sent.frame
+
+
+def test_a_packet_in_a_segment_reaches_the_member_with_its_address(lab):
+    lab["b"].listen(80)
+    with lab["a"].tap("lan") as wire:
+        wire.send(IP(dst="192.168.50.2") / TCP(dport=80))
+        wire.expect(TCP(sport=80, flags="SA"))
+
+
 def test_the_sources_in_a_segment_are_those_of_its_interface(lab):
     with lab["a"].tap("lan") as own, lab["b"].tap("lan") as wire:
         own.send(ARP(pdst="192.168.50.2"))
@@ -86,12 +103,19 @@ def test_an_exclusive_tap_plays_the_peer_of_a_tcp_stack(lab):
 
 def test_connections_are_refused_while_the_server_runs(lab):
     a, b = lab["a"], lab["b"]
-    b.listen(7000)
-    b.listen(7001)
+    a.listen(7000)
+    listener = b.listen(7000)
+    client = a.connect(b, 7000)
+    server, _ = listener.accept()
+
     with lab.refuse(a, b, port=7000):
         with pytest.raises(ConnectionRefusedError):
             a.connect(b, 7000)
-        a.connect(b, 7001)
+        b.connect(a, 7000)
+
+        client.send(b"write")
+        with pytest.raises(ConnectionResetError):
+            server.recv(5)
     a.connect(b, 7000)
 
 
@@ -141,5 +165,7 @@ def test_eventually_repeats_a_command(lab, tmp_path):
 def test_mistakes_are_explained(lab):
     with pytest.raises(LabError, match="delay is '15ms': expected a number of seconds"):
         lab.impair("a", "b", delay="15ms")
+    with pytest.raises(ValueError, match="several packets"):
+        lab["a"].send(IP() / UDP(dport=[6, 7]))
     with pytest.raises(LabError, match="2000 bytes with an MTU of 1450"):
         lab["a"].send(bytes(2000))

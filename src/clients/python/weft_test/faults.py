@@ -17,32 +17,39 @@ class Faults:
     def note_ended(self, statuses: list[dict[str, Any]]) -> None:
         self.ended.update((status["id"], status["counters"]) for status in statuses)
 
+    def counters(self, number: int) -> dict[str, int]:
+        if number in self.ended:
+            return self.ended[number]
+
+        for status in self.connection.call("faults"):
+            if status["id"] == number:
+                return dict(status["counters"])
+        raise LabError(f"a reset or a command has ended fault {number}")
+
 
 class Fault:
     """A fault that lasts until `end`, the end of a `with` block, `Lab.heal` or the end of the test."""
 
-    def __init__(self, faults: Faults, number: int) -> None:
+    def __init__(self, faults: Faults, ids: list[int]) -> None:
         self._faults = faults
-        self.id = number
-        # A cluster whose daemons have all restarted may use an ID again.
-        faults.ended.pop(number, None)
+        #: The lab's faults that it consists of.
+        self.ids = ids
+        for number in ids:
+            # A cluster whose daemons have all restarted may use an ID again.
+            faults.ended.pop(number, None)
 
     def end(self) -> None:
         """Ends the fault. The packets that it has delayed or held still arrive."""
-        self._faults.note_ended(self._faults.connection.call("end_fault", id=self.id))
+        for number in self.ids:
+            self._faults.note_ended(self._faults.connection.call("end_fault", id=number))
 
     release = end
 
     @property
     def counters(self) -> dict[str, int]:
         """The packets that it has matched, dropped, delayed, held, duplicated, corrupted and reset."""
-        if self.id in self._faults.ended:
-            return self._faults.ended[self.id]
-
-        for status in self._faults.connection.call("faults"):
-            if status["id"] == self.id:
-                return dict(status["counters"])
-        raise LabError(f"a reset or a command has ended fault {self.id}")
+        parts = [self._faults.counters(number) for number in self.ids]
+        return {name: sum(part[name] for part in parts) for name in parts[0]}
 
     @property
     def matched(self) -> int:

@@ -121,10 +121,11 @@ class Lab:
         """Keeps the packets of one direction until `release`."""
         return self.impair(source, target, only, hold=True)
 
-    def refuse(self, clients: Places, servers: Places, *, port: int | None = None) -> Fault:
-        """Refuses new TCP connections and resets the open ones, while the servers keep running."""
-        only = "tcp" if port is None else f"tcp src port {port}"
-        return self.impair(servers, clients, only, reset=True, refuse=True)
+    def refuse(self, clients: Places, servers: Places, *, port: int) -> Fault:
+        """Refuses new TCP connections, and resets an open one at its next segment. The servers keep running."""
+        requests = self.impair(clients, servers, f"tcp dst port {port}", reset=True)
+        answers = self.impair(servers, clients, f"tcp src port {port}", reset=True, refuse=True)
+        return Fault(self._faults, requests.ids + answers.ids)
 
     def isolate(self, places: Places, only: str = "", *, port: int | None = None) -> Fault:
         """Drops the packets between `places` and all others."""
@@ -152,7 +153,7 @@ class Lab:
                 if value:
                     return value
                 failure: Exception = AssertionError(f"it returned {value!r}")
-            except (OSError, CommandError, AssertionError) as error:
+            except (OSError, CommandError, subprocess.TimeoutExpired, AssertionError) as error:
                 failure = error
 
             if time.monotonic() > deadline:
@@ -188,7 +189,10 @@ class Lab:
     def run_in(self, place: Place, command: Sequence[str], timeout: float) -> subprocess.CompletedProcess[str]:
         """Implements `Place.run`."""
         process = self.popen_in(place, command, stdout=subprocess.PIPE, stderr=subprocess.PIPE, errors="replace")
-        stdout, stderr = process.communicate(timeout=timeout)
+        try:
+            stdout, stderr = process.communicate(timeout=timeout)
+        finally:
+            process.kill()
         return subprocess.CompletedProcess(command, process.returncode, stdout, stderr)
 
     def popen_in(self, place: Place, command: Sequence[str], **options: Any) -> subprocess.Popen[Any]:
@@ -205,7 +209,7 @@ class Lab:
         return Place(self, "world", self.resolve("world"))
 
     def _add(self, **fault: object) -> Fault:
-        return Fault(self._faults, self.connection.call("add_fault", fault=fault))
+        return Fault(self._faults, [self.connection.call("add_fault", fault=fault)])
 
     def _read_places(self) -> None:
         places = [self._world()]

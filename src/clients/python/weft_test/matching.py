@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import os
+from itertools import islice
 from typing import TYPE_CHECKING
 
 try:
@@ -27,6 +29,9 @@ def dissect(frame: bytes, time: float) -> Packet:
 
 def complete(packet: Packet, mac: str, gateway_mac: str, addresses: list[str]) -> bytes:
     """Fills in the unset addresses, which scapy would take from this machine's own interfaces."""
+    if len(list(islice(packet, 2))) > 1:
+        raise ValueError(f"{packet!r} stands for several packets: send each of them")
+
     frame = packet.copy() if isinstance(packet, (Ether, Dot3)) else Ether() / packet
     frame.fields.setdefault("src", mac)
     frame.fields.setdefault("dst", gateway_mac)
@@ -43,11 +48,20 @@ def complete(packet: Packet, mac: str, gateway_mac: str, addresses: list[str]) -
     return bytes(frame)
 
 
+def next_hop(packet: Packet) -> str | None:
+    """Returns the IP destination of a packet whose MAC destination is unset."""
+    layer = packet.getlayer(IP) or packet.getlayer(IPv6)
+    is_addressed = isinstance(packet, (Ether, Dot3)) and "dst" in packet.fields
+    return None if is_addressed or layer is None else str(layer.dst)
+
+
 def matches(pattern: Pattern, packet: Packet) -> bool:
     if pattern is None:
         return not is_chatter(packet)
     if isinstance(pattern, Packet):
         return not differences(pattern, packet)
+    if isinstance(pattern, bytes):
+        return bytes(packet) == pattern
     if isinstance(pattern, type):
         return bool(packet.haslayer(pattern))
     return bool(pattern(packet))
@@ -72,16 +86,14 @@ def differences(pattern: Pattern, packet: Packet) -> list[str]:
     if not isinstance(pattern, Packet):
         return []
 
-    found = []
+    found: list[str] = []
     rest = _layers(packet)
     for wanted in _layers(pattern):
         name = type(wanted).__name__
-        if type(wanted) is Raw and wanted is not pattern:
-            # Scapy may have taken the payload for a protocol that it knows.
-            payload = _without_padding(rest)
-            if "load" in wanted.fields and payload != wanted.load:
-                found.append(f"payload is {payload[:80]!r}, expected {wanted.load[:80]!r}")
-            continue
+        if type(wanted) in (Raw, Padding):
+            if "load" not in wanted.fields:
+                return found
+            return found + _payload_differences(bytes(wanted), rest, is_whole=wanted is not pattern)
 
         position = next((at for at, layer in enumerate(rest) if type(layer) is type(wanted)), None)
         if position is None:
@@ -93,6 +105,20 @@ def differences(pattern: Pattern, packet: Packet) -> list[str]:
                 found.append(f"{name}.{field} is {actual}, expected {value}")
         rest = rest[position + 1 :]
     return found
+
+
+def _payload_differences(wanted: bytes, layers: list[Packet], *, is_whole: bool) -> list[str]:
+    """Scapy may have taken the payload for padding, or for a protocol that it knows."""
+    # Without headers, the pattern does not say where the payload begins.
+    starts = range(1 if is_whole else len(layers))
+    payloads = [_without_padding(layers[start:]) for start in starts]
+    if wanted in payloads or wanted in [bytes(layer) for layer in layers[: len(starts)]]:
+        return []
+
+    payload = payloads[-1]
+    at = len(os.path.commonprefix([payload, wanted]))
+    lengths = f"payload has {len(payload)} bytes, expected {len(wanted)}"
+    return [f"{lengths}; from byte {at} it is {payload[at : at + 40]!r}, expected {wanted[at : at + 40]!r}"]
 
 
 def _is_equal(layer: Packet, field: str, wanted: object, actual: object) -> bool:

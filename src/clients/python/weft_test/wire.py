@@ -5,6 +5,7 @@ from __future__ import annotations
 import time
 from collections import deque
 from collections.abc import Callable, Iterator
+from contextlib import suppress
 from typing import TYPE_CHECKING, Any, Union
 
 from .protocol import LabError
@@ -14,8 +15,8 @@ if TYPE_CHECKING:
 
     from .place import Place
 
-#: A scapy packet whose unset fields match anything, or a function. `None` matches all but the kernel's chatter.
-Pattern = Union["Packet", Callable[["Packet"], object], None]
+#: A scapy packet whose unset fields match anything, a frame or a function. `None` matches all but the kernel's chatter.
+Pattern = Union["Packet", bytes, Callable[["Packet"], object], None]
 
 NEAREST_SHOWN = 3
 
@@ -45,6 +46,7 @@ class Tap:
 
     def __init__(self, place: Place, interface: str, *, exclusive: bool = False) -> None:
         self._place = place
+        self._interface = interface
         self._since = place.lab.record.now()
         self._connection = place.lab.connection_to(place)
         opened = self._connection.call("open_tap", place=place.name, interface=interface, exclusive=exclusive)
@@ -64,9 +66,9 @@ class Tap:
         if isinstance(packet, bytes):
             frame = packet
         else:
-            from .matching import complete
+            from .matching import complete, next_hop
 
-            frame = complete(packet, self.mac, self.gateway_mac, self._addresses)
+            frame = complete(packet, self.mac, self._mac_of(next_hop(packet)), self._addresses)
 
         sent = Sent(self._place, frame)
         self._call("write_tap", frame=frame.hex())
@@ -107,6 +109,16 @@ class Tap:
 
     def __exit__(self, *_: object) -> None:
         self.close()
+
+    def _mac_of(self, address: str | None) -> str:
+        """In a segment, a packet goes to the member that has its destination address."""
+        if address is not None and self._interface != "eth0":
+            for pod in self._place.lab.pods():
+                # Not every pod is a member.
+                with suppress(LabError), Tap(pod, self._interface) as tap:
+                    if address in tap._addresses:
+                        return tap.mac
+        return self.gateway_mac
 
     def _claim(self, pattern: Pattern, timeout: float) -> Iterator[Packet]:
         from .matching import matches
