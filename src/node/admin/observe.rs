@@ -27,6 +27,8 @@ const IDLE: Duration = Duration::from_millis(10);
 /// Interval for reporting missed packets, which also detects a closed connection.
 const REPORT_INTERVAL: Duration = Duration::from_millis(500);
 const CHUNK_LEN: usize = 256 << 10;
+/// A chunk of this length shows that the capture may need more buffers.
+const BUSY_LEN: usize = 16 << 10;
 /// How long a probe waits for a response. TCP would retransmit after a second.
 const PROBE_TIMEOUT: Duration = Duration::from_millis(900);
 /// Interval and number of the messages to the other nodes, before and after the probe.
@@ -72,12 +74,8 @@ impl Capture {
     async fn next(&mut self) -> anyhow::Result<Option<String>> {
         let mut chunk = String::new();
         while chunk.is_empty() && !*self.stop.borrow() {
-            // The client waits for the first line.
-            if self.reported.is_some() {
-                self.observer.grow();
-            }
-
             let is_due = self.reported.is_none_or(|at| at.elapsed() >= REPORT_INTERVAL);
+            let is_first = self.reported.is_none();
             if is_due {
                 self.names = self.control.with(|control| control.observation().names()).await?;
                 self.reported = Some(Instant::now());
@@ -90,6 +88,11 @@ impl Capture {
                 && let Some(line) = self.observer.take(|record| line(&self.names, record))
             {
                 chunk.extend([&serde_json::to_string(&line)?, "\n"]);
+            }
+
+            // Without traffic, this can wait, and so does not slow down the first steps of a test.
+            if chunk.len() > BUSY_LEN || (is_due && !is_first) {
+                self.observer.grow();
             }
             if chunk.is_empty() {
                 sleep(IDLE).await;
