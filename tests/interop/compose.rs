@@ -81,6 +81,11 @@ fn pods_start_whose_namespaces_only_the_host_has_mounted() {
 }
 
 #[test]
+fn a_repeated_init_changes_the_underlay() {
+    on_hosts("underlay", "", include_str!("compose/underlay.sh"));
+}
+
+#[test]
 fn containers_keep_running_through_a_rollback() {
     let Some(released) = std::env::var_os("WEFT_RELEASED") else {
         skip(Missing::Program, "no binary of a release; `.ci/run upgrade` builds it");

@@ -121,6 +121,9 @@ pub(super) fn init(arguments: &InitArgs, out: &mut impl Write) -> Result<()> {
         existing => existing?,
     };
     common.write_files(&text, &config, &keys, out)?;
+    if common.force && common.uses_default_path() && arguments.underlay != UnderlaySelector::Auto {
+        forget_underlay(&config)?;
+    }
     writeln!(out, "This host's address is {seed} on {}.", underlay.interface)?;
     warn_about_shared_address(underlay.address, &config)?;
     common.start_daemon(out)?;
@@ -139,6 +142,15 @@ pub(super) fn init(arguments: &InitArgs, out: &mut impl Write) -> Result<()> {
         "\nWithout SSH access, run `weft key list --secret` here and paste its output into `weft join`."
     )?;
     Ok(())
+}
+
+/// The daemon would otherwise stay on the interface that it chose before.
+fn forget_underlay(config: &NodeConfig) -> Result<()> {
+    let path = config.paths.state.join(overlay::underlay_pin::FILE);
+    match std::fs::remove_file(&path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        removed => removed.with_context(|| format!("cannot remove {}", path.display())),
+    }
 }
 
 /// VirtualBox and QEMU give every guest the same address on its NAT interface, which has the default route.
