@@ -103,6 +103,13 @@ def test_a_fault_applies_to_a_pod_that_comes_later(tmp_path):
         assert fault.dropped == 2
 
 
+def test_a_command_names_the_nodes_that_it_has_missed(tmp_path):
+    with Lab(Path(__file__).with_name("lab.toml")) as lab:
+        ssh = write_ssh(lab, tmp_path)
+        lab["n2"].stop()
+        assert lab.eventually(lambda: "n2 did not get this change" in weft_lab(ssh, "n1", "heal").stderr)
+
+
 def test_a_cluster_has_to_allow_faults(tmp_path):
     (tmp_path / "lab.toml").write_text('nodes = 1\nfaults = "links"\n')
     with Lab(tmp_path / "lab.toml") as lab, pytest.raises(LabError, match=r"n1: .*\[testing\]"):

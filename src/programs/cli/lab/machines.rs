@@ -33,7 +33,15 @@ pub(super) fn run(
     let change = fault_change(&admin.cluster_faults()?.rules, change)?;
     let changed = admin.change_cluster_faults(&change)?;
 
-    let report = json!({ "added_fault": changed.begun, "ended": changed.ended });
+    let absent = admin.nodes()?.into_iter().filter(|node| !node.state.is_active());
+    let unreached = Vec::from_iter(absent.map(|node| node.name));
+    if !unreached.is_empty() {
+        let names = conf::text::escape_line(&unreached.join(", ")).to_string();
+        eprintln!("warning: {names} did not get this change: repeat it when they are back");
+    }
+
+    let report =
+        json!({ "added_fault": changed.begun, "ended": changed.ended, "unreached": unreached });
     output.print(&report, out, |out| writeln!(out, "{}", workloads::describe(&changed)))
 }
 
