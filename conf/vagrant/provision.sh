@@ -1,7 +1,7 @@
 #!/bin/bash
 # Makes a Debian or RPM guest a Weft node with one container. Repeating it upgrades the node.
 #
-# The Vagrantfile uploads the files in $setup, and sets NAME, NODE_ID, ADDRESS, SEEDS and ENCRYPTION.
+# The Vagrantfile uploads the files in $setup, and sets NAME, NODE_ID, ADDRESS, SEEDS, ENCRYPTION and FAULTS.
 set -euo pipefail
 
 PATH=$PATH:/usr/local/bin
@@ -27,15 +27,23 @@ main() {
 install_packages() {
     if command -v apt-get >/dev/null; then
         apt-get update -q
-        DEBIAN_FRONTEND=noninteractive apt-get install -q -y "$@"
+        apt_install "$@"
     else
         dnf install -y "$@"
     fi
 }
 
+# A new guest may be installing its updates.
+apt_install() {
+    DEBIAN_FRONTEND=noninteractive apt-get install -q -y -o DPkg::Lock::Timeout=300 "$@"
+}
+
 install_weft() {
+    # An earlier tarball would hide the files of a package.
+    rm -f /usr/local/bin/weft{,d,-cni} /usr/local/lib/systemd/system/weft*.service
+
     case $(echo "$setup"/package.*) in
-    *.deb) dpkg --install "$setup/package.deb" ;;
+    *.deb) apt_install --reinstall --allow-downgrades "$setup/package.deb" ;;
     *.rpm) rpm --upgrade --force "$setup/package.rpm" ;;
     *) tar -C / -xzf "$setup"/package.* ;;
     esac
@@ -61,6 +69,7 @@ mode = "auto"
 [encryption]
 mode = "$ENCRYPTION"
 END
+    if $FAULTS; then printf '\n[testing]\nfaults = true\n' >>/etc/weft/weft.toml; fi
 }
 
 wait_until_ready() {
@@ -99,11 +108,15 @@ set_up_podman() {
     fi
 
     weft containers setup podman
-    systemctl enable --quiet podman-restart
+    # It also stops the containers at shutdown, but only if it has been started.
+    systemctl enable --quiet --now podman-restart
 }
 
 start_container() {
-    if podman container exists "web-$NAME"; then return; fi
+    if podman container exists "web-$NAME"; then
+        podman start "web-$NAME"
+        return
+    fi
 
     podman image exists "$image" || podman pull --quiet "$image"
     podman run --detach --name "web-$NAME" --label app=web --network weft --restart always --stop-timeout 0 \
