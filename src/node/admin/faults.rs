@@ -22,7 +22,7 @@ const ENDING_MAX: usize = 6;
 
 pub(super) fn routes() -> Router<SharedControl> {
     Router::new()
-        .route(faults::PATH, read(|control| control.faults()).post(replace))
+        .route(faults::PATH, read(|control| control.faults().status()).post(replace))
         .route(fault_rules::PATH, get(list).post(change))
 }
 
@@ -31,7 +31,7 @@ async fn replace(
     State(control): State<SharedControl>,
     Json(request): Json<FaultsRequest>,
 ) -> Result<Json<Vec<FaultStatus>>> {
-    let ended = blocking(control, move |control| control.set_faults(&request)).await?;
+    let ended = blocking(control, move |control| control.faults().replace(&request)).await?;
     ended.map(Json).map_err(Failure::bad_request)
 }
 

@@ -68,9 +68,10 @@ async fn respond(control: SharedControl, request: Option<Request>) -> Vec<u8> {
         }
         Some(Request::Health) => pack(&Ok(health(&mut control.lock()))),
         Some(Request::Explain(arrival)) => pack(&control.lock().explain_arrival(&arrival)),
-        Some(Request::Faults) => pack(&control.lock().fault_rules().map_err(describe)),
+        Some(Request::Faults) => pack(&control.lock().faults().rules().map_err(describe)),
         Some(Request::ChangeFaults { id, change }) => {
-            pack(&control.lock().change_faults(id, change).map_err(describe))
+            let control = control.lock();
+            pack(&control.faults().change(id, change, &control.places()).map_err(describe))
         }
         Some(Request::Check(id, Step::Attach)) => pack(&control.lock().self_test().attach(id)),
         Some(Request::Check(id, Step::Serve(endpoint))) => {

@@ -4,10 +4,11 @@ use ::faults::{NodePlace, Places, Wire};
 use anyhow::{Context as _, Result, anyhow, ensure};
 use api::fault_rules::{ClusterFaults, FaultChange, FaultRule};
 use api::faults::{End, Fault, FaultStatus, FaultsRequest};
+use api::{MapPod, NodeStatus};
 use conf::Settings;
 use ipnetwork::IpNetwork;
 
-use super::Control;
+use super::context::Context;
 
 /// Returns the wire with the previous daemon's faults, if the configuration needs one.
 pub(super) fn start(config: &Settings) -> Result<Option<Wire>> {
@@ -24,13 +25,18 @@ pub(super) fn start(config: &Settings) -> Result<Option<Wire>> {
     Ok(Some(wire))
 }
 
-impl Control {
-    pub(crate) fn faults(&self) -> Vec<FaultStatus> {
+/// The faults of this node.
+pub(crate) struct Faults<'a> {
+    pub(super) cx: &'a Context,
+}
+
+impl Faults<'_> {
+    pub(crate) fn status(&self) -> Vec<FaultStatus> {
         self.cx.wire.as_ref().map(Wire::status).unwrap_or_default()
     }
 
     /// Replaces the faults. Returns those that have ended.
-    pub(crate) fn set_faults(&self, request: &FaultsRequest) -> Result<Vec<FaultStatus>> {
+    pub(crate) fn replace(&self, request: &FaultsRequest) -> Result<Vec<FaultStatus>> {
         let wire = self.accepting_wire()?;
         let ended = wire.set(request).map_err(|why| anyhow!(why))?;
 
@@ -39,33 +45,38 @@ impl Control {
     }
 
     /// Returns this node's part of the cluster's faults.
-    pub(crate) fn fault_rules(&self) -> Result<ClusterFaults> {
+    pub(crate) fn rules(&self) -> Result<ClusterFaults> {
         let wire = self.accepting_wire()?;
         let rules = wire.faults().into_iter().filter_map(|fault| Some((fault.id, fault.rule?)));
         Ok(ClusterFaults { last_id: wire.last_id(), rules: rules.collect(), status: wire.status() })
     }
 
     /// Applies a change, whose new fault gets this `id`. Returns the faults that have ended.
-    pub(crate) fn change_faults(&self, id: u64, change: FaultChange) -> Result<Vec<FaultStatus>> {
+    pub(crate) fn change(
+        &self,
+        id: u64,
+        change: FaultChange,
+        places: &Places,
+    ) -> Result<Vec<FaultStatus>> {
         let wire = self.accepting_wire()?;
         let mut faults = wire.faults();
         faults.retain(|fault| !change.ending.contains(&fault.id));
 
         if let Some(rule) = change.beginning {
             ensure!(id > wire.last_id(), "another fault has been added meanwhile: try again");
-            faults.push(following(&self.places(), id, rule)?);
+            faults.push(following(places, id, rule)?);
         }
-        self.set_faults(&FaultsRequest { faults, discard: change.discard })
+        self.replace(&FaultsRequest { faults, discard: change.discard })
     }
 
     /// Gives the faults the current addresses of the pods and nodes that they name.
-    pub(super) fn follow_fault_rules(&self) -> Result<()> {
+    pub(super) fn follow(&self, places: impl FnOnce() -> Places) -> Result<()> {
         let before = self.cx.wire.as_ref().map(Wire::faults).unwrap_or_default();
         if before.iter().all(|fault| fault.rule.is_none()) {
             return Ok(());
         }
 
-        let places = self.places();
+        let places = places();
         let mut faults = before.clone();
         for fault in &mut faults {
             if let Some(rule) = fault.rule.take() {
@@ -73,42 +84,40 @@ impl Control {
             }
         }
         if faults != before {
-            self.set_faults(&FaultsRequest { faults, discard: false })?;
+            self.replace(&FaultsRequest { faults, discard: false })?;
         }
         Ok(())
-    }
-
-    /// Returns the cluster's pods and nodes, as far as this node knows them.
-    pub(crate) fn places(&self) -> Places {
-        let mut pods = self.map_pods().list();
-        pods.retain(|pod| !pod.host_network);
-
-        let config = &self.cx.config;
-        let mut except = [&config.lease.ranges[..], &config.services.ranges[..]].concat();
-        let mut nodes = Vec::new();
-        for node in self.nodes() {
-            let pods = pods.iter().filter(|pod| pod.node_id == node.node_id).map(|pod| End {
-                name: pod.place(),
-                ranges: pod.addresses.iter().copied().map(IpNetwork::from).collect(),
-                ..End::default()
-            });
-            let pods = pods.collect();
-
-            let mut ranges = node.leases;
-            ranges.push(node.underlay.into());
-            except.push(node.underlay.into());
-            let end = End { name: node.name, ranges, ..End::default() };
-            nodes.push(NodePlace { end, site: None, pods });
-        }
-
-        let ranges = ["0.0.0.0/0", "::/0"].map(|all| all.parse().expect("it is a range")).into();
-        Places { nodes, world: End { name: "world".to_owned(), ranges, except, ..End::default() } }
     }
 
     fn accepting_wire(&self) -> Result<&Wire> {
         let wire = self.cx.wire.as_ref().filter(|_| self.cx.config.testing.faults);
         wire.context("this node accepts no faults: set `faults = true` under [testing]")
     }
+}
+
+/// Returns a cluster's nodes and pods as the ends of faults.
+pub(super) fn places(config: &Settings, members: Vec<NodeStatus>, mut pods: Vec<MapPod>) -> Places {
+    pods.retain(|pod| !pod.host_network);
+
+    let mut except = [&config.lease.ranges[..], &config.services.ranges[..]].concat();
+    let mut nodes = Vec::new();
+    for node in members {
+        let pods = pods.iter().filter(|pod| pod.node_id == node.node_id).map(|pod| End {
+            name: pod.place(),
+            ranges: pod.addresses.iter().copied().map(IpNetwork::from).collect(),
+            ..End::default()
+        });
+        let pods = pods.collect();
+
+        let mut ranges = node.leases;
+        ranges.push(node.underlay.into());
+        except.push(node.underlay.into());
+        let end = End { name: node.name, ranges, ..End::default() };
+        nodes.push(NodePlace { end, site: None, pods });
+    }
+
+    let ranges = ["0.0.0.0/0", "::/0"].map(|all| all.parse().expect("it is a range")).into();
+    Places { nodes, world: End { name: "world".to_owned(), ranges, except, ..End::default() } }
 }
 
 fn following(places: &Places, id: u64, rule: FaultRule) -> Result<Fault> {

@@ -428,6 +428,15 @@ impl Control {
         Arc::clone(&self.cx.config)
     }
 
+    pub(crate) fn faults(&self) -> faults::Faults<'_> {
+        faults::Faults { cx: &self.cx }
+    }
+
+    /// The cluster's pods and nodes that faults can name, as far as this node knows them.
+    pub(crate) fn places(&self) -> ::faults::Places {
+        faults::places(&self.cx.config, self.nodes(), self.map_pods().list())
+    }
+
     /// The flow log, if it is on.
     pub(crate) fn flow_log(&self) -> Option<Arc<FlowLog>> {
         self.flow_log.clone()

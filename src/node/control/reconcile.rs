@@ -53,7 +53,7 @@ impl Control {
             self.replan(now);
         }
 
-        let problem = self.follow_fault_rules().err();
+        let problem = self.faults().follow(|| self.places()).err();
         let problem = problem.map(|why| format!("the faults do not apply to new pods: {why:#}"));
         self.cx.diagnostics.set_problem(Subject::Faults, problem);
 
