@@ -22,6 +22,16 @@ impl Netlink {
         Ok(self.dump(&request, "list the neighbours")?.into_iter().filter_map(resolved).collect())
     }
 
+    /// Returns whether an interface has an entry that never expires.
+    pub(super) fn has_pinned_neighbor(&mut self, index: u32) -> Result<bool, LinkError> {
+        let request = RouteNetlinkMessage::GetNeighbour(NeighbourMessage::default());
+        let is_pinned = |reply: &RouteNetlinkMessage| {
+            let RouteNetlinkMessage::NewNeighbour(entry) = reply else { return false };
+            entry.header.ifindex == index && entry.header.state == NeighbourState::Permanent
+        };
+        Ok(self.dump(&request, "list the neighbours")?.iter().any(is_pinned))
+    }
+
     /// Returns the source addresses that `bridge` has seen on its ports, apart from the port `except`.
     pub(super) fn learned_macs(
         &mut self,

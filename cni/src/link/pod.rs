@@ -278,6 +278,21 @@ fn configure(
     netlink.set_gso_max(link.index, GSO_SIZE_MAX, gso_max_segments(wanted.mtu))?;
     // Routes need an interface that is up.
     netlink.set_up(link.index)?;
+    let routes = add_routes(netlink, &link, wanted, pinned)?;
+    // Neighbour resolution may have failed while no daemon was running.
+    wanted.gateways.iter().try_for_each(|gateway| netlink.forget_neighbor(link.index, *gateway))?;
+    wanted.addresses.iter().try_for_each(|address| netlink.wait_until_local(ifname, *address))?;
+    netlink.set_alias(link.index, Assignment::of(wanted).to_string())?;
+    Ok(routes.iter().filter_map(|route| Some((route.destination, route.gateway?))).collect())
+}
+
+/// Adds an interface's routes and rules. Returns the routes of the main table, without those to `pinned`.
+pub(super) fn add_routes(
+    netlink: &mut Netlink,
+    link: &Link,
+    wanted: &PodInterface,
+    pinned: &[IpNetwork],
+) -> Result<Vec<Route>, LinkError> {
     let known = netlink.routes()?;
     let is_later = |gateway: IpAddr| {
         if wanted.is_secondary {
@@ -311,14 +326,10 @@ fn configure(
     for gateway in later {
         let own = own_routes(gateway, link.index);
         own.iter().try_for_each(|route| netlink.set_route_in(own_table(link.index), route))?;
-        let rules = wanted.rules(ifname, link.index, gateway);
+        let rules = wanted.rules(&link.name, link.index, gateway);
         rules.iter().try_for_each(|rule| netlink.set_rule(rule))?;
     }
-    // Neighbour resolution may have failed while no daemon was running.
-    wanted.gateways.iter().try_for_each(|gateway| netlink.forget_neighbor(link.index, *gateway))?;
-    wanted.addresses.iter().try_for_each(|address| netlink.wait_until_local(ifname, *address))?;
-    netlink.set_alias(link.index, Assignment::of(wanted).to_string())?;
-    Ok(routes.iter().filter_map(|route| Some((route.destination, route.gateway?))).collect())
+    Ok(routes)
 }
 
 /// Largest GSO frame in bytes that all drivers support (`GSO_LEGACY_MAX_SIZE`, linux/netdevice.h).

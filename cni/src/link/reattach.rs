@@ -11,7 +11,9 @@ use std::path::Path;
 
 use ipnetwork::IpNetwork;
 
-use super::pod::{GSO_SIZE_MAX, gso_max_segments, mac_text, overlaps, own_routes, own_table};
+use super::pod::{
+    GSO_SIZE_MAX, add_routes, gso_max_segments, mac_text, overlaps, own_routes, own_table,
+};
 use super::rules::{Matched, Rule};
 use super::{Link, LinkError, Netlink, PodInterface, Route};
 
@@ -162,6 +164,50 @@ impl ExistingInterface {
             .gateways
             .iter()
             .try_for_each(|gateway| self.netlink.pin_neighbor(index, *gateway, mac))
+    }
+
+    /// Returns whether the entries of [`ExistingInterface::pin_gateways`] exist. The kernel deletes them
+    /// when the interface goes down, loses its addresses or changes its MAC address.
+    ///
+    /// # Errors
+    /// Fails if the netlink query fails.
+    #[doc(hidden)]
+    pub fn has_pinned_gateways(&mut self) -> Result<bool, LinkError> {
+        self.netlink.has_pinned_neighbor(self.link.index)
+    }
+
+    /// If the interface `ifname` has gone down and up, restores the routes and IPv6 addresses that the
+    /// kernel has deleted. A pod that has deleted them itself, or has added other routes, keeps that state.
+    ///
+    /// # Errors
+    /// Fails if the kernel rejects a request.
+    #[doc(hidden)]
+    pub fn restore_after_down(
+        &mut self,
+        ifname: &str,
+        wanted: &PodInterface,
+        pinned: &[IpNetwork],
+    ) -> Result<(), LinkError> {
+        let is_plain = self.link.name == ifname && self.link.master.is_none();
+        if !is_plain || !self.link.is_up || self.has_pinned_gateways()? || !self.is_bare(wanted)? {
+            return Ok(());
+        }
+
+        for address in &wanted.addresses {
+            self.netlink.add_address(self.link.index, IpNetwork::from(*address))?;
+        }
+        add_routes(&mut self.netlink, &self.link, wanted, pinned).map(drop)
+    }
+
+    /// Returns whether the interface has only what survives going down: its IPv4 address, and no route.
+    fn is_bare(&mut self, wanted: &PodInterface) -> Result<bool, LinkError> {
+        let held = self.netlink.addresses(Some(self.link.index))?;
+        let is_held = |address: &IpAddr| held.iter().any(|held| held.address.ip() == *address);
+        let has_ipv4 = wanted.addresses.iter().filter(|address| address.is_ipv4()).all(is_held);
+
+        let routes = self.netlink.routes_of_all_tables()?;
+        let is_routed = |route: &Route| route.index == self.link.index && route.gateway.is_some();
+        Ok(has_ipv4 && !routes.iter().any(is_routed))
     }
 
     /// Routes `ranges` through the interface, in a namespace whose main table belongs to Docker. Docker

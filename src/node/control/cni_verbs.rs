@@ -216,7 +216,7 @@ impl Control {
         let failed = |error: LinkError| CniError::new(Code::CHECK_FAILED, error.to_string());
         // A later plugin may have set another MAC address, with or without reporting it.
         let mut broken = handler::broken_promises(check, &assigned);
-        if let Some(mac) = self.pods.follow_mac(&attachment).map_err(failed)? {
+        if let Some(mac) = self.pods.poll_interface(&attachment).map_err(failed)? {
             assigned.mac = mac.0;
             let of_current = handler::broken_promises(check, &assigned);
             broken.retain(|difference| of_current.contains(difference));

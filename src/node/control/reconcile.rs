@@ -175,10 +175,13 @@ impl Control {
         let problem = super::stranded::problem(known, &self.cx.config.lease.ranges);
         self.cx.diagnostics.set_problem(Subject::StrandedPods, problem);
         self.plug_missing();
-        self.configure_due();
 
         let counters = self.engine.counters().sum();
-        self.pods.follow_macs(counters.dropped(Reason::Spoofed));
+        self.pods.poll_interfaces(counters.dropped(Reason::Spoofed));
+        self.configure_due();
+        let problem = self.pods.down_problem(Instant::now());
+        self.cx.diagnostics.set_problem(Subject::DownInterfaces, problem);
+
         let stray = counters.dropped(Reason::ForeignSource);
         let problem =
             self.cx.diagnostics.stray_replies.follow(&self.cx.config, stray, Instant::now());

@@ -2,7 +2,7 @@
 
 use cni::link::Netlink;
 
-use super::{assert_no_problems, cluster, resolves};
+use super::{assert_no_problems, assert_recovers, cluster, problems, resolves};
 use crate::common::place::pod;
 use crate::common::service::{address, tcp};
 use crate::common::{TestLab, eventually, run};
@@ -47,6 +47,37 @@ fn restart_keeps_what_a_pod_changed() {
         in_pod(&lab, &stripped, "ip link").contains("mtu 1390")
     });
     assert!(in_pod(&lab, renamed, "ip link").contains("mtu 1300"));
+    lab.finish();
+}
+
+#[test]
+fn an_interface_that_was_down_gets_its_addresses_and_routes_back() {
+    let lab = cluster("pod-down", "");
+    let state = || in_pod(&lab, "n1-p1", "ip route show default; ip -6 route show default");
+    let before = state();
+
+    in_pod(&lab, "n1-p1", "ip link set eth0 down");
+    eventually("the pod is named", || problems(&lab).contains("pod lab/n1-p1 is down"));
+    in_pod(&lab, "n1-p1", "ip link set eth0 up");
+    eventually("the routes are back", || state() == before);
+    assert_recovers(&lab, "a long interruption");
+    assert_no_problems(&lab);
+
+    in_pod(&lab, "n1-p1", "ip link set eth0 down; ip link set eth0 mtu 1400 up");
+    eventually("the routes are back again", || state() == before);
+    assert!(in_pod(&lab, "n1-p1", "ip link show eth0").contains("mtu 1400"));
+    lab.finish();
+}
+
+#[test]
+fn a_pod_that_deletes_its_routes_does_not_get_them_back() {
+    let mut lab = cluster("pod-unrouted", "");
+    in_pod(&lab, "n1-p1", "ip route flush dev eth0; ip -6 route flush dev eth0");
+
+    // A new daemon looks at every interface before it is ready.
+    lab.stop("n1").unwrap();
+    lab.start("n1").unwrap();
+    assert_eq!(in_pod(&lab, "n1-p1", "ip route show default; ip -6 route show default"), "");
     lab.finish();
 }
 

@@ -66,6 +66,7 @@ subjects! {
         LinkFiles,
         LinkLocal,
         Links,
+        ManifestDirectory,
         NetworkOverlap,
         NodeAddress,
         OtherNetwork,
@@ -87,6 +88,9 @@ subjects! {
         BgpSessions,
         BgpTable,
         StrayReplies,
+    ]
+    Pod: [
+        DownInterfaces,
     ]
     Dns: [
         DnsUpstreams,

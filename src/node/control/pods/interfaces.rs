@@ -131,7 +131,7 @@ impl LocalPods {
         let Some(mut existing) = ExistingInterface::find(&netns.path, allocation.mac.0)? else {
             return Self::configure(cx, node, cluster, allocation).map(drop);
         };
-        let wanted = pod_interface(cx, node, allocation);
+        let wanted = pod_interface(cx, node, cluster, allocation);
         wiring::connect_macvlan(cx, allocation)?;
         prepare_for_ecmp(cx, &netns.path);
         if existing.has_stale_gateways(&wanted) {
@@ -141,7 +141,10 @@ impl LocalPods {
             // An MTU that is too small for IPv6 would remove the pod's IPv6 addresses for good.
             existing.update_mtu(&wanted)?;
         }
-        if device::is_docker(allocation) && existing.link().is_up {
+        if !device::is_docker(allocation) {
+            let ifname = &allocation.attachment.ifname;
+            existing.restore_after_down(ifname, &wanted, &cluster_ranges(cx, cluster))?;
+        } else if existing.link().is_up {
             // Docker maintains the default route of the first interface, and a VPN client may delete it.
             let is_fallback = membership::rank(allocation) > 0;
             existing.route_beside(&wanted, &cluster_ranges(cx, cluster), is_fallback)?;
@@ -174,11 +177,7 @@ impl LocalPods {
         let Some(netns) = device::netns_of(allocation) else { return Ok(Vec::new()) };
         let ifname = &allocation.attachment.ifname;
         prepare_for_ecmp(cx, &netns.path);
-        let mut wanted = pod_interface(cx, node, allocation);
-        if allocation.record.network == PODMAN && !cx.config.secondary {
-            // A container's default route may be on a bridge, but its DNS server is here.
-            wanted.ranges = cluster_ranges(cx, cluster);
-        }
+        let wanted = pod_interface(cx, node, cluster, allocation);
         let routes =
             link::configure_pod_with(&netns.path, ifname, &wanted, &cluster_ranges(cx, cluster))?;
         if let Some(mut interface) = ExistingInterface::find(&netns.path, allocation.mac.0)? {
@@ -221,13 +220,25 @@ fn cluster_ranges(cx: &Context, cluster: &ClusterView) -> Vec<IpNetwork> {
     ranges
 }
 
-fn pod_interface(cx: &Context, node: &NodeState, allocation: &Allocation) -> PodInterface {
+fn pod_interface(
+    cx: &Context,
+    node: &NodeState,
+    cluster: &ClusterView,
+    allocation: &Allocation,
+) -> PodInterface {
+    let ranges = if allocation.record.network == PODMAN && !cx.config.secondary {
+        // A container's default route may be on a bridge, but its DNS server is here.
+        cluster_ranges(cx, cluster)
+    } else {
+        cx.config.lease.ranges.clone()
+    };
+
     PodInterface {
         mac: allocation.mac.0,
         mtu: u32::from(node.pod_mtu()),
         addresses: allocation.addresses().collect(),
         gateways: gateways_of(node, allocation),
-        ranges: cx.config.lease.ranges.clone(),
+        ranges,
         // An internal network leaves the default route to a container's other networks.
         is_secondary: cx.config.secondary
             || (allocation.record.network == PODMAN && membership::is_internal(allocation)),

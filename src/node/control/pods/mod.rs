@@ -8,8 +8,8 @@ pub mod device;
 mod error;
 pub(super) mod host_ports;
 mod interfaces;
-mod macs;
 mod numbers;
+mod polling;
 mod ports;
 pub(super) mod wiring;
 
@@ -45,7 +45,7 @@ pub(super) struct LocalPods {
     next_polled: usize,
     /// When the last scan for deleted network namespaces found none.
     last_scan: Instant,
-    /// The count of spoofed frames at the last poll of MAC addresses.
+    /// The count of spoofed frames at the last poll of the interfaces.
     spoofed: u64,
 }
 

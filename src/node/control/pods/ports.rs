@@ -36,9 +36,11 @@ pub(in crate::control) struct Attached {
     wiring: Option<Wiring>,
     /// Packets of the pod that the kernel dropped before the switch saw them.
     pub(in crate::control) kernel_dropped: u64,
-    /// The interface's current MAC address, and when it was last read.
+    /// The interface's current MAC address.
     pub(in crate::control) mac: Mac,
-    pub(super) mac_polled: Instant,
+    /// When the interface was last read, and since when it has been found down.
+    pub(super) polled: Instant,
+    pub(super) down_since: Option<Instant>,
     /// The ranges of a secondary network that the pod routes through another interface.
     pub(super) shadowed: Vec<IpNetwork>,
     pub(in crate::control) addresses: Vec<IpAddr>,
@@ -122,7 +124,8 @@ impl LocalPods {
             port,
             mtu,
             mac: Mac(allocation.mac.0),
-            mac_polled: Instant::now(),
+            polled: Instant::now(),
+            down_since: None,
             shadowed: Vec::new(),
             addresses: allocation.addresses().collect(),
             is_pod: allocation.record.pod.is_some(),
