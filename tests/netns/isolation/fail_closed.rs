@@ -139,6 +139,21 @@ fn an_unmounted_directory_deletes_no_policy() {
 }
 
 #[test]
+fn a_configured_directory_that_has_never_existed_is_reported() {
+    let mut lab = cluster("no-manifests", "");
+    let share = lab.dir().join("share");
+    fs::rename(lab.manifests(), &share).unwrap();
+
+    let node = lab.add_node().unwrap();
+    let is_reported = || problems(&lab, &node).contains("manifests does not exist, so none of");
+    eventually("the new node reports the directory", is_reported);
+
+    fs::rename(share, lab.manifests()).unwrap();
+    eventually("the problem ends", || !is_reported());
+    lab.finish();
+}
+
+#[test]
 fn taken_metrics_port_is_reported_and_retried() {
     let mut lab = cluster("metrics-taken", "");
     lab.stop("n1").unwrap();

@@ -117,7 +117,8 @@ pub(crate) const SCHEMA: Section = Section {
                   manifests. Changes are applied within a second. An invalid or unsupported object \
                   is rejected and listed by `weft objects`, while the rest of its file is loaded. \
                   A rejected update leaves the previous version active. A missing directory is \
-                  treated as empty. Ignored with `source = \"kubernetes\"`.",
+                  treated as empty, and reported by `weft status` unless it is the default. \
+                  Ignored with `source = \"kubernetes\"`.",
         },
         Field {
             name: "kubeconfig",

@@ -12,6 +12,7 @@ use conf::source::kubernetes::{Health, SharedObjects};
 use conf::source::manifests::Counts;
 use conf::source::scan::Found;
 use conf::source::{self, Listing, SharedDirectory, Update};
+use conf::{NodeConfig, ObjectsConfig};
 use overlay::subnet::SubnetMap;
 
 use super::{ClusterView, node_name};
@@ -299,6 +300,8 @@ impl ClusterView {
             self.shared.set_synced();
         }
         self.report_rejected(cx);
+        let problem = self.directory().and_then(|it| missing_directory(&cx.config, &it.lock()));
+        cx.diagnostics.set_problem(Subject::ManifestDirectory, problem);
         if changes > 0 {
             tracing::info!(changes, files = update.files, "objects applied");
         }
@@ -396,6 +399,22 @@ impl ClusterView {
         let Some(source) = &self.source.objects else { return Counts::default() };
         source.counts(&self.shared.read())
     }
+}
+
+/// Describes a directory that has never existed, unless it is the network's default one.
+fn missing_directory(config: &NodeConfig, directory: &source::Directory) -> Option<String> {
+    let dir = config.objects.dir.display().to_string();
+    let default = ObjectsConfig::default().dir.display().to_string();
+    let is_default = dir == default || dir == format!("{default}-{}", config.network);
+
+    let is_missing = directory.problem().is_some() && directory.read_error().is_none();
+    (is_missing && !is_default).then(|| {
+        format!(
+            "the manifest directory {dir} does not exist, so none of its Services and policies \
+             apply. Create it, or correct `dir` under [objects]. Under systemd, weftd has a /tmp \
+             and a /var/tmp of its own"
+        )
+    })
 }
 
 fn note_unsupported_probes(directory: &source::Directory, listing: &mut Listing) {
