@@ -3,9 +3,11 @@
 import socket
 import threading
 import time
+from pathlib import Path
 
 import pytest
-from scapy.layers.inet import IP, TCP, UDP
+from scapy.layers.inet import ICMP, IP, TCP, UDP
+from scapy.layers.inet6 import ICMPv6EchoReply, ICMPv6PacketTooBig, IPv6
 from scapy.layers.l2 import ARP, LLC, STP, Dot1AD, Dot1Q, Dot3, Ether
 from weft_test import LabError
 
@@ -139,7 +141,8 @@ def test_a_reset_frees_the_port_of_a_waiting_thread(lab):
     listener.settimeout(None)
     server = threading.Thread(target=lambda: pytest.raises(OSError, listener.accept), daemon=True)
     server.start()
-    time.sleep(0.1)
+    call = Path(f"/proc/self/task/{server.native_id}/syscall")
+    lab.eventually(lambda: call.read_text().split()[1:2] == [hex(listener.fileno())])
 
     lab.reset()
     server.join(30)
@@ -150,11 +153,38 @@ def test_a_reset_frees_the_port_of_a_waiting_thread(lab):
 def test_a_reset_restores_an_interface_that_was_down(lab):
     a, b = lab["a"], lab["b"]
     b.run("ip", "link", "set", "eth0", "down")
+    b.run("ip", "link", "set", "lan", "down")
     lab.reset()
 
     b.listen(80)
-    a.connect(b, 80)
-    a.connect(b.ip6, 80)
+    for address in (b.ip, b.ip6, "192.168.50.2", "fd50::2"):
+        a.connect(address, 80)
+
+
+def test_a_reset_forgets_a_path_mtu(lab):
+    a, b = lab["a"], lab["b"]
+    b.send(IP(dst=a.ip) / ICMP(type=3, code=4, nexthopmtu=1300) / IP(src=a.ip, dst=b.ip) / ICMP(type=0))
+    b.send(IPv6(dst=a.ip6) / ICMPv6PacketTooBig(mtu=1300) / IPv6(src=a.ip6, dst=b.ip6) / ICMPv6EchoReply())
+
+    def learned():
+        return [ip for ip in (b.ip, b.ip6) if "mtu 1300" in a.run("ip", "route", "get", ip).stdout]
+
+    lab.eventually(lambda: len(learned()) == 2)
+    lab.reset()
+    assert not learned()
+
+
+def test_a_reset_ends_a_connection_that_the_test_has_closed(lab):
+    a, b = lab["a"], lab["b"]
+    b.listen(88)
+    connection = a.connect(b, 88)
+    fault = lab.isolate(b, "tcp port 88")
+    connection.close()
+    # The next retransmission of the FIN is then more than a second away.
+    lab.eventually(lambda: fault.dropped >= 5)
+
+    lab.reset()
+    assert not a.run("ss", "-Htn", "state", "fin-wait-1").stdout
 
 
 def test_eventually_repeats_a_command(lab, tmp_path):

@@ -171,6 +171,37 @@ impl Netlink {
         Ok(routes)
     }
 
+    /// Deletes the path MTUs and redirects that IPv6 has learned.
+    ///
+    /// # Errors
+    /// Fails if the kernel rejects a request.
+    #[doc(hidden)]
+    pub fn flush_ipv6_cache(&mut self) -> Result<(), LinkError> {
+        let mut request = RouteMessage::default();
+        request.header.address_family = AddressFamily::Inet6;
+        request.header.flags = RouteFlags::Cloned;
+
+        for reply in self.dump(&RouteNetlinkMessage::GetRoute(request), "list the cached routes")? {
+            let RouteNetlinkMessage::NewRoute(mut route) = reply else { continue };
+            let is_ipv6 = route.header.address_family == AddressFamily::Inet6;
+            if !is_ipv6 || !route.header.flags.contains(RouteFlags::Cloned) {
+                continue;
+            }
+
+            route.attributes.retain(|attribute| {
+                matches!(
+                    attribute,
+                    RouteAttribute::Destination(_)
+                        | RouteAttribute::Oif(_)
+                        | RouteAttribute::Table(_)
+                )
+            });
+            let message = RouteNetlinkMessage::DelRoute(route);
+            unless(self.execute(message, 0, || "delete a cached route".to_owned()), libc::ESRCH)?;
+        }
+        Ok(())
+    }
+
     /// Returns whether `address` is routed locally in this namespace.
     ///
     /// # Errors

@@ -6,6 +6,8 @@ pub mod big_tcp;
 pub(crate) mod bypass;
 mod chains;
 #[doc(hidden)]
+pub mod closing_sockets;
+#[doc(hidden)]
 pub mod command;
 mod conflicts;
 #[doc(hidden)]
@@ -19,7 +21,8 @@ pub mod desired;
 mod detour;
 #[doc(hidden)]
 pub mod dns_device;
-mod docker_nftables;
+#[doc(hidden)]
+pub mod docker_nftables;
 mod egress;
 #[doc(hidden)]
 pub mod endpoint_view;

@@ -42,6 +42,7 @@ mod file;
 mod foreground;
 mod hosts;
 mod impairments;
+mod leftovers;
 mod names;
 mod namespace;
 mod netlink;

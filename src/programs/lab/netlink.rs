@@ -25,12 +25,16 @@ pub(super) fn enable_forwarding(namespace: &Namespace) -> Result<()> {
     write_setting(namespace, "/proc/sys/net/ipv6/conf/all/forwarding", "1")
 }
 
+/// Makes the interface `name` keep its IPv6 addresses while it is down, as it does its IPv4 ones.
+pub(super) fn keep_addresses(namespace: &Namespace, name: &str) -> Result<()> {
+    let path = format!("/proc/sys/net/ipv6/conf/{name}/keep_addr_on_down");
+    write_setting(namespace, &path, "1")
+}
+
 /// Writes a sysctl. Does nothing if it does not exist, as on kernels without IPv6.
 fn write_setting(namespace: &Namespace, path: &str, value: &str) -> Result<()> {
-    if !fs::exists(path)? {
-        return Ok(());
-    }
-    namespace.run(|| fs::write(path, value))?.with_context(|| format!("writing {value} to {path}"))
+    let write = || if fs::exists(path)? { fs::write(path, value) } else { Ok(()) };
+    namespace.run(write)?.with_context(|| format!("writing {value} to {path}"))
 }
 
 /// Whether the interface `name` has these `addresses`, and their families have default routes.

@@ -113,7 +113,7 @@ impl<'a> Call<'a> {
     }
 
     /// Returns the segments that the pod has joined, one per line.
-    fn segments(&self) -> Result<String> {
+    pub(super) fn segments(&self) -> Result<String> {
         match fs::read_to_string(self.segments_path()) {
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(String::new()),
             text => Ok(text?),

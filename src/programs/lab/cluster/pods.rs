@@ -9,12 +9,12 @@ use anyhow::{Context, Result, anyhow};
 
 use super::Lab;
 use super::teardown::Errors;
-use crate::names::NAMESPACE;
+use crate::names::{NAMESPACE, WORLD};
 use crate::namespace::Namespace;
 use crate::netlink;
 use crate::state::PodState;
 use crate::wait::Wait;
-use crate::{hosts, plugin, testing};
+use crate::{hosts, leftovers, plugin, testing};
 
 /// A pod that is about to be added.
 pub(crate) struct NewPod<'a> {
@@ -76,6 +76,7 @@ impl Lab {
         call.join(segment, addresses)
             .with_context(|| format!("adding pod {pod} to the segment {segment}"))?;
 
+        netlink::keep_addresses(&namespace, segment)?;
         self.set_offloads(&namespace, segment)?;
         self.update_faults()
     }
@@ -190,13 +191,28 @@ impl Lab {
         Ok(attachment)
     }
 
-    /// Configures each pod again whose interface is down, or has lost an address or a default route.
+    /// Undoes what a test has done to the kernels of the pods and the external host. A pod whose interface is
+    /// down, or has lost an address or a default route, is configured again.
     #[doc(hidden)]
-    pub fn restore_interfaces(&self) -> Result<()> {
+    pub fn restore_workloads(&self) -> Result<()> {
+        leftovers::clear(&self.namespace(WORLD)?)?;
+
         for (node, pod) in self.state.pods() {
             let namespace = self.namespace(&pod.name)?;
+            leftovers::clear(&namespace)?;
             if !netlink::is_configured(&namespace, plugin::INTERFACE, &pod.addresses)? {
                 self.attach(&node.name, pod, super::READY_LIMIT)?;
+            }
+
+            let call = plugin::Call::new(
+                &self.dir,
+                self.namespace(&node.name)?,
+                &node.name,
+                pod,
+                &namespace,
+            );
+            for segment in call.segments()?.lines() {
+                netlink::set_up(&namespace, segment, true)?;
             }
         }
         Ok(())

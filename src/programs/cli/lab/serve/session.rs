@@ -140,7 +140,7 @@ impl<'a> Session<'a> {
         Ok(local)
     }
 
-    /// Undoes what a test has done to the network, the daemons, the pods' interfaces and the programs.
+    /// Undoes what a test has done to the network, the daemons, the pods and the programs.
     fn reset(&mut self, lab: &mut Lab) -> Result<()> {
         self.taps.close_all();
         if let Some(rules) = lab.fault_rules()? {
@@ -158,7 +158,7 @@ impl<'a> Session<'a> {
             lab.wait_for_paths(RESTART_LIMIT)?;
         }
 
-        lab.restore_interfaces()?;
+        lab.restore_workloads()?;
         lab.start_programs(&self.programs)?;
         self.recorder.clear();
         Ok(())
