@@ -3,6 +3,7 @@
 use std::collections::VecDeque;
 use std::time::{Duration, Instant, UNIX_EPOCH};
 
+use data_encoding::HEXLOWER;
 use serde_json::{Value, json};
 
 use crate::connection::{items, now_us};
@@ -52,7 +53,7 @@ impl<'a> Tap<'a> {
         let opened = lab.connection.call(&request)?;
 
         let texts = ["gateway_mac", "mac"].map(|key| opened[key].as_str().unwrap_or_default());
-        let macs = from_hex(&texts.concat().replace(':', ""));
+        let macs = from_hex(&texts.concat().replace(':', ""))?;
 
         let id = opened["tap"].clone();
         let place = place.to_owned();
@@ -68,8 +69,7 @@ impl<'a> Tap<'a> {
 
     /// The same for a whole frame.
     pub fn send(&self, frame: &[u8]) -> Result<Sent<'a>> {
-        let digits = frame.iter().flat_map(|byte| [byte >> 4, byte & 15]);
-        let hex = String::from_iter(digits.filter_map(|digit| char::from_digit(digit.into(), 16)));
+        let hex = HEXLOWER.encode(frame);
         let request = json!({ "op": "fate", "frame": hex, "since_us": now_us() });
 
         self.lab.connection.call(&json!({ "op": "write_tap", "tap": self.id, "frame": hex }))?;
@@ -129,7 +129,7 @@ impl<'a> Tap<'a> {
 
         self.lost += read["lost"].as_u64().unwrap_or_default();
         for frame in items(&read["frames"]) {
-            let bytes = from_hex(frame["frame"].as_str().unwrap_or_default());
+            let bytes = from_hex(frame["frame"].as_str().unwrap_or_default())?;
             let time = Duration::from_micros(frame["time_us"].as_u64().unwrap_or_default());
             self.unclaimed.push_back(Packet::new(bytes).seen_at(UNIX_EPOCH + time));
         }
@@ -167,7 +167,7 @@ impl Drop for Tap<'_> {
     }
 }
 
-fn from_hex(text: &str) -> Vec<u8> {
-    let byte = |at: usize| u8::from_str_radix(text.get(at..at + 2)?, 16).ok();
-    (0..text.len()).step_by(2).filter_map(byte).collect()
+fn from_hex(text: &str) -> Result<Vec<u8>> {
+    let bytes = HEXLOWER.decode(text.as_bytes());
+    bytes.map_err(|error| Error::Lab(format!("the lab's answer is not hexadecimal: {error}")))
 }

@@ -4,6 +4,7 @@ use std::path::PathBuf;
 
 use anyhow::{Context as _, Result};
 use api::fault_rules::FaultRule;
+use data_encoding::HEXLOWER_PERMISSIVE;
 use lab::ProgramAction;
 use serde::Deserialize;
 
@@ -45,12 +46,5 @@ pub(super) enum Request {
 }
 
 pub(super) fn from_hex(text: &str) -> Result<Vec<u8>> {
-    let byte = |at: usize| u8::from_str_radix(text.get(at..at + 2)?, 16).ok();
-    let bytes: Option<_> = (0..text.len()).step_by(2).map(byte).collect();
-    bytes.context("`frame` must be hexadecimal")
-}
-
-pub(super) fn to_hex(bytes: &[u8]) -> String {
-    let digits = bytes.iter().flat_map(|byte| [byte >> 4, byte & 15]);
-    digits.filter_map(|digit| char::from_digit(digit.into(), 16)).collect()
+    HEXLOWER_PERMISSIVE.decode(text.as_bytes()).context("`frame` must be hexadecimal")
 }

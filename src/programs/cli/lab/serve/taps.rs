@@ -4,12 +4,11 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
+use data_encoding::HEXLOWER;
 use lab::{Namespace, Tap, TappedFrame};
 use serde::Deserialize;
 use serde_json::{Value, json};
 use vswitch::mac::Mac;
-
-use super::protocol::to_hex;
 
 const TAPS_MAX: usize = 256;
 
@@ -65,7 +64,7 @@ impl Taps {
         let tap = &self.get(id)?.tap;
         let frames = tap.read(Duration::from_micros(timeout_us).min(WAIT_MAX))?;
         let frames = frames.iter().map(|TappedFrame { bytes, time }| {
-            json!({ "frame": to_hex(bytes), "time_us": u64::try_from(time.as_micros()).ok() })
+            json!({ "frame": HEXLOWER.encode(bytes), "time_us": u64::try_from(time.as_micros()).ok() })
         });
         Ok(json!({ "frames": Vec::from_iter(frames), "lost": tap.take_lost()? }))
     }
