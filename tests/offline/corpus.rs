@@ -52,6 +52,11 @@ fn flow_log() {
 }
 
 #[test]
+fn docker_nftables() {
+    replay("docker_nftables", targets::docker_nftables);
+}
+
+#[test]
 fn host_guard() {
     replay("host_guard", targets::host_guard);
 }

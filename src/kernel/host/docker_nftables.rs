@@ -52,7 +52,7 @@ fn edits(interface: Option<&str>, ip: &str, listing: &str) -> String {
 
     let table = format!("{ip} {TABLE}");
     let mut script = String::new();
-    for handle in own.iter().filter_map(|rule| Some(rule.rsplit_once("# handle ")?.1)) {
+    for handle in own.into_iter().filter_map(handle) {
         script += &format!("delete rule {table} {FILTER} handle {handle}\n");
     }
 
@@ -83,6 +83,21 @@ fn rules_of<'a>(chain: &str, listing: &'a str) -> impl Iterator<Item = &'a str> 
 
 fn destination(rule: &str) -> Option<IpNetwork> {
     rule.split(' ').skip_while(|word| *word != "daddr").nth(1)?.parse().ok()
+}
+
+fn handle(rule: &str) -> Option<u64> {
+    rule.rsplit_once("# handle ")?.1.parse().ok()
+}
+
+/// Reads `input` as a table's listing. None of its text may become a command.
+pub fn fuzz(input: &[u8]) {
+    let listing = String::from_utf8_lossy(input);
+    for interface in [None, Some("weft0")] {
+        for line in edits(interface, "ip", &listing).lines() {
+            assert!(line.contains(TABLE), "{line}");
+            assert!(line.starts_with("add chain ") || !line.contains(';'), "{line}");
+        }
+    }
 }
 
 #[cfg(test)]

@@ -138,6 +138,11 @@ pub fn flow_log(input: &[u8]) {
     weft::calls::fuzz(input);
 }
 
+/// Parses the listing of Docker's nftables table.
+pub fn docker_nftables(input: &[u8]) {
+    weft::host::docker_nftables::fuzz(input);
+}
+
 /// Parses `host-guard.json`. Whatever is accepted must fit a netlink socket's default send buffer.
 pub fn host_guard(input: &[u8]) {
     let Ok(guard) = serde_json::from_slice::<weft::host::host_guard::HostGuard>(input) else {
