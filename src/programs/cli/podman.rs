@@ -314,3 +314,34 @@ fn query(podman: &str, arguments: &[&str]) -> Result<Value> {
     let output = Command::new(podman).args(arguments).stdin(Stdio::null()).output()?;
     Ok(serde_json::from_slice(&output.stdout)?)
 }
+
+#[cfg(test)]
+mod tests {
+    use std::cell::Cell;
+    use std::fs::File;
+    use std::time::SystemTime;
+
+    use super::*;
+
+    /// Returns how often ADD is tried at a node that refuses twice, if another plugin gave up `age` ago.
+    fn attempts_after(age: Duration) -> u32 {
+        let dir = tempfile::tempdir().unwrap();
+        let marker = File::create(dir.path().join(node::uninstall::GAVE_UP_MARKER)).unwrap();
+        marker.set_modified(SystemTime::now() - age).unwrap();
+
+        let attempts = Cell::new(0);
+        add_when_ready(&dir.path().join("weftd.sock"), || {
+            attempts.set(attempts.get() + 1);
+            let success = attempts.get() > 2;
+            let output = (!success).then(|| json!({ "code": Code::TRY_AGAIN_LATER.0 }));
+            Outcome { success, output }
+        });
+        attempts.get()
+    }
+
+    #[test]
+    fn only_the_first_container_of_a_boot_waits_for_the_node() {
+        assert_eq!(attempts_after(Duration::ZERO), 1);
+        assert_eq!(attempts_after(START_TIMEOUT * 2), 3);
+    }
+}
