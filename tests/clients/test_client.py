@@ -97,8 +97,10 @@ def test_a_pattern_may_have_alternatives_and_listing_claims_nothing(lab, pattern
             wire.expect_nothing(pattern)
 
 
-def test_a_reset_ends_the_descendants_of_a_command(lab):
-    process = lab["b"].popen("sh", "-c", "setsid sleep 600 & echo started", stdout=subprocess.PIPE)
+@pytest.mark.parametrize("descendant", ["exec sleep 600", *['exec sh -c "$0" "$0"'] * 5])
+def test_a_reset_ends_the_descendants_of_a_command(lab, descendant):
+    script = 'setsid sh -c "$0" "$0" & echo started'
+    process = lab["b"].popen("sh", "-c", script, descendant, stdout=subprocess.PIPE)
     assert process.stdout.readline() == b"started\n"
     with open(os.dup(process.stdout.fileno()), "rb") as output:
         lab.reset()

@@ -6,12 +6,17 @@ import os
 import signal
 import socket
 import struct
+import time
 from contextlib import ExitStack, suppress
 from pathlib import Path
 from typing import Any
 
 #: The environment variable by which the descendants of a command are found, even after its end.
 COMMAND_MARK = "WEFT_TEST_COMMAND"
+
+#: Limits for reading a process's environment, in bytes and seconds.
+_ENVIRONMENT_MAX = 2 << 20
+_EXEC_TIME_MAX = 5
 
 
 def abort(opened: socket.socket) -> None:
@@ -50,20 +55,33 @@ class Listener(socket.socket):
 
 def kill_marked(mark: str) -> None:
     """Kills the processes that have this `COMMAND_MARK`, and those that they start meanwhile."""
-    killed: set[int] = set()
-    while found := _marked(mark) - killed:
-        for pid in found:
-            with suppress(ProcessLookupError):
-                os.kill(pid, signal.SIGKILL)
-        killed |= found
-
-
-def _marked(mark: str) -> set[int]:
     entry = f"{COMMAND_MARK}={mark}".encode()
-    found = set()
-    for pid in filter(str.isdigit, os.listdir("/proc")):
-        # The process has ended, or is another user's.
-        with suppress(FileNotFoundError, ProcessLookupError, PermissionError):
-            if entry in Path("/proc", pid, "environ").read_bytes().split(b"\0"):
-                found.add(int(pid))
-    return found
+    seen: set[str] = set()
+    while new := set(filter(str.isdigit, os.listdir("/proc"))) - seen:
+        for pid in new:
+            # The process has ended, or is another user's.
+            with suppress(FileNotFoundError, ProcessLookupError, PermissionError):
+                if entry in _environment(pid).split(b"\0"):
+                    os.kill(int(pid), signal.SIGKILL)
+        seen |= new
+
+
+def _environment(pid: str) -> bytes:
+    """A process in `execve` briefly shows no environment, and one that was read in parts could be cut short."""
+    deadline = time.monotonic() + _EXEC_TIME_MAX
+    while True:
+        with open(f"/proc/{pid}/environ", "rb", buffering=0) as file:
+            environment = file.read(_ENVIRONMENT_MAX)
+        if environment or _has_no_environment(pid) or time.monotonic() > deadline:
+            return environment
+        time.sleep(0.001)
+
+
+def _has_no_environment(pid: str) -> bool:
+    # The fields are numbered as in proc_pid_stat(5).
+    after_name = Path("/proc", pid, "stat").read_bytes().rpartition(b")")[2]
+    fields = dict(enumerate(after_name.split(), start=3))
+
+    has_no_memory = fields[23] == b"0"
+    is_loaded = fields[26] != b"0"
+    return has_no_memory or (is_loaded and fields[50] == fields[51])
