@@ -78,8 +78,9 @@ fn add_command(path: &[&str], shared: &[String], page: &mut String) {
         if path == ["daemon"] { "weftd".to_owned() } else { [&["weft"], path].concat().join(" ") };
     writeln!(page, "\n## `{name}`\n\n```text\n{text}\n```").unwrap();
 
+    let shared = [shared, &help.options].concat();
     for name in help.subcommands() {
-        add_command(&[path, &[name]].concat(), shared, page);
+        add_command(&[path, &[name]].concat(), &shared, page);
     }
 }
 
@@ -89,7 +90,8 @@ fn cli_page_is_current() {
     let shared = Help::of(&["nodes"]).options;
     let mut page = format!(
         "The help of every command. `weft help COMMAND` and `--help` print it, and `-h` prints a \
-         summary.\n\n## Shared options\n\nEach command below names those that it takes.\n\n\
+         summary.\n\n## Shared options\n\nEach command below names those that it takes. \
+         A subcommand may also share the options of its command.\n\n\
          ```text\n{}\n```\n",
         shared.concat().trim_end()
     );
