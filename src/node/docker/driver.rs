@@ -244,7 +244,6 @@ async fn join(control: &SharedControl, request: &Value) -> Result<Value> {
     let joined = control.update(move |control| {
         control.endpoints().join(&endpoint, sandbox, container.ok().as_ref())
     });
-    // Without gateways, an endpoint could not win the default route against a bridge.
     let Joined { gateways, is_first } = joined.await??;
     // The container has host addresses, so each gateway needs an on-link route (type 1), but only one.
     let routes = gateways

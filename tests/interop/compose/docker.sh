@@ -108,6 +108,11 @@ for rule in '--dport 80' '-m conntrack --ctorigdstport 8081 ! -s 192.0.2.0/24'; 
     on n1 iptables -F DOCKER-USER
     eventually is_published 192.168.77.1:8081
 done
+on n1 nft 'table inet own { chain forward { type filter hook forward priority 0;
+    iifname eth0 meta l4proto tcp ct original proto-dst 8081 ip saddr != 192.0.2.0/24 drop; }; }'
+not is_published 192.168.77.1:8081
+on n1 nft delete table inet own
+eventually is_published 192.168.77.1:8081
 on n1 iptables -I DOCKER-USER -i eth0 -m conntrack --ctstate DNAT -j DROP
 eventually answers 'not protect published ports' n1 weft status -o json
 on n1 iptables -F DOCKER-USER

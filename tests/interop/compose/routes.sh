@@ -18,3 +18,8 @@ eventually on n1 docker exec routed busybox ping -c1 -w2 203.0.113.10
 on n1 docker network disconnect weft routed
 eventually leaves_by above
 eventually on n1 docker exec routed busybox ping -c1 -w2 203.0.113.10
+
+# A starting container joins its networks in random order.
+on n1 docker network disconnect bridged routed
+on n1 docker network connect weft routed
+for _ in {1..8}; do on n1 docker restart --time 0 routed; done

@@ -51,7 +51,7 @@ pub(crate) struct DockerEndpoint {
     pub(crate) sandbox: Option<PathBuf>,
     pub(crate) is_placed: bool,
     pub(crate) is_internal: bool,
-    /// Whether Docker is sure to know its gateway. Up to release 0.1.2, only the first endpoint had one.
+    /// Whether Docker is sure to know its gateway, as it is for a container's first endpoint.
     pub(crate) has_gateway: bool,
 }
 
@@ -291,10 +291,15 @@ impl Docker<'_> {
         let ports = self.0.docker.requested_ports.remove(endpoint).unwrap_or_default();
         self.publish(endpoint, &ports)?;
         self.notify();
-        Ok(Joined {
-            gateways: gateways_of(self.0.node, held),
-            is_first: self.beside(held).len() == 1,
-        })
+
+        // Without gateways, an endpoint cannot win the default route against a bridge. But only the first has
+        // routes to them, and before version 28 Docker sets up a new container's endpoints in another order.
+        let is_first = self.beside(held).len() == 1;
+        let is_set_up_now = sandbox_of(held).is_some_and(cni::netns::is_netns);
+        let has_gateways = is_first || (is_set_up_now && !membership::is_internal(held));
+
+        let gateways = if has_gateways { gateways_of(self.0.node, held) } else { Vec::new() };
+        Ok(Joined { gateways, is_first })
     }
 
     pub(super) fn notify(&mut self) {
