@@ -223,10 +223,13 @@ impl World {
         self.count("CHECK");
         let promised = self.results.get(&who).cloned().unwrap_or_else(|| json!({}));
         let outcome = self.call("CHECK", who, &promised);
+        // Without the daemon, the plugin must see the interface. Odd containers have only addresses.
+        let is_visible = who.is_multiple_of(2) && !self.noted.contains(&who);
         let expected = match (self.is_up, self.held.contains_key(&who)) {
-            (_, true) => None,
-            (false, false) => Some(11),
+            (true, true) => None,
             (true, false) => Some(3),
+            (false, true) if is_visible => None,
+            (false, _) => Some(11),
         };
         assert_eq!(code(&outcome), expected, "{outcome:?}");
     }
