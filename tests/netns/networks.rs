@@ -425,6 +425,9 @@ fn write_file(lab: &Lab, node: &str, change: impl FnOnce(String) -> String) -> P
         None => Vec::new(),
     };
     let seeds: Vec<String> = lab.nodes().iter().map(|node| node.underlay.to_string()).collect();
+    let manifests = dir.join("manifests-blue");
+    fs::create_dir_all(&manifests).unwrap();
+
     let text = format!(
         "network = \"blue\"\n\
          secondary = true\n\
@@ -433,14 +436,13 @@ fn write_file(lab: &Lab, node: &str, change: impl FnOnce(String) -> String) -> P
          underlay.address = \"{}\"\n\
          lease.ranges = [\"10.244.0.0/16\", \"fd00:10:244::/56\"]\n\
          lease.fixed = {fixed:?}\n\
-         objects.dir = {:?}\n\
+         objects.dir = {manifests:?}\n\
          paths.state = {:?}\n\
          paths.run = {:?}\n\
          [overlay]\n\
          vni = 2\n\
          key_file = {:?}\n",
         own.underlay,
-        dir.join("manifests-blue"),
         dir.join("state-blue"),
         dir.join("run-blue"),
         lab.dir().join("keys"),
