@@ -33,11 +33,16 @@ impl Threads {
 
     /// Finds one thread of a node's daemon.
     pub(crate) fn named(lab: &Lab, node: &str, name: &str) -> Self {
+        Self::all_named(lab, node, name)[0]
+    }
+
+    /// Finds all that have this name, the oldest first.
+    pub(crate) fn all_named(lab: &Lab, node: &str, name: &str) -> Vec<Self> {
         let threads = fs::read_dir(format!("/proc/{}/task", daemon_pid(lab, node))).unwrap();
-        let thread = threads.flatten().find(|thread| {
+        let named = threads.flatten().filter(|thread| {
             fs::read_to_string(thread.path().join("comm")).is_ok_and(|comm| comm.trim() == name)
         });
-        Self::Only(thread.unwrap().file_name().to_str().unwrap().parse().unwrap())
+        named.map(|it| Self::Only(it.file_name().to_str().unwrap().parse().unwrap())).collect()
     }
 }
 

@@ -1,4 +1,4 @@
-//! Slow work in one part of a daemon stalls neither its admin API nor its LoadBalancer IPs.
+//! Slow work in one part of a daemon stalls neither its admin API, nor gossip, nor its LoadBalancer IPs.
 
 use std::io::{self, Write as _};
 use std::net::TcpStream;
@@ -8,6 +8,7 @@ use std::time::Duration;
 use std::{fs, thread};
 
 use cni::rpc::ClientError;
+use overlay::subnet::MemberState;
 use rustix::process::{Pid, Signal, kill_process};
 use weft::lab::{Lab, LabConfig, WORLD};
 
@@ -24,6 +25,9 @@ const BEYOND_ADMIN_TIMEOUT: Duration = Duration::from_secs(8);
 
 /// Longer than the second after which another node takes a LoadBalancer IP.
 const BEYOND_FAILOVER: Duration = Duration::from_millis(1500);
+
+/// Longer than gossip takes to declare a silent node dead.
+const BEYOND_FAILURE_DETECTION: Duration = Duration::from_secs(8);
 
 #[test]
 fn a_request_waits_for_a_busy_control_plane_but_not_for_a_stopped_daemon() {
@@ -75,6 +79,25 @@ fn slow_dns_connections_leave_the_admin_api_responsive() {
     assert!(response.starts_with("HTTP/1.0 200"), "{response}");
 
     drop((slow_dns, connections));
+    lab.finish();
+}
+
+#[test]
+fn a_node_whose_control_threads_get_no_cpu_stays_alive() {
+    require_labs();
+    require_programs(&[STRACE]);
+    let lab = TestLab::up(LabConfig { nodes: 2, pods_per_node: 0, ..LabConfig::new("starved") });
+
+    let threads = Threads::all_named(&lab, "n2", "tokio-rt-worker");
+    let starve = |thread| SlowCalls::start(&lab, thread, "all", 2 * BEYOND_FAILURE_DETECTION);
+    let starved = [threads[0], threads[1]].map(starve);
+    let_pass(BEYOND_FAILURE_DETECTION);
+
+    let nodes = lab.admin("n1").unwrap().nodes().unwrap();
+    let seen = nodes.iter().find(|node| node.name == "n2").unwrap();
+    assert_eq!(seen.state, MemberState::Alive);
+
+    drop(starved);
     lab.finish();
 }
 

@@ -17,6 +17,7 @@ use overlay::subnet::SubnetMap;
 use tokio::sync::{mpsc, watch};
 use tokio::time::timeout;
 
+use super::executor::Executor;
 use super::node_names::{self, FullNames};
 use super::underlay::Selected;
 use crate::control::{Control, HeldLease, SharedControl, Topic};
@@ -68,6 +69,7 @@ impl Gossip {
         reclaim: &ReclaimConfig,
         control: &SharedControl,
         selected: &Selected,
+        executor: &Executor,
     ) -> Result<Option<Self>> {
         let underlay = &selected.underlay;
         let (identity, software) = control
@@ -111,7 +113,9 @@ impl Gossip {
             })
             .await?;
         options.pods = own_pods.borrow_and_update().clone();
-        let mut agent = match Agent::spawn_with(agent_config, &options).await {
+        let spawning = async move { Agent::spawn_with(agent_config, &options).await };
+        let spawned = executor.handle().spawn(spawning).await.context("cannot start gossip")?;
+        let mut agent = match spawned {
             Err(overlay::error::Error::BindGossip { cause, .. })
                 if cause.kind() == ErrorKind::AddrNotAvailable
                     || cause.raw_os_error() == Some(libc::ENODEV) =>
@@ -418,7 +422,9 @@ mod tests {
         let underlay = Underlay { address: lost, interface: "lo".into(), mtu: 1500 };
         let selected = Selected::new(underlay, &config, None).unwrap();
 
-        let gossip = Gossip::start(&config, &ReclaimConfig::default(), &control, &selected).await;
+        let executor = Executor::new("gossip", 1).unwrap();
+        let reclaim = ReclaimConfig::default();
+        let gossip = Gossip::start(&config, &reclaim, &control, &selected, &executor).await;
         assert!(gossip.unwrap().is_none());
     }
 }

@@ -24,7 +24,7 @@ use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::{MissedTickBehavior, interval, timeout, timeout_at};
 
-use super::executor::endless;
+use super::executor::{Executor, endless};
 use super::gossip::{Gossip, GossipUpdate, next_gossip_update};
 use super::health_file::{Health, HealthFile};
 use super::names::DnsServer;
@@ -153,6 +153,9 @@ struct Daemon {
     underlay: UnderlayAddress,
     /// The gossip agent, once the underlay address is known.
     gossip: Option<Gossip>,
+    /// The thread of the gossip agent and the path monitor. On an overloaded host, their probes and
+    /// answers would otherwise wait for seconds behind the other tasks.
+    liveness: Executor,
     /// The path monitor's events.
     path_events: mpsc::Receiver<(NodeId, PathEvent)>,
     /// Background tasks that run for the daemon's lifetime. Boxing them shortens the build.
@@ -186,11 +189,12 @@ impl Daemon {
         if let Ok(chosen) = timeout(UNDERLAY_WAIT, underlay.chosen()).await {
             chosen?;
         }
+        let liveness = Executor::urgent("weft-gossip").context("cannot start gossip")?;
         // Start gossip before signalling readiness, because its state file may be corrupt. It
         // contacts the peers while the pods are reattached.
         let mut gossip = match (underlay.known(), &placed) {
             (Some(underlay), Some(placed)) => {
-                Gossip::start(placed, &settings.reclaim, &control, underlay).await?
+                Gossip::start(placed, &settings.reclaim, &control, underlay, &liveness).await?
             }
             (Some(_) | None, _) => None,
         };
@@ -208,7 +212,7 @@ impl Daemon {
             .with(Control::take_paths)
             .await?
             .context("the path monitor was already taken")?;
-        tasks.spawn(endless("path monitor", monitor.run()).boxed());
+        tasks.spawn_on(endless("path monitor", monitor.run()).boxed(), liveness.handle());
         tasks.spawn(sharing::run(control.clone()).boxed());
         if let Some(links) = control.with(|control| control.encryption().links()).await? {
             tasks.spawn(
@@ -264,6 +268,7 @@ impl Daemon {
             placed,
             underlay,
             gossip,
+            liveness,
             path_events,
             tasks,
             flows,
@@ -293,7 +298,8 @@ impl Daemon {
                 (&self.gossip, self.underlay.known(), &self.placed)
             {
                 let reclaim = &self.settings.reclaim;
-                self.gossip = Gossip::start(placed, reclaim, &self.control, underlay).await?;
+                self.gossip =
+                    Gossip::start(placed, reclaim, &self.control, underlay, &self.liveness).await?;
             }
             tokio::select! {
                 () = signals.stop.recv() => return Ok(End::Stop),

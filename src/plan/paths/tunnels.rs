@@ -247,7 +247,7 @@ fn describe_down(draft: &Draft<'_>, member: &Member, protection: Protection) -> 
     } else {
         format!(
             "data path to node {name} ({underlay}) is down: its pods are unreachable. If the node is \
-             running, check that UDP port {vxlan_port} is open between the nodes in both \
+             running and not overloaded, check that UDP port {vxlan_port} is open between the nodes in both \
              directions. Tunnel packets are untracked, so a rule for conntrack state NEW misses them. \
              A node behind a firewall that admits only replies needs `nat = \"always\"` under [sites]"
         )
