@@ -6,6 +6,7 @@ use std::time::Duration;
 use clap::Parser;
 
 use super::lines::Job;
+use super::topology::Contestant;
 use super::wire::Wire;
 
 /// Compare Weft with the kernel's bridge and vxlan device on this machine.
@@ -34,7 +35,7 @@ pub(crate) struct Args {
     #[arg(long)]
     pub(crate) quick: bool,
 
-    /// Also measure wireguard-go, if installed.
+    /// Also measure wireguard-go, Nebula and Open vSwitch, if installed.
     #[arg(long)]
     pub(crate) all: bool,
 
@@ -53,6 +54,14 @@ pub(crate) struct Args {
     /// Also measure another build of Weft in userspace, given the path of its `weft` binary.
     #[arg(long, value_name = "PROGRAM")]
     pub(crate) against: Option<PathBuf>,
+
+    /// Leave out these implementations.
+    #[arg(long, value_enum, value_delimiter = ',', value_name = "NAME,...")]
+    pub(crate) skip: Vec<Contestant>,
+
+    /// Enable ufw with its default rules on every node.
+    #[arg(long)]
+    pub(crate) ufw: bool,
 
     /// Add this TOML file to the `weft.toml` of every node, to compare settings.
     #[arg(long, value_name = "FILE")]

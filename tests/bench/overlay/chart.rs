@@ -163,16 +163,12 @@ fn draw_bar(text: &mut String, bar: &Bar, y: usize, largest: f64) {
         _ => short(value.median),
     };
     let (middle, low, high) = (y + ROW / 2, x(value.min), x(value.max));
-    let class = match contestant {
-        Contestant::Weft
-        | Contestant::WeftUserspace
-        | Contestant::WeftDirect
-        | Contestant::WeftPolicies
-        | Contestant::WeftOverV4
-        | Contestant::WeftEncrypted
-        | Contestant::OtherWeft(_) => "weft",
-        Contestant::Kernel => "kernel",
-        Contestant::WireguardGo => "other",
+    let class = if *contestant == Contestant::Kernel {
+        "kernel"
+    } else if contestant.is_weft() {
+        "weft"
+    } else {
+        "other"
     };
     let _ = writeln!(
         text,

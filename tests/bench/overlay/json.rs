@@ -5,6 +5,7 @@ use std::io::BufWriter;
 use std::path::Path;
 
 use anyhow::{Context, Result};
+use clap::ValueEnum;
 use serde_json::{Value, json};
 
 use super::lines::LINES;
@@ -27,7 +28,7 @@ pub(crate) fn read(path: &Path, results: &mut Results) -> Result<()> {
     for Row { wire, contestant, figure, values } in file.values {
         let known = || {
             let line = LINES.iter().find(|line| line.figure == figure)?;
-            Some((Contestant::of_name(&contestant)?, line.figure))
+            Some((Contestant::from_str(&contestant, false).ok()?, line.figure))
         };
         let (contestant, figure) = known().with_context(|| {
             format!("{}: unknown figure `{figure}` or contestant `{contestant}`", path.display())

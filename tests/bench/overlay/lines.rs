@@ -52,6 +52,8 @@ pub(crate) enum Job {
     NodeTcp1,
     /// Round trip of other pods on the same nodes while one stream runs.
     Fair,
+    /// The same between the pods of that stream.
+    FairSamePod,
     /// One stream between pods of one node.
     LocalTcp1,
     /// Datagrams of 64 bytes between pods of one node.
@@ -74,7 +76,7 @@ pub(crate) enum Job {
 }
 
 impl Job {
-    pub(crate) const PAIR: [Self; 27] = [
+    pub(crate) const PAIR: [Self; 28] = [
         Self::Tcp1,
         Self::Tcp4,
         Self::Bidir,
@@ -97,6 +99,7 @@ impl Job {
         Self::EgressRtt,
         Self::NodeTcp1,
         Self::Fair,
+        Self::FairSamePod,
         Self::LocalTcp1,
         Self::LocalUdp64,
         Self::LocalRtt,
@@ -136,6 +139,7 @@ impl Job {
             | Self::BusyTcp
             | Self::BusyUdp
             | Self::Fair
+            | Self::FairSamePod
             | Self::ServiceTcp1
             | Self::ServiceUdp64
             | Self::ServiceRtt => matches!(wire, Wire::Ideal | Wire::Mtu1500),
@@ -152,37 +156,17 @@ impl Job {
         (Self::NodePortTcp1..=Self::NodeTcp1).contains(&self)
     }
 
-    /// Whether a contestant supports the job. Only Weft and the kernel have IPv6, Services and
-    /// three nodes, and only Weft has a daemon.
-    pub(crate) fn suits(self, contestant: &Contestant) -> bool {
-        let is_weft = matches!(
-            contestant,
-            Contestant::Weft
-                | Contestant::WeftUserspace
-                | Contestant::WeftDirect
-                | Contestant::WeftPolicies
-                | Contestant::WeftEncrypted
-                | Contestant::OtherWeft(_)
-        );
+    /// Whether a contestant supports the job. The other programs carry only IPv4 between two nodes,
+    /// and only Weft has a daemon to watch.
+    pub(crate) fn suits(self, contestant: Contestant) -> bool {
+        if Contestant::OTHERS.contains(&contestant) {
+            return self <= Self::Connect || matches!(self, Self::Fair | Self::FairSamePod);
+        }
         if matches!(self, Self::Idle | Self::Full | Self::Large) {
-            return is_weft;
+            return contestant.is_weft();
         }
         // The benchmark's policies allow only traffic between pods.
-        if self.involves_host() {
-            return (is_weft || *contestant == Contestant::Kernel)
-                && *contestant != Contestant::WeftPolicies;
-        }
-        let is_for_all = !matches!(
-            self,
-            Self::Tcp1V6
-                | Self::RttV6
-                | Self::Mesh
-                | Self::ServiceConnect
-                | Self::ServiceTcp1
-                | Self::ServiceUdp64
-                | Self::ServiceRtt
-        );
-        is_for_all || is_weft || *contestant == Contestant::Kernel
+        !(self.involves_host() && contestant == Contestant::WeftPolicies)
     }
 }
 
@@ -284,7 +268,7 @@ fn on_main(wire: Wire, target: Option<Target>) -> Option<Target> {
 }
 
 /// All rows, in table order.
-pub(crate) const LINES: [Line; 53] = [
+pub(crate) const LINES: [Line; 55] = [
     line("tcp1", "TCP 1 stream", "Gbit/s", |wire| {
         by_wire(wire, at_least(1.1, 1.5), at_least(0.85, 1.1))
     }),
@@ -339,15 +323,15 @@ pub(crate) const LINES: [Line; 53] = [
         baseline: Baseline::Own("rtt-tcp-p50"),
         ..line("service-rtt-p50", "round trip TCP, Service to plain", "µs", |_| at_most(1.05, 1.0))
     },
-    line("node-port-tcp1", "NodePort: TCP 1 stream", "Gbit/s", |_| at_least(0.85, 1.1)),
-    line("node-port-connect", "NodePort: TCP connections", "1000/s", |_| at_least(0.85, 1.1)),
+    line("node-port-tcp1", "NodePort: TCP 1 stream", "Gbit/s", |_| at_least(1.0, 1.1)),
+    line("node-port-connect", "NodePort: TCP connections", "1000/s", |_| at_least(0.95, 1.1)),
     line("node-port-rtt-p50", "NodePort: round trip TCP, p50", "µs", |_| at_most(1.25, 1.0)),
     line("node-port-rtt-p99", "NodePort: round trip TCP, p99", "µs", |_| None),
     line("node-port-remote", "NodePort, remote endpoint: 1 stream", "Gbit/s", |_| {
         at_least(0.85, 1.2)
     }),
-    line("egress-tcp1", "egress: TCP 1 stream", "Gbit/s", |_| at_least(0.85, 1.0)),
-    line("egress-connect", "egress: TCP connections", "1000/s", |_| at_least(0.85, 1.0)),
+    line("egress-tcp1", "egress: TCP 1 stream", "Gbit/s", |_| at_least(1.0, 1.1)),
+    line("egress-connect", "egress: TCP connections", "1000/s", |_| at_least(0.95, 1.1)),
     line("egress-rtt-p50", "egress: round trip TCP, p50", "µs", |_| at_most(1.25, 1.0)),
     line("egress-rtt-p99", "egress: round trip TCP, p99", "µs", |_| None),
     line("node-tcp1", "node to remote pod: TCP 1 stream", "Gbit/s", |_| at_least(0.85, 1.2)),
@@ -369,6 +353,8 @@ pub(crate) const LINES: [Line; 53] = [
         on_main(wire, at_most(1.0, 0.55))
     }),
     line("fair-p99", "round trip TCP beside a stream, p99", "µs", |_| None),
+    line("same-pod-p50", "the same in the stream's pods, p50", "µs", |_| None),
+    line("same-pod-p99", "the same in the stream's pods, p99", "µs", |_| None),
     line("mesh", "8 pods × 3 nodes all to all, TCP sum", "Gbit/s", |wire| {
         by_wire(wire, at_least(1.1, 1.5), at_least(0.85, 1.1))
     }),

@@ -71,7 +71,8 @@ fn run() -> Result<ExitCode> {
     let interrupt = Interrupt::default();
     signals::install(&interrupt)?;
     topology::remove_abandoned(&labs)?;
-    let site = Site { labs, interrupt, weft_extra };
+    let site =
+        Site { labs, interrupt, other_weft: args.against.clone(), weft_extra, has_ufw: args.ufw };
 
     let mut results = Results::default();
     let schedule = Schedule::new(&args, &mut results)?;

@@ -118,7 +118,10 @@ pub(crate) fn measure(
             pass(2 * IDLE_TIME, interrupt)?;
             idle(["large-cpu", "large-memory"], stage, interrupt)
         }
-        Job::Fair => beside_a_stream(stage, timing),
+        Job::Fair => percentiles(["fair-p50", "fair-p99"], &beside_a_stream(stage, 1, timing)?),
+        Job::FairSamePod => {
+            percentiles(["same-pod-p50", "same-pod-p99"], &beside_a_stream(stage, 0, timing)?)
+        }
         Job::LocalTcp1 => throughput("local-tcp1", &local()?.run(tcp(1, Direction::Send), timing)?),
         Job::LocalUdp64 => rate("local-udp64", &local()?.run(flood, timing)?),
         Job::LocalRtt => {
@@ -251,14 +254,14 @@ fn through_a_service(
     route.run_through(&Service::make(stage, 1, Frontend::ClusterIp)?, test, timing, interrupt)
 }
 
-/// Measures the round trip between the nodes' second pods while their first pods run a stream.
-fn beside_a_stream(stage: &Stage, timing: Timing) -> Result<Figures> {
+/// Measures the round trip between the nodes' pods of index `pod` while their first pods run a stream.
+fn beside_a_stream(stage: &Stage, pod: usize, timing: Timing) -> Result<Outcome> {
     let bulk = Route::between(&stage.pods(0)[0], &stage.pods(1)[0]);
-    let beside = Route::between(&stage.pods(0)[1], &stage.pods(1)[1]);
+    let beside = Route::between(&stage.pods(0)[pod], &stage.pods(1)[pod]);
     let (bulk_server, beside_server) = (bulk.server()?, beside.server()?);
     let longer =
         Timing { warm_up: MARGIN, duration: timing.warm_up + timing.duration + 2 * MARGIN };
-    let outcome = std::thread::scope(|scope| -> Result<Outcome> {
+    std::thread::scope(|scope| {
         let stream = scope.spawn(|| {
             let test = Test::TcpThroughput { streams: 1, direction: Direction::Send };
             bulk.run_against(bulk_server.address(), test, longer)
@@ -268,8 +271,7 @@ fn beside_a_stream(stage: &Stage, timing: Timing) -> Result<Figures> {
         let stream = stream.join().map_err(|_| anyhow!("the stream's thread panicked"))?;
         stream.context("running the background stream")?;
         outcome
-    })?;
-    percentiles(["fair-p50", "fair-p99"], &outcome)
+    })
 }
 
 /// How long an idle daemon is watched.

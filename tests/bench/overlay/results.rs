@@ -55,7 +55,7 @@ impl Results {
         figures: Figures,
     ) {
         for (figure, value) in figures {
-            let values = self.values.entry((wire, contestant.clone(), figure)).or_default();
+            let values = self.values.entry((wire, *contestant, figure)).or_default();
             values.resize(values.len().max(round + 1), None);
             values[round] = Some(value);
         }
@@ -79,7 +79,7 @@ impl Results {
         contestant: &Contestant,
         figure: &'static str,
     ) -> &[Option<f64>] {
-        self.values.get(&(wire, contestant.clone(), figure)).map_or(&[], Vec::as_slice)
+        self.values.get(&(wire, *contestant, figure)).map_or(&[], Vec::as_slice)
     }
 
     /// Returns all values, for machine-readable output.
@@ -94,7 +94,7 @@ impl Results {
     /// Returns the contestants measured on a wire.
     pub(crate) fn contestants(&self, wire: Wire) -> Vec<Contestant> {
         let mut contestants: Vec<Contestant> =
-            self.values.keys().filter(|key| key.0 == wire).map(|key| key.1.clone()).collect();
+            self.values.keys().filter(|key| key.0 == wire).map(|key| key.1).collect();
         contestants.sort();
         contestants.dedup();
         contestants

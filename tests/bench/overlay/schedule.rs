@@ -75,7 +75,7 @@ impl Schedule {
             if wanted(&job) {
                 let layout = Layout { nodes, pods_per_node };
                 let mut contestants = everybody.to_vec();
-                contestants.retain(|contestant| job.suits(contestant));
+                contestants.retain(|contestant| job.suits(*contestant));
                 self.scenes.push(Scene { wire, layout, contestants, jobs: vec![job], rounds });
             }
         }
@@ -107,14 +107,23 @@ impl Schedule {
 
 /// Returns the requested contestants that are available, and records the others.
 fn contestants(args: &Args, results: &mut Results) -> Vec<Contestant> {
-    let mut contestants = vec![Contestant::Kernel, Contestant::Weft, Contestant::WeftUserspace];
+    let mut contestants = vec![
+        Contestant::Kernel,
+        Contestant::Weft,
+        Contestant::WeftRules,
+        Contestant::WeftUserspace,
+    ];
     contestants.extend(args.direct.then_some(Contestant::WeftDirect));
     contestants.extend(args.policies.then_some(Contestant::WeftPolicies));
     contestants.extend(args.encrypted.then_some(Contestant::WeftEncrypted));
-    contestants.extend(args.against.clone().map(Contestant::OtherWeft));
+    if args.against.is_some() {
+        contestants.push(Contestant::OtherWeft);
+        contestants.extend(args.encrypted.then_some(Contestant::OtherEncrypted));
+    }
     if args.all {
         contestants.extend(Contestant::OTHERS);
     }
+    contestants.retain(|contestant| !args.skip.contains(contestant));
     contestants.retain(|contestant| match contestant.missing() {
         Some(missing) => {
             results.left_out.push(format!("{contestant}: not installed: {missing}"));
@@ -148,7 +157,7 @@ impl Scene {
     ) -> Result<()> {
         let mut stages = Vec::new();
         for contestant in &self.contestants {
-            let built = Stage::build(contestant.clone(), self.wire, self.layout, site)
+            let built = Stage::build(*contestant, self.wire, self.layout, site)
                 .and_then(|stage| self.check(stage, site));
             match built {
                 Ok(stage) => stages.push(stage),
@@ -163,7 +172,7 @@ impl Scene {
                 if round % 2 == 1 {
                     turns.reverse();
                 }
-                turns.retain(|stage| job.suits(&stage.contestant));
+                turns.retain(|stage| job.suits(stage.contestant));
                 for stage in turns {
                     let (wire, name, who) = (self.wire.name(), job.name(), &stage.contestant);
                     let what = format!("wire {wire}, round {}, {name}, {who}", round + 1);
@@ -184,7 +193,7 @@ impl Scene {
             }
         }
         for stage in stages {
-            let contestant = stage.contestant.clone();
+            let contestant = stage.contestant;
             if let Err(error) = stage.down() {
                 note(results, format!("removing {contestant}: {error:#}"));
             }
@@ -235,7 +244,7 @@ impl Scene {
     }
 
     fn measurements(&self) -> usize {
-        let suited = |job: &Job| self.contestants.iter().filter(|one| job.suits(one)).count();
+        let suited = |job: &Job| self.contestants.iter().filter(|one| job.suits(**one)).count();
         self.rounds * self.jobs.iter().map(suited).sum::<usize>()
     }
 
@@ -258,7 +267,7 @@ impl Scene {
 
 impl fmt::Display for Scene {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let contestants: Vec<&str> = self.contestants.iter().map(Contestant::name).collect();
+        let contestants = Vec::from_iter(self.contestants.iter().map(Contestant::to_string));
         write!(
             f,
             "wire {}, {} nodes with {} pods each: {}",

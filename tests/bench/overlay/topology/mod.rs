@@ -9,13 +9,17 @@
 //!
 //! The sets exist side by side; an idle one costs nothing.
 
+mod contestant;
 mod kernel;
+mod nebula;
+mod ovs;
 mod policies;
 mod service;
+mod ufw;
 mod weft;
 mod wireguard;
 
-use std::fmt;
+use std::any::Any;
 use std::net::IpAddr;
 use std::path::PathBuf;
 use std::process::Child;
@@ -30,148 +34,11 @@ use rustix::process::Signal;
 use super::tools;
 use super::wire::Wire;
 
+pub(crate) use contestant::Contestant;
 pub(crate) use service::{Frontend, Service, add_many_services};
 
 /// A node's device on the wire.
 pub(crate) const LINK: &str = "eth0";
-
-/// An implementation to measure.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Contestant {
-    /// Bridge, vxlan device and static routes, as flannel's vxlan backend sets them up.
-    Kernel,
-    /// This tree's daemon and plugin, with the kernel fast path.
-    Weft,
-    /// The same without the fast path.
-    WeftUserspace,
-    /// [`Self::Weft`] with direct routing.
-    WeftDirect,
-    /// [`Self::Weft`] with policies that isolate every pod and allow the test traffic.
-    WeftPolicies,
-    /// [`Self::Weft`] over IPv4 where the others run over IPv6.
-    WeftOverV4,
-    /// [`Self::Weft`] with encrypted tunnels.
-    WeftEncrypted,
-    /// Another build of Weft.
-    OtherWeft(PathBuf),
-    /// wireguard-go between the nodes, bridges in them.
-    WireguardGo,
-}
-
-impl Contestant {
-    /// The contestants that `--all` adds.
-    pub(crate) const OTHERS: [Self; 1] = [Self::WireguardGo];
-
-    /// Its name in tables, files and arguments.
-    pub(crate) fn name(&self) -> &'static str {
-        match self {
-            Self::Kernel => "kernel",
-            Self::Weft => "weft",
-            Self::WeftUserspace => "weft-userspace",
-            Self::WeftDirect => "weft-direct",
-            Self::WeftPolicies => "weft-policies",
-            Self::WeftOverV4 => "weft-over-v4",
-            Self::WeftEncrypted => "weft-encrypted",
-            Self::OtherWeft(_) => "other-weft",
-            Self::WireguardGo => "wireguard-go",
-        }
-    }
-
-    /// Looks up a contestant by [`Contestant::name`]. The name of another build omits its path.
-    pub(crate) fn of_name(name: &str) -> Option<Self> {
-        let others = [
-            Self::Kernel,
-            Self::Weft,
-            Self::WeftUserspace,
-            Self::WeftDirect,
-            Self::WeftPolicies,
-            Self::WeftOverV4,
-            Self::WeftEncrypted,
-            Self::OtherWeft(PathBuf::new()),
-        ];
-        others.into_iter().chain(Self::OTHERS).find(|one| one.name() == name)
-    }
-
-    /// Returns the description for the table's footnote.
-    pub(crate) fn description(&self) -> String {
-        match self {
-            Self::Kernel => {
-                "K: the kernel's bridge and vxlan device, set up as flannel does".to_owned()
-            }
-            Self::Weft => "this tree's daemon with the kernel fast path".to_owned(),
-            Self::WeftUserspace => "the same without the fast path".to_owned(),
-            Self::WeftDirect => "the fast path with direct routing".to_owned(),
-            Self::WeftPolicies => {
-                "the fast path, every pod isolated both ways by policies".to_owned()
-            }
-            Self::WeftOverV4 => "this tree's daemon with an IPv4 underlay".to_owned(),
-            Self::WeftEncrypted => "this tree's daemon with encrypted tunnels".to_owned(),
-            Self::OtherWeft(path) => format!("the Weft at {}", path.display()),
-            Self::WireguardGo => {
-                "wireguard-go as installed (it encrypts), pods on bridges".to_owned()
-            }
-        }
-    }
-
-    /// Describes the missing prerequisites.
-    pub(crate) fn missing(&self) -> Option<String> {
-        match self {
-            Self::Kernel
-            | Self::Weft
-            | Self::WeftUserspace
-            | Self::WeftDirect
-            | Self::WeftPolicies
-            | Self::WeftOverV4
-            | Self::WeftEncrypted
-            | Self::OtherWeft(_) => None,
-            Self::WireguardGo => wireguard::missing(),
-        }
-    }
-
-    /// Whether the contestant runs on this wire. The additional ones support only IPv4.
-    pub(crate) fn suits(&self, wire: Wire) -> bool {
-        !(Self::OTHERS.contains(self) && wire.underlay() == Family::V6)
-    }
-
-    /// Returns the sections of `weft.toml` that select the data path.
-    fn data_path(&self) -> String {
-        let fast_path = "\n[fast_path]\nmode = \"required\"\n";
-        match self {
-            Self::Weft | Self::WeftPolicies | Self::WeftOverV4 => fast_path.to_owned(),
-            Self::WeftEncrypted => format!("{fast_path}[encryption]\nmode = \"require\"\n"),
-            Self::WeftDirect => format!("{fast_path}[routing]\ndirect = true\n"),
-            Self::WeftUserspace | Self::OtherWeft(_) | Self::Kernel | Self::WireguardGo => {
-                String::new()
-            }
-        }
-    }
-
-    fn join_pods(&self, ground: &mut Ground, interrupt: &Interrupt) -> Result<()> {
-        match self {
-            Self::Kernel => kernel::join(ground),
-            Self::Weft
-            | Self::WeftUserspace
-            | Self::WeftOverV4
-            | Self::WeftEncrypted
-            | Self::OtherWeft(_) => weft::join(ground),
-            Self::WeftDirect => {
-                weft::join(ground)?;
-                weft::wait_for_direct_routing(ground, interrupt)
-            }
-            Self::WeftPolicies => {
-                weft::join(ground)?;
-                policies::apply(ground, interrupt)
-            }
-            Self::WireguardGo => wireguard::join(ground),
-        }
-    }
-}
-
-impl fmt::Display for Contestant {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(self.name())
-    }
-}
 
 /// The size of a topology.
 #[derive(Debug, Clone, Copy)]
@@ -219,7 +86,10 @@ impl Stage {
         site: &Site,
     ) -> Result<Self> {
         let what = || format!("building {contestant} on wire {}", wire.name());
-        let mut ground = Ground::lay(&contestant, wire, layout, site).with_context(what)?;
+        let mut ground = Ground::lay(contestant, wire, layout, site).with_context(what)?;
+        if site.has_ufw {
+            ufw::enable(&ground).with_context(what)?;
+        }
         contestant.join_pods(&mut ground, &site.interrupt).with_context(what)?;
         Ok(Self { external: ground.add_external_host().with_context(what)?, contestant, ground })
     }
@@ -241,8 +111,8 @@ impl Stage {
 
     /// Removes the stage.
     pub(crate) fn down(self) -> Result<()> {
-        let Ground { lab, processes, .. } = self.ground;
-        drop(processes);
+        let Ground { lab, daemons, .. } = self.ground;
+        drop(daemons);
         lab.down()
     }
 }
@@ -254,15 +124,19 @@ pub(crate) struct Site {
     pub(crate) labs: Labs,
     /// Set to stop the run.
     pub(crate) interrupt: Interrupt,
+    /// The binary of another build.
+    pub(crate) other_weft: Option<PathBuf>,
     /// Text for the `weft.toml` of every node.
     pub(crate) weft_extra: String,
+    /// Whether the nodes have ufw's rules.
+    pub(crate) has_ufw: bool,
 }
 
 /// Connected nodes, and the resources that a contestant adds to them.
 #[derive(Debug)]
 struct Ground {
-    // Field order matters: processes must stop before their namespaces are removed.
-    processes: Vec<Process>,
+    /// Other programs, which stop when dropped. That must happen before their namespaces are removed.
+    daemons: Vec<Box<dyn Any>>,
     lab: Lab,
     wire: Wire,
     layout: Layout,
@@ -271,11 +145,12 @@ struct Ground {
 
 impl Ground {
     /// Creates the underlay and nodes without daemons.
-    fn lay(contestant: &Contestant, wire: Wire, layout: Layout, site: &Site) -> Result<Self> {
-        let is_over_v4 = *contestant == Contestant::WeftOverV4;
+    fn lay(contestant: Contestant, wire: Wire, layout: Layout, site: &Site) -> Result<Self> {
+        let is_over_v4 = contestant == Contestant::WeftOverV4;
         let underlay = if is_over_v4 { Family::V4 } else { wire.underlay() };
         let own = PathBuf::from(env!("CARGO_BIN_EXE_weft"));
-        let program = if let Contestant::OtherWeft(path) = contestant { path.clone() } else { own };
+        let other = site.other_weft.clone().filter(|_| contestant.is_other_build());
+        let program = other.unwrap_or(own);
         let name = format!("{LAB_PREFIX}{}-{contestant}", std::process::id());
         let config = LabConfig {
             nodes: layout.nodes,
@@ -290,7 +165,7 @@ impl Ground {
         for _ in 0..layout.nodes {
             lab.add_idle_node()?;
         }
-        let ground = Self { processes: Vec::new(), lab, wire, layout, pods: Vec::new() };
+        let ground = Self { daemons: Vec::new(), lab, wire, layout, pods: Vec::new() };
         if layout.nodes == 2 {
             ground.join_directly()?;
         }

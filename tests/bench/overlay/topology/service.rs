@@ -10,7 +10,7 @@ use std::net::{IpAddr, SocketAddr, TcpStream};
 use std::time::Duration;
 
 use ::weft::lab::{Family, Interrupt, Namespace, Wait};
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result};
 
 use super::super::tools;
 use super::{Contestant, Pod, Stage};
@@ -52,19 +52,10 @@ impl<'s> Service<'s> {
         let ports_before = set_local_ports(&target.namespace, &ports)?;
         let service = Self { stage, target, frontend, ports_before };
         let address = target.address(Family::V4)?;
-        match &stage.contestant {
-            Contestant::Kernel => service.translate(address)?,
-            Contestant::Weft
-            | Contestant::WeftUserspace
-            | Contestant::WeftDirect
-            | Contestant::WeftPolicies
-            | Contestant::WeftEncrypted
-            | Contestant::OtherWeft(_) => {
-                service.declare(node, address)?;
-            }
-            other @ (Contestant::WeftOverV4 | Contestant::WireguardGo) => {
-                bail!("{other} is not measured with Services")
-            }
+        if stage.contestant.is_weft() {
+            service.declare(node, address)?;
+        } else {
+            service.translate(address)?;
         }
         Ok(service)
     }

@@ -90,13 +90,14 @@ fn start(ground: &mut Ground, namespace: &Namespace, device: &str) -> Result<()>
         .stdin(Stdio::null())
         .stdout(log.try_clone()?)
         .stderr(log);
-    ground.processes.push(Process(command.spawn().context("starting wireguard-go")?));
+    let mut process = Process(command.spawn().context("starting wireguard-go")?);
     Interrupt::default().wait_for(START_LIMIT, || {
-        let process = ground.processes.last_mut().context("the wireguard-go process is missing")?;
         ensure!(process.0.try_wait()?.is_none(), "wireguard-go exited immediately");
         Ok(match tools::run(namespace, "wg", &["show", device]) {
             Ok(_) => Wait::Done(()),
             Err(error) => Wait::NotYet(format!("{error:#}")),
         })
-    })
+    })?;
+    ground.daemons.push(Box::new(process));
+    Ok(())
 }
