@@ -211,7 +211,7 @@ fn segments_outside_the_window_neither_reset_nor_leak() {
     send_stray_segments(&client, SocketAddr::new(address(&lab, CLIENT), 41_000), server);
     connection.again().unwrap();
     assert_eq!(counted(&router, "ip t c"), 0);
-    for chain in ["inet weft invalid_out", "inet weft unmasqueraded"] {
+    for chain in ["inet weft output_seen", "inet weft unmasqueraded"] {
         assert!(counted(&node, chain) > 0, "no packet was invalid in {chain}");
     }
     lab.finish();

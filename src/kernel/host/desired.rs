@@ -61,7 +61,7 @@ pub(super) fn script(
     let mut script = Ruleset { table: name, untracked: &table.untracked, host }.text();
     script.extend(table.guard.as_ref().map(|guard| tunnel_guard::script(guard, name)));
     let Some(host) = host else { return script };
-    let sockets = local_sockets::rules(&host, features);
+    let sockets = local_sockets::script(&host, name, features);
     let confined = table.host.as_ref().filter(|host| !host.forwards_link_local);
     let link_local = confined.map(|host| link_local::rules(&host.interface)).unwrap_or_default();
     let sources = table.host.as_ref().filter(|_| features.source_validation).map(|host| {
@@ -146,7 +146,7 @@ pub(super) fn script(
     }));
     format!(
         "{script}table inet {name} {{\n\
-         {sockets}{checks}{plaintext}{nat}{unpublished}{linked}{new_addresses}{refusals}{tag}}}\n{replies}{segments}{restoration}{endpoints}{exempt}{egress}"
+         {checks}{plaintext}{nat}{unpublished}{linked}{new_addresses}{refusals}{tag}}}\n{sockets}{replies}{segments}{restoration}{endpoints}{exempt}{egress}"
     )
 }
 

@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 use serde::Deserialize;
 
 use super::nft::{self, HostRules, family};
-use super::steering::FROM_SWITCH;
+use super::steering::{FROM_SWITCH, TO_HOST};
 
 /// Number of packets in a row that must be dropped before a path counts as blocked.
 const DROPS_MIN: u64 = 3;
@@ -132,9 +132,15 @@ const PATHS: [Path; 14] = [
 /// drops are not blamed on a firewall.
 pub(super) const FORWARD_CHECKS: &str = "forward_seen";
 
+/// The same for the host's own packets.
+pub(super) const OUTPUT_CHECKS: &str = "output_seen";
+
+/// The last chain before routing. Rules that are added to it precede its counters.
+pub(super) const BEFORE_ROUTING: &str = "prerouting_passed";
+
 /// Each hook with the priority of its first counter, and a rule that skips most traffic early: a
 /// TCP connection is counted only by its handshake. In `output`, the counter follows Weft's own drop
-/// rules; in `prerouting`, it is in [`FROM_SWITCH`].
+/// rules; in `prerouting`, it is in [`FROM_SWITCH`]. The last counter of `input` is in [`TO_HOST`].
 const HOOKS: [(&str, Option<i32>, &str); 4] = [
     ("prerouting", None, "tcp flags & syn == 0 return\n"),
     ("forward", Some(-350), "tcp flags & syn == 0 return\n"),
@@ -157,15 +163,16 @@ pub(super) const BEFORE_COUNTERS: i32 = -351;
 /// The priority of the counters that follow all filter chains.
 pub(super) const LAST: i32 = 2_000_000_000;
 
-/// Returns the counters and chains, as part of a table's body. `checks` may add to [`FORWARD_CHECKS`].
+/// Returns the counters and chains, as part of a table's body. `checks` may add to those chains.
 pub(super) fn rules(host: &HostRules<'_>, checks: &str) -> String {
     let (mut declarations, mut counting) = (String::new(), String::new());
     let skip_pods = String::from_iter(
         host.ranges.iter().map(|range| format!("\n{} saddr {range} return", family(range))),
     );
     for (hook, first, guard) in HOOKS {
-        for (stage, priority) in [("seen", first), ("passed", Some(LAST))] {
-            let (mut chain, mut rules) = (FROM_SWITCH.to_owned(), String::new());
+        let last = (hook != "input").then_some(LAST);
+        for (stage, priority, shared) in [("seen", first, FROM_SWITCH), ("passed", last, TO_HOST)] {
+            let (mut chain, mut rules) = (shared.to_owned(), String::new());
             if let Some(priority) = priority {
                 chain = format!("{hook}_{stage}");
                 let _ = writeln!(

@@ -9,7 +9,7 @@
 
 use std::fmt::Write as _;
 
-use super::firewall_drops::{FORWARD_CHECKS, UNTRACKED};
+use super::firewall_drops::{FORWARD_CHECKS, OUTPUT_CHECKS, UNTRACKED};
 use super::nft::{HostRules, family};
 
 /// Returns the chains, as part of a table's body.
@@ -32,7 +32,7 @@ pub(super) fn rules(host: &HostRules<'_>) -> String {
         "chain unmasqueraded {{\n{forward}}}\n\
          chain {FORWARD_CHECKS} {{\n\
          ct state invalid,untracked oifname != \"{interface}\" jump unmasqueraded\n}}\n\
-         chain invalid_out {{\ntype filter hook output priority mangle; policy accept;\n\
+         chain {OUTPUT_CHECKS} {{\n\
          ct state invalid tcp flags rst oifname != {{ \"lo\", \"{interface}\" }} counter drop\n}}\n"
     )
 }

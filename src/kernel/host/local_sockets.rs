@@ -15,7 +15,8 @@
 use std::fmt::Write as _;
 
 use super::features::Features;
-use super::nft::HostRules;
+use super::nft::{FIRST_OUT, HostRules, family};
+use super::steering::TO_HOST;
 
 /// The port on which the daemon listens for queries to port 53 of the cluster DNS address. It is
 /// privileged, so that no local user can take it during a restart.
@@ -28,17 +29,23 @@ pub const DNS_PORT: u16 = 553;
 /// which costs an idle node about 1% of a CPU.
 const CLIENT_SET: &str = "flags dynamic,timeout; timeout 2m;";
 
-/// Returns the sets and chains, as part of a table's body.
-pub(super) fn rules(host: &HostRules<'_>, features: Features) -> String {
+/// Returns the commands for the table `name`, which must already have its other chains.
+pub(super) fn script(host: &HostRules<'_>, name: &str, features: Features) -> String {
     let interface = host.interface;
-    let (mut sets, mut input, mut output) = (String::new(), String::new(), String::new());
+    let mut sets = String::new();
+    let mut input = String::new();
+    let mut dns_queries = String::new();
+    let mut udp_requests = String::new();
+    let mut output = String::new();
+
     for address in host.dns {
         let ip = if address.is_ipv4() { "ip" } else { "ip6" };
+        let _ = writeln!(input, "{ip} daddr {address} jump dns_queries");
         for l4 in ["udp", "tcp"] {
-            input += &queries(&format!("{ip} daddr {address}"), l4, features);
+            dns_queries += &queries(&format!("{ip} daddr {address}"), l4, features);
             let _ = writeln!(
                 output,
-                "{ip} saddr {address} {l4} sport {DNS_PORT} {l4} sport set 53 accept"
+                "{ip} saddr {address} {l4} sport {DNS_PORT} {l4} sport set 53 return"
             );
         }
     }
@@ -62,11 +69,11 @@ pub(super) fn rules(host: &HostRules<'_>, features: Features) -> String {
              map udp_to_other{v} {{ type {map_type} : ipv{v}_addr; {CLIENT_SET} }}\n"
         );
         let _ = write!(
-            input,
-            "iifname \"{interface}\" {ip} daddr {gateway} update @udp_to_gateway{v} {{ {set_request} }}\n\
-             iifname \"{interface}\" meta l4proto udp {ip} daddr != {gateway} ct direction reply accept\n\
-             iifname \"{interface}\" ct status & confirmed == 0 delete @udp_to_other{v} {{ {map_request} : {ip} daddr }}\n\
-             iifname \"{interface}\" {ip} daddr != {gateway} update @udp_to_other{v} {{ {map_request} : {ip} daddr }}\n"
+            udp_requests,
+            "{ip} daddr {gateway} update @udp_to_gateway{v} {{ {set_request} }}\n\
+             {ip} daddr != {gateway} ct direction reply accept\n\
+             ct status & confirmed == 0 delete @udp_to_other{v} {{ {map_request} : {ip} daddr }}\n\
+             {ip} daddr != {gateway} update @udp_to_other{v} {{ {map_request} : {ip} daddr }}\n"
         );
         let _ = writeln!(
             output,
@@ -74,10 +81,26 @@ pub(super) fn rules(host: &HostRules<'_>, features: Features) -> String {
              fib saddr type != local delete @udp_to_other{v} {{ {map_reply} : {ip} saddr }} {ip} saddr set {gateway}"
         );
     }
+
+    // The host's sockets answer from these addresses. A client may have the tunnel's port number.
+    let of_dns = host.dns.iter().map(|address| (address, ""));
+    let of_gateways = host.gateways.iter().map(|address| (address, "meta l4proto udp"));
+    let answers = String::from_iter(of_dns.chain(of_gateways).map(|(address, protocol)| {
+        let ip = family(&(*address).into());
+        format!(
+            "insert rule inet {name} {FIRST_OUT} {ip} saddr {address} {protocol} jump answers\n"
+        )
+    }));
+
     format!(
-        "{sets}\
-         chain sockets_in {{\ntype filter hook input priority 2000000001; policy accept;\n{input}}}\n\
-         chain sockets_out {{\ntype filter hook output priority -310; policy accept;\n{output}}}\n"
+        "table inet {name} {{\n{sets}\
+         chain dns_queries {{\n{dns_queries}}}\n\
+         chain udp_requests {{\n{udp_requests}}}\n\
+         chain answers {{\n{output}}}\n\
+         chain sockets_in {{\ntype filter hook input priority 2000000001; policy accept;\n\
+         iifname \"{interface}\" jump {TO_HOST}\n\
+         {input}iifname \"{interface}\" meta l4proto udp goto udp_requests\n}}\n}}\n\
+         {answers}"
     )
 }
 

@@ -9,8 +9,9 @@
 //! network could inject traffic into this one. A node behind NAT tracks its tunnel, whose peers trust
 //! only keys.
 //!
-//! Each base chain costs every packet time, so features share those that forwarded packets pass. A
-//! script appends rules to a chain by declaring it again.
+//! Each base chain and each rule in it costs every packet time. Features therefore share base chains,
+//! and put their rules behind one jump that most packets miss. A script appends rules to a chain by
+//! declaring it again.
 
 use std::fmt::Write as _;
 use std::net::IpAddr;
@@ -30,6 +31,9 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The oldest `nft` that is known to accept all rules.
 pub(super) const VERSION_MIN: &str = "1.0.6";
+
+/// The first chain of the output hook. Tunnel packets leave it early, so rules for them have to be inserted.
+pub(super) const FIRST_OUT: &str = "first_out";
 
 /// Returns the table name of a network. Each network has its own table.
 pub fn table_of(config: &NodeConfig) -> String {
@@ -152,12 +156,16 @@ impl Ruleset<'_> {
         text
     }
 
-    /// Renders the chains that run before conntrack. The incoming one also precedes firewalls.
+    /// Renders the chains that run before conntrack. They also precede firewalls.
     fn raw_chains(&self) -> String {
-        let tunnel = String::from_iter(
-            self.untracked.iter().map(|port| format!("\t\tudp dport {port} notrack\n")),
-        );
-        let (mut incoming, mut outgoing, port) = (tunnel.clone(), tunnel, dns::PORT);
+        let tunnel = |verdict: &str| {
+            let rule = |port| format!("\t\tudp dport {port} notrack {verdict}\n");
+            String::from_iter(self.untracked.iter().map(rule))
+        };
+        let mut incoming = tunnel("return");
+        let mut outgoing = tunnel("accept");
+        let mut responses = String::new();
+        let port = dns::PORT;
         for address in self.host.iter().flat_map(|host| host.dns) {
             let (ip, icmp) = if address.is_ipv4() { ("ip", "icmp") } else { ("ip6", "icmpv6") };
             // Every node has this address and lists it in its multihomed SCTP associations. A peer's
@@ -173,7 +181,11 @@ impl Ruleset<'_> {
             let _ = write!(
                 outgoing,
                 "\t\t{ip} daddr {address} udp dport {port} oifname \"lo\" notrack\n\
-                 \t\t{ip} saddr {address} udp sport {port} notrack\n\
+                 \t\t{ip} saddr {address} jump dns_responses\n"
+            );
+            let _ = write!(
+                responses,
+                "\t\t{ip} saddr {address} udp sport {port} notrack\n\
                  \t\t{ip} saddr {address} {icmp} type destination-unreachable {icmp} code port-unreachable counter drop\n\
                  \t\t{ip} saddr {address} tcp sport {port} tcp flags rst tcp sequence 0 counter drop\n"
             );
@@ -188,8 +200,9 @@ impl Ruleset<'_> {
              \t\tiifname \"{veths}*\" counter drop\n\
              \t\tmeta l4proto != tcp jump untracked_ports\n\
              \t}}\n\
-             \tchain untracked_out {{\n\
-             \t\ttype filter hook output priority raw; policy accept;\n{outgoing}\t}}\n"
+             \tchain dns_responses {{\n{responses}\t}}\n\
+             \tchain {FIRST_OUT} {{\n\
+             \t\ttype filter hook output priority raw - 10; policy accept;\n{outgoing}\t}}\n"
         )
     }
 }
@@ -314,7 +327,7 @@ mod tests {
              \t\tip6 saddr fd00:10:244:1::/64 masquerade\n\
              \t}\n\
              \tchain untracked_ports {\n\
-             \t\tudp dport 4789 notrack\n\
+             \t\tudp dport 4789 notrack return\n\
              \t\tip daddr 10.96.0.10 udp dport 53 notrack\n\
              \t\tip daddr 10.96.0.10 meta l4proto sctp counter drop\n\
              \t\tip6 daddr fd00:10:96::a udp dport 53 notrack\n\
@@ -325,17 +338,21 @@ mod tests {
              \t\tiifname \"weftV*\" counter drop\n\
              \t\tmeta l4proto != tcp jump untracked_ports\n\
              \t}\n\
-             \tchain untracked_out {\n\
-             \t\ttype filter hook output priority raw; policy accept;\n\
-             \t\tudp dport 4789 notrack\n\
-             \t\tip daddr 10.96.0.10 udp dport 53 oifname \"lo\" notrack\n\
+             \tchain dns_responses {\n\
              \t\tip saddr 10.96.0.10 udp sport 53 notrack\n\
              \t\tip saddr 10.96.0.10 icmp type destination-unreachable icmp code port-unreachable counter drop\n\
              \t\tip saddr 10.96.0.10 tcp sport 53 tcp flags rst tcp sequence 0 counter drop\n\
-             \t\tip6 daddr fd00:10:96::a udp dport 53 oifname \"lo\" notrack\n\
              \t\tip6 saddr fd00:10:96::a udp sport 53 notrack\n\
              \t\tip6 saddr fd00:10:96::a icmpv6 type destination-unreachable icmpv6 code port-unreachable counter drop\n\
              \t\tip6 saddr fd00:10:96::a tcp sport 53 tcp flags rst tcp sequence 0 counter drop\n\
+             \t}\n\
+             \tchain first_out {\n\
+             \t\ttype filter hook output priority raw - 10; policy accept;\n\
+             \t\tudp dport 4789 notrack accept\n\
+             \t\tip daddr 10.96.0.10 udp dport 53 oifname \"lo\" notrack\n\
+             \t\tip saddr 10.96.0.10 jump dns_responses\n\
+             \t\tip6 daddr fd00:10:96::a udp dport 53 oifname \"lo\" notrack\n\
+             \t\tip6 saddr fd00:10:96::a jump dns_responses\n\
              \t}\n"
         );
         let plain = HostRules { masqueraded: &[], ..host };
@@ -349,18 +366,20 @@ mod tests {
             ruleset.text(),
             "table inet weft-blue {\n\
              \tchain untracked_ports {\n\
-             \t\tudp dport 20004 notrack\n\
-             \t\tudp dport 20005 notrack\n\
+             \t\tudp dport 20004 notrack return\n\
+             \t\tudp dport 20005 notrack return\n\
              \t}\n\
              \tchain untracked_in {\n\
              \t\ttype filter hook prerouting priority raw - 50; policy accept;\n\
              \t\tiifname \"weftV*\" counter drop\n\
              \t\tmeta l4proto != tcp jump untracked_ports\n\
              \t}\n\
-             \tchain untracked_out {\n\
-             \t\ttype filter hook output priority raw; policy accept;\n\
-             \t\tudp dport 20004 notrack\n\
-             \t\tudp dport 20005 notrack\n\
+             \tchain dns_responses {\n\
+             \t}\n\
+             \tchain first_out {\n\
+             \t\ttype filter hook output priority raw - 10; policy accept;\n\
+             \t\tudp dport 20004 notrack accept\n\
+             \t\tudp dport 20005 notrack accept\n\
              \t}\n\
              }\n"
         );

@@ -7,6 +7,8 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
+use super::nft::FIRST_OUT;
+
 const COUNTER: &str = "refused_clients";
 
 /// Number of refusals that are reported. A port scan causes fewer.
@@ -31,7 +33,7 @@ pub(super) fn rules() -> String {
     format!(
         "counter {COUNTER} {{ }}\n\
          chain refusals {{\n{counting}}}\n\
-         chain untracked_out {{\ntcp sequence 0 tcp flags rst oifname != \"lo\" jump refusals\n}}\n"
+         chain {FIRST_OUT} {{\ntcp sequence 0 tcp flags rst oifname != \"lo\" jump refusals\n}}\n"
     )
 }
 

@@ -5,6 +5,8 @@
 
 use plan::outputs::host::TableHost;
 
+use super::steering::TO_HOST;
+
 /// The IP and TCP headers without options (RFC 9293 §3.7.1).
 const HEADERS_V4: u16 = 40;
 const HEADERS_V6: u16 = 60;
@@ -13,9 +15,8 @@ const HEADERS_V6: u16 = 60;
 pub(super) fn rules(host: &TableHost, name: &str) -> String {
     let rule = |family, headers| {
         format!(
-            "insert rule inet {name} own_in tcp flags & syn == syn iifname \"{}\" meta nfproto {family} \
+            "insert rule inet {name} {TO_HOST} tcp flags & syn == syn meta nfproto {family} \
              tcp option maxseg size set {}\n",
-            host.interface,
             host.mtu.saturating_sub(headers)
         )
     };

@@ -60,8 +60,9 @@ pub(super) const STEERED_LABEL: u8 = 123;
 /// The priority of the rewrite. As with kube-proxy, the host's `mangle` rules come before it.
 const BEFORE_DNAT: i32 = -101;
 
-/// The host's filter rules have run by this priority. They commonly drop loopback addresses on other interfaces.
-const AFTER_FILTERS: i32 = 200;
+/// The chain for the switch's packets to the host itself. It runs after the host's filter rules, which
+/// commonly drop loopback addresses on other interfaces.
+pub(super) const TO_HOST: &str = "own_in";
 
 /// The chain that sees the switch's packets before any other does.
 pub(super) const FROM_SWITCH: &str = "prerouting_seen";
@@ -260,9 +261,8 @@ pub(super) fn reply_rules(name: &str) -> String {
     let mut lasting = String::new();
     for (digit, ip) in [("4", "ip"), ("6", "ip6")] {
         // Masquerading gives the replies to a pod a steered destination too.
-        transfers += &format!(
-            "ct label {BEGUN_BY_SWITCH_LABEL} ct status ! snat {ip} daddr set {ip} daddr map @ways{digit} accept\n"
-        );
+        transfers +=
+            &format!("ct status ! snat {ip} daddr set {ip} daddr map @ways{digit} accept\n");
         for from_frontend in [
             format!("{ip} saddr . meta l4proto . th sport @ports{digit}"),
             format!("{ip} saddr @nodes{digit} meta l4proto . th sport @node_ports{digit}"),
@@ -276,16 +276,17 @@ pub(super) fn reply_rules(name: &str) -> String {
         "table inet {name} {{\nchain label_reversed {{\n{labels}}}\n\
          chain label_answered {{\n{answered}}}\n\
          chain divert_open {{\n{lasting}}}\n\
-         chain divert_replies {{\n{transfers}accept\n}}\n}}\n\
+         chain divert_replies {{\nct label ! {BEGUN_BY_SWITCH_LABEL} accept\n{transfers}accept\n}}\n}}\n\
          insert rule inet {name} own_routed ct state new,related jump label_reversed\n\
          insert rule inet {name} own_routed tcp flags & syn == syn jump label_answered\n\
-         insert rule inet {name} divert ct direction reply ct label ! {REVERSED_LABEL} goto divert_replies\n\
-         add rule inet {name} divert ct label {STEERED_LABEL} tcp flags & syn == 0 goto divert_open\n"
+         insert rule inet {name} divert ct label {STEERED_LABEL} tcp flags & syn == 0 goto divert_open\n\
+         insert rule inet {name} divert ct direction reply ct label ! {REVERSED_LABEL} goto divert_replies\n"
     )
 }
 
 fn chains(interface: &str, tunnel: &[u16]) -> String {
     let mut divert = String::new();
+    let mut related = String::new();
     let mut passes = String::new();
     let mut back = String::new();
     let [v4, v6] = ranges();
@@ -299,17 +300,23 @@ fn chains(interface: &str, tunnel: &[u16]) -> String {
         ),
     ] {
         let steer = format!("{ip} daddr set {ip} daddr map @ways{digit} accept");
-        // ICMP errors about replies to a client are also addressed to the node.
         let _ = write!(
             divert,
             "\t\t{ip} daddr @nodes{digit} meta l4proto . th dport @node_ports{digit} {steer}\n\
-             \t\t{ip} daddr . meta l4proto . th dport @ports{digit} {steer}\n\
-             \t\t{errors} ct state related ct original {ip} daddr . ct original protocol . ct original proto-dst \
+             \t\t{ip} daddr . meta l4proto . th dport @ports{digit} {steer}\n"
+        );
+        // ICMP errors about replies to a client are also addressed to the node.
+        let _ = write!(
+            related,
+            "\t\t{errors} ct original {ip} daddr . ct original protocol . ct original proto-dst \
              @ports{digit} {steer}\n\
-             \t\t{errors} ct state related ct original {ip} daddr @nodes{digit} \
+             \t\t{errors} ct original {ip} daddr @nodes{digit} \
              ct original protocol . ct original proto-dst @node_ports{digit} {steer}\n"
         );
-        let _ = writeln!(back, "\t\t{ip} daddr {range} {ip} daddr set {ip} daddr map @back{digit}");
+        let _ = writeln!(
+            back,
+            "\t\t{ip} daddr {range} {ip} daddr set {ip} daddr map @back{digit} accept"
+        );
         for port in tunnel {
             let _ = writeln!(
                 passes,
@@ -319,7 +326,11 @@ fn chains(interface: &str, tunnel: &[u16]) -> String {
     }
     format!(
         "\tchain tunnel_ports {{\n{passes}\t}}\n\
-         \tchain divert {{\n\t\tmeta l4proto udp jump tunnel_ports\n{divert}\t}}\n\
+         \tchain divert_errors {{\n{related}\t}}\n\
+         \tchain divert {{\n\
+         \t\tmeta l4proto udp jump tunnel_ports\n{divert}\
+         \t\tct state related jump divert_errors\n\
+         \t}}\n\
          \tchain services_in {{\n\
          \t\ttype filter hook prerouting priority {BEFORE_DNAT}; policy accept;\n\
          \t\tip daddr {v4} counter drop\n\
@@ -330,7 +341,7 @@ fn chains(interface: &str, tunnel: &[u16]) -> String {
          \tchain services_out {{\n\
          \t\ttype route hook output priority {BEFORE_DNAT}; policy accept;\n\
          \t\tjump divert\n\
-         \t\tct direction original jump own\n\
+         \t\toifname \"lo\" ct direction original jump own\n\
          \t}}\n\
          \tchain steered_back {{\n{back}\t}}\n\
          \tchain services_back {{\n\
@@ -368,7 +379,7 @@ fn loopback_chains(interface: &str, gateways: &[IpAddr]) -> String {
         );
         let _ = write!(
             restored,
-            "\t\t{ip} saddr != {range} accept\n\
+            "\t\t{ip} saddr != {range} return\n\
              \t\t{ip} saddr {for_others} {ip} saddr set {address}\n\
              \t\t{ip} saddr {for_itself} {ip} saddr set {address} {ip} daddr set {address}\n"
         );
@@ -386,12 +397,13 @@ fn loopback_chains(interface: &str, gateways: &[IpAddr]) -> String {
          \tchain own_restored {{\n{restored}\t}}\n\
          \tchain own_routed {{\n{routed}\t}}\n\
          \tchain {FROM_SWITCH} {{\n\t}}\n\
-         \tchain from_switch {{\n\t\tmeta pkttype set host\n\t\tjump {FROM_SWITCH}\n\t\tgoto own_restored\n\t}}\n\
-         \tchain untracked_in {{\n\t\tiifname \"{interface}\" goto from_switch\n\t}}\n\
-         \tchain own_in {{\n\
-         \t\ttype filter hook input priority {AFTER_FILTERS}; policy accept;\n\
-         \t\tiifname \"{interface}\" goto own_restored\n\
-         \t}}\n"
+         \tchain from_switch {{\n\
+         \t\ttcp flags & syn == 0 goto own_restored\n\
+         \t\tjump {FROM_SWITCH}\n\
+         \t\tgoto own_restored\n\
+         \t}}\n\
+         \tchain untracked_in {{\n\t\tiifname \"{interface}\" meta pkttype set host goto from_switch\n\t}}\n\
+         \tchain {TO_HOST} {{\n\t\tjump own_restored\n\t}}\n"
     )
 }
 

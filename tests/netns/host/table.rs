@@ -84,8 +84,8 @@ fn a_replacement_undoes_every_kind_of_edit() {
         "add chain inet weft services_in { policy drop; }",
         "add table inet weft { flags dormant; }",
         "delete table inet weft; add table inet weft; add set inet weft nodes4 { type mark; }",
-        "delete chain inet weft own_in; add chain inet weft own_in { type filter hook forward priority 7; }",
-        "delete chain inet weft own_in; add chain inet weft own_in",
+        "delete chain inet weft sockets_in; add chain inet weft sockets_in { type filter hook forward priority 7; }",
+        "delete chain inet weft sockets_in; add chain inet weft sockets_in",
     ] {
         edit(&lab, script);
         assert_eq!(listing(&lab), before, "{script}");

@@ -6,7 +6,7 @@
 use ipnetwork::IpNetwork;
 use plan::outputs::host::TableHost;
 
-use crate::host::firewall_drops::{FORWARD_CHECKS, LAST};
+use crate::host::firewall_drops::{BEFORE_ROUTING, FORWARD_CHECKS};
 use crate::host::nft::{family, list};
 use crate::host::steering::{self, STEERED_LABEL};
 
@@ -22,7 +22,18 @@ pub(in crate::host) fn rules(host: &TableHost, has_labels: bool) -> String {
     let interface = &host.interface;
     let [steering_v4, steering_v6] = steering::ranges();
 
-    let mut text = String::new();
+    let mut text = String::from(
+        "chain restore_reply {\n}\nchain restore_original {\nct direction reply goto restore_reply\n}\n",
+    );
+
+    // No frontend has a pod's address.
+    for range in &host.ranges {
+        for field in ["daddr", "saddr"] {
+            text +=
+                &format!("chain show_{field} {{\n{} {field} {range} return\n}}\n", family(range));
+        }
+    }
+
     for subnet in &host.subnets {
         for end in [End::Destination, End::Source] {
             // An entry begins with the server's packet if it was lost in the middle of a connection.
@@ -43,17 +54,19 @@ pub(in crate::host) fn rules(host: &TableHost, has_labels: bool) -> String {
     text += &format!(
         "chain show_first {{\ntype filter hook prerouting priority {AFTER_DNAT}; policy accept;\n\
          ct state new iifname != \"{interface}\" goto show_daddr\n}}\n\
-         chain steer_first {{\ntype filter hook prerouting priority {LAST}; policy accept;\n\
+         chain {BEFORE_ROUTING} {{\n\
+         ct state established tcp flags & syn == 0 accept\n\
          ct state new iifname != \"{interface}\" goto steer_again\n}}\n"
     );
 
     // In `output`, a steered packet still has the interface of its first route.
     text + &format!(
-        "chain show_daddr {{\n}}\nchain show_saddr {{\n}}\nchain restore_frontends {{\n}}\nchain steer_again {{\n}}\n\
+        "chain show_daddr {{\n}}\nchain show_saddr {{\n}}\nchain steer_again {{\n}}\n\
          chain {FORWARD_CHECKS} {{\n\
          oifname \"{interface}\" jump show_daddr\n\
          iifname \"{interface}\" jump show_saddr\n}}\n\
          chain show_own {{\ntype filter hook output priority {AFTER_DNAT}; policy accept;\n\
+         ct state untracked accept\n\
          oifname \"{interface}\" goto show_daddr\n\
          ip daddr {steering_v4} goto show_daddr\n\
          ip6 daddr {steering_v6} goto show_daddr\n}}\n"
@@ -62,7 +75,7 @@ pub(in crate::host) fn rules(host: &TableHost, has_labels: bool) -> String {
 
 /// Returns the command that completes the [`rules`] in the table `name`. It has to precede the end of steering.
 pub(in crate::host) fn restoration(name: &str) -> String {
-    format!("insert rule inet {name} services_back ct state != untracked jump restore_frontends\n")
+    format!("insert rule inet {name} services_back ct state != untracked jump restore_original\n")
 }
 
 /// Where a packet has the frontend.
@@ -82,12 +95,13 @@ struct Kind<'a> {
 
 impl Kind<'_> {
     fn showing(&self, kept_ports: &[String]) -> String {
-        let Names { chain, field, address, tracked_address, tracked_port, .. } = self.names();
+        let Names { chain, field, address, port, tracked_address, tracked_port } = self.names();
         let ip = family(&self.subnet);
         let (version, unknown) = if self.subnet.is_ipv4() { (4, "0.0.0.0") } else { (6, "::") };
         let stand_in = self.subnet.network();
 
-        let ports = format!("ct {} protocol . {tracked_port}", self.direction);
+        // Steering changes only the address, and the maps have only protocols with ports.
+        let ports = format!("meta l4proto . th {port}");
         let keep = match kept_ports {
             [] => String::new(),
             kept => format!("{HAS_PORTS} {tracked_port} {{ {} }} return\n", list(kept)),
@@ -100,7 +114,7 @@ impl Kind<'_> {
             ("node_port", format!("{tracked_address} @nodes{version} "), ports),
         ] {
             lookups += &format!(
-                "{HAS_PORTS} {condition}{address} set {key} map @{map}_hosts_{ip} goto show_{map}_{chain}\n"
+                "{condition}{address} set {key} map @{map}_hosts_{ip} goto show_{map}_{chain}\n"
             );
 
             let target = self.set_port(&format!("{key} map @{map}_targets_{ip}"));
@@ -152,7 +166,8 @@ impl Kind<'_> {
         format!(
             "chain restore_{chain} {{\n{address} set {tracked_address}\n{port}}}\n\
              chain leaving_{chain} {{\n{check}\ngoto restore_{chain}\n}}\n\
-             chain restore_frontends {{\n{is_shown} jump leaving_{chain}\n}}\n"
+             chain restore_{direction} {{\n{is_shown} jump leaving_{chain}\n}}\n",
+            direction = self.direction
         )
     }
 
