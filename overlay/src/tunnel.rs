@@ -42,7 +42,7 @@ const FRAGMENT_SOURCES: usize = 64;
 const RECEIVERS: usize = 8;
 
 /// Maximum bytes per batch, like the corresponding limit for ports.
-const BATCH_BYTES_MAX: usize = 64 << 10;
+const BATCH_BYTES_MAX: usize = 56 << 10;
 
 /// Capacity of the queue of path MTU errors for the control plane. Further reports are dropped.
 const NARROW_MAX: usize = 64;

@@ -13,9 +13,8 @@ use crate::port::{Context, GsoFallback, PortIx};
 use crate::verdict::Reason;
 use crate::wire;
 
-/// Byte limit of a batch: about two GSO frames. Larger batches add latency for other sources
-/// without improving throughput.
-const BATCH_BYTES_MAX: usize = 128 << 10;
+/// Byte limit of a batch: one full GSO frame. Larger batches add latency for other sources.
+const BATCH_BYTES_MAX: usize = 56 << 10;
 
 /// How long to segment in software after the kernel rejects a GSO frame. A retry costs one system
 /// call, so the delay is short, and a pod that provokes a rejection cannot slow its neighbor for

@@ -32,6 +32,7 @@ use crate::port::{PortIx, Sink, Source, Uplink};
 use crate::runtime::poll_set::PollSet;
 use crate::runtime::published::Published;
 use crate::runtime::slice::Turn;
+use crate::runtime::traffic::Traffic;
 use crate::runtime::worker::{Command, Order, Worker, WorkerParts};
 use crate::tables::Tables;
 
@@ -225,9 +226,10 @@ impl Engine {
                 .map_err(|source| EngineError::StartWorker { worker: ix, source })?;
             poll_sets.push(Arc::new(poll_set));
         }
+        let traffic = Arc::new(Traffic::new(workers, Instant::now()));
         for ix in 0..workers {
             let handle = engine
-                .spawn(config, ix, &poll_sets)
+                .spawn(config, ix, &poll_sets, &traffic)
                 .map_err(|source| EngineError::StartWorker { worker: ix, source })?;
             engine.workers.push(handle);
         }
@@ -396,7 +398,13 @@ impl Engine {
         first
     }
 
-    fn spawn(&self, config: &Config, ix: usize, poll_sets: &[Arc<PollSet>]) -> io::Result<Handle> {
+    fn spawn(
+        &self,
+        config: &Config,
+        ix: usize,
+        poll_sets: &[Arc<PollSet>],
+        traffic: &Arc<Traffic>,
+    ) -> io::Result<Handle> {
         let (orders, inbox) = bounded(ORDERS_MAX);
         let status = Arc::new(Status::new());
         let mut worker = Worker::new(WorkerParts {
@@ -407,6 +415,7 @@ impl Engine {
             orders: inbox,
             ix,
             poll_sets: poll_sets.to_vec(),
+            traffic: Arc::clone(traffic),
             status: Arc::clone(&status),
         });
         let (thread_status, poll_set) = (Arc::clone(&status), Arc::clone(&poll_sets[ix]));
@@ -541,6 +550,10 @@ mod tests {
     const WHO: u8 = b'w';
     /// Keeps the worker busy for a while.
     const WORK: u8 = b'b';
+    /// Yields a frame of a stream.
+    const STREAM: u8 = b's';
+    /// Replies with the worker's scheduling policy.
+    const POLICY: u8 = b'c';
 
     #[derive(Debug)]
     struct TestSource(Arc<UnixDatagram>);
@@ -550,7 +563,7 @@ mod tests {
             self.0.as_fd()
         }
 
-        fn receive(&mut self, _context: &mut Context<'_>, _batch: &mut Batch) -> io::Result<()> {
+        fn receive(&mut self, context: &mut Context<'_>, batch: &mut Batch) -> io::Result<()> {
             let mut buffer = [0; 16];
             match self.0.recv(&mut buffer) {
                 Ok(_) if buffer[0] == PANIC => panic!("requested"),
@@ -558,6 +571,17 @@ mod tests {
                 Ok(_) if buffer[0] == WHO => {
                     let name = std::thread::current().name().unwrap_or_default().to_owned();
                     self.0.send(name.as_bytes()).map(|_| ())
+                }
+                Ok(_) if buffer[0] == STREAM => {
+                    let mut frame = context.pool.take().unwrap();
+                    frame.set_len(10_000);
+                    batch.push(frame);
+                    Ok(())
+                }
+                Ok(_) if buffer[0] == POLICY => {
+                    // Field 41 of proc_pid_stat(5).
+                    let stat = std::fs::read_to_string("/proc/thread-self/stat")?;
+                    self.0.send(stat.split(' ').nth(40).unwrap().as_bytes()).map(|_| ())
                 }
                 Ok(_) if buffer[0] == WORK => {
                     let end = Instant::now() + Duration::from_millis(1);
@@ -677,6 +701,30 @@ mod tests {
         eventually(|| (who(&outer) == "weft-0").then_some(()));
         engine.set_tunnel(None).unwrap();
         assert!(outer.send(b"x").is_err(), "the tunnel is closed");
+        engine.stop().unwrap();
+    }
+
+    #[test]
+    fn a_worker_is_a_batch_thread_only_during_a_stream() {
+        let engine = start(1);
+        let (port, outer) = port(&engine);
+        engine.add_port(PortIx(0), port).unwrap();
+        let policy = || {
+            let mut reply = [0; 1];
+            outer.send(&[POLICY]).unwrap();
+            outer.recv(&mut reply).unwrap();
+            i32::from(reply[0] - b'0')
+        };
+
+        // An unprivileged worker leaves its settings alone.
+        let is_refused = engine.health()[0].slice_refused.is_some();
+        let during_stream = if is_refused { libc::SCHED_OTHER } else { libc::SCHED_BATCH };
+        eventually(|| {
+            outer.send(&[STREAM]).unwrap();
+            (policy() == during_stream).then_some(())
+        });
+
+        eventually(|| (policy() == libc::SCHED_OTHER).then_some(()));
         engine.stop().unwrap();
     }
 

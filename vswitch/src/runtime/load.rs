@@ -2,7 +2,8 @@
 //!
 //! One thread has lower latency than two that hand packets to each other, but two have higher
 //! throughput. At low load, the first (*primary*) worker therefore polls the sources of the others,
-//! which sleep. It returns the sources as soon as it is saturated.
+//! which sleep. It returns the sources as soon as it is saturated, unless the others would only
+//! get a stream's acknowledgments and no CPU is spare.
 //!
 //! The caller supplies the time.
 

@@ -10,5 +10,6 @@ pub mod queue;
 pub mod slice;
 #[doc(hidden)]
 pub mod spin;
+mod traffic;
 #[doc(hidden)]
 pub mod worker;

@@ -2,7 +2,7 @@
 //!
 //! A source whose last batch was small probably has another small one, such as a request, response
 //! or acknowledgment. These are cheap and latency-sensitive, so they are served before large
-//! batches. No source starves, because each ready source is served once per loop iteration.
+//! batches. No source starves, because each ready source has a turn in every loop iteration.
 //!
 //! A worker becomes urgent ([`crate::runtime::slice`]) when small batches are being delayed: either
 //! small and large batches are ready together, or it has only small batches and loses the CPU.

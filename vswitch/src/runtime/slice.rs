@@ -7,6 +7,9 @@
 //!
 //! That share is not enough while small batches wait behind large ones ([`crate::runtime::queue`]).
 //! The worker is then *urgent* and raises its priority.
+//!
+//! With nothing but streams, prompt wake-ups cost two context switches per frame. The worker then
+//! takes `SCHED_BATCH`, under which it does not preempt the sender.
 
 // rustix has no sched_setattr.
 #![allow(unsafe_code)]
@@ -16,6 +19,9 @@ use std::time::Duration;
 
 /// The shortest slice that the kernel allows (`__setparam_fair`, `kernel/sched/syscalls.c`).
 pub const SLICE: Duration = Duration::from_micros(100);
+
+/// The slice of a worker that has only streams, in which it works off a sender's whole burst.
+const BATCH_SLICE: Duration = Duration::from_millis(3);
 
 /// The nice value of an urgent worker, which gives it nine times the CPU weight of an ordinary
 /// thread (sched(7)).
@@ -34,12 +40,21 @@ struct SchedAttr {
     period: u64,
 }
 
+/// How a thread competes for a CPU.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Class {
+    /// After waking, it waits for the running thread's slice to end.
+    Batch,
+    Ordinary,
+    Urgent,
+}
+
 /// A thread's scheduling settings. Use it only on the thread that created it.
 #[derive(Debug)]
 pub struct Turn {
     /// The thread's original nice value.
     own_nice: i32,
-    is_urgent: bool,
+    class: Class,
 }
 
 impl Turn {
@@ -50,8 +65,8 @@ impl Turn {
     /// If a system call fails. The thread is then unchanged or has only the short slice.
     pub fn shorten() -> io::Result<Self> {
         let own_nice = rustix::process::getpriority_process(None)?;
-        let mut turn = Self { own_nice, is_urgent: false };
-        set(own_nice)?;
+        let mut turn = Self { own_nice, class: Class::Ordinary };
+        turn.set_class(Class::Ordinary)?;
         turn.set_urgent(true)?;
         turn.set_urgent(false)?;
         Ok(turn)
@@ -59,7 +74,7 @@ impl Turn {
 
     /// Whether the thread's priority is raised.
     pub fn is_urgent(&self) -> bool {
-        self.is_urgent
+        self.class == Class::Urgent
     }
 
     /// Raises or restores the thread's priority.
@@ -67,15 +82,27 @@ impl Turn {
     /// # Errors
     /// If `sched_setattr` fails. The priority is then unchanged.
     pub fn set_urgent(&mut self, is_urgent: bool) -> io::Result<()> {
-        set(if is_urgent { self.own_nice.min(URGENT_NICE) } else { self.own_nice })?;
-        self.is_urgent = is_urgent;
+        self.set_class(if is_urgent { Class::Urgent } else { Class::Ordinary })
+    }
+
+    pub(super) fn class(&self) -> Class {
+        self.class
+    }
+
+    pub(super) fn set_class(&mut self, class: Class) -> io::Result<()> {
+        match class {
+            Class::Batch => set(libc::SCHED_BATCH, self.own_nice, BATCH_SLICE)?,
+            Class::Ordinary => set(libc::SCHED_OTHER, self.own_nice, SLICE)?,
+            Class::Urgent => set(libc::SCHED_OTHER, self.own_nice.min(URGENT_NICE), SLICE)?,
+        }
+        self.class = class;
         Ok(())
     }
 }
 
-fn set(nice: i32) -> io::Result<()> {
-    let runtime = u64::try_from(SLICE.as_nanos()).unwrap_or(u64::MAX);
-    let policy = libc::SCHED_OTHER.cast_unsigned();
+fn set(policy: libc::c_int, nice: i32, slice: Duration) -> io::Result<()> {
+    let runtime = u64::try_from(slice.as_nanos()).unwrap_or(u64::MAX);
+    let policy = policy.cast_unsigned();
     let size = u32::try_from(size_of::<SchedAttr>()).unwrap_or(0);
     let attr =
         SchedAttr { size, policy, flags: 0, nice, priority: 0, runtime, deadline: 0, period: 0 };

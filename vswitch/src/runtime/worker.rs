@@ -6,7 +6,8 @@
 //! 2. For each readable source, small batches first ([`crate::runtime::queue`]): receive a batch,
 //!    run it through the [`Switch`], and pass each frame to its sink or the uplink.
 //! 3. Flush the sinks that were used, and the uplink.
-//! 4. Move sources between workers according to [`crate::runtime::load`].
+//! 4. Adapt the thread's scheduling to the [`Mix`] of traffic, and move sources between workers
+//!    according to [`crate::runtime::load`].
 //! 5. Once a second, check for devices that were removed without an error.
 //! 6. Apply pending commands.
 //!
@@ -35,8 +36,9 @@ use crate::runtime::load::{self, Load};
 use crate::runtime::poll_set::{PollSet, PollToken};
 use crate::runtime::published::Reader;
 use crate::runtime::queue::{self, Urgency};
-use crate::runtime::slice::Turn;
+use crate::runtime::slice::{Class, Turn};
 use crate::runtime::spin::{Idle, Spin};
+use crate::runtime::traffic::{Mix, STREAM_GAP_MAX, Traffic};
 use crate::tables::Tables;
 use crate::verdict::{Egress, Reason};
 
@@ -47,6 +49,13 @@ pub const IDLE_MAX: Duration = Duration::from_secs(1);
 /// Maximum number of events per iteration. Other sources stay ready, and epoll returns them round
 /// robin.
 const EVENTS_MAX: usize = 64;
+
+/// A source with a batch of this many bytes probably has another one ready.
+const FULL_BYTES_MIN: usize = 32 << 10;
+
+/// Number of such batches that a source may have in one iteration, unless requests are waiting. A port
+/// takes them in one write.
+const FULL_BATCHES_MAX: usize = 3;
 
 /// Initial capacity for sources with buffered frames.
 const SOURCES_EXPECTED: usize = 64;
@@ -82,6 +91,7 @@ pub(crate) struct WorkerParts {
     pub(crate) orders: Receiver<Order>,
     pub(crate) ix: usize,
     pub(crate) poll_sets: Vec<Arc<PollSet>>,
+    pub(super) traffic: Arc<Traffic>,
     pub(crate) status: Arc<Status>,
 }
 
@@ -104,6 +114,11 @@ pub(crate) struct Worker {
     load: Load,
     /// Whether the load is low enough for the primary worker to take over.
     wants_handover: bool,
+    /// Whether the machine has more CPUs than workers.
+    has_spare_cpus: bool,
+    traffic: Arc<Traffic>,
+    /// The traffic at the end of the latest iteration.
+    mix: Mix,
     urgency: Urgency,
     /// Whether the latest iteration with any work had a large batch.
     has_bulk: bool,
@@ -131,6 +146,8 @@ impl Worker {
         let ports_max = usize::from(parts.config.ports_max);
         let frames_max = usize::from(parts.config.buffers);
         let now = Instant::now();
+        let cpus = std::thread::available_parallelism();
+        let has_spare_cpus = cpus.is_ok_and(|cpus| cpus.get() > parts.poll_sets.len());
         Self {
             ix: parts.ix,
             poll_sets: parts.poll_sets,
@@ -145,6 +162,9 @@ impl Worker {
             spin: Spin::new(now),
             load: Load::new(now),
             wants_handover: false,
+            has_spare_cpus,
+            traffic: parts.traffic,
+            mix: Mix::Ordinary,
             urgency: Urgency::default(),
             has_bulk: false,
             turn: None,
@@ -183,9 +203,10 @@ impl Worker {
         let worked = !self.serving.is_empty();
         self.has_bulk &= !worked;
         while let Some(token) = self.serving.pop() {
-            self.serve(token);
+            self.take_turn(token);
         }
         self.flush();
+        self.mix = self.traffic.mix(now);
         self.update_priority(now);
         if worked {
             self.spin.work(now);
@@ -228,12 +249,21 @@ impl Worker {
         woken
     }
 
-    /// Raises or restores the thread's priority when its urgency changes.
+    fn class(&self, now: Instant) -> Class {
+        match self.mix {
+            Mix::Streams { .. } => Class::Batch,
+            Mix::Contended => Class::Urgent,
+            Mix::Ordinary if self.urgency.is_urgent(now) => Class::Urgent,
+            Mix::Ordinary => Class::Ordinary,
+        }
+    }
+
+    /// Tells the scheduler when the thread's class changes.
     fn update_priority(&mut self, now: Instant) {
-        let is_urgent = self.urgency.is_urgent(now);
+        let class = self.class(now);
         if let Some(turn) = &mut self.turn
-            && turn.is_urgent() != is_urgent
-            && turn.set_urgent(is_urgent).is_err()
+            && turn.class() != class
+            && turn.set_class(class).is_err()
         {
             // The permission was revoked after startup, so stop trying.
             self.turn = None;
@@ -243,14 +273,16 @@ impl Worker {
     /// Waits for work and returns the time at which it arrived.
     fn wait(&mut self, events: &mut Vec<epoll::Event>) -> io::Result<Instant> {
         const IDLE: Timespec = Timespec { tv_sec: IDLE_MAX.as_secs().cast_signed(), tv_nsec: 0 };
+        const GAP: Timespec = Timespec { tv_sec: 0, tv_nsec: STREAM_GAP_MAX.subsec_nanos() as i64 };
         const NOW: Timespec = Timespec { tv_sec: 0, tv_nsec: 0 };
         self.poll(events, &NOW)?;
         let start = Instant::now();
         let mut now = start;
         while events.is_empty() && self.backlog.is_empty() {
+            let class = self.class(now);
             match self.spin.idle(now) {
-                // At raised priority, yielding would not help other threads, so sleep instead.
-                Idle::Look if !self.urgency.is_urgent(now) => {
+                // At raised priority, yielding would not help other threads. Streams need no haste.
+                Idle::Look if class == Class::Ordinary => {
                     rustix::thread::sched_yield();
                     let back = Instant::now();
                     if self.spin.back(now, back) && !self.has_bulk {
@@ -260,7 +292,8 @@ impl Worker {
                     now = back;
                 }
                 Idle::Look | Idle::Sleep => {
-                    self.poll(events, &IDLE)?;
+                    // The first packet after a stream must find the worker prompt again.
+                    self.poll(events, if class == Class::Batch { &GAP } else { &IDLE })?;
                     now = Instant::now();
                     break;
                 }
@@ -269,9 +302,15 @@ impl Worker {
         if let Some(percent) = self.load.waited(now - start, now) {
             self.poll_set().set_load(percent);
             let both = percent.saturating_add(self.poll_sets[PRIMARY].load());
-            self.wants_handover = self.ix != PRIMARY && both <= load::REST_MAX;
+            let is_enough = both <= load::REST_MAX || self.is_faster_alone();
+            self.wants_handover = self.ix != PRIMARY && is_enough;
         }
         Ok(now)
+    }
+
+    /// Whether a second worker would only take a CPU from the pods in order to forward acknowledgments.
+    fn is_faster_alone(&self) -> bool {
+        self.mix == Mix::Streams { is_one_sided: true } && !self.has_spare_cpus
     }
 
     fn poll(&self, events: &mut Vec<epoll::Event>, timeout: &Timespec) -> io::Result<()> {
@@ -282,14 +321,30 @@ impl Worker {
         }
     }
 
-    /// Receives one batch from a source and forwards it.
-    fn serve(&mut self, token: PollToken) {
-        let Some(poll_set) = self.poll_sets.get(token.poll_set) else {
+    /// Serves a source in this iteration.
+    fn take_turn(&mut self, token: PollToken) {
+        if self.mix == Mix::Contended {
+            self.serve(token);
+            // A request would otherwise stay in a buffer while the next source is read.
+            self.flush();
             return;
+        }
+
+        for _ in 0..FULL_BATCHES_MAX {
+            if self.serve(token) < FULL_BYTES_MIN {
+                break;
+            }
+        }
+    }
+
+    /// Receives one batch from a source and forwards it. Returns its length in bytes.
+    fn serve(&mut self, token: PollToken) -> usize {
+        let Some(poll_set) = self.poll_sets.get(token.poll_set) else {
+            return 0;
         };
         let mut sources = poll_set.lock();
         let Some(slot) = sources.get_mut(token.slot) else {
-            return;
+            return 0;
         };
         let mut context =
             Context { tables: self.tables.load(), pool: &mut self.pool, counters: &self.counters };
@@ -300,7 +355,12 @@ impl Worker {
         if slot.port.is_some() && self.batch.len() > 1 && context.tables.has_offloads() {
             self.coalescer.merge(&mut self.batch, context.pool);
         }
-        self.switch.forward(&mut context, Instant::now(), &mut self.batch, &mut self.out);
+
+        let now = Instant::now();
+        let bytes = self.batch.iter().map(Frame::len).sum();
+        self.traffic.note(token.poll_set, &self.batch, now);
+
+        self.switch.forward(&mut context, now, &mut self.batch, &mut self.out);
         for (node, reason) in self.switch.take_foreign() {
             slot.source.note_foreign(context.tables, node, reason);
         }
@@ -316,6 +376,7 @@ impl Worker {
         } else if slot.source.pending() && !self.backlog.contains(&token) {
             self.backlog.push(token);
         }
+        bytes
     }
 
     fn flush(&mut self) {
@@ -328,7 +389,7 @@ impl Worker {
     /// flushed.
     fn share_work(&mut self, now: Instant) -> io::Result<()> {
         if self.ix == PRIMARY {
-            if self.load.is_saturated(now) {
+            if self.load.is_saturated(now) && !self.is_faster_alone() {
                 for (ix, poll_set) in self
                     .poll_sets
                     .iter()

@@ -1,0 +1,179 @@
+//! Classification of a node's recent traffic, which decides how its workers are scheduled.
+//!
+//! A stream is fastest if the workers let its sender run and then read many frames at once. A request
+//! beside it is fastest if they do the opposite. All workers share one record, because a request and
+//! its response pass different ones.
+//!
+//! The caller supplies the time.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::{Duration, Instant};
+
+use crate::frame::Frame;
+use crate::runtime::queue::{SMALL_BYTES_MAX, URGENT_FOR};
+use crate::wire::tcp::flag::{FIN, RST, SYN};
+use crate::wire::{self, ETHERNET_LEN, Network, Transport, tcp};
+
+/// A stream has ended after this time without a large frame.
+pub(super) const STREAM_GAP_MAX: Duration = Duration::from_millis(20);
+
+/// Streams count as alone after this time without a request. It covers a ping every second.
+const REQUEST_GAP_MAX: Duration = Duration::from_millis(1500);
+
+/// A longer frame is more likely the end of a stream's burst than a request or a response.
+const REQUEST_LEN_MAX: usize = 512;
+
+/// What a node's workers have recently forwarded.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Mix {
+    /// No stream, or streams with an occasional request.
+    Ordinary,
+    /// Nothing but streams and their acknowledgments.
+    Streams {
+        /// Whether they all arrive at the sources of one worker.
+        is_one_sided: bool,
+    },
+    /// Streams, and requests or responses that would wait behind them.
+    Contended,
+}
+
+/// When each kind of frame was last seen.
+#[derive(Debug)]
+pub(super) struct Traffic {
+    /// The last large frame of each poll set.
+    streams: Box<[Sighting]>,
+    /// The last request or response beside a stream.
+    request: Sighting,
+    start: Instant,
+}
+
+impl Traffic {
+    pub(super) fn new(poll_sets: usize, now: Instant) -> Self {
+        let streams = (0..poll_sets).map(|_| Sighting::default()).collect();
+        Self { streams, request: Sighting::default(), start: now }
+    }
+
+    /// Records a batch from a source of `poll_set`.
+    pub(super) fn note(&self, poll_set: usize, batch: &[Frame], now: Instant) {
+        let now = now.saturating_duration_since(self.start);
+
+        if batch.iter().any(|frame| frame.len() > SMALL_BYTES_MAX) {
+            self.streams[poll_set].set(now);
+        }
+        if self.streaming(now) > 0 && batch.iter().any(is_request) {
+            self.request.set(now);
+        }
+    }
+
+    pub(super) fn mix(&self, now: Instant) -> Mix {
+        let now = now.saturating_duration_since(self.start);
+        let streaming = self.streaming(now);
+
+        if self.request.is_within(URGENT_FOR, now) {
+            Mix::Contended
+        } else if streaming == 0 || self.request.is_within(REQUEST_GAP_MAX, now) {
+            Mix::Ordinary
+        } else {
+            Mix::Streams { is_one_sided: streaming == 1 }
+        }
+    }
+
+    /// Counts the poll sets that carry a stream.
+    fn streaming(&self, now: Duration) -> usize {
+        self.streams.iter().filter(|stream| stream.is_within(STREAM_GAP_MAX, now)).count()
+    }
+}
+
+/// A time in milliseconds since the start, plus one. Zero means never.
+#[derive(Debug, Default)]
+struct Sighting(AtomicU64);
+
+impl Sighting {
+    fn set(&self, now: Duration) {
+        let stamp = now.as_secs() * 1000 + u64::from(now.subsec_millis()) + 1;
+
+        // Avoid writing to a shared cache line for every batch.
+        if self.0.load(Ordering::Relaxed) < stamp {
+            self.0.store(stamp, Ordering::Relaxed);
+        }
+    }
+
+    fn is_within(&self, span: Duration, now: Duration) -> bool {
+        let stamp = self.0.load(Ordering::Relaxed);
+        stamp > 0 && now < Duration::from_millis(stamp - 1) + span
+    }
+}
+
+/// Whether an application may be waiting for this frame.
+fn is_request(frame: &Frame) -> bool {
+    frame.len() <= REQUEST_LEN_MAX && !is_bare_acknowledgment(frame.data())
+}
+
+fn is_bare_acknowledgment(frame: &[u8]) -> bool {
+    let Ok(Network::Ip(ip)) = wire::parse(frame).map(|headers| headers.network) else {
+        return false;
+    };
+    let Transport::Tcp { header_len, .. } = ip.transport else {
+        return false;
+    };
+
+    let flags = frame[ip.transport_offset + tcp::FLAGS_OFFSET];
+    let is_empty = ip.transport_offset + header_len == ETHERNET_LEN + ip.len;
+    is_empty && flags & (SYN | FIN | RST) == 0
+}
+
+#[cfg(test)]
+mod tests {
+    use etherparse::PacketBuilder;
+
+    use super::*;
+    use crate::frame::Pool;
+
+    const ONE_SIDED: Mix = Mix::Streams { is_one_sided: true };
+
+    fn segment(payload_len: usize) -> [Frame; 1] {
+        let link = PacketBuilder::ethernet2([2; 6], [4; 6]);
+        let headers = link.ipv4([10, 0, 0, 1], [10, 0, 0, 2], 64).tcp(1, 2, 3, 4).ack(5);
+        let mut bytes = Vec::new();
+        headers.write(&mut bytes, &vec![0; payload_len]).unwrap();
+
+        let mut frame = Pool::new(1).take().unwrap();
+        assert!(frame.append(&bytes));
+        [frame]
+    }
+
+    #[test]
+    fn a_stream_is_alone_despite_its_handshake_acknowledgments_and_short_bursts() {
+        let start = Instant::now();
+        let traffic = Traffic::new(2, start);
+
+        traffic.note(0, &segment(1), start);
+        assert_eq!(traffic.mix(start), Mix::Ordinary);
+
+        traffic.note(0, &segment(60_000), start);
+        traffic.note(0, &segment(1000), start);
+        traffic.note(1, &segment(0), start);
+        assert_eq!(traffic.mix(start), ONE_SIDED);
+
+        traffic.note(1, &segment(60_000), start);
+        assert_eq!(traffic.mix(start), Mix::Streams { is_one_sided: false });
+        assert_eq!(traffic.mix(start + STREAM_GAP_MAX), Mix::Ordinary);
+    }
+
+    #[test]
+    fn one_byte_beside_another_workers_stream_contends_and_is_remembered() {
+        let start = Instant::now();
+        let traffic = Traffic::new(2, start);
+        let beside_stream = |now| {
+            traffic.note(0, &segment(60_000), now);
+            traffic.mix(now)
+        };
+
+        assert_eq!(beside_stream(start), ONE_SIDED);
+        traffic.note(1, &segment(1), start);
+
+        assert_eq!(beside_stream(start), Mix::Contended);
+        assert_eq!(beside_stream(start + Duration::from_secs(1)), Mix::Ordinary);
+        assert_eq!(beside_stream(start + REQUEST_GAP_MAX), ONE_SIDED);
+    }
+}
