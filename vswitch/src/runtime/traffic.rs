@@ -6,13 +6,13 @@
 //!
 //! The caller supplies the time.
 
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use crate::frame::Frame;
 use crate::runtime::queue::{SMALL_BYTES_MAX, URGENT_FOR};
 use crate::wire::tcp::flag::{FIN, RST, SYN};
-use crate::wire::{self, ETHERNET_LEN, Network, Transport, tcp};
+use crate::wire::{self, ETHERNET_LEN, Ip, Network, Transport, flow, tcp};
 
 /// A stream has ended after this time without a large frame.
 pub(super) const STREAM_GAP_MAX: Duration = Duration::from_millis(20);
@@ -20,8 +20,8 @@ pub(super) const STREAM_GAP_MAX: Duration = Duration::from_millis(20);
 /// Streams count as alone after this time without a request. It covers a ping every second.
 const REQUEST_GAP_MAX: Duration = Duration::from_millis(1500);
 
-/// A longer frame is more likely the end of a stream's burst than a request or a response.
-const REQUEST_LEN_MAX: usize = 512;
+/// Number of flows that are remembered as streams. One that is displaced returns with its next large frame.
+const FLOWS_MAX: usize = 256;
 
 /// What a node's workers have recently forwarded.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -42,6 +42,8 @@ pub(super) enum Mix {
 pub(super) struct Traffic {
     /// The last large frame of each poll set.
     streams: Box<[Sighting]>,
+    /// The hashes of flows that had a large frame. Their small frames are only the ends of bursts.
+    flows: [AtomicU32; FLOWS_MAX],
     /// The last request or response beside a stream.
     request: Sighting,
     start: Instant,
@@ -50,18 +52,38 @@ pub(super) struct Traffic {
 impl Traffic {
     pub(super) fn new(poll_sets: usize, now: Instant) -> Self {
         let streams = (0..poll_sets).map(|_| Sighting::default()).collect();
-        Self { streams, request: Sighting::default(), start: now }
+        let flows = [const { AtomicU32::new(0) }; FLOWS_MAX];
+        Self { streams, flows, request: Sighting::default(), start: now }
     }
 
     /// Records a batch from a source of `poll_set`.
     pub(super) fn note(&self, poll_set: usize, batch: &[Frame], now: Instant) {
         let now = now.saturating_duration_since(self.start);
 
-        if batch.iter().any(|frame| frame.len() > SMALL_BYTES_MAX) {
+        if batch.iter().any(is_large) {
             self.streams[poll_set].set(now);
         }
-        if self.streaming(now) > 0 && batch.iter().any(is_request) {
-            self.request.set(now);
+        if self.streaming(now) == 0 {
+            return;
+        }
+
+        for frame in batch {
+            let Ok(Network::Ip(ip)) = wire::parse(frame.data()).map(|headers| headers.network)
+            else {
+                continue;
+            };
+            // The directions count separately, because a request may have a large response.
+            let hash = flow::hash_ip(&ip, u64::from(ip.source < ip.destination));
+            let known = &self.flows[hash as usize % FLOWS_MAX];
+
+            if known.load(Ordering::Relaxed) == hash {
+                continue;
+            }
+            if is_large(frame) {
+                known.store(hash, Ordering::Relaxed);
+            } else if !ip.destination.is_multicast() && !is_bare_acknowledgment(frame.data(), &ip) {
+                self.request.set(now);
+            }
         }
     }
 
@@ -104,15 +126,11 @@ impl Sighting {
     }
 }
 
-/// Whether an application may be waiting for this frame.
-fn is_request(frame: &Frame) -> bool {
-    frame.len() <= REQUEST_LEN_MAX && !is_bare_acknowledgment(frame.data())
+fn is_large(frame: &Frame) -> bool {
+    frame.len() > SMALL_BYTES_MAX
 }
 
-fn is_bare_acknowledgment(frame: &[u8]) -> bool {
-    let Ok(Network::Ip(ip)) = wire::parse(frame).map(|headers| headers.network) else {
-        return false;
-    };
+fn is_bare_acknowledgment(frame: &[u8], ip: &Ip) -> bool {
     let Transport::Tcp { header_len, .. } = ip.transport else {
         return false;
     };
@@ -129,11 +147,13 @@ mod tests {
     use super::*;
     use crate::frame::Pool;
 
+    const STREAM: u16 = 1000;
+    const OTHER: u16 = 1001;
     const ONE_SIDED: Mix = Mix::Streams { is_one_sided: true };
 
-    fn segment(payload_len: usize) -> [Frame; 1] {
+    fn segment(port: u16, payload_len: usize) -> [Frame; 1] {
         let link = PacketBuilder::ethernet2([2; 6], [4; 6]);
-        let headers = link.ipv4([10, 0, 0, 1], [10, 0, 0, 2], 64).tcp(1, 2, 3, 4).ack(5);
+        let headers = link.ipv4([10, 0, 0, 1], [10, 0, 0, 2], 64).tcp(port, 2, 3, 4).ack(5);
         let mut bytes = Vec::new();
         headers.write(&mut bytes, &vec![0; payload_len]).unwrap();
 
@@ -147,15 +167,15 @@ mod tests {
         let start = Instant::now();
         let traffic = Traffic::new(2, start);
 
-        traffic.note(0, &segment(1), start);
+        traffic.note(0, &segment(OTHER, 1), start);
         assert_eq!(traffic.mix(start), Mix::Ordinary);
 
-        traffic.note(0, &segment(60_000), start);
-        traffic.note(0, &segment(1000), start);
-        traffic.note(1, &segment(0), start);
+        traffic.note(0, &segment(STREAM, 60_000), start);
+        traffic.note(0, &segment(STREAM, 1), start);
+        traffic.note(1, &segment(OTHER, 0), start);
         assert_eq!(traffic.mix(start), ONE_SIDED);
 
-        traffic.note(1, &segment(60_000), start);
+        traffic.note(1, &segment(STREAM, 60_000), start);
         assert_eq!(traffic.mix(start), Mix::Streams { is_one_sided: false });
         assert_eq!(traffic.mix(start + STREAM_GAP_MAX), Mix::Ordinary);
     }
@@ -165,12 +185,12 @@ mod tests {
         let start = Instant::now();
         let traffic = Traffic::new(2, start);
         let beside_stream = |now| {
-            traffic.note(0, &segment(60_000), now);
+            traffic.note(0, &segment(STREAM, 60_000), now);
             traffic.mix(now)
         };
 
         assert_eq!(beside_stream(start), ONE_SIDED);
-        traffic.note(1, &segment(1), start);
+        traffic.note(1, &segment(OTHER, 1), start);
 
         assert_eq!(beside_stream(start), Mix::Contended);
         assert_eq!(beside_stream(start + Duration::from_secs(1)), Mix::Ordinary);
