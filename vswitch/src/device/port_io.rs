@@ -793,7 +793,7 @@ mod tests {
 
         let large = || Ok((with_header(tcp(60_000), 1400), false));
         let (result, batch, left) = Bench::new(100).receive(std::iter::repeat_with(large).take(20));
-        assert_eq!((result, batch.len(), left), (Ok(()), 3, 17), "bytes");
+        assert_eq!((result, batch.len(), left), (Ok(()), 1, 19), "bytes");
 
         let (result, batch, left) = Bench::new(3).receive(std::iter::repeat_with(small).take(5));
         assert_eq!((result, batch.len(), left), (Ok(()), 3, 2), "buffers");

@@ -6,7 +6,7 @@
 //! 2. For each readable source, small batches first ([`crate::runtime::queue`]): receive a batch,
 //!    run it through the [`Switch`], and pass each frame to its sink or the uplink.
 //! 3. Flush the sinks that were used, and the uplink.
-//! 4. Adapt the thread's scheduling to the [`Mix`] of traffic, and move sources between workers
+//! 4. Adapt the thread's scheduling to the mix of traffic, and move sources between workers
 //!    according to [`crate::runtime::load`].
 //! 5. Once a second, check for devices that were removed without an error.
 //! 6. Apply pending commands.
