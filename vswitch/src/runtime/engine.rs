@@ -829,7 +829,11 @@ mod tests {
         }
 
         fn receive(&mut self, context: &mut Context<'_>, batch: &mut Batch) -> io::Result<()> {
-            self.socket.recv(&mut [0; 16])?;
+            match self.socket.recv(&mut [0; 16]) {
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Ok(()),
+                received => received?,
+            };
+
             let mut frame = context.pool.take().unwrap();
             assert!(frame.append(&vec![0; self.len]));
             context.count_received(PortIx(0), &frame);
@@ -866,6 +870,7 @@ mod tests {
         };
         let outers = [0, 1, 2].map(|ix| {
             let (socket, outer) = UnixDatagram::pair().unwrap();
+            socket.set_nonblocking(true).unwrap();
             let source = FrameSource { socket, len: LENS[ix], served: served.clone() };
             add(PortIx(u16::try_from(ix).unwrap()), Box::new(source));
             outer
