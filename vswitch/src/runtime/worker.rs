@@ -349,8 +349,11 @@ impl Worker {
         let mut context =
             Context { tables: self.tables.load(), pool: &mut self.pool, counters: &self.counters };
         let received = slot.source.receive(&mut context, &mut self.batch);
-        slot.is_bulky = queue::is_bulky(&self.batch);
-        self.has_bulk |= slot.is_bulky;
+        // A stream's turn can end with an empty batch, which says nothing about the next one.
+        if !self.batch.is_empty() {
+            slot.is_bulky = queue::is_bulky(&self.batch);
+            self.has_bulk |= slot.is_bulky;
+        }
         // The tunnel source coalesces its own packets.
         if slot.port.is_some() && self.batch.len() > 1 && context.tables.has_offloads() {
             self.coalescer.merge(&mut self.batch, context.pool);
