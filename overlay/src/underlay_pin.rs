@@ -1,13 +1,15 @@
 //! The interface to which `address = "auto"` is pinned, and its state file `underlay.json`.
 //!
 //! While a VPN is down, the route to the seeds falls back to the default route. Following it would
-//! move pod traffic out of the VPN, so the automatic choice stays on the pinned interface.
+//! move pod traffic out of the VPN, so the automatic choice stays on the pinned interface. A pin may
+//! name a range in which the addresses of other interfaces are as good.
 
 use std::fs::File;
 use std::io::{self, Read as _};
 use std::net::{IpAddr, SocketAddr};
 use std::path::Path;
 
+use ipnetwork::IpNetwork;
 use serde::Deserialize;
 
 use crate::error::Error;
@@ -30,12 +32,26 @@ pub struct Pin {
     format: u32,
     interface: String,
     address: IpAddr,
+    /// The addresses of other interfaces to which the underlay may move.
+    roaming: Option<IpNetwork>,
 }
 
 impl Pin {
     /// Pins the interface of `underlay`.
     pub fn new(underlay: &Underlay) -> Self {
-        Self { format: FORMAT, interface: underlay.interface.clone(), address: underlay.address }
+        Self {
+            format: FORMAT,
+            interface: underlay.interface.clone(),
+            address: underlay.address,
+            roaming: None,
+        }
+    }
+
+    /// Lets the underlay follow the route to the seeds to any interface with an address in `range`.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn roaming_in(self, range: Option<IpNetwork>) -> Self {
+        Self { roaming: range, ..self }
     }
 
     /// The name of the pinned interface.
@@ -45,9 +61,12 @@ impl Pin {
 
     /// The content of the file.
     pub fn encode(&self) -> Vec<u8> {
-        let Self { format, interface, address } = self;
-        let json =
+        let Self { format, interface, address, roaming } = self;
+        let mut json =
             serde_json::json!({ "format": format, "interface": interface, "address": address });
+        if let Some(range) = roaming {
+            json["roaming"] = range.to_string().into();
+        }
         format!("{json}\n").into_bytes()
     }
 
@@ -88,7 +107,7 @@ impl Pin {
         state_file::write(path, &self.encode())
     }
 
-    /// Selects an address without leaving the pinned interface; `None` while it has no usable one.
+    /// Selects an address of the pinned interface or in the pin's range; `None` while there is no usable one.
     /// An interface that holds the pinned address under another name counts as renamed.
     pub fn select(
         &self,
@@ -96,11 +115,18 @@ impl Pin {
         interfaces: &[InterfaceAddress],
         source: impl Fn(SocketAddr) -> io::Result<IpAddr>,
     ) -> Option<Underlay> {
-        let among = |selector, list: &[_]| select(&selector, seeds, list, &source).ok();
+        let has_family = |address: IpAddr| address.is_ipv4() == self.address.is_ipv4();
+        let is_in_range = |address| self.roaming.is_some_and(|range| range.contains(address));
+
+        // A seed's name may have addresses of both families.
+        let mut seeds = seeds.to_vec();
+        seeds.sort_by_key(|seed| !has_family(seed.ip()));
+        let among = |selector, list: &[_]| select(&selector, &seeds, list, &source).ok();
+
         let mut own = interfaces.to_vec();
-        own.retain(|found| found.interface == self.interface);
+        own.retain(|found| found.interface == self.interface || is_in_range(found.address));
         let routed = among(UnderlaySelector::Auto, &own);
-        own.retain(|found| found.address.is_ipv4() == self.address.is_ipv4());
+        own.retain(|found| has_family(found.address));
         routed
             .or_else(|| among(UnderlaySelector::Address(self.address), interfaces))
             .or_else(|| among(UnderlaySelector::Interface(self.interface.clone()), &own))
@@ -133,11 +159,20 @@ mod tests {
     const LAN: (&str, &str) = ("eth0", "192.0.2.2");
 
     fn pin() -> Pin {
-        Pin { format: FORMAT, interface: "vpn0".to_owned(), address: [100, 64, 0, 2].into() }
+        Pin {
+            format: FORMAT,
+            interface: "vpn0".to_owned(),
+            address: [100, 64, 0, 2].into(),
+            roaming: None,
+        }
     }
 
     /// The choice on a host with these addresses, where the seed is routed from `source`.
     fn choice(host: &[(&str, &str)], source: &str) -> Option<String> {
+        choice_of(&pin(), host, source)
+    }
+
+    fn choice_of(pin: &Pin, host: &[(&str, &str)], source: &str) -> Option<String> {
         let host = host.iter().map(|(interface, address)| InterfaceAddress {
             interface: (*interface).to_owned(),
             address: address.parse().unwrap(),
@@ -145,8 +180,7 @@ mod tests {
             is_up: true,
         });
         let seeds = ["100.64.0.1:7946".parse().unwrap()];
-        let found =
-            pin().select(&seeds, &host.collect::<Vec<_>>(), |_| Ok(source.parse().unwrap()));
+        let found = pin.select(&seeds, &host.collect::<Vec<_>>(), |_| Ok(source.parse().unwrap()));
         found.map(|found| format!("{} {}", found.interface, found.address))
     }
 
@@ -163,6 +197,15 @@ mod tests {
         assert_eq!(choice(&both, "100.64.0.9").unwrap(), "vpn0 100.64.0.9");
         assert_eq!(choice(&both, LAN.1).unwrap(), "vpn0 100.64.0.8");
         assert_eq!(choice(&[LAN, ("vpn1", "100.64.0.2")], LAN.1).unwrap(), "vpn1 100.64.0.2");
+    }
+
+    #[test]
+    fn another_interface_is_followed_only_within_the_range() {
+        let pin = pin().roaming_in("100.64.0.0/24".parse().ok());
+        let host = [LAN, ("wlan0", "100.64.0.7")];
+        assert_eq!(choice_of(&pin, &host, "100.64.0.7").unwrap(), "wlan0 100.64.0.7");
+        assert_eq!(choice_of(&pin, &host, LAN.1), None);
+        assert_eq!(Pin::decode(&pin.encode()).unwrap(), pin);
     }
 
     #[test]

@@ -58,6 +58,7 @@ mod segments;
 mod services;
 mod setup;
 mod sites;
+mod sites_changes;
 mod slow_calls;
 mod source_ranges;
 mod stalls;

@@ -38,7 +38,7 @@ fn server(lab: &Lab, node: &str) -> SocketAddr {
     (address(&pod(lab, &format!("{node}-p1")).addresses, true), 80).into()
 }
 
-fn connect(lab: &Lab, from: &str, to: &str) -> Connection {
+pub(crate) fn connect(lab: &Lab, from: &str, to: &str) -> Connection {
     Connection::open_within(
         &lab.namespace(&format!("{from}-p1")).unwrap(),
         server(lab, to),
@@ -49,7 +49,7 @@ fn connect(lab: &Lab, from: &str, to: &str) -> Connection {
 
 /// Creates the lab, with a server in each pod.
 #[track_caller]
-fn cluster(config: LabConfig, sites: &[(&str, Nat, &[&str])]) -> TestLab {
+pub(crate) fn cluster(config: LabConfig, sites: &[(&str, Nat, &[&str])]) -> TestLab {
     let lab = sites_lab(config, sites);
     lab.state().pods().for_each(|(_, pod)| serve(&lab, &pod.name, 80));
     lab

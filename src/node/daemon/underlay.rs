@@ -64,6 +64,8 @@ pub(super) struct Selected {
     pub(super) advertised: IpAddr,
     /// The interface's index if it is a tunnel. It changes when the interface is recreated.
     tunnel_index: Option<u32>,
+    /// The address with its prefix length.
+    subnet: Option<IpNetwork>,
 }
 
 impl Selected {
@@ -80,9 +82,20 @@ impl Selected {
              families: change `address` under [advertise] or [underlay]",
             underlay.address
         );
-        let link = Netlink::open()?.link(link_name(&underlay))?;
+        let mut netlink = Netlink::open()?;
+        let link = netlink.link(link_name(&underlay))?;
         let tunnel_index = TUNNEL_KINDS.contains(&link.kind.as_str()).then_some(link.index);
-        Ok(Self { underlay, advertised, tunnel_index })
+        let mut subnets = netlink.addresses(Some(link.index))?.into_iter().map(|own| own.address);
+        let subnet = subnets.find(|subnet| subnet.ip() == underlay.address);
+        Ok(Self { underlay, advertised, tunnel_index, subnet })
+    }
+
+    /// A node stays in its VPN, and otherwise in its subnet. With an alias it may go anywhere, because its
+    /// traffic is encrypted and its peers know it by no address.
+    fn pin(&self, has_alias: bool) -> Pin {
+        let everywhere = IpNetwork::new(self.underlay.address, 0).ok();
+        let range = if has_alias { everywhere } else { self.subnet };
+        Pin::new(&self.underlay).roaming_in(range.filter(|_| self.tunnel_index.is_none()))
     }
 
     /// The device to which sockets are bound, if any.
@@ -149,6 +162,7 @@ pub(super) struct UnderlayAddress {
     /// The interface through which the seeds are routed, if it is not the one in use.
     routed_through: Option<String>,
     is_pinned: bool,
+    has_alias: bool,
     file: PinFile,
 }
 
@@ -165,6 +179,7 @@ impl UnderlayAddress {
             checks_without_address: 0,
             routed_through: None,
             is_pinned: false,
+            has_alias: false,
             file: PinFile { path, saved: None, saving: None, error: None },
         }
     }
@@ -212,7 +227,7 @@ impl UnderlayAddress {
     pub(super) fn pin(&mut self) {
         self.is_pinned = true;
         if let Some(known) = &self.known {
-            self.file.save(Pin::new(&known.underlay));
+            self.file.save(known.pin(self.has_alias));
         }
     }
 
@@ -300,6 +315,7 @@ impl UnderlayAddress {
         if self.file.saving.as_ref().is_some_and(JoinHandle::is_finished) {
             self.file.finish().await;
         }
+        self.has_alias |= control.with(|control| control.sites().alias().is_some()).await?;
         if self.is_pinned {
             self.pin();
         }
@@ -325,21 +341,25 @@ impl UnderlayAddress {
             }
             AddressState::Same { routed_through } => {
                 (self.routed_through, self.checks_without_address) = (routed_through, 0);
-                let may_move = match config.underlay.address {
+                match config.underlay.address {
+                    UnderlaySelector::Auto if self.is_pinned => {
+                        self.routed_through.as_ref().map(|_| Limit::Pin(known.pin(self.has_alias)))
+                    }
                     // A seed's name may resolve only now, or the route to it may have changed.
-                    UnderlaySelector::Auto => !self.is_pinned && !config.seeds.is_empty(),
+                    UnderlaySelector::Auto => (!config.seeds.is_empty()).then_some(Limit::None),
                     // The Node object's address may have changed.
-                    UnderlaySelector::Address(wanted) => wanted != known.underlay.address,
-                    UnderlaySelector::Interface(_) | UnderlaySelector::Cidr(_) => false,
-                };
-                may_move.then_some(Limit::None)
+                    UnderlaySelector::Address(wanted) => {
+                        (wanted != known.underlay.address).then_some(Limit::None)
+                    }
+                    UnderlaySelector::Interface(_) | UnderlaySelector::Cidr(_) => None,
+                }
             }
             AddressState::Gone => {
                 self.checks_without_address = self.checks_without_address.saturating_add(1);
                 let is_fixed =
                     config.underlay.address == UnderlaySelector::Address(known.underlay.address);
                 (self.checks_without_address >= GONE_CHECKS && !is_fixed)
-                    .then(|| Limit::Pin(Pin::new(&known.underlay)))
+                    .then(|| Limit::Pin(known.pin(self.has_alias)))
             }
         };
         if let Some(limit) = limit.filter(|_| self.choosing.is_none()) {
@@ -555,7 +575,8 @@ fn check(
         }
     };
     control.clear(&UNDERLAY);
-    if found == *known {
+    // A new prefix length does not concern the tunnel.
+    if (Selected { subnet: known.subnet, ..found.clone() }) == *known {
         let routed_through = routed_elsewhere(interface, seeds, &all, source_towards);
         return Ok(AddressState::Same { routed_through });
     }

@@ -77,7 +77,7 @@ impl Sites<'_> {
         self.check_private_addresses();
     }
 
-    fn alias(&self) -> Option<IpAddr> {
+    pub(crate) fn alias(&self) -> Option<IpAddr> {
         let own = self.node.map().members.get(&self.cx.identity.id)?.underlay;
         is_alias(own).then_some(own)
     }

@@ -29,6 +29,16 @@ pub fn start(
     command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(log).spawn().unwrap()
 }
 
+/// Restarts a node's daemon without its `[underlay] address`, as `weft join` configures it.
+#[track_caller]
+pub fn restart_with_automatic_underlay(lab: &mut Lab, node: &str) -> Child {
+    lab.stop(node).unwrap();
+    let fixed = format!("address = \"{}\"", lab.state().node(node).unwrap().underlay);
+    let daemon = start(lab, node, &[], |text| text.replace(&fixed, "address = \"auto\""));
+    wait_until_ready(lab, node);
+    daemon
+}
+
 /// Waits until a daemon from [`start`] is ready for pods.
 #[track_caller]
 pub fn wait_until_ready(lab: &Lab, node: &str) {

@@ -1,0 +1,51 @@
+//! Nodes behind NAT whose networks change.
+
+use std::fs;
+use std::net::IpAddr;
+
+use weft::lab::{Lab, LabConfig, Nat};
+
+use crate::common::sites::wait_for_path;
+use crate::common::{IP, NFT, daemon, eventually, require_labs, require_programs, run};
+use crate::sites::{cluster, connect};
+
+/// Moves a node to a second interface on its link, with this address and router.
+fn move_to_wifi(lab: &Lab, node: &str, address: &str, router: &str) {
+    let pin = lab.config_file(node).with_file_name("state").join("underlay.json");
+    let range = if router == "192.168.1.1" { "/0" } else { "/24" };
+    eventually("the pin has a range", || {
+        fs::read_to_string(&pin).is_ok_and(|text| text.contains(range))
+    });
+
+    let host = lab.namespace(node).unwrap();
+    run(&host, "ip link add wlan0 up type bridge");
+    run(&host, "ip address flush dev eth0");
+    run(&host, "ip link set eth0 master wlan0");
+    run(&host, &format!("ip address add {address}/24 dev wlan0"));
+    run(&host, &format!("ip route add default via {router}"));
+
+    let expected = address.parse::<IpAddr>().ok();
+    eventually("the node moves", || {
+        lab.admin(node).unwrap().status().unwrap().underlay == expected
+    });
+}
+
+#[test]
+fn a_node_follows_its_route_to_another_interface() {
+    require_labs();
+    require_programs(&[IP, NFT]);
+    let config = LabConfig { nodes: 3, ..LabConfig::new("wifi") };
+    let mut lab = cluster(config, &[("home", Nat::Masquerade, &["n3"])]);
+    let daemons = ["n2", "n3"].map(|node| daemon::restart_with_automatic_underlay(&mut lab, node));
+    let mut connections = ["n2", "n3"].map(|node| connect(&lab, node, "n1"));
+
+    move_to_wifi(&lab, "n2", "192.168.77.52", "192.168.77.254");
+    connections[0].many(10).unwrap();
+
+    move_to_wifi(&lab, "n3", "192.168.1.20", "192.168.1.1");
+    wait_for_path(&lab, "n3", "n1", "direct");
+    connections[1].many(10).unwrap();
+
+    daemons.into_iter().for_each(daemon::stop);
+    lab.finish();
+}
