@@ -14,6 +14,9 @@ use tokio::time::timeout;
 /// Timeout for resolving a seed's name.
 const RESOLVE_MAX: Duration = Duration::from_secs(5);
 
+/// How long a node that is alone tries each IP family of a seed's name.
+const FAMILY_TURN: Duration = Duration::from_secs(10);
+
 /// The address that every guest has behind the NAT of VirtualBox and QEMU.
 const SHARED_GUEST_ADDRESS: IpAddr = IpAddr::V4(Ipv4Addr::new(10, 0, 2, 15));
 
@@ -30,7 +33,9 @@ pub(super) struct Seeds {
 
 impl Seeds {
     /// Resolves all seeds concurrently, and skips those that fail. Gossip reports these.
-    pub(super) async fn resolve(config: &NodeConfig) -> Self {
+    ///
+    /// A seed answers in only one family. Which comes first depends on how long this node has `searched`.
+    pub(super) async fn resolve(config: &NodeConfig, searched: Duration) -> Self {
         let mut lookups = JoinSet::new();
         for (position, (host, port)) in config.seed_endpoints().enumerate() {
             let host = host.to_owned();
@@ -48,7 +53,9 @@ impl Seeds {
         let mut found = lookups.join_all().await;
         found.sort_unstable();
         let mut seeds = Self::default();
-        for (_, host, addresses) in found {
+        let prefers_ipv4 = (searched.as_secs() / FAMILY_TURN.as_secs()).is_multiple_of(2);
+        for (_, host, mut addresses) in found {
+            addresses.sort_by_key(|address| address.is_ipv4() != prefers_ipv4);
             for address in addresses {
                 match address.ip().is_loopback() {
                     true => seeds.own_name = Some(host.clone()),

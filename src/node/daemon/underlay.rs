@@ -6,7 +6,7 @@
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
 use api::ProblemTopic;
@@ -163,6 +163,7 @@ pub(super) struct UnderlayAddress {
     routed_through: Option<String>,
     is_pinned: bool,
     has_alias: bool,
+    started: Instant,
     file: PinFile,
 }
 
@@ -180,6 +181,7 @@ impl UnderlayAddress {
             routed_through: None,
             is_pinned: false,
             has_alias: false,
+            started: Instant::now(),
             file: PinFile { path, saved: None, saving: None, error: None },
         }
     }
@@ -273,7 +275,8 @@ impl UnderlayAddress {
         control: &SharedControl,
     ) {
         let (config, public) = self.effective(config);
-        let choice = choose(config, control.clone(), public, limit, former);
+        let searched = self.started.elapsed();
+        let choice = choose(config, control.clone(), public, limit, former, searched);
         self.choosing = Some(tokio::spawn(choice));
     }
 
@@ -412,9 +415,11 @@ async fn choose(
     public: Option<IpAddr>,
     limit: Limit,
     former: Option<Selected>,
+    searched: Duration,
 ) -> Result<Option<Choice>> {
     let is_auto = config.underlay.address == UnderlaySelector::Auto;
-    let mut seeds = if is_auto { Seeds::resolve(&config).await } else { Seeds::default() };
+    let mut seeds =
+        if is_auto { Seeds::resolve(&config, searched).await } else { Seeds::default() };
     // A failed lookup is no reason to fall back to the default route.
     if is_auto && seeds.addresses.is_empty() && matches!(limit, Limit::None) {
         return Ok(None);

@@ -1,7 +1,7 @@
 //! `weft init` and `weft join`: write a host's configuration and key file, and start the daemon.
 
 use std::io::{self, Write};
-use std::net::{IpAddr, ToSocketAddrs as _};
+use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
@@ -21,8 +21,8 @@ use serde_json::json;
 
 use super::key;
 
-/// How long `join` waits for contact with another node.
-const JOIN_TIMEOUT: Duration = Duration::from_secs(20);
+/// How long `join` waits for contact with another node. That outlasts a try in each IP family.
+const JOIN_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Offset of the cluster DNS address in a Service range, as in kubeadm clusters.
 const DNS_OFFSET: u8 = 10;
@@ -201,13 +201,6 @@ pub(super) fn join(arguments: &JoinArgs, out: &mut impl Write) -> Result<()> {
     common.write_files(&text, &config, &keys, out)?;
     drop(lock);
     if common.start_daemon(out)? {
-        for (host, port) in config.seed_endpoints() {
-            // The daemon reports a name that does not resolve.
-            let addresses = (host, port).to_socket_addrs().into_iter().flatten();
-            family_warning(host, addresses.map(|address| address.ip()))
-                .into_iter()
-                .for_each(|text| eprintln!("{text}"));
-        }
         let peer = wait_for_peer(&config)?;
         writeln!(out, "Joined network {}: in contact with node {}.", config.network, peer.name)?;
         let is_in_range =
@@ -221,16 +214,6 @@ pub(super) fn join(arguments: &JoinArgs, out: &mut impl Write) -> Result<()> {
         }
     }
     Ok(())
-}
-
-/// A host takes the family of its seed's first address, while the first host of a network prefers IPv4.
-fn family_warning(host: &str, mut addresses: impl Iterator<Item = IpAddr>) -> Option<String> {
-    addresses.next().filter(IpAddr::is_ipv6)?;
-    let ipv4 = addresses.find(IpAddr::is_ipv4)?;
-    Some(format!(
-        "warning: this host will reach {host} over IPv6; if the network uses IPv4, as it does by default, \
-         repeat this command with {ipv4} and --force"
-    ))
 }
 
 impl CommonArgs {
@@ -377,17 +360,4 @@ fn quote(word: &str) -> String {
         return word.to_owned();
     }
     format!("'{}'", word.replace('\'', r"'\''"))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_name_of_both_families_gets_a_warning_if_ipv6_comes_first() {
-        let [v4, v6] = ["192.0.2.1", "2001:db8::1"].map(|text| text.parse().unwrap());
-        let warning = |addresses: &[IpAddr]| family_warning("seed", addresses.iter().copied());
-        assert!(warning(&[v6, v4]).unwrap().contains("with 192.0.2.1 and --force"));
-        assert_eq!([warning(&[v4, v6]), warning(&[v6])], [None, None]);
-    }
 }

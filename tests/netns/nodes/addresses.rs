@@ -5,10 +5,12 @@ use std::net::IpAddr;
 use std::process::{Child, Stdio};
 use std::time::Duration;
 
-use weft::lab::{Lab, UNDERLAY};
+use weft::lab::{Family, Lab, LabConfig, UNDERLAY};
 
 use super::{cluster, problems, state_file, wait_for_traffic};
-use crate::common::{IP, NFT, daemon, eventually, nft, require_programs, run, within};
+use crate::common::{
+    IP, NFT, TestLab, daemon, eventually, nft, require_labs, require_programs, run, within,
+};
 
 /// Restarts a node as a Vagrant guest: with a NAT interface for the default route, the seed
 /// `seed.test`, and `hosts` as its only source of names.
@@ -56,6 +58,25 @@ fn seed_names_may_resolve_to_loopback_or_late() {
     }
     assert_eq!(underlay(), Some(IpAddr::from([192, 168, 77, 2])));
     [seed, other].into_iter().for_each(daemon::stop);
+    lab.finish();
+}
+
+#[test]
+fn a_node_joins_in_the_family_in_which_its_seed_answers() {
+    require_programs(&[IP, ("unshare", "util-linux"), ("mount", "mount")]);
+    let config = LabConfig { nodes: 2, underlay: Family::V6, ..LabConfig::new("seed-families") };
+    require_labs();
+    let mut lab = TestLab::up(config);
+    let [seed, own] = ["n1", "n2"].map(|node| lab.state().node(node).unwrap().underlay);
+
+    let guest = start_as_guest(&mut lab, "n2", &format!("10.0.2.99 seed.test\n{seed} seed.test\n"));
+    let admin = lab.admin("n2").unwrap();
+    within(Duration::from_secs(60), || match admin.status() {
+        Ok(status) if status.nodes_alive == 2 => Ok(()),
+        other => Err(format!("{other:?}")),
+    });
+    assert_eq!(admin.status().unwrap().underlay, Some(own));
+    daemon::stop(guest);
     lab.finish();
 }
 
