@@ -21,7 +21,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use tokio::net::UdpSocket;
-use tokio::sync::{mpsc, oneshot, watch};
+use tokio::sync::{Notify, mpsc, oneshot, watch};
 use tokio::task::JoinHandle;
 
 pub use self::handle::AgentHandle;
@@ -42,7 +42,7 @@ use crate::node_id::NodeId;
 use crate::pods::{LocalPod, PodMap};
 use crate::seal::{KeyRing, Secrets};
 use crate::state_file;
-use crate::subnet::SubnetMap;
+use crate::subnet::{MemberState, SubnetMap};
 
 /// Agent configuration.
 #[derive(Debug, Clone)]
@@ -90,6 +90,8 @@ pub struct Agent {
     /// The advertised address and the address of the socket.
     addresses: [SocketAddr; 2],
     seeds: watch::Receiver<Resolved>,
+    /// Notified while a seed does not answer, because its name may have another address.
+    silent_seed: Arc<Notify>,
     /// Whether the seeds' addresses may still change.
     resolving: bool,
     joined: BTreeSet<SocketAddr>,
@@ -213,6 +215,7 @@ impl Agent {
         let (events_in, events) = mpsc::channel(EVENTS_MAX);
         let (leave, leave_out) = mpsc::channel(1);
         let (commands, commands_out) = mpsc::channel(COMMANDS_MAX);
+        let silent_seed = Arc::default();
         let mut agent = Self {
             gossip,
             socket,
@@ -224,7 +227,8 @@ impl Agent {
             contact: contact_in,
             flushed: Vec::new(),
             addresses: [advertised, address],
-            seeds: spawn_resolver(seeds, advertised, address),
+            seeds: spawn_resolver(seeds, advertised, address, Arc::clone(&silent_seed)),
+            silent_seed,
             resolving: true,
             joined: BTreeSet::new(),
             map: map_in,
@@ -352,7 +356,8 @@ impl Agent {
             Command::AllowReclaim(id) => self.gossip.allow_reclaim(id, now),
             Command::Seeds(seeds) => {
                 let [advertised, bound] = self.addresses;
-                self.seeds = spawn_resolver(seeds, advertised, bound);
+                self.seeds =
+                    spawn_resolver(seeds, advertised, bound, Arc::clone(&self.silent_seed));
                 (self.resolving, self.has_configured_seeds) = (true, true);
             }
             Command::Flush(done) => {
@@ -476,6 +481,9 @@ impl Agent {
             self.strangers.send_replace(self.gossip.strangers());
             self.contact.send_replace(self.contact_problems());
             self.sites.iter().for_each(sites::Driver::publish_report);
+            if self.has_silent_seed() {
+                self.silent_seed.notify_one();
+            }
             if self.renew_at <= self.counted {
                 self.renew_session();
             }
@@ -524,6 +532,13 @@ impl Agent {
         self.expects_seeds = !resolved.complete || !resolved.addresses.is_empty();
         self.gossip.expect_seeds(self.expects_seeds);
         self.joined = addresses;
+    }
+
+    fn has_silent_seed(&self) -> bool {
+        let members = self.gossip.map().members.values();
+        let alive = members.filter(|member| member.state == MemberState::Alive);
+        let alive = BTreeSet::from_iter(alive.map(|member| member.underlay));
+        self.joined.iter().any(|seed| !alive.contains(&seed.ip()))
     }
 
     /// Returns the addresses by which gossip knows the seeds.

@@ -3,11 +3,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 
-/// Resolution intervals: while some name is unresolved, and afterwards.
+/// Resolution intervals: while some name is unresolved or some seed is silent, and otherwise.
 const RESOLVE_RETRY: Duration = Duration::from_secs(2);
 const RESOLVE_PAUSE: Duration = Duration::from_secs(30);
 
@@ -20,11 +21,13 @@ pub(super) struct Resolved {
 }
 
 /// Resolves seed names periodically in a separate task, so that slow DNS does not block gossip.
-/// Omits this node's advertised address `own` and its socket's address `bound`.
+/// Omits this node's advertised address `own` and its socket's address `bound`. A notification of `silence`
+/// brings the next lookup forward.
 pub(super) fn spawn_resolver(
     seeds: Vec<String>,
     own: SocketAddr,
     bound: SocketAddr,
+    silence: Arc<Notify>,
 ) -> watch::Receiver<Resolved> {
     let (publish, resolved) = watch::channel(Resolved::default());
     if !seeds.is_empty() {
@@ -52,11 +55,22 @@ pub(super) fn spawn_resolver(
                     *published = news;
                     changed
                 });
-                tokio::time::sleep(if complete { RESOLVE_PAUSE } else { RESOLVE_RETRY }).await;
+                pause(complete, &silence).await;
             }
         });
     }
     resolved
+}
+
+/// Waits until the next lookup is due.
+async fn pause(is_complete: bool, silence: &Notify) {
+    tokio::time::sleep(RESOLVE_RETRY).await;
+    if is_complete {
+        tokio::select! {
+            () = tokio::time::sleep(RESOLVE_PAUSE - RESOLVE_RETRY) => {}
+            () = silence.notified() => {}
+        }
+    }
 }
 
 /// Finds the addresses of `host`, `host:port`, `address` or `[address]:port`.

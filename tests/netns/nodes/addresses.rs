@@ -81,6 +81,26 @@ fn a_node_joins_in_the_family_in_which_its_seed_answers() {
 }
 
 #[test]
+fn the_name_of_a_silent_seed_is_resolved_again_at_once() {
+    require_programs(&[IP, ("unshare", "util-linux"), ("mount", "mount")]);
+    let mut lab = cluster("seed-moves", 2);
+    lab.stop("n1").unwrap();
+    let guest = start_as_guest(&mut lab, "n2", "192.168.77.91 seed.test\n");
+
+    // The regular lookups are 30 s apart, so the second change would take that long.
+    for address in ["192.168.77.91", "192.168.77.92", "192.168.77.93"] {
+        let hosts = lab.config_file("n2").with_file_name("hosts");
+        fs::write(hosts, format!("{address} seed.test\n")).unwrap();
+        within(Duration::from_secs(25), || {
+            let problems = problems(&lab, "n2");
+            problems.contains(address).then_some(()).ok_or(problems)
+        });
+    }
+    daemon::stop(guest);
+    lab.finish();
+}
+
+#[test]
 fn a_path_problem_ends_when_another_node_takes_the_address() {
     require_programs(&[IP, NFT]);
     let mut lab = cluster("swapped", 3);
