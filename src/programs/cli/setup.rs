@@ -14,6 +14,7 @@ use conf::{NodeConfig, Seed};
 use ipnetwork::IpNetwork;
 use lab::{Interrupt, Wait};
 use node::admin::client::Admin;
+use overlay::alias::is_private;
 use overlay::seal::{ClusterKey, FileError, KeyFile};
 use overlay::state_file;
 use overlay::underlay::{self, UnderlaySelector};
@@ -137,6 +138,12 @@ pub(super) fn init(arguments: &InitArgs, out: &mut impl Write) -> Result<()> {
         list += &format!(" --file {}", quote(&quote(&key_path.to_string_lossy())));
     }
     writeln!(out, "  ssh root@{seed} {list} | sudo weft join {seed}{}", common.shared_flags())?;
+    if common.encrypt && is_private(underlay.address) {
+        writeln!(
+            out,
+            "\n{seed} is a private address. On hosts at other sites, replace it with this host's public address or name."
+        )?;
+    }
     writeln!(
         out,
         "\nWithout SSH access, run `weft key list --secret` here and paste its output into `weft join`."
