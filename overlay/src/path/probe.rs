@@ -598,8 +598,8 @@ impl PathProbe {
 }
 
 impl Search {
-    /// Returns the sizes for the next round: the confirmed or minimum size, evenly spaced sizes up
-    /// to the smallest failed one, and `top`.
+    /// Returns the sizes for the next round: `top`, the confirmed or minimum size, and evenly spaced
+    /// sizes up to the smallest failed one. A slow link drops the end of a burst, so `top` comes first.
     fn lengths(&self, small: u16) -> Vec<Candidate> {
         let floor = UNDERLAY_MTU_MIN.min(self.top);
         let low = self.low.unwrap_or(0).max(floor);
@@ -613,6 +613,7 @@ impl Search {
             [anchor].into_iter().chain(floor).chain(between).chain([self.top]).collect();
         sizes.sort_unstable();
         sizes.dedup();
+        sizes.rotate_right(1);
         sizes.into_iter().map(|size| Candidate { size, is_answered: false }).collect()
     }
 }

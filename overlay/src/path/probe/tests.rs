@@ -20,6 +20,8 @@ struct Bench {
     wire: u16,
     /// Loses one in this many probes.
     lose_one_in: Option<u64>,
+    /// The number of probes that the link's queue takes at once.
+    burst_max: usize,
     rtt: Duration,
     replies: Vec<(Instant, u64)>,
     nonce: u64,
@@ -37,6 +39,7 @@ impl Bench {
             now: start,
             wire,
             lose_one_in: None,
+            burst_max: usize::MAX,
             rtt,
             replies: Vec::new(),
             nonce: 0,
@@ -82,13 +85,15 @@ impl Bench {
             let _known = self.probe.handle_reply(nonce, 1450, at);
         }
         self.probe.handle_timeout(now);
+        let mut burst = 0;
         while let Some(size) = self.probe.poll_transmit(|| self.nonce + 1, now) {
+            burst += 1;
             self.nonce += 1;
             self.sent += 1;
             self.sent_bytes += u64::from(size);
             let scrambled = self.nonce.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 33;
             let is_lost = self.lose_one_in.is_some_and(|n| scrambled.is_multiple_of(n));
-            if size <= self.wire && !is_lost {
+            if size <= self.wire && !is_lost && burst <= self.burst_max {
                 self.replies.push((now + self.rtt, self.nonce));
             }
         }
@@ -243,6 +248,17 @@ fn random_loss_changes_neither_mtu_nor_state() {
         let loss = bench.probe.report().loss.unwrap();
         let expected = 1.0 / one_in as f32;
         assert!((loss - expected).abs() < 0.25, "{loss} of {expected}");
+    }
+}
+
+#[test]
+fn a_short_queue_does_not_lower_the_mtu() {
+    for burst_max in 1..4 {
+        let mut bench = Bench::active();
+        bench.burst_max = burst_max;
+        bench.lose_one_in = Some(10);
+        bench.seconds(600);
+        assert_eq!(bench.take(), [PathEvent::Up { after: None }], "{burst_max} at once");
     }
 }
 
