@@ -6,7 +6,7 @@ use std::net::IpAddr;
 use weft::lab::{Lab, LabConfig, Nat};
 
 use crate::common::sites::wait_for_path;
-use crate::common::{IP, NFT, daemon, eventually, require_labs, require_programs, run};
+use crate::common::{IP, NFT, daemon, eventually, nft, require_labs, require_programs, run};
 use crate::sites::{cluster, connect};
 
 /// Moves a node to a second interface on its link, with this address and router.
@@ -47,5 +47,24 @@ fn a_node_follows_its_route_to_another_interface() {
     connections[1].many(10).unwrap();
 
     daemons.into_iter().for_each(daemon::stop);
+    lab.finish();
+}
+
+#[test]
+fn a_relay_replaces_a_direct_path_that_drops_the_encrypted_traffic() {
+    require_labs();
+    require_programs(&[NFT]);
+    let sites: [(_, _, &[_]); 2] =
+        [("one", Nat::Masquerade, &["n2"]), ("two", Nat::Masquerade, &["n3"])];
+    let lab = cluster(LabConfig { nodes: 3, ..LabConfig::new("filtered") }, &sites);
+    wait_for_path(&lab, "n2", "n3", "direct");
+    let mut connection = connect(&lab, "n2", "n3");
+
+    // These are WireGuard's message types. Only one direction is filtered.
+    let filter = "table ip filter { chain c { type filter hook forward priority 0; \
+                  ip daddr 192.168.77.202 meta l4proto udp @th,64,8 { 1, 2, 4 } drop; }; }";
+    nft(&lab.namespace("one").unwrap(), filter);
+    connection.many(10).unwrap();
+    wait_for_path(&lab, "n2", "n3", "relayed");
     lab.finish();
 }

@@ -139,6 +139,7 @@ impl Driver {
         });
         let now = Instant::now();
         if mesh.poll_timeout() <= now {
+            mesh.set_silent_tunnels(&shared.silent_tunnels(), now);
             mesh.handle_timeout(now);
             shared.rebalance(now - std::mem::replace(&mut self.rebalanced, now));
         }

@@ -9,7 +9,7 @@ pub(super) mod hostile;
 mod punch;
 mod receive;
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -173,6 +173,13 @@ impl Mesh {
         if !Arc::ptr_eq(&self.lans, &lans) {
             self.memory.neighbors = lans.neighbors().to_vec();
             self.lans = lans;
+        }
+    }
+
+    /// Sets the peers that do not answer the tunnel's encrypted probes.
+    pub(crate) fn set_silent_tunnels(&mut self, silent: &BTreeSet<IpAddr>, now: Instant) {
+        for (address, peer) in &mut self.peers {
+            peer.set_tunnel_silent(silent.contains(address), now);
         }
     }
 

@@ -1,7 +1,7 @@
 //! The path to one peer: when to probe it, when it has failed, and what replaces it.
 //!
 //! A direct path is taken only after a round trip on it, and left only once it misses probes or for one
-//! on the local network. A relay is tried without a test, because any path is better than none.
+//! on the local network. It is also left if it carries these probes but not the tunnel. A relay is tried without a test, because any path is better than none.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
@@ -40,6 +40,14 @@ const OPENING_TIME: Duration = Duration::from_millis(100);
 const LOCAL_PROBES: u8 = 3;
 /// The interval of further tries, if one of them has worked before.
 const LOCAL_RETRY: Duration = Duration::from_secs(5);
+
+/// How long the tunnel may be silent on a direct path whose probes pass. A relay gets longer, because both
+/// nodes have to move there.
+const FILTER_PATIENCE: Duration = Duration::from_secs(5);
+const FILTER_PATIENCE_OF_RELAY: Duration = Duration::from_secs(15);
+/// Bounds of the time for which such a peer stays relayed. Each new try interrupts its traffic.
+const DISTRUST_MIN: Duration = Duration::from_secs(30);
+const DISTRUST_MAX: Duration = Duration::from_secs(1920);
 
 /// Where an endpoint is, in the order of preference.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -82,6 +90,11 @@ pub(super) struct Peer {
     follow_up: Option<Instant>,
     /// The number of probes of `local` beside this path, and the time of the last.
     local_probes: (u8, Option<Instant>),
+    /// Since when the encrypted probes of the tunnel are unanswered on `path`.
+    tunnel_silent_since: Option<Instant>,
+    /// Until when no direct path is taken, and the next such period.
+    distrusted_until: Option<Instant>,
+    distrust: Duration,
     pub(super) usage: Arc<Usage>,
 }
 
@@ -108,6 +121,9 @@ impl Peer {
             punched: None,
             follow_up: None,
             local_probes: (0, None),
+            tunnel_silent_since: None,
+            distrusted_until: None,
+            distrust: DISTRUST_MIN,
             usage,
         }
     }
@@ -172,7 +188,7 @@ impl Peer {
     ) -> Option<SocketAddr> {
         let is_better = match (path, self.endpoint()) {
             (Path::Direct(new), Some(old)) => self.distance(new) < self.distance(old),
-            (Path::Direct(_), None) => true,
+            (Path::Direct(_), None) => self.distrusted_until.is_none_or(|until| until <= now),
             (Path::Relayed(_), _) => self.endpoint().is_none() && !self.is_confirmed(),
         };
         if is_better {
@@ -213,6 +229,26 @@ impl Peer {
             .map(|(source, _)| *source)
     }
 
+    pub(super) fn set_tunnel_silent(&mut self, is_silent: bool, now: Instant) {
+        self.tunnel_silent_since = is_silent.then(|| self.tunnel_silent_since.unwrap_or(now));
+    }
+
+    /// Whether its path has answered probes for `time` since the tunnel became silent.
+    fn is_filtered_for(&self, time: Duration) -> bool {
+        self.tunnel_silent_since.is_some_and(|since| self.confirmed > Some(since + time))
+    }
+
+    /// Moves to `relay`, and stays there four times as long as the last time, unless that was long ago.
+    fn distrust(&mut self, relay: IpAddr, now: Instant) {
+        if self.distrusted_until.is_some_and(|until| until + DISTRUST_MAX <= now) {
+            self.distrust = DISTRUST_MIN;
+        }
+
+        self.distrusted_until = Some(now + self.distrust);
+        self.distrust = DISTRUST_MAX.min(4 * self.distrust);
+        self.switch(Some(Path::Relayed(relay)));
+    }
+
     /// Replaces a path that has failed. `relays` are in the order of preference.
     pub(super) fn review(
         &mut self,
@@ -222,11 +258,23 @@ impl Peer {
         let is_silent_for =
             |time| self.unanswered_since.is_some_and(|since| since + time + self.rtt <= now);
         let has_failed = is_silent_for(PATIENCE);
+        let is_missing_probes = is_silent_for(RETRY_INTERVAL);
+
+        // The direct path is worth another try if the relay is no better.
+        if has_failed || self.path.is_none() || self.is_filtered_for(FILTER_PATIENCE_OF_RELAY) {
+            self.distrusted_until = self.distrusted_until.map(|until| until.min(now));
+        }
+
         match self.path {
+            Some(Path::Direct(_))
+                if self.is_filtered_for(FILTER_PATIENCE)
+                    && let Some(relay) = relays.next() =>
+            {
+                self.distrust(relay, now);
+            }
             // Its NAT has given it another endpoint.
             Some(Path::Direct(_))
-                if is_silent_for(RETRY_INTERVAL)
-                    && let Some((proved, source)) = self.later_source() =>
+                if is_missing_probes && let Some((proved, source)) = self.later_source() =>
             {
                 self.switch(Some(Path::Direct(source)));
                 self.confirmed = Some(proved);
@@ -254,6 +302,7 @@ impl Peer {
     fn switch(&mut self, path: Option<Path>) {
         (self.path, self.rtt, self.local_probes) = (path, RTT_UNKNOWN, (0, None));
         (self.confirmed, self.probed, self.unanswered_since) = (None, None, None);
+        self.tunnel_silent_since = None;
     }
 
     /// Whether a probe of the path is due, which then counts as sent. It `is_urgent` if the peer
@@ -358,6 +407,30 @@ impl Peer {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_direct_path_that_carries_only_probes_is_tried_ever_more_rarely() {
+        let start = Instant::now();
+        let relay = IpAddr::from([192, 0, 2, 1]);
+        let direct = Path::Direct(([192, 0, 2, 2], 4789).into());
+        let mut peer = Peer::new(Arc::default(), Role::Hidden, start);
+
+        let mut tries = Vec::new();
+        for second in 0..3000 {
+            let now = start + Duration::from_secs(second);
+            let was_direct = peer.path == Some(direct);
+            peer.confirm(direct, now, now);
+            peer.confirm(Path::Relayed(relay), now, now);
+            if !was_direct && peer.path == Some(direct) {
+                tries.push(second);
+            }
+
+            peer.set_tunnel_silent(peer.path == Some(direct), now);
+            peer.review([relay].into_iter(), now);
+        }
+        // Each try takes 6 s.
+        assert_eq!(tries, [0, 6 + 30, 42 + 120, 168 + 480, 654 + 1920]);
+    }
 
     #[test]
     fn rare_attempts_alternate_and_outlast_the_entries_of_a_linux_router() {

@@ -66,6 +66,7 @@ pub struct Sites {
     relayed: AtomicU64,
     drops: [AtomicU64; DropReason::ALL.len()],
     report: Mutex<Report>,
+    silent_tunnels: Mutex<BTreeSet<IpAddr>>,
     /// What the last agent of this process knew, even if it could not save it.
     memory: Mutex<Option<Memory>>,
 }
@@ -91,6 +92,7 @@ impl Sites {
             relayed: AtomicU64::default(),
             drops: Default::default(),
             report: Mutex::default(),
+            silent_tunnels: Mutex::default(),
             memory: Mutex::default(),
         }
     }
@@ -106,6 +108,12 @@ impl Sites {
         if **self.lans.load() != lans {
             self.lans.store(Arc::new(lans));
         }
+    }
+
+    /// Replaces the peers that do not answer the tunnel's encrypted probes.
+    #[doc(hidden)]
+    pub fn set_silent_tunnels(&self, peers: BTreeSet<IpAddr>) {
+        *lock(&self.silent_tunnels) = peers;
     }
 
     /// The addresses that the host now has on those networks. A tunnel listens at those that it was opened with.
@@ -254,6 +262,10 @@ impl Detour for Sites {
 impl Sites {
     pub(crate) fn may_relay(&self) -> bool {
         self.capacity > 0
+    }
+
+    pub(crate) fn silent_tunnels(&self) -> BTreeSet<IpAddr> {
+        lock(&self.silent_tunnels).clone()
     }
 
     pub(crate) fn lans(&self) -> Arc<Lans> {

@@ -75,6 +75,14 @@ impl Sites<'_> {
         self.read_report();
         self.find_neighbors(now);
         self.check_private_addresses();
+        self.report_silent_tunnels();
+    }
+
+    /// Lets the mesh replace a path that carries only its own probes.
+    fn report_silent_tunnels(&self) {
+        let Some(sites) = self.node.sites() else { return };
+        let silent = self.peers().filter(|peer| self.cx.plan.tunnels.down.contains(&peer.id));
+        sites.set_silent_tunnels(silent.map(|peer| peer.underlay).collect());
     }
 
     pub(crate) fn alias(&self) -> Option<IpAddr> {
