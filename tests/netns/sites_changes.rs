@@ -68,3 +68,27 @@ fn a_relay_replaces_a_direct_path_that_drops_the_encrypted_traffic() {
     wait_for_path(&lab, "n2", "n3", "relayed");
     lab.finish();
 }
+
+#[test]
+fn neighbors_meet_after_a_power_cut_without_their_seed() {
+    require_labs();
+    require_programs(&[NFT]);
+    let config = LabConfig { nodes: 3, ..LabConfig::new("power-cut") };
+    let mut lab = cluster(config, &[("home", Nat::Masquerade, &["n2", "n3"])]);
+    for (node, neighbor) in [("n2", "192.168.1.11"), ("n3", "192.168.1.10")] {
+        let memory = lab.config_file(node).with_file_name("state").join("sites.json");
+        eventually("the neighbor is stored", || {
+            fs::read_to_string(&memory).unwrap().contains(neighbor)
+        });
+    }
+
+    for node in ["n1", "n2", "n3"] {
+        lab.kill(node).unwrap();
+    }
+    for node in ["n2", "n3"] {
+        lab.launch(node).unwrap();
+    }
+    connect(&lab, "n2", "n3").many(10).unwrap();
+    wait_for_path(&lab, "n2", "n3", "local");
+    lab.finish();
+}

@@ -1,4 +1,4 @@
-//! The further networks on which two nodes behind NAT may reach each other.
+//! The private networks on which two nodes behind NAT may reach each other.
 
 use std::net::{IpAddr, SocketAddr};
 use std::time::{Duration, Instant};
@@ -17,7 +17,8 @@ const INTERVAL: Duration = Duration::from_secs(3);
 const CANDIDATES_MAX: usize = 8;
 
 impl Sites<'_> {
-    /// Passes the peers' private addresses to the mesh. A node that is alone keeps those that it remembers.
+    /// Passes the peers' private addresses to the mesh. It remembers them, so neighbors meet after a restart
+    /// without a relay. A node that is alone keeps those that it has.
     pub(super) fn find_neighbors(&mut self, now: Instant) {
         let is_due = self.state.searched.is_none_or(|at| now >= at + INTERVAL);
         let may_roam = self.alias().is_some() && self.node.tunnel_device().is_none();
@@ -35,10 +36,9 @@ impl Sites<'_> {
     }
 
     fn neighbors_of(&self, peer: &Member) -> Option<Vec<Neighbor>> {
-        let (attributes, underlay) =
-            (self.cx.attributes.others.get(&peer.id)?, self.node.underlay()?);
-        let (theirs, own) =
-            (attributes.private_link.as_ref()?.address, &self.cx.attributes.own.addresses);
+        let attributes = self.cx.attributes.others.get(&peer.id)?;
+        let underlay = self.node.underlay()?;
+        let own = &self.cx.attributes.own.addresses;
         let is_candidate = |address: &&IpAddr| {
             is_private(**address)
                 && address.is_ipv4() == underlay.address.is_ipv4()
@@ -54,10 +54,7 @@ impl Sites<'_> {
             let is_beside_underlay = source == underlay.address
                 || subnets
                     .any(|subnet| subnet.contains(source) && subnet.contains(underlay.address));
-            // Two underlays find each other without this.
-            (!is_beside_underlay || *address != theirs).then(|| {
-                Neighbor::new(peer.underlay, endpoint, (!is_beside_underlay).then_some(source))
-            })
+            Some(Neighbor::new(peer.underlay, endpoint, (!is_beside_underlay).then_some(source)))
         };
         let candidates = attributes.addresses.iter().filter(is_candidate);
         Some(candidates.take(CANDIDATES_MAX).filter_map(neighbor).collect())
