@@ -437,6 +437,12 @@ impl Agent {
     }
 
     async fn transmit(&mut self) {
+        while let Some((to, test)) = self.sites.as_mut().and_then(|sites| sites.mesh().poll_test())
+        {
+            if let Err(error) = self.socket.send_to(&test, to).await {
+                tracing::debug!(%to, %error, "cannot test the path to a relay");
+            }
+        }
         while let Some((to, datagram)) = self.gossip.poll_transmit() {
             let is_carried =
                 self.sites.as_mut().is_some_and(|sites| sites.send_gossip(to, &datagram));

@@ -147,7 +147,7 @@ impl Driver {
 
     /// Handles a datagram from gossip's own socket. Returns `false` if it is gossip's.
     pub(super) fn receive(&mut self, from: SocketAddr, datagram: &[u8]) -> bool {
-        let handled = self.mesh.receive_on_gossip_port(from, datagram);
+        let handled = self.mesh.receive_on_gossip_port(from, datagram, Instant::now());
         if let Some(Err(reason)) = handled {
             self.options.shared.count(reason, 1);
         }

@@ -8,6 +8,7 @@
 pub(super) mod hostile;
 mod punch;
 mod receive;
+mod stuck;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::{IpAddr, SocketAddr};
@@ -18,6 +19,7 @@ use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 
 use self::punch::Mapping;
+use self::stuck::LostRelays;
 use super::lans::Lans;
 use super::memory::{Memory, RELAYS_MAX};
 use super::peer::{Peer, SOURCE_LIFE};
@@ -102,6 +104,7 @@ pub(crate) struct Mesh {
     public: [Option<SocketAddr>; 2],
     /// The endpoint that its NAT has last used for a new destination.
     mapping: Mapping,
+    lost: LostRelays,
     routes: Routes,
     outbox: VecDeque<(SocketAddr, Vec<u8>)>,
     openers: VecDeque<(SocketAddr, Vec<u8>)>,
@@ -134,6 +137,7 @@ impl Mesh {
             outbox: VecDeque::new(),
             openers: VecDeque::new(),
             mapping: Mapping::default(),
+            lost: LostRelays::default(),
             local,
             memory,
         }
@@ -241,6 +245,7 @@ impl Mesh {
             .for_each(|peer| self.maintain(peer, now));
         self.dial(now);
         self.locate(now);
+        self.test_lost_relays(now);
         self.next_tick =
             now + if self.is_active || !self.peers.is_empty() { TICK } else { IDLE_TICK };
     }
@@ -417,11 +422,16 @@ impl Mesh {
             due.extend(self.memory.relays.iter().filter(|relay| !self.seeds.contains_key(relay)));
         }
         for endpoint in due {
-            let path = Path::Direct(endpoint);
-            let challenge = Some(self.challenge(endpoint.ip(), path, now));
-            let probe = Probe { to: None, challenge, ..self.probe(Step::Ask, endpoint.ip(), path) };
+            let probe = self.dial_probe(endpoint, now);
             self.send(&probe, None, Hop { endpoint, leg: Leg::Direct });
         }
+    }
+
+    /// Returns a probe for whichever node is at `endpoint`.
+    fn dial_probe(&self, endpoint: SocketAddr, now: Instant) -> Probe {
+        let path = Path::Direct(endpoint);
+        let challenge = Some(self.challenge(endpoint.ip(), path, now));
+        Probe { to: None, challenge, ..self.probe(Step::Ask, endpoint.ip(), path) }
     }
 
     fn ask(&mut self, address: IpAddr, path: Path, punches: bool, now: Instant) {
@@ -462,8 +472,16 @@ impl Mesh {
         now.saturating_duration_since(self.started).as_millis().try_into().unwrap_or(u64::MAX)
     }
 
+    fn seal(&mut self, probe: &Probe, key: Option<KeyId>) -> Vec<u8> {
+        self.keys.seal(probe, key, self.random.random())
+    }
+
     fn send(&mut self, probe: &Probe, key: Option<KeyId>, hop: Hop) {
-        let mut datagram = self.keys.seal(probe, key, self.random.random());
+        if self.lost.is_paused(hop.endpoint) {
+            return;
+        }
+
+        let mut datagram = self.seal(probe, key);
         hop.leg.stamp(datagram.len(), &mut datagram);
         self.outbox.push_back((hop.endpoint, datagram));
     }

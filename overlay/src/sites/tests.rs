@@ -209,8 +209,42 @@ fn a_replay_to_the_gossip_port_gets_no_response() {
     let now = Instant::now();
     let mut relay = relay(now);
     for datagram in connect(&mut client(1, now), public(1), &mut relay, now) {
-        let handled = relay.receive_on_gossip_port(at(STRANGER), &datagram);
+        let handled = relay.receive_on_gossip_port(at(STRANGER), &datagram, now);
         assert_eq!((handled, relay.poll_transmit()), (Some(Err(DropReason::Unauthentic)), None));
     }
-    assert_eq!(relay.receive_on_gossip_port(public(1), &[3, 1, 0, 0]), None);
+    assert_eq!(relay.receive_on_gossip_port(public(1), &[3, 1, 0, 0], now), None);
+}
+
+/// Returns the longest time in two minutes for which a client sends nothing to a relay that it has lost.
+fn longest_silence(are_new_flows_answered: bool) -> Duration {
+    let start = Instant::now();
+    let mut relay = relay(start);
+    let mut client = client(1, start);
+    connect(&mut client, public(1), &mut relay, start);
+
+    let mut last_sent = start;
+    let mut longest = Duration::ZERO;
+    for now in (1..600).map(|tick| start + Duration::from_millis(200 * tick)) {
+        client.handle_timeout(now);
+        while client.poll_transmit().is_some() {
+            last_sent = now;
+        }
+        if !client.routes().has_source(at(RELAY).ip()) {
+            longest = longest.max(now - last_sent);
+        }
+
+        if let Some((_, test)) = client.poll_test().filter(|_| are_new_flows_answered) {
+            relay.receive(public(2), &test, now).unwrap();
+            let (_, answer) = relay.poll_transmit().unwrap();
+            assert_eq!(client.receive_on_gossip_port(at(RELAY), &answer, now), Some(Ok(())));
+        }
+    }
+    longest
+}
+
+#[test]
+fn a_node_lets_a_dead_mapping_expire_but_keeps_trying_in_an_outage() {
+    // `nf_conntrack_udp_timeout` is 30 s.
+    assert!(longest_silence(true) > Duration::from_secs(30));
+    assert!(longest_silence(false) < Duration::from_secs(3));
 }

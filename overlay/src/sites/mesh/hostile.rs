@@ -32,7 +32,7 @@ pub fn fuzz(input: &[u8]) {
         let echo = Some(mesh.challenge(probe.from, Path::Direct(member), now));
         let datagram = mesh.keys.seal(&Probe { echo, ..probe }, None, [0; _]);
         let _rejected = mesh.receive(member, &datagram, now);
-        let _rejected = mesh.receive_on_gossip_port(member, &datagram);
+        let _rejected = mesh.receive_on_gossip_port(member, &datagram, now);
         now += Duration::from_secs(1);
         mesh.handle_timeout(now);
     }

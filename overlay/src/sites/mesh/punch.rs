@@ -9,6 +9,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::time::Instant;
 
 use super::Mesh;
+use crate::seal::KeyId;
 use crate::sites::peer::PUNCH_PAUSE_MAX;
 use crate::sites::probe::{Probe, Step};
 use crate::sites::report::DropReason;
@@ -39,9 +40,16 @@ impl Mesh {
         &mut self,
         from: SocketAddr,
         datagram: &[u8],
+        now: Instant,
     ) -> Option<Result<(), DropReason>> {
         let is_probe = Header::read(datagram) == Some(Header { kind: PROBE, leg: Leg::Direct });
-        is_probe.then(|| self.report_location(from, datagram))
+        is_probe.then(|| match self.keys.open(datagram) {
+            Some((probe, key)) if probe.step == Step::Locate => {
+                self.report_location(from, &probe, key)
+            }
+            Some((probe, _)) if self.receive_test(from, &probe, now) => Ok(()),
+            Some(_) | None => Err(DropReason::Unauthentic),
+        })
     }
 
     /// Opens this node's NAT for all endpoints that a peer may have.
@@ -92,9 +100,12 @@ impl Mesh {
     }
 
     /// Responds only to the peer's verified endpoint, and only about another port of that address.
-    fn report_location(&mut self, from: SocketAddr, datagram: &[u8]) -> Result<(), DropReason> {
-        let opened = self.keys.open(datagram).filter(|(probe, _)| probe.step == Step::Locate);
-        let (request, key) = opened.ok_or(DropReason::Unauthentic)?;
+    fn report_location(
+        &mut self,
+        from: SocketAddr,
+        request: &Probe,
+        key: KeyId,
+    ) -> Result<(), DropReason> {
         let endpoint = self.peers.get(&request.from).and_then(|peer| peer.endpoint());
         let endpoint =
             endpoint.filter(|known| known.ip() == from.ip()).ok_or(DropReason::UnknownSender)?;

@@ -73,6 +73,10 @@ impl Mesh {
             peer.usage.mark();
         }
 
+        if let Path::Direct(source) = path {
+            self.lost.resume(source);
+        }
+
         let needs_proof =
             probe.punches || self.peers.get(&from).is_none_or(|peer| peer.needs_proof(path, now));
         let (step, own_challenge) = match probe.step {
@@ -92,7 +96,7 @@ impl Mesh {
     }
 
     /// Returns when this node sent `challenge` on `path`, if it did so recently.
-    fn sent_at(
+    pub(super) fn sent_at(
         &self,
         challenge: Option<Challenge>,
         peer: IpAddr,
