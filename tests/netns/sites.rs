@@ -21,7 +21,7 @@ use crate::common::{
 
 use crate::control_plane::SourcedLab;
 
-const PATIENCE: Duration = Duration::from_secs(60);
+pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
 
 const DENY_NODES: &str = "
 apiVersion: policy.networking.k8s.io/v1alpha2

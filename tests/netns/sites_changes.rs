@@ -6,8 +6,10 @@ use std::net::IpAddr;
 use weft::lab::{Lab, LabConfig, Nat};
 
 use crate::common::sites::wait_for_path;
-use crate::common::{IP, NFT, daemon, eventually, nft, require_labs, require_programs, run};
-use crate::sites::{cluster, connect};
+use crate::common::{
+    IP, NFT, daemon, eventually, nft, require_labs, require_programs, run, within,
+};
+use crate::sites::{PATIENCE, cluster, connect};
 
 /// Moves a node to a second interface on its link, with this address and router.
 fn move_to_wifi(lab: &Lab, node: &str, address: &str, router: &str) {
@@ -90,5 +92,30 @@ fn neighbors_meet_after_a_power_cut_without_their_seed() {
     }
     connect(&lab, "n2", "n3").many(10).unwrap();
     wait_for_path(&lab, "n2", "n3", "local");
+    lab.finish();
+}
+
+#[test]
+fn a_clone_behind_nat_names_the_cause_and_leaves_the_original_connected() {
+    require_labs();
+    require_programs(&[NFT]);
+    let sites: [(_, _, &[_]); 2] =
+        [("one", Nat::Masquerade, &["n2"]), ("two", Nat::Masquerade, &["n3"])];
+    let mut lab = cluster(LabConfig { nodes: 2, ..LabConfig::new("nat-clone") }, &sites);
+    let mut connection = connect(&lab, "n2", "n1");
+
+    let clone = lab.add_idle_node().unwrap();
+    let [from, to] = ["n2", &clone].map(|node| lab.config_file(node).with_file_name("state"));
+    fs::create_dir_all(&to).unwrap();
+    for name in ["node-id", "gossip.json", "sites.json"] {
+        fs::copy(from.join(name), to.join(name)).unwrap();
+    }
+    lab.launch(&clone).unwrap();
+
+    within(PATIENCE, || {
+        let status = format!("{:?}", lab.admin(&clone).unwrap().status());
+        status.contains("If this machine is a clone").then_some(()).ok_or(status)
+    });
+    connection.many(10).unwrap();
     lab.finish();
 }

@@ -9,6 +9,9 @@ use super::sites::Driver;
 /// How long a node waits for its seeds before it reports that none answers.
 const SEED_WAIT: Duration = Duration::from_secs(5);
 
+/// How long joining may take once a seed has answered the probes of a node behind NAT.
+const JOIN_WAIT: Duration = Duration::from_secs(15);
+
 /// How long after its start a lone seed misses its former peers. They may have been removed.
 const FORMER_PEERS_WAIT: Duration = Duration::from_secs(3600);
 
@@ -66,6 +69,16 @@ impl Agent {
             let problem = "no seed can be reached because no seed name resolves: check `seeds` \
                            and the host's DNS configuration";
             return Some(problem.to_owned());
+        }
+        if self.sites.as_ref().is_some_and(Driver::has_reached_a_seed) {
+            return (self.started.elapsed() >= JOIN_WAIT).then(|| {
+                format!(
+                    "a seed answers probes but sends its gossip elsewhere, so another node has this \
+                     node's ID and alias {}. If this machine is a clone, stop weftd, delete `node-id` \
+                     in the state directory and start it again",
+                    self.addresses[0].ip()
+                )
+            });
         }
         let seeds = Vec::from_iter(
             self.seeds.borrow().addresses.iter().take(NAMED_MAX).map(SocketAddr::to_string),

@@ -196,6 +196,10 @@ impl Driver {
         self.mesh.routes().has_source(address)
     }
 
+    pub(super) fn has_reached_a_seed(&self) -> bool {
+        self.mesh.has_reached_a_seed()
+    }
+
     pub(super) fn storage_problem(&self) -> Option<String> {
         self.storage.borrow().clone()
     }

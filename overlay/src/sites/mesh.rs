@@ -161,6 +161,12 @@ impl Mesh {
         known.and_then(|known| known.node).map_or(seed, |node| SocketAddr::new(node, seed.port()))
     }
 
+    /// Whether this node has an alias, and a direct path to a seed.
+    pub(crate) fn has_reached_a_seed(&self) -> bool {
+        let mut seeds = self.seeds.values().filter_map(|seed| self.peers.get(&seed.node?));
+        is_alias(self.address()) && seeds.any(|seed| seed.endpoint().is_some())
+    }
+
     pub(crate) fn set_members(&mut self, map: &SubnetMap) {
         let own = self.address();
         let live = map
