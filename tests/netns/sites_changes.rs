@@ -5,9 +5,11 @@ use std::net::IpAddr;
 
 use weft::lab::{Lab, LabConfig, Nat};
 
+use crate::common::service::serve;
 use crate::common::sites::wait_for_path;
 use crate::common::{
-    IP, NFT, daemon, eventually, nft, require_labs, require_programs, run, within,
+    IP, NFT, daemon, eventually, nft, require_labs, require_programs, run, wait_until_healthy,
+    within,
 };
 use crate::sites::{PATIENCE, cluster, connect};
 
@@ -117,5 +119,47 @@ fn a_clone_behind_nat_names_the_cause_and_leaves_the_original_connected() {
         status.contains("If this machine is a clone").then_some(()).ok_or(status)
     });
     connection.many(10).unwrap();
+    lab.finish();
+}
+
+#[test]
+fn a_node_is_the_nat_router_of_its_own_guest() {
+    require_labs();
+    require_programs(&[IP, NFT]);
+    let mut lab = cluster(LabConfig { nodes: 2, ..LabConfig::new("own-guest") }, &[]);
+    let name = lab.add_idle_node().unwrap();
+    let host = lab.namespace("n2").unwrap();
+    let guest = lab.namespace(&name).unwrap();
+
+    // This is libvirt's default network.
+    run(&guest, "ip link delete eth0");
+    run(
+        &host,
+        &format!("ip link add virbr0 up type veth peer name eth0 netns {}", guest.path().display()),
+    );
+    run(&host, "ip address add 192.168.122.1/24 dev virbr0");
+    run(&guest, "ip address add 192.168.122.10/24 dev eth0");
+    run(&guest, "ip link set eth0 up");
+    run(&guest, "ip route add default via 192.168.122.1");
+    nft(
+        &host,
+        "table ip libvirt { chain c { type nat hook postrouting priority srcnat; \
+                ip saddr 192.168.122.0/24 ip daddr != 192.168.122.0/24 masquerade; }; }",
+    );
+
+    // The first start writes the configuration, whose address the guest no longer has.
+    lab.launch(&name).unwrap();
+    lab.kill(&name).unwrap();
+    let running =
+        daemon::start(&lab, &name, &[], |text| text.replace("192.168.77.3", "192.168.122.10"));
+    daemon::wait_until_ready(&lab, &name);
+    let pod = lab.add_pod(&name).unwrap();
+    serve(&lab, &pod, 80);
+
+    for (from, to) in [("n1", "n3"), ("n2", "n3"), ("n1", "n2")] {
+        connect(&lab, from, to).many(10).unwrap();
+    }
+    wait_until_healthy(&lab, PATIENCE);
+    daemon::stop(running);
     lab.finish();
 }

@@ -6,8 +6,8 @@
 //!
 //! Untracked packets are never masqueraded. A forwarded packet for another node's tunnel port thus
 //! cannot acquire this node's source address, which the peer trusts. Otherwise, pods of another
-//! network could inject traffic into this one. A node behind NAT tracks its tunnel, whose peers trust
-//! only keys.
+//! network could inject traffic into this one. With required encryption the tunnel is tracked,
+//! because its peers trust only keys.
 //!
 //! Each base chain and each rule in it costs every packet time. Features therefore share base chains,
 //! and put their rules behind one jump that most packets miss. A script appends rules to a chain by

@@ -223,8 +223,10 @@ impl HostState {
             news.announced(draft).into_iter().chain(of_interface).collect()
         });
         state.table = (is_synced && may_replace_table).then(|| Table {
-            // A node with an alias opens all its paths from the inside, as a stateful firewall expects.
-            untracked: Vec::from_iter((!draft.has_alias()).then_some(config.overlay.vxlan_port)),
+            // An encrypted tunnel may open its paths from the inside, or belong to a guest behind this host's NAT.
+            untracked: Vec::from_iter(
+                (!draft.requires_encryption()).then_some(config.overlay.vxlan_port),
+            ),
             guard,
             host: Some(TableHost::of(draft, addresses, paths, &interface, neighbors, announced)),
         });
