@@ -5,8 +5,8 @@ use std::fs;
 use weft::api::links::LinkPhase;
 use weft::lab::{Cluster, Lab, LabConfig};
 
-use super::{PATIENCE, server};
-use crate::common::links::{clusters_lab, link, link_status, wait_for_link};
+use super::{PATIENCE, linked, server};
+use crate::common::links::{apply, clusters_lab, exported, link, link_status, wait_for_link};
 use crate::common::manual::{follow, shell};
 use crate::common::service::{Connection, serve};
 use crate::common::{
@@ -104,4 +104,14 @@ weft nodes --node n4 | grep '^n1 '
     let dir = tempfile::tempdir_in("/tmp").unwrap();
     let output = follow(script, dir.path(), &dir.path().join("labs"));
     assert_eq!(output.matches("clusters: east, west").count(), 2, "{output}");
+}
+
+#[test]
+fn the_status_names_an_export_whose_endpoints_are_all_hosts() {
+    let lab = linked(LabConfig::new("host-export"), &["n1"], &["n2"]);
+    let endpoints = "{apiVersion: v1, kind: Endpoints, metadata: {name: ledger, namespace: lab}, \
+                     subsets: [{addresses: [{ip: 192.168.77.2}], ports: [{port: 80}]}]}";
+    apply(&lab, "n2", &(exported("ledger", "ports: [{port: 80}]") + endpoints));
+    wait_for_problem(&lab, "n2", "the export lab/ledger is empty");
+    lab.finish();
 }

@@ -207,6 +207,22 @@ impl Links<'_> {
         ))
     }
 
+    /// Describes an export that has endpoints, of which the other clusters get none.
+    fn unusable_export(&self) -> Option<String> {
+        let state = self.cluster.shared().read();
+        let ranges = &self.cx.config.lease.ranges;
+        let is_pod = |address| ranges.iter().any(|range| range.contains(address));
+
+        self.state.exports.keys().find_map(|id| {
+            let view = state.service(&id.namespace, &id.name)?;
+            if view.endpoints.endpoints.iter().any(|endpoint| is_pod(endpoint.address)) {
+                return None;
+            }
+            let why = self.unsent_endpoints(&state, id)?;
+            Some(format!("the export {id} is empty, because {why}. Export a Service that selects pods without hostNetwork"))
+        })
+    }
+
     fn why_no_address(&self, import: &Import) -> Option<&'static str> {
         if import.service.is_headless || !import.addresses(&self.cluster.shared().read()).is_empty()
         {
@@ -245,6 +261,7 @@ impl Links<'_> {
             ))
         });
         let others = [
+            self.unusable_export().filter(|_| links.clone().any(|link| link.peer.is_some())),
             (!old.is_empty()).then(|| format!("{old} cannot reach the linked clusters: upgrade to Weft 0.1.2 or later")),
             (gateway.omitted() > 0).then(|| {
                 format!("{} exports, endpoints or pods are not sent to the linked clusters, which take {EXPORTS_MAX} exports and 4 MiB", gateway.omitted())
