@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
+use std::num::NonZeroU16;
 use std::str::FromStr;
 
 use conf::cluster::names::reachable_address;
@@ -157,13 +158,28 @@ pub struct LinkRequest {
     pub aliases: Vec<IpNetwork>,
 }
 
-/// `NODE`, `NODE=ADDRESS` or `NODE=ADDRESS:PORT`.
-#[derive(Debug, Clone, Serialize, Deserialize)]
+/// `NODE`, `NODE=ADDRESS` or `NODE=ADDRESS:PORT`. A DNS name may stand for the address.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[doc(hidden)]
 pub struct GatewaySpec {
     pub node: String,
     pub address: Option<IpAddr>,
     pub port: Option<u16>,
+    pub host: Option<String>,
+}
+
+impl GatewaySpec {
+    /// Returns `None` unless `endpoint` has the form `NAME` or `NAME:PORT`.
+    fn named(node: &str, endpoint: &str) -> Option<Self> {
+        let (host, port) = match endpoint.split_once(':') {
+            Some((host, port)) => (host, Some(port.parse::<NonZeroU16>().ok()?.get())),
+            None => (endpoint, None),
+        };
+        let is_name =
+            host.contains(|letter: char| letter.is_ascii_alphabetic()) && !host.starts_with('[');
+        let host = Some(host.trim_end_matches('.').to_ascii_lowercase());
+        is_name.then(|| Self { node: node.to_owned(), address: None, port, host })
+    }
 }
 
 impl FromStr for GatewaySpec {
@@ -171,8 +187,11 @@ impl FromStr for GatewaySpec {
 
     fn from_str(text: &str) -> Result<Self, String> {
         let Some((node, endpoint)) = text.split_once('=') else {
-            return Ok(Self { node: text.to_owned(), address: None, port: None });
+            return Ok(Self { node: text.to_owned(), ..Self::default() });
         };
+        if let Some(named) = Self::named(node, endpoint) {
+            return Ok(named);
+        }
         let (address, port) = match endpoint.parse::<SocketAddr>() {
             Ok(endpoint) if endpoint.port() != 0 => {
                 (endpoint.ip().to_string(), Some(endpoint.port()))
@@ -180,6 +199,6 @@ impl FromStr for GatewaySpec {
             Ok(_) | Err(_) => (endpoint.to_owned(), None),
         };
         let address = reachable_address(&address).map_err(|why| format!("the address {why}"))?;
-        Ok(Self { node: node.to_owned(), address: Some(address), port })
+        Ok(Self { node: node.to_owned(), address: Some(address), port, host: None })
     }
 }

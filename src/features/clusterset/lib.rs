@@ -13,6 +13,8 @@
 
 pub mod catalog;
 pub mod gateway;
+#[doc(hidden)]
+pub mod gateway_names;
 pub mod imports;
 pub mod kubernetes;
 pub mod link;

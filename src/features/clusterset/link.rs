@@ -7,6 +7,7 @@
 //!
 //! East pins the first offer, so the invitation is worthless afterwards. No private key leaves its cluster.
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::net::SocketAddr;
 use std::str::FromStr;
@@ -20,6 +21,7 @@ use rand::TryRng as _;
 use rand::rngs::SysRng;
 use serde::{Deserialize, Serialize};
 
+use crate::gateway_names::{self, GatewayName, GatewayNames};
 use crate::ranges::{self, Mapping, Ranges};
 
 /// Maximum number of links per cluster, including open invitations.
@@ -115,6 +117,10 @@ pub struct Peer {
     pub ranges: Vec<Mapping>,
     /// Its gateways, as it has last announced them.
     pub endpoints: Endpoints,
+    /// Their DNS names, which take precedence.
+    #[doc(hidden)]
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub names: GatewayNames,
 }
 
 /// How far the two clusters have agreed.
@@ -141,6 +147,10 @@ pub struct Link {
     pub own: Side,
     /// The other cluster, once it has accepted.
     pub peer: Option<Peer>,
+    /// The DNS names of this cluster's gateways, by node.
+    #[doc(hidden)]
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub own_names: BTreeMap<String, GatewayName>,
     pub(crate) private_key: Secret,
     pub(crate) enrolment: Enrolment,
 }
@@ -161,6 +171,8 @@ pub struct Invitation {
     offer: Offer,
     secret: Secret,
     expires_unix_s: u64,
+    #[serde(deserialize_with = "gateway_names::trailing", skip_serializing_if = "Vec::is_empty")]
+    names: GatewayNames,
 }
 
 /// What remains of a link after its removal.
@@ -223,7 +235,13 @@ impl Link {
         let id = LinkId(u32::from_be_bytes(random()?) % (1 << LinkId::BITS));
         let (secret, expires_unix_s) = (Secret(random()?), now_unix_s + INVITATION_LIFE_S);
         let link = Self::new(id, own, Enrolment::Invited { secret, expires_unix_s })?;
-        let invitation = Invitation { id, offer: link.offer(endpoints), secret, expires_unix_s };
+        let invitation = Invitation {
+            id,
+            offer: link.offer(endpoints),
+            secret,
+            expires_unix_s,
+            names: Vec::new(),
+        };
         Ok((link, invitation))
     }
 
@@ -242,7 +260,9 @@ impl Link {
         }
         let link =
             Self::new(invitation.id, own, Enrolment::Accepted { secret: invitation.secret })?;
-        link.with_peer(&invitation.offer, taken)
+        let mut link = link.with_peer(&invitation.offer, taken)?;
+        link.peer.iter_mut().for_each(|peer| peer.names.clone_from(&invitation.names));
+        Ok(link)
     }
 
     /// Pins the cluster that has accepted this invitation.
@@ -263,7 +283,14 @@ impl Link {
     fn new(id: LinkId, own: Side, enrolment: Enrolment) -> Result<Self, String> {
         check_name(&own.name)?;
         ranges::check(&own.ranges).and_then(|()| ranges::check(&own.alias_pools))?;
-        Ok(Self { id, own, peer: None, private_key: Secret(random()?), enrolment })
+        Ok(Self {
+            id,
+            own,
+            peer: None,
+            own_names: BTreeMap::new(),
+            private_key: Secret(random()?),
+            enrolment,
+        })
     }
 
     fn with_peer(self, offer: &Offer, taken: &Taken) -> Result<Self, String> {
@@ -280,7 +307,13 @@ impl Link {
         let gateways = endpoints.iter().flatten().map(|endpoint| endpoint.ip().into());
         let taken = taken.prefixes.iter().chain(&self.own.ranges).copied().chain(gateways);
         let ranges = ranges::map(&offer.ranges, &self.own.alias_pools, &Vec::from_iter(taken))?;
-        let peer = Peer { name: name.clone(), public_key: *public_key, ranges, endpoints };
+        let peer = Peer {
+            name: name.clone(),
+            public_key: *public_key,
+            ranges,
+            endpoints,
+            names: Vec::new(),
+        };
         Ok(Self { peer: Some(peer), ..self })
     }
 
@@ -288,6 +321,14 @@ impl Link {
         let Side { name, ranges, .. } = self.own.clone();
         let public_key = Links::new(self.private_key.0, true).public_key();
         Offer { name, public_key, ranges, endpoints }
+    }
+
+    /// The names of this cluster's gateways, as the other cluster gets them.
+    pub(crate) fn announced_names(&self) -> GatewayNames {
+        if self.own_names.is_empty() {
+            return Vec::new();
+        }
+        self.own.gateways.iter().map(|gateway| self.own_names.get(&gateway.node).cloned()).collect()
     }
 
     /// Whether it is an invitation that can no longer be accepted.
@@ -334,6 +375,13 @@ impl Invitation {
     /// The number of its link.
     pub fn id(&self) -> LinkId {
         self.id
+    }
+
+    /// Adds the names of the gateways of its `link`.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_names_of(self, link: &Link) -> Self {
+        Self { names: link.announced_names(), ..self }
     }
 
     /// The name of the inviting cluster.
@@ -389,6 +437,19 @@ mod tests {
             [&text[..at], other, &text[at + 1..]].concat().parse::<Invitation>().unwrap_err();
             text[..at].parse::<Invitation>().unwrap_err();
         }
+    }
+
+    #[test]
+    fn an_invitation_carries_the_valid_names_of_its_gateways() {
+        let gateways = ["n1", "n2", "n3"].map(|node| Gateway { node: node.into(), endpoint: None });
+        let own = Side { gateways: gateways.into(), ..side("east") };
+        let (mut east, invitation) = Link::invite(own, Vec::new(), 0).unwrap();
+        let name = |host: &str| GatewayName { host: host.into(), port: 4787 };
+        east.own_names = [("n2".into(), name("east.test")), ("n3".into(), name("a b"))].into();
+
+        let invitation = invitation.with_names_of(&east).to_string().parse().unwrap();
+        let west = Link::accept(side("west"), &invitation, &Taken::default(), 0).unwrap();
+        assert_eq!(west.peer.unwrap().names, [None, Some(name("east.test")), None]);
     }
 
     #[test]

@@ -116,7 +116,7 @@ pub(crate) use self::flow_log::FlowLog;
 pub(crate) use self::handovers::follow_handovers;
 use self::host::HostNetwork;
 pub(crate) use self::host_guard::{FILE as HOST_GUARD_FILE, guard_host};
-pub(crate) use self::links::{Wanted as WantedImports, save_catalogs};
+pub(crate) use self::links::{Wanted as WantedImports, resolve_gateway, save_catalogs};
 pub(crate) use self::lookups::LookupRecorder;
 use self::node::NodeState;
 pub(crate) use self::node::{ForeignPeer, is_up};

@@ -9,7 +9,7 @@ use share::tasks::run_blocking;
 use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
 
-use crate::control::{SharedControl, save_catalogs};
+use crate::control::{SharedControl, resolve_gateway, save_catalogs};
 
 /// The longest and the shortest interval between two exchanges with the agent.
 const EXCHANGE_INTERVAL: Duration = Duration::from_millis(250);
@@ -17,6 +17,10 @@ const EXCHANGE_PAUSE: Duration = Duration::from_millis(20);
 
 /// The minimum interval between two writes of the catalogs.
 const SAVE_INTERVAL: Duration = Duration::from_secs(2);
+
+/// The interval between lookups of the gateways' names. Those of a link that is up are in every twelfth round.
+const LOOKUP_INTERVAL: Duration = Duration::from_secs(5);
+const LOOKUP_ROUNDS: u32 = 12;
 
 /// Building and storing a catalog may each take one part in this many of the time.
 const DUTY: u32 = 10;
@@ -39,7 +43,33 @@ async fn carry(control: &SharedControl) -> Result<()> {
     tokio::select! {
         () = Agent::new(shared, Instant::now()).run(for_agent, of_agent) => bail!("the gateway's agent exited unexpectedly"),
         result = exchange(control, commands, events) => result,
+        result = follow_names(control) => result,
     }
+}
+
+async fn follow_names(control: &SharedControl) -> Result<()> {
+    for round in (0..LOOKUP_ROUNDS).cycle() {
+        sleep(LOOKUP_INTERVAL).await;
+        let underlay = control.with(|control| control.links().underlay_address()).await?;
+        let Some(underlay) = underlay else { continue };
+
+        for host in
+            control.with(move |control| control.links().names_to_resolve(round == 0)).await?
+        {
+            match resolve_gateway(&host, underlay).await {
+                Ok(address) => {
+                    control
+                        .with(move |control| control.links().set_address_of(host, address))
+                        .await?;
+                }
+                Err(error) if round == 0 => {
+                    tracing::warn!(host, %error, "cannot resolve a gateway's name")
+                }
+                Err(error) => tracing::debug!(host, %error, "cannot resolve a gateway's name"),
+            }
+        }
+    }
+    Ok(())
 }
 
 async fn exchange(

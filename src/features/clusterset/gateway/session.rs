@@ -186,6 +186,7 @@ impl Session {
             sessions: Arc::clone(&self.sessions),
             ranges: self.config.link.ranges(),
             next: self.chosen().and_then(|(slot, remote, _)| Some((slot, remote.source?))),
+            names: self.chosen().map(|(.., heartbeat)| heartbeat.names.clone()),
         }
     }
 
@@ -245,6 +246,7 @@ impl Session {
             mtu: sizes.find_map(|(size, at)| (now < at? + PROBE_LIFE).then_some(size)),
             root: self.blobs.root().filter(|_| self.config.published.is_some()),
             endpoints: self.config.endpoints.clone(),
+            names: self.config.link.announced_names(),
         };
         self.send_payload(slot, &Message::Heartbeat(heartbeat).encode());
     }

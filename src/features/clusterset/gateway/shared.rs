@@ -12,6 +12,7 @@ use overlay::wireguard::{Links, OVERHEAD, Scratch};
 use tokio::sync::Notify;
 
 use super::wire::{self, Header, MTU_MAX};
+use crate::gateway_names::GatewayNames;
 use crate::link::LinkId;
 use crate::ranges::Ranges;
 
@@ -60,12 +61,15 @@ pub(super) struct Route {
     pub(super) ranges: Ranges,
     /// The other cluster's gateway in use.
     pub(super) next: Option<(u8, SocketAddr)>,
+    /// The names that it announces.
+    pub(super) names: Option<GatewayNames>,
 }
 
 impl PartialEq for Route {
     fn eq(&self, other: &Self) -> bool {
         Arc::ptr_eq(&self.sessions, &other.sessions)
             && (self.slot, self.next) == (other.slot, other.next)
+            && self.names == other.names
     }
 }
 
@@ -106,6 +110,12 @@ impl Shared {
     /// The number of datagrams that were dropped for `reason`.
     pub fn dropped(&self, reason: DropReason) -> u64 {
         self.drops[reason as usize].load(Ordering::Relaxed)
+    }
+
+    /// The names of the other cluster's gateways, while the link is up.
+    #[doc(hidden)]
+    pub fn announced_names(&self, link: LinkId) -> Option<GatewayNames> {
+        self.routes.load().iter().find(|route| route.link == link)?.names.clone()
     }
 
     pub(super) fn count(&self, reason: DropReason, datagrams: usize) {

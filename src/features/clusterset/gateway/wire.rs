@@ -14,6 +14,7 @@ use objects::cluster::Protocol;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
+use crate::gateway_names::{self, GatewayNames};
 use crate::link::{Endpoints, LinkId, Secret};
 
 pub(super) const TRANSPORT: u8 = 4;
@@ -93,6 +94,8 @@ pub(super) struct Heartbeat {
     /// The digest of its catalog's index, once it has a catalog.
     pub(super) root: Option<u64>,
     pub(super) endpoints: Endpoints,
+    #[serde(deserialize_with = "gateway_names::trailing", skip_serializing_if = "Vec::is_empty")]
+    pub(super) names: GatewayNames,
 }
 
 /// A piece of a shard, or of the index.

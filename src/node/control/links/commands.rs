@@ -1,11 +1,12 @@
 //! The commands that create, change and remove links.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::sync::Arc;
 
 use anyhow::{Context as _, Result, anyhow, bail, ensure};
 use api::links::{GatewaySpec, LinkRequest};
+use clusterset::gateway_names::GatewayName;
 use clusterset::link::{
     Endpoints, GATEWAYS_MAX, Gateway, Invitation, LINKS_MAX, Link, LinkId, Removed, Side, Taken,
 };
@@ -36,14 +37,15 @@ impl Links<'_> {
             endpoints.iter().any(Option::is_some),
             "the gateways are behind NAT: invite from the other cluster, or pass --gateway NODE=ADDRESS with a forwarded port"
         );
-        let (link, invitation) =
+        let (mut link, invitation) =
             Link::invite(side, endpoints, now_unix_s()).map_err(anyhow::Error::msg)?;
         ensure!(
             !self.state.table.links().contains_key(&link.id),
             "the link's random number is in use: try again"
         );
+        self.note_choice(&mut link, &request.gateways);
         self.write(link.id, Some(&link))?;
-        Ok(invitation.to_string())
+        Ok(invitation.with_names_of(&link).to_string())
     }
 
     /// Accepts an invitation, and returns the number of its link.
@@ -57,7 +59,9 @@ impl Links<'_> {
         }
         let taken = self.closed_to(invitation.name())?;
         let link = Link::accept(self.side(request)?, &invitation, &taken, now_unix_s());
-        self.write(invitation.id(), Some(&link.map_err(anyhow::Error::msg)?))?;
+        let mut link = link.map_err(anyhow::Error::msg)?;
+        self.note_choice(&mut link, &request.gateways);
+        self.write(invitation.id(), Some(&link))?;
         Ok(invitation.id().to_string())
     }
 
@@ -70,9 +74,9 @@ impl Links<'_> {
         self.store(&self.state.table.removal_entry(link.id, &removed, self.writer()))
     }
 
-    pub(crate) fn set_gateways(&mut self, name: &str, gateways: &[GatewaySpec]) -> Result<()> {
+    pub(crate) fn set_gateways(&mut self, name: &str, specs: &[GatewaySpec]) -> Result<()> {
         let mut link = self.find(name)?.clone();
-        let mut gateways = self.select_gateways(gateways)?;
+        let mut gateways = self.select_gateways(specs)?;
         // A gateway that stays keeps its place, and with it its sessions.
         for (place, old) in link.own.gateways.iter().enumerate().take(gateways.len()) {
             if let Some(new) = gateways.iter().position(|new| new.node == old.node) {
@@ -89,12 +93,40 @@ impl Links<'_> {
                 .live(&link)
                 .any(|(_, state)| state.and_then(|state| state.via).is_some_and(is_translated));
         let (before, after) = (self.endpoints(&link.own.gateways), self.endpoints(&gateways));
+        let former_names = link.own_names.clone();
+        link.own.gateways = gateways;
+        self.note_choice(&mut link, specs);
+
+        let keeps_a_name =
+            link.own_names.values().any(|new| former_names.values().any(|old| old == new));
         ensure!(
-            !is_hidden || before.iter().zip(&after).any(|(old, new)| old.is_some() && old == new),
+            !is_hidden
+                || keeps_a_name
+                || before.iter().zip(&after).any(|(old, new)| old.is_some() && old == new),
             "{name} is behind NAT, and learns of new gateways only through an old one: keep one in its place at first"
         );
-        link.own.gateways = gateways;
         self.write(link.id, Some(&link))
+    }
+
+    /// Records what the operator has said about the gateways of `link`.
+    fn note_choice(&self, link: &mut Link, specs: &[GatewaySpec]) {
+        let mut names = BTreeMap::new();
+        for spec in specs {
+            let port = spec.port.unwrap_or(self.cx.config.links.port);
+            names.extend(
+                spec.host.clone().map(|host| (spec.node.clone(), GatewayName { host, port })),
+            );
+        }
+
+        // Those that were not named have the endpoints of their other links.
+        if specs.is_empty() {
+            let others =
+                self.state.table.links().values().flat_map(|other| other.own_names.clone());
+            names.extend(
+                others.filter(|(node, _)| link.own.gateways.iter().any(|own| own.node == *node)),
+            );
+        }
+        link.own_names = names;
     }
 
     pub(super) fn remove_expired(&mut self) {
@@ -195,7 +227,7 @@ impl Links<'_> {
             "a link has at most {GATEWAYS_MAX} gateways in each cluster"
         );
         let mut seen = BTreeSet::new();
-        let gateway = |GatewaySpec { node, address, port }: &GatewaySpec| {
+        let gateway = |GatewaySpec { node, address, port, .. }: &GatewaySpec| {
             let member = able.iter().find(|member| member.name == *node);
             let member = member.ok_or_else(|| {
                 anyhow!("{node} is not a live node of release 0.1.2 or later: see `weft nodes`")

@@ -130,7 +130,7 @@ impl Links<'_> {
         let has_port = self.state.gateway.port().is_some_and(|own| tables.port(own.port).is_some());
         let catalog = self.state.table.catalog(link.id).filter(|_| self.leads(link));
         Config {
-            link: link.clone(),
+            link: self.with_current_addresses(link),
             slot,
             endpoints: self.endpoints(&link.own.gateways),
             reach: if can_forward && has_port {
@@ -213,6 +213,12 @@ impl Links<'_> {
                 .get(&link.id)
                 .into_iter()
                 .for_each(|endpoints| confirmed.confirm(endpoints));
+
+            let shared = self.state.gateway.shared.as_ref();
+            let names = shared.and_then(|shared| shared.announced_names(link.id));
+            if let Some((peer, names)) = confirmed.peer.as_mut().zip(names) {
+                peer.names = names;
+            }
             self.change(&link, &confirmed);
         }
     }

@@ -4,6 +4,7 @@ mod commands;
 mod files;
 mod gateway;
 mod imports;
+mod names;
 mod questions;
 mod report;
 
@@ -26,6 +27,7 @@ use vswitch::runtime::engine::Engine;
 
 pub(crate) use self::files::save_catalogs;
 pub(crate) use self::imports::Wanted;
+pub(crate) use self::names::resolve_gateway;
 use super::cluster::ClusterView;
 use super::context::Context;
 use super::host::HostNetwork;
@@ -54,6 +56,7 @@ pub(super) struct LinksState {
     /// Whether this node writes to the API server.
     is_leader: bool,
     gateway: gateway::State,
+    named: names::Addresses,
     questions: questions::Pending,
     files: files::State,
     troubled_since: Option<Instant>,

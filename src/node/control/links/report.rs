@@ -108,7 +108,9 @@ impl Links<'_> {
         };
         let failed = link.own.gateways.iter().filter(|gateway| !carriers.contains(&&gateway.node));
         let failed = Vec::from_iter(failed.map(describe)).join(", ");
-        let tried = Vec::from_iter(peer.endpoints.iter().flatten().map(ToString::to_string));
+        let current =
+            self.with_current_addresses(link).peer.into_iter().flat_map(|peer| peer.endpoints);
+        let tried = Vec::from_iter(current.flatten().map(|endpoint| endpoint.to_string()));
         let check = match &tried[..] {
             [] => format!(
                 "Check that {name} reaches UDP port {} of this cluster's gateways",
