@@ -151,6 +151,10 @@ pub struct Link {
     #[doc(hidden)]
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub own_names: BTreeMap<String, GatewayName>,
+    /// Whether Weft has chosen those gateways. Release 0.1.2 does not record it.
+    #[doc(hidden)]
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_automatic_gateways: bool,
     pub(crate) private_key: Secret,
     pub(crate) enrolment: Enrolment,
 }
@@ -288,6 +292,7 @@ impl Link {
             own,
             peer: None,
             own_names: BTreeMap::new(),
+            has_automatic_gateways: false,
             private_key: Secret(random()?),
             enrolment,
         })

@@ -63,7 +63,7 @@ async fn follow_names(control: &SharedControl) -> Result<()> {
                         .await?;
                 }
                 Err(error) if round == 0 => {
-                    tracing::warn!(host, %error, "cannot resolve a gateway's name")
+                    tracing::warn!(host, %error, "cannot resolve a gateway's name");
                 }
                 Err(error) => tracing::debug!(host, %error, "cannot resolve a gateway's name"),
             }

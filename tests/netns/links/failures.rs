@@ -3,13 +3,14 @@
 use std::fs;
 use std::time::Duration;
 
-use weft::lab::LabConfig;
+use weft::lab::{Cluster, LabConfig};
 
 use super::{DIG, PATIENCE, WEB, linked, resolve, server, wait_for_endpoints};
-use crate::common::links::{apply, exported, link_status, wait_for_link};
+use crate::common::links::{apply, clusters_lab, exported, link, link_status, wait_for_link};
 use crate::common::service::{Connection, silent, tcp};
 use crate::common::{
-    NFT, daemon, eventually, nft, require_programs, wait_for_problem, wait_until_healthy, within,
+    IP, NFT, daemon, eventually, nft, require_labs, require_programs, run, wait_for_problem,
+    wait_until_healthy, within,
 };
 
 #[test]
@@ -115,5 +116,74 @@ fn of_two_gateways_that_have_lost_each_other_the_one_with_the_endpoints_is_used(
         link_status(&lab, "n3", "east").unwrap().gateways[0].via == "192.168.77.2:4787".parse().ok()
     });
     assert_eq!(within(PATIENCE, || tcp(&client, web)).server, "n2-p1");
+    lab.finish();
+}
+
+#[test]
+fn a_link_outlives_the_removal_of_all_its_first_gateways() {
+    require_programs(&[NFT]);
+    let mut lab = linked(LabConfig::new("rolling"), &["n1", "n2", "n3"], &["n4"]);
+    let only_replies = "table ip nat { chain c { type filter hook input priority 0; udp dport 4787 ct state new drop; }; }";
+    nft(&lab.namespace("n4").unwrap(), only_replies);
+    let client = lab.namespace("n4-p1").unwrap();
+    let to = server(&lab, "n4", "east", "n3-p1");
+    let mut connection = within(PATIENCE, || Connection::open_within(&client, to, PATIENCE));
+
+    for node in ["n1", "n2"] {
+        lab.stop(node).unwrap();
+        let mut removal = daemon::start(&lab, node, &["--uninstall", "--files"], |text| text);
+        assert!(removal.wait().unwrap().success());
+        connection.many(3).unwrap();
+
+        within(PATIENCE, || {
+            let gateways = link_status(&lab, "n3", "west").unwrap().gateways;
+            let is_reached =
+                gateways.iter().any(|gateway| gateway.node == "n3" && gateway.via.is_some());
+            is_reached.then_some(()).ok_or("west has not reached n3")
+        });
+    }
+    lab.finish();
+}
+
+#[test]
+fn a_link_follows_the_name_of_a_gateway() {
+    require_labs();
+    require_programs(&[IP, NFT, ("unshare", "util-linux"), ("mount", "mount")]);
+    let clusters = [("east", Cluster::of(&["n1"])), ("west", Cluster::of(&["n2"]))];
+    let mut lab = clusters_lab(LabConfig::new("dynamic-dns"), &clusters);
+    let hosts = lab.dir().join("names");
+    fs::write(&hosts, "192.168.77.101 east.test\n").unwrap();
+    let daemons = ["n1", "n2"].map(|node| {
+        lab.stop(node).unwrap();
+        let daemon = daemon::start_with_hosts(&lab, node, &hosts);
+        daemon::wait_until_ready(&lab, node);
+        daemon
+    });
+
+    // East has a forwarded port, and west admits only replies.
+    let [east, west] = ["n1", "n2"].map(|node| lab.namespace(node).unwrap());
+    let forward = |last: u8| {
+        run(&west, &format!("ip route add 192.168.77.{last} via 192.168.77.1"));
+        let rules = format!(
+            "table ip router\ndelete table ip router\ntable ip router {{\n\
+             chain old {{ type filter hook prerouting priority raw; udp dport 4787 ip daddr != 192.168.77.{last} drop; }}\n\
+             chain new {{ type nat hook prerouting priority dstnat; udp dport 4787 dnat to 192.168.77.1; }}\n}}"
+        );
+        nft(&east, &rules);
+    };
+    nft(
+        &west,
+        "table ip nat { chain c { type filter hook input priority 0; udp dport 4787 ip saddr 192.168.77.1 drop; }; }",
+    );
+    forward(101);
+    link(&lab, ("n1", "--name east --gateway n1=East.test"), ("n2", "--name west"));
+
+    forward(102);
+    fs::write(&hosts, "192.168.77.102 east.test\n").unwrap();
+    within(PATIENCE, || {
+        let via = link_status(&lab, "n2", "east").unwrap().gateways[0].via;
+        (via == "192.168.77.102:4787".parse().ok()).then_some(()).ok_or_else(|| format!("{via:?}"))
+    });
+    daemons.into_iter().for_each(daemon::stop);
     lab.finish();
 }

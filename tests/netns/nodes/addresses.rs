@@ -2,7 +2,7 @@
 
 use std::fs;
 use std::net::IpAddr;
-use std::process::{Child, Stdio};
+use std::process::Child;
 use std::time::Duration;
 
 use weft::lab::{Family, Lab, LabConfig, UNDERLAY};
@@ -29,13 +29,9 @@ fn start_as_guest(lab: &mut Lab, node: &str, hosts: &str) -> Child {
         text.lines().filter(|line| !line.starts_with("seeds") && !line.starts_with("address"));
     let text = lines.fold("seeds = [\"seed.test\"]".to_owned(), |text, line| text + "\n" + line);
     fs::write(&config, text).unwrap();
-    fs::write(config.with_file_name("hosts"), hosts).unwrap();
-    fs::write(config.with_file_name("nsswitch.conf"), "hosts: files\n").unwrap();
-    let script = "for f in hosts nsswitch.conf; do mount --bind $f /etc/$f || exit; done; \
-                  exec ../../bin/weftd --config weft.toml";
-    let mut command = lab.command(node, "unshare").unwrap();
-    command.args(["--mount", "sh", "-c", script]).current_dir(config.parent().unwrap());
-    command.stdin(Stdio::null()).spawn().unwrap()
+    let file = config.with_file_name("hosts");
+    fs::write(&file, hosts).unwrap();
+    daemon::start_with_hosts(lab, node, &file)
 }
 
 #[test]

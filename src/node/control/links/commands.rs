@@ -16,8 +16,6 @@ use ipnetwork::IpNetwork;
 use kernel::host::steering;
 use overlay::alias::is_alias;
 use overlay::entries::Entry;
-use overlay::subnet::Member;
-use plan::inputs::peer_capabilities::PeerCapabilities;
 
 use super::Links;
 use crate::control::context::now_unix_s;
@@ -127,6 +125,7 @@ impl Links<'_> {
             );
         }
         link.own_names = names;
+        link.has_automatic_gateways = specs.is_empty();
     }
 
     pub(super) fn remove_expired(&mut self) {
@@ -196,31 +195,10 @@ impl Links<'_> {
     }
 
     fn select_gateways(&self, named: &[GatewaySpec]) -> Result<Vec<Gateway>> {
-        let members = self.node.map().members.values();
-        let mut able =
-            Vec::from_iter(members.filter(|member| {
-                member.state.is_active() && PeerCapabilities::of(member).has_links
-            }));
+        let able = self.able_nodes();
         ensure!(!able.is_empty(), "this node has not joined its cluster yet: see `weft status`");
         if named.is_empty() {
-            // Reachable nodes come first, and of those the existing gateways, whose port is already open.
-            let existing = self.state.table.links().values().flat_map(|link| &link.own.gateways);
-            let existing =
-                |member: &Member| existing.clone().find(|gateway| gateway.node == member.name);
-            able.sort_by_key(|member| {
-                (
-                    is_alias(member.underlay),
-                    existing(member).is_none(),
-                    member.id != self.cx.identity.id,
-                    &member.name,
-                )
-            });
-            let gateway = |member: &&Member| {
-                existing(member)
-                    .cloned()
-                    .unwrap_or_else(|| Gateway { node: member.name.clone(), endpoint: None })
-            };
-            return Ok(able.iter().take(DEFAULT_GATEWAYS).map(gateway).collect());
+            return Ok(self.candidates().into_iter().take(DEFAULT_GATEWAYS).collect());
         }
         ensure!(
             named.len() <= GATEWAYS_MAX,

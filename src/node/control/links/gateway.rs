@@ -191,8 +191,8 @@ impl Links<'_> {
         }
     }
 
-    /// The other cluster repeats what has caused a change, so a failure needs no retry here.
-    fn change(&mut self, before: &Link, after: &Link) {
+    /// What has caused a change recurs, so a failure needs no retry here.
+    pub(super) fn change(&mut self, before: &Link, after: &Link) {
         if before != after
             && let Err(error) = self.write(after.id, Some(after))
         {

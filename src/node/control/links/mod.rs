@@ -1,5 +1,6 @@
 //! Links to other clusters: their records, and the Services and pods that come from them.
 
+mod candidates;
 mod commands;
 mod files;
 mod gateway;
@@ -57,6 +58,7 @@ pub(super) struct LinksState {
     is_leader: bool,
     gateway: gateway::State,
     named: names::Addresses,
+    absences: candidates::Absences,
     questions: questions::Pending,
     files: files::State,
     troubled_since: Option<Instant>,
@@ -194,6 +196,7 @@ impl Links<'_> {
             return;
         }
         self.remove_expired();
+        self.replace_lost_gateways(now);
         // Release 0.1.1 would report each removal as an invalid object, even long after a rollback.
         let removals_kept =
             if self.old_nodes().next().is_some() { 0 } else { clusterset::link::LINKS_MAX };

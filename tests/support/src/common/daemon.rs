@@ -1,7 +1,7 @@
 //! Daemons that a test manages itself, outside the lab's control.
 
 use std::fs::{self, File};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::{Child, Stdio};
 use std::time::Duration;
 
@@ -27,6 +27,19 @@ pub fn start(
     command.args(arguments).arg("--config").arg(config);
     let log = File::create(log(lab, node)).unwrap();
     command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(log).spawn().unwrap()
+}
+
+/// Starts a daemon whose only source of names is the file `hosts`.
+#[track_caller]
+pub fn start_with_hosts(lab: &Lab, node: &str, hosts: &Path) -> Child {
+    let dir = lab.dir().join("nodes").join(node);
+    fs::write(dir.join("nsswitch.conf"), "hosts: files\n").unwrap();
+    let script = "mount --bind \"$0\" /etc/hosts && mount --bind nsswitch.conf /etc/nsswitch.conf && \
+                  exec ../../bin/weftd --config weft.toml";
+
+    let mut command = lab.command(node, "unshare").unwrap();
+    command.args(["--mount", "sh", "-c", script]).arg(hosts).current_dir(dir);
+    command.stdin(Stdio::null()).spawn().unwrap()
 }
 
 /// Restarts a node's daemon without its `[underlay] address`, as `weft join` configures it.
