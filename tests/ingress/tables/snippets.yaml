@@ -203,6 +203,7 @@ rows:
   rejected: {server-snippet: "location /admin {\n  auth_request /check;\n}"}
   check: {server-snippet: ~^rejected.*line 2}
   requests: [{url: /admin, status: 503}]
+- {name: defaults of nginx, annotations: {server-snippet: ssl_verify_client off; ssl_early_data off;}, requests: [{}]}
 - {name: a missing semicolon, rejected: {configuration-snippet: deny all}, requests: [{status: 503}]}
 - {name: an open quote, rejected: {configuration-snippet: 'return 403 "no;'}, requests: [{status: 503}]}
 - {name: a stray brace, rejected: {configuration-snippet: "} location /x { deny all;"}, requests: [{status: 503}]}

@@ -45,8 +45,8 @@ const HARMLESS: &str = "absolute_redirect charset error_page etag expires ignore
     proxy_ssl_ciphers proxy_ssl_protocols underscores_in_headers";
 
 /// The directives that change nothing with the argument `off`.
-const OFF_BY_DEFAULT: &str =
-    "auth_basic auth_request autoindex grpc_ssl_verify modsecurity proxy_cache proxy_ssl_verify";
+const OFF_BY_DEFAULT: &str = "auth_basic auth_request autoindex grpc_ssl_verify modsecurity proxy_cache proxy_ssl_verify \
+    ssl_early_data ssl_reject_handshake ssl_verify_client";
 
 /// The directives of the `http` block that only define something for others to use.
 const DEFINITIONS: &str = "geo limit_conn_zone limit_req_zone lua_shared_dict map server upstream";
