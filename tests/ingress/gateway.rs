@@ -319,6 +319,17 @@ pub(crate) fn vanish(socket: &TcpStream) {
     SockRef::from(socket).attach_filter(&[RETURN_ZERO]).unwrap();
 }
 
+#[test]
+fn a_missing_mirror_does_not_hide_a_missing_backend() {
+    let row = "rules: [{to: web, filters: [{type: RequestMirror, requestMirror: {backendRef: {name: shadow, port: 80}}}]}, \
+               {to: misspelled, matches: [{path: {value: /pay}}]}]";
+    with_proxy(objects(row), async |files, _| {
+        let report = files.list().await.unwrap();
+        let faults = report["gateway_api"].to_string();
+        assert!(faults.contains("shadow") && faults.contains("misspelled"), "{faults}");
+    });
+}
+
 /// Returns a UDPRoute whose endpoint has this last address byte.
 pub(crate) fn udp_route(byte: u8) -> Vec<Value> {
     let text = json!(objects(&TCP_ROUTE.replace("TCP", "UDP"))).to_string();

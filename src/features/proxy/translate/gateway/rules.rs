@@ -19,6 +19,9 @@ use crate::routing::rule::{Entry, Rule};
 use crate::routing::tls::{BackendTls, Same};
 use crate::translate::references::{ServiceRef, find_port};
 
+/// The length from which a condition lists no further problems.
+const MESSAGE_LEN_MAX: usize = 2000;
+
 /// Resolves one route for one Gateway.
 pub(super) struct Rules<'a, 'r> {
     pub(super) resolver: &'a mut Resolver<'r>,
@@ -178,8 +181,13 @@ impl Rules<'_, '_> {
         Ok(Some(Box::new(all)))
     }
 
+    /// The condition has the reason of the first problem, and the messages of all.
     fn report(&mut self, problem: Problem) -> String {
-        self.unresolved.get_or_insert_with(|| problem.clone());
+        let all = &mut self.unresolved.get_or_insert_with(|| problem.clone()).message;
+        if all.len() < MESSAGE_LEN_MAX && !all.contains(&problem.message) {
+            all.push_str("; ");
+            all.push_str(&problem.message);
+        }
         problem.message
     }
 
