@@ -83,6 +83,14 @@ rows:
   - {url: /backend, status: 504}
   - {url: /body, reply: {raw: "HTTP/1.1 200 OK\r\nContent-Length: 9\r\n\r\nhalf", hang: true}, status: error, reached: web}
   - {url: /off}
+- name: a preflight finds the rule of its method
+  rules:
+  - {to: web, matches: [{method: PUT}], filters: [{type: CORS, cors: {allowOrigins: ["https://a.test"], allowMethods: [PUT]}}]}
+  - {to: api, matches: [{method: DELETE}]}
+  requests:
+  - {method: OPTIONS, headers: {Origin: "https://a.test", Access-Control-Request-Method: PUT}, status: 204, response: {Access-Control-Allow-Methods: PUT}}
+  - {method: OPTIONS, headers: {Origin: "https://a.test", Access-Control-Request-Method: DELETE}, status: 404}
+  - {method: OPTIONS, headers: {Access-Control-Request-Method: PUT}, status: 404}
 - name: CORS
   rules:
   - to: web

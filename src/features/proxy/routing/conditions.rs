@@ -51,7 +51,8 @@ impl Conditions {
                     .get("content-type")
                     .is_some_and(|found| starts_with(found, "application/grpc"))
         };
-        if self.method.as_deref().is_some_and(|method| request.head.method != method)
+        let method = request.announced_method.unwrap_or_else(|| request.head.method.as_str());
+        if self.method.as_deref().is_some_and(|expected| expected != method)
             || (self.is_grpc && !is_grpc())
         {
             return Ok(false);

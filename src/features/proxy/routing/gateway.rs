@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use http::StatusCode;
+use http::{Method, StatusCode};
 use objects::cluster::gateway::ListenerProtocol;
 
 use super::listener::Listener;
@@ -37,7 +37,10 @@ pub(super) fn admit<'t>(
     {
         auth.check_again(trust, request)?;
     }
-    let entry = find(listener, request)?.ok_or_else(|| Reply::not_found("no route matches"))?;
+    let entry = match find_for_preflight(listener, request)? {
+        Some(entry) => entry,
+        None => find(listener, request)?.ok_or_else(|| Reply::not_found("no route matches"))?,
+    };
     let route = entry.rule.pick(|| request.roll());
     matched.set_route(route, request);
     (matched.rule, request.place.path) = (Some(&*entry.rule), entry.selector.path.text());
@@ -52,6 +55,25 @@ pub(super) fn admit<'t>(
         }
         None => Ok(route),
     }
+}
+
+/// Finds the match of the request that a CORS preflight announces, if its rule answers preflights.
+fn find_for_preflight<'t>(
+    listener: &'t Listener,
+    request: &mut Request<'_>,
+) -> Result<Option<&'t Entry>, Reply> {
+    let head = request.head;
+    if head.method != Method::OPTIONS {
+        return Ok(None);
+    }
+
+    request.announced_method = head.fields.text("access-control-request-method");
+    let found = find(listener, request);
+    request.announced_method = None;
+
+    let answers =
+        |route: &Route| route.filters().is_some_and(|filters| filters.answers_preflight(head));
+    Ok(found?.filter(|entry| entry.rule.shares.iter().all(|(_, route)| answers(route))))
 }
 
 /// Finds the match. Some backends read `%2F` as a slash and others do not, and neither reading may

@@ -103,6 +103,8 @@ pub(crate) struct Request<'a> {
     /// The normalized path, or the result of the latest rewrite.
     pub(crate) path: Cow<'a, str>,
     pub(crate) query: Option<Cow<'a, str>>,
+    /// The method that a preflight announces, while its rule is looked up.
+    pub(super) announced_method: Option<&'a str>,
     pub(crate) is_rewritten: bool,
     /// Whether a backend has asked for it with `X-Accel-Redirect`.
     pub(crate) is_redirected: bool,
@@ -147,6 +149,7 @@ impl<'a> Request<'a> {
             target,
             path,
             query: query.map(Cow::Borrowed),
+            announced_method: None,
             is_rewritten: false,
             listener_port: None,
             is_redirected: false,
