@@ -15,6 +15,23 @@ rows:
   - headers: {X-Set: a, X_Set: a, X-Add: a, X-Remove: a}
     backend: {X-Set: $host, X_Set: null, X-Add: "a, b, c", X-Remove: null, Host: <host>, Content-Length: null}
   status: {HTTPRoute main warnings: ~manages the header Content-Length}
+- name: Envoy's variables
+  rules:
+  - to: web
+    filters:
+    - type: RequestHeaderModifier
+      requestHeaderModifier:
+        set:
+        - {name: X-Client, value: "for=%DOWNSTREAM_REMOTE_ADDRESS_WITHOUT_PORT%"}
+        - {name: X-Old, value: "%REQ(x-old)% %REQ(X-Forwarded-For)% %REQ(:METHOD)% %REQ(:authority)%%REQ(:path)%"}
+        - {name: X-Time, value: "%START_TIME%"}
+    - {type: ResponseHeaderModifier, responseHeaderModifier: {set: [{name: X-Echo, value: "%REQ(X-Old)%"}]}}
+  requests:
+  - url: /a?b
+    headers: {X-Old: old, X-Forwarded-For: 192.0.2.1}
+    backend: {X-Client: for=<client>, X-Old: "old <client> GET <host>/a?b", X-Time: "%START_TIME%"}
+    response: {X-Echo: old}
+  status: {HTTPRoute main warnings: ~%START_TIME% is not supported}
 - name: response headers
   rules:
   - to: web

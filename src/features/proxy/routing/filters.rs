@@ -1,5 +1,6 @@
 //! The filters of a Gateway API rule, together with those of one of its backends.
 
+use std::borrow::Cow;
 use std::sync::Arc;
 
 use http::Method;
@@ -8,6 +9,7 @@ use objects::cluster::gateway::{
 };
 
 use super::backend::{Backend, Protocol};
+use super::header_values::expand;
 use super::path::{after_segments, escape_target};
 use super::reply::Reply;
 use super::request::{Request, split_query};
@@ -71,22 +73,49 @@ impl Filters {
             && request.fields.contains("access-control-request-method")
     }
 
-    pub(super) fn edit_response(&self, request: &RequestHead, response: &mut Fields) {
+    pub(super) fn edit_response(&self, request: &Request<'_>, response: &mut Fields) {
+        let head = request.head;
         if let Some(cors) = &self.cors {
-            apply_cors(cors, &request.fields, self.answers_preflight(request), response);
+            apply_cors(cors, &head.fields, self.answers_preflight(head), response);
         }
-        self.response_headers.iter().for_each(|changes| change_headers(changes, response));
+        for changes in &self.response_headers {
+            let values = new_values(changes, request, &head.fields);
+            change_headers(changes, values, response);
+        }
     }
 }
 
-pub(crate) fn change_headers(changes: &HeaderChanges, fields: &mut Fields) {
-    let replaced = changes.set.iter().map(|(name, _)| name);
-    changes.remove.iter().chain(replaced).for_each(|name| fields.remove_lookalikes(name));
+/// Applies a filter to the `fields` that are meant for the backend.
+pub(crate) fn change_request_headers(
+    changes: &HeaderChanges,
+    request: &Request<'_>,
+    fields: &mut Fields,
+) {
+    let values = new_values(changes, request, fields);
+    change_headers(changes, values, fields);
+}
+
+/// Returns the values of `set` and then of `add`.
+fn new_values<'c>(
+    changes: &'c HeaderChanges,
+    request: &Request<'_>,
+    headers: &Fields,
+) -> Vec<Cow<'c, [u8]>> {
     changes
         .set
         .iter()
         .chain(&changes.add)
-        .for_each(|(name, value)| fields.append(&**name, &**value));
+        .map(|(_, value)| expand(value, request, headers))
+        .collect()
+}
+
+fn change_headers(changes: &HeaderChanges, values: Vec<Cow<'_, [u8]>>, fields: &mut Fields) {
+    let replaced = changes.set.iter().map(|(name, _)| name);
+    changes.remove.iter().chain(replaced).for_each(|name| fields.remove_lookalikes(name));
+
+    for ((name, _), value) in changes.set.iter().chain(&changes.add).zip(values) {
+        fields.append(&**name, value);
+    }
 }
 
 fn location(redirect: &Redirect, request: &Request<'_>, old: &str) -> String {

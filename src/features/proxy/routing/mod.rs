@@ -14,6 +14,7 @@ pub(crate) mod ext_auth;
 pub(crate) mod filters;
 pub(crate) mod forward;
 mod gateway;
+pub(crate) mod header_values;
 pub(crate) mod htpasswd;
 pub(crate) mod listener;
 pub(crate) mod matched;

@@ -91,7 +91,7 @@ pub(crate) fn edit(
         cors.apply(&request.head.fields, &mut head.fields);
     }
     if let Some(filters) = matched.route.and_then(|route| route.filters()) {
-        filters.edit_response(request.head, &mut head.fields);
+        filters.edit_response(request, &mut head.fields);
     }
     changes.into_iter().for_each(|(edit, value)| edit.apply(&value, &mut head.fields));
 }

@@ -23,7 +23,7 @@ use crate::message::head::{RequestHead, ResponseHead};
 use crate::routing::backend::{Backend, Choice};
 use crate::routing::decide::{self, Admitted};
 use crate::routing::ext_auth::Decision;
-use crate::routing::filters::{Filters, Step, change_headers};
+use crate::routing::filters::{Filters, Step, change_request_headers};
 use crate::routing::matched::Matched;
 use crate::routing::policy::{Policy, Retries};
 use crate::routing::rate::Exceeded;
@@ -200,7 +200,9 @@ impl<'a> Handler<'a> {
     ) -> Answer {
         for step in &filters.steps {
             match step {
-                Step::Headers(changes) => change_headers(changes, &mut head.fields),
+                Step::Headers(changes) => {
+                    change_request_headers(changes, &self.request, &mut head.fields)
+                }
                 Step::Auth(auth, service) => {
                     let check = ext_auth::check(
                         self.worker,

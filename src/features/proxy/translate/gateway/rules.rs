@@ -14,6 +14,7 @@ use super::tls_policies::TlsPolicies;
 use crate::routing::backend::{Backend, Protocol, Targets};
 use crate::routing::certificates::Identity;
 use crate::routing::filters::{Filters, Service, Step};
+use crate::routing::header_values;
 use crate::routing::route::{Resources, Route};
 use crate::routing::rule::{Entry, Rule};
 use crate::routing::tls::{BackendTls, Same};
@@ -146,6 +147,14 @@ impl Rules<'_, '_> {
         let mut all =
             Filters { timeouts: api::Timeouts { request, backend_request }, ..Filters::default() };
         for filter in rule.filters.iter().chain(of_backend).cloned() {
+            if let Filter::RequestHeaders(changes) | Filter::ResponseHeaders(changes) = &filter {
+                let values = changes.set.iter().chain(&changes.add).map(|(_, value)| value);
+                let unknown = values.flat_map(|value| header_values::unknown(value));
+                self.warnings.extend(unknown.map(|name| {
+                    format!("the variable {name} is not supported, and is sent as text")
+                }));
+            }
+
             match filter {
                 Filter::RequestHeaders(changes) => all.steps.push(Step::Headers(changes)),
                 Filter::ResponseHeaders(changes) => all.response_headers.push(changes),
