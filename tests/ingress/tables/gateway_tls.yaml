@@ -151,3 +151,11 @@ rows:
     Gateway main: {listeners: [{name: a, port: <port1>, protocol: TLS, tls: {certificateRefs: [{name: site}]}}]}
     TLSRoute a: {rules: [{to: rpc}]}
   requests: [{url: "https://<host>/", http2: true, reached: h2c}]
+- name: ALPN for any protocol that the backend declares and the client offers
+  objects:
+  - {apiVersion: v1, kind: Service, metadata: {name: own}, spec: {ports: [{port: 8000, appProtocol: h2}]}}
+  - {apiVersion: v1, kind: Endpoints, metadata: {name: own}, subsets: [{addresses: [{ip: 198.18.0.13}], ports: [{port: 8081}]}]}
+  api:
+    Gateway main: {listeners: [{name: a, port: <port1>, protocol: TLS, tls: {certificateRefs: [{name: site}]}}]}
+    TLSRoute a: {rules: [{to: own}]}
+  requests: [{url: "https://<host>/", http2: true, reached: h2c}]

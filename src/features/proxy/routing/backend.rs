@@ -29,6 +29,8 @@ pub(crate) struct Backend {
     pub(crate) targets: Targets,
     /// The protocol that the Service port declares.
     pub(crate) protocol: Protocol,
+    /// Its `appProtocol` as written.
+    pub(crate) app_protocol: Option<Arc<str>>,
     next: AtomicUsize,
 }
 
@@ -68,7 +70,14 @@ pub(crate) struct Protocol {
 impl Backend {
     pub(crate) fn new(name: impl Into<Arc<str>>, targets: Targets, protocol: Protocol) -> Self {
         let name = name.into();
-        Self { id: hash(&name), name, targets, protocol, next: AtomicUsize::new(0) }
+        Self {
+            id: hash(&name),
+            name,
+            targets,
+            protocol,
+            app_protocol: None,
+            next: AtomicUsize::new(0),
+        }
     }
 
     /// Returns the response to all requests, if none can be sent.

@@ -64,6 +64,24 @@ impl Rule {
             .any(|endpoint| endpoint.address == address)
     }
 
+    /// Returns those of the ALPN protocols that a client has `offered` which all backends declare, or `None`
+    /// for the versions of HTTP. Clients of gRPC and PostgreSQL insist on ALPN, even if they are only relayed.
+    pub(crate) fn relayed_protocols<'o>(
+        &self,
+        offered: impl Iterator<Item = &'o [u8]>,
+    ) -> Option<Vec<Vec<u8>>> {
+        let backends = || self.shares.iter().map(|(_, route)| &route.backend);
+        if backends().all(|backend| backend.protocol.is_http2) {
+            return None;
+        }
+
+        let is_declared = |name: &&[u8]| {
+            backends()
+                .all(|backend| backend.app_protocol.as_deref().map(str::as_bytes) == Some(name))
+        };
+        Some(offered.filter(is_declared).map(Vec::from).collect())
+    }
+
     /// Whether it authenticates or rejects any of its requests.
     pub(super) fn is_protected(&self) -> bool {
         let has_auth =

@@ -253,15 +253,15 @@ impl Opening {
         let (host, configs) =
             (peer.server_name.as_deref().unwrap_or_default(), &self.worker.shared.tls);
         let listener = compiled.table.listener(&peer.entrance, host);
-        // gRPC clients insist on ALPN, even if their connection is only relayed.
         let rule = listener.and_then(|listener| listener.stream_rule(host).ok());
-        let relays_http2 = rule.is_some_and(|rule| {
-            rule.shares.iter().all(|(_, route)| route.backend.protocol.is_http2)
-        });
+        let protocols = rule.map_or_else(
+            || Some(Vec::new()),
+            |rule| rule.relayed_protocols(hello.client_hello().alpn().into_iter().flatten()),
+        );
         let listener = listener.map(|listener| Arc::clone(&listener.settings));
         let config = match (&listener, &peer.entrance) {
             (Some(own), _) if own.protocol.terminates_tls() && own.fault.is_none() => {
-                configs.listener_config(own, own.protocol.is_http() || relays_http2)
+                configs.listener_config(own, protocols.filter(|_| !own.protocol.is_http()))
             }
             (Some(_), _) | (None, Entrance::Gateway(_)) => {
                 drop(compiled);

@@ -93,11 +93,12 @@ impl Configs {
         server_config(handshake, check, (self.certificates.clone(), &self.tickets)).map(Arc::new)
     }
 
-    /// Returns the configuration for a Gateway's listener, which must have no fault. Only HTTP has ALPN.
+    /// Returns the configuration for a Gateway's listener, which must have no fault. It offers `protocols`
+    /// by ALPN, or else the versions of HTTP.
     pub(super) fn listener_config(
         &self,
         listener: &Arc<ListenerSettings>,
-        is_http: bool,
+        protocols: Option<Vec<Vec<u8>>>,
     ) -> Result<Arc<ServerConfig>, Error> {
         let certificates = Arc::new(ListenerCertificates(Arc::clone(listener)));
         let mut config = match listener
@@ -119,8 +120,8 @@ impl Configs {
                 usual
             }
         };
-        if !is_http {
-            config.alpn_protocols.clear();
+        if let Some(protocols) = protocols {
+            config.alpn_protocols = protocols;
         }
         Ok(Arc::new(config))
     }

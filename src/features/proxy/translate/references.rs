@@ -233,7 +233,9 @@ fn resolve(
             }
         }
     };
-    Backend::new(name, targets, protocol)
+    let mut backend = Backend::new(name, targets, protocol);
+    backend.app_protocol = port.and_then(|port| port.app_protocol.clone());
+    backend
 }
 
 pub(super) fn find_port<'v>(
