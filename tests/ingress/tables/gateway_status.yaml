@@ -107,7 +107,7 @@ rows:
     Gateway main same attached_routes: 0
     Gateway main some attached_routes: 1
 - name: backends and grants
-  objects: [{apiVersion: v1, kind: Service, metadata: {name: alias}, spec: {type: ExternalName, externalName: device.test}}]
+  objects: [{apiVersion: v1, kind: Service, metadata: {name: alias}, spec: {type: ExternalName, externalName: pod-0.auth.shared.svc.cluster.local}}]
   api:
     ReferenceGrant shared/backends:
       from: [{group: gateway.networking.k8s.io, kind: HTTPRoute, namespace: <ns>}]
@@ -129,8 +129,24 @@ rows:
     HTTPRoute b ResolvedRefs: false RefNotPermitted
     HTTPRoute c ResolvedRefs: false BackendNotFound
     HTTPRoute d ResolvedRefs: false InvalidKind
-    HTTPRoute e ResolvedRefs: false InvalidKind
+    HTTPRoute e ResolvedRefs: false RefNotPermitted
     UDPRoute a ResolvedRefs: false UnsupportedProtocol
+- name: ExternalName Services
+  objects:
+  - {apiVersion: v1, kind: Service, metadata: {name: device}, spec: {type: ExternalName, externalName: device.test}}
+  - {apiVersion: v1, kind: Service, metadata: {name: short}, spec: {type: ExternalName, externalName: auth.shared}}
+  - {apiVersion: v1, kind: Service, metadata: {name: pod}, spec: {type: ExternalName, externalName: 10-1-2-3.shared.pod.cluster.local}}
+  api:
+    HTTPRoute a: {rules: [{backendRefs: [{name: device, port: 8080}]}]}
+    HTTPRoute b: {rules: [{to: short}]}
+    HTTPRoute c: {rules: [{to: pod}]}
+    UDPRoute a: {rules: [{to: device}]}
+  requests: [{reached: api}]
+  status:
+    HTTPRoute a ResolvedRefs: true ResolvedRefs
+    HTTPRoute b ResolvedRefs: false RefNotPermitted
+    HTTPRoute c ResolvedRefs: false InvalidKind
+    UDPRoute a ResolvedRefs: false InvalidKind
 - name: ListenerSets
   rules: [{to: web}]
   api:

@@ -3,9 +3,9 @@
 use std::sync::Arc;
 
 use objects::cluster::gateway::{
-    self as api, AuthProtocol, BackendRef, Filter, Key, Kind, Protection, Rewrite,
+    self as api, AuthProtocol, BackendRef, Filter, Key, Kind, Protection, Reference, Rewrite,
 };
-use objects::cluster::{Protocol as Transport, TargetPort};
+use objects::cluster::{ObjectName, Protocol as Transport, TargetPort};
 
 use super::parsed::{Parsed, ParsedRule};
 use super::resolve::Resolver;
@@ -236,6 +236,39 @@ impl Rules<'_, '_> {
         Ok(Some((BackendTls { identity: identity.map(Same), ..tls }, name)))
     }
 
+    /// A name inside the cluster needs the same ReferenceGrant as a reference to its Service.
+    fn check_external_name(&mut self, target: &Reference, host: &str) -> Result<(), Problem> {
+        let host = host.trim_end_matches('.').to_ascii_lowercase();
+        let labels = Vec::from_iter(host.split('.'));
+        let unsupported =
+            |why| Err(Problem::new("InvalidKind", format!("{target} is an ExternalName, {why}")));
+
+        if self.route.kind == Kind::UdpRoute {
+            return unsupported("which a UDPRoute cannot have");
+        } else if labels.get(2) == Some(&"pod") {
+            return unsupported("which must not name a pod");
+        }
+
+        let state = &self.resolver.objects.state;
+        for (ix, pair) in labels.windows(2).enumerate() {
+            let id = ObjectName::new(pair[1], pair[0]);
+            self.resolver.used.insert(id.clone());
+
+            // The resolver also tries a name with the cluster's domain after it.
+            let is_service = labels.get(ix + 2).map_or_else(
+                || state.service(&id.namespace, &id.name).is_some(),
+                |next| *next == "svc",
+            );
+            if is_service {
+                self.resolver.permit(
+                    self.route,
+                    &Reference { group: "".into(), kind: "Service".into(), id },
+                )?;
+            }
+        }
+        Ok(())
+    }
+
     /// Returns the backend, and the name of its Service port.
     fn backend(
         &mut self,
@@ -253,11 +286,13 @@ impl Rules<'_, '_> {
         let view = state
             .service(&id.namespace, &id.name)
             .ok_or_else(|| Problem::new("BackendNotFound", format!("{target} does not exist")))?;
-        if view.service.external_name.is_some() {
-            // It could name another namespace's Service, and so evade ReferenceGrants.
-            return Err(Problem::new(
-                "InvalidKind",
-                format!("{target} is an ExternalName; use a Service with an EndpointSlice"),
+        if let Some(host) = &view.service.external_name {
+            self.check_external_name(target, host)?;
+            let service = ServiceRef::new(id, Some(TargetPort::Number(number)), false);
+            let port = find_port(&service, view).map(|port| Arc::clone(&port.name));
+            return Ok((
+                self.resolver.references.backend(state, &service),
+                port.unwrap_or_default(),
             ));
         }
         let transport =
