@@ -61,6 +61,8 @@ pub(crate) const SERVICES: &[(&str, &[(u8, u16)])] = &[
     ("stalled", &[(24, STALLED)]),
     ("manual", &[(25, MANUAL)]),
     ("a-name-of-sixty-three-characters-which-is-the-most-for-services", &[(26, HTTP)]),
+    ("half-silent", &[(27, SILENT), (28, HTTP)]),
+    ("half-stalled", &[(29, STALLED), (30, HTTP)]),
     ("empty", &[]),
 ];
 

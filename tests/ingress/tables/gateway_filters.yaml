@@ -100,6 +100,13 @@ rows:
   - {url: /backend, status: 504}
   - {url: /body, reply: {raw: "HTTP/1.1 200 OK\r\nContent-Length: 9\r\n\r\nhalf", hang: true}, status: error, reached: web}
   - {url: /off}
+- name: each timeout ejects an endpoint after three requests
+  rules:
+  - {to: half-silent, timeouts: {request: 1s}}
+  - {to: half-stalled, matches: [{path: {value: /backend}}], timeouts: {backendRequest: 1s}}
+  requests:
+  - {repeat: 12, tally: {504 none: [3, 4], 200 half-silent: [8, 9]}}
+  - {url: /backend, repeat: 12, tally: {504 none: [3, 4], 200 half-stalled: [8, 9]}}
 - name: a preflight finds the rule of its method
   rules:
   - {to: web, matches: [{method: PUT}], filters: [{type: CORS, cors: {allowOrigins: ["https://a.test"], allowMethods: [PUT]}}]}

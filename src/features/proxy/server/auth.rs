@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use http::StatusCode;
 
 use super::upload::Upload;
-use super::upstream::{self, Destination};
+use super::upstream::{self, Destination, TimeLimit};
 use super::worker::Worker;
 use crate::message::head::ResponseHead;
 use crate::routing::backend::{Backend, Choice, Protocol, Targets};
@@ -111,6 +111,7 @@ async fn ask_service(
         tls_name: Some(host),
         timeouts: route.policy.upstream.timeouts,
         retries: &Retries::DEFAULT,
+        limit: TimeLimit::default(),
     };
     let answer = upstream::send(worker, &to, (&head, Upload::default()), Instant::now()).await;
     let (answer, mut body) = answer.map_err(|reply| failure(&reply.reason))?;

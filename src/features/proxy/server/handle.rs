@@ -3,7 +3,6 @@
 //! A request is admitted, rate-limited, authenticated and forwarded, in that order. The futures of
 //! rare steps are boxed, which keeps that of an ordinary request small and cheap to move.
 
-use std::pin::pin;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Instant;
@@ -16,7 +15,7 @@ use super::exchange::{Exchange, Record};
 use super::response::{Body, Response};
 use super::stats::Failure;
 use super::upload::Upload;
-use super::upstream::{self, Destination, Download};
+use super::upstream::{self, Destination, Download, TimeLimit};
 use super::worker::Worker;
 use super::{auth, ext_auth, mirror};
 use crate::message::head::{RequestHead, ResponseHead};
@@ -138,6 +137,7 @@ impl<'a> Handler<'a> {
                 .map(|name| name.expand(&self.request).into()),
             timeouts: policy.upstream.timeouts,
             retries: &policy.upstream.retries,
+            limit: TimeLimit::default(),
         };
         if let Some((tls, name)) =
             route.resources.service.as_ref().and_then(|service| service.tls.as_ref())
@@ -161,8 +161,10 @@ impl<'a> Handler<'a> {
         }
 
         let (mut response, download) = if let Some(filters) = route.filters() {
-            let filtered = Box::pin(self.send_filtered(filters, &to, (head, body), upgrade));
-            upstream::within(filters.timeouts.request, filtered).await?
+            let deadline = filters.timeouts.request.map(|limit| self.now + limit);
+            to.limit = TimeLimit { deadline, per_attempt: filters.timeouts.backend_request };
+            let mut filtered = Box::pin(self.send_filtered(filters, &to, (head, body), upgrade));
+            upstream::within(deadline, filtered.as_mut()).await?
         } else {
             set_connection(
                 &mut head,
@@ -221,8 +223,7 @@ impl<'a> Handler<'a> {
         filters.change_url(&self.request, &mut head)?;
         mirror::start(self.worker, filters, &head, &mut body);
         set_connection(&mut head, upgrade, None);
-        let response = pin!(upstream::send(self.worker, to, (&head, body), self.now));
-        upstream::within(filters.timeouts.backend_request, response).await
+        upstream::send(self.worker, to, (&head, body), self.now).await
     }
 
     /// Routes the request again, as `X-Accel-Redirect` in `first` asks. `storage` holds its new head.
@@ -370,6 +371,7 @@ fn default_destination<'a>(backend: &'a Backend, policy: &Policy) -> Destination
         tls_name: None,
         timeouts: policy.upstream.timeouts,
         retries: const { &Retries::DEFAULT },
+        limit: TimeLimit::default(),
     }
 }
 

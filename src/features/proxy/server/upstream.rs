@@ -2,7 +2,7 @@
 
 use std::io::ErrorKind;
 use std::net::SocketAddr;
-use std::pin::Pin;
+use std::pin::{Pin, pin};
 use std::rc::Rc;
 use std::sync::Arc;
 use std::task::{Context, Poll};
@@ -41,6 +41,20 @@ pub(super) struct Destination<'a> {
     pub(super) tls_name: Option<Arc<str>>,
     pub(super) timeouts: Timeouts,
     pub(super) retries: &'a Retries,
+    pub(super) limit: TimeLimit,
+}
+
+/// The timeouts of a Gateway API rule. Each lasts until the end of a response.
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct TimeLimit {
+    pub(super) deadline: Option<Instant>,
+    pub(super) per_attempt: Option<Duration>,
+}
+
+impl TimeLimit {
+    fn deadline_of_attempt(self, now: Instant) -> Option<Instant> {
+        self.per_attempt.map(|limit| now + limit).into_iter().chain(self.deadline).min()
+    }
 }
 
 impl<'a> Destination<'a> {
@@ -55,6 +69,7 @@ impl<'a> Destination<'a> {
             tls_name,
             timeouts,
             retries: const { &Retries::DEFAULT },
+            limit: TimeLimit::default(),
         }
     }
 }
@@ -131,6 +146,8 @@ struct Failed {
     unsent: Option<Upload>,
     /// Whether the connection came from the pool, so that the backend may have closed it as idle.
     was_pooled: bool,
+    /// Whether the rule's time ended during a request whose body came from the client as it arrived.
+    may_be_slow_client: bool,
 }
 
 /// Sends a request, and repeats it on other endpoints as the route allows.
@@ -150,7 +167,8 @@ pub(super) async fn send(
         // A request that the backend may have processed is repeated only with this copy.
         let copy = body.try_clone().filter(|_| is_idempotent || retries.repeats_any_method);
         let pooled = may_reuse.then(|| worker.pool.take(&key, copy.is_some(), now)).flatten();
-        let result = attempt(worker, (to, &key), pooled, (head, body)).await;
+        let deadline = to.limit.deadline_of_attempt(now);
+        let result = attempt(worker, (to, &key), pooled, (head, body), deadline).await;
         let sent_at = now;
         let mut next = || {
             now = Instant::now();
@@ -182,7 +200,7 @@ pub(super) async fn send(
                         link: Some(link),
                         worker,
                         timeouts: to.timeouts,
-                        deadline: None,
+                        deadline: deadline.map(|at| Box::pin(sleep_until(at.into()))),
                     },
                 ));
             }
@@ -191,6 +209,7 @@ pub(super) async fn send(
         let (status, is_retried) = match &failed.error {
             // That is not the endpoint's fault, and another would do no better.
             LinkError::Client(fault) => return Err((*fault).into()),
+            LinkError::Timeout(RULE_TIMEOUT) => (StatusCode::GATEWAY_TIMEOUT, false),
             LinkError::Timeout(_) => (StatusCode::GATEWAY_TIMEOUT, retries.on_timeout),
             LinkError::Io(error) if error.kind() == ErrorKind::TimedOut => {
                 (StatusCode::GATEWAY_TIMEOUT, retries.on_timeout)
@@ -206,7 +225,9 @@ pub(super) async fn send(
             && matches!(&failed.error, LinkError::Io(error) if error.kind() != ErrorKind::TimedOut);
         may_reuse = !is_stale;
         if !is_stale {
-            worker.record_failure(current);
+            if !failed.may_be_slow_client {
+                worker.record_failure(current);
+            }
             endpoint = is_retried.then(&mut next).flatten();
         }
         match again.filter(|_| endpoint.is_some()) {
@@ -219,20 +240,22 @@ pub(super) async fn send(
     Err(Reply::unavailable("the backend has no address"))
 }
 
-/// Limits the time until the end of a response. A WebSocket's ends with its head.
-pub(super) async fn within(
-    limit: Option<Duration>,
-    response: impl Future<Output = Result<(ResponseHead, Download), Reply>>,
-) -> Result<(ResponseHead, Download), Reply> {
-    let Some(deadline) = limit.map(|limit| tokio::time::Instant::now() + limit) else {
-        return response.await;
-    };
+/// Returns `None` if `work` is not done at the `deadline`.
+async fn until<T>(deadline: Option<Instant>, work: Pin<&mut impl Future<Output = T>>) -> Option<T> {
+    match deadline {
+        Some(deadline) => Box::pin(timeout_at(deadline.into(), work)).await.ok(),
+        None => Some(work.await),
+    }
+}
+
+/// Limits all steps before the head of a response.
+pub(super) async fn within<T>(
+    deadline: Option<Instant>,
+    response: Pin<&mut impl Future<Output = Result<T, Reply>>>,
+) -> Result<T, Reply> {
     let late =
-        |_| Reply::new(StatusCode::GATEWAY_TIMEOUT, LinkError::Timeout(RULE_TIMEOUT).to_string());
-    let (head, mut body) = timeout_at(deadline, response).await.map_err(late)??;
-    let earliest = body.deadline.take().map_or(deadline, |other| other.deadline().min(deadline));
-    body.deadline = Some(Box::pin(sleep_until(earliest)));
-    Ok((head, body))
+        || Reply::new(StatusCode::GATEWAY_TIMEOUT, LinkError::Timeout(RULE_TIMEOUT).to_string());
+    until(deadline, response).await.ok_or_else(late)?
 }
 
 /// Returns the pool key, which has everything that two requests must share to share a connection.
@@ -254,31 +277,42 @@ async fn attempt(
     (to, key): (&Destination<'_>, &Key),
     pooled: Option<Link>,
     (head, body): (&RequestHead, Upload),
+    deadline: Option<Instant>,
 ) -> Result<(ResponseHead, Link), Failed> {
     let was_pooled = pooled.is_some();
-    let failed = |error, unsent| Failed { error, unsent, was_pooled };
+    let failed = |error, unsent| Failed { error, unsent, was_pooled, may_be_slow_client: false };
+    let late = || LinkError::Timeout(RULE_TIMEOUT);
+
     let mut link = match pooled {
         Some(link) => link,
-        None => match Box::pin(connect(worker, key, &to.timeouts)).await {
-            Ok(link) => link,
-            Err(error) => return Err(failed(error, Some(body))),
-        },
-    };
-    let response = match &mut link {
-        Link::Http1(pooled) => pooled
-            .link
-            .exchange((head, body), &to.timeouts)
-            .await
-            .map_err(|error| failed(error, None)),
-        Link::Http2(link) => {
-            let response =
-                Box::pin(link.exchange((head, body), key.protocol.is_tls, &to.timeouts)).await;
-            if let Err((LinkError::Io(_), _)) = &response {
-                worker.pool.retire(key, link);
+        None => {
+            let mut connecting = Box::pin(connect(worker, key, &to.timeouts));
+            match until(deadline, connecting.as_mut()).await.unwrap_or_else(|| Err(late())) {
+                Ok(link) => link,
+                Err(error) => return Err(failed(error, Some(body))),
             }
-            response.map_err(|(error, unsent)| failed(error, unsent))
         }
     };
+
+    let may_be_slow_client = body.progress().is_some();
+    let response = match &mut link {
+        Link::Http1(pooled) => {
+            let exchange = pin!(pooled.link.exchange((head, body), &to.timeouts));
+            let response = until(deadline, exchange).await;
+            response.map(|response| response.map_err(|error| failed(error, None)))
+        }
+        Link::Http2(link) => {
+            let mut exchange =
+                Box::pin(link.exchange((head, body), key.protocol.is_tls, &to.timeouts));
+            let response = until(deadline, exchange.as_mut()).await;
+            drop(exchange);
+            if let Some(Err((LinkError::Io(_), _))) = &response {
+                worker.pool.retire(key, link);
+            }
+            response.map(|response| response.map_err(|(error, unsent)| failed(error, unsent)))
+        }
+    };
+    let response = response.ok_or_else(|| Failed { may_be_slow_client, ..failed(late(), None) })?;
     Ok((response?, link))
 }
 
