@@ -107,6 +107,36 @@ rows:
   requests:
   - {repeat: 12, tally: {504 none: [3, 4], 200 half-silent: [8, 9]}}
   - {url: /backend, repeat: 12, tally: {504 none: [3, 4], 200 half-stalled: [8, 9]}}
+- name: retries
+  rules:
+  - {to: web, retry: {codes: [503], backoff: 10ms}}
+  - {to: trio, matches: [{path: {value: /slow}}], retry: {attempts: 1}, timeouts: {backendRequest: 2s}}
+  - {to: trio, matches: [{path: {value: /never}}], retry: {attempts: 0}}
+  requests:
+  - {reply: {status: 503, attempts: 2}, reached: web web web}
+  - {reply: {status: 503}, status: 503, reached: web web web}
+  - {reply: {status: 500}, status: 500, reached: web}
+  - {size: 3, reply: {status: 503}, status: 503, reached: web}
+  - {url: /slow, reply: {hang: true, attempts: 1}, reached: trio trio}
+  - {url: /never, reply: {raw: ""}, status: 502, reached: trio}
+- name: a session keeps its endpoint
+  rules: [{to: trio, sessionPersistence: {sessionName: visit, absoluteTimeout: 1h, cookieConfig: {lifetimeType: Permanent}}}]
+  cookies: true
+  requests:
+  - {reached: trio, response: {Set-Cookie: "~^visit=[^;]+; Path=/; Max-Age=3600; HttpOnly$"}}
+  - {repeat: 6, reached: trio, response: {Set-Cookie: null}}
+  endpoints: {trio: 1}
+- name: a session takes precedence over weights
+  rules: [{backendRefs: [{name: web, port: 8000}, {name: api, port: 8000}], sessionPersistence: {}}]
+  cookies: true
+  requests:
+  - {reached: ~., response: {Set-Cookie: ~^weft-session-}}
+  - {repeat: 20, reached: ~., response: {Set-Cookie: null}}
+- name: a session in a header expires
+  rules: [{to: trio, sessionPersistence: {type: Header, sessionName: X-Session, absoluteTimeout: 1h}}]
+  requests:
+  - {reached: trio, response: {X-Session: "~^[0-9a-f|]+$", Set-Cookie: null}}
+  - {headers: {X-Session: 1|2|1000}, reached: trio, response: {X-Session: ~.}}
 - name: a preflight finds the rule of its method
   rules:
   - {to: web, matches: [{method: PUT}], filters: [{type: CORS, cors: {allowOrigins: ["https://a.test"], allowMethods: [PUT]}}]}

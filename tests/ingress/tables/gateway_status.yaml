@@ -1,6 +1,6 @@
 rows:
 - name: all is well
-  rules: [{to: web, retry: {attempts: 2}}]
+  rules: [{to: web, sessionPersistence: {idleTimeout: 1h}}]
   requests: [{}]
   status:
     Gateway main Accepted: true Accepted
@@ -15,7 +15,7 @@ rows:
     Gateway main https supported_kinds: '["HTTPRoute","GRPCRoute"]'
     HTTPRoute main Accepted: true Accepted
     HTTPRoute main PartiallyInvalid: null
-    HTTPRoute main warnings: "~retry: not supported"
+    HTTPRoute main warnings: "~idleTimeout: not supported"
 - name: classes and Gateways
   rules: [{to: web}]
   api:

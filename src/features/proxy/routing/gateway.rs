@@ -12,6 +12,7 @@ use super::reply::Reply;
 use super::request::Request;
 use super::route::Route;
 use super::rule::Entry;
+use super::select;
 use super::table::Table;
 
 /// Decides on a request whose host belongs to `listener`.
@@ -41,7 +42,7 @@ pub(super) fn admit<'t>(
         Some(entry) => entry,
         None => find(listener, request)?.ok_or_else(|| Reply::not_found("no route matches"))?,
     };
-    let route = entry.rule.pick(|| request.roll());
+    let route = select::share(&entry.rule, request);
     matched.set_route(route, request);
     (matched.rule, request.place.path) = (Some(&*entry.rule), entry.selector.path.text());
     match &route.fault {

@@ -161,6 +161,10 @@ pub(crate) enum Balance {
 #[derive(Debug)]
 pub(crate) struct Affinity {
     pub(crate) cookie: String,
+    /// Whether a header of that name takes the cookie's place.
+    pub(crate) is_header: bool,
+    /// How long the proxy accepts a session.
+    pub(crate) lifetime: Option<Duration>,
     /// `None` uses the route's path.
     pub(crate) path: Option<String>,
     /// Further attributes, each preceded by a semicolon.
@@ -222,6 +226,8 @@ pub(crate) struct Retries {
     pub(crate) tries: u32,
     /// The time after which no further try starts.
     pub(crate) within: Option<Duration>,
+    /// The pause before each further try. With one, an endpoint may get several, also after the rule's timeout.
+    pub(crate) backoff: Option<Duration>,
 }
 
 impl Retries {
@@ -233,6 +239,7 @@ impl Retries {
         repeats_any_method: false,
         tries: 3,
         within: None,
+        backoff: None,
     };
 }
 

@@ -4,12 +4,15 @@ use std::borrow::Cow;
 use std::sync::Arc;
 use std::time::SystemTime;
 
+use jiff::Timestamp;
+
 use super::backend::{self, Backend, Choice, Protocol};
 use super::class::Class;
 use super::policy::{Affinity, BackendProtocol, Balance, Canary, HeaderMatch};
 use super::reply::Reply;
 use super::request::Request;
 use super::route::Route;
+use super::rule::Rule;
 use super::{forward, origin};
 
 /// Where a request goes.
@@ -35,10 +38,26 @@ struct Session {
 }
 
 impl Session {
-    fn parse(cookie: &str) -> Self {
-        let (key, backend) = cookie.split_once('|').unwrap_or((cookie, ""));
+    /// Returns the session that a request has for `balance`, unless that has expired.
+    fn of(balance: &Balance, request: &Request<'_>) -> Option<Self> {
+        let Balance::Cookie(affinity) = balance else { return None };
+        let text = match affinity.is_header {
+            true => request.head.fields.text(&affinity.cookie)?,
+            false => request.cookie(&affinity.cookie)?,
+        };
+
+        let mut parts = text.split('|');
+        let key = parts.next()?;
         let number = |text| u64::from_str_radix(text, 16).ok();
-        Self { key: number(key).unwrap_or_else(|| backend::hash(key)), backend: number(backend) }
+        let session = Self {
+            key: number(key).unwrap_or_else(|| backend::hash(key)),
+            backend: parts.next().and_then(number),
+        };
+
+        let Some(lifetime) = affinity.lifetime else { return Some(session) };
+        let began = Timestamp::from_millisecond(parts.next()?.parse().ok()?).ok()?;
+        let age = request.arrived_at.duration_since(began).unsigned_abs();
+        (age < lifetime).then_some(session)
     }
 
     fn names_endpoint_of(self, backend: &Backend) -> bool {
@@ -50,6 +69,23 @@ impl Session {
     }
 }
 
+/// Chooses one of a rule's backends. A session takes precedence over their weights.
+pub(super) fn share<'r>(rule: &'r Rule, request: &Request<'_>) -> &'r Route {
+    let mut routes = rule.shares.iter().map(|(_, route)| route);
+    let first = routes.clone().next();
+    let Some(session) = first.and_then(|route| Session::of(&route.policy.balance, request)) else {
+        return rule.pick(|| request.roll());
+    };
+
+    // The session of another rule's backend makes the same choice each time.
+    let own = routes.find(|route| session.belongs_to(&route.backend));
+    match own {
+        Some(route) if route.backend.is_usable() => route,
+        Some(_) => rule.pick(|| request.roll()),
+        None => rule.pick(|| session.key),
+    }
+}
+
 /// Chooses the backend. `random` returns a number below its argument.
 pub(crate) fn select<'r>(
     route: &'r Route,
@@ -58,10 +94,7 @@ pub(crate) fn select<'r>(
 ) -> Result<Selected<'r>, Reply> {
     let policy = &route.policy;
     let balance = &route.balanced_by.as_ref().unwrap_or(policy).balance;
-    let session = match balance {
-        Balance::Cookie(affinity) => request.cookie(&affinity.cookie).map(Session::parse),
-        Balance::RoundRobin | Balance::Fastest | Balance::Hash(..) => None,
-    };
+    let session = Session::of(balance, request);
     let (mut backend, mut owner) = (&route.backend, &policy.name);
     if let Some(other) = route.canary.as_ref().filter(|other| other.backend.is_usable()) {
         let canary = &other.canary;
@@ -150,13 +183,13 @@ fn asks_for(canary: &Canary, class: &Class, request: &Request<'_>) -> Result<Opt
     Ok(by_header.or_else(|| keyword(request.cookie(canary.cookie.as_ref()?)?.as_bytes())))
 }
 
-/// Returns the `Set-Cookie` value that keeps a session on the endpoint that has served it, unless
-/// the client has a suitable cookie.
-pub(crate) fn affinity_cookie(
-    (route, request): (&Route, &Request<'_>),
+/// Returns the name and value of the response header that keeps a session on the endpoint that has served
+/// it, unless the client has a suitable session.
+pub(crate) fn session_header<'r>(
+    (route, request): (&'r Route, &Request<'_>),
     selected: &Selected<'_>,
     endpoint_id: u64,
-) -> Option<String> {
+) -> Option<(&'r str, String)> {
     let Balance::Cookie(affinity) = &route.policy.balance else { return None };
     let key = match selected.choice {
         Choice::Key { key, .. } => {
@@ -171,12 +204,24 @@ pub(crate) fn affinity_cookie(
         Choice::Only(_) => return None,
         Choice::RoundRobin | Choice::Fastest => endpoint_id,
     };
+
+    let mut session = format!("{key:016x}|{:016x}", selected.backend.id);
+    if affinity.lifetime.is_some() {
+        session += &format!("|{}", request.arrived_at.as_millisecond());
+    }
+    Some(match affinity.is_header {
+        true => (affinity.cookie.as_str(), session),
+        false => ("Set-Cookie", cookie(affinity, &session, route, request)),
+    })
+}
+
+fn cookie(affinity: &Affinity, session: &str, route: &Route, request: &Request<'_>) -> String {
     let own_path = route.matcher.text();
     let own_path =
         if route.matcher.is_literal() && !own_path.contains(';') { own_path } else { "/" };
-    let Affinity { cookie: name, path, attributes, .. } = &**affinity;
-    let (backend, path) = (selected.backend.id, path.as_deref().unwrap_or(own_path));
-    let mut cookie = format!("{name}={key:016x}|{backend:016x}; Path={path}{attributes}");
+    let Affinity { cookie: name, path, attributes, .. } = affinity;
+    let path = path.as_deref().unwrap_or(own_path);
+    let mut cookie = format!("{name}={session}; Path={path}{attributes}");
     if let Some(lifetime) = affinity.expires {
         cookie += &format!(
             "; Expires={}",
@@ -193,7 +238,7 @@ pub(crate) fn affinity_cookie(
         Some(same_site) => cookie += &format!("; SameSite={same_site}"),
         None => {}
     }
-    Some(cookie)
+    cookie
 }
 
 /// Whether a browser drops cookies that have `SameSite=None`.

@@ -184,10 +184,10 @@ impl<'a> Handler<'a> {
             }
         }
         if selected.backend.is_usable()
-            && let Some(cookie) =
-                select::affinity_cookie((route, &self.request), &selected, download.endpoint.1)
+            && let Some((name, session)) =
+                select::session_header((route, &self.request), &selected, download.endpoint.1)
         {
-            response.fields.append("Set-Cookie", cookie);
+            response.fields.append(name, session);
         }
         Ok((response, download))
     }

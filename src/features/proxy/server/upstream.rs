@@ -9,7 +9,7 @@ use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
 use http::StatusCode;
-use tokio::time::{Sleep, sleep_until, timeout_at};
+use tokio::time::{Sleep, sleep, sleep_until, timeout_at};
 
 use super::key::Key;
 use super::link::LinkError;
@@ -163,6 +163,11 @@ pub(super) async fn send(
     let (mut tried, mut may_reuse, mut now) = (Vec::new(), true, started);
     let mut endpoint = to.backend.pick(endpoints, to.choice, &tried, now);
     while let Some(current) = endpoint {
+        if let Some(backoff) = retries.backoff.filter(|_| may_reuse && !tried.is_empty()) {
+            Box::pin(sleep(backoff)).await;
+            now = Instant::now();
+        }
+
         let key = key(to, current, (head, body.framing));
         // A request that the backend may have processed is repeated only with this copy.
         let copy = body.try_clone().filter(|_| is_idempotent || retries.repeats_any_method);
@@ -175,9 +180,9 @@ pub(super) async fn send(
             tried.push(current.address);
             let has_time = retries.within.is_none_or(|within| now < started + within);
             let has_tries = tried.len() < retries.tries as usize;
-            (has_time && has_tries)
-                .then(|| to.backend.pick(endpoints, to.choice, &tried, now))
-                .flatten()
+            let pick = |tried: &[SocketAddr]| to.backend.pick(endpoints, to.choice, tried, now);
+            let any = || retries.backoff.and_then(|_| pick(&[]));
+            (has_time && has_tries).then(|| pick(&tried).or_else(any)).flatten()
         };
         let failed = match result {
             Ok((response, link)) => {
@@ -209,7 +214,9 @@ pub(super) async fn send(
         let (status, is_retried) = match &failed.error {
             // That is not the endpoint's fault, and another would do no better.
             LinkError::Client(fault) => return Err((*fault).into()),
-            LinkError::Timeout(RULE_TIMEOUT) => (StatusCode::GATEWAY_TIMEOUT, false),
+            LinkError::Timeout(RULE_TIMEOUT) => {
+                (StatusCode::GATEWAY_TIMEOUT, retries.backoff.is_some())
+            }
             LinkError::Timeout(_) => (StatusCode::GATEWAY_TIMEOUT, retries.on_timeout),
             LinkError::Io(error) if error.kind() == ErrorKind::TimedOut => {
                 (StatusCode::GATEWAY_TIMEOUT, retries.on_timeout)

@@ -5,6 +5,7 @@
 #![allow(missing_docs, reason = "the undocumented items have the specification's names")]
 
 mod listener;
+mod options;
 mod protection;
 mod reference;
 mod route;
@@ -13,6 +14,7 @@ use std::fmt;
 use std::sync::Arc;
 
 pub use self::listener::{Address, ClientValidation, Listener, ListenerProtocol, Namespaces};
+pub use self::options::{Retry, RouteOptions, RuleOptions, Session};
 pub use self::protection::{Protection, Target, is_protective};
 pub use self::reference::{GROUP, Reference};
 pub use self::route::{

@@ -39,6 +39,7 @@ mod policy_tests;
 #[cfg(test)]
 mod tests;
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 
@@ -55,7 +56,9 @@ use self::tree::{Node, Value};
 pub use self::workload::Workload;
 pub(crate) use self::workload::Workloads;
 use super::egress::EgressAddress;
-use super::gateway::{Kind as GatewayKind, Object as GatewayObject, Protection};
+use super::gateway::{
+    Key as GatewayKey, Kind as GatewayKind, Object as GatewayObject, Protection, RouteOptions,
+};
 use super::linked::ServiceExport;
 use super::object::{Object, ObjectKind, Pod};
 
@@ -234,15 +237,18 @@ pub struct ProxyObjects {
     /// Other implementations' policies and annotations for those.
     #[doc(hidden)]
     pub protections: Vec<Protection>,
+    /// The options of the routes that have any.
+    #[doc(hidden)]
+    pub route_options: BTreeMap<GatewayKey, RouteOptions>,
 }
 
 /// Like [`parse`], and also returns the proxy's objects. Unlike the other functions, it rejects
 /// invalid ConfigMaps.
 pub fn parse_for_proxy(text: &str) -> (Manifests, ProxyObjects) {
     let parser = Parser { reads_config_maps: true, ..Parser::default() };
-    let Parser { manifests, http, config_maps, gateway, protections, .. } =
+    let Parser { manifests, http, config_maps, gateway, protections, route_options, .. } =
         parse_documents(text, parser);
-    (manifests, ProxyObjects { http, config_maps, gateway, protections })
+    (manifests, ProxyObjects { http, config_maps, gateway, protections, route_options })
 }
 
 fn parse_documents(text: &str, mut parser: Parser) -> Parser {
@@ -285,6 +291,7 @@ struct Parser {
     http: Vec<HttpObject>,
     gateway: Vec<GatewayObject>,
     protections: Vec<Protection>,
+    route_options: BTreeMap<GatewayKey, RouteOptions>,
     egress: Vec<egress::Declared>,
     exports: Vec<ServiceExport>,
     reads_config_maps: bool,
@@ -448,7 +455,11 @@ impl Parser {
     }
 
     fn read_gateway(&mut self, kind: GatewayKind, node: &Node, mistake: Option<FieldProblem>) {
-        let (found, problems) = gateway::read(kind, node, Origin::File, mistake);
+        let mut options = RouteOptions::new();
+        let (found, problems) = gateway::read(kind, node, Origin::File, mistake, &mut options);
+        if let Some(route) = found.as_ref().filter(|_| !options.is_empty()) {
+            self.route_options.insert(route.key.clone(), options);
+        }
         self.gateway.extend(found);
         self.protections.extend(gateway::protections(kind.as_str(), node));
         self.record_for_proxy(title_of(node, kind.as_str()), node.line, problems);
@@ -645,7 +656,17 @@ pub fn parse_api(kind: ObjectKind, object: &ApiObject) -> Result<Accepted, Box<R
 /// Parses a Gateway API object from an API server. Returns `None` if it has no name or spec.
 #[doc(hidden)]
 pub fn gateway_of_api(kind: GatewayKind, object: &ApiObject) -> Option<GatewayObject> {
-    gateway::read(kind, &object.0, Origin::Api, None).0
+    gateway_with_options_of_api(kind, object, &mut RouteOptions::new())
+}
+
+/// The same, and `options` gets those of a route's rules.
+#[doc(hidden)]
+pub fn gateway_with_options_of_api(
+    kind: GatewayKind,
+    object: &ApiObject,
+    options: &mut RouteOptions,
+) -> Option<GatewayObject> {
+    gateway::read(kind, &object.0, Origin::Api, None, options).0
 }
 
 /// Returns the protections that an object from an API server is, or has as annotations.

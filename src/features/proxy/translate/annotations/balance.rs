@@ -50,6 +50,8 @@ fn affinity(reader: &mut Reader<'_>, is_nginx: bool) -> Affinity {
         cookie: reader
             .get("session-cookie-name", values::token)
             .unwrap_or_else(|| "INGRESSCOOKIE".into()),
+        is_header: false,
+        lifetime: None,
         path: reader.get("session-cookie-path", values::attribute),
         attributes: attributes.into_iter().flatten().collect(),
         expires: reader.get("session-cookie-expires", values::seconds),

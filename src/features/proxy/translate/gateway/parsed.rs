@@ -3,12 +3,15 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use objects::cluster::gateway::{self as api, Filter, Kind, Object, PathChange, PathMatch};
+use objects::cluster::gateway::{
+    self as api, Filter, Kind, Object, PathChange, PathMatch, RouteOptions,
+};
 
 use super::matches;
 use super::status::Problem;
+use crate::routing::backend::hash;
 use crate::routing::class::Class;
-use crate::routing::policy::{Policy, Responses, Timeouts};
+use crate::routing::policy::{Affinity, Balance, Policy, Responses, Retries, Timeouts};
 use crate::routing::rule::Selector;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -25,6 +28,7 @@ const UNLIMITED: Duration = Duration::from_secs(365 * 24 * 3600);
 #[derive(Debug)]
 pub(super) struct Parsed {
     pub(super) object: Arc<Object>,
+    pub(super) options: RouteOptions,
     /// The name in logs and metrics.
     pub(super) name: Arc<str>,
     pub(super) responses: Responses,
@@ -44,6 +48,7 @@ impl Parsed {
     pub(super) fn new(
         object: &Arc<Object>,
         spec: &api::Route,
+        options: &RouteOptions,
         class: &Arc<Class>,
         responses: Responses,
     ) -> Self {
@@ -71,15 +76,23 @@ impl Parsed {
                 false => STREAM_IDLE,
             };
             let timeouts = Timeouts { connect: CONNECT_TIMEOUT, send: idle, read: idle };
-            let policy = Policy {
+            let mut policy = Policy {
                 responses: Arc::clone(&responses),
                 ..Policy::plain(&name, class, timeouts)
             };
-            let name = rule.name.clone().unwrap_or_else(|| ix.to_string().into());
-            ParsedRule { name, selectors, policy: Arc::new(policy), problem }
+
+            let rule_name = rule.name.clone().unwrap_or_else(|| ix.to_string().into());
+            if let Some(retry) = options.get(&ix).and_then(|own| own.retry.as_ref()) {
+                policy.upstream.retries = retries(retry);
+            }
+            if let Some(session) = options.get(&ix).and_then(|own| own.session.as_ref()) {
+                let affinity = affinity(session, &format!("{name}/{rule_name}"));
+                policy.balance = Balance::Cookie(Box::new(affinity));
+            }
+            ParsedRule { name: rule_name, selectors, policy: Arc::new(policy), problem }
         };
         let rules = spec.rules.iter().enumerate().map(parse).collect();
-        Self { object: Arc::clone(object), name, responses, rules }
+        Self { object: Arc::clone(object), options: options.clone(), name, responses, rules }
     }
 
     pub(super) fn problems(&self) -> impl Iterator<Item = &Problem> {
@@ -92,6 +105,38 @@ impl Parsed {
             || Some(Problem { reason: "UnsupportedValue", ..Problem::of_invalid(&self.object)? });
         let first = self.problems().next().cloned().or_else(of_object);
         first.filter(|_| self.problems().count() == self.rules.len())
+    }
+}
+
+fn retries(retry: &api::Retry) -> Retries {
+    Retries {
+        on_invalid_head: true,
+        on_statuses: retry.codes.clone(),
+        tries: 1 + retry.attempts,
+        backoff: Some(retry.backoff),
+        ..Retries::DEFAULT
+    }
+}
+
+/// Without a name of its own, the session of each `rule` gets a different one.
+fn affinity(session: &api::Session, rule: &str) -> Affinity {
+    let own_name = || format!("weft-session-{:016x}", hash(rule));
+    let lifetime = session.absolute_timeout.filter(|timeout| !timeout.is_zero());
+    let max_age =
+        lifetime.filter(|_| session.is_permanent).map(|age| format!("; Max-Age={}", age.as_secs()));
+
+    Affinity {
+        cookie: session.name.as_deref().map_or_else(own_name, str::to_owned),
+        is_header: session.is_header,
+        lifetime,
+        path: Some("/".to_owned()),
+        attributes: max_age.unwrap_or_default(),
+        expires: None,
+        same_site: None,
+        spares_old_browsers: false,
+        is_always_secure: false,
+        is_persistent: true,
+        moves_on_failure: true,
     }
 }
 
@@ -170,7 +215,8 @@ mod tests {
                 errors: Vec::new(),
                 warnings: Vec::new(),
             });
-            let parsed = Parsed::new(&object, &spec, &class, Responses::default());
+            let parsed =
+                Parsed::new(&object, &spec, &RouteOptions::new(), &class, Responses::default());
             let Timeouts { send, read, .. } = parsed.rules[0].policy.upstream.timeouts;
             assert_eq!([send.as_secs(), read.as_secs()], [idle_s; 2], "{kind:?}");
         }

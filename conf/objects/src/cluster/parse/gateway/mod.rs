@@ -5,6 +5,7 @@
 
 mod filter;
 mod listener;
+mod options;
 mod policy;
 mod protection;
 mod route;
@@ -16,7 +17,7 @@ use super::meta::meta;
 use super::reader::{Fields, Findings, Report};
 use super::tree::Node;
 use super::{FieldProblem, Origin};
-use crate::cluster::gateway::{Class, GROUP, Key, Kind, Object, Spec};
+use crate::cluster::gateway::{Class, GROUP, Key, Kind, Object, RouteOptions, Spec};
 use crate::cluster::names;
 
 pub(super) const API_VERSION: &str = "gateway.networking.k8s.io/v1";
@@ -40,24 +41,26 @@ pub(super) fn is_earlier_version(kind: &str, api_version: &str) -> bool {
 }
 
 /// Returns an object with its errors. `mistake` is an error in its `kind` or `apiVersion`.
+/// `options` gets those of a route's rules.
 pub(super) fn read(
     kind: Kind,
     node: &Node,
     origin: Origin,
     mistake: Option<FieldProblem>,
+    options: &mut RouteOptions,
 ) -> (Option<Object>, Vec<FieldProblem>) {
     let report = Report::new(origin);
     if let Some(FieldProblem { line, field, reason }) = mistake {
         report.refuse(line, field, reason);
     }
-    let found = map(&report.root(node), |fields| object(kind, fields));
+    let found = map(&report.root(node), |fields| object(kind, fields, options));
     let Findings { problems, notes, .. } = report.finish();
     let [errors, warnings] =
         [&problems, &notes].map(|all| all.iter().map(ToString::to_string).collect());
     (found.map(|found| Object { errors, warnings, ..found }), problems)
 }
 
-fn object(kind: Kind, fields: &mut Fields<'_>) -> Option<Object> {
+fn object(kind: Kind, fields: &mut Fields<'_>, options: &mut RouteOptions) -> Option<Object> {
     fields.pass(&["apiVersion", "kind", "status"]);
     let meta = meta(fields, names::dns1123_subdomain, kind != Kind::GatewayClass)?;
     for (name, item) in &meta.annotations {
@@ -72,11 +75,11 @@ fn object(kind: Kind, fields: &mut Fields<'_>) -> Option<Object> {
     let generation =
         metadata.get("generation").and_then(|item| item.integer(0, i64::MAX)).unwrap_or(0);
     let key = Key { kind, id: meta.id() };
-    let spec = map(&fields.need("spec")?, |fields| spec(&key, fields))?;
+    let spec = map(&fields.need("spec")?, |fields| spec(&key, fields, options))?;
     Some(Object { key, created, generation, spec, errors: Vec::new(), warnings: Vec::new() })
 }
 
-fn spec(key: &Key, fields: &mut Fields<'_>) -> Option<Spec> {
+fn spec(key: &Key, fields: &mut Fields<'_>, options: &mut RouteOptions) -> Option<Spec> {
     let namespace = &key.id.namespace;
     Some(match key.kind {
         Kind::GatewayClass => {
@@ -89,7 +92,7 @@ fn spec(key: &Key, fields: &mut Fields<'_>) -> Option<Spec> {
         Kind::ReferenceGrant => Spec::Grant(policy::grant(fields, namespace)),
         Kind::BackendTlsPolicy => Spec::TlsPolicy(policy::backend_tls(fields, namespace)),
         Kind::HttpRoute | Kind::GrpcRoute | Kind::TlsRoute | Kind::TcpRoute | Kind::UdpRoute => {
-            Spec::Route(route::route(fields, key))
+            Spec::Route(route::route(fields, key, options))
         }
     })
 }

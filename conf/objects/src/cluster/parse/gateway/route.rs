@@ -3,12 +3,14 @@
 use std::sync::Arc;
 
 use super::filter::{backend, filters};
+use super::options::options;
 use super::values::{
     LONG_LIST, SHORT_LIST, duration, hostname, line, map, maps, nested, number, optional,
     reference, required_list, texts, token, unsupported,
 };
 use crate::cluster::gateway::{
-    BackendRef, GROUP, Key, Kind, Match, ParentRef, PathMatch, Route, Rule, TextMatch, Timeouts,
+    BackendRef, GROUP, Key, Kind, Match, ParentRef, PathMatch, Route, RouteOptions, Rule,
+    RuleOptions, TextMatch, Timeouts,
 };
 use crate::cluster::parse::ingress::normalized_path;
 use crate::cluster::parse::reader::{Fields, Item};
@@ -20,7 +22,7 @@ const WEIGHT_MAX: i32 = 1_000_000;
 const METHODS: [&str; 9] =
     ["GET", "HEAD", "POST", "PUT", "DELETE", "CONNECT", "OPTIONS", "TRACE", "PATCH"];
 
-pub(super) fn route(spec: &mut Fields<'_>, key: &Key) -> Route {
+pub(super) fn route(spec: &mut Fields<'_>, key: &Key, all_options: &mut RouteOptions) -> Route {
     unsupported(spec, &["useDefaultGateways"]);
     let parents = maps(&spec.list("parentRefs", PARENTS_MAX), |fields| {
         Some(ParentRef {
@@ -35,11 +37,20 @@ pub(super) fn route(spec: &mut Fields<'_>, key: &Key) -> Route {
     } else {
         required_list(spec, "rules", SHORT_LIST)
     };
-    let read = |item: &Item<'_>| {
-        let (rule, is_valid) = item.validated(|item| map(item, |fields| Some(rule(fields, key))));
+    let read = |(ix, item): (usize, &Item<'_>)| {
+        let mut own = RuleOptions::default();
+        let (rule, is_valid) = item.validated(|item| {
+            map(item, |fields| {
+                own = options(fields, key.kind);
+                Some(rule(fields, key))
+            })
+        });
+        if own != RuleOptions::default() {
+            all_options.insert(ix, own);
+        }
         Rule { is_valid, ..rule.unwrap_or_default() }
     };
-    let mut rules: Vec<Rule> = items.iter().map(read).collect();
+    let mut rules: Vec<Rule> = items.iter().enumerate().map(read).collect();
     let has_hosts = key.kind.is_http() || key.kind == Kind::TlsRoute;
     let written = has_hosts.then(|| spec.get("hostnames")).flatten();
     let hostnames = match written.filter(|item| !item.is_empty_list()) {
@@ -72,7 +83,6 @@ fn rule(fields: &mut Fields<'_>, key: &Key) -> Rule {
         })
         .unwrap_or_default();
     }
-    unsupported(fields, &["retry", "sessionPersistence"]);
     let valid_match = |item: &Item<'_>| {
         let (found, is_valid) =
             item.validated(|item| map(item, |fields| Some(one_match(fields, key.kind))));
