@@ -1,6 +1,7 @@
 //! Exchanges whose steps depend on each other, which a table cannot express.
 
 use std::collections::BTreeSet;
+use std::future::poll_fn;
 
 use serde_json::Value;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, BufReader};
@@ -41,6 +42,58 @@ fn websocket_carries_early_data_both_ways() {
             tokio::join!(send(&mut server, &bulk), receive(&mut client, &bulk));
             drop(client);
             assert_closed(&mut server).await;
+        }
+    });
+}
+
+#[test]
+fn an_http2_client_gets_early_hints_before_the_response() {
+    in_both_classes(TO_MANUAL, async |scene| {
+        let (mut client, connection) =
+            h2::client::handshake(scene.connect("http").await).await.unwrap();
+        let conversation = async {
+            let request =
+                http::Request::get(format!("http://{}/", scene.site.host())).body(()).unwrap();
+            let (mut response, _) = client.send_request(request, true).unwrap();
+            let (mut server, _) = scene.accept().await;
+
+            send(&mut server, "HTTP/1.1 103 Early Hints\r\nLink: </a>\r\nServer: secret\r\n\r\n")
+                .await;
+            let hint =
+                poll_fn(|context| response.poll_informational(context)).await.unwrap().unwrap();
+            assert_eq!((hint.status().as_u16(), hint.headers().len()), (103, 1));
+            assert_eq!(hint.headers()["link"], "</a>");
+
+            send(&mut server, "HTTP/1.1 204 No Content\r\nConnection: close\r\n\r\n").await;
+            assert_eq!(response.await.unwrap().status(), 204);
+        };
+        tokio::select! {
+            () = conversation => {}
+            ended = connection => panic!("{ended:?}"),
+        }
+    });
+}
+
+#[test]
+fn an_http2_upload_gets_a_large_window() {
+    in_both_classes(TO_MANUAL_UNBUFFERED, async |scene| {
+        let (mut client, connection) =
+            h2::client::handshake(scene.connect("http").await).await.unwrap();
+        let conversation = async {
+            let request = http::Request::put(format!("http://{}/", scene.site.host()));
+            let request = request.header("content-length", 8 << 20).body(()).unwrap();
+            let (_response, mut body) = client.send_request(request, false).unwrap();
+            let _server = scene.accept().await;
+
+            // The client's own buffer holds 400 kB.
+            body.reserve_capacity(300 << 10);
+            while body.capacity() < 300 << 10 {
+                poll_fn(|context| body.poll_capacity(context)).await.unwrap().unwrap();
+            }
+        };
+        tokio::select! {
+            () = conversation => {}
+            ended = connection => panic!("{ended:?}"),
         }
     });
 }

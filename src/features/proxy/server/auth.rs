@@ -112,6 +112,7 @@ async fn ask_service(
         timeouts: route.policy.upstream.timeouts,
         retries: &Retries::DEFAULT,
         limit: TimeLimit::default(),
+        hints: None,
     };
     let answer = upstream::send(worker, &to, (&head, Upload::default()), Instant::now()).await;
     let (answer, mut body) = answer.map_err(|reply| failure(&reply.reason))?;

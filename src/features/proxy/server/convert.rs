@@ -1,4 +1,4 @@
-//! Conversions between the proxy's messages and those of hyper, which speaks HTTP/2.
+//! Conversions between the proxy's messages and those of the HTTP/2 libraries.
 
 use bytes::Bytes;
 use http::{HeaderMap, HeaderName, HeaderValue};

@@ -12,6 +12,7 @@ use jiff::Timestamp;
 use rand::RngExt as _;
 
 use super::exchange::{Exchange, Record};
+use super::hints::EarlyHints;
 use super::response::{Body, Response};
 use super::stats::Failure;
 use super::upload::Upload;
@@ -32,8 +33,12 @@ use crate::routing::route::Route;
 use crate::routing::table::Table;
 use crate::routing::{accel, forward, respond, select};
 
-/// Produces the response to a request.
-pub(super) async fn respond(exchange: &mut Exchange, body: Upload) -> Response {
+/// Produces the response to a request. `hints` gets those that precede it.
+pub(super) async fn respond(
+    exchange: &mut Exchange,
+    body: Upload,
+    hints: Option<&EarlyHints>,
+) -> Response {
     exchange.upload = body.progress();
     let Exchange { client, head, random_id, started, record, .. } = exchange;
     // The request keeps one table to its end, however the routes change meanwhile.
@@ -58,6 +63,7 @@ pub(super) async fn respond(exchange: &mut Exchange, body: Upload) -> Response {
         record,
         granted: None,
         decisions: Vec::new(),
+        hints,
         now: *started,
     };
     let result = match handler.forward(&compiled.table, body).await {
@@ -100,6 +106,7 @@ struct Handler<'a> {
     granted: Option<ResponseHead>,
     /// Those of ExternalAuth filters.
     decisions: Vec<Decision>,
+    hints: Option<&'a EarlyHints>,
     /// The time at which the last wait ended. It saves reading the clock at each step.
     now: Instant,
 }
@@ -138,6 +145,7 @@ impl<'a> Handler<'a> {
             timeouts: policy.upstream.timeouts,
             retries: &policy.upstream.retries,
             limit: TimeLimit::default(),
+            hints: self.hints,
         };
         if let Some((tls, name)) =
             route.resources.service.as_ref().and_then(|service| service.tls.as_ref())
@@ -203,7 +211,7 @@ impl<'a> Handler<'a> {
         for step in &filters.steps {
             match step {
                 Step::Headers(changes) => {
-                    change_request_headers(changes, &self.request, &mut head.fields)
+                    change_request_headers(changes, &self.request, &mut head.fields);
                 }
                 Step::Auth(auth, service) => {
                     let check = ext_auth::check(
@@ -372,6 +380,7 @@ fn default_destination<'a>(backend: &'a Backend, policy: &Policy) -> Destination
         timeouts: policy.upstream.timeouts,
         retries: const { &Retries::DEFAULT },
         limit: TimeLimit::default(),
+        hints: None,
     }
 }
 

@@ -127,7 +127,7 @@ async fn exchange(client: &Rc<Client>, wire: &Rc<RefCell<Wire>>, head: RequestHe
         progress.awaits_continue.set(expects);
     }
     let response = {
-        let mut response = pin!(handle::respond(&mut exchange, upload));
+        let mut response = pin!(handle::respond(&mut exchange, upload, None));
         poll_fn(|context| match response.as_mut().poll(context) {
             Poll::Ready(response) => Poll::Ready(Some(response)),
             Poll::Pending => poll_departure(&mut wire.borrow_mut(), context).map(|()| None),

@@ -19,6 +19,7 @@ use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
 use tokio::time::Sleep;
 
 use super::convert;
+use super::hints::EarlyHints;
 use super::replay::Replay;
 use super::upload::{CLIENT_TIMEOUT, Fault, Progress, Upload};
 use super::wire::{BODY_READ, HEAD_READ, Wire};
@@ -91,6 +92,7 @@ impl Http1Link {
         &mut self,
         (head, upload): (&RequestHead, Upload),
         timeouts: &Timeouts,
+        hints: Option<&EarlyHints>,
     ) -> Result<ResponseHead, LinkError> {
         head.write(upload.framing, &mut self.wire.output);
         (self.upload, self.is_reusable, self.patience.seen) = (Some(upload), false, None);
@@ -105,6 +107,11 @@ impl Http1Link {
                     self.wire.input.advance(received.wire_len);
                     let is_switch = received.head.status == StatusCode::SWITCHING_PROTOCOLS;
                     if received.head.status.is_informational() && !is_switch {
+                        if let Some(hints) =
+                            hints.filter(|_| received.head.status == StatusCode::EARLY_HINTS)
+                        {
+                            hints.add(received.head.fields);
+                        }
                         continue;
                     }
                     self.wire.decoder = Decoder::new(received.framing);

@@ -11,6 +11,7 @@ mod exchange;
 mod executor;
 mod ext_auth;
 mod handle;
+mod hints;
 mod http1;
 mod http2;
 mod key;

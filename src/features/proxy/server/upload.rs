@@ -3,15 +3,14 @@
 use std::cell::{Cell, RefCell};
 use std::future::poll_fn;
 use std::io;
-use std::pin::Pin;
 use std::rc::Rc;
 use std::task::{Context, Poll, ready};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use futures_util::task::AtomicWaker;
+use h2::RecvStream;
 use http::StatusCode;
-use hyper::body::{Body as _, Incoming};
 use tokio::sync::oneshot;
 
 use super::convert;
@@ -80,7 +79,7 @@ impl Progress {
 
 pub(super) enum Source {
     Http1(Rc<RefCell<Wire>>),
-    Http2(Incoming),
+    Http2(RecvStream),
 }
 
 /// The default is no body.
@@ -264,14 +263,7 @@ impl Arriving {
                 }
                 ready!(wire.poll_part(context)).map_err(|_| Fault::Broken)?
             }
-            Source::Http2(body) => {
-                let frame = ready!(Pin::new(&mut *body).poll_frame(context)).transpose();
-                // hyper takes RST_STREAM with NO_ERROR for the end of the body.
-                if matches!(frame, Ok(None)) && !body.is_end_stream() {
-                    return Poll::Ready(Err(Fault::Broken));
-                }
-                frame.map_err(|_| Fault::Broken)?.map(convert::to_part)
-            }
+            Source::Http2(body) => ready!(poll_http2(body, context)).map_err(|_| Fault::Broken)?,
         };
         if let Some(Part::Data(data)) = &part {
             self.room = self.room.checked_sub(data.len() as u64).ok_or(Fault::TooLarge)?;
@@ -284,6 +276,21 @@ impl Arriving {
     }
 }
 
+fn poll_http2(
+    body: &mut RecvStream,
+    context: &mut Context<'_>,
+) -> Poll<Result<Option<Part>, h2::Error>> {
+    if let Some(data) = ready!(body.poll_data(context)).transpose()? {
+        body.flow_control().release_capacity(data.len())?;
+        return Poll::Ready(Ok(Some(Part::Data(data))));
+    }
+
+    let trailers = ready!(body.poll_trailers(context))?;
+    Poll::Ready(
+        Ok(trailers.map(|trailers| Part::Trailers(convert::to_fields(&trailers, |_| true)))),
+    )
+}
+
 impl Drop for Upload {
     fn drop(&mut self) {
         if let Some(Arriving { source: Source::Http2(mut body), .. }) =
@@ -291,9 +298,7 @@ impl Drop for Upload {
             && tokio::runtime::Handle::try_current().is_ok()
         {
             tokio::task::spawn_local(tokio::time::timeout(LINGER, async move {
-                let mut body = Pin::new(&mut body);
-                while let Some(Ok(_)) = poll_fn(|context| body.as_mut().poll_frame(context)).await {
-                }
+                while let Ok(Some(_)) = poll_fn(|context| poll_http2(&mut body, context)).await {}
             }));
         }
     }

@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 use http::StatusCode;
 use tokio::time::{Sleep, sleep, sleep_until, timeout_at};
 
+use super::hints::EarlyHints;
 use super::key::Key;
 use super::link::LinkError;
 use super::names::Endpoints;
@@ -42,6 +43,7 @@ pub(super) struct Destination<'a> {
     pub(super) timeouts: Timeouts,
     pub(super) retries: &'a Retries,
     pub(super) limit: TimeLimit,
+    pub(super) hints: Option<&'a EarlyHints>,
 }
 
 /// The timeouts of a Gateway API rule. Each lasts until the end of a response.
@@ -70,6 +72,7 @@ impl<'a> Destination<'a> {
             timeouts,
             retries: const { &Retries::DEFAULT },
             limit: TimeLimit::default(),
+            hints: None,
         }
     }
 }
@@ -304,7 +307,7 @@ async fn attempt(
     let may_be_slow_client = body.progress().is_some();
     let response = match &mut link {
         Link::Http1(pooled) => {
-            let exchange = pin!(pooled.link.exchange((head, body), &to.timeouts));
+            let exchange = pin!(pooled.link.exchange((head, body), &to.timeouts, to.hints));
             let response = until(deadline, exchange).await;
             response.map(|response| response.map_err(|error| failed(error, None)))
         }

@@ -1,6 +1,7 @@
 //! The state of a worker thread, and what all workers share.
 
 use std::cell::{Cell, RefCell};
+use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Instant, SystemTime};
@@ -63,6 +64,8 @@ pub(super) struct Worker {
     pub(super) requests: Cell<usize>,
     /// The number of mirrored requests in progress.
     pub(super) copies: Cell<usize>,
+    /// Each HTTP/2 connection with large windows holds a reference.
+    pub(super) uploaders: Rc<()>,
 }
 
 impl Worker {
@@ -78,6 +81,7 @@ impl Worker {
             random: RefCell::new(rand::make_rng()),
             requests: Cell::new(0),
             copies: Cell::new(0),
+            uploaders: Rc::default(),
         }
     }
 
