@@ -10,6 +10,7 @@ mod file;
 #[cfg(test)]
 mod fixtures;
 mod history;
+mod idle;
 mod intern;
 mod log;
 mod model;

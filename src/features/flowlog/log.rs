@@ -12,11 +12,12 @@ use vswitch::flows::{Sample, Tuple};
 
 use crate::file::{self, Snapshot};
 use crate::history::{History, Losses};
-use crate::model::{Connection, Edge, EdgeTotal, Party};
+use crate::idle;
+use crate::model::{Connection, Counts, Edge, EdgeTotal, Party};
 use crate::names::{Cluster, Names};
 use crate::query::{Coverage, NodeLog, Query};
 use crate::series::WEEK_S;
-use crate::tracker::Tracker;
+use crate::tracker::{Network as _, Tracker};
 
 /// The intervals at which the edges get the new traffic, unused names are freed, and old edges expire.
 const INTERVALS_MS: [i64; 3] = [500, 1000, 60_000];
@@ -60,6 +61,18 @@ impl Log {
         samples
             .iter()
             .for_each(|sample| self.tracker.add(sample, &mut naming, &mut self.history, now_ms));
+    }
+
+    /// Records the edges of all open TCP connections. `sockets` are the pods' established ones, from client to server.
+    #[doc(hidden)]
+    pub fn add_open(&mut self, sockets: &[Tuple], cluster: Cluster<'_>, now: Timestamp) {
+        let mut naming = self.names.of(cluster);
+        let paths = idle::connections(sockets, cluster)
+            .into_iter()
+            .filter_map(|open| naming.path(open, true));
+        for path in paths {
+            self.history.part(true).count(&path.edge, Counts::default(), now);
+        }
     }
 
     /// Records the packets that the meter has `lost`, and runs the timers.

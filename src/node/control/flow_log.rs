@@ -12,7 +12,7 @@ use anyhow::Result;
 use arc_swap::ArcSwap;
 use flowlog::{Cluster, Log, NodeLog, Query};
 use jiff::Timestamp;
-use vswitch::flows::{FlowTable, Meter};
+use vswitch::flows::{FlowTable, Meter, Tuple};
 use vswitch::runtime::engine::Engine;
 use vswitch::tables::Tables;
 
@@ -102,6 +102,12 @@ impl FlowLog {
             log.add(&batch, cluster, now);
             log.maintain(lost, cluster, now);
         });
+    }
+
+    /// Records the open connections. `sockets` are those of the pods.
+    pub(crate) fn add_open(&self, sockets: &[Tuple]) {
+        let mut log = lock(&self.log);
+        self.with_cluster(|cluster| log.add_open(sockets, cluster, Timestamp::now()));
     }
 
     fn with_cluster(&self, work: impl FnOnce(Cluster<'_>)) {

@@ -442,6 +442,10 @@ impl Control {
         self.flow_log.clone()
     }
 
+    pub(crate) fn established_connections(&self) -> Vec<vswitch::flows::Tuple> {
+        self.pods.established()
+    }
+
     /// This node's part in `weft check`.
     pub(crate) fn self_test(&mut self) -> check::SelfTest<'_> {
         check::SelfTest { host: self }

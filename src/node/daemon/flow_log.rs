@@ -13,6 +13,8 @@ use crate::control::{FlowLog, SharedControl, Subject};
 
 const COLLECT_INTERVAL: Duration = Duration::from_millis(100);
 const SAVE_INTERVAL: Duration = Duration::from_secs(60);
+/// The interval between the records of the connections that are open but may be idle.
+const OPEN_INTERVAL: Duration = Duration::from_secs(3600);
 /// How long the first packets wait in the meter for the names of other nodes' pods.
 const NAMES_WAIT: Duration = Duration::from_secs(5);
 
@@ -24,7 +26,12 @@ pub(super) async fn run(control: SharedControl) -> Result<()> {
     while !log.has_names() && started.elapsed() < NAMES_WAIT {
         sleep(COLLECT_INTERVAL).await;
     }
-    tokio::try_join!(keep_collecting(&log), keep_saving(&log, &control)).map(drop)
+    tokio::try_join!(
+        keep_collecting(&log),
+        keep_saving(&log, &control),
+        keep_adding_open(&log, &control)
+    )
+    .map(drop)
 }
 
 /// Uses one thread, because the allocator would keep the tables' peak size for each thread of a pool.
@@ -42,6 +49,15 @@ async fn keep_collecting(log: &Arc<FlowLog>) -> Result<()> {
         .spawn(collect)
         .context("cannot start the flow log")?;
     ended.await.context("the flow log panicked")
+}
+
+async fn keep_adding_open(log: &Arc<FlowLog>, control: &SharedControl) -> Result<()> {
+    loop {
+        let sockets = control.with(|control| control.established_connections()).await?;
+        let log = Arc::clone(log);
+        run_blocking(move || log.add_open(&sockets)).await.context("the flow log panicked")?;
+        sleep(OPEN_INTERVAL).await;
+    }
 }
 
 async fn keep_saving(log: &Arc<FlowLog>, control: &SharedControl) -> Result<()> {

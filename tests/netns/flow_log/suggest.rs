@@ -107,3 +107,29 @@ fn the_suggestions_allow_the_recorded_traffic_and_deny_all_other_pairs() {
     drop(dnsmasq);
     lab.finish();
 }
+
+#[test]
+fn connections_that_were_idle_since_before_the_log_have_edges() {
+    let mut lab = shop("idle", "");
+    let _open = [(WEB, SERVICE.parse().unwrap()), (JOB, at(&lab, DB, 9090))]
+        .map(|(from, to)| connect(&lab, from, to));
+    wait_for_edges(
+        &lab,
+        &[
+            "1 shop/job > shop/db TCP 9090 allowed",
+            "1 shop/web > shop/db via shop/db:sql TCP 8080 allowed",
+        ],
+    );
+
+    lab.stop("n1").unwrap();
+    fs::remove_file(lab.config_file("n1").with_file_name("state").join("flow-log.gz")).unwrap();
+    lab.start("n1").unwrap();
+    wait_for_edges(
+        &lab,
+        &[
+            "0 shop/job > shop/db TCP 9090 allowed",
+            "0 shop/web > shop/db via shop/db:sql TCP 8080 allowed",
+        ],
+    );
+    lab.finish();
+}

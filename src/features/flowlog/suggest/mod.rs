@@ -121,7 +121,7 @@ pub fn suggest(report: &Report, current: &[Party], options: &Options) -> Suggest
         }
     }
     if let Some(since) = report.nodes.values().map(|coverage| coverage.since).max() {
-        let rare = "rare jobs, startup and failover traffic, and idle connections";
+        let rare = "rare jobs, and startup and failover traffic";
         suggestion.note(MISSED, format!("anything that has not happened since {since:.0}: {rare}"));
     }
     suggestion.note(MISSED, REMOVED_NODES.to_owned());

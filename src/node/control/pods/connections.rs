@@ -27,7 +27,8 @@ const TIME_MAX: Duration = Duration::from_secs(1);
 /// States of a socket (`include/net/tcp_states.h`).
 const LISTEN: u8 = 10;
 /// The states from SYN_SENT to CLOSING, in which the next segment would otherwise decide the direction.
-const CONNECTED: [u8; 8] = [1, 2, 3, 4, 5, 8, 9, 11];
+const CONNECTED: &[u8] = &[1, 2, 3, 4, 5, 8, 9, 11];
+const ESTABLISHED: &[u8] = &[1];
 
 /// The open socket tables of one network namespace.
 #[derive(Debug)]
@@ -59,8 +60,8 @@ impl Connections {
         Ok(Self { lists })
     }
 
-    /// Returns the connections as client-to-server tuples. Fails if `deadline` passes.
-    pub(super) fn read(&self, deadline: Instant) -> io::Result<Vec<Tuple>> {
+    /// Returns the connections in these `states` as client-to-server tuples. Fails if `deadline` passes.
+    pub(super) fn read(&self, states: &[u8], deadline: Instant) -> io::Result<Vec<Tuple>> {
         let mut sockets = Vec::new();
         for mut list in &self.lists {
             list.rewind()?;
@@ -71,15 +72,15 @@ impl Connections {
                 }
             }
         }
-        Ok(clients(&sockets))
+        Ok(clients(&sockets, states))
     }
 }
 
 /// Orients the connections: the local end is the server if its port has a listener.
-fn clients(sockets: &[Socket]) -> Vec<Tuple> {
+fn clients(sockets: &[Socket], states: &[u8]) -> Vec<Tuple> {
     let listeners = sockets.iter().filter(|socket| socket.state == LISTEN);
     let served: HashSet<u16> = listeners.map(|socket| socket.local.1).collect();
-    let connected = sockets.iter().filter(|socket| CONNECTED.contains(&socket.state));
+    let connected = sockets.iter().filter(|socket| states.contains(&socket.state));
     let tuple = |socket: &Socket| {
         let sent =
             Tuple { source: socket.local, destination: socket.remote, protocol: FlowProtocol::Tcp };
@@ -121,7 +122,7 @@ impl LocalPods {
     pub(in crate::control) fn servers(&self) -> HashSet<(IpAddr, u16)> {
         let (deadline, mut servers) = (Instant::now() + TIME_MAX, HashSet::new());
         for (attachment, pod) in &self.attached {
-            match pod.device.connections(deadline).transpose() {
+            match pod.device.connections(CONNECTED, deadline).transpose() {
                 Ok(all) => {
                     servers.extend(all.iter().flatten().map(|connection| connection.destination));
                 }
@@ -131,6 +132,24 @@ impl LocalPods {
             }
         }
         servers
+    }
+
+    /// Returns the pods' established TCP connections with other addresses.
+    pub(in crate::control) fn established(&self) -> Vec<Tuple> {
+        let deadline = Instant::now() + TIME_MAX;
+        let mut all = Vec::new();
+        for (attachment, pod) in &self.attached {
+            let is_own = |end: (IpAddr, u16)| pod.addresses.contains(&end.0);
+            let leaves =
+                |connection: &Tuple| is_own(connection.source) != is_own(connection.destination);
+            match pod.device.connections(ESTABLISHED, deadline).transpose() {
+                Ok(own) => all.extend(own.into_iter().flatten().filter(leaves)),
+                Err(error) => {
+                    tracing::warn!(%attachment, "the flow log may miss the pod's idle connections: {error}");
+                }
+            }
+        }
+        all
     }
 
     /// Adds the existing connections of pods that get policies or an egress address in `tables` to
@@ -149,7 +168,7 @@ impl LocalPods {
             if std::mem::replace(&mut pod.is_judged, is_judged) || !is_judged {
                 continue;
             }
-            if let Some(connections) = pod.device.connections(deadline) {
+            if let Some(connections) = pod.device.connections(CONNECTED, deadline) {
                 match connections {
                     Ok(connections) => {
                         let own = connections.into_iter().filter(|connection| {
@@ -191,7 +210,8 @@ mod tests {
                 destination: (server.ip(), server.port()),
                 protocol: FlowProtocol::Tcp,
             };
-            let found = Connections::open().unwrap().read(Instant::now() + TIME_MAX).unwrap();
+            let found =
+                Connections::open().unwrap().read(CONNECTED, Instant::now() + TIME_MAX).unwrap();
             let of_this = |tuple: &&Tuple| **tuple == expected || **tuple == expected.inverse();
             let found: Vec<_> = found.iter().filter(of_this).collect();
             assert_eq!(found, [&expected, &expected], "both ends yield the same tuple");

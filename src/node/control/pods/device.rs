@@ -173,11 +173,12 @@ impl Device {
     /// whose peer is unknown.
     pub(in crate::control) fn connections(
         &self,
+        states: &[u8],
         deadline: Instant,
     ) -> Option<io::Result<Vec<Tuple>>> {
         match self {
             Self::Tap { connections: Some(Ok(connections)), .. } => {
-                Some(connections.read(deadline))
+                Some(connections.read(states, deadline))
             }
             Self::Tap { connections: Some(Err(error)), .. } => {
                 Some(Err(io::Error::new(error.kind(), error.to_string())))
