@@ -9,6 +9,8 @@ use super::NodeStatus;
 pub const PATH: &str = "/v1/flow-log";
 pub const CLUSTER_PATH: &str = "/v1/cluster/flow-log";
 pub const WORKLOADS_PATH: &str = "/v1/workloads";
+pub const PODS_PATH: &str = "/v1/workloads/pods";
+pub const SERVICES_PATH: &str = "/v1/workloads/services";
 pub const NODES_PATH: &str = "/v1/cluster/nodes";
 
 /// A node, with what it says about itself.

@@ -6,6 +6,8 @@
 //!           names              file
 //! ```
 
+#[doc(hidden)]
+pub mod directory;
 mod file;
 #[cfg(test)]
 mod fixtures;

@@ -89,7 +89,7 @@ impl Names {
     }
 }
 
-fn pod_at(state: &ClusterState, address: IpAddr) -> Option<&Arc<PodView>> {
+pub(crate) fn pod_at(state: &ClusterState, address: IpAddr) -> Option<&Arc<PodView>> {
     state
         .pods_at(address)
         .filter(|pod| !pod.host_network && !pod.is_finished())
@@ -202,7 +202,7 @@ fn node_at(Cluster { node, state, tables, .. }: Cluster<'_>, address: IpAddr) ->
     }
 }
 
-fn unnamed(kind: Kind, address: IpAddr) -> Party {
+pub(crate) fn unnamed(kind: Kind, address: IpAddr) -> Party {
     Party { address: Some(address), ..Party::new(kind, address.to_string()) }
 }
 

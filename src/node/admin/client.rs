@@ -165,6 +165,16 @@ impl Admin {
     }
 
     #[doc(hidden)]
+    pub fn workloads_of_pods(&self) -> Result<Vec<flowlog::directory::PodEntry>> {
+        self.ask(self.client.get(flow_log::PODS_PATH))
+    }
+
+    #[doc(hidden)]
+    pub fn workloads_of_services(&self) -> Result<Vec<flowlog::directory::ServiceEntry>> {
+        self.ask(self.client.get(flow_log::SERVICES_PATH))
+    }
+
+    #[doc(hidden)]
     pub fn node_reports(&self) -> Result<Vec<flow_log::NodeReport>> {
         wait(self.for_cluster().get(flow_log::NODES_PATH))
     }

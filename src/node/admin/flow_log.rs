@@ -10,7 +10,7 @@ use axum::http::header;
 use axum::response::{IntoResponse as _, Response};
 use axum::routing::{get, post};
 use axum::{Json, Router};
-use flowlog::{Query, Report};
+use flowlog::{Query, Report, directory};
 use futures_util::{StreamExt as _, stream};
 use tokio::sync::mpsc;
 
@@ -23,6 +23,8 @@ const CHUNK_LEN: usize = 64 << 10;
 
 pub(super) fn routes() -> Router<SharedControl> {
     let workloads = read_then(|control| control.cluster(), |all| flowlog::workloads(&all.read()));
+    let pods = read_then(|control| control.cluster(), |all| directory::pods(&all.read()));
+    let services = read_then(|control| control.cluster(), |all| directory::services(&all.read()));
     Router::new()
         .route(flow_log::PATH, post(|State(control), Json(query)| records(control, query, false)))
         .route(
@@ -30,6 +32,8 @@ pub(super) fn routes() -> Router<SharedControl> {
             post(|State(control), Json(query)| records(control, query, true)),
         )
         .route(flow_log::WORKLOADS_PATH, workloads)
+        .route(flow_log::PODS_PATH, pods)
+        .route(flow_log::SERVICES_PATH, services)
         .route(flow_log::NODES_PATH, get(nodes))
 }
 

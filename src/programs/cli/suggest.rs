@@ -55,6 +55,7 @@ pub(super) fn run(arguments: &SuggestArgs, out: &mut impl Write) -> Result<()> {
     (options.namespaces, options.portless) = (arguments.namespaces.clone(), arguments.portless);
     options.existing =
         admin.policy_list()?.into_iter().map(|policy| (policy.namespace, policy.name)).collect();
+    options.services = admin.workloads_of_services()?;
     let suggestion = suggest(&report, &admin.workloads()?, &options);
     ensure!(
         arguments.partial || !(suggestion.is_partial || report.more),

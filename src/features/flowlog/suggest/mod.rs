@@ -1,5 +1,6 @@
 //! The least policies that allow the recorded traffic, and what they may get wrong.
 
+mod implied;
 mod manifests;
 mod selectors;
 
@@ -11,8 +12,10 @@ use objects::text::escape_line;
 use serde::Serialize;
 use serde_json::Value;
 
+use self::implied::Services;
 use self::manifests::{Manifests, Peer, Traffic};
 use self::selectors::{Workloads, identity};
+use crate::directory::ServiceEntry;
 use crate::history::TRACEROUTE_PORTS;
 use crate::model::{Edge, EdgeTotal, Kind, Party, Verdict};
 use crate::query::Report;
@@ -32,6 +35,7 @@ const PORTLESS: &str =
 const UNNAMED: &str = "Left out, because the other end is unknown or exceeds the limit on edges";
 const SILENT: &str = "These workloads have no recorded traffic, and are allowed none";
 const WIDER: &str = "The policies allow more than was observed";
+const IMPLIED: &str = "Allowed although not observed, as another endpoint of a Service or as DNS over the other protocol";
 const GUESSED: &str =
     "Selected by labels that do not name the application; make sure that new pods start with them";
 const UNLABELED: &str =
@@ -57,6 +61,9 @@ pub struct Options {
     pub portless: bool,
     /// The NetworkPolicies that exist, as their namespaces and names.
     pub existing: Vec<(String, String)>,
+    /// The Services, all of whose endpoints their clients must reach.
+    #[doc(hidden)]
+    pub services: Vec<ServiceEntry>,
 }
 
 impl Options {
@@ -100,7 +107,18 @@ pub fn suggest(report: &Report, current: &[Party], options: &Options) -> Suggest
             None => suggestion.allow(total, options, &mut traffic),
         }
     }
-    let observed = report.edges.iter().flat_map(|total| [&*total.edge.client, &*total.edge.server]);
+
+    let implied = implied_edges(report, options, &working);
+    for total in &implied {
+        suggestion.note(IMPLIED, title(&total.edge));
+        suggestion.allow(total, options, &mut traffic);
+    }
+
+    let observed = report
+        .edges
+        .iter()
+        .chain(&implied)
+        .flat_map(|total| [&*total.edge.client, &*total.edge.server]);
     suggestion.write(&traffic, &Workloads::new(observed.chain(current)));
 
     let namespaces = BTreeSet::from_iter(traffic.keys().map(|workload| &workload.namespace));
@@ -127,6 +145,27 @@ pub fn suggest(report: &Report, current: &[Party], options: &Options) -> Suggest
     suggestion.note(MISSED, REMOVED_NODES.to_owned());
     report.gaps().into_iter().for_each(|gap| suggestion.note(MISSED, gap));
     suggestion
+}
+
+/// Returns the edges that follow from the allowed ones, and are not `working` already.
+fn implied_edges(report: &Report, options: &Options, working: &BTreeSet<String>) -> Vec<EdgeTotal> {
+    let services = Services::new(&options.services);
+    let mut all = BTreeMap::new();
+    for total in report.edges.iter().filter(|total| total.edge.server.kind != Kind::Dns) {
+        if !matches!(omission(total, options), None | Some(OWN_NODE)) {
+            continue;
+        }
+
+        for edge in services.implied_by(&total.edge) {
+            let is_covered = options.covers(&edge.client) || options.covers(&edge.server);
+            let implied = EdgeTotal { edge, ..total.clone() };
+            if is_covered && omission(&implied, options).is_none() {
+                all.insert(title(&implied.edge), implied);
+            }
+        }
+    }
+    all.retain(|title, _| !working.contains(title));
+    all.into_values().collect()
 }
 
 /// Returns why an edge gets no rule.

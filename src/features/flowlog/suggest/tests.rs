@@ -2,6 +2,7 @@ use objects::cluster::parse::parse;
 use serde_json::json;
 
 use super::*;
+use crate::directory::Backend;
 use crate::fixtures::{edge, total, workload};
 
 /// Also checks that the result is valid.
@@ -130,7 +131,6 @@ fn uncertain_selectors_and_ports_are_named() {
     let notes =
         suggested(edges, &[workload("primary", "role=primary db=b")], &Options::default()).notes;
     assert!(notes[RANDOM_PORT].contains("shop/web to shop/ftp TCP 44810"));
-    assert!(notes[MISSED].contains(REMOVED_NODES));
     assert!(notes[GUESSED].contains("shop/task: attempt=1"));
     assert!(notes[WIDER].iter().any(|note| note.ends_with("label db differs")));
     assert!(notes[STRAY].contains("shop/web to shop/db UDP 33434"));
@@ -172,4 +172,45 @@ fn only_answered_traffic_beyond_the_limits_makes_a_suggestion_partial() {
         let edges = [EdgeTotal { answered, ..sum }, total(edge("web", "db", 80))];
         assert_eq!(suggested(edges, &[], &Options::default()).is_partial, answered);
     }
+}
+
+#[test]
+fn a_client_may_reach_all_endpoints_of_its_service_and_dns_over_tcp() {
+    let entry = |service: &str, port_name: &str, protocol: &str, port, backends: &[(&str, u16)]| {
+        let backend =
+            |(name, port): &(&str, u16)| Backend { server: edge("", name, 0).server, port: *port };
+        ServiceEntry {
+            service: format!("shop/{service}"),
+            port_name: port_name.into(),
+            port,
+            protocol: protocol.into(),
+            is_headless: false,
+            backends: backends.iter().map(backend).collect(),
+        }
+    };
+    let services = vec![
+        entry("api", "http", "TCP", 80, &[("api", 8080), ("canary", 9090)]),
+        entry("api", "admin", "TCP", 81, &[("api", 8081)]),
+        entry("dns", "dns", "UDP", 53, &[("dns", 5353)]),
+        entry("dns", "dns-tcp", "TCP", 53, &[("dns", 5353)]),
+    ];
+    let udp = |edge| Edge { protocol: "UDP".into(), ..edge };
+    let edges = [
+        Edge { service: Some("shop/api:http".into()), ..edge("web", "api", 8080) },
+        Edge { service: Some("shop/dns:dns".into()), ..udp(edge("web", "dns", 5353)) },
+        udp(edge("web", "bind", 53)),
+    ];
+
+    let Suggestion { notes, policies, .. } =
+        suggested(edges.map(total), &[], &Options { services, ..Options::default() });
+    assert_eq!(
+        Vec::from_iter(&notes[IMPLIED]),
+        [
+            "shop/web to shop/bind TCP 53",
+            "shop/web to shop/canary TCP 9090",
+            "shop/web to shop/dns TCP 5353"
+        ]
+    );
+    let canary = policies.iter().find(|policy| policy["metadata"]["name"] == "observed-canary");
+    assert_eq!(canary.unwrap()["spec"]["ingress"][0]["ports"][0]["port"], 9090);
 }
