@@ -10,6 +10,7 @@ use ipnet::IpNet;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
+use crate::directory::Backend;
 use crate::intern::{self, Interner};
 use crate::model::{Connection, Edge, EdgeTotal, Kind, Party, Path, Verdict};
 
@@ -34,6 +35,10 @@ pub struct Query {
     pub server: Option<String>,
     /// A Service, with or without its namespace and its port's name.
     pub service: Option<String>,
+    /// The workloads behind that Service, if it is headless.
+    #[doc(hidden)]
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub headless: Vec<Backend>,
     /// The server's port.
     pub port: Option<u16>,
     /// The verdict.
@@ -52,6 +57,7 @@ impl Default for Query {
             client,
             server,
             service,
+            headless: Vec::new(),
             port: None,
             verdict: None,
         }
@@ -95,13 +101,18 @@ impl Query {
                 .flat_map(|name| [Some(name), name.split(':').next()])
                 .any(|name| name == Some(wanted))
         };
+        let is_behind_it = |Backend { server, port }: &Backend| {
+            (&server.namespace, &server.name, *port)
+                == (&edge.server.namespace, &edge.server.name, edge.port)
+        };
+        let is_headless = edge.service.is_none() && self.headless.iter().any(is_behind_it);
         self.port.is_none_or(|port| port == edge.port)
             && self.verdict.is_none_or(|verdict| verdict == edge.verdict)
             && self
                 .namespace
                 .as_ref()
                 .is_none_or(|name| [&edge.client.namespace, &edge.server.namespace].contains(&name))
-            && self.service.as_ref().is_none_or(is_service)
+            && (is_headless || self.service.as_ref().is_none_or(is_service))
             && self.client.as_ref().is_none_or(|wanted| is_named(wanted, &edge.client, client))
             && self.server.as_ref().is_none_or(|wanted| is_named(wanted, &edge.server, server))
     }

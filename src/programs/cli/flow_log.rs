@@ -7,6 +7,7 @@ use std::sync::Arc;
 use anyhow::{Result, ensure};
 use api::services::ServiceStatus;
 use clap::Args;
+use flowlog::directory::{Backend, ServiceEntry};
 use flowlog::{Connection, Edge, EdgeTotal, Kind, Party, Query, Report, Verdict};
 use jiff::tz::TimeZone;
 use jiff::{Span, SpanRelativeTo, Timestamp};
@@ -88,6 +89,9 @@ impl LogArgs {
         if query.server.is_some() || query.service.is_some() {
             name_service(&mut query, &admin.services()?);
         }
+        if let Some(wanted) = &query.service {
+            query.headless = headless_backends(wanted, admin.workloads_of_services()?);
+        }
         let report = fetch(admin, &query, self.cluster)?;
         if self.json_lines {
             for line in report
@@ -139,6 +143,17 @@ fn name_service(query: &mut Query, services: &[ServiceStatus]) {
             query.service = Some(format!("{service}:{}", port.name));
         }
     }
+}
+
+/// Returns the backends of the headless Services that `[NAMESPACE/]NAME[:PORT]` means.
+fn headless_backends(wanted: &str, mut entries: Vec<ServiceEntry>) -> Vec<Backend> {
+    let (name, port) =
+        wanted.split_once(':').map_or((wanted, None), |(name, port)| (name, Some(port)));
+    entries.retain(|entry| {
+        let has_name = entry.service == name || entry.service.split('/').nth(1) == Some(name);
+        entry.is_headless && has_name && port.is_none_or(|port| port == entry.port_name)
+    });
+    entries.into_iter().flat_map(|entry| entry.backends).collect()
 }
 
 fn connections_table(connections: &[Connection]) -> Table {

@@ -133,3 +133,18 @@ fn connections_that_were_idle_since_before_the_log_have_edges() {
     );
     lab.finish();
 }
+
+#[test]
+fn a_headless_service_stands_for_its_endpoints() {
+    let lab = shop("headless", "");
+    let service = "{apiVersion: v1, kind: Service, metadata: {name: members, namespace: shop}, \
+                   spec: {clusterIP: None, selector: {app: db}, ports: [{port: 9090}]}}";
+    fs::write(lab.manifests().join("members.yaml"), service).unwrap();
+    connect(&lab, JOB, at(&lab, DB, 9090));
+    connect(&lab, WEB, at(&lab, DB, 8080));
+
+    let list = || shell(&lab, "weft flows --node n2 --cluster --edges --service shop/members");
+    eventually("the connection is listed", || list().contains("shop/job"));
+    assert!(!list().contains("shop/web"));
+    lab.finish();
+}
