@@ -75,6 +75,20 @@ impl Log {
         }
     }
 
+    /// Uses this log as an archive: adds the answered ones among other nodes' `edges`, without their counts.
+    #[doc(hidden)]
+    pub fn archive(&mut self, edges: Vec<EdgeTotal>, now: Timestamp) {
+        for total in edges.into_iter().filter(|total| total.answered) {
+            let EdgeTotal { edge, last, .. } = self.names.interner.total(total);
+            let part = self.history.part(true);
+            if part.edges.get(&edge).is_none_or(|known| known.series.last_s() < last.as_second()) {
+                part.count(&edge, Counts::default(), last);
+            }
+        }
+        self.history.tidy(now);
+        self.names.interner.tidy();
+    }
+
     /// Records the packets that the meter has `lost`, and runs the timers.
     pub fn maintain(&mut self, lost: u64, cluster: Cluster<'_>, now: Timestamp) {
         let packets = lost + std::mem::take(&mut self.tracker.lost);

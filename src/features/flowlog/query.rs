@@ -25,6 +25,10 @@ pub struct Query {
     pub edges: bool,
     /// Whether edges have their workloads' labels, which are most of their size.
     pub labels: bool,
+    /// Whether to add the archived edges, which include those of removed nodes. They have no counts.
+    #[doc(hidden)]
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub archived: bool,
     /// The maximum number of records, up to [`Query::RECORDS_MAX`].
     pub max: usize,
     /// The namespace of either end.
@@ -52,6 +56,7 @@ impl Default for Query {
             since_s: 3600,
             edges: false,
             labels: true,
+            archived: false,
             max: Self::RECORDS_MAX,
             namespace,
             client,
@@ -143,6 +148,17 @@ pub struct NodeLog {
     pub(crate) edges: Vec<EdgeTotal>,
     #[serde(deserialize_with = "intern::connections")]
     pub(crate) connections: Vec<Connection>,
+}
+
+impl NodeLog {
+    /// Adds the edges of an archive's response. What has exceeded its limits may still be in the nodes' own logs.
+    #[doc(hidden)]
+    pub fn add_archived(&mut self, archived: Self) {
+        let is_whole = |total: &EdgeTotal| {
+            ![total.edge.client.kind, total.edge.server.kind].contains(&Kind::Other)
+        };
+        self.edges.extend(archived.edges.into_iter().filter(is_whole));
+    }
 }
 
 /// How completely a node has recorded a period.

@@ -19,6 +19,8 @@ use super::peers::{Peers, Request};
 use crate::control::SharedControl;
 
 const TIME_MAX: Duration = Duration::from_secs(45);
+/// The number of nodes that keep an archive. They are those with the lowest IDs.
+const ARCHIVES: usize = 2;
 const CHUNK_LEN: usize = 64 << 10;
 
 pub(super) fn routes() -> Router<SharedControl> {
@@ -40,6 +42,28 @@ pub(super) fn routes() -> Router<SharedControl> {
 async fn records(control: SharedControl, query: Query, of_cluster: bool) -> Result<Response> {
     let mut peers = run_blocking(|| Peers::of(control)).await?;
     peers.nodes.retain(|node| of_cluster || node.this_node);
+    Ok(streamed(gather(&peers, query).await?))
+}
+
+/// Returns the records of all nodes if this one keeps an archive of them.
+pub(crate) async fn records_to_archive(
+    control: SharedControl,
+    query: Query,
+) -> anyhow::Result<Option<Report>> {
+    let peers = share::tasks::run_blocking(|| Peers::of(control)).await?;
+    let alive =
+        peers.nodes.iter().filter(|node| node.state.is_active() && !node.software.is_empty());
+    let mut alive = Vec::from_iter(alive);
+    alive.sort_unstable_by_key(|node| &node.node_id);
+    if alive.len() < 2 || !alive.iter().take(ARCHIVES).any(|node| node.this_node) {
+        return Ok(None);
+    }
+
+    let report = gather(&peers, query).await;
+    report.map(Some).map_err(|failure| anyhow::anyhow!("{failure:?}"))
+}
+
+async fn gather(peers: &Peers, query: Query) -> Result<Report> {
     let mut responses = peers.ask(peers.for_all(|| Request::Flows(query.clone())), TIME_MAX);
     let mut report = Report::default();
     while let Some((ix, response)) = responses.next().await {
@@ -54,7 +78,7 @@ async fn records(control: SharedControl, query: Query, of_cluster: bool) -> Resu
         report.finish(&query);
         report
     });
-    Ok(streamed(report.await?))
+    report.await
 }
 
 /// Responds without holding all of the JSON, which is several times as large as the records.

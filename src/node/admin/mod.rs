@@ -42,6 +42,7 @@ use tokio::net::{TcpListener, UnixListener};
 use tokio::sync::{Notify, watch};
 use vswitch::service::Protocol;
 
+pub(crate) use self::flow_log::records_to_archive;
 use self::handlers::{
     Failure, Result, blocking, json_lines, read, read_then, run_blocking, update, write,
 };

@@ -3,14 +3,14 @@
 use std::fs;
 use std::io::ErrorKind;
 use std::net::IpAddr;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 
 use anyhow::Result;
 use arc_swap::ArcSwap;
-use flowlog::{Cluster, Log, NodeLog, Query};
+use flowlog::{Cluster, EdgeTotal, Log, NodeLog, Query};
 use jiff::Timestamp;
 use vswitch::flows::{FlowTable, Meter, Tuple};
 use vswitch::runtime::engine::Engine;
@@ -21,6 +21,7 @@ use super::context::Context;
 use crate::heap;
 
 const FILE: &str = "flow-log.gz";
+const ARCHIVE_FILE: &str = "flow-archive.gz";
 
 /// The number of samples for which the cluster state stays locked.
 const BATCH_LEN: usize = 1024;
@@ -28,6 +29,8 @@ const BATCH_LEN: usize = 1024;
 #[derive(Debug)]
 pub(crate) struct FlowLog {
     log: Mutex<Log>,
+    /// The edges of the whole cluster, if this node keeps them or has done so.
+    archive: Mutex<Log>,
     node: String,
     flows: Arc<FlowTable>,
     pub(super) tables: ArcSwap<Tables>,
@@ -50,6 +53,7 @@ impl FlowLog {
         engine.flows().start_meter(Meter::default);
         Self {
             log: Mutex::new(Log::new(Timestamp::now(), servers)),
+            archive: Mutex::new(Log::new(Timestamp::now(), [])),
             node: cx.identity.name.clone(),
             flows: Arc::clone(engine.flows()),
             tables: ArcSwap::new(engine.tables()),
@@ -60,20 +64,28 @@ impl FlowLog {
         }
     }
 
-    /// Continues the saved history. A file that cannot be read whole is set aside.
+    /// Continues the saved history.
     pub(crate) fn load(&self) {
         let mut owns_file = lock(&self.owns_file);
-        let loaded =
-            fs::read(&self.path).and_then(|file| lock(&self.log).load(&file, Timestamp::now()));
-        if let Some(error) = loaded.err().filter(|error| error.kind() != ErrorKind::NotFound) {
-            let aside = self.path.with_extension("gz.damaged");
-            let outcome = match fs::rename(&self.path, &aside) {
-                Ok(()) => format!("it is kept as {}", aside.display()),
-                Err(error) => format!("cannot set it aside: {error}"),
-            };
-            tracing::warn!("cannot read all of {}: {error}; {outcome}", self.path.display());
-        }
+        load(&self.log, &self.path);
+        load(&self.archive, &self.path.with_file_name(ARCHIVE_FILE));
         *owns_file = true;
+    }
+
+    /// Adds the cluster's edges to the archive, and writes its file.
+    pub(crate) fn archive(&self, edges: Vec<EdgeTotal>) -> Result<()> {
+        let owns_file = lock(&self.owns_file);
+        let mut archive = lock(&self.archive);
+        archive.archive(edges, Timestamp::now());
+        let snapshot = archive.snapshot(false, Timestamp::now());
+        drop(archive);
+
+        if *owns_file {
+            let path = self.path.with_file_name(ARCHIVE_FILE);
+            overlay::state_file::write_with_mode(&path, &snapshot.encode()?, 0o600)?;
+        }
+        heap::release_free();
+        Ok(())
     }
 
     /// Whether the pods of the other nodes are known, so that their connections get names.
@@ -142,13 +154,30 @@ impl FlowLog {
         if self.has_names() {
             self.collect_unless_finished();
         }
-        lock(&self.log).query(query, Timestamp::now())
+        let mut response = lock(&self.log).query(query, Timestamp::now());
+        if query.archived {
+            response.add_archived(lock(&self.archive).query(query, Timestamp::now()));
+        }
+        response
     }
 
     /// Returns the number of edges, and of the packets that were not recorded.
     pub(crate) fn counts(&self) -> (usize, u64) {
         let log = lock(&self.log);
         (log.edge_count(), log.lost_packets())
+    }
+}
+
+/// A file that cannot be read whole is set aside.
+fn load(log: &Mutex<Log>, path: &Path) {
+    let loaded = fs::read(path).and_then(|file| lock(log).load(&file, Timestamp::now()));
+    if let Some(error) = loaded.err().filter(|error| error.kind() != ErrorKind::NotFound) {
+        let aside = path.with_extension("gz.damaged");
+        let outcome = match fs::rename(path, &aside) {
+            Ok(()) => format!("it is kept as {}", aside.display()),
+            Err(error) => format!("cannot set it aside: {error}"),
+        };
+        tracing::warn!("cannot read all of {}: {error}; {outcome}", path.display());
     }
 }
 

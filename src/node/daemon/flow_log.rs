@@ -5,6 +5,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result};
+use flowlog::Query;
 use share::tasks::run_blocking;
 use tokio::sync::oneshot;
 use tokio::time::{sleep, timeout};
@@ -15,6 +16,9 @@ const COLLECT_INTERVAL: Duration = Duration::from_millis(100);
 const SAVE_INTERVAL: Duration = Duration::from_secs(60);
 /// The interval between the records of the connections that are open but may be idle.
 const OPEN_INTERVAL: Duration = Duration::from_secs(3600);
+/// The interval between additions to the archive. Each takes the edges of three intervals, and every 60th takes all.
+const ARCHIVE_INTERVAL_S: u32 = 60;
+const ARCHIVE_ROUNDS: u32 = 60;
 /// How long the first packets wait in the meter for the names of other nodes' pods.
 const NAMES_WAIT: Duration = Duration::from_secs(5);
 
@@ -29,7 +33,8 @@ pub(super) async fn run(control: SharedControl) -> Result<()> {
     tokio::try_join!(
         keep_collecting(&log),
         keep_saving(&log, &control),
-        keep_adding_open(&log, &control)
+        keep_adding_open(&log, &control),
+        keep_archiving(&log, &control)
     )
     .map(drop)
 }
@@ -57,6 +62,30 @@ async fn keep_adding_open(log: &Arc<FlowLog>, control: &SharedControl) -> Result
         let log = Arc::clone(log);
         run_blocking(move || log.add_open(&sockets)).await.context("the flow log panicked")?;
         sleep(OPEN_INTERVAL).await;
+    }
+}
+
+/// Keeps the edges of the nodes that may be removed.
+async fn keep_archiving(log: &Arc<FlowLog>, control: &SharedControl) -> Result<()> {
+    let mut round = 0;
+    loop {
+        sleep(Duration::from_secs(ARCHIVE_INTERVAL_S.into())).await;
+        let mut query = Query::default();
+        query.edges = true;
+        query.archived = true;
+        query.since_s = if round == 0 { u32::MAX } else { 3 * ARCHIVE_INTERVAL_S };
+
+        let Some(report) = crate::admin::records_to_archive(control.clone(), query).await? else {
+            round = 0;
+            continue;
+        };
+        round = (round + 1) % ARCHIVE_ROUNDS;
+
+        let log = Arc::clone(log);
+        let saved = run_blocking(move || log.archive(report.edges)).await;
+        if let Err(error) = saved.context("the flow log panicked")? {
+            tracing::warn!("cannot save the archive of the flow log: {error:#}");
+        }
     }
 }
 

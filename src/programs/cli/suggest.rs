@@ -46,6 +46,7 @@ pub(super) fn run(arguments: &SuggestArgs, out: &mut impl Write) -> Result<()> {
     let (admin, mut query, mut options) =
         (arguments.target.admin()?, Query::default(), Options::default());
     (query.edges, query.since_s) = (true, arguments.since);
+    query.archived = true;
     let report = fetch(&admin, &query, true)?;
     report.gaps().iter().for_each(|gap| eprintln!("weft: {}", conf::text::escape_line(gap)));
     ensure!(

@@ -10,7 +10,7 @@ use super::{
     wait_for_edges,
 };
 use crate::common::manual::shell;
-use crate::common::{DNSMASQ, NFT, eventually, find, require_programs};
+use crate::common::{DNSMASQ, NFT, eventually, find, require_programs, within};
 use crate::group::Group;
 
 /// Its endpoint also has a domain name, which its clients do not use.
@@ -146,5 +146,22 @@ fn a_headless_service_stands_for_its_endpoints() {
     let list = || shell(&lab, "weft flows --node n2 --cluster --edges --service shop/members");
     eventually("the connection is listed", || list().contains("shop/job"));
     assert!(!list().contains("shop/web"));
+    lab.finish();
+}
+
+#[test]
+fn the_suggestions_include_the_traffic_of_a_removed_node() {
+    let mut lab = shop("archive", "");
+    connect(&lab, JOB, at(&lab, DB, 9090));
+    let archive = lab.config_file("n2").with_file_name("state").join("flow-archive.gz");
+    within(5 * PATIENCE, || archive.exists().then_some(()).ok_or("there is no archive"));
+
+    for node in ["n1", "n2"] {
+        lab.stop(node).unwrap();
+    }
+    lab.start("n2").unwrap();
+    eventually("the job is allowed", || {
+        shell(&lab, "weft policy suggest --node n2 --partial || true").contains("app: job")
+    });
     lab.finish();
 }

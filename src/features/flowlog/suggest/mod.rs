@@ -47,7 +47,6 @@ const NEEDS_CRD: &str = "On Kubernetes, install the experimental ClusterNetworkP
 const OWN_NODE: &str =
     "Allowed without a rule, but only while both are on one node, as with the kubelet's probes";
 
-const REMOVED_NODES: &str = "clients that have run only on nodes that were since removed, as by an autoscaler: their records went with those nodes";
 const LITERAL_ADDRESS: &str =
     "a pod that uses a server's name and also its literal address: only the name is allowed";
 
@@ -142,7 +141,6 @@ pub fn suggest(report: &Report, current: &[Party], options: &Options) -> Suggest
         let rare = "rare jobs, and startup and failover traffic";
         suggestion.note(MISSED, format!("anything that has not happened since {since:.0}: {rare}"));
     }
-    suggestion.note(MISSED, REMOVED_NODES.to_owned());
     report.gaps().into_iter().for_each(|gap| suggestion.note(MISSED, gap));
     suggestion
 }
