@@ -6,7 +6,7 @@ use serde_json::json;
 use weft::lab::{Lab, WORLD};
 
 use super::browser::{Browser, ENTER, ESCAPE, LEFT, TAB, http, require_browser};
-use super::{JOB, ONLY_WEB, PATIENCE, SERVICE, WEB, connect, is_denied, set_policies, shop};
+use super::{JOB, ONLY_WEB, PATIENCE, SERVICE, WEB, at, connect, is_denied, set_policies, shop};
 use crate::common::flow_log::{Detail, restart_with_large_history};
 use crate::common::manual::shell;
 use crate::common::service::tcp;
@@ -76,6 +76,7 @@ fn the_page_shows_an_empty_a_small_and_a_large_cluster() {
     set_policies(&lab, ONLY_WEB);
     connect(&lab, WEB, SERVICE.parse().unwrap());
     assert!(is_denied(&lab, JOB, SERVICE.parse().unwrap()));
+    finds_pods(&page, &at(&lab, JOB, 0).ip().to_string());
     shows_the_shop(&page);
 
     restart_with_large_history(&mut lab, "n2", MARKUP, Detail::Least);
@@ -95,6 +96,22 @@ fn the_page_shows_an_empty_a_small_and_a_large_cluster() {
     groups_many_workloads(&page);
     drop(page);
     lab.finish();
+}
+
+fn finds_pods(page: &Browser, address_of_job: &str) {
+    page.expect("#edges h2", "2 edges");
+    for term in [JOB, address_of_job, "app%3Djob"] {
+        page.open("http://127.0.0.1:9147/#map?search=nonsense");
+        page.expect("#drawing", "Nothing matches");
+        page.open(&format!("http://127.0.0.1:9147/#map?search={term}"));
+        page.expect("#edges h2", "1 edge");
+        page.expect("#edges", "shop/job");
+    }
+
+    page.click("#only-denied");
+    assert_eq!(page.evaluate("location.hash"), "#map?search=app%3Djob&only-denied=1");
+    page.open("http://127.0.0.1:9147/#map?search=");
+    page.expect("#edges h2", "2 edges");
 }
 
 fn shows_the_shop(page: &Browser) {

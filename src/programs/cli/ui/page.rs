@@ -18,6 +18,7 @@ const SCRIPT: &str = concat!(
     include_str!("web/edges.js"),
     include_str!("web/map.js"),
     include_str!("web/views.js"),
+    include_str!("web/filters.js"),
     include_str!("web/main.js"),
 );
 
@@ -34,6 +35,7 @@ pub(crate) fn export(admin: &Admin, since_s: u32) -> Result<String> {
         "edges": with_gaps(&edges),
         "connections": admin.flow_log(&query, true)?,
         "nodes": admin.node_reports()?,
+        "pods": admin.workloads_of_pods()?,
         "policies": admin.policy_list()?,
     });
     Ok(document(&json!({"since": since_s, "snapshot": snapshot})))

@@ -67,6 +67,12 @@ impl Server {
                 get(|server| ask(server, |admin| Ok(Json(admin.node_reports()?).into_response()))),
             )
             .route(
+                "/api/pods",
+                get(|server| {
+                    ask(server, |admin| Ok(Json(admin.workloads_of_pods()?).into_response()))
+                }),
+            )
+            .route(
                 "/api/policies",
                 get(|server| ask(server, |admin| Ok(Json(admin.policy_list()?).into_response()))),
             )

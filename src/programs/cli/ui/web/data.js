@@ -41,6 +41,17 @@ async function loadEdges(period) {
   return report;
 }
 
+// Returns the names, addresses and labels of each workload's pods, by the workload's title.
+async function loadPods() {
+  const terms = new Map();
+  for (const { name, addresses, workload } of await request("pods")) {
+    const labels = Object.entries(workload.labels ?? {}).map(([key, value]) => `${key}=${value}`);
+    const own = entry(terms, title(workload), () => new Set());
+    for (const term of [name, `${workload.namespace}/${name}`, ...addresses, ...labels]) own.add(term.toLowerCase());
+  }
+  return terms;
+}
+
 // Returns the latest connections of these edges. The nodes filter by whatever all the edges have in common.
 async function loadConnections(edges, period) {
   const query = { since_s: period, max: 500 };

@@ -1,4 +1,4 @@
-// The state of the page, its filters, and the periodic refresh.
+// The state of the page, and the periodic refresh.
 
 const VIEWS = ["map", "nodes", "policies", "explain"];
 const PERIODS = [300, 3600, 86400, 604800];
@@ -6,10 +6,12 @@ const REFRESH_MS = 5000;
 // Refreshing may take one part in this many of the time, because every node works for it.
 const DUTY = 10;
 
-const state = { view: "map", report: null, nodes: null, policies: null, focus: null, turn: 0, timer: null };
+const state = { view: "map", report: null, nodes: null, policies: null, pods: null, focus: null, turn: 0, timer: null };
 
 function navigate() {
-  const name = location.hash.slice(1);
+  const [name, query] = location.hash.slice(1).split("?");
+  // The links between the views have no filters, and keep the current ones.
+  if (query) state.focus = applyQuery(new URLSearchParams(query));
   if (name.startsWith("token=")) {
     sessionStorage.setItem("token", name.slice("token=".length));
     history.replaceState(null, "", "#map");
@@ -30,6 +32,7 @@ async function refresh() {
   clearTimeout(state.timer);
   try {
     if (view === "map" || view === "policies") loaded.report = await loadEdges(byId("period").value);
+    if (loaded.report && byId("search").value) loaded.pods = await loadPods();
     if (view === "nodes" || view === "policies") loaded[view] = await request(view);
   } catch (error) {
     failure = error.message;
@@ -56,9 +59,14 @@ function draw() {
   byId("gaps").hidden = true;
   if (view === "nodes" && nodes) drawNodes(nodes);
   if (byId("filters").hidden || !report) return;
+  const query = filtersAsQuery(focus);
+  const hash = query.size ? `#${view}?${query}` : `#${view}`;
+  // A link to another view may have changed the address just now.
+  const isCurrent = location.hash.split("?")[0] === `#${view}` || !location.hash;
+  if (isCurrent && hash !== location.hash) history.replaceState(null, "", hash);
   listNamespaces();
   Object.assign(byId("unfocus"), { hidden: !focus, textContent: `Only ${focus?.label} ✕` });
-  const [edges, namespace] = [visibleEdges(), byId("namespace").value];
+  const [edges, namespace] = [visibleEdges(state), byId("namespace").value];
   drawGaps(report.gaps);
   if (view === "policies") return policies && drawPolicies(policies, edges, namespace);
   if (edges.length) {
@@ -85,18 +93,12 @@ function whyEmpty({ nodes, edges }) {
   return empty("No traffic in this period", "Connections appear here a few seconds after a pod opens them.");
 }
 
-function visibleEdges() {
-  const [namespace, words] = [byId("namespace").value, byId("search").value.toLowerCase().split(/\s+/)];
-  const [hasSystem, isOnlyDenied] = [byId("system").checked, byId("only-denied").checked];
-  const isOfSystem = (edge) => edge.server.kind === "dns" || (edge.own_node && edge.client.kind === "node" && !edge.service);
-  return state.report.edges.filter(
-    (edge) =>
-      (!namespace || [edge.client.namespace, edge.server.namespace].includes(namespace)) &&
-      (hasSystem || !isOfSystem(edge)) &&
-      (!isOnlyDenied || edge.verdict !== "allowed") &&
-      (!state.focus || touches(edge, state.focus.id)) &&
-      words.every((word) => edge.key.toLowerCase().includes(word)),
-  );
+// The pods are loaded only for a search.
+function search() {
+  const isFirst = !state.pods;
+  state.pods ??= new Map();
+  draw();
+  if (isFirst) refresh();
 }
 
 function listNamespaces() {
@@ -127,7 +129,7 @@ function start() {
   show(byId("namespace"), new Option("All", ""));
   byId("period").addEventListener("change", refresh);
   for (const id of ["namespace", "only-denied", "system"]) byId(id).addEventListener("change", draw);
-  byId("search").addEventListener("input", draw);
+  byId("search").addEventListener("input", search);
   byId("unfocus").addEventListener("click", () => select(state.focus));
   byId("question").addEventListener("submit", explain);
   if (snapshot) {
