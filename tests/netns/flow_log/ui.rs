@@ -116,6 +116,8 @@ fn finds_pods(page: &Browser, address_of_job: &str) {
 
 fn shows_the_shop(page: &Browser) {
     page.expect(".vertex.service", "db");
+    page.expect(".vertex.service text.muted", "Service · sql");
+    page.expect(".frame", "shop");
     within(PATIENCE, || {
         (page.count(".arc.denied") == 2).then_some(()).ok_or("no denial through the Service")
     });

@@ -9,12 +9,13 @@ const CAPTIONS = { node: "node", dns: "DNS server", domain: "domain", address: "
 function partyVertex(party) {
   if (party.kind === "service") return serviceVertex(title(party));
   const style = party.namespace ? "workload" : "external";
-  return { id: `${party.kind} ${title(party)}`, label: party.name, caption: party.namespace ?? CAPTIONS[party.kind], style };
+  return { id: `${party.kind} ${title(party)}`, label: party.name, caption: CAPTIONS[party.kind], frame: party.namespace, style };
 }
 
 function serviceVertex(service) {
   const [name] = service.split(":");
-  return { id: `service ${name}`, label: name.split("/").pop(), caption: "Service", style: "service" };
+  const [frame, label] = name.split("/");
+  return { id: `service ${name}`, label, caption: "Service", frame, style: "service" };
 }
 
 function groupVertex({ namespace, kind }) {
@@ -31,7 +32,7 @@ function touches(edge, id) {
 
 function connect(edges, vertexOf, hasServices) {
   const [vertices, arcs] = [new Map(), new Map()];
-  const add = (vertex) => entry(vertices, vertex.id, () => ({ ...vertex, members: new Set(), edges: [] }));
+  const add = (vertex) => entry(vertices, vertex.id, () => ({ ...vertex, members: new Set(), ports: new Set(), edges: [] }));
   for (const edge of edges) {
     const stops = [edge.client, edge.server].map((party) => {
       const vertex = add(vertexOf(party));
@@ -39,8 +40,12 @@ function connect(edges, vertexOf, hasServices) {
       vertex.edges.push(edge);
       return vertex;
     });
+    stops[1].ports.add(edge.protocol === "TCP" ? String(edge.port) : portOf(edge));
     if (stops[0] === stops[1] && stops[0].unit && edge.verdict === "allowed") continue;
-    if (hasServices && edge.service && edge.server.kind !== "service") stops.splice(1, 0, add(serviceVertex(edge.service)));
+    if (hasServices && edge.service && edge.server.kind !== "service") {
+      stops.splice(1, 0, add(serviceVertex(edge.service)));
+      stops[1].ports.add(edge.service.split(":")[1] ?? "");
+    }
     const outcome = outcomeOf(edge);
     for (const [index, to] of stops.slice(1).entries()) {
       const from = stops[index];
@@ -55,9 +60,9 @@ function connect(edges, vertexOf, hasServices) {
 const byImportance = (one, other) => one.edges[0].rank - other.edges[0].rank || other.edges.length - one.edges.length || compare(one.id, other.id);
 
 // The selected `namespace` and the vertex in `focus` are never grouped.
-function buildGraph(edges, namespace, focus) {
-  const notes = [];
-  let graph = connect(edges, partyVertex, true);
+function buildGraph(edges, namespace, focus, hasServices) {
+  const notes = hasServices ? [] : ["Select a box to see its Services."];
+  let graph = connect(edges, partyVertex, hasServices);
   if (graph.vertices.length > DETAILED_MAX) graph = connect(edges, partyVertex, false);
   if (graph.vertices.length > DETAILED_MAX) {
     const isOpen = (party) => (party.namespace === namespace && !focus) || [partyVertex(party).id, groupVertex(party).id].includes(focus);

@@ -1,15 +1,20 @@
 // Positions for a graph. Each vertex gets its center `x` and `y`, and each arc its `path` and the `head` of its arrow.
 
-const BOX = { width: 144, height: 38 };
-const COLUMN_WIDTH = 196;
+const BOX = { width: 176, height: 46 };
+// Columns share the width of the screen, within these bounds.
+const COLUMN_WIDTH = 208;
+const COLUMN_WIDTH_MAX = 300;
+const SCREEN_WIDTH = 1360;
 const COLUMNS_MAX = 11;
-const ROW_HEIGHT = 58;
-const LANE_HEIGHT = 18;
+const ROW_HEIGHT = 54;
+const LANE_HEIGHT = 12;
 const MARGIN = 24;
+// The room for a frame's title, and between two frames.
+const FRAME = { title: 18, gap: 8 };
 // Short columns are centered within this height, so that a tall one does not push them out of view.
 const SCREEN_HEIGHT = 720;
 
-// Returns the size of the drawing. Clients stand left of their servers, unless the graph is too dense or too deep.
+// Returns the size of the drawing, and its frames. Clients stand left of their servers, unless the graph is too dense or too deep.
 function layOut({ vertices, arcs }) {
   const between = arcs.filter((arc) => arc.from !== arc.to);
   const depth = assignColumns(vertices, between);
@@ -58,20 +63,23 @@ function inColumns(vertices, arcs, depth) {
     arc.stops = [arc.from];
     while (arc.stops.at(-1) !== arc.to) {
       const last = arc.stops.at(-1);
-      const next = last.column + arc.step === arc.to.column ? arc.to : { column: last.column + arc.step };
+      const next = last.column + arc.step === arc.to.column ? arc.to : { column: last.column + arc.step, frame: arc.from.frame };
       if (next !== arc.to) place(next, LANE_HEIGHT);
       last.neighbors.push(next);
       next.neighbors.push(last);
       arc.stops.push(next);
     }
   }
-  const heightOf = (column) => column.reduce((sum, item) => sum + item.height, 0);
-  const height = Math.max(...columns.map(heightOf)) + 2 * MARGIN;
+  const bands = stackBands(columns);
+  const columnWidth = Math.max(COLUMN_WIDTH, Math.min(COLUMN_WIDTH_MAX, SCREEN_WIDTH / depth));
   const stack = (column) => {
-    let top = Math.max(MARGIN, (Math.min(height, SCREEN_HEIGHT) - heightOf(column)) / 2);
-    for (const item of column) {
-      [item.x, item.y] = [(item.column + 0.5) * COLUMN_WIDTH, top + item.height / 2];
-      top += item.height;
+    for (const band of bands) {
+      const items = column.filter((item) => bandOf(item) === band.id);
+      let top = band.top + Math.max(0, (Math.min(band.height, SCREEN_HEIGHT) - heightOf(items)) / 2);
+      for (const item of items) {
+        [item.x, item.y] = [(item.column + 0.5) * columnWidth, top + item.height / 2];
+        top += item.height;
+      }
     }
   };
   columns.forEach(stack);
@@ -84,7 +92,40 @@ function inColumns(vertices, arcs, depth) {
     for (const column of step > 0 ? columns : [...columns].reverse()) stack(column.sort((one, other) => mean(one) - mean(other)));
   }
   arcs.forEach(traceLanes);
-  return { width: depth * COLUMN_WIDTH, height };
+  const frames = bands.filter((band) => band.name).map((band) => frameAround(band, vertices));
+  return { width: depth * columnWidth, height: Math.max(...bands.map((band) => band.top + band.height)) + FRAME.gap, frames };
+}
+
+const heightOf = (items) => items.reduce((sum, item) => sum + item.height, 0);
+
+// What has no namespace gets a band without a frame in each column.
+const bandOf = (item) => item.frame ?? item.column;
+
+// Gives each namespace a band that is as high as its fullest column. Bands share their rows if their columns differ.
+function stackBands(columns) {
+  const all = columns.flat();
+  const bands = [...new Set(all.map(bandOf))].map((id) => {
+    const items = all.filter((item) => bandOf(item) === id);
+    const own = items.map((item) => item.column);
+    const height = Math.max(...own.map((column) => heightOf(items.filter((item) => item.column === column))));
+    const used = [...columns.keys()].filter((column) => column >= Math.min(...own) && column <= Math.max(...own));
+    return { id, name: items[0].frame, height, columns: used };
+  });
+  bands.sort((one, other) => compare(!one.name, !other.name) || other.columns.length - one.columns.length || compare(one.name, other.name));
+
+  const bottoms = columns.map(() => 0);
+  for (const band of bands) {
+    band.top = Math.max(...band.columns.map((column) => bottoms[column])) + FRAME.gap + (band.name ? FRAME.title : 0);
+    for (const column of band.columns) bottoms[column] = band.top + band.height;
+  }
+  return bands;
+}
+
+function frameAround({ name, top, height }, vertices) {
+  const centers = vertices.filter((vertex) => vertex.frame === name).map((vertex) => vertex.x);
+  const x = Math.min(...centers) - BOX.width / 2 - FRAME.gap;
+  const width = Math.max(...centers) + BOX.width / 2 + FRAME.gap - x;
+  return { name, x, y: top - FRAME.title, width, height: height + FRAME.title };
 }
 
 function traceLanes(arc) {
@@ -102,7 +143,7 @@ function traceLanes(arc) {
 // Two bows of boxes that face each other, with all arcs between them.
 function inRing(vertices, arcs) {
   const rows = Math.ceil(vertices.length / 2);
-  const [width, height] = [6 * COLUMN_WIDTH, rows * (ROW_HEIGHT - 4) + 2 * MARGIN];
+  const [width, height] = [6 * COLUMN_WIDTH, rows * ROW_HEIGHT + 2 * MARGIN];
   for (const [index, vertex] of vertices.entries()) {
     const latitude = (2 * (index % rows) + 1) / rows - 1;
     vertex.side = index < rows ? -1 : 1;
@@ -117,5 +158,5 @@ function inRing(vertices, arcs) {
     arc.path = `M${inward(from, 0)},${start} C${inward(from, reach)},${start} ${inward(to, reach)},${end} ${inward(to, 7)},${end}`;
     arc.head = { x: inward(to, 0), y: end, angle: to.side > 0 ? 0 : 180 };
   }
-  return { width, height };
+  return { width, height, frames: [] };
 }
