@@ -68,7 +68,7 @@ async fn agents_join_keep_leases_and_leave() {
     second.leave().await;
     until(&mut first.map(), |map| {
         let member = &map.members[&NodeId([2; 16])];
-        member.state == crate::subnet::MemberState::Left
+        member.state == MemberState::Left
     })
     .await;
     until(&mut first.pods(), |pods| pods.is_empty()).await;
