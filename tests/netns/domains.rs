@@ -125,6 +125,19 @@ impl Site {
         });
     }
 
+    /// Gives `www.good.test` the address of host 9.
+    fn move_name(&self) {
+        fs::write(self.lab.dir().join("upstream.hosts"), "198.51.100.9 edge.cdn.test\n").unwrap();
+        kill_process(Pid::from_child(&self.dnsmasq.0), Signal::HUP).unwrap();
+    }
+
+    /// Asserts that a connection opens, even if its first packets are denied.
+    #[track_caller]
+    fn connect_late(&self, from: &str, to: SocketAddr) {
+        let opened = Connection::open_within(&self.lab.namespace(from).unwrap(), to, PATIENCE);
+        assert!(opened.is_ok(), "{from} to {to}");
+    }
+
     fn look_up(&self, from: &str, name: &str) -> Vec<IpAddr> {
         look_up(&self.lab, from, &[name.to_owned()], RecordType::A)
     }
@@ -292,8 +305,7 @@ fn connections_outlive_the_ttl_a_policy_change_and_a_restart() {
     old.many(100).unwrap();
 
     // The name moves to another address. Only the old one expires.
-    fs::write(site.lab.dir().join("upstream.hosts"), "198.51.100.9 edge.cdn.test\n").unwrap();
-    kill_process(Pid::from_child(&site.dnsmasq.0), Signal::HUP).unwrap();
+    site.move_name();
     eventually("the address changes", || site.look_up(CLIENT, "www.good.test") == [host(9).ip()]);
     eventually("the old address expires", || {
         site.look_up(CLIENT, "www.good.test");
@@ -339,6 +351,7 @@ fn connections_and_lookups_that_predate_the_first_policy_count() {
     site.lab.start("n1").unwrap();
     eventually("the lookup expires", || allowed.again().is_ok() && Instant::now() > expired);
 
+    site.move_name();
     site.apply(&policy(""));
     eventually("the old lookup opens no more connections", || {
         ask(&datagrams).unwrap();
@@ -348,6 +361,63 @@ fn connections_and_lookups_that_predate_the_first_policy_count() {
     allowed.many(100).unwrap();
     site.connect(CLIENT, host(4));
     assert!(other.again().is_err() && site.denies(NEIGHBOR, host(4)));
+    site.finish();
+}
+
+#[test]
+fn an_address_in_use_stays_allowed_while_the_name_has_it() {
+    let site = Site::up(Source::Manifests, "kept", "[domain_policy]\nlifetime_min_s = 12\n");
+    site.look_up(CLIENT, "www.good.test");
+    let expired = Instant::now() + Duration::from_secs(14);
+    eventually("the pod's own lookup has expired", || {
+        site.connect(CLIENT, host(1));
+        Instant::now() > expired
+    });
+
+    site.move_name();
+    within(Duration::from_secs(60), || site.denies(CLIENT, host(1)).then_some(()).ok_or("allowed"));
+    site.finish();
+}
+
+#[test]
+fn a_name_that_another_resolver_has_answered_is_allowed() {
+    let site = Site::up(Source::Manifests, "cache", "");
+    site.connect_late(CLIENT, ([203, 0, 113, 10], PORT).into());
+
+    // A cache on the node forwards the queries of its clients.
+    assert!(site.denies(CLIENT, host(1)));
+    site.look_up("n1", "www.good.test");
+    site.look_up("n1", "bad.test");
+    site.connect_late(CLIENT, host(1));
+    assert!(site.denies(CLIENT, host(2)));
+    site.finish();
+}
+
+#[test]
+fn a_name_may_lead_to_an_external_address_of_a_service() {
+    let site = Site::up(Source::Manifests, "balancer", "");
+    let endpoint = address(&pod(&site.lab, NEIGHBOR).addresses, true);
+    serve(&site.lab, NEIGHBOR, 9000);
+    let objects = format!(
+        "{{apiVersion: v1, kind: Service, metadata: {{name: login, namespace: lab}}, spec: \
+         {{externalIPs: [198.51.100.1], ports: [{{name: a, port: {PORT}}}, {{name: b, port: 81}}]}}}}\n---\n\
+         {{apiVersion: discovery.k8s.io/v1, kind: EndpointSlice, addressType: IPv4, metadata: \
+         {{name: login, namespace: lab, labels: {{kubernetes.io/service-name: login}}}}, \
+         ports: [{{name: a, port: 9000}}, {{name: b, port: {PORT}}}], endpoints: [{{addresses: [{endpoint}]}}]}}"
+    );
+    fs::write(site.lab.manifests().join("login.yaml"), objects).unwrap();
+    eventually("the name leads to the Service", || {
+        site.explain("www.good.test", PORT).answer.endpoints == [format!("{endpoint}:9000")]
+    });
+
+    site.look_up(CLIENT, "www.good.test");
+    site.connect(CLIENT, host(1));
+    assert_eq!(site.explain("198.51.100.1", PORT).answer.verdict, Verdict::Forward);
+    assert!(
+        site.denies(CLIENT, SocketAddr::new(host(1).ip(), 81)),
+        "the rule has the Service's port"
+    );
+    assert!(site.denies(CLIENT, SocketAddr::new(endpoint, PORT)));
     site.finish();
 }
 

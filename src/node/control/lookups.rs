@@ -1,15 +1,21 @@
 //! The link between the DNS server and the policy rules with domain names.
 
+use std::collections::BTreeSet;
 use std::net::IpAddr;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use arc_swap::ArcSwapOption;
 use dns::resolver::Response;
+use tokio::sync::Notify;
 use vswitch::flows::FlowTable;
 use vswitch::pipeline::domains::{self, Client};
+use vswitch::policy::Direction;
+use vswitch::policy::denial::Denial;
 use vswitch::tables::{Route, Tables};
+
+use super::own_lookups::{OwnLookup, OwnLookups};
 
 /// Added to each TTL, for the time between a response and the connection that it leads to.
 const GRACE_S: u32 = 2;
@@ -28,6 +34,9 @@ pub(crate) struct LookupRecorder {
     pub(crate) has_flow_log: bool,
     /// Whether the lookups are being saved for the next daemon.
     is_closed: AtomicBool,
+    own: Mutex<OwnLookups>,
+    /// Signals that the denials have been collected.
+    round: Notify,
 }
 
 impl LookupRecorder {
@@ -38,6 +47,8 @@ impl LookupRecorder {
             lifetime_min_s,
             has_flow_log,
             is_closed: false.into(),
+            own: Mutex::default(),
+            round: Notify::new(),
         }
     }
 
@@ -46,7 +57,13 @@ impl LookupRecorder {
     pub(super) fn record(&self, client: IpAddr, response: &Response<'_>) -> bool {
         let tables = self.tables.load();
         let client = tables.as_ref().and_then(|tables| Client::find(tables, &self.flows, client));
-        let Some(client) = client else { return true };
+        let Some(client) = client else {
+            if !response.is_local() {
+                let addresses = response.addresses().map(|(address, _)| address);
+                self.own().note_relayed(&response.name(), addresses);
+            }
+            return true;
+        };
         let (has_rules, is_local) = (client.has_domain_rules(), response.is_local());
         if is_local && !has_rules {
             return true;
@@ -63,6 +80,30 @@ impl LookupRecorder {
         let tables = self.tables.load();
         let client = tables.as_ref().and_then(|tables| Client::find(tables, &self.flows, client));
         client.is_some_and(|client| client.has_domain_rules())
+    }
+
+    /// Takes a denial as a sign that the pod has resolved a name elsewhere.
+    pub(super) fn note_denial(&self, denial: &Denial) {
+        if denial.direction == Direction::Egress && self.has_domain_rules(denial.from) {
+            self.own().note_denial(denial.from, denial.to);
+        }
+    }
+
+    /// Lets [`Self::next_own_lookups`] return.
+    pub(super) fn end_round(&self) {
+        self.round.notify_one();
+    }
+
+    /// Waits for the next round, and returns the queries to make on behalf of pods.
+    pub(crate) async fn next_own_lookups(&self) -> BTreeSet<OwnLookup> {
+        self.round.notified().await;
+        let Some(tables) = self.tables() else { return BTreeSet::new() };
+        let ruled = |pod| Client::find(&tables, &self.flows, pod).filter(Client::has_domain_rules);
+        self.own().take_due(&self.flows.lookups().pods(), ruled, Instant::now())
+    }
+
+    fn own(&self) -> MutexGuard<'_, OwnLookups> {
+        self.own.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Returns the switch's tables, once it has any.

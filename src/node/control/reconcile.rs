@@ -245,7 +245,9 @@ impl Control {
         let tables = self.engine.tables();
         log_denials(&mut self.cx.diagnostics, &tables, self.engine.flows(), |denial| {
             self.foreign.note_denial(&self.cx.plan.nodes, denial, Instant::now());
+            self.lookups.note_denial(denial);
         });
+        self.lookups.end_round();
         self.node.collect_kernel_drops();
         self.host.collect_kernel_drops();
         self.pods.collect_kernel_drops();

@@ -16,6 +16,7 @@ pub mod logging;
 mod names;
 mod node_names;
 mod objects;
+mod own_lookups;
 mod probes;
 mod recovery;
 mod run;

@@ -1,9 +1,10 @@
 //! Domain names as destinations, and the names under which a pod has looked up an address.
 
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 
 use conf::cluster::names::domain_pattern;
-use vswitch::pipeline::domains::{Client, LookedUp, State, is_internal};
+use vswitch::pipeline::domains::{Client, LookedUp, State, external_traffic, is_internal};
+use vswitch::policy::{Named, Traffic};
 use vswitch::tables::Tables;
 
 use super::world::{Known, Resolved};
@@ -50,33 +51,61 @@ pub(super) fn origin(known: &Known<'_>, name: &str) -> String {
     }
 }
 
-/// Returns the names that count for a new connection, and a note on them. `assumed` is the name that
-/// the query gives as its destination.
+/// A connection to one endpoint.
+#[derive(Clone, Copy)]
+pub(super) struct Way {
+    pub(super) from: IpAddr,
+    /// The destination before DNAT.
+    pub(super) frontend: SocketAddr,
+    pub(super) endpoint: IpAddr,
+    /// What the endpoint receives.
+    pub(super) traffic: Traffic,
+}
+
+/// The names that count for a new connection, and the destination that they stand for.
+pub(super) struct Names {
+    names: Vec<String>,
+    address: IpAddr,
+    traffic: Traffic,
+    pub(super) note: Option<String>,
+}
+
+impl Names {
+    pub(super) fn named(&self) -> impl Iterator<Item = Named<'_>> {
+        self.names.iter().map(|name| Named { name, address: self.address, traffic: self.traffic })
+    }
+}
+
+/// Returns the names of a connection's destination. `assumed` is the name that the query gives.
 pub(super) fn looked_up(
     known: &Known<'_>,
     tables: &Tables,
-    (from, to): (IpAddr, IpAddr),
+    way: Way,
     assumed: Option<&str>,
-) -> (Vec<String>, Option<String>) {
+) -> Names {
+    let is_local = known.world.domains.resolved.as_ref().is_some_and(|found| found.is_local);
+    let external = external_traffic(tables, way.frontend, way.traffic).filter(|_| !is_local);
+    let to = if external.is_some() { way.frontend.ip() } else { way.endpoint };
+    let traffic = external.unwrap_or(way.traffic);
+    let found = |names, note| Names { names, address: to, traffic, note };
+
     if let Some(name) = assumed {
-        let is_local = known.world.domains.resolved.as_ref().is_some_and(|found| found.is_local);
         if !known.config.dns.enabled {
-            return (
-                Vec::new(),
-                Some("Weft's DNS is disabled, so domainNames match nothing".into()),
-            );
+            let note = "Weft's DNS is disabled, so domainNames match nothing";
+            return found(Vec::new(), Some(note.into()));
         }
-        if !is_local && is_internal(tables, to) {
-            return (Vec::new(), Some(format!("{to} is {INTERNAL}")));
+        if !is_local && external.is_none() && is_internal(tables, to) {
+            return found(Vec::new(), Some(format!("{to} is {INTERNAL}")));
         }
-        return (vec![name.to_owned()], None);
+        return found(vec![name.to_owned()], None);
     }
+
     let own = known.own.zip(known.world.domains.flows.as_ref());
-    let client = own.and_then(|((_, tables), flows)| Client::find(tables, flows, from));
+    let client = own.and_then(|((_, tables), flows)| Client::find(tables, flows, way.from));
     let Some((client, live)) = client.zip(known.world.live.as_ref()) else {
         let note = "only the daemon on the pod's node knows its lookups; give a domain name as the \
                     destination instead";
-        return (Vec::new(), (!is_internal(tables, to)).then(|| note.to_owned()));
+        return found(Vec::new(), (!is_internal(tables, to)).then(|| note.to_owned()));
     };
     let all = client.names(to, live.shared.now);
     let note = match all.is_empty() {
@@ -84,7 +113,7 @@ pub(super) fn looked_up(
         false => format!("{to} was {}", listed(all.iter().map(describe_lookup))),
     };
     let current = all.into_iter().filter(|lookup| lookup.state == State::Current);
-    (current.map(|lookup| lookup.name).collect(), Some(note))
+    found(current.map(|lookup| lookup.name).collect(), Some(note))
 }
 
 const INTERNAL: &str = "a cluster or link-local address, which no external name allows";

@@ -405,7 +405,11 @@ pub(super) fn evaluate_packet(
         ingress: None,
     };
     let mut explained = Explained { answer, details };
-    let names = |to| domains::looked_up(known, tables, (from, to), caller.looked_up.as_deref());
+    let names = |endpoint, traffic| {
+        let frontend = SocketAddr::new(to, port);
+        let way = domains::Way { from, frontend, endpoint, traffic };
+        domains::looked_up(known, tables, way, caller.looked_up.as_deref())
+    };
     policies::add(known, (from, &names), protocol, &explanation.endpoints, &mut explained);
     if explained.answer.verdict == Verdict::Forward {
         egress::add(known, tables, from, &mut explained);

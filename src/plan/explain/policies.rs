@@ -5,11 +5,12 @@ use std::iter;
 use std::net::{IpAddr, SocketAddr};
 
 use conf::cluster::{Change, ClusterState, ObjectName, PodFact};
-use vswitch::policy::{Question, Traffic};
+use vswitch::policy::{Named, Question, Traffic};
 use vswitch::service::Protocol;
 use vswitch::tables::Route;
 use vswitch::verdict::Reason;
 
+use super::domains::Names;
 use super::ends::{node_at, node_of};
 use super::world::{Known, pod_at};
 use super::{Explained, Verdict};
@@ -17,8 +18,8 @@ use crate::compile::policies::{Scope, policy_mode};
 use crate::policy::Evaluator;
 use crate::policy::explain::PolicyAnswer;
 
-/// Returns the names under which the source has looked up an address, and a note on them.
-type NamesOf<'n> = dyn Fn(IpAddr) -> (Vec<String>, Option<String>) + 'n;
+/// Returns the names under which the source has looked up an endpoint or its Service.
+type NamesOf<'n> = dyn Fn(IpAddr, Traffic) -> Names + 'n;
 
 /// Adds policy results to `explained`. The verdict becomes `Drop` if every endpoint is denied.
 /// `names` is called only for a source whose rules have domain names.
@@ -43,9 +44,12 @@ pub(super) fn add(
     let rules = subject.and_then(|subject| subject.egress.as_ref());
     let has_domains = rules.is_some_and(|rules| rules.has_domains());
     let answer = |(address, port): &(IpAddr, u16)| {
-        let (names, note) = if has_domains { names(*address) } else { Default::default() };
-        explained.details.notes.extend(note.filter(|_| endpoints.len() == 1));
         let traffic = Traffic::Port { protocol, port: *port };
+        let found = has_domains.then(|| names(*address, traffic));
+        let note = found.as_ref().and_then(|found| found.note.clone());
+        explained.details.notes.extend(note.filter(|_| endpoints.len() == 1));
+        let names: Vec<Named<'_>> = found.iter().flat_map(Names::named).collect();
+
         let is_own_node = is_own_node(known, from, *address);
         let answer = evaluator
             .explain_by_name(Question { from, to: *address, traffic, is_own_node }, &names);

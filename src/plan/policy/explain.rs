@@ -6,8 +6,8 @@ use std::sync::Arc;
 use conf::cluster::ObjectName;
 use serde::{Deserialize, Serialize};
 use vswitch::policy::{
-    Direction, DirectionVerdict, PolicyTable, Question, RuleName, Traffic, Why,
-    evaluate_egress_by_name, evaluate_ingress,
+    Direction, DirectionVerdict, Named, PolicyTable, Question, RuleName, Traffic, Why,
+    evaluate_egress_named, evaluate_ingress,
 };
 
 use super::{Evaluator, is_own_node};
@@ -118,7 +118,7 @@ impl Evaluator {
     }
 
     /// Like [`Self::explain_at`], for a destination that the source has looked up under `names`.
-    pub(crate) fn explain_by_name(&self, question: Question, names: &[String]) -> PolicyAnswer {
+    pub(crate) fn explain_by_name(&self, question: Question, names: &[Named<'_>]) -> PolicyAnswer {
         let (table, Question { from, to, traffic, .. }) = (self.tables.table(), question);
         let side = |direction, ruling: &DirectionVerdict<'_>, own: IpAddr, peer: IpAddr| {
             let mut answer = SideAnswer::of(table, direction, ruling, own);
@@ -130,7 +130,7 @@ impl Evaluator {
         PolicyAnswer {
             egress: side(
                 Direction::Egress,
-                &evaluate_egress_by_name(table, &question, names),
+                &evaluate_egress_named(table, &question, names),
                 from,
                 to,
             ),

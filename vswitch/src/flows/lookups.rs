@@ -34,6 +34,8 @@ const NAMES_MAX: usize = 32;
 const EVICTED_PART: usize = 8;
 /// How long an expired entry stays without connections, so that a denial can show its name.
 const RETENTION_S: u32 = 300;
+/// The same for an address that the pod has connected to. It may do so again without a lookup.
+const KEPT_RETENTION_S: u32 = 86_400;
 /// Maximum length of a name in text form (RFC 1035 §2.3.4).
 const NAME_LEN_MAX: usize = 253;
 
@@ -66,6 +68,20 @@ pub(crate) struct Entry {
     is_mentioned: AtomicBool,
     /// Whether the pod may have a connection to the address.
     is_used: AtomicBool,
+    /// Whether the pod has tried to connect to the address since the name was last due for renewal.
+    is_in_demand: AtomicBool,
+    /// Whether it was ever due for renewal, so that the pod is known to keep addresses.
+    is_kept: AtomicBool,
+}
+
+/// A name that a pod still connects to, and whose response is about to expire.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Expiring {
+    /// The queried name.
+    pub name: String,
+    /// The address that the pod uses.
+    pub address: IpAddr,
 }
 
 type Entries = HashTrieMapSync<IpAddr, Vec<Arc<Entry>>, RandomState>;
@@ -215,6 +231,22 @@ impl Lookups {
         }
     }
 
+    /// Returns the entries of `pod` that are in demand and expire before `until`, and clears their demand.
+    pub(crate) fn take_expiring(&self, pod: IpAddr, until: Ticks) -> Vec<Expiring> {
+        let Some(own) = self.pods.load().get(&pod).cloned() else { return Vec::new() };
+        let mut expiring = Vec::new();
+        for (address, names) in own.entries.load().iter() {
+            for entry in names {
+                let is_due = entry.is_mentioned.load(Ordering::Relaxed) && entry.expires() < until;
+                if is_due && entry.is_in_demand.swap(false, Ordering::Relaxed) {
+                    entry.is_kept.store(true, Ordering::Relaxed);
+                    expiring.push(Expiring { name: entry.name.to_string(), address: *address });
+                }
+            }
+        }
+        expiring
+    }
+
     /// Removes the entries of the pods that have gone, so that their successors inherit nothing.
     pub fn retain_pods(&self, exists: impl Fn(IpAddr) -> bool) {
         if self.pods.load().keys().all(|pod| exists(*pod)) {
@@ -315,8 +347,7 @@ impl FlowTable {
                 let is_used = connected.contains(&(*pod, *address));
                 names.iter().for_each(|entry| entry.is_used.store(is_used, Ordering::Relaxed));
                 let may_go = account.is_ruled && !is_used;
-                let is_old =
-                    |entry: &Entry| may_go && now.since(entry.expires()).as_secs() >= RETENTION_S;
+                let is_old = |entry: &Entry| may_go && entry.is_old(now);
                 if names.iter().any(|entry| is_old(entry)) {
                     account.len -= remove(&mut entries, *address, is_old);
                 }
@@ -348,6 +379,8 @@ impl Entry {
             serial: serial.into(),
             is_mentioned: lookup.is_mentioned.into(),
             is_used: false.into(),
+            is_in_demand: false.into(),
+            is_kept: false.into(),
         }
     }
 
@@ -367,6 +400,20 @@ impl Entry {
         if !self.is_used.load(Ordering::Relaxed) {
             self.is_used.store(true, Ordering::Relaxed);
         }
+    }
+
+    /// Asks for the entry's renewal.
+    pub(crate) fn note_demand(&self) {
+        if !self.is_in_demand.load(Ordering::Relaxed) {
+            self.is_in_demand.store(true, Ordering::Relaxed);
+        }
+    }
+
+    /// Whether it has been expired for so long that it may be removed.
+    fn is_old(&self, now: Ticks) -> bool {
+        let is_kept = self.is_kept.load(Ordering::Relaxed);
+        let retention_s = if is_kept { KEPT_RETENTION_S } else { RETENTION_S };
+        now.since(self.expires()).as_secs() >= retention_s
     }
 
     /// Whether it allows a connection, now or in the future.

@@ -61,7 +61,7 @@ use early_fragments::EarlyFragments;
 use enter::VICTIMS_MAX;
 pub use fragments::{FragmentKey, Fragments};
 pub(crate) use lookups::{Entry as LookupEntry, Lookup};
-pub use lookups::{Lookups, SavedLookup};
+pub use lookups::{Expiring, Lookups, SavedLookup};
 pub use meter::{Meter, Sample};
 pub use observer::NatObserver;
 #[doc(hidden)]

@@ -1,12 +1,13 @@
 //! Policy rules with domain names: which DNS responses are recorded, and what they allow.
 
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Instant;
 
-use crate::flows::{FlowTable, Lookup, LookupEntry, Ticks};
+use crate::flows::{Expiring, FlowTable, Lookup, LookupEntry, Ticks};
 use crate::pipeline::switch::sender::{is_link_local, is_martian};
-use crate::policy::{BitSet, Found, Question, RuleSet};
+use crate::policy::{BitSet, Found, Named, Question, RuleSet, Traffic};
+use crate::service::FrontendKind;
 use crate::tables::{Route, Tables};
 
 /// The lookups of one local pod.
@@ -81,7 +82,8 @@ impl<'t> Client<'t> {
         self.flows.lookups().revive(self.addresses[0], |name| self.is_mentioned(name), until);
     }
 
-    fn is_mentioned(&self, name: &str) -> bool {
+    /// Whether one of its rules matches `name`.
+    pub fn is_mentioned(&self, name: &str) -> bool {
         self.tables.egress_rules(self.addresses).any(|rules| rules.mentions(name))
     }
 
@@ -109,29 +111,71 @@ impl<'t> Client<'t> {
     }
 
     /// Finds the deciding rule for a connection of the pod. If it `is_open` already, expired lookups
-    /// count too. The cluster's own name of a `frontend` stands for its endpoints.
+    /// count too. The cluster's own name of a `frontend` stands for its endpoints, and any name of an
+    /// [external](external_traffic) one for that address and its port.
     #[inline(never)]
     pub(super) fn find_rule<'r>(
         &self,
         (rules, selectors): (&'r RuleSet, &BitSet),
-        (question, frontend): (&Question, Option<IpAddr>),
+        (question, frontend): (&Question, Option<SocketAddr>),
         is_open: bool,
         now: Ticks,
     ) -> Found<'r> {
         let worst = if is_open { State::Expired } else { State::Current };
         let (lookups, pod) = (self.flows.lookups(), self.addresses[0]);
+        let external = frontend.and_then(|frontend| {
+            let traffic = external_traffic(self.tables, frontend, question.traffic)?;
+            Some(Named { name: "", address: frontend.ip(), traffic })
+        });
+
         let find = |of_frontend: &[Arc<LookupEntry>]| {
             lookups.read(pod, question.to, |of_endpoint| {
-                let entries =
-                    of_endpoint.iter().chain(of_frontend.iter().filter(|entry| entry.is_local));
-                let valid = entries.filter(|entry| self.state(entry, question.to, now) <= worst);
-                valid.clone().for_each(|entry| entry.note_use());
-                let names = valid.map(|entry| &*entry.name);
-                rules.find_named(question.traffic, question.to, selectors, &names)
+                if !is_open {
+                    of_endpoint.iter().chain(of_frontend).for_each(|entry| entry.note_demand());
+                }
+
+                let own = of_frontend.iter().filter(|entry| entry.is_local);
+                let direct = of_endpoint.iter().chain(own);
+                let direct = direct.filter(|entry| self.state(entry, question.to, now) <= worst);
+                let public =
+                    of_frontend.iter().filter(|entry| !entry.is_local && external.is_some());
+                let public = public.filter(|entry| is_open || now < entry.expires());
+                direct.clone().chain(public.clone()).for_each(|entry| entry.note_use());
+
+                let Question { to: address, traffic, .. } = *question;
+                let direct = direct.map(|entry| Named { name: &entry.name, address, traffic });
+                let public =
+                    public.filter_map(|entry| Some(Named { name: &entry.name, ..external? }));
+                rules.find_named(traffic, address, selectors, &direct.chain(public))
             })
         };
-        frontend.map_or_else(|| find(&[]), |frontend| lookups.read(pod, frontend, find))
+        frontend.map_or_else(|| find(&[]), |frontend| lookups.read(pod, frontend.ip(), find))
     }
+
+    /// Returns the names without a wildcard that its rules allow.
+    pub fn exact_names(&self) -> impl Iterator<Item = &'t str> {
+        self.tables.egress_rules(self.addresses).flat_map(RuleSet::exact_names)
+    }
+
+    /// Returns the names that it still connects to, and whose responses end within `lead_s` seconds
+    /// or have ended. A name is returned again only after another connection attempt.
+    pub fn take_expiring(&self, lead_s: u32, now: Instant) -> Vec<Expiring> {
+        let until = self.flows.ticks(now).plus(Ticks::from_secs(lead_s));
+        self.flows.lookups().take_expiring(self.addresses[0], until)
+    }
+}
+
+/// Returns the traffic as it was sent to `frontend`, if that is a LoadBalancer IP or an external IP.
+/// Such an address is meant for clients outside the cluster, so any name may lead to it.
+pub fn external_traffic(
+    tables: &Tables,
+    frontend: SocketAddr,
+    traffic: Traffic,
+) -> Option<Traffic> {
+    let Traffic::Port { protocol, .. } = traffic else { return None };
+    let (_, kind) = tables.services().frontend(frontend.ip(), frontend.port(), protocol)?;
+    let is_external = matches!(kind, FrontendKind::LoadBalancer | FrontendKind::ExternalIp);
+    is_external.then_some(Traffic::Port { protocol, port: frontend.port() })
 }
 
 /// Whether `address` belongs to the cluster or is link-local. The owner of an allowed zone could

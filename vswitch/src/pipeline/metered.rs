@@ -76,7 +76,7 @@ impl Metered {
         now: Instant,
     ) -> PolicyVerdict<'t> {
         let Self { client: from, endpoint: (to, port), protocol, .. } = *self;
-        let frontend = Some(self.frontend.0).filter(|frontend| *frontend != to);
+        let frontend = (self.frontend.0 != to).then(|| self.frontend.into());
         let ends = Ends {
             from,
             to,

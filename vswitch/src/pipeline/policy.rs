@@ -30,7 +30,7 @@
 //! | an unknown pod | Matches no selector. If that could bypass a label-based deny rule, its packets are dropped ([`Reason::PolicyPending`]). |
 //! | a pod with a reused address | The same happens between it and the nodes that may take it for its predecessor. |
 
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
 use crate::flows::{
@@ -82,7 +82,7 @@ pub(super) struct Ends {
     /// The destination port.
     pub(super) port: u16,
     /// The destination before DNAT, if it is known to differ.
-    pub(super) frontend: Option<IpAddr>,
+    pub(super) frontend: Option<SocketAddr>,
     /// Whether this node translated the packet.
     pub(super) is_translated: bool,
     /// Whether this node applies SNAT.
@@ -333,7 +333,7 @@ impl<'t> Stage<'t> {
                 to: tuple.source.0,
                 protocol: tuple.protocol,
                 port: judged_port(hit, tuple.source.1),
-                frontend: Some(hit.to().source.0).filter(|frontend| *frontend != tuple.source.0),
+                frontend: (hit.to().source.0 != tuple.source.0).then(|| hit.to().source.into()),
                 is_translated: !hit.is_plain(),
                 is_masqueraded: hit.to().destination.0 != tuple.destination.0,
             },
@@ -493,7 +493,7 @@ impl<'t> Stage<'t> {
     fn egress(
         &self,
         question: &Question,
-        frontend: Option<IpAddr>,
+        frontend: Option<SocketAddr>,
         lookups: Lookups,
     ) -> DirectionVerdict<'t> {
         judge_side(self.policies(), Direction::Egress, question, |rules, selectors| {
@@ -591,7 +591,7 @@ impl Ends {
         let Tuple { source, destination: (to, port), protocol } = hit.to();
         let port = judged_port(hit, port);
         let (from, is_translated) = (tuple.source.0, !hit.is_plain());
-        let frontend = Some(tuple.destination.0).filter(|frontend| *frontend != to);
+        let frontend = (tuple.destination.0 != to).then(|| tuple.destination.into());
         Self { from, to, protocol, port, frontend, is_translated, is_masqueraded: source.0 != from }
     }
 

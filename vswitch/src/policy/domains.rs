@@ -32,6 +32,10 @@ impl Domains {
         self.exact.is_empty() && self.wildcards.is_empty()
     }
 
+    pub(super) fn exact_names(&self) -> impl Iterator<Item = &str> {
+        self.exact.keys().map(|name| &**name)
+    }
+
     /// Returns the selectors of each pattern that matches `name`.
     pub(super) fn matching<'d>(&'d self, name: &'d str) -> impl Iterator<Item = &'d BitSet> {
         let parents = name.match_indices('.').map(|(dot, _)| &name[dot + 1..]);

@@ -36,6 +36,17 @@ pub struct Question {
     pub is_own_node: bool,
 }
 
+/// A name that the sender has looked up, and the connection as the rules for that name see it.
+#[derive(Debug, Clone, Copy)]
+pub struct Named<'n> {
+    /// The queried name.
+    pub name: &'n str,
+    /// The endpoint, or the external address of its Service.
+    pub address: IpAddr,
+    /// The protocol, and the port at that address.
+    pub traffic: Traffic,
+}
+
 /// The policy verdict for both directions.
 #[derive(Debug, Clone, Copy)]
 pub struct PolicyVerdict<'t> {
@@ -137,9 +148,19 @@ pub fn evaluate_egress_by_name<'t>(
     question: &Question,
     names: &[String],
 ) -> DirectionVerdict<'t> {
+    let Question { to: address, traffic, .. } = *question;
+    let named = Vec::from_iter(names.iter().map(|name| Named { name, address, traffic }));
+    evaluate_egress_named(table, question, &named)
+}
+
+/// Like [`evaluate_egress_by_name`], with names that may stand for a Service's external address.
+pub fn evaluate_egress_named<'t>(
+    table: &'t PolicyTable,
+    question: &Question,
+    named: &[Named<'_>],
+) -> DirectionVerdict<'t> {
     judge_side(table, Direction::Egress, question, |rules, selectors| {
-        let names = names.iter().map(String::as_str);
-        rules.find_named(question.traffic, question.to, selectors, &names)
+        rules.find_named(question.traffic, question.to, selectors, &named.iter().copied())
     })
 }
 

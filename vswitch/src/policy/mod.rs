@@ -40,8 +40,8 @@ use ipnetwork::IpNetwork;
 pub use bits::{BitSet, SelectorIx};
 pub(crate) use judge::judge_side;
 pub use judge::{
-    DirectionVerdict, PolicyVerdict, Question, Traffic, Why, evaluate, evaluate_egress,
-    evaluate_egress_by_name, evaluate_ingress,
+    DirectionVerdict, Named, PolicyVerdict, Question, Traffic, Why, evaluate, evaluate_egress,
+    evaluate_egress_by_name, evaluate_egress_named, evaluate_ingress,
 };
 pub use name::{Counts, Direction, Policy, PolicyName, RuleName, Tier};
 pub use rules::{Found, Match, RuleSet};

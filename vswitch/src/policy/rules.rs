@@ -101,6 +101,11 @@ impl RuleSet {
         self.domains.matching(name).next().is_some()
     }
 
+    /// The domain names of the rules that have no wildcard.
+    pub(crate) fn exact_names(&self) -> impl Iterator<Item = &str> {
+        self.domains.exact_names()
+    }
+
     /// The policies that isolate the pod. There may be none.
     pub fn isolating(&self) -> &[Arc<PolicyName>] {
         self.isolating.as_deref().unwrap_or_default()
@@ -138,12 +143,14 @@ impl RuleSet {
         traffic: Traffic,
         address: IpAddr,
         selectors: &BitSet,
-        names: &(impl Iterator<Item = &'n str> + Clone),
+        names: &(impl Iterator<Item = super::Named<'n>> + Clone),
     ) -> Found<'_> {
         self.find_by(|tier| {
-            let first = |selectors| tier.first(traffic, address, selectors);
-            let by_name = names.clone().flat_map(|name| self.domains.matching(name));
-            by_name.filter_map(first).chain(first(selectors)).min()
+            let by_name = names.clone().flat_map(|named| {
+                let patterns = self.domains.matching(named.name);
+                patterns.filter_map(move |own| tier.first(named.traffic, named.address, own))
+            });
+            by_name.chain(tier.first(traffic, address, selectors)).min()
         })
     }
 

@@ -137,3 +137,16 @@ fn an_idle_connection_that_predates_the_rules_keeps_its_name() {
     flows.tidy_lookups(Some, late);
     assert!(has(flows.lookups(), pod(1), 1) && !has(flows.lookups(), pod(1), 2));
 }
+
+#[test]
+fn only_an_entry_in_demand_is_due_for_renewal_and_only_once() {
+    let table = Lookups::default();
+    look_up(&table, pod(1), "a.org", [1, 2]);
+    look_up(&table, pod(1), "unmentioned.net", [1]);
+    table.read(pod(1), host(1), |names| names.iter().for_each(|entry| entry.note_demand()));
+
+    assert_eq!(table.take_expiring(pod(1), NOW), []);
+    let due = Expiring { name: "a.org".to_owned(), address: host(1) };
+    assert_eq!(table.take_expiring(pod(1), Ticks(700)), [due]);
+    assert_eq!(table.take_expiring(pod(1), Ticks(700)), []);
+}
