@@ -54,6 +54,7 @@ mod pool_link;
 mod ports;
 mod report;
 mod restart;
+mod second_link;
 mod segments;
 mod services;
 mod setup;

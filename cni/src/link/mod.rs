@@ -18,6 +18,7 @@ mod reattach;
 mod redirect;
 mod routes;
 mod rules;
+mod source_rules;
 mod sysctl;
 
 pub use addresses::Address;
@@ -34,6 +35,8 @@ pub use pod::{
 };
 pub use reattach::ExistingInterface;
 pub use routes::{Route, RouteScope};
+#[doc(hidden)]
+pub use source_rules::LinkTraffic;
 pub use sysctl::{
     Sysctl, effective_sysctl, enable_mtu_probing, is_host_off, keep_host_off, set_ipv6, set_sysctl,
 };

@@ -208,7 +208,10 @@ impl Netlink {
             let priority = priority.unwrap_or(0);
             let is_usual = header.action == RuleAction::ToTable
                 && (MAIN_AND_LOCAL.contains(&header.table) || (priority, header.table) == DEFAULT);
-            (!is_usual).then_some(priority)
+            // Those rules name no address of the host.
+            let is_own =
+                attributes.contains(&RuleAttribute::Protocol(super::source_rules::PROTOCOL));
+            (!is_usual && !is_own).then_some(priority)
         }))
     }
 

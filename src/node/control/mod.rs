@@ -40,6 +40,7 @@ mod gather;
 mod handovers;
 mod host;
 mod host_guard;
+mod link_routes;
 mod links;
 mod lookups;
 mod node;
@@ -165,6 +166,7 @@ pub struct Control {
     flow_log: Option<Arc<FlowLog>>,
     check: Option<check::Session>,
     lookups: Arc<LookupRecorder>,
+    link_routes: link_routes::LinkRoutes,
     /// When expired lookups are next removed.
     next_lookup_tidy: Instant,
     stage: Stage,

@@ -148,6 +148,9 @@ impl Control {
         }
         self.check_host();
         self.egress().maintain(Instant::now());
+        if self.cluster.is_synced() && !self.cx.plan.tunnels.is_in_grace {
+            self.link_routes.maintain(&mut self.cx, Instant::now());
+        }
         super::encryption::check_pod_routes(&self.cx, self.pods.ipam(), &mut self.unencrypted_pods);
         self.sites().maintain(Instant::now());
         self.links().maintain(Instant::now());

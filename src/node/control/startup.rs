@@ -119,6 +119,7 @@ impl Control {
             check: None,
             lookups,
             next_lookup_tidy: started,
+            link_routes: super::link_routes::LinkRoutes::default(),
             cx,
             engine,
             started,

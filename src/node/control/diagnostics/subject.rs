@@ -77,6 +77,7 @@ subjects! {
     ]
     Host: [
         HostGuard,
+        LinkRoutes,
         PodDevices,
         MetricsPort,
         FastPath,
