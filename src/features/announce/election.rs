@@ -300,7 +300,7 @@ impl Core {
                         guard.not_before = self.learns_until.min(now + DEFER);
                     }
                     guard.has_heard_incumbent |= claimant == guard.incumbent;
-                    if guard.is_mine {
+                    if guard.is_mine && (claimant.is_none() || !follows_claims) {
                         self.incumbency.note_rival(address, mac, now);
                     }
                     let yields = claimant.is_none() && self.incumbency.yields(address);
@@ -344,10 +344,10 @@ impl Core {
         if now >= self.next_resolve {
             self.next_resolve = now + SILENT_PROBE_INTERVAL;
             self.probe_silent(out);
-            let checks = self.incumbency.take_checks(now).into_iter();
-            let own = checks
-                .filter(|address| self.guards.get(address).is_some_and(|guard| guard.is_mine));
-            out.extend(own.filter_map(|address| frames::ask(&self.speaker, None, address)));
+            let own = self.guards.iter().filter(|(_, guard)| guard.is_mine);
+            let held = || own.map(|(address, guard)| (*address, guard)).collect();
+            let checks = self.incumbency.take_checks(held, now).into_iter();
+            out.extend(checks.filter_map(|address| frames::ask(&self.speaker, None, address)));
         }
         let (mut changed, mut repeats) = (Vec::new(), 0..REPEATS_MAX);
         for address in &self.busy {

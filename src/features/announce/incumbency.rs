@@ -3,12 +3,14 @@
 //! Whichever node takes such an address keeps it. A node must therefore not take one merely because
 //! it is itself cut off from the link, or from the rest of the cluster.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
 use overlay::node_id::NodeId;
 use vswitch::mac::Mac;
+
+use super::probes::{IN_TURN, Turn};
 
 /// Interval at which a holder asks whether another host has its addresses.
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
@@ -37,6 +39,7 @@ pub(super) struct Incumbency {
     pub(super) known: Incumbents,
     last_frame: Option<Instant>,
     next_check: Option<Instant>,
+    turn: Turn,
     /// The other host that answers for each address of this node, and its first and last answer.
     rivals: BTreeMap<IpAddr, (Mac, Instant, Instant)>,
 }
@@ -65,20 +68,28 @@ impl Incumbency {
 
     /// Records that the host with `mac` answers for an address that this node holds.
     pub(super) fn note_rival(&mut self, address: IpAddr, mac: Mac, now: Instant) {
-        if self.known.holders.contains_key(&address) {
-            let (_, first, _) = self.rivals.get(&address).copied().unwrap_or((mac, now, now));
-            self.rivals.insert(address, (mac, first, now));
-        }
+        let (_, first, _) = self.rivals.get(&address).copied().unwrap_or((mac, now, now));
+        self.rivals.insert(address, (mac, first, now));
     }
 
-    /// Returns the addresses for which it is time to look for rivals.
-    pub(super) fn take_checks(&mut self, now: Instant) -> Vec<IpAddr> {
+    /// Returns the addresses for which it is time to look for rivals. There may be very many that
+    /// have no incumbent, so those that this node has `held` take turns.
+    pub(super) fn take_checks<V>(
+        &mut self,
+        held: impl FnOnce() -> BTreeMap<IpAddr, V>,
+        now: Instant,
+    ) -> BTreeSet<IpAddr> {
         if self.next_check.is_some_and(|next| now < next) {
-            return Vec::new();
+            return BTreeSet::new();
         }
         self.next_check = Some(now + CHECK_INTERVAL);
         self.rivals.retain(|_, (.., last)| now < *last + 2 * CHECK_INTERVAL);
-        self.known.holders.keys().copied().collect()
+
+        let held = held();
+        let mut checks = BTreeSet::from_iter(self.turn.take(&held, IN_TURN));
+        let always = self.known.holders.keys().chain(self.rivals.keys().take(IN_TURN));
+        checks.extend(always.filter(|address| held.contains_key(address)));
+        checks
     }
 
     pub(super) fn problem(&self) -> Option<String> {

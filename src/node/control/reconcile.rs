@@ -216,6 +216,7 @@ impl Control {
         self.data_path().maintain(outcome.links_checked);
         self.bgp().maintain(outcome.links_checked);
         if outcome.links_checked {
+            self.cluster.set_subnets(self.host.subnets());
             for port in self.pods.ports_without_pair(&mut self.cx) {
                 self.lose_port(port, "its veth pair was deleted");
             }

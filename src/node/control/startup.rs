@@ -97,11 +97,14 @@ impl Control {
         stored::load_addresses(&mut cx);
         cx.wire = super::faults::start(&cx.config)?;
         let links = encryption::open_links(&mut cx)?;
+        let cluster = ClusterView::new(&cx, Some(Arc::clone(&lookups)), random()?, started);
+        let host = HostNetwork::new(&mut cx, started);
+        cluster.set_subnets(host.subnets());
         Ok(Self {
             node: NodeState::new(held, paths, links).with_sites(crate::sites::open(&cx.config)),
-            cluster: ClusterView::new(&cx, Some(Arc::clone(&lookups)), random()?, started),
+            cluster,
             pods: LocalPods::new(ipam, cx.config.switch.ports_max, started),
-            host: HostNetwork::new(&mut cx, started),
+            host,
             ports: ports::Ports::default(),
             observers: observe::Observers::default(),
             applied: applied::Applied::default(),

@@ -68,6 +68,17 @@ pub(super) fn plan(draft: &Draft<'_>, links: &Links<'_>, list: &[Announcement]) 
             prefer(&mut candidates, is_attached);
         }
 
+        let mut subnets = draft.host.subnets.shared.iter();
+        if let Some(subnet) = subnets.find(|subnet| subnet.broadcast() == Some(*address)) {
+            layer2.problem.get_or_insert_with(|| {
+                format!(
+                    "{address} is the broadcast address of {}/{}, so clients cannot use it. Take it out of its pool",
+                    subnet.address.network(),
+                    subnet.address.prefix()
+                )
+            });
+        }
+
         let Some(interface) = links.interface_for(wanted) else {
             layer2.elsewhere.insert(*address, rank(*address, &candidates).first().copied());
             continue;
@@ -165,6 +176,12 @@ mod tests {
         let Layer2 { plans, problem, elsewhere } = plan(&[(address, "absent")]);
         assert_eq!((plans.len(), problem), (0, None));
         assert_eq!(elsewhere[&address], Some(id(2)));
+    }
+
+    #[test]
+    fn a_broadcast_address_is_reported() {
+        let problem = plan(&[([198, 51, 100, 255].into(), "")]).problem.unwrap();
+        assert!(problem.contains("broadcast address of 198.51.100.0/24"), "{problem}");
     }
 
     #[test]

@@ -94,3 +94,10 @@ pub struct Subnet {
     /// The interface's address, if it has ARP and neighbor discovery.
     pub mac: Option<Mac>,
 }
+
+impl Subnet {
+    /// Returns its broadcast address. IPv6 and the two longest prefixes have none (RFC 3021).
+    pub fn broadcast(&self) -> Option<IpAddr> {
+        (self.address.is_ipv4() && self.address.prefix() < 31).then(|| self.address.broadcast())
+    }
+}

@@ -1,6 +1,6 @@
 //! The named pools of LoadBalancer IPs, and which Services may use them.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use ipnetwork::IpNetwork;
@@ -95,7 +95,11 @@ impl PoolConfig {
 /// All pools, in the order in which they are tried: those for some namespaces first, and in each
 /// group the default pool before the others, which are sorted by name.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Pools(Vec<(String, PoolConfig)>);
+pub struct Pools {
+    all: Vec<(String, PoolConfig)>,
+    /// The broadcast addresses of the node's links, which are assigned only on request.
+    pub(super) broadcasts: BTreeSet<IpAddr>,
+}
 
 impl Pools {
     /// The name of the pool that `[services] load_balancer_pool` defines.
@@ -110,17 +114,17 @@ impl Pools {
         }
         let mut all = Vec::from_iter(all);
         all.sort_by_key(|(name, pool)| (pool.namespaces.is_empty(), name != Self::DEFAULT));
-        Self(all)
+        Self { all, broadcasts: BTreeSet::new() }
     }
 
     /// Whether there is no pool.
     pub fn is_empty(&self) -> bool {
-        self.0.is_empty()
+        self.all.is_empty()
     }
 
     /// Iterates over the pools with their names.
     pub fn iter(&self) -> impl Iterator<Item = (&str, &PoolConfig)> + Clone {
-        self.0.iter().map(|(name, pool)| (name.as_str(), pool))
+        self.all.iter().map(|(name, pool)| (name.as_str(), pool))
     }
 
     /// Returns the pool that contains `address`.

@@ -406,6 +406,7 @@ impl<'a, 'p> Ledger<'a, 'p> {
         };
         let free = preferences(&space, &service.id.to_string())
             .filter_map(address)
+            .filter(|address| !self.pools.broadcasts.contains(address))
             .find(|address| !pool.avoids(*address) && !self.holders.contains_key(address));
         if free.is_none() {
             self.full.insert((name, family));

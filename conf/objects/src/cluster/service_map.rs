@@ -177,6 +177,10 @@ impl Allocations {
         &self.config
     }
 
+    pub(super) fn set_broadcasts(&mut self, addresses: BTreeSet<IpAddr>) {
+        self.pools.broadcasts = addresses;
+    }
+
     pub(super) fn pools(&self) -> &Pools {
         &self.pools
     }

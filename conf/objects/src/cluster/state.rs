@@ -279,6 +279,12 @@ impl ClusterState {
         Delta { nodes: changed.cloned().collect(), ..Delta::default() }
     }
 
+    /// Keeps these addresses of the pools from being assigned to further Services, unless one is requested.
+    #[doc(hidden)]
+    pub fn set_broadcast_addresses(&mut self, addresses: BTreeSet<IpAddr>) {
+        self.allocations.set_broadcasts(addresses);
+    }
+
     /// Replaces the EgressAddresses, which no [`Change`] carries. Returns whether they differ.
     pub fn set_egress_addresses(&mut self, mut all: Vec<EgressAddress>) -> bool {
         all.sort_by(|one, other| one.precedence().cmp(&other.precedence()));

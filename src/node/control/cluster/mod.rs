@@ -33,6 +33,7 @@ use plan::compile::policies::PolicyTables;
 use plan::compile::services::ServiceTables;
 use plan::compile::successors::{NamedPod, RemoteSuccessors};
 use plan::compile::{Compiler, Target};
+use plan::inputs::host::Subnet;
 use tokio::sync::watch;
 use vswitch::policy::PolicyTable;
 use vswitch::service::ServiceTable;
@@ -115,6 +116,13 @@ impl ClusterView {
         let changes = self.facts.set_nodes(map);
         self.apply_gossip(cx, changes);
         self.compiled.reserve_nodes(&self.shared.read(), map);
+    }
+
+    /// Keeps the broadcast addresses of the host's `subnets` from becoming LoadBalancer IPs.
+    pub(super) fn set_subnets(&self, subnets: &[Subnet]) {
+        self.shared
+            .write()
+            .set_broadcast_addresses(subnets.iter().filter_map(Subnet::broadcast).collect());
     }
 
     /// Applies the addresses that nodes have besides those in gossip. Returns whether an object has changed.

@@ -349,3 +349,16 @@ proptest! {
         }
     }
 }
+
+#[test]
+fn a_broadcast_address_is_not_assigned() {
+    let pools = json!({"a": {"addresses": ["192.0.2.254/31"]}});
+    for name in ["a", "b", "c", "d", "e", "f"] {
+        let mut state = state(Authority::Weft, pools.clone(), &[]);
+        state.set_broadcast_addresses([[192, 0, 2, 255].into()].into());
+        set(&mut state, name);
+
+        let assigned = &state.service("default", name).unwrap().load_balancer_ips;
+        assert_eq!(assigned[0].to_string(), "192.0.2.254");
+    }
+}
