@@ -13,6 +13,7 @@ use cni::netns;
 use ipnetwork::IpNetwork;
 use plan::compile::container_view::InterfaceView;
 
+use super::netlink::{Family, NFT_MSG_GETRULE, NftMonitor};
 use super::nft::{self, family};
 
 const TABLE: &str = "weft-networks";
@@ -33,6 +34,12 @@ pub fn load(path: &Path, body: &str) -> Result<()> {
         script += &format!("table inet {TABLE} {{\n{body}}}\n");
     }
     Ok(netns::run_in(path, || nft::run(TABLE, &script))??)
+}
+
+/// Returns the number of the table's rules in the namespace at `path`.
+pub fn rule_count(path: &Path) -> Result<usize> {
+    let list = || NftMonitor::open()?.list(NFT_MSG_GETRULE, Family::Inet, TABLE, |_| Some(()));
+    Ok(netns::run_in(path, list)??.len())
 }
 
 /// Sets an interface's fixed addresses and rules. Returns `false` if it is not up yet.

@@ -21,6 +21,7 @@ const NFNLGRP_NFTABLES: u32 = 7;
 /// Message types of nftables: the subsystem in the high byte.
 const NFT_MSG_GETTABLE: u16 = 10 << 8 | 1;
 pub(super) const NFT_MSG_GETCHAIN: u16 = 10 << 8 | 4;
+pub(super) const NFT_MSG_GETRULE: u16 = 10 << 8 | 7;
 const NFT_MSG_NEWGEN: u16 = 10 << 8 | 15;
 const NFT_MSG_GETGEN: u16 = 10 << 8 | 16;
 pub(super) const NFT_MSG_GETOBJ: u16 = 10 << 8 | 19;

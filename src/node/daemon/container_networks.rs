@@ -17,6 +17,12 @@ use crate::control::{SharedControl, Subject};
 const POLL_MIN: Duration = Duration::from_millis(5);
 const POLL_MAX: Duration = Duration::from_secs(5);
 
+/// Interval between checks for changes that a program in the container has made.
+const CHECK_INTERVAL: Duration = Duration::from_secs(5);
+
+/// Differs from every table, even from an empty one.
+const UNKNOWN_TABLE: &str = "?";
+
 pub(super) async fn run(control: SharedControl) -> Result<()> {
     let mut changes = control.with(|control| control.pod_changes()).await?;
     let (mut namespaces, mut reported) = (Namespaces::default(), None);
@@ -40,7 +46,7 @@ pub(super) async fn run(control: SharedControl) -> Result<()> {
                     .await?;
             }
             let pause = match outcome {
-                Ok(true) => Duration::MAX,
+                Ok(true) => CHECK_INTERVAL,
                 Ok(false) => (since.elapsed() / 100).clamp(POLL_MIN, POLL_MAX),
                 Err(_) => POLL_MAX,
             };
@@ -60,6 +66,9 @@ struct Namespace {
     /// The table and the interfaces as they were last applied.
     table: String,
     routed: Vec<InterfaceView>,
+    /// The number of rules with which the table was loaded.
+    rule_count: usize,
+    checked: Option<Instant>,
 }
 
 impl Namespaces {
@@ -95,9 +104,12 @@ impl Namespace {
         if !netns::is_netns(path) {
             return Ok(false);
         }
+        self.forget_drift(path)?;
+
         let table = container_networks::table(&self.wanted);
         if table != self.table {
             container_networks::load(path, &table)?;
+            self.rule_count = container_networks::rule_count(path)?;
             self.table = table;
         }
         self.routed.retain(|view| self.wanted.contains(view));
@@ -109,5 +121,24 @@ impl Namespace {
             }
         }
         Ok(self.routed.len() == self.wanted.len())
+    }
+
+    /// Forgets what may no longer be in place, if a check is due.
+    fn forget_drift(&mut self, path: &Path) -> Result<()> {
+        if self.checked.is_some_and(|checked| checked.elapsed() < CHECK_INTERVAL) {
+            return Ok(());
+        }
+        self.checked = Some(Instant::now());
+
+        // Setting the routes again changes only those that differ.
+        self.routed.clear();
+        if !self.table.is_empty() && container_networks::rule_count(path)? != self.rule_count {
+            tracing::warn!(
+                "another program has changed Weft's nftables table in {}. Restoring it",
+                path.display()
+            );
+            self.table = UNKNOWN_TABLE.to_owned();
+        }
+        Ok(())
     }
 }

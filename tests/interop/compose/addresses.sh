@@ -58,6 +58,12 @@ inside n2 fixed dnsmasq -C /dev/null --pid-file --no-resolv --local=/#/ --host-r
 answers 192.0.2.9 n1 docker run --rm --network front --dns 172.22.1.254 busybox resolve own.example
 refuses 'IPv6 pod range' n1 docker run --rm --network front --ip6 fd01::9 busybox true
 
+# What a program in the container removes comes back.
+inside n1 web nft delete table inet weft-networks
+eventually gets n1 web 172.22.1.254
+inside n1 web ip rule delete to 172.22.1.254
+eventually answers 172.22.1.254 n1 docker exec web ip rule
+
 # The subnet's first address is the host.
 answers 192.0.2.7 n1 docker run --rm --network front --dns 172.22.1.1 busybox resolve outside.example
 
