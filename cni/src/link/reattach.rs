@@ -253,7 +253,7 @@ impl ExistingInterface {
         Ok(())
     }
 
-    /// Makes this the interface for new IPv4 connections to `peers` and for all packets to `prefixes`,
+    /// Makes this the interface for new connections to `peers` and for all packets to `prefixes`,
     /// in place of earlier such lists. It also gets the addresses `aliases`.
     ///
     /// # Errors
@@ -280,9 +280,11 @@ impl ExistingInterface {
             netlink.add_address(index, alias.into())?;
             wanted.insert(Matched::From(alias));
         }
-        wanted.extend(
-            peers.iter().filter(|peer| peer.is_ipv4()).map(|peer| Matched::Peer((*peer).into())),
-        );
+        let peers = Vec::from_iter(peers.iter().copied().filter(is_usable));
+        if peers.iter().any(IpAddr::is_ipv6) {
+            netlink.limit_ipv6_peer_rules()?;
+        }
+        wanted.extend(peers.into_iter().map(|peer| Matched::Peer(peer.into())));
         wanted.extend(
             prefixes.iter().copied().filter(|prefix| is_usable(&prefix.ip())).map(Matched::Prefix),
         );

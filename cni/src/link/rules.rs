@@ -45,7 +45,7 @@ pub(super) enum Matched {
     To(IpNetwork),
     /// Packets from this address to this range.
     Between(IpAddr, IpNetwork),
-    /// Like `To`, for one IPv4 neighbor in a container's network. Such a rule precedes all others.
+    /// Like `To`, for one neighbor in a container's network. Such a rule precedes all others.
     Peer(IpNetwork),
     /// All packets to a prefix that belongs to a container's network.
     Prefix(IpNetwork),
@@ -238,6 +238,35 @@ impl Netlink {
         let message = RouteNetlinkMessage::NewRule(rule.message());
         let what = || format!("add the rule `{rule}`");
         unless(self.execute(message, NLM_F_CREATE | NLM_F_EXCL, what), libc::EEXIST)
+    }
+
+    /// Lets IPv6 packets that already have a source skip the rules of [`Matched::Peer`], which then
+    /// apply only to new connections. A lookup without a source matches no rule that has one.
+    pub(super) fn limit_ipv6_peer_rules(&mut self) -> Result<(), LinkError> {
+        let rule = |action, priority| {
+            let mut message = RuleMessage::default();
+            message.header.family = AddressFamily::Inet6;
+            message.header.action = action;
+            message.attributes.push(RuleAttribute::Priority(priority));
+            message
+        };
+
+        let mut rules = vec![rule(RuleAction::Nop, OWN)];
+        for first_group in [0, 0x8000] {
+            let half = IpAddr::from([first_group, 0, 0, 0, 0, 0, 0, 0]);
+            let mut skip = rule(RuleAction::Goto, PEER - 1);
+            skip.header.src_len = 1;
+            skip.attributes.extend([RuleAttribute::Source(half), RuleAttribute::Goto(OWN)]);
+            rules.push(skip);
+        }
+
+        for rule in rules {
+            let what = || "add the rules for IPv6 replies".to_owned();
+            let added =
+                self.execute(RouteNetlinkMessage::NewRule(rule), NLM_F_CREATE | NLM_F_EXCL, what);
+            unless(added, libc::EEXIST)?;
+        }
+        Ok(())
     }
 
     /// Removes Weft's rules for interfaces that no longer exist.

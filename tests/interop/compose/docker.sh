@@ -65,6 +65,15 @@ on n2 docker rm -f secretive
 for host in n1 n2; do on $host docker network create -d weft --ipam-driver weft --ipv6 --subnet fd01::/64 six; done
 serve n2 six --network six --ip6 fd01::9
 eventually on n1 docker run --rm --network six busybox sh -c 'timeout 3 wget -qO- http://[fd01::9]/ || exit 1'
+
+# A container opens IPv6 connections from its address in the network that it shares with the server.
+serve n1 twice --network weft
+on n1 docker network connect six twice
+own=(n1 nsenter --net="$(on n1 docker inspect -f '{{.NetworkSettings.SandboxKey}}' twice)")
+server=$(on n2 docker exec six ip -6 address | grep -Eo 'fd00:10:244:[0-9a-f:]+')
+eventually answers 'dev eth1' "${own[@]}" ip -6 route get "$server"
+eventually gets n1 twice "http://[$server]/"
+on n1 docker rm -f twice
 on n2 docker rm -f six
 
 # A machine with a route reaches only the default network.
