@@ -5,7 +5,7 @@
 //! which can therefore make exceptions.
 //!
 //! Two further kinds apply to single addresses of containers with several networks. One closes the
-//! address to the other networks. The other reopens the ports of a Service, which uses one address for all.
+//! address to the other networks. The other reopens the ports of a Service at the one address that it uses for all.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -21,7 +21,7 @@ use conf::cluster::{
 
 use super::policies::protocol_of;
 use crate::inputs::membership::{
-    self, ADDRESS_IN, DEFAULT_NETWORK, ISOLATION, ISOLATION_PREFIX, Membership, NETWORK,
+    self, ADDRESS_IN, DEFAULT_NETWORK, ISOLATION, ISOLATION_PREFIX, Membership, NETWORK, SERVES,
 };
 
 /// Follows the priorities of declared policies, which end at 1000.
@@ -127,7 +127,7 @@ fn service_policy(service: &Service) -> ClusterPolicy {
     });
     let open =
         PolicyRule { ports: ports.collect(), ..rule("target ports", PolicyAction::Pass, None) };
-    let mut subject = pods([(ADDRESS_IN.to_owned(), Operator::Exists)]);
+    let mut subject = pods([(SERVES.to_owned(), Operator::Exists)]);
     subject.namespaces = NamespaceSelection::Own(Arc::clone(&service.id.namespace));
     subject.pods.labels = service.selector.clone();
     admin_policy(&format!("service:{}", service.id), PRIORITY + 1, subject, [open].into())

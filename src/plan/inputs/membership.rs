@@ -25,17 +25,24 @@ pub const ISOLATION: &str = "weft.io/isolation";
 pub(crate) const ISOLATION_PREFIX: &str = "networks:";
 /// Only for policies: the network of the address that a connection goes to.
 pub(crate) const ADDRESS_IN: &str = "weft.io/address-in";
+/// Only for policies: marks the addresses that a container's Services use.
+pub(crate) const SERVES: &str = "weft.io/address-serves";
 const PORT: &str = "port.weft.io/";
 /// Only in the node's own records: the order in which a container got its interfaces.
 pub const RANK: &str = "weft.io/interface";
 
 /// Returns the labels that policies see at each address of a container with several networks.
-pub(crate) fn labels_by_address(labels: &Labels) -> Vec<(IpAddr, Labels)> {
+/// Services use the first of its `addresses` in each family.
+pub(crate) fn labels_by_address(labels: &Labels, addresses: &[IpAddr]) -> Vec<(IpAddr, Labels)> {
     let mut all = Vec::new();
-    for Membership { network, addresses, .. } in Membership::all(labels) {
-        let pairs =
-            || labels.pairs().iter().cloned().chain([(ADDRESS_IN.into(), network.as_str().into())]);
-        all.extend(addresses.into_iter().map(|address| (address, pairs().collect())));
+    for membership in Membership::all(labels) {
+        for address in membership.addresses {
+            let first = addresses.iter().find(|first| first.is_ipv4() == address.is_ipv4());
+            let mut pairs = labels.pairs().to_vec();
+            pairs.push((ADDRESS_IN.into(), membership.network.as_str().into()));
+            pairs.extend((first == Some(&address)).then(|| (SERVES.into(), "".into())));
+            all.push((address, pairs.into_iter().collect()));
+        }
     }
     all
 }
@@ -47,7 +54,7 @@ pub fn network_of(interface: &Allocation) -> Option<&str> {
 
 /// Whether only Weft may set this label. An image must not be able to join a network.
 pub fn is_reserved(key: &str) -> bool {
-    [ADDRESS_IN, ISOLATION, RANK].contains(&key)
+    [ADDRESS_IN, ISOLATION, RANK, SERVES].contains(&key)
         || is_membership_label(key)
         || key.starts_with(PORT)
 }

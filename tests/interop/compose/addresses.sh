@@ -43,6 +43,7 @@ END
 eventually is_seen_as n1 db 10.96.0.7 "$(address n1 db back)"
 eventually is_seen_as n1 web 10.96.0.7 "$(address n1 web front)"
 not gets n1 db "$front"
+not is_seen_as n1 web "$back" "$(address n1 web front)"
 
 # A fixed address is a destination and a source on all hosts, but only in its network.
 serve n2 fixed --network front --ip 172.22.1.254 -p 8082:82

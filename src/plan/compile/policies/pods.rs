@@ -82,7 +82,7 @@ impl Pod {
         });
         Self {
             labels: view.labels.clone(),
-            address_labels: labels_by_address(&view.labels),
+            address_labels: labels_by_address(&view.labels, &view.addresses),
             addresses: view.addresses.clone(),
             ports: named.collect::<BTreeSet<_>>().into_iter().collect(),
             subject: None,
