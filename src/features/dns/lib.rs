@@ -117,6 +117,17 @@ pub fn search_domains(config: &NodeConfig, namespace: &str) -> Vec<String> {
     domains.filter(|_| config.dns.enabled).collect()
 }
 
+/// The label below the cluster's domain under which a container finds the members of its networks.
+const CONTAINER_ZONE: &str = "container";
+
+/// Returns the search list for a podman container. As on a bridge, its neighbors come first.
+#[doc(hidden)]
+pub fn container_search_domains(config: &NodeConfig, namespace: &str) -> Vec<String> {
+    let domain = config.dns.domain.to_string();
+    let own = format!("{CONTAINER_ZONE}.{}", domain.trim_end_matches('.'));
+    [vec![own], search_domains(config, namespace)].concat()
+}
+
 /// Parses a query from user input. The name is treated as fully qualified.
 ///
 /// # Errors

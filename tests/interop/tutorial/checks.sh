@@ -21,6 +21,14 @@ on n2 docker run -d --restart always --stop-timeout 0 --network weft --name web1
 eventually answers web1-n2 n3 weft pods
 answers other-1 n3 weft pods
 
+# A short name means a container before a Service, in both runtimes.
+echo '{apiVersion: v1, kind: Service, metadata: {name: web2}, spec: {clusterIP: 10.96.0.77, selector: {app: none}, ports: [{port: 80}]}}' >namesake.yaml
+on n1 weft apply -f namesake.yaml --wait
+eventually answers 10.96 n1 podman exec web1 resolve web2.default.svc.cluster.local
+answers two "${client[@]}" web2
+answers two n2 docker exec web2 wget -qO- web2
+on n1 weft delete -f namesake.yaml --wait
+
 # podman's aliases, networks and health checks count too, and each of its name servers knows the cluster.
 on n1 weft containers setup podman --name back
 on n1 podman run -d --network weft:alias=store --network back --name both -p 8083:80 \

@@ -11,6 +11,7 @@ use hickory_proto::rr::rdata::PTR;
 use hickory_proto::rr::{Name, RData, Record, RecordType};
 
 use super::{Resolver, with_domain};
+use crate::CONTAINER_ZONE;
 use crate::answer::{Answer, soa};
 use crate::cluster::Found;
 use crate::message::Request;
@@ -59,7 +60,10 @@ impl Resolver {
             // The client then asks its next server, which is that of podman's bridge.
             return Some(Answer::failure(ResponseCode::Refused));
         }
-        let name = name.strip_suffix(&searched).unwrap_or_else(|| name.trim_end_matches('.'));
+        let short = name.strip_suffix(&format!(".{CONTAINER_ZONE}.{}", cluster.domain()));
+        let name = short
+            .or_else(|| name.strip_suffix(&searched))
+            .unwrap_or_else(|| name.trim_end_matches('.'));
         let addresses = directory.containers.resolve(&client, name, &self.unready.load());
         let pod = ObjectName::new(Arc::clone(&client.namespace), name);
         if addresses.is_empty()
@@ -73,6 +77,7 @@ impl Resolver {
         }
         // Under its pod's own name, a container also has its other addresses, unless some are closed.
         let is_pod_name = cluster.domain().zone_of(&request.name)
+            && short.is_none()
             && !directory.containers.has_several_networks(&pod)
             && matches!(addresses[..], [only] if pod_at(only).is_some_and(|owner| *owner.name == *name));
         if addresses.is_empty() || is_pod_name {

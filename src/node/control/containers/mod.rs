@@ -19,7 +19,7 @@ use cni::handler::{Attach, PodIdentity};
 use cni::result::Dns;
 use conf::Settings;
 use conf::cluster::{Labels, names};
-use dns::search_domains;
+use dns::container_search_domains;
 use ipam::{AddressRequest, Allocation, Ipam, Record};
 use ipnetwork::IpNetwork;
 use kernel::host::iptables::UserRules;
@@ -176,7 +176,7 @@ impl Containers<'_> {
                     .iter()
                     .map(ToString::to_string)
                     .collect(),
-                search: search_domains(&cx.config, namespace),
+                search: container_search_domains(&cx.config, namespace),
                 ..Dns::default()
             };
         }
