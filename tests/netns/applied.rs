@@ -301,6 +301,28 @@ END
 }
 
 #[test]
+fn a_pod_that_fails_its_probe_stays_unready_through_a_restart() {
+    let mut lab = cluster("unready", 1);
+    let pod = lab.namespace("n1-p1").unwrap();
+    let service = "{apiVersion: v1, kind: Service, metadata: {name: web, namespace: lab, annotations: \
+        {weft.io/readiness-probe: '{httpGet: {port: 80}, timeoutSeconds: 600}'}}, \
+        spec: {selector: {lab/pod: n1-p1}, ports: [{port: 80}]}}";
+    fs::write(lab.manifests().join("web.yaml"), service).unwrap();
+    run(&lab, "has 'Connection refused' weft services --node n1");
+
+    // From now on, a probe has no result.
+    let _silent = pod.run(|| std::net::TcpListener::bind("[::]:80")).unwrap().unwrap();
+    let saved = lab.dir().join("nodes/n1/run/unhealthy.json");
+    eventually("the result is saved", || {
+        fs::read_to_string(&saved).is_ok_and(|text| text.contains("failing"))
+    });
+    lab.stop("n1").unwrap();
+    lab.start("n1").unwrap();
+    run(&lab, "has 'fails its readiness probe' weft services --node n1");
+    lab.finish();
+}
+
+#[test]
 fn a_node_with_other_manifest_files_is_reported() {
     let mut lab = cluster("differ", 2);
     fs::write(

@@ -18,7 +18,7 @@ use super::{containers, now_unix_s};
 const REASONS_MAX: usize = 100;
 
 /// A pod up to this age in seconds is not ready before its first probe. An older one was serving
-/// before the daemon started or the probe was declared.
+/// before the probe was declared, or keeps the result that it had under the previous daemon.
 const STARTING_S: u64 = 2;
 
 /// A probe of one pod.
@@ -27,6 +27,12 @@ pub(crate) struct Target {
     pub(crate) address: IpAddr,
     pub(crate) created_unix_s: u64,
     pub(crate) probe: Probe,
+}
+
+impl Target {
+    fn pod(&self) -> containers::FailingPod {
+        containers::FailingPod { address: self.address, created_unix_s: self.created_unix_s }
+    }
 }
 
 #[derive(Debug, Default)]
@@ -65,6 +71,7 @@ impl Probes<'_> {
             Some(why) => self.readiness.failing.insert(target, why),
             None => self.readiness.failing.remove(&target),
         };
+        self.readiness.health.set_failing(self.readiness.failing.keys().map(Target::pod).collect());
         self.apply();
     }
 
@@ -108,15 +115,15 @@ impl Probes<'_> {
             }));
         }
         drop(state);
-        let Readiness { targets: running, failing, .. } = &mut self.readiness;
+        let Readiness { targets: running, failing, health, .. } = &mut self.readiness;
         if *running.borrow() == targets {
             return;
         }
         failing.retain(|target, _| targets.contains(target));
-        for new in targets
-            .difference(&running.borrow())
-            .filter(|target| target.created_unix_s + STARTING_S >= now_unix_s())
-        {
+        let is_unproven = |target: &&Target| {
+            target.created_unix_s + STARTING_S >= now_unix_s() || health.has_failed(target.pod())
+        };
+        for new in targets.difference(&running.borrow()).filter(is_unproven) {
             failing.insert(new.clone(), "it has not passed yet".to_owned());
         }
         running.send_replace(targets);

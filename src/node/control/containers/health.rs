@@ -1,7 +1,8 @@
-//! The containers that their runtime reports as not healthy.
+//! The containers that their runtime reports as not healthy, and the pods that fail a probe.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::ErrorKind;
+use std::net::IpAddr;
 use std::path::Path;
 use std::time::{Duration, Instant};
 use std::{fs, mem};
@@ -21,10 +22,20 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 struct Document {
     version: u32,
     containers: BTreeMap<String, Health>,
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    failing: BTreeSet<FailingPod>,
+}
+
+/// A pod that fails a readiness probe.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(in crate::control) struct FailingPod {
+    pub(in crate::control) address: IpAddr,
+    pub(in crate::control) created_unix_s: u64,
 }
 
 #[derive(Debug, Default)]
 pub(in crate::control) struct HealthStates {
+    failing: BTreeSet<FailingPod>,
     /// By container ID, with the time of the report.
     states: BTreeMap<String, (Health, Instant)>,
     /// Why podman's watcher cannot arrange a container's name servers, with the time of the report.
@@ -51,6 +62,16 @@ impl HealthStates {
         };
     }
 
+    /// Whether `pod` failed when the results were last set, perhaps by the previous daemon.
+    pub(in crate::control) fn has_failed(&self, pod: FailingPod) -> bool {
+        self.failing.contains(&pod)
+    }
+
+    pub(in crate::control) fn set_failing(&mut self, pods: BTreeSet<FailingPod>) {
+        self.is_unsaved |= self.failing != pods;
+        self.failing = pods;
+    }
+
     pub(super) fn dns_problem(&self) -> Option<String> {
         let (id, (why, _)) = self.dns_failures.first_key_value()?;
         Some(format!("the podman container {id:.12} may miss names: {why}"))
@@ -75,18 +96,23 @@ impl HealthStates {
                 self.states.iter().map(|(id, (health, _))| (id.clone(), *health)).collect();
             state_file::write(
                 &dir.join(FILE),
-                &serde_json::to_vec(&Document { version: 1, containers })?,
+                &serde_json::to_vec(&Document {
+                    version: 1,
+                    containers,
+                    failing: self.failing.clone(),
+                })?,
             )?;
         }
         Ok(())
     }
 
     pub(in crate::control) fn load(&mut self, dir: &Path, now: Instant) -> Result<()> {
-        let Document { containers, .. } = match fs::read(dir.join(FILE)) {
+        let Document { containers, failing, .. } = match fs::read(dir.join(FILE)) {
             Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),
             bytes => serde_json::from_slice(&bytes?)?,
         };
         self.states = containers.into_iter().map(|(id, health)| (id, (health, now))).collect();
+        self.failing = failing;
         Ok(())
     }
 }

@@ -31,7 +31,7 @@ pub(super) use self::docker::{Docker, DockerState};
 pub(crate) use self::docker::{DockerEndpoint, Joined, docker_peer};
 pub(super) use self::endpoints::{EndpointHost, Endpoints};
 pub(crate) use self::health::FILE as HEALTH_FILE;
-pub(super) use self::health::HealthStates;
+pub(super) use self::health::{FailingPod, HealthStates};
 pub(crate) use self::published::PortRequest;
 pub(crate) use self::restarts::Candidates;
 use super::cluster::ClusterView;
