@@ -21,6 +21,7 @@ pub mod docker;
 pub mod heap;
 pub mod kubernetes;
 pub mod networks;
+mod peers;
 pub mod reload;
 mod sites;
 pub mod uninstall;

@@ -19,6 +19,7 @@ const NODE: Layers = Layers {
     modules: &[
         "calls check heap kubernetes networks reload sites",
         "control",
+        "peers",
         "docker",
         "admin uninstall",
         "daemon",

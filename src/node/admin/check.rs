@@ -11,9 +11,9 @@ use futures_util::StreamExt as _;
 use serde::de::DeserializeOwned;
 
 use super::handlers::{Failure, Result, run_blocking};
-use super::peers::{CONCURRENT_MAX, Peers, Request};
 use crate::check::{Run, Step};
 use crate::control::SharedControl;
+use crate::peers::{CONCURRENT_MAX, Peers, Request};
 
 /// The limits of the steps add up to less than two minutes.
 const STEP_MAX: Duration = Duration::from_secs(25);

@@ -16,8 +16,8 @@ use tokio::sync::oneshot;
 use tokio::time::timeout;
 
 use super::handlers::{Failure, Result, blocking, run_blocking};
-use super::peers::{Peers, Request};
 use crate::control::{Control, SharedControl};
+use crate::peers::{Peers, Request};
 
 /// Maximum number of endpoints about which linked clusters are asked, and how long they may take.
 const QUESTIONS_MAX: usize = 8;

@@ -11,8 +11,8 @@ use futures_util::StreamExt as _;
 use serde::de::DeserializeOwned;
 
 use super::handlers::{Failure, Result, blocking, read, run_blocking};
-use super::peers::{Peers, Request};
 use crate::control::SharedControl;
+use crate::peers::{Peers, Request};
 
 const TIME_MAX: Duration = Duration::from_secs(20);
 

@@ -15,8 +15,8 @@ use futures_util::{StreamExt as _, stream};
 use tokio::sync::mpsc;
 
 use super::handlers::{Result, read_then, run_blocking};
-use super::peers::{Peers, Request};
 use crate::control::SharedControl;
+use crate::peers::{Peers, Request};
 
 const TIME_MAX: Duration = Duration::from_secs(45);
 /// The number of nodes that keep an archive. They are those with the lowest IDs.

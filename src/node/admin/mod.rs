@@ -11,7 +11,6 @@ mod links;
 pub mod metrics;
 mod names;
 mod observe;
-mod peers;
 mod probes;
 
 use std::net::SocketAddr;
@@ -46,7 +45,6 @@ pub(crate) use self::flow_log::records_to_archive;
 use self::handlers::{
     Failure, Result, blocking, json_lines, read, read_then, run_blocking, update, write,
 };
-pub(crate) use self::peers::answer_other_nodes;
 use crate::control::{Control, SharedControl};
 use crate::networks::Footprint;
 

@@ -228,7 +228,7 @@ impl Daemon {
         tasks.spawn(super::links::run(control.clone()).boxed());
         tasks.spawn(super::own_lookups::run(control.clone()).boxed());
         tasks.spawn(super::flow_log::run(control.clone()).boxed());
-        tasks.spawn(crate::admin::answer_other_nodes(control.clone()).boxed());
+        tasks.spawn(crate::peers::answer_other_nodes(control.clone()).boxed());
         tasks.spawn(super::probes::run(control.clone()).boxed());
         tasks.spawn(super::foreign_paths::run(control.clone()).boxed());
         tasks.spawn(docker::relay::supervise(control.clone(), config.paths.socket()).boxed());

@@ -18,7 +18,7 @@ use serde_json::{Value, json};
 use vswitch::mac::Mac;
 
 use super::engine::Engine;
-use super::options;
+use super::{options, reuse};
 use crate::control::{Candidates, DockerEndpoint, Joined, PortRequest, SharedControl, docker_peer};
 
 /// How long a starting container waits for the node. Docker gives up on a call after 30 s.
@@ -238,8 +238,12 @@ async fn join(control: &SharedControl, request: &Value) -> Result<Value> {
         );
     });
     let (id, owner) = (endpoint.clone(), container.as_ref().ok().map(|found| found.name.clone()));
-    let delay = control.with(move |control| control.docker().join_delay(&id, owner.as_deref()));
-    tokio::time::sleep(delay.await?).await;
+    let doubted =
+        control.with(move |control| control.docker().addresses_in_doubt(&id, owner.as_deref()));
+    if let Some(addresses) = doubted.await? {
+        let own = container.as_ref().ok().map(|found| found.id.as_str());
+        reuse::confirm(control, &addresses, own).await?;
+    }
     let name = json!({ "SrcName": docker_peer(&endpoint), "DstPrefix": "eth" });
     let joined = control.update(move |control| {
         control.endpoints().join(&endpoint, sandbox, container.ok().as_ref())

@@ -7,6 +7,7 @@
 //! | [`engine`] | queries to the Docker Engine |
 //! | [`sync`] | the names, aliases and health of running containers |
 //! | [`restart`] | the containers that Docker could not restart after a boot |
+//! | [`reuse`] | the confirmation that other nodes have forgotten an address's previous holder |
 //! | [`sandbox`] | a container's network namespace, from when Docker has created it |
 //! | [`dns`] | the DNS server in that namespace |
 
@@ -18,5 +19,6 @@ pub mod options;
 #[doc(hidden)]
 pub mod relay;
 pub(crate) mod restart;
+mod reuse;
 pub(crate) mod sandbox;
 pub(crate) mod sync;

@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use anyhow::{Context as _, Result};
 use api::containers::Container;
@@ -174,10 +174,18 @@ impl Docker<'_> {
         self.0.docker.restarts.has_any(Instant::now())
     }
 
-    /// Returns how long `container` must wait because its endpoint has another's former address.
-    pub(crate) fn join_delay(&self, endpoint: &str, container: Option<&str>) -> Duration {
-        let addresses = Vec::from_iter(self.find(endpoint).iter().flat_map(Allocation::addresses));
-        self.0.docker.restarts.delay(container, &addresses, Instant::now())
+    /// Returns an endpoint's addresses, if other nodes may still know another container than `container` there.
+    pub(crate) fn addresses_in_doubt(
+        &self,
+        endpoint: &str,
+        container: Option<&str>,
+    ) -> Option<Vec<IpAddr>> {
+        let addresses = Vec::from_iter(self.find(endpoint)?.addresses());
+        self.0
+            .docker
+            .restarts
+            .is_in_doubt(container, &addresses, Instant::now())
+            .then_some(addresses)
     }
 
     /// Returns a free address for an endpoint that Docker is about to create: `wanted`, if given

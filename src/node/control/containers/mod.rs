@@ -102,6 +102,13 @@ impl Containers<'_> {
         )
     }
 
+    /// Returns the IDs of the containers at `addresses`, on any node.
+    pub(crate) fn holders(&self, addresses: &[IpAddr]) -> Vec<String> {
+        let entries =
+            addresses.iter().filter_map(|address| self.pods.pod_map().by_address(*address));
+        entries.filter_map(|entry| entry.pod.uid.clone()).collect()
+    }
+
     /// Whether a network can have `prefix` for its fixed addresses. IPAM decides on all others.
     fn is_translated(&self, prefix: IpNetwork) -> bool {
         let of_pods = &self.cx.config.lease.ranges;

@@ -12,8 +12,8 @@ use std::time::{Duration, Instant};
 const MEMORY: Duration = Duration::from_secs(600);
 const ADDRESSES_MAX: usize = 512;
 
-/// The time that gossip gets to spread a release.
-const PROPAGATION: Duration = Duration::from_secs(3);
+/// For how long after a release another node may still know the former container.
+const DOUBT: Duration = Duration::from_secs(60);
 
 /// The containers that Docker may be starting, by their names in lower case.
 #[derive(Debug, Default)]
@@ -34,18 +34,28 @@ struct Released {
     is_offered: bool,
 }
 
-#[derive(Debug, Default)]
-pub(super) struct Restarts(VecDeque<Released>);
+#[derive(Debug)]
+pub(super) struct Restarts {
+    released: VecDeque<Released>,
+    /// Earlier releases are unknown.
+    since: Instant,
+}
+
+impl Default for Restarts {
+    fn default() -> Self {
+        Self { released: VecDeque::new(), since: Instant::now() }
+    }
+}
 
 impl Restarts {
     pub(super) fn release(&mut self, container: &str, rank: u32, address: IpAddr, now: Instant) {
-        self.0.retain(|old| {
+        self.released.retain(|old| {
             let is_replaced = (&*old.container, old.rank, old.address.is_ipv4())
                 == (container, rank, address.is_ipv4());
             old.address != address && !is_replaced
         });
-        self.0.truncate(ADDRESSES_MAX - 1);
-        self.0.push_front(Released {
+        self.released.truncate(ADDRESSES_MAX - 1);
+        self.released.push_front(Released {
             container: container.to_owned(),
             rank,
             address,
@@ -55,7 +65,7 @@ impl Restarts {
     }
 
     pub(super) fn has_any(&self, now: Instant) -> bool {
-        self.0.front().is_some_and(|latest| now < latest.at + MEMORY)
+        self.released.front().is_some_and(|latest| now < latest.at + MEMORY)
     }
 
     /// Returns the next address of the container that is probably starting.
@@ -71,32 +81,30 @@ impl Restarts {
         // Compose replaces a container with a new one of the same name.
         let names = if candidates.new.is_empty() { &candidates.stopped } else { &candidates.new };
         let container = self
-            .0
+            .released
             .iter()
             .find(|old| is_open(old) && names.contains(&old.container))?
             .container
             .clone();
-        let own = self.0.iter_mut().filter(|old| is_open(old) && old.container == container);
+        let own = self.released.iter_mut().filter(|old| is_open(old) && old.container == container);
         let first = own.min_by_key(|old| old.rank)?;
         first.is_offered = true;
         Some(first.address)
     }
 
-    /// Returns how long `container` must wait before it uses `addresses`.
-    pub(super) fn delay(
+    /// Whether other nodes may take one of the `addresses` for another container than `container`.
+    pub(super) fn is_in_doubt(
         &self,
         container: Option<&str>,
         addresses: &[IpAddr],
         now: Instant,
-    ) -> Duration {
-        let of_others = self.0.iter().filter(|old| {
+    ) -> bool {
+        let is_of_another = |old: &Released| {
             addresses.contains(&old.address)
+                && now < old.at + DOUBT
                 && !container.is_some_and(|name| name.eq_ignore_ascii_case(&old.container))
-        });
-        of_others
-            .map(|old| (old.at + PROPAGATION).saturating_duration_since(now))
-            .max()
-            .unwrap_or_default()
+        };
+        now < self.since + DOUBT || self.released.iter().any(is_of_another)
     }
 }
 
@@ -133,10 +141,14 @@ mod tests {
     }
 
     #[test]
-    fn only_another_container_waits_for_a_released_address() {
-        let now = Instant::now();
-        let delay = |name, at| after_stops(now).delay(name, &[address(2)], at).as_secs();
-        assert_eq!([Some("DB"), Some("api"), None].map(|name| delay(name, now)), [0, 3, 3]);
-        assert_eq!(delay(Some("api"), now + PROPAGATION), 0);
+    fn a_released_address_is_in_doubt_for_other_containers_and_after_a_restart() {
+        let later = Instant::now() + 2 * DOUBT;
+        let is_in_doubt = |name, at| after_stops(later).is_in_doubt(name, &[address(2)], at);
+        assert_eq!(
+            [Some("DB"), Some("api"), None].map(|name| is_in_doubt(name, later)),
+            [false, true, true]
+        );
+        assert!(!is_in_doubt(Some("api"), later + DOUBT));
+        assert!(Restarts::default().is_in_doubt(Some("db"), &[address(2)], Instant::now()));
     }
 }

@@ -1,6 +1,7 @@
-//! The requests that nodes send to each other for the routes that cover the whole cluster.
+//! The requests that nodes send to each other.
 
 use std::convert::Infallible;
+use std::net::IpAddr;
 use std::time::Duration;
 
 use anyhow::Result;
@@ -22,7 +23,7 @@ use crate::calls::{self, pack};
 use crate::check::Step;
 use crate::control::{Control, SharedControl};
 
-pub(super) const CONCURRENT_MAX: usize = 64;
+pub(crate) const CONCURRENT_MAX: usize = 64;
 const LINKS_MAX: usize = 32;
 
 /// Interval for checking that a node that has not answered yet is still a member.
@@ -32,13 +33,15 @@ const LOG_IS_OFF: &str =
     "its flow log is off. Set `enabled = true` under [flow_log], and restart weftd";
 
 #[derive(Debug, Serialize, Deserialize)]
-pub(super) enum Request {
+pub(crate) enum Request {
     Flows(flowlog::Query),
     Health,
     /// A step of the check with this number.
     Check(u64, Step),
     Explain(Arrival),
     Faults,
+    /// The IDs of the containers that a node knows at these addresses.
+    Holders(Vec<IpAddr>),
     /// `id` is for the fault that begins.
     ChangeFaults {
         id: u64,
@@ -68,6 +71,9 @@ async fn respond(control: SharedControl, request: Option<Request>) -> Vec<u8> {
         }
         Some(Request::Health) => pack(&Ok(health(&mut control.lock()))),
         Some(Request::Explain(arrival)) => pack(&control.lock().explain_arrival(&arrival)),
+        Some(Request::Holders(addresses)) => {
+            pack(&Ok(control.lock().containers().holders(&addresses)))
+        }
         Some(Request::Faults) => pack(&control.lock().faults().rules().map_err(describe)),
         Some(Request::ChangeFaults { id, change }) => {
             let control = control.lock();
@@ -126,14 +132,14 @@ fn health(control: &mut Control) -> Health {
 }
 
 /// The nodes that run Weft, including this one.
-pub(super) struct Peers {
+pub(crate) struct Peers {
     control: SharedControl,
     channels: Sharing,
-    pub(super) nodes: Vec<NodeStatus>,
+    pub(crate) nodes: Vec<NodeStatus>,
 }
 
 impl Peers {
-    pub(super) fn of(shared: SharedControl) -> Self {
+    pub(crate) fn of(shared: SharedControl) -> Self {
         let (mut nodes, channels) = {
             let control = shared.lock();
             (control.nodes(), control.sharing())
@@ -149,7 +155,7 @@ impl Peers {
     }
 
     /// Sends each request to the node at its index. All must be answered within `limit`.
-    pub(super) fn ask<T: DeserializeOwned + Send + 'static>(
+    pub(crate) fn ask<T: DeserializeOwned + Send + 'static>(
         &self,
         requests: Vec<(usize, Request)>,
         limit: Duration,
@@ -173,7 +179,7 @@ impl Peers {
     }
 
     /// Pairs every node with a request.
-    pub(super) fn for_all(&self, request: impl Fn() -> Request) -> Vec<(usize, Request)> {
+    pub(crate) fn for_all(&self, request: impl Fn() -> Request) -> Vec<(usize, Request)> {
         (0..self.nodes.len()).map(|ix| (ix, request())).collect()
     }
 
