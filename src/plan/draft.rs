@@ -61,6 +61,10 @@ pub enum Subject {
     Unattended,
     /// A node behind NAT is unreachable, or its address is ambiguous.
     Sites,
+    /// Local addresses escape the policies.
+    Unprotected,
+    /// A Service translates an SCTP port.
+    SctpPorts,
 }
 
 /// A node that can announce addresses.

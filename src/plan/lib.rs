@@ -16,6 +16,7 @@ pub mod announcements;
 pub mod compile;
 mod draft;
 pub mod explain;
+mod gaps;
 pub mod inputs;
 mod lingering;
 mod nodes;

@@ -11,6 +11,7 @@ use crate::announcements::Announcements;
 use crate::compile::orphans::Orphans;
 use crate::compile::successors::Successors;
 use crate::draft::{Draft, Subject};
+use crate::gaps;
 use crate::inputs::Inputs;
 use crate::inputs::attributes::Attributes;
 use crate::nodes::Nodes;
@@ -76,6 +77,7 @@ pub fn plan(inputs: &Inputs<'_>, previous: &Plan, now: Instant) -> Plan {
     draft.report(Subject::ForeignPeers, nodes.problem.clone());
     draft.report(Subject::Ranges, inputs.compiled.range_problem.clone());
     draft.report(Subject::DomainNames, inputs.compiled.domain_problem(inputs.config));
+    gaps::report(&mut draft);
 
     draft.own.audited = Some(precautions::audited(&draft));
 
