@@ -72,6 +72,25 @@ fn pod_answers_probes_with_snat_to_an_address_that_the_node_does_not_have() {
 }
 
 #[test]
+fn ipv6_metadata_addresses_are_closed_like_link_local_ones() {
+    for (extra, is_open) in [("", false), ("[link_local]\nforward = true\n", true)] {
+        let lab = cluster("metadata-v6", extra);
+        run(&lab.namespace(WORLD).unwrap(), "ip address add fd00:ec2::254/128 dev lo");
+        run(&lab.namespace(UNDERLAY).unwrap(), "ip route add fd00:ec2::254 via 2001:db8:113::a");
+        let reaches = |place: &str, to: &str| {
+            let to = SocketAddr::new(to.parse().unwrap(), PORT);
+            Connection::open_within(&lab.namespace(place).unwrap(), to, Duration::from_secs(1))
+                .is_ok()
+        };
+
+        eventually("the node reaches the server", || reaches("n1", "fd00:ec2::254"));
+        eventually("the pod reaches its other address", || reaches("n1-p1", "2001:db8:113::a"));
+        eventually("the setting decides", || reaches("n1-p1", "fd00:ec2::254") == is_open);
+        lab.finish();
+    }
+}
+
+#[test]
 fn such_probes_need_no_daemon_with_the_fast_path() {
     require_fast_path();
     let mut lab = cluster("link-local-down", FAST_PATH);

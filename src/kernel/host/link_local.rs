@@ -11,6 +11,9 @@ use super::firewall_drops::FORWARD_CHECKS;
 /// Maximum number of addresses that pods can reach. Further ones stay blocked.
 const ASSIGNED_MAX: usize = 1024;
 
+/// The IPv6 addresses of the metadata services of AWS and Google Cloud, which are not link-local.
+const METADATA_V6: &str = "fd00:ec2::254, fd20:ce::254";
+
 /// Returns the link-local ones of the node's `addresses`.
 pub fn assigned(addresses: &BTreeSet<IpAddr>) -> BTreeSet<Ipv4Addr> {
     let link_local = addresses.iter().filter_map(|address| match address {
@@ -25,6 +28,7 @@ pub(super) fn rules(interface: &str) -> String {
     format!(
         "chain {FORWARD_CHECKS} {{\n\
          iifname \"{interface}\" ip daddr 169.254.0.0/16 counter drop\n\
+         iifname \"{interface}\" ip6 daddr {{ {METADATA_V6} }} counter drop\n\
          oifname \"{interface}\" ip saddr 169.254.0.0/16 counter drop\n}}\n"
     )
 }
