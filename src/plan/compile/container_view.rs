@@ -83,6 +83,32 @@ pub fn compile(
     views
 }
 
+/// Describes a fixed address that a local container shares with one that is not its replica.
+pub fn duplicate_address(ipam: &Ipam, state: &ClusterState) -> Option<String> {
+    let local =
+        Vec::from_iter(ipam.iter().filter_map(membership_of).filter(|own| !own.fixed.is_empty()));
+    if local.is_empty() {
+        return None;
+    }
+
+    let mut all = state.pods().flat_map(|pod| Membership::all(&pod.labels));
+    all.find_map(|other| local.iter().find_map(|own| conflict(own, &other)))
+}
+
+/// Replicas have a name in common.
+fn conflict(own: &Membership, other: &Membership) -> Option<String> {
+    let address = own.fixed.iter().find(|address| other.fixed.contains(address))?;
+    let is_replica = own.aliases.iter().any(|alias| other.aliases.contains(alias));
+    let (name, other_name) = (own.aliases.first()?, other.aliases.first()?);
+    (own.network == other.network && !is_replica).then(|| {
+        format!(
+            "the containers {name} and {other_name} both have {address} in the network {}, so \
+             each host reaches only one of them. Change one address",
+            own.network
+        )
+    })
+}
+
 fn membership_of(interface: &Allocation) -> Option<Membership> {
     membership::network_of(interface)?;
     Membership::all(&Labels::from_iter(interface.record.labels.clone())).pop()

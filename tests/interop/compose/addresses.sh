@@ -68,6 +68,11 @@ eventually answers 172.22.1.254 n1 docker exec web ip rule
 # The subnet's first address is the host.
 answers 192.0.2.7 n1 docker run --rm --network front --dns 172.22.1.1 busybox resolve outside.example
 
+# Two containers with one fixed address are reported.
+serve n1 rival --network front --ip 172.22.1.254
+eventually answers 'both have 172.22.1.254' n1 weft status -o json
+on n1 docker rm -f rival
+
 # The address follows its container to another host, and outlasts the daemon.
 on n2 docker rm -f hidden
 serve n1 moved --network back --ip 172.22.2.254

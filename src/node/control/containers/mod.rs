@@ -17,8 +17,8 @@ use std::time::Instant;
 use api::containers::{Container, Health, HealthReport, PODMAN};
 use cni::handler::{Attach, PodIdentity};
 use cni::result::Dns;
-use conf::Settings;
 use conf::cluster::{Labels, names};
+use conf::{ObjectSource, Settings};
 use dns::container_search_domains;
 use ipam::{AddressRequest, Allocation, Ipam, Record};
 use ipnetwork::IpNetwork;
@@ -75,6 +75,21 @@ pub(super) fn routable(config: &Settings, ipam: &Ipam) -> Option<Vec<IpAddr>> {
         .iter()
         .filter(|held| !is_closed(held) && !held.record.labels.contains_key(UNIDENTIFIED));
     Some(open.flat_map(Allocation::addresses).collect())
+}
+
+/// Describes a network whose isolation does not apply, because the API server has all policies.
+fn open_network<'a>(
+    config: &Settings,
+    mut networks: impl Iterator<Item = &'a str>,
+) -> Option<String> {
+    if config.objects.source != ObjectSource::Kubernetes {
+        return None;
+    }
+    let name = networks.find(|name| *name != DEFAULT_NETWORK)?;
+    Some(format!(
+        "the container network {name} is not isolated from the others, because the cluster uses \
+         Kubernetes. Use the network {DEFAULT_NETWORK} and NetworkPolicies"
+    ))
 }
 
 fn is_routed(config: &Settings, network: &str) -> bool {
@@ -317,6 +332,11 @@ impl Containers<'_> {
         self.cx.dirty.readiness |= self.health.expire(Instant::now());
         let problem = self.health.dns_problem();
         self.cx.diagnostics.set_problem(Subject::PodmanDns, problem);
+        let duplicate =
+            container_view::duplicate_address(self.pods.ipam(), &self.cluster.shared().read());
+        let networks = self.pods.ipam().iter().filter_map(membership::network_of);
+        let problem = open_network(&self.cx.config, networks).or(duplicate);
+        self.cx.diagnostics.set_problem(Subject::ContainerMembers, problem);
         let blocked = unidentified(self.pods.ipam())
             .find(|held| held.record.created_unix_s + BLOCKED_MAX_S < now_unix_s());
         let problem = blocked.map(|held| {
@@ -361,6 +381,18 @@ mod tests {
                 |config| (config.bgp.kernel_table, config.bgp.announce_pods) = (Some(100), false)
             ),
             [true, false]
+        );
+    }
+
+    #[test]
+    fn a_named_network_is_reported_with_kubernetes() {
+        let mut config: Settings = conf::NodeConfig::new("test", Vec::new()).into();
+        assert_eq!(open_network(&config, ["back"].into_iter()), None);
+
+        config.node.objects.source = ObjectSource::Kubernetes;
+        assert_eq!(open_network(&config, [DEFAULT_NETWORK].into_iter()), None);
+        assert!(
+            open_network(&config, ["back"].into_iter()).unwrap().contains("back is not isolated")
         );
     }
 

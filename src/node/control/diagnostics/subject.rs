@@ -47,6 +47,7 @@ subjects! {
         AppliedFile,
         BalancerRoutes,
         BlockedContainer,
+        ContainerMembers,
         ContainerNetworks,
         ContainerRelease,
         DockerDns,
