@@ -389,7 +389,9 @@ fn an_object_changes_only_the_external_connections_of_its_pods() {
 fn a_holder_without_a_route_passes_the_address_on() {
     let mut site = Site::up(Source::Manifests, "route", 2, "");
     let client = site.add_selected("n1");
-    site.apply(&object("billing", &ADDRESSES[..1], "n1, n2", "destinations: [203.0.113.0/24], "));
+    let nearby = "192.168.77.96/30, 192.168.77.104/30, 192.168.77.112/30, 192.168.77.120/30";
+    let destinations = format!("destinations: [{nearby}, 203.0.113.0/24], ");
+    site.apply(&object("billing", &ADDRESSES[..1], "n1, n2", &destinations));
     site.wait_for_source(&client, SERVERS[0], ADDRESSES[0]);
     let first = site.holders("n1").remove(0).unwrap();
     run(&site.at(&first), "ip route del default");
@@ -401,6 +403,7 @@ fn a_holder_without_a_route_passes_the_address_on() {
     site.wait_for_problem("has no route to 203.0.113.0/24, and no other node can take over");
 
     // A pod's own route can lead past the switch.
+    site.apply(&object("billing", &ADDRESSES[..1], "n1, n2", "destinations: [203.0.113.0/24], "));
     for node in ["n1", "n2"] {
         run(&site.at(node), "ip route add default via 192.168.77.254");
     }

@@ -20,7 +20,7 @@ use super::host::HostNetwork;
 use super::node::NodeState;
 use super::pod_routes::Bypasses;
 
-/// Number of destinations per object and family whose routes are checked.
+/// Number of destinations per object and family whose routes are checked in each pod.
 const ROUTES_CHECKED: usize = 4;
 
 #[derive(Debug, Default)]

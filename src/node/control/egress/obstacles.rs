@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use conf::cluster::EgressAddress;
 use ipnetwork::IpNetwork;
 
-use super::{Egress, ROUTES_CHECKED};
+use super::Egress;
 use crate::control::pod_routes::source_for;
 
 /// How long an obstacle must last before it moves an address.
@@ -53,8 +53,7 @@ impl Egress<'_> {
         {
             return Some("has no BGP session".to_owned());
         }
-        let mut checked =
-            object.destinations_of(address.is_ipv4()).into_iter().take(ROUTES_CHECKED);
+        let mut checked = object.destinations_of(address.is_ipv4()).into_iter();
         let range = checked.find(|range| lacks_route(*range))?;
         Some(if range.prefix() == 0 {
             NO_DEFAULT_ROUTE.to_owned()
