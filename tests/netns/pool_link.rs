@@ -170,3 +170,24 @@ fn pools_follow_their_interfaces_and_protocols() {
     reports(&lab, "n1", "pools of n2 differ");
     lab.finish();
 }
+
+#[test]
+fn another_kernel_table_takes_over_the_routes() {
+    require_labs();
+    require_programs(&[IP, NFT]);
+    let mut lab = TestLab::up(LabConfig { nodes: 1, ..LabConfig::new("tables") });
+    let node = lab.namespace("n1").unwrap();
+
+    for table in [Some(100), Some(101), None] {
+        let settings =
+            table.map(|table| format!("[bgp]\nkernel_table = {table}\nannounce_pods = true\n"));
+        lab.restart_with("n1", &settings.unwrap_or_default()).unwrap();
+        eventually(&format!("only the table {table:?} has routes"), || {
+            let routes = run(&node, "ip route show table all");
+            [100, 101]
+                .into_iter()
+                .all(|other| routes.contains(&format!("table {other}")) == (table == Some(other)))
+        });
+    }
+    lab.finish();
+}

@@ -1,19 +1,26 @@
 //! The BGP speaker, the export of its prefixes to a kernel table, and the sessions' problems.
 
 use std::collections::BTreeSet;
+use std::fs;
+use std::io::ErrorKind;
 use std::net::IpAddr;
 
 use announce::bgp::Speaker;
-use anyhow::Result;
+use anyhow::{Context as _, Result};
 use api::bgp::BgpStatus;
 use cni::link::{Netlink, Route};
+use conf::Settings;
 use ipnetwork::IpNetwork;
+use overlay::state_file;
 use vswitch::tables::{ROUTER_V4, ROUTER_V6};
 
 use super::cluster::ClusterView;
 use super::context::Context;
 use super::diagnostics::Subject;
 use super::node::NodeState;
+
+/// The file in the run directory with the number of the kernel table that has the routes.
+pub(crate) const TABLE_FILE: &str = "kernel-table";
 
 /// The BGP speaker, with the parts that decide what it announces.
 pub(crate) struct Bgp<'a> {
@@ -93,6 +100,8 @@ impl Bgp<'_> {
 
     fn export_routes(&self) -> Result<()> {
         let (config, routes) = (&self.cx.config, self.speaker.routes.borrow());
+        empty_former_table(config)?;
+
         let (Some(table), Some(routes)) = (config.bgp.kernel_table, &*routes) else {
             return Ok(());
         };
@@ -115,6 +124,28 @@ impl Bgp<'_> {
             .routes(routes.iter().flat_map(|routes| &routes.prefixes).copied().collect())
             .kernel_table(self.cx.config.bgp.kernel_table)
             .build()
+    }
+}
+
+/// Removes the routes that an earlier daemon has left in another table, and records the current one.
+fn empty_former_table(config: &Settings) -> Result<()> {
+    let path = config.paths.run.join(TABLE_FILE);
+    let former = match fs::read_to_string(&path) {
+        Err(error) if error.kind() == ErrorKind::NotFound => None,
+        text => Some(text?.trim().parse().with_context(|| format!("remove {}", path.display()))?),
+    };
+    if former == config.bgp.kernel_table {
+        return Ok(());
+    }
+
+    let mut netlink = Netlink::open()?;
+    if let (Some(table), Some(link)) = (former, netlink.find_link(&config.host.interface)?) {
+        netlink.replace_routes(table, link.index, &BTreeSet::new())?;
+    }
+
+    match config.bgp.kernel_table {
+        Some(table) => Ok(state_file::write(&path, table.to_string().as_bytes())?),
+        None => Ok(fs::remove_file(&path)?),
     }
 }
 

@@ -103,6 +103,7 @@ use vswitch::flows::Lookups;
 use vswitch::runtime::engine::Engine;
 use vswitch::service::ServiceTable;
 
+pub(crate) use self::bgp::TABLE_FILE as KERNEL_TABLE_FILE;
 use self::cluster::ClusterView;
 pub use self::cluster::{SharedCluster, WriteBack};
 pub(crate) use self::containers::{

@@ -14,8 +14,8 @@ use kernel::{fast_path, host};
 
 pub(crate) use self::farewell::{GOSSIP_STATE, NODE_ID};
 use crate::control::{
-    DEPARTED_PODS_FILE, HEALTH_FILE, HOST_GUARD_FILE, TUNNEL_KEY_FILE, device, now_unix_s,
-    remove_ports,
+    DEPARTED_PODS_FILE, HEALTH_FILE, HOST_GUARD_FILE, KERNEL_TABLE_FILE, TUNNEL_KEY_FILE, device,
+    now_unix_s, remove_ports,
 };
 use crate::docker::relay::Plugin;
 
@@ -83,6 +83,7 @@ fn remove(config: &NodeConfig, files: bool, prepare: impl FnOnce()) -> Vec<Strin
         "openers",
         "openers.new",
         HEALTH_FILE,
+        KERNEL_TABLE_FILE,
         DEPARTED_PODS_FILE,
         faults::FILE,
         FORWARDING_MARKER,
