@@ -620,3 +620,19 @@ pod-change-resets-egress-connection:
   - AddPod: {name: 2, node: 2, app: Db}
   - AddPod: {name: 2, node: 2, app: Web}
   - AddPod: {name: 2, node: 2, app: Db}
+
+start-without-gossip-file-loses-affinity:
+  cluster: {nodes: 3, features: [RequireEncryption, Nat, SecondNetwork]}
+  setup:
+  - AddPod: {name: 1, node: 1, app: Web}
+  - AddPod: {name: 2, node: 2, app: Db}
+  - AddPod: {name: 3, node: 3, app: Web}
+  - AddPod: {name: 4, node: 1, app: Db}
+  - SetBackend: [1, {Host: 1}]
+  - SetService: [1, {exposure: ClusterIp, is_local: true}]
+  - SetBackend: [2, {Pods: Web}]
+  - SetService: [2, {exposure: {LoadBalancer: Second}, is_local: false}]
+  steps:
+  - Daemon: [1, {LoseFile: Gossip}]
+  - AddPod: {name: 2, node: 1, app: Web}
+  - Wait: 14

@@ -53,6 +53,7 @@ pub struct Tables {
     awaited: Awaited,
     absent_v4: PrefixMap<u32, ()>,
     absent_v6: PrefixMap<u128, ()>,
+    is_rejoining: bool,
     ports: Vec<Option<Port>>,
     peers: Vec<Peer>,
     by_underlay: HashMap<IpAddr, NodeIx, RandomState>,
@@ -327,6 +328,18 @@ impl Tables {
             }
         }
         self
+    }
+
+    /// Sets whether a restarted daemon has yet to hear of some nodes, and so of their endpoints.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_rejoining(mut self, is_rejoining: bool) -> Self {
+        self.is_rejoining = is_rejoining;
+        self
+    }
+
+    pub(crate) fn is_rejoining(&self) -> bool {
+        self.is_rejoining
     }
 
     /// Sets the link-local addresses that pods reach through the host. Policies treat them like

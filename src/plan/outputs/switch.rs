@@ -224,6 +224,7 @@ fn with_nodes(tables: Tables, local: &Local, paths: &Paths) -> Tables {
 
     tables
         .with_absent(paths.absent.iter().copied())
+        .with_rejoining(paths.is_rejoining)
         .with_withheld_hosts(hosts.collect())
         .with_foreign_nodes(paths.foreign.clone())
         .with_flannel_nodes(paths.flannel.clone())

@@ -21,11 +21,19 @@ pub const GRACE_PERIOD: Duration = Duration::from_secs(5);
 /// reset, so that clients of a node that never returns reconnect to another endpoint.
 const ABSENCE_MAX: Duration = Duration::from_secs(60);
 
+/// How long after a restart the clients with session affinity wait for nodes that have yet to be heard.
+const REJOINING_MAX: Duration = Duration::from_secs(30);
+
+/// How long after its record the pods of a node may arrive.
+const ARRIVAL_MAX: Duration = Duration::from_secs(3);
+
 /// The peers that have been lost.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Grace {
     /// The end of the grace period for the last one.
     until: Option<Instant>,
+    /// When the last peer was added.
+    grown: Option<Instant>,
     /// The number of peers in the tables.
     count: usize,
     /// The subnets and underlay addresses of current and recent peers. The map does not suffice,
@@ -44,6 +52,10 @@ impl Grace {
         self.until.take_if(|until| *until <= draft.run.caught_up);
         if peers.len() < self.count {
             self.until = Some(draft.now + GRACE_PERIOD);
+        }
+
+        if peers.len() > self.count {
+            self.grown = Some(draft.now);
         }
 
         self.count = peers.len();
@@ -70,6 +82,15 @@ impl Grace {
         } else {
             Awaited::Nobody
         }
+    }
+
+    /// Whether a restarted daemon still misses nodes or their pods. Those behind NAT have to call it,
+    /// which can outlast the grace period.
+    pub(super) fn is_rejoining(&self, draft: &Draft<'_>, addresses: &Addresses) -> bool {
+        let misses_nodes = draft.phase != LeasePhase::Held || !addresses.forgotten.is_empty();
+        let misses_pods = self.grown.is_some_and(|grown| draft.now < grown + ARRIVAL_MAX);
+        let is_recent = draft.run.is_restart && draft.now < draft.run.started + REJOINING_MAX;
+        is_recent && (misses_nodes || misses_pods)
     }
 
     /// Returns the pod and underlay addresses of nodes that are absent but may still return.

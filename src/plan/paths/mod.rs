@@ -64,6 +64,7 @@ pub struct Paths {
     /// The destinations that may return, so that their connections wait instead of being reset.
     pub(crate) absent: Vec<IpNetwork>,
     pub(crate) awaited: Awaited,
+    pub(crate) is_rejoining: bool,
     /// Not while the nodes' views may differ.
     pub(crate) precautions: Precautions,
 }
@@ -137,6 +138,7 @@ impl Paths {
             egress: Arc::clone(&egress.routes.table),
             blocked: blocked(draft, addresses, links, &absent_nodes),
             awaited: tunnels.grace.awaited(draft),
+            is_rejoining: tunnels.grace.is_rejoining(draft, addresses),
             absent: absent(draft, addresses, tunnels, links, absent_nodes),
         }
     }

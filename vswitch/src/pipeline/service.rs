@@ -470,7 +470,7 @@ impl<'t> Stage<'t> {
     /// Whether a Service may lack this endpoint only because the daemon has just restarted and has
     /// yet to learn the pods of other nodes.
     fn may_be_unknown(&self, endpoint: IpAddr) -> bool {
-        self.tables.who_is_awaited() == Awaited::All
+        (self.tables.who_is_awaited() == Awaited::All || self.tables.is_rejoining())
             && self.tables.policies().subject(endpoint).is_none()
             && match self.tables.route(endpoint) {
                 Route::Node(_) => true,

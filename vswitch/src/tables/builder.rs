@@ -58,6 +58,7 @@ impl TablesBuilder {
             awaited: Awaited::Nobody,
             absent_v4: PrefixMap::new(seed),
             absent_v6: PrefixMap::new(seed),
+            is_rejoining: false,
             ports: Vec::new(),
             peers: Vec::new(),
             by_underlay: HashMap::default(),
