@@ -29,7 +29,7 @@ use tokio::task::JoinSet;
 use tokio::time::{MissedTickBehavior, interval, timeout};
 
 use super::engine::Engine;
-use crate::control::{DockerEndpoint, LookupRecorder, SharedControl};
+use crate::control::{BridgeNames, DockerEndpoint, LookupRecorder, SharedControl};
 
 /// Maximum number of queries and connections in progress per container.
 const TASKS_MAX: usize = 256;
@@ -51,6 +51,7 @@ const MISSES_MAX: u8 = 2;
 pub(super) struct Server {
     control: SharedControl,
     has_own_dns: OnceCell<bool>,
+    bridge_names: watch::Receiver<BridgeNames>,
     lookups: Arc<LookupRecorder>,
     udp: UdpSocket,
     tcp: TcpListener,
@@ -77,6 +78,9 @@ impl Server {
         let (udp, tcp) = (UdpSocket::from_std(udp)?, TcpListener::from_std(tcp)?);
         Ok(Arc::new(Self {
             lookups: control.with(|control| control.lookup_recorder()).await?,
+            bridge_names: control
+                .with(|control| control.docker().bridge_names().subscribe())
+                .await?,
             control,
             has_own_dns: OnceCell::new(),
             udp,
@@ -189,6 +193,9 @@ impl Server {
         let (Ok(request), Some(client)) = (message::parse(query), self.client().await?) else {
             return Ok(None);
         };
+        if self.is_on_bridge(&request) {
+            return Ok(None);
+        }
         if let Some(answer) = self.resolver.answer_for_docker(&request, client).await {
             return self.recorded(request, (answer, Part::Cluster), client).map(Some);
         }
@@ -197,6 +204,17 @@ impl Server {
             return self.answer_from_upstream(request).await;
         }
         Ok(None)
+    }
+
+    /// Whether the query is for a neighbor on one of the container's bridges.
+    fn is_on_bridge(&self, request: &Request) -> bool {
+        let endpoints = self.endpoints.borrow();
+        let own = endpoints.iter().find(|endpoint| endpoint.is_in(&self.sandbox));
+        let Some(id) = own.and_then(|endpoint| endpoint.container.as_ref()) else { return false };
+
+        self.bridge_names.borrow().get(id).is_some_and(|names| {
+            names.contains(request.name.to_lowercase().to_ascii().trim_end_matches('.'))
+        })
     }
 
     /// Returns the endpoint on the first network that is not internal.

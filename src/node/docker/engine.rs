@@ -22,6 +22,9 @@ const START_TIMEOUT: Duration = Duration::from_mins(2);
 /// For how many seconds a created container is expected to start.
 const NEW_S: u64 = 60;
 
+/// The label with the name under which Compose publishes a container.
+const COMPOSE_SERVICE: &str = "com.docker.compose.service";
+
 pub(super) struct Engine(Client);
 
 /// A container in the Engine's list.
@@ -49,8 +52,33 @@ impl Listed {
 
     /// Whether the container is in a network of another driver. Weft's addresses have no subnet.
     pub(super) fn is_bridged(&self) -> bool {
-        let mut networks = self.network_settings["Networks"].as_object().into_iter().flatten();
-        networks.any(|(_, network)| matches!(network["IPPrefixLen"].as_u64(), Some(1..32)))
+        self.bridges().next().is_some()
+    }
+
+    /// Returns the names of its networks of other drivers.
+    fn bridges(&self) -> impl Iterator<Item = &String> {
+        let networks = self.network_settings["Networks"].as_object().into_iter().flatten();
+        let bridges =
+            networks.filter(|(_, network)| matches!(network["IPPrefixLen"].as_u64(), Some(1..32)));
+        bridges.map(|(name, _)| name)
+    }
+
+    /// Returns the names that Docker resolves on its bridges, for those of `all` that are only on bridges.
+    pub(super) fn names_on_bridges(&self, all: &[Self]) -> BTreeSet<String> {
+        // Docker's default bridge has no names.
+        let own = Vec::from_iter(self.bridges().filter(|name| *name != "bridge"));
+        let is_neighbor = |other: &&Self| {
+            let count = other.network_settings["Networks"].as_object().map_or(0, |all| all.len());
+            other.bridges().count() == count && other.bridges().any(|name| own.contains(&name))
+        };
+
+        let mut names = BTreeSet::new();
+        for neighbor in all.iter().filter(is_neighbor) {
+            let service = neighbor.labels.as_ref().and_then(|labels| labels.get(COMPOSE_SERVICE));
+            let both = neighbor.names.iter().chain(service);
+            names.extend(both.map(|name| name.trim_start_matches('/').to_ascii_lowercase()));
+        }
+        names
     }
 
     pub(super) fn has_endpoint(&self, endpoint: &str) -> bool {

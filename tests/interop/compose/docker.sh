@@ -135,6 +135,10 @@ on n1 docker network connect weft both
 eventually gets n1 both far
 eventually gets n2 far both
 gets n1 both neighbor
+# A neighbor on the bridge hides a Service with its name.
+serve n1 api --network bridged
+eventually resolves n1 both api "$(address n1 api bridged)"
+on n1 docker rm -f api
 nsenter --net="$lab/ns/underlay" ip route add "$(address n1 both weft)" via 192.168.77.1
 eventually is_published "$(address n1 both weft)"
 is_published 192.168.77.1:8082

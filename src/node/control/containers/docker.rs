@@ -6,7 +6,7 @@
 //!
 //! The endpoints of release 0.1.1 are host devices without a namespace, until their container restarts.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
@@ -97,7 +97,11 @@ pub(in crate::control) struct DockerState {
     restarts: Restarts,
     /// Why DNS is not intercepted in each of these namespaces.
     dns_failures: BTreeMap<PathBuf, String>,
+    bridge_names: watch::Sender<BridgeNames>,
 }
+
+/// The names of each container's neighbors on bridges, by its ID.
+pub(crate) type BridgeNames = BTreeMap<String, BTreeSet<String>>;
 
 impl DockerState {
     /// Tells the subscribers about changed endpoints, and reserves their ports.
@@ -167,6 +171,11 @@ impl Docker<'_> {
     pub(crate) fn check_ready(&self) -> Result<()> {
         self.0.node.check_ready(self.0.cx)?;
         self.0.cluster.gap_in_objects().map_or(Ok(()), |gap| Err(anyhow::Error::msg(gap)))
+    }
+
+    /// Returns the channel for the names that Docker's resolver has to answer.
+    pub(crate) fn bridge_names(&self) -> watch::Sender<BridgeNames> {
+        self.0.docker.bridge_names.clone()
     }
 
     /// Whether a container has stopped recently, so that the offer of an address needs candidates.

@@ -27,8 +27,8 @@ use plan::compile::container_view::{self, InterfaceView};
 use plan::compile::pod_parts::{self, PART};
 use plan::inputs::membership::{self, DEFAULT_NETWORK, ISOLATION, RANK};
 
+pub(crate) use self::docker::{BridgeNames, DockerEndpoint, Joined, docker_peer};
 pub(super) use self::docker::{Docker, DockerState};
-pub(crate) use self::docker::{DockerEndpoint, Joined, docker_peer};
 pub(super) use self::endpoints::{EndpointHost, Endpoints};
 pub(crate) use self::health::FILE as HEALTH_FILE;
 pub(super) use self::health::{FailingPod, HealthStates};
