@@ -1,15 +1,14 @@
 //! Sends the traffic of LoadBalancer IPs and egress addresses out by the link that has the address.
 //! A router that checks source addresses drops it on any other.
 
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::time::{Duration, Instant};
 
 use cni::link::{LinkTraffic, Netlink};
-use ipnetwork::IpNetwork;
 use plan::Plan;
 
 use super::context::Context;
 use super::diagnostics::Subject;
+use super::pod_routes::everything;
 
 /// Interval between comparisons with the host's routes and rules.
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
@@ -81,10 +80,4 @@ fn traffic(plan: &Plan) -> Vec<LinkTraffic> {
         }
     }
     traffic
-}
-
-fn everything(address: IpAddr) -> IpNetwork {
-    let any: IpAddr =
-        if address.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
-    IpNetwork::new(any, 0).expect("0 is a prefix length of either family")
 }

@@ -162,6 +162,7 @@ pub struct Control {
     egress: egress::EgressState,
     /// The pods that reach other nodes beside the tunnel.
     unencrypted_pods: pod_routes::Bypasses,
+    unrestricted_pods: pod_routes::Bypasses,
     sites: sites::SitesState,
     links: links::LinksState,
     flow_log: Option<Arc<FlowLog>>,

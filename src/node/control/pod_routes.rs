@@ -1,13 +1,15 @@
 //! Route lookups on the host and in pods. A pod with a second interface may route past the switch,
-//! where neither egress addresses nor encryption apply.
+//! where neither policies, egress addresses nor encryption apply.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, UdpSocket};
 
 use cni::netns;
+use conf::cluster::Labels;
 use ipnetwork::IpNetwork;
 use plan::inputs::ports::Bypass;
+use vswitch::policy::PolicyTable;
 
 /// Number of pod addresses that are checked at a time.
 const PODS_IN_TURN: usize = 8;
@@ -25,6 +27,13 @@ pub(super) fn source_for(range: IpNetwork) -> io::Result<IpAddr> {
     let socket = UdpSocket::bind((any, 0))?;
     socket.connect((if range.prefix() == 0 { distant } else { sample }, 9))?;
     Ok(socket.local_addr()?.ip())
+}
+
+/// Returns the range with all addresses of the family of `address`.
+pub(super) fn everything(address: IpAddr) -> IpNetwork {
+    let any: IpAddr =
+        if address.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
+    IpNetwork::new(any, 0).expect("0 is a prefix length of either family")
 }
 
 /// A destination that a pod must reach through the switch.
@@ -74,6 +83,34 @@ impl Bypasses {
                 None => self.found.remove(address),
             };
         }
+    }
+
+    /// Checks the next few containers whose egress a policy restricts, and describes one whose
+    /// external traffic escapes that. Other pods get further interfaces only on purpose.
+    pub(super) fn of_policies(
+        &mut self,
+        ipam: &ipam::Ipam,
+        policies: &PolicyTable,
+    ) -> Option<String> {
+        let containers =
+            ipam.iter().filter(|held| held.record.labels.contains_key(Labels::CONTAINER));
+        let containers = BTreeSet::from_iter(containers.flat_map(ipam::Allocation::addresses));
+        let watched_by = |address: IpAddr| {
+            let subject = policies.subject(address).filter(|_| containers.contains(&address));
+            let rules = subject.and_then(|subject| subject.egress.as_ref());
+            let policy = rules.and_then(|rules| rules.isolating().first());
+            let destination = everything(address);
+            Vec::from_iter(
+                policy.map(|policy| Watched { destination, owner: policy.as_str().to_owned() }),
+            )
+        };
+        self.check(ipam, watched_by);
+
+        let Bypass { pod, owner, source } = self.found().next()?;
+        Some(format!(
+            "the container {pod} bypasses the NetworkPolicy {owner}, because it routes external traffic \
+             through its other interface with {source}. Disconnect it from that network"
+        ))
     }
 
     pub(super) fn found(&self) -> impl Iterator<Item = &Bypass> {

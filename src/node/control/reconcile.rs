@@ -152,6 +152,10 @@ impl Control {
             self.link_routes.maintain(&mut self.cx, Instant::now());
         }
         super::encryption::check_pod_routes(&self.cx, self.pods.ipam(), &mut self.unencrypted_pods);
+        let problem = self
+            .unrestricted_pods
+            .of_policies(self.pods.ipam(), self.cluster.compiled().policies());
+        self.cx.diagnostics.set_problem(Subject::PolicyBypass, problem);
         self.sites().maintain(Instant::now());
         self.links().maintain(Instant::now());
         if self.cx.stored.damage.is_some() {

@@ -115,6 +115,7 @@ impl Control {
             foreign: foreign::ForeignPeers::default(),
             departures: departures::Departures::default(),
             egress: super::egress::EgressState::default(),
+            unrestricted_pods: super::pod_routes::Bypasses::default(),
             unencrypted_pods: super::pod_routes::Bypasses::default(),
             sites: super::sites::SitesState::default(),
             links: super::links::LinksState::default(),

@@ -142,6 +142,11 @@ on n1 docker rm -f api
 nsenter --net="$lab/ns/underlay" ip route add "$(address n1 both weft)" via 192.168.77.1
 eventually is_published "$(address n1 both weft)"
 is_published 192.168.77.1:8082
+on n1 weft apply --wait -f - <<<'{apiVersion: networking.k8s.io/v1, kind: NetworkPolicy, metadata: {name: out}, spec: {podSelector: {}, policyTypes: [Egress]}}'
+inside_both=(n1 nsenter --net="$(on n1 docker inspect -f '{{.NetworkSettings.SandboxKey}}' both)")
+on "${inside_both[@]}" ip route add 198.18.0.0/15 dev eth0
+eventually answers 'default/both bypasses the NetworkPolicy' n1 weft status -o json
+on n1 weft delete networkpolicy out --wait
 on n1 weft containers setup docker --name other
 on n1 docker network connect other near
 on n1 docker network disconnect weft near

@@ -72,6 +72,7 @@ subjects! {
         NodeAddress,
         OtherNetwork,
         PodmanDns,
+        PolicyBypass,
         PrivateAddresses,
         Replication,
         StrandedPods,
