@@ -323,6 +323,16 @@ fn a_pod_that_fails_its_probe_stays_unready_through_a_restart() {
 }
 
 #[test]
+fn a_policy_of_another_network_plugin_is_reported() {
+    let lab = cluster("cilium", 1);
+    let policy = "{apiVersion: cilium.io/v2, kind: CiliumNetworkPolicy, metadata: {name: db}}";
+    fs::write(lab.manifests().join("db.yaml"), policy).unwrap();
+
+    run(&lab, "has 'db.yaml:1: CiliumNetworkPolicy.*is not enforced' weft status --node n1");
+    lab.finish();
+}
+
+#[test]
 fn a_node_with_other_manifest_files_is_reported() {
     let mut lab = cluster("differ", 2);
     fs::write(

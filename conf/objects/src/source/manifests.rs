@@ -286,6 +286,20 @@ impl Directory {
         if self.counts(state).refused == 0 { Vec::new() } else { self.listing(state).refused }
     }
 
+    /// Describes a policy of another network plugin, which Weft does not enforce.
+    #[doc(hidden)]
+    pub fn foreign_policy(&self) -> Option<String> {
+        self.files.iter().find_map(|(name, file)| {
+            let mut ignored = file.manifests.ignored.iter();
+            let policy = ignored.find(|ignored| ignored.title.kind.ends_with("NetworkPolicy"))?;
+            Some(format!(
+                "{name}:{}: {} is for another network plugin, and is not enforced. Rewrite it as a \
+                 NetworkPolicy or a ClusterNetworkPolicy",
+                policy.line, policy.title
+            ))
+        })
+    }
+
     /// Lists every object with its status. `state` supplies the errors that arise from conflicts
     /// between Services.
     pub fn listing(&self, state: &ClusterState) -> Listing {

@@ -302,6 +302,8 @@ impl ClusterView {
         self.report_rejected(cx);
         let problem = self.directory().and_then(|it| missing_directory(&cx.config, &it.lock()));
         cx.diagnostics.set_problem(Subject::ManifestDirectory, problem);
+        let problem = self.directory().and_then(|it| it.lock().foreign_policy());
+        cx.diagnostics.set_problem(Subject::ForeignPolicies, problem);
         if changes > 0 {
             tracing::info!(changes, files = update.files, "objects applied");
         }

@@ -61,6 +61,7 @@ subjects! {
         ExportObjects,
         Flannel,
         FlannelRules,
+        ForeignPolicies,
         ForeignTraffic,
         HealthChecks,
         ImportWrites,
