@@ -46,6 +46,8 @@ const DIAL_DELAY: Duration = Duration::from_secs(1);
 /// private addresses of other sites.
 const DIAL_PAUSE: Duration = Duration::from_secs(2);
 const DIAL_PAUSE_WITH_RELAY: Duration = Duration::from_secs(15);
+/// How many of the nodes whose tunnel is silent are dialled at a time.
+const SILENT_DIALS: usize = 4;
 const EARLY_DIALS: u32 = 8;
 
 /// How long a path is maintained after gossip has sent to a node that is not a live member.
@@ -94,6 +96,7 @@ pub(crate) struct Mesh {
     is_active: bool,
     seeds: BTreeMap<SocketAddr, Seed>,
     relays_dialled: Option<Instant>,
+    silent_dialled: Option<Instant>,
     lans: Arc<Lans>,
     peers: BTreeMap<IpAddr, Peer>,
     /// The relays with a direct path, the preferred one first.
@@ -128,6 +131,7 @@ impl Mesh {
             is_active: is_alias(local.gossip.ip()),
             seeds: BTreeMap::new(),
             relays_dialled: None,
+            silent_dialled: None,
             lans: Arc::default(),
             peers: BTreeMap::new(),
             relays: Vec::new(),
@@ -190,6 +194,19 @@ impl Mesh {
     pub(crate) fn set_silent_tunnels(&mut self, silent: &BTreeSet<IpAddr>, now: Instant) {
         for (address, peer) in &mut self.peers {
             peer.set_tunnel_silent(silent.contains(address), now);
+        }
+
+        // A NAT may lie between this node and those, although none lies before its seed. Their answers show that.
+        if !self.is_active && self.silent_dialled.is_none_or(|at| now >= at + DIAL_PAUSE) {
+            let ports =
+                |address: &IpAddr| Some((*address, self.members.get(address)?.tunnel).into());
+            let endpoints: Vec<SocketAddr> =
+                silent.iter().filter_map(ports).take(SILENT_DIALS).collect();
+            for endpoint in endpoints {
+                self.silent_dialled = Some(now);
+                let probe = self.dial_probe(endpoint, now);
+                self.send(&probe, None, Hop { endpoint, leg: Leg::Direct });
+            }
         }
     }
 
