@@ -153,20 +153,6 @@ fn an_ordinary_user_runs_programs_that_drop_their_privileges() {
     assert!(output.contains("1 packet captured"), "{output}");
 }
 
-#[test]
-fn init_warns_about_the_address_that_vagrant_guests_share() {
-    require_labs();
-    require_programs(&[IP]);
-    let (output, _dir) = with_examples(
-        "echo 'nodes = 1' >one.toml
-        weft lab run -f one.toml -- weft lab exec world -- sh -ec '
-            ip address add 10.0.2.15/24 dev eth0
-            ip route add default via 10.0.2.2
-            weft init --config weft.toml'",
-    );
-    assert!(output.contains("`--underlay 203.0.113.10 --force`"), "{output}");
-}
-
 /// Sends datagrams between two nodes. Returns the delay of each that arrives.
 fn delays(lab: &Lab, from: &str, to: &str, count: usize) -> Vec<Duration> {
     let bind = |node: &str| {

@@ -148,3 +148,22 @@ fn a_host_joins_from_behind_a_router() {
         nodes.lines().any(|row| row.contains(" ok") && row.ends_with("direct 203.0.113.1:4789"))
     });
 }
+
+#[test]
+fn init_passes_over_the_address_that_all_guests_share() {
+    require_programs(&[("ip", "iproute2"), ("unshare", "util-linux"), ("mount", "mount")]);
+    require_labs();
+    let host = Host::new("guest");
+    run(&host.namespace, "ip link add eth0 type veth peer name eth1");
+    for (interface, address) in [("eth0", "10.0.2.15/24"), ("eth1", "192.168.56.11/24")] {
+        run(&host.namespace, &format!("ip address add {address} dev {interface}"));
+        run(&host.namespace, &format!("ip link set {interface} up"));
+    }
+    run(&host.namespace, "ip route add default via 10.0.2.2");
+
+    eventually("init chooses the private network", || {
+        host.shell("weft init --no-start --force").contains("address is 192.168.56.11 on eth1")
+    });
+    let explicit = host.shell("weft init --no-start --force --underlay eth0");
+    assert!(explicit.contains("address is 10.0.2.15"), "{explicit}");
+}

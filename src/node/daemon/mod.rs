@@ -47,6 +47,9 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 #[doc(hidden)]
 pub use {crate::uninstall::FORMER_CONFIG, api::HAND_OVER_PATH};
 
+#[doc(hidden)]
+pub use self::seeds::avoid_shared_guest_address;
+
 use self::source::Source;
 use self::succession::Handover;
 use crate::control::guard_host;

@@ -20,6 +20,28 @@ const FAMILY_TURN: Duration = Duration::from_secs(10);
 /// The address that every guest has behind the NAT of VirtualBox and QEMU.
 const SHARED_GUEST_ADDRESS: IpAddr = IpAddr::V4(Ipv4Addr::new(10, 0, 2, 15));
 
+/// Returns `found`, or another interface if other guests cannot reach that address.
+///
+/// # Errors
+/// Fails if the interfaces cannot be listed.
+pub fn avoid_shared_guest_address(found: Underlay) -> Result<Underlay> {
+    if found.address != SHARED_GUEST_ADDRESS {
+        return Ok(found);
+    }
+    Ok(second_underlay(&found, &overlay::interfaces::interfaces()?)?.unwrap_or(found))
+}
+
+/// Returns an interface besides `first` that may lead to other hosts.
+fn second_underlay(first: &Underlay, all: &[InterfaceAddress]) -> Result<Option<Underlay>> {
+    let links = Netlink::open()?.links()?;
+    let links = links.iter().filter(|link| !matches!(&*link.kind, "bridge" | "dummy" | "tun"));
+    let is_other = |name: &str| name != first.interface && name != kernel::host::dns_device::NAME;
+
+    Ok(links.filter(|link| is_other(&link.name)).find_map(|link| {
+        select(&UnderlaySelector::Interface(link.name.clone()), &[], all, source_towards).ok()
+    }))
+}
+
 /// The result of resolving all seeds.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Seeds {
@@ -72,12 +94,7 @@ impl Seeds {
         if self.own_name.is_none() || !self.addresses.is_empty() {
             return Ok(found);
         }
-        let links = Netlink::open()?.links()?;
-        let links = links.iter().filter(|link| !matches!(&*link.kind, "bridge" | "dummy" | "tun"));
-        let mut others = links.filter(|link| link.name != found.interface);
-        let other = others.find_map(|link| {
-            select(&UnderlaySelector::Interface(link.name.clone()), &[], all, source_towards).ok()
-        });
+        let other = second_underlay(&found, all)?;
         self.is_ambiguous = other.is_some();
         Ok(other.filter(|_| found.address == SHARED_GUEST_ADDRESS).unwrap_or(found))
     }

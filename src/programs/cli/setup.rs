@@ -1,7 +1,6 @@
 //! `weft init` and `weft join`: write a host's configuration and key file, and start the daemon.
 
 use std::io::{self, Write};
-use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
@@ -111,6 +110,10 @@ pub(super) fn init(arguments: &InitArgs, out: &mut impl Write) -> Result<()> {
         }
         error.into()
     })?;
+    let underlay = match arguments.underlay == UnderlaySelector::Auto {
+        true => node::daemon::avoid_shared_guest_address(underlay)?,
+        false => underlay,
+    };
     let seed = Seed { host: underlay.address.to_string(), port: None };
     let (text, config) = common.configuration(std::slice::from_ref(&seed))?;
     let key_path = &config.overlay.key_file;
@@ -126,7 +129,6 @@ pub(super) fn init(arguments: &InitArgs, out: &mut impl Write) -> Result<()> {
         forget_underlay(&config)?;
     }
     writeln!(out, "This host's address is {seed} on {}.", underlay.interface)?;
-    warn_about_shared_address(underlay.address, &config)?;
     common.start_daemon(out)?;
 
     let ports = (config.overlay.vxlan_port, config.overlay.gossip_port);
@@ -158,27 +160,6 @@ fn forget_underlay(config: &NodeConfig) -> Result<()> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
         removed => removed.with_context(|| format!("cannot remove {}", path.display())),
     }
-}
-
-/// VirtualBox and QEMU give every guest the same address on its NAT interface, which has the default route.
-fn warn_about_shared_address(chosen: IpAddr, config: &NodeConfig) -> Result<()> {
-    if chosen != IpAddr::from([10, 0, 2, 15]) {
-        return Ok(());
-    }
-    let others = overlay::interfaces::interfaces()?.into_iter().filter(|other| {
-        other.address != chosen
-            && other.interface != config.host.interface
-            && other.interface != kernel::host::dns_device::NAME
-            && conf::cluster::names::reachable_address(&other.address.to_string()).is_ok()
-    });
-    if let Some(other) = others.min_by_key(|other| other.address.is_ipv6()) {
-        eprintln!(
-            "warning: every Vagrant guest has the address {chosen}, so other hosts may not reach this one; \
-             to use {} instead, repeat this command with `--underlay {} --force`",
-            other.interface, other.address
-        );
-    }
-    Ok(())
 }
 
 pub(super) fn join(arguments: &JoinArgs, out: &mut impl Write) -> Result<()> {
