@@ -108,7 +108,8 @@ fn translations(interfaces: &[InterfaceView]) -> String {
         format!("oifname != \"lo\" ct state new {} daddr {subnet} counter drop\n", family(subnet))
     });
     [
-        chain("to_own", "nat hook prerouting priority -90", &to_own),
+        // A container may forward for others, as a VPN server does.
+        chain("to_own", "nat hook prerouting priority -90", &(to_own + &to_others)),
         chain("from_own", "nat hook postrouting priority 110", &from_own),
         chain("to_others", "nat hook output priority -90", &to_others),
         chain("from_others", "nat hook input priority 110", &from_others),

@@ -68,6 +68,15 @@ eventually answers 172.22.1.254 n1 docker exec web ip rule
 # The subnet's first address is the host.
 answers 192.0.2.7 n1 docker run --rm --network front --dns 172.22.1.1 busybox resolve outside.example
 
+# The clients of a container that routes with NAT reach a fixed address too.
+inside n1 web sh -ec 'touch /run/client; unshare --net=/run/client true
+    echo 1 >/proc/sys/net/ipv4/ip_forward
+    ip link add vpn up type veth peer name eth0 netns /run/client
+    ip address add 10.6.0.1/24 dev vpn
+    nft "table ip vpn { chain c { type nat hook postrouting priority srcnat; iifname vpn masquerade; }; }"
+    nsenter --net=/run/client sh -ec "ip link set eth0 up; ip address add 10.6.0.2/24 dev eth0; ip route add default via 10.6.0.1"'
+eventually on n1 nsenter --net=/run/client curl -fsS -m 3 172.22.1.254
+
 # Two containers with one fixed address are reported.
 serve n1 rival --network front --ip 172.22.1.254
 eventually answers 'both have 172.22.1.254' n1 weft status -o json
