@@ -47,6 +47,8 @@ pub(super) struct Withheld {
     superseded: BTreeSet<NodeId>,
     /// The nodes that are down or do not encrypt, and have not been removed.
     down: BTreeSet<NodeId>,
+    /// The current and the recent sites of the nodes behind NAT.
+    sites: Lingering<(NodeId, IpAddr)>,
 }
 
 impl Withheld {
@@ -59,6 +61,7 @@ impl Withheld {
             history: Lingering::default(),
             superseded: BTreeSet::new(),
             down: BTreeSet::new(),
+            sites: Lingering::default(),
         }
     }
 
@@ -169,9 +172,15 @@ impl Withheld {
         others: &[&Member],
         removed: &BTreeSet<NodeId>,
     ) {
-        // An address may have moved to a node that cannot say so.
+        let site_of = |id: NodeId| draft.attributes.others.get(&id)?.site;
+        let sites = others.iter().filter_map(|member| Some((member.id, site_of(member.id)?)));
+        self.sites.follow(sites, 2 * LINGER, draft.now);
+        let has_moved = |id: &NodeId| site_of(*id).is_some() && !self.down.contains(id);
+        let moved = BTreeSet::from_iter(self.sites.gone().map(|(id, _)| id).filter(has_moved));
+
+        // An address may have moved to a node that cannot say so, unless its own node has left it behind.
         let is_kept = !self.down.is_empty() && self.advertised.iter().len() < KEPT_MAX;
-        self.advertised.renew(|_| is_kept);
+        self.advertised.renew(|(id, _)| is_kept && !moved.contains(id));
 
         let current = others.iter().flat_map(|member| {
             let attributes = draft.attributes.others.get(&member.id);
@@ -384,6 +393,28 @@ mod tests {
         );
         node.wait(16 * 60);
         assert_eq!(released(&mut node), []);
+    }
+
+    #[test]
+    fn the_addresses_of_a_former_site_are_released_although_another_node_is_down() {
+        for has_moved in [false, true] {
+            let mut node = Node::new(REQUIRE).with_peer(2, ENCRYPTING).with_peer(3, ENCRYPTING);
+            node.attributes_of(3);
+            node.member(3).state = overlay::subnet::MemberState::Left;
+            let public = std::net::IpAddr::from([203, 0, 113, 7]);
+            node.attributes_of(2).site = Some(public);
+            node.attributes_of(2).addresses.insert(public);
+            node.plan();
+
+            node.attributes_of(2).addresses.clear();
+            if has_moved {
+                node.attributes_of(2).site = Some([203, 0, 113, 8].into());
+            }
+            for _ in 0..60 {
+                node.wait(1);
+            }
+            assert_eq!(node.plan().addresses.owner(public) == Owner::Other, has_moved);
+        }
     }
 
     #[test]
