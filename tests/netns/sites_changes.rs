@@ -3,7 +3,7 @@
 use std::fs;
 use std::net::IpAddr;
 
-use weft::lab::{Lab, LabConfig, Nat};
+use weft::lab::{Family, Lab, LabConfig, Nat};
 
 use crate::common::service::serve;
 use crate::common::sites::wait_for_path;
@@ -51,6 +51,28 @@ fn a_node_follows_its_route_to_another_interface() {
     connections[1].many(10).unwrap();
 
     daemons.into_iter().for_each(daemon::stop);
+    lab.finish();
+}
+
+#[test]
+fn a_node_leaves_its_deprecated_ipv6_prefix() {
+    require_labs();
+    require_programs(&[IP, NFT]);
+    let config = LabConfig { nodes: 2, underlay: Family::V6, ..LabConfig::new("prefix") };
+    let mut lab = cluster(config, &[]);
+    let running = daemon::restart_with_automatic_underlay(&mut lab, "n2");
+    connect(&lab, "n2", "n1").many(10).unwrap();
+
+    let [seed, host] = ["n1", "n2"].map(|node| lab.namespace(node).unwrap());
+    run(&seed, "ip route add fd00:78::/64 dev eth0");
+    run(&host, "ip address add fd00:78::2/64 dev eth0 nodad");
+    run(&host, "ip address change fd00:77::2/64 dev eth0 nodad valid_lft 7200 preferred_lft 0");
+    eventually("the node moves", || {
+        lab.admin("n2").unwrap().status().unwrap().underlay == "fd00:78::2".parse().ok()
+    });
+    connect(&lab, "n2", "n1").many(10).unwrap();
+
+    daemon::stop(running);
     lab.finish();
 }
 

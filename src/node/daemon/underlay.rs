@@ -342,11 +342,12 @@ impl UnderlayAddress {
                 (self.known, self.checks_without_address) = (Some(changed), 0);
                 return Ok(true);
             }
-            AddressState::Same { routed_through } => {
+            AddressState::Same { routed_through, is_superseded } => {
                 (self.routed_through, self.checks_without_address) = (routed_through, 0);
                 match config.underlay.address {
                     UnderlaySelector::Auto if self.is_pinned => {
-                        self.routed_through.as_ref().map(|_| Limit::Pin(known.pin(self.has_alias)))
+                        let may_move = is_superseded || self.routed_through.is_some();
+                        may_move.then(|| Limit::Pin(known.pin(self.has_alias)))
                     }
                     // A seed's name may resolve only now, or the route to it may have changed.
                     UnderlaySelector::Auto => (!config.seeds.is_empty()).then_some(Limit::None),
@@ -538,10 +539,22 @@ fn pin_hint(interface: &str) -> String {
 enum AddressState {
     Same {
         routed_through: Option<String>,
+        is_superseded: bool,
     },
     /// Its interface or MTU has changed, and the tunnel was reopened.
     Changed(Selected),
     Gone,
+}
+
+/// Whether the host reaches its seeds from another IPv6 prefix than that of `address`. After a
+/// provider's change of prefix, the old address stays for hours without a route to it.
+fn is_superseded(address: IpAddr, seeds: &[SocketAddr]) -> bool {
+    let Some(prefix) = IpNetwork::new(address, 64).ok().filter(IpNetwork::is_ipv6) else {
+        return false;
+    };
+    let seeds = seeds.iter().filter(|seed| seed.is_ipv6());
+    let sources = Vec::from_iter(seeds.filter_map(|seed| source_towards(*seed).ok()));
+    !sources.is_empty() && sources.iter().all(|source| !prefix.contains(*source))
 }
 
 /// Compares the address in use with the host's interfaces.
@@ -583,7 +596,10 @@ fn check(
     // A new prefix length does not concern the tunnel.
     if (Selected { subnet: known.subnet, ..found.clone() }) == *known {
         let routed_through = routed_elsewhere(interface, seeds, &all, source_towards);
-        return Ok(AddressState::Same { routed_through });
+        return Ok(AddressState::Same {
+            routed_through,
+            is_superseded: is_superseded(*address, seeds),
+        });
     }
     if found.underlay.mtu == *mtu {
         let about: [(&str, &dyn ToString); 1] = [("interface", &found.underlay.interface)];
