@@ -57,6 +57,8 @@ eventually gets n1 db 172.22.2.254
 not gets n1 web 172.22.2.254
 inside n2 fixed dnsmasq -C /dev/null --pid-file --no-resolv --local=/#/ --host-record=own.example,192.0.2.9
 answers 192.0.2.9 n1 docker run --rm --network front --dns 172.22.1.254 busybox resolve own.example
+on n1 docker network create -d weft --ipam-driver weft --subnet 10.100.0.0/24 overlapping
+refuses 'Service range' n1 docker run --rm --network overlapping --ip 10.100.0.5 busybox true
 refuses 'IPv6 pod range' n1 docker run --rm --network front --ip6 fd01::9 busybox true
 
 # What a program in the container removes comes back.

@@ -274,6 +274,14 @@ impl Docker<'_> {
     ) -> Result<Allocation> {
         let attachment = attachment(endpoint);
         let record = self.record(network, &attachment);
+        for range in self.0.cluster.service_tables().ranges() {
+            if let Some(address) = addresses.iter().find(|address| range.contains(**address)) {
+                anyhow::bail!(
+                    "{address} is in the cluster's Service range {range}: give the network another subnet"
+                );
+            }
+        }
+
         let Containers { docker, cx, pods, node, .. } = &mut self.0;
         pods.check_advertisable(node, &attachment, &record)?;
         let request = AddressRequest { mac, ..request(addresses) };
