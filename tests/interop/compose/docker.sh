@@ -10,7 +10,7 @@ on n1 docker network create -d weft --ipam-driver weft --subnet 172.28.0.0/16 --
 
 # A selector finds the last of many labels from another host, and a label cannot join a network.
 for number in $(seq 60); do echo "traefik.http.routers.route-$number.entrypoints=websecure"; done >labels
-serve n2 far --network weft --network-alias my_db.example --label-file labels --label network.weft.io/other=member
+serve n2 far --network weft --network-alias my_db.example --hostname distant --label-file labels --label network.weft.io/other=member
 far=$(address n2 far weft)
 on n1 weft apply --wait -f - <<END
 apiVersion: v1
@@ -22,6 +22,7 @@ serve n1 near --network weft --label app=near -p 8081:80
 near=$(address n1 near weft)
 eventually gets n1 near api
 eventually resolves n1 near my_db.example "$far"
+eventually resolves n1 near distant "$far"
 on n1 docker exec near resolve api.default
 not answers weft.io/other n1 weft pods -o json
 on n1 weft trace --from default/near --to default/far --port 80
