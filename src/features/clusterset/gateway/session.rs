@@ -384,7 +384,7 @@ impl Session {
         up.into_iter().for_each(|slot| self.send_payload(slot, &message.encode()));
     }
 
-    /// A gateway that is not heard is tried at its last source, and at the endpoint that its cluster has named.
+    /// A gateway that is not heard, or does not hear, is tried at its last source, and at the endpoint that its cluster has named.
     fn destinations(&self, slot: u8) -> Vec<SocketAddr> {
         let remote = &self.remotes[usize::from(slot)];
         let named = self
@@ -393,7 +393,8 @@ impl Session {
             .peer
             .as_ref()
             .and_then(|peer| *peer.endpoints.get(usize::from(slot))?);
-        let named = named.filter(|named| remote.heard.is_none() && remote.source != Some(*named));
+        let is_connected = remote.heartbeat().is_some_and(|heartbeat| heartbeat.hears);
+        let named = named.filter(|named| !is_connected && remote.source != Some(*named));
         remote.source.into_iter().chain(named).collect()
     }
 
