@@ -86,7 +86,7 @@ fn translations(interfaces: &[InterfaceView]) -> String {
         return String::new();
     }
     let is_own = |address: &IpAddr| interfaces.iter().any(|view| view.addresses.contains(address));
-    let is_host = |address: &IpAddr| interfaces.iter().any(|view| view.gateways.contains(address));
+    let is_host = |address: &IpAddr| interfaces.iter().any(|view| view.host.contains(address));
     let [mut to_own, mut from_own, mut to_others, mut from_others] = [const { String::new() }; 4];
     for (fixed, real) in all {
         let ip = family(&(*fixed).into());

@@ -6,7 +6,7 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, bail};
 use api::containers::{Container, Health};
 use cni::rpc::{Client, ClientError};
-use plan::inputs::membership::Membership;
+use plan::inputs::membership::{Membership, declared_subnet};
 use serde::Deserialize;
 use serde_json::Value;
 use tokio::net::UnixStream;
@@ -224,7 +224,8 @@ fn membership(network: &Value, settings: &Value, aliases: Vec<String>) -> Result
         .into_iter()
         .filter_map(|key| settings["IPAMConfig"][key].as_str()?.parse().ok());
     let pools = network["IPAM"]["Config"].as_array().into_iter().flatten();
-    let subnets = pools.filter_map(|pool| pool["Subnet"].as_str()?.parse().ok());
+    let subnets = pools
+        .filter_map(|pool| declared_subnet(pool["Subnet"].as_str()?, pool["Gateway"].as_str()));
     Ok(Membership {
         network: name.to_owned(),
         is_internal: network["Internal"] == true,

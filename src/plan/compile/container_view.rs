@@ -19,6 +19,8 @@ pub struct InterfaceView {
     pub mac: [u8; 6],
     pub addresses: Vec<IpAddr>,
     pub gateways: Vec<IpAddr>,
+    /// The host's addresses that stand behind the gateway of a declared subnet.
+    pub host: Vec<IpAddr>,
     /// The members of its network, unless it is the first interface, which reaches all other pods.
     pub peers: BTreeSet<IpAddr>,
     pub subnets: Vec<IpNetwork>,
@@ -38,6 +40,7 @@ pub fn compile(
     ipam: &Ipam,
     state: &ClusterState,
     gateways: &[IpAddr],
+    underlay: Option<IpAddr>,
 ) -> BTreeMap<PathBuf, Vec<InterfaceView>> {
     let mut local =
         Vec::from_iter(ipam.iter().filter_map(|held| Some((held, membership_of(held)?))));
@@ -59,15 +62,17 @@ pub fn compile(
         let members = networks.entry(own.network.clone()).or_default();
         members.fixed.extend(pair(own.fixed.clone(), &Vec::from_iter(held.addresses())));
     }
+    // Unlike the gateways, the underlay address has the published ports.
+    let host = Vec::from_iter(underlay.iter().chain(gateways).copied());
     local.sort_by_key(|(held, _)| membership::rank(held));
     for (held, own) in local {
         let (Some(netns), Some(members)) = (held.record.port.netns(), networks.get(&own.network))
         else {
             continue;
         };
-        // As on a bridge, the first address of a subnet is the host.
-        let routers = own.subnets.iter().filter_map(|subnet| subnet.iter().nth(1));
-        let mut fixed = BTreeMap::from_iter(pair(routers, gateways));
+        let routers = own.subnets.iter().filter_map(membership::gateway_of);
+        let mut fixed = BTreeMap::from_iter(pair(routers, &host));
+        let subnets = own.subnets.iter().flat_map(|it| IpNetwork::new(it.network(), it.prefix()));
         fixed.extend(&members.fixed);
         let interfaces = views.entry(netns.path.clone()).or_default();
         interfaces.push(InterfaceView {
@@ -75,7 +80,8 @@ pub fn compile(
             addresses: held.addresses().collect(),
             gateways: gateways.to_vec(),
             peers: if interfaces.is_empty() { BTreeSet::new() } else { members.addresses.clone() },
-            subnets: own.subnets,
+            host: host.clone(),
+            subnets: subnets.collect(),
             fixed,
         });
     }

@@ -14,6 +14,7 @@ use std::ops::RangeInclusive;
 use aws_lc_rs::digest::{SHA256, digest};
 use conf::cluster::{Labels, names};
 use ipam::Allocation;
+use ipnetwork::IpNetwork;
 use objects::membership::{INTERNAL, address_labels, is_membership_label};
 pub use objects::membership::{Membership, NETWORK};
 
@@ -45,6 +46,23 @@ pub(crate) fn labels_by_address(labels: &Labels, addresses: &[IpAddr]) -> Vec<(I
         }
     }
     all
+}
+
+/// Returns a declared subnet for [`Membership::subnets`]. Its host bits name an unusual gateway.
+pub fn declared_subnet(subnet: &str, gateway: Option<&str>) -> Option<IpNetwork> {
+    let subnet: IpNetwork = subnet.parse().ok()?;
+    let plain = IpNetwork::new(subnet.network(), subnet.prefix()).ok()?;
+
+    let gateway = gateway.and_then(|text| text.parse().ok());
+    match gateway.filter(|ip| plain.contains(*ip) && gateway_of(&plain) != Some(*ip)) {
+        Some(gateway) => IpNetwork::new(gateway, plain.prefix()).ok(),
+        None => Some(plain),
+    }
+}
+
+/// Returns the host's address in such a subnet. As on a bridge, the default is the first.
+pub(crate) fn gateway_of(subnet: &IpNetwork) -> Option<IpAddr> {
+    if subnet.ip() == subnet.network() { subnet.iter().nth(1) } else { Some(subnet.ip()) }
 }
 
 /// Returns the name of an interface's network, as it is used in labels.
@@ -143,5 +161,18 @@ mod tests {
             assert_eq!(overlay::pods::label_fault(key, value), None);
         }
         assert_eq!(BTreeSet::from(all).len(), networks.len());
+    }
+
+    #[test]
+    fn a_subnet_has_its_declared_gateway_or_the_first_address() {
+        for (declared, expected) in [
+            (None, "172.22.1.1"),
+            (Some("172.22.1.0"), "172.22.1.1"),
+            (Some("192.0.2.1"), "172.22.1.1"),
+            (Some("172.22.1.254"), "172.22.1.254"),
+        ] {
+            let subnet = declared_subnet("172.22.1.0/24", declared).unwrap();
+            assert_eq!(gateway_of(&subnet), expected.parse().ok());
+        }
     }
 }

@@ -24,7 +24,7 @@ use cni::plugin::{self, Outcome};
 use dns::upstream::ResolvConf;
 use kernel::host::{container_dns, nft};
 use node::admin::client::Admin;
-use plan::inputs::membership::Membership;
+use plan::inputs::membership::{Membership, declared_subnet};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
@@ -149,6 +149,12 @@ fn create(mut network: Value) -> Result<Value> {
         let admin = Admin::new(cni::config::DEFAULT_SOCKET);
         network["options"] = json!({ "podman": "podman", "socket": admin.socket(), "network": admin.status()?.network });
     }
+    let declared = network["subnets"].as_array().into_iter().flatten();
+    let subnets =
+        declared.filter_map(|it| declared_subnet(it["subnet"].as_str()?, it["gateway"].as_str()));
+    let subnets = Vec::from_iter(subnets.map(|subnet| subnet.to_string()));
+    network["options"]["subnets"] = json!(subnets.join(","));
+
     // Weft assigns the addresses and resolves the names.
     (network["ipam_options"], network["subnets"]) = (Value::Null, Value::Null);
     network["dns_enabled"] = json!(false);
@@ -205,6 +211,7 @@ fn attach(command: &str, netns: &str, request: &Value) -> Result<Value> {
         ("CNI_PATH", "/"),
     ]);
     let options = options(&request["network"]["options"])?;
+    let subnets = request["network"]["options"]["subnets"].as_str().unwrap_or_default();
     let container = Container {
         id: id.to_owned(),
         name: text("/container_name")?.to_owned(),
@@ -216,6 +223,7 @@ fn attach(command: &str, netns: &str, request: &Value) -> Result<Value> {
                 .unwrap_or_default(),
             fixed: Option::deserialize(&request["network_options"]["static_ips"])?
                 .unwrap_or_default(),
+            subnets: subnets.split(',').filter_map(|subnet| subnet.parse().ok()).collect(),
             ..Membership::default()
         }),
         interface: Some(interface.to_owned()),

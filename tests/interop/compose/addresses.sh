@@ -67,8 +67,12 @@ eventually gets n1 web 172.22.1.254
 inside n1 web ip rule delete to 172.22.1.254
 eventually answers 172.22.1.254 n1 docker exec web ip rule
 
-# The subnet's first address is the host.
+# The subnet's gateway is the host, with its published ports.
 answers 192.0.2.7 n1 docker run --rm --network front --dns 172.22.1.1 busybox resolve outside.example
+eventually gets n2 api 172.22.1.1:8082
+on n2 docker network create -d weft --ipam-driver weft --subnet 172.22.3.0/24 --gateway 172.22.3.254 declared
+serve n2 asker --network declared
+eventually gets n2 asker 172.22.3.254:8082
 
 # The clients of a container that routes with NAT reach a fixed address too.
 inside n1 web sh -ec 'touch /run/client; unshare --net=/run/client true

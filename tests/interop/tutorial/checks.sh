@@ -39,8 +39,9 @@ answers page n1 podman run --rm --network back busybox wget -qO- both
 answers 'bad address' n1 podman run --rm --network back busybox sh -c '! wget -qO- web1 2>&1'
 answers REFUSED n1 podman exec both sh -c 'busybox nslookup db.dns.podman. || true'
 if [[ $backend == netavark ]]; then
-    on n1 podman network create --driver weft --internal --opt "podman=$prefix/bin/podman" \
-        --opt "socket=$lab/nodes/n1/run/weftd.sock" --opt "network=$(on n1 weft status -o json | grep -Pom1 '"network": *"\K[^"]+')" closed
+    by_hand=(--driver weft --opt "podman=$prefix/bin/podman" --opt "socket=$lab/nodes/n1/run/weftd.sock"
+        --opt "network=$(on n1 weft status -o json | grep -Pom1 '"network": *"\K[^"]+')")
+    on n1 podman network create "${by_hand[@]}" --internal closed
     answers REFUSED n1 podman run --rm --network closed busybox sh -c 'busybox nslookup outside.example. || true'
     # A bridge beside an internal network has the default route and resolves external names.
     on n1 podman run -d --network podman --name mixed busybox sleep 999
@@ -56,6 +57,11 @@ if [[ $backend == netavark ]]; then
     eventually on n1 podman exec alpine sh -ec 'for try in $(busybox seq 20); do resolve web2; resolve bridged; done'
     eventually answers page n2 docker exec web2 sh -c 'timeout 3 wget -qO- 172.22.1.9 || exit 1'
     on n1 podman rm -f -t 0 alpine bridged
+    # The gateway of a declared subnet is the host.
+    on n1 podman network create "${by_hand[@]}" --subnet 172.22.3.0/24 --gateway 172.22.3.254 declared
+    on n1 podman run -d --network declared --name asker busybox sleep 999
+    eventually answers page n1 podman exec asker sh -c 'timeout 3 wget -qO- 172.22.3.254:8082 || exit 1'
+    on n1 podman rm -f -t 0 asker
 fi
 echo '{apiVersion: v1, kind: Service, metadata: {name: checked}, spec: {selector: {app: store}, ports: [{port: 80}]}}' >checked.yaml
 on n1 weft apply -f checked.yaml --wait

@@ -114,6 +114,7 @@ impl Containers<'_> {
             self.pods.ipam(),
             &self.cluster.shared().read(),
             &self.node.gateways(),
+            self.node.underlay_address(),
         )
     }
 
