@@ -94,14 +94,10 @@ pub(super) fn script(
     let nat = String::from_iter(
         table.host.iter().filter_map(|host| Some(nat::rules(host.nat?, &host.interface))),
     );
-    let unpublished = String::from_iter(table.host.iter().filter_map(|host| {
-        Some(super::unpublished::rules(
-            &host.interface,
-            &host.subnets,
-            &host.ranges,
-            host.routable.as_ref()?,
-        ))
-    }));
+    let unpublished =
+        String::from_iter(table.host.iter().map(|host| {
+            super::unpublished::rules(&host.interface, &host.ranges, &host.unpublished)
+        }));
     let linked =
         String::from_iter(table.host.iter().map(|host| super::linked::rules(&host.linked)));
     let replies = features.conntrack_labels.then(|| steering::reply_rules(name));

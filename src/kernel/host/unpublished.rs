@@ -3,21 +3,19 @@
 //! Such a machine needs only a route to reach a pod's own address. Published ports and Services have
 //! other destinations at this point.
 
-use std::net::IpAddr;
-
 use ipnetwork::IpNetwork;
+use plan::outputs::unpublished::Unpublished;
 
 use super::firewall_drops::BEFORE_COUNTERS;
 use super::nft::family;
 
-/// Returns the chain, as part of a table's body. In the node's `subnets`, only the `routable`
-/// addresses accept forwarded connections from outside the pod `ranges`.
-pub(super) fn rules(
-    interface: &str,
-    subnets: &[IpNetwork],
-    ranges: &[IpNetwork],
-    routable: &[IpAddr],
-) -> String {
+/// Returns the chain, as part of a table's body. Connections from the pod `ranges` are exempt.
+pub(super) fn rules(interface: &str, ranges: &[IpNetwork], unpublished: &Unpublished) -> String {
+    let Unpublished { subnets, routable } = unpublished;
+    if subnets.is_empty() {
+        return String::new();
+    }
+
     let of_pods = ranges.iter().map(|range| format!("{} saddr {range} return\n", family(range)));
     let open = routable.iter().map(|ip| format!("{} daddr {ip} return\n", family(&(*ip).into())));
     let closed =

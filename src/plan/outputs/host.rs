@@ -8,6 +8,7 @@ use vswitch::tables::Awaited;
 
 use super::closed_ranges::ClosedRanges;
 use super::neighbor_guard::NeighborGuard;
+use super::unpublished::Unpublished;
 use super::{kube_proxy, missed_rule};
 use crate::addresses::{Addresses, Nat};
 use crate::compile::ranges;
@@ -149,8 +150,8 @@ pub struct TableHost {
     pub neighbors: NeighborGuard,
     /// The address that the host translates in place of its NAT gateway.
     pub nat: Option<Nat>,
-    /// The pods that other machines may connect to directly, unless that is all of them.
-    pub routable: Option<Vec<IpAddr>>,
+    /// The containers that other machines may not connect to directly.
+    pub unpublished: Unpublished,
 }
 
 /// The rules for Docker's new bridges.
@@ -347,7 +348,7 @@ impl TableHost {
             announced,
             neighbors,
             nat: paths.translated,
-            routable: draft.ports.routable.clone(),
+            unpublished: Unpublished::plan(draft),
             subnets,
         }
     }

@@ -7,3 +7,4 @@ mod kube_proxy;
 mod missed_rule;
 pub mod neighbor_guard;
 pub(crate) mod switch;
+pub mod unpublished;

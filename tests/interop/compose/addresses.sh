@@ -33,6 +33,13 @@ eventually is_seen_as n2 api "$(address n1 db back)" "$back"
 eventually is_seen_as n2 api "$(address n1 web front)" "$front"
 eventually is_seen_as n1 db "$back" "$(address n1 db back)"
 
+# A bridge of another host is outside too, and reaches only the network `weft`.
+serve n1 open --network weft
+serve n2 outsider
+eventually gets n2 outsider "$(address n1 open weft)"
+not gets n2 outsider "$(address n1 db back)"
+not gets n2 outsider "$(address n1 web front)"
+
 # A Service serves both networks.
 on n1 weft apply --wait -f - <<END
 apiVersion: v1

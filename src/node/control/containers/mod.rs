@@ -26,6 +26,7 @@ use kernel::host::iptables::UserRules;
 use plan::compile::container_view::{self, InterfaceView};
 use plan::compile::pod_parts::{self, PART};
 use plan::inputs::membership::{self, DEFAULT_NETWORK, ISOLATION, RANK};
+use plan::outputs::unpublished::is_routed;
 
 pub(crate) use self::docker::{BridgeNames, DockerEndpoint, Joined, docker_peer};
 pub(super) use self::docker::{Docker, DockerState};
@@ -62,8 +63,7 @@ pub(super) fn interfaces<'a>(ipam: &'a Ipam, id: &'a str) -> impl Iterator<Item 
     })
 }
 
-/// Returns the addresses that other machines may connect to, unless that is all of them. Named networks
-/// are closed, as Docker's bridges are, except where the operator has chosen to route to pods.
+/// Returns the addresses that other machines may connect to, unless that is all of them.
 pub(super) fn routable(config: &Settings, ipam: &Ipam) -> Option<Vec<IpAddr>> {
     let is_closed = |held: &&Allocation| {
         membership::is_internal(held)
@@ -90,12 +90,6 @@ fn open_network<'a>(
         "the container network {name} is not isolated from the others, because the cluster uses \
          Kubernetes. Use the network {DEFAULT_NETWORK} and NetworkPolicies"
     ))
-}
-
-fn is_routed(config: &Settings, network: &str) -> bool {
-    network == DEFAULT_NETWORK
-        || !config.host.masquerade
-        || (config.bgp.is_enabled() && config.bgp.announce_pods)
 }
 
 /// The containers of both runtimes, with the parts that record them.
@@ -363,27 +357,6 @@ fn dns_label(name: &str) -> String {
 mod tests {
     use super::*;
     use crate::control::test_parts::Parts;
-
-    #[test]
-    fn named_networks_are_routed_only_if_pods_are() {
-        let routed = |change: fn(&mut Settings)| {
-            let mut config = conf::NodeConfig::new("test", Vec::new()).into();
-            change(&mut config);
-            [DEFAULT_NETWORK, "back"].map(|network| is_routed(&config, network))
-        };
-        assert_eq!(routed(|_| {}), [true, false]);
-        assert_eq!(routed(|config| config.node.host.masquerade = false), [true, true]);
-        assert_eq!(
-            routed(|config| (config.bgp.kernel_table, config.bgp.announce_pods) = (Some(100), true)),
-            [true, true]
-        );
-        assert_eq!(
-            routed(
-                |config| (config.bgp.kernel_table, config.bgp.announce_pods) = (Some(100), false)
-            ),
-            [true, false]
-        );
-    }
 
     #[test]
     fn a_named_network_is_reported_with_kubernetes() {

@@ -1,0 +1,101 @@
+//! The containers that the host does not forward other machines' connections to.
+//!
+//! Named networks are closed, as Docker's bridges are, except where the operator has chosen to route
+//! to pods. The containers of other nodes count too, because those nodes see only this one's address.
+
+use std::net::IpAddr;
+
+use conf::Settings;
+use conf::cluster::PodView;
+use ipnetwork::IpNetwork;
+
+use crate::draft::Draft;
+use crate::inputs::gateway;
+use crate::inputs::membership::{DEFAULT_NETWORK, ISOLATION_PREFIX, Membership};
+
+/// It lists what is open, so that a new container is closed before this node has heard of it.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Unpublished {
+    /// The node subnets that have a container of a closed network.
+    pub subnets: Vec<IpNetwork>,
+    /// The addresses in them that stay open.
+    pub routable: Vec<IpAddr>,
+}
+
+impl Unpublished {
+    pub(super) fn plan(draft: &Draft<'_>) -> Self {
+        let mut all = Self::of_peers(draft);
+        if let Some(routable) = &draft.ports.routable {
+            all.subnets.extend(draft.lease.subnets());
+            all.routable.extend(routable);
+        }
+        all
+    }
+
+    fn of_peers(draft: &Draft<'_>) -> Self {
+        let mut policies = draft.state.cluster_policies();
+        if !policies.any(|policy| policy.name.starts_with(ISOLATION_PREFIX)) {
+            return Self::default();
+        }
+
+        let subnets = draft.peers().flat_map(|peer| peer.prefixes());
+        Self::of(draft.config, subnets, draft.state.pods().map(AsRef::as_ref))
+    }
+
+    fn of<'a>(
+        config: &Settings,
+        subnets: impl Iterator<Item = IpNetwork>,
+        pods: impl Iterator<Item = &'a PodView>,
+    ) -> Self {
+        let mut closed = Vec::new();
+        let mut open = Vec::new();
+        for pod in pods {
+            let networks = Membership::all(&pod.labels);
+            let of_closed =
+                networks.iter().filter(|own| own.is_internal || !is_routed(config, &own.network));
+            let own = Vec::from_iter(of_closed.flat_map(|own| own.addresses_among(&pod.addresses)));
+            open.extend(pod.addresses.iter().copied().filter(|address| !own.contains(address)));
+            closed.extend(own);
+        }
+
+        let subnets =
+            Vec::from_iter(subnets.filter(|subnet| closed.iter().any(|ip| subnet.contains(*ip))));
+        open.retain(|address| subnets.iter().any(|subnet| subnet.contains(*address)));
+        open.extend(subnets.iter().copied().map(gateway));
+        open.sort_unstable();
+        Self { subnets, routable: open }
+    }
+}
+
+/// Whether other machines may connect to the containers of a network that is not internal.
+pub fn is_routed(config: &Settings, network: &str) -> bool {
+    network == DEFAULT_NETWORK
+        || !config.host.masquerade
+        || (config.bgp.is_enabled() && config.bgp.announce_pods)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn named_networks_are_routed_only_if_pods_are() {
+        let routed = |change: fn(&mut Settings)| {
+            let mut config = conf::NodeConfig::new("test", Vec::new()).into();
+            change(&mut config);
+            [DEFAULT_NETWORK, "back"].map(|network| is_routed(&config, network))
+        };
+        assert_eq!(routed(|_| {}), [true, false]);
+        assert_eq!(routed(|config| config.node.host.masquerade = false), [true, true]);
+        assert_eq!(
+            routed(|config| (config.bgp.kernel_table, config.bgp.announce_pods) = (Some(100), true)),
+            [true, true]
+        );
+        assert_eq!(
+            routed(
+                |config| (config.bgp.kernel_table, config.bgp.announce_pods) = (Some(100), false)
+            ),
+            [true, false]
+        );
+    }
+}
