@@ -17,6 +17,7 @@ fn follow(name: &str, prefix: &Path, backend: &str, extra: &str) {
         NFT,
         ("pkill", "procps"),
         ("dockerd", "docker.io"),
+        ("dnsmasq", "dnsmasq-base"),
         ("curl", "curl"),
         ("dig", "bind9-dnsutils"),
         ("nsenter", "util-linux"),

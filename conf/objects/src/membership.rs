@@ -24,7 +24,9 @@ const ALIAS: &str = ".alias.weft.io/";
 const ADDRESS: &str = ".address.weft.io/";
 const FIXED: &str = ".fixed.weft.io/";
 const SUBNET: &str = ".subnet.weft.io/";
-/// Its value for a network without external access.
+/// The label of a container that resolves external names with its own servers.
+pub const OWN_DNS: &str = "weft.io/own-dns";
+/// The value of a network's label if it has no external access.
 pub const INTERNAL: &str = "internal";
 
 /// A container's place in one network of its runtime.

@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use conf::cluster::{ObjectName, PodView};
-use objects::membership::Membership;
+use objects::membership::{Membership, OWN_DNS};
 
 /// The label in which Compose records a container's project.
 const PROJECT: &str = "com.docker.compose.project";
@@ -15,6 +15,7 @@ struct Container {
     project: Option<Arc<str>>,
     address: IpAddr,
     networks: Vec<Membership>,
+    has_own_dns: bool,
 }
 
 #[derive(Debug, Clone, Default)]
@@ -31,6 +32,7 @@ impl Container {
             project: pod.labels.get(PROJECT).cloned(),
             address,
             networks,
+            has_own_dns: pod.labels.get(OWN_DNS).is_some(),
         })
     }
 
@@ -71,11 +73,12 @@ impl ContainerNames {
         self.containers.get(id).is_some_and(|container| container.networks.len() > 1)
     }
 
-    /// Whether the pod is a container whose networks are all internal.
+    /// Whether the pod is a container that gets only the cluster's names: it has its own servers for the
+    /// others, or its networks are all internal.
     pub(crate) fn is_confined(&self, id: &ObjectName) -> bool {
-        self.containers
-            .get(id)
-            .is_some_and(|container| container.networks.iter().all(|network| network.is_internal))
+        self.containers.get(id).is_some_and(|container| {
+            container.has_own_dns || container.networks.iter().all(|network| network.is_internal)
+        })
     }
 
     /// Whether both pods are containers, and share no network.

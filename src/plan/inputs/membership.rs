@@ -16,7 +16,7 @@ use conf::cluster::{Labels, names};
 use ipam::Allocation;
 use ipnetwork::IpNetwork;
 use objects::membership::{INTERNAL, address_labels, is_membership_label};
-pub use objects::membership::{Membership, NETWORK};
+pub use objects::membership::{Membership, NETWORK, OWN_DNS};
 
 /// The network that `weft containers setup` creates by default.
 pub const DEFAULT_NETWORK: &str = "weft";

@@ -53,10 +53,19 @@ if [[ $backend == netavark ]]; then
     # musl asks the name servers of a bridge and of the cluster at once.
     on n1 podman network create --internal named
     on n1 podman run -d --network named --name bridged busybox sleep 999
-    on n1 podman run -d --network named --network weft:ip=172.22.1.9 --name alpine busybox httpd -f -h /www
+    on n1 podman run -d --network weft:ip=172.22.1.9 --name alpine busybox httpd -f -h /www
+    eventually on n1 podman exec alpine resolve web2
+    on n1 podman network connect named alpine
     eventually on n1 podman exec alpine sh -ec 'for try in $(busybox seq 20); do resolve web2; resolve bridged; done'
     eventually answers page n2 docker exec web2 sh -c 'timeout 3 wget -qO- 172.22.1.9 || exit 1'
     on n1 podman rm -f -t 0 alpine bridged
+    # A container's own name server gets the names that the cluster lacks.
+    on n3 dnsmasq -C /dev/null -k --pid-file --no-resolv --local=/#/ --host-record=own.example,192.0.2.9 \
+        --bind-interfaces --listen-address 192.168.77.3 &
+    on n1 podman run -d --network weft --dns 192.168.77.3 --name choosy busybox sleep 999
+    eventually answers 192.0.2.9 n1 podman exec choosy resolve own.example
+    answers two n1 podman exec choosy wget -qO- web2
+    on n1 podman rm -f -t 0 choosy
     # The gateway of a declared subnet is the host.
     on n1 podman network create "${by_hand[@]}" --subnet 172.22.3.0/24 --gateway 172.22.3.254 declared
     on n1 podman run -d --network declared --name asker busybox sleep 999
@@ -69,8 +78,19 @@ eventually answers 'both .*not ready' n3 weft endpoints
 on n1 podman exec both busybox touch /ok
 on n1 podman healthcheck run both
 eventually answers 2/2 n3 weft services
-on n1 weft delete -f checked.yaml --wait
 on n1 podman rm -f -t 0 both
+
+# So do the health checks inside a pod.
+on n1 podman pod create --name group --network weft --share net --infra-image busybox --infra-command '/bin/sleep 999' --label app=store
+on n1 podman run -d --pod group --name member --health-cmd 'test -e /ok' --health-interval disable --health-retries 1 busybox sleep 999
+on n1 podman exec member busybox touch /ok
+on n1 podman healthcheck run member
+eventually answers 2/2 n3 weft services
+on n1 podman exec member busybox rm /ok
+if on n1 podman healthcheck run member; then false; fi
+eventually answers 'not ready' n3 weft endpoints
+on n1 podman pod rm -f -t 0 group
+on n1 weft delete -f checked.yaml --wait
 
 # A container keeps its routes, name server and ports when it leaves its first network.
 on n1 podman run -d --network back --name moving -p 8083:80 busybox httpd -f -h /www

@@ -24,7 +24,7 @@ impl Resolver {
         self.unready.store(Arc::new(addresses));
     }
 
-    /// Whether `client` is a container without external access.
+    /// Whether `client` is a container that gets only the cluster's names.
     pub(super) fn is_confined(&self, client: IpAddr) -> bool {
         let directory = self.directory();
         let Some(directory) =

@@ -25,7 +25,7 @@ use ipnetwork::IpNetwork;
 use kernel::host::iptables::UserRules;
 use plan::compile::container_view::{self, InterfaceView};
 use plan::compile::pod_parts::{self, PART};
-use plan::inputs::membership::{self, DEFAULT_NETWORK, ISOLATION, RANK};
+use plan::inputs::membership::{self, DEFAULT_NETWORK, ISOLATION, OWN_DNS, RANK};
 use plan::outputs::unpublished::is_routed;
 
 pub(crate) use self::docker::{BridgeNames, DockerEndpoint, Joined, docker_peer};
@@ -240,13 +240,23 @@ impl Containers<'_> {
         self.save(heir)
     }
 
-    /// Names and unblocks a podman container. Does nothing if it is gone or already identified.
+    /// Names and unblocks a podman container, or records that it has its own name servers. Does nothing
+    /// if it is gone.
     pub(crate) fn identify(&mut self, container: &Container) -> Result<(), AttachError> {
-        let held = unidentified(self.pods.ipam()).find(|held| {
+        let has_own_dns =
+            container.labels.as_ref().is_some_and(|labels| labels.contains_key(OWN_DNS));
+        let mut outdated = self
+            .pods
+            .ipam()
+            .iter()
+            .filter(|held| has_own_dns || held.record.labels.contains_key(UNIDENTIFIED));
+        let held = outdated.find(|held| {
             held.attachment.container_id == container.id
                 && container.interface.as_ref().is_none_or(|name| *name == held.attachment.ifname)
         });
-        held.cloned().map_or(Ok(()), |held| self.name(held, container))
+        let held = held.cloned();
+        drop(outdated);
+        held.map_or(Ok(()), |held| self.name(held, container))
     }
 
     fn name(&mut self, held: Allocation, container: &Container) -> Result<(), AttachError> {

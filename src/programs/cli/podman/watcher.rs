@@ -1,11 +1,13 @@
 //! The process that inspects a podman container after it has joined or left a network.
 //!
-//! podman has no daemon to ask, and `weftd` lacks the privileges to run it. The process ends at once
-//! unless the container has a health check, and otherwise with the container.
+//! podman has no daemon to ask, and `weftd` lacks the privileges to run it. The process ends with the
+//! container. Unless that has a health check, it only watches `resolv.conf`, which shows a new bridge.
 
+use std::collections::BTreeMap;
 use std::fs;
 use std::io::Write as _;
 use std::net::IpAddr;
+use std::path::Path;
 use std::time::Duration;
 
 use anyhow::Result;
@@ -15,6 +17,7 @@ use dns::upstream::ResolvConf;
 use kernel::host::container_dns::{self, Names};
 use kernel::host::nft;
 use node::admin::client::Admin;
+use plan::inputs::membership::OWN_DNS;
 use serde::Deserialize as _;
 use serde_json::Value;
 
@@ -30,57 +33,127 @@ const INTERVAL_MAX: Duration = Duration::from_secs(5);
 pub(super) fn run(podman: &str, admin: &Admin, mut container: Container) -> Result<()> {
     let (mut is_identified, mut first_namespace) = (false, None);
     let mut has_dns = false;
+    let mut resolv_conf = None;
     loop {
         let inspected = &query(podman, &["container", "inspect", &container.id])?[0];
-        let (config, state) = (&inspected["Config"], &inspected["State"]);
+        let config = &inspected["Config"];
         // The container's next run has a process of its own.
         let namespace = &inspected["NetworkSettings"]["SandboxKey"];
         if first_namespace.get_or_insert_with(|| namespace.clone()) != namespace || *namespace == ""
         {
             return Ok(());
         }
-        let has_check = config["Healthcheck"]["Test"][0]
-            .as_str()
-            .is_some_and(|test| !test.eq_ignore_ascii_case("none"));
-        let health = match state["Health"]["Status"].as_str() {
-            _ if !has_check => Health::Healthy,
-            _ if state["Paused"] == true => Health::Paused,
-            Some("healthy") => Health::Healthy,
-            Some("unhealthy") => Health::Unhealthy,
-            Some(_) | None => Health::Starting,
-        };
-        container.labels = Some(Option::deserialize(&config["Labels"])?.unwrap_or_default());
+
+        let own_servers = own_servers(inspected);
+        let mut labels: BTreeMap<_, _> =
+            Option::deserialize(&config["Labels"])?.unwrap_or_default();
+        if !own_servers.is_empty() {
+            labels.insert(OWN_DNS.to_owned(), "true".to_owned());
+        }
+        container.labels = Some(labels);
         // Both requests are repeated while the daemon is down. It reports a container that stays blocked.
         is_identified = is_identified || admin.identify(&container).is_ok();
-        let is_mixed =
-            inspected["NetworkSettings"]["Networks"].as_object().is_some_and(|all| all.len() > 1);
-        let arranged =
-            if is_mixed && !has_dns { arrange_dns(admin, &container, inspected) } else { Ok(()) };
-        has_dns = is_mixed && arranged.is_ok();
-        let is_done = !has_check && arranged.is_ok();
-        let dns_failure = arranged.err().map(|why| format!("{why:#}"));
-        let reported =
-            admin.report_health(&HealthReport { id: container.id.clone(), health, dns_failure });
-        if is_identified && reported.is_ok_and(|is_attached| !is_attached || is_done) {
-            return Ok(());
+
+        let networks = inspected["NetworkSettings"]["Networks"].as_object();
+        let has_other_servers =
+            !own_servers.is_empty() || networks.is_some_and(|all| all.len() > 1);
+        let arranged = if has_other_servers && !has_dns {
+            arrange_dns(admin, &container, inspected)
+        } else {
+            Ok(())
+        };
+        has_dns = has_other_servers && arranged.is_ok();
+
+        let checked = health(podman, inspected)?;
+        let is_settled = checked.is_none() && arranged.is_ok();
+        let reported = admin.report_health(&HealthReport {
+            id: container.id.clone(),
+            health: checked.unwrap_or(Health::Healthy),
+            dns_failure: arranged.err().map(|why| format!("{why:#}")),
+        });
+        match reported {
+            Ok(false) if is_identified => return Ok(()),
+            Ok(true) if is_identified && is_settled => {
+                resolv_conf = next_resolv_conf(inspected, resolv_conf.as_deref());
+                if resolv_conf.is_none() {
+                    return Ok(());
+                }
+                has_dns = false;
+            }
+            Ok(_) | Err(_) => {
+                let interval = config["Healthcheck"]["Interval"].as_u64();
+                pause(interval.map_or(INTERVAL_MAX, Duration::from_nanos));
+            }
         }
-        let interval =
-            config["Healthcheck"]["Interval"].as_u64().map_or(INTERVAL_MAX, Duration::from_nanos);
-        #[expect(clippy::disallowed_methods, reason = "the interval between polls")]
-        std::thread::sleep(interval.clamp(INTERVAL_MIN, INTERVAL_MAX));
     }
+}
+
+fn pause(interval: Duration) {
+    #[expect(clippy::disallowed_methods, reason = "the interval between polls")]
+    std::thread::sleep(interval.clamp(INTERVAL_MIN, INTERVAL_MAX));
+}
+
+/// Returns the result of a container's health check, or of those in its pod. `None` if it cannot have any.
+fn health(podman: &str, inspected: &Value) -> Result<Option<Health>> {
+    if inspected["IsInfra"] == true {
+        let filter = format!("pod={}", String::deserialize(&inspected["Pod"])?);
+        let members = query(podman, &["ps", "--filter", &filter, "--format", "json"])?;
+        let has = |word: &str| {
+            let mut all = members.as_array().into_iter().flatten();
+            all.any(|member| member["Status"].as_str().is_some_and(|status| status.contains(word)))
+        };
+        let failures = [("unhealthy", Health::Unhealthy), ("starting", Health::Starting)];
+        let failure = failures.into_iter().find(|(word, _)| has(word));
+        return Ok(Some(failure.map_or(Health::Healthy, |(_, health)| health)));
+    }
+
+    let test = inspected["Config"]["Healthcheck"]["Test"][0].as_str();
+    if test.is_none_or(|test| test.eq_ignore_ascii_case("none")) {
+        return Ok(None);
+    }
+
+    let state = &inspected["State"];
+    Ok(Some(match state["Health"]["Status"].as_str() {
+        _ if state["Paused"] == true => Health::Paused,
+        Some("healthy") => Health::Healthy,
+        Some("unhealthy") => Health::Unhealthy,
+        Some(_) | None => Health::Starting,
+    }))
+}
+
+/// Waits until the container's `resolv.conf` differs from `known`. Returns `None` once either is gone.
+fn next_resolv_conf(inspected: &Value, known: Option<&str>) -> Option<String> {
+    let path = inspected["ResolvConfPath"].as_str()?;
+    let netns = Path::new(inspected["NetworkSettings"]["SandboxKey"].as_str()?);
+    while netns.exists() {
+        let text = fs::read_to_string(path).ok()?;
+        if known != Some(text.as_str()) {
+            return Some(text);
+        }
+        pause(INTERVAL_MIN);
+    }
+    None
+}
+
+/// Returns the servers of `--dns`, which podman leaves out when a network has its own.
+fn own_servers(inspected: &Value) -> Vec<IpAddr> {
+    let servers = inspected["HostConfig"]["Dns"].as_array().into_iter().flatten();
+    servers.filter_map(|server| server.as_str()?.parse().ok()).collect()
 }
 
 /// Arranges the name servers of a container that may also be on a bridge. The cluster DNS comes first,
 /// and refuses the names that the later ones have to resolve: those on the bridge, and external ones if
-/// it knows only the container's internal network.
+/// it knows only the container's internal network, or if the container has its own servers.
 fn arrange_dns(admin: &Admin, container: &Container, inspected: &Value) -> Result<()> {
     let Some(dns) = admin.dns()? else { return Ok(()) };
     let path = String::deserialize(&inspected["ResolvConfPath"])?;
     let before = fs::read_to_string(&path)?;
     let mut text = with_first(&before, &dns.addresses);
     let is_internal = container.membership.as_ref().is_some_and(|own| own.is_internal);
-    if is_internal && leaves_by_bridge(inspected)? {
+    let own = own_servers(inspected);
+    if !own.is_empty() && (!is_internal || leaves_by_bridge(inspected)?) {
+        text += &missing_lines(&text, &own);
+    } else if is_internal && leaves_by_bridge(inspected)? {
         text += &missing_lines(&text, &host_servers());
     }
     if text != before {
@@ -89,11 +162,14 @@ fn arrange_dns(admin: &Admin, container: &Container, inspected: &Value) -> Resul
     }
     let servers = ResolvConf::parse(&text).servers.into_iter().map(|server| server.ip());
     let others = Vec::from_iter(servers.filter(|server| !dns.addresses.contains(server)));
-    if others.is_empty() {
+    if others.is_empty() || !text.lines().any(|line| is_line_of(line, &dns.addresses)) {
         return Ok(());
     }
-    let names =
-        if is_internal { Names::Within(&dns.domain) } else { Names::Outside(BRIDGE_DOMAIN) };
+    let names = if is_internal || !own.is_empty() {
+        Names::Within(&dns.domain)
+    } else {
+        Names::Outside(BRIDGE_DOMAIN)
+    };
     inside(container, inspected, |interface| {
         container_dns::hide_nxdomain(interface, &others, names)
     })
@@ -118,6 +194,10 @@ fn with_first(resolv_conf: &str, servers: &[IpAddr]) -> String {
         Some(!servers.contains(&server))
     });
     lines.join("\n") + "\n"
+}
+
+fn is_line_of(line: &str, servers: &[IpAddr]) -> bool {
+    servers.iter().any(|server| line == format!("nameserver {server}"))
 }
 
 fn leaves_by_bridge(inspected: &Value) -> Result<bool> {
