@@ -145,7 +145,11 @@ fn docker(admin: &Admin, name: &str) -> Result<String> {
     let mut options = vec![format!("--opt=engine={engine}")];
     match status.addresses.iter().find(|pool| pool.prefix.is_ipv4()) {
         Some(pool) => {
-            options.extend([format!("--ipam-driver={name}"), format!("--subnet={}", pool.prefix)]);
+            // Docker accepts `--ip` only within the subnet, and the node may get another one.
+            let ranges = admin.leases()?.ranges;
+            let range = ranges.into_iter().find(|range| range.contains(pool.prefix.ip()));
+            let subnet = range.unwrap_or(pool.prefix);
+            options.extend([format!("--ipam-driver={name}"), format!("--subnet={subnet}")]);
         }
         None => options.push("--ipam-driver=null".to_owned()),
     }

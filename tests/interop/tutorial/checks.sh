@@ -127,7 +127,8 @@ eventually has_no_lab n1 podman
 eventually has_no_lab n2 docker
 
 # A fixed address is exclusive, and can be used again at once.
-fixed=$(on n2 docker network inspect weft -f '{{(index .IPAM.Config 0).Subnet}}' | sed 's,0/24,77,')
+answers 10.244.0.0/16 n2 docker network inspect weft
+fixed=$(on n2 docker inspect -f '{{.NetworkSettings.Networks.weft.IPAddress}}' web2 | sed 's,[0-9]*$,77,')
 on n2 docker run -d --stop-timeout 0 --network weft --name fixed --ip "$fixed" busybox httpd -f -h /www
 eventually answers page "${client[@]}" "$fixed"
 if on n2 docker run --rm --network weft --ip "$fixed" busybox true; then false; fi
