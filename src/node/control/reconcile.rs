@@ -176,7 +176,8 @@ impl Control {
         self.applied().maintain();
         let released = self.endpoints().release_stale();
         let rules = self.host.docker_user_rules().clone();
-        self.containers().maintain(released, &rules);
+        let of_host = self.host.addresses().clone();
+        self.containers().maintain(released, &rules, &of_host);
         // In Kubernetes, the ranges are certain only once the node has its subnet.
         let known = self.pods.ipam().iter().filter(|_| self.lease_phase() == api::LeasePhase::Held);
         let problem = super::stranded::problem(known, &self.cx.config.lease.ranges);

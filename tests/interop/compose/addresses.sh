@@ -10,7 +10,7 @@ is_seen_as() { [[ $(inside "$1" "$2" socat -t 1 - "UDP4:$3:7${5:-}" <<<hello) ==
 for host in n1 n2; do
     on $host weft containers setup docker
     create=(on $host docker network create -d weft --ipam-driver weft)
-    "${create[@]}" --ipv6 --subnet 172.22.1.0/24 --subnet fd01::/64 front
+    "${create[@]}" --subnet 172.22.1.0/24 front
     "${create[@]}" --internal --subnet 172.22.2.0/24 back
 done
 serve n1 web --network front
@@ -66,7 +66,16 @@ inside n2 fixed dnsmasq -C /dev/null --pid-file --no-resolv --local=/#/ --host-r
 answers 192.0.2.9 n1 docker run --rm --network front --dns 172.22.1.254 busybox resolve own.example
 on n1 docker network create -d weft --ipam-driver weft --subnet 10.100.0.0/24 overlapping
 refuses 'Service range' n1 docker run --rm --network overlapping --ip 10.100.0.5 busybox true
-refuses 'IPv6 pod range' n1 docker run --rm --network front --ip6 fd01::9 busybox true
+
+# What needs an IPv6 pod range is refused or reported.
+on n1 docker network create -d weft --ipam-driver weft --ipv6 --subnet 172.22.4.0/24 --subnet fd01::/64 dual
+refuses 'IPv6 pod range' n1 docker run --rm --network dual --ip6 fd01::9 busybox true
+serve n1 single --network dual
+eventually answers 'single has only IPv4' n1 weft status -o json
+on n1 docker rm -f single
+on n2 ip address add 2001:db8::2/64 dev eth0 nodad
+eventually answers 'port 8082 is closed at' n2 weft status -o json
+on n2 ip address delete 2001:db8::2/64 dev eth0
 
 # What a program in the container removes comes back.
 inside n1 web nft delete table inet weft-networks

@@ -8,8 +8,9 @@ mod endpoints;
 mod health;
 mod published;
 mod restarts;
+mod shortfalls;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::path::PathBuf;
 use std::time::Instant;
@@ -136,12 +137,15 @@ impl Containers<'_> {
             .get(NAMESPACE)
             .map_or_else(|| "default".to_owned(), |namespace| dns_label(namespace));
         labels.retain(|key, value| {
-            ![UNIDENTIFIED, PART].contains(&key.as_str())
+            ![UNIDENTIFIED, PART, shortfalls::LABEL].contains(&key.as_str())
                 && !membership::is_reserved(key)
                 && names::qualified_name(key).and_then(|()| names::label_value(value)).is_ok()
         });
         labels.insert(Labels::CONTAINER.to_owned(), "true".to_owned());
         if let Some(mut own) = container.membership.clone() {
+            let shortfall = shortfalls::of(&own, &self.cx.config.lease.ranges);
+            labels.extend(shortfall.map(|kind| (shortfalls::LABEL.to_owned(), kind.to_owned())));
+
             own.network = membership::label_name(&own.network);
             own.fixed.retain(|address| self.is_translated((*address).into()));
             own.subnets.retain(|subnet| self.is_translated(*subnet));
@@ -323,7 +327,12 @@ impl Containers<'_> {
 
     /// Resolves name conflicts and reports problems. `released` is the result of
     /// [`Endpoints::release_stale`].
-    pub(super) fn maintain(&mut self, released: anyhow::Result<()>, rules: &UserRules) {
+    pub(super) fn maintain(
+        &mut self,
+        released: anyhow::Result<()>,
+        rules: &UserRules,
+        of_host: &BTreeSet<IpAddr>,
+    ) {
         let failure = released.and_then(|()| Ok(self.yield_name()?)).err();
         let problem = failure.map(|why| format!("cannot release or rename a container: {why:#}"));
         self.cx.diagnostics.set_problem(Subject::ContainerRelease, problem);
@@ -342,6 +351,8 @@ impl Containers<'_> {
         let networks = self.pods.ipam().iter().filter_map(membership::network_of);
         let problem = open_network(&self.cx.config, networks).or(duplicate);
         self.cx.diagnostics.set_problem(Subject::ContainerMembers, problem);
+        let problem = shortfalls::problem(self.pods.ipam(), of_host);
+        self.cx.diagnostics.set_problem(Subject::ContainerShortfalls, problem);
         let blocked = unidentified(self.pods.ipam())
             .find(|held| held.record.created_unix_s + BLOCKED_MAX_S < now_unix_s());
         let problem = blocked.map(|held| {

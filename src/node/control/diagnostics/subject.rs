@@ -50,6 +50,7 @@ subjects! {
         ContainerMembers,
         ContainerNetworks,
         ContainerRelease,
+        ContainerShortfalls,
         DockerDns,
         DockerEngine,
         DockerFirewall,

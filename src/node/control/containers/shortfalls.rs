@@ -1,0 +1,87 @@
+//! What a container would have on a bridge, but lacks here.
+
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+
+use conf::cluster::names;
+use ipam::{Allocation, Ipam};
+use ipnetwork::IpNetwork;
+use plan::inputs::membership::{self, Membership};
+
+use crate::control::pods::device;
+
+/// The label that records a shortfall, which the other labels no longer show.
+pub(super) const LABEL: &str = "weft.io/lacks";
+const IPV6: &str = "ipv6";
+const NAME: &str = "name";
+
+const ADD_RANGE: &str = "Add an IPv6 range to `ranges` under [lease] on all hosts";
+
+/// Returns the value of [`LABEL`] for a container in a cluster with these pod `ranges`.
+pub(super) fn of(own: &Membership, ranges: &[IpNetwork]) -> Option<&'static str> {
+    let has_ipv6 = |all: &[IpNetwork]| all.iter().any(IpNetwork::is_ipv6);
+    if has_ipv6(&own.subnets) && !has_ipv6(ranges) {
+        return Some(IPV6);
+    }
+    own.aliases.iter().any(|alias| names::label_value(alias).is_err()).then_some(NAME)
+}
+
+/// Describes the first shortfall of a local container.
+pub(super) fn problem(ipam: &Ipam, of_host: &BTreeSet<IpAddr>) -> Option<String> {
+    ipam.iter().find_map(|held| recorded(held).or_else(|| ipv6_port(held, of_host)))
+}
+
+fn recorded(held: &Allocation) -> Option<String> {
+    let kind = held.record.labels.get(LABEL)?;
+    let name = &held.record.pod.as_ref()?.name;
+    let network = membership::network_of(held)?;
+    Some(if kind == IPV6 {
+        format!(
+            "the container {name} has only IPv4, although its network {network} enables IPv6. \
+             {ADD_RANGE}, or remove `enable_ipv6`"
+        )
+    } else {
+        format!(
+            "other hosts cannot resolve one of the names of the container {name}. Use at most 63 \
+             letters, digits, `-`, `_` and `.`"
+        )
+    })
+}
+
+/// Docker serves such a port through a proxy, which would hide the client from policies and firewalls.
+fn ipv6_port(held: &Allocation, of_host: &BTreeSet<IpAddr>) -> Option<String> {
+    if held.v6.is_some() || !device::is_docker(held) {
+        return None;
+    }
+
+    let port = held.record.extras.host_ports.iter().find(|port| port.host_ip.is_none())?;
+    let address = of_host.iter().find(|address| is_global_ipv6(**address))?;
+    Some(format!(
+        "the published port {0} is closed at this host's address {address}, because its container \
+         has only IPv4. {ADD_RANGE}, or publish it as 0.0.0.0:{0}:{1}",
+        port.host_port, port.container_port
+    ))
+}
+
+/// Whether `address` is in 2000::/3 (RFC 3587).
+fn is_global_ipv6(address: IpAddr) -> bool {
+    matches!(address, IpAddr::V6(address) if address.segments()[0] >> 13 == 1)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_missing_family_and_an_overlong_name_are_shortfalls() {
+        let ranges = ["10.244.0.0/16".parse().unwrap(), "fd00::/56".parse().unwrap()];
+        let dual =
+            Membership { subnets: vec!["fd01::/64".parse().unwrap()], ..Membership::default() };
+        assert_eq!(of(&dual, &ranges[..1]), Some(IPV6));
+        assert_eq!(of(&dual, &ranges), None);
+
+        let named = |len| Membership { aliases: vec!["a".repeat(len)], ..Membership::default() };
+        assert_eq!(of(&named(63), &ranges), None);
+        assert_eq!(of(&named(64), &ranges), Some(NAME));
+    }
+}
