@@ -65,6 +65,8 @@ pub enum Subject {
     Unprotected,
     /// A Service translates an SCTP port.
     SctpPorts,
+    /// A host port takes the traffic of a NodePort.
+    HiddenNodePort,
 }
 
 /// A node that can announce addresses.

@@ -11,6 +11,7 @@ pub(crate) fn report(draft: &mut Draft<'_>) {
     if draft.compiled.is_synced() {
         draft.report(Subject::Unprotected, unnamed_pod(draft).or_else(|| routed_prefix(draft)));
         draft.report(Subject::SctpPorts, translated_sctp_port(draft));
+        draft.report(Subject::HiddenNodePort, draft.compiled.service_tables.hidden_node_port());
     }
 }
 

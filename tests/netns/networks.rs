@@ -92,6 +92,15 @@ fn conflicting_networks_are_rejected_at_startup() {
             assert!(said.contains(part), "{part} is not in: {said}");
         }
     }
+
+    // As in two DaemonSets, neither daemon sees the other's socket.
+    let file = write_file(&lab, "n1", |text| {
+        text.replace("run-blue", "apart/run-blue")
+            .replace("vni = 2\n", "vni = 2\nvxlan_port = 4789\n")
+    });
+    let refused = weftd(&lab, "n1", &file).output().unwrap();
+    let said = String::from_utf8_lossy(&refused.stderr);
+    assert!(!refused.status.success() && said.contains("4789"), "{said}");
     lab.finish();
 }
 

@@ -345,6 +345,21 @@ impl ServiceTables {
             .collect()
     }
 
+    /// Describes a NodePort that an earlier host port hides on this node.
+    pub(crate) fn hidden_node_port(&self) -> Option<String> {
+        let mut ports = self.host_ports.ids().flat_map(|id| self.host_ports.of(id));
+        ports.find_map(|port| {
+            let family = Family::of(port.target.0);
+            let service = self.table.node_port(family, port.port, port.protocol)?;
+            self.is_primary(port).then(|| {
+                format!(
+                    "a host port of the pod at {} hides the NodePort {} of {} on this node. Change one of the two",
+                    port.target.0, port.port, service.name()
+                )
+            })
+        })
+    }
+
     /// Returns a pod's host ports.
     pub fn host_ports_of(&self, id: &str) -> &[HostPort] {
         self.host_ports.of(id)

@@ -8,6 +8,7 @@ mod endpoints;
 mod health;
 mod published;
 mod restarts;
+mod runtimes;
 mod shortfalls;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -353,6 +354,8 @@ impl Containers<'_> {
         self.cx.diagnostics.set_problem(Subject::ContainerMembers, problem);
         let problem = shortfalls::problem(self.pods.ipam(), of_host);
         self.cx.diagnostics.set_problem(Subject::ContainerShortfalls, problem);
+        let problem = runtimes::problem(self.pods.ipam(), self.node.underlay_address());
+        self.cx.diagnostics.set_problem(Subject::Runtimes, problem);
         let blocked = unidentified(self.pods.ipam())
             .find(|held| held.record.created_unix_s + BLOCKED_MAX_S < now_unix_s());
         let problem = blocked.map(|held| {

@@ -88,7 +88,7 @@ fn address_of(port: &HostPort) -> IpAddr {
     port.host_ip.unwrap_or(IpAddr::V4(Ipv4Addr::UNSPECIFIED))
 }
 
-fn bind(protocol: u8, address: SocketAddr) -> io::Result<Option<Socket>> {
+pub(super) fn bind(protocol: u8, address: SocketAddr) -> io::Result<Option<Socket>> {
     let kind = match Protocol::from_number(protocol) {
         Some(Protocol::Udp) => Type::DGRAM,
         // An SCTP socket would load the kernel's module.

@@ -77,6 +77,7 @@ subjects! {
         PolicyBypass,
         PrivateAddresses,
         Replication,
+        Runtimes,
         StrandedPods,
     ]
     Host: [

@@ -345,6 +345,8 @@ fn new_host_port_cannot_take_node_port() {
     let changes = node.directory.set_file("a.yaml", parse(&web));
     let delta = node.state.apply(changes);
     node.table = node.tables.update(&node.state, &delta.services, here);
+    assert!(node.tables.hidden_node_port().unwrap().contains("NodePort 30081 of default/web:b"));
+
     let check = |port: HostPort| node.tables.check_host_ports(&owner, &[port, early[0]]);
     assert_eq!(
         check(port(None, 30080)).unwrap_err().to_string(),
