@@ -60,6 +60,16 @@ fn pods_reach_a_static_peer_also_after_a_restart() {
             .is_ok_and(|reply| reply.seen.to_canonical() == peer.addresses[0])
     });
 
+    // Its source is accepted beside the tunnel only for the host itself.
+    let service = "{apiVersion: v1, kind: Service, metadata: {name: s}, spec: {type: NodePort, ports: [{port: 80, nodePort: 30080, protocol: UDP}]}}";
+    fs::write(lab.manifests().join("service.yaml"), service).unwrap();
+    let client = peer.namespace.run(|| UdpSocket::bind("10.244.9.2:0")).unwrap().unwrap();
+    eventually("a workload's use of a NodePort is reported", || {
+        client.send_to(b"hello", "192.168.77.1:30080").unwrap();
+        let problems = unexpected_problems(&lab, "n1");
+        problems.iter().any(|problem| problem.text.contains("Let that peer masquerade"))
+    });
+
     // After a reinstallation, the peer's entries have the node's former MAC address.
     let former = "02:00:00:00:00:77";
     run(&peer.namespace, &format!("bridge fdb append {former} dev weft-peer dst 192.168.77.1"));

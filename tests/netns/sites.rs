@@ -465,6 +465,23 @@ fn nodes_behind_one_router_agree_on_an_announcer_after_restarts() {
 }
 
 #[test]
+fn a_node_reports_pods_that_may_mean_another_machine_behind_its_router() {
+    require_labs();
+    require_programs(&[NFT]);
+    let sites: [(_, _, &[_]); 1] = [("office", Nat::Masquerade, &["n2"])];
+    let lab = cluster(LabConfig { nodes: 2, ..LabConfig::new("office") }, &sites);
+    let client = pod(&lab, "n1-p1");
+    let router = SocketAddr::from(([192, 168, 77, 201], 443));
+
+    eventually("n2 names the setting", || {
+        tcp(&client.namespace, router).unwrap_err();
+        let problems = lab.admin("n2").unwrap().status().unwrap().problems;
+        problems.iter().any(|problem| problem.text.contains("list the address in `external`"))
+    });
+    lab.finish();
+}
+
+#[test]
 fn the_status_explains_a_pair_without_a_path() {
     require_labs();
     require_programs(&[NFT]);

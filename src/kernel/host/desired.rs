@@ -94,6 +94,8 @@ pub(super) fn script(
     let nat = String::from_iter(
         table.host.iter().filter_map(|host| Some(nat::rules(host.nat?, &host.interface))),
     );
+    let assumed = table.host.as_ref().and_then(|host| host.assumed_address);
+    let nat = nat + &assumed.map(nat::refusals).unwrap_or_default();
     let unpublished =
         String::from_iter(table.host.iter().map(|host| {
             super::unpublished::rules(&host.interface, &host.ranges, &host.unpublished)

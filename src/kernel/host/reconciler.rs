@@ -52,7 +52,7 @@ pub enum Part {
     Neighbors,
     /// The rules that show endpoints to the host's firewall.
     EndpointView,
-    /// Clients of NodePorts at addresses that serve none. Reported, never changed.
+    /// Clients that a setting keeps out. Reported, never changed.
     RefusedClients,
 }
 

@@ -1,7 +1,6 @@
-//! Detection of clients that use a NodePort or a host port at an address of the host that serves none.
+//! Detection of clients that are refused because of a setting. Named counters show them.
 //!
-//! kube-proxy's iptables mode serves NodePorts on every address, as `portmap` does host ports, so such clients are common after a
-//! migration. Only the host's resets count: a port that a firewall closes, or on which a program
+//! For NodePorts, only the host's resets count: a port that a firewall closes, or on which a program
 //! listens, is as its operator wants it.
 
 use std::collections::BTreeMap;
@@ -9,7 +8,34 @@ use std::time::{Duration, Instant};
 
 use super::nft::FIRST_OUT;
 
+/// Clients of a NodePort or a host port at an address that serves none. kube-proxy's iptables mode serves
+/// NodePorts on every address, as `portmap` does host ports, so they are common after a migration.
 const COUNTER: &str = "refused_clients";
+/// Pods of foreign peers that arrive beside the tunnel, for anything but the host itself.
+pub(super) const FOREIGN: &str = "refused_foreign_pods";
+/// Pods at the public address of this node's site.
+pub(super) const AT_SITE: &str = "refused_at_site";
+
+/// The problem that each counter stands for.
+const PROBLEMS: [(&str, &str); 3] = [
+    (
+        COUNTER,
+        "clients are refused at a NodePort or a host port, because they use an address of this host that serves none, such as \
+         a virtual IP or a second interface. Add its range to `addresses` under [node_ports], or \
+         close the port in the firewall",
+    ),
+    (
+        FOREIGN,
+        "the pods of a flannel node or a static peer cannot use this node's NodePorts and host ports, because \
+         their source cannot be verified beside the tunnel. Let that peer masquerade them",
+    ),
+    (
+        AT_SITE,
+        "pods connect to the public address of this node's router, and this host refuses them. It takes that \
+         address because it is the only node at its site. If the router forwards the port to another machine, \
+         list the address in `external` under [encryption] on all nodes",
+    ),
+];
 
 /// Number of refusals that are reported. A port scan causes fewer.
 const REFUSALS_MIN: u64 = 3;
@@ -17,7 +43,7 @@ const REFUSALS_MIN: u64 = 3;
 /// How long after the last one they are forgotten.
 const EXPIRY: Duration = Duration::from_secs(30);
 
-/// Returns the counter and its chains, as part of a table's body.
+/// Returns the counters and their chains, as part of a table's body.
 pub(super) fn rules() -> String {
     let mut counting = String::new();
     for (ip, version) in [("ip", 4), ("ip6", 6)] {
@@ -31,44 +57,55 @@ pub(super) fn rules() -> String {
 
     // Only the reset that answers a SYN has the sequence number 0 (RFC 9293 §3.5.2).
     format!(
-        "counter {COUNTER} {{ }}\n\
+        "counter {COUNTER} {{ }}\ncounter {FOREIGN} {{ }}\ncounter {AT_SITE} {{ }}\n\
          chain refusals {{\n{counting}}}\n\
          chain {FIRST_OUT} {{\ntcp sequence 0 tcp flags rst oifname != \"lo\" jump refusals\n}}\n"
     )
 }
 
 #[derive(Debug, Default)]
-pub(super) struct RefusedClients {
+pub(super) struct RefusedClients([Refusals; PROBLEMS.len()]);
+
+impl RefusedClients {
+    /// Applies the readings of the table's counters, and returns the first problem.
+    pub(super) fn update(
+        &mut self,
+        counters: &BTreeMap<String, u64>,
+        now: Instant,
+    ) -> Option<String> {
+        let mut first = None;
+        for (refusals, (counter, problem)) in self.0.iter_mut().zip(PROBLEMS) {
+            let counted = counters.get(counter).copied().unwrap_or(0);
+            if refusals.update(counted, now) {
+                first.get_or_insert(problem);
+            }
+        }
+        first.map(str::to_owned)
+    }
+}
+
+#[derive(Debug, Default)]
+struct Refusals {
     /// The last reading of the counter, which starts again with each new table.
     counted: u64,
     recent: u64,
     last: Option<Instant>,
 }
 
-impl RefusedClients {
-    /// Applies the readings of the table's counters, and returns the problem.
-    pub(super) fn update(
-        &mut self,
-        counters: &BTreeMap<String, u64>,
-        now: Instant,
-    ) -> Option<String> {
+impl Refusals {
+    /// Returns whether there are enough to report.
+    fn update(&mut self, counted: u64, now: Instant) -> bool {
         if self.last.take_if(|last| now >= *last + EXPIRY).is_some() {
             self.recent = 0;
         }
 
-        let counted = counters.get(COUNTER).copied().unwrap_or(0);
         if counted > self.counted {
             self.recent += counted - self.counted;
             self.last = Some(now);
         }
         self.counted = counted;
 
-        (self.recent >= REFUSALS_MIN).then(|| {
-            "clients are refused at a NodePort or a host port, because they use an address of this host that serves none, such as \
-             a virtual IP or a second interface. Add its range to `addresses` under [node_ports], or \
-             close the port in the firewall"
-                .to_owned()
-        })
+        self.recent >= REFUSALS_MIN
     }
 }
 

@@ -12,6 +12,7 @@ use ipnetwork::IpNetwork;
 
 use super::firewall_drops::{FORWARD_CHECKS, LAST};
 use super::nft::family;
+use super::refused_clients::FOREIGN;
 
 /// The packet priority that signals to the fast path that these rules are in place.
 pub(crate) const VALIDATED: u32 = 0x7765 << 16;
@@ -47,7 +48,11 @@ pub(super) fn rules<'a>(
     let exempt = String::from_iter(
         exempt.map(|(from, to)| format!("{0} saddr {from} {0} daddr {to} accept\n", family(from))),
     );
-    let repeated = if exempt.is_empty() { "" } else { &checks };
+    let repeated = if exempt.is_empty() {
+        String::new()
+    } else {
+        checks.replace("counter drop", &format!("counter name {FOREIGN} drop"))
+    };
     format!(
         "chain untracked_in {{\n{exempt}{checks}}}\n\
          chain {FORWARD_CHECKS} {{\n{repeated}\

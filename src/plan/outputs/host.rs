@@ -150,6 +150,8 @@ pub struct TableHost {
     pub neighbors: NeighborGuard,
     /// The address that the host translates in place of its NAT gateway.
     pub nat: Option<Nat>,
+    /// That address, if it may also be a router's that forwards ports to other machines.
+    pub assumed_address: Option<IpAddr>,
     /// The containers that other machines may not connect to directly.
     pub unpublished: Unpublished,
 }
@@ -348,6 +350,10 @@ impl TableHost {
             announced,
             neighbors,
             nat: paths.translated,
+            assumed_address: paths
+                .translated
+                .map(|nat| nat.public)
+                .filter(|ip| draft.own.site == Some(*ip)),
             unpublished: Unpublished::plan(draft),
             subnets,
         }
