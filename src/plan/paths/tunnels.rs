@@ -249,7 +249,7 @@ fn describe_down(draft: &Draft<'_>, member: &Member, protection: Protection) -> 
             "data path to node {name} ({underlay}) is down: its pods are unreachable. If the node is \
              running and not overloaded, check that UDP port {vxlan_port} is open between the nodes in both \
              directions. Tunnel packets are untracked, so a rule for conntrack state NEW misses them. \
-             A node behind a firewall that admits only replies needs `nat = \"always\"` under [sites]"
+             A node that needs a relay, or whose firewall admits only replies, needs `nat = \"always\"` under [sites]"
         )
     }
 }
@@ -294,5 +294,13 @@ mod tests {
             );
             assert_eq!(plan.tables().peers().first().map(|peer| peer.mtu), mtu);
         }
+    }
+
+    #[test]
+    fn a_dead_path_between_nodes_without_an_alias_names_the_way_to_a_relay() {
+        let peer = crate::testing::member(2, "weft/9+wg.only");
+        let text =
+            Node::new("").with_draft(|draft| describe_down(draft, &peer, Protection::Encrypted));
+        assert!(text.contains("`nat = \"always\"` under [sites]"), "{text}");
     }
 }
