@@ -67,6 +67,8 @@ pub enum Subject {
     SctpPorts,
     /// A host port takes the traffic of a NodePort.
     HiddenNodePort,
+    /// An address of a pool is not announced where its clients may be.
+    Unannounced,
 }
 
 /// A node that can announce addresses.

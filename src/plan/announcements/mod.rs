@@ -94,6 +94,7 @@ impl Announcements {
             all.health_checks = balancers::health_checks(draft);
             draft.report(Subject::PoolsDiffer, pools::disagreement(draft));
             draft.report(Subject::PoolAddresses, pools::unserved(draft.state, addresses));
+            draft.report(Subject::Unannounced, pools::unannounced(draft, &all.list));
         }
 
         let before = previous.bgp.as_ref();

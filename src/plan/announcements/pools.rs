@@ -1,7 +1,10 @@
 //! The problems of the LoadBalancer pools.
 
+use std::net::IpAddr;
+
 use conf::cluster::{Authority, ClusterState};
 
+use super::Announcement;
 use crate::addresses::Addresses;
 use crate::draft::Draft;
 use crate::inputs::peer_capabilities::PeerCapabilities;
@@ -47,6 +50,52 @@ pub(super) fn unserved(state: &ClusterState, of_nodes: &Addresses) -> Option<Str
     Some(all.next()? + &and_more(all.count(), "Service"))
 }
 
+/// Describes an address of a pool that its Service's clients may not find.
+pub(super) fn unannounced(draft: &Draft<'_>, list: &[Announcement]) -> Option<String> {
+    if draft.state.pools().is_empty() {
+        return None;
+    }
+    external_ip(draft.state, list).or_else(|| off_link(draft, list))
+}
+
+fn external_ip(state: &ClusterState, list: &[Announcement]) -> Option<String> {
+    let is_missing = |address: &&IpAddr| {
+        state.pools().of(**address).is_some() && !list.iter().any(|it| it.address == **address)
+    };
+    state.services().find_map(|view| {
+        let address = view.service.external_ips.iter().find(is_missing)?;
+        Some(format!(
+            "Service {}: {address} is in a pool, but spec.externalIPs are not announced. Use the type \
+             LoadBalancer with spec.loadBalancerIP",
+            view.service.id
+        ))
+    })
+}
+
+/// MetalLB would announce such an address on all links.
+fn off_link(draft: &Draft<'_>, list: &[Announcement]) -> Option<String> {
+    let underlay = &draft.host.underlay.as_ref()?.interface;
+    let subnets = &draft.host.subnets;
+    let other = subnets.shared.iter().find(|it| it.mac.is_some() && it.interface != *underlay)?;
+
+    let is_on_a_link = |address| {
+        let mut of_peers = draft.advertising_peers().flat_map(|(_, node)| &node.pool_subnets);
+        subnets.is_on_link(address) || of_peers.any(|subnet| subnet.contains(address))
+    };
+    let unplaced = list.iter().find(|it| {
+        let is_only_layer2 = it.layer2 && !(it.bgp && draft.config.bgp.is_enabled());
+        is_only_layer2
+            && it.interfaces.is_empty()
+            && draft.state.pools().of(it.address).is_some()
+            && !is_on_a_link(it.address)
+    })?;
+    Some(format!(
+        "the LoadBalancer IP {} is in no subnet of the nodes, so it is announced on {underlay} and not on {}. \
+         Name the right link in its pool's `interfaces`",
+        unplaced.address, other.interface
+    ))
+}
+
 fn and_more(count: usize, noun: &str) -> String {
     match count {
         0 => String::new(),
@@ -57,7 +106,10 @@ fn and_more(count: usize, noun: &str) -> String {
 
 #[cfg(test)]
 mod tests {
+    use vswitch::mac::Mac;
+
     use crate::Subject;
+    use crate::inputs::host::Subnet;
     use crate::testing::Node;
 
     const POOL: &str = "[pools.a]\naddresses = ['198.51.100.1']";
@@ -105,5 +157,26 @@ mod tests {
             problem("manifests", &["", "", ""]),
             "Service default/s1: spec.type: pool a is full; add IPv4 addresses to it (and 1 more Service)"
         );
+    }
+
+    #[test]
+    fn addresses_that_clients_may_not_find_are_reported() {
+        let problem = |pool: &str, spec: &str, link: &str| {
+            let mut node = Node::new(&format!("{POOL}\n{pool}"));
+            let address = link.parse().unwrap();
+            let link = Subnet { interface: "eth1".to_owned(), address, mac: Some(Mac([2; 6])) };
+            node.host.subnets.shared.push(link);
+            node.apply(&format!(
+                "{{apiVersion: v1, kind: Service, metadata: {{name: s}}, spec: {{{spec}, ports: [{{port: 80}}]}}}}"
+            ));
+            node.plan().problems.get(&Subject::Unannounced).cloned().unwrap_or_default()
+        };
+        let (far, near) = ("203.0.113.1/24", "198.51.100.9/24");
+
+        assert!(problem("", "type: LoadBalancer", far).contains("on eth0 and not on eth1"));
+        assert_eq!(problem("", "type: LoadBalancer", near), "");
+        assert_eq!(problem("interfaces = ['eth0']", "type: LoadBalancer", far), "");
+        assert!(problem("", "externalIPs: [198.51.100.1]", near).contains("not announced"));
+        assert_eq!(problem("", "externalIPs: [198.51.100.2]", near), "");
     }
 }
