@@ -40,4 +40,7 @@ pub struct FastPathStatus {
     /// The nodes that the switch sends to, because packets of the `vxlan` device do not arrive.
     #[serde(default)]
     pub userspace_nodes: Vec<String>,
+    /// Whether the underlay interface has a tc filter, whose `clsact` qdisc excludes an `ingress` one.
+    #[serde(default)]
+    pub has_underlay_filter: bool,
 }

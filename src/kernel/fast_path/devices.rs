@@ -51,6 +51,7 @@ pub(super) struct Devices {
     own: BTreeMap<u32, OwnDevice>,
     /// The program of the underlay interface, unless that is a filter.
     underlay_link: Option<TcxLink>,
+    pub(super) has_underlay_filter: bool,
 }
 
 #[derive(Debug)]
@@ -76,6 +77,7 @@ impl Devices {
             host: (!config.secondary).then(|| config.host.interface.clone()),
             own: BTreeMap::new(),
             underlay_link: None,
+            has_underlay_filter: false,
         })
     }
 
@@ -196,6 +198,7 @@ impl Devices {
     ) -> Result<()> {
         let is_filter = attachment != Attachment::WhileRunning || !tcx::is_available();
         self.underlay_link = None;
+        self.has_underlay_filter = is_filter && underlay.is_some();
         self.own.retain(|_, device| device.hook != Hook::Underlay);
         self.detach_from_underlays(underlay.filter(|_| is_filter).map(|link| link.index))?;
         let Some(Link { name, index, .. }) = underlay else { return Ok(()) };

@@ -581,6 +581,7 @@ impl FastPath {
         status.pods =
             self.links.veths.keys().filter(|port| !self.links.observed.contains(port)).count();
         status.flows = self.cache.flows();
+        status.has_underlay_filter = self.devices.has_underlay_filter;
         status.bypass = self.config.may_bypass != 0;
         status.bypass_obstacle.clone_from(&self.obstacle);
         status.checksum_nodes.clone_from(&self.checksum_names);

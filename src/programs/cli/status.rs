@@ -82,6 +82,24 @@ pub(super) fn data_path(fast_path: &FastPathStatus) -> String {
     }
 }
 
+/// Describes what the fast path leaves out or takes up, on a node with this many `pods`.
+fn data_path_notes(fast_path: &FastPathStatus, pods: usize) -> Vec<String> {
+    let mut notes = Vec::new();
+    if fast_path.active && pods > fast_path.pods {
+        notes.push(format!(
+            "{} in userspace: guests, captured pods, and pods that are older than the fast path, until they are recreated",
+            pods - fast_path.pods
+        ));
+    }
+    if fast_path.has_underlay_filter {
+        notes.push(
+            "the underlay has a clsact qdisc, to which a traffic shaper must add its filters"
+                .to_owned(),
+        );
+    }
+    notes
+}
+
 /// Describes how the kernel's packets reach other nodes.
 fn tunnel_route(fast_path: &FastPathStatus) -> Option<String> {
     if !fast_path.userspace_nodes.is_empty() {
@@ -153,6 +171,9 @@ fn print_status(report: &Report, out: &mut impl Write) -> io::Result<()> {
     }
     line("pods", format!("{}, mtu {}", status.pods, or_dash(status.pod_mtu)))?;
     line("data path", data_path(fast_path))?;
+    for note in data_path_notes(fast_path, status.pods) {
+        line("", note)?;
+    }
     if let Some(route) = tunnel_route(fast_path) {
         line("tunnel", route)?;
     }
@@ -391,5 +412,15 @@ masquerade  `nft` is not there
         assert!(text.contains("version    0.1.0\nkernel     all features in use\n\nPROBLEM\n"));
         status.capabilities.clear();
         assert!(!print(&status).contains("kernel"), "no capabilities are known yet");
+    }
+
+    #[test]
+    fn pods_in_userspace_and_the_qdisc_are_noted() {
+        let plain = FastPathStatus::builder().active(true).pods(2).build();
+        assert_eq!(data_path_notes(&plain, 2), [""; 0]);
+        assert!(data_path_notes(&plain, 5)[0].starts_with("3 in userspace"));
+
+        let filtered = FastPathStatus::builder().active(true).has_underlay_filter(true).build();
+        assert!(data_path_notes(&filtered, 0)[0].contains("clsact"));
     }
 }

@@ -25,6 +25,7 @@ const DIRECT: &str = "[routing]\ndirect = true\n";
 fn wait_for_direct(lab: &Lab) {
     for (node, peer) in [("n1", "n2"), ("n2", "n1")] {
         eventually("the direct path is up", || status(lab, node).direct_nodes == [peer]);
+        assert!(status(lab, node).has_underlay_filter);
     }
 }
 
