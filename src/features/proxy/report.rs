@@ -11,6 +11,7 @@ use super::routing::route::Route;
 use super::routing::rule::Entry;
 use super::routing::table::Table;
 use super::translate::gateway::{Outcome, Status};
+use super::translate::site::PASSES_TLS;
 use super::translate::{Compiled, Served};
 pub use super::translate::{Finding, Support};
 
@@ -148,6 +149,14 @@ impl Report {
             ]
             .concat(),
         }
+    }
+
+    /// Describes an Ingress that passes TLS to a port that usually has none.
+    pub fn doubtful_passthrough(&self) -> Option<String> {
+        self.ingresses.iter().find_map(|ingress| {
+            let warning = ingress.warnings.iter().find(|text| text.contains(PASSES_TLS))?;
+            Some(format!("Ingress {}: {warning}", ingress.name))
+        })
     }
 
     /// Whether an annotation or an object is rejected.

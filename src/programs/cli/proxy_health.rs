@@ -37,7 +37,7 @@ fn closed_routes(report: &Report) -> Option<String> {
         None if report.has_rejections() => {
             "the Ingress proxy has rejected an object or a setting".to_owned()
         }
-        None => return None,
+        None => report.doubtful_passthrough()?,
     };
     Some(format!("{text}. Run `weft ingress list`"))
 }

@@ -287,6 +287,9 @@ fn the_status_reports_closed_routes_and_a_proxy_that_is_down() {
     let text = status(&site);
     assert!(text.contains("ready") && !text.contains("Ingress proxy"), "{text}");
 
+    site.route("plain", "web", &[("ssl-passthrough", "true")]);
+    eventually("TLS to an HTTP port is reported", || status(&site).contains("sends TLS to"));
+
     site.signal(Signal::TERM);
     site.proxy.wait().unwrap();
     assert!(status(&site).contains("cannot query the Ingress proxy"));

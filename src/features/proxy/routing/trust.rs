@@ -25,6 +25,9 @@ use super::certificates::{Certificate, certificates, comparable_name, seconds};
 /// Maximum length of a chain among the configured authorities.
 const HEIGHT_MAX: usize = 8;
 
+/// The key type that no available algorithm verifies (RFC 4055 §3.1).
+const RSA_PSS: ObjectIdentifier = ObjectIdentifier::new_unwrap("1.2.840.113549.1.1.10");
+
 /// The extensions that may be critical in a certificate that webpki has not checked.
 const UNDERSTOOD: [ObjectIdentifier; 5] = [
     rfc5280::ID_CE_BASIC_CONSTRAINTS,
@@ -89,6 +92,13 @@ impl Trust {
         for der in certificates(authorities).ok_or("ca.crt has no PEM certificate")? {
             trust.add(&der)?;
         }
+        let has_pss_key = |authority: &Authority| {
+            authority.certificate.signed().subject_public_key_info().algorithm.oid == RSA_PSS
+        };
+        if trust.pinned.is_empty() && trust.authorities.iter().all(has_pss_key) {
+            return Err("its authority has an RSA-PSS key: use an RSA, ECDSA or Ed25519 key".into());
+        }
+
         for ix in 0..trust.authorities.len() {
             let (all, own) = (&trust.authorities, &trust.authorities[ix].certificate);
             let is_root = own.signed().issuer() == own.signed().subject();
@@ -474,5 +484,34 @@ zMGVWFvxnRclcrMgoAlbVt1XC7tMRpJF4g==
                 .subject()
                 .starts_with(r"organizationIdentifier=PSD-1,L=M\C3\BCnchen,")
         );
+    }
+
+    #[test]
+    fn an_authority_that_can_verify_nothing_is_refused() {
+        /// From `openssl req -x509 -newkey rsa-pss`.
+        const PSS: &str = "-----BEGIN CERTIFICATE-----
+MIIDYzCCAhagAwIBAgIUIsQNaA7s63o1NXMQpka3MeFDzZwwQgYJKoZIhvcNAQEK
+MDWgDzANBglghkgBZQMEAgEFAKEcMBoGCSqGSIb3DQEBCDANBglghkgBZQMEAgEF
+AKIEAgIA3jANMQswCQYDVQQDDAJDQTAeFw0yNzAxMDQwODI1NDZaFw0zNzAxMDEw
+ODI1NDZaMA0xCzAJBgNVBAMMAkNBMIIBIDALBgkqhkiG9w0BAQoDggEPADCCAQoC
+ggEBALiGb/s3050ffoaqfbpcbOGDk7ouLn0aFty5+a/q9KY0RyweINwv2Iyc6fci
+iZ9UXeD9syXwXcsNVuIvDylxa2mEvuJ/3aTF4g36Zt97lqEDuMj3o+s+xAMfgny3
+rjf9i100TaaZAZ3ozX+x5PVQH7sH0S53QTNAYI/+zJqCeIpqtuBkcZRUUG2XmWHY
+gAeQg6PdKupsdL+y6Umgr3crA+OksPCTy7BgX8SwXR10jxlgHAPzNKbBFngoLcTj
+5uF0kkF2ELIRI8aQ8q1K2D8WASIDRf9vsTS8Gx6W1QqlALypM0zrl0yz3z6L30Ff
+UHRo0s+uNUZer83aOWzo2VG+RjsCAwEAAaNTMFEwHQYDVR0OBBYEFKooM/mIq8GU
+QJUaNuJh0PStq+VyMB8GA1UdIwQYMBaAFKooM/mIq8GUQJUaNuJh0PStq+VyMA8G
+A1UdEwEB/wQFMAMBAf8wQgYJKoZIhvcNAQEKMDWgDzANBglghkgBZQMEAgEFAKEc
+MBoGCSqGSIb3DQEBCDANBglghkgBZQMEAgEFAKIEAgIA3gOCAQEAYkgMxeO1zK6H
+/OutB3pt76giPD4I5zZPbRLoTkI1dL/c2NFTZUBVW44vkVdZ6Dp7+In/WHF33wBa
+Qtn24laUtXo9jqVb8NpFSl7EOhC/HhHSBC36F9UhUEYXw718/gl0l8ffwgU+uFso
+1hTpeN5DkdusR+iCQc1pwhDnIRcSmC51r4qTqSOCzOxeVDZuGaAaK1eCZGek0rpE
+ZVnpGXkcr6jTGiN2az4MOkJvgg9jFJg3sfnXucvcWHlKpgzRyiXkzXUF9o0HPpbG
+3Sy0JpCthFh46RrTdDJ0l4U5bN+Wa/6tJ9JWNqcPA7KW2L8PnE2QDW+JRMb4NA5D
+ImSt0lxGWQ==
+-----END CERTIFICATE-----";
+
+        assert!(Trust::parse(PSS.as_bytes(), None).unwrap_err().contains("RSA-PSS"));
+        assert!(Trust::parse(format!("{PSS}\n{AUTHORITY}").as_bytes(), None).is_ok());
     }
 }

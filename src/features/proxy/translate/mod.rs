@@ -17,7 +17,7 @@ mod protections;
 mod reader;
 mod references;
 mod resources;
-mod site;
+pub(crate) mod site;
 mod snippet;
 mod values;
 

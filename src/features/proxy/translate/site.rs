@@ -373,6 +373,9 @@ fn share_balancing(routes: &mut [Route]) {
     }
 }
 
+/// How the warning of [`doubt_about_tls`] begins.
+pub(crate) const PASSES_TLS: &str = "ssl-passthrough sends TLS to";
+
 /// Returns a warning if TLS is passed through to a port that usually has none. Such manifests work
 /// with an ingress-nginx that lacks `--enable-ssl-passthrough`.
 fn doubt_about_tls(parsed: &Parsed, server: &Server) -> Option<String> {
@@ -381,7 +384,7 @@ fn doubt_about_tls(parsed: &Parsed, server: &Server) -> Option<String> {
     let is_declared = parsed.findings().iter().any(|finding| finding.name() == "backend-protocol");
     (!is_declared && ["80", "3000", "8000", "8080", "http", "web"].contains(&port)).then(|| {
         format!(
-            "ssl-passthrough sends TLS to {backend}. If that port expects plain HTTP, remove the \
+            "{PASSES_TLS} {backend}. If that port expects plain HTTP, remove the \
              annotation; otherwise, set backend-protocol to HTTPS"
         )
     })
