@@ -274,8 +274,8 @@ spec:
             # 0400 in decimal, because not every YAML parser reads octal.
             defaultMode: 256
             sources:
-              # Required: the pod does not start until the token exists.
-              - secret: {name: weft-token, items: [{key: token, path: token}]}
+              # Without either Secret's key, the daemon exits with an error.
+              - secret: {name: weft-token, items: [{key: token, path: token}], optional: true}
               # Optional operator-provided keys: docs/kubernetes.md#rotate-the-key
               - secret: {name: weft-keys, items: [{key: keys, path: keys}], optional: true}
         - name: state

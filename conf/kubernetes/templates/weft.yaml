@@ -64,7 +64,7 @@
 {{- end }}
 
 {{- with ($values.bgp).passwordSecret }}
-  {{- $token := "- secret: {name: weft-token, items: [{key: token, path: token}]}" }}
+  {{- $token := "- secret: {name: weft-token, items: [{key: token, path: token}], optional: true}" }}
   {{- $password := printf "- secret: {name: %q, items: [{key: password, path: bgp-password}]}" . }}
   {{- $additions = append $additions (list $token (print $token (nindent 14 $password))) }}
 {{- end }}

@@ -149,6 +149,9 @@ impl FileError {
     }
 }
 
+/// The link that the kubelet keeps in a projected volume.
+const PROJECTED: &str = "..data";
+
 impl KeyFile {
     /// A new file with one key, which is in use.
     pub fn new(key: ClusterKey, comment: &str) -> Self {
@@ -172,6 +175,10 @@ impl KeyFile {
                 let key = ClusterKey::from_token(&read(&token)?)
                     .map_err(|error| FileError::Whole { path: token, why: error.to_string() })?;
                 Ok(Self::new(key, "of the cluster's token"))
+            }
+            Err(FileError::Missing { .. }) if path.join(PROJECTED).exists() => {
+                let why = "the cluster has not filled in the Secret weft-token: create the Secret weft-keys";
+                Err(FileError::Whole { path: path.to_owned(), why: why.to_owned() })
             }
             text => Self::parse(&keys, &text?),
         }
@@ -501,5 +508,13 @@ mod tests {
         file.save(&link).unwrap();
         assert!(fs::symlink_metadata(&link).unwrap().is_symlink());
         assert_eq!(KeyFile::load(&target).unwrap(), file);
+    }
+
+    #[test]
+    fn an_empty_projected_volume_names_the_secrets() {
+        let volume = tempfile::tempdir().unwrap();
+        fs::create_dir(volume.path().join(PROJECTED)).unwrap();
+        let error = KeyFile::load(volume.path()).unwrap_err().to_string();
+        assert!(error.contains("create the Secret weft-keys"), "{error}");
     }
 }
