@@ -151,8 +151,7 @@ pub(super) fn script(
 /// Returns whether any feature is lost if `nft` is not installed.
 pub(super) fn is_needed(table: &Table, steering: &SteeringRules) -> bool {
     table.guard.as_ref().is_some_and(|guard| guard.has_fast_path)
-        || table
-            .host
-            .as_ref()
-            .is_some_and(|host| !host.masqueraded.is_empty() || !steering.is_empty())
+        || table.host.as_ref().is_some_and(|host| {
+            !host.masqueraded.is_empty() || !host.linked.is_empty() || !steering.is_empty()
+        })
 }

@@ -21,6 +21,7 @@ fn assert_fails(lab: &Lab, arguments: &str, message: &str) {
 
 #[test]
 fn an_invitation_works_once_and_either_cluster_can_end_the_link() {
+    require_programs(&[NFT]);
     require_labs();
     let clusters = [("east", &["n1", "n2"][..]), ("west", &["n3"]), ("south", &["n4"])];
     let clusters = clusters.map(|(name, nodes)| (name, Cluster::of(nodes)));
@@ -104,6 +105,13 @@ weft nodes --node n4 | grep '^n1 '
     let dir = tempfile::tempdir_in("/tmp").unwrap();
     let output = follow(script, dir.path(), &dir.path().join("labs"));
     assert_eq!(output.matches("clusters: east, west").count(), 2, "{output}");
+}
+
+#[test]
+fn a_node_without_nft_reports_that_it_cannot_close_its_ports_to_the_link() {
+    let lab = linked(LabConfig::new("no-nft"), &["n1"], &["n2"]);
+    wait_for_problem(&lab, "n1", "nft");
+    lab.finish();
 }
 
 #[test]

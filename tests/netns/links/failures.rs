@@ -15,7 +15,7 @@ use crate::common::{
 
 #[test]
 fn connections_survive_the_loss_of_either_gateway_in_either_cluster() {
-    require_programs(&[DIG]);
+    require_programs(&[DIG, NFT]);
     let (east, west) = (["n1", "n2", "n3"], ["n4", "n5", "n6"]);
     let mut lab = linked(LabConfig::new("gateways"), &east, &west);
     let web = "selector: {lab/pod: n6-p1}, ports: [{port: 80}]";
@@ -49,7 +49,7 @@ fn connections_survive_the_loss_of_either_gateway_in_either_cluster() {
 
 #[test]
 fn a_restart_or_an_outage_resets_and_refuses_no_connection() {
-    require_programs(&[DIG]);
+    require_programs(&[DIG, NFT]);
     let mut lab = linked(LabConfig::new("outage"), &["n1"], &["n2"]);
     apply(&lab, "n1", &exported("web", WEB));
     apply(&lab, "n2", &[exported("web", WEB), exported("db", WEB)].concat());
@@ -83,6 +83,7 @@ fn a_restart_or_an_outage_resets_and_refuses_no_connection() {
 
 #[test]
 fn damaged_catalogs_are_fetched_again_and_damaged_records_stop_the_daemon() {
+    require_programs(&[NFT]);
     let mut lab = linked(LabConfig::new("damaged"), &["n1"], &["n2"]);
     apply(&lab, "n2", &exported("web", WEB));
     wait_for_endpoints(&lab, "n1", "web", &[("west", 1)]);
