@@ -18,7 +18,8 @@ const PLACES_SHOWN: usize = 4;
 /// Test the running cluster with temporary pods
 ///
 /// Tests pod to pod between nodes, full-size packets, a Service, DNS, a NodePort, egress and a policy,
-/// and gives a fix for each failure. It needs no image, takes less than a minute and leaves nothing behind.
+/// and gives a fix for each failure. It needs no image and leaves nothing behind. It takes a few seconds,
+/// or up to two minutes if something fails.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:

@@ -11,7 +11,7 @@
 //! A [`ServicePort`] is one port of a Service in one address family. It is independent of
 //! Kubernetes objects: the caller parses them, determines endpoint states and applies topology.
 //! [`decide()`] makes all Service decisions, for both the data path and explanations. It follows
-//! the rules of kube-proxy's nftables mode, which `docs/services.md` lists.
+//! the rules of kube-proxy's nftables mode.
 
 mod decide;
 mod filter;

@@ -116,8 +116,9 @@ pub(crate) const SCHEMA: Section = Section {
             doc: "Directory that is searched recursively for `.yaml`, `.yml` and `.json` \
                   manifests. Changes are applied within a second. An invalid or unsupported object \
                   is rejected and listed by `weft objects`, while the rest of its file is loaded. \
-                  A rejected update leaves the previous version active. A missing directory is \
-                  treated as empty, and reported by `weft status` unless it is the default. \
+                  A rejected update leaves the previous version active. A directory that has never \
+                  had a file need not exist; `weft status` reports that unless it is the default. \
+                  If one with files vanishes, the daemon keeps their objects and refuses new pods. \
                   Ignored with `source = \"kubernetes\"`.",
         },
         Field {

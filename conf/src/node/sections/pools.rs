@@ -80,9 +80,10 @@ pub(crate) const SCHEMA: Section = Section {
                 count_max: 8,
             },
             default: Omitted::Fixed,
-            doc: "The interfaces for layer 2. Each node uses the first one that is up, and a node \
-                  without any does not announce the pool on a link. If the list is empty, a node \
-                  uses the interface whose subnet contains the address, or else the underlay.",
+            doc: "The interfaces for layer 2. Of those that are up, a node uses the one whose \
+                  subnet contains the address, or else the first. A node without any does not \
+                  announce the pool on a link. If the list is empty, a node uses the interface \
+                  whose subnet contains the address, or else the underlay.",
         },
     ],
 };

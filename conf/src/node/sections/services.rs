@@ -93,7 +93,7 @@ as_text!(PortRange);
 pub(crate) const SCHEMA: Section = Section {
     name: "services",
     doc: "Service address allocation and load balancing. These settings must be the same on all \
-          nodes, because each node computes the allocations independently.",
+          nodes, because any node may allocate a Service's addresses and ports.",
     fields: &[
         Field {
             name: "ranges",
