@@ -376,7 +376,11 @@ impl Containerd {
         let arguments = ["-n", namespace, "task", "exec", "--exec-id", "fetch", id, "/bin/busybox"];
         // The client's own timeout option (-T) crashes in static builds.
         let arguments = [&arguments[..], &["timeout", "3", "wget", "-qO-", &url]].concat();
-        let output = self.command(&arguments).output().unwrap();
+
+        // On a busy host, `ctr` can lose the output of a short process. No page is empty.
+        let mut attempts = (0..5).map(|_| self.command(&arguments).output().unwrap());
+        let output = attempts.find(|it| !it.status.success() || !it.stdout.is_empty());
+        let output = output.expect("wget succeeds, but prints nothing");
         output.status.success().then(|| text(&output.stdout).trim().to_owned())
     }
 }
