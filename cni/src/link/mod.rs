@@ -20,6 +20,7 @@ mod routes;
 mod rules;
 mod source_rules;
 mod sysctl;
+mod vpn;
 
 pub use addresses::Address;
 pub use error::LinkError;
@@ -40,3 +41,5 @@ pub use source_rules::LinkTraffic;
 pub use sysctl::{
     Sysctl, effective_sysctl, enable_mtu_probing, is_host_off, keep_host_off, set_ipv6, set_sysctl,
 };
+#[doc(hidden)]
+pub use vpn::bypass_vpn;

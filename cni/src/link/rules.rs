@@ -121,7 +121,7 @@ impl Rule {
     }
 
     /// Parses a rule, or returns `None` if Weft does not own it.
-    fn read(message: &RuleMessage) -> Option<Self> {
+    pub(super) fn read(message: &RuleMessage) -> Option<Self> {
         let is_ipv4 = message.header.family == AddressFamily::Inet;
         let (mut priority, mut table, mut matched, mut range) = (0, None, None, None);
         for attribute in &message.attributes {
@@ -172,16 +172,26 @@ impl Netlink {
     /// Lists Weft's rules.
     pub(super) fn rules(&mut self) -> Result<BTreeSet<Rule>, LinkError> {
         let mut rules = BTreeSet::new();
-        for family in [AddressFamily::Inet, AddressFamily::Inet6] {
-            let mut request = RuleMessage::default();
-            request.header.family = family;
-            let list = self.dump(&RouteNetlinkMessage::GetRule(request), "list the rules")?;
-            rules.extend(list.into_iter().filter_map(|message| match message {
-                RouteNetlinkMessage::NewRule(rule) => Rule::read(&rule),
-                _ => None,
-            }));
+        for is_ipv4 in [true, false] {
+            rules.extend(self.rule_messages(is_ipv4)?.iter().filter_map(Rule::read));
         }
         Ok(rules)
+    }
+
+    /// Lists the rules of all programs.
+    pub(super) fn rule_messages(&mut self, is_ipv4: bool) -> Result<Vec<RuleMessage>, LinkError> {
+        let mut request = RuleMessage::default();
+        request.header.family = family(is_ipv4);
+        let list = self.dump(&RouteNetlinkMessage::GetRule(request), "list the rules")?;
+
+        // Without IPv6, the kernel answers with the rules of all families.
+        let rules = list.into_iter().filter_map(|message| match message {
+            RouteNetlinkMessage::NewRule(rule) if rule.header.family == family(is_ipv4) => {
+                Some(rule)
+            }
+            _ => None,
+        });
+        Ok(rules.collect())
     }
 
     /// Returns the priority of the first rule that can give a packet another route than the local
@@ -193,14 +203,8 @@ impl Netlink {
         /// The priority and the table of the kernel's last rule (ip-rule(8)).
         const DEFAULT: (u32, u8) = (32_767, 253);
         const MAIN_AND_LOCAL: [u8; 2] = [254, 255];
-        let mut request = RuleMessage::default();
-        request.header.family = family(is_ipv4);
-        let request = RouteNetlinkMessage::GetRule(request);
-        Ok(self.dump(&request, "list the rules")?.into_iter().find_map(|message| {
-            let RouteNetlinkMessage::NewRule(RuleMessage { header, attributes, .. }) = message
-            else {
-                return None;
-            };
+        Ok(self.rule_messages(is_ipv4)?.into_iter().find_map(|message| {
+            let RuleMessage { header, attributes, .. } = message;
             let priority = attributes.iter().find_map(|attribute| match attribute {
                 RuleAttribute::Priority(number) => Some(*number),
                 _ => None,

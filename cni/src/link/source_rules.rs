@@ -208,18 +208,7 @@ impl Netlink {
     }
 
     fn rules_of_family(&mut self, is_ipv4: bool) -> Result<Vec<Found>, LinkError> {
-        let mut request = RuleMessage::default();
-        request.header.family = family(is_ipv4);
-        let messages = self.dump(&RouteNetlinkMessage::GetRule(request), "list the rules")?;
-
-        // Without IPv6, the kernel answers with the rules of all families.
-        let rules = messages.iter().filter_map(|message| match message {
-            RouteNetlinkMessage::NewRule(rule) if rule.header.family == family(is_ipv4) => {
-                Some(Found::read(rule))
-            }
-            _ => None,
-        });
-        Ok(rules.collect())
+        Ok(self.rule_messages(is_ipv4)?.iter().map(Found::read).collect())
     }
 
     /// Returns the best default route of each interface that the host does not prefer anyway.

@@ -8,11 +8,12 @@ use std::net::IpAddr;
 use std::path::Path;
 
 use anyhow::Result;
-use cni::link::ExistingInterface;
+use cni::link::{ExistingInterface, bypass_vpn};
 use cni::netns;
 use ipnetwork::IpNetwork;
 use plan::compile::container_view::InterfaceView;
 
+pub use super::netlink::RouteMonitor;
 use super::netlink::{Family, NFT_MSG_GETRULE, NftMonitor};
 use super::nft::{self, family};
 
@@ -53,7 +54,13 @@ pub fn route(path: &Path, view: &InterfaceView) -> Result<bool> {
     let mut prefixes = view.subnets.clone();
     prefixes.extend(view.fixed.keys().copied().map(IpNetwork::from));
     interface.route_network(&view.gateways, &own, &view.peers, &prefixes)?;
+    bypass_vpn(path)?;
     Ok(true)
+}
+
+/// Subscribes to the changes of routes and rules in the namespace at `path`.
+pub fn monitor(path: &Path) -> Result<RouteMonitor> {
+    Ok(netns::run_in(path, RouteMonitor::open)??)
 }
 
 /// Makes a UDP server on the wildcard address reply from the address that its client has used. The

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 use std::io;
-use std::os::fd::OwnedFd;
+use std::os::fd::{AsRawFd, OwnedFd, RawFd};
 
 use netlink_packet_core::{
     NLM_F_DUMP, NLM_F_REQUEST, NLMSG_DONE, NLMSG_ERROR, NetlinkBuffer, NlasIterator,
@@ -53,7 +53,7 @@ pub(super) enum Family {
 
 /// A subscription to changes of links, addresses, routes and routing rules.
 #[derive(Debug)]
-pub(super) struct RouteMonitor(Socket);
+pub struct RouteMonitor(Socket);
 
 impl RouteMonitor {
     pub(super) fn open() -> io::Result<Self> {
@@ -61,9 +61,15 @@ impl RouteMonitor {
     }
 
     /// Returns whether anything changed since the last call.
-    pub(super) fn poll(&mut self) -> io::Result<bool> {
+    pub fn poll(&mut self) -> io::Result<bool> {
         let mut changed = false;
         Ok(!self.0.drain(NOTIFICATIONS_MAX, |_, _| changed = true)? || changed)
+    }
+}
+
+impl AsRawFd for RouteMonitor {
+    fn as_raw_fd(&self) -> RawFd {
+        self.0.fd.as_raw_fd()
     }
 }
 

@@ -5,15 +5,19 @@
 //! setting up its own resolver and moving the interface.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::convert::Infallible;
+use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use ::dns::resolver::Resolver;
 use anyhow::Result;
-use cni::link::ExistingInterface;
+use cni::link::{ExistingInterface, bypass_vpn};
 use cni::netns;
+use kernel::host::container_networks;
 use share::tasks::run_blocking;
+use tokio::io::unix::AsyncFd;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
@@ -23,6 +27,9 @@ use crate::control::{DockerEndpoint, SharedControl};
 
 const POLL_MIN: Duration = Duration::from_millis(2);
 const RETRY_INTERVAL: Duration = Duration::from_secs(5);
+
+/// The least time between two reactions to a container's routing changes, which bounds their cost.
+const REACTION_INTERVAL: Duration = Duration::from_millis(100);
 
 type Endpoints = watch::Receiver<Vec<DockerEndpoint>>;
 
@@ -62,7 +69,11 @@ impl Sandbox {
             while !netns::is_netns(&self.path) {
                 pause(since).await;
             }
-            tokio::try_join!(self.serve_dns(resolver), self.place_interfaces())
+            tokio::try_join!(
+                self.serve_dns(resolver),
+                self.place_interfaces(),
+                self.keep_out_of_vpn()
+            )
         };
         let mut endpoints = self.endpoints.clone();
         let is_unused =
@@ -104,6 +115,16 @@ impl Sandbox {
         self.control.with(|control| control.docker().set_dns_failure(path, failure)).await
     }
 
+    async fn keep_out_of_vpn(&self) -> Result<()> {
+        loop {
+            let Err(why) = follow_rules(&self.path).await;
+            if netns::is_netns(&self.path) {
+                tracing::warn!("cannot follow the rules in {}: {why:#}", self.path.display());
+            }
+            sleep(RETRY_INTERVAL).await;
+        }
+    }
+
     /// Tells the control plane about each interface that Docker has moved here.
     async fn place_interfaces(&self) -> Result<()> {
         let (mut endpoints, mut since) = (self.endpoints.clone(), Instant::now());
@@ -134,6 +155,25 @@ impl Sandbox {
             }
             pause(since).await;
         }
+    }
+}
+
+/// Calls [`bypass_vpn`] after every routing change in the namespace.
+async fn follow_rules(netns: &Path) -> Result<Infallible> {
+    let path = netns.to_owned();
+    let monitor = run_blocking(move || container_networks::monitor(&path)).await??;
+    #[allow(unsafe_code, reason = "tokio has no safe way to register a descriptor")]
+    // SAFETY: the monitor owns its descriptor, and never replaces it.
+    let mut monitor = unsafe { AsyncFd::register(monitor) }.map_err(io::Error::from)?;
+
+    loop {
+        let path = netns.to_owned();
+        run_blocking(move || bypass_vpn(&path)).await??;
+        sleep(REACTION_INTERVAL).await;
+
+        let mut ready = monitor.readable_mut().await?;
+        ready.get_inner_mut().poll()?;
+        ready.clear_ready();
     }
 }
 

@@ -99,6 +99,17 @@ for family in -4 -6; do [[ $(on "${inside[@]}" ip $family route show default | w
 on "${inside[@]}" sh -ec 'ip link add vpn up type bridge; ip route add 0.0.0.0/1 dev vpn'
 answers 'dev vpn' "${inside[@]}" ip route get 10.8.0.2 from "$near"
 gets n1 near far
+# So do wg-quick's rules, which exempt only the main table's subnets.
+for family in -4 -6; do
+    on "${inside[@]}" ip $family route add default dev vpn table 51820
+    on "${inside[@]}" ip $family rule add not fwmark 51820 table 51820
+    on "${inside[@]}" ip $family rule add table main suppress_prefixlength 0
+done
+answers 'dev vpn' "${inside[@]}" ip route get 203.0.113.10
+eventually gets n1 near "$far"
+eventually gets n2 far "$near"
+eventually answers 'dev eth0' "${inside[@]}" ip route get "$(on n2 docker inspect -f '{{.NetworkSettings.Networks.weft.GlobalIPv6Address}}' far)"
+for family in -4 -6; do on "${inside[@]}" ip $family rule delete table 51820; done
 on "${inside[@]}" ip link delete vpn
 answers far.weft "${inside[@]}" dig +short @127.0.0.11 -x "$far"
 on "${inside[@]}" nft delete table inet weft-dns
