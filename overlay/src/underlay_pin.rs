@@ -12,6 +12,7 @@ use std::path::Path;
 use ipnetwork::IpNetwork;
 use serde::Deserialize;
 
+use crate::alias::is_private;
 use crate::error::Error;
 use crate::interfaces::InterfaceAddress;
 use crate::state_file;
@@ -52,6 +53,30 @@ impl Pin {
     #[must_use]
     pub fn roaming_in(self, range: Option<IpNetwork>) -> Self {
         Self { roaming: range, ..self }
+    }
+
+    /// Whether the underlay may move to any address.
+    #[doc(hidden)]
+    pub fn roams_anywhere(&self) -> bool {
+        self.roaming.is_some_and(|range| range.prefix() == 0)
+    }
+
+    /// Returns the seeds whose route the underlay follows. For a node that roams, those are the public
+    /// ones while any has a route, because a seed in its LAN says nothing about its way to the others.
+    #[doc(hidden)]
+    pub fn followed(
+        &self,
+        seeds: &[SocketAddr],
+        source: impl Fn(SocketAddr) -> io::Result<IpAddr>,
+    ) -> Vec<SocketAddr> {
+        let mut public = seeds.to_vec();
+        public.retain(|seed| {
+            seed.is_ipv4() == self.address.is_ipv4()
+                && !is_private(seed.ip())
+                && source(*seed).is_ok()
+        });
+
+        if self.roams_anywhere() && !public.is_empty() { public } else { seeds.to_vec() }
     }
 
     /// The name of the pinned interface.
@@ -119,7 +144,7 @@ impl Pin {
         let is_in_range = |address| self.roaming.is_some_and(|range| range.contains(address));
 
         // A seed's name may have addresses of both families.
-        let mut seeds = seeds.to_vec();
+        let mut seeds = self.followed(seeds, &source);
         seeds.sort_by_key(|seed| !has_family(seed.ip()));
         let among = |selector, list: &[_]| select(&selector, &seeds, list, &source).ok();
 
@@ -206,6 +231,18 @@ mod tests {
         assert_eq!(choice_of(&pin, &host, "100.64.0.7").unwrap(), "wlan0 100.64.0.7");
         assert_eq!(choice_of(&pin, &host, LAN.1), None);
         assert_eq!(Pin::decode(&pin.encode()).unwrap(), pin);
+    }
+
+    #[test]
+    fn a_roaming_node_follows_its_public_seeds_while_they_have_a_route() {
+        let seeds = ["192.168.1.10:7946", "203.0.113.7:7946"].map(|seed| seed.parse().unwrap());
+        let roaming = pin().roaming_in("0.0.0.0/0".parse().ok());
+        let online = |_| Ok(IpAddr::from([192, 168, 8, 30]));
+        let offline = |_| Err(io::ErrorKind::NetworkUnreachable.into());
+
+        assert_eq!(roaming.followed(&seeds, online), seeds[1..]);
+        assert_eq!(roaming.followed(&seeds, offline), seeds);
+        assert_eq!(pin().followed(&seeds, online), seeds);
     }
 
     #[test]

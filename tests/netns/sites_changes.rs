@@ -55,6 +55,59 @@ fn a_node_follows_its_route_to_another_interface() {
 }
 
 #[test]
+fn a_node_that_has_joined_in_its_seeds_lan_can_leave_it() {
+    require_labs();
+    require_programs(&[IP, NFT]);
+    let mut lab = cluster(LabConfig { nodes: 2, ..LabConfig::new("leaves-home") }, &[]);
+    let fixed = format!("address = \"{}\"", lab.state().node("n2").unwrap().underlay);
+    let with_public_seed = |text: String| {
+        text.replace(&fixed, "address = \"auto\"")
+            .replace("seeds = [", "seeds = [\"203.0.113.9\", ")
+    };
+    lab.stop("n2").unwrap();
+    let running = daemon::start(&lab, "n2", &[], with_public_seed);
+    daemon::wait_until_ready(&lab, "n2");
+    let mut connection = connect(&lab, "n2", "n1");
+
+    run(&lab.namespace("n1").unwrap(), "ip address add 192.168.1.1/24 dev eth0");
+    move_to_wifi(&lab, "n2", "192.168.1.20", "192.168.1.1");
+    connection.many(10).unwrap();
+
+    daemon::stop(running);
+    lab.finish();
+}
+
+#[test]
+fn a_node_leaves_a_vpn_into_which_it_has_roamed() {
+    require_labs();
+    require_programs(&[IP, NFT]);
+    let config = LabConfig { nodes: 2, ..LabConfig::new("passing-vpn") };
+    let mut lab = cluster(config, &[("home", Nat::Masquerade, &["n2"])]);
+    let running = daemon::restart_with_automatic_underlay(&mut lab, "n2");
+    let mut connection = connect(&lab, "n2", "n1");
+    let pin = lab.config_file("n2").with_file_name("state").join("underlay.json");
+    let wait_for_pin = |part: &str| {
+        eventually(&format!("the pin has {part}"), || {
+            fs::read_to_string(&pin).is_ok_and(|text| text.contains(part))
+        });
+    };
+    wait_for_pin("/0");
+
+    let laptop = lab.namespace("n2").unwrap();
+    run(&laptop, "ip link add vpn0 up type vxlan id 9 dstport 4000");
+    run(&laptop, "ip address add 10.8.0.2/24 dev vpn0");
+    run(&laptop, "ip route add 128.0.0.0/1 dev vpn0");
+    wait_for_pin("vpn0");
+
+    run(&laptop, "ip link delete vpn0");
+    wait_for_pin("eth0");
+    connection.many(10).unwrap();
+
+    daemon::stop(running);
+    lab.finish();
+}
+
+#[test]
 fn a_node_leaves_its_deprecated_ipv6_prefix() {
     require_labs();
     require_programs(&[IP, NFT]);
@@ -95,18 +148,49 @@ fn a_relay_replaces_a_direct_path_that_drops_the_encrypted_traffic() {
     lab.finish();
 }
 
-#[test]
-fn neighbors_meet_after_a_power_cut_without_their_seed() {
-    require_labs();
-    require_programs(&[NFT]);
-    let config = LabConfig { nodes: 3, ..LabConfig::new("power-cut") };
-    let mut lab = cluster(config, &[("home", Nat::Masquerade, &["n2", "n3"])]);
+/// Waits until n2 and n3 have stored each other's address in their LAN.
+fn wait_for_neighbors(lab: &Lab) {
     for (node, neighbor) in [("n2", "192.168.1.11"), ("n3", "192.168.1.10")] {
         let memory = lab.config_file(node).with_file_name("state").join("sites.json");
         eventually("the neighbor is stored", || {
             fs::read_to_string(&memory).unwrap().contains(neighbor)
         });
     }
+}
+
+#[test]
+fn a_node_that_was_offline_finds_its_neighbor_without_their_seed() {
+    require_labs();
+    require_programs(&[IP, NFT]);
+    let config = LabConfig { nodes: 3, ..LabConfig::new("comes-home") };
+    let mut lab = cluster(config, &[("home", Nat::Masquerade, &["n2", "n3"])]);
+    let running = daemon::restart_with_automatic_underlay(&mut lab, "n3");
+    wait_for_path(&lab, "n3", "n2", "local");
+    wait_for_neighbors(&lab);
+
+    let laptop = lab.namespace("n3").unwrap();
+    run(&laptop, "ip -4 address flush dev eth0");
+    lab.kill("n1").unwrap();
+    within(PATIENCE, || match lab.admin("n3").unwrap().sites().unwrap().paths {
+        paths if paths.values().all(|path| path.kind() == "none") => Ok(()),
+        paths => Err(format!("n3 still has paths: {paths:?}")),
+    });
+
+    run(&laptop, "ip address add 192.168.1.30/24 dev eth0");
+    run(&laptop, "ip route add default via 192.168.1.1");
+    connect(&lab, "n3", "n2").many(10).unwrap();
+
+    daemon::stop(running);
+    lab.finish();
+}
+
+#[test]
+fn neighbors_meet_after_a_power_cut_without_their_seed() {
+    require_labs();
+    require_programs(&[NFT]);
+    let config = LabConfig { nodes: 3, ..LabConfig::new("power-cut") };
+    let mut lab = cluster(config, &[("home", Nat::Masquerade, &["n2", "n3"])]);
+    wait_for_neighbors(&lab);
 
     for node in ["n1", "n2", "n3"] {
         lab.kill(node).unwrap();

@@ -12,8 +12,9 @@ use anyhow::{Context as _, Result, ensure};
 use api::ProblemTopic;
 use api::events::Code;
 use cni::link::Netlink;
-use conf::{NodeConfig, Settings};
+use conf::{EncryptionMode, NodeConfig, Settings};
 use ipnetwork::IpNetwork;
+use overlay::alias::is_private;
 use overlay::interfaces::{InterfaceAddress, interfaces};
 use overlay::underlay::{Underlay, UnderlaySelector, select, source_towards};
 use overlay::underlay_pin::{self, Pin, routed_elsewhere};
@@ -90,12 +91,18 @@ impl Selected {
         Ok(Self { underlay, advertised, tunnel_index, subnet })
     }
 
-    /// A node stays in its VPN, and otherwise in its subnet. With an alias it may go anywhere, because its
-    /// traffic is encrypted and its peers know it by no address.
-    fn pin(&self, has_alias: bool) -> Pin {
+    /// A node stays in its VPN, and otherwise in its subnet, unless it `may_roam`.
+    fn pin(&self, may_roam: bool) -> Pin {
         let everywhere = IpNetwork::new(self.underlay.address, 0).ok();
-        let range = if has_alias { everywhere } else { self.subnet };
-        Pin::new(&self.underlay).roaming_in(range.filter(|_| self.tunnel_index.is_none()))
+        let subnet = self.subnet.filter(|_| self.tunnel_index.is_none());
+        Pin::new(&self.underlay).roaming_in(if may_roam { everywhere } else { subnet })
+    }
+
+    /// Whether the node needs NAT to reach one of its `seeds`, and is not in a VPN.
+    fn is_behind_nat(&self, has_alias: bool, seeds: &[SocketAddr]) -> bool {
+        let has_public_seed = seeds.iter().any(|seed| !is_private(seed.ip()));
+        let is_translated = has_alias || (is_private(self.advertised) && has_public_seed);
+        is_translated && self.tunnel_index.is_none()
     }
 
     /// The device to which sockets are bound, if any.
@@ -162,7 +169,11 @@ pub(super) struct UnderlayAddress {
     /// The interface through which the seeds are routed, if it is not the one in use.
     routed_through: Option<String>,
     is_pinned: bool,
-    has_alias: bool,
+    /// Whether encryption is required, without which no node roams.
+    is_encrypted: bool,
+    /// Whether the node has been behind NAT. It may then go anywhere, also into a VPN and out of it
+    /// again, because its traffic is encrypted and its peers need not know its address.
+    may_roam: bool,
     started: Instant,
     file: PinFile,
 }
@@ -180,7 +191,8 @@ impl UnderlayAddress {
             checks_without_address: 0,
             routed_through: None,
             is_pinned: false,
-            has_alias: false,
+            is_encrypted: settings.encryption.mode == EncryptionMode::Require,
+            may_roam: false,
             started: Instant::now(),
             file: PinFile { path, saved: None, saving: None, error: None },
         }
@@ -229,7 +241,7 @@ impl UnderlayAddress {
     pub(super) fn pin(&mut self) {
         self.is_pinned = true;
         if let Some(known) = &self.known {
-            self.file.save(known.pin(self.has_alias));
+            self.file.save(known.pin(self.may_roam));
         }
     }
 
@@ -299,7 +311,8 @@ impl UnderlayAddress {
         let is_seed =
             own.into_iter().any(|own| seeds.addresses.iter().any(|seed| seed.ip() == own));
         self.seeds = seeds;
-        if loaded.is_some() {
+        if let Some(pin) = &loaded {
+            self.may_roam |= self.is_encrypted && pin.roams_anywhere();
             (self.is_pinned, self.file.saved) = (true, loaded);
         }
         if self.is_pinned || is_seed {
@@ -318,7 +331,10 @@ impl UnderlayAddress {
         if self.file.saving.as_ref().is_some_and(JoinHandle::is_finished) {
             self.file.finish().await;
         }
-        self.has_alias |= control.with(|control| control.sites().alias().is_some()).await?;
+        let has_alias = control.with(|control| control.sites().alias().is_some()).await?;
+        let is_behind_nat =
+            |known: &Selected| known.is_behind_nat(has_alias, &self.seeds.addresses);
+        self.may_roam |= self.is_encrypted && self.known.as_ref().is_some_and(is_behind_nat);
         if self.is_pinned {
             self.pin();
         }
@@ -330,8 +346,8 @@ impl UnderlayAddress {
         };
         let (config, public) = &self.effective(config);
         let check = {
-            let (config, known, seeds) =
-                (Arc::clone(config), known.clone(), self.seeds.addresses.clone());
+            let seeds = known.pin(self.may_roam).followed(&self.seeds.addresses, source_towards);
+            let (config, known) = (Arc::clone(config), known.clone());
             let public = *public;
             move |control: &mut Control| check(control, &config, public, &known, &seeds)
         };
@@ -347,7 +363,7 @@ impl UnderlayAddress {
                 match config.underlay.address {
                     UnderlaySelector::Auto if self.is_pinned => {
                         let may_move = is_superseded || self.routed_through.is_some();
-                        may_move.then(|| Limit::Pin(known.pin(self.has_alias)))
+                        may_move.then(|| Limit::Pin(known.pin(self.may_roam)))
                     }
                     // A seed's name may resolve only now, or the route to it may have changed.
                     UnderlaySelector::Auto => (!config.seeds.is_empty()).then_some(Limit::None),
@@ -363,7 +379,7 @@ impl UnderlayAddress {
                 let is_fixed =
                     config.underlay.address == UnderlaySelector::Address(known.underlay.address);
                 (self.checks_without_address >= GONE_CHECKS && !is_fixed)
-                    .then(|| Limit::Pin(known.pin(self.has_alias)))
+                    .then(|| Limit::Pin(known.pin(self.may_roam)))
             }
         };
         if let Some(limit) = limit.filter(|_| self.choosing.is_none()) {
@@ -530,8 +546,9 @@ fn lasting(source: IpAddr, all: &[InterfaceAddress], expiring: &[IpAddr]) -> IpA
 
 fn pin_hint(interface: &str) -> String {
     format!(
-        "other nodes are unreachable until {interface} is back. To move to another interface, \
-         name it in `address` under [underlay] and restart weftd"
+        "other nodes are unreachable until {interface} is back, unless the node can follow another \
+         route to its seeds. To choose an interface, name it in `address` under [underlay] and \
+         restart weftd"
     )
 }
 

@@ -18,7 +18,7 @@ const CANDIDATES_MAX: usize = 8;
 
 impl Sites<'_> {
     /// Passes the peers' private addresses to the mesh. It remembers them, so neighbors meet after a restart
-    /// without a relay. A node that is alone keeps those that it has.
+    /// without a relay. A node that is alone or on the move keeps those that it has.
     pub(super) fn find_neighbors(&mut self, now: Instant) {
         let is_due = self.state.searched.is_none_or(|at| now >= at + INTERVAL);
         let may_roam = self.alias().is_some() && self.node.tunnel_device().is_none();
@@ -27,7 +27,10 @@ impl Sites<'_> {
             members.filter(|peer| is_alias(peer.underlay) && peer.id != self.cx.identity.id);
         let has_company =
             self.cx.attributes.peers(self.node.map(), self.cx.identity.id).next().is_some();
-        if let Some(sites) = self.node.sites().filter(|_| is_due && may_roam && has_company) {
+        let is_settled =
+            self.node.underlay().is_some_and(|it| self.host.addresses().contains(&it.address));
+        let may_search = is_due && may_roam && has_company && is_settled;
+        if let Some(sites) = self.node.sites().filter(|_| may_search) {
             sites.set_neighbors(
                 peers.filter_map(|peer| self.neighbors_of(peer)).flatten().collect(),
             );
@@ -46,10 +49,16 @@ impl Sites<'_> {
         };
         let neighbor = |address: &IpAddr| {
             let endpoint = SocketAddr::new(*address, peer.vxlan_port);
+            // A host between two networks has no route, and may next arrive in this peer's LAN.
+            let Ok((source, mtu)) = route_towards(endpoint) else {
+                return Some(Neighbor::new(peer.underlay, endpoint, None));
+            };
+
             // The pods' MTU must hold on every path, and the route must not lead into the tunnel.
-            let (source, _) = route_towards(endpoint)
-                .ok()
-                .filter(|(source, mtu)| *mtu >= underlay.mtu.into() && own.contains(source))?;
+            if mtu < underlay.mtu.into() || !(source == underlay.address || own.contains(&source)) {
+                return None;
+            }
+
             let mut subnets = self.host.subnets().iter().map(|subnet| subnet.address);
             let is_beside_underlay = source == underlay.address
                 || subnets
