@@ -191,10 +191,11 @@ fn key_comes_from_a_service_account_token() {
     assert!(place("ServiceAccount", account).unwrap() < place("Secret", name).unwrap());
     let volumes = shipped.pod()["volumes"].as_array().unwrap();
     let sources = volumes.iter().find_map(|it| it["projected"]["sources"].as_array()).unwrap();
-    let is_waited_for = |source: &&Value| source["secret"]["optional"].is_null();
-    let waited_for: Vec<_> = sources.iter().filter(is_waited_for).collect();
-    let token = serde_json::json!({ "name": name, "items": [{ "key": "token", "path": "token" }] });
-    assert_eq!(waited_for, [&serde_json::json!({ "secret": token })]);
+    // Both are optional, so that the daemon can name the remedy instead of waiting for its volume.
+    assert!(sources.iter().all(|source| source["secret"]["optional"] == true));
+    let token = sources.iter().find(|source| source["secret"]["name"] == *name).unwrap();
+    let items = serde_json::json!([{ "key": "token", "path": "token" }]);
+    assert_eq!(token["secret"]["items"], items);
 }
 
 /// An unprivileged counterpart of the request check in `netns/kubernetes.rs`.
