@@ -100,6 +100,7 @@ on "${inside[@]}" sh -ec 'ip link add vpn up type bridge; ip route add 0.0.0.0/1
 answers 'dev vpn' "${inside[@]}" ip route get 10.8.0.2 from "$near"
 gets n1 near far
 # So do wg-quick's rules, which exempt only the main table's subnets.
+on "${inside[@]}" sh -c 'echo 0 >/proc/sys/net/ipv6/conf/vpn/disable_ipv6'
 for family in -4 -6; do
     on "${inside[@]}" ip $family route add default dev vpn table 51820
     on "${inside[@]}" ip $family rule add not fwmark 51820 table 51820
