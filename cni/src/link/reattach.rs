@@ -210,6 +210,17 @@ impl ExistingInterface {
         Ok(has_ipv4 && !routes.iter().any(is_routed))
     }
 
+    /// Adds a default route of last resort through `gateway`, for when another interface loses its own.
+    ///
+    /// # Errors
+    /// Fails if the kernel rejects a request.
+    #[doc(hidden)]
+    pub fn add_fallback_route(&mut self, gateway: IpAddr) -> Result<(), LinkError> {
+        let metric = own_table(self.link.index);
+        let routes = own_routes(gateway, self.link.index);
+        routes.into_iter().try_for_each(|route| self.netlink.set_route(&Route { metric, ..route }))
+    }
+
     /// Routes `ranges` through the interface, in a namespace whose main table belongs to Docker. Docker
     /// refuses to add an interface whose address lies in a route of that table, so this uses rules.
     ///
