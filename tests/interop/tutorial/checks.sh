@@ -38,6 +38,7 @@ answers page "${client[@]}" store
 answers page n1 podman run --rm --network back busybox wget -qO- both
 answers 'bad address' n1 podman run --rm --network back busybox sh -c '! wget -qO- web1 2>&1'
 answers REFUSED n1 podman exec both sh -c 'busybox nslookup db.dns.podman. || true'
+answers two "${client[@]}" web2.dns.podman
 if [[ $backend == netavark ]]; then
     by_hand=(--driver weft --opt "podman=$prefix/bin/podman" --opt "socket=$lab/nodes/n1/run/weftd.sock"
         --opt "network=$(on n1 weft status -o json | grep -Pom1 '"network": *"\K[^"]+')")
@@ -50,6 +51,13 @@ if [[ $backend == netavark ]]; then
     answers 'via 10.88' n1 podman exec mixed busybox ip route get 192.0.2.1
     eventually on n1 podman exec mixed sh -c 'grep nameserver /etc/resolv.conf | grep -v 10.96.0.10'
     on n1 podman rm -f -t 0 mixed
+    # A container that leaves its bridge keeps a default route.
+    on n1 podman run -d --network podman --name leaving busybox sleep 999
+    on n1 podman network connect weft leaving
+    answers 'via 10.88' n1 podman exec leaving busybox ip route get 192.0.2.1
+    on n1 podman network disconnect podman leaving
+    answers 'via 10.244' n1 podman exec leaving busybox ip route get 192.0.2.1
+    on n1 podman rm -f -t 0 leaving
     # musl asks the name servers of a bridge and of the cluster at once.
     on n1 podman network create --internal named
     on n1 podman run -d --network named --name bridged busybox sleep 999

@@ -56,15 +56,18 @@ impl Resolver {
         // podman's containers try their search domains before the bare name.
         let searched = format!(".{}.pod.{}", client.namespace, cluster.domain());
         let name = request.name.to_lowercase().to_ascii();
-        if name.ends_with(".dns.podman.") {
-            // The client then asks its next server, which is that of podman's bridge.
-            return Some(Answer::failure(ResponseCode::Refused));
-        }
-        let short = name.strip_suffix(&format!(".{CONTAINER_ZONE}.{}", cluster.domain()));
+        let of_podman = name.strip_suffix(".dns.podman.");
+        let zone = format!(".{CONTAINER_ZONE}.{}", cluster.domain());
+        let short = of_podman.or_else(|| name.strip_suffix(&zone));
         let name = short
             .or_else(|| name.strip_suffix(&searched))
             .unwrap_or_else(|| name.trim_end_matches('.'));
         let addresses = directory.containers.resolve(&client, name, &self.unready.load());
+        if addresses.is_empty() && of_podman.is_some() {
+            // The client then asks its next server, which is that of podman's bridge.
+            return Some(Answer::failure(ResponseCode::Refused));
+        }
+
         let pod = ObjectName::new(Arc::clone(&client.namespace), name);
         if addresses.is_empty()
             && cluster.domain().zone_of(&request.name)
