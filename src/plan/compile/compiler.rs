@@ -186,8 +186,10 @@ impl Compiler {
     /// Serves the host ports of the `owners` on all addresses of the host, as container runtimes do.
     pub fn publish_everywhere(&mut self, target: Target<'_>, owners: BTreeSet<String>) {
         let addresses = target.addresses.iter().copied().filter(|address| {
+            // The host's address in the pod range is the containers' gateway.
+            let is_gateway = target.config.lease.ranges.iter().any(|it| it.contains(*address));
             !owners.is_empty()
-                && self.can_serve(target, *address)
+                && (is_gateway || self.can_serve(target, *address))
                 && !self.service_tables.names().contains(address)
         });
         let everywhere = Everywhere { addresses: addresses.take(SELECTED_MAX).collect(), owners };
