@@ -62,6 +62,7 @@ impl Control {
             pods: self.pods.table_entries(),
             allocations: allocations.collect(),
             unidentified: containers::unidentified(ipam).flat_map(Allocation::addresses).collect(),
+            containers: self.docker.containers(ipam),
             named: self.cluster.named_pods(ipam),
             bypasses: self.unencrypted_pods.found().cloned().collect(),
             routable: containers::routable(&self.cx.config, ipam),

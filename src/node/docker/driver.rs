@@ -237,13 +237,9 @@ async fn join(control: &SharedControl, request: &Value) -> Result<Value> {
             "a Docker container is blocked until its labels are known: {why:#}"
         );
     });
-    let (id, owner) = (endpoint.clone(), container.as_ref().ok().map(|found| found.name.clone()));
-    let doubted =
-        control.with(move |control| control.docker().addresses_in_doubt(&id, owner.as_deref()));
-    if let Some(addresses) = doubted.await? {
-        let own = container.as_ref().ok().map(|found| found.id.as_str());
-        reuse::confirm(control, &addresses, own).await?;
-    }
+    let own = container.as_ref().ok().map(|found| found.id.as_str());
+    reuse::clear_doubts(control, &endpoint, own).await?;
+
     let name = json!({ "SrcName": docker_peer(&endpoint), "DstPrefix": "eth" });
     let joined = control.update(move |control| {
         control.endpoints().join(&endpoint, sandbox, container.ok().as_ref())

@@ -28,8 +28,8 @@ const SEVERAL: &str = "several";
 
 #[derive(Debug, Clone, Default)]
 pub(super) struct Reused {
-    /// The local pods by address. A container without a name has no view.
-    holders: BTreeMap<IpAddr, Option<Arc<PodView>>>,
+    /// The local pods by address.
+    holders: BTreeMap<IpAddr, Holder>,
     released: BTreeMap<IpAddr, Release>,
     /// While there are any of those: when each node was last known to be up to date, if it was in this run.
     informed: BTreeMap<NodeId, Option<Instant>>,
@@ -39,19 +39,49 @@ pub(super) struct Reused {
     is_lasting: bool,
 }
 
+#[derive(Debug, Clone, Default)]
+struct Holder {
+    /// A container without a name has none.
+    view: Option<Arc<PodView>>,
+    /// The ID of a container. Its labels differ while it starts and stops, as its ports and networks do.
+    container: Option<String>,
+}
+
 #[derive(Debug, Clone)]
 struct Release {
     /// A digest of what policies knew about the pod.
     identity: String,
+    container: Option<String>,
     /// A node that is up to date at this time has heard of it.
     known_by: Instant,
+    /// The same for the last release by another pod, until all nodes have heard of that.
+    earlier: Option<Instant>,
+}
+
+impl Release {
+    /// Returns when a node must have been up to date to know no other pod than `holder`.
+    fn of_others_than(&self, holder: &Holder) -> Option<Instant> {
+        let is_restart = self.container.is_some() && self.container == holder.container;
+        let is_alike = self.identity == identity(holder.view.as_deref());
+        if is_restart || is_alike { self.earlier } else { Some(self.known_by) }
+    }
+
+    fn saved_identity(&self) -> String {
+        if self.earlier.is_some() { SEVERAL.to_owned() } else { self.identity.clone() }
+    }
 }
 
 impl Reused {
     pub(super) fn resume(draft: &Draft<'_>) -> Self {
         let ledger = &draft.stored.ledger;
         let released = ledger.released.iter().map(|(address, identity)| {
-            (*address, Release { identity: identity.clone(), known_by: draft.run.caught_up })
+            let release = Release {
+                identity: identity.clone(),
+                container: None,
+                known_by: draft.run.caught_up,
+                earlier: None,
+            };
+            (*address, release)
         });
 
         Self {
@@ -69,7 +99,7 @@ impl Reused {
         let latest = self.released.values().map(|release| release.known_by).max();
         ledger.uninformed = latest.into_iter().flat_map(|time| self.unaware_of(time)).collect();
         ledger.released =
-            self.released.iter().map(|(address, it)| (*address, it.identity.clone())).collect();
+            self.released.iter().map(|(address, it)| (*address, it.saved_identity())).collect();
     }
 
     /// Returns the reused addresses, each with the VTEP addresses of the nodes that may not know.
@@ -86,11 +116,13 @@ impl Reused {
         let mut reused = BTreeMap::new();
         for (address, holder) in self.holders.iter().filter(|_| draft.has_policies()) {
             let Some(release) = self.released.get(address) else { continue };
-            if identity(holder.as_deref()) != release.identity {
-                let unaware =
-                    self.unaware_of(release.known_by).filter_map(|id| draft.map.members.get(&id));
-                reused.insert(*address, unaware.map(|node| node.vtep_mac).collect());
-            }
+            let Some(known_by) = release.of_others_than(holder) else { continue };
+
+            let container = draft.ports.containers.get(address);
+            let has_confirmed = |id: &NodeId| container.is_some_and(|it| it.informed.contains(id));
+            let unaware = self.unaware_of(known_by).filter(|id| !has_confirmed(id));
+            let members = unaware.filter_map(|id| draft.map.members.get(&id));
+            reused.insert(*address, members.map(|node| node.vtep_mac).collect());
         }
 
         let has_absent_node = self.informed.keys().any(|id| !is_alive(draft, *id));
@@ -106,20 +138,26 @@ impl Reused {
             let is_current = !draft.awaiting_object.contains(&address);
             let view =
                 draft.state.pods_at(address).max_by_key(|pod| pod.attached).filter(|_| is_current);
-            let last_view = before.remove(&address).flatten();
-            self.holders.insert(address, view.cloned().or(last_view));
+            let container = draft.ports.containers.get(&address).map(|it| it.id.clone());
+
+            let last = before.remove(&address).unwrap_or_default();
+            let holder = Holder { view: view.cloned().or(last.view), container };
+            self.holders.insert(address, holder);
         }
 
         for (address, holder) in before {
-            let identity = identity(holder.as_deref());
-            let has_other = self.released.get(&address).is_some_and(|it| it.identity != identity);
-            let identity = if has_other { SEVERAL.to_owned() } else { identity };
-            self.released.insert(address, Release { identity, known_by });
+            let earlier = self.released.get(&address).and_then(|it| it.of_others_than(&holder));
+            let identity = identity(holder.view.as_deref());
+            let release = Release { identity, container: holder.container, known_by, earlier };
+            self.released.insert(address, release);
         }
 
         // The other nodes read the same Pod objects, so they are no further than this one.
         for address in draft.awaiting_object {
-            self.released.entry(*address).and_modify(|release| release.known_by = known_by);
+            if let Some(release) = self.released.get_mut(address) {
+                release.known_by = known_by;
+                release.earlier = release.earlier.and(Some(known_by));
+            }
         }
     }
 
@@ -155,6 +193,9 @@ impl Reused {
     fn forget(&mut self, now: Instant) {
         let all_informed = self.informed.values().copied().fold(Some(now), Option::min);
         self.released.retain(|_, release| Some(release.known_by) > all_informed);
+        for release in self.released.values_mut() {
+            release.earlier.take_if(|earlier| Some(*earlier) <= all_informed);
+        }
 
         while self.released.len() > RELEASED_MAX
             && let Some((&oldest, _)) = self.released.iter().min_by_key(|(_, it)| it.known_by)
@@ -188,6 +229,7 @@ fn identity(pod: Option<&PodView>) -> String {
 mod tests {
     use super::*;
     use crate::compile::egress::Attached;
+    use crate::inputs::ports::Container;
     use crate::testing::{DENY_ALL, Node, id};
 
     const ADDRESS: [u8; 4] = [10, 244, 1, 2];
@@ -229,6 +271,38 @@ mod tests {
         node.wait(1);
         assert!(unaware(&mut node).is_empty());
         assert!(node.plan().address_memory.ledger().released.is_empty());
+    }
+
+    /// Replaces the pod with a container, of which the nodes `informed` know no predecessor.
+    fn start(node: &mut Node, container: &str, app: &str, informed: &[u8]) {
+        node.ports.allocations.clear();
+        node.ports.containers.clear();
+        node.plan();
+
+        attach(node, app);
+        let informed = informed.iter().copied().map(id).collect();
+        let container = Container { id: container.to_owned(), informed };
+        node.ports.containers.insert(ADDRESS.into(), container);
+    }
+
+    #[test]
+    fn a_container_waits_only_for_the_nodes_that_have_not_confirmed() {
+        let mut node = with_successor("db");
+        start(&mut node, "c0ffee", "web", &[2]);
+        assert_eq!(unaware(&mut node), [3]);
+    }
+
+    #[test]
+    fn restarts_of_a_container_do_not_prolong_its_wait() {
+        let mut node = with_successor("db");
+        start(&mut node, "c0ffee", "web", &[]);
+        node.wait(4);
+        start(&mut node, "c0ffee", "published", &[]);
+        assert_eq!(unaware(&mut node), [2, 3]);
+
+        node.wait(1);
+        start(&mut node, "c0ffee", "web", &[]);
+        assert!(unaware(&mut node).is_empty());
     }
 
     #[test]

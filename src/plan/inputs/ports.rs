@@ -5,6 +5,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use ipnetwork::IpNetwork;
+use overlay::node_id::NodeId;
 use vswitch::observe::Observer;
 use vswitch::port::PortIx;
 use vswitch::tables::Guest;
@@ -22,6 +23,8 @@ pub struct Ports {
     pub allocations: Vec<Attached>,
     /// The addresses of the containers that their runtime has yet to identify.
     pub unidentified: BTreeSet<IpAddr>,
+    /// The identified containers of podman and Docker, by address.
+    pub containers: BTreeMap<IpAddr, Container>,
     /// The pods that the Kubernetes API server may know.
     pub named: Vec<NamedPod>,
     /// The pods' routes to another node that lead past the switch.
@@ -40,6 +43,15 @@ pub struct Ports {
     pub has_segments: bool,
     /// The running captures and traces.
     pub observers: Vec<Arc<Observer>>,
+}
+
+/// A container at one of its addresses.
+#[derive(Debug, Clone)]
+pub struct Container {
+    /// The runtime's ID, which a restart keeps.
+    pub id: String,
+    /// The nodes that have confirmed that they know no other pod at the address.
+    pub informed: BTreeSet<NodeId>,
 }
 
 /// A pod's route that leads past the switch.

@@ -32,6 +32,28 @@ on n2 docker restart far
 [[ $(address n2 far weft) == "$far" ]]
 eventually gets n1 near far
 
+# Other nodes admit it at once, also if it has a published port or is replaced by one with other labels.
+pending() { on n1 weft counters | grep policy_pending || true; }
+for host in n1 n2; do on $host weft containers setup docker --name shop; done
+serve n2 stock --network shop
+serve n1 till --network shop --label version=1 -p 8084:80
+till=$(address n1 till shop)
+eventually gets n1 till stock
+for change in restart replace; do
+    if [[ $change == restart ]]; then
+        on n1 docker restart till
+    else
+        on n1 docker rm -f till
+        serve n1 till --network shop --label version=2 -p 8084:80
+    fi
+    [[ $(address n1 till shop) == "$till" ]]
+    before=$(pending)
+    eventually gets n1 till stock
+    [[ $(pending) == "$before" ]]
+done
+on n1 docker rm -f till
+on n2 docker rm -f stock
+
 # External names resolve even if an internal network has joined first.
 on n2 docker network create -d weft --ipam-driver weft --internal inner
 serve n2 mixed --network inner -p 8083:80
@@ -120,6 +142,10 @@ eventually resolves n1 near far "$far"
 on n1 ip address add 192.168.77.101/24 dev eth0
 eventually is_published 192.168.77.101:8081
 for host in 127.0.0.1 172.17.0.1; do on n1 curl -fsS -m 5 $host:8081; done
+gateway=$(on "${inside[@]}" ip -4 route show default | cut -d' ' -f3)
+eventually on n1 docker run --rm --network weft busybox sh -c "timeout 3 wget -qO- $gateway:8081 || exit 1"
+eventually gets n2 far "$gateway:8081"
+for host in n1 n2; do on $host curl -fsS -m 5 "$gateway:8081"; done
 refuses 'in use' n1 docker run --rm --network weft -p 53:53/udp busybox true
 refuses 'in use' n1 docker run --rm -p 8081:80 busybox true
 

@@ -15,17 +15,20 @@ use std::time::Instant;
 use anyhow::{Context as _, Result};
 use api::containers::Container;
 use cni::link::{Netlink, Pair};
+use conf::cluster::Labels;
 use ipam::{
     AddressRequest, Allocation, Attachment, Extras, HostPort, Ipam, Netns, PortKind, Record,
 };
 use ipnetwork::IpNetwork;
 use kernel::host::iptables::UserRules;
+use overlay::node_id::NodeId;
 use overlay::state_file;
 use plan::inputs::membership::{self, Membership};
+use plan::inputs::ports;
 use tokio::sync::watch;
 
 use super::published::{PortRequest, Reservations, drop_spare_ipv6};
-use super::restarts::{Candidates, Restarts};
+use super::restarts::{Candidates, Holder, Restarts};
 use super::{Containers, UNIDENTIFIED};
 use crate::control::context::now_unix_s;
 use crate::control::diagnostics::Subject;
@@ -95,6 +98,8 @@ pub(in crate::control) struct DockerState {
     revoked_ports: BTreeMap<String, Vec<HostPort>>,
     reservations: Reservations,
     restarts: Restarts,
+    /// The nodes that know no former holder of each endpoint's addresses.
+    informed: BTreeMap<String, BTreeSet<NodeId>>,
     /// Why DNS is not intercepted in each of these namespaces.
     dns_failures: BTreeMap<PathBuf, String>,
     bridge_names: watch::Sender<BridgeNames>,
@@ -111,6 +116,22 @@ impl DockerState {
         if *self.endpoints.borrow() != new {
             self.endpoints.send_replace(new);
         }
+    }
+
+    /// Returns the identified containers of both runtimes by address.
+    pub(in crate::control) fn containers(&self, ipam: &Ipam) -> BTreeMap<IpAddr, ports::Container> {
+        let mut containers = BTreeMap::new();
+        for held in ipam.iter().filter(|held| held.record.labels.contains_key(Labels::CONTAINER)) {
+            let Some(id) = held.record.pod.as_ref().and_then(|pod| pod.uid.clone()) else {
+                continue;
+            };
+
+            let informed = self.informed.get(&held.attachment.container_id);
+            let container =
+                ports::Container { id, informed: informed.cloned().unwrap_or_default() };
+            containers.extend(held.addresses().map(|address| (address, container.clone())));
+        }
+        containers
     }
 }
 
@@ -183,7 +204,8 @@ impl Docker<'_> {
         self.0.docker.restarts.has_any(Instant::now())
     }
 
-    /// Returns an endpoint's addresses, if other nodes may still know another container than `container` there.
+    /// Returns an endpoint's addresses, if other nodes may still know another container there than
+    /// the one with the ID `container`.
     pub(crate) fn addresses_in_doubt(
         &self,
         endpoint: &str,
@@ -195,6 +217,13 @@ impl Docker<'_> {
             .restarts
             .is_in_doubt(container, &addresses, Instant::now())
             .then_some(addresses)
+    }
+
+    /// Records the nodes that have confirmed that they know no other container there.
+    pub(crate) fn set_informed(&mut self, endpoint: &str, nodes: BTreeSet<NodeId>) {
+        if self.find(endpoint).is_some() {
+            self.0.docker.informed.insert(endpoint.to_owned(), nodes);
+        }
     }
 
     /// Returns a free address for an endpoint that Docker is about to create: `wanted`, if given
@@ -406,6 +435,7 @@ impl Docker<'_> {
     /// Forgets an endpoint's pending requests. Returns its allocation, with any revoked ports.
     pub(super) fn start_delete(&mut self, endpoint: &str) -> Option<Allocation> {
         self.0.docker.requested_ports.remove(endpoint);
+        self.0.docker.informed.remove(endpoint);
         let revoked = self.0.docker.revoked_ports.remove(endpoint);
         let mut held = self.find(endpoint)?;
         if let Some(revoked) = revoked {
@@ -418,13 +448,10 @@ impl Docker<'_> {
     pub(super) fn finish_delete(&mut self, held: Allocation) -> Result<()> {
         let memberships = Membership::all(&held.record.labels.clone().into_iter().collect());
         if let Some(name) = memberships.first().and_then(|own| own.aliases.first()) {
+            let id = DockerEndpoint::of(&held).container;
+            let holder = Holder { name: name.clone(), id, rank: membership::rank(&held) };
             for address in held.addresses() {
-                self.0.docker.restarts.release(
-                    name,
-                    membership::rank(&held),
-                    address,
-                    Instant::now(),
-                );
+                self.0.docker.restarts.release(holder.clone(), address, Instant::now());
             }
         }
         if let PortKind::AfPacket { device, .. } = &held.record.port {

@@ -114,11 +114,13 @@ impl Containers<'_> {
         )
     }
 
-    /// Returns the IDs of the containers at `addresses`, on any node.
+    /// Returns the IDs of the identified pods at `addresses`, on any node, or their names if they have none.
     pub(crate) fn holders(&self, addresses: &[IpAddr]) -> Vec<String> {
         let entries =
             addresses.iter().filter_map(|address| self.pods.pod_map().by_address(*address));
-        entries.filter_map(|entry| entry.pod.uid.clone()).collect()
+        let pods = entries.map(|entry| &entry.pod);
+        let identified = pods.filter(|pod| !pod.labels.contains_key(UNIDENTIFIED));
+        identified.map(|pod| pod.uid.as_ref().unwrap_or(&pod.name).clone()).collect()
     }
 
     /// Whether a network can have `prefix` for its fixed addresses. IPAM decides on all others.

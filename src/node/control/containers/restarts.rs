@@ -24,11 +24,19 @@ pub(crate) struct Candidates {
     pub(crate) new: BTreeSet<String>,
 }
 
+/// The interface of a container that has had an address.
+#[derive(Debug, Clone)]
+pub(super) struct Holder {
+    pub(super) name: String,
+    /// Unlike the name, it changes when Compose replaces the container.
+    pub(super) id: Option<String>,
+    /// The order in which the container had got its addresses. Its names resolve to the first.
+    pub(super) rank: u32,
+}
+
 #[derive(Debug)]
 struct Released {
-    container: String,
-    /// The order in which the container had got its addresses. Its names resolve to the first.
-    rank: u32,
+    holder: Holder,
     address: IpAddr,
     at: Instant,
     is_offered: bool,
@@ -48,20 +56,15 @@ impl Default for Restarts {
 }
 
 impl Restarts {
-    pub(super) fn release(&mut self, container: &str, rank: u32, address: IpAddr, now: Instant) {
+    pub(super) fn release(&mut self, holder: Holder, address: IpAddr, now: Instant) {
         self.released.retain(|old| {
-            let is_replaced = (&*old.container, old.rank, old.address.is_ipv4())
-                == (container, rank, address.is_ipv4());
+            let is_replaced = old.holder.name == holder.name
+                && old.holder.rank == holder.rank
+                && old.address.is_ipv4() == address.is_ipv4();
             old.address != address && !is_replaced
         });
         self.released.truncate(ADDRESSES_MAX - 1);
-        self.released.push_front(Released {
-            container: container.to_owned(),
-            rank,
-            address,
-            at: now,
-            is_offered: false,
-        });
+        self.released.push_front(Released { holder, address, at: now, is_offered: false });
     }
 
     pub(super) fn has_any(&self, now: Instant) -> bool {
@@ -83,16 +86,18 @@ impl Restarts {
         let container = self
             .released
             .iter()
-            .find(|old| is_open(old) && names.contains(&old.container))?
-            .container
+            .find(|old| is_open(old) && names.contains(&old.holder.name))?
+            .holder
+            .name
             .clone();
-        let own = self.released.iter_mut().filter(|old| is_open(old) && old.container == container);
-        let first = own.min_by_key(|old| old.rank)?;
+        let own =
+            self.released.iter_mut().filter(|old| is_open(old) && old.holder.name == container);
+        let first = own.min_by_key(|old| old.holder.rank)?;
         first.is_offered = true;
         Some(first.address)
     }
 
-    /// Whether other nodes may take one of the `addresses` for another container than `container`.
+    /// Whether other nodes may take one of the `addresses` for another container than the one with this ID.
     pub(super) fn is_in_doubt(
         &self,
         container: Option<&str>,
@@ -102,7 +107,7 @@ impl Restarts {
         let is_of_another = |old: &Released| {
             addresses.contains(&old.address)
                 && now < old.at + DOUBT
-                && !container.is_some_and(|name| name.eq_ignore_ascii_case(&old.container))
+                && (container.is_none() || container != old.holder.id.as_deref())
         };
         now < self.since + DOUBT || self.released.iter().any(is_of_another)
     }
@@ -121,7 +126,8 @@ mod tests {
         for (container, rank, last) in
             [("db", 0, 2), ("api", 0, 3), ("api", 1, 4), ("removed", 0, 5)]
         {
-            restarts.release(container, rank, address(last), now);
+            let id = Some(format!("id-of-{container}"));
+            restarts.release(Holder { name: container.to_owned(), id, rank }, address(last), now);
         }
         restarts
     }
@@ -145,10 +151,10 @@ mod tests {
         let later = Instant::now() + 2 * DOUBT;
         let is_in_doubt = |name, at| after_stops(later).is_in_doubt(name, &[address(2)], at);
         assert_eq!(
-            [Some("DB"), Some("api"), None].map(|name| is_in_doubt(name, later)),
+            [Some("id-of-db"), Some("id-of-api"), None].map(|name| is_in_doubt(name, later)),
             [false, true, true]
         );
-        assert!(!is_in_doubt(Some("api"), later + DOUBT));
-        assert!(Restarts::default().is_in_doubt(Some("db"), &[address(2)], Instant::now()));
+        assert!(!is_in_doubt(Some("id-of-api"), later + DOUBT));
+        assert!(Restarts::default().is_in_doubt(Some("id-of-db"), &[address(2)], Instant::now()));
     }
 }
