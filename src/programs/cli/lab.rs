@@ -14,7 +14,7 @@ mod workloads;
 use std::ffi::OsString;
 use std::fs;
 use std::io::Write;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use anyhow::{Context, Result, bail};
@@ -369,7 +369,7 @@ fn run_command(arguments: LabArgs, out: &mut impl Write) -> Result<ExitCode> {
             serve::serve(&labs, &arguments.lab.or(own).unwrap_or(name), &serve)?;
         }
         LabCommand::Validate { file } => {
-            LabFile::load(&file)?;
+            load_and_warn(&file)?;
             let valid = json!({ "valid": true });
             output.print(&valid, out, |out| writeln!(out, "{} is valid", file.display()))?;
         }
@@ -481,6 +481,14 @@ fn apply(
     output.print(&report, out, |out| writeln!(out, "{message}"))
 }
 
+fn load_and_warn(path: &Path) -> Result<LabFile> {
+    let file = LabFile::load(path)?;
+    for warning in file.warnings() {
+        eprintln!("warning: {warning}");
+    }
+    Ok(file)
+}
+
 fn up(
     labs: &Labs,
     name: &str,
@@ -489,7 +497,7 @@ fn up(
     out: &mut impl Write,
 ) -> Result<()> {
     let faults = arguments.faults.map(FaultsArg::scope);
-    let mut file = arguments.file.as_deref().map(LabFile::load).transpose()?;
+    let mut file = arguments.file.as_deref().map(load_and_warn).transpose()?;
     if let Some(file) = &mut file {
         file.default_faults(faults);
     }

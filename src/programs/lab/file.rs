@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, anyhow, ensure};
-use conf::cluster::names;
+use conf::cluster::{ClusterState, names};
 use conf::source::scan::Found;
 use ipnetwork::IpNetwork;
 use serde::Deserialize;
@@ -57,6 +57,8 @@ pub struct LabFile {
     /// The contents of the manifests.
     #[serde(skip)]
     texts: Vec<String>,
+    #[serde(skip)]
+    warnings: Vec<String>,
     /// The directory of the file, in which programs run.
     #[serde(skip)]
     dir: PathBuf,
@@ -124,10 +126,14 @@ impl Pod {
         NewPod {
             node: self.node.get_ref(),
             name,
-            namespace: self.namespace.as_ref().map_or(NAMESPACE, |namespace| namespace.get_ref()),
+            namespace: self.namespace(),
             labels: labels.collect(),
             addresses: self.addresses.iter().map(|address| *address.get_ref()).collect(),
         }
+    }
+
+    fn namespace(&self) -> &str {
+        self.namespace.as_ref().map_or(NAMESPACE, |namespace| namespace.get_ref())
     }
 
     fn has_program(&self) -> bool {
@@ -217,9 +223,17 @@ impl LabFile {
         let mut file = Self::parse(path, &text)?;
         for manifest in file.manifests.clone() {
             let read = read_manifests(&path.with_file_name(manifest.get_ref()), &file);
-            file.texts.extend(read.map_err(|why| at(path, &text, (manifest.span().start, why)))?);
+            let read = read.map_err(|why| at(path, &text, (manifest.span().start, why)))?;
+            file.texts.extend(read.texts);
+            file.warnings.extend(read.warnings);
         }
         Ok(file)
+    }
+
+    /// Describes the objects in the manifests that cannot select any pod of this file.
+    #[doc(hidden)]
+    pub fn warnings(&self) -> &[String] {
+        &self.warnings
     }
 
     /// Validates the text of the lab file at `path`, without reading its manifests.
@@ -470,17 +484,39 @@ impl LabFile {
     }
 }
 
-/// Returns the texts of a manifest file or directory, if all of its objects are valid.
-fn read_manifests(path: &Path, file: &LabFile) -> Result<Vec<String>, String> {
+struct Manifests {
+    texts: Vec<String>,
+    warnings: Vec<String>,
+}
+
+/// Reads a manifest file or directory, if all of its objects are valid.
+fn read_manifests(path: &Path, file: &LabFile) -> Result<Manifests, String> {
     let (directory, state, _) =
         conf::source::load_into(path, daemon::check_extra(&file.config("lab"))?.cluster_state())?;
     if let Some(refused) = directory.refused(&state).first() {
         return Err(refused.to_string());
     }
     let texts = conf::source::read(path)?.into_iter();
-    Ok(texts
-        .filter_map(|found| if let Found::Text { text, .. } = found { Some(text) } else { None })
-        .collect())
+    let texts = texts
+        .filter_map(|found| if let Found::Text { text, .. } = found { Some(text) } else { None });
+    Ok(Manifests { texts: texts.collect(), warnings: misplaced(&state, file) })
+}
+
+/// An object without a namespace is in `default`, whereas a pod without one is in [`NAMESPACE`].
+fn misplaced(state: &ClusterState, file: &LabFile) -> Vec<String> {
+    let has_pod_in = |namespace| file.pods.values().any(|pod| pod.namespace() == namespace);
+    if has_pod_in("default") || !has_pod_in(NAMESPACE) {
+        return Vec::new();
+    }
+
+    let services = state.services().map(|view| &view.service);
+    let services = services.filter(|it| !it.selector.is_empty()).map(|it| ("Service", &it.id));
+    let policies = state.network_policies().map(|policy| ("NetworkPolicy", &policy.id));
+    let in_default = services.chain(policies).filter(|(_, id)| &*id.namespace == "default");
+    let warnings = in_default.map(|(kind, id)| {
+        format!("the {kind} {id} selects no pod of this lab: give it `namespace: {NAMESPACE}`")
+    });
+    warnings.collect()
 }
 
 fn at(path: &Path, text: &str, (offset, why): Fault) -> anyhow::Error {

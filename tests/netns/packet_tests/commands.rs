@@ -68,6 +68,20 @@ fn errors_are_json_too_and_name_the_setting() {
 }
 
 #[test]
+fn a_policy_outside_the_pods_namespace_is_pointed_out() {
+    let output = run(
+        "nodes = 1\nmanifests = ['policies.yaml']\npods.a.node = 'n1'\n",
+        "for metadata in '{name: stray}' '{name: placed, namespace: lab}'; do
+            echo \"--- {apiVersion: networking.k8s.io/v1, kind: NetworkPolicy, metadata: $metadata, spec: {podSelector: {}}}\"
+        done >policies.yaml
+        weft lab validate lab.toml 2>&1",
+    );
+
+    assert!(output.contains("the NetworkPolicy default/stray selects no pod"), "{output}");
+    assert!(!output.contains("lab/placed"), "{output}");
+}
+
+#[test]
 fn heal_ends_every_kind_of_isolation_of_links_and_sites() {
     require_programs(&[NFT, PING]);
     let output = run(
