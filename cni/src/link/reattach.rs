@@ -210,6 +210,17 @@ impl ExistingInterface {
         Ok(has_ipv4 && !routes.iter().any(is_routed))
     }
 
+    /// Returns the gateways of the interface's routes in all tables.
+    ///
+    /// # Errors
+    /// Fails if a netlink query fails.
+    #[doc(hidden)]
+    pub fn next_hops(&mut self) -> Result<BTreeSet<IpAddr>, LinkError> {
+        let routes = self.netlink.routes_of_all_tables()?;
+        let own = routes.iter().filter(|route| route.index == self.link.index);
+        Ok(own.filter_map(|route| route.gateway).collect())
+    }
+
     /// Adds a default route of last resort through `gateway`, for when another interface loses its own.
     ///
     /// # Errors

@@ -189,6 +189,7 @@ impl Control {
         self.configure_due();
         let problem = self.pods.down_problem(Instant::now());
         self.cx.diagnostics.set_problem(Subject::DownInterfaces, problem);
+        self.cx.diagnostics.set_problem(Subject::NextHops, self.pods.next_hop_problem());
 
         let stray = counters.dropped(Reason::ForeignSource);
         let problem =

@@ -65,6 +65,13 @@ pub(crate) fn gateway_of(subnet: &IpNetwork) -> Option<IpAddr> {
     if subnet.ip() == subnet.network() { subnet.iter().nth(1) } else { Some(subnet.ip()) }
 }
 
+/// Whether `address` is in a declared subnet of an interface's network, and is not its gateway.
+pub fn may_be_fixed(interface: &Allocation, address: IpAddr) -> bool {
+    let memberships = Membership::all(&Labels::from_iter(interface.record.labels.clone()));
+    let mut subnets = memberships.iter().flat_map(|own| &own.subnets);
+    subnets.any(|subnet| subnet.contains(address) && gateway_of(subnet) != Some(address))
+}
+
 /// Returns the name of an interface's network, as it is used in labels.
 pub fn network_of(interface: &Allocation) -> Option<&str> {
     interface.record.labels.keys().find_map(|key| key.strip_prefix(NETWORK))

@@ -83,6 +83,14 @@ eventually gets n1 web 172.22.1.254
 inside n1 web ip rule delete to 172.22.1.254
 eventually answers 172.22.1.254 n1 docker exec web ip rule
 
+# A route through another container has no effect, which is reported.
+for hop in 172.22.1.254 "$(address n2 fixed front)"; do
+    inside n1 web ip route add 10.13.13.0/24 via "$hop" dev eth0 onlink
+    eventually answers "container at $hop as a gateway" n1 weft status -o json
+    inside n1 web ip route delete 10.13.13.0/24
+    eventually not answers 'as a gateway' n1 weft status -o json
+done
+
 # The subnet's gateway is the host, with its published ports.
 answers 192.0.2.7 n1 docker run --rm --network front --dns 172.22.1.1 busybox resolve outside.example
 eventually gets n2 api 172.22.1.1:8082

@@ -97,6 +97,7 @@ subjects! {
     ]
     Pod: [
         DownInterfaces,
+        NextHops,
     ]
     Dns: [
         DnsUpstreams,

@@ -1,6 +1,7 @@
 //! Advertisement of the local pods, and the view of the pods on all nodes.
 
 use std::collections::BTreeSet;
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -27,6 +28,12 @@ pub(super) struct KnownPods {
     learned: Ages,
     /// The local pods for gossip to advertise.
     advertised: watch::Sender<Vec<LocalPod>>,
+}
+
+impl KnownPods {
+    pub(super) fn has_address(&self, address: IpAddr) -> bool {
+        self.map.by_address(address).is_some()
+    }
 }
 
 /// A snapshot of all pods that can be listed without the control lock.

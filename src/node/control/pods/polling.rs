@@ -4,10 +4,12 @@
 //! goes down loses its routes. A netlink subscription would keep the pod's namespace alive, so the
 //! interfaces are polled.
 
+use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
 use cni::link::{ExistingInterface, LinkError};
 use ipam::Attachment;
+use plan::inputs::membership;
 use vswitch::mac::Mac;
 
 use super::{Attached, LocalPods};
@@ -49,9 +51,7 @@ impl LocalPods {
         let mut down = self.attached.iter().filter(|(_, port)| stays_down(port));
         let (first, _) = down.next()?;
 
-        let pod = self.ipam.get(first)?.record.pod.as_ref();
-        let name =
-            pod.map_or_else(|| first.to_string(), |pod| format!("{}/{}", pod.namespace, pod.name));
+        let name = self.name_of(first)?;
         let others = match down.count() {
             0 => String::new(),
             count => format!(", and so are {count} others"),
@@ -59,6 +59,23 @@ impl LocalPods {
         Some(format!(
             "the interface of pod {name} is down{others}. Set it up from inside the pod, or restart the pod"
         ))
+    }
+
+    /// Describes a container that routes through another one.
+    pub(in crate::control) fn next_hop_problem(&self) -> Option<String> {
+        let (attachment, port) = self.attached.iter().find(|(_, port)| port.next_hop.is_some())?;
+        Some(format!(
+            "the container {} has the container at {} as a gateway, but its packets go directly to their \
+             destination. Run it in the network namespace of that container instead",
+            self.name_of(attachment)?,
+            port.next_hop?
+        ))
+    }
+
+    fn name_of(&self, attachment: &Attachment) -> Option<String> {
+        let pod = self.ipam.get(attachment)?.record.pod.as_ref();
+        let named = pod.map(|pod| format!("{}/{}", pod.namespace, pod.name));
+        Some(named.unwrap_or_else(|| attachment.to_string()))
     }
 
     /// Updates a port from its interface. Returns the interface's MAC address, if it has replaced the assigned one.
@@ -75,6 +92,13 @@ impl LocalPods {
         let mut mac = assigned;
         if let Some(mut interface) = ExistingInterface::find(&netns.path, assigned.0)? {
             follow_state(port, &mut interface)?;
+            if membership::network_of(held).is_some() {
+                let is_container = |hop: &IpAddr| {
+                    self.known_pods.has_address(*hop) || membership::may_be_fixed(held, *hop)
+                };
+                port.next_hop = interface.next_hops()?.into_iter().find(is_container);
+            }
+
             if let Some(in_use) = interface.mac_in_use(&port.addresses)? {
                 mac = Mac(in_use);
                 changed = Some(mac).filter(|mac| *mac != assigned);
