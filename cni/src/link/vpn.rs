@@ -10,8 +10,7 @@
 //! 4092: not fwmark 0xca6c lookup 51820          wg-quick's
 //! 4093: nop                                     Weft's other rules follow
 //! ```
-// Only a few variants of the netlink enums are relevant here.
-#![allow(clippy::wildcard_enum_match_arm)]
+#![allow(clippy::wildcard_enum_match_arm, reason = "only a few netlink attributes matter here")]
 
 use std::collections::BTreeSet;
 use std::path::Path;

@@ -347,7 +347,8 @@ impl UnderlayAddress {
         let (config, public) = &self.effective(config);
         let check = {
             let seeds = known.pin(self.may_roam).followed(&self.seeds.addresses, source_towards);
-            let (config, known) = (Arc::clone(config), known.clone());
+            let config = Arc::clone(config);
+            let known = known.clone();
             let public = *public;
             move |control: &mut Control| check(control, &config, public, &known, &seeds)
         };

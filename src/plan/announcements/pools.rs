@@ -171,7 +171,8 @@ mod tests {
             ));
             node.plan().problems.get(&Subject::Unannounced).cloned().unwrap_or_default()
         };
-        let (far, near) = ("203.0.113.1/24", "198.51.100.9/24");
+        let far = "203.0.113.1/24";
+        let near = "198.51.100.9/24";
 
         assert!(problem("", "type: LoadBalancer", far).contains("on eth0 and not on eth1"));
         assert_eq!(problem("", "type: LoadBalancer", near), "");

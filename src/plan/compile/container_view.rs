@@ -62,7 +62,7 @@ pub fn compile(
         let members = networks.entry(own.network.clone()).or_default();
         members.fixed.extend(pair(own.fixed.clone(), &Vec::from_iter(held.addresses())));
     }
-    // Unlike the gateways, the underlay address has the published ports.
+    // Unlike the gateways, the underlay address also has the NodePorts.
     let host = Vec::from_iter(underlay.iter().chain(gateways).copied());
     local.sort_by_key(|(held, _)| membership::rank(held));
     for (held, own) in local {

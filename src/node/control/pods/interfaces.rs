@@ -183,7 +183,7 @@ impl LocalPods {
         if let Some(mut interface) = ExistingInterface::find(&netns.path, allocation.mac.0)? {
             interface.pin_gateways(&wanted, Mac::ROUTER.0)?;
 
-            // podman does not tell this network when the container leaves a bridge that has the default route.
+            // podman does not call this plugin when the container leaves a bridge that has the default route.
             let is_first = allocation.record.network == PODMAN && membership::rank(allocation) == 0;
             for gateway in wanted.gateways.iter().filter(|_| is_first && !wanted.is_secondary) {
                 if !routes.iter().any(|(range, via)| range.prefix() == 0 && via == gateway) {
