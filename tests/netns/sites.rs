@@ -465,11 +465,44 @@ fn nodes_behind_one_router_agree_on_an_announcer_after_restarts() {
 }
 
 #[test]
-fn a_node_reports_pods_that_may_mean_another_machine_behind_its_router() {
+fn pods_reach_the_ports_that_the_router_of_a_lone_node_forwards() {
+    require_labs();
+    require_programs(&[NFT]);
+    // The router of the seed forwards only the ports of the tunnel and of gossip.
+    let sites: [(_, _, &[_]); 2] =
+        [("office", Nat::Static, &["n1"]), ("home", Nat::Masquerade, &["n2"])];
+    let mut lab = cluster(LabConfig { nodes: 3, ..LabConfig::new("forwards") }, &sites);
+    let office = lab.namespace("office").unwrap();
+    nft(&office, "insert rule inet router inbound th dport != { 4789, 7946 } return");
+    lab.stop("n1").unwrap();
+    lab.start("n1").unwrap();
+
+    let client = pod(&lab, "n3-p1");
+    for (site, node) in [("office", "n1"), ("home", "n2")] {
+        serve(&lab, node, 8443);
+        nft(
+            &lab.namespace(site).unwrap(),
+            "insert rule inet router inbound tcp dport 443 dnat ip to 192.168.1.10:8443",
+        );
+        let public = lab.admin(node).unwrap().sites().unwrap().public.unwrap();
+
+        let reply = within(PATIENCE, || tcp(&client.namespace, (public, 443).into()));
+        assert_eq!(reply.server, node);
+        tcp(&client.namespace, (public, 8443).into()).unwrap_err();
+    }
+    lab.finish();
+}
+
+#[test]
+fn a_node_reports_pods_that_may_mean_another_machine_behind_a_silent_router() {
     require_labs();
     require_programs(&[NFT]);
     let sites: [(_, _, &[_]); 1] = [("office", Nat::Masquerade, &["n2"])];
-    let lab = cluster(LabConfig { nodes: 2, ..LabConfig::new("office") }, &sites);
+    let mut lab = cluster(LabConfig { nodes: 2, ..LabConfig::new("office") }, &sites);
+    let silent = "table ip silent { chain in { type filter hook input priority 0; drop; }; }";
+    nft(&lab.namespace("office").unwrap(), silent);
+    lab.stop("n2").unwrap();
+    lab.start("n2").unwrap();
     let client = pod(&lab, "n1-p1");
     let router = SocketAddr::from(([192, 168, 77, 201], 443));
 

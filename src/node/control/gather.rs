@@ -79,6 +79,7 @@ impl Control {
         Probes {
             paths: self.node.paths().reports(),
             sites: Arc::clone(&self.sites.report),
+            site_owner: self.sites.site_owner(),
             answering: self.node.answering.clone(),
             holders: self.cluster.announcer().holders().clone(),
         }

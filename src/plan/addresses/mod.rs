@@ -187,7 +187,8 @@ impl Addresses {
         let nat = Nat::of(draft);
         draft.own.site = draft.probes.sites.public.filter(|_| draft.has_alias());
         memory.is_alone = public::is_alone(draft).unwrap_or(memory.is_alone);
-        let translated = public::translated(draft, nat, memory.is_alone);
+        let takes_site = memory.is_alone && public::owns_site(draft, &memory.own);
+        let translated = public::translated(draft, nat, takes_site);
         let own_problem = own::advertise(draft, nat, translated);
         memory.own.clone_from(&draft.own.addresses);
 

@@ -1,5 +1,6 @@
 //! The addresses that lead to a node although its host does not have them.
 
+use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 use conf::cluster::Node;
@@ -8,6 +9,7 @@ use overlay::subnet::Member;
 use super::own::Nat;
 use super::{Addresses, are_known, needs_tunnel};
 use crate::draft::Draft;
+use crate::inputs::SiteOwner;
 use crate::inputs::peer_capabilities::PeerCapabilities;
 
 /// Returns the address that a NAT gateway translates to this node's underlay address, and to no other.
@@ -15,7 +17,7 @@ use crate::inputs::peer_capabilities::PeerCapabilities;
 pub(super) fn translated(
     draft: &Draft<'_>,
     advertised: Option<Nat>,
-    is_alone: bool,
+    takes_site: bool,
 ) -> Option<Nat> {
     // An alias must not reach the host, or it would bypass the rules for its real addresses.
     if advertised.is_some() && !draft.has_alias() {
@@ -31,7 +33,7 @@ pub(super) fn translated(
             && needs_tunnel(draft.config, true, *public)
     };
 
-    let mut candidates = external_ips(draft, private).chain(draft.own.site.filter(|_| is_alone));
+    let mut candidates = external_ips(draft, private).chain(draft.own.site.filter(|_| takes_site));
     candidates.find(is_suitable).map(|public| Nat { public, private })
 }
 
@@ -46,9 +48,19 @@ fn external_ips<'a>(draft: &'a Draft<'_>, private: IpAddr) -> impl Iterator<Item
     own.into_iter().flat_map(|own| own.addresses.iter().copied()).filter(is_unique)
 }
 
+/// Whether the address of this node's site may be its own. While that is tested, it stays as it was, here or
+/// in the previous run.
+pub(super) fn owns_site(draft: &Draft<'_>, advertised: &BTreeSet<IpAddr>) -> bool {
+    match draft.probes.site_owner {
+        SiteOwner::Node => true,
+        SiteOwner::Router => false,
+        SiteOwner::Undecided => draft.own.site.is_some_and(|site| {
+            advertised.contains(&site) || draft.stored.ledger.own.contains(&site)
+        }),
+    }
+}
+
 /// Returns whether no other node has the address of this node's site, or `None` until that is known.
-///
-/// From the inside, a cloud's 1:1 NAT looks like any router, so the address may then be this node's.
 pub(super) fn is_alone(draft: &Draft<'_>) -> Option<bool> {
     let site = draft.own.site?;
     let shares_it = |member: &Member| {
@@ -167,6 +179,21 @@ mod tests {
         assert!(!is_own(&mut node), "the neighbor may be restarting");
         Arc::make_mut(&mut node.member(3).profile).name = "n1".to_owned();
         assert!(is_own(&mut node));
+    }
+
+    #[test]
+    fn a_node_keeps_its_decision_while_the_address_of_its_site_is_tested() {
+        let mut node = behind_nat();
+        node.attributes_of(2);
+        for (owner, expected) in [
+            (SiteOwner::Undecided, false),
+            (SiteOwner::Node, true),
+            (SiteOwner::Undecided, true),
+            (SiteOwner::Router, false),
+        ] {
+            node.probes.site_owner = owner;
+            assert_eq!(is_own(&mut node), expected, "{owner:?}");
+        }
     }
 
     #[test]

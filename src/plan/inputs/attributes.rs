@@ -43,6 +43,8 @@ pub struct Attributes {
     pub private_link: Option<PrivateLink>,
     /// The public address of its NAT router, if it has an alias.
     pub site: Option<IpAddr>,
+    /// A UDP port at that address to which peers should send, to find out whether all ports lead to it.
+    pub site_port: Option<u16>,
     /// Some of the live nodes to which its data path is down.
     pub unreachable: BTreeSet<NodeId>,
     /// Whether it is down to all of them.

@@ -129,6 +129,18 @@ pub enum Handover {
     Giving,
 }
 
+/// The machine that a public address stands for.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub enum SiteOwner {
+    /// This node, as with 1:1 NAT, or nothing suggests another.
+    #[default]
+    Node,
+    /// The test has not ended.
+    Undecided,
+    /// A router, which may forward its ports to any machine.
+    Router,
+}
+
 /// The results of the node's probes.
 #[derive(Debug, Clone, Default)]
 pub struct Probes {
@@ -136,6 +148,8 @@ pub struct Probes {
     pub paths: BTreeMap<NodeId, PathReport>,
     /// The paths through NAT.
     pub sites: Arc<overlay::sites::Report>,
+    /// The machine that the public address of this node's site stands for.
+    pub site_owner: SiteOwner,
     /// The nodes without a daemon whose kernel answers, with their path MTUs.
     pub answering: BTreeMap<Mac, u16>,
     /// The node that answers ARP for each announced address.

@@ -2,6 +2,7 @@
 
 mod neighbors;
 mod private_link;
+mod public_address;
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -12,7 +13,9 @@ use overlay::agent::SitesOptions;
 use overlay::alias::is_alias;
 use overlay::sites::{DropReason, PeerPath, Report};
 use overlay::subnet::Member;
+use plan::inputs::SiteOwner;
 
+use self::public_address::PublicAddress;
 use super::context::Context;
 use super::host::HostNetwork;
 use super::node::NodeState;
@@ -22,6 +25,13 @@ pub(super) struct SitesState {
     pub(super) report: Arc<Report>,
     /// When the further networks were last searched.
     searched: Option<Instant>,
+    public_address: PublicAddress,
+}
+
+impl SitesState {
+    pub(super) fn site_owner(&self) -> SiteOwner {
+        self.public_address.owner(self.report.public)
+    }
 }
 
 /// The sites, with the parts that they follow.
@@ -75,6 +85,7 @@ impl Sites<'_> {
         self.read_report();
         self.find_neighbors(now);
         self.check_private_addresses();
+        self.test_public_addresses(now);
         self.report_silent_tunnels();
     }
 
