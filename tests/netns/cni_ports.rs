@@ -353,7 +353,7 @@ fn conflicting_mappings_are_rejected(lab: &TestLab) {
         ),
         (json!({ "hostPort": 4789, "protocol": "udp" }), 104, "reserved for the node's tunnel"),
         (json!({ "hostPort": 9144 }), 104, "reserved for the node's metrics"),
-        (json!({ "hostPort": 9, "hostIP": "127.0.0.2" }), 7, "hostIP 127.0.0.2 cannot be served"),
+        (json!({ "hostPort": 9, "hostIP": "224.0.0.9" }), 7, "hostIP 224.0.0.9 cannot be served"),
         (json!({ "hostPort": 9, "hostIP": "10.96.0.80" }), 7, "is in the cluster range"),
         (json!({ "hostPort": 9, "hostIP": "10.244.0.1" }), 7, "is in the cluster range"),
         (json!({ "hostPort": 9, "hostIP": "192.168.77.2" }), 7, "is not an address of this node"),

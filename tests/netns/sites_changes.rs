@@ -269,3 +269,33 @@ fn a_node_is_the_nat_router_of_its_own_guest() {
     daemon::stop(running);
     lab.finish();
 }
+
+#[test]
+fn a_server_can_be_joined_at_a_floating_address() {
+    require_labs();
+    require_programs(&[IP, NFT]);
+    let mut lab = cluster(LabConfig { nodes: 1, ..LabConfig::new("floating") }, &[]);
+    let name = lab.add_idle_node().unwrap();
+    run(&lab.namespace("n1").unwrap(), "ip address add 198.51.100.9/24 dev eth0");
+
+    // The first start writes the configuration. The node then has no way to the server's first address.
+    let client = lab.namespace(&name).unwrap();
+    run(&client, "ip address flush dev eth0");
+    run(&client, "ip address add 198.51.100.2/24 dev eth0");
+    lab.launch(&name).unwrap();
+    lab.kill(&name).unwrap();
+    let running = daemon::start(&lab, &name, &[], |text| {
+        text.replace("192.168.77.1", "198.51.100.9").replace("192.168.77.2", "198.51.100.2")
+    });
+    daemon::wait_until_ready(&lab, &name);
+    let pod = lab.add_pod(&name).unwrap();
+    serve(&lab, &pod, 80);
+
+    wait_for_path(&lab, &name, "n1", "direct");
+    for (from, to) in [("n1", "n2"), ("n2", "n1")] {
+        connect(&lab, from, to).many(10).unwrap();
+    }
+    wait_until_healthy(&lab, PATIENCE);
+    daemon::stop(running);
+    lab.finish();
+}

@@ -13,9 +13,9 @@ use super::iptables::AcceptRules;
 use super::nft::{HostRules, Ruleset, family};
 use super::steering::{self, SteeringRules};
 use super::{
-    detour, firewall_drops, invalid_packets, leaving, link_local, local_sockets, nat,
-    neighbor_guard, new_addresses, new_bridges, plaintext_guard, refused_clients, segment_size,
-    source_validation, tunnel_guard,
+    detour, firewall_drops, floating, invalid_packets, leaving, link_local, local_sockets, nat,
+    neighbor_guard, new_addresses, new_bridges, other_loopbacks, plaintext_guard, refused_clients,
+    segment_size, source_validation, tunnel_guard,
 };
 
 /// The [planned state](plan::outputs::host::HostState) that has been applied so far, with the parts that
@@ -104,6 +104,9 @@ pub(super) fn script(
         String::from_iter(table.host.iter().map(|host| super::linked::rules(&host.linked)));
     let replies = features.conntrack_labels.then(|| steering::reply_rules(name));
     let replies = replies.unwrap_or_default();
+    let loopbacks = other_loopbacks::rules(host.gateways);
+    let floating = table.host.as_ref().and_then(|host| host.floating.as_ref());
+    let floating = floating.map(|it| floating::rules(it, features)).unwrap_or_default();
     let refusals = refused_clients::rules();
     let invalid = invalid_packets::rules(&host);
     let leaving = table.host.as_ref().map(leaving::rules).unwrap_or_default();
@@ -144,7 +147,7 @@ pub(super) fn script(
     }));
     format!(
         "{script}table inet {name} {{\n\
-         {checks}{plaintext}{nat}{unpublished}{linked}{new_addresses}{refusals}{tag}}}\n{sockets}{replies}{segments}{restoration}{endpoints}{exempt}{egress}"
+         {checks}{loopbacks}{floating}{plaintext}{nat}{unpublished}{linked}{new_addresses}{refusals}{tag}}}\n{sockets}{replies}{segments}{restoration}{endpoints}{exempt}{egress}"
     )
 }
 

@@ -19,7 +19,7 @@ use vswitch::service::Family;
 
 use super::names::TABLE;
 use super::nft::list;
-use super::steering;
+use super::{other_loopbacks, steering};
 
 /// The contents of the maps from frontends to endpoints.
 #[derive(Debug, Default)]
@@ -37,8 +37,16 @@ impl EndpointView {
     pub fn begin(&mut self, changes: Changes, pod_ranges: &[IpNetwork]) -> String {
         let is_pod = |address: &IpAddr| pod_ranges.iter().any(|range| range.contains(*address));
 
+        // The ports at the containers' gateway are those that are published on every address.
+        let everywhere = changes.iter().filter(|(entrance, _)| {
+            entrance.family == Family::V4 && entrance.address.as_ref().is_some_and(is_pod)
+        });
+        let on_loopback = Changes::from_iter(everywhere.map(|(entrance, destination)| {
+            (Entrance { address: Some(other_loopbacks::ALL), ..*entrance }, *destination)
+        }));
+
         let mut early = Changes::new();
-        for (entrance, destination) in changes {
+        for (entrance, destination) in changes.into_iter().chain(on_loopback) {
             let Some(Destination { address, port }) = destination else {
                 self.removed.insert(entrance);
                 continue;
@@ -63,7 +71,9 @@ impl EndpointView {
         let mut added = Elements::default();
         for (entrance, destination) in changes {
             // Conntrack does not have the substitutes of a loopback address.
-            if entrance.address.is_some_and(|address| address.is_loopback()) {
+            let is_steered =
+                |address: IpAddr| address.is_loopback() && !other_loopbacks::has(address);
+            if entrance.address.is_some_and(is_steered) {
                 continue;
             }
 

@@ -10,8 +10,9 @@ use std::time::{Duration, Instant};
 
 use serde::Deserialize;
 
+use super::names::TO_HOST;
 use super::nft::{self, HostRules, family};
-use super::steering::{FROM_SWITCH, TO_HOST};
+use super::steering::FROM_SWITCH;
 
 /// Number of packets in a row that must be dropped before a path counts as blocked.
 const DROPS_MIN: u64 = 3;

@@ -15,8 +15,8 @@
 use std::fmt::Write as _;
 
 use super::features::Features;
+use super::names::TO_HOST;
 use super::nft::{FIRST_OUT, HostRules, family};
-use super::steering::TO_HOST;
 
 /// The port on which the daemon listens for queries to port 53 of the cluster DNS address. It is
 /// privileged, so that no local user can take it during a restart.

@@ -30,6 +30,7 @@ mod features;
 mod firewall_drops;
 #[doc(hidden)]
 pub mod flannel_rules;
+mod floating;
 #[doc(hidden)]
 pub mod host_guard;
 mod invalid_packets;
@@ -50,6 +51,7 @@ mod netlink;
 mod new_addresses;
 mod new_bridges;
 pub mod nft;
+mod other_loopbacks;
 mod owner_rules;
 mod plaintext_guard;
 #[doc(hidden)]

@@ -23,6 +23,7 @@ use conf::NodeConfig;
 use ipnetwork::IpNetwork;
 
 use super::command;
+pub(super) use super::names::FIRST_OUT;
 pub use super::names::TABLE;
 use super::steering::SteeringRules;
 
@@ -31,9 +32,6 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The oldest `nft` that is known to accept all rules.
 pub(super) const VERSION_MIN: &str = "1.0.6";
-
-/// The first chain of the output hook. Tunnel packets leave it early, so rules for them have to be inserted.
-pub(super) const FIRST_OUT: &str = "first_out";
 
 /// Returns the table name of a network. Each network has its own table.
 pub fn table_of(config: &NodeConfig) -> String {

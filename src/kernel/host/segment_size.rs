@@ -5,7 +5,7 @@
 
 use plan::outputs::host::TableHost;
 
-use super::steering::TO_HOST;
+use super::names::TO_HOST;
 
 /// The IP and TCP headers without options (RFC 9293 §3.7.1).
 const HEADERS_V4: u16 = 40;

@@ -33,7 +33,8 @@ use vswitch::service::{Family, LOOPBACKS, Loopback, Protocol};
 
 #[doc(hidden)]
 pub use self::SteeringRules as Ways;
-use super::names::TABLE;
+use super::names::{TABLE, TO_HOST};
+use super::other_loopbacks;
 
 /// Base of the IPv4 steering addresses, in the reserved Class E range (RFC 1112 §4). These
 /// addresses never leave the host.
@@ -59,10 +60,6 @@ pub(super) const STEERED_LABEL: u8 = 123;
 
 /// The priority of the rewrite. As with kube-proxy, the host's `mangle` rules come before it.
 const BEFORE_DNAT: i32 = -101;
-
-/// The chain for the switch's packets to the host itself. It runs after the host's filter rules, which
-/// commonly drop loopback addresses on other interfaces.
-pub(super) const TO_HOST: &str = "own_in";
 
 /// The chain that sees the switch's packets before any other does.
 pub(super) const FROM_SWITCH: &str = "prerouting_seen";
@@ -441,6 +438,7 @@ fn element(item: Exposed) -> Option<Element> {
         Exposed::NodePort(Family::V6, protocol, port) => {
             Some(("node_ports6", format!("{} . {port}", word(protocol))))
         }
+        Exposed::Port(address, ..) if other_loopbacks::has(address) => None,
         Exposed::Port(address, protocol, port) if address.is_loopback() => {
             Some((name("own_ports", address), format!("{} . {port}", word(protocol))))
         }

@@ -8,8 +8,7 @@ use std::net::IpAddr;
 
 use ipnetwork::IpNetwork;
 use vswitch::service::{
-    Algorithm, Endpoint, EndpointState, Family, Frontend, LOOPBACKS, Protocol, ServicePort,
-    TrafficPolicy,
+    Algorithm, Endpoint, EndpointState, Family, Frontend, Protocol, ServicePort, TrafficPolicy,
 };
 
 /// A port on this node that forwards to a local pod (`hostPort`, the CNI `portMappings`
@@ -56,7 +55,7 @@ pub enum HostPortError {
         purpose: &'static str,
     },
     /// Traffic to this address can never reach the switch.
-    #[error("hostIP {0} cannot be served: use a routable unicast address, 127.0.0.1 or ::1")]
+    #[error("hostIP {0} cannot be served: use a routable unicast address or a loopback address")]
     Address(IpAddr),
     /// The address is in a pod or Service range.
     #[error("hostIP {address} is in the cluster range {range}; use a node address or omit it")]
@@ -160,9 +159,8 @@ impl HostPorts {
             IpAddr::V4(v4) => v4.is_link_local() || v4.is_broadcast(),
             IpAddr::V6(v6) => v6.is_unicast_link_local(),
         };
-        let is_other_loopback =
-            address.is_loopback() && LOOPBACKS.iter().all(|one| one.address != address);
-        if is_other_loopback || address.is_multicast() || is_link_local {
+        let is_loopback_network = address == IpAddr::from([127, 0, 0, 0]);
+        if is_loopback_network || address.is_multicast() || is_link_local {
             return Err(HostPortError::Address(address));
         }
         Ok(())
@@ -344,8 +342,8 @@ mod tests {
             (port(None, 0, "10.244.1.4"), "invalid port 0: use 1 to 65535"),
             (tunnel, "UDP port 4789 is reserved for the node's tunnel; choose another hostPort"),
             (
-                port(Some("127.0.0.2"), 80, "10.244.1.4"),
-                "hostIP 127.0.0.2 cannot be served: use a routable unicast address, 127.0.0.1 or ::1",
+                port(Some("127.0.0.0"), 80, "10.244.1.4"),
+                "hostIP 127.0.0.0 cannot be served: use a routable unicast address or a loopback address",
             ),
             (
                 port(Some("::"), 80, "10.244.1.4"),

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
 
+use conf::NatMode;
 use ipnetwork::IpNetwork;
 use vswitch::tables::Awaited;
 
@@ -152,8 +153,21 @@ pub struct TableHost {
     pub nat: Option<Nat>,
     /// That address, if it may also be a router's that forwards ports to other machines.
     pub assumed_address: Option<IpAddr>,
+    /// Where nodes that join at another address of the host arrive.
+    pub floating: Option<Floating>,
     /// The containers that other machines may not connect to directly.
     pub unpublished: Unpublished,
+}
+
+/// The sockets of gossip and the tunnel.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Floating {
+    /// The only interface on which they are exposed.
+    pub interface: String,
+    /// Their address.
+    pub underlay: IpAddr,
+    /// Their UDP ports.
+    pub ports: [u16; 2],
 }
 
 /// The rules for Docker's new bridges.
@@ -287,6 +301,22 @@ impl Interface {
     }
 }
 
+impl Floating {
+    /// Returns `None` unless the node may take an alias, which a second address requires.
+    fn of(draft: &Draft<'_>) -> Option<Self> {
+        let config = draft.config;
+        let may_have_alias = draft.requires_encryption()
+            && config.sites.nat != NatMode::Never
+            && (draft.has_alias() || draft.advertised_address() == draft.underlay_address());
+        let underlay = draft.host.underlay.as_ref().filter(|_| may_have_alias)?;
+
+        // An IPv4 address may have a label, as in `eth0:1`.
+        let interface = underlay.interface.split(':').next()?.to_owned();
+        let ports = [config.overlay.vxlan_port, config.overlay.gossip_port];
+        Some(Self { interface, underlay: underlay.address, ports })
+    }
+}
+
 impl TunnelGuard {
     fn of(draft: &Draft<'_>, addresses: &Addresses) -> Option<Self> {
         Some(Self {
@@ -354,6 +384,7 @@ impl TableHost {
                 .translated
                 .map(|nat| nat.public)
                 .filter(|ip| draft.own.site == Some(*ip)),
+            floating: Floating::of(draft),
             unpublished: Unpublished::plan(draft),
             subnets,
         }

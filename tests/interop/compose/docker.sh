@@ -141,7 +141,15 @@ eventually resolves n1 near far "$far"
 # Ports are published on every address, unless a program of the host has them.
 on n1 ip address add 192.168.77.101/24 dev eth0
 eventually is_published 192.168.77.101:8081
-for host in 127.0.0.1 172.17.0.1; do on n1 curl -fsS -m 5 $host:8081; done
+for host in 127.0.0.1 127.0.1.1 127.200.0.9 172.17.0.1; do on n1 curl -fsS -m 5 $host:8081; done
+for number in 2 3; do
+    on n1 docker run -d --stop-timeout 0 --name local$number --network weft -p 127.0.0.$number:8090:80 \
+        busybox sh -c "echo page$number >/index.html; exec httpd -f -h /"
+done
+for number in 2 3; do eventually answers page$number n1 curl -fsS -m 5 127.0.0.$number:8090; done
+for host in 127.0.0.1 127.0.0.4 192.168.77.1; do not on n1 curl -fsS -m 5 $host:8090; done
+on n1 docker rm -f local2 local3
+not on n1 curl -fsS -m 5 127.0.0.2:8090
 gateway=$(on "${inside[@]}" ip -4 route show default | cut -d' ' -f3)
 eventually on n1 docker run --rm --network weft busybox sh -c "timeout 3 wget -qO- $gateway:8081 || exit 1"
 eventually gets n2 far "$gateway:8081"
