@@ -636,3 +636,12 @@ start-without-gossip-file-loses-affinity:
   - Daemon: [1, {LoseFile: Gossip}]
   - AddPod: {name: 2, node: 1, app: Web}
   - Wait: 14
+
+restarted-container-is-cut-off:
+  cluster: {nodes: 2, features: [], focus: Pod}
+  setup:
+  - AddPod: {name: 3, node: 1, app: Web}
+  - AddPod: {name: 4, node: 2, app: Db}
+  - SetPolicy: [First, {subject: Db, direction: Ingress, action: Accept, peer: {App: Web}}]
+  steps:
+  - RestartPod: 3

@@ -82,8 +82,9 @@ impl Driver for Testbed {
     const CLUSTERS_PER_CPU: usize = 2;
     const LACKS: &[Feature] = &[];
 
-    fn can_apply(_: Operation) -> bool {
-        true
+    /// A lab's pods have no runtime that restarts them.
+    fn can_apply(operation: Operation) -> bool {
+        !matches!(operation, Operation::RestartPod(_))
     }
 
     /// Creates the hosts and their networks.
@@ -137,6 +138,7 @@ impl Driver for Testbed {
 
         match operation {
             Operation::AddPod { .. } | Operation::RemovePod(_) => self.update_pods()?,
+            Operation::RestartPod(_) => unreachable!("`can_apply` excludes it"),
             // Publishing the objects is all that these need.
             Operation::Relabel { .. }
             | Operation::SetService(..)

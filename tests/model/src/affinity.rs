@@ -15,6 +15,13 @@ pub(crate) fn has_affinity(route: Route) -> bool {
 /// Whether the client's node cannot have taken `server` for ineligible at any time in these rounds.
 pub(crate) fn stays_eligible(route: Route, server: Host, rounds: &[Round]) -> bool {
     let is_endpoint = beliefs(rounds).all(|world| world.endpoints(route).contains(&server));
+    let has_restarted = |round: &Round| match server {
+        Host::Pod(id) => round.operations.contains(&Operation::RestartPod(id.name)),
+        Host::Node(_) | Host::External | Host::LinkedPod => false,
+    };
+    if rounds.iter().any(has_restarted) {
+        return false;
+    }
 
     // The endpoints of a node that seems to have failed are ineligible on the others.
     let is_local = server.node() == route.client.node();

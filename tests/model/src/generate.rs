@@ -32,11 +32,16 @@ impl Repertoire {
     pub fn scenario(self, seed: u64, rounds: usize) -> Scenario {
         // A stream of their own keeps the backgrounds from changing what the other draws of a seed mean.
         let mut background_rng = StdRng::seed_from_u64(!seed);
+        let mut restart_rng = StdRng::seed_from_u64(seed.rotate_left(32));
 
         with_steps(seed, self, |generator| {
             for round in 0..rounds {
                 if round > 0 {
                     generator.add(|_| Operation::Settle);
+                }
+                if restart_rng.random_bool(0.3) {
+                    let name = restart_rng.random_range(1..=POD_NAMES);
+                    generator.add(|_| Operation::RestartPod(name));
                 }
                 let operation = background(&mut background_rng);
                 generator.add(|_| operation);

@@ -15,6 +15,9 @@ pub enum Operation {
         app: App,
     },
     RemovePod(u8),
+    /// Restarts the pod as Docker restarts a container. It loses a label as it stops, and keeps its ID and
+    /// addresses. In a calm cluster, its traffic has to resume at once.
+    RestartPod(u8),
     Relabel {
         name: u8,
         app: App,
@@ -154,6 +157,7 @@ impl Operation {
             | Self::ResetNat(node) => Some(node),
             Self::SetEgress(egress) => egress.holder.as_mut(),
             Self::RemovePod(_)
+            | Self::RestartPod(_)
             | Self::Relabel { .. }
             | Self::SetService(..)
             | Self::SetBackend(..)

@@ -72,12 +72,15 @@ impl Connection {
 
     fn ending_by(self, operation: Operation, settled: &World) -> Option<Ending> {
         let uses = |node| self.uses_host(node, settled);
+        let ends = [self.route.client, self.server];
+        let has_pod = |name| ends.iter().any(|end| matches!(end, Host::Pod(id) if id.name == name));
         let is_external = self.server == Host::External;
         let is_behind_nat =
             |host: Host| host.node().is_some_and(|node| !settled.cluster.is_public(node));
 
         #[allow(clippy::wildcard_enum_match_arm, reason = "a new operation ends no connection")]
         match operation {
+            Operation::RestartPod(name) if has_pod(name) => Some(Ending::Intended),
             Operation::Reboot(node) if uses(node) => Some(Ending::Intended),
             Operation::Damage(node, _) if uses(node) => Some(Ending::Limit(HOST_DAMAGE)),
             Operation::Renumber(node) if uses(node) => Some(Ending::Limit(SOURCE_CHANGE)),

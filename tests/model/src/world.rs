@@ -93,6 +93,9 @@ impl World {
         match operation {
             Operation::AddPod { node, .. } => self.is_ready(node),
             Operation::RemovePod(name) => self.pods.contains_key(&name),
+            Operation::RestartPod(name) => {
+                self.pods.get(&name).is_some_and(|pod| self.is_ready(pod.id.node))
+            }
             Operation::Relabel { name, app } => {
                 let changes = self.pods.get(&name).is_some_and(|pod| pod.app != app);
                 changes && cluster.has(Feature::Kubernetes)
@@ -255,7 +258,8 @@ impl World {
                 self.stopped.clear();
                 self.restarted.clear();
             }
-            Operation::Damage(..)
+            Operation::RestartPod(_)
+            | Operation::Damage(..)
             | Operation::Adjust(..)
             | Operation::ResetNat(_)
             | Operation::LinkOverNetwork

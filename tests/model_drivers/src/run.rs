@@ -14,6 +14,9 @@ use model::violation::{Symptom, Violation};
 
 use crate::Driver;
 
+/// How soon after a restart a pod's traffic has to flow.
+const RESUMPTION: Duration = Duration::from_secs(3);
+
 /// The convergence time. It covers failure detection, TCP's backoff after an outage, and a busy machine.
 const CONVERGENCE: Duration = Duration::from_secs(90);
 
@@ -111,12 +114,15 @@ impl<'a, D: Driver> Run<'a, D> {
             self.testbed.start()?;
         }
 
-        for &operation in operations {
+        for (position, &operation) in operations.iter().enumerate() {
             self.log(&format!("{operation:?}"));
             self.testbed.apply(operation)?;
 
             if let Operation::Wait(seconds) = operation {
                 self.watch(Duration::from_secs(seconds.into()));
+            }
+            if position == 0 && matches!(operation, Operation::RestartPod(_)) {
+                self.expect_traffic_to_resume();
             }
             if operation == Operation::Diagnose {
                 self.converge(|testbed| testbed.unexplained_outage());
@@ -134,6 +140,16 @@ impl<'a, D: Driver> Run<'a, D> {
         self.log("Settle");
         self.testbed.apply(Operation::Settle)?;
         Ok(self.settle())
+    }
+
+    /// Notes the allowed routes that do not work after [`RESUMPTION`]. A wait for other nodes takes longer.
+    fn expect_traffic_to_resume(&mut self) {
+        self.testbed.judge().start_check();
+        self.watch(RESUMPTION);
+
+        let mut stalled = self.testbed.judge().unconfirmed();
+        stalled.retain(|violation| violation.symptom == Symptom::Unreachable);
+        self.note(stalled);
     }
 
     /// Checks the nodes' own view first, so that a denial which a probe confirms is also a lasting one.

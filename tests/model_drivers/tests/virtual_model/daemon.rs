@@ -1,6 +1,6 @@
 //! One run of a node's daemon: it gathers inputs, plans, and applies the plan to its machine.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::mem;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
@@ -31,7 +31,7 @@ use plan::compile::{self, Compiler, Target};
 use plan::inputs::attributes::{Advertised, PrivateLink};
 use plan::inputs::host::{Host, Subnet};
 use plan::inputs::peer_capabilities::userspace_software;
-use plan::inputs::ports::{LinkPort, Ports};
+use plan::inputs::ports::{Container, LinkPort, Ports};
 use plan::inputs::{Handover, HeldLease, Inputs, Probes, Run};
 use plan::paths::GRACE_PERIOD;
 use plan::{Plan, plan};
@@ -414,11 +414,17 @@ impl Daemon {
             namespace: Some(namespace_name(id.namespace())),
         });
 
+        let containers = machine.pods.iter().flat_map(|(id, pod)| {
+            let container = Container { id: format!("{id:?}"), informed: BTreeSet::new() };
+            pod.addresses.iter().map(move |address| (*address, container.clone()))
+        });
+
         let mut gateways = self.published.links.values().flat_map(|link| &link.own.gateways);
         let is_gateway = gateways.any(|gateway| gateway.node == machine.identity.name);
         Ports {
             pods: pods.collect(),
             allocations: allocations.collect(),
+            containers: containers.collect(),
             link: is_gateway.then_some(LinkPort { port: LINK_PORT, mtu: POD_MTU }),
             ..Ports::default()
         }
@@ -455,12 +461,15 @@ fn start_gossip(
 }
 
 fn local_pod(id: PodId, sandbox: &Sandbox, now: Instant) -> LocalPod {
+    let mut labels = BTreeMap::from([("app".to_owned(), app_name(sandbox.app))]);
+    labels.extend(sandbox.is_stopping.then(|| ("stopping".to_owned(), String::new())));
+
     let pod = Pod {
         namespace: namespace_name(id.namespace()),
         name: pod_name(id),
         uid: None,
         addresses: sandbox.addresses.clone(),
-        labels: [("app".to_owned(), app_name(sandbox.app))].into(),
+        labels,
         host_network: false,
     };
     LocalPod { pod, age: now - sandbox.created }

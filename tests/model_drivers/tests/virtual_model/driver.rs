@@ -115,6 +115,7 @@ impl Driver for Simulation {
         )]
         match operation {
             Operation::AddPod { .. } | Operation::RemovePod(_) => self.update_pods(),
+            Operation::RestartPod(name) => self.restart_pod(name),
             Operation::Daemon(node, event) => self.disturb_daemon(node, event),
             Operation::Reboot(node) => self.reboot(node),
             Operation::ToggleMtu(node) => {

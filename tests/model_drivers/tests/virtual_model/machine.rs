@@ -60,6 +60,7 @@ pub(crate) struct Sandbox {
     pub(crate) app: App,
     pub(crate) addresses: Vec<IpAddr>,
     pub(crate) created: Instant,
+    pub(crate) is_stopping: bool,
 }
 
 impl Machine {
@@ -129,7 +130,8 @@ impl Machine {
 
         // The first ports are those of the host and of the link.
         let port = PortIx(u16::from(self.pod_count) + 1);
-        &self.pods.entry(id).or_insert(Sandbox { port, app, addresses, created: now }).addresses
+        let sandbox = Sandbox { port, app, addresses, created: now, is_stopping: false };
+        &self.pods.entry(id).or_insert(sandbox).addresses
     }
 
     pub(crate) fn reboot(&mut self) {

@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use conf::cluster::parse::parse;
 use model::cluster::{Feature, Node};
+use model::objects::PodId;
 use model::operation::{DaemonEvent, StateFile};
 use model::route::Host;
 use model_drivers::addresses::on_underlay;
@@ -17,7 +18,7 @@ use serde_json::Value;
 
 use crate::daemon::Daemon;
 use crate::link;
-use crate::machine::{File, Machine, with_subnet};
+use crate::machine::{File, Machine, Sandbox, with_subnet};
 
 use crate::simulation::Simulation;
 
@@ -134,6 +135,24 @@ impl Simulation {
             self.addresses.pods.insert(pod.id, addresses.to_vec());
         }
         self.advertise_pods();
+    }
+
+    pub(crate) fn restart_pod(&mut self, name: u8) {
+        let id = self.judge.world().pods[&name].id;
+        self.sandboxes(id.node).get_mut(&id).unwrap().is_stopping = true;
+        self.advertise_pods();
+
+        let stopped = self.sandboxes(id.node).remove(&id).unwrap();
+        self.close_sockets(Host::Pod(id));
+        self.advertise_pods();
+
+        let started = Sandbox { is_stopping: false, created: self.now, ..stopped };
+        self.sandboxes(id.node).insert(id, started);
+        self.advertise_pods();
+    }
+
+    fn sandboxes(&mut self, node: Node) -> &mut BTreeMap<PodId, Sandbox> {
+        &mut self.machines.get_mut(&node).unwrap().pods
     }
 
     /// A CNI call returns only after the tables have changed.
