@@ -71,6 +71,11 @@ fn each_network_has_its_own_addresses() {
 }
 
 #[test]
+fn a_container_can_be_the_gateway_of_another() {
+    on_hosts("next-hops", "", include_str!("compose/next_hops.sh"));
+}
+
+#[test]
 fn a_later_network_can_have_the_default_route() {
     on_hosts("routes", "", include_str!("compose/routes.sh"));
 }

@@ -7,6 +7,7 @@ mod builder;
 mod egress;
 mod guests;
 mod links;
+mod next_hops;
 mod nodes;
 mod precautions;
 mod sites;
@@ -24,6 +25,8 @@ pub use self::builder::TablesBuilder;
 pub use self::egress::{EgressPath, EgressTable};
 pub use self::guests::Guest;
 pub use self::links::LinkedRange;
+#[doc(hidden)]
+pub use self::next_hops::NextHop;
 #[doc(hidden)]
 pub use self::precautions::{NewFrontends, PortRange, Precautions};
 use crate::ix::{NodeIx, PortIx};
@@ -90,6 +93,7 @@ pub struct Tables {
     precautions: Precautions,
     guests: Vec<(PortIx, Guest)>,
     routed_prefixes: Vec<IpNetwork>,
+    next_hops: Vec<NextHop>,
     linked: Vec<LinkedRange>,
     shared_subnets: Vec<(NodeIx, IpNetwork)>,
     pub(crate) observers: Vec<Arc<Observer>>,

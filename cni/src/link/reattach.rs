@@ -221,6 +221,15 @@ impl ExistingInterface {
         Ok(own.filter_map(|route| route.gateway).collect())
     }
 
+    /// Gives one of those a permanent neighbour entry.
+    ///
+    /// # Errors
+    /// Fails if the kernel rejects the request.
+    #[doc(hidden)]
+    pub fn pin_next_hop(&mut self, address: IpAddr, mac: [u8; 6]) -> Result<(), LinkError> {
+        self.netlink.pin_neighbor(self.link.index, address, mac)
+    }
+
     /// Adds a default route of last resort through `gateway`, for when another interface loses its own.
     ///
     /// # Errors
@@ -261,6 +270,7 @@ impl ExistingInterface {
                 }
                 netlink.set_route_in(table, &route)?;
             }
+            allow_next_hops(netlink, gateway, index)?;
             let mut rules =
                 if is_fallback { wanted.rules(&link.name, index, gateway) } else { Vec::new() };
             for range in ranges.iter().copied().filter(|range| range.is_ipv4() == gateway.is_ipv4())
@@ -296,6 +306,7 @@ impl ExistingInterface {
             own_routes(gateway, index)
                 .iter()
                 .try_for_each(|route| netlink.set_route_in(table, route))?;
+            allow_next_hops(netlink, gateway, index)?;
         }
         let mut wanted = BTreeSet::new();
         for alias in aliases.iter().copied().filter(is_usable) {
@@ -347,6 +358,18 @@ impl ExistingInterface {
         }
         self.netlink.set_alias(index, Assignment::of(wanted).to_string())
     }
+}
+
+/// Makes the kernel accept any address that the interface's own table serves as the gateway of a route. It
+/// requires a route without a gateway, even one that no packet takes. IPv6 considers only the best route.
+fn allow_next_hops(netlink: &mut Netlink, gateway: IpAddr, index: u32) -> Result<(), LinkError> {
+    if !gateway.is_ipv4() {
+        return Ok(());
+    }
+
+    let table = own_table(index);
+    let on_link = Route::on_link(super::routes::default_destination(true), index);
+    netlink.set_route_in(table, &Route { metric: table, ..on_link })
 }
 
 #[cfg(test)]

@@ -68,6 +68,7 @@ impl Control {
             routable: containers::routable(&self.cx.config, ipam),
             veths: self.pods.fast_veths(),
             rate_limited: self.pods.rate_limited(),
+            next_hops: self.pods.next_hops(),
             guests: self.ports.guests(&self.cx.config, &self.pods),
             link: self.links.port(),
             has_segments: self.ports.has_segments(),

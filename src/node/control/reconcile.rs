@@ -185,7 +185,9 @@ impl Control {
         self.plug_missing();
 
         let counters = self.engine.counters().sum();
-        self.pods.poll_interfaces(counters.dropped(Reason::Spoofed));
+        let unexpected =
+            counters.dropped(Reason::Spoofed) + counters.dropped(Reason::NeighborIgnored);
+        self.pods.poll_interfaces(unexpected);
         self.configure_due();
         let problem = self.pods.down_problem(Instant::now());
         self.cx.diagnostics.set_problem(Subject::DownInterfaces, problem);

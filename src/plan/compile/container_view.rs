@@ -7,8 +7,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::path::PathBuf;
 
-use conf::cluster::{ClusterState, Labels};
-use ipam::{Allocation, Ipam};
+use conf::cluster::ClusterState;
+use ipam::Ipam;
 use ipnetwork::IpNetwork;
 
 use crate::inputs::membership::{self, Membership};
@@ -28,6 +28,14 @@ pub struct InterfaceView {
     pub fixed: BTreeMap<IpAddr, IpAddr>,
 }
 
+impl InterfaceView {
+    /// Returns the address in the network of each member that has one, by its real address.
+    pub fn member_addresses(&self) -> impl Iterator<Item = (IpAddr, IpAddr)> {
+        let of_members = self.fixed.iter().filter(|(_, real)| !self.host.contains(real));
+        of_members.map(|(fixed, real)| (*real, *fixed))
+    }
+}
+
 /// The members of a network on all nodes.
 #[derive(Debug, Default)]
 struct Members {
@@ -42,8 +50,9 @@ pub fn compile(
     gateways: &[IpAddr],
     underlay: Option<IpAddr>,
 ) -> BTreeMap<PathBuf, Vec<InterfaceView>> {
-    let mut local =
-        Vec::from_iter(ipam.iter().filter_map(|held| Some((held, membership_of(held)?))));
+    let mut local = Vec::from_iter(
+        ipam.iter().filter_map(|held| Some((held, membership::of_interface(held)?))),
+    );
     let mut views = BTreeMap::<PathBuf, Vec<InterfaceView>>::new();
     if local.is_empty() {
         return views;
@@ -91,8 +100,9 @@ pub fn compile(
 
 /// Describes a fixed address that a local container shares with one that is not its replica.
 pub fn duplicate_address(ipam: &Ipam, state: &ClusterState) -> Option<String> {
-    let local =
-        Vec::from_iter(ipam.iter().filter_map(membership_of).filter(|own| !own.fixed.is_empty()));
+    let local = Vec::from_iter(
+        ipam.iter().filter_map(membership::of_interface).filter(|own| !own.fixed.is_empty()),
+    );
     if local.is_empty() {
         return None;
     }
@@ -113,11 +123,6 @@ fn conflict(own: &Membership, other: &Membership) -> Option<String> {
             own.network
         )
     })
-}
-
-fn membership_of(interface: &Allocation) -> Option<Membership> {
-    membership::network_of(interface)?;
-    Membership::all(&Labels::from_iter(interface.record.labels.clone())).pop()
 }
 
 /// Pairs each `fixed` address with the `real` one of its family.

@@ -61,15 +61,14 @@ pub fn declared_subnet(subnet: &str, gateway: Option<&str>) -> Option<IpNetwork>
 }
 
 /// Returns the host's address in such a subnet. As on a bridge, the default is the first.
-pub(crate) fn gateway_of(subnet: &IpNetwork) -> Option<IpAddr> {
+pub fn gateway_of(subnet: &IpNetwork) -> Option<IpAddr> {
     if subnet.ip() == subnet.network() { subnet.iter().nth(1) } else { Some(subnet.ip()) }
 }
 
-/// Whether `address` is in a declared subnet of an interface's network, and is not its gateway.
-pub fn may_be_fixed(interface: &Allocation, address: IpAddr) -> bool {
-    let memberships = Membership::all(&Labels::from_iter(interface.record.labels.clone()));
-    let mut subnets = memberships.iter().flat_map(|own| &own.subnets);
-    subnets.any(|subnet| subnet.contains(address) && gateway_of(subnet) != Some(address))
+/// Returns an interface's place in its network.
+pub fn of_interface(interface: &Allocation) -> Option<Membership> {
+    network_of(interface)?;
+    Membership::all(&Labels::from_iter(interface.record.labels.clone())).pop()
 }
 
 /// Returns the name of an interface's network, as it is used in labels.

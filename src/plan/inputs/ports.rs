@@ -8,7 +8,7 @@ use ipnetwork::IpNetwork;
 use overlay::node_id::NodeId;
 use vswitch::observe::Observer;
 use vswitch::port::PortIx;
-use vswitch::tables::Guest;
+use vswitch::tables::{Guest, NextHop};
 
 use crate::compile::Pod;
 use crate::compile::egress::Attached;
@@ -35,6 +35,8 @@ pub struct Ports {
     pub veths: BTreeMap<PortIx, u32>,
     /// The pods with a bandwidth limit, which only the switch applies.
     pub rate_limited: BTreeSet<PortIx>,
+    /// The containers that route through another one.
+    pub next_hops: Vec<NextHop>,
     /// The virtual machines.
     pub guests: Vec<GuestPort>,
     /// The port to the linked clusters, on a gateway.

@@ -13,7 +13,9 @@ use vswitch::mac::Mac;
 use vswitch::observe::Observer;
 use vswitch::policy::{Established, PolicyTable};
 use vswitch::service::ServiceTable;
-use vswitch::tables::{LinkLocal, LinkedRange, Node, PortEntry, PortKind, Tables, TablesBuilder};
+use vswitch::tables::{
+    LinkLocal, LinkedRange, NextHop, Node, PortEntry, PortKind, Tables, TablesBuilder,
+};
 use vswitch::verdict::Egress;
 
 use crate::compile::orphans::Orphans;
@@ -46,6 +48,7 @@ struct Local {
     has_rules: bool,
     pods: Vec<Pod>,
     awaiting_object: BTreeSet<IpAddr>,
+    next_hops: Vec<NextHop>,
     guests: Vec<GuestPort>,
     link: Option<LinkPort>,
     segment_port: Option<u16>,
@@ -129,6 +132,7 @@ impl Local {
             has_rules: host.has_rules == Some(true),
             pods: pods(draft, orphans),
             awaiting_object: draft.awaiting_object.clone(),
+            next_hops: ports.next_hops.clone(),
             guests: ports.guests.clone(),
             link: ports.link,
             segment_port: ports.has_segments.then_some(config.segments.port),
@@ -194,6 +198,7 @@ fn build(generation: u64, local: &Local, paths: &Paths) -> (Arc<Tables>, usize) 
     let tables = with_nodes(tables, local, paths);
     let tables = with_links(tables, local.link, paths);
     let tables = with_guests(tables, &local.guests, paths)
+        .with_next_hops(local.next_hops.clone())
         .with_precautions(paths.precautions.clone())
         .with_egress(Arc::clone(&paths.egress))
         .with_segment_port(local.segment_port)

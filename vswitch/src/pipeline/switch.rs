@@ -15,6 +15,7 @@
 
 mod cache;
 mod egress;
+mod next_hops;
 mod reordering;
 mod replies;
 mod routing;

@@ -50,6 +50,7 @@ impl TablesBuilder {
             precautions: Precautions::default(),
             guests: Vec::new(),
             routed_prefixes: Vec::new(),
+            next_hops: Vec::new(),
             linked: Vec::new(),
             shared_subnets: Vec::new(),
             observers: Vec::new(),

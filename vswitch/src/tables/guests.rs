@@ -79,7 +79,7 @@ impl Tables {
         matches!(self.route(address), Route::Port(ix) if self.is_port(ix, port))
     }
 
-    fn is_port(&self, ix: PortIx, port: &PortEntry) -> bool {
+    pub(super) fn is_port(&self, ix: PortIx, port: &PortEntry) -> bool {
         self.port(ix).is_some_and(|entry| std::ptr::eq(entry, port))
     }
 }

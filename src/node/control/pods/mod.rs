@@ -8,6 +8,7 @@ pub mod device;
 mod error;
 pub(super) mod host_ports;
 mod interfaces;
+mod next_hops;
 mod numbers;
 mod polling;
 mod ports;
@@ -45,8 +46,8 @@ pub(super) struct LocalPods {
     next_polled: usize,
     /// When the last scan for deleted network namespaces found none.
     last_scan: Instant,
-    /// The count of spoofed frames at the last poll of the interfaces.
-    spoofed: u64,
+    /// The count of the frames that suggest a changed interface, at the last poll.
+    unexpected: u64,
 }
 
 impl LocalPods {
@@ -60,7 +61,7 @@ impl LocalPods {
             counts: PortCounts::default(),
             next_polled: 0,
             last_scan: now,
-            spoofed: 0,
+            unexpected: 0,
         }
     }
 

@@ -4,15 +4,13 @@
 //! goes down loses its routes. A netlink subscription would keep the pod's namespace alive, so the
 //! interfaces are polled.
 
-use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
 use cni::link::{ExistingInterface, LinkError};
 use ipam::Attachment;
-use plan::inputs::membership;
 use vswitch::mac::Mac;
 
-use super::{Attached, LocalPods};
+use super::{Attached, LocalPods, next_hops};
 
 /// How long after ADD an interface is polled on every call, for the rest of the plugin chain.
 const CHAIN_TIME: Duration = Duration::from_secs(3);
@@ -25,9 +23,9 @@ const POLL_TIME_MAX: Duration = Duration::from_millis(50);
 
 impl LocalPods {
     /// Polls the interfaces that are new or down, and one other. Polls all if the node's count of
-    /// `spoofed` frames has grown. Call this once a second.
-    pub(in crate::control) fn poll_interfaces(&mut self, spoofed: u64) {
-        let suspects_all = std::mem::replace(&mut self.spoofed, spoofed) != spoofed;
+    /// `unexpected` frames has grown, which a new MAC address or gateway causes. Call this once a second.
+    pub(in crate::control) fn poll_interfaces(&mut self, unexpected: u64) {
+        let suspects_all = std::mem::replace(&mut self.unexpected, unexpected) != unexpected;
         let started = Instant::now();
         let mut ports: Vec<_> = self.attached.iter().collect();
         ports.sort_unstable_by_key(|(_, port)| port.polled);
@@ -61,18 +59,7 @@ impl LocalPods {
         ))
     }
 
-    /// Describes a container that routes through another one.
-    pub(in crate::control) fn next_hop_problem(&self) -> Option<String> {
-        let (attachment, port) = self.attached.iter().find(|(_, port)| port.next_hop.is_some())?;
-        Some(format!(
-            "the container {} has the container at {} as a gateway, but its packets go directly to their \
-             destination. Run it in the network namespace of that container instead",
-            self.name_of(attachment)?,
-            port.next_hop?
-        ))
-    }
-
-    fn name_of(&self, attachment: &Attachment) -> Option<String> {
+    pub(super) fn name_of(&self, attachment: &Attachment) -> Option<String> {
         let pod = self.ipam.get(attachment)?.record.pod.as_ref();
         let named = pod.map(|pod| format!("{}/{}", pod.namespace, pod.name));
         Some(named.unwrap_or_else(|| attachment.to_string()))
@@ -92,12 +79,7 @@ impl LocalPods {
         let mut mac = assigned;
         if let Some(mut interface) = ExistingInterface::find(&netns.path, assigned.0)? {
             follow_state(port, &mut interface)?;
-            if membership::network_of(held).is_some() {
-                let is_container = |hop: &IpAddr| {
-                    self.known_pods.has_address(*hop) || membership::may_be_fixed(held, *hop)
-                };
-                port.next_hop = interface.next_hops()?.into_iter().find(is_container);
-            }
+            port.next_hops = next_hops::pin(&mut interface, held, &self.known_pods)?;
 
             if let Some(in_use) = interface.mac_in_use(&port.addresses)? {
                 mac = Mac(in_use);

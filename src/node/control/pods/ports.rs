@@ -41,8 +41,8 @@ pub(in crate::control) struct Attached {
     /// When the interface was last read, and since when it has been found down.
     pub(super) polled: Instant,
     pub(super) down_since: Option<Instant>,
-    /// Another container that this one has as a gateway. The switch routes by destination alone.
-    pub(super) next_hop: Option<IpAddr>,
+    /// The addresses of other containers that this one has as gateways.
+    pub(super) next_hops: Vec<IpAddr>,
     /// The ranges of a secondary network that the pod routes through another interface.
     pub(super) shadowed: Vec<IpNetwork>,
     pub(in crate::control) addresses: Vec<IpAddr>,
@@ -128,7 +128,7 @@ impl LocalPods {
             mac: Mac(allocation.mac.0),
             polled: Instant::now(),
             down_since: None,
-            next_hop: None,
+            next_hops: Vec::new(),
             shadowed: Vec::new(),
             addresses: allocation.addresses().collect(),
             is_pod: allocation.record.pod.is_some(),

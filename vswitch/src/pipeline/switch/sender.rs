@@ -98,7 +98,7 @@ fn admit_routed(tables: &Tables, entry: &PortEntry, ip: &Ip) -> Result<(), Reaso
 
 /// Whether `address` is a local pod's, or in another node's subnet.
 #[cold]
-fn is_of_pods(tables: &Tables, address: IpAddr) -> bool {
+pub(super) fn is_of_pods(tables: &Tables, address: IpAddr) -> bool {
     match tables.route(address) {
         Route::Port(_) | Route::Node(_) => !tables.is_node(address),
         // Policies may still trust the pods of a node whose daemon is down.

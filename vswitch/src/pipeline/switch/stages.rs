@@ -73,7 +73,9 @@ impl Switch {
         let sender = find_sender(tables, frame.meta.ingress)?;
         let parsed = wire::parse(frame.data());
         let headers = parsed.as_ref().map_err(|reason| *reason)?;
-        check_link(tables, sender, headers)?;
+        if let Err(reason) = check_link(tables, sender, headers) {
+            return Ok(self.send_to_gateway(round, frame, sender, headers, reason)?);
+        }
         let ip = answer_neighbors(tables, sender, headers, frame)?;
 
         let found = self.flows.find_packet(ip, round.ticks);
@@ -84,7 +86,10 @@ impl Switch {
         }
 
         let packet = Packet { sender, headers, ip };
-        let tracking = self.admit(round, frame, packet)?;
+        let tracking = match self.admit(round, frame, packet) {
+            Ok(tracking) => tracking,
+            Err(reason) => return Ok(self.send_to_client(round, frame, sender, ip, reason)?),
+        };
         if ip.fragment != Fragment::Whole {
             self.keep_early_fragment(round, frame, ip);
         }
@@ -336,7 +341,7 @@ impl Switch {
 
     /// Runs the policy stage.
     #[inline]
-    fn pass(
+    pub(super) fn pass(
         &self,
         round: &Round<'_, '_>,
         gate: Gate,

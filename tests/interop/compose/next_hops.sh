@@ -1,0 +1,76 @@
+# A container routes through another one, as through a VPN client.
+
+inside() { on n1 nsenter --net="$(on n1 docker inspect -f '{{.NetworkSettings.SandboxKey}}' "$1")" "${@:2}"; }
+far() { on n1 nsenter --net=/run/far "$@"; }
+
+for host in n1 n2; do
+    on $host weft containers setup docker
+    on $host docker network create -d weft --ipam-driver weft --subnet 172.20.0.0/24 stack
+done
+serve n1 vpn --network stack --ip 172.20.0.50 --label app=vpn
+serve n1 app --network stack
+serve n1 other --network stack
+serve n2 remote --network stack --ip 172.20.0.51
+
+# Behind the gateway is a server at 10.13.13.2, and at the address of a host on the internet.
+on n1 sh -ec 'touch /run/far; unshare --net=/run/far true'
+open_vpn() {
+    inside vpn sh -ec 'echo 1 >/proc/sys/net/ipv4/ip_forward
+        ip link add wg0 up type veth peer name wg0 netns /run/far
+        ip address add 10.13.13.1/24 dev wg0
+        ip route add 203.0.113.10 via 10.13.13.2
+        nsenter --net=/run/far sh -ec "ip link set wg0 up; ip address add 10.13.13.2/24 dev wg0
+            ip address add 203.0.113.10/32 dev wg0; ip route add default via 10.13.13.1"'
+}
+open_vpn
+for port in 80 81; do far busybox httpd -p $port -h "$lab/rootfs/www"; done
+
+for hop in 172.20.0.50 "$(address n1 vpn stack)"; do
+    eventually inside app ip route add 10.13.13.0/24 via "$hop"
+    eventually gets n1 app 10.13.13.2
+    inside app busybox ping -c1 -w5 -s 3000 10.13.13.2
+    inside app ip route delete 10.13.13.0/24
+    not gets n1 app 10.13.13.2
+done
+
+# The default route works too, and the gateway's side can connect, but only to its clients.
+inside app ip route replace default via 172.20.0.50
+eventually gets n1 app 203.0.113.10:81
+eventually gets n1 app remote
+eventually far curl -fsS -m 3 "$(address n1 app stack)"
+inside other nft 'table ip seen { chain in { type filter hook input priority 0; ip saddr 10.13.13.2 counter; }; }'
+not far curl -fsS -m 2 "$(address n1 other stack)"
+inside other nft list table ip seen | grep 'packets 0 '
+eventually is_healthy n1
+
+# Policies see traffic between the two containers.
+on n1 weft apply --wait -f - <<END
+apiVersion: networking.k8s.io/v1
+kind: NetworkPolicy
+metadata: {name: vpn}
+spec: {podSelector: {matchLabels: {app: vpn}}, ingress: [{ports: [{port: 81}]}]}
+END
+eventually not gets n1 app 10.13.13.2
+gets n1 app 10.13.13.2:81
+
+# Nothing leaves through the host while the gateway is down, and the route outlasts both restarts.
+on n1 docker stop vpn
+not inside app busybox ping -c1 -w2 203.0.113.10
+eventually answers 'has 172.20.0.50 as a gateway' n1 weft status -o json
+on n1 docker start vpn
+eventually not far ip link show wg0
+open_vpn
+eventually gets n1 app 10.13.13.2:81
+crash n1 weftd
+start_weftd n1
+eventually gets n1 app 10.13.13.2:81
+
+# The subnet's own gateway is the host.
+inside app ip route add 192.168.77.0/24 via 172.20.0.1
+eventually inside app busybox ping -c1 -w2 192.168.77.2
+
+# A gateway on another host is reported.
+inside app ip route add 10.14.0.0/24 via 172.20.0.51
+eventually answers 'has 172.20.0.51 as a gateway' n1 weft status -o json
+inside app ip route delete 10.14.0.0/24
+eventually is_healthy n1
