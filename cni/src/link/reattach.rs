@@ -286,7 +286,7 @@ impl ExistingInterface {
     }
 
     /// Makes this the interface for new connections to `peers` and for all packets to `prefixes`,
-    /// in place of earlier such lists. It also gets the addresses `aliases`.
+    /// in place of earlier such lists. Likewise, it gets the addresses `aliases` within those prefixes.
     ///
     /// # Errors
     /// Fails if the kernel rejects a request.
@@ -321,10 +321,18 @@ impl ExistingInterface {
         wanted.extend(
             prefixes.iter().copied().filter(|prefix| is_usable(&prefix.ip())).map(Matched::Prefix),
         );
+        let is_alias = |address: IpAddr| prefixes.iter().any(|prefix| prefix.contains(address));
         for rule in netlink.rules()?.iter().filter(|rule| rule.table == table) {
-            if !wanted.remove(&rule.matched)
-                && matches!(rule.matched, Matched::Peer(_) | Matched::Prefix(_))
+            if wanted.remove(&rule.matched) {
+                continue;
+            }
+
+            if let Matched::From(former) = rule.matched
+                && is_alias(former)
             {
+                netlink.delete_address(index, former.into())?;
+                netlink.delete_rule(rule)?;
+            } else if matches!(rule.matched, Matched::Peer(_) | Matched::Prefix(_)) {
                 netlink.delete_rule(rule)?;
             }
         }

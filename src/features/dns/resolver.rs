@@ -18,6 +18,8 @@ use share::{Limiter, Limits, Permit};
 use tokio::sync::watch;
 use tokio::time::timeout;
 
+#[doc(hidden)]
+pub use self::containers::Translations;
 use self::responses::Recorder;
 pub use self::responses::Response;
 use super::answer::{Answer, Reply};
@@ -81,6 +83,7 @@ pub struct Resolver {
     recursion: ArcSwapOption<Clients>,
     /// The addresses of the pods that are not ready.
     unready: ArcSwap<BTreeSet<IpAddr>>,
+    translations: ArcSwap<Translations>,
     upstreams: Mutex<Upstreams>,
     cache: Mutex<Cache>,
     /// Upstream queries in flight. Identical queries share one response.
@@ -113,6 +116,7 @@ impl Resolver {
             search: ArcSwap::default(),
             recursion: ArcSwapOption::empty(),
             unready: ArcSwap::default(),
+            translations: ArcSwap::default(),
             upstreams: Mutex::default(),
             cache: Mutex::new(Cache::new(settings.cache_entries, settings.serve_stale)),
             in_flight: Mutex::default(),

@@ -1,11 +1,13 @@
 //! The task that keeps each container's view of its networks up to date.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result};
 use cni::netns;
+use dns::resolver::Translations;
 use kernel::host::container_networks;
 use plan::compile::container_view::InterfaceView;
 use share::tasks::run_blocking;
@@ -25,6 +27,8 @@ const UNKNOWN_TABLE: &str = "?";
 
 pub(super) async fn run(control: SharedControl) -> Result<()> {
     let mut changes = control.with(|control| control.pod_changes()).await?;
+    let resolver = control.with(|control| control.dns().cloned()).await?;
+    let preparations = control.with(|control| control.docker().preparations()).await?;
     let (mut namespaces, mut reported) = (Namespaces::default(), None);
     loop {
         namespaces.want(control.with(|control| control.containers().views()).await?);
@@ -36,6 +40,11 @@ pub(super) async fn run(control: SharedControl) -> Result<()> {
         loop {
             let outcome;
             (outcome, namespaces) = run_blocking(move || (namespaces.apply(), namespaces)).await?;
+            preparations.send_modify(|it| it.translating = namespaces.loaded());
+            if let Some(resolver) = &resolver {
+                resolver.set_translations(namespaces.translations());
+            }
+
             let problem = outcome.as_ref().err().map(|why| {
                 format!("a container lacks its networks' fixed addresses, or may send from a wrong address: {why:#}")
             });
@@ -66,6 +75,8 @@ struct Namespace {
     /// The table and the interfaces as they were last applied.
     table: String,
     routed: Vec<InterfaceView>,
+    /// Whether that table is the wanted one.
+    is_loaded: bool,
     /// The number of rules with which the table was loaded.
     rule_count: usize,
     checked: Option<Instant>,
@@ -77,6 +88,24 @@ impl Namespaces {
         for (path, interfaces) in views {
             self.0.entry(path).or_default().wanted = interfaces;
         }
+    }
+
+    /// Returns the MAC addresses of the interfaces that their container's table covers.
+    fn loaded(&self) -> BTreeSet<[u8; 6]> {
+        let current = self.0.values().filter(|namespace| namespace.is_loaded);
+        current.flat_map(|namespace| &namespace.wanted).map(|view| view.mac).collect()
+    }
+
+    /// Returns those that the containers can use now.
+    fn translations(&self) -> Translations {
+        let mut all = Translations::new();
+        for namespace in self.0.values().filter(|namespace| namespace.is_loaded) {
+            let members = namespace.routed.iter().flat_map(InterfaceView::member_addresses);
+            let members = Arc::new(BTreeMap::from_iter(members));
+            let clients = namespace.wanted.iter().flat_map(|view| &view.addresses);
+            all.extend(clients.map(|client| (*client, Arc::clone(&members))));
+        }
+        all
     }
 
     /// Returns whether all namespaces are up to date, or the last error.
@@ -101,6 +130,7 @@ impl Namespaces {
 impl Namespace {
     /// Returns `false` while the namespace or an interface is missing.
     fn apply(&mut self, path: &Path) -> Result<bool> {
+        self.is_loaded = false;
         if !netns::is_netns(path) {
             return Ok(false);
         }
@@ -112,6 +142,8 @@ impl Namespace {
             self.rule_count = container_networks::rule_count(path)?;
             self.table = table;
         }
+        self.is_loaded = true;
+
         self.routed.retain(|view| self.wanted.contains(view));
         for view in &self.wanted {
             if !self.routed.contains(view)

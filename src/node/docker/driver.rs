@@ -18,7 +18,7 @@ use serde_json::{Value, json};
 use vswitch::mac::Mac;
 
 use super::engine::Engine;
-use super::{options, reuse};
+use super::{options, reuse, sandbox};
 use crate::control::{Candidates, DockerEndpoint, Joined, PortRequest, SharedControl, docker_peer};
 
 /// How long a starting container waits for the node. Docker gives up on a call after 30 s.
@@ -241,10 +241,14 @@ async fn join(control: &SharedControl, request: &Value) -> Result<Value> {
     reuse::clear_doubts(control, &endpoint, own).await?;
 
     let name = json!({ "SrcName": docker_peer(&endpoint), "DstPrefix": "eth" });
-    let joined = control.update(move |control| {
-        control.endpoints().join(&endpoint, sandbox, container.ok().as_ref())
+    let joined = control.update({
+        let endpoint = endpoint.clone();
+        let sandbox = sandbox.clone();
+        move |control| control.endpoints().join(&endpoint, sandbox, container.ok().as_ref())
     });
     let Joined { gateways, is_first } = joined.await??;
+    sandbox::prepared(control, &endpoint, &sandbox).await?;
+
     // The container has host addresses, so each gateway needs an on-link route (type 1), but only one.
     let routes = gateways
         .iter()

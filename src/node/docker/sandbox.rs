@@ -1,8 +1,8 @@
 //! The tasks that follow the network namespaces of Docker containers.
 //!
-//! Docker makes no call to the driver between creating a namespace and starting the container's
-//! process. Each task therefore polls for its namespace, and intercepts DNS while Docker is still
-//! setting up its own resolver and moving the interface.
+//! Before version 28, Docker makes no call to the driver between creating a namespace and starting the
+//! container's process. Each task therefore polls for its namespace, and intercepts DNS while Docker is
+//! still setting up its own resolver and moving the interface. Later versions wait for [`prepared`].
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
@@ -20,13 +20,16 @@ use share::tasks::run_blocking;
 use tokio::io::unix::AsyncFd;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 use super::dns;
-use crate::control::{DockerEndpoint, SharedControl};
+use crate::control::{DockerEndpoint, Preparations, SharedControl};
 
 const POLL_MIN: Duration = Duration::from_millis(2);
 const RETRY_INTERVAL: Duration = Duration::from_secs(5);
+
+/// How long a starting container waits for its names and addresses.
+const PREPARATION_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The least time between two reactions to a container's routing changes, which bounds their cost.
 const REACTION_INTERVAL: Duration = Duration::from_millis(100);
@@ -53,6 +56,30 @@ pub(crate) async fn run(control: SharedControl) -> Result<()> {
             Some(ended) = tasks.join_next() => drop(running.remove(&ended??)),
         }
     }
+}
+
+/// Waits until an endpoint's container can use Weft's names and its network's addresses, if its
+/// namespace exists. `weft status` reports what fails, and the container then starts without it.
+pub(super) async fn prepared(control: &SharedControl, endpoint: &str, path: &Path) -> Result<()> {
+    if !netns::is_netns(path) {
+        return Ok(());
+    }
+
+    let endpoints = control.with(|control| control.docker().subscribe()).await?;
+    let mac = endpoints.borrow().iter().find(|own| own.id == endpoint).map(|own| own.mac.0);
+    let views = control.with(|control| control.containers().views()).await?;
+    let translated = mac.filter(|_| views.contains_key(path));
+    let has_dns = control.with(|control| control.dns().is_some()).await?;
+
+    let is_prepared = |all: &Preparations| {
+        (!has_dns || all.has_tried_dns(path))
+            && translated.is_none_or(|mac| all.translating.contains(&mac))
+    };
+    let mut all = control.with(|control| control.docker().preparations().subscribe()).await?;
+    if timeout(PREPARATION_TIMEOUT, all.wait_for(is_prepared)).await.is_err() {
+        tracing::warn!(endpoint, "a Docker container starts before its names and addresses work");
+    }
+    Ok(())
 }
 
 struct Sandbox {
@@ -101,18 +128,18 @@ impl Sandbox {
                     self.endpoints.clone(),
                 )
                 .await?;
-                self.report(None).await?;
+                self.report(Some(Ok(()))).await?;
                 server.run().await
             }
             .await;
-            self.report(Some(format!("{why:#}"))).await?;
+            self.report(Some(Err(format!("{why:#}")))).await?;
             sleep(RETRY_INTERVAL).await;
         }
     }
 
-    async fn report(&self, failure: Option<String>) -> Result<()> {
+    async fn report(&self, result: Option<Result<(), String>>) -> Result<()> {
         let path = self.path.clone();
-        self.control.with(|control| control.docker().set_dns_failure(path, failure)).await
+        self.control.with(|control| control.docker().set_dns_result(path, result)).await
     }
 
     async fn keep_out_of_vpn(&self) -> Result<()> {

@@ -24,6 +24,8 @@ pub mod ranges;
 pub mod reserved;
 pub mod services;
 #[doc(hidden)]
+pub mod subnet_addresses;
+#[doc(hidden)]
 pub mod successors;
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};

@@ -31,6 +31,8 @@ pub(crate) const SERVES: &str = "weft.io/address-serves";
 const PORT: &str = "port.weft.io/";
 /// Only in the node's own records: the order in which a container got its interfaces.
 pub const RANK: &str = "weft.io/interface";
+/// Likewise: how many of an interface's last [`Membership::fixed`] addresses Weft has chosen.
+pub const CHOSEN: &str = "weft.io/chosen-addresses";
 
 /// Returns the labels that policies see at each address of a container with several networks.
 /// Services use the first of its `addresses` in each family.
@@ -78,7 +80,7 @@ pub fn network_of(interface: &Allocation) -> Option<&str> {
 
 /// Whether only Weft may set this label. An image must not be able to join a network.
 pub fn is_reserved(key: &str) -> bool {
-    [ADDRESS_IN, ISOLATION, RANK, SERVES].contains(&key)
+    [ADDRESS_IN, CHOSEN, ISOLATION, RANK, SERVES].contains(&key)
         || is_membership_label(key)
         || key.starts_with(PORT)
 }
@@ -103,6 +105,7 @@ pub fn merged_labels(interfaces: &[&Allocation]) -> BTreeMap<String, String> {
     let mut labels =
         BTreeMap::from_iter(interfaces.iter().flat_map(|held| held.record.labels.clone()));
     labels.remove(RANK);
+    labels.remove(CHOSEN);
     if !labels.keys().any(|key| key.starts_with(NETWORK)) {
         return labels;
     }
@@ -139,8 +142,12 @@ pub(crate) fn published_ports(labels: &Labels) -> impl Iterator<Item = (u8, Rang
 }
 
 pub(crate) fn short_digest(text: &str) -> String {
+    format!("{:016x}", hash(text))
+}
+
+pub(crate) fn hash(text: &str) -> u64 {
     let hash = digest(&SHA256, text.as_bytes());
-    format!("{:016x}", hash.as_ref()[..8].iter().fold(0, |all, byte| all << 8 | u64::from(*byte)))
+    hash.as_ref()[..8].iter().fold(0, |all, byte| all << 8 | u64::from(*byte))
 }
 
 /// Returns a network's name as it is used in label keys. Different networks stay different.

@@ -6,6 +6,9 @@ inside() { on "$1" nsenter --net="$(on "$1" docker inspect -f '{{.NetworkSetting
 echo_source() { inside "$1" "$2" socat UDP4-RECVFROM:7,fork SYSTEM:'read line; echo $SOCAT_PEERADDR' & }
 # `is_seen_as HOST CONTAINER SERVER ADDRESS [SOCAT_OPTIONS]`
 is_seen_as() { [[ $(inside "$1" "$2" socat -t 1 - "UDP4:$3:7${5:-}" <<<hello) == "$4" ]]; }
+# `member HOST CONTAINER PREFIX` prints its address in a subnet, once it has one.
+has_member() { inside "$1" "$2" ip -4 -o address | grep -oP "inet \K$3\.\d+"; }
+member() { eventually has_member "$@"; }
 
 for host in n1 n2; do
     on $host weft containers setup docker
@@ -18,20 +21,24 @@ serve n1 db --network back
 serve n2 api --network front --label app=api
 on n2 docker network connect back api
 front=$(address n2 api front) back=$(address n2 api back)
+api_front=$(member n2 api 172.22.1) api_back=$(member n2 api 172.22.2)
+web=$(member n1 web 172.22.1) db=$(member n1 db 172.22.2)
 
 # Each network sees only the container's address in it, in both directions.
 on n2 docker exec api httpd -h /www -p "$back:81"
-eventually resolves n1 web api "$front"
-eventually resolves n1 db api "$back"
+eventually resolves n1 web api "$api_front"
+eventually resolves n1 db api "$api_back"
 eventually gets n1 db api:81
 eventually gets n1 web api
 not gets n1 web "$back:81"
 not gets n1 db "$front"
 answers "$back" n1 weft explain --from default/db --to default/api --port 81
 for server in "n1 web" "n1 db" "n2 api"; do echo_source $server; done
-eventually is_seen_as n2 api "$(address n1 db back)" "$back"
-eventually is_seen_as n2 api "$(address n1 web front)" "$front"
-eventually is_seen_as n1 db "$back" "$(address n1 db back)"
+eventually is_seen_as n2 api "$(address n1 db back)" "$api_back"
+eventually is_seen_as n2 api "$(address n1 web front)" "$api_front"
+eventually is_seen_as n1 db "$back" "$db"
+eventually is_seen_as n1 db "$api_back" "$db"
+answers web.front n2 nsenter --net="$(on n2 docker inspect -f '{{.NetworkSettings.SandboxKey}}' api)" dig +short @127.0.0.11 -x "$web"
 
 # A bridge of another host is outside too, and reaches only the network `weft`.
 serve n1 open --network weft
@@ -47,10 +54,10 @@ kind: Service
 metadata: {name: echo}
 spec: {selector: {app: api}, clusterIP: 10.96.0.7, ports: [{port: 7, protocol: UDP}]}
 END
-eventually is_seen_as n1 db 10.96.0.7 "$(address n1 db back)"
-eventually is_seen_as n1 web 10.96.0.7 "$(address n1 web front)"
+eventually is_seen_as n1 db 10.96.0.7 "$db"
+eventually is_seen_as n1 web 10.96.0.7 "$web"
 not gets n1 db "$front"
-not is_seen_as n1 web "$back" "$(address n1 web front)"
+not is_seen_as n1 web "$back" "$web"
 
 # A fixed address is a destination and a source on all hosts, but only in its network.
 serve n2 fixed --network front --ip 172.22.1.254 -p 8082:82
@@ -83,13 +90,38 @@ eventually gets n1 web 172.22.1.254
 inside n1 web ip rule delete to 172.22.1.254
 eventually answers 172.22.1.254 n1 docker exec web ip rule
 
-# A route through another container has no effect, which is reported.
-for hop in 172.22.1.254 "$(address n2 fixed front)"; do
-    inside n1 web ip route add 10.13.13.0/24 via "$hop" dev eth0 onlink
-    eventually answers "container at $hop as a gateway" n1 weft status -o json
-    inside n1 web ip route delete 10.13.13.0/24
-    eventually not answers 'as a gateway' n1 weft status -o json
-done
+# A restart keeps the address in the subnet, and a container that asks for it gets it.
+serve n1 steady --network front
+steady=$(member n1 steady 172.22.1)
+on n1 docker restart -t 0 steady
+[[ $(member n1 steady 172.22.1) == "$steady" ]]
+serve n2 asking --network front --ip "$steady"
+has_moved() { has_member n1 steady 172.22.1 | not grep -Fx "$steady"; }
+eventually has_moved
+moved=$(member n1 steady 172.22.1)
+eventually resolves n1 web steady "$moved"
+eventually resolves n1 web asking "$steady"
+for target in steady asking; do eventually gets n1 web $target; done
+on n1 docker rm -f steady
+on n2 docker rm -f asking
+
+# Docker waits until a namespace that exists has its names and addresses, however slow `nft` is.
+serve n1 late
+printf '#!/bin/sh\nsleep 0.5\nexec %s "$@"\n' "$(command -v nft)" >slow-nft
+install slow-nft bin/nft
+on n1 docker network connect front late
+inside n1 late "$(command -v nft)" list tables >answer
+grep weft-dns answer
+grep weft-networks answer
+rm bin/nft
+on n1 docker rm -f late
+
+# A full subnet is reported until it has room.
+on n1 docker network create -d weft --ipam-driver weft --subnet 172.22.5.0/30 tiny
+for name in first second; do serve n1 $name --network tiny; done
+eventually answers 'second has no address in the full subnet' n1 weft status -o json
+on n1 docker rm -f first
+[[ $(member n1 second 172.22.5) == 172.22.5.2 ]]
 
 # The subnet's gateway is the host, with its published ports.
 answers 192.0.2.7 n1 docker run --rm --network front --dns 172.22.1.1 busybox resolve outside.example

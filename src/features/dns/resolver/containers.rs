@@ -1,6 +1,6 @@
 //! The answers that depend on which container asks.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Instant;
@@ -17,7 +17,16 @@ use crate::cluster::Found;
 use crate::message::Request;
 use crate::respond::rotated;
 
+/// For each address of a container, the address under which it knows each member of its networks.
+pub type Translations = BTreeMap<IpAddr, Arc<BTreeMap<IpAddr, IpAddr>>>;
+
 impl Resolver {
+    /// Replaces the translations. They must be in place, because the containers then use them.
+    #[doc(hidden)]
+    pub fn set_translations(&self, translations: Translations) {
+        self.translations.store(Arc::new(translations));
+    }
+
     /// Replaces the addresses of the pods that are not ready.
     #[doc(hidden)]
     pub fn set_unready(&self, addresses: BTreeSet<IpAddr>) {
@@ -45,10 +54,13 @@ impl Resolver {
             let (namespace, name) = directory.client(address)?;
             Some(ObjectName::new(namespace.as_str(), name.as_str()))
         };
+        let known_as = self.translations.load().get(&client).cloned().unwrap_or_default();
         let (client, cluster) = (pod_at(client)?, &self.settings.cluster);
         let record = |data| Record::from_rdata(request.name.clone(), cluster.ttl(), data);
         if request.kind == RecordType::PTR {
-            let owner = pod_at(request.name.parse_arpa_name().ok()?.addr())?;
+            let asked = request.name.parse_arpa_name().ok()?.addr();
+            let translated = known_as.iter().find(|(_, known)| **known == asked);
+            let owner = pod_at(translated.map_or(asked, |(real, _)| *real))?;
             let name = directory.containers.name_of(&client, &owner)?;
             let name = Name::from_labels(name.split('.').map(str::as_bytes)).ok()?;
             return Some(Answer::records(vec![record(RData::PTR(PTR(name)))]));
@@ -81,6 +93,7 @@ impl Resolver {
         // Under its pod's own name, a container also has its other addresses, unless some are closed.
         let is_pod_name = cluster.domain().zone_of(&request.name)
             && short.is_none()
+            && known_as.is_empty()
             && !directory.containers.has_several_networks(&pod)
             && matches!(addresses[..], [only] if pod_at(only).is_some_and(|owner| *owner.name == *name));
         if addresses.is_empty() || is_pod_name {
@@ -88,7 +101,7 @@ impl Resolver {
         }
         let data = addresses
             .into_iter()
-            .map(RData::from)
+            .map(|real| RData::from(*known_as.get(&real).unwrap_or(&real)))
             .filter(|data| data.record_type() == request.kind);
         Some(Answer::records(data.map(record).collect()))
     }

@@ -29,6 +29,7 @@ use tokio::sync::watch;
 
 use super::published::{PortRequest, Reservations, drop_spare_ipv6};
 use super::restarts::{Candidates, Holder, Restarts};
+use super::sandboxes::Preparations;
 use super::{Containers, UNIDENTIFIED};
 use crate::control::context::now_unix_s;
 use crate::control::diagnostics::Subject;
@@ -100,8 +101,7 @@ pub(in crate::control) struct DockerState {
     restarts: Restarts,
     /// The nodes that know no former holder of each endpoint's addresses.
     informed: BTreeMap<String, BTreeSet<NodeId>>,
-    /// Why DNS is not intercepted in each of these namespaces.
-    dns_failures: BTreeMap<PathBuf, String>,
+    preparations: watch::Sender<Preparations>,
     bridge_names: watch::Sender<BridgeNames>,
 }
 
@@ -509,17 +509,19 @@ impl Docker<'_> {
         Ok(stale)
     }
 
-    pub(crate) fn set_dns_failure(&mut self, sandbox: PathBuf, failure: Option<String>) {
-        let failures = &mut self.0.docker.dns_failures;
-        match failure {
-            Some(why) => failures.insert(sandbox, why),
-            None => failures.remove(&sandbox),
-        };
-        let problem = failures.values().next().map(|why| {
-            format!(
-                "a Docker container cannot resolve Services or containers on other hosts: {why}"
-            )
+    pub(crate) fn preparations(&self) -> watch::Sender<Preparations> {
+        self.0.docker.preparations.clone()
+    }
+
+    /// Records the result of intercepting DNS in a namespace, or `None` once that is unused.
+    pub(crate) fn set_dns_result(&mut self, sandbox: PathBuf, result: Option<Result<(), String>>) {
+        let preparations = &self.0.docker.preparations;
+        preparations.send_modify(|all| match result {
+            Some(result) => drop(all.dns.insert(sandbox, result)),
+            None => drop(all.dns.remove(&sandbox)),
         });
+
+        let problem = preparations.borrow().dns_problem();
         self.0.cx.diagnostics.set_problem(Subject::DockerDns, problem);
     }
 }

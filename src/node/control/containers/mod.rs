@@ -9,6 +9,7 @@ mod health;
 mod published;
 mod restarts;
 mod runtimes;
+mod sandboxes;
 mod shortfalls;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -27,6 +28,7 @@ use ipnetwork::IpNetwork;
 use kernel::host::iptables::UserRules;
 use plan::compile::container_view::{self, InterfaceView};
 use plan::compile::pod_parts::{self, PART};
+use plan::compile::subnet_addresses::Members;
 use plan::inputs::membership::{self, DEFAULT_NETWORK, ISOLATION, OWN_DNS, RANK};
 use plan::outputs::unpublished::is_routed;
 
@@ -37,6 +39,7 @@ pub(crate) use self::health::FILE as HEALTH_FILE;
 pub(super) use self::health::{FailingPod, HealthStates};
 pub(crate) use self::published::PortRequest;
 pub(crate) use self::restarts::Candidates;
+pub(crate) use self::sandboxes::Preparations;
 use super::cluster::ClusterView;
 use super::context::{Context, now_unix_s};
 use super::diagnostics::Subject;
@@ -152,7 +155,12 @@ impl Containers<'_> {
             own.network = membership::label_name(&own.network);
             own.fixed.retain(|address| self.is_translated((*address).into()));
             own.subnets.retain(|subnet| self.is_translated(*subnet));
-            labels.extend(own.labels(&container.name));
+
+            let ipam = self.pods.ipam();
+            let held = interfaces(ipam, &container.id)
+                .find(|held| membership::network_of(held) == Some(&own.network));
+            let members = Members { ipam, state: &self.cluster.shared().read() };
+            labels.extend(members.labels(own, &container.name, held));
         }
         let known =
             interfaces(self.pods.ipam(), &container.id).find_map(|held| held.record.pod.clone());
@@ -328,7 +336,14 @@ impl Containers<'_> {
         })
     }
 
-    /// Resolves name conflicts and reports problems. `released` is the result of
+    /// Moves a container whose address in a subnet another one has taken or asked for.
+    fn yield_address(&mut self) -> Result<(), AttachError> {
+        let ipam = self.pods.ipam();
+        let moved = Members { ipam, state: &self.cluster.shared().read() }.next_move();
+        moved.map_or(Ok(()), |held| self.save(held))
+    }
+
+    /// Resolves conflicts and reports problems. `released` is the result of
     /// [`Endpoints::release_stale`].
     pub(super) fn maintain(
         &mut self,
@@ -336,7 +351,8 @@ impl Containers<'_> {
         rules: &UserRules,
         of_host: &BTreeSet<IpAddr>,
     ) {
-        let failure = released.and_then(|()| Ok(self.yield_name()?)).err();
+        let renamed = released.and_then(|()| Ok(self.yield_name()?));
+        let failure = renamed.and_then(|()| Ok(self.yield_address()?)).err();
         let problem = failure.map(|why| format!("cannot release or rename a container: {why:#}"));
         self.cx.diagnostics.set_problem(Subject::ContainerRelease, problem);
         self.docker.update(self.pods.ipam());
@@ -351,8 +367,10 @@ impl Containers<'_> {
         self.cx.diagnostics.set_problem(Subject::PodmanDns, problem);
         let duplicate =
             container_view::duplicate_address(self.pods.ipam(), &self.cluster.shared().read());
+        let full =
+            Members { ipam: self.pods.ipam(), state: &self.cluster.shared().read() }.problem();
         let networks = self.pods.ipam().iter().filter_map(membership::network_of);
-        let problem = open_network(&self.cx.config, networks).or(duplicate);
+        let problem = open_network(&self.cx.config, networks).or(duplicate).or(full);
         self.cx.diagnostics.set_problem(Subject::ContainerMembers, problem);
         let problem = shortfalls::problem(self.pods.ipam(), of_host);
         self.cx.diagnostics.set_problem(Subject::ContainerShortfalls, problem);

@@ -1,0 +1,218 @@
+//! The addresses that containers get in the subnets of their networks, unless they ask for one. No I/O.
+//!
+//! Each node chooses for its own containers, among the addresses that it knows to be free. A container
+//! that finds another one at its address moves, so one that has asked for the address keeps it.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+
+use conf::cluster::ClusterState;
+use ipam::{Allocation, Ipam};
+use ipnetwork::IpNetwork;
+
+use crate::inputs::membership::{self, CHOSEN, Membership};
+
+/// How many addresses of a subnet are tried.
+const ATTEMPTS_MAX: u128 = 65_536;
+
+/// The containers of this node and of all others.
+#[derive(Debug, Clone, Copy)]
+pub struct Members<'a> {
+    pub ipam: &'a Ipam,
+    pub state: &'a ClusterState,
+}
+
+impl Members<'_> {
+    /// Returns the labels of `own`, with an address in each family of its subnets. `held` is its
+    /// interface, if that already has labels.
+    pub fn labels(
+        self,
+        mut own: Membership,
+        name: &str,
+        held: Option<&Allocation>,
+    ) -> BTreeMap<String, String> {
+        let asked = own.fixed.len();
+        if !own.subnets.is_empty() {
+            let taken = self.taken(&own.network, held);
+            let former = held.map(chosen).unwrap_or_default();
+            // Two replicas with one name that have met at an address must not move together.
+            let real = held.and_then(|held| held.addresses().next());
+            let seed = real.filter(|_| !former.is_empty()).map(|real| real.to_string());
+            complete(&mut own, &former, &taken, seed.as_deref().unwrap_or(name));
+        }
+
+        let count = own.fixed.len() - asked;
+        let mut labels = own.labels(name);
+        labels.extend((count > 0).then(|| (CHOSEN.to_owned(), count.to_string())));
+        labels
+    }
+
+    /// Returns an interface that has to move or can get a missing address, with its new labels.
+    pub fn next_move(self) -> Option<Allocation> {
+        let mut by_network = BTreeMap::new();
+        for held in self.ipam.iter() {
+            let Some(own) = membership::of_interface(held).filter(|own| !own.subnets.is_empty())
+            else {
+                continue;
+            };
+
+            let network = own.network.clone();
+            let holders = by_network.entry(network).or_insert_with(|| self.holders(&own.network));
+            let chosen = chosen(held);
+            let is_rival = |holder: &Holder| chosen.contains(&holder.fixed) && !holder.is(held);
+            if holders.iter().any(is_rival) || full_subnet(&own).is_some() {
+                let moved = self.relabeled(held, own);
+                if moved.record != held.record {
+                    return Some(moved);
+                }
+            }
+        }
+        None
+    }
+
+    fn relabeled(self, held: &Allocation, mut own: Membership) -> Allocation {
+        let name = own.aliases.first().cloned().unwrap_or_default();
+        let former = own.labels(&name);
+        own.fixed.truncate(own.fixed.len() - chosen(held).len());
+
+        let mut moved = held.clone();
+        moved.record.labels.retain(|key, _| key != CHOSEN && !former.contains_key(key));
+        moved.record.labels.extend(self.labels(own, &name, Some(held)));
+        moved
+    }
+
+    /// Describes a local container for which a subnet has had no room.
+    pub fn problem(self) -> Option<String> {
+        self.ipam.iter().filter_map(membership::of_interface).find_map(|own| {
+            Some(format!(
+                "the container {} has no address in the full subnet {} of the network {}, so others \
+                 see its pod address. Enlarge the subnet",
+                own.aliases.first()?,
+                full_subnet(&own)?,
+                own.network
+            ))
+        })
+    }
+
+    /// Returns the addresses in `network` that others than `held` have.
+    fn taken(self, network: &str, held: Option<&Allocation>) -> BTreeSet<IpAddr> {
+        let holders = self.holders(network).into_iter();
+        let others = holders.filter(|holder| held.is_none_or(|held| !holder.is(held)));
+        others.map(|holder| holder.fixed).collect()
+    }
+
+    fn holders(self, network: &str) -> Vec<Holder> {
+        let mut holders = Vec::new();
+        let mut add = |own: Membership, real: Vec<IpAddr>| {
+            let fixed = own.fixed.into_iter().filter(|_| own.network == network);
+            holders.extend(fixed.map(|fixed| Holder { fixed, real: real.clone() }));
+        };
+
+        // The cluster's state lags behind this node's records.
+        for held in self.ipam.iter() {
+            membership::of_interface(held)
+                .into_iter()
+                .for_each(|own| add(own, held.addresses().collect()));
+        }
+        for pod in self.state.pods() {
+            for own in Membership::all(&pod.labels) {
+                add(own, pod.addresses.to_vec());
+            }
+        }
+        holders
+    }
+}
+
+/// A container at one of its addresses in a subnet.
+struct Holder {
+    fixed: IpAddr,
+    real: Vec<IpAddr>,
+}
+
+impl Holder {
+    fn is(&self, held: &Allocation) -> bool {
+        held.addresses().any(|address| self.real.contains(&address))
+    }
+}
+
+/// Returns the addresses that Weft has chosen for an interface.
+fn chosen(held: &Allocation) -> Vec<IpAddr> {
+    let count = held.record.labels.get(CHOSEN).and_then(|count| count.parse().ok());
+    let fixed = membership::of_interface(held).map(|own| own.fixed).unwrap_or_default();
+    fixed.into_iter().rev().take(count.unwrap_or(0)).collect()
+}
+
+/// Returns a subnet in whose family a container has no address.
+fn full_subnet(own: &Membership) -> Option<&IpNetwork> {
+    own.subnets.iter().find(|subnet| lacks_family(&own.fixed, subnet))
+}
+
+fn lacks_family(addresses: &[IpAddr], subnet: &IpNetwork) -> bool {
+    !addresses.iter().any(|address| address.is_ipv4() == subnet.is_ipv4())
+}
+
+/// Adds the missing addresses: the `former` ones if they are free, or else ones that `seed` selects.
+fn complete(own: &mut Membership, former: &[IpAddr], taken: &BTreeSet<IpAddr>, seed: &str) {
+    for subnet in &own.subnets {
+        if lacks_family(&own.fixed, subnet) {
+            let kept = former.iter().copied().filter(|address| subnet.contains(*address));
+            let mut all = kept.chain(candidates(*subnet, membership::hash(seed)));
+            own.fixed.extend(all.find(|address| !taken.contains(address)));
+        }
+    }
+}
+
+/// Iterates over the addresses for containers, from a position that `start` selects.
+fn candidates(subnet: IpNetwork, start: u64) -> impl Iterator<Item = IpAddr> {
+    let host_bits = IpNetwork::from(subnet.ip()).prefix() - subnet.prefix();
+    let size = 2_u128.saturating_pow(host_bits.into()).min(ATTEMPTS_MAX);
+    let at = move |offset: u128| match subnet.network() {
+        IpAddr::V4(first) => {
+            let bits = u32::try_from(u128::from(first.to_bits()) + offset).ok()?;
+            Some(Ipv4Addr::from_bits(bits).into())
+        }
+        IpAddr::V6(first) => Some(Ipv6Addr::from_bits(first.to_bits() + offset).into()),
+    };
+
+    let reserved =
+        [Some(subnet.network()), Some(subnet.broadcast()), membership::gateway_of(&subnet)];
+    let offsets = (0..size).map(move |step| (u128::from(start) + step) % size);
+    offsets.filter_map(at).filter(move |address| !reserved.contains(&Some(*address)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn member(subnets: &[&str]) -> Membership {
+        let subnets = subnets.iter().map(|subnet| subnet.parse().unwrap()).collect();
+        Membership { subnets, ..Membership::default() }
+    }
+
+    #[test]
+    fn a_subnet_gives_out_each_host_address_once_except_its_gateway() {
+        let mut taken = BTreeSet::new();
+        for _ in 0..8 {
+            let mut own = member(&["172.22.1.0/29"]);
+            complete(&mut own, &[], &taken, "web");
+            assert!(own.fixed.iter().all(|address| taken.insert(*address)));
+        }
+        assert_eq!(taken, (2..=6).map(|host| IpAddr::from([172, 22, 1, host])).collect());
+    }
+
+    #[test]
+    fn a_container_keeps_what_it_has_asked_for_and_what_is_still_free() {
+        let asked = IpAddr::from([172, 22, 1, 9]);
+        let former: IpAddr = "fd01::ab".parse().unwrap();
+        let dual = Membership { fixed: vec![asked], ..member(&["172.22.1.0/24", "fd01::/64"]) };
+
+        let mut own = dual.clone();
+        complete(&mut own, &[former], &[asked].into(), "web");
+        assert_eq!(own.fixed, [asked, former]);
+
+        let mut own = dual;
+        complete(&mut own, &[former], &[former].into(), "web");
+        assert_ne!(own.fixed[1], former);
+        assert!(own.subnets[1].contains(own.fixed[1]));
+    }
+}
