@@ -8,6 +8,16 @@
 //! Path probes are queued separately for [`Decapsulator::answer_probes`].
 //!
 //! Rejected datagrams are reported to the control plane as [`RejectedDatagram`].
+//!
+//! Packets are coalesced by peer and flow before the pipeline, and segmented last, during encapsulation.
+//! Parsing, source validation, routing and the TAP write then run once per 64 kB, and the pipeline sees the
+//! same kind of frame from pods and from the tunnel. Counters and MTU checks work per segment. These
+//! alternatives were rejected:
+//!
+//! - Coalescing at the output port runs the pipeline for every packet.
+//! - Without coalescing, throughput is a small fraction of kernel VXLAN.
+//! - Kernel VXLAN segmentation through a TAP write needs recent kernels, was no faster, and performed badly
+//!   on links with checksum offload.
 
 use std::net::SocketAddr;
 use std::sync::Arc;

@@ -1,4 +1,7 @@
 //! The format of `gossip.json`, the gossip state that persists across restarts.
+//!
+//! It stores the reserved version, the highest epoch, the leases, former subnets that are still in use, the
+//! origin, and up to eight peer addresses that serve as extra seeds.
 
 use std::io;
 use std::net::SocketAddr;

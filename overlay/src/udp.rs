@@ -1,10 +1,9 @@
 //! The underlay's UDP sockets, with the kernel's offloads where they exist.
 //!
-//! [`ReceiveSocket`]s are unconnected, because a kernel VTEP's source port is a flow hash. Several
-//! share one port so that small flows do not queue behind a large one; the kernel assigns each flow
-//! to one socket by addresses and ports (`SO_REUSEPORT`, socket(7)). There are also several
-//! [`SendSocket`]s, because each has one source port and the source port spreads flows over links
-//! and queues (RFC 7348 §5).
+//! [`ReceiveSocket`]s are unconnected, because a kernel VTEP's source port is a flow hash. Eight share one
+//! port so that small flows usually do not queue behind a large one; the kernel assigns each flow to one
+//! socket by addresses and ports (`SO_REUSEPORT`, socket(7)). There are also several [`SendSocket`]s, because
+//! each has one source port and the source port spreads flows over links and queues (RFC 7348 §5).
 //!
 //! **Fragmentation.** Don't Fragment is always set. VTEPs must not fragment (RFC 7348 §4.3), and
 //! pod MTUs are chosen to avoid the need. `IP_PMTUDISC_PROBE` ignores the kernel's path MTU cache,
@@ -16,6 +15,13 @@
 //!
 //! **Type of service.** Each send has its own traffic class (DSCP and ECN), and each received
 //! message reports the one it arrived with.
+//!
+//! **Why not a library.** One system call per packet is far too slow, and no evaluated library offered
+//! `UDP_SEGMENT` and `UDP_GRO` for many peers without allocating: `quinn-udp` sends to one peer at a time.
+//! The system calls are therefore wrapped directly with `libc` and `rustix`, which needs `unsafe` code, and
+//! tested against the real kernel. Kernel features are probed at startup and have fallbacks. `io_uring` was
+//! no faster, and many container runtimes block it. `AF_XDP` needs drivers and privileges that labs and
+//! virtual machines often lack.
 
 mod receive;
 mod send;

@@ -25,9 +25,21 @@
 //! | GET | `/v1/policy/matrix?protocol=&port=` | | `weft::policy::matrix::Matrix` |
 //! | POST | `/v1/ports` | [`PortRequest`] | [`PodStatus`] |
 //! | DELETE | `/v1/ports/NAME` | | |
-//! | POST | `/v1/cni` | `cni::rpc::CniRequest` | `cni::rpc::CniResponse` |
 //!
 //! Errors have a status of 400 or above and, if the request could be parsed, an [`ErrorBody`].
+//!
+//! These `POST` routes serve only Weft's own programs and Docker:
+//!
+//! - `/v1/cni` runs the CNI operation in a `cni::rpc::CniRequest`, and returns a `cni::rpc::CniResponse`.
+//! - `/v1/containers/drain` takes a container ID, and removes that container from its Services until it is
+//!   detached.
+//! - `/v1/containers/health` takes `{"id": "ID", "health": "unhealthy"}`, which reports a container's health
+//!   for the next 30 s.
+//! - `/v1/containers/identify` takes a `containers::Container`, which supplies a container's labels.
+//! - `/Plugin.Activate`, `/NetworkDriver.*` and `/IpamDriver.*` are Docker's network and IPAM driver
+//!   protocols.
+//! - `/v1/hand-over` puts the daemon into standby. It removes the fast path, unless the query has
+//!   `keep_fast_path=true`.
 
 #[doc(hidden)]
 pub mod applied;

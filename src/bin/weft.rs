@@ -1,4 +1,11 @@
-//! The `weft` command line. Runs the daemon or CNI plugin when invoked as `weftd` or `weft-cni`.
+//! The multi-call binary. It acts as the daemon when invoked as `weftd`, as a plugin when invoked as
+//! `weft-cni` or `weft-podman`, and as the command line otherwise. Thin separate `weftd` and `weft-cni`
+//! binaries also exist for packagers.
+//!
+//! `cargo run` builds one binary, and the demo needs all three programs. Running `cargo build` from the demo
+//! would be slow and need a source tree. Subcommands are not enough, because runtimes execute CNI plugins by
+//! file name without arguments. Installing one file also prevents version skew. The plugin thus contains the
+//! daemon's code, which costs disk space, but unused pages are never loaded.
 
 use std::process::ExitCode;
 

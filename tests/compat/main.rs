@@ -2,6 +2,11 @@
 //!
 //! The tests that start a daemon or the Ingress proxy need root or user namespaces, and two of them
 //! need `nft`. `fixtures/README.md` describes the data.
+//!
+//! `.ci/run upgrade` upgrades clusters from each release under traffic, and rolls them back. It fails if a
+//! connection is lost, a denied datagram is answered, or a daemon does not load its predecessor's state. It
+//! needs the releases' commits in the clone, or their binaries. The script `tests/compat/upgrade` lists the
+//! scenarios, and runs single ones.
 
 // Clippy recognizes only `#[test]` functions as tests, not their helpers.
 #![allow(clippy::unwrap_used)]

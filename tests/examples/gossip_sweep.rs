@@ -1,9 +1,10 @@
 //! A sweep of the gossip fault scenarios over many seeds:
 //!
 //! ```sh
-//! cargo run --release --example gossip_sweep                              # all cases, 10 000 seeds each
-//! cargo run --release --example gossip_sweep -- --case split --seeds 500
-//! cargo run --release --example gossip_sweep -- --replay split 4711       # trace one run
+//! cargo run --release --example gossip_sweep    # up to 10,000 seeds per scenario; hours of CPU time
+//! cargo run --release --example gossip_sweep -- --list
+//! cargo run --release --example gossip_sweep -- --case split --seeds 500 --from 7000
+//! cargo run --release --example gossip_sweep -- --replay split 4711 --talk 5    # trace one run
 //! ```
 //!
 //! It runs the production code in virtual time and checks the invariants of `docs/gossip.md` after

@@ -1,5 +1,5 @@
 //! The model-based test with real daemons in network namespaces. `tests/model` has the model, and
-//! `CONTRIBUTING.md` shows how to replay a failure.
+//! `tests/model_drivers/src/lib.rs` shows how to replay a failure.
 
 #![allow(clippy::unwrap_used, clippy::print_stdout, reason = "only tests are in here")]
 

@@ -2,6 +2,9 @@
 //!
 //! [`NodeConfig`] and its sections have only public fields, so adding a key to them would break
 //! callers. New keys go into new `#[non_exhaustive]` sections of [`Settings`].
+//!
+//! Only a `#[non_exhaustive]` section can get a field. A new section also goes into `SECTIONS`, and `ALIASES`
+//! can give its key a name in an older section.
 
 use std::collections::BTreeMap;
 use std::ops::Deref;

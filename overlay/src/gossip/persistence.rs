@@ -1,4 +1,7 @@
 //! The schedule of saves, and the counters that they reserve on disk.
+//!
+//! Failed writes are retried with backoff from 1 s to 10 s. Meanwhile the node stays silent if it needs an
+//! incarnation that it has not reserved.
 
 use std::time::{Duration, Instant};
 

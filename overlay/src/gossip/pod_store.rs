@@ -5,7 +5,7 @@
 //! Only the last change of each pod is kept; a deleted pod leaves a tombstone.
 //!
 //! Numbers start at 1 in each incarnation (`Life`) of the owner's daemon, and a new incarnation
-//! replaces all earlier state. Within an incarnation, the oldest tombstones beyond a limit are
+//! replaces all earlier state. Within an incarnation, all but the last 64 tombstones are
 //! dropped, and the *floor* is the highest number dropped. A replica behind the floor can no longer
 //! learn of every deletion, so it resyncs from 0.
 //!

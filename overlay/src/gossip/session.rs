@@ -18,8 +18,11 @@
 //! challenge is never larger than the datagram that triggered it, and at most one is sent per
 //! session every 100 ms.
 //!
-//! This module also selects the key for each datagram: the active key, unless the receiver is known
-//! not to accept it, in which case a key that the receiver accepts.
+//! The encrypted part of a datagram holds flags, an optional challenge or echo, and the message's kind and
+//! body.
+//!
+//! This module also selects the key for each datagram: the active key, unless the receiver is known not to
+//! accept it, in which case a key that the receiver accepts.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::net::SocketAddr;

@@ -6,9 +6,14 @@
 //!           ping retransmitted         probed directly (`suspects`)       immediately
 //! ```
 //!
-//! foca tracks and disseminates member states. This module adds ping retransmission and direct
-//! probes of suspects, using foca's message types
-//! (docs/decisions/0018-direct-probes.md).
+//! foca tracks and disseminates member states. This module adds ping retransmission, so that packet loss
+//! rarely causes a suspicion, and direct probes of suspects. Both use foca's message types, so the wire
+//! format is unchanged. Timers of refuted suspicions are discarded before they reach foca.
+//!
+//! Without direct probes, detection, refutation by gossip and confirmation happen in sequence, which delays
+//! route removal in large clusters. With them, a paused node loses its routes sooner, but keeps its lease.
+//! Shorter suspicion timeouts would instead declare restarting daemons and migrating VMs dead, and a custom
+//! failure detector would replace well-tested code for little benefit.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt;

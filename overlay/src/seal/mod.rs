@@ -1,9 +1,8 @@
 //! Cluster keys and authenticated encryption of gossip.
 //!
-//! [`key`] defines the keys and a node's key ring, and [`file`](mod@file) reads and edits the key
-//! file. [`cipher`] encrypts and decrypts datagrams. [`window`] and [`cookie`] provide replay
-//! protection. The session handshake is in `gossip/session.rs` and is described in
-//! `docs/gossip.md`.
+//! [`key`] defines the keys and a node's key ring, and [`file`](mod@file) reads and edits the key file.
+//! [`cipher`] encrypts and decrypts datagrams. [`window`] and [`cookie`] provide replay protection. The
+//! session handshake is in `gossip/session.rs`.
 
 pub(crate) mod cipher;
 pub(crate) mod cookie;

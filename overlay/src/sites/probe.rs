@@ -4,8 +4,12 @@
 //!  | header (4) | key ID (8) | nonce (12) | probe, padded to 192 bytes | tag (16) |
 //! ```
 //!
-//! All probes are equally long and each gets at most one response, so a replay amplifies nothing. A
-//! probe changes a path only if it echoes a recent cookie that was sent along that path.
+//! The cipher is AES-256-GCM-SIV, with a random nonce and a key derived from the cluster key. A probe has
+//! both nodes' addresses, the endpoint that it was sent to, the sender's own endpoints, and a cookie, an echo
+//! or both.
+//!
+//! All probes are equally long and each gets at most one response, so a replay amplifies nothing. A probe
+//! changes a path only if it echoes a cookie that was sent along that path within the last 5 s.
 
 use std::fmt;
 use std::net::{IpAddr, SocketAddr};

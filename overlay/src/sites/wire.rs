@@ -7,6 +7,16 @@
 //!
 //! The direct form is WireGuard's own header, whose kinds are 1 to 4. The relayed form takes its place
 //! and is undone on arrival, so a change of path never changes the MTU.
+//!
+//! The leg is 0 on the way to a relay, with the destination's tag, and 1 on the way from it, with the
+//! source's tag. A tag is the last 26 bits of an alias, or a one and 26 bits of the hash of another address.
+//!
+//! | Kind | Rest of the datagram |
+//! |---|---|
+//! | 1 to 4 | That WireGuard message |
+//! | 5 | A probe, as in `probe.rs` |
+//! | 6 | The sender's gossip port and a gossip datagram |
+//! | 7 | Kind 4 with a data path probe, to or from a relay. It does not count against `relay_mbit_max` |
 
 use std::net::IpAddr;
 

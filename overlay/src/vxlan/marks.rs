@@ -1,4 +1,8 @@
 //! The DSCP and ECN bits of inner frames, and their relation to the outer header (RFC 6040).
+//!
+//! The sender copies both to the outer IPv4 or IPv6 header (normal mode), and one GSO send never mixes
+//! different marks. The receiver keeps the inner DSCP and applies an outer CE or ECT(1) to an ECN-capable
+//! inner packet. Any other packet that arrives with CE is dropped as `underlay_full`.
 
 use vswitch::wire::{ETHERNET_LEN, checksum};
 

@@ -1,7 +1,10 @@
 //! L2 segments: Ethernet broadcast domains that span nodes.
 //!
-//! One thread bridges all segments, with its own VXLAN socket. It shares nothing with the workers,
-//! so segments cannot reach the routed network or slow it down.
+//! VM labs need real broadcast domains, which the routed network lacks. One thread bridges all segments, with
+//! its own VXLAN socket and a VNI for each segment. It shares nothing with the workers, so segments cannot
+//! reach the routed network or slow it down. In exchange, they need another UDP port, and have no policies,
+//! Services, captures or fast path. Bridging in the workers would add MAC learning and flooding to the
+//! pipeline that carries pod traffic.
 
 mod bridge;
 

@@ -1,7 +1,7 @@
 //! Construction, startup and shutdown.
 //!
-//! The stages of startup keep slow work out of the pause between two daemons: objects are
-//! compiled before it, and the host is compared with its desired state after it.
+//! Startup has three stages: compile the objects, resume forwarding, and only then compare the host with its
+//! desired state. This keeps slow work out of the pause between two daemons.
 
 use std::mem;
 use std::sync::Arc;

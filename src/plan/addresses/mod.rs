@@ -2,6 +2,9 @@
 //!
 //! A node has addresses in several [`Role`]s, and each feature needs some of them. The methods of
 //! [`Addresses`] are the only place that says which.
+//!
+//! An address may also be classified as possibly a node's, and required encryption blocks it then. A new kind
+//! of node address needs a decision only here, as in `public.rs`.
 
 mod forgotten;
 mod host_ports;

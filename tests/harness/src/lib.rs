@@ -14,10 +14,17 @@
 //! }
 //! ```
 //!
-//! Each test runs on the main thread of a process of its own. It can therefore enter a user
-//! namespace, which the kernel refuses to a process with several threads, and daemons that die
-//! with the thread that started them live as long as the test. It finds an optional program only
-//! after [`require_programs`], and its output is kept in [`evidence_dir`] if it fails.
+//! Start a `#[test]` with its prerequisites, such as `require_labs(); require_programs(&[NFT]);`, before it
+//! starts a lab. It finds only the programs that it declares with [`require_programs`] and those in
+//! `tests/harness/base-programs`. If only part of a test needs one, split the test. Tests that use libtest
+//! cannot declare programs.
+//!
+//! Each test runs on the main thread of a process of its own. It can therefore enter a user namespace, which
+//! the kernel refuses to a process with several threads, and daemons that die with the thread that started
+//! them live as long as the test. Its output is kept in [`evidence_dir`] if it fails.
+//!
+//! The runner starts two to five tests per CPU, unless you pass `--test-threads`. `WEFT_TEST_TIMES=FILE`
+//! records each test's elapsed and CPU time.
 
 mod admission;
 mod allocator;

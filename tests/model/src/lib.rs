@@ -6,6 +6,17 @@
 //! [known].
 //!
 //! To read the model, follow the order of the modules below. Nothing here performs I/O or reads a clock.
+//!
+//! The model depends on no Weft crate, and has no proxy backends or BGP router. To add an operation:
+//!
+//! 1. Add a variant to `Operation` in `operation.rs`. List it in `is_configuration` if it changes which
+//!    traffic is allowed.
+//! 2. In `World` (`world.rs`), say when it is possible and what it changes. If it may end connections, add it
+//!    to `survival.rs`.
+//! 3. Perform it in `Testbed::apply` (`tests/netns_model/testbed.rs`) and `Simulation::apply`
+//!    (`tests/model_drivers/tests/virtual_model/driver.rs`), and try it with a scenario of your own.
+//! 4. Draw it in `generate.rs`. This changes what the seeds mean, so `FIXED_SEEDS` may need new values to
+//!    cover every pair of features.
 
 #![allow(missing_docs, reason = "the names of most fields and variants say everything")]
 

@@ -1,4 +1,11 @@
 //! The same seeded traffic through Weft and through Linux with kube-proxy, compared by what sockets see.
+//!
+//! The test needs root, `nft` and `kube-proxy`. To run one seed, or consecutive ones for half an hour:
+//!
+//! ```text
+//! cargo test --test netns differential::sockets
+//! WEFT_SEED=100 WEFT_SOAK_SECONDS=1800 WEFT_TEST_FAST_PATH=required cargo test --test netns differential::sockets
+//! ```
 
 mod exchange;
 mod limits;

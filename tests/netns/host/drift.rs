@@ -1,4 +1,6 @@
 //! Changes to the host by other programs are reverted.
+//!
+//! `WEFT_SEED` seeds `random_damage_is_repaired`.
 
 use std::fs;
 use std::time::Duration;

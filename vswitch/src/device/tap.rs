@@ -8,6 +8,11 @@
 //! namespace alive. Addresses, MAC, MTU and link state are configured separately through rtnetlink.
 //!
 //! The device has a single queue, because multiple readers would reorder a flow's packets.
+//!
+//! The system calls are wrapped directly, and tested against the real kernel, because no evaluated library
+//! offered such a device. `tun-tap` cannot enable offloads, open a device in a namespace or reuse one; tests
+//! use it as a guest without offloads. `tun-rs` handles GSO frames only on IP devices and always segments
+//! them.
 
 // Device ioctls: rustix has none for TUN/TAP.
 #![allow(unsafe_code)]

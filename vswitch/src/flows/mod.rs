@@ -15,7 +15,8 @@
 //! - *Lookups* take no lock and write nothing. A slot's tuples are read atomically ([`cell`]) and
 //!   compared with the packet, so a stale position that points to a reused slot is harmless.
 //! - *Updates* lock the one or two shards that the flow's tuples hash to, lowest first. No two
-//!   flows can therefore share a tuple: there are no insert races, and SNAT ports are unique.
+//!   flows can therefore share a tuple: there are no insert races, and SNAT ports are unique. A table
+//!   has up to 64 shards.
 //! - Per-packet times and counters are written without a lock, to fields owned by one direction.
 //!
 //! All memory is mapped at startup and zeroed by the kernel on first use. A full shard samples some
@@ -25,6 +26,17 @@
 //! An entry records the Service generation that last validated it and the policy generation that
 //! last allowed it. With any other generation it must be re-evaluated: see [`Hit::is_checked`] and
 //! [`Hit::is_admitted`].
+//!
+//! A change therefore needs no cleanup pass. The design avoids three common conntrack bugs: UDP entries that
+//! outlive their endpoint, insert races that lose DNS responses, and out-of-window packets that escape NAT
+//! and cause resets. Only Service flows, and the flows of pods with a policy or an egress address, are
+//! tracked. These alternatives were rejected:
+//!
+//! - Per-worker tables would require passing frames between workers.
+//! - Locked lookups move a cache line between CPUs for every frame.
+//! - Per-Service generations would save only two lookups per active flow after a change.
+//! - Tracking all flows would remove the limitation on shared source ports in `docs/limits.md`, at a cost for
+//!   every packet.
 
 mod affinity;
 mod cached;

@@ -7,6 +7,20 @@
 //!
 //! - It does not match a different snapshot or ingress.
 //! - An expired flow is not found, and a reused slot starts with an empty entry.
+//!
+//! Matching packets skip source validation, Service lookup, routing and policy evaluation, which depend only
+//! on the tables, the ingress and the flow. An established flow thus costs about as much as plain forwarding,
+//! and policy changes still apply at once. Headers, MAC addresses, TTL, length and TCP flags are still
+//! checked, and anything unusual takes the full pipeline. Only unfragmented TCP and UDP qualify. The first
+//! packet in each direction is not cached, because many flows end there.
+//!
+//! `vswitch/tests/vswitch/shortcut.rs` checks that the cache never changes the outcome. These alternatives
+//! were rejected:
+//!
+//! - Looking up the flow before parsing speeds up Service traffic, but slows plain traffic more and
+//!   duplicates the parser.
+//! - A per-worker cache of plain flows costs as much as the route lookups it would replace.
+//! - Tracking each dependency's generation adds complexity for changes that are rare compared with packets.
 
 use crate::flows::{FlowTable, Hit, Ticks, ix_of};
 use crate::frame::Ingress;

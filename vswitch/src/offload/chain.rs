@@ -9,6 +9,14 @@
 //! 65 535 bytes, an IPv4 packet has a total length of 0, and an IPv6 packet has a payload length of
 //! 0 and a jumbo option (RFC 2675); the kernel then uses the frame length. Such a packet is always
 //! segmented before it leaves the machine.
+//!
+//! Larger writes save per-write and TCP overhead. GSO frames stay below 64 KiB inside the switch, and the TAP
+//! output joins up to four in one `writev`, or writes them separately if the kernel rejects that. This also
+//! helps local traffic, and spares every parser the special length fields. Coalescing up to 256 KiB on
+//! arrival would need larger buffers and parser exceptions, and would not help local traffic.
+//!
+//! Old kernels drop such packets silently, so the daemon runs a self-test at startup
+//! (`src/kernel/host/big_tcp.rs`). `weft0` never gets them, because the host may forward them to any device.
 
 use std::collections::VecDeque;
 use std::io::IoSlice;

@@ -3,8 +3,9 @@
 //! The coalescer tracks the newest frame of each flow in the batch, and only appends to that one. A
 //! packet that cannot be appended starts a new frame, so each flow always stays in order.
 //!
-//! A packet is appended only if segmentation would reproduce it. See [`super`] for the exact
-//! guarantee, which `tests` checks.
+//! A packet is appended only if segmentation would reproduce it, which requires matching headers and
+//! consecutive sequence numbers. See [`super`] for the exact guarantee, which a property test in `tests`
+//! checks.
 
 use std::net::IpAddr;
 

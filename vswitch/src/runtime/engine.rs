@@ -12,6 +12,8 @@
 //! returns, the workers have applied it. For example, after [`Engine::remove_port`] no worker holds
 //! the port's file descriptor.
 //!
+//! Half of the workers share the pod ports and `weft0`, and the others share the tunnel's sockets.
+//!
 //! Methods block for one batch, typically well under a millisecond and at most [`ANSWER_TIMEOUT`].
 
 use std::any::Any;

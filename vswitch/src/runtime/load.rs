@@ -5,6 +5,10 @@
 //! which sleep. It returns the sources as soon as it is saturated, unless the others would only
 //! get a stream's acknowledgments and no CPU is spare.
 //!
+//! Sources move between batches, so flows stay in order. On two CPUs, a single worker had the same latency
+//! but lower single-stream throughput, and a third worker made no difference. CPU pinning either made no
+//! difference or increased latency.
+//!
 //! The caller supplies the time.
 
 use std::time::{Duration, Instant};

@@ -10,6 +10,10 @@
 //!
 //! With nothing but streams, prompt wake-ups cost two context switches per frame. The worker then
 //! takes `SCHED_BATCH`, under which it does not preempt the sender.
+//!
+//! The priority is not raised permanently. Yielding would no longer free the CPU, so busy-polling would
+//! starve the pods, and batches would shrink, which lowers the small-packet rate. `SCHED_FIFO` gives the same
+//! median latency, and could starve the pods too. Nice values count only within the daemon's cgroup.
 
 // rustix has no sched_setattr.
 #![allow(unsafe_code)]

@@ -11,6 +11,8 @@
 //! - If a yield takes long ([`AWAY_MAX`]), the CPU is contended and the worker sleeps instead,
 //!   because the scheduler favors threads that have slept.
 //!
+//! Unbounded polling would waste CPU time on idle nodes and compete with pods on busy ones.
+//!
 //! The caller supplies the time.
 
 use std::time::{Duration, Instant};

@@ -4,6 +4,28 @@
 //! beside it is fastest if they do the opposite. All workers share one record, because a request and
 //! its response pass different ones.
 //!
+//! A stream is a flow with GSO frames above 8 kB. Any other unicast packet counts as a request, except a bare
+//! TCP acknowledgment. Requests wait mostly for a CPU. A stream loses most to context switches, because a
+//! prompt worker preempts the sender for every frame.
+//!
+//! - With streams and a request within 50 ms, workers run at nice -10 without busy-polling. A source's turn
+//!   is one GSO frame, which is sent at once.
+//! - With streams and no request for 1.5 s, they take `SCHED_BATCH` with a 3 ms slice, without busy-polling.
+//!   A turn is three GSO frames.
+//! - Otherwise, a turn is also three GSO frames, and scheduling is ordinary. Workers take nice -10 for up to
+//!   50 ms when small batches wait for large ones or for a CPU.
+//!
+//! If the machine has no more CPUs than workers, one worker forwards both the streams of one direction and
+//! their acknowledgments.
+//!
+//! Latency beside a stream is still much higher than the kernel's, because a round trip needs six thread
+//! activations. The first request after 1.5 s of streams can wait for a time slice on each node. These
+//! alternatives were rejected:
+//!
+//! - Yielding after each frame shortens the 99th percentile fourfold, but costs the stream 40%.
+//! - Smaller receive buffers turn delay into loss.
+//! - Always reading fewer messages per call lowers packet and connection rates.
+//!
 //! The caller supplies the time.
 
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};

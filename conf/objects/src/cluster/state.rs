@@ -1,4 +1,7 @@
 //! The indexed, incrementally updated state of a cluster.
+//!
+//! Nodes agree whatever the order of updates, except after an invalid edit, where each node keeps its last
+//! valid version.
 
 mod holdings;
 mod lookups;

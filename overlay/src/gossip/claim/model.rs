@@ -10,6 +10,9 @@
 //! two nodes ever hold the same subnet. In all models:
 //! - a held lease is never lost to an unconfirmed or worse claim;
 //! - from every state, exchanging all records leads to agreement with no subnet held twice.
+//!
+//! Run it with `cargo test -p overlay --lib claim::model -- --nocapture`, and set `WEFT_MODEL_LARGE=1` for
+//! larger models.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};

@@ -1,9 +1,12 @@
 //! Hole punching, with two precautions for routers that run Linux.
 //!
-//! Without a firewall, such a router tracks a probe that arrives before its own node has sent, and then has to
-//! take another port for the node's probe. The node that begins therefore opens its NAT with datagrams that
-//! expire on the way. After any such clash, the router uses the new port for all new destinations, while
-//! the relays still see the old one. A node whose attempt has failed therefore asks for its current port.
+//! Without a firewall, such a router tracks a probe that arrives before its own node has sent, and then has
+//! to take another port for the node's probe. The initiator therefore opens its NAT with probes whose TTL is
+//! 2, which expire on the way. Its peer then probes, and finally the initiator does.
+//!
+//! After any such clash, the router uses the new port for all new destinations, while the relays still see
+//! the old one. A node whose attempt has failed therefore learns its current port by probing its relay's
+//! gossip port.
 
 use std::net::{IpAddr, SocketAddr};
 use std::time::Instant;

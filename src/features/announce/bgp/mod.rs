@@ -2,6 +2,10 @@
 //!
 //! It only opens connections, so it can run beside another speaker that listens on port 179. When
 //! the daemon exits, a connection closes without a NOTIFICATION, which starts graceful restart.
+//!
+//! Gossip already provides the routes between nodes, so only the routers need to learn anything. They must
+//! accept incoming sessions. BFD and route import need BIRD or FRR on the host, as `docs/bgp.md` describes.
+//! Always requiring one of those would add a second daemon and its configuration to every node.
 
 mod addresses;
 mod health;

@@ -5,7 +5,10 @@
 //! ```
 //!
 //! Kinds 1 to 4 are WireGuard's, whose three reserved bytes the rest replaces on the way. A transport message
-//! holds a VXLAN datagram or a [`Message`]. Enrolment precedes the session, and uses the invitation's secret.
+//! holds a VXLAN datagram, or a zero byte and a [`Message`] in postcard's format.
+//!
+//! Kinds 5 and 6 are the enrolment, which precedes the session. They hold the accepting cluster's name, key,
+//! ranges and endpoints, or their refusal: 640 bytes under AES-256-GCM-SIV with the invitation's secret.
 
 use std::net::IpAddr;
 

@@ -1,6 +1,17 @@
 //! The cached objects of one kind, kept in sync by lists and watches. Performs no I/O.
 //!
 //! [`cursor`](super::cursor) chooses the requests. Cached objects stay active throughout.
+//!
+//! Weft uses `kube-client` only for kubeconfig, authentication and TLS, and must therefore follow changes to
+//! the watch protocol itself. In return, paging, bookmarks, 410 Gone and backoff depend only on the
+//! responses, the time and a random seed, and are tested without a server or real delays. The reflector also
+//! starts from the on-disk cache, and feeds the same validated object model as the manifest directory. These
+//! alternatives were rejected:
+//!
+//! - `kube-runtime` covers paging, bookmarks and backoff, but as asynchronous streams. It would replace
+//!   tested, deterministic code without adding a feature that Weft needs.
+//! - `k8s-openapi` types provide neither validation nor line numbers, so the manifest parser would still be
+//!   needed.
 
 use std::time::Instant;
 
