@@ -254,7 +254,7 @@ impl FirewallDrops {
         };
         Some(format!(
             "a host firewall drops {} ({chains}). Unless that is intended, accept traffic from and to {interface}; with firewalld, give \
-             {interface} a zone that accepts, add a policy that accepts from ANY to that zone, and set IPv6_rpfilter=no",
+             {interface} a zone of its own, add policies that accept from that zone to ANY and from ANY to it, and set IPv6_rpfilter=no",
             traffic.join(" and ")
         ))
     }

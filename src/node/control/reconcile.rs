@@ -185,9 +185,8 @@ impl Control {
         self.plug_missing();
 
         let counters = self.engine.counters().sum();
-        let unexpected =
-            counters.dropped(Reason::Spoofed) + counters.dropped(Reason::NeighborIgnored);
-        self.pods.poll_interfaces(unexpected);
+        let unexpected = [Reason::Spoofed, Reason::NeighborIgnored, Reason::NotForRouter];
+        self.pods.poll_interfaces(unexpected.map(|reason| counters.dropped(reason)).iter().sum());
         self.configure_due();
         let problem = self.pods.down_problem(Instant::now());
         self.cx.diagnostics.set_problem(Subject::DownInterfaces, problem);

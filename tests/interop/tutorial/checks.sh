@@ -78,7 +78,14 @@ if [[ $backend == netavark ]]; then
     on n1 podman network create "${by_hand[@]}" --subnet 172.22.3.0/24 --gateway 172.22.3.254 declared
     on n1 podman run -d --network declared --name asker busybox sleep 999
     eventually answers page n1 podman exec asker sh -c 'timeout 3 wget -qO- 172.22.3.254:8082 || exit 1'
-    on n1 podman rm -f -t 0 asker
+    # Its containers have addresses in it, and one can be the gateway of another.
+    on n1 podman run -d --network declared --cap-add NET_ADMIN --name hop busybox httpd -f -h /www
+    on n1 podman exec hop busybox ip address add 10.13.13.1/32 dev lo
+    eventually answers 172.22.3. n1 podman exec asker resolve hop
+    hop=$(cat answer)
+    eventually answers page n1 podman run --rm --network declared --cap-add NET_ADMIN busybox \
+        sh -c "busybox ip route add 10.13.13.0/24 via $hop && timeout 9 wget -qO- 10.13.13.1 || exit 1"
+    on n1 podman rm -f -t 0 asker hop
 fi
 echo '{apiVersion: v1, kind: Service, metadata: {name: checked}, spec: {selector: {app: store}, ports: [{port: 80}]}}' >checked.yaml
 on n1 weft apply -f checked.yaml --wait

@@ -8,7 +8,7 @@ use proptest::prelude::*;
 use vswitch::frame::{Checksum, Gso, GsoKind, Ingress};
 use vswitch::mac::Mac;
 use vswitch::port::PortIx;
-use vswitch::tables::{Awaited, EgressPath, EgressTable, PortEntry, PortKind};
+use vswitch::tables::{Awaited, EgressPath, EgressTable, NextHop, PortEntry, PortKind};
 use vswitch::verdict::{Egress, Reason};
 
 const FROM_A: Ingress = Ingress::Port(POD_A);
@@ -168,6 +168,32 @@ fn ipv6_forwarding_matrix() {
         (FROM_PEER, far, "fd00:10:244:3::9", Drop(Reason::NotForUs)),
     ] {
         check(&mut bench, ingress, source, destination, expect);
+    }
+}
+
+#[test]
+fn only_a_client_and_its_gateway_exchange_packets_of_other_addresses() {
+    let mut bench = Bench::new();
+    let hop = NextHop { client: POD_B, address: ip("172.20.0.50"), gateway: POD_A };
+    bench.tables = bench.tables.clone().with_next_hops(vec![hop]);
+
+    let mut send = |port, mac, source| {
+        let bytes = udp_to(mac, NextHop::mac_of(hop.address), source, "10.13.13.2", 53, b"payload");
+        let (reason, out) = bench.reason_for(Ingress::Port(port), &bytes);
+        reason.map_or_else(|| Ok(out[0].0), Err)
+    };
+    assert_eq!(send(POD_B, MAC_B, "10.244.1.3"), Ok(Egress::Port(POD_A)));
+    assert_eq!(send(POD_B, MAC_B, "10.244.1.9"), Err(Reason::Spoofed));
+    assert_eq!(send(POD_A, MAC_A, "10.244.1.2"), Err(Reason::NotForRouter));
+
+    for (source, destination, expect) in [
+        ("10.13.13.2", "10.244.1.3", Out(Egress::Port(POD_B), 64)),
+        ("10.244.2.9", "10.244.1.3", Drop(Reason::Spoofed)),
+        ("127.0.0.1", "10.244.1.3", Drop(Reason::Spoofed)),
+        ("10.13.13.2", "10.244.2.9", Drop(Reason::Spoofed)),
+        ("10.13.13.2", "198.51.100.7", Drop(Reason::Spoofed)),
+    ] {
+        check(&mut bench, FROM_A, source, destination, expect);
     }
 }
 

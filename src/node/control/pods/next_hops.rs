@@ -18,15 +18,19 @@ use super::advertise::KnownPods;
 /// Maximum number of gateways of one interface.
 const NEXT_HOPS_MAX: usize = 8;
 
-/// Sets the neighbor entries of the gateways in a container's routes. Returns those that are containers.
+/// Sets the neighbor entries of the gateways in a container's routes. Returns those that are containers,
+/// including the `known` ones, which may have stopped.
 pub(super) fn pin(
     interface: &mut ExistingInterface,
     held: &Allocation,
     pods: &KnownPods,
+    known: &[IpAddr],
 ) -> Result<Vec<IpAddr>, LinkError> {
     let Some(own) = membership::of_interface(held) else { return Ok(Vec::new()) };
     let is_in_network = |hop: &IpAddr| {
-        pods.has_address(*hop) || own.subnets.iter().any(|subnet| subnet.contains(*hop))
+        known.contains(hop)
+            || pods.has_address(*hop)
+            || own.subnets.iter().any(|subnet| subnet.contains(*hop))
     };
 
     let mut containers = Vec::new();

@@ -79,7 +79,8 @@ impl LocalPods {
         let mut mac = assigned;
         if let Some(mut interface) = ExistingInterface::find(&netns.path, assigned.0)? {
             follow_state(port, &mut interface)?;
-            port.next_hops = next_hops::pin(&mut interface, held, &self.known_pods)?;
+            port.next_hops =
+                next_hops::pin(&mut interface, held, &self.known_pods, &port.next_hops)?;
 
             if let Some(in_use) = interface.mac_in_use(&port.addresses)? {
                 mac = Mac(in_use);
