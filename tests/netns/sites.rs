@@ -564,7 +564,7 @@ fn a_node_that_may_not_take_an_alias_says_why_it_is_alone() {
     lab.restart_with(&node, "[sites]\nnat = 'never'\n").unwrap();
     wait_for_problem(&lab, "n2", "no seed answers");
     wait_for_problem(&lab, "n2", "same IP family and `vxlan_port`");
-    wait_for_problem(&lab, "n1", "translated by NAT");
+    wait_for_problem(&lab, "n1", "translated by NAT: let its packets reach the tunnel's UDP port");
     lab.finish();
 }
 

@@ -32,10 +32,17 @@ impl Agent {
             .gossip
             .translated()
             .filter(|(advertised, seen)| !has_joined(advertised) && !has_alias(seen));
+        let remedy = match self.sites {
+            Some(_) => {
+                "let its packets reach the tunnel's UDP port (`vxlan_port`) too, and set \
+                 `mode = \"require\"` under [encryption] there"
+            }
+            None => "set `mode = \"require\"` under [encryption] on all nodes",
+        };
         let translated = outsiders.take(NAMED_MAX).map(|(advertised, seen)| {
             format!(
                 "a node that advertises {advertised} cannot join because its gossip arrives from \
-                 {seen}, translated by NAT: set `mode = \"require\"` under [encryption] on all nodes, \
+                 {seen}, translated by NAT: {remedy}, \
                  or `address = \"{}\"` under [advertise] on that node if the NAT is 1:1",
                 seen.ip()
             )
