@@ -1,7 +1,8 @@
-//! The nftables rules that limit the TCP segments of the host's own connections through the switch.
+//! The nftables rules that fit the host's own packets for the switch to the pods' MTU.
 //!
 //! A socket takes its MTU from the route to the frontend, such as the loopback for the node's own NodePort.
-//! It does not learn that steering sends its packets another way, so the server's MSS has to tell it.
+//! It does not learn that steering sends its packets another way, so the server's MSS has to limit a TCP
+//! socket. A longer datagram loses its DF flag, so that it is fragmented.
 
 use plan::outputs::host::TableHost;
 
@@ -20,5 +21,10 @@ pub(super) fn rules(host: &TableHost, name: &str) -> String {
             host.mtu.saturating_sub(headers)
         )
     };
-    rule("ipv4", HEADERS_V4) + &rule("ipv6", HEADERS_V6)
+    let datagrams = format!(
+        "insert rule inet {name} steered_back meta l4proto udp meta length > {} \
+         fib saddr type local ip frag-off set 0\n",
+        host.mtu
+    );
+    rule("ipv4", HEADERS_V4) + &rule("ipv6", HEADERS_V6) + &datagrams
 }
