@@ -5,7 +5,7 @@ use std::path::Path;
 use weft::lab::{LabConfig, sandbox};
 
 use crate::common::manual::{script, shell};
-use crate::common::{IP, Missing, NFT, TestLab, require_labs, require_programs, skip};
+use crate::common::{IP, IPTABLES, Missing, NFT, TestLab, require_labs, require_programs, skip};
 use crate::containers::{add_musl_resolver, make_rootfs};
 
 const DUAL_STACK: &str = "--pod-range 10.244.0.0/16 --pod-range fd00:10:244::/56";
@@ -22,6 +22,7 @@ fn on_hosts(name: &str, ranges: &str, script: &str) {
     require_labs();
     require_programs(&[
         IP,
+        IPTABLES,
         NFT,
         ("busybox", "busybox-static"),
         ("curl", "curl"),

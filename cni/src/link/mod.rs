@@ -6,6 +6,7 @@
 //! configuration of Weft's interfaces.
 
 mod addresses;
+mod aliases;
 mod error;
 mod filters;
 mod host;

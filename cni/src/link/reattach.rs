@@ -11,6 +11,7 @@ use std::path::Path;
 
 use ipnetwork::IpNetwork;
 
+use super::aliases;
 use super::pod::{
     GSO_SIZE_MAX, add_routes, gso_max_segments, mac_text, overlaps, own_routes, own_table,
 };
@@ -275,6 +276,11 @@ impl ExistingInterface {
                 if is_fallback { wanted.rules(&link.name, index, gateway) } else { Vec::new() };
             for range in ranges.iter().copied().filter(|range| range.is_ipv4() == gateway.is_ipv4())
             {
+                // All interfaces have a route to the gateway there.
+                if !range.contains(gateway) {
+                    netlink.prefer_routes_within(range)?;
+                }
+
                 let own = wanted.addresses.iter().filter(|own| own.is_ipv4() == range.is_ipv4());
                 let selectors =
                     own.map(|own| Matched::Between(*own, range)).chain([Matched::To(range)]);
@@ -308,11 +314,8 @@ impl ExistingInterface {
                 .try_for_each(|route| netlink.set_route_in(table, route))?;
             allow_next_hops(netlink, gateway, index)?;
         }
-        let mut wanted = BTreeSet::new();
-        for alias in aliases.iter().copied().filter(is_usable) {
-            netlink.add_address(index, alias.into())?;
-            wanted.insert(Matched::From(alias));
-        }
+        let aliases = Vec::from_iter(aliases.iter().copied().filter(is_usable));
+        let mut wanted = aliases::set(netlink, index, gateways, &aliases, prefixes)?;
         let peers = Vec::from_iter(peers.iter().copied().filter(is_usable));
         if peers.iter().any(IpAddr::is_ipv6) {
             netlink.limit_ipv6_peer_rules()?;
@@ -321,18 +324,10 @@ impl ExistingInterface {
         wanted.extend(
             prefixes.iter().copied().filter(|prefix| is_usable(&prefix.ip())).map(Matched::Prefix),
         );
-        let is_alias = |address: IpAddr| prefixes.iter().any(|prefix| prefix.contains(address));
         for rule in netlink.rules()?.iter().filter(|rule| rule.table == table) {
-            if wanted.remove(&rule.matched) {
-                continue;
-            }
-
-            if let Matched::From(former) = rule.matched
-                && is_alias(former)
-            {
-                netlink.delete_address(index, former.into())?;
-                netlink.delete_rule(rule)?;
-            } else if matches!(rule.matched, Matched::Peer(_) | Matched::Prefix(_)) {
+            let is_of_network = matches!(rule.matched, Matched::Peer(_) | Matched::Prefix(_))
+                || aliases::has_source_in(&rule.matched, prefixes);
+            if !wanted.remove(&rule.matched) && is_of_network {
                 netlink.delete_rule(rule)?;
             }
         }

@@ -244,6 +244,28 @@ impl Netlink {
         unless(self.execute(message, NLM_F_CREATE | NLM_F_EXCL, what), libc::EEXIST)
     }
 
+    /// Lets the main table's more specific routes, such as that of a container's own tunnel, precede the
+    /// rules for `range`.
+    pub(super) fn prefer_routes_within(&mut self, range: IpNetwork) -> Result<(), LinkError> {
+        const MAIN: u32 = 254;
+
+        let mut rule = RuleMessage::default();
+        rule.header.family = family(range.is_ipv4());
+        rule.header.action = RuleAction::ToTable;
+        rule.header.dst_len = range.prefix();
+        rule.attributes = vec![
+            RuleAttribute::Priority(OWN),
+            RuleAttribute::Destination(range.ip()),
+            RuleAttribute::Table(MAIN),
+            RuleAttribute::SuppressPrefixLen(range.prefix().into()),
+        ];
+
+        let what = || format!("add the rule for the routes within {range}");
+        let added =
+            self.execute(RouteNetlinkMessage::NewRule(rule), NLM_F_CREATE | NLM_F_EXCL, what);
+        unless(added, libc::EEXIST)
+    }
+
     /// Lets IPv6 packets that already have a source skip the rules of [`Matched::Peer`], which then
     /// apply only to new connections. A lookup without a source matches no rule that has one.
     pub(super) fn limit_ipv6_peer_rules(&mut self) -> Result<(), LinkError> {

@@ -43,7 +43,7 @@ pub struct Membership {
     pub addresses: Vec<IpAddr>,
     /// The addresses that the container has asked for.
     pub fixed: Vec<IpAddr>,
-    /// The subnets that the network declares.
+    /// The subnets that the network declares. One within an earlier one is its `ip_range`.
     pub subnets: Vec<IpNetwork>,
 }
 

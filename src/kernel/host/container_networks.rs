@@ -1,10 +1,5 @@
 //! The routing rules and the nftables table that give a container its [`InterfaceView`]s.
-//!
-//! Fixed addresses exist only inside the containers of their network, so two networks may use the same
-//! ones. The switch and its policies see only real addresses.
 
-use std::collections::BTreeMap;
-use std::net::IpAddr;
 use std::path::Path;
 
 use anyhow::Result;
@@ -13,9 +8,11 @@ use cni::netns;
 use ipnetwork::IpNetwork;
 use plan::compile::container_view::InterfaceView;
 
+use super::container_subnets::{self, chain};
+use super::features::{refuses_rewrites, without_rewrites};
 pub use super::netlink::RouteMonitor;
 use super::netlink::{Family, NFT_MSG_GETRULE, NftMonitor};
-use super::nft::{self, family};
+use super::nft;
 
 const TABLE: &str = "weft-networks";
 
@@ -25,7 +22,7 @@ const UDP_CLIENTS: &str = "timeout 30s;";
 
 /// Returns the table's body, which is empty if the container needs none.
 pub fn table(interfaces: &[InterfaceView]) -> String {
-    udp_replies(interfaces) + &translations(interfaces)
+    udp_replies(interfaces) + &container_subnets::rules(interfaces)
 }
 
 /// Replaces the table in the namespace at `path`.
@@ -34,7 +31,15 @@ pub fn load(path: &Path, body: &str) -> Result<()> {
     if !body.is_empty() {
         script += &format!("table inet {TABLE} {{\n{body}}}\n");
     }
-    Ok(netns::run_in(path, || nft::run(TABLE, &script))??)
+
+    // In a user namespace, as with `--userns-remap`, recent kernels let only NAT change a packet.
+    let load = || match nft::run(TABLE, &script) {
+        Err(nft::Error::Refused { .. }) if refuses_rewrites() => {
+            nft::run(TABLE, &without_rewrites(&script))
+        }
+        result => result,
+    };
+    Ok(netns::run_in(path, load)??)
 }
 
 /// Returns the number of the table's rules in the namespace at `path`.
@@ -66,7 +71,7 @@ pub fn monitor(path: &Path) -> Result<RouteMonitor> {
 /// Makes a UDP server on the wildcard address reply from the address that its client has used. The
 /// kernel would choose by the route, and the client would discard the reply.
 fn udp_replies(interfaces: &[InterfaceView]) -> String {
-    if interfaces.len() < 2 {
+    if interfaces.len() < 2 && interfaces.iter().all(|view| view.subnets.is_empty()) {
         return String::new();
     }
     let (mut sets, mut input, mut output) = (String::new(), String::new(), String::new());
@@ -85,46 +90,4 @@ fn udp_replies(interfaces: &[InterfaceView]) -> String {
     // Clients are recorded after SNAT, as the server sees them.
     sets + &chain("udp_requests", "filter hook input priority 150", &input)
         + &chain("udp_replies", "route hook output priority raw", &output)
-}
-
-fn translations(interfaces: &[InterfaceView]) -> String {
-    let all = BTreeMap::from_iter(interfaces.iter().flat_map(|view| &view.fixed));
-    if all.is_empty() {
-        return String::new();
-    }
-    let is_own = |address: &IpAddr| interfaces.iter().any(|view| view.addresses.contains(address));
-    let is_host = |address: &IpAddr| interfaces.iter().any(|view| view.host.contains(address));
-    let [mut to_own, mut from_own, mut to_others, mut from_others] = [const { String::new() }; 4];
-    for (fixed, real) in all {
-        let ip = family(&(*fixed).into());
-        if is_own(real) {
-            // Only a server that is bound to the fixed address needs the translation.
-            to_own += &format!("{ip} daddr {real} socket transparent 0 accept\n");
-            to_own +=
-                &format!("{ip} daddr {real} meta l4proto {{ tcp, udp }} dnat {ip} to {fixed}\n");
-            from_own += &format!("oifname != \"lo\" {ip} saddr {fixed} snat {ip} to {real}\n");
-            continue;
-        }
-        to_others += &format!("{ip} daddr {fixed} dnat {ip} to {real}\n");
-        if !is_host(real) {
-            from_others += &format!("{ip} saddr {real} snat {ip} to {fixed}\n");
-        }
-    }
-    // The client retransmits until the owner of the address is known.
-    let unknown = interfaces.iter().flat_map(|view| &view.subnets).map(|subnet| {
-        format!("oifname != \"lo\" ct state new {} daddr {subnet} counter drop\n", family(subnet))
-    });
-    [
-        // A container may forward for others, as a VPN server does.
-        chain("to_own", "nat hook prerouting priority -90", &(to_own + &to_others)),
-        chain("from_own", "nat hook postrouting priority 110", &from_own),
-        chain("to_others", "nat hook output priority -90", &to_others),
-        chain("from_others", "nat hook input priority 110", &from_others),
-        chain("unknown", "filter hook output priority 0", &String::from_iter(unknown)),
-    ]
-    .concat()
-}
-
-fn chain(name: &str, kind: &str, rules: &str) -> String {
-    format!("chain {name} {{\ntype {kind}; policy accept;\n{rules}}}\n")
 }

@@ -16,6 +16,7 @@ pub mod conntrack;
 pub mod container_dns;
 #[doc(hidden)]
 pub mod container_networks;
+mod container_subnets;
 #[doc(hidden)]
 pub mod desired;
 mod detour;

@@ -225,13 +225,15 @@ fn membership(network: &Value, settings: &Value, aliases: Vec<String>) -> Result
         .filter_map(|key| settings["IPAMConfig"][key].as_str()?.parse().ok());
     let pools = network["IPAM"]["Config"].as_array().into_iter().flatten();
     let subnets = pools
+        .clone()
         .filter_map(|pool| declared_subnet(pool["Subnet"].as_str()?, pool["Gateway"].as_str()));
+    let ranges = pools.filter_map(|pool| declared_subnet(pool["IPRange"].as_str()?, None));
     Ok(Membership {
         network: name.to_owned(),
         is_internal: network["Internal"] == true,
         aliases,
         addresses: Vec::new(),
         fixed: fixed.collect(),
-        subnets: subnets.collect(),
+        subnets: subnets.chain(ranges).collect(),
     })
 }

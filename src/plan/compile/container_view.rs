@@ -79,9 +79,10 @@ pub fn compile(
         else {
             continue;
         };
-        let routers = own.subnets.iter().filter_map(membership::gateway_of);
+        let routers = membership::subnets_of(&own).filter_map(membership::gateway_of);
         let mut fixed = BTreeMap::from_iter(pair(routers, &host));
-        let subnets = own.subnets.iter().flat_map(|it| IpNetwork::new(it.network(), it.prefix()));
+        let subnets =
+            membership::subnets_of(&own).flat_map(|it| IpNetwork::new(it.network(), it.prefix()));
         fixed.extend(&members.fixed);
         let interfaces = views.entry(netns.path.clone()).or_default();
         interfaces.push(InterfaceView {
@@ -109,6 +110,24 @@ pub fn duplicate_address(ipam: &Ipam, state: &ClusterState) -> Option<String> {
 
     let mut all = state.pods().flat_map(|pod| Membership::all(&pod.labels));
     all.find_map(|other| local.iter().find_map(|own| conflict(own, &other)))
+}
+
+/// Describes a Service that the containers of a local network miss, because it lies in their subnet.
+pub fn hidden_service(ipam: &Ipam, state: &ClusterState) -> Option<String> {
+    let mut subnets = BTreeMap::new();
+    for own in ipam.iter().filter_map(membership::of_interface) {
+        subnets.extend(membership::subnets_of(&own).map(|subnet| (*subnet, own.network.clone())));
+    }
+
+    subnets.into_iter().find_map(|(subnet, network)| {
+        let is_inside = |address: &IpAddr| subnet.contains(*address);
+        let service = state.services().find(|view| view.cluster_ips.iter().any(is_inside))?;
+        Some(format!(
+            "the containers of the network {network} cannot reach the Service {}, because its \
+             cluster IP is in their subnet. Give it another `clusterIP`",
+            service.service.id
+        ))
+    })
 }
 
 /// Replicas have a name in common.

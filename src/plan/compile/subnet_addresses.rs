@@ -144,7 +144,7 @@ fn chosen(held: &Allocation) -> Vec<IpAddr> {
 
 /// Returns a subnet in whose family a container has no address.
 fn full_subnet(own: &Membership) -> Option<&IpNetwork> {
-    own.subnets.iter().find(|subnet| lacks_family(&own.fixed, subnet))
+    membership::subnets_of(own).find(|subnet| lacks_family(&own.fixed, subnet))
 }
 
 fn lacks_family(addresses: &[IpAddr], subnet: &IpNetwork) -> bool {
@@ -153,17 +153,21 @@ fn lacks_family(addresses: &[IpAddr], subnet: &IpNetwork) -> bool {
 
 /// Adds the missing addresses: the `former` ones if they are free, or else ones that `seed` selects.
 fn complete(own: &mut Membership, former: &[IpAddr], taken: &BTreeSet<IpAddr>, seed: &str) {
-    for subnet in &own.subnets {
-        if lacks_family(&own.fixed, subnet) {
-            let kept = former.iter().copied().filter(|address| subnet.contains(*address));
-            let mut all = kept.chain(candidates(*subnet, membership::hash(seed)));
-            own.fixed.extend(all.find(|address| !taken.contains(address)));
+    for subnet in Vec::from_iter(membership::subnets_of(own).copied()) {
+        if lacks_family(&own.fixed, &subnet) {
+            let range = membership::range_of(own, &subnet);
+            let kept = former.iter().copied().filter(|address| range.contains(*address));
+            let reserved =
+                [Some(subnet.network()), Some(subnet.broadcast()), membership::gateway_of(&subnet)];
+            let is_free =
+                |address: &IpAddr| !taken.contains(address) && !reserved.contains(&Some(*address));
+            own.fixed.extend(kept.chain(addresses(range, membership::hash(seed))).find(is_free));
         }
     }
 }
 
-/// Iterates over the addresses for containers, from a position that `start` selects.
-fn candidates(subnet: IpNetwork, start: u64) -> impl Iterator<Item = IpAddr> {
+/// Iterates over the addresses of a subnet, from a position that `start` selects.
+fn addresses(subnet: IpNetwork, start: u64) -> impl Iterator<Item = IpAddr> {
     let host_bits = IpNetwork::from(subnet.ip()).prefix() - subnet.prefix();
     let size = 2_u128.saturating_pow(host_bits.into()).min(ATTEMPTS_MAX);
     let at = move |offset: u128| match subnet.network() {
@@ -174,10 +178,7 @@ fn candidates(subnet: IpNetwork, start: u64) -> impl Iterator<Item = IpAddr> {
         IpAddr::V6(first) => Some(Ipv6Addr::from_bits(first.to_bits() + offset).into()),
     };
 
-    let reserved =
-        [Some(subnet.network()), Some(subnet.broadcast()), membership::gateway_of(&subnet)];
-    let offsets = (0..size).map(move |step| (u128::from(start) + step) % size);
-    offsets.filter_map(at).filter(move |address| !reserved.contains(&Some(*address)))
+    (0..size).map(move |step| (u128::from(start) + step) % size).filter_map(at)
 }
 
 #[cfg(test)]
@@ -198,6 +199,13 @@ mod tests {
             assert!(own.fixed.iter().all(|address| taken.insert(*address)));
         }
         assert_eq!(taken, (2..=6).map(|host| IpAddr::from([172, 22, 1, host])).collect());
+    }
+
+    #[test]
+    fn addresses_come_from_the_range_of_a_subnet() {
+        let mut own = member(&["172.22.1.0/24", "172.22.1.8/31"]);
+        complete(&mut own, &[[172, 22, 1, 3].into()], &[[172, 22, 1, 8].into()].into(), "web");
+        assert_eq!(own.fixed, [IpAddr::from([172, 22, 1, 9])]);
     }
 
     #[test]

@@ -62,6 +62,18 @@ pub fn declared_subnet(subnet: &str, gateway: Option<&str>) -> Option<IpNetwork>
     }
 }
 
+/// Returns a network's subnets without the ranges that follow them in [`Membership::subnets`].
+pub fn subnets_of(own: &Membership) -> impl Iterator<Item = &IpNetwork> {
+    let is_range = |ix: usize| own.subnets[..ix].iter().any(|it| it.contains(own.subnets[ix].ip()));
+    own.subnets.iter().enumerate().filter(move |(ix, _)| !is_range(*ix)).map(|(_, subnet)| subnet)
+}
+
+/// Returns the part of a subnet that is for the containers without a fixed address: its `ip_range`.
+pub(crate) fn range_of(own: &Membership, subnet: &IpNetwork) -> IpNetwork {
+    let mut inside = own.subnets.iter().filter(|range| subnet.contains(range.ip()));
+    *inside.next_back().unwrap_or(subnet)
+}
+
 /// Returns the host's address in such a subnet. As on a bridge, the default is the first.
 pub fn gateway_of(subnet: &IpNetwork) -> Option<IpAddr> {
     if subnet.ip() == subnet.network() { subnet.iter().nth(1) } else { Some(subnet.ip()) }

@@ -22,6 +22,7 @@ use cni::error::Code;
 use cni::link::Netlink;
 use cni::plugin::{self, Outcome};
 use dns::upstream::ResolvConf;
+use ipnetwork::IpNetwork;
 use kernel::host::{container_dns, nft};
 use node::admin::client::Admin;
 use plan::inputs::membership::{Membership, declared_subnet};
@@ -150,15 +151,26 @@ fn create(mut network: Value) -> Result<Value> {
         network["options"] = json!({ "podman": "podman", "socket": admin.socket(), "network": admin.status()?.network });
     }
     let declared = network["subnets"].as_array().into_iter().flatten();
+    let ranges = declared.clone().filter_map(|it| lease_range(&it["lease_range"]));
     let subnets =
         declared.filter_map(|it| declared_subnet(it["subnet"].as_str()?, it["gateway"].as_str()));
-    let subnets = Vec::from_iter(subnets.map(|subnet| subnet.to_string()));
+    let subnets = Vec::from_iter(subnets.chain(ranges).map(|subnet| subnet.to_string()));
     network["options"]["subnets"] = json!(subnets.join(","));
 
     // Weft assigns the addresses and resolves the names.
     (network["ipam_options"], network["subnets"]) = (Value::Null, Value::Null);
     network["dns_enabled"] = json!(false);
     Ok(network)
+}
+
+/// Returns the smallest prefix that has both ends of an `--ip-range`.
+fn lease_range(range: &Value) -> Option<IpNetwork> {
+    let first = IpAddr::deserialize(&range["start_ip"]).ok()?;
+    let last = IpAddr::deserialize(&range["end_ip"]).ok()?;
+
+    let mut prefixes = (0..=128).rev().filter_map(|len| IpNetwork::new(first, len).ok());
+    let smallest = prefixes.find(|prefix| prefix.contains(last))?;
+    IpNetwork::new(smallest.network(), smallest.prefix()).ok()
 }
 
 fn netavark(arguments: &[String]) -> Result<Option<Value>> {
@@ -345,6 +357,13 @@ mod tests {
             Outcome { success, output }
         });
         attempts.get()
+    }
+
+    #[test]
+    fn an_ip_range_becomes_its_prefix_again() {
+        let range = json!({ "start_ip": "172.22.1.129", "end_ip": "172.22.1.255" });
+        assert_eq!(lease_range(&range), "172.22.1.128/25".parse().ok());
+        assert_eq!(lease_range(&Value::Null), None);
     }
 
     #[test]

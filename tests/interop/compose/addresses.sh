@@ -72,7 +72,48 @@ not gets n1 web 172.22.2.254
 inside n2 fixed dnsmasq -C /dev/null --pid-file --no-resolv --local=/#/ --host-record=own.example,192.0.2.9
 answers 192.0.2.9 n1 docker run --rm --network front --dns 172.22.1.254 busybox resolve own.example
 on n1 docker network create -d weft --ipam-driver weft --subnet 10.100.0.0/24 overlapping
-refuses 'Service range' n1 docker run --rm --network overlapping --ip 10.100.0.5 busybox true
+serve n1 overlap --network overlapping --ip 10.100.0.5
+eventually on n1 docker run --rm --network overlapping busybox sh -c 'timeout 3 wget -qO- 10.100.0.5 || exit 1'
+echo '{apiVersion: v1, kind: Service, metadata: {name: lost}, spec: {clusterIP: 10.100.0.7, ports: [{port: 7}]}}' >lost.yaml
+on n1 weft apply --wait -f lost.yaml
+eventually answers 'cannot reach the Service default/lost' n1 weft status -o json
+on n1 weft delete -f lost.yaml
+on n1 docker rm -f overlap
+on n1 docker network create -d weft --ipam-driver weft --subnet 10.96.0.0/24 hiding
+refuses 'Service range' n1 docker run --rm --network hiding --ip 10.96.0.10 busybox true
+
+# A container's own firewall sees the addresses in the subnet, at both ends of a connection.
+is_blocked_by() {
+    inside "$1" "$2" iptables -A "${@:3}"
+    not gets n1 web fixed
+    inside "$1" "$2" iptables -F
+    gets n1 web fixed
+}
+is_blocked_by n2 fixed INPUT -s "$web" -d 172.22.1.254 -j DROP
+is_blocked_by n2 fixed OUTPUT -s 172.22.1.254 -d "$web" -j DROP
+is_blocked_by n1 web OUTPUT -s "$web" -d 172.22.1.254 -j DROP
+is_blocked_by n1 web INPUT -s 172.22.1.254 -d "$web" -j DROP
+for kind in tcp-reset icmp-port-unreachable; do
+    inside n2 fixed iptables -A INPUT -p tcp --dport 80 -j REJECT --reject-with $kind
+    refuses 'refused' n1 docker exec web sh -c 'timeout 3 wget -qO- fixed || exit 1'
+    inside n2 fixed iptables -F
+done
+[[ $(on n1 socat -t 1 - "UDP4:$(address n1 web front):7" <<<hello) == 172.22.1.1 ]]
+
+inside n2 fixed iptables -t nat -A PREROUTING -s "$web" -d 172.22.1.254 -p tcp --dport 90 -j REDIRECT --to-ports 80
+gets n1 web fixed:90
+answers 'inet 172.22.1.254/24' n2 docker exec fixed busybox ip address
+
+# The host's datagrams for a published port may exceed the pods' MTU.
+serve n1 metrics --network weft -p 8125:8125/udp
+inside n1 metrics socat UDP4-RECVFROM:8125,fork SYSTEM:'head -c 1440 | wc -c' &
+has_arrived() { [[ $(head -c 1440 /dev/zero | on n1 socat -t 1 - "UDP4:$1:8125") == 1440 ]]; }
+for host in 127.0.0.1 127.0.1.1 192.168.77.1; do eventually has_arrived $host; done
+
+# Containers without a fixed address stay in the `ip_range`.
+on n1 docker network create -d weft --ipam-driver weft --subnet 172.22.6.0/24 --ip-range 172.22.6.200/32 ranged
+serve n1 ranged --network ranged
+[[ $(member n1 ranged 172.22.6) == 172.22.6.200 ]]
 
 # What needs an IPv6 pod range is refused or reported.
 on n1 docker network create -d weft --ipam-driver weft --ipv6 --subnet 172.22.4.0/24 --subnet fd01::/64 dual

@@ -129,10 +129,14 @@ impl Containers<'_> {
     /// Whether a network can have `prefix` for its fixed addresses. IPAM decides on all others.
     fn is_translated(&self, prefix: IpNetwork) -> bool {
         let of_pods = &self.cx.config.lease.ranges;
-        let mut ranges = of_pods.iter().chain(self.cluster.service_tables().ranges());
+        let overlaps = |range: &IpNetwork| {
+            range.contains(prefix.network()) || prefix.contains(range.network())
+        };
+        let hides_dns = self.cluster.service_tables().names().iter().any(|ip| prefix.contains(*ip));
+
         of_pods.iter().any(|range| range.is_ipv4() == prefix.is_ipv4())
-            && !ranges
-                .any(|range| range.contains(prefix.network()) || prefix.contains(range.network()))
+            && !of_pods.iter().any(overlaps)
+            && !hides_dns
     }
 
     /// Returns the pod that represents a container, with the labels that are valid in Kubernetes.
@@ -369,8 +373,10 @@ impl Containers<'_> {
             container_view::duplicate_address(self.pods.ipam(), &self.cluster.shared().read());
         let full =
             Members { ipam: self.pods.ipam(), state: &self.cluster.shared().read() }.problem();
+        let hidden =
+            container_view::hidden_service(self.pods.ipam(), &self.cluster.shared().read());
         let networks = self.pods.ipam().iter().filter_map(membership::network_of);
-        let problem = open_network(&self.cx.config, networks).or(duplicate).or(full);
+        let problem = open_network(&self.cx.config, networks).or(duplicate).or(full).or(hidden);
         self.cx.diagnostics.set_problem(Subject::ContainerMembers, problem);
         let problem = shortfalls::problem(self.pods.ipam(), of_host);
         self.cx.diagnostics.set_problem(Subject::ContainerShortfalls, problem);

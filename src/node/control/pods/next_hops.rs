@@ -35,7 +35,8 @@ pub(super) fn pin(
 
     let mut containers = Vec::new();
     for hop in interface.next_hops()?.into_iter().filter(is_in_network).take(NEXT_HOPS_MAX) {
-        let is_host = own.subnets.iter().any(|subnet| membership::gateway_of(subnet) == Some(hop));
+        let is_host =
+            membership::subnets_of(&own).any(|subnet| membership::gateway_of(subnet) == Some(hop));
         if is_host {
             interface.pin_next_hop(hop, Mac::ROUTER.0)?;
         } else {

@@ -1,0 +1,75 @@
+//! The addresses that a container has in the subnets of its network, besides its pod addresses.
+
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+
+use ipnetwork::IpNetwork;
+
+use super::pod::own_routes;
+use super::rules::{Matched, OWN};
+use super::{LinkError, Netlink, Route};
+
+/// Gives an interface `aliases` in place of its former ones in `prefixes`, and makes each the source for
+/// its subnet. Returns the rules that they need.
+pub(super) fn set(
+    netlink: &mut Netlink,
+    index: u32,
+    gateways: &[IpAddr],
+    aliases: &[IpAddr],
+    prefixes: &[IpNetwork],
+) -> Result<BTreeSet<Matched>, LinkError> {
+    let table = OWN.saturating_add(index);
+    let sources = netlink.routes_in(table)?.into_iter().filter_map(|route| route.source);
+    let former = Vec::from_iter(sources.filter(|source| is_in(*source, prefixes)));
+    for held in netlink.addresses(Some(index))? {
+        if former.contains(&held.address.ip()) && !aliases.contains(&held.address.ip()) {
+            netlink.delete_address(index, held.address)?;
+        }
+    }
+
+    for alias in aliases {
+        let subnets = prefixes.iter().filter(|prefix| prefix.contains(*alias));
+        let subnet = subnets.min_by_key(|prefix| prefix.prefix()).copied();
+        let subnet = subnet.unwrap_or(IpNetwork::from(*alias));
+
+        // Servers such as dnsmasq take the prefix for their neighborhood.
+        let address = IpNetwork::new(*alias, subnet.prefix()).unwrap_or(subnet);
+        netlink.add_address(index, address)?;
+
+        if let Some(gateway) = gateways.iter().find(|own| own.is_ipv4() == alias.is_ipv4()) {
+            let [_, default] = own_routes(*gateway, index);
+            let route = Route { destination: subnet, source: Some(*alias), ..default };
+            netlink.set_route_in(table, &route)?;
+        }
+    }
+
+    // An alias is routed like the pod address. A rule of its own would lead past the container's VPN gateway.
+    let mut wanted = BTreeSet::new();
+    for rule in netlink.rules()?.into_iter().filter(|rule| rule.table == table) {
+        if !has_source_in(&rule.matched, prefixes) {
+            wanted.extend(aliases.iter().filter_map(|alias| with_source(&rule.matched, *alias)));
+        }
+    }
+    Ok(wanted)
+}
+
+/// Whether a rule is for the packets from an address in `prefixes`.
+pub(super) fn has_source_in(matched: &Matched, prefixes: &[IpNetwork]) -> bool {
+    matches!(matched, Matched::From(source) | Matched::Between(source, _) if is_in(*source, prefixes))
+}
+
+/// Returns the same rule for `alias`, if it has a source of that family.
+fn with_source(matched: &Matched, alias: IpAddr) -> Option<Matched> {
+    let is_alike = |source: &IpAddr| source.is_ipv4() == alias.is_ipv4();
+    match matched {
+        Matched::From(source) => is_alike(source).then_some(Matched::From(alias)),
+        Matched::Between(source, range) => {
+            is_alike(source).then_some(Matched::Between(alias, *range))
+        }
+        Matched::To(_) | Matched::Peer(_) | Matched::Prefix(_) | Matched::Interface { .. } => None,
+    }
+}
+
+fn is_in(address: IpAddr, prefixes: &[IpNetwork]) -> bool {
+    prefixes.iter().any(|prefix| prefix.contains(address))
+}

@@ -1,0 +1,193 @@
+//! The nftables rules that give a container the addresses of its networks' subnets.
+//!
+//! Those addresses exist only inside the containers, so two networks may use the same ones. The switch and
+//! its policies see only pod addresses. NAT translates each connection, so one that began before its peer was
+//! known keeps working.
+//!
+//! NAT would leave the container's own firewall with pod addresses. Between conntrack and the end of its
+//! way, a packet between members therefore shows their addresses in the subnet.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+
+use plan::compile::container_view::InterfaceView;
+
+use super::nft::{family, list};
+
+/// How long the replies to a connection that the container's own DNAT has redirected are recognized.
+const REDIRECTED: &str = "flags dynamic,timeout; timeout 1h;";
+
+/// The rules of each chain.
+#[derive(Default)]
+struct Rules {
+    sets: String,
+    before_conntrack: String,
+    show_source: String,
+    to_own: String,
+    to_others: String,
+    show_input: String,
+    restore_input: String,
+    from_others: String,
+    unknown: String,
+    show_destination: String,
+    show_output: String,
+    from_own: String,
+    restore: String,
+    record_redirected: String,
+}
+
+/// Returns the sets and chains, as part of a table's body. It is empty if the container needs none.
+pub(super) fn rules(interfaces: &[InterfaceView]) -> String {
+    if interfaces.iter().all(|view| view.fixed.is_empty()) {
+        return String::new();
+    }
+
+    let mut rules = Rules::default();
+    for is_ipv4 in [true, false] {
+        rules.show_members(interfaces, is_ipv4);
+    }
+    for view in interfaces {
+        rules.translate(view);
+    }
+
+    // A container may forward for others, as a VPN server does.
+    let arriving = rules.to_own + &rules.to_others;
+    let sending = rules.show_destination.clone() + &rules.show_output;
+    let leaving = rules.restore + &rules.record_redirected;
+    let chains = [
+        chain("before_conntrack", "filter hook prerouting priority -350", &rules.before_conntrack),
+        chain("show_source", "filter hook prerouting priority -199", &rules.show_source),
+        chain("to_own", "nat hook prerouting priority -90", &arriving),
+        // The shown address also selects the interface to its network.
+        chain("show_forwarded", "filter hook prerouting priority -80", &rules.show_destination),
+        chain("show_input", "filter hook input priority -199", &rules.show_input),
+        chain("restore_input", "filter hook input priority 99", &rules.restore_input),
+        chain("from_others", "nat hook input priority 110", &rules.from_others),
+        chain("to_others", "nat hook output priority -90", &rules.to_others),
+        chain("unknown", "filter hook output priority -99", &rules.unknown),
+        chain("show_output", "filter hook output priority -98", &sending),
+        chain("from_own", "nat hook postrouting priority 110", &rules.from_own),
+        chain("restore", "filter hook postrouting priority 2000000000", &leaving),
+    ];
+    rules.sets + &chains.concat()
+}
+
+impl Rules {
+    /// Adds the rules that show the other members of one family, and restore their pod addresses.
+    fn show_members(&mut self, interfaces: &[InterfaceView], is_ipv4: bool) {
+        let (ip, kind) = if is_ipv4 { ("ip", "ipv4_addr") } else { ("ip6", "ipv6_addr") };
+        let mut others = BTreeMap::from_iter(interfaces.iter().flat_map(other_members));
+        others.retain(|real, _| real.is_ipv4() == is_ipv4);
+        let pods = BTreeMap::from_iter(others.iter().map(|(real, fixed)| (fixed, real)));
+
+        let shown = elements(others.iter().map(|(real, fixed)| format!("{real} : {fixed}")));
+        let real = elements(pods.iter().map(|(fixed, real)| format!("{fixed} : {real}")));
+        let members = elements(pods.keys().map(ToString::to_string));
+        self.sets += &format!(
+            "map shown_{ip} {{ type {kind} : {kind}; {shown} }}\n\
+             map real_{ip} {{ type {kind} : {kind}; {real} }}\n\
+             set members_{ip} {{ type {kind}; {members} }}\n\
+             set redirected_{ip} {{ type {kind} . inet_service . {kind} . inet_service; {REDIRECTED} }}\n"
+        );
+
+        let show_source = format!("{ip} saddr set {ip} saddr map @shown_{ip}");
+        let restore_source = format!("{ip} saddr set {ip} saddr map @real_{ip}");
+        self.show_source += &format!("{show_source}\n");
+        self.restore_input += &format!("{restore_source}\n");
+        self.show_destination += &format!("{ip} daddr set {ip} daddr map @shown_{ip}\n");
+        self.unknown += &format!("{ip} daddr @members_{ip} accept\n");
+
+        // A member that this container forwards for keeps the address that it shows.
+        self.from_own += &format!("{ip} saddr @members_{ip} snat {ip} to {ip} saddr\n");
+        self.restore += &format!(
+            "{ip} daddr set {ip} daddr map @real_{ip}\n\
+             ct direction original ct status & snat == 0 {restore_source}\n\
+             ct direction reply ct status & dnat == 0 {restore_source}\n"
+        );
+
+        // After the container's own DNAT to a member, conntrack expects the replies from that address.
+        let has_ports = "meta l4proto { tcp, udp }";
+        self.record_redirected += &format!(
+            "{has_ports} ct direction original ct reply {ip} saddr @members_{ip} \
+             update @redirected_{ip} {{ {ip} daddr . th dport . {ip} saddr . th sport }}\n"
+        );
+        self.before_conntrack += &format!(
+            "{has_ports} {ip} saddr . th sport . {ip} daddr . th dport @redirected_{ip} {show_source}\n"
+        );
+    }
+
+    /// Adds the NAT for one network.
+    fn translate(&mut self, view: &InterfaceView) {
+        for (fixed, real) in &view.fixed {
+            let ip = family(&(*fixed).into());
+            if view.addresses.contains(real) {
+                self.translate_own(view, *fixed, *real);
+                self.show_own(*fixed, *real);
+                continue;
+            }
+
+            self.to_others += &format!("{ip} daddr {fixed} dnat {ip} to {real}\n");
+            // The host sends from its address in the pod subnet.
+            let gateway = view.gateways.iter().find(|own| own.is_ipv4() == real.is_ipv4());
+            let source = gateway.filter(|_| view.host.contains(real)).unwrap_or(real);
+            self.from_others += &format!("{ip} saddr {source} snat {ip} to {fixed}\n");
+        }
+
+        // The client retransmits until the owner of the address is known.
+        for subnet in &view.subnets {
+            let ip = family(subnet);
+            self.unknown +=
+                &format!("oifname != \"lo\" ct state new {ip} daddr {subnet} counter drop\n");
+        }
+    }
+
+    /// A connection reaches the address in the subnet if its server is bound to that.
+    fn translate_own(&mut self, view: &InterfaceView, fixed: IpAddr, real: IpAddr) {
+        let ip = family(&fixed.into());
+        let members = view.member_addresses().map(|(real, _)| real).chain(view.gateways.clone());
+        let members = list(members.filter(|member| member.is_ipv4() == real.is_ipv4()));
+
+        // A wildcard UDP socket answers members from that address.
+        self.to_own += &format!(
+            "ct original {ip} daddr {real} {ip} daddr set {real}\n\
+             {ip} daddr {real} socket wildcard 0 accept\n\
+             {ip} daddr {real} ct original {ip} saddr {{ {members} }} meta l4proto udp dnat {ip} to {fixed}\n\
+             {ip} daddr {real} socket transparent 0 accept\n\
+             {ip} daddr {real} meta l4proto {{ tcp, udp }} dnat {ip} to {fixed}\n"
+        );
+        self.from_own += &format!("oifname != \"lo\" {ip} saddr {fixed} snat {ip} to {real}\n");
+    }
+
+    /// Shows the container's own address in its traffic with members. DNAT for all of it would garble what
+    /// a firewall's ICMP rejection quotes.
+    fn show_own(&mut self, fixed: IpAddr, real: IpAddr) {
+        let ip = family(&fixed.into());
+        let show = format!("{ip} saddr @members_{ip} {ip} daddr {real} {ip} daddr set {fixed}");
+        let restore = format!("{ip} daddr {fixed} {ip} daddr set {real}");
+
+        // The first packet also passes the container's NAT rules.
+        self.show_source += &format!("ct state new ct status & confirmed == 0 {show}\n");
+        self.show_input += &format!("ct state new,established {show}\n");
+        self.restore_input += &format!(
+            "ct direction original ct reply {ip} saddr {real} {restore}\n\
+             ct direction reply ct original {ip} saddr {real} {restore}\n"
+        );
+
+        self.show_output +=
+            &format!("{ip} daddr @members_{ip} {ip} saddr {real} {ip} saddr set {fixed}\n");
+        self.restore += &format!("oifname != \"lo\" {ip} saddr {fixed} {ip} saddr set {real}\n");
+    }
+}
+
+fn other_members(view: &InterfaceView) -> impl Iterator<Item = (IpAddr, IpAddr)> {
+    view.member_addresses().filter(|(real, _)| !view.addresses.contains(real))
+}
+
+fn elements(items: impl Iterator<Item = String>) -> String {
+    let items = list(items);
+    if items.is_empty() { items } else { format!("elements = {{ {items} }};") }
+}
+
+pub(super) fn chain(name: &str, kind: &str, rules: &str) -> String {
+    format!("chain {name} {{\ntype {kind}; policy accept;\n{rules}}}\n")
+}
