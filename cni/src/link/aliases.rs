@@ -30,7 +30,7 @@ pub(super) fn set(
     for alias in aliases {
         let subnets = prefixes.iter().filter(|prefix| prefix.contains(*alias));
         let subnet = subnets.min_by_key(|prefix| prefix.prefix()).copied();
-        let subnet = subnet.unwrap_or(IpNetwork::from(*alias));
+        let subnet = subnet.unwrap_or_else(|| IpNetwork::from(*alias));
 
         // Servers such as dnsmasq take the prefix for their neighborhood.
         let address = IpNetwork::new(*alias, subnet.prefix()).unwrap_or(subnet);

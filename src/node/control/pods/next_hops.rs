@@ -60,7 +60,7 @@ impl LocalPods {
         all
     }
 
-    /// Describes a container whose gateway is not.
+    /// Describes a container with a gateway that this node lacks.
     pub(in crate::control) fn next_hop_problem(&self) -> Option<String> {
         self.attached.iter().find_map(|(attachment, client)| {
             let mut hops = client.next_hops.iter();
