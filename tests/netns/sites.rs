@@ -494,6 +494,28 @@ fn pods_reach_the_ports_that_the_router_of_a_lone_node_forwards() {
 }
 
 #[test]
+fn a_node_whose_firewall_stops_the_test_takes_its_public_address() {
+    require_labs();
+    require_programs(&[NFT]);
+    let sites: [(_, _, &[_]); 1] = [("cloud", Nat::Masquerade, &["n2"])];
+    let mut lab = cluster(LabConfig { nodes: 2, ..LabConfig::new("strict") }, &sites);
+    let public = lab.admin("n2").unwrap().sites().unwrap().public.unwrap();
+    let strict = format!(
+        "table ip strict {{ chain out {{ type filter hook output priority 0; ip daddr {public} drop; }}; }}"
+    );
+    nft(&lab.namespace("n2").unwrap(), &strict);
+    lab.stop("n2").unwrap();
+    lab.start("n2").unwrap();
+
+    // The router forwards no port, so only the tunnel leads to this one.
+    serve(&lab, "n2", 8443);
+    let client = pod(&lab, "n1-p1");
+    let reply = within(PATIENCE, || tcp(&client.namespace, (public, 8443).into()));
+    assert!(client.addresses.contains(&reply.seen));
+    lab.finish();
+}
+
+#[test]
 fn a_node_reports_pods_that_may_mean_another_machine_behind_a_silent_router() {
     require_labs();
     require_programs(&[NFT]);

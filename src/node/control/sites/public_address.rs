@@ -73,7 +73,7 @@ impl Test {
         let listener = bind(private)?;
         let asker = bind(private)?;
         asker.connect((public, listener.local_addr()?.port()))?;
-        asker.send(PAYLOAD)?;
+        ask(&asker);
 
         Ok(Self {
             public,
@@ -104,7 +104,7 @@ impl Test {
 
         if self.evidence.refused.is_none() && self.questions < ATTEMPTS {
             self.questions += 1;
-            self.asker.send(PAYLOAD)?;
+            ask(&self.asker);
         }
         Ok(())
     }
@@ -113,6 +113,13 @@ impl Test {
     fn open_port(&self) -> Option<u16> {
         let is_in_doubt = self.evidence.refused.is_some() && !self.evidence.is_reached;
         Some(self.listener.local_addr().ok().filter(|_| is_in_doubt)?.port())
+    }
+}
+
+/// A datagram that the host's firewall stops counts as unanswered, so that the traffic stays encrypted.
+fn ask(asker: &UdpSocket) {
+    if let Err(error) = asker.send(PAYLOAD) {
+        tracing::debug!("cannot send to this site's public address: {error}");
     }
 }
 
