@@ -7,7 +7,7 @@
 //! | `network.weft.io/NETWORK` | `member`, or `internal` for a network without external access |
 //! | `N.alias.weft.io/NETWORK` | a name in that network; number 0 is the container's own |
 //! | `N.address.weft.io/NETWORK` | its address in that network, if it has several networks |
-//! | `N.fixed.weft.io/NETWORK` | an address outside the pod ranges that it has asked for |
+//! | `N.fixed.weft.io/NETWORK` | an address outside the pod ranges that it has asked for or was given |
 //! | `N.subnet.weft.io/NETWORK` | a subnet outside the pod ranges that the network declares |
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -41,7 +41,7 @@ pub struct Membership {
     pub aliases: Vec<String>,
     /// Empty if all of the container's addresses are in this network.
     pub addresses: Vec<IpAddr>,
-    /// The addresses that the container has asked for.
+    /// The addresses that the container has asked for, and then those that it was given in the subnets.
     pub fixed: Vec<IpAddr>,
     /// The subnets that the network declares. One within an earlier one is its `ip_range`.
     pub subnets: Vec<IpNetwork>,
