@@ -92,8 +92,11 @@ impl Isolation {
         let services = self.services.values().filter(|service| {
             multihomed.iter().any(|((id, _), labels)| may_select(service, id, labels))
         });
-        let mut policies =
-            Vec::from_iter(groups.into_iter().map(|(digest, labels)| policy(digest, labels)));
+        let confined = groups.iter().filter(|(_, labels)| is_confined(labels));
+        let confined = Vec::from_iter(confined.map(|(digest, _)| Arc::clone(digest)));
+        let of_groups =
+            groups.into_iter().map(|(digest, labels)| policy(digest, labels, &confined));
+        let mut policies = Vec::from_iter(of_groups);
         policies.extend(services.map(|service| service_policy(service)));
         policies.extend(shared.into_iter().map(address_policy));
         policies
@@ -160,27 +163,44 @@ fn admin_policy(
 
 /// Selects the containers that are in none of the `networks`.
 fn strangers(networks: &[&str]) -> PodSelection {
-    let outside =
-        networks.iter().map(|network| (format!("{NETWORK}{network}"), Operator::DoesNotExist));
-    pods(outside.chain([(ISOLATION.to_owned(), Operator::Exists)]))
+    pods(outside(networks).chain([(ISOLATION.to_owned(), Operator::Exists)]))
 }
 
-fn policy(digest: &Arc<str>, labels: &Labels) -> ClusterPolicy {
+fn outside(networks: &[&str]) -> impl Iterator<Item = (String, Operator)> {
+    networks.iter().map(|network| (format!("{NETWORK}{network}"), Operator::DoesNotExist))
+}
+
+/// Whether all of a container's networks are internal.
+fn is_confined(labels: &Labels) -> bool {
+    Membership::all(labels).iter().all(|own| own.is_internal)
+}
+
+/// Closes the published ports to the containers of other networks that have one of these digests.
+fn closed_to_confined(networks: &[&str], confined: &[Arc<str>]) -> Option<PolicyRule> {
+    let digests = Operator::In(confined.iter().cloned().collect());
+    let peers = pods(outside(networks).chain([(ISOLATION.to_owned(), digests)]));
+    (!confined.is_empty())
+        .then(|| rule("from an internal network", PolicyAction::Deny, Some(peers)))
+}
+
+fn policy(digest: &Arc<str>, labels: &Labels, confined: &[Arc<str>]) -> ClusterPolicy {
     let networks = Vec::from_iter(networks(labels));
     let ports: Box<[_]> = published(labels).collect();
     let open = (!ports.is_empty())
         .then(|| PolicyRule { ports, ..rule("published ports", PolicyAction::Pass, None) });
+    let exception = open.as_ref().and_then(|_| closed_to_confined(&networks, confined));
     let closed = rule("no common network", PolicyAction::Deny, Some(strangers(&networks)));
-    let confined = [
+    let ingress = exception.into_iter().chain(open).chain([closed]);
+
+    let only_pods = [
         rule("pods", PolicyAction::Pass, Some(pods([]))),
         rule("internal network", PolicyAction::Deny, None),
     ];
     let name = format!("{}:{digest:.8}", networks.join(","));
     let subject = pods([(ISOLATION.to_owned(), Operator::In([Arc::clone(digest)].into()))]);
-    let mut policy =
-        admin_policy(&name, PRIORITY, subject, open.into_iter().chain([closed]).collect());
-    if Membership::all(labels).iter().all(|own| own.is_internal) {
-        policy.egress = confined.into();
+    let mut policy = admin_policy(&name, PRIORITY, subject, ingress.collect());
+    if is_confined(labels) {
+        policy.egress = only_pods.into();
     }
     policy
 }
@@ -191,7 +211,7 @@ fn policy(digest: &Arc<str>, labels: &Labels) -> ClusterPolicy {
 /// If the policy would separate two containers that have these labels and a network.
 pub fn check_container_labels(text: &str) {
     let labels: Labels = text.lines().filter_map(|line| line.split_once('=')).collect();
-    let policy = policy(&"digest".into(), &labels);
+    let policy = policy(&"digest".into(), &labels, &[]);
     let mut peers = policy.ingress.iter().flat_map(|rule| rule.peers.iter().flatten());
     let is_denied =
         peers.any(|peer| matches!(peer, PolicyPeer::Pods(it) if it.pods.selects(&labels)));
