@@ -1,18 +1,18 @@
 //! A query to one upstream: UDP with retransmission, and fallbacks to TCP and to plain DNS.
 
 use std::io::{self, ErrorKind};
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::net::SocketAddr;
 use std::time::Duration;
 
 use hickory_proto::op::{Edns, Header, Message, MessageType, Query, ResponseCode};
 use hickory_proto::serialize::binary::{BinDecodable, BinDecoder};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::{TcpStream, UdpSocket};
 use tokio::time::{Instant, timeout_at};
 
 use super::answer::{Answer, Reply};
 use super::cache::Key;
 use super::message::UDP_MAX;
+use super::sockets::Sockets;
 use super::upstream::Fault;
 
 /// Initial and maximum interval between transmissions of a UDP query.
@@ -28,17 +28,18 @@ const RECEIVE_MAX: usize = 4096;
 /// # Errors
 /// If no response arrives in time, or if the response says nothing about the name.
 pub(crate) async fn ask(
+    sockets: &Sockets,
     server: SocketAddr,
     question: &Key,
     deadline: Instant,
 ) -> Result<Reply, Fault> {
     let work = async {
-        let message = ask_once(server, question, true).await?;
+        let message = ask_once(sockets, server, question, true).await?;
         // These are the responses of servers that do not implement EDNS (RFC 6891 §7).
         match [ResponseCode::FormErr, ResponseCode::NotImp]
             .contains(&message.metadata.response_code)
         {
-            true => ask_once(server, question, false).await,
+            true => ask_once(sockets, server, question, false).await,
             false => Ok(message),
         }
     };
@@ -62,13 +63,18 @@ fn is_failure(rcode: ResponseCode) -> bool {
     ![ResponseCode::NoError, ResponseCode::NXDomain, ResponseCode::YXDomain].contains(&rcode)
 }
 
-async fn ask_once(server: SocketAddr, question: &Key, edns: bool) -> Result<Message, Fault> {
+async fn ask_once(
+    sockets: &Sockets,
+    server: SocketAddr,
+    question: &Key,
+    edns: bool,
+) -> Result<Message, Fault> {
     let (id, bytes) = encode(question, edns).map_err(|_invalid| Fault::Error)?;
-    let received = ask_udp(server, question, id, &bytes).await;
+    let received = ask_udp(sockets, server, question, id, &bytes).await;
     match received.map_err(|_io| Fault::Unreachable)? {
         Received::Complete(message) => Ok(*message),
         Received::Incomplete => {
-            ask_tcp(server, question, id, &bytes).await.map_err(|_io| Fault::Error)
+            ask_tcp(sockets, server, question, id, &bytes).await.map_err(|_io| Fault::Error)
         }
     }
 }
@@ -91,18 +97,14 @@ fn encode(question: &Key, with_edns: bool) -> io::Result<(u16, Vec<u8>)> {
 }
 
 async fn ask_udp(
+    sockets: &Sockets,
     server: SocketAddr,
     question: &Key,
     id: u16,
     bytes: &[u8],
 ) -> io::Result<Received> {
-    let own = match server.ip() {
-        IpAddr::V4(_) => IpAddr::from(Ipv4Addr::UNSPECIFIED),
-        IpAddr::V6(_) => IpAddr::from(Ipv6Addr::UNSPECIFIED),
-    };
-    let socket = UdpSocket::bind((own, 0)).await?;
     // A connected socket receives only from the server.
-    socket.connect(server).await?;
+    let socket = sockets.connect_udp(server).await?;
     let mut buffer = vec![0; RECEIVE_MAX];
     let mut interval = RESEND_MIN;
     loop {
@@ -118,8 +120,14 @@ async fn ask_udp(
     }
 }
 
-async fn ask_tcp(server: SocketAddr, question: &Key, id: u16, bytes: &[u8]) -> io::Result<Message> {
-    let mut stream = TcpStream::connect(server).await?;
+async fn ask_tcp(
+    sockets: &Sockets,
+    server: SocketAddr,
+    question: &Key,
+    id: u16,
+    bytes: &[u8],
+) -> io::Result<Message> {
+    let mut stream = sockets.connect_tcp(server).await?;
     let len = u16::try_from(bytes.len()).map_err(io::Error::other)?;
     let mut framed = len.to_be_bytes().to_vec();
     framed.extend_from_slice(bytes);

@@ -9,6 +9,7 @@ use tokio::time::{Instant, sleep};
 use super::answer::Reply;
 use super::cache::Key;
 use super::exchange;
+use super::sockets::Sockets;
 use super::upstream::Fault;
 
 /// Deadline for all attempts together. Clients give up after five seconds.
@@ -24,6 +25,7 @@ const ATTEMPTS_MAX: usize = 3;
 /// Queries `servers` in order and returns the first answer with its source. Calls `failed` for each
 /// server that fails or is overtaken by a later one.
 pub(crate) async fn ask(
+    sockets: &Sockets,
     servers: Vec<SocketAddr>,
     question: &Key,
     mut failed: impl FnMut(SocketAddr, Fault),
@@ -38,8 +40,10 @@ pub(crate) async fn ask(
             && let Some(server) = servers.next()
         {
             let question = question.clone();
-            attempts
-                .spawn(async move { (server, exchange::ask(server, &question, deadline).await) });
+            let sockets = sockets.clone();
+            attempts.spawn(async move {
+                (server, exchange::ask(&sockets, server, &question, deadline).await)
+            });
             pending.push(server);
         }
         let ended = tokio::select! {

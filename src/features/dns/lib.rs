@@ -34,6 +34,7 @@ mod resolv_conf;
 pub mod resolver;
 mod respond;
 mod server;
+mod sockets;
 pub mod stats;
 mod tcp;
 mod udp;

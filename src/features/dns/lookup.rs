@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::cache::Key;
 use super::failover;
+use super::sockets::Sockets;
 
 /// The cluster's DNS.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
@@ -44,7 +45,9 @@ async fn addresses(host: &str, servers: &[SocketAddr]) -> Vec<IpAddr> {
     let Ok(name) = Name::from_ascii(format!("{host}.")) else { return Vec::new() };
     for kind in [RecordType::A, RecordType::AAAA] {
         let question = Key { name: name.clone(), kind, dnssec: (false, false) };
-        let Some((_, reply)) = failover::ask(servers.to_vec(), &question, |_, _| {}).await else {
+        let Some((_, reply)) =
+            failover::ask(&Sockets::Host, servers.to_vec(), &question, |_, _| {}).await
+        else {
             break;
         };
         let found: Vec<IpAddr> =

@@ -1,10 +1,11 @@
 //! Query resolution from static zones, cluster zones, the cache and upstream resolvers.
 
 mod containers;
+mod own_servers;
 mod responses;
 
 use std::collections::hash_map::Entry;
-use std::collections::{BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard};
 use std::time::{Duration, Instant};
@@ -20,6 +21,8 @@ use tokio::time::timeout;
 
 #[doc(hidden)]
 pub use self::containers::Translations;
+#[doc(hidden)]
+pub use self::own_servers::OwnServers;
 use self::responses::Recorder;
 pub use self::responses::Response;
 use super::answer::{Answer, Reply};
@@ -29,6 +32,8 @@ use super::directory::Directory;
 use super::message::Request;
 use super::records::StaticZones;
 use super::recursion::Clients;
+#[doc(hidden)]
+pub use super::sockets::Sockets;
 use super::stats::{CountedZone, Part, QueryLine, Stats, code_name, count};
 use super::upstream::{Fault, ServerStatus, Upstreams};
 use super::{exchange, failover};
@@ -84,6 +89,8 @@ pub struct Resolver {
     /// The addresses of the pods that are not ready.
     unready: ArcSwap<BTreeSet<IpAddr>>,
     translations: ArcSwap<Translations>,
+    /// The clients that do not use the upstreams.
+    own_servers: watch::Sender<BTreeMap<IpAddr, OwnServers>>,
     upstreams: Mutex<Upstreams>,
     cache: Mutex<Cache>,
     /// Upstream queries in flight. Identical queries share one response.
@@ -117,6 +124,7 @@ impl Resolver {
             recursion: ArcSwapOption::empty(),
             unready: ArcSwap::default(),
             translations: ArcSwap::default(),
+            own_servers: watch::Sender::default(),
             upstreams: Mutex::default(),
             cache: Mutex::new(Cache::new(settings.cache_entries, settings.serve_stale)),
             in_flight: Mutex::default(),
@@ -215,6 +223,11 @@ impl Resolver {
         if let Some(answer) = self.answer_for_network(request, client) {
             return Some((answer.into(), Part::Cluster));
         }
+        if self.may_have_own_servers(client) {
+            let (found, part) = self.look_up(&request.name, request.kind);
+            let Found::Answer(answer) = found else { return None };
+            return Some((answer.into(), part));
+        }
         if self.recursion.load().as_ref().is_some_and(|clients| !clients.contains(client))
             || self.is_confined(client)
         {
@@ -261,7 +274,12 @@ impl Resolver {
         if let Some(done) = self.reply_now(request, client) {
             return done;
         }
-        let work = self.reply_slowly(request, client);
+        let work = async {
+            match self.reply_for_own_servers(request, client).await {
+                Some(done) => done,
+                None => self.reply_slowly(request, client).await,
+            }
+        };
         timeout(ANSWER_MAX, work).await.unwrap_or_else(|_late| (servfail(), Part::Forward))
     }
 
@@ -355,7 +373,7 @@ impl Resolver {
                 dnssec: (false, false),
             };
             let deadline = tokio::time::Instant::now() + PROBE_MAX;
-            let result = exchange::ask(server, &question, deadline).await;
+            let result = exchange::ask(&Sockets::Host, server, &question, deadline).await;
             let answered = matches!(result, Ok(_) | Err(Fault::Error));
             let looping = *self.loops_seen.borrow() != before;
             let known = looping || answered;
@@ -584,7 +602,8 @@ impl Resolver {
             count(&self.stats.forward_failures);
             lock(&self.upstreams).failed_for(server, &key.name, fault, Instant::now());
         };
-        let Some((server, reply)) = failover::ask(servers, key, failed).await else {
+        let Some((server, reply)) = failover::ask(&Sockets::Host, servers, key, failed).await
+        else {
             return servfail();
         };
         lock(&self.upstreams).answered(server);

@@ -63,7 +63,9 @@ impl Response<'_> {
     #[must_use]
     pub fn record(&self, client: IpAddr) -> bool {
         let has_addresses = self.request.kind.is_ip_addr() && !self.answer.answers.is_empty();
-        let recorder = self.resolver.recorder.as_ref().filter(|_| has_addresses);
+        // A client's own servers must not choose what a policy allows.
+        let is_trusted = self.part != Part::Forward || !self.resolver.may_have_own_servers(client);
+        let recorder = self.resolver.recorder.as_ref().filter(|_| has_addresses && is_trusted);
         recorder.is_none_or(|Recorder(record)| record(client, self))
     }
 
