@@ -494,6 +494,39 @@ fn pods_reach_the_ports_that_the_router_of_a_lone_node_forwards() {
 }
 
 #[test]
+fn a_port_that_a_router_forwards_past_its_dmz_host_is_reported() {
+    require_labs();
+    require_programs(&[NFT]);
+    let sites: [(_, _, &[_]); 1] = [("home", Nat::Static, &["n1"])];
+    let lab = cluster(LabConfig { nodes: 2, ..LabConfig::new("dmz") }, &sites);
+    let public =
+        within(PATIENCE, || lab.admin("n1").unwrap().sites().unwrap().public.ok_or("unknown"));
+    let client = pod(&lab, "n2-p1");
+
+    // The router itself serves the second port.
+    let router = lab.namespace("home").unwrap();
+    nft(&router, "insert rule inet router inbound tcp dport 8443 return");
+    nft(&router, "insert rule inet router input tcp dport 8443 accept");
+    serve(&lab, "home", 8443);
+    for port in [443, 8443] {
+        serve(&lab, "n1", port);
+        eventually("the pod reaches the node through the tunnel", || {
+            let reply = tcp(&client.namespace, (public, port).into());
+            reply.is_ok_and(|reply| client.addresses.contains(&reply.seen))
+        });
+    }
+
+    // The status names the lowest port that another machine answers.
+    eventually("n2 names the port", || {
+        let problems = lab.admin("n2").unwrap().status().unwrap().problems;
+        problems
+            .iter()
+            .any(|problem| problem.text.contains(&format!("{public}:8443 reach the node")))
+    });
+    lab.finish();
+}
+
+#[test]
 fn a_node_whose_firewall_stops_the_test_takes_its_public_address() {
     require_labs();
     require_programs(&[NFT]);

@@ -61,6 +61,8 @@ pub mod private_link;
 pub mod reconciler;
 mod refused_clients;
 mod segment_size;
+#[doc(hidden)]
+pub mod site_ports;
 pub(crate) mod source_validation;
 pub mod steering;
 #[doc(hidden)]

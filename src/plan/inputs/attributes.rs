@@ -45,6 +45,8 @@ pub struct Attributes {
     pub site: Option<IpAddr>,
     /// A UDP port at that address to which peers should send, to find out whether all ports lead to it.
     pub site_port: Option<u16>,
+    /// The TCP ports that pods use at that address, which peers should check for another machine.
+    pub used_site_ports: BTreeSet<u16>,
     /// Some of the live nodes to which its data path is down.
     pub unreachable: BTreeSet<NodeId>,
     /// Whether it is down to all of them.

@@ -64,6 +64,7 @@ subjects! {
         FlannelRules,
         ForeignPolicies,
         ForeignTraffic,
+        ForwardedPorts,
         HealthChecks,
         ImportWrites,
         LinkFiles,

@@ -1,5 +1,6 @@
 //! Nodes behind NAT: the state of their paths, and the lookups on the host that concern them.
 
+mod forwarded_ports;
 mod neighbors;
 mod private_link;
 mod public_address;
@@ -15,6 +16,7 @@ use overlay::sites::{DropReason, PeerPath, Report};
 use overlay::subnet::Member;
 use plan::inputs::SiteOwner;
 
+use self::forwarded_ports::ForwardedPorts;
 use self::public_address::PublicAddress;
 use super::context::Context;
 use super::host::HostNetwork;
@@ -26,6 +28,7 @@ pub(super) struct SitesState {
     /// When the further networks were last searched.
     searched: Option<Instant>,
     public_address: PublicAddress,
+    forwarded_ports: ForwardedPorts,
 }
 
 impl SitesState {
@@ -86,6 +89,7 @@ impl Sites<'_> {
         self.find_neighbors(now);
         self.check_private_addresses();
         self.test_public_addresses(now);
+        self.check_forwarded_ports(now);
         self.report_silent_tunnels();
     }
 
