@@ -211,6 +211,16 @@ impl ExistingInterface {
         Ok(has_ipv4 && !routes.iter().any(is_routed))
     }
 
+    /// Returns the interface's addresses.
+    ///
+    /// # Errors
+    /// Fails if the netlink query fails.
+    #[doc(hidden)]
+    pub fn addresses(&mut self) -> Result<Vec<IpAddr>, LinkError> {
+        let found = self.netlink.addresses(Some(self.link.index))?;
+        Ok(found.iter().map(|held| held.address.ip()).collect())
+    }
+
     /// Returns the gateways of the interface's routes in all tables.
     ///
     /// # Errors

@@ -8,6 +8,7 @@
 //! | `N.alias.weft.io/NETWORK` | a name in that network; number 0 is the container's own |
 //! | `N.address.weft.io/NETWORK` | its address in that network, if it has several networks |
 //! | `N.fixed.weft.io/NETWORK` | an address outside the pod ranges that it has asked for or was given |
+//! | `N.added.weft.io/NETWORK` | an address in the network's subnets that a program in it has added |
 //! | `N.subnet.weft.io/NETWORK` | a subnet outside the pod ranges that the network declares |
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -23,9 +24,12 @@ pub const NETWORK: &str = "network.weft.io/";
 const ALIAS: &str = ".alias.weft.io/";
 const ADDRESS: &str = ".address.weft.io/";
 const FIXED: &str = ".fixed.weft.io/";
+const ADDED: &str = ".added.weft.io/";
 const SUBNET: &str = ".subnet.weft.io/";
 /// The label of a container that resolves external names with its own servers.
 pub const OWN_DNS: &str = "weft.io/own-dns";
+/// The numbered labels with those servers end with this.
+const OWN_SERVER: &str = ".dns.weft.io/server";
 /// The value of a network's label if it has no external access.
 pub const INTERNAL: &str = "internal";
 
@@ -99,7 +103,7 @@ impl Membership {
 /// Whether `key` is one of this module's labels.
 pub fn is_membership_label(key: &str) -> bool {
     key.starts_with(NETWORK)
-        || [ADDRESS, ALIAS, FIXED, SUBNET].iter().any(|list| key.contains(list))
+        || [ADDED, ADDRESS, ALIAS, FIXED, SUBNET].iter().any(|list| key.contains(list))
 }
 
 /// Returns the labels that record [`Membership::addresses`].
@@ -108,6 +112,34 @@ pub fn address_labels(
     addresses: impl Iterator<Item = IpAddr>,
 ) -> Vec<(String, String)> {
     prefix_labels(ADDRESS, network, addresses)
+}
+
+/// Replaces the labels with the addresses that a container has added in `network`.
+pub fn set_added(labels: &mut BTreeMap<String, String>, network: &str, addresses: &[IpAddr]) {
+    labels.retain(|key, _| !key.contains(ADDED));
+    labels.extend(prefix_labels(ADDED, network, addresses.iter().copied()));
+}
+
+/// Returns those addresses.
+pub fn added(labels: &Labels, network: &str) -> Vec<IpAddr> {
+    listed_addresses(labels, &format!("{ADDED}{network}"))
+}
+
+/// Returns the labels of a container with these name servers of its own.
+pub fn own_server_labels(servers: &[IpAddr]) -> Vec<(String, String)> {
+    let mut labels = prefix_labels(OWN_SERVER, "", servers.iter().copied());
+    labels.extend((!servers.is_empty()).then(|| (OWN_DNS.to_owned(), "true".to_owned())));
+    labels
+}
+
+/// Returns those servers.
+pub fn own_servers(labels: &Labels) -> Vec<IpAddr> {
+    listed_addresses(labels, OWN_SERVER)
+}
+
+fn listed_addresses(labels: &Labels, list: &str) -> Vec<IpAddr> {
+    let values = (0..).map_while(|ix| labels.get(&format!("{ix}{list}")));
+    values.filter_map(|value| Some(parse_prefix(value)?.ip())).collect()
 }
 
 /// Returns numbered labels. A value cannot contain `/` or `:`, so `fd00::/64` is `ip-fd00--_64`.

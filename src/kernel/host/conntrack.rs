@@ -94,7 +94,7 @@ impl Cleaner {
 fn serve(requests: &mpsc::Receiver<Stale>) {
     let mut next_dump = Instant::now();
     while let Some(stale) = collect(requests, next_dump) {
-        if let Err(error) = remove(&stale) {
+        if let Err(error) = remove(|entry| stale.matches(entry)) {
             warn(&error);
         }
         next_dump = Instant::now() + DUMP_INTERVAL;
@@ -132,12 +132,31 @@ fn warn(error: &io::Error) {
     );
 }
 
-fn remove(stale: &Stale) -> io::Result<()> {
+/// An address that NAT no longer leads to a pod.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Moved {
+    pub address: IpAddr,
+    pub former_pod: IpAddr,
+}
+
+/// Removes the entries that still do, in the calling thread's namespace.
+pub fn remove_moved(moved: &BTreeSet<Moved>) {
+    let is_stale = |entry: &[u8]| {
+        let [_, address] = addresses(attribute(entry, CTA_TUPLE_ORIG)?)?;
+        let [former_pod, _] = addresses(attribute(entry, CTA_TUPLE_REPLY)?)?;
+        Some(moved.contains(&Moved { address, former_pod }))
+    };
+    if let Err(error) = remove(is_stale) {
+        warn(&error);
+    }
+}
+
+fn remove(is_stale: impl Fn(&[u8]) -> Option<bool>) -> io::Result<()> {
     let mut socket = Socket::open(Some(NETFILTER), &[])?;
     let mut keys = Vec::new();
     // Family 0 lists both IPv4 and IPv6.
     socket.exchange(IPCTNL_MSG_CT_GET, NLM_F_DUMP, 0, &[], |family, entry| {
-        if stale.matches(entry) == Some(true) {
+        if is_stale(entry) == Some(true) {
             keys.push((family, key(entry)));
         }
     })?;

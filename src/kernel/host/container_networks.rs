@@ -54,8 +54,7 @@ pub fn route(path: &Path, view: &InterfaceView) -> Result<bool> {
     let Some(mut interface) = found.filter(|interface| interface.link().is_up) else {
         return Ok(false);
     };
-    let own = view.fixed.iter().filter(|(_, real)| view.addresses.contains(real));
-    let own = Vec::from_iter(own.map(|(fixed, _)| *fixed));
+    let own = Vec::from_iter(view.own_addresses().map(|(_, fixed)| fixed));
     let mut prefixes = view.subnets.clone();
     prefixes.extend(view.fixed.keys().copied().map(IpNetwork::from));
     interface.route_network(&view.gateways, &own, &view.peers, &prefixes)?;

@@ -32,6 +32,7 @@ struct Rules {
     show_destination: String,
     show_output: String,
     from_own: String,
+    quote_own: String,
     restore: String,
     record_redirected: String,
 }
@@ -53,7 +54,7 @@ pub(super) fn rules(interfaces: &[InterfaceView]) -> String {
     // A container may forward for others, as a VPN server does.
     let arriving = rules.to_own + &rules.to_others;
     let sending = rules.show_destination.clone() + &rules.show_output;
-    let leaving = rules.restore + &rules.record_redirected;
+    let leaving = rules.quote_own + &rules.restore + &rules.record_redirected;
     let chains = [
         chain("before_conntrack", "filter hook prerouting priority -350", &rules.before_conntrack),
         chain("show_source", "filter hook prerouting priority -199", &rules.show_source),
@@ -123,6 +124,7 @@ impl Rules {
             if view.addresses.contains(real) {
                 self.translate_own(view, *fixed, *real);
                 self.show_own(*fixed, *real);
+                self.quote_own(*fixed, *real);
                 continue;
             }
 
@@ -133,6 +135,16 @@ impl Rules {
             self.from_others += &format!("{ip} saddr {source} snat {ip} to {fixed}\n");
         }
 
+        for (added, real) in &view.added {
+            let ip = family(&(*added).into());
+            if view.addresses.contains(real) {
+                self.from_own +=
+                    &format!("oifname != \"lo\" {ip} saddr {added} snat {ip} to {real}\n");
+            } else {
+                self.to_others += &format!("{ip} daddr {added} dnat {ip} to {real}\n");
+            }
+        }
+
         // The client retransmits until the owner of the address is known.
         for subnet in &view.subnets {
             let ip = family(subnet);
@@ -141,25 +153,32 @@ impl Rules {
         }
     }
 
-    /// A connection reaches the address in the subnet if its server is bound to that.
+    /// A connection reaches the address in the subnet, unless its server is bound to another.
     fn translate_own(&mut self, view: &InterfaceView, fixed: IpAddr, real: IpAddr) {
         let ip = family(&fixed.into());
         let members = view.member_addresses().map(|(real, _)| real).chain(view.gateways.clone());
         let members = list(members.filter(|member| member.is_ipv4() == real.is_ipv4()));
 
-        // A wildcard UDP socket answers members from that address.
+        // The packet does not tell which address its client has meant, so the sockets decide.
+        let is_own = format!("ct original {ip} daddr {real}");
+        for (added, _) in view.added.iter().filter(|(_, holder)| **holder == real) {
+            self.to_own += &format!(
+                "{is_own} {ip} daddr set {added} socket wildcard 0 dnat {ip} to {added}\n"
+            );
+        }
+
+        // A wildcard UDP socket answers only members from the address in the subnet.
         self.to_own += &format!(
-            "ct original {ip} daddr {real} {ip} daddr set {real}\n\
+            "{is_own} {ip} daddr set {real}\n\
              {ip} daddr {real} socket wildcard 0 accept\n\
              {ip} daddr {real} ct original {ip} saddr {{ {members} }} meta l4proto udp dnat {ip} to {fixed}\n\
-             {ip} daddr {real} socket transparent 0 accept\n\
+             {ip} daddr {real} meta l4proto udp socket transparent 0 accept\n\
              {ip} daddr {real} meta l4proto {{ tcp, udp }} dnat {ip} to {fixed}\n"
         );
         self.from_own += &format!("oifname != \"lo\" {ip} saddr {fixed} snat {ip} to {real}\n");
     }
 
-    /// Shows the container's own address in its traffic with members. DNAT for all of it would garble what
-    /// a firewall's ICMP rejection quotes.
+    /// Shows the container's own address in its traffic with members, where DNAT has not done so.
     fn show_own(&mut self, fixed: IpAddr, real: IpAddr) {
         let ip = family(&fixed.into());
         let show = format!("{ip} saddr @members_{ip} {ip} daddr {real} {ip} daddr set {fixed}");
@@ -177,13 +196,37 @@ impl Rules {
             &format!("{ip} daddr @members_{ip} {ip} saddr {real} {ip} saddr set {fixed}\n");
         self.restore += &format!("oifname != \"lo\" {ip} saddr {fixed} {ip} saddr set {real}\n");
     }
+
+    /// Repairs the ICMP error with which the firewall rejects a member's first packet. Conntrack has undone
+    /// the DNAT in the quoted header, but the source there is the shown one, so no socket would match.
+    ///
+    /// nftables cannot update this checksum. Two unused bytes of the message make up for the change.
+    fn quote_own(&mut self, fixed: IpAddr, real: IpAddr) {
+        let ip = family(&fixed.into());
+        let (is_rejection, destination) = match fixed {
+            IpAddr::V4(_) => ("icmp type destination-unreachable icmp code != 4", "@th,192,32"),
+            IpAddr::V6(_) => ("icmpv6 type destination-unreachable", "@th,256,128"),
+        };
+
+        let [fixed, real] = [fixed, real].map(|address| match address {
+            IpAddr::V4(address) => address.to_bits().into(),
+            IpAddr::V6(address) => address.to_bits(),
+        });
+        // The checksum is a sum modulo 0xffff (RFC 1071).
+        let filler = (real % 0xffff + 0xffff - fixed % 0xffff) % 0xffff;
+
+        self.quote_own += &format!(
+            "{is_rejection} {ip} daddr @members_{ip} ct status & snat == 0 {destination} {real:#x} \
+             {destination} set {fixed:#x} @th,48,16 set {filler:#x}\n"
+        );
+    }
 }
 
 fn other_members(view: &InterfaceView) -> impl Iterator<Item = (IpAddr, IpAddr)> {
     view.member_addresses().filter(|(real, _)| !view.addresses.contains(real))
 }
 
-fn elements(items: impl Iterator<Item = String>) -> String {
+pub(super) fn elements(items: impl Iterator<Item = String>) -> String {
     let items = list(items);
     if items.is_empty() { items } else { format!("elements = {{ {items} }};") }
 }

@@ -15,7 +15,7 @@ use super::steering::{self, SteeringRules};
 use super::{
     detour, firewall_drops, floating, invalid_packets, leaving, link_local, local_sockets, nat,
     neighbor_guard, new_addresses, new_bridges, other_loopbacks, plaintext_guard, refused_clients,
-    segment_size, site_ports, source_validation, tunnel_guard,
+    segment_size, site_ports, source_validation, subnet_members, tunnel_guard,
 };
 
 /// The [planned state](plan::outputs::host::HostState) that has been applied so far, with the parts that
@@ -98,6 +98,7 @@ pub(super) fn script(
     let nat = nat + &assumed.map(nat::refusals).unwrap_or_default();
     let nat =
         nat + &assumed.map(|public| site_ports::rules(public, host.interface)).unwrap_or_default();
+    let members = table.host.as_ref().map(subnet_members::rules).unwrap_or_default();
     let unpublished =
         String::from_iter(table.host.iter().map(|host| {
             super::unpublished::rules(&host.interface, &host.ranges, &host.unpublished)
@@ -149,7 +150,7 @@ pub(super) fn script(
     }));
     format!(
         "{script}table inet {name} {{\n\
-         {checks}{loopbacks}{floating}{plaintext}{nat}{unpublished}{linked}{new_addresses}{refusals}{tag}}}\n{sockets}{replies}{segments}{restoration}{endpoints}{exempt}{egress}"
+         {checks}{loopbacks}{floating}{plaintext}{nat}{members}{unpublished}{linked}{new_addresses}{refusals}{tag}}}\n{sockets}{replies}{segments}{restoration}{endpoints}{exempt}{egress}"
     )
 }
 

@@ -3,8 +3,15 @@
 use super::nft;
 
 /// How each statement that writes to a packet's header begins its value.
-const REWRITES: [&str; 6] =
-    ["saddr set ", "daddr set ", "sport set ", "dport set ", "size set ", "frag-off set "];
+const REWRITES: [&str; 7] = [
+    "@th,48,16 set ",
+    "saddr set ",
+    "daddr set ",
+    "sport set ",
+    "dport set ",
+    "size set ",
+    "frag-off set ",
+];
 
 /// Whether the kernel refuses such statements, as some do in a user namespace.
 pub(super) fn refuses_rewrites() -> bool {

@@ -65,6 +65,7 @@ mod segment_size;
 pub mod site_ports;
 pub(crate) mod source_validation;
 pub mod steering;
+mod subnet_members;
 #[doc(hidden)]
 pub mod subnets;
 pub mod sysctl;

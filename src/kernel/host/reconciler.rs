@@ -362,14 +362,14 @@ impl Reconciler {
             addresses.extend(&interface.dns);
         }
 
-        let wanted =
-            Host::interface(&addresses, &interface.ranges, self.table.existed(), interface.mtu);
+        let ranges = [&interface.ranges[..], &interface.container_subnets].concat();
+        let wanted = Host::interface(&addresses, &ranges, self.table.existed(), interface.mtu);
         let index = netlink.link(name)?.index;
         let mut routes = netlink.routes()?;
         let differences = link::check_host(&mut netlink, name, &wanted, &routes)?;
         if self.configured.as_ref() != Some(&(index, wanted.clone())) || !differences.is_empty() {
             self.configured = None;
-            host.configure(&addresses, &interface.ranges, self.table.existed(), interface.mtu)?;
+            host.configure(&addresses, &ranges, self.table.existed(), interface.mtu)?;
             self.configured = Some((index, wanted.clone()));
             routes = netlink.routes()?;
         }
@@ -413,7 +413,7 @@ impl Reconciler {
             outcome.record(Part::Routes, unrouted(&errors), drift);
         }
         if is_drift {
-            let ranges = [wanted.ranges, wanted.ways].concat();
+            let ranges = [&interface.ranges[..], &wanted.ways].concat();
             let conflict = conflicts::describe(
                 &mut netlink,
                 index,

@@ -35,6 +35,17 @@ pub fn local_routes() -> Result<LocalRoutes, LinkError> {
     Ok(all)
 }
 
+/// Returns the networks that the host routes through other interfaces than `interface`. Default routes
+/// do not count, nor do the halves with which VPNs replace them.
+pub fn routed_beside(interface: &str) -> Result<Vec<IpNetwork>, LinkError> {
+    let mut netlink = Netlink::open()?;
+    let own = netlink.find_link(interface)?.map(|link| link.index);
+
+    let mut routes = netlink.routes()?;
+    routes.retain(|route| Some(route.index) != own && route.destination.prefix() > 1);
+    Ok(routes.iter().map(|route| route.destination).collect())
+}
+
 /// An address that `was_public` stays so when its link goes down or loses the carrier, which may be brief.
 /// The host has the `routed` addresses on no interface.
 pub fn read(

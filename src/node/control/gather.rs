@@ -5,6 +5,7 @@ use std::time::Instant;
 
 use api::ProblemTopic;
 use ipam::Allocation;
+use plan::compile::container_view;
 use plan::compile::egress::Attached;
 use plan::inputs::host::Host;
 use plan::inputs::ports::Ports;
@@ -58,6 +59,9 @@ impl Control {
             namespace: held.record.pod.as_ref().map(|pod| pod.namespace.clone()),
         });
 
+        let mut subnets = container_view::of_host(ipam, &self.cluster.shared().read());
+        subnets.retain(|view| !self.host.may_route(&self.cx, view.subnet));
+
         Ports {
             pods: self.pods.table_entries(),
             allocations: allocations.collect(),
@@ -66,6 +70,7 @@ impl Control {
             named: self.cluster.named_pods(ipam),
             bypasses: self.unencrypted_pods.found().cloned().collect(),
             routable: containers::routable(&self.cx.config, ipam),
+            subnets,
             veths: self.pods.fast_veths(),
             rate_limited: self.pods.rate_limited(),
             next_hops: self.pods.next_hops(),

@@ -1,5 +1,6 @@
 //! The host's network: what is observed there, the application of its planned state, and its problems.
 
+use std::cell::OnceCell;
 use std::collections::BTreeSet;
 use std::fmt::Display;
 use std::mem;
@@ -57,6 +58,9 @@ pub(super) struct HostNetwork {
     link_local: LinkLocal,
     addresses: BTreeSet<IpAddr>,
     subnets: Subnets,
+    /// The destinations of other programs' routes, or `None` if they cannot be read. A router may have
+    /// very many, so they are read on demand.
+    routed: OnceCell<Option<Vec<IpNetwork>>>,
     /// Whether the nftables table drops spoofed cluster addresses.
     validates_sources: bool,
     /// Whether the host would not forward without Weft.
@@ -85,6 +89,7 @@ impl HostNetwork {
             link_local: LinkLocal::None,
             addresses: BTreeSet::new(),
             subnets: Subnets::default(),
+            routed: OnceCell::new(),
             has_enabled_forwarding: false,
             kernel_drops: 0,
             past_fallbacks: 0,
@@ -221,6 +226,8 @@ impl HostNetwork {
         if cx.config.secondary {
             return;
         }
+        self.forget_routes();
+
         let found = host::addresses().and_then(|mut all| {
             let local = match addresses::include_local_routes(&cx.config) {
                 true => subnets::local_routes()?,
@@ -250,6 +257,26 @@ impl HostNetwork {
         let mut addresses = found.unwrap_or_default();
         addresses.retain(|ip| !matches!(ip, IpAddr::V6(v6) if v6.is_unicast_link_local()));
         self.addresses = addresses;
+    }
+
+    /// Makes [`HostNetwork::may_route`] read the routes again.
+    pub(super) fn forget_routes(&mut self) {
+        self.routed.take();
+    }
+
+    /// Whether the host may have a route that overlaps `subnet`.
+    pub(super) fn may_route(&self, cx: &Context, subnet: IpNetwork) -> bool {
+        let routed = self.routed.get_or_init(|| {
+            let routed = subnets::routed_beside(&cx.config.host.interface);
+            routed
+                .inspect_err(|error| tracing::warn!("cannot read the host's routes: {error}"))
+                .ok()
+        });
+
+        let overlaps = |other: &IpNetwork| {
+            other.contains(subnet.network()) || subnet.contains(other.network())
+        };
+        routed.as_ref().is_none_or(|all| all.iter().any(overlaps))
     }
 
     pub(super) fn addresses(&self) -> &BTreeSet<IpAddr> {

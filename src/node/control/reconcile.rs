@@ -27,6 +27,7 @@ impl Control {
     pub(super) fn reconcile(&mut self) {
         let has_new_pods = mem::take(&mut self.cx.dirty.pods);
         if has_new_pods {
+            self.host.forget_routes();
             self.pass_on_pods();
         }
 
@@ -68,6 +69,7 @@ impl Control {
         if self.readiness.health.failures().next().is_some() {
             self.probes().apply();
         }
+        self.containers().pass_on_name_servers();
         self.pods.advertise(&mut self.cx, &mut self.cluster);
     }
 
@@ -187,6 +189,7 @@ impl Control {
         let counters = self.engine.counters().sum();
         let unexpected = [Reason::Spoofed, Reason::NeighborIgnored, Reason::NotForRouter];
         self.pods.poll_interfaces(unexpected.map(|reason| counters.dropped(reason)).iter().sum());
+        self.containers().record_added_addresses();
         self.configure_due();
         let problem = self.pods.down_problem(Instant::now());
         self.cx.diagnostics.set_problem(Subject::DownInterfaces, problem);

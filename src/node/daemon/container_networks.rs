@@ -1,6 +1,7 @@
 //! The task that keeps each container's view of its networks up to date.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -8,11 +9,13 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, Result};
 use cni::netns;
 use dns::resolver::Translations;
+use kernel::host::conntrack::{self, Moved};
 use kernel::host::container_networks;
 use plan::compile::container_view::InterfaceView;
 use share::tasks::run_blocking;
 use tokio::time::timeout;
 
+use super::hosts_file::{self, OwnAddresses};
 use crate::control::{SharedControl, Subject};
 
 /// The bounds of the interval between attempts. A container's process starts soon after its namespace exists.
@@ -32,6 +35,7 @@ pub(super) async fn run(control: SharedControl) -> Result<()> {
     let (mut namespaces, mut reported) = (Namespaces::default(), None);
     loop {
         namespaces.want(control.with(|control| control.containers().views()).await?);
+        namespaces.set_hosts_files(control.with(|control| control.docker().hosts_files()).await?);
         if namespaces.0.is_empty() && reported.is_none() {
             changes.changed().await?;
             continue;
@@ -80,6 +84,11 @@ struct Namespace {
     /// The number of rules with which the table was loaded.
     rule_count: usize,
     checked: Option<Instant>,
+    /// The pod that each address in its subnets has last led to.
+    holders: BTreeMap<IpAddr, IpAddr>,
+    /// Docker's file behind `/etc/hosts`, and what was written there.
+    hosts_file: Option<PathBuf>,
+    in_hosts_file: OwnAddresses,
 }
 
 impl Namespaces {
@@ -87,6 +96,12 @@ impl Namespaces {
         self.0.values_mut().for_each(|namespace| namespace.wanted.clear());
         for (path, interfaces) in views {
             self.0.entry(path).or_default().wanted = interfaces;
+        }
+    }
+
+    fn set_hosts_files(&mut self, mut files: BTreeMap<PathBuf, PathBuf>) {
+        for (path, namespace) in &mut self.0 {
+            namespace.hosts_file = files.remove(path).or_else(|| namespace.hosts_file.take());
         }
     }
 
@@ -111,8 +126,16 @@ impl Namespaces {
     /// Returns whether all namespaces are up to date, or the last error.
     fn apply(&mut self) -> Result<bool> {
         let (mut is_done, mut failure) = (true, None);
+        let mut moved = BTreeSet::new();
+
+        // A container that is starting comes first, because its process does not wait.
+        let starting = self.0.iter_mut().filter(|(_, namespace)| namespace.routed.is_empty());
+        let mut results = BTreeMap::from_iter(
+            starting.map(|(path, namespace)| (path.clone(), namespace.apply(path, &mut moved))),
+        );
+
         self.0.retain(|path, namespace| {
-            match namespace.apply(path) {
+            match results.remove(path).unwrap_or_else(|| namespace.apply(path, &mut moved)) {
                 Ok(is_applied) => is_done &= is_applied,
                 // The container has yet to start, or has stopped.
                 Err(_) if !netns::is_netns(path) => is_done = false,
@@ -123,13 +146,17 @@ impl Namespaces {
             }
             !namespace.wanted.is_empty()
         });
+
+        if !moved.is_empty() {
+            conntrack::remove_moved(&moved);
+        }
         failure.map_or(Ok(is_done), Err)
     }
 }
 
 impl Namespace {
-    /// Returns `false` while the namespace or an interface is missing.
-    fn apply(&mut self, path: &Path) -> Result<bool> {
+    /// Returns `false` while the namespace or an interface is missing. Adds the addresses that have `moved`.
+    fn apply(&mut self, path: &Path, moved: &mut BTreeSet<Moved>) -> Result<bool> {
         self.is_loaded = false;
         if !netns::is_netns(path) {
             return Ok(false);
@@ -141,6 +168,7 @@ impl Namespace {
             container_networks::load(path, &table)?;
             self.rule_count = container_networks::rule_count(path)?;
             self.table = table;
+            moved.extend(self.forget_former_holders(path)?);
         }
         self.is_loaded = true;
 
@@ -152,7 +180,37 @@ impl Namespace {
                 self.routed.push(view.clone());
             }
         }
-        Ok(self.routed.len() == self.wanted.len())
+        let is_routed = self.routed.len() == self.wanted.len();
+        if is_routed {
+            self.update_hosts_file().context("cannot update its /etc/hosts")?;
+        }
+        Ok(is_routed)
+    }
+
+    /// Ends the flows that NAT still leads to the former holder of an address. A UDP client would keep them.
+    fn forget_former_holders(&mut self, path: &Path) -> Result<BTreeSet<Moved>> {
+        let mut moved = BTreeSet::new();
+        for (address, pod) in
+            self.wanted.iter().flat_map(|view| view.fixed.iter().chain(&view.added))
+        {
+            let former = self.holders.insert(*address, *pod).filter(|former| former != pod);
+            moved.extend(former.map(|former_pod| Moved { address: *address, former_pod }));
+        }
+
+        if !moved.is_empty() {
+            netns::run_in(path, || conntrack::remove_moved(&moved))?;
+        }
+        Ok(moved)
+    }
+
+    /// Call this once the container has its addresses, because its programs may bind them.
+    fn update_hosts_file(&mut self) -> Result<()> {
+        let current = self.wanted.iter().flat_map(InterfaceView::own_addresses).collect();
+        if let Some(file) = self.hosts_file.as_ref().filter(|_| current != self.in_hosts_file) {
+            hosts_file::update(file, &self.in_hosts_file, &current)?;
+            self.in_hosts_file = current;
+        }
+        Ok(())
     }
 
     /// Forgets what may no longer be in place, if a check is due.

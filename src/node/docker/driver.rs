@@ -229,7 +229,15 @@ async fn create_endpoint(control: &SharedControl, request: &Value) -> Result<Val
 async fn join(control: &SharedControl, request: &Value) -> Result<Value> {
     let (network, endpoint) = (id(request, "NetworkID")?, id(request, "EndpointID")?);
     let sandbox = PathBuf::from(text(&request["SandboxKey"]).context("SandboxKey is missing")?);
-    let container = Engine::of(control).await?.identify(&network, &endpoint).await;
+    let engine = Engine::of(control).await?;
+    let container = engine.identify(&network, &endpoint).await;
+    // The comparison with the Engine tries again.
+    if container.is_ok()
+        && let Err(why) = engine.pass_on_root(control).await
+    {
+        tracing::debug!("cannot find the files of Docker's containers: {why:#}");
+    }
+
     // The container starts nevertheless, and the comparison with the Engine unblocks it later.
     let container = container.inspect_err(|why| {
         tracing::info!(

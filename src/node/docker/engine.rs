@@ -1,6 +1,7 @@
 //! Queries to the Docker Engine's API.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail};
@@ -100,6 +101,16 @@ impl Engine {
             // The client's own message is about weftd.
             Err(_) => bail!("Docker does not answer {path} on {}", self.0.socket().display()),
         }
+    }
+
+    /// Tells the control plane where Docker keeps the containers' files, unless it knows.
+    pub(super) async fn pass_on_root(&self, control: &SharedControl) -> Result<()> {
+        if control.with(|control| control.docker().knows_root()).await? {
+            return Ok(());
+        }
+
+        let root = PathBuf::deserialize(&self.get("/info").await?["DockerRootDir"])?;
+        control.with(|control| control.docker().set_root(root)).await
     }
 
     pub(super) async fn running(&self) -> Result<Vec<Listed>> {

@@ -50,7 +50,8 @@ async fn compare(
     inspected: &mut Inspected,
 ) -> Result<()> {
     let engine = Engine::of(control).await?;
-    let (running, mut result) = (engine.running().await?, Ok(()));
+    let running = engine.running().await?;
+    let mut result = engine.pass_on_root(control).await;
     let reports = running.iter().map(|listed| HealthReport {
         id: listed.id.clone(),
         health: listed.health(),

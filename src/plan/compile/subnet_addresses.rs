@@ -103,20 +103,21 @@ impl Members<'_> {
 
     fn holders(self, network: &str) -> Vec<Holder> {
         let mut holders = Vec::new();
-        let mut add = |own: Membership, real: Vec<IpAddr>| {
-            let fixed = own.fixed.into_iter().filter(|_| own.network == network);
+        let mut add = |own: Membership, added: Vec<IpAddr>, real: Vec<IpAddr>| {
+            let fixed = own.fixed.into_iter().chain(added).filter(|_| own.network == network);
             holders.extend(fixed.map(|fixed| Holder { fixed, real: real.clone() }));
         };
 
         // The cluster's state lags behind this node's records.
         for held in self.ipam.iter() {
-            membership::of_interface(held)
-                .into_iter()
-                .for_each(|own| add(own, held.addresses().collect()));
+            if let Some(own) = membership::of_interface(held) {
+                add(own, membership::added_to(held), held.addresses().collect());
+            }
         }
         for pod in self.state.pods() {
             for own in Membership::all(&pod.labels) {
-                add(own, pod.addresses.to_vec());
+                let added = membership::added(&pod.labels, &own.network);
+                add(own, added, pod.addresses.to_vec());
             }
         }
         holders
@@ -166,8 +167,9 @@ fn complete(own: &mut Membership, former: &[IpAddr], taken: &BTreeSet<IpAddr>, s
     }
 }
 
-/// Iterates over the addresses of a subnet, from a position that `start` selects.
-fn addresses(subnet: IpNetwork, start: u64) -> impl Iterator<Item = IpAddr> {
+/// Iterates over the addresses of a subnet, from a position that `seed` selects. That lies in the third
+/// quarter, because people put fixed addresses at the ends.
+fn addresses(subnet: IpNetwork, seed: u64) -> impl Iterator<Item = IpAddr> {
     let host_bits = IpNetwork::from(subnet.ip()).prefix() - subnet.prefix();
     let size = 2_u128.saturating_pow(host_bits.into()).min(ATTEMPTS_MAX);
     let at = move |offset: u128| match subnet.network() {
@@ -178,7 +180,8 @@ fn addresses(subnet: IpNetwork, start: u64) -> impl Iterator<Item = IpAddr> {
         IpAddr::V6(first) => Some(Ipv6Addr::from_bits(first.to_bits() + offset).into()),
     };
 
-    (0..size).map(move |step| (u128::from(start) + step) % size).filter_map(at)
+    let start = size / 2 + u128::from(seed) % size.div_ceil(4);
+    (0..size).map(move |step| (start + step) % size).filter_map(at)
 }
 
 #[cfg(test)]
@@ -199,6 +202,14 @@ mod tests {
             assert!(own.fixed.iter().all(|address| taken.insert(*address)));
         }
         assert_eq!(taken, (2..=6).map(|host| IpAddr::from([172, 22, 1, host])).collect());
+    }
+
+    #[test]
+    fn the_usual_fixed_addresses_are_given_out_last() {
+        for seed in 0..200 {
+            let first = addresses("172.22.1.0/24".parse().unwrap(), seed).next().unwrap();
+            assert!("172.22.1.128/26".parse::<IpNetwork>().unwrap().contains(first));
+        }
     }
 
     #[test]

@@ -16,7 +16,9 @@ use conf::cluster::{Labels, names};
 use ipam::Allocation;
 use ipnetwork::IpNetwork;
 use objects::membership::{INTERNAL, address_labels, is_membership_label};
-pub use objects::membership::{Membership, NETWORK, OWN_DNS};
+pub use objects::membership::{
+    Membership, NETWORK, OWN_DNS, added, own_server_labels, own_servers, set_added,
+};
 
 /// The network that `weft containers setup` creates by default.
 pub const DEFAULT_NETWORK: &str = "weft";
@@ -33,6 +35,8 @@ const PORT: &str = "port.weft.io/";
 pub const RANK: &str = "weft.io/interface";
 /// Likewise: how many of an interface's last [`Membership::fixed`] addresses Weft has chosen.
 pub const CHOSEN: &str = "weft.io/chosen-addresses";
+/// Likewise: marks a podman container whose `--dns` is not known yet.
+pub const UNINSPECTED: &str = "weft.io/uninspected";
 
 /// Returns the labels that policies see at each address of a container with several networks.
 /// Services use the first of its `addresses` in each family.
@@ -85,6 +89,12 @@ pub fn of_interface(interface: &Allocation) -> Option<Membership> {
     Membership::all(&Labels::from_iter(interface.record.labels.clone())).pop()
 }
 
+/// Returns the addresses that a program in the container has added to an interface.
+pub fn added_to(interface: &Allocation) -> Vec<IpAddr> {
+    let Some(network) = network_of(interface) else { return Vec::new() };
+    added(&Labels::from_iter(interface.record.labels.clone()), network)
+}
+
 /// Returns the name of an interface's network, as it is used in labels.
 pub fn network_of(interface: &Allocation) -> Option<&str> {
     interface.record.labels.keys().find_map(|key| key.strip_prefix(NETWORK))
@@ -92,7 +102,7 @@ pub fn network_of(interface: &Allocation) -> Option<&str> {
 
 /// Whether only Weft may set this label. An image must not be able to join a network.
 pub fn is_reserved(key: &str) -> bool {
-    [ADDRESS_IN, CHOSEN, ISOLATION, RANK, SERVES].contains(&key)
+    [ADDRESS_IN, CHOSEN, ISOLATION, RANK, SERVES, UNINSPECTED].contains(&key)
         || is_membership_label(key)
         || key.starts_with(PORT)
 }
@@ -118,6 +128,7 @@ pub fn merged_labels(interfaces: &[&Allocation]) -> BTreeMap<String, String> {
         BTreeMap::from_iter(interfaces.iter().flat_map(|held| held.record.labels.clone()));
     labels.remove(RANK);
     labels.remove(CHOSEN);
+    labels.remove(UNINSPECTED);
     if !labels.keys().any(|key| key.starts_with(NETWORK)) {
         return labels;
     }

@@ -11,6 +11,7 @@ use vswitch::port::PortIx;
 use vswitch::tables::{Guest, NextHop};
 
 use crate::compile::Pod;
+use crate::compile::container_view::HostView;
 use crate::compile::egress::Attached;
 use crate::compile::successors::NamedPod;
 
@@ -31,6 +32,8 @@ pub struct Ports {
     pub bypasses: Vec<Bypass>,
     /// The pods that other machines may connect to directly, unless that is all of them.
     pub routable: Option<Vec<IpAddr>>,
+    /// The subnets of the containers' networks, except those that overlap a route of the host.
+    pub subnets: Vec<HostView>,
     /// The host end of each pod that the eBPF programs may forward for.
     pub veths: BTreeMap<PortIx, u32>,
     /// The pods with a bandwidth limit, which only the switch applies.

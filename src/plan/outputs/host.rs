@@ -10,8 +10,9 @@ use vswitch::tables::Awaited;
 use super::closed_ranges::ClosedRanges;
 use super::neighbor_guard::NeighborGuard;
 use super::unpublished::Unpublished;
-use super::{kube_proxy, missed_rule};
+use super::{container_subnets, kube_proxy, missed_rule};
 use crate::addresses::{Addresses, Nat};
+use crate::compile::container_view::HostView;
 use crate::compile::ranges;
 use crate::draft::{Draft, Subject};
 use crate::inputs::Handover;
@@ -50,6 +51,8 @@ pub struct Interface {
     pub has_dns_device: bool,
     /// The pod and Service ranges.
     pub ranges: Vec<IpNetwork>,
+    /// The subnets of container networks that the host reaches.
+    pub container_subnets: Vec<IpNetwork>,
 }
 
 /// The sysctls that the node needs.
@@ -157,6 +160,8 @@ pub struct TableHost {
     pub floating: Option<Floating>,
     /// The containers that other machines may not connect to directly.
     pub unpublished: Unpublished,
+    /// The members of the [`Interface::container_subnets`].
+    pub container_subnets: Vec<HostView>,
 }
 
 /// The sockets of gossip and the tunnel.
@@ -282,6 +287,7 @@ impl Interface {
             draft.config.lease.ranges.iter().copied().filter(|range| is_usable(&range.ip()));
         let others =
             services.ranges().iter().copied().chain(paths.linked_ranges()).filter(has_family);
+        let of_containers = container_subnets::plan(draft).into_iter().map(|view| view.subnet);
 
         let dns = Vec::from_iter(services.names().iter().copied().filter(is_usable));
         // The daemon may crash again before it has found its peers.
@@ -296,6 +302,7 @@ impl Interface {
             has_dns_device: has_stand_in && !has_successor && !dns.is_empty(),
             dns,
             ranges: of_pods.chain(others).collect(),
+            container_subnets: of_containers.filter(has_family).collect(),
             gateways,
         })
     }
@@ -386,6 +393,7 @@ impl TableHost {
                 .filter(|ip| draft.own.site == Some(*ip)),
             floating: Floating::of(draft),
             unpublished: Unpublished::plan(draft),
+            container_subnets: container_subnets::plan(draft),
             subnets,
         }
     }

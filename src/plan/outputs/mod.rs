@@ -1,6 +1,7 @@
 //! The translations of [`Paths`](crate::paths::Paths) for the switch, the eBPF programs and the host.
 
 pub mod closed_ranges;
+mod container_subnets;
 pub mod host;
 pub mod kernel;
 mod kube_proxy;

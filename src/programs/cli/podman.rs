@@ -5,6 +5,7 @@
 //! container, a second process inspects it afterwards, and it is blocked until then. That process
 //! also reports the results of the container's health check.
 
+mod subnet_addresses;
 mod watcher;
 
 use std::collections::BTreeMap;
@@ -223,7 +224,8 @@ fn attach(command: &str, netns: &str, request: &Value) -> Result<Value> {
         ("CNI_PATH", "/"),
     ]);
     let options = options(&request["network"]["options"])?;
-    let subnets = request["network"]["options"]["subnets"].as_str().unwrap_or_default();
+    let declared = request["network"]["options"]["subnets"].as_str().unwrap_or_default();
+    let declared = Vec::from_iter(declared.split(',').filter_map(|subnet| subnet.parse().ok()));
     let container = Container {
         id: id.to_owned(),
         name: text("/container_name")?.to_owned(),
@@ -235,7 +237,7 @@ fn attach(command: &str, netns: &str, request: &Value) -> Result<Value> {
                 .unwrap_or_default(),
             fixed: Option::deserialize(&request["network_options"]["static_ips"])?
                 .unwrap_or_default(),
-            subnets: subnets.split(',').filter_map(|subnet| subnet.parse().ok()).collect(),
+            subnets: declared.clone(),
             ..Membership::default()
         }),
         interface: Some(interface.to_owned()),
@@ -245,15 +247,17 @@ fn attach(command: &str, netns: &str, request: &Value) -> Result<Value> {
     let result = output.unwrap_or_default();
     let [message, details] = ["msg", "details"].map(|key| result[key].as_str().unwrap_or_default());
     ensure!(success, "{}", format!("{message}: {details}").trim_end_matches([':', ' ']));
-    let subnets = result["ips"]
-        .as_array()
-        .into_iter()
-        .flatten()
-        .map(|ip| json!({ "ipnet": ip["address"], "gateway": ip["gateway"] }));
+
+    let mut subnets = Vec::new();
+    for ip in result["ips"].as_array().into_iter().flatten() {
+        let real = IpNetwork::deserialize(&ip["address"])?;
+        let own = subnet_addresses::wait_for(netns.as_ref(), interface, real.ip(), &declared)?;
+        subnets.push(json!({ "ipnet": own.unwrap_or(real), "gateway": ip["gateway"] }));
+    }
     Ok(json!({
         "dns_server_ips": result["dns"]["nameservers"],
         "dns_search_domains": result["dns"]["search"],
-        "interfaces": { interface: { "mac_address": result["interfaces"][0]["mac"], "subnets": Vec::from_iter(subnets) } },
+        "interfaces": { interface: { "mac_address": result["interfaces"][0]["mac"], "subnets": subnets } },
     }))
 }
 

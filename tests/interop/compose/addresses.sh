@@ -104,6 +104,59 @@ inside n2 fixed iptables -t nat -A PREROUTING -s "$web" -d 172.22.1.254 -p tcp -
 gets n1 web fixed:90
 answers 'inet 172.22.1.254/24' n2 docker exec fixed busybox ip address
 
+# A container knows itself by that address, also from its first moment.
+answers '^172.22.1.254$' n2 docker exec fixed busybox hostname -i
+eventually answers '^172.22.1.77$' n1 docker run --rm --network front --ip 172.22.1.77 busybox busybox hostname -i
+inside n2 fixed socat TCP4-LISTEN:70,fork,reuseaddr SYSTEM:'echo $SOCAT_SOCKADDR' &
+is_accepted_at() { [[ $(inside n1 web socat -u "TCP4:$1:70,connect-timeout=2" -) == "$1" ]]; }
+eventually is_accepted_at 172.22.1.254
+inside n2 fixed iptables -A INPUT -p udp --dport 53 -j REJECT
+inside n1 web dig +tries=1 +time=9 @172.22.1.254 own.example >answer || true
+grep 'connection refused' answer
+inside n2 fixed iptables -F
+
+# The host reaches the members on all hosts. Its programs and its firewall see its own at their addresses.
+for target in "$web" 172.22.1.254; do eventually on n1 curl -fsS -m 3 "$target"; done
+refuses 'No route to host' n1 socat -u TCP4:172.22.1.9:80 -
+on n1 socat UDP4-RECVFROM:7,fork SYSTEM:'read line; echo $SOCAT_PEERADDR' &
+for target in 172.22.1.1 192.168.77.1; do eventually is_seen_as n1 web $target "$web"; done
+on n1 busybox httpd -h "$lab/rootfs/www" -p 99
+gets n1 web 172.22.1.1:99
+on n1 iptables -I INPUT -s 172.22.1.0/24 -p tcp -j REJECT --reject-with tcp-reset
+refuses 'refused' n1 docker exec web sh -c 'timeout 3 wget -qO- 172.22.1.1:99 || exit 1'
+on n1 iptables -D INPUT 1
+
+# It keeps a network that it already routes.
+on n1 ip route add 172.22.8.0/22 via 192.168.77.2
+on n1 docker network create -d weft --ipam-driver weft --subnet 172.22.9.0/24 taken
+serve n1 taken --network taken --ip 172.22.9.9
+member n1 taken 172.22.9
+answers 'via 192.168.77.2' n1 ip route get 172.22.9.9
+on n1 ip route delete 172.22.8.0/22
+eventually on n1 curl -fsS -m 3 172.22.9.9
+on n1 docker rm -f taken
+
+# An address that a program adds is reachable, also for a UDP client that keeps its port while it moves.
+float() {
+    inside "$1" "$2" ip address add 172.22.1.100/24 dev eth0
+    inside "$1" "$2" socat UDP4-RECVFROM:8,bind=172.22.1.100,fork SYSTEM:"read line; echo $2" &
+}
+floats_at() { [[ $(inside n1 web socat -t 1 - UDP4:172.22.1.100:8,sourceport=8,reuseaddr <<<hello) == "$1" ]]; }
+float n2 fixed
+eventually floats_at fixed
+gets n1 web 172.22.1.100
+eventually on n1 curl -fsS -m 3 172.22.1.100
+inside n2 fixed ip address delete 172.22.1.100/24 dev eth0
+float n2 api
+eventually floats_at api
+inside n2 api ip address delete 172.22.1.100/24 dev eth0
+
+# A published port is closed to the containers that have only internal networks.
+gets n1 web 192.168.77.2:8082
+for client in "n1 db" "n2 hidden"; do
+    for target in 192.168.77.2:8082 "$(address n2 fixed front):82"; do not gets $client $target; done
+done
+
 # The host's datagrams for a published port may exceed the pods' MTU.
 serve n1 metrics --network weft -p 8125:8125/udp
 inside n1 metrics socat UDP4-RECVFROM:8125,fork SYSTEM:'head -c 1440 | wc -c' &
@@ -140,6 +193,7 @@ serve n2 asking --network front --ip "$steady"
 has_moved() { has_member n1 steady 172.22.1 | not grep -Fx "$steady"; }
 eventually has_moved
 moved=$(member n1 steady 172.22.1)
+eventually answers "^$moved$" n1 docker exec steady busybox hostname -i
 eventually resolves n1 web steady "$moved"
 eventually resolves n1 web asking "$steady"
 for target in steady asking; do eventually gets n1 web $target; done

@@ -88,6 +88,13 @@ on n2 docker rm -f secretive
 for host in n1 n2; do on $host docker network create -d weft --ipam-driver weft --ipv6 --subnet fd01::/64 six; done
 serve n2 six --network six --ip6 fd01::9
 eventually on n1 docker run --rm --network six busybox sh -c 'timeout 3 wget -qO- http://[fd01::9]/ || exit 1'
+eventually on n2 curl -gfsS -m 3 'http://[fd01::9]/'
+firewall=(on n2 nsenter --net="$(on n2 docker inspect -f '{{.NetworkSettings.SandboxKey}}' six)" ip6tables)
+"${firewall[@]}" -A INPUT -p tcp --dport 80 -j REJECT
+serve n1 rejected --network six
+eventually refuses refused n1 docker exec rejected sh -c 'timeout 3 wget -qO- http://[fd01::9]/ || exit 1'
+"${firewall[@]}" -F
+on n1 docker rm -f rejected
 
 # A container opens IPv6 connections from its address in the network that it shares with the server.
 serve n1 twice --network weft

@@ -74,6 +74,8 @@ if [[ $backend == netavark ]]; then
     eventually answers 192.0.2.9 n1 podman exec choosy resolve own.example
     answers two n1 podman exec choosy wget -qO- web2
     on n1 podman rm -f -t 0 choosy
+    # That holds from the first query, and for a client that asks only the first server.
+    answers 192.0.2.9 n1 podman run --rm --network weft --dns 192.168.77.3 busybox busybox nslookup -type=a own.example.
     # The gateway of a declared subnet is the host.
     on n1 podman network create "${by_hand[@]}" --subnet 172.22.3.0/24 --gateway 172.22.3.254 declared
     on n1 podman run -d --network declared --name asker busybox sleep 999
@@ -83,6 +85,7 @@ if [[ $backend == netavark ]]; then
     on n1 podman exec hop busybox ip address add 10.13.13.1/32 dev lo
     eventually answers 172.22.3. n1 podman exec asker resolve hop
     hop=$(cat answer)
+    answers '^172.22.3.7$' n1 podman run --rm --network declared --ip 172.22.3.7 busybox busybox hostname -i
     eventually answers page n1 podman run --rm --network declared --cap-add NET_ADMIN busybox \
         sh -c "busybox ip route add 10.13.13.0/24 via $hop && timeout 9 wget -qO- 10.13.13.1 || exit 1"
     on n1 podman rm -f -t 0 asker hop

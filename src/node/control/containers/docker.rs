@@ -20,21 +20,20 @@ use ipam::{
     AddressRequest, Allocation, Attachment, Extras, HostPort, Ipam, Netns, PortKind, Record,
 };
 use ipnetwork::IpNetwork;
-use kernel::host::iptables::UserRules;
 use overlay::node_id::NodeId;
 use overlay::state_file;
 use plan::inputs::membership::{self, Membership};
 use plan::inputs::ports;
 use tokio::sync::watch;
 
-use super::published::{PortRequest, Reservations, drop_spare_ipv6};
+use super::published::{PortRequest, Reservations};
 use super::restarts::{Candidates, Holder, Restarts};
 use super::sandboxes::Preparations;
 use super::{Containers, UNIDENTIFIED};
 use crate::control::context::now_unix_s;
 use crate::control::diagnostics::Subject;
 use crate::control::pods::device::{self, DOCKER};
-use crate::control::pods::{LocalPods, gateways_of, host_ports};
+use crate::control::pods::{LocalPods, gateways_of};
 
 /// The file in the state directory with the path of the Docker Engine's socket.
 const ENGINE_FILE: &str = "docker-socket";
@@ -96,13 +95,15 @@ pub(in crate::control) struct DockerState {
     /// The ports to publish when each endpoint joins its container.
     requested_ports: BTreeMap<String, Vec<PortRequest>>,
     /// The ports that Docker has taken from each endpoint.
-    revoked_ports: BTreeMap<String, Vec<HostPort>>,
+    pub(super) revoked_ports: BTreeMap<String, Vec<HostPort>>,
     reservations: Reservations,
     restarts: Restarts,
     /// The nodes that know no former holder of each endpoint's addresses.
     informed: BTreeMap<String, BTreeSet<NodeId>>,
-    preparations: watch::Sender<Preparations>,
+    pub(super) preparations: watch::Sender<Preparations>,
     bridge_names: watch::Sender<BridgeNames>,
+    /// Docker's data directory.
+    pub(super) root: Option<PathBuf>,
 }
 
 /// The names of each container's neighbors on bridges, by its ID.
@@ -135,14 +136,6 @@ impl DockerState {
     }
 }
 
-/// Reports that published ports are open although the operator's rules are meant to close them.
-pub(super) fn firewall_problem(ipam: &Ipam, rules: &UserRules, interface: &str) -> Option<String> {
-    let fault = rules.fault(interface)?;
-    let mut ports = endpoints(ipam).flat_map(|held| &held.record.extras.host_ports);
-    let port = ports.find(|port| port.host_ip.is_none_or(|ip| !ip.is_loopback()))?.host_port;
-    Some(format!("the firewall may not protect published ports such as {port}: {fault}"))
-}
-
 /// Returns the name of the end that Docker moves into the container.
 pub(crate) fn docker_peer(endpoint: &str) -> String {
     format!("weftC{endpoint:.10}")
@@ -153,7 +146,7 @@ fn attachment(endpoint: &str) -> Attachment {
 }
 
 /// Returns the endpoints, those of each container in the order in which they have joined.
-fn endpoints(ipam: &Ipam) -> impl Iterator<Item = &Allocation> {
+pub(super) fn endpoints(ipam: &Ipam) -> impl Iterator<Item = &Allocation> {
     let mut all = Vec::from_iter(ipam.iter().filter(|held| device::is_docker(held)));
     all.sort_by_key(|held| membership::rank(held));
     all.into_iter()
@@ -279,14 +272,14 @@ impl Docker<'_> {
     }
 
     /// Returns the endpoints in the namespace of `held`.
-    fn beside(&self, held: &Allocation) -> Vec<Allocation> {
+    pub(super) fn beside(&self, held: &Allocation) -> Vec<Allocation> {
         let all = endpoints(self.0.pods.ipam());
         all.filter(|other| sandbox_of(other).is_some() && sandbox_of(other) == sandbox_of(held))
             .cloned()
             .collect()
     }
 
-    fn save(&mut self, held: Allocation) -> Result<Allocation> {
+    pub(super) fn save(&mut self, held: Allocation) -> Result<Allocation> {
         Ok(self.0.pods.ipam_mut().allocate(
             &held.attachment,
             held.record,
@@ -370,53 +363,6 @@ impl Docker<'_> {
             .collect()
     }
 
-    /// Publishes a container's ports at its first endpoint, unless that already has them.
-    pub(crate) fn publish(&mut self, endpoint: &str, requests: &[PortRequest]) -> Result<()> {
-        let held = self.find(endpoint).context("unknown endpoint")?;
-        let held = self.beside(&held).into_iter().next().unwrap_or(held);
-        if requests.is_empty() || !held.record.extras.host_ports.is_empty() {
-            return Ok(());
-        }
-        let mut taken = Vec::from_iter(
-            self.0.pods.ipam().iter().flat_map(|held| &held.record.extras.host_ports).copied(),
-        );
-        let of_others = taken.len();
-        let mut requests = requests.to_vec();
-        if held.v6.is_none() {
-            drop_spare_ipv6(&mut requests, |port| {
-                (port.first.host_ip, (port.first.protocol, port.last))
-            });
-        }
-        for request in requests {
-            taken.push(request.choose(&taken)?);
-        }
-        self.set_ports(held, taken.split_off(of_others))
-    }
-
-    /// Withdraws a container's ports, because a bridge takes them over or the endpoint is leaving.
-    pub(crate) fn revoke(&mut self, endpoint: &str) -> Result<()> {
-        let Some(held) =
-            self.find(endpoint).filter(|held| !held.record.extras.host_ports.is_empty())
-        else {
-            return Ok(());
-        };
-        self.0
-            .docker
-            .revoked_ports
-            .insert(endpoint.to_owned(), held.record.extras.host_ports.clone());
-        self.set_ports(held, Vec::new())
-    }
-
-    fn set_ports(&mut self, mut held: Allocation, ports: Vec<HostPort>) -> Result<()> {
-        held.record.extras.host_ports = ports;
-        let Containers { pods, cx, node, cluster, .. } = &mut self.0;
-        pods.check_host_ports(cx, node, cluster, &held.attachment, &held.record)?;
-        let held = self.save(held)?;
-        host_ports::apply(self.0.cluster, &held)?;
-        self.0.cx.dirty.pods = true;
-        Ok(())
-    }
-
     /// Records the namespace into which Docker has moved an interface.
     pub(super) fn place(&mut self, endpoint: &str) -> Result<()> {
         let Some(mut held) = self.find(endpoint) else { return Ok(()) };
@@ -458,18 +404,7 @@ impl Docker<'_> {
             let mut netlink = Netlink::open()?;
             netlink.find_link(device)?.map_or(Ok(()), |link| netlink.delete_link(link.index))?;
         }
-        let others = self.beside(&held);
-        let Some(heir) = others.iter().find(|other| !membership::is_internal(other)) else {
-            // The first endpoint has the ports, even if it is internal.
-            let publisher =
-                others.into_iter().find(|other| !other.record.extras.host_ports.is_empty());
-            return publisher.map_or(Ok(()), |first| self.set_ports(first, Vec::new()));
-        };
-        let ports = held.record.extras.host_ports.into_iter();
-        let requests = ports.map(|first| PortRequest { first, last: first.host_port });
-        // A bridge of the container may be serving them.
-        let free = Vec::from_iter(requests.filter(|request| request.choose(&[]).is_ok()));
-        self.publish(&heir.attachment.container_id, &free)
+        self.pass_on_ports(held)
     }
 
     /// Returns the endpoints whose namespace is gone, or whose interface is gone or back on the host.
@@ -507,21 +442,5 @@ impl Docker<'_> {
         });
         self.0.cx.diagnostics.set_problem(Subject::DockerNamespaces, problem);
         Ok(stale)
-    }
-
-    pub(crate) fn preparations(&self) -> watch::Sender<Preparations> {
-        self.0.docker.preparations.clone()
-    }
-
-    /// Records the result of intercepting DNS in a namespace, or `None` once that is unused.
-    pub(crate) fn set_dns_result(&mut self, sandbox: PathBuf, result: Option<Result<(), String>>) {
-        let preparations = &self.0.docker.preparations;
-        preparations.send_modify(|all| match result {
-            Some(result) => drop(all.dns.insert(sandbox, result)),
-            None => drop(all.dns.remove(&sandbox)),
-        });
-
-        let problem = preparations.borrow().dns_problem();
-        self.0.cx.diagnostics.set_problem(Subject::DockerDns, problem);
     }
 }

@@ -4,8 +4,10 @@
 //! with a marker label, which blocks its traffic until its labels, and thus its policies, are known.
 
 mod docker;
+mod docker_ports;
 mod endpoints;
 mod health;
+mod name_servers;
 mod published;
 mod restarts;
 mod runtimes;
@@ -29,7 +31,7 @@ use kernel::host::iptables::UserRules;
 use plan::compile::container_view::{self, InterfaceView};
 use plan::compile::pod_parts::{self, PART};
 use plan::compile::subnet_addresses::Members;
-use plan::inputs::membership::{self, DEFAULT_NETWORK, ISOLATION, OWN_DNS, RANK};
+use plan::inputs::membership::{self, DEFAULT_NETWORK, ISOLATION, OWN_DNS, RANK, UNINSPECTED};
 use plan::outputs::unpublished::is_routed;
 
 pub(crate) use self::docker::{BridgeNames, DockerEndpoint, Joined, docker_peer};
@@ -59,6 +61,11 @@ type Identity = (ipam::Pod, BTreeMap<String, String>);
 
 pub(super) fn unidentified(ipam: &Ipam) -> impl Iterator<Item = &Allocation> {
     ipam.iter().filter(|held| held.record.labels.contains_key(UNIDENTIFIED))
+}
+
+/// Whether a container's runtime has yet to describe it in full.
+fn is_awaited(held: &Allocation) -> bool {
+    [UNIDENTIFIED, UNINSPECTED].iter().any(|marker| held.record.labels.contains_key(*marker))
 }
 
 /// Returns the interfaces of the identified container with this ID.
@@ -232,8 +239,9 @@ impl Containers<'_> {
                 (port.host_ip, (port.protocol, port.host_port))
             });
         }
-        attach.conf.labels =
-            labels.unwrap_or_else(|| [(UNIDENTIFIED.to_owned(), String::new())].into());
+        let marker = if labels.is_some() { UNINSPECTED } else { UNIDENTIFIED };
+        attach.conf.labels = labels.unwrap_or_default();
+        attach.conf.labels.insert(marker.to_owned(), String::new());
         let earlier =
             pods.ipam().iter().filter(|held| held.attachment.container_id == attach.container_id);
         attach.conf.labels.extend(membership::rank_after(earlier));
@@ -259,16 +267,11 @@ impl Containers<'_> {
         self.save(heir)
     }
 
-    /// Names and unblocks a podman container, or records that it has its own name servers. Does nothing
-    /// if it is gone.
+    /// Names and unblocks a podman container, and records its own name servers. Does nothing if it is gone.
     pub(crate) fn identify(&mut self, container: &Container) -> Result<(), AttachError> {
         let has_own_dns =
             container.labels.as_ref().is_some_and(|labels| labels.contains_key(OWN_DNS));
-        let mut outdated = self
-            .pods
-            .ipam()
-            .iter()
-            .filter(|held| has_own_dns || held.record.labels.contains_key(UNIDENTIFIED));
+        let mut outdated = self.pods.ipam().iter().filter(|held| has_own_dns || is_awaited(held));
         let held = outdated.find(|held| {
             held.attachment.container_id == container.id
                 && container.interface.as_ref().is_none_or(|name| *name == held.attachment.ifname)
@@ -281,6 +284,10 @@ impl Containers<'_> {
     fn name(&mut self, held: Allocation, container: &Container) -> Result<(), AttachError> {
         let Some((pod, mut labels)) = self.identity_of(container) else { return Ok(()) };
         labels.extend(held.record.labels.get(RANK).map(|rank| (RANK.to_owned(), rank.clone())));
+        if let Some(network) = membership::network_of(&held) {
+            membership::set_added(&mut labels, network, &membership::added_to(&held));
+        }
+
         let record = Record { pod: Some(pod), labels, ..held.record.clone() };
         if record == held.record {
             return Ok(());
@@ -347,6 +354,16 @@ impl Containers<'_> {
         moved.map_or(Ok(()), |held| self.save(held))
     }
 
+    /// Passes on the addresses that containers have added or removed.
+    pub(super) fn record_added_addresses(&mut self) {
+        let changed = self.pods.with_new_added_addresses();
+        let failure = changed.into_iter().try_for_each(|held| self.save(held)).err();
+
+        let problem = failure
+            .map(|why| format!("an address that a container has added is unreachable: {why:#}"));
+        self.cx.diagnostics.set_problem(Subject::AddedAddresses, problem);
+    }
+
     /// Resolves conflicts and reports problems. `released` is the result of
     /// [`Endpoints::release_stale`].
     pub(super) fn maintain(
@@ -361,13 +378,14 @@ impl Containers<'_> {
         self.cx.diagnostics.set_problem(Subject::ContainerRelease, problem);
         self.docker.update(self.pods.ipam());
         let problem =
-            docker::firewall_problem(self.pods.ipam(), rules, &self.cx.config.host.interface);
+            docker_ports::firewall_problem(self.pods.ipam(), rules, &self.cx.config.host.interface);
         self.cx.diagnostics.set_problem(Subject::DockerFirewall, problem);
         if let Err(why) = self.health.save(&self.cx.config.paths.run) {
             tracing::warn!("cannot save the health of the containers for the next daemon: {why:#}");
         }
         self.cx.dirty.readiness |= self.health.expire(Instant::now());
         let problem = self.health.dns_problem();
+        let problem = problem.or_else(|| name_servers::problem(self.pods.ipam(), now_unix_s()));
         self.cx.diagnostics.set_problem(Subject::PodmanDns, problem);
         let duplicate =
             container_view::duplicate_address(self.pods.ipam(), &self.cluster.shared().read());

@@ -39,6 +39,7 @@ macro_rules! subjects {
 
 subjects! {
     Objects: [
+        AddedAddresses,
         AddressFiles,
         AllocationRecords,
         Allocations,

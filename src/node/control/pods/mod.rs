@@ -1,5 +1,6 @@
 //! The pods and host devices that are attached to this node: addresses, devices and switch ports.
 
+mod added_addresses;
 mod admission;
 mod advertise;
 mod connections;

@@ -79,6 +79,7 @@ impl LocalPods {
         let has_address = |held: &&Allocation| {
             held.addresses().any(|real| real == address)
                 || membership::of_interface(held).is_some_and(|own| own.fixed.contains(&address))
+                || membership::added_to(held).contains(&address)
         };
 
         let members = self.ipam.iter().filter(|held| membership::network_of(held) == Some(network));

@@ -10,7 +10,7 @@ use cni::link::{ExistingInterface, LinkError};
 use ipam::Attachment;
 use vswitch::mac::Mac;
 
-use super::{Attached, LocalPods, next_hops};
+use super::{Attached, LocalPods, added_addresses, next_hops};
 
 /// How long after ADD an interface is polled on every call, for the rest of the plugin chain.
 const CHAIN_TIME: Duration = Duration::from_secs(3);
@@ -18,11 +18,14 @@ const CHAIN_TIME: Duration = Duration::from_secs(3);
 /// How long an interface may be down before that is a problem. Renaming one takes it down briefly.
 const DOWN_TIME_MAX: Duration = Duration::from_secs(3);
 
+/// The longest interval between the polls of a container that can add addresses.
+const ADDED_INTERVAL: Duration = Duration::from_secs(5);
+
 /// Time after which a call polls no further interface.
 const POLL_TIME_MAX: Duration = Duration::from_millis(50);
 
 impl LocalPods {
-    /// Polls the interfaces that are new or down, and one other. Polls all if the node's count of
+    /// Polls the interfaces that are new, down or have added addresses, and one other. Polls all if the node's count of
     /// `unexpected` frames has grown, which a new MAC address or gateway causes. Call this once a second.
     pub(in crate::control) fn poll_interfaces(&mut self, unexpected: u64) {
         let suspects_all = std::mem::replace(&mut self.unexpected, unexpected) != unexpected;
@@ -31,7 +34,11 @@ impl LocalPods {
         ports.sort_unstable_by_key(|(_, port)| port.polled);
         let due = ports.into_iter().enumerate().filter(|(rank, (_, port))| {
             let is_new = port.polled < port.opened + CHAIN_TIME;
-            *rank == 0 || suspects_all || is_new || port.down_since.is_some()
+            let may_have_moved = port
+                .added
+                .as_ref()
+                .is_some_and(|added| !added.is_empty() || port.polled + ADDED_INTERVAL < started);
+            *rank == 0 || suspects_all || is_new || may_have_moved || port.down_since.is_some()
         });
         let due: Vec<_> = due.map(|(_, (attachment, _))| attachment.clone()).collect();
         for attachment in due.iter().take_while(|_| started.elapsed() < POLL_TIME_MAX) {
@@ -81,6 +88,7 @@ impl LocalPods {
             follow_state(port, &mut interface)?;
             port.next_hops =
                 next_hops::pin(&mut interface, held, &self.known_pods, &port.next_hops)?;
+            port.added = added_addresses::read(&mut interface, held)?;
 
             if let Some(in_use) = interface.mac_in_use(&port.addresses)? {
                 mac = Mac(in_use);

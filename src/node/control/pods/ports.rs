@@ -43,6 +43,8 @@ pub(in crate::control) struct Attached {
     pub(super) down_since: Option<Instant>,
     /// The addresses of other containers that this one has as gateways.
     pub(super) next_hops: Vec<IpAddr>,
+    /// The addresses that it has added in its network's subnet. `None` without one, or if that is unknown.
+    pub(super) added: Option<Vec<IpAddr>>,
     /// The ranges of a secondary network that the pod routes through another interface.
     pub(super) shadowed: Vec<IpNetwork>,
     pub(in crate::control) addresses: Vec<IpAddr>,
@@ -129,6 +131,7 @@ impl LocalPods {
             polled: Instant::now(),
             down_since: None,
             next_hops: Vec::new(),
+            added: None,
             shadowed: Vec::new(),
             addresses: allocation.addresses().collect(),
             is_pod: allocation.record.pod.is_some(),

@@ -17,7 +17,7 @@ use dns::upstream::ResolvConf;
 use kernel::host::container_dns::{self, Names};
 use kernel::host::nft;
 use node::admin::client::Admin;
-use plan::inputs::membership::OWN_DNS;
+use plan::inputs::membership::own_server_labels;
 use serde::Deserialize as _;
 use serde_json::Value;
 
@@ -47,9 +47,7 @@ pub(super) fn run(podman: &str, admin: &Admin, mut container: Container) -> Resu
         let own_servers = own_servers(inspected);
         let mut labels: BTreeMap<_, _> =
             Option::deserialize(&config["Labels"])?.unwrap_or_default();
-        if !own_servers.is_empty() {
-            labels.insert(OWN_DNS.to_owned(), "true".to_owned());
-        }
+        labels.extend(own_server_labels(&own_servers));
         container.labels = Some(labels);
         // Both requests are repeated while the daemon is down. It reports a container that stays blocked.
         is_identified = is_identified || admin.identify(&container).is_ok();
@@ -143,7 +141,7 @@ fn own_servers(inspected: &Value) -> Vec<IpAddr> {
 
 /// Arranges the name servers of a container that may also be on a bridge. The cluster DNS comes first,
 /// and refuses the names that the later ones have to resolve: those on the bridge, and external ones if
-/// it knows only the container's internal network, or if the container has its own servers.
+/// it knows only the container's internal network. The container's own servers stand in for it while it is down.
 fn arrange_dns(admin: &Admin, container: &Container, inspected: &Value) -> Result<()> {
     let Some(dns) = admin.dns()? else { return Ok(()) };
     let path = String::deserialize(&inspected["ResolvConfPath"])?;

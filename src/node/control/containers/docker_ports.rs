@@ -1,0 +1,84 @@
+//! The published ports of Docker containers. A container's first endpoint has all of them.
+
+use anyhow::{Context as _, Result};
+use ipam::{Allocation, HostPort, Ipam};
+use kernel::host::iptables::UserRules;
+use plan::inputs::membership;
+
+use super::Containers;
+use super::docker::{Docker, endpoints};
+use super::published::{PortRequest, drop_spare_ipv6};
+use crate::control::pods::host_ports;
+
+/// Reports that published ports are open although the operator's rules are meant to close them.
+pub(super) fn firewall_problem(ipam: &Ipam, rules: &UserRules, interface: &str) -> Option<String> {
+    let fault = rules.fault(interface)?;
+    let mut ports = endpoints(ipam).flat_map(|held| &held.record.extras.host_ports);
+    let port = ports.find(|port| port.host_ip.is_none_or(|ip| !ip.is_loopback()))?.host_port;
+    Some(format!("the firewall may not protect published ports such as {port}: {fault}"))
+}
+
+impl Docker<'_> {
+    /// Publishes a container's ports at its first endpoint, unless that already has them.
+    pub(crate) fn publish(&mut self, endpoint: &str, requests: &[PortRequest]) -> Result<()> {
+        let held = self.find(endpoint).context("unknown endpoint")?;
+        let held = self.beside(&held).into_iter().next().unwrap_or(held);
+        if requests.is_empty() || !held.record.extras.host_ports.is_empty() {
+            return Ok(());
+        }
+        let mut taken = Vec::from_iter(
+            self.0.pods.ipam().iter().flat_map(|held| &held.record.extras.host_ports).copied(),
+        );
+        let of_others = taken.len();
+        let mut requests = requests.to_vec();
+        if held.v6.is_none() {
+            drop_spare_ipv6(&mut requests, |port| {
+                (port.first.host_ip, (port.first.protocol, port.last))
+            });
+        }
+        for request in requests {
+            taken.push(request.choose(&taken)?);
+        }
+        self.set_ports(held, taken.split_off(of_others))
+    }
+
+    /// Withdraws a container's ports, because a bridge takes them over or the endpoint is leaving.
+    pub(crate) fn revoke(&mut self, endpoint: &str) -> Result<()> {
+        let Some(held) =
+            self.find(endpoint).filter(|held| !held.record.extras.host_ports.is_empty())
+        else {
+            return Ok(());
+        };
+        self.0
+            .docker
+            .revoked_ports
+            .insert(endpoint.to_owned(), held.record.extras.host_ports.clone());
+        self.set_ports(held, Vec::new())
+    }
+
+    fn set_ports(&mut self, mut held: Allocation, ports: Vec<HostPort>) -> Result<()> {
+        held.record.extras.host_ports = ports;
+        let Containers { pods, cx, node, cluster, .. } = &mut self.0;
+        pods.check_host_ports(cx, node, cluster, &held.attachment, &held.record)?;
+        let held = self.save(held)?;
+        host_ports::apply(self.0.cluster, &held)?;
+        self.0.cx.dirty.pods = true;
+        Ok(())
+    }
+
+    /// Gives the ports of a detached endpoint to the next one of its container.
+    pub(super) fn pass_on_ports(&mut self, held: Allocation) -> Result<()> {
+        let others = self.beside(&held);
+        let Some(heir) = others.iter().find(|other| !membership::is_internal(other)) else {
+            // The first endpoint has the ports, even if it is internal.
+            let publisher =
+                others.into_iter().find(|other| !other.record.extras.host_ports.is_empty());
+            return publisher.map_or(Ok(()), |first| self.set_ports(first, Vec::new()));
+        };
+        let ports = held.record.extras.host_ports.into_iter();
+        let requests = ports.map(|first| PortRequest { first, last: first.host_port });
+        // A bridge of the container may be serving them.
+        let free = Vec::from_iter(requests.filter(|request| request.choose(&[]).is_ok()));
+        self.publish(&heir.attachment.container_id, &free)
+    }
+}

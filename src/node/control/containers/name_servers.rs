@@ -1,0 +1,74 @@
+//! The name servers of podman's `--dns`, which podman reveals only after a container has started.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::net::IpAddr;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use cni::netns;
+use dns::resolver::{OwnServers, Sockets};
+use ipam::{Allocation, Ipam};
+use plan::inputs::membership;
+
+use super::{BLOCKED_MAX_S, Containers, is_awaited};
+
+impl Containers<'_> {
+    /// Tells the resolver which containers must not use the host's name servers.
+    pub(in crate::control) fn pass_on_name_servers(&self) {
+        let Some(resolver) = self.cluster.resolver() else { return };
+        let of_cluster = self.cluster.service_tables().names();
+
+        let mut clients = BTreeMap::new();
+        for (path, interfaces) in by_namespace(self.pods.ipam()) {
+            let Some(own) = own_servers(path, &interfaces, of_cluster) else { continue };
+            let addresses = interfaces.iter().flat_map(|held| held.addresses());
+            clients.extend(addresses.map(|address| (address, own.clone())));
+        }
+        resolver.set_own_servers(clients);
+    }
+}
+
+/// Describes a container whose queries have been waiting for too long.
+pub(super) fn problem(ipam: &Ipam, unix_s: u64) -> Option<String> {
+    let is_overdue = |held: &&Allocation| {
+        held.record.labels.contains_key(membership::UNINSPECTED)
+            && held.record.created_unix_s + BLOCKED_MAX_S < unix_s
+    };
+    Some(format!(
+        "the podman container {:.12} resolves no external names, because `podman inspect` has not \
+         returned its `--dns`. Check that this command works without global flags, and restart the container",
+        ipam.iter().find(is_overdue)?.attachment.container_id
+    ))
+}
+
+fn by_namespace(ipam: &Ipam) -> BTreeMap<PathBuf, Vec<&Allocation>> {
+    let mut all = BTreeMap::<_, Vec<_>>::new();
+    for held in ipam.iter().filter(|held| held.record.network == api::containers::PODMAN) {
+        if let Some(netns) = held.record.port.netns() {
+            all.entry(netns.path.clone()).or_default().push(held);
+        }
+    }
+    all
+}
+
+/// Returns `None` for a container that uses the host's servers.
+fn own_servers(
+    path: PathBuf,
+    interfaces: &[&Allocation],
+    of_cluster: &[IpAddr],
+) -> Option<OwnServers> {
+    let Some(inspected) = interfaces.iter().find(|held| !is_awaited(held)) else {
+        return Some(OwnServers::Unknown);
+    };
+
+    let mut servers =
+        membership::own_servers(&inspected.record.labels.clone().into_iter().collect());
+    servers.retain(|server| !of_cluster.contains(server));
+
+    let sockets = Sockets::Of(Arc::new(move |domain, kind| {
+        let open = || socket2::Socket::new(domain, kind, None);
+        netns::run_in(&path, open).map_err(io::Error::other)?
+    }));
+    (!servers.is_empty()).then_some(OwnServers::Known { servers, sockets })
+}
