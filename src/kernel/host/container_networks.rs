@@ -1,4 +1,4 @@
-//! The routing rules and the nftables table that give a container its [`InterfaceView`]s.
+//! The routing rules and the nftables tables that give a container its [`InterfaceView`]s.
 
 use std::path::Path;
 
@@ -16,21 +16,26 @@ use super::nft;
 
 const TABLE: &str = "weft-networks";
 
+/// After a rollback, release 0.1.2 replaces that table and forgets the addresses that Weft has chosen.
+/// The container still uses its own, so their rules are in this one.
+const OWN_TABLE: &str = "weft-addresses";
+
 /// How long UDP clients are remembered. The kernel limits them to 65,535 per address; with an explicit
 /// `size`, it would walk a hash table of that size every second.
 const UDP_CLIENTS: &str = "timeout 30s;";
 
-/// Returns the table's body, which is empty if the container needs none.
-pub fn table(interfaces: &[InterfaceView]) -> String {
-    udp_replies(interfaces) + &container_subnets::rules(interfaces)
+/// Returns the definitions of the tables. It is empty if the container needs none.
+pub fn tables(interfaces: &[InterfaceView]) -> String {
+    let of_networks = udp_replies(interfaces) + &container_subnets::rules(interfaces);
+    let bodies = [(TABLE, of_networks), (OWN_TABLE, container_subnets::own_rules(interfaces))];
+
+    let needed = bodies.into_iter().filter(|(_, body)| !body.is_empty());
+    needed.map(|(name, body)| format!("table inet {name} {{\n{body}}}\n")).collect()
 }
 
-/// Replaces the table in the namespace at `path`.
-pub fn load(path: &Path, body: &str) -> Result<()> {
-    let mut script = format!("table inet {TABLE}\ndelete table inet {TABLE}\n");
-    if !body.is_empty() {
-        script += &format!("table inet {TABLE} {{\n{body}}}\n");
-    }
+/// Replaces the tables in the namespace at `path`.
+pub fn load(path: &Path, tables: &str) -> Result<()> {
+    let script = nft::removal(TABLE) + &nft::removal(OWN_TABLE) + tables;
 
     // In a user namespace, as with `--userns-remap`, recent kernels let only NAT change a packet.
     let load = || match nft::run(TABLE, &script) {
@@ -42,10 +47,14 @@ pub fn load(path: &Path, body: &str) -> Result<()> {
     Ok(netns::run_in(path, load)??)
 }
 
-/// Returns the number of the table's rules in the namespace at `path`.
+/// Returns the number of their rules in the namespace at `path`.
 pub fn rule_count(path: &Path) -> Result<usize> {
-    let list = || NftMonitor::open()?.list(NFT_MSG_GETRULE, Family::Inet, TABLE, |_| Some(()));
-    Ok(netns::run_in(path, list)??.len())
+    let count = || {
+        let mut monitor = NftMonitor::open()?;
+        let mut list = |table| monitor.list(NFT_MSG_GETRULE, Family::Inet, table, |_| Some(()));
+        anyhow::Ok(list(TABLE)?.len() + list(OWN_TABLE)?.len())
+    };
+    netns::run_in(path, count)?
 }
 
 /// Sets an interface's fixed addresses and rules. Returns `false` if it is not up yet.

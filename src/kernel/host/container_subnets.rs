@@ -73,6 +73,26 @@ pub(super) fn rules(interfaces: &[InterfaceView]) -> String {
     rules.sets + &chains.concat()
 }
 
+/// Returns the chains without which a container cannot use its own addresses in the subnets.
+pub(super) fn own_rules(interfaces: &[InterfaceView]) -> String {
+    let mut arriving = String::new();
+    let mut leaving = String::new();
+    for (real, fixed) in interfaces.iter().flat_map(InterfaceView::own_addresses) {
+        let ip = family(&fixed.into());
+        arriving += &format!(
+            "{ip} daddr {real} socket transparent 0 accept\n\
+             {ip} daddr {real} meta l4proto {{ tcp, udp }} dnat {ip} to {fixed}\n"
+        );
+        leaving += &format!("oifname != \"lo\" {ip} saddr {fixed} snat {ip} to {real}\n");
+    }
+    if leaving.is_empty() {
+        return String::new();
+    }
+
+    chain("to_own", "nat hook prerouting priority -89", &arriving)
+        + &chain("from_own", "nat hook postrouting priority 111", &leaving)
+}
+
 impl Rules {
     /// Adds the rules that show the other members of one family, and restore their pod addresses.
     fn show_members(&mut self, interfaces: &[InterfaceView], is_ipv4: bool) {
@@ -167,15 +187,14 @@ impl Rules {
             );
         }
 
-        // A wildcard UDP socket answers only members from the address in the subnet.
+        // A wildcard UDP socket answers only members from the address in the subnet. The remaining
+        // datagrams are left to `own_rules`.
         self.to_own += &format!(
             "{is_own} {ip} daddr set {real}\n\
              {ip} daddr {real} socket wildcard 0 accept\n\
              {ip} daddr {real} ct original {ip} saddr {{ {members} }} meta l4proto udp dnat {ip} to {fixed}\n\
-             {ip} daddr {real} meta l4proto udp socket transparent 0 accept\n\
-             {ip} daddr {real} meta l4proto {{ tcp, udp }} dnat {ip} to {fixed}\n"
+             {ip} daddr {real} meta l4proto tcp dnat {ip} to {fixed}\n"
         );
-        self.from_own += &format!("oifname != \"lo\" {ip} saddr {fixed} snat {ip} to {real}\n");
     }
 
     /// Shows the container's own address in its traffic with members, where DNAT has not done so.

@@ -163,7 +163,7 @@ impl Namespace {
         }
         self.forget_drift(path)?;
 
-        let table = container_networks::table(&self.wanted);
+        let table = container_networks::tables(&self.wanted);
         if table != self.table {
             container_networks::load(path, &table)?;
             self.rule_count = container_networks::rule_count(path)?;

@@ -181,6 +181,8 @@ on n2 ip address delete 2001:db8::2/64 dev eth0
 # What a program in the container removes comes back.
 inside n1 web nft delete table inet weft-networks
 eventually gets n1 web 172.22.1.254
+inside n1 web nft delete table inet weft-addresses
+eventually inside n1 web nft list table inet weft-addresses
 inside n1 web ip rule delete to 172.22.1.254
 eventually answers 172.22.1.254 n1 docker exec web ip rule
 
