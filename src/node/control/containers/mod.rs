@@ -239,9 +239,13 @@ impl Containers<'_> {
                 (port.host_ip, (port.protocol, port.host_port))
             });
         }
-        let marker = if labels.is_some() { UNINSPECTED } else { UNIDENTIFIED };
+        let marker = match labels {
+            // The plugin of release 0.1.1 names no network, and would not inspect the container.
+            Some(_) => container.membership.as_ref().map(|_| UNINSPECTED),
+            None => Some(UNIDENTIFIED),
+        };
         attach.conf.labels = labels.unwrap_or_default();
-        attach.conf.labels.insert(marker.to_owned(), String::new());
+        attach.conf.labels.extend(marker.map(|marker| (marker.to_owned(), String::new())));
         let earlier =
             pods.ipam().iter().filter(|held| held.attachment.container_id == attach.container_id);
         attach.conf.labels.extend(membership::rank_after(earlier));
