@@ -31,6 +31,7 @@ fn on_hosts(name: &str, ranges: &str, script: &str) {
         ("dockerd", "docker.io"),
         ("nsenter", "util-linux"),
         ("pgrep", "procps"),
+        ("pkill", "procps"),
         ("socat", "socat"),
     ]);
     if !sandbox::is_privileged() {
@@ -69,6 +70,11 @@ fn containers_work_with_user_namespaces_and_are_named_when_their_range_is_gone()
 #[test]
 fn each_network_has_its_own_addresses() {
     on_hosts("addresses", "", include_str!("compose/addresses.sh"));
+}
+
+#[test]
+fn sockets_see_what_they_see_on_a_bridge() {
+    on_hosts("bridge", "", include_str!("compose/bridge.sh"));
 }
 
 #[test]

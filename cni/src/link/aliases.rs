@@ -6,11 +6,12 @@ use std::net::IpAddr;
 use ipnetwork::IpNetwork;
 
 use super::pod::own_routes;
+use super::routes::default_destination;
 use super::rules::{Matched, OWN};
 use super::{LinkError, Netlink, Route};
 
 /// Gives an interface `aliases` in place of its former ones in `prefixes`, and makes each the source for
-/// its subnet. Returns the rules that they need.
+/// its subnet and for the default route. Returns the rules that they need.
 pub(super) fn set(
     netlink: &mut Netlink,
     index: u32,
@@ -23,6 +24,8 @@ pub(super) fn set(
     let former = Vec::from_iter(sources.filter(|source| is_in(*source, prefixes)));
     for held in netlink.addresses(Some(index))? {
         if former.contains(&held.address.ip()) && !aliases.contains(&held.address.ip()) {
+            // The kernel would delete the route with its source.
+            set_default_source(netlink, index, gateways, Some(held.address.ip()), None)?;
             netlink.delete_address(index, held.address)?;
         }
     }
@@ -35,6 +38,7 @@ pub(super) fn set(
         // Servers such as dnsmasq take the prefix for their neighborhood.
         let address = IpNetwork::new(*alias, subnet.prefix()).unwrap_or(subnet);
         netlink.add_address(index, address)?;
+        set_default_source(netlink, index, gateways, None, Some(*alias))?;
 
         if let Some(gateway) = gateways.iter().find(|own| own.is_ipv4() == alias.is_ipv4()) {
             let [_, default] = own_routes(*gateway, index);
@@ -51,6 +55,29 @@ pub(super) fn set(
         }
     }
     Ok(wanted)
+}
+
+/// Changes the source of the default routes through `gateways`, in the family of `old` or `new`.
+fn set_default_source(
+    netlink: &mut Netlink,
+    index: u32,
+    gateways: &[IpAddr],
+    old: Option<IpAddr>,
+    new: Option<IpAddr>,
+) -> Result<(), LinkError> {
+    let is_ipv4 = old.or(new).is_some_and(|address| address.is_ipv4());
+    let mut defaults = netlink.routes()?;
+    defaults.retain(|route| route.destination == default_destination(is_ipv4));
+
+    for route in &defaults {
+        let is_own = route.index == index && route.gateway.is_some_and(|it| gateways.contains(&it));
+        // A replacement could hit another route of the same metric.
+        let is_alone = defaults.iter().filter(|other| other.metric == route.metric).count() == 1;
+        if is_own && is_alone && route.source == old {
+            netlink.set_route(&Route { source: new, ..*route })?;
+        }
+    }
+    Ok(())
 }
 
 /// Whether a rule is for the packets from an address in `prefixes`.

@@ -14,7 +14,7 @@ use plan::compile::container_view::InterfaceView;
 
 use super::nft::{family, list};
 
-/// How long the replies to a connection that the container's own DNAT has redirected are recognized.
+/// How long the replies to a connection that another program's DNAT has redirected are recognized.
 const REDIRECTED: &str = "flags dynamic,timeout; timeout 1h;";
 
 /// The rules of each chain.
@@ -107,8 +107,8 @@ impl Rules {
         self.sets += &format!(
             "map shown_{ip} {{ type {kind} : {kind}; {shown} }}\n\
              map real_{ip} {{ type {kind} : {kind}; {real} }}\n\
-             set members_{ip} {{ type {kind}; {members} }}\n\
-             set redirected_{ip} {{ type {kind} . inet_service . {kind} . inet_service; {REDIRECTED} }}\n"
+             set members_{ip} {{ type {kind}; {members} }}\n{}",
+            redirected_set(ip, kind)
         );
 
         let show_source = format!("{ip} saddr set {ip} saddr map @shown_{ip}");
@@ -149,10 +149,11 @@ impl Rules {
             }
 
             self.to_others += &format!("{ip} daddr {fixed} dnat {ip} to {real}\n");
-            // The host sends from its address in the pod subnet.
-            let gateway = view.gateways.iter().find(|own| own.is_ipv4() == real.is_ipv4());
-            let source = gateway.filter(|_| view.host.contains(real)).unwrap_or(real);
-            self.from_others += &format!("{ip} saddr {source} snat {ip} to {fixed}\n");
+            if view.host.contains(real) {
+                self.translate_host(view, *fixed);
+            } else {
+                self.from_others += &format!("{ip} saddr {real} snat {ip} to {fixed}\n");
+            }
         }
 
         for (added, real) in &view.added {
@@ -170,6 +171,18 @@ impl Rules {
             let ip = family(subnet);
             self.unknown +=
                 &format!("oifname != \"lo\" ct state new {ip} daddr {subnet} counter drop\n");
+        }
+    }
+
+    /// The host sends from its address in the pod subnet, which is the same for all networks.
+    fn translate_host(&mut self, view: &InterfaceView, fixed: IpAddr) {
+        let ip = family(&fixed.into());
+        let of_family =
+            |all: &[IpAddr]| all.iter().copied().find(|it| it.is_ipv4() == fixed.is_ipv4());
+
+        if let (Some(host), Some(own)) = (of_family(&view.gateways), of_family(&view.addresses)) {
+            self.from_others +=
+                &format!("{ip} saddr {host} ct original {ip} daddr {own} snat {ip} to {fixed}\n");
         }
     }
 
@@ -243,6 +256,13 @@ impl Rules {
 
 fn other_members(view: &InterfaceView) -> impl Iterator<Item = (IpAddr, IpAddr)> {
     view.member_addresses().filter(|(real, _)| !view.addresses.contains(real))
+}
+
+/// Returns the set of the connections that another program's DNAT has directed to a member.
+pub(super) fn redirected_set(ip: &str, kind: &str) -> String {
+    format!(
+        "set redirected_{ip} {{ type {kind} . inet_service . {kind} . inet_service; {REDIRECTED} }}\n"
+    )
 }
 
 pub(super) fn elements(items: impl Iterator<Item = String>) -> String {

@@ -98,7 +98,9 @@ pub(super) fn script(
     let nat = nat + &assumed.map(nat::refusals).unwrap_or_default();
     let nat =
         nat + &assumed.map(|public| site_ports::rules(public, host.interface)).unwrap_or_default();
-    let members = table.host.as_ref().map(subnet_members::rules).unwrap_or_default();
+    let has_egress = !egress.rules.is_empty();
+    let members = table.host.as_ref().map(|host| subnet_members::script(host, name, has_egress));
+    let members = members.unwrap_or_default();
     let unpublished =
         String::from_iter(table.host.iter().map(|host| {
             super::unpublished::rules(&host.interface, &host.ranges, &host.unpublished)
@@ -150,7 +152,7 @@ pub(super) fn script(
     }));
     format!(
         "{script}table inet {name} {{\n\
-         {checks}{loopbacks}{floating}{plaintext}{nat}{members}{unpublished}{linked}{new_addresses}{refusals}{tag}}}\n{sockets}{replies}{segments}{restoration}{endpoints}{exempt}{egress}"
+         {checks}{loopbacks}{floating}{plaintext}{nat}{unpublished}{linked}{new_addresses}{refusals}{tag}}}\n{sockets}{replies}{segments}{restoration}{endpoints}{exempt}{egress}{members}"
     )
 }
 

@@ -1,85 +1,154 @@
 //! The nftables chains through which the host reaches and sees containers at their addresses in a subnet.
 //!
-//! They mirror the [containers' own rules](super::container_subnets).
+//! They mirror the [containers' own rules](super::container_subnets). Weft's checks and conntrack need pod
+//! addresses, so each hook shows the other ones only to the priorities that firewalls use.
 
+use ipnetwork::IpNetwork;
 use plan::compile::container_view::HostView;
 use plan::outputs::host::TableHost;
 
-use super::container_subnets::{chain, elements};
+use super::container_subnets::{chain, elements, redirected_set};
 use super::nft::{family, list};
 
-/// Returns the maps and chains, as part of a table's body.
-pub(super) fn rules(host: &TableHost) -> String {
+/// Returns the commands that add the maps and chains to `table`. They follow those for egress addresses.
+pub(super) fn script(host: &TableHost, table: &str, has_egress: bool) -> String {
     if host.container_subnets.is_empty() {
         return String::new();
     }
 
-    let interface = &host.interface;
     let mut rules = Rules::default();
-    for (number, view) in host.container_subnets.iter().enumerate() {
-        rules.add(number, view, interface);
-    }
-
-    // The DNS server knows its clients by their pod addresses.
-    let mut arriving = format!("iifname != \"{interface}\" return\nct direction reply return\n");
     for is_ipv4 in [true, false] {
-        let mut dns = host.dns.iter().filter(|address| address.is_ipv4() == is_ipv4).peekable();
-        if let Some(first) = dns.peek() {
-            arriving +=
-                &format!("{} daddr {{ {} }} return\n", family(&(**first).into()), list(dns));
-        }
+        let views = host.container_subnets.iter().filter(|view| view.subnet.is_ipv4() == is_ipv4);
+        let Some(members) = Members::of(views.collect()) else { continue };
+
+        rules.maps += &members.maps();
+        rules.translate(&members, &host.interface);
+        rules.show(&members, host, has_egress);
     }
 
-    let on_input = |name, kind, rules: &str| chain(name, kind, &format!("{arriving}{rules}"));
+    let from_switch = format!("iifname != \"{}\" return\n", host.interface);
+    let arriving = |name, kind, rules: &str| chain(name, kind, &format!("{from_switch}{rules}"));
+    let to_host = |name, kind, rest: &str| arriving(name, kind, &(rules.exempt.clone() + rest));
+    let forwarded = rules.restore_destination.clone() + &from_switch + &rules.restore_source;
+    let shown = rules.show_destination.clone() + &from_switch + &rules.show_source;
+    let leaving = rules.restore_destination.clone() + &rules.record_redirected;
+
     let chains = [
+        arriving("members_redirected", "filter hook prerouting priority -340", &rules.redirected),
+        arriving("members_routed", "filter hook prerouting priority -199", &rules.show_to_routing),
+        arriving("members_checked_in", "filter hook input priority -360", &rules.restore_source),
+        to_host("members_shown_in", "filter hook input priority -199", &rules.show_source),
+        to_host("members_restored_in", "filter hook input priority 99", &rules.restore_source),
+        to_host("from_members", "nat hook input priority 110", &rules.from_members),
+        arriving("members_checked", "filter hook forward priority -360", &rules.restore_source),
+        chain("members_closed", "filter hook forward priority -352", &rules.closed),
+        chain("members_shown", "filter hook forward priority -340", &shown),
+        chain("members_restored", "filter hook forward priority 1999999999", &forwarded),
         chain("to_members", "nat hook output priority -90", &rules.to_members),
         chain("no_member", "filter hook output priority -98", &rules.no_member),
-        chain("not_forwarded", "filter hook forward priority -352", &rules.not_forwarded),
-        on_input("show_members", "filter hook input priority -199", &rules.show),
-        on_input("restore_members", "filter hook input priority 99", &rules.restore),
-        on_input("from_members", "nat hook input priority 110", &rules.from_members),
-        chain("reject_members", "filter hook postrouting priority 200", &rules.rejections),
+        arriving("members_before_snat", "nat hook postrouting priority 99", &rules.show_source),
+        arriving("members_after_snat", "nat hook postrouting priority 105", &rules.restore_source),
+        // The firewall addresses its rejections to what it has seen.
+        chain("members_leaving", "filter hook postrouting priority 200", &leaving),
     ];
-    rules.maps + &chains.concat()
+    format!("table inet {table} {{\n{}{}}}\n", rules.maps, chains.concat())
 }
 
-/// The rules of each chain.
+/// The subnets of one IP family.
+struct Members<'a> {
+    views: Vec<&'a HostView>,
+    first: IpNetwork,
+    /// The family's keyword.
+    ip: &'static str,
+    /// An anonymous set of all subnets.
+    subnets: String,
+}
+
+impl<'a> Members<'a> {
+    fn of(views: Vec<&'a HostView>) -> Option<Self> {
+        let first = views.first()?.subnet;
+        let subnets = format!("{{ {} }}", list(views.iter().map(|view| view.subnet)));
+        Some(Self { views, first, ip: family(&first), subnets })
+    }
+
+    fn maps(&self) -> String {
+        let ip = self.ip;
+        let kind = if self.first.is_ipv4() { "ipv4_addr" } else { "ipv6_addr" };
+        let element = |(from, to)| format!("{from} : {to}");
+        let real = elements(self.views.iter().flat_map(|view| &view.members).map(element));
+        let shown = elements(self.views.iter().flat_map(|view| &view.local).map(element));
+
+        format!(
+            "map members_{ip} {{ type {kind} : {kind}; {real} }}\n\
+             map local_members_{ip} {{ type {kind} : {kind}; {shown} }}\n{}",
+            redirected_set(ip, kind)
+        )
+    }
+}
+
+/// The rules of the chains.
 #[derive(Default)]
 struct Rules {
     maps: String,
     to_members: String,
-    no_member: String,
-    not_forwarded: String,
-    show: String,
-    restore: String,
     from_members: String,
-    rejections: String,
+    no_member: String,
+    closed: String,
+    redirected: String,
+    record_redirected: String,
+    exempt: String,
+    show_to_routing: String,
+    show_source: String,
+    show_destination: String,
+    restore_source: String,
+    restore_destination: String,
 }
 
 impl Rules {
-    fn add(&mut self, number: usize, view: &HostView, interface: &str) {
-        let subnet = view.subnet;
-        let ip = family(&subnet);
-        let kind = if subnet.is_ipv4() { "ipv4_addr" } else { "ipv6_addr" };
-
-        let real = format!("members_{ip}_{number}");
-        let shown = format!("local_members_{ip}_{number}");
-        for (name, pairs) in [(&real, &view.members), (&shown, &view.local)] {
-            let pairs = elements(pairs.iter().map(|(from, to)| format!("{from} : {to}")));
-            self.maps += &format!("map {name} {{ type {kind} : {kind}; {pairs} }}\n");
-        }
-
-        let for_subnet = format!("oifname \"{interface}\" {ip} daddr {subnet}");
-        self.to_members += &format!("dnat {ip} to {ip} daddr map @{real}\n");
-        self.no_member +=
-            &format!("{for_subnet} ct state new counter reject with icmpx type host-unreachable\n");
+    /// Adds the NAT for the host's own programs, and supports its own DNAT to a member.
+    fn translate(&mut self, Members { ip, subnets, .. }: &Members<'_>, interface: &str) {
+        let for_subnet = format!("oifname \"{interface}\" {ip} daddr {subnets}");
+        self.to_members += &format!("dnat {ip} to {ip} daddr map @members_{ip}\n");
+        self.from_members += &format!("snat {ip} to {ip} saddr map @local_members_{ip}\n");
+        self.no_member += &format!(
+            "{for_subnet} ct state new ct status & dnat == 0 counter reject with icmpx type host-unreachable\n"
+        );
         // A container that has just started retransmits once it has its own rules.
-        self.not_forwarded += &format!("{for_subnet} counter drop\n");
+        self.closed += &format!("{for_subnet} ct status & dnat == 0 counter drop\n");
 
-        self.show += &format!("{ip} saddr set {ip} saddr map @{shown}\n");
-        self.restore += &format!("{ip} saddr set {ip} saddr map @{real}\n");
-        self.from_members += &format!("snat {ip} to {ip} saddr map @{shown}\n");
-        // The firewall addresses its rejections to what it has seen.
-        self.rejections += &format!("{for_subnet} {ip} daddr set {ip} daddr map @{real}\n");
+        // After such DNAT, conntrack expects the replies from the address in the subnet.
+        let has_ports = "meta l4proto { tcp, udp }";
+        self.record_redirected += &format!(
+            "{has_ports} ct direction original ct reply {ip} saddr {subnets} \
+             update @redirected_{ip} {{ {ip} daddr . th dport . {ip} saddr . th sport }}\n"
+        );
+        self.redirected += &format!(
+            "{has_ports} {ip} saddr . th sport . {ip} daddr . th dport @redirected_{ip} \
+             {ip} saddr set {ip} saddr map @local_members_{ip}\n"
+        );
+    }
+
+    /// Adds the rules that show the local members to the firewall and to routing rules.
+    fn show(&mut self, members: &Members<'_>, host: &TableHost, has_egress: bool) {
+        let ip = members.ip;
+        let to_switch = format!("oifname \"{}\"", host.interface);
+        let show_source = format!("{ip} saddr set {ip} saddr map @local_members_{ip}\n");
+        self.show_source += &show_source;
+        self.restore_source += &format!("{ip} saddr set {ip} saddr map @members_{ip}\n");
+        self.show_destination +=
+            &format!("{to_switch} {ip} daddr set {ip} daddr map @local_members_{ip}\n");
+        self.restore_destination +=
+            &format!("{to_switch} {ip} daddr set {ip} daddr map @members_{ip}\n");
+
+        // The routing rules for egress addresses name pod addresses.
+        if has_egress {
+            self.show_to_routing += &format!("{ip} saddr @egress_pods_{ip} return\n");
+        }
+        self.show_to_routing += &show_source;
+
+        // The DNS server knows its clients by their pod addresses.
+        for dns in host.dns.iter().filter(|dns| dns.is_ipv4() == members.first.is_ipv4()) {
+            self.exempt += &format!("{ip} daddr {dns} return\n");
+        }
     }
 }

@@ -17,6 +17,7 @@ use kernel::host::host_guard::HostGuard;
 use kernel::host::iptables::{self, AcceptRules};
 use kernel::host::reconciler::{Outcome, Part, Reconciler};
 use kernel::host::{self, Host, link_local, nft, subnets};
+use overlay::config::overlaps;
 use plan::addresses;
 use plan::compile::exposure::Exposed;
 use plan::inputs::host::{Firewall, Host as Observed, Subnet, Subnets};
@@ -273,10 +274,7 @@ impl HostNetwork {
                 .ok()
         });
 
-        let overlaps = |other: &IpNetwork| {
-            other.contains(subnet.network()) || subnet.contains(other.network())
-        };
-        routed.as_ref().is_none_or(|all| all.iter().any(overlaps))
+        routed.as_ref().is_none_or(|all| all.iter().any(|other| overlaps(*other, subnet)))
     }
 
     pub(super) fn addresses(&self) -> &BTreeSet<IpAddr> {

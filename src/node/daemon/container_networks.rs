@@ -22,7 +22,9 @@ use crate::control::{SharedControl, Subject};
 const POLL_MIN: Duration = Duration::from_millis(5);
 const POLL_MAX: Duration = Duration::from_secs(5);
 
-/// Interval between checks for changes that a program in the container has made.
+/// The bounds of the interval between checks for changes that a program in the container has made. It
+/// grows with the container's age, because the runtime adds routes just after the interface is up.
+const CHECK_INTERVAL_MIN: Duration = Duration::from_millis(10);
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Differs from every table, even from an empty one.
@@ -59,7 +61,7 @@ pub(super) async fn run(control: SharedControl) -> Result<()> {
                     .await?;
             }
             let pause = match outcome {
-                Ok(true) => CHECK_INTERVAL,
+                Ok(true) => namespaces.check_interval(),
                 Ok(false) => (since.elapsed() / 100).clamp(POLL_MIN, POLL_MAX),
                 Err(_) => POLL_MAX,
             };
@@ -84,6 +86,8 @@ struct Namespace {
     /// The number of rules with which the table was loaded.
     rule_count: usize,
     checked: Option<Instant>,
+    /// When all of its interfaces first had their routes.
+    started: Option<Instant>,
     /// The pod that each address in its subnets has last led to.
     holders: BTreeMap<IpAddr, IpAddr>,
     /// Docker's file behind `/etc/hosts`, and what was written there.
@@ -97,6 +101,10 @@ impl Namespaces {
         for (path, interfaces) in views {
             self.0.entry(path).or_default().wanted = interfaces;
         }
+    }
+
+    fn check_interval(&self) -> Duration {
+        self.0.values().map(Namespace::check_interval).min().unwrap_or(CHECK_INTERVAL)
     }
 
     fn set_hosts_files(&mut self, mut files: BTreeMap<PathBuf, PathBuf>) {
@@ -182,6 +190,7 @@ impl Namespace {
         }
         let is_routed = self.routed.len() == self.wanted.len();
         if is_routed {
+            self.started.get_or_insert_with(Instant::now);
             self.update_hosts_file().context("cannot update its /etc/hosts")?;
         }
         Ok(is_routed)
@@ -213,9 +222,14 @@ impl Namespace {
         Ok(())
     }
 
+    fn check_interval(&self) -> Duration {
+        let age = self.started.zip(self.checked).map(|(started, checked)| checked - started);
+        age.map_or(CHECK_INTERVAL, |age| age.clamp(CHECK_INTERVAL_MIN, CHECK_INTERVAL))
+    }
+
     /// Forgets what may no longer be in place, if a check is due.
     fn forget_drift(&mut self, path: &Path) -> Result<()> {
-        if self.checked.is_some_and(|checked| checked.elapsed() < CHECK_INTERVAL) {
+        if self.checked.is_some_and(|checked| checked.elapsed() < self.check_interval()) {
             return Ok(());
         }
         self.checked = Some(Instant::now());

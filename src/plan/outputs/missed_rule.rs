@@ -1,13 +1,44 @@
-//! Firewall rules for traffic that stays in the switch.
+//! Firewall rules that miss the traffic that they are meant for.
+
+use std::net::IpAddr;
 
 use overlay::config::overlaps;
 
+use super::container_subnets;
 use crate::addresses::Addresses;
 use crate::draft::Draft;
 use crate::inputs::host::Restriction;
 
-/// Describes a rule that is meant to keep pods from other pods or nodes. It would work under flannel.
+/// Describes the first such rule.
 pub(super) fn problem(draft: &Draft<'_>, addresses: &Addresses) -> Option<String> {
+    for_switch(draft, addresses).or_else(|| for_pod_address(draft))
+}
+
+/// Describes a rule for the pod address of a container that the firewall sees in its subnet, unless
+/// another rule shows that the operator has taken care of that subnet.
+fn for_pod_address(draft: &Draft<'_>) -> Option<String> {
+    let rules = &draft.host.firewall.restrictions;
+    let names = |rule: &Restriction, address: IpAddr| {
+        [Some(rule.source), rule.destination].into_iter().flatten().any(|it| it.contains(address))
+    };
+
+    container_subnets::plan(draft).into_iter().find_map(|view| {
+        let is_covered = |fixed: IpAddr| rules.iter().any(|rule| names(rule, fixed));
+        let (real, _) = view.local.into_iter().find(|(real, fixed)| {
+            rules.iter().any(|rule| names(rule, *real)) && !is_covered(*fixed)
+        })?;
+
+        Some(format!(
+            "the firewall rule `{}` misses the containers in {}, which the host sees at their addresses in that \
+             subnet. Add a rule for it",
+            rules.iter().find(|rule| names(rule, real))?.rule,
+            view.subnet
+        ))
+    })
+}
+
+/// Describes a rule that is meant to keep pods from other pods or nodes. It would work under flannel.
+fn for_switch(draft: &Draft<'_>, addresses: &Addresses) -> Option<String> {
     let ranges = &draft.config.lease.ranges;
     let is_missed = |Restriction { source, destination, .. }: &&Restriction| {
         let is_from_pods = ranges

@@ -144,7 +144,7 @@ async fn refusal_without_question_fails_over_without_retransmission() {
     let mut faults = Vec::new();
     let good = Fake::start(example_org).await.at;
     let result = failover::ask(
-        &crate::sockets::Sockets::Host,
+        &Sockets::Host,
         vec![refusing, good],
         &question,
         |at, fault| faults.push((at, fault)),
