@@ -5,6 +5,7 @@
 //! container, a second process inspects it afterwards, and it is blocked until then. That process
 //! also reports the results of the container's health check.
 
+mod routes;
 mod subnet_addresses;
 mod watcher;
 
@@ -50,6 +51,9 @@ struct Options {
     podman: String,
     socket: String,
     network: String,
+    /// The name servers of the network's `--dns`, separated by commas.
+    #[serde(default)]
+    name_servers: String,
 }
 
 pub(super) fn main() -> ExitCode {
@@ -158,10 +162,22 @@ fn create(mut network: Value) -> Result<Value> {
     let subnets = Vec::from_iter(subnets.chain(ranges).map(|subnet| subnet.to_string()));
     network["options"]["subnets"] = json!(subnets.join(","));
 
+    routes::of(&network)?;
+    // podman accepts name servers only together with its own DNS.
+    network["options"]["name_servers"] = json!(name_servers(&network)?);
+    network["network_dns_servers"] = Value::Null;
+
     // Weft assigns the addresses and resolves the names.
     (network["ipam_options"], network["subnets"]) = (Value::Null, Value::Null);
     network["dns_enabled"] = json!(false);
     Ok(network)
+}
+
+/// Returns a network's name servers for [`Options::name_servers`], with those of `podman network update`.
+fn name_servers(network: &Value) -> Result<String> {
+    let stored = network["options"]["name_servers"].as_str().filter(|list| !list.is_empty());
+    let listed = Option::<Vec<&str>>::deserialize(&network["network_dns_servers"])?;
+    Ok(Vec::from_iter(stored.into_iter().chain(listed.into_iter().flatten())).join(","))
 }
 
 /// Returns the smallest prefix that has both ends of an `--ip-range`.
@@ -182,11 +198,13 @@ fn netavark(arguments: &[String]) -> Result<Option<Value>> {
         ["create"] => create(input()?).map(Some),
         ["setup", netns] => attach("ADD", netns, &input()?).map(Some),
         ["teardown", netns] => attach("DEL", netns, &input()?).map(|_| None),
-        ["watch", podman, socket, container] => {
-            watcher::run(podman, &Admin::new(socket), serde_json::from_str(container)?)
+        ["watch", podman, socket, container, servers] => {
+            let servers = servers.split_terminator(',').map(str::parse);
+            let servers = servers.collect::<Result<Vec<_>, _>>()?;
+            watcher::run(podman, &Admin::new(socket), serde_json::from_str(container)?, &servers)
                 .map(|()| None)
         }
-        ["restore-dns", podman, socket, container] => {
+        ["restore-dns", podman, socket, container, _] => {
             watcher::restore_dns(podman, &Admin::new(socket), &serde_json::from_str(container)?)
                 .map(|()| None)
         }
@@ -223,7 +241,8 @@ fn attach(command: &str, netns: &str, request: &Value) -> Result<Value> {
         ("CNI_IFNAME", interface),
         ("CNI_PATH", "/"),
     ]);
-    let options = options(&request["network"]["options"])?;
+    let mut options = options(&request["network"]["options"])?;
+    options.name_servers = name_servers(&request["network"])?;
     let declared = request["network"]["options"]["subnets"].as_str().unwrap_or_default();
     let declared = Vec::from_iter(declared.split(',').filter_map(|subnet| subnet.parse().ok()));
     let container = Container {
@@ -254,6 +273,10 @@ fn attach(command: &str, netns: &str, request: &Value) -> Result<Value> {
         let own = subnet_addresses::wait_for(netns.as_ref(), interface, real.ip(), &declared)?;
         subnets.push(json!({ "ipnet": own.unwrap_or(real), "gateway": ip["gateway"] }));
     }
+    if command == "ADD" {
+        routes::add(netns.as_ref(), interface, &routes::of(&request["network"])?)?;
+    }
+
     Ok(json!({
         "dns_server_ips": result["dns"]["nameservers"],
         "dns_search_domains": result["dns"]["search"],
@@ -280,7 +303,7 @@ fn call(
         let task = if is_add { "watch" } else { "restore-dns" };
         let mut command = Command::new(std::env::current_exe()?);
         let arguments = [task, &options.podman, &options.socket, &json!(container).to_string()];
-        command.arg0(PLUGIN).args(arguments).process_group(0);
+        command.arg0(PLUGIN).args(arguments).arg(&options.name_servers).process_group(0);
         // podman waits until the plugin's output is closed. `weft status` reports a failure.
         command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null()).spawn()?;
     }

@@ -88,6 +88,13 @@ if [[ $backend == netavark ]]; then
     answers '^172.22.3.7$' n1 podman run --rm --network declared --ip 172.22.3.7 busybox busybox hostname -i
     eventually answers page n1 podman run --rm --network declared --cap-add NET_ADMIN busybox \
         sh -c "busybox ip route add 10.13.13.0/24 via $hop && timeout 9 wget -qO- 10.13.13.1 || exit 1"
+    # A network can have that route, and its own name server.
+    on n1 podman network create "${by_hand[@]}" --subnet 172.22.4.0/24 --route 10.13.13.0/24,172.22.4.9 --dns 192.168.77.3 routed
+    on n1 podman network connect --ip 172.22.4.9 routed hop
+    eventually answers page n1 podman run --rm --network routed busybox sh -c 'timeout 9 wget -qO- 10.13.13.1 || exit 1'
+    answers 192.0.2.9 n1 podman run --rm --network routed busybox resolve own.example
+    ! on n1 podman network create "${by_hand[@]}" --route 0.0.0.0/0,172.22.4.9 everything 2>answer || false
+    grep 'two halves' answer
     on n1 podman rm -f -t 0 asker hop
 fi
 echo '{apiVersion: v1, kind: Service, metadata: {name: checked}, spec: {selector: {app: store}, ports: [{port: 80}]}}' >checked.yaml

@@ -7,6 +7,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use cni::netns;
+use conf::cluster::Labels;
 use dns::resolver::{OwnServers, Sockets};
 use ipam::{Allocation, Ipam};
 use plan::inputs::membership;
@@ -58,12 +59,13 @@ fn own_servers(
     interfaces: &[&Allocation],
     of_cluster: &[IpAddr],
 ) -> Option<OwnServers> {
-    let Some(inspected) = interfaces.iter().find(|held| !is_awaited(held)) else {
+    if interfaces.iter().all(|held| is_awaited(held)) {
         return Some(OwnServers::Unknown);
-    };
+    }
 
-    let mut servers =
-        membership::own_servers(&inspected.record.labels.clone().into_iter().collect());
+    let labels = interfaces.iter().map(|held| Labels::from_iter(held.record.labels.clone()));
+    let mut lists = labels.map(|labels| membership::own_servers(&labels));
+    let mut servers = lists.find(|servers| !servers.is_empty())?;
     servers.retain(|server| !of_cluster.contains(server));
 
     let sockets = Sockets::Of(Arc::new(move |domain, kind| {

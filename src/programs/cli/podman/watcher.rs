@@ -30,7 +30,13 @@ const BRIDGE_DOMAIN: &str = "dns.podman";
 const INTERVAL_MIN: Duration = Duration::from_secs(1);
 const INTERVAL_MAX: Duration = Duration::from_secs(5);
 
-pub(super) fn run(podman: &str, admin: &Admin, mut container: Container) -> Result<()> {
+/// `of_network` are the name servers for a container that has none of its own.
+pub(super) fn run(
+    podman: &str,
+    admin: &Admin,
+    mut container: Container,
+    of_network: &[IpAddr],
+) -> Result<()> {
     let (mut is_identified, mut first_namespace) = (false, None);
     let mut has_dns = false;
     let mut resolv_conf = None;
@@ -44,7 +50,7 @@ pub(super) fn run(podman: &str, admin: &Admin, mut container: Container) -> Resu
             return Ok(());
         }
 
-        let own_servers = own_servers(inspected);
+        let own_servers = own_servers(inspected, of_network);
         let mut labels: BTreeMap<_, _> =
             Option::deserialize(&config["Labels"])?.unwrap_or_default();
         labels.extend(own_server_labels(&own_servers));
@@ -56,7 +62,7 @@ pub(super) fn run(podman: &str, admin: &Admin, mut container: Container) -> Resu
         let has_other_servers =
             !own_servers.is_empty() || networks.is_some_and(|all| all.len() > 1);
         let arranged = if has_other_servers && !has_dns {
-            arrange_dns(admin, &container, inspected)
+            arrange_dns(admin, &container, inspected, &own_servers)
         } else {
             Ok(())
         };
@@ -134,23 +140,28 @@ fn next_resolv_conf(inspected: &Value, known: Option<&str>) -> Option<String> {
 }
 
 /// Returns the servers of `--dns`, which podman leaves out when a network has its own.
-fn own_servers(inspected: &Value) -> Vec<IpAddr> {
+fn own_servers(inspected: &Value, of_network: &[IpAddr]) -> Vec<IpAddr> {
     let servers = inspected["HostConfig"]["Dns"].as_array().into_iter().flatten();
-    servers.filter_map(|server| server.as_str()?.parse().ok()).collect()
+    let own = Vec::from_iter(servers.filter_map(|server| server.as_str()?.parse().ok()));
+    if own.is_empty() { of_network.to_vec() } else { own }
 }
 
 /// Arranges the name servers of a container that may also be on a bridge. The cluster DNS comes first,
 /// and refuses the names that the later ones have to resolve: those on the bridge, and external ones if
 /// it knows only the container's internal network. The container's own servers stand in for it while it is down.
-fn arrange_dns(admin: &Admin, container: &Container, inspected: &Value) -> Result<()> {
+fn arrange_dns(
+    admin: &Admin,
+    container: &Container,
+    inspected: &Value,
+    own: &[IpAddr],
+) -> Result<()> {
     let Some(dns) = admin.dns()? else { return Ok(()) };
     let path = String::deserialize(&inspected["ResolvConfPath"])?;
     let before = fs::read_to_string(&path)?;
     let mut text = with_first(&before, &dns.addresses);
     let is_internal = container.membership.as_ref().is_some_and(|own| own.is_internal);
-    let own = own_servers(inspected);
     if !own.is_empty() && (!is_internal || leaves_by_bridge(inspected)?) {
-        text += &missing_lines(&text, &own);
+        text += &missing_lines(&text, own);
     } else if is_internal && leaves_by_bridge(inspected)? {
         text += &missing_lines(&text, &host_servers());
     }
