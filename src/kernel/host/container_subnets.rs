@@ -20,6 +20,7 @@ const REDIRECTED: &str = "flags dynamic,timeout; timeout 1h;";
 /// The rules of each chain.
 #[derive(Default)]
 struct Rules {
+    /// The sets, maps and chains that they refer to.
     sets: String,
     before_conntrack: String,
     show_source: String,
@@ -28,6 +29,9 @@ struct Rules {
     show_input: String,
     restore_input: String,
     from_others: String,
+    to_self: String,
+    from_self: String,
+    reroute: String,
     unknown: String,
     show_destination: String,
     show_output: String,
@@ -47,6 +51,7 @@ pub(super) fn rules(interfaces: &[InterfaceView]) -> String {
     for is_ipv4 in [true, false] {
         rules.show_members(interfaces, is_ipv4);
     }
+    rules.answer_from_afar(interfaces);
     for view in interfaces {
         rules.translate(view);
     }
@@ -55,18 +60,22 @@ pub(super) fn rules(interfaces: &[InterfaceView]) -> String {
     let arriving = rules.to_own + &rules.to_others;
     let sending = rules.show_destination.clone() + &rules.show_output;
     let leaving = rules.quote_own + &rules.restore + &rules.record_redirected;
+    // The shown address also selects the interface to its network.
+    let selecting = if interfaces.len() > 1 { "route" } else { "filter" };
     let chains = [
         chain("before_conntrack", "filter hook prerouting priority -350", &rules.before_conntrack),
         chain("show_source", "filter hook prerouting priority -199", &rules.show_source),
         chain("to_own", "nat hook prerouting priority -90", &arriving),
-        // The shown address also selects the interface to its network.
         chain("show_forwarded", "filter hook prerouting priority -80", &rules.show_destination),
         chain("show_input", "filter hook input priority -199", &rules.show_input),
         chain("restore_input", "filter hook input priority 99", &rules.restore_input),
         chain("from_others", "nat hook input priority 110", &rules.from_others),
+        chain("to_self", "filter hook input priority 200", &rules.to_self),
+        chain("from_self", "filter hook output priority -350", &rules.from_self),
         chain("to_others", "nat hook output priority -90", &rules.to_others),
         chain("unknown", "filter hook output priority -99", &rules.unknown),
-        chain("show_output", "filter hook output priority -98", &sending),
+        chain("show_output", &format!("{selecting} hook output priority -98"), &sending),
+        chain("reroute", "route hook output priority 2000000000", &rules.reroute),
         chain("from_own", "nat hook postrouting priority 110", &rules.from_own),
         chain("restore", "filter hook postrouting priority 2000000000", &leaving),
     ];
@@ -145,6 +154,7 @@ impl Rules {
                 self.translate_own(view, *fixed, *real);
                 self.show_own(*fixed, *real);
                 self.quote_own(*fixed, *real);
+                self.connect_to_self(*fixed, *real);
                 continue;
             }
 
@@ -172,6 +182,44 @@ impl Rules {
             self.unknown +=
                 &format!("oifname != \"lo\" ct state new {ip} daddr {subnet} counter drop\n");
         }
+    }
+
+    /// Lets a container that routes between networks answer at its address in the other one. Such a reply
+    /// keeps its source, and is routed like one from the address in the client's network.
+    fn answer_from_afar(&mut self, interfaces: &[InterfaceView]) {
+        for near in interfaces {
+            let others = interfaces.iter().filter(|other| other.mac != near.mac);
+            for (_, far) in others.flat_map(InterfaceView::own_addresses) {
+                let ip = family(&far.into());
+                let mut own = near.own_addresses().map(|(real, _)| real);
+                let Some(real) = own.find(|real| real.is_ipv4() == far.is_ipv4()) else { continue };
+
+                let is_reply = format!("ct direction reply ct original {ip} daddr {far}");
+                for subnet in near.subnets.iter().filter(|it| it.is_ipv4() == far.is_ipv4()) {
+                    self.reroute +=
+                        &format!("{is_reply} {ip} daddr {subnet} {ip} saddr set {real}\n");
+                }
+                self.restore +=
+                    &format!("{is_reply} {ip} saddr {real} {ip} saddr set {far} accept\n");
+            }
+        }
+    }
+
+    /// Lets the container reach its own server at the address in the subnet, also if that has bound the pod
+    /// address, which is the interface's first. NAT would come too early to look for the socket.
+    fn connect_to_self(&mut self, fixed: IpAddr, real: IpAddr) {
+        let ip = family(&fixed.into());
+        let name = format!("self_{}", fixed.to_string().replace(['.', ':'], "_"));
+
+        self.sets += &format!(
+            "chain {name} {{\n\
+             socket transparent 0 accept\n\
+             {ip} daddr set {real} socket transparent 0 accept\n\
+             {ip} daddr set {fixed}\n}}\n"
+        );
+        self.to_self +=
+            &format!("iif lo {ip} daddr {fixed} meta l4proto {{ tcp, udp }} goto {name}\n");
+        self.from_self += &format!("{ip} saddr {real} {ip} daddr {fixed} {ip} saddr set {fixed}\n");
     }
 
     /// The host sends from its address in the pod subnet, which is the same for all networks.

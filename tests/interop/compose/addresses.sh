@@ -107,6 +107,8 @@ answers 'inet 172.22.1.254/24' n2 docker exec fixed busybox ip address
 # A container knows itself by that address, also from its first moment.
 answers '^172.22.1.254$' n2 docker exec fixed busybox hostname -i
 eventually answers '^172.22.1.77$' n1 docker run --rm --network front --ip 172.22.1.77 busybox busybox hostname -i
+on n2 docker exec fixed httpd -h /www -p "$(address n2 fixed front):83"
+gets n2 fixed 172.22.1.254:83
 inside n2 fixed socat TCP4-LISTEN:70,fork,reuseaddr SYSTEM:'echo $SOCAT_SOCKADDR' &
 is_accepted_at() { [[ $(inside n1 web socat -u "TCP4:$1:70,connect-timeout=2" -) == "$1" ]]; }
 eventually is_accepted_at 172.22.1.254

@@ -96,6 +96,8 @@ eventually inside app ip route add 172.21.0.0/24 via "$(on n1 docker exec app re
 eventually inside behind ip route add 172.20.0.0/24 via 172.21.0.11
 eventually gets n1 app 172.21.0.5
 eventually gets n1 behind 172.20.0.6
+gets n1 app 172.21.0.11
+gets n1 behind "$(on n1 docker exec app resolve other)"
 
 # A gateway on another host is reported.
 inside app ip route add 10.14.0.0/24 via 172.20.0.51
