@@ -39,6 +39,8 @@ pub(super) struct Listed {
     state: String,
     status: String,
     network_settings: Value,
+    #[serde(default)]
+    host_config: Value,
 }
 
 impl Listed {
@@ -80,6 +82,13 @@ impl Listed {
             names.extend(both.map(|name| name.trim_start_matches('/').to_ascii_lowercase()));
         }
         names
+    }
+
+    /// Whether it uses the network namespace of `owner`.
+    fn is_sidecar_of(&self, owner: &Self) -> bool {
+        let mode = self.host_config["NetworkMode"].as_str().unwrap_or_default();
+        mode.strip_prefix("container:")
+            .is_some_and(|name| name == owner.id || owner.names.contains(&format!("/{name}")))
     }
 
     pub(super) fn has_endpoint(&self, endpoint: &str) -> bool {
@@ -140,17 +149,24 @@ impl Engine {
     }
 
     /// Returns the IDs of the containers that should be running, whose last start has failed, and that
-    /// are in a network of one of the `drivers`.
+    /// are in a network of one of the `drivers`. Those that share another one's namespace come last.
     pub(super) async fn failed_restarts(&self, drivers: &BTreeSet<String>) -> Result<Vec<String>> {
         let networks = self.get("/networks").await?;
         let has_driver = |network: &&Value| drivers.iter().any(|name| network["Driver"] == **name);
         let own = networks.as_array().into_iter().flatten().filter(has_driver);
         let own = Vec::from_iter(own.filter_map(|network| network["Name"].as_str()));
 
+        let all = self.all().await?;
+        let is_member = |listed: &&Listed| {
+            own.iter().any(|name| listed.network_settings["Networks"].get(name).is_some())
+        };
+        let members = Vec::from_iter(all.iter().filter(is_member));
+        let sidecars = all.iter().filter(|it| members.iter().any(|owner| it.is_sidecar_of(owner)));
+        let candidates = Vec::from_iter(members.iter().copied().chain(sidecars));
+
         let mut failed = Vec::new();
-        for listed in self.all().await? {
-            let joined = &listed.network_settings["Networks"];
-            if listed.state != "exited" || own.iter().all(|name| joined.get(name).is_none()) {
+        for listed in candidates {
+            if listed.state != "exited" {
                 continue;
             }
 
@@ -158,7 +174,7 @@ impl Engine {
             let policy = container["HostConfig"]["RestartPolicy"]["Name"].as_str();
             let error = container["State"]["Error"].as_str().unwrap_or_default();
             if matches!(policy, Some("always" | "unless-stopped")) && !error.is_empty() {
-                failed.push(listed.id);
+                failed.push(listed.id.clone());
             }
         }
         Ok(failed)

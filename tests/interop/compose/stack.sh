@@ -53,13 +53,16 @@ for host in n1 n2; do
 done
 eventually works
 
-# Docker has given up on its containers by the time that a late weftd starts.
+# Docker has given up on its containers by the time that a late weftd starts. One shares another's namespace.
+on n1 docker run -d --restart always --stop-timeout 0 --network container:shop-web-1 --name sidecar busybox sleep 999
 power_off n1
 power_on n1
 start_docker n1
 not answers shop-web n1 docker ps
 start_weftd n1
 eventually works
+eventually gets n1 sidecar api
+on n1 docker rm -f sidecar
 
 for host in n1 n2; do
     eventually is_healthy $host
