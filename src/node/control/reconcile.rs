@@ -5,12 +5,14 @@ use std::time::{Duration, Instant};
 use std::{iter, mem};
 
 use api::ProblemTopic;
+use conf::ObjectSource;
 use kernel::host::reconciler::Part;
 use vswitch::port::PortIx;
 use vswitch::verdict::Reason;
 
 use super::cluster::log_denials;
 use super::diagnostics::refused::REJECTED_LINES_MAX;
+use super::diagnostics::unknown_services::Reading;
 use super::diagnostics::{Repaired, Subject};
 use super::startup::Stage;
 use super::{Control, Topic, stored};
@@ -200,11 +202,25 @@ impl Control {
             self.cx.diagnostics.stray_replies.follow(&self.cx.config, stray, Instant::now());
         self.cx.diagnostics.set_problem(Subject::StrayReplies, problem);
 
+        self.report_unknown_services(counters.dropped(Reason::NoSuchService));
+
         let problem = self.dns().and_then(|resolver| resolver.upstream_problem(Instant::now()));
         self.cx.diagnostics.set_problem(Subject::DnsUpstreams, problem);
 
         self.reconcile();
         self.cluster.scan_rejected(&mut self.cx);
+    }
+
+    fn report_unknown_services(&mut self, dropped: u64) {
+        if self.cx.config.objects.source == ObjectSource::Kubernetes || !self.cluster.is_synced() {
+            return;
+        }
+
+        let services = self.cluster.shared().read().services().count();
+        let ranges = self.cluster.service_tables().ranges();
+        let unknown = &mut self.cx.diagnostics.unknown_services;
+        let problem = unknown.follow(Reading { dropped, services }, ranges, Instant::now());
+        self.cx.diagnostics.set_problem(Subject::UnknownServices, problem);
     }
 
     /// Configures the pods' interfaces that are due.

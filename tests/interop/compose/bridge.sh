@@ -114,3 +114,7 @@ on n1 iptables -I DOCKER-USER -s 10.244.0.0/16 -d 192.0.2.9 -j DROP
 eventually answers 'misses the containers in 172.22.' n1 weft status -o json
 on n1 iptables -I DOCKER-USER -s 172.22.0.0/16 -d 192.0.2.9 -j DROP
 eventually is_healthy n1
+
+# So is a network behind the router that the Service range hides.
+names_range() { not gets n1 web 10.100.5.5 && answers 'in 10.96.0.0/12 that no Service has' n1 weft status -o json; }
+eventually names_range

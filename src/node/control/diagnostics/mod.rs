@@ -4,6 +4,7 @@ pub(super) mod refused;
 mod repairs;
 mod stray_replies;
 mod subject;
+pub(super) mod unknown_services;
 
 use std::collections::BTreeMap;
 use std::mem;
@@ -18,6 +19,7 @@ use self::repairs::Repairs;
 use self::stray_replies::StrayReplies;
 pub(crate) use self::subject::Subject;
 pub use self::subject::Topic;
+use self::unknown_services::UnknownServices;
 
 /// The node's events, open problems and rejected traffic.
 #[derive(Debug)]
@@ -29,6 +31,7 @@ pub(super) struct Diagnostics {
     pub(super) repairs: Repairs,
     pub(super) refused: Refused,
     pub(super) stray_replies: StrayReplies,
+    pub(super) unknown_services: UnknownServices,
     /// Policy denials that were counted but not logged individually.
     pub(super) denials_suppressed: u64,
 }
@@ -42,6 +45,7 @@ impl Diagnostics {
             repairs: Repairs::default(),
             refused: Refused::default(),
             stray_replies: StrayReplies::default(),
+            unknown_services: UnknownServices::default(),
             denials_suppressed: 0,
         }
     }

@@ -96,6 +96,7 @@ subjects! {
         BgpSessions,
         BgpTable,
         StrayReplies,
+        UnknownServices,
     ]
     Pod: [
         DownInterfaces,
