@@ -5,7 +5,8 @@ use std::net::IpAddr;
 
 use weft::lab::{Family, Lab, LabConfig, Nat};
 
-use crate::common::service::serve;
+use crate::common::place::pod;
+use crate::common::service::{serve, tcp};
 use crate::common::sites::wait_for_path;
 use crate::common::{
     IP, NFT, daemon, eventually, nft, require_labs, require_programs, run, wait_until_healthy,
@@ -104,6 +105,31 @@ fn a_node_leaves_a_vpn_into_which_it_has_roamed() {
     connection.many(10).unwrap();
 
     daemon::stop(running);
+    lab.finish();
+}
+
+#[test]
+fn pods_reach_a_node_on_a_shared_network_that_no_path_uses() {
+    require_labs();
+    require_programs(&[IP, NFT]);
+    let sites: [(_, _, &[_]); 2] =
+        [("home", Nat::Masquerade, &["n2"]), ("vpn", Nat::Masquerade, &["n3"])];
+    let lab = cluster(LabConfig { nodes: 3, ..LabConfig::new("unused-lan") }, &sites);
+    let [n2, n3] = ["n2", "n3"].map(|node| lab.namespace(node).unwrap());
+
+    // The network is too narrow for a path.
+    let peer = n3.path().display();
+    run(&n2, &format!("ip link add lan0 up mtu 1280 type veth peer lan0 mtu 1280 netns {peer}"));
+    run(&n3, "ip link set lan0 up");
+    run(&n2, "ip address add 172.16.2.2/24 dev lan0");
+    run(&n3, "ip address add 172.16.2.3/24 dev lan0");
+    serve(&lab, "n2", 8443);
+
+    let client = pod(&lab, "n3-p1");
+    eventually("the pod reaches it through the tunnel", || {
+        let reply = tcp(&client.namespace, ([172, 16, 2, 2], 8443).into());
+        reply.is_ok_and(|reply| client.addresses.contains(&reply.seen))
+    });
     lab.finish();
 }
 

@@ -86,6 +86,7 @@ impl Control {
             paths: self.node.paths().reports(),
             sites: Arc::clone(&self.sites.report),
             site_owner: self.sites.site_owner(),
+            on_link: self.sites.on_link.clone(),
             answering: self.node.answering.clone(),
             holders: self.cluster.announcer().holders().clone(),
         }

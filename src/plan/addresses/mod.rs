@@ -359,6 +359,11 @@ impl Addresses {
         private.collect()
     }
 
+    /// The addresses of a node that are taken for those of machines at this site.
+    pub fn set_aside_of(&self, id: NodeId) -> impl Iterator<Item = IpAddr> {
+        self.nodes.get(&id).into_iter().flat_map(|node| &node.set_aside).copied()
+    }
+
     /// The further addresses of a node.
     pub(crate) fn further_of(&self, id: NodeId) -> impl Iterator<Item = IpAddr> {
         self.nodes.get(&id).into_iter().flat_map(|node| &node.further).copied()

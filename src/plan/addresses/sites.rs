@@ -56,6 +56,7 @@ impl Sites {
                 self.proven.insert((member.id, endpoint.ip()));
             }
         }
+        self.proven.extend(&draft.probes.on_link);
         self.proven.retain(|(id, address)| {
             let attributes = draft.attributes.others.get(id);
             attributes.map_or_else(|| is_remembered(*id), |node| node.addresses.contains(address))

@@ -14,7 +14,7 @@ pub mod peer_capabilities;
 pub mod ports;
 pub mod stored;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Instant;
@@ -150,6 +150,8 @@ pub struct Probes {
     pub sites: Arc<overlay::sites::Report>,
     /// The machine that the public address of this node's site stands for.
     pub site_owner: SiteOwner,
+    /// The peers' addresses for which those peers answer on one of the host's links.
+    pub on_link: BTreeSet<(NodeId, IpAddr)>,
     /// The nodes without a daemon whose kernel answers, with their path MTUs.
     pub answering: BTreeMap<Mac, u16>,
     /// The node that answers ARP for each announced address.

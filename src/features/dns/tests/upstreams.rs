@@ -143,12 +143,9 @@ async fn refusal_without_question_fails_over_without_retransmission() {
     let question = key(&name(DOCS), &ask(DOCS));
     let mut faults = Vec::new();
     let good = Fake::start(example_org).await.at;
-    let result = failover::ask(
-        &Sockets::Host,
-        vec![refusing, good],
-        &question,
-        |at, fault| faults.push((at, fault)),
-    )
+    let result = failover::ask(&Sockets::Host, vec![refusing, good], &question, |at, fault| {
+        faults.push((at, fault));
+    })
     .await;
     assert_eq!((result.unwrap().0, faults), (good, vec![(refusing, Fault::Error)]));
 }

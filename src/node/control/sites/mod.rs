@@ -5,6 +5,7 @@ mod neighbors;
 mod private_link;
 mod public_address;
 
+use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Instant;
@@ -12,6 +13,7 @@ use std::time::Instant;
 use api::sites::{SitePath, SitesStatus};
 use overlay::agent::SitesOptions;
 use overlay::alias::is_alias;
+use overlay::node_id::NodeId;
 use overlay::sites::{DropReason, PeerPath, Report};
 use overlay::subnet::Member;
 use plan::inputs::SiteOwner;
@@ -25,6 +27,8 @@ use super::node::NodeState;
 #[derive(Debug, Default)]
 pub(super) struct SitesState {
     pub(super) report: Arc<Report>,
+    /// The addresses at which peers that seem to be elsewhere have answered ARP or neighbor discovery.
+    pub(super) on_link: BTreeSet<(NodeId, IpAddr)>,
     /// When the further networks were last searched.
     searched: Option<Instant>,
     public_address: PublicAddress,

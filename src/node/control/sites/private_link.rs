@@ -1,9 +1,11 @@
-//! Local machines that have the same private address as a node behind NAT.
+//! Whether a local machine or a node behind NAT answers for that node's private address.
 
 use std::net::IpAddr;
 
+use cni::link::Netlink;
 use kernel::host::private_link;
 use plan::addresses::are_tunnelled;
+use vswitch::mac::Mac;
 
 use super::Sites;
 use crate::control::diagnostics::Subject;
@@ -14,7 +16,7 @@ impl Sites<'_> {
         if !are_tunnelled(&self.cx.config) {
             return;
         }
-        let problem = match self.find_private_conflict() {
+        let problem = match self.find_peers_on_link().and_then(|()| self.find_private_conflict()) {
             Ok(conflict) => conflict.map(|address| {
                 format!(
                     "pods cannot reach the machine {address} on this host's network, because a node \
@@ -24,6 +26,32 @@ impl Sites<'_> {
             Err(why) => Some(format!("cannot check the private addresses of nodes: {why:#}")),
         };
         self.cx.diagnostics.set_problem(Subject::PrivateAddresses, problem);
+    }
+
+    /// Finds the peers that share a network with this host although their paths do not use it, as when one
+    /// of the two is in a VPN. The guard for new addresses would drop the pods' packets for them.
+    fn find_peers_on_link(&mut self) -> anyhow::Result<()> {
+        let subnets = self.host.subnets();
+        let is_on_link = |address: &IpAddr| subnets.iter().any(|it| it.address.contains(*address));
+
+        let mut candidates = Vec::new();
+        for (peer, attributes) in self.cx.attributes.peers(self.node.map(), self.cx.identity.id) {
+            let addresses = self.cx.plan.addresses.set_aside_of(peer.id).filter(is_on_link);
+            candidates.extend(addresses.map(|address| (peer.id, address, &attributes.macs)));
+        }
+
+        self.state.on_link.clear();
+        if candidates.is_empty() {
+            return Ok(());
+        }
+
+        let neighbors = Netlink::open()?.neighbors()?;
+        for (id, address, macs) in candidates {
+            if neighbors.get(&address).is_some_and(|mac| macs.contains(&Mac(*mac))) {
+                self.state.on_link.insert((id, address));
+            }
+        }
+        Ok(())
     }
 
     fn find_private_conflict(&mut self) -> anyhow::Result<Option<IpAddr>> {
