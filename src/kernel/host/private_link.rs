@@ -1,5 +1,6 @@
 //! Detection of a local machine that has the same private address as a node at another site.
 
+use std::collections::BTreeSet;
 use std::net::{IpAddr, UdpSocket};
 
 use anyhow::Result;
@@ -20,12 +21,12 @@ pub fn read(address: IpAddr, subnets: &[Subnet]) -> Result<PrivateLink> {
     Ok(PrivateLink { address, macs: attached.filter_map(|link| link.mac).take(MACS_MAX).collect() })
 }
 
-/// Returns a private address of the `peers` for which another machine answers on one of `subnets`.
+/// Returns the private addresses of the `peers` for which another machine answers on one of `subnets`.
 /// The first call only starts to resolve them.
-pub fn find_conflict<'a>(
+pub fn find_conflicts<'a>(
     peers: impl Iterator<Item = &'a PrivateLink>,
     subnets: &[Subnet],
-) -> Result<Option<IpAddr>> {
+) -> Result<BTreeSet<IpAddr>> {
     let on_link = Vec::from_iter(peers.filter_map(|peer| {
         let subnet = subnets
             .iter()
@@ -33,9 +34,10 @@ pub fn find_conflict<'a>(
         Some((peer, subnet.address))
     }));
     if on_link.is_empty() {
-        return Ok(None);
+        return Ok(BTreeSet::new());
     }
-    let (neighbors, mut conflict) = (Netlink::open()?.neighbors()?, None);
+    let neighbors = Netlink::open()?.neighbors()?;
+    let mut conflicts = BTreeSet::new();
     for (peer, subnet) in on_link {
         let mac = neighbors.get(&peer.address);
         if mac.is_some_and(|mac| peer.macs.contains(mac)) {
@@ -51,8 +53,8 @@ pub fn find_conflict<'a>(
             .iter()
             .filter(|(address, other)| subnet.contains(**address) && Some(*other) == mac);
         if holders.count() == 1 {
-            conflict = Some(peer.address);
+            conflicts.insert(peer.address);
         }
     }
-    Ok(conflict)
+    Ok(conflicts)
 }

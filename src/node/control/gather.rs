@@ -87,6 +87,7 @@ impl Control {
             sites: Arc::clone(&self.sites.report),
             site_owner: self.sites.site_owner(),
             on_link: self.sites.on_link.clone(),
+            of_other_machines: self.sites.of_other_machines.clone(),
             answering: self.node.answering.clone(),
             holders: self.cluster.announcer().holders().clone(),
         }

@@ -365,7 +365,7 @@ impl Addresses {
     }
 
     /// The further addresses of a node.
-    pub(crate) fn further_of(&self, id: NodeId) -> impl Iterator<Item = IpAddr> {
+    pub fn further_of(&self, id: NodeId) -> impl Iterator<Item = IpAddr> {
         self.nodes.get(&id).into_iter().flat_map(|node| &node.further).copied()
     }
 
@@ -390,8 +390,10 @@ impl NodeAddresses {
             true => draft.underlay_address().filter(|_| draft.has_alias()),
             false => attributes.and_then(|node| Some(node.private_link.as_ref()?.address)),
         };
+        // Anyone can answer ARP, so a contested address stays withheld and leads to neither machine.
         let is_tunnelled = |address: &IpAddr| {
             needs_tunnel(draft.config, PeerCapabilities::of(member).encrypts, *address)
+                && !sites::is_contested(draft, member, *address)
         };
 
         let subnets = member

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use conf::ObjectSource;
 use ipnetwork::IpNetwork;
@@ -15,6 +15,9 @@ use super::{Addresses, is_external};
 use crate::draft::Draft;
 use crate::inputs::stored::{Ledger, Place};
 
+/// How long the paths of a former place may still be reported.
+const PATH_EXPIRY: Duration = Duration::from_secs(10);
+
 /// What the probes between sites have shown.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Sites {
@@ -23,13 +26,15 @@ pub(super) struct Sites {
     proven: BTreeSet<(NodeId, IpAddr)>,
     /// Where this node was at that time.
     place: Place,
+    /// When it left the place before, until the paths from there have expired.
+    moved: Option<Instant>,
     /// Since when each peer has lacked a path.
     pub(super) missing: BTreeMap<NodeId, Instant>,
 }
 
 impl Sites {
     pub(super) fn resume(ledger: &Ledger) -> Self {
-        Self { proven: ledger.proven.clone(), place: ledger.place, missing: BTreeMap::new() }
+        Self { proven: ledger.proven.clone(), place: ledger.place, ..Self::default() }
     }
 
     pub(super) fn save(&self, ledger: &mut Ledger) {
@@ -46,15 +51,15 @@ impl Sites {
         let place = Place { private, public: report.public.or(self.place.public) };
         if place != self.place {
             self.proven.clear();
+            self.moved = self.place.public.map(|_| draft.now);
             self.place = place;
+        }
+        if self.moved.take_if(|moved| draft.now >= *moved + PATH_EXPIRY).is_some() {
+            self.proven.clear();
         }
 
         for member in draft.map.members.values() {
-            if let Some(PeerPath::Local(endpoint) | PeerPath::Direct(endpoint)) =
-                report.paths.get(&member.underlay)
-            {
-                self.proven.insert((member.id, endpoint.ip()));
-            }
+            self.proven.extend(answers_at(draft, member).map(|address| (member.id, address)));
         }
         self.proven.extend(&draft.probes.on_link);
         self.proven.retain(|(id, address)| {
@@ -90,6 +95,20 @@ impl Sites {
         !self.proven.contains(&(id, address))
             && (draft.host.subnets.is_on_link(address) || (!is_kubernetes && is_private(address)))
     }
+}
+
+/// Returns the address to which the path to a node leads, unless that is a relay's.
+fn answers_at(draft: &Draft<'_>, member: &Member) -> Option<IpAddr> {
+    let path = draft.probes.sites.paths.get(&member.underlay)?;
+    let (PeerPath::Local(endpoint) | PeerPath::Direct(endpoint)) = path else { return None };
+    Some(endpoint.ip())
+}
+
+/// Whether a local machine answers for a node's address, and the node does not.
+pub(super) fn is_contested(draft: &Draft<'_>, member: &Member, address: IpAddr) -> bool {
+    draft.requires_encryption()
+        && draft.probes.of_other_machines.contains(&address)
+        && answers_at(draft, member) != Some(address)
 }
 
 /// The nodes at other sites that have one private address.
@@ -134,5 +153,69 @@ impl Addresses {
             shared.extend(used.map(|subnet| (node.underlay, subnet)));
         }
         shared
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::Ipv4Addr;
+    use std::sync::Arc;
+
+    use vswitch::tables::Route;
+
+    use super::*;
+    use crate::testing::{ENCRYPTING, Node, REQUIRE};
+
+    const HOME: IpAddr = IpAddr::V4(Ipv4Addr::new(203, 0, 113, 7));
+    const ALIAS: IpAddr = IpAddr::V4(Ipv4Addr::new(248, 0, 0, 2));
+    const PRIVATE: IpAddr = IpAddr::V4(Ipv4Addr::new(192, 168, 1, 11));
+
+    /// Returns a node that has the same public address as its peer.
+    fn at_home() -> Node {
+        let mut node = Node::new(REQUIRE).with_peer(2, ENCRYPTING);
+        Arc::make_mut(&mut node.member(1).profile).underlay = [248, 0, 0, 1].into();
+        Arc::make_mut(&mut node.member(2).profile).underlay = ALIAS;
+        Arc::make_mut(&mut node.probes.sites).public = Some(HOME);
+
+        let peer = node.attributes_of(2);
+        peer.tunnel_key = "key".to_owned();
+        peer.site = Some(HOME);
+        peer.addresses.insert(PRIVATE);
+        node
+    }
+
+    fn set_path(node: &mut Node, path: PeerPath) {
+        Arc::make_mut(&mut node.probes.sites).paths.insert(ALIAS, path);
+    }
+
+    fn route(node: &mut Node) -> Route {
+        node.plan().tables().route(PRIVATE)
+    }
+
+    #[test]
+    fn a_path_from_the_former_site_proves_nothing_at_the_next() {
+        let mut node = at_home();
+        set_path(&mut node, PeerPath::Local((PRIVATE, 4789).into()));
+        assert!(matches!(route(&mut node), Route::Node(_)));
+
+        Arc::make_mut(&mut node.probes.sites).public = Some([198, 51, 100, 9].into());
+        node.wait(3);
+        set_path(&mut node, PeerPath::Direct((HOME, 4789).into()));
+        for _ in 0..6 {
+            node.wait(10);
+        }
+        assert!(!matches!(route(&mut node), Route::Node(_) | Route::Nobody));
+    }
+
+    #[test]
+    fn an_address_for_which_another_machine_answers_is_withheld_unless_its_node_answers_too() {
+        let mut node = at_home();
+        assert!(matches!(route(&mut node), Route::Node(_)));
+
+        node.probes.of_other_machines.insert(PRIVATE);
+        assert_eq!(route(&mut node), Route::Nobody);
+
+        set_path(&mut node, PeerPath::Local((PRIVATE, 4789).into()));
+        assert!(matches!(route(&mut node), Route::Node(_)));
     }
 }

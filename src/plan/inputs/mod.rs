@@ -152,6 +152,8 @@ pub struct Probes {
     pub site_owner: SiteOwner,
     /// The peers' addresses for which those peers answer on one of the host's links.
     pub on_link: BTreeSet<(NodeId, IpAddr)>,
+    /// The peers' private addresses for which other machines answer there.
+    pub of_other_machines: BTreeSet<IpAddr>,
     /// The nodes without a daemon whose kernel answers, with their path MTUs.
     pub answering: BTreeMap<Mac, u16>,
     /// The node that answers ARP for each announced address.

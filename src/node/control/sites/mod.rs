@@ -29,6 +29,8 @@ pub(super) struct SitesState {
     pub(super) report: Arc<Report>,
     /// The addresses at which peers that seem to be elsewhere have answered ARP or neighbor discovery.
     pub(super) on_link: BTreeSet<(NodeId, IpAddr)>,
+    /// The peers' private addresses for which other machines answer.
+    pub(super) of_other_machines: BTreeSet<IpAddr>,
     /// When the further networks were last searched.
     searched: Option<Instant>,
     public_address: PublicAddress,

@@ -16,8 +16,8 @@ impl Sites<'_> {
         if !are_tunnelled(&self.cx.config) {
             return;
         }
-        let problem = match self.find_peers_on_link().and_then(|()| self.find_private_conflict()) {
-            Ok(conflict) => conflict.map(|address| {
+        let problem = match self.find_peers_on_link().and_then(|()| self.find_private_conflicts()) {
+            Ok(()) => self.state.of_other_machines.first().map(|address| {
                 format!(
                     "pods cannot reach the machine {address} on this host's network, because a node \
                      behind NAT has the same address. List it in `external` under [encryption]"
@@ -54,7 +54,7 @@ impl Sites<'_> {
         Ok(())
     }
 
-    fn find_private_conflict(&mut self) -> anyhow::Result<Option<IpAddr>> {
+    fn find_private_conflicts(&mut self) -> anyhow::Result<()> {
         let subnets = self.host.subnets();
         let addresses = &self.cx.plan.addresses;
         let own = addresses.nat.map(|nat| private_link::read(nat.private, subnets)).transpose()?;
@@ -63,9 +63,12 @@ impl Sites<'_> {
         let peers = self.cx.attributes.peers(self.node.map(), self.cx.identity.id);
         let links = peers.filter_map(|(peer, attributes)| {
             let link = attributes.private_link.as_ref()?;
-            let is_tunnelled = addresses.tunnelled_to(peer.id).contains(&link.address);
-            (is_tunnelled && !self.host.addresses().contains(&link.address)).then_some(link)
+            let is_contested = self.state.of_other_machines.contains(&link.address)
+                && addresses.further_of(peer.id).any(|address| address == link.address);
+            let is_taken = is_contested || addresses.tunnelled_to(peer.id).contains(&link.address);
+            (is_taken && !self.host.addresses().contains(&link.address)).then_some(link)
         });
-        private_link::find_conflict(links, subnets)
+        self.state.of_other_machines = private_link::find_conflicts(links, subnets)?;
+        Ok(())
     }
 }
