@@ -9,7 +9,6 @@ mod flow_log;
 mod foreign_paths;
 mod gossip;
 mod health_file;
-mod hosts_file;
 mod imports;
 mod links;
 #[doc(hidden)]

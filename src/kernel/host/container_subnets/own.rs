@@ -1,0 +1,142 @@
+//! The rules for a container's own address in a subnet, which its interface has besides the pod address.
+
+use std::net::IpAddr;
+
+use plan::compile::container_view::InterfaceView;
+
+use super::{Rules, chain};
+use crate::host::nft::{family, list};
+
+/// Returns the chains without which a container cannot use its own addresses in the subnets.
+pub(in crate::host) fn own_rules(interfaces: &[InterfaceView]) -> String {
+    let mut arriving = String::new();
+    let mut leaving = String::new();
+    for (real, fixed) in interfaces.iter().flat_map(InterfaceView::own_addresses) {
+        let ip = family(&fixed.into());
+        arriving += &format!(
+            "{ip} daddr {real} socket transparent 0 accept\n\
+             {ip} daddr {real} meta l4proto {{ tcp, udp }} dnat {ip} to {fixed}\n"
+        );
+        leaving += &format!("oifname != \"lo\" {ip} saddr {fixed} snat {ip} to {real}\n");
+    }
+    if leaving.is_empty() {
+        return String::new();
+    }
+
+    chain("to_own", "nat hook prerouting priority -89", &arriving)
+        + &chain("from_own", "nat hook postrouting priority 111", &leaving)
+}
+
+impl Rules {
+    pub(super) fn add_own(&mut self, view: &InterfaceView, fixed: IpAddr, real: IpAddr) {
+        self.translate_own(view, fixed, real);
+        self.show_own(fixed, real);
+        self.quote_own(fixed, real);
+        self.connect_to_self(fixed, real);
+    }
+
+    /// A connection reaches the address in the subnet, unless its server is bound to another.
+    fn translate_own(&mut self, view: &InterfaceView, fixed: IpAddr, real: IpAddr) {
+        let ip = family(&fixed.into());
+        let members = view.member_addresses().map(|(real, _)| real).chain(view.gateways.clone());
+        let members = list(members.filter(|member| member.is_ipv4() == real.is_ipv4()));
+
+        // The packet does not tell which address its client has meant, so the sockets decide.
+        let is_own = format!("ct original {ip} daddr {real}");
+        for (added, _) in view.added.iter().filter(|(_, holder)| **holder == real) {
+            self.to_own += &format!(
+                "{is_own} {ip} daddr set {added} socket wildcard 0 dnat {ip} to {added}\n"
+            );
+        }
+
+        // A wildcard UDP socket answers only members from the address in the subnet. The remaining
+        // datagrams are left to `own_rules`.
+        self.to_own += &format!(
+            "{is_own} {ip} daddr set {real}\n\
+             {ip} daddr {real} socket wildcard 0 accept\n\
+             {ip} daddr {real} ct original {ip} saddr {{ {members} }} meta l4proto udp dnat {ip} to {fixed}\n\
+             {ip} daddr {real} meta l4proto tcp dnat {ip} to {fixed}\n"
+        );
+    }
+
+    /// Shows the container's own address in its traffic with members, where DNAT has not done so.
+    fn show_own(&mut self, fixed: IpAddr, real: IpAddr) {
+        let ip = family(&fixed.into());
+        let show = format!("{ip} saddr @members_{ip} {ip} daddr {real} {ip} daddr set {fixed}");
+        let restore = format!("{ip} daddr {fixed} {ip} daddr set {real}");
+
+        // The first packet also passes the container's NAT rules.
+        self.show_source += &format!("ct state new ct status & confirmed == 0 {show}\n");
+        self.show_input += &format!("ct state new,established {show}\n");
+        self.restore_input += &format!(
+            "ct direction original ct reply {ip} saddr {real} {restore}\n\
+             ct direction reply ct original {ip} saddr {real} {restore}\n"
+        );
+
+        self.show_output +=
+            &format!("{ip} daddr @members_{ip} {ip} saddr {real} {ip} saddr set {fixed}\n");
+        self.restore += &format!("oifname != \"lo\" {ip} saddr {fixed} {ip} saddr set {real}\n");
+    }
+
+    /// Repairs the ICMP error with which the firewall rejects a member's first packet. Conntrack has undone
+    /// the DNAT in the quoted header, but the source there is the shown one, so no socket would match.
+    ///
+    /// nftables cannot update this checksum. Two unused bytes of the message make up for the change.
+    fn quote_own(&mut self, fixed: IpAddr, real: IpAddr) {
+        let ip = family(&fixed.into());
+        let (is_rejection, destination) = match fixed {
+            IpAddr::V4(_) => ("icmp type destination-unreachable icmp code != 4", "@th,192,32"),
+            IpAddr::V6(_) => ("icmpv6 type destination-unreachable", "@th,256,128"),
+        };
+
+        let [fixed, real] = [fixed, real].map(|address| match address {
+            IpAddr::V4(address) => address.to_bits().into(),
+            IpAddr::V6(address) => address.to_bits(),
+        });
+        // The checksum is a sum modulo 0xffff (RFC 1071).
+        let filler = (real % 0xffff + 0xffff - fixed % 0xffff) % 0xffff;
+
+        self.quote_own += &format!(
+            "{is_rejection} {ip} daddr @members_{ip} ct status & snat == 0 {destination} {real:#x} \
+             {destination} set {fixed:#x} @th,48,16 set {filler:#x}\n"
+        );
+    }
+
+    /// Lets a container that routes between networks answer at its address in the other one. Such a reply
+    /// keeps its source, and is routed like one from the address in the client's network.
+    pub(super) fn answer_from_afar(&mut self, interfaces: &[InterfaceView]) {
+        for near in interfaces {
+            let others = interfaces.iter().filter(|other| other.mac != near.mac);
+            for (_, far) in others.flat_map(InterfaceView::own_addresses) {
+                let ip = family(&far.into());
+                let mut own = near.own_addresses().map(|(real, _)| real);
+                let Some(real) = own.find(|real| real.is_ipv4() == far.is_ipv4()) else { continue };
+
+                let is_reply = format!("ct direction reply ct original {ip} daddr {far}");
+                for subnet in near.subnets.iter().filter(|it| it.is_ipv4() == far.is_ipv4()) {
+                    self.reroute +=
+                        &format!("{is_reply} {ip} daddr {subnet} {ip} saddr set {real}\n");
+                }
+                self.restore +=
+                    &format!("{is_reply} {ip} saddr {real} {ip} saddr set {far} accept\n");
+            }
+        }
+    }
+
+    /// Lets the container reach its own server at the address in the subnet, also if that has bound the pod
+    /// address, which is the interface's first. NAT would come too early to look for the socket.
+    fn connect_to_self(&mut self, fixed: IpAddr, real: IpAddr) {
+        let ip = family(&fixed.into());
+        let name = format!("self_{}", fixed.to_string().replace(['.', ':'], "_"));
+
+        self.sets += &format!(
+            "chain {name} {{\n\
+             socket transparent 0 accept\n\
+             {ip} daddr set {real} socket transparent 0 accept\n\
+             {ip} daddr set {fixed}\n}}\n"
+        );
+        self.to_self +=
+            &format!("iif lo {ip} daddr {fixed} meta l4proto {{ tcp, udp }} goto {name}\n");
+        self.from_self += &format!("{ip} saddr {real} {ip} daddr {fixed} {ip} saddr set {fixed}\n");
+    }
+}

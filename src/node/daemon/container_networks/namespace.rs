@@ -1,0 +1,128 @@
+//! What has been set up in the network namespace of one container.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+
+use anyhow::{Context as _, Result};
+use cni::netns;
+use kernel::host::conntrack::{self, Moved};
+use kernel::host::container_networks;
+use plan::compile::container_view::InterfaceView;
+
+use super::hosts_file::{self, OwnAddresses};
+
+/// The bounds of the interval between checks for changes that a program in the container has made. It
+/// grows with the container's age, because the runtime adds routes just after the interface is up.
+const CHECK_INTERVAL_MIN: Duration = Duration::from_millis(10);
+pub(super) const CHECK_INTERVAL: Duration = Duration::from_secs(5);
+
+/// Differs from every table, even from an empty one.
+const UNKNOWN_TABLE: &str = "?";
+
+#[derive(Debug, Default)]
+pub(super) struct Namespace {
+    pub(super) wanted: Vec<InterfaceView>,
+    /// The table and the interfaces as they were last applied.
+    table: String,
+    pub(super) routed: Vec<InterfaceView>,
+    /// Whether that table is the wanted one.
+    pub(super) is_loaded: bool,
+    /// The number of rules with which the table was loaded.
+    rule_count: usize,
+    checked: Option<Instant>,
+    /// When all of its interfaces first had their routes.
+    started: Option<Instant>,
+    /// The pod that each address in its subnets has last led to.
+    holders: BTreeMap<IpAddr, IpAddr>,
+    /// Docker's file behind `/etc/hosts`, and what was written there.
+    pub(super) hosts_file: Option<PathBuf>,
+    in_hosts_file: OwnAddresses,
+}
+
+impl Namespace {
+    /// Returns `false` while the namespace or an interface is missing. Adds the addresses that have `moved`.
+    pub(super) fn apply(&mut self, path: &Path, moved: &mut BTreeSet<Moved>) -> Result<bool> {
+        self.is_loaded = false;
+        if !netns::is_netns(path) {
+            return Ok(false);
+        }
+        self.forget_drift(path)?;
+
+        let table = container_networks::tables(&self.wanted);
+        if table != self.table {
+            container_networks::load(path, &table)?;
+            self.rule_count = container_networks::rule_count(path)?;
+            self.table = table;
+            moved.extend(self.forget_former_holders(path)?);
+        }
+        self.is_loaded = true;
+
+        self.routed.retain(|view| self.wanted.contains(view));
+        for view in &self.wanted {
+            if !self.routed.contains(view)
+                && container_networks::route(path, view).context("cannot set its routes")?
+            {
+                self.routed.push(view.clone());
+            }
+        }
+        let is_routed = self.routed.len() == self.wanted.len();
+        if is_routed {
+            self.started.get_or_insert_with(Instant::now);
+            self.update_hosts_file();
+        }
+        Ok(is_routed)
+    }
+
+    /// Ends the flows that NAT still leads to the former holder of an address. A UDP client would keep them.
+    fn forget_former_holders(&mut self, path: &Path) -> Result<BTreeSet<Moved>> {
+        let mut moved = BTreeSet::new();
+        let current = self.wanted.iter().flat_map(|view| view.fixed.iter().chain(&view.added));
+        for (address, pod) in current {
+            let former = self.holders.insert(*address, *pod).filter(|former| former != pod);
+            moved.extend(former.map(|former_pod| Moved { address: *address, former_pod }));
+        }
+
+        if !moved.is_empty() {
+            netns::run_in(path, || conntrack::remove_moved(&moved))?;
+        }
+        Ok(moved)
+    }
+
+    /// Call this once the container has its addresses, because its programs may bind them.
+    fn update_hosts_file(&mut self) {
+        let current = self.wanted.iter().flat_map(InterfaceView::own_addresses).collect();
+        if let Some(file) = self.hosts_file.as_ref().filter(|_| current != self.in_hosts_file) {
+            // The daemon may not write to a home directory. The pod address works too.
+            if let Err(error) = hosts_file::update(file, &self.in_hosts_file, &current) {
+                tracing::warn!(path = %file.display(), "a container's own name keeps its address: {error}");
+            }
+            self.in_hosts_file = current;
+        }
+    }
+
+    pub(super) fn check_interval(&self) -> Duration {
+        let age = self.started.zip(self.checked).map(|(started, checked)| checked - started);
+        age.map_or(CHECK_INTERVAL, |age| age.clamp(CHECK_INTERVAL_MIN, CHECK_INTERVAL))
+    }
+
+    /// Forgets what may no longer be in place, if a check is due.
+    fn forget_drift(&mut self, path: &Path) -> Result<()> {
+        if self.checked.is_some_and(|checked| checked.elapsed() < self.check_interval()) {
+            return Ok(());
+        }
+        self.checked = Some(Instant::now());
+
+        // Setting the routes again changes only those that differ.
+        self.routed.clear();
+        if !self.table.is_empty() && container_networks::rule_count(path)? != self.rule_count {
+            tracing::warn!(
+                "another program has changed Weft's nftables table in {}. Restoring it",
+                path.display()
+            );
+            self.table = UNKNOWN_TABLE.to_owned();
+        }
+        Ok(())
+    }
+}
