@@ -11,17 +11,15 @@ use crate::inputs::host::Restriction;
 
 /// Describes the first such rule.
 pub(super) fn problem(draft: &Draft<'_>, addresses: &Addresses) -> Option<String> {
-    for_switch(draft, addresses).or_else(|| for_pod_address(draft))
+    for_switch(draft, addresses)
+        .or_else(|| for_pod_address(draft))
+        .or_else(|| for_unseen_subnet(draft))
 }
 
 /// Describes a rule for the pod address of a container that the firewall sees in its subnet, unless
 /// another rule shows that the operator has taken care of that subnet.
 fn for_pod_address(draft: &Draft<'_>) -> Option<String> {
     let rules = &draft.host.firewall.restrictions;
-    let names = |rule: &Restriction, address: IpAddr| {
-        [Some(rule.source), rule.destination].into_iter().flatten().any(|it| it.contains(address))
-    };
-
     container_subnets::plan(draft).into_iter().find_map(|view| {
         let is_covered = |fixed: IpAddr| rules.iter().any(|rule| names(rule, fixed));
         let (real, _) = view.local.into_iter().find(|(real, fixed)| {
@@ -35,6 +33,29 @@ fn for_pod_address(draft: &Draft<'_>) -> Option<String> {
             view.subnet
         ))
     })
+}
+
+/// Describes a rule for a subnet whose containers the firewall sees only at their pod addresses.
+fn for_unseen_subnet(draft: &Draft<'_>) -> Option<String> {
+    let seen = container_subnets::plan(draft);
+    let mut unseen = draft.ports.subnets.iter().filter(|view| !seen.contains(view));
+
+    unseen.find_map(|view| {
+        let is_missed = |rule: &&Restriction| {
+            view.local.iter().any(|(real, fixed)| names(rule, *fixed) && !names(rule, *real))
+        };
+        Some(format!(
+            "the firewall rule `{}` misses the containers in {}, because that subnet overlaps another network, \
+             the Service range or a node's address. Give their network another subnet",
+            draft.host.firewall.restrictions.iter().find(is_missed)?.rule,
+            view.subnet
+        ))
+    })
+}
+
+/// Whether `address` is among a rule's sources or destinations.
+fn names(rule: &Restriction, address: IpAddr) -> bool {
+    rule.source.contains(address) || rule.destination.is_some_and(|it| it.contains(address))
 }
 
 /// Describes a rule that is meant to keep pods from other pods or nodes. It would work under flannel.

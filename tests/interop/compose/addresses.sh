@@ -78,6 +78,9 @@ echo '{apiVersion: v1, kind: Service, metadata: {name: lost}, spec: {clusterIP: 
 on n1 weft apply --wait -f lost.yaml
 eventually answers 'cannot reach the Service default/lost' n1 weft status -o json
 on n1 weft delete -f lost.yaml
+on n1 iptables -I DOCKER-USER -s 10.100.0.0/24 -j DROP
+eventually answers 'misses the containers in 10.100.0.0/24' n1 weft status -o json
+on n1 iptables -D DOCKER-USER 1
 on n1 docker rm -f overlap
 on n1 docker network create -d weft --ipam-driver weft --subnet 10.96.0.0/24 hiding
 refuses 'Service range' n1 docker run --rm --network hiding --ip 10.96.0.10 busybox true
