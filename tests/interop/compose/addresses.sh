@@ -241,6 +241,12 @@ inside n1 web sh -ec 'touch /run/client; unshare --net=/run/client true
     nsenter --net=/run/client sh -ec "ip link set eth0 up; ip address add 10.6.0.2/24 dev eth0; ip route add default via 10.6.0.1"'
 eventually on n1 nsenter --net=/run/client curl -fsS -m 3 172.22.1.254
 
+# Their MTU is larger than the container's, and an external server must not depend on ICMP to learn that.
+on n2 nft 'table ip strict { chain c { type filter hook input priority 0; tcp dport 99 tcp option maxseg size > 1410 drop; }; }'
+on n2 busybox httpd -h "$lab/rootfs/www" -p 99
+on n1 nsenter --net=/run/client curl -fsS -m 9 192.168.77.2:99
+on n2 nft delete table ip strict
+
 # Two containers with one fixed address are reported.
 serve n1 rival --network front --ip 172.22.1.254
 eventually answers 'both have 172.22.1.254' n1 weft status -o json
