@@ -110,6 +110,11 @@ impl Rules {
         self.show_destination += &format!("{ip} daddr set {ip} daddr map @shown_{ip}\n");
         self.unknown += &format!("{ip} daddr @members_{ip} accept\n");
 
+        // Members are neighbors, which eBGP checks by the TTL. Between two nodes, the switches take 2 from it.
+        let ttl = if is_ipv4 { "ip ttl" } else { "ip6 hoplimit" };
+        self.show_output += &format!("{ip} daddr @members_{ip} {ttl} < 3 {ttl} set 3\n");
+        self.show_source += &format!("{ip} saddr @members_{ip} {ttl} >= 253 {ttl} set 255\n");
+
         // A member that this container forwards for keeps the address that it shows.
         self.from_own += &format!("{ip} saddr @members_{ip} snat {ip} to {ip} saddr\n");
         self.restore += &format!(

@@ -3,7 +3,7 @@
 use super::nft;
 
 /// How each statement that writes to a packet's header begins its value.
-const REWRITES: [&str; 7] = [
+const REWRITES: [&str; 9] = [
     "@th,48,16 set ",
     "saddr set ",
     "daddr set ",
@@ -11,6 +11,8 @@ const REWRITES: [&str; 7] = [
     "dport set ",
     "size set ",
     "frag-off set ",
+    "ttl set ",
+    "hoplimit set ",
 ];
 
 /// Whether the kernel refuses such statements, as some do in a user namespace.

@@ -107,6 +107,11 @@ inside n2 fixed iptables -t nat -A PREROUTING -s "$web" -d 172.22.1.254 -p tcp -
 gets n1 web fixed:90
 answers 'inet 172.22.1.254/24' n2 docker exec fixed busybox ip address
 
+# Members are one hop apart, also across hosts.
+inside n1 web busybox ping -c1 -w5 -t1 172.22.1.254
+inside n2 fixed sh -c 'echo 255 >/proc/sys/net/ipv4/ip_default_ttl'
+inside n1 web busybox ping -c1 -w5 172.22.1.254 | grep ttl=255
+
 # A container knows itself by that address, also from its first moment.
 answers '^172.22.1.254$' n2 docker exec fixed busybox hostname -i
 eventually answers '^172.22.1.77$' n1 docker run --rm --network front --ip 172.22.1.77 busybox busybox hostname -i
