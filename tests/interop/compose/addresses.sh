@@ -173,6 +173,15 @@ inside n1 metrics socat UDP4-RECVFROM:8125,fork SYSTEM:'head -c 1440 | wc -c' &
 has_arrived() { [[ $(head -c 1440 /dev/zero | on n1 socat -t 1 - "UDP4:$1:8125") == 1440 ]]; }
 for host in 127.0.0.1 127.0.1.1 192.168.77.1; do eventually has_arrived $host; done
 
+# The standby of a keepalived pair publishes a port before it has the address.
+refuses 'not an address of this node' n1 docker run --rm --network weft -p 192.168.77.99:86:80 busybox true
+on n1 sh -c 'echo 1 >/proc/sys/net/ipv4/ip_nonlocal_bind'
+serve n1 standby --network weft -p 192.168.77.99:86:80
+on n1 ip address add 192.168.77.99/24 dev eth0
+eventually is_published 192.168.77.99:86
+on n1 docker rm -f standby
+on n1 ip address delete 192.168.77.99/24 dev eth0
+
 # Containers without a fixed address stay in the `ip_range`.
 on n1 docker network create -d weft --ipam-driver weft --subnet 172.22.6.0/24 --ip-range 172.22.6.200/32 ranged
 serve n1 ranged --network ranged

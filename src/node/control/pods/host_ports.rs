@@ -1,9 +1,10 @@
 //! The host ports (`hostPort`) of local pods, from the CNI request to the Service table.
 
 use std::collections::BTreeSet;
-use std::net::IpAddr;
+use std::net::{IpAddr, UdpSocket};
 
 use api::HostPortStatus;
+use api::containers::PODMAN;
 use ipam::{AddressRequest, Allocation, Attachment, Record};
 use overlay::interfaces::interfaces;
 use plan::compile::host_ports::{HostPort, HostPortError, Owner};
@@ -37,7 +38,7 @@ impl LocalPods {
         let ports = host_ports(record, &addresses)?;
         self.reclaim(cluster, attachment, record, &ports)?;
         cluster.service_tables().check_host_ports(&owner(attachment, record), &ports)?;
-        check_host_addresses(cx, &ports)
+        check_host_addresses(cx, record, &ports)
     }
 
     /// Takes the host ports that `ports` need from attachments whose pod is gone or is this one.
@@ -156,7 +157,11 @@ pub(in crate::control) fn statuses(
 
 /// Checks that the requested host IPs are local, so that a pod cannot capture traffic to other
 /// hosts.
-fn check_host_addresses(cx: &Context, ports: &[HostPort]) -> Result<(), AttachError> {
+fn check_host_addresses(
+    cx: &Context,
+    record: &Record,
+    ports: &[HostPort],
+) -> Result<(), AttachError> {
     let asked = ports.iter().filter_map(HostPort::only);
     let asked: Vec<IpAddr> = asked.filter(|address| !address.is_loopback()).collect();
     if asked.is_empty() {
@@ -167,7 +172,13 @@ fn check_host_addresses(cx: &Context, ports: &[HostPort]) -> Result<(), AttachEr
     let wefts = [cx.config.host.interface.as_str(), kernel::host::dns_device::NAME];
     let own = all.iter().filter(|found| !wefts.contains(&found.interface.as_str()));
     let own: BTreeSet<IpAddr> = own.map(|found| found.address).collect();
-    match asked.into_iter().find(|address| !own.contains(address)) {
+
+    // With `ip_nonlocal_bind`, Docker and podman publish at a floating address that is elsewhere for now.
+    let is_container = [device::DOCKER, PODMAN].contains(&record.network.as_str());
+    let is_allowed = |address: &IpAddr| {
+        own.contains(address) || (is_container && UdpSocket::bind((*address, 0)).is_ok())
+    };
+    match asked.into_iter().find(|address| !is_allowed(address)) {
         Some(address) => Err(HostPortError::Foreign(address).into()),
         None => Ok(()),
     }
