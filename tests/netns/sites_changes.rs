@@ -6,11 +6,11 @@ use std::net::IpAddr;
 use weft::lab::{Family, Lab, LabConfig, Nat};
 
 use crate::common::place::pod;
-use crate::common::service::{serve, tcp};
+use crate::common::service::{address, serve, tcp};
 use crate::common::sites::wait_for_path;
 use crate::common::{
-    IP, NFT, daemon, eventually, nft, require_labs, require_programs, run, wait_until_healthy,
-    within,
+    IP, NFT, PING, daemon, eventually, nft, require_labs, require_programs, run,
+    wait_until_healthy, within,
 };
 use crate::sites::{PATIENCE, cluster, connect};
 
@@ -130,6 +130,19 @@ fn pods_reach_a_node_on_a_shared_network_that_no_path_uses() {
         let reply = tcp(&client.namespace, ([172, 16, 2, 2], 8443).into());
         reply.is_ok_and(|reply| client.addresses.contains(&reply.seen))
     });
+    lab.finish();
+}
+
+#[test]
+fn a_socket_that_is_bound_to_a_private_address_reaches_the_pods_of_other_sites() {
+    require_labs();
+    require_programs(&[NFT, PING]);
+    let config = LabConfig { nodes: 2, ..LabConfig::new("bound") };
+    let lab = cluster(config, &[("home", Nat::Masquerade, &["n2"])]);
+    connect(&lab, "n2", "n1").many(1).unwrap();
+
+    let server = address(&pod(&lab, "n1-p1").addresses, true);
+    run(&lab.namespace("n2").unwrap(), &format!("ping -c1 -w20 -I 192.168.1.10 {server}"));
     lab.finish();
 }
 

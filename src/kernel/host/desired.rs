@@ -98,6 +98,7 @@ pub(super) fn script(
     let nat = nat + &assumed.map(nat::refusals).unwrap_or_default();
     let nat =
         nat + &assumed.map(|public| site_ports::rules(public, host.interface)).unwrap_or_default();
+    let nat = nat + &table.host.as_ref().map(nat::own_sources).unwrap_or_default();
     let has_egress = !egress.rules.is_empty();
     let members = table.host.as_ref().map(|host| subnet_members::script(host, name, has_egress));
     let members = members.unwrap_or_default();

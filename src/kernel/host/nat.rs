@@ -1,8 +1,9 @@
-//! The nftables chain that stands in for the 1:1 NAT gateway, which tunnelled packets bypass.
+//! The nftables chains that stand in for the NAT gateway, which tunnelled packets bypass.
 
 use std::net::IpAddr;
 
 use plan::addresses::Nat;
+use plan::outputs::host::TableHost;
 
 use super::nft::family;
 use super::refused_clients::AT_SITE;
@@ -22,5 +23,26 @@ pub(super) fn refusals(public: IpAddr) -> String {
     format!(
         "chain public_refusals {{\ntype filter hook output priority filter; policy accept;\n\
          tcp sequence 0 tcp flags rst ct original {ip} daddr {public} counter name {AT_SITE}\n}}\n"
+    )
+}
+
+/// Returns the chain that gives the host's connections to remote pods a source that all sites know. A
+/// socket may be bound to a private address, which means another machine there.
+pub(super) fn own_sources(host: &TableHost) -> String {
+    if !host.has_alias {
+        return String::new();
+    }
+
+    let mut rules = format!("oifname != \"{}\" return\nmeta iif != 0 return\n", host.interface);
+    for subnet in &host.subnets {
+        rules += &format!("{} daddr {subnet} return\n", family(subnet));
+    }
+    for range in &host.ranges {
+        let ip = family(range);
+        let gateway = host.gateways.iter().find(|own| own.is_ipv4() == range.is_ipv4());
+        rules.extend(gateway.map(|own| format!("{ip} daddr {range} snat {ip} to {own}\n")));
+    }
+    format!(
+        "chain own_sources {{\ntype nat hook postrouting priority srcnat - 15; policy accept;\n{rules}}}\n"
     )
 }

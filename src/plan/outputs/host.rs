@@ -156,6 +156,8 @@ pub struct TableHost {
     pub nat: Option<Nat>,
     /// That address, if it may also be a router's that forwards ports to other machines.
     pub assumed_address: Option<IpAddr>,
+    /// Whether the node has an alias. Other sites then know its host only by the `gateways`.
+    pub has_alias: bool,
     /// Where nodes that join at another address of the host arrive.
     pub floating: Option<Floating>,
     /// The containers that other machines may not connect to directly.
@@ -391,6 +393,7 @@ impl TableHost {
                 .translated
                 .map(|nat| nat.public)
                 .filter(|ip| draft.own.site == Some(*ip)),
+            has_alias: draft.has_alias(),
             floating: Floating::of(draft),
             unpublished: Unpublished::plan(draft),
             container_subnets: container_subnets::plan(draft),
