@@ -63,12 +63,12 @@ pub(super) fn rules(interfaces: &[InterfaceView]) -> String {
     let arriving = rules.to_own + &rules.to_others;
     let sending = rules.show_destination.clone() + &rules.show_output;
     let leaving = rules.quote_own + &rules.restore + &rules.record_redirected;
-    // The shown address also selects the interface to its network.
-    let selecting = if interfaces.len() > 1 { "route" } else { "filter" };
+    let selecting = from_foreign_sources(interfaces, &rules.show_destination);
     let chains = [
         chain("before_conntrack", "filter hook prerouting priority -350", &rules.before_conntrack),
         chain("show_source", "filter hook prerouting priority -199", &rules.show_source),
         chain("to_own", "nat hook prerouting priority -90", &arriving),
+        // The shown address also selects the interface to its network.
         chain("show_forwarded", "filter hook prerouting priority -80", &rules.show_destination),
         chain("show_input", "filter hook input priority -199", &rules.show_input),
         chain("restore_input", "filter hook input priority 99", &rules.restore_input),
@@ -77,7 +77,8 @@ pub(super) fn rules(interfaces: &[InterfaceView]) -> String {
         chain("from_self", "filter hook output priority -350", &rules.from_self),
         chain("to_others", "nat hook output priority -90", &rules.to_others),
         chain("unknown", "filter hook output priority -99", &rules.unknown),
-        chain("show_output", &format!("{selecting} hook output priority -98"), &sending),
+        chain("select", "route hook output priority -98", &selecting),
+        chain("show_output", "filter hook output priority -97", &sending),
         chain("reroute", "route hook output priority 2000000000", &rules.reroute),
         chain("from_own", "nat hook postrouting priority 110", &rules.from_own),
         chain("restore", "filter hook postrouting priority 2000000000", &leaving),
@@ -180,6 +181,18 @@ impl Rules {
                 &format!("{ip} saddr {host} ct original {ip} daddr {own} snat {ip} to {fixed}\n");
         }
     }
+}
+
+/// Limits `rules` to the packets whose source selects no interface, such as an address on `lo`.
+fn from_foreign_sources(interfaces: &[InterfaceView], rules: &str) -> String {
+    if interfaces.len() < 2 {
+        return String::new();
+    }
+
+    let fixed = interfaces.iter().flat_map(InterfaceView::own_addresses).map(|(_, fixed)| fixed);
+    let own = interfaces.iter().flat_map(|view| view.addresses.clone()).chain(fixed);
+    let exempt = own.map(|own| format!("{} saddr {own} return\n", family(&own.into())));
+    String::from_iter(exempt) + rules
 }
 
 fn other_members(view: &InterfaceView) -> impl Iterator<Item = (IpAddr, IpAddr)> {
