@@ -4,10 +4,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, UdpSocket};
+use std::path::Path;
 
 use cni::netns;
 use conf::cluster::Labels;
 use ipnetwork::IpNetwork;
+use plan::inputs::membership;
 use plan::inputs::ports::Bypass;
 use vswitch::policy::PolicyTable;
 
@@ -34,6 +36,13 @@ pub(super) fn everything(address: IpAddr) -> IpNetwork {
     let any: IpAddr =
         if address.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
     IpNetwork::new(any, 0).expect("0 is a prefix length of either family")
+}
+
+/// Returns the addresses that the container at `netns` has in the subnets of its networks.
+fn addresses_in_subnets(ipam: &ipam::Ipam, netns: &Path) -> Vec<IpAddr> {
+    let own =
+        ipam.iter().filter(|held| held.record.port.netns().is_some_and(|it| it.path == netns));
+    own.filter_map(membership::of_interface).flat_map(|own| own.fixed).collect()
 }
 
 /// A destination that a pod must reach through the switch.
@@ -69,10 +78,11 @@ impl Bypasses {
             let (Some(netns), Some(pod)) = (record.port.netns(), &record.pod) else { continue };
 
             let watched = watched_by(*address);
+            let in_subnets = addresses_in_subnets(ipam, &netns.path);
+            let is_foreign = |it: &IpAddr| !pods.contains_key(it) && !in_subnets.contains(it);
             let find = || {
                 watched.into_iter().find_map(|Watched { destination, owner }| {
-                    let source =
-                        source_for(destination).ok().filter(|it| !pods.contains_key(it))?;
+                    let source = source_for(destination).ok().filter(is_foreign)?;
                     Some(Bypass { pod: format!("{}/{}", pod.namespace, pod.name), owner, source })
                 })
             };
