@@ -174,7 +174,7 @@ has_arrived() { [[ $(head -c 1440 /dev/zero | on n1 socat -t 1 - "UDP4:$1:8125")
 for host in 127.0.0.1 127.0.1.1 192.168.77.1; do eventually has_arrived $host; done
 
 # The standby of a keepalived pair publishes a port before it has the address.
-refuses 'not an address of this node' n1 docker run --rm --network weft -p 192.168.77.99:86:80 busybox true
+refuses 'Cannot assign requested address' n1 docker run --rm --network weft -p 192.168.77.99:86:80 busybox true
 on n1 sh -c 'echo 1 >/proc/sys/net/ipv4/ip_nonlocal_bind'
 serve n1 standby --network weft -p 192.168.77.99:86:80
 on n1 ip address add 192.168.77.99/24 dev eth0
@@ -256,10 +256,11 @@ inside n1 web sh -ec 'touch /run/client; unshare --net=/run/client true
 eventually on n1 nsenter --net=/run/client curl -fsS -m 3 172.22.1.254
 
 # Their MTU is larger than the container's, and an external server must not depend on ICMP to learn that.
-on n2 nft 'table ip strict { chain c { type filter hook input priority 0; tcp dport 99 tcp option maxseg size > 1410 drop; }; }'
-on n2 busybox httpd -h "$lab/rootfs/www" -p 99
-on n1 nsenter --net=/run/client curl -fsS -m 9 192.168.77.2:99
-on n2 nft delete table ip strict
+outside() { on n1 nsenter --net="$lab/ns/underlay" "$@"; }
+outside nft 'table ip strict { chain c { type filter hook input priority 0; tcp dport 99 tcp option maxseg size > 1410 drop; }; }'
+outside busybox httpd -h "$lab/rootfs/www" -p 99
+on n1 nsenter --net=/run/client curl -fsS -m 9 192.168.77.254:99
+outside nft delete table ip strict
 
 # Two containers with one fixed address are reported.
 serve n1 rival --network front --ip 172.22.1.254
