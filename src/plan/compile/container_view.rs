@@ -215,6 +215,19 @@ pub fn hidden_service(ipam: &Ipam, state: &ClusterState) -> Option<String> {
     })
 }
 
+/// Describes a local network whose subnet the host also has, as on a bridge that Docker has given it.
+pub fn shared_subnet(ipam: &Ipam, of_host: &BTreeSet<IpAddr>) -> Option<String> {
+    Local::all(ipam).iter().find_map(|interface| {
+        let is_inside = |address: &&IpAddr| interface.subnets().any(|it| it.contains(**address));
+        Some(format!(
+            "the host has {} in the subnet of the network {}, so neither it nor the containers reach both \
+             networks. Give one of the two another subnet",
+            of_host.iter().find(is_inside)?,
+            interface.own.network
+        ))
+    })
+}
+
 /// Replicas have a name in common.
 fn conflict(own: &Membership, other: &Membership) -> Option<String> {
     let address = own.fixed.iter().find(|address| other.fixed.contains(address))?;

@@ -115,6 +115,23 @@ eventually answers 'misses the containers in 172.22.' n1 weft status -o json
 on n1 iptables -I DOCKER-USER -s 172.22.0.0/16 -d 192.0.2.9 -j DROP
 eventually is_healthy n1
 
+# A policy's check of the default route accepts the address in the subnet.
+on n1 weft apply --wait -f - <<END
+{apiVersion: networking.k8s.io/v1, kind: NetworkPolicy, metadata: {name: out}, spec: {podSelector: {}, egress: [{}], policyTypes: [Egress]}}
+END
+# Docker gives the default route to the first network by name.
+on n1 docker network create aaa
+on n1 docker network connect aaa other
+eventually answers 'default/other bypasses' n1 weft status -o json
+on n1 docker network disconnect aaa other
+eventually is_healthy n1
+
+# A bridge that has a network's subnet is reported.
+on n1 ip link add br-rival type bridge
+on n1 ip address add 172.22.3.1/24 dev br-rival
+eventually answers 'the host has 172.22.3.1' n1 weft status -o json
+on n1 ip link delete br-rival
+
 # So is a network behind the router that the Service range hides.
 names_range() { not gets n1 web 10.100.5.5 && answers 'in 10.96.0.0/12 that no Service has' n1 weft status -o json; }
 eventually names_range

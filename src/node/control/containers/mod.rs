@@ -399,6 +399,7 @@ impl Containers<'_> {
             container_view::hidden_service(self.pods.ipam(), &self.cluster.shared().read());
         let networks = self.pods.ipam().iter().filter_map(membership::network_of);
         let problem = open_network(&self.cx.config, networks).or(duplicate).or(full).or(hidden);
+        let problem = problem.or_else(|| container_view::shared_subnet(self.pods.ipam(), of_host));
         self.cx.diagnostics.set_problem(Subject::ContainerMembers, problem);
         let problem = shortfalls::problem(self.pods.ipam(), of_host);
         self.cx.diagnostics.set_problem(Subject::ContainerShortfalls, problem);
