@@ -221,11 +221,12 @@ fn segments_outside_the_window_neither_reset_nor_leak() {
 fn a_node_connects_from_ports_that_are_also_frontends() {
     require_programs(&[NFT]);
     let mut lab = cluster("diverted");
-    let holder = add_pod_with_host_port(&mut lab, "n1", "grpc", (50_051, PORT));
+    // The port is an ephemeral one, but below those that the tunnel binds at random.
+    let holder = add_pod_with_host_port(&mut lab, "n1", "grpc", (40_051, PORT));
     serve(&lab, &holder, PORT);
     serve(&lab, CLIENT, PORT);
     let [node, world] = ["n1", WORLD].map(|name| lab.namespace(name).unwrap());
-    for port in [50_051, 30_080] {
+    for port in [40_051, 30_080] {
         let mut external = Connection::open_from(&node, port, at(WORLD_SERVER)).unwrap();
         assert_eq!(external.again().unwrap().server, WORLD);
         assert_eq!(ask(&udp_socket_from(&node, port, at(WORLD_SERVER))).unwrap().server, WORLD);
@@ -242,10 +243,10 @@ fn a_node_connects_from_ports_that_are_also_frontends() {
     }
 
     // After conntrack has lost an entry, the pod may be the first to send.
-    let client = udp_socket(&world, at("192.168.77.1:50051")).unwrap();
+    let client = udp_socket(&world, at("192.168.77.1:40051")).unwrap();
     nft(
         &node,
-        "table ip t { chain c { type filter hook prerouting priority raw; udp dport 50051 notrack; }; }",
+        "table ip t { chain c { type filter hook prerouting priority raw; udp dport 40051 notrack; }; }",
     );
     assert_eq!(ask(&client).unwrap().server, holder);
     nft(&node, "delete table ip t");
