@@ -73,8 +73,8 @@ impl ContainerNames {
         self.containers.get(id).is_some_and(|container| container.networks.len() > 1)
     }
 
-    /// Whether the pod is a container that gets only the cluster's names: it has its own servers for the
-    /// others, or its networks are all internal.
+    /// Whether the pod is a container that must not use the upstreams: it has its own servers for external
+    /// names, or its networks are all internal.
     pub(crate) fn is_confined(&self, id: &ObjectName) -> bool {
         self.containers.get(id).is_some_and(|container| {
             container.has_own_dns || container.networks.iter().all(|network| network.is_internal)

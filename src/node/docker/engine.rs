@@ -112,7 +112,7 @@ impl Engine {
         }
     }
 
-    /// Tells the control plane where Docker keeps the containers' files, unless it knows.
+    /// Passes Docker's data directory to the control plane, unless that has it.
     pub(super) async fn pass_on_root(&self, control: &SharedControl) -> Result<()> {
         if control.with(|control| control.docker().knows_root()).await? {
             return Ok(());

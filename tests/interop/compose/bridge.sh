@@ -1,5 +1,5 @@
 # Starts the same containers on Docker's bridges and on Weft. Every client tries every address and port,
-# and the two lists of who has answered, at which address and to which client, must be equal.
+# and the two lists of answers, each with its server, address and client, must be equal.
 
 clients=(web api db other n1 outside)
 targets=(172.22.1.{5,6,9}:7 172.22.2.{6,7}:7 172.22.3.8:7 192.168.77.1:{7,8007} 127.0.0.1:{8007,8008})

@@ -41,7 +41,7 @@ impl Rules {
         let members = view.member_addresses().map(|(real, _)| real).chain(view.gateways.clone());
         let members = list(members.filter(|member| member.is_ipv4() == real.is_ipv4()));
 
-        // The packet does not tell which address its client has meant, so the sockets decide.
+        // The packet does not show which address its client has meant, so the sockets decide.
         let is_own = format!("ct original {ip} daddr {real}");
         for (added, _) in view.added.iter().filter(|(_, holder)| **holder == real) {
             self.to_own += &format!(

@@ -15,7 +15,7 @@ use plan::inputs::membership;
 use super::{BLOCKED_MAX_S, Containers, is_awaited};
 
 impl Containers<'_> {
-    /// Tells the resolver which containers must not use the host's name servers.
+    /// Passes to the resolver the containers that must not use the host's name servers.
     pub(in crate::control) fn pass_on_name_servers(&self) {
         let Some(resolver) = self.cluster.resolver() else { return };
         let of_cluster = self.cluster.service_tables().names();
