@@ -93,6 +93,8 @@ if [[ $backend == netavark ]]; then
     on n1 podman network connect --ip 172.22.4.9 routed hop
     eventually answers page n1 podman run --rm --network routed busybox sh -c 'timeout 9 wget -qO- 10.13.13.1 || exit 1'
     answers 192.0.2.9 n1 podman run --rm --network routed busybox resolve own.example
+    on n1 podman network update --dns-add 192.168.77.3 declared
+    answers 192.0.2.9 n1 podman run --rm --network declared busybox resolve own.example
     ! on n1 podman network create "${by_hand[@]}" --route 0.0.0.0/0,172.22.4.9 everything 2>answer || false
     grep 'two halves' answer
     on n1 podman rm -f -t 0 asker hop

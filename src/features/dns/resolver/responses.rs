@@ -164,6 +164,27 @@ mod tests {
     }
 
     #[test]
+    fn the_answers_of_a_clients_own_servers_allow_nothing() {
+        let plain = IpAddr::from([10, 244, 1, 2]);
+        let choosy = IpAddr::from([10, 244, 1, 3]);
+        let (sender, recorded) = std::sync::mpsc::channel();
+        let resolver = crate::resolver(&conf::DnsConfig::default(), &[], 0);
+        let resolver = resolver.with_recorder(move |client, _| sender.send(client).is_ok());
+        resolver.set_own_servers([(choosy, crate::resolver::OwnServers::Unknown)].into());
+
+        let request = crate::question("example.org.", "A").unwrap();
+        let answer = Answer::records(vec![address("example.org.", 7)]);
+        let is_recorded = |client, part| {
+            assert!(resolver.response(&request, &answer, part).record(client));
+            recorded.try_recv() == Ok(client)
+        };
+
+        assert!(is_recorded(plain, Part::Forward));
+        assert!(is_recorded(choosy, Part::Cluster));
+        assert!(!is_recorded(choosy, Part::Forward));
+    }
+
+    #[test]
     fn a_dot_inside_a_label_is_no_separator() {
         let query = Name::from_labels([&b"x.github"[..], b"com"]).unwrap();
         assert_eq!(read(query, Vec::new(), Part::Forward).0, "x?github.com");

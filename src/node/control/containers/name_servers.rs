@@ -74,3 +74,36 @@ fn own_servers(
     }));
     (!servers.is_empty()).then_some(OwnServers::Known { servers, sockets })
 }
+
+#[cfg(test)]
+mod tests {
+    use ipam::{AddressRequest, Attachment, Extras, Netns, PortKind, Record};
+
+    use super::*;
+
+    #[test]
+    fn a_container_that_podman_never_describes_is_reported() {
+        let state = tempfile::tempdir().unwrap();
+        let mut ipam = Ipam::open(&state.path().join("pods.json")).unwrap();
+        ipam.set_lease(Some("10.244.1.0/24".parse().unwrap()), None).unwrap();
+
+        let attachment = Attachment { container_id: "c0ffee".into(), ifname: "eth0".into() };
+        let mut record = Record {
+            network: api::containers::PODMAN.into(),
+            pod: None,
+            labels: [(membership::UNINSPECTED.into(), String::new())].into(),
+            port: PortKind::Tap { netns: Netns { path: "/none".into(), device: 4, inode: 5 } },
+            extras: Extras::default(),
+            created_unix_s: 1000,
+            boot_id: "2f1c".into(),
+        };
+        ipam.allocate(&attachment, record.clone(), &AddressRequest::default()).unwrap();
+
+        assert_eq!(problem(&ipam, 1010), None);
+        assert!(problem(&ipam, 1011).unwrap().contains("c0ffee resolves no external names"));
+
+        record.labels.clear();
+        ipam.allocate(&attachment, record, &AddressRequest::default()).unwrap();
+        assert_eq!(problem(&ipam, 1011), None);
+    }
+}
