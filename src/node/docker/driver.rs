@@ -18,15 +18,11 @@ use serde_json::{Value, json};
 use vswitch::mac::Mac;
 
 use super::engine::Engine;
-use super::{options, reuse, sandbox};
+use super::{options, pools, reuse, sandbox};
 use crate::control::{Candidates, DockerEndpoint, Joined, PortRequest, SharedControl, docker_peer};
 
 /// How long a starting container waits for the node. Docker gives up on a call after 30 s.
 pub(super) const START_TIMEOUT: Duration = Duration::from_secs(20);
-
-/// The pool of a network without a subnet. Docker would request any other pool again forever if it
-/// overlapped a route of the host, as the node's subnet does.
-const ANY_POOL: &str = "0.0.0.0/0";
 
 /// Docker insists on an IPv6 address with `enable_ipv6`. In a cluster without IPv6, containers get one
 /// in the discard prefix (RFC 6666) and no route for it.
@@ -162,7 +158,7 @@ async fn request_pool(control: &SharedControl, request: &Value) -> Result<Value>
     let pool: IpNetwork = match text(&request["Pool"]) {
         Some(given) => given.parse()?,
         None if request["V6"] == true => ipv6_range(control).await?.unwrap_or(PLACEHOLDERS),
-        None => ANY_POOL.parse()?,
+        None => pools::automatic(control).await?,
     };
     // Docker would request an address for the gateway otherwise. `Join` names the real one.
     Ok(json!({ "PoolID": pool, "Pool": pool, "Data": { GATEWAY: pool } }))

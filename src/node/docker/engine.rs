@@ -12,6 +12,7 @@ use serde::Deserialize;
 use serde_json::Value;
 use tokio::net::UnixStream;
 
+use super::pools;
 use crate::control::{Candidates, SharedControl, now_unix_s};
 
 /// Timeout of a query. A starting Engine does not respond while it restarts containers.
@@ -120,6 +121,12 @@ impl Engine {
 
         let root = PathBuf::deserialize(&self.get("/info").await?["DockerRootDir"])?;
         control.with(|control| control.docker().set_root(root)).await
+    }
+
+    pub(super) async fn major_version(&self) -> Result<u32> {
+        let version = String::deserialize(&self.get("/version").await?["Version"])?;
+        let (major, _) = version.split_once('.').context("Docker has no version number")?;
+        Ok(major.parse()?)
     }
 
     pub(super) async fn running(&self) -> Result<Vec<Listed>> {
@@ -253,7 +260,8 @@ fn membership(network: &Value, settings: &Value, aliases: Vec<String>) -> Result
     let pools = network["IPAM"]["Config"].as_array().into_iter().flatten();
     let subnets = pools
         .clone()
-        .filter_map(|pool| declared_subnet(pool["Subnet"].as_str()?, pool["Gateway"].as_str()));
+        .filter_map(|pool| declared_subnet(pool["Subnet"].as_str()?, pool["Gateway"].as_str()))
+        .filter(|subnet| *subnet != pools::DUMMY);
     let ranges = pools.filter_map(|pool| declared_subnet(pool["IPRange"].as_str()?, None));
     Ok(Membership {
         network: name.to_owned(),

@@ -5,6 +5,7 @@
 //! | [`driver`] | the plugin protocol, on the admin socket |
 //! | [`relay`] | a process that answers for the driver while the daemon is down |
 //! | [`engine`] | queries to the Docker Engine |
+//! | [`pools`] | the subnet that Docker shows for a network without one |
 //! | [`sync`] | the names, aliases and health of running containers |
 //! | [`restart`] | the containers that Docker could not restart after a boot |
 //! | [`reuse`] | the confirmation that other nodes have forgotten an address's previous holder |
@@ -16,6 +17,7 @@ pub(crate) mod driver;
 mod engine;
 #[doc(hidden)]
 pub mod options;
+mod pools;
 #[doc(hidden)]
 pub mod relay;
 pub(crate) mod restart;

@@ -178,6 +178,10 @@ impl Docker<'_> {
         Ok(path.context("Docker's socket is unknown: run `weft containers setup docker`")?.into())
     }
 
+    pub(crate) fn ipv4_range(&self) -> Option<IpNetwork> {
+        self.0.cx.config.lease.ranges.iter().copied().find(IpNetwork::is_ipv4)
+    }
+
     pub(crate) fn ipv6_range(&self) -> Option<IpNetwork> {
         self.0.cx.config.lease.ranges.iter().copied().find(IpNetwork::is_ipv6)
     }
