@@ -8,6 +8,19 @@ refuses 'ipam: {driver: weft}' n1 docker network create --driver weft incomplete
 refuses NetworkPolicy n1 docker network create -d weft --ipam-driver weft -o com.docker.network.bridge.enable_icc=false apart
 on n1 docker network create -d weft --ipam-driver weft --subnet 172.28.0.0/16 --gateway 172.28.0.1 --aux-address a=172.28.1.5 unused
 
+# A firewall rule for the subnet that Docker shows admits no external client, also with a VPN's routes where Docker allows it.
+shown_subnet() { on n1 docker network inspect -f '{{(index .IPAM.Config 0).Subnet}}' "$1"; }
+version=$(on n1 docker version -f '{{.Server.Version}}')
+on n1 docker network create -d weft --ipam-driver weft plain
+on n1 ip route add 128.0.0.0/1 dev eth0
+on n1 timeout 60 docker network create -d weft --ipam-driver weft beside-vpn
+on n1 ip route delete 128.0.0.0/1
+if ((${version%%.*} >= 27)); then
+    [[ "$(shown_subnet plain) $(shown_subnet beside-vpn)" == '10.244.0.0/16 10.244.0.0/16' ]]
+else
+    [[ $(shown_subnet plain) == 192.0.0.8/32 ]]
+fi
+
 # A selector finds the last of many labels from another host, and a label cannot join a network.
 for number in $(seq 60); do echo "traefik.http.routers.route-$number.entrypoints=websecure"; done >labels
 serve n2 far --network weft --network-alias my_db.example --hostname distant --label-file labels --label network.weft.io/other=member
@@ -163,6 +176,15 @@ eventually gets n2 far "$gateway:8081"
 for host in n1 n2; do on $host curl -fsS -m 5 "$gateway:8081"; done
 refuses 'in use' n1 docker run --rm --network weft -p 53:53/udp busybox true
 refuses 'in use' n1 docker run --rm -p 8081:80 busybox true
+
+# A server that IPv6 clients miss is reported, if the host has a global address.
+on n1 ip address add 2001:db8::1/64 dev eth0 nodad
+on n1 docker run -d --stop-timeout 0 --name old --network weft -p 8091:80 busybox httpd -f -h /www -p 0.0.0.0:80
+eventually on n1 curl -gfsS -m 5 '[2001:db8::1]:8081'
+eventually answers 'port 8091 is closed at .*listens only on IPv4' n1 weft status -o json
+on n1 docker rm -f old
+eventually is_healthy n1
+on n1 ip address delete 2001:db8::1/64 dev eth0
 
 # Firewall rules work as on a bridge, and one that cannot is reported.
 for rule in '--dport 80' '-m conntrack --ctorigdstport 8081 ! -s 192.0.2.0/24'; do

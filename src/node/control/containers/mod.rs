@@ -401,7 +401,7 @@ impl Containers<'_> {
         let problem = open_network(&self.cx.config, networks).or(duplicate).or(full).or(hidden);
         let problem = problem.or_else(|| container_view::shared_subnet(self.pods.ipam(), of_host));
         self.cx.diagnostics.set_problem(Subject::ContainerMembers, problem);
-        let problem = shortfalls::problem(self.pods.ipam(), of_host);
+        let problem = shortfalls::problem(self.pods, of_host);
         self.cx.diagnostics.set_problem(Subject::ContainerShortfalls, problem);
         let problem = runtimes::problem(self.pods.ipam(), self.node.underlay_address());
         self.cx.diagnostics.set_problem(Subject::Runtimes, problem);

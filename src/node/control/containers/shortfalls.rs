@@ -4,11 +4,11 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 use conf::cluster::names;
-use ipam::{Allocation, Ipam};
+use ipam::Allocation;
 use ipnetwork::IpNetwork;
 use plan::inputs::membership::{self, Membership};
 
-use crate::control::pods::device;
+use crate::control::pods::{LocalPods, device};
 
 /// The label that records a shortfall, which the other labels no longer show.
 pub(super) const LABEL: &str = "weft.io/lacks";
@@ -27,8 +27,9 @@ pub(super) fn of(own: &Membership, ranges: &[IpNetwork]) -> Option<&'static str>
 }
 
 /// Describes the first shortfall of a local container.
-pub(super) fn problem(ipam: &Ipam, of_host: &BTreeSet<IpAddr>) -> Option<String> {
-    ipam.iter().find_map(|held| recorded(held).or_else(|| ipv6_port(held, of_host)))
+pub(super) fn problem(pods: &LocalPods, of_host: &BTreeSet<IpAddr>) -> Option<String> {
+    let of_container = |held| recorded(held).or_else(|| ipv6_port(pods, held, of_host));
+    pods.ipam().iter().find_map(of_container)
 }
 
 fn recorded(held: &Allocation) -> Option<String> {
@@ -49,16 +50,22 @@ fn recorded(held: &Allocation) -> Option<String> {
 }
 
 /// Docker serves such a port through a proxy, which would hide the client from policies and firewalls.
-fn ipv6_port(held: &Allocation, of_host: &BTreeSet<IpAddr>) -> Option<String> {
-    if held.v6.is_some() || !device::is_docker(held) {
-        return None;
+fn ipv6_port(pods: &LocalPods, held: &Allocation, of_host: &BTreeSet<IpAddr>) -> Option<String> {
+    let port;
+    let cause;
+    if held.v6.is_none() && device::is_docker(held) {
+        port = *held.record.extras.host_ports.iter().find(|port| port.host_ip.is_none())?;
+        cause = format!("its container has only IPv4. {ADD_RANGE}");
+    } else {
+        port = pods.ipv4_only_port(&held.attachment)?;
+        cause = "its server listens only on IPv4. Make it listen on [::]".to_owned();
     }
 
-    let port = held.record.extras.host_ports.iter().find(|port| port.host_ip.is_none())?;
-    let address = of_host.iter().find(|address| is_global_ipv6(**address))?;
+    let global = of_host.iter().copied().find(|address| is_global_ipv6(*address));
+    let address = port.host_ip.filter(|own| !own.is_unspecified()).or(global)?;
     Some(format!(
-        "the published port {0} is closed at this host's address {address}, because its container \
-         has only IPv4. {ADD_RANGE}, or publish it as 0.0.0.0:{0}:{1}",
+        "the published port {0} is closed at this host's address {address}, because {cause}, or \
+         publish it as 0.0.0.0:{0}:{1}",
         port.host_port, port.container_port
     ))
 }

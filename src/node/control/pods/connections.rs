@@ -25,7 +25,7 @@ const SOCKETS_MAX: usize = 65_536;
 const TIME_MAX: Duration = Duration::from_secs(1);
 
 /// States of a socket (`include/net/tcp_states.h`).
-const LISTEN: u8 = 10;
+pub(super) const LISTEN: u8 = 10;
 /// The states from SYN_SENT to CLOSING, in which the next segment would otherwise decide the direction.
 const CONNECTED: &[u8] = &[1, 2, 3, 4, 5, 8, 9, 11];
 const ESTABLISHED: &[u8] = &[1];
@@ -38,10 +38,10 @@ pub(in crate::control) struct Connections {
 
 /// A connected or listening socket.
 #[derive(Debug, PartialEq, Eq)]
-struct Socket {
-    local: (IpAddr, u16),
+pub(super) struct Socket {
+    pub(super) local: (IpAddr, u16),
     remote: (IpAddr, u16),
-    state: u8,
+    pub(super) state: u8,
 }
 
 impl Connections {
@@ -90,7 +90,7 @@ fn clients(sockets: &[Socket], states: &[u8]) -> Vec<Tuple> {
 }
 
 /// Reads one line of /proc/net/tcp or tcp6 (proc_pid_net(5)): `0: 0100007F:1F90 00000000:0000 0A ...`.
-fn parse(line: &str) -> Option<Socket> {
+pub(super) fn parse(line: &str) -> Option<Socket> {
     let mut fields = line.split_ascii_whitespace().skip(1);
     let (local, remote) = (end(fields.next()?)?, end(fields.next()?)?);
     let state = u8::from_str_radix(fields.next()?, 16).ok()?;

@@ -9,6 +9,7 @@ pub mod device;
 mod error;
 pub(super) mod host_ports;
 mod interfaces;
+mod listeners;
 mod next_hops;
 mod numbers;
 mod polling;

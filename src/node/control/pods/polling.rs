@@ -10,7 +10,7 @@ use cni::link::{ExistingInterface, LinkError};
 use ipam::Attachment;
 use vswitch::mac::Mac;
 
-use super::{Attached, LocalPods, added_addresses, next_hops};
+use super::{Attached, LocalPods, added_addresses, listeners, next_hops};
 
 /// How long after ADD an interface is polled on every call, for the rest of the plugin chain.
 const CHAIN_TIME: Duration = Duration::from_secs(3);
@@ -89,6 +89,7 @@ impl LocalPods {
             port.next_hops =
                 next_hops::pin(&mut interface, held, &self.known_pods, &port.next_hops)?;
             port.added = added_addresses::read(&mut interface, held)?;
+            port.ipv4_only = listeners::ipv4_only(held, &netns.path)?;
 
             if let Some(in_use) = interface.mac_in_use(&port.addresses)? {
                 mac = Mac(in_use);

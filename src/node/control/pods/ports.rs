@@ -45,6 +45,8 @@ pub(in crate::control) struct Attached {
     pub(super) next_hops: Vec<IpAddr>,
     /// The addresses that it has added in its network's subnet. `None` without one, or if that is unknown.
     pub(super) added: Option<Vec<IpAddr>>,
+    /// A published port whose server has no IPv6 socket.
+    pub(super) ipv4_only: Option<ipam::HostPort>,
     /// The ranges of a secondary network that the pod routes through another interface.
     pub(super) shadowed: Vec<IpNetwork>,
     pub(in crate::control) addresses: Vec<IpAddr>,
@@ -132,6 +134,7 @@ impl LocalPods {
             down_since: None,
             next_hops: Vec::new(),
             added: None,
+            ipv4_only: None,
             shadowed: Vec::new(),
             addresses: allocation.addresses().collect(),
             is_pod: allocation.record.pod.is_some(),
