@@ -12,7 +12,7 @@ mod own;
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
-use plan::compile::container_view::InterfaceView;
+use plan::compile::container_view::{InterfaceView, MemberAddress, by_real};
 
 pub(super) use self::own::own_rules;
 use super::nft::{family, list};
@@ -90,7 +90,7 @@ impl Rules {
     /// Adds the rules that show the other members of one family, and restore their pod addresses.
     fn show_members(&mut self, interfaces: &[InterfaceView], is_ipv4: bool) {
         let (ip, kind) = if is_ipv4 { ("ip", "ipv4_addr") } else { ("ip6", "ipv6_addr") };
-        let mut others = BTreeMap::from_iter(interfaces.iter().flat_map(other_members));
+        let mut others = by_real(interfaces.iter().flat_map(other_members));
         others.retain(|real, _| real.is_ipv4() == is_ipv4);
         let pods = BTreeMap::from_iter(others.iter().map(|(real, fixed)| (fixed, real)));
 
@@ -189,14 +189,14 @@ fn from_foreign_sources(interfaces: &[InterfaceView], rules: &str) -> String {
         return String::new();
     }
 
-    let fixed = interfaces.iter().flat_map(InterfaceView::own_addresses).map(|(_, fixed)| fixed);
+    let fixed = interfaces.iter().flat_map(InterfaceView::own_addresses).map(|own| own.fixed);
     let own = interfaces.iter().flat_map(|view| view.addresses.clone()).chain(fixed);
     let exempt = own.map(|own| format!("{} saddr {own} return\n", family(&own.into())));
     String::from_iter(exempt) + rules
 }
 
-fn other_members(view: &InterfaceView) -> impl Iterator<Item = (IpAddr, IpAddr)> {
-    view.member_addresses().filter(|(real, _)| !view.addresses.contains(real))
+fn other_members(view: &InterfaceView) -> impl Iterator<Item = MemberAddress> {
+    view.member_addresses().filter(|member| !view.addresses.contains(&member.real))
 }
 
 /// Returns the set of the connections that another program's DNAT has directed to a member.

@@ -12,7 +12,7 @@ use anyhow::Result;
 use cni::netns;
 use dns::resolver::Translations;
 use kernel::host::conntrack;
-use plan::compile::container_view::InterfaceView;
+use plan::compile::container_view::{InterfaceView, by_real};
 use share::tasks::run_blocking;
 use tokio::time::timeout;
 
@@ -105,7 +105,7 @@ impl Namespaces {
         let mut all = Translations::new();
         for namespace in self.0.values().filter(|namespace| namespace.is_loaded) {
             let members = namespace.routed.iter().flat_map(InterfaceView::member_addresses);
-            let members = Arc::new(BTreeMap::from_iter(members));
+            let members = Arc::new(by_real(members));
             let clients = namespace.wanted.iter().flat_map(|view| &view.addresses);
             all.extend(clients.map(|client| (*client, Arc::clone(&members))));
         }

@@ -2,7 +2,7 @@
 
 use std::net::IpAddr;
 
-use plan::compile::container_view::InterfaceView;
+use plan::compile::container_view::{InterfaceView, MemberAddress};
 
 use super::{Rules, chain};
 use crate::host::nft::{family, list};
@@ -11,7 +11,7 @@ use crate::host::nft::{family, list};
 pub(in crate::host) fn own_rules(interfaces: &[InterfaceView]) -> String {
     let mut arriving = String::new();
     let mut leaving = String::new();
-    for (real, fixed) in interfaces.iter().flat_map(InterfaceView::own_addresses) {
+    for MemberAddress { real, fixed } in interfaces.iter().flat_map(InterfaceView::own_addresses) {
         let ip = family(&fixed.into());
         arriving += &format!(
             "{ip} daddr {real} socket transparent 0 accept\n\
@@ -38,7 +38,8 @@ impl Rules {
     /// A connection reaches the address in the subnet, unless its server is bound to another.
     fn translate_own(&mut self, view: &InterfaceView, fixed: IpAddr, real: IpAddr) {
         let ip = family(&fixed.into());
-        let members = view.member_addresses().map(|(real, _)| real).chain(view.gateways.clone());
+        let members =
+            view.member_addresses().map(|member| member.real).chain(view.gateways.clone());
         let members = list(members.filter(|member| member.is_ipv4() == real.is_ipv4()));
 
         // The packet does not show which address its client has meant, so the sockets decide.
@@ -107,9 +108,9 @@ impl Rules {
     pub(super) fn answer_from_afar(&mut self, interfaces: &[InterfaceView]) {
         for near in interfaces {
             let others = interfaces.iter().filter(|other| other.mac != near.mac);
-            for (_, far) in others.flat_map(InterfaceView::own_addresses) {
+            for MemberAddress { fixed: far, .. } in others.flat_map(InterfaceView::own_addresses) {
                 let ip = family(&far.into());
-                let mut own = near.own_addresses().map(|(real, _)| real);
+                let mut own = near.own_addresses().map(|own| own.real);
                 let Some(real) = own.find(|real| real.is_ipv4() == far.is_ipv4()) else { continue };
 
                 let is_reply = format!("ct direction reply ct original {ip} daddr {far}");
@@ -124,7 +125,7 @@ impl Rules {
     }
 
     /// Lets the container reach its own server at the address in the subnet, also if that has bound the pod
-    /// address, which is the interface's first. NAT would come too early to look for the socket.
+    /// address. NAT would come too early to look for the socket.
     fn connect_to_self(&mut self, fixed: IpAddr, real: IpAddr) {
         let ip = family(&fixed.into());
         let name = format!("self_{}", fixed.to_string().replace(['.', ':'], "_"));

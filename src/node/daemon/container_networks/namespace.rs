@@ -9,7 +9,7 @@ use anyhow::{Context as _, Result};
 use cni::netns;
 use kernel::host::conntrack::{self, Moved};
 use kernel::host::container_networks;
-use plan::compile::container_view::InterfaceView;
+use plan::compile::container_view::{InterfaceView, by_real};
 
 use super::hosts_file::{self, OwnAddresses};
 
@@ -92,7 +92,7 @@ impl Namespace {
 
     /// Call this once the container has its addresses, because its programs may bind them.
     fn update_hosts_file(&mut self) {
-        let current = self.wanted.iter().flat_map(InterfaceView::own_addresses).collect();
+        let current = by_real(self.wanted.iter().flat_map(InterfaceView::own_addresses));
         if let Some(file) = self.hosts_file.as_ref().filter(|_| current != self.in_hosts_file) {
             // The daemon may not write to a home directory. The pod address works too.
             if let Err(error) = hosts_file::update(file, &self.in_hosts_file, &current) {

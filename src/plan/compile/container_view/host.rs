@@ -1,0 +1,49 @@
+//! What a host must know about the subnets of its containers.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+
+use conf::cluster::ClusterState;
+use ipam::Ipam;
+use ipnetwork::IpNetwork;
+
+use super::members::{Local, networks};
+
+/// A network with a subnet and a container on this host, which is then its gateway.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct HostView {
+    pub subnet: IpNetwork,
+    /// The real address behind each member's address in it, on all nodes.
+    pub members: BTreeMap<IpAddr, IpAddr>,
+    /// The address in it of each local member, by its real address.
+    pub local: BTreeMap<IpAddr, IpAddr>,
+}
+
+/// Returns the subnets of the local containers' networks.
+pub fn of_host(ipam: &Ipam, state: &ClusterState) -> Vec<HostView> {
+    let mut local = Local::all(ipam);
+    local.retain(|interface| !interface.own.subnets.is_empty());
+    if local.is_empty() {
+        return Vec::new();
+    }
+
+    let networks = networks(&local, state);
+    let mut views = BTreeMap::new();
+    for interface in &local {
+        let Some(members) = networks.get(&interface.own.network) else { continue };
+        for subnet in interface.subnets() {
+            let view = views.entry((&interface.own.network, subnet)).or_insert_with(|| {
+                let mut all = members.added.clone();
+                all.extend(&members.fixed);
+                all.retain(|fixed, _| subnet.contains(*fixed));
+                HostView { subnet, members: all, local: BTreeMap::new() }
+            });
+
+            let own = interface.paired(interface.own.fixed.clone()).into_iter();
+            let inside = own.filter(|(fixed, real)| view.members.get(fixed) == Some(real));
+            let inside = Vec::from_iter(inside.map(|(fixed, real)| (real, fixed)));
+            view.local.extend(inside);
+        }
+    }
+    views.into_values().collect()
+}

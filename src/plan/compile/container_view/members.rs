@@ -1,0 +1,74 @@
+//! The members of the containers' networks, with their addresses.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+
+use conf::cluster::ClusterState;
+use ipam::{Allocation, Ipam};
+use ipnetwork::IpNetwork;
+
+use crate::inputs::membership::{self, Membership};
+
+/// The members of a network on all nodes.
+#[derive(Debug, Default)]
+pub(super) struct Members {
+    pub(super) addresses: BTreeSet<IpAddr>,
+    pub(super) fixed: BTreeMap<IpAddr, IpAddr>,
+    pub(super) added: BTreeMap<IpAddr, IpAddr>,
+}
+
+/// A local container's interface.
+pub(super) struct Local<'a> {
+    pub(super) held: &'a Allocation,
+    pub(super) own: Membership,
+}
+
+impl Local<'_> {
+    pub(super) fn all(ipam: &Ipam) -> Vec<Local<'_>> {
+        let of = |held| Some(Local { held, own: membership::of_interface(held)? });
+        ipam.iter().filter_map(of).collect()
+    }
+
+    pub(super) fn subnets(&self) -> impl Iterator<Item = IpNetwork> {
+        membership::subnets_of(&self.own).flat_map(|it| IpNetwork::new(it.network(), it.prefix()))
+    }
+
+    /// Pairs addresses in the network with its real ones.
+    pub(super) fn paired(&self, addresses: Vec<IpAddr>) -> BTreeMap<IpAddr, IpAddr> {
+        pair(addresses, &Vec::from_iter(self.held.addresses())).collect()
+    }
+}
+
+/// Returns the members of each network, by its name.
+pub(super) fn networks(local: &[Local<'_>], state: &ClusterState) -> BTreeMap<String, Members> {
+    let mut networks = BTreeMap::<String, Members>::new();
+    for pod in state.pods() {
+        for own in Membership::all(&pod.labels) {
+            let addresses = Vec::from_iter(own.addresses_among(&pod.addresses));
+            let added = membership::added(&pod.labels, &own.network);
+
+            let members = networks.entry(own.network).or_default();
+            members.fixed.extend(pair(own.fixed, &addresses));
+            members.added.extend(pair(added, &addresses));
+            members.addresses.extend(addresses);
+        }
+    }
+
+    // If a service runs on several hosts, each host uses its own replica.
+    for interface in local {
+        let members = networks.entry(interface.own.network.clone()).or_default();
+        members.fixed.extend(interface.paired(interface.own.fixed.clone()));
+        members.added.extend(interface.paired(membership::added_to(interface.held)));
+    }
+    networks
+}
+
+/// Pairs each `fixed` address with the `real` one of its family.
+pub(super) fn pair(
+    fixed: impl IntoIterator<Item = IpAddr>,
+    real: &[IpAddr],
+) -> impl Iterator<Item = (IpAddr, IpAddr)> {
+    fixed.into_iter().filter_map(|fixed| {
+        Some((fixed, *real.iter().find(|real| real.is_ipv4() == fixed.is_ipv4())?))
+    })
+}
