@@ -113,6 +113,31 @@ impl Netlink {
             self.execute(message, 0, || format!("remove address {address} from interface {index}"));
         unless(done, libc::EADDRNOTAVAIL)
     }
+
+    /// Moves an IPv4 host address to the end of its interface's list, and gives it `peer`. The kernel then
+    /// still selects it for packets through that gateway. The interface never lacks it.
+    pub(super) fn move_address_to_end(
+        &mut self,
+        index: u32,
+        address: IpAddr,
+        peer: IpAddr,
+    ) -> Result<(), LinkError> {
+        let plain = IpNetwork::from(address);
+        let mut with_peer = address_message(index, plain);
+        with_peer.attributes = vec![
+            AddressAttribute::Address(peer),
+            AddressAttribute::Local(address),
+            AddressAttribute::Flags(AddressFlags::Noprefixroute),
+        ];
+        let action = || format!("move address {address} of interface {index}");
+
+        self.add_address(index, plain)?;
+        let deleted = self.execute(RouteNetlinkMessage::DelAddress(with_peer.clone()), 0, action);
+        unless(deleted, libc::EADDRNOTAVAIL)?;
+
+        self.execute(RouteNetlinkMessage::NewAddress(with_peer), NLM_F_CREATE, action)?;
+        self.delete_address(index, plain)
+    }
 }
 
 fn read_address(message: &AddressMessage) -> Option<Address> {

@@ -8,7 +8,7 @@ use ipnetwork::IpNetwork;
 use super::pod::own_routes;
 use super::routes::default_destination;
 use super::rules::{Matched, OWN};
-use super::{LinkError, Netlink, Route};
+use super::{ExistingInterface, LinkError, Netlink, Route};
 
 /// Gives an interface `aliases` in place of its former ones in `prefixes`, and makes each the source for
 /// its subnet and for the default route. Returns the rules that they need.
@@ -55,6 +55,30 @@ pub(super) fn set(
         }
     }
     Ok(wanted)
+}
+
+impl ExistingInterface {
+    /// Lists the IPv4 `pod_address` last, because many programs take the first address for their own.
+    ///
+    /// # Errors
+    /// Fails if the kernel rejects a request.
+    #[doc(hidden)]
+    pub fn list_aliases_first(
+        &mut self,
+        pod_address: IpAddr,
+        gateway: IpAddr,
+    ) -> Result<(), LinkError> {
+        let mut listed = self.addresses()?;
+        listed.retain(IpAddr::is_ipv4);
+
+        // Configuring the interface again adds a copy without the peer.
+        let copies = listed.iter().filter(|held| **held == pod_address).count();
+        let is_first = listed.len() > 1 && listed[0] == pod_address;
+        if !is_first && copies < 2 {
+            return Ok(());
+        }
+        self.netlink.move_address_to_end(self.link.index, pod_address, gateway)
+    }
 }
 
 /// Changes the source of the default routes through `gateways`, in the family of `old` or `new`.

@@ -48,8 +48,8 @@ impl fmt::Display for Assignment {
 /// A pod's interface that was configured earlier.
 #[derive(Debug)]
 pub struct ExistingInterface {
-    netlink: Netlink,
-    link: Link,
+    pub(super) netlink: Netlink,
+    pub(super) link: Link,
     /// `None` if the interface has no alias, as with release 0.1.0.
     assignment: Option<Assignment>,
 }

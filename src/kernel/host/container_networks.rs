@@ -63,10 +63,18 @@ pub fn route(path: &Path, view: &InterfaceView) -> Result<bool> {
     let Some(mut interface) = found.filter(|interface| interface.link().is_up) else {
         return Ok(false);
     };
-    let own = Vec::from_iter(view.own_addresses().map(|(_, fixed)| fixed));
+    let own = Vec::from_iter(view.own_addresses().map(|own| own.fixed));
     let mut prefixes = view.subnets.clone();
     prefixes.extend(view.fixed.keys().copied().map(IpNetwork::from));
     interface.route_network(&view.gateways, &own, &view.peers, &prefixes)?;
+
+    // IPv6 already lists the newest address first.
+    let of_ipv4 = view.own_addresses().find(|own| own.real.is_ipv4());
+    let gateway = view.gateways.iter().find(|gateway| gateway.is_ipv4());
+    if let (Some(own), Some(gateway)) = (of_ipv4, gateway) {
+        interface.list_aliases_first(own.real, *gateway)?;
+    }
+
     bypass_vpn(path)?;
     Ok(true)
 }

@@ -215,6 +215,7 @@ has_moved() { has_member n1 steady 172.22.1 | not grep -Fx "$steady"; }
 eventually has_moved
 moved=$(member n1 steady 172.22.1)
 eventually answers "^$moved$" n1 docker exec steady busybox hostname -i
+answers "inet addr:$moved " n1 docker exec steady busybox ifconfig eth0
 eventually resolves n1 web steady "$moved"
 eventually resolves n1 web asking "$steady"
 for target in steady asking; do eventually gets n1 web $target; done
