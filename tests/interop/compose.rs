@@ -32,6 +32,7 @@ fn on_hosts(name: &str, ranges: &str, script: &str) {
         ("nsenter", "util-linux"),
         ("pgrep", "procps"),
         ("pkill", "procps"),
+        ("python3", "python3"),
         ("socat", "socat"),
     ]);
     if !sandbox::is_privileged() {

@@ -7,10 +7,12 @@ declare -A gateway=([web]=172.22.1.1 [api]=172.22.1.1 [db]=172.22.2.1 [other]=17
 
 # Removes the differences that the manual states: the host lacks the gateway's address, and a container that
 # uses a published port is not seen as the gateway. On a bridge, the host answers UDP from the wrong address.
+# Docker's versions disagree on whether an internal network reaches the host's other addresses.
 comparable() {
     sed -E 's/: n1 at [^ ]+/: n1/
         /^(web|api|db|other) to [^ ]+:8007/ s/ for .*//
-        /^(web|api|db|other) to UDP4:192/d'
+        /^(web|api|db|other) to UDP4:192/d
+        /^db to TCP4:192.168.77.1:7:/d'
 }
 
 # `within CLIENT COMMAND...`
@@ -24,7 +26,13 @@ within() {
 
 listen() {
     within "$1" socat TCP4-LISTEN:7,fork,reuseaddr SYSTEM:"read line; echo $1 at \$SOCAT_SOCKADDR for \$SOCAT_PEERADDR" &
-    within "$1" socat UDP4-RECVFROM:7,fork SYSTEM:"read line; echo $1 for \$SOCAT_PEERADDR" &
+    # socat's children would take each other's datagrams.
+    within "$1" /usr/bin/python3 -c 'import socket, sys
+server = socket.socket(type=socket.SOCK_DGRAM)
+server.bind(("", 7))
+while True:
+    _, client = server.recvfrom(99)
+    server.sendto(f"{sys.argv[2]} for {client[0]}\n".encode(), client)' echo "$1" &
 }
 
 start() {
@@ -86,6 +94,7 @@ host_rules() (
     ask 'no rule' web $world
 
     within web ip -o route get "$outside" | grep -o 'src [^ ]*'
+    within web ip -4 -o address show eth0 | grep -m1 -o 'inet [^ ]*'
 )
 
 outside=$(within outside ip -4 -o address | grep -oP 'inet \K192\.168\.77\.\d+')
@@ -100,7 +109,7 @@ host_rules >>on-bridge
 grep 'db to TCP4:172.22.2.6:7: api at 172.22.2.6 for 172.22.2.7' on-bridge
 grep 'snat: for 192.168.77.50' on-bridge
 grep "dnat: for $outside" on-bridge
-on n1 pkill -f 'SYSTEM:read line; echo (web|api|db|other) '
+on n1 pkill -f ' echo (web|api|db|other)( |$)'
 on n1 docker rm -f web api db other
 on n1 docker network rm front back apart
 
