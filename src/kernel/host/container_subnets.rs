@@ -15,10 +15,8 @@ use std::net::IpAddr;
 use plan::compile::container_view::{InterfaceView, MemberAddress, by_real};
 
 pub(super) use self::own::own_rules;
-use super::nft::{family, list};
-
-/// How long the replies to a connection that another program's DNAT has redirected are recognized.
-const REDIRECTED: &str = "flags dynamic,timeout; timeout 1h;";
+use super::member_maps::{MemberMaps, elements};
+use super::nft::family;
 
 /// The rules of each chain.
 #[derive(Default)]
@@ -89,26 +87,20 @@ pub(super) fn rules(interfaces: &[InterfaceView]) -> String {
 impl Rules {
     /// Adds the rules that show the other members of one family, and restore their pod addresses.
     fn show_members(&mut self, interfaces: &[InterfaceView], is_ipv4: bool) {
-        let (ip, kind) = if is_ipv4 { ("ip", "ipv4_addr") } else { ("ip6", "ipv6_addr") };
+        let maps = MemberMaps::of_family(is_ipv4);
+        let MemberMaps { ip, kind } = maps;
         let mut others = by_real(interfaces.iter().flat_map(other_members));
         others.retain(|real, _| real.is_ipv4() == is_ipv4);
         let pods = BTreeMap::from_iter(others.iter().map(|(real, fixed)| (fixed, real)));
 
-        let shown = elements(others.iter().map(|(real, fixed)| format!("{real} : {fixed}")));
-        let real = elements(pods.iter().map(|(fixed, real)| format!("{fixed} : {real}")));
         let members = elements(pods.keys().map(ToString::to_string));
-        self.sets += &format!(
-            "map shown_{ip} {{ type {kind} : {kind}; {shown} }}\n\
-             map real_{ip} {{ type {kind} : {kind}; {real} }}\n\
-             set members_{ip} {{ type {kind}; {members} }}\n{}",
-            redirected_set(ip, kind)
-        );
+        self.sets += &maps.definitions(&others, pods);
+        self.sets += &format!("set members_{ip} {{ type {kind}; {members} }}\n");
 
-        let show_source = format!("{ip} saddr set {ip} saddr map @shown_{ip}");
-        let restore_source = format!("{ip} saddr set {ip} saddr map @real_{ip}");
-        self.show_source += &format!("{show_source}\n");
-        self.restore_input += &format!("{restore_source}\n");
-        self.show_destination += &format!("{ip} daddr set {ip} daddr map @shown_{ip}\n");
+        let restore_source = maps.restore("saddr");
+        self.show_source += &maps.show("saddr");
+        self.restore_input += &restore_source;
+        self.show_destination += &maps.show("daddr");
         self.unknown += &format!("{ip} daddr @members_{ip} accept\n");
 
         // Members are neighbors, which eBGP checks by the TTL. Between two nodes, the switches take 2 from it.
@@ -118,21 +110,12 @@ impl Rules {
 
         // A member that this container forwards for keeps the address that it shows.
         self.from_own += &format!("{ip} saddr @members_{ip} snat {ip} to {ip} saddr\n");
-        self.restore += &format!(
-            "{ip} daddr set {ip} daddr map @real_{ip}\n\
-             ct direction original ct status & snat == 0 {restore_source}\n\
-             ct direction reply ct status & dnat == 0 {restore_source}\n"
-        );
+        self.restore += &maps.restore("daddr");
+        self.restore += &format!("ct direction original ct status & snat == 0 {restore_source}");
+        self.restore += &format!("ct direction reply ct status & dnat == 0 {restore_source}");
 
-        // After the container's own DNAT to a member, conntrack expects the replies from that address.
-        let has_ports = "meta l4proto { tcp, udp }";
-        self.record_redirected += &format!(
-            "{has_ports} ct direction original ct reply {ip} saddr @members_{ip} \
-             update @redirected_{ip} {{ {ip} daddr . th dport . {ip} saddr . th sport }}\n"
-        );
-        self.before_conntrack += &format!(
-            "{has_ports} {ip} saddr . th sport . {ip} daddr . th dport @redirected_{ip} {show_source}\n"
-        );
+        self.record_redirected += &maps.record_redirected(&format!("@members_{ip}"));
+        self.before_conntrack += &maps.show_redirected();
     }
 
     /// Adds the NAT for one network.
@@ -197,18 +180,6 @@ fn from_foreign_sources(interfaces: &[InterfaceView], rules: &str) -> String {
 
 fn other_members(view: &InterfaceView) -> impl Iterator<Item = MemberAddress> {
     view.member_addresses().filter(|member| !view.addresses.contains(&member.real))
-}
-
-/// Returns the set of the connections that another program's DNAT has directed to a member.
-pub(super) fn redirected_set(ip: &str, kind: &str) -> String {
-    format!(
-        "set redirected_{ip} {{ type {kind} . inet_service . {kind} . inet_service; {REDIRECTED} }}\n"
-    )
-}
-
-pub(super) fn elements(items: impl Iterator<Item = String>) -> String {
-    let items = list(items);
-    if items.is_empty() { items } else { format!("elements = {{ {items} }};") }
 }
 
 pub(super) fn chain(name: &str, kind: &str, rules: &str) -> String {

@@ -45,6 +45,7 @@ pub mod link_local;
 mod linked;
 #[doc(hidden)]
 pub mod local_sockets;
+mod member_maps;
 mod names;
 mod nat;
 mod neighbor_guard;
@@ -57,6 +58,8 @@ mod owner_rules;
 mod plaintext_guard;
 #[doc(hidden)]
 pub mod private_link;
+#[doc(hidden)]
+pub mod recent_count;
 #[doc(hidden)]
 pub mod reconciler;
 mod refused_clients;

@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use super::nft::FIRST_OUT;
+use super::recent_count::RecentCount;
 
 /// Clients of a NodePort or a host port at an address that serves none. kube-proxy's iptables mode serves
 /// NodePorts on every address, as `portmap` does host ports, so they are common after a migration.
@@ -64,7 +65,7 @@ pub(super) fn rules() -> String {
 }
 
 #[derive(Debug, Default)]
-pub(super) struct RefusedClients([Refusals; PROBLEMS.len()]);
+pub(super) struct RefusedClients([RecentCount; PROBLEMS.len()]);
 
 impl RefusedClients {
     /// Applies the readings of the table's counters, and returns the first problem.
@@ -76,36 +77,11 @@ impl RefusedClients {
         let mut first = None;
         for (refusals, (counter, problem)) in self.0.iter_mut().zip(PROBLEMS) {
             let counted = counters.get(counter).copied().unwrap_or(0);
-            if refusals.update(counted, now) {
+            if refusals.update(counted, EXPIRY, now) >= REFUSALS_MIN {
                 first.get_or_insert(problem);
             }
         }
         first.map(str::to_owned)
-    }
-}
-
-#[derive(Debug, Default)]
-struct Refusals {
-    /// The last reading of the counter, which starts again with each new table.
-    counted: u64,
-    recent: u64,
-    last: Option<Instant>,
-}
-
-impl Refusals {
-    /// Returns whether there are enough to report.
-    fn update(&mut self, counted: u64, now: Instant) -> bool {
-        if self.last.take_if(|last| now >= *last + EXPIRY).is_some() {
-            self.recent = 0;
-        }
-
-        if counted > self.counted {
-            self.recent += counted - self.counted;
-            self.last = Some(now);
-        }
-        self.counted = counted;
-
-        self.recent >= REFUSALS_MIN
     }
 }
 

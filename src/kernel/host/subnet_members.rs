@@ -3,12 +3,12 @@
 //! They mirror the [containers' own rules](super::container_subnets). Weft's checks and conntrack need pod
 //! addresses, so each hook shows the other ones only to the priorities that firewalls use.
 
-use ipnetwork::IpNetwork;
 use plan::compile::container_view::HostView;
 use plan::outputs::host::TableHost;
 
-use super::container_subnets::{chain, elements, redirected_set};
-use super::nft::{family, list};
+use super::container_subnets::chain;
+use super::member_maps::MemberMaps;
+use super::nft::list;
 
 /// Returns the commands that add the maps and chains to `table`. They follow those for egress addresses.
 pub(super) fn script(host: &TableHost, table: &str, has_egress: bool) -> String {
@@ -18,12 +18,24 @@ pub(super) fn script(host: &TableHost, table: &str, has_egress: bool) -> String 
 
     let mut rules = Rules::default();
     for is_ipv4 in [true, false] {
-        let views = host.container_subnets.iter().filter(|view| view.subnet.is_ipv4() == is_ipv4);
-        let Some(members) = Members::of(views.collect()) else { continue };
+        let of_family = |view: &&HostView| view.subnet.is_ipv4() == is_ipv4;
+        let views = Vec::from_iter(host.container_subnets.iter().filter(of_family));
+        if views.is_empty() {
+            continue;
+        }
 
-        rules.maps += &members.maps();
-        rules.translate(&members, &host.interface);
-        rules.show(&members, host, has_egress);
+        let maps = MemberMaps::of_family(is_ipv4);
+        let local = views.iter().flat_map(|view| &view.local);
+        rules.maps += &maps.definitions(local, views.iter().flat_map(|view| &view.members));
+
+        let subnets = format!("{{ {} }}", list(views.iter().map(|view| view.subnet)));
+        rules.translate(maps, &subnets, &host.interface);
+        rules.show(maps, &host.interface, has_egress);
+
+        // The DNS server knows its clients by their pod addresses.
+        for dns in host.dns.iter().filter(|dns| dns.is_ipv4() == is_ipv4) {
+            rules.exempt += &format!("{} daddr {dns} return\n", maps.ip);
+        }
     }
 
     let from_switch = format!("iifname != \"{}\" return\n", host.interface);
@@ -54,38 +66,6 @@ pub(super) fn script(host: &TableHost, table: &str, has_egress: bool) -> String 
     format!("table inet {table} {{\n{}{}}}\n", rules.maps, chains.concat())
 }
 
-/// The subnets of one IP family.
-struct Members<'a> {
-    views: Vec<&'a HostView>,
-    first: IpNetwork,
-    /// The family's keyword.
-    ip: &'static str,
-    /// An anonymous set of all subnets.
-    subnets: String,
-}
-
-impl<'a> Members<'a> {
-    fn of(views: Vec<&'a HostView>) -> Option<Self> {
-        let first = views.first()?.subnet;
-        let subnets = format!("{{ {} }}", list(views.iter().map(|view| view.subnet)));
-        Some(Self { views, first, ip: family(&first), subnets })
-    }
-
-    fn maps(&self) -> String {
-        let ip = self.ip;
-        let kind = if self.first.is_ipv4() { "ipv4_addr" } else { "ipv6_addr" };
-        let element = |(from, to)| format!("{from} : {to}");
-        let real = elements(self.views.iter().flat_map(|view| &view.members).map(element));
-        let shown = elements(self.views.iter().flat_map(|view| &view.local).map(element));
-
-        format!(
-            "map members_{ip} {{ type {kind} : {kind}; {real} }}\n\
-             map local_members_{ip} {{ type {kind} : {kind}; {shown} }}\n{}",
-            redirected_set(ip, kind)
-        )
-    }
-}
-
 /// The rules of the chains.
 #[derive(Default)]
 struct Rules {
@@ -106,49 +86,34 @@ struct Rules {
 
 impl Rules {
     /// Adds the NAT for the host's own programs, and supports its own DNAT to a member.
-    fn translate(&mut self, Members { ip, subnets, .. }: &Members<'_>, interface: &str) {
+    fn translate(&mut self, maps: MemberMaps, subnets: &str, interface: &str) {
+        let ip = maps.ip;
         let for_subnet = format!("oifname \"{interface}\" {ip} daddr {subnets}");
-        self.to_members += &format!("dnat {ip} to {ip} daddr map @members_{ip}\n");
-        self.from_members += &format!("snat {ip} to {ip} saddr map @local_members_{ip}\n");
+        self.to_members += &format!("dnat {ip} to {ip} daddr map @real_{ip}\n");
+        self.from_members += &format!("snat {ip} to {ip} saddr map @shown_{ip}\n");
         self.no_member += &format!(
             "{for_subnet} ct state new ct status & dnat == 0 counter reject with icmpx type host-unreachable\n"
         );
         // A container that has just started retransmits once it has its own rules.
         self.closed += &format!("{for_subnet} ct status & dnat == 0 counter drop\n");
 
-        // After such DNAT, conntrack expects the replies from the address in the subnet.
-        let has_ports = "meta l4proto { tcp, udp }";
-        self.record_redirected += &format!(
-            "{has_ports} ct direction original ct reply {ip} saddr {subnets} \
-             update @redirected_{ip} {{ {ip} daddr . th dport . {ip} saddr . th sport }}\n"
-        );
-        self.redirected += &format!(
-            "{has_ports} {ip} saddr . th sport . {ip} daddr . th dport @redirected_{ip} \
-             {ip} saddr set {ip} saddr map @local_members_{ip}\n"
-        );
+        self.record_redirected += &maps.record_redirected(subnets);
+        self.redirected += &maps.show_redirected();
     }
 
     /// Adds the rules that show the local members to the firewall and to routing rules.
-    fn show(&mut self, members: &Members<'_>, host: &TableHost, has_egress: bool) {
-        let ip = members.ip;
-        let to_switch = format!("oifname \"{}\"", host.interface);
-        let show_source = format!("{ip} saddr set {ip} saddr map @local_members_{ip}\n");
-        self.show_source += &show_source;
-        self.restore_source += &format!("{ip} saddr set {ip} saddr map @members_{ip}\n");
-        self.show_destination +=
-            &format!("{to_switch} {ip} daddr set {ip} daddr map @local_members_{ip}\n");
-        self.restore_destination +=
-            &format!("{to_switch} {ip} daddr set {ip} daddr map @members_{ip}\n");
+    fn show(&mut self, maps: MemberMaps, interface: &str, has_egress: bool) {
+        let ip = maps.ip;
+        let to_switch = format!("oifname \"{interface}\"");
+        self.show_source += &maps.show("saddr");
+        self.restore_source += &maps.restore("saddr");
+        self.show_destination += &format!("{to_switch} {}", maps.show("daddr"));
+        self.restore_destination += &format!("{to_switch} {}", maps.restore("daddr"));
 
         // The routing rules for egress addresses name pod addresses.
         if has_egress {
             self.show_to_routing += &format!("{ip} saddr @egress_pods_{ip} return\n");
         }
-        self.show_to_routing += &show_source;
-
-        // The DNS server knows its clients by their pod addresses.
-        for dns in host.dns.iter().filter(|dns| dns.is_ipv4() == members.first.is_ipv4()) {
-            self.exempt += &format!("{ip} daddr {dns} return\n");
-        }
+        self.show_to_routing += &maps.show("saddr");
     }
 }

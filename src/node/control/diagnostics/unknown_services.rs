@@ -6,6 +6,7 @@
 use std::time::{Duration, Instant};
 
 use ipnetwork::IpNetwork;
+use kernel::host::recent_count::RecentCount;
 
 /// Number of drops that are reported, and how long after the last one they are forgotten.
 const DROPS_MIN: u64 = 3;
@@ -16,10 +17,10 @@ const RETRIES: Duration = Duration::from_mins(15);
 
 #[derive(Debug, Default)]
 pub(in crate::control) struct UnknownServices {
-    last_reading: Option<Reading>,
+    /// The number of Services at the last reading.
+    services: Option<usize>,
     ignored_until: Option<Instant>,
-    recent: u64,
-    last_drop: Option<Instant>,
+    drops: RecentCount,
 }
 
 /// What the node has at one moment.
@@ -38,23 +39,19 @@ impl UnknownServices {
         ranges: &[IpNetwork],
         now: Instant,
     ) -> Option<String> {
-        let before = self.last_reading.replace(reading).unwrap_or(reading);
-        if reading.services < before.services {
+        let before = self.services.replace(reading.services);
+        if before.is_some_and(|before| reading.services < before) {
             self.ignored_until = Some(now + RETRIES);
         }
 
         // A new Service may explain the drops so far.
-        let has_expired = self.last_drop.is_some_and(|last| now >= last + EXPIRY);
-        if has_expired || reading.services != before.services {
-            self.recent = 0;
+        if before != Some(reading.services) || self.ignored_until.is_some_and(|end| now < end) {
+            self.drops.restart_at(reading.dropped);
         }
-        if reading.dropped > before.dropped && self.ignored_until.is_none_or(|end| now >= end) {
-            self.recent += reading.dropped - before.dropped;
-            self.last_drop = Some(now);
-        }
+        let recent = self.drops.update(reading.dropped, EXPIRY, now);
 
         let ranges = Vec::from_iter(ranges.iter().map(ToString::to_string)).join(" or ");
-        (self.recent >= DROPS_MIN).then(|| {
+        (recent >= DROPS_MIN).then(|| {
             format!(
                 "traffic for addresses in {ranges} that no Service has is dropped. If one of your networks \
                  lies there, choose other `ranges` under [services] on all nodes"
