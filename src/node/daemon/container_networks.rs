@@ -14,10 +14,11 @@ use dns::resolver::Translations;
 use kernel::host::conntrack;
 use plan::compile::container_view::{InterfaceView, by_real};
 use share::tasks::run_blocking;
+use tokio::sync::watch;
 use tokio::time::timeout;
 
 use self::namespace::{CHECK_INTERVAL, Namespace};
-use crate::control::{SharedControl, Subject};
+use crate::control::{HostsFile, SharedControl, Subject};
 
 /// The bounds of the interval between attempts. A container's process starts soon after its namespace exists.
 const POLL_MIN: Duration = Duration::from_millis(5);
@@ -25,6 +26,7 @@ const POLL_MAX: Duration = Duration::from_secs(5);
 
 pub(super) async fn run(control: SharedControl) -> Result<()> {
     let mut changes = control.with(|control| control.pod_changes()).await?;
+    let mut endpoints = control.with(|control| control.docker().subscribe()).await?;
     let resolver = control.with(|control| control.dns().cloned()).await?;
     let preparations = control.with(|control| control.docker().preparations()).await?;
     let (mut namespaces, mut reported) = (Namespaces::default(), None);
@@ -32,14 +34,17 @@ pub(super) async fn run(control: SharedControl) -> Result<()> {
         namespaces.want(control.with(|control| control.containers().views()).await?);
         namespaces.set_hosts_files(control.with(|control| control.docker().hosts_files()).await?);
         if namespaces.0.is_empty() && reported.is_none() {
-            changes.changed().await?;
+            changed(&mut changes, &mut endpoints).await?;
             continue;
         }
         let since = Instant::now();
         loop {
             let outcome;
             (outcome, namespaces) = run_blocking(move || (namespaces.apply(), namespaces)).await?;
-            preparations.send_modify(|it| it.translating = namespaces.loaded());
+            preparations.send_modify(|all| {
+                all.translating = namespaces.loaded();
+                all.completed = namespaces.0.values().flat_map(Namespace::completed).collect();
+            });
             if let Some(resolver) = &resolver {
                 resolver.set_translations(namespaces.translations());
             }
@@ -58,10 +63,21 @@ pub(super) async fn run(control: SharedControl) -> Result<()> {
                 true => (since.elapsed() / 100).clamp(POLL_MIN, POLL_MAX),
                 false => namespaces.check_interval(),
             };
-            if let Ok(changed) = timeout(pause, changes.changed()).await {
+            if let Ok(changed) = timeout(pause, changed(&mut changes, &mut endpoints)).await {
                 break changed?;
             }
         }
+    }
+}
+
+/// Waits until the cluster's pods or Docker's endpoints have changed.
+async fn changed<T>(
+    pods: &mut watch::Receiver<()>,
+    endpoints: &mut watch::Receiver<T>,
+) -> Result<()> {
+    tokio::select! {
+        changed = pods.changed() => Ok(changed?),
+        changed = endpoints.changed() => Ok(changed?),
     }
 }
 
@@ -88,9 +104,13 @@ impl Namespaces {
         self.0.values().map(Namespace::check_interval).min().unwrap_or(CHECK_INTERVAL)
     }
 
-    fn set_hosts_files(&mut self, mut files: BTreeMap<PathBuf, PathBuf>) {
-        for (path, namespace) in &mut self.0 {
-            namespace.hosts_file = files.remove(path).or_else(|| namespace.hosts_file.take());
+    fn set_hosts_files(&mut self, files: BTreeMap<PathBuf, HostsFile>) {
+        // A container that has left its last network keeps the file, which must lose those addresses.
+        for file in self.0.values_mut().filter_map(|namespace| namespace.hosts_file.as_mut()) {
+            file.addresses.clear();
+        }
+        for (path, file) in files {
+            self.0.entry(path).or_default().hosts_file = Some(file);
         }
     }
 
@@ -132,7 +152,7 @@ impl Namespaces {
                     return true;
                 }
             }
-            !namespace.wanted.is_empty()
+            namespace.is_used()
         });
 
         if !moved.is_empty() {

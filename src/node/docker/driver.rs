@@ -123,6 +123,7 @@ async fn respond(control: &SharedControl, call: Call, body: &[u8]) -> Result<Val
         Call::CreateNetwork => create_network(control, request).await?,
         Call::Publish => {
             let (endpoint, ports) = (id(request, "EndpointID")?, ports(request)?);
+            sandbox::completed(control, &endpoint).await?;
             control.update(move |control| control.docker().publish(&endpoint, &ports)).await??;
         }
         Call::Revoke => {

@@ -2,7 +2,7 @@
 //!
 //! Before version 28, Docker makes no call to the driver between creating a namespace and starting the
 //! container's process. Each task therefore polls for its namespace, and intercepts DNS while Docker is
-//! still setting up its own resolver and moving the interface. Later versions wait for [`prepared`].
+//! still setting up its own resolver and moving the interface. Later versions wait for [`prepared`] and [`completed`].
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
@@ -78,6 +78,28 @@ pub(super) async fn prepared(control: &SharedControl, endpoint: &str, path: &Pat
     let mut all = control.with(|control| control.docker().preparations().subscribe()).await?;
     if timeout(PREPARATION_TIMEOUT, all.wait_for(is_prepared)).await.is_err() {
         tracing::warn!(endpoint, "a Docker container starts before its names and addresses work");
+    }
+    Ok(())
+}
+
+/// Waits until an endpoint's interface has its addresses, and its container's own name resolves to them,
+/// if Docker has already moved the interface.
+pub(super) async fn completed(control: &SharedControl, id: &str) -> Result<()> {
+    let endpoints = control.with(|control| control.docker().subscribe()).await?;
+    let endpoint = endpoints.borrow().iter().find(|own| own.id == id).cloned();
+    let Some(DockerEndpoint { sandbox: Some(path), mac, addresses, .. }) = endpoint else {
+        return Ok(());
+    };
+
+    let files = control.with(|control| control.docker().hosts_files()).await?;
+    if !files.contains_key(&path) || !run_blocking(move || is_up(&path, mac)).await? {
+        return Ok(());
+    }
+
+    let is_complete = |all: &Preparations| addresses.iter().any(|own| all.completed.contains(own));
+    let mut all = control.with(|control| control.docker().preparations().subscribe()).await?;
+    if timeout(PREPARATION_TIMEOUT, all.wait_for(is_complete)).await.is_err() {
+        tracing::warn!(id, "a Docker container starts before it knows its own addresses");
     }
     Ok(())
 }

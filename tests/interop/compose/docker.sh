@@ -40,6 +40,16 @@ on n1 docker exec near resolve api.default
 not answers weft.io/other n1 weft pods -o json
 on n1 weft trace --from default/near --to default/far --port 80
 
+# A container's own name has its plain address, and loses it with the network.
+answers '^10.244.[0-9.]*\s' n1 docker run --rm --hostname own --network weft busybox busybox grep own /etc/hosts
+not grep ::ffff answer
+serve n1 leaving --hostname own --network plain
+on n1 docker network connect weft leaving
+left=$(address n1 leaving plain)
+on n1 docker network disconnect plain leaving
+eventually not answers "^$left\s" n1 docker exec leaving busybox cat /etc/hosts
+on n1 docker rm -f leaving
+
 # A restarted container keeps its address.
 on n2 docker restart far
 [[ $(address n2 far weft) == "$far" ]]
@@ -272,6 +282,7 @@ eventually gets n1 near last
 crash n1 weftd
 eventually gets n1 near last
 on n1 docker rm -f near both last
+not grep 'container starts before' n?/weftd.log
 not grep 'Unable to connect to plugin' n1/dockerd.log
 start_weftd n1
 eventually answers '^\[\]' n1 weft pods --local -o json

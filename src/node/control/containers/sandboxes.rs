@@ -1,6 +1,7 @@
 //! How far the namespaces of Docker containers are prepared for their first packets.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
 use tokio::sync::watch;
@@ -15,6 +16,16 @@ pub(crate) struct Preparations {
     pub(crate) dns: BTreeMap<PathBuf, Result<(), String>>,
     /// The MAC addresses of the interfaces for which the addresses in their subnets are translated.
     pub(crate) translating: BTreeSet<[u8; 6]>,
+    /// The pod addresses whose interfaces and lines in `/etc/hosts` are complete.
+    pub(crate) completed: BTreeSet<IpAddr>,
+}
+
+/// Docker's file behind a container's `/etc/hosts`.
+#[derive(Debug, Default)]
+pub(crate) struct HostsFile {
+    pub(crate) path: PathBuf,
+    /// The container's pod addresses that Docker has written there.
+    pub(crate) addresses: Vec<IpAddr>,
 }
 
 impl Preparations {
@@ -40,13 +51,23 @@ impl Docker<'_> {
         self.0.docker.root = Some(root);
     }
 
-    /// Returns the file behind `/etc/hosts` for each namespace.
-    pub(crate) fn hosts_files(&self) -> BTreeMap<PathBuf, PathBuf> {
-        let file = |endpoint: DockerEndpoint| {
-            let all = self.0.docker.root.as_ref()?.join("containers");
-            Some((endpoint.sandbox?, all.join(endpoint.container?).join("hosts")))
-        };
-        endpoints(self.0.pods.ipam()).map(DockerEndpoint::of).filter_map(file).collect()
+    /// Returns the file of each namespace.
+    pub(crate) fn hosts_files(&self) -> BTreeMap<PathBuf, HostsFile> {
+        let mut files = BTreeMap::<_, HostsFile>::new();
+        let Some(root) = &self.0.docker.root else { return files };
+
+        for endpoint in endpoints(self.0.pods.ipam()).map(DockerEndpoint::of) {
+            let (Some(sandbox), Some(id)) = (endpoint.sandbox, endpoint.container) else {
+                continue;
+            };
+            let file = files.entry(sandbox).or_default();
+            file.path = root.join("containers").join(id).join("hosts");
+
+            if endpoint.is_placed {
+                file.addresses.extend(endpoint.addresses);
+            }
+        }
+        files
     }
 
     pub(crate) fn preparations(&self) -> watch::Sender<Preparations> {

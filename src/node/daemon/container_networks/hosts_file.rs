@@ -1,4 +1,6 @@
 //! The `/etc/hosts` of a Docker container, in which Docker gives the container's own name its pod address.
+//!
+//! Docker 28 writes that as `::ffff:10.244.1.2`, which `hostname -i` would pass on to the container's scripts.
 
 use std::collections::BTreeMap;
 use std::fs::OpenOptions;
@@ -10,7 +12,7 @@ use std::path::Path;
 /// A longer file is left alone. The container can write to it.
 const LEN_MAX: u64 = 1 << 20;
 
-/// A container's addresses in its subnets, by its pod addresses.
+/// The addresses of a container's own name, by its pod addresses.
 pub(super) type OwnAddresses = BTreeMap<IpAddr, IpAddr>;
 
 /// Replaces the pod addresses and the `former` ones with the `current` ones. It writes in place, because

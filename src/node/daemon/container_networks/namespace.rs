@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result};
@@ -12,6 +12,7 @@ use kernel::host::container_networks;
 use plan::compile::container_view::{InterfaceView, by_real};
 
 use super::hosts_file::{self, OwnAddresses};
+use crate::control::HostsFile;
 
 /// The bounds of the interval between checks for changes that a program in the container has made. It
 /// grows with the container's age, because the runtime adds routes just after the interface is up.
@@ -37,7 +38,7 @@ pub(super) struct Namespace {
     /// The pod that each address in its subnets has last led to.
     holders: BTreeMap<IpAddr, IpAddr>,
     /// Docker's file behind `/etc/hosts`, and what was written there.
-    pub(super) hosts_file: Option<PathBuf>,
+    pub(super) hosts_file: Option<HostsFile>,
     in_hosts_file: OwnAddresses,
 }
 
@@ -92,14 +93,28 @@ impl Namespace {
 
     /// Call this once the container has its addresses, because its programs may bind them.
     fn update_hosts_file(&mut self) {
-        let current = by_real(self.wanted.iter().flat_map(InterfaceView::own_addresses));
-        if let Some(file) = self.hosts_file.as_ref().filter(|_| current != self.in_hosts_file) {
-            // The daemon may not write to a home directory. The pod address works too.
-            if let Err(error) = hosts_file::update(file, &self.in_hosts_file, &current) {
-                tracing::warn!(path = %file.display(), "a container's own name keeps its address: {error}");
-            }
-            self.in_hosts_file = current;
+        let Some(HostsFile { path, addresses }) = &self.hosts_file else { return };
+        let mut current = OwnAddresses::from_iter(addresses.iter().map(|own| (*own, *own)));
+        current.extend(by_real(self.wanted.iter().flat_map(InterfaceView::own_addresses)));
+        if current == self.in_hosts_file {
+            return;
         }
+
+        // The daemon may not write to a home directory. The pod address works too.
+        if let Err(error) = hosts_file::update(path, &self.in_hosts_file, &current) {
+            tracing::warn!(path = %path.display(), "a container's own name keeps its address: {error}");
+        }
+        self.in_hosts_file = current;
+    }
+
+    /// Returns the pod addresses for which nothing is left to do.
+    pub(super) fn completed(&self) -> impl Iterator<Item = IpAddr> {
+        self.in_hosts_file.keys().copied()
+    }
+
+    pub(super) fn is_used(&self) -> bool {
+        let is_named = self.hosts_file.as_ref().is_some_and(|file| !file.addresses.is_empty());
+        is_named || !self.wanted.is_empty()
     }
 
     pub(super) fn check_interval(&self) -> Duration {
