@@ -368,6 +368,19 @@ impl Mesh {
         self.ask_all(address, local, now);
     }
 
+    /// Selects among the endpoints at which peers behind NAT see this node. Such a peer may be inside an
+    /// outer NAT of this node, so only a public address replaces one that none of them sees any more.
+    fn credible(&self, mut seen: Vec<SocketAddr>) -> Vec<SocketAddr> {
+        let Some(known) = self.memory.public else { return Vec::new() };
+        if seen.iter().any(|endpoint| endpoint.ip() == known) {
+            seen.retain(|endpoint| endpoint.ip() == known);
+        } else {
+            let own = self.local.socket.ip();
+            seen.retain(|endpoint| endpoint.ip() != own && !is_private(endpoint.ip()));
+        }
+        seen
+    }
+
     /// Derives the usable relays and this node's public endpoints from the direct paths.
     fn survey(&mut self) {
         let direct = self.peers.iter().filter(|(_, peer)| peer.endpoint().is_some());
@@ -375,12 +388,8 @@ impl Mesh {
             direct.partition(|(_, peer)| peer.role > Role::Hidden);
         let mut seen = Vec::from_iter(reachable.iter().filter_map(|(_, peer)| peer.seen_as));
         seen.retain(|endpoint| endpoint.ip() != self.local.socket.ip());
-        // A peer behind NAT may be inside an outer NAT of this node, so it does not decide the address.
-        let seen_by_hidden = hidden.iter().filter_map(|(_, peer)| peer.seen_as);
         if seen.is_empty() {
-            seen.extend(
-                seen_by_hidden.filter(|endpoint| Some(endpoint.ip()) == self.memory.public),
-            );
+            seen = self.credible(hidden.iter().filter_map(|(_, peer)| peer.seen_as).collect());
         }
         let first = seen.first().copied();
         let mut others = self.mapping.beside(first).into_iter().chain(seen.iter().copied());

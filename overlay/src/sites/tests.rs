@@ -84,6 +84,21 @@ fn a_node_learns_of_its_nat_from_its_seed_and_gets_no_path_without_an_alias() {
 }
 
 #[test]
+fn a_seed_learns_its_new_public_address_from_a_client_behind_nat() {
+    let now = Instant::now();
+    let gossip = (alias(9), 7946).into();
+    let socket = at("172.31.0.10:4789");
+    let local = Local { network: "test".into(), gossip, socket, may_relay: true };
+    let before = Memory { public: Some(public(9).ip()), is_reachable: true, ..Memory::default() };
+    let secrets = Secrets::from_bytes([9; 16], [9; 32]);
+    let mut seed = Mesh::new(local, before, (&ring(1), &secrets), 9, now);
+
+    connect(&mut client(1, now), public(1), &mut seed, now);
+    seed.handle_timeout(now + Duration::from_secs(1));
+    assert_eq!(seed.memory().public, Some(at(RELAY).ip()));
+}
+
+#[test]
 fn a_node_that_dials_itself_learns_nothing() {
     let (start, private) = (Instant::now(), at("10.0.0.5:4789"));
     let (mut mesh, now) = (node(1, private.ip(), private, start), start + Duration::from_secs(1));
