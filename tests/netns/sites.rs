@@ -11,7 +11,7 @@ use weft::lab::{Family, Lab, LabConfig, Nat, UNDERLAY};
 use crate::common::capture::{Capture, require_capture};
 use crate::common::manual::{follow, script, shell};
 use crate::common::place::pod;
-use crate::common::service::{Connection, address, serve, serve_in, tcp};
+use crate::common::service::{Connection, address, serve, serve_in, tcp, udp};
 use crate::common::sites::{path, renumber, sites_lab, wait_for_path};
 use crate::common::traffic::both_ways;
 use crate::common::{
@@ -560,11 +560,20 @@ fn a_node_reports_pods_that_may_mean_another_machine_behind_a_silent_router() {
     lab.start("n2").unwrap();
     let client = pod(&lab, "n1-p1");
     let router = SocketAddr::from(([192, 168, 77, 201], 443));
-
-    eventually("n2 names the setting", || {
-        tcp(&client.namespace, router).unwrap_err();
+    let names_setting = |lab: &Lab| {
         let problems = lab.admin("n2").unwrap().status().unwrap().problems;
         problems.iter().any(|problem| problem.text.contains("list the address in `external`"))
+    };
+
+    eventually("n2 reports datagrams", || {
+        udp(&client.namespace, router).unwrap_err();
+        names_setting(&lab)
+    });
+    within(PATIENCE, || if names_setting(&lab) { Err("the report stays") } else { Ok(()) });
+
+    eventually("n2 reports connections", || {
+        tcp(&client.namespace, router).unwrap_err();
+        names_setting(&lab)
     });
     lab.finish();
 }

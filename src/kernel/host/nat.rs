@@ -17,12 +17,16 @@ pub(super) fn rules(Nat { public, private }: Nat, interface: &str) -> String {
     )
 }
 
-/// Returns the chain that counts the connections to `public` that the host refuses.
+/// Returns the chain that counts the connections and datagrams to `public` that the host refuses.
 pub(super) fn refusals(public: IpAddr) -> String {
     let ip = family(&public.into());
+    let icmp = if public.is_ipv4() { "icmp" } else { "icmpv6" };
+    let count = format!("ct original {ip} daddr {public} counter name {AT_SITE}");
+
     format!(
         "chain public_refusals {{\ntype filter hook output priority filter; policy accept;\n\
-         tcp sequence 0 tcp flags rst ct original {ip} daddr {public} counter name {AT_SITE}\n}}\n"
+         tcp sequence 0 tcp flags rst {count}\n\
+         {icmp} type destination-unreachable {icmp} code port-unreachable {count}\n}}\n"
     )
 }
 

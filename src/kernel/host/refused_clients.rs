@@ -33,7 +33,7 @@ const PROBLEMS: [(&str, &str); 3] = [
     (
         AT_SITE,
         "pods connect to the public address of this node's router, and this host refuses them. It takes that \
-         address because it is the only node at its site. If the router forwards the port to another machine, \
+         address because it is the only node, or the seed, at its site. If the router forwards the port to another machine, \
          list the address in `external` under [encryption] on all nodes",
     ),
 ];

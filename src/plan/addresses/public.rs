@@ -60,13 +60,21 @@ pub(super) fn owns_site(draft: &Draft<'_>, advertised: &BTreeSet<IpAddr>) -> boo
     }
 }
 
-/// Returns whether no other node has the address of this node's site, or `None` until that is known.
+/// Returns whether no other node has the address of this node's site, or `None` until that is known. The
+/// neighbors of a relay do not count, because they may have only assumed that they share its address.
 pub(super) fn is_alone(draft: &Draft<'_>) -> Option<bool> {
     let site = draft.own.site?;
     let shares_it = |member: &Member| {
         let attributes = draft.attributes.others.get(&member.id);
-        member.underlay == site
-            || attributes.is_some_and(|it| it.site == Some(site) || it.addresses.contains(&site))
+        let is_neighbor = attributes.is_some_and(|it| it.site == Some(site));
+        let advertises_it = attributes.is_some_and(|it| it.addresses.contains(&site));
+
+        let is_rival = match (is_neighbor, draft.probes.sites.is_relay) {
+            (true, true) => advertises_it && member.id < draft.id(),
+            (true, false) => true,
+            (false, _) => advertises_it,
+        };
+        is_rival || member.underlay == site
     };
 
     // A node that is down still counts, unless it is this machine before a reinstallation.
@@ -179,6 +187,17 @@ mod tests {
         assert!(!is_own(&mut node), "the neighbor may be restarting");
         Arc::make_mut(&mut node.member(3).profile).name = "n1".to_owned();
         assert!(is_own(&mut node));
+    }
+
+    #[test]
+    fn a_relay_keeps_the_address_of_its_site_beside_a_neighbor_unless_that_is_a_routers() {
+        let mut node = behind_nat();
+        Arc::make_mut(&mut node.probes.sites).is_relay = true;
+        node.attributes_of(2).site = Some(PUBLIC);
+        assert!(is_own(&mut node));
+
+        node.probes.site_owner = SiteOwner::Router;
+        assert!(!is_own(&mut node));
     }
 
     #[test]
