@@ -61,6 +61,16 @@ impl Pin {
         self.roaming.is_some_and(|range| range.prefix() == 0)
     }
 
+    /// Returns a pin that roams anywhere, unless this one is in a VPN or no other machine is a public seed.
+    #[doc(hidden)]
+    pub fn released(&self, seeds: &[SocketAddr]) -> Option<Self> {
+        let is_public = |seed: &SocketAddr| !is_private(seed.ip()) && seed.ip() != self.address;
+        let may_leave = self.roaming.is_some() && seeds.iter().any(is_public);
+
+        let everywhere = IpNetwork::new(self.address, 0).ok();
+        may_leave.then(|| self.clone().roaming_in(everywhere))
+    }
+
     /// Returns the seeds whose route the underlay follows. For a node that roams, those are the public
     /// ones while any has a route, because a seed in its LAN says nothing about its way to the others.
     #[doc(hidden)]
@@ -256,5 +266,18 @@ mod tests {
         assert_eq!(Pin::decode(text.as_bytes()).unwrap(), pin());
         assert!(Pin::decode(text.replacen('1', "2", 1).as_bytes()).is_err());
         assert!(Pin::decode(b"{").is_err());
+    }
+
+    #[test]
+    fn only_a_public_seed_releases_a_pin_and_never_from_a_vpn() {
+        let own = IpAddr::from([198, 51, 100, 9]);
+        let in_vpn = Pin { address: own, ..pin() };
+        let on_ethernet = in_vpn.clone().roaming_in(Some(own.into()));
+        let seed = |address: [u8; 4]| [SocketAddr::from((address, 7946))];
+
+        assert!(on_ethernet.released(&seed([198, 51, 100, 1])).unwrap().roams_anywhere());
+        assert_eq!(on_ethernet.released(&seed([192, 168, 1, 1])), None);
+        assert_eq!(on_ethernet.released(&seed([198, 51, 100, 9])), None);
+        assert_eq!(in_vpn.released(&seed([198, 51, 100, 1])), None);
     }
 }

@@ -14,7 +14,17 @@ use crate::common::{
 };
 use crate::sites::{PATIENCE, cluster, connect};
 
-/// Moves a node to a second interface on its link, with this address and router.
+/// Replaces a node's address by one on a second interface on its link.
+fn plug_into_wifi(lab: &Lab, node: &str, address: &str, router: &str) {
+    let host = lab.namespace(node).unwrap();
+    run(&host, "ip link add wlan0 up type bridge");
+    run(&host, "ip address flush dev eth0");
+    run(&host, "ip link set eth0 master wlan0");
+    run(&host, &format!("ip address add {address}/24 dev wlan0"));
+    run(&host, &format!("ip route add default via {router}"));
+}
+
+/// Does that to a node that may roam, and waits for it to follow.
 fn move_to_wifi(lab: &Lab, node: &str, address: &str, router: &str) {
     let pin = lab.config_file(node).with_file_name("state").join("underlay.json");
     let range = if router == "192.168.1.1" { "/0" } else { "/24" };
@@ -22,12 +32,7 @@ fn move_to_wifi(lab: &Lab, node: &str, address: &str, router: &str) {
         fs::read_to_string(&pin).is_ok_and(|text| text.contains(range))
     });
 
-    let host = lab.namespace(node).unwrap();
-    run(&host, "ip link add wlan0 up type bridge");
-    run(&host, "ip address flush dev eth0");
-    run(&host, "ip link set eth0 master wlan0");
-    run(&host, &format!("ip address add {address}/24 dev wlan0"));
-    run(&host, &format!("ip route add default via {router}"));
+    plug_into_wifi(lab, node, address, router);
 
     let expected = address.parse::<IpAddr>().ok();
     eventually("the node moves", || {
@@ -72,6 +77,43 @@ fn a_node_that_has_joined_in_its_seeds_lan_can_leave_it() {
 
     run(&lab.namespace("n1").unwrap(), "ip address add 192.168.1.1/24 dev eth0");
     move_to_wifi(&lab, "n2", "192.168.1.20", "192.168.1.1");
+    connection.many(10).unwrap();
+
+    daemon::stop(running);
+    lab.finish();
+}
+
+#[test]
+fn a_node_with_a_public_address_leaves_an_interface_that_stays_down() {
+    require_labs();
+    require_programs(&[IP, NFT]);
+    let mut lab = cluster(LabConfig { nodes: 2, ..LabConfig::new("goes-home") }, &[]);
+    let [server, laptop] = ["n1", "n2"].map(|node| lab.namespace(node).unwrap());
+    lab.stop("n2").unwrap();
+    run(&laptop, "ip address flush dev eth0");
+    run(&laptop, "ip address add 198.51.100.9/24 dev eth0");
+    run(&laptop, "ip route add default via 198.51.100.1");
+    for router in ["198.51.100.1", "192.168.1.1"] {
+        run(&server, &format!("ip address add {router}/24 dev eth0"));
+    }
+
+    let fixed = format!("address = \"{}\"", lab.state().node("n2").unwrap().underlay);
+    let with_public_seed = |text: String| {
+        text.replace(&fixed, "address = \"auto\"")
+            .replace("seeds = [", "seeds = [\"203.0.113.9\", ")
+    };
+    let running = daemon::start(&lab, "n2", &[], with_public_seed);
+    daemon::wait_until_ready(&lab, "n2");
+    let mut connection = connect(&lab, "n2", "n1");
+    let pin = lab.config_file("n2").with_file_name("state").join("underlay.json");
+    eventually("the node is pinned", || pin.exists());
+
+    plug_into_wifi(&lab, "n2", "192.168.1.20", "192.168.1.1");
+    within(PATIENCE, || {
+        let underlay = lab.admin("n2").unwrap().status().unwrap().underlay;
+        let has_moved = underlay == Some([192, 168, 1, 20].into());
+        has_moved.then_some(()).ok_or_else(|| format!("the underlay is {underlay:?}"))
+    });
     connection.many(10).unwrap();
 
     daemon::stop(running);

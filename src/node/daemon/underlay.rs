@@ -28,6 +28,9 @@ use crate::control::{Control, SharedControl, Topic};
 /// remove it briefly.
 const GONE_CHECKS: u32 = 2;
 
+/// How long an encrypted node waits for its pinned interface before it takes any route to a public seed.
+const STRANDED_AFTER: Duration = Duration::from_secs(15);
+
 /// How long an exit waits for the pin to be saved.
 const FLUSH_MAX: Duration = Duration::from_secs(2);
 
@@ -175,6 +178,8 @@ pub(super) struct UnderlayAddress {
     /// again, because its traffic is encrypted and its peers need not know its address.
     may_roam: bool,
     started: Instant,
+    /// When the address in use was last found, or else when the daemon started.
+    last_found: Instant,
     file: PinFile,
 }
 
@@ -194,6 +199,7 @@ impl UnderlayAddress {
             is_encrypted: settings.encryption.mode == EncryptionMode::Require,
             may_roam: false,
             started: Instant::now(),
+            last_found: Instant::now(),
             file: PinFile { path, saved: None, saving: None, error: None },
         }
     }
@@ -287,8 +293,13 @@ impl UnderlayAddress {
         control: &SharedControl,
     ) {
         let (config, public) = self.effective(config);
-        let searched = self.started.elapsed();
-        let choice = choose(config, control.clone(), public, limit, former, searched);
+        let search = Search {
+            limit,
+            former,
+            duration: self.started.elapsed(),
+            is_stranded: self.is_encrypted && self.last_found.elapsed() >= STRANDED_AFTER,
+        };
+        let choice = choose(config, control.clone(), public, search);
         self.choosing = Some(tokio::spawn(choice));
     }
 
@@ -354,6 +365,10 @@ impl UnderlayAddress {
         };
         let look = control.with(check).await??;
         self.routed_through = None;
+        if !matches!(look, AddressState::Gone) {
+            self.last_found = Instant::now();
+        }
+
         let limit = match look {
             AddressState::Changed(changed) => {
                 (self.known, self.checks_without_address) = (Some(changed), 0);
@@ -425,26 +440,36 @@ enum Limit {
     File(PathBuf),
 }
 
-/// Selects an address and opens the tunnel there, replacing `former`. `None` if there is no new
+/// The circumstances of one selection.
+struct Search {
+    limit: Limit,
+    former: Option<Selected>,
+    /// How long the daemon has run.
+    duration: Duration,
+    /// Whether the node may leave a pinned interface that has no address.
+    is_stranded: bool,
+}
+
+/// Selects an address and opens the tunnel there, replacing the former one. `None` if there is no new
 /// address yet.
 async fn choose(
     config: Arc<NodeConfig>,
     control: SharedControl,
     public: Option<IpAddr>,
-    limit: Limit,
-    former: Option<Selected>,
-    searched: Duration,
+    search: Search,
 ) -> Result<Option<Choice>> {
+    let Search { limit, former, duration, is_stranded } = search;
     let is_auto = config.underlay.address == UnderlaySelector::Auto;
     let mut seeds =
-        if is_auto { Seeds::resolve(&config, searched).await } else { Seeds::default() };
+        if is_auto { Seeds::resolve(&config, duration).await } else { Seeds::default() };
     // A failed lookup is no reason to fall back to the default route.
     if is_auto && seeds.addresses.is_empty() && matches!(limit, Limit::None) {
         return Ok(None);
     }
     let limit = if is_auto { limit } else { Limit::None };
     let work = move |control: &mut Control| {
-        let (selected, loaded) = match find(&config, public, limit, former.as_ref(), &mut seeds) {
+        let found = find(&config, public, limit, former.as_ref(), is_stranded, &mut seeds);
+        let (selected, loaded) = match found {
             Ok(found) => found,
             // The loss of the former address is already reported.
             Err(_) if former.is_some() => return Ok(None),
@@ -485,6 +510,7 @@ fn find(
     public: Option<IpAddr>,
     limit: Limit,
     former: Option<&Selected>,
+    is_stranded: bool,
     seeds: &mut Seeds,
 ) -> Result<(Selected, Option<Pin>)> {
     let (pin, loaded) = match limit {
@@ -503,10 +529,18 @@ fn find(
     all.retain(|found| has_usable_family(found.address, config, former));
     let source = |target| source_towards(target).map(|source| lasting(source, &all, &expiring));
     let underlay = match pin {
-        Some(pin) => pin.select(&seeds.addresses, &all, source).with_context(|| {
+        Some(pin) => {
+            let within = |pin: &Pin| pin.select(&seeds.addresses, &all, source);
+            let released = pin.released(&seeds.addresses).filter(|_| is_stranded);
             let name = pin.interface();
-            format!("the underlay interface {name} is down or has no address: {}", pin_hint(name))
-        })?,
+
+            within(&pin).or_else(|| within(&released?)).with_context(|| {
+                format!(
+                    "the underlay interface {name} is down or has no address: {}",
+                    pin_hint(name)
+                )
+            })?
+        }
         None => {
             let found = select(&config.underlay.address, &seeds.addresses, &all, source)?;
             seeds.review(found, &all)?
