@@ -30,7 +30,7 @@ use ipnetwork::IpNetwork;
 
 use super::reattach::Assignment;
 use super::routes::default_destination;
-use super::rules::{OWN, Rule};
+use super::rules::{Matched, OWN, Rule};
 use super::sysctl::prepare_ipv6;
 use super::{Address, Link, LinkError, Netlink, Route};
 use crate::netns::Netns;
@@ -286,6 +286,25 @@ fn configure(
     Ok(routes.iter().filter_map(|route| Some((route.destination, route.gateway?))).collect())
 }
 
+/// Keeps the packets from an interface's addresses on it, although another has the route to `range`.
+fn route_own_packets(
+    netlink: &mut Netlink,
+    index: u32,
+    wanted: &PodInterface,
+    gateway: IpAddr,
+    range: IpNetwork,
+) -> Result<(), LinkError> {
+    let table = own_table(index);
+    for route in own_routes(gateway, index) {
+        netlink.set_route_in(table, &route)?;
+    }
+
+    for own in wanted.addresses.iter().filter(|own| own.is_ipv4() == range.is_ipv4()) {
+        netlink.set_rule(&Rule { matched: Matched::Between(*own, range), table })?;
+    }
+    Ok(())
+}
+
 /// Adds an interface's routes and rules. Returns the routes of the main table, without those to `pinned`.
 pub(super) fn add_routes(
     netlink: &mut Netlink,
@@ -316,8 +335,12 @@ pub(super) fn add_routes(
     let (later, first): (Vec<_>, Vec<_>) = wanted.gateways.iter().partition(|one| is_later(**one));
     for gateway in first {
         let of_family = pinned.iter().filter(|range| range.is_ipv4() == IpAddr::is_ipv4(&gateway));
-        for range in of_family.filter(|range| is_free(**range)) {
-            netlink.set_route(&Route::via(*range, gateway, link.index))?;
+        for range in of_family.copied() {
+            if is_free(range) {
+                netlink.set_route(&Route::via(range, gateway, link.index))?;
+            } else {
+                route_own_packets(netlink, link.index, wanted, gateway, range)?;
+            }
         }
     }
     if !later.is_empty() {

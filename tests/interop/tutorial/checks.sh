@@ -44,6 +44,13 @@ if [[ $backend == netavark ]]; then
         --opt "network=$(on n1 weft status -o json | grep -Pom1 '"network": *"\K[^"]+')")
     on n1 podman network create "${by_hand[@]}" --internal closed
     answers REFUSED n1 podman run --rm --network closed busybox sh -c 'busybox nslookup outside.example. || true'
+    # An ordinary network works after an internal one, in both directions.
+    on n1 podman run -d --network closed --name second busybox httpd -f -h /www
+    on n1 podman network connect weft second
+    eventually answers two n1 podman exec second sh -c 'timeout 3 wget -qO- web2 || exit 1'
+    eventually answers page n2 docker exec web2 sh -c 'timeout 3 wget -qO- second || exit 1'
+    answers page n1 podman run --rm --network closed busybox wget -qO- second
+    on n1 podman rm -f -t 0 second
     # A bridge beside an internal network has the default route and resolves external names.
     on n1 podman run -d --network podman --name mixed busybox sleep 999
     on n1 podman network connect closed mixed
