@@ -25,6 +25,16 @@ pub(crate) struct ContainerNames {
     named: HashMap<(String, String), BTreeMap<ObjectName, IpAddr>>,
 }
 
+/// How far a container with a name is from a client. Earlier fields weigh more.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Distance {
+    /// Whether it is outside the client's project.
+    is_foreign: bool,
+    /// The position of its network among the client's. As in Docker, internal ones come last.
+    network: usize,
+    is_unready: bool,
+}
+
 impl Container {
     fn of(pod: &PodView) -> Option<Self> {
         let (networks, address) = (Membership::all(&pod.labels), *pod.addresses.first()?);
@@ -94,8 +104,8 @@ impl ContainerNames {
 
     /// Returns one address of each container that `client` knows as `NAME` or `NAME.NETWORK`.
     ///
-    /// Containers of the client's own project hide those of others, and ready containers hide unready
-    /// ones. Without any ready one the name still resolves, because a health check may depend on it.
+    /// Only the nearest count. Without any ready one the name still resolves, because a health check may
+    /// depend on it.
     pub(crate) fn resolve(
         &self,
         client: &ObjectName,
@@ -103,26 +113,29 @@ impl ContainerNames {
         unready: &BTreeSet<IpAddr>,
     ) -> Vec<IpAddr> {
         let Some(client) = self.containers.get(client) else { return Vec::new() };
-        let mut found = BTreeMap::new();
-        for Membership { network, .. } in &client.networks {
+        let mut networks = Vec::from_iter(&client.networks);
+        networks.sort_by_key(|own| (own.is_internal, &own.network));
+
+        let mut found = Vec::new();
+        for (position, Membership { network, .. }) in networks.into_iter().enumerate() {
             let short = name.strip_suffix(&format!(".{}", network.to_ascii_lowercase()));
-            for name in short.into_iter().chain([name]) {
-                found.extend(
-                    self.named.get(&(network.clone(), name.to_owned())).into_iter().flatten(),
-                );
+            let names = short.into_iter().chain([name]);
+            let holders = names.filter_map(|name| self.named.get(&(network.clone(), name.into())));
+
+            for (id, address) in BTreeMap::from_iter(holders.flatten()) {
+                let project = self.containers.get(id).and_then(|holder| holder.project.as_ref());
+                let distance = Distance {
+                    is_foreign: project.is_none() || project != client.project.as_ref(),
+                    network: position,
+                    is_unready: unready.contains(address),
+                };
+                found.push((distance, *address));
             }
         }
-        let ranked = Vec::from_iter(found.into_iter().filter_map(|(id, address)| {
-            let is_own =
-                client.project.is_some() && self.containers.get(id)?.project == client.project;
-            Some(((is_own, !unready.contains(address)), *address))
-        }));
-        let best = ranked.iter().map(|(rank, _)| *rank).max();
-        ranked
-            .into_iter()
-            .filter(|(rank, _)| Some(*rank) == best)
-            .map(|(_, address)| address)
-            .collect()
+
+        let nearest = found.iter().map(|(distance, _)| *distance).min();
+        found.retain(|(distance, _)| Some(*distance) == nearest);
+        found.into_iter().map(|(_, address)| address).collect()
     }
 
     /// Returns `NAME.NETWORK` for a container that shares a network with `client`.

@@ -50,6 +50,17 @@ on n1 docker network disconnect plain leaving
 eventually not answers "^$left\s" n1 docker exec leaving busybox cat /etc/hosts
 on n1 docker rm -f leaving
 
+# A name in two networks means the container in the first. An alias hides only the addresses of a public name.
+serve n1 one --network beside-vpn --network-alias db
+serve n1 two --network plain --network-alias db --network-alias outside.example
+serve n1 asker --network plain
+on n1 docker network connect beside-vpn asker
+eventually resolves n1 asker db "$(on n1 docker exec asker resolve one)"
+asker=(n1 nsenter --net="$(on n1 docker inspect -f '{{.NetworkSettings.SandboxKey}}' asker)" dig +short @127.0.0.11)
+answers "$(address n1 two plain)" "${asker[@]}" outside.example
+answers spf1 "${asker[@]}" outside.example TXT
+on n1 docker rm -f one two asker
+
 # A restarted container keeps its address.
 on n2 docker restart far
 [[ $(address n2 far weft) == "$far" ]]

@@ -88,7 +88,7 @@ for host in n1 n2; do
         echo nameserver 127.0.0.53 >/etc/resolv.conf
         tr -d - </proc/sys/kernel/random/uuid >/etc/machine-id'
     on $host ip address add 127.0.0.53/8 dev lo
-    on $host dnsmasq -C /dev/null --no-resolv --local=/#/ --host-record=outside.example,192.0.2.7
+    on $host dnsmasq -C /dev/null --no-resolv --local=/#/ --host-record=outside.example,192.0.2.7 --txt-record=outside.example,v=spf1
 done
 on n1 weft init --no-start $ranges
 on n1 weft key list --secret | on n2 weft join 192.168.77.1 --no-start $ranges

@@ -20,6 +20,12 @@ use crate::respond::rotated;
 /// For each address of a container, the address under which it knows each member of its networks.
 pub type Translations = BTreeMap<IpAddr, Arc<BTreeMap<IpAddr, IpAddr>>>;
 
+/// Whether the public records count, even if the name is a container's alias, as they do on a bridge.
+fn is_for_upstream(request: &Request) -> bool {
+    let own_kinds = [RecordType::A, RecordType::AAAA, RecordType::MX, RecordType::ANY];
+    request.name.num_labels() > 1 && !own_kinds.contains(&request.kind)
+}
+
 impl Resolver {
     /// Replaces the translations. They must be in place, because the containers then use them.
     #[doc(hidden)]
@@ -74,6 +80,10 @@ impl Resolver {
         let name = short
             .or_else(|| name.strip_suffix(&searched))
             .unwrap_or_else(|| name.trim_end_matches('.'));
+        if is_for_upstream(request) && short.is_none() && !cluster.domain().zone_of(&request.name) {
+            return None;
+        }
+
         let addresses = directory.containers.resolve(&client, name, &self.unready.load());
         if addresses.is_empty() && of_podman.is_some() {
             // The client then asks its next server, which is that of podman's bridge.
