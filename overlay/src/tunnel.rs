@@ -145,6 +145,7 @@ pub struct TunnelStatus {
     offences: Arc<ArrayQueue<RejectedDatagram>>,
     probes: ProbePort,
     lan_addresses: BTreeSet<IpAddr>,
+    source_ports: BTreeSet<u16>,
 }
 
 impl Tunnel {
@@ -234,6 +235,7 @@ impl Tunnel {
         let narrow = Arc::new(ArrayQueue::new(NARROW_MAX));
         let activity = Arc::new(Activity::default());
         let mut senders = Vec::new();
+        let mut source_ports = BTreeSet::new();
         let mut probe_sockets = Vec::new();
         let mut fallbacks = Vec::with_capacity(workers);
         let mut uplinks = Vec::with_capacity(workers);
@@ -248,6 +250,7 @@ impl Tunnel {
                         .map_err(|source| TunnelError::BindSource { underlay, source })?;
                 }
                 senders.push(socket.watch());
+                source_ports.insert(socket.source_port());
                 probe_sockets.push(
                     socket.probe_socket().with_links(links.as_ref()).with_detour(sites.as_ref()),
                 );
@@ -305,6 +308,7 @@ impl Tunnel {
             offences,
             probes,
             lan_addresses,
+            source_ports,
         };
         Ok(Self { sources, uplinks, status })
     }
@@ -327,6 +331,12 @@ impl TunnelStatus {
     /// The [`Sites::lan_addresses`] that it was opened with.
     pub fn lan_addresses(&self) -> &BTreeSet<IpAddr> {
         &self.lan_addresses
+    }
+
+    /// The UDP ports that it has bound only to send from them.
+    #[doc(hidden)]
+    pub fn source_ports(&self) -> &BTreeSet<u16> {
+        &self.source_ports
     }
 
     /// Returns the kernel capabilities probed when the tunnel was opened.

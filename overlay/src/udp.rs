@@ -135,6 +135,7 @@ mod tests {
         let (mut receiver, to, sender) = sockets();
         let mut offload = SendOffload::new(&probe(LOOPBACK).unwrap());
         assert!(sender.source_port() >= SOURCE_PORT_MIN);
+        assert!(sender.source_port() > 61_000, "mosh uses the ports below");
         let bytes = payload(40 * 1400 + 77);
         let start = Instant::now();
         let mut send = |offload: &mut SendOffload, now: Instant| {

@@ -27,6 +27,10 @@ pub const PAYLOAD_MAX: usize = 65_507;
 /// Start of the source port range, which ends at 65 535 (RFC 7348 §5).
 pub const SOURCE_PORT_MIN: u16 = 49_152;
 
+/// Start of the source ports that are tried first. Media servers and mosh publish whole ranges below it,
+/// and fail to start if one port is taken.
+const PREFERRED_PORT_MIN: u16 = 61_001;
+
 /// Datagrams sent by one system call where `UDP_SEGMENT` does not work.
 const SEND_BATCH: usize = 32;
 
@@ -55,10 +59,10 @@ impl SendSocket {
         socket.set_recv_buffer_size(0)?;
         // Start at random, so that a restarted node avoids stale flow state in middleboxes.
         let start = RandomState::new().hash_one(address);
-        let ports = u64::from(u16::MAX - SOURCE_PORT_MIN) + 1;
-        for offset in 0..ports {
-            let port =
-                SOURCE_PORT_MIN + u16::try_from(start.wrapping_add(offset) % ports).unwrap_or(0);
+        let count = u64::from(u16::MAX - PREFERRED_PORT_MIN) + 1;
+        let first = PREFERRED_PORT_MIN + u16::try_from(start % count).unwrap_or(0);
+
+        for port in (first..=u16::MAX).chain((SOURCE_PORT_MIN..first).rev()) {
             match socket.bind(&SockAddr::from(SocketAddr::new(address, port))) {
                 Ok(()) => return Ok(Self { socket: Arc::new(socket), source_port: port }),
                 Err(error) if error.kind() == io::ErrorKind::AddrInUse => {}

@@ -36,8 +36,9 @@ impl Docker<'_> {
                 (port.first.host_ip, (port.first.protocol, port.last))
             });
         }
+        let source_ports = self.0.node.source_ports();
         for request in requests {
-            taken.push(request.choose(&taken)?);
+            taken.push(request.choose(&taken, &source_ports)?);
         }
         self.set_ports(held, taken.split_off(of_others))
     }
@@ -78,7 +79,9 @@ impl Docker<'_> {
         let ports = held.record.extras.host_ports.into_iter();
         let requests = ports.map(|first| PortRequest { first, last: first.host_port });
         // A bridge of the container may be serving them.
-        let free = Vec::from_iter(requests.filter(|request| request.choose(&[]).is_ok()));
+        let source_ports = self.0.node.source_ports();
+        let free =
+            Vec::from_iter(requests.filter(|request| request.choose(&[], &source_ports).is_ok()));
         self.publish(&heir.attachment.container_id, &free)
     }
 }

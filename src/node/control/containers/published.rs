@@ -24,7 +24,12 @@ pub(crate) struct PortRequest {
 
 impl PortRequest {
     /// Returns a port that no process of the host holds. If there is a choice, it also avoids `taken`.
-    pub(super) fn choose(self, taken: &[HostPort]) -> Result<HostPort> {
+    /// The `source_ports` of the tunnel count as free.
+    pub(super) fn choose(
+        self,
+        taken: &[HostPort],
+        source_ports: &BTreeSet<u16>,
+    ) -> Result<HostPort> {
         let Self { first, last } = self;
         let address = address_of(&first);
         let candidates =
@@ -33,7 +38,13 @@ impl PortRequest {
             taken.iter().any(|other| (other.protocol, other.host_port) == (first.protocol, port))
         };
         for candidate in &candidates {
-            let bound = bind(first.protocol, (address, *candidate).into());
+            let is_of_tunnel =
+                first.protocol == Protocol::Udp.number() && source_ports.contains(candidate);
+            let bound = if is_of_tunnel {
+                Ok(None)
+            } else {
+                bind(first.protocol, (address, *candidate).into())
+            };
             let local =
                 bound.and_then(|socket| socket.map(|socket| socket.local_addr()).transpose());
             match local.map(|bound| {

@@ -1,5 +1,6 @@
 //! The underlay address and the VXLAN tunnel that is bound to it.
 
+use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::time::Instant;
 
@@ -111,6 +112,11 @@ impl NodeState {
         let sources = tunnel.sources.into_iter().map(|source| Box::new(source) as _).collect();
         engine.set_tunnel(Some(TunnelPort { sources, uplinks: uplinks.collect() }))?;
         Ok(tunnel.status)
+    }
+
+    /// The UDP ports that the tunnel holds, but does not receive on.
+    pub(in crate::control) fn source_ports(&self) -> BTreeSet<u16> {
+        self.tunnel.as_ref().map(|tunnel| tunnel.source_ports().clone()).unwrap_or_default()
     }
 
     /// The only device through which the tunnel may send.
