@@ -1,6 +1,7 @@
 //! The addresses that containers get in the subnets of their networks, unless they ask for one. No I/O.
 //!
-//! Each node chooses for its own containers, among the addresses that it knows to be free. A container
+//! Each node chooses for its own containers, among the addresses that it knows to be free. It takes
+//! those of its own [`Share`] first, so that two nodes do not choose one at the same time. A container
 //! that finds another one at its address moves, so one that has asked for the address keeps it.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -10,16 +11,44 @@ use conf::cluster::ClusterState;
 use ipam::{Allocation, Ipam};
 use ipnetwork::IpNetwork;
 
-use crate::inputs::membership::{self, CHOSEN, Membership};
+use crate::inputs::membership::{self, CHOSEN, MOVED, Membership};
 
 /// How many addresses of a subnet are tried.
 const ATTEMPTS_MAX: u128 = 65_536;
+
+/// More nodes than this have shares in common, so that each has several addresses of a /24.
+const SHARES_MAX: u32 = 32;
+
+/// A node's part of each subnet: the addresses whose offset leaves the remainder `index`.
+#[derive(Debug, Clone, Copy)]
+pub struct Share {
+    index: u32,
+    count: u32,
+}
+
+impl Share {
+    /// Returns the share of `own` among the cluster's `nodes`.
+    pub fn of<T: Ord>(own: &T, nodes: impl Iterator<Item = T>) -> Self {
+        let mut index = 0;
+        let mut count = 1;
+        for other in nodes.filter(|node| node != own) {
+            index += u32::from(other < *own);
+            count += 1;
+        }
+        Self { index: index % SHARES_MAX, count: count.min(SHARES_MAX) }
+    }
+
+    fn has(self, offset: u128) -> bool {
+        offset % u128::from(self.count) == u128::from(self.index)
+    }
+}
 
 /// The containers of this node and of all others.
 #[derive(Debug, Clone, Copy)]
 pub struct Members<'a> {
     pub ipam: &'a Ipam,
     pub state: &'a ClusterState,
+    pub share: Share,
 }
 
 impl Members<'_> {
@@ -38,7 +67,7 @@ impl Members<'_> {
             // Two replicas with one name that have met at an address must not move together.
             let real = held.and_then(|held| held.addresses().next());
             let seed = real.filter(|_| !former.is_empty()).map(|real| real.to_string());
-            complete(&mut own, &former, &taken, seed.as_deref().unwrap_or(name));
+            complete(&mut own, &former, &taken, self.share, seed.as_deref().unwrap_or(name));
         }
 
         let count = own.fixed.len() - asked;
@@ -78,20 +107,12 @@ impl Members<'_> {
         let mut moved = held.clone();
         moved.record.labels.retain(|key, _| key != CHOSEN && !former.contains_key(key));
         moved.record.labels.extend(self.labels(own, &name, Some(held)));
-        moved
-    }
 
-    /// Describes a local container for which a subnet has had no room.
-    pub fn problem(self) -> Option<String> {
-        self.ipam.iter().filter_map(membership::of_interface).find_map(|own| {
-            Some(format!(
-                "the container {} has no address in the full subnet {} of the network {}, so others \
-                 see its pod address. Enlarge the subnet",
-                own.aliases.first()?,
-                full_subnet(&own)?,
-                own.network
-            ))
-        })
+        let kept = chosen(&moved);
+        if !chosen(held).iter().all(|address| kept.contains(address)) {
+            moved.record.labels.insert(MOVED.to_owned(), String::new());
+        }
+        moved
     }
 
     /// Returns the addresses in `network` that others than `held` have.
@@ -124,6 +145,28 @@ impl Members<'_> {
     }
 }
 
+/// Describes a local container for which a subnet has had no room, or that has had to move.
+pub fn problem(ipam: &Ipam) -> Option<String> {
+    ipam.iter().find_map(|held| {
+        let own = membership::of_interface(held)?;
+        let name = own.aliases.first()?;
+        let network = &own.network;
+
+        if let Some(subnet) = full_subnet(&own) {
+            return Some(format!(
+                "the container {name} has no address in the full subnet {subnet} of the network \
+                 {network}, so others see its pod address. Enlarge the subnet"
+            ));
+        }
+        held.record.labels.contains_key(MOVED).then(|| {
+            format!(
+                "the container {name} has lost its first address in the network {network} to another, \
+                 and its programs may still use it. Restart it, and keep fixed addresses outside the `ip_range`"
+            )
+        })
+    })
+}
+
 /// A container at one of its addresses in a subnet.
 struct Holder {
     fixed: IpAddr,
@@ -153,7 +196,13 @@ fn lacks_family(addresses: &[IpAddr], subnet: &IpNetwork) -> bool {
 }
 
 /// Adds the missing addresses: the `former` ones if they are free, or else ones that `seed` selects.
-fn complete(own: &mut Membership, former: &[IpAddr], taken: &BTreeSet<IpAddr>, seed: &str) {
+fn complete(
+    own: &mut Membership,
+    former: &[IpAddr],
+    taken: &BTreeSet<IpAddr>,
+    share: Share,
+    seed: &str,
+) {
     for subnet in Vec::from_iter(membership::subnets_of(own).copied()) {
         if lacks_family(&own.fixed, &subnet) {
             let range = membership::range_of(own, &subnet);
@@ -162,14 +211,15 @@ fn complete(own: &mut Membership, former: &[IpAddr], taken: &BTreeSet<IpAddr>, s
                 [Some(subnet.network()), Some(subnet.broadcast()), membership::gateway_of(&subnet)];
             let is_free =
                 |address: &IpAddr| !taken.contains(address) && !reserved.contains(&Some(*address));
-            own.fixed.extend(kept.chain(addresses(range, membership::hash(seed))).find(is_free));
+            own.fixed
+                .extend(kept.chain(addresses(range, share, membership::hash(seed))).find(is_free));
         }
     }
 }
 
-/// Iterates over the addresses of a subnet, from a position that `seed` selects. That lies in the third
-/// quarter, because people put fixed addresses at the ends.
-fn addresses(subnet: IpNetwork, seed: u64) -> impl Iterator<Item = IpAddr> {
+/// Iterates over the addresses of `share`, and then over the others, from a position that `seed` selects.
+/// That lies in the subnet's third quarter. The ends come last, because people put fixed addresses there.
+fn addresses(subnet: IpNetwork, share: Share, seed: u64) -> impl Iterator<Item = IpAddr> {
     let host_bits = IpNetwork::from(subnet.ip()).prefix() - subnet.prefix();
     let size = 2_u128.saturating_pow(host_bits.into()).min(ATTEMPTS_MAX);
     let at = move |offset: u128| match subnet.network() {
@@ -181,12 +231,19 @@ fn addresses(subnet: IpNetwork, seed: u64) -> impl Iterator<Item = IpAddr> {
     };
 
     let start = size / 2 + u128::from(seed) % size.div_ceil(4);
-    (0..size).map(move |step| (start + step) % size).filter_map(at)
+    let mut offsets = Vec::from_iter((0..size).map(|step| (start + step) % size));
+    offsets.sort_by_key(|offset| {
+        let quarter = offset * 4 / size;
+        (!share.has(*offset), quarter != 2, quarter != 1)
+    });
+    offsets.into_iter().filter_map(at)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    const ALONE: Share = Share { index: 0, count: 1 };
 
     fn member(subnets: &[&str]) -> Membership {
         let subnets = subnets.iter().map(|subnet| subnet.parse().unwrap()).collect();
@@ -198,16 +255,31 @@ mod tests {
         let mut taken = BTreeSet::new();
         for _ in 0..8 {
             let mut own = member(&["172.22.1.0/29"]);
-            complete(&mut own, &[], &taken, "web");
+            complete(&mut own, &[], &taken, ALONE, "web");
             assert!(own.fixed.iter().all(|address| taken.insert(*address)));
         }
         assert_eq!(taken, (2..=6).map(|host| IpAddr::from([172, 22, 1, host])).collect());
     }
 
     #[test]
+    fn nodes_that_have_not_heard_of_each_others_containers_choose_different_addresses() {
+        let mut all = BTreeSet::new();
+        for node in 0..3 {
+            let mut taken = BTreeSet::new();
+            for _ in 0..9 {
+                let mut own = member(&["172.22.1.0/27"]);
+                complete(&mut own, &[], &taken, Share::of(&node, 0..3), "web");
+                taken.extend(own.fixed);
+            }
+            all.extend(taken);
+        }
+        assert_eq!(all.len(), 27);
+    }
+
+    #[test]
     fn the_usual_fixed_addresses_are_given_out_last() {
         for seed in 0..200 {
-            let first = addresses("172.22.1.0/24".parse().unwrap(), seed).next().unwrap();
+            let first = addresses("172.22.1.0/24".parse().unwrap(), ALONE, seed).next().unwrap();
             assert!("172.22.1.128/26".parse::<IpNetwork>().unwrap().contains(first));
         }
     }
@@ -215,7 +287,13 @@ mod tests {
     #[test]
     fn addresses_come_from_the_range_of_a_subnet() {
         let mut own = member(&["172.22.1.0/24", "172.22.1.8/31"]);
-        complete(&mut own, &[[172, 22, 1, 3].into()], &[[172, 22, 1, 8].into()].into(), "web");
+        complete(
+            &mut own,
+            &[[172, 22, 1, 3].into()],
+            &[[172, 22, 1, 8].into()].into(),
+            ALONE,
+            "web",
+        );
         assert_eq!(own.fixed, [IpAddr::from([172, 22, 1, 9])]);
     }
 
@@ -226,11 +304,11 @@ mod tests {
         let dual = Membership { fixed: vec![asked], ..member(&["172.22.1.0/24", "fd01::/64"]) };
 
         let mut own = dual.clone();
-        complete(&mut own, &[former], &[asked].into(), "web");
+        complete(&mut own, &[former], &[asked].into(), ALONE, "web");
         assert_eq!(own.fixed, [asked, former]);
 
         let mut own = dual;
-        complete(&mut own, &[former], &[former].into(), "web");
+        complete(&mut own, &[former], &[former].into(), ALONE, "web");
         assert_ne!(own.fixed[1], former);
         assert!(own.subnets[1].contains(own.fixed[1]));
     }

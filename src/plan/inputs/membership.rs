@@ -35,6 +35,8 @@ const PORT: &str = "port.weft.io/";
 pub const RANK: &str = "weft.io/interface";
 /// Likewise: how many of an interface's last [`Membership::fixed`] addresses Weft has chosen.
 pub const CHOSEN: &str = "weft.io/chosen-addresses";
+/// Likewise: marks an interface that has lost such an address.
+pub const MOVED: &str = "weft.io/moved";
 /// Likewise: marks a podman container whose `--dns` is not known yet.
 pub const UNINSPECTED: &str = "weft.io/uninspected";
 
@@ -102,7 +104,7 @@ pub fn network_of(interface: &Allocation) -> Option<&str> {
 
 /// Whether only Weft may set this label. An image must not be able to join a network.
 pub fn is_reserved(key: &str) -> bool {
-    [ADDRESS_IN, CHOSEN, ISOLATION, RANK, SERVES, UNINSPECTED].contains(&key)
+    [ADDRESS_IN, CHOSEN, ISOLATION, MOVED, RANK, SERVES, UNINSPECTED].contains(&key)
         || is_membership_label(key)
         || key.starts_with(PORT)
 }
@@ -128,6 +130,7 @@ pub fn merged_labels(interfaces: &[&Allocation]) -> BTreeMap<String, String> {
         BTreeMap::from_iter(interfaces.iter().flat_map(|held| held.record.labels.clone()));
     labels.remove(RANK);
     labels.remove(CHOSEN);
+    labels.remove(MOVED);
     labels.remove(UNINSPECTED);
     if !labels.keys().any(|key| key.starts_with(NETWORK)) {
         return labels;

@@ -30,8 +30,10 @@ use ipnetwork::IpNetwork;
 use kernel::host::iptables::UserRules;
 use plan::compile::container_view::{self, InterfaceView};
 use plan::compile::pod_parts::{self, PART};
-use plan::compile::subnet_addresses::Members;
-use plan::inputs::membership::{self, DEFAULT_NETWORK, ISOLATION, OWN_DNS, RANK, UNINSPECTED};
+use plan::compile::subnet_addresses::{self, Members, Share};
+use plan::inputs::membership::{
+    self, DEFAULT_NETWORK, ISOLATION, MOVED, OWN_DNS, RANK, UNINSPECTED,
+};
 use plan::outputs::unpublished::is_routed;
 
 pub(crate) use self::docker::{BridgeNames, DockerEndpoint, Joined, docker_peer};
@@ -133,6 +135,10 @@ impl Containers<'_> {
         identified.map(|pod| pod.uid.as_ref().unwrap_or(&pod.name).clone()).collect()
     }
 
+    fn share(&self) -> Share {
+        Share::of(&self.cx.identity.id, self.node.map().members.keys().copied())
+    }
+
     /// Whether a network can have `prefix` for its fixed addresses. IPAM decides on all others.
     fn is_translated(&self, prefix: IpNetwork) -> bool {
         let of_pods = &self.cx.config.lease.ranges;
@@ -170,7 +176,8 @@ impl Containers<'_> {
             let ipam = self.pods.ipam();
             let held = interfaces(ipam, &container.id)
                 .find(|held| membership::network_of(held) == Some(&own.network));
-            let members = Members { ipam, state: &self.cluster.shared().read() };
+            let members =
+                Members { ipam, state: &self.cluster.shared().read(), share: self.share() };
             labels.extend(members.labels(own, &container.name, held));
         }
         let known =
@@ -287,7 +294,9 @@ impl Containers<'_> {
 
     fn name(&mut self, held: Allocation, container: &Container) -> Result<(), AttachError> {
         let Some((pod, mut labels)) = self.identity_of(container) else { return Ok(()) };
-        labels.extend(held.record.labels.get(RANK).map(|rank| (RANK.to_owned(), rank.clone())));
+        for key in [RANK, MOVED] {
+            labels.extend(held.record.labels.get(key).map(|value| (key.to_owned(), value.clone())));
+        }
         if let Some(network) = membership::network_of(&held) {
             membership::set_added(&mut labels, network, &membership::added_to(&held));
         }
@@ -354,7 +363,8 @@ impl Containers<'_> {
     /// Moves a container whose address in a subnet another one has taken or asked for.
     fn yield_address(&mut self) -> Result<(), AttachError> {
         let ipam = self.pods.ipam();
-        let moved = Members { ipam, state: &self.cluster.shared().read() }.next_move();
+        let moved =
+            Members { ipam, state: &self.cluster.shared().read(), share: self.share() }.next_move();
         moved.map_or(Ok(()), |held| self.save(held))
     }
 
@@ -393,8 +403,7 @@ impl Containers<'_> {
         self.cx.diagnostics.set_problem(Subject::PodmanDns, problem);
         let duplicate =
             container_view::duplicate_address(self.pods.ipam(), &self.cluster.shared().read());
-        let full =
-            Members { ipam: self.pods.ipam(), state: &self.cluster.shared().read() }.problem();
+        let full = subnet_addresses::problem(self.pods.ipam());
         let hidden =
             container_view::hidden_service(self.pods.ipam(), &self.cluster.shared().read());
         let networks = self.pods.ipam().iter().filter_map(membership::network_of);
