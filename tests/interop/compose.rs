@@ -34,6 +34,7 @@ fn on_hosts(name: &str, ranges: &str, script: &str) {
         ("pkill", "procps"),
         ("python3", "python3"),
         ("socat", "socat"),
+        ("ss", "iproute2"),
     ]);
     if !sandbox::is_privileged() {
         skip(Missing::Privilege, "Docker needs root");

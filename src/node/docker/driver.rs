@@ -45,6 +45,8 @@ pub(super) enum Call {
     CreateEndpoint,
     Join,
     Publish,
+    /// The last call before a container starts.
+    Describe,
     Revoke,
     DeleteEndpoint,
     AddressSpaces,
@@ -64,7 +66,7 @@ pub(super) const CALLS: [(&str, Call); 17] = [
     ("/NetworkDriver.DeleteEndpoint", Call::DeleteEndpoint),
     ("/NetworkDriver.Leave", Call::Ignored),
     ("/NetworkDriver.DeleteNetwork", Call::Ignored),
-    ("/NetworkDriver.EndpointOperInfo", Call::Ignored),
+    ("/NetworkDriver.EndpointOperInfo", Call::Describe),
     ("/IpamDriver.GetCapabilities", Call::Ignored),
     ("/IpamDriver.GetDefaultAddressSpaces", Call::AddressSpaces),
     ("/IpamDriver.RequestPool", Call::RequestPool),
@@ -83,7 +85,7 @@ impl Call {
             Self::AddressSpaces => Some(
                 json!({ "LocalDefaultAddressSpace": SPACE, "GlobalDefaultAddressSpace": SPACE }),
             ),
-            Self::Revoke | Self::DeleteEndpoint | Self::Ignored => Some(json!({})),
+            Self::Describe | Self::Revoke | Self::DeleteEndpoint | Self::Ignored => Some(json!({})),
             Self::CreateNetwork
             | Self::CreateEndpoint
             | Self::Join
@@ -123,9 +125,9 @@ async fn respond(control: &SharedControl, call: Call, body: &[u8]) -> Result<Val
         Call::CreateNetwork => create_network(control, request).await?,
         Call::Publish => {
             let (endpoint, ports) = (id(request, "EndpointID")?, ports(request)?);
-            sandbox::completed(control, &endpoint).await?;
             control.update(move |control| control.docker().publish(&endpoint, &ports)).await??;
         }
+        Call::Describe => sandbox::completed(control, &id(request, "EndpointID")?).await?,
         Call::Revoke => {
             let endpoint = id(request, "EndpointID")?;
             control.update(move |control| control.docker().revoke(&endpoint)).await??;

@@ -173,6 +173,14 @@ inside n1 metrics socat UDP4-RECVFROM:8125,fork SYSTEM:'head -c 1440 | wc -c' &
 has_arrived() { [[ $(head -c 1440 /dev/zero | on n1 socat -t 1 - "UDP4:$1:8125") == 1440 ]]; }
 for host in 127.0.0.1 127.0.1.1 192.168.77.1; do eventually has_arrived $host; done
 
+# A published range may contain a port from which the tunnel sends.
+port=$(on n1 ss -Hulnp 'sport > :61000' | grep -oP ':\K\d+(?= .*weftd)' | tail -n 1)
+serve n1 media --network weft -p "$port:7/udp"
+echo_source n1 media
+eventually answers 192.168.77.254 n1 nsenter --net="$lab/ns/underlay" sh -c "echo hello | socat -t 1 - UDP4:192.168.77.1:$port"
+eventually gets n1 web api
+on n1 docker rm -f media
+
 # The standby of a keepalived pair publishes a port before it has the address.
 refuses 'Cannot assign requested address' n1 docker run --rm --network weft -p 192.168.77.99:86:80 busybox true
 on n1 sh -c 'echo 1 >/proc/sys/net/ipv4/ip_nonlocal_bind'
@@ -214,6 +222,7 @@ serve n2 asking --network front --ip "$steady"
 has_moved() { has_member n1 steady 172.22.1 | not grep -Fx "$steady"; }
 eventually has_moved
 moved=$(member n1 steady 172.22.1)
+eventually answers 'steady has lost its first address' n1 weft status -o json
 eventually answers "^$moved$" n1 docker exec steady busybox hostname -i
 answers "inet addr:$moved " n1 docker exec steady busybox ifconfig eth0
 eventually resolves n1 web steady "$moved"
@@ -230,6 +239,11 @@ on n1 docker network connect front late
 inside n1 late "$(command -v nft)" list tables >answer
 grep weft-dns answer
 grep weft-networks answer
+# Since version 28, that includes a container's start, also in an internal network.
+version=$(on n1 docker version -f '{{.Server.Version}}')
+if ((${version%%.*} >= 28)); then
+    on n1 docker run --rm --network back --ip 172.22.2.99 busybox httpd -p 172.22.2.99:80
+fi
 rm bin/nft
 on n1 docker rm -f late
 
