@@ -20,7 +20,7 @@ pub(super) const RELAYS_MAX: usize = 4;
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct Memory {
-    /// The address that NAT last gave this node's packets. It stays if the node leaves its NAT.
+    /// The address that NAT last gave this node's packets. It becomes the node's own if that is public.
     pub(crate) public: Option<IpAddr>,
     /// Whether another node has reached this one as its seed, from beyond any NAT.
     pub(super) is_reachable: bool,

@@ -8,6 +8,7 @@
 pub(super) mod hostile;
 mod punch;
 mod receive;
+mod reflection;
 mod stuck;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -19,6 +20,7 @@ use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 
 use self::punch::Mapping;
+use self::reflection::Reflection;
 use self::stuck::LostRelays;
 use super::lans::Lans;
 use super::memory::{Memory, RELAYS_MAX};
@@ -107,6 +109,7 @@ pub(crate) struct Mesh {
     public: [Option<SocketAddr>; 2],
     /// The endpoint that its NAT has last used for a new destination.
     mapping: Mapping,
+    reflection: Reflection,
     lost: LostRelays,
     routes: Routes,
     outbox: VecDeque<(SocketAddr, Vec<u8>)>,
@@ -141,6 +144,7 @@ impl Mesh {
             outbox: VecDeque::new(),
             openers: VecDeque::new(),
             mapping: Mapping::default(),
+            reflection: Reflection::default(),
             lost: LostRelays::default(),
             local,
             memory,
@@ -268,6 +272,7 @@ impl Mesh {
             .for_each(|peer| self.maintain(peer, now));
         self.dial(now);
         self.locate(now);
+        self.reflect(now);
         self.test_lost_relays(now);
         self.next_tick =
             now + if self.is_active || !self.peers.is_empty() { TICK } else { IDLE_TICK };
@@ -387,21 +392,24 @@ impl Mesh {
         let (mut reachable, mut hidden): (Vec<_>, Vec<_>) =
             direct.partition(|(_, peer)| peer.role > Role::Hidden);
         let mut seen = Vec::from_iter(reachable.iter().filter_map(|(_, peer)| peer.seen_as));
-        seen.retain(|endpoint| endpoint.ip() != self.local.socket.ip());
+        let own = self.local.socket.ip();
+        let has_left_nat = !is_private(own) && seen.iter().any(|endpoint| endpoint.ip() == own);
+        seen.retain(|endpoint| endpoint.ip() != own);
         if seen.is_empty() {
             seen = self.credible(hidden.iter().filter_map(|(_, peer)| peer.seen_as).collect());
         }
+        if seen.is_empty() {
+            seen.extend(self.reflection.own);
+        }
+
         let first = seen.first().copied();
         let mut others = self.mapping.beside(first).into_iter().chain(seen.iter().copied());
         self.public = [first, others.find(|other| Some(*other) != first)];
         if !seen.iter().any(|endpoint| Some(endpoint.ip()) == self.memory.public) {
             // A node that knows only its neighbors is behind their router.
-            let own = self.local.socket;
-            let mut neighbors = reachable.iter().filter(|(address, peer)| {
-                is_alias(**address) && is_private(own.ip()) && peer.is_neighbor(own)
-            });
-            let public = first.or_else(|| neighbors.find_map(|(_, peer)| peer.public[0]));
-            self.memory.public = public.map(|endpoint| endpoint.ip()).or(self.memory.public);
+            let public = first.or_else(|| self.public_of_neighbor()).map(|endpoint| endpoint.ip());
+            let former = self.memory.public.map(|former| if has_left_nat { own } else { former });
+            self.memory.public = public.or(former);
         }
 
         reachable.retain(|(_, peer)| peer.role == Role::Relay);

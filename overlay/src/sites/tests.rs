@@ -10,6 +10,7 @@ use crate::seal::{ClusterKey, KeyRing, Secrets};
 use crate::udp::Sent;
 
 const RELAY: &str = "192.0.2.1:4789";
+const CLOUD: &str = "172.31.0.10:4789";
 const STRANGER: &str = "203.0.113.9:4789";
 
 fn at(text: &str) -> SocketAddr {
@@ -83,19 +84,68 @@ fn a_node_learns_of_its_nat_from_its_seed_and_gets_no_path_without_an_alias() {
     assert!(!relay.routes().has_source(public(1).ip()));
 }
 
-#[test]
-fn a_seed_learns_its_new_public_address_from_a_client_behind_nat() {
-    let now = Instant::now();
+/// Returns a seed at [`RELAY`] behind 1:1 NAT that last had another address, with a client behind NAT.
+fn cloud_seed(now: Instant) -> Mesh {
     let gossip = (alias(9), 7946).into();
-    let socket = at("172.31.0.10:4789");
-    let local = Local { network: "test".into(), gossip, socket, may_relay: true };
+    let local = Local { network: "test".into(), gossip, socket: at(CLOUD), may_relay: true };
     let before = Memory { public: Some(public(9).ip()), is_reachable: true, ..Memory::default() };
     let secrets = Secrets::from_bytes([9; 16], [9; 32]);
     let mut seed = Mesh::new(local, before, (&ring(1), &secrets), 9, now);
 
     connect(&mut client(1, now), public(1), &mut seed, now);
-    seed.handle_timeout(now + Duration::from_secs(1));
-    assert_eq!(seed.memory().public, Some(at(RELAY).ip()));
+    seed.handle_timeout(now);
+    seed
+}
+
+#[test]
+fn a_seed_learns_its_new_public_address_from_a_client_behind_nat() {
+    assert_eq!(cloud_seed(Instant::now()).memory().public, Some(at(RELAY).ip()));
+}
+
+#[test]
+fn a_seeds_neighbor_shares_its_public_address_unless_the_loopback_shows_another() {
+    let private = at("172.31.0.11:4789");
+    let of_seed = at(RELAY).ip();
+    for (looped_back, expected) in
+        [(None, of_seed), (Some(at("172.31.0.1:5000")), of_seed), (Some(public(2)), public(2).ip())]
+    {
+        let start = Instant::now();
+        let mut seed = cloud_seed(start);
+        let mut neighbor = node(2, alias(2), private, start);
+        neighbor.set_seeds([at(CLOUD).ip()].into_iter(), start);
+
+        for second in 0..3 {
+            let now = start + Duration::from_secs(second);
+            neighbor.handle_timeout(now);
+
+            while let Some((to, datagram)) = neighbor.poll_transmit() {
+                let source = if to == at(CLOUD) { Some(private) } else { looped_back };
+                let Some(source) = source else { continue };
+                seed.receive(source, &datagram, now).unwrap();
+
+                let sent = Vec::from_iter(std::iter::from_fn(|| seed.poll_transmit()));
+                for (_, response) in sent.iter().filter(|(back, _)| *back == source) {
+                    neighbor.receive(to, response, now).unwrap();
+                }
+            }
+        }
+        assert_eq!(neighbor.memory().public, Some(expected), "{looped_back:?}");
+    }
+}
+
+#[test]
+fn a_node_with_a_public_address_of_its_own_gives_up_its_former_site() {
+    let now = Instant::now();
+    let socket = SocketAddr::new(public(8).ip(), 4789);
+    let local =
+        Local { network: "test".into(), gossip: (alias(1), 7946).into(), socket, may_relay: true };
+    let before = Memory { public: Some(public(1).ip()), ..Memory::default() };
+    let secrets = Secrets::from_bytes([1; 16], [1; 32]);
+    let mut laptop = Mesh::new(local, before, (&ring(1), &secrets), 1, now);
+    laptop.set_seeds([at(RELAY).ip()].into_iter(), now);
+
+    connect(&mut laptop, socket, &mut relay(now), now);
+    assert_eq!(laptop.memory().public, Some(socket.ip()));
 }
 
 #[test]

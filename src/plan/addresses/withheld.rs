@@ -230,8 +230,8 @@ impl Withheld {
         );
         Some(format!(
             "pods cannot reach {further}{underlay}: encryption is required, and the node {name}, whose \
-             daemon is down or does not encrypt, may have these addresses. Repair or remove that node, \
-             or see `external` under [encryption]"
+             daemon is down or does not encrypt, may have these addresses. Their connections to \
+             NodePorts and host ports are refused. Repair or remove that node, or see `external` under [encryption]"
         ))
     }
 

@@ -122,6 +122,7 @@ impl Mesh {
         let seen_as = probe.endpoint.filter(|seen| !self.lans.addresses().contains(&seen.ip()));
         if let Path::Direct(source) = path {
             if let Some(seen) = seen_as {
+                self.reflection.learn(source, seen);
                 self.learn_own_place(seen.ip(), probe.is_for_seed);
             }
             // That node has just learned that it needs an alias. Its address may be another's too.

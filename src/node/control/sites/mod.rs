@@ -73,9 +73,11 @@ impl Sites<'_> {
         let dropped = |reason: DropReason| {
             (reason.name().to_owned(), sites.map_or(0, |sites| sites.dropped(reason)))
         };
+        let translated =
+            report.public.filter(|public| self.node.underlay_address() != Some(*public));
         SitesStatus::builder()
             .alias(self.alias())
-            .public(self.alias().and(report.public))
+            .public(self.alias().and(translated))
             .is_relay(report.is_relay)
             .paths(self.peers().filter(|_| !report.paths.is_empty()).map(path).collect())
             .relayed_bytes(sites.map_or(0, |sites| sites.relayed_bytes()))
