@@ -35,6 +35,9 @@ const PLACEHOLDERS: IpNetwork = IpNetwork::V6(
 /// The name of this IPAM driver's address space.
 const SPACE: &str = "weft";
 
+/// The route that lists the ports for [`super::loopback`].
+pub(super) const LOOPBACK_PORTS: &str = "/Weft.LoopbackPorts";
+
 const GATEWAY: &str = "com.docker.network.gateway";
 
 #[derive(Debug, Clone, Copy)]
@@ -52,10 +55,13 @@ pub(super) enum Call {
     AddressSpaces,
     RequestPool,
     RequestAddress,
+    /// The relay's own call.
+    LoopbackPorts,
     Ignored,
 }
 
-pub(super) const CALLS: [(&str, Call); 17] = [
+pub(super) const CALLS: [(&str, Call); 18] = [
+    (LOOPBACK_PORTS, Call::LoopbackPorts),
     ("/Plugin.Activate", Call::Activate),
     ("/NetworkDriver.GetCapabilities", Call::Capabilities),
     ("/NetworkDriver.CreateNetwork", Call::CreateNetwork),
@@ -90,6 +96,7 @@ impl Call {
             | Self::CreateEndpoint
             | Self::Join
             | Self::Publish
+            | Self::LoopbackPorts
             | Self::RequestPool
             | Self::RequestAddress => None,
         }
@@ -122,6 +129,9 @@ async fn respond(control: &SharedControl, call: Call, body: &[u8]) -> Result<Val
         Call::Join => return join(control, request).await,
         Call::RequestPool => return request_pool(control, request).await,
         Call::RequestAddress => return request_address(control, request).await,
+        Call::LoopbackPorts => {
+            return Ok(json!(control.with(|control| control.docker().ipv4_only_ports()).await?));
+        }
         Call::CreateNetwork => create_network(control, request).await?,
         Call::Publish => {
             let (endpoint, ports) = (id(request, "EndpointID")?, ports(request)?);

@@ -4,6 +4,7 @@
 //! | --- | --- |
 //! | [`driver`] | the plugin protocol, on the admin socket |
 //! | [`relay`] | a process that answers for the driver while the daemon is down |
+//! | [`loopback`] | its proxy for published ports on `::1` |
 //! | [`engine`] | queries to the Docker Engine |
 //! | [`pools`] | the subnet that Docker shows for a network without one |
 //! | [`sync`] | the names, aliases and health of running containers |
@@ -15,6 +16,7 @@
 mod dns;
 pub(crate) mod driver;
 mod engine;
+mod loopback;
 #[doc(hidden)]
 pub mod options;
 mod pools;

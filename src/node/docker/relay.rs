@@ -4,6 +4,7 @@
 //! minute. The relay confirms such calls itself, and the next daemon releases what is gone. It listens
 //! in [`SOCKETS`], which Docker prefers to the file in [`SPECS`] that names the admin socket.
 
+use std::collections::BTreeSet;
 use std::fs::{self, DirBuilder, Permissions};
 use std::io::{self, ErrorKind};
 use std::os::fd::{AsFd as _, OwnedFd};
@@ -23,7 +24,8 @@ use tokio::net::UnixStream;
 use tokio::process::Command;
 use tokio::time::sleep;
 
-use super::driver::{self, CALLS, START_TIMEOUT};
+use super::driver::{self, CALLS, LOOPBACK_PORTS, START_TIMEOUT};
+use super::loopback::Proxy;
 use crate::control::{SharedControl, Subject};
 
 const SPECS: &str = "/etc/docker/plugins";
@@ -110,6 +112,7 @@ pub fn run(admin: &Path) -> Result<()> {
     let listener = UnixListener::from(io::stdin().as_fd().try_clone_to_owned()?);
     let (address, admin) = (listener.local_addr()?, Client::new(admin));
     listener.set_nonblocking(true)?;
+    let loopback = serve_loopback(admin.clone());
     let router = Router::new().fallback(move |uri: Uri, body: Bytes| async move {
         forward(&admin, uri.path(), &body).await.map(Json)
     });
@@ -119,9 +122,24 @@ pub fn run(admin: &Path) -> Result<()> {
         }
     };
     tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
+        tokio::spawn(loopback);
         let listener = tokio::net::UnixListener::from_std(listener)?;
         Ok(axum::serve(listener, router).with_graceful_shutdown(removed).await?)
     })
+}
+
+/// Keeps the proxy's ports up to date. They stay as they are while the daemon is down.
+async fn serve_loopback(admin: Client) {
+    let mut proxy = Proxy::new();
+    loop {
+        match admin.post(LOOPBACK_PORTS, &()).await {
+            Ok(ports) => proxy.serve(ports).await,
+            // The node has been rolled back.
+            Err(ClientError::Refused { status: 404, .. }) => proxy.serve(BTreeSet::new()).await,
+            Err(error) => tracing::debug!("cannot list the published ports: {error}"),
+        }
+        sleep(CHECK_INTERVAL).await;
+    }
 }
 
 async fn forward(admin: &Client, path: &str, body: &[u8]) -> Result<Value, StatusCode> {

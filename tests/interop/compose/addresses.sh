@@ -65,6 +65,7 @@ serve n2 hidden --network back --ip 172.22.2.254
 eventually on n2 docker exec fixed httpd -h /www -p 172.22.1.254:82
 for target in 172.22.1.254 172.22.1.254:82 fixed:82; do eventually gets n1 web $target; done
 eventually is_published 192.168.77.2:8082
+eventually on n2 curl -gfsS -m 3 '[::1]:8082'
 for options in '' ,bind=172.22.1.254; do eventually is_seen_as n2 fixed "$(address n1 web front)" 172.22.1.254 $options; done
 eventually is_seen_as n2 hidden "$back" 172.22.2.254
 eventually gets n1 db 172.22.2.254
@@ -287,6 +288,11 @@ on n2 docker rm -f hidden
 serve n1 moved --network back --ip 172.22.2.254
 eventually gets n2 api 172.22.2.254
 crash n2 weftd
+on n2 socat -u /dev/null 'TCP6:[::1]:8082'
 start_weftd n2
 eventually gets n2 api 172.22.2.254
+
+# The port on ::1 closes with its container.
+on n2 docker rm -f fixed
+eventually not on n2 socat -u /dev/null 'TCP6:[::1]:8082'
 for host in n1 n2; do eventually is_healthy $host; done

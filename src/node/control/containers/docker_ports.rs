@@ -4,10 +4,11 @@ use anyhow::{Context as _, Result};
 use ipam::{Allocation, HostPort, Ipam};
 use kernel::host::iptables::UserRules;
 use plan::inputs::membership;
+use vswitch::service::Protocol;
 
 use super::Containers;
 use super::docker::{Docker, endpoints};
-use super::published::{PortRequest, drop_spare_ipv6};
+use super::published::{PortRequest, RESERVED_MAX, drop_spare_ipv6};
 use crate::control::pods::host_ports;
 
 /// Reports that published ports are open although the operator's rules are meant to close them.
@@ -41,6 +42,15 @@ impl Docker<'_> {
             taken.push(request.choose(&taken, &source_ports)?);
         }
         self.set_ports(held, taken.split_off(of_others))
+    }
+
+    /// Returns the TCP ports that are published on all addresses for containers without IPv6.
+    pub(crate) fn ipv4_only_ports(&self) -> Vec<u16> {
+        let of_ipv4 = endpoints(self.0.pods.ipam()).filter(|held| held.v6.is_none());
+        let all = of_ipv4.flat_map(|held| &held.record.extras.host_ports);
+        let open =
+            all.filter(|port| port.host_ip.is_none() && port.protocol == Protocol::Tcp.number());
+        open.map(|port| port.host_port).take(RESERVED_MAX).collect()
     }
 
     /// Withdraws a container's ports, because a bridge takes them over or the endpoint is leaving.

@@ -13,7 +13,7 @@ use vswitch::service::Protocol;
 const ATTEMPTS: usize = 100;
 
 /// Maximum number of reserved ports, each of which takes a file descriptor.
-const RESERVED_MAX: usize = 512;
+pub(super) const RESERVED_MAX: usize = 512;
 
 /// A port to publish: on any free one from `first` to `last`, or on an ephemeral one if those are 0.
 #[derive(Debug, Clone, Copy)]

@@ -1,0 +1,72 @@
+//! The proxy that serves published TCP ports on `::1` for containers without IPv6, as Docker's does.
+//!
+//! It runs in the [relay](super::relay), so that its connections outlast the daemon. Unlike on other
+//! addresses, a proxy hides nothing there, because every client is the host itself.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::net::{Ipv4Addr, Ipv6Addr};
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::io::copy_bidirectional;
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::Semaphore;
+use tokio::task::JoinHandle;
+use tokio::time::sleep;
+
+/// Maximum number of connections. Further ones are closed.
+const CONNECTIONS_MAX: usize = 4096;
+
+/// The pause after a failure to accept, as when the process has no free file descriptor.
+const BACKOFF: Duration = Duration::from_millis(100);
+
+#[derive(Debug)]
+pub(super) struct Proxy {
+    listeners: BTreeMap<u16, JoinHandle<()>>,
+    connections: Arc<Semaphore>,
+}
+
+impl Proxy {
+    pub(super) fn new() -> Self {
+        Self { listeners: BTreeMap::new(), connections: Arc::new(Semaphore::new(CONNECTIONS_MAX)) }
+    }
+
+    /// Listens on exactly these ports. Open connections stay.
+    pub(super) async fn serve(&mut self, mut ports: BTreeSet<u16>) {
+        for (_, task) in self.listeners.extract_if(.., |port, _| !ports.remove(port)) {
+            task.abort();
+        }
+
+        for port in ports {
+            // The host may lack IPv6, or one of its programs may have that port.
+            if let Ok(listener) = TcpListener::bind((Ipv6Addr::LOCALHOST, port)).await {
+                let task = accept(listener, port, Arc::clone(&self.connections));
+                self.listeners.insert(port, tokio::spawn(task));
+            }
+        }
+    }
+}
+
+async fn accept(listener: TcpListener, port: u16, connections: Arc<Semaphore>) {
+    loop {
+        let Ok((client, _)) = listener.accept().await else {
+            sleep(BACKOFF).await;
+            continue;
+        };
+        let Ok(permit) = Arc::clone(&connections).try_acquire_owned() else { continue };
+
+        // The client learns of an error by the end of its connection.
+        tokio::spawn(async move {
+            let _permit = permit;
+            pass_on(client, port).await
+        });
+    }
+}
+
+async fn pass_on(mut client: TcpStream, port: u16) -> io::Result<()> {
+    let mut server = TcpStream::connect((Ipv4Addr::LOCALHOST, port)).await?;
+    client.set_nodelay(true)?;
+    server.set_nodelay(true)?;
+    copy_bidirectional(&mut client, &mut server).await.map(drop)
+}
