@@ -3,14 +3,13 @@
 use super::nft;
 
 /// How each statement that writes to a packet's header begins its value.
-const REWRITES: [&str; 9] = [
+const REWRITES: [&str; 8] = [
     "@th,48,16 set ",
     "saddr set ",
     "daddr set ",
     "sport set ",
     "dport set ",
     "size set ",
-    "frag-off set ",
     "ttl set ",
     "hoplimit set ",
 ];

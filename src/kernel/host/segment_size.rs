@@ -2,7 +2,7 @@
 //!
 //! A socket takes its MTU from the route to the frontend, such as the loopback for the node's own NodePort.
 //! It does not learn that steering sends its packets another way, so the server's MSS has to limit a TCP
-//! socket. A longer datagram loses its DF flag, so that it is fragmented.
+//! socket. The switch fragments a longer datagram.
 //!
 //! A pod may route for a network with a larger MTU, as with Docker in Docker. Its MSS is lowered too, because
 //! many external servers get no ICMP errors.
@@ -27,10 +27,5 @@ pub(super) fn rules(host: &TableHost, name: &str) -> String {
             host.interface
         )
     };
-    let datagrams = format!(
-        "insert rule inet {name} steered_back meta l4proto udp meta length > {} \
-         fib saddr type local ip frag-off set 0\n",
-        host.mtu
-    );
-    rule("ipv4", HEADERS_V4) + &rule("ipv6", HEADERS_V6) + &datagrams
+    rule("ipv4", HEADERS_V4) + &rule("ipv6", HEADERS_V6)
 }

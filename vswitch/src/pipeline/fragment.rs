@@ -4,13 +4,13 @@
 
 use crate::frame::{Frame, Pool};
 use crate::verdict::Reason;
-use crate::wire::ipv4::{self, FRAGMENT_OFFSET, MORE_FRAGMENTS};
+use crate::wire::ipv4::{self, DONT_FRAGMENT, FRAGMENT_OFFSET, MORE_FRAGMENTS};
 use crate::wire::{ETHERNET_LEN, Ip, checksum, field_16};
 
 /// Fragments the IPv4 packet in `frame` to fit `mtu`. The first fragment stays in `frame`. The
 /// others are allocated from `pool` and appended to `later` in order.
 ///
-/// The packet may already be a fragment. It must not be a GSO frame or have Don't Fragment set.
+/// The packet may already be a fragment. It must not be a GSO frame. Don't Fragment is cleared.
 /// `ip` is the result of [`crate::wire::parse`] for it.
 ///
 /// # Errors
@@ -102,7 +102,8 @@ fn finish_header(header: &mut [u8], payload_len: usize, offset: usize, more: boo
     let field = u16::from_be_bytes([header[6], header[7]]);
     let more = if more { MORE_FRAGMENTS } else { field & MORE_FRAGMENTS };
     let units = usize::from(field & FRAGMENT_OFFSET) + offset / 8;
-    let field = (field & !(FRAGMENT_OFFSET | MORE_FRAGMENTS)) | more | field_16(units);
+    let field =
+        (field & !(DONT_FRAGMENT | FRAGMENT_OFFSET | MORE_FRAGMENTS)) | more | field_16(units);
     header[0] = 0x40 | field_16(words).to_be_bytes()[1];
     header[2..4].copy_from_slice(&field_16(total_len).to_be_bytes());
     header[6..8].copy_from_slice(&field.to_be_bytes());

@@ -376,6 +376,20 @@ fn oversized_packets_without_df_are_fragmented() {
 }
 
 #[test]
+fn only_the_hosts_own_long_datagrams_are_fragmented_despite_df() {
+    let mut bench = Bench::new();
+    for (source, is_fragmented) in [("192.0.2.1", true), ("203.0.113.9", false)] {
+        let bytes = udp_to(Mac::HOST, Mac::ROUTER, source, "10.244.1.2", 53, &[0; 2000]);
+        assert_ne!(bytes[20] & 0x40, 0);
+
+        let out = bench.run(FROM_HOST, &bytes);
+        let to_pod = Vec::from_iter(out.iter().filter(|(egress, _)| *egress != TO_HOST));
+        assert_eq!(to_pod.len(), if is_fragmented { 2 } else { 0 }, "{source}");
+        assert!(to_pod.iter().all(|(_, fragment)| fragment[20] & 0x40 == 0));
+    }
+}
+
+#[test]
 fn gso_frames_are_checked_by_segment_size() {
     let mut bench = Bench::new();
     for (size, egress) in [(1360, Some(Egress::Node(PEER))), (1361, None)] {

@@ -96,6 +96,18 @@ fn admit_routed(tables: &Tables, entry: &PortEntry, ip: &Ip) -> Result<(), Reaso
     if tables.is_behind(entry, ip.source) { Ok(()) } else { Err(Reason::Spoofed) }
 }
 
+/// Whether the packet is an IPv4 datagram of the host's own that exceeds the MTU of its port. Its socket
+/// has the MTU of the route to a frontend, such as the loopback's, and would not learn a lower one.
+#[cold]
+pub(super) fn is_steered_datagram(tables: &Tables, sender: Sender<'_>, ip: &Ip) -> bool {
+    let Sender::Port(port) = sender else { return false };
+    sender.is_host()
+        && ip.len > usize::from(port.mtu)
+        && ip.source.is_ipv4()
+        && matches!(ip.transport, Transport::Udp { .. })
+        && (tables.is_own(ip.source) || tables.is_host_address(ip.source))
+}
+
 /// Whether `address` is a local pod's, or in another node's subnet.
 #[cold]
 pub(super) fn is_of_pods(tables: &Tables, address: IpAddr) -> bool {

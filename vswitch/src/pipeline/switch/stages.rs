@@ -7,7 +7,7 @@ use super::routing::{
 };
 use super::sender::{
     Sender, admit, check_link, find_sender, is_for_tunnel, is_group, is_link_local,
-    is_link_local_request, is_tunnel,
+    is_link_local_request, is_steered_datagram, is_tunnel,
 };
 use super::{Round, Switch};
 use crate::flows::{Hit, Tuple};
@@ -285,7 +285,7 @@ impl Switch {
         &mut self,
         round: &mut Round<'_, '_>,
         frame: &Frame,
-        Packet { headers, ip, .. }: Packet<'_>,
+        Packet { sender, headers, ip }: Packet<'_>,
         flow: Flow<'_>,
         of_egress: u16,
     ) -> Result<Option<u16>, Stop> {
@@ -300,7 +300,9 @@ impl Switch {
         if len <= usize::from(mtu) {
             return Ok(None);
         }
-        if !ip.dont_fragment && frame.meta.gso.is_none() {
+        let may_fragment =
+            !ip.dont_fragment || is_steered_datagram(round.context.tables, sender, ip);
+        if may_fragment && frame.meta.gso.is_none() {
             return Ok(Some(mtu));
         }
 
