@@ -112,6 +112,8 @@ pub struct Addresses {
     /// What may be another node's, so that pods must not reach it unencrypted. Empty unless
     /// encryption is required.
     pub(crate) withheld: BTreeSet<IpNetwork>,
+    /// Those of them that are the public addresses of nodes behind NAT.
+    pub(crate) withheld_sites: BTreeSet<IpAddr>,
     /// What has lately stopped being withheld.
     pub(crate) released: BTreeSet<IpNetwork>,
     /// The ranges that other nodes' hosts accept as a whole, if encryption is required.
@@ -242,6 +244,7 @@ impl Addresses {
             let withheld = memory.withheld.get_or_insert_with(|| Withheld::resume(draft.stored));
             problem = withheld.follow(draft, &addresses);
             addresses.withheld = withheld.list(draft);
+            addresses.withheld_sites = withheld.sites();
             addresses.released = withheld.released(&addresses.withheld, draft.now);
             addresses.local_ranges = withheld.local_ranges();
         }

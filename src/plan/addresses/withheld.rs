@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 
 use conf::ObjectSource;
 use ipnetwork::IpNetwork;
+use overlay::alias::{is_alias, is_private};
 use overlay::node_id::NodeId;
 use overlay::subnet::Member;
 
@@ -84,6 +85,15 @@ impl Withheld {
 
     pub(super) fn local_ranges(&self) -> BTreeSet<IpNetwork> {
         self.local_ranges.iter().map(|(_, range)| range).collect()
+    }
+
+    /// Returns the public IPv4 addresses that nodes with an alias have taken.
+    pub(super) fn sites(&self) -> BTreeSet<IpAddr> {
+        let has_alias =
+            |id: &NodeId| self.known.get(id).is_some_and(|node| is_alias(node.underlay));
+        let of_aliased = self.advertised.iter().filter(|(id, _)| has_alias(id));
+        let addresses = of_aliased.map(|(_, prefix)| prefix.ip());
+        addresses.filter(|ip| ip.is_ipv4() && !is_private(*ip) && !is_alias(*ip)).collect()
     }
 
     pub(super) fn is_down(&self, id: NodeId) -> bool {
@@ -230,8 +240,8 @@ impl Withheld {
         );
         Some(format!(
             "pods cannot reach {further}{underlay}: encryption is required, and the node {name}, whose \
-             daemon is down or does not encrypt, may have these addresses. Their connections to \
-             NodePorts and host ports are refused. Repair or remove that node, or see `external` under [encryption]"
+             daemon is down or does not encrypt, may have these addresses. NodePorts and host ports \
+             may refuse their connections. Repair or remove that node, or see `external` under [encryption]"
         ))
     }
 
@@ -330,7 +340,11 @@ fn shared_off_link(draft: &Draft<'_>, addresses: &Addresses) -> Option<String> {
 
 #[cfg(test)]
 mod tests {
+    use std::net::IpAddr;
     use std::sync::Arc;
+
+    use overlay::subnet::MemberState;
+    use vswitch::tables::Route;
 
     use crate::Subject;
     use crate::addresses::Owner;
@@ -387,12 +401,23 @@ mod tests {
         assert!(!is_withheld(&mut node));
 
         let released = |node: &mut Node| Vec::from_iter(node.plan().addresses.released.clone());
-        assert_eq!(
-            released(&mut node),
-            [ipnetwork::IpNetwork::from(std::net::IpAddr::from(FORMER))]
-        );
+        assert_eq!(released(&mut node), [ipnetwork::IpNetwork::from(IpAddr::from(FORMER))]);
         node.wait(16 * 60);
         assert_eq!(released(&mut node), []);
+    }
+
+    #[test]
+    fn other_clients_at_the_public_address_of_a_node_that_is_down_are_not_refused() {
+        let public = IpAddr::from([203, 0, 113, 7]);
+        let mut node = Node::new(REQUIRE).with_peer(2, ENCRYPTING);
+        Arc::make_mut(&mut node.member(2).profile).underlay = [248, 0, 0, 2].into();
+        node.attributes_of(2).addresses.extend([public, [192, 168, 1, 11].into()]);
+        node.plan();
+
+        node.member(2).state = MemberState::Dead;
+        let plan = node.plan();
+        assert_eq!(plan.tables().route(public), Route::Nobody);
+        assert_eq!(plan.paths().precautions.sites, [public].into());
     }
 
     #[test]
@@ -400,8 +425,8 @@ mod tests {
         for has_moved in [false, true] {
             let mut node = Node::new(REQUIRE).with_peer(2, ENCRYPTING).with_peer(3, ENCRYPTING);
             node.attributes_of(3);
-            node.member(3).state = overlay::subnet::MemberState::Left;
-            let public = std::net::IpAddr::from([203, 0, 113, 7]);
+            node.member(3).state = MemberState::Left;
+            let public = IpAddr::from([203, 0, 113, 7]);
             node.attributes_of(2).site = Some(public);
             node.attributes_of(2).addresses.insert(public);
             node.plan();

@@ -115,6 +115,7 @@ impl Paths {
                 &tunnelled,
             ),
             new_frontends: news.frontends(draft),
+            sites: addresses.withheld_sites.clone(),
             plaintext_hosts: precautions::plaintext_hosts(draft, addresses),
             stricter: precautions::stricter_nodes(draft),
         };

@@ -23,6 +23,8 @@ pub struct Precautions {
     pub new_frontends: Option<NewFrontends>,
     /// The addresses of the nodes that do not encrypt, although this one requires it.
     pub plaintext_hosts: BTreeSet<IpAddr>,
+    /// The public addresses of the nodes behind NAT. Other clients may have them too, and are never refused.
+    pub sites: BTreeSet<IpAddr>,
     /// The VTEP addresses of the nodes that enforce some policies which this one only audits.
     pub stricter: BTreeSet<Mac>,
 }
@@ -117,6 +119,7 @@ impl Tables {
         let (address, port) = frontend;
         let is_new = new.addresses.contains(&address) || new.ports.contains(&port);
         self.is_other_host(client)
+            && !self.precautions.sites.contains(&client)
             && (is_new || !may_be_first || self.route(client) == Route::Nobody)
     }
 }

@@ -176,11 +176,14 @@ impl View<'_> {
         }
         let port = self.cx.config.overlay.gossip_port;
         (!others.any(|member| member.state.is_active())).then(|| {
-            let text = format!(
+            let mut text = format!(
                 "no other node answers: check the network link, and that UDP port {port} is \
-                 open between the nodes. If this node is behind NAT, set `address` under \
-                 [advertise] to its public address"
+                 open between the nodes"
             );
+            let own = self.node.map().members.get(&self.cx.identity.id);
+            if own.is_none_or(|own| !overlay::alias::is_alias(own.underlay)) {
+                text += ". If this node is behind NAT, set `address` under [advertise] to its public address";
+            }
             (ProblemTopic::Gossip, text)
         })
     }
