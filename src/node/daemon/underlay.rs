@@ -3,6 +3,7 @@
 //! With `address = "auto"`, the interface is pinned once the node has a peer or is itself a seed:
 //! see [`overlay::underlay_pin`]. Until then the choice follows the route to the seeds.
 
+use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -30,6 +31,9 @@ const GONE_CHECKS: u32 = 2;
 
 /// How long an encrypted node waits for its pinned interface before it takes any route to a public seed.
 const STRANDED_AFTER: Duration = Duration::from_secs(15);
+
+/// Number of route lookups that must miss the underlay address before the route counts as moved.
+const LOOKUPS_MAX: u32 = 64;
 
 /// How long an exit waits for the pin to be saved.
 const FLUSH_MAX: Duration = Duration::from_secs(2);
@@ -609,6 +613,19 @@ fn is_superseded(address: IpAddr, seeds: &[SocketAddr]) -> bool {
     !sources.is_empty() && sources.iter().all(|source| !prefix.contains(*source))
 }
 
+/// Returns `own` if any of several lookups selects it. With a multipath route, each may take another uplink.
+fn source_preferring(
+    own: IpAddr,
+    mut look_up: impl FnMut() -> io::Result<IpAddr>,
+) -> io::Result<IpAddr> {
+    for _ in 1..LOOKUPS_MAX {
+        if look_up()? == own {
+            return Ok(own);
+        }
+    }
+    look_up()
+}
+
 /// Compares the address in use with the host's interfaces.
 fn check(
     control: &mut Control,
@@ -647,7 +664,8 @@ fn check(
     control.clear(&UNDERLAY);
     // A new prefix length does not concern the tunnel.
     if (Selected { subnet: known.subnet, ..found.clone() }) == *known {
-        let routed_through = routed_elsewhere(interface, seeds, &all, source_towards);
+        let source = |seed| source_preferring(*address, || source_towards(seed));
+        let routed_through = routed_elsewhere(interface, seeds, &all, source);
         return Ok(AddressState::Same {
             routed_through,
             is_superseded: is_superseded(*address, seeds),
@@ -668,6 +686,16 @@ fn check(
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_multipath_route_keeps_the_uplink_in_use() {
+        let own = IpAddr::from([192, 168, 2, 10]);
+        let other = IpAddr::from([192, 168, 5, 10]);
+        let mut balanced = [other, other, own].into_iter().cycle();
+
+        assert_eq!(source_preferring(own, || Ok(balanced.next().unwrap())).unwrap(), own);
+        assert_eq!(source_preferring(own, || Ok(other)).unwrap(), other);
+    }
 
     #[test]
     fn a_privacy_address_gives_way_to_the_stable_one_of_its_subnet() {
