@@ -15,6 +15,7 @@ fn follow(name: &str, prefix: &Path, backend: &str, extra: &str) {
     require_programs(&[
         IP,
         NFT,
+        ("pgrep", "procps"),
         ("pkill", "procps"),
         ("dockerd", "docker.io"),
         ("dnsmasq", "dnsmasq-base"),

@@ -5,6 +5,7 @@
 //! container, a second process inspects it afterwards, and it is blocked until then. That process
 //! also reports the results of the container's health check.
 
+mod cgroup;
 mod routes;
 mod subnet_addresses;
 mod watcher;

@@ -109,6 +109,9 @@ fi
 echo '{apiVersion: v1, kind: Service, metadata: {name: checked}, spec: {selector: {app: store}, ports: [{port: 80}]}}' >checked.yaml
 on n1 weft apply -f checked.yaml --wait
 eventually answers 'both .*not ready' n3 weft endpoints
+# The process that reports it is in no control group that a logout could end.
+watcher=$(pgrep -f "weft-podman .*$(on n1 podman inspect -f '{{.Id}}' both)" | tail -n 1)
+! grep -v ':/$' "/proc/$watcher/cgroup" || false
 on n1 podman exec both busybox touch /ok
 on n1 podman healthcheck run both
 eventually answers 2/2 n3 weft services
