@@ -24,7 +24,7 @@ use share::tasks::run_blocking;
 use socket2::{Domain, Socket, Type};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpSocket, TcpStream, UdpSocket};
-use tokio::sync::{OnceCell, watch};
+use tokio::sync::{OnceCell, Semaphore, watch};
 use tokio::task::JoinSet;
 use tokio::time::{MissedTickBehavior, interval, timeout};
 
@@ -32,7 +32,10 @@ use super::engine::Engine;
 use crate::control::{BridgeNames, DockerEndpoint, LookupRecorder, SharedControl};
 
 /// Maximum number of queries and connections in progress per container.
-const TASKS_MAX: usize = 256;
+const TASKS_MAX: usize = 1024;
+
+/// How many of them may wait for Docker, so that a dead upstream leaves room for Weft's names.
+const FORWARDS_MAX: usize = 256;
 
 /// Deadline of a query, and of an idle connection.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(10);
@@ -51,6 +54,7 @@ const MISSES_MAX: u8 = 2;
 pub(super) struct Server {
     control: SharedControl,
     has_own_dns: OnceCell<bool>,
+    forwards: Semaphore,
     bridge_names: watch::Receiver<BridgeNames>,
     lookups: Arc<LookupRecorder>,
     udp: UdpSocket,
@@ -83,6 +87,7 @@ impl Server {
                 .await?,
             control,
             has_own_dns: OnceCell::new(),
+            forwards: Semaphore::new(FORWARDS_MAX),
             udp,
             tcp,
             sandbox: sandbox.to_owned(),
@@ -137,6 +142,11 @@ impl Server {
             self.udp.send_to(&message::respond_udp(&request, &answer), client).await?;
             return Ok(());
         }
+        let Ok(_permit) = self.forwards.try_acquire() else {
+            stats::count(&self.resolver.stats().overload);
+            return Ok(());
+        };
+
         let (forwarded, named) =
             tokio::join!(self.forward_udp(query, client), self.look_up_for_flow_log(query));
         forwarded.and(named)

@@ -156,6 +156,14 @@ answers "$far" n1 docker run --rm --network weft busybox resolve far
 inside=(n1 nsenter --net="$(on n1 docker inspect -f '{{.NetworkSettings.SandboxKey}}' near)")
 answers "$far" "${inside[@]}" dig +short +tcp @127.0.0.11 far
 answers 192.0.2.7 "${inside[@]}" dig +short +tcp @127.0.0.11 outside.example
+# Names resolve while many queries wait for a dead upstream.
+on n1 iptables -I INPUT -d 127.0.0.53 -j DROP
+on "${inside[@]}" bash -c 'for count in $(seq 30); do
+    for query in $(seq 10); do printf "\0\1\1\0\0\1\0\0\0\0\0\0\1a\3org\0\0\1\0\1" >/dev/udp/127.0.0.11/53; done
+    dig +short +tries=1 @127.0.0.11 far
+done' >answer
+[[ $(grep -c "^$far$" answer) == 30 ]]
+on n1 iptables -D INPUT 1
 # A VPN client that deletes the default route finds no second one.
 for family in -4 -6; do [[ $(on "${inside[@]}" ip $family route show default | wc -l) == 1 ]]; done
 # Its routes also apply to the container's own address, but not to the cluster.
