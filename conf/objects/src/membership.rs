@@ -30,6 +30,8 @@ const SUBNET: &str = ".subnet.weft.io/";
 pub const OWN_DNS: &str = "weft.io/own-dns";
 /// The numbered labels with those servers end with this.
 const OWN_SERVER: &str = ".dns.weft.io/server";
+/// The numbered labels with the addresses that a network keeps from its containers end with this.
+const SPARED: &str = ".spared.weft.io/address";
 /// The value of a network's label if it has no external access.
 pub const INTERNAL: &str = "internal";
 
@@ -135,6 +137,18 @@ pub fn own_server_labels(servers: &[IpAddr]) -> Vec<(String, String)> {
 /// Returns those servers.
 pub fn own_servers(labels: &Labels) -> Vec<IpAddr> {
     listed_addresses(labels, OWN_SERVER)
+}
+
+/// Returns the labels of a container whose network keeps these addresses for other uses.
+#[doc(hidden)]
+pub fn spared_labels(addresses: impl Iterator<Item = IpAddr>) -> Vec<(String, String)> {
+    prefix_labels(SPARED, "", addresses)
+}
+
+/// Returns those addresses.
+#[doc(hidden)]
+pub fn spared(labels: &Labels) -> Vec<IpAddr> {
+    listed_addresses(labels, SPARED)
 }
 
 fn listed_addresses(labels: &Labels, list: &str) -> Vec<IpAddr> {

@@ -21,7 +21,8 @@ use conf::cluster::{
 
 use super::policies::protocol_of;
 use crate::inputs::membership::{
-    self, ADDRESS_IN, DEFAULT_NETWORK, ISOLATION, ISOLATION_PREFIX, Membership, NETWORK, SERVES,
+    self, ADDRESS_IN, DEFAULT_NETWORK, HOST, ISOLATION, ISOLATION_PREFIX, Membership, NETWORK,
+    SERVES,
 };
 
 /// Follows the priorities of declared policies, which end at 1000.
@@ -185,10 +186,14 @@ fn closed_to_confined(networks: &[&str], confined: &[Arc<str>]) -> Option<Policy
 
 fn policy(digest: &Arc<str>, labels: &Labels, confined: &[Arc<str>]) -> ClusterPolicy {
     let networks = Vec::from_iter(networks(labels));
-    let ports: Box<[_]> = published(labels).collect();
-    let open = (!ports.is_empty())
-        .then(|| PolicyRule { ports, ..rule("published ports", PolicyAction::Pass, None) });
-    let exception = open.as_ref().and_then(|_| closed_to_confined(&networks, confined));
+    let for_all = opening("published ports", labels, "", None);
+    let for_host = labels.get(HOST).and_then(|host| {
+        let neighbors = pods([(HOST.to_owned(), Operator::In([Arc::clone(host)].into()))]);
+        opening("ports published for this host", labels, host, Some(neighbors))
+    });
+
+    let open = Vec::from_iter(for_all.into_iter().chain(for_host));
+    let exception = open.first().and_then(|_| closed_to_confined(&networks, confined));
     let closed = rule("no common network", PolicyAction::Deny, Some(strangers(&networks)));
     let ingress = exception.into_iter().chain(open).chain([closed]);
 
@@ -218,8 +223,19 @@ pub fn check_container_labels(text: &str) {
     assert!(!is_denied || Membership::all(&labels).is_empty());
 }
 
-fn published(labels: &Labels) -> impl Iterator<Item = PolicyPort> {
-    membership::published_ports(labels).filter_map(|(number, ports)| {
+/// Returns the rule that lets `peers` use the ports that are published for `host`, if there are any.
+fn opening(
+    name: &str,
+    labels: &Labels,
+    host: &str,
+    peers: Option<PodSelection>,
+) -> Option<PolicyRule> {
+    let ports: Box<[_]> = published(labels, host).collect();
+    (!ports.is_empty()).then(|| PolicyRule { ports, ..rule(name, PolicyAction::Pass, peers) })
+}
+
+fn published(labels: &Labels, host: &str) -> impl Iterator<Item = PolicyPort> {
+    membership::published_ports(labels, host).filter_map(|(number, ports)| {
         let wanted = vswitch::service::Protocol::from_number(number)?;
         let all = [Protocol::Tcp, Protocol::Udp, Protocol::Sctp];
         let protocol = all.into_iter().find(|protocol| protocol_of(*protocol) == wanted)?;

@@ -4,11 +4,12 @@
 //!
 //! | label | value |
 //! | --- | --- |
-//! | `port.weft.io/PROTOCOL-FIRST-LAST` | empty; these container ports are published |
+//! | `port.weft.io/PROTOCOL-FIRST-LAST` | these container ports are published: empty, or the only host whose containers may use them |
+//! | `weft.io/host` | a digest that the containers of one host share |
 //! | `weft.io/isolation` | a digest of the networks and ports |
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr};
 use std::ops::RangeInclusive;
 
 use aws_lc_rs::digest::{SHA256, digest};
@@ -17,7 +18,8 @@ use ipam::Allocation;
 use ipnetwork::IpNetwork;
 use objects::membership::{INTERNAL, address_labels, is_membership_label};
 pub use objects::membership::{
-    Membership, NETWORK, OWN_DNS, added, own_server_labels, own_servers, set_added,
+    Membership, NETWORK, OWN_DNS, added, own_server_labels, own_servers, set_added, spared,
+    spared_labels,
 };
 
 /// The network that `weft containers setup` creates by default.
@@ -30,6 +32,9 @@ pub(crate) const ISOLATION_PREFIX: &str = "networks:";
 pub(crate) const ADDRESS_IN: &str = "weft.io/address-in";
 /// Only for policies: marks the addresses that a container's Services use.
 pub(crate) const SERVES: &str = "weft.io/address-serves";
+pub(crate) const HOST: &str = "weft.io/host";
+/// The address of Docker's default bridge. A port is published there to keep other hosts out.
+const DOCKER_BRIDGE: IpAddr = IpAddr::V4(Ipv4Addr::new(172, 17, 0, 1));
 const PORT: &str = "port.weft.io/";
 /// Only in the node's own records: the order in which a container got its interfaces.
 pub const RANK: &str = "weft.io/interface";
@@ -104,7 +109,7 @@ pub fn network_of(interface: &Allocation) -> Option<&str> {
 
 /// Whether only Weft may set this label. An image must not be able to join a network.
 pub fn is_reserved(key: &str) -> bool {
-    [ADDRESS_IN, CHOSEN, ISOLATION, MOVED, RANK, SERVES, UNINSPECTED].contains(&key)
+    [ADDRESS_IN, CHOSEN, HOST, ISOLATION, MOVED, RANK, SERVES, UNINSPECTED].contains(&key)
         || is_membership_label(key)
         || key.starts_with(PORT)
 }
@@ -141,15 +146,15 @@ pub fn merged_labels(interfaces: &[&Allocation]) -> BTreeMap<String, String> {
             labels.extend(address_labels(network, interface.addresses()));
         }
     }
-    let ports = interfaces.iter().flat_map(|held| &held.record.extras.host_ports);
-    let public = ports.filter(|port| port.host_ip.is_none_or(|ip| !ip.is_loopback()));
-    let public = Vec::from_iter(BTreeSet::from_iter(
-        public.map(|port| (port.protocol, port.container_port)),
-    ));
-    for run in public.chunk_by(|one, next| one.0 == next.0 && next.1 - one.1 == 1) {
-        let ((protocol, first), (_, last)) = (run[0], run[run.len() - 1]);
-        labels.insert(format!("{PORT}{protocol}-{first}-{last}"), String::new());
-    }
+
+    let host =
+        interfaces.first().map(|held| short_digest(&held.record.boot_id)).unwrap_or_default();
+    let is_public =
+        |ip: Option<IpAddr>| ip.is_none_or(|ip| !ip.is_loopback() && ip != DOCKER_BRIDGE);
+    labels.extend(port_labels(interfaces, |ip| ip == Some(DOCKER_BRIDGE), &host));
+    labels.extend(port_labels(interfaces, is_public, ""));
+    labels.insert(HOST.to_owned(), host);
+
     let isolating =
         labels.iter().filter(|(key, _)| key.starts_with(NETWORK) || key.starts_with(PORT));
     let text = String::from_iter(isolating.map(|(key, value)| format!("{key}={value},")));
@@ -157,9 +162,34 @@ pub fn merged_labels(interfaces: &[&Allocation]) -> BTreeMap<String, String> {
     labels
 }
 
-/// Returns the published container ports in a pod's labels, with their IP protocol numbers.
-pub(crate) fn published_ports(labels: &Labels) -> impl Iterator<Item = (u8, RangeInclusive<u16>)> {
-    labels.iter().filter_map(|(key, _)| {
+/// Returns the labels with `value` for the ports whose host address `is_wanted`.
+fn port_labels(
+    interfaces: &[&Allocation],
+    is_wanted: impl Fn(Option<IpAddr>) -> bool,
+    value: &str,
+) -> Vec<(String, String)> {
+    let all = interfaces.iter().flat_map(|held| &held.record.extras.host_ports);
+    let wanted = all.filter(|port| is_wanted(port.host_ip));
+    let ports = Vec::from_iter(BTreeSet::from_iter(
+        wanted.map(|port| (port.protocol, port.container_port)),
+    ));
+
+    let runs = ports.chunk_by(|one, next| one.0 == next.0 && next.1 - one.1 == 1);
+    let label = |run: &[(u8, u16)]| {
+        let (protocol, first) = run[0];
+        let (_, last) = run[run.len() - 1];
+        (format!("{PORT}{protocol}-{first}-{last}"), value.to_owned())
+    };
+    runs.map(label).collect()
+}
+
+/// Returns the container ports in a pod's labels that are published for `host`, or for all if that is
+/// empty, with their IP protocol numbers.
+pub(crate) fn published_ports(
+    labels: &Labels,
+    host: &str,
+) -> impl Iterator<Item = (u8, RangeInclusive<u16>)> {
+    labels.iter().filter(move |(_, value)| &***value == host).filter_map(|(key, _)| {
         let (protocol, ports) = key.strip_prefix(PORT)?.split_once('-')?;
         let (first, last) = ports.split_once('-')?;
         let ports = first.parse().ok()?..=last.parse().ok()?;
