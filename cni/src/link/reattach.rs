@@ -45,6 +45,17 @@ impl fmt::Display for Assignment {
     }
 }
 
+impl PodInterface {
+    /// Marks an interface, so that [`ExistingInterface::find`] finds it after a change of its MAC address.
+    ///
+    /// # Errors
+    /// Fails if the kernel rejects the request.
+    #[doc(hidden)]
+    pub fn mark(&self, netlink: &mut Netlink, index: u32) -> Result<(), LinkError> {
+        netlink.set_alias(index, Assignment::of(self).to_string())
+    }
+}
+
 /// A pod's interface that was configured earlier.
 #[derive(Debug)]
 pub struct ExistingInterface {

@@ -25,8 +25,8 @@ use crate::control::{Candidates, DockerEndpoint, Joined, PortRequest, SharedCont
 pub(super) const START_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Docker insists on an IPv6 address with `enable_ipv6`. In a cluster without IPv6, containers get one
-/// in the discard prefix (RFC 6666) and no route for it.
-const PLACEHOLDER: Ipv6Addr = Ipv6Addr::new(0x100, 0, 0, 0, 0, 0, 0, 2);
+/// in the discard prefix (RFC 6666) and no route for it. Each has its own, because Docker resolves
+/// names to them.
 const PLACEHOLDERS: IpNetwork = IpNetwork::V6(
     Ipv6Network::new_checked(Ipv6Addr::new(0x100, 0, 0, 0, 0, 0, 0, 0), 64)
         .expect("64 is a prefix length"),
@@ -196,7 +196,7 @@ async fn request_address(control: &SharedControl, request: &Value) -> Result<Val
             wanted.is_none(),
             "a fixed IPv6 address needs an IPv6 pod range: add one under [lease], or remove the address"
         );
-        return Ok(json!({ "Address": IpNetwork::from(IpAddr::V6(PLACEHOLDER)) }));
+        return Ok(json!({ "Address": IpNetwork::from(placeholder()) }));
     }
     let mut candidates = Candidates::default();
     if control.with(|control| control.docker().expects_restart()).await? {
@@ -211,13 +211,19 @@ async fn request_address(control: &SharedControl, request: &Value) -> Result<Val
     Ok(json!({ "Address": IpNetwork::from(offered) }))
 }
 
+/// Returns a random address in [`PLACEHOLDERS`].
+fn placeholder() -> IpAddr {
+    let prefix = Ipv6Addr::new(0x100, 0, 0, 0, 0, 0, 0, 0).to_bits();
+    Ipv6Addr::from_bits(prefix | u128::from(rand::random::<u64>())).into()
+}
+
 async fn create_endpoint(control: &SharedControl, request: &Value) -> Result<Value> {
     let (network, endpoint) = (id(request, "NetworkID")?, id(request, "EndpointID")?);
     let (interface, ports) = (&request["Interface"], ports(request)?);
     let given = ["Address", "AddressIPv6"].into_iter().filter_map(|key| text(&interface[key]));
     let mut given =
         given.map(|address| Ok(address.parse::<IpNetwork>()?.ip())).collect::<Result<Vec<_>>>()?;
-    given.retain(|address| *address != PLACEHOLDER);
+    given.retain(|address| !PLACEHOLDERS.contains(*address));
     let mac = text(&interface["MacAddress"])
         .map(|text| {
             text.parse::<Mac>().ok().filter(|mac| mac.is_unicast()).context("invalid MAC address")
@@ -324,12 +330,17 @@ fn ports(request: &Value) -> Result<Vec<PortRequest>> {
         #[serde(default)]
         host_port_end: u16,
     }
+
+    let bindings =
+        Option::<Vec<Binding>>::deserialize(&request["Options"]["com.docker.network.portmap"])?;
+    let bindings = bindings.unwrap_or_default();
+    let default_ip = if bindings.is_empty() { None } else { options::default_binding()? };
+
     let port = |Binding { proto, port, host_ip, host_port, host_port_end }| {
         let host_ip = (!host_ip.is_empty()).then(|| host_ip.parse()).transpose()?;
+        let host_ip = host_ip.or(default_ip);
         let first = ipam::HostPort { protocol: proto, host_port, container_port: port, host_ip };
         Ok(PortRequest { first, last: host_port_end.max(host_port) })
     };
-    let bindings =
-        Option::<Vec<Binding>>::deserialize(&request["Options"]["com.docker.network.portmap"])?;
-    bindings.into_iter().flatten().map(port).collect()
+    bindings.into_iter().map(port).collect()
 }

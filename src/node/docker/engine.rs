@@ -7,7 +7,7 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, bail};
 use api::containers::{Container, Health};
 use cni::rpc::{Client, ClientError};
-use plan::inputs::membership::{Membership, declared_subnet};
+use plan::inputs::membership::{Membership, declared_subnet, spared_labels};
 use serde::Deserialize;
 use serde_json::Value;
 use tokio::net::UnixStream;
@@ -23,6 +23,9 @@ const START_TIMEOUT: Duration = Duration::from_mins(2);
 
 /// For how many seconds a created container is expected to start.
 const NEW_S: u64 = 60;
+
+/// Maximum number of a network's `aux_addresses` that are kept free.
+const SPARED_MAX: usize = 64;
 
 /// The label with the name under which Compose publishes a container.
 const COMPOSE_SERVICE: &str = "com.docker.compose.service";
@@ -218,7 +221,7 @@ impl Engine {
         Ok(Container {
             id,
             name: name.to_owned(),
-            labels: Some(labels.unwrap_or_default()),
+            labels: Some(with_spared(labels, &network)),
             membership: Some(membership(&network, settings, Vec::new())?),
             interface: None,
         })
@@ -234,13 +237,15 @@ impl Engine {
         let network = self
             .get(&format!("/networks/{}", String::deserialize(&settings["NetworkID"])?))
             .await?;
+        let labels = Option::deserialize(&container["Config"]["Labels"])?;
+
         // Docker 25 moved the generated names to the second list.
         let lists = ["Aliases", "DNSNames"].into_iter().filter_map(|key| settings[key].as_array());
         let aliases = lists.flatten().filter_map(Value::as_str).map(str::to_owned).collect();
         Ok(Some(Container {
             id: id.to_owned(),
             name: String::deserialize(&container["Name"])?.trim_start_matches('/').to_owned(),
-            labels: Some(Option::deserialize(&container["Config"]["Labels"])?.unwrap_or_default()),
+            labels: Some(with_spared(labels, &network)),
             membership: Some(membership(&network, settings, aliases)?),
             interface: None,
         }))
@@ -249,6 +254,20 @@ impl Engine {
 
 fn find_endpoint<'a>(map: &'a Value, endpoint: &str) -> Option<&'a Value> {
     map.as_object()?.values().find(|entry| entry["EndpointID"] == endpoint)
+}
+
+/// Adds the `aux_addresses` of a network to a container's labels.
+fn with_spared(
+    labels: Option<BTreeMap<String, String>>,
+    network: &Value,
+) -> BTreeMap<String, String> {
+    let pools = network["IPAM"]["Config"].as_array().into_iter().flatten();
+    let named = pools.filter_map(|pool| pool["AuxiliaryAddresses"].as_object()).flatten();
+    let addresses = named.filter_map(|(_, address)| address.as_str()?.parse().ok());
+
+    let mut labels = labels.unwrap_or_default();
+    labels.extend(spared_labels(addresses.take(SPARED_MAX)));
+    labels
 }
 
 /// `settings` are those of the container's endpoint in the network.

@@ -53,16 +53,18 @@ pub struct Members<'a> {
 
 impl Members<'_> {
     /// Returns the labels of `own`, with an address in each family of its subnets. `held` is its
-    /// interface, if that already has labels.
+    /// interface, if that already has labels. `given` are the container's other labels.
     pub fn labels(
         self,
         mut own: Membership,
         name: &str,
+        given: &BTreeMap<String, String>,
         held: Option<&Allocation>,
     ) -> BTreeMap<String, String> {
         let asked = own.fixed.len();
         if !own.subnets.is_empty() {
-            let taken = self.taken(&own.network, held);
+            let mut taken = self.taken(&own.network, held);
+            taken.extend(membership::spared(&given.clone().into_iter().collect()));
             let former = held.map(chosen).unwrap_or_default();
             // Two replicas with one name that have met at an address must not move together.
             let real = held.and_then(|held| held.addresses().next());
@@ -106,7 +108,7 @@ impl Members<'_> {
 
         let mut moved = held.clone();
         moved.record.labels.retain(|key, _| key != CHOSEN && !former.contains_key(key));
-        moved.record.labels.extend(self.labels(own, &name, Some(held)));
+        moved.record.labels.extend(self.labels(own, &name, &held.record.labels, Some(held)));
 
         let kept = chosen(&moved);
         if !chosen(held).iter().all(|address| kept.contains(address)) {

@@ -168,11 +168,27 @@ for client in "n1 db" "n2 hidden"; do
     for target in 192.168.77.2:8082 "$(address n2 fixed front):82"; do not gets $client $target; done
 done
 
+# A port on the address of Docker's bridge is open only to the containers of that host.
+serve n2 shy --network front -p 172.17.0.1:5432:80
+for host in n1 n2; do serve $host guest --network weft; done
+eventually gets n2 guest 172.17.0.1:5432
+eventually gets n1 web shy
+not gets n1 guest "$(address n2 shy front)"
+on n2 docker rm -f shy guest
+on n1 docker rm -f guest
+
 # The host's datagrams for a published port may exceed the pods' MTU.
 serve n1 metrics --network weft -p 8125:8125/udp
 inside n1 metrics socat UDP4-RECVFROM:8125,fork SYSTEM:'head -c 1440 | wc -c' &
 has_arrived() { [[ $(head -c 1440 /dev/zero | on n1 socat -t 1 - "UDP4:$1:8125") == 1440 ]]; }
 for host in 127.0.0.1 127.0.1.1 192.168.77.1; do eventually has_arrived $host; done
+
+# Two networks may have the same MAC address.
+for network in front weft; do serve n1 "twin-$network" --network $network --mac-address 02:42:ac:11:00:99; done
+eventually gets n1 twin-front web
+eventually gets n1 twin-weft open
+answers 02:42:ac:11:00:99 n1 docker exec twin-weft busybox ip link
+on n1 docker rm -f twin-front twin-weft
 
 # A published range may contain a port from which the tunnel sends.
 port=$(on n1 ss -Hulnp 'sport > :61000' | grep -oP ':\K\d+(?= .*weftd)' | tail -n 1)
@@ -181,6 +197,15 @@ echo_source n1 media
 eventually answers 192.168.77.254 n1 nsenter --net="$lab/ns/underlay" sh -c "echo hello | socat -t 1 - UDP4:192.168.77.1:$port"
 eventually gets n1 web api
 on n1 docker rm -f media
+
+# Docker's default address for the ports of bridges applies.
+echo '{"default-network-opts": {"bridge": {"com.docker.network.bridge.host_binding_ipv4": "127.0.0.1"}}}' |
+    on n1 tee /etc/docker/daemon.json
+serve n1 private --network weft -p 8088:80
+eventually on n1 curl -fsS -m 3 127.0.0.1:8088
+not is_published 192.168.77.1:8088
+on n1 rm /etc/docker/daemon.json
+on n1 docker rm -f private
 
 # The standby of a keepalived pair publishes a port before it has the address.
 refuses 'Cannot assign requested address' n1 docker run --rm --network weft -p 192.168.77.99:86:80 busybox true
@@ -191,8 +216,9 @@ eventually is_published 192.168.77.99:86
 on n1 docker rm -f standby
 on n1 ip address delete 192.168.77.99/24 dev eth0
 
-# Containers without a fixed address stay in the `ip_range`.
-on n1 docker network create -d weft --ipam-driver weft --subnet 172.22.6.0/24 --ip-range 172.22.6.200/32 ranged
+# Containers without a fixed address stay in the `ip_range`, and spare the `aux_addresses`.
+on n1 docker network create -d weft --ipam-driver weft --subnet 172.22.6.0/24 --ip-range 172.22.6.200/30 \
+    --aux-address a=172.22.6.201 --aux-address b=172.22.6.202 --aux-address c=172.22.6.203 ranged
 serve n1 ranged --network ranged
 [[ $(member n1 ranged 172.22.6) == 172.22.6.200 ]]
 
@@ -201,7 +227,10 @@ on n1 docker network create -d weft --ipam-driver weft --ipv6 --subnet 172.22.4.
 refuses 'IPv6 pod range' n1 docker run --rm --network dual --ip6 fd01::9 busybox true
 serve n1 single --network dual
 eventually answers 'single has only IPv4' n1 weft status -o json
-on n1 docker rm -f single
+serve n1 linked --network dual --link single:backend
+on n1 docker exec linked sh -c 'echo itself >/www/index.html'
+answers page n1 docker exec linked wget -qO- backend
+on n1 docker rm -f single linked
 on n2 ip address add 2001:db8::2/64 dev eth0 nodad
 eventually answers 'port 8082 is closed at' n2 weft status -o json
 on n2 ip address delete 2001:db8::2/64 dev eth0

@@ -14,7 +14,7 @@ use std::time::Instant;
 
 use anyhow::{Context as _, Result};
 use api::containers::Container;
-use cni::link::{Netlink, Pair};
+use cni::link::{Netlink, Pair, PodInterface};
 use conf::cluster::Labels;
 use ipam::{
     AddressRequest, Allocation, Attachment, Extras, HostPort, Ipam, Netns, PortKind, Record,
@@ -310,6 +310,9 @@ impl Docker<'_> {
 
         let Containers { docker, cx, pods, node, .. } = &mut self.0;
         pods.check_advertisable(node, &attachment, &record)?;
+
+        // Docker sets the address anyway, and the switch follows that like any other change.
+        let mac = mac.filter(|mac| pods.ipam().iter().all(|held| held.mac != *mac));
         let request = AddressRequest { mac, ..request(addresses) };
         let held = pods.ipam_mut().allocate(&attachment, record, &request)?;
         docker.requested_ports.insert(endpoint.to_owned(), ports);
@@ -322,7 +325,12 @@ impl Docker<'_> {
         let pair = Pair::new(device::fast_pair_id(&self.0.cx.config.network, &held.attachment));
         netlink.create_veth(&pair.veth, &held.attachment.ifname, None)?;
         let peer = netlink.link(&held.attachment.ifname)?.index;
-        netlink.set_mtu(peer, self.0.node.pod_mtu().into())?;
+        let mtu = self.0.node.pod_mtu().into();
+        netlink.set_mtu(peer, mtu)?;
+
+        let gateways = gateways_of(self.0.node, held);
+        PodInterface { mac: held.mac.0, mtu, gateways, ..PodInterface::default() }
+            .mark(&mut netlink, peer)?;
         Ok(netlink.set_mac(peer, held.mac.0)?)
     }
 

@@ -178,7 +178,8 @@ impl Containers<'_> {
                 .find(|held| membership::network_of(held) == Some(&own.network));
             let members =
                 Members { ipam, state: &self.cluster.shared().read(), share: self.share() };
-            labels.extend(members.labels(own, &container.name, held));
+            let of_network = members.labels(own, &container.name, &labels, held);
+            labels.extend(of_network);
         }
         let known =
             interfaces(self.pods.ipam(), &container.id).find_map(|held| held.record.pod.clone());
