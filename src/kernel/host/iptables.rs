@@ -107,9 +107,10 @@ impl AcceptRules {
                 if chain == "FORWARD" {
                     listing.lines().for_each(|rule| user_rules.note(rule));
                     user_rules.has_kube_proxy |= listing.contains(JUMP_TO_KUBE_PROXY);
+                    user_rules.drops_by_default |= listing.contains("-P FORWARD DROP");
                 }
                 if listing.contains(JUMP_TO_DOCKER) {
-                    user_rules.read(|arguments| backend.run(arguments))?;
+                    user_rules.read(backend.is_ipv4, |arguments| backend.run(arguments))?;
                 }
                 if direct_access::may_be_filtered(&listing) {
                     of_docker.push(backend);

@@ -330,17 +330,12 @@ fn ports(request: &Value) -> Result<Vec<PortRequest>> {
         #[serde(default)]
         host_port_end: u16,
     }
-
-    let bindings =
-        Option::<Vec<Binding>>::deserialize(&request["Options"]["com.docker.network.portmap"])?;
-    let bindings = bindings.unwrap_or_default();
-    let default_ip = if bindings.is_empty() { None } else { options::default_binding()? };
-
     let port = |Binding { proto, port, host_ip, host_port, host_port_end }| {
         let host_ip = (!host_ip.is_empty()).then(|| host_ip.parse()).transpose()?;
-        let host_ip = host_ip.or(default_ip);
         let first = ipam::HostPort { protocol: proto, host_port, container_port: port, host_ip };
         Ok(PortRequest { first, last: host_port_end.max(host_port) })
     };
-    bindings.into_iter().map(port).collect()
+    let bindings =
+        Option::<Vec<Binding>>::deserialize(&request["Options"]["com.docker.network.portmap"])?;
+    bindings.into_iter().flatten().map(port).collect()
 }

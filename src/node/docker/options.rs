@@ -1,37 +1,9 @@
 //! The options of Docker's own drivers that a network's file may still have.
 
-use std::fs;
-use std::io::ErrorKind;
-use std::net::IpAddr;
-
-use anyhow::{Context as _, Result, bail};
+use anyhow::{Result, bail};
 use serde_json::Value;
 
 const FALSE: [&str; 3] = ["false", "f", "0"];
-
-const DAEMON_CONFIG: &str = "/etc/docker/daemon.json";
-
-/// Returns the address to which the operator has limited the published ports of new bridges.
-pub(super) fn default_binding() -> Result<Option<IpAddr>> {
-    let text = match fs::read_to_string(DAEMON_CONFIG) {
-        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
-        read => read.with_context(|| format!("cannot read {DAEMON_CONFIG}"))?,
-    };
-    binding_in(&text).with_context(|| format!("{DAEMON_CONFIG} is invalid"))
-}
-
-fn binding_in(text: &str) -> Result<Option<IpAddr>> {
-    let text = text.trim_start_matches('\u{feff}').trim();
-    if text.is_empty() {
-        return Ok(None);
-    }
-
-    let config: Value = serde_json::from_str(text)?;
-    let of_bridges = &config["default-network-opts"]["bridge"];
-    let address = of_bridges["com.docker.network.bridge.host_binding_ipv4"].as_str();
-    let address: Option<IpAddr> = address.map(str::parse).transpose()?;
-    Ok(address.filter(|address| !address.is_unspecified()))
-}
 
 /// Refuses the options that restrict traffic, because ignoring them would expose it.
 pub fn check(options: &Value) -> Result<()> {
@@ -63,20 +35,6 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-
-    #[test]
-    fn only_a_specific_default_address_limits_published_ports() {
-        let with = |address| {
-            let bridge = json!({ "com.docker.network.bridge.host_binding_ipv4": address });
-            json!({ "default-network-opts": { "bridge": bridge } }).to_string()
-        };
-
-        assert_eq!(binding_in(&with("127.0.0.1")).unwrap(), Some([127, 0, 0, 1].into()));
-        for open in [&with("0.0.0.0"), "{}", "\n"] {
-            assert_eq!(binding_in(open).unwrap(), None);
-        }
-        assert!(binding_in("{").is_err());
-    }
 
     #[test]
     fn only_restrictions_are_refused() {

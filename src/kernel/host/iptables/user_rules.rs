@@ -1,5 +1,6 @@
 //! The operator's forwarding rules in iptables: `DOCKER-USER` with the chains that it calls, and `FORWARD`.
 
+use std::collections::BTreeSet;
 use std::io;
 
 use plan::inputs::host::Restriction;
@@ -17,12 +18,17 @@ pub struct UserRules {
     pub restrictions: Vec<Restriction>,
     /// Whether kube-proxy has rules too.
     pub has_kube_proxy: bool,
+    /// Whether `FORWARD` has the policy DROP.
+    pub drops_by_default: bool,
+    /// For each family whose `DOCKER-USER` restricts traffic, whether that is IPv4.
+    restricted_families: BTreeSet<bool>,
 }
 
 impl UserRules {
     /// Adds the rules of one family. `iptables` runs the program with the given arguments.
     pub(super) fn read(
         &mut self,
+        is_ipv4: bool,
         iptables: impl Fn(&str) -> io::Result<Option<String>>,
     ) -> io::Result<()> {
         let mut listing = iptables(&format!("-S {CHAIN}"))?.unwrap_or_default();
@@ -42,6 +48,7 @@ impl UserRules {
             for rule in listing.lines().filter(|line| line.starts_with(&prefix)) {
                 chains.extend(target(rule).filter(|target| !chains.contains(target)));
                 self.note(rule);
+                self.restricted_families.extend(is_restriction(rule).then_some(is_ipv4));
                 self.text += rule;
                 self.text.push('\n');
             }
@@ -57,6 +64,11 @@ impl UserRules {
         if self.restrictions.len() < RESTRICTIONS_MAX {
             self.restrictions.extend(restriction_of_source(rule));
         }
+    }
+
+    /// Whether `DOCKER-USER` restricts IPv4 clients and no IPv6 ones.
+    pub fn restricts_only_ipv4(&self) -> bool {
+        self.restricted_families.iter().eq([&true])
     }
 
     /// Describes why a rule may fail to restrict the ports that are published through Weft's `interface`.
@@ -149,8 +161,8 @@ mod tests {
     fn fault(listing: &str) -> String {
         let mut rules = UserRules::default();
         // Both families have the same rules.
-        for _ in 0..2 {
-            rules.read(|_| Ok(Some(listing.to_owned()))).unwrap();
+        for is_ipv4 in [true, false] {
+            rules.read(is_ipv4, |_| Ok(Some(listing.to_owned()))).unwrap();
         }
         rules.fault("weft0").unwrap_or_default()
     }

@@ -4,6 +4,7 @@
 //! with a marker label, which blocks its traffic until its labels, and thus its policies, are known.
 
 mod docker;
+mod docker_config;
 mod docker_ports;
 mod endpoints;
 mod health;
@@ -393,7 +394,7 @@ impl Containers<'_> {
         self.cx.diagnostics.set_problem(Subject::ContainerRelease, problem);
         self.docker.update(self.pods.ipam());
         let problem =
-            docker_ports::firewall_problem(self.pods.ipam(), rules, &self.cx.config.host.interface);
+            docker_ports::firewall_problem(self.pods.ipam(), rules, &self.cx.config, of_host);
         self.cx.diagnostics.set_problem(Subject::DockerFirewall, problem);
         if let Err(why) = self.health.save(&self.cx.config.paths.run) {
             tracing::warn!("cannot save the health of the containers for the next daemon: {why:#}");

@@ -71,7 +71,7 @@ fn ipv6_port(pods: &LocalPods, held: &Allocation, of_host: &BTreeSet<IpAddr>) ->
 }
 
 /// Whether `address` is in 2000::/3 (RFC 3587).
-fn is_global_ipv6(address: IpAddr) -> bool {
+pub(super) fn is_global_ipv6(address: IpAddr) -> bool {
     matches!(address, IpAddr::V6(address) if address.segments()[0] >> 13 == 1)
 }
 
