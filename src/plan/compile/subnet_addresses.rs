@@ -62,10 +62,10 @@ impl Members<'_> {
         held: Option<&Allocation>,
     ) -> BTreeMap<String, String> {
         let asked = own.fixed.len();
+        let former = held.map(chosen).unwrap_or_default();
         if !own.subnets.is_empty() {
             let mut taken = self.taken(&own.network, held);
             taken.extend(membership::spared(&given.clone().into_iter().collect()));
-            let former = held.map(chosen).unwrap_or_default();
             // Two replicas with one name that have met at an address must not move together.
             let real = held.and_then(|held| held.addresses().next());
             let seed = real.filter(|_| !former.is_empty()).map(|real| real.to_string());
@@ -75,6 +75,9 @@ impl Members<'_> {
         let count = own.fixed.len() - asked;
         let mut labels = own.labels(name);
         labels.extend((count > 0).then(|| (CHOSEN.to_owned(), count.to_string())));
+
+        let has_moved = !former.iter().all(|address| own.fixed.contains(address));
+        labels.extend(has_moved.then(|| (MOVED.to_owned(), String::new())));
         labels
     }
 
@@ -109,11 +112,6 @@ impl Members<'_> {
         let mut moved = held.clone();
         moved.record.labels.retain(|key, _| key != CHOSEN && !former.contains_key(key));
         moved.record.labels.extend(self.labels(own, &name, &held.record.labels, Some(held)));
-
-        let kept = chosen(&moved);
-        if !chosen(held).iter().all(|address| kept.contains(address)) {
-            moved.record.labels.insert(MOVED.to_owned(), String::new());
-        }
         moved
     }
 
