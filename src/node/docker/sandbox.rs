@@ -6,14 +6,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
-use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
+use std::{fs, io};
 
 use ::dns::resolver::Resolver;
 use anyhow::Result;
-use cni::link::{ExistingInterface, bypass_vpn};
+use cni::link::{ExistingInterface, bypass_vpn, set_ipv6};
 use cni::netns;
 use kernel::host::container_networks;
 use share::tasks::run_blocking;
@@ -92,7 +92,15 @@ pub(super) async fn completed(control: &SharedControl, id: &str) -> Result<()> {
     };
 
     let files = control.with(|control| control.docker().hosts_files()).await?;
-    if !files.contains_key(&path) || !run_blocking(move || is_up(&path, mac)).await? {
+    let has_file = files.contains_key(&path);
+    let is_moved = run_blocking(move || {
+        let is_moved = is_up(&path, mac);
+        if is_moved {
+            keep_ipv6_disabled(&path, mac)?;
+        }
+        anyhow::Ok(is_moved)
+    });
+    if !is_moved.await?? || !has_file {
         return Ok(());
     }
 
@@ -102,6 +110,21 @@ pub(super) async fn completed(control: &SharedControl, id: &str) -> Result<()> {
         tracing::warn!(id, "a Docker container starts before it knows its own addresses");
     }
     Ok(())
+}
+
+/// Docker 28 enables IPv6 on an interface that has such an address, whatever the container's `sysctls`.
+fn keep_ipv6_disabled(path: &Path, mac: ipam::Mac) -> Result<()> {
+    let Some(interface) = ExistingInterface::find(path, mac.0)? else { return Ok(()) };
+    let name = &interface.link().name;
+
+    netns::run_in(path, || {
+        // The file is missing if the kernel has no IPv6.
+        let setting = fs::read_to_string("/proc/sys/net/ipv6/conf/all/disable_ipv6");
+        if setting.is_ok_and(|value| value.trim() == "1") {
+            set_ipv6(name, false)?;
+        }
+        Ok(())
+    })?
 }
 
 struct Sandbox {

@@ -174,6 +174,7 @@ for host in n1 n2; do serve $host guest --network weft; done
 eventually gets n2 guest 172.17.0.1:5432
 eventually gets n1 web shy
 not gets n1 guest "$(address n2 shy front)"
+refuses 'use 172.17.0.1' n2 docker run --rm --network front -p 172.22.1.1:5433:80 busybox true
 on n2 docker rm -f shy guest
 on n1 docker rm -f guest
 
@@ -204,8 +205,13 @@ echo '{"default-network-opts": {"bridge": {"com.docker.network.bridge.host_bindi
 serve n1 private --network weft -p 8088:80
 eventually on n1 curl -fsS -m 3 127.0.0.1:8088
 not is_published 192.168.77.1:8088
-on n1 rm /etc/docker/daemon.json
 on n1 docker rm -f private
+
+# An operator who keeps Docker out of the firewall learns that Weft still opens its ports.
+echo '{"iptables": false}' | on n1 tee /etc/docker/daemon.json
+on n1 iptables -P FORWARD DROP
+eventually answers 'but Weft adds accept rules' n1 weft status -o json
+on n1 rm /etc/docker/daemon.json
 
 # The standby of a keepalived pair publishes a port before it has the address.
 refuses 'Cannot assign requested address' n1 docker run --rm --network weft -p 192.168.77.99:86:80 busybox true

@@ -164,6 +164,9 @@ on "${inside[@]}" bash -c 'for count in $(seq 30); do
 done' >answer
 [[ $(grep -c "^$far$" answer) == 30 ]]
 on n1 iptables -D INPUT 1
+# A VPN client that disables IPv6 has none.
+on n1 docker run --rm --network weft --sysctl net.ipv6.conf.all.disable_ipv6=1 busybox busybox ip address >answer
+not grep inet6 answer
 # A VPN client that deletes the default route finds no second one.
 for family in -4 -6; do [[ $(on "${inside[@]}" ip $family route show default | wc -l) == 1 ]]; done
 # Its routes also apply to the container's own address, but not to the cluster.
@@ -212,6 +215,11 @@ on n1 docker run -d --stop-timeout 0 --name old --network weft -p 8091:80 busybo
 eventually on n1 curl -gfsS -m 5 '[2001:db8::1]:8081'
 eventually answers 'port 8091 is closed at .*listens only on IPv4' n1 weft status -o json
 on n1 docker rm -f old
+
+# So is a firewall that restricts only IPv4 clients.
+on n1 iptables -I DOCKER-USER -i eth0 -p tcp -m conntrack --ctorigdstport 8081 -j DROP
+eventually answers 'restricts only IPv4' n1 weft status -o json
+on n1 iptables -D DOCKER-USER 1
 eventually is_healthy n1
 on n1 ip address delete 2001:db8::1/64 dev eth0
 
