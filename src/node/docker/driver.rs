@@ -38,6 +38,8 @@ const SPACE: &str = "weft";
 /// The route that lists the ports for [`super::loopback`].
 pub(super) const LOOPBACK_PORTS: &str = "/Weft.LoopbackPorts";
 
+pub(super) const REVOKE: &str = "/NetworkDriver.RevokeExternalConnectivity";
+
 const GATEWAY: &str = "com.docker.network.gateway";
 
 #[derive(Debug, Clone, Copy)]
@@ -68,7 +70,7 @@ pub(super) const CALLS: [(&str, Call); 18] = [
     ("/NetworkDriver.CreateEndpoint", Call::CreateEndpoint),
     ("/NetworkDriver.Join", Call::Join),
     ("/NetworkDriver.ProgramExternalConnectivity", Call::Publish),
-    ("/NetworkDriver.RevokeExternalConnectivity", Call::Revoke),
+    (REVOKE, Call::Revoke),
     ("/NetworkDriver.DeleteEndpoint", Call::DeleteEndpoint),
     ("/NetworkDriver.Leave", Call::Ignored),
     ("/NetworkDriver.DeleteNetwork", Call::Ignored),

@@ -34,8 +34,11 @@ impl Proxy {
 
     /// Listens on exactly these ports. Open connections stay.
     pub(super) async fn serve(&mut self, mut ports: BTreeSet<u16>) {
-        for (_, task) in self.listeners.extract_if(.., |port, _| !ports.remove(port)) {
+        let unused = Vec::from_iter(self.listeners.extract_if(.., |port, _| !ports.remove(port)));
+        for (_, task) in unused {
             task.abort();
+            // The task never ends by itself, so this only waits until the port is free.
+            drop(task.await);
         }
 
         for port in ports {

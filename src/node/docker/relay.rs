@@ -12,6 +12,7 @@ use std::os::unix::fs::{DirBuilderExt as _, PermissionsExt as _};
 use std::os::unix::net::UnixListener;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::Result;
@@ -22,9 +23,10 @@ use cni::rpc::{Client, ClientError};
 use serde_json::{Value, json};
 use tokio::net::UnixStream;
 use tokio::process::Command;
+use tokio::sync::Mutex;
 use tokio::time::sleep;
 
-use super::driver::{self, CALLS, LOOPBACK_PORTS, START_TIMEOUT};
+use super::driver::{self, CALLS, LOOPBACK_PORTS, REVOKE, START_TIMEOUT};
 use super::loopback::Proxy;
 use crate::control::{SharedControl, Subject};
 
@@ -112,9 +114,16 @@ pub fn run(admin: &Path) -> Result<()> {
     let listener = UnixListener::from(io::stdin().as_fd().try_clone_to_owned()?);
     let (address, admin) = (listener.local_addr()?, Client::new(admin));
     listener.set_nonblocking(true)?;
-    let loopback = serve_loopback(admin.clone());
+
+    let proxy = Arc::new(Mutex::new(Proxy::new()));
+    let loopback = follow_ports(admin.clone(), Arc::clone(&proxy));
     let router = Router::new().fallback(move |uri: Uri, body: Bytes| async move {
-        forward(&admin, uri.path(), &body).await.map(Json)
+        let response = forward(&admin, uri.path(), &body).await;
+        // A bridge may take these ports next. Without the daemon, any of them may be meant.
+        if uri.path() == REVOKE && update_ports(&admin, &proxy).await.is_err() {
+            proxy.lock().await.serve(BTreeSet::new()).await;
+        }
+        response.map(Json)
     });
     let removed = async move {
         while address.as_pathname().is_some_and(Path::exists) {
@@ -129,17 +138,24 @@ pub fn run(admin: &Path) -> Result<()> {
 }
 
 /// Keeps the proxy's ports up to date. They stay as they are while the daemon is down.
-async fn serve_loopback(admin: Client) {
-    let mut proxy = Proxy::new();
+async fn follow_ports(admin: Client, proxy: Arc<Mutex<Proxy>>) {
     loop {
-        match admin.post(LOOPBACK_PORTS, &()).await {
-            Ok(ports) => proxy.serve(ports).await,
-            // The node has been rolled back.
-            Err(ClientError::Refused { status: 404, .. }) => proxy.serve(BTreeSet::new()).await,
-            Err(error) => tracing::debug!("cannot list the published ports: {error}"),
+        if let Err(error) = update_ports(&admin, &proxy).await {
+            tracing::debug!("cannot list the published ports: {error}");
         }
         sleep(CHECK_INTERVAL).await;
     }
+}
+
+async fn update_ports(admin: &Client, proxy: &Mutex<Proxy>) -> Result<(), ClientError> {
+    let mut proxy = proxy.lock().await;
+    let ports = match admin.post(LOOPBACK_PORTS, &()).await {
+        // The node has been rolled back.
+        Err(ClientError::Refused { status: 404, .. }) => BTreeSet::new(),
+        listed => listed?,
+    };
+    proxy.serve(ports).await;
+    Ok(())
 }
 
 async fn forward(admin: &Client, path: &str, body: &[u8]) -> Result<Value, StatusCode> {
