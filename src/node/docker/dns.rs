@@ -298,7 +298,7 @@ pub(super) async fn stop(sandbox: &Path) -> Result<()> {
     inside(sandbox, || Ok(container_dns::stop_intercepting()?)).await
 }
 
-async fn inside<T: Send + 'static>(
+pub(super) async fn inside<T: Send + 'static>(
     sandbox: &Path,
     work: impl FnOnce() -> Result<T> + Send + 'static,
 ) -> Result<T> {

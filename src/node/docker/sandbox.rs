@@ -23,6 +23,7 @@ use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
 use super::dns;
+use super::engine::Engine;
 use crate::control::{DockerEndpoint, Preparations, SharedControl};
 
 const POLL_MIN: Duration = Duration::from_millis(2);
@@ -91,16 +92,17 @@ pub(super) async fn completed(control: &SharedControl, id: &str) -> Result<()> {
         return Ok(());
     };
 
-    let files = control.with(|control| control.docker().hosts_files()).await?;
-    let has_file = files.contains_key(&path);
-    let is_moved = run_blocking(move || {
-        let is_moved = is_up(&path, mac);
-        if is_moved {
-            keep_ipv6_disabled(&path, mac)?;
-        }
-        anyhow::Ok(is_moved)
+    let interface = run_blocking({
+        let path = path.clone();
+        move || is_up(&path, mac)
     });
-    if !is_moved.await?? || !has_file {
+    if !interface.await? {
+        return Ok(());
+    }
+    keep_ipv6_disabled(control, &path, mac).await?;
+
+    let files = control.with(|control| control.docker().hosts_files()).await?;
+    if !files.contains_key(&path) {
         return Ok(());
     }
 
@@ -113,18 +115,21 @@ pub(super) async fn completed(control: &SharedControl, id: &str) -> Result<()> {
 }
 
 /// Docker 28 enables IPv6 on an interface that has such an address, whatever the container's `sysctls`.
-fn keep_ipv6_disabled(path: &Path, mac: ipam::Mac) -> Result<()> {
-    let Some(interface) = ExistingInterface::find(path, mac.0)? else { return Ok(()) };
-    let name = &interface.link().name;
+/// Earlier versions apply those later, and use the same setting for their own default.
+async fn keep_ipv6_disabled(control: &SharedControl, path: &Path, mac: ipam::Mac) -> Result<()> {
+    // The file is missing if the kernel has no IPv6.
+    let read = || Ok(fs::read_to_string("/proc/sys/net/ipv6/conf/all/disable_ipv6").ok());
+    let is_disabled = dns::inside(path, read).await?.is_some_and(|value| value.trim() == "1");
+    if !is_disabled || Engine::of(control).await?.major_version().await? < 28 {
+        return Ok(());
+    }
 
-    netns::run_in(path, || {
-        // The file is missing if the kernel has no IPv6.
-        let setting = fs::read_to_string("/proc/sys/net/ipv6/conf/all/disable_ipv6");
-        if setting.is_ok_and(|value| value.trim() == "1") {
-            set_ipv6(name, false)?;
-        }
-        Ok(())
-    })?
+    let own = path.to_owned();
+    dns::inside(path, move || {
+        let Some(interface) = ExistingInterface::find(&own, mac.0)? else { return Ok(()) };
+        Ok(set_ipv6(&interface.link().name, false)?)
+    })
+    .await
 }
 
 struct Sandbox {

@@ -76,7 +76,8 @@ impl Members<'_> {
         let mut labels = own.labels(name);
         labels.extend((count > 0).then(|| (CHOSEN.to_owned(), count.to_string())));
 
-        let has_moved = !former.iter().all(|address| own.fixed.contains(address));
+        // Docker reveals the address of `network connect --ip` only after the container has joined.
+        let has_moved = count > 0 && !former.iter().all(|address| own.fixed.contains(address));
         labels.extend(has_moved.then(|| (MOVED.to_owned(), String::new())));
         labels
     }

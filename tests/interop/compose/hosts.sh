@@ -67,6 +67,7 @@ crash() { on "$1" sh -c "pid=\$(cat /run/$2.pid); kill -KILL \$pid; while [ -e /
 
 clean_up() {
     set +ex
+    grep '"text"' answer
     tail -n 15 answer n?/*.log
     kill -KILL "${init[@]}"
     wait

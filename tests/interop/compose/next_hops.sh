@@ -104,3 +104,4 @@ inside app ip route add 10.14.0.0/24 via 172.20.0.51
 eventually answers 'has 172.20.0.51 as a gateway' n1 weft status -o json
 inside app ip route delete 10.14.0.0/24
 eventually is_healthy n1
+not grep 'container starts before' n1/weftd.log

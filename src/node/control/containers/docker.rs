@@ -91,7 +91,7 @@ impl DockerEndpoint {
 
 #[derive(Debug, Default)]
 pub(in crate::control) struct DockerState {
-    endpoints: watch::Sender<Vec<DockerEndpoint>>,
+    pub(super) endpoints: watch::Sender<Vec<DockerEndpoint>>,
     /// The ports to publish when each endpoint joins its container.
     requested_ports: BTreeMap<String, Vec<PortRequest>>,
     /// The ports that Docker has taken from each endpoint.

@@ -49,6 +49,8 @@ impl Docker<'_> {
 
     pub(crate) fn set_root(&mut self, root: PathBuf) {
         self.0.docker.root = Some(root);
+        // The subscribers read the files when the endpoints change.
+        self.0.docker.endpoints.send_modify(|_| ());
     }
 
     /// Returns the file of each namespace.
