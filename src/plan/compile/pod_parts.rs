@@ -11,7 +11,7 @@ use std::time::Duration;
 use conf::cluster::Labels;
 use overlay::pods::{ADDRESSES_MAX, LocalPod, Pod, PodEntry, PodError, PodMap};
 
-use crate::inputs::membership::short_digest;
+use crate::inputs::membership::{HOST, short_digest};
 
 /// The label of each record. Its value is `DIGEST-COUNT-NUMBER`.
 pub const PART: &str = "weft.io/part";
@@ -32,7 +32,8 @@ pub fn split(local: LocalPod) -> Result<Vec<LocalPod>, PodError> {
     let version = short_digest(&format!("{pod:?}"));
     let mark = |count: usize, number: usize| format!("{version}-{count:02}-{number:02}");
     let mut labels = Vec::from_iter(&pod.labels);
-    labels.sort_by_key(|(key, value)| key.len() + value.len());
+    // Release 0.1.1 reads only the first record, and has no use for the host.
+    labels.sort_by_key(|(key, value)| (*key == HOST, key.len() + value.len()));
     let mut labels = labels.into_iter().peekable();
     let mut addresses = pod.addresses.chunks(ADDRESSES_MAX).peekable();
     let mut parts = Vec::new();
