@@ -306,7 +306,12 @@ fn call(
         let arguments = [task, &options.podman, &options.socket, &json!(container).to_string()];
         command.arg0(PLUGIN).args(arguments).arg(&options.name_servers).process_group(0);
         // podman waits until the plugin's output is closed. `weft status` reports a failure.
-        command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null()).spawn()?;
+        command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
+        let child = command.spawn()?;
+
+        if is_add && let Err(error) = cgroup::leave_session(child.id()) {
+            eprintln!("weft: a logout may stop the reports of this container's health: {error}");
+        }
     }
     Ok(outcome)
 }

@@ -4,10 +4,10 @@ use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
-/// Moves this process out of its login session, to the root of each hierarchy.
-pub(super) fn leave_session() -> io::Result<()> {
+/// Moves a process out of its login session, to the root of each hierarchy.
+pub(super) fn leave_session(process: u32) -> io::Result<()> {
     let mounts = fs::read_to_string("/proc/self/mounts")?;
-    let join = |root: PathBuf| fs::write(root.join("cgroup.procs"), "0");
+    let join = |root: PathBuf| fs::write(root.join("cgroup.procs"), process.to_string());
 
     // One hierarchy may be read-only while another is not.
     let results = Vec::from_iter(roots(&mounts).map(join));

@@ -21,7 +21,7 @@ use plan::inputs::membership::own_server_labels;
 use serde::Deserialize as _;
 use serde_json::Value;
 
-use super::{cgroup, host_servers, query};
+use super::{host_servers, query};
 
 /// The domain of the containers on podman's bridges.
 const BRIDGE_DOMAIN: &str = "dns.podman";
@@ -37,10 +37,6 @@ pub(super) fn run(
     mut container: Container,
     of_network: &[IpAddr],
 ) -> Result<()> {
-    if let Err(error) = cgroup::leave_session() {
-        eprintln!("a logout may stop the reports of a container's health: {error}");
-    }
-
     let (mut is_identified, mut first_namespace) = (false, None);
     let mut has_dns = false;
     let mut resolv_conf = None;
