@@ -560,20 +560,23 @@ fn a_node_reports_pods_that_may_mean_another_machine_behind_a_silent_router() {
     lab.start("n2").unwrap();
     let client = pod(&lab, "n1-p1");
     let router = SocketAddr::from(([192, 168, 77, 201], 443));
-    let names_setting = |lab: &Lab| {
-        let problems = lab.admin("n2").unwrap().status().unwrap().problems;
+    let names_setting = |node: &str| {
+        let problems = lab.admin(node).unwrap().status().unwrap().problems;
         problems.iter().any(|problem| problem.text.contains("list the address in `external`"))
     };
+    let nodes = ["n1", "n2"];
 
-    eventually("n2 reports datagrams", || {
+    eventually("both nodes report datagrams", || {
         udp(&client.namespace, router).unwrap_err();
-        names_setting(&lab)
+        nodes.into_iter().all(names_setting)
     });
-    within(PATIENCE, || if names_setting(&lab) { Err("the report stays") } else { Ok(()) });
+    for node in nodes {
+        within(PATIENCE, || if names_setting(node) { Err("the report stays") } else { Ok(()) });
+    }
 
-    eventually("n2 reports connections", || {
+    eventually("both nodes report connections", || {
         tcp(&client.namespace, router).unwrap_err();
-        names_setting(&lab)
+        nodes.into_iter().all(names_setting)
     });
     lab.finish();
 }

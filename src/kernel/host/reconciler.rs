@@ -275,6 +275,11 @@ impl Reconciler {
         self.table.lacks_rewrites()
     }
 
+    /// Whether the host keeps refusing pods at the public address of its site.
+    pub fn refuses_at_site(&self) -> bool {
+        self.refused_clients.at_site
+    }
+
     /// Returns whether the host drops spoofed cluster addresses, as far as is known.
     pub fn validates_sources(&self) -> bool {
         !self.table.lacks_source_validation()

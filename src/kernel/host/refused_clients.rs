@@ -65,7 +65,11 @@ pub(super) fn rules() -> String {
 }
 
 #[derive(Debug, Default)]
-pub(super) struct RefusedClients([RecentCount; PROBLEMS.len()]);
+pub(super) struct RefusedClients {
+    counts: [RecentCount; PROBLEMS.len()],
+    /// Whether [`AT_SITE`] shows a problem.
+    pub(super) at_site: bool,
+}
 
 impl RefusedClients {
     /// Applies the readings of the table's counters, and returns the first problem.
@@ -75,10 +79,12 @@ impl RefusedClients {
         now: Instant,
     ) -> Option<String> {
         let mut first = None;
-        for (refusals, (counter, problem)) in self.0.iter_mut().zip(PROBLEMS) {
+        self.at_site = false;
+        for (refusals, (counter, problem)) in self.counts.iter_mut().zip(PROBLEMS) {
             let counted = counters.get(counter).copied().unwrap_or(0);
             if refusals.update(counted, EXPIRY, now) >= REFUSALS_MIN {
                 first.get_or_insert(problem);
+                self.at_site |= counter == AT_SITE;
             }
         }
         first.map(str::to_owned)

@@ -457,6 +457,10 @@ impl HostNetwork {
         self.dns_on_port_53.send_if_modified(|old| mem::replace(old, on_53) != on_53);
     }
 
+    pub(super) fn refuses_at_site(&self) -> bool {
+        self.reconciler.refuses_at_site()
+    }
+
     pub(super) fn dns_on_port_53(&self) -> watch::Receiver<bool> {
         self.dns_on_port_53.subscribe()
     }

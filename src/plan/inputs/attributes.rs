@@ -47,6 +47,8 @@ pub struct Attributes {
     pub site_port: Option<u16>,
     /// The TCP ports that pods use at that address, which peers should check for another machine.
     pub used_site_ports: BTreeSet<u16>,
+    /// Whether its host keeps refusing pods at that address, as it would if they meant another machine.
+    pub refuses_at_site: bool,
     /// Some of the live nodes to which its data path is down.
     pub unreachable: BTreeSet<NodeId>,
     /// Whether it is down to all of them.

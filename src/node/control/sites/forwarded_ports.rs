@@ -66,6 +66,9 @@ impl Sites<'_> {
             Err(error) => tracing::debug!("cannot list the ports of the public address: {error}"),
         }
 
+        let refuses = self.host.refuses_at_site();
+        self.cx.attributes.edit(|attributes| attributes.refuses_at_site = refuses);
+
         let mut ports = Vec::new();
         for (_, peer) in self.cx.attributes.peers(self.node.map(), self.cx.identity.id) {
             let used = peer.used_site_ports.iter().take(PORTS_MAX);
@@ -87,7 +90,19 @@ impl Sites<'_> {
                  the port to another machine. List the address in `external` under [encryption] on all nodes"
             )
         });
+        let problem = problem.or_else(|| self.refusing_peer());
         self.cx.diagnostics.set_problem(Subject::ForwardedPorts, problem);
+    }
+
+    /// A UDP port cannot be tested from the outside, so the node's refusals are the only sign.
+    fn refusing_peer(&self) -> Option<String> {
+        let mut peers = self.cx.attributes.peers(self.node.map(), self.cx.identity.id);
+        let (member, peer) = peers.find(|(_, peer)| peer.refuses_at_site)?;
+        Some(format!(
+            "pods that connect to {} reach the node {}, which refuses them. If its router forwards the port to \
+             another machine, list the address in `external` under [encryption] on all nodes",
+            peer.site?, member.name
+        ))
     }
 
     fn used_ports(&self) -> io::Result<BTreeSet<u16>> {
