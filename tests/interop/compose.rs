@@ -80,6 +80,11 @@ fn sockets_see_what_they_see_on_a_bridge() {
 }
 
 #[test]
+fn the_rules_in_input_protect_the_same_ports_as_on_a_bridge() {
+    on_hosts("firewall", DUAL_STACK, include_str!("compose/firewall.sh"));
+}
+
+#[test]
 fn a_container_can_be_the_gateway_of_another() {
     on_hosts("next-hops", "", include_str!("compose/next_hops.sh"));
 }

@@ -57,6 +57,11 @@ fn docker_nftables() {
 }
 
 #[test]
+fn input_rules() {
+    replay("input_rules", targets::input_rules);
+}
+
+#[test]
 fn host_guard() {
     replay("host_guard", targets::host_guard);
 }

@@ -16,7 +16,7 @@ use plan::compile::container_view::{InterfaceView, MemberAddress, by_real};
 
 pub(super) use self::own::own_rules;
 use super::member_maps::{MemberMaps, elements};
-use super::nft::family;
+use super::nft::{family, list};
 
 /// The rules of each chain.
 #[derive(Default)]
@@ -120,6 +120,8 @@ impl Rules {
 
     /// Adds the NAT for one network.
     fn translate(&mut self, view: &InterfaceView) {
+        self.pass_gateway_ports(view);
+
         for (fixed, real) in &view.fixed {
             let ip = family(&(*fixed).into());
             if view.addresses.contains(real) {
@@ -150,6 +152,25 @@ impl Rules {
             let ip = family(subnet);
             self.unknown +=
                 &format!("oifname != \"lo\" ct state new {ip} daddr {subnet} counter drop\n");
+        }
+    }
+
+    /// The switch serves the ports that are published only at a gateway.
+    fn pass_gateway_ports(&mut self, view: &InterfaceView) {
+        let mut by_gateway = BTreeMap::<IpAddr, Vec<String>>::new();
+        for port in &view.gateway_ports {
+            let Some(gateway) = port.host_ip else { continue };
+            let element = format!("{} . {}", port.protocol, port.host_port);
+            by_gateway.entry(gateway).or_default().push(element);
+        }
+
+        for (gateway, ports) in by_gateway {
+            let ip = family(&gateway.into());
+            let ports = list(ports);
+            let rule =
+                format!("{ip} daddr {gateway} meta l4proto . th dport {{ {ports} }} accept\n");
+            self.to_others += &rule;
+            self.unknown += &rule;
         }
     }
 

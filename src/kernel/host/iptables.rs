@@ -9,6 +9,7 @@
 //! making the host a router between its other networks.
 
 mod direct_access;
+pub mod input_rules;
 mod rule;
 mod user_rules;
 
@@ -17,6 +18,8 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 use std::{fs, io};
+
+use plan::inputs::ports::ProxiedPort;
 
 pub(super) use self::rule::COMMENT_PREFIX;
 use self::rule::{Comparison, Rule};
@@ -58,6 +61,7 @@ pub struct AcceptRules {
     interface: Option<String>,
     /// Whether the host would not forward without Weft.
     has_enabled_forwarding: bool,
+    proxied: Vec<ProxiedPort>,
 }
 
 impl AcceptRules {
@@ -87,7 +91,14 @@ impl AcceptRules {
                 target: "ACCEPT",
             }));
         }
-        Self { rules, interface: Some(interface.to_owned()), has_enabled_forwarding }
+        let interface = Some(interface.to_owned());
+        Self { rules, interface, has_enabled_forwarding, proxied: Vec::new() }
+    }
+
+    /// Closes those of the `proxied` ports that the rules in `INPUT` do not admit.
+    #[must_use]
+    pub fn protecting(self, proxied: Vec<ProxiedPort>) -> Self {
+        Self { proxied, ..self }
     }
 
     /// Makes the rules of all backends that are in use match. Returns whether any was repaired, and the
@@ -104,10 +115,12 @@ impl AcceptRules {
         for backend in backends(nft)? {
             for chain in ["FORWARD", "INPUT"] {
                 let Some(listing) = backend.run(&format!("-S {chain}"))? else { break };
+                let mut closing = Vec::new();
                 if chain == "FORWARD" {
+                    closing = self.closing(backend)?;
                     listing.lines().for_each(|rule| user_rules.note(rule));
                     user_rules.has_kube_proxy |= listing.contains(JUMP_TO_KUBE_PROXY);
-                    user_rules.drops_by_default |= listing.contains("-P FORWARD DROP");
+                    user_rules.closes_ipv6_ports |= !backend.is_ipv4 && !closing.is_empty();
                 }
                 if listing.contains(JUMP_TO_DOCKER) {
                     user_rules.read(backend.is_ipv4, |arguments| backend.run(arguments))?;
@@ -115,8 +128,8 @@ impl AcceptRules {
                 if direct_access::may_be_filtered(&listing) {
                     of_docker.push(backend);
                 }
-                let edits = self.edits(backend.is_ipv4, chain, &listing, filters_bridges);
-                // Docker's bridges come and go, which is no damage.
+                let edits = self.edits(backend.is_ipv4, chain, &listing, filters_bridges, &closing);
+                // Docker's bridges and ports come and go, which is no damage.
                 let is_repair = !edits.iter().any(|edit| edit.ends_with("DROP"));
                 for edit in edits {
                     changed |= backend.run(&edit)?.is_some() && is_repair;
@@ -135,6 +148,18 @@ impl AcceptRules {
         Ok((changed, user_rules))
     }
 
+    fn closing(&self, backend: Backend) -> io::Result<Vec<Rule>> {
+        let ports = self.proxied.iter().filter(|port| port.is_ipv4 == backend.is_ipv4);
+        let ports = Vec::from_iter(ports.copied());
+        // The whole table may be large.
+        let Some(interface) = self.interface.as_ref().filter(|_| !ports.is_empty()) else {
+            return Ok(Vec::new());
+        };
+
+        let listing = backend.run("-S")?.unwrap_or_default();
+        Ok(input_rules::closing(&ports, &listing, interface))
+    }
+
     /// Returns the arguments that turn `listing`, the output of `iptables -S`, into the wanted rules.
     fn edits(
         &self,
@@ -142,6 +167,7 @@ impl AcceptRules {
         chain: &str,
         listing: &str,
         filters_bridges: bool,
+        closing: &[Rule],
     ) -> Vec<String> {
         let drops = listing.lines().any(|line| line == format!("-P {chain} DROP"));
         let rules = self
@@ -150,14 +176,24 @@ impl AcceptRules {
             .filter(|rule| drops && rule.is_ipv4 == is_ipv4 && rule.chain == chain);
         let guards = self.bridge_guards(is_ipv4, drops, listing);
         let policy = self.missed_policy(listing, filters_bridges).filter(|_| is_ipv4 && !drops);
-        let Comparison { deletions: mut edits, present, missing } =
-            Comparison::new(guards.iter().chain(rules).chain(&policy).collect(), listing);
-        edits.extend(missing.iter().map(|rule| rule.edit("-A")));
-        if missing.iter().any(|rule| guards.contains(rule)) || has_later_rule(listing) {
-            // Move the other rules to the end. A deletion takes the first of two copies.
-            let accepting = present.iter().filter(|rule| !guards.contains(rule));
-            edits.extend(accepting.flat_map(|rule| [rule.edit("-A"), rule.edit("-D")]));
+        let last = Vec::from_iter(rules.chain(&policy));
+        let wanted = guards.iter().chain(closing).chain(last.iter().copied());
+        let Comparison { deletions, present, missing } = Comparison::new(wanted.collect(), listing);
+
+        // The closing rules follow the operator's too, so that those can make exceptions.
+        let mut moved = Vec::new();
+        if has_later_rule(listing) {
+            moved.extend(closing.iter().chain(last.iter().copied()));
+        } else if missing.iter().any(|rule| !last.contains(rule)) {
+            moved.extend(last.iter().copied());
         }
+
+        // In this order, no port opens meanwhile. A deletion takes the first of two copies.
+        let new = missing.iter().filter(|rule| !moved.contains(rule));
+        let mut edits = Vec::from_iter(new.chain(&moved).map(|rule| rule.edit("-A")));
+        let copied = moved.iter().rev().filter(|rule| present.contains(rule));
+        edits.extend(copied.map(|rule| rule.edit("-D")));
+        edits.extend(deletions);
         edits
     }
 
@@ -201,8 +237,8 @@ impl AcceptRules {
 /// Whether another program's rule follows one of Weft's that has to be last in `listing`.
 fn has_later_rule(listing: &str) -> bool {
     let is_own = |line: &str| line.contains(COMMENT_PREFIX);
-    let is_last =
-        |line: &str| is_own(line) && (line.ends_with("ACCEPT") || line.contains(" ! -o "));
+    let signs = ["-j ACCEPT", " ! -o ", input_rules::BY_PORT];
+    let is_last = |line: &str| is_own(line) && signs.iter().any(|sign| line.contains(sign));
     let mut rest = listing.lines().skip_while(|line| !is_last(line));
     rest.any(|line| !is_own(line))
 }
@@ -297,29 +333,30 @@ mod tests {
 
     #[test]
     fn only_missing_rules_are_appended_to_a_chain_that_drops() {
-        let edits = rules().edits(true, "FORWARD", &format!("-P FORWARD DROP\n{INSTALLED}"), false);
+        let edits =
+            rules().edits(true, "FORWARD", &format!("-P FORWARD DROP\n{INSTALLED}"), false, &[]);
         assert_eq!(edits, ["-A FORWARD -o weft0 -m comment --comment weft:o,weft0 -j ACCEPT"]);
-        assert!(rules().edits(false, "FORWARD", "-P FORWARD DROP\n", false).is_empty());
+        assert!(rules().edits(false, "FORWARD", "-P FORWARD DROP\n", false, &[]).is_empty());
     }
 
     #[test]
     fn accept_rules_move_behind_a_later_rule() {
         let listing = format!("-P FORWARD DROP\n{INSTALLED}-A FORWARD -j ufw-before-forward\n");
-        let edits = rules().edits(true, "FORWARD", &listing, false);
+        let edits = rules().edits(true, "FORWARD", &listing, false, &[]);
         let starts = Vec::from_iter(edits.iter().map(|edit| edit.split(" -m").next().unwrap()));
-        assert_eq!(starts, ["-A FORWARD -o weft0", "-A FORWARD -i weft0", "-D FORWARD -i weft0"]);
+        assert_eq!(starts, ["-A FORWARD -i weft0", "-A FORWARD -o weft0", "-D FORWARD -i weft0"]);
     }
 
     #[test]
     fn rules_that_are_not_needed_are_deleted() {
         let delete = ["-D FORWARD -i weft0 -m comment --comment weft:i,weft0 -j ACCEPT"];
         assert_eq!(
-            rules().edits(true, "FORWARD", &format!("-P FORWARD ACCEPT\n{INSTALLED}"), false),
+            rules().edits(true, "FORWARD", &format!("-P FORWARD ACCEPT\n{INSTALLED}"), false, &[]),
             delete
         );
         let none = AcceptRules::default();
         assert_eq!(
-            none.edits(true, "FORWARD", &format!("-P FORWARD DROP\n{INSTALLED}"), false),
+            none.edits(true, "FORWARD", &format!("-P FORWARD DROP\n{INSTALLED}"), false, &[]),
             delete
         );
     }
@@ -327,23 +364,33 @@ mod tests {
     #[test]
     fn a_docker_bridge_is_guarded_unless_the_host_forwards_anyway() {
         let bridge = "-A FORWARD -o docker0 -j DOCKER\n";
-        let edits =
-            rules().edits(true, "FORWARD", &format!("-P FORWARD DROP\n{bridge}{INSTALLED}"), false);
+        let edits = rules().edits(
+            true,
+            "FORWARD",
+            &format!("-P FORWARD DROP\n{bridge}{INSTALLED}"),
+            false,
+            &[],
+        );
         let starts = Vec::from_iter(edits.iter().map(|edit| edit.split(" -m").next().unwrap()));
         assert_eq!(
             starts,
             [
                 "-A FORWARD -i weft0 -o docker0",
-                "-A FORWARD -o weft0",
                 "-A FORWARD -i weft0",
+                "-A FORWARD -o weft0",
                 "-D FORWARD -i weft0"
             ]
         );
         let open = format!("-P FORWARD ACCEPT\n{bridge}");
-        assert!(rules().edits(true, "FORWARD", &open, false).is_empty());
+        assert!(rules().edits(true, "FORWARD", &open, false, &[]).is_empty());
         assert_eq!(
-            AcceptRules { has_enabled_forwarding: true, ..rules() }
-                .edits(true, "FORWARD", &open, false),
+            AcceptRules { has_enabled_forwarding: true, ..rules() }.edits(
+                true,
+                "FORWARD",
+                &open,
+                false,
+                &[]
+            ),
             [
                 "-A FORWARD ! -i docker0 -o docker0 -m comment --comment weft:!,i,docker0,o,docker0 -j DROP"
             ]

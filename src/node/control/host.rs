@@ -174,7 +174,8 @@ impl HostNetwork {
                 &interface.gateways,
                 &interface.dns,
                 self.has_enabled_forwarding,
-            ),
+            )
+            .protecting(planned.proxied.clone()),
             false => AcceptRules::default(),
         });
 
@@ -224,6 +225,7 @@ impl HostNetwork {
     }
 
     pub(super) fn read_addresses(&mut self, cx: &mut Context) {
+        let was_reachable = self.reachable_addresses();
         if cx.config.secondary {
             return;
         }
@@ -258,6 +260,15 @@ impl HostNetwork {
         let mut addresses = found.unwrap_or_default();
         addresses.retain(|ip| !matches!(ip, IpAddr::V6(v6) if v6.is_unicast_link_local()));
         self.addresses = addresses;
+
+        // The labels of a container depend on them.
+        cx.dirty.pods |= self.reachable_addresses() != was_reachable;
+    }
+
+    /// Returns the addresses at which other hosts can reach this one.
+    pub(super) fn reachable_addresses(&self) -> BTreeSet<IpAddr> {
+        let shared = self.addresses.difference(&self.subnets.private);
+        shared.copied().filter(|address| !address.is_loopback()).collect()
     }
 
     /// Makes [`HostNetwork::may_route`] read the routes again.

@@ -72,7 +72,7 @@ impl Control {
             self.probes().apply();
         }
         self.containers().pass_on_name_servers();
-        self.pods.advertise(&mut self.cx, &mut self.cluster);
+        self.pods.advertise(&mut self.cx, &mut self.cluster, &self.host.reachable_addresses());
     }
 
     /// Plans until the compiled objects and the probes agree with the plan.

@@ -3,7 +3,8 @@
 //! Docker requests each family's address separately and without naming the endpoint. The network
 //! driver adds the address of a family that Docker has not requested.
 
-use std::net::{IpAddr, Ipv6Addr};
+use std::collections::BTreeSet;
+use std::net::{IpAddr, Ipv6Addr, UdpSocket};
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
@@ -132,7 +133,9 @@ async fn respond(control: &SharedControl, call: Call, body: &[u8]) -> Result<Val
         Call::RequestPool => return request_pool(control, request).await,
         Call::RequestAddress => return request_address(control, request).await,
         Call::LoopbackPorts => {
-            return Ok(json!(control.with(|control| control.docker().ipv4_only_ports()).await?));
+            let failure = text(request).map(str::to_owned);
+            let ports = control.with(move |control| control.docker().loopback_ports(failure));
+            return Ok(json!(ports.await?));
         }
         Call::CreateNetwork => create_network(control, request).await?,
         Call::Publish => {
@@ -232,6 +235,8 @@ async fn create_endpoint(control: &SharedControl, request: &Value) -> Result<Val
         })
         .transpose()?;
     await_node(control).await?;
+    check_addresses(control, &ports).await?;
+
     let wanted = (given.clone(), mac.map(|mac| ipam::Mac(mac.0)));
     let created = control
         .update(move |control| control.endpoints().create((&network, &endpoint), wanted, ports));
@@ -241,6 +246,22 @@ async fn create_endpoint(control: &SharedControl, request: &Value) -> Result<Val
     let [v4, v6] = by_family(&addresses).map(|address| address.map(IpNetwork::from));
     let mac = mac.is_none().then(|| Mac(own.0).to_string());
     Ok(json!({ "Interface": { "Address": v4, "AddressIPv6": v6, "MacAddress": mac } }))
+}
+
+/// Checks that ports are published at addresses that the host has, or would have with bridges.
+async fn check_addresses(control: &SharedControl, ports: &[PortRequest]) -> Result<()> {
+    for address in BTreeSet::from_iter(ports.iter().filter_map(|port| port.first.host_ip)) {
+        let Err(error) = UdpSocket::bind((address, 0)) else { continue };
+
+        match Engine::of(control).await?.gateways().await {
+            Ok(gateways) => {
+                ensure!(gateways.contains(&address), "cannot publish on {address}: {error}");
+            }
+            // A starting Engine restarts only containers that have passed this check before.
+            Err(why) => tracing::info!("publishing on {address}, which the host lacks: {why:#}"),
+        }
+    }
+    Ok(())
 }
 
 async fn join(control: &SharedControl, request: &Value) -> Result<Value> {

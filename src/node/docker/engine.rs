@@ -1,13 +1,15 @@
 //! Queries to the Docker Engine's API.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail};
 use api::containers::{Container, Health};
 use cni::rpc::{Client, ClientError};
-use plan::inputs::membership::{Membership, declared_subnet, spared_labels};
+use ipnetwork::IpNetwork;
+use plan::inputs::membership::{Membership, declared_subnet, gateway_of, spared_labels};
 use serde::Deserialize;
 use serde_json::Value;
 use tokio::net::UnixStream;
@@ -154,6 +156,13 @@ impl Engine {
         Ok(candidates)
     }
 
+    /// Returns the gateways of the subnets that networks declare.
+    pub(super) async fn gateways(&self) -> Result<Vec<IpAddr>> {
+        let networks = Vec::<Value>::deserialize(self.get("/networks").await?)?;
+        let subnets = networks.iter().flat_map(subnets_of);
+        Ok(subnets.filter_map(|subnet| gateway_of(&subnet)).collect())
+    }
+
     pub(super) async fn is_listening(&self) -> bool {
         UnixStream::connect(self.0.socket()).await.is_ok()
     }
@@ -270,6 +279,13 @@ fn with_spared(
     labels
 }
 
+fn subnets_of(network: &Value) -> impl Iterator<Item = IpNetwork> {
+    let pools = network["IPAM"]["Config"].as_array().into_iter().flatten();
+    pools
+        .filter_map(|pool| declared_subnet(pool["Subnet"].as_str()?, pool["Gateway"].as_str()))
+        .filter(|subnet| *subnet != pools::DUMMY)
+}
+
 /// `settings` are those of the container's endpoint in the network.
 fn membership(network: &Value, settings: &Value, aliases: Vec<String>) -> Result<Membership> {
     let name = network["Name"].as_str().context("the network is gone")?;
@@ -277,10 +293,6 @@ fn membership(network: &Value, settings: &Value, aliases: Vec<String>) -> Result
         .into_iter()
         .filter_map(|key| settings["IPAMConfig"][key].as_str()?.parse().ok());
     let pools = network["IPAM"]["Config"].as_array().into_iter().flatten();
-    let subnets = pools
-        .clone()
-        .filter_map(|pool| declared_subnet(pool["Subnet"].as_str()?, pool["Gateway"].as_str()))
-        .filter(|subnet| *subnet != pools::DUMMY);
     let ranges = pools.filter_map(|pool| declared_subnet(pool["IPRange"].as_str()?, None));
     Ok(Membership {
         network: name.to_owned(),
@@ -288,6 +300,6 @@ fn membership(network: &Value, settings: &Value, aliases: Vec<String>) -> Result
         aliases,
         addresses: Vec::new(),
         fixed: fixed.collect(),
-        subnets: subnets.chain(ranges).collect(),
+        subnets: subnets_of(network).chain(ranges).collect(),
     })
 }

@@ -25,11 +25,14 @@ const BACKOFF: Duration = Duration::from_millis(100);
 pub(super) struct Proxy {
     listeners: BTreeMap<u16, JoinHandle<()>>,
     connections: Arc<Semaphore>,
+    /// Why one of the ports is not served.
+    pub(super) failure: Option<String>,
 }
 
 impl Proxy {
     pub(super) fn new() -> Self {
-        Self { listeners: BTreeMap::new(), connections: Arc::new(Semaphore::new(CONNECTIONS_MAX)) }
+        let connections = Arc::new(Semaphore::new(CONNECTIONS_MAX));
+        Self { listeners: BTreeMap::new(), connections, failure: None }
     }
 
     /// Listens on exactly these ports. Open connections stay.
@@ -41,14 +44,25 @@ impl Proxy {
             drop(task.await);
         }
 
+        self.failure = None;
         for port in ports {
-            // The host may lack IPv6, or one of its programs may have that port.
-            if let Ok(listener) = TcpListener::bind((Ipv6Addr::LOCALHOST, port)).await {
-                let task = accept(listener, port, Arc::clone(&self.connections));
-                self.listeners.insert(port, tokio::spawn(task));
+            match TcpListener::bind((Ipv6Addr::LOCALHOST, port)).await {
+                Ok(listener) => {
+                    let task = accept(listener, port, Arc::clone(&self.connections));
+                    self.listeners.insert(port, tokio::spawn(task));
+                }
+                Err(error) if lacks_ipv6(&error) => {}
+                Err(error) => {
+                    let failure = format!("cannot serve the published port {port} on ::1: {error}");
+                    self.failure = Some(failure);
+                }
             }
         }
     }
+}
+
+fn lacks_ipv6(error: &io::Error) -> bool {
+    matches!(error.raw_os_error(), Some(libc::EADDRNOTAVAIL | libc::EAFNOSUPPORT))
 }
 
 async fn accept(listener: TcpListener, port: u16, connections: Arc<Semaphore>) {

@@ -149,7 +149,7 @@ async fn follow_ports(admin: Client, proxy: Arc<Mutex<Proxy>>) {
 
 async fn update_ports(admin: &Client, proxy: &Mutex<Proxy>) -> Result<(), ClientError> {
     let mut proxy = proxy.lock().await;
-    let ports = match admin.post(LOOPBACK_PORTS, &()).await {
+    let ports = match admin.post(LOOPBACK_PORTS, &proxy.failure).await {
         // The node has been rolled back.
         Err(ClientError::Refused { status: 404, .. }) => BTreeSet::new(),
         listed => listed?,

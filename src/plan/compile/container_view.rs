@@ -12,10 +12,10 @@ use std::net::IpAddr;
 use std::path::PathBuf;
 
 use conf::cluster::ClusterState;
-use ipam::Ipam;
+use ipam::{HostPort, Ipam};
 use ipnetwork::IpNetwork;
 
-pub use self::conflicts::{duplicate_address, hidden_service, shared_subnet};
+pub use self::conflicts::{duplicate_address, hidden_service, missing_address, shared_subnet};
 pub use self::host::{HostView, of_host};
 use self::members::{Local, networks, pair};
 use crate::inputs::membership;
@@ -35,6 +35,8 @@ pub struct InterfaceView {
     pub fixed: BTreeMap<IpAddr, IpAddr>,
     /// Likewise for the addresses that programs in the members have added, such as keepalived.
     pub added: BTreeMap<IpAddr, IpAddr>,
+    /// The ports that are published only at the gateway of one of its subnets.
+    pub gateway_ports: Vec<HostPort>,
 }
 
 /// A member's address in its network's subnet, and the pod address behind it.
@@ -87,6 +89,9 @@ pub fn compile(
         };
         let routers = membership::subnets_of(own).filter_map(membership::gateway_of);
         let mut fixed = BTreeMap::from_iter(pair(routers, &host));
+        let published = ipam.iter().flat_map(|held| &held.record.extras.host_ports);
+        let at_gateway = |port: &&HostPort| port.host_ip.is_some_and(|ip| fixed.contains_key(&ip));
+        let gateway_ports = published.filter(at_gateway).copied().collect();
         fixed.extend(&members.fixed);
 
         // During a failover, two members may have an added address.
@@ -104,6 +109,7 @@ pub fn compile(
             subnets: interface.subnets().collect(),
             fixed,
             added,
+            gateway_ports,
         });
     }
     views.retain(|_, interfaces| !matches!(&interfaces[..], [only] if only.fixed.is_empty()));

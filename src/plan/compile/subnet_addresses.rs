@@ -146,28 +146,6 @@ impl Members<'_> {
     }
 }
 
-/// Describes a local container for which a subnet has had no room, or that has had to move.
-pub fn problem(ipam: &Ipam) -> Option<String> {
-    ipam.iter().find_map(|held| {
-        let own = membership::of_interface(held)?;
-        let name = own.aliases.first()?;
-        let network = &own.network;
-
-        if let Some(subnet) = full_subnet(&own) {
-            return Some(format!(
-                "the container {name} has no address in the full subnet {subnet} of the network \
-                 {network}, so others see its pod address. Enlarge the subnet"
-            ));
-        }
-        held.record.labels.contains_key(MOVED).then(|| {
-            format!(
-                "the container {name} has lost its first address in the network {network} to another, \
-                 and its programs may still use it. Restart it, and keep fixed addresses outside the `ip_range`"
-            )
-        })
-    })
-}
-
 /// A container at one of its addresses in a subnet.
 struct Holder {
     fixed: IpAddr,
@@ -188,7 +166,7 @@ fn chosen(held: &Allocation) -> Vec<IpAddr> {
 }
 
 /// Returns a subnet in whose family a container has no address.
-fn full_subnet(own: &Membership) -> Option<&IpNetwork> {
+pub(super) fn full_subnet(own: &Membership) -> Option<&IpNetwork> {
     membership::subnets_of(own).find(|subnet| lacks_family(&own.fixed, subnet))
 }
 

@@ -9,7 +9,7 @@
 //! | `weft.io/isolation` | a digest of the networks and ports |
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::IpAddr;
 use std::ops::RangeInclusive;
 
 use aws_lc_rs::digest::{SHA256, digest};
@@ -33,8 +33,6 @@ pub(crate) const ADDRESS_IN: &str = "weft.io/address-in";
 /// Only for policies: marks the addresses that a container's Services use.
 pub(crate) const SERVES: &str = "weft.io/address-serves";
 pub(crate) const HOST: &str = "weft.io/host";
-/// The address of Docker's default bridge. A port is published there to keep other hosts out.
-const DOCKER_BRIDGE: IpAddr = IpAddr::V4(Ipv4Addr::new(172, 17, 0, 1));
 const PORT: &str = "port.weft.io/";
 /// Only in the node's own records: the order in which a container got its interfaces.
 pub const RANK: &str = "weft.io/interface";
@@ -44,6 +42,11 @@ pub const CHOSEN: &str = "weft.io/chosen-addresses";
 pub const MOVED: &str = "weft.io/moved";
 /// Likewise: marks a podman container whose `--dns` is not known yet.
 pub const UNINSPECTED: &str = "weft.io/uninspected";
+/// Likewise: marks an interface whose network enables IPv6.
+pub const DUAL_STACK: &str = "weft.io/dual-stack";
+
+/// The labels that stay in the node's own records.
+const PRIVATE: [&str; 5] = [CHOSEN, DUAL_STACK, MOVED, RANK, UNINSPECTED];
 
 /// Returns the labels that policies see at each address of a container with several networks.
 /// Services use the first of its `addresses` in each family.
@@ -109,7 +112,8 @@ pub fn network_of(interface: &Allocation) -> Option<&str> {
 
 /// Whether only Weft may set this label. An image must not be able to join a network.
 pub fn is_reserved(key: &str) -> bool {
-    [ADDRESS_IN, CHOSEN, HOST, ISOLATION, MOVED, RANK, SERVES, UNINSPECTED].contains(&key)
+    [ADDRESS_IN, HOST, ISOLATION, SERVES].contains(&key)
+        || PRIVATE.contains(&key)
         || is_membership_label(key)
         || key.starts_with(PORT)
 }
@@ -129,14 +133,15 @@ pub fn rank_after<'a>(earlier: impl Iterator<Item = &'a Allocation>) -> Option<(
     Some((RANK.to_owned(), earlier.map(rank).max()?.saturating_add(1).to_string()))
 }
 
-/// Returns the labels of a container with these interfaces.
-pub fn merged_labels(interfaces: &[&Allocation]) -> BTreeMap<String, String> {
+/// Returns the labels of a container with these interfaces. Other hosts reach its host only at the
+/// `reachable` addresses, so a port on any other, such as that of Docker's bridge, is closed to them.
+pub fn merged_labels(
+    interfaces: &[&Allocation],
+    reachable: &BTreeSet<IpAddr>,
+) -> BTreeMap<String, String> {
     let mut labels =
         BTreeMap::from_iter(interfaces.iter().flat_map(|held| held.record.labels.clone()));
-    labels.remove(RANK);
-    labels.remove(CHOSEN);
-    labels.remove(MOVED);
-    labels.remove(UNINSPECTED);
+    labels.retain(|key, _| !PRIVATE.contains(&key.as_str()));
     if !labels.keys().any(|key| key.starts_with(NETWORK)) {
         return labels;
     }
@@ -149,9 +154,10 @@ pub fn merged_labels(interfaces: &[&Allocation]) -> BTreeMap<String, String> {
 
     let host =
         interfaces.first().map(|held| short_digest(&held.record.boot_id)).unwrap_or_default();
+    let is_forwarded = |ip: Option<IpAddr>| ip.is_none_or(|ip| !ip.is_loopback());
     let is_public =
-        |ip: Option<IpAddr>| ip.is_none_or(|ip| !ip.is_loopback() && ip != DOCKER_BRIDGE);
-    labels.extend(port_labels(interfaces, |ip| ip == Some(DOCKER_BRIDGE), &host));
+        |ip: Option<IpAddr>| ip.is_none_or(|ip| ip.is_unspecified() || reachable.contains(&ip));
+    labels.extend(port_labels(interfaces, |ip| is_forwarded(ip) && !is_public(ip), &host));
     labels.extend(port_labels(interfaces, is_public, ""));
     labels.insert(HOST.to_owned(), host);
 
@@ -168,16 +174,22 @@ fn port_labels(
     is_wanted: impl Fn(Option<IpAddr>) -> bool,
     value: &str,
 ) -> Vec<(String, String)> {
+    #[derive(PartialEq, Eq, PartialOrd, Ord)]
+    struct Port {
+        protocol: u8,
+        number: u16,
+    }
+
     let all = interfaces.iter().flat_map(|held| &held.record.extras.host_ports);
     let wanted = all.filter(|port| is_wanted(port.host_ip));
-    let ports = Vec::from_iter(BTreeSet::from_iter(
-        wanted.map(|port| (port.protocol, port.container_port)),
-    ));
+    let ports = wanted.map(|port| Port { protocol: port.protocol, number: port.container_port });
+    let ports = Vec::from_iter(BTreeSet::from_iter(ports));
 
-    let runs = ports.chunk_by(|one, next| one.0 == next.0 && next.1 - one.1 == 1);
-    let label = |run: &[(u8, u16)]| {
-        let (protocol, first) = run[0];
-        let (_, last) = run[run.len() - 1];
+    let runs =
+        ports.chunk_by(|one, next| one.protocol == next.protocol && next.number - one.number == 1);
+    let label = |run: &[Port]| {
+        let Port { protocol, number: first } = run[0];
+        let last = run[run.len() - 1].number;
         (format!("{PORT}{protocol}-{first}-{last}"), value.to_owned())
     };
     runs.map(label).collect()

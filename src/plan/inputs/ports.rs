@@ -8,6 +8,7 @@ use ipnetwork::IpNetwork;
 use overlay::node_id::NodeId;
 use vswitch::observe::Observer;
 use vswitch::port::PortIx;
+use vswitch::service::Protocol;
 use vswitch::tables::{Guest, NextHop};
 
 use crate::compile::Pod;
@@ -34,6 +35,8 @@ pub struct Ports {
     pub routable: Option<Vec<IpAddr>>,
     /// The subnets of the containers' networks, except those that overlap a route of the host.
     pub subnets: Vec<HostView>,
+    /// The published ports that the host's rules for its own ports have to protect.
+    pub proxied: Vec<ProxiedPort>,
     /// The host end of each pod that the eBPF programs may forward for.
     pub veths: BTreeMap<PortIx, u32>,
     /// The pods with a bandwidth limit, which only the switch applies.
@@ -57,6 +60,17 @@ pub struct Container {
     pub id: String,
     /// The nodes that have confirmed that they know no other pod at the address.
     pub informed: BTreeSet<NodeId>,
+}
+
+/// A published port that a bridge would not forward, but serve through a proxy or not at all.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct ProxiedPort {
+    /// The family of the clients.
+    pub is_ipv4: bool,
+    /// Its protocol.
+    pub protocol: Protocol,
+    /// Its number on the host.
+    pub number: u16,
 }
 
 /// A pod's route that leads past the switch.

@@ -18,6 +18,7 @@ use crate::draft::{Draft, Subject};
 use crate::inputs::Handover;
 use crate::inputs::attributes::HostPortRange;
 use crate::inputs::peer_capabilities::PeerCapabilities;
+use crate::inputs::ports::ProxiedPort;
 use crate::paths::egress::Egress;
 use crate::paths::precautions::News;
 use crate::paths::{Paths, mtu};
@@ -36,6 +37,8 @@ pub struct HostState {
     pub neighbor_guard: Option<NeighborGuard>,
     /// Whether iptables chains with the policy DROP get rules that accept the interface's traffic.
     pub has_accept_rules: Option<bool>,
+    /// The published ports that are open only if the rules in `INPUT` admit them.
+    pub proxied: Vec<ProxiedPort>,
 }
 
 /// The node's interface to the switch, with its addresses and routes.
@@ -255,6 +258,7 @@ impl HostState {
             host: Some(TableHost::of(draft, addresses, paths, &interface, neighbors, announced)),
         });
         state.has_accept_rules = is_synced.then_some(config.firewall.accept_rules);
+        state.proxied.clone_from(&draft.ports.proxied);
         state.interface = Some(interface);
         draft.report(Subject::MissedRule, missed_rule::problem(draft, addresses));
         draft.report(Subject::KubeProxy, kube_proxy::problem(draft));

@@ -143,6 +143,11 @@ pub fn docker_nftables(input: &[u8]) {
     weft::host::docker_nftables::fuzz(input);
 }
 
+/// Parses the listing of the iptables table `filter`.
+pub fn input_rules(input: &[u8]) {
+    weft::host::iptables::input_rules::fuzz(input);
+}
+
 /// Parses `host-guard.json`. Whatever is accepted must fit a netlink socket's default send buffer.
 pub fn host_guard(input: &[u8]) {
     let Ok(guard) = serde_json::from_slice::<weft::host::host_guard::HostGuard>(input) else {

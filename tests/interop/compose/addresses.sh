@@ -174,8 +174,24 @@ for host in n1 n2; do serve $host guest --network weft; done
 eventually gets n2 guest 172.17.0.1:5432
 eventually gets n1 web shy
 not gets n1 guest "$(address n2 shy front)"
-refuses 'use 172.17.0.1' n2 docker run --rm --network front -p 172.22.1.1:5433:80 busybox true
-on n2 docker rm -f shy guest
+on n2 docker rm -f shy
+
+# So is one on any other bridge of Docker, or on the gateway of a subnet, which the host does not have.
+on n2 docker network create --subnet 172.23.0.0/24 custom
+serve n2 member --network front
+for private in 172.23.0.1 172.22.1.1; do
+    serve n2 shy --network front -p $private:5433:80
+    for client in guest member shy; do eventually gets n2 $client $private:5433; done
+    on n2 curl -fsS -m 5 $private:5433
+    gets n2 member 172.22.1.1:8082
+    eventually gets n1 web shy
+    not gets n1 guest "$(address n2 shy front)"
+    not is_published 192.168.77.2:5433
+    on n2 docker rm -f shy
+done
+refuses 'assign requested address' n2 docker run --rm --network front -p 172.22.1.2:5433:80 busybox true
+on n2 docker rm -f guest member
+on n2 docker network rm custom
 on n1 docker rm -f guest
 
 # The host's datagrams for a published port may exceed the pods' MTU.
@@ -206,12 +222,8 @@ serve n1 private --network weft -p 8088:80
 eventually on n1 curl -fsS -m 3 127.0.0.1:8088
 not is_published 192.168.77.1:8088
 on n1 docker rm -f private
-
-# An operator who keeps Docker out of the firewall learns that Weft still opens its ports.
-echo '{"iptables": false}' | on n1 tee /etc/docker/daemon.json
-on n1 iptables -P FORWARD DROP
-eventually answers 'but Weft adds accept rules' n1 weft status -o json
 on n1 rm /etc/docker/daemon.json
+on n1 iptables -P FORWARD DROP
 
 # The standby of a keepalived pair publishes a port before it has the address.
 refuses 'Cannot assign requested address' n1 docker run --rm --network weft -p 192.168.77.99:86:80 busybox true
@@ -326,6 +338,13 @@ crash n2 weftd
 on n2 socat -u /dev/null 'TCP6:[::1]:8082'
 start_weftd n2
 eventually gets n2 api 172.22.2.254
+
+# A program that has such a port on ::1 is reported.
+on n2 socat 'TCP6-LISTEN:8084,bind=[::1],ipv6only' /dev/null &
+eventually answers 8084 n2 ss -ltn
+serve n2 late --network front -p 8084:80
+eventually answers 'port 8084 on ::1' n2 weft status -o json
+on n2 docker rm -f late
 
 # The port on ::1 closes with its container.
 on n2 docker rm -f fixed

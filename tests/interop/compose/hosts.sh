@@ -108,5 +108,5 @@ gets() { on "$1" docker exec "$2" sh -c 'timeout 3 wget -qO- "$0" || exit 1' "$3
 address() { on "$1" docker inspect -f "{{.NetworkSettings.Networks.$3.IPAddress}}" "$2"; }
 # `resolves HOST CONTAINER NAME ADDRESS...`
 resolves() { [[ $(on "$1" docker exec "$2" resolve "$3" | sort) == "$(printf '%s\n' "${@:4}" | sort)" ]]; }
-is_published() { nsenter --net="$lab/ns/underlay" curl -fsS -m 3 "$1"; }
+is_published() { nsenter --net="$lab/ns/underlay" curl -gfsS -m 3 "$@"; }
 is_healthy() { answers '"problems": *\[\]' "$1" weft status -o json; }

@@ -18,8 +18,8 @@ pub struct UserRules {
     pub restrictions: Vec<Restriction>,
     /// Whether kube-proxy has rules too.
     pub has_kube_proxy: bool,
-    /// Whether `FORWARD` has the policy DROP.
-    pub drops_by_default: bool,
+    /// Whether the rules in `INPUT` keep IPv6 clients from a published port.
+    pub closes_ipv6_ports: bool,
     /// For each family whose `DOCKER-USER` restricts traffic, whether that is IPv4.
     restricted_families: BTreeSet<bool>,
 }

@@ -1,12 +1,7 @@
 //! The published ports of Docker containers. A container's first endpoint has all of them.
 
-use std::collections::BTreeSet;
-use std::net::IpAddr;
-
-use anyhow::{Context as _, Result, ensure};
-use conf::Settings;
-use ipam::{Allocation, HostPort, Ipam};
-use kernel::host::iptables::UserRules;
+use anyhow::{Context as _, Result};
+use ipam::{Allocation, HostPort};
 use plan::inputs::membership;
 use vswitch::service::Protocol;
 
@@ -14,67 +9,8 @@ use super::Containers;
 use super::docker::{Docker, endpoints};
 use super::docker_config::DockerConfig;
 use super::published::{PortRequest, RESERVED_MAX, drop_spare_ipv6};
-use super::shortfalls::is_global_ipv6;
+use crate::control::diagnostics::Subject;
 use crate::control::pods::host_ports;
-
-/// Reports that published ports are open although the operator's rules are meant to close them.
-pub(super) fn firewall_problem(
-    ipam: &Ipam,
-    rules: &UserRules,
-    config: &Settings,
-    of_host: &BTreeSet<IpAddr>,
-) -> Option<String> {
-    let mut ports = endpoints(ipam).flat_map(|held| &held.record.extras.host_ports);
-    let port = ports.find(|port| port.host_ip.is_none_or(|ip| !ip.is_loopback()))?.host_port;
-
-    let fault = rules
-        .fault(&config.host.interface)
-        .or_else(|| open_to_ipv6(ipam, rules, of_host))
-        .or_else(|| open_without_iptables(rules, config))?;
-    Some(format!("the firewall may not protect published ports such as {port}: {fault}"))
-}
-
-/// On a bridge without IPv6, such clients reach Docker's proxy, which the rules in `INPUT` protect.
-fn open_to_ipv6(ipam: &Ipam, rules: &UserRules, of_host: &BTreeSet<IpAddr>) -> Option<String> {
-    let of_ipv6 = endpoints(ipam).filter(|held| held.v6.is_some());
-    let mut ports = of_ipv6.flat_map(|held| &held.record.extras.host_ports);
-    let is_open =
-        ports.any(|port| port.host_ip.is_none()) && of_host.iter().any(|ip| is_global_ipv6(*ip));
-
-    (is_open && rules.restricts_only_ipv4()).then(|| {
-        "DOCKER-USER restricts only IPv4 clients. Repeat its rules with `ip6tables`, or publish \
-         the ports on 0.0.0.0"
-            .to_owned()
-    })
-}
-
-/// Docker's own ports are then subject to the firewall's policy.
-fn open_without_iptables(rules: &UserRules, config: &Settings) -> Option<String> {
-    if !rules.drops_by_default || !config.firewall.accept_rules {
-        return None;
-    }
-
-    match DockerConfig::read() {
-        Ok(docker) => docker.spares_iptables.then(|| {
-            "Docker has `\"iptables\": false`, but Weft adds accept rules. Set `accept_rules = false` \
-             under [firewall], and allow the containers' traffic yourself"
-                .to_owned()
-        }),
-        Err(why) => Some(format!("{why:#}")),
-    }
-}
-
-/// The host does not have the gateway address of a `subnet`, so nothing could limit a port to it.
-fn check_address(held: &Allocation, address: Option<IpAddr>) -> Result<()> {
-    let Some((own, address)) = membership::of_interface(held).zip(address) else { return Ok(()) };
-    let mut gateways = membership::subnets_of(&own).filter_map(membership::gateway_of);
-    ensure!(
-        !gateways.any(|gateway| gateway == address),
-        "cannot publish a port only on {address}, the gateway of its network: use 172.17.0.1, \
-         which is also closed to other hosts, or let the members connect to the container's name"
-    );
-    Ok(())
-}
 
 impl Docker<'_> {
     /// Publishes a container's ports at its first endpoint, unless that already has them.
@@ -92,7 +28,6 @@ impl Docker<'_> {
         let default_ip = DockerConfig::read()?.default_binding;
         for PortRequest { first, .. } in &mut requests {
             first.host_ip = first.host_ip.or(default_ip);
-            check_address(&held, first.host_ip)?;
         }
         if held.v6.is_none() {
             drop_spare_ipv6(&mut requests, |port| {
@@ -106,8 +41,11 @@ impl Docker<'_> {
         self.set_ports(held, taken.split_off(of_others))
     }
 
-    /// Returns the TCP ports that are published on all addresses for containers without IPv6.
-    pub(crate) fn ipv4_only_ports(&self) -> Vec<u16> {
+    /// Returns the TCP ports that are published on all addresses for containers without IPv6. The
+    /// relay serves them on `::1`, and has had this `failure` with the previous list.
+    pub(crate) fn loopback_ports(&mut self, failure: Option<String>) -> Vec<u16> {
+        self.0.cx.diagnostics.set_problem(Subject::DockerLoopback, failure);
+
         let of_ipv4 = endpoints(self.0.pods.ipam()).filter(|held| held.v6.is_none());
         let all = of_ipv4.flat_map(|held| &held.record.extras.host_ports);
         let open =

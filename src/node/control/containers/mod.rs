@@ -7,6 +7,7 @@ mod docker;
 mod docker_config;
 mod docker_ports;
 mod endpoints;
+mod firewall;
 mod health;
 mod name_servers;
 mod published;
@@ -31,15 +32,16 @@ use ipnetwork::IpNetwork;
 use kernel::host::iptables::UserRules;
 use plan::compile::container_view::{self, InterfaceView};
 use plan::compile::pod_parts::{self, PART};
-use plan::compile::subnet_addresses::{self, Members, Share};
+use plan::compile::subnet_addresses::{Members, Share};
 use plan::inputs::membership::{
-    self, DEFAULT_NETWORK, ISOLATION, MOVED, OWN_DNS, RANK, UNINSPECTED,
+    self, DEFAULT_NETWORK, DUAL_STACK, ISOLATION, MOVED, OWN_DNS, RANK, UNINSPECTED,
 };
 use plan::outputs::unpublished::is_routed;
 
 pub(crate) use self::docker::{BridgeNames, DockerEndpoint, Joined, docker_peer};
 pub(super) use self::docker::{Docker, DockerState};
 pub(super) use self::endpoints::{EndpointHost, Endpoints};
+pub(super) use self::firewall::proxied_ports;
 pub(crate) use self::health::FILE as HEALTH_FILE;
 pub(super) use self::health::{FailingPod, HealthStates};
 pub(crate) use self::published::PortRequest;
@@ -169,6 +171,9 @@ impl Containers<'_> {
         if let Some(mut own) = container.membership.clone() {
             let shortfall = shortfalls::of(&own, &self.cx.config.lease.ranges);
             labels.extend(shortfall.map(|kind| (shortfalls::LABEL.to_owned(), kind.to_owned())));
+
+            let has_ipv6 = own.subnets.iter().any(IpNetwork::is_ipv6);
+            labels.extend(has_ipv6.then(|| (DUAL_STACK.to_owned(), String::new())));
 
             own.network = membership::label_name(&own.network);
             own.fixed.retain(|address| self.is_translated((*address).into()));
@@ -393,8 +398,7 @@ impl Containers<'_> {
         let problem = failure.map(|why| format!("cannot release or rename a container: {why:#}"));
         self.cx.diagnostics.set_problem(Subject::ContainerRelease, problem);
         self.docker.update(self.pods.ipam());
-        let problem =
-            docker_ports::firewall_problem(self.pods.ipam(), rules, &self.cx.config, of_host);
+        let problem = firewall::problem(self.pods.ipam(), rules, &self.cx.config, of_host);
         self.cx.diagnostics.set_problem(Subject::DockerFirewall, problem);
         if let Err(why) = self.health.save(&self.cx.config.paths.run) {
             tracing::warn!("cannot save the health of the containers for the next daemon: {why:#}");
@@ -405,7 +409,7 @@ impl Containers<'_> {
         self.cx.diagnostics.set_problem(Subject::PodmanDns, problem);
         let duplicate =
             container_view::duplicate_address(self.pods.ipam(), &self.cluster.shared().read());
-        let full = subnet_addresses::problem(self.pods.ipam());
+        let full = container_view::missing_address(self.pods.ipam());
         let hidden =
             container_view::hidden_service(self.pods.ipam(), &self.cluster.shared().read());
         let networks = self.pods.ipam().iter().filter_map(membership::network_of);

@@ -107,8 +107,12 @@ pub(super) fn bind(protocol: u8, address: SocketAddr) -> io::Result<Option<Socke
         Some(Protocol::Tcp | Protocol::Sctp) | None => Type::STREAM,
     };
     let socket = Socket::new(Domain::for_address(address), kind, None)?;
+    // The host does not have the gateway of a subnet. The driver has checked the address.
     if address.is_ipv6() {
         socket.set_only_v6(true)?;
+        socket.set_freebind_v6(true)?;
+    } else {
+        socket.set_freebind_v4(true)?;
     }
     if socket.bind(&address.into()).is_err() {
         // Connections in TIME-WAIT do not hold a port.

@@ -55,6 +55,7 @@ subjects! {
         DockerDns,
         DockerEngine,
         DockerFirewall,
+        DockerLoopback,
         DockerNamespaces,
         DockerRelay,
         EgressAddresses,

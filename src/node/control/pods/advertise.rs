@@ -89,9 +89,15 @@ impl LocalPods {
     /// Adds the local pods to the cluster state and passes them to gossip.
     ///
     /// They are added directly, so that a pod's policies apply before its port opens. A pod that
-    /// cannot be advertised is reported as a problem and does not affect the others.
-    pub(in crate::control) fn advertise(&self, cx: &mut Context, cluster: &mut ClusterView) {
-        let pods = self.local_pods();
+    /// cannot be advertised is reported as a problem and does not affect the others. Other hosts
+    /// can use the ports that are published at the `reachable` addresses.
+    pub(in crate::control) fn advertise(
+        &self,
+        cx: &mut Context,
+        cluster: &mut ClusterView,
+        reachable: &BTreeSet<IpAddr>,
+    ) {
+        let pods = self.local_pods(reachable);
         let own = pods.iter().map(|(_, local)| local);
         cluster.set_own_pods(cx, own.filter(|own| !own.pod.namespace.is_empty()));
         let (mut advertised, mut faults) = (Vec::new(), Vec::new());
@@ -150,7 +156,7 @@ impl LocalPods {
     }
 
     /// Returns the local pods. The interfaces of one pod are merged into one entry.
-    fn local_pods(&self) -> Vec<(Attachment, LocalPod)> {
+    fn local_pods(&self, reachable: &BTreeSet<IpAddr>) -> Vec<(Attachment, LocalPod)> {
         let now = now_unix_s();
         let mut all = Vec::from_iter(self.own_interfaces());
         all.sort_by_key(|held| owner(held));
@@ -160,7 +166,7 @@ impl LocalPods {
             let mut pod = to_pod(attachment, record);
             if pod.labels.contains_key(Labels::CONTAINER) {
                 interfaces.sort_by_key(|held| membership::rank(held));
-                pod.labels = membership::merged_labels(interfaces);
+                pod.labels = membership::merged_labels(interfaces, reachable);
             }
             pod.addresses = interfaces.iter().flat_map(|held| held.addresses()).collect();
             let created =

@@ -164,7 +164,8 @@ fn check_host_addresses(
 ) -> Result<(), AttachError> {
     let asked = ports.iter().filter_map(HostPort::only);
     let asked: Vec<IpAddr> = asked.filter(|address| !address.is_loopback()).collect();
-    if asked.is_empty() {
+    // Docker's driver checks its own, which may also be the gateways of its networks.
+    if asked.is_empty() || record.network == device::DOCKER {
         return Ok(());
     }
     let all = interfaces()?;
@@ -173,8 +174,8 @@ fn check_host_addresses(
     let own = all.iter().filter(|found| !wefts.contains(&found.interface.as_str()));
     let own: BTreeSet<IpAddr> = own.map(|found| found.address).collect();
 
-    // With `ip_nonlocal_bind`, Docker and podman publish at a floating address that is elsewhere for now.
-    let is_container = [device::DOCKER, PODMAN].contains(&record.network.as_str());
+    // With `ip_nonlocal_bind`, podman publishes at a floating address that is elsewhere for now.
+    let is_container = record.network == PODMAN;
     let is_allowed = |address: &IpAddr| {
         own.contains(address) || (is_container && UdpSocket::bind((*address, 0)).is_ok())
     };

@@ -7,7 +7,8 @@ use conf::cluster::ClusterState;
 use ipam::Ipam;
 
 use super::members::Local;
-use crate::inputs::membership::{self, Membership};
+use crate::compile::subnet_addresses::full_subnet;
+use crate::inputs::membership::{self, MOVED, Membership};
 
 /// Describes a fixed address that a local container shares with one that is not its replica.
 pub fn duplicate_address(ipam: &Ipam, state: &ClusterState) -> Option<String> {
@@ -50,6 +51,28 @@ pub fn shared_subnet(ipam: &Ipam, of_host: &BTreeSet<IpAddr>) -> Option<String> 
             of_host.iter().find(is_inside)?,
             interface.own.network
         ))
+    })
+}
+
+/// Describes a local container for which a subnet has had no room, or that has had to move.
+pub fn missing_address(ipam: &Ipam) -> Option<String> {
+    ipam.iter().find_map(|held| {
+        let own = membership::of_interface(held)?;
+        let name = own.aliases.first()?;
+        let network = &own.network;
+
+        if let Some(subnet) = full_subnet(&own) {
+            return Some(format!(
+                "the container {name} has no address in the full subnet {subnet} of the network \
+                 {network}, so others see its pod address. Enlarge the subnet"
+            ));
+        }
+        held.record.labels.contains_key(MOVED).then(|| {
+            format!(
+                "the container {name} has lost its first address in the network {network} to another, \
+                 and its programs may still use it. Restart it, and keep fixed addresses outside the `ip_range`"
+            )
+        })
     })
 }
 
