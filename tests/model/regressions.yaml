@@ -645,3 +645,15 @@ restarted-container-is-cut-off:
   - SetPolicy: [First, {subject: Db, direction: Ingress, action: Accept, peer: {App: Web}}]
   steps:
   - RestartPod: 3
+
+router-gets-a-new-public-address:
+  cluster: {nodes: 3, features: [RequireEncryption, Nat]}
+  setup:
+  - AddPod: {name: 1, node: 1, app: Web}
+  - AddPod: {name: 2, node: 2, app: Db}
+  - AddPod: {name: 3, node: 3, app: Web}
+  steps:
+  - RenumberNat: 2
+  - Settle
+  - Daemon: [2, Stop]
+  - RenumberNat: 2

@@ -160,12 +160,12 @@ impl Testbed {
         self.lab.impair(|impairments| impairments.set(None, None, impairment))
     }
 
-    /// The kernel forgets the mappings of an address that it loses.
+    /// Gives a router the address that the model has now. The kernel forgets the mappings of the one that it loses.
     pub(crate) fn reset_nat(&self, node: Node) -> Result<()> {
         let site = self.cluster.site_of(node);
-        let address = public_address(site.unwrap(), Family::V4);
+        let address = public_address(&self.world(), site.unwrap(), Family::V4);
         let script = format!(
-            "ip address del {address}/24 dev eth0; ip address add {address}/24 dev eth0; \
+            "ip -4 address flush dev eth0; ip address add {address}/24 dev eth0; \
              ip route replace default via 192.168.77.254"
         );
         shell(&self.lab.namespace(router_name(site))?, &script)

@@ -161,7 +161,7 @@ impl Driver for Testbed {
             Operation::Renumber(node) => self.renumber(node)?,
             Operation::MoveAddress(node) => self.move_address(before.floating, node)?,
             Operation::Outage(outage) => self.begin_outage(outage)?,
-            Operation::ResetNat(node) => self.reset_nat(node)?,
+            Operation::ResetNat(node) | Operation::RenumberNat(node) => self.reset_nat(node)?,
             Operation::Link => self.link()?,
             Operation::Unlink => self.unlink()?,
             Operation::LinkOverNetwork => self.link_over_network()?,

@@ -56,6 +56,7 @@ fn may_cut_off(operation: Operation, server: Host) -> bool {
             | Operation::Reboot(_)
             | Operation::Renumber(_)
             | Operation::ResetNat(_)
+            | Operation::RenumberNat(_)
             | Operation::ToggleMtu(_)
     )
 }

@@ -248,7 +248,7 @@ impl Generator {
         let adjustments = [Adjustment::RoutingRule, Adjustment::TcFilter, Adjustment::Capture];
         let damages = [Damage::DeleteInterface, Damage::DeleteRoutes, Damage::DisableForwarding];
 
-        match self.rng.random_range(0..12) {
+        match self.rng.random_range(0..13) {
             0 => Operation::Damage(node, Damage::FlushRuleset),
             1..=3 => Operation::Damage(node, Damage::ReloadFirewall),
             4 | 5 => Operation::Damage(node, self.pick(&damages)),
@@ -256,7 +256,8 @@ impl Generator {
             8 => Operation::ToggleMtu(node),
             9 => Operation::Renumber(node),
             10 => Operation::MoveAddress(node),
-            _ => Operation::ResetNat(node),
+            11 => Operation::ResetNat(node),
+            _ => Operation::RenumberNat(node),
         }
     }
 

@@ -53,6 +53,8 @@ pub enum Operation {
     Outage(Outage),
     /// Makes the node's NAT router forget its mappings.
     ResetNat(Node),
+    /// Replaces the public address of that router.
+    RenumberNat(Node),
     Link,
     Unlink,
     /// Tries to link with an alias that covers the nodes' own network, which must be refused.
@@ -154,7 +156,8 @@ impl Operation {
             | Self::Outage(
                 Outage::Partition(node) | Outage::Unplug(node) | Outage::BlockTunnel(node),
             )
-            | Self::ResetNat(node) => Some(node),
+            | Self::ResetNat(node)
+            | Self::RenumberNat(node) => Some(node),
             Self::SetEgress(egress) => egress.holder.as_mut(),
             Self::RemovePod(_)
             | Self::RestartPod(_)

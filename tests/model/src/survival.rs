@@ -87,7 +87,9 @@ impl Connection {
             Operation::MoveAddress(_) if self.route.target == Target::FloatingAddress => {
                 Some(Ending::Intended)
             }
-            Operation::ResetNat(_) if is_external && is_behind_nat(self.route.client) => {
+            Operation::ResetNat(_) | Operation::RenumberNat(_)
+                if is_external && is_behind_nat(self.route.client) =>
+            {
                 Some(Ending::Limit(SOURCE_CHANGE))
             }
             _ => None,

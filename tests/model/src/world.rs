@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::cluster::{Cluster, Feature, Node};
+use crate::cluster::{Cluster, Feature, Node, Site};
 use crate::objects::{App, Backend, Egress, ObjectName, Pod, PodId, Policy, PolicyName, Service};
 use crate::operation::{DaemonEvent, Damage, Operation, Outage, ProxyEvent};
 
@@ -31,6 +31,8 @@ pub struct World {
     pub narrow: BTreeSet<Node>,
     /// The nodes that no longer have the address in the others' `seeds`.
     pub(crate) renumbered: BTreeSet<Node>,
+    /// The sites whose router has its second public address.
+    pub renumbered_sites: BTreeSet<Site>,
 
     /// Whether some nodes begin with the last release.
     pub(crate) has_release: bool,
@@ -61,6 +63,7 @@ impl World {
             floating: None,
             narrow: BTreeSet::new(),
             renumbered: BTreeSet::new(),
+            renumbered_sites: BTreeSet::new(),
             has_release: false,
             outages: BTreeSet::new(),
             stopped: BTreeSet::new(),
@@ -146,7 +149,7 @@ impl World {
             Operation::Outage(Outage::SecondNetwork) => cluster.has(Feature::SecondNetwork),
             Operation::Outage(Outage::DelayWatches) => cluster.has(Feature::Kubernetes),
             Operation::Outage(_) => true,
-            Operation::ResetNat(node) => !cluster.is_public(node),
+            Operation::ResetNat(node) | Operation::RenumberNat(node) => !cluster.is_public(node),
             Operation::Link | Operation::LinkOverNetwork => {
                 cluster.has(Feature::Link) && !self.is_linked && self.is_calm()
             }
@@ -241,6 +244,10 @@ impl World {
                 if !self.renumbered.remove(&node) {
                     self.renumbered.insert(node);
                 }
+            }
+            Operation::RenumberNat(node) => {
+                let site = BTreeSet::from_iter(self.cluster.site_of(node));
+                self.renumbered_sites = &self.renumbered_sites ^ &site;
             }
             Operation::MoveAddress(node) => self.floating = Some(node),
 

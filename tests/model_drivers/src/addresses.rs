@@ -9,6 +9,7 @@ use model::cluster::{Cluster, Node, Site};
 use model::objects::{PodId, Pool};
 use model::route::{Family, Host, Route, Target};
 use model::violation::Source;
+use model::world::World;
 
 /// The port of every server.
 pub const PORT: u16 = 8080;
@@ -64,7 +65,17 @@ pub fn second_address(node: Node) -> IpAddr {
     Ipv4Addr::new(192, 168, 56, node.0).into()
 }
 
-pub fn public_address(site: Site, family: Family) -> IpAddr {
+/// Returns the address that a site's router has now.
+pub fn public_address(world: &World, site: Site, family: Family) -> IpAddr {
+    let is_second = family == Family::V4 && world.renumbered_sites.contains(&site);
+    if is_second { second_public_address(site) } else { first_public_address(site, family) }
+}
+
+fn second_public_address(site: Site) -> IpAddr {
+    on_underlay(if site == Site::Home { 211 } else { 212 })
+}
+
+fn first_public_address(site: Site, family: Family) -> IpAddr {
     let number = if site == Site::Home { 201 } else { 202 };
     if family == Family::V4 { on_underlay(number) } else { on_underlay_v6(number) }
 }
@@ -119,7 +130,10 @@ impl Addresses {
         let nodes = cluster.nodes().zip(underlays).map(|(node, underlay)| {
             let mut others = vec![second_address(node), FLOATING, on_underlay_v6(node.0)];
             if let Some(site) = cluster.site_of(node) {
-                others.extend([Family::V4, Family::V6].map(|family| public_address(site, family)));
+                others.extend(
+                    [Family::V4, Family::V6].map(|family| first_public_address(site, family)),
+                );
+                others.push(second_public_address(site));
                 others.push(private_v6(underlay));
             }
             (node, NodeAddresses { underlay, subnets: Vec::new(), others })

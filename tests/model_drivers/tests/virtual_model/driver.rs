@@ -131,7 +131,7 @@ impl Driver for Simulation {
                     .for_each(|machine| machine.kernel.remove_address(FLOATING));
                 self.machines.get_mut(&node).unwrap().kernel.links.push(with_subnet(FLOATING));
             }
-            Operation::ResetNat(node) => {
+            Operation::ResetNat(node) | Operation::RenumberNat(node) => {
                 self.routers.remove(&self.machines[&node].site.unwrap());
             }
             Operation::Link => {

@@ -202,7 +202,7 @@ impl Simulation {
             {
                 return self.arrive(neighbor, packet);
             }
-            let public = public_address(site, family(to));
+            let public = public_address(self.judge.world(), site, family(to));
             packet = self.routers.entry(site).or_default().translate(packet, public);
         }
         self.cross_underlay(packet)

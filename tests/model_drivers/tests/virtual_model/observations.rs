@@ -92,7 +92,7 @@ impl Simulation {
         }
 
         let own = &self.machines[&node];
-        report.public = own.site.map(|site| public_address(site, Family::V4));
+        report.public = own.site.map(|site| public_address(self.judge.world(), site, Family::V4));
         report.is_relay = own.site.is_none();
         let relay = own.site.filter(|_| self.has_tunnel(node, Node::FIRST));
         report.relays.extend(relay.map(|_| self.machines[&Node::FIRST].underlay()));
@@ -115,7 +115,9 @@ impl Simulation {
             Some(_) if own.site.is_some() => {
                 PeerPath::Relayed(self.machines[&Node::FIRST].underlay())
             }
-            Some(site) => PeerPath::Direct(socket(public_address(site, Family::V4))),
+            Some(site) => {
+                PeerPath::Direct(socket(public_address(self.judge.world(), site, Family::V4)))
+            }
         }
     }
 
