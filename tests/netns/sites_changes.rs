@@ -61,6 +61,51 @@ fn a_node_follows_its_route_to_another_interface() {
 }
 
 #[test]
+fn a_node_stays_on_one_uplink_of_a_multipath_route() {
+    require_labs();
+    require_programs(&[IP, NFT, PING]);
+    let config = LabConfig { nodes: 2, ..LabConfig::new("uplinks") };
+    let mut lab = cluster(config, &[("home", Nat::Masquerade, &["n2"])]);
+    let running = daemon::restart_with_automatic_underlay(&mut lab, "n2");
+    connect(&lab, "n2", "n1").many(10).unwrap();
+
+    let host = lab.namespace("n2").unwrap();
+    run(&host, "ip link add second up link eth0 type macvlan");
+    run(&host, "ip address add 192.168.1.20/32 dev second");
+    host.run(|| fs::write("/proc/sys/net/ipv4/fib_multipath_hash_policy", "1")).unwrap().unwrap();
+    run(
+        &host,
+        "ip route replace default nexthop via 192.168.1.1 dev eth0 nexthop via 192.168.1.1 dev second onlink",
+    );
+
+    // The route is looked up every second.
+    let server = pod(&lab, "n1-p1").addresses[0];
+    run(&pod(&lab, "n2-p1").namespace, &format!("ping -c 100 -i 0.2 -w 60 {server}"));
+    let log = fs::read_to_string(daemon::log(&lab, "n2")).unwrap();
+    assert!(!log.contains("underlay-changed"), "{log}");
+
+    daemon::stop(running);
+    lab.finish();
+}
+
+#[test]
+fn a_node_without_its_seed_is_not_advised_to_give_up_its_alias() {
+    require_labs();
+    require_programs(&[NFT]);
+    let config = LabConfig { nodes: 2, ..LabConfig::new("alone") };
+    let mut lab = cluster(config, &[("home", Nat::Masquerade, &["n2"])]);
+
+    lab.kill("n1").unwrap();
+    let problem = within(PATIENCE, || {
+        let problems = lab.admin("n2").unwrap().status().unwrap().problems;
+        let mut texts = problems.into_iter().map(|problem| problem.text);
+        texts.find(|text| text.contains("no other node answers")).ok_or("no such problem")
+    });
+    assert!(!problem.contains("[advertise]"), "{problem}");
+    lab.finish();
+}
+
+#[test]
 fn a_node_that_has_joined_in_its_seeds_lan_can_leave_it() {
     require_labs();
     require_programs(&[IP, NFT]);
