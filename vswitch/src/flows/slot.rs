@@ -25,6 +25,9 @@ pub(super) const WAYS: usize = 8;
 /// the replies, so no other flow may get their tuple.
 const CACHE_GRACE_S: u32 = 30;
 
+/// The age from which a reply makes a UDP flow a stream.
+const STREAM_AFTER_S: u32 = 2;
+
 /// A hash bucket. Each position encodes an epoch, a slot and a direction, or is 0 if empty.
 #[derive(Debug)]
 #[cfg_attr(not(feature = "loom"), derive(zerocopy::FromZeros))]
@@ -117,7 +120,18 @@ impl Slot {
 
     pub(super) fn is_expired(&self, seen: Seen, protocol: FlowProtocol, now: Ticks) -> bool {
         let grace = Ticks::from_secs(if seen.has(Seen::CACHED) { CACHE_GRACE_S } else { 0 });
-        now.since(self.last()) > seen.timeout(protocol).plus(grace)
+        now.since(self.last()) > self.with_stream(seen, protocol).timeout(protocol).plus(grace)
+    }
+
+    /// Confirms a UDP flow whose server has kept sending to a silent client, as conntrack does.
+    pub(super) fn with_stream(&self, seen: Seen, protocol: FlowProtocol) -> Seen {
+        let created = Ticks(self.created.load(Ordering::Relaxed));
+        let replied = Ticks(self.reply.last.load(Ordering::Relaxed));
+
+        let is_stream = protocol == FlowProtocol::Udp
+            && seen.has(Seen::REPLIED)
+            && replied.since(created) > Ticks::from_secs(STREAM_AFTER_S);
+        if is_stream { seen.with(Seen::CONFIRMED) } else { seen }
     }
 
     /// Returns the endpoint, if the slot holds the flow of `epoch`.

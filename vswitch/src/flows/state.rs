@@ -206,7 +206,7 @@ const TCP_HALF_CLOSED_S: u32 = 3600;
 const TCP_TIME_WAIT_S: u32 = 120;
 /// An unreplied datagram, or a single request and response.
 const UDP_UNREPLIED_S: u32 = 30;
-/// More than one request.
+/// More than one request, or replies for more than 2 s.
 const UDP_STREAM_S: u32 = 120;
 /// An association that is not established yet.
 const SCTP_UNREPLIED_S: u32 = 30;

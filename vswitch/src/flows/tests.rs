@@ -345,6 +345,22 @@ fn few_clients_cannot_fill_table() {
     }
 }
 
+/// The values are those of `nf_conntrack_udp_packet` in Linux.
+#[test]
+fn replies_for_more_than_two_seconds_make_a_udp_flow_a_stream() {
+    for (last_reply, timeout) in [(1, 30), (3, 120)] {
+        let table = table(8);
+        let flow = Tuple { protocol: FlowProtocol::Udp, ..original(1, 5060) };
+        let reply = reply_of(&table.insert(&new(flow, 9, None), Ticks(0)).unwrap());
+
+        let now = Ticks::from_secs(last_reply);
+        table.note(&table.find(&reply, now).unwrap(), now, 1, 100, 0);
+
+        let is_alive = |idle| table.find(&reply, Ticks::from_secs(last_reply + idle)).is_some();
+        assert!(is_alive(timeout) && !is_alive(timeout + 1), "last reply after {last_reply} s");
+    }
+}
+
 /// Inserts a UDP flow on which both sides have sent.
 fn exchange(table: &FlowTable, client: u8, port: u16) -> Tuple {
     let flow = Tuple { protocol: FlowProtocol::Udp, ..original(client, port) };

@@ -85,6 +85,7 @@ impl FlowTable {
         let (original, reply) = split(&names);
         let (original, reply) = (original.unpacked(), reply.unpacked());
         let protocol = original.protocol;
+        let seen = slot.with_stream(seen, protocol);
         let (idle, timeout) = (now.since(slot.last()), seen.timeout(protocol));
         if idle > timeout {
             return None;
