@@ -219,7 +219,8 @@ impl Control {
         let services = self.cluster.shared().read().services().count();
         let ranges = self.cluster.service_tables().ranges();
         let unknown = &mut self.cx.diagnostics.unknown_services;
-        let problem = unknown.follow(Reading { dropped, services }, ranges, Instant::now());
+        let reading = Reading { dropped, services, is_restart: self.run.is_restart };
+        let problem = unknown.follow(reading, ranges, Instant::now());
         self.cx.diagnostics.set_problem(Subject::UnknownServices, problem);
     }
 

@@ -29,6 +29,8 @@ pub(in crate::control) struct Reading {
     /// The count of the drops as `no_such_service`.
     pub(in crate::control) dropped: u64,
     pub(in crate::control) services: usize,
+    /// Whether another daemon has run before, which may have seen a Service go.
+    pub(in crate::control) is_restart: bool,
 }
 
 impl UnknownServices {
@@ -40,7 +42,7 @@ impl UnknownServices {
         now: Instant,
     ) -> Option<String> {
         let before = self.services.replace(reading.services);
-        if before.is_some_and(|before| reading.services < before) {
+        if before.map_or(reading.is_restart, |before| reading.services < before) {
             self.ignored_until = Some(now + RETRIES);
         }
 
@@ -70,7 +72,7 @@ mod tests {
         let start = Instant::now();
         let mut is_reported = |dropped, services, seconds| {
             let now = start + Duration::from_secs(seconds);
-            unknown.follow(Reading { dropped, services }, &[], now).is_some()
+            unknown.follow(Reading { dropped, services, is_restart: false }, &[], now).is_some()
         };
 
         assert!(!is_reported(9, 1, 0), "these precede the objects");
@@ -79,5 +81,19 @@ mod tests {
         assert!(!is_reported(12, 1, 62));
         assert!(!is_reported(50, 0, 63));
         assert!(is_reported(60, 0, 1000));
+    }
+
+    #[test]
+    fn a_service_may_have_gone_just_before_a_restart() {
+        let mut unknown = UnknownServices::default();
+        let start = Instant::now();
+        let mut is_reported = |dropped, later| {
+            let reading = Reading { dropped, services: 1, is_restart: true };
+            unknown.follow(reading, &[], start + later).is_some()
+        };
+
+        assert!(!is_reported(0, Duration::ZERO));
+        assert!(!is_reported(10, RETRIES / 2));
+        assert!(is_reported(20, RETRIES));
     }
 }
