@@ -80,6 +80,21 @@ fn sockets_see_what_they_see_on_a_bridge() {
 }
 
 #[test]
+fn a_subnet_behaves_like_that_of_a_bridge() {
+    on_hosts("subnet", "", include_str!("compose/subnet.sh"));
+}
+
+#[test]
+fn a_new_member_is_never_seen_at_its_pod_address() {
+    on_hosts("arrivals", "", include_str!("compose/arrivals.sh"));
+}
+
+#[test]
+fn a_network_has_the_families_that_it_enables() {
+    on_hosts("families", DUAL_STACK, include_str!("compose/families.sh"));
+}
+
+#[test]
 fn the_rules_in_input_protect_the_same_ports_as_on_a_bridge() {
     on_hosts("firewall", DUAL_STACK, include_str!("compose/firewall.sh"));
 }
@@ -91,7 +106,7 @@ fn a_container_can_be_the_gateway_of_another() {
 
 #[test]
 fn a_later_network_can_have_the_default_route() {
-    on_hosts("routes", "", include_str!("compose/routes.sh"));
+    on_hosts("routes", DUAL_STACK, include_str!("compose/routes.sh"));
 }
 
 #[test]

@@ -7,6 +7,7 @@
 
 mod addresses;
 mod aliases;
+mod default_route;
 mod error;
 mod filters;
 mod host;

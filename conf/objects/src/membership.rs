@@ -5,6 +5,7 @@
 //! | label | value |
 //! | --- | --- |
 //! | `network.weft.io/NETWORK` | `member`, or `internal` for a network without external access |
+//! | `ipv6.weft.io/NETWORK` | empty, if that network enables IPv6 |
 //! | `N.alias.weft.io/NETWORK` | a name in that network; number 0 is the container's own |
 //! | `N.address.weft.io/NETWORK` | its address in that network, if it has several networks |
 //! | `N.fixed.weft.io/NETWORK` | an address outside the pod ranges that it has asked for or was given |
@@ -21,6 +22,9 @@ use crate::cluster::{Labels, names};
 
 /// The prefix of the label that names a container's network.
 pub const NETWORK: &str = "network.weft.io/";
+/// The prefix of the label that marks a network that enables IPv6.
+#[doc(hidden)]
+pub const DUAL_STACK: &str = "ipv6.weft.io/";
 const ALIAS: &str = ".alias.weft.io/";
 const ADDRESS: &str = ".address.weft.io/";
 const FIXED: &str = ".fixed.weft.io/";
@@ -105,6 +109,7 @@ impl Membership {
 /// Whether `key` is one of this module's labels.
 pub fn is_membership_label(key: &str) -> bool {
     key.starts_with(NETWORK)
+        || key.starts_with(DUAL_STACK)
         || [ADDED, ADDRESS, ALIAS, FIXED, SUBNET].iter().any(|list| key.contains(list))
 }
 

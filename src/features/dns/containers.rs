@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use conf::cluster::{ObjectName, PodView};
-use objects::membership::{Membership, OWN_DNS};
+use objects::membership::{DUAL_STACK, Membership, OWN_DNS};
 
 /// The label in which Compose records a container's project.
 const PROJECT: &str = "com.docker.compose.project";
@@ -13,7 +13,7 @@ const PROJECT: &str = "com.docker.compose.project";
 #[derive(Debug, Clone)]
 struct Container {
     project: Option<Arc<str>>,
-    address: IpAddr,
+    /// Each has the addresses that the container's names in it resolve to.
     networks: Vec<Membership>,
     has_own_dns: bool,
 }
@@ -22,7 +22,7 @@ struct Container {
 pub(crate) struct ContainerNames {
     containers: HashMap<ObjectName, Container>,
     /// The containers with each network and name.
-    named: HashMap<(String, String), BTreeMap<ObjectName, IpAddr>>,
+    named: HashMap<(String, String), BTreeMap<ObjectName, Vec<IpAddr>>>,
 }
 
 /// How far a container with a name is from a client. Earlier fields weigh more.
@@ -37,19 +37,25 @@ struct Distance {
 
 impl Container {
     fn of(pod: &PodView) -> Option<Self> {
-        let (networks, address) = (Membership::all(&pod.labels), *pod.addresses.first()?);
-        (!networks.is_empty()).then(|| Self {
+        let mut networks = Membership::all(&pod.labels);
+        for own in &mut networks {
+            own.addresses = own.addresses_among(&pod.addresses).collect();
+            if pod.labels.get(&format!("{DUAL_STACK}{}", own.network)).is_none() {
+                own.addresses.truncate(1);
+            }
+        }
+
+        (!networks.is_empty() && !pod.addresses.is_empty()).then(|| Self {
             project: pod.labels.get(PROJECT).cloned(),
-            address,
             networks,
             has_own_dns: pod.labels.get(OWN_DNS).is_some(),
         })
     }
 
-    fn names(&self) -> impl Iterator<Item = ((String, String), IpAddr)> {
+    fn names(&self) -> impl Iterator<Item = ((String, String), &[IpAddr])> {
         self.networks.iter().flat_map(|own| {
-            let address = own.addresses.first().copied().unwrap_or(self.address);
-            own.aliases.iter().map(move |alias| ((own.network.clone(), alias.clone()), address))
+            let names = own.aliases.iter().map(|alias| (own.network.clone(), alias.clone()));
+            names.map(|name| (name, &own.addresses[..]))
         })
     }
 }
@@ -65,8 +71,8 @@ impl ContainerNames {
             }
         }
         let Some(container) = pod.and_then(Container::of) else { return };
-        for (name, address) in container.names() {
-            self.named.entry(name).or_default().insert(id.clone(), address);
+        for (name, addresses) in container.names() {
+            self.named.entry(name).or_default().insert(id.clone(), addresses.to_vec());
         }
         self.containers.insert(id.clone(), container);
     }
@@ -102,7 +108,7 @@ impl ContainerNames {
             .any(|own| other.networks.iter().any(|theirs| theirs.network == own.network))
     }
 
-    /// Returns one address of each container that `client` knows as `NAME` or `NAME.NETWORK`.
+    /// Returns the addresses of each container that `client` knows as `NAME` or `NAME.NETWORK`.
     ///
     /// Only the nearest count. Without any ready one the name still resolves, because a health check may
     /// depend on it.
@@ -122,20 +128,20 @@ impl ContainerNames {
             let names = short.into_iter().chain([name]);
             let holders = names.filter_map(|name| self.named.get(&(network.clone(), name.into())));
 
-            for (id, address) in BTreeMap::from_iter(holders.flatten()) {
+            for (id, addresses) in BTreeMap::from_iter(holders.flatten()) {
                 let project = self.containers.get(id).and_then(|holder| holder.project.as_ref());
                 let distance = Distance {
                     is_foreign: project.is_none() || project != client.project.as_ref(),
                     network: position,
-                    is_unready: unready.contains(address),
+                    is_unready: addresses.iter().any(|address| unready.contains(address)),
                 };
-                found.push((distance, *address));
+                found.push((distance, addresses));
             }
         }
 
         let nearest = found.iter().map(|(distance, _)| *distance).min();
         found.retain(|(distance, _)| Some(*distance) == nearest);
-        found.into_iter().map(|(_, address)| address).collect()
+        found.into_iter().flat_map(|(_, addresses)| addresses).copied().collect()
     }
 
     /// Returns `NAME.NETWORK` for a container that shares a network with `client`.

@@ -10,6 +10,7 @@ use plan::compile::container_view::InterfaceView;
 
 use super::container_subnets::{self, chain};
 use super::features::{refuses_rewrites, without_rewrites};
+use super::member_maps::MemberMaps;
 pub use super::netlink::RouteMonitor;
 use super::netlink::{Family, NFT_MSG_GETRULE, NftMonitor};
 use super::nft;
@@ -20,14 +21,23 @@ const TABLE: &str = "weft-networks";
 /// The container still uses its own, so their rules are in this one.
 const OWN_TABLE: &str = "weft-addresses";
 
+/// Its sets have to outlast a change of the other tables.
+const UDP_TABLE: &str = "weft-udp";
+
 /// How long UDP clients are remembered. The kernel limits them to 65,535 per address; with an explicit
 /// `size`, it would walk a hash table of that size every second.
 const UDP_CLIENTS: &str = "timeout 30s;";
 
+/// The same for a flow that conntrack takes for a stream, and keeps for 120 s or, in old kernels, 180 s.
+const UDP_STREAMS: &str = "timeout 180s";
+
 /// Returns the definitions of the tables. It is empty if the container needs none.
 pub fn tables(interfaces: &[InterfaceView]) -> String {
-    let of_networks = udp_replies(interfaces) + &container_subnets::rules(interfaces);
-    let bodies = [(TABLE, of_networks), (OWN_TABLE, container_subnets::own_rules(interfaces))];
+    let bodies = [
+        (TABLE, container_subnets::rules(interfaces) + &without_ipv6(interfaces)),
+        (OWN_TABLE, container_subnets::own_rules(interfaces)),
+        (UDP_TABLE, udp_replies(interfaces)),
+    ];
 
     let needed = bodies.into_iter().filter(|(_, body)| !body.is_empty());
     needed.map(|(name, body)| format!("table inet {name} {{\n{body}}}\n")).collect()
@@ -35,7 +45,12 @@ pub fn tables(interfaces: &[InterfaceView]) -> String {
 
 /// Replaces the tables in the namespace at `path`.
 pub fn load(path: &Path, tables: &str) -> Result<()> {
-    let script = nft::removal(TABLE) + &nft::removal(OWN_TABLE) + tables;
+    // A flush removes only the rules.
+    let clearing = match tables.contains(UDP_TABLE) {
+        true => format!("table inet {UDP_TABLE}\nflush table inet {UDP_TABLE}\n"),
+        false => nft::removal(UDP_TABLE),
+    };
+    let script = nft::removal(TABLE) + &nft::removal(OWN_TABLE) + &clearing + tables;
 
     // In a user namespace, as with `--userns-remap`, recent kernels let only NAT change a packet.
     let load = || match nft::run(TABLE, &script) {
@@ -52,7 +67,7 @@ pub fn rule_count(path: &Path) -> Result<usize> {
     let count = || {
         let mut monitor = NftMonitor::open()?;
         let mut list = |table| monitor.list(NFT_MSG_GETRULE, Family::Inet, table, |_| Some(()));
-        anyhow::Ok(list(TABLE)?.len() + list(OWN_TABLE)?.len())
+        anyhow::Ok(list(TABLE)?.len() + list(OWN_TABLE)?.len() + list(UDP_TABLE)?.len())
     };
     netns::run_in(path, count)?
 }
@@ -84,26 +99,61 @@ pub fn monitor(path: &Path) -> Result<RouteMonitor> {
     Ok(netns::run_in(path, RouteMonitor::open)??)
 }
 
+/// Refuses IPv6 connections to the internet. A bridge without IPv6 has no route there, so a VPN client
+/// that takes only IPv4 relies on that. A route would also stop the replies from published ports.
+fn without_ipv6(interfaces: &[InterfaceView]) -> String {
+    let mut rules = String::new();
+    for view in interfaces {
+        let Some(ranges) = &view.ipv6_only_within else { continue };
+        let outside =
+            String::from_iter(ranges.iter().map(|range| format!("ip6 daddr != {range} ")));
+
+        for own in view.addresses.iter().filter(|own| own.is_ipv6()) {
+            let is_new = format!("ip6 saddr {own} ip6 daddr 2000::/3 {outside}ct state new");
+            rules += &format!(
+                "{is_new} meta l4proto tcp counter reject with tcp reset\n\
+                 {is_new} counter reject with icmpv6 type no-route\n"
+            );
+        }
+    }
+    if rules.is_empty() {
+        return rules;
+    }
+    chain("without_ipv6", "filter hook output priority -110", &rules)
+}
+
 /// Makes a UDP server on the wildcard address reply from the address that its client has used. The
 /// kernel would choose by the route, and the client would discard the reply.
 fn udp_replies(interfaces: &[InterfaceView]) -> String {
     if interfaces.len() < 2 && interfaces.iter().all(|view| view.subnets.is_empty()) {
         return String::new();
     }
-    let (mut sets, mut input, mut output) = (String::new(), String::new(), String::new());
-    for (number, address) in interfaces.iter().flat_map(|view| &view.addresses).enumerate() {
-        let (ip, kind) = if address.is_ipv4() { ("ip", "ipv4_addr") } else { ("ip6", "ipv6_addr") };
+
+    let mut sets = String::new();
+    let mut input = String::new();
+    let mut output = String::new();
+    let mut streaming = String::new();
+    for address in interfaces.iter().flat_map(|view| &view.addresses) {
+        let MemberMaps { ip, kind } = MemberMaps::of_family(address.is_ipv4());
+        let set = format!("clients_{}", address.to_string().replace(['.', ':'], "_"));
+        let of_request = format!("{ip} saddr . udp sport . udp dport");
+        let of_reply = format!("{ip} daddr . udp dport . udp sport");
+
         sets += &format!(
-            "set clients{number} {{ type {kind} . inet_service . inet_service; flags dynamic,timeout; {UDP_CLIENTS} }}\n"
+            "set {set} {{ type {kind} . inet_service . inet_service; flags dynamic,timeout; {UDP_CLIENTS} }}\n"
         );
         input += &format!(
-            "{ip} daddr {address} update @clients{number} {{ {ip} saddr . udp sport . udp dport }}\n"
+            "{ip} daddr {address} update @{set} {{ {of_request} }}\n\
+             {ip} daddr {address} ct status assured update @{set} {{ {of_request} {UDP_STREAMS} }}\n"
         );
-        output += &format!(
-            "{ip} daddr . udp dport . udp sport @clients{number} {ip} saddr set {address}\n"
+        output += &format!("{of_reply} @{set} {ip} saddr set {address}\n");
+        streaming += &format!(
+            "{of_reply} @{set} ct status assured update @{set} {{ {of_reply} {UDP_STREAMS} }}\n"
         );
     }
+
     // Clients are recorded after SNAT, as the server sees them.
     sets + &chain("udp_requests", "filter hook input priority 150", &input)
         + &chain("udp_replies", "route hook output priority raw", &output)
+        + &chain("udp_streams", "filter hook output priority -199", &streaming)
 }

@@ -51,8 +51,12 @@ pub(super) fn rules(interfaces: &[InterfaceView]) -> String {
     let mut rules = Rules::default();
     for is_ipv4 in [true, false] {
         rules.show_members(interfaces, is_ipv4);
+        rules.wait_for_members(MemberMaps::of_family(is_ipv4));
     }
     rules.answer_from_afar(interfaces);
+    for view in interfaces {
+        rules.serve_own_ports(view);
+    }
     for view in interfaces {
         rules.translate(view);
     }
@@ -147,12 +151,26 @@ impl Rules {
             }
         }
 
-        // The client retransmits until the owner of the address is known.
         for subnet in &view.subnets {
             let ip = family(subnet);
             self.unknown +=
-                &format!("oifname != \"lo\" ct state new {ip} daddr {subnet} counter drop\n");
+                &format!("oifname != \"lo\" ct state new {ip} daddr {subnet} goto absent_{ip}\n");
         }
+    }
+
+    /// Adds the chain for an address that no member has. The client retransmits until its owner is known,
+    /// and gets an error after 3 s, as when ARP goes unanswered.
+    fn wait_for_members(&mut self, MemberMaps { ip, kind }: MemberMaps) {
+        let set = format!("type {kind} . inet_service; flags dynamic,timeout");
+        let flow = format!("{ip} daddr . th sport");
+        self.sets += &format!(
+            "set tried_{ip} {{ {set}; timeout 10s; }}\n\
+             set awaited_{ip} {{ {set}; timeout 2500ms; }}\n\
+             chain absent_{ip} {{\n\
+             {flow} != @tried_{ip} add @tried_{ip} {{ {flow} }} add @awaited_{ip} {{ {flow} }}\n\
+             {flow} @awaited_{ip} counter drop\n\
+             counter reject with icmpx type host-unreachable\n}}\n"
+        );
     }
 
     /// The switch serves the ports that are published only at a gateway.

@@ -32,6 +32,14 @@ pub(super) fn script(host: &TableHost, table: &str, has_egress: bool) -> String 
         rules.translate(maps, &subnets, &host.interface);
         rules.show(maps, &host.interface, has_egress);
 
+        // Published ports have been steered before.
+        let routers = list(views.iter().filter_map(|view| view.gateway));
+        let own = host.gateways.iter().find(|own| own.is_ipv4() == is_ipv4);
+        if let Some(own) = own.filter(|_| !routers.is_empty()) {
+            let ip = maps.ip;
+            rules.to_members += &format!("{ip} daddr {{ {routers} }} dnat {ip} to {own}\n");
+        }
+
         // The DNS server knows its clients by their pod addresses.
         for dns in host.dns.iter().filter(|dns| dns.is_ipv4() == is_ipv4) {
             rules.exempt += &format!("{} daddr {dns} return\n", maps.ip);

@@ -107,8 +107,8 @@ pub(crate) use self::bgp::TABLE_FILE as KERNEL_TABLE_FILE;
 use self::cluster::ClusterView;
 pub use self::cluster::{SharedCluster, WriteBack};
 pub(crate) use self::containers::{
-    BridgeNames, Candidates, DockerEndpoint, HEALTH_FILE, HostsFile, Joined, PortRequest,
-    Preparations, docker_peer,
+    BRIDGE_LABEL, BridgeNames, Candidates, DockerEndpoint, HEALTH_FILE, HostsFile, Joined,
+    PortRequest, Preparations, docker_peer,
 };
 use self::context::Context;
 pub(crate) use self::context::now_unix_s;
@@ -574,6 +574,11 @@ impl Control {
 
     pub(crate) fn docker(&mut self) -> containers::Docker<'_> {
         containers::Docker(self.containers())
+    }
+
+    /// Describes a firewall rule that would restrict a bridge with this `name`.
+    pub(crate) fn rule_for_bridge(&self, name: &str) -> Option<String> {
+        containers::missed_rule(name, self.host.docker_user_rules())
     }
 
     pub(crate) fn endpoints(&mut self) -> containers::Endpoints<'_> {

@@ -103,7 +103,7 @@ impl Control {
             self.probes().select();
             self.links().read_exports();
         }
-        if !self.cx.dirty.objects.pods.is_empty() {
+        if !self.cx.dirty.objects.pods.is_empty() || !self.cluster.arriving().is_empty() {
             self.pod_changes.send_replace(());
         }
 

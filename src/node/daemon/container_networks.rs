@@ -4,12 +4,14 @@ mod hosts_file;
 mod namespace;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::mem;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::Result;
 use cni::netns;
+use conf::cluster::PodFact;
 use dns::resolver::Translations;
 use kernel::host::conntrack;
 use plan::compile::container_view::{InterfaceView, by_real};
@@ -30,10 +32,14 @@ pub(super) async fn run(control: SharedControl) -> Result<()> {
     let resolver = control.with(|control| control.dns().cloned()).await?;
     let preparations = control.with(|control| control.docker().preparations()).await?;
     let (mut namespaces, mut reported) = (Namespaces::default(), None);
+    control.update(|control| control.containers().admit(&[])).await?;
+
     loop {
+        let mut arriving = control.with(|control| control.containers().arriving()).await?;
         namespaces.want(control.with(|control| control.containers().views()).await?);
         namespaces.set_hosts_files(control.with(|control| control.docker().hosts_files()).await?);
         if namespaces.0.is_empty() && reported.is_none() {
+            admit(&control, arriving).await?;
             changed(&mut changes, &mut endpoints).await?;
             continue;
         }
@@ -48,6 +54,7 @@ pub(super) async fn run(control: SharedControl) -> Result<()> {
             if let Some(resolver) = &resolver {
                 resolver.set_translations(namespaces.translations());
             }
+            admit(&control, mem::take(&mut arriving)).await?;
 
             let problem = outcome.failure.map(|why| {
                 format!("a container lacks its networks' fixed addresses, or may send from a wrong address: {why:#}")
@@ -68,6 +75,13 @@ pub(super) async fn run(control: SharedControl) -> Result<()> {
             }
         }
     }
+}
+
+async fn admit(control: &SharedControl, known: Vec<PodFact>) -> Result<()> {
+    if known.is_empty() {
+        return Ok(());
+    }
+    control.update(move |control| control.containers().admit(&known)).await
 }
 
 /// Waits until the cluster's pods or Docker's endpoints have changed.
@@ -136,24 +150,25 @@ impl Namespaces {
         let mut outcome = Outcome::default();
         let mut moved = BTreeSet::new();
 
-        // A container that is starting comes first, because its process does not wait.
-        let starting = self.0.iter_mut().filter(|(_, namespace)| namespace.routed.is_empty());
-        let mut results = BTreeMap::from_iter(
-            starting.map(|(path, namespace)| (path.clone(), namespace.apply(path, &mut moved))),
-        );
+        let mut turns = Vec::from_iter(&mut self.0);
+        turns.sort_by_key(|(_, namespace)| namespace.turn());
 
-        self.0.retain(|path, namespace| {
-            match results.remove(path).unwrap_or_else(|| namespace.apply(path, &mut moved)) {
+        let mut unused = BTreeSet::new();
+        for (path, namespace) in turns {
+            match namespace.apply(path, &mut moved) {
                 Ok(is_applied) => outcome.is_waiting |= !is_applied,
                 // The container has yet to start, or has stopped.
                 Err(_) if !netns::is_netns(path) => outcome.is_waiting = true,
                 Err(why) => {
                     outcome.failure = Some(why.context(path.display().to_string()));
-                    return true;
+                    continue;
                 }
             }
-            namespace.is_used()
-        });
+            if !namespace.is_used() {
+                unused.insert(path.clone());
+            }
+        }
+        self.0.retain(|path, _| !unused.contains(path));
 
         if !moved.is_empty() {
             conntrack::remove_moved(&moved);

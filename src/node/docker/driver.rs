@@ -8,7 +8,7 @@ use std::net::{IpAddr, Ipv6Addr, UdpSocket};
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context as _, Result, ensure};
+use anyhow::{Context as _, Result, bail, ensure};
 use axum::body::Bytes;
 use axum::extract::State;
 use axum::routing::post;
@@ -140,7 +140,12 @@ async fn respond(control: &SharedControl, call: Call, body: &[u8]) -> Result<Val
         Call::CreateNetwork => create_network(control, request).await?,
         Call::Publish => {
             let (endpoint, ports) = (id(request, "EndpointID")?, ports(request)?);
-            control.update(move |control| control.docker().publish(&endpoint, &ports)).await??;
+            // Docker makes this call for the network that it has chosen for the default route.
+            let published = control.update(move |control| {
+                control.docker().route_through(&endpoint)?;
+                control.docker().publish(&endpoint, &ports)
+            });
+            published.await??;
         }
         Call::Describe => sandbox::completed(control, &id(request, "EndpointID")?).await?,
         Call::Revoke => {
@@ -164,6 +169,16 @@ async fn create_network(control: &SharedControl, request: &Value) -> Result<()> 
     );
     let given = &request["Options"]["com.docker.network.generic"];
     options::check(given)?;
+    ensure!(
+        request["Options"]["com.docker.network.enable_ipv4"] != false,
+        "Weft does not support `enable_ipv4: false`: remove it. Containers have an address in each pod range"
+    );
+    if let Some(name) = text(&given[options::BRIDGE_NAME]).map(str::to_owned)
+        && let Some(problem) = control.with(move |control| control.rule_for_bridge(&name)).await?
+    {
+        bail!(problem);
+    }
+
     let socket = text(&given["engine"]).map(str::to_owned);
     let known = control.with(move |control| match socket {
         Some(socket) => control.docker().set_engine_socket(&socket),

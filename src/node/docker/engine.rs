@@ -9,13 +9,15 @@ use anyhow::{Context as _, Result, bail};
 use api::containers::{Container, Health};
 use cni::rpc::{Client, ClientError};
 use ipnetwork::IpNetwork;
-use plan::inputs::membership::{Membership, declared_subnet, gateway_of, spared_labels};
+use plan::inputs::membership::{
+    LIKE_BRIDGE, Membership, declared_subnet, gateway_of, spared_labels,
+};
 use serde::Deserialize;
 use serde_json::Value;
 use tokio::net::UnixStream;
 
-use super::pools;
-use crate::control::{Candidates, SharedControl, now_unix_s};
+use super::{options, pools};
+use crate::control::{BRIDGE_LABEL, Candidates, SharedControl, now_unix_s};
 
 /// Timeout of a query. A starting Engine does not respond while it restarts containers.
 const TIMEOUT: Duration = Duration::from_secs(1);
@@ -230,7 +232,7 @@ impl Engine {
         Ok(Container {
             id,
             name: name.to_owned(),
-            labels: Some(with_spared(labels, &network)),
+            labels: Some(with_network(labels, &network)),
             membership: Some(membership(&network, settings, Vec::new())?),
             interface: None,
         })
@@ -254,7 +256,7 @@ impl Engine {
         Ok(Some(Container {
             id: id.to_owned(),
             name: String::deserialize(&container["Name"])?.trim_start_matches('/').to_owned(),
-            labels: Some(with_spared(labels, &network)),
+            labels: Some(with_network(labels, &network)),
             membership: Some(membership(&network, settings, aliases)?),
             interface: None,
         }))
@@ -265,8 +267,8 @@ fn find_endpoint<'a>(map: &'a Value, endpoint: &str) -> Option<&'a Value> {
     map.as_object()?.values().find(|entry| entry["EndpointID"] == endpoint)
 }
 
-/// Adds the `aux_addresses` of a network to a container's labels.
-fn with_spared(
+/// Adds the `aux_addresses` of a network, and the name of its bridge, to a container's labels.
+fn with_network(
     labels: Option<BTreeMap<String, String>>,
     network: &Value,
 ) -> BTreeMap<String, String> {
@@ -276,6 +278,9 @@ fn with_spared(
 
     let mut labels = labels.unwrap_or_default();
     labels.extend(spared_labels(addresses.take(SPARED_MAX)));
+
+    let bridge = network["Options"][options::BRIDGE_NAME].as_str();
+    labels.extend(bridge.map(|name| (BRIDGE_LABEL.to_owned(), name.to_owned())));
     labels
 }
 
@@ -294,12 +299,15 @@ fn membership(network: &Value, settings: &Value, aliases: Vec<String>) -> Result
         .filter_map(|key| settings["IPAMConfig"][key].as_str()?.parse().ok());
     let pools = network["IPAM"]["Config"].as_array().into_iter().flatten();
     let ranges = pools.filter_map(|pool| declared_subnet(pool["IPRange"].as_str()?, None));
+    let is_of_setup = network["Options"]["engine"].is_string();
+    let marker = (!is_of_setup).then_some(LIKE_BRIDGE);
+
     Ok(Membership {
         network: name.to_owned(),
         is_internal: network["Internal"] == true,
         aliases,
         addresses: Vec::new(),
         fixed: fixed.collect(),
-        subnets: subnets_of(network).chain(ranges).collect(),
+        subnets: subnets_of(network).chain(ranges).chain(marker).collect(),
     })
 }

@@ -3,6 +3,8 @@
 use anyhow::{Result, bail};
 use serde_json::Value;
 
+pub(super) const BRIDGE_NAME: &str = "com.docker.network.bridge.name";
+
 const FALSE: [&str; 3] = ["false", "f", "0"];
 
 /// Refuses the options that restrict traffic, because ignoring them would expose it.
@@ -20,6 +22,13 @@ pub fn check(options: &Value) -> Result<()> {
             }
             "gateway_mode_ipv4" | "gateway_mode_ipv6" if value == "isolated" => {
                 "close the host's ports with its firewall"
+            }
+            "gateway_mode_ipv4" | "gateway_mode_ipv6" if value == "routed" => {
+                "announce the pods by BGP, or set `masquerade = false` under [host]"
+            }
+            "inhibit_ipv4" if !is_off => "make the network `internal`",
+            "com.docker.network.host_ipv4" | "com.docker.network.host_ipv6" => {
+                "give the containers an egress address, or add an SNAT rule for the network's `subnet`"
             }
             "no_default_route" if !is_off => "make the network `internal`",
             "encrypted" => "set `mode` under [encryption] on all hosts",
@@ -43,6 +52,8 @@ mod tests {
             ("enable_icc", "true", "False"),
             ("enable_ip_masquerade", "1", "0"),
             ("gateway_mode_ipv4", "nat", "isolated"),
+            ("gateway_mode_ipv6", "nat-unprotected", "routed"),
+            ("inhibit_ipv4", "false", "true"),
         ] {
             let check =
                 |value| check(&json!({ format!("com.docker.network.bridge.{key}"): value }));
@@ -51,6 +62,7 @@ mod tests {
                     && check(restrictive).unwrap_err().to_string().contains(key)
             );
         }
+        assert!(check(&json!({ "com.docker.network.host_ipv4": "192.0.2.1" })).is_err());
         assert!(check(&json!({ "encrypted": "" })).is_err());
         assert!(check(&json!({ "no_default_route": "true" })).is_err());
         assert!(check(&json!({ "com.docker.network.driver.mtu": "1300" })).is_ok());

@@ -100,9 +100,14 @@ async fn update(
         (None, Some(container)) => engine.inspect(container, &id).await?,
         (None, None) => return Ok(()),
     };
+    let is_before_28 = engine.major_version().await? < 28;
+
     let updated = control.update(move |control| match container {
         Some(container) => {
             control.endpoints().identify(&id, &container)?;
+            if is_before_28 {
+                control.docker().route_by_name(&id)?;
+            }
             if is_bridged { control.docker().route_beside_bridge(&id) } else { Ok(()) }
         }
         None => control.endpoints().delete(&id),

@@ -183,9 +183,15 @@ impl Compiler {
         }
     }
 
-    /// Serves the host ports of the `owners` on all addresses of the host, as container runtimes do.
-    pub fn publish_everywhere(&mut self, target: Target<'_>, owners: BTreeSet<String>) {
-        let addresses = target.addresses.iter().copied().filter(|address| {
+    /// Serves the host ports of the `owners` on all addresses of the host, as container runtimes do. Those
+    /// include the `gateways` of their subnets.
+    pub fn publish_everywhere(
+        &mut self,
+        target: Target<'_>,
+        owners: BTreeSet<String>,
+        gateways: &[IpAddr],
+    ) {
+        let addresses = target.addresses.iter().chain(gateways).copied().filter(|address| {
             // The host's address in the pod range is the containers' gateway.
             let is_gateway = target.config.lease.ranges.iter().any(|it| it.contains(*address));
             !owners.is_empty()

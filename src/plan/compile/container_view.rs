@@ -11,14 +11,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::path::PathBuf;
 
-use conf::cluster::ClusterState;
-use ipam::{HostPort, Ipam};
+use conf::cluster::{ClusterState, PodFact};
+pub use ipam::HostPort;
+use ipam::Ipam;
 use ipnetwork::IpNetwork;
 
 pub use self::conflicts::{duplicate_address, hidden_service, missing_address, shared_subnet};
 pub use self::host::{HostView, of_host};
 use self::members::{Local, networks, pair};
-use crate::inputs::membership;
+use crate::inputs::membership::{self, IPV4_ONLY};
 
 /// One interface of a container.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -37,6 +38,22 @@ pub struct InterfaceView {
     pub added: BTreeMap<IpAddr, IpAddr>,
     /// The ports that are published only at the gateway of one of its subnets.
     pub gateway_ports: Vec<HostPort>,
+    /// The ports that are published for it.
+    pub own_ports: Vec<HostPort>,
+    /// The cluster's IPv6 ranges, if none of the container's networks lets it reach the internet by IPv6.
+    pub ipv6_only_within: Option<Vec<IpNetwork>>,
+}
+
+/// What a node knows besides its own containers.
+#[derive(Debug)]
+pub struct Surroundings<'a> {
+    pub state: &'a ClusterState,
+    /// The members that the state lacks until the containers know them.
+    pub arriving: &'a [PodFact],
+    pub gateways: &'a [IpAddr],
+    pub underlay: Option<IpAddr>,
+    /// The ranges of pods and Services.
+    pub ranges: &'a [IpNetwork],
 }
 
 /// A member's address in its network's subnet, and the pod address behind it.
@@ -67,19 +84,21 @@ pub fn by_real(members: impl Iterator<Item = MemberAddress>) -> BTreeMap<IpAddr,
 /// Returns the interfaces in each network namespace that needs more than an ordinary pod's routes.
 pub fn compile(
     ipam: &Ipam,
-    state: &ClusterState,
-    gateways: &[IpAddr],
-    underlay: Option<IpAddr>,
+    surroundings: &Surroundings<'_>,
 ) -> BTreeMap<PathBuf, Vec<InterfaceView>> {
+    let Surroundings { state, arriving, gateways, underlay, ranges } = *surroundings;
     let mut local = Local::all(ipam);
     let mut views = BTreeMap::<PathBuf, Vec<InterfaceView>>::new();
     if local.is_empty() {
         return views;
     }
 
-    let networks = networks(&local, state);
+    let networks = networks(&local, state, arriving);
     // Unlike the gateways, the underlay address also has the NodePorts.
     let host = Vec::from_iter(underlay.iter().chain(gateways).copied());
+    let with_ipv6 = namespaces_with_ipv6(ipam);
+    let ipv6_ranges = Vec::from_iter(ranges.iter().copied().filter(IpNetwork::is_ipv6));
+
     local.sort_by_key(|interface| membership::rank(interface.held));
     for interface in local {
         let Local { held, own } = &interface;
@@ -99,6 +118,8 @@ pub fn compile(
         added.extend(interface.paired(membership::added_to(held)));
         added.retain(|address, _| !fixed.contains_key(address));
 
+        let lacks_ipv6 =
+            held.record.labels.contains_key(IPV4_ONLY) && !with_ipv6.contains(&netns.path);
         let interfaces = views.entry(netns.path.clone()).or_default();
         interfaces.push(InterfaceView {
             mac: held.mac.0,
@@ -110,8 +131,22 @@ pub fn compile(
             fixed,
             added,
             gateway_ports,
+            own_ports: held.record.extras.host_ports.clone(),
+            ipv6_only_within: lacks_ipv6.then(|| ipv6_ranges.clone()),
         });
     }
-    views.retain(|_, interfaces| !matches!(&interfaces[..], [only] if only.fixed.is_empty()));
+
+    let is_plain = |view: &InterfaceView| view.fixed.is_empty() && view.ipv6_only_within.is_none();
+    views.retain(|_, interfaces| !matches!(&interfaces[..], [only] if is_plain(only)));
     views
+}
+
+/// Returns the namespaces with an interface that may reach the internet by IPv6.
+fn namespaces_with_ipv6(ipam: &Ipam) -> BTreeSet<&PathBuf> {
+    let open = ipam.iter().filter(|held| {
+        membership::network_of(held).is_some()
+            && !membership::is_internal(held)
+            && !held.record.labels.contains_key(IPV4_ONLY)
+    });
+    open.filter_map(|held| Some(&held.record.port.netns()?.path)).collect()
 }

@@ -1,5 +1,7 @@
 //! Compilation of the cluster state into the switch's tables. No I/O: the same inputs give the same tables.
 
+#[doc(hidden)]
+pub mod arrivals;
 pub(crate) mod balancer;
 mod compiler;
 #[doc(hidden)]

@@ -9,14 +9,14 @@
 //! | `weft.io/isolation` | a digest of the networks and ports |
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr};
 use std::ops::RangeInclusive;
 
 use aws_lc_rs::digest::{SHA256, digest};
 use conf::cluster::{Labels, names};
 use ipam::Allocation;
-use ipnetwork::IpNetwork;
-use objects::membership::{INTERNAL, address_labels, is_membership_label};
+use ipnetwork::{IpNetwork, Ipv4Network};
+use objects::membership::{DUAL_STACK, INTERNAL, address_labels, is_membership_label};
 pub use objects::membership::{
     Membership, NETWORK, OWN_DNS, added, own_server_labels, own_servers, set_added, spared,
     spared_labels,
@@ -42,11 +42,17 @@ pub const CHOSEN: &str = "weft.io/chosen-addresses";
 pub const MOVED: &str = "weft.io/moved";
 /// Likewise: marks a podman container whose `--dns` is not known yet.
 pub const UNINSPECTED: &str = "weft.io/uninspected";
-/// Likewise: marks an interface whose network enables IPv6.
-pub const DUAL_STACK: &str = "weft.io/dual-stack";
+/// Likewise: marks an interface that has an IPv6 address although its network does not enable IPv6.
+pub const IPV4_ONLY: &str = "weft.io/ipv4-only";
+
+/// A runtime's driver adds this to the subnets of a network that the user has defined like a bridge. Those
+/// of `weft containers setup` lack it, because they have all of the cluster's families.
+pub const LIKE_BRIDGE: IpNetwork = IpNetwork::V4(
+    Ipv4Network::new_checked(Ipv4Addr::UNSPECIFIED, 0).expect("it is a prefix length"),
+);
 
 /// The labels that stay in the node's own records.
-const PRIVATE: [&str; 5] = [CHOSEN, DUAL_STACK, MOVED, RANK, UNINSPECTED];
+const PRIVATE: [&str; 5] = [CHOSEN, IPV4_ONLY, MOVED, RANK, UNINSPECTED];
 
 /// Returns the labels that policies see at each address of a container with several networks.
 /// Services use the first of its `addresses` in each family.
@@ -121,6 +127,21 @@ pub fn is_reserved(key: &str) -> bool {
 /// Whether the network of this interface has no external access.
 pub fn is_internal(interface: &Allocation) -> bool {
     interface.record.labels.iter().any(|(key, kind)| key.starts_with(NETWORK) && kind == INTERNAL)
+}
+
+/// Whether the network of this interface enables IPv6.
+pub fn is_dual_stack(interface: &Allocation) -> bool {
+    interface.record.labels.keys().any(|key| key.starts_with(DUAL_STACK))
+}
+
+/// Returns the label for the families of a network in a cluster with these pod `ranges`.
+pub fn family_label(own: &Membership, ranges: &[IpNetwork]) -> Option<String> {
+    if own.subnets.iter().any(IpNetwork::is_ipv6) {
+        return Some(format!("{DUAL_STACK}{}", own.network));
+    }
+
+    let has_both = ranges.iter().any(IpNetwork::is_ipv4) && ranges.iter().any(IpNetwork::is_ipv6);
+    (has_both && own.subnets.contains(&LIKE_BRIDGE)).then(|| IPV4_ONLY.to_owned())
 }
 
 /// Returns an interface's [`RANK`]. The first has a container's Services and published ports.

@@ -13,7 +13,7 @@ mod watcher;
 use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::io::{self, Read as _};
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv6Addr};
 use std::os::unix::process::CommandExt as _;
 use std::path::Path;
 use std::process::{Command, ExitCode, Stdio};
@@ -28,7 +28,7 @@ use dns::upstream::ResolvConf;
 use ipnetwork::IpNetwork;
 use kernel::host::{container_dns, nft};
 use node::admin::client::Admin;
-use plan::inputs::membership::{Membership, declared_subnet};
+use plan::inputs::membership::{LIKE_BRIDGE, Membership, declared_subnet};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
@@ -154,7 +154,10 @@ fn create(mut network: Value) -> Result<Value> {
     node::docker::options::check(&network["options"])?;
     if options(&network["options"]).is_err() {
         let admin = Admin::new(cni::config::DEFAULT_SOCKET);
-        network["options"] = json!({ "podman": "podman", "socket": admin.socket(), "network": admin.status()?.network });
+        let options = &mut network["options"];
+        options["podman"] = json!("podman");
+        options["socket"] = json!(admin.socket());
+        options["network"] = json!(admin.status()?.network);
     }
     let declared = network["subnets"].as_array().into_iter().flatten();
     let ranges = declared.clone().filter_map(|it| lease_range(&it["lease_range"]));
@@ -164,6 +167,7 @@ fn create(mut network: Value) -> Result<Value> {
     network["options"]["subnets"] = json!(subnets.join(","));
 
     routes::of(&network)?;
+    routes::metric(&network)?;
     // podman accepts name servers only together with its own DNS.
     network["options"]["name_servers"] = json!(name_servers(&network)?);
     network["network_dns_servers"] = Value::Null;
@@ -213,6 +217,16 @@ fn netavark(arguments: &[String]) -> Result<Option<Value>> {
     }
 }
 
+/// Returns prefixes that stand for the families which a network enables. The setup's have all of the cluster's.
+fn families(network: &Value) -> Vec<IpNetwork> {
+    if network["driver"] == PLUGIN {
+        return Vec::new();
+    }
+
+    let ipv6 = IpNetwork::new(Ipv6Addr::UNSPECIFIED.into(), 0).into_iter();
+    ipv6.filter(|_| network["ipv6_enabled"] == true).chain([LIKE_BRIDGE]).collect()
+}
+
 /// Handles netavark's `setup` or `teardown` as a CNI command.
 fn attach(command: &str, netns: &str, request: &Value) -> Result<Value> {
     let text = |path| {
@@ -257,7 +271,7 @@ fn attach(command: &str, netns: &str, request: &Value) -> Result<Value> {
                 .unwrap_or_default(),
             fixed: Option::deserialize(&request["network_options"]["static_ips"])?
                 .unwrap_or_default(),
-            subnets: declared.clone(),
+            subnets: [declared.clone(), families(&request["network"])].concat(),
             ..Membership::default()
         }),
         interface: Some(interface.to_owned()),
@@ -275,7 +289,9 @@ fn attach(command: &str, netns: &str, request: &Value) -> Result<Value> {
         subnets.push(json!({ "ipnet": own.unwrap_or(real), "gateway": ip["gateway"] }));
     }
     if command == "ADD" {
-        routes::add(netns.as_ref(), interface, &routes::of(&request["network"])?)?;
+        let network = &request["network"];
+        routes::add(netns.as_ref(), interface, &routes::of(network)?)?;
+        routes::rank_default(netns.as_ref(), interface, network, &result)?;
     }
 
     Ok(json!({

@@ -5,7 +5,7 @@ clients=(web api db other n1 outside)
 targets=(172.22.1.{5,6,9}:7 172.22.2.{6,7}:7 172.22.3.8:7 192.168.77.1:{7,8007} 127.0.0.1:{8007,8008})
 declare -A gateway=([web]=172.22.1.1 [api]=172.22.1.1 [db]=172.22.2.1 [other]=172.22.3.1)
 
-# Removes the differences that the manual states: the host lacks the gateway's address, and a container that
+# Removes the differences that the manual states: the host's servers do not see the gateway's address, and a container that
 # uses a published port is not seen as the gateway. On a bridge, the host answers UDP from the wrong address.
 # Docker's versions disagree on whether an internal network reaches the host's other addresses.
 comparable() {

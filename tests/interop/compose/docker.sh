@@ -215,6 +215,10 @@ on n1 docker run -d --stop-timeout 0 --name old --network weft -p 8091:80 busybo
 eventually on n1 curl -gfsS -m 5 '[2001:db8::1]:8081'
 eventually answers 'port 8091 is closed at .*listens only on IPv4' n1 weft status -o json
 on n1 docker rm -f old
+eventually is_healthy n1
+serve n1 old --network weft -p 8092:80 --sysctl net.ipv6.conf.all.disable_ipv6=1
+eventually answers 'port 8092 is closed at .*disable_ipv6' n1 weft status -o json
+on n1 docker rm -f old
 
 # So is a firewall that restricts only IPv4 clients.
 on n1 iptables -I DOCKER-USER -i eth0 -p tcp -m conntrack --ctorigdstport 8081 -j DROP

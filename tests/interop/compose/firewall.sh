@@ -61,7 +61,7 @@ on n1 iptables -F INPUT
 # All clients do so if Docker leaves the firewall alone.
 on n1 docker rm -f bridged routed dual
 crash n1 docker
-on n1 sh -ec 'iptables -F; iptables -t nat -F; iptables -t raw -F; echo "{\"iptables\": false}" >/etc/docker/daemon.json'
-start_docker n1
+on n1 sh -ec 'iptables -F; iptables -t nat -F; iptables -t raw -F'
+start_docker n1 --iptables=false
 start
 follow_input iptables 192.168.77.1

@@ -2,19 +2,21 @@
 # Docker chooses by `gw_priority`, and else by the networks' names.
 
 for network in weft above; do on n1 weft containers setup docker --name $network; done
-on n1 docker network create bridged
-serve n1 routed --network weft
+on n1 docker network create --ipv6 --subnet fd00:9::/64 bridged
+serve n1 routed --network weft -p 8080:80
 sandbox=$(on n1 docker inspect -f '{{.NetworkSettings.SandboxKey}}' routed)
 leaves_by() { answers "src $(address n1 routed "$1") " n1 nsenter --net="$sandbox" ip route get 203.0.113.10; }
 
 on n1 docker network connect bridged routed
 eventually leaves_by bridged
 
-# The gateway is behind the first Weft interface.
 on n1 docker network connect above routed
-eventually leaves_by weft
+eventually leaves_by above
 eventually on n1 docker exec routed busybox ping -c1 -w2 203.0.113.10
 
+on n1 docker network disconnect above routed
+eventually leaves_by bridged
+on n1 docker network connect above routed
 on n1 docker network disconnect weft routed
 eventually leaves_by above
 eventually on n1 docker exec routed busybox ping -c1 -w2 203.0.113.10
@@ -22,4 +24,13 @@ eventually on n1 docker exec routed busybox ping -c1 -w2 203.0.113.10
 # A starting container joins its networks in random order.
 on n1 docker network disconnect bridged routed
 on n1 docker network connect weft routed
-for _ in {1..8}; do on n1 docker restart --time 0 routed; done
+for _ in {1..12}; do
+    on n1 docker restart --time 0 routed
+    sandbox=$(on n1 docker inspect -f '{{.NetworkSettings.SandboxKey}}' routed)
+    eventually leaves_by above
+    eventually is_published 192.168.77.1:8080
+done
+
+on n1 docker network disconnect above routed
+eventually leaves_by weft
+eventually on n1 docker exec routed busybox ping -c1 -w2 203.0.113.10

@@ -105,6 +105,21 @@ if [[ $backend == netavark ]]; then
     ! on n1 podman network create "${by_hand[@]}" --route 0.0.0.0/0,172.22.4.9 everything 2>answer || false
     grep 'two halves' answer
     on n1 podman rm -f -t 0 asker hop
+    # The network with the lowest metric has the default route, in any order. The usual one is 100.
+    for metric in 50 200; do on n1 podman network create "${by_hand[@]}" --opt metric=$metric m$metric; done
+    for networks in 'm50 back m50' 'back m50 m50' 'm200 back back' 'back m200 back' 'm200 m50 m50'; do
+        read -r first second preferred <<<"$networks"
+        on n1 podman run -d --network "$first" --name ranked -p 8084:80 busybox httpd -f -h /www
+        on n1 podman network connect "$second" ranked
+        source=$(on n1 podman inspect -f "{{.NetworkSettings.Networks.$preferred.IPAddress}}" ranked)
+        answers "src $source " n1 podman exec ranked busybox ip route get 192.0.2.1
+        eventually answers page n3 curl -fsS -m 3 192.168.77.1:8084
+        on n1 podman network disconnect "$preferred" ranked
+        answers 'via 10.244' n1 podman exec ranked busybox ip route get 192.0.2.1
+        on n1 podman rm -f -t 0 ranked
+    done
+    ! on n1 podman network create "${by_hand[@]}" --opt metric=low wrong 2>answer || false
+    grep 'positive number' answer
 fi
 echo '{apiVersion: v1, kind: Service, metadata: {name: checked}, spec: {selector: {app: store}, ports: [{port: 80}]}}' >checked.yaml
 on n1 weft apply -f checked.yaml --wait

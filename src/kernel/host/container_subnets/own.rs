@@ -1,8 +1,9 @@
 //! The rules for a container's own address in a subnet, which its interface has besides the pod address.
 
+use std::collections::BTreeSet;
 use std::net::IpAddr;
 
-use plan::compile::container_view::{InterfaceView, MemberAddress};
+use plan::compile::container_view::{HostPort, InterfaceView, MemberAddress};
 
 use super::{Rules, chain};
 use crate::host::nft::{family, list};
@@ -27,12 +28,48 @@ pub(in crate::host) fn own_rules(interfaces: &[InterfaceView]) -> String {
         + &chain("from_own", "nat hook postrouting priority 111", &leaving)
 }
 
+/// Formats an address that a port follows.
+fn bracketed(address: IpAddr) -> String {
+    if address.is_ipv4() { address.to_string() } else { format!("[{address}]") }
+}
+
 impl Rules {
     pub(super) fn add_own(&mut self, view: &InterfaceView, fixed: IpAddr, real: IpAddr) {
         self.translate_own(view, fixed, real);
         self.show_own(fixed, real);
         self.quote_own(fixed, real);
         self.connect_to_self(fixed, real);
+    }
+
+    /// Leads the container's connections for its own published ports to its address in the subnet. The
+    /// switch would show its server a client outside the subnet.
+    pub(super) fn serve_own_ports(&mut self, view: &InterfaceView) {
+        let port = |port: &HostPort| {
+            format!("{} . {} : {}", port.protocol, port.host_port, port.container_port)
+        };
+
+        for MemberAddress { fixed, .. } in view.own_addresses() {
+            let is_of_family = |address: &IpAddr| address.is_ipv4() == fixed.is_ipv4();
+            let is_everywhere = |port: &&HostPort| {
+                port.host_ip.is_none_or(|ip| ip.is_unspecified() && is_of_family(&ip))
+            };
+            let ports = list(view.own_ports.iter().filter(is_everywhere).map(port));
+
+            let routers = view.fixed.iter().filter(|(_, real)| view.host.contains(real));
+            let of_host = routers.map(|(router, _)| router).chain(&view.host).copied();
+            let of_host = list(BTreeSet::from_iter(of_host.filter(is_of_family)));
+            if ports.is_empty() || of_host.is_empty() {
+                continue;
+            }
+
+            let ip = family(&fixed.into());
+            self.to_others += &format!(
+                "{ip} daddr {{ {of_host} }} meta l4proto {{ tcp, udp }} \
+                 dnat {ip} to {} : meta l4proto . th dport map {{ {ports} }}\n",
+                bracketed(fixed)
+            );
+            self.unknown += &format!("{ip} daddr {fixed} accept\n");
+        }
     }
 
     /// A connection reaches the address in the subnet, unless its server is bound to another.

@@ -1,9 +1,11 @@
 //! The operator's forwarding rules in iptables: `DOCKER-USER` with the chains that it calls, and `FORWARD`.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 
 use plan::inputs::host::Restriction;
+
+use super::rule::COMMENT_PREFIX;
 
 const CHAIN: &str = "DOCKER-USER";
 
@@ -20,6 +22,8 @@ pub struct UserRules {
     pub has_kube_proxy: bool,
     /// Whether the rules in `INPUT` keep IPv6 clients from a published port.
     pub closes_ipv6_ports: bool,
+    /// A rule that restricts the traffic of an interface, by its name. Docker's own are left out.
+    pub by_interface: BTreeMap<String, String>,
     /// For each family whose `DOCKER-USER` restricts traffic, whether that is IPv4.
     restricted_families: BTreeSet<bool>,
 }
@@ -31,15 +35,8 @@ impl UserRules {
         is_ipv4: bool,
         iptables: impl Fn(&str) -> io::Result<Option<String>>,
     ) -> io::Result<()> {
-        let mut listing = iptables(&format!("-S {CHAIN}"))?.unwrap_or_default();
-        // The whole table may be large.
-        if listing
-            .lines()
-            .filter_map(target)
-            .any(|target| !["RETURN", "ACCEPT", "DROP"].contains(&target))
-        {
-            listing = iptables("-S")?.unwrap_or_default();
-        }
+        let listing = iptables("-S")?.unwrap_or_default();
+        listing.lines().for_each(|rule| self.note_interfaces(rule));
 
         let mut chains = vec![CHAIN];
         let mut next = 0;
@@ -63,6 +60,25 @@ impl UserRules {
     pub(super) fn note(&mut self, rule: &str) {
         if self.restrictions.len() < RESTRICTIONS_MAX {
             self.restrictions.extend(restriction_of_source(rule));
+        }
+    }
+
+    /// A rule that closes a bridge to all other interfaces does not count, because Weft's networks are closed too.
+    fn note_interfaces(&mut self, rule: &str) {
+        let words = Vec::from_iter(rule.split(' '));
+        let is_of_docker = rule.starts_with("-A DOCKER") && words[1] != CHAIN;
+        let drops = target(rule).is_some_and(|target| ["DROP", "REJECT"].contains(&target));
+        if !drops || is_of_docker || rule.contains(COMMENT_PREFIX) {
+            return;
+        }
+
+        for window in words.windows(3) {
+            let &[before, option, name] = window else { continue };
+            let is_named = before != "!" && ["-i", "-o"].contains(&option);
+            let has_room = self.by_interface.len() < RESTRICTIONS_MAX;
+            if is_named && has_room && !rule.contains(&format!("! -i {name} ")) {
+                self.by_interface.insert(name.to_owned(), rule.to_owned());
+            }
         }
     }
 
@@ -174,6 +190,19 @@ mod tests {
         assert_eq!(fault(&format!("{by_bridge}\n-A DOCKER-USER -o weft0 -j RETURN")), "");
         assert_eq!(fault("-A DOCKER-USER -d 10.0.0.0/8 -j ufw-docker-logging-deny"), "");
         assert_eq!(fault("-A DOCKER-USER -o docker0 -j RETURN"), "");
+    }
+
+    #[test]
+    fn the_operators_rules_that_drop_name_interfaces() {
+        let listing = "-A DOCKER-USER -d 192.168.0.0/16 -i br-guest -j DROP\n\
+                       -A ufw-user-forward -o br-shop -j REJECT\n\
+                       -A DOCKER-USER -i br-open -j ACCEPT\n\
+                       -A DOCKER-USER ! -i br-other -j DROP\n\
+                       -A MAILCOW ! -i br-mail -o br-mail -p tcp -j DROP\n\
+                       -A DOCKER-ISOLATION-STAGE-2 -o br-old -j DROP";
+        let mut rules = UserRules::default();
+        rules.read(true, |_| Ok(Some(listing.to_owned()))).unwrap();
+        assert_eq!(Vec::from_iter(rules.by_interface.keys()), ["br-guest", "br-shop"]);
     }
 
     #[test]

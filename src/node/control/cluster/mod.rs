@@ -17,7 +17,7 @@ use std::time::Instant;
 use announce::Report;
 use conf::ObjectSource;
 use conf::cluster::linked::ClusterSet;
-use conf::cluster::{Change, ClusterState, Delta};
+use conf::cluster::{Change, ClusterState, Delta, PodFact};
 use dns::names;
 use dns::recursion::Clients;
 use dns::resolver::Resolver;
@@ -26,6 +26,7 @@ use ipnetwork::IpNetwork;
 use overlay::pods::{LocalPod, PodMap};
 use overlay::subnet::SubnetMap;
 use plan::addresses::Addresses;
+use plan::compile::arrivals::Arrivals;
 use plan::compile::exposure::Exposure;
 use plan::compile::facts::Facts;
 use plan::compile::isolation::Isolation;
@@ -55,6 +56,7 @@ pub(super) struct ClusterView {
     source: SourceState,
     facts: Facts,
     remote_successors: RemoteSuccessors,
+    arrivals: Arrivals,
     isolation: Isolation,
     /// The addresses of nodes that the objects have.
     addresses: Arc<Addresses>,
@@ -92,6 +94,7 @@ impl ClusterView {
             source: SourceState::default(),
             facts: Facts::new(node, now),
             remote_successors: RemoteSuccessors::default(),
+            arrivals: Arrivals::default(),
             isolation: Isolation::default(),
             addresses: Arc::default(),
             dns_addresses: watch::Sender::new(compiled.service_tables.names().to_vec()),
@@ -176,7 +179,19 @@ impl ClusterView {
             let owner =
                 |namespace: &str, name: &str, uid: &str| objects.owner(namespace, name, uid);
             self.remote_successors.withhold(&owner, &mut changes);
+        } else {
+            self.arrivals.withhold(&cx.identity.name, &self.shared.read(), &mut changes);
         }
+        self.apply(cx, changes);
+    }
+
+    /// Returns the members that wait for [`Self::admit`].
+    pub(super) fn arriving(&self) -> Vec<PodFact> {
+        self.arrivals.waiting()
+    }
+
+    pub(super) fn admit(&mut self, cx: &mut Context, known: &[PodFact]) {
+        let changes = self.arrivals.admit(known);
         self.apply(cx, changes);
     }
 
@@ -215,7 +230,10 @@ impl ClusterView {
 
         let target =
             Target { config: &cx.config, name: &cx.identity.name, state, underlay, addresses };
-        self.compiled.publish_everywhere(target, host_ports::containers(ipam));
+        let host = cx.plan.host.table.as_ref().and_then(|table| table.host.as_ref());
+        let subnets = host.iter().flat_map(|host| &host.container_subnets);
+        let gateways = Vec::from_iter(subnets.filter_map(|view| view.gateway));
+        self.compiled.publish_everywhere(target, host_ports::containers(ipam), &gateways);
         if self.compiled.update(target, &delta, shared.is_synced()) {
             self.reconcile_resolver(cx);
         }

@@ -6,6 +6,7 @@
 //!
 //! The endpoints of release 0.1.1 are host devices without a namespace, until their container restarts.
 
+use std::cell::OnceCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::net::IpAddr;
@@ -26,6 +27,7 @@ use plan::inputs::membership::{self, Membership};
 use plan::inputs::ports;
 use tokio::sync::watch;
 
+use super::docker_config::DockerConfig;
 use super::published::{PortRequest, Reservations};
 use super::restarts::{Candidates, Holder, Restarts};
 use super::sandboxes::Preparations;
@@ -104,12 +106,18 @@ pub(in crate::control) struct DockerState {
     bridge_names: watch::Sender<BridgeNames>,
     /// Docker's data directory.
     pub(super) root: Option<PathBuf>,
+    /// Its settings. They are read again whenever a container publishes ports.
+    pub(super) config: OnceCell<Result<DockerConfig, String>>,
 }
 
 /// The names of each container's neighbors on bridges, by its ID.
 pub(crate) type BridgeNames = BTreeMap<String, BTreeSet<String>>;
 
 impl DockerState {
+    pub(super) fn config(&self) -> Result<DockerConfig, String> {
+        self.config.get_or_init(|| DockerConfig::read().map_err(|why| format!("{why:#}"))).clone()
+    }
+
     /// Tells the subscribers about changed endpoints, and reserves their ports.
     pub(in crate::control) fn update(&mut self, ipam: &Ipam) {
         self.reservations.update(endpoints(ipam).flat_map(|held| &held.record.extras.host_ports));

@@ -1,15 +1,20 @@
-//! The settings in Docker's `daemon.json` with which an operator protects published ports.
+//! The settings with which an operator protects Docker's published ports, from its file and its flags.
 
 use std::fs;
 use std::io::ErrorKind;
 use std::net::IpAddr;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result};
 use serde_json::Value;
 
 const PATH: &str = "/etc/docker/daemon.json";
 
-#[derive(Debug, Default, PartialEq, Eq)]
+/// The option of a bridge with the default address of its ports.
+const BINDING: &str = "com.docker.network.bridge.host_binding_ipv4";
+
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(super) struct DockerConfig {
     /// The address to which the published ports of new bridges are limited.
     pub(super) default_binding: Option<IpAddr>,
@@ -18,12 +23,28 @@ pub(super) struct DockerConfig {
 }
 
 impl DockerConfig {
+    /// Reads those of the running dockerd, or else the default file.
     pub(super) fn read() -> Result<Self> {
-        let text = match fs::read_to_string(PATH) {
-            Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Self::default()),
-            read => read.with_context(|| format!("cannot read {PATH}"))?,
+        let process = find_dockerd()?;
+        let command = process.as_ref().map(|dir| fs::read(dir.join("cmdline"))).transpose();
+        let command = command.context("cannot read the flags of dockerd")?.unwrap_or_default();
+        let command = String::from_utf8_lossy(&command);
+        let arguments = Vec::from_iter(command.split('\0'));
+
+        let name = values(&arguments, "--config-file").last().unwrap_or(PATH);
+        let path = match (process, name.strip_prefix('/')) {
+            // It may have mounts of its own, as in a snap.
+            (Some(process), Some(relative)) => process.join("root").join(relative),
+            (Some(process), None) => process.join("cwd").join(name),
+            (None, _) => name.into(),
         };
-        Self::parse(&text).with_context(|| format!("{PATH} is invalid"))
+        let text = match fs::read_to_string(path) {
+            Err(error) if error.kind() == ErrorKind::NotFound => String::new(),
+            read => read.with_context(|| format!("cannot read {name}"))?,
+        };
+
+        let config = Self::parse(&text).with_context(|| format!("{name} is invalid"))?;
+        config.with_flags(&arguments).context("dockerd has an invalid flag")
     }
 
     fn parse(text: &str) -> Result<Self> {
@@ -33,15 +54,53 @@ impl DockerConfig {
         }
 
         let config: Value = serde_json::from_str(text)?;
-        let of_bridges = &config["default-network-opts"]["bridge"];
-        let address = of_bridges["com.docker.network.bridge.host_binding_ipv4"].as_str();
-        let address: Option<IpAddr> = address.map(str::parse).transpose()?;
-
         Ok(Self {
-            default_binding: address.filter(|address| !address.is_unspecified()),
+            default_binding: specific(config["default-network-opts"]["bridge"][BINDING].as_str())?,
             spares_iptables: config["iptables"] == false,
         })
     }
+
+    /// dockerd refuses a setting that is also in its file.
+    fn with_flags(self, arguments: &[&str]) -> Result<Self> {
+        let prefix = format!("bridge={BINDING}=");
+        let options = values(arguments, "--default-network-opt");
+        let address = options.filter_map(|option| option.strip_prefix(&prefix)).last();
+
+        let is_false = |value: &str| ["false", "f", "0"].contains(&&*value.to_ascii_lowercase());
+        Ok(Self {
+            default_binding: self.default_binding.or(specific(address)?),
+            spares_iptables: self.spares_iptables || values(arguments, "--iptables").any(is_false),
+        })
+    }
+}
+
+fn specific(address: Option<&str>) -> Result<Option<IpAddr>> {
+    let address: Option<IpAddr> = address.map(str::parse).transpose()?;
+    Ok(address.filter(|address| !address.is_unspecified()))
+}
+
+/// Returns the values of `--flag=VALUE` and `--flag VALUE`.
+fn values<'a>(arguments: &'a [&'a str], flag: &'a str) -> impl Iterator<Item = &'a str> {
+    arguments.iter().enumerate().filter_map(move |(ix, argument)| {
+        match argument.strip_prefix(flag)? {
+            "" => arguments.get(ix + 1).copied(),
+            rest => rest.strip_prefix('='),
+        }
+    })
+}
+
+/// Returns the directory in `/proc` of root's dockerd in this network namespace.
+fn find_dockerd() -> Result<Option<PathBuf>> {
+    let own = fs::read_link("/proc/self/ns/net").context("cannot read /proc")?;
+    // A process may end at any time.
+    let is_dockerd = |dir: &Path| {
+        fs::read(dir.join("comm")).is_ok_and(|name| name == b"dockerd\n")
+            && dir.metadata().is_ok_and(|owner| owner.uid() == 0)
+            && fs::read_link(dir.join("ns/net")).is_ok_and(|netns| netns == own)
+    };
+
+    let processes = fs::read_dir("/proc").context("cannot read /proc")?;
+    Ok(processes.flatten().map(|entry| entry.path()).find(|dir| is_dockerd(dir)))
 }
 
 #[cfg(test)]
@@ -63,5 +122,19 @@ mod tests {
             assert_eq!(DockerConfig::parse(open).unwrap(), DockerConfig::default());
         }
         assert!(DockerConfig::parse("{").is_err());
+    }
+
+    #[test]
+    fn flags_have_their_value_in_the_same_argument_or_the_next() {
+        let with = |line: &str| {
+            DockerConfig::default().with_flags(&Vec::from_iter(line.split(' '))).unwrap()
+        };
+
+        assert!(with("dockerd --iptables=False").spares_iptables);
+        assert_eq!(with("dockerd --iptables --ip6tables=false"), DockerConfig::default());
+        for separator in [' ', '='] {
+            let flag = format!("--default-network-opt{separator}bridge={BINDING}=127.0.0.1");
+            assert_eq!(with(&flag).default_binding, Some([127, 0, 0, 1].into()));
+        }
     }
 }

@@ -7,7 +7,6 @@ use vswitch::service::Protocol;
 
 use super::Containers;
 use super::docker::{Docker, endpoints};
-use super::docker_config::DockerConfig;
 use super::published::{PortRequest, RESERVED_MAX, drop_spare_ipv6};
 use crate::control::diagnostics::Subject;
 use crate::control::pods::host_ports;
@@ -25,7 +24,8 @@ impl Docker<'_> {
         );
         let of_others = taken.len();
         let mut requests = requests.to_vec();
-        let default_ip = DockerConfig::read()?.default_binding;
+        self.0.docker.config.take();
+        let default_ip = self.0.docker.config().map_err(anyhow::Error::msg)?.default_binding;
         for PortRequest { first, .. } in &mut requests {
             first.host_ip = first.host_ip.or(default_ip);
         }

@@ -7,22 +7,24 @@ use api::containers::PODMAN;
 use conf::Settings;
 use ipam::{Allocation, HostPort, Ipam};
 use kernel::host::iptables::UserRules;
-use plan::inputs::membership::DUAL_STACK;
+use plan::inputs::membership::is_dual_stack;
 use plan::inputs::ports::ProxiedPort;
 use vswitch::service::Protocol;
 
-use super::docker::endpoints;
-use super::docker_config::DockerConfig;
+use super::docker::{DockerState, endpoints};
 use super::shortfalls::is_global_ipv6;
 use crate::control::pods::device;
 
+/// The label with the name that a container's network gives its bridge.
+pub(crate) const BRIDGE_LABEL: &str = "weft.io/bridge";
+
 /// Returns the ports that a bridge would not forward: those of IPv6 clients in a network without IPv6, and
 /// all of Docker's if it leaves the firewall alone.
-pub(in crate::control) fn proxied_ports(ipam: &Ipam) -> Vec<ProxiedPort> {
+pub(in crate::control) fn proxied_ports(ipam: &Ipam, docker: &DockerState) -> Vec<ProxiedPort> {
     // A file that cannot be read is reported as a problem, and must not open any port.
     let has_docker_ports = endpoints(ipam).any(|held| open_ports(held).next().is_some());
     let spares_iptables =
-        has_docker_ports && DockerConfig::read().map_or(true, |docker| docker.spares_iptables);
+        has_docker_ports && docker.config().map_or(true, |config| config.spares_iptables);
 
     let mut proxied = Vec::new();
     for held in ipam.iter().filter(|held| device::is_docker(held) || held.record.network == PODMAN)
@@ -30,7 +32,7 @@ pub(in crate::control) fn proxied_ports(ipam: &Ipam) -> Vec<ProxiedPort> {
         for is_ipv4 in held.addresses().map(|address| address.is_ipv4()) {
             let is_proxied = match is_ipv4 {
                 true => spares_iptables && device::is_docker(held),
-                false => !held.record.labels.contains_key(DUAL_STACK),
+                false => !is_dual_stack(held),
             };
 
             let ports = open_ports(held)
@@ -53,6 +55,7 @@ fn open_ports(held: &Allocation) -> impl Iterator<Item = &HostPort> {
 /// Reports that Docker's published ports are open although the operator's rules are meant to close them.
 pub(super) fn problem(
     ipam: &Ipam,
+    docker: &DockerState,
     rules: &UserRules,
     config: &Settings,
     of_host: &BTreeSet<IpAddr>,
@@ -62,14 +65,12 @@ pub(super) fn problem(
     let fault = rules
         .fault(&config.host.interface)
         .or_else(|| open_to_ipv6(ipam, rules, of_host))
-        .or_else(|| DockerConfig::read().err().map(|why| format!("{why:#}")))?;
+        .or_else(|| docker.config().err())?;
     Some(format!("the firewall may not protect published ports such as {port}: {fault}"))
 }
 
 fn open_to_ipv6(ipam: &Ipam, rules: &UserRules, of_host: &BTreeSet<IpAddr>) -> Option<String> {
-    let is_left_to_input = |held: &&Allocation| {
-        rules.closes_ipv6_ports && !held.record.labels.contains_key(DUAL_STACK)
-    };
+    let is_left_to_input = |held: &&Allocation| rules.closes_ipv6_ports && !is_dual_stack(held);
     let of_ipv6 = endpoints(ipam).filter(|held| held.v6.is_some() && !is_left_to_input(held));
     let mut ports = of_ipv6.flat_map(open_ports);
     let is_open =
@@ -80,4 +81,19 @@ fn open_to_ipv6(ipam: &Ipam, rules: &UserRules, of_host: &BTreeSet<IpAddr>) -> O
          the ports on 0.0.0.0"
             .to_owned()
     })
+}
+
+/// Reports a rule for the name that a running container's network would have as a bridge.
+pub(super) fn missed_bridge(ipam: &Ipam, rules: &UserRules) -> Option<String> {
+    let mut names = ipam.iter().filter_map(|held| held.record.labels.get(BRIDGE_LABEL));
+    names.find_map(|name| missed_rule(name, rules))
+}
+
+/// Describes a rule that would restrict a bridge with this `name`.
+pub(in crate::control) fn missed_rule(name: &str, rules: &UserRules) -> Option<String> {
+    let rule = rules.by_interface.get(name)?;
+    Some(format!(
+        "the firewall rule `{rule}` does not apply to a Weft network, because there is no bridge {name}. \
+         Match the network's `subnet` instead, or use a NetworkPolicy"
+    ))
 }

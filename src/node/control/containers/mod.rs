@@ -6,6 +6,7 @@
 mod docker;
 mod docker_config;
 mod docker_ports;
+mod docker_routes;
 mod endpoints;
 mod firewall;
 mod health;
@@ -24,24 +25,25 @@ use std::time::Instant;
 use api::containers::{Container, Health, HealthReport, PODMAN};
 use cni::handler::{Attach, PodIdentity};
 use cni::result::Dns;
-use conf::cluster::{Labels, names};
+use conf::cluster::{Labels, PodFact, names};
 use conf::{ObjectSource, Settings};
 use dns::container_search_domains;
 use ipam::{AddressRequest, Allocation, Ipam, Record};
 use ipnetwork::IpNetwork;
 use kernel::host::iptables::UserRules;
-use plan::compile::container_view::{self, InterfaceView};
+use plan::compile::container_view::{self, InterfaceView, Surroundings};
 use plan::compile::pod_parts::{self, PART};
 use plan::compile::subnet_addresses::{Members, Share};
 use plan::inputs::membership::{
-    self, DEFAULT_NETWORK, DUAL_STACK, ISOLATION, MOVED, OWN_DNS, RANK, UNINSPECTED,
+    self, DEFAULT_NETWORK, ISOLATION, MOVED, OWN_DNS, RANK, UNINSPECTED,
 };
 use plan::outputs::unpublished::is_routed;
 
 pub(crate) use self::docker::{BridgeNames, DockerEndpoint, Joined, docker_peer};
 pub(super) use self::docker::{Docker, DockerState};
 pub(super) use self::endpoints::{EndpointHost, Endpoints};
-pub(super) use self::firewall::proxied_ports;
+pub(crate) use self::firewall::BRIDGE_LABEL;
+pub(super) use self::firewall::{missed_rule, proxied_ports};
 pub(crate) use self::health::FILE as HEALTH_FILE;
 pub(super) use self::health::{FailingPod, HealthStates};
 pub(crate) use self::published::PortRequest;
@@ -51,7 +53,7 @@ use super::cluster::ClusterView;
 use super::context::{Context, now_unix_s};
 use super::diagnostics::Subject;
 use super::node::NodeState;
-use super::pods::{AttachError, LocalPods, host_ports};
+use super::pods::{AttachError, LocalPods, cluster_ranges, host_ports};
 
 /// The marker label. Its value is for the runtime's driver.
 const UNIDENTIFIED: &str = "weft.io/unidentified";
@@ -121,12 +123,24 @@ pub(crate) struct Containers<'a> {
 
 impl Containers<'_> {
     pub(crate) fn views(&self) -> BTreeMap<PathBuf, Vec<InterfaceView>> {
-        container_view::compile(
-            self.pods.ipam(),
-            &self.cluster.shared().read(),
-            &self.node.gateways(),
-            self.node.underlay_address(),
-        )
+        let surroundings = Surroundings {
+            state: &self.cluster.shared().read(),
+            arriving: &self.cluster.arriving(),
+            gateways: &self.node.gateways(),
+            underlay: self.node.underlay_address(),
+            ranges: &cluster_ranges(self.cx, self.cluster),
+        };
+        container_view::compile(self.pods.ipam(), &surroundings)
+    }
+
+    /// Returns the members that [`Self::views`] has, but whose connections wait for [`Self::admit`].
+    pub(crate) fn arriving(&self) -> Vec<PodFact> {
+        self.cluster.arriving()
+    }
+
+    /// Admits those that the containers now know. From the first call, new members wait for this.
+    pub(crate) fn admit(&mut self, known: &[PodFact]) {
+        self.cluster.admit(self.cx, known);
     }
 
     /// Returns the IDs of the identified pods at `addresses`, on any node, or their names if they have none.
@@ -172,10 +186,10 @@ impl Containers<'_> {
             let shortfall = shortfalls::of(&own, &self.cx.config.lease.ranges);
             labels.extend(shortfall.map(|kind| (shortfalls::LABEL.to_owned(), kind.to_owned())));
 
-            let has_ipv6 = own.subnets.iter().any(IpNetwork::is_ipv6);
-            labels.extend(has_ipv6.then(|| (DUAL_STACK.to_owned(), String::new())));
-
             own.network = membership::label_name(&own.network);
+            let families = membership::family_label(&own, &self.cx.config.lease.ranges);
+            labels.extend(families.map(|key| (key, String::new())));
+
             own.fixed.retain(|address| self.is_translated((*address).into()));
             own.subnets.retain(|subnet| self.is_translated(*subnet));
 
@@ -398,7 +412,9 @@ impl Containers<'_> {
         let problem = failure.map(|why| format!("cannot release or rename a container: {why:#}"));
         self.cx.diagnostics.set_problem(Subject::ContainerRelease, problem);
         self.docker.update(self.pods.ipam());
-        let problem = firewall::problem(self.pods.ipam(), rules, &self.cx.config, of_host);
+        let problem =
+            firewall::problem(self.pods.ipam(), self.docker, rules, &self.cx.config, of_host);
+        let problem = firewall::missed_bridge(self.pods.ipam(), rules).or(problem);
         self.cx.diagnostics.set_problem(Subject::DockerFirewall, problem);
         if let Err(why) = self.health.save(&self.cx.config.paths.run) {
             tracing::warn!("cannot save the health of the containers for the next daemon: {why:#}");

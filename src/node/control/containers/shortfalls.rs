@@ -58,7 +58,9 @@ fn ipv6_port(pods: &LocalPods, held: &Allocation, of_host: &BTreeSet<IpAddr>) ->
         cause = format!("its container has only IPv4. {ADD_RANGE}");
     } else {
         port = pods.ipv4_only_port(&held.attachment)?;
-        cause = "its server listens only on IPv4. Make it listen on [::]".to_owned();
+        cause =
+            "its server listens only on IPv4. Make it listen on [::] and remove any `disable_ipv6`"
+                .to_owned();
     }
 
     let global = of_host.iter().copied().find(|address| is_global_ipv6(*address));

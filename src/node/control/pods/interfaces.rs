@@ -145,13 +145,42 @@ impl LocalPods {
             let ifname = &allocation.attachment.ifname;
             existing.restore_after_down(ifname, &wanted, &cluster_ranges(cx, cluster))?;
         } else if existing.link().is_up {
-            // Docker maintains the default route of the first interface, and a VPN client may delete it.
-            let is_fallback = membership::rank(allocation) > 0;
+            // Docker maintains the default route, and a VPN client may delete it.
+            let is_fallback = membership::rank(allocation) > 0
+                && !existing.has_default_route(&wanted.gateways)?;
             existing.route_beside(&wanted, &cluster_ranges(cx, cluster), is_fallback)?;
         }
         // A pod that has set its interface down cannot have neighbours.
         if existing.link().is_up {
             existing.pin_gateways(&wanted, Mac::ROUTER.0)?;
+        }
+        Ok(())
+    }
+
+    /// Gives the default route of a Docker container to the interface `chosen`, if one of the `others` has it.
+    pub(in crate::control) fn move_default_route(
+        cx: &Context,
+        node: &NodeState,
+        cluster: &ClusterView,
+        chosen: &Allocation,
+        others: &[Allocation],
+    ) -> Result<(), AttachError> {
+        // Docker may not have created the namespace yet.
+        let netns = chosen.record.port.netns().filter(|netns| cni::netns::is_netns(&netns.path));
+        let Some(netns) = netns else { return Ok(()) };
+        let Some(mut interface) = ExistingInterface::find(&netns.path, chosen.mac.0)? else {
+            return Ok(());
+        };
+        if !interface.link().is_up || !interface.take_default_route(&gateways_of(node, chosen))? {
+            return Ok(());
+        }
+
+        for other in others {
+            let found = ExistingInterface::find(&netns.path, other.mac.0)?;
+            if let Some(mut interface) = found.filter(|interface| interface.link().is_up) {
+                let wanted = pod_interface(cx, node, cluster, other);
+                interface.route_beside(&wanted, &cluster_ranges(cx, cluster), true)?;
+            }
         }
         Ok(())
     }
@@ -219,7 +248,7 @@ impl LocalPods {
 }
 
 /// Returns the destinations that must keep using this interface if the default route moves.
-fn cluster_ranges(cx: &Context, cluster: &ClusterView) -> Vec<IpNetwork> {
+pub(in crate::control) fn cluster_ranges(cx: &Context, cluster: &ClusterView) -> Vec<IpNetwork> {
     let services = cluster.service_tables();
     let mut ranges = [&cx.config.lease.ranges, services.ranges()].concat();
     let is_outside = |dns: &&IpAddr| !ranges.iter().any(|range| range.contains(**dns));

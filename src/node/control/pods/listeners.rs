@@ -1,4 +1,4 @@
-//! The published ports of a Docker container whose server has no IPv6 socket.
+//! The published ports of a Docker container whose server has no IPv6 socket or address.
 
 use std::collections::BTreeSet;
 use std::fs::File;
@@ -6,7 +6,7 @@ use std::io::{self, BufRead as _, BufReader};
 use std::net::IpAddr;
 use std::path::Path;
 
-use cni::link::LinkError;
+use cni::link::{ExistingInterface, LinkError};
 use cni::netns;
 use ipam::{Allocation, Attachment, HostPort};
 use vswitch::service::Protocol;
@@ -21,11 +21,20 @@ const UNCONNECTED: u8 = 7;
 const SOCKETS_MAX: usize = 256;
 
 /// Returns the first such port that is published in both families. `path` is the container's namespace.
-pub(super) fn ipv4_only(held: &Allocation, path: &Path) -> Result<Option<HostPort>, LinkError> {
+pub(super) fn ipv4_only(
+    held: &Allocation,
+    path: &Path,
+    interface: &mut ExistingInterface,
+) -> Result<Option<HostPort>, LinkError> {
     let mut ports = held.record.extras.host_ports.clone();
     ports.retain(|port| port.host_ip.is_none_or(|ip| ip.is_ipv6()));
     if ports.is_empty() || held.v6.is_none() || !device::is_docker(held) {
         return Ok(None);
+    }
+
+    // Sockets of IPv6 exist despite `disable_ipv6`.
+    if interface.link().is_up && !interface.addresses()?.iter().any(IpAddr::is_ipv6) {
+        return Ok(ports.first().copied());
     }
 
     let found = netns::run_in(path, || first_without_ipv6(&ports))?;

@@ -27,7 +27,7 @@ use vswitch::port::PortIx;
 use self::advertise::KnownPods;
 pub use self::advertise::{MapPods, PodNumbers};
 pub use self::error::{AttachError, ReleaseError};
-pub(super) use self::interfaces::gateways_of;
+pub(super) use self::interfaces::{cluster_ranges, gateways_of};
 use self::numbers::PortNumbers;
 pub(super) use self::ports::{Attached, PortCounts};
 use super::context::{Context, now_unix_s};

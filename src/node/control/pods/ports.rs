@@ -45,7 +45,7 @@ pub(in crate::control) struct Attached {
     pub(super) next_hops: Vec<IpAddr>,
     /// The addresses that it has added in its network's subnet. `None` without one, or if that is unknown.
     pub(super) added: Option<Vec<IpAddr>>,
-    /// A published port whose server has no IPv6 socket.
+    /// A published port whose server has no IPv6 socket or address.
     pub(super) ipv4_only: Option<ipam::HostPort>,
     /// The ranges of a secondary network that the pod routes through another interface.
     pub(super) shadowed: Vec<IpNetwork>,

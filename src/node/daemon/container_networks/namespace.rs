@@ -42,7 +42,25 @@ pub(super) struct Namespace {
     in_hosts_file: OwnAddresses,
 }
 
+/// The order in which the namespaces are updated.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Turn {
+    /// A starting Docker container, whose process may not wait.
+    Urgent,
+    Running,
+    /// podman waits for a starting container's address, and the others must know it by then.
+    Awaited,
+}
+
 impl Namespace {
+    pub(super) fn turn(&self) -> Turn {
+        match self.started {
+            Some(_) => Turn::Running,
+            None if self.hosts_file.is_some() => Turn::Urgent,
+            None => Turn::Awaited,
+        }
+    }
+
     /// Returns `false` while the namespace or an interface is missing. Adds the addresses that have `moved`.
     pub(super) fn apply(&mut self, path: &Path, moved: &mut BTreeSet<Moved>) -> Result<bool> {
         self.is_loaded = false;

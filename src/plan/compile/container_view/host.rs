@@ -8,11 +8,14 @@ use ipam::Ipam;
 use ipnetwork::IpNetwork;
 
 use super::members::{Local, networks};
+use crate::inputs::membership::{gateway_of, subnets_of};
 
 /// A network with a subnet and a container on this host, which is then its gateway.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct HostView {
     pub subnet: IpNetwork,
+    /// The address that stands for the host there.
+    pub gateway: Option<IpAddr>,
     /// The real address behind each member's address in it, on all nodes.
     pub members: BTreeMap<IpAddr, IpAddr>,
     /// The address in it of each local member, by its real address.
@@ -27,7 +30,7 @@ pub fn of_host(ipam: &Ipam, state: &ClusterState) -> Vec<HostView> {
         return Vec::new();
     }
 
-    let networks = networks(&local, state);
+    let networks = networks(&local, state, &[]);
     let mut views = BTreeMap::new();
     for interface in &local {
         let Some(members) = networks.get(&interface.own.network) else { continue };
@@ -36,7 +39,9 @@ pub fn of_host(ipam: &Ipam, state: &ClusterState) -> Vec<HostView> {
                 let mut all = members.added.clone();
                 all.extend(&members.fixed);
                 all.retain(|fixed, _| subnet.contains(*fixed));
-                HostView { subnet, members: all, local: BTreeMap::new() }
+                let mut gateways = subnets_of(&interface.own).filter_map(gateway_of);
+                let gateway = gateways.find(|gateway| subnet.contains(*gateway));
+                HostView { subnet, gateway, members: all, local: BTreeMap::new() }
             });
 
             let own = interface.paired(interface.own.fixed.clone()).into_iter();

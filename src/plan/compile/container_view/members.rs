@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
-use conf::cluster::ClusterState;
+use conf::cluster::{ClusterState, Labels, PodFact};
 use ipam::{Allocation, Ipam};
 use ipnetwork::IpNetwork;
 
@@ -40,19 +40,25 @@ impl Local<'_> {
 }
 
 /// Returns the members of each network, by its name.
-pub(super) fn networks(local: &[Local<'_>], state: &ClusterState) -> BTreeMap<String, Members> {
+pub(super) fn networks(
+    local: &[Local<'_>],
+    state: &ClusterState,
+    arriving: &[PodFact],
+) -> BTreeMap<String, Members> {
     let mut networks = BTreeMap::<String, Members>::new();
-    for pod in state.pods() {
-        for own in Membership::all(&pod.labels) {
-            let addresses = Vec::from_iter(own.addresses_among(&pod.addresses));
-            let added = membership::added(&pod.labels, &own.network);
+    let mut add = |labels: &Labels, all_addresses: &[IpAddr]| {
+        for own in Membership::all(labels) {
+            let addresses = Vec::from_iter(own.addresses_among(all_addresses));
+            let added = membership::added(labels, &own.network);
 
             let members = networks.entry(own.network).or_default();
             members.fixed.extend(pair(own.fixed, &addresses));
             members.added.extend(pair(added, &addresses));
             members.addresses.extend(addresses);
         }
-    }
+    };
+    state.pods().for_each(|pod| add(&pod.labels, &pod.addresses));
+    arriving.iter().for_each(|pod| add(&pod.labels, &pod.addresses));
 
     // If a service runs on several hosts, each host uses its own replica.
     for interface in local {

@@ -1,6 +1,7 @@
-//! The static routes of `podman network create --route`.
+//! The routes that `podman network create` sets with `--route` and `--opt metric`.
 
 use std::net::IpAddr;
+use std::num::NonZeroU32;
 use std::path::Path;
 
 use anyhow::{Context as _, Result, ensure};
@@ -44,6 +45,33 @@ pub(super) fn add(netns: &Path, interface: &str, routes: &[StaticRoute]) -> Resu
 
         let route = Route::via(*destination, *gateway, index);
         netlink.set_route(&Route { onlink: true, metric: metric.unwrap_or(METRIC), ..route })?;
+    }
+    Ok(())
+}
+
+/// Returns the metric that a network gives its default route.
+pub(super) fn metric(network: &Value) -> Result<Option<NonZeroU32>> {
+    let given = network["options"]["metric"].as_str();
+    given.map(str::parse).transpose().context("the option `metric` must be a positive number")
+}
+
+/// Orders a container's default routes by their metrics, if one of its networks has that option. `result`
+/// is that of the new interface.
+pub(super) fn rank_default(
+    netns: &Path,
+    interface: &str,
+    network: &Value,
+    result: &Value,
+) -> Result<()> {
+    if network["internal"] == true {
+        return Ok(());
+    }
+
+    let metric = metric(network)?;
+    let mut netlink = Netlink::open_in(netns)?;
+    let index = netlink.link(interface)?.index;
+    for ip in result["ips"].as_array().into_iter().flatten() {
+        netlink.rank_default_route(index, IpAddr::deserialize(&ip["gateway"])?, metric, METRIC)?;
     }
     Ok(())
 }
