@@ -425,3 +425,48 @@ fn a_server_can_be_joined_at_a_floating_address() {
     daemon::stop(running);
     lab.finish();
 }
+
+/// Until the node moves, its next address is a floating one, which conntrack leads to the former.
+#[test]
+fn a_server_moves_to_an_address_that_its_peers_already_use() {
+    require_labs();
+    require_programs(&[IP, NFT]);
+    let mut lab = cluster(LabConfig { nodes: 1, ..LabConfig::new("renumber") }, &[]);
+    let moving = daemon::restart_with_automatic_underlay(&mut lab, "n1");
+    let server = lab.namespace("n1").unwrap();
+    let promote = || fs::write("/proc/sys/net/ipv4/conf/eth0/promote_secondaries", "1");
+    server.run(promote).unwrap().unwrap();
+    run(&server, "ip address add 192.168.77.9/24 dev eth0");
+    run(&server, "ip route add 198.51.100.2 dev eth0");
+
+    let name = lab.add_idle_node().unwrap();
+    let client = lab.namespace(&name).unwrap();
+    run(&client, "ip address flush dev eth0");
+    run(&client, "ip address add 198.51.100.2/24 dev eth0");
+    run(&client, "ip route add 192.168.77.9 dev eth0");
+    // A NAT router would also admit only replies.
+    nft(
+        &client,
+        "table ip router {
+            chain in { type filter hook input priority 0; iif eth0 udp sport != { 4789, 7946 } drop; }
+        }",
+    );
+    lab.launch(&name).unwrap();
+    lab.kill(&name).unwrap();
+    let running = daemon::start(&lab, &name, &[], |text| {
+        text.replace("192.168.77.1", "192.168.77.9").replace("192.168.77.2", "198.51.100.2")
+    });
+    daemon::wait_until_ready(&lab, &name);
+    wait_for_path(&lab, &name, "n1", "direct");
+
+    run(&server, "ip address delete 192.168.77.1/24 dev eth0");
+    eventually("the server moves", || {
+        fs::read_to_string(daemon::log(&lab, "n1")).unwrap().contains("underlay-changed")
+    });
+    let pod = lab.add_pod(&name).unwrap();
+    serve(&lab, &pod, 80);
+    connect(&lab, "n2", "n1").many(10).unwrap();
+
+    [running, moving].into_iter().for_each(daemon::stop);
+    lab.finish();
+}

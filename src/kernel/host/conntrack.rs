@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 use std::{io, thread};
 
 use netlink_packet_core::{NLA_F_NESTED, NLM_F_ACK, NLM_F_DUMP};
+use plan::outputs::host::Floating;
 use plan::paths::egress::EgressRules;
 use rustix::net::netlink::NETFILTER;
 
@@ -47,6 +48,8 @@ pub struct Stale {
     /// The addresses of a new pod. Their removal cannot wait, or it would hit that pod's connections.
     pub assigned: BTreeSet<IpAddr>,
     pub egress: StaleEgress,
+    /// The node's sockets. Matches entries that NAT leads to their ports at another address.
+    pub floating: Option<Floating>,
 }
 
 /// The entries whose SNAT contradicts the egress addresses.
@@ -105,7 +108,7 @@ fn serve(requests: &mpsc::Receiver<Stale>) {
 fn collect(requests: &mpsc::Receiver<Stale>, mut deadline: Instant) -> Option<Stale> {
     let mut stale = requests.iter().find(|stale| !stale.is_empty())?;
     loop {
-        if !stale.udp_ports.is_empty() || !stale.egress.pods.is_empty() {
+        if stale.is_urgent() {
             deadline = Instant::now();
         }
         let Ok(more) = requests.recv_timeout(deadline.saturating_duration_since(Instant::now()))
@@ -117,6 +120,7 @@ fn collect(requests: &mpsc::Receiver<Stale>, mut deadline: Instant) -> Option<St
         }
         stale.addresses.extend(more.addresses);
         stale.udp_ports.extend(more.udp_ports);
+        stale.floating = more.floating.or(stale.floating);
         if !more.egress.pods.is_empty() {
             stale.egress.pods.extend(more.egress.pods);
             stale.egress.former.extend(more.egress.former);
@@ -171,7 +175,11 @@ fn remove(is_stale: impl Fn(&[u8]) -> Option<bool>) -> io::Result<()> {
 
 impl Stale {
     fn is_empty(&self) -> bool {
-        self.addresses.is_empty() && self.udp_ports.is_empty() && self.egress.pods.is_empty()
+        self.addresses.is_empty() && !self.is_urgent()
+    }
+
+    fn is_urgent(&self) -> bool {
+        !self.udp_ports.is_empty() || !self.egress.pods.is_empty() || self.floating.is_some()
     }
 
     fn matches(&self, entry: &[u8]) -> Option<bool> {
@@ -181,7 +189,17 @@ impl Stale {
         let is_to_port =
             udp_destination(reply).is_some_and(|port| self.udp_ports.contains(&(reply_to, port)));
         let is_released = self.addresses.contains(&client) || self.addresses.contains(&server);
-        Some(is_released || is_to_port || self.egress.matches(client, destination, reply_to))
+        let is_misled = self.floating.as_ref().is_some_and(|own| {
+            udp_destination(original).is_some_and(|port| own.ports.contains(&port))
+                && ![destination, own.underlay].contains(&server)
+        });
+
+        Some(
+            is_released
+                || is_to_port
+                || is_misled
+                || self.egress.matches(client, destination, reply_to),
+        )
     }
 }
 

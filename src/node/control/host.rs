@@ -21,7 +21,7 @@ use overlay::config::overlaps;
 use plan::addresses;
 use plan::compile::exposure::Exposed;
 use plan::inputs::host::{Firewall, Host as Observed, Subnet, Subnets};
-use plan::outputs::host::HostState;
+use plan::outputs::host::{Floating, HostState};
 use plan::paths::egress::EgressRules;
 use tokio::sync::watch;
 use vswitch::runtime::engine::Port;
@@ -53,6 +53,8 @@ pub(super) struct HostNetwork {
     conntrack: Cleaner,
     /// The egress rules that this daemon has last brought conntrack in line with.
     cleaned_egress: Option<Arc<EgressRules>>,
+    /// Likewise for the sockets of gossip and the tunnel.
+    cleaned_floating: Option<Floating>,
     /// Whether the DNS server has to listen on port 53, because nftables does not redirect it.
     dns_on_port_53: watch::Sender<bool>,
     /// The link-local addresses that pods may reach.
@@ -86,6 +88,7 @@ impl HostNetwork {
             guard,
             conntrack: Cleaner::default(),
             cleaned_egress: None,
+            cleaned_floating: None,
             dns_on_port_53: watch::Sender::new(false),
             link_local: LinkLocal::None,
             addresses: BTreeSet::new(),
@@ -200,6 +203,7 @@ impl HostNetwork {
             self.update_desired(cx);
             let outcome = self.reconciler.apply(&self.desired, self.device.as_ref());
             self.report(cx, &outcome);
+            self.forget_former_underlay();
         }
 
         if (is_new || steers)
@@ -208,6 +212,17 @@ impl HostNetwork {
             self.guard.set(guard, &mut self.reconciler);
         }
         is_new
+    }
+
+    /// Ends the flows that NAT still leads to a former underlay address. The peers' retries would keep them.
+    fn forget_former_underlay(&mut self) {
+        let host = self.desired.table.as_ref().and_then(|table| table.host.as_ref());
+        let floating = host.and_then(|host| host.floating.clone());
+
+        if floating != self.cleaned_floating {
+            self.cleaned_floating.clone_from(&floating);
+            self.conntrack.remove(Stale { floating, ..Stale::default() });
+        }
     }
 
     /// Repairs drift and retries failed steps. `shared_subnets` may contain other plugins' routes.
