@@ -35,6 +35,7 @@ use kernel::host::activity::Activity;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use plan::explain::{Explained, Query};
 use plan::policy::matrix::{Matrix, Probe};
+use serde_json::{Value, json};
 
 /// Response timeout for a daemon that is stopped or hangs. Short, because the CLI should not hang too.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -148,6 +149,15 @@ impl Admin {
     #[doc(hidden)]
     pub fn change_links(&self, command: &LinkCommand) -> Result<String> {
         self.ask(self.client.post(links::PATH, command))
+    }
+
+    /// Tells the Docker driver the Engine's socket, as the creation of a network does.
+    #[doc(hidden)]
+    pub fn set_docker_engine(&self, socket: &str) -> Result<()> {
+        let request = json!({ "Options": { "com.docker.network.generic": { "engine": socket } } });
+        let response: Value =
+            self.ask(self.client.post("/NetworkDriver.CreateNetwork", &request))?;
+        response["Err"].as_str().map_or(Ok(()), |why| Err(anyhow::anyhow!("{why}")))
     }
 
     /// Queries the flow log of this node, or those `of_cluster`.

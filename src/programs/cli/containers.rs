@@ -142,6 +142,9 @@ fn docker(admin: &Admin, name: &str) -> Result<String> {
     }
     let status = admin.status()?;
     ensure!(!status.addresses.is_empty(), "this node has no subnet yet: see `weft status`");
+    // The network may be older than the daemon's state.
+    admin.set_docker_engine(engine)?;
+
     let mut options = vec![format!("--opt=engine={engine}")];
     match status.addresses.iter().find(|pool| pool.prefix.is_ipv4()) {
         Some(pool) => {

@@ -16,6 +16,12 @@ serve n2 plain --network weft
 eventually gets n1 remapped plain
 eventually is_healthy n1
 
+# A repeated setup restores what `weft uninstall --files` has deleted.
+on n2 sh -c 'rm "$(find /var/lib/weft -name docker-socket)"'
+on n2 weft containers setup docker
+serve n2 later --network weft
+eventually gets n1 remapped later
+
 # A container keeps its address when the pod range is replaced.
 crash n1 weftd
 on n1 weft init --no-start --force --pod-range 10.50.0.0/16
