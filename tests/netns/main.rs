@@ -60,6 +60,7 @@ mod services;
 mod setup;
 mod sites;
 mod sites_changes;
+mod sites_ranges;
 mod slow_calls;
 mod source_ranges;
 mod stalls;

@@ -199,6 +199,7 @@ impl Addresses {
 
         let sites = memory.sites.get_or_insert_with(|| Sites::resume(&draft.stored.ledger));
         sites.follow(draft, |id| memory.remembered.has(id));
+        draft.own.settled_s = sites.settled_s.filter(|_| draft.has_alias());
 
         let members = draft.map.members.values();
         let nodes = members.map(|member| (member.id, NodeAddresses::of(draft, sites, member)));

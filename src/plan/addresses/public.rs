@@ -33,7 +33,10 @@ pub(super) fn translated(
             && needs_tunnel(draft.config, true, *public)
     };
 
-    let mut candidates = external_ips(draft, private).chain(draft.own.site.filter(|_| takes_site));
+    // A router's NAT loopback shows its address on the LAN, which is no node's.
+    let site = draft.own.site.filter(|site| takes_site && !draft.host.subnets.is_on_link(*site));
+
+    let mut candidates = external_ips(draft, private).chain(site);
     candidates.find(is_suitable).map(|public| Nat { public, private })
 }
 
@@ -114,6 +117,7 @@ mod tests {
 
     use super::*;
     use crate::Subject;
+    use crate::inputs::host::Subnet;
     use crate::testing::{ENCRYPTING, Node, REQUIRE};
 
     const PUBLIC: IpAddr = IpAddr::V4(std::net::Ipv4Addr::new(203, 0, 113, 7));
@@ -130,6 +134,20 @@ mod tests {
         let is_advertised = plan.attributes.addresses.contains(&PUBLIC);
         assert_eq!(plan.tables().route(PUBLIC) == Route::Host, is_advertised);
         is_advertised
+    }
+
+    #[test]
+    fn a_node_does_not_take_an_address_on_its_own_network() {
+        let mut node = Node::new(REQUIRE).with_peer(2, ENCRYPTING);
+        Arc::make_mut(&mut node.member(1).profile).underlay = [248, 0, 0, 1].into();
+        Arc::make_mut(&mut node.probes.sites).public = Some(PUBLIC);
+        node.attributes_of(2).tunnel_key = "key".to_owned();
+        node.probes.site_owner = SiteOwner::Node;
+        assert!(is_own(&mut node));
+
+        let address = "203.0.113.11/24".parse().unwrap();
+        node.host.subnets.shared.push(Subnet { interface: "eth0".to_owned(), address, mac: None });
+        assert!(!node.plan().attributes.addresses.contains(&PUBLIC));
     }
 
     #[test]

@@ -26,6 +26,8 @@ pub(super) struct Sites {
     proven: BTreeSet<(NodeId, IpAddr)>,
     /// Where this node was at that time.
     place: Place,
+    /// Since when it has had that private address, in Unix seconds.
+    pub(super) settled_s: Option<u64>,
     /// When it left the place before, until the paths from there have expired.
     moved: Option<Instant>,
     /// Since when each peer has lacked a path.
@@ -34,12 +36,18 @@ pub(super) struct Sites {
 
 impl Sites {
     pub(super) fn resume(ledger: &Ledger) -> Self {
-        Self { proven: ledger.proven.clone(), place: ledger.place, ..Self::default() }
+        Self {
+            proven: ledger.proven.clone(),
+            place: ledger.place,
+            settled_s: ledger.settled_s,
+            ..Self::default()
+        }
     }
 
     pub(super) fn save(&self, ledger: &mut Ledger) {
         ledger.proven.clone_from(&self.proven);
         ledger.place = self.place;
+        ledger.settled_s = self.settled_s;
     }
 
     /// `is_remembered` says whether a node still counts although gossip lacks its addresses.
@@ -49,6 +57,9 @@ impl Sites {
         // A daemon that starts has yet to learn where it is.
         let private = draft.underlay_address().or(self.place.private);
         let place = Place { private, public: report.public.or(self.place.public) };
+        if private != self.place.private || self.settled_s.is_none() {
+            self.settled_s = private.map(|_| draft.unix_s);
+        }
         if place != self.place {
             self.proven.clear();
             self.moved = self.place.public.map(|_| draft.now);

@@ -7,8 +7,8 @@ use std::sync::Arc;
 use announce::{Plan, Plans, Wanted, rank};
 use overlay::node_id::NodeId;
 
-use super::Announcement;
 use super::links::Links;
+use super::{Announcement, sites};
 use crate::draft::Draft;
 use crate::inputs::peer_capabilities::PeerCapabilities;
 
@@ -62,6 +62,9 @@ pub(super) fn plan(draft: &Draft<'_>, links: &Links<'_>, list: &[Announcement]) 
                      Run the Service's pods on a node with that subnet, or set externalTrafficPolicy to Cluster"
                 )
             });
+        }
+        if let Some(problem) = sites::keep_one(draft, *address, &mut candidates, is_attached) {
+            layer2.problem.get_or_insert(problem);
         }
         if is_agreed {
             prefer(&mut candidates, |id| serving.contains(id));

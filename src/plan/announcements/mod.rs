@@ -8,6 +8,7 @@ mod layer2;
 mod links;
 mod pools;
 mod serving;
+mod sites;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;

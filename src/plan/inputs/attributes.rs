@@ -43,6 +43,8 @@ pub struct Attributes {
     pub private_link: Option<PrivateLink>,
     /// The public address of its NAT router, if it has an alias.
     pub site: Option<IpAddr>,
+    /// Since when it has had its private address there, in Unix seconds.
+    pub settled_s: Option<u64>,
     /// A UDP port at that address to which peers should send, to find out whether all ports lead to it.
     pub site_port: Option<u16>,
     /// The TCP ports that pods use at that address, which peers should check for another machine.

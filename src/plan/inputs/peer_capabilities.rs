@@ -37,6 +37,8 @@ pub struct PeerCapabilities {
     pub answers_calls: bool,
     /// Releases up to 0.1.2 ignore the recorded addresses of Services.
     pub keeps_allocations: bool,
+    /// Releases up to 0.1.2 elect an announcer at any site that has the address's subnet.
+    pub elects_by_site: bool,
     /// Whether it can reach nodes that have an alias.
     pub crosses_nat: bool,
     /// Release 0.1.0 cannot match a shortened gossip name with a Node object or an endpoint.
@@ -51,6 +53,7 @@ impl PeerCapabilities {
     pub fn parse(software: &str) -> Self {
         let (release, suffix) = software.split_at(software.find('+').unwrap_or(software.len()));
         let (is_first, is_second) = (release == "weft/0.1.0", release == "weft/0.1.1");
+        let is_up_to_third = is_first || is_second || release == "weft/0.1.2";
         Self {
             runs_weft: !software.is_empty(),
             is_removed: suffix.ends_with(REMOVED),
@@ -64,10 +67,8 @@ impl PeerCapabilities {
             has_egress_addresses: !(software.is_empty() || is_first || is_second),
             has_links: !(software.is_empty() || is_first || is_second),
             answers_calls: !(software.is_empty() || is_first || is_second),
-            keeps_allocations: !(software.is_empty()
-                || is_first
-                || is_second
-                || release == "weft/0.1.2"),
+            keeps_allocations: !(software.is_empty() || is_up_to_third),
+            elects_by_site: !is_up_to_third,
             crosses_nat: suffix.contains(REQUIRES) && !is_second,
             lacks_long_names: is_first,
         }

@@ -49,6 +49,8 @@ pub struct Ledger {
     /// The private addresses at which nodes have answered, and where this node was at that time.
     pub(crate) proven: BTreeSet<(NodeId, IpAddr)>,
     pub(crate) place: Place,
+    /// Since when it has had that private address, in Unix seconds.
+    pub(crate) settled_s: Option<u64>,
     /// The released pod addresses with digests of their former pods, and the nodes that may not have heard of them.
     pub(crate) released: BTreeMap<IpAddr, String>,
     pub(crate) uninformed: BTreeSet<NodeId>,

@@ -1,10 +1,12 @@
-//! Whether a local machine or a node behind NAT answers for that node's private address.
+//! Whether a local machine or a node at another site answers for that node's private address.
 
 use std::net::IpAddr;
 
 use cni::link::Netlink;
 use kernel::host::private_link;
+use overlay::alias::{is_alias, is_private};
 use plan::addresses::are_tunnelled;
+use plan::inputs::attributes::PrivateLink;
 use vswitch::mac::Mac;
 
 use super::Sites;
@@ -20,7 +22,7 @@ impl Sites<'_> {
             Ok(()) => self.state.of_other_machines.first().map(|address| {
                 format!(
                     "pods cannot reach the machine {address} on this host's network, because a node \
-                     behind NAT has the same address. List it in `external` under [encryption]"
+                     at another site has the same address. List it in `external` under [encryption]"
                 )
             }),
             Err(why) => Some(format!("cannot check the private addresses of nodes: {why:#}")),
@@ -68,7 +70,35 @@ impl Sites<'_> {
             let is_taken = is_contested || addresses.tunnelled_to(peer.id).contains(&link.address);
             (is_taken && !self.host.addresses().contains(&link.address)).then_some(link)
         });
-        self.state.of_other_machines = private_link::find_conflicts(links, subnets)?;
+        let of_servers = self.links_of_servers();
+
+        self.state.of_other_machines =
+            private_link::find_conflicts(links.chain(&of_servers), subnets)?;
         Ok(())
+    }
+
+    /// Returns the private addresses of the nodes that have a public one on another network. Each provider
+    /// has private networks of its own. Such an address may float, so any node may answer for it.
+    fn links_of_servers(&self) -> Vec<PrivateLink> {
+        let subnets = self.host.subnets();
+        let is_on_link = |address: IpAddr| subnets.iter().any(|it| it.address.contains(address));
+        let peers = || self.cx.attributes.peers(self.node.map(), self.cx.identity.id);
+        let macs = || peers().flat_map(|(_, attributes)| &attributes.macs).map(|mac| mac.0);
+
+        let servers = peers().filter(|(peer, attributes)| {
+            let is_public = !is_alias(peer.underlay) && !is_private(peer.underlay);
+            is_public && !is_on_link(peer.underlay) && !attributes.macs.is_empty()
+        });
+        let mut addresses = Vec::from_iter(
+            servers.flat_map(|(peer, _)| self.cx.plan.addresses.further_of(peer.id)),
+        );
+        addresses.retain(|address| {
+            is_private(*address) && is_on_link(*address) && !self.host.addresses().contains(address)
+        });
+
+        addresses
+            .into_iter()
+            .map(|address| PrivateLink { address, macs: macs().collect() })
+            .collect()
     }
 }

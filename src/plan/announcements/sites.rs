@@ -1,0 +1,42 @@
+//! The site that announces a private address, if several sites have its subnet.
+//!
+//! Nothing says which site a pool is meant for, and all nodes have to agree. The site of the node that has had
+//! its address longest wins, so that neither a new site nor a travelling laptop takes addresses away.
+
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+
+use overlay::alias::is_private;
+use overlay::node_id::NodeId;
+
+use crate::draft::Draft;
+use crate::inputs::peer_capabilities::PeerCapabilities;
+
+/// Removes the `candidates` at all sites but one, if those that are attached to the subnet of `address` are
+/// at several. Returns that as a problem.
+pub(super) fn keep_one(
+    draft: &Draft<'_>,
+    address: IpAddr,
+    candidates: &mut BTreeSet<NodeId>,
+    is_attached: impl Fn(&NodeId) -> bool,
+) -> Option<String> {
+    let site_of = |id: &NodeId| draft.attributes_of(*id)?.site;
+    let attached = candidates.iter().filter(|id| is_private(address) && is_attached(id));
+    let sited = Vec::from_iter(attached.copied().filter(|id| site_of(id).is_some()));
+
+    let is_split = sited.iter().any(|id| site_of(id) != site_of(&sited[0]));
+    if !is_split || !draft.peers().all(|peer| PeerCapabilities::of(peer).elects_by_site) {
+        return None;
+    }
+
+    let settled_s = |id: &NodeId| draft.attributes_of(*id)?.settled_s;
+    let senior = sited.into_iter().min_by_key(|id| settled_s(id).unwrap_or(u64::MAX))?;
+    candidates.retain(|id| site_of(id).is_none() || site_of(id) == site_of(&senior));
+
+    let name = draft.live_nodes().find(|node| node.id == senior)?.name;
+    Some(format!(
+        "several sites have the subnet of {address}, so it is announced only at that of {name}. Give the sites \
+         different ranges, or exclude the other sites' nodes with the label \
+         node.kubernetes.io/exclude-from-external-load-balancers, or with an EgressAddress's `nodeSelector`"
+    ))
+}
