@@ -7,6 +7,9 @@ use overlay::underlay::Underlay;
 
 use crate::inputs::HeldLease;
 
+/// RFC 8200, section 5.
+pub(super) const IPV6_MTU_MIN: u16 = 1280;
+
 /// Returns the MTU of pod interfaces and `weft0`. Assumes Ethernet until the underlay is known.
 pub fn of_pods(underlay: Option<&Underlay>, is_encrypted: bool) -> u16 {
     const ETHERNET_MTU: u16 = 1500;
@@ -17,8 +20,6 @@ pub fn of_pods(underlay: Option<&Underlay>, is_encrypted: bool) -> u16 {
 
 /// Describes why the pods' MTU cannot carry IPv6, if they have IPv6 addresses.
 pub fn problem(underlay: &Underlay, is_encrypted: bool, lease: HeldLease) -> Option<String> {
-    /// RFC 8200, section 5.
-    const IPV6_MTU_MIN: u16 = 1280;
     let mtu = of_pods(Some(underlay), is_encrypted);
     (lease.v6.is_some() && mtu < IPV6_MTU_MIN).then(|| {
         format!(

@@ -259,11 +259,16 @@ fn describe_reduced_mtu(member: &Member, report: &PathReport, overhead: u16) -> 
     let Profile { name, underlay, .. } = &*member.profile;
     let mtu = report.mtu + overhead;
     let both = report.max + overhead;
+    let ipv6 = match inner_mtu(report.mtu, *underlay) < super::mtu::IPV6_MTU_MIN {
+        true => ". That is too little for IPv6 between pods, whatever the setting",
+        false => "",
+    };
+
     (mtu < both).then(|| {
         format!(
             "path MTU to node {name} ({underlay}) is {mtu} bytes, below the interface MTU of {both}: pod \
              traffic is limited to it. Find the link with the smaller MTU, or set `mtu = {mtu}` \
-             under [underlay]"
+             under [underlay]{ipv6}"
         )
     })
 }
