@@ -95,6 +95,11 @@ fn a_network_has_the_families_that_it_enables() {
 }
 
 #[test]
+fn a_host_redirects_and_routes_as_with_a_bridge() {
+    on_hosts("router", "", include_str!("compose/router.sh"));
+}
+
+#[test]
 fn the_rules_in_input_protect_the_same_ports_as_on_a_bridge() {
     on_hosts("firewall", DUAL_STACK, include_str!("compose/firewall.sh"));
 }

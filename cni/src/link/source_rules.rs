@@ -145,6 +145,17 @@ impl Netlink {
         Ok(())
     }
 
+    /// Lists the sources that the rules of other programs name.
+    ///
+    /// # Errors
+    /// Fails if the netlink query fails.
+    #[doc(hidden)]
+    pub fn rule_sources(&mut self) -> Result<Vec<IpNetwork>, LinkError> {
+        let mut rules = self.rules_of_family(true)?;
+        rules.extend(self.rules_of_family(false)?);
+        Ok(rules.iter().filter(|rule| !rule.is_own).filter_map(|rule| rule.source).collect())
+    }
+
     fn route_family_by_link(
         &mut self,
         is_ipv4: bool,

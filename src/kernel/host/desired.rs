@@ -100,8 +100,6 @@ pub(super) fn script(
         nat + &assumed.map(|public| site_ports::rules(public, host.interface)).unwrap_or_default();
     let nat = nat + &table.host.as_ref().map(nat::own_sources).unwrap_or_default();
     let has_egress = !egress.rules.is_empty();
-    let members = table.host.as_ref().map(|host| subnet_members::script(host, name, has_egress));
-    let members = members.unwrap_or_default();
     let unpublished =
         String::from_iter(table.host.iter().map(|host| {
             super::unpublished::rules(&host.interface, &host.ranges, &host.unpublished)
@@ -109,7 +107,9 @@ pub(super) fn script(
     let linked =
         String::from_iter(table.host.iter().map(|host| super::linked::rules(&host.linked)));
     let replies = features.conntrack_labels.then(|| steering::reply_rules(name));
-    let replies = replies.unwrap_or_default();
+    let yielding = table.host.as_ref().filter(|host| host.yields_to_dnat);
+    let yielding = yielding.map(|host| steering::after_host_dnat(name, &host.interface));
+    let replies = replies.unwrap_or_default() + &yielding.unwrap_or_default();
     let loopbacks = other_loopbacks::rules(host.gateways);
     let floating = table.host.as_ref().and_then(|host| host.floating.as_ref());
     let floating = floating.map(|it| floating::rules(it, features)).unwrap_or_default();
@@ -129,6 +129,11 @@ pub(super) fn script(
     let restoration = showing.map(|_| endpoint_view::chains::restoration(name)).unwrap_or_default();
     let view = endpoint_view::maps() + &view.unwrap_or_default();
     let endpoints = endpoints.script(name);
+    let members = table
+        .host
+        .as_ref()
+        .map(|host| subnet_members::script(host, name, has_egress, showing.is_some()));
+    let members = members.unwrap_or_default();
 
     let checks = [leaving, link_local, sources, invalid, bridges, view].concat();
     let checks = firewall_drops::rules(&host, &checks);

@@ -38,7 +38,7 @@ struct Path {
 }
 
 /// The first match counts. The families have separate firewalls, so one's traffic must not hide the other's drops.
-const PATHS: [Path; 14] = [
+const PATHS: [Path; 15] = [
     Path {
         name: "egress6",
         hook: "forward",
@@ -77,6 +77,13 @@ const PATHS: [Path; 14] = [
         hook: "forward",
         matches: &["iifname WEFT ct direction reply", "oifname WEFT ct direction reply"],
         description: "replies between pods and external hosts",
+    },
+    Path {
+        name: ROUTED,
+        hook: "forward",
+        matches: &["meta nfproto ipv4 ct state new iifname != \"docker0\" iifname != \"br-*\" \
+             oifname != \"docker0\" oifname != \"br-*\""],
+        description: "the connections that this host routes between its other interfaces",
     },
     Path {
         name: "dns",
@@ -155,6 +162,9 @@ const ALL_OF_PODS: &str = "pods";
 /// The path of the packets that Weft's own rules count and drop, because they would miss the tunnel.
 pub(super) const UNENCRYPTED: &str = "unencrypted";
 
+/// The path that does not concern Weft's interface. It counts only while Weft's own rule drops it.
+const ROUTED: &str = "routed";
+
 /// The path of the connections that leave without masquerading.
 pub(super) const UNTRACKED: &str = "untracked";
 
@@ -218,6 +228,7 @@ impl FirewallDrops {
         &mut self,
         counters: &BTreeMap<String, u64>,
         ruleset_changed: bool,
+        has_own_policy: bool,
         now: Instant,
     ) -> bool {
         let mut changed = false;
@@ -226,6 +237,9 @@ impl FirewallDrops {
                 |stage| counters.get(&format!("{}_{stage}", path.name)).copied().unwrap_or(0);
             let was_blocked = state.is_blocked();
             state.update(read("seen"), read("passed"), ruleset_changed, now);
+            if path.name == ROUTED && !has_own_policy {
+                state.dropped = 0;
+            }
             changed |= was_blocked != state.is_blocked();
         }
         changed
@@ -239,11 +253,19 @@ impl FirewallDrops {
     /// Describes the blocked traffic and the chains that may cause it. Runs `nft`.
     pub(super) fn describe(&self, interface: &str) -> Option<String> {
         let blocked = PATHS.iter().zip(&self.0).filter(|(_, state)| state.is_blocked());
+        let (routed, own): (Vec<_>, Vec<_>) = blocked.partition(|(path, _)| path.name == ROUTED);
         let (hooks, traffic): (Vec<_>, Vec<_>) =
-            blocked.map(|(path, _)| (path.hook, path.description)).unzip();
+            own.iter().map(|(path, _)| (path.hook, path.description)).unzip();
         if hooks.is_empty() {
-            return None;
+            return routed.first().map(|(path, _)| {
+                format!(
+                    "Weft drops {}, as Docker does on a host that boots without forwarding. Unless that is \
+                     intended, accept them in the chain DOCKER-USER, or set net.ipv4.ip_forward = 1 at boot",
+                    path.description
+                )
+            });
         }
+
         let listed = nft::list_chains().map_err(|error| error.to_string());
         let chains = match listed
             .and_then(|json| suspects(&json, &hooks).map_err(|error| error.to_string()))

@@ -24,6 +24,7 @@ use plan::inputs::ports::ProxiedPort;
 pub(super) use self::rule::COMMENT_PREFIX;
 use self::rule::{Comparison, Rule};
 pub use self::user_rules::UserRules;
+use super::docker_config::DockerConfig;
 use super::netlink::{Family, NftMonitor};
 use super::{command, docker_nftables};
 
@@ -128,7 +129,12 @@ impl AcceptRules {
                 if direct_access::may_be_filtered(&listing) {
                     of_docker.push(backend);
                 }
-                let edits = self.edits(backend.is_ipv4, chain, &listing, filters_bridges, &closing);
+                let wanted = self.within_docker_settings(&listing);
+                user_rules.has_own_policy |=
+                    wanted.missed_policy(backend.is_ipv4, &listing, filters_bridges).is_some();
+
+                let edits =
+                    wanted.edits(backend.is_ipv4, chain, &listing, filters_bridges, &closing);
                 // Docker's bridges and ports come and go, which is no damage.
                 let is_repair = !edits.iter().any(|edit| edit.ends_with("DROP"));
                 for edit in edits {
@@ -146,6 +152,13 @@ impl AcceptRules {
             }
         }
         Ok((changed, user_rules))
+    }
+
+    /// Leaves out what Docker itself is told not to do. Settings that cannot be read open nothing.
+    fn within_docker_settings(&self, listing: &str) -> Self {
+        let may_drop = self.has_enabled_forwarding && listing.contains(JUMP_TO_DOCKER);
+        let is_open = may_drop && DockerConfig::read().is_ok_and(|docker| docker.lets_host_route);
+        Self { has_enabled_forwarding: self.has_enabled_forwarding && !is_open, ..self.clone() }
     }
 
     fn closing(&self, backend: Backend) -> io::Result<Vec<Rule>> {
@@ -175,7 +188,7 @@ impl AcceptRules {
             .iter()
             .filter(|rule| drops && rule.is_ipv4 == is_ipv4 && rule.chain == chain);
         let guards = self.bridge_guards(is_ipv4, drops, listing);
-        let policy = self.missed_policy(listing, filters_bridges).filter(|_| is_ipv4 && !drops);
+        let policy = self.missed_policy(is_ipv4, listing, filters_bridges);
         let last = Vec::from_iter(rules.chain(&policy));
         let wanted = guards.iter().chain(closing).chain(last.iter().copied());
         let Comparison { deletions, present, missing } = Comparison::new(wanted.collect(), listing);
@@ -198,13 +211,14 @@ impl AcceptRules {
     }
 
     /// Returns the rule that stands in for the DROP policy that Docker would have set without Weft.
-    fn missed_policy(&self, listing: &str, filters_bridges: bool) -> Option<Rule> {
+    fn missed_policy(&self, is_ipv4: bool, listing: &str, filters_bridges: bool) -> Option<Rule> {
         let interface = self.interface.as_ref()?;
-        let has_docker = listing.contains(JUMP_TO_DOCKER);
+        let has_docker = is_ipv4 && listing.contains(JUMP_TO_DOCKER);
+        let drops = listing.lines().any(|line| line == "-P FORWARD DROP");
 
         // This match would load the module.
         let routed = if filters_bridges { " -m physdev ! --physdev-is-bridged" } else { "" };
-        (has_docker && self.has_enabled_forwarding).then(|| Rule {
+        (has_docker && !drops && self.has_enabled_forwarding).then(|| Rule {
             is_ipv4: true,
             chain: "FORWARD",
             matches: format!("! -i {interface} ! -o {interface}{routed}"),

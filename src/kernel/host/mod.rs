@@ -23,6 +23,8 @@ mod detour;
 #[doc(hidden)]
 pub mod dns_device;
 #[doc(hidden)]
+pub mod docker_config;
+#[doc(hidden)]
 pub mod docker_nftables;
 mod egress;
 #[doc(hidden)]

@@ -490,7 +490,7 @@ impl Reconciler {
 
         outcome.record(Part::RefusedClients, self.refused_clients.update(&counters, now), None);
 
-        if self.firewall.update(&counters, ruleset_changed, now) {
+        if self.firewall.update(&counters, ruleset_changed, self.user_rules.has_own_policy, now) {
             let drops = self.firewall.describe(host.tap().name());
             let problem = drops.map(|drops| match &self.accept_error {
                 Some(error) => format!("{drops}. Weft cannot add its own accept rules: {error}"),

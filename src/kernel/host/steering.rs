@@ -17,6 +17,9 @@
 //! left alone. A conntrack entry can also begin with a packet from the switch, after a flush or a
 //! timeout. The client's packets then look like replies, so such an entry gets a label.
 //!
+//! Another program's DNAT may lead to a steered port, as a redirect from port 80 does. Those packets are
+//! steered after it.
+//!
 //! Loopback is a special case, because the kernel rejects loopback addresses on other interfaces.
 //! The switch sees a substitute address ([`LOOPBACKS`]). The host restores the loopback address in
 //! replies twice: before conntrack, so that a firewall recognizes them, and again after routing
@@ -60,6 +63,9 @@ pub(super) const STEERED_LABEL: u8 = 123;
 
 /// The priority of the rewrite. As with kube-proxy, the host's `mangle` rules come before it.
 const BEFORE_DNAT: i32 = -101;
+
+/// The priority of the rewrite for the packets that the host's DNAT has changed.
+const AFTER_DNAT: i32 = -98;
 
 /// The chain that sees the switch's packets before any other does.
 pub(super) const FROM_SWITCH: &str = "prerouting_seen";
@@ -281,9 +287,26 @@ pub(super) fn reply_rules(name: &str) -> String {
     )
 }
 
+/// Returns the commands that let the host's DNAT precede the host ports in the table `name`, as it may precede
+/// Docker's. With Kubernetes, that would give the external IPs to kube-proxy's rules.
+pub(super) fn after_host_dnat(name: &str, interface: &str) -> String {
+    let is_first = format!("ct state new iifname != \"{interface}\"");
+    let mut script =
+        format!("add rule inet {name} redirected_in {is_first} goto divert_redirected\n");
+
+    for family in [
+        "ip daddr . meta l4proto . th dport @ports4",
+        "ip6 daddr . meta l4proto . th dport @ports6",
+    ] {
+        script += &format!("insert rule inet {name} services_in {is_first} {family} accept\n");
+    }
+    script
+}
+
 fn chains(interface: &str, tunnel: &[u16]) -> String {
     let mut divert = String::new();
     let mut related = String::new();
+    let mut redirected = String::new();
     let mut passes = String::new();
     let mut back = String::new();
     let [v4, v6] = ranges();
@@ -309,6 +332,11 @@ fn chains(interface: &str, tunnel: &[u16]) -> String {
              @ports{digit} {steer}\n\
              \t\t{errors} ct original {ip} daddr @nodes{digit} \
              ct original protocol . ct original proto-dst @node_ports{digit} {steer}\n"
+        );
+        let target = format!("ct reply {ip} saddr . ct reply protocol . ct reply proto-src");
+        redirected += &format!(
+            "\t\t{ip} daddr . meta l4proto . th dport @ports{digit} {steer}\n\
+             \t\t{errors} {target} @ports{digit} {steer}\n"
         );
         let _ = writeln!(
             back,
@@ -340,6 +368,15 @@ fn chains(interface: &str, tunnel: &[u16]) -> String {
          \t\tjump divert\n\
          \t\toifname \"lo\" ct direction original jump own\n\
          \t}}\n\
+         \tchain divert_redirected {{\n{redirected}\t\toifname \"lo\" goto own\n\t}}\n\
+         \tchain redirected_in {{\n\
+         \t\ttype filter hook prerouting priority {AFTER_DNAT}; policy accept;\n\
+         \t\tct status dnat ct direction original goto divert_redirected\n\
+         \t}}\n\
+         \tchain redirected_out {{\n\
+         \t\ttype route hook output priority {AFTER_DNAT}; policy accept;\n\
+         \t\tct status dnat ct direction original goto divert_redirected\n\
+         \t}}\n\
          \tchain steered_back {{\n{back}\t}}\n\
          \tchain services_back {{\n\
          \t\ttype filter hook postrouting priority raw; policy accept;\n\
@@ -355,6 +392,7 @@ fn chains(interface: &str, tunnel: &[u16]) -> String {
 fn loopback_chains(interface: &str, gateways: &[IpAddr]) -> String {
     let (mut own, mut ways, mut restored) = (String::new(), String::new(), String::new());
     let mut routed = String::new();
+    let mut redirected = String::new();
     for (one, range) in LOOPBACKS.iter().zip(ranges()) {
         let (ip, digit) = if one.address.is_ipv4() { ("ip", "4") } else { ("ip6", "6") };
         let of_family = |gateway: &&IpAddr| gateway.is_ipv4() == one.address.is_ipv4();
@@ -380,6 +418,10 @@ fn loopback_chains(interface: &str, gateways: &[IpAddr]) -> String {
              \t\t{ip} saddr {for_others} {ip} saddr set {address}\n\
              \t\t{ip} saddr {for_itself} {ip} saddr set {address} {ip} daddr set {address}\n"
         );
+        // NAT has already restored the source of such a reply.
+        redirected += &format!(
+            "\t\t{ip} saddr {address} ct direction reply ct original {ip} saddr {address} {ip} daddr set {address}\n"
+        );
         let _ = write!(
             routed,
             "\t\t{ip} saddr != {address} accept\n\
@@ -400,7 +442,7 @@ fn loopback_chains(interface: &str, gateways: &[IpAddr]) -> String {
          \t\tgoto own_restored\n\
          \t}}\n\
          \tchain untracked_in {{\n\t\tiifname \"{interface}\" meta pkttype set host goto from_switch\n\t}}\n\
-         \tchain {TO_HOST} {{\n\t\tjump own_restored\n\t}}\n"
+         \tchain {TO_HOST} {{\n\t\tjump own_restored\n{redirected}\t}}\n"
     )
 }
 

@@ -8,10 +8,11 @@ use plan::outputs::host::TableHost;
 
 use super::container_subnets::chain;
 use super::member_maps::MemberMaps;
-use super::nft::list;
+use super::nft::{family, list};
 
-/// Returns the commands that add the maps and chains to `table`. They follow those for egress addresses.
-pub(super) fn script(host: &TableHost, table: &str, has_egress: bool) -> String {
+/// Returns the commands that add the maps and chains to `table`. They follow those for egress addresses
+/// and for the [view of endpoints](super::endpoint_view), if the table has them.
+pub(super) fn script(host: &TableHost, table: &str, has_egress: bool, has_view: bool) -> String {
     if host.container_subnets.is_empty() {
         return String::new();
     }
@@ -31,6 +32,11 @@ pub(super) fn script(host: &TableHost, table: &str, has_egress: bool) -> String 
         let subnets = format!("{{ {} }}", list(views.iter().map(|view| view.subnet)));
         rules.translate(maps, &subnets, &host.interface);
         rules.show(maps, &host.interface, has_egress);
+
+        let routed = list(host.routed_members.iter().filter(|it| it.is_ipv4() == is_ipv4));
+        if has_view && !routed.is_empty() {
+            rules.route_replies(maps, host, &routed);
+        }
 
         // Published ports have been steered before.
         let routers = list(views.iter().filter_map(|view| view.gateway));
@@ -71,13 +77,23 @@ pub(super) fn script(host: &TableHost, table: &str, has_egress: bool) -> String 
         // The firewall addresses its rejections to what it has seen.
         chain("members_leaving", "filter hook postrouting priority 200", &leaving),
     ];
-    format!("table inet {table} {{\n{}{}}}\n", rules.maps, chains.concat())
+    let replies = match rules.replies.is_empty() {
+        true => String::new(),
+        false => arriving(
+            "members_replies",
+            "filter hook prerouting priority 2000000001",
+            &rules.replies,
+        ),
+    };
+    format!("table inet {table} {{\n{}{}{replies}}}\n", rules.maps, chains.concat())
 }
 
 /// The rules of the chains.
 #[derive(Default)]
 struct Rules {
+    /// The maps and chains that they refer to.
     maps: String,
+    replies: String,
     to_members: String,
     from_members: String,
     no_member: String,
@@ -107,6 +123,24 @@ impl Rules {
 
         self.record_redirected += &maps.record_redirected(subnets);
         self.redirected += &maps.show_redirected();
+    }
+
+    /// Lets the routing rules for the `routed` sources apply to the replies from published ports, which
+    /// have the host's address by now. Those of other members keep following the rules for that address.
+    fn route_replies(&mut self, maps: MemberMaps, host: &TableHost, routed: &str) {
+        let ip = maps.ip;
+        let pods = list(host.ranges.iter().filter(|range| family(range) == ip));
+        self.replies += &format!(
+            "ct direction reply ct reply {ip} saddr != {{ {pods} }} ct status & dnat == 0 \
+             fib daddr type != local goto member_reply_{ip}\n"
+        );
+
+        let show = maps.show("saddr");
+        let restore = maps.restore("saddr");
+        self.maps += &format!(
+            "chain member_reply_{ip} {{\njump show_saddr\n{show}\
+             {ip} saddr {{ {routed} }} accept\n{restore}goto restore_original\n}}\n"
+        );
     }
 
     /// Adds the rules that show the local members to the firewall and to routing rules.

@@ -198,7 +198,7 @@ impl Admin {
     }
 
     /// Returns the response of any route as it is.
-    pub fn get(&self, path: &str) -> Result<serde_json::Value> {
+    pub fn get(&self, path: &str) -> Result<Value> {
         self.ask(self.client.get(path))
     }
 
@@ -533,7 +533,7 @@ impl Admin {
     /// When the daemon does not answer or refuses.
     pub fn remove_port(&self, device: &str) -> Result<()> {
         let path = format!("/v1/ports/{}", utf8_percent_encode(device, NON_ALPHANUMERIC));
-        self.ask(self.client.delete::<serde_json::Value>(&path)).map(drop)
+        self.ask(self.client.delete::<Value>(&path)).map(drop)
     }
 }
 

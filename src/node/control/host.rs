@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use api::ProblemTopic;
+use cni::link::Netlink;
 use ipam::Attachment;
 use ipnetwork::IpNetwork;
 use kernel::host::conntrack::{Cleaner, Stale, StaleEgress};
@@ -61,6 +62,8 @@ pub(super) struct HostNetwork {
     link_local: LinkLocal,
     addresses: BTreeSet<IpAddr>,
     subnets: Subnets,
+    /// The sources that the operator's routing rules name.
+    rule_sources: Vec<IpNetwork>,
     /// The destinations of other programs' routes, or `None` if they cannot be read. A router may have
     /// very many, so they are read on demand.
     routed: OnceCell<Option<Vec<IpNetwork>>>,
@@ -93,6 +96,7 @@ impl HostNetwork {
             link_local: LinkLocal::None,
             addresses: BTreeSet::new(),
             subnets: Subnets::default(),
+            rule_sources: Vec::new(),
             routed: OnceCell::new(),
             has_enabled_forwarding: false,
             kernel_drops: 0,
@@ -157,6 +161,7 @@ impl HostNetwork {
             named_ports: self.reconciler.user_rules.ports_of(&cx.config.host.interface),
             restrictions: self.reconciler.user_rules.restrictions.clone(),
             has_kube_proxy: self.reconciler.user_rules.has_kube_proxy,
+            rule_sources: self.rule_sources.clone(),
         }
     }
 
@@ -252,6 +257,7 @@ impl HostNetwork {
                 false => subnets::LocalRoutes::default(),
             };
             let routed = &local.addresses - &all;
+            self.rule_sources = Netlink::open()?.rule_sources()?;
 
             self.subnets = subnets::read(&routed, |address| {
                 let was_shared =

@@ -24,12 +24,13 @@ use share::tasks::run_blocking;
 use socket2::{Domain, Socket, Type};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpSocket, TcpStream, UdpSocket};
-use tokio::sync::{OnceCell, Semaphore, watch};
+use tokio::sync::{Mutex, OnceCell, Semaphore, watch};
 use tokio::task::JoinSet;
 use tokio::time::{MissedTickBehavior, interval, timeout};
 
+use super::bridge_names::{BridgeNames, Client};
 use super::engine::Engine;
-use crate::control::{BridgeNames, DockerEndpoint, LookupRecorder, SharedControl};
+use crate::control::{DockerEndpoint, LookupRecorder, SharedControl};
 
 /// Maximum number of queries and connections in progress per container.
 const TASKS_MAX: usize = 1024;
@@ -55,7 +56,7 @@ pub(super) struct Server {
     control: SharedControl,
     has_own_dns: OnceCell<bool>,
     forwards: Semaphore,
-    bridge_names: watch::Receiver<BridgeNames>,
+    bridge_names: Mutex<BridgeNames>,
     lookups: Arc<LookupRecorder>,
     udp: UdpSocket,
     tcp: TcpListener,
@@ -82,9 +83,7 @@ impl Server {
         let (udp, tcp) = (UdpSocket::from_std(udp)?, TcpListener::from_std(tcp)?);
         Ok(Arc::new(Self {
             lookups: control.with(|control| control.lookup_recorder()).await?,
-            bridge_names: control
-                .with(|control| control.docker().bridge_names().subscribe())
-                .await?,
+            bridge_names: Mutex::default(),
             control,
             has_own_dns: OnceCell::new(),
             forwards: Semaphore::new(FORWARDS_MAX),
@@ -203,28 +202,32 @@ impl Server {
         let (Ok(request), Some(client)) = (message::parse(query), self.client().await?) else {
             return Ok(None);
         };
-        if self.is_on_bridge(&request) {
+
+        let answer = self.resolver.answer_for_docker(&request, client).await;
+        // Docker would ask from inside the container, where the policy denies that.
+        let is_restricted = request.name.num_labels() > 1 && self.lookups.has_domain_rules(client);
+        if (answer.is_none() && !is_restricted) || self.is_on_bridge(&request).await {
             return Ok(None);
         }
-        if let Some(answer) = self.resolver.answer_for_docker(&request, client).await {
-            return self.recorded(request, (answer, Part::Cluster), client).map(Some);
+
+        match answer {
+            Some(answer) => self.recorded(request, (answer, Part::Cluster), client).map(Some),
+            None => self.answer_from_upstream(request).await,
         }
-        // Docker would ask from inside the container, where the policy denies that.
-        if request.name.num_labels() > 1 && self.lookups.has_domain_rules(client) {
-            return self.answer_from_upstream(request).await;
-        }
-        Ok(None)
     }
 
     /// Whether the query is for a neighbor on one of the container's bridges.
-    fn is_on_bridge(&self, request: &Request) -> bool {
-        let endpoints = self.endpoints.borrow();
-        let own = endpoints.iter().find(|endpoint| endpoint.is_in(&self.sandbox));
-        let Some(id) = own.and_then(|endpoint| endpoint.container.as_ref()) else { return false };
+    async fn is_on_bridge(&self, request: &Request) -> bool {
+        let mut own = Vec::new();
+        own.extend(self.endpoints.borrow().iter().filter(|it| it.is_in(&self.sandbox)).cloned());
+        let Some(id) = own.first().and_then(|endpoint| endpoint.container.as_ref()) else {
+            return false;
+        };
 
-        self.bridge_names.borrow().get(id).is_some_and(|names| {
-            names.contains(request.name.to_lowercase().to_ascii().trim_end_matches('.'))
-        })
+        let client = Client { id, sandbox: &self.sandbox, endpoints: own.len() };
+        let name = request.name.to_lowercase().to_ascii();
+        let mut names = self.bridge_names.lock().await;
+        names.contains(&self.control, &client, name.trim_end_matches('.')).await
     }
 
     /// Returns the endpoint on the first network that is not internal.

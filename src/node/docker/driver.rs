@@ -26,7 +26,7 @@ use crate::control::{Candidates, DockerEndpoint, Joined, PortRequest, SharedCont
 pub(super) const START_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Docker insists on an IPv6 address with `enable_ipv6`. In a cluster without IPv6, containers get one
-/// in the discard prefix (RFC 6666) and no route for it. Each has its own, because Docker resolves
+/// in the discard prefix (RFC 6666), or their fixed one, and no route for it. Each has its own, because Docker resolves
 /// names to them.
 const PLACEHOLDERS: IpNetwork = IpNetwork::V6(
     Ipv6Network::new_checked(Ipv6Addr::new(0x100, 0, 0, 0, 0, 0, 0, 0), 64)
@@ -212,11 +212,7 @@ async fn request_address(control: &SharedControl, request: &Value) -> Result<Val
         return Ok(json!({ "Address": IpNetwork::from(gateway) }));
     }
     if !is_ipv4 && ipv6_range(control).await?.is_none() {
-        ensure!(
-            wanted.is_none(),
-            "a fixed IPv6 address needs an IPv6 pod range: add one under [lease], or remove the address"
-        );
-        return Ok(json!({ "Address": IpNetwork::from(placeholder()) }));
+        return Ok(json!({ "Address": IpNetwork::from(wanted.unwrap_or_else(placeholder)) }));
     }
     let mut candidates = Candidates::default();
     if control.with(|control| control.docker().expects_restart()).await? {
@@ -243,7 +239,8 @@ async fn create_endpoint(control: &SharedControl, request: &Value) -> Result<Val
     let given = ["Address", "AddressIPv6"].into_iter().filter_map(|key| text(&interface[key]));
     let mut given =
         given.map(|address| Ok(address.parse::<IpNetwork>()?.ip())).collect::<Result<Vec<_>>>()?;
-    given.retain(|address| !PLACEHOLDERS.contains(*address));
+    let has_ipv6 = ipv6_range(control).await?.is_some();
+    given.retain(|address| address.is_ipv4() || (has_ipv6 && !PLACEHOLDERS.contains(*address)));
     let mac = text(&interface["MacAddress"])
         .map(|text| {
             text.parse::<Mac>().ok().filter(|mac| mac.is_unicast()).context("invalid MAC address")

@@ -31,8 +31,8 @@ const NEW_S: u64 = 60;
 /// Maximum number of a network's `aux_addresses` that are kept free.
 const SPARED_MAX: usize = 64;
 
-/// The label with the name under which Compose publishes a container.
-const COMPOSE_SERVICE: &str = "com.docker.compose.service";
+/// A container's names in each of its networks, in lower case.
+pub(super) type Aliases = BTreeMap<String, Vec<String>>;
 
 pub(super) struct Engine(Client);
 
@@ -67,29 +67,22 @@ impl Listed {
     }
 
     /// Returns the names of its networks of other drivers.
-    fn bridges(&self) -> impl Iterator<Item = &String> {
+    pub(super) fn bridges(&self) -> impl Iterator<Item = &String> {
         let networks = self.network_settings["Networks"].as_object().into_iter().flatten();
         let bridges =
             networks.filter(|(_, network)| matches!(network["IPPrefixLen"].as_u64(), Some(1..32)));
         bridges.map(|(name, _)| name)
     }
 
-    /// Returns the names that Docker resolves on its bridges, for those of `all` that are only on bridges.
-    pub(super) fn names_on_bridges(&self, all: &[Self]) -> BTreeSet<String> {
-        // Docker's default bridge has no names.
-        let own = Vec::from_iter(self.bridges().filter(|name| *name != "bridge"));
-        let is_neighbor = |other: &&Self| {
-            let count = other.network_settings["Networks"].as_object().map_or(0, |all| all.len());
-            other.bridges().count() == count && other.bridges().any(|name| own.contains(&name))
-        };
+    pub(super) fn networks(&self) -> impl Iterator<Item = &String> {
+        self.network_settings["Networks"].as_object().into_iter().flatten().map(|(name, _)| name)
+    }
 
-        let mut names = BTreeSet::new();
-        for neighbor in all.iter().filter(is_neighbor) {
-            let service = neighbor.labels.as_ref().and_then(|labels| labels.get(COMPOSE_SERVICE));
-            let both = neighbor.names.iter().chain(service);
-            names.extend(both.map(|name| name.trim_start_matches('/').to_ascii_lowercase()));
-        }
-        names
+    /// Returns a text that changes whenever its aliases may.
+    pub(super) fn revision(&self) -> String {
+        let networks = &self.network_settings["Networks"];
+        let endpoints = self.networks().map(|name| networks[name]["EndpointID"].to_string());
+        self.names.concat() + &String::from_iter(endpoints)
     }
 
     /// Whether it uses the network namespace of `owner`.
@@ -238,6 +231,20 @@ impl Engine {
         })
     }
 
+    pub(super) async fn aliases(&self, id: &str) -> Result<Aliases> {
+        let container = self.get(&format!("/containers/{id}/json")).await?;
+        let own = container["Name"].as_str().map(|name| name.trim_start_matches('/'));
+
+        let mut all = Aliases::new();
+        for (network, settings) in
+            container["NetworkSettings"]["Networks"].as_object().into_iter().flatten()
+        {
+            let names = aliases_in(settings).chain(own).map(str::to_ascii_lowercase);
+            all.insert(network.clone(), names.collect());
+        }
+        Ok(all)
+    }
+
     /// Returns a container with its aliases, or `None` if it no longer has the endpoint.
     pub(super) async fn inspect(&self, id: &str, endpoint: &str) -> Result<Option<Container>> {
         let container = self.get(&format!("/containers/{id}/json")).await?;
@@ -250,9 +257,7 @@ impl Engine {
             .await?;
         let labels = Option::deserialize(&container["Config"]["Labels"])?;
 
-        // Docker 25 moved the generated names to the second list.
-        let lists = ["Aliases", "DNSNames"].into_iter().filter_map(|key| settings[key].as_array());
-        let aliases = lists.flatten().filter_map(Value::as_str).map(str::to_owned).collect();
+        let aliases = aliases_in(settings).map(str::to_owned).collect();
         Ok(Some(Container {
             id: id.to_owned(),
             name: String::deserialize(&container["Name"])?.trim_start_matches('/').to_owned(),
@@ -261,6 +266,12 @@ impl Engine {
             interface: None,
         }))
     }
+}
+
+/// Docker 25 moved the generated names to the second list.
+fn aliases_in(settings: &Value) -> impl Iterator<Item = &str> {
+    let lists = ["Aliases", "DNSNames"].into_iter().filter_map(|key| settings[key].as_array());
+    lists.flatten().filter_map(Value::as_str)
 }
 
 fn find_endpoint<'a>(map: &'a Value, endpoint: &str) -> Option<&'a Value> {

@@ -12,7 +12,9 @@
 //! | [`reuse`] | the confirmation that other nodes have forgotten an address's previous holder |
 //! | [`sandbox`] | a container's network namespace, from when Docker has created it |
 //! | [`dns`] | the DNS server in that namespace |
+//! | [`bridge_names`] | the names that it leaves to Docker |
 
+mod bridge_names;
 mod dns;
 pub(crate) mod driver;
 mod engine;

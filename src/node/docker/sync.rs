@@ -60,13 +60,6 @@ async fn compare(
     let reports = Vec::from_iter(reports);
     control.update(move |control| control.containers().set_health(&reports)).await?;
 
-    let attached =
-        running.iter().filter(|listed| all.iter().any(|own| listed.has_endpoint(&own.id)));
-    let bridged = attached.filter(|listed| listed.is_bridged());
-    let names =
-        bridged.map(|listed| (listed.id.clone(), listed.names_on_bridges(&running))).collect();
-    control.with(|control| drop(control.docker().bridge_names().send_replace(names))).await?;
-
     for endpoint in all.iter().filter(|endpoint| endpoint.is_placed) {
         let listed = running.iter().find(|listed| listed.has_endpoint(&endpoint.id));
         let is_bridged = listed.is_some_and(Listed::is_bridged);

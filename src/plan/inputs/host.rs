@@ -50,6 +50,8 @@ pub struct Firewall {
     pub restrictions: Vec<Restriction>,
     /// Whether kube-proxy has rules on the host.
     pub has_kube_proxy: bool,
+    /// The sources that the operator's routing rules name.
+    pub rule_sources: Vec<IpNetwork>,
 }
 
 /// A rule in `FORWARD` or `DOCKER-USER` that drops or rejects.

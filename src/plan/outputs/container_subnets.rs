@@ -2,6 +2,7 @@
 //!
 //! Unlike a bridge's, such a subnet may be in use elsewhere. The host then keeps what it had.
 
+use ipnetwork::IpNetwork;
 use overlay::config::overlaps;
 
 use crate::compile::container_view::HostView;
@@ -23,4 +24,12 @@ pub(super) fn plan(draft: &Draft<'_>) -> Vec<HostView> {
 
     let has_members = |view: &&HostView| !view.members.is_empty();
     all.iter().filter(has_members).filter(is_unambiguous).cloned().collect()
+}
+
+/// Returns the sources of the host's routing rules that concern such a subnet.
+pub(super) fn with_routing_rules(draft: &Draft<'_>) -> Vec<IpNetwork> {
+    let has_members = |source: &&IpNetwork| {
+        draft.ports.subnets.iter().any(|view| overlaps(view.subnet, **source))
+    };
+    draft.host.firewall.rule_sources.iter().filter(has_members).copied().collect()
 }

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
 
-use conf::NatMode;
+use conf::{NatMode, ObjectSource};
 use ipnetwork::IpNetwork;
 use vswitch::tables::Awaited;
 
@@ -167,6 +167,10 @@ pub struct TableHost {
     pub unpublished: Unpublished,
     /// The members of the [`Interface::container_subnets`].
     pub container_subnets: Vec<HostView>,
+    /// The parts of those subnets that the host's routing rules name.
+    pub routed_members: Vec<IpNetwork>,
+    /// Whether the host's own DNAT precedes the host ports.
+    pub yields_to_dnat: bool,
 }
 
 /// The sockets of gossip and the tunnel.
@@ -401,6 +405,8 @@ impl TableHost {
             floating: Floating::of(draft),
             unpublished: Unpublished::plan(draft),
             container_subnets: container_subnets::plan(draft),
+            yields_to_dnat: config.objects.source == ObjectSource::Manifests,
+            routed_members: container_subnets::with_routing_rules(draft),
             subnets,
         }
     }

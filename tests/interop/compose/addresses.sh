@@ -240,10 +240,9 @@ on n1 docker network create -d weft --ipam-driver weft --subnet 172.22.6.0/24 --
 serve n1 ranged --network ranged
 [[ $(member n1 ranged 172.22.6) == 172.22.6.200 ]]
 
-# What needs an IPv6 pod range is refused or reported.
+# What needs an IPv6 pod range is reported.
 on n1 docker network create -d weft --ipam-driver weft --ipv6 --subnet 172.22.4.0/24 --subnet fd01::/64 dual
-refuses 'IPv6 pod range' n1 docker run --rm --network dual --ip6 fd01::9 busybox true
-serve n1 single --network dual
+serve n1 single --network dual --ip6 fd01::9
 eventually answers 'single has only IPv4' n1 weft status -o json
 serve n1 linked --network dual --link single:backend
 on n1 docker exec linked sh -c 'echo itself >/www/index.html'

@@ -256,6 +256,15 @@ gets n1 both neighbor
 serve n1 api --network bridged
 eventually resolves n1 both api "$(address n1 api bridged)"
 on n1 docker rm -f api
+# So does an alias there, before a container on a Weft network, and from the first query.
+serve n1 private --network bridged --network-alias far
+for _ in 1 2 3; do
+    on n1 docker create --name first --network bridged busybox resolve far
+    on n1 docker network connect weft first
+    answers "^$(address n1 private bridged)$" n1 docker start -a first
+    on n1 docker rm first
+done
+on n1 docker rm -f private
 nsenter --net="$lab/ns/underlay" ip route add "$(address n1 both weft)" via 192.168.77.1
 eventually is_published "$(address n1 both weft)"
 is_published 192.168.77.1:8082

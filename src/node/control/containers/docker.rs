@@ -21,13 +21,13 @@ use ipam::{
     AddressRequest, Allocation, Attachment, Extras, HostPort, Ipam, Netns, PortKind, Record,
 };
 use ipnetwork::IpNetwork;
+use kernel::host::docker_config::DockerConfig;
 use overlay::node_id::NodeId;
 use overlay::state_file;
 use plan::inputs::membership::{self, Membership};
 use plan::inputs::ports;
 use tokio::sync::watch;
 
-use super::docker_config::DockerConfig;
 use super::published::{PortRequest, Reservations};
 use super::restarts::{Candidates, Holder, Restarts};
 use super::sandboxes::Preparations;
@@ -103,15 +103,11 @@ pub(in crate::control) struct DockerState {
     /// The nodes that know no former holder of each endpoint's addresses.
     informed: BTreeMap<String, BTreeSet<NodeId>>,
     pub(super) preparations: watch::Sender<Preparations>,
-    bridge_names: watch::Sender<BridgeNames>,
     /// Docker's data directory.
     pub(super) root: Option<PathBuf>,
     /// Its settings. They are read again whenever a container publishes ports.
     pub(super) config: OnceCell<Result<DockerConfig, String>>,
 }
-
-/// The names of each container's neighbors on bridges, by its ID.
-pub(crate) type BridgeNames = BTreeMap<String, BTreeSet<String>>;
 
 impl DockerState {
     pub(super) fn config(&self) -> Result<DockerConfig, String> {
@@ -197,11 +193,6 @@ impl Docker<'_> {
     pub(crate) fn check_ready(&self) -> Result<()> {
         self.0.node.check_ready(self.0.cx)?;
         self.0.cluster.gap_in_objects().map_or(Ok(()), |gap| Err(anyhow::Error::msg(gap)))
-    }
-
-    /// Returns the channel for the names that Docker's resolver has to answer.
-    pub(crate) fn bridge_names(&self) -> watch::Sender<BridgeNames> {
-        self.0.docker.bridge_names.clone()
     }
 
     /// Whether a container has stopped recently, so that the offer of an address needs candidates.

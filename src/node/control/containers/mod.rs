@@ -4,7 +4,6 @@
 //! with a marker label, which blocks its traffic until its labels, and thus its policies, are known.
 
 mod docker;
-mod docker_config;
 mod docker_ports;
 mod docker_routes;
 mod endpoints;
@@ -39,8 +38,8 @@ use plan::inputs::membership::{
 };
 use plan::outputs::unpublished::is_routed;
 
-pub(crate) use self::docker::{BridgeNames, DockerEndpoint, Joined, docker_peer};
 pub(super) use self::docker::{Docker, DockerState};
+pub(crate) use self::docker::{DockerEndpoint, Joined, docker_peer};
 pub(super) use self::endpoints::{EndpointHost, Endpoints};
 pub(crate) use self::firewall::BRIDGE_LABEL;
 pub(super) use self::firewall::{missed_rule, proxied_ports};
@@ -238,6 +237,14 @@ impl Containers<'_> {
             .ips
             .retain(|address| !fixed.contains(address) || !self.is_translated((*address).into()));
         let Self { cx, cluster, pods, .. } = &*self;
+
+        // `weft status` reports that the network lacks IPv6.
+        let has_ipv6 = cx.config.lease.ranges.iter().any(IpNetwork::is_ipv6);
+        let is_declared = |address: &IpAddr| {
+            container.membership.iter().flat_map(|own| &own.subnets).any(|it| it.contains(*address))
+        };
+        attach.ips.retain(|address| address.is_ipv4() || has_ipv6 || !is_declared(address));
+
         let namespace = pod.as_ref().map_or("default", |pod| &pod.namespace);
         if cx.config.dns.enabled && attach.conf.dns.nameservers.is_empty() {
             attach.conf.dns = Dns {

@@ -1,4 +1,4 @@
-//! The settings with which an operator protects Docker's published ports, from its file and its flags.
+//! The settings with which an operator protects Docker's published ports and its host, from its file and its flags.
 
 use std::fs;
 use std::io::ErrorKind;
@@ -15,16 +15,18 @@ const PATH: &str = "/etc/docker/daemon.json";
 const BINDING: &str = "com.docker.network.bridge.host_binding_ipv4";
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(super) struct DockerConfig {
+pub struct DockerConfig {
     /// The address to which the published ports of new bridges are limited.
-    pub(super) default_binding: Option<IpAddr>,
+    pub default_binding: Option<IpAddr>,
     /// Whether Docker leaves the firewall to the operator.
-    pub(super) spares_iptables: bool,
+    pub spares_iptables: bool,
+    /// Whether Docker lets the host route between its other interfaces (`ip-forward-no-drop`).
+    pub lets_host_route: bool,
 }
 
 impl DockerConfig {
     /// Reads those of the running dockerd, or else the default file.
-    pub(super) fn read() -> Result<Self> {
+    pub fn read() -> Result<Self> {
         let process = find_dockerd()?;
         let command = process.as_ref().map(|dir| fs::read(dir.join("cmdline"))).transpose();
         let command = command.context("cannot read the flags of dockerd")?.unwrap_or_default();
@@ -57,6 +59,7 @@ impl DockerConfig {
         Ok(Self {
             default_binding: specific(config["default-network-opts"]["bridge"][BINDING].as_str())?,
             spares_iptables: config["iptables"] == false,
+            lets_host_route: config["ip-forward-no-drop"] == true,
         })
     }
 
@@ -67,7 +70,10 @@ impl DockerConfig {
         let address = options.filter_map(|option| option.strip_prefix(&prefix)).last();
 
         let is_false = |value: &str| ["false", "f", "0"].contains(&&*value.to_ascii_lowercase());
+        let has_no_drop = values(arguments, "--ip-forward-no-drop").any(|value| !is_false(value));
+
         Ok(Self {
+            lets_host_route: self.lets_host_route || has_no_drop,
             default_binding: self.default_binding.or(specific(address)?),
             spares_iptables: self.spares_iptables || values(arguments, "--iptables").any(is_false),
         })
@@ -83,7 +89,7 @@ fn specific(address: Option<&str>) -> Result<Option<IpAddr>> {
 fn values<'a>(arguments: &'a [&'a str], flag: &'a str) -> impl Iterator<Item = &'a str> {
     arguments.iter().enumerate().filter_map(move |(ix, argument)| {
         match argument.strip_prefix(flag)? {
-            "" => arguments.get(ix + 1).copied(),
+            "" => Some(arguments.get(ix + 1).copied().unwrap_or_default()),
             rest => rest.strip_prefix('='),
         }
     })
@@ -131,6 +137,8 @@ mod tests {
         };
 
         assert!(with("dockerd --iptables=False").spares_iptables);
+        assert!(with("dockerd --ip-forward-no-drop").lets_host_route);
+        assert!(!with("dockerd --ip-forward-no-drop=false").lets_host_route);
         assert_eq!(with("dockerd --iptables --ip6tables=false"), DockerConfig::default());
         for separator in [' ', '='] {
             let flag = format!("--default-network-opt{separator}bridge={BINDING}=127.0.0.1");
