@@ -154,7 +154,7 @@ impl AcceptRules {
         Ok((changed, user_rules))
     }
 
-    /// Leaves out what Docker itself is told not to do. Settings that cannot be read open nothing.
+    /// Omits the rules that Docker's own settings disable. Settings that cannot be read open nothing.
     fn within_docker_settings(&self, listing: &str) -> Self {
         let may_drop = self.has_enabled_forwarding && listing.contains(JUMP_TO_DOCKER);
         let is_open = may_drop && DockerConfig::read().is_ok_and(|docker| docker.lets_host_route);

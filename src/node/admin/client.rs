@@ -151,7 +151,7 @@ impl Admin {
         self.ask(self.client.post(links::PATH, command))
     }
 
-    /// Tells the Docker driver the Engine's socket, as the creation of a network does.
+    /// Passes the Engine's socket to the Docker driver, as the creation of a network does.
     #[doc(hidden)]
     pub fn set_docker_engine(&self, socket: &str) -> Result<()> {
         let request = json!({ "Options": { "com.docker.network.generic": { "engine": socket } } });

@@ -67,7 +67,7 @@ is_routed() { far "${fetch[@]}" 192.168.77.2:8000; }
 is_reported() { not is_routed && answers 'routes between its other interfaces' n1 weft status -o json; }
 eventually is_reported
 
-# Docker 28 can be told to leave that traffic alone.
+# Docker 28 has an option that leaves that traffic alone.
 if [[ $(dockerd --help) == *ip-forward-no-drop* ]]; then
     on n1 sh -c 'docker rm -f $(docker ps -q)'
     crash n1 docker
