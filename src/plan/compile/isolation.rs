@@ -217,7 +217,8 @@ fn policy(digest: &Arc<str>, labels: &Labels, confined: &[Arc<str>]) -> ClusterP
 pub fn check_container_labels(text: &str) {
     let labels: Labels = text.lines().filter_map(|line| line.split_once('=')).collect();
     let policy = policy(&"digest".into(), &labels, &[]);
-    let mut peers = policy.ingress.iter().flat_map(|rule| rule.peers.iter().flatten());
+    let denials = policy.ingress.iter().filter(|rule| rule.action == PolicyAction::Deny);
+    let mut peers = denials.flat_map(|rule| rule.peers.iter().flatten());
     let is_denied =
         peers.any(|peer| matches!(peer, PolicyPeer::Pods(it) if it.pods.selects(&labels)));
     assert!(!is_denied || Membership::all(&labels).is_empty());
