@@ -18,7 +18,7 @@ pub(crate) fn examples() -> (String, String) {
 }
 
 /// Runs a script after `compose/hosts.sh`. `ranges` are flags of `weft init`.
-fn on_hosts(name: &str, ranges: &str, script: &str) {
+pub(crate) fn on_hosts(name: &str, ranges: &str, script: &str) {
     require_labs();
     require_programs(&[
         IP,
@@ -45,7 +45,7 @@ fn on_hosts(name: &str, ranges: &str, script: &str) {
         skip(Missing::Program, &format!("no {}; `.ci/run interop` installs it", compose.display()));
     }
     let mut lab = TestLab::up(LabConfig { nodes: 0, ..LabConfig::new(name) });
-    for _ in 0..2 {
+    for _ in 0..3 {
         lab.add_idle_node().unwrap();
     }
     make_rootfs(&lab.dir().join("rootfs"), "page");
@@ -117,6 +117,11 @@ fn a_later_network_can_have_the_default_route() {
 #[test]
 fn pods_start_whose_namespaces_only_the_host_has_mounted() {
     on_hosts("hidden", "", include_str!("compose/hidden.sh"));
+}
+
+#[test]
+fn the_setup_waits_for_a_new_node() {
+    on_hosts("setup", "", include_str!("compose/setup.sh"));
 }
 
 #[test]

@@ -8,6 +8,7 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
+use api::Status;
 use clap::{Args, Subcommand, ValueEnum};
 use cni::config::CAPABILITIES;
 use node::admin::client::Admin;
@@ -21,6 +22,9 @@ use super::podman::PLUGIN;
 
 /// How long the daemon may take to notice a new Docker plugin.
 const RELAY_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// How long a new node may take to claim its subnet.
+const SUBNET_TIMEOUT: Duration = Duration::from_secs(20);
 
 const NETAVARK_PLUGINS: &str = "/usr/local/libexec/netavark";
 
@@ -140,8 +144,7 @@ fn docker(admin: &Admin, name: &str) -> Result<String> {
     while !Plugin::named(name).socket.exists() && Instant::now() < deadline {
         super::cni::pause();
     }
-    let status = admin.status()?;
-    ensure!(!status.addresses.is_empty(), "this node has no subnet yet: see `weft status`");
+    let status = status_with_subnet(admin)?;
     // The network may be older than the daemon's state.
     admin.set_docker_engine(engine)?;
 
@@ -158,6 +161,20 @@ fn docker(admin: &Admin, name: &str) -> Result<String> {
     }
     create_network(program, (name, name), &Vec::from_iter(options.iter().map(String::as_str)))?;
     Ok(format!("docker run --network {name}"))
+}
+
+/// Waits for the node's subnet, which it lacks for a moment after `weft init` or `weft join`.
+fn status_with_subnet(admin: &Admin) -> Result<Status> {
+    let deadline = Instant::now() + SUBNET_TIMEOUT;
+    loop {
+        let status = admin.status()?;
+        if !status.addresses.is_empty() {
+            return Ok(status);
+        }
+
+        ensure!(Instant::now() < deadline, "this node has no subnet yet: see `weft status`");
+        super::cni::pause();
+    }
 }
 
 /// Returns the driver of a network, if it exists. The runtimes also take a name for the start of an ID.
