@@ -58,7 +58,7 @@ fn load_interception(udp: u16, kind: &str, priority: &str, rules: &str) -> Resul
     )
 }
 
-/// Undoes [`intercept`].
+/// Undoes [`intercept`] or [`redirect`].
 pub fn stop_intercepting() -> Result<(), Error> {
     nft::remove(TABLE)
 }

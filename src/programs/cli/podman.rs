@@ -126,8 +126,9 @@ fn cni() -> Result<Outcome> {
     Ok(outcome)
 }
 
-/// Sends a container's queries for the host's name servers to those of the `cluster`. musl asks all
-/// servers at once, and would accept the host's NXDOMAIN for a cluster name.
+/// Sends a container's queries for the host's name servers to those of the `cluster`, until the watcher has
+/// removed them from its `resolv.conf`. musl asks all servers at once, and would accept the host's NXDOMAIN
+/// for a cluster name.
 fn redirect_dns(netns: &Path, interface: &str, cluster: &[IpAddr]) -> Result<()> {
     let servers = host_servers();
     let index = Netlink::open_in(netns)?.link(interface)?.index;
@@ -206,8 +207,10 @@ fn netavark(arguments: &[String]) -> Result<Option<Value>> {
         ["watch", podman, socket, container, servers] => {
             let servers = servers.split_terminator(',').map(str::parse);
             let servers = servers.collect::<Result<Vec<_>, _>>()?;
-            watcher::run(podman, &Admin::new(socket), serde_json::from_str(container)?, &servers)
-                .map(|()| None)
+            let container = serde_json::from_str(container)?;
+            // The plugin has passed its environment on.
+            let is_cni = std::env::var_os("CNI_COMMAND").is_some();
+            watcher::run(podman, &Admin::new(socket), container, &servers, is_cni).map(|()| None)
         }
         ["restore-dns", podman, socket, container, _] => {
             watcher::restore_dns(podman, &Admin::new(socket), &serde_json::from_str(container)?)

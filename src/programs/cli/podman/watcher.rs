@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 use std::fs;
-use std::io::Write as _;
+use std::io::{self, Write as _};
 use std::net::IpAddr;
 use std::path::Path;
 use std::time::Duration;
@@ -30,15 +30,17 @@ const BRIDGE_DOMAIN: &str = "dns.podman";
 const INTERVAL_MIN: Duration = Duration::from_secs(1);
 const INTERVAL_MAX: Duration = Duration::from_secs(5);
 
-/// `of_network` are the name servers for a container that has none of its own.
+/// `of_network` are the name servers for a container that has none of its own. `is_cni` names podman's backend.
 pub(super) fn run(
     podman: &str,
     admin: &Admin,
     mut container: Container,
     of_network: &[IpAddr],
+    is_cni: bool,
 ) -> Result<()> {
     let (mut is_identified, mut first_namespace) = (false, None);
     let mut has_dns = false;
+    let mut has_host_servers = is_cni;
     let mut resolv_conf = None;
     loop {
         let inspected = &query(podman, &["container", "inspect", &container.id])?[0];
@@ -51,6 +53,12 @@ pub(super) fn run(
         }
 
         let own_servers = own_servers(inspected, of_network);
+        let replaced = match has_host_servers {
+            true => replace_host_servers(admin, &container, inspected, &own_servers),
+            false => Ok(()),
+        };
+        has_host_servers = replaced.is_err();
+
         let mut labels: BTreeMap<_, _> =
             Option::deserialize(&config["Labels"])?.unwrap_or_default();
         labels.extend(own_server_labels(&own_servers));
@@ -66,6 +74,7 @@ pub(super) fn run(
         } else {
             Ok(())
         };
+        let arranged = replaced.and(arranged);
         has_dns = has_other_servers && arranged.is_ok();
 
         let checked = health(podman, inspected)?;
@@ -146,6 +155,42 @@ fn own_servers(inspected: &Value, of_network: &[IpAddr]) -> Vec<IpAddr> {
     if own.is_empty() { of_network.to_vec() } else { own }
 }
 
+/// Gives a container the name servers that it would have with netavark, and ends the redirection of its
+/// queries. With CNI, podman adds the host's servers, and omits the cluster's if the container has its `own`.
+fn replace_host_servers(
+    admin: &Admin,
+    container: &Container,
+    inspected: &Value,
+    own: &[IpAddr],
+) -> Result<()> {
+    let Some(dns) = admin.dns()? else { return Ok(()) };
+
+    // With `--dns none`, podman leaves the file to the image.
+    if let Some(path) = inspected["ResolvConfPath"].as_str().filter(|path| !path.is_empty()) {
+        let mut of_host = host_servers();
+        of_host.retain(|server| !own.contains(server) && !dns.addresses.contains(server));
+
+        let before = fs::read_to_string(path)?;
+        let text = missing_lines(&before, &dns.addresses) + &blanked(&before, &of_host);
+        overwrite(path, &text)?;
+    }
+    inside(container, inspected, |_| container_dns::stop_intercepting())
+}
+
+/// Replaces the lines of `servers` with empty comments of the same length.
+fn blanked(resolv_conf: &str, servers: &[IpAddr]) -> String {
+    let blank = |line: &str| match is_line_of(line, servers) {
+        true => format!("{:1$}\n", "#", line.len()),
+        false => format!("{line}\n"),
+    };
+    resolv_conf.lines().map(blank).collect()
+}
+
+/// Replaces a mounted file's text with one that is not shorter, so that a reader never finds it empty.
+fn overwrite(path: &str, text: &str) -> io::Result<()> {
+    fs::OpenOptions::new().write(true).open(path)?.write_all(text.as_bytes())
+}
+
 /// Arranges the name servers of a container that may also be on a bridge. The cluster DNS comes first,
 /// and refuses the names that the later ones have to resolve: those on the bridge, and external ones if
 /// it knows only the container's internal network. The container's own servers stand in for it while it is down.
@@ -166,8 +211,7 @@ fn arrange_dns(
         text += &missing_lines(&text, &host_servers());
     }
     if text != before {
-        // The text is not shorter, so a reader never finds the file empty.
-        fs::OpenOptions::new().write(true).open(path)?.write_all(text.as_bytes())?;
+        overwrite(&path, &text)?;
     }
     let servers = ResolvConf::parse(&text).servers.into_iter().map(|server| server.ip());
     let others = Vec::from_iter(servers.filter(|server| !dns.addresses.contains(server)));
@@ -218,8 +262,9 @@ fn leaves_by_bridge(inspected: &Value) -> Result<bool> {
 }
 
 fn missing_lines(resolv_conf: &str, servers: &[IpAddr]) -> String {
-    let lines = servers.iter().map(|server| format!("nameserver {server}\n"));
-    lines.filter(|line| !resolv_conf.contains(line)).collect()
+    let is_listed = |server: IpAddr| resolv_conf.lines().any(|line| is_line_of(line, &[server]));
+    let missing = servers.iter().filter(|server| !is_listed(**server));
+    String::from_iter(missing.map(|server| format!("nameserver {server}\n")))
 }
 
 /// podman removes a network's name servers from a container that leaves it, even if the container's
