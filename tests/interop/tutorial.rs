@@ -5,7 +5,7 @@ use std::path::Path;
 use weft::lab::{LabConfig, sandbox};
 
 use crate::common::manual::shell;
-use crate::common::{IP, Missing, NFT, TestLab, require_labs, require_programs, skip};
+use crate::common::{IP, IPTABLES, Missing, NFT, TestLab, require_labs, require_programs, skip};
 use crate::containers::{PODMAN, add_musl_resolver, make_rootfs};
 
 /// Follows the tutorial and then `tutorial/checks.sh`. podman is installed under `prefix`.
@@ -14,6 +14,7 @@ fn follow(name: &str, prefix: &Path, backend: &str, extra: &str) {
     require_programs(&PODMAN);
     require_programs(&[
         IP,
+        IPTABLES,
         NFT,
         ("pgrep", "procps"),
         ("pkill", "procps"),

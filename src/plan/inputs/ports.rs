@@ -62,7 +62,7 @@ pub struct Container {
     pub informed: BTreeSet<NodeId>,
 }
 
-/// A published port that a bridge would not forward, but serve through a proxy or not at all.
+/// A published port for which a bridge would have no accept rule in `FORWARD`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ProxiedPort {
     /// The family of the clients.
@@ -71,6 +71,9 @@ pub struct ProxiedPort {
     pub protocol: Protocol,
     /// Its number on the host.
     pub number: u16,
+    /// Whether the bridge would forward it if that chain's policy allows, as podman's does. Otherwise a
+    /// proxy serves it, or nothing.
+    pub is_forwarded: bool,
 }
 
 /// A pod's route that leads past the switch.

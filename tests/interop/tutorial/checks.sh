@@ -39,6 +39,38 @@ answers page n1 podman run --rm --network back busybox wget -qO- both
 answers 'bad address' n1 podman run --rm --network back busybox sh -c '! wget -qO- web1 2>&1'
 answers REFUSED n1 podman exec both sh -c 'busybox nslookup db.dns.podman. || true'
 answers two "${client[@]}" web2.dns.podman
+
+# A container's own name server gets the names that the cluster lacks.
+on n3 dnsmasq -C /dev/null -k --pid-file --no-resolv --local=/#/ --host-record=own.example,192.0.2.9 \
+    --bind-interfaces --listen-address 192.168.77.3 &
+on n1 podman run -d --network weft --dns 192.168.77.3 --name choosy busybox sleep 999
+eventually answers 192.0.2.9 n1 podman exec choosy resolve own.example
+eventually answers two n1 podman exec choosy wget -qO- web2
+on n1 podman rm -f -t 0 choosy
+# That holds from the first query, and for a client that asks only the first server.
+answers 192.0.2.9 n1 podman run --rm --network weft --dns 192.168.77.3 busybox busybox nslookup -type=a own.example.
+
+# A query for one of the host's name servers reaches that server.
+echo nameserver 192.168.77.3 >>/etc/resolv.conf
+on n1 podman run -d --network weft --name direct busybox sleep 999
+eventually answers NXDOMAIN n1 podman exec direct sh -c 'busybox nslookup -type=a web2.default.pod.cluster.local. 192.168.77.3 || true'
+answers two n1 podman exec direct wget -qO- web2
+on n1 podman rm -f -t 0 direct
+echo nameserver 192.168.77.254 >/etc/resolv.conf
+
+# As on a bridge, a firewall like ufw closes a published port until it has a rule for it.
+is_closed() { ! on n3 curl -fsS -m 1 192.168.77.1:8082; }
+on n1 sh -ec 'iptables -A INPUT -m conntrack --ctstate ESTABLISHED -j ACCEPT; iptables -A INPUT -i lo -j ACCEPT
+    iptables -A INPUT -p udp -j ACCEPT; iptables -P INPUT DROP; iptables -P FORWARD DROP'
+eventually answers 'ctorigdstport 8082' n1 iptables -S FORWARD
+is_closed
+for change in '-I FORWARD -p tcp --dport 80 -j ACCEPT' '-P FORWARD ACCEPT'; do
+    on n1 iptables $change
+    eventually answers page n3 curl -fsS -m 3 192.168.77.1:8082
+    [[ $change == -P* ]] || on n1 iptables -D FORWARD 1
+done
+on n1 sh -ec 'iptables -P INPUT ACCEPT; iptables -F INPUT'
+
 if [[ $backend == netavark ]]; then
     by_hand=(--driver weft --opt "podman=$prefix/bin/podman" --opt "socket=$lab/nodes/n1/run/weftd.sock"
         --opt "network=$(on n1 weft status -o json | grep -Pom1 '"network": *"\K[^"]+')")
@@ -74,15 +106,6 @@ if [[ $backend == netavark ]]; then
     eventually on n1 podman exec alpine sh -ec 'for try in $(busybox seq 20); do resolve web2; resolve bridged; done'
     eventually answers page n2 docker exec web2 sh -c 'timeout 3 wget -qO- 172.22.1.9 || exit 1'
     on n1 podman rm -f -t 0 alpine bridged
-    # A container's own name server gets the names that the cluster lacks.
-    on n3 dnsmasq -C /dev/null -k --pid-file --no-resolv --local=/#/ --host-record=own.example,192.0.2.9 \
-        --bind-interfaces --listen-address 192.168.77.3 &
-    on n1 podman run -d --network weft --dns 192.168.77.3 --name choosy busybox sleep 999
-    eventually answers 192.0.2.9 n1 podman exec choosy resolve own.example
-    answers two n1 podman exec choosy wget -qO- web2
-    on n1 podman rm -f -t 0 choosy
-    # That holds from the first query, and for a client that asks only the first server.
-    answers 192.0.2.9 n1 podman run --rm --network weft --dns 192.168.77.3 busybox busybox nslookup -type=a own.example.
     # The gateway of a declared subnet is the host.
     on n1 podman network create "${by_hand[@]}" --subnet 172.22.3.0/24 --gateway 172.22.3.254 declared
     on n1 podman run -d --network declared --name asker busybox sleep 999

@@ -1,7 +1,8 @@
 //! What the operator's rules in `INPUT` say about a port, for any client. No I/O.
 //!
 //! A bridge serves some published ports through Docker's proxy, so these rules protect them. Weft
-//! forwards their packets instead, and has to close such a port in `FORWARD`.
+//! forwards their packets instead, and has to close such a port in `FORWARD`. It does the same for podman's
+//! ports where only its own accept rules would let them pass, as beside ufw.
 
 use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
@@ -119,7 +120,9 @@ fn port_ranges(list: &str) -> Option<Vec<RangeInclusive<u16>>> {
 /// output of `iptables -S`.
 pub(super) fn closing(ports: &[ProxiedPort], listing: &str, interface: &str) -> Vec<Rule> {
     let input = InputRules::parse(listing);
-    let closed = BTreeSet::from_iter(ports.iter().filter(|port| !input.admits(port)).copied());
+    let forwards = !listing.lines().any(|line| line == "-P FORWARD DROP");
+    let is_open = |port: &ProxiedPort| (port.is_forwarded && forwards) || input.admits(port);
+    let closed = BTreeSet::from_iter(ports.iter().filter(|port| !is_open(port)).copied());
     let closed = Vec::from_iter(closed);
 
     let mut count = 1;
@@ -153,7 +156,7 @@ pub(super) const BY_PORT: &str = "--ctorigdstport";
 /// Reads `input` as a table's listing. None of its text may become part of a rule.
 pub fn fuzz(input: &[u8]) {
     let protocol = vswitch::service::Protocol::Tcp;
-    let port = ProxiedPort { is_ipv4: true, protocol, number: 80 };
+    let port = ProxiedPort { is_ipv4: true, protocol, number: 80, is_forwarded: false };
 
     let rules = closing(&[port], &String::from_utf8_lossy(input), "weft0");
     assert!(rules.is_empty() || rules == closing(&[port], "-P INPUT DROP", "weft0"));
@@ -170,7 +173,7 @@ mod tests {
     const UFW: &str = include_str!("../../../../tests/fuzz/corpus/input_rules/ufw");
 
     fn tcp(number: u16) -> ProxiedPort {
-        ProxiedPort { is_ipv4: true, protocol: Protocol::Tcp, number }
+        ProxiedPort { is_ipv4: true, protocol: Protocol::Tcp, number, is_forwarded: false }
     }
 
     fn closed(numbers: impl IntoIterator<Item = u16>, listing: &str) -> Vec<String> {

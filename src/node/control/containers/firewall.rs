@@ -18,8 +18,8 @@ use crate::control::pods::device;
 /// The label with the name that a container's network gives its bridge.
 pub(crate) const BRIDGE_LABEL: &str = "weft.io/bridge";
 
-/// Returns the ports that a bridge would not forward: those of IPv6 clients in a network without IPv6, and
-/// all of Docker's if it leaves the firewall alone.
+/// Returns the ports that a bridge would not open in the firewall: podman's, those of IPv6 clients in a
+/// network without IPv6, and all of Docker's if it leaves the firewall alone.
 pub(in crate::control) fn proxied_ports(ipam: &Ipam, docker: &DockerState) -> Vec<ProxiedPort> {
     // A file that cannot be read is reported as a problem, and must not open any port.
     let has_docker_ports = endpoints(ipam).any(|held| open_ports(held).next().is_some());
@@ -34,12 +34,16 @@ pub(in crate::control) fn proxied_ports(ipam: &Ipam, docker: &DockerState) -> Ve
                 true => spares_iptables && device::is_docker(held),
                 false => !is_dual_stack(held),
             };
+            let is_forwarded = !is_proxied;
+            if is_forwarded && device::is_docker(held) {
+                continue;
+            }
 
             let ports = open_ports(held)
-                .filter(|port| is_proxied && port.host_ip.is_none_or(|ip| ip.is_ipv4() == is_ipv4));
+                .filter(|port| port.host_ip.is_none_or(|ip| ip.is_ipv4() == is_ipv4));
             proxied.extend(ports.filter_map(|port| {
                 let protocol = Protocol::from_number(port.protocol)?;
-                Some(ProxiedPort { is_ipv4, protocol, number: port.host_port })
+                Some(ProxiedPort { is_ipv4, protocol, number: port.host_port, is_forwarded })
             }));
         }
     }
