@@ -46,7 +46,12 @@ impl ExistingInterface {
                 continue;
             };
 
-            // Docker finds its default route by the route to the gateway.
+            // Docker finds its default route by the route to the gateway, which the rules for the
+            // pod ranges would take from the first interface's table.
+            if gateway.is_ipv6() {
+                self.netlink.limit_ipv6_peer_rules()?;
+            }
+            self.netlink.set_rule(&Rule { matched: Matched::Peer(gateway.into()), table: MAIN })?;
             self.netlink.set_route_in(MAIN, &Route::on_link(IpNetwork::from(gateway), index))?;
             self.netlink.set_route_in(MAIN, &Route { index, source: None, ..*default })?;
             has_moved = true;

@@ -15,8 +15,8 @@ const INTERVAL: Duration = Duration::from_secs(1);
 /// How long comparisons may fail before that is a problem.
 const FAILING_MAX: Duration = Duration::from_secs(10);
 
-/// The container's names and whether it was on a bridge, when each endpoint was last inspected.
-type Inspected = BTreeMap<String, Option<(Vec<String>, bool)>>;
+/// The [`Listed::revision`] of each endpoint's container when that was last inspected.
+type Inspected = BTreeMap<String, Option<String>>;
 
 /// Polls the Engine, because Docker tells a network driver nothing of renames or health checks.
 pub(crate) async fn run(control: SharedControl) -> Result<()> {
@@ -63,7 +63,7 @@ async fn compare(
     for endpoint in all.iter().filter(|endpoint| endpoint.is_placed) {
         let listed = running.iter().find(|listed| listed.has_endpoint(&endpoint.id));
         let is_bridged = listed.is_some_and(Listed::is_bridged);
-        let seen = listed.map(|listed| (listed.names.clone(), is_bridged));
+        let seen = listed.map(Listed::revision);
         // Inspecting costs one request per container, so the listing decides whether it is needed.
         if seen.is_some() && inspected.get(&endpoint.id) == Some(&seen) {
             continue;

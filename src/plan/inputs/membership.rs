@@ -144,7 +144,7 @@ pub fn family_label(own: &Membership, ranges: &[IpNetwork]) -> Option<String> {
     (has_both && own.subnets.contains(&LIKE_BRIDGE)).then(|| IPV4_ONLY.to_owned())
 }
 
-/// Returns an interface's [`RANK`]. The first has a container's Services and published ports.
+/// Returns an interface's [`RANK`]. The first has a container's Services.
 pub fn rank(interface: &Allocation) -> u32 {
     interface.record.labels.get(RANK).and_then(|rank| rank.parse().ok()).unwrap_or(0)
 }

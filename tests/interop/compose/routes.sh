@@ -34,3 +34,12 @@ done
 on n1 docker network disconnect above routed
 eventually leaves_by weft
 eventually on n1 docker exec routed busybox ping -c1 -w2 203.0.113.10
+
+# A third network takes the route from the second.
+on n1 weft containers setup docker --name aaa
+for network in above aaa; do
+    on n1 docker network connect $network routed
+    eventually leaves_by $network
+done
+on n1 docker network disconnect aaa routed
+eventually leaves_by above

@@ -1,4 +1,6 @@
-//! The published ports of Docker containers. A container's first endpoint has all of them.
+//! The published ports of Docker containers.
+//!
+//! As with bridges, the endpoint with the default route has all of them, so the host's rules see that network.
 
 use anyhow::{Context as _, Result};
 use ipam::{Allocation, HostPort};
@@ -12,11 +14,10 @@ use crate::control::diagnostics::Subject;
 use crate::control::pods::host_ports;
 
 impl Docker<'_> {
-    /// Publishes a container's ports at its first endpoint, unless that already has them.
+    /// Publishes a container's ports at `endpoint`, unless one of its endpoints has them.
     pub(crate) fn publish(&mut self, endpoint: &str, requests: &[PortRequest]) -> Result<()> {
         let held = self.find(endpoint).context("unknown endpoint")?;
-        let held = self.beside(&held).into_iter().next().unwrap_or(held);
-        if requests.is_empty() || !held.record.extras.host_ports.is_empty() {
+        if requests.is_empty() || self.publisher(&held).is_some() {
             return Ok(());
         }
         let mut taken = Vec::from_iter(
@@ -41,6 +42,21 @@ impl Docker<'_> {
         self.set_ports(held, taken.split_off(of_others))
     }
 
+    /// Gives a container's ports to its interface `chosen`.
+    pub(super) fn move_ports(&mut self, chosen: Allocation) -> Result<()> {
+        let former = self.publisher(&chosen).filter(|held| held.attachment != chosen.attachment);
+        let Some(former) = former else { return Ok(()) };
+
+        let ports = former.record.extras.host_ports.clone();
+        self.set_ports(former, Vec::new())?;
+        self.set_ports(chosen, ports)
+    }
+
+    /// Returns the endpoint that has the ports of the container of `held`.
+    fn publisher(&self, held: &Allocation) -> Option<Allocation> {
+        self.beside(held).into_iter().find(|own| !own.record.extras.host_ports.is_empty())
+    }
+
     /// Returns the TCP ports that are published on all addresses for containers without IPv6. The
     /// relay serves them on `::1`, and has had this `failure` with the previous list.
     pub(crate) fn loopback_ports(&mut self, failure: Option<String>) -> Vec<u16> {
@@ -55,9 +71,7 @@ impl Docker<'_> {
 
     /// Withdraws a container's ports, because a bridge takes them over or the endpoint is leaving.
     pub(crate) fn revoke(&mut self, endpoint: &str) -> Result<()> {
-        let Some(held) =
-            self.find(endpoint).filter(|held| !held.record.extras.host_ports.is_empty())
-        else {
+        let Some(held) = self.find(endpoint).and_then(|held| self.publisher(&held)) else {
             return Ok(());
         };
         self.0
@@ -81,10 +95,8 @@ impl Docker<'_> {
     pub(super) fn pass_on_ports(&mut self, held: Allocation) -> Result<()> {
         let others = self.beside(&held);
         let Some(heir) = others.iter().find(|other| !membership::is_internal(other)) else {
-            // The first endpoint has the ports, even if it is internal.
-            let publisher =
-                others.into_iter().find(|other| !other.record.extras.host_ports.is_empty());
-            return publisher.map_or(Ok(()), |first| self.set_ports(first, Vec::new()));
+            // An internal endpoint has the ports if it has joined first.
+            return self.publisher(&held).map_or(Ok(()), |own| self.set_ports(own, Vec::new()));
         };
         let ports = held.record.extras.host_ports.into_iter();
         let requests = ports.map(|first| PortRequest { first, last: first.host_port });

@@ -1,4 +1,4 @@
-//! The choice among the networks of a Docker container for its default route.
+//! The choice among the networks of a Docker container for its default route and its ports.
 
 use anyhow::Result;
 use plan::inputs::membership;
@@ -8,8 +8,8 @@ use super::docker::Docker;
 use crate::control::pods::LocalPods;
 
 impl Docker<'_> {
-    /// Gives the default route to an endpoint, if another of Weft's has it.
-    pub(crate) fn route_through(&self, endpoint: &str) -> Result<()> {
+    /// Gives the default route and the ports to an endpoint, if another of Weft's has them.
+    pub(crate) fn route_through(&mut self, endpoint: &str) -> Result<()> {
         let Some(chosen) = self.find(endpoint) else { return Ok(()) };
         let mut others = self.beside(&chosen);
         others.retain(|other| other.attachment != chosen.attachment);
@@ -18,11 +18,12 @@ impl Docker<'_> {
         }
 
         let Containers { cx, node, cluster, .. } = &self.0;
-        Ok(LocalPods::move_default_route(cx, node, cluster, &chosen, &others)?)
+        LocalPods::move_default_route(cx, node, cluster, &chosen, &others)?;
+        self.move_ports(chosen)
     }
 
     /// Chooses for an endpoint's container as Docker before version 28 would, if it knew all gateways.
-    pub(crate) fn route_by_name(&self, endpoint: &str) -> Result<()> {
+    pub(crate) fn route_by_name(&mut self, endpoint: &str) -> Result<()> {
         let mut all = self.find(endpoint).map(|held| self.beside(&held)).unwrap_or_default();
         all.retain(|held| membership::network_of(held).is_some() && !membership::is_internal(held));
 
