@@ -9,6 +9,7 @@ use std::sync::{Arc, mpsc};
 use std::time::{Duration, Instant};
 use std::{io, thread};
 
+use ipnetwork::IpNetwork;
 use netlink_packet_core::{NLA_F_NESTED, NLM_F_ACK, NLM_F_DUMP};
 use plan::outputs::host::Floating;
 use plan::paths::egress::EgressRules;
@@ -22,6 +23,7 @@ const IPCTNL_MSG_CT_DELETE: u16 = 1 << 8 | 2;
 
 const CTA_TUPLE_ORIG: u16 = 1;
 const CTA_TUPLE_REPLY: u16 = 2;
+const CTA_STATUS: u16 = 3;
 const CTA_ID: u16 = 12;
 const CTA_ZONE: u16 = 18;
 const CTA_TUPLE_IP: u16 = 1;
@@ -149,6 +151,21 @@ pub fn remove_moved(moved: &BTreeSet<Moved>) {
         let [_, address] = addresses(attribute(entry, CTA_TUPLE_ORIG)?)?;
         let [former_pod, _] = addresses(attribute(entry, CTA_TUPLE_REPLY)?)?;
         Some(moved.contains(&Moved { address, former_pod }))
+    };
+    if let Err(error) = remove(is_stale) {
+        warn(&error);
+    }
+}
+
+/// Removes the unanswered entries for `subnets`, in the calling thread's namespace. NAT applies only to
+/// a connection's first packet, so the retransmissions would miss rules that are newer than that.
+pub fn remove_unanswered(subnets: &BTreeSet<IpNetwork>) {
+    const IPS_SEEN_REPLY: u32 = 1 << 1;
+
+    let is_stale = |entry: &[u8]| {
+        let [_, server] = addresses(attribute(entry, CTA_TUPLE_ORIG)?)?;
+        let status = u32::from_be_bytes(attribute(entry, CTA_STATUS)?.try_into().ok()?);
+        Some(status & IPS_SEEN_REPLY == 0 && subnets.iter().any(|subnet| subnet.contains(server)))
     };
     if let Err(error) = remove(is_stale) {
         warn(&error);

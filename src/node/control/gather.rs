@@ -4,7 +4,6 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use api::ProblemTopic;
-use ipam::Allocation;
 use plan::compile::container_view;
 use plan::compile::egress::Attached;
 use plan::inputs::host::Host;
@@ -65,7 +64,7 @@ impl Control {
         Ports {
             pods: self.pods.table_entries(),
             allocations: allocations.collect(),
-            unidentified: containers::unidentified(ipam).flat_map(Allocation::addresses).collect(),
+            unidentified: self.docker.late.blocked(ipam).collect(),
             containers: self.docker.containers(ipam),
             named: self.cluster.named_pods(ipam),
             bypasses: self.unencrypted_pods.found().cloned().collect(),

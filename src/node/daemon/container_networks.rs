@@ -5,6 +5,7 @@ mod namespace;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::mem;
+use std::net::IpAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -20,7 +21,7 @@ use tokio::sync::watch;
 use tokio::time::timeout;
 
 use self::namespace::{CHECK_INTERVAL, Namespace};
-use crate::control::{HostsFile, SharedControl, Subject};
+use crate::control::{Control, HostsFile, SharedControl, Subject};
 
 /// The bounds of the interval between attempts. A container's process starts soon after its namespace exists.
 const POLL_MIN: Duration = Duration::from_millis(5);
@@ -35,11 +36,11 @@ pub(super) async fn run(control: SharedControl) -> Result<()> {
     control.update(|control| control.containers().admit(&[])).await?;
 
     loop {
-        let mut arriving = control.with(|control| control.containers().arriving()).await?;
+        let mut waiting = control.with(Waiting::of).await?;
         namespaces.want(control.with(|control| control.containers().views()).await?);
         namespaces.set_hosts_files(control.with(|control| control.docker().hosts_files()).await?);
         if namespaces.0.is_empty() && reported.is_none() {
-            admit(&control, arriving).await?;
+            waiting.admit(&control).await?;
             changed(&mut changes, &mut endpoints).await?;
             continue;
         }
@@ -54,7 +55,7 @@ pub(super) async fn run(control: SharedControl) -> Result<()> {
             if let Some(resolver) = &resolver {
                 resolver.set_translations(namespaces.translations());
             }
-            admit(&control, mem::take(&mut arriving)).await?;
+            mem::take(&mut waiting).admit(&control).await?;
 
             let problem = outcome.failure.map(|why| {
                 format!("a container lacks its networks' fixed addresses, or may send from a wrong address: {why:#}")
@@ -77,11 +78,28 @@ pub(super) async fn run(control: SharedControl) -> Result<()> {
     }
 }
 
-async fn admit(control: &SharedControl, known: Vec<PodFact>) -> Result<()> {
-    if known.is_empty() {
-        return Ok(());
+/// The containers whose traffic waits until the current views are applied.
+#[derive(Debug, Default)]
+struct Waiting {
+    remote: Vec<PodFact>,
+    local: BTreeSet<IpAddr>,
+}
+
+impl Waiting {
+    fn of(control: &mut Control) -> Self {
+        Self { remote: control.containers().arriving(), local: control.containers().late() }
     }
-    control.update(move |control| control.containers().admit(&known)).await
+
+    async fn admit(self, control: &SharedControl) -> Result<()> {
+        let Self { remote, local } = self;
+        if !remote.is_empty() {
+            control.update(move |control| control.containers().admit(&remote)).await?;
+        }
+        if !local.is_empty() {
+            control.update(move |control| control.containers().unblock(&local)).await?;
+        }
+        Ok(())
+    }
 }
 
 /// Waits until the cluster's pods or Docker's endpoints have changed.

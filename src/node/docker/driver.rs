@@ -19,6 +19,7 @@ use serde_json::{Value, json};
 use vswitch::mac::Mac;
 
 use super::engine::Engine;
+use super::fixed_addresses::FixedAddresses;
 use super::{options, pools, reuse, sandbox};
 use crate::control::{Candidates, DockerEndpoint, Joined, PortRequest, SharedControl, docker_peer};
 
@@ -304,7 +305,9 @@ async fn join(control: &SharedControl, request: &Value) -> Result<Value> {
         let sandbox = sandbox.clone();
         move |control| control.endpoints().join(&endpoint, sandbox, container.ok().as_ref())
     });
-    let Joined { gateways, is_first } = joined.await??;
+    let Joined { gateways, is_first, mac, fixed } = joined.await??;
+    let fixed = FixedAddresses { sandbox: sandbox.clone(), mac, addresses: fixed };
+    fixed.hold(control, endpoint.clone()).await?;
     sandbox::prepared(control, &endpoint, &sandbox).await?;
 
     // The container has host addresses, so each gateway needs an on-link route (type 1), but only one.

@@ -11,6 +11,7 @@
 //! | [`restart`] | the containers that Docker could not restart after a boot |
 //! | [`reuse`] | the confirmation that other nodes have forgotten an address's previous holder |
 //! | [`sandbox`] | a container's network namespace, from when Docker has created it |
+//! | [`fixed_addresses`] | the addresses that its servers can bind from the start |
 //! | [`dns`] | the DNS server in that namespace |
 //! | [`bridge_names`] | the names that it leaves to Docker |
 
@@ -18,6 +19,7 @@ mod bridge_names;
 mod dns;
 pub(crate) mod driver;
 mod engine;
+mod fixed_addresses;
 mod loopback;
 #[doc(hidden)]
 pub mod options;

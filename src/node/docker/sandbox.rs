@@ -260,6 +260,6 @@ fn is_up(netns: &Path, mac: ipam::Mac) -> bool {
 }
 
 /// Sleeps between two polls, and longer once a start has stalled.
-async fn pause(since: Instant) {
+pub(super) async fn pause(since: Instant) {
     sleep((since.elapsed() / 200).clamp(POLL_MIN, RETRY_INTERVAL)).await;
 }

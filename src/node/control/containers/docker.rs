@@ -28,6 +28,7 @@ use plan::inputs::membership::{self, Membership};
 use plan::inputs::ports;
 use tokio::sync::watch;
 
+use super::late::Late;
 use super::published::{PortRequest, Reservations};
 use super::restarts::{Candidates, Holder, Restarts};
 use super::sandboxes::Preparations;
@@ -66,6 +67,16 @@ pub(crate) struct Joined {
     pub(crate) gateways: Vec<IpAddr>,
     /// Whether it is the container's first. The gateways are the same for all.
     pub(crate) is_first: bool,
+    pub(crate) mac: ipam::Mac,
+    /// The addresses that it has requested in its network's subnets.
+    pub(crate) fixed: Vec<IpAddr>,
+}
+
+/// What Docker has requested for an endpoint that has yet to join its container.
+#[derive(Debug, Default)]
+struct Requests {
+    ports: Vec<PortRequest>,
+    fixed: Vec<IpAddr>,
 }
 
 impl DockerEndpoint {
@@ -94,12 +105,14 @@ impl DockerEndpoint {
 #[derive(Debug, Default)]
 pub(in crate::control) struct DockerState {
     pub(super) endpoints: watch::Sender<Vec<DockerEndpoint>>,
-    /// The ports to publish when each endpoint joins its container.
-    requested_ports: BTreeMap<String, Vec<PortRequest>>,
+    /// The fixed address in whose place each pod address was last offered.
+    offered_for: BTreeMap<IpAddr, IpAddr>,
+    requests: BTreeMap<String, Requests>,
     /// The ports that Docker has taken from each endpoint.
     pub(super) revoked_ports: BTreeMap<String, Vec<HostPort>>,
     reservations: Reservations,
     restarts: Restarts,
+    pub(in crate::control) late: Late,
     /// The nodes that know no former holder of each endpoint's addresses.
     informed: BTreeMap<String, BTreeSet<NodeId>>,
     pub(super) preparations: watch::Sender<Preparations>,
@@ -250,8 +263,14 @@ impl Docker<'_> {
             .or_else(|_taken| ipam.allocate(&offer, record, &AddressRequest::default()))?;
         ipam.release(&offer, now)?;
         let address = allocation.addresses().find(|address| address.is_ipv4() == is_ipv4);
-        address
-            .with_context(|| format!("this node has no IPv{} subnet", if is_ipv4 { 4 } else { 6 }))
+        let address = address.with_context(|| {
+            format!("this node has no IPv{} subnet", if is_ipv4 { 4 } else { 6 })
+        })?;
+
+        let offered_for = &mut self.0.docker.offered_for;
+        offered_for.retain(|offered, fixed| *offered != address && Some(*fixed) != wanted);
+        offered_for.extend(wanted.map(|fixed| (address, fixed)));
+        Ok(address)
     }
 
     fn record(&self, network: &str, attachment: &Attachment) -> Record {
@@ -312,9 +331,10 @@ impl Docker<'_> {
 
         // Docker sets the address anyway, and the switch follows that like any other change.
         let mac = mac.filter(|mac| pods.ipam().iter().all(|held| held.mac != *mac));
+        let fixed = addresses.iter().filter_map(|own| docker.offered_for.remove(own)).collect();
         let request = AddressRequest { mac, ..request(addresses) };
         let held = pods.ipam_mut().allocate(&attachment, record, &request)?;
-        docker.requested_ports.insert(endpoint.to_owned(), ports);
+        docker.requests.insert(endpoint.to_owned(), Requests { ports, fixed });
         pods.report_free_addresses(cx);
         Ok(held)
     }
@@ -346,7 +366,7 @@ impl Docker<'_> {
     pub(super) fn finish_join(&mut self, held: &Allocation) -> Result<Joined> {
         let endpoint = &held.attachment.container_id;
         // Docker asks again later, but only on the network that it takes for the default route.
-        let ports = self.0.docker.requested_ports.remove(endpoint).unwrap_or_default();
+        let Requests { ports, fixed } = self.0.docker.requests.remove(endpoint).unwrap_or_default();
         self.publish(endpoint, &ports)?;
         self.notify();
 
@@ -357,7 +377,7 @@ impl Docker<'_> {
         let has_gateways = is_first || (is_set_up_now && !membership::is_internal(held));
 
         let gateways = if has_gateways { gateways_of(self.0.node, held) } else { Vec::new() };
-        Ok(Joined { gateways, is_first })
+        Ok(Joined { gateways, is_first, mac: held.mac, fixed })
     }
 
     pub(super) fn notify(&mut self) {
@@ -391,7 +411,7 @@ impl Docker<'_> {
 
     /// Forgets an endpoint's pending requests. Returns its allocation, with any revoked ports.
     pub(super) fn start_delete(&mut self, endpoint: &str) -> Option<Allocation> {
-        self.0.docker.requested_ports.remove(endpoint);
+        self.0.docker.requests.remove(endpoint);
         self.0.docker.informed.remove(endpoint);
         let revoked = self.0.docker.revoked_ports.remove(endpoint);
         let mut held = self.find(endpoint)?;

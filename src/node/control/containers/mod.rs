@@ -9,6 +9,7 @@ mod docker_routes;
 mod endpoints;
 mod firewall;
 mod health;
+mod late;
 mod name_servers;
 mod published;
 mod restarts;
@@ -65,7 +66,7 @@ const BLOCKED_MAX_S: u64 = 10;
 
 type Identity = (ipam::Pod, BTreeMap<String, String>);
 
-pub(super) fn unidentified(ipam: &Ipam) -> impl Iterator<Item = &Allocation> {
+fn unidentified(ipam: &Ipam) -> impl Iterator<Item = &Allocation> {
     ipam.iter().filter(|held| held.record.labels.contains_key(UNIDENTIFIED))
 }
 
@@ -333,6 +334,8 @@ impl Containers<'_> {
         if record == held.record {
             return Ok(());
         }
+
+        self.docker.late.note(&held);
         self.save(Allocation { record, ..held })
     }
 

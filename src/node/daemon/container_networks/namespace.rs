@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result};
 use cni::netns;
+use ipnetwork::IpNetwork;
 use kernel::host::conntrack::{self, Moved};
 use kernel::host::container_networks;
 use plan::compile::container_view::{InterfaceView, by_real};
@@ -37,6 +38,8 @@ pub(super) struct Namespace {
     started: Option<Instant>,
     /// The pod that each address in its subnets has last led to.
     holders: BTreeMap<IpAddr, IpAddr>,
+    /// The subnets for which no connection is older than the table.
+    translated: BTreeSet<IpNetwork>,
     /// Docker's file behind `/etc/hosts`, and what was written there.
     pub(super) hosts_file: Option<HostsFile>,
     in_hosts_file: OwnAddresses,
@@ -90,8 +93,20 @@ impl Namespace {
         if is_routed {
             self.started.get_or_insert_with(Instant::now);
             self.update_hosts_file();
+            self.restart_early_connections(path)?;
         }
         Ok(is_routed)
+    }
+
+    /// Lets NAT apply to the connections that the container has begun before its subnets were known.
+    fn restart_early_connections(&mut self, path: &Path) -> Result<()> {
+        let subnets = BTreeSet::from_iter(self.wanted.iter().flat_map(|view| view.subnets.clone()));
+        if !subnets.is_subset(&self.translated) {
+            netns::run_in(path, || conntrack::remove_unanswered(&subnets))?;
+        }
+
+        self.translated = subnets;
+        Ok(())
     }
 
     /// Ends the flows that NAT still leads to the former holder of an address. A UDP client would keep them.
