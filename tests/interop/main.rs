@@ -12,6 +12,7 @@ mod chain;
 mod chart;
 mod compose;
 mod containers;
+mod generated_containers;
 mod nebula;
 mod ovs;
 mod runtimes;

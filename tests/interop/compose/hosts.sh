@@ -1,5 +1,5 @@
 # Turns the idle nodes n1 and n2 of the lab in $lab into hosts that can be rebooted. Each has its own
-# processes, /etc, /var/lib and /run, and runs weftd and dockerd. $compose is the Compose program.
+# processes, /etc, /var/lib and /run, and runs weftd and dockerd. n3 is spare. $compose is the Compose program.
 
 declare -A init
 cgroup=weft-test-$$
@@ -53,6 +53,10 @@ power_off() {
     done
 }
 
+start_resolver() {
+    on "$1" dnsmasq -C /dev/null --no-resolv --local=/#/ --host-record=outside.example,192.0.2.7 --txt-record=outside.example,v=spf1
+}
+
 start_weftd() {
     on "$1" sh -c 'echo $$ >/run/weftd.pid; exec weftd' >>"$1/weftd.log" 2>&1 &
     eventually on "$1" weft pods --local >/dev/null
@@ -82,15 +86,17 @@ ln -s "$compose" .docker/cli-plugins/docker-compose
 
 tar -C "$lab/rootfs" -cf image.tar .
 
-for host in n1 n2; do
-    power_on $host
+prepare() {
+    power_on "$1"
     # As with systemd-resolved, the host's name server has a loopback address.
-    on $host sh -ec 'rm -rf /etc/machine-id /etc/resolv.conf /etc/docker /etc/weft
+    on "$1" sh -ec 'rm -rf /etc/machine-id /etc/resolv.conf /etc/docker /etc/weft
         echo nameserver 127.0.0.53 >/etc/resolv.conf
         tr -d - </proc/sys/kernel/random/uuid >/etc/machine-id'
-    on $host ip address add 127.0.0.53/8 dev lo
-    on $host dnsmasq -C /dev/null --no-resolv --local=/#/ --host-record=outside.example,192.0.2.7 --txt-record=outside.example,v=spf1
-done
+    on "$1" ip address add 127.0.0.53/8 dev lo
+    start_resolver "$1"
+}
+
+for host in n1 n2; do prepare $host; done
 on n1 weft init --no-start $ranges
 on n1 weft key list --secret | on n2 weft join 192.168.77.1 --no-start $ranges
 for host in n1 n2; do start_weftd $host; done

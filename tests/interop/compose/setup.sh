@@ -1,4 +1,5 @@
 # Follows hosts.sh: a script sets up Docker as soon as a new node's daemon answers.
+# shellcheck shell=bash
 
 power_off n2
 rm -r n2/lib/weft

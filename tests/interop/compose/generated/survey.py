@@ -1,0 +1,174 @@
+"""Compares the containers on Weft with those on Docker's bridges, and prints the differences.
+
+`survey.py new` compares the names and what new connections reach. `survey.py open` then checks that each
+of those connections that still works on the bridges also works on Weft. `WORLD/HOST.json` has the
+output of `docker inspect`.
+"""
+
+import json
+import socket
+import sys
+from concurrent.futures import ThreadPoolExecutor
+from dataclasses import dataclass
+from pathlib import Path
+
+OUTSIDE = "192.168.77.254"
+
+# A host's rule may redirect this much higher port to a published one.
+REDIRECTED = 100
+
+
+@dataclass
+class Container:
+    name: str
+    host: str
+    # Its address in each network, as the other members see it.
+    addresses: dict
+    port: int
+
+    def is_internal(self):
+        return all("internal" in network for network in self.addresses)
+
+
+def host_address(host):
+    return f"192.168.77.{host[1:]}"
+
+
+class World:
+    def __init__(self, name):
+        self.name = name
+        self.containers = []
+        self.names = ["pool"]
+
+        for path in sorted(Path(name).glob("*.json")):
+            for details in json.loads(path.read_text()):
+                self.add(path.stem, details)
+
+    def add(self, host, details):
+        name = details["Name"][1:]
+        self.names.append(name)
+        if not details["State"]["Running"]:
+            return
+
+        [own] = self.ask(name, [["addresses"]])
+        addresses = {}
+        for network, endpoint in details["NetworkSettings"]["Networks"].items():
+            in_subnet = (ip for ip in own if ip.startswith(f"10.77.{network[-1]}."))
+            addresses[network] = next(in_subnet, endpoint["IPAddress"])
+            self.names.append(f"{name}.{network}")
+
+        self.containers.append(Container(name, host, addresses, 8000 + int(name[1:])))
+
+    def ask(self, peer, requests):
+        directory = "." if peer == "outside" else self.name
+        with socket.socket(socket.AF_UNIX) as control:
+            control.connect(f"{directory}/{peer}")
+            control.sendall(json.dumps(requests).encode() + b"\n")
+            return json.load(control.makefile())
+
+    def describe(self, address):
+        for container in self.containers:
+            for network, own in container.addresses.items():
+                if own == address:
+                    return f"{container.name} in {network}"
+
+        hosts = (host_address(container.host) for container in self.containers)
+        return "a host" if address in hosts else address
+
+    def probes(self):
+        """Returns the probes by their label."""
+        probes = {}
+
+        def add(client, target, address, port, protocols=("tcp", "udp"), sees_client=True):
+            is_host = client.startswith("n")
+            for protocol in protocols:
+                label = f"{'its host' if is_host else client} to {target} by {protocol}"
+                request = [protocol, f"{self.name}: {label}", address, port]
+                probes[label] = Probe(client, request, sees_client)
+
+        for server in self.containers:
+            host = host_address(server.host)
+            published = f"the port of {server.name}"
+            add("outside", published, host, server.port)
+            redirected = server.port + REDIRECTED
+            add("outside", f"{published}, redirected", host, redirected, ["tcp"], sees_client=False)
+            add(server.host, published, host, server.port, sees_client=False)
+            add(server.host, f"{published} on lo", "127.0.0.1", server.port, sees_client=False)
+
+            for network, address in server.addresses.items():
+                target = f"{server.name} in {network}"
+                add(server.host, target, address, 7, sees_client=False)
+                for client in self.containers:
+                    add(client.name, target, address, 7)
+
+            # Docker's versions disagree on whether an internal network reaches the host's ports. On a
+            # bridge, the server sees the gateway, and the host answers UDP from the wrong address.
+            for client in self.containers:
+                if not client.is_internal():
+                    add(client.name, published, host, server.port, ["tcp"], sees_client=False)
+
+            add(server.name, "outside", OUTSIDE, 7)
+        return probes
+
+    def run(self, probes):
+        """Returns the result of each probe that has one."""
+
+        def of_client(client):
+            own = {label: probe for label, probe in probes.items() if probe.client == client}
+            return zip(own, self.ask(client, [probe.request for probe in own.values()]))
+
+        clients = {probe.client for probe in probes.values()}
+        with ThreadPoolExecutor(len(clients) + 1) as pool:
+            results = list(pool.map(of_client, clients))
+        return {label: result for pairs in results for label, result in pairs if result}
+
+    def survey(self):
+        probes = self.probes()
+        lines = set()
+        for label, (server, client) in self.run(probes).items():
+            source = f" for {self.describe(client)}" if probes[label].sees_client else ""
+            lines.add(f"{label}: {server}{source}")
+
+        lookups = {}
+        for client in self.containers:
+            for name in self.names:
+                lookups[f"{client.name} resolves {name}"] = Probe(client.name, ["resolve", name])
+        for label, addresses in self.run(lookups).items():
+            lines.add(f"{label}: {sorted(map(self.describe, addresses))}")
+        return lines
+
+    def resume(self, timeout, labels=None):
+        """Returns the labels of the open connections that still work."""
+        probes = {
+            label: Probe(probe.client, ["resume", probe.request[1], timeout])
+            for label, probe in self.probes().items()
+            if labels is None or label in labels
+        }
+        return set(self.run(probes))
+
+
+@dataclass
+class Probe:
+    client: str
+    request: list
+    sees_client: bool = True
+
+
+def main():
+    bridge = World("bridge")
+    weft = World("weft")
+
+    if sys.argv[1] == "open":
+        expected = bridge.resume(timeout=1)
+        found = weft.resume(timeout=30, labels=expected)
+    else:
+        with ThreadPoolExecutor() as pool:
+            expected, found = pool.map(World.survey, [bridge, weft])
+
+    print(f"{len(expected)} results on the bridges")
+    for line in sorted(expected ^ found):
+        print("only on the bridges:" if line in expected else "only on Weft:", line)
+    sys.exit(expected != found)
+
+
+main()
