@@ -170,7 +170,9 @@ pub(super) fn join(arguments: &JoinArgs, out: &mut impl Write) -> Result<()> {
     };
     ensure!(
         !arguments.seeds.iter().all(is_own),
-        "the seed is this host; name another node, or run `weft init` to create a network"
+        "the seed is this host; name another node, or run `weft init` to create a network. To restore \
+         a network's only seed, first save its key as {} with mode 0600",
+        config.overlay.key_file.display()
     );
     let (source, secret) = key::read_secret(arguments.secret_file.as_deref())?;
     let keys = KeyFile::parse(&source, &secret.text())?;
