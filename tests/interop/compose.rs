@@ -125,6 +125,11 @@ fn the_setup_waits_for_a_new_node() {
 }
 
 #[test]
+fn a_container_keeps_its_address_and_a_network_its_options() {
+    on_hosts("continuity", "", include_str!("compose/continuity.sh"));
+}
+
+#[test]
 fn a_repeated_init_changes_the_underlay() {
     on_hosts("underlay", "", include_str!("compose/underlay.sh"));
 }

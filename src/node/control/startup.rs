@@ -362,7 +362,11 @@ impl Control {
 
     fn release_previous(&mut self) {
         self.apply_deletions();
-        for gone in self.pods.recover_allocations(&self.cx.identity.boot_id) {
+        let released = self.pods.recover_allocations(&self.cx.identity.boot_id);
+        self.docker.load_former_addresses(&self.cx.config.paths.state);
+        self.docker.remember(&released, &self.cx.config.paths.state);
+
+        for gone in released {
             self.host.forget(&self.cx, gone.addresses());
             self.log_gone(&gone.attachment);
         }

@@ -215,12 +215,12 @@ async fn request_address(control: &SharedControl, request: &Value) -> Result<Val
     if !is_ipv4 && ipv6_range(control).await?.is_none() {
         return Ok(json!({ "Address": IpNetwork::from(wanted.unwrap_or_else(placeholder)) }));
     }
-    let mut candidates = Candidates::default();
+    let mut candidates = Candidates::Listed { stopped: BTreeSet::new(), new: BTreeSet::new() };
     if control.with(|control| control.docker().expects_restart()).await? {
-        match Engine::of(control).await?.candidates().await {
-            Ok(listed) => candidates = listed,
-            Err(why) => tracing::debug!("a restarting container gets a new address: {why:#}"),
-        }
+        candidates = Engine::of(control).await?.candidates().await.unwrap_or_else(|why| {
+            tracing::debug!("a container may get another one's former address: {why:#}");
+            Candidates::Unknown
+        });
     }
     let offered = control
         .update(move |control| control.endpoints().offer_address(wanted, is_ipv4, &candidates))

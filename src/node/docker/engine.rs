@@ -138,17 +138,18 @@ impl Engine {
     }
 
     pub(super) async fn candidates(&self) -> Result<Candidates> {
-        let mut candidates = Candidates::default();
+        let mut stopped = BTreeSet::new();
+        let mut new = BTreeSet::new();
         for Listed { names, state, created, .. } in self.all().await? {
             let names = names.iter().map(|name| name.trim_start_matches('/').to_ascii_lowercase());
             if state == "created" && now_unix_s() < created + NEW_S {
-                candidates.new.extend(names.clone());
+                new.extend(names.clone());
             }
             if ["created", "exited", "restarting"].contains(&state.as_str()) {
-                candidates.stopped.extend(names);
+                stopped.extend(names);
             }
         }
-        Ok(candidates)
+        Ok(Candidates::Listed { stopped, new })
     }
 
     /// Returns the gateways of the subnets that networks declare.

@@ -16,7 +16,9 @@ pub use ipam::HostPort;
 use ipam::Ipam;
 use ipnetwork::IpNetwork;
 
-pub use self::conflicts::{duplicate_address, hidden_service, missing_address, shared_subnet};
+pub use self::conflicts::{
+    duplicate_address, hidden_service, missing_address, open_member, shared_subnet,
+};
 pub use self::host::{HostView, of_host};
 use self::members::{Local, networks, pair};
 use crate::inputs::membership::{self, IPV4_ONLY};

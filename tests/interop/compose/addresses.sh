@@ -345,6 +345,11 @@ serve n2 late --network front -p 8084:80
 eventually answers 'port 8084 on ::1' n2 weft status -o json
 on n2 docker rm -f late
 
+# A port can be published on both loopback addresses.
+serve n2 local --network front -p 127.0.0.1:8085:80 -p '[::1]:8085:80'
+for host in 127.0.0.1 '[::1]'; do eventually on n2 curl -gfsS -m 3 "$host:8085"; done
+on n2 docker rm -f local
+
 # The port on ::1 closes with its container.
 on n2 docker rm -f fixed
 eventually not on n2 socat -u /dev/null 'TCP6:[::1]:8082'

@@ -8,10 +8,10 @@
 
 use std::cell::OnceCell;
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::time::Instant;
+use std::{fs, slice};
 
 use anyhow::{Context as _, Result};
 use api::containers::Container;
@@ -24,13 +24,13 @@ use ipnetwork::IpNetwork;
 use kernel::host::docker_config::DockerConfig;
 use overlay::node_id::NodeId;
 use overlay::state_file;
-use plan::inputs::membership::{self, Membership};
+use plan::inputs::membership;
 use plan::inputs::ports;
 use tokio::sync::watch;
 
 use super::late::Late;
 use super::published::{PortRequest, Reservations};
-use super::restarts::{Candidates, Holder, Restarts};
+use super::restarts::{Candidates, Restarts};
 use super::sandboxes::Preparations;
 use super::{Containers, UNIDENTIFIED};
 use crate::control::context::now_unix_s;
@@ -111,7 +111,7 @@ pub(in crate::control) struct DockerState {
     /// The ports that Docker has taken from each endpoint.
     pub(super) revoked_ports: BTreeMap<String, Vec<HostPort>>,
     reservations: Reservations,
-    restarts: Restarts,
+    pub(super) restarts: Restarts,
     pub(in crate::control) late: Late,
     /// The nodes that know no former holder of each endpoint's addresses.
     informed: BTreeMap<String, BTreeSet<NodeId>>,
@@ -423,14 +423,7 @@ impl Docker<'_> {
 
     /// Remembers a detached endpoint's addresses for a restart, and passes its ports on.
     pub(super) fn finish_delete(&mut self, held: Allocation) -> Result<()> {
-        let memberships = Membership::all(&held.record.labels.clone().into_iter().collect());
-        if let Some(name) = memberships.first().and_then(|own| own.aliases.first()) {
-            let id = DockerEndpoint::of(&held).container;
-            let holder = Holder { name: name.clone(), id, rank: membership::rank(&held) };
-            for address in held.addresses() {
-                self.0.docker.restarts.release(holder.clone(), address, Instant::now());
-            }
-        }
+        self.0.docker.remember(slice::from_ref(&held), &self.0.cx.config.paths.state);
         if let PortKind::AfPacket { device, .. } = &held.record.port {
             let mut netlink = Netlink::open()?;
             netlink.find_link(device)?.map_or(Ok(()), |link| netlink.delete_link(link.index))?;

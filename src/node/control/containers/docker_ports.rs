@@ -2,9 +2,11 @@
 //!
 //! As with bridges, the endpoint with the default route has all of them, so the host's rules see that network.
 
+use std::net::{Ipv4Addr, Ipv6Addr};
+
 use anyhow::{Context as _, Result};
 use ipam::{Allocation, HostPort};
-use plan::inputs::membership;
+use plan::inputs::membership::{self, ON_IPV6_LOOPBACK};
 use vswitch::service::Protocol;
 
 use super::Containers;
@@ -16,7 +18,7 @@ use crate::control::pods::host_ports;
 impl Docker<'_> {
     /// Publishes a container's ports at `endpoint`, unless one of its endpoints has them.
     pub(crate) fn publish(&mut self, endpoint: &str, requests: &[PortRequest]) -> Result<()> {
-        let held = self.find(endpoint).context("unknown endpoint")?;
+        let mut held = self.find(endpoint).context("unknown endpoint")?;
         if requests.is_empty() || self.publisher(&held).is_some() {
             return Ok(());
         }
@@ -31,6 +33,9 @@ impl Docker<'_> {
             first.host_ip = first.host_ip.or(default_ip);
         }
         if held.v6.is_none() {
+            if requests.iter().any(|port| port.first.host_ip == Some(Ipv6Addr::LOCALHOST.into())) {
+                held.record.labels.insert(ON_IPV6_LOOPBACK.to_owned(), String::new());
+            }
             drop_spare_ipv6(&mut requests, |port| {
                 (port.first.host_ip, (port.first.protocol, port.last))
             });
@@ -43,11 +48,14 @@ impl Docker<'_> {
     }
 
     /// Gives a container's ports to its interface `chosen`.
-    pub(super) fn move_ports(&mut self, chosen: Allocation) -> Result<()> {
+    pub(super) fn move_ports(&mut self, mut chosen: Allocation) -> Result<()> {
         let former = self.publisher(&chosen).filter(|held| held.attachment != chosen.attachment);
         let Some(former) = former else { return Ok(()) };
 
         let ports = former.record.extras.host_ports.clone();
+        let marker = former.record.labels.get_key_value(ON_IPV6_LOOPBACK);
+        chosen.record.labels.extend(marker.map(|(key, value)| (key.clone(), value.clone())));
+
         self.set_ports(former, Vec::new())?;
         self.set_ports(chosen, ports)
     }
@@ -57,15 +65,14 @@ impl Docker<'_> {
         self.beside(held).into_iter().find(|own| !own.record.extras.host_ports.is_empty())
     }
 
-    /// Returns the TCP ports that are published on all addresses for containers without IPv6. The
+    /// Returns the TCP ports that are published on all addresses or on `::1` for containers without IPv6. The
     /// relay serves them on `::1`, and has had this `failure` with the previous list.
     pub(crate) fn loopback_ports(&mut self, failure: Option<String>) -> Vec<u16> {
         self.0.cx.diagnostics.set_problem(Subject::DockerLoopback, failure);
 
         let of_ipv4 = endpoints(self.0.pods.ipam()).filter(|held| held.v6.is_none());
-        let all = of_ipv4.flat_map(|held| &held.record.extras.host_ports);
-        let open =
-            all.filter(|port| port.host_ip.is_none() && port.protocol == Protocol::Tcp.number());
+        let all = of_ipv4.flat_map(on_ipv6_loopback);
+        let open = all.filter(|port| port.protocol == Protocol::Tcp.number());
         open.map(|port| port.host_port).take(RESERVED_MAX).collect()
     }
 
@@ -106,4 +113,10 @@ impl Docker<'_> {
             Vec::from_iter(requests.filter(|request| request.choose(&[], &source_ports).is_ok()));
         self.publish(&heir.attachment.container_id, &free)
     }
+}
+
+fn on_ipv6_loopback(held: &Allocation) -> impl Iterator<Item = &HostPort> {
+    let has_both = held.record.labels.contains_key(ON_IPV6_LOOPBACK);
+    let all = held.record.extras.host_ports.iter();
+    all.filter(move |port| port.host_ip.is_none_or(|ip| has_both && ip == Ipv4Addr::LOCALHOST))
 }

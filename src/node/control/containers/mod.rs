@@ -8,6 +8,7 @@ mod docker_ports;
 mod docker_routes;
 mod endpoints;
 mod firewall;
+mod former_addresses;
 mod health;
 mod late;
 mod name_servers;
@@ -35,7 +36,7 @@ use plan::compile::container_view::{self, InterfaceView, Surroundings};
 use plan::compile::pod_parts::{self, PART};
 use plan::compile::subnet_addresses::{Members, Share};
 use plan::inputs::membership::{
-    self, DEFAULT_NETWORK, ISOLATION, MOVED, OWN_DNS, RANK, UNINSPECTED,
+    self, DEFAULT_NETWORK, ISOLATION, MOVED, ON_IPV6_LOOPBACK, OWN_DNS, RANK, UNINSPECTED,
 };
 use plan::outputs::unpublished::is_routed;
 
@@ -323,7 +324,7 @@ impl Containers<'_> {
 
     fn name(&mut self, held: Allocation, container: &Container) -> Result<(), AttachError> {
         let Some((pod, mut labels)) = self.identity_of(container) else { return Ok(()) };
-        for key in [RANK, MOVED] {
+        for key in [RANK, MOVED, ON_IPV6_LOOPBACK] {
             labels.extend(held.record.labels.get(key).map(|value| (key.to_owned(), value.clone())));
         }
         if let Some(network) = membership::network_of(&held) {
@@ -438,8 +439,10 @@ impl Containers<'_> {
         let full = container_view::missing_address(self.pods.ipam());
         let hidden =
             container_view::hidden_service(self.pods.ipam(), &self.cluster.shared().read());
+        let open = container_view::open_member(self.pods.ipam(), &self.cluster.shared().read());
         let networks = self.pods.ipam().iter().filter_map(membership::network_of);
         let problem = open_network(&self.cx.config, networks).or(duplicate).or(full).or(hidden);
+        let problem = problem.or(open);
         let problem = problem.or_else(|| container_view::shared_subnet(self.pods.ipam(), of_host));
         self.cx.diagnostics.set_problem(Subject::ContainerMembers, problem);
         let problem = shortfalls::problem(self.pods, of_host);

@@ -8,6 +8,8 @@ use std::collections::{BTreeSet, VecDeque};
 use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
+use serde::{Deserialize, Serialize};
+
 /// How long an address is remembered, and how many are.
 const MEMORY: Duration = Duration::from_secs(600);
 const ADDRESSES_MAX: usize = 512;
@@ -16,22 +18,43 @@ const ADDRESSES_MAX: usize = 512;
 const DOUBT: Duration = Duration::from_secs(60);
 
 /// The containers that Docker may be starting, by their names in lower case.
-#[derive(Debug, Default)]
-pub(crate) struct Candidates {
-    /// All that are not running.
-    pub(crate) stopped: BTreeSet<String>,
-    /// Those of them that have just been created.
-    pub(crate) new: BTreeSet<String>,
+#[derive(Debug)]
+pub(crate) enum Candidates {
+    Listed {
+        /// All that are not running.
+        stopped: BTreeSet<String>,
+        /// Those of them that have just been created.
+        new: BTreeSet<String>,
+    },
+    /// The Engine does not answer, because it is restarting the containers that were running.
+    Unknown,
+}
+
+impl Candidates {
+    fn contains(&self, name: &str) -> bool {
+        match self {
+            Self::Listed { stopped, new } if new.is_empty() => stopped.contains(name),
+            // Compose replaces a container with a new one of the same name.
+            Self::Listed { new, .. } => new.contains(name),
+            Self::Unknown => true,
+        }
+    }
 }
 
 /// The interface of a container that has had an address.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, Serialize, Deserialize)]
 pub(super) struct Holder {
     pub(super) name: String,
     /// Unlike the name, it changes when Compose replaces the container.
     pub(super) id: Option<String>,
     /// The order in which the container had got its addresses. Its names resolve to the first.
     pub(super) rank: u32,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct Former {
+    pub(super) holder: Holder,
+    pub(super) address: IpAddr,
 }
 
 #[derive(Debug)]
@@ -56,7 +79,7 @@ impl Default for Restarts {
 }
 
 impl Restarts {
-    pub(super) fn release(&mut self, holder: Holder, address: IpAddr, now: Instant) {
+    pub(super) fn release(&mut self, Former { holder, address }: Former, now: Instant) {
         self.released.retain(|old| {
             let is_replaced = old.holder.name == holder.name
                 && old.holder.rank == holder.rank
@@ -65,6 +88,13 @@ impl Restarts {
         });
         self.released.truncate(ADDRESSES_MAX - 1);
         self.released.push_front(Released { holder, address, at: now, is_offered: false });
+    }
+
+    /// Returns the addresses that are still on offer, in the order of their release.
+    pub(super) fn list(&self, now: Instant) -> Vec<Former> {
+        let all = self.released.iter().rev();
+        let open = all.filter(|old| !old.is_offered && now < old.at + MEMORY);
+        open.map(|old| Former { holder: old.holder.clone(), address: old.address }).collect()
     }
 
     pub(super) fn has_any(&self, now: Instant) -> bool {
@@ -81,12 +111,10 @@ impl Restarts {
         let is_open = |old: &Released| {
             !old.is_offered && old.address.is_ipv4() == is_ipv4 && now < old.at + MEMORY
         };
-        // Compose replaces a container with a new one of the same name.
-        let names = if candidates.new.is_empty() { &candidates.stopped } else { &candidates.new };
         let container = self
             .released
             .iter()
-            .find(|old| is_open(old) && names.contains(&old.holder.name))?
+            .find(|old| is_open(old) && candidates.contains(&old.holder.name))?
             .holder
             .name
             .clone();
@@ -127,7 +155,8 @@ mod tests {
             [("db", 0, 2), ("api", 0, 3), ("api", 1, 4), ("removed", 0, 5)]
         {
             let id = Some(format!("id-of-{container}"));
-            restarts.release(Holder { name: container.to_owned(), id, rank }, address(last), now);
+            let holder = Holder { name: container.to_owned(), id, rank };
+            restarts.release(Former { holder, address: address(last) }, now);
         }
         restarts
     }
@@ -136,13 +165,13 @@ mod tests {
     fn the_last_stopped_container_gets_its_addresses_in_order() {
         let now = Instant::now();
         let mut restarts = after_stops(now);
-        let mut candidates =
-            Candidates { stopped: ["db", "api"].map(str::to_owned).into(), new: BTreeSet::new() };
+        let stopped = BTreeSet::from(["db", "api"].map(str::to_owned));
+        let candidates = Candidates::Listed { stopped: stopped.clone(), new: BTreeSet::new() };
         assert_eq!(restarts.offer(&candidates, false, now), None);
         assert_eq!(restarts.offer(&candidates, true, now + MEMORY), None);
         assert_eq!(restarts.offer(&candidates, true, now), Some(address(3)));
         assert_eq!(restarts.offer(&candidates, true, now), Some(address(4)));
-        candidates.new.insert("other".to_owned());
+        let candidates = Candidates::Listed { stopped, new: ["other".to_owned()].into() };
         assert_eq!(restarts.offer(&candidates, true, now), None);
     }
 

@@ -1,4 +1,4 @@
-//! The addresses in a container's subnet that something else has too, for `weft status`.
+//! The conflicts between a container's network and its surroundings, for `weft status`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -21,6 +21,25 @@ pub fn duplicate_address(ipam: &Ipam, state: &ClusterState) -> Option<String> {
 
     let mut all = state.pods().flat_map(|pod| Membership::all(&pod.labels));
     all.find_map(|other| local.iter().find_map(|own| conflict(own, &other)))
+}
+
+/// Describes a local container with a way out of a network that is internal on another host.
+pub fn open_member(ipam: &Ipam, state: &ClusterState) -> Option<String> {
+    let local = ipam.iter().filter_map(membership::of_interface);
+    let open = Vec::from_iter(local.filter(|own| !own.is_internal));
+    if open.is_empty() {
+        return None;
+    }
+
+    let all = state.pods().flat_map(|pod| Membership::all(&pod.labels));
+    let mut internal = all.filter(|other| other.is_internal);
+    let own = internal.find_map(|other| open.iter().find(|own| own.network == other.network))?;
+    Some(format!(
+        "the container {} reaches external hosts, because the network {} is internal only on other \
+         hosts. Create it with the same options on all of them",
+        own.aliases.first()?,
+        own.network
+    ))
 }
 
 /// Describes a Service that the containers of a local network miss, because it lies in their subnet.

@@ -1,0 +1,93 @@
+//! The file that carries the addresses of stopped Docker containers over a reboot.
+
+use std::fs;
+use std::io::ErrorKind;
+use std::path::Path;
+use std::time::Instant;
+
+use anyhow::{Result, ensure};
+use ipam::Allocation;
+use overlay::state_file;
+use plan::inputs::membership;
+use serde::{Deserialize, Serialize};
+
+use super::docker::{DockerEndpoint, DockerState};
+use super::restarts::{Former, Holder};
+use crate::control::pods::device;
+
+const FILE: &str = "docker-addresses.json";
+const VERSION: u32 = 1;
+
+#[derive(Debug, Serialize, Deserialize)]
+struct Document {
+    version: u32,
+    /// In the order of their release.
+    addresses: Vec<Former>,
+}
+
+impl DockerState {
+    /// Reads the file in the directory `state`.
+    pub(in crate::control) fn load_former_addresses(&mut self, state: &Path) {
+        match read(&state.join(FILE)) {
+            Ok(all) => all.into_iter().for_each(|it| self.restarts.release(it, Instant::now())),
+            Err(why) => tracing::warn!("stopped containers get new addresses: {FILE}: {why:#}"),
+        }
+    }
+
+    /// Keeps the addresses of the Docker containers among those that are `gone`, for their next start.
+    pub(in crate::control) fn remember(&mut self, gone: &[Allocation], state: &Path) {
+        let released = Vec::from_iter(gone.iter().flat_map(former_addresses));
+        if released.is_empty() {
+            return;
+        }
+        released.into_iter().for_each(|it| self.restarts.release(it, Instant::now()));
+
+        let document = Document { version: VERSION, addresses: self.restarts.list(Instant::now()) };
+        let write = || Ok(state_file::write(&state.join(FILE), &serde_json::to_vec(&document)?)?);
+        write().unwrap_or_else(|why: anyhow::Error| {
+            tracing::warn!("stopped containers get new addresses after a reboot: {why:#}");
+        });
+    }
+}
+
+fn read(path: &Path) -> Result<Vec<Former>> {
+    let Document { version, addresses } = match fs::read(path) {
+        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Vec::new()),
+        bytes => serde_json::from_slice(&bytes?)?,
+    };
+    ensure!(version == VERSION, "version {version} is unknown");
+    Ok(addresses)
+}
+
+fn former_addresses(held: &Allocation) -> Vec<Former> {
+    let own = membership::of_interface(held).filter(|_| device::is_docker(held));
+    let Some(name) = own.and_then(|own| own.aliases.into_iter().next()) else { return Vec::new() };
+
+    let id = DockerEndpoint::of(held).container;
+    let holder = Holder { name, id, rank: membership::rank(held) };
+    held.addresses().map(|address| Former { holder: holder.clone(), address }).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::control::containers::Candidates;
+
+    #[test]
+    fn the_last_address_in_the_file_is_offered_first_and_damage_loses_only_the_list() {
+        let state = tempfile::tempdir().unwrap();
+        let offer_after = |text: &str| {
+            fs::write(state.path().join(FILE), text).unwrap();
+            let mut docker = DockerState::default();
+            docker.load_former_addresses(state.path());
+            docker.restarts.offer(&Candidates::Unknown, true, Instant::now())
+        };
+        let text = r#"{"version": 1, "later": true, "addresses": [
+            {"holder": {"name": "job", "id": null, "rank": 0}, "address": "10.244.1.9"},
+            {"holder": {"name": "web", "id": "c0ffee", "rank": 0}, "address": "10.244.1.2"}]}"#;
+
+        assert_eq!(offer_after(text), Some([10, 244, 1, 2].into()));
+        assert_eq!(offer_after(&text.replace(": 1,", ": 2,")), None);
+        assert_eq!(offer_after(&text[..40]), None);
+    }
+}

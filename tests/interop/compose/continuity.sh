@@ -1,0 +1,31 @@
+# Follows hosts.sh: what has to stay the same over time, and between hosts.
+# shellcheck shell=bash
+
+for host in n1 n2; do on $host weft containers setup docker; done
+serve n1 proxy --network weft
+serve n2 app --network weft --restart always
+app=$(address n2 app weft)
+on n2 docker run --rm --network weft busybox true
+
+# As on a bridge, the only container gets its address back after a restart of Docker, a reboot and a power cut.
+for event in restart reboot 'power cut'; do
+    [[ $event == 'power cut' ]] || on n2 pkill dockerd
+    [[ $event == 'power cut' ]] || eventually not on n2 pgrep dockerd
+
+    if [[ $event != restart ]]; then
+        power_off n2
+        power_on n2
+        start_weftd n2
+    fi
+    start_docker n2
+    eventually gets n1 proxy "$app"
+done
+
+# A network that is internal on only one host is reported.
+on n1 docker network create -d weft --ipam-driver weft --internal back
+on n2 docker network create -d weft --ipam-driver weft back
+serve n1 api --network back
+serve n2 db --network back
+eventually answers 'back is internal only on other hosts' n2 weft status -o json
+on n2 docker rm -f db
+for host in n1 n2; do eventually is_healthy $host; done
