@@ -12,6 +12,7 @@ use vswitch::tables::{Awaited, Peer};
 use crate::addresses::{Addresses, everything};
 use crate::draft::Draft;
 use crate::inputs::Run;
+use crate::inputs::peer_capabilities::PeerCapabilities;
 use crate::lingering::Lingering;
 
 /// Length of a grace period.
@@ -96,11 +97,18 @@ impl Grace {
     /// Returns the pod and underlay addresses of nodes that are absent but may still return.
     pub(super) fn absent(&self, draft: &Draft<'_>) -> Vec<IpNetwork> {
         let in_map = draft.map.absent(ABSENCE_MAX, draft.now).map(|(prefix, _)| prefix);
-        let former = self.prefixes.gone();
+        let mut absent = Vec::from_iter(in_map.chain(self.prefixes.gone()));
+
+        // The host of an uninstalled node is an external one.
+        let members = draft.map.members.values();
+        for removed in members.filter(|member| PeerCapabilities::of(member).is_removed) {
+            absent.retain(|prefix| *prefix != removed.underlay.into());
+        }
 
         // Before the first sync, any address may be a node's. Gossip may have lost its record of the lease.
         let is_alone = draft.phase != LeasePhase::Held && self.lasts(draft.run);
-        in_map.chain(former).chain(everything().filter(|_| is_alone)).collect()
+        absent.extend(everything().filter(|_| is_alone));
+        absent
     }
 }
 

@@ -290,6 +290,18 @@ mod tests {
     }
 
     #[test]
+    fn the_host_of_an_uninstalled_node_is_external_at_once() {
+        let mut node = Node::new("encryption.mode = 'require'").with_peer(2, ENCRYPTING);
+        node.attributes_of(2);
+        node.plan();
+
+        *node.member(2) = crate::testing::member(2, &format!("{ENCRYPTING}.removed"));
+        node.member(2).state = MemberState::Left;
+        node.wait(1);
+        assert_eq!(node.plan().tables().route([192, 0, 2, 2].into()), Route::Outside);
+    }
+
+    #[test]
     fn only_required_encryption_withholds_an_absent_node() {
         for (settings, expected) in [
             ("mode = 'prefer'", Route::Outside),
