@@ -46,8 +46,8 @@ const NAMING_TIMEOUT: Duration = Duration::from_millis(500);
 
 const DATAGRAM_LEN_MAX: usize = 4096;
 
-/// The destination port of the datagrams that keep the interception active (RFC 863).
-const DISCARD: u16 = 9;
+/// What the server sends to itself. It is too short for a query.
+const OWN_DATAGRAM: &[u8] = &[0];
 
 /// Number of lost heartbeats after which the interception is set up again.
 const MISSES_MAX: u8 = 2;
@@ -106,12 +106,16 @@ impl Server {
                 _ = heartbeat.tick() => {
                     ensure!(missed < MISSES_MAX, "its nftables table was removed, or its firewall blocks DNS");
                     missed += 1;
-                    self.udp.send_to(&[], (EMBEDDED, DISCARD)).await?;
+                    // This one keeps the interception active.
+                    self.udp.send_to(OWN_DATAGRAM, self.udp.local_addr()?).await?;
                     // This one returns here as long as queries are intercepted.
                     self.udp.send_to(&[], (EMBEDDED, PORT)).await?;
                 }
                 received = self.udp.recv_from(&mut buffer) => {
                     let (len, client) = received?;
+                    if buffer[..len] == *OWN_DATAGRAM {
+                        continue;
+                    }
                     if len == 0 {
                         missed = 0;
                     } else if has_room {
