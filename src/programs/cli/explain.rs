@@ -31,7 +31,7 @@ Examples:
   sudo weft explain --from 203.0.113.9 --to 192.168.10.11 --port 30080
   sudo weft explain --from ci/runner --to api.github.com --port 443
   weft explain --manifests manifests/ --from worker-1 --to default/web --port 80
-  weft explain --lab lab --from default/n1-p1 --to 10.96.0.10 --port 53 --proto UDP
+  weft explain --lab lab --from lab/n1-p1 --to 10.96.0.10 --port 53 --proto UDP
   sudo weft explain --from default/client --to default/db --port 5432 -o json | jq -r .verdict
   weft explain --manifests manifests/ --url https://shop.example.com/cart --from 203.0.113.9
 

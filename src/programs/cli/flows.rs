@@ -13,7 +13,7 @@ use super::text::{bytes, short_duration};
 
 /// List tracked connections with their client, Service, state, age and byte counts
 ///
-/// The switch tracks connections to Services and connections of pods that policies select.
+/// The switch tracks connections to Services, and those of pods with policies or an egress address.
 /// With --since or another option of the flow log, list recorded connections and denials instead.
 #[derive(Debug, Args)]
 #[command(after_help = "\

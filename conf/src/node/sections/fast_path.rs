@@ -95,7 +95,7 @@ pub(crate) const SCHEMA: Section = Section {
             name: "entries_max",
             kind: Kind::Whole { min: 16, max: ENTRIES_MAX as u64, unit: "" },
             default: Omitted::Fixed,
-            doc: "Upper bound on the size of each of the kernel's [tables](fast-path.md) for Services and \
+            doc: "Upper bound on the size of each of the kernel's [tables](limits.md#fast-path) for Services and \
               policy verdicts, which limits their memory. The switch handles what does not fit. Traffic \
               pauses briefly in a restart that changes it.",
         },

@@ -42,8 +42,8 @@ pub(crate) const SCHEMA: Section = Section {
             kind: Kind::Whole { min: 1024, max: 4_194_304, unit: "flows" },
             default: Omitted::Fixed,
             doc: "Maximum number of tracked connections (conntrack entries). Connections to \
-                  Services and those of pods with policies are tracked. Each uses up to 330 bytes, \
-                  committed on demand. At the limit, the client with the most flows loses one first; see \
+                  Services and those of pods with policies or an egress address are tracked. Each \
+                  uses up to 330 bytes, committed on demand. At the limit, the client with the most flows loses one first; see \
                   [limits](limits.md#shared-resources). A rejected flow is counted as `flows_full`.",
         },
     ],
