@@ -8,6 +8,7 @@
 //! sets it only if it enables forwarding itself. Drop rules keep Weft from opening those ports, and from
 //! making the host a router between its other networks.
 
+mod condition;
 mod direct_access;
 pub mod input_rules;
 mod rule;
@@ -21,6 +22,7 @@ use std::{fs, io};
 
 use plan::inputs::ports::ProxiedPort;
 
+use self::input_rules::Protection;
 pub(super) use self::rule::COMMENT_PREFIX;
 use self::rule::{Comparison, Rule};
 pub use self::user_rules::UserRules;
@@ -96,7 +98,7 @@ impl AcceptRules {
         Self { rules, interface, has_enabled_forwarding, proxied: Vec::new() }
     }
 
-    /// Closes those of the `proxied` ports that the rules in `INPUT` do not admit.
+    /// Applies the rules in `INPUT` to the `proxied` ports.
     #[must_use]
     pub fn protecting(self, proxied: Vec<ProxiedPort>) -> Self {
         Self { proxied, ..self }
@@ -118,7 +120,10 @@ impl AcceptRules {
                 let Some(listing) = backend.run(&format!("-S {chain}"))? else { break };
                 let mut closing = Vec::new();
                 if chain == "FORWARD" {
-                    closing = self.closing(backend)?;
+                    let protection = self.load_protection(backend)?;
+                    closing = protection.jumps;
+                    user_rules.missed_set = user_rules.missed_set.take().or(protection.missed_set);
+
                     listing.lines().for_each(|rule| user_rules.note(rule));
                     user_rules.has_kube_proxy |= listing.contains(JUMP_TO_KUBE_PROXY);
                     user_rules.closes_ipv6_ports |= !backend.is_ipv4 && !closing.is_empty();
@@ -136,9 +141,16 @@ impl AcceptRules {
                 let edits =
                     wanted.edits(backend.is_ipv4, chain, &listing, filters_bridges, &closing);
                 // Docker's bridges and ports come and go, which is no damage.
-                let is_repair = !edits.iter().any(|edit| edit.ends_with("DROP"));
+                let is_routine =
+                    |edit: &String| edit.ends_with("DROP") || edit.ends_with(input_rules::CHAIN);
+                let is_repair = !edits.iter().any(is_routine);
                 for edit in edits {
                     changed |= backend.run(&edit)?.is_some() && is_repair;
+                }
+
+                if closing.is_empty() && listing.contains(input_rules::CHAIN) {
+                    backend.run(&format!("-F {}", input_rules::CHAIN))?;
+                    backend.run(&format!("-X {}", input_rules::CHAIN))?;
                 }
             }
         }
@@ -161,16 +173,19 @@ impl AcceptRules {
         Self { has_enabled_forwarding: self.has_enabled_forwarding && !is_open, ..self.clone() }
     }
 
-    fn closing(&self, backend: Backend) -> io::Result<Vec<Rule>> {
+    /// Updates the copy of `INPUT`, if any port needs it.
+    fn load_protection(&self, backend: Backend) -> io::Result<Protection> {
         let ports = self.proxied.iter().filter(|port| port.is_ipv4 == backend.is_ipv4);
         let ports = Vec::from_iter(ports.copied());
         // The whole table may be large.
         let Some(interface) = self.interface.as_ref().filter(|_| !ports.is_empty()) else {
-            return Ok(Vec::new());
+            return Ok(Protection::default());
         };
 
         let listing = backend.run("-S")?.unwrap_or_default();
-        Ok(input_rules::closing(&ports, &listing, interface))
+        let mut protection = Protection::new(&ports, &listing, interface);
+        protection.script.take().map_or(Ok(()), |script| backend.restore(script))?;
+        Ok(protection)
     }
 
     /// Returns the arguments that turn `listing`, the output of `iptables -S`, into the wanted rules.
@@ -279,20 +294,32 @@ impl Backend {
 
     /// Runs the program and returns its output, or `None` if it is not installed.
     pub(super) fn run(self, arguments: &str) -> io::Result<Option<String>> {
-        output_of(&self.program(), &["-w", LOCK_WAIT_S], arguments)
+        output_of(&self.program(), &["-w", LOCK_WAIT_S], arguments, String::new())
+    }
+
+    /// Replaces the chains that `script` declares, in one step.
+    fn restore(self, script: String) -> io::Result<()> {
+        let program = format!("{}-restore", self.program());
+        let output = output_of(&program, &["-w", LOCK_WAIT_S], "--noflush", script)?;
+        output.map(drop).ok_or_else(|| io::Error::other(format!("{program} is not installed")))
     }
 
     /// Like [`Backend::run`] for `iptables-save`, which neither waits for the xtables lock nor keeps
     /// other programs from it.
     pub(super) fn save(self, table: &str) -> io::Result<Option<String>> {
-        output_of(&format!("{}-save", self.program()), &[], &format!("-t {table}"))
+        output_of(&format!("{}-save", self.program()), &[], &format!("-t {table}"), String::new())
     }
 }
 
-fn output_of(program: &str, options: &[&str], arguments: &str) -> io::Result<Option<String>> {
+fn output_of(
+    program: &str,
+    options: &[&str],
+    arguments: &str,
+    input: String,
+) -> io::Result<Option<String>> {
     let mut command = Command::new(program);
     command.args(options).args(arguments.split(' '));
-    let why = match command::run(&mut command, String::new(), TIMEOUT) {
+    let why = match command::run(&mut command, input, TIMEOUT) {
         Ok(output) if output.status.success() => {
             return Ok(Some(String::from_utf8_lossy(&output.stdout).into_owned()));
         }

@@ -28,6 +28,7 @@ const SYSTEM_DIRS: [&str; 4] = ["/usr/sbin", "/usr/bin", "/sbin", "/bin"];
 
 const IPTABLES: &str = "iptables iptables-save iptables-restore ip6tables ip6tables-save \
     ip6tables-restore iptables-nft iptables-nft-save ip6tables-nft ip6tables-nft-save \
+    iptables-nft-restore ip6tables-nft-restore iptables-legacy-restore ip6tables-legacy-restore \
     iptables-legacy iptables-legacy-save ip6tables-legacy ip6tables-legacy-save";
 
 /// The private directory, if this process is a test.

@@ -12,7 +12,7 @@ start() {
 are_open() { for port in 8300 8301; do eventually is_published "$1:$port"; done; }
 are_closed() { for port in 8300 8301; do eventually not is_published "$1:$port"; done; }
 
-# `follow_input PROGRAM HOST`
+# `follow_input PROGRAM HOST CLIENT`
 follow_input() {
     are_open "$2"
 
@@ -31,7 +31,20 @@ follow_input() {
     are_closed "$2"
     kill $knocking
 
+    # A rule can admit or ban some clients.
+    for client in "-s $3" '-i eth0'; do
+        on n1 "$1" -A user $client -p tcp --dport 8300:8301 -j ACCEPT
+        are_open "$2"
+        on n1 "$1" -D user $client -p tcp --dport 8300:8301 -j ACCEPT
+        are_closed "$2"
+    done
+
     on n1 "$1" -A user -p tcp -m multiport --dports 22,8300:8301 -j ACCEPT
+    on n1 sh -ec "$1 -N bans; $1 -I INPUT -p tcp -m multiport --dports 80,8300,8301 -j bans; $1 -A bans ! -s $3 -j DROP"
+    are_open "$2"
+    on n1 "$1" -A bans -s "$3" -j REJECT
+    are_closed "$2"
+    on n1 "$1" -F bans
     are_open "$2"
     on n1 "$1" -I INPUT -p tcp --dport 8300:8301 -j REJECT
     are_closed "$2"
@@ -43,11 +56,12 @@ follow_input() {
     on n1 "$1" -D FORWARD -p tcp -m conntrack --ctorigdstport 8301 -j ACCEPT
     on n1 sh -ec "$1 -P INPUT ACCEPT; $1 -F INPUT"
     are_open "$2"
+    eventually not on n1 "$1" -S WEFT-INPUT
 }
 
 # IPv6 clients do so if the network has only IPv4.
 start
-follow_input ip6tables '[2001:db8::1]'
+follow_input ip6tables '[2001:db8::1]' 2001:db8::fe
 
 # IPv4 clients, and those of a network with IPv6, do not.
 on n1 docker network create -d weft --ipam-driver weft --ipv6 dual
@@ -64,4 +78,4 @@ crash n1 docker
 on n1 sh -ec 'iptables -F; iptables -t nat -F; iptables -t raw -F'
 start_docker n1 --iptables=false
 start
-follow_input iptables 192.168.77.1
+follow_input iptables 192.168.77.1 192.168.77.254

@@ -22,6 +22,8 @@ pub struct UserRules {
     pub has_kube_proxy: bool,
     /// Whether the rules in `INPUT` keep IPv6 clients from a published port.
     pub closes_ipv6_ports: bool,
+    /// An ipset of banned clients that applies to a published port only on a bridge.
+    pub missed_set: Option<String>,
     /// Whether a rule of Weft stands in for Docker's DROP policy.
     pub(in crate::host) has_own_policy: bool,
     /// A rule that restricts the traffic of an interface, by its name. Docker's own are left out.

@@ -87,6 +87,15 @@ fn open_to_ipv6(ipam: &Ipam, rules: &UserRules, of_host: &BTreeSet<IpAddr>) -> O
     })
 }
 
+/// Reports banned clients that reach a published port.
+pub(super) fn missed_ban(rules: &UserRules) -> Option<String> {
+    let set = rules.missed_set.as_ref()?;
+    Some(format!(
+        "the clients in the ipset {set} reach published ports, because only `INPUT` drops them. Add \
+         that rule to `FORWARD` too"
+    ))
+}
+
 /// Reports a rule for the name that a running container's network would have as a bridge.
 pub(super) fn missed_bridge(ipam: &Ipam, rules: &UserRules) -> Option<String> {
     let mut names = ipam.iter().filter_map(|held| held.record.labels.get(BRIDGE_LABEL));

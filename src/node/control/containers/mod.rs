@@ -426,6 +426,7 @@ impl Containers<'_> {
         let problem =
             firewall::problem(self.pods.ipam(), self.docker, rules, &self.cx.config, of_host);
         let problem = firewall::missed_bridge(self.pods.ipam(), rules).or(problem);
+        let problem = problem.or_else(|| firewall::missed_ban(rules));
         self.cx.diagnostics.set_problem(Subject::DockerFirewall, problem);
         if let Err(why) = self.health.save(&self.cx.config.paths.run) {
             tracing::warn!("cannot save the health of the containers for the next daemon: {why:#}");

@@ -104,11 +104,17 @@ agree() {
     "${python[@]}" "$programs/survey.py" "$1" >answer 2>&1
 }
 
+# The status may report a rule that drops all traffic of one kind.
+has_no_other_problem() {
+    is_healthy "$1" && return
+    [[ ${!rules[*]} == *DROP* && $(grep -c '"text"' answer) == 1 ]] && grep 'a host firewall drops' answer
+}
+
 # `settle [keeps_connections]`
 settle() {
     [[ -z ${1:-} ]] || agree open
     eventually agree new
     cat answer
-    for host in n1 n2; do eventually is_healthy $host; done
+    for host in n1 n2; do eventually has_no_other_problem $host; done
     for world in bridge weft; do not grep -Hs . $world/failures; done
 }
