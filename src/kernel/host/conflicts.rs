@@ -6,6 +6,8 @@ use cni::link::{LinkError, Netlink, Route};
 use conf::cluster::names::reachable_address;
 use ipnetwork::IpNetwork;
 
+use super::dns_device;
+
 /// Maximum number of routes that a report names.
 const ROUTES_NAMED: usize = 4;
 
@@ -24,8 +26,11 @@ pub(super) fn describe(
     let is_inside = |route: &Route, range: &IpNetwork| {
         route.destination.prefix() > range.prefix() && range.contains(route.destination.network())
     };
+    // The kernel has a route for each IPv6 address of that device.
+    let of_dns = netlink.find_link(dns_device::NAME)?.map(|link| link.index);
     let foreign = routes.iter().filter(|route| {
         route.index != index
+            && Some(route.index) != of_dns
             && !shared.iter().any(|subnet| subnet.contains(route.destination.network()))
     });
     let overlaps = foreign

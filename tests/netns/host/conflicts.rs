@@ -3,8 +3,8 @@
 use weft::lab::WORLD;
 
 use super::{assert_no_problems, assert_recovers, cluster, http_status, on_node, problems};
-use crate::common::eventually;
 use crate::common::service::tcp;
+use crate::common::{eventually, wait_for_problem};
 
 #[test]
 fn conflicting_routes_and_rules_are_named() {
@@ -106,6 +106,17 @@ fn mtu_too_small_for_ipv6_is_named_and_fails_readiness() {
 
     lab.set_mtu("n1", 1500).unwrap();
     assert_recovers(&lab, "the MTU is restored");
+    assert_no_problems(&lab);
+    lab.finish();
+}
+
+#[test]
+fn an_ipv6_dns_address_hides_no_conflict() {
+    let lab = cluster("dns-route", "[dns]\naddresses = ['10.96.0.10', 'fd00:10:96::a']\n");
+
+    on_node(&lab, "ip route add blackhole 10.96.5.0/24");
+    wait_for_problem(&lab, "n1", "ip route del 10.96.5.0/24");
+    on_node(&lab, "ip route del 10.96.5.0/24");
     assert_no_problems(&lab);
     lab.finish();
 }
