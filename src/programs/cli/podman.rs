@@ -6,6 +6,7 @@
 //! also reports the results of the container's health check.
 
 mod cgroup;
+mod labels;
 mod routes;
 mod subnet_addresses;
 mod watcher;
@@ -313,7 +314,7 @@ fn call(
     (config["name"], config["network"], config["socket"]) =
         (json!(PODMAN), json!(options.network), json!(options.socket));
     let is_add = variable("CNI_COMMAND").is_some_and(|command| command == "ADD");
-    let labels = is_add.then(|| logged_labels(&options.podman, &container.id)).flatten();
+    let labels = is_add.then(|| labels::logged(&options.podman, &container)).flatten();
     config["args"] = json!({ "weft": Container { labels, ..container.clone() } });
     let run = || plugin::run(&variable, config.to_string().as_bytes());
     let outcome = if is_add { add_when_ready(options.socket.as_ref(), run) } else { run() };
@@ -360,26 +361,6 @@ fn add_when_ready(socket: &Path, add: impl Fn() -> Outcome) -> Outcome {
         #[expect(clippy::disallowed_methods, reason = "the interval between polls")]
         std::thread::sleep(RETRY_INTERVAL);
     }
-}
-
-/// Returns the labels in the container's `create` event, if the log has it.
-fn logged_labels(podman: &str, id: &str) -> Option<BTreeMap<String, String>> {
-    let filter = format!("container={id}");
-    let event = query(
-        podman,
-        &[
-            "events",
-            "--stream=false",
-            "--filter",
-            &filter,
-            "--filter",
-            "event=create",
-            "--format",
-            "json",
-        ],
-    )
-    .ok()?;
-    Some(Option::deserialize(&event["Attributes"]).ok()?.unwrap_or_default())
 }
 
 fn query(podman: &str, arguments: &[&str]) -> Result<Value> {

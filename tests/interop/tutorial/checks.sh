@@ -165,6 +165,23 @@ on n1 podman exec member busybox rm /ok
 if on n1 podman healthcheck run member; then false; fi
 eventually answers 'not ready' n3 weft endpoints
 on n1 podman pod rm -f -t 0 group
+
+# A pod of `podman kube play` has its labels, also once the event log is lost.
+on n1 podman import -q --change 'ENTRYPOINT ["/bin/sleep", "999"]' image.tar pause
+cat >played.yaml <<END
+apiVersion: v1
+kind: Pod
+metadata: {name: played, labels: {app: store}}
+spec: {containers: [{name: web, image: busybox, imagePullPolicy: Never, command: [/bin/httpd, -f, -h, /www]}]}
+END
+sed -i 's|^\[engine\]|&\ninfra_image = "localhost/pause"|' /etc/containers/containers.conf
+on n1 podman kube play --network weft played.yaml
+eventually answers page "${client[@]}" checked
+on n1 podman pod stop -t 0 played
+find /run -name events.log -delete
+on n1 podman pod start played
+eventually answers page "${client[@]}" checked
+on n1 podman pod rm -f -t 0 played
 on n1 weft delete -f checked.yaml --wait
 
 # A container keeps its routes, name server and ports when it leaves its first network.

@@ -3,7 +3,6 @@
 //! podman has no daemon to ask, and `weftd` lacks the privileges to run it. The process ends with the
 //! container. Unless that has a health check, it only watches `resolv.conf`, which shows a new bridge.
 
-use std::collections::BTreeMap;
 use std::fs;
 use std::io::{self, Write as _};
 use std::net::IpAddr;
@@ -21,7 +20,7 @@ use plan::inputs::membership::own_server_labels;
 use serde::Deserialize as _;
 use serde_json::Value;
 
-use super::{host_servers, query};
+use super::{host_servers, labels, query};
 
 /// The domain of the containers on podman's bridges.
 const BRIDGE_DOMAIN: &str = "dns.podman";
@@ -59,12 +58,13 @@ pub(super) fn run(
         };
         has_host_servers = replaced.is_err();
 
-        let mut labels: BTreeMap<_, _> =
-            Option::deserialize(&config["Labels"])?.unwrap_or_default();
-        labels.extend(own_server_labels(&own_servers));
-        container.labels = Some(labels);
         // Both requests are repeated while the daemon is down. It reports a container that stays blocked.
-        is_identified = is_identified || admin.identify(&container).is_ok();
+        if !is_identified {
+            let mut labels = labels::current(podman, &container, inspected)?;
+            labels.extend(own_server_labels(&own_servers));
+            container.labels = Some(labels);
+            is_identified = admin.identify(&container).is_ok();
+        }
 
         let networks = inspected["NetworkSettings"]["Networks"].as_object();
         let has_other_servers =
