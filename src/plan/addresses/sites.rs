@@ -18,6 +18,9 @@ use crate::inputs::stored::{Ledger, Place};
 /// How long the paths of a former place may still be reported.
 const PATH_EXPIRY: Duration = Duration::from_secs(10);
 
+/// The length of the IPv6 prefix that a home usually gets (RFC 6177).
+const SITE_PREFIX_LEN: u8 = 56;
+
 /// What the probes between sites have shown.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Sites {
@@ -96,7 +99,11 @@ impl Sites {
             && self.proven.contains(&(member.id, underlay)))
             || matches!(report.paths.get(&member.underlay), Some(PeerPath::Local(_)));
 
-        draft.requires_encryption() && (is_beyond_own_nat || has_other_site) && !has_answered_here
+        let is_behind_other_nat = (is_beyond_own_nat || has_other_site) && !has_answered_here;
+        let has_alias = draft.has_alias() || is_alias(member.underlay);
+        let is_behind_other_firewall = has_alias && has_other_prefix(draft, underlay);
+
+        draft.requires_encryption() && (is_behind_other_nat || is_behind_other_firewall)
     }
 
     /// Whether an address of a node at another site belongs to a machine at this one, which uses the same
@@ -106,6 +113,13 @@ impl Sites {
         !self.proven.contains(&(id, address))
             && (draft.host.subnets.is_on_link(address) || (!is_kubernetes && is_private(address)))
     }
+}
+
+/// Whether a global IPv6 `address` is outside this node's site. No NAT shows that.
+fn has_other_prefix(draft: &Draft<'_>, address: IpAddr) -> bool {
+    let own = draft.underlay_address().filter(IpAddr::is_ipv6);
+    let site = own.and_then(|own| IpNetwork::new(own, SITE_PREFIX_LEN).ok());
+    address.is_ipv6() && !is_private(address) && site.is_some_and(|site| !site.contains(address))
 }
 
 /// Returns the address to which the path to a node leads, unless that is a relay's.
@@ -175,6 +189,7 @@ mod tests {
     use vswitch::tables::Route;
 
     use super::*;
+    use crate::inputs::attributes::PrivateLink;
     use crate::testing::{ENCRYPTING, Node, REQUIRE};
 
     const HOME: IpAddr = IpAddr::V4(Ipv4Addr::new(203, 0, 113, 7));
@@ -216,6 +231,28 @@ mod tests {
             node.wait(10);
         }
         assert!(!matches!(route(&mut node), Route::Node(_) | Route::Nobody));
+    }
+
+    #[test]
+    fn over_ipv6_the_prefix_tells_the_sites_apart() {
+        let ip = |text: &str| text.parse::<IpAddr>().unwrap();
+        let alias = ip("fd77:6566:7400::2");
+
+        for (theirs, is_here) in [("2001:db8:0:2::2", true), ("2001:db8:0:100::2", false)] {
+            let mut node = at_home();
+            node.host.underlay.as_mut().unwrap().address = ip("2001:db8:0:1::1");
+            Arc::make_mut(&mut node.member(1).profile).underlay = ip("fd77:6566:7400::1");
+            Arc::make_mut(&mut node.member(2).profile).underlay = alias;
+
+            let report = Arc::make_mut(&mut node.probes.sites);
+            report.public = None;
+            report.paths.insert(alias, PeerPath::Local((ip(theirs), 4789).into()));
+
+            let peer = node.attributes_of(2);
+            peer.site = None;
+            peer.private_link = Some(PrivateLink { address: ip(theirs), macs: [].into() });
+            assert_eq!(route(&mut node) != Route::Outside, is_here, "{theirs}");
+        }
     }
 
     #[test]

@@ -86,8 +86,10 @@ impl Sites<'_> {
         let macs = || peers().flat_map(|(_, attributes)| &attributes.macs).map(|mac| mac.0);
 
         let servers = peers().filter(|(peer, attributes)| {
-            let is_public = !is_alias(peer.underlay) && !is_private(peer.underlay);
-            is_public && !is_on_link(peer.underlay) && !attributes.macs.is_empty()
+            let real = attributes.private_link.as_ref().filter(|_| is_alias(peer.underlay));
+            let underlay = real.map_or(peer.underlay, |link| link.address);
+            let is_public = !is_alias(underlay) && !is_private(underlay);
+            is_public && !is_on_link(underlay) && !attributes.macs.is_empty()
         });
         let mut addresses = Vec::from_iter(
             servers.flat_map(|(peer, _)| self.cx.plan.addresses.further_of(peer.id)),
