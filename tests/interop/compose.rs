@@ -130,6 +130,12 @@ fn a_container_keeps_its_address_and_a_network_its_options() {
 }
 
 #[test]
+fn an_endpoint_without_ipv6_is_reported() {
+    let ranges = format!("{DUAL_STACK} --service-range 10.96.0.0/12 --service-range fd00:96::/112");
+    on_hosts("endpoints", &ranges, include_str!("compose/endpoints.sh"));
+}
+
+#[test]
 fn a_repeated_init_changes_the_underlay() {
     on_hosts("underlay", "", include_str!("compose/underlay.sh"));
 }

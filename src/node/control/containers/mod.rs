@@ -446,7 +446,8 @@ impl Containers<'_> {
         let problem = problem.or(open);
         let problem = problem.or_else(|| container_view::shared_subnet(self.pods.ipam(), of_host));
         self.cx.diagnostics.set_problem(Subject::ContainerMembers, problem);
-        let problem = shortfalls::problem(self.pods, of_host);
+        let dead = shortfalls::dead_endpoint(self.pods, &self.cluster.shared().read());
+        let problem = shortfalls::problem(self.pods, of_host).or(dead);
         self.cx.diagnostics.set_problem(Subject::ContainerShortfalls, problem);
         let problem = runtimes::problem(self.pods.ipam(), self.node.underlay_address());
         self.cx.diagnostics.set_problem(Subject::Runtimes, problem);

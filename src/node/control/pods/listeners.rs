@@ -8,6 +8,7 @@ use std::path::Path;
 
 use cni::link::{ExistingInterface, LinkError};
 use cni::netns;
+use conf::cluster::Labels;
 use ipam::{Allocation, Attachment, HostPort};
 use vswitch::service::Protocol;
 
@@ -20,11 +21,21 @@ const UNCONNECTED: u8 = 7;
 /// Maximum number of sockets read per protocol and address family.
 const SOCKETS_MAX: usize = 256;
 
+/// Whether a container's interface lacks the IPv6 address that it was given.
+pub(super) fn has_ipv6_disabled(
+    held: &Allocation,
+    interface: &mut ExistingInterface,
+) -> Result<bool, LinkError> {
+    let is_container = held.record.labels.contains_key(Labels::CONTAINER);
+    let should_have = is_container && held.v6.is_some() && interface.link().is_up;
+    Ok(should_have && !interface.addresses()?.iter().any(IpAddr::is_ipv6))
+}
+
 /// Returns the first such port that is published in both families. `path` is the container's namespace.
 pub(super) fn ipv4_only(
     held: &Allocation,
     path: &Path,
-    interface: &mut ExistingInterface,
+    has_ipv6_disabled: bool,
 ) -> Result<Option<HostPort>, LinkError> {
     let mut ports = held.record.extras.host_ports.clone();
     ports.retain(|port| port.host_ip.is_none_or(|ip| ip.is_ipv6()));
@@ -33,7 +44,7 @@ pub(super) fn ipv4_only(
     }
 
     // Sockets of IPv6 exist despite `disable_ipv6`.
-    if interface.link().is_up && !interface.addresses()?.iter().any(IpAddr::is_ipv6) {
+    if has_ipv6_disabled {
         return Ok(ports.first().copied());
     }
 
@@ -84,6 +95,11 @@ fn served(table: &str, is_of_family: fn(&IpAddr) -> bool) -> io::Result<BTreeSet
 }
 
 impl LocalPods {
+    /// Returns what [`has_ipv6_disabled`] has last found for an interface.
+    pub(in crate::control) fn lacks_ipv6(&self, attachment: &Attachment) -> bool {
+        self.attached.get(attachment).is_some_and(|port| port.has_ipv6_disabled)
+    }
+
     /// Returns the port that [`ipv4_only`] has last found for an interface.
     pub(in crate::control) fn ipv4_only_port(&self, attachment: &Attachment) -> Option<HostPort> {
         self.attached.get(attachment)?.ipv4_only

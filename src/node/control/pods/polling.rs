@@ -89,7 +89,8 @@ impl LocalPods {
             port.next_hops =
                 next_hops::pin(&mut interface, held, &self.known_pods, &port.next_hops)?;
             port.added = added_addresses::read(&mut interface, held)?;
-            port.ipv4_only = listeners::ipv4_only(held, &netns.path, &mut interface)?;
+            port.has_ipv6_disabled = listeners::has_ipv6_disabled(held, &mut interface)?;
+            port.ipv4_only = listeners::ipv4_only(held, &netns.path, port.has_ipv6_disabled)?;
 
             if let Some(in_use) = interface.mac_in_use(&port.addresses)? {
                 mac = Mac(in_use);
