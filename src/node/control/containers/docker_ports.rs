@@ -19,7 +19,9 @@ impl Docker<'_> {
     /// Publishes a container's ports at `endpoint`, unless one of its endpoints has them.
     pub(crate) fn publish(&mut self, endpoint: &str, requests: &[PortRequest]) -> Result<()> {
         let mut held = self.find(endpoint).context("unknown endpoint")?;
-        if requests.is_empty() || self.publisher(&held).is_some() {
+        // Docker also asks for an internal network, once that is the container's last.
+        let is_closed = requests.is_empty() || membership::is_internal(&held);
+        if is_closed || self.publisher(&held).is_some() {
             return Ok(());
         }
         let mut taken = Vec::from_iter(
@@ -50,7 +52,9 @@ impl Docker<'_> {
     /// Gives a container's ports to its interface `chosen`.
     pub(super) fn move_ports(&mut self, mut chosen: Allocation) -> Result<()> {
         let former = self.publisher(&chosen).filter(|held| held.attachment != chosen.attachment);
-        let Some(former) = former else { return Ok(()) };
+        let Some(former) = former.filter(|_| !membership::is_internal(&chosen)) else {
+            return Ok(());
+        };
 
         let ports = former.record.extras.host_ports.clone();
         let marker = former.record.labels.get_key_value(ON_IPV6_LOOPBACK);
@@ -102,7 +106,7 @@ impl Docker<'_> {
     pub(super) fn pass_on_ports(&mut self, held: Allocation) -> Result<()> {
         let others = self.beside(&held);
         let Some(heir) = others.iter().find(|other| !membership::is_internal(other)) else {
-            // An internal endpoint has the ports if it has joined first.
+            // An earlier release has given them to the first endpoint, even if that is internal.
             return self.publisher(&held).map_or(Ok(()), |own| self.set_ports(own, Vec::new()));
         };
         let ports = held.record.extras.host_ports.into_iter();
