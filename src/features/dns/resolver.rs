@@ -223,6 +223,9 @@ impl Resolver {
         if let Some(answer) = self.answer_for_network(request, client) {
             return Some((answer.into(), Part::Cluster));
         }
+        if let Some(answer) = self.answer_short_name(request, client) {
+            return Some((answer.into(), Part::Cluster));
+        }
         if self.may_have_own_servers(client) {
             let (found, part) = self.look_up(&request.name, request.kind);
             let Found::Answer(answer) = found else { return None };

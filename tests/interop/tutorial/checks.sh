@@ -27,6 +27,7 @@ on n1 weft apply -f namesake.yaml --wait
 eventually answers 10.96 n1 podman exec web1 resolve web2.default.svc.cluster.local
 answers two "${client[@]}" web2
 answers two n2 docker exec web2 wget -qO- web2
+answers 10.96.0.77 n1 podman exec web1 resolve web2.default
 on n1 weft delete -f namesake.yaml --wait
 
 # podman's aliases, networks and health checks count too, and each of its name servers knows the cluster.
@@ -35,6 +36,7 @@ on n1 podman run -d --network weft:alias=store --network back --name both -p 808
     --label app=store --health-cmd 'test -e /ok' --health-interval disable busybox httpd -f -h /www
 eventually answers page n2 docker exec web2 wget -qO- store
 answers page "${client[@]}" store
+[[ $(on n1 podman exec both grep search /etc/resolv.conf | grep -o ' default.svc' | wc -l) == 1 ]]
 answers page n1 podman run --rm --network back busybox wget -qO- both
 answers 'bad address' n1 podman run --rm --network back busybox sh -c '! wget -qO- web1 2>&1'
 answers REFUSED n1 podman exec both sh -c 'busybox nslookup db.dns.podman. || true'

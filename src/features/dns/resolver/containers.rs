@@ -26,6 +26,13 @@ fn is_for_upstream(request: &Request) -> bool {
     request.name.num_labels() > 1 && !own_kinds.contains(&request.kind)
 }
 
+/// Gives the records of the `full` name the one that the client has `asked` for.
+fn rename(answer: &mut Answer, full: &Name, asked: &Name) {
+    for record in answer.answers.iter_mut().filter(|record| record.name == *full) {
+        record.name = asked.clone();
+    }
+}
+
 impl Resolver {
     /// Replaces the translations. They must be in place, because the containers then use them.
     #[doc(hidden)]
@@ -116,6 +123,30 @@ impl Resolver {
         Some(Answer::records(data.map(record).collect()))
     }
 
+    /// Answers a container's query for a name such as `SERVICE.NAMESPACE`. podman sets no `ndots`, so musl
+    /// tries no search domain for it.
+    pub(super) fn answer_short_name(&self, request: &Request, client: IpAddr) -> Option<Answer> {
+        if request.name.num_labels() < 2 || !self.is_container(client) {
+            return None;
+        }
+        let Found::Foreign = self.look_up(&request.name, request.kind).0 else { return None };
+
+        let name = self.complete(request, client)?;
+        let Found::Answer(mut answer) = self.look_up(&name, request.kind).0 else { return None };
+        rename(&mut answer, &name, &request.name);
+        Some(answer)
+    }
+
+    fn is_container(&self, client: IpAddr) -> bool {
+        let directory = self.directory();
+        let known = directory.as_ref().filter(|directory| !directory.containers.is_empty());
+        known.is_some_and(|directory| {
+            directory.client(client).is_some_and(|(namespace, name)| {
+                directory.containers.contains(&ObjectName::new(namespace.as_str(), name.as_str()))
+            })
+        })
+    }
+
     /// Answers a Docker container, which has no search domains of the cluster. Returns `None` for a
     /// name that is Docker's to resolve.
     #[doc(hidden)]
@@ -131,9 +162,7 @@ impl Resolver {
         let name = if is_known { request.name.clone() } else { self.complete(request, client)? };
         let (mut answer, part) =
             self.answer(&Request { name: name.clone(), ..request.clone() }, client).await;
-        for record in answer.answers.iter_mut().filter(|record| record.name == name) {
-            record.name = request.name.clone();
-        }
+        rename(&mut answer, &name, &request.name);
         self.finish(request, client, &answer, part, began.elapsed());
         Some(rotated(answer, request.id))
     }
