@@ -130,7 +130,7 @@ fn a_container_keeps_its_address_and_a_network_its_options() {
 }
 
 #[test]
-fn an_endpoint_without_ipv6_is_reported() {
+fn containers_are_endpoints_as_their_manifests_say() {
     let ranges = format!("{DUAL_STACK} --service-range 10.96.0.0/12 --service-range fd00:96::/112");
     on_hosts("endpoints", &ranges, include_str!("compose/endpoints.sh"));
 }

@@ -100,6 +100,7 @@ impl Control {
             self.probes().apply();
         }
         if mem::take(&mut self.cx.dirty.manifests) {
+            self.cluster.read_templates(&mut self.cx);
             self.probes().select();
             self.links().read_exports();
         }

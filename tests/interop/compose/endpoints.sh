@@ -12,3 +12,28 @@ eventually answers 'its container four has IPv6 disabled' n1 weft status -o json
 
 on n1 docker rm -f four
 eventually is_healthy n1
+
+# A workload's template names the ports of running containers, and of later ones.
+on n1 weft apply --wait -f - <<END
+{apiVersion: v1, kind: Service, metadata: {name: named}, spec: {clusterIP: 10.96.0.80, selector: {app: web}, ports: [{port: 81, targetPort: http}]}}
+---
+apiVersion: apps/v1
+kind: Deployment
+metadata: {name: web}
+spec:
+  selector: {matchLabels: {app: web}}
+  template:
+    metadata: {labels: {app: web}}
+    spec: {containers: [{name: web, image: busybox, ports: [{name: http, containerPort: 80}]}]}
+END
+eventually on n2 curl -fsS -m 3 10.96.0.80:81
+on n1 docker rm -f both
+serve n1 db --network weft --label app=web
+eventually on n2 curl -fsS -m 3 10.96.0.80:81
+
+# A namesake on another host misses the Pod manifest, which is reported.
+on n1 weft apply --wait -f - <<<'{apiVersion: v1, kind: Pod, metadata: {name: db, labels: {tier: data}}, spec: {containers: []}}'
+on n2 weft containers setup docker
+serve n2 db --network weft
+eventually answers 'db-n2 lacks the labels of the Pod manifest db' n2 weft status -o json
+is_healthy n1

@@ -5,6 +5,7 @@
 
 mod holdings;
 mod lookups;
+mod templates;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -119,6 +120,8 @@ pub struct ClusterState {
     services_by_address: BTreeSet<(IpAddr, ObjectName)>,
     /// Why the pod at each of these addresses fails its readiness probe.
     unready: BTreeMap<IpAddr, String>,
+    /// The pod templates that name ports.
+    templates: Vec<Arc<Pod>>,
     cluster_set: linked::ClusterSet,
     further_addresses: BTreeMap<Arc<str>, BTreeSet<IpAddr>>,
     /// The same by address.
@@ -192,6 +195,7 @@ impl ClusterState {
             pods_by_address: BTreeMap::new(),
             services_by_address: BTreeSet::new(),
             unready: BTreeMap::new(),
+            templates: Vec::new(),
             further_addresses: BTreeMap::new(),
             nodes_by_address: BTreeMap::new(),
             cluster_set: linked::ClusterSet::default(),
@@ -531,7 +535,7 @@ impl ClusterState {
             addresses,
             host_network: latest.is_some_and(|fact| fact.host_network)
                 || manifest.is_some_and(|pod| pod.host_network),
-            manifest: entry.manifest.clone(),
+            manifest: entry.manifest.clone().or_else(|| self.ports_from_template(latest?)),
             attached: latest.is_some(),
         })
     }

@@ -259,6 +259,13 @@ impl Directory {
         refused
     }
 
+    /// Returns the pod templates of all workloads.
+    #[doc(hidden)]
+    pub fn templates(&self) -> Vec<Arc<Pod>> {
+        let ignored = self.files.values().flat_map(|file| &file.manifests.ignored);
+        ignored.filter_map(|object| object.pod.clone()).collect()
+    }
+
     /// Iterates over the readiness probes of all objects.
     pub fn probes(&self) -> impl Iterator<Item = &ProbeRule> {
         self.probes.values().flatten()

@@ -160,6 +160,13 @@ impl ClusterView {
         cx.dirty.objects.merge(self.shared.write().set_unready(unready));
     }
 
+    /// Passes the templates of the declared workloads to the state.
+    pub(super) fn read_templates(&self, cx: &mut Context) {
+        let Some(directory) = self.directory() else { return };
+        let templates = directory.lock().templates();
+        cx.dirty.objects.merge(self.shared.write().set_templates(templates));
+    }
+
     /// Applies objects that no source has: those of linked clusters, and those of `weft check`.
     pub(super) fn apply_derived(&self, cx: &mut Context, changes: Vec<Change>) {
         if !changes.is_empty() {

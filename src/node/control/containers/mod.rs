@@ -247,7 +247,11 @@ impl Containers<'_> {
         };
         attach.ips.retain(|address| address.is_ipv4() || has_ipv6 || !is_declared(address));
 
+        // podman joins the search lists of all networks, and musl ignores more than 255 bytes.
+        let is_first =
+            pods.ipam().iter().all(|held| held.attachment.container_id != attach.container_id);
         let namespace = pod.as_ref().map_or("default", |pod| &pod.namespace);
+        let search = is_first.then(|| container_search_domains(&cx.config, namespace));
         if cx.config.dns.enabled && attach.conf.dns.nameservers.is_empty() {
             attach.conf.dns = Dns {
                 nameservers: cluster
@@ -256,7 +260,7 @@ impl Containers<'_> {
                     .iter()
                     .map(ToString::to_string)
                     .collect(),
-                search: container_search_domains(&cx.config, namespace),
+                search: search.unwrap_or_default(),
                 ..Dns::default()
             };
         }
@@ -447,7 +451,8 @@ impl Containers<'_> {
         let problem = problem.or_else(|| container_view::shared_subnet(self.pods.ipam(), of_host));
         self.cx.diagnostics.set_problem(Subject::ContainerMembers, problem);
         let dead = shortfalls::dead_endpoint(self.pods, &self.cluster.shared().read());
-        let problem = shortfalls::problem(self.pods, of_host).or(dead);
+        let unlabelled = shortfalls::missed_manifest(self.pods, &self.cluster.shared().read());
+        let problem = shortfalls::problem(self.pods, of_host).or(dead).or(unlabelled);
         self.cx.diagnostics.set_problem(Subject::ContainerShortfalls, problem);
         let problem = runtimes::problem(self.pods.ipam(), self.node.underlay_address());
         self.cx.diagnostics.set_problem(Subject::Runtimes, problem);

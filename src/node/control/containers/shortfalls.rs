@@ -53,6 +53,24 @@ pub(super) fn dead_endpoint(pods: &LocalPods, state: &ClusterState) -> Option<St
     })
 }
 
+/// Describes a container that lacks the labels of its Pod manifest, because another one has its name.
+pub(super) fn missed_manifest(pods: &LocalPods, state: &ClusterState) -> Option<String> {
+    pods.ipam().iter().find_map(|held| {
+        let pod = held.record.pod.as_ref()?;
+        let name = super::dns_label(membership::of_interface(held)?.aliases.first()?);
+        let manifest = state.pod(&pod.namespace, &name)?.manifest.as_ref()?;
+
+        let labels = &state.pod(&pod.namespace, &pod.name)?.labels;
+        (!labels.contains_all(&manifest.labels)).then(|| {
+            format!(
+                "the pod {} lacks the labels of the Pod manifest {name}, because another container \
+                 has that name. Policies may miss it: give the labels to the container itself",
+                pod.name
+            )
+        })
+    })
+}
+
 fn recorded(held: &Allocation) -> Option<String> {
     let kind = held.record.labels.get(LABEL)?;
     let name = &held.record.pod.as_ref()?.name;

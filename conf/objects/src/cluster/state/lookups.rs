@@ -230,7 +230,7 @@ impl ClusterState {
             ObjectKind::Namespace => self.namespaces().count(),
             ObjectKind::Node => self.nodes().count(),
             ObjectKind::ServiceCidr => self.service_cidrs.len(),
-            ObjectKind::Pod => self.pods().filter(|pod| pod.manifest.is_some()).count(),
+            ObjectKind::Pod => self.pods.iter().filter(|pod| pod.manifest.is_some()).count(),
             ObjectKind::Service => self.services.len(),
             ObjectKind::EndpointSlice => self.slices.len(),
             ObjectKind::Secret => self.secrets.len(),
