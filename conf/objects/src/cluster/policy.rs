@@ -113,7 +113,8 @@ impl Object {
         } else if self.key().id.name.ends_with(UNKNOWN_NAMESPACE) {
             "it isolates the pods that it selects in any namespace".to_owned()
         } else {
-            "each invalid part is replaced by the strictest choice, and may deny more".to_owned()
+            "invalid peers match everything in Deny rules, and other invalid parts get the strictest choice"
+                .to_owned()
         };
         Some(format!("this policy has no earlier valid version; until it is fixed, {what}"))
     }

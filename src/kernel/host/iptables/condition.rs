@@ -18,7 +18,7 @@ pub(super) struct Condition<'a> {
     pub(super) set: Option<&'a str>,
 }
 
-/// A match that tells the clients of one port apart.
+/// A match that distinguishes the clients of one port.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Client<'a> {
     is_negated: bool,
