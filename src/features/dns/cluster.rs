@@ -149,7 +149,9 @@ impl ClusterZones {
                     false => self.no_data(),
                 }
             }
-            [address, namespace, "pod"] => self.pod(directory, name, address, namespace, kind),
+            [pod @ .., namespace, "pod"] if !pod.is_empty() => {
+                self.pod(directory, name, &pod.join("."), namespace, kind)
+            }
             [host, service, namespace, "svc"] if !host.starts_with('_') => {
                 self.endpoint(name, directory.endpoints(namespace, service), host, kind)
             }

@@ -37,3 +37,30 @@ on n2 weft containers setup docker
 serve n2 db --network weft
 eventually answers 'db-n2 lacks the labels of the Pod manifest db' n2 weft status -o json
 is_healthy n1
+on n2 docker rm -f db
+
+# `podman kube play` passes on a manifest's labels, but not its namespace or a name with dots.
+serve n2 early-pod --network weft --label app=early
+on n1 weft apply --wait -f - <<END
+{apiVersion: v1, kind: Pod, metadata: {name: my.app, namespace: shop, labels: {app: mine}}, spec: {containers: []}}
+---
+apiVersion: apps/v1
+kind: Deployment
+metadata: {name: early, namespace: shop}
+spec: {template: {metadata: {labels: {app: early}}, spec: {containers: []}}}
+---
+{apiVersion: v1, kind: Service, metadata: {name: early, namespace: shop}, spec: {selector: {app: early}, ports: [{port: 80}]}}
+END
+eventually answers 'early-pod is in the namespace default, although its manifest is shop/early' n2 weft status -o json
+
+on n2 docker restart early-pod
+serve n2 my.app --network weft --label app=mine
+eventually gets n1 db early.shop
+eventually gets n1 db my.app.shop.pod.cluster.local
+eventually is_healthy n2
+
+# A container without those labels is another one.
+on n2 docker rm -f my.app
+serve n2 my.app --network weft
+eventually gets n1 db my-app.default.pod.cluster.local
+is_healthy n2

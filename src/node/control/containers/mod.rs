@@ -3,6 +3,7 @@
 //! A runtime cannot always be queried while it starts a container. The container is then attached
 //! with a marker label, which blocks its traffic until its labels, and thus its policies, are known.
 
+mod declared;
 mod docker;
 mod docker_ports;
 mod docker_routes;
@@ -40,6 +41,7 @@ use plan::inputs::membership::{
 };
 use plan::outputs::unpublished::is_routed;
 
+use self::declared::Declarations;
 pub(super) use self::docker::{Docker, DockerState};
 pub(crate) use self::docker::{DockerEndpoint, Joined, docker_peer};
 pub(super) use self::endpoints::{EndpointHost, Endpoints};
@@ -174,9 +176,8 @@ impl Containers<'_> {
     /// A new one is not ready before its runtime has reported its health.
     fn identity_of(&mut self, container: &Container) -> Option<Identity> {
         let mut labels = container.labels.clone()?;
-        let namespace = labels
-            .get(NAMESPACE)
-            .map_or_else(|| "default".to_owned(), |namespace| dns_label(namespace));
+        let declared =
+            Declarations::new(&self.cluster.shared().read()).pod(&container.name, &labels);
         labels.retain(|key, value| {
             ![UNIDENTIFIED, PART, shortfalls::LABEL].contains(&key.as_str())
                 && !membership::is_reserved(key)
@@ -207,11 +208,7 @@ impl Containers<'_> {
         if known.is_none() && container.membership.is_some() {
             self.health.set(&container.id, Health::Starting, Instant::now());
         }
-        let pod = ipam::Pod {
-            namespace,
-            name: dns_label(&container.name),
-            uid: Some(container.id.clone()),
-        };
+        let pod = ipam::Pod { uid: Some(container.id.clone()), ..declared };
         Some((known.unwrap_or_else(|| self.with_free_name(pod)), labels))
     }
 
@@ -451,7 +448,7 @@ impl Containers<'_> {
         let problem = problem.or_else(|| container_view::shared_subnet(self.pods.ipam(), of_host));
         self.cx.diagnostics.set_problem(Subject::ContainerMembers, problem);
         let dead = shortfalls::dead_endpoint(self.pods, &self.cluster.shared().read());
-        let unlabelled = shortfalls::missed_manifest(self.pods, &self.cluster.shared().read());
+        let unlabelled = declared::problem(self.pods.ipam(), &self.cluster.shared().read());
         let problem = shortfalls::problem(self.pods, of_host).or(dead).or(unlabelled);
         self.cx.diagnostics.set_problem(Subject::ContainerShortfalls, problem);
         let problem = runtimes::problem(self.pods.ipam(), self.node.underlay_address());

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
-use conf::cluster::{ClusterState, Labels, names};
+use conf::cluster::{ClusterState, names};
 use ipam::Allocation;
 use ipnetwork::IpNetwork;
 use plan::inputs::membership::{self, Membership};
@@ -37,7 +37,7 @@ pub(super) fn dead_endpoint(pods: &LocalPods, state: &ClusterState) -> Option<St
     let mut without = pods.ipam().iter().filter(|held| pods.lacks_ipv6(&held.attachment));
     without.find_map(|held| {
         let pod = held.record.pod.as_ref()?;
-        let labels = Labels::from_iter(held.record.labels.clone());
+        let labels = &state.pod(&pod.namespace, &pod.name)?.labels;
 
         let of_ipv6 = state.services().filter(|view| view.cluster_ips.iter().any(IpAddr::is_ipv6));
         let service = of_ipv6.map(|view| &view.service).find(|service| {
@@ -50,24 +50,6 @@ pub(super) fn dead_endpoint(pods: &LocalPods, state: &ClusterState) -> Option<St
              Remove its `disable_ipv6`, or give the Service only IPv4",
             service.id, pod.name
         ))
-    })
-}
-
-/// Describes a container that lacks the labels of its Pod manifest, because another one has its name.
-pub(super) fn missed_manifest(pods: &LocalPods, state: &ClusterState) -> Option<String> {
-    pods.ipam().iter().find_map(|held| {
-        let pod = held.record.pod.as_ref()?;
-        let name = super::dns_label(membership::of_interface(held)?.aliases.first()?);
-        let manifest = state.pod(&pod.namespace, &name)?.manifest.as_ref()?;
-
-        let labels = &state.pod(&pod.namespace, &pod.name)?.labels;
-        (!labels.contains_all(&manifest.labels)).then(|| {
-            format!(
-                "the pod {} lacks the labels of the Pod manifest {name}, because another container \
-                 has that name. Policies may miss it: give the labels to the container itself",
-                pod.name
-            )
-        })
     })
 }
 

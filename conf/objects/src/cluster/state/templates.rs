@@ -1,4 +1,4 @@
-//! The names that the templates of workloads give to the ports of pods without a Pod object.
+//! The templates of workloads, which name the ports of pods without a Pod object.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -10,8 +10,7 @@ impl ClusterState {
     /// Replaces the templates. Each applies to the pods in its namespace that have all its labels.
     #[doc(hidden)]
     pub fn set_templates(&mut self, mut templates: Vec<Arc<Pod>>) -> Delta {
-        let has_names = |pod: &Pod| pod.ports.iter().any(|port| !port.name.is_empty());
-        templates.retain(|template| has_names(template) && !template.labels.is_empty());
+        templates.retain(|template| !template.labels.is_empty());
 
         let mut delta = Delta::default();
         if templates == self.templates || self.config().authority != Authority::Weft {
@@ -27,9 +26,16 @@ impl ClusterState {
         delta
     }
 
+    /// Iterates over the templates that have labels.
+    #[doc(hidden)]
+    pub fn templates(&self) -> impl Iterator<Item = &Pod> {
+        self.templates.iter().map(AsRef::as_ref)
+    }
+
     /// Returns a Pod that declares only the ports of the first template that applies.
     pub(super) fn ports_from_template(&self, fact: &PodFact) -> Option<Arc<Pod>> {
-        let template = self.templates.iter().find(|template| {
+        let has_names = |pod: &&Pod| pod.ports.iter().any(|port| !port.name.is_empty());
+        let template = self.templates().filter(has_names).find(|template| {
             template.id.namespace == fact.id.namespace && fact.labels.contains_all(&template.labels)
         })?;
 
