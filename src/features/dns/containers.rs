@@ -13,7 +13,7 @@ const PROJECT: &str = "com.docker.compose.project";
 #[derive(Debug, Clone)]
 struct Container {
     project: Option<Arc<str>>,
-    /// Each has the addresses that the container's names in it resolve to.
+    /// In the order of their precedence. Each has the addresses that the container's names in it resolve to.
     networks: Vec<Membership>,
     has_own_dns: bool,
 }
@@ -30,17 +30,24 @@ pub(crate) struct ContainerNames {
 struct Distance {
     /// Whether it is outside the client's project.
     is_foreign: bool,
-    /// The position of its network among the client's. As in Docker, internal ones come last.
+    /// The position of its network among the client's.
     network: usize,
     is_unready: bool,
 }
 
 impl Container {
     fn of(pod: &PodView) -> Option<Self> {
+        let has_ipv6 =
+            |own: &Membership| pod.labels.get(&format!("{DUAL_STACK}{}", own.network)).is_some();
+
+        // As in Docker, networks with an IPv6 gateway come first, and internal ones last.
         let mut networks = Membership::all(&pod.labels);
+        networks.sort_by_key(|own| {
+            (own.is_internal, own.is_internal || !has_ipv6(own), own.network.clone())
+        });
         for own in &mut networks {
             own.addresses = own.addresses_among(&pod.addresses).collect();
-            if pod.labels.get(&format!("{DUAL_STACK}{}", own.network)).is_none() {
+            if !has_ipv6(own) {
                 own.addresses.truncate(1);
             }
         }
@@ -119,11 +126,9 @@ impl ContainerNames {
         unready: &BTreeSet<IpAddr>,
     ) -> Vec<IpAddr> {
         let Some(client) = self.containers.get(client) else { return Vec::new() };
-        let mut networks = Vec::from_iter(&client.networks);
-        networks.sort_by_key(|own| (own.is_internal, &own.network));
 
         let mut found = Vec::new();
-        for (position, Membership { network, .. }) in networks.into_iter().enumerate() {
+        for (position, Membership { network, .. }) in client.networks.iter().enumerate() {
             let short = name.strip_suffix(&format!(".{}", network.to_ascii_lowercase()));
             let names = short.into_iter().chain([name]);
             let holders = names.filter_map(|name| self.named.get(&(network.clone(), name.into())));
