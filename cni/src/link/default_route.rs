@@ -9,7 +9,7 @@ use ipnetwork::IpNetwork;
 
 use super::pod::{own_routes, own_table};
 use super::routes::default_destination;
-use super::rules::{Matched, OWN, Rule};
+use super::rules::{Matched, OWN, PEER, Rule};
 use super::{ExistingInterface, LinkError, Netlink, Route};
 
 /// `RT_TABLE_MAIN` from `linux/rtnetlink.h`.
@@ -49,7 +49,7 @@ impl ExistingInterface {
             // Docker finds its default route by the route to the gateway, which the rules for the
             // pod ranges would take from the first interface's table.
             if gateway.is_ipv6() {
-                self.netlink.limit_ipv6_peer_rules()?;
+                self.netlink.limit_ipv6_rules(PEER)?;
             }
             self.netlink.set_rule(&Rule { matched: Matched::Peer(gateway.into()), table: MAIN })?;
             self.netlink.set_route_in(MAIN, &Route::on_link(IpNetwork::from(gateway), index))?;

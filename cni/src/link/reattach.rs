@@ -15,7 +15,7 @@ use super::aliases;
 use super::pod::{
     GSO_SIZE_MAX, add_routes, gso_max_segments, mac_text, overlaps, own_routes, own_table,
 };
-use super::rules::{Matched, Rule};
+use super::rules::{Matched, PEER, Rule, TO};
 use super::{Link, LinkError, Netlink, PodInterface, Route};
 
 /// The contents of the alias, for example `weft 0a:58:0a:f4:01:05 1450 10.244.1.1`.
@@ -293,6 +293,10 @@ impl ExistingInterface {
                 netlink.set_route_in(table, &route)?;
             }
             allow_next_hops(netlink, gateway, index)?;
+            if gateway.is_ipv6() {
+                netlink.limit_ipv6_rules(TO)?;
+            }
+
             let mut rules =
                 if is_fallback { wanted.rules(&link.name, index, gateway) } else { Vec::new() };
             for range in ranges.iter().copied().filter(|range| range.is_ipv4() == gateway.is_ipv4())
@@ -339,7 +343,7 @@ impl ExistingInterface {
         let mut wanted = aliases::set(netlink, index, gateways, &aliases, prefixes)?;
         let peers = Vec::from_iter(peers.iter().copied().filter(is_usable));
         if peers.iter().any(IpAddr::is_ipv6) {
-            netlink.limit_ipv6_peer_rules()?;
+            netlink.limit_ipv6_rules(PEER)?;
         }
         wanted.extend(peers.into_iter().map(|peer| Matched::Peer(peer.into())));
         wanted.extend(

@@ -28,8 +28,9 @@ use super::{LinkError, Netlink};
 /// metric, above those that the kernel and common tools choose.
 pub(super) const OWN: u32 = 4096;
 
-/// The priorities of [`Matched::Peer`] and [`Matched::Prefix`].
-const PEER: u32 = OWN - 1;
+/// The priorities of [`Matched::Peer`], [`Matched::To`] and [`Matched::Prefix`].
+pub(super) const PEER: u32 = OWN - 1;
+pub(super) const TO: u32 = OWN + 1;
 const PREFIX: u32 = OWN + 3;
 
 /// Maximum number of rules deleted per call. A privileged pod can create very many, which would
@@ -77,7 +78,7 @@ impl Rule {
         // The kernel takes a rule for a duplicate of a more specific one with the same priority.
         match self.matched {
             Matched::From(_) | Matched::Interface { .. } => OWN,
-            Matched::To(_) => OWN + 1,
+            Matched::To(_) => TO,
             Matched::Between(..) => OWN + 2,
             Matched::Peer(_) => PEER,
             Matched::Prefix(_) => PREFIX,
@@ -99,7 +100,7 @@ impl Rule {
                 message.header.family = family(range.is_ipv4());
                 message.header.dst_len = range.prefix();
                 message.attributes.push(RuleAttribute::Destination(range.ip()));
-                // Replies from another interface's address keep their route. IPv6 cannot express that.
+                // Replies from another interface's address keep their route. See `Netlink::limit_ipv6_rules` for IPv6.
                 if range.is_ipv4() && self.priority() != PREFIX {
                     message.header.src_len = 32;
                     message.attributes.push(RuleAttribute::Source([0; 4].into()));
@@ -266,9 +267,9 @@ impl Netlink {
         unless(added, libc::EEXIST)
     }
 
-    /// Lets IPv6 packets that already have a source skip the rules of [`Matched::Peer`], which then
+    /// Lets IPv6 packets that already have a source skip the rules that are added at `limited` later, which then
     /// apply only to new connections. A lookup without a source matches no rule that has one.
-    pub(super) fn limit_ipv6_peer_rules(&mut self) -> Result<(), LinkError> {
+    pub(super) fn limit_ipv6_rules(&mut self, limited: u32) -> Result<(), LinkError> {
         let rule = |action, priority| {
             let mut message = RuleMessage::default();
             message.header.family = AddressFamily::Inet6;
@@ -277,12 +278,16 @@ impl Netlink {
             message
         };
 
-        let mut rules = vec![rule(RuleAction::Nop, OWN)];
+        // Rules of one priority apply in the order of their creation. That before `TO` is in use.
+        let before = if limited == PEER { PEER - 1 } else { limited };
+        let after = limited + 1;
+
+        let mut rules = vec![rule(RuleAction::Nop, after)];
         for first_group in [0, 0x8000] {
             let half = IpAddr::from([first_group, 0, 0, 0, 0, 0, 0, 0]);
-            let mut skip = rule(RuleAction::Goto, PEER - 1);
+            let mut skip = rule(RuleAction::Goto, before);
             skip.header.src_len = 1;
-            skip.attributes.extend([RuleAttribute::Source(half), RuleAttribute::Goto(OWN)]);
+            skip.attributes.extend([RuleAttribute::Source(half), RuleAttribute::Goto(after)]);
             rules.push(skip);
         }
 

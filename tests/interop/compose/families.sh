@@ -44,3 +44,6 @@ serve n1 published --network four -p 8080:80
 eventually on n2 curl -gfsS -m 3 'http://[2001:db8::1]:8080/'
 on n1 docker network connect dual four-client
 eventually gets n1 four-client 'http://[2001:db8::2]:8000/'
+
+# The members of that network are reached through its interface, which now has the default route.
+eventually gets n1 four-client "http://[$(records four-client AAAA dual-server)]/"

@@ -27,7 +27,9 @@ impl Docker<'_> {
         let mut all = self.find(endpoint).map(|held| self.beside(&held)).unwrap_or_default();
         all.retain(|held| membership::network_of(held).is_some() && !membership::is_internal(held));
 
-        let first = all.iter().min_by_key(|held| membership::network_of(held));
+        let first = all
+            .iter()
+            .min_by_key(|held| (!membership::is_dual_stack(held), membership::network_of(held)));
         first.map_or(Ok(()), |first| self.route_through(&first.attachment.container_id))
     }
 }
