@@ -8,7 +8,7 @@ use crate::common::manual::{script, shell};
 use crate::common::{IP, IPTABLES, Missing, NFT, TestLab, require_labs, require_programs, skip};
 use crate::containers::{add_musl_resolver, make_rootfs};
 
-const DUAL_STACK: &str = "--pod-range 10.244.0.0/16 --pod-range fd00:10:244::/56";
+pub(crate) const DUAL_STACK: &str = "--pod-range 10.244.0.0/16 --pod-range fd00:10:244::/56";
 
 /// Returns the commands of `docs/containers.md`: the Compose example, and the rest.
 pub(crate) fn examples() -> (String, String) {

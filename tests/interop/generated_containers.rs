@@ -1,4 +1,4 @@
-//! Seeded operations on Docker containers, with Docker's own bridges as the reference model.
+//! Seeded operations on containers, with Docker's own bridges as the reference model.
 //!
 //! Two hosts with Weft must behave like one host with bridges. After each operation, the names, what new
 //! connections reach and the clients that servers see must be the same, the connections that have survived on the
@@ -10,27 +10,59 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::env;
+use std::path::Path;
 
 use rand::rngs::StdRng;
 use rand::seq::IteratorRandom as _;
 use rand::{RngExt as _, SeedableRng as _};
 
-use crate::compose::on_hosts;
+use crate::common::{Missing, skip};
+use crate::compose::{DUAL_STACK, on_hosts};
 
 const OPERATIONS: usize = 24;
 const CONTAINERS: u8 = 5;
 const NETWORKS: u8 = 4;
+const PODMAN: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/target/tools/podman5");
 const OUTSIDE: &str = "192.168.77.254";
 
 #[test]
 fn two_hosts_behave_like_one_with_bridges() {
+    compare(Topology::Docker);
+}
+
+#[test]
+fn two_dual_stack_hosts_behave_like_one_with_bridges() {
+    compare(Topology::DualStack);
+}
+
+#[test]
+fn hosts_with_docker_and_podman_5_behave_like_one_with_bridges() {
+    if !Path::new(PODMAN).exists() {
+        skip(Missing::Program, &format!("no {PODMAN}; `.ci/run interop` installs it"));
+    }
+    compare(Topology::Podman);
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Topology {
+    Docker,
+    DualStack,
+    /// `n2` runs podman.
+    Podman,
+}
+
+fn compare(topology: Topology) {
+    let ranges = if topology == Topology::DualStack { DUAL_STACK } else { "" };
+    let podman = if topology == Topology::Podman { PODMAN } else { "" };
     let programs = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/interop/compose/generated");
     let operations = include_str!("compose/generated/operations.sh");
 
     for seed in env::var("WEFT_SEEDS").unwrap_or_else(|_| "1".to_owned()).split_whitespace() {
-        let scenario = Scenario::generate(seed.parse().unwrap()).join("\n");
+        let scenario = Scenario::generate(topology, seed.parse().unwrap()).join("\n");
         println!("seed {seed}:\n{scenario}");
-        on_hosts("generated", "", &format!("programs={programs:?}\n{operations}\n{scenario}"));
+
+        let script = format!("programs={programs:?} podman={podman:?}\n{operations}\n{scenario}");
+        on_hosts(&format!("generated{}", topology as u8), ranges, &script);
     }
 }
 
@@ -39,6 +71,7 @@ struct Network {
     is_internal: bool,
     number: u8,
     has_subnet: bool,
+    has_ipv6: bool,
 }
 
 impl Network {
@@ -64,6 +97,7 @@ struct Container {
 
 /// Writes commands of `operations.sh`.
 struct Scenario {
+    topology: Topology,
     random: StdRng,
     networks: Vec<Network>,
     containers: BTreeMap<u8, Container>,
@@ -71,8 +105,9 @@ struct Scenario {
 }
 
 impl Scenario {
-    fn generate(seed: u64) -> Vec<String> {
+    fn generate(topology: Topology, seed: u64) -> Vec<String> {
         let mut scenario = Self {
+            topology,
             random: StdRng::seed_from_u64(seed),
             networks: Vec::new(),
             containers: BTreeMap::new(),
@@ -88,17 +123,20 @@ impl Scenario {
     }
 
     fn add_network(&mut self, number: u8) {
-        let network = Network {
-            is_internal: number > 0 && self.random.random_bool(0.3),
-            number,
-            has_subnet: self.random.random_bool(0.6),
-        };
+        let is_internal = number > 0 && self.random.random_bool(0.3);
+        let has_subnet = self.random.random_bool(0.6);
+        // A bridge of Docker 20.10 needs a subnet for IPv6.
+        let has_ipv6 = has_subnet && self.is_dual_stack() && self.random.random_bool(0.7);
+        let network = Network { is_internal, number, has_subnet, has_ipv6 };
 
         let mut line = format!("network {}", network.name());
         if network.has_subnet {
             let range = format!("10.77.{number}.128/25");
             line += &format!(" --subnet {} --ip-range {range}", network.subnet());
             line += &format!(" --gateway 10.77.{number}.1");
+        }
+        if network.has_ipv6 {
+            line += &format!(" --ipv6 --subnet fd77:{number}::/64");
         }
         if network.is_internal {
             line += " --internal";
@@ -150,8 +188,8 @@ impl Scenario {
             line += " --network-alias pool";
         }
         if self.random.random_bool(0.7) {
-            let bound = if self.random.random_bool(0.25) { "127.0.0.1" } else { "0.0.0.0" };
-            line += &format!(" -p {bound}:800{number}:8 -p {bound}:800{number}:8/udp");
+            let bound = if self.random.random_bool(0.25) { "127.0.0.1:" } else { "" };
+            line += &format!(" -p {bound}800{number}:8 -p {bound}800{number}:8/udp");
         }
         self.lines.push(line);
 
@@ -201,14 +239,19 @@ impl Scenario {
 
     fn toggle_rule(&mut self, number: u8) {
         let subnet = self.network().subnet();
-        let rule = match self.random.random_range(0..3) {
-            0 => format!("DOCKER-USER -s {subnet} -d {OUTSIDE} -j DROP"),
+        let kinds = if self.is_dual_stack() { 5 } else { 4 };
+        let closed = format!("INPUT -i eth0 -p tcp --dport 800{number} -j DROP");
+
+        let rule = match self.random.random_range(0..kinds) {
+            0 => format!("iptables DOCKER-USER -s {subnet} -d {OUTSIDE} -j DROP"),
             1 => format!(
-                "DOCKER-USER -s {OUTSIDE} -p tcp -m conntrack --ctorigdstport 800{number} -j DROP"
+                "iptables DOCKER-USER -s {OUTSIDE} -p tcp -m conntrack --ctorigdstport 800{number} -j DROP"
             ),
-            _ => format!(
-                "PREROUTING -t nat -p tcp --dport 810{number} -j REDIRECT --to-ports 800{number}"
+            2 => format!(
+                "iptables PREROUTING -t nat -p tcp --dport 810{number} -j REDIRECT --to-ports 800{number}"
             ),
+            3 => format!("iptables {closed}"),
+            _ => format!("ip6tables {closed}"),
         };
         self.lines.push(format!("toggle {rule}"));
     }
@@ -216,6 +259,10 @@ impl Scenario {
     fn fixed_address(&mut self, container: u8, network: Network) -> Option<String> {
         let is_fixed = network.has_subnet && self.random.random_bool(0.5);
         is_fixed.then(|| format!("10.77.{}.{}", network.number, 10 + container))
+    }
+
+    fn is_dual_stack(&self) -> bool {
+        self.topology == Topology::DualStack
     }
 
     fn host(&mut self) -> &'static str {

@@ -21,7 +21,7 @@ connections = {}
 
 
 def greeting(client):
-    return f"{name} {client[0]}\n".encode()
+    return f"{name} {client[0].removeprefix('::ffff:')}\n".encode()
 
 
 class Stream(socketserver.StreamRequestHandler):
@@ -49,13 +49,14 @@ def tcp(label, address, port):
 
 
 def udp(_label, address, port):
-    with socket.socket(type=socket.SOCK_DGRAM) as connection:
+    family = socket.AF_INET6 if ":" in address else socket.AF_INET
+    with socket.socket(family, socket.SOCK_DGRAM) as connection:
         connection.connect((address, port))
         return exchange(connection, TIMEOUT)
 
 
 def resolve(label):
-    return socket.gethostbyname_ex(label)[2]
+    return [found[4][0] for found in socket.getaddrinfo(label, 0, type=socket.SOCK_STREAM)]
 
 
 def resume(label, timeout):
@@ -69,7 +70,7 @@ def resume(label, timeout):
 
 
 def addresses():
-    links = json.loads(subprocess.check_output(["/usr/bin/ip", "-4", "-json", "address"]))
+    links = json.loads(subprocess.check_output(["/usr/bin/ip", "-json", "address"]))
     return [address["local"] for link in links for address in link["addr_info"]]
 
 
@@ -113,6 +114,7 @@ def main():
     for address in sys.argv[3:]:
         start_at(address)
 
+    socketserver.TCPServer.address_family = socket.AF_INET6
     socketserver.TCPServer.allow_reuse_address = True
     socketserver.TCPServer.request_queue_size = 99
     for port in (7, 8):

@@ -10,9 +10,13 @@ import socket
 import sys
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
+from ipaddress import ip_address, ip_network
 from pathlib import Path
 
 OUTSIDE = "192.168.77.254"
+OUTSIDE_IPV6 = "2001:db8::fe"
+IS_DUAL_STACK = Path("dual-stack").exists()
+HAS_PODMAN = Path("podman").exists()
 
 # A host's rule may redirect this much higher port to a published one.
 REDIRECTED = 100
@@ -25,6 +29,8 @@ class Container:
     # Its address in each network, as the other members see it.
     addresses: dict
     port: int
+    # Whether it or its twin runs in podman.
+    is_podman: bool
 
     def is_internal(self):
         return all("internal" in network for network in self.addresses)
@@ -32,6 +38,10 @@ class Container:
 
 def host_address(host):
     return f"192.168.77.{host[1:]}"
+
+
+def host_address_ipv6(host):
+    return f"2001:db8::{host[1:]}"
 
 
 class World:
@@ -45,7 +55,7 @@ class World:
                 self.add(path.stem, details)
 
     def add(self, host, details):
-        name = details["Name"][1:]
+        name = details["Name"].lstrip("/")
         self.names.append(name)
         if not details["State"]["Running"]:
             return
@@ -57,7 +67,12 @@ class World:
             addresses[network] = next(in_subnet, endpoint["IPAddress"])
             self.names.append(f"{name}.{network}")
 
-        self.containers.append(Container(name, host, addresses, 8000 + int(name[1:])))
+            for ip in own:
+                if ip_address(ip) in ip_network(f"fd77:{network[-1]}::/64"):
+                    addresses[f"{network} over IPv6"] = ip
+
+        is_podman = HAS_PODMAN and details["Config"]["Labels"]["host"] == "n2"
+        self.containers.append(Container(name, host, addresses, 8000 + int(name[1:]), is_podman))
 
     def ask(self, peer, requests):
         directory = "." if peer == "outside" else self.name
@@ -72,7 +87,8 @@ class World:
                 if own == address:
                     return f"{container.name} in {network}"
 
-        hosts = (host_address(container.host) for container in self.containers)
+        names = [container.host for container in self.containers]
+        hosts = [*map(host_address, names), *map(host_address_ipv6, names)]
         return "a host" if address in hosts else address
 
     def probes(self):
@@ -108,6 +124,12 @@ class World:
                     add(client.name, published, host, server.port, ["tcp"], sees_client=False)
 
             add(server.name, "outside", OUTSIDE, 7)
+
+            if IS_DUAL_STACK:
+                # Docker's proxy hides the client.
+                address = host_address_ipv6(server.host)
+                add("outside", f"{published} over IPv6", address, server.port, sees_client=False)
+                add(server.name, "outside over IPv6", OUTSIDE_IPV6, 7)
         return probes
 
     def run(self, probes):
@@ -131,7 +153,8 @@ class World:
 
         lookups = {}
         for client in self.containers:
-            for name in self.names:
+            # podman writes a container's own name into /etc/hosts.
+            for name in set(self.names) - ({client.name} if client.is_podman else set()):
                 lookups[f"{client.name} resolves {name}"] = Probe(client.name, ["resolve", name])
         for label, addresses in self.run(lookups).items():
             lines.add(f"{label}: {sorted(map(self.describe, addresses))}")
