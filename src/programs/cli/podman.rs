@@ -8,6 +8,7 @@
 mod cgroup;
 mod labels;
 mod routes;
+mod start;
 mod subnet_addresses;
 mod watcher;
 
@@ -18,11 +19,9 @@ use std::net::{IpAddr, Ipv6Addr};
 use std::os::unix::process::CommandExt as _;
 use std::path::Path;
 use std::process::{Command, ExitCode, Stdio};
-use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail, ensure};
 use api::containers::{Container, PODMAN};
-use cni::error::Code;
 use cni::link::Netlink;
 use cni::plugin::{self, Outcome};
 use dns::upstream::ResolvConf;
@@ -36,10 +35,6 @@ use serde_json::{Value, json};
 pub(super) const PLUGIN: &str = "weft-podman";
 
 const INPUT_LEN_MAX: u64 = 4 << 20;
-
-/// How long a starting container waits for the node. At boot, `weft-podman-retry.service` starts it later.
-const START_TIMEOUT: Duration = Duration::from_secs(30);
-const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Where podman finds the name servers that it adds to those of a CNI result.
 const RESOLV_CONFS: [&str; 2] = ["/etc/resolv.conf", "/run/systemd/resolve/resolv.conf"];
@@ -317,7 +312,7 @@ fn call(
     let labels = is_add.then(|| labels::logged(&options.podman, &container)).flatten();
     config["args"] = json!({ "weft": Container { labels, ..container.clone() } });
     let run = || plugin::run(&variable, config.to_string().as_bytes());
-    let outcome = if is_add { add_when_ready(options.socket.as_ref(), run) } else { run() };
+    let outcome = if is_add { start::add_when_ready(options.socket.as_ref(), run) } else { run() };
     if outcome.success
         && (is_add || variable("CNI_COMMAND").is_some_and(|command| command == "DEL"))
     {
@@ -336,33 +331,6 @@ fn call(
     Ok(outcome)
 }
 
-/// Repeats `add` while the node is not ready. podman starts containers one by one, so the next does not
-/// wait again, which would hold up the boot.
-fn add_when_ready(socket: &Path, add: impl Fn() -> Outcome) -> Outcome {
-    let marker = socket.with_file_name(node::uninstall::GAVE_UP_MARKER);
-    let gave_up = marker.metadata().and_then(|file| file.modified());
-    let has_waited = gave_up.is_ok_and(|at| at.elapsed().is_ok_and(|age| age < START_TIMEOUT));
-
-    let deadline = Instant::now() + START_TIMEOUT;
-    loop {
-        let outcome = add();
-        let is_early =
-            outcome.output.as_ref().is_some_and(|output| output["code"] == Code::TRY_AGAIN_LATER.0);
-        if !is_early || has_waited {
-            return outcome;
-        }
-
-        if Instant::now() >= deadline {
-            if let Err(error) = std::fs::write(&marker, "\n") {
-                eprintln!("{PLUGIN}: cannot write {}: {error}", marker.display());
-            }
-            return outcome;
-        }
-        #[expect(clippy::disallowed_methods, reason = "the interval between polls")]
-        std::thread::sleep(RETRY_INTERVAL);
-    }
-}
-
 fn query(podman: &str, arguments: &[&str]) -> Result<Value> {
     let output = Command::new(podman).args(arguments).stdin(Stdio::null()).output()?;
     Ok(serde_json::from_slice(&output.stdout)?)
@@ -370,38 +338,12 @@ fn query(podman: &str, arguments: &[&str]) -> Result<Value> {
 
 #[cfg(test)]
 mod tests {
-    use std::cell::Cell;
-    use std::fs::File;
-    use std::time::SystemTime;
-
     use super::*;
-
-    /// Returns how often ADD is tried at a node that refuses twice, if another plugin gave up `age` ago.
-    fn attempts_after(age: Duration) -> u32 {
-        let dir = tempfile::tempdir().unwrap();
-        let marker = File::create(dir.path().join(node::uninstall::GAVE_UP_MARKER)).unwrap();
-        marker.set_modified(SystemTime::now() - age).unwrap();
-
-        let attempts = Cell::new(0);
-        add_when_ready(&dir.path().join("weftd.sock"), || {
-            attempts.set(attempts.get() + 1);
-            let success = attempts.get() > 2;
-            let output = (!success).then(|| json!({ "code": Code::TRY_AGAIN_LATER.0 }));
-            Outcome { success, output }
-        });
-        attempts.get()
-    }
 
     #[test]
     fn an_ip_range_becomes_its_prefix_again() {
         let range = json!({ "start_ip": "172.22.1.129", "end_ip": "172.22.1.255" });
         assert_eq!(lease_range(&range), "172.22.1.128/25".parse().ok());
         assert_eq!(lease_range(&Value::Null), None);
-    }
-
-    #[test]
-    fn only_the_first_container_of_a_boot_waits_for_the_node() {
-        assert_eq!(attempts_after(Duration::ZERO), 1);
-        assert_eq!(attempts_after(START_TIMEOUT * 2), 3);
     }
 }
