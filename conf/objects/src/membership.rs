@@ -39,6 +39,9 @@ const SPARED: &str = ".spared.weft.io/address";
 /// The value of a network's label if it has no external access.
 pub const INTERNAL: &str = "internal";
 
+/// That of any other network.
+pub const MEMBER: &str = "member";
+
 /// A container's place in one network of its runtime.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
@@ -67,7 +70,7 @@ impl Membership {
             !alias.is_empty() && names::label_value(alias).is_ok() && seen.insert(alias.clone())
         });
         let aliases = valid.enumerate().map(|(ix, alias)| (format!("{ix}{ALIAS}{network}"), alias));
-        let kind = if self.is_internal { INTERNAL } else { "member" };
+        let kind = if self.is_internal { INTERNAL } else { MEMBER };
         let mut labels = BTreeMap::from_iter(aliases);
         labels.insert(format!("{NETWORK}{network}"), kind.to_owned());
         labels.extend(address_labels(network, self.addresses.iter().copied()));

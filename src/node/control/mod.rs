@@ -513,7 +513,7 @@ impl Control {
             state: &mut self.links,
             cx: &mut self.cx,
             node: &self.node,
-            cluster: &self.cluster,
+            cluster: &mut self.cluster,
             host: &self.host,
             pods: &mut self.pods,
             engine: &self.engine,

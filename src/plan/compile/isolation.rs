@@ -7,6 +7,8 @@
 //! Two further kinds apply to single addresses of containers with several networks. One closes the
 //! address to the other networks. The other reopens the ports of a Service at the one address that it uses for all.
 
+mod links;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -19,14 +21,22 @@ use conf::cluster::{
     Service, TargetPort,
 };
 
+pub use self::links::Links;
 use super::policies::protocol_of;
 use crate::inputs::membership::{
     self, ADDRESS_IN, DEFAULT_NETWORK, HOST, ISOLATION, ISOLATION_PREFIX, Membership, NETWORK,
     SERVES,
 };
 
-/// Follows the priorities of declared policies, which end at 1000.
-const PRIORITY: u16 = 1001;
+/// The priorities, which follow those of declared policies.
+#[derive(Debug, Clone, Copy)]
+enum Priority {
+    Exports = 1001,
+    Links,
+    Containers,
+    Services,
+    Addresses,
+}
 
 /// Derives the policies from the pods that come and go.
 #[derive(Debug, Default)]
@@ -34,6 +44,7 @@ pub struct Isolation {
     /// The labels of each container, by its name and node.
     containers: BTreeMap<(ObjectName, Arc<str>), Labels>,
     services: BTreeMap<ObjectName, Arc<Service>>,
+    links: Links,
     /// By name.
     policies: BTreeMap<Arc<str>, Arc<ClusterPolicy>>,
 }
@@ -61,19 +72,32 @@ impl Isolation {
                 is_affected |= self.services.remove(&key.id).is_some();
             }
         }
-        if !is_affected {
-            return;
+        if is_affected {
+            changes.extend(self.update());
         }
+    }
+
+    /// Returns the changes of the policies that new `links` cause.
+    pub fn set_links(&mut self, links: Links) -> Vec<Change> {
+        if links == self.links {
+            return Vec::new();
+        }
+        self.links = links;
+        self.update()
+    }
+
+    fn update(&mut self) -> Vec<Change> {
         let wanted = BTreeMap::from_iter(
             self.wanted().into_iter().map(|policy| (Arc::clone(&policy.name), Arc::new(policy))),
         );
         let object = |policy| Object::ClusterPolicy(Arc::clone(policy));
         let unused = self.policies.values().filter(|policy| !wanted.contains_key(&policy.name));
-        changes.extend(unused.map(|policy| Change::Remove(object(policy).key())));
+        let mut changes = Vec::from_iter(unused.map(|policy| Change::Remove(object(policy).key())));
         let changed =
             wanted.values().filter(|policy| self.policies.get(&policy.name) != Some(policy));
         changes.extend(changed.map(|policy| Change::Set(object(policy))));
         self.policies = wanted;
+        changes
     }
 
     fn wanted(&self) -> Vec<ClusterPolicy> {
@@ -100,6 +124,7 @@ impl Isolation {
         let mut policies = Vec::from_iter(of_groups);
         policies.extend(services.map(|service| service_policy(service)));
         policies.extend(shared.into_iter().map(address_policy));
+        policies.extend(self.links.policies(&self.services));
         policies
     }
 }
@@ -119,7 +144,7 @@ fn may_select(service: &Service, id: &ObjectName, labels: &Labels) -> bool {
             .all(|(key, value)| labels.get(key).is_none_or(|own| own == value))
 }
 
-fn service_policy(service: &Service) -> ClusterPolicy {
+fn target_ports(service: &Service) -> Box<[PolicyPort]> {
     let ports = service.ports.iter().map(|port| match &port.target {
         TargetPort::Number(number) => PolicyPort::Numbers {
             protocol: port.protocol,
@@ -129,24 +154,34 @@ fn service_policy(service: &Service) -> ClusterPolicy {
             PolicyPort::Named { protocol: Some(port.protocol), name: Arc::clone(name) }
         }
     });
-    let open =
-        PolicyRule { ports: ports.collect(), ..rule("target ports", PolicyAction::Pass, None) };
-    let mut subject = pods([(SERVES.to_owned(), Operator::Exists)]);
+    ports.collect()
+}
+
+/// Selects those of a Service's pods that have `label`.
+fn selected_by(service: &Service, label: &str) -> PodSelection {
+    let mut subject = pods([(label.to_owned(), Operator::Exists)]);
     subject.namespaces = NamespaceSelection::Own(Arc::clone(&service.id.namespace));
     subject.pods.labels = service.selector.clone();
-    admin_policy(&format!("service:{}", service.id), PRIORITY + 1, subject, [open].into())
+    subject
+}
+
+fn service_policy(service: &Service) -> ClusterPolicy {
+    let ports = target_ports(service);
+    let open = PolicyRule { ports, ..rule("target ports", PolicyAction::Pass, None) };
+    let subject = selected_by(service, SERVES);
+    admin_policy(&format!("service:{}", service.id), Priority::Services, subject, [open].into())
 }
 
 fn address_policy(network: &str) -> ClusterPolicy {
     let closed =
         rule("address in another network", PolicyAction::Deny, Some(strangers(&[network])));
     let subject = pods([(ADDRESS_IN.to_owned(), Operator::In([network.into()].into()))]);
-    admin_policy(network, PRIORITY + 2, subject, [closed].into())
+    admin_policy(network, Priority::Addresses, subject, [closed].into())
 }
 
 fn admin_policy(
     name: &str,
-    priority: u16,
+    priority: Priority,
     subject: PodSelection,
     ingress: Box<[PolicyRule]>,
 ) -> ClusterPolicy {
@@ -154,7 +189,7 @@ fn admin_policy(
         kind: ObjectKind::ClusterNetworkPolicy,
         name: format!("{ISOLATION_PREFIX}{name}").into(),
         tier: PolicyTier::Admin,
-        priority,
+        priority: priority as u16,
         subject,
         ingress,
         egress: Box::default(),
@@ -203,7 +238,7 @@ fn policy(digest: &Arc<str>, labels: &Labels, confined: &[Arc<str>]) -> ClusterP
     ];
     let name = format!("{}:{digest:.8}", networks.join(","));
     let subject = pods([(ISOLATION.to_owned(), Operator::In([Arc::clone(digest)].into()))]);
-    let mut policy = admin_policy(&name, PRIORITY, subject, ingress.collect());
+    let mut policy = admin_policy(&name, Priority::Containers, subject, ingress.collect());
     if is_confined(labels) {
         policy.egress = only_pods.into();
     }

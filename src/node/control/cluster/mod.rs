@@ -29,7 +29,7 @@ use plan::addresses::Addresses;
 use plan::compile::arrivals::Arrivals;
 use plan::compile::exposure::Exposure;
 use plan::compile::facts::Facts;
-use plan::compile::isolation::Isolation;
+use plan::compile::isolation::{Isolation, Links};
 use plan::compile::policies::PolicyTables;
 use plan::compile::services::ServiceTables;
 use plan::compile::successors::{NamedPod, RemoteSuccessors};
@@ -178,6 +178,12 @@ impl ClusterView {
         if *self.shared.read().cluster_set() != clusters {
             cx.dirty.objects.merge(self.shared.write().set_cluster_set(clusters));
         }
+    }
+
+    /// Closes the networks of containers to the linked clusters.
+    pub(super) fn set_links(&mut self, cx: &mut Context, links: Links) {
+        let changes = self.isolation.set_links(links);
+        self.apply_derived(cx, changes);
     }
 
     fn apply_gossip(&mut self, cx: &mut Context, mut changes: Vec<Change>) {

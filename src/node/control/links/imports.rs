@@ -10,6 +10,7 @@ use clusterset::imports::{Import, Remote, Sources};
 use clusterset::ranges::Mapping;
 use conf::cluster::linked::{self, ClusterSet};
 use conf::cluster::{IpFamily, ObjectName, ServiceExport};
+use plan::compile::isolation;
 
 use super::Links;
 
@@ -118,6 +119,9 @@ impl Links<'_> {
         });
         let clusters =
             ClusterSet { name: name.as_deref().map(Into::into), ranges: ranges.collect() };
+        let ranges = clusters.ranges.iter().map(|range| range.local).collect();
+        let exports = Arc::clone(&state.exports);
+        self.cluster.set_links(self.cx, isolation::Links { ranges, exports });
         self.cluster.set_cluster_set(self.cx, clusters);
         state.identity = (name, families);
         if !has_work {

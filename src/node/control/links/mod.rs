@@ -115,7 +115,7 @@ pub(crate) struct Links<'a> {
     pub(super) state: &'a mut LinksState,
     pub(super) cx: &'a mut Context,
     pub(super) node: &'a NodeState,
-    pub(super) cluster: &'a ClusterView,
+    pub(super) cluster: &'a mut ClusterView,
     pub(super) host: &'a HostNetwork,
     pub(super) pods: &'a mut LocalPods,
     pub(super) engine: &'a Engine,

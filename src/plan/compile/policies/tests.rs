@@ -207,6 +207,58 @@ fn misses_report_peer_and_port_matches() {
 }
 
 #[test]
+fn a_linked_cluster_reaches_only_the_default_network_and_exported_ports() {
+    use conf::cluster::ServiceExport;
+    use vswitch::policy::{Question, evaluate};
+
+    use crate::compile::isolation::{Isolation, Links};
+    use crate::inputs::membership::{ISOLATION, NETWORK};
+
+    let container = |(number, network, kind): (u8, &str, &str)| {
+        let key = format!("{NETWORK}{network}");
+        let labels = [(key.as_str(), kind), (ISOLATION, network), ("app", network)];
+        Change::SetPod(PodFact {
+            labels: labels.into_iter().collect(),
+            ..attached(&format!("c{number}"), &format!("10.0.0.{number}"))
+        })
+    };
+    let members = [(1, "weft", "member"), (2, "front", "member"), (3, "back", "internal")];
+    let mut changes = Vec::from(members.map(container));
+
+    let namespace = attached("c1", "10.0.0.1").id.namespace;
+    let manifests = parse(&format!(
+        "{{apiVersion: v1, kind: Service, metadata: {{name: web, namespace: {namespace}}}, \
+         spec: {{selector: {{app: front}}, ports: [{{port: 81, targetPort: 80}}]}}}}"
+    ));
+    changes.extend(manifests.accepted.into_iter().map(|it| Change::Set(it.object)));
+
+    let mut node = Node::new();
+    let mut isolation = Isolation::default();
+    isolation.extend(&mut changes);
+
+    let mut open_with = |exports| {
+        let ranges = vec!["241.0.0.0/16".parse().unwrap()];
+        changes.extend(isolation.set_links(Links { ranges, exports: Arc::new(exports) }));
+        let delta = node.state.apply(changes.drain(..));
+        node.tables.update(&node.state, &delta);
+
+        [(1, 22), (2, 80), (2, 22), (3, 80)].map(|(server, port)| {
+            let from = IpAddr::from([241, 0, 0, 9]);
+            let to = IpAddr::from([10, 0, 0, server]);
+            let traffic = Traffic::Port { protocol: vswitch::service::Protocol::Tcp, port };
+            let question = Question { from, to, traffic, is_own_node: false };
+            evaluate(node.tables.table(), &question).passes()
+        })
+    };
+    assert_eq!(open_with([].into()), [true, false, false, false]);
+
+    let id = ObjectName::new(namespace, "web");
+    let export = serde_json::json!({ "id": id, "labels": Labels::default(), "annotations": {} });
+    let export: ServiceExport = serde_json::from_value(export).unwrap();
+    assert_eq!(open_with([(id, export)].into()), [true, true, false, false]);
+}
+
+#[test]
 fn audit_mode_keeps_container_networks_apart() {
     use vswitch::policy::{Question, evaluate};
 
