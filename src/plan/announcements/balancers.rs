@@ -13,7 +13,7 @@ use overlay::node_id::NodeId;
 use vswitch::service::Protocol;
 
 use super::serving::Serving;
-use super::{Announcement, Announcements};
+use super::{Announcement, Announcements, sites};
 use crate::compile::balancer::Balancer;
 use crate::compile::{Compiler, reserved};
 use crate::draft::{Draft, LiveNode, Subject};
@@ -56,6 +56,19 @@ pub(super) fn announcements(draft: &mut Draft<'_>, serving: &Serving<'_>) -> Vec
                 )
             });
         }
+
+        let is_hidden = |id: &NodeId| sites::is_hidden(draft, *id, address);
+        let are_all_hidden = !eligible.is_empty() && eligible.iter().all(is_hidden);
+        let is_routed = pool.announce != Announce::Layer2 && draft.config.bgp.is_enabled();
+        if are_all_hidden && !is_routed && !nodes.all.iter().all(is_hidden) {
+            problem.get_or_insert_with(|| {
+                format!(
+                    "{address} is unreachable: all its endpoints are behind NAT. Run one on a node \
+                     with a public address, or set externalTrafficPolicy to Cluster"
+                )
+            });
+        }
+
         list.push(Announcement {
             address,
             eligible,
@@ -229,6 +242,26 @@ fn local_candidates<Id: Ord + Copy>(
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::testing::Node;
+
+    #[test]
+    fn a_public_address_whose_endpoints_are_behind_nat_is_reported() {
+        let problem_with = |policy: &str| {
+            let pool = "services.load_balancer_pool = ['203.0.113.9/32']";
+            let mut node = Node::new(pool).with_peer(2, "weft/9");
+            node.attributes_of(2).site = Some([198, 51, 100, 2].into());
+            node.apply(&format!(
+                "{{apiVersion: v1, kind: Service, metadata: {{name: web}}, spec: {{type: LoadBalancer, \
+                 externalTrafficPolicy: {policy}, ports: [{{port: 80}}]}}}}\n---\n\
+                 {{apiVersion: v1, kind: Endpoints, metadata: {{name: web}}, \
+                 subsets: [{{addresses: [{{ip: 10.244.2.2, nodeName: n2}}], ports: [{{port: 80}}]}}]}}"
+            ));
+            node.plan().problems.get(&Subject::SharedAddress).cloned()
+        };
+
+        assert_eq!(problem_with("Cluster"), None);
+        assert!(problem_with("Local").unwrap().contains("all its endpoints are behind NAT"));
+    }
 
     #[test]
     fn candidates_agree_with_peers_that_cannot_match_long_names() {

@@ -31,6 +31,7 @@ pub(super) fn plan(draft: &Draft<'_>, links: &Links<'_>, list: &[Announcement]) 
     }
 
     let is_agreed = !draft.peers().any(|member| PeerCapabilities::of(member).elects_any_announcer);
+    let is_by_site = sites::are_considered(draft);
     let underlays = BTreeMap::from_iter(draft.live_nodes().map(|node| (node.id, node.underlay)));
     let mut by_interface = BTreeMap::<&str, Wanted>::new();
     for wanted in list.iter().filter(|wanted| wanted.layer2) {
@@ -65,6 +66,11 @@ pub(super) fn plan(draft: &Draft<'_>, links: &Links<'_>, list: &[Announcement]) 
         }
         if let Some(problem) = sites::keep_one(draft, *address, &mut candidates, is_attached) {
             layer2.problem.get_or_insert(problem);
+        }
+        if is_by_site && interfaces.is_empty() {
+            prefer(&mut candidates, |id| {
+                is_attached(id) || !sites::is_hidden(draft, *id, *address)
+            });
         }
         if is_agreed {
             prefer(&mut candidates, |id| serving.contains(id));
@@ -121,7 +127,10 @@ mod tests {
     /// Plans for a node without pools that has `eth0`, `eth1` and many VLANs. Its peer `n2` lacks
     /// `vlan0`. Each address comes with the names of its interfaces.
     fn plan(addresses: &[(IpAddr, &str)]) -> Layer2 {
-        let mut node = Node::new("").with_peer(2, "weft/9");
+        plan_for(Node::new("").with_peer(2, "weft/9"), addresses)
+    }
+
+    fn plan_for(mut node: Node, addresses: &[(IpAddr, &str)]) -> Layer2 {
         let subnet = |(interface, address): (&str, &str)| Subnet {
             interface: interface.to_owned(),
             address: address.parse().unwrap(),
@@ -179,6 +188,23 @@ mod tests {
         let Layer2 { plans, problem, elsewhere } = plan(&[(address, "absent")]);
         assert_eq!((plans.len(), problem), (0, None));
         assert_eq!(elsewhere[&address], Some(id(2)));
+    }
+
+    #[test]
+    fn a_node_behind_a_nat_router_leaves_a_public_address_to_others() {
+        let site = IpAddr::from([198, 18, 0, 1]);
+        let candidates = |address: [u8; 4], owns_site: bool| {
+            let mut node = Node::new("").with_peer(2, "weft/9");
+            node.attributes_of(2).site = Some(site);
+            node.attributes_of(2).addresses.extend(owns_site.then_some(site));
+
+            let Layer2 { plans, .. } = plan_for(node, &[(address.into(), "")]);
+            plans["eth0"].wanted.addresses[&IpAddr::from(address)].clone()
+        };
+
+        assert_eq!(candidates([203, 0, 113, 9], false), [id(1)].into());
+        assert_eq!(candidates([203, 0, 113, 9], true), [id(1), id(2)].into());
+        assert_eq!(candidates([10, 9, 9, 9], false), [id(1), id(2)].into());
     }
 
     #[test]

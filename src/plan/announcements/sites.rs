@@ -1,4 +1,4 @@
-//! The site that announces a private address, if several sites have its subnet.
+//! The sites that announce an address. A private one needs a choice if several sites have its subnet.
 //!
 //! Nothing says which site a pool is meant for, and all nodes have to agree. The site of the node that has had
 //! its address longest wins, so that neither a new site nor a travelling laptop takes addresses away.
@@ -10,7 +10,21 @@ use overlay::alias::is_private;
 use overlay::node_id::NodeId;
 
 use crate::draft::Draft;
+use crate::inputs::attributes::Attributes;
 use crate::inputs::peer_capabilities::PeerCapabilities;
+
+/// Whether a NAT router keeps the clients of a public `address` from the node `id`.
+pub(super) fn is_hidden(draft: &Draft<'_>, id: NodeId, address: IpAddr) -> bool {
+    // Behind 1:1 NAT, a node has the address of its site.
+    let has_router = |node: &Attributes| node.site.is_some_and(|ip| !node.addresses.contains(&ip));
+
+    address.is_ipv4() && !is_private(address) && draft.attributes_of(id).is_some_and(has_router)
+}
+
+/// Whether all nodes take sites into account.
+pub(super) fn are_considered(draft: &Draft<'_>) -> bool {
+    draft.peers().all(|peer| PeerCapabilities::of(peer).elects_by_site)
+}
 
 /// Removes the `candidates` at all sites but one, if those that are attached to the subnet of `address` are
 /// at several. Returns that as a problem.
@@ -25,7 +39,7 @@ pub(super) fn keep_one(
     let sited = Vec::from_iter(attached.copied().filter(|id| site_of(id).is_some()));
 
     let is_split = sited.iter().any(|id| site_of(id) != site_of(&sited[0]));
-    if !is_split || !draft.peers().all(|peer| PeerCapabilities::of(peer).elects_by_site) {
+    if !is_split || !are_considered(draft) {
         return None;
     }
 
