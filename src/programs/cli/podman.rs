@@ -154,7 +154,7 @@ fn create(mut network: Value) -> Result<Value> {
         let options = &mut network["options"];
         options["podman"] = json!("podman");
         options["socket"] = json!(admin.socket());
-        options["network"] = json!(admin.status()?.network);
+        options["network"] = json!(start::network_name(&admin)?);
     }
     let declared = network["subnets"].as_array().into_iter().flatten();
     let ranges = declared.clone().filter_map(|it| lease_range(&it["lease_range"]));

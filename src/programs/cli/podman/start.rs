@@ -1,4 +1,4 @@
-//! The start of a container on a node that is not ready, as during a boot.
+//! The start of a container or a network on a node that is not ready, as during a boot.
 
 use std::path::Path;
 use std::process::{Command, Stdio};
@@ -8,6 +8,7 @@ use std::{env, fs, io};
 use anyhow::{Result, ensure};
 use cni::error::Code;
 use cni::plugin::Outcome;
+use node::admin::client::Admin;
 
 use super::PLUGIN;
 
@@ -41,9 +42,24 @@ pub(super) fn add_when_ready(socket: &Path, add: impl Fn() -> Outcome) -> Outcom
             }
             return outcome;
         }
-        #[expect(clippy::disallowed_methods, reason = "the interval between polls")]
-        std::thread::sleep(RETRY_INTERVAL);
+        pause();
     }
+}
+
+/// Returns the name of the daemon's network. Nothing orders the unit of a Quadlet's network after the daemon.
+pub(super) fn network_name(admin: &Admin) -> Result<String> {
+    let deadline = Instant::now() + START_TIMEOUT;
+    loop {
+        match admin.status() {
+            Err(_) if Instant::now() < deadline => pause(),
+            status => return Ok(status?.network),
+        }
+    }
+}
+
+fn pause() {
+    #[expect(clippy::disallowed_methods, reason = "the interval between polls")]
+    std::thread::sleep(RETRY_INTERVAL);
 }
 
 /// Identifies this run of the systemd unit that has called podman, if any.
