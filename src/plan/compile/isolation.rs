@@ -33,6 +33,7 @@ use crate::inputs::membership::{
 enum Priority {
     Exports = 1001,
     Links,
+    External,
     Containers,
     Services,
     Addresses,
@@ -119,9 +120,14 @@ impl Isolation {
         });
         let confined = groups.iter().filter(|(_, labels)| is_confined(labels));
         let confined = Vec::from_iter(confined.map(|(digest, _)| Arc::clone(digest)));
+        let external = self.services.values().filter(|service| {
+            let mut all = self.containers.iter();
+            service.is_external() && all.any(|((id, _), labels)| may_select(service, id, labels))
+        });
         let of_groups =
             groups.into_iter().map(|(digest, labels)| policy(digest, labels, &confined));
         let mut policies = Vec::from_iter(of_groups);
+        policies.extend(external.map(|service| external_policy(service, &confined)));
         policies.extend(services.map(|service| service_policy(service)));
         policies.extend(shared.into_iter().map(address_policy));
         policies.extend(self.links.policies(&self.services));
@@ -170,6 +176,20 @@ fn service_policy(service: &Service) -> ClusterPolicy {
     let open = PolicyRule { ports, ..rule("target ports", PolicyAction::Pass, None) };
     let subject = selected_by(service, SERVES);
     admin_policy(&format!("service:{}", service.id), Priority::Services, subject, [open].into())
+}
+
+/// Opens a Service that other machines can reach to other networks, like a published port.
+fn external_policy(service: &Service, confined: &[Arc<str>]) -> ClusterPolicy {
+    let mut clients = vec![(ISOLATION.to_owned(), Operator::Exists)];
+    if !confined.is_empty() {
+        clients.push((ISOLATION.to_owned(), Operator::NotIn(confined.into())));
+    }
+
+    let ports = target_ports(service);
+    let open =
+        PolicyRule { ports, ..rule("target ports", PolicyAction::Pass, Some(pods(clients))) };
+    let subject = selected_by(service, ISOLATION);
+    admin_policy(&format!("external:{}", service.id), Priority::External, subject, [open].into())
 }
 
 fn address_policy(network: &str) -> ClusterPolicy {

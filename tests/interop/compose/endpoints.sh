@@ -64,3 +64,15 @@ on n2 docker rm -f my.app
 serve n2 my.app --network weft
 eventually gets n1 db my-app.default.pod.cluster.local
 is_healthy n2
+
+# Other networks reach a Service only if other machines can.
+on n2 docker network create -d weft --ipam-driver weft monitors
+on n2 docker network create -d weft --ipam-driver weft --internal closed
+serve n2 monitor --network monitors
+serve n2 confined --network closed
+eventually not gets n2 monitor web
+on n1 weft apply --wait -f - <<END
+{apiVersion: v1, kind: Service, metadata: {name: open}, spec: {type: NodePort, selector: {app: web}, ports: [{port: 80, nodePort: 30080}]}}
+END
+eventually gets n2 monitor 192.168.77.1:30080
+not gets n2 confined open
