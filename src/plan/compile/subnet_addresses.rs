@@ -4,13 +4,17 @@
 //! those of its own [`Share`] first, so that two nodes do not choose one at the same time. A container
 //! that finds another one at its address moves, so one that has asked for the address keeps it.
 
+mod choices;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use conf::cluster::ClusterState;
 use ipam::{Allocation, Ipam};
 use ipnetwork::IpNetwork;
+use serde::{Deserialize, Serialize};
 
+pub use self::choices::Choices;
 use crate::inputs::membership::{self, CHOSEN, MOVED, Membership};
 
 /// How many addresses of a subnet are tried.
@@ -20,7 +24,7 @@ const ATTEMPTS_MAX: u128 = 65_536;
 const SHARES_MAX: u32 = 32;
 
 /// A node's part of each subnet: the addresses whose offset leaves the remainder `index`.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Share {
     index: u32,
     count: u32,
@@ -39,7 +43,7 @@ impl Share {
     }
 
     fn has(self, offset: u128) -> bool {
-        offset % u128::from(self.count) == u128::from(self.index)
+        offset.checked_rem(self.count.into()) == Some(self.index.into())
     }
 }
 
@@ -49,6 +53,7 @@ pub struct Members<'a> {
     pub ipam: &'a Ipam,
     pub state: &'a ClusterState,
     pub share: Share,
+    pub choices: &'a Choices,
 }
 
 impl Members<'_> {
@@ -69,7 +74,10 @@ impl Members<'_> {
             // Two replicas with one name that have met at an address must not move together.
             let real = held.and_then(|held| held.addresses().next());
             let seed = real.filter(|_| !former.is_empty()).map(|real| real.to_string());
-            complete(&mut own, &former, &taken, self.share, seed.as_deref().unwrap_or(name));
+
+            let preferred = [&former, self.choices.of(&own.network, name)].concat();
+            let share = self.choices.share(self.share);
+            complete(&mut own, &preferred, &taken, share, seed.as_deref().unwrap_or(name));
         }
 
         let count = own.fixed.len() - asked;
@@ -77,7 +85,10 @@ impl Members<'_> {
         labels.extend((count > 0).then(|| (CHOSEN.to_owned(), count.to_string())));
 
         // Docker reveals the address of `network connect --ip` only after the container has joined.
-        let has_moved = count > 0 && !former.iter().all(|address| own.fixed.contains(address));
+        let is_replaced = |old: &IpAddr| {
+            own.fixed[asked..].iter().any(|new| new.is_ipv4() == old.is_ipv4() && new != old)
+        };
+        let has_moved = former.iter().any(is_replaced);
         labels.extend(has_moved.then(|| (MOVED.to_owned(), String::new())));
         labels
     }

@@ -29,3 +29,26 @@ serve n2 db --network back
 eventually answers 'back is internal only on other hosts' n2 weft status -o json
 on n2 docker rm -f db
 for host in n1 n2; do eventually is_healthy $host; done
+
+# A host that boots while it is cut off gives out the same addresses in a subnet.
+for host in n1 n2; do
+    on $host docker network create -d weft --ipam-driver weft --subnet 172.22.1.0/28 small
+    for number in 1 2 3 4; do serve $host $host-$number --network small --restart always; done
+done
+list_addresses() {
+    for number in 1 2 3 4; do on n2 docker exec n2-$number busybox ip -o address | grep -o '172.22.1.[0-9]*/28'; done
+}
+before=$(list_addresses)
+has_same_addresses() { [[ $(list_addresses) == "$before" ]]; }
+
+crash n1 weftd
+power_off n2
+power_on n2
+start_weftd n2
+start_docker n2
+eventually has_same_addresses
+
+start_weftd n1
+eventually gets n1 n1-1 n2-4
+for host in n1 n2; do eventually is_healthy $host; done
+has_same_addresses

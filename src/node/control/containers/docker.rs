@@ -24,6 +24,7 @@ use ipnetwork::IpNetwork;
 use kernel::host::docker_config::DockerConfig;
 use overlay::node_id::NodeId;
 use overlay::state_file;
+use plan::compile::subnet_addresses::Choices;
 use plan::inputs::membership;
 use plan::inputs::ports;
 use tokio::sync::watch;
@@ -112,6 +113,7 @@ pub(in crate::control) struct DockerState {
     pub(super) revoked_ports: BTreeMap<String, Vec<HostPort>>,
     reservations: Reservations,
     pub(super) restarts: Restarts,
+    pub(super) choices: Choices,
     pub(in crate::control) late: Late,
     /// The nodes that know no former holder of each endpoint's addresses.
     informed: BTreeMap<String, BTreeSet<NodeId>>,

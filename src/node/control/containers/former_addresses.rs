@@ -1,4 +1,4 @@
-//! The file that carries the addresses of stopped Docker containers over a reboot.
+//! The file that carries the addresses of containers over a reboot.
 
 use std::fs;
 use std::io::ErrorKind;
@@ -6,8 +6,9 @@ use std::path::Path;
 use std::time::Instant;
 
 use anyhow::{Result, ensure};
-use ipam::Allocation;
+use ipam::{Allocation, Ipam};
 use overlay::state_file;
+use plan::compile::subnet_addresses::{Choices, Share};
 use plan::inputs::membership;
 use serde::{Deserialize, Serialize};
 
@@ -18,18 +19,24 @@ use crate::control::pods::device;
 const FILE: &str = "docker-addresses.json";
 const VERSION: u32 = 1;
 
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Debug, Default, Serialize, Deserialize)]
 struct Document {
     version: u32,
-    /// In the order of their release.
+    /// The pod addresses of stopped Docker containers, in the order of their release.
     addresses: Vec<Former>,
+    /// The addresses in subnets, of both runtimes.
+    #[serde(default)]
+    subnets: Choices,
 }
 
 impl DockerState {
     /// Reads the file in the directory `state`.
     pub(in crate::control) fn load_former_addresses(&mut self, state: &Path) {
         match read(&state.join(FILE)) {
-            Ok(all) => all.into_iter().for_each(|it| self.restarts.release(it, Instant::now())),
+            Ok(Document { addresses, subnets, .. }) => {
+                addresses.into_iter().for_each(|it| self.restarts.release(it, Instant::now()));
+                self.choices = subnets;
+            }
             Err(why) => tracing::warn!("stopped containers get new addresses: {FILE}: {why:#}"),
         }
     }
@@ -41,8 +48,19 @@ impl DockerState {
             return;
         }
         released.into_iter().for_each(|it| self.restarts.release(it, Instant::now()));
+        self.save_addresses(state);
+    }
 
-        let document = Document { version: VERSION, addresses: self.restarts.list(Instant::now()) };
+    /// Keeps the addresses that containers have in their subnets.
+    pub(super) fn remember_choices(&mut self, ipam: &Ipam, share: Share, state: &Path) {
+        if self.choices.update(ipam, share) {
+            self.save_addresses(state);
+        }
+    }
+
+    fn save_addresses(&mut self, state: &Path) {
+        let addresses = self.restarts.list(Instant::now());
+        let document = Document { version: VERSION, addresses, subnets: self.choices.clone() };
         let write = || Ok(state_file::write(&state.join(FILE), &serde_json::to_vec(&document)?)?);
         write().unwrap_or_else(|why: anyhow::Error| {
             tracing::warn!("stopped containers get new addresses after a reboot: {why:#}");
@@ -50,13 +68,13 @@ impl DockerState {
     }
 }
 
-fn read(path: &Path) -> Result<Vec<Former>> {
-    let Document { version, addresses } = match fs::read(path) {
-        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Vec::new()),
+fn read(path: &Path) -> Result<Document> {
+    let document: Document = match fs::read(path) {
+        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Document::default()),
         bytes => serde_json::from_slice(&bytes?)?,
     };
-    ensure!(version == VERSION, "version {version} is unknown");
-    Ok(addresses)
+    ensure!(document.version == VERSION, "version {} is unknown", document.version);
+    Ok(document)
 }
 
 fn former_addresses(held: &Allocation) -> Vec<Former> {

@@ -27,7 +27,7 @@ use std::time::Instant;
 use api::containers::{Container, Health, HealthReport, PODMAN};
 use cni::handler::{Attach, PodIdentity};
 use cni::result::Dns;
-use conf::cluster::{Labels, PodFact, names};
+use conf::cluster::{ClusterState, Labels, PodFact, names};
 use conf::{ObjectSource, Settings};
 use dns::container_search_domains;
 use ipam::{AddressRequest, Allocation, Ipam, Record};
@@ -155,6 +155,11 @@ impl Containers<'_> {
         identified.map(|pod| pod.uid.as_ref().unwrap_or(&pod.name).clone()).collect()
     }
 
+    fn members<'a>(&'a self, state: &'a ClusterState) -> Members<'a> {
+        let choices = &self.docker.choices;
+        Members { ipam: self.pods.ipam(), state, share: self.share(), choices }
+    }
+
     fn share(&self) -> Share {
         Share::of(&self.cx.identity.id, self.node.map().members.keys().copied())
     }
@@ -198,9 +203,8 @@ impl Containers<'_> {
             let ipam = self.pods.ipam();
             let held = interfaces(ipam, &container.id)
                 .find(|held| membership::network_of(held) == Some(&own.network));
-            let members =
-                Members { ipam, state: &self.cluster.shared().read(), share: self.share() };
-            let of_network = members.labels(own, &container.name, &labels, held);
+            let state = self.cluster.shared().read();
+            let of_network = self.members(&state).labels(own, &container.name, &labels, held);
             labels.extend(of_network);
         }
         let known =
@@ -395,9 +399,7 @@ impl Containers<'_> {
 
     /// Moves a container whose address in a subnet another one has taken or asked for.
     fn yield_address(&mut self) -> Result<(), AttachError> {
-        let ipam = self.pods.ipam();
-        let moved =
-            Members { ipam, state: &self.cluster.shared().read(), share: self.share() }.next_move();
+        let moved = self.members(&self.cluster.shared().read()).next_move();
         moved.map_or(Ok(()), |held| self.save(held))
     }
 
@@ -423,6 +425,7 @@ impl Containers<'_> {
         let failure = renamed.and_then(|()| Ok(self.yield_address()?)).err();
         let problem = failure.map(|why| format!("cannot release or rename a container: {why:#}"));
         self.cx.diagnostics.set_problem(Subject::ContainerRelease, problem);
+        self.docker.remember_choices(self.pods.ipam(), self.share(), &self.cx.config.paths.state);
         self.docker.update(self.pods.ipam());
         let problem =
             firewall::problem(self.pods.ipam(), self.docker, rules, &self.cx.config, of_host);
