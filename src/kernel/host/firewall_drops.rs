@@ -276,7 +276,8 @@ impl FirewallDrops {
         };
         Some(format!(
             "a host firewall drops {} ({chains}). Unless that is intended, accept traffic from and to {interface}; with firewalld, give \
-             {interface} a zone of its own, add policies that accept from that zone to ANY and from ANY to it, and set IPv6_rpfilter=no",
+             {interface} a zone of its own, add policies that accept from that zone to ANY and from ANY to it, open the host's ports for pods \
+             in that zone, and set IPv6_rpfilter=no",
             traffic.join(" and ")
         ))
     }

@@ -7,3 +7,15 @@ power_on n2
 start_docker n2
 on n2 sh -c 'weftd >>n2/weftd.log 2>&1 & until weft pods --local; do :; done; weft containers setup docker'
 serve n2 web --network weft
+
+# A cluster with running containers gets a new seed.
+prepare n3
+on n1 cat /etc/weft/keys | on n3 sh -c 'mkdir -p /etc/weft; umask 077; cat >/etc/weft/keys'
+on n3 weft init --no-start
+start_weftd n3
+for host in n1 n2; do
+    on n3 weft key list --secret | on $host weft join 192.168.77.3 --force --no-start
+    crash $host weftd
+    start_weftd $host
+done
+eventually on n3 curl -fsS -m 3 "$(address n2 web weft)"

@@ -130,6 +130,10 @@ class World:
                 address = host_address_ipv6(server.host)
                 add("outside", f"{published} over IPv6", address, server.port, sees_client=False)
                 add(server.name, "outside over IPv6", OUTSIDE_IPV6, 7)
+
+            # Docker 20.10 publishes ports on an internal network after the last other one is removed.
+            if self.name == "bridge" and server.is_internal():
+                probes = {label: it for label, it in probes.items() if published not in label}
         return probes
 
     def run(self, probes):
