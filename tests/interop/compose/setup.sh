@@ -5,7 +5,7 @@ power_off n2
 rm -r n2/lib/weft
 power_on n2
 start_docker n2
-on n2 sh -c 'weftd >>n2/weftd.log 2>&1 & until weft pods --local; do :; done; weft containers setup docker'
+on n2 sh -c 'weftd >>n2/weftd.log 2>&1 & echo $! >/run/weftd.pid; until weft pods --local; do :; done; weft containers setup docker'
 serve n2 web --network weft
 
 # A cluster with running containers gets a new seed.
