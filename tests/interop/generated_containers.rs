@@ -57,7 +57,7 @@ fn compare(topology: Topology) {
     let programs = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/interop/compose/generated");
     let operations = include_str!("compose/generated/operations.sh");
 
-    for seed in env::var("WEFT_SEEDS").unwrap_or_else(|_| "1".to_owned()).split_whitespace() {
+    for seed in env::var("WEFT_SEEDS").unwrap_or_else(|_| "3".to_owned()).split_whitespace() {
         let scenario = Scenario::generate(topology, seed.parse().unwrap()).join("\n");
         println!("seed {seed}:\n{scenario}");
 

@@ -31,6 +31,8 @@ impl Control {
         if has_new_pods {
             self.host.forget_routes();
             self.pass_on_pods();
+            // The objects do not show a container that is not identified yet.
+            self.pod_changes.send_replace(());
         }
 
         // An address is stored before any client can use it.

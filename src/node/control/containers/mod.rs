@@ -189,24 +189,8 @@ impl Containers<'_> {
                 && names::qualified_name(key).and_then(|()| names::label_value(value)).is_ok()
         });
         labels.insert(Labels::CONTAINER.to_owned(), "true".to_owned());
-        if let Some(mut own) = container.membership.clone() {
-            let shortfall = shortfalls::of(&own, &self.cx.config.lease.ranges);
-            labels.extend(shortfall.map(|kind| (shortfalls::LABEL.to_owned(), kind.to_owned())));
+        self.add_membership(container, &mut labels);
 
-            own.network = membership::label_name(&own.network);
-            let families = membership::family_label(&own, &self.cx.config.lease.ranges);
-            labels.extend(families.map(|key| (key, String::new())));
-
-            own.fixed.retain(|address| self.is_translated((*address).into()));
-            own.subnets.retain(|subnet| self.is_translated(*subnet));
-
-            let ipam = self.pods.ipam();
-            let held = interfaces(ipam, &container.id)
-                .find(|held| membership::network_of(held) == Some(&own.network));
-            let state = self.cluster.shared().read();
-            let of_network = self.members(&state).labels(own, &container.name, &labels, held);
-            labels.extend(of_network);
-        }
         let known =
             interfaces(self.pods.ipam(), &container.id).find_map(|held| held.record.pod.clone());
         if known.is_none() && container.membership.is_some() {
@@ -214,6 +198,29 @@ impl Containers<'_> {
         }
         let pod = ipam::Pod { uid: Some(container.id.clone()), ..declared };
         Some((known.unwrap_or_else(|| self.with_free_name(pod)), labels))
+    }
+
+    /// Adds the labels for a container's network, with its addresses in the subnets.
+    fn add_membership(&self, container: &Container, labels: &mut BTreeMap<String, String>) {
+        let Some(mut own) = container.membership.clone() else { return };
+        let shortfall = shortfalls::of(&own, &self.cx.config.lease.ranges);
+        labels.extend(shortfall.map(|kind| (shortfalls::LABEL.to_owned(), kind.to_owned())));
+
+        own.network = membership::label_name(&own.network);
+        let families = membership::family_label(&own, &self.cx.config.lease.ranges);
+        labels.extend(families.map(|key| (key, String::new())));
+
+        own.fixed.retain(|address| self.is_translated((*address).into()));
+        own.subnets.retain(|subnet| self.is_translated(*subnet));
+
+        let ipam = self.pods.ipam();
+        let blocked = unidentified(ipam).filter(|it| it.attachment.container_id == container.id);
+        let held = interfaces(ipam, &container.id)
+            .chain(blocked)
+            .find(|held| membership::network_of(held) == Some(&own.network));
+        let state = self.cluster.shared().read();
+        let of_network = self.members(&state).labels(own, &container.name, labels, held);
+        labels.extend(of_network);
     }
 
     /// Runtimes keep names unique only on one host, and only before they are normalized.
@@ -287,6 +294,10 @@ impl Containers<'_> {
             None => Some(UNIDENTIFIED),
         };
         attach.conf.labels = labels.unwrap_or_default();
+        if pod.is_none() {
+            // The container starts before it is identified, and may bind its address in a subnet.
+            self.add_membership(container, &mut attach.conf.labels);
+        }
         attach.conf.labels.extend(marker.map(|marker| (marker.to_owned(), String::new())));
         let earlier =
             pods.ipam().iter().filter(|held| held.attachment.container_id == attach.container_id);
