@@ -149,11 +149,18 @@ impl ContainerNames {
         found.into_iter().flat_map(|(_, addresses)| addresses).copied().collect()
     }
 
-    /// Returns `NAME.NETWORK` for a container that shares a network with `client`.
-    pub(crate) fn name_of(&self, client: &ObjectName, id: &ObjectName) -> Option<String> {
+    /// Returns `NAME.NETWORK` for a container's `address`, if it shares a network with `client`.
+    pub(crate) fn name_of(
+        &self,
+        client: &ObjectName,
+        id: &ObjectName,
+        address: IpAddr,
+    ) -> Option<String> {
         let own = &self.containers.get(client)?.networks;
-        let mut theirs = self.containers.get(id)?.networks.iter();
-        let shared = theirs.find(|theirs| own.iter().any(|own| own.network == theirs.network))?;
+        let theirs = self.containers.get(id)?.networks.iter();
+        let shared = theirs
+            .filter(|theirs| own.iter().any(|own| own.network == theirs.network))
+            .min_by_key(|theirs| !theirs.addresses.contains(&address))?;
         Some(format!("{}.{}", shared.aliases.first()?, shared.network))
     }
 }
@@ -207,8 +214,8 @@ mod tests {
                 names.resolve(&id(client), name, &unready.iter().copied().map(address).collect());
             assert_eq!(found, Vec::from_iter(expected.iter().copied().map(address)), "{name}");
         }
-        assert_eq!(names.name_of(&id(1), &id(2)).as_deref(), Some("c2.shared"));
-        assert_eq!(names.name_of(&id(1), &id(5)), None);
+        assert_eq!(names.name_of(&id(1), &id(2), address(2)).as_deref(), Some("c2.shared"));
+        assert_eq!(names.name_of(&id(1), &id(5), address(5)), None);
         (1..=6).for_each(|host| names.set(&id(host), None));
         assert!(names.named.is_empty());
     }

@@ -14,7 +14,7 @@ const PATH: &str = "/etc/docker/daemon.json";
 /// The option of a bridge with the default address of its ports.
 const BINDING: &str = "com.docker.network.bridge.host_binding_ipv4";
 
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct DockerConfig {
     /// The address to which the published ports of new bridges are limited.
     pub default_binding: Option<IpAddr>,
@@ -22,6 +22,8 @@ pub struct DockerConfig {
     pub spares_iptables: bool,
     /// Whether Docker lets the host route between its other interfaces (`ip-forward-no-drop`).
     pub lets_host_route: bool,
+    /// The name servers for containers that have none of their own.
+    pub name_servers: Vec<IpAddr>,
 }
 
 impl DockerConfig {
@@ -56,7 +58,9 @@ impl DockerConfig {
         }
 
         let config: Value = serde_json::from_str(text)?;
+        let servers = config["dns"].as_array().into_iter().flatten().filter_map(Value::as_str);
         Ok(Self {
+            name_servers: addresses(servers).collect(),
             default_binding: specific(config["default-network-opts"]["bridge"][BINDING].as_str())?,
             spares_iptables: config["iptables"] == false,
             lets_host_route: config["ip-forward-no-drop"] == true,
@@ -72,12 +76,20 @@ impl DockerConfig {
         let is_false = |value: &str| ["false", "f", "0"].contains(&&*value.to_ascii_lowercase());
         let has_no_drop = values(arguments, "--ip-forward-no-drop").any(|value| !is_false(value));
 
+        let servers = values(arguments, "--dns").flat_map(|list| list.split(','));
+
         Ok(Self {
+            name_servers: self.name_servers.into_iter().chain(addresses(servers)).collect(),
             lets_host_route: self.lets_host_route || has_no_drop,
             default_binding: self.default_binding.or(specific(address)?),
             spares_iptables: self.spares_iptables || values(arguments, "--iptables").any(is_false),
         })
     }
+}
+
+/// Leaves out the addresses with a zone.
+fn addresses<'a>(texts: impl Iterator<Item = &'a str>) -> impl Iterator<Item = IpAddr> {
+    texts.filter_map(|text| text.parse().ok())
 }
 
 fn specific(address: Option<&str>) -> Result<Option<IpAddr>> {
@@ -136,6 +148,8 @@ mod tests {
             DockerConfig::default().with_flags(&Vec::from_iter(line.split(' '))).unwrap()
         };
 
+        let servers = with("dockerd --dns=192.0.2.1 --dns-search x --dns 192.0.2.2").name_servers;
+        assert_eq!(servers, [[192, 0, 2, 1], [192, 0, 2, 2]].map(IpAddr::from));
         assert!(with("dockerd --iptables=False").spares_iptables);
         assert!(with("dockerd --ip-forward-no-drop").lets_host_route);
         assert!(!with("dockerd --ip-forward-no-drop=false").lets_host_route);

@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::{Result, ensure};
+use anyhow::{Context as _, Result, ensure};
 use cni::netns;
 use dns::PORT;
 use dns::answer::Answer;
@@ -19,7 +19,9 @@ use dns::message::{self, Request};
 use dns::resolver::Resolver;
 use dns::stats::{self, Part};
 use hickory_proto::op::{Message, ResponseCode};
+use hickory_proto::rr::Name;
 use kernel::host::container_dns::{self, EMBEDDED, FORWARDER, INTERCEPTION_TIMEOUT};
+use kernel::host::docker_config::DockerConfig;
 use share::tasks::run_blocking;
 use socket2::{Domain, Socket, Type};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -29,7 +31,7 @@ use tokio::task::JoinSet;
 use tokio::time::{MissedTickBehavior, interval, timeout};
 
 use super::bridge_names::{BridgeNames, Client};
-use super::engine::Engine;
+use super::engine::{Engine, NameSettings};
 use crate::control::{DockerEndpoint, LookupRecorder, SharedControl};
 
 /// Maximum number of queries and connections in progress per container.
@@ -54,7 +56,9 @@ const MISSES_MAX: u8 = 2;
 
 pub(super) struct Server {
     control: SharedControl,
-    has_own_dns: OnceCell<bool>,
+    settings: OnceCell<NameSettings>,
+    /// The name servers in dockerd's settings.
+    engine_servers: OnceCell<Vec<IpAddr>>,
     forwards: Semaphore,
     bridge_names: Mutex<BridgeNames>,
     lookups: Arc<LookupRecorder>,
@@ -85,7 +89,8 @@ impl Server {
             lookups: control.with(|control| control.lookup_recorder()).await?,
             bridge_names: Mutex::default(),
             control,
-            has_own_dns: OnceCell::new(),
+            settings: OnceCell::new(),
+            engine_servers: OnceCell::new(),
             forwards: Semaphore::new(FORWARDS_MAX),
             udp,
             tcp,
@@ -214,10 +219,51 @@ impl Server {
             return Ok(None);
         }
 
+        if let Some(target) = self.link_target(&request).await {
+            return self.answer_for_link(request, target, client).await;
+        }
         match answer {
             Some(answer) => self.recorded(request, (answer, Part::Cluster), client).map(Some),
             None => self.answer_from_upstream(request).await,
         }
+    }
+
+    /// Returns the container for which the name is an alias of `--link`, which precedes all other names.
+    async fn link_target(&self, request: &Request) -> Option<Name> {
+        let settings = self.settings().await.inspect_err(|why| {
+            tracing::debug!("cannot read a container's links: {why:#}");
+        });
+
+        let alias = request.name.to_lowercase().to_ascii();
+        let target = settings.ok()?.links.get(alias.trim_end_matches('.'))?;
+        Name::from_labels(target.split('.').map(str::as_bytes)).ok()
+    }
+
+    /// Returns `None` if only Docker knows the `target`.
+    async fn answer_for_link(
+        &self,
+        request: Request,
+        target: Name,
+        client: IpAddr,
+    ) -> Result<Option<(Request, Answer)>> {
+        let for_target = Request { name: target, ..request.clone() };
+        let Some(mut answer) = self.resolver.answer_for_docker(&for_target, client).await else {
+            return Ok(None);
+        };
+
+        for record in &mut answer.answers {
+            record.name = request.name.clone();
+        }
+        self.recorded(request, (answer, Part::Cluster), client).map(Some)
+    }
+
+    async fn settings(&self) -> Result<&NameSettings> {
+        let inspect = || async {
+            let own = self.endpoints.borrow().iter().find(|it| it.is_in(&self.sandbox)).cloned();
+            let id = own.and_then(|endpoint| endpoint.container).context("it is unknown")?;
+            Engine::of(&self.control).await?.name_settings(&id).await
+        };
+        self.settings.get_or_try_init(inspect).await
     }
 
     /// Whether the query is for a neighbor on one of the container's bridges.
@@ -241,21 +287,23 @@ impl Server {
         self.endpoints.borrow().iter().find(is_ordinary).cloned()
     }
 
-    /// Answers with Weft's upstream resolvers, unless the container must not use them.
+    /// Answers with dockerd's name servers or else Weft's upstreams, unless the container must not use them.
     async fn answer_from_upstream(&self, request: Request) -> Result<Option<(Request, Answer)>> {
-        let Some(DockerEndpoint { container: Some(id), addresses, .. }) = self.first_ordinary()
-        else {
+        let ordinary = self.first_ordinary().filter(|endpoint| endpoint.container.is_some());
+        let Some(client) = ordinary.and_then(|endpoint| endpoint.addresses.first().copied()) else {
             return Ok(None);
         };
         // Docker still asks a container's own servers, and the host's must not see those queries.
-        let inspect = || async { Engine::of(&self.control).await?.has_own_dns(&id).await };
-        let (false, Some(client)) =
-            (*self.has_own_dns.get_or_try_init(inspect).await?, addresses.first())
-        else {
+        if self.settings().await?.has_own_servers {
             return Ok(None);
+        }
+
+        let read = || run_blocking(read_engine_servers);
+        let answer = match &self.engine_servers.get_or_try_init(read).await?[..] {
+            [] => self.resolver.answer(&request, client).await,
+            servers => self.resolver.answer_from(servers, &request, client).await,
         };
-        let answer = self.resolver.answer(&request, *client).await;
-        self.recorded(request, answer, *client).map(Some)
+        self.recorded(request, answer, client).map(Some)
     }
 
     /// Lets policies see the addresses of an answer before the container does.
@@ -298,6 +346,13 @@ impl Server {
         let all = endpoints.wait_for(|all| all.iter().filter(is_own).all(works)).await?;
         Ok(all.iter().find(is_own).and_then(|endpoint| endpoint.addresses.first().copied()))
     }
+}
+
+fn read_engine_servers() -> Vec<IpAddr> {
+    DockerConfig::read().map(|config| config.name_servers).unwrap_or_else(|why| {
+        tracing::warn!("a container uses Weft's upstreams, whatever dockerd's settings: {why:#}");
+        Vec::new()
+    })
 }
 
 /// Returns the queries to Docker's resolver.

@@ -34,6 +34,15 @@ const SPARED_MAX: usize = 64;
 /// A container's names in each of its networks, in lower case.
 pub(super) type Aliases = BTreeMap<String, Vec<String>>;
 
+/// How a container was told to resolve names.
+#[derive(Debug)]
+pub(super) struct NameSettings {
+    /// Whether it was started with `--dns`.
+    pub(super) has_own_servers: bool,
+    /// The container that each alias of `--link` stands for, by the alias in lower case.
+    pub(super) links: BTreeMap<String, String>,
+}
+
 pub(super) struct Engine(Client);
 
 /// A container in the Engine's list.
@@ -205,10 +214,22 @@ impl Engine {
         }
     }
 
-    /// Whether a container was started with `--dns`.
-    pub(super) async fn has_own_dns(&self, id: &str) -> Result<bool> {
+    pub(super) async fn name_settings(&self, id: &str) -> Result<NameSettings> {
         let container = self.get(&format!("/containers/{id}/json")).await?;
-        Ok(container["HostConfig"]["Dns"].as_array().is_some_and(|servers| !servers.is_empty()))
+        let servers = container["HostConfig"]["Dns"].as_array();
+
+        let networks = container["NetworkSettings"]["Networks"].as_object().into_iter().flatten();
+        let links = networks.filter_map(|(_, settings)| settings["Links"].as_array()).flatten();
+        let links = links.filter_map(|link| {
+            let (target, alias) = link.as_str()?.split_once(':')?;
+            let alias = alias.rsplit('/').next()?.to_ascii_lowercase();
+            Some((alias, target.trim_start_matches('/').to_owned()))
+        });
+
+        Ok(NameSettings {
+            has_own_servers: servers.is_some_and(|servers| !servers.is_empty()),
+            links: links.collect(),
+        })
     }
 
     /// Finds an endpoint's container, without its aliases. This works during `Join`, when

@@ -247,7 +247,13 @@ eventually answers 'single has only IPv4' n1 weft status -o json
 serve n1 linked --network dual --link single:backend
 on n1 docker exec linked sh -c 'echo itself >/www/index.html'
 answers page n1 docker exec linked wget -qO- backend
-on n1 docker rm -f single linked
+
+# Such an alias precedes the names of other containers.
+serve n1 backend --network dual
+on n1 docker exec backend sh -c 'echo rival >/www/index.html'
+eventually answers rival n1 docker exec single wget -qO- backend
+answers page n1 docker exec linked wget -qO- backend
+on n1 docker rm -f single linked backend
 on n2 ip address add 2001:db8::2/64 dev eth0 nodad
 eventually answers 'port 8082 is closed at' n2 weft status -o json
 on n2 ip address delete 2001:db8::2/64 dev eth0

@@ -22,6 +22,27 @@ on n2 weft containers setup docker
 serve n2 later --network weft
 eventually gets n1 remapped later
 
+# The name servers in dockerd's settings also apply under a policy with domain names.
+prepare n3
+on n3 pkill dnsmasq
+eventually on n3 dnsmasq -C /dev/null --no-resolv --host-record=wiki.corp.example,192.168.77.3
+on n3 busybox httpd -h "$lab/rootfs/www"
+on n2 docker rm -f plain later
+crash n2 docker
+start_docker n2 --dns 192.168.77.3
+on n2 weft apply --wait -f - <<END
+apiVersion: policy.networking.k8s.io/v1alpha2
+kind: ClusterNetworkPolicy
+metadata: {name: names}
+spec:
+  tier: Admin
+  priority: 1
+  subject: {pods: {namespaceSelector: {}, podSelector: {matchLabels: {app: confined}}}}
+  egress: [{action: Accept, to: [{domainNames: ["*.corp.example"]}]}, {action: Deny, to: [{networks: [0.0.0.0/0]}]}]
+END
+serve n2 confined --network weft --label app=confined
+eventually gets n2 confined wiki.corp.example
+
 # A container keeps its address when the pod range is replaced.
 crash n1 weftd
 on n1 weft init --no-start --force --pod-range 10.50.0.0/16

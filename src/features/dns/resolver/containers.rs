@@ -73,8 +73,8 @@ impl Resolver {
         if request.kind == RecordType::PTR {
             let asked = request.name.parse_arpa_name().ok()?.addr();
             let translated = known_as.iter().find(|(_, known)| **known == asked);
-            let owner = pod_at(translated.map_or(asked, |(real, _)| *real))?;
-            let name = directory.containers.name_of(&client, &owner)?;
+            let real = translated.map_or(asked, |(real, _)| *real);
+            let name = directory.containers.name_of(&client, &pod_at(real)?, real)?;
             let name = Name::from_labels(name.split('.').map(str::as_bytes)).ok()?;
             return Some(Answer::records(vec![record(RData::PTR(PTR(name)))]));
         }

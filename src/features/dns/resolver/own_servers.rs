@@ -8,7 +8,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
 use super::{Resolver, key, servfail};
-use crate::answer::Reply;
+use crate::answer::{Answer, Reply};
 use crate::cluster::Found;
 use crate::message::Request;
 use crate::sockets::Sockets;
@@ -55,19 +55,41 @@ impl Resolver {
             // It may have turned out to be confined.
             return self.is_confined(client).then(|| self.reply_now(request, client)).flatten();
         };
+        Some(self.reply_from(&servers, &sockets, request, client).await)
+    }
+
+    /// Like [`Self::answer`], with other `servers` in place of the upstreams.
+    #[doc(hidden)]
+    pub async fn answer_from(
+        &self,
+        servers: &[IpAddr],
+        request: &Request,
+        client: IpAddr,
+    ) -> (Answer, Part) {
+        let (reply, part) = self.reply_from(servers, &Sockets::Host, request, client).await;
+        (reply.answer, part)
+    }
+
+    async fn reply_from(
+        &self,
+        servers: &[IpAddr],
+        sockets: &Sockets,
+        request: &Request,
+        client: IpAddr,
+    ) -> (Reply, Part) {
         if !matches!(self.look_up(&request.name, request.kind).0, Found::Foreign) {
             let (answer, part) = self.answer_alone(request, client);
-            return Some((answer.into(), part));
+            return (answer.into(), part);
         }
         let Some(_permit) = self.waiting.take(client) else {
             count(&self.stats.overload);
-            return Some((servfail(), Part::Forward));
+            return (servfail(), Part::Forward);
         };
 
-        let servers = servers.into_iter().map(|server| SocketAddr::new(server, PORT)).collect();
+        let servers = servers.iter().map(|server| SocketAddr::new(*server, PORT)).collect();
         let question = key(&request.name, request);
         let failed = |server, fault| tracing::debug!(%client, %server, ?fault, "no DNS answer");
-        let answered = failover::ask(&sockets, servers, &question, failed).await;
-        Some((answered.map_or_else(servfail, |(_, reply)| reply), Part::Forward))
+        let answered = failover::ask(sockets, servers, &question, failed).await;
+        (answered.map_or_else(servfail, |(_, reply)| reply), Part::Forward)
     }
 }

@@ -59,6 +59,10 @@ def resolve(label):
     return [found[4][0] for found in socket.getaddrinfo(label, 0, type=socket.SOCK_STREAM)]
 
 
+def reverse(address):
+    return socket.gethostbyaddr(address)[0]
+
+
 def resume(label, timeout):
     """Uses and closes the connection that an earlier request has opened."""
     connection = connections.pop(label, None)
@@ -74,7 +78,7 @@ def addresses():
     return [address["local"] for link in links for address in link["addr_info"]]
 
 
-ACTIONS = {action.__name__: action for action in (tcp, udp, resolve, resume, addresses)}
+ACTIONS = {action.__name__: action for action in (tcp, udp, resolve, reverse, resume, addresses)}
 
 
 def perform(request):

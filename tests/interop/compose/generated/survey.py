@@ -11,6 +11,7 @@ import sys
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from ipaddress import ip_address, ip_network
+from itertools import permutations
 from pathlib import Path
 
 OUTSIDE = "192.168.77.254"
@@ -162,7 +163,17 @@ class World:
                 lookups[f"{client.name} resolves {name}"] = Probe(client.name, ["resolve", name])
         for label, addresses in self.run(lookups).items():
             lines.add(f"{label}: {sorted(map(self.describe, addresses))}")
-        return lines
+
+        return lines | {f"{label}: {name}" for label, name in self.run(self.reversals()).items()}
+
+    def reversals(self):
+        """Returns the lookups of other members' addresses. A container's own are in /etc/hosts."""
+        probes = {}
+        for client, server in permutations(self.containers, 2):
+            for network in client.addresses.keys() & server.addresses.keys():
+                label = f"{client.name} names {server.name} in {network}"
+                probes[label] = Probe(client.name, ["reverse", server.addresses[network]])
+        return probes
 
     def resume(self, timeout, labels=None):
         """Returns the labels of the open connections that still work."""
