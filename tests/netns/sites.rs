@@ -4,18 +4,20 @@ use std::fs;
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
+use serde_json::json;
 use weft::api::sites::SitePath;
 use weft::lab::probe::Ping;
 use weft::lab::{Family, Lab, LabConfig, Nat, UNDERLAY};
 
 use crate::common::capture::{Capture, require_capture};
+use crate::common::container::Container;
 use crate::common::manual::{follow, script, shell};
 use crate::common::place::pod;
-use crate::common::service::{Connection, address, serve, serve_in, tcp, udp};
+use crate::common::service::{Connection, address, serve, serve_in, tcp, udp, udp_socket};
 use crate::common::sites::{path, renumber, sites_lab, wait_for_path};
 use crate::common::traffic::both_ways;
 use crate::common::{
-    IP, NFT, PING, TestLab, daemon, eventually, nft, require_labs, require_programs, run,
+    IP, NFT, PING, TestLab, counted, daemon, eventually, nft, require_labs, require_programs, run,
     unexpected_problems, wait_for_problem, wait_until_healthy, within,
 };
 
@@ -523,6 +525,78 @@ fn a_port_that_a_router_forwards_past_its_dmz_host_is_reported() {
             .iter()
             .any(|problem| problem.text.contains(&format!("{public}:8443 reach the node")))
     });
+    lab.finish();
+}
+
+/// Publishes port 80 of a new container on `node`.
+fn publish(lab: &Lab, node: &str, ports: &[u16], protocol: &str) -> Container {
+    let server = Container::new(lab, node, "published");
+    serve_in(&server.namespace, "published", 80);
+
+    let mapping = |port| json!({ "hostPort": port, "containerPort": 80, "protocol": protocol });
+    let mut config = server.config();
+    config["runtimeConfig"] = json!({ "portMappings": Vec::from_iter(ports.iter().map(mapping)) });
+    server.call("ADD", &config).unwrap();
+    server
+}
+
+#[test]
+fn a_published_port_that_the_router_forwards_elsewhere_is_reported() {
+    require_labs();
+    require_programs(&[NFT]);
+    let sites: [(_, _, &[_]); 1] = [("home", Nat::Static, &["n1"])];
+    let lab = cluster(LabConfig { nodes: 2, ..LabConfig::new("dmz-published") }, &sites);
+
+    // The router itself serves the higher port.
+    let router = lab.namespace("home").unwrap();
+    nft(&router, "insert rule inet router inbound tcp dport 8444 return");
+    nft(&router, "insert rule inet router input tcp dport 8444 accept");
+    serve(&lab, "home", 8444);
+    let _server = publish(&lab, "n1", &[443, 8444], "tcp");
+
+    // The status names the lowest port that another machine answers.
+    wait_for_problem(&lab, "n2", ":8444 reach the node");
+    lab.finish();
+}
+
+#[test]
+fn only_marked_wireguard_packets_go_directly_to_a_published_port() {
+    require_labs();
+    require_programs(&[NFT]);
+    let sites: [(_, _, &[_]); 1] = [("home", Nat::Masquerade, &["n2"])];
+    let lab = cluster(LabConfig { nodes: 2, ..LabConfig::new("wg-port") }, &sites);
+    let _server = publish(&lab, "n1", &[51_820], "udp");
+
+    let laptop = lab.namespace("n2").unwrap();
+    let counting = "table ip seen { chain out { type filter hook postrouting priority 500; \
+                    oifname eth0 udp dport 51820 counter; }; }";
+    nft(&laptop, counting);
+    let leaves_bare = |message: &[u8]| {
+        let before = counted(&laptop, "ip seen out");
+        let socket = udp_socket(&laptop, "192.168.77.1:51820".parse().unwrap()).unwrap();
+        socket.send(message).is_ok() && counted(&laptop, "ip seen out") > before
+    };
+    let handshake = [1, 0, 0, 0, 9, 9, 9, 9];
+    eventually("the port is tunnelled", || {
+        let reply = udp(&laptop, "192.168.77.1:51820".parse().unwrap());
+        reply.is_ok() && !leaves_bare(&handshake)
+    });
+
+    let marking = "table ip vpn { chain out { type route hook output priority mangle; \
+                   udp dport 51820 meta mark set 51820; }; }";
+    nft(&laptop, marking);
+    assert!(leaves_bare(&handshake));
+    assert!(!leaves_bare(b"a secret"));
+
+    // The reply stays outside the tunnel too, or the VPN's next packet would enter it.
+    let socket = udp_socket(&laptop, "192.168.77.1:51820".parse().unwrap()).unwrap();
+    let before = counted(&laptop, "ip seen out");
+    for _ in 0..2 {
+        socket.send(&handshake).unwrap();
+        socket.set_read_timeout(Some(PATIENCE)).unwrap();
+        socket.recv(&mut [0; 99]).unwrap();
+    }
+    assert_eq!(counted(&laptop, "ip seen out"), before + 2);
     lab.finish();
 }
 

@@ -15,6 +15,7 @@ use plan::outputs::host::Detour;
 
 use super::firewall_drops::{BEFORE_COUNTERS, UNENCRYPTED};
 use super::nft::{family, list};
+use super::site_ports::PROBE_MSS;
 use super::steering;
 
 /// The host's output rules have seen the real destination by this priority.
@@ -25,6 +26,9 @@ pub(super) const TUNNELLED_LABEL: u8 = 120;
 
 /// The label of a TCP connection whose entry began in its middle, so that its direction means nothing.
 const RESUMED_LABEL: u8 = 121;
+
+/// The label of a connection that may go around the tunnel. [`steering`] has further ones.
+pub(super) const DIRECT_LABEL: u8 = 124;
 
 /// Returns the chains, as part of a table's body. `gateways` are the addresses on `interface`.
 pub(super) fn rules(
@@ -52,6 +56,7 @@ pub(super) fn rules(
         let Labels { set: label, of_arrivals, diversion } =
             Labels::new(has_labels, interface, &range);
         let host_ports = host_port_chains(detour, &range, &format!("{label}{divert}"));
+        let exemptions = exemptions(detour, &range, has_labels);
         let icmp = if range.is_ipv4() { "icmp" } else { "icmpv6" };
         // An error about a late or incomplete reply would quote it.
         let except_mtu = if range.is_ipv4() { "icmp code != frag-needed " } else { "" };
@@ -79,7 +84,7 @@ pub(super) fn rules(
              chain detour_back_{ip} {{\ntype filter hook forward priority {BEFORE_COUNTERS}; policy accept;\n\
              {restore}\n}}\n\
              chain host_detour_{ip} {{\ntype route hook output priority {AFTER_FILTERS}; policy accept;\n\
-             {errors}{divert_hosts}{request} jump frontends_{ip}\n{untracked}{diversion}}}\n\
+             {errors}{exemptions}{divert_hosts}{request} jump frontends_{ip}\n{untracked}{diversion}}}\n\
              chain host_detour_source_{ip} {{\ntype nat hook postrouting priority srcnat - 20; policy accept;\n\
              {translate_hosts}{ip} daddr {substitute} {ip} saddr != {{ {sources} }} snat {ip} to {gateway}\n}}\n\
              chain host_detour_back_{ip} {{\ntype filter hook postrouting priority srcnat + 2; policy accept;\n\
@@ -87,6 +92,30 @@ pub(super) fn rules(
              oifname \"{interface}\" {restore}\n\
              {ip} daddr {substitute} ct state untracked counter name {UNENCRYPTED}_seen\n\
              {ip} daddr {substitute} counter drop\n}}\n"
+        );
+    }
+    text
+}
+
+/// Returns the rules for the host's packets that have nothing to hide, and would miss their purpose in the tunnel.
+fn exemptions(detour: &Detour, range: &IpNetwork, has_labels: bool) -> String {
+    let label = has_labels.then(|| format!("ct label set {DIRECT_LABEL} ")).unwrap_or_default();
+
+    // This is the probe of `site_ports`.
+    let mut text = format!(
+        "tcp flags & (syn | ack) == syn tcp option maxseg size {PROBE_MSS} {label}return\n"
+    );
+    if has_labels {
+        text += &format!("ct label {DIRECT_LABEL} return\n");
+    }
+
+    // wg-quick marks its own packets, and routes all others into its VPN, including the tunnel's.
+    // A WireGuard message begins with its type and three zero bytes.
+    let servers = list(detour.vpn_servers.iter().filter(|ip| ip.is_ipv4() == range.is_ipv4()));
+    if !servers.is_empty() {
+        text += &format!(
+            "meta mark != 0 {} daddr {{ {servers} }} meta l4proto udp @th,64,8 1-4 @th,72,24 0 {label}return\n",
+            family(range)
         );
     }
     text

@@ -24,6 +24,7 @@ use overlay::node_id::NodeId;
 use overlay::state_file;
 use overlay::subnet::SubnetMap;
 use plan::inputs::applied::{Submitted, pin_addresses, record_age, redacted};
+use plan::inputs::peer_capabilities::PeerCapabilities;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
@@ -404,6 +405,7 @@ impl AppliedObjects<'_> {
     pub(crate) fn replication(&self) -> BTreeMap<String, Replication> {
         let (attributes, own) = (&self.cx.attributes, self.cx.identity.id);
         let mut members = Vec::from_iter(self.gossip.members.values());
+        members.retain(|member| !PeerCapabilities::of(member).is_removed);
         // An active node replaces an absent one of the same name.
         members.sort_by_key(|member| member.state.is_active());
         let digest = self.applied.objects.objects_digest();

@@ -5,6 +5,7 @@ use std::net::{IpAddr, SocketAddr};
 
 use conf::{NatMode, ObjectSource};
 use ipnetwork::IpNetwork;
+use overlay::alias::{is_alias, is_private};
 use vswitch::tables::Awaited;
 
 use super::closed_ranges::ClosedRanges;
@@ -202,6 +203,8 @@ pub struct Detour {
     pub released: BTreeSet<IpNetwork>,
     /// The host ports of other nodes.
     pub host_ports: BTreeSet<HostPortRange>,
+    /// The public addresses among those, if this node is behind NAT. They accept its site's plaintext.
+    pub vpn_servers: BTreeSet<IpAddr>,
     /// The host's addresses that other nodes accept from the tunnel. Any other source is translated.
     pub sources: BTreeSet<IpAddr>,
     /// The addresses that the host reaches only through the tunnel.
@@ -430,8 +433,20 @@ impl Detour {
         let has_own_sources = !tunnelled.is_empty() && !paths.is_behind_nat;
         let sources = paths.local.iter().copied().chain(draft.underlay_address());
 
+        let is_public = |address: &IpAddr| {
+            let is_underlay = draft.map.members.values().any(|node| node.underlay == *address);
+            !is_alias(*address)
+                && !draft.host.subnets.is_on_link(*address)
+                && (is_underlay || !is_private(*address))
+        };
+        let with_ports = BTreeSet::from_iter(addresses.host_ports.iter().map(|range| range.0));
+
         Self {
             tunnelled,
+            vpn_servers: with_ports
+                .into_iter()
+                .filter(|ip| draft.has_alias() && is_public(ip))
+                .collect(),
             released: addresses.released.clone(),
             host_ports: addresses
                 .host_ports

@@ -20,7 +20,7 @@ use netlink_packet_netfilter::{
 use super::expression::{self, End, PORT_LEN, Steps};
 use super::ranges::{Element, Kind, PROTOCOLS, Set};
 use super::{HostGuard, Table};
-use crate::host::detour::{AFTER_FILTERS, TUNNELLED_LABEL};
+use crate::host::detour::{AFTER_FILTERS, DIRECT_LABEL, TUNNELLED_LABEL};
 
 const NFNL_SUBSYS_NFTABLES: u16 = 10;
 const NFTA_LIST_ELEM: u16 = 1;
@@ -128,6 +128,7 @@ fn output_rules(guard: &HostGuard) -> Vec<Steps> {
     let mut rules = harmless.map(|condition| [condition, expression::accept()].concat()).to_vec();
     rules.extend(drops(expression::has_label(TUNNELLED_LABEL), &[Kind::Nodes]));
     rules.push([expression::is_reply(), expression::accept()].concat());
+    rules.push([expression::has_label(DIRECT_LABEL), expression::accept()].concat());
     for protocol in PROTOCOLS {
         let node_ports = [Kind::Nodes, Kind::NodePorts(protocol)];
         rules.extend(drops(expression::has_protocol(protocol), &node_ports));

@@ -10,7 +10,9 @@ use std::time::{Duration, Instant};
 
 use kernel::host::nft;
 use kernel::host::site_ports::{self, PORTS_MAX, PROBE_MSS};
+use plan::inputs::attributes::HostPortRange;
 use socket2::{Domain, Socket, Type};
+use vswitch::service::Protocol;
 
 use super::Sites;
 use crate::control::diagnostics::Subject;
@@ -59,7 +61,7 @@ fn connect(port: SocketAddr) -> io::Result<Socket> {
 }
 
 impl Sites<'_> {
-    /// Lists the ports that pods use at this node's public address, and tests those of its peers.
+    /// Lists the ports that pods use or publish at this node's public address, and tests those of its peers.
     pub(super) fn check_forwarded_ports(&mut self, now: Instant) {
         match self.used_ports() {
             Ok(ports) => self.cx.attributes.edit(|attributes| attributes.used_site_ports = ports),
@@ -107,9 +109,18 @@ impl Sites<'_> {
 
     fn used_ports(&self) -> io::Result<BTreeSet<u16>> {
         let host = self.cx.plan.host.table.as_ref().and_then(|table| table.host.as_ref());
-        match host.and_then(|host| host.assumed_address) {
-            Some(_) => site_ports::used(&nft::table_of(&self.cx.config)),
-            None => Ok(BTreeSet::new()),
+        let Some(public) = host.and_then(|host| host.assumed_address) else {
+            return Ok(BTreeSet::new());
+        };
+        let mut ports = site_ports::used(&nft::table_of(&self.cx.config))?;
+
+        // The switch serves the published ports, so the host does not see their use.
+        for &HostPortRange(address, protocol, first, last) in &self.cx.attributes.own.host_ports {
+            if address == public && protocol == Protocol::Tcp.number() {
+                let room = PORTS_MAX.saturating_sub(ports.len());
+                ports.extend((first..=last).take(room));
+            }
         }
+        Ok(ports)
     }
 }
