@@ -121,7 +121,7 @@ fn pods_start_whose_namespaces_only_the_host_has_mounted() {
 
 #[test]
 fn the_setup_waits_for_a_new_node() {
-    on_hosts("setup", "", include_str!("compose/setup.sh"));
+    on_hosts("setup", "--encrypt", include_str!("compose/setup.sh"));
 }
 
 #[test]
