@@ -99,7 +99,7 @@ pub(super) fn rules(
 
 /// Returns the rules for the host's packets that have nothing to hide, and would miss their purpose in the tunnel.
 fn exemptions(detour: &Detour, range: &IpNetwork, has_labels: bool) -> String {
-    let label = has_labels.then(|| format!("ct label set {DIRECT_LABEL} ")).unwrap_or_default();
+    let label = if has_labels { format!("ct label set {DIRECT_LABEL} ") } else { String::new() };
 
     // This is the probe of `site_ports`.
     let mut text = format!(

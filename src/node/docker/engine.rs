@@ -34,7 +34,7 @@ const SPARED_MAX: usize = 64;
 /// A container's names in each of its networks, in lower case.
 pub(super) type Aliases = BTreeMap<String, Vec<String>>;
 
-/// How a container was told to resolve names.
+/// A container's options for resolving names.
 #[derive(Debug)]
 pub(super) struct NameSettings {
     /// Whether it was started with `--dns`.
