@@ -145,8 +145,21 @@ impl ContainerNames {
         }
 
         let nearest = found.iter().map(|(distance, _)| *distance).min();
-        found.retain(|(distance, _)| Some(*distance) == nearest);
-        found.into_iter().flat_map(|(_, addresses)| addresses).copied().collect()
+        let is_foreign = nearest.is_some_and(|distance| distance.is_foreign);
+        found.retain(|(distance, _)| distance.is_foreign == is_foreign);
+
+        // As in Docker, a later network provides the family that the first lacks.
+        let mut all = Vec::new();
+        for is_ipv4 in [true, false] {
+            let of_family = found.iter().flat_map(|(distance, addresses)| {
+                let own = addresses.iter().filter(|address| address.is_ipv4() == is_ipv4);
+                own.map(|address| (*distance, *address))
+            });
+            let nearest = of_family.clone().map(|(distance, _)| distance).min();
+            let kept = of_family.filter(|(distance, _)| Some(*distance) == nearest);
+            all.extend(kept.map(|(_, address)| address));
+        }
+        all
     }
 
     /// Returns `NAME.NETWORK` for a container's `address`, if it shares a network with `client`.
