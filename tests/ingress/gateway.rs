@@ -313,6 +313,35 @@ fn a_grpc_service_gets_the_uri_or_subject_of_a_client_certificate() {
     });
 }
 
+#[test]
+fn a_grpc_call_outlasts_an_outage_that_would_end_an_http1_request() {
+    const OUTAGE: Duration = Duration::from_secs(11);
+
+    let route = "api: {GRPCRoute a: {rules: [{to: manual}]}, Gateway main: {listeners: [{name: a, port: <port0>, protocol: HTTP}]}}";
+    with_proxy(objects(route), async |_, _| {
+        let listener = backend::listen(MANUAL, 1);
+        let stream = TcpStream::connect((ADDRESS, SITE.port(0))).await.unwrap();
+        let (mut client, connection) = h2::client::handshake(stream).await.unwrap();
+        tokio::spawn(connection);
+
+        let request = http::Request::post(format!("http://{}/a.A/Call", SITE.host()));
+        let request = request.header("content-type", "application/grpc").body(()).unwrap();
+        let (mut response, mut body) = client.send_request(request, false).unwrap();
+        let (server, _) = listener.accept().await.unwrap();
+
+        vanish(&server);
+        body.send_data("message".into(), true).unwrap();
+        timeout(OUTAGE, &mut response).await.unwrap_err();
+        SockRef::from(&server).detach_filter().unwrap();
+
+        let mut server = h2::server::handshake(server).await.unwrap();
+        let (_request, mut sender) = server.accept().await.unwrap().unwrap();
+        sender.send_response(http::Response::new(()), true).unwrap();
+        tokio::spawn(async move { server.accept().await.is_some() });
+        assert_eq!(response.await.unwrap().status(), 200);
+    });
+}
+
 /// Makes a socket ignore all packets.
 pub(crate) fn vanish(socket: &TcpStream) {
     const RETURN_ZERO: SockFilter = SockFilter::new(6, 0, 0, 0);

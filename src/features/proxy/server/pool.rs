@@ -41,6 +41,9 @@ const STREAM_WINDOW: u32 = 256 << 10;
 /// NetworkPolicy has cut off, long before the read timeout.
 pub(super) const UNACKNOWLEDGED_MAX: Duration = Duration::from_secs(10);
 
+/// The same for HTTP/2, whose long streams must outlast a short outage, as they do with nginx.
+const STREAMS_UNACKNOWLEDGED_MAX: Duration = Duration::from_secs(60);
+
 /// A connection, or a share of one.
 pub(super) enum Link {
     Http1(Box<Pooled>),
@@ -139,7 +142,9 @@ impl Pool {
         let stream = TcpStream::connect(key.address).await?;
         stream.set_nodelay(true)?;
         if !key.is_bulk {
-            SockRef::from(&stream).set_tcp_user_timeout(Some(UNACKNOWLEDGED_MAX))?;
+            let is_shared = key.protocol.is_http2;
+            let limit = if is_shared { STREAMS_UNACKNOWLEDGED_MAX } else { UNACKNOWLEDGED_MAX };
+            SockRef::from(&stream).set_tcp_user_timeout(Some(limit))?;
         }
         let wire = if key.protocol.is_tls {
             let (connector, name) = tls.connector(key).map_err(io::Error::other)?;
