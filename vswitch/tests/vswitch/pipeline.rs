@@ -8,7 +8,9 @@ use proptest::prelude::*;
 use vswitch::frame::{Checksum, Gso, GsoKind, Ingress};
 use vswitch::mac::Mac;
 use vswitch::port::PortIx;
-use vswitch::tables::{Awaited, EgressPath, EgressTable, NextHop, PortEntry, PortKind};
+use vswitch::tables::{
+    Awaited, EgressPath, EgressTable, NewFrontends, NextHop, PortEntry, PortKind, Precautions,
+};
 use vswitch::verdict::{Egress, Reason};
 
 const FROM_A: Ingress = Ingress::Port(POD_A);
@@ -274,6 +276,29 @@ fn pods_do_not_reach_the_tunnel() {
     }
     let from_host = udp_to(Mac::HOST, Mac::ROUTER, "192.0.2.1", "192.0.2.2", 4789, b"");
     assert_eq!(bench.reason_for(FROM_HOST, &from_host).0, None);
+}
+
+#[test]
+fn with_required_encryption_pods_reach_only_their_own_nodes_tunnel() {
+    let precautions =
+        Precautions { new_frontends: Some(NewFrontends::default()), ..Precautions::default() };
+    let tables = tables()
+        .with_precautions(precautions)
+        .with_public_address(Some(ip("203.0.113.7")))
+        .with_segment_port(Some(4788));
+    let mut bench = Bench::with_tables(tables);
+
+    for (destination, port, expected) in [
+        ("192.0.2.1", 4789, None),
+        ("192.0.2.1", 7946, None),
+        ("203.0.113.7", 4789, None),
+        ("192.0.2.1", 4788, Some(Reason::TunnelPort)),
+        ("192.0.2.2", 4789, Some(Reason::TunnelPort)),
+        ("198.51.100.7", 4789, Some(Reason::TunnelPort)),
+    ] {
+        let bytes = udp_to(MAC_A, Mac::ROUTER, "10.244.1.2", destination, port, b"");
+        assert_eq!(bench.reason_for(FROM_A, &bytes).0, expected, "{destination}:{port}");
+    }
 }
 
 #[test]

@@ -196,7 +196,17 @@ pub(super) fn is_tunnel(tables: &Tables, ip: &Ip, address: IpAddr, port: u16) ->
     };
     // An external address may belong to a node that is not known yet. The host would masquerade the
     // packet, and that node would accept it as coming from this node.
-    suspicious && may_be_node(tables, address)
+    suspicious && may_be_node(tables, address) && !is_authenticated(tables, address, port)
+}
+
+/// Whether the destination is a port of this node that trusts keys, not source addresses. A VPN server in a
+/// pod forwards the tunnel of its clients there.
+#[inline(never)]
+fn is_authenticated(tables: &Tables, address: IpAddr, port: u16) -> bool {
+    let node = &tables.node;
+    tables.requires_encryption()
+        && tables.route(address) == Route::Host
+        && (port == node.vxlan_port || port == node.gossip_port)
 }
 
 #[inline(never)]
