@@ -80,6 +80,12 @@ fn keep_half_closed() -> Result<(), SettingError> {
     })
 }
 
+/// Returns conntrack's timeout with this name in seconds, or 0 if conntrack is not loaded.
+pub fn conntrack_timeout_s(name: &str) -> u32 {
+    let text = fs::read_to_string(format!("/proc/sys/net/netfilter/nf_conntrack_{name}"));
+    text.ok().and_then(|text| text.trim().parse().ok()).unwrap_or(0)
+}
+
 /// Keeps the routes through `interface` in use while it has no carrier. For IPv4, a value for `all` would
 /// override the interface's, so it moves to each of the other interfaces.
 fn use_without_carrier(interface: &str) -> Result<(), SettingError> {

@@ -7,6 +7,7 @@ use std::{iter, mem};
 use api::ProblemTopic;
 use conf::ObjectSource;
 use kernel::host::reconciler::Part;
+use kernel::host::sysctl;
 use vswitch::port::PortIx;
 use vswitch::verdict::Reason;
 
@@ -154,6 +155,7 @@ impl Control {
             tracing::warn!("a restart would forget the pods of nodes without a daemon: {why:#}");
         }
         self.check_host();
+        self.follow_udp_timeouts();
         self.egress().maintain(Instant::now());
         if self.cluster.is_synced() && !self.cx.plan.tunnels.is_in_grace {
             self.link_routes.maintain(&mut self.cx, Instant::now());
@@ -252,6 +254,12 @@ impl Control {
             }
             self.pods.repair_host_devices(&mut self.cx);
         }
+    }
+
+    fn follow_udp_timeouts(&self) {
+        let single_s = sysctl::conntrack_timeout_s("udp_timeout");
+        let stream_s = sysctl::conntrack_timeout_s("udp_timeout_stream");
+        self.engine.flows().set_udp_timeouts(single_s, stream_s);
     }
 
     fn recreate_host_interface(&mut self) {

@@ -80,12 +80,14 @@ impl FlowTable {
             let (original, reply) = split(&names);
             let is_stream = original.protocol() == FlowProtocol::Tcp;
 
-            (is_stream && !slot.is_expired(seen, FlowProtocol::Tcp, now)).then(|| Connection {
-                original: original.unpacked(),
-                translated: reply.inverse().unpacked(),
-                service: names[SERVICE],
-                progress: Progress::from_bits(seen.0.into()),
-            })
+            (is_stream && !slot.is_expired(seen, FlowProtocol::Tcp, &self.udp_timeouts, now)).then(
+                || Connection {
+                    original: original.unpacked(),
+                    translated: reply.inverse().unpacked(),
+                    service: names[SERVICE],
+                    progress: Progress::from_bits(seen.0.into()),
+                },
+            )
         };
         self.slots.iter().filter_map(describe).collect()
     }
@@ -168,7 +170,12 @@ impl FlowTable {
             let (Some(seen), Some(protocol)) = (slot.live(flow.epoch), slot.protocol()) else {
                 return false;
             };
-            slot.is_expired(seen.without(Seen::CACHED), protocol, self.ticks(now))
+            slot.is_expired(
+                seen.without(Seen::CACHED),
+                protocol,
+                &self.udp_timeouts,
+                self.ticks(now),
+            )
         })
     }
 

@@ -228,8 +228,9 @@ impl FlowTable {
             return;
         }
         if !seen.has(Seen::DEAD) {
-            let is_expired =
-                slot.protocol().is_none_or(|protocol| slot.is_expired(seen, protocol, now));
+            let is_expired = slot
+                .protocol()
+                .is_none_or(|protocol| slot.is_expired(seen, protocol, &self.udp_timeouts, now));
             if !is_expired || !self.kill(number, epoch) {
                 return;
             }
@@ -311,7 +312,9 @@ impl FlowTable {
                 None => true,
                 Some(seen) => {
                     let protocol = slot.protocol();
-                    let over = protocol.is_none_or(|protocol| slot.is_expired(seen, protocol, now));
+                    let over = protocol.is_none_or(|protocol| {
+                        slot.is_expired(seen, protocol, &self.udp_timeouts, now)
+                    });
                     // Reuse the position only once the flow cannot be revived.
                     over && self.kill(position.ix, position.epoch)
                 }

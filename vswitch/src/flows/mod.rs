@@ -83,7 +83,7 @@ pub(crate) use shortcut::Entrance;
 use slot::{
     Bucket, NAMES, NEVER, ORIGINAL, Position, REPLY, SERVICE, Slot, join, lower_32, upper_32,
 };
-use state::Seen;
+use state::{Seen, UdpTimeouts};
 use tuple::HashKeys;
 pub use tuple::{FlowProtocol, Packed, Tuple};
 pub use view::FlowView;
@@ -158,6 +158,7 @@ pub struct FlowTable {
     observer: OnceLock<Arc<dyn NatObserver>>,
     meter: OnceLock<Meter>,
     openers: OnceLock<Openers>,
+    udp_timeouts: UdpTimeouts,
 }
 
 /// Slot allocation state. The shard's lock also serializes updates to its buckets.
@@ -406,6 +407,7 @@ impl FlowTable {
             observer: OnceLock::new(),
             meter: OnceLock::new(),
             openers: OnceLock::new(),
+            udp_timeouts: UdpTimeouts::default(),
         }
     }
 
@@ -428,6 +430,12 @@ impl FlowTable {
     /// Maximum number of flows.
     pub fn capacity(&self) -> usize {
         self.slots.len()
+    }
+
+    /// Raises the idle timeouts of single UDP exchanges and of streams above their defaults, up to a day.
+    #[doc(hidden)]
+    pub fn set_udp_timeouts(&self, single_s: u32, stream_s: u32) {
+        self.udp_timeouts.set(single_s, stream_s);
     }
 
     /// The session affinity table.
@@ -553,7 +561,7 @@ impl FlowTable {
         // A recently active flow cannot have expired. Otherwise check both directions and the
         // state.
         let is_fresh = now.since(Ticks(track.last.load(Ordering::Relaxed))) <= state::TIMEOUT_MIN;
-        if !is_fresh && slot.is_expired(seen, tuple.protocol(), now) {
+        if !is_fresh && slot.is_expired(seen, tuple.protocol(), &self.udp_timeouts, now) {
             return None;
         }
         Some(Hit {

@@ -58,7 +58,7 @@ impl FlowTable {
         let (epoch, names) = slot.names.read()?;
         let seen = slot.live(epoch)?;
         let protocol = split(&names).0.protocol();
-        if seen.is_over() || slot.is_expired(seen, protocol, now) {
+        if seen.is_over() || slot.is_expired(seen, protocol, &self.udp_timeouts, now) {
             return None;
         }
         let admitted = slot.admitted.load(Ordering::Relaxed);

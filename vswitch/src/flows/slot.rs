@@ -4,7 +4,7 @@
 use std::net::IpAddr;
 
 use crate::flows::cell::Cell;
-use crate::flows::state::Seen;
+use crate::flows::state::{Seen, UdpTimeouts};
 use crate::flows::tuple::{Packed, TUPLE_WORDS};
 use crate::flows::{Direction, FlowProtocol, Ticks, ix_of};
 use crate::sync::{AtomicU32, AtomicU64, Ordering};
@@ -118,9 +118,15 @@ impl Slot {
         Ticks(original.max(reply))
     }
 
-    pub(super) fn is_expired(&self, seen: Seen, protocol: FlowProtocol, now: Ticks) -> bool {
+    pub(super) fn is_expired(
+        &self,
+        seen: Seen,
+        protocol: FlowProtocol,
+        udp: &UdpTimeouts,
+        now: Ticks,
+    ) -> bool {
         let grace = Ticks::from_secs(if seen.has(Seen::CACHED) { CACHE_GRACE_S } else { 0 });
-        now.since(self.last()) > self.with_stream(seen, protocol).timeout(protocol).plus(grace)
+        now.since(self.last()) > self.with_stream(seen, protocol).timeout(protocol, udp).plus(grace)
     }
 
     /// Confirms a UDP flow whose server has kept sending to a silent client, as conntrack does.

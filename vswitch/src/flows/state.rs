@@ -5,6 +5,7 @@
 //! are never dropped because of the flow's state or the TCP window.
 
 use std::fmt;
+use std::sync::atomic::{AtomicU32, Ordering};
 
 use crate::flows::{Direction, FlowProtocol, Ticks};
 use crate::wire::sctp::chunk;
@@ -132,7 +133,7 @@ impl Seen {
     }
 
     /// The flow's idle timeout.
-    pub(super) fn timeout(self, protocol: FlowProtocol) -> Ticks {
+    pub(super) fn timeout(self, protocol: FlowProtocol, udp: &UdpTimeouts) -> Ticks {
         let seconds = match protocol {
             FlowProtocol::Tcp if self.has(Self::RESET) => RESET_S,
             FlowProtocol::Tcp if self.is_over() => TCP_TIME_WAIT_S,
@@ -140,8 +141,8 @@ impl Seen {
             FlowProtocol::Tcp if self.has(Self::CONFIRMED) => TCP_ESTABLISHED_S,
             FlowProtocol::Tcp if self.has(Self::REPLIED) => TCP_ANSWERED_S,
             FlowProtocol::Tcp => TCP_UNREPLIED_S,
-            FlowProtocol::Udp if self.has(Self::CONFIRMED) => UDP_STREAM_S,
-            FlowProtocol::Udp => UDP_UNREPLIED_S,
+            FlowProtocol::Udp if self.has(Self::CONFIRMED) => udp.stream_s.load(Ordering::Relaxed),
+            FlowProtocol::Udp => udp.single_s.load(Ordering::Relaxed),
             FlowProtocol::Echo => ECHO_S,
             FlowProtocol::Other(_) => OTHER_S,
             FlowProtocol::Sctp if self.has(Self::RESET) => RESET_S,
@@ -217,6 +218,26 @@ const ECHO_S: u32 = 30;
 /// Anything else.
 const OTHER_S: u32 = 600;
 
+/// The timeouts of UDP flows, which operators raise for protocols such as SIP.
+#[derive(Debug)]
+pub(super) struct UdpTimeouts {
+    single_s: AtomicU32,
+    stream_s: AtomicU32,
+}
+
+impl Default for UdpTimeouts {
+    fn default() -> Self {
+        Self { single_s: UDP_UNREPLIED_S.into(), stream_s: UDP_STREAM_S.into() }
+    }
+}
+
+impl UdpTimeouts {
+    pub(super) fn set(&self, single_s: u32, stream_s: u32) {
+        self.single_s.store(single_s.clamp(UDP_UNREPLIED_S, TCP_ESTABLISHED_S), Ordering::Relaxed);
+        self.stream_s.store(stream_s.clamp(UDP_STREAM_S, TCP_ESTABLISHED_S), Ordering::Relaxed);
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -226,7 +247,7 @@ mod tests {
         let seen = packets
             .iter()
             .fold(Seen::LIVE, |seen, (direction, mark)| seen.after(protocol, *direction, *mark));
-        (seen.timeout(protocol).as_secs(), seen.name(protocol))
+        (seen.timeout(protocol, &UdpTimeouts::default()).as_secs(), seen.name(protocol))
     }
 
     #[test]

@@ -230,6 +230,19 @@ fn timeout_depends_on_state() {
 }
 
 #[test]
+fn a_udp_timeout_can_be_raised_but_not_lowered() {
+    let table = table(64);
+    let flow = Tuple { protocol: FlowProtocol::Udp, ..original(1, 5060) };
+    table.insert(&new(flow, 9, None), Ticks(0)).unwrap();
+    let is_alive_at = |second| table.find(&flow, Ticks::from_secs(second)).is_some();
+
+    table.set_udp_timeouts(1, 1);
+    assert!(is_alive_at(30) && !is_alive_at(31));
+    table.set_udp_timeouts(300, 1);
+    assert!(is_alive_at(300) && !is_alive_at(301));
+}
+
+#[test]
 fn expired_flows_free_their_slots() {
     let table = table(64);
     for port in 0..64 {
@@ -463,8 +476,9 @@ struct Model {
 
 impl Model {
     fn expire(&mut self, now: Ticks) {
-        self.flows
-            .retain(|tuple, (_, seen, last)| now.since(*last) <= seen.timeout(tuple.protocol));
+        self.flows.retain(|tuple, (_, seen, last)| {
+            now.since(*last) <= seen.timeout(tuple.protocol, &UdpTimeouts::default())
+        });
     }
 
     /// Returns the original tuple and the direction for a packet with `tuple`.

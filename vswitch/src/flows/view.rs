@@ -86,7 +86,7 @@ impl FlowTable {
         let (original, reply) = (original.unpacked(), reply.unpacked());
         let protocol = original.protocol;
         let seen = slot.with_stream(seen, protocol);
-        let (idle, timeout) = (now.since(slot.last()), seen.timeout(protocol));
+        let (idle, timeout) = (now.since(slot.last()), seen.timeout(protocol, &self.udp_timeouts));
         if idle > timeout {
             return None;
         }
