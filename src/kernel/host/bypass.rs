@@ -196,10 +196,7 @@ fn find_in_legacy_table(is_ipv4: bool, table: &str) -> io::Result<Option<String>
 
 /// Whether a line of `iptables -S` or `iptables-save` cannot affect a tunnel packet.
 fn is_harmless(line: &str) -> bool {
-    let is_docker = |device: &str| {
-        let id = device.strip_prefix("br-").unwrap_or_default();
-        device == "docker0" || (id.len() == 12 && id.bytes().all(|byte| byte.is_ascii_hexdigit()))
-    };
+    let is_docker = super::new_bridges::is_named_by_docker;
     match Vec::from_iter(line.split_whitespace())[..] {
         ["-A" | "-P", chain, ..] if !IPTABLES_CHAINS.contains(&chain) => true,
         ["-N", _] | ["-P", _, "ACCEPT"] | ["#", ..] | [] => true,

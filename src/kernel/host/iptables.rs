@@ -14,12 +14,15 @@ pub mod input_rules;
 mod rule;
 mod user_rules;
 
+use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 use std::{fs, io};
 
+use cni::link::{LinkError, Netlink};
+use ipnetwork::IpNetwork;
 use plan::inputs::ports::ProxiedPort;
 
 use self::input_rules::Protection;
@@ -157,9 +160,9 @@ impl AcceptRules {
         for backend in of_docker {
             let raw = backend.run("-t raw -S PREROUTING")?.unwrap_or_default();
             let mangle = backend.run("-t mangle -S FORWARD")?.unwrap_or_default();
-            for edit in
-                direct_access::edits(self.interface.as_deref(), backend.is_ipv4, &raw, &mangle)
-            {
+            let subnets = bridge_subnets(&raw).map_err(io::Error::other)?;
+            let interface = self.interface.as_deref();
+            for edit in direct_access::edits(interface, backend.is_ipv4, &subnets, &raw, &mangle) {
                 backend.run(&edit)?;
             }
         }
@@ -328,6 +331,18 @@ fn output_of(
         Err(error) => error.to_string(),
     };
     Err(io::Error::other(format!("`{program} {arguments}` failed: {why}")))
+}
+
+/// Returns the subnets of Docker's bridges, given the listing of `PREROUTING` in `raw`.
+fn bridge_subnets(raw: &str) -> Result<BTreeSet<IpNetwork>, LinkError> {
+    let mut netlink = Netlink::open()?;
+    let mut bridges = netlink.links()?;
+    bridges.retain(|link| direct_access::is_bridge(&link.name, raw));
+
+    let all = netlink.addresses(None)?.into_iter();
+    let of_bridges = all.filter(|held| bridges.iter().any(|link| link.index == held.index));
+    let subnet = |address: IpNetwork| IpNetwork::new(address.network(), address.prefix()).ok();
+    Ok(of_bridges.filter_map(|held| subnet(held.address)).collect())
 }
 
 /// Returns the backends that have a `filter` table.

@@ -13,6 +13,12 @@ use super::nft::list;
 const DEFAULT_BRIDGE: &str = "docker0";
 const BRIDGE_PREFIX: &str = "br-";
 
+/// Whether a device has a name that Docker gives its bridges.
+pub(super) fn is_named_by_docker(device: &str) -> bool {
+    let id = device.strip_prefix(BRIDGE_PREFIX).unwrap_or_default();
+    device == DEFAULT_BRIDGE || (id.len() == 12 && id.bytes().all(|byte| byte.is_ascii_hexdigit()))
+}
+
 /// Returns the interfaces that may be Docker's bridges. nft can match only a prefix, and cannot quote a quote.
 pub(super) fn candidates() -> Result<BTreeSet<String>, LinkError> {
     let names = Netlink::open()?.links()?.into_iter().map(|link| link.name);

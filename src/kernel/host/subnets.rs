@@ -90,8 +90,7 @@ pub fn read(
 }
 
 fn is_private(link: &Link) -> bool {
-    let id = link.name.strip_prefix("br-").unwrap_or_default();
-    let is_dockers = id.len() == 12 && id.bytes().all(|byte| byte.is_ascii_hexdigit());
+    let is_dockers = super::new_bridges::is_named_by_docker(&link.name);
     let is_of_runtime =
         is_dockers || PRIVATE_BRIDGES.iter().any(|prefix| link.name.starts_with(prefix));
     link.kind == "bridge" && (is_of_runtime || !link.has_carrier)

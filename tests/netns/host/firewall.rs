@@ -218,6 +218,29 @@ fn a_notrack_rule_that_breaks_masquerading_is_reported() {
 }
 
 #[test]
+fn the_exemption_from_dockers_raw_rules_skips_none_of_the_operators() {
+    require_programs(&[IPTABLES]);
+    let lab = cluster("raw-rules", "");
+    serve(&lab, WORLD, 81);
+    let client = lab.namespace("n1-p1").unwrap();
+    let connects = || tcp(&client, ([203, 0, 113, 10], 81).into()).is_ok();
+
+    // These are the rules of Docker 28.
+    on_node(&lab, "ip link add docker0 up type bridge; ip address add 172.17.0.1/16 dev docker0");
+    on_node(&lab, "iptables -w -t raw -A PREROUTING -d 172.17.0.2 ! -i docker0 -j DROP");
+    on_node(&lab, "iptables -w -N DOCKER-FORWARD; iptables -w -A FORWARD -j DOCKER-FORWARD");
+    eventually("the exemption is there", || {
+        on_node(&lab, "iptables -w -t raw -S").contains("weft0")
+    });
+    eventually("the pod connects", connects);
+
+    on_node(&lab, "iptables -w -t raw -A PREROUTING -p tcp --dport 81 -j DROP");
+    assert!(!connects());
+    on_node(&lab, "iptables -w -t raw -D PREROUTING -p tcp --dport 81 -j DROP");
+    lab.finish();
+}
+
+#[test]
 fn a_snat_rule_from_before_the_start_precedes_masquerading() {
     let mut lab = cluster("own-snat", "");
     lab.stop("n1").unwrap();

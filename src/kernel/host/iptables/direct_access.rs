@@ -2,29 +2,41 @@
 //!
 //! Docker drops every packet that arrives with such a container's address, before conntrack. Weft keeps
 //! that address as the source for its policies, so the replies have it. They are exempted in the `raw`
-//! table, and a rule in `mangle` drops the packets that turn out not to be replies.
+//! table, and a rule in `mangle` drops the packets that turn out not to be replies. The exemption
+//! covers only the bridges' subnets, because it also skips the operator's later rules.
 
 use std::collections::BTreeSet;
 
+use ipnetwork::IpNetwork;
+
 use super::rule::{Comparison, Rule};
+use crate::host::new_bridges::is_named_by_docker;
 
 /// Whether this listing of the `FORWARD` chain shows such a version of Docker.
 pub(super) fn may_be_filtered(forward: &str) -> bool {
     forward.lines().any(|line| line == "-A FORWARD -j DOCKER-FORWARD")
 }
 
+/// Whether these rules have to cover a device. Those with Docker's names are covered before their first container.
+pub(super) fn is_bridge(device: &str, raw: &str) -> bool {
+    is_named_by_docker(device) || raw.lines().any(|line| protected_bridge(line) == Some(device))
+}
+
 /// Returns the arguments that update `PREROUTING` in `raw` and `FORWARD` in `mangle`, given their
-/// listings. Without an `interface`, they remove Weft's rules.
+/// listings and the bridges' `subnets`. Without an `interface`, they remove Weft's rules.
 pub(super) fn edits(
     interface: Option<&str>,
     is_ipv4: bool,
+    subnets: &BTreeSet<IpNetwork>,
     raw: &str,
     mangle: &str,
 ) -> Vec<String> {
-    let (mut exemption, mut guards) = (None, Vec::new());
+    let (mut exemptions, mut guards) = (Vec::new(), Vec::new());
     if let Some(interface) = interface {
-        let matches = format!("-i {interface}");
-        exemption = Some(Rule { is_ipv4, chain: "PREROUTING", matches, target: "ACCEPT" });
+        for subnet in subnets.iter().filter(|subnet| subnet.is_ipv4() == is_ipv4) {
+            let matches = format!("-i {interface} -d {subnet}");
+            exemptions.push(Rule { is_ipv4, chain: "PREROUTING", matches, target: "ACCEPT" });
+        }
         for bridge in BTreeSet::from_iter(raw.lines().filter_map(protected_bridge)) {
             let matches = format!(
                 "-i {interface} -o {bridge} -m conntrack ! --ctstate RELATED,ESTABLISHED,DNAT"
@@ -33,7 +45,7 @@ pub(super) fn edits(
         }
     }
     let in_mangle = Comparison::new(guards.iter().collect(), mangle);
-    let in_raw = Comparison::new(exemption.iter().collect(), raw);
+    let in_raw = Comparison::new(exemptions.iter().collect(), raw);
     // The operator's rules before Docker's stay effective. The listing begins with the policy.
     let position = raw.lines().take_while(|line| protected_bridge(line).is_none()).count();
     let mut edits = Vec::new();
@@ -66,21 +78,28 @@ mod tests {
 -A PREROUTING -d 172.17.0.3/32 ! -i docker0 -j DROP
 ";
 
+    fn subnets() -> BTreeSet<IpNetwork> {
+        ["172.17.0.0/16", "fd00:17::/64"].map(|subnet| subnet.parse().unwrap()).into()
+    }
+
     #[test]
     fn the_exemption_follows_its_guard_and_precedes_dockers_rules() {
-        let edits = edits(Some("weft0"), true, RAW, "-P FORWARD ACCEPT\n");
+        let edits = edits(Some("weft0"), true, &subnets(), RAW, "-P FORWARD ACCEPT\n");
         let starts = Vec::from_iter(edits.iter().map(|edit| edit.split(" -m ").next().unwrap()));
         assert_eq!(
             starts,
-            ["-t mangle -A FORWARD -i weft0 -o docker0", "-t raw -I PREROUTING 2 -i weft0"]
+            [
+                "-t mangle -A FORWARD -i weft0 -o docker0",
+                "-t raw -I PREROUTING 2 -i weft0 -d 172.17.0.0/16"
+            ]
         );
     }
 
     #[test]
     fn the_exemption_stays_for_the_next_container_until_weft_is_removed() {
-        let rule = "PREROUTING -i weft0 -m comment --comment weft:i,weft0 -j ACCEPT";
+        let rule = "PREROUTING -d 172.17.0.0/16 -i weft0 -m comment --comment weft:i,weft0,d,172.17.0.0/16 -j ACCEPT";
         let raw = format!("-P PREROUTING ACCEPT\n-A {rule}\n");
-        assert!(edits(Some("weft0"), true, &raw, "").is_empty());
-        assert_eq!(edits(None, true, &raw, ""), [format!("-t raw -D {rule}")]);
+        assert!(edits(Some("weft0"), true, &subnets(), &raw, "").is_empty());
+        assert_eq!(edits(None, true, &subnets(), &raw, ""), [format!("-t raw -D {rule}")]);
     }
 }
