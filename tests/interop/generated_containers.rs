@@ -187,6 +187,9 @@ impl Scenario {
         if self.random.random_bool(0.4) {
             line += " --network-alias pool";
         }
+        if number % 2 == 1 {
+            line += " --dns-search example";
+        }
         if self.random.random_bool(0.7) {
             let bound = if self.random.random_bool(0.25) { "127.0.0.1:" } else { "" };
             line += &format!(" -p {bound}800{number}:8 -p {bound}800{number}:8/udp");

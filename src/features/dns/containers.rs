@@ -10,6 +10,13 @@ use objects::membership::{DUAL_STACK, Membership, OWN_DNS};
 /// The label in which Compose records a container's project.
 const PROJECT: &str = "com.docker.compose.project";
 
+/// The runtime of a client, whose own name server sets the form of reverse names.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum Runtime {
+    Docker,
+    Podman,
+}
+
 #[derive(Debug, Clone)]
 struct Container {
     project: Option<Arc<str>>,
@@ -162,19 +169,25 @@ impl ContainerNames {
         all
     }
 
-    /// Returns `NAME.NETWORK` for a container's `address`, if it shares a network with `client`.
+    /// Returns the name of a container's `address`, if it shares a network with `client`.
     pub(crate) fn name_of(
         &self,
         client: &ObjectName,
         id: &ObjectName,
         address: IpAddr,
+        runtime: Runtime,
     ) -> Option<String> {
         let own = &self.containers.get(client)?.networks;
         let theirs = self.containers.get(id)?.networks.iter();
         let shared = theirs
             .filter(|theirs| own.iter().any(|own| own.network == theirs.network))
             .min_by_key(|theirs| !theirs.addresses.contains(&address))?;
-        Some(format!("{}.{}", shared.aliases.first()?, shared.network))
+
+        let name = shared.aliases.first()?;
+        Some(match runtime {
+            Runtime::Docker => format!("{name}.{}", shared.network),
+            Runtime::Podman => name.clone(),
+        })
     }
 }
 
@@ -227,8 +240,10 @@ mod tests {
                 names.resolve(&id(client), name, &unready.iter().copied().map(address).collect());
             assert_eq!(found, Vec::from_iter(expected.iter().copied().map(address)), "{name}");
         }
-        assert_eq!(names.name_of(&id(1), &id(2), address(2)).as_deref(), Some("c2.shared"));
-        assert_eq!(names.name_of(&id(1), &id(5), address(5)), None);
+        let name_of = |other, runtime| names.name_of(&id(1), &id(other), address(other), runtime);
+        assert_eq!(name_of(2, Runtime::Docker).as_deref(), Some("c2.shared"));
+        assert_eq!(name_of(2, Runtime::Podman).as_deref(), Some("c2"));
+        assert_eq!(name_of(5, Runtime::Docker), None);
         (1..=6).for_each(|host| names.set(&id(host), None));
         assert!(names.named.is_empty());
     }

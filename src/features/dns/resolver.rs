@@ -28,6 +28,7 @@ pub use self::responses::Response;
 use super::answer::{Answer, Reply};
 use super::cache::{Cache, Hit, Key, capped};
 use super::cluster::{ClusterZones, Found};
+use super::containers::Runtime;
 use super::directory::Directory;
 use super::message::Request;
 use super::records::StaticZones;
@@ -220,7 +221,7 @@ impl Resolver {
         if self.is_loop_test(&request.name) {
             return Some((Answer::failure(ResponseCode::NXDomain).into(), Part::Forward));
         }
-        if let Some(answer) = self.answer_for_network(request, client) {
+        if let Some(answer) = self.answer_for_network(request, client, Runtime::Podman) {
             return Some((answer.into(), Part::Cluster));
         }
         if let Some(answer) = self.answer_short_name(request, client) {

@@ -10,10 +10,11 @@ use hickory_proto::op::ResponseCode;
 use hickory_proto::rr::rdata::PTR;
 use hickory_proto::rr::{Name, RData, Record, RecordType};
 
-use super::{Resolver, with_domain};
+use super::{Part, Resolver, with_domain};
 use crate::CONTAINER_ZONE;
 use crate::answer::{Answer, soa};
 use crate::cluster::Found;
+use crate::containers::Runtime;
 use crate::message::Request;
 use crate::respond::rotated;
 
@@ -60,7 +61,12 @@ impl Resolver {
     }
 
     /// Answers a query for a container that shares a network with `client`.
-    pub(super) fn answer_for_network(&self, request: &Request, client: IpAddr) -> Option<Answer> {
+    pub(super) fn answer_for_network(
+        &self,
+        request: &Request,
+        client: IpAddr,
+        runtime: Runtime,
+    ) -> Option<Answer> {
         let directory = self.directory();
         let directory = directory.as_ref().filter(|directory| !directory.containers.is_empty())?;
         let pod_at = |address| {
@@ -74,7 +80,7 @@ impl Resolver {
             let asked = request.name.parse_arpa_name().ok()?.addr();
             let translated = known_as.iter().find(|(_, known)| **known == asked);
             let real = translated.map_or(asked, |(real, _)| *real);
-            let name = directory.containers.name_of(&client, &pod_at(real)?, real)?;
+            let name = directory.containers.name_of(&client, &pod_at(real)?, real, runtime)?;
             let name = Name::from_labels(name.split('.').map(str::as_bytes)).ok()?;
             return Some(Answer::records(vec![record(RData::PTR(PTR(name)))]));
         }
@@ -123,10 +129,10 @@ impl Resolver {
         Some(Answer::records(data.map(record).collect()))
     }
 
-    /// Answers a container's query for a name such as `SERVICE.NAMESPACE`. podman sets no `ndots`, so musl
-    /// tries no search domain for it.
+    /// Answers a container's query for a name such as `SERVICE.NAMESPACE`. podman sets no `ndots`, and omits
+    /// the cluster's search domains after `--dns-search` or `network connect`.
     pub(super) fn answer_short_name(&self, request: &Request, client: IpAddr) -> Option<Answer> {
-        if request.name.num_labels() < 2 || !self.is_container(client) {
+        if !self.is_container(client) {
             return None;
         }
         let Found::Foreign = self.look_up(&request.name, request.kind).0 else { return None };
@@ -156,8 +162,12 @@ impl Resolver {
         client: IpAddr,
     ) -> Option<Answer> {
         let began = Instant::now();
-        let is_known = self.answer_for_network(request, client).is_some()
-            || !matches!(self.look_up(&request.name, request.kind).0, Found::Foreign)
+        if let Some(answer) = self.answer_for_network(request, client, Runtime::Docker) {
+            self.finish(request, client, &answer, Part::Cluster, began.elapsed());
+            return Some(rotated(answer, request.id));
+        }
+
+        let is_known = !matches!(self.look_up(&request.name, request.kind).0, Found::Foreign)
             || self.settings.stubs.iter().any(|zone| zone.zone_of(&request.name));
         let name = if is_known { request.name.clone() } else { self.complete(request, client)? };
         let (mut answer, part) =

@@ -56,6 +56,8 @@ load_rules() {
 }
 
 prepare n3
+# Before Docker 24.0.6, the rules of an internal network drop its neighbor discovery.
+on n3 sh -c 'cd /proc/sys/net; [ ! -d bridge ] || echo 0 >bridge/bridge-nf-call-ip6tables'
 start_dockerd n3
 on n3 docker import image.tar busybox
 

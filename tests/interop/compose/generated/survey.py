@@ -32,6 +32,7 @@ class Container:
     port: int
     # Whether it or its twin runs in podman.
     is_podman: bool
+    has_search_domain: bool
 
     def is_internal(self):
         return all("internal" in network for network in self.addresses)
@@ -73,7 +74,9 @@ class World:
                     addresses[f"{network} over IPv6"] = ip
 
         is_podman = HAS_PODMAN and details["Config"]["Labels"]["host"] == "n2"
-        self.containers.append(Container(name, host, addresses, 8000 + int(name[1:]), is_podman))
+        port = 8000 + int(name[1:])
+        has_search_domain = bool(details["HostConfig"]["DnsSearch"])
+        self.containers.append(Container(name, host, addresses, port, is_podman, has_search_domain))
 
     def ask(self, peer, requests):
         directory = "." if peer == "outside" else self.name
@@ -161,10 +164,21 @@ class World:
             # podman writes a container's own name into /etc/hosts.
             for name in set(self.names) - ({client.name} if client.is_podman else set()):
                 lookups[f"{client.name} resolves {name}"] = Probe(client.name, ["resolve", name])
+
+            # Docker's versions disagree on whether an internal network has external names. With a search
+            # domain, version 20.10 does not reach a name server on the host's loopback address.
+            if not client.is_internal() and not client.has_search_domain:
+                request = ["resolve", "outside.example"]
+                lookups[f"{client.name} resolves an external name"] = Probe(client.name, request)
         for label, addresses in self.run(lookups).items():
             lines.add(f"{label}: {sorted(map(self.describe, addresses))}")
 
-        return lines | {f"{label}: {name}" for label, name in self.run(self.reversals()).items()}
+        # podman's name server omits the network.
+        of_podman = {client.name for client in self.containers if client.is_podman}
+        for label, name in self.run(self.reversals()).items():
+            is_shorter = self.name == "bridge" and label.split()[0] in of_podman
+            lines.add(f"{label}: {name.split('.')[0] if is_shorter else name}")
+        return lines
 
     def reversals(self):
         """Returns the lookups of other members' addresses. A container's own are in /etc/hosts."""
