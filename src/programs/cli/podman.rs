@@ -6,6 +6,9 @@
 //! also reports the results of the container's health check.
 
 mod cgroup;
+mod command;
+mod health;
+mod host_name;
 mod labels;
 mod routes;
 mod start;
@@ -14,7 +17,7 @@ mod watcher;
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
-use std::io::{self, Read as _};
+use std::io::{self, Read as _, Write as _};
 use std::net::{IpAddr, Ipv6Addr};
 use std::os::unix::process::CommandExt as _;
 use std::path::Path;
@@ -28,9 +31,11 @@ use dns::upstream::ResolvConf;
 use ipnetwork::IpNetwork;
 use kernel::host::{container_dns, nft};
 use node::admin::client::Admin;
-use plan::inputs::membership::{LIKE_BRIDGE, Membership, declared_subnet};
+use plan::inputs::membership::{LIKE_BRIDGE, Membership, declared_subnet, gateway_of, subnets_of};
 use serde::Deserialize;
 use serde_json::{Value, json};
+
+use self::command::Podman;
 
 pub(super) const PLUGIN: &str = "weft-podman";
 
@@ -41,6 +46,9 @@ const RESOLV_CONFS: [&str; 2] = ["/etc/resolv.conf", "/run/systemd/resolve/resol
 
 /// The servers that it adds if the host has only loopback addresses there.
 const FALLBACK_SERVERS: &str = "nameserver 8.8.8.8\nnameserver 8.8.4.4\n";
+
+/// The option that records whether a network's gateway answers queries, as it does without `--disable-dns`.
+const GATEWAY_DNS: &str = "gateway_dns";
 
 /// The settings that `weft containers setup podman` stores with the network.
 #[derive(Debug, Deserialize)]
@@ -113,22 +121,27 @@ fn cni() -> Result<Outcome> {
     if let Some(servers) =
         outcome.output.as_ref().and_then(|output| output.pointer("/dns/nameservers"))
     {
+        // This lasts until the watcher has removed them from `resolv.conf`. musl asks all servers at once, and
+        // would accept the host's NXDOMAIN for a cluster name.
         redirect_dns(
             variable("CNI_NETNS").as_ref(),
             &variable("CNI_IFNAME"),
+            &host_servers(),
             &Vec::deserialize(servers)?,
         )?;
     }
     Ok(outcome)
 }
 
-/// Sends a container's queries for the host's name servers to those of the `cluster`, until the watcher has
-/// removed them from its `resolv.conf`. musl asks all servers at once, and would accept the host's NXDOMAIN
-/// for a cluster name.
-fn redirect_dns(netns: &Path, interface: &str, cluster: &[IpAddr]) -> Result<()> {
-    let servers = host_servers();
+/// Sends a container's queries for `servers` to the name servers of the `cluster`.
+fn redirect_dns(
+    netns: &Path,
+    interface: &str,
+    servers: &[IpAddr],
+    cluster: &[IpAddr],
+) -> Result<()> {
     let index = Netlink::open_in(netns)?.link(interface)?.index;
-    match cni::netns::run_in(netns, || container_dns::redirect(index, &servers, cluster))? {
+    match cni::netns::run_in(netns, || container_dns::redirect(index, servers, cluster))? {
         // `weft status` reports that, and the container cannot reach those servers then.
         Err(nft::Error::Missing) => Ok(()),
         redirected => Ok(redirected?),
@@ -171,6 +184,7 @@ fn create(mut network: Value) -> Result<Value> {
 
     // Weft assigns the addresses and resolves the names.
     (network["ipam_options"], network["subnets"]) = (Value::Null, Value::Null);
+    network["options"][GATEWAY_DNS] = json!((network["dns_enabled"] == true).to_string());
     network["dns_enabled"] = json!(false);
     Ok(network)
 }
@@ -206,10 +220,12 @@ fn netavark(arguments: &[String]) -> Result<Option<Value>> {
             let container = serde_json::from_str(container)?;
             // The plugin has passed its environment on.
             let is_cni = std::env::var_os("CNI_COMMAND").is_some();
-            watcher::run(podman, &Admin::new(socket), container, &servers, is_cni).map(|()| None)
+            let podman = serde_json::from_str(podman)?;
+            watcher::run(&podman, &Admin::new(socket), container, &servers, is_cni).map(|()| None)
         }
         ["restore-dns", podman, socket, container, _] => {
-            watcher::restore_dns(podman, &Admin::new(socket), &serde_json::from_str(container)?)
+            let podman = serde_json::from_str(podman)?;
+            watcher::restore_dns(&podman, &Admin::new(socket), &serde_json::from_str(container)?)
                 .map(|()| None)
         }
         _ => bail!("{PLUGIN} is run by podman; see `weft containers setup --help`"),
@@ -291,6 +307,12 @@ fn attach(command: &str, netns: &str, request: &Value) -> Result<Value> {
         let network = &request["network"];
         routes::add(netns.as_ref(), interface, &routes::of(network)?)?;
         routes::rank_default(netns.as_ref(), interface, network, &result)?;
+
+        let gateways = answering_gateways(network, declared);
+        let cluster = Option::<Vec<_>>::deserialize(&result["dns"]["nameservers"])?;
+        if let Some(cluster) = cluster.filter(|_| !gateways.is_empty()) {
+            redirect_dns(netns.as_ref(), interface, &gateways, &cluster)?;
+        }
     }
 
     Ok(json!({
@@ -298,6 +320,16 @@ fn attach(command: &str, netns: &str, request: &Value) -> Result<Value> {
         "dns_search_domains": result["dns"]["search"],
         "interfaces": { interface: { "mac_address": result["interfaces"][0]["mac"], "subnets": subnets } },
     }))
+}
+
+/// Returns the addresses at which a bridge with these `subnets` would have podman's name server.
+fn answering_gateways(network: &Value, subnets: Vec<IpNetwork>) -> Vec<IpAddr> {
+    if network["options"][GATEWAY_DNS] != "true" {
+        return Vec::new();
+    }
+
+    let declared = Membership { subnets, ..Membership::default() };
+    subnets_of(&declared).filter_map(gateway_of).collect()
 }
 
 fn call(
@@ -309,16 +341,24 @@ fn call(
     (config["name"], config["network"], config["socket"]) =
         (json!(PODMAN), json!(options.network), json!(options.socket));
     let is_add = variable("CNI_COMMAND").is_some_and(|command| command == "ADD");
-    let labels = is_add.then(|| labels::logged(&options.podman, &container)).flatten();
+    let is_delete = variable("CNI_COMMAND").is_some_and(|command| command == "DEL");
+
+    // A reload restores the rules of bridges. Weft repairs its own, and a removal would reset the connections.
+    let is_reload = command::is_reload();
+    if is_reload && is_delete {
+        return Ok(Outcome { success: true, output: None });
+    }
+
+    let podman = Podman::like_caller(&options.podman);
+    let labels = is_add.then(|| labels::logged(&podman, &container)).flatten();
     config["args"] = json!({ "weft": Container { labels, ..container.clone() } });
     let run = || plugin::run(&variable, config.to_string().as_bytes());
     let outcome = if is_add { start::add_when_ready(options.socket.as_ref(), run) } else { run() };
-    if outcome.success
-        && (is_add || variable("CNI_COMMAND").is_some_and(|command| command == "DEL"))
-    {
+    if outcome.success && (is_add || is_delete) && !is_reload {
         let task = if is_add { "watch" } else { "restore-dns" };
         let mut command = Command::new(std::env::current_exe()?);
-        let arguments = [task, &options.podman, &options.socket, &json!(container).to_string()];
+        let podman = json!(podman).to_string();
+        let arguments = [task, &podman, &options.socket, &json!(container).to_string()];
         command.arg0(PLUGIN).args(arguments).arg(&options.name_servers).process_group(0);
         // podman waits until the plugin's output is closed. `weft status` reports a failure.
         command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
@@ -331,9 +371,9 @@ fn call(
     Ok(outcome)
 }
 
-fn query(podman: &str, arguments: &[&str]) -> Result<Value> {
-    let output = Command::new(podman).args(arguments).stdin(Stdio::null()).output()?;
-    Ok(serde_json::from_slice(&output.stdout)?)
+/// Replaces a mounted file's text with one that is not shorter, so that a reader never finds it empty.
+fn overwrite(path: &str, text: &str) -> io::Result<()> {
+    std::fs::OpenOptions::new().write(true).open(path)?.write_all(text.as_bytes())
 }
 
 #[cfg(test)]

@@ -112,6 +112,9 @@ if [[ $backend == netavark ]]; then
     on n1 podman network create "${by_hand[@]}" --subnet 172.22.3.0/24 --gateway 172.22.3.254 declared
     on n1 podman run -d --network declared --name asker busybox sleep 999
     eventually answers page n1 podman exec asker sh -c 'timeout 3 wget -qO- 172.22.3.254:8082 || exit 1'
+    # It answers queries as podman's own name server would.
+    answers 172.22.3. n1 podman exec asker busybox nslookup -type=a asker. 172.22.3.254
+    grep Name: answer
     # Its containers have addresses in it, and one can be the gateway of another.
     on n1 podman run -d --network declared --cap-add NET_ADMIN --name hop busybox httpd -f -h /www
     on n1 podman exec hop busybox ip address add 10.13.13.1/32 dev lo
@@ -166,7 +169,26 @@ eventually answers 2/2 n3 weft services
 on n1 podman exec member busybox rm /ok
 if on n1 podman healthcheck run member; then false; fi
 eventually answers 'not ready' n3 weft endpoints
+# A pod is not ready without its server, even if that has no health check.
+on n1 podman rm -f -t 0 member
+on n1 podman run -d --pod group --name sidecar busybox sleep 999
+on n1 podman run -d --pod group --name member busybox sleep 999
+eventually answers 2/2 n3 weft services
+on n1 podman kill member
+eventually answers 'not ready' n3 weft endpoints
 on n1 podman pod rm -f -t 0 group
+
+# A container in another storage has its labels and its health.
+elsewhere=(n1 podman --root /var/lib/other --runroot /run/other --storage-driver vfs)
+on "${elsewhere[@]}" import -q image.tar busybox
+on "${elsewhere[@]}" run -d --network weft --name other --label app=store --health-cmd 'test -e /www' --health-interval disable busybox sleep 999
+eventually answers 'other .*not ready' n3 weft endpoints
+on "${elsewhere[@]}" healthcheck run other
+eventually answers 2/2 n3 weft services
+on "${elsewhere[@]}" rm -f -t 0 other
+
+# A Service has its short name without the cluster's search domains too.
+answers '^10\.' n1 podman run --rm --network weft --dns-search cluster.local busybox resolve checked
 
 # A pod of `podman kube play` has its labels, also once the event log is lost.
 on n1 podman import -q --change 'ENTRYPOINT ["/bin/sleep", "999"]' image.tar pause
@@ -185,6 +207,28 @@ on n1 podman pod start played
 eventually answers page "${client[@]}" checked
 on n1 podman pod rm -f -t 0 played
 on n1 weft delete -f checked.yaml --wait
+
+# The steps of a build have the network too.
+mkdir context
+printf 'FROM busybox\nRUN timeout 30 wget -qO- web2 || exit 1\n' >context/Containerfile
+answers '^two' n1 podman build --network weft --ulimit nofile=1024:1024 --ulimit nproc=4096:4096 context
+
+# A reload keeps the interface, and with it the connections.
+on n1 nsenter --net="$(on n1 podman inspect -f '{{.NetworkSettings.SandboxKey}}' Other_1)" ip link set eth0 txqueuelen 77
+on n1 podman network reload Other_1
+answers 'qlen 77' n1 podman exec Other_1 busybox ip link show eth0
+answers page n3 curl -fsS -m 3 192.168.77.1:8082
+
+# The host's name leads to the gateway, which stays when the host gets another address.
+eventually on n1 podman exec web1 grep -E '^10\.244\.[0-9]+\.1\s+host.containers.internal' /etc/hosts
+
+# A container of a bridge has its name servers again after a visit.
+on n1 podman run -d --network podman --name visitor busybox sleep 999
+on n1 podman network connect weft visitor
+eventually answers two n1 podman exec visitor sh -c 'timeout 3 wget -qO- web2 || exit 1'
+on n1 podman network disconnect weft visitor
+eventually on n1 podman exec visitor grep 'nameserver 192.168.77.254' /etc/resolv.conf
+on n1 podman rm -f -t 0 visitor
 
 # A container keeps its routes, name server and ports when it leaves its first network.
 on n1 podman run -d --network back --name moving -p 8083:80 busybox httpd -f -h /www

@@ -56,6 +56,7 @@ use super::cluster::ClusterView;
 use super::context::{Context, now_unix_s};
 use super::diagnostics::Subject;
 use super::node::NodeState;
+use super::pods::device;
 use super::pods::{AttachError, LocalPods, cluster_ranges, host_ports};
 
 /// The marker label. Its value is for the runtime's driver.
@@ -302,8 +303,26 @@ impl Containers<'_> {
         let earlier =
             pods.ipam().iter().filter(|held| held.attachment.container_id == attach.container_id);
         attach.conf.labels.extend(membership::rank_after(earlier));
+
+        // `podman network reload` repeats the request, and the container is not inspected again.
+        let repeated = self.repeated(attach).map(|held| held.record.clone());
+        let pod = repeated.as_ref().map_or(pod, |record| record.pod.clone());
+        if let Some(record) = repeated {
+            attach.conf.labels = record.labels;
+        }
+
         attach.pod =
             pod.map(|ipam::Pod { namespace, name, uid }| PodIdentity { namespace, name, uid });
+    }
+
+    /// Returns the interface that a request asks for, if its container already has it.
+    fn repeated(&self, attach: &Attach) -> Option<&Allocation> {
+        let netns = device::identify(&attach.netns).ok()?;
+        self.pods.ipam().iter().find(|held| {
+            held.attachment.container_id == attach.container_id
+                && held.attachment.ifname == attach.ifname
+                && held.record.port.netns() == Some(&netns)
+        })
     }
 
     /// Moves the routes and published ports of an interface that is `gone` to the next one of its

@@ -38,7 +38,7 @@ pub(super) fn problem(ipam: &Ipam, unix_s: u64) -> Option<String> {
     };
     Some(format!(
         "the podman container {:.12} resolves no external names, because `podman inspect` has not \
-         returned its `--dns`. Check that this command works without global flags, and restart the container",
+         returned its `--dns`. Check that this command works, and restart the container",
         ipam.iter().find(is_overdue)?.attachment.container_id
     ))
 }

@@ -4,14 +4,13 @@
 //! container that has the network. The pod itself stays locked while its init containers run.
 
 use std::collections::BTreeMap;
-use std::process::{Command, Stdio};
 
 use anyhow::Result;
 use api::containers::Container;
 use serde::Deserialize;
 use serde_json::{Deserializer, Value};
 
-use super::query;
+use super::command::Podman;
 
 type Labels = BTreeMap<String, String>;
 
@@ -35,7 +34,7 @@ struct Listed {
 }
 
 /// Returns the labels in the `create` events, if the log has them.
-pub(super) fn logged(podman: &str, container: &Container) -> Option<Labels> {
+pub(super) fn logged(podman: &Podman, container: &Container) -> Option<Labels> {
     let own = creations(podman, &format!("container={}", container.id))?.pop()?;
     let mut labels = Labels::new();
 
@@ -50,23 +49,22 @@ pub(super) fn logged(podman: &str, container: &Container) -> Option<Labels> {
     Some(labels)
 }
 
-fn creations(podman: &str, filter: &str) -> Option<Vec<Creation>> {
-    let mut command = Command::new(podman);
-    command.args(["events", "--stream=false", "--format", "json"]);
-    command.args(["--filter", "event=create", "--filter", filter]);
+fn creations(podman: &Podman, filter: &str) -> Option<Vec<Creation>> {
+    let events = ["events", "--stream=false", "--format", "json"];
+    let filters = ["--filter", "event=create", "--filter", filter];
 
-    let output = command.stdin(Stdio::null()).output().ok()?;
-    Deserializer::from_slice(&output.stdout).into_iter().collect::<Result<_, _>>().ok()
+    let output = podman.output(&[events, filters].concat()).ok()?;
+    Deserializer::from_slice(&output).into_iter().collect::<Result<_, _>>().ok()
 }
 
 /// Returns the labels of a container that podman has described as `inspected`.
-pub(super) fn current(podman: &str, container: &Container, inspected: &Value) -> Result<Labels> {
+pub(super) fn current(podman: &Podman, container: &Container, inspected: &Value) -> Result<Labels> {
     let mut labels = Labels::new();
 
     if inspected["IsInfra"] == true {
         let filter = format!("pod={}", String::deserialize(&inspected["Pod"])?);
         let list = ["ps", "--all", "--sort", "created", "--filter", &filter, "--format", "json"];
-        let mut members = Vec::<Listed>::deserialize(query(podman, &list)?)?.into_iter();
+        let mut members = Vec::<Listed>::deserialize(podman.query(&list)?)?.into_iter();
         let played = members.find(|it| it.names.iter().any(|name| is_played(name, container)));
         labels.extend(played.and_then(|member| member.labels).unwrap_or_default());
     }

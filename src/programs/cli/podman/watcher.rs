@@ -3,11 +3,11 @@
 //! podman has no daemon to ask, and `weftd` lacks the privileges to run it. The process ends with the
 //! container. Unless that has a health check, it only watches `resolv.conf`, which shows a new bridge.
 
+use std::collections::BTreeMap;
 use std::fs;
-use std::io::{self, Write as _};
 use std::net::IpAddr;
 use std::path::Path;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::Result;
 use api::containers::{Container, Health, HealthReport};
@@ -20,10 +20,14 @@ use plan::inputs::membership::own_server_labels;
 use serde::Deserialize as _;
 use serde_json::Value;
 
-use super::{host_servers, labels, query};
+use super::command::Podman;
+use super::{health, host_name, host_servers, labels, overwrite};
 
 /// The domain of the containers on podman's bridges.
 const BRIDGE_DOMAIN: &str = "dns.podman";
+
+/// How the ID of a step of `podman build` begins. It has no labels, and cannot be inspected.
+const BUILD_PREFIX: &str = "buildah-";
 
 /// The bounds of the interval between inspections, which follows that of the health check.
 const INTERVAL_MIN: Duration = Duration::from_secs(1);
@@ -31,18 +35,23 @@ const INTERVAL_MAX: Duration = Duration::from_secs(5);
 
 /// `of_network` are the name servers for a container that has none of its own. `is_cni` names podman's backend.
 pub(super) fn run(
-    podman: &str,
+    podman: &Podman,
     admin: &Admin,
     mut container: Container,
     of_network: &[IpAddr],
     is_cni: bool,
 ) -> Result<()> {
+    if container.id.starts_with(BUILD_PREFIX) {
+        return identify_build_step(admin, container);
+    }
+
     let (mut is_identified, mut first_namespace) = (false, None);
     let mut has_dns = false;
     let mut has_host_servers = is_cni;
     let mut resolv_conf = None;
+    let started = Instant::now();
     loop {
-        let inspected = &query(podman, &["container", "inspect", &container.id])?[0];
+        let inspected = &podman.query(&["container", "inspect", &container.id])?[0];
         let config = &inspected["Config"];
         // The container's next run has a process of its own.
         let namespace = &inspected["NetworkSettings"]["SandboxKey"];
@@ -74,10 +83,11 @@ pub(super) fn run(
         } else {
             Ok(())
         };
-        let arranged = replaced.and(arranged);
+        let named = host_name::point_at_gateway(inspected, network_of(&container));
+        let arranged = replaced.and(arranged).and(named);
         has_dns = has_other_servers && arranged.is_ok();
 
-        let checked = health(podman, inspected)?;
+        let checked = health::of(podman, inspected)?;
         let is_settled = checked.is_none() && arranged.is_ok();
         let reported = admin.report_health(&HealthReport {
             id: container.id.clone(),
@@ -95,43 +105,29 @@ pub(super) fn run(
             }
             Ok(_) | Err(_) => {
                 let interval = config["Healthcheck"]["Interval"].as_u64();
-                pause(interval.map_or(INTERVAL_MAX, Duration::from_nanos));
+                // A pod's containers start just after it.
+                pause(interval.map_or_else(|| started.elapsed(), Duration::from_nanos));
             }
         }
     }
 }
 
+fn identify_build_step(admin: &Admin, mut container: Container) -> Result<()> {
+    container.labels = Some(BTreeMap::new());
+    admin.identify(&container)?;
+
+    let report = HealthReport { id: container.id, health: Health::Healthy, dns_failure: None };
+    admin.report_health(&report)?;
+    Ok(())
+}
+
+fn network_of(container: &Container) -> &str {
+    container.membership.as_ref().map_or("", |own| &own.network)
+}
+
 fn pause(interval: Duration) {
     #[expect(clippy::disallowed_methods, reason = "the interval between polls")]
     std::thread::sleep(interval.clamp(INTERVAL_MIN, INTERVAL_MAX));
-}
-
-/// Returns the result of a container's health check, or of those in its pod. `None` if it cannot have any.
-fn health(podman: &str, inspected: &Value) -> Result<Option<Health>> {
-    if inspected["IsInfra"] == true {
-        let filter = format!("pod={}", String::deserialize(&inspected["Pod"])?);
-        let members = query(podman, &["ps", "--filter", &filter, "--format", "json"])?;
-        let has = |word: &str| {
-            let mut all = members.as_array().into_iter().flatten();
-            all.any(|member| member["Status"].as_str().is_some_and(|status| status.contains(word)))
-        };
-        let failures = [("unhealthy", Health::Unhealthy), ("starting", Health::Starting)];
-        let failure = failures.into_iter().find(|(word, _)| has(word));
-        return Ok(Some(failure.map_or(Health::Healthy, |(_, health)| health)));
-    }
-
-    let test = inspected["Config"]["Healthcheck"]["Test"][0].as_str();
-    if test.is_none_or(|test| test.eq_ignore_ascii_case("none")) {
-        return Ok(None);
-    }
-
-    let state = &inspected["State"];
-    Ok(Some(match state["Health"]["Status"].as_str() {
-        _ if state["Paused"] == true => Health::Paused,
-        Some("healthy") => Health::Healthy,
-        Some("unhealthy") => Health::Unhealthy,
-        Some(_) | None => Health::Starting,
-    }))
 }
 
 /// Waits until the container's `resolv.conf` differs from `known`. Returns `None` once either is gone.
@@ -184,11 +180,6 @@ fn blanked(resolv_conf: &str, servers: &[IpAddr]) -> String {
         false => format!("{line}\n"),
     };
     resolv_conf.lines().map(blank).collect()
-}
-
-/// Replaces a mounted file's text with one that is not shorter, so that a reader never finds it empty.
-fn overwrite(path: &str, text: &str) -> io::Result<()> {
-    fs::OpenOptions::new().write(true).open(path)?.write_all(text.as_bytes())
 }
 
 /// Arranges the name servers of a container that may also be on a bridge. The cluster DNS comes first,
@@ -268,25 +259,29 @@ fn missing_lines(resolv_conf: &str, servers: &[IpAddr]) -> String {
 }
 
 /// podman removes a network's name servers from a container that leaves it, even if the container's
-/// other networks have the same ones.
-pub(super) fn restore_dns(podman: &str, admin: &Admin, container: &Container) -> Result<()> {
+/// other networks have the same ones. Nor does it bring back those that [`replace_host_servers`] has removed.
+pub(super) fn restore_dns(podman: &Podman, admin: &Admin, container: &Container) -> Result<()> {
     // This waits until podman has finished with the container.
-    let inspected = &query(podman, &["container", "inspect", &container.id])?[0];
-    let network = container.membership.as_ref().map_or("", |own| &own.network);
+    let inspected = &podman.query(&["container", "inspect", &container.id])?[0];
     // After a restart, it is in the network again.
     if inspected["State"]["Running"] != true
-        || inspected["NetworkSettings"]["Networks"].get(network).is_some()
+        || inspected["NetworkSettings"]["Networks"].get(network_of(container)).is_some()
     {
         return Ok(());
     }
     let shown = inside(container, inspected, container_dns::show_nxdomain);
-    if admin.pods()?.iter().any(|pod| pod.container_id == container.id)
-        && let Some(dns) = admin.dns()?
-    {
-        let path = String::deserialize(&inspected["ResolvConfPath"])?;
-        let text = fs::read_to_string(&path)?;
-        fs::write(path, missing_lines(&text, &dns.addresses) + &text)?;
-    }
+
+    let path = String::deserialize(&inspected["ResolvConfPath"])?;
+    let text = fs::read_to_string(&path)?;
+    let servers = if admin.pods()?.iter().any(|pod| pod.container_id == container.id) {
+        admin.dns()?.map(|dns| dns.addresses).unwrap_or_default()
+    } else if text.contains("nameserver") {
+        Vec::new()
+    } else {
+        own_servers(inspected, &host_servers())
+    };
+
+    overwrite(&path, &(missing_lines(&text, &servers) + &text))?;
     shown
 }
 
