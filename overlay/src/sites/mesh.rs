@@ -362,10 +362,15 @@ impl Mesh {
         let is_unilateral = punches && (peer.role > Role::Hidden || !peer.is_confirmed());
         let follows_up = peer.take_follow_up(now);
         let local = peer.take_local_probes(now);
+        let preferred = self.relays.iter().copied().find(|relay| is_wanted && *relay != address);
+        let compared = preferred.filter(|relay| peer.take_comparison(*relay, now));
         if let Some(path) = peer.path.filter(|_| is_wanted)
             && peer.take_probe(punches, now)
         {
             self.ask(address, path, punches, now);
+        }
+        if let Some(relay) = compared {
+            self.ask(address, Path::Relayed(relay), false, now);
         }
         if is_unilateral || follows_up {
             self.punch(address, now);

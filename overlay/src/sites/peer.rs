@@ -2,6 +2,7 @@
 //!
 //! A direct path is taken only after a round trip on it, and left only once it misses probes or for one
 //! on the local network. It is also left if it carries these probes but not the tunnel. A relay is tried without a test, because any path is better than none.
+//! A relay that works is left only for one with a much shorter round trip.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
@@ -49,6 +50,9 @@ const FILTER_PATIENCE_OF_RELAY: Duration = Duration::from_secs(15);
 const DISTRUST_MIN: Duration = Duration::from_secs(30);
 const DISTRUST_MAX: Duration = Duration::from_secs(1920);
 
+/// How much shorter the round trip through another relay must be, so that jitter causes no move.
+const RELAY_GAIN_MIN: Duration = Duration::from_millis(25);
+
 /// Where an endpoint is, in the order of preference.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Distance {
@@ -90,6 +94,8 @@ pub(super) struct Peer {
     follow_up: Option<Instant>,
     /// The number of probes of `local` beside this path, and the time of the last.
     local_probes: (u8, Option<Instant>),
+    /// When the preferred relay was last probed beside another.
+    compared: Option<Instant>,
     /// Since when the encrypted probes of the tunnel are unanswered on `path`.
     tunnel_silent_since: Option<Instant>,
     /// Until when no direct path is taken, and the next such period.
@@ -121,6 +127,7 @@ impl Peer {
             punched: None,
             follow_up: None,
             local_probes: (0, None),
+            compared: None,
             tunnel_silent_since: None,
             distrusted_until: None,
             distrust: DISTRUST_MIN,
@@ -189,7 +196,11 @@ impl Peer {
         let is_better = match (path, self.endpoint()) {
             (Path::Direct(new), Some(old)) => self.distance(new) < self.distance(old),
             (Path::Direct(_), None) => self.distrusted_until.is_none_or(|until| until <= now),
-            (Path::Relayed(_), _) => self.endpoint().is_none() && !self.is_confirmed(),
+            (Path::Relayed(_), Some(_)) => false,
+            (Path::Relayed(_), None) => {
+                let is_nearer = now.saturating_duration_since(sent) + RELAY_GAIN_MIN < self.rtt;
+                !self.is_confirmed() || (is_nearer && self.path != Some(path))
+            }
         };
         if is_better {
             self.switch(Some(path));
@@ -320,6 +331,19 @@ impl Peer {
         is_due || is_urgent
     }
 
+    /// Whether a probe through the `preferred` relay is due beside the one in use, which then counts as sent.
+    pub(super) fn take_comparison(&mut self, preferred: IpAddr, now: Instant) -> bool {
+        let is_due = matches!(self.path, Some(Path::Relayed(via)) if via != preferred)
+            && self.is_confirmed()
+            && self.rtt > RELAY_GAIN_MIN
+            && self.compared.is_none_or(|at| at + IDLE_INTERVAL <= now);
+
+        if is_due {
+            self.compared = Some(now);
+        }
+        is_due
+    }
+
     /// Returns those of its own sockets for which a probe is due, which then counts as sent.
     pub(super) fn take_local_probes(&mut self, now: Instant) -> Vec<SocketAddr> {
         let (count, last) = self.local_probes;
@@ -430,6 +454,26 @@ mod tests {
         }
         // Each try takes 6 s.
         assert_eq!(tries, [0, 6 + 30, 42 + 120, 168 + 480, 654 + 1920]);
+    }
+
+    #[test]
+    fn a_far_relay_is_left_once_the_near_one_reaches_the_peer() {
+        let start = Instant::now();
+        let at = |millis| start + Duration::from_millis(millis);
+        let [near, far] = [1, 2].map(|host| IpAddr::from([192, 0, 2, host]));
+        let mut peer = Peer::new(Arc::default(), Role::Hidden, start);
+        peer.confirm(Path::Relayed(far), at(0), at(200));
+
+        // An unanswered probe changes nothing, and neither does a small gain.
+        assert!(peer.take_comparison(near, at(1000)));
+        assert!(!peer.take_comparison(near, at(2000)));
+        assert!(peer.take_comparison(near, at(16_000)));
+        peer.confirm(Path::Relayed(near), at(16_000), at(16_190));
+        assert_eq!(peer.path, Some(Path::Relayed(far)));
+
+        peer.confirm(Path::Relayed(near), at(31_000), at(31_010));
+        assert_eq!(peer.path, Some(Path::Relayed(near)));
+        assert!(peer.is_confirmed() && !peer.take_comparison(near, at(60_000)));
     }
 
     #[test]
