@@ -215,6 +215,9 @@ impl Tunnel {
             let bound = sockets.iter().try_for_each(|socket| socket.bind_device(device));
             bound.map_err(|source| TunnelError::Bind { address, source })?;
         }
+        if let Some(sites) = &sites {
+            sites.set_underlay(underlay);
+        }
         let lan_addresses = sites.as_ref().map(|sites| sites.lan_addresses()).unwrap_or_default();
         let lans = bind_lans(&lan_addresses, port);
         // Each user of the listening port sends through the next of its sockets.

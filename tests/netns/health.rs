@@ -14,6 +14,7 @@ use crate::common::place::{gateways, pod, same_family};
 use crate::common::stream::SteadyStream;
 use crate::common::{
     NFT, TestLab, eventually, require_labs, require_programs, run, unexpected_problems,
+    wait_until_healthy, within,
 };
 use overlay::path::probe::PathState;
 use weft::api::{NodeStatus, PathStatus};
@@ -27,6 +28,23 @@ const NOTICED_MAX: Duration = Duration::from_secs(3 + 2);
 /// The reduced path MTU and the resulting inner MTU over IPv4.
 const NARROW: u16 = 1400;
 const NARROW_INNER: u16 = 1350;
+
+#[test]
+fn heavy_loss_is_reported() {
+    require_labs();
+    require_programs(&[NFT]);
+    let lab = TestLab::up(LabConfig { nodes: 2, pods_per_node: 0, ..LabConfig::new("lossy") });
+
+    drop_at(&lab, "n2", "udp dport 4789 numgen random mod 10 < 6");
+    within(Duration::from_secs(120), || {
+        let problems = format!("{:?}", unexpected_problems(&lab, "n1"));
+        problems.contains("the path to node n2 loses").then_some(()).ok_or(problems)
+    });
+
+    run(&lab.namespace("n2").unwrap(), "nft delete table inet health");
+    wait_until_healthy(&lab, Duration::from_secs(120));
+    lab.finish();
+}
 
 #[test]
 fn blocked_vxlan_is_detected_without_traffic() {

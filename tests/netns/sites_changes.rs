@@ -2,12 +2,13 @@
 
 use std::fs;
 use std::net::IpAddr;
+use std::time::Duration;
 
 use weft::lab::{Family, Lab, LabConfig, Nat};
 
 use crate::common::place::pod;
 use crate::common::service::{address, serve, tcp};
-use crate::common::sites::wait_for_path;
+use crate::common::sites::{path, wait_for_path};
 use crate::common::{
     IP, NFT, PING, daemon, eventually, nft, require_labs, require_programs, run,
     wait_until_healthy, within,
@@ -257,31 +258,54 @@ fn a_node_leaves_its_deprecated_ipv6_prefix() {
 
 #[test]
 fn a_relay_replaces_a_direct_path_that_drops_the_encrypted_traffic() {
+    // These are WireGuard's message types.
+    check_replaced_path("filtered", "meta l4proto udp @th,64,8 { 1, 2, 4 }", PATIENCE);
+}
+
+#[test]
+fn a_relay_replaces_a_direct_path_that_loses_half_of_the_encrypted_traffic() {
+    check_replaced_path(
+        "lossy-path",
+        "meta l4proto udp @th,64,8 4 numgen random mod 2 0",
+        3 * PATIENCE,
+    );
+}
+
+/// Drops the `matches` in one direction of a direct path.
+fn check_replaced_path(name: &str, matches: &str, patience: Duration) {
     require_labs();
     require_programs(&[NFT]);
     let sites: [(_, _, &[_]); 2] =
         [("one", Nat::Masquerade, &["n2"]), ("two", Nat::Masquerade, &["n3"])];
-    let lab = cluster(LabConfig { nodes: 3, ..LabConfig::new("filtered") }, &sites);
+    let lab = cluster(LabConfig { nodes: 3, ..LabConfig::new(name) }, &sites);
     wait_for_path(&lab, "n2", "n3", "direct");
     let mut connection = connect(&lab, "n2", "n3");
 
-    // These are WireGuard's message types. Only one direction is filtered.
-    let filter = "table ip filter { chain c { type filter hook forward priority 0; \
-                  ip daddr 192.168.77.202 meta l4proto udp @th,64,8 { 1, 2, 4 } drop; }; }";
-    nft(&lab.namespace("one").unwrap(), filter);
+    let filter = format!(
+        "table ip filter {{ chain c {{ type filter hook forward priority 0; \
+         ip daddr 192.168.77.202 {matches} drop; }}; }}"
+    );
+    nft(&lab.namespace("one").unwrap(), &filter);
+    within(patience, || match path(&lab, "n2", "n3") {
+        Some(found) if found.kind() == "relayed" => Ok(()),
+        found => Err(format!("{found:?}")),
+    });
     connection.many(10).unwrap();
-    wait_for_path(&lab, "n2", "n3", "relayed");
     lab.finish();
 }
 
 /// Waits until n2 and n3 have stored each other's address in their LAN.
 fn wait_for_neighbors(lab: &Lab) {
     for (node, neighbor) in [("n2", "192.168.1.11"), ("n3", "192.168.1.10")] {
-        let memory = lab.config_file(node).with_file_name("state").join("sites.json");
-        eventually("the neighbor is stored", || {
-            fs::read_to_string(&memory).unwrap().contains(neighbor)
-        });
+        wait_for_neighbor(lab, node, neighbor);
     }
+}
+
+fn wait_for_neighbor(lab: &Lab, node: &str, neighbor: &str) {
+    let memory = lab.config_file(node).with_file_name("state").join("sites.json");
+    eventually("the neighbor is stored", || {
+        fs::read_to_string(&memory).unwrap().contains(neighbor)
+    });
 }
 
 #[test]
@@ -307,6 +331,35 @@ fn a_node_that_was_offline_finds_its_neighbor_without_their_seed() {
     connect(&lab, "n3", "n2").many(10).unwrap();
 
     daemon::stop(running);
+    lab.finish();
+}
+
+#[test]
+fn neighbors_keep_their_second_network_when_it_becomes_the_underlay() {
+    require_labs();
+    require_programs(&[IP, NFT]);
+    let config = LabConfig { nodes: 3, ..LabConfig::new("last-network") };
+    let mut lab = cluster(config, &[("home", Nat::Masquerade, &["n2", "n3"])]);
+    let running = ["n2", "n3"].map(|node| daemon::restart_with_automatic_underlay(&mut lab, node));
+
+    // This stands for the unique local addresses that outlast a provider's IPv6 prefix.
+    for number in [2, 3] {
+        let host = lab.namespace(&format!("n{number}")).unwrap();
+        run(&host, &format!("ip address add 172.30.0.{number}/24 dev eth0"));
+    }
+    for (node, neighbor) in [("n2", "172.30.0.3"), ("n3", "172.30.0.2")] {
+        wait_for_neighbor(&lab, node, neighbor);
+    }
+
+    for (node, address) in [("n2", "192.168.1.10"), ("n3", "192.168.1.11")] {
+        run(&lab.namespace(node).unwrap(), &format!("ip address delete {address}/24 dev eth0"));
+    }
+    eventually("the node moves", || {
+        lab.admin("n2").unwrap().status().unwrap().underlay == "172.30.0.2".parse().ok()
+    });
+    connect(&lab, "n2", "n3").many(10).unwrap();
+
+    running.into_iter().for_each(daemon::stop);
     lab.finish();
 }
 
@@ -358,7 +411,8 @@ fn a_clone_behind_nat_names_the_cause_and_leaves_the_original_connected() {
 fn a_node_is_the_nat_router_of_its_own_guest() {
     require_labs();
     require_programs(&[IP, NFT]);
-    let mut lab = cluster(LabConfig { nodes: 2, ..LabConfig::new("own-guest") }, &[]);
+    let mut lab = cluster(LabConfig { nodes: 1, ..LabConfig::new("own-guest") }, &[]);
+    lab.add_idle_node().unwrap();
     let name = lab.add_idle_node().unwrap();
     let host = lab.namespace("n2").unwrap();
     let guest = lab.namespace(&name).unwrap();
@@ -382,16 +436,28 @@ fn a_node_is_the_nat_router_of_its_own_guest() {
     // The first start writes the configuration, whose address the guest no longer has.
     lab.launch(&name).unwrap();
     lab.kill(&name).unwrap();
+
+    // The guest comes first, and takes the host's ports while nothing uses them.
+    host.run(|| fs::write("/proc/sys/net/ipv4/ip_forward", "1")).unwrap().unwrap();
     let running =
         daemon::start(&lab, &name, &[], |text| text.replace("192.168.77.3", "192.168.122.10"));
     daemon::wait_until_ready(&lab, &name);
-    let pod = lab.add_pod(&name).unwrap();
-    serve(&lab, &pod, 80);
+    lab.start("n2").unwrap();
+    for node in ["n2", &name] {
+        let pod = lab.add_pod(node).unwrap();
+        serve(&lab, &pod, 80);
+    }
 
     for (from, to) in [("n1", "n3"), ("n2", "n3"), ("n1", "n2")] {
         connect(&lab, from, to).many(10).unwrap();
     }
     wait_until_healthy(&lab, PATIENCE);
+
+    let entries =
+        host.run(|| fs::read_to_string("/proc/thread-self/net/nf_conntrack")).unwrap().unwrap();
+    let of_guest = "src=192.168.122.10 dst=192.168.77.1 sport=4789 dport=4789";
+    let entry = entries.lines().find(|line| line.contains(of_guest)).unwrap();
+    assert!(!entry.contains("dst=192.168.77.2 sport=4789 dport=4789"), "{entry}");
     daemon::stop(running);
     lab.finish();
 }

@@ -51,15 +51,29 @@ fn only_one_site_announces_the_addresses_of_a_pool() {
 
 #[test]
 fn a_servers_private_address_does_not_capture_a_machine_at_another_provider() {
+    check_two_providers("providers", &["address add 10.0.0.3/24 dev eth0"]);
+}
+
+#[test]
+fn nor_does_it_capture_a_machine_that_is_not_in_the_hosts_subnets() {
+    let commands =
+        ["address add 10.0.0.3/32 dev eth0", "route add 10.0.0.0/16 dev eth0 src 10.0.0.3"];
+    check_two_providers("routed", &commands);
+}
+
+/// The `ip` commands connect n1 to its provider's private network.
+fn check_two_providers(name: &str, commands: &[&str]) {
     require_labs();
     require_programs(&[IP, NFT]);
-    let mut lab = cluster(LabConfig { nodes: 1, ..LabConfig::new("providers") }, &[]);
+    let mut lab = cluster(LabConfig { nodes: 1, ..LabConfig::new(name) }, &[]);
     let name = lab.add_idle_node().unwrap();
     let machine = lab.add_idle_node().unwrap();
 
     let local = lab.namespace("n1").unwrap();
     let database = lab.namespace(&machine).unwrap();
-    run(&local, "ip address add 10.0.0.3/24 dev eth0");
+    for command in commands {
+        run(&local, &format!("ip {command}"));
+    }
     run(&local, "ip route add 198.51.100.2 dev eth0");
     run(&database, "ip address add 10.0.0.2/24 dev eth0");
 
@@ -89,6 +103,13 @@ fn a_servers_private_address_does_not_capture_a_machine_at_another_provider() {
     eventually("the server no longer answers", || {
         tcp(&client, ([10, 0, 0, 2], 5432).into()).is_err()
     });
+
+    // The server joins that network in the machine's place, and is not taken for it.
+    run(&database, "ip address delete 10.0.0.2/24 dev eth0");
+    server.run(|| fs::write("/proc/sys/net/ipv4/conf/eth0/arp_ignore", "0")).unwrap().unwrap();
+    run(&server, "ip route add 10.0.0.3 dev eth0");
+    run(&local, "ip neighbor flush to 10.0.0.2");
+    within(PATIENCE, || tcp(&client, ([10, 0, 0, 2], 5432).into()).map_err(|why| why.to_string()));
 
     daemon::stop(running);
 }

@@ -143,6 +143,15 @@ impl Sites {
         lock(&self.sockets).insert(lan, listening);
     }
 
+    /// Notes the address at which the tunnel opens, which may have been that on a further network.
+    pub(crate) fn set_underlay(&self, underlay: IpAddr) {
+        let mut neighbors = self.lans.load().neighbors().to_vec();
+        for neighbor in &mut neighbors {
+            neighbor.own.take_if(|own| *own == underlay);
+        }
+        self.set_neighbors(neighbors);
+    }
+
     /// Whether the tunnel listens at another underlay address than `bound`.
     pub(crate) fn has_moved_from(&self, bound: IpAddr) -> bool {
         let current = lock(&self.sockets).get(&None).and_then(ProbeSocket::address);

@@ -31,6 +31,7 @@ const CTA_TUPLE_PROTO: u16 = 2;
 /// The source address, for IPv4 and IPv6. The destination is the next attribute.
 const CTA_IP_SRC: [u16; 2] = [1, 3];
 const CTA_PROTO_NUM: u16 = 1;
+const CTA_PROTO_SRC_PORT: u16 = 2;
 const CTA_PROTO_DST_PORT: u16 = 3;
 
 /// Maximum number of queued requests. A full queue blocks the caller.
@@ -50,7 +51,8 @@ pub struct Stale {
     /// The addresses of a new pod. Their removal cannot wait, or it would hit that pod's connections.
     pub assigned: BTreeSet<IpAddr>,
     pub egress: StaleEgress,
-    /// The node's sockets. Matches entries that NAT leads to their ports at another address.
+    /// The node's sockets. Matches entries that NAT leads to their ports at another address, and those in
+    /// which it has given one of them to another machine or replaced it.
     pub floating: Option<Floating>,
 }
 
@@ -211,8 +213,15 @@ impl Stale {
                 && ![destination, own.underlay].contains(&server)
         });
 
+        let is_displaced = self.floating.as_ref().is_some_and(|own| {
+            let is_own = |port: Option<u16>| port.is_some_and(|port| own.ports.contains(&port));
+            let was_own = client == own.underlay && is_own(udp_port(original, CTA_PROTO_SRC_PORT));
+            reply_to == own.underlay && was_own != is_own(udp_destination(reply))
+        });
+
         Some(
             is_released
+                || is_displaced
                 || is_to_port
                 || is_misled
                 || self.egress.matches(client, destination, reply_to),
@@ -245,8 +254,12 @@ fn addresses(tuple: &[u8]) -> Option<[IpAddr; 2]> {
 }
 
 fn udp_destination(tuple: &[u8]) -> Option<u16> {
+    udp_port(tuple, CTA_PROTO_DST_PORT)
+}
+
+fn udp_port(tuple: &[u8], kind: u16) -> Option<u16> {
     let transport = attribute(tuple, CTA_TUPLE_PROTO)?;
-    let port = attribute(transport, CTA_PROTO_DST_PORT)?.try_into().ok()?;
+    let port = attribute(transport, kind)?.try_into().ok()?;
     let is_udp = attribute(transport, CTA_PROTO_NUM)? == [vswitch::wire::udp::PROTOCOL];
     is_udp.then(|| u16::from_be_bytes(port))
 }

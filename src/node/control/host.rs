@@ -431,6 +431,11 @@ impl HostNetwork {
         self.desired.table.as_ref().map(|_| !self.reconciler.table_failed())
     }
 
+    /// Whether its table has the rules of [`kernel::host::private_link`].
+    pub(super) fn ignores_probes(&self) -> bool {
+        self.cleaned_floating.is_some() && self.has_rules() == Some(true)
+    }
+
     /// Removes the kernel's conntrack entries of released pod addresses.
     pub(super) fn forget(&mut self, cx: &Context, addresses: impl Iterator<Item = IpAddr>) {
         // A secondary network's addresses may also be in use on the host's network.

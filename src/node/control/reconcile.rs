@@ -172,6 +172,7 @@ impl Control {
         }
         let problem = self.foreign.problem(&self.cx, &self.cluster.shared().read(), Instant::now());
         self.cx.diagnostics.set_problem(Subject::ForeignTraffic, problem);
+        self.node.report_loss(&mut self.cx, Instant::now());
         self.node.report_other_network(&mut self.cx, self.host.subnets());
         self.reconcile();
         self.apply_deletions();

@@ -2,6 +2,7 @@
 
 pub mod cluster;
 mod container_networks;
+mod echo;
 mod executor;
 mod fast_path;
 mod flannel;
@@ -19,6 +20,7 @@ mod objects;
 mod own_lookups;
 mod probes;
 mod recovery;
+mod routed_machines;
 mod run;
 mod seeds;
 mod servers;

@@ -231,6 +231,7 @@ impl Daemon {
         tasks.spawn(crate::peers::answer_other_nodes(control.clone()).boxed());
         tasks.spawn(super::probes::run(control.clone()).boxed());
         tasks.spawn(super::foreign_paths::run(control.clone()).boxed());
+        tasks.spawn(super::routed_machines::run(control.clone()).boxed());
         tasks.spawn(docker::relay::supervise(control.clone(), config.paths.socket()).boxed());
         tasks.spawn(docker::sandbox::run(control.clone()).boxed());
         tasks.spawn(super::container_networks::run(control.clone()).boxed());

@@ -442,7 +442,7 @@ pub(crate) fn needs_tunnel(config: &Settings, node_encrypts: bool, address: IpAd
 }
 
 /// Whether the operator has declared `address` not to be a node's.
-pub(crate) fn is_external(config: &Settings, address: IpAddr) -> bool {
+pub fn is_external(config: &Settings, address: IpAddr) -> bool {
     config.encryption.external.iter().any(|range| range.contains(address))
 }
 

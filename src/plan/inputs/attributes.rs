@@ -51,6 +51,8 @@ pub struct Attributes {
     pub used_site_ports: BTreeSet<u16>,
     /// Whether its host keeps refusing pods at that address, as it would if they meant another machine.
     pub refuses_at_site: bool,
+    /// Whether its host ignores the pings that look for another machine at its private addresses.
+    pub ignores_probes: bool,
     /// Some of the live nodes to which its data path is down.
     pub unreachable: BTreeSet<NodeId>,
     /// Whether it is down to all of them.

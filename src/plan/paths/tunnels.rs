@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
+use std::time::{Duration, Instant};
 
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
@@ -191,6 +192,7 @@ impl Tunnels {
         }
 
         let overhead = if is_encrypted { OVERHEAD } else { 0 };
+        let report = report.filter(|report| !has_random_loss(report, draft.now));
         let problem = report.and_then(|report| describe_reduced_mtu(member, report, overhead));
         draft.report(Subject::PathNarrow(member.underlay), problem);
     }
@@ -252,6 +254,11 @@ fn describe_down(draft: &Draft<'_>, member: &Member, protection: Protection) -> 
              A node that needs a relay, or whose firewall admits only replies, needs `nat = \"always\"` under [sites]"
         )
     }
+}
+
+/// Whether chance may have lowered the MTU for a moment. A new path has too few probes to tell.
+fn has_random_loss(report: &PathReport, now: Instant) -> bool {
+    report.since + Duration::from_secs(30) <= now && report.loss.is_some_and(|loss| loss > 0.2)
 }
 
 /// Path MTUs exclude the `overhead` of encryption.

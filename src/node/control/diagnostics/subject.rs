@@ -79,6 +79,7 @@ subjects! {
         PodmanDns,
         PolicyBypass,
         PrivateAddresses,
+        RelayLimit,
         Replication,
         Runtimes,
         StrandedPods,
@@ -108,6 +109,7 @@ subjects! {
     ]
     Path: [
         ForeignPaths,
+        LossyPath,
     ]
     Storage: [
         FlowLogFile,

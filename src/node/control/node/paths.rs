@@ -5,8 +5,9 @@ use std::time::Instant;
 
 use api::PathStatus;
 use api::events::Code;
+use conf::Settings;
 use overlay::node_id::NodeId;
-use overlay::path::peers::PathTarget;
+use overlay::path::peers::{IDLE_PAUSE, PathTarget};
 use overlay::path::probe::{PathEvent, PathReport, PathState};
 use overlay::subnet::{Member, inner_mtu};
 use overlay::underlay::UnderlaySelector;
@@ -16,6 +17,12 @@ use plan::inputs::peer_capabilities::PeerCapabilities;
 use super::NodeState;
 use crate::control::context::Context;
 use crate::control::diagnostics::Subject;
+
+/// The share of unanswered probes from which TCP barely progresses.
+const LOSS_MAX: f32 = 1.0 / 3.0;
+
+/// A path's loss covers 32 probes. After this many, none of them is from an outage.
+const PROBES_SETTLED: u32 = 36;
 
 /// A peer that does not run Weft.
 #[derive(Debug)]
@@ -76,6 +83,31 @@ impl NodeState {
                 tracing::debug!(from, mtu, "path MTU to node {name} ({to}) changed");
             }
         }
+    }
+
+    /// Returns the peers whose path is up, but loses much.
+    pub(in crate::control) fn lossy_peers(&self, config: &Settings, now: Instant) -> Vec<&Member> {
+        let peers = u32::try_from(self.targets.len()).unwrap_or(u32::MAX);
+        let pause = IDLE_PAUSE.max(IDLE_PAUSE * peers / config.overlay.idle_probes_per_s.max(1));
+
+        let mut reports = self.paths.reports();
+        reports.retain(|_, report| {
+            report.state == PathState::Up
+                && report.since + pause * PROBES_SETTLED <= now
+                && report.loss.is_some_and(|loss| loss > LOSS_MAX)
+        });
+        reports.keys().filter_map(|id| self.map.members.get(id)).collect()
+    }
+
+    pub(in crate::control) fn report_loss(&self, cx: &mut Context, now: Instant) {
+        let problem = self.lossy_peers(&cx.config, now).first().map(|peer| {
+            format!(
+                "the path to node {} loses more than a third of its probes or their replies, so connections are slow. \
+                 See LOSS and PATH in `weft nodes`, and check the links between the two for errors or overload",
+                peer.name
+            )
+        });
+        cx.diagnostics.set_problem(Subject::LossyPath, problem);
     }
 
     /// Reports an automatically selected underlay if all peers are on another of the host's networks.

@@ -4,6 +4,7 @@ mod forwarded_ports;
 mod neighbors;
 mod private_link;
 mod public_address;
+mod relay_limit;
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -31,10 +32,13 @@ pub(super) struct SitesState {
     pub(super) on_link: BTreeSet<(NodeId, IpAddr)>,
     /// The peers' private addresses for which other machines answer.
     pub(super) of_other_machines: BTreeSet<IpAddr>,
+    /// Those of them that lie beyond a router, and have answered pings.
+    routed_machines: BTreeSet<IpAddr>,
     /// When the further networks were last searched.
     searched: Option<Instant>,
     public_address: PublicAddress,
     forwarded_ports: ForwardedPorts,
+    relay_reading: Option<relay_limit::Reading>,
 }
 
 impl SitesState {
@@ -98,14 +102,21 @@ impl Sites<'_> {
         self.check_private_addresses();
         self.test_public_addresses(now);
         self.check_forwarded_ports(now);
-        self.report_silent_tunnels();
+        self.check_relay_limit(now);
+        self.report_silent_tunnels(now);
     }
 
-    /// Lets the mesh replace a path that carries only its own probes.
-    fn report_silent_tunnels(&self) {
+    /// Lets the mesh replace a path that carries only its own probes, or that loses much. A lossy path to a relay
+    /// stays, because the loss is then probably on this node's line.
+    fn report_silent_tunnels(&self, now: Instant) {
         let Some(sites) = self.node.sites() else { return };
         let silent = self.peers().filter(|peer| self.cx.plan.tunnels.down.contains(&peer.id));
-        sites.set_silent_tunnels(silent.map(|peer| peer.underlay).collect());
+
+        let relays = &self.state.report.relays;
+        let mut lossy = self.node.lossy_peers(&self.cx.config, now);
+        lossy.retain(|peer| !relays.is_empty() && !relays.contains(&peer.underlay));
+
+        sites.set_silent_tunnels(silent.chain(lossy).map(|peer| peer.underlay).collect());
     }
 
     pub(crate) fn alias(&self) -> Option<IpAddr> {

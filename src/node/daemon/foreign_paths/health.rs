@@ -1,7 +1,7 @@
 //! What the answers to pings say about a peer. No I/O.
 
-use super::echo::Size;
 use crate::control::ForeignPeer;
+use crate::daemon::echo::Size;
 
 /// The number of rounds in a row that make a problem.
 const ROUNDS_MIN: u32 = 4;

@@ -1,6 +1,5 @@
 //! The task that pings static peers and flannel nodes, which answer none of the tunnel's probes.
 
-mod echo;
 mod health;
 
 use std::collections::BTreeMap;
@@ -10,8 +9,8 @@ use std::time::Duration;
 use anyhow::Result;
 use tokio::time::sleep;
 
-use self::echo::{Pinger, Size};
 use self::health::Health;
+use super::echo::{Pinger, Size};
 use crate::control::{ForeignPeer, SharedControl, Subject};
 
 const ROUND: Duration = Duration::from_secs(2);
@@ -60,11 +59,11 @@ pub(super) async fn run(control: SharedControl) -> Result<()> {
 /// Runs one round. The underlay has one address family.
 async fn ping(peers: &[&ForeignPeer], known: &mut BTreeMap<IpAddr, Health>) -> std::io::Result<()> {
     let Some(first) = peers.first() else { return Ok(()) };
-    let pinger = Pinger::open(first.address)?;
+    let pinger = Pinger::open(first.address, rand::random())?;
 
     for peer in peers {
-        pinger.send(peer, Size::Small);
-        pinger.send(peer, Size::Full);
+        pinger.send(peer.address, Size::Small, peer.mtu);
+        pinger.send(peer.address, Size::Full, peer.mtu);
     }
 
     let replies = pinger.collect(ROUND).await?;

@@ -13,8 +13,6 @@ use tokio::net::UdpSocket;
 use tokio::time::{Instant, timeout_at};
 use vswitch::wire::checksum;
 
-use crate::control::ForeignPeer;
-
 const HEADER_LEN: usize = 8;
 
 /// What differs between ICMP and ICMPv6.
@@ -46,7 +44,7 @@ pub(super) struct Pinger {
 
 impl Pinger {
     /// Opens a socket for the family of `address`.
-    pub(super) fn open(address: IpAddr) -> io::Result<Self> {
+    pub(super) fn open(address: IpAddr, identifier: u16) -> io::Result<Self> {
         let is_ipv4 = address.is_ipv4();
         let socket = if is_ipv4 {
             let socket = Socket::new(Domain::IPV4, Type::RAW, Some(Protocol::ICMPV4))?;
@@ -60,19 +58,19 @@ impl Pinger {
 
         socket.set_nonblocking(true)?;
         let socket = UdpSocket::from_std(socket.into())?;
-        Ok(Self { socket, is_ipv4, identifier: rand::random() })
+        Ok(Self { socket, is_ipv4, identifier: identifier.to_be_bytes() })
     }
 
     fn version(&self) -> Version {
         if self.is_ipv4 { V4 } else { V6 }
     }
 
-    /// A request that cannot be sent counts as unanswered.
-    pub(super) fn send(&self, peer: &ForeignPeer, size: Size) {
+    /// A full request has the length `mtu`. One that cannot be sent counts as unanswered.
+    pub(super) fn send(&self, address: IpAddr, size: Size, mtu: u16) {
         let Version { request_type, ip_header_len, .. } = self.version();
         let len = match size {
             Size::Small => HEADER_LEN,
-            Size::Full => usize::from(peer.mtu).saturating_sub(ip_header_len).max(HEADER_LEN),
+            Size::Full => usize::from(mtu).saturating_sub(ip_header_len).max(HEADER_LEN),
         };
 
         let mut request = vec![0; len];
@@ -86,9 +84,9 @@ impl Pinger {
             request[2..4].copy_from_slice(&sum.to_be_bytes());
         }
 
-        let to = SocketAddr::new(peer.address, 0).into();
+        let to = SocketAddr::new(address, 0).into();
         if let Err(error) = socket2::SockRef::from(&self.socket).send_to(&request, &to) {
-            tracing::debug!("cannot ping {}: {error}", peer.address);
+            tracing::debug!("cannot ping {address}: {error}");
         }
     }
 
