@@ -13,9 +13,10 @@ use super::iptables::AcceptRules;
 use super::nft::{HostRules, Ruleset, family};
 use super::steering::{self, SteeringRules};
 use super::{
-    detour, firewall_drops, floating, invalid_packets, leaving, link_local, local_sockets, nat,
-    neighbor_guard, new_addresses, new_bridges, other_loopbacks, plaintext_guard, private_link,
-    refused_clients, segment_size, site_ports, source_validation, subnet_members, tunnel_guard,
+    detour, firewall_drops, floating, guest_ports, invalid_packets, leaving, link_local,
+    local_sockets, nat, neighbor_guard, new_addresses, new_bridges, other_loopbacks,
+    plaintext_guard, private_link, refused_clients, segment_size, site_ports, source_validation,
+    subnet_members, tunnel_guard,
 };
 
 /// The [planned state](plan::outputs::host::HostState) that has been applied so far, with the parts that
@@ -113,7 +114,7 @@ pub(super) fn script(
     let loopbacks = other_loopbacks::rules(host.gateways);
     let floating = table.host.as_ref().and_then(|host| host.floating.as_ref());
     let floating = floating
-        .map(|it| floating::rules(it, features) + &private_link::rules())
+        .map(|it| floating::rules(it, features) + &guest_ports::rules(it) + &private_link::rules())
         .unwrap_or_default();
     let refusals = refused_clients::rules();
     let invalid = invalid_packets::rules(&host);

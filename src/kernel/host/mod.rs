@@ -34,6 +34,7 @@ mod firewall_drops;
 #[doc(hidden)]
 pub mod flannel_rules;
 mod floating;
+mod guest_ports;
 #[doc(hidden)]
 pub mod host_guard;
 mod invalid_packets;
