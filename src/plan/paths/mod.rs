@@ -5,6 +5,7 @@
 pub mod egress;
 mod grace;
 pub mod links;
+pub mod loss;
 pub mod mtu;
 pub(crate) mod precautions;
 pub mod tunnels;

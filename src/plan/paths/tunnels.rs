@@ -2,7 +2,6 @@
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
-use std::time::{Duration, Instant};
 
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
@@ -17,6 +16,7 @@ use vswitch::mac::Mac;
 use vswitch::tables::Peer;
 
 use super::grace::{self, Grace};
+use super::loss;
 use super::mtu::before_encryption;
 use super::unattended::Unattended;
 use crate::draft::{Draft, Subject};
@@ -192,7 +192,7 @@ impl Tunnels {
         }
 
         let overhead = if is_encrypted { OVERHEAD } else { 0 };
-        let report = report.filter(|report| !has_random_loss(report, draft.now));
+        let report = report.filter(|report| !loss::may_have_lowered_mtu(report, draft.now));
         let problem = report.and_then(|report| describe_reduced_mtu(member, report, overhead));
         draft.report(Subject::PathNarrow(member.underlay), problem);
     }
@@ -256,11 +256,6 @@ fn describe_down(draft: &Draft<'_>, member: &Member, protection: Protection) -> 
     }
 }
 
-/// Whether chance may have lowered the MTU for a moment. A new path has too few probes to tell.
-fn has_random_loss(report: &PathReport, now: Instant) -> bool {
-    report.since + Duration::from_secs(30) <= now && report.loss.is_some_and(|loss| loss > 0.2)
-}
-
 /// Path MTUs exclude the `overhead` of encryption.
 fn describe_reduced_mtu(member: &Member, report: &PathReport, overhead: u16) -> Option<String> {
     let Profile { name, underlay, .. } = &*member.profile;
@@ -283,7 +278,7 @@ fn describe_reduced_mtu(member: &Member, report: &PathReport, overhead: u16) -> 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::Node;
+    use crate::testing::{Node, id};
 
     #[test]
     fn a_tunnel_follows_the_modes_of_both_ends() {
@@ -305,6 +300,27 @@ mod tests {
                 usize::from(protection == Protection::Encrypted)
             );
             assert_eq!(plan.tables().peers().first().map(|peer| peer.mtu), mtu);
+        }
+    }
+
+    #[test]
+    fn a_narrow_path_is_not_reported_if_loss_may_have_caused_it() {
+        for (loss, age_s, is_reported) in [(0.0, 60, true), (0.5, 60, false), (0.5, 5, true)] {
+            let mut node = Node::new("").with_peer(2, "weft/9");
+            let report = PathReport {
+                state: PathState::Up,
+                since: node.now,
+                rtt: None,
+                loss: Some(loss),
+                mtu: 1400,
+                max: 1500,
+                back: None,
+            };
+            node.probes.paths.insert(id(2), report);
+            node.wait(age_s);
+
+            let subject = Subject::PathNarrow([192, 0, 2, 2].into());
+            assert_eq!(node.plan().problems.contains_key(&subject), is_reported, "{loss} {age_s}");
         }
     }
 

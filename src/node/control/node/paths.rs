@@ -7,22 +7,17 @@ use api::PathStatus;
 use api::events::Code;
 use conf::Settings;
 use overlay::node_id::NodeId;
-use overlay::path::peers::{IDLE_PAUSE, PathTarget};
+use overlay::path::peers::PathTarget;
 use overlay::path::probe::{PathEvent, PathReport, PathState};
 use overlay::subnet::{Member, inner_mtu};
 use overlay::underlay::UnderlaySelector;
 use plan::inputs::host::Subnet;
 use plan::inputs::peer_capabilities::PeerCapabilities;
+use plan::paths::loss;
 
 use super::NodeState;
 use crate::control::context::Context;
 use crate::control::diagnostics::Subject;
-
-/// The share of unanswered probes from which TCP barely progresses.
-const LOSS_MAX: f32 = 1.0 / 3.0;
-
-/// A path's loss covers 32 probes. After this many, none of them is from an outage.
-const PROBES_SETTLED: u32 = 36;
 
 /// A peer that does not run Weft.
 #[derive(Debug)]
@@ -87,15 +82,8 @@ impl NodeState {
 
     /// Returns the peers whose path is up, but loses much.
     pub(in crate::control) fn lossy_peers(&self, config: &Settings, now: Instant) -> Vec<&Member> {
-        let peers = u32::try_from(self.targets.len()).unwrap_or(u32::MAX);
-        let pause = IDLE_PAUSE.max(IDLE_PAUSE * peers / config.overlay.idle_probes_per_s.max(1));
-
         let mut reports = self.paths.reports();
-        reports.retain(|_, report| {
-            report.state == PathState::Up
-                && report.since + pause * PROBES_SETTLED <= now
-                && report.loss.is_some_and(|loss| loss > LOSS_MAX)
-        });
+        reports.retain(|_, report| loss::is_heavy(report, config, self.targets.len(), now));
         reports.keys().filter_map(|id| self.map.members.get(id)).collect()
     }
 
