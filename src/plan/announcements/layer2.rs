@@ -72,6 +72,13 @@ pub(super) fn plan(draft: &Draft<'_>, links: &Links<'_>, list: &[Announcement]) 
                 is_attached(id) || !sites::is_hidden(draft, *id, *address)
             });
         }
+        if !is_routed
+            && interfaces.is_empty()
+            && !underlays.keys().any(is_attached)
+            && let Some(problem) = sites::describe_unplaced(draft, *address, &candidates)
+        {
+            layer2.problem.get_or_insert(problem);
+        }
         if is_agreed {
             prefer(&mut candidates, |id| serving.contains(id));
             prefer(&mut candidates, is_attached);
@@ -205,6 +212,24 @@ mod tests {
         assert_eq!(candidates([203, 0, 113, 9], false), [id(1)].into());
         assert_eq!(candidates([203, 0, 113, 9], true), [id(1), id(2)].into());
         assert_eq!(candidates([10, 9, 9, 9], false), [id(1), id(2)].into());
+    }
+
+    #[test]
+    fn an_address_outside_all_subnets_is_reported_if_several_sites_may_announce_it() {
+        for (address, named, is_reported) in [
+            ("10.9.9.9", "", true),
+            ("2001:db8::9", "", true),
+            ("10.9.9.9", "vlan1", false),
+            ("198.51.100.9", "", false),
+            ("203.0.113.9", "", false),
+        ] {
+            let mut node = Node::new("").with_peer(2, "weft/9");
+            node.attributes_of(2).site = Some([198, 18, 0, 1].into());
+
+            let problem = plan_for(node, &[(address.parse().unwrap(), named)]).problem;
+            assert_eq!(problem.is_some(), is_reported, "{address}: {problem:?}");
+        }
+        assert_eq!(plan(&[([10, 9, 9, 9].into(), "")]).problem, None);
     }
 
     #[test]

@@ -13,6 +13,9 @@ use crate::draft::Draft;
 use crate::inputs::attributes::Attributes;
 use crate::inputs::peer_capabilities::PeerCapabilities;
 
+const EXCLUSION: &str = "exclude the other sites' nodes with the label \
+    node.kubernetes.io/exclude-from-external-load-balancers, or with an EgressAddress's `nodeSelector`";
+
 /// Whether a NAT router keeps the clients of a public `address` from the node `id`.
 pub(super) fn is_hidden(draft: &Draft<'_>, id: NodeId, address: IpAddr) -> bool {
     // Behind 1:1 NAT, a node has the address of its site.
@@ -24,6 +27,24 @@ pub(super) fn is_hidden(draft: &Draft<'_>, id: NodeId, address: IpAddr) -> bool 
 /// Whether all nodes take sites into account.
 pub(super) fn are_considered(draft: &Draft<'_>) -> bool {
     draft.peers().all(|peer| PeerCapabilities::of(peer).elects_by_site)
+}
+
+/// Describes an `address` outside all nodes' subnets, if its `candidates` are at several sites. Only one of
+/// those has a route for it.
+pub(super) fn describe_unplaced(
+    draft: &Draft<'_>,
+    address: IpAddr,
+    candidates: &BTreeSet<NodeId>,
+) -> Option<String> {
+    let site_of = |id: &NodeId| Some(draft.attributes_of(*id)?.site);
+    let sites = BTreeSet::from_iter(candidates.iter().filter_map(site_of));
+
+    (sites.len() > 1).then(|| {
+        format!(
+            "{address} may be announced at the wrong site, because no node has its subnet. Give the nodes of its \
+             site an address in that subnet, or {EXCLUSION}"
+        )
+    })
 }
 
 /// Removes the `candidates` at all sites but one, if those that are attached to the subnet of `address` are
@@ -50,7 +71,6 @@ pub(super) fn keep_one(
     let name = draft.live_nodes().find(|node| node.id == senior)?.name;
     Some(format!(
         "several sites have the subnet of {address}, so it is announced only at that of {name}. Give the sites \
-         different ranges, or exclude the other sites' nodes with the label \
-         node.kubernetes.io/exclude-from-external-load-balancers, or with an EgressAddress's `nodeSelector`"
+         different ranges, or {EXCLUSION}"
     ))
 }
