@@ -51,7 +51,8 @@ pub(super) fn run(
     let mut resolv_conf = None;
     let started = Instant::now();
     loop {
-        let inspected = &podman.query(&["container", "inspect", &container.id])?[0];
+        let inspect = || podman.query(&["container", "inspect", &container.id]);
+        let inspected = &while_running(first_namespace.as_ref(), inspect)?[0];
         let config = &inspected["Config"];
         // The container's next run has a process of its own.
         let namespace = &inspected["NetworkSettings"]["SandboxKey"];
@@ -69,7 +70,8 @@ pub(super) fn run(
 
         // Both requests are repeated while the daemon is down. It reports a container that stays blocked.
         if !is_identified {
-            let mut labels = labels::current(podman, &container, inspected)?;
+            let current = || labels::current(podman, &container, inspected);
+            let mut labels = while_running(Some(namespace), current)?;
             labels.extend(own_server_labels(&own_servers));
             container.labels = Some(labels);
             is_identified = admin.identify(&container).is_ok();
@@ -87,7 +89,7 @@ pub(super) fn run(
         let arranged = replaced.and(arranged).and(named);
         has_dns = has_other_servers && arranged.is_ok();
 
-        let checked = health::of(podman, inspected)?;
+        let checked = while_running(Some(namespace), || health::of(podman, inspected))?;
         let is_settled = checked.is_none() && arranged.is_ok();
         let reported = admin.report_health(&HealthReport {
             id: container.id.clone(),
@@ -108,6 +110,22 @@ pub(super) fn run(
                 // A pod's containers start just after it.
                 pause(interval.map_or_else(|| started.elapsed(), Duration::from_nanos));
             }
+        }
+    }
+}
+
+/// Repeats a failed command for as long as the container's `namespace` exists. For example, `podman ps` fails
+/// if a container is removed meanwhile.
+fn while_running<T>(
+    namespace: Option<&Value>,
+    mut command: impl FnMut() -> Result<T>,
+) -> Result<T> {
+    let path = namespace.and_then(Value::as_str).map(Path::new);
+
+    loop {
+        match command() {
+            Err(_) if path.is_some_and(Path::exists) => pause(INTERVAL_MIN),
+            result => return result,
         }
     }
 }
@@ -292,5 +310,19 @@ mod tests {
         let given = "search dns.podman\nnameserver 10.89.0.1\nnameserver 10.96.0.10\n";
         let arranged = super::with_first(given, &[[10, 96, 0, 10].into()]);
         assert_eq!(arranged, "search dns.podman\nnameserver 10.96.0.10\nnameserver 10.89.0.1\n");
+    }
+
+    #[test]
+    fn a_failed_command_is_repeated_until_the_container_stops() {
+        let netns = tempfile::NamedTempFile::new().unwrap();
+        let namespace = serde_json::json!(netns.path());
+        let failing_once = || {
+            let mut results = [Err(anyhow::anyhow!("no such container")), Ok(())].into_iter();
+            super::while_running(Some(&namespace), || results.next().unwrap())
+        };
+
+        failing_once().unwrap();
+        drop(netns);
+        failing_once().unwrap_err();
     }
 }
