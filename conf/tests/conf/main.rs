@@ -6,5 +6,6 @@ mod corpus;
 mod field_rules;
 #[cfg(feature = "kube")]
 mod kubernetes;
+mod retry_units;
 mod samples;
 mod watch;

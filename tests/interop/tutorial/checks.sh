@@ -76,6 +76,15 @@ on n1 sh -ec 'iptables -P INPUT ACCEPT; iptables -F INPUT'
 if [[ $backend == netavark ]]; then
     by_hand=(--driver weft --opt "podman=$prefix/bin/podman" --opt "socket=$lab/nodes/n1/run/weftd.sock"
         --opt "network=$(on n1 weft status -o json | grep -Pom1 '"network": *"\K[^"]+')")
+    # A network without those options waits for the default socket, as a Quadlet's does at boot.
+    on n1 podman network create --driver weft early &
+    eventually pgrep -f 'weft-podman create'
+    ln -s "$lab/nodes/n1/run" /run/weft
+    wait $!
+    answers two n1 podman run --rm --network early --network weft busybox sh -c 'timeout 30 wget -qO- web2 || exit 1'
+    on n1 podman network rm early
+    rm /run/weft
+
     on n1 podman network create "${by_hand[@]}" --internal closed
     answers REFUSED n1 podman run --rm --network closed busybox sh -c 'busybox nslookup outside.example. || true'
     # An ordinary network works after an internal one, in both directions.
