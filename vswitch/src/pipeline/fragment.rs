@@ -1,6 +1,6 @@
 //! IPv4 fragmentation (RFC 791 §3.2).
 //!
-//! Routers never fragment IPv6 packets (RFC 8200 §5).
+//! Routers never fragment IPv6 packets (RFC 8200 §5), so only the host's own datagrams are an exception.
 
 use crate::frame::{Frame, Pool};
 use crate::verdict::Reason;

@@ -9,6 +9,7 @@ pub mod domains;
 pub mod explain;
 #[doc(hidden)]
 pub mod fragment;
+mod fragment_ipv6;
 pub mod icmp_error;
 pub mod metered;
 mod metering;

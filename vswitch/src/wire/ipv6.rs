@@ -16,7 +16,7 @@ pub const EXTENSIONS_MAX: usize = 8;
 /// Next-header numbers of extension headers (IANA "IPv6 Extension Header Types").
 pub(crate) const HOP_BY_HOP: u8 = 0;
 const ROUTING: u8 = 43;
-const FRAGMENT: u8 = 44;
+pub(crate) const FRAGMENT: u8 = 44;
 const AUTHENTICATION: u8 = 51;
 const DESTINATION: u8 = 60;
 

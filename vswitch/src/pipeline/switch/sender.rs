@@ -5,7 +5,7 @@ use crate::mac::Mac;
 use crate::port::NodeIx;
 use crate::tables::{Gate, Port, PortEntry, PortKind, ROUTER_V6, Route, Tables};
 use crate::verdict::Reason;
-use crate::wire::{Fragment, Headers, Ip, Transport, udp};
+use crate::wire::{ETHERNET_LEN, Fragment, Headers, Ip, Transport, ipv6, udp};
 use std::net::IpAddr;
 
 /// The frame's sender, according to its ingress.
@@ -96,14 +96,14 @@ fn admit_routed(tables: &Tables, entry: &PortEntry, ip: &Ip) -> Result<(), Reaso
     if tables.is_behind(entry, ip.source) { Ok(()) } else { Err(Reason::Spoofed) }
 }
 
-/// Whether the packet is an IPv4 datagram of the host's own that exceeds the MTU of its port. Its socket
+/// Whether the packet is a datagram of the host's own that exceeds the MTU of its port. Its socket
 /// has the MTU of the route to a frontend, such as the loopback's, and would not learn a lower one.
 #[cold]
 pub(super) fn is_steered_datagram(tables: &Tables, sender: Sender<'_>, ip: &Ip) -> bool {
     let Sender::Port(port) = sender else { return false };
     sender.is_host()
         && ip.len > usize::from(port.mtu)
-        && ip.source.is_ipv4()
+        && (ip.source.is_ipv4() || ip.transport_offset == ETHERNET_LEN + ipv6::HEADER_LEN)
         && matches!(ip.transport, Transport::Udp { .. })
         && (tables.is_own(ip.source) || tables.is_host_address(ip.source))
 }

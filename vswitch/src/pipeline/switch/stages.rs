@@ -14,7 +14,7 @@ use crate::flows::{Hit, Tuple};
 use crate::frame::Frame;
 use crate::pipeline::icmp_error::Error;
 use crate::pipeline::service::{Rejection, Served, Stage, Translated};
-use crate::pipeline::{autoconf, dhcp, fragment, neighbor, policy};
+use crate::pipeline::{autoconf, dhcp, fragment, fragment_ipv6, neighbor, policy};
 use crate::port::PortIx;
 use crate::tables::{Awaited, Gate, Tables};
 use crate::verdict::{Egress, Reason, Verdict};
@@ -110,7 +110,9 @@ impl Switch {
         // All checks have passed. The headers change before fragmenting, so that all fragments get them.
         rewrite(frame, ip, flow, is_hop, &next)?;
         if let Some(mtu) = fragment_len {
-            fragment::fragment(frame, ip, mtu, round.context.pool, &mut self.later_fragments)?;
+            let fragment =
+                if ip.source.is_ipv4() { fragment::fragment } else { fragment_ipv6::fragment };
+            fragment(frame, ip, mtu, round.context.pool, &mut self.later_fragments)?;
         }
 
         if let Some(hit) = &found {
