@@ -3,6 +3,7 @@
 use std::fs;
 use std::time::Duration;
 
+use weft::api::links::LinkPhase;
 use weft::lab::probe::{Amount, Ping, Transfer};
 use weft::lab::{Cluster, Family, LabConfig, Nat, Plan, UNDERLAY, WORLD};
 
@@ -123,6 +124,31 @@ fn distinct_ranges_can_keep_their_addresses_over_a_narrow_ipv6_path() {
         nft(&lab.namespace(UNDERLAY).unwrap(), &rule);
         wait_for_problem(&lab, "n2", problem);
     }
+    lab.finish();
+}
+
+#[test]
+fn a_chosen_gateway_behind_nat_need_not_reach_a_cluster_behind_nat() {
+    require_labs();
+    require_programs(&[IP, NFT]);
+    let extra = "[encryption]\nmode = 'require'\n".to_owned();
+    let mut lab = TestLab::up(LabConfig { nodes: 0, extra, ..LabConfig::new("two-nats") });
+    lab.add_site("home", Nat::Masquerade, &["n2"]).unwrap();
+    lab.add_site("office", Nat::Symmetric, &["n3"]).unwrap();
+    add_clusters(&mut lab, &[("east", Cluster::of(&["n1", "n2"])), ("west", Cluster::of(&["n3"]))]);
+    serve(&lab, "n3-p1", 80);
+
+    link(&lab, ("n1", "--name east"), ("n3", "--name west"));
+    for node in ["n1", "n2"] {
+        within(PATIENCE, || match link_status(&lab, node, "west") {
+            Some(link) if link.state == LinkPhase::Up && link.problem.is_none() => Ok(()),
+            other => Err(format!("{node}: {other:?}")),
+        });
+    }
+
+    let client = lab.namespace("n2-p1").unwrap();
+    let server = server(&lab, "n2", "west", "n3-p1");
+    within(PATIENCE, || tcp(&client, server));
     lab.finish();
 }
 

@@ -12,6 +12,7 @@ use clusterset::table::BYTES_MAX;
 use conf::ObjectSource;
 use conf::cluster::{ClusterState, ObjectName};
 use ipnetwork::IpNetwork;
+use overlay::alias::is_alias;
 use plan::inputs::peer_capabilities::PeerCapabilities;
 
 use super::Links;
@@ -106,7 +107,13 @@ impl Links<'_> {
                 Some(_) => format!("{node} gets no answer"),
             }
         };
+        // Such a gateway cannot reach a cluster that is behind NAT too, and no firewall rule helps.
+        let is_hidden = |gateway: &Gateway| {
+            let member = self.gateways().member(gateway);
+            link.has_automatic_gateways && member.is_some_and(|member| is_alias(member.underlay))
+        };
         let failed = link.own.gateways.iter().filter(|gateway| !carriers.contains(&&gateway.node));
+        let failed = failed.filter(|gateway| carriers.is_empty() || !is_hidden(gateway));
         let failed = Vec::from_iter(failed.map(describe)).join(", ");
         let current =
             self.with_current_addresses(link).peer.into_iter().flat_map(|peer| peer.endpoints);
