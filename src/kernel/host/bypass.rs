@@ -8,33 +8,18 @@ use std::time::{Duration, Instant};
 
 use anyhow::Result;
 use cni::link::Netlink;
-use netlink_packet_core::NLM_F_DUMP;
 use rustix::net::netlink::NETFILTER;
 
-use super::chains::{BaseChain, NFT_MSG_GETRULE, NFTA_RULE_CHAIN, NFTA_TABLE, base_chains};
-use super::host_guard;
+use super::chains::BaseChain;
+use super::filters::{self, Filter, IPTABLES_CHAINS, IPTABLES_TABLES};
 use super::iptables::{self, Backend};
-use super::neighbor_guard;
-use super::netlink::{Family, Socket, encode, generation};
-use super::nft;
+use super::netlink::{Family, Socket, generation};
 use super::owner_rules;
 
 const NF_INET_FORWARD: u32 = 2;
 
 /// Minimum interval between readings of the firewall, which may run `iptables`.
 const INTERVAL: Duration = Duration::from_secs(2);
-
-/// The nftables tables of container runtimes and kube-proxy, whose rules concern their own bridges
-/// and Service addresses.
-const HARMLESS_TABLES: [&str; 3] = ["docker-bridges", "netavark", "kube-proxy"];
-
-/// A chain that the table of every Weft network has. An operator's table may have a similar name.
-const WEFTS_CHAIN: &str = "untracked_in";
-
-/// The iptables chains that a tunnel packet passes, and their tables. Tunnel packets are not
-/// tracked, so no NAT rule applies to them.
-const IPTABLES_CHAINS: [&str; 4] = ["PREROUTING", "INPUT", "OUTPUT", "POSTROUTING"];
-const IPTABLES_TABLES: [&str; 4] = ["raw", "mangle", "filter", "security"];
 
 /// The chains of the kubelet, kube-proxy and podman.
 const HARMLESS_TARGETS: [&str; 9] = [
@@ -136,25 +121,11 @@ impl HostRules {
 }
 
 fn find_in_nftables(socket: &mut Socket, is_ipv4: bool) -> io::Result<Option<String>> {
-    let own_family = if is_ipv4 { Family::Ipv4 } else { Family::Ipv6 } as u8;
-    let mut chains = base_chains(socket)?;
-    chains.retain(|chain| is_passed(chain, own_family));
-    for BaseChain { family, table, name, drops, .. } in &chains {
-        let is_wefts = *family == Family::Inet as u8
-            && table.split('-').next() == Some(nft::TABLE)
-            && chains.iter().any(|chain| chain.table == *table && chain.name == WEFTS_CHAIN);
-        let is_guard =
-            (table == nft::TABLE && name == neighbor_guard::GUARD) || host_guard::is_guard(table);
-        if is_wefts || is_guard || HARMLESS_TABLES.contains(&table.as_str()) {
-            continue;
-        }
-        let rules = count_rules(socket, *family, table, name)?;
-        if !drops && rules == 0 {
-            continue;
-        }
-        let is_of_iptables = *family == own_family
-            && IPTABLES_TABLES.contains(&table.as_str())
-            && IPTABLES_CHAINS.contains(&name.as_str());
+    let is_passed =
+        |chain: &BaseChain| chain.family == Family::Netdev as u8 || chain.hook != NF_INET_FORWARD;
+
+    for Filter { chain, rules, is_of_iptables } in filters::foreign(socket, is_ipv4, is_passed)? {
+        let BaseChain { table, name, drops, .. } = chain;
         // `iptables` may be missing, or fail on a rule that `nft` has added.
         let (backend, arguments) = (Backend::nft(is_ipv4), format!("-t {table} -S {name}"));
         let listing = is_of_iptables.then(|| backend.run(&arguments).ok()?).flatten();
@@ -163,26 +134,11 @@ fn find_in_nftables(socket: &mut Socket, is_ipv4: bool) -> io::Result<Option<Str
             return Ok(Some(format!("`{} {arguments}` has `{rule:.120}`", backend.program())));
         }
         // It lists a chain with its own name and another priority as empty.
-        if *drops || lines().filter(|line| line.starts_with("-A ")).count() != rules {
+        if drops || lines().filter(|line| line.starts_with("-A ")).count() != rules {
             return Ok(Some(format!("the nftables table {table} filters in its chain {name}")));
         }
     }
     Ok(None)
-}
-
-/// Whether a tunnel packet of `own_family` passes a chain, which a bypass would skip.
-fn is_passed(chain: &BaseChain, own_family: u8) -> bool {
-    let is_of_family = [own_family, Family::Inet as u8].contains(&chain.family);
-    !chain.is_nat
-        && (chain.family == Family::Netdev as u8 || (is_of_family && chain.hook != NF_INET_FORWARD))
-}
-
-fn count_rules(socket: &mut Socket, family: u8, table: &str, chain: &str) -> io::Result<usize> {
-    let name = |kind, name: &str| encode(kind, &[name.as_bytes(), &[0]].concat());
-    let filter = [name(NFTA_TABLE, table)?, name(NFTA_RULE_CHAIN, chain)?].concat();
-    let mut count = 0;
-    socket.exchange(NFT_MSG_GETRULE, NLM_F_DUMP, family, &filter, |_, _| count += 1)?;
-    Ok(count)
 }
 
 fn find_in_legacy_table(is_ipv4: bool, table: &str) -> io::Result<Option<String>> {

@@ -13,8 +13,8 @@ use super::iptables::AcceptRules;
 use super::nft::{HostRules, Ruleset, family};
 use super::steering::{self, SteeringRules};
 use super::{
-    detour, firewall_drops, floating, guest_ports, invalid_packets, leaving, link_local,
-    local_sockets, nat, neighbor_guard, new_addresses, new_bridges, other_loopbacks,
+    detour, firewall_drops, floating, guest_ports, input_gate, invalid_packets, leaving,
+    link_local, local_sockets, nat, neighbor_guard, new_addresses, new_bridges, other_loopbacks,
     plaintext_guard, private_link, refused_clients, segment_size, site_ports, source_validation,
     subnet_members, tunnel_guard,
 };
@@ -159,9 +159,12 @@ pub(super) fn script(
             },
         )
     }));
+    let gate = String::from_iter(
+        table.host.iter().map(|host| input_gate::script(&host.gated_ports, name, &host.interface)),
+    );
     format!(
         "{script}table inet {name} {{\n\
-         {checks}{loopbacks}{floating}{plaintext}{nat}{unpublished}{linked}{new_addresses}{refusals}{tag}}}\n{sockets}{replies}{segments}{restoration}{endpoints}{exempt}{egress}{members}"
+         {checks}{loopbacks}{floating}{plaintext}{nat}{unpublished}{linked}{new_addresses}{refusals}{tag}}}\n{sockets}{replies}{segments}{restoration}{endpoints}{exempt}{egress}{members}{gate}"
     )
 }
 

@@ -20,6 +20,8 @@ pub struct DockerConfig {
     pub default_binding: Option<IpAddr>,
     /// Whether Docker leaves the firewall to the operator.
     pub spares_iptables: bool,
+    /// The same for IPv6. Before version 27, it does so without this setting.
+    pub spares_ip6tables: bool,
     /// Whether Docker lets the host route between its other interfaces (`ip-forward-no-drop`).
     pub lets_host_route: bool,
     /// The name servers for containers that have none of their own.
@@ -63,6 +65,7 @@ impl DockerConfig {
             name_servers: addresses(servers).collect(),
             default_binding: specific(config["default-network-opts"]["bridge"][BINDING].as_str())?,
             spares_iptables: config["iptables"] == false,
+            spares_ip6tables: config["ip6tables"] == false,
             lets_host_route: config["ip-forward-no-drop"] == true,
         })
     }
@@ -83,6 +86,8 @@ impl DockerConfig {
             lets_host_route: self.lets_host_route || has_no_drop,
             default_binding: self.default_binding.or(specific(address)?),
             spares_iptables: self.spares_iptables || values(arguments, "--iptables").any(is_false),
+            spares_ip6tables: self.spares_ip6tables
+                || values(arguments, "--ip6tables").any(is_false),
         })
     }
 }
@@ -153,7 +158,8 @@ mod tests {
         assert!(with("dockerd --iptables=False").spares_iptables);
         assert!(with("dockerd --ip-forward-no-drop").lets_host_route);
         assert!(!with("dockerd --ip-forward-no-drop=false").lets_host_route);
-        assert_eq!(with("dockerd --iptables --ip6tables=false"), DockerConfig::default());
+        let without_ipv6 = DockerConfig { spares_ip6tables: true, ..DockerConfig::default() };
+        assert_eq!(with("dockerd --iptables --ip6tables=false"), without_ipv6);
         for separator in [' ', '='] {
             let flag = format!("--default-network-opt{separator}bridge={BINDING}=127.0.0.1");
             assert_eq!(with(&flag).default_binding, Some([127, 0, 0, 1].into()));

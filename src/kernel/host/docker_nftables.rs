@@ -12,7 +12,7 @@ use ipnetwork::IpNetwork;
 use super::netlink::{Family, NftMonitor};
 use super::nft;
 
-const TABLE: &str = "docker-bridges";
+pub(super) const TABLE: &str = "docker-bridges";
 const FILTER: &str = "raw-PREROUTING";
 const GUARD: &str = "weft-replies";
 const COMMENT: &str = "comment \"weft: replies\"";

@@ -31,7 +31,7 @@ use self::rule::{Comparison, Rule};
 pub use self::user_rules::UserRules;
 use super::docker_config::DockerConfig;
 use super::netlink::{Family, NftMonitor};
-use super::{command, docker_nftables};
+use super::{command, docker_nftables, input_gate};
 
 /// How long `iptables` may be idle, and the part of that that may be spent waiting for its lock.
 const TIMEOUT: Duration = Duration::from_secs(3);
@@ -117,6 +117,13 @@ impl AcceptRules {
             user_rules.has_kube_proxy = nft.has_table(Family::Ipv4, KUBE_PROXY_TABLE)?
                 || nft.has_table(Family::Ipv6, KUBE_PROXY_TABLE)?;
             docker_nftables::apply(nft, self.interface.as_deref())?;
+            user_rules.has_docker_ipv6 = nft.has_table(Family::Ipv6, docker_nftables::TABLE)?;
+
+            for is_ipv4 in [true, false] {
+                let has_chain = input_gate::has_chain(is_ipv4)?;
+                user_rules.with_input_chain.extend(has_chain.then_some(is_ipv4));
+                user_rules.closes_ipv6_ports |= has_chain && !is_ipv4 && self.interface.is_some();
+            }
         }
         for backend in backends(nft)? {
             for chain in ["FORWARD", "INPUT"] {
@@ -129,6 +136,7 @@ impl AcceptRules {
 
                     listing.lines().for_each(|rule| user_rules.note(rule));
                     user_rules.has_kube_proxy |= listing.contains(JUMP_TO_KUBE_PROXY);
+                    user_rules.has_docker_ipv6 |= !backend.is_ipv4 && listing.contains("-j DOCKER");
                     user_rules.closes_ipv6_ports |= !backend.is_ipv4 && !closing.is_empty();
                 }
                 if listing.contains(JUMP_TO_DOCKER) {

@@ -30,6 +30,7 @@ mod egress;
 #[doc(hidden)]
 pub mod endpoint_view;
 mod features;
+mod filters;
 mod firewall_drops;
 #[doc(hidden)]
 pub mod flannel_rules;
@@ -37,6 +38,7 @@ mod floating;
 mod guest_ports;
 #[doc(hidden)]
 pub mod host_guard;
+mod input_gate;
 mod invalid_packets;
 mod inventory;
 pub(crate) mod ipsec;

@@ -19,7 +19,7 @@ use super::new_bridges::{self, Bridges};
 use super::refused_clients::RefusedClients;
 use super::steering::SteeringRules;
 use super::table::TableState;
-use super::{Host, HostError, conflicts, nft, sysctl};
+use super::{Host, HostError, conflicts, input_gate, nft, sysctl};
 
 /// Interval of the comparison of links and routes in the absence of notifications.
 const RESYNC: Duration = Duration::from_secs(30);
@@ -221,6 +221,11 @@ impl Reconciler {
 
         let changes = self.table.poll();
         let had_table = self.table.existed();
+        if let Some(table) = desired.table.as_ref().filter(|table| self.table.matches(table))
+            && let Some(host) = table.host.as_ref().filter(|_| changes.foreign)
+        {
+            self.table.update(&input_gate::forgetting(&host.gated_ports));
+        }
         self.sync_table(desired, &mut outcome);
         if changes.own && !self.table_failed {
             outcome

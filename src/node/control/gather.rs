@@ -70,7 +70,7 @@ impl Control {
             bypasses: self.unencrypted_pods.found().cloned().collect(),
             routable: containers::routable(&self.cx.config, ipam),
             subnets,
-            proxied: containers::proxied_ports(ipam, &self.docker),
+            proxied: containers::proxied_ports(ipam, &self.docker, self.host.docker_user_rules()),
             veths: self.pods.fast_veths(),
             rate_limited: self.pods.rate_limited(),
             next_hops: self.pods.next_hops(),

@@ -161,6 +161,7 @@ impl HostNetwork {
             named_ports: self.reconciler.user_rules.ports_of(&cx.config.host.interface),
             restrictions: self.reconciler.user_rules.restrictions.clone(),
             has_kube_proxy: self.reconciler.user_rules.has_kube_proxy,
+            with_input_chain: self.reconciler.user_rules.with_input_chain.clone(),
             rule_sources: self.rule_sources.clone(),
         }
     }

@@ -50,6 +50,8 @@ pub struct Firewall {
     pub restrictions: Vec<Restriction>,
     /// Whether kube-proxy has rules on the host.
     pub has_kube_proxy: bool,
+    /// For each family that an nftables input chain filters, whether that is IPv4.
+    pub with_input_chain: BTreeSet<bool>,
     /// The sources that the operator's routing rules name.
     pub rule_sources: Vec<IpNetwork>,
 }

@@ -172,6 +172,8 @@ pub struct TableHost {
     pub routed_members: Vec<IpNetwork>,
     /// Whether the host's own DNAT precedes the host ports.
     pub yields_to_dnat: bool,
+    /// The published ports whose clients have to pass the host's nftables input chains.
+    pub gated_ports: Vec<ProxiedPort>,
 }
 
 /// The sockets of gossip and the tunnel.
@@ -337,6 +339,16 @@ impl Floating {
     }
 }
 
+fn gated_ports(draft: &Draft<'_>) -> Vec<ProxiedPort> {
+    let is_gated = |port: &ProxiedPort| {
+        draft.config.firewall.accept_rules
+            && !port.is_forwarded
+            && draft.host.firewall.with_input_chain.contains(&port.is_ipv4)
+    };
+    let gated = BTreeSet::from_iter(draft.ports.proxied.iter().copied().filter(is_gated));
+    Vec::from_iter(gated)
+}
+
 impl TunnelGuard {
     fn of(draft: &Draft<'_>, addresses: &Addresses) -> Option<Self> {
         Some(Self {
@@ -409,6 +421,7 @@ impl TableHost {
             unpublished: Unpublished::plan(draft),
             container_subnets: container_subnets::plan(draft),
             yields_to_dnat: config.objects.source == ObjectSource::Manifests,
+            gated_ports: gated_ports(draft),
             routed_members: container_subnets::with_routing_rules(draft),
             subnets,
         }

@@ -22,6 +22,10 @@ pub struct UserRules {
     pub has_kube_proxy: bool,
     /// Whether the rules in `INPUT` keep IPv6 clients from a published port.
     pub closes_ipv6_ports: bool,
+    /// Whether Docker has rules for IPv6.
+    pub has_docker_ipv6: bool,
+    /// For each family that an nftables input chain filters, whether that is IPv4.
+    pub with_input_chain: BTreeSet<bool>,
     /// An ipset of banned clients that applies to a published port only on a bridge.
     pub missed_set: Option<String>,
     /// Whether a rule of Weft stands in for Docker's DROP policy.

@@ -6,6 +6,7 @@ use std::net::IpAddr;
 use api::containers::PODMAN;
 use conf::Settings;
 use ipam::{Allocation, HostPort, Ipam};
+use kernel::host::docker_config::DockerConfig;
 use kernel::host::iptables::UserRules;
 use plan::inputs::membership::is_dual_stack;
 use plan::inputs::ports::ProxiedPort;
@@ -18,23 +19,21 @@ use crate::control::pods::device;
 /// The label with the name that a container's network gives its bridge.
 pub(crate) const BRIDGE_LABEL: &str = "weft.io/bridge";
 
-/// Returns the ports that a bridge would not open in the firewall: podman's, those of IPv6 clients in a
-/// network without IPv6, and all of Docker's if it leaves the firewall alone.
-pub(in crate::control) fn proxied_ports(ipam: &Ipam, docker: &DockerState) -> Vec<ProxiedPort> {
-    // A file that cannot be read is reported as a problem, and must not open any port.
-    let has_docker_ports = endpoints(ipam).any(|held| open_ports(held).next().is_some());
-    let spares_iptables =
-        has_docker_ports && docker.config().map_or(true, |config| config.spares_iptables);
-
+/// Returns the ports that a bridge would not open in the firewall: podman's, and those that [`is_proxied`].
+pub(in crate::control) fn proxied_ports(
+    ipam: &Ipam,
+    docker: &DockerState,
+    rules: &UserRules,
+) -> Vec<ProxiedPort> {
     let mut proxied = Vec::new();
     for held in ipam.iter().filter(|held| device::is_docker(held) || held.record.network == PODMAN)
     {
+        if open_ports(held).next().is_none() {
+            continue;
+        }
+
         for is_ipv4 in held.addresses().map(|address| address.is_ipv4()) {
-            let is_proxied = match is_ipv4 {
-                true => spares_iptables && device::is_docker(held),
-                false => !is_dual_stack(held),
-            };
-            let is_forwarded = !is_proxied;
+            let is_forwarded = !is_proxied(held, is_ipv4, docker, rules);
             if is_forwarded && device::is_docker(held) {
                 continue;
             }
@@ -48,6 +47,19 @@ pub(in crate::control) fn proxied_ports(ipam: &Ipam, docker: &DockerState) -> Ve
         }
     }
     proxied
+}
+
+/// Whether a bridge would have no DNAT for the clients of a family: for IPv6 in a network without it, and wherever
+/// Docker leaves the firewall alone.
+fn is_proxied(held: &Allocation, is_ipv4: bool, docker: &DockerState, rules: &UserRules) -> bool {
+    let is_spared = |config: DockerConfig| match is_ipv4 {
+        true => config.spares_iptables,
+        false => config.spares_ip6tables || !rules.has_docker_ipv6,
+    };
+
+    // A file that cannot be read is reported as a problem, and must not open any port.
+    (!is_ipv4 && !is_dual_stack(held))
+        || (device::is_docker(held) && docker.config().map_or(true, is_spared))
 }
 
 /// Returns the ports that other machines may be able to use.
@@ -68,13 +80,19 @@ pub(super) fn problem(
 
     let fault = rules
         .fault(&config.host.interface)
-        .or_else(|| open_to_ipv6(ipam, rules, of_host))
+        .or_else(|| open_to_ipv6(ipam, docker, rules, of_host))
         .or_else(|| docker.config().err())?;
     Some(format!("the firewall may not protect published ports such as {port}: {fault}"))
 }
 
-fn open_to_ipv6(ipam: &Ipam, rules: &UserRules, of_host: &BTreeSet<IpAddr>) -> Option<String> {
-    let is_left_to_input = |held: &&Allocation| rules.closes_ipv6_ports && !is_dual_stack(held);
+fn open_to_ipv6(
+    ipam: &Ipam,
+    docker: &DockerState,
+    rules: &UserRules,
+    of_host: &BTreeSet<IpAddr>,
+) -> Option<String> {
+    let is_left_to_input =
+        |held: &&Allocation| rules.closes_ipv6_ports && is_proxied(held, false, docker, rules);
     let of_ipv6 = endpoints(ipam).filter(|held| held.v6.is_some() && !is_left_to_input(held));
     let mut ports = of_ipv6.flat_map(open_ports);
     let is_open =
