@@ -6,6 +6,7 @@
 //! | --- | --- |
 //! | `network.weft.io/NETWORK` | `member`, or `internal` for a network without external access |
 //! | `ipv6.weft.io/NETWORK` | empty, if that network enables IPv6 |
+//! | `weft.io/ipv6-disabled` | empty, if the container has turned IPv6 off |
 //! | `N.alias.weft.io/NETWORK` | a name in that network; number 0 is the container's own |
 //! | `N.address.weft.io/NETWORK` | its address in that network, if it has several networks |
 //! | `N.fixed.weft.io/NETWORK` | an address outside the pod ranges that it has asked for or was given |
@@ -25,6 +26,9 @@ pub const NETWORK: &str = "network.weft.io/";
 /// The prefix of the label that marks a network that enables IPv6.
 #[doc(hidden)]
 pub const DUAL_STACK: &str = "ipv6.weft.io/";
+/// The label of a container that does not have its IPv6 addresses.
+#[doc(hidden)]
+pub const IPV6_DISABLED: &str = "weft.io/ipv6-disabled";
 const ALIAS: &str = ".alias.weft.io/";
 const ADDRESS: &str = ".address.weft.io/";
 const FIXED: &str = ".fixed.weft.io/";
@@ -113,6 +117,7 @@ impl Membership {
 pub fn is_membership_label(key: &str) -> bool {
     key.starts_with(NETWORK)
         || key.starts_with(DUAL_STACK)
+        || key == IPV6_DISABLED
         || [ADDED, ADDRESS, ALIAS, FIXED, SUBNET].iter().any(|list| key.contains(list))
 }
 

@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use conf::cluster::{ObjectName, PodView};
-use objects::membership::{DUAL_STACK, Membership, OWN_DNS};
+use objects::membership::{DUAL_STACK, IPV6_DISABLED, Membership, OWN_DNS};
 
 /// The label in which Compose records a container's project.
 const PROJECT: &str = "com.docker.compose.project";
@@ -44,8 +44,10 @@ struct Distance {
 
 impl Container {
     fn of(pod: &PodView) -> Option<Self> {
-        let has_ipv6 =
-            |own: &Membership| pod.labels.get(&format!("{DUAL_STACK}{}", own.network)).is_some();
+        let has_ipv6 = |own: &Membership| {
+            pod.labels.get(&format!("{DUAL_STACK}{}", own.network)).is_some()
+                && pod.labels.get(IPV6_DISABLED).is_none()
+        };
 
         // As in Docker, networks with an IPv6 gateway come first, and internal ones last.
         let mut networks = Membership::all(&pod.labels);

@@ -31,6 +31,9 @@ const UDP_CLIENTS: &str = "timeout 30s;";
 /// The same for a flow that conntrack takes for a stream, and keeps for 120 s or, in old kernels, 180 s.
 const UDP_STREAMS: &str = "timeout 180s";
 
+/// The IPv6 destinations that no router forwards to.
+const ON_LINK: &str = "{ ::1, fe80::/10, ff00::/8 }";
+
 /// Returns the definitions of the tables. It is empty if the container needs none.
 pub fn tables(interfaces: &[InterfaceView]) -> String {
     let bodies = [
@@ -99,7 +102,7 @@ pub fn monitor(path: &Path) -> Result<RouteMonitor> {
     Ok(netns::run_in(path, RouteMonitor::open)??)
 }
 
-/// Refuses IPv6 connections to the internet. A bridge without IPv6 has no route there, so a VPN client
+/// Refuses IPv6 connections that leave the cluster. A bridge without IPv6 has no route there, so a VPN client
 /// that takes only IPv4 relies on that. A route would also stop the replies from published ports.
 fn without_ipv6(interfaces: &[InterfaceView]) -> String {
     let mut rules = String::new();
@@ -109,7 +112,7 @@ fn without_ipv6(interfaces: &[InterfaceView]) -> String {
             String::from_iter(ranges.iter().map(|range| format!("ip6 daddr != {range} ")));
 
         for own in view.addresses.iter().filter(|own| own.is_ipv6()) {
-            let is_new = format!("ip6 saddr {own} ip6 daddr 2000::/3 {outside}ct state new");
+            let is_new = format!("ip6 saddr {own} ip6 daddr != {ON_LINK} {outside}ct state new");
             rules += &format!(
                 "{is_new} meta l4proto tcp counter reject with tcp reset\n\
                  {is_new} counter reject with icmpv6 type no-route\n"

@@ -335,12 +335,17 @@ fn membership(network: &Value, settings: &Value, aliases: Vec<String>) -> Result
     let is_of_setup = network["Options"]["engine"].is_string();
     let marker = (!is_of_setup).then_some(LIKE_BRIDGE);
 
+    // A file may keep its IPv6 subnet for the day that `enable_ipv6` is set.
+    let has_ipv6 = network["EnableIPv6"] == true;
+    let mut subnets = Vec::from_iter(subnets_of(network).chain(ranges).chain(marker));
+    subnets.retain(|subnet| subnet.is_ipv4() || has_ipv6);
+
     Ok(Membership {
         network: name.to_owned(),
         is_internal: network["Internal"] == true,
         aliases,
         addresses: Vec::new(),
-        fixed: fixed.collect(),
-        subnets: subnets_of(network).chain(ranges).chain(marker).collect(),
+        fixed: fixed.filter(|address: &IpAddr| address.is_ipv4() || has_ipv6).collect(),
+        subnets,
     })
 }

@@ -18,8 +18,8 @@ use ipam::Allocation;
 use ipnetwork::{IpNetwork, Ipv4Network};
 use objects::membership::{DUAL_STACK, INTERNAL, address_labels, is_membership_label};
 pub use objects::membership::{
-    Membership, NETWORK, OWN_DNS, added, own_server_labels, own_servers, set_added, spared,
-    spared_labels,
+    IPV6_DISABLED, Membership, NETWORK, OWN_DNS, added, own_server_labels, own_servers, set_added,
+    spared, spared_labels,
 };
 
 /// The network that `weft containers setup` creates by default.

@@ -275,6 +275,8 @@ fn attach(command: &str, netns: &str, request: &Value) -> Result<Value> {
     options.name_servers = name_servers(&request["network"])?;
     let declared = request["network"]["options"]["subnets"].as_str().unwrap_or_default();
     let declared = Vec::from_iter(declared.split(',').filter_map(|subnet| subnet.parse().ok()));
+    let prefixes = [declared.clone(), families(&request["network"])].concat();
+    let lacks_ipv6 = prefixes.contains(&LIKE_BRIDGE) && !prefixes.iter().any(IpNetwork::is_ipv6);
     let container = Container {
         id: id.to_owned(),
         name: text("/container_name")?.to_owned(),
@@ -286,7 +288,7 @@ fn attach(command: &str, netns: &str, request: &Value) -> Result<Value> {
                 .unwrap_or_default(),
             fixed: Option::deserialize(&request["network_options"]["static_ips"])?
                 .unwrap_or_default(),
-            subnets: [declared.clone(), families(&request["network"])].concat(),
+            subnets: prefixes,
             ..Membership::default()
         }),
         interface: Some(interface.to_owned()),
@@ -300,6 +302,11 @@ fn attach(command: &str, netns: &str, request: &Value) -> Result<Value> {
     let mut subnets = Vec::new();
     for ip in result["ips"].as_array().into_iter().flatten() {
         let real = IpNetwork::deserialize(&ip["address"])?;
+        // podman would give it to the container's own name. The IPv4 address comes first.
+        if real.is_ipv6() && lacks_ipv6 && !subnets.is_empty() {
+            continue;
+        }
+
         let own = subnet_addresses::wait_for(netns.as_ref(), interface, real.ip(), &declared)?;
         subnets.push(json!({ "ipnet": own.unwrap_or(real), "gateway": ip["gateway"] }));
     }

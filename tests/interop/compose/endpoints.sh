@@ -8,10 +8,13 @@ END
 
 serve n1 both --network weft --label app=web
 serve n1 four --network weft --label app=web --sysctl net.ipv6.conf.all.disable_ipv6=1
-eventually answers 'its container four has IPv6 disabled' n1 weft status -o json
 
+# A container that disables IPv6 is an endpoint only for IPv4.
+endpoints() { on n2 weft endpoints >answer && [[ $(grep -c "$1" answer) == "$2" ]]; }
+eventually endpoints '10\.244\.' 2
+eventually endpoints fd00:10:244: 1
+is_healthy n1
 on n1 docker rm -f four
-eventually is_healthy n1
 
 # A workload's template names the ports of running containers, and of later ones.
 on n1 weft apply --wait -f - <<END

@@ -9,10 +9,11 @@ for host in n1 n2; do
     on $host weft containers setup docker
     create=(on $host docker network create -d weft --ipam-driver weft)
     "${create[@]}" four
+    "${create[@]}" --subnet fd02::/64 unused
     "${create[@]}" --ipv6 dual
     "${create[@]}" --ipv6 --subnet fd01::/64 declared
 done
-for network in weft four dual declared; do
+for network in weft four unused dual declared; do
     serve n1 $network-client --network $network
     serve n2 $network-server --network $network
 done
@@ -24,8 +25,10 @@ for network in dual declared; do
     has_record $network-client A $network-server 10.244.
     eventually gets n1 $network-client "http://[$(records $network-client AAAA $network-server)]/"
 done
-eventually has_record four-client A four-server 10.244.
-[[ -z $(records four-client AAAA four-server) ]]
+for network in four unused; do
+    eventually has_record $network-client A $network-server 10.244.
+    [[ -z $(records $network-client AAAA $network-server) ]]
+done
 
 # A server on the internet.
 on n1 ip address add 2001:db8::1/64 dev eth0 nodad
@@ -38,6 +41,32 @@ is_refused() { [[ $(inside four-client timeout 5 socat -u 'TCP6:[2001:db8::2]:80
 eventually is_refused
 not inside four-client socat -u - 'UDP6:[2001:db8::2]:8000' <<<datagram
 gets n1 four-client 192.168.77.2:8000
+
+# That includes the addresses of NAT64, which may also be local ones.
+for address in 64:ff9b::c000:207 fd64::c000:207; do
+    on n2 ip address add $address dev eth0 nodad
+    on n1 ip route add $address via 2001:db8::2
+    eventually gets n1 dual-client "http://[$address]:8000/"
+    not gets n1 four-client "http://[$address]:8000/"
+done
+
+# Scripts pass on the result of `hostname -i`, so a container's own name has only its network's families.
+eventually not on n1 docker exec four-client grep fd00: /etc/hosts
+on n1 docker exec four-client grep 10.244. /etc/hosts
+on n1 docker exec dual-client grep fd00: /etc/hosts
+
+# A container that disables IPv6 has no such address.
+serve n2 disabled --network dual --sysctl net.ipv6.conf.all.disable_ipv6=1
+eventually has_record dual-client A disabled 10.244.
+eventually not has_record dual-client AAAA disabled fd00:
+
+# The host's long datagrams reach a published port in both families.
+on n1 docker run -d --stop-timeout 0 --name sink --network dual -p 8090:80/udp busybox sleep 999
+inside sink socat -b 65000 UDP6-RECVFROM:80,fork PIPE &
+echoes() { [[ $(head -c "$2" /dev/zero | on n1 socat -b 65000 - "UDP:$1:8090" | wc -c) == "$2" ]]; }
+for host in 192.168.77.1 127.0.0.1 '[2001:db8::1]' '[::1]'; do
+    for len in 1000 1420 4000; do eventually echoes "$host" $len; done
+done
 
 # Its published ports still answer IPv6 clients, and a second network can provide IPv6.
 serve n1 published --network four -p 8080:80

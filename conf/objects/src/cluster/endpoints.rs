@@ -10,6 +10,7 @@ use super::object::{
     TrafficDistribution,
 };
 use super::state::one_of_each;
+use crate::membership::IPV6_DISABLED;
 
 /// All endpoints of a Service, in every family and condition.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -101,7 +102,11 @@ pub(super) fn gather<'a>(
     for (pod, health) in pods.into_iter().filter(|(pod, _)| !pod.is_finished()) {
         // Additional addresses belong to secondary interfaces.
         let addresses = one_of_each(&pod.addresses);
-        for address in addresses.iter().filter(|ip| families.contains(&IpFamily::of(**ip))) {
+        let is_served = |address: &&IpAddr| {
+            families.contains(&IpFamily::of(**address))
+                && (address.is_ipv4() || pod.labels.get(IPV6_DISABLED).is_none())
+        };
+        for address in addresses.iter().filter(is_served) {
             let ports = service.ports.iter().filter_map(|port| {
                 let number = match &port.target {
                     TargetPort::Number(number) => *number,

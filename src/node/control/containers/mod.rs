@@ -37,7 +37,8 @@ use plan::compile::container_view::{self, InterfaceView, Surroundings};
 use plan::compile::pod_parts::{self, PART};
 use plan::compile::subnet_addresses::{Members, Share};
 use plan::inputs::membership::{
-    self, DEFAULT_NETWORK, ISOLATION, MOVED, ON_IPV6_LOOPBACK, OWN_DNS, RANK, UNINSPECTED,
+    self, DEFAULT_NETWORK, IPV6_DISABLED, ISOLATION, MOVED, ON_IPV6_LOOPBACK, OWN_DNS, RANK,
+    UNINSPECTED,
 };
 use plan::outputs::unpublished::is_routed;
 
@@ -359,7 +360,7 @@ impl Containers<'_> {
 
     fn name(&mut self, held: Allocation, container: &Container) -> Result<(), AttachError> {
         let Some((pod, mut labels)) = self.identity_of(container) else { return Ok(()) };
-        for key in [RANK, MOVED, ON_IPV6_LOOPBACK] {
+        for key in [RANK, MOVED, ON_IPV6_LOOPBACK, IPV6_DISABLED] {
             labels.extend(held.record.labels.get(key).map(|value| (key.to_owned(), value.clone())));
         }
         if let Some(network) = membership::network_of(&held) {
@@ -435,11 +436,12 @@ impl Containers<'_> {
 
     /// Passes on the addresses that containers have added or removed.
     pub(super) fn record_added_addresses(&mut self) {
-        let changed = self.pods.with_new_added_addresses();
+        let changed = self.pods.with_changed_addresses();
         let failure = changed.into_iter().try_for_each(|held| self.save(held)).err();
 
-        let problem = failure
-            .map(|why| format!("an address that a container has added is unreachable: {why:#}"));
+        let problem = failure.map(|why| {
+            format!("other containers miss a change of a container's addresses: {why:#}")
+        });
         self.cx.diagnostics.set_problem(Subject::AddedAddresses, problem);
     }
 
@@ -480,9 +482,8 @@ impl Containers<'_> {
         let problem = problem.or(open);
         let problem = problem.or_else(|| container_view::shared_subnet(self.pods.ipam(), of_host));
         self.cx.diagnostics.set_problem(Subject::ContainerMembers, problem);
-        let dead = shortfalls::dead_endpoint(self.pods, &self.cluster.shared().read());
         let unlabelled = declared::problem(self.pods.ipam(), &self.cluster.shared().read());
-        let problem = shortfalls::problem(self.pods, of_host).or(dead).or(unlabelled);
+        let problem = shortfalls::problem(self.pods, of_host).or(unlabelled);
         self.cx.diagnostics.set_problem(Subject::ContainerShortfalls, problem);
         let problem = runtimes::problem(self.pods.ipam(), self.node.underlay_address());
         self.cx.diagnostics.set_problem(Subject::Runtimes, problem);

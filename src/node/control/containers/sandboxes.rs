@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
+use plan::inputs::membership::IPV4_ONLY;
 use tokio::sync::watch;
 
 use super::docker::{Docker, DockerEndpoint, endpoints};
@@ -26,6 +27,8 @@ pub(crate) struct HostsFile {
     pub(crate) path: PathBuf,
     /// The container's pod addresses that Docker has written there.
     pub(crate) addresses: Vec<IpAddr>,
+    /// The others, which it would not have on a bridge.
+    pub(crate) spare: Vec<IpAddr>,
 }
 
 impl Preparations {
@@ -58,15 +61,19 @@ impl Docker<'_> {
         let mut files = BTreeMap::<_, HostsFile>::new();
         let Some(root) = &self.0.docker.root else { return files };
 
-        for endpoint in endpoints(self.0.pods.ipam()).map(DockerEndpoint::of) {
+        for held in endpoints(self.0.pods.ipam()) {
+            let endpoint = DockerEndpoint::of(held);
             let (Some(sandbox), Some(id)) = (endpoint.sandbox, endpoint.container) else {
                 continue;
             };
             let file = files.entry(sandbox).or_default();
             file.path = root.join("containers").join(id).join("hosts");
 
-            if endpoint.is_placed {
-                file.addresses.extend(endpoint.addresses);
+            for address in endpoint.addresses.into_iter().filter(|_| endpoint.is_placed) {
+                match address.is_ipv6() && held.record.labels.contains_key(IPV4_ONLY) {
+                    true => file.spare.push(address),
+                    false => file.addresses.push(address),
+                }
             }
         }
         files

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
-use conf::cluster::{ClusterState, names};
+use conf::cluster::names;
 use ipam::Allocation;
 use ipnetwork::IpNetwork;
 use plan::inputs::membership::{self, Membership};
@@ -30,27 +30,6 @@ pub(super) fn of(own: &Membership, ranges: &[IpNetwork]) -> Option<&'static str>
 pub(super) fn problem(pods: &LocalPods, of_host: &BTreeSet<IpAddr>) -> Option<String> {
     let of_container = |held| recorded(held).or_else(|| ipv6_port(pods, held, of_host));
     pods.ipam().iter().find_map(of_container)
-}
-
-/// Describes a Service that leads to the IPv6 address of a local container that has disabled IPv6.
-pub(super) fn dead_endpoint(pods: &LocalPods, state: &ClusterState) -> Option<String> {
-    let mut without = pods.ipam().iter().filter(|held| pods.lacks_ipv6(&held.attachment));
-    without.find_map(|held| {
-        let pod = held.record.pod.as_ref()?;
-        let labels = &state.pod(&pod.namespace, &pod.name)?.labels;
-
-        let of_ipv6 = state.services().filter(|view| view.cluster_ips.iter().any(IpAddr::is_ipv6));
-        let service = of_ipv6.map(|view| &view.service).find(|service| {
-            *service.id.namespace == pod.namespace
-                && !service.selector.is_empty()
-                && labels.contains_all(&service.selector)
-        })?;
-        Some(format!(
-            "some IPv6 connections to the Service {} fail, because its container {} has IPv6 disabled. \
-             Remove its `disable_ipv6`, or give the Service only IPv4",
-            service.id, pod.name
-        ))
-    })
 }
 
 fn recorded(held: &Allocation) -> Option<String> {

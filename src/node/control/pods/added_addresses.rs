@@ -4,7 +4,7 @@ use std::net::IpAddr;
 
 use cni::link::{ExistingInterface, LinkError};
 use ipam::Allocation;
-use plan::inputs::membership;
+use plan::inputs::membership::{self, IPV6_DISABLED};
 
 use super::LocalPods;
 
@@ -28,17 +28,26 @@ pub(super) fn read(
 }
 
 impl LocalPods {
-    /// Returns the records that differ from their interfaces in those addresses, with new labels.
-    pub(in crate::control) fn with_new_added_addresses(&self) -> Vec<Allocation> {
+    /// Returns the records that differ from their interfaces in those addresses, or in having IPv6, with new labels.
+    pub(in crate::control) fn with_changed_addresses(&self) -> Vec<Allocation> {
         let changed = self.attached.iter().filter_map(|(attachment, port)| {
-            let found = port.added.as_ref()?;
             let held = self.ipam.get(attachment)?;
             let network = membership::network_of(held)?;
-            (*found != membership::added_to(held)).then(|| {
-                let mut held = held.clone();
-                membership::set_added(&mut held.record.labels, network, found);
-                held
-            })
+            let added = port.added.as_ref().filter(|found| **found != membership::added_to(held));
+            let was_disabled = held.record.labels.contains_key(IPV6_DISABLED);
+            let is_disabled = port.has_ipv6_disabled.unwrap_or(was_disabled);
+            if added.is_none() && is_disabled == was_disabled {
+                return None;
+            }
+
+            let mut held = held.clone();
+            let labels = &mut held.record.labels;
+            if let Some(found) = added {
+                membership::set_added(labels, network, found);
+            }
+            labels.remove(IPV6_DISABLED);
+            labels.extend(is_disabled.then(|| (IPV6_DISABLED.to_owned(), String::new())));
+            Some(held)
         });
         changed.collect()
     }

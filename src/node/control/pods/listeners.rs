@@ -95,11 +95,6 @@ fn served(table: &str, is_of_family: fn(&IpAddr) -> bool) -> io::Result<BTreeSet
 }
 
 impl LocalPods {
-    /// Returns what [`has_ipv6_disabled`] has last found for an interface.
-    pub(in crate::control) fn lacks_ipv6(&self, attachment: &Attachment) -> bool {
-        self.attached.get(attachment).is_some_and(|port| port.has_ipv6_disabled)
-    }
-
     /// Returns the port that [`ipv4_only`] has last found for an interface.
     pub(in crate::control) fn ipv4_only_port(&self, attachment: &Attachment) -> Option<HostPort> {
         self.attached.get(attachment)?.ipv4_only

@@ -89,8 +89,9 @@ impl LocalPods {
             port.next_hops =
                 next_hops::pin(&mut interface, held, &self.known_pods, &port.next_hops)?;
             port.added = added_addresses::read(&mut interface, held)?;
-            port.has_ipv6_disabled = listeners::has_ipv6_disabled(held, &mut interface)?;
-            port.ipv4_only = listeners::ipv4_only(held, &netns.path, port.has_ipv6_disabled)?;
+            let has_ipv6_disabled = listeners::has_ipv6_disabled(held, &mut interface)?;
+            port.has_ipv6_disabled = Some(has_ipv6_disabled);
+            port.ipv4_only = listeners::ipv4_only(held, &netns.path, has_ipv6_disabled)?;
 
             if let Some(in_use) = interface.mac_in_use(&port.addresses)? {
                 mac = Mac(in_use);

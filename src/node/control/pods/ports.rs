@@ -47,7 +47,8 @@ pub(in crate::control) struct Attached {
     pub(super) added: Option<Vec<IpAddr>>,
     /// A published port whose server has no IPv6 socket or address.
     pub(super) ipv4_only: Option<ipam::HostPort>,
-    pub(super) has_ipv6_disabled: bool,
+    /// `None` until the first poll.
+    pub(super) has_ipv6_disabled: Option<bool>,
     /// The ranges of a secondary network that the pod routes through another interface.
     pub(super) shadowed: Vec<IpNetwork>,
     pub(in crate::control) addresses: Vec<IpAddr>,
@@ -136,7 +137,7 @@ impl LocalPods {
             next_hops: Vec::new(),
             added: None,
             ipv4_only: None,
-            has_ipv6_disabled: false,
+            has_ipv6_disabled: None,
             shadowed: Vec::new(),
             addresses: allocation.addresses().collect(),
             is_pod: allocation.record.pod.is_some(),

@@ -126,15 +126,18 @@ impl Namespace {
 
     /// Call this once the container has its addresses, because its programs may bind them.
     fn update_hosts_file(&mut self) {
-        let Some(HostsFile { path, addresses }) = &self.hosts_file else { return };
+        let Some(HostsFile { path, addresses, spare }) = &self.hosts_file else { return };
         let mut current = OwnAddresses::from_iter(addresses.iter().map(|own| (*own, *own)));
         current.extend(by_real(self.wanted.iter().flat_map(InterfaceView::own_addresses)));
         if current == self.in_hosts_file {
             return;
         }
 
+        let mut former = self.in_hosts_file.clone();
+        former.extend(spare.iter().map(|own| (*own, *own)));
+
         // The daemon may not write to a home directory. The pod address works too.
-        if let Err(error) = hosts_file::update(path, &self.in_hosts_file, &current) {
+        if let Err(error) = hosts_file::update(path, &former, &current) {
             tracing::warn!(path = %path.display(), "a container's own name keeps its address: {error}");
         }
         self.in_hosts_file = current;
