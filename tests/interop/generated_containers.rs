@@ -47,12 +47,12 @@ fn hosts_with_docker_and_podman_5_behave_like_one_with_bridges() {
 enum Topology {
     Docker,
     DualStack,
-    /// `n2` runs podman.
+    /// `n2` runs podman. The cluster has IPv6, but no network does.
     Podman,
 }
 
 fn compare(topology: Topology) {
-    let ranges = if topology == Topology::DualStack { DUAL_STACK } else { "" };
+    let ranges = if topology == Topology::Docker { "" } else { DUAL_STACK };
     let podman = if topology == Topology::Podman { PODMAN } else { "" };
     let programs = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/interop/compose/generated");
     let operations = include_str!("compose/generated/operations.sh");
@@ -116,6 +116,9 @@ impl Scenario {
 
         (0..NETWORKS).for_each(|number| scenario.add_network(number));
         (0..CONTAINERS).for_each(|number| scenario.run(number));
+        if scenario.is_dual_stack() {
+            scenario.lines.extend([0, 1].map(|number| format!("toggle_port 800{number}")));
+        }
         scenario.lines.push("settle".to_owned());
 
         (0..OPERATIONS).for_each(|_| scenario.step());
@@ -135,8 +138,11 @@ impl Scenario {
             line += &format!(" --subnet {} --ip-range {range}", network.subnet());
             line += &format!(" --gateway 10.77.{number}.1");
         }
+        if network.has_subnet && self.is_dual_stack() {
+            line += &format!(" --subnet fd77:{number}::/64");
+        }
         if network.has_ipv6 {
-            line += &format!(" --ipv6 --subnet fd77:{number}::/64");
+            line += " --ipv6";
         }
         if network.is_internal {
             line += " --internal";
@@ -242,7 +248,7 @@ impl Scenario {
 
     fn toggle_rule(&mut self, number: u8) {
         let subnet = self.network().subnet();
-        let kinds = if self.is_dual_stack() { 5 } else { 4 };
+        let kinds = if self.is_dual_stack() { 6 } else { 4 };
         let closed = format!("INPUT -i eth0 -p tcp --dport 800{number} -j DROP");
 
         let rule = match self.random.random_range(0..kinds) {
@@ -254,7 +260,8 @@ impl Scenario {
                 "iptables PREROUTING -t nat -p tcp --dport 810{number} -j REDIRECT --to-ports 800{number}"
             ),
             3 => format!("iptables {closed}"),
-            _ => format!("ip6tables {closed}"),
+            4 => format!("ip6tables {closed}"),
+            _ => return self.lines.push(format!("toggle_port 800{number}")),
         };
         self.lines.push(format!("toggle {rule}"));
     }

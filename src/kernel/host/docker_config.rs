@@ -20,8 +20,8 @@ pub struct DockerConfig {
     pub default_binding: Option<IpAddr>,
     /// Whether Docker leaves the firewall to the operator.
     pub spares_iptables: bool,
-    /// The same for IPv6. Before version 27, it does so without this setting.
-    pub spares_ip6tables: bool,
+    /// Whether it has rules for IPv6. From version 27, it does so by default.
+    pub has_ip6tables: Option<bool>,
     /// Whether Docker lets the host route between its other interfaces (`ip-forward-no-drop`).
     pub lets_host_route: bool,
     /// The name servers for containers that have none of their own.
@@ -65,7 +65,7 @@ impl DockerConfig {
             name_servers: addresses(servers).collect(),
             default_binding: specific(config["default-network-opts"]["bridge"][BINDING].as_str())?,
             spares_iptables: config["iptables"] == false,
-            spares_ip6tables: config["ip6tables"] == false,
+            has_ip6tables: config["ip6tables"].as_bool(),
             lets_host_route: config["ip-forward-no-drop"] == true,
         })
     }
@@ -78,6 +78,7 @@ impl DockerConfig {
 
         let is_false = |value: &str| ["false", "f", "0"].contains(&&*value.to_ascii_lowercase());
         let has_no_drop = values(arguments, "--ip-forward-no-drop").any(|value| !is_false(value));
+        let has_ip6tables = values(arguments, "--ip6tables").last().map(|value| !is_false(value));
 
         let servers = values(arguments, "--dns").flat_map(|list| list.split(','));
 
@@ -86,8 +87,7 @@ impl DockerConfig {
             lets_host_route: self.lets_host_route || has_no_drop,
             default_binding: self.default_binding.or(specific(address)?),
             spares_iptables: self.spares_iptables || values(arguments, "--iptables").any(is_false),
-            spares_ip6tables: self.spares_ip6tables
-                || values(arguments, "--ip6tables").any(is_false),
+            has_ip6tables: self.has_ip6tables.or(has_ip6tables),
         })
     }
 }
@@ -158,8 +158,9 @@ mod tests {
         assert!(with("dockerd --iptables=False").spares_iptables);
         assert!(with("dockerd --ip-forward-no-drop").lets_host_route);
         assert!(!with("dockerd --ip-forward-no-drop=false").lets_host_route);
-        let without_ipv6 = DockerConfig { spares_ip6tables: true, ..DockerConfig::default() };
+        let without_ipv6 = DockerConfig { has_ip6tables: Some(false), ..DockerConfig::default() };
         assert_eq!(with("dockerd --iptables --ip6tables=false"), without_ipv6);
+        assert_eq!(with("dockerd --ip6tables --experimental").has_ip6tables, Some(true));
         for separator in [' ', '='] {
             let flag = format!("--default-network-opt{separator}bridge={BINDING}=127.0.0.1");
             assert_eq!(with(&flag).default_binding, Some([127, 0, 0, 1].into()));

@@ -54,7 +54,7 @@ pub(in crate::control) fn proxied_ports(
 fn is_proxied(held: &Allocation, is_ipv4: bool, docker: &DockerState, rules: &UserRules) -> bool {
     let is_spared = |config: DockerConfig| match is_ipv4 {
         true => config.spares_iptables,
-        false => config.spares_ip6tables || !rules.has_docker_ipv6,
+        false => !config.has_ip6tables.unwrap_or(rules.has_docker_ipv6),
     };
 
     // A file that cannot be read is reported as a problem, and must not open any port.

@@ -69,10 +69,11 @@ impl Docker<'_> {
             let file = files.entry(sandbox).or_default();
             file.path = root.join("containers").join(id).join("hosts");
 
-            for address in endpoint.addresses.into_iter().filter(|_| endpoint.is_placed) {
-                match address.is_ipv6() && held.record.labels.contains_key(IPV4_ONLY) {
-                    true => file.spare.push(address),
-                    false => file.addresses.push(address),
+            for address in endpoint.addresses {
+                if address.is_ipv6() && held.record.labels.contains_key(IPV4_ONLY) {
+                    file.spare.push(address);
+                } else if endpoint.is_placed {
+                    file.addresses.push(address);
                 }
             }
         }

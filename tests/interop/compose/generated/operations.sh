@@ -2,7 +2,7 @@
 # runs a twin of every container. $programs is this directory. If $podman is a prefix, n2 runs podman as `docker`.
 # shellcheck shell=bash disable=SC2016,SC2034,SC2086,SC2154 # hosts.sh has the variables, and rules are lists of words.
 
-declare -A rules
+declare -A rules closed_ports
 python=(/usr/bin/python3 -S)
 
 is_podman() { [[ $podman && $1 == n2 ]]; }
@@ -53,6 +53,12 @@ load_rules() {
     on "$1" sh -ec 'iptables -S DOCKER-USER || iptables -N DOCKER-USER
         iptables -C FORWARD -j DOCKER-USER || iptables -I FORWARD -j DOCKER-USER'
     for rule in "${!rules[@]}"; do on "$1" ${rule/ / -C } || on "$1" ${rule/ / -I }; done
+
+    on "$1" nft 'add table inet guard; delete table inet guard'
+    for port in "${!closed_ports[@]}"; do
+        on "$1" nft "add table inet guard; add chain inet guard input { type filter hook input priority 10; }
+            add rule inet guard input iifname eth0 tcp dport $port drop"
+    done
 }
 
 prepare n3
@@ -73,10 +79,16 @@ init["outside"]=$!
 on n1 weft containers setup docker
 if is_podman n2; then install_podman; else on n2 weft containers setup docker; fi
 
-if [[ $ranges ]]; then
+# With podman, only the pod ranges have IPv6.
+if [[ $ranges && ! $podman ]]; then
     touch dual-stack
-    for number in 1 2 3; do on n$number ip address add 2001:db8::$number/64 dev eth0 nodad; done
-    nsenter --net="$lab/ns/underlay" sh -c 'ip address add 2001:db8::fe/64 nodad dev "$(ip -o route get 192.168.77.1 | cut -d" " -f3)"'
+    for number in 1 2 3; do
+        on n$number ip address add 2001:db8::$number/64 dev eth0 nodad
+        on n$number ip route add 64:ff9b::/96 via 2001:db8::fe
+    done
+    for address in 2001:db8::fe/64 64:ff9b::fe; do
+        nsenter --net="$lab/ns/underlay" sh -c 'ip address add "$0" nodad dev "$(ip -o route get 192.168.77.1 | cut -d" " -f3)"' $address
+    done
 fi
 
 # `network NAME OPTION...`
@@ -112,6 +124,12 @@ toggle() {
         rules[$*]=1
     fi
     for host in n1 n2 n3; do on $host "$1" $verb "${@:2}"; done
+}
+
+# `toggle_port PORT` closes or opens it in an nftables input chain on all hosts.
+toggle_port() {
+    if [[ -v closed_ports[$1] ]]; then unset "closed_ports[$1]"; else closed_ports[$1]=1; fi
+    for host in n1 n2 n3; do load_rules $host; done
 }
 
 restart_twins() {

@@ -78,7 +78,16 @@ def addresses():
     return [address["local"] for link in links for address in link["addr_info"]]
 
 
-ACTIONS = {action.__name__: action for action in (tcp, udp, resolve, reverse, resume, addresses)}
+def has_ipv6_name():
+    """Returns whether `hostname -i` would list an IPv6 address."""
+    entries = [line.split() for line in Path("/etc/hosts").read_text().splitlines()]
+    return any(":" in entry[0] for entry in entries if socket.gethostname() in entry[1:])
+
+
+ACTIONS = {
+    action.__name__: action
+    for action in (tcp, udp, resolve, reverse, resume, addresses, has_ipv6_name)
+}
 
 
 def perform(request):

@@ -16,6 +16,7 @@ from pathlib import Path
 
 OUTSIDE = "192.168.77.254"
 OUTSIDE_IPV6 = "2001:db8::fe"
+OUTSIDE_NAT64 = "64:ff9b::fe"
 IS_DUAL_STACK = Path("dual-stack").exists()
 HAS_PODMAN = Path("podman").exists()
 
@@ -134,6 +135,7 @@ class World:
                 address = host_address_ipv6(server.host)
                 add("outside", f"{published} over IPv6", address, server.port, sees_client=False)
                 add(server.name, "outside over IPv6", OUTSIDE_IPV6, 7)
+                add(server.name, "outside through NAT64", OUTSIDE_NAT64, 7, sees_client=False)
 
             # Docker 20.10 publishes ports on an internal network after the last other one is removed.
             if self.name == "bridge" and server.is_internal():
@@ -172,6 +174,9 @@ class World:
                 lookups[f"{client.name} resolves an external name"] = Probe(client.name, request)
         for label, addresses in self.run(lookups).items():
             lines.add(f"{label}: {sorted(map(self.describe, addresses))}")
+
+        own_names = {client.name: Probe(client.name, ["has_ipv6_name"]) for client in self.containers}
+        lines.update(f"the own name of {name} has IPv6" for name in self.run(own_names))
 
         # podman's name server omits the network.
         of_podman = {client.name for client in self.containers if client.is_podman}
