@@ -54,6 +54,8 @@ pub struct Stale {
     /// The node's sockets. Matches entries that NAT leads to their ports at another address, and those in
     /// which it has given one of them to another machine or replaced it.
     pub floating: Option<Floating>,
+    /// Newly translated subnets of containers. Matches the entries that [`remove_unanswered`] would.
+    pub subnets: BTreeSet<IpNetwork>,
 }
 
 /// The entries whose SNAT contradicts the egress addresses.
@@ -124,6 +126,7 @@ fn collect(requests: &mpsc::Receiver<Stale>, mut deadline: Instant) -> Option<St
         }
         stale.addresses.extend(more.addresses);
         stale.udp_ports.extend(more.udp_ports);
+        stale.subnets.extend(more.subnets);
         stale.floating = more.floating.or(stale.floating);
         if !more.egress.pods.is_empty() {
             stale.egress.pods.extend(more.egress.pods);
@@ -162,16 +165,17 @@ pub fn remove_moved(moved: &BTreeSet<Moved>) {
 /// Removes the unanswered entries for `subnets`, in the calling thread's namespace. NAT applies only to
 /// a connection's first packet, so the retransmissions would miss rules that are newer than that.
 pub fn remove_unanswered(subnets: &BTreeSet<IpNetwork>) {
-    const IPS_SEEN_REPLY: u32 = 1 << 1;
-
-    let is_stale = |entry: &[u8]| {
-        let [_, server] = addresses(attribute(entry, CTA_TUPLE_ORIG)?)?;
-        let status = u32::from_be_bytes(attribute(entry, CTA_STATUS)?.try_into().ok()?);
-        Some(status & IPS_SEEN_REPLY == 0 && subnets.iter().any(|subnet| subnet.contains(server)))
-    };
-    if let Err(error) = remove(is_stale) {
+    if let Err(error) = remove(|entry| is_unanswered(entry, subnets)) {
         warn(&error);
     }
+}
+
+fn is_unanswered(entry: &[u8], subnets: &BTreeSet<IpNetwork>) -> Option<bool> {
+    const IPS_SEEN_REPLY: u32 = 1 << 1;
+
+    let [_, server] = addresses(attribute(entry, CTA_TUPLE_ORIG)?)?;
+    let status = u32::from_be_bytes(attribute(entry, CTA_STATUS)?.try_into().ok()?);
+    Some(status & IPS_SEEN_REPLY == 0 && subnets.iter().any(|subnet| subnet.contains(server)))
 }
 
 fn remove(is_stale: impl Fn(&[u8]) -> Option<bool>) -> io::Result<()> {
@@ -198,7 +202,10 @@ impl Stale {
     }
 
     fn is_urgent(&self) -> bool {
-        !self.udp_ports.is_empty() || !self.egress.pods.is_empty() || self.floating.is_some()
+        !self.udp_ports.is_empty()
+            || !self.egress.pods.is_empty()
+            || self.floating.is_some()
+            || !self.subnets.is_empty()
     }
 
     fn matches(&self, entry: &[u8]) -> Option<bool> {
@@ -224,6 +231,7 @@ impl Stale {
                 || is_displaced
                 || is_to_port
                 || is_misled
+                || is_unanswered(entry, &self.subnets) == Some(true)
                 || self.egress.matches(client, destination, reply_to),
         )
     }

@@ -26,6 +26,7 @@ struct Rules {
     before_conntrack: String,
     show_source: String,
     to_own: String,
+    to_own_ports: String,
     to_others: String,
     show_input: String,
     restore_input: String,
@@ -63,6 +64,7 @@ pub(super) fn rules(interfaces: &[InterfaceView]) -> String {
 
     // A container may forward for others, as a VPN server does.
     let arriving = rules.to_own + &rules.to_others;
+    let own_connections = rules.to_own_ports + &rules.to_others;
     let sending = rules.show_destination.clone() + &rules.show_output;
     let leaving = rules.quote_own + &rules.restore + &rules.record_redirected;
     let selecting = from_foreign_sources(interfaces, &rules.show_destination);
@@ -77,8 +79,9 @@ pub(super) fn rules(interfaces: &[InterfaceView]) -> String {
         chain("from_others", "nat hook input priority 110", &rules.from_others),
         chain("to_self", "filter hook input priority 200", &rules.to_self),
         chain("from_self", "filter hook output priority -350", &rules.from_self),
-        chain("to_others", "nat hook output priority -90", &rules.to_others),
+        chain("to_others", "nat hook output priority -90", &own_connections),
         chain("unknown", "filter hook output priority -99", &rules.unknown),
+        chain("unknown_forwarded", "filter hook forward priority -99", &rules.unknown),
         chain("select", "route hook output priority -98", &selecting),
         chain("show_output", "filter hook output priority -97", &sending),
         chain("reroute", "route hook output priority 2000000000", &rules.reroute),

@@ -72,6 +72,8 @@ pub(super) fn script(host: &TableHost, table: &str, has_egress: bool, has_view: 
         chain("members_restored", "filter hook forward priority 1999999999", &forwarded),
         chain("to_members", "nat hook output priority -90", &rules.to_members),
         chain("no_member", "filter hook output priority -98", &rules.no_member),
+        chain("members_shown_out", "filter hook output priority -10", &rules.show_target),
+        chain("members_restored_out", "filter hook output priority 99", &rules.restore_target),
         arriving("members_before_snat", "nat hook postrouting priority 99", &rules.show_source),
         arriving("members_after_snat", "nat hook postrouting priority 105", &rules.restore_source),
         // The firewall addresses its rejections to what it has seen.
@@ -97,6 +99,8 @@ struct Rules {
     to_members: String,
     from_members: String,
     no_member: String,
+    show_target: String,
+    restore_target: String,
     closed: String,
     redirected: String,
     record_redirected: String,
@@ -120,6 +124,12 @@ impl Rules {
         );
         // A container that has just started retransmits once it has its own rules.
         self.closed += &format!("{for_subnet} ct status & dnat == 0 counter drop\n");
+
+        // The firewall sees the address that the program has asked for.
+        let is_translated =
+            format!("ct status dnat ct direction original ct original {ip} daddr {subnets}");
+        self.show_target += &format!("{is_translated} {ip} daddr set ct original {ip} daddr\n");
+        self.restore_target += &format!("{is_translated} {ip} daddr set ct reply {ip} saddr\n");
 
         self.record_redirected += &maps.record_redirected(subnets);
         self.redirected += &maps.show_redirected();

@@ -60,6 +60,8 @@ impl Control {
 
         let mut subnets = container_view::of_host(ipam, &self.cluster.shared().read());
         subnets.retain(|view| !self.host.may_route(&self.cx, view.subnet));
+        let idle = self.docker.idle_subnets.all();
+        let idle_subnets = idle.filter(|subnet| !self.host.may_route(&self.cx, *subnet)).collect();
 
         Ports {
             pods: self.pods.table_entries(),
@@ -70,6 +72,7 @@ impl Control {
             bypasses: self.unencrypted_pods.found().cloned().collect(),
             routable: containers::routable(&self.cx.config, ipam),
             subnets,
+            idle_subnets,
             proxied: containers::proxied_ports(ipam, &self.docker, self.host.docker_user_rules()),
             veths: self.pods.fast_veths(),
             rate_limited: self.pods.rate_limited(),

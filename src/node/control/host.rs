@@ -206,10 +206,14 @@ impl HostNetwork {
         }
 
         if is_new {
+            let subnets_before = self.container_subnets();
             self.update_desired(cx);
             let outcome = self.reconciler.apply(&self.desired, self.device.as_ref());
             self.report(cx, &outcome);
             self.forget_former_underlay();
+
+            let subnets = &self.container_subnets() - &subnets_before;
+            self.conntrack.remove(Stale { subnets, ..Stale::default() });
         }
 
         if (is_new || steers)
@@ -218,6 +222,11 @@ impl HostNetwork {
             self.guard.set(guard, &mut self.reconciler);
         }
         is_new
+    }
+
+    fn container_subnets(&self) -> BTreeSet<IpNetwork> {
+        let interface = self.desired.interface.iter();
+        interface.flat_map(|interface| interface.container_subnets.clone()).collect()
     }
 
     /// Ends the flows that NAT still leads to a former underlay address. The peers' retries would keep them.

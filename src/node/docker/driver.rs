@@ -49,6 +49,7 @@ pub(super) enum Call {
     Activate,
     Capabilities,
     CreateNetwork,
+    DeleteNetwork,
     CreateEndpoint,
     Join,
     Publish,
@@ -75,7 +76,7 @@ pub(super) const CALLS: [(&str, Call); 18] = [
     (REVOKE, Call::Revoke),
     ("/NetworkDriver.DeleteEndpoint", Call::DeleteEndpoint),
     ("/NetworkDriver.Leave", Call::Ignored),
-    ("/NetworkDriver.DeleteNetwork", Call::Ignored),
+    ("/NetworkDriver.DeleteNetwork", Call::DeleteNetwork),
     ("/NetworkDriver.EndpointOperInfo", Call::Describe),
     ("/IpamDriver.GetCapabilities", Call::Ignored),
     ("/IpamDriver.GetDefaultAddressSpaces", Call::AddressSpaces),
@@ -95,7 +96,11 @@ impl Call {
             Self::AddressSpaces => Some(
                 json!({ "LocalDefaultAddressSpace": SPACE, "GlobalDefaultAddressSpace": SPACE }),
             ),
-            Self::Describe | Self::Revoke | Self::DeleteEndpoint | Self::Ignored => Some(json!({})),
+            Self::Describe
+            | Self::Revoke
+            | Self::DeleteEndpoint
+            | Self::DeleteNetwork
+            | Self::Ignored => Some(json!({})),
             Self::CreateNetwork
             | Self::CreateEndpoint
             | Self::Join
@@ -139,6 +144,10 @@ async fn respond(control: &SharedControl, call: Call, body: &[u8]) -> Result<Val
             return Ok(json!(ports.await?));
         }
         Call::CreateNetwork => create_network(control, request).await?,
+        Call::DeleteNetwork => {
+            let network = id(request, "NetworkID")?;
+            control.update(move |control| control.docker().forget_network(&network)).await?;
+        }
         Call::Publish => {
             let (endpoint, ports) = (id(request, "EndpointID")?, ports(request)?);
             // Docker makes this call for the network that it has chosen for the default route.

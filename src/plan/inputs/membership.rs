@@ -46,6 +46,8 @@ pub const UNINSPECTED: &str = "weft.io/uninspected";
 pub const IPV4_ONLY: &str = "weft.io/ipv4-only";
 /// Likewise: marks a Docker container without IPv6 whose ports on `127.0.0.1` are also published on `::1`.
 pub const ON_IPV6_LOOPBACK: &str = "weft.io/on-ipv6-loopback";
+/// Likewise: the beginning of the ID of an interface's Docker network.
+pub const DOCKER_NETWORK: &str = "weft.io/docker-network";
 
 /// A runtime's driver adds this to the subnets of a network that the user has defined like a bridge. Those
 /// of `weft containers setup` lack it, because they have all of the cluster's families.
@@ -54,7 +56,8 @@ pub const LIKE_BRIDGE: IpNetwork = IpNetwork::V4(
 );
 
 /// The labels that stay in the node's own records.
-const PRIVATE: [&str; 6] = [CHOSEN, IPV4_ONLY, MOVED, ON_IPV6_LOOPBACK, RANK, UNINSPECTED];
+const PRIVATE: [&str; 7] =
+    [CHOSEN, DOCKER_NETWORK, IPV4_ONLY, MOVED, ON_IPV6_LOOPBACK, RANK, UNINSPECTED];
 
 /// Returns the labels that policies see at each address of a container with several networks.
 /// Services use the first of its `addresses` in each family.

@@ -35,6 +35,8 @@ pub struct Ports {
     pub routable: Option<Vec<IpAddr>>,
     /// The subnets of the containers' networks, except those that overlap a route of the host.
     pub subnets: Vec<HostView>,
+    /// Those of the networks whose containers have stopped.
+    pub idle_subnets: BTreeSet<IpNetwork>,
     /// The published ports that the host's rules for its own ports have to protect.
     pub proxied: Vec<ProxiedPort>,
     /// The host end of each pod that the eBPF programs may forward for.

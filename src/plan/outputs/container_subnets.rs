@@ -2,6 +2,8 @@
 //!
 //! Unlike a bridge's, such a subnet may be in use elsewhere. The host then keeps what it had.
 
+use std::collections::BTreeMap;
+
 use ipnetwork::IpNetwork;
 use overlay::config::overlaps;
 
@@ -9,10 +11,25 @@ use crate::compile::container_view::HostView;
 use crate::draft::Draft;
 
 pub(super) fn plan(draft: &Draft<'_>) -> Vec<HostView> {
-    let all = &draft.ports.subnets;
+    let mut all = draft.ports.subnets.clone();
+    all.retain(|view| !view.members.is_empty());
+    let in_use = || draft.ports.subnets.iter().map(|view| view.subnet);
+
+    // The host refuses the packets for these.
+    let idle =
+        draft.ports.idle_subnets.iter().filter(|idle| !in_use().any(|it| overlaps(it, **idle)));
+    let idle = Vec::from_iter(idle.copied());
+    all.extend(idle.iter().map(|subnet| HostView {
+        subnet: *subnet,
+        gateway: None,
+        members: BTreeMap::new(),
+        local: BTreeMap::new(),
+    }));
+
     let is_unambiguous = |view: &&HostView| {
         let subnet = view.subnet;
-        let networks = all.iter().filter(|other| overlaps(other.subnet, subnet)).count();
+        let networks =
+            in_use().chain(idle.clone()).filter(|other| overlaps(*other, subnet)).count();
         let services = draft.compiled.service_tables.ranges();
         let nodes = draft.map.members.values().map(|member| member.underlay);
         let mut machines = nodes.chain(draft.host.addresses.iter().copied());
@@ -22,8 +39,7 @@ pub(super) fn plan(draft: &Draft<'_>) -> Vec<HostView> {
             && !machines.any(|address| subnet.contains(address))
     };
 
-    let has_members = |view: &&HostView| !view.members.is_empty();
-    all.iter().filter(has_members).filter(is_unambiguous).cloned().collect()
+    all.iter().filter(is_unambiguous).cloned().collect()
 }
 
 /// Returns the sources of the host's routing rules that concern such a subnet.

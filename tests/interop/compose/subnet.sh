@@ -55,6 +55,73 @@ check 1
 check 2 -d weft --ipam-driver weft
 for pid in "${listeners[@]}"; do wait "$pid"; done
 
+# The host's firewall, and clients behind a container.
+sender='import socket, sys, time
+client = socket.socket(type=socket.SOCK_DGRAM)
+client.settimeout(0.3)
+for _ in range(200):
+    try:
+        client.sendto(b"first", (sys.argv[1], int(sys.argv[2])))
+        sys.exit(client.recv(9) != b"first")
+    except OSError:
+        time.sleep(0.3)
+sys.exit("no answer")'
+sends=(/usr/bin/python3 -c "$sender")
+echo_in() { inside "$1" socat UDP4-RECVFROM:7,fork PIPE & }
+# `fails_with TEXT ADDRESS COMMAND...`
+fails_with() { [[ $("${@:3}" timeout 30 socat -u "TCP4:$2" - 2>&1) == *"$1" ]]; }
+
+# `check_neighbors NUMBER OPTION...`
+check_neighbors() {
+    local name=idle$1 prefix=172.23.$1 port=81$1 early
+    on n1 docker network create "${@:2}" --subnet "$prefix.0/24" "$name"
+
+    # A flow of the host that is older than the first member reaches it.
+    on n1 ip route replace default via 192.168.77.254
+    on n1 "${sends[@]}" "$prefix.10" 7 &
+    early=$!
+    serve n1 "$name" --network "$name" --ip "$prefix.10" -p "${port}0:7/udp"
+    echo_in "$name"
+    wait $early
+
+    # The host's rules see the subnet, and its rejections arrive.
+    eventually on n1 curl -fsS -m 3 "$prefix.10"
+    on n1 iptables -A OUTPUT -d "$prefix.0/24" -p tcp -j REJECT
+    fails_with refused "$prefix.10:80" on n1
+    on n1 iptables -F OUTPUT
+    on n1 iptables -A INPUT -p tcp --dport 9 -j REJECT
+    for host in "$prefix.1" 192.168.77.1; do fails_with refused "$host:9" inside "$name"; done
+    on n1 iptables -F INPUT
+
+    # A client behind the container, as in its VPN, reaches the container, its port and a later member.
+    touch "$name.netns"
+    local behind=(on n1 nsenter --net="$name.netns")
+    on n1 unshare --net="$name.netns" true
+    inside "$name" sh -ec "echo 1 >/proc/sys/net/ipv4/ip_forward
+        ip link add inner up type veth peer name eth0 netns ./$name.netns
+        ip address add 10.8.0.1/24 dev inner; iptables -t nat -A POSTROUTING -s 10.8.0.0/24 -o eth0 -j MASQUERADE"
+    "${behind[@]}" sh -ec 'ip link set eth0 up; ip address add 10.8.0.2/24 dev eth0; ip route add default via 10.8.0.1'
+
+    "${behind[@]}" "${sends[@]}" "$prefix.11" 7 &
+    early=$!
+    eventually "${behind[@]}" curl -fsS -m 3 "$prefix.10"
+    "${behind[@]}" "${sends[@]}" "$prefix.1" "${port}0"
+    serve n1 "$name-later" --network "$name" --ip "$prefix.11"
+    echo_in "$name-later"
+    wait $early
+
+    # The subnet stays on the host until its network is removed.
+    on n1 docker rm -f "$name" "$name-later"
+    fails_with 'No route to host' "$prefix.10:80" on n1
+    on n1 ip route get "$prefix.10" >answer
+    not grep eth0 answer
+    on n1 docker network rm "$name"
+    eventually answers eth0 n1 ip route get "$prefix.10"
+}
+
+check_neighbors 1
+check_neighbors 2 -d weft --ipam-driver weft
+
 # A rule for the name of a network's bridge cannot apply. It is reported, and prevents a new network.
 create=(docker network create -d weft --ipam-driver weft -o com.docker.network.bridge.name=br-guest)
 on n1 "${create[@]}" guest

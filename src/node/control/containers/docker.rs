@@ -29,6 +29,7 @@ use plan::inputs::membership;
 use plan::inputs::ports;
 use tokio::sync::watch;
 
+use super::idle_subnets::IdleSubnets;
 use super::late::Late;
 use super::published::{PortRequest, Reservations};
 use super::restarts::{Candidates, Restarts};
@@ -115,6 +116,7 @@ pub(in crate::control) struct DockerState {
     pub(super) restarts: Restarts,
     pub(super) choices: Choices,
     pub(in crate::control) late: Late,
+    pub(in crate::control) idle_subnets: IdleSubnets,
     /// The nodes that know no former holder of each endpoint's addresses.
     informed: BTreeMap<String, BTreeSet<NodeId>>,
     pub(super) preparations: watch::Sender<Preparations>,
@@ -279,7 +281,9 @@ impl Docker<'_> {
         Record {
             network: DOCKER.to_owned(),
             pod: None,
-            labels: [(UNIDENTIFIED.to_owned(), format!("{network:.12}"))].into(),
+            labels: [UNIDENTIFIED, membership::DOCKER_NETWORK]
+                .map(|key| (key.to_owned(), format!("{network:.12}")))
+                .into(),
             port: self.port(attachment, device::awaited_netns(PathBuf::new())),
             extras: Extras::default(),
             created_unix_s: now_unix_s(),
@@ -425,6 +429,7 @@ impl Docker<'_> {
 
     /// Remembers a detached endpoint's addresses for a restart, and passes its ports on.
     pub(super) fn finish_delete(&mut self, held: Allocation) -> Result<()> {
+        self.0.docker.idle_subnets.note(&held);
         self.0.docker.remember(slice::from_ref(&held), &self.0.cx.config.paths.state);
         if let PortKind::AfPacket { device, .. } = &held.record.port {
             let mut netlink = Netlink::open()?;

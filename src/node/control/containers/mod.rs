@@ -11,6 +11,7 @@ mod endpoints;
 mod firewall;
 mod former_addresses;
 mod health;
+mod idle_subnets;
 mod late;
 mod name_servers;
 mod published;
@@ -37,8 +38,8 @@ use plan::compile::container_view::{self, InterfaceView, Surroundings};
 use plan::compile::pod_parts::{self, PART};
 use plan::compile::subnet_addresses::{Members, Share};
 use plan::inputs::membership::{
-    self, DEFAULT_NETWORK, IPV6_DISABLED, ISOLATION, MOVED, ON_IPV6_LOOPBACK, OWN_DNS, RANK,
-    UNINSPECTED,
+    self, DEFAULT_NETWORK, DOCKER_NETWORK, IPV6_DISABLED, ISOLATION, MOVED, ON_IPV6_LOOPBACK,
+    OWN_DNS, RANK, UNINSPECTED,
 };
 use plan::outputs::unpublished::is_routed;
 
@@ -360,7 +361,7 @@ impl Containers<'_> {
 
     fn name(&mut self, held: Allocation, container: &Container) -> Result<(), AttachError> {
         let Some((pod, mut labels)) = self.identity_of(container) else { return Ok(()) };
-        for key in [RANK, MOVED, ON_IPV6_LOOPBACK, IPV6_DISABLED] {
+        for key in [RANK, MOVED, ON_IPV6_LOOPBACK, IPV6_DISABLED, DOCKER_NETWORK] {
             labels.extend(held.record.labels.get(key).map(|value| (key.to_owned(), value.clone())));
         }
         if let Some(network) = membership::network_of(&held) {
