@@ -8,6 +8,7 @@
 //! | `ipv6.weft.io/NETWORK` | empty, if that network enables IPv6 |
 //! | `weft.io/ipv6-disabled` | empty, if the container has turned IPv6 off |
 //! | `N.alias.weft.io/NETWORK` | a name in that network; number 0 is the container's own |
+//! | `N.padded.weft.io/NETWORK` | a name that begins or ends with punctuation, between two `x` |
 //! | `N.address.weft.io/NETWORK` | its address in that network, if it has several networks |
 //! | `N.fixed.weft.io/NETWORK` | an address outside the pod ranges that it has asked for or was given |
 //! | `N.added.weft.io/NETWORK` | an address in the network's subnets that a program in it has added |
@@ -30,6 +31,7 @@ pub const DUAL_STACK: &str = "ipv6.weft.io/";
 #[doc(hidden)]
 pub const IPV6_DISABLED: &str = "weft.io/ipv6-disabled";
 const ALIAS: &str = ".alias.weft.io/";
+const PADDED: &str = ".padded.weft.io/";
 const ADDRESS: &str = ".address.weft.io/";
 const FIXED: &str = ".fixed.weft.io/";
 const ADDED: &str = ".added.weft.io/";
@@ -65,17 +67,23 @@ pub struct Membership {
 }
 
 impl Membership {
-    /// Returns the labels of the container `name`. A name that is no label value is left out.
+    /// Returns the labels of the container `name`. A name that no label can hold is left out.
     pub fn labels(&self, name: &str) -> BTreeMap<String, String> {
         let network = &self.network;
         let mut seen = BTreeSet::new();
         let all = [name].into_iter().chain(self.aliases.iter().map(String::as_str));
-        let valid = all.map(str::to_ascii_lowercase).filter(|alias| {
-            !alias.is_empty() && names::label_value(alias).is_ok() && seen.insert(alias.clone())
-        });
-        let aliases = valid.enumerate().map(|(ix, alias)| (format!("{ix}{ALIAS}{network}"), alias));
+        let distinct = all
+            .map(str::to_ascii_lowercase)
+            .filter(|alias| !alias.is_empty() && seen.insert(alias.clone()));
+        let is_value = |alias: &String| names::label_value(alias).is_ok();
+        let (valid, others): (Vec<_>, Vec<_>) = distinct.partition(is_value);
+        let padded = others.into_iter().map(|alias| format!("x{alias}x")).filter(is_value);
+
+        let aliases = (0..).zip(valid).map(|(ix, alias)| (format!("{ix}{ALIAS}{network}"), alias));
         let kind = if self.is_internal { INTERNAL } else { MEMBER };
         let mut labels = BTreeMap::from_iter(aliases);
+        labels
+            .extend((0..).zip(padded).map(|(ix, alias)| (format!("{ix}{PADDED}{network}"), alias)));
         labels.insert(format!("{NETWORK}{network}"), kind.to_owned());
         labels.extend(address_labels(network, self.addresses.iter().copied()));
         labels.extend(prefix_labels(FIXED, network, self.fixed.iter().copied()));
@@ -97,10 +105,16 @@ impl Membership {
                 (0..).map_while(move |ix| labels.get(&format!("{ix}{list}{network}")))
             };
             let prefixes = |list| values(list).filter_map(|value| parse_prefix(value));
+            let unpadded =
+                values(PADDED).filter_map(|value| value.strip_prefix('x')?.strip_suffix('x'));
             Self {
                 network: network.to_owned(),
                 is_internal: kind == INTERNAL,
-                aliases: values(ALIAS).map(ToString::to_string).collect(),
+                aliases: values(ALIAS)
+                    .map(|alias| &**alias)
+                    .chain(unpadded)
+                    .map(str::to_owned)
+                    .collect(),
                 addresses: prefixes(ADDRESS).map(|prefix| prefix.ip()).collect(),
                 fixed: prefixes(FIXED).map(|prefix| prefix.ip()).collect(),
                 subnets: prefixes(SUBNET).collect(),
@@ -118,7 +132,7 @@ pub fn is_membership_label(key: &str) -> bool {
     key.starts_with(NETWORK)
         || key.starts_with(DUAL_STACK)
         || key == IPV6_DISABLED
-        || [ADDED, ADDRESS, ALIAS, FIXED, SUBNET].iter().any(|list| key.contains(list))
+        || [ADDED, ADDRESS, ALIAS, FIXED, PADDED, SUBNET].iter().any(|list| key.contains(list))
 }
 
 /// Returns the labels that record [`Membership::addresses`].

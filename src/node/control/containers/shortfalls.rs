@@ -23,7 +23,10 @@ pub(super) fn of(own: &Membership, ranges: &[IpNetwork]) -> Option<&'static str>
     if has_ipv6(&own.subnets) && !has_ipv6(ranges) {
         return Some(IPV6);
     }
-    own.aliases.iter().any(|alias| names::label_value(alias).is_err()).then_some(NAME)
+    let is_lost = |alias: &String| {
+        names::label_value(alias).is_err() && names::label_value(&format!("x{alias}x")).is_err()
+    };
+    own.aliases.iter().any(is_lost).then_some(NAME)
 }
 
 /// Describes the first shortfall of a local container.
