@@ -336,16 +336,24 @@ async fn join(control: &SharedControl, request: &Value) -> Result<Value> {
 }
 
 /// Waits until the node takes containers. Docker does not retry a container whose start fails at boot.
+///
+/// It starts them one by one and answers nobody meanwhile, so those that follow a failure do not wait again.
 async fn await_node(control: &SharedControl) -> Result<()> {
+    let gave_up = control.with(|control| control.docker().gave_up()).await?;
+    let has_waited = gave_up.is_some_and(|at| at.elapsed() < START_TIMEOUT);
+
     let deadline = Instant::now() + START_TIMEOUT;
-    loop {
-        match control.with(|control| control.docker().check_ready()).await? {
-            Err(_) if Instant::now() < deadline => {
-                tokio::time::sleep(Duration::from_millis(100)).await;
-            }
-            ready => return ready,
+    while let Err(why) = control.with(|control| control.docker().check_ready()).await? {
+        let is_late = Instant::now() >= deadline;
+        if is_late {
+            control.with(|control| control.docker().give_up(Instant::now())).await?;
         }
+        if is_late || has_waited {
+            return Err(why.context("weftd is not ready"));
+        }
+        tokio::time::sleep(Duration::from_millis(100)).await;
     }
+    Ok(())
 }
 
 /// Docker sends an empty string for a value that is not set.

@@ -172,7 +172,7 @@ impl Engine {
         UnixStream::connect(self.0.socket()).await.is_ok()
     }
 
-    /// Returns the IDs of the containers that should be running, whose last start has failed, and that
+    /// Returns the IDs of the containers that should be running, whose last start has missed the node, and that
     /// are in a network of one of the `drivers`. Those that share another one's namespace come last.
     pub(super) async fn failed_restarts(&self, drivers: &BTreeSet<String>) -> Result<Vec<String>> {
         let networks = self.get("/networks").await?;
@@ -197,7 +197,9 @@ impl Engine {
             let container = self.get(&format!("/containers/{}/json", listed.id)).await?;
             let policy = container["HostConfig"]["RestartPolicy"]["Name"].as_str();
             let error = container["State"]["Error"].as_str().unwrap_or_default();
-            if matches!(policy, Some("always" | "unless-stopped")) && !error.is_empty() {
+            if matches!(policy, Some("always" | "unless-stopped" | "on-failure"))
+                && is_of_absent_node(error)
+            {
                 failed.push(listed.id.clone());
             }
         }
@@ -288,6 +290,14 @@ impl Engine {
             interface: None,
         }))
     }
+}
+
+/// Whether a start has failed because the driver was missing or not ready, or a namespace's owner was down for
+/// that. After any other error, the user may have stopped the container, which Docker does not reveal.
+fn is_of_absent_node(error: &str) -> bool {
+    let signs =
+        ["weftd", "plugin", "Post \"http", "resolve driver", "get driver", "cannot join network"];
+    signs.iter().any(|sign| error.contains(sign))
 }
 
 /// Docker 25 moved the generated names to the second list.

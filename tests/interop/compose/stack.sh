@@ -53,8 +53,19 @@ for host in n1 n2; do
 done
 eventually works
 
+on n1 weft containers setup docker
+
 # Docker has given up on its containers by the time that a late weftd starts. One shares another's namespace.
 on n1 docker run -d --restart always --stop-timeout 0 --network container:shop-web-1 --name sidecar busybox sleep 999
+serve n1 retried --network weft --restart on-failure
+
+# One that the user has stopped stays so, although its last start has failed.
+serve n1 retired --network weft --restart unless-stopped -p 8099:80
+on n1 docker stop retired
+serve n1 successor --network weft -p 8099:80
+not on n1 docker start retired
+on n1 docker rm -f successor
+
 power_off n1
 power_on n1
 start_docker n1
@@ -62,7 +73,9 @@ not answers shop-web n1 docker ps
 start_weftd n1
 eventually works
 eventually gets n1 sidecar api
-on n1 docker rm -f sidecar
+eventually answers retried n1 docker ps
+not grep retired answer
+on n1 docker rm -f sidecar retried retired
 
 for host in n1 n2; do
     eventually is_healthy $host

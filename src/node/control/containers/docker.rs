@@ -120,6 +120,8 @@ pub(in crate::control) struct DockerState {
     /// The nodes that know no former holder of each endpoint's addresses.
     informed: BTreeMap<String, BTreeSet<NodeId>>,
     pub(super) preparations: watch::Sender<Preparations>,
+    /// When a container has last waited for the node in vain.
+    gave_up: Option<Instant>,
     /// Docker's data directory.
     pub(super) root: Option<PathBuf>,
     /// Its settings. They are read again whenever a container publishes ports.
@@ -210,6 +212,14 @@ impl Docker<'_> {
     pub(crate) fn check_ready(&self) -> Result<()> {
         self.0.node.check_ready(self.0.cx)?;
         self.0.cluster.gap_in_objects().map_or(Ok(()), |gap| Err(anyhow::Error::msg(gap)))
+    }
+
+    pub(crate) fn gave_up(&self) -> Option<Instant> {
+        self.0.docker.gave_up
+    }
+
+    pub(crate) fn give_up(&mut self, now: Instant) {
+        self.0.docker.gave_up = Some(now);
     }
 
     /// Whether a container has stopped recently, so that the offer of an address needs candidates.
