@@ -12,7 +12,7 @@ mod own;
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
-use plan::compile::container_view::{InterfaceView, MemberAddress, by_real};
+use plan::compile::container_view::{InterfaceView, MemberAddress, NodePorts, by_real};
 
 pub(super) use self::own::own_rules;
 use super::member_maps::{MemberMaps, elements};
@@ -136,12 +136,12 @@ impl Rules {
                 continue;
             }
 
-            self.to_others += &format!("{ip} daddr {fixed} dnat {ip} to {real}\n");
             if view.host.contains(real) {
                 self.translate_host(view, *fixed);
             } else {
                 self.from_others += &format!("{ip} saddr {real} snat {ip} to {fixed}\n");
             }
+            self.to_others += &format!("{ip} daddr {fixed} dnat {ip} to {real}\n");
         }
 
         for (added, real) in &view.added {
@@ -204,6 +204,15 @@ impl Rules {
         if let (Some(host), Some(own)) = (of_family(&view.gateways), of_family(&view.addresses)) {
             self.from_others +=
                 &format!("{ip} saddr {host} ct original {ip} daddr {own} snat {ip} to {fixed}\n");
+        }
+
+        let node_ports = view.node_ports.filter(|own| own.address.is_ipv4() == fixed.is_ipv4());
+        if let Some(NodePorts { address, range }) = node_ports {
+            let ports = format!(
+                "meta l4proto {{ tcp, udp, sctp }} th dport {}-{}",
+                range.first, range.last
+            );
+            self.to_others += &format!("{ip} daddr {fixed} {ports} dnat {ip} to {address}\n");
         }
     }
 }

@@ -11,6 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::path::PathBuf;
 
+use conf::PortRange;
 use conf::cluster::{ClusterState, PodFact};
 pub use ipam::HostPort;
 use ipam::Ipam;
@@ -31,6 +32,8 @@ pub struct InterfaceView {
     pub gateways: Vec<IpAddr>,
     /// The host's addresses that stand behind the gateway of a declared subnet.
     pub host: Vec<IpAddr>,
+    /// Where the host has its NodePorts, which that gateway leads to too.
+    pub node_ports: Option<NodePorts>,
     /// The members of its network, unless it is the first interface, which reaches all other pods.
     pub peers: BTreeSet<IpAddr>,
     pub subnets: Vec<IpNetwork>,
@@ -46,6 +49,12 @@ pub struct InterfaceView {
     pub ipv6_only_within: Option<Vec<IpNetwork>>,
 }
 
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct NodePorts {
+    pub address: IpAddr,
+    pub range: PortRange,
+}
+
 /// What a node knows besides its own containers.
 #[derive(Debug)]
 pub struct Surroundings<'a> {
@@ -54,6 +63,7 @@ pub struct Surroundings<'a> {
     pub arriving: &'a [PodFact],
     pub gateways: &'a [IpAddr],
     pub underlay: Option<IpAddr>,
+    pub node_ports: PortRange,
     /// The ranges of pods and Services.
     pub ranges: &'a [IpNetwork],
 }
@@ -88,7 +98,7 @@ pub fn compile(
     ipam: &Ipam,
     surroundings: &Surroundings<'_>,
 ) -> BTreeMap<PathBuf, Vec<InterfaceView>> {
-    let Surroundings { state, arriving, gateways, underlay, ranges } = *surroundings;
+    let Surroundings { state, arriving, gateways, underlay, node_ports, ranges } = *surroundings;
     let mut local = Local::all(ipam);
     let mut views = BTreeMap::<PathBuf, Vec<InterfaceView>>::new();
     if local.is_empty() {
@@ -96,8 +106,8 @@ pub fn compile(
     }
 
     let networks = networks(&local, state, arriving);
-    // Unlike the gateways, the underlay address also has the NodePorts.
-    let host = Vec::from_iter(underlay.iter().chain(gateways).copied());
+    // Unlike the underlay address, the gateways never change. A subnet's gateway stands for the first.
+    let host = Vec::from_iter(gateways.iter().chain(&underlay).copied());
     let with_ipv6 = namespaces_with_ipv6(ipam);
     let ipv6_ranges = Vec::from_iter(ranges.iter().copied().filter(IpNetwork::is_ipv6));
 
@@ -129,6 +139,7 @@ pub fn compile(
             gateways: gateways.to_vec(),
             peers: if interfaces.is_empty() { BTreeSet::new() } else { members.addresses.clone() },
             host: host.clone(),
+            node_ports: underlay.map(|address| NodePorts { address, range: node_ports }),
             subnets: interface.subnets().collect(),
             fixed,
             added,

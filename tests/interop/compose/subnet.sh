@@ -89,8 +89,16 @@ check_neighbors() {
     on n1 iptables -A OUTPUT -d "$prefix.0/24" -p tcp -j REJECT
     fails_with refused "$prefix.10:80" on n1
     on n1 iptables -F OUTPUT
-    on n1 iptables -A INPUT -p tcp --dport 9 -j REJECT
-    for host in "$prefix.1" 192.168.77.1; do fails_with refused "$host:9" inside "$name"; done
+    on n1 iptables -A INPUT -s "$prefix.0/24" -d "$prefix.1" -p tcp --dport 7 -j ACCEPT
+    on n1 iptables -A INPUT -p tcp --dport 9 -j REJECT --reject-with tcp-reset
+    on n1 iptables -A INPUT -p tcp --dport 7 -j REJECT
+    for target in "$prefix.1:9" 192.168.77.1:7; do fails_with refused "$target" inside "$name"; done
+    [[ $(inside "$name" socat -u "TCP4:$prefix.1:7" -) == host ]]
+    on n1 iptables -F INPUT
+
+    # The gateway does not depend on the host's address in its LAN.
+    on n1 iptables -A INPUT -d 192.168.77.1 -p tcp --dport 7 -j DROP
+    [[ $(inside "$name" timeout 30 socat -u "TCP4:$prefix.1:7" -) == host ]]
     on n1 iptables -F INPUT
 
     # A client behind the container, as in its VPN, reaches the container, its port and a later member.
@@ -121,6 +129,18 @@ check_neighbors() {
 
 check_neighbors 1
 check_neighbors 2 -d weft --ipam-driver weft
+
+# The gateway also has the NodePorts.
+serve n1 backend --network weft --label app=backend
+on n1 weft apply --wait -f - <<END
+{apiVersion: v1, kind: Service, metadata: {name: open}, spec: {type: NodePort, selector: {app: backend}, ports: [{port: 80, nodePort: 30080}]}}
+END
+eventually gets n1 net2 172.22.2.1:30080
+
+# Other hosts resolve a name that is no label value.
+on n2 weft containers setup docker
+serve n2 redis- --network weft
+eventually gets n1 backend redis-
 
 # A rule for the name of a network's bridge cannot apply. It is reported, and prevents a new network.
 create=(docker network create -d weft --ipam-driver weft -o com.docker.network.bridge.name=br-guest)

@@ -134,6 +134,7 @@ impl Containers<'_> {
             arriving: &self.cluster.arriving(),
             gateways: &self.node.gateways(),
             underlay: self.node.underlay_address(),
+            node_ports: self.cx.config.services.node_ports,
             ranges: &cluster_ranges(self.cx, self.cluster),
         };
         container_view::compile(self.pods.ipam(), &surroundings)
