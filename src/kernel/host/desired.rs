@@ -13,7 +13,7 @@ use super::iptables::AcceptRules;
 use super::nft::{HostRules, Ruleset, family};
 use super::steering::{self, SteeringRules};
 use super::{
-    detour, firewall_drops, floating, guest_ports, input_gate, invalid_packets, leaving,
+    confined, detour, firewall_drops, floating, guest_ports, input_gate, invalid_packets, leaving,
     link_local, local_sockets, nat, neighbor_guard, new_addresses, new_bridges, other_loopbacks,
     plaintext_guard, private_link, refused_clients, segment_size, site_ports, source_validation,
     subnet_members, tunnel_guard,
@@ -105,6 +105,7 @@ pub(super) fn script(
         String::from_iter(table.host.iter().map(|host| {
             super::unpublished::rules(&host.interface, &host.ranges, &host.unpublished)
         }));
+    let confined = String::from_iter(table.host.iter().map(|host| confined::rules(&host.confined)));
     let linked =
         String::from_iter(table.host.iter().map(|host| super::linked::rules(&host.linked)));
     let replies = features.conntrack_labels.then(|| steering::reply_rules(name));
@@ -164,7 +165,7 @@ pub(super) fn script(
     );
     format!(
         "{script}table inet {name} {{\n\
-         {checks}{loopbacks}{floating}{plaintext}{nat}{unpublished}{linked}{new_addresses}{refusals}{tag}}}\n{sockets}{replies}{segments}{restoration}{endpoints}{exempt}{egress}{members}{gate}"
+         {checks}{loopbacks}{floating}{plaintext}{nat}{unpublished}{confined}{linked}{new_addresses}{refusals}{tag}}}\n{sockets}{replies}{segments}{restoration}{endpoints}{exempt}{egress}{members}{gate}"
     )
 }
 

@@ -9,6 +9,7 @@ mod chains;
 pub mod closing_sockets;
 #[doc(hidden)]
 pub mod command;
+mod confined;
 mod conflicts;
 #[doc(hidden)]
 pub mod conntrack;

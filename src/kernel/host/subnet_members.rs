@@ -45,7 +45,13 @@ pub(super) fn script(host: &TableHost, table: &str, has_egress: bool, has_view: 
         let own = host.gateways.iter().find(|own| own.is_ipv4() == is_ipv4);
         if let Some(own) = own.filter(|_| !routers.is_empty()) {
             let ip = maps.ip;
-            rules.to_members += &format!("{ip} daddr {{ {routers} }} dnat {ip} to {own}\n");
+            let digit = if is_ipv4 { 4 } else { 6 };
+            let to_own = format!("{ip} daddr {{ {routers} }} dnat {ip} to {own}\n");
+            rules.to_members += &to_own;
+
+            // Other networks arrive with the gateway's address, and may not be steered yet.
+            rules.to_gateway +=
+                &format!("{ip} daddr . meta l4proto . th dport != @ports{digit} {to_own}");
             views.iter().for_each(|view| rules.show_gateway(view, *own));
         }
 
@@ -76,6 +82,7 @@ pub(super) fn script(host: &TableHost, table: &str, has_egress: bool, has_view: 
         chain("members_shown", "filter hook forward priority -340", &shown),
         chain("members_restored", "filter hook forward priority 1999999999", &forwarded),
         chain("to_members", "nat hook output priority -90", &rules.to_members),
+        chain("to_gateway", "nat hook prerouting priority -90", &rules.to_gateway),
         chain("no_member", "filter hook output priority -98", &rules.no_member),
         chain("members_shown_out", "filter hook output priority -10", &rules.show_target),
         chain("members_restored_out", "filter hook output priority 99", &rules.restore_target),
@@ -102,6 +109,7 @@ struct Rules {
     maps: String,
     replies: String,
     to_members: String,
+    to_gateway: String,
     from_members: String,
     no_member: String,
     show_target: String,

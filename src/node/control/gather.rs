@@ -73,6 +73,7 @@ impl Control {
             routable: containers::routable(&self.cx.config, ipam),
             subnets,
             idle_subnets,
+            confined: containers::confined(ipam),
             proxied: containers::proxied_ports(ipam, &self.docker, self.host.docker_user_rules()),
             veths: self.pods.fast_veths(),
             rate_limited: self.pods.rate_limited(),

@@ -37,6 +37,8 @@ pub struct Ports {
     pub subnets: Vec<HostView>,
     /// Those of the networks whose containers have stopped.
     pub idle_subnets: BTreeSet<IpNetwork>,
+    /// The addresses of the containers whose networks are all internal.
+    pub confined: BTreeSet<IpAddr>,
     /// The published ports that the host's rules for its own ports have to protect.
     pub proxied: Vec<ProxiedPort>,
     /// The host end of each pod that the eBPF programs may forward for.

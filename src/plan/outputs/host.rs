@@ -166,6 +166,8 @@ pub struct TableHost {
     pub floating: Option<Floating>,
     /// The containers that other machines may not connect to directly.
     pub unpublished: Unpublished,
+    /// The addresses of the containers whose networks are all internal, in their order.
+    pub confined: Vec<IpAddr>,
     /// The members of the [`Interface::container_subnets`].
     pub container_subnets: Vec<HostView>,
     /// The parts of those subnets that the host's routing rules name.
@@ -419,6 +421,7 @@ impl TableHost {
             has_alias: draft.has_alias(),
             floating: Floating::of(draft),
             unpublished: Unpublished::plan(draft),
+            confined: draft.ports.confined.iter().copied().collect(),
             container_subnets: container_subnets::plan(draft),
             yields_to_dnat: config.objects.source == ObjectSource::Manifests,
             gated_ports: gated_ports(draft),

@@ -137,6 +137,22 @@ on n1 weft apply --wait -f - <<END
 END
 eventually gets n1 net2 172.22.2.1:30080
 
+# Other networks reach the host there too, with its published ports.
+[[ $(inside backend timeout 30 socat -u TCP4:172.22.2.1:7 -) == host ]]
+gets n1 backend 172.22.2.1:8020
+
+# An internal network reaches the host, but does not follow its DNAT.
+on n1 docker network create -d weft --ipam-driver weft --internal --subnet 172.22.9.0/24 closed
+serve n1 closed --network closed
+on n2 busybox httpd -p 8000 -h "$lab/rootfs/www"
+on n1 iptables -t nat -A PREROUTING -p tcp --dport 7777 -j DNAT --to 192.168.77.2:8000
+has_host() { [[ $(inside closed timeout 3 socat -u TCP4:172.22.9.1:7 -) == host ]]; }
+eventually has_host
+for port in 8010 7777; do
+    eventually gets n1 net2 172.22.2.1:$port
+    not gets n1 closed 172.22.9.1:$port
+done
+
 # Other hosts resolve a name that is no label value.
 on n2 weft containers setup docker
 serve n2 redis- --network weft

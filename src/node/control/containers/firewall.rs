@@ -1,4 +1,4 @@
-//! What the host's firewall has to do with the published ports of containers.
+//! What the host's firewall has to do with containers and their published ports.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -8,7 +8,7 @@ use conf::Settings;
 use ipam::{Allocation, HostPort, Ipam};
 use kernel::host::docker_config::DockerConfig;
 use kernel::host::iptables::UserRules;
-use plan::inputs::membership::is_dual_stack;
+use plan::inputs::membership::{is_dual_stack, is_internal};
 use plan::inputs::ports::ProxiedPort;
 use vswitch::service::Protocol;
 
@@ -60,6 +60,16 @@ fn is_proxied(held: &Allocation, is_ipv4: bool, docker: &DockerState, rules: &Us
     // A file that cannot be read is reported as a problem, and must not open any port.
     (!is_ipv4 && !is_dual_stack(held))
         || (device::is_docker(held) && docker.config().map_or(true, is_spared))
+}
+
+/// Returns the addresses of the containers whose networks are all internal.
+pub(in crate::control) fn confined(ipam: &Ipam) -> BTreeSet<IpAddr> {
+    let has_other_network = |own: &Allocation| {
+        ipam.iter().any(|held| held.record.pod == own.record.pod && !is_internal(held))
+    };
+
+    let internal = ipam.iter().filter(|held| is_internal(held) && !has_other_network(held));
+    internal.flat_map(Allocation::addresses).collect()
 }
 
 /// Returns the ports that other machines may be able to use.

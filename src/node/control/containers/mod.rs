@@ -48,7 +48,7 @@ pub(super) use self::docker::{Docker, DockerState};
 pub(crate) use self::docker::{DockerEndpoint, Joined, docker_peer};
 pub(super) use self::endpoints::{EndpointHost, Endpoints};
 pub(crate) use self::firewall::BRIDGE_LABEL;
-pub(super) use self::firewall::{missed_rule, proxied_ports};
+pub(super) use self::firewall::{confined, missed_rule, proxied_ports};
 pub(crate) use self::health::FILE as HEALTH_FILE;
 pub(super) use self::health::{FailingPod, HealthStates};
 pub(crate) use self::published::PortRequest;
