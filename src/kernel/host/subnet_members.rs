@@ -3,8 +3,6 @@
 //! They mirror the [containers' own rules](super::container_subnets). Weft's checks and conntrack need pod
 //! addresses, so each hook shows the other ones only to the priorities that firewalls use.
 
-use std::net::IpAddr;
-
 use plan::compile::container_view::HostView;
 use plan::outputs::host::TableHost;
 
@@ -52,7 +50,6 @@ pub(super) fn script(host: &TableHost, table: &str, has_egress: bool, has_view: 
             // Other networks arrive with the gateway's address, and may not be steered yet.
             rules.to_gateway +=
                 &format!("{ip} daddr . meta l4proto . th dport != @ports{digit} {to_own}");
-            views.iter().for_each(|view| rules.show_gateway(view, *own));
         }
 
         // The DNS server knows its clients by their pod addresses.
@@ -66,16 +63,14 @@ pub(super) fn script(host: &TableHost, table: &str, has_egress: bool, has_view: 
     let to_host = |name, kind, rest: &str| arriving(name, kind, &(rules.exempt.clone() + rest));
     let forwarded = rules.restore_destination.clone() + &from_switch + &rules.restore_source;
     let shown = rules.show_destination.clone() + &from_switch + &rules.show_source;
-    let leaving = rules.restore_destination.clone() + &rules.resets + &rules.record_redirected;
-    let shown_in = rules.show_source.clone() + &rules.show_gateway;
-    let restored_in = rules.restore_gateway.clone() + &rules.restore_source;
+    let leaving = rules.restore_destination.clone() + &rules.record_redirected;
 
     let chains = [
         arriving("members_redirected", "filter hook prerouting priority -340", &rules.redirected),
         arriving("members_routed", "filter hook prerouting priority -199", &rules.show_to_routing),
         arriving("members_checked_in", "filter hook input priority -360", &rules.restore_source),
-        to_host("members_shown_in", "filter hook input priority -199", &shown_in),
-        to_host("members_restored_in", "filter hook input priority 99", &restored_in),
+        to_host("members_shown_in", "filter hook input priority -199", &rules.show_source),
+        to_host("members_restored_in", "filter hook input priority 99", &rules.restore_source),
         to_host("from_members", "nat hook input priority 110", &rules.from_members),
         arriving("members_checked", "filter hook forward priority -360", &rules.restore_source),
         chain("members_closed", "filter hook forward priority -352", &rules.closed),
@@ -121,9 +116,6 @@ struct Rules {
     show_to_routing: String,
     show_source: String,
     show_destination: String,
-    show_gateway: String,
-    restore_gateway: String,
-    resets: String,
     restore_source: String,
     restore_destination: String,
 }
@@ -167,17 +159,6 @@ impl Rules {
             "chain member_reply_{ip} {{\njump show_saddr\n{show}\
              {ip} saddr {{ {routed} }} accept\n{restore}goto restore_original\n}}\n"
         );
-    }
-
-    /// Shows a subnet's gateway to the firewall, where a member connects to the host's `own` address behind it.
-    fn show_gateway(&mut self, view: &HostView, own: IpAddr) {
-        let Some(gateway) = view.gateway else { return };
-        let ip = family(&view.subnet);
-        let of_member = format!("ct direction original {ip} saddr {}", view.subnet);
-
-        self.show_gateway += &format!("{of_member} {ip} daddr {own} {ip} daddr set {gateway}\n");
-        self.restore_gateway += &format!("{of_member} {ip} daddr {gateway} {ip} daddr set {own}\n");
-        self.resets += &format!("{ip} saddr {gateway} tcp flags rst {ip} saddr set {own}\n");
     }
 
     /// Adds the rules that show the local members to the firewall and to routing rules.

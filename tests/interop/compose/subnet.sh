@@ -89,14 +89,14 @@ check_neighbors() {
     on n1 iptables -A OUTPUT -d "$prefix.0/24" -p tcp -j REJECT
     fails_with refused "$prefix.10:80" on n1
     on n1 iptables -F OUTPUT
-    on n1 iptables -A INPUT -s "$prefix.0/24" -d "$prefix.1" -p tcp --dport 7 -j ACCEPT
-    on n1 iptables -A INPUT -p tcp --dport 9 -j REJECT --reject-with tcp-reset
-    on n1 iptables -A INPUT -p tcp --dport 7 -j REJECT
-    for target in "$prefix.1:9" 192.168.77.1:7; do fails_with refused "$target" inside "$name"; done
-    [[ $(inside "$name" socat -u "TCP4:$prefix.1:7" -) == host ]]
-    on n1 iptables -F INPUT
+    for kind in icmp-port-unreachable tcp-reset; do
+        on n1 iptables -A INPUT -p tcp --dport 9 -j REJECT --reject-with $kind
+        for host in "$prefix.1" 192.168.77.1; do fails_with refused "$host:9" inside "$name"; done
+        on n1 iptables -F INPUT
+    done
 
-    # The gateway does not depend on the host's address in its LAN.
+    # The gateway does not depend on the host's address in its LAN, and passes ufw's test for a local one.
+    on n1 iptables -A INPUT -m addrtype ! --dst-type LOCAL -p tcp --dport 7 -j DROP
     on n1 iptables -A INPUT -d 192.168.77.1 -p tcp --dport 7 -j DROP
     [[ $(inside "$name" timeout 30 socat -u "TCP4:$prefix.1:7" -) == host ]]
     on n1 iptables -F INPUT

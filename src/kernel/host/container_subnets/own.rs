@@ -33,11 +33,44 @@ fn bracketed(address: IpAddr) -> String {
     if address.is_ipv4() { address.to_string() } else { format!("[{address}]") }
 }
 
+/// An address in the header that an ICMP error quotes.
+#[derive(Debug, Clone, Copy)]
+enum Quoted {
+    Source,
+    Destination,
+}
+
+/// Returns the statements that replace one such address with another.
+///
+/// nftables cannot update this checksum. Two unused bytes of the message make up for the change.
+fn replace_in_rejection(field: Quoted, old: IpAddr, new: IpAddr) -> String {
+    let is_rejection = match old {
+        IpAddr::V4(_) => "icmp type destination-unreachable icmp code != 4",
+        IpAddr::V6(_) => "icmpv6 type destination-unreachable",
+    };
+    let field = match (old, field) {
+        (IpAddr::V4(_), Quoted::Source) => "@th,160,32",
+        (IpAddr::V4(_), Quoted::Destination) => "@th,192,32",
+        (IpAddr::V6(_), Quoted::Source) => "@th,128,128",
+        (IpAddr::V6(_), Quoted::Destination) => "@th,256,128",
+    };
+
+    let [old, new] = [old, new].map(|address| match address {
+        IpAddr::V4(address) => address.to_bits().into(),
+        IpAddr::V6(address) => address.to_bits(),
+    });
+    // The checksum is a sum modulo 0xffff (RFC 1071).
+    let filler = (old % 0xffff + 0xffff - new % 0xffff) % 0xffff;
+
+    format!("{is_rejection} {field} {old:#x} {field} set {new:#x} @th,48,16 set {filler:#x}")
+}
+
 impl Rules {
     pub(super) fn add_own(&mut self, view: &InterfaceView, fixed: IpAddr, real: IpAddr) {
         self.translate_own(view, fixed, real);
         self.show_own(fixed, real);
         self.quote_own(fixed, real);
+        self.requote_client(view, fixed, real);
         self.connect_to_self(fixed, real);
     }
 
@@ -122,26 +155,20 @@ impl Rules {
 
     /// Repairs the ICMP error with which the firewall rejects a member's first packet. Conntrack has undone
     /// the DNAT in the quoted header, but the source there is the shown one, so no socket would match.
-    ///
-    /// nftables cannot update this checksum. Two unused bytes of the message make up for the change.
     fn quote_own(&mut self, fixed: IpAddr, real: IpAddr) {
         let ip = family(&fixed.into());
-        let (is_rejection, destination) = match fixed {
-            IpAddr::V4(_) => ("icmp type destination-unreachable icmp code != 4", "@th,192,32"),
-            IpAddr::V6(_) => ("icmpv6 type destination-unreachable", "@th,256,128"),
-        };
+        let replacing = replace_in_rejection(Quoted::Destination, real, fixed);
+        self.quote_own += &format!("{ip} daddr @members_{ip} ct status & snat == 0 {replacing}\n");
+    }
 
-        let [fixed, real] = [fixed, real].map(|address| match address {
-            IpAddr::V4(address) => address.to_bits().into(),
-            IpAddr::V6(address) => address.to_bits(),
-        });
-        // The checksum is a sum modulo 0xffff (RFC 1071).
-        let filler = (real % 0xffff + 0xffff - fixed % 0xffff) % 0xffff;
+    /// Lets conntrack recognize the host's rejections, which quote the source that its firewall has seen.
+    fn requote_client(&mut self, view: &InterfaceView, fixed: IpAddr, real: IpAddr) {
+        let ip = family(&fixed.into());
+        let replacing = replace_in_rejection(Quoted::Source, fixed, real);
 
-        self.quote_own += &format!(
-            "{is_rejection} {ip} daddr @members_{ip} ct status & snat == 0 {destination} {real:#x} \
-             {destination} set {fixed:#x} @th,48,16 set {filler:#x}\n"
-        );
+        for host in view.host.iter().filter(|host| host.is_ipv4() == fixed.is_ipv4()) {
+            self.before_conntrack += &format!("{ip} saddr {host} {replacing}\n");
+        }
     }
 
     /// Lets a container that routes between networks answer at its address in the other one. Such a reply
