@@ -26,7 +26,7 @@ pub fn fragment(
     later: &mut Vec<Frame>,
 ) -> Result<(), Reason> {
     // The checksum covers the whole packet, so complete it before fragmenting.
-    checksum::complete(frame)?;
+    checksum::complete_payload(frame, ip)?;
     let mtu = usize::from(mtu);
     let header_len = usize::from(frame.data()[ETHERNET_LEN] & 0x0f) * 4;
     let payload_len = ip.len - header_len;
@@ -266,6 +266,13 @@ mod tests {
         assert_eq!(result, Ok(()));
         assert_eq!(frame.data()[40..42], expected);
         assert!(later.iter().all(|piece| piece.meta.checksum == Checksum::Filled));
+    }
+
+    #[test]
+    fn a_checksum_in_the_headers_is_refused() {
+        let mut frame = packet(&[], 0, 3000);
+        frame.meta.checksum = Checksum::Partial { start: 0, offset: 13 };
+        assert_eq!(cut(&mut frame, 1400).0, Err(Reason::BadOffload));
     }
 
     proptest! {

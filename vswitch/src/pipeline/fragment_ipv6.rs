@@ -20,7 +20,7 @@ pub(super) fn fragment(
     pool: &mut Pool,
     later: &mut Vec<Frame>,
 ) -> Result<(), Reason> {
-    checksum::complete(frame)?;
+    checksum::complete_payload(frame, ip)?;
     let room = usize::from(mtu).saturating_sub(ipv6::HEADER_LEN + FRAGMENT_HEADER_LEN) & !7;
     if room == 0 {
         return Err(Reason::TooBig);

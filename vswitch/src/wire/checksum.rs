@@ -271,6 +271,16 @@ pub fn complete(frame: &mut Frame) -> Result<(), Reason> {
     Ok(())
 }
 
+/// Like [`complete`], for a caller that goes on using `ip`. A checksum in its headers is an error.
+pub(crate) fn complete_payload(frame: &mut Frame, ip: &Ip) -> Result<(), Reason> {
+    match frame.meta.checksum {
+        Checksum::Partial { start, .. } if usize::from(start) < ip.transport_offset => {
+            Err(Reason::BadOffload)
+        }
+        Checksum::Partial { .. } | Checksum::Filled | Checksum::Verified => complete(frame),
+    }
+}
+
 /// Fills in the checksum of a frame whose field holds the folded sum of the pseudo-header. `start`
 /// and `offset` are those of [`Checksum::Partial`].
 ///

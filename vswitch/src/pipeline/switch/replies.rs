@@ -228,7 +228,7 @@ fn error_ends(tables: &Tables, egress: Egress, sender: IpAddr) -> Option<Ends> {
 
 /// Turns an echo request into its reply in place (RFC 792 p. 14, RFC 4443 §4.2).
 fn write_echo_reply(frame: &mut Frame, ip: &Ip) -> Result<(), Reason> {
-    checksum::complete(frame)?;
+    checksum::complete_payload(frame, ip)?;
     let data = frame.data_mut();
     data.copy_within(6..12, 0);
     data[6..12].copy_from_slice(&Mac::ROUTER.0);
