@@ -1,5 +1,8 @@
 //! The commands of the units that start podman's containers after a late network.
 
+// Clippy's test exemption covers only `#[test]` functions, not their helpers.
+#![allow(clippy::unwrap_used)]
+
 use std::fs;
 use std::path::Path;
 use std::process::Command;
