@@ -144,7 +144,7 @@ fn hides_the_client_from_tftp(pair: &Pair<'_>) -> bool {
 }
 
 fn hides_the_path_mtu(pair: &Pair<'_>) -> bool {
-    let Exchange { client, target, family, action, .. } = *pair.exchange;
+    let Exchange { client, target, action, .. } = *pair.exchange;
     let Target::Service(service, frontend) = target else { return false };
     let is_steered = [Frontend::NodePort(client), Frontend::ExternalIp].contains(&frontend);
     let is_large = action.is_large() && matches!(action, Action::Datagram { .. });
@@ -154,10 +154,7 @@ fn hides_the_path_mtu(pair: &Pair<'_>) -> bool {
         && matches!(pair.linux, Event::TooBig(_))
         && pair.weft == Event::Error(ErrorKind::ConnectionRefused);
 
-    let lacks_the_error = match family {
-        Family::V4 => matches!((pair.linux, pair.weft), (Event::TooBig(_), Event::Client(_))),
-        Family::V6 => pair.weft == Event::Silence,
-    };
+    let lacks_the_error = matches!((pair.linux, pair.weft), (Event::TooBig(_), Event::Client(_)));
 
     Host::NODES.contains(&client) && is_steered && is_large && (lacks_the_error || is_refused)
 }
