@@ -79,6 +79,14 @@ pub(super) fn run(arguments: &ContainersArgs, out: &mut impl Write) -> Result<()
         Runtime::Podman => podman(&admin, name)?,
         Runtime::Docker => docker(&admin, name)?,
     };
+
+    if name == DEFAULT_NETWORK {
+        writeln!(
+            out,
+            "Any machine with a route to the pod range reaches all ports in the network {name}. \
+             To open only published ports, choose another --name."
+        )?;
+    }
     Ok(writeln!(
         out,
         "The network {name} is ready. Start a container with:\n  {example} --name web --label app=web IMAGE"
