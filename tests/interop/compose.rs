@@ -85,6 +85,11 @@ fn a_subnet_behaves_like_that_of_a_bridge() {
 }
 
 #[test]
+fn peers_and_bound_programs_have_the_sources_that_a_bridge_gives() {
+    on_hosts("sources", "", include_str!("compose/sources.sh"));
+}
+
+#[test]
 fn a_new_member_is_never_seen_at_its_pod_address() {
     on_hosts("arrivals", "", include_str!("compose/arrivals.sh"));
 }

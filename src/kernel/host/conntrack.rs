@@ -165,17 +165,32 @@ pub fn remove_moved(moved: &BTreeSet<Moved>) {
 /// Removes the unanswered entries for `subnets`, in the calling thread's namespace. NAT applies only to
 /// a connection's first packet, so the retransmissions would miss rules that are newer than that.
 pub fn remove_unanswered(subnets: &BTreeSet<IpNetwork>) {
-    if let Err(error) = remove(|entry| is_unanswered(entry, subnets)) {
+    if let Err(error) = remove(|entry| is_unanswered_by(entry, subnets)) {
         warn(&error);
     }
 }
 
-fn is_unanswered(entry: &[u8], subnets: &BTreeSet<IpNetwork>) -> Option<bool> {
+/// Likewise for the connections from `clients`.
+pub fn remove_unanswered_from(clients: &BTreeSet<IpAddr>) {
+    let is_stale = |entry: &[u8]| {
+        let [client, _] = addresses(attribute(entry, CTA_TUPLE_ORIG)?)?;
+        Some(is_unanswered(entry)? && clients.contains(&client))
+    };
+    if let Err(error) = remove(is_stale) {
+        warn(&error);
+    }
+}
+
+fn is_unanswered_by(entry: &[u8], subnets: &BTreeSet<IpNetwork>) -> Option<bool> {
+    let [_, server] = addresses(attribute(entry, CTA_TUPLE_ORIG)?)?;
+    Some(is_unanswered(entry)? && subnets.iter().any(|subnet| subnet.contains(server)))
+}
+
+fn is_unanswered(entry: &[u8]) -> Option<bool> {
     const IPS_SEEN_REPLY: u32 = 1 << 1;
 
-    let [_, server] = addresses(attribute(entry, CTA_TUPLE_ORIG)?)?;
     let status = u32::from_be_bytes(attribute(entry, CTA_STATUS)?.try_into().ok()?);
-    Some(status & IPS_SEEN_REPLY == 0 && subnets.iter().any(|subnet| subnet.contains(server)))
+    Some(status & IPS_SEEN_REPLY == 0)
 }
 
 fn remove(is_stale: impl Fn(&[u8]) -> Option<bool>) -> io::Result<()> {
@@ -231,7 +246,7 @@ impl Stale {
                 || is_displaced
                 || is_to_port
                 || is_misled
-                || is_unanswered(entry, &self.subnets) == Some(true)
+                || is_unanswered_by(entry, &self.subnets) == Some(true)
                 || self.egress.matches(client, destination, reply_to),
         )
     }

@@ -8,12 +8,13 @@ use cni::netns;
 use ipnetwork::IpNetwork;
 use plan::compile::container_view::InterfaceView;
 
+use super::bridge_sources::{self, BridgeSource};
 use super::container_subnets::{self, chain};
 use super::features::{refuses_rewrites, without_rewrites};
 use super::member_maps::MemberMaps;
 pub use super::netlink::RouteMonitor;
 use super::netlink::{Family, NFT_MSG_GETRULE, NftMonitor};
-use super::nft;
+use super::{nft, udp_peers};
 
 const TABLE: &str = "weft-networks";
 
@@ -35,11 +36,15 @@ const UDP_STREAMS: &str = "timeout 180s";
 const ON_LINK: &str = "{ ::1, fe80::/10, ff00::/8 }";
 
 /// Returns the definitions of the tables. It is empty if the container needs none.
-pub fn tables(interfaces: &[InterfaceView]) -> String {
+pub fn tables(interfaces: &[InterfaceView], bridged: &[BridgeSource]) -> String {
+    let has_ipv6 = interfaces.iter().all(|view| view.ipv6_only_within.is_none());
+    let bridged = bridged.iter().filter(|source| has_ipv6 || source.address.is_ipv4());
+    let sources = without_ipv6(interfaces) + &bridge_sources::rules(bridged);
+
     let bodies = [
-        (TABLE, container_subnets::rules(interfaces) + &without_ipv6(interfaces)),
+        (TABLE, container_subnets::rules(interfaces) + &sources),
         (OWN_TABLE, container_subnets::own_rules(interfaces)),
-        (UDP_TABLE, udp_replies(interfaces)),
+        (UDP_TABLE, udp_replies(interfaces) + &udp_peers::rules(interfaces)),
     ];
 
     let needed = bodies.into_iter().filter(|(_, body)| !body.is_empty());

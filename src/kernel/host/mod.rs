@@ -3,6 +3,8 @@
 #[doc(hidden)]
 pub mod activity;
 pub mod big_tcp;
+#[doc(hidden)]
+pub mod bridge_sources;
 pub(crate) mod bypass;
 mod chains;
 #[doc(hidden)]
@@ -82,6 +84,7 @@ mod table;
 mod tunnel_guard;
 #[doc(hidden)]
 pub mod tx_drops;
+mod udp_peers;
 mod unpublished;
 
 use std::collections::BTreeSet;

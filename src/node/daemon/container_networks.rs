@@ -38,6 +38,8 @@ pub(super) async fn run(control: SharedControl) -> Result<()> {
     loop {
         let mut waiting = control.with(Waiting::of).await?;
         namespaces.want(control.with(|control| control.containers().views()).await?);
+        namespaces
+            .set_addresses(control.with(|control| control.containers().pod_addresses()).await?);
         namespaces.set_hosts_files(control.with(|control| control.docker().hosts_files()).await?);
         if namespaces.0.is_empty() && reported.is_none() {
             waiting.admit(&control).await?;
@@ -129,6 +131,15 @@ impl Namespaces {
         self.0.values_mut().for_each(|namespace| namespace.wanted.clear());
         for (path, interfaces) in views {
             self.0.entry(path).or_default().wanted = interfaces;
+        }
+    }
+
+    fn set_addresses(&mut self, mut addresses: BTreeMap<PathBuf, Vec<IpAddr>>) {
+        for path in addresses.keys() {
+            self.0.entry(path.clone()).or_default();
+        }
+        for (path, namespace) in &mut self.0 {
+            namespace.set_addresses(addresses.remove(path).unwrap_or_default());
         }
     }
 

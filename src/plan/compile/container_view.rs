@@ -16,12 +16,13 @@ use conf::cluster::{ClusterState, PodFact};
 pub use ipam::HostPort;
 use ipam::Ipam;
 use ipnetwork::IpNetwork;
+use vswitch::service::Protocol;
 
 pub use self::conflicts::{
     duplicate_address, hidden_service, missing_address, open_member, shared_subnet,
 };
 pub use self::host::{HostView, of_host};
-use self::members::{Local, networks, pair};
+use self::members::{Local, networks, pair, udp_publishers};
 use crate::inputs::membership::{self, IPV4_ONLY};
 
 /// One interface of a container.
@@ -45,6 +46,8 @@ pub struct InterfaceView {
     pub gateway_ports: Vec<HostPort>,
     /// The ports that are published for it.
     pub own_ports: Vec<HostPort>,
+    /// If one of those is for UDP: the other containers that publish such a port, by their hosts' addresses.
+    pub udp_peers: BTreeMap<IpAddr, BTreeSet<IpAddr>>,
     /// The cluster's IPv6 ranges, if none of the container's networks lets it reach the internet by IPv6.
     pub ipv6_only_within: Option<Vec<IpNetwork>>,
 }
@@ -76,6 +79,12 @@ pub struct MemberAddress {
 }
 
 impl InterfaceView {
+    /// Returns the container's UDP ports that are published through this interface.
+    pub fn udp_ports(&self) -> impl Iterator<Item = u16> {
+        let of_udp = self.own_ports.iter().filter(|port| port.protocol == Protocol::Udp.number());
+        of_udp.map(|port| port.container_port)
+    }
+
     /// Returns its own addresses in the network.
     pub fn own_addresses(&self) -> impl Iterator<Item = MemberAddress> {
         self.member_addresses().filter(|member| self.addresses.contains(&member.real))
@@ -133,7 +142,7 @@ pub fn compile(
         let lacks_ipv6 =
             held.record.labels.contains_key(IPV4_ONLY) && !with_ipv6.contains(&netns.path);
         let interfaces = views.entry(netns.path.clone()).or_default();
-        interfaces.push(InterfaceView {
+        let mut view = InterfaceView {
             mac: held.mac.0,
             addresses: held.addresses().collect(),
             gateways: gateways.to_vec(),
@@ -145,13 +154,30 @@ pub fn compile(
             added,
             gateway_ports,
             own_ports: held.record.extras.host_ports.clone(),
+            udp_peers: BTreeMap::new(),
             ipv6_only_within: lacks_ipv6.then(|| ipv6_ranges.clone()),
-        });
+        };
+        if view.udp_ports().next().is_some() {
+            view.udp_peers = udp_publishers(state, &view.addresses);
+        }
+        interfaces.push(view);
     }
 
-    let is_plain = |view: &InterfaceView| view.fixed.is_empty() && view.ipv6_only_within.is_none();
+    let is_plain = |view: &InterfaceView| {
+        view.fixed.is_empty() && view.udp_peers.is_empty() && view.ipv6_only_within.is_none()
+    };
     views.retain(|_, interfaces| !matches!(&interfaces[..], [only] if is_plain(only)));
     views
+}
+
+/// Returns the pod addresses in the network namespace of each container.
+pub fn pod_addresses(ipam: &Ipam) -> BTreeMap<PathBuf, Vec<IpAddr>> {
+    let mut all = BTreeMap::<PathBuf, Vec<IpAddr>>::new();
+    for held in ipam.iter().filter(|held| membership::network_of(held).is_some()) {
+        let Some(netns) = held.record.port.netns() else { continue };
+        all.entry(netns.path.clone()).or_default().extend(held.addresses());
+    }
+    all
 }
 
 /// Returns the namespaces with an interface that may reach the internet by IPv6.

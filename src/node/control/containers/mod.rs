@@ -140,6 +140,10 @@ impl Containers<'_> {
         container_view::compile(self.pods.ipam(), &surroundings)
     }
 
+    pub(crate) fn pod_addresses(&self) -> BTreeMap<PathBuf, Vec<IpAddr>> {
+        container_view::pod_addresses(self.pods.ipam())
+    }
+
     /// Returns the members that [`Self::views`] has, but whose connections wait for [`Self::admit`].
     pub(crate) fn arriving(&self) -> Vec<PodFact> {
         self.cluster.arriving()

@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, Result};
 use cni::netns;
 use ipnetwork::IpNetwork;
+use kernel::host::bridge_sources::{self, BridgeSource};
 use kernel::host::conntrack::{self, Moved};
 use kernel::host::container_networks;
 use plan::compile::container_view::{InterfaceView, by_real};
@@ -26,6 +27,9 @@ const UNKNOWN_TABLE: &str = "?";
 #[derive(Debug, Default)]
 pub(super) struct Namespace {
     pub(super) wanted: Vec<InterfaceView>,
+    /// Its pod addresses, also if it needs no view.
+    addresses: Vec<IpAddr>,
+    bridged: Vec<BridgeSource>,
     /// The table and the interfaces as they were last applied.
     table: String,
     pub(super) routed: Vec<InterfaceView>,
@@ -34,6 +38,8 @@ pub(super) struct Namespace {
     /// The number of rules with which the table was loaded.
     rule_count: usize,
     checked: Option<Instant>,
+    /// When it last got or lost a pod address.
+    changed: Option<Instant>,
     /// When all of its interfaces first had their routes.
     started: Option<Instant>,
     /// The pod that each address in its subnets has last led to.
@@ -64,6 +70,15 @@ impl Namespace {
         }
     }
 
+    pub(super) fn set_addresses(&mut self, addresses: Vec<IpAddr>) {
+        if addresses != self.addresses {
+            self.addresses = addresses;
+            // The runtime is about to move an interface, so the checks are frequent again.
+            self.changed = Some(Instant::now());
+            self.checked = None;
+        }
+    }
+
     /// Returns `false` while the namespace or an interface is missing. Adds the addresses that have `moved`.
     pub(super) fn apply(&mut self, path: &Path, moved: &mut BTreeSet<Moved>) -> Result<bool> {
         self.is_loaded = false;
@@ -72,12 +87,18 @@ impl Namespace {
         }
         self.forget_drift(path)?;
 
-        let table = container_networks::tables(&self.wanted);
+        let table = container_networks::tables(&self.wanted, &self.bridged);
         if table != self.table {
             container_networks::load(path, &table)?;
             self.rule_count = container_networks::rule_count(path)?;
             self.table = table;
             moved.extend(self.forget_former_holders(path)?);
+
+            // NAT applies only to the flows that begin after it.
+            let sources = BTreeSet::from_iter(self.bridged.iter().map(|source| source.address));
+            if !sources.is_empty() {
+                netns::run_in(path, || conntrack::remove_unanswered_from(&sources))?;
+            }
         }
         self.is_loaded = true;
 
@@ -150,11 +171,12 @@ impl Namespace {
 
     pub(super) fn is_used(&self) -> bool {
         let is_named = self.hosts_file.as_ref().is_some_and(|file| !file.addresses.is_empty());
-        is_named || !self.wanted.is_empty()
+        is_named || !self.wanted.is_empty() || !self.addresses.is_empty()
     }
 
     pub(super) fn check_interval(&self) -> Duration {
-        let age = self.started.zip(self.checked).map(|(started, checked)| checked - started);
+        let since = self.started.max(self.changed);
+        let age = since.zip(self.checked).map(|(since, checked)| checked - since);
         age.map_or(CHECK_INTERVAL, |age| age.clamp(CHECK_INTERVAL_MIN, CHECK_INTERVAL))
     }
 
@@ -164,6 +186,7 @@ impl Namespace {
             return Ok(());
         }
         self.checked = Some(Instant::now());
+        self.bridged = bridge_sources::find(path, &self.addresses)?;
 
         // Setting the routes again changes only those that differ.
         self.routed.clear();

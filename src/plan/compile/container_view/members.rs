@@ -6,6 +6,7 @@ use std::net::IpAddr;
 use conf::cluster::{ClusterState, Labels, PodFact};
 use ipam::{Allocation, Ipam};
 use ipnetwork::IpNetwork;
+use vswitch::service::Protocol;
 
 use crate::inputs::membership::{self, Membership};
 
@@ -67,6 +68,31 @@ pub(super) fn networks(
         members.added.extend(interface.paired(membership::added_to(interface.held)));
     }
     networks
+}
+
+/// Returns the containers that publish a UDP port, by each address of their hosts. The container that has
+/// the `own` addresses is omitted.
+pub(super) fn udp_publishers(
+    state: &ClusterState,
+    own: &[IpAddr],
+) -> BTreeMap<IpAddr, BTreeSet<IpAddr>> {
+    let mut by_host = BTreeMap::<IpAddr, BTreeSet<IpAddr>>::new();
+    for pod in state.pods() {
+        let Some(node) = &pod.node else { continue };
+        let mut ports = membership::published_ports(&pod.labels, "");
+        let publishes_udp = ports.any(|(protocol, _)| protocol == Protocol::Udp.number());
+        if !publishes_udp || pod.addresses.iter().any(|address| own.contains(address)) {
+            continue;
+        }
+
+        for host in state.node_addresses(node).iter().copied().chain(state.further_addresses(node))
+        {
+            for address in pod.addresses.iter().filter(|it| it.is_ipv4() == host.is_ipv4()) {
+                by_host.entry(host).or_default().insert(*address);
+            }
+        }
+    }
+    by_host
 }
 
 /// Pairs each `fixed` address with the `real` one of its family.
