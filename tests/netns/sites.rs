@@ -2,7 +2,7 @@
 
 use std::fs;
 use std::net::{IpAddr, SocketAddr};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use serde_json::json;
 use weft::api::sites::SitePath;
@@ -619,6 +619,35 @@ fn a_node_whose_firewall_stops_the_test_takes_its_public_address() {
     let client = pod(&lab, "n1-p1");
     let reply = within(PATIENCE, || tcp(&client.namespace, (public, 8443).into()));
     assert!(client.addresses.contains(&reply.seen));
+    lab.finish();
+}
+
+#[test]
+fn a_router_that_answers_only_pings_keeps_its_address() {
+    require_labs();
+    require_programs(&[NFT]);
+    let sites: [(_, _, &[_]); 1] = [("office", Nat::Masquerade, &["n2"])];
+    let mut lab = cluster(LabConfig { nodes: 2, ..LabConfig::new("blackhole") }, &sites);
+    let router = lab.namespace("office").unwrap();
+    let silent = "table ip silent { chain in { type filter hook input priority 0; meta l4proto udp drop; }; }";
+    nft(&router, silent);
+    lab.stop("n2").unwrap();
+    lab.start("n2").unwrap();
+
+    // The router forwards a port to the node's host, but not the one with the same number.
+    let forwarding = "table ip forwarding { chain in { type nat hook prerouting priority -110; \
+                      tcp dport 443 dnat to 192.168.1.10:8443; }; }";
+    nft(&router, forwarding);
+    serve(&lab, "n2", 8443);
+    let public = lab.admin("n2").unwrap().sites().unwrap().public.unwrap();
+    let client = pod(&lab, "n1-p1");
+    wait_for_path(&lab, "n1", "n2", "direct");
+
+    // The test of the address takes up to 13 s.
+    let since = Instant::now();
+    eventually("the port stays forwarded", || {
+        tcp(&client.namespace, (public, 443).into()).is_ok() && since.elapsed().as_secs() > 15
+    });
     lab.finish();
 }
 

@@ -4,6 +4,7 @@ mod forwarded_ports;
 mod neighbors;
 mod private_link;
 mod public_address;
+mod public_ping;
 mod relay_limit;
 
 use std::collections::BTreeSet;

@@ -1,8 +1,9 @@
 //! The test of whether a site's public address is this node's, as with 1:1 NAT, or a router's.
 //!
 //! The node opens a UDP port and sends a datagram to that port of the public address. A router has the
-//! address itself and refuses it, whereas a cloud's gateway returns or drops it. Some gateways refuse it
-//! too, so the peers then send to that port from the outside. Only 1:1 NAT delivers those datagrams.
+//! address itself, so it refuses the datagram or answers a ping, whereas a cloud's gateway returns or drops
+//! both. Some gateways behave like routers, so the peers then send to that port from the outside. Only
+//! 1:1 NAT delivers those datagrams.
 
 use std::collections::BTreeMap;
 use std::io::{self, ErrorKind};
@@ -12,6 +13,7 @@ use std::time::{Duration, Instant};
 use plan::inputs::SiteOwner;
 
 use super::Sites;
+use super::public_ping::{Echo, PublicPing};
 
 const PAYLOAD: &[u8] = b"weft: is this address yours?";
 
@@ -44,6 +46,8 @@ struct Test {
     private: IpAddr,
     listener: UdpSocket,
     asker: UdpSocket,
+    /// `None` once its outcome is known, or the attempts have ended.
+    ping: Option<PublicPing>,
     questions: u8,
     evidence: Evidence,
     owner: SiteOwner,
@@ -51,7 +55,7 @@ struct Test {
 
 #[derive(Debug, Default, Clone, Copy)]
 struct Evidence {
-    /// When another machine first refused a datagram for the address.
+    /// When another machine first refused a datagram for the address, or answered a ping.
     refused: Option<Instant>,
     /// Whether one has arrived.
     is_reached: bool,
@@ -73,17 +77,33 @@ impl Test {
         let listener = bind(private)?;
         let asker = bind(private)?;
         asker.connect((public, listener.local_addr()?.port()))?;
-        ask(&asker);
 
-        Ok(Self {
+        let ping = public.is_ipv4().then(|| PublicPing::open(public, private)).transpose();
+        let ping = ping.inspect_err(|error| tracing::debug!("cannot ping {public}: {error}"));
+
+        let mut test = Self {
             public,
             private,
             listener,
             asker,
-            questions: 1,
+            ping: ping.ok().flatten(),
+            questions: 0,
             evidence: Evidence::default(),
             owner: SiteOwner::Undecided,
-        })
+        };
+        test.ask();
+        Ok(test)
+    }
+
+    /// A packet that the host's firewall stops counts as unanswered, so that the traffic stays encrypted.
+    fn ask(&mut self) {
+        self.questions += 1;
+
+        let sent = self.asker.send(PAYLOAD).map(drop);
+        let pinged = self.ping.as_ref().map_or(Ok(()), PublicPing::send);
+        if let Err(error) = sent.and(pinged) {
+            tracing::debug!("cannot send to this site's public address: {error}");
+        }
     }
 
     fn poll(&mut self, now: Instant) -> io::Result<()> {
@@ -96,15 +116,19 @@ impl Test {
             }
         }
 
+        let echo = self.ping.as_ref().map(PublicPing::poll).transpose()?.flatten();
+        self.ping.take_if(|_| echo.is_some() || self.questions == ATTEMPTS);
+        self.evidence.is_reached |= echo == Some(Echo::Returned);
+
         let error = self.asker.take_error()?;
-        if error.is_some_and(|error| error.kind() == ErrorKind::ConnectionRefused) {
+        let is_refused = error.is_some_and(|error| error.kind() == ErrorKind::ConnectionRefused);
+        if is_refused || echo == Some(Echo::Answered) {
             self.evidence.refused.get_or_insert(now);
         }
         self.owner = self.evidence.owner(now);
 
         if self.evidence.refused.is_none() && self.questions < ATTEMPTS {
-            self.questions += 1;
-            ask(&self.asker);
+            self.ask();
         }
         Ok(())
     }
@@ -113,13 +137,6 @@ impl Test {
     fn open_port(&self) -> Option<u16> {
         let is_in_doubt = self.evidence.refused.is_some() && !self.evidence.is_reached;
         Some(self.listener.local_addr().ok().filter(|_| is_in_doubt)?.port())
-    }
-}
-
-/// A datagram that the host's firewall stops counts as unanswered, so that the traffic stays encrypted.
-fn ask(asker: &UdpSocket) {
-    if let Err(error) = asker.send(PAYLOAD) {
-        tracing::debug!("cannot send to this site's public address: {error}");
     }
 }
 
