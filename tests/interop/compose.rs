@@ -90,6 +90,11 @@ fn peers_and_bound_programs_have_the_sources_that_a_bridge_gives() {
 }
 
 #[test]
+fn rules_that_miss_the_tunnel_are_reported() {
+    on_hosts("tunnelled", "", include_str!("compose/tunnelled.sh"));
+}
+
+#[test]
 fn a_new_member_is_never_seen_at_its_pod_address() {
     on_hosts("arrivals", "", include_str!("compose/arrivals.sh"));
 }

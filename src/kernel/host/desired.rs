@@ -117,7 +117,8 @@ pub(super) fn script(
     let floating = floating
         .map(|it| floating::rules(it, features) + &guest_ports::rules(it) + &private_link::rules())
         .unwrap_or_default();
-    let refusals = refused_clients::rules();
+    let unforwarded = table.host.as_ref().map(refused_clients::unforwarded).unwrap_or_default();
+    let refusals = refused_clients::rules() + &unforwarded;
     let invalid = invalid_packets::rules(&host);
     let leaving = table.host.as_ref().map(leaving::rules).unwrap_or_default();
     let new_addresses = table.host.as_ref().map(new_addresses::rules).unwrap_or_default();

@@ -11,11 +11,13 @@
 mod condition;
 mod direct_access;
 pub mod input_rules;
+mod port_rules;
 mod rule;
 mod user_rules;
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
+use std::ops::RangeInclusive;
 use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
@@ -107,6 +109,16 @@ impl AcceptRules {
         Self { proxied, ..self }
     }
 
+    /// These only serve a report, and iptables cannot list a table that `nft` has changed.
+    fn forwarded_ports(&self, backend: Backend) -> Vec<RangeInclusive<u16>> {
+        let Some(interface) = &self.interface else { return Vec::new() };
+        let listing = backend.run("-t nat -S PREROUTING").unwrap_or_else(|error| {
+            tracing::debug!("cannot list the host's port forwardings: {error}");
+            None
+        });
+        port_rules::forwarded(&listing.unwrap_or_default(), interface)
+    }
+
     /// Makes the rules of all backends that are in use match. Returns whether any was repaired, and the
     /// rules in `DOCKER-USER`.
     pub(super) fn apply(&self, mut nft: Option<&mut NftMonitor>) -> io::Result<(bool, UserRules)> {
@@ -125,7 +137,10 @@ impl AcceptRules {
                 user_rules.closes_ipv6_ports |= has_chain && !is_ipv4 && self.interface.is_some();
             }
         }
-        for backend in backends(nft)? {
+        for backend in backends(nft.as_deref_mut(), "nat")? {
+            user_rules.forwarded_ports.extend(self.forwarded_ports(backend));
+        }
+        for backend in backends(nft, "filter")? {
             for chain in ["FORWARD", "INPUT"] {
                 let Some(listing) = backend.run(&format!("-S {chain}"))? else { break };
                 let mut closing = Vec::new();
@@ -353,14 +368,14 @@ fn bridge_subnets(raw: &str) -> Result<BTreeSet<IpNetwork>, LinkError> {
     Ok(of_bridges.filter_map(|held| subnet(held.address)).collect())
 }
 
-/// Returns the backends that have a `filter` table.
-fn backends(mut nft: Option<&mut NftMonitor>) -> io::Result<Vec<Backend>> {
+/// Returns the backends that have this `table`.
+fn backends(mut nft: Option<&mut NftMonitor>, table: &str) -> io::Result<Vec<Backend>> {
     let mut backends = Vec::new();
     for (is_ipv4, family) in [(true, Family::Ipv4), (false, Family::Ipv6)] {
-        if nft.as_mut().map_or(Ok(false), |nft| nft.has_table(family, "filter"))? {
+        if nft.as_mut().map_or(Ok(false), |nft| nft.has_table(family, table))? {
             backends.push(Backend::nft(is_ipv4));
         }
-        if has_legacy_table(is_ipv4) {
+        if has_legacy_table(is_ipv4, table) {
             backends.push(Backend::legacy(is_ipv4));
         }
     }
@@ -369,11 +384,11 @@ fn backends(mut nft: Option<&mut NftMonitor>) -> io::Result<Vec<Backend>> {
 
 /// Returns whether legacy iptables is in use. It sends no notifications and has to be polled.
 pub(super) fn uses_legacy() -> bool {
-    has_legacy_table(true) || has_legacy_table(false)
+    has_legacy_table(true, "filter") || has_legacy_table(false, "filter")
 }
 
-fn has_legacy_table(is_ipv4: bool) -> bool {
-    legacy_tables(is_ipv4).iter().any(|name| name == "filter")
+fn has_legacy_table(is_ipv4: bool, table: &str) -> bool {
+    legacy_tables(is_ipv4).iter().any(|name| name == table)
 }
 
 /// Lists the legacy tables in use. The file is missing while their module is not loaded.

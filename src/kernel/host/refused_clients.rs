@@ -6,7 +6,10 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use super::nft::FIRST_OUT;
+use plan::outputs::host::TableHost;
+
+use super::container_subnets::chain;
+use super::nft::{FIRST_OUT, family};
 use super::recent_count::RecentCount;
 
 /// Clients of a NodePort or a host port at an address that serves none. kube-proxy's iptables mode serves
@@ -16,9 +19,11 @@ const COUNTER: &str = "refused_clients";
 pub(super) const FOREIGN: &str = "refused_foreign_pods";
 /// Pods at the public address of this node's site.
 pub(super) const AT_SITE: &str = "refused_at_site";
+/// Pods of other nodes at a port that the host forwards only for its external interface.
+const UNFORWARDED: &str = "refused_unforwarded";
 
 /// The problem that each counter stands for.
-const PROBLEMS: [(&str, &str); 3] = [
+const PROBLEMS: [(&str, &str); 4] = [
     (
         COUNTER,
         "clients are refused at a NodePort or a host port, because they use an address of this host that serves none, such as \
@@ -35,6 +40,11 @@ const PROBLEMS: [(&str, &str); 3] = [
         "pods connect to the public address of this node's router, and this host refuses them. It takes that \
          address because it is the only node, or the seed, at its site. If the router forwards the port to another machine, \
          list the address in `external` under [encryption] on all nodes",
+    ),
+    (
+        UNFORWARDED,
+        "the pods of other nodes miss a port that this host forwards, because they arrive through the tunnel and \
+         the DNAT rule names an interface. Match the host's address with `-d` instead of `-i`",
     ),
 ];
 
@@ -62,6 +72,33 @@ pub(super) fn rules() -> String {
          chain refusals {{\n{counting}}}\n\
          chain {FIRST_OUT} {{\ntcp sequence 0 tcp flags rst oifname != \"lo\" jump refusals\n}}\n"
     )
+}
+
+/// Returns the counter [`UNFORWARDED`] with its chain, if the host forwards such ports.
+pub(super) fn unforwarded(host: &TableHost) -> String {
+    if host.forwarded_ports.is_empty() {
+        return String::new();
+    }
+
+    let mut rules = format!("iifname != \"{}\" return\nct status dnat return\n", host.interface);
+    for own in &host.subnets {
+        rules += &format!("{} saddr {own} return\n", family(own));
+    }
+    // These addresses stand for the host only within the cluster.
+    for range in host.ranges.iter().chain(&host.service_ranges) {
+        rules += &format!("{} daddr {range} return\n", family(range));
+    }
+    for ports in &host.forwarded_ports {
+        rules += &format!(
+            "ct state new meta l4proto {{ tcp, udp }} th dport {}-{} counter name {UNFORWARDED} return\n",
+            ports.start(),
+            ports.end()
+        );
+    }
+
+    // Members of a local subnet still have their pod addresses at this priority.
+    let counting = chain("unforwarded", "filter hook input priority -200", &rules);
+    format!("counter {UNFORWARDED} {{ }}\n{counting}")
 }
 
 #[derive(Debug, Default)]

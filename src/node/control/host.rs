@@ -159,6 +159,7 @@ impl HostNetwork {
             covered_bridges: self.reconciler.covered_bridges().clone(),
             has_enabled_forwarding: self.has_enabled_forwarding,
             named_ports: self.reconciler.user_rules.ports_of(&cx.config.host.interface),
+            forwarded_ports: self.reconciler.user_rules.forwarded_ports.clone(),
             restrictions: self.reconciler.user_rules.restrictions.clone(),
             has_kube_proxy: self.reconciler.user_rules.has_kube_proxy,
             with_input_chain: self.reconciler.user_rules.with_input_chain.clone(),

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
+use std::ops::RangeInclusive;
 
 use ipnetwork::IpNetwork;
 use overlay::underlay::Underlay;
@@ -46,6 +47,8 @@ pub struct Firewall {
     pub has_enabled_forwarding: bool,
     /// The ports that the operator's rules in `DOCKER-USER` name for `weft0`, in nft syntax.
     pub named_ports: Vec<String>,
+    /// The ports that the operator's DNAT rules forward only for another interface.
+    pub forwarded_ports: Vec<RangeInclusive<u16>>,
     /// The operator's rules that stop the forwarding from certain addresses to any interface.
     pub restrictions: Vec<Restriction>,
     /// Whether kube-proxy has rules on the host.

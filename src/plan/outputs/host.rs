@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
+use std::ops::RangeInclusive;
 
 use conf::{NatMode, ObjectSource};
 use ipnetwork::IpNetwork;
@@ -137,6 +138,8 @@ pub struct TableHost {
     pub shows_endpoints: bool,
     /// The frontends' ports that those rules keep seeing instead, in nft syntax.
     pub kept_ports: Vec<String>,
+    /// The ports whose forwarding misses the pods of other nodes.
+    pub forwarded_ports: Vec<RangeInclusive<u16>>,
     /// What closes Docker's new bridges until the accept rules cover them.
     pub bridge_guard: Option<BridgeGuard>,
     /// The subnets of foreign peers, each with the node's address that it reaches beside the tunnel.
@@ -404,6 +407,7 @@ impl TableHost {
             forwards_link_local: config.link_local.forward,
             shows_endpoints: config.firewall.show_endpoints,
             kept_ports: firewall.named_ports.clone(),
+            forwarded_ports: firewall.forwarded_ports.clone(),
             bridge_guard,
             beside_tunnel: beside_tunnel.collect(),
             encrypted_beyond: draft.requires_encryption().then(unencrypted),

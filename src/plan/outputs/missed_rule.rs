@@ -2,6 +2,7 @@
 
 use std::net::IpAddr;
 
+use ipnetwork::IpNetwork;
 use overlay::config::overlaps;
 
 use super::container_subnets;
@@ -58,20 +59,37 @@ fn names(rule: &Restriction, address: IpAddr) -> bool {
     rule.source.contains(address) || rule.destination.is_some_and(|it| it.contains(address))
 }
 
-/// Describes a rule that is meant to keep pods from other pods or nodes. It would work under flannel.
+/// Describes a rule that is meant to keep pods from other pods or nodes. It would work under flannel,
+/// or for the subnet of a bridge.
 fn for_switch(draft: &Draft<'_>, addresses: &Addresses) -> Option<String> {
     let ranges = &draft.config.lease.ranges;
+    let subnets = container_subnets::plan(draft);
+    let has_other_node = |destination: Option<IpNetwork>| {
+        let mut others =
+            addresses.tunnel_ends().filter(|node| !draft.host.addresses.contains(node));
+        others.any(|node| destination.is_none_or(|range| range.contains(node)))
+    };
+
     let is_missed = |Restriction { source, destination, .. }: &&Restriction| {
-        let is_from_pods = ranges
-            .iter()
-            .any(|range| range.contains(source.ip()) && range.prefix() <= source.prefix());
+        let is_from_pods = ranges.iter().any(|range| is_within(*source, *range));
         let is_to_cluster = destination.is_none_or(|destination| {
-            let mut others =
-                addresses.tunnel_ends().filter(|node| !draft.host.addresses.contains(node));
             ranges.iter().any(|range| overlaps(*range, destination))
-                || others.any(|node| destination.contains(node))
+                || has_other_node(Some(destination))
         });
-        is_from_pods && is_to_cluster
+
+        // Without a destination, a rule for a wider range may be meant for other networks.
+        let is_from_subnet = subnets.iter().any(|view| {
+            is_within(*source, view.subnet)
+                || (destination.is_some() && overlaps(view.subnet, *source))
+        });
+        let is_between_members = subnets.iter().any(|view| {
+            is_within(*source, view.subnet)
+                && destination.is_some_and(|it| is_within(it, view.subnet))
+        });
+
+        (is_from_pods && is_to_cluster)
+            || (is_from_subnet && has_other_node(*destination))
+            || is_between_members
     };
     let rule = &draft.host.firewall.restrictions.iter().find(is_missed)?.rule;
 
@@ -80,6 +98,10 @@ fn for_switch(draft: &Draft<'_>, addresses: &Addresses) -> Option<String> {
         "the firewall rule `{rule}` does not stop the pods' traffic to pods and nodes, which stays in the switch. \
          Close that with a network policy, and add `! -o {interface}` to the rule"
     ))
+}
+
+fn is_within(part: IpNetwork, whole: IpNetwork) -> bool {
+    whole.contains(part.ip()) && whole.prefix() <= part.prefix()
 }
 
 #[cfg(test)]

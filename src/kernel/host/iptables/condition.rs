@@ -6,6 +6,7 @@ use ipnetwork::IpNetwork;
 use plan::inputs::ports::ProxiedPort;
 use vswitch::service::Protocol;
 
+use super::port_rules::port_range;
 use crate::host::steering;
 
 /// A rule's matches. The default matches all connections.
@@ -147,11 +148,7 @@ fn skip_comment<'a>(first: &'a str, words: &mut impl Iterator<Item = &'a str>) -
 const RANGES_MAX: usize = 15;
 
 fn port_ranges(list: &str) -> Option<Vec<RangeInclusive<u16>>> {
-    let range = |text: &str| {
-        let (first, last) = text.split_once(':').unwrap_or((text, text));
-        Some(first.parse().ok()?..=last.parse().ok()?)
-    };
-    list.split(',').take(RANGES_MAX).map(range).collect()
+    list.split(',').take(RANGES_MAX).map(port_range).collect()
 }
 
 fn overlaps(

@@ -2,9 +2,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
+use std::net::IpAddr;
+use std::ops::RangeInclusive;
 
 use plan::inputs::host::Restriction;
 
+use super::port_rules;
 use super::rule::COMMENT_PREFIX;
 
 const CHAIN: &str = "DOCKER-USER";
@@ -18,6 +21,8 @@ pub struct UserRules {
     text: String,
     /// Those of them, and of the rules in `FORWARD` itself, that restrict a source.
     pub restrictions: Vec<Restriction>,
+    /// The ports that the host forwards only for another interface than Weft's.
+    pub forwarded_ports: Vec<RangeInclusive<u16>>,
     /// Whether kube-proxy has rules too.
     pub has_kube_proxy: bool,
     /// Whether the rules in `INPUT` keep IPv6 clients from a published port.
@@ -88,6 +93,16 @@ impl UserRules {
                 self.by_interface.insert(name.to_owned(), rule.to_owned());
             }
         }
+    }
+
+    /// Whether any rule can be [`Self::closing`].
+    pub fn names_published_ports(&self) -> bool {
+        self.text.contains("--ctorigdstport")
+    }
+
+    /// Returns a rule that keeps a `client` from a published `port`.
+    pub fn closing(&self, port: u16, client: IpAddr) -> Option<&str> {
+        port_rules::closing(&self.text, port, client)
     }
 
     /// Whether `DOCKER-USER` restricts IPv4 clients and no IPv6 ones.

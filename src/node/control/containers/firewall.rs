@@ -5,6 +5,7 @@ use std::net::IpAddr;
 
 use api::containers::PODMAN;
 use conf::Settings;
+use conf::cluster::{ClusterState, PodView};
 use ipam::{Allocation, HostPort, Ipam};
 use kernel::host::docker_config::DockerConfig;
 use kernel::host::iptables::UserRules;
@@ -112,6 +113,46 @@ fn open_to_ipv6(
         "DOCKER-USER restricts only IPv4 clients. Repeat its rules with `ip6tables`, or publish \
          the ports on 0.0.0.0"
             .to_owned()
+    })
+}
+
+/// Reports a rule that closes a published port to another host but not to its containers, unless the
+/// port's container has a policy.
+pub(super) fn missed_containers(
+    ipam: &Ipam,
+    rules: &UserRules,
+    state: &ClusterState,
+    of_host: &BTreeSet<IpAddr>,
+) -> Option<String> {
+    if !rules.names_published_ports() {
+        return None;
+    }
+
+    let hosts = BTreeSet::from_iter(state.pods().filter_map(|pod| pod.node.as_deref()));
+    let clients = hosts.into_iter().filter_map(|name| state.node_addresses(name).first());
+    let clients = Vec::from_iter(clients.filter(|client| !of_host.contains(client)));
+
+    endpoints(ipam).find_map(|held| {
+        let rule = open_ports(held).find_map(|port| {
+            clients.iter().find_map(|client| rules.closing(port.host_port, **client))
+        })?;
+        let pod = state.pods().find(|pod| held.addresses().any(|ip| pod.addresses.contains(&ip)))?;
+
+        (!has_ingress_policy(state, pod)).then(|| {
+            format!(
+                "the firewall rule `{rule}` does not stop the containers of other hosts, which arrive \
+                 through the tunnel. Give {} a NetworkPolicy for ingress",
+                pod.id
+            )
+        })
+    })
+}
+
+fn has_ingress_policy(state: &ClusterState, pod: &PodView) -> bool {
+    state.network_policies().any(|policy| {
+        policy.ingress.is_some()
+            && policy.id.namespace == pod.id.namespace
+            && policy.pods.selects(&pod.labels)
     })
 }
 

@@ -469,6 +469,10 @@ impl Containers<'_> {
             firewall::problem(self.pods.ipam(), self.docker, rules, &self.cx.config, of_host);
         let problem = firewall::missed_bridge(self.pods.ipam(), rules).or(problem);
         let problem = problem.or_else(|| firewall::missed_ban(rules));
+        let problem = problem.or_else(|| {
+            let state = self.cluster.shared().read();
+            firewall::missed_containers(self.pods.ipam(), rules, &state, of_host)
+        });
         self.cx.diagnostics.set_problem(Subject::DockerFirewall, problem);
         if let Err(why) = self.health.save(&self.cx.config.paths.run) {
             tracing::warn!("cannot save the health of the containers for the next daemon: {why:#}");
