@@ -248,7 +248,7 @@ impl Scenario {
 
     fn toggle_rule(&mut self, number: u8) {
         let subnet = self.network().subnet();
-        let kinds = if self.is_dual_stack() { 6 } else { 4 };
+        let kinds = if self.is_dual_stack() { 7 } else { 5 };
         let closed = format!("INPUT -i eth0 -p tcp --dport 800{number} -j DROP");
 
         let rule = match self.random.random_range(0..kinds) {
@@ -260,7 +260,8 @@ impl Scenario {
                 "iptables PREROUTING -t nat -p tcp --dport 810{number} -j REDIRECT --to-ports 800{number}"
             ),
             3 => format!("iptables {closed}"),
-            4 => format!("ip6tables {closed}"),
+            4 => format!("iptables OUTPUT -d {subnet} -p tcp --dport 7 -j DROP"),
+            5 => format!("ip6tables {closed}"),
             _ => return self.lines.push(format!("toggle_port 800{number}")),
         };
         self.lines.push(format!("toggle {rule}"));

@@ -122,6 +122,10 @@ class World:
                 for client in self.containers:
                     add(client.name, target, address, 7)
 
+                if address.startswith("10.77."):
+                    gateway = address.rpartition(".")[0] + ".1"
+                    add(server.name, f"the gateway of {network}", gateway, 7, ["tcp"])
+
             # Docker's versions disagree on whether an internal network reaches the host's ports. On a
             # bridge, the server sees the gateway, and the host answers UDP from the wrong address.
             for client in self.containers:
@@ -159,7 +163,8 @@ class World:
         lines = set()
         for label, (server, client) in self.run(probes).items():
             source = f" for {self.describe(client)}" if probes[label].sees_client else ""
-            lines.add(f"{label}: {server}{source}")
+            name = "a host" if server.startswith("n") else server
+            lines.add(f"{label}: {name}{source}")
 
         lookups = {}
         for client in self.containers:
