@@ -40,10 +40,12 @@ pub enum Error {
 /// This excludes multicast and broadcast destinations, sources that are not a single host, later
 /// fragments, and packets that may be errors themselves. Link-layer broadcasts are dropped earlier.
 pub fn may_answer(ip: &Ip) -> bool {
-    !is_group(ip.destination)
-        && is_one_host(ip.source)
-        && ip.fragment != Fragment::Later
-        && !may_be_error(ip)
+    is_one_host(ip.source) && may_answer_host(ip)
+}
+
+/// The same for a source that is known to be a single host.
+pub(super) fn may_answer_host(ip: &Ip) -> bool {
+    !is_group(ip.destination) && ip.fragment != Fragment::Later && !may_be_error(ip)
 }
 
 fn may_be_error(ip: &Ip) -> bool {

@@ -9,7 +9,8 @@ use vswitch::frame::{Checksum, Gso, GsoKind, Ingress};
 use vswitch::mac::Mac;
 use vswitch::port::PortIx;
 use vswitch::tables::{
-    Awaited, EgressPath, EgressTable, NewFrontends, NextHop, PortEntry, PortKind, Precautions,
+    Awaited, EgressPath, EgressTable, LinkedRange, NewFrontends, NextHop, PortEntry, PortKind,
+    Precautions,
 };
 use vswitch::verdict::{Egress, Reason};
 
@@ -346,6 +347,26 @@ fn ttl_runs_out_between_pods_but_not_at_the_host() {
     let (reason, out) =
         bench.reason_for(FROM_PEER, &packet(PEER_VTEP, VTEP, "10.244.2.9", "10.244.1.2", 1));
     assert_eq!((reason, out[0].0), (Some(Reason::TtlExpired), Egress::Node(PEER)));
+}
+
+#[test]
+fn a_linked_pod_gets_errors_at_its_alias() {
+    let linked = LinkedRange {
+        range: "241.0.0.0/16".parse().unwrap(),
+        egress: Some(Egress::Node(PEER)),
+        mtu: None,
+        gateways: vec![PEER],
+    };
+    let mut bench = Bench::with_tables(tables().with_links(None, vec![linked]));
+
+    let mut bytes = Vec::new();
+    let packet = with_ip(PEER_VTEP, VTEP, "241.0.1.2", "10.244.1.2", 1).udp(1, 2);
+    packet.write(&mut bytes, b"x").unwrap();
+
+    let (reason, out) = bench.reason_for(FROM_PEER, &bytes);
+    assert_eq!(reason, Some(Reason::TtlExpired));
+    assert_eq!(out[0].0, Egress::Node(PEER));
+    assert_eq!(icmp_kind(&out[0].1), (11, 0));
 }
 
 #[test]

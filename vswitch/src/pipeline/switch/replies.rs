@@ -64,7 +64,7 @@ impl Switch {
     fn reset(&mut self, round: &mut Round<'_, '_>, frame: &Frame, ip: &Ip) {
         let egress = return_egress(round.context.tables, ip.source);
         let Ok(next) = Next::find(round.context.tables, egress) else { return };
-        if !icmp_error::may_answer(ip) || !self.errors.take(ip.source, round.now) {
+        if !may_answer(round.context.tables, ip) || !self.errors.take(ip.source, round.now) {
             return;
         }
         let Some(mut reply) = round.context.pool.take() else { return };
@@ -149,7 +149,7 @@ impl Switch {
     ) -> Option<(Egress, Frame)> {
         let (tables, pool) = (round.context.tables, &mut *round.context.pool);
         let Network::Ip(ip) = &headers.network else { return None };
-        if !icmp_error::may_answer(ip) {
+        if !may_answer(tables, ip) {
             return None;
         }
         let (egress, speaker) = match relayed_from(tables, frame, ip) {
@@ -178,6 +178,11 @@ impl Switch {
         pool.put(quote);
         reply
     }
+}
+
+/// The pods of a linked cluster may have aliases in class E, where no other sender is a host.
+fn may_answer(tables: &Tables, ip: &Ip) -> bool {
+    icmp_error::may_answer(ip) || (tables.is_linked(ip.source) && icmp_error::may_answer_host(ip))
 }
 
 /// The source for an ICMP error to a Service's client: the Service address, since the client does
