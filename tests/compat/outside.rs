@@ -18,7 +18,7 @@ use crate::traffic::{
 
 const WEST: &str = "n4";
 
-const EXTERNAL: Ipv4Addr = Ipv4Addr::new(203, 0, 113, 10);
+pub(crate) const EXTERNAL: Ipv4Addr = Ipv4Addr::new(203, 0, 113, 10);
 const EGRESS_ADDRESS: &str = "192.168.77.250";
 
 /// The port of one datagram that each node records before its first upgrade.

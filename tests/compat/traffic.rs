@@ -226,9 +226,10 @@ type Exchange = Box<dyn FnMut(u64) -> Result<()> + Send>;
 /// One connection that must echo every multi-segment line unchanged.
 ///
 /// Release 0.1.0 reads external packets before it has restored its flows, so it can send those of
-/// a NodePort connection to another endpoint, which resets it. A rollback cannot avoid that, so the
-/// client reconnects while `is_rollback` is set.
-fn tcp(namespace: Namespace, server: SocketAddr, is_rollback: Arc<AtomicBool>) -> Result<Exchange> {
+/// a NodePort connection to another endpoint, which resets it. Release 0.1.2 can reset the connections of
+/// an egress address that it holds, even when it succeeds itself. A rollback cannot avoid either, so the
+/// client reconnects while `may_reset` is set.
+fn tcp(namespace: Namespace, server: SocketAddr, may_reset: Arc<AtomicBool>) -> Result<Exchange> {
     let connect = move || -> Result<_> {
         let stream = namespace.run(|| TcpStream::connect_timeout(&server, DEADLINE))??;
         stream.set_read_timeout(Some(TCP_DEADLINE))?;
@@ -242,8 +243,7 @@ fn tcp(namespace: Namespace, server: SocketAddr, is_rollback: Arc<AtomicBool>) -
         match sent.and_then(|()| stream.read_line(&mut echo)) {
             Err(error)
                 if error.kind() == io::ErrorKind::ConnectionReset
-                    && server.port() == NODE_PORT
-                    && is_rollback.load(Ordering::Relaxed) =>
+                    && may_reset.load(Ordering::Relaxed) =>
             {
                 println!("the release reset the connection to {server} while it started");
                 stream = connect()?;
@@ -312,12 +312,18 @@ pub(crate) struct Traffic {
     stop: Interrupt,
     /// Set during a rollback to release 0.1.0: see [`udp`].
     pub(crate) is_rollback: Arc<AtomicBool>,
+    /// Set while the holder of the egress address is rolled back: see [`tcp`].
+    pub(crate) is_holder_rollback: Arc<AtomicBool>,
 }
 
 impl Traffic {
     pub(crate) fn start(lab: &Lab, scenario: Scenario) -> Result<Self> {
-        let mut traffic =
-            Self { clients: Vec::new(), stop: Interrupt::default(), is_rollback: Arc::default() };
+        let mut traffic = Self {
+            clients: Vec::new(),
+            stop: Interrupt::default(),
+            is_rollback: Arc::default(),
+            is_holder_rollback: Arc::default(),
+        };
         let mut paths = Vec::new();
         for node in NODES {
             let client = format!("{node}-p2");
@@ -348,7 +354,12 @@ impl Traffic {
         for (client, server) in paths {
             let namespace = lab.namespace(&client)?;
             let path = format!("from {client} to {server}");
-            let stream = tcp(lab.namespace(&client)?, server, Arc::clone(&traffic.is_rollback));
+            let may_reset = match server {
+                _ if server.port() == NODE_PORT => Arc::clone(&traffic.is_rollback),
+                _ if server.ip() == outside::EXTERNAL => Arc::clone(&traffic.is_holder_rollback),
+                _ => Arc::default(),
+            };
+            let stream = tcp(lab.namespace(&client)?, server, may_reset);
             traffic.add(format!("TCP {path}"), stream.context(path.clone())?);
             let flow = udp(&namespace, server, Arc::clone(&traffic.is_rollback));
             traffic.add(format!("UDP {path}"), flow.context(path)?);

@@ -197,6 +197,9 @@ impl Cluster {
         let (state, resumed) = (self.state(node)?, self.flow_files_resumed(node)?);
         let is_first_release = program == self.released && self.scenario == Scenario::FirstRelease;
         self.traffic.is_rollback.store(is_first_release, Ordering::Relaxed);
+        let is_holder_rollback = program == self.released && node == "n1";
+        self.traffic.is_holder_rollback.store(is_holder_rollback, Ordering::Relaxed);
+
         let changed = change(self)?;
         eventually(|| {
             let running = self.running_program(node)?;
