@@ -43,6 +43,41 @@ check_peers 5401
 check_peers 5402 "${weft[@]}"
 check_peers 5403 "${weft[@]}" --subnet 172.22.3.0/24
 
+# Like VRRP with `unicast_peer`, it has no ports, and sends from its address in the subnet.
+portless='import socket, sys, time
+own = socket.socket(type=socket.SOCK_RAW, proto=112)
+own.settimeout(0.3)
+own.bind((sys.argv[1], 0))
+state = confirmed = 0
+deadline = time.monotonic() + 60
+while confirmed < 10:
+    assert time.monotonic() < deadline
+    try:
+        packet, (source, _) = own.recvfrom(99)
+        assert source == sys.argv[2]
+        state = min(packet[-1] + 1, 2)
+    except TimeoutError:
+        pass
+    own.sendto(bytes([state]) * 20, (sys.argv[2], 0))
+    confirmed += state == 2
+    time.sleep(0.1)'
+
+# `check_portless NAME PREFIX OPTION...`
+check_portless() {
+    local first
+    on n1 docker network create "${@:3}" --subnet "$2.0/24" "$1"
+    for number in 21 22; do serve n1 "$1$number" --network "$1" --ip "$2.$number"; done
+    eventually gets n1 "${1}21" "$2.22"
+
+    inside n1 "${1}21" /usr/bin/python3 -c "$portless" "$2.21" "$2.22" &
+    first=$!
+    inside n1 "${1}22" /usr/bin/python3 -c "$portless" "$2.22" "$2.21"
+    wait $first
+}
+
+check_portless linux 172.22.5
+check_portless routers 172.22.6 "${weft[@]}"
+
 # It keeps one flow, which may be older than the rules.
 client='import socket, sys
 client = socket.socket(type=socket.SOCK_DGRAM)

@@ -8,6 +8,9 @@ use plan::compile::container_view::{HostPort, InterfaceView, MemberAddress};
 use super::{Rules, chain};
 use crate::host::nft::{family, list};
 
+/// The protocols whose flows conntrack tells apart.
+const WITH_FLOW_IDS: &str = "{ tcp, udp, sctp, icmp, ipv6-icmp }";
+
 /// Returns the chains without which a container cannot use its own addresses in the subnets.
 pub(in crate::host) fn own_rules(interfaces: &[InterfaceView]) -> String {
     let mut arriving = String::new();
@@ -121,9 +124,11 @@ impl Rules {
         }
 
         // A wildcard UDP socket answers only members from the address in the subnet. The remaining
-        // datagrams are left to `own_rules`.
+        // datagrams are left to `own_rules`. A protocol without ports, such as VRRP, has one flow between
+        // two members, which must also fit the packets that this one sends by itself.
         self.to_own += &format!(
             "{is_own} {ip} daddr set {real}\n\
+             {ip} daddr {real} ct original {ip} saddr {{ {members} }} meta l4proto != {WITH_FLOW_IDS} dnat {ip} to {fixed}\n\
              {ip} daddr {real} socket wildcard 0 accept\n\
              {ip} daddr {real} ct original {ip} saddr {{ {members} }} meta l4proto udp dnat {ip} to {fixed}\n\
              {ip} daddr {real} meta l4proto tcp dnat {ip} to {fixed}\n"
