@@ -56,7 +56,7 @@ pub(super) fn rules(interfaces: &[InterfaceView]) -> String {
     }
     rules.answer_from_afar(interfaces);
     for view in interfaces {
-        rules.serve_own_ports(view);
+        rules.serve_own_ports(view, interfaces);
     }
     for view in interfaces {
         rules.translate(view);

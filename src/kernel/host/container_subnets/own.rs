@@ -79,7 +79,7 @@ impl Rules {
 
     /// Leads the container's connections for its own published ports to its address in the subnet. The
     /// switch would show its server a client outside the subnet.
-    pub(super) fn serve_own_ports(&mut self, view: &InterfaceView) {
+    pub(super) fn serve_own_ports(&mut self, view: &InterfaceView, all: &[InterfaceView]) {
         let port = |port: &HostPort| {
             format!("{} . {} : {}", port.protocol, port.host_port, port.container_port)
         };
@@ -91,7 +91,8 @@ impl Rules {
             };
             let ports = list(view.own_ports.iter().filter(is_everywhere).map(port));
 
-            let routers = view.fixed.iter().filter(|(_, real)| view.host.contains(real));
+            let routers =
+                all.iter().flat_map(|any| &any.fixed).filter(|(_, real)| view.host.contains(real));
             let of_host = routers.map(|(router, _)| router).chain(&view.host).copied();
             let of_host = list(BTreeSet::from_iter(of_host.filter(is_of_family)));
             if ports.is_empty() || of_host.is_empty() {
