@@ -10,6 +10,7 @@ mod aliases;
 mod default_route;
 mod error;
 mod filters;
+mod gateway_routes;
 mod host;
 mod links;
 mod neighbors;

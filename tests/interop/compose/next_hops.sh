@@ -99,6 +99,23 @@ eventually gets n1 behind 172.20.0.6
 gets n1 app 172.21.0.11
 gets n1 behind "$(on n1 docker exec app resolve other)"
 
+# The gateway may be in a network that does not have the default route.
+on n1 docker network create -d weft --ipam-driver weft --subnet 172.19.0.0/24 alpha
+serve n1 both --network alpha -p 8080:80
+on n1 docker network connect stack both
+for host in 172.19.0.1 172.20.0.1; do eventually gets n1 both $host:8080; done
+
+eventually inside both ip route add 203.0.113.10 via 172.20.0.50
+eventually gets n1 both 203.0.113.10:81
+inside both ip route delete 203.0.113.10
+eventually not gets n1 both 203.0.113.10:81
+
+inside both ip route replace default via 172.20.0.50
+eventually gets n1 both 203.0.113.10:81
+for name in remote other; do gets n1 both $name; done
+gets n1 other both
+on n1 docker rm -f both
+
 # A gateway on another host is reported.
 inside app ip route add 10.14.0.0/24 via 172.20.0.51
 eventually answers 'has 172.20.0.51 as a gateway' n1 weft status -o json

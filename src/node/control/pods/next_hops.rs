@@ -44,6 +44,10 @@ pub(super) fn pin(
             containers.push(hop);
         }
     }
+
+    if !containers.is_empty() {
+        interface.copy_gateway_routes()?;
+    }
     Ok(containers)
 }
 

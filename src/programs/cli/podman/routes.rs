@@ -46,6 +46,10 @@ pub(super) fn add(netns: &Path, interface: &str, routes: &[StaticRoute]) -> Resu
         let route = Route::via(*destination, *gateway, index);
         netlink.set_route(&Route { onlink: true, metric: metric.unwrap_or(METRIC), ..route })?;
     }
+
+    if !routes.is_empty() {
+        netlink.copy_gateway_routes(index)?;
+    }
     Ok(())
 }
 
