@@ -354,10 +354,12 @@ impl Traffic {
         for (client, server) in paths {
             let namespace = lab.namespace(&client)?;
             let path = format!("from {client} to {server}");
-            let may_reset = match server {
-                _ if server.port() == NODE_PORT => Arc::clone(&traffic.is_rollback),
-                _ if server.ip() == outside::EXTERNAL => Arc::clone(&traffic.is_holder_rollback),
-                _ => Arc::default(),
+            let may_reset = if server.port() == NODE_PORT {
+                Arc::clone(&traffic.is_rollback)
+            } else if server.ip() == outside::EXTERNAL {
+                Arc::clone(&traffic.is_holder_rollback)
+            } else {
+                Arc::default()
             };
             let stream = tcp(lab.namespace(&client)?, server, may_reset);
             traffic.add(format!("TCP {path}"), stream.context(path.clone())?);
