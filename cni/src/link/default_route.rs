@@ -16,7 +16,7 @@ use super::{ExistingInterface, LinkError, Netlink, Route};
 const MAIN: u32 = 254;
 
 impl ExistingInterface {
-    /// Returns whether the runtime's default route leads through this interface.
+    /// Returns whether a default route through `gateways` leads through this interface.
     ///
     /// # Errors
     /// Fails if the netlink query fails.
@@ -24,7 +24,45 @@ impl ExistingInterface {
     pub fn has_default_route(&mut self, gateways: &[IpAddr]) -> Result<bool, LinkError> {
         let routes = self.netlink.routes()?;
         let mut own = routes.iter().filter(|route| route.index == self.link.index);
-        Ok(own.any(|route| gateways.iter().any(|gateway| is_default(route, *gateway))))
+        Ok(own.any(|route| gateways.iter().any(|gateway| leads_through(route, *gateway))))
+    }
+
+    /// Gives this interface the default route of each family that has none. Its metric lets the runtime add
+    /// its own later.
+    ///
+    /// # Errors
+    /// Fails if the kernel rejects a request.
+    #[doc(hidden)]
+    pub fn inherit_default_route(&mut self, gateways: &[IpAddr]) -> Result<(), LinkError> {
+        let routes = self.netlink.routes()?;
+        for gateway in self.usable(gateways)? {
+            let everywhere = default_destination(gateway.is_ipv4());
+            if routes.iter().all(|route| route.destination != everywhere) {
+                self.add_fallback_route(gateway)?;
+                self.follow_main_table()?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Deletes such a route once the runtime has added its own, so that `ip route del default` leaves none.
+    ///
+    /// # Errors
+    /// Fails if the kernel rejects a request.
+    #[doc(hidden)]
+    pub fn drop_spare_default_route(&mut self) -> Result<(), LinkError> {
+        let mut defaults = self.netlink.routes()?;
+        defaults.retain(|route| route.destination.prefix() == 0);
+
+        let index = self.link.index;
+        for own in defaults.iter().filter(|it| it.index == index && it.metric == own_table(index)) {
+            let precedes =
+                |other: &Route| other.destination == own.destination && other.metric < OWN;
+            if defaults.iter().any(precedes) {
+                self.netlink.delete_route(own)?;
+            }
+        }
+        Ok(())
     }
 
     /// Moves the runtime's routes to and through `gateways` to this interface. Its packets then follow the
@@ -35,16 +73,12 @@ impl ExistingInterface {
     #[doc(hidden)]
     pub fn take_default_route(&mut self, gateways: &[IpAddr]) -> Result<bool, LinkError> {
         let index = self.link.index;
-        let addresses = self.addresses()?;
         let routes = self.netlink.routes()?;
 
         let mut has_moved = false;
-        for gateway in gateways.iter().copied() {
-            let is_usable = addresses.iter().any(|own| own.is_ipv4() == gateway.is_ipv4());
+        for gateway in self.usable(gateways)? {
             let default = routes.iter().find(|route| is_default(route, gateway));
-            let Some(default) = default.filter(|route| is_usable && route.index != index) else {
-                continue;
-            };
+            let Some(default) = default.filter(|route| route.index != index) else { continue };
 
             // Docker finds its default route by the route to the gateway, which the rules for the
             // pod ranges would take from the first interface's table.
@@ -57,12 +91,21 @@ impl ExistingInterface {
             has_moved = true;
         }
 
-        for rule in self.netlink.rules()?.iter().filter(|rule| rule.table == own_table(index)) {
-            if has_moved && matches!(rule.matched, Matched::From(_)) {
+        if has_moved {
+            self.follow_main_table()?;
+        }
+        Ok(has_moved)
+    }
+
+    /// Deletes the rules that select the interface for all packets from its addresses.
+    fn follow_main_table(&mut self) -> Result<(), LinkError> {
+        let table = own_table(self.link.index);
+        for rule in self.netlink.rules()?.iter().filter(|rule| rule.table == table) {
+            if matches!(rule.matched, Matched::From(_)) {
                 self.netlink.delete_rule(rule)?;
             }
         }
-        Ok(has_moved)
+        Ok(())
     }
 }
 
@@ -127,7 +170,9 @@ impl Netlink {
 
 /// Weft's routes of last resort have higher metrics.
 fn is_default(route: &Route, gateway: IpAddr) -> bool {
-    route.destination == default_destination(gateway.is_ipv4())
-        && route.gateway == Some(gateway)
-        && route.metric < OWN
+    leads_through(route, gateway) && route.metric < OWN
+}
+
+fn leads_through(route: &Route, gateway: IpAddr) -> bool {
+    route.destination == default_destination(gateway.is_ipv4()) && route.gateway == Some(gateway)
 }

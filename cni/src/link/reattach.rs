@@ -277,17 +277,42 @@ impl ExistingInterface {
         ranges: &[IpNetwork],
         is_fallback: bool,
     ) -> Result<(), LinkError> {
+        self.route_by_rules(wanted, ranges, is_fallback)?;
+        if is_fallback {
+            for gateway in self.usable(&wanted.gateways)? {
+                self.add_fallback_route(gateway)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the `gateways` of the families that the interface has. A container may have IPv6 disabled.
+    pub(super) fn usable(&mut self, gateways: &[IpAddr]) -> Result<Vec<IpAddr>, LinkError> {
+        let present = self.addresses()?;
+        let is_usable =
+            |gateway: &IpAddr| present.iter().any(|own| own.is_ipv4() == gateway.is_ipv4());
+        Ok(gateways.iter().copied().filter(is_usable).collect())
+    }
+
+    /// Like [`ExistingInterface::route_beside`], but never adds a default route to the main table. If the
+    /// interface `keeps_replies`, it gets all packets from its addresses.
+    ///
+    /// # Errors
+    /// Fails if the kernel rejects a request.
+    #[doc(hidden)]
+    pub fn route_by_rules(
+        &mut self,
+        wanted: &PodInterface,
+        ranges: &[IpNetwork],
+        keeps_replies: bool,
+    ) -> Result<(), LinkError> {
+        let gateways = self.usable(&wanted.gateways)?;
         let Self { netlink, link, .. } = self;
         let (index, table) = (link.index, own_table(link.index));
         netlink.set_gso_max(index, GSO_SIZE_MAX, gso_max_segments(link.mtu))?;
-        let present = netlink.addresses(Some(index))?;
-        // A container may have IPv6 disabled.
-        let is_usable = |gateway: &IpAddr| {
-            present.iter().any(|held| held.address.is_ipv4() == gateway.is_ipv4())
-        };
-        for gateway in wanted.gateways.iter().copied().filter(is_usable) {
+        for gateway in gateways {
             for route in own_routes(gateway, index) {
-                if is_fallback || route.gateway.is_none() {
+                if route.gateway.is_none() {
                     netlink.set_route(&Route { metric: table, ..route })?;
                 }
                 netlink.set_route_in(table, &route)?;
@@ -298,7 +323,7 @@ impl ExistingInterface {
             }
 
             let mut rules =
-                if is_fallback { wanted.rules(&link.name, index, gateway) } else { Vec::new() };
+                if keeps_replies { wanted.rules(&link.name, index, gateway) } else { Vec::new() };
             for range in ranges.iter().copied().filter(|range| range.is_ipv4() == gateway.is_ipv4())
             {
                 // All interfaces have a route to the gateway there.

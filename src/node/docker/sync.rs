@@ -15,8 +15,15 @@ const INTERVAL: Duration = Duration::from_secs(1);
 /// How long comparisons may fail before that is a problem.
 const FAILING_MAX: Duration = Duration::from_secs(10);
 
-/// The [`Listed::revision`] of each endpoint's container when that was last inspected.
-type Inspected = BTreeMap<String, Option<String>>;
+/// Each endpoint's container when that was last inspected.
+type Inspected = BTreeMap<String, Seen>;
+
+#[derive(Debug, PartialEq, Eq)]
+struct Seen {
+    /// Its [`Listed::revision`], if it was running.
+    revision: Option<String>,
+    is_bridged: bool,
+}
 
 /// Polls the Engine, because Docker tells a network driver nothing of renames or health checks.
 pub(crate) async fn run(control: SharedControl) -> Result<()> {
@@ -63,12 +70,15 @@ async fn compare(
     for endpoint in all.iter().filter(|endpoint| endpoint.is_placed) {
         let listed = running.iter().find(|listed| listed.has_endpoint(&endpoint.id));
         let is_bridged = listed.is_some_and(Listed::is_bridged);
-        let seen = listed.map(Listed::revision);
+        let seen = Seen { revision: listed.map(Listed::revision), is_bridged };
+        let former = inspected.get(&endpoint.id);
         // Inspecting costs one request per container, so the listing decides whether it is needed.
-        if seen.is_some() && inspected.get(&endpoint.id) == Some(&seen) {
+        if listed.is_some() && former == Some(&seen) {
             continue;
         }
-        match update(control, &engine, endpoint, is_bridged).await {
+
+        let was_bridged = former.is_some_and(|former| former.is_bridged);
+        match update(control, &engine, endpoint, is_bridged, was_bridged).await {
             Ok(()) if endpoint.container.is_some() => {
                 drop(inspected.insert(endpoint.id.clone(), seen));
             }
@@ -86,6 +96,7 @@ async fn update(
     engine: &Engine,
     endpoint: &DockerEndpoint,
     is_bridged: bool,
+    was_bridged: bool,
 ) -> Result<()> {
     let id = endpoint.id.clone();
     let container = match (&endpoint.unidentified_in, &endpoint.container) {
@@ -101,7 +112,12 @@ async fn update(
             if is_before_28 {
                 control.docker().route_by_name(&id)?;
             }
-            if is_bridged { control.docker().route_beside_bridge(&id) } else { Ok(()) }
+            if is_bridged {
+                control.docker().route_beside_bridge(&id)?;
+            } else if was_bridged {
+                control.docker().route_without_bridge(&id)?;
+            }
+            control.docker().drop_spare_default_route(&id)
         }
         None => control.endpoints().delete(&id),
     });

@@ -43,3 +43,42 @@ for network in above aaa; do
 done
 on n1 docker network disconnect aaa routed
 eventually leaves_by above
+
+# A container that deletes its default route has none, also after it has left a network without that route.
+routes() { on n1 nsenter --net="$sandbox" ip "$@"; }
+has_one_default() { [[ $(routes -4 route show default | wc -l) == 1 ]]; }
+is_cut_off() { not routes route get 203.0.113.10; }
+restart_in() {
+    for network in "$@"; do on n1 docker network connect "$network" routed; done
+    on n1 docker restart --time 0 routed
+    sandbox=$(on n1 docker inspect -f '{{.NetworkSettings.SandboxKey}}' routed)
+    eventually leaves_by aaa
+}
+
+restart_in aaa
+has_one_default
+routes route delete default
+is_cut_off
+crash n1 weftd
+start_weftd n1
+eventually is_healthy n1
+on n1 docker network disconnect weft routed
+is_cut_off
+
+# The networks that it has started with take over from each other and from a bridge, in whichever order they have joined.
+on n1 docker network create --ipv6 --subnet fd00:8::/64 aa
+for _ in {1..4}; do
+    on n1 docker network disconnect aaa routed
+    eventually leaves_by above
+    on n1 docker network connect aaa routed
+    eventually leaves_by aaa
+    eventually has_one_default
+
+    restart_in
+    on n1 docker network connect aa routed
+    eventually leaves_by aa
+    on n1 docker network disconnect aaa routed
+    on n1 docker network disconnect aa routed
+    eventually leaves_by above
+    restart_in aaa
+done

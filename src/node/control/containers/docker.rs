@@ -437,7 +437,7 @@ impl Docker<'_> {
         Some(held)
     }
 
-    /// Remembers a detached endpoint's addresses for a restart, and passes its ports on.
+    /// Remembers a detached endpoint's addresses for a restart, and passes its ports and default route on.
     pub(super) fn finish_delete(&mut self, held: Allocation) -> Result<()> {
         self.0.docker.idle_subnets.note(&held);
         self.0.docker.remember(slice::from_ref(&held), &self.0.cx.config.paths.state);
@@ -445,7 +445,8 @@ impl Docker<'_> {
             let mut netlink = Netlink::open()?;
             netlink.find_link(device)?.map_or(Ok(()), |link| netlink.delete_link(link.index))?;
         }
-        self.pass_on_ports(held)
+        self.pass_on_ports(held.clone())?;
+        self.pass_on_default_route(&held)
     }
 
     /// Returns the endpoints whose namespace is gone, or whose interface is gone or back on the host.

@@ -146,9 +146,9 @@ impl LocalPods {
             existing.restore_after_down(ifname, &wanted, &cluster_ranges(cx, cluster))?;
         } else if existing.link().is_up {
             // Docker maintains the default route, and a VPN client may delete it.
-            let is_fallback = membership::rank(allocation) > 0
+            let keeps_replies = membership::rank(allocation) > 0
                 && !existing.has_default_route(&wanted.gateways)?;
-            existing.route_beside(&wanted, &cluster_ranges(cx, cluster), is_fallback)?;
+            existing.route_by_rules(&wanted, &cluster_ranges(cx, cluster), keeps_replies)?;
         }
         // A pod that has set its interface down cannot have neighbours.
         if existing.link().is_up {
@@ -165,24 +165,29 @@ impl LocalPods {
         chosen: &Allocation,
         others: &[Allocation],
     ) -> Result<(), AttachError> {
-        // Docker may not have created the namespace yet.
-        let netns = chosen.record.port.netns().filter(|netns| cni::netns::is_netns(&netns.path));
-        let Some(netns) = netns else { return Ok(()) };
-        let Some(mut interface) = ExistingInterface::find(&netns.path, chosen.mac.0)? else {
-            return Ok(());
-        };
-        if !interface.link().is_up || !interface.take_default_route(&gateways_of(node, chosen))? {
+        let Some(mut interface) = Self::running_interface(chosen)? else { return Ok(()) };
+        if !interface.take_default_route(&gateways_of(node, chosen))? {
             return Ok(());
         }
 
         for other in others {
-            let found = ExistingInterface::find(&netns.path, other.mac.0)?;
-            if let Some(mut interface) = found.filter(|interface| interface.link().is_up) {
+            if let Some(mut interface) = Self::running_interface(other)? {
                 let wanted = pod_interface(cx, node, cluster, other);
-                interface.route_beside(&wanted, &cluster_ranges(cx, cluster), true)?;
+                interface.route_by_rules(&wanted, &cluster_ranges(cx, cluster), true)?;
             }
         }
         Ok(())
+    }
+
+    /// Finds the interface of a Docker container, if it is up. The namespace may not exist yet, or any more.
+    pub(in crate::control) fn running_interface(
+        held: &Allocation,
+    ) -> Result<Option<ExistingInterface>, AttachError> {
+        let netns = held.record.port.netns().filter(|netns| cni::netns::is_netns(&netns.path));
+        let Some(netns) = netns else { return Ok(None) };
+
+        let found = ExistingInterface::find(&netns.path, held.mac.0)?;
+        Ok(found.filter(|interface| interface.link().is_up))
     }
 
     /// Sends all packets from an interface's addresses through it, whatever the default route.
