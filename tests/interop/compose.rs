@@ -75,6 +75,11 @@ fn each_network_has_its_own_addresses() {
 }
 
 #[test]
+fn an_added_address_has_its_own_sockets_and_rules() {
+    on_hosts("added", DUAL_STACK, include_str!("compose/added.sh"));
+}
+
+#[test]
 fn sockets_see_what_they_see_on_a_bridge() {
     on_hosts("bridge", "", include_str!("compose/bridge.sh"));
 }

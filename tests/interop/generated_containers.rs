@@ -121,7 +121,12 @@ impl Scenario {
         }
         scenario.lines.push("settle".to_owned());
 
-        (0..OPERATIONS).for_each(|_| scenario.step());
+        for step in 0..OPERATIONS {
+            if step == OPERATIONS / 2 {
+                scenario.add_addresses();
+            }
+            scenario.step();
+        }
         scenario.lines
     }
 
@@ -244,6 +249,19 @@ impl Scenario {
             return;
         }
         self.lines.push(format!("{line} {} c{number}", network.name()));
+    }
+
+    /// Adds addresses in the running containers, as keepalived would.
+    fn add_addresses(&mut self) {
+        for (number, container) in self.containers.iter().filter(|(_, it)| it.is_running) {
+            let network = container.networks.iter().find(|network| network.has_subnet);
+            let Some(network) = network else { continue };
+
+            let [open, closed] =
+                [50, 66].map(|first| format!("10.77.{}.{}", network.number, first + number));
+            self.lines.push(format!("float {} c{number} {open} {closed}", container.host));
+        }
+        self.lines.push("settle keeps_connections".to_owned());
     }
 
     fn toggle_rule(&mut self, number: u8) {

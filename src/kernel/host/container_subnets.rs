@@ -7,6 +7,7 @@
 //! NAT would leave the container's own firewall with pod addresses. Between conntrack and the end of its
 //! way, a packet between members therefore shows their addresses in the subnet.
 
+mod added;
 mod own;
 
 use std::collections::BTreeMap;
@@ -50,6 +51,9 @@ pub(super) fn rules(interfaces: &[InterfaceView]) -> String {
     }
 
     let mut rules = Rules::default();
+    for view in interfaces {
+        rules.translate_added(view);
+    }
     for is_ipv4 in [true, false] {
         rules.show_members(interfaces, is_ipv4);
         rules.wait_for_members(MemberMaps::of_family(is_ipv4));
@@ -98,7 +102,9 @@ impl Rules {
         let MemberMaps { ip, kind } = maps;
         let mut others = by_real(interfaces.iter().flat_map(other_members));
         others.retain(|real, _| real.is_ipv4() == is_ipv4);
-        let pods = BTreeMap::from_iter(others.iter().map(|(real, fixed)| (fixed, real)));
+        let mut pods = BTreeMap::from_iter(others.iter().map(|(real, fixed)| (fixed, real)));
+        let added = interfaces.iter().flat_map(|view| &view.added);
+        pods.extend(added.filter(|(_, real)| others.contains_key(real)));
 
         let members = elements(pods.keys().map(ToString::to_string));
         self.sets += &maps.definitions(&others, pods);
@@ -142,16 +148,6 @@ impl Rules {
                 self.from_others += &format!("{ip} saddr {real} snat {ip} to {fixed}\n");
             }
             self.to_others += &format!("{ip} daddr {fixed} dnat {ip} to {real}\n");
-        }
-
-        for (added, real) in &view.added {
-            let ip = family(&(*added).into());
-            if view.addresses.contains(real) {
-                self.from_own +=
-                    &format!("oifname != \"lo\" {ip} saddr {added} snat {ip} to {real}\n");
-            } else {
-                self.to_others += &format!("{ip} daddr {added} dnat {ip} to {real}\n");
-            }
         }
 
         for subnet in &view.subnets {

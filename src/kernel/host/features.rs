@@ -3,13 +3,14 @@
 use super::nft;
 
 /// How each statement that writes to a packet's header begins its value.
-const REWRITES: [&str; 8] = [
+const REWRITES: [&str; 9] = [
     "@th,48,16 set ",
     "saddr set ",
     "daddr set ",
     "sport set ",
     "dport set ",
     "size set ",
+    "dscp set ",
     "ttl set ",
     "hoplimit set ",
 ];

@@ -2,6 +2,7 @@
 
 #[doc(hidden)]
 pub mod activity;
+mod added_tags;
 pub mod big_tcp;
 #[doc(hidden)]
 pub mod bridge_sources;

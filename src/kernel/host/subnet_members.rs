@@ -6,6 +6,7 @@
 use plan::compile::container_view::HostView;
 use plan::outputs::host::TableHost;
 
+use super::added_tags;
 use super::container_subnets::chain;
 use super::member_maps::MemberMaps;
 use super::nft::{family, list};
@@ -28,6 +29,10 @@ pub(super) fn script(host: &TableHost, table: &str, has_egress: bool, has_view: 
         let maps = MemberMaps::of_family(is_ipv4);
         let local = views.iter().flat_map(|view| &view.local);
         rules.maps += &maps.definitions(local, views.iter().flat_map(|view| &view.members));
+
+        for tagged in views.iter().flat_map(|view| added_tags::assign(&view.added)) {
+            rules.restore_target += &tagged.rule();
+        }
 
         let subnets = format!("{{ {} }}", list(views.iter().map(|view| view.subnet)));
         rules.translate(maps, &subnets, &host.interface);

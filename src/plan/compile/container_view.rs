@@ -42,6 +42,8 @@ pub struct InterfaceView {
     pub fixed: BTreeMap<IpAddr, IpAddr>,
     /// Likewise for the addresses that programs in the members have added, such as keepalived.
     pub added: BTreeMap<IpAddr, IpAddr>,
+    /// If there are any: the cluster's ranges, from which their clients come.
+    pub ranges: Vec<IpNetwork>,
     /// The ports that are published only at the gateway of one of its subnets.
     pub gateway_ports: Vec<HostPort>,
     /// The ports that are published for it.
@@ -151,6 +153,7 @@ pub fn compile(
             node_ports: underlay.map(|address| NodePorts { address, range: node_ports }),
             subnets: interface.subnets().collect(),
             fixed,
+            ranges: if added.is_empty() { Vec::new() } else { ranges.to_vec() },
             added,
             gateway_ports,
             own_ports: held.record.extras.host_ports.clone(),

@@ -23,6 +23,7 @@ pub(super) fn plan(draft: &Draft<'_>) -> Vec<HostView> {
         subnet: *subnet,
         gateway: None,
         members: BTreeMap::new(),
+        added: BTreeMap::new(),
         local: BTreeMap::new(),
     }));
 

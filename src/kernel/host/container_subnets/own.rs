@@ -38,7 +38,7 @@ fn bracketed(address: IpAddr) -> String {
 
 /// An address in the header that an ICMP error quotes.
 #[derive(Debug, Clone, Copy)]
-enum Quoted {
+pub(super) enum Quoted {
     Source,
     Destination,
 }
@@ -46,7 +46,7 @@ enum Quoted {
 /// Returns the statements that replace one such address with another.
 ///
 /// nftables cannot update this checksum. Two unused bytes of the message make up for the change.
-fn replace_in_rejection(field: Quoted, old: IpAddr, new: IpAddr) -> String {
+pub(super) fn replace_in_rejection(field: Quoted, old: IpAddr, new: IpAddr) -> String {
     let is_rejection = match old {
         IpAddr::V4(_) => "icmp type destination-unreachable icmp code != 4",
         IpAddr::V6(_) => "icmpv6 type destination-unreachable",
@@ -116,17 +116,10 @@ impl Rules {
             view.member_addresses().map(|member| member.real).chain(view.gateways.clone());
         let members = list(members.filter(|member| member.is_ipv4() == real.is_ipv4()));
 
-        // The packet does not show which address its client has meant, so the sockets decide.
-        let is_own = format!("ct original {ip} daddr {real}");
-        for (added, _) in view.added.iter().filter(|(_, holder)| **holder == real) {
-            self.to_own += &format!(
-                "{is_own} {ip} daddr set {added} socket wildcard 0 dnat {ip} to {added}\n"
-            );
-        }
-
         // A wildcard UDP socket answers only members from the address in the subnet. The remaining
         // datagrams are left to `own_rules`. A protocol without ports, such as VRRP, has one flow between
         // two members, which must also fit the packets that this one sends by itself.
+        let is_own = format!("ct original {ip} daddr {real}");
         self.to_own += &format!(
             "{is_own} {ip} daddr set {real}\n\
              {ip} daddr {real} ct original {ip} saddr {{ {members} }} meta l4proto != {WITH_FLOW_IDS} dnat {ip} to {fixed}\n\

@@ -18,6 +18,8 @@ pub struct HostView {
     pub gateway: Option<IpAddr>,
     /// The real address behind each member's address in it, on all nodes.
     pub members: BTreeMap<IpAddr, IpAddr>,
+    /// Likewise for only those that programs have added, in all subnets of its network and family.
+    pub added: BTreeMap<IpAddr, IpAddr>,
     /// The address in it of each local member, by its real address.
     pub local: BTreeMap<IpAddr, IpAddr>,
 }
@@ -36,12 +38,17 @@ pub fn of_host(ipam: &Ipam, state: &ClusterState) -> Vec<HostView> {
         let Some(members) = networks.get(&interface.own.network) else { continue };
         for subnet in interface.subnets() {
             let view = views.entry((&interface.own.network, subnet)).or_insert_with(|| {
-                let mut all = members.added.clone();
+                let mut added = members.added.clone();
+                added.retain(|address, _| {
+                    address.is_ipv4() == subnet.is_ipv4() && !members.fixed.contains_key(address)
+                });
+
+                let mut all = added.clone();
                 all.extend(&members.fixed);
                 all.retain(|fixed, _| subnet.contains(*fixed));
                 let mut gateways = subnets_of(&interface.own).filter_map(gateway_of);
                 let gateway = gateways.find(|gateway| subnet.contains(*gateway));
-                HostView { subnet, gateway, members: all, local: BTreeMap::new() }
+                HostView { subnet, gateway, members: all, added, local: BTreeMap::new() }
             });
 
             let own = interface.paired(interface.own.fixed.clone()).into_iter();

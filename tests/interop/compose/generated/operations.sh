@@ -132,6 +132,16 @@ toggle_port() {
     for host in n1 n2 n3; do load_rules $host; done
 }
 
+# `float HOST NAME OPEN CLOSED` adds two addresses in a container, and closes the second in its firewall.
+float() {
+    for host in "$1" n3; do
+        on "$host" nsenter --net --target "$(on "$host" docker inspect -f '{{.State.Pid}}' "$2")" sh -ec '
+            device=$(ip -o address show to "${0%.*}.0/24" | awk "{ print \$2; exit }")
+            for address in "$0" "$1"; do ip address replace "$address/24" dev "$device"; done
+            iptables -A INPUT -d "$1" -j DROP' "$3" "$4"
+    done
+}
+
 restart_twins() {
     for twin in $(on n3 docker ps -q --filter "label=host=$1"); do on n3 docker restart "$twin"; done
 }

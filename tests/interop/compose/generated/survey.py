@@ -30,6 +30,8 @@ class Container:
     host: str
     # Its address in each network, as the other members see it.
     addresses: dict
+    # Those that a program has added.
+    added: list
     port: int
     # Whether it or its twin runs in podman.
     is_podman: bool
@@ -74,10 +76,12 @@ class World:
                 if ip_address(ip) in ip_network(f"fd77:{network[-1]}::/64"):
                     addresses[f"{network} over IPv6"] = ip
 
+        added = [ip for ip in own if ip.startswith("10.77.") and ip not in addresses.values()]
         is_podman = HAS_PODMAN and details["Config"]["Labels"]["host"] == "n2"
         port = 8000 + int(name[1:])
         has_search_domain = bool(details["HostConfig"]["DnsSearch"])
-        self.containers.append(Container(name, host, addresses, port, is_podman, has_search_domain))
+        container = Container(name, host, addresses, added, port, is_podman, has_search_domain)
+        self.containers.append(container)
 
     def ask(self, peer, requests):
         directory = "." if peer == "outside" else self.name
@@ -125,6 +129,12 @@ class World:
                 if address.startswith("10.77."):
                     gateway = address.rpartition(".")[0] + ".1"
                     add(server.name, f"the gateway of {network}", gateway, 7, ["tcp"])
+
+            for address in server.added:
+                add(server.host, address, address, 7, ["tcp"], sees_client=False)
+                for client in self.containers:
+                    if client is not server:
+                        add(client.name, address, address, 7, ["tcp"])
 
             # Docker's versions disagree on whether an internal network reaches the host's ports. On a
             # bridge, the server sees the gateway, and the host answers UDP from the wrong address.
