@@ -47,7 +47,7 @@ impl Docker<'_> {
 
     /// Docker sets no route through the endpoints that have joined without a gateway.
     fn give_default_route(&self, all: &[Allocation]) -> Result<()> {
-        let Some(heir) = first_by_name(all).or(all.first()) else { return Ok(()) };
+        let Some(heir) = first_by_name(all).or_else(|| all.first()) else { return Ok(()) };
         let Some(mut interface) = LocalPods::running_interface(heir)? else { return Ok(()) };
         Ok(interface.inherit_default_route(&gateways_of(self.0.node, heir))?)
     }
