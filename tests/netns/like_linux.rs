@@ -307,6 +307,39 @@ fn a_connection_outlives_its_node_port_and_external_ip() {
 }
 
 #[test]
+fn a_new_service_takes_no_open_connection_of_the_host() {
+    let lab = cluster("earlier-connection", "");
+    serve(&lab, "n2-p1", 80);
+    serve(&lab, WORLD, 80);
+    serve(&lab, "n1", 30_080);
+    let node = lab.namespace("n1").unwrap();
+    let world = lab.namespace(WORLD).unwrap();
+    let external = SocketAddr::from((WORLD_ADDRESS, 80));
+    let node_port = SocketAddr::from(([192, 168, 77, 1], 30_080));
+    let mut outbound = Connection::open(&node, external).unwrap();
+    let mut inbound = Connection::open(&world, node_port).unwrap();
+
+    let service = format!(
+        "{{apiVersion: v1, kind: Service, metadata: {{name: web}}, spec: {{type: NodePort, \
+         externalIPs: [{}], ports: [{{port: 80, nodePort: 30080}}]}}}}\n---\n\
+         {{apiVersion: v1, kind: Endpoints, metadata: {{name: web}}, \
+         subsets: [{{addresses: [{{ip: {}}}], ports: [{{port: 80}}]}}]}}",
+        external.ip(),
+        remote_pod(&lab)
+    );
+    fs::write(lab.manifests().join("web.yaml"), service).unwrap();
+    for (client, to) in [(&node, external), (&world, node_port)] {
+        eventually("new connections reach the Service", || {
+            tcp(client, to).is_ok_and(|answer| answer.server == "n2-p1")
+        });
+    }
+
+    outbound.many(100).unwrap();
+    inbound.many(100).unwrap();
+    lab.finish();
+}
+
+#[test]
 fn a_udp_flow_to_another_nodes_host_keeps_its_source_through_a_restart() {
     let mut lab = cluster("host-endpoint", "");
     serve(&lab, "n2", 8080);

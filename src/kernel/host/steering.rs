@@ -61,6 +61,9 @@ const BEGUN_BY_SWITCH_LABEL: u8 = 122;
 /// The label of a steered TCP connection, which stays steered when its port no longer is.
 pub(super) const STEERED_LABEL: u8 = 123;
 
+/// The label of a TCP connection that the host itself opened or accepted without steering. A later Service leaves it alone.
+const UNSTEERED_LABEL: u8 = 125;
+
 /// The priority of the rewrite. As with kube-proxy, the host's `mangle` rules come before it.
 const BEFORE_DNAT: i32 = -101;
 
@@ -255,8 +258,8 @@ impl SteeringRules {
     }
 }
 
-/// Returns the commands that steer only the replies that are a client's packets, and that keep steering
-/// open connections, in the table `name`. They need the kernel's conntrack labels.
+/// Returns the commands that steer only the replies that are a client's packets, and that keep open
+/// connections on their way, in the table `name`. They need the kernel's conntrack labels.
 pub(super) fn reply_rules(name: &str) -> String {
     let mut labels = format!("meta l4proto udp ct label set {BEGUN_BY_SWITCH_LABEL}\n");
     let mut transfers = String::new();
@@ -275,6 +278,8 @@ pub(super) fn reply_rules(name: &str) -> String {
         }
         lasting += &format!("{ip} daddr set {ip} daddr map @ways{digit} accept\n");
     }
+    // Loopback is steered after `divert`, so its packets have to get that far.
+    let unsteered = format!("oifname != \"lo\" ct label set {UNSTEERED_LABEL}");
     format!(
         "table inet {name} {{\nchain label_reversed {{\n{labels}}}\n\
          chain label_answered {{\n{answered}}}\n\
@@ -282,6 +287,9 @@ pub(super) fn reply_rules(name: &str) -> String {
          chain divert_replies {{\nct label ! {BEGUN_BY_SWITCH_LABEL} accept\n{transfers}accept\n}}\n}}\n\
          insert rule inet {name} own_routed ct state new,related jump label_reversed\n\
          insert rule inet {name} own_routed tcp flags & syn == syn jump label_answered\n\
+         insert rule inet {name} services_out tcp flags & (syn | ack) == syn | ack {unsteered}\n\
+         add rule inet {name} services_out tcp flags & (syn | ack) == syn {unsteered}\n\
+         insert rule inet {name} divert ct label {UNSTEERED_LABEL} tcp flags & syn == 0 accept\n\
          insert rule inet {name} divert ct label {STEERED_LABEL} tcp flags & syn == 0 goto divert_open\n\
          insert rule inet {name} divert ct direction reply ct label ! {REVERSED_LABEL} goto divert_replies\n"
     )
