@@ -10,6 +10,10 @@ use super::routes::default_destination;
 use super::rules::{Matched, OWN};
 use super::{ExistingInterface, LinkError, Netlink, Route};
 
+/// Maximum number of the addresses that programs have added to an interface and that are routed.
+#[doc(hidden)]
+pub const ADDED_MAX: usize = 16;
+
 /// Gives an interface `aliases` in place of its former ones in `prefixes`, and makes each the source for
 /// its subnet and for the default route. Returns the rules that they need.
 pub(super) fn set(
@@ -47,11 +51,16 @@ pub(super) fn set(
         }
     }
 
+    // A program such as keepalived may have added further ones.
+    let held = netlink.addresses(Some(index))?.into_iter().map(|held| held.address.ip());
+    let added = held.filter(|address| is_in(*address, prefixes) && !aliases.contains(address));
+    let routed = Vec::from_iter(added.take(ADDED_MAX).chain(aliases.iter().copied()));
+
     // An alias is routed like the pod address. A rule of its own would lead past the container's VPN gateway.
     let mut wanted = BTreeSet::new();
     for rule in netlink.rules()?.into_iter().filter(|rule| rule.table == table) {
         if !has_source_in(&rule.matched, prefixes) {
-            wanted.extend(aliases.iter().filter_map(|alias| with_source(&rule.matched, *alias)));
+            wanted.extend(routed.iter().filter_map(|alias| with_source(&rule.matched, *alias)));
         }
     }
     Ok(wanted)

@@ -26,6 +26,7 @@ mod sysctl;
 mod vpn;
 
 pub use addresses::Address;
+pub use aliases::ADDED_MAX;
 pub use error::LinkError;
 pub use host::{
     HostInterface, Precedence, SingleRoutes, check_host, configure_host, set_single_routes,

@@ -53,3 +53,12 @@ not gets n2 far 172.22.1.10
 
 # It can be the source of a connection.
 inside n1 holder curl -fsS -m 9 --interface 172.22.1.100 172.22.1.11
+
+# It stays on its interface when another network takes the default route.
+on n1 docker network create -d weft --ipam-driver weft --ipv6 --subnet 172.22.2.0/24 --subnet fd22:2::/64 a-front
+on n1 docker network connect a-front holder
+has_moved() { inside n1 holder ip route show default | grep -q eth1; }
+eventually has_moved
+all_hear 172221100 TCP:172.22.1.100:7
+all_hear 172221100 UDP:172.22.1.100:7
+all_hear 22100 'TCP:[fd22::100]:7'

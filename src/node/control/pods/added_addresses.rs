@@ -2,14 +2,11 @@
 
 use std::net::IpAddr;
 
-use cni::link::{ExistingInterface, LinkError};
+use cni::link::{ADDED_MAX, ExistingInterface, LinkError};
 use ipam::Allocation;
 use plan::inputs::membership::{self, IPV6_DISABLED};
 
 use super::LocalPods;
-
-/// Maximum number of added addresses of one interface.
-const ADDED_MAX: usize = 16;
 
 /// Returns those of an interface, or `None` if its network has no subnet.
 pub(super) fn read(
