@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use conf::ObjectSource;
@@ -168,6 +169,12 @@ impl Addresses {
         unique.map(|(address, _)| address).filter(|ip| !is_external(draft.config, *ip)).collect()
     }
 
+    /// Returns the names of the nodes at other sites.
+    pub fn elsewhere(&self) -> BTreeSet<Arc<str>> {
+        let distant = self.nodes.values().filter(|node| node.is_elsewhere);
+        distant.map(|node| Arc::clone(&node.name)).collect()
+    }
+
     /// Returns the underlay address of each node whose site uses a subnet of this host, with that subnet.
     pub(crate) fn shared_subnets(&self, draft: &Draft<'_>) -> Vec<(IpAddr, IpNetwork)> {
         let mut shared = Vec::new();
@@ -184,7 +191,6 @@ impl Addresses {
 #[cfg(test)]
 mod tests {
     use std::net::Ipv4Addr;
-    use std::sync::Arc;
 
     use vswitch::tables::Route;
 

@@ -24,8 +24,8 @@ use conf::cluster::{
 pub use self::links::Links;
 use super::policies::protocol_of;
 use crate::inputs::membership::{
-    self, ADDRESS_IN, DEFAULT_NETWORK, HOST, ISOLATION, ISOLATION_PREFIX, Membership, NETWORK,
-    SERVES,
+    self, ADDRESS_IN, DEFAULT_NETWORK, FOR_SITE, HOST, ISOLATION, ISOLATION_PREFIX, Membership,
+    NETWORK, SERVES,
 };
 
 /// The priorities, which follow those of declared policies.
@@ -46,6 +46,8 @@ pub struct Isolation {
     containers: BTreeMap<(ObjectName, Arc<str>), Labels>,
     services: BTreeMap<ObjectName, Arc<Service>>,
     links: Links,
+    /// The names of the nodes at other sites.
+    elsewhere: BTreeSet<Arc<str>>,
     /// By name.
     policies: BTreeMap<Arc<str>, Arc<ClusterPolicy>>,
 }
@@ -87,6 +89,23 @@ impl Isolation {
         self.update()
     }
 
+    /// Returns the changes of the policies that follow from these `nodes` being at other sites.
+    pub fn set_elsewhere(&mut self, nodes: BTreeSet<Arc<str>>) -> Vec<Change> {
+        if nodes == self.elsewhere {
+            return Vec::new();
+        }
+        self.elsewhere = nodes;
+        self.update()
+    }
+
+    /// Selects the containers at this site, unless all are.
+    fn at_this_site(&self) -> Option<PodSelection> {
+        let distant = self.containers.iter().filter(|((_, node), _)| self.elsewhere.contains(node));
+        let hosts = BTreeSet::from_iter(distant.filter_map(|(_, labels)| labels.get(HOST)));
+        let hosts = Box::from_iter(hosts.into_iter().cloned());
+        (!hosts.is_empty()).then(|| pods([(HOST.to_owned(), Operator::NotIn(hosts))]))
+    }
+
     fn update(&mut self) -> Vec<Change> {
         let wanted = BTreeMap::from_iter(
             self.wanted().into_iter().map(|policy| (Arc::clone(&policy.name), Arc::new(policy))),
@@ -124,8 +143,10 @@ impl Isolation {
             let mut all = self.containers.iter();
             service.is_external() && all.any(|((id, _), labels)| may_select(service, id, labels))
         });
-        let of_groups =
-            groups.into_iter().map(|(digest, labels)| policy(digest, labels, &confined));
+        let site = self.at_this_site();
+        let of_groups = groups
+            .into_iter()
+            .map(|(digest, labels)| policy(digest, labels, &confined, site.as_ref()));
         let mut policies = Vec::from_iter(of_groups);
         policies.extend(external.map(|service| external_policy(service, &confined)));
         policies.extend(services.map(|service| service_policy(service)));
@@ -239,15 +260,21 @@ fn closed_to_confined(networks: &[&str], confined: &[Arc<str>]) -> Option<Policy
         .then(|| rule("from an internal network", PolicyAction::Deny, Some(peers)))
 }
 
-fn policy(digest: &Arc<str>, labels: &Labels, confined: &[Arc<str>]) -> ClusterPolicy {
+fn policy(
+    digest: &Arc<str>,
+    labels: &Labels,
+    confined: &[Arc<str>],
+    site: Option<&PodSelection>,
+) -> ClusterPolicy {
     let networks = Vec::from_iter(networks(labels));
     let for_all = opening("published ports", labels, "", None);
+    let for_site = opening("ports published for this site", labels, FOR_SITE, site.cloned());
     let for_host = labels.get(HOST).and_then(|host| {
         let neighbors = pods([(HOST.to_owned(), Operator::In([Arc::clone(host)].into()))]);
         opening("ports published for this host", labels, host, Some(neighbors))
     });
 
-    let open = Vec::from_iter(for_all.into_iter().chain(for_host));
+    let open = Vec::from_iter(for_all.into_iter().chain(for_site).chain(for_host));
     let exception = open.first().and_then(|_| closed_to_confined(&networks, confined));
     let closed = rule("no common network", PolicyAction::Deny, Some(strangers(&networks)));
     let ingress = exception.into_iter().chain(open).chain([closed]);
@@ -271,7 +298,7 @@ fn policy(digest: &Arc<str>, labels: &Labels, confined: &[Arc<str>]) -> ClusterP
 /// If the policy would separate two containers that have these labels and a network.
 pub fn check_container_labels(text: &str) {
     let labels: Labels = text.lines().filter_map(|line| line.split_once('=')).collect();
-    let policy = policy(&"digest".into(), &labels, &[]);
+    let policy = policy(&"digest".into(), &labels, &[], None);
     let denials = policy.ingress.iter().filter(|rule| rule.action == PolicyAction::Deny);
     let mut peers = denials.flat_map(|rule| rule.peers.iter().flatten());
     let is_denied =

@@ -4,7 +4,7 @@
 //!
 //! | label | value |
 //! | --- | --- |
-//! | `port.weft.io/PROTOCOL-FIRST-LAST` | these container ports are published: empty, or the only host whose containers may use them |
+//! | `port.weft.io/PROTOCOL-FIRST-LAST` | these container ports are published: empty, `site`, or the only host whose containers may use them |
 //! | `weft.io/host` | a digest that the containers of one host share |
 //! | `weft.io/isolation` | a digest of the networks and ports |
 
@@ -21,6 +21,7 @@ pub use objects::membership::{
     IPV6_DISABLED, Membership, NETWORK, OWN_DNS, added, own_server_labels, own_servers, set_added,
     spared, spared_labels,
 };
+use overlay::alias::is_private;
 
 /// The network that `weft containers setup` creates by default.
 pub const DEFAULT_NETWORK: &str = "weft";
@@ -34,6 +35,8 @@ pub(crate) const ADDRESS_IN: &str = "weft.io/address-in";
 pub(crate) const SERVES: &str = "weft.io/address-serves";
 pub(crate) const HOST: &str = "weft.io/host";
 const PORT: &str = "port.weft.io/";
+/// The value of such a label if the ports are on a private address, which other sites cannot reach.
+pub(crate) const FOR_SITE: &str = "site";
 /// Only in the node's own records: the order in which a container got its interfaces.
 pub const RANK: &str = "weft.io/interface";
 /// Likewise: how many of an interface's last [`Membership::fixed`] addresses Weft has chosen.
@@ -181,10 +184,12 @@ pub fn merged_labels(
     let host =
         interfaces.first().map(|held| short_digest(&held.record.boot_id)).unwrap_or_default();
     let is_forwarded = |ip: Option<IpAddr>| ip.is_none_or(|ip| !ip.is_loopback());
-    let is_public =
+    let is_shared =
         |ip: Option<IpAddr>| ip.is_none_or(|ip| ip.is_unspecified() || reachable.contains(&ip));
-    labels.extend(port_labels(interfaces, |ip| is_forwarded(ip) && !is_public(ip), &host));
-    labels.extend(port_labels(interfaces, is_public, ""));
+    let is_in_lan = |ip: Option<IpAddr>| ip.is_some_and(is_private);
+    labels.extend(port_labels(interfaces, |ip| is_forwarded(ip) && !is_shared(ip), &host));
+    labels.extend(port_labels(interfaces, |ip| is_shared(ip) && is_in_lan(ip), FOR_SITE));
+    labels.extend(port_labels(interfaces, |ip| is_shared(ip) && !is_in_lan(ip), ""));
     labels.insert(HOST.to_owned(), host);
 
     let isolating =
@@ -221,8 +226,8 @@ fn port_labels(
     runs.map(label).collect()
 }
 
-/// Returns the container ports in a pod's labels that are published for `host`, or for all if that is
-/// empty, with their IP protocol numbers.
+/// Returns the container ports in a pod's labels that are published for `host`, which may also be [`FOR_SITE`]
+/// or empty for all, with their IP protocol numbers.
 pub(crate) fn published_ports(
     labels: &Labels,
     host: &str,

@@ -138,6 +138,10 @@ impl ClusterView {
         if !changes.is_empty() {
             self.apply(cx, changes);
         }
+
+        let policies = self.isolation.set_elsewhere(addresses.elsewhere());
+        self.apply_derived(cx, policies);
+
         cx.dirty.objects.merge(self.shared.write().set_further_addresses(addresses.further()));
         !cx.dirty.objects.is_empty()
     }

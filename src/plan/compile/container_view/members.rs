@@ -79,7 +79,8 @@ pub(super) fn udp_publishers(
     let mut by_host = BTreeMap::<IpAddr, BTreeSet<IpAddr>>::new();
     for pod in state.pods() {
         let Some(node) = &pod.node else { continue };
-        let mut ports = membership::published_ports(&pod.labels, "");
+        let scopes = ["", membership::FOR_SITE].into_iter();
+        let mut ports = scopes.flat_map(|scope| membership::published_ports(&pod.labels, scope));
         let publishes_udp = ports.any(|(protocol, _)| protocol == Protocol::Udp.number());
         if !publishes_udp || pod.addresses.iter().any(|address| own.contains(address)) {
             continue;

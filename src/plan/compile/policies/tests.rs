@@ -259,6 +259,51 @@ fn a_linked_cluster_reaches_only_the_default_network_and_exported_ports() {
 }
 
 #[test]
+fn a_port_on_a_lan_address_is_closed_to_the_other_networks_of_other_sites() {
+    use vswitch::policy::{Question, evaluate};
+
+    use crate::compile::isolation::Isolation;
+    use crate::inputs::membership::{FOR_SITE, HOST, ISOLATION, NETWORK};
+
+    let container = |(number, host, network): (u8, &str, &str)| {
+        let key = format!("{NETWORK}{network}");
+        let labels = [
+            (key.as_str(), ""),
+            (ISOLATION, network),
+            (HOST, host),
+            ("port.weft.io/6-80-80", FOR_SITE),
+            ("port.weft.io/6-443-443", ""),
+        ];
+        Change::SetPod(PodFact {
+            node: host.into(),
+            labels: labels.into_iter().collect(),
+            ..attached(&format!("c{number}"), &format!("10.0.0.{number}"))
+        })
+    };
+    let members = [(1, "nas", "own"), (2, "pc", "other"), (3, "vps", "other"), (4, "vps", "own")];
+    let mut changes = Vec::from(members.map(container));
+
+    let mut isolation = Isolation::default();
+    isolation.extend(&mut changes);
+    changes.extend(isolation.set_elsewhere(["vps".into()].into()));
+
+    let mut node = Node::new();
+    let delta = node.state.apply(changes);
+    node.tables.update(&node.state, &delta);
+
+    let passing = |port| {
+        [2, 3, 4].map(|client| {
+            let [from, to] = [client, 1].map(|last| IpAddr::from([10, 0, 0, last]));
+            let traffic = Traffic::Port { protocol: vswitch::service::Protocol::Tcp, port };
+            let question = Question { from, to, traffic, is_own_node: false };
+            evaluate(node.tables.table(), &question).passes()
+        })
+    };
+    assert_eq!(passing(80), [true, false, true]);
+    assert_eq!(passing(443), [true, true, true]);
+}
+
+#[test]
 fn audit_mode_keeps_container_networks_apart() {
     use vswitch::policy::{Question, evaluate};
 
