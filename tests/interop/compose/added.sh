@@ -50,6 +50,7 @@ inside n2 far sh -ec 'iptables -A OUTPUT -d 172.22.1.116 -j ACCEPT; iptables -A 
 gets n2 far 172.22.1.116
 inside n2 far busybox ping -c1 -w5 172.22.1.116
 not gets n2 far 172.22.1.10
+inside n2 far iptables --flush
 
 # It can be the source of a connection.
 inside n1 holder curl -fsS -m 9 --interface 172.22.1.100 172.22.1.11
