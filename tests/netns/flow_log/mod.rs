@@ -15,7 +15,7 @@ use weft::lab::{Lab, LabConfig, WORLD};
 use crate::common::manual::{follow, script};
 use crate::common::place::pod;
 use crate::common::service::{Connection, address, serve};
-use crate::common::{TestLab, eventually, require_labs, require_programs, within};
+use crate::common::{TestLab, eventually, require_labs, require_programs, run, within};
 
 const PATIENCE: Duration = Duration::from_secs(30);
 
@@ -71,6 +71,14 @@ fn shop(name: &str, extra: &str) -> TestLab {
         });
     }
     lab
+}
+
+/// Returns the shop's NodePort once n1 steers it into the switch, which is after the API lists the Service.
+#[track_caller]
+fn node_port(lab: &Lab) -> SocketAddr {
+    let node = lab.namespace("n1").unwrap();
+    eventually("the NodePort is open", || run(&node, "nft list table inet weft").contains("30080"));
+    "192.168.77.1:30080".parse().unwrap()
 }
 
 /// Replaces the policies, and waits until both nodes have them.

@@ -8,8 +8,8 @@ use weft::lab::WORLD;
 use weft::lab::probe::{Amount, Ping, Transfer};
 
 use super::{
-    DB, JOB, ONLY_WEB, PATIENCE, SERVICE, WEB, at, connect, is_denied, report, set_policies, shop,
-    wait_for_edges,
+    DB, JOB, ONLY_WEB, PATIENCE, SERVICE, WEB, at, connect, is_denied, node_port, report,
+    set_policies, shop, wait_for_edges,
 };
 use crate::common::capture::{self, Capture, require_capture};
 use crate::common::manual::shell;
@@ -104,7 +104,7 @@ fn each_connection_has_its_names_and_its_rule_in_the_kernel() {
 fn each_connection_has_its_names_and_its_rule(extra: &str) {
     require_programs(&[NFT]);
     let lab = shop("names", extra);
-    connect(&lab, WORLD, "192.168.77.1:30080".parse().unwrap());
+    connect(&lab, WORLD, node_port(&lab));
     connect(&lab, "n1", at(&lab, DB, 9090));
     connect(&lab, DB, "203.0.113.10:8080".parse().unwrap());
     Ping::new(at(&lab, WEB, 0).ip()).run(&lab.namespace(JOB).unwrap()).unwrap();

@@ -6,7 +6,7 @@ use std::net::{SocketAddr, UdpSocket};
 use weft::lab::WORLD;
 
 use super::{
-    DB, JOB, PATIENCE, PORTS, SERVICE, WEB, at, connect, is_denied, set_policies, shop,
+    DB, JOB, PATIENCE, PORTS, SERVICE, WEB, at, connect, is_denied, node_port, set_policies, shop,
     wait_for_edges,
 };
 use crate::common::manual::shell;
@@ -50,7 +50,7 @@ fn the_suggestions_allow_the_recorded_traffic_and_deny_all_other_pairs() {
         (JOB, at(&lab, WEB, 9090)),
         (JOB, "10.96.0.81:80".parse().unwrap()),
         (DB, external(9090)),
-        (WORLD, "192.168.77.1:30080".parse().unwrap()),
+        (WORLD, node_port(&lab)),
     ];
     let mut open = recorded.map(|(from, to)| connect(&lab, from, to));
     // After one request, only the server sends.
