@@ -63,3 +63,14 @@ eventually has_moved
 all_hear 172221100 TCP:172.22.1.100:7
 all_hear 172221100 UDP:172.22.1.100:7
 all_hear 22100 'TCP:[fd22::100]:7'
+
+# A link-local address works in a subnet, and is reported elsewhere.
+on n1 docker network create -d weft --ipam-driver weft plain
+serve n1 stray --network plain --link-local-ip 169.254.170.2
+eventually answers 'link-local address 169.254.170.2 of the container stray' n1 weft status -o json
+on n1 docker rm -f stray
+on n1 docker network create -d weft --ipam-driver weft --subnet 169.254.170.0/24 credentials
+serve n1 endpoint --network credentials --ip 169.254.170.2
+serve n1 task --network credentials
+eventually gets n1 task 169.254.170.2
+eventually is_healthy n1

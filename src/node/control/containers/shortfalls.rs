@@ -31,7 +31,9 @@ pub(super) fn of(own: &Membership, ranges: &[IpNetwork]) -> Option<&'static str>
 
 /// Describes the first shortfall of a local container.
 pub(super) fn problem(pods: &LocalPods, of_host: &BTreeSet<IpAddr>) -> Option<String> {
-    let of_container = |held| recorded(held).or_else(|| ipv6_port(pods, held, of_host));
+    let of_container = |held| {
+        recorded(held).or_else(|| link_local(pods, held)).or_else(|| ipv6_port(pods, held, of_host))
+    };
     pods.ipam().iter().find_map(of_container)
 }
 
@@ -50,6 +52,17 @@ fn recorded(held: &Allocation) -> Option<String> {
              letters, digits, `-`, `_` and `.`"
         )
     })
+}
+
+/// Docker does not tell a driver about such an address, so it cannot be refused.
+fn link_local(pods: &LocalPods, held: &Allocation) -> Option<String> {
+    let address = pods.link_local_address(&held.attachment)?;
+    let name = &held.record.pod.as_ref()?.name;
+    let network = membership::network_of(held)?;
+    Some(format!(
+        "no other container reaches the link-local address {address} of the container {name}. Give \
+         the network {network} a `subnet` that contains it, and use it as a fixed address"
+    ))
 }
 
 /// Docker serves such a port through a proxy, which would hide the client from policies and firewalls.

@@ -3,7 +3,7 @@
 use std::net::IpAddr;
 
 use cni::link::{ADDED_MAX, ExistingInterface, LinkError};
-use ipam::Allocation;
+use ipam::{Allocation, Attachment};
 use plan::inputs::membership::{self, IPV6_DISABLED};
 
 use super::LocalPods;
@@ -24,7 +24,28 @@ pub(super) fn read(
     Ok(Some(added.take(ADDED_MAX).collect()))
 }
 
+/// Returns an IPv4 link-local address that a container's network does not carry, as from `--link-local-ip`.
+pub(super) fn link_local(
+    interface: &mut ExistingInterface,
+    held: &Allocation,
+) -> Result<Option<IpAddr>, LinkError> {
+    let Some(own) = membership::of_interface(held) else { return Ok(None) };
+    let is_link_local = |address: &IpAddr| matches!(address, IpAddr::V4(v4) if v4.is_link_local());
+    let is_carried = |address: &IpAddr| {
+        held.addresses().any(|own| own == *address)
+            || own.subnets.iter().any(|subnet| subnet.contains(*address))
+    };
+
+    let addresses = interface.addresses()?.into_iter();
+    Ok(addresses.filter(is_link_local).find(|address| !is_carried(address)))
+}
+
 impl LocalPods {
+    /// Returns the address that [`link_local`] has last found for an interface.
+    pub(in crate::control) fn link_local_address(&self, attachment: &Attachment) -> Option<IpAddr> {
+        self.attached.get(attachment)?.link_local
+    }
+
     /// Returns the records that differ from their interfaces in those addresses, or in having IPv6, with new labels.
     pub(in crate::control) fn with_changed_addresses(&self) -> Vec<Allocation> {
         let changed = self.attached.iter().filter_map(|(attachment, port)| {

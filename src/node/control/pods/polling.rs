@@ -89,6 +89,7 @@ impl LocalPods {
             port.next_hops =
                 next_hops::pin(&mut interface, held, &self.known_pods, &port.next_hops)?;
             port.added = added_addresses::read(&mut interface, held)?;
+            port.link_local = added_addresses::link_local(&mut interface, held)?;
             let has_ipv6_disabled = listeners::has_ipv6_disabled(held, &mut interface)?;
             port.has_ipv6_disabled = Some(has_ipv6_disabled);
             port.ipv4_only = listeners::ipv4_only(held, &netns.path, has_ipv6_disabled)?;

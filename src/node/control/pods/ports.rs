@@ -45,6 +45,8 @@ pub(in crate::control) struct Attached {
     pub(super) next_hops: Vec<IpAddr>,
     /// The addresses that it has added in its network's subnet. `None` without one, or if that is unknown.
     pub(super) added: Option<Vec<IpAddr>>,
+    /// A link-local address that it has outside those subnets.
+    pub(super) link_local: Option<IpAddr>,
     /// A published port whose server has no IPv6 socket or address.
     pub(super) ipv4_only: Option<ipam::HostPort>,
     /// `None` until the first poll.
@@ -136,6 +138,7 @@ impl LocalPods {
             down_since: None,
             next_hops: Vec::new(),
             added: None,
+            link_local: None,
             ipv4_only: None,
             has_ipv6_disabled: None,
             shadowed: Vec::new(),
