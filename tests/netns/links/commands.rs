@@ -69,6 +69,7 @@ fn an_invitation_works_once_and_either_cluster_can_end_the_link() {
 
     shell(&lab, "weft link remove --node n3 east");
     wait_for_problem(&lab, "n1", "west has not removed the link");
+    wait_for_problem(&lab, "n1", "If west is behind NAT, a gateway of either cluster needs");
     assert_eq!(link_status(&lab, "n1", "west").unwrap().state, LinkPhase::Down);
     shell(&lab, "weft link remove --node n2 west");
     eventually("n1 has removed it", || link_status(&lab, "n1", "west").is_none());

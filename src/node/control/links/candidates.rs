@@ -3,21 +3,13 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use clusterset::link::{GATEWAYS_MAX, Gateway, Link};
+use clusterset::link::{Gateway, Link};
 use overlay::alias::is_alias;
 use overlay::subnet::Member;
 use plan::inputs::peer_capabilities::PeerCapabilities;
 
 use super::Links;
-
-/// How long a gateway that Weft has chosen may be down. A reboot takes less.
-const ABSENCE_MAX: Duration = Duration::from_secs(300);
-
-/// The number of running gateways that a link should have.
-const PRESENT_MIN: usize = 2;
-
-/// How long a gateway may be down before it no longer counts as running.
-const OUTAGE_MAX: Duration = Duration::from_secs(10);
+use super::replacement::{self, Candidate};
 
 /// Since when each gateway's node is not alive.
 pub(super) type Absences = BTreeMap<String, Instant>;
@@ -80,40 +72,27 @@ impl Links<'_> {
     }
 
     fn repaired(&self, link: &Link, now: Instant) -> Link {
-        let is_absent_for = |gateway: &Gateway, time: Duration| {
-            self.state.absences.get(&gateway.node).is_some_and(|since| *since + time <= now)
-        };
         let is_new = |new: &Gateway| link.own.gateways.iter().all(|old| old.node != new.node);
-        let mut spare = self.candidates().into_iter().filter(is_new);
+        let describe = |gateway| self.candidate(gateway, now);
+        let gateways = link.own.gateways.iter().cloned().map(describe).collect();
+        let spare = self.candidates().into_iter().filter(is_new).map(describe).collect();
 
         let mut repaired = link.clone();
-        let gateways = &mut repaired.own.gateways;
-        let lost = gateways
-            .iter_mut()
-            .filter(|old| old.endpoint.is_none() && is_absent_for(old, ABSENCE_MAX));
-        for (old, new) in lost.zip(&mut spare) {
-            tracing::info!(
-                cluster = link.title(),
-                "{} replaces the gateway {}",
-                new.node,
-                old.node
-            );
-            *old = new;
-        }
-
-        // A cluster behind NAT learns of a new gateway only through an old one, so this cannot wait
-        // for the last. The others stay, because a firewall may admit only them.
-        let present = gateways.iter().filter(|old| !is_absent_for(old, OUTAGE_MAX)).count();
-        if present < PRESENT_MIN
-            && let Some(new) = spare.next()
-        {
-            tracing::info!(cluster = link.title(), "{} becomes a further gateway", new.node);
-            let absent = gateways.iter().position(|old| is_absent_for(old, OUTAGE_MAX));
-            if let Some(ix) = absent.filter(|_| gateways.len() >= GATEWAYS_MAX) {
-                gateways.remove(ix);
-            }
-            gateways.push(new);
+        repaired.own.gateways = replacement::replaced(gateways, spare);
+        if repaired.own.gateways != link.own.gateways {
+            let names = repaired.own.gateways.iter().map(|gateway| gateway.node.as_str());
+            let names = Vec::from_iter(names).join(", ");
+            tracing::info!(cluster = link.title(), "the link's gateways are now {names}");
         }
         repaired
+    }
+
+    fn candidate(&self, gateway: Gateway, now: Instant) -> Candidate {
+        let since = self.state.absences.get(&gateway.node);
+        let absence = since.map_or(Duration::ZERO, |since| now.duration_since(*since));
+
+        let mut members = self.node.map().members.values();
+        let has_alias = members.any(|it| it.name == gateway.node && is_alias(it.underlay));
+        Candidate { is_behind_nat: has_alias && gateway.endpoint.is_none(), absence, gateway }
     }
 }

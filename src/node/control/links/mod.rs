@@ -7,6 +7,7 @@ mod gateway;
 mod imports;
 mod names;
 mod questions;
+mod replacement;
 mod report;
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -12,7 +12,7 @@ use clusterset::table::BYTES_MAX;
 use conf::ObjectSource;
 use conf::cluster::{ClusterState, ObjectName};
 use ipnetwork::IpNetwork;
-use overlay::alias::is_alias;
+use overlay::alias::{is_alias, is_private};
 use plan::inputs::peer_capabilities::PeerCapabilities;
 
 use super::Links;
@@ -117,7 +117,8 @@ impl Links<'_> {
         let failed = Vec::from_iter(failed.map(describe)).join(", ");
         let current =
             self.with_current_addresses(link).peer.into_iter().flat_map(|peer| peer.endpoints);
-        let tried = Vec::from_iter(current.flatten().map(|endpoint| endpoint.to_string()));
+        let current = Vec::from_iter(current.flatten());
+        let tried = Vec::from_iter(current.iter().map(ToString::to_string));
         let check = match &tried[..] {
             [] => format!(
                 "Check that {name} reaches UDP port {} of this cluster's gateways",
@@ -128,10 +129,17 @@ impl Links<'_> {
         let replace = "`weft link gateways` replaces a gateway";
         if carriers.is_empty() {
             let phase = if link.is_unconfirmed() { LinkPhase::Connecting } else { LinkPhase::Down };
+            let behind_nat = match current.iter().all(|endpoint| is_private(endpoint.ip())) {
+                true => format!(
+                    " If {name} is behind NAT, a gateway of either cluster needs a public address, \
+                     which you can give as NODE=ADDRESS."
+                ),
+                false => String::new(),
+            };
             return (
                 phase,
                 Some(format!(
-                    "the link to {name} is down: {failed}. {check}, and that {name} has not removed the link. {replace}"
+                    "the link to {name} is down: {failed}. {check}, and that {name} has not removed the link.{behind_nat} {replace}"
                 )),
             );
         }
