@@ -98,7 +98,7 @@ const PATHS: [Path; 15] = [
         description: "connections from pod addresses to this host",
     },
     Path {
-        name: "local",
+        name: LOCAL,
         hook: "output",
         matches: &["oifname WEFT"],
         description: "packets from this node to pods",
@@ -159,6 +159,12 @@ const HOOKS: [(&str, Option<i32>, &str); 4] = [
 /// The only path that overlaps others. Those do not have a pod's address as their source.
 const ALL_OF_PODS: &str = "pods";
 
+/// The path of the host's own packets for pods.
+const LOCAL: &str = "local";
+
+/// The counter of those that Weft itself rejects between that path's counters.
+pub(super) const LOCAL_REJECTED: &str = "local_rejected";
+
 /// The path of the packets that Weft's own rules count and drop, because they would miss the tunnel.
 pub(super) const UNENCRYPTED: &str = "unencrypted";
 
@@ -205,6 +211,7 @@ pub(super) fn rules(host: &HostRules<'_>, checks: &str) -> String {
             let _ = writeln!(counting, "chain {chain} {{\n{rules}}}");
         }
     }
+    let _ = writeln!(declarations, "counter {LOCAL_REJECTED} {{ }}");
     declarations + checks + &counting.replace("WEFT", &format!("\"{}\"", host.interface))
 }
 
@@ -236,7 +243,8 @@ impl FirewallDrops {
             let read =
                 |stage| counters.get(&format!("{}_{stage}", path.name)).copied().unwrap_or(0);
             let was_blocked = state.is_blocked();
-            state.update(read("seen"), read("passed"), ruleset_changed, now);
+            let seen = read("seen").saturating_sub(read("rejected"));
+            state.update(seen, read("passed"), ruleset_changed, now);
             if path.name == ROUTED && !has_own_policy {
                 state.dropped = 0;
             }
@@ -332,7 +340,7 @@ fn suspects(json: &[u8], hooks: &[&str]) -> serde_json::Result<Vec<String>> {
     chains.retain(|chain| {
         chain.r#type == "filter"
             && hooks.contains(&chain.hook.as_str())
-            && chain.table != nft::TABLE
+            && chain.table.split('.').next() != Some(nft::TABLE)
     });
     if chains.iter().any(|chain| chain.policy == "drop") {
         chains.retain(|chain| chain.policy == "drop");
@@ -355,6 +363,16 @@ mod tests {
         assert!(state.is_blocked(), "a short silence does not clear it");
         state.update(14, 2, false, now);
         assert!(!state.is_blocked());
+    }
+
+    #[test]
+    fn what_weft_rejects_is_not_blamed_on_a_firewall() {
+        let is_blamed = |rejected| {
+            let counters = [("local_seen".to_owned(), 5), (LOCAL_REJECTED.to_owned(), rejected)];
+            FirewallDrops::default().update(&counters.into(), false, false, Instant::now())
+        };
+        assert!(is_blamed(0));
+        assert!(!is_blamed(5));
     }
 
     #[test]

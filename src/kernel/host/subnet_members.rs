@@ -8,6 +8,7 @@ use plan::outputs::host::TableHost;
 
 use super::added_tags;
 use super::container_subnets::chain;
+use super::firewall_drops::LOCAL_REJECTED;
 use super::member_maps::MemberMaps;
 use super::nft::{family, list};
 
@@ -133,7 +134,8 @@ impl Rules {
         self.to_members += &format!("dnat {ip} to {ip} daddr map @real_{ip}\n");
         self.from_members += &format!("snat {ip} to {ip} saddr map @shown_{ip}\n");
         self.no_member += &format!(
-            "{for_subnet} ct state new ct status & dnat == 0 counter reject with icmpx type host-unreachable\n"
+            "{for_subnet} ct state new ct status & dnat == 0 counter name {LOCAL_REJECTED} \
+             reject with icmpx type host-unreachable\n"
         );
         // A container that has just started retransmits once it has its own rules.
         self.closed += &format!("{for_subnet} ct status & dnat == 0 counter drop\n");

@@ -129,6 +129,8 @@ inside n2 fixed iptables -F
 # The host reaches the members on all hosts. Its programs and its firewall see its own at their addresses.
 for target in "$web" 172.22.1.254; do eventually on n1 curl -fsS -m 3 "$target"; done
 refuses 'No route to host' n1 socat -u TCP4:172.22.1.9:80 -
+# The status must not take that for a firewall's doing.
+answers 'packets [1-9]' n1 nft list counter inet weft local_rejected
 on n1 socat UDP4-RECVFROM:7,fork SYSTEM:'read line; echo $SOCAT_PEERADDR' &
 for target in 172.22.1.1 192.168.77.1; do eventually is_seen_as n1 web $target "$web"; done
 on n1 busybox httpd -h "$lab/rootfs/www" -p 99
