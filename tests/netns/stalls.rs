@@ -26,6 +26,9 @@ const BEYOND_ADMIN_TIMEOUT: Duration = Duration::from_secs(8);
 /// Longer than the second after which another node takes a LoadBalancer IP.
 const BEYOND_FAILOVER: Duration = Duration::from_millis(1500);
 
+/// Longer than a starting daemon waits for the names of its seeds.
+const BEYOND_RESOLVING: Duration = Duration::from_millis(250);
+
 /// Longer than gossip takes to declare a silent node dead.
 const BEYOND_FAILURE_DETECTION: Duration = Duration::from_secs(8);
 
@@ -144,6 +147,35 @@ fn a_slow_handover_beside_a_busy_node_moves_no_load_balancer_ip() {
         successor
     });
     lab.kill(announcer).unwrap();
+    daemon::stop(successor);
+    lab.finish();
+}
+
+/// Peers would otherwise take the node for dead while it configures the host.
+#[test]
+fn gossip_starts_early_although_the_underlay_is_slow_to_open() {
+    require_labs();
+    require_programs(&[STRACE]);
+    let mut lab = TestLab::up(LabConfig { nodes: 2, ..LabConfig::new("slow-underlay") });
+    let log = daemon::log(&lab, "n1");
+    let has_logged = |text: &str| fs::read_to_string(&log).unwrap().contains(text);
+
+    let old = lab.state().node("n1").unwrap().daemon.unwrap();
+    old.signal(Signal::STOP).unwrap();
+    let successor = daemon::start(&lab, "n1", &["--take-over"], |text| text);
+    eventually("the successor runs", || has_logged("weftd is starting"));
+    let threads = Threads::Of(successor.id().try_into().unwrap());
+    let slow_sockets = SlowCalls::start(&lab, threads, "bind", BEYOND_RESOLVING);
+    old.signal(Signal::CONT).unwrap();
+
+    eventually("the tunnel is open", || has_logged("DNS upstream resolvers configured"));
+    drop(slow_sockets);
+    eventually("the successor has started", || has_logged("daemon-started"));
+
+    let text = fs::read_to_string(&log).unwrap();
+    let (startup, _) = text.split_once("daemon-started").unwrap();
+    assert!(startup.contains("code=\"lease-"), "{text}");
+    lab.kill("n1").unwrap();
     daemon::stop(successor);
     lab.finish();
 }

@@ -51,9 +51,6 @@ const SESSION_TICK: Duration = Duration::from_millis(250);
 /// Interval for checking or selecting the underlay.
 const UNDERLAY_INTERVAL: Duration = Duration::from_secs(2);
 
-/// How long reattaching existing pods waits for the underlay's MTU.
-const UNDERLAY_WAIT: Duration = Duration::from_millis(200);
-
 /// How long configuring the host waits for peers to confirm the lease, which resumes their traffic.
 const LEASE_WAIT: Duration = Duration::from_millis(300);
 
@@ -183,11 +180,7 @@ impl Daemon {
         underlay.follow_node(&control).await?;
         if let Some(placed) = &placed {
             underlay.choose(placed, &control);
-        }
-        // Selection is immediate unless a seed's name must be resolved. Neither existing pods nor
-        // the service manager should wait for that.
-        if let Ok(chosen) = timeout(UNDERLAY_WAIT, underlay.chosen()).await {
-            chosen?;
+            underlay.chosen_unless_resolving().await?;
         }
         let liveness = Executor::urgent("weft-gossip").context("cannot start gossip")?;
         // Start gossip before signalling readiness, because its state file may be corrupt. It

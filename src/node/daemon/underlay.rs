@@ -19,6 +19,7 @@ use overlay::alias::is_private;
 use overlay::interfaces::{InterfaceAddress, interfaces};
 use overlay::underlay::{Underlay, UnderlaySelector, select, source_towards};
 use overlay::underlay_pin::{self, Pin, routed_elsewhere};
+use tokio::sync::Notify;
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
@@ -34,6 +35,9 @@ const STRANDED_AFTER: Duration = Duration::from_secs(15);
 
 /// Number of route lookups that must miss the underlay address before the route counts as moved.
 const LOOKUPS_MAX: u32 = 64;
+
+/// How long a starting daemon waits for the seeds' names.
+const RESOLVE_WAIT: Duration = Duration::from_millis(200);
 
 /// How long an exit waits for the pin to be saved.
 const FLUSH_MAX: Duration = Duration::from_secs(2);
@@ -172,6 +176,8 @@ pub(super) struct UnderlayAddress {
     known: Option<Selected>,
     seeds: Seeds,
     choosing: Option<JoinHandle<Result<Option<Choice>>>>,
+    /// Notified when a selection has the seeds' addresses.
+    resolved: Arc<Notify>,
     checks_without_address: u32,
     /// The interface through which the seeds are routed, if it is not the one in use.
     routed_through: Option<String>,
@@ -197,6 +203,7 @@ impl UnderlayAddress {
             known: None,
             seeds: Seeds::default(),
             choosing: None,
+            resolved: Arc::default(),
             checks_without_address: 0,
             routed_through: None,
             is_pinned: false,
@@ -303,8 +310,17 @@ impl UnderlayAddress {
             duration: self.started.elapsed(),
             is_stranded: self.is_encrypted && self.last_found.elapsed() >= STRANDED_AFTER,
         };
-        let choice = choose(config, control.clone(), public, search);
+        let choice = choose(config, control.clone(), public, search, Arc::clone(&self.resolved));
         self.choosing = Some(tokio::spawn(choice));
+    }
+
+    /// Waits for the first selection, unless a seed's name is slow to resolve. Neither existing pods nor
+    /// the service manager should wait for that. The rest has no timeout, because gossip starts after it.
+    pub(super) async fn chosen_unless_resolving(&mut self) -> Result<()> {
+        if timeout(RESOLVE_WAIT, self.resolved.notified()).await.is_ok() {
+            self.chosen().await?;
+        }
+        Ok(())
     }
 
     /// Waits for the running selection, or forever if there is none. Returns whether the address
@@ -461,11 +477,14 @@ async fn choose(
     control: SharedControl,
     public: Option<IpAddr>,
     search: Search,
+    resolved: Arc<Notify>,
 ) -> Result<Option<Choice>> {
     let Search { limit, former, duration, is_stranded } = search;
     let is_auto = config.underlay.address == UnderlaySelector::Auto;
     let mut seeds =
         if is_auto { Seeds::resolve(&config, duration).await } else { Seeds::default() };
+    resolved.notify_one();
+
     // A failed lookup is no reason to fall back to the default route.
     if is_auto && seeds.addresses.is_empty() && matches!(limit, Limit::None) {
         return Ok(None);
