@@ -24,6 +24,8 @@ const PROBE_SIZES: [u16; 10] =
 /// The size in use is probed at every fourth beat, and the larger ones at every 48th.
 const BEATS_PER_PROBE: u32 = 4;
 const BEATS_PER_SEARCH: u32 = 48;
+/// The number of beats after which a path without a confirmed probe counts as too narrow.
+const FIRST_PROBE_BEATS: u32 = 8;
 /// How long a received probe counts. That outlasts three lost ones.
 const PROBE_LIFE: Duration = Duration::from_secs(5);
 
@@ -58,6 +60,9 @@ pub struct LinkState {
     pub via: Option<SocketAddr>,
     /// The longest packet of a pod that fits, unless no probe has passed.
     pub mtu: Option<u16>,
+    /// Whether the first probes may still be confirmed.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_probing: bool,
     /// Why the other cluster has refused this one.
     pub refusal: Option<String>,
 }
@@ -85,6 +90,8 @@ struct Remote {
     heard: Option<(Instant, Heartbeat)>,
     /// When a probe of each size has last arrived.
     probed: [Option<Instant>; PROBE_SIZES.len()],
+    /// The number of beats for which it has been heard.
+    beats: u32,
 }
 
 impl Remote {
@@ -219,7 +226,9 @@ impl Session {
             self.send_datagram(self.destinations(slot), offer);
         }
         self.send_heartbeat(slot, now);
-        let remote = &self.remotes[usize::from(slot)];
+
+        let remote = &mut self.remotes[usize::from(slot)];
+        remote.beats = if remote.heard.is_some() { remote.beats.saturating_add(1) } else { 0 };
         let Some((heartbeat, to)) = remote.heartbeat().zip(remote.source) else { return };
         let is_due = |size: &u16| match heartbeat.mtu {
             None => true,
@@ -268,7 +277,9 @@ impl Session {
         let size = chosen
             .and_then(|(.., heartbeat)| heartbeat.mtu.filter(|size| PROBE_SIZES.contains(size)));
         let mtu = size.zip(via).map(|(size, via)| inner_mtu(size - OVERHEAD, via.ip()));
-        let state = LinkState { via, mtu, refusal: self.refusal.clone().filter(|_| via.is_none()) };
+        let is_new = chosen.is_some_and(|(_, remote, _)| remote.beats < FIRST_PROBE_BEATS);
+        let refusal = self.refusal.clone().filter(|_| via.is_none());
+        let state = LinkState { via, mtu, is_probing: is_new && mtu.is_none(), refusal };
         let event = Event::State(state, chosen.map(|(.., heartbeat)| usable(&heartbeat.endpoints)));
         if self.reported.as_ref() != Some(&event) {
             self.reported = Some(event.clone());

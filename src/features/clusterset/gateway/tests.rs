@@ -161,6 +161,22 @@ fn the_other_gateway_takes_over_from_one_that_is_dead_or_cut_off() {
 }
 
 #[test]
+fn a_path_is_too_narrow_only_once_its_probes_have_failed() {
+    let is_too_narrow =
+        |state: &LinkState| state.via.is_some() && state.mtu.is_none() && !state.is_probing;
+
+    let mut wide = Network::new();
+    wide.within(5.0, |network| {
+        assert!(!network.states.values().any(is_too_narrow), "{:?}", network.states);
+        network.states.values().all(|state| state.mtu.is_some())
+    });
+
+    let mut narrow = Network::new();
+    narrow.mtu = 1200;
+    narrow.within(5.0, |network| network.states.values().all(is_too_narrow));
+}
+
+#[test]
 fn the_mtu_follows_the_path() {
     let mut network = Network::up();
     for (path, seconds, of_pods) in

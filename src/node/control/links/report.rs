@@ -102,6 +102,9 @@ impl Links<'_> {
         let describe = |gateway: &Gateway| {
             let node = &gateway.node;
             match self.gateways().live(link).find(|(member, _)| member.name == *node) {
+                None if !self.node.map().members.values().any(|it| it.name == *node) => {
+                    format!("{node} has been renamed or removed")
+                }
                 None => format!("{node} is not alive"),
                 Some((_, Some(state))) if state.via.is_some() => format!("{node} is unreachable"),
                 Some(_) => format!("{node} gets no answer"),
@@ -149,10 +152,12 @@ impl Links<'_> {
             .gateways()
             .live(link)
             .filter_map(|(_, state)| state.filter(|state| state.via.is_some()));
-        let mtu = states.map(|state| state.mtu).min().flatten();
+        let mtu = states.filter(|state| !state.is_probing).map(|state| state.mtu).min();
+        let is_too_narrow = mtu == Some(None);
+        let mtu = mtu.flatten();
         let has_ipv6 = link.local_ranges().any(|range| range.is_ipv6())
             && link.own.ranges.iter().any(IpNetwork::is_ipv6);
-        let problem = if mtu.is_none() {
+        let problem = if is_too_narrow {
             Some(format!(
                 "the path to {name} drops packets of 1280 bytes, so larger transfers stall. Raise its MTU"
             ))
