@@ -40,6 +40,10 @@ check() {
     # A connection to an address that no member has fails instead of timing out.
     [[ $(inside "$name" timeout 30 socat -u "TCP4:$prefix.99:80" - 2>&1) == *'No route to host' ]]
 
+    # The host is the first hop.
+    has_first_hop() { inside "$name" busybox traceroute -n -m1 -w2 -q1 203.0.113.10 | grep -q ' ms'; }
+    eventually has_first_hop
+
     # A UDP server keeps its source while another member starts, and through a pause.
     inside "$name" /usr/bin/python3 -c "$streamer" &
     is_bound() { [[ $(inside "$name" ss -lun) == *:5060* ]]; }

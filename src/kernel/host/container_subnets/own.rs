@@ -48,8 +48,8 @@ pub(super) enum Quoted {
 /// nftables cannot update this checksum. Two unused bytes of the message make up for the change.
 pub(super) fn replace_in_rejection(field: Quoted, old: IpAddr, new: IpAddr) -> String {
     let is_rejection = match old {
-        IpAddr::V4(_) => "icmp type destination-unreachable icmp code != 4",
-        IpAddr::V6(_) => "icmpv6 type destination-unreachable",
+        IpAddr::V4(_) => "icmp type { destination-unreachable, time-exceeded } icmp code != 4",
+        IpAddr::V6(_) => "icmpv6 type { destination-unreachable, time-exceeded }",
     };
     let field = match (old, field) {
         (IpAddr::V4(_), Quoted::Source) => "@th,160,32",
