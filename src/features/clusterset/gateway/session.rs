@@ -60,9 +60,6 @@ pub struct LinkState {
     pub via: Option<SocketAddr>,
     /// The longest packet of a pod that fits, unless no probe has passed.
     pub mtu: Option<u16>,
-    /// Whether the first probes may still be confirmed.
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
-    pub is_probing: bool,
     /// Why the other cluster has refused this one.
     pub refusal: Option<String>,
 }
@@ -277,9 +274,14 @@ impl Session {
         let size = chosen
             .and_then(|(.., heartbeat)| heartbeat.mtu.filter(|size| PROBE_SIZES.contains(size)));
         let mtu = size.zip(via).map(|(size, via)| inner_mtu(size - OVERHEAD, via.ip()));
+
+        // A state without an MTU would mean that the path is too narrow.
         let is_new = chosen.is_some_and(|(_, remote, _)| remote.beats < FIRST_PROBE_BEATS);
-        let refusal = self.refusal.clone().filter(|_| via.is_none());
-        let state = LinkState { via, mtu, is_probing: is_new && mtu.is_none(), refusal };
+        if is_new && mtu.is_none() {
+            return;
+        }
+
+        let state = LinkState { via, mtu, refusal: self.refusal.clone().filter(|_| via.is_none()) };
         let event = Event::State(state, chosen.map(|(.., heartbeat)| usable(&heartbeat.endpoints)));
         if self.reported.as_ref() != Some(&event) {
             self.reported = Some(event.clone());

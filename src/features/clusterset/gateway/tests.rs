@@ -162,8 +162,7 @@ fn the_other_gateway_takes_over_from_one_that_is_dead_or_cut_off() {
 
 #[test]
 fn a_path_is_too_narrow_only_once_its_probes_have_failed() {
-    let is_too_narrow =
-        |state: &LinkState| state.via.is_some() && state.mtu.is_none() && !state.is_probing;
+    let is_too_narrow = |state: &LinkState| state.via.is_some() && state.mtu.is_none();
 
     let mut wide = Network::new();
     wide.within(5.0, |network| {

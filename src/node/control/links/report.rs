@@ -152,12 +152,10 @@ impl Links<'_> {
             .gateways()
             .live(link)
             .filter_map(|(_, state)| state.filter(|state| state.via.is_some()));
-        let mtu = states.filter(|state| !state.is_probing).map(|state| state.mtu).min();
-        let is_too_narrow = mtu == Some(None);
-        let mtu = mtu.flatten();
+        let mtu = states.map(|state| state.mtu).min().flatten();
         let has_ipv6 = link.local_ranges().any(|range| range.is_ipv6())
             && link.own.ranges.iter().any(IpNetwork::is_ipv6);
-        let problem = if is_too_narrow {
+        let problem = if mtu.is_none() {
             Some(format!(
                 "the path to {name} drops packets of 1280 bytes, so larger transfers stall. Raise its MTU"
             ))
