@@ -109,14 +109,9 @@ impl AcceptRules {
         Self { proxied, ..self }
     }
 
-    /// These only serve a report, and iptables cannot list a table that `nft` has changed.
     fn forwarded_ports(&self, backend: Backend) -> Vec<RangeInclusive<u16>> {
         let Some(interface) = &self.interface else { return Vec::new() };
-        let listing = backend.run("-t nat -S PREROUTING").unwrap_or_else(|error| {
-            tracing::debug!("cannot list the host's port forwardings: {error}");
-            None
-        });
-        port_rules::forwarded(&listing.unwrap_or_default(), interface)
+        port_rules::forwarded(&list_for_report(backend, "nat"), interface)
     }
 
     /// Makes the rules of all backends that are in use match. Returns whether any was repaired, and the
@@ -139,6 +134,9 @@ impl AcceptRules {
         }
         for backend in backends(nft.as_deref_mut(), "nat")? {
             user_rules.forwarded_ports.extend(self.forwarded_ports(backend));
+        }
+        for backend in backends(nft.as_deref_mut(), "raw")? {
+            user_rules.helped_ports.extend(port_rules::helped(&list_for_report(backend, "raw")));
         }
         for backend in backends(nft, "filter")? {
             for chain in ["FORWARD", "INPUT"] {
@@ -287,6 +285,15 @@ impl AcceptRules {
         };
         bridges.filter(|bridge| !bridge.contains(' ')).filter_map(guard).collect()
     }
+}
+
+/// Lists `PREROUTING`. That may fail, because iptables cannot list a table that `nft` has changed.
+fn list_for_report(backend: Backend, table: &str) -> String {
+    let listing = backend.run(&format!("-t {table} -S PREROUTING")).unwrap_or_else(|error| {
+        tracing::debug!("cannot list the host's rules in {table}: {error}");
+        None
+    });
+    listing.unwrap_or_default()
 }
 
 /// Whether another program's rule follows one of Weft's that has to be last in `listing`.

@@ -39,12 +39,22 @@ pub(super) fn forwarded(listing: &str, own: &str) -> Vec<RangeInclusive<u16>> {
             continue;
         }
 
-        let lists = value(rule, "--dport").or_else(|| value(rule, "--dports"));
-        all.extend(lists.into_iter().flat_map(|list| list.split(',')).filter_map(port_range));
+        all.extend(destination_ports(rule));
     }
 
     all.truncate(FORWARDED_MAX);
     all
+}
+
+/// Returns the ports to which `listing`, of the `raw` table, assigns a conntrack helper.
+pub(super) fn helped(listing: &str) -> Vec<RangeInclusive<u16>> {
+    let rules = listing.lines().filter(|rule| rule.contains(" --helper ") && !rule.contains(" ! "));
+    rules.flat_map(destination_ports).take(FORWARDED_MAX).collect()
+}
+
+fn destination_ports(rule: &str) -> impl Iterator<Item = RangeInclusive<u16>> {
+    let list = value(rule, "--dport").or_else(|| value(rule, "--dports"));
+    list.into_iter().flat_map(|list| list.split(',')).filter_map(port_range)
 }
 
 fn value<'a>(rule: &'a str, option: &str) -> Option<&'a str> {
@@ -71,6 +81,13 @@ mod tests {
         assert!(!is_closed(8082, "198.51.100.2"));
         assert!(!is_closed(8081, "198.51.100.1"));
         assert!(!is_closed(8081, "192.0.2.7"));
+    }
+
+    #[test]
+    fn only_the_rules_with_a_helper_count() {
+        let listing = "-A PREROUTING -p tcp -m tcp --dport 21 -j CT --helper ftp\n\
+                       -A PREROUTING -p udp -m udp --dport 53 -j CT --notrack";
+        assert_eq!(helped(listing), [21..=21]);
     }
 
     #[test]

@@ -23,6 +23,8 @@ pub struct UserRules {
     pub restrictions: Vec<Restriction>,
     /// The ports that the host forwards only for another interface than Weft's.
     pub forwarded_ports: Vec<RangeInclusive<u16>>,
+    /// The ports that get a conntrack helper.
+    pub helped_ports: Vec<RangeInclusive<u16>>,
     /// Whether kube-proxy has rules too.
     pub has_kube_proxy: bool,
     /// Whether the rules in `INPUT` keep IPv6 clients from a published port.

@@ -9,7 +9,7 @@ use conf::cluster::{ClusterState, PodView};
 use ipam::{Allocation, HostPort, Ipam};
 use kernel::host::docker_config::DockerConfig;
 use kernel::host::iptables::UserRules;
-use plan::inputs::membership::{is_dual_stack, is_internal};
+use plan::inputs::membership::{is_dual_stack, is_internal, network_of};
 use plan::inputs::ports::ProxiedPort;
 use vswitch::service::Protocol;
 
@@ -162,6 +162,20 @@ pub(super) fn missed_ban(rules: &UserRules) -> Option<String> {
     Some(format!(
         "the clients in the ipset {set} reach published ports, because only `INPUT` drops them. Add \
          that rule to `FORWARD` too"
+    ))
+}
+
+/// Reports a conntrack helper for a published port. The switch translates its flows, so the helper cannot.
+pub(super) fn missed_helper(ipam: &Ipam, rules: &UserRules) -> Option<String> {
+    let of_containers = ipam.iter().filter(|held| network_of(held).is_some());
+    let published = of_containers.flat_map(|held| &held.record.extras.host_ports);
+    let mut ports = published.map(|port| port.host_port);
+    let port = ports.find(|port| rules.helped_ports.iter().any(|range| range.contains(port)))?;
+
+    Some(format!(
+        "the host's conntrack helper does not apply to the published port {port}, so related \
+         connections such as those of passive FTP fail. Publish their ports too, give the server \
+         the host's address, and remove the rule"
     ))
 }
 
