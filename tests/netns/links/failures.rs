@@ -147,6 +147,23 @@ fn a_link_outlives_the_removal_of_all_its_first_gateways() {
 }
 
 #[test]
+fn the_status_names_a_gateway_that_has_been_renamed() {
+    require_labs();
+    let clusters = [("east", Cluster::of(&["n1"])), ("west", Cluster::of(&["n2"]))];
+    let mut lab = clusters_lab(LabConfig::new("renamed"), &clusters);
+    link(&lab, ("n1", "--name east --gateway n1"), ("n2", "--name west"));
+
+    lab.stop("n1").unwrap();
+    let rename = |text: String| text.replace("name = \"n1\"", "name = \"cloud\"");
+    let renamed = daemon::start(&lab, "n1", &[], rename);
+    daemon::wait_until_ready(&lab, "n1");
+    wait_for_problem(&lab, "n1", "no known node has the name n1");
+
+    daemon::stop(renamed);
+    lab.finish();
+}
+
+#[test]
 fn a_link_follows_the_name_of_a_gateway() {
     require_labs();
     require_programs(&[IP, NFT, ("unshare", "util-linux"), ("mount", "mount")]);

@@ -91,8 +91,9 @@ impl Links<'_> {
         let since = self.state.absences.get(&gateway.node);
         let absence = since.map_or(Duration::ZERO, |since| now.duration_since(*since));
 
-        let mut members = self.node.map().members.values();
-        let has_alias = members.any(|it| it.name == gateway.node && is_alias(it.underlay));
+        let namesakes = self.node.map().members.values().filter(|it| it.name == gateway.node);
+        let member = namesakes.max_by_key(|member| member.state.is_active());
+        let has_alias = member.is_some_and(|member| is_alias(member.underlay));
         Candidate { is_behind_nat: has_alias && gateway.endpoint.is_none(), absence, gateway }
     }
 }

@@ -103,7 +103,7 @@ impl Links<'_> {
             let node = &gateway.node;
             match self.gateways().live(link).find(|(member, _)| member.name == *node) {
                 None if !self.node.map().members.values().any(|it| it.name == *node) => {
-                    format!("{node} has been renamed or removed")
+                    format!("no known node has the name {node}")
                 }
                 None => format!("{node} is not alive"),
                 Some((_, Some(state))) if state.via.is_some() => format!("{node} is unreachable"),
