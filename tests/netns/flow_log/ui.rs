@@ -110,6 +110,12 @@ fn finds_pods(page: &Browser, address_of_job: &str) {
 
     page.click("#only-denied");
     assert_eq!(page.evaluate("location.hash"), "#map?search=app%3Djob&only-denied=1");
+
+    // A refresh may draw between a change of the address and its event.
+    let draw = "document.querySelector('#system').dispatchEvent(new Event('change'))";
+    page.evaluate(&format!("location.hash = '#map?search=nonsense', {draw}"));
+    page.expect("#drawing", "Nothing matches");
+
     page.open("http://127.0.0.1:9147/#map?search=");
     page.expect("#edges h2", "2 edges");
 }

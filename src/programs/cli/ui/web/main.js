@@ -6,7 +6,7 @@ const REFRESH_MS = 5000;
 // Refreshing may take one part in this many of the time, because every node works for it.
 const DUTY = 10;
 
-const state = { view: "map", report: null, nodes: null, policies: null, pods: null, focus: null, turn: 0, timer: null };
+const state = { view: "map", hash: "", report: null, nodes: null, policies: null, pods: null, focus: null, turn: 0, timer: null };
 
 function navigate() {
   const [name, query] = location.hash.slice(1).split("?");
@@ -16,6 +16,7 @@ function navigate() {
     sessionStorage.setItem("token", name.slice("token=".length));
     history.replaceState(null, "", "#map");
   }
+  state.hash = location.hash;
   state.view = VIEWS.includes(name) ? name : "map";
   for (const view of VIEWS) {
     byId(`${view}-view`).hidden = view !== state.view;
@@ -61,9 +62,11 @@ function draw() {
   if (byId("filters").hidden || !report) return;
   const query = filtersAsQuery(focus);
   const hash = query.size ? `#${view}?${query}` : `#${view}`;
-  // A link to another view may have changed the address just now.
-  const isCurrent = location.hash.split("?")[0] === `#${view}` || !location.hash;
-  if (isCurrent && hash !== location.hash) history.replaceState(null, "", hash);
+  // The address may have changed just now, and `navigate` has yet to read it.
+  if (location.hash === state.hash && hash !== state.hash) {
+    history.replaceState(null, "", hash);
+    state.hash = location.hash;
+  }
   listNamespaces();
   Object.assign(byId("unfocus"), { hidden: !focus, textContent: `Only ${focus?.label} ✕` });
   const [edges, namespace] = [visibleEdges(state), byId("namespace").value];
