@@ -176,7 +176,10 @@ impl Api {
     /// # Errors
     /// Fails if the server is unreachable or returns an error status.
     pub async fn watch(&self, path: &str) -> Result<Lines, Failure> {
-        let (attempt, stalled) = (self.attempt(Method::GET, path), self.stalled.subscribe());
+        // In this order, no stall of the chosen server is missed.
+        let stalled = self.stalled.subscribe();
+        let attempt = self.attempt(Method::GET, path);
+
         let opened = timeout(RESPONSE_TIMEOUT, self.open(&attempt, None)).await;
         let response = opened.map_err(|_elapsed| self.on_stall(&attempt, RESPONSE_TIMEOUT))??;
         self.on_success(&attempt);
@@ -301,6 +304,9 @@ impl Api {
     }
 
     fn on_stall(&self, attempt: &Attempt<'_>, waited: Duration) -> Failure {
+        // The watches that this closes reconnect at once, and must find the next server.
+        self.fail_over(attempt.ix);
+
         let mut current = self.lock();
         if current.clients.len() > 1 {
             if current.slow_paths.len() == SLOW_PATHS_MAX {
@@ -311,7 +317,6 @@ impl Api {
             self.stalled.send_replace(attempt.ix);
         }
         drop(current);
-        self.fail_over(attempt.ix);
         self.renew();
         Failure::Unreachable(format!("no response within {} s", waited.as_secs()))
     }
