@@ -77,6 +77,13 @@ impl Transfer {
                 drop(target.run(|| TcpStream::connect_timeout(&server, SILENCE_MAX)));
             }
             let received = receiver.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic));
+
+            // A receiver that gives up closes the connection, which then also fails the sender.
+            if let (Err(sending), Err(receiving)) = (&sent, &received) {
+                let text = format!("{sending}; the receiver: {receiving}");
+                return Err(io::Error::new(sending.kind(), text));
+            }
+
             let (sent, received) = (sent?, received?);
             if sent != received.bytes {
                 let text = format!("sent {sent} bytes, received {}", received.bytes);
