@@ -221,6 +221,9 @@ impl Resolver {
         if self.is_loop_test(&request.name) {
             return Some((Answer::failure(ResponseCode::NXDomain).into(), Part::Forward));
         }
+        if self.is_from_stand_in(request, client) {
+            return None;
+        }
         if let Some(answer) = self.answer_for_network(request, client, Runtime::Podman) {
             return Some((answer.into(), Part::Cluster));
         }
@@ -277,6 +280,10 @@ impl Resolver {
     ) -> (Reply, Part) {
         if let Some(done) = self.reply_now(request, client) {
             return done;
+        }
+        if self.is_from_stand_in(request, client) {
+            let (answer, part) = self.answer_stand_in(request, client).await;
+            return (answer.into(), part);
         }
         let work = async {
             match self.reply_for_own_servers(request, client).await {

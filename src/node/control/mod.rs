@@ -107,8 +107,8 @@ pub(crate) use self::bgp::TABLE_FILE as KERNEL_TABLE_FILE;
 use self::cluster::ClusterView;
 pub use self::cluster::{SharedCluster, WriteBack};
 pub(crate) use self::containers::{
-    BRIDGE_LABEL, Candidates, DockerEndpoint, HEALTH_FILE, HostsFile, Joined, PortRequest,
-    Preparations, docker_peer,
+    BRIDGE_LABEL, Candidates, DnsPorts, DockerEndpoint, HEALTH_FILE, HostsFile, Interception,
+    Joined, PortRequest, Preparations, docker_peer,
 };
 use self::context::Context;
 pub(crate) use self::context::now_unix_s;

@@ -71,10 +71,7 @@ impl BridgeNames {
         control: &SharedControl,
         client: &Client<'_>,
     ) -> Result<BTreeSet<String>> {
-        let sandbox = client.sandbox.to_owned();
-        let links = run_blocking(move || Netlink::open_in(&sandbox)?.links()).await??;
-        let interfaces = links.iter().filter(|link| KINDS.contains(&link.kind.as_str())).count();
-        if interfaces <= client.endpoints {
+        if !has_bridge(client.sandbox, client.endpoints).await? {
             return Ok(BTreeSet::new());
         }
 
@@ -102,6 +99,13 @@ impl BridgeNames {
         let names = self.inspected.values().map(|aliases| only_on(aliases, &bridges, &of_weft));
         Ok(names.flatten().collect())
     }
+}
+
+/// Whether a container has more networks than its `endpoints` in Weft's.
+pub(super) async fn has_bridge(sandbox: &Path, endpoints: usize) -> Result<bool> {
+    let sandbox = sandbox.to_owned();
+    let links = run_blocking(move || Netlink::open_in(&sandbox)?.links()).await??;
+    Ok(links.iter().filter(|link| KINDS.contains(&link.kind.as_str())).count() > endpoints)
 }
 
 /// Returns a neighbor's names on the `bridges`, without those that Weft has for it in the `shared` networks.

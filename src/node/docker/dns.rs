@@ -6,13 +6,12 @@
 //! policy with domain names applies, Weft's resolver also answers the names that have a dot.
 
 use std::convert::Infallible;
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
-use cni::netns;
 use dns::PORT;
 use dns::answer::Answer;
 use dns::message::{self, Request};
@@ -20,36 +19,36 @@ use dns::resolver::Resolver;
 use dns::stats::{self, Part};
 use hickory_proto::op::{Message, ResponseCode};
 use hickory_proto::rr::Name;
-use kernel::host::container_dns::{self, EMBEDDED, FORWARDER, INTERCEPTION_TIMEOUT};
+use kernel::host::container_dns::{self, EMBEDDED, INTERCEPTION_TIMEOUT};
 use kernel::host::docker_config::DockerConfig;
 use share::tasks::run_blocking;
-use socket2::{Domain, Socket, Type};
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-use tokio::net::{TcpListener, TcpSocket, TcpStream, UdpSocket};
+use tokio::net::TcpStream;
 use tokio::sync::{Mutex, OnceCell, Semaphore, watch};
 use tokio::task::JoinSet;
-use tokio::time::{MissedTickBehavior, interval, timeout};
+use tokio::time::{MissedTickBehavior, interval, sleep, timeout};
 
 use super::bridge_names::{BridgeNames, Client};
 use super::engine::{Engine, NameSettings};
-use crate::control::{DockerEndpoint, LookupRecorder, SharedControl};
+use super::exchange::{
+    DATAGRAM_LEN_MAX, Listeners, OWN_DATAGRAM, Transport, ask_docker, inside, read_message,
+    write_message,
+};
+use crate::control::{DnsPorts, DockerEndpoint, LookupRecorder, SharedControl};
 
 /// Maximum number of queries and connections in progress per container.
-const TASKS_MAX: usize = 1024;
+pub(super) const TASKS_MAX: usize = 1024;
 
 /// How many of them may wait for Docker, so that a dead upstream leaves room for Weft's names.
 const FORWARDS_MAX: usize = 256;
 
 /// Deadline of a query, and of an idle connection.
-const QUERY_TIMEOUT: Duration = Duration::from_secs(10);
+pub(super) const QUERY_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Deadline of a lookup for the flow log, so that a dead upstream occupies few tasks.
 const NAMING_TIMEOUT: Duration = Duration::from_millis(500);
 
-const DATAGRAM_LEN_MAX: usize = 4096;
-
-/// What the server sends to itself. It is too short for a query.
-const OWN_DATAGRAM: &[u8] = &[0];
+pub(super) const HEARTBEAT_INTERVAL: Duration =
+    INTERCEPTION_TIMEOUT.checked_div(4).expect("the divisor is not 0");
 
 /// Number of lost heartbeats after which the interception is set up again.
 const MISSES_MAX: u8 = 2;
@@ -62,8 +61,7 @@ pub(super) struct Server {
     forwards: Semaphore,
     bridge_names: Mutex<BridgeNames>,
     lookups: Arc<LookupRecorder>,
-    udp: UdpSocket,
-    tcp: TcpListener,
+    listeners: Listeners,
     sandbox: PathBuf,
     resolver: Arc<Resolver>,
     endpoints: watch::Receiver<Vec<DockerEndpoint>>,
@@ -76,15 +74,10 @@ impl Server {
         resolver: Arc<Resolver>,
         endpoints: watch::Receiver<Vec<DockerEndpoint>>,
     ) -> Result<Arc<Self>> {
-        let (udp, tcp) = inside(sandbox, || {
-            let (udp, tcp) = (bound(Type::DGRAM, EMBEDDED)?, bound(Type::STREAM, EMBEDDED)?);
-            tcp.listen(128)?;
-            let (udp, tcp) = (std::net::UdpSocket::from(udp), std::net::TcpListener::from(tcp));
-            container_dns::intercept(udp.local_addr()?.port(), tcp.local_addr()?.port())?;
-            Ok((udp, tcp))
-        })
-        .await?;
-        let (udp, tcp) = (UdpSocket::from_std(udp)?, TcpListener::from_std(tcp)?);
+        let listeners = Listeners::bind(sandbox, DnsPorts::default()).await?;
+        let DnsPorts { udp, tcp } = listeners.ports()?;
+        inside(sandbox, move || Ok(container_dns::intercept(udp, tcp)?)).await?;
+
         Ok(Arc::new(Self {
             lookups: control.with(|control| control.lookup_recorder()).await?,
             bridge_names: Mutex::default(),
@@ -92,8 +85,7 @@ impl Server {
             settings: OnceCell::new(),
             engine_servers: OnceCell::new(),
             forwards: Semaphore::new(FORWARDS_MAX),
-            udp,
-            tcp,
+            listeners,
             sandbox: sandbox.to_owned(),
             resolver,
             endpoints,
@@ -102,7 +94,7 @@ impl Server {
 
     pub(super) async fn run(self: Arc<Self>) -> Result<Infallible> {
         let (mut tasks, mut buffer) = (JoinSet::<Result<()>>::new(), vec![0; DATAGRAM_LEN_MAX]);
-        let (mut heartbeat, mut missed) = (interval(INTERCEPTION_TIMEOUT / 4), 0);
+        let (mut heartbeat, mut missed) = (interval(HEARTBEAT_INTERVAL), 0);
         heartbeat.set_missed_tick_behavior(MissedTickBehavior::Delay);
         heartbeat.reset();
         loop {
@@ -111,12 +103,11 @@ impl Server {
                 _ = heartbeat.tick() => {
                     ensure!(missed < MISSES_MAX, "its nftables table was removed, or its firewall blocks DNS");
                     missed += 1;
-                    // This one keeps the interception active.
-                    self.udp.send_to(OWN_DATAGRAM, self.udp.local_addr()?).await?;
-                    // This one returns here as long as queries are intercepted.
-                    self.udp.send_to(&[], (EMBEDDED, PORT)).await?;
+                    self.listeners.renew_interception().await?;
+                    // This datagram returns here as long as queries are intercepted.
+                    self.listeners.udp.send_to(&[], (EMBEDDED, PORT)).await?;
                 }
-                received = self.udp.recv_from(&mut buffer) => {
+                received = self.listeners.udp.recv_from(&mut buffer) => {
                     let (len, client) = received?;
                     if buffer[..len] == *OWN_DATAGRAM {
                         continue;
@@ -130,7 +121,7 @@ impl Server {
                         stats::count(&self.resolver.stats().overload);
                     }
                 }
-                accepted = self.tcp.accept(), if has_room => {
+                accepted = self.listeners.tcp.accept(), if has_room => {
                     let (mut stream, _) = accepted?;
                     tasks.spawn(async move {
                         loop {
@@ -145,9 +136,26 @@ impl Server {
         }
     }
 
+    /// Returns the ports at which the relay may [stand in](super::stand_in), once that is known. It must not
+    /// for a container with `--link`, whose aliases precede Weft's names.
+    pub(super) async fn ports_for_relay(&self) -> Result<Option<DnsPorts>> {
+        self.client().await?;
+
+        loop {
+            match self.settings().await {
+                Ok(settings) if settings.links.is_empty() => {
+                    return self.listeners.ports().map(Some);
+                }
+                Ok(_) => return Ok(None),
+                Err(why) => tracing::debug!("cannot read a container's links: {why:#}"),
+            }
+            sleep(HEARTBEAT_INTERVAL).await;
+        }
+    }
+
     async fn serve_udp(&self, query: &[u8], client: SocketAddr) -> Result<()> {
         if let Some((request, answer)) = self.answer(query).await? {
-            self.udp.send_to(&message::respond_udp(&request, &answer), client).await?;
+            self.listeners.udp.send_to(&message::respond_udp(&request, &answer), client).await?;
             return Ok(());
         }
         let Ok(_permit) = self.forwards.try_acquire() else {
@@ -161,16 +169,11 @@ impl Server {
     }
 
     async fn forward_udp(&self, query: &[u8], client: SocketAddr) -> Result<()> {
-        let docker = inside(&self.sandbox, || bound(Type::DGRAM, FORWARDER)).await?;
-        let docker = UdpSocket::from_std(docker.into())?;
-        docker.connect((EMBEDDED, PORT)).await?;
-        docker.send(query).await?;
-        let mut response = Vec::with_capacity(DATAGRAM_LEN_MAX);
-        docker.recv_buf(&mut response).await?;
+        let response = ask_docker(&self.sandbox, Transport::Udp, query).await?;
         let instead = self.answer_instead(query, &response).await?;
         let response =
             instead.map_or(response, |(request, answer)| message::respond_udp(&request, &answer));
-        self.udp.send_to(&response, client).await?;
+        self.listeners.udp.send_to(&response, client).await?;
         Ok(())
     }
 
@@ -192,12 +195,7 @@ impl Server {
         let response = match self.answer(&query).await? {
             Some((request, answer)) => message::respond_tcp(&request, &answer),
             None => {
-                let docker = inside(&self.sandbox, || bound(Type::STREAM, FORWARDER)).await?;
-                let mut docker = TcpSocket::from_std_stream(docker.into())
-                    .connect((EMBEDDED, PORT).into())
-                    .await?;
-                write_message(&mut docker, &query).await?;
-                let response = read_message(&mut docker).await?;
+                let response = ask_docker(&self.sandbox, Transport::Tcp, &query).await?;
                 let instead = self.answer_instead(&query, &response).await?;
                 instead
                     .map_or(response, |(request, answer)| message::respond_tcp(&request, &answer))
@@ -358,31 +356,4 @@ fn read_engine_servers() -> Vec<IpAddr> {
 /// Returns the queries to Docker's resolver.
 pub(super) async fn stop(sandbox: &Path) -> Result<()> {
     inside(sandbox, || Ok(container_dns::stop_intercepting()?)).await
-}
-
-pub(super) async fn inside<T: Send + 'static>(
-    sandbox: &Path,
-    work: impl FnOnce() -> Result<T> + Send + 'static,
-) -> Result<T> {
-    let sandbox = sandbox.to_owned();
-    run_blocking(move || netns::run_in(&sandbox, work)).await??
-}
-
-/// Binds any free port, even while the loopback interface is still down.
-fn bound(kind: Type, address: Ipv4Addr) -> Result<Socket> {
-    let socket = Socket::new(Domain::IPV4, kind.nonblocking(), None)?;
-    rustix::net::sockopt::set_ip_freebind(&socket, true)?;
-    socket.bind(&SocketAddr::from((address, 0)).into())?;
-    Ok(socket)
-}
-
-async fn read_message(stream: &mut TcpStream) -> Result<Vec<u8>> {
-    let mut message = vec![0; stream.read_u16().await?.into()];
-    stream.read_exact(&mut message).await?;
-    Ok(message)
-}
-
-async fn write_message(stream: &mut TcpStream, message: &[u8]) -> Result<()> {
-    let len = u16::try_from(message.len())?.to_be_bytes();
-    Ok(stream.write_all(&[&len, message].concat()).await?)
 }

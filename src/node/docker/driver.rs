@@ -40,6 +40,9 @@ const SPACE: &str = "weft";
 /// The route that lists the ports for [`super::loopback`].
 pub(super) const LOOPBACK_PORTS: &str = "/Weft.LoopbackPorts";
 
+/// The route that lists the containers for [`super::stand_in`].
+pub(super) const INTERCEPTIONS: &str = "/Weft.Interceptions";
+
 pub(super) const REVOKE: &str = "/NetworkDriver.RevokeExternalConnectivity";
 
 const GATEWAY: &str = "com.docker.network.gateway";
@@ -60,12 +63,15 @@ pub(super) enum Call {
     AddressSpaces,
     RequestPool,
     RequestAddress,
-    /// The relay's own call.
+    /// One of the relay's own calls.
     LoopbackPorts,
+    /// The other one.
+    Interceptions,
     Ignored,
 }
 
-pub(super) const CALLS: [(&str, Call); 18] = [
+pub(super) const CALLS: [(&str, Call); 19] = [
+    (INTERCEPTIONS, Call::Interceptions),
     (LOOPBACK_PORTS, Call::LoopbackPorts),
     ("/Plugin.Activate", Call::Activate),
     ("/NetworkDriver.GetCapabilities", Call::Capabilities),
@@ -106,6 +112,7 @@ impl Call {
             | Self::Join
             | Self::Publish
             | Self::LoopbackPorts
+            | Self::Interceptions
             | Self::RequestPool
             | Self::RequestAddress => None,
         }
@@ -142,6 +149,9 @@ async fn respond(control: &SharedControl, call: Call, body: &[u8]) -> Result<Val
             let failure = text(request).map(str::to_owned);
             let ports = control.with(move |control| control.docker().loopback_ports(failure));
             return Ok(json!(ports.await?));
+        }
+        Call::Interceptions => {
+            return Ok(json!(control.with(|control| control.docker().interceptions()).await?));
         }
         Call::CreateNetwork => create_network(control, request).await?,
         Call::DeleteNetwork => {

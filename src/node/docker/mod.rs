@@ -14,11 +14,14 @@
 //! | [`fixed_addresses`] | the addresses that its servers can bind from the start |
 //! | [`dns`] | the DNS server in that namespace |
 //! | [`bridge_names`] | the names that it leaves to Docker |
+//! | [`stand_in`] | the relay's DNS server, while the daemon is down |
+//! | [`exchange`] | the sockets of both servers |
 
 mod bridge_names;
 mod dns;
 pub(crate) mod driver;
 mod engine;
+mod exchange;
 mod fixed_addresses;
 mod loopback;
 #[doc(hidden)]
@@ -29,4 +32,5 @@ pub mod relay;
 pub(crate) mod restart;
 mod reuse;
 pub(crate) mod sandbox;
+mod stand_in;
 pub(crate) mod sync;

@@ -24,11 +24,13 @@ use serde_json::{Value, json};
 use tokio::net::UnixStream;
 use tokio::process::Command;
 use tokio::sync::Mutex;
+use tokio::task::JoinSet;
 use tokio::time::sleep;
 
-use super::driver::{self, CALLS, LOOPBACK_PORTS, REVOKE, START_TIMEOUT};
+use super::driver::{self, CALLS, INTERCEPTIONS, LOOPBACK_PORTS, REVOKE, START_TIMEOUT};
 use super::loopback::Proxy;
-use crate::control::{SharedControl, Subject};
+use super::stand_in;
+use crate::control::{Interception, SharedControl, Subject};
 
 const SPECS: &str = "/etc/docker/plugins";
 const SOCKETS: &str = "/run/docker/plugins";
@@ -117,6 +119,7 @@ pub fn run(admin: &Path) -> Result<()> {
 
     let proxy = Arc::new(Mutex::new(Proxy::new()));
     let loopback = follow_ports(admin.clone(), Arc::clone(&proxy));
+    let names = cover_names(admin.clone());
     let router = Router::new().fallback(move |uri: Uri, body: Bytes| async move {
         let response = forward(&admin, uri.path(), &body).await;
         // A bridge may take these ports next. Without the daemon, any of them may be meant.
@@ -132,6 +135,7 @@ pub fn run(admin: &Path) -> Result<()> {
     };
     tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
         tokio::spawn(loopback);
+        tokio::spawn(names);
         let listener = tokio::net::UnixListener::from_std(listener)?;
         Ok(axum::serve(listener, router).with_graceful_shutdown(removed).await?)
     })
@@ -144,6 +148,32 @@ async fn follow_ports(admin: Client, proxy: Arc<Mutex<Proxy>>) {
             tracing::debug!("cannot list the published ports: {error}");
         }
         sleep(CHECK_INTERVAL).await;
+    }
+}
+
+/// Serves the containers' DNS whenever the daemon is gone.
+async fn cover_names(admin: Client) {
+    let mut known = Vec::<Interception>::new();
+    let mut servers = JoinSet::new();
+
+    loop {
+        match admin.post(INTERCEPTIONS, &Value::Null).await {
+            Ok(listed) => {
+                known = listed;
+                servers.shutdown().await;
+            }
+            // The node has been rolled back.
+            Err(ClientError::Refused { status: 404, .. }) => {
+                known.clear();
+                servers.shutdown().await;
+            }
+            Err(_) => servers.extend(known.drain(..).map(stand_in::run)),
+        }
+
+        sleep(CHECK_INTERVAL).await;
+        while let Some(ended) = servers.try_join_next() {
+            tracing::debug!("a stand-in for a container's DNS has ended: {ended:?}");
+        }
     }
 }
 

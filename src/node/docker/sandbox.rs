@@ -24,6 +24,7 @@ use tokio::time::{sleep, timeout};
 
 use super::dns;
 use super::engine::Engine;
+use super::exchange::inside;
 use crate::control::{DockerEndpoint, Preparations, SharedControl};
 
 const POLL_MIN: Duration = Duration::from_millis(2);
@@ -119,13 +120,13 @@ pub(super) async fn completed(control: &SharedControl, id: &str) -> Result<()> {
 async fn keep_ipv6_disabled(control: &SharedControl, path: &Path, mac: ipam::Mac) -> Result<()> {
     // The file is missing if the kernel has no IPv6.
     let read = || Ok(fs::read_to_string("/proc/sys/net/ipv6/conf/all/disable_ipv6").ok());
-    let is_disabled = dns::inside(path, read).await?.is_some_and(|value| value.trim() == "1");
+    let is_disabled = inside(path, read).await?.is_some_and(|value| value.trim() == "1");
     if !is_disabled || Engine::of(control).await?.major_version().await? < 28 {
         return Ok(());
     }
 
     let own = path.to_owned();
-    dns::inside(path, move || {
+    inside(path, move || {
         let Some(interface) = ExistingInterface::find(&own, mac.0)? else { return Ok(()) };
         Ok(set_ipv6(&interface.link().name, false)?)
     })
@@ -179,12 +180,18 @@ impl Sandbox {
                 )
                 .await?;
                 self.report(Some(Ok(()))).await?;
-                server.run().await
+                tokio::try_join!(Arc::clone(&server).run(), self.offer_to_relay(&server))
             }
             .await;
             self.report(Some(Err(format!("{why:#}")))).await?;
             sleep(RETRY_INTERVAL).await;
         }
+    }
+
+    async fn offer_to_relay(&self, server: &dns::Server) -> Result<()> {
+        let Some(ports) = server.ports_for_relay().await? else { return Ok(()) };
+        let path = self.path.clone();
+        self.control.with(move |control| control.docker().set_dns_ports(path, ports)).await
     }
 
     async fn report(&self, result: Option<Result<(), String>>) -> Result<()> {

@@ -314,17 +314,33 @@ is_named() { not gets n2 logged outside.example && answers outside.example n2 we
 eventually is_named
 not grep hunter2 answer
 
-# Without the daemon, the fast path forwards, Docker's resolver takes over, and Docker never has to retry.
+# Without the daemon, the fast path forwards, the other node answers Weft's names, and Docker never has to retry.
 on n1 weft delete networkpolicy near --wait
 on n1 docker network disconnect other near
 serve n1 last --network weft
 eventually gets n1 near last
+eventually gets n1 near far
 crash n1 weftd
+eventually gets n1 near last
+# The interception of the daemon lasts 10 s.
+eventually resolves n1 near far "$far"
+for _ in {1..15}; do
+    resolves n1 near far "$far"
+    sleep 1
+done
+on n1 docker exec near resolve api.default
+resolves n1 near outside.example 192.0.2.7
+answers "$far" "${inside[@]}" dig +tcp +short @127.0.0.11 far
+answers 192.0.2.7 "${inside[@]}" dig +tcp +short @127.0.0.11 outside.example
+
+# Without any daemon, Docker's resolver takes over.
+crash n2 weftd
+eventually not resolves n1 near far "$far"
 eventually gets n1 near last
 on n1 docker rm -f near both last
 not grep 'container starts before' n?/weftd.log
 not grep 'Unable to connect to plugin' n1/dockerd.log
-start_weftd n1
+for host in n1 n2; do start_weftd $host; done
 eventually answers '^\[\]' n1 weft pods --local -o json
 eventually is_healthy n1
 

@@ -162,9 +162,36 @@ impl Resolver {
         client: IpAddr,
     ) -> Option<Answer> {
         let began = Instant::now();
+        let (answer, part) = self.resolve_for_docker(request, client).await?;
+        self.finish(request, client, &answer, part, began.elapsed());
+        Some(rotated(answer, request.id))
+    }
+
+    /// Whether a container asks without recursion, as one of Docker's does while its own daemon is down.
+    pub(super) fn is_from_stand_in(&self, request: &Request, client: IpAddr) -> bool {
+        !request.recursion_desired && self.is_container(client)
+    }
+
+    /// Answers such a query with authority, or refuses it if the name is Docker's to resolve.
+    pub(super) async fn answer_stand_in(
+        self: &Arc<Self>,
+        request: &Request,
+        client: IpAddr,
+    ) -> (Answer, Part) {
+        let request = Request { recursion_desired: true, ..request.clone() };
+        match Box::pin(self.resolve_for_docker(&request, client)).await {
+            Some((answer, part)) => (Answer { authoritative: true, ..answer }, part),
+            None => (Answer::failure(ResponseCode::Refused), Part::Forward),
+        }
+    }
+
+    async fn resolve_for_docker(
+        self: &Arc<Self>,
+        request: &Request,
+        client: IpAddr,
+    ) -> Option<(Answer, Part)> {
         if let Some(answer) = self.answer_for_network(request, client, Runtime::Docker) {
-            self.finish(request, client, &answer, Part::Cluster, began.elapsed());
-            return Some(rotated(answer, request.id));
+            return Some((answer, Part::Cluster));
         }
 
         let is_known = !matches!(self.look_up(&request.name, request.kind).0, Found::Foreign)
@@ -173,8 +200,7 @@ impl Resolver {
         let (mut answer, part) =
             self.answer(&Request { name: name.clone(), ..request.clone() }, client).await;
         rename(&mut answer, &name, &request.name);
-        self.finish(request, client, &answer, part, began.elapsed());
-        Some(rotated(answer, request.id))
+        Some((answer, part))
     }
 
     /// Returns the full name of the Service or pod that a short name stands for.

@@ -33,7 +33,7 @@ use super::idle_subnets::IdleSubnets;
 use super::late::Late;
 use super::published::{PortRequest, Reservations};
 use super::restarts::{Candidates, Restarts};
-use super::sandboxes::Preparations;
+use super::sandboxes::{DnsPorts, Preparations};
 use super::{Containers, UNIDENTIFIED};
 use crate::control::context::now_unix_s;
 use crate::control::diagnostics::Subject;
@@ -120,6 +120,8 @@ pub(in crate::control) struct DockerState {
     /// The nodes that know no former holder of each endpoint's addresses.
     informed: BTreeMap<String, BTreeSet<NodeId>>,
     pub(super) preparations: watch::Sender<Preparations>,
+    /// The DNS servers for which the relay may stand in, by their namespaces.
+    pub(super) dns_ports: BTreeMap<PathBuf, DnsPorts>,
     /// When a container has last waited for the node in vain.
     gave_up: Option<Instant>,
     /// Docker's data directory.

@@ -53,7 +53,7 @@ pub(crate) use self::health::FILE as HEALTH_FILE;
 pub(super) use self::health::{FailingPod, HealthStates};
 pub(crate) use self::published::PortRequest;
 pub(crate) use self::restarts::Candidates;
-pub(crate) use self::sandboxes::{HostsFile, Preparations};
+pub(crate) use self::sandboxes::{DnsPorts, HostsFile, Interception, Preparations};
 use super::cluster::ClusterView;
 use super::context::{Context, now_unix_s};
 use super::diagnostics::Subject;

@@ -1,10 +1,11 @@
 //! How far the namespaces of Docker containers are prepared for their first packets.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr};
 use std::path::{Path, PathBuf};
 
 use plan::inputs::membership::IPV4_ONLY;
+use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
 use super::docker::{Docker, DockerEndpoint, endpoints};
@@ -19,6 +20,23 @@ pub(crate) struct Preparations {
     pub(crate) translating: BTreeSet<[u8; 6]>,
     /// The pod addresses whose interfaces and lines in `/etc/hosts` are complete.
     pub(crate) completed: BTreeSet<IpAddr>,
+}
+
+/// The ports to which a container's DNS queries are diverted. The default stands for any free ones.
+#[derive(Debug, Default, Clone, Copy, Serialize, Deserialize)]
+pub(crate) struct DnsPorts {
+    pub(crate) udp: u16,
+    pub(crate) tcp: u16,
+}
+
+/// What the relay needs to serve a container's DNS while the daemon is down.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(crate) struct Interception {
+    pub(crate) sandbox: PathBuf,
+    pub(crate) ports: DnsPorts,
+    /// The number of its Weft networks.
+    pub(crate) endpoints: usize,
+    pub(crate) cluster_dns: Ipv4Addr,
 }
 
 /// Docker's file behind a container's `/etc/hosts`.
@@ -86,6 +104,8 @@ impl Docker<'_> {
 
     /// Records the result of intercepting DNS in a namespace, or `None` once that is unused.
     pub(crate) fn set_dns_result(&mut self, sandbox: PathBuf, result: Option<Result<(), String>>) {
+        self.0.docker.dns_ports.remove(&sandbox);
+
         let preparations = &self.0.docker.preparations;
         preparations.send_modify(|all| match result {
             Some(result) => drop(all.dns.insert(sandbox, result)),
@@ -94,5 +114,26 @@ impl Docker<'_> {
 
         let problem = preparations.borrow().dns_problem();
         self.0.cx.diagnostics.set_problem(Subject::DockerDns, problem);
+    }
+
+    /// Lets the relay stand in for the DNS server in `sandbox`, until that has another result.
+    pub(crate) fn set_dns_ports(&mut self, sandbox: PathBuf, ports: DnsPorts) {
+        self.0.docker.dns_ports.insert(sandbox, ports);
+    }
+
+    pub(crate) fn interceptions(&self) -> Vec<Interception> {
+        let addresses = self.0.cluster.dns_addresses().borrow().clone();
+        let Some(IpAddr::V4(cluster_dns)) = addresses.into_iter().find(IpAddr::is_ipv4) else {
+            return Vec::new();
+        };
+
+        let endpoints = self.0.docker.endpoints.borrow();
+        let all = self.0.docker.dns_ports.iter().map(|(sandbox, ports)| Interception {
+            sandbox: sandbox.clone(),
+            ports: *ports,
+            endpoints: endpoints.iter().filter(|endpoint| endpoint.is_in(sandbox)).count(),
+            cluster_dns,
+        });
+        all.collect()
     }
 }
