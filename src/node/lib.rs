@@ -23,5 +23,7 @@ pub mod kubernetes;
 pub mod networks;
 mod peers;
 pub mod reload;
+#[doc(hidden)]
+pub mod route_expiry;
 mod sites;
 pub mod uninstall;

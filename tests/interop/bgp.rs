@@ -5,6 +5,7 @@ use std::fs::{self, File};
 use std::io::{Read as _, Write as _};
 use std::net::{IpAddr, SocketAddr, TcpListener};
 use std::os::unix::fs::PermissionsExt as _;
+use std::process::Command;
 use std::time::Duration;
 
 use tempfile::TempDir;
@@ -380,7 +381,7 @@ fn a_malformed_message_resets_only_its_session() {
 fn the_hosts_daemon_announces_the_kernel_table(software: Software, language: &str) {
     Software::Bird.require();
     software.require();
-    let mut lab = cluster("export", "[bgp]\nkernel_table = 100\n");
+    let mut lab = cluster("export", "[bgp]\nkernel_table = 100\nrestart_time_s = 10\n");
     let page = include_str!("../../docs/bgp.md");
     let config =
         page.split(&format!("```{language}\n")).nth(1).unwrap().split("```").next().unwrap();
@@ -405,10 +406,18 @@ fn the_hosts_daemon_announces_the_kernel_table(software: Software, language: &st
     lab.stop("n1").unwrap();
     assert_eq!(table().lines().count(), 4);
     lab.start("n1").unwrap();
+
+    // Without the fast path, the node serves nothing while its daemon is down.
+    let subnets = leases(&lab, "n1");
+    lab.kill("n1").unwrap();
+    wait_for_hops(&lab, &subnets[..1], &[]);
+    eventually("the table is empty", || table().is_empty());
+    lab.start("n1").unwrap();
+    wait_for_hops(&lab, &[subnets[0].to_string(), BALANCED[0].to_owned()], &[1]);
+
     lab.remove_pod(&server).unwrap();
     wait_for_hops(&lab, &BALANCED[..1], &[]);
     assert_eq!(unexpected_problems(&lab, "n1"), []);
-    let subnets = leases(&lab, "n1");
     lab.stop("n1").unwrap();
     assert!(daemon::start(&lab, "n1", &["--uninstall"], |text| text).wait().unwrap().success());
     wait_for_hops(&lab, &subnets[..1], &[]);
@@ -424,6 +433,40 @@ fn bird_on_the_host_announces_the_kernel_table() {
 #[test]
 fn frr_on_the_host_announces_the_kernel_table() {
     the_hosts_daemon_announces_the_kernel_table(Software::Frr, "frr");
+}
+
+#[test]
+fn the_kernel_table_stays_through_a_restart_and_while_the_fast_path_forwards() {
+    require_fast_path();
+    require_programs(&[("pgrep", "procps")]);
+    let settings =
+        "[fast_path]\nmode = 'required'\n[bgp]\nkernel_table = 100\nrestart_time_s = 600\n";
+    let mut lab = cluster("lasting", settings);
+    let processes = |lab: &Lab, node: &str| {
+        let pattern = format!("{}.* expire ", lab.admin(node).unwrap().socket().display());
+        let found = Command::new("pgrep").args(["-f", &pattern]).output().unwrap();
+        String::from_utf8(found.stdout).unwrap()
+    };
+    assert_eq!(processes(&lab, "n1"), "");
+
+    lab.stop("n1").unwrap();
+    let start = || {
+        let daemon = daemon::start(&lab, "n1", &["--fast-path", "off"], |text| text);
+        daemon::wait_until_ready(&lab, "n1");
+        daemon
+    };
+    let first = start();
+    eventually("a process waits for the daemon's end", || !processes(&lab, "n1").is_empty());
+    let earlier = processes(&lab, "n1");
+
+    daemon::stop(first);
+    let second = start();
+    eventually("the next daemon relieves it", || !processes(&lab, "n1").contains(&earlier));
+
+    daemon::stop(second);
+    lab.start("n1").unwrap();
+    eventually("so does one with the fast path", || processes(&lab, "n1").is_empty());
+    lab.finish();
 }
 
 #[test]

@@ -4,12 +4,13 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::io::ErrorKind;
 use std::net::IpAddr;
+use std::time::Duration;
 
 use announce::bgp::Speaker;
 use anyhow::{Context as _, Result};
 use api::bgp::BgpStatus;
 use cni::link::{Netlink, Route};
-use conf::Settings;
+use conf::{EncryptionMode, Settings};
 use ipnetwork::IpNetwork;
 use overlay::state_file;
 use vswitch::tables::{ROUTER_V4, ROUTER_V6};
@@ -18,6 +19,7 @@ use super::cluster::ClusterView;
 use super::context::Context;
 use super::diagnostics::Subject;
 use super::node::NodeState;
+use crate::route_expiry::{Expiry, empty_table};
 
 /// The file in the run directory with the number of the kernel table that has the routes.
 pub(crate) const TABLE_FILE: &str = "kernel-table";
@@ -117,6 +119,21 @@ impl Bgp<'_> {
         Ok(netlink.replace_routes(table, index, &routes.prefixes.iter().map(route).collect())?)
     }
 
+    /// Returns when the kernel table is emptied after the daemon's end, unless the node still serves its routes then.
+    pub(crate) fn expiry(&self) -> Option<Expiry> {
+        let config = &self.cx.config;
+        if self.cx.fast_path.is_some() && config.encryption.mode == EncryptionMode::Off {
+            return None;
+        }
+
+        Some(Expiry {
+            socket: config.paths.socket(),
+            interface: config.host.interface.clone(),
+            table: config.bgp.kernel_table?,
+            delay: Duration::from_secs(config.bgp.restart_time_s.into()),
+        })
+    }
+
     pub(crate) fn status(&self) -> BgpStatus {
         let routes = self.speaker.routes.borrow();
         BgpStatus::builder()
@@ -138,9 +155,8 @@ fn empty_former_table(config: &Settings) -> Result<()> {
         return Ok(());
     }
 
-    let mut netlink = Netlink::open()?;
-    if let (Some(table), Some(link)) = (former, netlink.find_link(&config.host.interface)?) {
-        netlink.replace_routes(table, link.index, &BTreeSet::new())?;
+    if let Some(table) = former {
+        empty_table(&config.host.interface, table)?;
     }
 
     match config.bgp.kernel_table {

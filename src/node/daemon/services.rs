@@ -73,6 +73,9 @@ pub(super) async fn start_bgp(
     if config.kernel_table.is_some() {
         tasks.spawn(endless("BGP interface check", speaker.clone().watch_host()).boxed());
     }
+    if let Some(expiry) = control.with(|control| control.bgp().expiry()).await? {
+        tasks.spawn(endless("expiry of the kernel table", expiry.supervise()).boxed());
+    }
     for ix in 0..config.routers.len() {
         // Some routers reject an identifier that is not a unicast address.
         let id = Ipv4Addr::new(1 + a % 126, b, c, d);

@@ -1,11 +1,9 @@
 //! Messages to routers and other nodes, which would otherwise wait for this node's return.
 
-use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result};
-use cni::link::Netlink;
 use conf::{EncryptionMode, ObjectSource, Settings};
 use overlay::agent::{Agent, AgentConfig, AgentOptions};
 use overlay::gossip::{GossipConfig, LocalNode, PersistedState};
@@ -16,6 +14,7 @@ use overlay::underlay_pin::{self, Pin};
 use plan::inputs::peer_capabilities::removed_software;
 use tokio::time::timeout;
 
+use crate::route_expiry::empty_table;
 use crate::sites;
 
 /// Name of the node ID's file in the state directory.
@@ -56,9 +55,7 @@ pub(super) fn send(settings: &Settings) -> Vec<String> {
 /// The kernel would delete the IPv4 routes with the interface, but send no notification.
 fn empty_kernel_table(settings: &Settings) -> Result<()> {
     let Some(table) = settings.bgp.kernel_table else { return Ok(()) };
-    let mut netlink = Netlink::open()?;
-    let Some(link) = netlink.find_link(&settings.host.interface)? else { return Ok(()) };
-    Ok(netlink.replace_routes(table, link.index, &BTreeSet::new())?)
+    Ok(empty_table(&settings.host.interface, table)?)
 }
 
 /// Joins the cluster once more, with a record that says that the node is removed.

@@ -1,9 +1,11 @@
 //! `weft bgp`: BGP sessions and announced routes.
 
 use std::io::Write;
+use std::time::Duration;
 
 use anyhow::Result;
-use clap::Args;
+use clap::{Args, Subcommand};
+use node::route_expiry::Expiry;
 
 use super::args::ViewArgs;
 use super::table::Table;
@@ -15,10 +17,30 @@ use super::text::short_duration;
 pub(super) struct BgpArgs {
     #[command(flatten)]
     view: ViewArgs,
+    #[command(subcommand)]
+    command: Option<BgpCommand>,
+}
+
+#[derive(Debug, Subcommand)]
+enum BgpCommand {
+    /// Empty a kernel table once standard input has ended, unless a daemon starts in time
+    #[command(hide = true)]
+    Expire { interface: String, table: u32, delay_s: u64 },
 }
 
 pub(super) fn run(arguments: &BgpArgs, out: &mut impl Write) -> Result<()> {
-    let status = arguments.view.target.admin()?.bgp()?;
+    let admin = arguments.view.target.admin()?;
+    if let Some(BgpCommand::Expire { interface, table, delay_s }) = &arguments.command {
+        let expiry = Expiry {
+            socket: admin.socket().to_owned(),
+            interface: interface.clone(),
+            table: *table,
+            delay: Duration::from_secs(*delay_s),
+        };
+        return expiry.run();
+    }
+
+    let status = admin.bgp()?;
     let mut sessions = Table::new(["ROUTER", "AS", "STATE", "SINCE", "ROUTES", "NOTE"]).right([4]);
     for session in &status.sessions {
         let restart =
