@@ -165,6 +165,10 @@ fn a_narrow_path_and_a_dead_peer_are_reported() {
     });
     let name = lab.add_idle_node().unwrap();
     let peer = lab.namespace(&name).unwrap();
+    let is_dead = || {
+        let nodes = lab.admin("n1").unwrap().nodes().unwrap();
+        nodes.iter().any(|node| node.state.name() == "dead")
+    };
 
     for (rule, words) in
         [("meta length > 1400 drop", "none of 1500 bytes"), ("drop", "no longer answers")]
@@ -172,8 +176,10 @@ fn a_narrow_path_and_a_dead_peer_are_reported() {
         let chain = format!("type filter hook input priority 0; {rule};");
         nft(&peer, &format!("table ip path {{ chain in {{ {chain} }}; }}"));
         wait_for_problem(&lab, "n1", words);
+        eventually("only a silent peer is listed as dead", || is_dead() == (rule == "drop"));
 
         nft(&peer, "delete table ip path");
+        eventually("the peer is alive", || !is_dead());
         eventually("the report ends", || unexpected_problems(&lab, "n1").is_empty());
     }
     lab.finish();

@@ -61,7 +61,7 @@ mod stranded;
 #[cfg(test)]
 mod test_parts;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -750,6 +750,10 @@ impl Control {
 
     pub(crate) fn foreign_peers(&self) -> Vec<ForeignPeer> {
         self.node.foreign_peers()
+    }
+
+    pub(crate) fn set_dead_foreign_peers(&mut self, addresses: BTreeSet<IpAddr>) {
+        self.node.dead_foreign_peers = addresses;
     }
 
     /// Returns all known nodes.

@@ -5,7 +5,7 @@ mod lease;
 mod paths;
 mod tunnel;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
 
@@ -39,6 +39,8 @@ pub(super) struct NodeState {
     map: Arc<SubnetMap>,
     /// The nodes without a daemon whose kernel answers, with their path MTUs.
     pub(super) answering: BTreeMap<Mac, u16>,
+    /// The peers without Weft that no longer answer pings. They keep their routes, because only pings may be filtered.
+    pub(super) dead_foreign_peers: BTreeSet<IpAddr>,
     underlay: Option<Underlay>,
     tunnel: Option<TunnelStatus>,
     /// `None` if encryption is off.
@@ -85,6 +87,7 @@ impl NodeState {
             past_fallbacks: 0,
             paths: paths.0,
             targets: Vec::new(),
+            dead_foreign_peers: BTreeSet::new(),
             path_events: Some(paths.1),
         }
     }

@@ -18,7 +18,7 @@ use api::{
 use dns::report::DnsStatus;
 use overlay::gossip::{Refused, UnauthenticatedPeer};
 use overlay::path::peers::ProbeCounters;
-use overlay::subnet::{Claim, MemberState};
+use overlay::subnet::{Claim, Member, MemberState};
 use plan::inputs::peer_capabilities::PeerCapabilities;
 use vswitch::counters::PortTotals;
 use vswitch::mac::Mac;
@@ -196,10 +196,14 @@ impl View<'_> {
     /// Returns all known nodes, sorted by name.
     pub(super) fn nodes(&self) -> Vec<NodeStatus> {
         let (now, paths) = (Instant::now(), self.node.paths().reports());
+        let is_dead_foreign = |member: &Member| {
+            self.node.dead_foreign_peers.contains(&member.underlay)
+                && !PeerCapabilities::of(member).runs_weft
+        };
         let members = self.node.map().members.values().map(|member| NodeStatus {
             name: member.name.clone(),
             node_id: member.id.to_string(),
-            state: member.state,
+            state: if is_dead_foreign(member) { MemberState::Dead } else { member.state },
             this_node: member.id == self.cx.identity.id,
             underlay: member.underlay,
             underlay_mtu: member.underlay_mtu,

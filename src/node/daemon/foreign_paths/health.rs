@@ -30,11 +30,15 @@ impl Health {
         };
     }
 
+    pub(super) fn is_dead(&self) -> bool {
+        self.has_answered && self.silent_rounds >= ROUNDS_MIN
+    }
+
     pub(super) fn problem(
         &self,
         ForeignPeer { name, address, mtu }: &ForeignPeer,
     ) -> Option<String> {
-        if self.has_answered && self.silent_rounds >= ROUNDS_MIN {
+        if self.is_dead() {
             return Some(format!(
                 "the peer {name} no longer answers pings at {address}, so its subnets are probably unreachable"
             ));

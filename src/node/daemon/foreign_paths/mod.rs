@@ -53,6 +53,10 @@ pub(super) async fn run(control: SharedControl) -> Result<()> {
         let problems = Vec::from_iter(problems.take(PEERS_NAMED));
         let problem = (!problems.is_empty()).then(|| problems.join("; "));
         control.with(|control| control.report_problem(Subject::ForeignPaths, problem)).await?;
+
+        let dead = known.iter().filter(|(_, health)| health.is_dead());
+        let dead = dead.map(|(address, _)| *address).collect();
+        control.with(|control| control.set_dead_foreign_peers(dead)).await?;
     }
 }
 
