@@ -94,6 +94,14 @@ fn declaring_a_container_applies_policies_to_its_connections_and_survives_a_rest
         lab.start("n1").unwrap();
     }
 
+    // A Pod that has never been valid protects the container too.
+    apply(&lab, &policy("before", isolate), "before");
+    eventually("the container has no Pod", || open(&client, &inner, 0).is_ok());
+    let invalid = manifest(&inner, 1).replace(r#""name":"main""#, r#""ports":"none""#);
+    apply(&lab, &(invalid + &policy("isolate", isolate)), "isolate");
+    assert_eq!(lab.admin("n1").unwrap().objects().unwrap().refused.len(), 1);
+    eventually("the policy applies", || open(&client, &inner, 0).is_err());
+
     // Denials are intended, so they are not warnings.
     open(&client, &inner, 0).map(drop).unwrap_err();
     let log = || fs::read_to_string(lab.log_path("n1")).unwrap();

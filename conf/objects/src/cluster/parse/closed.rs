@@ -16,16 +16,17 @@
 //! | the whole `spec`, or the YAML syntax | all pods in the policy's scope, both directions |
 //!
 //! A rejected Namespace keeps its valid labels, because a Deny rule may select it by one of them.
+//! So does a Pod with addresses, because nothing else brings those under policies. It is not ready.
 
 use std::sync::Arc;
 
 use super::cluster_policy::{self, Shape, Side, has_domain_names, peer, rule, shape, subject};
-use super::meta::DEFAULT_NAMESPACE;
-use super::plain;
+use super::meta::{DEFAULT_NAMESPACE, meta as read_meta};
 use super::policy::{EGRESS, INGRESS, policy_type, selector};
 use super::reader::{Fields, Item, Report};
 use super::tree::{Entry, Node, Value};
 use super::{Accepted, Origin};
+use super::{plain, pod};
 use crate::cluster::labels::LabelSelector;
 use crate::cluster::names;
 use crate::cluster::object::{Object, ObjectKind, ObjectName};
@@ -37,6 +38,9 @@ use crate::suggest::nearest;
 
 /// Builds the substitute for a rejected object. Returns `None` if policies do not depend on it.
 pub(super) fn closed(kind: ObjectKind, node: &Node, origin: Origin) -> Option<Accepted> {
+    if kind == ObjectKind::Pod && origin == Origin::File {
+        return pod(node);
+    }
     // An API server accepts no invalid label.
     let is_namespace_file = kind == ObjectKind::Namespace && origin == Origin::File;
     if !kind.is_policy() && !is_namespace_file {
@@ -60,6 +64,22 @@ pub(super) fn closed(kind: ObjectKind, node: &Node, origin: Origin) -> Option<Ac
     };
     let (notes, places) = (Vec::new(), Box::default());
     Some(Accepted { object, line: node.line, notes, is_kept: true, places })
+}
+
+fn pod(node: &Node) -> Option<Accepted> {
+    let report = Report::new(Origin::File);
+    let head = repaired_head(node);
+    let meta = read_meta(&mut report.root(&head).fields()?, names::dns1123_subdomain, true)?;
+
+    let status = report.root(field_like(node, "status")?);
+    let pod = pod::unready(meta, &mut report.root(node).fields()?, &mut status.fields()?)?;
+    Some(Accepted {
+        object: Object::Pod(Arc::new(pod)),
+        line: node.line,
+        notes: Vec::new(),
+        is_kept: true,
+        places: Box::default(),
+    })
 }
 
 /// Returns an object with only the name, namespace and labels of `node`, even if their keys or `metadata`

@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use super::Origin;
-use super::meta::{labels as labels_of, meta};
+use super::meta::{Meta, labels as labels_of, meta};
 use super::reader::{Fields, Item};
 use super::service::port_protocol;
 use crate::cluster::names;
@@ -35,6 +35,34 @@ pub(super) fn pod(object: &mut Fields<'_>) -> Option<Arc<Pod>> {
         finished: status.finished,
         terminating: meta.terminating,
     }))
+}
+
+/// Builds a pod that has only its identity. Returns `None` if its `status` has no valid address.
+pub(super) fn unready(
+    meta: Meta<'_>,
+    object: &mut Fields<'_>,
+    status: &mut Fields<'_>,
+) -> Option<Pod> {
+    let Status { addresses, finished, .. } = status_of(status);
+    // The addresses of such a pod are its node's.
+    let on_host = object.map("spec").is_some_and(|mut spec| spec_of(&mut spec).host_network);
+    if addresses.is_empty() || on_host {
+        return None;
+    }
+
+    Some(Pod {
+        id: meta.id(),
+        labels: meta.labels,
+        node: None,
+        hostname: None,
+        subdomain: None,
+        host_network: false,
+        ports: Box::default(),
+        addresses: addresses.into(),
+        ready: Some(false),
+        finished,
+        terminating: false,
+    })
 }
 
 /// Builds a pod from the template of a workload (Deployment, CronJob, ...), named after the

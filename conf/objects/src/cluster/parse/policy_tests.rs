@@ -611,6 +611,26 @@ fn a_mistake_in_the_key_metadata_does_not_move_a_policy() {
 }
 
 #[test]
+fn a_rejected_pod_keeps_its_addresses_under_policies() {
+    let substitute = |rest: &str| {
+        let text = format!(
+            "apiVersion: v1\nkind: Pod\nmetadata: {{name: db, namespace: shop, labels: {{app: db, bad: 'a b'}}}}\n{rest}"
+        );
+        parse(&text).refused.remove(0).closed.map(|closed| closed.object)
+    };
+    let status = "status: {podIPs: [{ip: 10.244.1.50}]}\n";
+
+    let Some(Object::Pod(pod)) = substitute(status) else { panic!("it has no substitute") };
+    assert_eq!(pod.id.to_string(), "shop/db");
+    assert_eq!(pod.labels.get("app").map(AsRef::as_ref), Some("db"));
+    assert_eq!(*pod.addresses, [std::net::IpAddr::from([10, 244, 1, 50])]);
+    assert_eq!(pod.ready, Some(false));
+
+    assert_eq!(substitute("spec: {}\n"), None);
+    assert_eq!(substitute(&format!("spec: {{hostNetwork: true}}\n{status}")), None);
+}
+
+#[test]
 fn a_rejected_namespace_keeps_its_misplaced_labels() {
     for key in ["labels", "  lables"] {
         let text = format!(
