@@ -247,10 +247,16 @@ fn describe_down(draft: &Draft<'_>, member: &Member, protection: Protection) -> 
              `weft nodes` on both nodes, and `weft counters` on their relay"
         )
     } else {
+        let untracked = match draft.requires_encryption() {
+            true => "",
+            false => {
+                "Tunnel packets are untracked, so a rule for conntrack state NEW misses them. "
+            }
+        };
         format!(
             "data path to node {name} ({underlay}) is down: its pods are unreachable. If the node is \
              running and not overloaded, check that UDP port {vxlan_port} is open between the nodes in both \
-             directions. Tunnel packets are untracked, so a rule for conntrack state NEW misses them. \
+             directions. {untracked}\
              A node that needs a relay, or whose firewall admits only replies, needs `nat = \"always\"` under [sites]"
         )
     }
