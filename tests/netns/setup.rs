@@ -166,4 +166,8 @@ fn init_passes_over_the_address_that_all_guests_share() {
     });
     let explicit = host.shell("weft init --no-start --force --underlay eth0");
     assert!(explicit.contains("address is 10.0.2.15"), "{explicit}");
+
+    // A cloud server does not know the address under which other sites reach it.
+    let encrypted = host.shell("weft init --no-start --force --underlay eth0 --encrypt");
+    assert!(encrypted.contains("replace it with this host's public address"), "{encrypted}");
 }

@@ -15,7 +15,9 @@ use crate::common::capture::{self, Capture, require_capture};
 use crate::common::manual::shell;
 use crate::common::place::pod;
 use crate::common::service::{ask_at_length, serve, udp_socket};
-use crate::common::{NFT, daemon, eventually, require_fast_path, require_programs, within};
+use crate::common::{
+    IP, NFT, daemon, eventually, require_fast_path, require_programs, run, within,
+};
 
 const FAST_PATH: &str = "[fast_path]\nmode = 'required'\n";
 
@@ -88,6 +90,25 @@ fn is_all_acknowledged() -> bool {
         let mut queues = table.lines().skip(1).map(|line| line.split_whitespace().nth(4).unwrap());
         queues.all(|queues| queues.starts_with("00000000:"))
     })
+}
+
+#[test]
+fn a_nodes_address_in_the_other_family_has_its_name() {
+    require_programs(&[IP, NFT]);
+    let lab = shop("family", "");
+    for (node, address) in [("n1", "fd00:77::1"), ("n2", "fd00:77::2")] {
+        let command = format!("ip address replace {address}/64 dev eth0 nodad");
+        run(&lab.namespace(node).unwrap(), &command);
+    }
+    serve(&lab, "n2", 8080);
+
+    eventually("the server is the node", || {
+        connect(&lab, WEB, "[fd00:77::2]:8080".parse().unwrap());
+        let mut servers =
+            report(&lab, true).edges.into_iter().map(|total| total.edge.server.clone());
+        servers.any(|server| server.kind == Kind::Node && server.name == "n2")
+    });
+    lab.finish();
 }
 
 #[test]
