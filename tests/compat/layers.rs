@@ -17,7 +17,7 @@ struct Layers {
 const NODE: Layers = Layers {
     source: "src/node",
     modules: &[
-        "calls check heap kubernetes networks reload sites",
+        "calls check heap kubernetes networks reload route_expiry sites",
         "control",
         "peers",
         "docker",

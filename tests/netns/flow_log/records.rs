@@ -104,8 +104,7 @@ fn a_nodes_address_in_the_other_family_has_its_name() {
 
     eventually("the server is the node", || {
         connect(&lab, WEB, "[fd00:77::2]:8080".parse().unwrap());
-        let mut servers =
-            report(&lab, true).edges.into_iter().map(|total| total.edge.server.clone());
+        let mut servers = report(&lab, true).edges.into_iter().map(|total| total.edge.server);
         servers.any(|server| server.kind == Kind::Node && server.name == "n2")
     });
     lab.finish();
