@@ -1,4 +1,4 @@
-//! All nodes. Static peers and flannel nodes do not gossip, so they are added to gossip's map.
+//! All nodes. Static peers, flannel nodes and kernels without a daemon do not gossip, so they are added to gossip's map.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::net::{IpAddr, SocketAddr};
@@ -36,10 +36,16 @@ pub struct Nodes {
 
 impl Nodes {
     /// An absent Weft node is replaced if it has returned to flannel.
-    pub(crate) fn merge(inputs: &Inputs<'_>, previous: &Self) -> Self {
+    pub(crate) fn merge<'a>(
+        inputs: &Inputs<'_>,
+        restored: impl Iterator<Item = &'a Member>,
+        previous: &Self,
+    ) -> Self {
+        let is_unlisted = |member: &&Member| !inputs.gossip.members.contains_key(&member.id);
+        let restored = Vec::from_iter(restored.filter(is_unlisted));
         let (peers, conflicts) = usable_peers(inputs);
         let problem = (!conflicts.is_empty()).then(|| conflicts.join("; "));
-        if peers.is_empty() {
+        if peers.is_empty() && restored.is_empty() {
             return Self { map: Arc::clone(inputs.gossip), problem, ..Self::default() };
         }
 
@@ -48,6 +54,7 @@ impl Nodes {
         let flannel = &unmigrated.map(|node| node.address.ip()).collect() & &foreign;
 
         let mut map = SubnetMap::clone(inputs.gossip);
+        map.members.extend(restored.into_iter().map(|member| (member.id, member.clone())));
         map.members.retain(|_, member| !foreign.contains(&member.underlay));
         let members = peers.into_iter().map(|peer| member(inputs, peer));
         map.members.extend(members.map(|member| (member.id, member)));

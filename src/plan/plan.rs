@@ -14,6 +14,7 @@ use crate::draft::{Draft, Subject};
 use crate::gaps;
 use crate::inputs::Inputs;
 use crate::inputs::attributes::Attributes;
+use crate::inputs::stored::Ledger;
 use crate::nodes::Nodes;
 use crate::outputs::host::HostState;
 use crate::outputs::kernel::KernelRoutes;
@@ -65,13 +66,20 @@ impl Plan {
     pub fn paths(&self) -> &Paths {
         &self.switch.paths
     }
+
+    /// What to store about the other nodes for the next daemon.
+    pub fn ledger(&self) -> Ledger {
+        let mut ledger = self.address_memory.ledger();
+        self.tunnels.save(&mut ledger);
+        ledger
+    }
 }
 
 /// Decides what a node should do. Call this after any input changes, and once a second.
 ///
 /// What the node has to remember is part of the `previous` plan, whether or not that was applied.
 pub fn plan(inputs: &Inputs<'_>, previous: &Plan, now: Instant) -> Plan {
-    let nodes = Nodes::merge(inputs, &previous.nodes);
+    let nodes = Nodes::merge(inputs, previous.tunnels.restored(), &previous.nodes);
     let successors = Successors::plan(&inputs.ports.named, &previous.successors);
     let mut draft = Draft::new(inputs, &nodes.map, &successors.waiting, now);
     draft.report(Subject::ForeignPeers, nodes.problem.clone());

@@ -31,7 +31,7 @@ pub(super) struct Departures {
     /// The latest map from gossip.
     live: Arc<PodMap>,
     departed: BTreeMap<NodeId, Departed>,
-    /// The previous daemon's departed nodes, until gossip says whether they are still gone.
+    /// The previous daemon's departed nodes, until gossip or a probe shows whether they are still gone.
     inherited: SavedPods,
     /// Whether some of them have become departed since the last [`Departures::expire`].
     has_restored: bool,
@@ -72,19 +72,25 @@ impl Departures {
     pub(super) fn set_nodes(&mut self, before: &SubnetMap, after: &SubnetMap, now: Instant) {
         let was_active = |id| before.members.get(id).is_some_and(|member| member.state.is_active());
         for (id, member) in &after.members {
-            if let Some(pods) = self.inherited.remove(id) {
-                self.saved = None;
-                if !member.state.is_active() {
-                    let pods = Arc::new(PodMap::of_saved(*id, pods, now));
-                    self.departed.insert(*id, Departed { pods, until: now + GRACE_PERIOD });
-                    self.has_restored = true;
-                }
-            }
             let may_forward = member.state == MemberState::Dead
                 && PeerCapabilities::of(member).answers_all_probes;
             if (member.state == MemberState::Left || may_forward) && was_active(id) {
                 let pods = Arc::clone(&self.live);
                 self.departed.insert(*id, Departed { pods, until: now + GRACE_PERIOD });
+            }
+        }
+    }
+
+    /// Takes over the previous daemon's pods of those nodes in `map` that are still gone.
+    pub(super) fn inherit(&mut self, map: &SubnetMap, now: Instant) {
+        for (id, member) in &map.members {
+            let Some(pods) = self.inherited.remove(id) else { continue };
+            self.saved = None;
+
+            if !member.state.is_active() {
+                let pods = Arc::new(PodMap::of_saved(*id, pods, now));
+                self.departed.insert(*id, Departed { pods, until: now + GRACE_PERIOD });
+                self.has_restored = true;
             }
         }
     }

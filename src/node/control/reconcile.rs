@@ -126,6 +126,7 @@ impl Control {
 
         let has_new_map = !Arc::ptr_eq(&plan.nodes.map, self.node.map());
         if has_new_map {
+            self.departures.inherit(&plan.nodes.map, Instant::now());
             self.cluster
                 .set_nodes(&mut self.cx, &self.departures.mark(Arc::clone(&plan.nodes.map)));
             self.node.set_map(&mut self.cx, Arc::clone(&plan.nodes.map), self.pods.ipam());

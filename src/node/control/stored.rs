@@ -47,7 +47,7 @@ fn save(Context { config, plan, stored, .. }: &mut Context) -> Result<()> {
         stored.damage = None;
     }
 
-    let ledger = plan.address_memory.ledger();
+    let ledger = plan.ledger();
     if ledger != stored.ledger {
         state_file::write(&config.paths.state.join(LEDGER), &serde_json::to_vec(&ledger)?)?;
         stored.ledger = ledger;

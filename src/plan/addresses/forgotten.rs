@@ -141,7 +141,7 @@ mod tests {
         assert_eq!(node.plan().addresses.further()["n2"], [underlay, second].into());
 
         let mut restarted = Node::new("");
-        restarted.stored.ledger = node.plan().address_memory.ledger();
+        restarted.stored.ledger = node.plan().ledger();
         assert_eq!(restarted.plan().addresses.further()["n2"], [underlay, second].into());
     }
 

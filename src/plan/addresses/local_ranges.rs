@@ -89,7 +89,7 @@ mod tests {
         let closed = BTreeSet::from([range("172.30.12.0/24")]);
         let mut node = Node::new(REQUIRE).with_peer(2, ENCRYPTING);
         node.attributes_of(2).local_ranges.clone_from(&closed);
-        let ledger = node.plan().address_memory.ledger();
+        let ledger = node.plan().ledger();
 
         let mut node = Node::new(REQUIRE);
         node.stored.ledger = ledger;

@@ -175,8 +175,8 @@ impl Memory {
         self.withheld.as_ref()?.saved()
     }
 
-    /// The ledger to store for the next daemon.
-    pub fn ledger(&self) -> Ledger {
+    /// Its part of the ledger.
+    pub(crate) fn ledger(&self) -> Ledger {
         let mut ledger = self.withheld.as_ref().map(Withheld::ledger).unwrap_or_default();
         ledger.own.clone_from(&self.own);
         self.remembered.save(&mut ledger);

@@ -270,7 +270,7 @@ mod tests {
         assert_eq!(unaware(&mut node), [2, 3]);
         node.wait(1);
         assert!(unaware(&mut node).is_empty());
-        assert!(node.plan().address_memory.ledger().released.is_empty());
+        assert!(node.plan().ledger().released.is_empty());
     }
 
     /// Replaces the pod with a container, of which the nodes `informed` know no predecessor.
@@ -325,7 +325,7 @@ mod tests {
         assert_eq!(unaware(&mut first), [3]);
 
         let mut node = Node::new("").with_peer(2, "weft/9").with_peer(3, "weft/9");
-        node.stored.ledger = first.plan().address_memory.ledger();
+        node.stored.ledger = first.plan().ledger();
         node.member(3).since = node.now;
         node.apply(DENY_ALL);
         attach(&mut node, "web");

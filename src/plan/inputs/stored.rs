@@ -1,12 +1,13 @@
 //! The parts of a plan that outlast the daemon.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
 use clusterset::link::LinkId;
 use ipnetwork::IpNetwork;
 use overlay::node_id::NodeId;
+use overlay::seal::KeyId;
 use serde::{Deserialize, Serialize};
 use vswitch::mac::Mac;
 
@@ -56,6 +57,8 @@ pub struct Ledger {
     pub(crate) uninformed: BTreeSet<NodeId>,
     /// The further addresses of this node.
     pub(crate) own: BTreeSet<IpAddr>,
+    /// The nodes whose kernel may be forwarding without a daemon.
+    pub(crate) fast_nodes: Vec<(NodeId, FastNode)>,
 }
 
 impl Ledger {
@@ -85,4 +88,19 @@ impl Default for Version {
 pub(crate) struct KnownNode {
     pub(crate) name: String,
     pub(crate) underlay: IpAddr,
+}
+
+/// A peer with the fast path.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct FastNode {
+    pub(crate) name: String,
+    pub(crate) tunnel: SocketAddr,
+    pub(crate) vtep_mac: Mac,
+    pub(crate) subnets: Vec<IpNetwork>,
+    pub(crate) underlay_mtu: u16,
+    pub(crate) software: String,
+    /// This node's gossip keys when the peer was last listed.
+    pub(crate) keys: Vec<KeyId>,
+    /// Since when its daemon has been missing, in Unix seconds.
+    pub(crate) gone_s: Option<u64>,
 }

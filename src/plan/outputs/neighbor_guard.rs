@@ -117,7 +117,7 @@ mod tests {
 
         let mut restarted = Node::new("");
         restarted.host = first.host.clone();
-        restarted.stored.ledger = first.plan().address_memory.ledger();
+        restarted.stored.ledger = first.plan().ledger();
         restarted.apply(policy);
         assert!(drops(&mut restarted, [192, 0, 2, 100], PEER));
     }

@@ -23,6 +23,7 @@ use crate::draft::{Draft, Subject};
 use crate::inputs::Handover;
 use crate::inputs::peer_capabilities::PeerCapabilities;
 use crate::inputs::ports::Bypass;
+use crate::inputs::stored::Ledger;
 
 /// Maximum number of unreachable nodes that a node advertises by name.
 const UNREACHABLE_MAX: usize = 32;
@@ -200,6 +201,15 @@ impl Tunnels {
     /// The nodes that stay peers although gossip has lost them, because their kernel forwards.
     pub fn unattended(&self) -> impl Iterator<Item = NodeId> {
         self.unattended.peers().map(|(id, _)| id)
+    }
+
+    /// Those of them that gossip does not list, because it has restarted.
+    pub(crate) fn restored(&self) -> impl Iterator<Item = &Member> {
+        self.unattended.restored()
+    }
+
+    pub(crate) fn save(&self, ledger: &mut Ledger) {
+        self.unattended.save(ledger);
     }
 
     /// The VTEP addresses of the nodes whose kernel is probed for that.

@@ -5,6 +5,8 @@
 //! The answers to the fast path's probes are not authenticated, and a node that a key rotation has
 //! evicted looks just like one without a daemon. No node is therefore kept across the removal of a key.
 
+mod known;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -16,8 +18,10 @@ use overlay::subnet::{Claim, Member, MemberState, SubnetMap, inner_mtu};
 use vswitch::mac::Mac;
 use vswitch::tables::Peer;
 
+use self::known::Known;
 use crate::draft::Draft;
 use crate::inputs::peer_capabilities::PeerCapabilities;
+use crate::inputs::stored::Ledger;
 
 /// How long after the removal of its key a node may still be reported as alive.
 const EVICTION_MAX: Duration = Duration::from_secs(60);
@@ -42,6 +46,9 @@ const NAMED_MAX: usize = 5;
 pub(super) struct Unattended {
     /// The map that was followed last.
     map: Arc<SubnetMap>,
+    known: Known,
+    /// The known nodes that gossip does not list.
+    forgotten: BTreeMap<NodeId, Member>,
     /// The path MTUs of the watched nodes that answer.
     answering: BTreeMap<Mac, u16>,
     /// The path MTUs of the peers whose kernels can be probed, as of the last tables.
@@ -61,14 +68,23 @@ pub(super) struct Unattended {
 impl Unattended {
     /// Follows the nodes and the answers of their kernels. `peers` are the live ones.
     pub(super) fn follow(&mut self, draft: &mut Draft<'_>, peers: &[Peer]) {
-        if !Arc::ptr_eq(&self.map, draft.map) {
+        let can_probe = draft.host.has_fast_path && !draft.encrypts();
+        let forgotten = if can_probe { self.known.forgotten(draft) } else { BTreeMap::new() };
+        if !Arc::ptr_eq(&self.map, draft.map) || forgotten != self.forgotten {
             self.map = Arc::clone(draft.map);
+            self.forgotten = forgotten;
             self.set_map(draft.map, draft.id(), draft.now);
         }
         self.set_answering(draft.probes.answering.clone(), draft.now);
 
-        let can_probe = draft.host.has_fast_path && !draft.encrypts();
         if can_probe {
+            let is_evicting = self.key_removed.is_some_and(|at| draft.now < at + EVICTION_MAX);
+            let is_trusted = |member: &Member| match member.state.is_active() {
+                true => !is_evicting,
+                false => self.watched.contains(&member.vtep_mac),
+            };
+            self.known.follow(draft, is_trusted);
+
             self.mtus = peers.iter().map(|peer| (peer.vtep_mac, peer.mtu)).collect();
         }
 
@@ -88,15 +104,23 @@ impl Unattended {
         let heard = lists.flat_map(|list| list.iter().take(ADVERTISED_MAX));
 
         for id in heard.filter(|id| self.gone.contains_key(id)) {
-            self.answering.extend(path_mtu(draft, *id).map(|mtu| (self.gone[id].vtep_mac, mtu)));
+            let mtu = self.path_mtu(draft, *id);
+            self.answering.extend(mtu.map(|mtu| (self.gone[id].vtep_mac, mtu)));
         }
     }
 
     /// Returns the nodes that are gone but may answer again, as after an outage of their link.
     pub(super) fn gone(&self, draft: &Draft<'_>) -> Vec<Peer> {
         let gone = self.gone.iter().filter(|_| draft.phase.may_reach_peers());
-        gone.filter_map(|(id, peer)| Some(Peer { mtu: path_mtu(draft, *id)?, ..peer.clone() }))
+        gone.filter_map(|(id, peer)| Some(Peer { mtu: self.path_mtu(draft, *id)?, ..peer.clone() }))
             .collect()
+    }
+
+    /// Returns the MTU for the pods of the node `id`, as far as the two underlays tell it.
+    fn path_mtu(&self, draft: &Draft<'_>, id: NodeId) -> Option<u16> {
+        let own = draft.host.underlay.as_ref()?;
+        let member = draft.map.members.get(&id).or_else(|| self.forgotten.get(&id))?;
+        Some(inner_mtu(own.mtu.min(member.underlay_mtu), member.underlay))
     }
 
     fn set_map(&mut self, map: &SubnetMap, own: NodeId, now: Instant) {
@@ -111,7 +135,8 @@ impl Unattended {
         let evicted = inactive.filter(|member| self.may_be_evicted(member));
         self.evicted = evicted.map(|member| member.vtep_mac).collect();
 
-        let silent = map.members.values().filter(|member| {
+        let unlisted = self.forgotten.values().filter(|it| !map.members.contains_key(&it.id));
+        let silent = map.members.values().chain(unlisted).filter(|member| {
             member.id != own
                 && member.state != MemberState::Alive
                 && PeerCapabilities::of(member).answers_all_probes
@@ -159,6 +184,15 @@ impl Unattended {
         })
     }
 
+    /// Returns those of them that gossip does not list.
+    pub(super) fn restored(&self) -> impl Iterator<Item = &Member> {
+        self.peers().filter_map(|(id, _)| self.forgotten.get(&id))
+    }
+
+    pub(super) fn save(&self, ledger: &mut Ledger) {
+        self.known.save(ledger);
+    }
+
     pub(super) fn problem(&self, now: Instant) -> Option<String> {
         let may_be_restarting = |id: &NodeId| {
             let member = self.map.members.get(id);
@@ -177,13 +211,6 @@ impl Unattended {
             )
         })
     }
-}
-
-/// Returns the MTU for the pods of the node `id`, as far as the two underlays tell it.
-fn path_mtu(draft: &Draft<'_>, id: NodeId) -> Option<u16> {
-    let own = draft.host.underlay.as_ref()?;
-    let member = draft.map.members.get(&id)?;
-    Some(inner_mtu(own.mtu.min(member.underlay_mtu), member.underlay))
 }
 
 /// Whether this node is among the first by ID that can probe.

@@ -337,6 +337,14 @@ answers 192.0.2.7 "${inside[@]}" dig +tcp +short @127.0.0.11 outside.example
 crash n2 weftd
 eventually not resolves n1 near far "$far"
 eventually gets n1 near last
+
+# A daemon that returns finds the node again, and answers for it.
+start_weftd n2
+eventually answers 'weftd does not answer on n1' n2 weft status -o json
+eventually resolves n1 near far "$far"
+gets n1 near far
+crash n2 weftd
+
 on n1 docker rm -f near both last
 not grep 'container starts before' n?/weftd.log
 not grep 'Unable to connect to plugin' n1/dockerd.log

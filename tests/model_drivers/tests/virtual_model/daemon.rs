@@ -359,7 +359,7 @@ impl Daemon {
         if let Some(addresses) = plan.address_memory.node_addresses() {
             stored.node_addresses.clone_from(addresses);
         }
-        stored.ledger = plan.address_memory.ledger();
+        stored.ledger = plan.ledger();
 
         self.attributes.own.clone_from(&plan.attributes);
         let private = plan.addresses.nat.map(|nat| nat.private);

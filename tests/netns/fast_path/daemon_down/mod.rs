@@ -1,6 +1,7 @@
 //! New connections on a node whose daemon is down.
 
 mod dns;
+mod remembered;
 
 use std::fs;
 use std::net::{Ipv4Addr, SocketAddr, TcpStream, UdpSocket};
