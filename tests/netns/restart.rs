@@ -13,9 +13,11 @@ use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
 use crate::common::place::{leases, node, pod};
+use crate::common::service::{ask, serve, udp_socket};
 use crate::common::traffic::End;
 use crate::common::{
     NFT, TestLab, daemon, eventually, require_labs, require_programs, run, unexpected_problems,
+    within,
 };
 use cni::link::{Netlink, Route};
 use ipnetwork::IpNetwork;
@@ -24,7 +26,7 @@ use rustix::process::Signal;
 use vswitch::verdict::Reason;
 use weft::api::PoolStatus;
 use weft::lab::probe::Ping;
-use weft::lab::{Lab, LabConfig, Namespace};
+use weft::lab::{Family, Lab, LabConfig, Namespace, Plan, WORLD};
 
 /// Maximum outage after a daemon starts: the one-second target plus a second for loaded machines.
 const OUTAGE_MAX: Duration = Duration::from_secs(2);
@@ -360,6 +362,27 @@ fn node_without_seeds_serves_pods_and_rejoins() {
     let name = lab.add_pod(&seed).unwrap();
     pods.push(pod(&lab, &name));
     reach_each_other(&pods);
+    lab.finish();
+}
+
+#[test]
+fn external_traffic_does_not_wait_for_a_silent_peer() {
+    const PORT: u16 = 7000;
+    require_labs();
+    require_programs(&[NFT]);
+    let mut lab = TestLab::up(LabConfig { nodes: 2, ..LabConfig::new("external") });
+    serve(&lab, WORLD, PORT);
+    let server = SocketAddr::new(Plan::world(Family::V4).ip(), PORT);
+    let client = udp_socket(&lab.namespace("n1-p1").unwrap(), server).unwrap();
+    within(LOSS_MAX, || ask(&client));
+
+    lab.kill("n1").unwrap();
+    lab.kill("n2").unwrap();
+    lab.launch("n1").unwrap();
+    within(2 * LOSS_MAX, || ask(&client));
+
+    lab.wait_until_ready("n1").unwrap();
+    assert_eq!(lab.dropped("n1", Reason::Awaited), 0);
     lab.finish();
 }
 

@@ -107,7 +107,9 @@ impl Grace {
 
         // Before the first sync, any address may be a node's. Gossip may have lost its record of the lease.
         let is_alone = draft.phase != LeasePhase::Held && self.lasts(draft.run);
-        absent.extend(everything().filter(|_| is_alone));
+        // Only the stored nodes can have connections in the tunnel, but encryption must also cover new ones.
+        let needs_all = draft.requires_encryption() || draft.stored.ledger.tunnelled.is_empty();
+        absent.extend(everything().filter(|_| is_alone && needs_all));
         absent
     }
 }
@@ -145,7 +147,7 @@ mod tests {
     use overlay::subnet::{Claim, Lease, MemberState};
 
     use super::*;
-    use crate::testing::Node;
+    use crate::testing::{Node, REQUIRE, id};
 
     #[test]
     fn a_range_without_a_part_is_the_parts_siblings() {
@@ -212,6 +214,26 @@ mod tests {
         assert!(node.plan().paths().absent.contains(&subnet));
         node.wait(1);
         assert!(!node.plan().paths().absent.contains(&subnet));
+    }
+
+    #[test]
+    fn external_addresses_are_absent_only_with_required_encryption_or_without_stored_nodes() {
+        let peer = IpAddr::from([192, 0, 2, 2]);
+        let external = IpAddr::from([203, 0, 113, 1]);
+
+        for (settings, is_stored, expected) in
+            [("", true, false), ("", false, true), (REQUIRE, true, true)]
+        {
+            let mut node = Node::new(settings);
+            node.run.is_restart = true;
+            node.phase = LeasePhase::Returning;
+            node.stored.ledger.tunnelled.extend(is_stored.then_some((id(2), peer)));
+
+            let absent = &node.plan().paths().absent;
+            let is_absent = |address| absent.iter().any(|prefix| prefix.contains(address));
+            assert!(is_absent(peer));
+            assert_eq!(is_absent(external), expected, "{settings:?}, stored: {is_stored}");
+        }
     }
 
     #[test]
