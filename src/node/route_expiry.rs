@@ -4,20 +4,18 @@
 //! routing daemon withdraw them.
 
 use std::collections::BTreeSet;
-use std::convert::Infallible;
 use std::io;
 use std::os::unix::net::UnixStream;
 use std::path::PathBuf;
 use std::process::Stdio;
 use std::time::Duration;
 
-use anyhow::{Context as _, Result};
+use anyhow::Result;
 use cni::link::{LinkError, Netlink};
-use tokio::process::Command;
+use tokio::process::{Child, Command};
 use tokio::time::{sleep, timeout};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
-const RESTART_INTERVAL: Duration = Duration::from_secs(5);
 
 #[derive(Debug)]
 pub struct Expiry {
@@ -29,26 +27,18 @@ pub struct Expiry {
 }
 
 impl Expiry {
-    /// Keeps the process running. Its standard input ends with the daemon.
-    pub(crate) async fn supervise(self) {
-        loop {
-            let Err(why) = self.spawn().await;
-            tracing::warn!("the routes in table {} might outlast weftd: {why:#}", self.table);
-            sleep(RESTART_INTERVAL).await;
-        }
-    }
-
-    async fn spawn(&self) -> Result<Infallible> {
+    /// Starts the process. Its standard input ends with the daemon.
+    pub(crate) fn spawn(&self) -> io::Result<Child> {
         let mut command = Command::new("/proc/self/exe");
         command.arg0("weft").args(["bgp", "--socket"]).arg(&self.socket).arg("expire");
         command.arg(&self.interface).arg(self.table.to_string());
         command.arg(self.delay.as_secs().to_string());
         command.process_group(0).stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null());
 
-        let mut child = command.spawn().context("cannot start the process that removes them")?;
-        // The pipe must outlast this task and the admin socket, which would otherwise pass for a successor's.
+        let mut child = command.spawn()?;
+        // The pipe must outlast the caller and the admin socket, which would otherwise pass for a successor's.
         std::mem::forget(child.stdin.take());
-        anyhow::bail!("the process that removes them has ended ({})", child.wait().await?)
+        Ok(child)
     }
 
     /// The body of the process.

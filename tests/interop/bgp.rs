@@ -1,151 +1,30 @@
 //! BGP against BIRD and FRR, which run on the lab's router.
 
+mod kernel_table;
+mod router;
+
 use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::io::{Read as _, Write as _};
 use std::net::{IpAddr, SocketAddr, TcpListener};
-use std::os::unix::fs::PermissionsExt as _;
-use std::process::Command;
 use std::time::Duration;
 
-use tempfile::TempDir;
 use weft::lab::{Lab, LabConfig, UNDERLAY, WORLD};
 
+use self::router::{Router, Software};
 use crate::common::place::{leases, pod};
-use crate::common::service::{Connection, serve, tcp};
+use crate::common::service::{serve, tcp};
 use crate::common::traffic::{ENCAPSULATED, both_ways};
 use crate::common::{
-    IP, Missing, NFT, TestLab, counted, daemon, eventually, find, nft, require_fast_path,
-    require_labs, require_programs, run, skip, unexpected_problems, within,
+    IP, NFT, TestLab, counted, daemon, eventually, nft, require_fast_path, require_labs,
+    require_programs, run, unexpected_problems, within,
 };
-use crate::group::Group;
 
 const PATIENCE: Duration = Duration::from_secs(30);
 const BALANCED: [&str; 2] = ["198.51.100.1", "2001:db8:100::1"];
 const SERVICES: &str = "[services]\nranges = ['10.96.0.0/12', 'fd00:10:96::/112']\n\
     load_balancer_pool = ['198.51.100.1/32', '2001:db8:100::1/128']\n";
 const SPEAKER: &str = "[bgp]\nasn = 4200000001\nrouters = ['192.168.77.254 as 65001']\n";
-
-#[derive(Clone, Copy)]
-enum Software {
-    Bird,
-    Frr,
-}
-
-/// A running routing daemon.
-struct Router {
-    _processes: Vec<Group>,
-    dir: TempDir,
-    software: Software,
-}
-
-impl Software {
-    fn require(self) {
-        require_labs();
-        require_programs(&[IP, NFT]);
-        match self {
-            Self::Bird => require_programs(&[("bird", "bird2")]),
-            Self::Frr => require_programs(&[("vtysh", "frr")]),
-        }
-        // Both change their user or its groups.
-        if fs::read_to_string("/proc/self/setgroups").unwrap().trim() != "allow" {
-            skip(Missing::Program, "routing daemons need root");
-        }
-    }
-
-    fn start(self, lab: &Lab, place: &str, config: &str) -> Router {
-        let dir = tempfile::Builder::new().prefix("weft-bgp-").tempdir_in("/tmp").unwrap();
-        fs::set_permissions(dir.path(), fs::Permissions::from_mode(0o777)).unwrap();
-        fs::write(dir.path().join("conf"), config).unwrap();
-        let at = dir.path().display();
-        let start = |line: String| {
-            let mut words = line.split(' ');
-            let mut command = lab.command(place, words.next().unwrap()).unwrap();
-            Group::start_logging(command.args(words), File::create(dir.path().join("log")).unwrap())
-        };
-        let frr = |name| {
-            let process = start(format!(
-                "/usr/lib/frr/{name} -f {at}/conf -i {at}/{name}.pid -z {at}/zserv --vty_socket {at} -P 0 --log stdout"
-            ));
-            eventually("FRR starts", || dir.path().join(format!("{name}.vty")).exists());
-            process
-        };
-        let processes = match self {
-            Self::Bird => vec![start(format!(
-                "{} -f -c {at}/conf -s {at}/ctl",
-                find("bird").unwrap().display()
-            ))],
-            Self::Frr => vec![frr("zebra"), frr("bgpd")],
-        };
-        Router { _processes: processes, dir, software: self }
-    }
-
-    /// Starts the lab's router, which installs the nodes' routes with ECMP.
-    fn route(self, lab: &Lab, password: Option<&str>) -> Router {
-        for family in ["ipv4", "ipv6"] {
-            let set =
-                || fs::write(format!("/proc/sys/net/{family}/fib_multipath_hash_policy"), "1");
-            lab.namespace(UNDERLAY).unwrap().run(set).unwrap().unwrap();
-        }
-        let nodes = lab.nodes().iter().map(|node| node.underlay);
-        let config = match self {
-            Self::Bird => {
-                let password = password.map(|it| format!("password \"{it}\";")).unwrap_or_default();
-                let sessions = String::from_iter(nodes.map(|node| {
-                    format!(
-                        "protocol bgp {{ local 192.168.77.254 as 65001; neighbor {node} as 4200000001; {password} \
-                         passive; graceful restart on; ipv4 {{ import all; export all; }}; ipv6 {{ import all; export none; }}; }}\n"
-                    )
-                }));
-                let kernel = |family| {
-                    format!("protocol kernel {{ merge paths on; {family} {{ export all; }}; }}\n")
-                };
-                format!(
-                    "router id 192.168.77.254;\nprotocol device {{}}\n{}{}{sessions}",
-                    kernel("ipv4"),
-                    kernel("ipv6")
-                )
-            }
-            Self::Frr => {
-                let password = password
-                    .map(|it| format!("neighbor nodes password {it}\n"))
-                    .unwrap_or_default();
-                let sessions = String::from_iter(
-                    nodes.map(|node| format!("neighbor {node} peer-group nodes\n")),
-                );
-                format!(
-                    "router bgp 65001\nbgp router-id 192.168.77.254\nno bgp ebgp-requires-policy\nneighbor nodes peer-group\n\
-                     neighbor nodes remote-as 4200000001\nneighbor nodes passive\n{password}{sessions}\
-                     address-family ipv6 unicast\nneighbor nodes activate\n"
-                )
-            }
-        };
-        self.start(lab, UNDERLAY, &config)
-    }
-}
-
-impl Router {
-    fn describe(&self, lab: &Lab, prefix: &str) -> String {
-        let (at, mut command);
-        at = self.dir.path().display();
-        match self.software {
-            Software::Bird => {
-                command = lab.command(UNDERLAY, find("birdc").unwrap().to_str().unwrap()).unwrap();
-                command.args(["-s", &format!("{at}/ctl"), "show route all for", prefix])
-            }
-            Software::Frr => {
-                command = lab.command(UNDERLAY, "vtysh").unwrap();
-                command.args([
-                    "--vty_socket",
-                    &at.to_string(),
-                    "-c",
-                    &format!("show ip bgp {prefix}"),
-                ])
-            }
-        };
-        String::from_utf8(command.output().unwrap().stdout).unwrap()
-    }
-}
 
 /// Waits until the router's next hops for each prefix are exactly the nodes with these numbers.
 #[track_caller]
@@ -374,98 +253,6 @@ fn a_malformed_message_resets_only_its_session() {
     assert!(good.established && good.since_s > 0 && !bad.established, "{good:?} {bad:?}");
     assert_eq!(sessions("n2").len(), 1);
     drop(router);
-    lab.finish();
-}
-
-/// The configurations are those of `docs/bgp.md`.
-fn the_hosts_daemon_announces_the_kernel_table(software: Software, language: &str) {
-    Software::Bird.require();
-    software.require();
-    let mut lab = cluster("export", "[bgp]\nkernel_table = 100\nrestart_time_s = 10\n");
-    let page = include_str!("../../docs/bgp.md");
-    let config =
-        page.split(&format!("```{language}\n")).nth(1).unwrap().split("```").next().unwrap();
-    let config = config
-        .replace("10.0.1.1", "192.168.77.254")
-        .replace("10.0.1.5", "192.168.77.1")
-        .replace("64512", "4200000001");
-    let daemons = [Software::Bird.route(&lab, None), software.start(&lab, "n1", &config)];
-    let server = add_server(&mut lab, "n1");
-    wait_for_hops(&lab, &leases(&lab, "n1")[..1], &[1]);
-    wait_for_hops(&lab, &BALANCED[..1], &[1]);
-    let balanced = SocketAddr::new(BALANCED[0].parse().unwrap(), 80);
-    assert_eq!(within(PATIENCE, || tcp(&lab.namespace(WORLD).unwrap(), balanced)).server, server);
-
-    let node = lab.namespace("n1").unwrap();
-    let table =
-        || run(&node, "ip route show table 100") + &run(&node, "ip -6 route show table 100");
-    let exported = table();
-    assert_eq!(exported.lines().count(), 4, "{exported}");
-    run(&node, "ip route flush table 100");
-    eventually("the table is repaired", || table() == exported);
-    lab.stop("n1").unwrap();
-    assert_eq!(table().lines().count(), 4);
-    lab.start("n1").unwrap();
-
-    // Without the fast path, the node serves nothing while its daemon is down.
-    let subnets = leases(&lab, "n1");
-    lab.kill("n1").unwrap();
-    wait_for_hops(&lab, &subnets[..1], &[]);
-    eventually("the table is empty", || table().is_empty());
-    lab.start("n1").unwrap();
-    wait_for_hops(&lab, &[subnets[0].to_string(), BALANCED[0].to_owned()], &[1]);
-
-    lab.remove_pod(&server).unwrap();
-    wait_for_hops(&lab, &BALANCED[..1], &[]);
-    assert_eq!(unexpected_problems(&lab, "n1"), []);
-    lab.stop("n1").unwrap();
-    assert!(daemon::start(&lab, "n1", &["--uninstall"], |text| text).wait().unwrap().success());
-    wait_for_hops(&lab, &subnets[..1], &[]);
-    drop(daemons);
-    lab.finish();
-}
-
-#[test]
-fn bird_on_the_host_announces_the_kernel_table() {
-    the_hosts_daemon_announces_the_kernel_table(Software::Bird, "bird");
-}
-
-#[test]
-fn frr_on_the_host_announces_the_kernel_table() {
-    the_hosts_daemon_announces_the_kernel_table(Software::Frr, "frr");
-}
-
-#[test]
-fn the_kernel_table_stays_through_a_restart_and_while_the_fast_path_forwards() {
-    require_fast_path();
-    require_programs(&[("pgrep", "procps")]);
-    let settings =
-        "[fast_path]\nmode = 'required'\n[bgp]\nkernel_table = 100\nrestart_time_s = 600\n";
-    let mut lab = cluster("lasting", settings);
-    let processes = |lab: &Lab, node: &str| {
-        let pattern = format!("{}.* expire ", lab.admin(node).unwrap().socket().display());
-        let found = Command::new("pgrep").args(["-f", &pattern]).output().unwrap();
-        String::from_utf8(found.stdout).unwrap()
-    };
-    assert_eq!(processes(&lab, "n1"), "");
-
-    lab.stop("n1").unwrap();
-    let start = || {
-        let daemon = daemon::start(&lab, "n1", &["--fast-path", "off"], |text| text);
-        daemon::wait_until_ready(&lab, "n1");
-        daemon
-    };
-    let first = start();
-    eventually("a process waits for the daemon's end", || !processes(&lab, "n1").is_empty());
-    let earlier = processes(&lab, "n1");
-
-    daemon::stop(first);
-    let second = start();
-    eventually("the next daemon relieves it", || !processes(&lab, "n1").contains(&earlier));
-
-    daemon::stop(second);
-    lab.start("n1").unwrap();
-    eventually("so does one with the fast path", || processes(&lab, "n1").is_empty());
     lab.finish();
 }
 
@@ -760,35 +547,6 @@ fn a_local_service_on_a_node_without_a_router_is_reported() {
         unexpected_problems(&lab, "n1")
             .iter()
             .any(|problem| problem.text.contains("198.51.100.1 is not announced"))
-    });
-    lab.finish();
-}
-
-#[test]
-fn a_strict_filter_on_the_session_of_the_hosts_daemon_is_reported() {
-    let lab = cluster("host-filter", "[bgp]\nkernel_table = 100\n");
-    let [node, router] = ["n1", UNDERLAY].map(|name| lab.namespace(name).unwrap());
-    run(
-        &node,
-        &format!(
-            "ip link add eth1 up type veth peer name second netns {}",
-            router.path().display()
-        ),
-    );
-    run(&node, "ip address add 172.20.0.1/24 dev eth1");
-    run(&router, "ip address add 172.20.0.254/24 dev second");
-    run(&router, "ip link set second up");
-    for name in ["all", "eth1"] {
-        node.run(|| fs::write(format!("/proc/sys/net/ipv4/conf/{name}/rp_filter"), "1"))
-            .unwrap()
-            .unwrap();
-    }
-    serve(&lab, UNDERLAY, 179);
-    let _session = within(PATIENCE, || Connection::open(&node, ([172, 20, 0, 254], 179).into()));
-    eventually("the filter is reported", || {
-        unexpected_problems(&lab, "n1")
-            .iter()
-            .any(|problem| problem.text.contains("eth1/rp_filter=2"))
     });
     lab.finish();
 }

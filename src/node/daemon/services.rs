@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
+use std::time::Duration;
 
 use announce::{self, Report, health_check};
 use anyhow::{Context as _, Result};
@@ -10,9 +11,13 @@ use futures_util::FutureExt as _;
 use overlay::node_id::NodeId;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
+use tokio::time::sleep;
 
 use super::executor::{Executor, endless};
 use crate::control::{SharedControl, Subject, follow_handovers};
+use crate::route_expiry::Expiry;
+
+const EXPIRY_RETRY: Duration = Duration::from_secs(5);
 
 /// Starts both tasks and forwards their reports to the control plane.
 pub(super) async fn start(control: &SharedControl, tasks: &mut JoinSet<Result<()>>) -> Result<()> {
@@ -74,7 +79,7 @@ pub(super) async fn start_bgp(
         tasks.spawn(endless("BGP interface check", speaker.clone().watch_host()).boxed());
     }
     if let Some(expiry) = control.with(|control| control.bgp().expiry()).await? {
-        tasks.spawn(endless("expiry of the kernel table", expiry.supervise()).boxed());
+        tasks.spawn(supervise_expiry(expiry, control.clone()).boxed());
     }
     for ix in 0..config.routers.len() {
         // Some routers reject an identifier that is not a unicast address.
@@ -82,4 +87,27 @@ pub(super) async fn start_bgp(
         tasks.spawn(endless("BGP session", speaker.clone().run(config.clone(), ix, id)).boxed());
     }
     Ok(())
+}
+
+/// Keeps the process running that empties `kernel_table` after the daemon's end.
+async fn supervise_expiry(expiry: Expiry, control: SharedControl) -> Result<()> {
+    let report =
+        |problem| control.with(|control| control.report_problem(Subject::BgpExpiry, problem));
+
+    loop {
+        let cause = match expiry.spawn() {
+            Ok(mut process) => {
+                report(None).await?;
+                format!("has ended ({})", process.wait().await?)
+            }
+            Err(error) => format!("cannot start: {error}"),
+        };
+
+        let problem = format!(
+            "the routes in table {} would outlast weftd, because the process that removes them {cause}. Retrying",
+            expiry.table
+        );
+        report(Some(problem)).await?;
+        sleep(EXPIRY_RETRY).await;
+    }
 }

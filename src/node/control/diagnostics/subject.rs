@@ -95,6 +95,7 @@ subjects! {
         DirectRouting,
         Ports,
         Segments,
+        BgpExpiry,
         BgpSessions,
         BgpTable,
         StrayReplies,
