@@ -15,7 +15,7 @@ use crate::inputs::stored::Ledger;
 use crate::lingering::Lingering;
 
 /// How long such a node keeps its addresses.
-const FORGOTTEN_FOR: Duration = Duration::from_secs(600);
+pub(super) const FORGOTTEN_FOR: Duration = Duration::from_secs(600);
 
 /// The addresses that the other nodes have had. `None` before the first plan.
 #[derive(Debug, Clone, Default)]

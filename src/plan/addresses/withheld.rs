@@ -10,6 +10,7 @@ use overlay::alias::{is_alias, is_private};
 use overlay::node_id::NodeId;
 use overlay::subnet::Member;
 
+use super::forgotten::FORGOTTEN_FOR;
 use super::local_ranges::{self, LOCAL_RANGES_MAX};
 use super::public::{Unclaimed, unclaimed};
 use super::saved::SavedAddresses;
@@ -45,7 +46,7 @@ pub(super) struct Withheld {
     /// What has been withheld.
     history: Lingering<IpNetwork>,
     /// The former identities of nodes that have been reinstalled at their address.
-    superseded: BTreeSet<NodeId>,
+    superseded: Lingering<NodeId>,
     /// The nodes that are down or do not encrypt, and have not been removed.
     down: BTreeSet<NodeId>,
     /// The current and the recent sites of the nodes behind NAT.
@@ -60,7 +61,7 @@ impl Withheld {
             advertised: ledger.advertised.iter().copied().collect(),
             local_ranges: ledger.local_ranges.iter().copied().collect(),
             history: Lingering::default(),
-            superseded: BTreeSet::new(),
+            superseded: ledger.superseded.iter().copied().collect(),
             down: BTreeSet::new(),
             sites: Lingering::default(),
         }
@@ -75,6 +76,7 @@ impl Withheld {
             nodes: self.known.clone().into_iter().collect(),
             advertised: self.advertised.iter().filter(|entry| !is_in_nodes(entry)).collect(),
             local_ranges: self.local_ranges.iter().collect(),
+            superseded: self.superseded.iter().collect(),
             ..Ledger::default()
         }
     }
@@ -152,10 +154,18 @@ impl Withheld {
         let absent =
             || self.known.iter().filter(|(id, _)| **id != draft.id() && live(id).is_none());
         let in_use = BTreeSet::from_iter(members.keys().filter_map(live).map(|node| node.underlay));
-        self.superseded = absent()
-            .filter(|(id, node)| in_use.contains(&node.underlay) || self.superseded.contains(id))
-            .map(|(id, _)| *id)
-            .collect();
+        let location = |id: &NodeId| Location::of(draft, members.get(id)?);
+        let occupied = members.keys().filter(|id| live(id).is_some()).filter_map(location);
+        let occupied = BTreeSet::from_iter(occupied);
+
+        let is_superseded = |(id, node): &(&NodeId, &KnownNode)| {
+            self.superseded.contains(id)
+                || in_use.contains(&node.underlay)
+                || location(id).is_some_and(|former| occupied.contains(&former))
+        };
+        let superseded = Vec::from_iter(absent().filter(is_superseded).map(|(id, _)| *id));
+        self.superseded.follow(superseded, FORGOTTEN_FOR, draft.now);
+        self.superseded.retain(|id| live(id).is_none());
 
         let is_removed = |(id, node): &(&NodeId, &KnownNode)| {
             members.get(id).is_some_and(|member| PeerCapabilities::of(member).is_removed)
@@ -270,6 +280,23 @@ impl Withheld {
     }
 }
 
+/// What a node behind NAT keeps when it is reinstalled, unlike its alias. The addresses alone would be
+/// ambiguous behind carrier-grade NAT.
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Location<'a> {
+    name: &'a str,
+    public: IpAddr,
+    private: IpAddr,
+}
+
+impl<'a> Location<'a> {
+    fn of(draft: &Draft<'_>, member: &'a Member) -> Option<Self> {
+        let attributes = draft.attributes_of(member.id)?;
+        let private = attributes.private_link.as_ref()?.address;
+        Some(Self { name: &member.name, public: attributes.site?, private })
+    }
+}
+
 /// Whether every node has a Node object.
 fn are_listed(draft: &Draft<'_>) -> bool {
     draft.config.objects.source == ObjectSource::Kubernetes && draft.compiled.is_synced()
@@ -348,12 +375,65 @@ mod tests {
 
     use crate::Subject;
     use crate::addresses::Owner;
+    use crate::inputs::attributes::PrivateLink;
     use crate::testing::{ENCRYPTING, Node, REQUIRE};
 
     const FORMER: [u8; 4] = [192, 0, 2, 77];
 
     fn is_withheld(node: &mut Node) -> bool {
         node.plan().addresses.owner(FORMER.into()) == Owner::PossiblyNode
+    }
+
+    fn waits_for_a_node(node: &mut Node) -> bool {
+        let problem = node.plan().problems.get(&Subject::EncryptedNodes);
+        problem.is_some_and(|text| text.contains("whose daemon is down"))
+    }
+
+    #[test]
+    fn a_reinstalled_node_stays_replaced_across_a_restart() {
+        let mut node = Node::new(REQUIRE).with_peer(2, ENCRYPTING).with_peer(3, ENCRYPTING);
+        node.member(2).state = MemberState::Dead;
+        assert!(waits_for_a_node(&mut node));
+
+        Arc::make_mut(&mut node.member(3).profile).underlay = [192, 0, 2, 2].into();
+        assert!(!waits_for_a_node(&mut node));
+
+        // Its successor is uninstalled meanwhile.
+        let mut restarted = Node::new(REQUIRE);
+        restarted.stored.ledger = node.plan().ledger();
+        restarted.wait(30);
+        let removed = format!("{ENCRYPTING}.removed");
+        let mut restarted = restarted.with_peer(2, ENCRYPTING).with_peer(3, &removed);
+        restarted.member(2).state = MemberState::Dead;
+        restarted.member(3).state = MemberState::Left;
+        assert!(!waits_for_a_node(&mut restarted));
+    }
+
+    /// Returns a node that knows the dead peer 2 and the live peer 3, both at one address behind NAT.
+    fn with_peers_behind_nat(settings: &str, successor: &str) -> Node {
+        let mut node = Node::new(settings).with_peer(2, ENCRYPTING).with_peer(3, ENCRYPTING);
+        for number in [2, 3] {
+            Arc::make_mut(&mut node.member(number).profile).underlay = [248, 0, 0, number].into();
+            let link = PrivateLink { address: [192, 168, 1, 13].into(), macs: [].into() };
+            node.attributes_of(number).private_link = Some(link);
+            node.attributes_of(number).site = Some([203, 0, 113, 7].into());
+        }
+
+        node.member(2).state = MemberState::Dead;
+        Arc::make_mut(&mut node.member(3).profile).name = successor.to_owned();
+        node
+    }
+
+    #[test]
+    fn behind_nat_a_node_is_replaced_by_one_with_its_name_and_addresses() {
+        assert!(!waits_for_a_node(&mut with_peers_behind_nat(REQUIRE, "n2")));
+        assert!(waits_for_a_node(&mut with_peers_behind_nat(REQUIRE, "other")));
+    }
+
+    #[test]
+    fn a_lost_node_is_given_up_once_its_alias_is_external() {
+        let settings = format!("{REQUIRE}\nencryption.external = ['248.0.0.2/32']");
+        assert!(!waits_for_a_node(&mut with_peers_behind_nat(&settings, "other")));
     }
 
     #[test]

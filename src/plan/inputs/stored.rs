@@ -57,6 +57,8 @@ pub struct Ledger {
     pub(crate) uninformed: BTreeSet<NodeId>,
     /// The further addresses of this node.
     pub(crate) own: BTreeSet<IpAddr>,
+    /// The former identities of reinstalled nodes, which gossip may still list.
+    pub(crate) superseded: BTreeSet<NodeId>,
     /// The nodes whose kernel may be forwarding without a daemon.
     pub(crate) fast_nodes: Vec<(NodeId, FastNode)>,
 }
