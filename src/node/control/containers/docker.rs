@@ -266,6 +266,7 @@ impl Docker<'_> {
         if let Some(wanted) = wanted
             && !self.0.is_translated(wanted.into())
         {
+            self.0.docker.remember_request(wanted, true, &self.0.cx.config.paths.state);
             return Ok(wanted);
         }
         let (offer, now) = (attachment("offer"), now_unix_s());
@@ -282,6 +283,8 @@ impl Docker<'_> {
         let address = address.with_context(|| {
             format!("this node has no IPv{} subnet", if is_ipv4 { 4 } else { 6 })
         })?;
+
+        self.0.docker.remember_request(address, false, &self.0.cx.config.paths.state);
 
         let offered_for = &mut self.0.docker.offered_for;
         offered_for.retain(|offered, fixed| *offered != address && Some(*fixed) != wanted);

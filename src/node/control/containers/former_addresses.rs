@@ -1,7 +1,9 @@
 //! The file that carries the addresses of containers over a reboot.
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::io::ErrorKind;
+use std::net::IpAddr;
 use std::path::Path;
 use std::time::Instant;
 
@@ -24,6 +26,9 @@ struct Document {
     version: u32,
     /// The pod addresses of stopped Docker containers, in the order of their release.
     addresses: Vec<Former>,
+    /// The pod addresses that Docker containers have asked for.
+    #[serde(default)]
+    fixed: BTreeSet<IpAddr>,
     /// The addresses in subnets, of both runtimes.
     #[serde(default)]
     subnets: Choices,
@@ -33,7 +38,8 @@ impl DockerState {
     /// Reads the file in the directory `state`.
     pub(in crate::control) fn load_former_addresses(&mut self, state: &Path) {
         match read(&state.join(FILE)) {
-            Ok(Document { addresses, subnets, .. }) => {
+            Ok(Document { addresses, fixed, subnets, .. }) => {
+                self.restarts.fixed = fixed;
                 addresses.into_iter().for_each(|it| self.restarts.release(it, Instant::now()));
                 self.choices = subnets;
             }
@@ -51,6 +57,13 @@ impl DockerState {
         self.save_addresses(state);
     }
 
+    /// Keeps whether a container has asked for the pod address that it gets.
+    pub(super) fn remember_request(&mut self, address: IpAddr, is_fixed: bool, state: &Path) {
+        if self.restarts.set_fixed(address, is_fixed) {
+            self.save_addresses(state);
+        }
+    }
+
     /// Keeps the addresses that containers have in their subnets.
     pub(super) fn remember_choices(&mut self, ipam: &Ipam, share: Share, state: &Path) {
         if self.choices.update(ipam, share) {
@@ -60,7 +73,9 @@ impl DockerState {
 
     fn save_addresses(&mut self, state: &Path) {
         let addresses = self.restarts.list(Instant::now());
-        let document = Document { version: VERSION, addresses, subnets: self.choices.clone() };
+        let fixed = self.restarts.fixed.clone();
+        let document =
+            Document { version: VERSION, addresses, fixed, subnets: self.choices.clone() };
         let write = || Ok(state_file::write(&state.join(FILE), &serde_json::to_vec(&document)?)?);
         write().unwrap_or_else(|why: anyhow::Error| {
             tracing::warn!("stopped containers get new addresses after a reboot: {why:#}");

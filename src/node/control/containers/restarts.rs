@@ -68,13 +68,15 @@ struct Released {
 #[derive(Debug)]
 pub(super) struct Restarts {
     released: VecDeque<Released>,
+    /// The addresses that containers have asked for. Given to another, they would keep those from starting.
+    pub(super) fixed: BTreeSet<IpAddr>,
     /// Earlier releases are unknown.
     since: Instant,
 }
 
 impl Default for Restarts {
     fn default() -> Self {
-        Self { released: VecDeque::new(), since: Instant::now() }
+        Self { released: VecDeque::new(), fixed: BTreeSet::new(), since: Instant::now() }
     }
 }
 
@@ -88,6 +90,14 @@ impl Restarts {
         });
         self.released.truncate(ADDRESSES_MAX - 1);
         self.released.push_front(Released { holder, address, at: now, is_offered: false });
+    }
+
+    /// Notes whether a container has asked for the address that it gets. Returns whether that is news.
+    pub(super) fn set_fixed(&mut self, address: IpAddr, is_fixed: bool) -> bool {
+        match is_fixed {
+            true => self.fixed.len() < ADDRESSES_MAX && self.fixed.insert(address),
+            false => self.fixed.remove(&address),
+        }
     }
 
     /// Returns the addresses that are still on offer, in the order of their release.
@@ -109,7 +119,8 @@ impl Restarts {
         now: Instant,
     ) -> Option<IpAddr> {
         let is_open = |old: &Released| {
-            !old.is_offered && old.address.is_ipv4() == is_ipv4 && now < old.at + MEMORY
+            let is_free = !old.is_offered && !self.fixed.contains(&old.address);
+            is_free && old.address.is_ipv4() == is_ipv4 && now < old.at + MEMORY
         };
         let container = self
             .released
@@ -173,6 +184,17 @@ mod tests {
         assert_eq!(restarts.offer(&candidates, true, now), Some(address(4)));
         let candidates = Candidates::Listed { stopped, new: ["other".to_owned()].into() };
         assert_eq!(restarts.offer(&candidates, true, now), None);
+    }
+
+    #[test]
+    fn a_fixed_address_is_offered_to_no_container() {
+        let now = Instant::now();
+        let mut restarts = after_stops(now);
+        assert!(restarts.set_fixed(address(5), true));
+        assert_eq!(restarts.offer(&Candidates::Unknown, true, now), Some(address(3)));
+
+        assert!(restarts.set_fixed(address(5), false));
+        assert_eq!(restarts.offer(&Candidates::Unknown, true, now), Some(address(5)));
     }
 
     #[test]
