@@ -151,6 +151,11 @@ fn containers_are_endpoints_as_their_manifests_say() {
 }
 
 #[test]
+fn a_rebooted_host_knows_the_containers_of_one_without_a_daemon() {
+    on_hosts("unattended", "", include_str!("compose/unattended.sh"));
+}
+
+#[test]
 fn a_repeated_init_changes_the_underlay() {
     on_hosts("underlay", "", include_str!("compose/underlay.sh"));
 }

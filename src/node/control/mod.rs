@@ -338,14 +338,8 @@ impl Control {
     /// Applies the pods of all nodes, and keeps them for [`Control::map_pods`].
     pub fn set_pods(&mut self, pods: Arc<PodMap>) {
         self.departures.set_pods(pods, self.node.map());
-        self.apply_pods();
-    }
-
-    fn apply_pods(&mut self) {
-        let pods = self.departures.pods();
-        self.pods.set_pods(Arc::clone(&pods));
-        self.probes().apply();
-        self.set_pod_map(pods);
+        self.update(Self::pass_on_all_pods);
+        self.save_departures();
     }
 
     /// Applies the pods of all nodes to DNS, policies and Services.

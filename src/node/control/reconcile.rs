@@ -125,18 +125,54 @@ impl Control {
         let plan = Arc::clone(&self.cx.plan);
 
         let has_new_map = !Arc::ptr_eq(&plan.nodes.map, self.node.map());
-        if has_new_map {
-            self.departures.inherit(&plan.nodes.map, Instant::now());
+        let has_restored_pods = self.departures.restore(&plan, Instant::now());
+        if has_new_map || has_restored_pods {
             self.cluster
                 .set_nodes(&mut self.cx, &self.departures.mark(Arc::clone(&plan.nodes.map)));
+        }
+        if has_new_map {
             self.node.set_map(&mut self.cx, Arc::clone(&plan.nodes.map), self.pods.ipam());
             self.cx.dirty.peers = true;
+        }
+
+        if has_restored_pods {
+            self.pass_on_all_pods();
         }
 
         let has_new_addresses = self.cluster.set_addresses(&mut self.cx, &plan.addresses);
         let has_new_targets = self.node.set_targets(&plan.tunnels.targets);
         let has_new_links = self.links.set_routes(&plan.links.routes);
-        has_new_map || has_new_addresses || has_new_targets || has_new_links
+        has_new_map || has_restored_pods || has_new_addresses || has_new_targets || has_new_links
+    }
+
+    /// Passes the pods of the live and the departed nodes to their readiness, DNS, policies and Services.
+    pub(super) fn pass_on_all_pods(&mut self) {
+        let pods = self.departures.pods();
+        self.pods.set_pods(Arc::clone(&pods));
+        self.probes().apply();
+        self.cluster.set_pod_map(&mut self.cx, pods);
+    }
+
+    pub(super) fn save_departures(&mut self) {
+        if let Err(why) = self.departures.save(&self.cx.config, &self.cx.plan) {
+            tracing::warn!("a restart would forget the pods of nodes without a daemon: {why:#}");
+        }
+    }
+
+    fn follow_departures(&mut self) {
+        if self.departures.expire(&self.cx.plan, Instant::now()) {
+            self.update(Self::pass_on_all_pods);
+        }
+
+        self.save_departures();
+        if let Err(why) = self.departures.sync(&self.cx.config) {
+            tracing::warn!("a boot would forget the pods of nodes without a daemon: {why:#}");
+        }
+
+        // An API server has them all.
+        let needs_gossip = self.cx.config.objects.source != ObjectSource::Kubernetes;
+        let problem = self.departures.problem(&self.cx.plan).filter(|_| needs_gossip);
+        self.cx.diagnostics.set_problem(Subject::UnknownPods, problem);
     }
 
     /// Retries failed steps and recreates missing devices. Call this once a second.
@@ -147,14 +183,7 @@ impl Control {
         self.cx.dirty.kernel |= !mem::replace(&mut self.is_reattached, true);
         self.node.reopen_tunnel(&mut self.cx, &self.engine);
         self.run.caught_up = Instant::now();
-        if self.departures.expire(self.cx.plan.tunnels.unattended(), Instant::now()) {
-            self.apply_pods();
-        }
-        if self.cx.fast_path.is_some()
-            && let Err(why) = self.departures.save(&self.cx.config.paths.run)
-        {
-            tracing::warn!("a restart would forget the pods of nodes without a daemon: {why:#}");
-        }
+        self.follow_departures();
         self.check_host();
         self.follow_udp_timeouts();
         self.egress().maintain(Instant::now());

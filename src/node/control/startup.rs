@@ -291,9 +291,7 @@ impl Control {
         if let Err(why) = self.readiness.health.load(&self.cx.config.paths.run, Instant::now()) {
             tracing::warn!("containers count as healthy until their next report: {why:#}");
         }
-        if self.cx.fast_path.is_some()
-            && let Err(why) = self.departures.load(&self.cx.config.paths.run)
-        {
+        if let Err(why) = self.departures.load(&self.cx.config) {
             tracing::warn!(
                 "the pods of nodes without a daemon are unknown until it returns: {why:#}"
             );

@@ -133,7 +133,10 @@ impl Tunnels {
 
         tunnels.unattended.follow(draft, &tunnels.peers);
         if underlay.is_some() {
-            tunnels.peers.extend(tunnels.unattended.peers().map(|(_, peer)| peer));
+            // A restored node first has to be in the map, so that its pods are known.
+            let kept = tunnels.unattended.peers();
+            let listed = kept.filter(|(id, _)| draft.map.members.contains_key(id));
+            tunnels.peers.extend(listed.map(|(_, peer)| peer));
         }
         draft.report(Subject::Unattended, tunnels.unattended.problem(draft.now));
 
@@ -203,7 +206,12 @@ impl Tunnels {
         self.unattended.peers().map(|(id, _)| id)
     }
 
-    /// Those of them that gossip does not list, because it has restarted.
+    /// Whether a node will be one of them if its daemon is down and its kernel answers.
+    pub fn may_be_kept(&self, id: NodeId) -> bool {
+        self.unattended.may_be_kept(id)
+    }
+
+    /// The kept nodes that gossip does not list, because it has restarted.
     pub(crate) fn restored(&self) -> impl Iterator<Item = &Member> {
         self.unattended.restored()
     }

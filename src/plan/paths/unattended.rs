@@ -189,6 +189,10 @@ impl Unattended {
         self.peers().filter_map(|(id, _)| self.forgotten.get(&id))
     }
 
+    pub(super) fn may_be_kept(&self, id: NodeId) -> bool {
+        self.gone.contains_key(&id) || self.known.contains(id)
+    }
+
     pub(super) fn save(&self, ledger: &mut Ledger) {
         self.known.save(ledger);
     }

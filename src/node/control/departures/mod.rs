@@ -5,25 +5,29 @@
 //! the Services and DNS names that have no pod elsewhere. With the fast path, they stay for as long as
 //! the node forwards without its daemon.
 
-use std::collections::BTreeMap;
-use std::fs;
-use std::io::ErrorKind;
+mod files;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::mem;
 use std::net::IpAddr;
-use std::path::Path;
 use std::sync::Arc;
 use std::time::Instant;
 
-use anyhow::{Context as _, Result};
+use anyhow::Result;
+use conf::Settings;
 use overlay::node_id::NodeId;
-use overlay::pods::saved::{self, SavedPods};
+use overlay::pods::saved::SavedPods;
 use overlay::pods::{Pod, PodMap};
-use overlay::state_file;
 use overlay::subnet::{MemberState, SubnetMap};
+use plan::Plan;
 use plan::inputs::peer_capabilities::PeerCapabilities;
 use plan::paths::GRACE_PERIOD;
 
-/// The file in the run directory for the next daemon, which cannot learn these pods from gossip.
-pub(crate) const FILE: &str = "departed-pods.json";
+pub(crate) use self::files::FILE;
+use self::files::Files;
+
+/// In a cluster with more pods, only those of the departed nodes are saved. Each change rewrites the files.
+const SAVED_PODS_MAX: usize = 1000;
 
 /// Adds the pods of the nodes that left within [`GRACE_PERIOD`] to gossip's pod map.
 #[derive(Debug, Default)]
@@ -31,12 +35,11 @@ pub(super) struct Departures {
     /// The latest map from gossip.
     live: Arc<PodMap>,
     departed: BTreeMap<NodeId, Departed>,
-    /// The previous daemon's departed nodes, until gossip or a probe shows whether they are still gone.
-    inherited: SavedPods,
-    /// Whether some of them have become departed since the last [`Departures::expire`].
-    has_restored: bool,
-    /// The departed nodes in [`FILE`]. `None` if it lists any that have returned.
-    saved: Option<Vec<NodeId>>,
+    /// The last known pods of the nodes whose kernel may answer again, also from before this daemon started.
+    dormant: SavedPods,
+    files: Files,
+    /// Whether the files may be out of date.
+    is_unsaved: bool,
 }
 
 #[derive(Debug)]
@@ -47,31 +50,42 @@ struct Departed {
 }
 
 impl Departures {
-    pub(super) fn load(&mut self, dir: &Path) -> Result<()> {
-        self.saved = Some(Vec::new());
-        self.inherited = match fs::read(dir.join(FILE)) {
-            Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),
-            bytes => bytes.and_then(|bytes| saved::decode(&bytes)).context(FILE)?,
-        };
+    pub(super) fn load(&mut self, config: &Settings) -> Result<()> {
+        self.dormant = self.files.read(config)?;
         Ok(())
     }
 
-    /// Writes the file once after each change of the departed nodes.
-    pub(super) fn save(&mut self, dir: &Path) -> Result<()> {
-        let ids = Vec::from_iter(self.departed.keys().copied());
-        if self.saved.replace(ids) == self.saved {
+    /// Saves the pods of the nodes that a later daemon may find without theirs, once after each change.
+    pub(super) fn save(&mut self, config: &Settings, plan: &Plan) -> Result<()> {
+        if !mem::take(&mut self.is_unsaved) {
             return Ok(());
         }
-        let nodes = self.departed.iter().map(|(id, departed)| {
-            (*id, departed.pods.of_node(*id).map(|entry| Pod::clone(&entry.pod)).collect())
-        });
-        Ok(state_file::write(&dir.join(FILE), &saved::encode(&nodes.collect())?)?)
+
+        let mut nodes = SavedPods::new();
+        if self.live.len() <= SAVED_PODS_MAX {
+            let peers = plan.nodes.map.members.values().filter(|member| member.state.is_active());
+            let fast = peers.map(|peer| peer.id).filter(|id| plan.tunnels.may_be_kept(*id));
+            nodes.extend(fast.map(|id| (id, pods_of(id, &self.live))));
+        }
+        nodes.extend(self.dormant.clone());
+        nodes
+            .extend(self.departed.iter().map(|(id, departed)| (*id, pods_of(*id, &departed.pods))));
+
+        self.files.write(config, nodes)
+    }
+
+    /// Makes what has been saved outlast a boot.
+    pub(super) fn sync(&mut self, config: &Settings) -> Result<()> {
+        self.files.sync(config)
     }
 
     /// Records the nodes that left between two node maps. Call this before their pods disappear.
     pub(super) fn set_nodes(&mut self, before: &SubnetMap, after: &SubnetMap, now: Instant) {
         let was_active = |id| before.members.get(id).is_some_and(|member| member.state.is_active());
-        for (id, member) in &after.members {
+        self.is_unsaved = true;
+
+        // Gossip has not repeated the pods of a dormant node.
+        for (id, member) in after.members.iter().filter(|(id, _)| !self.dormant.contains_key(id)) {
             let may_forward = member.state == MemberState::Dead
                 && PeerCapabilities::of(member).answers_all_probes;
             if (member.state == MemberState::Left || may_forward) && was_active(id) {
@@ -81,18 +95,24 @@ impl Departures {
         }
     }
 
-    /// Takes over the previous daemon's pods of those nodes in `map` that are still gone.
-    pub(super) fn inherit(&mut self, map: &SubnetMap, now: Instant) {
-        for (id, member) in &map.members {
-            let Some(pods) = self.inherited.remove(id) else { continue };
-            self.saved = None;
-
-            if !member.state.is_active() {
-                let pods = Arc::new(PodMap::of_saved(*id, pods, now));
-                self.departed.insert(*id, Departed { pods, until: now + GRACE_PERIOD });
-                self.has_restored = true;
-            }
+    /// Brings back the pods of the dormant nodes that forward, or may do so while this daemon is starting.
+    /// Returns whether there are any.
+    pub(super) fn restore(&mut self, plan: &Plan, now: Instant) -> bool {
+        if self.dormant.is_empty() {
+            return false;
         }
+
+        let forwarding = BTreeSet::from_iter(plan.tunnels.unattended());
+        let is_starting = plan.tables().is_incomplete();
+        let gone = plan.nodes.map.members.values().filter(|member| !member.state.is_active());
+
+        let before = self.dormant.len();
+        for id in gone.map(|member| member.id).filter(|id| is_starting || forwarding.contains(id)) {
+            let Some(pods) = self.dormant.remove(&id) else { continue };
+            let pods = Arc::new(PodMap::of_saved(id, pods, now));
+            self.departed.insert(id, Departed { pods, until: now + GRACE_PERIOD });
+        }
+        self.dormant.len() < before
     }
 
     /// Replaces gossip's map. A node that advertises pods again has returned.
@@ -101,7 +121,9 @@ impl Departures {
             let is_active = nodes.members.get(id).is_some_and(|member| member.state.is_active());
             !is_active || live.of_node(*id).next().is_none()
         });
+        self.dormant.retain(|id, _| live.of_node(*id).next().is_none());
         self.live = live;
+        self.is_unsaved = true;
     }
 
     /// Returns `map` with all departed nodes marked as having left, because a dead node's pods do not count.
@@ -117,19 +139,36 @@ impl Departures {
         map
     }
 
-    /// Renews the grace period of the `forwarding` nodes, and forgets those whose period has ended.
+    /// Renews the grace period of the nodes that forward, and drops the pods of those whose period has ended.
     /// Returns whether the pods have changed.
-    pub(super) fn expire(
-        &mut self,
-        forwarding: impl Iterator<Item = NodeId>,
-        now: Instant,
-    ) -> bool {
-        for id in forwarding {
+    pub(super) fn expire(&mut self, plan: &Plan, now: Instant) -> bool {
+        for id in plan.tunnels.unattended() {
             self.departed.entry(id).and_modify(|departed| departed.until = now + GRACE_PERIOD);
         }
-        let before = self.departed.len();
-        self.departed.retain(|_, departed| now < departed.until);
-        std::mem::take(&mut self.has_restored) || self.departed.len() < before
+
+        let expired = Vec::from_iter(self.departed.extract_if(.., |_, it| it.until <= now));
+        self.dormant.extend(expired.iter().map(|(id, it)| (*id, pods_of(*id, &it.pods))));
+
+        let members = &plan.nodes.map.members;
+        let is_gone = |id: &NodeId| members.get(id).is_none_or(|it| !it.state.is_active());
+        let before = self.dormant.len();
+        if !plan.tables().is_incomplete() {
+            self.dormant.retain(|id, _| is_gone(id) && plan.tunnels.may_be_kept(*id));
+        }
+        self.is_unsaved |= self.dormant.len() < before;
+
+        !expired.is_empty()
+    }
+
+    /// Describes a node that forwards for pods that this one does not know.
+    pub(super) fn problem(&self, plan: &Plan) -> Option<String> {
+        let mut unknown = plan.tunnels.unattended().filter(|id| !self.contains(*id));
+        let name = &unknown.find_map(|id| plan.nodes.map.members.get(&id))?.name;
+
+        Some(format!(
+            "the pods of {name} are unknown here until its daemon returns, so Services, DNS, policies and \
+             container networks miss them. Start weftd there"
+        ))
     }
 
     /// Returns the pods of the live and the departed nodes.
@@ -155,4 +194,8 @@ impl Departures {
             entry.pod.addresses.iter().copied().filter(is_its)
         })
     }
+}
+
+fn pods_of(node: NodeId, map: &PodMap) -> Vec<Pod> {
+    map.of_node(node).map(|entry| Pod::clone(&entry.pod)).collect()
 }

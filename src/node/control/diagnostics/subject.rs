@@ -83,6 +83,7 @@ subjects! {
         Replication,
         Runtimes,
         StrandedPods,
+        UnknownPods,
     ]
     Host: [
         HostGuard,

@@ -54,6 +54,10 @@ impl Known {
         checked.map(|(id, node)| (*id, dead_member(draft, *id, node))).collect()
     }
 
+    pub(super) fn contains(&self, id: NodeId) -> bool {
+        self.0.as_ref().is_some_and(|nodes| nodes.contains_key(&id))
+    }
+
     pub(super) fn save(&self, ledger: &mut Ledger) {
         ledger.fast_nodes = self.0.iter().flatten().map(|(id, node)| (*id, node.clone())).collect();
     }

@@ -300,6 +300,12 @@ fn peers_keep_a_node_and_its_endpoints_while_its_kernel_answers() {
         attempt.is_err_and(|error| error.kind() == std::io::ErrorKind::ConnectionRefused)
     });
     assert!(!is_reported());
+
+    run(&lab.namespace(UNDERLAY).unwrap(), "nft flush ruleset");
+    eventually("its pods return with its link", || {
+        let client = lab.namespace("n1-p2").unwrap();
+        Connection::open_within(&client, service, Duration::from_secs(1)).is_ok()
+    });
     lab.finish();
 }
 

@@ -1,5 +1,8 @@
 //! A restart of the only daemon that knows a node without one.
 
+use std::fs;
+use std::path::Path;
+
 use weft::lab::{Lab, socket};
 
 use super::super::{PATIENCE, SERVICE, cluster, connect, server};
@@ -19,21 +22,37 @@ fn is_reported(lab: &Lab) -> bool {
     format!("{:?}", unexpected_problems(lab, "n1")).contains("weftd does not answer on n2")
 }
 
+fn is_saved(path: &Path) -> bool {
+    fs::read_to_string(path).is_ok_and(|text| text.contains("n2-p1"))
+}
+
 #[test]
 fn the_node_and_its_pods_are_kept() {
     let mut lab = cluster("remembered", "");
-    let saved_pods = socket(lab.dir(), "n1").with_file_name("departed-pods.json");
+    let volatile = socket(lab.dir(), "n1").with_file_name("departed-pods.json");
+    let lasting = lab.dir().join("nodes/n1/state/peer-pods.json");
+    eventually("its pods are saved", || is_saved(&lasting));
     lab.kill("n2").unwrap();
-    eventually("the status names the node", || is_reported(&lab));
-    eventually("its pods are saved", || saved_pods.exists());
 
-    for _ in 0..2 {
+    // The first restart comes before gossip has noticed the crash.
+    for loses_run_directory in [false, true] {
         lab.kill("n1").unwrap();
+        if loses_run_directory {
+            fs::remove_file(&volatile).unwrap();
+        }
         lab.launch("n1").unwrap();
         wait_until_found(&lab);
 
         assert_eq!(connect(&lab, "n1-p2", SERVICE[0].parse().unwrap()).first.server, "n2-p1");
     }
+
+    lab.kill("n1").unwrap();
+    fs::write(&volatile, "{").unwrap();
+    lab.launch("n1").unwrap();
+    wait_until_found(&lab);
+    eventually("the loss of its pods is reported", || {
+        format!("{:?}", unexpected_problems(&lab, "n1")).contains("the pods of n2 are unknown")
+    });
     lab.finish();
 }
 
