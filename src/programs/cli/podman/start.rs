@@ -29,6 +29,13 @@ pub(super) fn add_when_ready(socket: &Path, add: impl Fn() -> Outcome) -> Outcom
         let outcome = add();
         let is_early =
             outcome.output.as_ref().is_some_and(|output| output["code"] == Code::TRY_AGAIN_LATER.0);
+        // The next outage is waited for again.
+        if !is_early
+            && has_waited
+            && let Err(error) = fs::remove_file(&marker)
+        {
+            eprintln!("{PLUGIN}: cannot remove {}: {error}", marker.display());
+        }
         if !is_early || has_waited {
             return outcome;
         }
@@ -110,6 +117,16 @@ mod tests {
             Outcome { success, output }
         });
         attempts.get()
+    }
+
+    #[test]
+    fn a_start_that_succeeds_lets_the_next_one_wait_again() {
+        let dir = tempfile::tempdir().unwrap();
+        let marker = dir.path().join(node::uninstall::GAVE_UP_MARKER);
+        fs::write(&marker, invocation()).unwrap();
+
+        add_when_ready(&dir.path().join("weftd.sock"), || Outcome { success: true, output: None });
+        assert!(!marker.exists());
     }
 
     #[test]
