@@ -156,6 +156,11 @@ fn a_rebooted_host_knows_the_containers_of_one_without_a_daemon() {
 }
 
 #[test]
+fn the_relays_of_several_networks_do_not_compete() {
+    on_hosts("relays", "", include_str!("compose/relays.sh"));
+}
+
+#[test]
 fn a_repeated_init_changes_the_underlay() {
     on_hosts("underlay", "", include_str!("compose/underlay.sh"));
 }

@@ -15,11 +15,12 @@ use std::process::Stdio;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use anyhow::Result;
+use anyhow::{Context as _, Result};
 use axum::body::Bytes;
 use axum::http::{StatusCode, Uri};
 use axum::{Json, Router};
 use cni::rpc::{Client, ClientError};
+use plan::inputs::membership::DEFAULT_NETWORK;
 use serde_json::{Value, json};
 use tokio::net::UnixStream;
 use tokio::process::Command;
@@ -111,19 +112,38 @@ pub(crate) async fn supervise(control: SharedControl, admin: PathBuf) -> Result<
     }
 }
 
+/// The relay of one plugin.
+#[derive(Debug, Clone)]
+struct Relay {
+    admin: Client,
+    socket: PathBuf,
+}
+
+impl Relay {
+    /// Whether it is the one among the daemon's relays that serves ports and names.
+    fn is_main(&self) -> bool {
+        let usual = Plugin::named(DEFAULT_NETWORK).socket;
+        let sockets = Plugin::all_of(self.admin.socket()).into_iter().map(|plugin| plugin.socket);
+        let main = sockets.min_by_key(|socket| (*socket != usual, socket.clone()));
+        main.is_some_and(|main| main == self.socket)
+    }
+}
+
 /// Serves the listening socket on standard input until its file is removed.
 pub fn run(admin: &Path) -> Result<()> {
     let listener = UnixListener::from(io::stdin().as_fd().try_clone_to_owned()?);
-    let (address, admin) = (listener.local_addr()?, Client::new(admin));
+    let address = listener.local_addr()?;
+    let socket = address.as_pathname().context("the socket has no file")?.to_owned();
+    let relay = Relay { admin: Client::new(admin), socket };
     listener.set_nonblocking(true)?;
 
     let proxy = Arc::new(Mutex::new(Proxy::new()));
-    let loopback = follow_ports(admin.clone(), Arc::clone(&proxy));
-    let names = cover_names(admin.clone());
+    let loopback = follow_ports(relay.clone(), Arc::clone(&proxy));
+    let names = cover_names(relay.clone());
     let router = Router::new().fallback(move |uri: Uri, body: Bytes| async move {
-        let response = forward(&admin, uri.path(), &body).await;
+        let response = forward(&relay.admin, uri.path(), &body).await;
         // A bridge may take these ports next. Without the daemon, any of them may be meant.
-        if uri.path() == REVOKE && update_ports(&admin, &proxy).await.is_err() {
+        if uri.path() == REVOKE && update_ports(&relay, &proxy).await.is_err() {
             proxy.lock().await.serve(BTreeSet::new()).await;
         }
         response.map(Json)
@@ -142,9 +162,9 @@ pub fn run(admin: &Path) -> Result<()> {
 }
 
 /// Keeps the proxy's ports up to date. They stay as they are while the daemon is down.
-async fn follow_ports(admin: Client, proxy: Arc<Mutex<Proxy>>) {
+async fn follow_ports(relay: Relay, proxy: Arc<Mutex<Proxy>>) {
     loop {
-        if let Err(error) = update_ports(&admin, &proxy).await {
+        if let Err(error) = update_ports(&relay, &proxy).await {
             tracing::debug!("cannot list the published ports: {error}");
         }
         sleep(CHECK_INTERVAL).await;
@@ -152,14 +172,14 @@ async fn follow_ports(admin: Client, proxy: Arc<Mutex<Proxy>>) {
 }
 
 /// Serves the containers' DNS whenever the daemon is gone.
-async fn cover_names(admin: Client) {
+async fn cover_names(relay: Relay) {
     let mut known = Vec::<Interception>::new();
     let mut servers = JoinSet::new();
 
     loop {
-        match admin.post(INTERCEPTIONS, &Value::Null).await {
+        match relay.admin.post(INTERCEPTIONS, &Value::Null).await {
             Ok(listed) => {
-                known = listed;
+                known = if relay.is_main() { listed } else { Vec::new() };
                 servers.shutdown().await;
             }
             // The node has been rolled back.
@@ -177,9 +197,14 @@ async fn cover_names(admin: Client) {
     }
 }
 
-async fn update_ports(admin: &Client, proxy: &Mutex<Proxy>) -> Result<(), ClientError> {
+async fn update_ports(relay: &Relay, proxy: &Mutex<Proxy>) -> Result<(), ClientError> {
     let mut proxy = proxy.lock().await;
-    let ports = match admin.post(LOOPBACK_PORTS, &proxy.failure).await {
+    if !relay.is_main() {
+        proxy.serve(BTreeSet::new()).await;
+        return Ok(());
+    }
+
+    let ports = match relay.admin.post(LOOPBACK_PORTS, &proxy.failure).await {
         // The node has been rolled back.
         Err(ClientError::Refused { status: 404, .. }) => BTreeSet::new(),
         listed => listed?,
