@@ -1,4 +1,5 @@
 # Follows hosts.sh: each network of the setup has a relay, and one of them serves the ports on ::1.
+# shellcheck shell=bash
 
 on n1 weft containers setup docker
 on n1 weft containers setup docker --name another

@@ -1,4 +1,5 @@
 # Follows hosts.sh: n1 reboots while only n2's kernel forwards.
+# shellcheck shell=bash
 
 for host in n1 n2; do
     on $host weft containers setup docker
