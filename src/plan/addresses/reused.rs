@@ -77,7 +77,7 @@ impl Reused {
         let released = ledger.released.iter().map(|(address, identity)| {
             let release = Release {
                 identity: identity.clone(),
-                container: None,
+                container: ledger.released_containers.get(address).cloned(),
                 known_by: draft.run.caught_up,
                 earlier: None,
             };
@@ -100,6 +100,11 @@ impl Reused {
         ledger.uninformed = latest.into_iter().flat_map(|time| self.unaware_of(time)).collect();
         ledger.released =
             self.released.iter().map(|(address, it)| (*address, it.saved_identity())).collect();
+
+        let of_one_pod = self.released.iter().filter(|(_, release)| release.earlier.is_none());
+        let containers =
+            of_one_pod.filter_map(|(address, it)| Some((*address, it.container.clone()?)));
+        ledger.released_containers = containers.collect();
     }
 
     /// Returns the reused addresses, each with the VTEP addresses of the nodes that may not know.
@@ -120,8 +125,15 @@ impl Reused {
 
             let container = draft.ports.containers.get(address);
             let has_confirmed = |id: &NodeId| container.is_some_and(|it| it.informed.contains(id));
-            let unaware = self.unaware_of(known_by).filter(|id| !has_confirmed(id));
-            let members = unaware.filter_map(|id| draft.map.members.get(&id));
+            let unaware = Vec::from_iter(self.unaware_of(known_by).filter(|id| !has_confirmed(id)));
+
+            // The next daemon would not know of the confirmations, and wait again.
+            if unaware.is_empty() && container.is_some_and(|it| !it.informed.is_empty()) {
+                self.released.remove(address);
+                continue;
+            }
+
+            let members = unaware.iter().filter_map(|id| draft.map.members.get(id));
             reused.insert(*address, members.map(|node| node.vtep_mac).collect());
         }
 
@@ -290,6 +302,36 @@ mod tests {
         let mut node = with_successor("db");
         start(&mut node, "c0ffee", "web", &[2]);
         assert_eq!(unaware(&mut node), [3]);
+    }
+
+    #[test]
+    fn an_address_that_all_nodes_have_confirmed_is_not_stored() {
+        let mut node = with_successor("db");
+        start(&mut node, "c0ffee", "web", &[2]);
+        assert_eq!(node.plan().ledger().released.len(), 1);
+
+        start(&mut node, "c0ffee", "web", &[2, 3]);
+        assert!(node.plan().ledger().released.is_empty());
+    }
+
+    #[test]
+    fn a_container_that_returns_after_a_boot_waits_for_no_node() {
+        let mut first = with_successor("db");
+        start(&mut first, "c0ffee", "db", &[]);
+        first.wait(100);
+        first.member(3).state = MemberState::Dead;
+        first.ports.allocations.clear();
+        first.ports.containers.clear();
+        let ledger = first.plan().ledger();
+
+        for (container, expected) in [("c0ffee", vec![]), ("decade", vec![3])] {
+            let mut node = Node::new("").with_peer(3, "weft/9");
+            node.member(3).state = MemberState::Dead;
+            node.stored.ledger = ledger.clone();
+            node.apply(DENY_ALL);
+            start(&mut node, container, "booted", &[]);
+            assert_eq!(unaware(&mut node), expected, "{container}");
+        }
     }
 
     #[test]

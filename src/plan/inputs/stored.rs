@@ -55,6 +55,8 @@ pub struct Ledger {
     /// The released pod addresses with digests of their former pods, and the nodes that may not have heard of them.
     pub(crate) released: BTreeMap<IpAddr, String>,
     pub(crate) uninformed: BTreeSet<NodeId>,
+    /// The IDs of the containers among those pods, whose labels change with a boot.
+    pub(crate) released_containers: BTreeMap<IpAddr, String>,
     /// The further addresses of this node.
     pub(crate) own: BTreeSet<IpAddr>,
     /// The former identities of reinstalled nodes, which gossip may still list.
