@@ -237,6 +237,18 @@ mod tests {
     }
 
     #[test]
+    fn a_peer_stays_absent_until_the_lease_is_confirmed() {
+        let peer = IpAddr::from([192, 0, 2, 2]);
+        let mut node = restarted();
+        node.phase = LeasePhase::Returning;
+        node.stored.ledger.tunnelled.insert((id(2), peer));
+        assert!(node.plan().paths().absent.contains(&peer.into()));
+
+        node.phase = LeasePhase::Held;
+        assert!(!node.plan().paths().absent.contains(&peer.into()));
+    }
+
+    #[test]
     fn only_a_loss_or_a_missing_lease_begins_a_grace_period_on_a_new_node() {
         let mut node = Node::new("");
         assert_eq!(awaited_after(&mut node, 0), Awaited::Nobody);

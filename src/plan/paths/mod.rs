@@ -15,6 +15,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
 
+use api::LeasePhase;
 use ipnetwork::IpNetwork;
 use vswitch::tables::{Awaited, EgressTable, Peer, Precautions};
 
@@ -218,6 +219,11 @@ fn absent(
 ) -> Vec<IpNetwork> {
     if tunnels.is_in_grace && !addresses::are_known(draft) {
         absent.extend(addresses::everything());
+    }
+
+    // Until the lease is confirmed, no tunnel leads to the nodes that gossip has found.
+    if tunnels.is_in_grace && draft.phase != LeasePhase::Held {
+        absent.extend(addresses.of_absent_nodes(|_| false).map(IpNetwork::from));
     }
 
     let inactive = draft.map.members.values().filter(|member| !member.state.is_active());
