@@ -161,6 +161,11 @@ fn the_relays_of_several_networks_do_not_compete() {
 }
 
 #[test]
+fn external_names_resolve_under_an_egress_policy() {
+    on_hosts("egress-names", "", include_str!("compose/egress_names.sh"));
+}
+
+#[test]
 fn a_repeated_init_changes_the_underlay() {
     on_hosts("underlay", "", include_str!("compose/underlay.sh"));
 }

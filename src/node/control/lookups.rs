@@ -76,10 +76,18 @@ impl LookupRecorder {
     }
 
     /// Whether a rule with domain names applies to `client`.
-    pub(crate) fn has_domain_rules(&self, client: IpAddr) -> bool {
+    fn has_domain_rules(&self, client: IpAddr) -> bool {
         let tables = self.tables.load();
         let client = tables.as_ref().and_then(|tables| Client::find(tables, &self.flows, client));
         client.is_some_and(|client| client.has_domain_rules())
+    }
+
+    /// Whether any egress rule applies to `client`.
+    pub(crate) fn has_egress_rules(&self, client: IpAddr) -> bool {
+        let tables = self.tables.load();
+        let subject = tables.as_ref().and_then(|tables| tables.policies().subject(client));
+        subject.is_some_and(|subject| subject.rules(Direction::Egress).is_some())
+            || self.has_domain_rules(client)
     }
 
     /// Takes a denial as a sign that the pod has resolved a name elsewhere.

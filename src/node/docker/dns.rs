@@ -2,8 +2,8 @@
 //!
 //! Docker's embedded resolver knows only the containers of its host, healthy or not. This server
 //! takes its queries, answers those for Weft's names and passes the rest back to it. The container's
-//! `resolv.conf`, its `dns` settings and the names on its other networks are thus unaffected. If a
-//! policy with domain names applies, Weft's resolver also answers the names that have a dot.
+//! `resolv.conf`, its `dns` settings and the names on its other networks are thus unaffected. If an
+//! egress policy applies, Weft's resolver also answers the names that have a dot.
 
 use std::convert::Infallible;
 use std::net::{IpAddr, SocketAddr};
@@ -211,8 +211,8 @@ impl Server {
         };
 
         let answer = self.resolver.answer_for_docker(&request, client).await;
-        // Docker would ask from inside the container, where the policy denies that.
-        let is_restricted = request.name.num_labels() > 1 && self.lookups.has_domain_rules(client);
+        // Docker would ask from inside the container, where a policy may deny that.
+        let is_restricted = request.name.num_labels() > 1 && self.lookups.has_egress_rules(client);
         if (answer.is_none() && !is_restricted) || self.is_on_bridge(&request).await {
             return Ok(None);
         }
