@@ -72,7 +72,7 @@ impl Handover {
             loaded = early.ok();
         }
         let ipam = self.lock(settings, loaded.as_mut()).await?;
-        recovery::repair(settings)?;
+        recovery::repair(settings, &ipam)?;
         Ok(Acquired { ipam, loaded })
     }
 

@@ -293,7 +293,7 @@ pub(in crate::control) fn fast_pair_id(network: &str, attachment: &Attachment) -
 }
 
 /// Like [`pair_of`], for a pair that was created for the fast path.
-pub(in crate::control) fn fast_pair(network: &str, allocation: &Allocation) -> Option<Pair> {
+pub(crate) fn fast_pair(network: &str, allocation: &Allocation) -> Option<Pair> {
     pair_of(allocation)
         .filter(|pair| *pair == Pair::new(fast_pair_id(network, &allocation.attachment)))
 }
