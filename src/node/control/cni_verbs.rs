@@ -44,6 +44,8 @@ impl Control {
                     // A container that vanished without a DEL must not keep its name from its successor.
                     self.release_gone();
                     self.containers().complete_attach(&mut attach, &container);
+                    // podman's networks keep the name that this one had at their setup.
+                    attach.conf.network = Some(self.cx.config.network.clone());
                 }
                 self.add(&attach, !request.config["device"].is_null()).map(Some)
             }
