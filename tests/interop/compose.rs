@@ -171,6 +171,11 @@ fn a_repeated_init_changes_the_underlay() {
 }
 
 #[test]
+fn hosts_and_their_networks_work_after_a_change_of_name_or_range() {
+    on_hosts("corrected", DUAL_STACK, include_str!("compose/corrected.sh"));
+}
+
+#[test]
 fn containers_keep_running_through_a_rollback() {
     let Some(released) = std::env::var_os("WEFT_RELEASED") else {
         skip(Missing::Program, "no binary of a release; `.ci/run upgrade` builds it");

@@ -208,13 +208,19 @@ async fn create_network(control: &SharedControl, request: &Value) -> Result<()> 
 }
 
 async fn request_pool(control: &SharedControl, request: &Value) -> Result<Value> {
-    let pool: IpNetwork = match text(&request["Pool"]) {
-        Some(given) => given.parse()?,
+    let declared: Option<IpNetwork> = text(&request["Pool"]).map(str::parse).transpose()?;
+    let pool = match declared {
+        Some(declared) => declared,
         None if request["V6"] == true => ipv6_range(control).await?.unwrap_or(PLACEHOLDERS),
         None => pools::automatic(control).await?,
     };
+
     // Docker would request an address for the gateway otherwise. `Join` names the real one.
-    Ok(json!({ "PoolID": pool, "Pool": pool, "Data": { GATEWAY: pool } }))
+    let gateway = match declared {
+        Some(declared) => declared,
+        None => IpNetwork::new(pools::mark(pool), pool.prefix())?,
+    };
+    Ok(json!({ "PoolID": pool, "Pool": pool, "Data": { GATEWAY: gateway } }))
 }
 
 async fn ipv6_range(control: &SharedControl) -> Result<Option<IpNetwork>> {

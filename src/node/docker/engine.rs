@@ -10,7 +10,7 @@ use api::containers::{Container, Health};
 use cni::rpc::{Client, ClientError};
 use ipnetwork::IpNetwork;
 use plan::inputs::membership::{
-    LIKE_BRIDGE, Membership, declared_subnet, gateway_of, spared_labels,
+    LIKE_BRIDGE, Membership, WITH_IPV6, declared_subnet, gateway_of, spared_labels,
 };
 use serde::Deserialize;
 use serde_json::Value;
@@ -327,11 +327,19 @@ fn with_network(
     labels
 }
 
+fn is_of_setup(network: &Value) -> bool {
+    network["Options"]["engine"].is_string()
+}
+
+/// Returns the subnets that the user has declared. The others are pod ranges of the network's first day.
 fn subnets_of(network: &Value) -> impl Iterator<Item = IpNetwork> {
     let pools = network["IPAM"]["Config"].as_array().into_iter().flatten();
-    pools
-        .filter_map(|pool| declared_subnet(pool["Subnet"].as_str()?, pool["Gateway"].as_str()))
-        .filter(|subnet| *subnet != pools::DUMMY)
+    let subnets = pools.filter_map(|pool| {
+        // Docker 20.10 shows an IPv6 gateway with a prefix length.
+        let gateway = pool["Gateway"].as_str().and_then(|text| text.split('/').next());
+        declared_subnet(pool["Subnet"].as_str()?, gateway)
+    });
+    subnets.filter(|subnet| !is_of_setup(network) && subnet.ip() != pools::mark(*subnet))
 }
 
 /// `settings` are those of the container's endpoint in the network.
@@ -342,12 +350,11 @@ fn membership(network: &Value, settings: &Value, aliases: Vec<String>) -> Result
         .filter_map(|key| settings["IPAMConfig"][key].as_str()?.parse().ok());
     let pools = network["IPAM"]["Config"].as_array().into_iter().flatten();
     let ranges = pools.filter_map(|pool| declared_subnet(pool["IPRange"].as_str()?, None));
-    let is_of_setup = network["Options"]["engine"].is_string();
-    let marker = (!is_of_setup).then_some(LIKE_BRIDGE);
+    let families = [LIKE_BRIDGE, WITH_IPV6].into_iter().filter(|_| !is_of_setup(network));
 
     // A file may keep its IPv6 subnet for the day that `enable_ipv6` is set.
     let has_ipv6 = network["EnableIPv6"] == true;
-    let mut subnets = Vec::from_iter(subnets_of(network).chain(ranges).chain(marker));
+    let mut subnets = Vec::from_iter(subnets_of(network).chain(ranges).chain(families));
     subnets.retain(|subnet| subnet.is_ipv4() || has_ipv6);
 
     Ok(Membership {

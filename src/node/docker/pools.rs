@@ -1,9 +1,9 @@
-//! The IPv4 pool of a network without a `subnet`.
+//! The pools of a network without a `subnet`.
 //!
-//! `docker network inspect` shows it, and operators build firewall rules from that. Before version 27,
+//! `docker network inspect` shows them, and operators build firewall rules from that. Before version 27,
 //! Docker requests such a pool again for ever while it overlaps a route of the host, as the pod range does.
 
-use std::net::Ipv4Addr;
+use std::net::{IpAddr, Ipv4Addr};
 
 use anyhow::Result;
 use cni::link::Netlink;
@@ -17,7 +17,7 @@ use crate::control::SharedControl;
 const ANY_POOL_SINCE: u32 = 27;
 
 /// The dummy address of RFC 7600. A rule for it admits no client.
-pub(super) const DUMMY: IpNetwork = network(Ipv4Addr::new(192, 0, 0, 8), 32);
+const DUMMY: IpNetwork = network(Ipv4Addr::new(192, 0, 0, 8), 32);
 
 /// The only pool that earlier versions do not compare with the routes.
 const EVERYTHING: IpNetwork = network(Ipv4Addr::UNSPECIFIED, 0);
@@ -36,6 +36,15 @@ pub(super) async fn automatic(control: &SharedControl) -> Result<IpNetwork> {
     let version = version.inspect_err(|why| tracing::debug!("assuming an old Docker: {why:#}"));
 
     Ok(choose(version.ok(), pod_range, &routed))
+}
+
+/// Returns the gateway that marks a pool as Weft's choice: the last address, which nobody declares.
+/// Docker keeps a pool after the pod range has changed, and it must not count as a `subnet` then.
+pub(super) fn mark(pool: IpNetwork) -> IpAddr {
+    match pool {
+        IpNetwork::V4(pool) => (pool.network() | !pool.mask()).into(),
+        IpNetwork::V6(pool) => (pool.network() | !pool.mask()).into(),
+    }
 }
 
 fn choose(version: Option<u32>, pod_range: Option<IpNetwork>, routed: &[IpNetwork]) -> IpNetwork {

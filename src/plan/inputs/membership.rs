@@ -9,13 +9,13 @@
 //! | `weft.io/isolation` | a digest of the networks and ports |
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::ops::RangeInclusive;
 
 use aws_lc_rs::digest::{SHA256, digest};
 use conf::cluster::{Labels, names};
 use ipam::Allocation;
-use ipnetwork::{IpNetwork, Ipv4Network};
+use ipnetwork::{IpNetwork, Ipv4Network, Ipv6Network};
 use objects::membership::{DUAL_STACK, INTERNAL, address_labels, is_membership_label};
 pub use objects::membership::{
     IPV6_DISABLED, Membership, NETWORK, OWN_DNS, added, own_server_labels, own_servers, set_added,
@@ -56,6 +56,11 @@ pub const DOCKER_NETWORK: &str = "weft.io/docker-network";
 /// of `weft containers setup` lack it, because they have all of the cluster's families.
 pub const LIKE_BRIDGE: IpNetwork = IpNetwork::V4(
     Ipv4Network::new_checked(Ipv4Addr::UNSPECIFIED, 0).expect("it is a prefix length"),
+);
+
+/// It also adds this if such a network enables IPv6.
+pub const WITH_IPV6: IpNetwork = IpNetwork::V6(
+    Ipv6Network::new_checked(Ipv6Addr::UNSPECIFIED, 0).expect("it is a prefix length"),
 );
 
 /// The labels that stay in the node's own records.

@@ -11,6 +11,7 @@ use anyhow::{Context as _, Result, ensure};
 use api::Status;
 use clap::{Args, Subcommand, ValueEnum};
 use cni::config::CAPABILITIES;
+use ipnetwork::IpNetwork;
 use node::admin::client::Admin;
 use node::docker::relay::{self, Plugin};
 use plan::inputs::membership::DEFAULT_NETWORK;
@@ -77,7 +78,7 @@ pub(super) fn run(arguments: &ContainersArgs, out: &mut impl Write) -> Result<()
     let admin = arguments.target.admin()?;
     let example = match runtime {
         Runtime::Podman => podman(&admin, name)?,
-        Runtime::Docker => docker(&admin, name)?,
+        Runtime::Docker => docker(&admin, name, out)?,
     };
 
     if name == DEFAULT_NETWORK {
@@ -135,7 +136,7 @@ fn podman(admin: &Admin, name: &str) -> Result<String> {
     Ok(format!("podman run --network {name}"))
 }
 
-fn docker(admin: &Admin, name: &str) -> Result<String> {
+fn docker(admin: &Admin, name: &str, out: &mut impl Write) -> Result<String> {
     let program = Path::new("docker");
     let host = output(program, &["context", "inspect", "--format", "{{.Endpoints.docker.Host}}"])?;
     let engine = host
@@ -164,6 +165,14 @@ fn docker(admin: &Admin, name: &str) -> Result<String> {
             let range = ranges.into_iter().find(|range| range.contains(pool.prefix.ip()));
             let subnet = range.unwrap_or(pool.prefix);
             options.extend([format!("--ipam-driver={name}"), format!("--subnet={subnet}")]);
+
+            if let Some(former) = subnet_of(program, name).filter(|known| *known != subnet) {
+                writeln!(
+                    out,
+                    "Docker accepts --ip only in {former}, which this network was created with. To use \
+                     {subnet}, remove its containers, run `docker network rm {name}` and repeat this command."
+                )?;
+            }
         }
         None => options.push("--ipam-driver=null".to_owned()),
     }
@@ -190,6 +199,13 @@ fn driver_of(program: &Path, name: &str) -> Option<String> {
     let found =
         output(program, &["network", "inspect", "--format", "{{.Name}} {{.Driver}}", name]).ok()?;
     Some(found.strip_prefix(name)?.strip_prefix(' ')?.to_owned())
+}
+
+/// Returns the subnet of a Docker network that an earlier setup has created.
+fn subnet_of(program: &Path, name: &str) -> Option<IpNetwork> {
+    let format = "{{.Name}} {{if .Options.engine}}{{(index .IPAM.Config 0).Subnet}}{{end}}";
+    let found = output(program, &["network", "inspect", "--format", format, name]).ok()?;
+    found.strip_prefix(name)?.strip_prefix(' ')?.parse().ok()
 }
 
 /// Creates a network, unless it exists with this driver.

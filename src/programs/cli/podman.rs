@@ -18,7 +18,7 @@ mod watcher;
 use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::io::{self, Read as _, Write as _};
-use std::net::{IpAddr, Ipv6Addr};
+use std::net::IpAddr;
 use std::os::unix::process::CommandExt as _;
 use std::path::Path;
 use std::process::{Command, ExitCode, Stdio};
@@ -31,7 +31,9 @@ use dns::upstream::ResolvConf;
 use ipnetwork::IpNetwork;
 use kernel::host::{container_dns, nft};
 use node::admin::client::Admin;
-use plan::inputs::membership::{LIKE_BRIDGE, Membership, declared_subnet, gateway_of, subnets_of};
+use plan::inputs::membership::{
+    LIKE_BRIDGE, Membership, WITH_IPV6, declared_subnet, gateway_of, subnets_of,
+};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
@@ -238,8 +240,8 @@ fn families(network: &Value) -> Vec<IpNetwork> {
         return Vec::new();
     }
 
-    let ipv6 = IpNetwork::new(Ipv6Addr::UNSPECIFIED.into(), 0).into_iter();
-    ipv6.filter(|_| network["ipv6_enabled"] == true).chain([LIKE_BRIDGE]).collect()
+    let ipv6 = (network["ipv6_enabled"] == true).then_some(WITH_IPV6);
+    ipv6.into_iter().chain([LIKE_BRIDGE]).collect()
 }
 
 /// Handles netavark's `setup` or `teardown` as a CNI command.
