@@ -44,8 +44,8 @@ impl Protocol {
     }
 }
 
-/// Maximum number of port mappings per container.
-const PORTS_MAX: usize = 1024;
+/// Maximum number of port mappings per container. Media servers publish ranges of 10,000 ports or more.
+const PORTS_MAX: usize = 20_000;
 
 /// Parses `portMappings`. Entries without a host port are skipped, because runtimes also list ports
 /// that are merely declared.
@@ -226,6 +226,15 @@ mod tests {
             let error = port_mappings(&wrong).unwrap_err();
             assert!(error.contains(why), "{error}");
         }
+    }
+
+    #[test]
+    fn a_container_has_up_to_20_000_ports() {
+        let entry = |port| json!({ "hostPort": port, "containerPort": port });
+        let list = |count: u16| Value::from_iter((1..=count).map(entry));
+
+        assert_eq!(port_mappings(&list(20_000)).unwrap().len(), 20_000);
+        assert!(port_mappings(&list(20_001)).unwrap_err().contains("limit of 20000"));
     }
 
     #[test]

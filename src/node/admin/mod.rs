@@ -25,7 +25,7 @@ use api::services::{FlowsQuery, FlowsReport};
 // Paths of release 0.1.0.
 #[doc(hidden)]
 pub use api::{self, capability, ipam, services};
-use axum::extract::{Path as UrlPath, Query, State};
+use axum::extract::{DefaultBodyLimit, Path as UrlPath, Query, State};
 use axum::http::StatusCode;
 use axum::response::Response;
 use axum::routing::{delete, get, post};
@@ -50,6 +50,9 @@ use crate::networks::Footprint;
 
 /// Limit on the connections to the metrics port, which every local user can reach.
 const METRICS_CONNECTIONS: Limits = Limits { all: 128, each: 128 };
+
+/// Limit on a CNI request in bytes. It has room for the largest configuration that the plugin reads.
+const CNI_REQUEST_LEN_MAX: usize = 8 << 20;
 
 /// Binds the admin socket with mode 0600.
 ///
@@ -188,7 +191,7 @@ fn changes() -> Router<SharedControl> {
         write(|control, report: HealthReport| Ok(control.containers().set_health(&[report])));
 
     Router::new()
-        .route("/v1/cni", post(cni))
+        .route("/v1/cni", post(cni).layer(DefaultBodyLimit::max(CNI_REQUEST_LEN_MAX)))
         .route("/v1/leases/reclaim", reclaim)
         .route("/v1/ipam/release", release)
         .route("/v1/ports", add_port)

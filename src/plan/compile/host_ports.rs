@@ -129,15 +129,21 @@ impl HostPorts {
 
     /// Validates `ports` and checks them for conflicts with other host ports.
     pub(super) fn check(&self, owner: &Owner, ports: &[HostPort]) -> Result<(), HostPortError> {
-        for (ix, port) in ports.iter().enumerate() {
+        let mut by_number: BTreeMap<u16, Vec<_>> = BTreeMap::new();
+        for (_, (name, held)) in self.by_owner.iter().filter(|(other, _)| **other != owner.id) {
+            for port in held {
+                by_number.entry(port.port).or_default().push((name, port));
+            }
+        }
+
+        for port in ports {
             self.check_one(port)?;
-            let others = self.by_owner.iter().filter(|(other, _)| **other != owner.id);
-            let others = others
-                .flat_map(|(_, (name, ports))| ports.iter().map(move |port| (name.as_str(), port)));
-            let own = ports.iter().take(ix).map(|port| (owner.name.as_str(), port));
-            if let Some((holder, _)) = others.chain(own).find(|(_, other)| port.meets(other)) {
+
+            let held = by_number.entry(port.port).or_default();
+            if let Some((holder, _)) = held.iter().find(|(_, other)| port.meets(other)) {
                 return Err(port.taken(holder));
             }
+            held.push((&owner.name, port));
         }
         Ok(())
     }
