@@ -42,6 +42,26 @@ answers 'bad address' n1 podman run --rm --network back busybox sh -c '! wget -q
 answers REFUSED n1 podman exec both sh -c 'busybox nslookup db.dns.podman. || true'
 answers two "${client[@]}" web2.dns.podman
 
+# A network outlasts the name that the cluster had at its setup.
+on n1 weft containers setup podman --name older
+grep -rlF older /etc/cni/net.d /etc/containers | xargs sed -i 's/"network": "lab-[^"]*"/"network": "former"/'
+grep -rq '"network": "former"' /etc/cni/net.d /etc/containers
+answers two n1 podman run --rm --network older busybox wget -qO- 192.168.77.2:8081
+
+# Media servers publish thousands of ports. podman holds a socket for each.
+on n1 podman run -d --network weft --name media -p 20000-22000:20000-22000 busybox httpd -f -p 22000 -h /www
+eventually answers page n3 curl -fsS -m 3 192.168.77.1:22000
+on n1 podman rm -f -t 0 media
+
+# With `--dns none`, podman has no `resolv.conf` for the container. It is ready once it has been inspected.
+echo '{apiVersion: v1, kind: Service, metadata: {name: quiet}, spec: {selector: {app: silent}, ports: [{port: 80}]}}' >quiet.yaml
+on n1 weft apply -f quiet.yaml --wait
+on n1 podman run -d --network weft --network back --dns none --name silent --label app=silent busybox httpd -f -h /www
+eventually answers page "${client[@]}" quiet
+answers '"problems": *\[\]' n1 weft status -o json
+on n1 podman rm -f -t 0 silent
+on n1 weft delete -f quiet.yaml --wait
+
 # A container's own name server gets the names that the cluster lacks.
 on n3 dnsmasq -C /dev/null -k --pid-file --no-resolv --local=/#/ --host-record=own.example,192.0.2.9 \
     --bind-interfaces --listen-address 192.168.77.3 &

@@ -148,9 +148,14 @@ fn pause(interval: Duration) {
     std::thread::sleep(interval.clamp(INTERVAL_MIN, INTERVAL_MAX));
 }
 
+/// With `--dns none`, podman leaves the file to the image.
+fn resolv_conf_path(inspected: &Value) -> Option<&str> {
+    inspected["ResolvConfPath"].as_str().filter(|path| !path.is_empty())
+}
+
 /// Waits until the container's `resolv.conf` differs from `known`. Returns `None` once either is gone.
 fn next_resolv_conf(inspected: &Value, known: Option<&str>) -> Option<String> {
-    let path = inspected["ResolvConfPath"].as_str()?;
+    let path = resolv_conf_path(inspected)?;
     let netns = Path::new(inspected["NetworkSettings"]["SandboxKey"].as_str()?);
     while netns.exists() {
         let text = fs::read_to_string(path).ok()?;
@@ -179,8 +184,7 @@ fn replace_host_servers(
 ) -> Result<()> {
     let Some(dns) = admin.dns()? else { return Ok(()) };
 
-    // With `--dns none`, podman leaves the file to the image.
-    if let Some(path) = inspected["ResolvConfPath"].as_str().filter(|path| !path.is_empty()) {
+    if let Some(path) = resolv_conf_path(inspected) {
         let mut of_host = host_servers();
         of_host.retain(|server| !own.contains(server) && !dns.addresses.contains(server));
 
@@ -210,8 +214,8 @@ fn arrange_dns(
     own: &[IpAddr],
 ) -> Result<()> {
     let Some(dns) = admin.dns()? else { return Ok(()) };
-    let path = String::deserialize(&inspected["ResolvConfPath"])?;
-    let before = fs::read_to_string(&path)?;
+    let Some(path) = resolv_conf_path(inspected) else { return Ok(()) };
+    let before = fs::read_to_string(path)?;
     let mut text = with_first(&before, &dns.addresses);
     let is_internal = container.membership.as_ref().is_some_and(|own| own.is_internal);
     if !own.is_empty() && (!is_internal || leaves_by_bridge(inspected)?) {
@@ -220,7 +224,7 @@ fn arrange_dns(
         text += &missing_lines(&text, &host_servers());
     }
     if text != before {
-        overwrite(&path, &text)?;
+        overwrite(path, &text)?;
     }
     let servers = ResolvConf::parse(&text).servers.into_iter().map(|server| server.ip());
     let others = Vec::from_iter(servers.filter(|server| !dns.addresses.contains(server)));
@@ -289,8 +293,8 @@ pub(super) fn restore_dns(podman: &Podman, admin: &Admin, container: &Container)
     }
     let shown = inside(container, inspected, container_dns::show_nxdomain);
 
-    let path = String::deserialize(&inspected["ResolvConfPath"])?;
-    let text = fs::read_to_string(&path)?;
+    let Some(path) = resolv_conf_path(inspected) else { return shown };
+    let text = fs::read_to_string(path)?;
     let servers = if admin.pods()?.iter().any(|pod| pod.container_id == container.id) {
         admin.dns()?.map(|dns| dns.addresses).unwrap_or_default()
     } else if text.contains("nameserver") {
@@ -299,7 +303,7 @@ pub(super) fn restore_dns(podman: &Podman, admin: &Admin, container: &Container)
         own_servers(inspected, &host_servers())
     };
 
-    overwrite(&path, &(missing_lines(&text, &servers) + &text))?;
+    overwrite(path, &(missing_lines(&text, &servers) + &text))?;
     shown
 }
 
