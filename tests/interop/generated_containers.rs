@@ -127,6 +127,7 @@ impl Scenario {
             }
             scenario.step();
         }
+        scenario.change_settings();
         scenario.lines
     }
 
@@ -262,6 +263,17 @@ impl Scenario {
             self.lines.push(format!("float {} c{number} {open} {closed}", container.host));
         }
         self.lines.push("settle keeps_connections".to_owned());
+    }
+
+    /// Renames the cluster's network under running containers, and then replaces its pod ranges.
+    fn change_settings(&mut self) {
+        self.lines.push(r#"reconfigure 's/^network = .*/network = "prod"/'"#.to_owned());
+        self.lines.push("settle".to_owned());
+
+        self.lines
+            .push("reconfigure 's/10.244.0.0/10.50.0.0/; s/fd00:10:244:/fd00:50:/'".to_owned());
+        (0..CONTAINERS).for_each(|number| self.restart(number));
+        self.lines.push("settle".to_owned());
     }
 
     fn toggle_rule(&mut self, number: u8) {

@@ -156,6 +156,15 @@ restart_weftd() {
     start_weftd "$1"
 }
 
+# `reconfigure SCRIPT` edits both hosts' configuration with sed.
+reconfigure() {
+    for host in n1 n2; do
+        on $host sh -ec 'cd /etc/weft; grep -q lease weft.toml || echo "$1" >>weft.toml; sed -i "$0" weft.toml' \
+            "$1" $'[lease]\nranges = ["10.244.0.0/16"]'
+        restart_weftd $host
+    done
+}
+
 crash_docker() {
     local running
     ! is_podman "$1" || return 0 # It has no daemon.
