@@ -165,13 +165,13 @@ impl Control {
         }
 
         self.save_departures();
-        if let Err(why) = self.departures.sync(&self.cx.config) {
-            tracing::warn!("a boot would forget the pods of nodes without a daemon: {why:#}");
-        }
+        let unsynced = self.departures.sync(&self.cx.config).err();
+        let unsynced = unsynced
+            .map(|why| format!("a boot would forget the pods of nodes without a daemon: {why:#}"));
 
         // An API server has them all.
         let needs_gossip = self.cx.config.objects.source != ObjectSource::Kubernetes;
-        let problem = self.departures.problem(&self.cx.plan).filter(|_| needs_gossip);
+        let problem = self.departures.problem(&self.cx.plan).or(unsynced).filter(|_| needs_gossip);
         self.cx.diagnostics.set_problem(Subject::UnknownPods, problem);
     }
 

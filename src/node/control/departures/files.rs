@@ -54,9 +54,38 @@ impl Files {
         Ok(())
     }
 
-    /// Brings the lasting file up to date, which waits for the disk.
+    /// Brings the lasting file up to date, which waits for the disk. The next call retries a failure.
     pub(super) fn sync(&mut self, config: &Settings) -> Result<()> {
-        let Some(bytes) = self.unsynced.take() else { return Ok(()) };
-        Ok(state_file::write(&config.paths.state.join(LASTING_FILE), &bytes)?)
+        let Some(bytes) = &self.unsynced else { return Ok(()) };
+        state_file::write(&config.paths.state.join(LASTING_FILE), bytes)?;
+
+        self.unsynced = None;
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_lasting_file_is_written_once_the_disk_takes_it() {
+        let dir = tempfile::tempdir().unwrap();
+        let state = dir.path().join("state");
+        let text = format!(
+            "network = 'a'\nseeds = []\n[paths]\nrun = {:?}\nstate = {state:?}",
+            dir.path()
+        );
+        let config = conf::parse_settings("weft.toml".as_ref(), &text).unwrap();
+        let mut files = Files::default();
+        files.write(&config, SavedPods::new()).unwrap();
+
+        fs::write(&state, "not a directory").unwrap();
+        files.sync(&config).unwrap_err();
+
+        fs::remove_file(&state).unwrap();
+        fs::create_dir(&state).unwrap();
+        files.sync(&config).unwrap();
+        assert!(state.join(LASTING_FILE).exists());
     }
 }
