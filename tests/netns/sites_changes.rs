@@ -4,10 +4,10 @@ use std::fs;
 use std::net::IpAddr;
 use std::time::Duration;
 
-use weft::lab::{Family, Lab, LabConfig, Nat};
+use weft::lab::{Family, Lab, LabConfig, Namespace, Nat};
 
 use crate::common::place::pod;
-use crate::common::service::{address, serve, tcp};
+use crate::common::service::{address, serve, serve_in, tcp};
 use crate::common::sites::{path, wait_for_path};
 use crate::common::{
     IP, NFT, PING, daemon, eventually, nft, require_labs, require_programs, run,
@@ -407,6 +407,24 @@ fn a_clone_behind_nat_names_the_cause_and_leaves_the_original_connected() {
     lab.finish();
 }
 
+/// Moves `guest` to 192.168.122.10, behind `host`. This is libvirt's default network.
+fn connect_guest(host: &Namespace, guest: &Namespace) {
+    run(guest, "ip link delete eth0");
+    run(
+        host,
+        &format!("ip link add virbr0 up type veth peer name eth0 netns {}", guest.path().display()),
+    );
+    run(host, "ip address add 192.168.122.1/24 dev virbr0");
+    run(guest, "ip address add 192.168.122.10/24 dev eth0");
+    run(guest, "ip link set eth0 up");
+    run(guest, "ip route add default via 192.168.122.1");
+    nft(
+        host,
+        "table ip libvirt { chain c { type nat hook postrouting priority srcnat; \
+                ip saddr 192.168.122.0/24 ip daddr != 192.168.122.0/24 masquerade; }; }",
+    );
+}
+
 #[test]
 fn a_node_is_the_nat_router_of_its_own_guest() {
     require_labs();
@@ -417,21 +435,7 @@ fn a_node_is_the_nat_router_of_its_own_guest() {
     let host = lab.namespace("n2").unwrap();
     let guest = lab.namespace(&name).unwrap();
 
-    // This is libvirt's default network.
-    run(&guest, "ip link delete eth0");
-    run(
-        &host,
-        &format!("ip link add virbr0 up type veth peer name eth0 netns {}", guest.path().display()),
-    );
-    run(&host, "ip address add 192.168.122.1/24 dev virbr0");
-    run(&guest, "ip address add 192.168.122.10/24 dev eth0");
-    run(&guest, "ip link set eth0 up");
-    run(&guest, "ip route add default via 192.168.122.1");
-    nft(
-        &host,
-        "table ip libvirt { chain c { type nat hook postrouting priority srcnat; \
-                ip saddr 192.168.122.0/24 ip daddr != 192.168.122.0/24 masquerade; }; }",
-    );
+    connect_guest(&host, &guest);
 
     // The first start writes the configuration, whose address the guest no longer has.
     lab.launch(&name).unwrap();
@@ -459,6 +463,45 @@ fn a_node_is_the_nat_router_of_its_own_guest() {
     let entry = entries.lines().find(|line| line.contains(of_guest)).unwrap();
     assert!(!entry.contains("dst=192.168.77.2 sport=4789 dport=4789"), "{entry}");
     daemon::stop(running);
+    lab.finish();
+}
+
+#[test]
+fn the_guest_of_the_only_server_does_not_capture_a_machine_at_another_site() {
+    require_labs();
+    require_programs(&[IP, NFT]);
+    let sites: [(_, _, &[_]); 1] = [("home", Nat::Masquerade, &["n2"])];
+    let mut lab = cluster(LabConfig { nodes: 0, ..LabConfig::new("seeds-guest") }, &sites);
+    let nodes = [(); 3].map(|()| lab.add_idle_node().unwrap());
+    let [server, guest, home] = ["n1", "n3", "home"].map(|name| lab.namespace(name).unwrap());
+
+    connect_guest(&server, &guest);
+    run(&server, "ip address add 198.51.100.1/32 dev eth0");
+    run(&home, "ip route add 198.51.100.1 via 192.168.77.1");
+    run(&home, "ip address add 192.168.122.10/32 dev lo");
+    serve_in(&home, "storage", 80);
+
+    // The first start writes the configuration.
+    let running = nodes.map(|node| {
+        lab.launch(&node).unwrap();
+        lab.kill(&node).unwrap();
+        daemon::start(&lab, &node, &[], |text| {
+            text.replace("192.168.77.1", "198.51.100.1").replace("192.168.77.3", "192.168.122.10")
+        })
+    });
+    for node in ["n2", "n3"] {
+        daemon::wait_until_ready(&lab, node);
+        let pod = lab.add_pod(node).unwrap();
+        serve(&lab, &pod, 80);
+    }
+    connect(&lab, "n2", "n3");
+
+    let client = pod(&lab, "n2-p1").namespace;
+    let answer = within(PATIENCE, || tcp(&client, ([192, 168, 122, 10], 80).into()));
+    assert_eq!(answer.server, "storage");
+    connect(&lab, "n3", "n2").many(10).unwrap();
+
+    running.into_iter().for_each(daemon::stop);
     lab.finish();
 }
 

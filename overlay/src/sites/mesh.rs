@@ -414,7 +414,7 @@ impl Mesh {
             // A node that knows only its neighbors is behind their router.
             let public = first.or_else(|| self.public_of_neighbor()).map(|endpoint| endpoint.ip());
             let former = self.memory.public.map(|former| if has_left_nat { own } else { former });
-            self.memory.public = public.or(former);
+            self.memory.public = public.or(former).or_else(|| self.routing_node());
         }
 
         reachable.retain(|(_, peer)| peer.role == Role::Relay);

@@ -37,6 +37,8 @@ pub(super) const PUNCH_PAUSE_MAX: Duration = Duration::from_secs(32);
 const PUNCH_TURN: Duration = Duration::from_secs(2);
 /// The margin by which the peer's probes precede those of the node that began an attempt.
 const OPENING_TIME: Duration = Duration::from_millis(100);
+/// The backoff once three attempts have failed and a fourth has begun.
+const PUNCH_PAUSE_OF_FOURTH: Duration = PUNCH_PAUSE_MIN.saturating_mul(16);
 /// How often the peer's own sockets are tried beside a new direct path, which may loop through their common router.
 const LOCAL_PROBES: u8 = 3;
 /// The interval of further tries, if one of them has worked before.
@@ -79,6 +81,8 @@ pub(super) struct Peer {
     lans: Vec<SocketAddr>,
     /// Whether one of its own sockets has ever answered.
     was_near: bool,
+    /// Whether any direct path has.
+    was_direct: bool,
     /// This node's endpoint as the peer sees it.
     pub(super) seen_as: Option<SocketAddr>,
     pub(super) role: Role,
@@ -117,6 +121,7 @@ impl Peer {
             public: [None; 2],
             lans: Vec::new(),
             was_near: false,
+            was_direct: false,
             seen_as: None,
             role,
             key: None,
@@ -215,6 +220,7 @@ impl Peer {
             self.rtt = now.saturating_duration_since(sent);
         }
         let Path::Direct(source) = path else { return None };
+        self.was_direct = true;
         let proved = self.sources.entry(source).or_insert(sent);
         *proved = sent.max(*proved);
         let spare = self.sources.iter().filter(|(source, _)| Some(**source) != self.endpoint());
@@ -374,6 +380,11 @@ impl Peer {
     /// Whether no NAT lies between it and this node's socket `own`.
     pub(super) fn is_neighbor(&self, own: SocketAddr) -> bool {
         self.local.is_some() && self.endpoint() == self.local && self.seen_as == Some(own)
+    }
+
+    /// Whether it is behind NAT and answers through a relay, but several attempts have found no direct path.
+    pub(super) fn has_only_been_relayed(&self) -> bool {
+        self.is_confirmed() && !self.was_direct && self.punch_pause >= PUNCH_PAUSE_OF_FOURTH
     }
 
     /// Whether another attempt to find a direct path is due, which then counts as made.

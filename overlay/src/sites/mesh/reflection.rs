@@ -2,12 +2,14 @@
 //!
 //! Behind a router, that is the neighbors' address. In a cloud, each machine may have its own. The node
 //! therefore probes a neighbor at its public endpoint, and the gateway's NAT loopback reveals the address.
+//! The router may also be a node itself, which never sees the translation.
 
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::time::{Duration, Instant};
 
 use super::{DIAL_PAUSE, Mesh};
 use crate::alias::{is_alias, is_private};
+use crate::sites::peer::Peer;
 use crate::sites::probe::Role;
 use crate::sites::routes::Hop;
 use crate::sites::wire::Leg;
@@ -43,6 +45,22 @@ impl Mesh {
             is_alias(**address) && peer.role > Role::Hidden && peer.is_neighbor(own)
         });
         neighbors.find_map(|(_, peer)| peer.public[0]).filter(|_| is_private(own.ip()))
+    }
+
+    /// Returns the public address of a node that must be this one's router: it sees this node's private
+    /// address, which a node behind NAT cannot reach.
+    pub(super) fn routing_node(&self) -> Option<IpAddr> {
+        let is_hidden = !is_alias(self.address())
+            && is_private(self.address())
+            && self.peers.values().any(Peer::has_only_been_relayed);
+        if !is_hidden {
+            return None;
+        }
+
+        let mut neighbors =
+            self.peers.iter().filter(|(_, peer)| peer.is_neighbor(self.local.socket));
+        let public = neighbors.find(|(address, _)| !is_alias(**address) && !is_private(**address));
+        public.map(|(address, _)| *address)
     }
 
     /// Sends the probe that is due, unless another peer sees this node from the outside.
