@@ -2,11 +2,13 @@
 //!
 //! During one, packets to the missing destinations do not cause ICMP unreachable errors.
 
+use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
 use api::LeasePhase;
 use ipnetwork::IpNetwork;
+use vswitch::mac::Mac;
 use vswitch::tables::{Awaited, Peer};
 
 use crate::addresses::{Addresses, everything};
@@ -40,6 +42,8 @@ pub(crate) struct Grace {
     /// The subnets and underlay addresses of current and recent peers. The map does not suffice,
     /// because it starts empty whenever gossip is restarted.
     prefixes: Lingering<IpNetwork>,
+    /// The last underlay address of each of those peers, by its VTEP address.
+    hosts: BTreeMap<Mac, IpAddr>,
 }
 
 /// Whether the grace period of a restart lasts, which also covers the local pods.
@@ -61,12 +65,21 @@ impl Grace {
 
         self.count = peers.len();
 
+        // A node that is back at another address will not return to its former one.
+        for peer in peers {
+            let former = self.hosts.insert(peer.vtep_mac, peer.underlay.ip());
+            if let Some(former) = former.filter(|former| *former != peer.underlay.ip()) {
+                self.prefixes.retain(|prefix| *prefix != former.into());
+            }
+        }
+
         let subnets = peers.iter().flat_map(|peer| &peer.leases).copied();
         let hosts = peers.iter().map(|peer| peer.underlay.ip().into());
         self.prefixes.follow(subnets.chain(hosts), ABSENCE_MAX, draft.now);
 
         let own = draft.lease.subnets();
         self.prefixes.retain(|prefix| !own.contains(prefix));
+        self.hosts.retain(|_, host| self.prefixes.contains(&(*host).into()));
     }
 
     /// Whether this daemon has just restarted, or a peer has just disappeared.
@@ -145,9 +158,10 @@ fn without(range: IpNetwork, part: IpNetwork) -> Vec<IpNetwork> {
 #[cfg(test)]
 mod tests {
     use overlay::subnet::{Claim, Lease, MemberState};
+    use vswitch::tables::Route;
 
     use super::*;
-    use crate::testing::{Node, REQUIRE, id};
+    use crate::testing::{ENCRYPTING, Node, REQUIRE, id};
 
     #[test]
     fn a_range_without_a_part_is_the_parts_siblings() {
@@ -234,6 +248,20 @@ mod tests {
             assert!(is_absent(peer));
             assert_eq!(is_absent(external), expected, "{settings:?}, stored: {is_stored}");
         }
+    }
+
+    #[test]
+    fn the_former_address_of_a_node_is_free_15_s_after_its_return() {
+        let former = IpAddr::from([192, 0, 2, 2]);
+        let mut node = Node::new(REQUIRE).with_peer(2, ENCRYPTING);
+        node.attributes_of(2).tunnel_key = "key".to_owned();
+        node.plan();
+
+        std::sync::Arc::make_mut(&mut node.member(2).profile).underlay = [248, 0, 0, 2].into();
+        node.wait(14);
+        assert_eq!(node.plan().tables().route(former), Route::Nobody);
+        node.wait(1);
+        assert_eq!(node.plan().tables().route(former), Route::Outside);
     }
 
     #[test]
