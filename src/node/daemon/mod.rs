@@ -20,6 +20,7 @@ mod objects;
 mod own_lookups;
 mod probes;
 mod recovery;
+mod renaming;
 mod routed_machines;
 mod run;
 mod seeds;

@@ -1,8 +1,7 @@
-//! Checks of the state directory at startup: damaged files, copies from another machine, and a
-//! network that was renamed.
+//! Checks of the state directory at startup: damaged files, and copies from another machine.
 //!
 //! A damaged file is renamed to `NAME.damaged` if the node can do without it. `machine.json`
-//! records the machine, the boot and the network with which a daemon last started.
+//! records the machine and the boot in which a daemon last started.
 
 use std::path::{Path, PathBuf};
 use std::{fs, io};
@@ -12,7 +11,6 @@ use aws_lc_rs::digest::{SHA256, digest};
 use cni::link::Netlink;
 use conf::NodeConfig;
 use ipam::{Ipam, StoreError};
-use kernel::fast_path;
 use overlay::error::Error;
 use overlay::node_id::NodeId;
 use overlay::{memory_file, state_file, underlay_pin};
@@ -20,7 +18,6 @@ use serde::de::IgnoredAny;
 use serde::{Deserialize, Serialize};
 
 use super::gossip;
-use crate::control::device;
 use crate::kubernetes::placement;
 use crate::uninstall::ALLOCATIONS;
 pub(super) use crate::uninstall::NODE_ID;
@@ -39,12 +36,10 @@ struct Machine {
     product_uuid: Option<String>,
     /// A hash of `/etc/machine-id`.
     machine_id: Option<String>,
-    /// Release 0.1.2 and earlier ones do not record it.
-    network: Option<String>,
 }
 
 impl Machine {
-    fn current(network: &str) -> Result<Self> {
+    fn current() -> Result<Self> {
         // Either file may be missing or unreadable, for example in a container.
         let hash = |path| {
             let text = fs::read_to_string(path).ok().filter(|text| !text.trim().is_empty())?;
@@ -56,7 +51,6 @@ impl Machine {
             boot_id: boot_id()?,
             product_uuid: hash("/sys/class/dmi/id/product_uuid"),
             machine_id: hash("/etc/machine-id"),
-            network: Some(network.to_owned()),
         })
     }
 
@@ -105,11 +99,10 @@ pub(super) fn open_allocations(config: &NodeConfig) -> Result<Result<Ipam, ipam:
     }
 }
 
-/// Sets damaged files aside, discards the identity of a cloned machine, and removes what the network
-/// has left under a former name. `ipam` holds the lock.
-pub(super) fn repair(config: &NodeConfig, ipam: &Ipam) -> Result<()> {
+/// Sets damaged files aside and discards the identity of a cloned machine. Needs the lock.
+pub(super) fn repair(config: &NodeConfig) -> Result<()> {
     let state = &config.paths.state;
-    let (saved, current) = (Machine::saved(state), Machine::current(&config.network)?);
+    let (saved, current) = (Machine::saved(state), Machine::current()?);
     if saved.as_ref().is_some_and(|saved| saved.differs_from(&current)) && !may_have_pods(config)? {
         tracing::warn!(
             "{} was copied from another machine, so this node joins with a new ID",
@@ -126,12 +119,6 @@ pub(super) fn repair(config: &NodeConfig, ipam: &Ipam) -> Result<()> {
         }
     }
     repair_node_id(state)?;
-
-    let network = saved.as_ref().and_then(|saved| saved.network.as_ref());
-    if let Some(former) = network.filter(|former| **former != config.network) {
-        remove_fast_path(former, config, ipam)?;
-    }
-
     if saved.as_ref() != Some(&current)
         && let Err(error) = state_file::write(&state.join(MACHINE), &serde_json::to_vec(&current)?)
     {
@@ -139,18 +126,6 @@ pub(super) fn repair(config: &NodeConfig, ipam: &Ipam) -> Result<()> {
         tracing::warn!("{error}");
     }
     Ok(())
-}
-
-/// The devices and filters are named after the network, so this daemon would not take them for its own.
-/// They would keep the tunnel's port and the pods' traffic.
-fn remove_fast_path(former: &str, config: &NodeConfig, ipam: &Ipam) -> Result<()> {
-    tracing::info!("the network was named {former}; removing its fast path");
-    let mut config = config.clone();
-    former.clone_into(&mut config.network);
-
-    let pairs = ipam.iter().filter_map(|held| device::fast_pair(former, held));
-    fast_path::remove(&config, pairs)
-        .with_context(|| format!("cannot remove the fast path of the network {former}"))
 }
 
 /// Replaces a damaged node ID with the copy in the gossip state. Without one, the node gets a new ID.
@@ -212,7 +187,6 @@ mod tests {
             boot_id: String::new(),
             product_uuid: uuid.map(str::to_owned),
             machine_id: id.map(str::to_owned),
-            network: None,
         };
         let own = machine(Some("a"), Some("1"));
         assert!(own.differs_from(&machine(Some("b"), Some("1"))));

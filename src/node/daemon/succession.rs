@@ -29,8 +29,8 @@ use overlay::state_file;
 use tokio::time::{Instant, sleep};
 
 use super::objects::Loaded;
-use super::recovery;
 use super::source::Source;
+use super::{recovery, renaming};
 use crate::uninstall::FORMER_CONFIG;
 
 /// Interval for polling the lock during a takeover. Pod traffic is interrupted meanwhile.
@@ -72,7 +72,8 @@ impl Handover {
             loaded = early.ok();
         }
         let ipam = self.lock(settings, loaded.as_mut()).await?;
-        recovery::repair(settings, &ipam)?;
+        recovery::repair(settings)?;
+        renaming::follow(settings, &ipam)?;
         Ok(Acquired { ipam, loaded })
     }
 
