@@ -176,6 +176,11 @@ fn hosts_and_their_networks_work_after_a_change_of_name_or_range() {
 }
 
 #[test]
+fn the_containers_of_an_unreachable_host_keep_their_names() {
+    on_hosts("outage", "--encrypt", include_str!("compose/outage.sh"));
+}
+
+#[test]
 fn containers_keep_running_through_a_rollback() {
     let Some(released) = std::env::var_os("WEFT_RELEASED") else {
         skip(Missing::Program, "no binary of a release; `.ci/run upgrade` builds it");

@@ -134,16 +134,28 @@ impl ContainerNames {
         name: &str,
         unready: &BTreeSet<IpAddr>,
     ) -> Vec<IpAddr> {
+        self.resolve_in(self, client, name, unready)
+    }
+
+    /// Like [`Self::resolve`], but looks for the name among the `others`.
+    pub(crate) fn resolve_in(
+        &self,
+        others: &Self,
+        client: &ObjectName,
+        name: &str,
+        unready: &BTreeSet<IpAddr>,
+    ) -> Vec<IpAddr> {
         let Some(client) = self.containers.get(client) else { return Vec::new() };
 
         let mut found = Vec::new();
         for (position, Membership { network, .. }) in client.networks.iter().enumerate() {
             let short = name.strip_suffix(&format!(".{}", network.to_ascii_lowercase()));
             let names = short.into_iter().chain([name]);
-            let holders = names.filter_map(|name| self.named.get(&(network.clone(), name.into())));
+            let holders =
+                names.filter_map(|name| others.named.get(&(network.clone(), name.into())));
 
             for (id, addresses) in BTreeMap::from_iter(holders.flatten()) {
-                let project = self.containers.get(id).and_then(|holder| holder.project.as_ref());
+                let project = others.containers.get(id).and_then(|holder| holder.project.as_ref());
                 let distance = Distance {
                     is_foreign: project.is_none() || project != client.project.as_ref(),
                     network: position,

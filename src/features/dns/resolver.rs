@@ -28,6 +28,7 @@ pub use self::responses::Response;
 use super::answer::{Answer, Reply};
 use super::cache::{Cache, Hit, Key, capped};
 use super::cluster::{ClusterZones, Found};
+use super::containers::ContainerNames;
 use super::containers::Runtime;
 use super::directory::Directory;
 use super::message::Request;
@@ -89,6 +90,8 @@ pub struct Resolver {
     recursion: ArcSwapOption<Clients>,
     /// The addresses of the pods that are not ready.
     unready: ArcSwap<BTreeSet<IpAddr>>,
+    /// The containers of the nodes that are out of reach.
+    absent: ArcSwap<ContainerNames>,
     translations: ArcSwap<Translations>,
     /// The clients that do not use the upstreams.
     own_servers: watch::Sender<BTreeMap<IpAddr, OwnServers>>,
@@ -124,6 +127,7 @@ impl Resolver {
             search: ArcSwap::default(),
             recursion: ArcSwapOption::empty(),
             unready: ArcSwap::default(),
+            absent: ArcSwap::default(),
             translations: ArcSwap::default(),
             own_servers: watch::Sender::default(),
             upstreams: Mutex::default(),

@@ -188,8 +188,9 @@ pub struct Control {
 impl Control {
     /// Applies a new view of the nodes and their subnets.
     pub fn set_map(&mut self, map: Arc<SubnetMap>) {
-        self.departures.set_nodes(&self.foreign.gossip, &map, Instant::now());
+        self.departures.set_nodes(self.cx.identity.id, &self.foreign.gossip, &map, Instant::now());
         self.foreign.gossip = map;
+        self.pass_on_absent_containers();
         self.reconcile();
     }
 
@@ -339,6 +340,7 @@ impl Control {
     pub fn set_pods(&mut self, pods: Arc<PodMap>) {
         self.departures.set_pods(pods, self.node.map());
         self.update(Self::pass_on_all_pods);
+        self.pass_on_absent_containers();
         self.save_departures();
     }
 

@@ -153,8 +153,17 @@ impl Control {
         self.cluster.set_pod_map(&mut self.cx, pods);
     }
 
+    pub(super) fn pass_on_absent_containers(&mut self) {
+        let changed =
+            self.departures.take_absent(&self.cx.config, &self.foreign.gossip, Instant::now());
+        if let Some((resolver, containers)) = self.dns().zip(changed) {
+            resolver.set_absent_containers(&containers);
+        }
+    }
+
     pub(super) fn save_departures(&mut self) {
-        if let Err(why) = self.departures.save(&self.cx.config, &self.cx.plan) {
+        if let Err(why) = self.departures.save(&self.cx.config, self.cx.identity.id, &self.cx.plan)
+        {
             tracing::warn!("a restart would forget the pods of nodes without a daemon: {why:#}");
         }
     }
@@ -164,6 +173,7 @@ impl Control {
             self.update(Self::pass_on_all_pods);
         }
 
+        self.pass_on_absent_containers();
         self.save_departures();
         let unsynced = self.departures.sync(&self.cx.config).err();
         let unsynced = unsynced

@@ -291,11 +291,12 @@ impl Control {
         if let Err(why) = self.readiness.health.load(&self.cx.config.paths.run, Instant::now()) {
             tracing::warn!("containers count as healthy until their next report: {why:#}");
         }
-        if let Err(why) = self.departures.load(&self.cx.config) {
+        if let Err(why) = self.departures.load(&self.cx.config, Instant::now()) {
             tracing::warn!(
                 "the pods of nodes without a daemon are unknown until it returns: {why:#}"
             );
         }
+        self.pass_on_absent_containers();
 
         // The plans so far knew only what the previous daemon had stored while it was running.
         stored::load_addresses(&mut self.cx);

@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Instant;
 
-use conf::cluster::ObjectName;
+use conf::cluster::{ObjectName, PodView};
 use hickory_proto::op::ResponseCode;
 use hickory_proto::rr::rdata::PTR;
 use hickory_proto::rr::{Name, RData, Record, RecordType};
@@ -14,7 +14,7 @@ use super::{Part, Resolver, with_domain};
 use crate::CONTAINER_ZONE;
 use crate::answer::{Answer, soa};
 use crate::cluster::Found;
-use crate::containers::Runtime;
+use crate::containers::{ContainerNames, Runtime};
 use crate::message::Request;
 use crate::respond::rotated;
 
@@ -45,6 +45,16 @@ impl Resolver {
     #[doc(hidden)]
     pub fn set_unready(&self, addresses: BTreeSet<IpAddr>) {
         self.unready.store(Arc::new(addresses));
+    }
+
+    /// Replaces the containers of the nodes that are out of reach. They count where no other has the name.
+    #[doc(hidden)]
+    pub fn set_absent_containers(&self, containers: &[PodView]) {
+        let mut names = ContainerNames::default();
+        for container in containers {
+            names.set(&container.id, Some(container));
+        }
+        self.absent.store(Arc::new(names));
     }
 
     /// Whether `client` is a container that gets only the cluster's names.
@@ -97,7 +107,12 @@ impl Resolver {
             return None;
         }
 
-        let addresses = directory.containers.resolve(&client, name, &self.unready.load());
+        let unready = self.unready.load();
+        let mut addresses = directory.containers.resolve(&client, name, &unready);
+        if addresses.is_empty() {
+            addresses =
+                directory.containers.resolve_in(&self.absent.load(), &client, name, &unready);
+        }
         if addresses.is_empty() && of_podman.is_some() {
             // The client then asks its next server, which is that of podman's bridge.
             return Some(Answer::failure(ResponseCode::Refused));

@@ -5,16 +5,18 @@
 //! the Services and DNS names that have no pod elsewhere. With the fast path, they stay for as long as
 //! the node forwards without its daemon.
 
+mod absent;
 mod files;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::mem;
 use std::net::IpAddr;
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use anyhow::Result;
 use conf::Settings;
+use conf::cluster::PodView;
 use overlay::node_id::NodeId;
 use overlay::pods::saved::SavedPods;
 use overlay::pods::{Pod, PodMap};
@@ -23,6 +25,7 @@ use plan::Plan;
 use plan::inputs::peer_capabilities::PeerCapabilities;
 use plan::paths::GRACE_PERIOD;
 
+use self::absent::{Absent, is_container};
 pub(crate) use self::files::FILE;
 use self::files::Files;
 
@@ -37,6 +40,9 @@ pub(super) struct Departures {
     departed: BTreeMap<NodeId, Departed>,
     /// The last known pods of the nodes whose kernel may answer again, also from before this daemon started.
     dormant: SavedPods,
+    absent: Absent,
+    /// Whether DNS has yet to get them.
+    has_new_absent: bool,
     files: Files,
     /// Whether the files may be out of date.
     is_unsaved: bool,
@@ -50,22 +56,33 @@ struct Departed {
 }
 
 impl Departures {
-    pub(super) fn load(&mut self, config: &Settings) -> Result<()> {
+    pub(super) fn load(&mut self, config: &Settings, now: Instant) -> Result<()> {
         self.dormant = self.files.read(config)?;
+
+        for (id, pods) in &self.dormant {
+            self.has_new_absent |= self.absent.add(*id, pods.clone(), now);
+        }
         Ok(())
     }
 
     /// Saves the pods of the nodes that a later daemon may find without theirs, once after each change.
-    pub(super) fn save(&mut self, config: &Settings, plan: &Plan) -> Result<()> {
+    pub(super) fn save(&mut self, config: &Settings, own: NodeId, plan: &Plan) -> Result<()> {
         if !mem::take(&mut self.is_unsaved) {
             return Ok(());
         }
 
-        let mut nodes = SavedPods::new();
+        let mut nodes = self.absent.saved();
         if self.live.len() <= SAVED_PODS_MAX {
             let peers = plan.nodes.map.members.values().filter(|member| member.state.is_active());
-            let fast = peers.map(|peer| peer.id).filter(|id| plan.tunnels.may_be_kept(*id));
-            nodes.extend(fast.map(|id| (id, pods_of(id, &self.live))));
+            for id in peers.map(|peer| peer.id).filter(|id| *id != own) {
+                let is_fast = plan.tunnels.may_be_kept(id);
+                let mut pods = pods_of(id, &self.live);
+                pods.retain(|pod| is_fast || is_container(pod));
+
+                if is_fast || !pods.is_empty() {
+                    nodes.insert(id, pods);
+                }
+            }
         }
         nodes.extend(self.dormant.clone());
         nodes
@@ -80,9 +97,23 @@ impl Departures {
     }
 
     /// Records the nodes that left between two node maps. Call this before their pods disappear.
-    pub(super) fn set_nodes(&mut self, before: &SubnetMap, after: &SubnetMap, now: Instant) {
+    pub(super) fn set_nodes(
+        &mut self,
+        own: NodeId,
+        before: &SubnetMap,
+        after: &SubnetMap,
+        now: Instant,
+    ) {
         let was_active = |id| before.members.get(id).is_some_and(|member| member.state.is_active());
         self.is_unsaved = true;
+
+        // A restart of gossip empties the map.
+        let is_active = |id| after.members.get(id).is_some_and(|member| member.state.is_active());
+        for id in
+            before.members.keys().filter(|id| **id != own && was_active(*id) && !is_active(*id))
+        {
+            self.has_new_absent |= self.absent.add(*id, pods_of(*id, &self.live), now);
+        }
 
         // Gossip has not repeated the pods of a dormant node.
         for (id, member) in after.members.iter().filter(|(id, _)| !self.dormant.contains_key(id)) {
@@ -158,6 +189,21 @@ impl Departures {
         self.is_unsaved |= self.dormant.len() < before;
 
         !expired.is_empty()
+    }
+
+    /// Returns the containers of the nodes that are out of reach, if those have changed. `nodes` is gossip's map.
+    pub(super) fn take_absent(
+        &mut self,
+        config: &Settings,
+        nodes: &SubnetMap,
+        now: Instant,
+    ) -> Option<Vec<PodView>> {
+        let hold = Duration::from_secs(config.lease.hold_s.into());
+        let has_expired = self.absent.expire(nodes, &self.live, hold, now);
+        self.is_unsaved |= has_expired;
+
+        let has_changed = mem::take(&mut self.has_new_absent) || has_expired;
+        has_changed.then(|| self.absent.containers())
     }
 
     /// Describes a node that forwards for pods that this one does not know.
