@@ -171,11 +171,12 @@ impl ExistingInterface {
     /// # Errors
     /// Fails if the kernel rejects a request.
     pub fn pin_gateways(&mut self, wanted: &PodInterface, mac: [u8; 6]) -> Result<(), LinkError> {
+        // The kernel refuses an IPv6 neighbour where a container has disabled IPv6.
+        let usable = self.usable(&wanted.gateways)?;
+        let mut gateways = wanted.gateways.iter().filter(|it| it.is_ipv4() || usable.contains(it));
+
         let index = self.link.index;
-        wanted
-            .gateways
-            .iter()
-            .try_for_each(|gateway| self.netlink.pin_neighbor(index, *gateway, mac))
+        gateways.try_for_each(|gateway| self.netlink.pin_neighbor(index, *gateway, mac))
     }
 
     /// Returns whether the entries of [`ExistingInterface::pin_gateways`] exist. The kernel deletes them

@@ -14,6 +14,12 @@ endpoints() { on n2 weft endpoints >answer && [[ $(grep -c "$1" answer) == "$2" 
 eventually endpoints '10\.244\.' 2
 eventually endpoints fd00:10:244: 1
 is_healthy n1
+
+# The next daemon updates its interface without an error.
+crash n1 weftd
+start_weftd n1
+eventually gets n1 both four
+eventually is_healthy n1
 on n1 docker rm -f four
 
 # A workload's template names the ports of running containers, and of later ones.
