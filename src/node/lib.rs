@@ -23,6 +23,7 @@ pub mod kubernetes;
 pub mod networks;
 mod peers;
 pub mod reload;
+mod renaming;
 #[doc(hidden)]
 pub mod route_expiry;
 mod sites;

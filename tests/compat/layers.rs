@@ -20,7 +20,7 @@ const NODE: Layers = Layers {
         "calls check heap kubernetes networks reload route_expiry sites",
         "control",
         "peers",
-        "docker",
+        "docker renaming",
         "admin uninstall",
         "daemon",
     ],

@@ -156,7 +156,9 @@ impl Control {
     pub(super) fn pass_on_absent_containers(&mut self) {
         let changed =
             self.departures.take_absent(&self.cx.config, &self.foreign.gossip, Instant::now());
-        if let Some((resolver, containers)) = self.dns().zip(changed) {
+        if let Some(containers) = changed
+            && let Some(resolver) = self.dns()
+        {
             resolver.set_absent_containers(&containers);
         }
     }

@@ -20,7 +20,6 @@ mod objects;
 mod own_lookups;
 mod probes;
 mod recovery;
-mod renaming;
 mod routed_machines;
 mod run;
 mod seeds;

@@ -29,8 +29,9 @@ use overlay::state_file;
 use tokio::time::{Instant, sleep};
 
 use super::objects::Loaded;
+use super::recovery;
 use super::source::Source;
-use super::{recovery, renaming};
+use crate::renaming;
 use crate::uninstall::FORMER_CONFIG;
 
 /// Interval for polling the lock during a takeover. Pod traffic is interrupted meanwhile.

@@ -18,6 +18,7 @@ use crate::control::{
     now_unix_s, remove_ports,
 };
 use crate::docker::relay::Plugin;
+use crate::renaming;
 
 /// Name of the file with the pods' addresses, in the state directory.
 pub const ALLOCATIONS: &str = "pods.json";
@@ -63,6 +64,7 @@ fn remove(config: &NodeConfig, files: bool, prepare: impl FnOnce()) -> Vec<Strin
     // The pods' programs were deleted with their interfaces.
     problems
         .extend(fast_path::remove(config, []).err().map(|error| format!("fast path: {error:#}")));
+    problems.extend(renaming::clean_up(config).err().map(|error| format!("{error:#}")));
     problems
         .extend(remove_ports(&config.paths.state).err().map(|error| format!("ports: {error:#}")));
     problems.extend(host::remove(config));

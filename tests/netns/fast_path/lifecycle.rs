@@ -169,6 +169,56 @@ fn a_userspace_daemon_continues_after_a_failed_upgrade() {
     lab.finish();
 }
 
+/// Gives the network in a node's configuration another name.
+fn renamed(text: String) -> String {
+    text.replacen("network = \"lab-", "network = \"new-", 1)
+}
+
+#[test]
+fn pods_keep_their_network_when_it_is_renamed() {
+    let mut lab = cluster("renamed", "");
+    let former = leftovers(&lab);
+
+    let running = ["n1", "n2"].map(|node| {
+        lab.stop(node).unwrap();
+        daemon::start(&lab, node, &[], renamed)
+    });
+    for node in ["n1", "n2"] {
+        daemon::wait_until_ready(&lab, node);
+    }
+
+    eventually("the pods reach each other", || reaches(&lab, "n1-p1", "n2-p1"));
+    let current = leftovers(&lab);
+    assert!(former.iter().filter(|line| line.contains("weftX")).all(|it| !current.contains(it)));
+    running.into_iter().for_each(daemon::stop);
+    lab.finish();
+}
+
+#[test]
+fn a_damaged_record_of_the_name_is_replaced() {
+    let mut lab = cluster("nameless", "");
+    let file = lab.config_file("n1").with_file_name("state/network");
+
+    for damage in [&b""[..], b"\xff\0"] {
+        lab.stop("n1").unwrap();
+        fs::write(&file, damage).unwrap();
+
+        restart(&mut lab, "n1");
+        assert_eq!(fs::read_to_string(&file).unwrap(), "lab-nameless\n");
+    }
+    lab.finish();
+}
+
+#[test]
+fn uninstall_also_removes_what_has_the_former_name() {
+    let mut lab = cluster("former", "");
+    lab.stop("n1").unwrap();
+
+    assert!(daemon::start(&lab, "n1", &["--uninstall"], renamed).wait().unwrap().success());
+    assert_eq!(leftovers(&lab), [""; 0]);
+    lab.finish();
+}
+
 #[test]
 fn uninstall_removes_everything() {
     let mut lab = cluster("uninstall", "");
