@@ -74,7 +74,7 @@ impl StaleEgress {
         self.pods.contains(&pod)
             && !self
                 .rules
-                .allows(pod, destination, source)
+                .keeps(pod, destination, source)
                 .unwrap_or_else(|| !self.former.contains(&source))
     }
 }

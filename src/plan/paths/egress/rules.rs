@@ -80,12 +80,41 @@ impl EgressRules {
 
     /// Whether a connection may leave with `source`, or `None` if no rule applies to it.
     pub fn allows(&self, pod: IpAddr, destination: IpAddr, source: IpAddr) -> Option<bool> {
+        Some(self.rule_for(pod, destination)?.held() == Some(source))
+    }
+
+    /// Whether a connection with `source` may keep its conntrack entry, or `None` if no rule names an address
+    /// for it. A rule without one drops its packets, but it may go on once the real objects are known.
+    pub fn keeps(&self, pod: IpAddr, destination: IpAddr, source: IpAddr) -> Option<bool> {
+        let rule = self.rule_for(pod, destination).filter(|rule| rule.address.is_some())?;
+        Some(rule.held() == Some(source))
+    }
+
+    fn rule_for(&self, pod: IpAddr, destination: IpAddr) -> Option<&Rule> {
         let applies = |rule: &&Rule| {
             rule.pods.contains(&pod)
                 && rule.destinations.iter().any(|range| range.contains(destination))
         };
-        let rule =
-            self.rules.iter().find(applies).filter(|_| !self.exempt.contains(&destination))?;
-        Some(rule.held() == Some(source))
+        self.rules.iter().find(applies).filter(|_| !self.exempt.contains(&destination))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_rule_with_an_address_contradicts_a_connection() {
+        let pod = IpAddr::from([10, 244, 1, 2]);
+        let server = IpAddr::from([203, 0, 113, 1]);
+        let node = IpAddr::from([192, 0, 2, 1]);
+        let keeps_with = |address| {
+            let destinations = vec!["0.0.0.0/0".parse().unwrap()];
+            let rule = Rule { pods: [pod].into(), destinations, address, is_held: false };
+            EgressRules { rules: vec![rule], ..EgressRules::default() }.keeps(pod, server, node)
+        };
+
+        assert_eq!(keeps_with(Some([192, 0, 2, 250].into())), Some(false));
+        assert_eq!(keeps_with(None), None);
     }
 }
