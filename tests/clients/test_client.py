@@ -141,3 +141,19 @@ def test_a_forked_child_does_not_keep_the_lab():
     assert child.is_alive()
     assert not lab.dir.exists()
     child.kill()
+
+
+@pytest.mark.weft(fresh=True)
+def test_a_policy_is_applied_during_a_test(lab, tmp_path):
+    a, db = lab["a"], lab["db"]
+    db.listen(5432)
+    with pytest.raises(socket.timeout):
+        a.connect(db, 5432, timeout=0.5)
+
+    file = tmp_path / "open.yaml"
+    file.write_text(
+        "{apiVersion: networking.k8s.io/v1, kind: NetworkPolicy, metadata: {name: open, namespace: lab},"
+        " spec: {podSelector: {}, ingress: [{}]}}"
+    )
+    lab["n1"].run("weft", "apply", "--node", "n1", "--wait", "-f", file)
+    lab.eventually(lambda: a.connect(db, 5432, timeout=0.5))
