@@ -157,3 +157,13 @@ def test_a_policy_is_applied_during_a_test(lab, tmp_path):
     )
     lab["n1"].run("weft", "apply", "--node", "n1", "--wait", "-f", file)
     lab.eventually(lambda: a.connect(db, 5432, timeout=0.5))
+
+
+def test_commands_find_weft_without_it_in_the_path(lab, tmp_path):
+    process = lab["n1"].popen("weft", "nodes", "--node", "n1", env={**os.environ, "PATH": str(tmp_path)})
+    assert process.wait() == 0
+
+
+def test_commands_run_in_the_working_directory(lab, tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    assert lab["a"].run("pwd").stdout.strip() == str(tmp_path)

@@ -31,6 +31,12 @@ pub(super) fn exec(
     namespace.start_inside(command.args(arguments), false)?;
     // An ordinary user appears as root in there, whose labs are elsewhere.
     command.env("WEFT_LAB", name).env("WEFT_LAB_DIR", dir.with_file_name(""));
+    // A test may have started the lab with a `weft` that is not in the search path.
+    if let Some(mut path) = std::env::var_os("PATH") {
+        path.push(":");
+        path.push(dir.join("bin"));
+        command.env("PATH", path);
+    }
     if let Ok((_, pod)) = state.pod(place) {
         Namespace::show_resolv_conf(&mut command, &resolv_conf_of(&dir, &pod.namespace))?;
         sandbox::set_hostname(place).context("cannot set the pod's host name")?;
