@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use socket2::{Domain, Protocol, Socket, Type};
 use weft::lab::probe::Ping;
-use weft::lab::{Family, Lab, LabConfig, Plan, UNDERLAY, WORLD};
+use weft::lab::{Family, Lab, LabConfig, Namespace, Plan, UNDERLAY, WORLD};
 
 use crate::common::place::pod;
 use crate::common::service::{
@@ -46,6 +46,15 @@ fn route_through_n1(lab: &Lab, address: IpAddr) {
     run(&lab.namespace(WORLD).unwrap(), &format!("ip route add {address} via 203.0.113.1"));
 }
 
+/// Keeps TCP in `namespace` from sending a segment again just because its acknowledgement is late.
+fn wait_for_late_acknowledgements(namespace: &Namespace) {
+    let route = run(namespace, "ip route show default");
+    run(namespace, &format!("ip route change {route} rto_min 60s"));
+
+    let disable_tail_loss_probes = || fs::write("/proc/sys/net/ipv4/tcp_early_retrans", "0");
+    namespace.run(disable_tail_loss_probes).unwrap().unwrap();
+}
+
 #[test]
 fn conntrack_remembers_a_half_closed_connection_for_an_hour() {
     let lab = cluster("half-closed", "");
@@ -53,7 +62,11 @@ fn conntrack_remembers_a_half_closed_connection_for_an_hour() {
     let _listener =
         lab.namespace(WORLD).unwrap().run(|| TcpListener::bind(server)).unwrap().unwrap();
 
+    // Conntrack takes a retransmitted FIN for the server's, and the connection for closed
+    // (`tcp_conntracks` in net/netfilter/nf_conntrack_proto_tcp.c).
     let client = lab.namespace("n1-p1").unwrap();
+    wait_for_late_acknowledgements(&client);
+
     let mut stream = within(PATIENCE, || client.run(|| TcpStream::connect(server)).unwrap());
     stream.write_all(b"request").unwrap();
     stream.shutdown(Shutdown::Write).unwrap();
