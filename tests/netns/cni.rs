@@ -9,7 +9,7 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use crate::common::container::{Container, addresses, call, text};
-use crate::common::{IP, TestLab, eventually, require_labs, require_programs, run};
+use crate::common::{IP, TestLab, eventually, require_labs, require_programs, run, within};
 use cni::link::{Netlink, Route};
 use serde_json::{Value, json};
 use vswitch::mac::Mac;
@@ -542,9 +542,21 @@ fn address_is_released_manually(lab: &TestLab) {
     let error = release(held, &[]).unwrap_err();
     assert!(error.contains(&held.to_string()), "{error}");
 
-    let given = addresses(&pod.add())[0];
     pod.remove();
-    assert_eq!(release(given, &[]), Ok(format!("released {given} from stuck/eth0\n")));
+
+    // The daemon's periodic scan also releases the address of a pod that is gone, and may come first.
+    within(Duration::from_secs(20), || {
+        let pod = Container::new(lab, NODE, "stuck");
+        let given = addresses(&pod.add())[0];
+        pod.remove();
+
+        let answer = release(given, &[]).unwrap();
+        if answer == format!("ended the reuse delay of {given}\n") {
+            return Err("the address was already released");
+        }
+        assert_eq!(answer, format!("released {given} from stuck/eth0\n"));
+        Ok(())
+    });
     assert_eq!(pods_called(lab, "stuck"), 0);
 }
 
