@@ -1,11 +1,13 @@
 //! The lab's own network, and the evidence that a failed test keeps of its lab.
 
 use std::fs;
+use std::io::{BufRead as _, BufReader, Write as _};
 use std::net::{SocketAddr, UdpSocket};
+use std::os::unix::net::UnixStream;
 use std::time::Duration;
 
 use weft::lab::probe::{self, Amount, EchoServer, Ping, Transfer};
-use weft::lab::{Family, Interrupt, Lab, LabConfig, Labs, Plan, Wait};
+use weft::lab::{Family, Interrupt, Lab, LabConfig, Labs, Plan, Wait, socket};
 
 use crate::common::{NFT, TestLab, require_labs, require_programs};
 
@@ -62,6 +64,27 @@ fn lab_links_partition_heal_and_clean_up() {
     assert!(!base.exists(), "the lab directory was not removed");
     let mounts = fs::read_to_string("/proc/self/mounts").unwrap();
     assert!(!mounts.contains(&*base.to_string_lossy()), "{mounts}");
+}
+
+#[test]
+fn a_daemon_that_waits_for_a_request_to_end_is_not_killed() {
+    require_labs();
+    let mut lab = TestLab::up(LabConfig { nodes: 1, pods_per_node: 0, ..LabConfig::new("linger") });
+
+    // The interim response shows that the daemon waits for the body (RFC 9110, section 10.1.1).
+    let mut client = UnixStream::connect(socket(lab.dir(), "n1")).unwrap();
+    client.set_read_timeout(Some(Duration::from_secs(20))).unwrap();
+    let head = "POST /v1/applied HTTP/1.1\r\nHost: weft\r\nContent-Type: application/json\r\n\
+                Content-Length: 2\r\nExpect: 100-continue\r\n\r\n";
+    client.write_all(head.as_bytes()).unwrap();
+    let mut status = String::new();
+    BufReader::new(&client).read_line(&mut status).unwrap();
+    assert_eq!(status, "HTTP/1.1 100 Continue\r\n");
+
+    lab.stop("n1").unwrap();
+    let log = fs::read_to_string(lab.log_path("n1")).unwrap();
+    assert!(log.contains("keeps its connection open"), "{log}");
+    lab.finish();
 }
 
 #[test]

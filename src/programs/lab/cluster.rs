@@ -40,8 +40,8 @@ const SOCKET_PATH_LEN_MAX: usize = 107;
 /// Timeout for a daemon to become ready for pods.
 const READY_LIMIT: Duration = Duration::from_secs(60);
 
-/// How long a daemon may take to stop before it is killed.
-const STOP_LIMIT: Duration = Duration::from_secs(5);
+/// How long a daemon may take to stop before it is killed, as in its systemd unit and its DaemonSet.
+const STOP_LIMIT: Duration = Duration::from_secs(15);
 
 /// Timeout for a killed process to exit.
 const KILL_LIMIT: Duration = Duration::from_secs(5);
