@@ -14,7 +14,6 @@
 #[macro_use]
 extern crate harness;
 
-mod api;
 mod bytes;
 mod config;
 mod ebpf;
