@@ -26,7 +26,7 @@ spec:
       initContainers:
         # Fails while the daemon is still running; the kubelet retries it.
         - name: remove
-          image: localhost/weft:0.1.3
+          image: localhost/weft:0.1.4
           imagePullPolicy: Never
           command:
             - /bin/sh
@@ -47,7 +47,7 @@ spec:
             - {name: cni-conf, mountPath: /host/net.d}
       containers:
         - name: done
-          image: localhost/weft:0.1.3
+          image: localhost/weft:0.1.4
           imagePullPolicy: Never
           command: [/bin/sleep, infinity]
       volumes:

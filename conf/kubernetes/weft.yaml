@@ -180,7 +180,7 @@ spec:
       # No init containers: they would delay every daemon start by seconds.
       containers:
         - name: weftd
-          image: localhost/weft:0.1.3
+          image: localhost/weft:0.1.4
           imagePullPolicy: Never
           command: [/usr/local/bin/weftd]
           args:
@@ -229,7 +229,7 @@ spec:
         # Installs the CNI plugin and conflist once the daemon is ready. Until then the node stays
         # NotReady and no pods are scheduled on it.
         - name: cni
-          image: localhost/weft:0.1.3
+          image: localhost/weft:0.1.4
           imagePullPolicy: Never
           command:
             - /bin/sh

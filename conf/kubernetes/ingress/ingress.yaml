@@ -109,7 +109,7 @@ spec:
         seccompProfile: {type: RuntimeDefault}
       containers:
         - name: proxy
-          image: localhost/weft:0.1.3
+          image: localhost/weft:0.1.4
           imagePullPolicy: Never
           command: [/usr/local/bin/weft, ingress, serve, --kubernetes]
           args:
