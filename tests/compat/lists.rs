@@ -2,6 +2,8 @@
 //!
 //! The fixtures `json-names.txt` name each type by its path here. When a type moves, change both.
 
+#![allow(unused_qualifications)]
+
 macro_rules! json_types {
     ($($type:ty),*) => {
         /// Every deserializable type, with a function that lists its names in JSON.

@@ -1,11 +1,11 @@
-//! Guards for the interfaces of releases 0.1.0 to 0.1.2, and for the module layers.
+//! Guards for the interfaces of releases 0.1.0 to 0.1.3, and for the module layers.
 //!
 //! The tests that start a daemon or the Ingress proxy need root or user namespaces, and two of them
 //! need `nft`. `fixtures/README.md` describes the data.
 //!
-//! `.ci/run upgrade` upgrades clusters from each release under traffic, and rolls them back. It fails if a
+//! `.ci/run upgrade` upgrades clusters from the last release under traffic, and rolls them back. It fails if a
 //! connection is lost, a denied datagram is answered, or a daemon does not load its predecessor's state. It
-//! needs the releases' commits in the clone, or their binaries. The script `tests/compat/upgrade` lists the
+//! needs the release's commit in the clone, or its binary. The script `tests/compat/upgrade` lists the
 //! scenarios, and runs single ones.
 
 // Clippy recognizes only `#[test]` functions as tests, not their helpers.
@@ -35,6 +35,7 @@ mod node;
 mod serde_names;
 mod sites;
 mod state;
+mod stored;
 mod supervisor;
 mod support;
 mod table;

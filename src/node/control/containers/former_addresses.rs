@@ -107,6 +107,16 @@ mod tests {
     use crate::control::containers::Candidates;
 
     #[test]
+    fn the_file_of_release_0_1_3_loads_completely() {
+        let path = "../../tests/compat/fixtures/0.1.3/state";
+        let path = Path::new(env!("CARGO_MANIFEST_DIR")).join(path).join(FILE);
+        let released: serde_json::Value =
+            serde_json::from_slice(&fs::read(&path).unwrap()).unwrap();
+
+        assert_eq!(serde_json::to_value(read(&path).unwrap()).unwrap(), released);
+    }
+
+    #[test]
     fn the_last_address_in_the_file_is_offered_first_and_damage_loses_only_the_list() {
         let state = tempfile::tempdir().unwrap();
         let offer_after = |text: &str| {
