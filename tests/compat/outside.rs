@@ -1,4 +1,4 @@
-//! The features of release 0.1.2 that lead out of the cluster, and the flow log that records them.
+//! The features that lead out of the cluster, and the flow log that records them.
 //!
 //! The node n4 is the linked cluster `west`, and stays on the release. The gateways of `east` are n1
 //! and n2, and n1 holds the egress address.
@@ -18,7 +18,7 @@ use crate::traffic::{
 
 const WEST: &str = "n4";
 
-pub(crate) const EXTERNAL: Ipv4Addr = Ipv4Addr::new(203, 0, 113, 10);
+const EXTERNAL: Ipv4Addr = Ipv4Addr::new(203, 0, 113, 10);
 const EGRESS_ADDRESS: &str = "192.168.77.250";
 
 /// The port of one datagram that each node records before its first upgrade.

@@ -12,11 +12,11 @@ use weft::lab::Lab;
 use crate::outside;
 use crate::traffic::{NODES, weft};
 
-/// The script `upgrade` names the release of each.
+/// The settings and features of the cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Scenario {
-    /// Release 0.1.0 with its defaults.
-    FirstRelease,
+    /// No setting is given, so each release has its own defaults.
+    Defaults,
     /// The fast path is off.
     Userspace,
     /// The fast path is required.
@@ -37,7 +37,7 @@ impl Scenario {
     /// Sections for every node's `weft.toml`.
     pub(crate) fn settings(self) -> &'static str {
         match self {
-            Self::FirstRelease | Self::Applied | Self::Gateway => "",
+            Self::Defaults | Self::Applied | Self::Gateway => "",
             Self::Userspace => "[fast_path]\nmode = \"off\"\n",
             Self::FastPath => "[fast_path]\nmode = \"required\"\n",
             Self::Encryption => "[encryption]\nmode = \"require\"\n",
@@ -46,9 +46,9 @@ impl Scenario {
         }
     }
 
-    /// Release 0.1.0 has no L2 segments, and they do not reach nodes behind NAT.
+    /// L2 segments do not reach nodes behind NAT.
     pub(crate) fn has_segment(self) -> bool {
-        !matches!(self, Self::FirstRelease | Self::Sites)
+        self != Self::Sites
     }
 
     /// Whether the objects come from `weft apply`.
@@ -66,7 +66,7 @@ impl Scenario {
         for node in NODES {
             let admin = lab.admin(node)?;
             match self {
-                Self::FirstRelease | Self::Userspace | Self::Applied | Self::Gateway => {}
+                Self::Defaults | Self::Userspace | Self::Applied | Self::Gateway => {}
                 Self::FastPath | Self::Links => {
                     let status = admin.fast_path()?;
                     let is_used = status.active && status.flows > 0 && status.packets > 0;
@@ -89,11 +89,8 @@ impl Scenario {
         Ok(())
     }
 
-    /// The state that release 0.1.0 lacks. The client `released` must be able to read the objects.
+    /// The state of the features. The client `released` must be able to read the objects.
     pub(crate) fn state(self, lab: &Lab, node: &str, released: &Path) -> Result<String> {
-        if self == Self::FirstRelease {
-            return Ok(String::new());
-        }
         let dir = lab.dir().join("nodes").join(node);
         // A different hash would make the node look like a clone after a reboot.
         let machine = fs::read_to_string(dir.join("state/machine.json"))?;

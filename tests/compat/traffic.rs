@@ -6,7 +6,7 @@ use std::net::{IpAddr, Ipv6Addr, SocketAddr, TcpListener, TcpStream, UdpSocket};
 use std::path::Path;
 use std::process::Command;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
@@ -39,8 +39,7 @@ const CLIENT_NICENESS: i32 = 19;
 /// The UDP retransmission timeout.
 const RETRY: Duration = Duration::from_millis(100);
 
-/// The endpoints come from an EndpointSlice, as in Kubernetes. With a selector they would come
-/// from gossip, and release 0.1.0 moves UDP flows off the pods of a node whose daemon restarts.
+/// The endpoints come from an EndpointSlice, as in Kubernetes.
 const SERVICE: &str = "\
 apiVersion: v1
 kind: Service
@@ -224,53 +223,27 @@ pub(crate) fn udp_exchange(socket: &UdpSocket, sequence: u64) -> Result<String> 
 type Exchange = Box<dyn FnMut(u64) -> Result<()> + Send>;
 
 /// One connection that must echo every multi-segment line unchanged.
-///
-/// Release 0.1.0 reads external packets before it has restored its flows, so it can send those of
-/// a NodePort connection to another endpoint, which resets it. Release 0.1.2 can reset the connections of
-/// an egress address that it holds, even when it succeeds itself. A rollback cannot avoid either, so the
-/// client reconnects while `may_reset` is set.
-fn tcp(namespace: Namespace, server: SocketAddr, may_reset: Arc<AtomicBool>) -> Result<Exchange> {
-    let connect = move || -> Result<_> {
-        let stream = namespace.run(|| TcpStream::connect_timeout(&server, DEADLINE))??;
-        stream.set_read_timeout(Some(TCP_DEADLINE))?;
-        stream.set_nodelay(true)?;
-        Ok(BufReader::new(stream))
-    };
-    let mut stream = connect()?;
+fn tcp(namespace: &Namespace, server: SocketAddr) -> Result<Exchange> {
+    let stream = namespace.run(|| TcpStream::connect_timeout(&server, DEADLINE))??;
+    stream.set_read_timeout(Some(TCP_DEADLINE))?;
+    stream.set_nodelay(true)?;
+
+    let mut stream = BufReader::new(stream);
     Ok(Box::new(move |sequence| {
         let (line, mut echo) = (format!("{sequence:08}").repeat(400) + "\n", String::new());
-        let sent = stream.get_mut().write_all(line.as_bytes());
-        match sent.and_then(|()| stream.read_line(&mut echo)) {
-            Err(error)
-                if error.kind() == io::ErrorKind::ConnectionReset
-                    && may_reset.load(Ordering::Relaxed) =>
-            {
-                println!("the release reset the connection to {server} while it started");
-                stream = connect()?;
-            }
-            read => ensure!(read? > 0 && echo == line, "the echo differs ({} bytes)", echo.len()),
-        }
+        stream.get_mut().write_all(line.as_bytes())?;
+        stream.read_line(&mut echo)?;
+        ensure!(echo == line, "the echo differs ({} bytes)", echo.len());
         Ok(())
     }))
 }
 
 /// One flow that must keep its endpoint and its source address.
-///
-/// Release 0.1.0 can apply SNAT to an existing NodePort flow while it starts. A rollback cannot
-/// avoid that, so the change is accepted while `is_rollback` is set.
-fn udp(
-    namespace: &Namespace,
-    server: SocketAddr,
-    is_rollback: Arc<AtomicBool>,
-) -> Result<Exchange> {
+fn udp(namespace: &Namespace, server: SocketAddr) -> Result<Exchange> {
     let socket = udp_socket(namespace, server)?;
-    let mut first = udp_exchange(&socket, 0)?;
+    let first = udp_exchange(&socket, 0)?;
     Ok(Box::new(move |sequence| {
         let reply = udp_exchange(&socket, sequence)?;
-        let is_same_server = reply.split(" saw ").next() == first.split(" saw ").next();
-        if server.port() == NODE_PORT && is_same_server && is_rollback.load(Ordering::Relaxed) {
-            first.clone_from(&reply);
-        }
         ensure!(reply == first, "the flow changed from `{first}` to `{reply}`");
         Ok(())
     }))
@@ -310,20 +283,11 @@ struct Client {
 pub(crate) struct Traffic {
     clients: Vec<Client>,
     stop: Interrupt,
-    /// Set during a rollback to release 0.1.0: see [`udp`].
-    pub(crate) is_rollback: Arc<AtomicBool>,
-    /// Set while the holder of the egress address is rolled back: see [`tcp`].
-    pub(crate) is_holder_rollback: Arc<AtomicBool>,
 }
 
 impl Traffic {
     pub(crate) fn start(lab: &Lab, scenario: Scenario) -> Result<Self> {
-        let mut traffic = Self {
-            clients: Vec::new(),
-            stop: Interrupt::default(),
-            is_rollback: Arc::default(),
-            is_holder_rollback: Arc::default(),
-        };
+        let mut traffic = Self { clients: Vec::new(), stop: Interrupt::default() };
         let mut paths = Vec::new();
         for node in NODES {
             let client = format!("{node}-p2");
@@ -354,16 +318,9 @@ impl Traffic {
         for (client, server) in paths {
             let namespace = lab.namespace(&client)?;
             let path = format!("from {client} to {server}");
-            let may_reset = if server.port() == NODE_PORT {
-                Arc::clone(&traffic.is_rollback)
-            } else if server.ip() == outside::EXTERNAL {
-                Arc::clone(&traffic.is_holder_rollback)
-            } else {
-                Arc::default()
-            };
-            let stream = tcp(lab.namespace(&client)?, server, may_reset);
+            let stream = tcp(&namespace, server);
             traffic.add(format!("TCP {path}"), stream.context(path.clone())?);
-            let flow = udp(&namespace, server, Arc::clone(&traffic.is_rollback));
+            let flow = udp(&namespace, server);
             traffic.add(format!("UDP {path}"), flow.context(path)?);
         }
         for (client, server) in denied_paths(lab)? {

@@ -4,9 +4,6 @@
 
 #![allow(clippy::print_stdout)]
 
-mod mixed_egress;
-mod mixed_links;
-mod mixed_sites;
 mod outside;
 mod proxy_upgrade;
 mod scenario;
@@ -17,7 +14,6 @@ use std::os::unix::fs::symlink;
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command};
-use std::sync::atomic::Ordering;
 
 use anyhow::{Context as _, Result, ensure};
 use clap::Parser;
@@ -70,11 +66,9 @@ impl Cluster {
     fn run(&mut self, current: &Path) -> Result<()> {
         let released = &self.released.clone();
         self.traffic.verify()?;
-        // As in the shipped DaemonSet. A daemon that takes over from 0.1.0 must ignore it.
-        let flags: &[_] = if self.scenario == Scenario::FirstRelease { &[FAST_PATH] } else { &[] };
 
         let new = self.step("n1", "upgrade with --take-over", current, |cluster| {
-            cluster.take_over(current, flags)
+            cluster.take_over(current, &[])
         })?;
         self.step("n1", "roll back by stopping the new daemon", released, |_| {
             end(new, Signal::TERM)
@@ -86,7 +80,7 @@ impl Cluster {
             self.check_between_releases()?;
         }
         let new = self.step("n1", "upgrade with --take-over", current, |cluster| {
-            cluster.take_over(current, flags)
+            cluster.take_over(current, &[])
         })?;
         self.step("n2", "roll back by stop and start", released, |cluster| {
             cluster.restart("n2", released)
@@ -96,7 +90,7 @@ impl Cluster {
         })?;
 
         match self.scenario {
-            Scenario::FirstRelease | Scenario::Userspace => {
+            Scenario::Defaults | Scenario::Userspace => {
                 self.roll_back_from_the_fast_path(current)?;
             }
             Scenario::FastPath | Scenario::Encryption | Scenario::Links | Scenario::Sites => {
@@ -106,9 +100,6 @@ impl Cluster {
                 let has_gateway = self.scenario == Scenario::Gateway;
                 proxy_upgrade::run(&mut self.lab, released, current, has_gateway)?;
             }
-        }
-        if self.scenario == Scenario::Encryption {
-            self.join_behind_nat(current)?;
         }
         println!("no connection was lost: {}", self.traffic.finish()?);
         Ok(())
@@ -128,29 +119,11 @@ impl Cluster {
         self.step("n1", "upgrade by stop and start", current, |cluster| {
             cluster.restart("n1", current)
         })?;
-        // The other scenarios start from a release that has egress addresses.
-        if !self.scenario.reaches_outside() {
-            mixed_egress::run(&mut self.lab)?;
-        }
-        if self.scenario == Scenario::FastPath {
-            mixed_links::run(&mut self.lab, current)?;
-        }
         // The daemon keeps carrying traffic until the lab is removed.
         self.step("n1", "roll back with --take-over", released, |cluster| {
             cluster.take_over(released, &[])
         })
         .map(drop)
-    }
-
-    /// This comes last, because the old nodes report the new one from then on.
-    fn join_behind_nat(&mut self, current: &Path) -> Result<()> {
-        let new = self.step("n1", "upgrade with --take-over", current, |cluster| {
-            cluster.take_over(current, &[])
-        })?;
-        // It keeps carrying traffic until the lab is removed.
-        drop(new);
-        mixed_sites::run(&mut self.lab)?;
-        self.traffic.verify()
     }
 
     /// The release must get the tunnel's port and serve the pods that were created for the kernel.
@@ -195,10 +168,6 @@ impl Cluster {
     ) -> Result<T> {
         println!("{node}: {title}");
         let (state, resumed) = (self.state(node)?, self.flow_files_resumed(node)?);
-        let is_first_release = program == self.released && self.scenario == Scenario::FirstRelease;
-        self.traffic.is_rollback.store(is_first_release, Ordering::Relaxed);
-        let is_holder_rollback = program == self.released && node == "n1";
-        self.traffic.is_holder_rollback.store(is_holder_rollback, Ordering::Relaxed);
 
         let changed = change(self)?;
         eventually(|| {
@@ -252,9 +221,7 @@ impl Cluster {
     }
 
     fn flow_files_resumed(&self, node: &str) -> Result<usize> {
-        let message =
-            if self.scenario == Scenario::FirstRelease { "flows go on" } else { "flows restored" };
-        Ok(fs::read_to_string(self.lab.log_path(node))?.matches(message).count())
+        Ok(fs::read_to_string(self.lab.log_path(node))?.matches("flows restored").count())
     }
 
     /// The executable of the process that listens on the node's admin socket.

@@ -11,8 +11,6 @@ serve n1 chosen --network front
 serve n2 remote --network front --ip 172.22.1.6
 eventually gets n1 near far
 
-# Release 0.1.1 has no subnets.
-has_subnets() { [[ $("$released" --version) != *0.1.1* ]]; }
 members_talk() {
     for pair in "n1 $1 172.22.1.5" "n1 $1 172.22.1.6" "n2 remote $1" "n1 fixed $1" "n2 remote 172.22.1.5"; do
         eventually gets $pair
@@ -30,14 +28,12 @@ for daemon in "$released" weft; do
     eventually gets n2 remote "$(address n1 fixed front)"
     for port in 8081 8082; do eventually is_published 192.168.77.1:$port; done
 
-    if has_subnets; then
-        members_talk chosen
-        [[ $daemon == weft ]] || serve n1 older --network front
-        members_talk older
-    fi
+    members_talk chosen
+    [[ $daemon == weft ]] || serve n1 older --network front
+    members_talk older
 done
 eventually gets n1 near far
 members_talk chosen
 eventually on n1 curl -fsS -m 3 172.22.1.6
-if has_subnets; then eventually answers '^172.22.1.' n1 docker exec older busybox hostname -i; fi
+eventually answers '^172.22.1.' n1 docker exec older busybox hostname -i
 eventually is_healthy n1
