@@ -106,6 +106,14 @@ pub fn parse(path: &Path, text: &str) -> Result<NodeConfig, Errors> {
     parse_settings(path, text).map(|settings| settings.node)
 }
 
+/// Reads the text of a configuration file, without validating it.
+///
+/// # Errors
+/// Fails if the file is unreadable, too long or not text.
+pub fn read_text(path: &Path) -> Result<String, Errors> {
+    read(path).map_err(|problem| Errors::new(path, vec![problem]))
+}
+
 fn read(path: &Path) -> Result<String, Problem> {
     use std::io::{ErrorKind, Read as _};
 

@@ -1,6 +1,7 @@
 //! `weft init` and `weft join` on two hosts, with the default paths and a stand-in for systemctl.
 
 use std::fs;
+use std::net::UdpSocket;
 use std::os::unix::fs::{PermissionsExt as _, symlink};
 use std::process::Command;
 
@@ -69,32 +70,41 @@ impl Drop for Host {
     }
 }
 
-#[test]
-fn two_commands_connect_two_hosts() {
+/// Returns two hosts on one link, with the addresses 192.168.0.1 and 192.168.0.2.
+fn two_hosts() -> (Host, Host) {
     require_programs(&[("ip", "iproute2"), ("unshare", "util-linux"), ("mount", "mount")]);
     require_labs();
     let (first, second) = (Host::new("first"), Host::new("second"));
     let peer = second.namespace.path().display();
     run(&first.namespace, &format!("ip link add eth0 type veth peer name eth0 netns {peer}"));
-    for (host, address) in [(&first, "192.0.2.1/24"), (&second, "192.0.2.2/24")] {
+    for (host, address) in [(&first, "192.168.0.1/24"), (&second, "192.168.0.2/24")] {
         run(&host.namespace, &format!("ip address add {address} dev eth0"));
         run(&host.namespace, "ip link set eth0 up");
         run(&host.namespace, "ip link set lo up");
     }
-    run(&first.namespace, "ip route add default via 192.0.2.254");
+    run(&first.namespace, "ip route add default via 192.168.0.254");
+    (first, second)
+}
+
+#[test]
+fn two_commands_connect_two_hosts() {
+    let (first, second) = two_hosts();
 
     let printed = first.shell("weft init --pod-range 10.200.0.0/16 --service-range 10.201.0.0/16");
-    let line = printed.lines().find_map(|line| line.strip_prefix("  ssh root@192.0.2.1 ")).unwrap();
+    let line =
+        printed.lines().find_map(|line| line.strip_prefix("  ssh root@192.168.0.1 ")).unwrap();
     let (list, join) = line.split_once(" | sudo ").unwrap();
     let secret = first.shell(list);
     assert!(!printed.contains(secret.split_whitespace().nth(1).unwrap()), "the key was printed");
 
-    let own = second.shell(&format!("echo '{secret}' | weft join 192.0.2.2 2>&1 || true"));
+    let own = second.shell(&format!("echo '{secret}' | weft join 192.168.0.2 2>&1 || true"));
     assert!(own.contains("the seed is this host"), "{own}");
     let joined = second.shell(&format!("echo '{secret}' | {join}"));
     assert!(joined.contains("in contact with node first"), "{joined}");
     assert_eq!(second.shell("cat /run/systemctl.log"), "enable weftd\nstart weftd\n");
     assert_eq!(first.shell("cat /etc/weft/weft.toml"), second.shell("cat /etc/weft/weft.toml"));
+    let nodes = second.shell("weft nodes");
+    assert!(nodes.lines().any(|row| row.contains("first") && row.contains(" ok")), "{nodes}");
     eventually("the first host reports a working tunnel", || {
         let nodes = first.shell("weft nodes");
         nodes.lines().any(|row| row.contains("second") && row.contains(" ok"))
@@ -102,6 +112,40 @@ fn two_commands_connect_two_hosts() {
 
     first.shell("weft init --pod-range 10.200.0.0/16 --service-range 10.201.0.0/16 --no-start");
     assert_eq!(first.shell(list), secret, "a repeated init must keep the key");
+}
+
+#[test]
+fn join_fails_if_the_tunnel_carries_nothing() {
+    require_programs(&[NFT]);
+    let (first, second) = two_hosts();
+    first.shell("weft init --encrypt");
+    let secret = first.shell("weft key list --secret");
+
+    let said = second.shell(&format!("! echo '{secret}' | weft join 192.168.0.1 2>&1"));
+
+    assert!(said.contains("--encrypt --force") && !said.contains("Joined"), "{said}");
+}
+
+#[test]
+fn a_range_with_a_resolver_or_an_open_connection_is_refused() {
+    let (host, _other) = two_hosts();
+    let refusal = |flags: &str| {
+        host.shell(&format!("! weft init --no-start {flags} 2>&1; test ! -e /etc/weft/weft.toml"))
+    };
+
+    host.shell("echo nameserver 10.100.0.2 >/etc/resolv.conf");
+    let said = refusal("");
+    assert!(
+        said.contains("10.100.0.2, a DNS resolver") && said.contains("--service-range"),
+        "{said}"
+    );
+
+    let socket = host.namespace.run(|| UdpSocket::bind("0.0.0.0:0")).unwrap().unwrap();
+    socket.connect("10.244.7.7:514").unwrap();
+    let said = refusal("--service-range 10.96.0.0/16");
+    assert!(said.contains("10.244.7.7, the other end") && said.contains("--pod-range"), "{said}");
+
+    host.shell("weft init --no-start --service-range 10.96.0.0/16 --pod-range 10.200.0.0/16");
 }
 
 #[test]
@@ -162,12 +206,14 @@ fn init_passes_over_the_address_that_all_guests_share() {
     run(&host.namespace, "ip route add default via 10.0.2.2");
 
     eventually("init chooses the private network", || {
-        host.shell("weft init --no-start --force").contains("address is 192.168.56.11 on eth1")
+        let said = host.shell("rm -f /etc/weft/weft.toml; weft init --no-start");
+        said.contains("address is 192.168.56.11 on eth1")
     });
     let explicit = host.shell("weft init --no-start --force --underlay eth0");
     assert!(explicit.contains("address is 10.0.2.15"), "{explicit}");
 
     // A cloud server does not know the address under which other sites reach it.
-    let encrypted = host.shell("weft init --no-start --force --underlay eth0 --encrypt");
+    let encrypted = host.shell("weft init --no-start --force --encrypt");
+    assert!(encrypted.contains("address is 10.0.2.15"), "the address has changed: {encrypted}");
     assert!(encrypted.contains("replace it with this host's public address"), "{encrypted}");
 }

@@ -1,28 +1,27 @@
 //! `weft init` and `weft join`: write a host's configuration and key file, and start the daemon.
 
+mod contact;
+mod file;
+mod ranges;
+
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::time::Duration;
 
-use anyhow::{Context as _, Result, anyhow, bail, ensure};
-use api::NodeStatus;
+use anyhow::{Context as _, Result, anyhow, ensure};
 use clap::Args;
 use conf::text::escape_line;
-use conf::{NodeConfig, Seed};
+use conf::{EncryptionMode, NodeConfig, Seed, Settings};
 use ipnetwork::IpNetwork;
-use lab::{Interrupt, Wait};
-use node::admin::client::Admin;
 use overlay::alias::is_private;
 use overlay::seal::{ClusterKey, FileError, KeyFile};
-use overlay::state_file;
-use overlay::underlay::{self, UnderlaySelector};
-use serde_json::json;
+use overlay::underlay::{self, Underlay, UnderlaySelector};
 
+use self::file::ConfigFile;
 use super::key;
 
-/// How long `join` waits for contact with another node. That outlasts a try in each IP family.
-const JOIN_TIMEOUT: Duration = Duration::from_secs(30);
+/// The name of a network for which none is given.
+const DEFAULT_NETWORK: &str = "weft";
 
 /// Offset of the cluster DNS address in a Service range, as in kubeadm clusters.
 const DNS_OFFSET: u8 = 10;
@@ -30,7 +29,8 @@ const DNS_OFFSET: u8 = 10;
 /// Create a network with this host as its first node
 ///
 /// Writes the configuration, generates the cluster key, starts weftd through systemd, and prints
-/// the command to run on the other hosts. An existing key is kept.
+/// the command to run on the other hosts. An existing key is kept, and so are the settings that no
+/// option names.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
@@ -38,9 +38,9 @@ Examples:
   sudo weft init --network prod --underlay eth1 --pod-range 10.200.0.0/16")]
 pub(super) struct InitArgs {
     /// Address, subnet or interface that other hosts reach this one on; `auto` uses the default
-    /// route
-    #[arg(long, value_name = "SELECTOR", default_value = "auto")]
-    underlay: UnderlaySelector,
+    /// route [default: auto]
+    #[arg(long, value_name = "SELECTOR")]
+    underlay: Option<UnderlaySelector>,
 
     #[command(flatten)]
     common: CommonArgs,
@@ -48,8 +48,9 @@ pub(super) struct InitArgs {
 
 /// Add this host to an existing network
 ///
-/// Reads the cluster key, writes the configuration, starts weftd through systemd, and waits for
-/// contact with another node. `weft init` prints the complete command.
+/// Reads the cluster key, writes the configuration, starts weftd through systemd, and waits until the
+/// tunnel to another node works. Settings that no option names are kept. `weft init` prints the
+/// complete command.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
@@ -70,9 +71,9 @@ pub(super) struct JoinArgs {
 
 #[derive(Debug, Args)]
 struct CommonArgs {
-    /// Name of the network; the same on all hosts
-    #[arg(long, value_name = "NAME", default_value = "weft")]
-    network: String,
+    /// Name of the network; the same on all hosts [default: weft]
+    #[arg(long, value_name = "NAME")]
+    network: Option<String>,
 
     /// Range of pod addresses; repeat for dual stack [default: 10.244.0.0/16]
     #[arg(long, value_name = "CIDR")]
@@ -82,7 +83,8 @@ struct CommonArgs {
     #[arg(long, value_name = "CIDR")]
     service_range: Vec<IpNetwork>,
 
-    /// Require encryption between the hosts, which also lets them join from behind NAT
+    /// Require encryption between all hosts, also on private addresses. This lets them join from
+    /// behind NAT
     #[arg(long)]
     encrypt: bool,
 
@@ -95,27 +97,19 @@ struct CommonArgs {
     #[arg(long)]
     no_start: bool,
 
-    /// Replace a different existing configuration and, for `join`, a different key file
+    /// Change the named settings in an existing configuration and, for `join`, replace a different
+    /// key file
     #[arg(long)]
     force: bool,
 }
 
 pub(super) fn init(arguments: &InitArgs, out: &mut impl Write) -> Result<()> {
     let common = &arguments.common;
-    let underlay = underlay::choose(&arguments.underlay, &[]).map_err(|error| {
-        if let overlay::error::Error::NoUnderlay { why, .. } = &error {
-            return anyhow!(
-                "cannot choose this host's address ({why}); select one with --underlay"
-            );
-        }
-        error.into()
-    })?;
-    let underlay = match arguments.underlay == UnderlaySelector::Auto {
-        true => node::daemon::avoid_shared_guest_address(underlay)?,
-        false => underlay,
-    };
-    let seed = Seed { host: underlay.address.to_string(), port: None };
-    let (text, config) = common.configuration(std::slice::from_ref(&seed))?;
+    let mut file = common.open()?;
+    let underlay = become_seed(&mut file, arguments.underlay.as_ref())?;
+    let seed = underlay.address;
+    let config = common.configure(&mut file)?;
+
     let key_path = &config.overlay.key_file;
     let _lock = key::lock(key_path)?;
     let keys = match KeyFile::load(key_path) {
@@ -124,12 +118,19 @@ pub(super) fn init(arguments: &InitArgs, out: &mut impl Write) -> Result<()> {
         }
         existing => existing?,
     };
-    common.write_files(&text, &config, &keys, out)?;
-    if common.force && common.uses_default_path() && arguments.underlay != UnderlaySelector::Auto {
+    common.write_files(&file, &config, &keys, out)?;
+    if common.force && common.uses_default_path() && arguments.underlay.is_some() {
         forget_underlay(&config)?;
     }
     writeln!(out, "This host's address is {seed} on {}.", underlay.interface)?;
-    common.start_daemon(out)?;
+    if common.start_daemon(out)? {
+        contact::wait_until_ready(&config)?;
+    }
+
+    if config.encryption.mode == EncryptionMode::default() {
+        writeln!(out, "\nTunnels with a public address at either end are encrypted.")?;
+        writeln!(out, "Use --encrypt to encrypt all tunnels, and to join hosts from behind NAT.")?;
+    }
 
     let ports = (config.overlay.vxlan_port, config.overlay.gossip_port);
     writeln!(out, "\nAllow UDP ports {} and {} between the hosts.", ports.0, ports.1)?;
@@ -139,8 +140,8 @@ pub(super) fn init(arguments: &InitArgs, out: &mut impl Write) -> Result<()> {
         // The path is parsed twice, by the local shell and by the remote one.
         list += &format!(" --file {}", quote(&quote(&key_path.to_string_lossy())));
     }
-    writeln!(out, "  ssh root@{seed} {list} | sudo weft join {seed}{}", common.shared_flags())?;
-    if common.encrypt && is_private(underlay.address) {
+    writeln!(out, "  ssh root@{seed} {list} | sudo weft join {seed}{}", shared_flags(&config)?)?;
+    if config.encryption.mode == EncryptionMode::Require && is_private(underlay.address) {
         writeln!(
             out,
             "\n{seed} is a private address. On hosts at other sites, replace it with this host's public address or name."
@@ -151,6 +152,70 @@ pub(super) fn init(arguments: &InitArgs, out: &mut impl Write) -> Result<()> {
         "\nWithout SSH access, run `weft key list --secret` here and paste its output into `weft join`."
     )?;
     Ok(())
+}
+
+/// Makes this host one of the seeds, and returns its address. The seeds on other hosts stay.
+fn become_seed(file: &mut ConfigFile, flag: Option<&UnderlaySelector>) -> Result<Underlay> {
+    let saved = file.saved();
+    let seeds = saved.map(|saved| saved.seeds.clone()).unwrap_or_default();
+    let configured = saved.map(|saved| saved.underlay.address.clone());
+    let configured = configured.filter(|selector| *selector != UnderlaySelector::Auto);
+
+    let own_seed = seeds.iter().find_map(local_address);
+    let underlay = match (flag.or(configured.as_ref()), own_seed) {
+        (Some(selector), _) => choose_underlay(selector)?,
+        (None, Some(underlay)) => underlay,
+        (None, None) => choose_underlay(&UnderlaySelector::Auto)?,
+    };
+    if let (Some(flag), Some(_)) = (flag, configured) {
+        file.set("underlay.address", &flag.to_string());
+    }
+
+    if !seeds.iter().any(|seed| seed.ip() == Some(underlay.address)) {
+        let own = Seed { host: underlay.address.to_string(), port: None };
+        let others = seeds.into_iter().filter(|seed| local_address(seed).is_none());
+        file.set_list("seeds", &Vec::from_iter(std::iter::once(own).chain(others)));
+    }
+    Ok(underlay)
+}
+
+fn choose_underlay(selector: &UnderlaySelector) -> Result<Underlay> {
+    let underlay = underlay::choose(selector, &[]).map_err(|error| {
+        if let overlay::error::Error::NoUnderlay { why, .. } = &error {
+            return anyhow!(
+                "cannot choose this host's address ({why}); select one with --underlay"
+            );
+        }
+        error.into()
+    })?;
+    match *selector == UnderlaySelector::Auto {
+        true => node::daemon::avoid_shared_guest_address(underlay),
+        false => Ok(underlay),
+    }
+}
+
+/// Returns the seed's address with its interface, if this host has it.
+fn local_address(seed: &Seed) -> Option<Underlay> {
+    underlay::choose(&UnderlaySelector::Address(seed.ip()?), &[]).ok()
+}
+
+/// Returns the flags that give another host the settings that all hosts share.
+fn shared_flags(config: &Settings) -> Result<String> {
+    let defaults = conf::parse(Path::new("weft.toml"), "network = 'weft'\nseeds = []")?;
+    let mut flags = format!(" --network {}", quote(&config.network));
+
+    for (flag, ranges, default) in [
+        ("--pod-range", &config.lease.ranges, &defaults.lease.ranges),
+        ("--service-range", &config.services.ranges, &defaults.services.ranges),
+    ] {
+        if ranges != default {
+            flags.extend(ranges.iter().map(|range| format!(" {flag} {range}")));
+        }
+    }
+    if config.encryption.mode == EncryptionMode::Require {
+        flags += " --encrypt";
+    }
+    Ok(flags)
 }
 
 /// The daemon would otherwise stay on the interface that it chose before.
@@ -164,12 +229,12 @@ fn forget_underlay(config: &NodeConfig) -> Result<()> {
 
 pub(super) fn join(arguments: &JoinArgs, out: &mut impl Write) -> Result<()> {
     let common = &arguments.common;
-    let (text, config) = common.configuration(&arguments.seeds)?;
-    let is_own = |seed: &Seed| {
-        seed.ip().is_some_and(|ip| underlay::choose(&UnderlaySelector::Address(ip), &[]).is_ok())
-    };
+    let mut file = common.open()?;
+    file.set_list("seeds", &arguments.seeds);
+    let config = common.configure(&mut file)?;
+
     ensure!(
-        !arguments.seeds.iter().all(is_own),
+        arguments.seeds.iter().any(|seed| local_address(seed).is_none()),
         "the seed is this host; name another node, or run `weft init` to create a network. To restore \
          a network's only seed, first save its key as {} with mode 0600",
         config.overlay.key_file.display()
@@ -188,10 +253,11 @@ pub(super) fn join(arguments: &JoinArgs, out: &mut impl Write) -> Result<()> {
             ),
         }
     }
-    common.write_files(&text, &config, &keys, out)?;
+    common.write_files(&file, &config, &keys, out)?;
     drop(lock);
     if common.start_daemon(out)? {
-        let peer = wait_for_peer(&config)?;
+        let peer = contact::wait_for_tunnel(&config)?;
+        contact::wait_until_ready(&config)?;
         writeln!(out, "Joined network {}: in contact with node {}.", config.network, peer.name)?;
         let is_in_range =
             |lease: &&IpNetwork| config.lease.ranges.iter().any(|range| range.contains(lease.ip()));
@@ -211,82 +277,78 @@ impl CommonArgs {
         self.config == Path::new(conf::DEFAULT_PATH)
     }
 
-    /// Returns the validated configuration as text and parsed. Fails if the text would replace a
-    /// different file.
-    fn configuration(&self, seeds: &[Seed]) -> Result<(String, NodeConfig)> {
-        let text = self.render(seeds)?;
-        let config = conf::parse(&self.config, &text).context("invalid options")?;
-        let ranges =
-            [("--pod-range", &config.lease.ranges), ("--service-range", &config.services.ranges)];
-        for address in seeds.iter().filter_map(Seed::ip) {
-            for (flag, ranges) in ranges {
-                if let Some(range) = ranges.iter().find(|range| range.contains(address)) {
-                    bail!("{range} contains the host address {address}; choose another {flag}");
-                }
-            }
-        }
-        let path = self.config.display();
+    /// Opens the configuration, or begins one.
+    fn open(&self) -> Result<ConfigFile> {
         ensure!(
             !self.uses_default_path() || rustix::process::geteuid().is_root(),
-            "writing {path} needs root; use sudo"
+            "writing {} needs root; use sudo",
+            self.config.display()
         );
-        match std::fs::read(&self.config) {
-            Ok(existing) => ensure!(
-                self.force || existing == text.as_bytes(),
-                "{path} already exists with different settings; use --force to replace it"
-            ),
-            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-            Err(error) => return Err(error).with_context(|| format!("cannot read {path}")),
-        }
-        Ok((text, config))
-    }
+        let mut file = ConfigFile::open(&self.config)?;
+        let is_new = file.saved().is_none();
 
-    /// Renders the configuration file. JSON strings and arrays are also valid TOML.
-    fn render(&self, seeds: &[Seed]) -> Result<String> {
-        let seeds: Vec<String> = seeds.iter().map(Seed::to_string).collect();
-        let mut text = format!("network = {}\nseeds = {}\n", json!(self.network), json!(seeds));
-        if !self.uses_default_path() {
+        if let Some(network) = self.network.as_deref().or(is_new.then_some(DEFAULT_NETWORK)) {
+            file.set("network", network);
+        }
+        if is_new && !self.uses_default_path() {
             let key_file = std::path::absolute(&self.config)?.with_file_name("keys");
             let key_file = key_file.to_str().context("--config is not valid UTF-8")?;
-            text += &format!("\n[overlay]\nkey_file = {}\n", json!(key_file));
+            file.set("overlay.key_file", key_file);
         }
-        if !self.pod_range.is_empty() {
-            text += &format!("\n[lease]\nranges = {}\n", json!(self.pod_range));
-        }
-        if !self.service_range.is_empty() {
-            let mut addresses = Vec::new();
-            for range in &self.service_range {
-                let address = range.iter().nth(DNS_OFFSET.into());
-                addresses.push(address.with_context(|| format!("{range} is too small"))?);
-            }
-            text += &format!("\n[services]\nranges = {}\n", json!(self.service_range));
-            text += &format!("\n[dns]\naddresses = {}\n", json!(addresses));
-        }
-        if self.encrypt {
-            text += "\n[encryption]\nmode = \"require\"\n";
-        }
-        Ok(text + "\n[fast_path]\nmode = \"auto\"\n")
+        Ok(file)
     }
 
-    /// Returns the flags that every host of the network needs.
-    fn shared_flags(&self) -> String {
-        let network = format!(" --network {}", quote(&self.network));
-        let pods = self.pod_range.iter().map(|range| format!(" --pod-range {range}"));
-        let services = self.service_range.iter().map(|range| format!(" --service-range {range}"));
-        let encrypt = self.encrypt.then(|| " --encrypt".to_owned());
-        std::iter::once(network).chain(pods).chain(services).chain(encrypt).collect()
+    /// Applies the remaining flags, and returns the settings. Fails if they would change an existing
+    /// file without `--force`, or cut the host off.
+    fn configure(&self, file: &mut ConfigFile) -> Result<Settings> {
+        if !self.pod_range.is_empty() {
+            file.set_list("lease.ranges", &self.pod_range);
+        }
+        if !self.service_range.is_empty() {
+            self.set_service_ranges(file)?;
+        }
+        if self.encrypt {
+            file.set("encryption.mode", "require");
+        }
+
+        let config = file.settings()?;
+        let saved = file.saved();
+        ranges::check(&config, saved.map(|saved| &saved.node))?;
+        ensure!(
+            self.force || saved.is_none_or(|saved| *saved == config),
+            "{} has other values for {}; use --force to change only those",
+            self.config.display(),
+            file.changed().join(", ")
+        );
+        Ok(config)
+    }
+
+    /// Also moves each address of the cluster DNS that is outside the new ranges.
+    fn set_service_ranges(&self, file: &mut ConfigFile) -> Result<()> {
+        let saved = file.saved().map(|saved| saved.dns.addresses.clone()).unwrap_or_default();
+
+        let mut addresses = Vec::new();
+        for range in &self.service_range {
+            let kept = saved.iter().copied().find(|address| range.contains(*address));
+            let address = kept.or_else(|| range.iter().nth(DNS_OFFSET.into()));
+            addresses.push(address.with_context(|| format!("{range} is too small"))?);
+        }
+
+        file.set_list("services.ranges", &self.service_range);
+        file.set_list("dns.addresses", &addresses);
+        Ok(())
     }
 
     fn write_files(
         &self,
-        text: &str,
+        file: &ConfigFile,
         config: &NodeConfig,
         keys: &KeyFile,
         out: &mut impl Write,
     ) -> Result<()> {
         let key_path = &config.overlay.key_file;
         keys.save(key_path)?;
-        state_file::write_with_mode(&self.config, text.as_bytes(), 0o644)?;
+        file.save()?;
         if self.uses_default_path() {
             let manifests = &config.objects.dir;
             std::fs::create_dir_all(manifests)
@@ -320,28 +382,6 @@ impl CommonArgs {
         writeln!(out, "weftd is running.")?;
         Ok(true)
     }
-}
-
-/// Waits until the local daemon knows another live node, and returns that node.
-fn wait_for_peer(config: &NodeConfig) -> Result<NodeStatus> {
-    let admin = Admin::new(config.paths.socket());
-    let peer = Interrupt::default().wait_for(JOIN_TIMEOUT, || {
-        let nodes = admin.nodes()?;
-        let peer = nodes
-            .into_iter()
-            .find(|node| !node.this_node && node.state.is_active() && !node.software.is_empty());
-        Ok(peer.map_or_else(|| Wait::NotYet("no seed answered".to_owned()), Wait::Done))
-    });
-    peer.with_context(|| {
-        format!(
-            "weftd is running and keeps trying, but has not joined. Check the seed address, the key, \
-             --network and UDP port {}, and see `weft counters` on the seed. Behind NAT, all hosts need \
-             --encrypt, and the seed's UDP port {} must be open. To correct a setting, \
-             repeat this command with --force",
-            config.overlay.gossip_port,
-            config.overlay.vxlan_port
-        )
-    })
 }
 
 /// Quotes `word` for a POSIX shell if necessary.

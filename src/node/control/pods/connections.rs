@@ -7,9 +7,10 @@
 use std::collections::HashSet;
 use std::fs::File;
 use std::io::{self, BufRead as _, BufReader, Seek as _};
-use std::net::{IpAddr, Ipv6Addr};
+use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
+use kernel::sockets::{Socket, parse};
 use vswitch::flows::{FlowProtocol, FlowTable, Tuple};
 use vswitch::pipeline::connections;
 use vswitch::policy::Subject;
@@ -34,14 +35,6 @@ const ESTABLISHED: &[u8] = &[1];
 #[derive(Debug)]
 pub(in crate::control) struct Connections {
     lists: Vec<File>,
-}
-
-/// A connected or listening socket.
-#[derive(Debug, PartialEq, Eq)]
-pub(super) struct Socket {
-    pub(super) local: (IpAddr, u16),
-    remote: (IpAddr, u16),
-    pub(super) state: u8,
 }
 
 impl Connections {
@@ -87,34 +80,6 @@ fn clients(sockets: &[Socket], states: &[u8]) -> Vec<Tuple> {
         if served.contains(&socket.local.1) { sent.inverse() } else { sent }
     };
     connected.map(tuple).collect()
-}
-
-/// Reads one line of /proc/net/tcp or tcp6 (proc_pid_net(5)): `0: 0100007F:1F90 00000000:0000 0A ...`.
-pub(super) fn parse(line: &str) -> Option<Socket> {
-    let mut fields = line.split_ascii_whitespace().skip(1);
-    let (local, remote) = (end(fields.next()?)?, end(fields.next()?)?);
-    let state = u8::from_str_radix(fields.next()?, 16).ok()?;
-    Some(Socket { local, remote, state })
-}
-
-/// Parses an address and port. Addresses consist of native-endian 32-bit words.
-fn end(text: &str) -> Option<(IpAddr, u16)> {
-    let (address, port) = text.split_once(':')?;
-    let word = |ix: usize| {
-        let digits = address.get(8 * ix..8 * (ix + 1))?;
-        u32::from_str_radix(digits, 16).ok().map(u32::to_ne_bytes)
-    };
-    let address = match address.len() {
-        8 => IpAddr::from(word(0)?),
-        32 => {
-            let words = [word(0)?, word(1)?, word(2)?, word(3)?];
-            let bytes: [u8; 16] = words.concat().try_into().ok()?;
-            // Dual-stack sockets list IPv4 peers as mapped addresses.
-            Ipv6Addr::from(bytes).to_canonical()
-        }
-        _ => return None,
-    };
-    Some((address, u16::from_str_radix(port, 16).ok()?))
 }
 
 impl LocalPods {
@@ -215,14 +180,6 @@ mod tests {
             let of_this = |tuple: &&Tuple| **tuple == expected || **tuple == expected.inverse();
             let found: Vec<_> = found.iter().filter(of_this).collect();
             assert_eq!(found, [&expected, &expected], "both ends yield the same tuple");
-        }
-    }
-
-    #[test]
-    fn malformed_lines_are_skipped() {
-        for line in ["", "0:", "0: 0100007F:1F90 00000000:0000", "0: 01:1 02:2 0A", "0: é:1 é:2 0A"]
-        {
-            assert_eq!(parse(line), None, "{line:?}");
         }
     }
 }

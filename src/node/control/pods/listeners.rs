@@ -10,9 +10,10 @@ use cni::link::{ExistingInterface, LinkError};
 use cni::netns;
 use conf::cluster::Labels;
 use ipam::{Allocation, Attachment, HostPort};
+use kernel::sockets::parse;
 use vswitch::service::Protocol;
 
-use super::connections::{LISTEN, parse};
+use super::connections::LISTEN;
 use super::{LocalPods, device};
 
 /// The state of a UDP socket without a peer.
