@@ -63,9 +63,6 @@ seeds = ["${SEEDS// /\", \"}"]
 [underlay]
 address = "$ADDRESS"
 
-[fast_path]
-mode = "auto"
-
 [encryption]
 mode = "$ENCRYPTION"
 END

@@ -3,9 +3,29 @@
 use std::process::Command;
 
 use conf::Settings;
+use serde::Serialize;
+use serde_json::{Value, json};
 
 use crate::frozen;
 use crate::support::{assert_covers_json, fixture, json};
+
+/// Returns the settings as JSON, with the releases' values for the defaults that have changed since.
+/// Each of these has an upgrade step in the changelog.
+fn as_released(settings: impl Serialize) -> Value {
+    let changed = [
+        ("/dns/autopath", json!(true), json!(false)),
+        ("/encryption/mode", json!("off"), json!("auto")),
+        ("/fast_path/mode", json!("off"), json!("auto")),
+    ];
+
+    let mut settings = json!(settings);
+    for (pointer, released, current) in changed {
+        if let Some(value) = settings.pointer_mut(pointer).filter(|value| **value == current) {
+            *value = released;
+        }
+    }
+    settings
+}
 
 #[test]
 fn every_key_parses_and_keeps_its_default() {
@@ -15,14 +35,14 @@ fn every_key_parses_and_keeps_its_default() {
     let minimal = conf::NodeConfig::new("fixture", Vec::new());
     let mut released = json("defaults.json");
     released.as_object_mut().unwrap().retain(|key, _| key != "network" && key != "seeds");
-    assert_covers_json("", &released, &serde_json::to_value(minimal).unwrap());
+    assert_covers_json("", &released, &as_released(minimal));
 }
 
 #[test]
 fn the_keys_of_0_1_1_parse_and_keep_their_defaults() {
     // The file of 0.1.0 leaves these keys at their defaults.
     for name in ["defaults.toml", "0.1.1/defaults.toml"] {
-        let settings = serde_json::to_value(conf::load_settings(&fixture(name)).unwrap()).unwrap();
+        let settings = as_released(conf::load_settings(&fixture(name)).unwrap());
         assert_covers_json(name, &json("0.1.1/defaults.json"), &settings);
     }
 }
@@ -36,7 +56,7 @@ fn the_keys_of_0_1_2_parse_and_keep_their_defaults() {
     });
     // The file of 0.1.0 leaves the later keys at their defaults.
     for path in [frozen::path("defaults.toml"), fixture("defaults.toml")] {
-        let settings = serde_json::to_value(conf::load_settings(&path).unwrap()).unwrap();
+        let settings = as_released(conf::load_settings(&path).unwrap());
         frozen::assert_json("defaults.json", &settings);
     }
 }
@@ -45,7 +65,7 @@ fn the_keys_of_0_1_2_parse_and_keep_their_defaults() {
 #[test]
 fn the_values_of_0_1_2_keep_their_meaning() {
     let settings = conf::load_settings(&frozen::path("weft.toml")).unwrap();
-    frozen::assert_json("settings.json", &serde_json::to_value(settings).unwrap());
+    frozen::assert_json("settings.json", &as_released(settings));
 }
 
 #[test]
@@ -53,7 +73,8 @@ fn former_json_loads_completely() {
     let released = json("former.json");
     let settings: Settings = serde_json::from_value(released.clone()).unwrap();
     assert_covers_json("", &released, &serde_json::to_value(&settings).unwrap());
-    assert_eq!(settings, conf::load_settings(&fixture("weft.toml")).unwrap());
+    let loaded = conf::load_settings(&fixture("weft.toml")).unwrap();
+    assert_eq!(as_released(settings), as_released(loaded));
 }
 
 /// Also covers `weft daemon` and `--in-force`, which the help does not list.

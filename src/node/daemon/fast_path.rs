@@ -1,6 +1,6 @@
 //! The decision whether this daemon uses the kernel fast path.
 
-use anyhow::{Context as _, Result, ensure};
+use anyhow::{Context as _, Result, anyhow, ensure};
 use api::fast_path::{FastPathStatus, PATH};
 use cni::rpc::{Client, ClientError};
 use conf::{FastPathMode, Settings};
@@ -18,6 +18,10 @@ pub(super) async fn prepare(settings: &Settings) -> Result<Option<Result<Loaded>
             let loaded =
                 load(settings).await.context("the fast path is required but unavailable")?;
             Ok(Some(Ok(loaded)))
+        }
+        // The programs would forward only while the daemon is down, and then without the faults.
+        FastPathMode::Auto if settings.testing.is_active() => {
+            Ok(Some(Err(anyhow!("the settings under [testing] need every packet in the switch"))))
         }
         FastPathMode::Auto | _ => Ok(Some(load(settings).await)),
     }

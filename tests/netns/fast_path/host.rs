@@ -272,12 +272,24 @@ fn auto_falls_back_if_the_kernel_cannot_have_the_port() {
     // The vxlan device needs the port on all addresses, and the switch only on the underlay's.
     let _taken =
         lab.namespace("n1").unwrap().run(|| UdpSocket::bind("127.0.0.1:4789")).unwrap().unwrap();
-    let daemon = daemon::start(&lab, "n1", &["--default-fast-path=auto"], |text| text);
+    let daemon = daemon::start(&lab, "n1", &["--fast-path=auto"], |text| text);
     daemon::wait_until_ready(&lab, "n1");
     eventually("the pods work", || reaches(&lab, "n1-p1", "n2-p1"));
     let status = status(&lab, "n1");
     assert!(!status.active && status.reason.unwrap().contains("port 4789"));
     daemon::stop(daemon);
+    lab.finish();
+}
+
+#[test]
+fn a_file_without_a_mode_gets_the_fast_path_unless_it_is_for_tests() {
+    let extra = format!("{RANGES}[fast_path]\n");
+    let mut lab = start(LabConfig { nodes: 2, extra, ..LabConfig::new("bare") });
+    assert!(status(&lab, "n1").active);
+
+    lab.restart_with("n1", "[testing]\nfaults = true\n").unwrap();
+    let status = status(&lab, "n1");
+    assert!(!status.active && status.reason.unwrap().contains("[testing]"));
     lab.finish();
 }
 

@@ -87,7 +87,7 @@ fn half_migrated(name: &str, extra: &str) -> (Cluster, Child, End) {
     let net_conf = cluster.folder.path().join("net-conf.json");
     fs::write(&net_conf, r#"{"Network": "10.244.0.0/16", "Backend": {"Type": "vxlan"}}"#).unwrap();
     let flag = format!("--flannel={}", net_conf.display());
-    let daemon = daemon::start(&cluster.lab, "n1", &[&flag, "--default-fast-path=auto"], |text| {
+    let daemon = daemon::start(&cluster.lab, "n1", &[&flag, "--fast-path=auto"], |text| {
         text.replace("address = \"192.168.77.1\"\n", "")
     });
     let lab = &mut cluster.lab;

@@ -46,9 +46,9 @@ pub enum Bypass {
 #[non_exhaustive]
 pub enum FastPathMode {
     /// The switch forwards every packet.
-    #[default]
     Off,
     /// The fast path is used where it is available.
+    #[default]
     Auto,
     /// The daemon does not start without it.
     #[serde(alias = "require")]
@@ -78,7 +78,7 @@ pub(crate) const SCHEMA: Section = Section {
             name: "mode",
             kind: Kind::Choice(&["off", "auto", "required", "require"]),
             default: Omitted::Fixed,
-            doc: "With `auto`, the switch forwards every packet where eBPF is unavailable, and `weft \
+            doc: "With `auto`, the switch forwards every packet where eBPF is unavailable or `[testing]` is in use, and `weft \
               status` gives the reason. With `required` or `require`, the daemon does not start there. The flag \
               `weftd --fast-path` overrides this field, and `weftd --default-fast-path` replaces its \
               default.",

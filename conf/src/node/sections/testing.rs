@@ -31,7 +31,7 @@ impl TestingConfig {
 pub(crate) const SCHEMA: Section = Section {
     name: "testing",
     doc: "Settings for [packet-level tests](packet-tests.md), which a lab makes by itself. With either \
-          of them changed, a running daemon forwards all packets in userspace.",
+          of them changed, the daemon forwards all packets in userspace.",
     fields: &[
         Field {
             name: "faults",

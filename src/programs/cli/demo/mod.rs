@@ -148,7 +148,6 @@ fn build(
         nodes: arguments.nodes,
         pods_per_node: arguments.pods,
         keep: arguments.keep,
-        extra: "[fast_path]\nmode = \"auto\"\n".to_owned(),
         ..LabConfig::new(name)
     };
     let mut lab = progress.step("underlay network created", |_| match arguments.keep {

@@ -94,12 +94,8 @@ impl Contestant {
                 format!("{fast_path}[encryption]\nmode = \"require\"\n")
             }
             Self::WeftDirect => format!("{fast_path}[routing]\ndirect = true\n"),
-            Self::WeftUserspace
-            | Self::OtherWeft
-            | Self::Kernel
-            | Self::WireguardGo
-            | Self::Nebula
-            | Self::Ovs => String::new(),
+            Self::WeftUserspace | Self::OtherWeft => "\n[fast_path]\nmode = \"off\"\n".to_owned(),
+            Self::Kernel | Self::WireguardGo | Self::Nebula | Self::Ovs => String::new(),
         }
     }
 

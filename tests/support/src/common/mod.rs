@@ -81,6 +81,9 @@ impl TestLab {
         if let Ok(mode) = std::env::var("WEFT_TEST_FAST_PATH") {
             require_programs(&[NFT]);
             config.extra += &format!("\n[fast_path]\nmode = \"{mode}\"\n");
+        } else if !config.extra.contains("[fast_path]") {
+            // Otherwise, the data path under test would depend on the machine and the user.
+            config.extra += "\n[fast_path]\nmode = \"off\"\n";
         }
         let place = tempfile::Builder::new().prefix("weft-test-").tempdir_in(directory).unwrap();
         config.program = Some(programs().join("weft"));
