@@ -114,7 +114,7 @@ fn faults_between_two_pods_spare_the_others_and_a_low_rate_keeps_the_mtu() {
     require_labs();
     require_programs(&[PING]);
     let (output, _dir) = with_examples(
-        "weft lab up --nodes 2 --pods 2
+        "weft lab up --nodes 2 --pods 2 --faults links
         weft lab impair n1-p1 n2-p1 --cut
         weft lab impair --delay 1ms
         weft lab exec n1-p1 -- ping -c1 -w30 n2-p2

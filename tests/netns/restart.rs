@@ -338,7 +338,7 @@ fn node_without_seeds_serves_pods_and_rejoins() {
     lab.start(&alone).unwrap();
     let file = fs::read_to_string(config_file(&lab, &alone)).unwrap();
     let address = lab.state().node(&seed).unwrap().underlay;
-    assert!(file.contains(&format!("seeds = [\"{address}\"]")), "{file}");
+    assert!(file.contains(&format!("seeds = [\"{address}\"")), "{file}");
     let mut pods = Vec::new();
     for _ in 0..2 {
         let name = lab.add_pod(&alone).unwrap();

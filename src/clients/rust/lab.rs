@@ -33,7 +33,7 @@ impl Lab {
         let weft = command.get_program().to_owned();
         let name = format!("test-{}-{}", std::process::id(), LABS.fetch_add(1, Ordering::Relaxed));
 
-        command.args(["lab", "serve", "--faults", "workloads", "--lab", &name]);
+        command.args(["lab", "serve", "--lab", &name]);
         command.arg("--file").arg(file.as_ref());
         Ok(Self { connection: Connection::open(command)?, weft })
     }

@@ -91,7 +91,7 @@ Examples:
     #[command(after_help = "Example:\n  weft lab schema > lab.schema.json")]
     Schema,
     /// Answer a test client, whose Unix socket is standard input
-    #[command(after_help = "Example:\n  weft lab serve -f lab.toml --faults workloads <&3")]
+    #[command(after_help = "Example:\n  weft lab serve -f lab.toml <&3")]
     Serve(serve::ServeArgs),
 
     /// Remove a lab with its daemons, pods, namespaces and files
@@ -188,19 +188,19 @@ pub(super) enum LabChange {
         node: String,
     },
 
-    /// Reconnect a node's underlay link, or end a partition
+    /// End all faults and cuts, those that name a place, or the fault with an ID
     ///
-    /// With faults = "workloads", ends all faults, those that name a place, or the one with an ID.
+    /// With faults = "links", reconnects a node's underlay link, or ends a partition.
     #[command(after_help = "Examples:\n  weft lab heal n2\n  weft lab heal")]
     Heal {
-        /// Node name [default: end the partition]
+        /// Place or fault ID [default: all]
         node: Option<String>,
     },
-    /// Add loss, delay and other faults to the links between nodes, or between two pods
+    /// Add loss, delay and other faults between pods, nodes and other places
     ///
-    /// Replaces the earlier faults of the selected links, in both directions unless --one-way is
-    /// given. With faults = "workloads", FROM and TO are comma-separated lists of any pods, nodes,
-    /// sites and `world`.
+    /// Replaces the earlier faults between those places, in both directions unless --one-way is
+    /// given. FROM and TO are comma-separated lists of any pods, nodes, sites and `world`. With
+    /// faults = "links", they are two nodes or two pods.
     #[command(after_help = "\
 Examples:
   weft lab impair --loss 5% --delay 20ms --seed 7
@@ -265,7 +265,7 @@ Examples:
 #[derive(Debug, Args)]
 pub(super) struct LabUpArgs {
     /// Lab file that declares the nodes, pods, segments and manifests
-    #[arg(short, long, value_name = "FILE", conflicts_with_all = ["nodes", "pods", "mtu", "underlay", "no_ipv6", "extra", "no_offloads"])]
+    #[arg(short, long, value_name = "FILE", conflicts_with_all = ["nodes", "pods", "mtu", "underlay", "no_ipv6", "extra", "offloads", "no_offloads"])]
     file: Option<PathBuf>,
     /// Number of nodes
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u8).range(1..=50))]
@@ -287,11 +287,15 @@ pub(super) struct LabUpArgs {
     #[arg(long)]
     no_ipv6: bool,
 
-    /// What faults affect, unless the lab file says so [default: links]
+    /// What faults affect, unless the lab file says so [default: workloads]
     #[arg(long, value_enum)]
     faults: Option<FaultsArg>,
 
-    /// Deliver packets as they were sent: unmerged, and with finished checksums
+    /// Let the nodes merge packets and leave checksums unfinished, which is faster
+    #[arg(long, overrides_with = "no_offloads")]
+    offloads: bool,
+
+    /// Deliver packets as they were sent, which is the default
     #[arg(long)]
     no_offloads: bool,
 
@@ -523,7 +527,8 @@ fn up(
         extra,
         ..LabConfig::new(name)
     };
-    let testing = Testing { faults, offloads: arguments.no_offloads.then_some(false) };
+    let offloads = (arguments.offloads || arguments.no_offloads).then_some(arguments.offloads);
+    let testing = Testing { faults, offloads };
     testing.apply(&mut config).map_err(anyhow::Error::msg)?;
     let config = file.as_ref().map_or(config, |file| file.config(name));
     let mut lab = make_kept(

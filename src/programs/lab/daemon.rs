@@ -92,7 +92,12 @@ fn config_text(
     node: &NodeState,
 ) -> Result<String, String> {
     let config = clusters.of(&node.name).map(|(_, cluster)| cluster.config(&state.config));
-    let seeds = seeds(state, (sites, clusters), node);
+    let mut seeds = seeds(state, (sites, clusters), node);
+    // A node that lists itself does not wait for the others, which may never run a daemon.
+    if !seeds.is_empty() && state.nodes.iter().all(|other| other.daemon.is_none()) {
+        seeds.push(node.underlay.to_string());
+    }
+
     settings_text(
         lab,
         config.as_ref().unwrap_or(&state.config),

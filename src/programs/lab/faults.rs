@@ -53,7 +53,7 @@ impl Saved {
     }
 
     fn require(dir: &Path) -> Result<Self> {
-        Self::read(dir)?.context("this needs `faults = \"workloads\"` in the lab file")
+        Self::read(dir)?.context("this does not work in a lab with `faults = \"links\"`")
     }
 
     fn write(&self, dir: &Path) -> Result<()> {

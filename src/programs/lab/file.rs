@@ -607,6 +607,21 @@ mod tests {
     }
 
     #[test]
+    fn a_lab_is_made_for_tests_unless_its_file_says_otherwise() {
+        let settings = |text: &str| {
+            let file = LabFile::parse(Path::new("lab.toml"), &format!("nodes = 1\n{text}"));
+            daemon::check_extra(&file.unwrap().config("lab")).unwrap()
+        };
+
+        let plain = settings("");
+        assert!(plain.testing.faults && !plain.testing.offloads && plain.flow_log.enabled);
+
+        assert!(!settings("faults = 'links'").testing.faults);
+        assert!(settings("offloads = true").testing.offloads);
+        assert!(!settings("config = 'flow_log.enabled = false'").flow_log.enabled);
+    }
+
+    #[test]
     fn the_first_node_may_be_in_a_cluster_with_other_ranges() {
         let text = "nodes = 2\nclusters.west = { nodes = ['n1'], ranges = ['10.10.0.0/16'] }";
         let config = LabFile::parse(Path::new("lab.toml"), text).unwrap().config("lab");

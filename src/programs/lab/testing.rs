@@ -24,7 +24,10 @@ pub enum FaultScope {
     Workloads,
 }
 
-/// The same as a lab file or the command line gives them.
+/// The settings in which the nodes of a user's lab differ from other nodes.
+const DEFAULTS: &str = "testing.faults = true\ntesting.offloads = false\nflow_log.enabled = true";
+
+/// The choices of a lab file or of the command line.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Testing {
     /// What faults affect.
@@ -34,11 +37,13 @@ pub struct Testing {
 }
 
 impl Testing {
-    /// Adds them to the nodes' settings.
+    /// Adds them to the nodes' settings, and a lab's defaults for what is not set either way.
     ///
     /// # Errors
     /// Fails if those are not valid TOML.
     pub fn apply(self, config: &mut LabConfig) -> Result<(), String> {
+        config.extra = daemon::merged(DEFAULTS, &config.extra)?;
+
         let has_faults = self.faults.map(|scope| scope == FaultScope::Workloads);
         for (key, value) in [("faults", has_faults), ("offloads", self.offloads)] {
             if let Some(value) = value {

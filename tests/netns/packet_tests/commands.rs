@@ -22,7 +22,7 @@ fn run(lab_file: &str, script: &str) -> String {
 #[test]
 fn a_failed_run_keeps_its_evidence_and_says_where() {
     let output = run(
-        "nodes = 1\nfaults = 'workloads'\npods.a = { node = 'n1', command = 'echo reason-$((6 * 7)); sleep 600' }\n\
+        "nodes = 1\npods.a = { node = 'n1', command = 'echo reason-$((6 * 7)); sleep 600' }\n\
          pods.b.node = 'n1'",
         "weft lab run -f lab.toml --artifacts kept -- weft explain --node n1 --from lab/a --to lab/b --port 80
         test ! -e kept
@@ -85,7 +85,7 @@ fn a_policy_outside_the_pods_namespace_is_pointed_out() {
 fn heal_ends_every_kind_of_isolation_of_links_and_sites() {
     require_programs(&[NFT, PING]);
     let output = run(
-        "nodes = 2\nconfig = 'encryption.mode = \"require\"'\nsites.home.nodes = ['n2']",
+        "nodes = 2\nfaults = 'links'\nconfig = 'encryption.mode = \"require\"'\nsites.home.nodes = ['n2']",
         "weft lab up -f lab.toml
         reaches() { weft lab exec n2 -- ping -c1 -W1 192.168.77.1; }
         for pair in 'partition home:heal n1' 'cut n1:heal' 'impair n1 home --cut:heal n1'; do

@@ -26,8 +26,8 @@ fn segment(lab: &Lab, to: &str, sequence: u32) -> Vec<u8> {
 }
 
 #[test]
-fn without_offloads_packets_arrive_as_they_were_sent() {
-    let lab = Bench::up("offloads = false\npods.b.addresses = ['10.244.2.77']", "");
+fn by_default_packets_arrive_as_they_were_sent() {
+    let lab = Bench::up("pods.b.addresses = ['10.244.2.77']", "");
     assert_eq!(ipv4(&lab, "b"), [10, 244, 2, 77]);
     let sender = lab.pod("a").unwrap().tap().unwrap();
     let for_port = Pattern::any().destination_port(9000);
@@ -57,7 +57,8 @@ fn without_offloads_packets_arrive_as_they_were_sent() {
 
 #[test]
 fn every_drop_has_its_reason() {
-    let lab = Bench::up("", DENY_B);
+    // Only then does the switch verify checksums, instead of the receiver.
+    let lab = Bench::up("offloads = true", DENY_B);
     let sender = lab.pod("a").unwrap().tap().unwrap();
     let reason = |packet: &[u8]| sender.send_ip(packet).unwrap().drop_reason().unwrap();
     let mut wire = lab.pod("b").unwrap().tap().unwrap();

@@ -31,7 +31,7 @@ class Lab:
 
     def __init__(self, file: str | os.PathLike[str] | None = None) -> None:
         self.weft = find_weft()
-        arguments = [] if file is None else ["--file", os.fspath(file), "--faults", "workloads"]
+        arguments = [] if file is None else ["--file", os.fspath(file)]
         connection = Connection([self.weft, "lab", "serve", *arguments])
         self.name: str = connection.greeting["lab"]
         self.dir = Path(connection.greeting["dir"])

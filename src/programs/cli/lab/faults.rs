@@ -12,7 +12,7 @@ use lab::{Impairment, Impairments, Lab, LinkRule, impairments};
 use super::workloads;
 use crate::table::Table;
 
-const WORKLOADS: &str = "With faults = \"workloads\"";
+const WORKLOADS: &str = "Not with faults = \"links\"";
 
 const FAULTS: [&str; 10] =
     ["loss", "delay", "jitter", "reorder", "duplicate", "rate", "cut", "corrupt", "reset", "hold"];
@@ -141,7 +141,7 @@ pub(super) fn impair(lab: &mut Lab, arguments: &ImpairArgs) -> Result<()> {
     let ImpairArgs { corrupt, reset, hold, only, first, .. } = arguments;
     ensure!(
         corrupt.is_none() && !reset && !hold && only.is_none() && first.is_none(),
-        "--corrupt, --reset, --hold, --only and --first need `faults = \"workloads\"` in the lab file"
+        "--corrupt, --reset, --hold, --only and --first do not work in a lab with `faults = \"links\"`"
     );
 
     let (from, to) = (arguments.from.as_deref(), arguments.to.as_deref());
