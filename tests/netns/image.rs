@@ -86,6 +86,17 @@ fn image_is_self_contained() {
     daemon_serves_from_image(&image);
 }
 
+/// `tests/vm/image-nft` checks that `nft` against older and newer ones.
+#[test]
+fn image_has_the_nft_that_works_with_any_of_the_host() {
+    let recipe = fs::read_to_string("conf/kubernetes/Containerfile").unwrap();
+    assert!(
+        recipe.contains("\nRUN conf/packaging/build-nft \"$TARGETARCH\" /system\n"),
+        "{recipe}"
+    );
+    assert!(!recipe.contains("nftables"), "a packaged nft may replace it: {recipe}");
+}
+
 fn programs_answer(image: &Image<'_>) {
     let version = env!("CARGO_PKG_VERSION");
     assert_eq!(image.says(&["weft", "--version"], &[]).trim(), format!("weft {version}"));
