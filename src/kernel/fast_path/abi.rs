@@ -98,6 +98,7 @@ pub(super) mod state {
     pub(in crate::fast_path) const BESIDE_TUNNEL: u64 = 1024;
     pub(in crate::fast_path) const VIA_HOLDER: u64 = 2048;
     pub(in crate::fast_path) const ON_HOLDER: u64 = 4096;
+    pub(in crate::fast_path) const RETIRED: u64 = 8192;
 }
 
 pub(super) mod answer {

@@ -41,6 +41,8 @@ pub(super) struct Entry {
     pub(super) flow: CachedFlow,
     /// Whether it has been compared with any tables.
     pub(super) is_checked: bool,
+    /// Whether a connection request with its tuple ends it.
+    pub(super) is_retired: bool,
     /// When packets of the client and of the endpoint were last counted.
     pub(super) last_packets: [Option<Instant>; 2],
     /// Identifies its client.
@@ -143,9 +145,21 @@ impl Connections {
                 };
                 if let Some(entry) = place.take_if(leaves) {
                     self.release(slot, &entry, flows, now);
+                } else if let Some(entry) = place {
+                    self.publish_retirement(slot, entry);
                 }
             }
         }
+    }
+
+    fn publish_retirement(&self, slot: usize, entry: &Entry) {
+        let flag = if entry.is_retired { state::RETIRED } else { 0 };
+        let change = |state| {
+            let is_outdated = continues(state, entry.state) && state & state::RETIRED != flag;
+            is_outdated.then_some(state ^ state::RETIRED)
+        };
+        let _was_outdated =
+            self.words(slot)[0].fetch_update(Ordering::SeqCst, Ordering::SeqCst, change);
     }
 
     fn release(&self, slot: usize, entry: &Entry, flows: &FlowTable, now: Instant) {
@@ -228,6 +242,7 @@ impl Connections {
         (state & state::LIVE != 0 && continues(self.state(slot), state)).then(|| Entry {
             flow: CachedFlow::inherited(original.tuple(), translated.tuple()),
             is_checked: false,
+            is_retired: state & state::RETIRED != 0,
             last_packets: [None; 2],
             owner,
             handle: None,

@@ -1,12 +1,14 @@
 //! The programs without devices, for tests that compare them with the switch.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Instant;
 
-use anyhow::{Context as _, Result};
+use anyhow::{Context as _, Result, ensure};
 use aya::programs::{TestRun as _, TestRunOptions};
 use plan::outputs::kernel::KernelRoutes;
 use vswitch::flows::FlowTable;
+use vswitch::mac::Mac;
 use vswitch::port::PortIx;
 use vswitch::tables::Tables;
 
@@ -31,6 +33,7 @@ pub struct DryRun {
     cache: Cache,
     observer: Arc<Observer>,
     flows: Arc<FlowTable>,
+    watched_nodes: BTreeSet<Mac>,
 }
 
 impl std::fmt::Debug for DryRun {
@@ -45,10 +48,38 @@ impl DryRun {
     /// # Errors
     /// Fails if the kernel or the privileges do not allow it.
     pub fn new(flows: &Arc<FlowTable>) -> Result<Self> {
-        let Loaded { programs, maps, routes, cache, observer, .. } =
-            Loaded::new(64, false, Capacities::new(u32::MAX), None)?;
+        Ok(Self::attach(load(None)?, flows))
+    }
+
+    /// Loads the programs of a restarted daemon, which takes over these maps.
+    ///
+    /// # Errors
+    /// Fails if the programs cannot be loaded with those maps.
+    pub fn successor(&self, flows: &Arc<FlowTable>, now: Instant) -> Result<Self> {
+        let mut loaded = load(Some(self.programs.id(Hook::Vxlan)))?;
+        ensure!(loaded.shares_maps, "the maps were not taken over");
+
+        loaded.routes.inherit(None, now)?;
+        loaded.observer.connections.inherit(flows, now);
+        Ok(Self { watched_nodes: self.watched_nodes.clone(), ..Self::attach(loaded, flows) })
+    }
+
+    fn attach(loaded: Loaded, flows: &Arc<FlowTable>) -> Self {
+        let Loaded { programs, maps, routes, cache, observer, .. } = loaded;
         flows.set_observer(Arc::clone(&observer) as _);
-        Ok(Self { programs, maps, routes, cache, observer, flows: Arc::clone(flows) })
+
+        let flows = Arc::clone(flows);
+        Self { programs, maps, routes, cache, observer, flows, watched_nodes: BTreeSet::new() }
+    }
+
+    /// Lets the node with this tunnel MAC address count as one that forwards without its daemon.
+    pub fn watch_node(&mut self, node: Mac) {
+        self.watched_nodes.insert(node);
+    }
+
+    /// Whether the programs count on a daemon. [`DryRun::publish`] and [`DryRun::serve_requests`] renew that.
+    pub fn has_daemon(&self) -> bool {
+        self.cache.shared.is_alive()
     }
 
     /// Applies tables for VNI 1. The pod at `sender` is the ingress of [`DryRun::receive_from_pod`].
@@ -74,12 +105,10 @@ impl DryRun {
         self.maps.partners.insert(LOOPBACK, LOOPBACK, 0)?;
         let pods = tables.ports().map(|(ix, _)| ix).filter(|ix| *ix != PortIx::HOST);
         let veths = pods.map(|ix| (ix, LOOPBACK + u32::from(ix != sender))).collect();
-        self.routes.update(
-            &tables,
-            &KernelRoutes { veths, ..KernelRoutes::default() },
-            &Paths::default(),
-            now,
-        )?;
+        let watched_nodes = self.watched_nodes.clone();
+        let links = KernelRoutes { veths, watched_nodes, ..KernelRoutes::default() };
+        self.routes.settle(now);
+        self.routes.update(&tables, &links, &Paths::default(), now)?;
         let host = tables.port(PortIx::HOST).map(|_| LOOPBACK);
         self.maps.set_host(host_routes::settings(&tables, host, Vec::new()))?;
         let view = self.routes.view(tables, host.is_some(), &Paths::default());
@@ -141,4 +170,8 @@ impl DryRun {
         out.truncate(len as usize);
         Ok(out)
     }
+}
+
+fn load(predecessor: Option<u32>) -> Result<Loaded> {
+    Loaded::new(64, false, Capacities::new(u32::MAX), predecessor)
 }

@@ -49,6 +49,12 @@ pub(super) fn path_of(checker: &Checker<'_>, flow: &CachedFlow) -> u64 {
         | if checker.is_beside_tunnel(flow) { state::BESIDE_TUNNEL } else { 0 }
 }
 
+/// Returns the state flags with which a flow of the switch enters the connection table.
+fn flags_of(checker: &Checker<'_>, flow: &CachedFlow) -> u64 {
+    let retired = if checker.is_retired(flow) { state::RETIRED } else { 0 };
+    path_of(checker, flow) | retired
+}
+
 fn egress_flag(checker: &Checker<'_>, flow: &CachedFlow) -> u64 {
     match checker.egress_path(flow) {
         Some(EgressPath::Host) => state::ON_HOLDER,
@@ -73,12 +79,12 @@ pub(super) fn is_valid(
             && checker.survives_absence(flow, keeps_endpoint))
 }
 
-/// Puts a flow of the switch into the kernel with the state flags `path`, unless it is there or the
+/// Puts a flow of the switch into the kernel with these state `flags`, unless it is there or the
 /// table is full.
 pub(super) fn install(
     installer: &SchedClassifier,
     connection: &Connection,
-    path: u64,
+    flags: u64,
 ) -> Result<()> {
     let (Some(original), Some(translated)) =
         (FlowKey::of(&connection.original), FlowKey::of(&connection.translated))
@@ -86,7 +92,7 @@ pub(super) fn install(
         return Ok(());
     };
     let new = abi::Connection {
-        state: connection.progress.bits() | path,
+        state: connection.progress.bits() | flags,
         original,
         translated,
         service: connection.service,
@@ -107,7 +113,7 @@ pub(super) fn install_all(installer: &SchedClassifier, checker: &Checker<'_>) ->
         if let Some((flow, _)) = checker.admit_idle(&tuple)
             && let Some(connection) = checker.flows.connection(&tuple, checker.now)
         {
-            install(installer, &connection, path_of(checker, &flow))?;
+            install(installer, &connection, flags_of(checker, &flow))?;
         }
     }
     Ok(())
@@ -174,7 +180,7 @@ impl FlowCache {
         let Some(connection) = checker.flows.connection(&flow.original, checker.now) else {
             return Ok(false);
         };
-        install(&self.installer, &connection, path_of(checker, flow)).map(|()| true)
+        install(&self.installer, &connection, flags_of(checker, flow)).map(|()| true)
     }
 
     /// Checks the connections that are new. That also counts them for their policies.
@@ -220,6 +226,10 @@ impl FlowCache {
             if entry.is_checked && entry.is_over() && !is_view_new {
                 return true;
             }
+            if is_view_new || !entry.is_checked {
+                entry.is_retired = checker.is_retired(&entry.flow);
+            }
+
             let (may_evict, egress) = (may_evict(entry), entry.egress_flag());
             let needs_copy = entry.is_established_stream();
             let is_recent = |last: Option<Instant>, age| last.is_some_and(|last| now < last + age);

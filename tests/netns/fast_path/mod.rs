@@ -9,6 +9,7 @@ mod host;
 mod lifecycle;
 mod limits;
 mod nested;
+mod reconnect;
 mod setup;
 
 use std::fs;

@@ -109,9 +109,10 @@ impl FlowTable {
             // The cache has each tuple only once, so its earlier connection is gone.
             let is_gone = holder.seen.has(Seen::CACHED) || holder.seen.is_over();
             if !is_gone && is_same(&holder) {
-                return self
-                    .change(handle(&holder), |seen| seen.with(Seen::CACHED))
-                    .map(|_| handle(&holder));
+                // The flow may describe an earlier connection with these tuples, as one that was saved does.
+                let renew =
+                    |seen: Seen| seen.without(Progress::ALL).with(progress.0).with(Seen::CACHED);
+                return self.change(handle(&holder), renew).map(|_| handle(&holder));
             }
             // A reply shows that the endpoint has no other connection on these ports.
             if !is_gone && !progress.0.has(Seen::REPLIED) {

@@ -104,6 +104,26 @@ fn a_cached_flow_keeps_its_reply_tuple_until_the_cache_releases_it() {
 }
 
 #[test]
+fn a_cached_connection_does_not_get_the_state_of_a_saved_flow_with_its_tuples() {
+    let start = Instant::now();
+    let previous = FlowTable::new(1024, 5, start);
+    let flow = new(original(1, 700), 9, None);
+    let request = previous.insert(&flow, Ticks(0)).unwrap();
+    let unanswered = previous.connection(&flow.original, start).unwrap();
+    let reply = previous.find(&reply_of(&request), Ticks(0)).unwrap();
+    previous.note(&reply, Ticks(0), 1, 60, ACK);
+    previous.note(&request, Ticks(0), 1, 60, FIN | ACK);
+
+    let table = FlowTable::new(1024, 6, start);
+    assert_eq!(table.resume(&previous.save(start), start), 1);
+    let saved = table.find(&flow.original, Ticks(0)).unwrap();
+    assert!(saved.is_established() && saved.is_closing());
+
+    table.adopt_cached(&unanswered, true, start).unwrap();
+    assert_eq!(table.connection(&flow.original, start), Some(unanswered));
+}
+
+#[test]
 fn cached_egress_is_invalidated_by_changes() {
     let table = table(1024);
     let (now, flow) = (Ticks(0), original(1, 40_000));

@@ -104,9 +104,17 @@ impl Checker<'_> {
         is_valid
     }
 
+    /// Whether the switch would replace the flow if its client sent a connection request, as one does
+    /// that reconnects from the same port.
+    pub fn is_retired(&self, flow: &CachedFlow) -> bool {
+        let is_replaced = |hit| !self.service_stage(flow).keeps_for_request(&hit, &flow.original);
+        flow.original.protocol == FlowProtocol::Tcp
+            && self.find_cached(flow).is_some_and(is_replaced)
+    }
+
     /// Whether a flow may continue although the node of its remote end has no daemon. That node's
-    /// pods are unknown, so the flow stays as long as the local pod's rules do. A UDP flow moves to
-    /// another endpoint, if there is one, unless it `has_replies`.
+    /// pods are unknown, so the flow stays as long as the local pod's rules do. It moves if the switch
+    /// would move it to another endpoint, unless it `has_replies`.
     pub fn survives_absence(&self, flow: &mut CachedFlow, has_replies: bool) -> bool {
         let Some(hit) = self.find_cached(flow) else { return false };
 
@@ -115,8 +123,7 @@ impl Checker<'_> {
             Route::Host | Route::Outside => true,
             Route::Node(_) | Route::Router | Route::Nobody => false,
         };
-        let moves = flow.original.protocol == FlowProtocol::Udp
-            && !has_replies
+        let moves = !has_replies
             && !hit.is_plain()
             && !self.service_stage(flow).keeps(&hit, &flow.original)
             && self.service_stage(flow).has_endpoint(&flow.original);

@@ -443,6 +443,15 @@ impl<'t> Stage<'t> {
         }
     }
 
+    /// The same for a TCP connection request.
+    pub(super) fn keeps_for_request(&self, hit: &Hit, tuple: &Tuple) -> bool {
+        if hit.is_plain() {
+            self.is_no_service(tuple, hit.direction)
+        } else {
+            self.stays(hit, tuple, tcp::flag::SYN)
+        }
+    }
+
     /// Whether a new connection with this tuple would find an endpoint.
     pub(super) fn has_endpoint(&self, tuple: &Tuple) -> bool {
         let (client, target) = (tuple.source.0, target_of(tuple));

@@ -132,8 +132,12 @@ OUTLINE enum outcome follow(const struct packet *p, struct decision *d) {
         int is_closing = state & (CLIENT_FINISHED | SERVER_FINISHED) && !is_reply && c->service != PLAIN;
         if (is_over(state) || is_closing) goto ended;
         if (is_reply) return TO_SWITCH;
-        // The client may have forgotten the connection, and the switch may select another endpoint.
-        if (state & CONFIRMED && c->service != PLAIN && is_daemon_alive(s)) is_unusual = 1;
+        // Whether the endpoint is retired may be outdated, like the frontends.
+        if (c->service != PLAIN && s->frontends.applied != s->frontends.wanted && is_switch_ready(s)) {
+            is_unusual = 1;
+        } else if (state & RETIRED) {
+            goto ended;
+        }
     }
     if (is_unusual) {
         __sync_fetch_and_or(&c->state, PAUSED);

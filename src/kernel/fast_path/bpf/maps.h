@@ -159,6 +159,7 @@ enum state {
     BESIDE_TUNNEL = 1024,  // The client is another node's host, and is reached through this one.
     VIA_HOLDER = 2048,     // The client is a local pod whose egress address another node holds.
     ON_HOLDER = 4096,      // This node holds the client's egress address.
+    RETIRED = 8192,        // The switch would not give a connection request this endpoint. Release 0.1.3 ignores it.
 };
 // The Service IDs of a connection without NAT, and of a direct one with another source port.
 enum pseudo_service { PLAIN = 0, APART = 2 };
