@@ -7,6 +7,12 @@ use ipnetwork::IpNetwork;
 use serde::{Deserialize, Serialize};
 use typed_builder::TypedBuilder;
 
+/// The largest `snaplen`, which keeps every frame whole.
+pub const SNAP_LEN_MAX: u32 = 131_072;
+
+/// The smallest one, which keeps the Ethernet header.
+pub const SNAP_LEN_MIN: u32 = 14;
+
 /// The packets to capture. Each condition must hold before or after NAT.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, TypedBuilder)]
 #[builder(field_defaults(default))]
@@ -21,7 +27,7 @@ pub struct CaptureQuery {
     pub port: Option<u16>,
     /// Selects only dropped packets.
     pub dropped: bool,
-    /// Bytes to keep of each frame. The default is 2048.
+    /// Bytes to keep of each frame. By default, frames are kept whole.
     pub snaplen: Option<u32>,
 }
 

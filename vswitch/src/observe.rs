@@ -10,7 +10,7 @@ use std::time::Instant;
 use crossbeam::queue::ArrayQueue;
 use ipnetwork::IpNetwork;
 
-use crate::frame::{Frame, Ingress};
+use crate::frame::{FRAME_LEN_MAX, Frame, Ingress};
 use crate::ix::PortIx;
 use crate::tables::Tables;
 use crate::verdict::{Egress, Reason, Verdict};
@@ -69,51 +69,73 @@ pub struct Record {
 pub struct Observer {
     filter: Filter,
     snap_len: usize,
-    free: ArrayQueue<Vec<u8>>,
+    /// Few frames are long, so they have buffers of their own, which leaves memory for many short ones.
+    short: Buffers,
+    long: Option<Buffers>,
     records: ArrayQueue<Record>,
-    /// The number of buffers that do not exist yet.
-    lacking: AtomicUsize,
     missed: AtomicU64,
 }
 
-/// The buffers that one call of [`Observer::grow`] adds.
+/// The length of a short buffer, which holds a frame of the usual MTU.
+const SHORT_LEN: usize = 2048;
+/// The memory for the buffers of one length.
+const BUFFER_BYTES_MAX: usize = 16 << 20;
+/// The buffers of each length that one call of [`Observer::grow`] adds.
 const GROWTH: usize = 1024;
 
-impl Observer {
-    /// Creates an observer that holds up to `records_max` unread packets of `snap_len` bytes.
-    pub fn new(filter: Filter, snap_len: usize, records_max: usize) -> Self {
-        let observer = Self::growing(filter, snap_len, records_max);
-        while observer.grow() {}
-        observer
+/// The unused buffers of one length.
+#[derive(Debug)]
+struct Buffers {
+    len: usize,
+    free: ArrayQueue<Vec<u8>>,
+    /// The number of buffers that do not exist yet.
+    lacking: AtomicUsize,
+}
+
+impl Buffers {
+    fn new(len: usize, count_max: usize) -> Self {
+        let count = (BUFFER_BYTES_MAX / len.max(1)).min(count_max).max(1);
+        Self { len, free: ArrayQueue::new(count), lacking: AtomicUsize::new(count) }
     }
 
-    /// Like [`Observer::new`], with only the first buffers. The page faults for all take tens of milliseconds.
-    #[doc(hidden)]
-    pub fn growing(filter: Filter, snap_len: usize, records_max: usize) -> Self {
-        let capacity = records_max.max(1);
-        let observer = Self {
-            filter,
-            snap_len,
-            free: ArrayQueue::new(capacity),
-            records: ArrayQueue::new(capacity),
-            lacking: AtomicUsize::new(capacity),
-            missed: AtomicU64::new(0),
-        };
-        observer.grow();
-        observer
-    }
-
-    /// Adds some buffers. Returns whether any were lacking.
-    #[doc(hidden)]
-    pub fn grow(&self) -> bool {
+    fn grow(&self) {
         let reduce = |lacking: usize| Some(lacking.saturating_sub(GROWTH));
         let (Ok(lacking) | Err(lacking)) =
             self.lacking.fetch_update(Ordering::Relaxed, Ordering::Relaxed, reduce);
 
         for _ in 0..lacking.min(GROWTH) {
-            self.recycle(Vec::with_capacity(self.snap_len));
+            self.put(Vec::with_capacity(self.len));
         }
-        lacking > 0
+    }
+
+    fn put(&self, mut bytes: Vec<u8>) {
+        bytes.clear();
+        // The queue has room for all buffers.
+        _ = self.free.push(bytes);
+    }
+}
+
+impl Observer {
+    /// Creates an observer that keeps up to `snap_len` bytes of each frame. It holds up to `records_max`
+    /// unread short frames and as many long ones, within 16 MiB each.
+    ///
+    /// It has only its first buffers, because the page faults for all take tens of milliseconds.
+    pub fn new(filter: Filter, snap_len: usize, records_max: usize) -> Self {
+        let snap_len = snap_len.min(FRAME_LEN_MAX);
+        let short = Buffers::new(snap_len.min(SHORT_LEN), records_max);
+        let long = (snap_len > SHORT_LEN).then(|| Buffers::new(snap_len, records_max));
+        let count = short.free.capacity() + long.as_ref().map_or(0, |long| long.free.capacity());
+
+        let records = ArrayQueue::new(count);
+        let observer = Self { filter, snap_len, short, long, records, missed: AtomicU64::new(0) };
+        observer.grow();
+        observer
+    }
+
+    /// Adds some of the buffers that are lacking.
+    pub fn grow(&self) {
+        self.short.grow();
+        self.long.iter().for_each(Buffers::grow);
     }
 
     /// The filter.
@@ -136,8 +158,9 @@ impl Observer {
 
     /// Copies a frame before the pipeline changes it.
     pub(crate) fn copy(&self, frame: &[u8]) -> Option<Vec<u8>> {
-        let mut bytes = self.free.pop()?;
-        bytes.extend_from_slice(&frame[..frame.len().min(self.snap_len)]);
+        let kept = &frame[..frame.len().min(self.snap_len)];
+        let mut bytes = self.buffers_for(kept.len()).free.pop()?;
+        bytes.extend_from_slice(kept);
         Some(bytes)
     }
 
@@ -154,10 +177,12 @@ impl Observer {
         }
     }
 
-    fn recycle(&self, mut bytes: Vec<u8>) {
-        bytes.clear();
-        // The queue has room for all buffers.
-        _ = self.free.push(bytes);
+    fn recycle(&self, bytes: Vec<u8>) {
+        self.buffers_for(bytes.len()).put(bytes);
+    }
+
+    fn buffers_for(&self, len: usize) -> &Buffers {
+        self.long.as_ref().filter(|_| len > SHORT_LEN).unwrap_or(&self.short)
     }
 
     fn matches(&self, tables: &Tables, record: &Record) -> bool {
@@ -246,4 +271,40 @@ fn ends(frame: &[u8]) -> Option<[SocketAddr; 2]> {
         Transport::Icmp { .. } | Transport::Other => (0, 0),
     };
     Some([SocketAddr::new(ip.source, from), SocketAddr::new(ip.destination, to)])
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_frame_is_cut_only_at_the_snap_length() {
+        for (snap_len, frame_len, kept) in [
+            (usize::MAX, FRAME_LEN_MAX, FRAME_LEN_MAX),
+            (usize::MAX, 60, 60),
+            (3000, 9000, 3000),
+            (96, 9000, 96),
+        ] {
+            let observer = Observer::new(Filter::default(), snap_len, 1);
+            // The second copy needs the buffer of the first.
+            for _ in 0..2 {
+                let copy = observer.copy(&vec![7; frame_len]).unwrap();
+                assert_eq!(copy, vec![7; kept], "{snap_len}, {frame_len}");
+                observer.recycle(copy);
+            }
+        }
+    }
+
+    #[test]
+    fn whole_frames_leave_room_for_a_burst_of_short_ones() {
+        let observer = Observer::new(Filter::default(), usize::MAX, usize::MAX);
+        (0..10).for_each(|_| observer.grow());
+
+        let room_for = |len| {
+            let frame = vec![0; len];
+            std::iter::from_fn(|| observer.copy(&frame)).count()
+        };
+        assert_eq!(room_for(FRAME_LEN_MAX), 255);
+        assert_eq!(room_for(1514), 8192);
+    }
 }

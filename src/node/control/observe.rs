@@ -9,7 +9,7 @@ use std::path::PathBuf;
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
-use api::observe::{CaptureQuery, Hop, Trace};
+use api::observe::{CaptureQuery, Hop, SNAP_LEN_MAX, SNAP_LEN_MIN, Trace};
 use conf::cluster::Protocol;
 use overlay::node_id::NodeId;
 use plan::explain::Query;
@@ -24,10 +24,8 @@ use super::node::NodeState;
 use super::pods::LocalPods;
 use super::report::View;
 
-/// Memory for the unread packets of one capture.
-const BUFFER_BYTES: usize = 16 << 20;
+/// Maximum number of unread packets of one capture.
 const RECORDS_MAX: usize = 16_384;
-const SNAP_LEN: u32 = 2048;
 /// How long a node watches a probe after the last message about it.
 const WATCH_TIME: Duration = Duration::from_secs(2);
 /// Maximum number of other nodes that watch one probe, and of endpoint addresses in a message.
@@ -186,9 +184,8 @@ impl Observation<'_> {
             .map(|name| self.addresses_of(name))
             .transpose()?
             .unwrap_or_default();
-        let snap_len = query.snaplen.unwrap_or(SNAP_LEN).clamp(14, 1 << 17) as usize;
-        let observer =
-            self.new_observer(filter, snap_len, (BUFFER_BYTES / snap_len).min(RECORDS_MAX))?;
+        let snap_len = query.snaplen.unwrap_or(SNAP_LEN_MAX).max(SNAP_LEN_MIN) as usize;
+        let observer = self.new_observer(filter, snap_len, RECORDS_MAX)?;
         let token = Arc::new(());
         self.observers.captures.push((Arc::clone(&observer), Arc::downgrade(&token)));
         Ok((observer, token))
@@ -204,7 +201,7 @@ impl Observation<'_> {
         if self.observers.running().len() >= OBSERVERS_MAX {
             return Err(format!("this node already runs {OBSERVERS_MAX} captures and traces"));
         }
-        Ok(Arc::new(Observer::growing(filter, snap_len, records)))
+        Ok(Arc::new(Observer::new(filter, snap_len, records)))
     }
 
     pub(super) fn expire(&mut self) {
@@ -350,8 +347,35 @@ impl Observation<'_> {
 
 #[cfg(test)]
 mod tests {
+    use vswitch::frame::{FRAME_LEN_MAX, Ingress};
+    use vswitch::mac::Mac;
+    use vswitch::tables::{Node, TablesBuilder};
+    use vswitch::verdict::Reason;
+
     use super::*;
     use crate::control::test_parts::Parts;
+
+    #[test]
+    fn a_capture_keeps_whole_frames_by_default() {
+        let Parts { cx, node, pods, .. } = &mut Parts::new("");
+        let mut observation = Observation { observers: &mut Observers::default(), cx, node, pods };
+        let (observer, _token) = observation.start_capture(&CaptureQuery::default()).unwrap();
+
+        let own = Node {
+            vtep_mac: Mac([2; 6]),
+            gateway_v4: None,
+            gateway_v6: None,
+            underlay: None,
+            vxlan_port: 4789,
+            gossip_port: 7946,
+        };
+        let tables = TablesBuilder::new(1, own, &[]).build();
+        let tables = tables.with_observers(vec![Arc::clone(&observer)]);
+
+        let frame = vec![7; FRAME_LEN_MAX];
+        tables.observe_drop(&frame, Ingress::Switch, Reason::TooBig);
+        assert_eq!(observer.take(|record| record.bytes.clone()), Some(frame));
+    }
 
     #[test]
     fn a_node_watches_a_limited_number_of_probes() {

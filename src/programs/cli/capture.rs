@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail, ensure};
-use api::observe::{CaptureLine, CaptureQuery};
+use api::observe::{CaptureLine, CaptureQuery, SNAP_LEN_MAX, SNAP_LEN_MIN};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use clap::Args;
@@ -52,8 +52,8 @@ pub(super) struct CaptureArgs {
     /// Stop after this many seconds
     #[arg(long, value_name = "SECONDS")]
     duration: Option<u32>,
-    /// Bytes to keep of each frame
-    #[arg(short, long, default_value_t = 2048, value_parser = clap::value_parser!(u32).range(14..=131_072))]
+    /// Bytes to keep of each frame. The default keeps whole frames
+    #[arg(short, long, default_value_t = SNAP_LEN_MAX, value_parser = clap::value_parser!(u32).range(i64::from(SNAP_LEN_MIN)..=i64::from(SNAP_LEN_MAX)))]
     snaplen: u32,
     #[command(flatten)]
     target: TargetArgs,
@@ -61,12 +61,14 @@ pub(super) struct CaptureArgs {
 
 pub(super) fn run(arguments: &CaptureArgs, out: &mut impl Write) -> Result<()> {
     let CaptureArgs { pod, address, port, dropped, snaplen, .. } = arguments;
+    // A line of text shows none of the frame's bytes.
+    let snaplen = if arguments.write.is_some() { *snaplen } else { SNAP_LEN_MIN };
     let query = CaptureQuery::builder()
         .pod(pod.clone())
         .address(*address)
         .port(*port)
         .dropped(*dropped)
-        .snaplen(Some(*snaplen))
+        .snaplen(Some(snaplen))
         .build();
     let (admin, interrupt) = (arguments.target.admin()?, Interrupt::default());
     let (mut file, mut started) = (None, None);
@@ -74,7 +76,7 @@ pub(super) fn run(arguments: &CaptureArgs, out: &mut impl Write) -> Result<()> {
     let mut handle = |line| {
         // The first line shows that the daemon has accepted the request.
         if started.is_none() {
-            file = arguments.write.as_deref().map(|path| open(path, *snaplen)).transpose()?;
+            file = arguments.write.as_deref().map(|path| open(path, snaplen)).transpose()?;
             signals::install(&interrupt)?;
             eprintln!("capturing; press Ctrl-C to stop");
         }

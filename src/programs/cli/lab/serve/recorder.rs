@@ -7,7 +7,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result};
-use api::observe::{CaptureLine, CaptureQuery, Hop};
+use api::observe::{CaptureLine, CaptureQuery, Hop, SNAP_LEN_MAX};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use lab::{Admin, Interrupt, Lab, ProcessId, Wait};
@@ -17,8 +17,9 @@ use vswitch::wire::{self, ETHERNET_LEN, Network, Transport, udp};
 use crate::pcapng;
 use crate::trace::steps;
 
+/// Beyond either limit, the oldest packets are dropped.
 const PACKETS_MAX: usize = 20_000;
-const SNAP_LEN: u32 = 2048;
+const BYTES_MAX: usize = 40 << 20;
 
 /// The most drops in an answer.
 const DROPS_MAX: usize = 20;
@@ -31,9 +32,29 @@ const FAULT_LAG: Duration = Duration::from_millis(30);
 
 #[derive(Debug, Clone, Default)]
 pub(super) struct Recorder {
-    packets: Arc<Mutex<VecDeque<Packet>>>,
+    packets: Arc<Mutex<Packets>>,
     /// Whether it has only one node of its cluster.
     is_partial: bool,
+}
+
+#[derive(Debug, Default)]
+struct Packets {
+    queue: VecDeque<Packet>,
+    /// The sum of their lengths.
+    bytes: usize,
+}
+
+impl Packets {
+    fn push(&mut self, packet: Packet) {
+        self.bytes += packet.bytes.len();
+        self.queue.push_back(packet);
+
+        while (self.queue.len() > PACKETS_MAX || self.bytes > BYTES_MAX)
+            && let Some(oldest) = self.queue.pop_front()
+        {
+            self.bytes -= oldest.bytes.len();
+        }
+    }
 }
 
 #[derive(Debug)]
@@ -90,7 +111,7 @@ impl Recorder {
             recorder: self.clone(),
             node: node.to_owned(),
             admin,
-            query: CaptureQuery::builder().dropped(only_drops).snaplen(Some(SNAP_LEN)).build(),
+            query: CaptureQuery::builder().dropped(only_drops).build(),
             started: Some(started),
         };
         thread::Builder::new().name("recorder".to_owned()).spawn(move || tap.run())?;
@@ -98,13 +119,13 @@ impl Recorder {
     }
 
     pub(super) fn clear(&self) {
-        self.lock().clear();
+        *self.lock() = Packets::default();
     }
 
     /// Returns the latest drops since that time.
     pub(super) fn drops(&self, since_us: u64) -> Vec<Step> {
         let packets = self.lock();
-        let steps = packets.iter().rev().map(|packet| &packet.step);
+        let steps = packets.queue.iter().rev().map(|packet| &packet.step);
         let drops = steps.filter(|step| step.time_us >= since_us && step.hop.dropped.is_some());
 
         let mut drops = Vec::from_iter(drops.take(DROPS_MAX).cloned());
@@ -122,7 +143,7 @@ impl Recorder {
     ) -> Result<Vec<Step>> {
         let mut delivered: Option<Instant> = None;
         Interrupt::default().wait_for(PATIENCE, || {
-            let way = way_of(&self.lock(), frame, since_us, after);
+            let way = way_of(&self.lock().queue, frame, since_us, after);
             let Some(last) = way.last() else {
                 return Ok(Wait::NotYet("no switch has recorded the packet".to_owned()));
             };
@@ -141,10 +162,10 @@ impl Recorder {
     /// Returns the packets as a pcapng file.
     pub(super) fn pcapng(&self) -> Vec<u8> {
         let packets = self.lock();
-        let mut sorted = Vec::from_iter(packets.iter());
+        let mut sorted = Vec::from_iter(packets.queue.iter());
         sorted.sort_by_key(|packet| packet.step.time_us);
 
-        let mut file = pcapng::headers(SNAP_LEN);
+        let mut file = pcapng::headers(SNAP_LEN_MAX);
         for Packet { step, len, bytes } in sorted {
             let comment = format!("{}: {}", step.node, steps(&step.hop).join(", "));
             file.extend(pcapng::packet_block(step.time_us, *len, bytes, &comment));
@@ -152,7 +173,7 @@ impl Recorder {
         file
     }
 
-    fn lock(&self) -> MutexGuard<'_, VecDeque<Packet>> {
+    fn lock(&self) -> MutexGuard<'_, Packets> {
         self.packets.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -165,7 +186,6 @@ fn way_of(
 ) -> Vec<Step> {
     let mut recent = Vec::from_iter(packets.iter().filter(|it| it.step.time_us >= since_us));
     recent.sort_by_key(|packet| packet.step.time_us);
-    let frame = &frame[..frame.len().min(SNAP_LEN as usize)];
 
     let mut later = recent.into_iter();
     let first = after.or_else(|| Some(&later.find(|packet| packet.bytes == frame)?.step));
@@ -244,12 +264,8 @@ impl NodeTap {
         if let CaptureLine::Packet { time_us, len, data, hop } = line
             && let Ok(bytes) = STANDARD.decode(data)
         {
-            let mut packets = self.recorder.lock();
-            if packets.len() == PACKETS_MAX {
-                packets.pop_front();
-            }
             let step = Step { node: self.node.clone(), time_us, hop: *hop };
-            packets.push_back(Packet { step, len, bytes });
+            self.recorder.lock().push(Packet { step, len, bytes });
         }
     }
 }
