@@ -208,7 +208,7 @@ pub(crate) fn capped(answer: &Answer, kind: RecordType) -> Answer {
 }
 
 /// Whether the answer is NXDOMAIN or NODATA, possibly at the end of a CNAME chain.
-fn is_negative(answer: &Answer, kind: RecordType) -> bool {
+pub(crate) fn is_negative(answer: &Answer, kind: RecordType) -> bool {
     let wanted = |record: &Record| kind == RecordType::ANY || record.record_type() == kind;
     !answer.exists() || !answer.answers.iter().any(wanted)
 }

@@ -45,8 +45,8 @@ async fn addresses(host: &str, servers: &[SocketAddr]) -> Vec<IpAddr> {
     let Ok(name) = Name::from_ascii(format!("{host}.")) else { return Vec::new() };
     for kind in [RecordType::A, RecordType::AAAA] {
         let question = Key { name: name.clone(), kind, dnssec: (false, false) };
-        let Some((_, reply)) =
-            failover::ask(&Sockets::Host, servers.to_vec(), &question, |_, _| {}).await
+        let servers = servers.iter().copied().collect();
+        let Some((_, reply)) = failover::ask(&Sockets::Host, servers, &question, |_, _| {}).await
         else {
             break;
         };

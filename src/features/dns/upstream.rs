@@ -32,6 +32,8 @@ struct Server {
     failures: u32,
     /// The names that failed since the last answer, up to [`ERROR_NAMES`].
     failed_names: Vec<Name>,
+    /// Those that it has left unanswered until the deadline, up to [`TIMEOUT_NAMES`].
+    unanswered_names: Vec<Name>,
     backoff: Duration,
     /// End of the current backoff.
     until: Option<Instant>,
@@ -45,11 +47,34 @@ impl Server {
     }
 }
 
+/// The servers for one query, in the order in which to ask them.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(crate) struct Candidates(pub(crate) Vec<Candidate>);
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Candidate {
+    pub(crate) address: SocketAddr,
+    /// Its position in the configuration.
+    pub(crate) rank: usize,
+    /// Whether it is worth waiting for, however slow it is.
+    pub(crate) is_responsive: bool,
+}
+
+/// Describes servers of unknown health.
+impl FromIterator<SocketAddr> for Candidates {
+    fn from_iter<T: IntoIterator<Item = SocketAddr>>(addresses: T) -> Self {
+        let describe = |(rank, address)| Candidate { address, rank, is_responsive: true };
+        Self(addresses.into_iter().enumerate().map(describe).collect())
+    }
+}
+
 /// The reason a query to one server failed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Fault {
     /// No response arrived in time.
     Timeout,
+    /// A server that was asked later has answered first.
+    Overtaken,
     /// The response was an error, such as SERVFAIL or REFUSED, or was unusable.
     Error,
     /// The network or the server's host rejected the query.
@@ -85,6 +110,7 @@ impl Upstreams {
                 address,
                 failures: 0,
                 failed_names: Vec::new(),
+                unanswered_names: Vec::new(),
                 backoff: BACKOFF_MIN,
                 until: None,
                 looping: false,
@@ -99,19 +125,23 @@ impl Upstreams {
 
     /// Returns the servers to try for `name` in configured order, except that those backing off
     /// come last. Looping servers are omitted until their backoff ends.
-    pub fn choose(&self, name: &Name, now: Instant) -> Vec<SocketAddr> {
+    pub(crate) fn choose(&self, name: &Name, now: Instant) -> Candidates {
         let Some((_, servers)) = self.zones.iter().find(|(zone, _)| zone.zone_of(name)) else {
-            return Vec::new();
+            return Candidates::default();
         };
         let mut ranked: Vec<_> = servers
             .iter()
-            .filter(|server| !server.looping || server.until.is_none_or(|until| until <= now))
-            .map(|server| {
-                (server.looping || server.until.is_some_and(|until| until > now), server.address)
+            .enumerate()
+            .filter(|(_, server)| !server.looping || server.until.is_none_or(|until| until <= now))
+            .map(|(rank, server)| {
+                let is_last = server.looping || server.until.is_some_and(|until| until > now);
+                let is_silent = server.unanswered_names.len() >= TIMEOUT_NAMES;
+                let is_responsive = !server.looping && !is_silent;
+                (is_last, Candidate { address: server.address, rank, is_responsive })
             })
             .collect();
         ranked.sort_by_key(|(last, _)| *last);
-        ranked.into_iter().map(|(_, address)| address).collect()
+        Candidates(ranked.into_iter().map(|(_, candidate)| candidate).collect())
     }
 
     /// Records a successful response.
@@ -119,6 +149,7 @@ impl Upstreams {
         for server in self.servers(address).filter(|server| !server.looping) {
             server.failures = 0;
             server.failed_names.clear();
+            server.unanswered_names.clear();
             server.backoff = BACKOFF_MIN;
             server.until = None;
         }
@@ -143,13 +174,14 @@ impl Upstreams {
         now: Instant,
     ) {
         let limit = match fault {
-            Fault::Timeout => TIMEOUT_NAMES,
+            Fault::Timeout | Fault::Overtaken => TIMEOUT_NAMES,
             Fault::Error => ERROR_NAMES,
             Fault::Unreachable => return self.failed(address, now),
         };
         for server in self.servers(address).filter(|server| !server.looping) {
-            if server.failed_names.len() < ERROR_NAMES && !server.failed_names.contains(name) {
-                server.failed_names.push(name.clone());
+            add_name(&mut server.failed_names, name, ERROR_NAMES);
+            if fault == Fault::Timeout {
+                add_name(&mut server.unanswered_names, name, TIMEOUT_NAMES);
             }
             if server.failed_names.len() >= limit {
                 server.back_off(now);
@@ -210,6 +242,12 @@ impl Upstreams {
     }
 }
 
+fn add_name(names: &mut Vec<Name>, name: &Name, names_max: usize) {
+    if names.len() < names_max && !names.contains(name) {
+        names.push(name.clone());
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -232,12 +270,34 @@ mod tests {
         upstreams
     }
 
+    fn order(upstreams: &Upstreams, of: &str, now: Instant) -> Vec<SocketAddr> {
+        let Candidates(servers) = upstreams.choose(&name(of), now);
+        servers.iter().map(|server| server.address).collect()
+    }
+
+    #[test]
+    fn only_a_server_that_misses_deadlines_is_not_worth_waiting_for() {
+        for (fault, expected) in
+            [(Fault::Overtaken, true), (Fault::Error, true), (Fault::Timeout, false)]
+        {
+            let (mut upstreams, now) = (upstreams(), Instant::now());
+            for number in 0..ERROR_NAMES {
+                upstreams.failed_for(at(1), &name(&format!("n{number}.")), fault, now);
+            }
+            let first = Candidate { address: at(1), rank: 0, is_responsive: expected };
+            assert_eq!(upstreams.choose(&name("a."), now).0[1], first, "{fault:?}");
+
+            upstreams.answered(at(1));
+            assert!(upstreams.choose(&name("a."), now).0[0].is_responsive, "{fault:?}");
+        }
+    }
+
     #[test]
     fn longest_zone_wins() {
         let (upstreams, now) = (upstreams(), Instant::now());
-        assert_eq!(upstreams.choose(&name("a.dev.corp.example."), now), [at(4)]);
-        assert_eq!(upstreams.choose(&name("CORP.example."), now), [at(3)]);
-        assert_eq!(upstreams.choose(&name("example."), now), [at(1), at(2)]);
+        assert_eq!(order(&upstreams, "a.dev.corp.example.", now), [at(4)]);
+        assert_eq!(order(&upstreams, "CORP.example.", now), [at(3)]);
+        assert_eq!(order(&upstreams, "example.", now), [at(1), at(2)]);
     }
 
     #[test]
@@ -259,20 +319,20 @@ mod tests {
     fn failing_server_backs_off_and_recovers() {
         let (mut upstreams, now) = (upstreams(), Instant::now());
         upstreams.failed(at(1), now);
-        assert_eq!(upstreams.choose(&name("a."), now)[0], at(1), "one failure is tolerated");
+        assert_eq!(order(&upstreams, "a.", now)[0], at(1), "one failure is tolerated");
         upstreams.failed(at(1), now);
-        assert_eq!(upstreams.choose(&name("a."), now), [at(2), at(1)]);
+        assert_eq!(order(&upstreams, "a.", now), [at(2), at(1)]);
         let later = now + BACKOFF_MIN;
-        assert_eq!(upstreams.choose(&name("a."), later), [at(1), at(2)], "the backoff ended");
+        assert_eq!(order(&upstreams, "a.", later), [at(1), at(2)], "the backoff ended");
         assert!(upstreams.status(later)[2].healthy);
         upstreams.failed(at(2), later);
         upstreams.failed(at(2), later);
-        assert_eq!(upstreams.choose(&name("a."), later), [at(1), at(2)]);
+        assert_eq!(order(&upstreams, "a.", later), [at(1), at(2)]);
         upstreams.answered(at(1));
-        assert_eq!(upstreams.choose(&name("a."), now)[0], at(1));
+        assert_eq!(order(&upstreams, "a.", now)[0], at(1));
         // Replacing the list preserves health state.
         upstreams.set(vec![(Name::root(), vec![at(2), at(1)])]);
-        assert_eq!(upstreams.choose(&name("a."), later), [at(1), at(2)]);
+        assert_eq!(order(&upstreams, "a.", later), [at(1), at(2)]);
     }
 
     #[test]
@@ -280,11 +340,11 @@ mod tests {
         let (mut upstreams, now) = (upstreams(), Instant::now());
         assert!(upstreams.set_looping(at(1), true, now));
         assert!(!upstreams.set_looping(at(1), true, now));
-        assert_eq!(upstreams.choose(&name("a."), now), [at(2)]);
+        assert_eq!(order(&upstreams, "a.", now), [at(2)]);
         upstreams.answered(at(1));
-        assert_eq!(upstreams.choose(&name("a."), now), [at(2)]);
+        assert_eq!(order(&upstreams, "a.", now), [at(2)]);
         assert!(upstreams.set_looping(at(1), false, now));
-        assert_eq!(upstreams.choose(&name("a."), now), [at(1), at(2)]);
+        assert_eq!(order(&upstreams, "a.", now), [at(1), at(2)]);
     }
 
     #[test]
@@ -293,10 +353,10 @@ mod tests {
         upstreams.failed(at(1), now);
         upstreams.failed(at(1), now);
         assert!(!upstreams.set_looping(at(1), false, now));
-        assert_eq!(upstreams.choose(&name("a."), now), [at(2), at(1)]);
+        assert_eq!(order(&upstreams, "a.", now), [at(2), at(1)]);
         upstreams.set_looping(at(1), true, now);
         upstreams.failed(at(1), now);
-        assert_eq!(upstreams.choose(&name("a."), now + BACKOFF_MAX), [at(2)]);
+        assert_eq!(order(&upstreams, "a.", now + BACKOFF_MAX), [at(2)]);
     }
 
     #[test]
@@ -304,12 +364,12 @@ mod tests {
         for (fault, limit) in [(Fault::Timeout, TIMEOUT_NAMES), (Fault::Error, ERROR_NAMES)] {
             let (mut upstreams, now) = (upstreams(), Instant::now());
             for number in 0..limit {
-                assert_eq!(upstreams.choose(&name("a."), now), [at(1), at(2)], "{fault:?}");
+                assert_eq!(order(&upstreams, "a.", now), [at(1), at(2)], "{fault:?}");
                 for _ in 0..10 {
                     upstreams.failed_for(at(1), &name(&format!("n{number}.")), fault, now);
                 }
             }
-            assert_eq!(upstreams.choose(&name("a."), now), [at(2), at(1)], "{fault:?}");
+            assert_eq!(order(&upstreams, "a.", now), [at(2), at(1)], "{fault:?}");
         }
     }
 }

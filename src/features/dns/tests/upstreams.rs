@@ -91,6 +91,46 @@ async fn third_upstream_answers_before_musl_retries() {
 }
 
 #[tokio::test]
+async fn a_later_negative_answer_waits_for_a_slow_upstream() {
+    let negatives: [Responder; 2] = [|_| Err(ResponseCode::NXDomain), |_| Ok(Vec::new())];
+    for negative in negatives {
+        // The third transmission leaves after the next server has been asked.
+        let slow = scripted(|number, _, good| good.to_vec().ok().filter(|_| number >= 2)).await;
+        let public = Fake::start(negative).await;
+        assert_eq!(shown(&forwarding_to(&[slow, public.at]), DOCS, CLIENT).await, FOUND);
+    }
+}
+
+#[tokio::test]
+async fn a_later_negative_answer_waits_for_an_upstream_that_backs_off() {
+    let internal = Fake::start(example_org).await;
+    let public = Fake::start(|_| Err(ResponseCode::NXDomain)).await;
+    let resolver = forwarding_to(&[internal.at, public.at]);
+    for number in 0..10 {
+        let slow = name(&format!("slow{number}."));
+        lock(&resolver.upstreams).failed_for(internal.at, &slow, Fault::Overtaken, Instant::now());
+    }
+
+    assert_eq!(shown(&resolver, DOCS, CLIENT).await, FOUND);
+    assert_eq!(public.asked(), 1);
+}
+
+#[tokio::test]
+async fn a_silent_upstream_delays_negative_answers_only_until_it_counts_as_down() {
+    let silent = scripted(|_, _, _| None).await;
+    let resolver = forwarding_to(&[silent, Fake::start(example_org).await.at]);
+    let ttl_of = async |of| {
+        let (answer, _) = resolver.answer(&ask(of), CLIENT).await;
+        assert_eq!(answer.rcode, ResponseCode::NXDomain, "{of}");
+        answer.authorities[0].ttl
+    };
+
+    assert_eq!(tokio::join!(ttl_of("one.example.org."), ttl_of("two.example.org.")), (0, 0));
+    assert_eq!(resolver.cached(), 0);
+    assert_eq!(ttl_of("three.example.org.").await, 30);
+}
+
+#[tokio::test]
 async fn client_retry_after_servfail_reaches_the_upstream() {
     let flaky = scripted(|number, _, mut response| {
         if number == 0 {
@@ -143,7 +183,8 @@ async fn refusal_without_question_fails_over_without_retransmission() {
     let question = key(&name(DOCS), &ask(DOCS));
     let mut faults = Vec::new();
     let good = Fake::start(example_org).await.at;
-    let result = failover::ask(&Sockets::Host, vec![refusing, good], &question, |at, fault| {
+    let servers = [refusing, good].into_iter().collect();
+    let result = failover::ask(&Sockets::Host, servers, &question, |at, fault| {
         faults.push((at, fault));
     })
     .await;
