@@ -54,7 +54,7 @@ impl Default for DnsConfig {
             addresses: vec![IpAddr::from([10, 96, 0, 10])],
             ttl_s: 5,
             pods: PodRecords::Insecure,
-            autopath: true,
+            autopath: false,
             upstreams: Vec::new(),
             resolv_conf: "/etc/resolv.conf".into(),
             stubs: Vec::new(),
@@ -283,7 +283,8 @@ pub(crate) const SCHEMA: Section = Section {
             kind: Kind::Switch,
             default: Omitted::Fixed,
             doc: "Prefetch the external names in the querying pod's search path concurrently. \
-                  Responses are never altered.",
+                  Responses are never altered, but upstream resolvers get names that the pod may \
+                  never query.",
         },
         Field {
             name: "upstreams",
