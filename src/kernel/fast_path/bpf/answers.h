@@ -99,7 +99,9 @@ OUTLINE int is_allowed(const struct shared *s, struct connection *new, const str
     int is_masqueraded = !is_same_address(&new->original.source, &new->translated.source);
     int is_for_peer = from->kind == PEER && new->service != PLAIN;
     int is_handed_on = new->service == HANDED_ON;
-    int has_rules = is_for_peer || is_handed_on || ((from->flags | to->flags) & GATED && !((traits(from) | traits(to)) & OWN_NODE));
+    // A node always reaches its pods, and they reach its DNS server.
+    int is_exempt = traits(from) & OWN_NODE || (traits(to) & IS_DNS && new->translated.ports[1] == be16(DNS_PORT));
+    int has_rules = is_for_peer || is_handed_on || ((from->flags | to->flags) & GATED && !is_exempt);
     // After SNAT, only this node can apply the rules of a remote endpoint.
     if (!has_rules && !(is_masqueraded && to->kind == PEER)) return 1;
     struct verdict_key key = { 8 * sizeof key.question, { new->translated.destination, .form = UNGUARDED } };

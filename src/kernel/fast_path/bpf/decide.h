@@ -10,7 +10,7 @@ enum { PORTS_TRIED = 6, PORT_MIN = 1024, PORT_COUNT = 32768 - PORT_MIN, PORT_STR
 // A privileged one is replaced by another.
 enum { PRIVILEGED_MIN = 600, PRIVILEGED_COUNT = PORT_MIN - PRIVILEGED_MIN };
 // Most resolvers wait at least a second before they repeat a query.
-enum { DNS_PORT = 53, DNS_PATIENCE_TICKS = TICKS_PER_S * 4 / 5 };
+enum { DNS_PATIENCE_TICKS = TICKS_PER_S * 4 / 5 };
 #define DNS_REPLY_NS (30 * NS_PER_S)
 
 enum ingress { FROM_POD, FROM_HOST, FROM_TUNNEL };

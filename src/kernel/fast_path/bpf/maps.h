@@ -127,7 +127,7 @@ enum later_kind {
 #define is_observed(route) ((route)->port)
 enum trait {
     KNOWN = 1,              // The published answers cover this address.
-    OWN_NODE = 2,           // Policies always allow it for the local pods.
+    OWN_NODE = 2,           // Policies always allow its connections to the local pods.
     IS_NODE = 4,            // It is a node's address outside the pod subnets.
     NEEDS_SNAT = 8,         // Other nodes do not accept it as a source.
     ABSENT = 16,            // Its node has no daemon.
@@ -136,6 +136,7 @@ enum trait {
     PEER_NODE_PORTS = 128,  // It has another node's NodePorts.
 };
 
+enum { DNS_PORT = 53 };
 #define DNS_PEERS_MAX 8
 struct host {
     struct route route;                       // `veth` is the host's interface, or zero if it is not used.
