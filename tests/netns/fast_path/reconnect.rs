@@ -172,7 +172,8 @@ fn compare(daemon: Daemon) {
     let mut faults = Vec::new();
     for ((case, reference), fast) in cases.iter().zip(reference).zip(fast) {
         let is_required = case.required().is_none_or(|it| [reference, fast] == [it, it]);
-        let is_alike = fast == reference || case.may_outlast_switch(reference, fast);
+        let is_alike = fast == reference
+            || (reference == Reached::Nothing && case.beyond_switch(daemon) == Some(fast));
         if !is_required || !is_alike {
             faults.push(format!("switch: {reference:?}, fast path: {fast:?}, {case:?}"));
         }
@@ -238,11 +239,18 @@ impl Case {
         (self.next == Kind::Syn).then_some(reached)
     }
 
-    /// Where the switch has nowhere to send a packet, the programs still try a node whose pods are unknown.
-    fn may_outlast_switch(&self, reference: Reached, fast: Reached) -> bool {
-        matches!(self.node, NodeFate::Absent | NodeFate::Returned)
-            && reference == Reached::Nothing
-            && fast == Reached::Endpoint
+    /// What the programs may reach although the switch has nowhere to send the packet.
+    fn beyond_switch(&self, daemon: Daemon) -> Option<Reached> {
+        match (self.node, self.endpoint, daemon) {
+            // The node's pods are unknown, and may be running.
+            (NodeFate::Absent | NodeFate::Returned, ..) => Some(Reached::Endpoint),
+            // Like kube-proxy, the switch keeps a UDP flow on an endpoint that counts as serving. The
+            // programs have no connection to a node without a route, so they open a new one.
+            (NodeFate::Gone, EndpointFate::Draining, Daemon::StoppedAfterChange) => {
+                Some(Reached::Successor)
+            }
+            (NodeFate::Gone | NodeFate::Present, ..) => None,
+        }
     }
 
     fn client(&self) -> SocketAddr {
