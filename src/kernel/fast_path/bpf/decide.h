@@ -10,7 +10,7 @@ enum { PORTS_TRIED = 6, PORT_MIN = 1024, PORT_COUNT = 32768 - PORT_MIN, PORT_STR
 // A privileged one is replaced by another.
 enum { PRIVILEGED_MIN = 600, PRIVILEGED_COUNT = PORT_MIN - PRIVILEGED_MIN };
 // Most resolvers wait at least a second before they repeat a query.
-enum { DNS_PORT = 53, DNS_PATIENCE_TICKS = TICKS_PER_S * 4 / 5 };
+enum { DNS_PATIENCE_TICKS = TICKS_PER_S * 4 / 5 };
 #define DNS_REPLY_NS (30 * NS_PER_S)
 
 enum ingress { FROM_POD, FROM_HOST, FROM_TUNNEL };
@@ -132,8 +132,12 @@ OUTLINE enum outcome follow(const struct packet *p, struct decision *d) {
         int is_closing = state & (CLIENT_FINISHED | SERVER_FINISHED) && !is_reply && c->service != PLAIN;
         if (is_over(state) || is_closing) goto ended;
         if (is_reply) return TO_SWITCH;
-        // The client may have forgotten the connection, and the switch may select another endpoint.
-        if (state & CONFIRMED && c->service != PLAIN && is_daemon_alive(s)) is_unusual = 1;
+        // Whether the endpoint is retired may be outdated, like the frontends.
+        if (c->service != PLAIN && s->frontends.applied != s->frontends.wanted && is_switch_ready(s)) {
+            is_unusual = 1;
+        } else if (state & RETIRED) {
+            goto ended;
+        }
     }
     if (is_unusual) {
         __sync_fetch_and_or(&c->state, PAUSED);

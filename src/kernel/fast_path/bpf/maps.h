@@ -127,7 +127,7 @@ enum later_kind {
 #define is_observed(route) ((route)->port)
 enum trait {
     KNOWN = 1,              // The published answers cover this address.
-    OWN_NODE = 2,           // Policies always allow it for the local pods.
+    OWN_NODE = 2,           // Policies always allow its connections to the local pods.
     IS_NODE = 4,            // It is a node's address outside the pod subnets.
     NEEDS_SNAT = 8,         // Other nodes do not accept it as a source.
     ABSENT = 16,            // Its node has no daemon.
@@ -136,6 +136,7 @@ enum trait {
     PEER_NODE_PORTS = 128,  // It has another node's NodePorts.
 };
 
+enum { DNS_PORT = 53 };
 #define DNS_PEERS_MAX 8
 struct host {
     struct route route;                       // `veth` is the host's interface, or zero if it is not used.
@@ -159,6 +160,7 @@ enum state {
     BESIDE_TUNNEL = 1024,  // The client is another node's host, and is reached through this one.
     VIA_HOLDER = 2048,     // The client is a local pod whose egress address another node holds.
     ON_HOLDER = 4096,      // This node holds the client's egress address.
+    RETIRED = 8192,        // The switch would not give a connection request this endpoint. Release 0.1.3 ignores it.
 };
 // The Service IDs of a connection without NAT, and of a direct one with another source port.
 enum pseudo_service { PLAIN = 0, APART = 2 };
