@@ -1,16 +1,12 @@
 //! The task that runs the readiness probes of local pods.
 
+mod actions;
+
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use anyhow::{Result, anyhow, bail, ensure};
-use conf::cluster::parse::probe::Probe;
-use hyper::body::Incoming;
-use hyper::client::conn::http1;
-use hyper::{Request, Response, header};
-use hyper_util::rt::TokioIo;
-use tokio::net::TcpStream;
+use anyhow::{Result, anyhow};
 use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::{sleep, timeout};
 
@@ -18,8 +14,6 @@ use crate::control::{SharedControl, Target, now_unix_s};
 
 /// Maximum interval between probes of a pod that has not passed yet.
 const FIRST_INTERVAL: Duration = Duration::from_secs(1);
-
-const REDIRECTS_MAX: usize = 10;
 
 pub(super) async fn run(control: SharedControl) -> Result<()> {
     let mut targets = control.with(|control| control.probes().targets()).await?;
@@ -46,11 +40,12 @@ pub(super) async fn run(control: SharedControl) -> Result<()> {
 /// Probes one pod and reports each change. The first result counts without a threshold.
 async fn watch(control: SharedControl, target: Target) -> Result<()> {
     let probe = &target.probe;
+    let address = SocketAddr::new(target.address, probe.port);
     let age = Duration::from_secs(now_unix_s().saturating_sub(target.created_unix_s));
     sleep(probe.initial_delay.saturating_sub(age)).await;
     let (mut is_ready, mut has_passed, mut streak) = (None, false, 0);
     loop {
-        let result = timeout(probe.timeout, check(&target))
+        let result = timeout(probe.timeout, actions::run(address, &probe.action))
             .await
             .unwrap_or_else(|_| Err(anyhow!("timed out")));
         streak = if is_ready == Some(result.is_ok()) { 0 } else { streak + 1 };
@@ -65,49 +60,5 @@ async fn watch(control: SharedControl, target: Target) -> Result<()> {
             control.update(move |control| control.probes().set_result(target, failure)).await?;
         }
         sleep(if has_passed { probe.period } else { FIRST_INTERVAL }).await;
-    }
-}
-
-async fn check(Target { address, probe, .. }: &Target) -> Result<()> {
-    let address = SocketAddr::new(*address, probe.port);
-    let Some(mut path) = probe.path.clone() else {
-        return Ok(TcpStream::connect(address).await.map(drop)?);
-    };
-    for _ in 0..=REDIRECTS_MAX {
-        let response = get(address, &path, probe).await?;
-        let status = response.status();
-        ensure!(status.is_success() || status.is_redirection(), "HTTP status {}", status.as_u16());
-        let location =
-            response.headers().get(header::LOCATION).and_then(|value| value.to_str().ok());
-        let location =
-            location.map(|url| url.strip_prefix(&format!("http://{address}")).unwrap_or(url));
-        // As in Kubernetes, a redirect to another host counts as a success.
-        match location.filter(|path| {
-            status.is_redirection() && path.starts_with('/') && !path.starts_with("//")
-        }) {
-            Some(next) => next.clone_into(&mut path),
-            None => return Ok(()),
-        }
-    }
-    bail!("too many redirects")
-}
-
-async fn get(address: SocketAddr, path: &str, probe: &Probe) -> Result<Response<Incoming>> {
-    let stream = TcpStream::connect(address).await?;
-    let request = probe
-        .headers
-        .iter()
-        .fold(Request::get(path), |request, (name, value)| request.header(name, value));
-    let mut request = request.header(header::CONNECTION, "close").body(String::new())?;
-    request.headers_mut().entry(header::HOST).or_insert(address.to_string().try_into()?);
-    let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await?;
-    // Errors of the connection also fail the request.
-    let driver = async {
-        drop(connection.await);
-        std::future::pending().await
-    };
-    tokio::select! {
-        response = sender.send_request(request) => Ok(response?),
-        never = driver => never,
     }
 }

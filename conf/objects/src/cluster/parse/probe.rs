@@ -10,9 +10,10 @@ use crate::cluster::{Labels, ObjectName};
 /// The Service annotation that holds a `readinessProbe` for the selected pods.
 const ANNOTATION: &str = "weft.io/readiness-probe";
 
-const FIELDS: [&str; 7] = [
+const FIELDS: [&str; 8] = [
     "tcpSocket",
     "httpGet",
+    "grpc",
     "initialDelaySeconds",
     "periodSeconds",
     "timeoutSeconds",
@@ -44,10 +45,8 @@ enum Pods {
 pub struct Probe {
     /// The TCP port.
     pub port: u16,
-    /// The path of an `httpGet` probe, or `None` for `tcpSocket`.
-    pub path: Option<String>,
-    /// `httpHeaders`.
-    pub headers: Vec<(String, String)>,
+    /// What it does on that port.
+    pub action: Action,
     /// `initialDelaySeconds`.
     pub initial_delay: Duration,
     /// `periodSeconds`.
@@ -58,6 +57,28 @@ pub struct Probe {
     pub successes: u16,
     /// `failureThreshold`.
     pub failures: u16,
+}
+
+/// The kinds of probe.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Action {
+    /// `tcpSocket`.
+    Connect,
+    /// `httpGet`.
+    Get(HttpGet),
+    /// `grpc`, with the name of its service.
+    Grpc(String),
+}
+
+/// The request of an `httpGet` probe.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub struct HttpGet {
+    /// Whether `scheme` is `HTTPS`.
+    pub is_tls: bool,
+    /// The path, which starts with a slash.
+    pub path: String,
+    /// `httpHeaders`.
+    pub headers: Vec<(String, String)>,
 }
 
 impl ProbeRule {
@@ -153,23 +174,24 @@ fn number(node: &Node, name: &str, default: u16) -> Result<u16, String> {
 
 /// Reads a probe. `ports` are those of its container.
 fn read(probe: &Node, ports: &[Node]) -> Result<Probe, String> {
-    const KINDS: &str = "use either tcpSocket or httpGet";
+    const KINDS: &str = "use one of tcpSocket, httpGet and grpc, or a HEALTHCHECK";
     let Value::Map(fields) = &probe.value else { return Err(KINDS.to_owned()) };
     if let Some(other) = fields.iter().find(|field| !FIELDS.contains(&field.key.as_str())) {
         return Err(format!("{} is not supported; {KINDS}", shorten(&other.key)));
     }
-    let (action, path) = match (at(probe, &["tcpSocket"]), at(probe, &["httpGet"])) {
-        (Some(tcp), None) => (tcp, None),
-        (None, Some(http)) => (http, Some(text(http, &["path"]).unwrap_or_default())),
-        (None, None) | (Some(_), Some(_)) => return Err(KINDS.to_owned()),
+    let (node, action) = match ["tcpSocket", "httpGet", "grpc"].map(|kind| at(probe, &[kind])) {
+        [Some(tcp), None, None] => (tcp, Action::Connect),
+        [None, Some(http), None] => (http, Action::Get(http_get(http)?)),
+        [None, None, Some(grpc)] => {
+            (grpc, Action::Grpc(text(grpc, &["service"]).unwrap_or_default().to_owned()))
+        }
+        _ => return Err(KINDS.to_owned()),
     };
-    if text(action, &["host"]).is_some()
-        || text(action, &["scheme"]).is_some_and(|scheme| scheme != "HTTP")
-    {
-        return Err("host and HTTPS are not supported; use tcpSocket without host".to_owned());
+    if text(node, &["host"]).is_some() {
+        return Err("host is not supported; remove it to probe the pod's address".to_owned());
     }
-    let port = match text(action, &["port"]) {
-        None => number(action, "port", 0)?,
+    let port = match text(node, &["port"]) {
+        None => number(node, "port", 0)?,
         name => {
             let named = ports.iter().find(|port| text(port, &["name"]) == name);
             named.map_or(Ok(0), |port| number(port, "containerPort", 0))?
@@ -178,21 +200,35 @@ fn read(probe: &Node, ports: &[Node]) -> Result<Probe, String> {
     if port == 0 {
         return Err("port must be a number, or the name of one of the container's ports".to_owned());
     }
-    let header = |header| {
-        ["name", "value"].map(|key| text(header, &[key]).unwrap_or_default().to_owned()).into()
-    };
     let seconds = |name, default| {
         number(probe, name, default).map(|seconds| Duration::from_secs(seconds.into()))
     };
     Ok(Probe {
         port,
-        path: path.map(|path| format!("/{}", path.strip_prefix('/').unwrap_or(path))),
-        headers: list(action, "httpHeaders").iter().map(header).collect(),
+        action,
         initial_delay: seconds("initialDelaySeconds", 0)?,
         period: seconds("periodSeconds", 10)?,
         timeout: seconds("timeoutSeconds", 1)?,
         successes: number(probe, "successThreshold", 1)?,
         failures: number(probe, "failureThreshold", 3)?,
+    })
+}
+
+fn http_get(node: &Node) -> Result<HttpGet, String> {
+    let is_tls = match text(node, &["scheme"]) {
+        None | Some("HTTP") => false,
+        Some("HTTPS") => true,
+        Some(_) => return Err("scheme must be HTTP or HTTPS".to_owned()),
+    };
+
+    let path = text(node, &["path"]).unwrap_or_default();
+    let header = |header| {
+        ["name", "value"].map(|key| text(header, &[key]).unwrap_or_default().to_owned()).into()
+    };
+    Ok(HttpGet {
+        is_tls,
+        path: format!("/{}", path.strip_prefix('/').unwrap_or(path)),
+        headers: list(node, "httpHeaders").iter().map(header).collect(),
     })
 }
 
@@ -216,15 +252,25 @@ mod tests {
         assert!(rule.selects(&ObjectName::new("default", "any"), &labels));
         assert!(!rule.selects(&ObjectName::new("other", "any"), &labels));
         assert!(!rule.selects(&ObjectName::new("default", "web"), &Labels::default()));
-        let Probe { port, path, period, failures, .. } = rule.probe.unwrap();
-        assert_eq!((port, path.unwrap(), period.as_secs(), failures), (8080, "/up".into(), 2, 3));
+        let Probe { port, action, period, failures, .. } = rule.probe.unwrap();
+        assert_eq!((port, period.as_secs(), failures), (8080, 2, 3));
+        let get = HttpGet { is_tls: false, path: "/up".into(), headers: Vec::new() };
+        assert_eq!(action, Action::Get(get));
+    }
+
+    #[test]
+    fn https_and_grpc_probes_are_run() {
+        let action = |probe| of_deployment(probe).probe.unwrap().action;
+        let https = action("{httpGet: {port: 1, scheme: HTTPS}}");
+        assert!(matches!(https, Action::Get(HttpGet { is_tls: true, .. })));
+        assert_eq!(action("{grpc: {port: 1, service: shop}}"), Action::Grpc("shop".into()));
     }
 
     #[test]
     fn unsupported_probes_are_reported() {
         for (probe, why) in [
             ("{exec: {command: [ls]}}", "exec is not supported"),
-            ("{httpGet: {port: 1, scheme: HTTPS}}", "HTTPS"),
+            ("{httpGet: {port: 1, host: a.test}}", "host is not supported"),
             ("{tcpSocket: {port: none}}", "port must be"),
             ("{tcpSocket: {port: 1}, periodSeconds: -1}", "periodSeconds"),
         ] {
