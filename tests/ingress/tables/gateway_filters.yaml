@@ -196,7 +196,7 @@ rows:
   - {auth_reply: {raw: garbage}, status: 500}
   - {auth_reply: {size: 262144}}
   - {auth_reply: {size: 262145}, status: 500}
-- name: external authentication with the body and all response headers
+- name: external authentication with the body and no response headers
   rules:
   - to: web
     filters:
@@ -207,7 +207,7 @@ rows:
     chunked: true
     auth_reply: {headers: {X-User: ada, Host: a.test, Content-Type: a/b}}
     auth: {Content-Length: 100}
-    backend: {X-User: ada, Host: <host>, Content-Type: null}
+    backend: {X-User: null, Host: <host>, Content-Type: null}
   - {size: 101, status: 413}
 - name: an unresolved filter closes only its rule
   rules:

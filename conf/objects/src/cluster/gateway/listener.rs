@@ -18,6 +18,8 @@ pub struct Listener {
     pub route_namespaces: Namespaces,
     /// The allowed kinds. One of another API group has the form `KIND.GROUP`.
     pub route_kinds: Vec<Arc<str>>,
+    /// Whether it has `filters`, which may authenticate its requests.
+    pub has_filters: bool,
 }
 
 /// A listener's protocol together with its TLS mode.

@@ -14,7 +14,7 @@ use self::messages::{
 };
 use super::path::escape_target;
 use super::request::{Request, split_query, with_query};
-use crate::message::fields::{Fields, is, is_hop_by_hop, starts_with};
+use crate::message::fields::{Fields, is, is_hop_by_hop};
 use crate::message::head::{RequestHead, ResponseHead};
 
 const CHECK_PATH: &str = "/envoy.service.auth.v3.Authorization/Check";
@@ -146,16 +146,7 @@ pub(crate) fn decide(
         .filter(|name| is_editable(name.as_bytes()))
         .for_each(|name| forwarded.remove_lookalikes(name));
     let mut granted = head.fields;
-    // These describe the service's response, and would garble the request.
-    let is_own = |name: &[u8]| starts_with(name, "content-") || is(name, "date");
-    granted.retain(|name| {
-        is_editable(name)
-            && (listed.iter().any(|listed| is(name, listed))
-                || (listed.is_empty() && !is_own(name)))
-    });
-    granted
-        .iter()
-        .for_each(|(name, _)| forwarded.remove_lookalikes(&String::from_utf8_lossy(name)));
+    granted.retain(|name| is_editable(name) && listed.iter().any(|listed| is(name, listed)));
     granted.iter().for_each(|(name, value)| forwarded.append(name, value));
     Ok(Decision::Allow(Fields::default()))
 }

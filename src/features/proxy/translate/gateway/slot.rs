@@ -18,6 +18,9 @@ use crate::routing::route::{Server, ServerSettings, SharedMap};
 use crate::routing::rule::{Entry, HostRules};
 use crate::routing::table::host_key;
 
+const NO_FILTERS: &str = "the filters ExternalAuth and ExtensionRef are not supported on a listener, \
+    so it is closed; move ExternalAuth to the rules of its routes";
+
 #[derive(Debug)]
 pub(super) struct Slot {
     pub(super) spec: api::Listener,
@@ -76,6 +79,9 @@ impl Slot {
 
         let settings =
             validation.map(|validation| Box::new(slot.client_auth(validation, resolver)));
+        if spec.has_filters {
+            slot.rejection = Some(Problem::new("UnsupportedValue", NO_FILTERS));
+        }
         let is_unusable = slot.kinds.is_empty() || certificates.as_ref().is_some_and(Vec::is_empty);
         let fault =
             slot.rejection.as_ref().or_else(|| slot.unresolved.as_ref().filter(|_| is_unusable));

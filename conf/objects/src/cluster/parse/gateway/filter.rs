@@ -50,6 +50,17 @@ const FIXED_HEADERS: [&str; 7] = [
     "upgrade",
 ];
 
+/// The further headers that `allowedResponseHeaders` must not list.
+const CONTROL_HEADERS: [&str; 7] = [
+    "authority",
+    "expect",
+    "host",
+    "http2-settings",
+    "proxy-authenticate",
+    "proxy-authorization",
+    "trailer",
+];
+
 pub(super) fn filters(parent: &mut Fields<'_>, route: &Key) -> Vec<Filter> {
     if !route.kind.is_http() {
         return Vec::new();
@@ -200,6 +211,15 @@ fn origin(text: &str) -> Result<Arc<str>, String> {
     Ok(if is_default { format!("{scheme}://{host}") } else { text }.into())
 }
 
+/// Validates a header that an authentication service may pass to the backend.
+fn copyable(name: &str) -> Result<(), String> {
+    let mut forbidden = FIXED_HEADERS.into_iter().chain(CONTROL_HEADERS);
+    if forbidden.any(|other| name.eq_ignore_ascii_case(other)) {
+        return Err("must not be a header that controls the connection or the message".into());
+    }
+    token(name)
+}
+
 fn external_auth(fields: &mut Fields<'_>, route: &Key) -> Option<Filter> {
     let protocols =
         [("HTTP", (AuthProtocol::Http, "http")), ("GRPC", (AuthProtocol::Grpc, "grpc"))];
@@ -219,7 +239,7 @@ fn external_auth(fields: &mut Fields<'_>, route: &Key) -> Option<Filter> {
         auth.request_headers = texts(&settings.list("allowedHeaders", LONG_LIST), token);
         if protocol == AuthProtocol::Http {
             auth.response_headers =
-                texts(&settings.list("allowedResponseHeaders", LONG_LIST), token);
+                texts(&settings.list("allowedResponseHeaders", LONG_LIST), copyable);
             auth.path_prefix = optional(&mut settings, "path", line).unwrap_or_default();
         }
         settings.finish();

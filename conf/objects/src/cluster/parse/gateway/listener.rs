@@ -138,6 +138,7 @@ fn listener(fields: &mut Fields<'_>, namespace: &Arc<str>) -> Option<Listener> {
         certificates: certificates.unwrap_or_default(),
         route_namespaces: Namespaces::Same,
         route_kinds: Vec::new(),
+        has_filters: has_filters(fields),
     };
     if matches!(listener.protocol, Some(ListenerProtocol::Tcp | ListenerProtocol::Udp))
         && !listener.hostname.is_empty()
@@ -154,6 +155,13 @@ fn listener(fields: &mut Fields<'_>, namespace: &Arc<str>) -> Option<Listener> {
         allowed.finish();
     }
     Some(listener)
+}
+
+/// Whether a listener has a filter in any phase, including those of later versions of the API.
+fn has_filters(listener: &mut Fields<'_>) -> bool {
+    let Some(filters) = listener.get("filters") else { return false };
+    let phases = filters.entries();
+    phases.iter().any(|(_, list)| !list.is_null() && !list.is_empty_list())
 }
 
 /// `is_passthrough` is `None` if the listener has no TLS settings.
