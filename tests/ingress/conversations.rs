@@ -291,6 +291,64 @@ fn backend_connection_is_reused_unless_it_has_surplus_bytes() {
 }
 
 #[test]
+fn a_backend_connection_with_a_login_stays_with_its_client() {
+    const OK: &str = "HTTP/1.1 200 OK\r\nContent-Length: 0\r\n\r\n";
+    const CHALLENGE: &str =
+        "HTTP/1.1 401 Unauthorized\r\nWWW-Authenticate: NTLM\r\nContent-Length: 0\r\n\r\n";
+
+    in_both_classes(TO_MANUAL_UNBUFFERED, async |scene| {
+        let get = scene.head("GET", "\r\n");
+        let login = scene.head("GET", "Authorization: NTLM YW5u\r\n\r\n");
+        let mut ann = scene.connect("http").await;
+        send(&mut ann, &get).await;
+        let (mut server, _) = scene.accept().await;
+        send(&mut server, CHALLENGE).await;
+        response(&mut ann, "401").await;
+
+        // A large body would otherwise go on another kind of connection.
+        let upload = scene.head("POST", "Content-Length: 20000\r\n\r\n") + &"a".repeat(20_000);
+        for request in [&login, &get, &upload] {
+            send(&mut ann, request).await;
+            Message::read_request(&mut server).await.unwrap().expect("the login is kept");
+            send(&mut server, OK).await;
+            response(&mut ann, "200").await;
+        }
+
+        // Credentials without a challenge bind a connection too.
+        let mut bob = scene.connect("http").await;
+        send(&mut bob, &login).await;
+        let (mut fresh, _) = scene.accept().await;
+        send(&mut fresh, OK).await;
+        response(&mut bob, "200").await;
+        drop(bob);
+        assert_closed(&mut fresh).await;
+
+        let mut stranger = scene.connect("http").await;
+        send(&mut stranger, &get).await;
+        let (mut shared, _) = scene.accept().await;
+        send(&mut shared, OK).await;
+        response(&mut stranger, "200").await;
+
+        drop(ann);
+        assert_closed(&mut server).await;
+    });
+}
+
+#[test]
+fn a_login_keeps_its_endpoint() {
+    in_both_classes("paths: [Prefix / trio]", async |scene| {
+        let mut client = scene.connect("http").await;
+        let mut endpoints = BTreeSet::new();
+        for rest in ["Authorization: Negotiate YW5u\r\n\r\n", "\r\n", "\r\n"] {
+            send(&mut client, scene.head("GET", rest)).await;
+            response(&mut client, "200").await;
+            endpoints.insert(scene.received().field("endpoint").unwrap());
+        }
+        assert_eq!(endpoints.len(), 1, "{endpoints:?}");
+    });
+}
+
+#[test]
 fn persistent_sessions_stay_when_endpoints_are_added() {
     let row =
         "{paths: [Prefix / trio], annotations: {affinity: cookie, affinity-mode: persistent}}";

@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 
 use http::StatusCode;
 
+use super::logins::Owner;
 use super::upload::Upload;
 use super::upstream::{self, Destination, TimeLimit};
 use super::worker::Worker;
@@ -29,7 +30,7 @@ const BODY_TIMEOUT: Duration = Duration::from_millis(50);
 
 /// Authenticates a request. `answer` gets the response of the authentication service.
 pub(super) async fn check(
-    worker: &Rc<Worker>,
+    (worker, owner): (&Rc<Worker>, Owner),
     (route, matched): (&Route, &Matched<'_>),
     request: &mut Request<'_>,
     answer: &mut Option<ResponseHead>,
@@ -38,7 +39,7 @@ pub(super) async fn check(
     let needs_service = needs_service(access, has_password(worker, route, request).await?)?;
     let Some(auth) = access.external.as_ref().filter(|_| needs_service) else { return Ok(()) };
     let answer = answer.insert(match snippet::run(&auth.block.steps, request, &mut None) {
-        Ok(_) => ask_service(worker, (route, matched), request, auth).await?,
+        Ok(_) => ask_service((worker, owner), (route, matched), request, auth).await?,
         // A `return` in the snippet stands for the service's response.
         Err(reply) => ResponseHead { status: reply.status, ..ResponseHead::default() },
     });
@@ -89,7 +90,7 @@ pub(super) fn failure(why: &str) -> Reply {
 }
 
 async fn ask_service(
-    worker: &Rc<Worker>,
+    (worker, owner): (&Rc<Worker>, Owner),
     (route, matched): (&Route, &Matched<'_>),
     request: &Request<'_>,
     auth: &ExternalAuth,
@@ -113,6 +114,7 @@ async fn ask_service(
         retries: &Retries::DEFAULT,
         limit: TimeLimit::default(),
         hints: None,
+        owner: Some(owner),
     };
     let answer = upstream::send(worker, &to, (&head, Upload::default()), Instant::now()).await;
     let (answer, mut body) = answer.map_err(|reply| failure(&reply.reason))?;

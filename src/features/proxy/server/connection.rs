@@ -193,6 +193,7 @@ impl Opening {
             worker: Rc::clone(&self.worker),
             peer,
             activity: Rc::clone(&self.activity),
+            logins: Rc::default(),
         })
     }
 

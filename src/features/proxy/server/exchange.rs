@@ -13,6 +13,7 @@ use jiff::Timestamp;
 use rand::RngExt as _;
 
 use super::access_log::Line;
+use super::logins::Logins;
 use super::stats;
 use super::upload::Progress;
 use super::worker::Worker;
@@ -63,6 +64,7 @@ pub(super) struct Client {
     pub(super) worker: Rc<Worker>,
     pub(super) peer: Peer,
     pub(super) activity: Rc<Activity>,
+    pub(super) logins: Rc<Logins>,
 }
 
 pub(super) struct Exchange {
@@ -101,7 +103,7 @@ impl Record {
 
 impl Exchange {
     pub(super) fn start(client: &Rc<Client>, head: RequestHead) -> Self {
-        let Client { worker, peer, activity } = &**client;
+        let Client { worker, peer, activity, .. } = &**client;
         activity.requests.update(|count| count + 1);
         activity.progress.update(|count| count + 1);
         worker.requests.update(|count| count + 1);

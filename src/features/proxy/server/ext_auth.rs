@@ -8,6 +8,7 @@ use bytes::Bytes;
 use objects::cluster::gateway::ExternalAuth;
 
 use super::auth::failure;
+use super::logins::Owner;
 use super::upload::Upload;
 use super::upstream::{self, Destination};
 use super::worker::Worker;
@@ -29,7 +30,7 @@ const BODY_MAX: usize = 256 << 10;
 
 /// Asks the service about a request, and applies its changes to the `forwarded` request.
 pub(super) async fn check(
-    worker: &Rc<Worker>,
+    (worker, owner): (&Rc<Worker>, Owner),
     (auth, service): (&ExternalAuth, &Service),
     request: &Request<'_>,
     (forwarded, body): (&mut RequestHead, &mut Upload),
@@ -39,7 +40,8 @@ pub(super) async fn check(
         len_max => body.receive(len_max as usize).await?,
     };
     let query = ext_auth::query(auth, request, &forwarded.fields, body);
-    let response = tokio::time::timeout(TIMEOUT, exchange(worker, service, query)).await;
+    let to = Destination { owner: Some(owner), ..Destination::of(service, TIMEOUTS) };
+    let response = tokio::time::timeout(TIMEOUT, exchange(worker, &to, query)).await;
     let response = response.unwrap_or_else(|_| Err(format!("no response within {TIMEOUT:?}")));
     response
         .and_then(|response| ext_auth::decide(auth, response, forwarded))
@@ -49,11 +51,10 @@ pub(super) async fn check(
 /// Returns the whole response, with the status of a gRPC call among its headers.
 async fn exchange(
     worker: &Rc<Worker>,
-    service: &Service,
+    to: &Destination<'_>,
     (head, body): (RequestHead, Bytes),
 ) -> Result<(ResponseHead, Bytes), String> {
-    let to = Destination::of(service, TIMEOUTS);
-    let sent = upstream::send(worker, &to, (&head, Upload::whole(body)), Instant::now()).await;
+    let sent = upstream::send(worker, to, (&head, Upload::whole(body)), Instant::now()).await;
     let ((mut head, mut download), mut body) = (sent.map_err(|reply| reply.reason)?, Vec::new());
     while let Some(part) =
         poll_fn(|context| download.poll_part(context)).await.map_err(|error| error.to_string())?

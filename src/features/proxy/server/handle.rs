@@ -13,6 +13,7 @@ use rand::RngExt as _;
 
 use super::exchange::{Exchange, Record};
 use super::hints::EarlyHints;
+use super::logins::{Logins, Owner};
 use super::response::{Body, Response};
 use super::stats::Failure;
 use super::upload::Upload;
@@ -58,6 +59,7 @@ pub(super) async fn respond(
     let (worker, matched) = (&client.worker, Matched::default());
     let mut handler = Handler {
         worker,
+        logins: &client.logins,
         request,
         matched,
         record,
@@ -99,6 +101,7 @@ type Answer = Result<(ResponseHead, Download), Reply>;
 /// The state of one request.
 struct Handler<'a> {
     worker: &'a Rc<Worker>,
+    logins: &'a Rc<Logins>,
     request: Request<'a>,
     matched: Matched<'a>,
     record: &'a mut Record,
@@ -123,8 +126,9 @@ impl<'a> Handler<'a> {
         // The limit comes first, so that it also protects the password check.
         self.limit_rate(policy)?;
         if needs_auth {
+            let asker = (self.worker, self.owner());
             let (matched, request) = ((route, &self.matched), &mut self.request);
-            Box::pin(auth::check(self.worker, matched, request, &mut self.granted)).await?;
+            Box::pin(auth::check(asker, matched, request, &mut self.granted)).await?;
             self.now = Instant::now();
         }
         let selected = select::select(route, &self.request, |bound| {
@@ -146,6 +150,7 @@ impl<'a> Handler<'a> {
             retries: &policy.upstream.retries,
             limit: TimeLimit::default(),
             hints: self.hints,
+            owner: Some(self.owner()),
         };
         if let Some((tls, name)) =
             route.resources.service.as_ref().and_then(|service| service.tls.as_ref())
@@ -200,6 +205,10 @@ impl<'a> Handler<'a> {
         Ok((response, download))
     }
 
+    fn owner(&self) -> Owner {
+        Owner { logins: Rc::clone(self.logins), client: self.request.client }
+    }
+
     /// Applies the filters of a Gateway API rule, and sends the request if they let it pass.
     async fn send_filtered(
         &mut self,
@@ -215,7 +224,7 @@ impl<'a> Handler<'a> {
                 }
                 Step::Auth(auth, service) => {
                     let check = ext_auth::check(
-                        self.worker,
+                        (self.worker, self.owner()),
                         (auth, service),
                         &self.request,
                         (&mut head, &mut body),
@@ -381,6 +390,7 @@ fn default_destination<'a>(backend: &'a Backend, policy: &Policy) -> Destination
         retries: const { &Retries::DEFAULT },
         limit: TimeLimit::default(),
         hints: None,
+        owner: None,
     }
 }
 

@@ -16,6 +16,7 @@ mod http1;
 mod http2;
 mod key;
 mod link;
+mod logins;
 mod mirror;
 mod names;
 mod passthrough;

@@ -50,6 +50,38 @@ pub(super) enum Link {
     Http2(Box<Http2Link>),
 }
 
+impl Link {
+    /// Whether it can take a request.
+    pub(super) fn is_idle(&mut self) -> bool {
+        match self {
+            Self::Http1(pooled) => pooled.link.is_idle(),
+            Self::Http2(link) => !link.sender.borrow().is_closed(),
+        }
+    }
+
+    /// Ends its exchange, and returns it if it can take another request of any size.
+    pub(super) fn for_next_request(self) -> Option<Self> {
+        let mut link = match self {
+            Self::Http1(mut pooled) => {
+                pooled.link.wire.shrink();
+                if !std::mem::replace(&mut pooled.key.is_bulk, true) {
+                    pooled.link.wire.remove_user_timeout().ok()?;
+                }
+                Self::Http1(pooled)
+            }
+            Self::Http2(link) => Self::Http2(Box::new(Http2Link::new(link.sender))),
+        };
+        link.is_idle().then_some(link)
+    }
+}
+
+/// Which requests may use a connection.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Sharing {
+    AllClients,
+    OneClient,
+}
+
 pub(super) struct Pooled {
     pub(super) link: Http1Link,
     key: Key,
@@ -138,7 +170,12 @@ impl Pool {
         });
     }
 
-    pub(super) async fn connect(&self, key: &Key, tls: &tls::Configs) -> io::Result<Link> {
+    pub(super) async fn connect(
+        &self,
+        key: &Key,
+        sharing: Sharing,
+        tls: &tls::Configs,
+    ) -> io::Result<Link> {
         let stream = TcpStream::connect(key.address).await?;
         stream.set_nodelay(true)?;
         if !key.is_bulk {
@@ -170,8 +207,10 @@ impl Pool {
         let (sender, owned) = (Rc::new(RefCell::new(sender)), Rc::new(RefCell::new(connection)));
         let connection = Rc::downgrade(&owned);
         tokio::task::spawn_local(poll_fn(move |context| owned.borrow_mut().poll_unpin(context)));
-        let shared = Multiplexed { sender: Rc::clone(&sender), connection, used_at };
-        self.multiplexed.borrow_mut().entry(key).or_default().push(shared);
+        if sharing == Sharing::AllClients {
+            let shared = Multiplexed { sender: Rc::clone(&sender), connection, used_at };
+            self.multiplexed.borrow_mut().entry(key).or_default().push(shared);
+        }
         Ok(Link::Http2(Box::new(Http2Link::new(sender))))
     }
 }

@@ -119,8 +119,12 @@ impl Relay {
             dismissal: Notify::new(),
         });
         let peer = Peer::new(Some(flow.client.ip().to_canonical()), false);
-        let client =
-            Rc::new(Client { worker: Rc::clone(&self.worker), peer, activity: Rc::default() });
+        let client = Rc::new(Client {
+            worker: Rc::clone(&self.worker),
+            peer,
+            activity: Rc::default(),
+            logins: Rc::default(),
+        });
         let mut exchange = Exchange::start_relay(&client, RequestHead::default());
         let record = &mut exchange.record;
         (record.policy, record.service) =

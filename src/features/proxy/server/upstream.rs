@@ -14,8 +14,9 @@ use tokio::time::{Sleep, sleep, sleep_until, timeout_at};
 use super::hints::EarlyHints;
 use super::key::Key;
 use super::link::LinkError;
+use super::logins::{self, Owner};
 use super::names::Endpoints;
-use super::pool::Link;
+use super::pool::{Link, Sharing};
 use super::upload::Upload;
 use super::wire::Wire;
 use super::worker::Worker;
@@ -44,6 +45,8 @@ pub(super) struct Destination<'a> {
     pub(super) retries: &'a Retries,
     pub(super) limit: TimeLimit,
     pub(super) hints: Option<&'a EarlyHints>,
+    /// The client that keeps a connection with a login. Without one, such a connection is closed.
+    pub(super) owner: Option<Owner>,
 }
 
 /// The timeouts of a Gateway API rule. Each lasts until the end of a response.
@@ -73,6 +76,7 @@ impl<'a> Destination<'a> {
             retries: const { &Retries::DEFAULT },
             limit: TimeLimit::default(),
             hints: None,
+            owner: None,
         }
     }
 }
@@ -82,10 +86,17 @@ pub(super) struct Download {
     /// The address and the ID of the endpoint.
     pub(super) endpoint: (SocketAddr, u64),
     link: Option<Link>,
-    worker: Rc<Worker>,
+    keeper: Keeper,
     timeouts: Timeouts,
     /// When the whole body must have arrived.
     deadline: Option<Pin<Box<Sleep>>>,
+}
+
+/// What gets a connection after its response.
+enum Keeper {
+    Pool(Rc<Worker>),
+    Client(Box<(Owner, Key)>),
+    None,
 }
 
 impl Download {
@@ -123,8 +134,13 @@ impl Download {
 
 impl Drop for Download {
     fn drop(&mut self) {
-        if let Some(Link::Http1(pooled)) = self.link.take() {
-            self.worker.pool.give_back(pooled);
+        match (self.link.take(), &self.keeper) {
+            (Some(Link::Http1(pooled)), Keeper::Pool(worker)) => worker.pool.give_back(pooled),
+            (Some(link), Keeper::Client(client)) => {
+                let (owner, key) = &**client;
+                owner.keep(key.clone(), link);
+            }
+            _ => {}
         }
     }
 }
@@ -164,7 +180,12 @@ pub(super) async fn send(
     let endpoints = endpoints(worker, to.backend, &mut resolved).await?;
     let is_idempotent = head.method.is_idempotent();
     let (mut tried, mut may_reuse, mut now) = (Vec::new(), true, started);
-    let mut endpoint = to.backend.pick(endpoints, to.choice, &tried, now);
+    let has_credentials = logins::has_credentials(head);
+    let owner = to.owner.as_ref().filter(|owner| owner.has_any());
+    let logged_in = owner.and_then(|owner| {
+        endpoints.iter().find(|endpoint| owner.has(&key(to, endpoint, (head, body.framing))))
+    });
+    let mut endpoint = logged_in.or_else(|| to.backend.pick(endpoints, to.choice, &tried, now));
     while let Some(current) = endpoint {
         if let Some(backoff) = retries.backoff.filter(|_| may_reuse && !tried.is_empty()) {
             Box::pin(sleep(backoff)).await;
@@ -174,9 +195,15 @@ pub(super) async fn send(
         let key = key(to, current, (head, body.framing));
         // A request that the backend may have processed is repeated only with this copy.
         let copy = body.try_clone().filter(|_| is_idempotent || retries.repeats_any_method);
-        let pooled = may_reuse.then(|| worker.pool.take(&key, copy.is_some(), now)).flatten();
+        let own = owner.filter(|_| may_reuse).and_then(|owner| owner.take(&key));
+        let sharing =
+            if has_credentials || own.is_some() { Sharing::OneClient } else { Sharing::AllClients };
+        let pooled = match sharing {
+            Sharing::AllClients if may_reuse => worker.pool.take(&key, copy.is_some(), now),
+            Sharing::AllClients | Sharing::OneClient => own,
+        };
         let deadline = to.limit.deadline_of_attempt(now);
-        let result = attempt(worker, (to, &key), pooled, (head, body), deadline).await;
+        let result = attempt(worker, (to, &key, sharing), pooled, (head, body), deadline).await;
         let sent_at = now;
         let mut next = || {
             now = Instant::now();
@@ -200,13 +227,19 @@ pub(super) async fn send(
                     (endpoint, body) = (Some(other), copy);
                     continue;
                 }
-                let (endpoint, worker) = ((current.address, current.id), Rc::clone(worker));
+                // Other clients have streams on a shared HTTP/2 connection.
+                let starts_login = !key.protocol.is_http2 && logins::is_challenge(&response);
+                let keeper = match (sharing == Sharing::OneClient || starts_login, &to.owner) {
+                    (false, _) => Keeper::Pool(Rc::clone(worker)),
+                    (true, Some(owner)) => Keeper::Client(Box::new((owner.clone(), key))),
+                    (true, None) => Keeper::None,
+                };
                 return Ok((
                     response,
                     Download {
-                        endpoint,
+                        endpoint: (current.address, current.id),
                         link: Some(link),
-                        worker,
+                        keeper,
                         timeouts: to.timeouts,
                         deadline: deadline.map(|at| Box::pin(sleep_until(at.into()))),
                     },
@@ -284,7 +317,7 @@ fn key(to: &Destination<'_>, endpoint: &Endpoint, (head, framing): (&RequestHead
 /// Sends the request once, on `pooled` or on a new connection.
 async fn attempt(
     worker: &Worker,
-    (to, key): (&Destination<'_>, &Key),
+    (to, key, sharing): (&Destination<'_>, &Key, Sharing),
     pooled: Option<Link>,
     (head, body): (&RequestHead, Upload),
     deadline: Option<Instant>,
@@ -296,7 +329,7 @@ async fn attempt(
     let mut link = match pooled {
         Some(link) => link,
         None => {
-            let mut connecting = Box::pin(connect(worker, key, &to.timeouts));
+            let mut connecting = Box::pin(connect(worker, key, sharing, &to.timeouts));
             match until(deadline, connecting.as_mut()).await.unwrap_or_else(|| Err(late())) {
                 Ok(link) => link,
                 Err(error) => return Err(failed(error, Some(body))),
@@ -326,9 +359,14 @@ async fn attempt(
     Ok((response?, link))
 }
 
-async fn connect(worker: &Worker, key: &Key, timeouts: &Timeouts) -> Result<Link, LinkError> {
-    let connected =
-        tokio::time::timeout(timeouts.connect, worker.pool.connect(key, &worker.shared.tls));
+async fn connect(
+    worker: &Worker,
+    key: &Key,
+    sharing: Sharing,
+    timeouts: &Timeouts,
+) -> Result<Link, LinkError> {
+    let connecting = worker.pool.connect(key, sharing, &worker.shared.tls);
+    let connected = tokio::time::timeout(timeouts.connect, connecting);
     let late = "no connection within proxy-connect-timeout; check NetworkPolicies";
     Ok(connected.await.map_err(|_| std::io::Error::new(ErrorKind::TimedOut, late))??)
 }

@@ -10,6 +10,7 @@ use bytes::{Buf as _, BytesMut};
 use socket2::SockRef;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, ReadBuf};
 use tokio::net::TcpStream;
+use tokio_rustls::client::TlsStream;
 
 use crate::message::body::{Decoder, Part};
 
@@ -122,6 +123,14 @@ impl Wire {
     pub(super) fn abort(self) -> io::Result<()> {
         let plain = (&*self.stream as &dyn Any).downcast_ref::<TcpStream>();
         plain.map_or(Ok(()), |stream| SockRef::from(stream).set_linger(Some(Duration::ZERO)))
+    }
+
+    /// Lets a backend leave sent data unacknowledged for as long as TCP allows.
+    pub(super) fn remove_user_timeout(&self) -> io::Result<()> {
+        let stream = &*self.stream as &dyn Any;
+        let below_tls = || Some(stream.downcast_ref::<TlsStream<TcpStream>>()?.get_ref().0);
+        let socket = stream.downcast_ref::<TcpStream>().or_else(below_tls);
+        socket.map_or(Ok(()), |socket| SockRef::from(socket).set_tcp_user_timeout(None))
     }
 
     /// Ends the output, and discards input until the peer closes too. Closing with unread input
