@@ -79,7 +79,8 @@ fn bad_requests_get_their_status() {
 fn access_controls_apply_and_fail_closed() {
     let mut site = Site::start("ing-auth");
     site.backend("web");
-    site.route("basic", "web", &[("auth-type", "basic"), ("auth-secret", "users")]);
+    let plain = ("ssl-redirect", "false");
+    site.route("basic", "web", &[("auth-type", "basic"), ("auth-secret", "users"), plain]);
     site.expect("basic.test", "/", 503);
     site.secret("users", json!({"auth": "ada:{PLAIN}secret"}));
     site.expect("basic.test", "/", 401);
@@ -92,6 +93,7 @@ fn access_controls_apply_and_fail_closed() {
         "sso",
         "web",
         &[
+            plain,
             ("auth-url", url),
             ("auth-signin", "https://$host/login"),
             ("auth-response-headers", "X-User"),
@@ -117,7 +119,7 @@ fn access_controls_apply_and_fail_closed() {
         ("snippet", ("configuration-snippet", "deny all;"), 503),
         ("limited", ("limit-rpm", "1"), 429),
     ] {
-        site.route(name, "web", &[annotation]);
+        site.route(name, "web", &[annotation, plain]);
         site.expect(&format!("{name}.test"), "/", status);
     }
     // This name goes through cluster DNS and the Service's ClusterIP.

@@ -16,7 +16,7 @@ use super::template::Template;
 use super::trust::{Invalid, Trust, Usage};
 
 /// An `allow` or `deny` directive.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Rule {
     /// `None` stands for all addresses.
     pub(crate) range: Option<IpNetwork>,

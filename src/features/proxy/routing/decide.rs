@@ -11,19 +11,21 @@ use std::borrow::Cow;
 use std::net::IpAddr;
 
 use http::{Method, StatusCode};
+use objects::cluster::parse::ingress::UNKNOWN_HOST;
 
 use super::access::{self, is_in, source_denied};
-use super::gateway;
 use super::matched::Matched;
-use super::path::{match_key, normalize, split_at_escaped_slashes};
-use super::policy::{Access, HttpsRedirect, Policy};
+use super::path::{match_key, normalize};
+use super::policy::{Access, Policy};
 use super::port::Entrance;
 use super::reply::Reply;
 use super::request::{Request, with_query};
 use super::route::{Matcher, Route, Server};
 use super::snippet::{self, Block, Flow, Rival};
+use super::spellings::{self, EscapedSlash, IsLoose};
 use super::table::{Site, Table};
 use super::template::Template;
+use super::{gateway, https};
 use crate::message::head;
 
 /// Maximum number of steps for one request: the host's checks, a route and ten rewrites.
@@ -66,8 +68,7 @@ pub(crate) fn admit<'t>(
         request.reads_underscores =
             class.name_characters.is_none_or(|allowed| allowed.contains(&b'_'));
     }
-    let mut key = key_of(request, matched)?;
-    let mut found = find(table, request, matched, &key)?;
+    let (mut key, mut found) = look_up(table, request, matched)?;
     if table.serves_nginx && is_health_check(table, request, found) {
         matched.is_health_check = true;
         return Err(Reply::new(StatusCode::OK, "health check"));
@@ -85,12 +86,15 @@ pub(crate) fn admit<'t>(
                 continue;
             }
         } else if let Some(route) = enter(request, matched, (&key, found))? {
-            redirect_to_https(table, route, request)?;
+            https::redirect(table, route, request)?;
             snippet::edit_input(matched.edits(), request);
-            return check_source(route, request, matched);
+            let admitted = check_source(route, request, matched)?;
+            if admitted.needs_auth {
+                https::redirect_login(table, route, request)?;
+            }
+            return Ok(admitted);
         }
-        key = key_of(request, matched)?;
-        found = find(table, request, matched, &key)?;
+        (key, found) = look_up(table, request, matched)?;
     }
     Err(Reply::new(StatusCode::INTERNAL_SERVER_ERROR, "the rewrites of a snippet form a cycle"))
 }
@@ -101,55 +105,99 @@ fn redirect_to_host(host: &str, policy: &Policy, request: &mut Request<'_>) -> R
         ("80", false) | ("443", true) => String::new(),
         (port, _) => format!(":{port}"),
     };
-    let target = redirected_target(request, !policy.class.is_nginx);
+    let target = request.redirected_target(!policy.class.is_nginx);
     let location = format!("{}://{host}{port}{target}", request.scheme());
     Reply::redirect(policy.class.redirect_status, location, "from-to-www-redirect")
 }
 
-fn redirected_target<'r>(request: &'r Request<'_>, keeps_final_slash: bool) -> &'r str {
-    request.target.strip_suffix('/').filter(|_| !keeps_final_slash).unwrap_or(&request.target)
+/// Returns the form of the path that routes are compared with, and its route.
+fn look_up<'r, 't>(
+    table: &'t Table,
+    request: &Request<'r>,
+    matched: &mut Matched<'t>,
+) -> Result<(Cow<'r, str>, Option<&'t Route>), Reply> {
+    let as_sent = key_of(request)?;
+    let Some(first) = matched.server else { return Ok((as_sent, table.fallback.as_deref())) };
+    let host = &*request.host;
+    let route_of = |key: &str, is_loose: IsLoose<'_, Route>| {
+        find(table, (host, first), key, is_loose).map(|found| found.route)
+    };
+
+    let usual = if first.class.is_nginx { EscapedSlash::Separator } else { EscapedSlash::Text };
+    let key = spellings::routed_key(&as_sent, usual, route_of)?;
+    let Found { server, route } = find(table, (host, first), &key, &|_| false)?;
+    matched.server = Some(server);
+
+    if let Some(own) = route.filter(|_| table.is_protected(host)) {
+        spellings::check(request, &as_sent, own, route_of)?;
+    }
+    Ok((key, route))
 }
 
-/// Returns the form of the path that routes are compared with.
-fn key_of<'r>(request: &Request<'r>, matched: &Matched<'_>) -> Result<Cow<'r, str>, Reply> {
+/// Returns the [match key](match_key) of the request's current path.
+fn key_of<'r>(request: &Request<'r>) -> Result<Cow<'r, str>, Reply> {
     if !request.is_rewritten && !request.path.contains('%') {
         return Ok(request.path.clone());
     }
     let key = normalize(&request.path).map(|path| Cow::Owned(match_key(&path).into_owned()));
-    let is_nginx = matched.server.is_some_and(|server| server.class.is_nginx);
-    let key = if is_nginx { key.and_then(split_at_escaped_slashes) } else { key };
     key.ok_or_else(|| Reply::bad_request("invalid path"))
 }
 
-/// Finds the route. One of a less specific host brings that host's settings, unless the most
-/// specific host has its own.
+/// A route, and the server whose settings apply to it.
+struct Found<'t> {
+    server: &'t Server,
+    route: Option<&'t Route>,
+}
+
+/// Finds the route, given the host's most specific server. A protected Ingress whose host is
+/// unreadable may be meant for any host, so it takes its paths from shorter ones, and from its Service.
 fn find<'t>(
     table: &'t Table,
-    request: &Request<'_>,
-    matched: &mut Matched<'t>,
+    start: (&str, &'t Server),
     key: &str,
-) -> Result<Option<&'t Route>, Reply> {
-    let Some(first) = matched.server else { return Ok(table.fallback.as_deref()) };
-    if let Some(route) = first.find(key)? {
-        return Ok(Some(route));
+    is_loose: IsLoose<'_, Route>,
+) -> Result<Found<'t>, Reply> {
+    let found = find_by_host(table, start, key, is_loose)?;
+    let Some((unplaced, own)) = table.server_named(UNKNOWN_HOST).zip(found.route) else {
+        return Ok(found);
+    };
+
+    let closed = unplaced.find(key, is_loose)?.filter(|closed| {
+        closed.matcher.text().len() > own.matcher.text().len()
+            || closed.backend.name == own.backend.name
+    });
+    Ok(Found { route: closed.or(found.route), ..found })
+}
+
+/// A route of a less specific host brings that host's settings, unless the most specific host has
+/// its own.
+fn find_by_host<'t>(
+    table: &'t Table,
+    (host, first): (&str, &'t Server),
+    key: &str,
+    is_loose: IsLoose<'_, Route>,
+) -> Result<Found<'t>, Reply> {
+    let mut found = Found { server: first, route: first.find(key, is_loose)? };
+    if found.route.is_some() {
+        return Ok(found);
     }
     let (mut default, mut last) = (first.default.as_deref(), first);
-    for site in table.sites(&request.host).skip(1) {
+    for site in table.sites(host).skip(1) {
         let Site::Server(server) = site else { continue };
         // Only the settings of one host can apply.
         if last.class.is_nginx || (first.settings.is_some() && server.settings.is_some()) {
             break;
         }
-        let route = server.find(key)?;
+        let route = server.find(key, is_loose)?;
         if route.is_some() || (default.is_none() && server.default.is_some()) {
-            matched.server = Some(if first.settings.is_some() { first } else { server });
+            found.server = if first.settings.is_some() { first } else { server };
         }
         if route.is_some() {
-            return Ok(route);
+            return Ok(Found { route, ..found });
         }
         (default, last) = (default.or(server.default.as_deref()), server);
     }
-    Ok(default.or(table.fallback.as_deref()))
+    Ok(Found { route: default.or(table.fallback.as_deref()), ..found })
 }
 
 fn is_health_check(table: &Table, request: &Request<'_>, found: Option<&Route>) -> bool {
@@ -176,7 +224,7 @@ fn check_server<'t>(
     if let Some((auth, trust)) = settings.and_then(|settings| settings.client_auth.as_ref()) {
         let trust = trust.as_ref().map_err(|why| Reply::forbidden(why.clone()))?;
         // A plain connection has no certificate. nginx would serve it; here it can only move on.
-        found.map_or(Ok(()), |route| redirect_to_https(table, route, request))?;
+        found.map_or(Ok(()), |route| https::redirect(table, route, request))?;
         auth.check(trust, request)?;
     }
     for block in matched.server_blocks().rev() {
@@ -321,34 +369,13 @@ fn redirect_or_rewrite(route: &Route, request: &mut Request<'_>) -> Result<bool,
     snippet::rewrite(&target, request).map(|()| true)
 }
 
-fn is_exempt(route: &Route, starts: &[String]) -> bool {
-    route.is_acme || starts.iter().any(|start| route.matcher.text().starts_with(start))
-}
-
-fn redirect_to_https(table: &Table, route: &Route, request: &Request<'_>) -> Result<(), Reply> {
-    let Policy { redirects, class, .. } = &*route.policy;
-    let wants_https = !request.is_https
-        && match redirects.https {
-            HttpsRedirect::Never => false,
-            HttpsRedirect::WithTls => table.has_tls(&request.host),
-            HttpsRedirect::Always => true,
-        };
-    if !wants_https || is_exempt(route, &class.without_https) {
-        return Ok(());
-    }
-    let original = class.forwarding.original_host(request).and_then(super::request::host_of);
-    let target = redirected_target(request, redirects.keeps_final_slash);
-    let location = format!("https://{}{target}", original.as_deref().unwrap_or(&request.host));
-    Err(Reply::redirect(class.redirect_status, location, "HTTPS is required"))
-}
-
 fn check_source<'t>(
     route: &'t Route,
     request: &Request<'_>,
     matched: &Matched<'_>,
 ) -> Result<Admitted<'t>, Reply> {
-    let Policy { access, class, .. } = &*route.policy;
-    let has_auth = access.has_auth() && !is_exempt(route, &class.without_auth);
+    let access = &route.policy.access;
+    let has_auth = route.has_auth();
     let Some(client) = request.client else { return Ok(Admitted { route, needs_auth: has_auth }) };
     let verdict = access::verdict(matched.rules(), client);
     if is_in(&access.denied, client)

@@ -1,18 +1,17 @@
 //! The decisions for a request to a Gateway: its listener, its rule and its backend.
 
-use std::sync::Arc;
-
 use http::{Method, StatusCode};
 use objects::cluster::gateway::ListenerProtocol;
 
 use super::listener::Listener;
 use super::matched::Matched;
-use super::path::{match_key, normalize, split_at_escaped_slashes};
+use super::path::match_key;
 use super::reply::Reply;
 use super::request::Request;
 use super::route::Route;
 use super::rule::Entry;
 use super::select;
+use super::spellings::{self, EscapedSlash, IsLoose};
 use super::table::Table;
 
 /// Decides on a request whose host belongs to `listener`.
@@ -77,36 +76,21 @@ fn find_for_preflight<'t>(
     Ok(found?.filter(|entry| entry.rule.shares.iter().all(|(_, route)| answers(route))))
 }
 
-/// Finds the match. Some backends read `%2F` as a slash and others do not, and neither reading may
-/// get a request past a rule's authentication.
+/// Finds the match. No spelling of a path gets a request past a rule's authentication.
 fn find<'t>(listener: &'t Listener, request: &Request<'_>) -> Result<Option<&'t Entry>, Reply> {
-    let key = match_key(&request.path);
-    let as_sent = listener.find(request, &key)?;
-    // Servlet containers read `/a;b/c` as `/a/c`.
-    if key.contains(';') {
-        let bare = Vec::from_iter(key.split('/').filter_map(|segment| segment.split(';').next()))
-            .join("/");
-        let bare = normalize(&bare).ok_or_else(|| Reply::bad_request("invalid path"))?;
-        let is_evaded = |entry: &Entry| {
-            entry.rule.is_protected()
-                && as_sent.is_some_and(|own| !Arc::ptr_eq(&own.rule, &entry.rule))
-        };
-        if listener.find(request, &bare)?.is_some_and(is_evaded) {
-            return Err(Reply::bad_request("a path parameter would evade a protected rule"));
-        }
+    let entry_of = |key: &str, is_loose: IsLoose<'_, Entry>| listener.find(request, key, is_loose);
+    let as_sent = match_key(&request.path);
+    let key = spellings::routed_key(&as_sent, EscapedSlash::Separator, entry_of)?;
+
+    let mut found = entry_of(&key, &|_| false)?;
+    if found.is_none() && key != as_sent {
+        found = entry_of(&as_sent, &|_| false)?;
     }
-    if !key.contains("%2F") {
-        return Ok(as_sent);
+
+    if let Some(own) = found.filter(|_| listener.is_protected(&request.host)) {
+        spellings::check(request, &as_sent, own, entry_of)?;
     }
-    let key = split_at_escaped_slashes(key).ok_or_else(|| Reply::bad_request("invalid path"))?;
-    let split = listener.find(request, &key)?;
-    match [as_sent, split].map(|found| found.filter(|entry| entry.rule.is_protected())) {
-        [Some(one), Some(other)] if !Arc::ptr_eq(&one.rule, &other.rule) => {
-            Err(Reply::bad_request("with %2F, the path matches two protected rules"))
-        }
-        [Some(_), None] => Ok(as_sent),
-        _ => Ok(split.or(as_sent)),
-    }
+    Ok(found)
 }
 
 /// Whether the connection was made for another listener. Browsers reuse connections across hosts.

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use foldhash::HashMap;
 use objects::cluster::gateway::ListenerProtocol;
+use objects::cluster::parse::ingress::UNKNOWN_HOST;
 
 use super::certificates::Identity;
 use super::port::{GatewayPort, Port};
@@ -11,6 +12,7 @@ use super::reply::Reply;
 use super::request::Request;
 use super::route::{Server, SharedMap};
 use super::rule::{Entry, HostRules, Rule};
+use super::spellings::IsLoose;
 
 #[derive(Debug, Default)]
 pub(crate) struct Gateways {
@@ -25,6 +27,11 @@ impl Gateways {
     pub(crate) fn listener(&self, port: &GatewayPort, host: &str) -> Option<&Listener> {
         let listeners = self.listeners.get(port)?;
         covering_keys(host).find_map(|key| listeners.get(key))
+    }
+
+    /// Returns the Gateway's port that shares a port for Ingresses.
+    pub(super) fn sharing(&self, number: u16) -> Option<&GatewayPort> {
+        self.local.get(&Port::tcp(number))
     }
 
     pub(crate) fn protocol(&self, port: &GatewayPort) -> Option<ListenerProtocol> {
@@ -79,11 +86,33 @@ impl Listener {
         covering_keys(host).filter_map(|key| self.hosts.get(key)).flat_map(|rules| &rules.entries)
     }
 
+    /// Whether a request for `host` may meet a protected rule.
+    pub(super) fn is_protected(&self, host: &str) -> bool {
+        let keys = covering_keys(host).chain([UNKNOWN_HOST]);
+        keys.filter_map(|key| self.hosts.get(key)).any(|rules| rules.is_protected)
+    }
+
     /// Finds the match for a request, given the match key of its path.
-    pub(super) fn find(&self, request: &Request<'_>, key: &str) -> Result<Option<&Entry>, Reply> {
+    pub(super) fn find(
+        &self,
+        request: &Request<'_>,
+        key: &str,
+        is_loose: IsLoose<'_, Entry>,
+    ) -> Result<Option<&Entry>, Reply> {
         let mut hosts = covering_keys(&request.host).filter_map(|host| self.hosts.get(host));
         let forwarding = &self.settings.server.class.forwarding;
-        hosts.find_map(|rules| rules.find(request, forwarding, key).transpose()).transpose()
+        let found =
+            hosts.find_map(|rules| rules.find(request, forwarding, key, is_loose).transpose());
+        let found = found.transpose()?;
+        let Some((unplaced, own)) = self.hosts.get(UNKNOWN_HOST).zip(found) else {
+            return Ok(found);
+        };
+
+        // A protected route whose host is unreadable may be meant for any host.
+        let closed = unplaced.find(request, forwarding, key, is_loose)?.filter(|closed| {
+            closed.selector.rank < own.selector.rank || closed.rule.shares_service(&own.rule)
+        });
+        Ok(closed.or(found))
     }
 
     /// Returns the rule for a TLS or TCP connection, or for a UDP session.

@@ -1,5 +1,7 @@
 //! Regular expressions in the syntax of PCRE, which nginx uses.
 
+use std::sync::OnceLock;
+
 use fancy_regex::{BytesMode, Regex, RegexBuilder};
 use http::StatusCode;
 
@@ -18,7 +20,11 @@ const SYNONYMS: [(&str, &str); 4] =
     [(r"\<", r"\x3C"), (r"\>", r"\x3E"), (r"\h", r"[\x20\t]"), (r"\H", r"[^\x20\t]")];
 
 #[derive(Debug)]
-pub(crate) struct Pattern(Regex);
+pub(crate) struct Pattern {
+    regex: Regex,
+    /// The same for any letter case, unless that is too large. Compiled on first use.
+    ignoring_case: OnceLock<Option<Box<Regex>>>,
+}
 
 /// The groups of a match.
 #[derive(Debug, Default)]
@@ -30,26 +36,29 @@ pub(crate) struct Groups {
 
 impl Pattern {
     pub(crate) fn new(text: &str, ignores_case: bool) -> Result<Self, String> {
-        let regex = RegexBuilder::new(&escape_literals(text))
-            .bytes_mode(BytesMode::Ascii)
-            .case_insensitive(ignores_case)
-            .backtrack_limit(STEPS_MAX)
-            .delegate_size_limit(SIZE_MAX)
-            .delegate_dfa_size_limit(SIZE_MAX)
-            .build();
-        regex.map(Self).map_err(|error| format!("invalid regular expression: {error}"))
+        let regex = compile(&escape_literals(text), ignores_case)?;
+        Ok(Self { regex, ignoring_case: OnceLock::new() })
     }
 
     pub(crate) fn is_match(&self, subject: impl AsRef<[u8]>) -> Result<bool, Reply> {
-        self.0.is_match(subject.as_ref()).map_err(|_| too_costly())
+        self.regex.is_match(subject.as_ref()).map_err(|_| too_costly())
+    }
+
+    pub(super) fn is_match_ignoring_case(&self, subject: &str) -> Result<bool, Reply> {
+        let regex = self
+            .ignoring_case
+            .get_or_init(|| compile(self.regex.as_str(), true).ok().map(Box::new));
+        let regex = regex.as_ref().ok_or_else(too_costly)?;
+        regex.is_match(subject.as_bytes()).map_err(|_| too_costly())
     }
 
     pub(crate) fn groups(&self, subject: &str) -> Result<Option<Groups>, Reply> {
-        let Some(captures) = self.0.captures(subject.as_bytes()).map_err(|_| too_costly())? else {
+        let Some(captures) = self.regex.captures(subject.as_bytes()).map_err(|_| too_costly())?
+        else {
             return Ok(None);
         };
         let mut groups = Groups::default();
-        for (number, name) in self.0.capture_names().enumerate() {
+        for (number, name) in self.regex.capture_names().enumerate() {
             let group = captures.get(number).map_or(&[][..], |group| group.as_bytes());
             // A group may end inside a character.
             let group = escape_invalid_utf8(group);
@@ -58,6 +67,17 @@ impl Pattern {
         }
         Ok(Some(groups))
     }
+}
+
+fn compile(text: &str, ignores_case: bool) -> Result<Regex, String> {
+    let regex = RegexBuilder::new(text)
+        .bytes_mode(BytesMode::Ascii)
+        .case_insensitive(ignores_case)
+        .backtrack_limit(STEPS_MAX)
+        .delegate_size_limit(SIZE_MAX)
+        .delegate_dfa_size_limit(SIZE_MAX)
+        .build();
+    regex.map_err(|error| format!("invalid regular expression: {error}"))
 }
 
 /// Escapes what is literal in PCRE, but an operator or an error in the `regex` crate: `\Q...\E`, `\<`,

@@ -91,6 +91,8 @@ pub(crate) struct Redirects {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum HttpsRedirect {
     Never,
+    /// If its host has TLS, and it would need a login.
+    ForLogin,
     /// If its host has a TLS entry.
     WithTls,
     Always,
@@ -128,6 +130,8 @@ impl Access {
 /// A service that authorizes each request.
 #[derive(Debug, Default)]
 pub(crate) struct ExternalAuth {
+    /// The URL as written.
+    pub(crate) url: Box<str>,
     /// `None` uses the request's scheme.
     pub(crate) is_tls: Option<bool>,
     /// `None` uses the request's host.

@@ -201,6 +201,11 @@ impl<'a> Request<'a> {
         format!("{}://{}{target}", self.scheme(), self.authority)
     }
 
+    /// Returns the path and query for a redirect to another scheme or host.
+    pub(super) fn redirected_target(&self, keeps_final_slash: bool) -> &str {
+        self.target.strip_suffix('/').filter(|_| !keeps_final_slash).unwrap_or(&self.target)
+    }
+
     /// Returns the path and query that a backend gets.
     pub(crate) fn forwarded_target(&self) -> String {
         if self.is_rewritten {

@@ -9,9 +9,10 @@ use super::filters::{Filters, Service};
 use super::htpasswd::Users;
 use super::path::decode;
 use super::pattern::Pattern;
-use super::policy::{Canary, Policy};
+use super::policy::{Canary, ExternalAuth, Policy};
 use super::reply::Reply;
 use super::snippet::{Block, Edit};
+use super::spellings::{Guarded, IsLoose};
 use super::template::Template;
 use super::tls::{BackendTls, Handshake};
 use super::trust::Trust;
@@ -32,6 +33,8 @@ pub(crate) struct Server {
     /// The route for requests that match no path.
     pub(crate) default: Option<Box<Route>>,
     pub(crate) settings: Option<Box<ServerSettings>>,
+    /// Whether any of its routes is protected.
+    pub(super) is_protected: bool,
 }
 
 /// The authorities for client certificates, or why there are none.
@@ -166,6 +169,30 @@ impl Matcher {
             Self::Pattern(_, pattern) => pattern.is_match(&*decode(path))?,
         })
     }
+
+    /// Whether it matches in any letter case, with or without a final slash.
+    pub(super) fn matches_loosely(&self, path: &str) -> Result<bool, Reply> {
+        let bare = path.trim_end_matches('/');
+        let after = |start: &str| {
+            let (found, rest) = path.split_at_checked(start.len())?;
+            found.eq_ignore_ascii_case(start).then_some(rest)
+        };
+
+        Ok(match self {
+            Self::Any => true,
+            Self::Exact(exact) => bare.eq_ignore_ascii_case(exact.trim_end_matches('/')),
+            Self::Elements(prefix) => after(prefix.trim_end_matches('/'))
+                .is_some_and(|rest| rest.is_empty() || rest.starts_with('/')),
+            Self::Text(prefix) | Self::TextIgnoringCase(prefix) => {
+                after(prefix).is_some() || bare.eq_ignore_ascii_case(prefix.trim_end_matches('/'))
+            }
+            Self::Pattern(_, pattern) => {
+                let bare = decode(bare);
+                pattern.is_match_ignoring_case(&bare)?
+                    || pattern.is_match_ignoring_case(&format!("{bare}/"))?
+            }
+        })
+    }
 }
 
 impl Route {
@@ -202,6 +229,40 @@ impl Route {
             .filter(|_| self.resources.has_standby && matches!(backend.targets, Targets::None(_)))
     }
 
+    /// Whether its path begins with one of `starts`, or it answers an ACME challenge.
+    pub(super) fn is_exempt(&self, starts: &[String]) -> bool {
+        self.is_acme || starts.iter().any(|start| self.matcher.text().starts_with(start))
+    }
+
+    pub(super) fn has_auth(&self) -> bool {
+        self.policy.access.has_auth() && !self.is_exempt(&self.policy.class.without_auth)
+    }
+
+    /// Whether both routes ask for the same passwords and call the same authentication service.
+    fn has_login_of(&self, other: &Self) -> bool {
+        let users = |route: &Self| route.resources.users.as_ref().map(Arc::as_ptr);
+        let has_same_service = match (&self.policy.access.external, &other.policy.access.external) {
+            (None, None) => true,
+            (Some(own), Some(auth)) => {
+                own.url == auth.url && self.sends_plain_query() && other.sends_plain_query()
+            }
+            (Some(_), None) | (None, Some(_)) => false,
+        };
+        users(self) == users(other) && has_same_service
+    }
+
+    /// Whether the query to its authentication service says nothing about the route.
+    fn sends_plain_query(&self) -> bool {
+        let is_plain = |ExternalAuth { url, block, .. }: &ExternalAuth| {
+            !url.contains('$')
+                && block.steps.is_empty()
+                && block.edits.input.is_empty()
+                && block.edits.request.is_empty()
+        };
+        self.resources.auth_headers.is_empty()
+            && self.policy.access.external.as_deref().is_none_or(is_plain)
+    }
+
     /// Whether nginx would redirect `path` to this route's path by appending a slash.
     pub(super) fn wants_slash(&self, path: &str) -> bool {
         self.policy.class.is_nginx
@@ -210,14 +271,57 @@ impl Route {
     }
 }
 
+impl Guarded for Route {
+    fn path(&self) -> &str {
+        self.matcher.text()
+    }
+
+    fn is_protected(&self) -> bool {
+        let access = &self.policy.access;
+        self.fault.is_some()
+            || self.has_auth()
+            || !access.rules.is_empty()
+            || !access.denied.is_empty()
+    }
+
+    fn covers(&self, other: &Self) -> bool {
+        let (own, access) = (&self.policy.access, &other.policy.access);
+        let has_login = self.has_auth()
+            && (Arc::ptr_eq(&self.policy, &other.policy) || self.has_login_of(other));
+
+        other.fault.is_none()
+            && (has_login || !other.has_auth())
+            && (own.rules == access.rules || access.rules.is_empty())
+            && (own.denied == access.denied || access.denied.is_empty())
+            && (!own.satisfy_any || (access.satisfy_any && own.rules == access.rules))
+    }
+}
+
 impl Server {
+    /// Returns a server without settings.
+    pub(crate) fn new(
+        name: Arc<str>,
+        class: Arc<Class>,
+        routes: Vec<Route>,
+        default: Option<Box<Route>>,
+    ) -> Self {
+        let is_protected = routes.iter().chain(default.as_deref()).any(Route::is_protected);
+        Self { name, class, routes, default, settings: None, is_protected }
+    }
+
     /// Returns the route for a path, or the one that [wants a slash](Route::wants_slash) after it.
-    pub(super) fn find(&self, path: &str) -> Result<Option<&Route>, Reply> {
+    pub(super) fn find(
+        &self,
+        path: &str,
+        is_loose: IsLoose<'_, Route>,
+    ) -> Result<Option<&Route>, Reply> {
         for route in &self.routes {
             if route.wants_slash(path) {
                 let is_own = |own: &&Route| own.matcher.is_literal() && own.matcher.text() == path;
                 return Ok(Some(self.routes.iter().find(is_own).unwrap_or(route)));
-            } else if route.matcher.matches(path)? {
+            } else if route.matcher.matches(path)?
+                || (is_loose(route) && route.matcher.matches_loosely(path)?)
+            {
                 return Ok(Some(route));
             }
         }

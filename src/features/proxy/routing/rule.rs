@@ -1,24 +1,50 @@
 //! The rules of Gateway API routes, and their lookup within a host.
 
 use std::cmp::Reverse;
-use std::hash::BuildHasher as _;
+use std::hash::{BuildHasher as _, Hasher as _};
 use std::net::SocketAddr;
 use std::sync::Arc;
 
 use foldhash::fast::FixedState;
+use objects::cluster::ObjectName;
+use objects::cluster::gateway::ExternalAuth;
 
 use super::class::Forwarding;
 use super::conditions::Conditions;
-use super::filters::{Filters, Step};
+use super::filters::Step;
 use super::reply::Reply;
 use super::request::Request;
 use super::route::{Matcher, Route};
+use super::spellings::{Guarded, IsLoose};
 
 /// One match of a rule.
 #[derive(Debug, Clone)]
 pub(crate) struct Entry {
     pub(crate) selector: Arc<Selector>,
     pub(crate) rule: Arc<Rule>,
+}
+
+impl Guarded for Entry {
+    fn path(&self) -> &str {
+        self.selector.path.text()
+    }
+
+    fn is_protected(&self) -> bool {
+        self.rule.routes().any(|route| route.fault.is_some() || logins(route).next().is_some())
+    }
+
+    fn covers(&self, other: &Self) -> bool {
+        let has_login = |login: &ExternalAuth| {
+            self.rule.routes().all(|route| logins(route).any(|own| own == login))
+        };
+        let is_covered = |route: &Route| route.fault.is_none() && logins(route).all(has_login);
+        Arc::ptr_eq(&self.rule, &other.rule) || other.rule.routes().all(is_covered)
+    }
+}
+
+fn logins(route: &Route) -> impl Iterator<Item = &ExternalAuth> {
+    let steps = route.filters().into_iter().flat_map(|filters| &filters.steps);
+    steps.filter_map(|step| if let Step::Auth(auth, _) = step { Some(&**auth) } else { None })
 }
 
 #[derive(Debug)]
@@ -39,6 +65,8 @@ pub(crate) struct Rank {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum MatchKind {
+    /// The stand-in for an invalid match, whose own rank is unknown.
+    Invalid,
     Exact,
     Regex,
     Prefix,
@@ -82,13 +110,16 @@ impl Rule {
         Some(offered.filter(is_declared).map(Vec::from).collect())
     }
 
-    /// Whether it authenticates or rejects any of its requests.
-    pub(super) fn is_protected(&self) -> bool {
-        let has_auth =
-            |filters: &Filters| filters.steps.iter().any(|step| matches!(step, Step::Auth(..)));
-        self.shares
-            .iter()
-            .any(|(_, route)| route.fault.is_some() || route.filters().is_some_and(has_auth))
+    fn routes(&self) -> impl Iterator<Item = &Route> {
+        self.shares.iter().map(|(_, route)| route)
+    }
+
+    fn services(&self) -> impl Iterator<Item = &ObjectName> {
+        self.routes().filter_map(|route| route.resources.target.as_ref())
+    }
+
+    pub(super) fn shares_service(&self, other: &Self) -> bool {
+        self.services().any(|own| other.services().any(|service| service == own))
     }
 
     /// Chooses a backend by weight. `roll` returns a random number.
@@ -113,6 +144,8 @@ pub(crate) struct HostRules {
     /// The hash of each entry's [`stem`] with the entry's index, sorted.
     by_stem: Box<[(u64, usize)]>,
     stem_len_max: usize,
+    /// Whether any entry is protected.
+    pub(super) is_protected: bool,
 }
 
 impl HostRules {
@@ -124,7 +157,8 @@ impl HostRules {
             .inspect(|stem| stem_len_max = stem_len_max.max(stem.len()));
         let mut by_stem: Box<[_]> = stems.map(hash).zip(0..).collect();
         by_stem.sort_unstable();
-        Self { entries, by_stem, stem_len_max }
+        let is_protected = entries.iter().any(Entry::is_protected);
+        Self { entries, by_stem, stem_len_max, is_protected }
     }
 
     /// Finds the first match for a request, given the match key of its path.
@@ -133,6 +167,7 @@ impl HostRules {
         request: &Request<'_>,
         forwarding: &Forwarding,
         key: &str,
+        is_loose: IsLoose<'_, Entry>,
     ) -> Result<Option<&Entry>, Reply> {
         let mut first = self.entries.len();
         let ends = (0..=key.len().min(self.stem_len_max)).rev();
@@ -141,8 +176,11 @@ impl HostRules {
             let [start, stop] =
                 [0, first].map(|ix| self.by_stem.partition_point(|found| *found < (stem, ix)));
             for &(_, ix) in &self.by_stem[start..stop] {
-                let Selector { path, conditions, .. } = &*self.entries[ix].selector;
-                if path.matches(key)? && conditions.hold(request, forwarding)? {
+                let entry = &self.entries[ix];
+                let Selector { path, conditions, .. } = &*entry.selector;
+                let has_path =
+                    path.matches(key)? || (is_loose(entry) && path.matches_loosely(key)?);
+                if has_path && conditions.hold(request, forwarding)? {
                     first = ix;
                     break;
                 }
@@ -161,6 +199,10 @@ fn stem(matcher: &Matcher) -> &str {
     }
 }
 
+/// It ignores letter case, so that the index serves loose comparisons too.
 fn hash(stem: &str) -> u64 {
-    FixedState::default().hash_one(stem)
+    let state = FixedState::default();
+    let mut hasher = state.build_hasher();
+    stem.bytes().for_each(|byte| hasher.write_u8(byte.to_ascii_lowercase()));
+    hasher.finish()
 }

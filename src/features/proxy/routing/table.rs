@@ -4,11 +4,12 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use jiff::Timestamp;
+use objects::cluster::parse::ingress::UNKNOWN_HOST;
 
 use super::certificates::Identity;
 use super::listener::{Gateways, Listener, covering_keys, name_of_key};
 use super::policy::Policy;
-use super::port::{Entrance, Port};
+use super::port::Entrance;
 use super::route::{Route, Server, SharedMap};
 
 /// The routes and certificates of all hosts.
@@ -64,8 +65,7 @@ impl Table {
         match entrance {
             Entrance::Gateway(port) => self.gateways.listener(port, host),
             Entrance::Ingress(number) => {
-                let listener =
-                    self.gateways.listener(self.gateways.local.get(&Port::tcp(*number))?, host)?;
+                let listener = self.gateways.listener(self.gateways.sharing(*number)?, host)?;
                 (!self.prefers_ingress(listener, host)).then_some(listener)
             }
         }
@@ -124,6 +124,17 @@ impl Table {
         }
     }
 
+    /// Returns the server with exactly this key.
+    pub(super) fn server_named(&self, key: &str) -> Option<&Server> {
+        if let Site::Server(server) = &self.hosts.get(key)?.site { Some(server) } else { None }
+    }
+
+    /// Whether a request for `host` may meet a protected route.
+    pub(super) fn is_protected(&self, host: &str) -> bool {
+        self.sites(host).any(|site| matches!(site, Site::Server(server) if server.is_protected))
+            || self.hosts.contains_key(UNKNOWN_HOST)
+    }
+
     /// Whether an Ingress names `host`.
     pub(crate) fn knows(&self, host: &str) -> bool {
         self.named(host).next().is_some()
@@ -131,6 +142,15 @@ impl Table {
 
     pub(super) fn has_tls(&self, host: &str) -> bool {
         self.named(host).any(|host| host.has_tls || self.original(host).has_tls)
+    }
+
+    /// Whether any Ingress asks for TLS on `host`: also by a wildcard, or for all hosts of a `route`
+    /// without one.
+    pub(super) fn offers_tls(&self, host: &str, route: &Route) -> bool {
+        let catch_all = self.hosts.get("").filter(|_| route.host.is_empty());
+        let mut all =
+            self.named(host).flat_map(|host| [host, self.original(host)]).chain(catch_all);
+        all.any(|host| host.has_tls || host.certificate.is_some())
     }
 
     pub(crate) fn certificate(&self, host: &str) -> Option<&Arc<Identity>> {

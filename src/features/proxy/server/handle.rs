@@ -32,7 +32,7 @@ use crate::routing::reply::Reply;
 use crate::routing::request::{Request, with_query};
 use crate::routing::route::Route;
 use crate::routing::table::Table;
-use crate::routing::{accel, forward, respond, select};
+use crate::routing::{accel, forward, https, respond, select};
 
 /// Produces the response to a request. `hints` gets those that precede it.
 pub(super) async fn respond(
@@ -85,7 +85,7 @@ pub(super) async fn respond(
     };
     (handler.request.elapsed, handler.request.endpoint) =
         (started.elapsed(), handler.record.endpoint);
-    handler.finish(result)
+    handler.finish(&compiled.table, result)
 }
 
 /// Returns the response to a request that cannot be routed.
@@ -323,16 +323,18 @@ impl<'a> Handler<'a> {
         Ok(answer)
     }
 
+    fn generate(&mut self, reply: &Reply) -> (ResponseHead, Body) {
+        self.record.set_reply(reply);
+        let (head, text) = respond::generate(reply, Some((&self.request, &self.matched)));
+        (head, Body::Text(text.into()))
+    }
+
     /// Applies the route's response headers and compression, to generated responses too.
-    fn finish(mut self, answer: Answer) -> Response {
-        let is_from_backend = answer.is_ok();
+    fn finish(mut self, table: &Table, answer: Answer) -> Response {
+        let mut is_from_backend = answer.is_ok();
         let (mut head, mut body) = match answer {
             Ok((head, download)) => (head, Body::Backend(download)),
-            Err(reply) => {
-                self.record.set_reply(&reply);
-                let (head, text) = respond::generate(&reply, Some((&self.request, &self.matched)));
-                (head, Body::Text(text.into()))
-            }
+            Err(reply) => self.generate(&reply),
         };
         for decision in self.decisions.drain(..) {
             match decision {
@@ -341,6 +343,11 @@ impl<'a> Handler<'a> {
                 }
                 Decision::Deny(denial, text) => (head, body) = (denial, Body::Text(text)),
             }
+        }
+        let context = (&self.request, &self.matched);
+        if let Some(redirect) = https::instead_of_challenge(table, context, &head) {
+            (head, body) = self.generate(&redirect);
+            is_from_backend = false;
         }
         self.record.status = head.status.as_u16();
         respond::edit(&mut head, (&mut self.request, &self.matched), is_from_backend);

@@ -11,6 +11,9 @@ use super::reader::{CLASS, nginx_annotations};
 const WEFT_CONTROLLER: &str = "weft.io/ingress";
 const NGINX_CONTROLLER: &str = "k8s.io/ingress-nginx";
 
+/// How reports name the class of an Ingress without one.
+pub(super) const NO_CLASS: &str = "(none)";
+
 /// The behavior of a class.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Flavor {
@@ -35,6 +38,7 @@ impl Flavor {
 }
 
 /// Returns the behavior of an Ingress's class, or the class's name if it is another controller's.
+/// That name is [`NO_CLASS`] if an Ingress of a cluster has no class.
 pub(super) fn flavor<'a>(
     ingress: &'a Ingress,
     classes: &'a BTreeMap<Arc<str>, IngressClass>,
@@ -49,6 +53,10 @@ pub(super) fn flavor<'a>(
         .or_else(annotated)
         .filter(|name| !name.is_empty())
         .or_else(default);
+    // As in ingress-nginx: another controller of the cluster may serve it, on a private address.
+    if named.is_none() && options.is_cluster {
+        return Err(NO_CLASS);
+    }
     let (is_for_nginx, is_old) = nginx_annotations(ingress);
     // ingress-nginx may have served it, and the allowlist in its ConfigMap must then still apply.
     let is_nginx = is_for_nginx || options.config_map.is_some();

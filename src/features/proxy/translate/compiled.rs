@@ -7,6 +7,7 @@ use std::sync::atomic::AtomicU64;
 use objects::cluster::ObjectName;
 use objects::cluster::parse::ingress::Ingress;
 
+use super::class::NO_CLASS;
 use super::gateway::Outcomes;
 use super::known::Support;
 use super::parsed::Parsed;
@@ -38,14 +39,15 @@ pub struct Compiled {
 
 #[derive(Debug)]
 pub(super) enum Entry {
-    Served(Arc<Parsed>),
+    /// An Ingress that has routes in the table, even if they are only [closed](Parsed::unclaimed).
+    Parsed(Arc<Parsed>),
     /// An Ingress of another controller, with its class.
     Foreign(Arc<Ingress>, String),
 }
 
 impl Entry {
     pub(super) fn parsed(&self) -> Option<&Arc<Parsed>> {
-        if let Self::Served(parsed) = self { Some(parsed) } else { None }
+        if let Self::Parsed(parsed) = self { Some(parsed) } else { None }
     }
 }
 
@@ -64,7 +66,8 @@ impl Compiled {
         for (id, warning) in self.warnings_by_host.values().flatten() {
             all.entry(id).or_default().push(warning);
         }
-        self.ingresses.values().filter_map(Entry::parsed).map(move |source| {
+        let parsed = self.ingresses.values().filter_map(Entry::parsed);
+        parsed.filter(|parsed| !parsed.is_unclaimed).map(move |source| {
             let mut warnings = all.remove(&source.ingress.id).unwrap_or_default();
             warnings.sort_unstable();
             warnings.dedup();
@@ -87,7 +90,7 @@ impl Compiled {
     pub fn foreign(&self) -> impl Iterator<Item = (&Ingress, &str)> {
         self.ingresses.values().filter_map(|entry| match entry {
             Entry::Foreign(ingress, class) => Some((&**ingress, class.as_str())),
-            Entry::Served(_) => None,
+            Entry::Parsed(parsed) => parsed.is_unclaimed.then(|| (&*parsed.ingress, NO_CLASS)),
         })
     }
 

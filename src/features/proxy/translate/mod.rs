@@ -149,7 +149,8 @@ impl Compiler {
         let (state, config_maps) = (&objects.state, &objects.config_maps);
         let mut lookup = Lookup { state, config_maps, options, references, warnings: Vec::new() };
         for name in std::mem::take(&mut self.stale) {
-            match self.by_name.get(&name) {
+            let is_served = |all: &&Vec<Arc<Parsed>>| all.iter().any(|parsed| !parsed.is_unclaimed);
+            match self.by_name.get(&name).filter(is_served) {
                 Some(all) => latest
                     .table
                     .hosts
@@ -219,7 +220,7 @@ impl Compiler {
         self.latest.config_map = self.nginx.findings.as_slice().into();
         self.latest.table.catch_all = (!self.nginx.findings.is_empty()).then(|| {
             let (name, class) = ("".into(), Arc::clone(&self.nginx.dialect.class));
-            Arc::new(Server { name, class, routes: Vec::new(), default: None, settings: None })
+            Arc::new(Server::new(name, class, Vec::new(), None))
         });
         self.latest.table.rejects_unknown_names = self.nginx.rejects_unknown_names;
         self.latest.table.proxy_protocol.clone_from(&self.nginx.proxy_protocol);
@@ -255,6 +256,9 @@ impl Compiler {
         known: Option<&Arc<Parsed>>,
     ) -> Entry {
         match class::flavor(ingress, classes, &self.options) {
+            Err(class::NO_CLASS) if ingress.may_protect => {
+                Entry::Parsed(Arc::new(Parsed::unclaimed(ingress, &self.weft, &self.ignored)))
+            }
             Err(class) => Entry::Foreign(Arc::clone(ingress), class.to_owned()),
             Ok(flavor) if flavor.is_nginx() && !self.options.serves_nginx => {
                 Entry::Foreign(Arc::clone(ingress), flavor.name().to_owned())
@@ -263,10 +267,11 @@ impl Compiler {
                 let dialect = if flavor.is_nginx() { &self.nginx.dialect } else { &self.weft };
                 let known = known.filter(|known| {
                     Arc::ptr_eq(&known.ingress, ingress)
+                        && !known.is_unclaimed
                         && known.flavor == flavor
                         && Arc::ptr_eq(&known.dialect, dialect)
                 });
-                Entry::Served(known.cloned().unwrap_or_else(|| {
+                Entry::Parsed(known.cloned().unwrap_or_else(|| {
                     Arc::new(Parsed::new(ingress, flavor, dialect, &self.ignored))
                 }))
             }

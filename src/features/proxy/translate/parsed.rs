@@ -24,6 +24,7 @@ pub(crate) struct Parsed {
     pub(super) annotated: Annotated,
     /// Why all routes return an error.
     pub(super) fault: Option<Arc<str>>,
+    pub(super) is_unclaimed: bool,
     created: Option<Timestamp>,
     /// The matcher of each path as a regular expression, and its error. Compiled on first use.
     patterns: OnceLock<Vec<(Matcher, Option<String>)>>,
@@ -47,6 +48,7 @@ impl Parsed {
             dialect: Arc::clone(dialect),
             annotated,
             fault,
+            is_unclaimed: false,
             created: ingress.created.as_ref().and_then(|text| text.parse().ok()),
             patterns: OnceLock::new(),
         };
@@ -63,6 +65,22 @@ impl Parsed {
             patterns.filter_map(|(ix, _)| parsed.patterns()[ix].1.clone()).collect();
         parsed.errors.extend(invalid);
         parsed
+    }
+
+    /// Parses a protected Ingress that is not served because it has no class. It closes its paths on
+    /// the hosts of served Ingresses, whose shorter paths would otherwise expose its backends.
+    pub(super) fn unclaimed(
+        ingress: &Arc<Ingress>,
+        dialect: &Arc<Dialect>,
+        ignored: &Ignored,
+    ) -> Self {
+        let fault = format!(
+            "Ingress {} has an access control but no class, so its paths return 503; set its \
+             ingressClassName",
+            ingress.id
+        );
+        let parsed = Self::new(ingress, Flavor::Weft, dialect, ignored);
+        Self { fault: Some(fault.into()), is_unclaimed: true, ..parsed }
     }
 
     /// Returns the Services, Secrets and ConfigMaps that it names.
@@ -106,8 +124,14 @@ impl Parsed {
         let guards_host = |finding: &&Finding| {
             finding.blocks && known::is_in(known::GUARDS_OF_HOST, finding.name())
         };
-        let finding = self.findings().iter().find(guards_host)?;
-        Some(format!("Ingress {} closes the host: {}", self.ingress.id, describe(finding)))
+        let why = match self.findings().iter().find(guards_host) {
+            Some(finding) => describe(finding),
+            None => {
+                let lacks_paths = self.ingress.rules.iter().any(|rule| rule.lacks_paths);
+                self.errors.first().filter(|_| self.ingress.may_protect && lacks_paths)?.clone()
+            }
+        };
+        Some(format!("Ingress {} closes the host: {why}", self.ingress.id))
     }
 
     pub(super) fn paths(&self) -> impl Iterator<Item = (&Arc<str>, &IngressPath)> {

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use foldhash::HashMap;
 use objects::cluster::ObjectName;
-use objects::cluster::gateway::Protection;
+use objects::cluster::gateway::{Key, Protection, Rule};
 
 /// The arguments of `--ignore-foreign`.
 #[derive(Debug, Clone, Default)]
@@ -45,6 +45,13 @@ impl Protections {
             }
         }
         Self { by_name, ignored }
+    }
+
+    /// Whether a rule has an access control: one of its filters, or another implementation's.
+    pub(super) fn guard(&self, route: &Key, rule: &Rule) -> bool {
+        let section = rule.name.as_deref().unwrap_or_default();
+        let foreign = self.of(route.kind.as_str(), &route.id, section);
+        rule.may_protect || foreign.iter().any(|protection| !self.ignored.has(&protection.name))
     }
 
     /// Returns those of an object's listener or rule.

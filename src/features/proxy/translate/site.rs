@@ -21,6 +21,11 @@ use crate::routing::table::{Host, Site};
 /// Builds the entry for `name`. The Ingresses are sorted by age, and the oldest wins any conflict.
 pub(super) fn build(name: &Arc<str>, all: &[Arc<Parsed>], lookup: &mut Lookup<'_>) -> Host {
     let all: Vec<&Parsed> = all.iter().map(Arc::as_ref).collect();
+    let unclaimed = all.iter().filter(|parsed| parsed.is_unclaimed);
+    for fault in unclaimed.filter_map(|parsed| parsed.fault.as_deref()) {
+        all.iter().for_each(|parsed| lookup.warn(parsed, fault.to_owned()));
+    }
+
     let (owners, canaries): (Vec<&Parsed>, Vec<&Parsed>) = all
         .iter()
         .filter(|parsed| parsed.hosts().any(|host| host == &**name))
@@ -187,13 +192,8 @@ impl<'a> Build<'a, '_> {
         routes.sort_by_cached_key(paths::rank);
         routes.shrink_to_fit();
         let default = self.default(&owners, &routes).map(Box::new);
-        let mut server = Server {
-            name: Arc::clone(name),
-            class: Arc::clone(&leader.policy().class),
-            routes,
-            default,
-            settings: None,
-        };
+        let class = Arc::clone(&leader.policy().class);
+        let mut server = Server::new(Arc::clone(name), class, routes, default);
         server.settings = self.settings(&owners, &server).map(Box::new);
         server
     }

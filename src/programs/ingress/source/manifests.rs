@@ -236,9 +236,10 @@ impl OwnObjects {
                 (object.key.id.clone(), GatewayObject { object: Arc::new(object), options })
             }));
             // An error can leave nothing of an object, whose previous version must then stay too.
-            let invalid = own.iter().filter(|(_, own)| !own.object.errors.is_empty()).count();
-            let is_any_lost =
-                titles().filter(|title| title.kind == kind.as_str()).count() > invalid;
+            let invalid = own.iter().filter(|(_, own)| !own.object.errors.is_empty());
+            let invalid = BTreeSet::from_iter(invalid.map(|(id, _)| &*id.name));
+            let mut refused = titles().filter(|title| title.kind == kind.as_str());
+            let is_any_lost = refused.any(|title| !invalid.contains(title.name.as_str()));
             definitions.set_file(
                 &(Arc::clone(&file.0), keeps_missing || is_any_lost),
                 own,
@@ -369,6 +370,59 @@ mod tests {
         assert!(is_closed(file("policy.yaml", "{")));
         assert!(!is_closed(Found::Gone { file: "policy.yaml".into() }));
         assert!(is_closed(file("policy.yaml", policy.trim_end_matches('}'))));
+    }
+
+    #[test]
+    fn a_cluster_serves_an_ingress_without_a_class_only_by_a_default_class() {
+        let file = |file: &str, text: &str| Found::Text { file: file.into(), text: text.into() };
+        let ingress = |name: &str, annotations: &str, class: &str| {
+            let text = format!(
+                "{{apiVersion: networking.k8s.io/v1, kind: Ingress, metadata: {{name: {name}, annotations: {{{annotations}}}}}, \
+                 spec: {{{class} rules: [{{host: a.test, http: {{paths: [{{path: /{name}, pathType: Prefix, \
+                 backend: {{service: {{name: a, port: {{number: 80}}}}}}}}]}}}}]}}}}"
+            );
+            file(&format!("{name}.yaml"), &text)
+        };
+        let login = "nginx.ingress.kubernetes.io/auth-url: 'http://auth.test/'";
+        let class = "{apiVersion: networking.k8s.io/v1, kind: IngressClass, spec: {controller: weft.io/ingress}, \
+            metadata: {name: weft, annotations: {ingressclass.kubernetes.io/is-default-class: 'true'}}}";
+
+        let options = Options { is_cluster: true, ..Options::default() };
+        let mut running = (start().0, Compiler::new(options));
+        let alone =
+            report(&mut running, vec![ingress("open", "", ""), ingress("admin", login, "")]);
+        assert!(alone.starts_with("[]") && alone.matches("(none)").count() == 2, "{alone}");
+
+        let beside = report(&mut running, vec![ingress("shop", "", "ingressClassName: weft,")]);
+        assert!(beside.contains("error: Some(\"Ingress default/admin has an access"), "{beside}");
+        assert!(!beside.contains("/open\", kind"), "{beside}");
+
+        let served = report(&mut running, vec![file("class.yaml", class)]);
+        assert!(served.contains("/open\", kind") && !served.contains("no class"), "{served}");
+    }
+
+    #[test]
+    fn an_unattached_login_closes_its_paths_until_its_parent_exists() {
+        let file = |file: &str, text: &str| Found::Text { file: file.into(), text: text.into() };
+        let gateway = |name: &str, port: u16| {
+            let text = format!(
+                "{{apiVersion: gateway.networking.k8s.io/v1, kind: Gateway, metadata: {{name: {name}}}, \
+                 spec: {{gatewayClassName: weft, listeners: [{{name: a, port: {port}, protocol: HTTP}}]}}}}"
+            );
+            file(&format!("{name}.yaml"), &text)
+        };
+        let route = "{apiVersion: gateway.networking.k8s.io/v1, kind: HTTPRoute, metadata: {name: admin}, \
+            spec: {parentRefs: [{name: inner}], rules: [{filters: [{type: ExternalAuth, \
+            externalAuth: {protocol: HTTP, backendRef: {name: auth, port: 80}}}]}]}}";
+
+        let mut running = start();
+        let mut is_closed =
+            |found| report(&mut running, vec![found]).contains("keeps it from this listener");
+        assert!(!is_closed(file("route.yaml", route)));
+        assert!(is_closed(gateway("edge", 80)));
+        assert!(!is_closed(gateway("inner", 81)));
+        assert!(is_closed(Found::Gone { file: "inner.yaml".into() }));
+        assert!(!is_closed(Found::Gone { file: "route.yaml".into() }));
     }
 
     #[test]

@@ -180,11 +180,16 @@ pub struct ListenerSet {
 }
 
 /// A route of any kind.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Route {
     pub parents: Vec<ParentRef>,
     /// An empty name stands for all hosts. There are none only if the field cannot be read.
     pub hostnames: Vec<Arc<str>>,
+    /// What its invalid host names stand for, which may be
+    /// [`UNKNOWN_HOST`](super::parse::ingress::UNKNOWN_HOST).
+    pub meant_hostnames: Vec<Arc<str>>,
+    /// Whether a parent is missing because it cannot be read.
+    pub lacks_parents: bool,
     pub rules: Vec<Rule>,
 }
 

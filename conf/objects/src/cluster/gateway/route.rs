@@ -17,23 +17,18 @@ pub struct ParentRef {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Rule {
     pub name: Option<Arc<str>>,
-    /// The valid matches. A rule that [may protect](Self::may_protect) its requests also has what
-    /// can be read of the invalid ones.
+    /// The valid matches.
     pub matches: Vec<Match>,
+    /// What can be read of the paths of the invalid matches.
+    pub meant_paths: Vec<PathMatch>,
     pub filters: Vec<Filter>,
     pub backends: Vec<BackendRef>,
     pub timeouts: Timeouts,
     /// If not, filters or backends may be missing, so it must not forward anything.
     pub is_valid: bool,
-}
-
-impl Rule {
-    /// Whether its requests must not fall through to a rule without its filters.
-    pub fn may_protect(&self) -> bool {
-        let mut filters =
-            self.filters.iter().chain(self.backends.iter().flat_map(|backend| &backend.filters));
-        filters.any(|filter| matches!(filter, Filter::ExternalAuth(_) | Filter::Extension(_)))
-    }
+    /// Whether it has ExternalAuth or ExtensionRef, even an invalid one. Its requests must then not
+    /// fall through to another rule.
+    pub may_protect: bool,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]

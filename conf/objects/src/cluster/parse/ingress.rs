@@ -4,12 +4,15 @@
 //! Ingress keeps the paths that can be read, so that the proxy can block them. Otherwise requests
 //! would fall through to a shorter path without its access controls.
 
+pub(super) mod repair;
+
 use std::net::IpAddr;
 use std::sync::Arc;
 
+pub use self::repair::UNKNOWN_HOST;
 use super::meta::{Meta, meta};
 use super::reader::{Fields, Findings, Item, Report};
-use super::tree::Node;
+use super::tree::{Entry, Node};
 use super::{ApiObject, FieldProblem, Origin};
 use crate::cluster::gateway::is_protective;
 use crate::cluster::names;
@@ -76,6 +79,8 @@ pub struct Ingress {
     pub tls: Box<[IngressTls]>,
     /// The IP addresses and host names in the status.
     pub addresses: Box<[Box<str>]>,
+    /// Whether an annotation may restrict access. Invalid hosts and paths are then repaired.
+    pub may_protect: bool,
     /// Validation errors. If there are any, the other fields may be incomplete.
     pub problems: Box<[FieldProblem]>,
     /// Warnings.
@@ -86,10 +91,12 @@ pub struct Ingress {
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct IngressRule {
-    /// A DNS name, a wildcard such as `*.example.com`, or empty for all hosts.
+    /// A DNS name, a wildcard such as `*.example.com`, empty for all hosts, or [`UNKNOWN_HOST`].
     pub host: Arc<str>,
     /// `http.paths`.
     pub paths: Box<[IngressPath]>,
+    /// Whether a path is missing because it cannot be read.
+    pub lacks_paths: bool,
 }
 
 /// One path of a rule.
@@ -207,14 +214,43 @@ fn read_ingress(
     is_beta: bool,
     report: Report,
 ) -> (Option<Ingress>, Vec<FieldProblem>) {
-    let ingress = report.root(node).fields().and_then(|object| ingress(object, is_beta));
+    let form = Form { is_beta, may_protect: repair::has_field(node, is_access_control) };
+    let read = |node: &Node, report: &Report| ingress(report.root(node).fields()?, form);
+
+    let mut ingress = read(node, &report);
+    let is_empty = |found: &Ingress| found.rules.is_empty() && found.default_backend.is_none();
+    if form.may_protect && ingress.as_ref().is_none_or(is_empty) {
+        let repaired = read(&repair::object(node), &Report::new(Origin::File));
+        let repaired = repaired.filter(|repaired| !repaired.rules.is_empty());
+        ingress = match (ingress, repaired) {
+            (Some(found), Some(repaired)) => Some(Ingress { rules: repaired.rules, ..found }),
+            (None, Some(mut repaired)) => {
+                repaired.id.name = repair::name(node);
+                Some(repaired)
+            }
+            (found, None) => found,
+        };
+    }
+
     let Findings { problems, notes, .. } = report.finish();
     let complete =
         |ingress| Ingress { problems: problems[..].into(), notes: notes.into(), ..ingress };
     (ingress.map(complete), problems)
 }
 
-fn ingress(mut object: Fields<'_>, is_beta: bool) -> Option<Ingress> {
+fn is_access_control(entry: &Entry) -> bool {
+    is_protective(&entry.key, entry.value.as_text().unwrap_or("true"))
+}
+
+/// How the rules of an Ingress are read.
+#[derive(Debug, Clone, Copy)]
+struct Form {
+    is_beta: bool,
+    may_protect: bool,
+}
+
+fn ingress(mut object: Fields<'_>, form: Form) -> Option<Ingress> {
+    let Form { is_beta, may_protect } = form;
     object.pass(&["kind"]);
     if let Some(item) = object.get("apiVersion").filter(|_| is_beta) {
         item.note("deprecated, and removed in Kubernetes 1.22; use networking.k8s.io/v1");
@@ -239,6 +275,7 @@ fn ingress(mut object: Fields<'_>, is_beta: bool) -> Option<Ingress> {
         rules: Box::default(),
         tls: Box::default(),
         addresses: addresses(&mut object),
+        may_protect,
         problems: Box::default(),
         notes: Box::default(),
     };
@@ -250,7 +287,7 @@ fn ingress(mut object: Fields<'_>, is_beta: bool) -> Option<Ingress> {
         if rules.is_empty() && ingress.default_backend.is_none() {
             spec.refuse("rules", format!("Required value: specify rules or {default}"));
         }
-        ingress.rules = rules.iter().filter_map(|item| rule(item, is_beta)).collect();
+        ingress.rules = rules.iter().filter_map(|item| rule(item, form)).collect();
         ingress.tls = spec.list("tls", LIST_MAX).iter().filter_map(tls).collect();
         // If its rules are invalid or misspelled, the default backend must not cover all hosts.
         if ingress.rules.is_empty() && (!rules.is_empty() || spec.has_unknown()) {
@@ -283,28 +320,35 @@ fn addresses(object: &mut Fields<'_>) -> Box<[Box<str>]> {
     entries.iter().filter_map(address).collect()
 }
 
-fn rule(item: &Item<'_>, is_beta: bool) -> Option<IngressRule> {
+fn rule(item: &Item<'_>, form: Form) -> Option<IngressRule> {
     if item.is_null() {
-        return Some(IngressRule { host: "".into(), paths: Box::default() });
+        return Some(IngressRule { host: "".into(), paths: Box::default(), lacks_paths: false });
     }
     let mut fields = item.fields()?;
     let written = fields.get("host").filter(|item| item.text() != Some(""));
-    let mut paths = Box::default();
+    let mut paths = Box::<[IngressPath]>::default();
+    let mut lacks_paths = fields.get("http").is_some() || fields.has_unknown();
     if let Some(mut http) = fields.map("http") {
-        let items = http.need("paths").map(|item| item.list(LIST_MAX)).unwrap_or_default();
+        let list = http.need("paths");
+        let items = list.as_ref().map(|item| item.list(LIST_MAX)).unwrap_or_default();
         if items.is_empty() {
             http.tolerate("paths", "must not be empty");
         }
-        paths = items.iter().filter_map(|item| path(item, is_beta)).collect();
+        paths = items.iter().filter_map(|item| path(item, form)).collect();
+        let is_empty = list.is_some_and(|list| list.is_empty_list());
+        lacks_paths = paths.len() < items.len() || (items.is_empty() && !is_empty);
         http.finish();
     }
     let host = match written {
-        Some(item) => rule_host(&item),
+        Some(item) => {
+            rule_host(&item).or_else(|| form.may_protect.then(|| repair::host(item.node())))
+        }
         // A misspelled `host` must not make the rule match all hosts.
-        None => (!fields.has_unknown()).then(|| "".into()),
+        None if fields.has_unknown() => form.may_protect.then(|| UNKNOWN_HOST.into()),
+        None => Some("".into()),
     };
     fields.finish();
-    Some(IngressRule { host: host?, paths })
+    Some(IngressRule { host: host?, paths, lacks_paths })
 }
 
 fn rule_host(item: &Item<'_>) -> Option<Arc<str>> {
@@ -325,7 +369,7 @@ fn host(item: &Item<'_>) -> Option<Arc<str>> {
     Some(host)
 }
 
-fn path(item: &Item<'_>, is_beta: bool) -> Option<IngressPath> {
+fn path(item: &Item<'_>, Form { is_beta, may_protect }: Form) -> Option<IngressPath> {
     const TYPES: [(&str, PathType); 3] = [
         ("Exact", PathType::Exact),
         ("Prefix", PathType::Prefix),
@@ -350,7 +394,12 @@ fn path(item: &Item<'_>, is_beta: bool) -> Option<IngressPath> {
             if kind != PathType::ImplementationSpecific {
                 item.tolerate_unless(normalized_path);
             }
-            item.checked(check)
+            let absolute = || {
+                check(&format!("/{}", item.text()?.trim_start_matches(['^', '/'])))
+                    .ok()
+                    .filter(|_| may_protect)
+            };
+            item.checked(check).or_else(absolute)
         }
         None if fields.has_unknown() => None,
         None if kind == PathType::ImplementationSpecific => Some("/".into()),

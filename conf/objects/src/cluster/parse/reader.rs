@@ -56,6 +56,10 @@ impl Report {
         }
     }
 
+    pub(crate) fn has_errors(&self) -> bool {
+        self.error_count.get() > 0
+    }
+
     fn tolerate(&self, line: usize, field: String, reason: &str) {
         if self.origin == Origin::File {
             let reason = format!("invalid in Kubernetes: {reason}");
@@ -136,6 +140,10 @@ impl<'n> Item<'n> {
             self.note(problem.reason);
         }
         found
+    }
+
+    pub(crate) fn node(&self) -> &'n Node {
+        self.node
     }
 
     pub(crate) fn origin(&self) -> Origin {

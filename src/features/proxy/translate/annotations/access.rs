@@ -111,6 +111,7 @@ pub(crate) fn external_auth(
     let mut problem = None;
     let auth = reader.get(&name("url"), |text| {
         auth_url(text, variables, subject.has_exact_hosts)
+            .map(|auth| ExternalAuth { url: text.into(), ..auth })
             .inspect_err(|why| problem = Some(why.clone()))
     });
     let is_on = reader.has(&name("url")) || reader.has_default(&name("url"));

@@ -245,13 +245,13 @@ fn rewrite(reader: &mut Reader<'_>) -> Option<Box<Rewrite>> {
 }
 
 fn redirects(reader: &mut Reader<'_>, is_nginx: bool) -> Redirects {
-    let https =
-        match (reader.is_on("force-ssl-redirect"), reader.flag("ssl-redirect").unwrap_or(is_nginx))
-        {
-            (true, _) => HttpsRedirect::Always,
-            (false, true) => HttpsRedirect::WithTls,
-            (false, false) => HttpsRedirect::Never,
-        };
+    let https = match (reader.is_on("force-ssl-redirect"), reader.flag("ssl-redirect")) {
+        (true, _) => HttpsRedirect::Always,
+        (false, Some(true)) => HttpsRedirect::WithTls,
+        (false, Some(false)) => HttpsRedirect::Never,
+        (false, None) if is_nginx => HttpsRedirect::WithTls,
+        (false, None) => HttpsRedirect::ForLogin,
+    };
     let variables = reader.variables;
     let mut read = |name: &str, default| {
         let target = reader.get(name, |text| values::location(text, variables));

@@ -7,8 +7,10 @@ use foldhash::HashMap;
 use objects::cluster::gateway::{
     self as api, GROUP, Key, Kind, ListenerProtocol, ParentRef, Protection, Spec,
 };
+use objects::cluster::parse::ingress::UNKNOWN_HOST;
 use objects::cluster::{ClusterState, ObjectName};
 
+use super::closures::{self, Missed};
 use super::parents::{ListenerEdit, Parent, Parents, admits};
 use super::parsed::Parsed;
 use super::resolve::Resolver;
@@ -29,8 +31,15 @@ pub(super) struct Attachment {
     is_refused: bool,
 }
 
-/// A parent and the index of its listener, with the route's host keys there.
-type Place = ((Key, usize), HostKeys);
+#[derive(Debug)]
+struct Place {
+    parent: Key,
+    /// The index of the parent's listener.
+    slot: usize,
+    hosts: HostKeys,
+    /// Whether the listener has only [stand-ins](closures) for these hosts.
+    is_closure: bool,
+}
 
 type HostKeys = Box<[Arc<str>]>;
 
@@ -45,18 +54,26 @@ impl Attachment {
         let mut attachment =
             Self { parsed, services: Box::default(), places: Vec::new(), is_refused: false };
         let (mut status, mut foreign) = (Status::default(), None);
+        let mut missed = Missed::new(spec);
         for reference in &spec.parents {
             let target = &reference.target;
             let key = parent_key(reference);
             let object = key.as_ref().and_then(|key| resolver.objects.gateways.get(key));
+            let at = key.as_ref().and_then(|key| parents.index.get(key)).copied();
+            let route = (&attachment.parsed.object.key, spec);
+            let is_placed = at.is_some_and(|(gateway, parent)| {
+                let parent = &parents.gateways[gateway].parents[parent];
+                takes_all(parent, route, reference, &resolver.objects.state)
+            });
+            if !is_placed {
+                missed.add(reference, key.as_ref(), &resolver.objects.gateways);
+            }
+
             let is_served = |id: &ObjectName| {
                 parents.index.contains_key(&Key { kind: Kind::Gateway, id: id.clone() })
             };
-            let conditions = match (
-                key.as_ref().and_then(|key| parents.index.get(key)),
-                object.map(|object| &object.spec),
-            ) {
-                (Some(&at), _) => attachment.add(
+            let conditions = match (at, object.map(|object| &object.spec)) {
+                (Some(at), _) => attachment.add(
                     (spec, reference),
                     (parents, at),
                     (policies, resolver),
@@ -79,6 +96,9 @@ impl Attachment {
             status.parents.push(ParentStatus::new(reference, conditions));
         }
         status.warnings.extend(spec.parents.is_empty().then(|| "it has no parentRefs".to_owned()));
+        if attachment.parsed.object.key.kind.is_http() && !missed.is_empty() {
+            attachment.close(spec, &missed, (parents, resolver), &mut status.warnings);
+        }
         status.skipped =
             foreign.filter(|_| status.parents.is_empty() && status.warnings.is_empty());
         status.parents.shrink_to_fit();
@@ -122,9 +142,9 @@ impl Attachment {
         };
         let usual = resolve(route.kind.is_http(), &[]);
         for (slot_ix, hosts) in selected.iter().flatten() {
-            let (slot, at) = (&mut parent.slots[*slot_ix], (parent.object.key.clone(), *slot_ix));
+            let slot = &mut parent.slots[*slot_ix];
             // Two references may select the same listener.
-            if self.places.iter().all(|(known, _)| *known != at) {
+            if self.hosts_on(&parent.object.key, *slot_ix).is_none() {
                 let Key { kind, id } = &parent.object.key;
                 let mut inherited = protections.of(kind.as_str(), id, &slot.spec.name);
                 inherited.extend(&of_gateway);
@@ -134,7 +154,12 @@ impl Attachment {
                     .then(|| resolve(terminates || route.kind.is_http(), &inherited));
                 slot.attach(&parsed.object, hosts, own.as_ref().unwrap_or(&usual));
                 slot.attached_routes += usize::from(rejection.is_none());
-                self.places.push((at, hosts.clone()));
+                self.places.push(Place {
+                    parent: parent.object.key.clone(),
+                    slot: *slot_ix,
+                    hosts: hosts.clone(),
+                    is_closure: false,
+                });
             }
         }
         self.is_refused |= selected.is_err();
@@ -152,12 +177,59 @@ impl Attachment {
         conditions
     }
 
+    /// Closes the requests of the route's protected rules on the listeners that it has missed.
+    fn close(
+        &mut self,
+        spec: &api::Route,
+        missed: &Missed,
+        (parents, resolver): (&mut Parents, &Resolver<'_>),
+        warnings: &mut Vec<String>,
+    ) {
+        let entries = closures::entries((&self.parsed, spec), resolver.protections);
+        if entries.is_empty() {
+            return;
+        }
+        self.is_refused = true;
+
+        let route = Arc::clone(&self.parsed.object);
+        let names = [&spec.hostnames[..], &spec.meant_hostnames].concat();
+        let gateways = parents.gateways.iter_mut().filter(|gateway| missed.has(gateway.id()));
+        for parent in gateways.flat_map(|gateway| &mut gateway.parents) {
+            let key = parent.object.key.clone();
+            for ix in 0..parent.slots.len() {
+                let slot = &parent.slots[ix];
+                let attached = self.hosts_on(&key, ix).unwrap_or_default();
+                let mut hosts = intersection(&slot.spec.hostname, &names).into_vec();
+                hosts.retain(|host| !attached.contains(host));
+                if hosts.is_empty()
+                    || !closures::may_close(&route.key, parent, slot, &resolver.objects.state)
+                {
+                    continue;
+                }
+
+                warnings.push(format!(
+                    "the requests of its protected rules get 500 on the listener {}/{}",
+                    key.id, slot.spec.name
+                ));
+                parent.slots[ix].attach(&route, &hosts, &entries);
+                let hosts = hosts.into();
+                self.places.push(Place { parent: key.clone(), slot: ix, hosts, is_closure: true });
+            }
+        }
+    }
+
+    /// Returns the route's host keys on a listener, if it is there.
+    fn hosts_on(&self, parent: &Key, slot: usize) -> Option<&[Arc<str>]> {
+        let place = self.places.iter().find(|place| place.parent == *parent && place.slot == slot);
+        place.map(|place| &*place.hosts)
+    }
+
     pub(super) fn detach(&self, parents: &mut Parents) {
-        for ((key, slot), hosts) in &self.places {
+        for Place { parent: key, slot, hosts, is_closure } in &self.places {
             let (gateway, parent) = &parents.index[key];
             let slot = &mut parents.gateways[*gateway].parents[*parent].slots[*slot];
             slot.detach(&self.parsed.object, hosts);
-            slot.attached_routes -= usize::from(self.parsed.rejection().is_none());
+            slot.attached_routes -= usize::from(!is_closure && self.parsed.rejection().is_none());
         }
     }
 
@@ -165,7 +237,7 @@ impl Attachment {
     pub(super) fn follow(&mut self, edits: &HashMap<Key, ListenerEdit>) -> bool {
         let Spec::Route(spec) = &self.parsed.object.spec else { return false };
         let count = self.places.len();
-        self.places.retain_mut(|((parent, slot), _)| {
+        self.places.retain_mut(|Place { parent, slot, .. }| {
             edits.get(parent).and_then(|edit| edit.indexes[*slot]).map(|new| *slot = new).is_some()
         });
         let is_affected = |reference: &ParentRef| {
@@ -184,7 +256,8 @@ impl Attachment {
         &self,
         parents: &'p Parents,
     ) -> impl Iterator<Item = &'p ObjectName> {
-        self.places.iter().map(|((parent, _), _)| parents.gateways[parents.index[parent].0].id())
+        let attached = self.places.iter().filter(|place| !place.is_closure);
+        attached.map(|place| parents.gateways[parents.index[&place.parent].0].id())
     }
 }
 
@@ -197,6 +270,18 @@ fn parent_key(ParentRef { target, .. }: &ParentRef) -> Option<Key> {
 fn is_named(ParentRef { section, port, .. }: &ParentRef, listener: &api::Listener) -> bool {
     section.as_ref().is_none_or(|name| *name == listener.name)
         && port.is_none_or(|port| port == listener.port)
+}
+
+/// Whether a parent takes the route for all its hosts, on listeners that have not lost a conflict.
+fn takes_all(
+    parent: &Parent,
+    (route, spec): (&Key, &api::Route),
+    reference: &ParentRef,
+    state: &ClusterState,
+) -> bool {
+    let selected = select(parent, (route, spec), reference, state);
+    spec.meant_hostnames.is_empty()
+        && selected.is_ok_and(|all| all.iter().all(|(ix, _)| parent.slots[*ix].listener.is_some()))
 }
 
 /// Returns the indexes of the listeners that take the route, each with the route's host keys there.
@@ -240,7 +325,11 @@ fn intersection(listener: &str, route: &[Arc<str>]) -> HostKeys {
     let covers = |wide: &str, narrow: &str| covering_keys(narrow).any(|key| key == wide);
     let listener = host_key(listener);
     let common = route.iter().map(|name| host_key(name)).filter_map(|own| {
-        if covers(listener, own) { Some(own) } else { covers(own, listener).then_some(listener) }
+        if own == UNKNOWN_HOST || covers(listener, own) {
+            Some(own)
+        } else {
+            covers(own, listener).then_some(listener)
+        }
     });
     BTreeSet::from_iter(common).into_iter().map(Arc::from).collect()
 }

@@ -46,26 +46,37 @@ pub(super) fn selector(written: &Match) -> Result<Selector, String> {
     Ok(Selector { path, conditions, rank })
 }
 
-/// Returns a selector for at least the requests that an invalid match was meant for.
-pub(super) fn widened(written: &Match) -> Option<Selector> {
-    let of_path = |path| {
-        selector(&Match { path, headers: Vec::new(), query: Vec::new(), ..written.clone() }).ok()
-    };
-    of_path(written.path.clone()).or_else(|| {
-        let PathMatch::Whole(pattern) = &written.path else {
-            return of_path(PathMatch::Grpc { service: None, method: None });
-        };
-        let start = pattern.text.trim_start_matches('^').split(METACHARACTERS).next()?;
-        let mut wide = Selector {
-            path: Matcher::Text(key(start)),
-            ..of_path(PathMatch::Prefix(start.into()))?
-        };
-        // It keeps its rank, unless it would then close all other routes of the host.
-        if start.len() > 1 {
-            (wide.rank.kind, wide.rank.sizes.0[0]) = (MatchKind::Regex, pattern.text.len());
+/// Returns a selector for at least the requests that an invalid match with this path was meant for.
+/// It precedes all valid ones, because it might have preceded any.
+pub(super) fn widened(written: &PathMatch) -> Selector {
+    let path = match written {
+        PathMatch::Prefix(text) | PathMatch::Whole(TextMatch { text, .. }) => literal_start(text),
+        PathMatch::Grpc { service, .. } => {
+            let exact = service.as_ref().filter(|service| !service.is_regex);
+            let name = exact.map_or("", |service| service.text.trim_start_matches('.'));
+            Matcher::Elements(format!("/{name}").into())
         }
-        Some(wide)
-    })
+    };
+
+    let rank = Rank { kind: MatchKind::Invalid, sizes: Reverse([path.text().len(), 0, 0, 0]) };
+    let is_grpc = matches!(written, PathMatch::Grpc { .. });
+    let conditions = Conditions { is_grpc, method: None, headers: Vec::new(), query: Vec::new() };
+    Selector { path, conditions, rank }
+}
+
+/// Matches the start that all paths of `text` have, whether it is a prefix or a regular expression.
+fn literal_start(text: &str) -> Matcher {
+    let text = text.trim_start_matches('^');
+    let Some(end) = text.find(METACHARACTERS) else { return Matcher::Elements(key(text)) };
+
+    let (start, rest) = text.split_at(end);
+    let has_alternative = rest.split('(').next().is_some_and(|outside| outside.contains('|'));
+    let mut start = if has_alternative { "" } else { start }.to_owned();
+    // The character before one of these is optional.
+    if rest.starts_with(['?', '*', '{']) {
+        start.pop();
+    }
+    Matcher::Text(key(&start))
 }
 
 fn expected(all: &[(Arc<str>, TextMatch)]) -> Result<Vec<(Arc<str>, Expected)>, String> {
@@ -105,5 +116,22 @@ fn grpc_path(service: Option<&TextMatch>, method: Option<&TextMatch>) -> Result<
         (Some(service), None) => Ok(Matcher::Elements(format!("/{service}").into())),
         (None, None) if service.is_none() => Ok(Matcher::Elements("/".into())),
         (None, _) => path_pattern(&format!("/{}/{}", pattern(service)?, pattern(method)?)),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_invalid_pattern_keeps_only_what_all_its_paths_start_with() {
+        for (text, start) in [
+            ("^/admin/(a|b", "/admin/"),
+            ("/admins?(", "/admin"),
+            ("/admin|/private(", ""),
+            ("(?i)/admin(", ""),
+        ] {
+            assert_eq!(literal_start(text).text(), start, "{text}");
+        }
     }
 }

@@ -4,6 +4,7 @@
 //! change may affect are attached again.
 
 mod attach;
+mod closures;
 mod conditions;
 mod conflicts;
 mod matches;

@@ -39,6 +39,8 @@ pub(super) struct Parsed {
 pub(super) struct ParsedRule {
     pub(super) name: Arc<str>,
     pub(super) selectors: Vec<Arc<Selector>>,
+    /// The stand-ins for the invalid matches. They apply only if the rule has an access control.
+    pub(super) widened: Vec<Arc<Selector>>,
     pub(super) policy: Arc<Policy>,
     /// Why the rule rejects all that it matches.
     pub(super) problem: Option<Problem>,
@@ -56,13 +58,13 @@ impl Parsed {
         let parse = |(ix, rule): (usize, &api::Rule)| {
             let mut problem = invalidity(object, ix, rule);
             let mut selectors = Vec::with_capacity(rule.matches.len());
+            let mut widened =
+                Vec::from_iter(rule.meant_paths.iter().map(matches::widened).map(Arc::new));
             for written in &rule.matches {
                 match matches::selector(written) {
                     Ok(selector) => selectors.push(Arc::new(selector)),
                     Err(why) => {
-                        selectors.extend(
-                            matches::widened(written).filter(|_| rule.may_protect()).map(Arc::new),
-                        );
+                        widened.push(Arc::new(matches::widened(&written.path)));
                         problem = Some(Problem::new(
                             "UnsupportedValue",
                             format!("spec.rules[{ix}]: {why}"),
@@ -89,7 +91,7 @@ impl Parsed {
                 let affinity = affinity(session, &format!("{name}/{rule_name}"));
                 policy.balance = Balance::Cookie(Box::new(affinity));
             }
-            ParsedRule { name: rule_name, selectors, policy: Arc::new(policy), problem }
+            ParsedRule { name: rule_name, selectors, widened, policy: Arc::new(policy), problem }
         };
         let rules = spec.rules.iter().enumerate().map(parse).collect();
         Self { object: Arc::clone(object), options: options.clone(), name, responses, rules }
@@ -206,7 +208,7 @@ mod tests {
         ] {
             let timeouts = api::Timeouts { request, backend_request: None };
             let rules = vec![api::Rule { timeouts, is_valid: true, ..api::Rule::default() }];
-            let spec = api::Route { parents: Vec::new(), hostnames: Vec::new(), rules };
+            let spec = api::Route { rules, ..api::Route::default() };
             let object = Arc::new(Object {
                 key: api::Key { kind, id: ObjectName::new("a", "a") },
                 created: None,

@@ -58,8 +58,10 @@ impl Rules<'_, '_> {
                 shares.push((1, self.share(written, parsed, None)));
             }
             let rule = Arc::new(Rule { name: Arc::clone(&parsed.name), shares: shares.into() });
+            let is_guarded = self.resolver.protections.guard(self.route, written);
+            let widened = parsed.widened.iter().filter(|_| is_guarded);
             entries.extend(
-                parsed.selectors.iter().map(|selector| Entry {
+                parsed.selectors.iter().chain(widened).map(|selector| Entry {
                     selector: Arc::clone(selector),
                     rule: Arc::clone(&rule),
                 }),

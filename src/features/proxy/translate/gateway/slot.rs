@@ -85,13 +85,15 @@ impl Slot {
         let is_unusable = slot.kinds.is_empty() || certificates.as_ref().is_some_and(Vec::is_empty);
         let fault =
             slot.rejection.as_ref().or_else(|| slot.unresolved.as_ref().filter(|_| is_unusable));
-        let (name, class) = (Arc::clone(&spec.hostname), Arc::clone(class));
+        let mut server =
+            Server::new(Arc::clone(&spec.hostname), Arc::clone(class), Vec::new(), None);
+        server.settings = settings;
         let settings = ListenerSettings {
             name: format!("{}/{}", owner.id, spec.name),
             port: spec.port,
             protocol,
             certificates: certificates.unwrap_or_default(),
-            server: Server { name, class, routes: Vec::new(), default: None, settings },
+            server,
             fault: fault.map(|problem| problem.message.clone()),
         };
         slot.listener =
@@ -220,8 +222,8 @@ fn in_order(routes: &[Attached]) -> Box<[Entry]> {
 /// Returns by how many labels the route's own name for a host key is less specific, if it has one.
 fn breadth(route: &Object, host: &str) -> Option<usize> {
     let Spec::Route(spec) = &route.spec else { return None };
-    covering_keys(host)
-        .position(|key| !key.is_empty() && spec.hostnames.iter().any(|name| host_key(name) == key))
+    let names = || spec.hostnames.iter().chain(&spec.meant_hostnames);
+    covering_keys(host).position(|key| !key.is_empty() && names().any(|name| host_key(name) == key))
 }
 
 /// Returns the kinds of route that may attach, and the problem with any other that is listed.

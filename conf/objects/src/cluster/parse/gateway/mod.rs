@@ -13,6 +13,7 @@ mod values;
 
 pub(super) use self::protection::{is_policy, protections};
 use self::values::{line, map};
+use super::ingress::repair;
 use super::meta::meta;
 use super::reader::{Fields, Findings, Report};
 use super::tree::Node;
@@ -53,11 +54,34 @@ pub(super) fn read(
     if let Some(FieldProblem { line, field, reason }) = mistake {
         report.refuse(line, field, reason);
     }
-    let found = map(&report.root(node), |fields| object(kind, fields, options));
+    let mut found = map(&report.root(node), |fields| object(kind, fields, options));
+    if kind.is_http() && route::mentions_login(node) {
+        found = found.or_else(|| repaired(kind, node));
+        if report.has_errors() {
+            found.iter_mut().for_each(place_login);
+        }
+    }
     let Findings { problems, notes, .. } = report.finish();
     let [errors, warnings] =
         [&problems, &notes].map(|all| all.iter().map(ToString::to_string).collect());
     (found.map(|found| Object { errors, warnings, ..found }), problems)
+}
+
+/// Reads a route that has no usable name, namespace or `spec`.
+fn repaired(kind: Kind, node: &Node) -> Option<Object> {
+    let (copy, report) = (repair::object(node), Report::new(Origin::File));
+    let mut found = object(kind, &mut report.root(&copy).fields()?, &mut RouteOptions::new())?;
+    found.key.id.name = repair::name(node);
+    Some(found)
+}
+
+/// A route's login that is in none of its rules is misplaced, and may be meant for any of them.
+fn place_login(object: &mut Object) {
+    if let Spec::Route(route) = &mut object.spec
+        && !route.rules.iter().any(|rule| rule.may_protect)
+    {
+        route.rules.iter_mut().for_each(|rule| rule.may_protect = true);
+    }
 }
 
 fn object(kind: Kind, fields: &mut Fields<'_>, options: &mut RouteOptions) -> Option<Object> {

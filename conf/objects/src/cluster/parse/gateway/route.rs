@@ -6,14 +6,15 @@ use super::filter::{backend, filters};
 use super::options::options;
 use super::values::{
     LONG_LIST, SHORT_LIST, duration, hostname, line, map, maps, nested, number, optional,
-    reference, required_list, texts, token, unsupported,
+    reference, required_list, token, unsupported,
 };
 use crate::cluster::gateway::{
     BackendRef, GROUP, Key, Kind, Match, ParentRef, PathMatch, Route, RouteOptions, Rule,
     RuleOptions, TextMatch, Timeouts,
 };
-use crate::cluster::parse::ingress::normalized_path;
+use crate::cluster::parse::ingress::{UNKNOWN_HOST, normalized_path, repair};
 use crate::cluster::parse::reader::{Fields, Item};
+use crate::cluster::parse::tree::{Entry, Node};
 
 const PARENTS_MAX: usize = 32;
 const HOSTNAMES_MAX: usize = 1024;
@@ -24,14 +25,10 @@ const METHODS: [&str; 9] =
 
 pub(super) fn route(spec: &mut Fields<'_>, key: &Key, all_options: &mut RouteOptions) -> Route {
     unsupported(spec, &["useDefaultGateways"]);
-    let parents = maps(&spec.list("parentRefs", PARENTS_MAX), |fields| {
-        Some(ParentRef {
-            target: reference(fields, (GROUP, "Gateway"), &key.id.namespace)?,
-            has_namespace: fields.get("namespace").is_some(),
-            section: optional(fields, "sectionName", line),
-            port: fields.get("port").and_then(|item| item.port()),
-        })
-    });
+    let (parents, are_parents_valid) = spec
+        .get("parentRefs")
+        .map(|list| list.validated(|list| parents(list, key)))
+        .unwrap_or((Vec::new(), true));
     let items = if key.kind.is_http() {
         spec.list("rules", LONG_LIST)
     } else {
@@ -48,21 +45,78 @@ pub(super) fn route(spec: &mut Fields<'_>, key: &Key, all_options: &mut RouteOpt
         if own != RuleOptions::default() {
             all_options.insert(ix, own);
         }
-        Rule { is_valid, ..rule.unwrap_or_default() }
+        let rule = rule.unwrap_or_else(|| unreadable_rule(key.kind));
+        Rule { is_valid, may_protect: mentions_login(item.node()), ..rule }
     };
     let mut rules: Vec<Rule> = items.iter().enumerate().map(read).collect();
+
     let has_hosts = key.kind.is_http() || key.kind == Kind::TlsRoute;
     let written = has_hosts.then(|| spec.get("hostnames")).flatten();
-    let hostnames = match written.filter(|item| !item.is_empty_list()) {
-        Some(item) => texts(&item.list(HOSTNAMES_MAX), hostname),
+    let (hostnames, meant_hostnames) = match written.filter(|item| !item.is_empty_list()) {
+        Some(item) => hostnames(&item),
         // A misspelled field must not make the route match all hosts.
-        None if spec.has_unknown() => Vec::new(),
-        None => vec!["".into()],
+        None if spec.has_unknown() => (Vec::new(), vec![UNKNOWN_HOST.into()]),
+        None => (vec!["".into()], Vec::new()),
     };
-    if key.kind == Kind::HttpRoute && spec.get("rules").is_none() {
-        rules.push(Rule { matches: vec![match_all(key.kind)], is_valid: true, ..Rule::default() });
+
+    match spec.get("rules") {
+        None if key.kind == Kind::HttpRoute => {
+            let mut rule =
+                Rule { matches: vec![match_all(key.kind)], is_valid: true, ..Rule::default() };
+            // An unknown field may be the misspelled list.
+            rule.meant_paths.extend(spec.has_unknown().then(|| match_all(key.kind).path));
+            rules.push(rule);
+        }
+        Some(list) if key.kind.is_http() && rules.is_empty() && !list.is_empty_list() => {
+            rules.push(unreadable_rule(key.kind));
+        }
+        None | Some(_) => {}
     }
-    Route { parents, hostnames, rules }
+    Route { parents, lacks_parents: !are_parents_valid, hostnames, meant_hostnames, rules }
+}
+
+/// Whether ExternalAuth or ExtensionRef appears anywhere in `node`, as a field or as a type.
+pub(super) fn mentions_login(node: &Node) -> bool {
+    fn is_login(entry: &Entry) -> bool {
+        let is_name = |text: &str| {
+            ["ExternalAuth", "ExtensionRef"].iter().any(|name| name.eq_ignore_ascii_case(text))
+        };
+        is_name(&entry.key) || (entry.key == "type" && entry.value.as_text().is_some_and(is_name))
+    }
+    repair::has_field(node, is_login)
+}
+
+fn parents(list: &Item<'_>, key: &Key) -> Vec<ParentRef> {
+    maps(&list.list(PARENTS_MAX), |fields| {
+        Some(ParentRef {
+            target: reference(fields, (GROUP, "Gateway"), &key.id.namespace)?,
+            has_namespace: fields.get("namespace").is_some(),
+            section: optional(fields, "sectionName", line),
+            port: fields.get("port").and_then(|item| item.port()),
+        })
+    })
+}
+
+/// Returns the valid host names, and what the invalid ones stand for.
+fn hostnames(list: &Item<'_>) -> (Vec<Arc<str>>, Vec<Arc<str>>) {
+    let items = list.list(HOSTNAMES_MAX);
+    if items.is_empty() {
+        return (Vec::new(), vec![repair::host(list.node())]);
+    }
+
+    let mut valid = Vec::with_capacity(items.len());
+    let mut meant = Vec::new();
+    for item in items {
+        match item.name(hostname) {
+            Some(name) => valid.push(name),
+            None => meant.push(repair::host(item.node())),
+        }
+    }
+    (valid, meant)
+}
+
+fn unreadable_rule(kind: Kind) -> Rule {
+    Rule { meant_paths: vec![match_all(kind).path], ..Rule::default() }
 }
 
 fn rule(fields: &mut Fields<'_>, key: &Key) -> Rule {
@@ -83,20 +137,29 @@ fn rule(fields: &mut Fields<'_>, key: &Key) -> Rule {
         })
         .unwrap_or_default();
     }
-    let valid_match = |item: &Item<'_>| {
-        let (found, is_valid) =
-            item.validated(|item| map(item, |fields| Some(one_match(fields, key.kind))));
-        found.filter(|_| is_valid || rule.may_protect())
-    };
     let written = key.kind.is_http().then(|| fields.get("matches")).flatten();
-    rule.matches = match written.filter(|item| !item.is_empty_list()) {
-        Some(item) => item.list(LONG_LIST).iter().filter_map(valid_match).collect(),
+    match written.filter(|item| !item.is_empty_list()) {
+        Some(list) => add_matches(&list, key.kind, &mut rule),
         // A misspelled field must not make the rule match all requests.
-        None if fields.has_unknown() && !rule.may_protect() => Vec::new(),
-        None => vec![match_all(key.kind)],
-    };
+        None if fields.has_unknown() => rule.meant_paths.push(match_all(key.kind).path),
+        None => rule.matches.push(match_all(key.kind)),
+    }
     rule.matches.shrink_to_fit();
     rule
+}
+
+fn add_matches(list: &Item<'_>, kind: Kind, rule: &mut Rule) {
+    let items = list.list(LONG_LIST);
+    if items.is_empty() {
+        rule.meant_paths.push(match_all(kind).path);
+    }
+
+    for item in items {
+        match item.validated(|item| map(item, |fields| Some(one_match(fields, kind)))) {
+            (Some(found), true) => rule.matches.push(found),
+            (found, _) => rule.meant_paths.push(found.unwrap_or_else(|| match_all(kind)).path),
+        }
+    }
 }
 
 fn match_all(kind: Kind) -> Match {
