@@ -124,7 +124,7 @@ fn look_up<'r, 't>(
     };
 
     let usual = if first.class.is_nginx { EscapedSlash::Separator } else { EscapedSlash::Text };
-    let key = spellings::routed_key(&as_sent, usual, route_of)?;
+    let key = spellings::routed_key(as_sent.clone(), usual, route_of)?;
     let Found { server, route } = find(table, (host, first), &key, &|_| false)?;
     matched.server = Some(server);
 

@@ -80,7 +80,7 @@ fn find_for_preflight<'t>(
 fn find<'t>(listener: &'t Listener, request: &Request<'_>) -> Result<Option<&'t Entry>, Reply> {
     let entry_of = |key: &str, is_loose: IsLoose<'_, Entry>| listener.find(request, key, is_loose);
     let as_sent = match_key(&request.path);
-    let key = spellings::routed_key(&as_sent, EscapedSlash::Separator, entry_of)?;
+    let key = spellings::routed_key(as_sent.clone(), EscapedSlash::Separator, entry_of)?;
 
     let mut found = entry_of(&key, &|_| false)?;
     if found.is_none() && key != as_sent {

@@ -40,19 +40,19 @@ pub(super) enum EscapedSlash {
 
 /// Returns the form of a [match key](super::path::match_key) by which its request is routed.
 pub(super) fn routed_key<'k, 't, T: Guarded + 't>(
-    key: &Cow<'k, str>,
+    key: Cow<'k, str>,
     usual: EscapedSlash,
     find: impl Fn(&str, IsLoose<'_, T>) -> Result<Option<&'t T>, Reply>,
 ) -> Result<Cow<'k, str>, Reply> {
     if !key.contains("%2F") {
-        return Ok(key.clone());
+        return Ok(key);
     }
 
     let (usual, other) = match (usual, split_at_escaped_slashes(key.clone())) {
-        (EscapedSlash::Text, None) => return Ok(key.clone()),
-        (EscapedSlash::Text, Some(split)) => (key.clone(), split),
+        (EscapedSlash::Text, None) => return Ok(key),
+        (EscapedSlash::Text, Some(split)) => (key, split),
         (EscapedSlash::Separator, None) => return Err(invalid_path()),
-        (EscapedSlash::Separator, Some(split)) => (split, key.clone()),
+        (EscapedSlash::Separator, Some(split)) => (split, key),
     };
 
     let is_protected =

@@ -27,7 +27,7 @@ pub(super) struct Attachment {
     /// The Services that it depends on.
     pub(super) services: Box<[ObjectName]>,
     places: Vec<Place>,
-    /// Whether a parent has no listener for it. The reason depends on all of that parent's listeners.
+    /// Whether a parent has no listener for it, or it has stand-ins. Both depend on all listeners.
     is_refused: bool,
 }
 

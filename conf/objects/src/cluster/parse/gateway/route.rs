@@ -25,10 +25,10 @@ const METHODS: [&str; 9] =
 
 pub(super) fn route(spec: &mut Fields<'_>, key: &Key, all_options: &mut RouteOptions) -> Route {
     unsupported(spec, &["useDefaultGateways"]);
-    let (parents, are_parents_valid) = spec
-        .get("parentRefs")
-        .map(|list| list.validated(|list| parents(list, key)))
-        .unwrap_or((Vec::new(), true));
+    let (parents, are_parents_valid) = match spec.get("parentRefs") {
+        Some(list) => list.validated(|list| parents(list, key)),
+        None => (Vec::new(), true),
+    };
     let items = if key.kind.is_http() {
         spec.list("rules", LONG_LIST)
     } else {
