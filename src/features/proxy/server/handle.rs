@@ -13,6 +13,7 @@ use rand::RngExt as _;
 
 use super::exchange::{Exchange, Record};
 use super::hints::EarlyHints;
+use super::logins::{Logins, Owner};
 use super::response::{Body, Response};
 use super::stats::Failure;
 use super::upload::Upload;
@@ -31,7 +32,7 @@ use crate::routing::reply::Reply;
 use crate::routing::request::{Request, with_query};
 use crate::routing::route::Route;
 use crate::routing::table::Table;
-use crate::routing::{accel, forward, respond, select};
+use crate::routing::{accel, forward, https, respond, select};
 
 /// Produces the response to a request. `hints` gets those that precede it.
 pub(super) async fn respond(
@@ -58,6 +59,7 @@ pub(super) async fn respond(
     let (worker, matched) = (&client.worker, Matched::default());
     let mut handler = Handler {
         worker,
+        logins: &client.logins,
         request,
         matched,
         record,
@@ -83,7 +85,7 @@ pub(super) async fn respond(
     };
     (handler.request.elapsed, handler.request.endpoint) =
         (started.elapsed(), handler.record.endpoint);
-    handler.finish(result)
+    handler.finish(&compiled.table, result)
 }
 
 /// Returns the response to a request that cannot be routed.
@@ -99,6 +101,7 @@ type Answer = Result<(ResponseHead, Download), Reply>;
 /// The state of one request.
 struct Handler<'a> {
     worker: &'a Rc<Worker>,
+    logins: &'a Rc<Logins>,
     request: Request<'a>,
     matched: Matched<'a>,
     record: &'a mut Record,
@@ -123,8 +126,9 @@ impl<'a> Handler<'a> {
         // The limit comes first, so that it also protects the password check.
         self.limit_rate(policy)?;
         if needs_auth {
+            let asker = (self.worker, self.owner());
             let (matched, request) = ((route, &self.matched), &mut self.request);
-            Box::pin(auth::check(self.worker, matched, request, &mut self.granted)).await?;
+            Box::pin(auth::check(asker, matched, request, &mut self.granted)).await?;
             self.now = Instant::now();
         }
         let selected = select::select(route, &self.request, |bound| {
@@ -146,6 +150,7 @@ impl<'a> Handler<'a> {
             retries: &policy.upstream.retries,
             limit: TimeLimit::default(),
             hints: self.hints,
+            owner: Some(self.owner()),
         };
         if let Some((tls, name)) =
             route.resources.service.as_ref().and_then(|service| service.tls.as_ref())
@@ -200,6 +205,10 @@ impl<'a> Handler<'a> {
         Ok((response, download))
     }
 
+    fn owner(&self) -> Owner {
+        Owner { logins: Rc::clone(self.logins), client: self.request.client }
+    }
+
     /// Applies the filters of a Gateway API rule, and sends the request if they let it pass.
     async fn send_filtered(
         &mut self,
@@ -215,7 +224,7 @@ impl<'a> Handler<'a> {
                 }
                 Step::Auth(auth, service) => {
                     let check = ext_auth::check(
-                        self.worker,
+                        (self.worker, self.owner()),
                         (auth, service),
                         &self.request,
                         (&mut head, &mut body),
@@ -314,16 +323,18 @@ impl<'a> Handler<'a> {
         Ok(answer)
     }
 
+    fn generate(&mut self, reply: &Reply) -> (ResponseHead, Body) {
+        self.record.set_reply(reply);
+        let (head, text) = respond::generate(reply, Some((&self.request, &self.matched)));
+        (head, Body::Text(text.into()))
+    }
+
     /// Applies the route's response headers and compression, to generated responses too.
-    fn finish(mut self, answer: Answer) -> Response {
-        let is_from_backend = answer.is_ok();
+    fn finish(mut self, table: &Table, answer: Answer) -> Response {
+        let mut is_from_backend = answer.is_ok();
         let (mut head, mut body) = match answer {
             Ok((head, download)) => (head, Body::Backend(download)),
-            Err(reply) => {
-                self.record.set_reply(&reply);
-                let (head, text) = respond::generate(&reply, Some((&self.request, &self.matched)));
-                (head, Body::Text(text.into()))
-            }
+            Err(reply) => self.generate(&reply),
         };
         for decision in self.decisions.drain(..) {
             match decision {
@@ -332,6 +343,11 @@ impl<'a> Handler<'a> {
                 }
                 Decision::Deny(denial, text) => (head, body) = (denial, Body::Text(text)),
             }
+        }
+        let context = (&self.request, &self.matched);
+        if let Some(redirect) = https::instead_of_challenge(table, context, &head) {
+            (head, body) = self.generate(&redirect);
+            is_from_backend = false;
         }
         self.record.status = head.status.as_u16();
         respond::edit(&mut head, (&mut self.request, &self.matched), is_from_backend);
@@ -381,6 +397,7 @@ fn default_destination<'a>(backend: &'a Backend, policy: &Policy) -> Destination
         retries: const { &Retries::DEFAULT },
         limit: TimeLimit::default(),
         hints: None,
+        owner: None,
     }
 }
 

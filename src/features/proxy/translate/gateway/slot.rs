@@ -18,6 +18,9 @@ use crate::routing::route::{Server, ServerSettings, SharedMap};
 use crate::routing::rule::{Entry, HostRules};
 use crate::routing::table::host_key;
 
+const NO_FILTERS: &str = "the filters ExternalAuth and ExtensionRef are not supported on a listener, \
+    so it is closed; move ExternalAuth to the rules of its routes";
+
 #[derive(Debug)]
 pub(super) struct Slot {
     pub(super) spec: api::Listener,
@@ -76,16 +79,21 @@ impl Slot {
 
         let settings =
             validation.map(|validation| Box::new(slot.client_auth(validation, resolver)));
+        if spec.has_filters {
+            slot.rejection = Some(Problem::new("UnsupportedValue", NO_FILTERS));
+        }
         let is_unusable = slot.kinds.is_empty() || certificates.as_ref().is_some_and(Vec::is_empty);
         let fault =
             slot.rejection.as_ref().or_else(|| slot.unresolved.as_ref().filter(|_| is_unusable));
-        let (name, class) = (Arc::clone(&spec.hostname), Arc::clone(class));
+        let mut server =
+            Server::new(Arc::clone(&spec.hostname), Arc::clone(class), Vec::new(), None);
+        server.settings = settings;
         let settings = ListenerSettings {
             name: format!("{}/{}", owner.id, spec.name),
             port: spec.port,
             protocol,
             certificates: certificates.unwrap_or_default(),
-            server: Server { name, class, routes: Vec::new(), default: None, settings },
+            server,
             fault: fault.map(|problem| problem.message.clone()),
         };
         slot.listener =
@@ -214,8 +222,8 @@ fn in_order(routes: &[Attached]) -> Box<[Entry]> {
 /// Returns by how many labels the route's own name for a host key is less specific, if it has one.
 fn breadth(route: &Object, host: &str) -> Option<usize> {
     let Spec::Route(spec) = &route.spec else { return None };
-    covering_keys(host)
-        .position(|key| !key.is_empty() && spec.hostnames.iter().any(|name| host_key(name) == key))
+    let names = || spec.hostnames.iter().chain(&spec.meant_hostnames);
+    covering_keys(host).position(|key| !key.is_empty() && names().any(|name| host_key(name) == key))
 }
 
 /// Returns the kinds of route that may attach, and the problem with any other that is listed.
