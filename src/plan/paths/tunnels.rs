@@ -42,6 +42,8 @@ pub struct Tunnels {
     /// Whether this daemon has just restarted, or a peer has just disappeared.
     pub is_in_grace: bool,
     pub(super) peers: Vec<Peer>,
+    /// The addresses of nodes whose encrypted tunnel is missing. Pods must not reach them beside it.
+    pub(super) withheld: BTreeSet<IpAddr>,
     pub(super) grace: Grace,
     unattended: Unattended,
 }
@@ -78,6 +80,16 @@ impl Protection {
             EncryptionMode::Require | _ => Self::Mismatch,
         }
     }
+}
+
+/// Whether the tunnel to `member` is encrypted, or would be if that node were running.
+pub(crate) fn is_encrypted(draft: &Draft<'_>, member: &Member) -> bool {
+    Protection::between(draft.config.encryption.mode, member) == Protection::Encrypted
+}
+
+/// Whether other nodes may send this node encrypted packets.
+pub(crate) fn encrypts_any(draft: &Draft<'_>) -> bool {
+    draft.encrypts() || draft.map.members.values().any(|member| is_encrypted(draft, member))
 }
 
 /// Returns the live peers that require encryption, if this node has none. Nothing is sent to them.
