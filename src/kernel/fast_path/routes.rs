@@ -37,8 +37,10 @@ pub(super) fn observation(links: &KernelRoutes, port: PortIx) -> [u8; 2] {
 /// The packet forms that work for each peer.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Paths {
-    /// Whether the tunnel is encrypted, so that only the switch reaches other nodes.
+    /// Whether the switch has the tunnel's port, so that only it reaches other nodes.
     pub(super) is_encrypted: bool,
+    /// Otherwise, the peers whose tunnel is encrypted. The programs get no route to them.
+    pub(super) encrypted: BTreeSet<Mac>,
     /// Whether tunnel packets must leave through a VPN device.
     pub(super) is_bound: bool,
     /// The subnets whose direct path works.
@@ -215,6 +217,7 @@ impl Routes {
             returned: self.returned.keys().copied().collect(),
             has_host,
             has_tunnel: !paths.is_encrypted,
+            encrypted: paths.encrypted.clone(),
             node_ports: node_ports.collect(),
         }
     }
@@ -291,6 +294,14 @@ fn compile(tables: &Tables, links: &KernelRoutes, paths: &Paths) -> Entries {
     let mut peers = Vec::new();
     let reached = if paths.is_encrypted { &[] } else { tables.peers() };
     for (index, peer) in (0..=u16::MAX).zip(reached) {
+        if paths.encrypted.contains(&peer.vtep_mac) {
+            let reserved = Route { kind: kind::RESERVED, ..Route::default() };
+            let prefixes = peer.leases.iter().copied().chain([peer.underlay.ip().into()]);
+            entries.extend(prefixes.map(|prefix| (prefix, reserved)));
+            peers.push(reserved);
+            continue;
+        }
+
         let is_fast = links.fast_peers.contains(&peer.vtep_mac);
         // IPv6 routers may drop UDP packets without a checksum.
         let needs_checksum =
@@ -412,6 +423,18 @@ mod tests {
             });
         }
         builder.build()
+    }
+
+    #[test]
+    fn an_encrypted_peer_is_left_to_the_switch_and_is_not_retained() {
+        let links = KernelRoutes { fast_peers: [Mac([4; 6])].into(), ..KernelRoutes::default() };
+        let paths = Paths { encrypted: [Mac([4; 6])].into(), ..Paths::default() };
+        let entries = compile(&tables(Some(4)), &links, &paths);
+
+        for prefix in ["10.244.2.0/24", "192.0.2.4/32"] {
+            assert_eq!(entries[&prefix.parse::<IpNetwork>().unwrap()].kind, kind::RESERVED);
+        }
+        assert!(retain(&entries, &BTreeMap::new(), &tables(None), Instant::now()).is_empty());
     }
 
     #[test]

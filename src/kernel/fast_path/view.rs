@@ -1,10 +1,11 @@
 //! The state against which everything in the kernel's cache is checked.
 
-use std::collections::HashSet;
+use std::collections::{BTreeSet, HashSet};
 use std::net::IpAddr;
 use std::sync::Arc;
 
 use ipnetwork::IpNetwork;
+use vswitch::mac::Mac;
 use vswitch::pipeline::cache::CachedFlow;
 use vswitch::pipeline::cache::frontends::NodePorts;
 use vswitch::tables::{Route, Tables};
@@ -22,6 +23,8 @@ pub(super) struct View {
     pub(super) has_host: bool,
     /// The same for other nodes.
     pub(super) has_tunnel: bool,
+    /// The nodes that only the switch reaches all the same, because their tunnel is encrypted.
+    pub(super) encrypted: BTreeSet<Mac>,
     /// The addresses that have NodePorts.
     pub(super) node_ports: Vec<(NodePorts, IpAddr)>,
 }
@@ -31,7 +34,11 @@ impl View {
     pub(super) fn carries(&self, flow: &CachedFlow, is_via_holder: bool) -> bool {
         flow.ends().into_iter().all(|end| match self.tables.route(end) {
             Route::Port(_) => self.pods.contains(&end),
-            Route::Node(_) | Route::Nobody => self.has_tunnel,
+            Route::Node(node) => {
+                let peer = self.tables.peer(node);
+                self.has_tunnel && peer.is_none_or(|peer| !self.encrypted.contains(&peer.vtep_mac))
+            }
+            Route::Nobody => self.has_tunnel,
             Route::Host | Route::Outside => self.has_host && (self.has_tunnel || !is_via_holder),
             Route::Router => false,
         })

@@ -44,6 +44,7 @@ use crate::inputs::attributes::HostPortRange;
 use crate::inputs::gateway;
 use crate::inputs::peer_capabilities::PeerCapabilities;
 use crate::inputs::stored::Ledger;
+use crate::paths::tunnels;
 
 /// Maximum number of addresses that a node advertises besides its underlay address.
 pub(crate) const ADVERTISED_MAX: usize = 256;
@@ -396,7 +397,7 @@ impl NodeAddresses {
         };
         // Anyone can answer ARP, so a contested address stays withheld and leads to neither machine.
         let is_tunnelled = |address: &IpAddr| {
-            needs_tunnel(draft.config, PeerCapabilities::of(member).encrypts, *address)
+            needs_tunnel(draft.config, tunnels::is_encrypted(draft, member), *address)
                 && !sites::is_contested(draft, member, *address)
         };
 

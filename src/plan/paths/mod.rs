@@ -80,7 +80,7 @@ pub(crate) struct Blocked {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Cause {
-    /// It may be a node's, and this node requires encryption.
+    /// It may be a node's that must be reached with encryption.
     Unencrypted,
     /// Its node requires encryption, and this one has none.
     Refused,
@@ -103,7 +103,8 @@ impl Paths {
             .flat_map(|(_, node)| node.node_port_addresses.iter().take(ADVERTISED_MAX));
         let is_unmasqueraded = |own| addresses::is_unmasqueraded(draft.config, own);
         let absent_nodes = tunnels.grace.absent(draft);
-        let is_tunnelled = |own: &IpAddr| addresses::needs_tunnel(draft.config, true, *own);
+        let encrypts = tunnels::encrypts_any(draft);
+        let is_tunnelled = |own: &IpAddr| addresses::needs_tunnel(draft.config, encrypts, *own);
         let (local, local_beside) = draft.own.addresses.iter().copied().partition(is_tunnelled);
         let tunnelled = tunnelled(draft, addresses);
 
@@ -139,7 +140,7 @@ impl Paths {
             shared_subnets: addresses.shared_subnets(draft),
             linked: links.routes.values().cloned().collect(),
             egress: Arc::clone(&egress.routes.table),
-            blocked: blocked(draft, addresses, links, &absent_nodes),
+            blocked: blocked(draft, addresses, tunnels, links, &absent_nodes),
             awaited: tunnels.grace.awaited(draft),
             is_rejoining: tunnels.grace.is_rejoining(draft, addresses),
             absent: absent(draft, addresses, tunnels, links, absent_nodes),
@@ -185,6 +186,7 @@ fn tunnelled(draft: &Draft<'_>, addresses: &Addresses) -> BTreeMap<IpAddr, IpAdd
 fn blocked(
     draft: &Draft<'_>,
     addresses: &Addresses,
+    tunnels: &Tunnels,
     links: &LinkRoutes,
     absent_nodes: &[IpNetwork],
 ) -> Vec<Blocked> {
@@ -195,7 +197,8 @@ fn blocked(
             && (prefix.prefix() == 0 || !addresses::is_external(draft.config, prefix.ip()))
     };
     let absent = absent_nodes.iter().copied().filter(is_withheld);
-    let unencrypted = absent.chain(addresses.withheld.iter().copied());
+    let without_tunnel = tunnels.withheld.iter().copied().map(IpNetwork::from);
+    let unencrypted = absent.chain(addresses.withheld.iter().copied()).chain(without_tunnel);
 
     let refusing = tunnels::refusing(draft);
     let refused = refusing.flat_map(|peer| addresses.further_of(peer.id).chain([peer.underlay]));
