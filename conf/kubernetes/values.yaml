@@ -30,8 +30,8 @@ loadBalancerPool: []
 fastPath: ""
 # Send pod traffic without encapsulation where possible: docs/fast-path.md#direct-routing
 directRouting: false
-# "off", "prefer" or "require": docs/encryption.md
-encryption: "off"
+# "auto" encrypts the tunnels that have a public address. Or "off", "prefer" or "require": docs/encryption.md
+encryption: "auto"
 # Announce pod subnets and LoadBalancer IPs: docs/bgp.md
 bgp:
   asn: 0

@@ -36,6 +36,17 @@ pub fn is_private(address: IpAddr) -> bool {
     }
 }
 
+/// Whether packets to or from the address may cross the Internet. Besides private addresses, those for
+/// benchmarks (RFC 2544), link-local and loopback addresses do not.
+pub fn is_public(address: IpAddr) -> bool {
+    let address = address.to_canonical();
+    let is_local = match address {
+        IpAddr::V4(v4) => v4.is_link_local() || matches!(v4.octets(), [198, 18..20, ..]),
+        IpAddr::V6(v6) => v6.is_unicast_link_local(),
+    };
+    !(is_local || address.is_loopback() || is_private(address))
+}
+
 /// Returns the bits of an alias that come from the node ID.
 pub(crate) fn number(address: IpAddr) -> Option<u32> {
     let offset = match address {
@@ -48,6 +59,19 @@ pub(crate) fn number(address: IpAddr) -> Option<u32> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn every_address_outside_the_local_ranges_is_public() {
+        let local = "10.0.0.1 172.31.255.255 192.168.0.1 100.64.0.0 100.127.255.255 198.18.0.0 \
+                     198.19.255.255 169.254.0.1 127.0.0.1 fc00::1 fdff::1 fe80::1 ::1 ::ffff:10.0.0.1";
+        let public = "8.8.8.8 172.32.0.0 100.128.0.0 198.17.255.255 198.20.0.0 192.0.2.1 248.0.0.1 \
+                      2001:db8::1 64:ff9b::a00:1 ::ffff:8.8.8.8";
+        for (addresses, expected) in [(local, false), (public, true)] {
+            for address in addresses.split(' ') {
+                assert_eq!(is_public(address.parse().unwrap()), expected, "{address}");
+            }
+        }
+    }
 
     #[test]
     fn aliases_fill_their_ranges_and_nothing_else() {

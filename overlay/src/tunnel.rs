@@ -118,6 +118,9 @@ pub enum Transport {
     /// The kernel owns the UDP port. This source yields the inner frames of members, each with its
     /// sender's VTEP address as the destination MAC address.
     Kernel(Box<dyn Source>),
+    /// The same, except for the peers that have a link. The caller has the kernel pass their datagrams to
+    /// [`Tunnel::sockets`].
+    Mixed(Box<dyn Source>, Arc<Links>),
     /// Inside WireGuard messages.
     Encrypted(Arc<Links>),
     /// The same, and also to nodes behind NAT. The links must require encryption.
@@ -149,6 +152,12 @@ pub struct TunnelStatus {
 }
 
 impl Tunnel {
+    /// The sockets that receive.
+    pub fn sockets(&self) -> Vec<BorrowedFd<'_>> {
+        let sockets = self.sources.iter().filter(|source| matches!(source.input, Input::Socket(_)));
+        sockets.map(Source::fd).collect()
+    }
+
     /// Opens the sockets in the network namespace of the calling thread.
     ///
     /// # Errors
@@ -202,19 +211,18 @@ impl Tunnel {
         let (decapsulated, links, sites) = match transport {
             Transport::Plain => (None, None, None),
             Transport::Kernel(source) => (Some(source), None, None),
+            Transport::Mixed(source, links) => (Some(source), Some(links), None),
             Transport::Encrypted(links) => (None, Some(links), None),
             Transport::Sites(links, sites) => (None, Some(links), Some(sites)),
         };
         let address = SocketAddr::new(underlay, port);
-        let sockets = match decapsulated {
-            Some(_) => Vec::new(),
-            None => ReceiveSocket::bind_group(address, RECEIVERS)
-                .map_err(|source| TunnelError::Bind { address, source })?,
+        let sockets = match (&decapsulated, &links) {
+            (Some(_), None) => Ok(Vec::new()),
+            // No other host or pod can address a socket that is bound to the loopback device.
+            (Some(_), Some(_)) => bind_receivers(SocketAddr::new(underlay, 0), Some("lo")),
+            (None, _) => bind_receivers(address, device),
         };
-        if let Some(device) = device {
-            let bound = sockets.iter().try_for_each(|socket| socket.bind_device(device));
-            bound.map_err(|source| TunnelError::Bind { address, source })?;
-        }
+        let sockets = sockets.map_err(|source| TunnelError::Bind { address, source })?;
         if let Some(sites) = &sites {
             sites.set_underlay(underlay);
         }
@@ -239,6 +247,10 @@ impl Tunnel {
         let activity = Arc::new(Activity::default());
         let mut senders = Vec::new();
         let mut source_ports = BTreeSet::new();
+        if let Some(steered) = sockets.first().filter(|_| decapsulated.is_some()) {
+            let bound = steered.port().map_err(|source| TunnelError::Bind { address, source })?;
+            source_ports.insert(bound);
+        }
         let mut probe_sockets = Vec::new();
         let mut fallbacks = Vec::with_capacity(workers);
         let mut uplinks = Vec::with_capacity(workers);
@@ -317,6 +329,14 @@ impl Tunnel {
     }
 }
 
+fn bind_receivers(address: SocketAddr, device: Option<&str>) -> io::Result<Vec<ReceiveSocket>> {
+    let sockets = ReceiveSocket::bind_group(address, RECEIVERS)?;
+    if let Some(device) = device {
+        sockets.iter().try_for_each(|socket| socket.bind_device(device))?;
+    }
+    Ok(sockets)
+}
+
 /// Listens on the host's further networks. The peers on one that fails keep their other paths.
 fn bind_lans(addresses: &BTreeSet<IpAddr>, port: u16) -> Vec<(IpAddr, ReceiveSocket)> {
     let bind = |lan: &IpAddr| {
@@ -336,7 +356,7 @@ impl TunnelStatus {
         &self.lan_addresses
     }
 
-    /// The UDP ports that it has bound only to send from them.
+    /// The UDP ports that it has bound, and that no peer sends to.
     #[doc(hidden)]
     pub fn source_ports(&self) -> &BTreeSet<u16> {
         &self.source_ports

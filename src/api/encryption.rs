@@ -19,6 +19,26 @@ pub struct EncryptionStatus {
     pub links: BTreeMap<String, LinkStatus>,
     /// Dropped datagrams by reason.
     pub dropped: BTreeMap<String, u64>,
+    /// The names of the peers whose links are plaintext, by cause.
+    #[serde(default)]
+    #[builder(default)]
+    pub plaintext: BTreeMap<PlaintextCause, Vec<String>>,
+}
+
+/// Why a link is not encrypted.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum PlaintextCause {
+    /// This node has `mode = "off"`.
+    Off,
+    /// The peer has.
+    PeerOff,
+    /// The peer runs a release without `mode = "auto"`.
+    OlderRelease,
+    /// It does not run Weft.
+    Foreign,
+    /// Neither end has a public address, and one of them has `mode = "auto"`.
+    Private,
 }
 
 /// The link to one peer.
@@ -36,13 +56,13 @@ pub struct LinkStatus {
 #[serde(rename_all = "lowercase")]
 #[non_exhaustive]
 pub enum LinkState {
-    /// One of the nodes does not encrypt.
+    /// See [`PlaintextCause`].
     Plaintext,
     /// Both nodes encrypt, but there is no session yet. Packets are dropped.
     Handshake,
     /// There is a session.
     Encrypted,
-    /// One node requires encryption and the other has none. Packets are dropped.
+    /// One node requires encryption and the other has `auto` or `off`. Packets are dropped.
     Blocked,
 }
 

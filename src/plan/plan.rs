@@ -92,7 +92,7 @@ pub fn plan(inputs: &Inputs<'_>, previous: &Plan, now: Instant) -> Plan {
     let mut address_memory = previous.address_memory.clone();
     let addresses = Addresses::plan(&mut draft, &mut address_memory);
 
-    let tunnels = Tunnels::plan(&mut draft, &previous.tunnels);
+    let tunnels = Tunnels::plan(&mut draft, &addresses, &previous.tunnels);
     let links = LinkRoutes::plan(&draft, &tunnels, &previous.links);
     let egress = Egress::plan(&mut draft, &addresses, &previous.egress);
     let news = News::plan(&draft, &previous.news);

@@ -23,6 +23,7 @@ use crate::{Plan, plan};
 
 pub(crate) const REQUIRE: &str = "encryption.mode = 'require'";
 pub(crate) const ENCRYPTING: &str = "weft/9+wg.only";
+pub(crate) const AUTOMATIC: &str = "weft/9+ebpf+auto";
 pub(crate) const DENY_ALL: &str = "{apiVersion: networking.k8s.io/v1, kind: NetworkPolicy, metadata: {name: a}, spec: {podSelector: {}}}";
 
 /// Returns an arbitrary start for virtual time.

@@ -5,6 +5,7 @@ use std::path::Path;
 
 use anyhow::{Result, ensure};
 use clap::ValueEnum;
+use weft::api::NodeStatus;
 use weft::api::encryption::LinkState;
 use weft::api::sites::SitePath;
 use weft::lab::Lab;
@@ -23,6 +24,8 @@ pub(crate) enum Scenario {
     FastPath,
     /// Encryption is required.
     Encryption,
+    /// The nodes have public addresses and the fast path, and no setting for encryption.
+    Public,
     /// The objects come from `weft apply`, and one node runs the Ingress proxy.
     Applied,
     /// The same, and the proxy also serves a Gateway.
@@ -41,6 +44,7 @@ impl Scenario {
             Self::Userspace => "[fast_path]\nmode = \"off\"\n",
             Self::FastPath => "[fast_path]\nmode = \"required\"\n",
             Self::Encryption => "[encryption]\nmode = \"require\"\n",
+            Self::Public => "[fast_path]\nmode = \"auto\"\n",
             Self::Links => "[fast_path]\nmode = \"required\"\n[flow_log]\nenabled = true\n",
             Self::Sites => "[encryption]\nmode = \"require\"\n[flow_log]\nenabled = true\n",
         }
@@ -67,6 +71,7 @@ impl Scenario {
             let admin = lab.admin(node)?;
             match self {
                 Self::FirstRelease | Self::Userspace | Self::Applied | Self::Gateway => {}
+                Self::Public => check_public(lab, node)?,
                 Self::FastPath | Self::Links => {
                     let status = admin.fast_path()?;
                     let is_used = status.active && status.flows > 0 && status.packets > 0;
@@ -106,6 +111,37 @@ impl Scenario {
         let outside = self.reaches_outside().then(|| outside::state(lab, node)).transpose()?;
         Ok(format!("{machine} {key:?} {segments:?} {objects} {outside:?}"))
     }
+}
+
+/// Moves the tunnels and gossip of all nodes to public addresses.
+pub(crate) fn move_to_public_addresses(lab: &mut Lab) -> Result<()> {
+    for (number, node) in (1..).zip(NODES) {
+        let address = format!("198.51.100.{number}");
+        let mut ip = lab.command(node, "ip")?;
+        let status =
+            ip.args(["address", "add", &format!("{address}/24"), "dev", "eth0"]).status()?;
+        ensure!(status.success(), "cannot add {address} to {node}");
+
+        let settings = format!("seeds = ['198.51.100.1']\nunderlay.address = '{address}'\n");
+        lab.restart_with(node, &settings)?;
+    }
+    Ok(())
+}
+
+/// Checks that a tunnel of `node` is encrypted if and only if both of its ends are upgraded.
+fn check_public(lab: &Lab, node: &str) -> Result<()> {
+    let admin = lab.admin(node)?;
+    let (nodes, links) = (admin.nodes()?, admin.encryption()?.links);
+    let is_upgraded = |node: &NodeStatus| !node.software.starts_with("weft/0.1.3");
+    let is_own_upgraded = nodes.iter().any(|node| node.this_node && is_upgraded(node));
+
+    for peer in nodes.iter().filter(|peer| !peer.this_node) {
+        let is_encrypted = is_own_upgraded && is_upgraded(peer);
+        let expected = if is_encrypted { LinkState::Encrypted } else { LinkState::Plaintext };
+        let state = links.get(&peer.node_id).map(|link| link.state);
+        ensure!(state == Some(expected), "the link from {node} to {} is {state:?}", peer.name);
+    }
+    Ok(())
 }
 
 /// Checks that the two nodes behind NAT have aliases, and reach each other through the relay.

@@ -15,7 +15,7 @@ use ipnetwork::IpNetwork;
 use weft::lab::{Interrupt, Lab, LabConfig, Labs, Namespace, Nat, WORLD, Wait};
 
 use crate::outside;
-use crate::scenario::Scenario;
+use crate::scenario::{self, Scenario};
 
 /// The longest that a step, or a single UDP exchange, may take.
 pub(crate) const DEADLINE: Duration = Duration::from_secs(60);
@@ -84,6 +84,10 @@ pub(crate) fn cluster(labs: &Labs, released: &Path, scenario: Scenario) -> Resul
     let config = LabConfig { pods_per_node: 0, program, extra, ..LabConfig::new("upgrade") };
     let mut lab =
         if scenario == Scenario::Sites { sites(labs, config)? } else { Lab::up(labs, config)? };
+    if scenario == Scenario::Public {
+        scenario::move_to_public_addresses(&mut lab)?;
+    }
+
     let mut service = SERVICE.to_owned();
     for (number, node) in (1..).zip(NODES) {
         let server = lab.add_pod_as(node, "default", [("app".into(), "web".into())].into())?;

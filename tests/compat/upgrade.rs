@@ -102,6 +102,7 @@ impl Cluster {
             Scenario::FastPath | Scenario::Encryption | Scenario::Links | Scenario::Sites => {
                 self.roll_back_by_handover(current)?;
             }
+            Scenario::Public => self.upgrade_all(current)?,
             Scenario::Applied | Scenario::Gateway => {
                 let has_gateway = self.scenario == Scenario::Gateway;
                 proxy_upgrade::run(&mut self.lab, released, current, has_gateway)?;
@@ -121,6 +122,14 @@ impl Cluster {
             traffic::weft(&self.lab, node, &self.released, &["check"])?;
         }
         Ok(())
+    }
+
+    fn upgrade_all(&mut self, current: &Path) -> Result<()> {
+        NODES.into_iter().try_for_each(|node| {
+            self.step(node, "upgrade by stop and start", current, |cluster| {
+                cluster.restart(node, current)
+            })
+        })
     }
 
     fn roll_back_by_handover(&mut self, current: &Path) -> Result<()> {

@@ -135,6 +135,17 @@ fn features_have_values_that_combine_with_extra_settings() {
     assert_eq!(settings.encryption.mode, conf::EncryptionMode::Require);
 }
 
+/// Old and new pods share the ConfigMap, and release 0.1.3 rejects the value.
+#[test]
+fn automatic_encryption_is_not_written() {
+    let objects = render(&["encryption=auto,directRouting=true"]);
+    assert_eq!(config(&objects).encryption.mode, conf::EncryptionMode::Auto);
+    assert!(!Value::from(objects).to_string().contains("[encryption]"));
+
+    let settings = config(&render(&["encryption=off,directRouting=true"]));
+    assert_eq!(settings.encryption.mode, conf::EncryptionMode::Off);
+}
+
 /// YAML reads an unquoted `off` as false.
 #[test]
 fn false_means_off() {

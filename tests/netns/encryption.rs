@@ -3,6 +3,7 @@
 mod edges;
 mod host_guard;
 mod hosts;
+mod public;
 
 use std::io::ErrorKind;
 use std::net::{IpAddr, SocketAddr, UdpSocket};

@@ -22,11 +22,13 @@
 {{- if $values.directRouting }}
   {{- $_ := set $own "routing" "direct = true" }}
 {{- end }}
-{{- if ne ($values.encryption | default "off") "off" }}
-  {{- if $values.directRouting }}
+{{- /* YAML reads a bare `off` as false. The default is left out, because release 0.1.3 rejects "auto". */}}
+{{- $encryption := eq (toString $values.encryption) "false" | ternary "off" ($values.encryption | default "auto") }}
+{{- if ne $encryption "auto" }}
+  {{- if and $values.directRouting (ne $encryption "off") }}
     {{- fail "encryption excludes directRouting" }}
   {{- end }}
-  {{- $_ := set $own "encryption" (printf "mode = %q" $values.encryption) }}
+  {{- $_ := set $own "encryption" (printf "mode = %q" $encryption) }}
 {{- end }}
 {{- with ($values.bgp).routers }}
   {{- $asn := $values.bgp.asn | default nil | required "bgp.routers also needs bgp.asn" }}

@@ -72,7 +72,7 @@ fn encryption(config: &Settings, findings: &mut Findings) {
         findings.contradiction(&["peers.vxlan", "encryption.mode"], what, why, fix);
     }
     for (path, is_set, why) in conflicts {
-        if is_set && config.encryption.mode != EncryptionMode::Off {
+        if is_set && config.encryption.mode.ignores_addresses() {
             let what = format!("{path} conflicts with encryption.mode");
             findings.contradiction(&[path, "encryption.mode"], what, why, format!("remove {path}"));
         }
@@ -410,7 +410,7 @@ fn mtu(config: &Settings, findings: &mut Findings) {
         UnderlaySelector::Auto | UnderlaySelector::Interface(_) => false,
     };
     let overhead = if over_v6 { OVERHEAD_V6 } else { OVERHEAD_V4 };
-    let is_plain = config.encryption.mode == EncryptionMode::Off;
+    let is_plain = !config.encryption.mode.ignores_addresses();
     let overhead = overhead + if is_plain { 0 } else { overlay::wireguard::OVERHEAD };
     let Some(mtu) = config.underlay.mtu else { return };
     if over_v6 && mtu < IPV6_MTU_MIN {

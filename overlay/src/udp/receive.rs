@@ -135,6 +135,12 @@ impl ReceiveSocket {
         })
     }
 
+    /// The port that it is bound to.
+    pub(crate) fn port(&self) -> io::Result<u16> {
+        let address = self.socket.local_addr()?.as_socket();
+        Ok(address.ok_or(io::ErrorKind::AddrNotAvailable)?.port())
+    }
+
     /// Accepts only the datagrams that arrive on one interface.
     pub(crate) fn bind_device(&self, device: &str) -> io::Result<()> {
         self.socket.bind_device(Some(device.as_bytes()))

@@ -12,7 +12,7 @@ mod handshake;
 mod session;
 mod transport;
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::fmt;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -25,6 +25,7 @@ use foldhash::fast::RandomState;
 use self::handshake::{INITIATION, Identity};
 use self::session::{LoadedKeys, Session};
 use self::transport::TRANSPORT;
+use crate::alias::is_public;
 
 /// The bytes that encryption adds to a datagram: a header and an authentication tag.
 pub const OVERHEAD: u16 = 32;
@@ -38,7 +39,7 @@ pub type Key = [u8; 32];
 pub enum Rejection {
     /// There is no session with the peer, or not the one that the message names.
     NoSession,
-    /// Encryption is required, and the datagram is plaintext.
+    /// The datagram is plaintext, and has to be encrypted.
     Plaintext,
     /// The message was received before, or is too old to tell.
     Replayed,
@@ -81,12 +82,39 @@ impl Scratch {
     }
 }
 
+/// The destinations of plaintext, unless encryption is required.
+///
+/// A worker may still have a packet for a peer whose link has just ended. The lack of a link therefore
+/// does not suffice.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub enum PlaintextScope {
+    /// All addresses.
+    #[default]
+    Anywhere,
+    /// These peers, and all addresses that are not public.
+    PrivateOr(BTreeSet<IpAddr>),
+    /// Only these peers.
+    Only(BTreeSet<IpAddr>),
+}
+
+impl PlaintextScope {
+    /// Whether plaintext may be sent to `address`.
+    pub fn contains(&self, address: IpAddr) -> bool {
+        match self {
+            Self::Anywhere => true,
+            Self::PrivateOr(peers) => !is_public(address) || peers.contains(&address),
+            Self::Only(peers) => peers.contains(&address),
+        }
+    }
+}
+
 type Output = Box<dyn FnMut(SocketAddr, &[u8]) + Send>;
 
 /// The encrypted links to all peers.
 pub struct Links {
     identity: Identity,
     is_required: bool,
+    plaintext: ArcSwap<PlaintextScope>,
     links: ArcSwap<HashMap<IpAddr, Arc<Link>, RandomState>>,
     /// Sends handshakes and keepalives.
     output: Mutex<Output>,
@@ -117,6 +145,7 @@ impl Links {
         Self {
             identity: Identity::new(private_key),
             is_required,
+            plaintext: ArcSwap::default(),
             links: ArcSwap::default(),
             output: Mutex::new(Box::new(|_, _| {})),
             drops: Default::default(),
@@ -131,6 +160,13 @@ impl Links {
     /// Whether plaintext is refused.
     pub fn is_required(&self) -> bool {
         self.is_required
+    }
+
+    /// Limits the peers without a link to which plaintext is sent.
+    pub fn limit_plaintext(&self, scope: &PlaintextScope) {
+        if **self.plaintext.load() != *scope {
+            self.plaintext.store(Arc::new(scope.clone()));
+        }
     }
 
     /// Sets the function that sends handshakes and keepalives, which are retried if it loses them.
@@ -198,7 +234,7 @@ impl Links {
     ) -> Sealed<'a> {
         let (links, datagrams) = (self.links.load(), bytes.chunks(stride.max(1)));
         let (link, count) = (links.get(&to), datagrams.len());
-        if link.is_none() && !self.is_required {
+        if link.is_none() && !self.is_required && self.plaintext.load().contains(to) {
             return Sealed::Plaintext;
         }
         let len = bytes.len() + count * usize::from(OVERHEAD);

@@ -327,3 +327,23 @@ fn gotatun_connects_as_the_initiator_and_needs_a_cookie_during_a_flood() {
     assert_eq!(rounds[3], [2, 4]);
     gotatun.assert_connected(&node);
 }
+
+#[test]
+fn a_peer_without_a_link_gets_plaintext_only_within_the_scope() {
+    let (node, private) = (Node::new(1, false), Node::new(2, false));
+    let public =
+        |last| Node { address: ([192, 0, 2, last], 4789).into(), ..Node::new(last, false) };
+    let (listed, other) = (public(3), public(4));
+    let peers = BTreeSet::from([listed.address.ip()]);
+
+    for (scope, expected) in [
+        (PlaintextScope::Anywhere, [true, true, true]),
+        (PlaintextScope::PrivateOr(peers.clone()), [true, true, false]),
+        (PlaintextScope::Only(peers), [false, true, false]),
+    ] {
+        node.links.limit_plaintext(&scope);
+        let is_sent = [&private, &listed, &other].map(|peer| node.seal(peer, b"secret").is_some());
+        assert_eq!(is_sent, expected, "{scope:?}");
+    }
+    assert_eq!(node.links.dropped(Rejection::Plaintext), 3);
+}

@@ -25,7 +25,7 @@ fn external(tables: &Tables) -> Route {
     }
 }
 
-/// Returns the route of a node's address. `peers` are the routes of the nodes that the programs reach.
+/// Returns the route of a node's address. `peers` are the routes of the nodes, which the programs may not reach.
 pub(super) fn of_node(
     tables: &Tables,
     address: IpAddr,
@@ -33,7 +33,8 @@ pub(super) fn of_node(
     peers: &[Route],
 ) -> Option<Route> {
     let route = if let tables::Route::Node(ix) = node.route {
-        Route { kind: kind::NODE, ..*peers.get(ix.ix())? }
+        let peer = peers.get(ix.ix()).filter(|peer| peer.kind == kind::PEER)?;
+        Route { kind: kind::NODE, ..*peer }
     } else if node.route == tables::Route::Host {
         Route { kind: kind::HOST, ..external(tables) }
     } else {

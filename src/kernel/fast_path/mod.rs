@@ -40,12 +40,14 @@ mod route_mtus;
 mod routes;
 mod shared;
 mod source_ranges;
+mod steering;
 mod tcx;
 mod verdicts;
 mod view;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
+use std::os::fd::BorrowedFd;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -84,6 +86,7 @@ pub use self::programs::Loaded;
 use self::programs::{Hook, Maps, Programs, drain};
 use self::routes::{Paths, Routes};
 use self::shared::{Answers, Shared};
+use self::steering::Steering;
 
 /// The port index of the tunnel's TAP. It is above any real port's, so it has no counters.
 const NO_PORT: PortIx = PortIx(u16::MAX);
@@ -102,6 +105,7 @@ pub struct FastPath {
     maps: Maps,
     devices: Devices,
     routes: Routes,
+    steering: Steering,
     cache: CacheThread,
     shared: Arc<Shared>,
     /// The generation of the Services that were last published.
@@ -156,8 +160,17 @@ impl FastPath {
         vtep: Mac,
         flows: &Arc<FlowTable>,
     ) -> Result<Self> {
-        let Loaded { programs, mut maps, mut routes, cache, observer, meter, openers, shares_maps } =
-            loaded;
+        let Loaded {
+            programs,
+            mut maps,
+            mut routes,
+            cache,
+            observer,
+            meter,
+            openers,
+            steering,
+            shares_maps,
+        } = loaded;
         flows.start_openers(
             openers,
             Duration::from_nanos(abi::clock_after(Duration::ZERO)),
@@ -167,7 +180,7 @@ impl FastPath {
             flows.start_meter(|| meter);
         }
         let (mut devices, mut inherited_flows) = (Devices::new(settings)?, Vec::new());
-        let is_encrypted = settings.encryption.mode != EncryptionMode::Off;
+        let is_encrypted = settings.encryption.mode.ignores_addresses();
         let requires_encryption = settings.encryption.mode == EncryptionMode::Require;
         let previous = maps.host.get(&0, 0)?;
         let is_stricter = (is_encrypted && previous.is_encrypted == 0)
@@ -230,6 +243,7 @@ impl FastPath {
             maps,
             devices,
             routes,
+            steering,
             config,
             tunnel: None,
             links: KernelRoutes::default(),
@@ -262,6 +276,17 @@ impl FastPath {
         let source = Box::new(tap.source(NO_PORT));
         self.tunnel = Some((tap, device));
         Ok(source)
+    }
+
+    /// Sets the sockets that receive the datagrams of encrypted tunnels.
+    pub fn set_tunnel_sockets(&mut self, sockets: &[BorrowedFd<'_>]) -> Result<()> {
+        self.steering.set_sockets(sockets)
+    }
+
+    /// Passes what `peers` send to the tunnel's port at `underlay` to those sockets, instead of the vxlan device.
+    pub fn steer(&mut self, underlay: IpAddr, peers: impl Iterator<Item = IpAddr>) -> Result<()> {
+        let local = SocketAddr::new(underlay, u16::from_be_bytes(self.config.port));
+        self.steering.set_peers(local, peers)
     }
 
     fn configure_tunnel(&mut self, mut device: UnderlayDevice) -> Result<UnderlayDevice> {
@@ -379,8 +404,9 @@ impl FastPath {
         let is_behind = self.is_behind(&tables);
         // If the daemon exited before it had confirmed them, no verdict would hold until its heartbeat expires.
         let verdicts = self.shared.wanted(Answers::Verdicts, !is_behind && !self.is_stopping);
+        self.links = links;
         self.paths = self.current_paths(&tables);
-        let updated = self.routes.update(&tables, &links, &self.paths, Instant::now());
+        let updated = self.routes.update(&tables, &self.links, &self.paths, Instant::now());
         self.is_stale = updated.is_err();
         self.direct_names = self.direct_nodes.set(&tables, &self.paths.direct);
         let names = |of: &BTreeSet<Mac>| {
@@ -388,11 +414,10 @@ impl FastPath {
             peers.map(|peer| peer.name.clone()).collect()
         };
         self.checksum_names = names(&(&self.paths.need_checksum - &self.paths.need_socket));
-        self.userspace_names = names(&self.paths.need_socket);
+        self.userspace_names = names(&(&self.paths.need_socket - &self.paths.encrypted));
         if self.config.is_direct != 0 {
-            self.bypass.set_direct_subnets(&links.subnets);
+            self.bypass.set_direct_subnets(&self.links.subnets);
         }
-        self.links = links;
         let opened =
             if self.host_index.is_none() { self.open_host(&tables).map(drop) } else { Ok(()) };
         // A missing route would leave its addresses to the default route.
@@ -527,6 +552,7 @@ impl FastPath {
     fn current_paths(&self, tables: &Tables) -> Paths {
         Paths {
             is_encrypted: self.paths.is_encrypted,
+            encrypted: self.links.encrypted_peers.clone(),
             is_bound: self.limits.bound_index != 0,
             ..self.monitor.paths(tables, self.bypass.needs_socket, Instant::now())
         }

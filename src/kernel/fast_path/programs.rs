@@ -30,6 +30,7 @@ use super::predecessor::{METER, OPENERS, Predecessor};
 use super::routes::Routes;
 use super::shared::Shared;
 use super::source_ranges::SourceRanges;
+use super::steering::Steering;
 use super::verdicts::Verdicts;
 
 /// A program of `bpf/programs.c`.
@@ -113,6 +114,7 @@ pub struct Loaded {
     pub(super) observer: Arc<Observer>,
     pub(super) meter: Option<Meter>,
     pub(super) openers: Mapped,
+    pub(super) steering: Steering,
     /// Whether the maps are those of the programs that are attached.
     pub(super) shares_maps: bool,
 }
@@ -221,6 +223,7 @@ impl Loaded {
             observer,
             meter,
             openers,
+            steering: Steering::load()?,
             shares_maps,
         })
     }

@@ -22,6 +22,8 @@ impl Control {
 
         // What protects a packet comes before the tables that send it.
         stored::save_addresses(&mut self.cx);
+        self.data_path().steer();
+        self.node.limit_plaintext(&plan.tunnels.plaintext);
         self.node.set_sessions(&plan.tunnels.sessions, now);
         self.host.tighten_guard(&plan.host);
         self.host.guard_released(&mut self.cx);

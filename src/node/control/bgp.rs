@@ -10,9 +10,10 @@ use announce::bgp::Speaker;
 use anyhow::{Context as _, Result};
 use api::bgp::BgpStatus;
 use cni::link::{Netlink, Route};
-use conf::{EncryptionMode, Settings};
+use conf::Settings;
 use ipnetwork::IpNetwork;
 use overlay::state_file;
+use plan::inputs::encrypts_all;
 use vswitch::tables::{ROUTER_V4, ROUTER_V6};
 
 use super::cluster::ClusterView;
@@ -122,7 +123,7 @@ impl Bgp<'_> {
     /// Returns when the kernel table is emptied after the daemon's end, unless the node still serves its routes then.
     pub(crate) fn expiry(&self) -> Option<Expiry> {
         let config = &self.cx.config;
-        if self.cx.fast_path.is_some() && config.encryption.mode == EncryptionMode::Off {
+        if self.cx.fast_path.is_some() && !encrypts_all(config, self.node.underlay_address()) {
             return None;
         }
 

@@ -73,13 +73,32 @@ impl DataPath<'_> {
 
     /// Returns the software version to advertise, which includes this node's data path.
     pub(crate) fn software(&self) -> String {
+        let mode = self.cx.config.encryption.mode;
         match self.cx.fast_path {
-            // To its peers, a node that encrypts has no fast path.
-            Some(_) if self.node.links().is_none() => {
-                fast_path_software(self.cx.config.routing.direct)
+            // To its peers, a node that encrypts all tunnels has no fast path.
+            Some(_) if !mode.ignores_addresses() => {
+                fast_path_software(mode, self.cx.config.routing.direct)
             }
-            Some(_) | None => userspace_software(self.cx.config.encryption.mode),
+            Some(_) | None => userspace_software(mode),
         }
+    }
+
+    /// Has the kernel pass the datagrams of the plan's encrypted tunnels to the switch, if it has their port.
+    pub(super) fn steer(&mut self) {
+        let Context { config, fast_path, plan, diagnostics, .. } = &mut *self.cx;
+        let fast_path = fast_path.as_mut().filter(|_| !config.encryption.mode.ignores_addresses());
+        let Some((fast_path, underlay)) = fast_path.zip(self.node.underlay_address()) else {
+            return;
+        };
+
+        let peers = plan.tunnels.sessions.iter().map(|session| session.to.ip());
+        let problem = fast_path.steer(underlay, peers).err().map(|error| {
+            format!(
+                "cannot receive encrypted tunnel packets beside the fast path: {error:#}. Retrying; if \
+                 this lasts, set `mode = \"off\"` under [fast_path]"
+            )
+        });
+        diagnostics.set_problem(Subject::TunnelSteering, problem);
     }
 
     /// Prepares the fast path for the daemon's exit. Returns whether there is one.

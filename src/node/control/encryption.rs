@@ -1,5 +1,6 @@
 //! Tunnel encryption: this node's key, and the state of the links.
 
+use std::collections::BTreeMap;
 use std::fs;
 use std::io::ErrorKind;
 use std::net::IpAddr;
@@ -74,19 +75,29 @@ impl Encryption<'_> {
     pub(crate) fn status(&self) -> EncryptionStatus {
         let (mode, links) = (self.cx.config.encryption.mode, self.node.links());
         let paths = self.node.paths().reports();
+        let (map, id) = (self.node.map(), self.cx.identity.id);
+        let address = map.members.get(&id).map(|own| own.underlay).or(self.node.underlay_address());
+        let protection = |peer: &Member| Protection::between(mode, address, peer);
+
+        let mut plaintext = BTreeMap::<_, Vec<_>>::new();
+        for peer in map.reachable(id) {
+            if let Protection::Plaintext(cause) = protection(peer) {
+                plaintext.entry(cause).or_default().push(peer.name.clone());
+            }
+        }
+        plaintext.values_mut().for_each(|names| names.sort());
+
         let link = |peer: &Member| {
             let is_down = paths.get(&peer.id).is_some_and(|path| path.state == PathState::Down);
             let age = links.and_then(|links| links.session_age(peer.underlay));
             let state = match age {
                 Some(_) if is_down => LinkState::Blocked,
                 Some(_) => LinkState::Encrypted,
-                None if Protection::between(mode, peer) == Protection::Mismatch => {
-                    LinkState::Blocked
-                }
-                None if links.is_some_and(|links| links.encrypts(peer.underlay)) => {
-                    LinkState::Handshake
-                }
-                None => LinkState::Plaintext,
+                None => match protection(peer) {
+                    Protection::Mismatch => LinkState::Blocked,
+                    Protection::Encrypted => LinkState::Handshake,
+                    Protection::Plaintext(_) => LinkState::Plaintext,
+                },
             };
             (
                 peer.id.to_string(),
@@ -101,7 +112,8 @@ impl Encryption<'_> {
         };
         EncryptionStatus::builder()
             .mode(mode)
-            .links(self.node.map().reachable(self.cx.identity.id).map(link).collect())
+            .links(map.reachable(id).map(link).collect())
+            .plaintext(plaintext)
             .dropped(Rejection::ALL.map(dropped).into())
             .build()
     }
@@ -119,6 +131,8 @@ mod tests {
     #[test]
     fn a_link_follows_the_modes_of_both_ends() {
         for (mode, peer, expected) in [
+            ("auto", "weft/0.1.3", LinkState::Plaintext),
+            ("auto", "weft/9+auto", LinkState::Handshake),
             ("off", "weft/0.1.1+wg", LinkState::Plaintext),
             ("off", "weft/0.1.1+wg.only", LinkState::Blocked),
             ("prefer", "weft/0.1.1", LinkState::Plaintext),

@@ -135,6 +135,7 @@ pub use self::report::{Report, ServiceViews};
 pub use self::saved_flows::SavedFlows;
 pub use self::shared::SharedControl;
 use self::startup::Stage;
+pub(crate) use self::stored::had_encrypted_tunnels;
 
 #[doc(hidden)]
 pub mod ipam_report {

@@ -101,7 +101,8 @@ impl Control {
         let host = HostNetwork::new(&mut cx, started);
         cluster.set_subnets(host.subnets());
         Ok(Self {
-            node: NodeState::new(held, paths, links).with_sites(crate::sites::open(&cx.config)),
+            node: NodeState::new(&cx.config, held, paths, links)
+                .with_sites(crate::sites::open(&cx.config)),
             cluster,
             pods: LocalPods::new(ipam, cx.config.switch.ports_max, started),
             host,

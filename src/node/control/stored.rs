@@ -61,6 +61,11 @@ fn read_addresses(path: &Path) -> Result<BTreeSet<IpAddr>> {
     text.lines().map(parse).collect()
 }
 
+/// Whether the last daemon with the `state` directory had a tunnel that `mode = "auto"` encrypted.
+pub(crate) fn had_encrypted_tunnels(state: &Path) -> Result<bool> {
+    Ok(read_ledger(&state.join(LEDGER))?.has_encrypted_tunnels())
+}
+
 fn read_ledger(path: &Path) -> Result<Ledger> {
     let Some(text) = read_if_present(path)? else { return Ok(Ledger::default()) };
     Ok(serde_json::from_str(&text)?)

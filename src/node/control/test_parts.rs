@@ -41,12 +41,9 @@ impl Parts {
             1,
             0,
         );
+        let links = open_links(&mut cx).expect("a writable directory");
         Self {
-            node: NodeState::new(
-                HeldLease { v4: None, v6: None },
-                paths,
-                open_links(&mut cx).expect("a writable directory"),
-            ),
+            node: NodeState::new(&cx.config, HeldLease { v4: None, v6: None }, paths, links),
             cluster: ClusterView::new(&cx, None, 0, now),
             pods: LocalPods::new(
                 Ipam::open(&state.path().join("pods.json")).expect("an empty directory"),

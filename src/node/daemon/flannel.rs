@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result};
 use cni::link::{Link, Netlink};
+use conf::Settings;
 use conf::source::kubernetes::{Api, mirror};
-use conf::{EncryptionMode, Settings};
 use http::Method;
 use ipnetwork::IpNetwork;
 use kernel::host::flannel_rules;
@@ -247,7 +247,7 @@ impl Nodes {
         anyhow::ensure!(address.is_ipv4(), "flannel nodes need an IPv4 underlay, not {address}");
         let own = self.known.get(&status.name).and_then(|found| found.as_ref().ok());
         let mark = Mark {
-            encrypts: settings.encryption.mode != EncryptionMode::Off,
+            encrypts: settings.encryption.mode.ignores_addresses(),
             keeps_address: settings.advertise.address.is_none()
                 && prescribed.is_some()
                 && own.is_none_or(|own| own.chosen.is_some() && !own.is_overwritten),

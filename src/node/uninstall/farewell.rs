@@ -14,6 +14,7 @@ use overlay::underlay_pin::{self, Pin};
 use plan::inputs::peer_capabilities::removed_software;
 use tokio::time::timeout;
 
+use crate::control::had_encrypted_tunnels;
 use crate::route_expiry::empty_table;
 use crate::sites;
 
@@ -42,8 +43,7 @@ pub(super) fn send(settings: &Settings) -> Vec<String> {
     let emptied = empty_kernel_table(settings).err();
     failures.extend(emptied.map(|error| format!("cannot withdraw the exported routes: {error:#}")));
     // On Kubernetes, the deletion of the Node object says the same.
-    if settings.encryption.mode == EncryptionMode::Require
-        && settings.objects.source == ObjectSource::Manifests
+    if settings.objects.source == ObjectSource::Manifests
         && settings.paths.state.join(GOSSIP_STATE).exists()
         && let Err(error) = runtime.block_on(announce_removal(settings))
     {
@@ -58,8 +58,15 @@ fn empty_kernel_table(settings: &Settings) -> Result<()> {
     Ok(empty_table(&settings.host.interface, table)?)
 }
 
-/// Joins the cluster once more, with a record that says that the node is removed.
+/// Joins the cluster once more, with a record that says that the node is removed, if other nodes
+/// would otherwise withhold its addresses from their pods.
 async fn announce_removal(settings: &Settings) -> Result<()> {
+    let is_withheld = settings.encryption.mode == EncryptionMode::Require
+        || had_encrypted_tunnels(&settings.paths.state)?;
+    if !is_withheld {
+        return Ok(());
+    }
+
     let (state, all) = (&settings.paths.state, interfaces()?);
     let pin = Pin::load(&state.join(underlay_pin::FILE))?;
     let underlay = match pin.filter(|_| settings.underlay.address == UnderlaySelector::Auto) {
@@ -90,7 +97,10 @@ async fn announce_removal(settings: &Settings) -> Result<()> {
     };
     let mut options = AgentOptions::default();
     options.address = Some(underlay.address);
-    let sites = sites::open(settings).context("encryption is not required")?;
+    let Some(sites) = sites::open(settings) else {
+        return join_and_leave(config, &options).await;
+    };
+
     options.sites = Some(sites::options(settings, &sites, settings.advertise.address.is_some()));
     let port = SocketAddr::new(underlay.address, settings.overlay.vxlan_port);
     tokio::select! {

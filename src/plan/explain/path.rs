@@ -19,13 +19,13 @@ pub(super) fn note(plan: &Plan, to: IpAddr) -> Option<String> {
         }
         Route::Nobody => Some(match plan.paths().cause(to)? {
             Cause::Unencrypted => format!(
-                "encryption is required, and {to} {}, to which there is no encrypted path. If it is \
+                "{to} {}, to which there is no encrypted path, and plaintext is not allowed. If it is \
                  another machine's, list it in `external` under [encryption]",
                 whose(plan, to)
             ),
             Cause::Refused => {
                 format!(
-                    "{to} {}, which requires encryption, and this node has none",
+                    "{to} {}, which requires encryption, and this node has `auto` or `off`",
                     whose(plan, to)
                 )
             }

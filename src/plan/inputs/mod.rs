@@ -24,6 +24,7 @@ use clusterset::link::{Link, LinkId};
 use conf::cluster::ClusterState;
 use conf::{EncryptionMode, Settings};
 use ipnetwork::IpNetwork;
+use overlay::alias::is_public;
 use overlay::node_id::NodeId;
 use overlay::path::probe::PathReport;
 use overlay::subnet::SubnetMap;
@@ -81,9 +82,17 @@ impl Inputs<'_> {
         self.host.underlay.as_ref().map(|underlay| underlay.address)
     }
 
+    /// See [`encrypts_all`].
     pub(crate) fn encrypts(&self) -> bool {
-        self.config.encryption.mode != EncryptionMode::Off
+        encrypts_all(self.config, self.underlay_address())
     }
+}
+
+/// Whether a node with this `underlay` address encrypts to every peer that can, wherever that is.
+pub fn encrypts_all(config: &Settings, underlay: Option<IpAddr>) -> bool {
+    let mode = config.encryption.mode;
+    let has_public_address = config.advertise.address.or(underlay).is_some_and(is_public);
+    mode.ignores_addresses() || (mode == EncryptionMode::Auto && has_public_address)
 }
 
 /// The identity of this node, fixed for the lifetime of the daemon.

@@ -9,6 +9,7 @@ use overlay::subnet::Member;
 const OWN: &str = concat!("weft/", env!("CARGO_PKG_VERSION"));
 const ENCRYPTS: &str = "+wg";
 const REQUIRES: &str = "+wg.only";
+const AUTOMATIC: &str = "+auto";
 const REMOVED: &str = ".removed";
 const FAST: &str = "+ebpf";
 const DIRECT: &str = ".direct";
@@ -19,7 +20,12 @@ pub struct PeerCapabilities {
     pub runs_weft: bool,
     /// It was uninstalled and will not return.
     pub is_removed: bool,
+    /// Whether it encrypts between any addresses.
     pub encrypts: bool,
+    /// Whether it encrypts the tunnels that have a public address. Releases up to 0.1.3 take this for `off`.
+    pub encrypts_public: bool,
+    /// Releases up to 0.1.3 do not encrypt to a node that has only the latter.
+    pub knows_automatic_encryption: bool,
     pub requires_encryption: bool,
     pub has_fast_path: bool,
     pub routes_directly: bool,
@@ -54,10 +60,13 @@ impl PeerCapabilities {
         let (release, suffix) = software.split_at(software.find('+').unwrap_or(software.len()));
         let (is_first, is_second) = (release == "weft/0.1.0", release == "weft/0.1.1");
         let is_up_to_third = is_first || is_second || release == "weft/0.1.2";
+        let is_up_to_fourth = is_up_to_third || release == "weft/0.1.3";
         Self {
             runs_weft: !software.is_empty(),
             is_removed: suffix.ends_with(REMOVED),
             encrypts: suffix.contains(ENCRYPTS),
+            encrypts_public: suffix.contains(AUTOMATIC),
+            knows_automatic_encryption: !(software.is_empty() || is_up_to_fourth),
             requires_encryption: suffix.contains(REQUIRES),
             has_fast_path: suffix.contains(FAST),
             routes_directly: suffix.contains(DIRECT),
@@ -77,16 +86,21 @@ impl PeerCapabilities {
 
 /// Returns the software version of a node that forwards in userspace.
 pub fn userspace_software(mode: EncryptionMode) -> String {
-    let suffix = match mode {
-        EncryptionMode::Off => "",
-        EncryptionMode::Prefer => ENCRYPTS,
-        EncryptionMode::Require | _ => REQUIRES,
-    };
-    format!("{OWN}{suffix}")
+    format!("{OWN}{}", mode_suffix(mode))
 }
 
-pub fn fast_path_software(is_direct: bool) -> String {
-    format!("{OWN}{FAST}{}", if is_direct { DIRECT } else { "" })
+/// Returns the software version of a node whose kernel carries its plaintext tunnels.
+pub fn fast_path_software(mode: EncryptionMode, is_direct: bool) -> String {
+    format!("{OWN}{FAST}{}{}", if is_direct { DIRECT } else { "" }, mode_suffix(mode))
+}
+
+fn mode_suffix(mode: EncryptionMode) -> &'static str {
+    match mode {
+        EncryptionMode::Off => "",
+        EncryptionMode::Auto => AUTOMATIC,
+        EncryptionMode::Prefer => ENCRYPTS,
+        EncryptionMode::Require | _ => REQUIRES,
+    }
 }
 
 /// Returns the software version with which an uninstalled node says that it will not return.
@@ -115,8 +129,12 @@ mod tests {
     fn own_versions_round_trip() {
         let lenient = PeerCapabilities::parse(&userspace_software(EncryptionMode::Prefer));
         assert!(lenient.encrypts && !lenient.requires_encryption);
-        let fast = PeerCapabilities::parse(&fast_path_software(false));
-        assert!(fast.answers_all_probes && !fast.routes_directly);
+        let fast = PeerCapabilities::parse(&fast_path_software(EncryptionMode::Off, false));
+        assert!(fast.answers_all_probes && !fast.routes_directly && !fast.encrypts_public);
+        let longest = fast_path_software(EncryptionMode::Auto, true);
+        let automatic = PeerCapabilities::parse(&longest);
+        assert!(automatic.encrypts_public && automatic.routes_directly && !automatic.encrypts);
+        assert!(overlay::gossip::is_software(&longest));
         assert!(PeerCapabilities::parse(&removed_software()).is_removed);
     }
 }

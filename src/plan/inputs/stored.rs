@@ -47,6 +47,9 @@ pub struct Ledger {
     pub(crate) macs: BTreeSet<(NodeId, Mac)>,
     /// The addresses to which a tunnel leads.
     pub(crate) tunnelled: BTreeSet<(NodeId, IpAddr)>,
+    /// The addresses that `mode = "auto"` reaches only with encryption.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub(crate) encrypted: BTreeSet<(NodeId, IpAddr)>,
     /// The private addresses at which nodes have answered, and where this node was at that time.
     pub(crate) proven: BTreeSet<(NodeId, IpAddr)>,
     pub(crate) place: Place,
@@ -66,6 +69,11 @@ pub struct Ledger {
 }
 
 impl Ledger {
+    /// Whether `mode = "auto"` encrypts to any node, which then withholds this one's addresses while it is down.
+    pub fn has_encrypted_tunnels(&self) -> bool {
+        !self.encrypted.is_empty()
+    }
+
     /// Whether this node has last advertised `address`. It then keeps doing so while its interface is down.
     pub fn has_advertised(&self, address: IpAddr) -> bool {
         self.own.contains(&address)

@@ -23,7 +23,7 @@ use crate::inputs::peer_capabilities::PeerCapabilities;
 use crate::inputs::ports::ProxiedPort;
 use crate::paths::egress::Egress;
 use crate::paths::precautions::News;
-use crate::paths::{Paths, mtu};
+use crate::paths::{Paths, mtu, tunnels};
 
 /// The desired state of the host. A part that is `None` is not known yet and is left as it is, so
 /// that the state of the previous run keeps working during startup.
@@ -311,9 +311,12 @@ impl Interface {
 
         let dns = Vec::from_iter(services.names().iter().copied().filter(is_usable));
         // The daemon may crash again before it has found its peers.
+        let mut plaintext = draft.peers().filter(|peer| !tunnels::is_encrypted(draft, peer));
         let may_have_peer = paths.awaited == Awaited::All
-            || draft.peers().any(|peer| PeerCapabilities::of(peer).answers_all_probes);
-        let has_stand_in = draft.host.has_fast_path && !draft.encrypts() && may_have_peer;
+            || plaintext.any(|peer| PeerCapabilities::of(peer).answers_all_probes);
+        let has_kernel_tunnel =
+            draft.host.has_fast_path && !draft.config.encryption.mode.ignores_addresses();
+        let has_stand_in = has_kernel_tunnel && may_have_peer;
         // A successor already receives the queries, and may be a release without the device.
         let has_successor = draft.run.handover == Some(Handover::Giving);
 

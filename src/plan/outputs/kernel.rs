@@ -18,7 +18,9 @@ use crate::paths::tunnels::{self, Tunnels};
 pub struct KernelRoutes {
     /// The host end of each pod that the programs may forward for.
     pub veths: BTreeMap<PortIx, u32>,
-    /// The peers that run the fast path, by VTEP address.
+    /// The peers whose tunnel is encrypted, by VTEP address. Only the switch reaches them.
+    pub encrypted_peers: BTreeSet<Mac>,
+    /// The other peers that run the fast path.
     pub fast_peers: BTreeSet<Mac>,
     /// Those of them that have direct routing enabled.
     pub direct_peers: BTreeSet<Mac>,
@@ -30,7 +32,7 @@ pub struct KernelRoutes {
     pub watched_nodes: BTreeSet<Mac>,
     /// Those of them that gossip has lost. They are probed even if they have no routes.
     pub gone_nodes: Vec<Peer>,
-    /// The peers that now require encryption, or have lost the cluster key. Their routes get no grace period.
+    /// The peers that now encrypt or require it, or have lost the cluster key. Their routes get no grace period.
     pub refusing_peers: BTreeSet<Mac>,
     /// The ports whose traffic a capture, a bandwidth limit or a test needs in the switch, for as long as the daemon runs.
     pub observed: BTreeSet<PortIx>,
@@ -45,14 +47,20 @@ impl KernelRoutes {
         }
 
         let peers_with = |has: fn(PeerCapabilities) -> bool| -> BTreeSet<Mac> {
-            let peers = draft.peers().filter(|peer| has(PeerCapabilities::of(peer)));
+            let plaintext = draft.peers().filter(|peer| !tunnels::is_encrypted(draft, peer));
+            let peers = plaintext.filter(|peer| has(PeerCapabilities::of(peer)));
             peers.map(|peer| peer.vtep_mac).collect()
         };
         let is_cautious = draft.config.fast_path.bypass != Bypass::Always;
         let blocked = draft.peers().filter(|peer| is_cautious && tunnels.down.contains(&peer.id));
         let blocked_peers = BTreeSet::from_iter(blocked.map(|peer| peer.vtep_mac));
 
+        let encrypted = draft.map.members.values().filter(|it| tunnels::is_encrypted(draft, it));
+        let encrypted = encrypted.filter(|member| member.id != draft.id());
+        let encrypted_peers = BTreeSet::from_iter(encrypted.map(|member| member.vtep_mac));
+
         let refusing = tunnels::refusing(draft).map(|peer| peer.vtep_mac);
+        let without_grace = tunnels.evicted() | &encrypted_peers;
 
         let ports = draft.ports.veths.keys().copied().chain([PortIx::HOST]);
         let is_observed = |port: &PortIx| {
@@ -73,7 +81,8 @@ impl KernelRoutes {
             blocked_peers,
             watched_nodes: tunnels.watched().clone(),
             gone_nodes: tunnels.gone(draft),
-            refusing_peers: refusing.chain(tunnels.evicted().iter().copied()).collect(),
+            refusing_peers: refusing.chain(without_grace).collect(),
+            encrypted_peers,
             observed: ports.filter(is_observed).collect(),
             subnets: draft.lease.subnets(),
         })

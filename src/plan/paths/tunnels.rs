@@ -1,24 +1,29 @@
 //! The tunnel to each other node: whether it is encrypted, its MTU, and its problems.
 
+mod encrypted_hosts;
+
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
 
+use api::encryption::PlaintextCause;
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use conf::EncryptionMode;
-use overlay::alias::is_alias;
+use overlay::alias::{is_alias, is_public};
 use overlay::node_id::NodeId;
 use overlay::path::peers::PathTarget;
 use overlay::path::probe::{PathReport, PathState};
 use overlay::subnet::{Member, Profile, inner_mtu};
-use overlay::wireguard::{Key, OVERHEAD};
+use overlay::wireguard::{Key, OVERHEAD, PlaintextScope};
 use vswitch::mac::Mac;
 use vswitch::tables::Peer;
 
+use self::encrypted_hosts::EncryptedHosts;
 use super::grace::{self, Grace};
 use super::loss;
 use super::mtu::before_encryption;
 use super::unattended::Unattended;
+use crate::addresses::Addresses;
 use crate::draft::{Draft, Subject};
 use crate::inputs::Handover;
 use crate::inputs::peer_capabilities::PeerCapabilities;
@@ -33,7 +38,9 @@ const UNREACHABLE_MAX: usize = 32;
 pub struct Tunnels {
     /// The peers whose datagrams are encrypted.
     pub sessions: Vec<Session>,
-    /// One of them, if encryption is required. The pods' routes to it show whether they use the tunnel.
+    /// Where datagrams may go without a session.
+    pub plaintext: PlaintextScope,
+    /// A peer with a session, if encryption is required. The pods' routes to it show whether they use the tunnel.
     pub watched: Option<IpAddr>,
     /// The peers whose paths are probed.
     pub targets: Vec<PathTarget>,
@@ -46,6 +53,7 @@ pub struct Tunnels {
     pub(super) withheld: BTreeSet<IpAddr>,
     pub(super) grace: Grace,
     unattended: Unattended,
+    encrypted_hosts: EncryptedHosts,
 }
 
 /// An encrypted tunnel.
@@ -61,30 +69,74 @@ pub struct Session {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Protection {
     /// Not at all.
-    Plaintext,
+    Plaintext(PlaintextCause),
     /// Both nodes encrypt.
     Encrypted,
-    /// One node requires encryption and the other has none, so no packet passes.
+    /// One node requires encryption and the other has `auto` or `off`, so no packet passes.
     Mismatch,
 }
 
 impl Protection {
-    /// Returns the protection between `peer` and a node with this `mode`.
-    pub fn between(mode: EncryptionMode, peer: &Member) -> Self {
-        let peer = PeerCapabilities::of(peer);
-        match mode {
-            EncryptionMode::Off if peer.requires_encryption => Self::Mismatch,
-            EncryptionMode::Off => Self::Plaintext,
-            _ if peer.encrypts => Self::Encrypted,
-            EncryptionMode::Prefer => Self::Plaintext,
-            EncryptionMode::Require | _ => Self::Mismatch,
-        }
+    /// Returns the protection between `peer` and a node that has this `mode` and advertises `address`. Both
+    /// nodes come to the same result, because it depends only on their records.
+    pub fn between(mode: EncryptionMode, address: Option<IpAddr>, peer: &Member) -> Self {
+        let theirs = PeerCapabilities::of(peer);
+        let has_public_end = address.is_none_or(is_public) || is_public(peer.underlay);
+
+        let cause = if Self::is_mismatch(mode, peer) {
+            return Self::Mismatch;
+        } else if mode.ignores_addresses() && theirs.encrypts {
+            return Self::Encrypted;
+        } else if mode == EncryptionMode::Off {
+            PlaintextCause::Off
+        } else if !has_public_end && (mode == EncryptionMode::Auto || theirs.encrypts_public) {
+            PlaintextCause::Private
+        } else if !theirs.runs_weft {
+            PlaintextCause::Foreign
+        } else if mode == EncryptionMode::Auto && !theirs.knows_automatic_encryption {
+            PlaintextCause::OlderRelease
+        } else if !theirs.encrypts && !theirs.encrypts_public {
+            PlaintextCause::PeerOff
+        } else {
+            return Self::Encrypted;
+        };
+        Self::Plaintext(cause)
     }
+
+    /// Whether [`Protection::between`] is a mismatch, which does not depend on addresses.
+    pub fn is_mismatch(mode: EncryptionMode, peer: &Member) -> bool {
+        let is_unmet = mode == EncryptionMode::Require && !PeerCapabilities::of(peer).encrypts;
+        is_unmet || refuses(mode, peer)
+    }
+
+    fn of(draft: &Draft<'_>, peer: &Member) -> Self {
+        Self::between(draft.config.encryption.mode, own_address(draft), peer)
+    }
+}
+
+/// Returns the address that the peers send to.
+fn own_address(draft: &Draft<'_>) -> Option<IpAddr> {
+    draft.advertised_address().or(draft.config.advertise.address).or(draft.underlay_address())
 }
 
 /// Whether the tunnel to `member` is encrypted, or would be if that node were running.
 pub(crate) fn is_encrypted(draft: &Draft<'_>, member: &Member) -> bool {
-    Protection::between(draft.config.encryption.mode, member) == Protection::Encrypted
+    Protection::of(draft, member) == Protection::Encrypted
+}
+
+/// Returns where the workers may send plaintext. That includes the probes of a peer that refuses them.
+fn plaintext_scope(draft: &Draft<'_>) -> PlaintextScope {
+    if draft.config.encryption.mode != EncryptionMode::Auto {
+        return PlaintextScope::Anywhere;
+    }
+
+    let unencrypted = draft.map.members.values().filter(|member| !is_encrypted(draft, member));
+    let peers = unencrypted.map(|member| member.underlay);
+    if own_address(draft).is_none_or(is_public) {
+        PlaintextScope::Only(peers.collect())
+    } else {
+        PlaintextScope::PrivateOr(peers.filter(|peer| is_public(*peer)).collect())
+    }
 }
 
 /// Whether other nodes may send this node encrypted packets.
@@ -92,14 +144,14 @@ pub(crate) fn encrypts_any(draft: &Draft<'_>) -> bool {
     draft.encrypts() || draft.map.members.values().any(|member| is_encrypted(draft, member))
 }
 
-/// Returns the live peers that require encryption, if this node has none. Nothing is sent to them.
+/// Returns the live peers that require encryption, if this node has `auto` or `off`. Nothing is sent to them.
 pub(crate) fn refusing<'a>(draft: &Draft<'a>) -> impl Iterator<Item = &'a Member> + use<'a> {
     let mode = draft.config.encryption.mode;
     draft.peers().filter(move |peer| refuses(mode, peer))
 }
 
 fn refuses(mode: EncryptionMode, peer: &Member) -> bool {
-    mode == EncryptionMode::Off && Protection::between(mode, peer) == Protection::Mismatch
+    !mode.ignores_addresses() && PeerCapabilities::of(peer).requires_encryption
 }
 
 /// Describes a pod that reaches other nodes through a container runtime's bridge. A pod with an interface
@@ -115,17 +167,19 @@ fn pod_beside_tunnel(draft: &Draft<'_>) -> Option<String> {
 }
 
 impl Tunnels {
-    pub(crate) fn plan(draft: &mut Draft<'_>, previous: &Self) -> Self {
+    pub(crate) fn plan(draft: &mut Draft<'_>, addresses: &Addresses, previous: &Self) -> Self {
         let mut tunnels = Self {
             grace: previous.grace.clone(),
             unattended: previous.unattended.clone(),
+            encrypted_hosts: previous.encrypted_hosts.clone(),
+            plaintext: plaintext_scope(draft),
             ..Self::default()
         };
         draft.own.unreachable.clear();
 
         let underlay = draft.host.underlay.as_ref().filter(|_| draft.phase.may_reach_peers());
         for member in draft.peers() {
-            let protection = Protection::between(draft.config.encryption.mode, member);
+            let protection = Protection::of(draft, member);
             if protection == Protection::Encrypted {
                 tunnels.sessions.push(Session::with(draft, member));
             }
@@ -151,6 +205,9 @@ impl Tunnels {
             tunnels.peers.extend(listed.map(|(_, peer)| peer));
         }
         draft.report(Subject::Unattended, tunnels.unattended.problem(draft.now));
+
+        tunnels.withheld = tunnels.encrypted_hosts.follow(draft, addresses, &tunnels.peers);
+        draft.report(Subject::EncryptedNodes, encrypted_hosts::problem(draft, &tunnels.withheld));
 
         tunnels.grace.follow(draft, &tunnels.peers);
         tunnels.is_in_grace = tunnels.grace.lasts(draft.run);
@@ -230,6 +287,7 @@ impl Tunnels {
 
     pub(crate) fn save(&self, ledger: &mut Ledger) {
         self.unattended.save(ledger);
+        self.encrypted_hosts.save(ledger);
     }
 
     /// The VTEP addresses of the nodes whose kernel is probed for that.
@@ -269,7 +327,7 @@ fn describe_down(draft: &Draft<'_>, member: &Member, protection: Protection) -> 
     if protection == Protection::Mismatch {
         format!(
             "the pods of node {name} are unreachable, because one of the two nodes requires encryption and \
-             the other has none: set `mode` under [encryption] on both"
+             the other has \"auto\" or \"off\": set `mode` under [encryption] on both"
         )
     } else if draft.has_alias() || is_alias(*underlay) {
         format!(
@@ -313,15 +371,24 @@ fn describe_reduced_mtu(member: &Member, report: &PathReport, overhead: u16) -> 
 
 #[cfg(test)]
 mod tests {
+    use std::sync::Arc;
+
+    use conf::EncryptionMode::{Auto, Off, Prefer, Require};
+    use overlay::subnet::MemberState;
+
     use super::*;
-    use crate::testing::{Node, id};
+    use crate::inputs::peer_capabilities::userspace_software;
+    use crate::testing::{AUTOMATIC, Node, id, member};
 
     #[test]
     fn a_tunnel_follows_the_modes_of_both_ends() {
         for (mode, peer, protection, mtu) in [
-            ("off", "weft/0.1.1+wg", Protection::Plaintext, Some(1450)),
+            ("auto", AUTOMATIC, Protection::Encrypted, Some(1418)),
+            ("auto", "weft/0.1.3", Protection::Plaintext(PlaintextCause::OlderRelease), Some(1450)),
+            ("auto", "weft/9+wg.only", Protection::Mismatch, None),
+            ("off", "weft/0.1.1+wg", Protection::Plaintext(PlaintextCause::Off), Some(1450)),
             ("off", "weft/0.1.1+wg.only", Protection::Mismatch, None),
-            ("prefer", "weft/0.1.1", Protection::Plaintext, Some(1450)),
+            ("prefer", "weft/0.1.1", Protection::Plaintext(PlaintextCause::PeerOff), Some(1450)),
             ("prefer", "weft/0.1.1+wg", Protection::Encrypted, Some(1418)),
             ("require", "weft/0.1.1", Protection::Mismatch, Some(1450)),
         ] {
@@ -337,6 +404,77 @@ mod tests {
             );
             assert_eq!(plan.tables().peers().first().map(|peer| peer.mtu), mtu);
         }
+    }
+
+    fn member_at(address: &str, software: &str) -> Member {
+        let mut member = member(2, software);
+        Arc::make_mut(&mut member.profile).underlay = address.parse().unwrap();
+        member
+    }
+
+    #[test]
+    fn the_default_encrypts_a_tunnel_with_a_public_address_at_either_end() {
+        let plaintext = Protection::Plaintext;
+        for (own, theirs, software, expected) in [
+            ("192.0.2.1", "192.0.2.2", AUTOMATIC, Protection::Encrypted),
+            ("10.0.0.1", "192.0.2.2", AUTOMATIC, Protection::Encrypted),
+            ("192.0.2.1", "10.0.0.2", "weft/9+wg", Protection::Encrypted),
+            ("fd00::1", "2001:db8::2", AUTOMATIC, Protection::Encrypted),
+            ("10.0.0.1", "198.19.0.2", AUTOMATIC, plaintext(PlaintextCause::Private)),
+            ("fd00::1", "fd00::2", "weft/9+wg", plaintext(PlaintextCause::Private)),
+            ("192.0.2.1", "192.0.2.2", "weft/9+ebpf", plaintext(PlaintextCause::PeerOff)),
+            ("192.0.2.1", "192.0.2.2", "weft/0.1.3+wg", plaintext(PlaintextCause::OlderRelease)),
+            ("192.0.2.1", "192.0.2.2", "", plaintext(PlaintextCause::Foreign)),
+        ] {
+            let peer = member_at(theirs, software);
+            let found = Protection::between(EncryptionMode::default(), own.parse().ok(), &peer);
+            assert_eq!(found, expected, "{own} with {software} at {theirs}");
+        }
+    }
+
+    #[test]
+    fn both_ends_of_a_tunnel_agree() {
+        let ends =
+            [Auto, Off, Prefer, Require].map(|mode| [(mode, "10.0.0.1"), (mode, "192.0.2.1")]);
+        let seen = |(mode, address): (_, &str), (their_mode, theirs)| {
+            let peer = member_at(theirs, &userspace_software(their_mode));
+            std::mem::discriminant(&Protection::between(mode, address.parse().ok(), &peer))
+        };
+
+        for &one in ends.as_flattened() {
+            for &other in ends.as_flattened() {
+                assert_eq!(seen(one, other), seen(other, one), "{one:?} with {other:?}");
+            }
+        }
+    }
+
+    #[test]
+    fn a_private_node_leaves_only_its_private_tunnels_to_the_kernel() {
+        let mut node = Node::new("").with_peer(2, AUTOMATIC).with_peer(3, AUTOMATIC);
+        let [own, private, public] =
+            [[10, 0, 0, 1], [10, 0, 0, 2], [192, 0, 2, 3]].map(IpAddr::from);
+        node.host.has_fast_path = true;
+        node.host.underlay.as_mut().unwrap().address = own;
+        Arc::make_mut(&mut node.member(1).profile).underlay = own;
+        Arc::make_mut(&mut node.member(2).profile).underlay = private;
+
+        let plan = node.plan();
+        let kernel = plan.kernel.as_ref().unwrap();
+        assert_eq!(kernel.fast_peers, [id(2).vtep_mac()].into());
+        assert_eq!(kernel.encrypted_peers, [id(3).vtep_mac()].into());
+        assert_eq!(plan.host.interface.as_ref().unwrap().mtu, 1450);
+        assert_eq!(Vec::from_iter(plan.tables().peers().iter().map(|peer| peer.mtu)), [1450, 1418]);
+        assert!(
+            plan.tunnels.plaintext.contains(private) && !plan.tunnels.plaintext.contains(public)
+        );
+    }
+
+    #[test]
+    fn an_encrypted_node_is_not_kept_because_its_kernel_answers_another() {
+        let mut node = Node::new("").with_peer(2, AUTOMATIC).with_peer(3, AUTOMATIC);
+        node.member(2).state = MemberState::Dead;
+        node.attributes_of(3).unattended.insert(id(2));
+        assert_eq!(node.plan().tunnels.unattended().count(), 0);
     }
 
     #[test]
@@ -362,7 +500,7 @@ mod tests {
 
     #[test]
     fn a_dead_path_between_nodes_without_an_alias_names_the_way_to_a_relay() {
-        let peer = crate::testing::member(2, "weft/9+wg.only");
+        let peer = member(2, "weft/9+wg.only");
         let text =
             Node::new("").with_draft(|draft| describe_down(draft, &peer, Protection::Encrypted));
         assert!(text.contains("`nat = \"always\"` under [sites]"), "{text}");

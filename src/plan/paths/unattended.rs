@@ -19,6 +19,7 @@ use vswitch::mac::Mac;
 use vswitch::tables::Peer;
 
 use self::known::Known;
+use super::tunnels::is_encrypted;
 use crate::draft::Draft;
 use crate::inputs::peer_capabilities::PeerCapabilities;
 use crate::inputs::stored::Ledger;
@@ -49,6 +50,8 @@ pub(super) struct Unattended {
     known: Known,
     /// The known nodes that gossip does not list.
     forgotten: BTreeMap<NodeId, Member>,
+    /// The nodes whose tunnel is encrypted, and thus ends with their daemon.
+    encrypted: BTreeSet<NodeId>,
     /// The path MTUs of the watched nodes that answer.
     answering: BTreeMap<Mac, u16>,
     /// The path MTUs of the peers whose kernels can be probed, as of the last tables.
@@ -68,11 +71,15 @@ pub(super) struct Unattended {
 impl Unattended {
     /// Follows the nodes and the answers of their kernels. `peers` are the live ones.
     pub(super) fn follow(&mut self, draft: &mut Draft<'_>, peers: &[Peer]) {
-        let can_probe = draft.host.has_fast_path && !draft.encrypts();
+        let has_plaintext = !draft.config.encryption.mode.ignores_addresses();
+        let can_probe = draft.host.has_fast_path && has_plaintext;
         let forgotten = if can_probe { self.known.forgotten(draft) } else { BTreeMap::new() };
         if !Arc::ptr_eq(&self.map, draft.map) || forgotten != self.forgotten {
             self.map = Arc::clone(draft.map);
             self.forgotten = forgotten;
+            let members = draft.map.members.values().chain(self.forgotten.values());
+            let encrypted = members.filter(|member| is_encrypted(draft, member));
+            self.encrypted = encrypted.map(|member| member.id).collect();
             self.set_map(draft.map, draft.id(), draft.now);
         }
         self.set_answering(draft.probes.answering.clone(), draft.now);
@@ -80,7 +87,7 @@ impl Unattended {
         if can_probe {
             let is_evicting = self.key_removed.is_some_and(|at| draft.now < at + EVICTION_MAX);
             let is_trusted = |member: &Member| match member.state.is_active() {
-                true => !is_evicting,
+                true => !is_evicting && !self.encrypted.contains(&member.id),
                 false => self.watched.contains(&member.vtep_mac),
             };
             self.known.follow(draft, is_trusted);
@@ -93,7 +100,7 @@ impl Unattended {
         let advertised = answering.take(ADVERTISED_MAX).filter(|_| is_witness(draft));
         draft.own.unattended = advertised.map(|(id, _)| *id).collect();
 
-        if !draft.encrypts() && !can_probe {
+        if has_plaintext && !can_probe {
             self.follow_witnesses(draft);
         }
     }
@@ -140,6 +147,7 @@ impl Unattended {
             member.id != own
                 && member.state != MemberState::Alive
                 && PeerCapabilities::of(member).answers_all_probes
+                && !self.encrypted.contains(&member.id)
                 && !self.may_be_evicted(member)
         });
         let watched = Vec::from_iter(
@@ -219,7 +227,7 @@ impl Unattended {
 
 /// Whether this node is among the first by ID that can probe.
 fn is_witness(draft: &Draft<'_>) -> bool {
-    let earlier = draft.peers().filter(|peer| peer.id < draft.id());
+    let earlier = draft.peers().filter(|peer| peer.id < draft.id() && !is_encrypted(draft, peer));
     let mut probing = earlier.filter(|peer| PeerCapabilities::of(peer).answers_all_probes);
     probing.nth(WITNESSES - 1).is_none()
 }

@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use anyhow::Result;
 use api::capability::Capability;
 use api::egress::{EgressStatus, HeldAddress};
+use api::encryption::{EncryptionStatus, LinkState, PlaintextCause};
 use api::fast_path::FastPathStatus;
 use api::faults::FaultStatus;
 use api::links::LinksStatus;
@@ -52,6 +53,7 @@ pub(super) fn run(arguments: &StatusArgs, out: &mut impl Write) -> Result<()> {
         status,
         fast_path: admin.fast_path()?,
         egress_addresses: admin.egress_addresses()?,
+        encryption: admin.encryption()?,
         sites: admin.sites()?,
         links: admin.links()?,
         faults: admin.faults()?,
@@ -65,6 +67,7 @@ struct Report {
     status: Status,
     fast_path: FastPathStatus,
     egress_addresses: Vec<EgressStatus>,
+    encryption: EncryptionStatus,
     sites: SitesStatus,
     links: LinksStatus,
     faults: Vec<FaultStatus>,
@@ -121,6 +124,34 @@ fn tunnel_route(fast_path: &FastPathStatus) -> Option<String> {
     })
 }
 
+/// Counts the tunnels that are not plaintext, and names the others with their causes.
+fn encryption_lines(encryption: &EncryptionStatus) -> Vec<String> {
+    const NAMED_MAX: usize = 5;
+
+    let counts = [LinkState::Encrypted, LinkState::Handshake, LinkState::Blocked].map(|state| {
+        let count = encryption.links.values().filter(|link| link.state == state).count();
+        (count > 0).then(|| format!("{count} {}", state.name()))
+    });
+    let counts = Vec::from_iter(counts.into_iter().flatten());
+    let mut lines = Vec::from_iter((!counts.is_empty()).then(|| counts.join(", ")));
+
+    for (cause, names) in &encryption.plaintext {
+        let mut nodes = join(&names[..names.len().min(NAMED_MAX)]);
+        if names.len() > NAMED_MAX {
+            nodes += &format!(" and {} more", names.len() - NAMED_MAX);
+        }
+        let why = match cause {
+            PlaintextCause::Off => "encryption is off on this node",
+            PlaintextCause::PeerOff => "encryption is off there",
+            PlaintextCause::OlderRelease => "the release there is older than 0.1.4",
+            PlaintextCause::Foreign => "Weft does not run there",
+            PlaintextCause::Private => "both ends have private addresses",
+        };
+        lines.push(format!("plaintext to {nodes}: {why}"));
+    }
+    lines
+}
+
 /// Describes an EgressAddress in one line, followed by its notes.
 fn egress_lines(object: &EgressStatus) -> impl Iterator<Item = String> {
     let held =
@@ -146,7 +177,7 @@ fn sites_line(sites: &SitesStatus) -> Option<String> {
 }
 
 fn print_status(report: &Report, out: &mut impl Write) -> io::Result<()> {
-    let Report { status, fast_path, egress_addresses, sites, links, faults } = report;
+    let Report { status, fast_path, egress_addresses, encryption, sites, links, faults } = report;
     let mut line = |name: &str, value: String| writeln!(out, "{name:<11}{value}");
     line("node", format!("{} ({})", status.name, status.node_id))?;
     line("network", status.network.clone())?;
@@ -176,6 +207,9 @@ fn print_status(report: &Report, out: &mut impl Write) -> io::Result<()> {
     }
     if let Some(route) = tunnel_route(fast_path) {
         line("tunnel", route)?;
+    }
+    for (ix, text) in encryption_lines(encryption).into_iter().enumerate() {
+        line(if ix == 0 { "encryption" } else { "" }, text)?;
     }
     if !fast_path.direct_nodes.is_empty() {
         line("direct", join(&fast_path.direct_nodes))?;
@@ -302,6 +336,28 @@ mod tests {
     use super::*;
 
     #[test]
+    fn plaintext_tunnels_are_named_with_their_cause() {
+        let link =
+            |state| api::encryption::LinkStatus::builder().state(state).session_age_s(None).build();
+        let mut encryption = EncryptionStatus::default();
+        encryption.links.insert("a".to_owned(), link(LinkState::Encrypted));
+        encryption.links.insert("b".to_owned(), link(LinkState::Plaintext));
+        encryption.plaintext.insert(PlaintextCause::OlderRelease, vec!["old".to_owned()]);
+        encryption
+            .plaintext
+            .insert(PlaintextCause::Private, (1..8).map(|n| format!("n{n}")).collect());
+
+        assert_eq!(
+            encryption_lines(&encryption),
+            [
+                "1 encrypted",
+                "plaintext to old: the release there is older than 0.1.4",
+                "plaintext to n1, n2, n3, n4, n5 and 2 more: both ends have private addresses",
+            ]
+        );
+    }
+
+    #[test]
     fn status_lists_problems_last() {
         let on = Capability {
             name: CapabilityName::UdpGro,
@@ -369,6 +425,7 @@ mod tests {
                     status: status.clone(),
                     fast_path: FastPathStatus::default(),
                     egress_addresses: Vec::new(),
+                    encryption: EncryptionStatus::default(),
                     sites: SitesStatus::default(),
                     links: LinksStatus::default(),
                     faults: Vec::new(),

@@ -109,7 +109,7 @@ impl Lab {
                 continue;
             };
             ensure!(
-                config()?.encryption.mode == conf::EncryptionMode::Off,
+                !config()?.encryption.mode.ignores_addresses(),
                 "encryption hides the pods' addresses: impair the link between their nodes"
             );
             ensure!(settings.pods.len() < PODS_MAX, "faults can name at most {PODS_MAX} pods");

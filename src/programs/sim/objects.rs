@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use conf::cluster::{Change, ClusterState};
-use conf::{NodeConfig, Settings};
+use conf::{EncryptionMode, NodeConfig, Settings};
 use dns::resolver::Resolver;
 use dns::{message, names};
 use ipnetwork::IpNetwork;
@@ -29,7 +29,11 @@ pub(super) struct Objects {
 pub(super) fn config(ranges: &[IpNetwork]) -> Settings {
     let mut config = NodeConfig::new("sim", Vec::new());
     config.lease.ranges = ranges.to_vec();
-    config.into()
+
+    // The simulated tunnels have no cipher, so the pods' MTU needs no room for one.
+    let mut settings = Settings::from(config);
+    settings.encryption.mode = EncryptionMode::Off;
+    settings
 }
 
 impl Objects {

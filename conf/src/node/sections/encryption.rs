@@ -22,8 +22,10 @@ pub struct EncryptionConfig {
 #[serde(rename_all = "lowercase")]
 #[non_exhaustive]
 pub enum EncryptionMode {
-    /// All traffic is plaintext.
+    /// A tunnel is encrypted if it has a public address at either end, and the peer supports it.
     #[default]
+    Auto,
+    /// All traffic is plaintext.
     Off,
     /// Traffic to nodes that support it is encrypted. Plaintext is accepted.
     Prefer,
@@ -32,17 +34,25 @@ pub enum EncryptionMode {
     Require,
 }
 
+impl EncryptionMode {
+    /// Whether the node encrypts between private addresses too. The kernel then carries none of its tunnels.
+    pub fn ignores_addresses(self) -> bool {
+        matches!(self, Self::Prefer | Self::Require)
+    }
+}
+
 pub(crate) const SCHEMA: Section = Section {
     name: "encryption",
     doc: "[Encryption](encryption.md) of the traffic between nodes with the WireGuard protocol.",
     fields: &[
         Field {
             name: "mode",
-            kind: Kind::Choice(&["off", "prefer", "require", "required"]),
+            kind: Kind::Choice(&["auto", "off", "prefer", "require", "required"]),
             default: Omitted::Fixed,
-            doc: "`prefer` encrypts traffic to the nodes that support it and also accepts plaintext. \
-              `require` or `required` neither sends nor accepts plaintext. Both lower the pod MTU by 32 bytes and \
-              keep traffic between nodes out of the fast path. In a running cluster, set `prefer` on all nodes before \
+            doc: "`auto` encrypts the tunnels that have a public address at either end. \
+              `prefer` also encrypts between private addresses. Both use plaintext with a node that cannot encrypt or has `off`. \
+              `require` or `required` neither sends nor accepts plaintext. An encrypted tunnel carries 32 bytes less per packet, and \
+              does not use the fast path. In a running cluster, set `prefer` on all nodes before \
               `require` on any.",
         },
         Field {

@@ -92,6 +92,7 @@ subjects! {
         MetricsPort,
         FastPath,
         FastPathRoutes,
+        TunnelSteering,
         Faults,
         DirectRouting,
         Ports,

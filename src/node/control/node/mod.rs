@@ -9,6 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
 
+use conf::Settings;
 use overlay::node_id::NodeId;
 use overlay::path::monitor::PathMonitor;
 use overlay::path::peers::PathTarget;
@@ -18,7 +19,7 @@ use overlay::subnet::SubnetMap;
 use overlay::tunnel::TunnelStatus;
 use overlay::underlay::Underlay;
 use overlay::wireguard::Links;
-use plan::inputs::HeldLease;
+use plan::inputs::{HeldLease, encrypts_all};
 use plan::paths::tunnels::Session;
 use tokio::sync::mpsc;
 use vswitch::mac::Mac;
@@ -45,6 +46,8 @@ pub(super) struct NodeState {
     tunnel: Option<TunnelStatus>,
     /// `None` if encryption is off.
     links: Option<Arc<Links>>,
+    /// Whether the pods' MTU leaves room for encryption.
+    encrypts_all: bool,
     /// The peers of `links`.
     sessions: Vec<Session>,
     /// `None` unless encryption is required.
@@ -67,6 +70,7 @@ type PathEvents = mpsc::Receiver<(NodeId, PathEvent)>;
 impl NodeState {
     /// Starts with the lease of the previous run, which gossip has yet to confirm.
     pub(super) fn new(
+        config: &Settings,
         held: HeldLease,
         paths: (PathMonitor, PathEvents),
         links: Option<Arc<Links>>,
@@ -80,6 +84,7 @@ impl NodeState {
             underlay: None,
             tunnel: None,
             links,
+            encrypts_all: encrypts_all(config, None),
             sessions: Vec::new(),
             sites: None,
             tunnel_device: None,

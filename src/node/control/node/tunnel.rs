@@ -10,6 +10,8 @@ use overlay::buffers::{RECEIVE_BUFFER, SEND_BUFFER};
 use overlay::tunnel::{Transport, Tunnel, TunnelConfig, TunnelStatus};
 use overlay::underlay::Underlay;
 use overlay::vxlan::Vni;
+use overlay::wireguard::PlaintextScope;
+use plan::inputs::encrypts_all;
 use plan::paths::mtu;
 use plan::paths::tunnels::Session;
 use vswitch::runtime::engine::{Engine, TunnelPort};
@@ -31,6 +33,7 @@ impl NodeState {
         self.forget_tunnel();
         let address = underlay.address;
         self.underlay = Some(underlay);
+        self.encrypts_all = encrypts_all(&cx.config, Some(address));
         cx.diagnostics.clear(Topic::Node(ProblemTopic::Underlay));
         self.open_tunnel(cx, engine, address)
     }
@@ -97,14 +100,24 @@ impl NodeState {
             (None, _) => Transport::Plain,
         };
         if let (Some(fast_path), Some(underlay)) = (&mut cx.fast_path, &self.underlay)
-            && self.links.is_none()
+            && !cx.config.encryption.mode.ignores_addresses()
         {
             // After a failure, the workers may still hold the tunnel's TAP.
             engine.set_tunnel(None)?;
             let is_bound = self.tunnel_device.is_some();
-            transport = Transport::Kernel(fast_path.open_tunnel(underlay, is_bound)?);
+            let source = fast_path.open_tunnel(underlay, is_bound)?;
+            transport = match self.links.clone() {
+                Some(links) => Transport::Mixed(source, links),
+                None => Transport::Kernel(source),
+            };
         }
+
+        let is_mixed = matches!(transport, Transport::Mixed(..));
         let tunnel = Tunnel::open_as(config, self.tunnel_device.as_deref(), transport)?;
+        if let Some(fast_path) = cx.fast_path.as_mut().filter(|_| is_mixed) {
+            fast_path.set_tunnel_sockets(&tunnel.sockets())?;
+        }
+
         let uplinks = tunnel.uplinks.into_iter().map(|uplink| match &cx.fast_path {
             Some(fast_path) => fast_path.uplink(Box::new(uplink)),
             None => Box::new(uplink),
@@ -167,12 +180,19 @@ impl NodeState {
 
     /// Describes why the pods' MTU cannot carry IPv6, if they have IPv6 addresses.
     pub(in crate::control) fn mtu_problem(&self) -> Option<String> {
-        mtu::problem(self.underlay.as_ref()?, self.links.is_some(), self.lease.held)
+        mtu::problem(self.underlay.as_ref()?, self.encrypts_all, self.lease.held)
     }
 
     /// Returns the MTU of pod interfaces and `weft0`.
     pub(in crate::control) fn pod_mtu(&self) -> u16 {
-        mtu::of_pods(self.underlay.as_ref(), self.links.is_some())
+        mtu::of_pods(self.underlay.as_ref(), self.encrypts_all)
+    }
+
+    /// Limits where datagrams go without a session.
+    pub(in crate::control) fn limit_plaintext(&self, scope: &PlaintextScope) {
+        if let Some(links) = &self.links {
+            links.limit_plaintext(scope);
+        }
     }
 
     /// Keeps one encrypted link per session.

@@ -97,9 +97,9 @@ impl PortTable<'_> {
             }
         }
         let peers = self.cx.attributes.peers(self.node.map(), self.cx.identity.id);
-        for (node, attributes) in peers.filter(|(node, _)| {
-            Protection::between(self.cx.config.encryption.mode, node) != Protection::Mismatch
-        }) {
+        for (node, attributes) in
+            peers.filter(|(node, _)| !Protection::is_mismatch(self.cx.config.encryption.mode, node))
+        {
             for (_, members) in
                 wanted.iter_mut().filter(|(name, _)| attributes.segments.contains(*name))
             {
