@@ -96,7 +96,7 @@ fn event_codes_remain() {
 
 fn drop_reasons() -> BTreeSet<String> {
     let packets = Reason::ALL.iter().map(|reason| format!("packet {}", reason.as_str()));
-    let gossip = crate::api::GOSSIP_REFUSALS.iter().map(|it| format!("gossip {}", it.name()));
+    let gossip = crate::lists::GOSSIP_REFUSALS.iter().map(|it| format!("gossip {}", it.name()));
     let tunnel = Rejection::ALL.map(|reason| format!("encryption {}", reason.name()));
     let sites = overlay::sites::DropReason::ALL.map(|reason| format!("site {}", reason.name()));
     let links = clusterset::gateway::DropReason::ALL.map(|(_, name)| format!("link {name}"));
@@ -109,7 +109,7 @@ fn drop_reasons_remain() {
 }
 
 fn json_names() -> BTreeSet<String> {
-    let types = crate::api::JSON_TYPES.iter();
+    let types = crate::lists::JSON_TYPES.iter();
     types.flat_map(|(path, names)| names().iter().map(move |it| format!("{path} {it}"))).collect()
 }
 

@@ -28,6 +28,8 @@ mod ingress;
 mod interface;
 mod invitation;
 mod layers;
+#[rustfmt::skip]
+mod lists;
 mod member;
 mod node;
 mod serde_names;
