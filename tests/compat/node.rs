@@ -227,7 +227,13 @@ fn assert_capabilities(all_settings: &[&str]) {
         serde_json::from_value(support::json("0.1.1/software.json")).unwrap();
     for settings in all_settings {
         let expected = released[*settings].replace("0.1.1", env!("CARGO_PKG_VERSION"));
-        assert_eq!(software(settings), expected);
+
+        // Both were off by default in that release.
+        let omitted =
+            ["[encryption]", "[fast_path]"].into_iter().filter(|it| !settings.contains(it));
+        let defaults =
+            String::from_iter(omitted.map(|section| format!("\n{section}\nmode = 'off'")));
+        assert_eq!(software(&format!("{settings}{defaults}")), expected);
     }
 }
 

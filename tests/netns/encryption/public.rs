@@ -41,6 +41,13 @@ fn mixed_cluster(name: &str, underlay: Family, fast_path_of_n2: &str) -> TestLab
         lab.join_segment(pod, "lan", &[address]).unwrap();
     }
     wait_until_encrypted(&lab);
+
+    // The pods of a private node keep their MTU, so they have to discover that of the tunnel.
+    let client = lab.namespace("n1-p1").unwrap();
+    for address in pod(&lab, "n2-p1").addresses {
+        let ping = Ping { payload_len: 4000, ..Ping::new(address) };
+        eventually("long packets pass", || ping.run(&client).unwrap().is_ok());
+    }
     lab
 }
 
