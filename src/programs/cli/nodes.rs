@@ -84,7 +84,8 @@ pub(super) fn nodes_table(
             path.map_or_else(|| node.underlay_mtu.to_string(), path_mtu),
             leases.next().unwrap_or_default(),
             node.underlay.to_string(),
-            node.software.strip_prefix("weft/").unwrap_or(&node.software).to_owned(),
+            // The default mode of encryption is not worth a suffix.
+            node.software.strip_prefix("weft/").unwrap_or(&node.software).replace("+auto", ""),
             node.keys.first().map_or_else(|| "NONE".to_owned(), short_key),
         ];
         let site_path = link.and_then(|_| paths.get(&node.node_id)).map(ToString::to_string);

@@ -205,7 +205,8 @@ fn print_status(report: &Report, out: &mut impl Write) -> io::Result<()> {
     for note in data_path_notes(fast_path, status.pods) {
         line("", note)?;
     }
-    if let Some(route) = tunnel_route(fast_path) {
+    let may_use_kernel = encryption.links.is_empty() || !encryption.plaintext.is_empty();
+    if let Some(route) = tunnel_route(fast_path).filter(|_| may_use_kernel) {
         line("tunnel", route)?;
     }
     for (ix, text) in encryption_lines(encryption).into_iter().enumerate() {
