@@ -44,7 +44,8 @@ impl Scenario {
             Self::Userspace => "[fast_path]\nmode = \"off\"\n",
             Self::FastPath => "[fast_path]\nmode = \"required\"\n",
             Self::Encryption => "[encryption]\nmode = \"require\"\n",
-            Self::Public => "[fast_path]\nmode = \"auto\"\n",
+            // The external client knows the nodes by their former addresses.
+            Self::Public => "[fast_path]\nmode = 'auto'\n[node_ports]\naddresses = ['0.0.0.0/0']\n",
             Self::Links => "[fast_path]\nmode = \"required\"\n[flow_log]\nenabled = true\n",
             Self::Sites => "[encryption]\nmode = \"require\"\n[flow_log]\nenabled = true\n",
         }
