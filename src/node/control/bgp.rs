@@ -177,8 +177,9 @@ mod tests {
 
     #[test]
     fn a_node_that_no_router_is_for_reports_it() {
-        let Parts { cx, node, cluster, .. } =
-            &mut Parts::new("[bgp]\nasn = 65000\nrouters = ['192.0.2.9 as 65001 for node n2']");
+        let Parts { cx, node, cluster, .. } = &mut Parts::new(
+            "[bgp]\nasn = 65000\nannounce_pods = true\nrouters = ['192.0.2.9 as 65001 for node n2']",
+        );
         let mut bgp = Bgp { speaker: &Speaker::default(), cx, node, cluster };
         bgp.maintain(false);
         assert!(!bgp.cx.diagnostics.is_open(Subject::BgpSessions));
