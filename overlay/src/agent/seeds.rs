@@ -18,6 +18,8 @@ pub(super) struct Resolved {
     pub(super) addresses: BTreeSet<SocketAddr>,
     /// Whether every name has been resolved at least once.
     pub(super) complete: bool,
+    /// Whether any stands for this node.
+    pub(super) has_own: bool,
 }
 
 /// Resolves seed names periodically in a separate task, so that slow DNS does not block gossip.
@@ -42,15 +44,20 @@ pub(super) fn spawn_resolver(
                         Err(error) => tracing::warn!(%seed, %error, "cannot resolve a seed"),
                     }
                 }
+                // Many hosts resolve their own name to a loopback address.
+                let is_own = |seed: &SocketAddr| {
+                    [own, bound].contains(seed)
+                        || (seed.ip().is_loopback() && !own.ip().is_loopback())
+                };
+                let has_own = known.values().flatten().any(is_own);
+
                 let addresses = known.values().flatten().copied();
                 let addresses = addresses
-                    .filter(|seed| ![own, bound].contains(seed) && seed.is_ipv6() == own.is_ipv6())
-                    // Many hosts resolve their own name to a loopback address.
-                    .filter(|seed| !seed.ip().is_loopback() || own.ip().is_loopback())
+                    .filter(|seed| !is_own(seed) && seed.is_ipv6() == own.is_ipv6())
                     .collect();
                 let complete = known.len() == seeds.len();
                 publish.send_if_modified(|published| {
-                    let news = Resolved { addresses, complete };
+                    let news = Resolved { addresses, complete, has_own };
                     let changed = *published != news;
                     *published = news;
                     changed

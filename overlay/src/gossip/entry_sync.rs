@@ -302,10 +302,11 @@ impl Gossip {
     }
 
     fn ask_for_entries(&mut self) {
-        let (mut peers, is_informed) = (self.replicating_peers(), self.is_informed());
+        let mut peers = self.replicating_peers();
+        let may_begin = self.is_informed() && !self.awaits_seed();
         let Some(sync) = &mut self.entry_sync else { return };
         peers.retain(|peer| !sync.unsynced.contains(peer));
-        if is_informed && peers.is_empty() {
+        if may_begin && peers.is_empty() {
             sync.replica.is_synced = true;
             return;
         }
@@ -314,6 +315,19 @@ impl Gossip {
         let count = if sync.unsynced.is_empty() { 1 } else { FANOUT };
         let peers = peers.into_iter().sample(&mut self.rng, count);
         self.send_root(&peers, true);
+    }
+
+    /// Whether a seed may have objects that this node has never had. A node that is its own seed may be
+    /// the first one, and so may one whose seeds all answer and are new too.
+    fn awaits_seed(&self) -> bool {
+        let is_new = self.replica().is_some_and(|replica| !replica.is_synced);
+        let has_peer = self
+            .store
+            .iter()
+            .any(|stored| stored.record.id != self.local.id && stored.dead_since.is_none());
+        let has_met_all = has_peer && self.seeds.silent().next().is_none();
+
+        is_new && self.local.has_seeds && !self.is_own_seed && !has_met_all
     }
 
     fn spread_entries(&mut self) {

@@ -194,6 +194,8 @@ pub struct Gossip {
     /// Whether the local record has advertised a held lease since startup.
     has_held: bool,
     seeds: Seeds,
+    /// Whether the configured seeds include this node.
+    is_own_seed: bool,
     counters: Counters,
 
     /// Version of the local record.
@@ -314,6 +316,7 @@ impl Gossip {
             synced: false,
             newcomers: BTreeSet::new(),
             begins: false,
+            is_own_seed: false,
             asking_since: now,
             claims_evaluated: (false, false),
             has_rivals: false,
@@ -368,6 +371,12 @@ impl Gossip {
     /// node that turns out to be its own only seed need not wait.
     pub fn expect_seeds(&mut self, has_seeds: bool) {
         self.local.has_seeds = has_seeds;
+    }
+
+    /// Sets whether the configured seeds include this node. Otherwise a new node does not begin with an
+    /// empty table while a seed is silent.
+    pub fn set_own_seed(&mut self, is_own_seed: bool) {
+        self.is_own_seed = is_own_seed;
     }
 
     /// Stops dialling a seed.

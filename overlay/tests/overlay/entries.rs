@@ -2,6 +2,7 @@
 
 #![allow(clippy::unwrap_used, reason = "test code")]
 
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -14,10 +15,15 @@ use rand::{RngExt as _, SeedableRng as _};
 use crate::pods::{secs, seeds};
 
 fn add(network: &mut Network, software: &str) -> usize {
-    let (mut local, is_first) = (network.next_local(), network.running().next().is_none());
-    software.clone_into(&mut local.software);
+    let is_first = network.running().next().is_none();
     let seeds = if is_first { Vec::new() } else { vec![network.address(0)] };
-    local.has_seeds = !is_first;
+    add_with_seeds(network, software, seeds)
+}
+
+fn add_with_seeds(network: &mut Network, software: &str, seeds: Vec<SocketAddr>) -> usize {
+    let mut local = network.next_local();
+    software.clone_into(&mut local.software);
+    local.has_seeds = !seeds.is_empty();
     let ix = network.add(local, seeds);
     if software != "weft/0.1.0" {
         network.contribute(ix, &Contribution::default());
@@ -123,6 +129,41 @@ fn new_nodes_count_as_synced_only_with_all_objects() {
             replicas(network).all(|replica| replica.is_synced)
         });
         assert!(all_synced, "seed {seed}");
+    }
+}
+
+#[test]
+fn new_nodes_are_not_synced_while_a_seed_is_silent() {
+    for seed in seeds(5) {
+        let mut network = cluster(seed, 1);
+        write(&mut network, 0, [("policy".to_owned(), Some("deny".to_owned()))]);
+        let second = add(&mut network, "weft/0.1.1");
+        let seeds = vec![network.address(0), network.address(second)];
+        let third = add_with_seeds(&mut network, "weft/0.1.1", seeds);
+
+        network.isolate(&[second, third]);
+        network.run_for(secs(60));
+        assert!(!replica(&network, second).is_synced, "seed {seed}");
+        assert!(!replica(&network, third).is_synced, "seed {seed}");
+
+        network.heal();
+        let is_done = |it: &Network| agree(it) && replicas(it).all(|replica| replica.is_synced);
+        assert!(network.run_until(secs(120), is_done), "seed {seed}");
+    }
+}
+
+#[test]
+fn new_nodes_that_are_each_others_seed_begin_a_cluster() {
+    for seed in seeds(5) {
+        let mut network = Network::new(seed);
+        let second = SocketAddr::from(([198, 18, 0, 2], 7946));
+        let first = add_with_seeds(&mut network, "weft/0.1.1", vec![second]);
+        let seeds = vec![network.address(first)];
+        let ix = add_with_seeds(&mut network, "weft/0.1.1", seeds);
+        assert_eq!(network.address(ix), second);
+
+        let is_synced = |it: &Network| replicas(it).all(|replica| replica.is_synced);
+        assert!(network.run_until(secs(10), is_synced), "seed {seed}");
     }
 }
 

@@ -23,6 +23,10 @@ use crate::control::diagnostics::{Subject, Topic};
 const UNKNOWN_OBJECTS: &str =
     "the cluster's Services and policies are not loaded yet: see the API server in `weft status`";
 
+/// The same without Kubernetes.
+const UNKNOWN_APPLIED: &str = "this node has not received the cluster's Services and policies from \
+    a seed yet: see `weft status`. If it is the first node, list its own address in `seeds`";
+
 /// Maximum number of rejected objects logged per change.
 const LINES_MAX: usize = 20;
 
@@ -282,7 +286,8 @@ impl ClusterView {
     /// Describes why a new pod might lack its Services or its policies.
     pub(in crate::control) fn gap_in_objects(&self) -> Option<String> {
         let is_synced = self.shared.is_synced();
-        self.gap_in_manifests().or_else(|| (!is_synced).then(|| UNKNOWN_OBJECTS.to_owned()))
+        let why = if self.source.awaits_applied { UNKNOWN_APPLIED } else { UNKNOWN_OBJECTS };
+        self.gap_in_manifests().or_else(|| (!is_synced).then(|| why.to_owned()))
     }
 
     /// Describes a manifest that cannot be read, and may hold a new pod's policy.
