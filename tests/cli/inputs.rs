@@ -197,6 +197,15 @@ fn unparsable_documents_isolate_no_unrelated_pods() {
 }
 
 #[test]
+fn a_policy_of_another_network_plugin_is_invalid() {
+    let policy = POLICY.replace("networking.k8s.io/v1", "projectcalico.org/v3");
+    let (code, output) = validate(file(&[POD, &policy]));
+
+    assert_eq!(code, 1, "{output}");
+    assert!(output.contains("NetworkPolicy lab/http is for another network plugin"), "{output}");
+}
+
+#[test]
 fn misspelled_kinds_are_rejected() {
     for (from, to, message) in [
         ("kind: Service", "kind: service", "did you mean Service in v1?"),

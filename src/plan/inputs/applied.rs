@@ -6,7 +6,7 @@ use std::net::IpAddr;
 use api::applied::{ApplyRequest, ObjectId};
 use conf::cluster::gateway::Kind;
 use conf::cluster::parse::probe::probes;
-use conf::cluster::parse::{ProxyObjects, documents, parse, parse_for_proxy};
+use conf::cluster::parse::{Ignored, ProxyObjects, documents, parse, parse_for_proxy};
 use conf::cluster::{
     Change, ClusterState, EgressAddress, Object, ObjectKind, ServiceExport, ServiceView,
 };
@@ -91,6 +91,9 @@ fn submit(mut object: Value, namespace: Option<&str>) -> Result<Submitted, Strin
     let (manifests, ProxyObjects { http, config_maps, gateway, .. }) = parse_for_proxy(&text);
     if let Some(problem) = manifests.refused.iter().flat_map(|refusal| &refusal.problems).next() {
         return Err(problem.to_string());
+    }
+    if let Some(problem) = manifests.ignored.iter().find_map(Ignored::policy_problem) {
+        return Err(problem);
     }
     let is_proxied = !http.is_empty() || !config_maps.is_empty() || !gateway.is_empty();
     if let Some(unused) = manifests
@@ -299,6 +302,28 @@ mod tests {
             object["metadata"],
             json!({"name": "a", "creationTimestamp": "1970-01-01T00:00:00.000Z"})
         );
+    }
+
+    #[test]
+    fn rejects_only_the_policies_of_other_products_that_restrict_access() {
+        let for_route = "{targetRefs: [{kind: HTTPRoute, name: web}]}";
+        for (api_version, kind, spec, is_rejected) in [
+            ("cilium.io/v2", "CiliumClusterwideNetworkPolicy", "{}", true),
+            ("projectcalico.org/v3", "NetworkPolicy", "{}", true),
+            ("security.istio.io/v1", "AuthorizationPolicy", "{}", true),
+            ("gateway.envoyproxy.io/v1alpha1", "SecurityPolicy", for_route, true),
+            ("gateway.envoyproxy.io/v1alpha1", "BackendTrafficPolicy", for_route, false),
+            ("policy/v1", "PodDisruptionBudget", "{}", false),
+        ] {
+            let text = format!(
+                "{{apiVersion: {api_version}, kind: {kind}, metadata: {{name: a}}, spec: {spec}}}"
+            );
+            let files = vec![("a.yaml".to_owned(), text)];
+
+            let error = prepare(&ApplyRequest { files, ..ApplyRequest::default() }).err();
+            assert_eq!(error.is_some(), is_rejected, "{kind}: {error:?}");
+            assert!(error.is_none_or(|error| error.contains("is not enforced")), "{kind}");
+        }
     }
 
     #[test]

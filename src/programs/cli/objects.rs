@@ -61,7 +61,8 @@ pub(super) fn validate(arguments: &ValidateArgs, out: &mut impl Write) -> Result
     let config = configuration(arguments.config.as_deref())?;
     let (directory, state, _) =
         source::load_into(&arguments.path, config.cluster_state()).map_err(anyhow::Error::msg)?;
-    let listing = directory.listing(&state);
+    let mut listing = directory.listing(&state);
+    listing.problems.extend(directory.foreign_policies());
     let rejected = directory.counts(&state).refused;
     arguments.output.print(&listing, out, |out| print_listing(&listing, rejected, out))?;
     out.flush()?;

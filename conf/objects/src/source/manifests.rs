@@ -13,7 +13,7 @@ use super::egress::EgressFiles;
 pub use super::listing::{AcceptedObject, Counts, IgnoredObject, Listing, RefusedObject};
 use crate::cluster::parse::egress::Declared;
 use crate::cluster::parse::probe::ProbeRule;
-use crate::cluster::parse::{Accepted, FieldProblem, Manifests, Refused, Title, mirror};
+use crate::cluster::parse::{Accepted, FieldProblem, Ignored, Manifests, Refused, Title, mirror};
 use crate::cluster::{Change, ClusterState, ObjectKey, ObjectKind, ObjectName, Pod, ServiceView};
 use crate::cluster::{EgressAddress, ServiceExport};
 use crate::suggest::nearest;
@@ -296,14 +296,21 @@ impl Directory {
     /// Describes a policy of another network plugin, which Weft does not enforce.
     #[doc(hidden)]
     pub fn foreign_policy(&self) -> Option<String> {
-        self.files.iter().find_map(|(name, file)| {
-            let mut ignored = file.manifests.ignored.iter();
-            let policy = ignored.find(|ignored| ignored.title.kind.ends_with("NetworkPolicy"))?;
-            Some(format!(
-                "{name}:{}: {} is for another network plugin, and is not enforced. Rewrite it as a \
-                 NetworkPolicy or a ClusterNetworkPolicy",
-                policy.line, policy.title
-            ))
+        // The proxy closes the routes that a Gateway's policy protects, and reports that itself.
+        self.policy_problems(|ignored| !ignored.is_gateway_policy()).next()
+    }
+
+    /// Describes all policies of other products.
+    pub fn foreign_policies(&self) -> impl Iterator<Item = String> {
+        self.policy_problems(|_| true)
+    }
+
+    fn policy_problems(&self, is_wanted: fn(&Ignored) -> bool) -> impl Iterator<Item = String> {
+        self.files.iter().flat_map(move |(name, file)| {
+            let wanted = file.manifests.ignored.iter().filter(move |ignored| is_wanted(ignored));
+            wanted.filter_map(move |ignored| {
+                Some(format!("{name}:{}: {}", ignored.line, ignored.policy_problem()?))
+            })
         })
     }
 

@@ -131,6 +131,8 @@ pub struct Ignored {
     pub reason: String,
     /// For a workload, a pod built from its template, without an address. Used for offline queries.
     pub pod: Option<Arc<Pod>>,
+    /// Whether it is another product's policy, without which its targets would be open.
+    pub restricts_access: bool,
 }
 
 /// The reason with which the daemon ignores a valid object of the proxy.
@@ -149,6 +151,17 @@ impl Ignored {
     #[doc(hidden)]
     pub fn is_gateway_policy(&self) -> bool {
         self.reason == FOREIGN_POLICY
+    }
+
+    /// Describes a policy that [restricts access](Self::restricts_access), and what to do about it.
+    pub fn policy_problem(&self) -> Option<String> {
+        let (product, remedy) = match self.is_gateway_policy() {
+            true => ("Gateway implementation", "Use the filters of a route instead"),
+            false => ("network plugin", "Rewrite it as a NetworkPolicy or a ClusterNetworkPolicy"),
+        };
+        let title = &self.title;
+        self.restricts_access
+            .then(|| format!("{title} is for another {product}, and is not enforced. {remedy}"))
     }
 
     /// Whether the object is valid and used after all, by the Ingress proxy or by a feature of the daemon.
@@ -346,14 +359,18 @@ impl Parser {
             if let Some(pod) = &pod {
                 self.workloads.add(kind, node, Arc::clone(pod));
             }
-            self.protections.extend(gateway::protections(kind, node));
+            let protections = gateway::protections(kind, node);
+            let restricts_access = is_network_policy(group, kind)
+                || (gateway::is_policy(kind, node) && !protections.is_empty());
+            self.protections.extend(protections);
             let reason = if gateway::is_policy(kind, node) {
                 FOREIGN_POLICY
             } else {
                 why_ignored(group, kind)
             }
             .to_owned();
-            return self.manifests.ignored.push(Ignored { title, line: node.line, reason, pod });
+            let ignored = Ignored { title, line: node.line, reason, pod, restricts_access };
+            return self.manifests.ignored.push(ignored);
         };
         // Consumers select errors by kind, so the title has the correct spelling.
         let title = title_of(node, meant.name);
@@ -497,7 +514,8 @@ impl Parser {
     ) {
         if problems.is_empty() {
             let reason = reason.to_owned();
-            self.manifests.ignored.push(Ignored { title, line, reason, pod: None });
+            let ignored = Ignored { title, line, reason, pod: None, restricts_access: false };
+            self.manifests.ignored.push(ignored);
         } else {
             self.manifests.refused.push(Refused { title, problems, closed: None });
         }
@@ -770,6 +788,21 @@ fn title_of(node: &Node, kind: &str) -> Title {
     Title::new(kind, namespace, meta("name").unwrap_or_default())
 }
 
+/// Whether a kind that Weft does not use is the access control of a network plugin or a service mesh.
+fn is_network_policy(group: &str, kind: &str) -> bool {
+    kind.ends_with("NetworkPolicy")
+        || matches!(
+            (group, kind),
+            ("security.istio.io", "AuthorizationPolicy" | "PeerAuthentication")
+                | ("policy.linkerd.io", "AuthorizationPolicy" | "Server" | "ServerAuthorization")
+                | ("consul.hashicorp.com", "ServiceIntentions")
+                | ("kuma.io", "MeshTrafficPermission" | "TrafficPermission")
+                | ("k8s.ovn.org", "EgressFirewall")
+                | ("kubeovn.io", "SecurityGroup")
+                | ("vpcresources.k8s.aws", "SecurityGroupPolicy")
+        )
+}
+
 /// Explains why a kind is ignored.
 fn why_ignored(group: &str, kind: &str) -> &'static str {
     match (group, kind) {
@@ -777,7 +810,7 @@ fn why_ignored(group: &str, kind: &str) -> &'static str {
         _ if is_workload(group, kind) => {
             "Weft does not create pods; the container runtime attaches them"
         }
-        _ if kind.ends_with("NetworkPolicy") => {
+        _ if is_network_policy(group, kind) => {
             "not enforced: this policy belongs to another network plugin"
         }
         _ => "not a networking kind that Weft supports",
