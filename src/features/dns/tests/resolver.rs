@@ -229,7 +229,12 @@ async fn failing_upstream_falls_back_to_next() {
     for number in 0..10 {
         assert_eq!(shown(&resolver, &format!("n{number}.example.org."), CLIENT).await, "NXDOMAIN");
     }
-    assert!(bad.asked() < good.asked(), "the failing upstream did not back off");
+
+    // Only a negative answer needs the earlier upstream.
+    let asked = bad.asked();
+    let (answer, _) = resolver.answer(&ask("many.example.org."), CLIENT).await;
+    assert_eq!(answer.answers.len(), 60);
+    assert_eq!(bad.asked(), asked, "the failing upstream did not back off");
 }
 
 #[tokio::test]
