@@ -537,7 +537,7 @@ impl Agent {
         // A node whose only seed is itself bootstraps the cluster.
         self.expects_seeds = !resolved.complete || !resolved.addresses.is_empty();
         self.gossip.expect_seeds(self.expects_seeds);
-        self.gossip.set_own_seed(resolved.has_own);
+        self.gossip.set_own_seed(resolved.has_own || !self.has_configured_seeds);
         self.joined = addresses;
     }
 

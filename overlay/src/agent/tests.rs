@@ -115,6 +115,19 @@ async fn write_failure_is_reported_and_gossip_continues() {
 }
 
 #[tokio::test]
+async fn a_node_without_seeds_or_among_its_seeds_begins_with_an_empty_table() {
+    let dir = tempfile::tempdir().unwrap();
+    for (last, seeds) in [(95, &[][..]), (96, &["127.77.3.97", "127.77.3.96"])] {
+        let sharing = Sharing::default();
+        let options = AgentOptions { sharing: Some(sharing.clone()), ..AgentOptions::default() };
+        let first = Agent::spawn_with(agent(dir.path(), last, seeds), &options).await.unwrap();
+
+        until(&mut sharing.replica.subscribe(), |replica| replica.is_synced).await;
+        first.abort();
+    }
+}
+
+#[tokio::test]
 async fn attributes_are_sent_before_a_handover() {
     let dir = tempfile::tempdir().unwrap();
     let spawn = async |last, seeds: &[&str], sharing: &Sharing| {

@@ -194,7 +194,7 @@ pub struct Gossip {
     /// Whether the local record has advertised a held lease since startup.
     has_held: bool,
     seeds: Seeds,
-    /// Whether the configured seeds include this node.
+    /// Whether the configured seeds include this node, or there are none.
     is_own_seed: bool,
     counters: Counters,
 
@@ -373,8 +373,8 @@ impl Gossip {
         self.local.has_seeds = has_seeds;
     }
 
-    /// Sets whether the configured seeds include this node. Otherwise a new node does not begin with an
-    /// empty table while a seed is silent.
+    /// Sets whether the configured seeds include this node, or there are none. Otherwise a new node does
+    /// not begin with an empty table while a seed is silent.
     pub fn set_own_seed(&mut self, is_own_seed: bool) {
         self.is_own_seed = is_own_seed;
     }
