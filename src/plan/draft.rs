@@ -16,6 +16,7 @@ use vswitch::policy::Enforcement;
 
 use crate::inputs::Inputs;
 use crate::inputs::attributes::Attributes;
+use crate::inputs::membership::ISOLATION_PREFIX;
 use crate::inputs::peer_capabilities::PeerCapabilities;
 
 /// What a problem is about. Each subject has at most one.
@@ -61,8 +62,6 @@ pub enum Subject {
     Unattended,
     /// A node behind NAT is unreachable, or its address is ambiguous.
     Sites,
-    /// Local addresses escape the policies.
-    Unprotected,
     /// A Service translates an SCTP port.
     SctpPorts,
     /// A host port takes the traffic of a NodePort.
@@ -180,6 +179,14 @@ impl<'a> Draft<'a> {
     /// Whether any policy exists, or may exist because the objects are not loaded.
     pub(crate) fn has_policies(&self) -> bool {
         self.compiled.policies().enforcement() != Enforcement::Off
+    }
+
+    /// Whether any policy exists besides those of container networks and of `weft check`.
+    pub(crate) fn has_declared_policies(&self) -> bool {
+        let mut cluster_wide = self.state.cluster_policies();
+        let mut namespaced = self.state.network_policies();
+        namespaced.any(|policy| *policy.id.namespace != *flowlog::TEST_NAMESPACE)
+            || cluster_wide.any(|policy| !policy.name.starts_with(ISOLATION_PREFIX))
     }
 
     pub(crate) fn requires_encryption(&self) -> bool {

@@ -24,6 +24,7 @@ pub mod outputs;
 pub mod paths;
 mod plan;
 pub mod policy;
+pub mod recursion;
 #[cfg(test)]
 mod testing;
 

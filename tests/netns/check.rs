@@ -210,7 +210,8 @@ fn it_cuts_off_no_pod_and_names_an_admin_policy_that_denies_it() {
     shell(&lab, "weft port add vm 02:00:00:00:00:01 --node n1");
     let admin = lab.admin("n1").unwrap();
     eventually("the port is known", || admin.map_pods().unwrap().len() == 2);
-    assert_eq!(tests(&check(&lab), "n1", Outcome::Skipped), [Test::Policy]);
+    let skipped = tests(&check(&lab), "n1", Outcome::Skipped);
+    assert!(skipped.is_empty(), "policies know an unnamed port, but it skipped {skipped:?}");
 
     let policy = "{apiVersion: policy.networking.k8s.io/v1alpha2, kind: ClusterNetworkPolicy, metadata: {name: inside}, \
                   spec: {tier: Admin, priority: 1, subject: {namespaces: {}}, egress: [{action: Deny, to: [{networks: [203.0.113.0/24]}]}]}}";

@@ -243,7 +243,7 @@ fn lookups_allow_addresses(source: Source) {
     assert!(site.denies(CLIENT, host(1)), "an explanation is no lookup");
 
     // The end of the CNAME chain is not itself an allowed name.
-    assert_eq!(site.look_up(CLIENT, "edge.cdn.test"), [host(1).ip()]);
+    assert!(site.look_up(CLIENT, "edge.cdn.test").is_empty());
     assert!(site.denies(CLIENT, host(1)));
     assert_eq!(site.look_up(CLIENT, "WWW.good.test"), [host(1).ip()]);
     site.connect(CLIENT, host(1));
@@ -266,8 +266,8 @@ fn lookups_allow_addresses(source: Source) {
         site.connect(from, host(4));
     }
 
-    site.look_up(CLIENT, "good.test");
-    assert!(site.denies(CLIENT, host(3)), "a wildcard needs a label");
+    assert!(site.look_up(CLIENT, "good.test").is_empty(), "a wildcard needs a label");
+    assert!(site.denies(CLIENT, host(3)));
     eventually("a denial shows the name", || {
         let log = fs::read_to_string(site.lab.log_path("n1")).unwrap();
         site.denies(CLIENT, host(2))
@@ -287,7 +287,7 @@ fn lookups_allow_addresses(source: Source) {
     site.connect(CLIENT, neighbor);
 
     site.lab.remove_pod(NEIGHBOR).unwrap();
-    let left = format!("weft_domain_lookups {}.0\n", 120 + 9);
+    let left = format!("weft_domain_lookups {}.0\n", 120 + 7);
     eventually("a deleted pod's lookups are gone", || metrics(&site.lab).contains(&left));
     site.finish();
 }

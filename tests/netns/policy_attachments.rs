@@ -23,7 +23,7 @@ use crate::common::container::{Container, call};
 use crate::common::place::{gateways, pod};
 use crate::common::service::{Connection, serve_in};
 use crate::common::traffic::End;
-use crate::common::{TestLab, eventually, require_labs};
+use crate::common::{NFT, TestLab, eventually, require_labs, require_programs};
 
 const PORTS: [u16; 2] = [80, 81];
 const PROTOCOLS: [Protocol; 2] = [Protocol::Tcp, Protocol::Udp];
@@ -149,6 +149,43 @@ fn container_is_blocked_until_the_initial_sync_shows_that_it_is_not_declared() {
     store.hold(&[]);
     eventually("the containers are connected again", reaches);
     drop(server);
+    lab.finish();
+}
+
+#[test]
+fn a_policy_for_default_covers_unnamed_containers_at_every_address_of_their_node() {
+    require_programs(&[NFT]);
+    let extra = "[node_ports]\naddresses = ['fd00:77::/64']\n".to_owned();
+    let lab =
+        TestLab::up(LabConfig { nodes: 2, pods_per_node: 1, extra, ..LabConfig::new("unnamed") });
+    let (stranger, neighbor) = (pod(&lab, "n1-p1"), container(&lab, "n1", "neighbor"));
+
+    let server = Container::new(&lab, "n2", "server");
+    let mut config = server.config();
+    let port = json!({ "hostPort": 81, "containerPort": 80, "protocol": "tcp" });
+    config["runtimeConfig"] = json!({ "portMappings": [port] });
+    let server = server.end(&server.call("ADD", &config).unwrap());
+    serve_in(&server.namespace, "server", 80);
+
+    let of_host = ["192.168.77.2:81", "[fd00:77::2]:81"].map(|to| to.parse().unwrap());
+    let targets = [SocketAddr::new(server.addresses[0], 80), of_host[0], of_host[1]];
+    let reaches = |from: &End, to| Connection::open_within(&from.namespace, to, WAIT).is_ok();
+    eventually("all ways are open", || targets.iter().all(|to| reaches(&stranger, *to)));
+
+    // A masqueraded client would match the ipBlock.
+    let rule = "{from: [{podSelector: {}}, {ipBlock: {cidr: 'fd00:77::/64'}}]}";
+    let closed = policy("closed", &format!("{{podSelector: {{}}, ingress: [{rule}]}}"));
+    let marker = policy("marker", "{podSelector: {matchLabels: {name: none}}}");
+    apply(&lab, &(closed.replace("namespace: lab", "namespace: default") + &marker), "marker");
+    for to in targets {
+        eventually(&format!("only pods in default reach {to}"), || {
+            !reaches(&stranger, to) && reaches(&neighbor, to)
+        });
+    }
+
+    let explains =
+        |from: &End| is_forwarded(&lab, "n1", from.addresses[0], targets[0], Protocol::Tcp);
+    assert!(explains(&neighbor) && !explains(&stranger));
     lab.finish();
 }
 

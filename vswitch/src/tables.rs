@@ -596,7 +596,7 @@ impl Tables {
     }
 
     /// Like `is_pod_elsewhere`, without the workloads of static peers, which policies never know.
-    pub(crate) fn is_cluster_pod_elsewhere(&self, address: IpAddr) -> bool {
+    pub fn is_cluster_pod_elsewhere(&self, address: IpAddr) -> bool {
         self.is_pod_elsewhere(address)
             && (!self.is_on_foreign_node(address) || self.is_on_flannel_node(address))
     }
@@ -612,7 +612,7 @@ impl Tables {
         leases.into_iter().find(|lease| lease.contains(address))
     }
 
-    /// Whether `address` is one of this node's own, which policies always allow. Its public address is
+    /// Whether `address` is one of this node's own, which always reach its pods. Its public address is
     /// not, because a NAT gateway may give that to other clients too.
     pub(crate) fn is_own(&self, address: IpAddr) -> bool {
         (self.route(address) == Route::Host && self.public_address != Some(address))

@@ -2,6 +2,7 @@
 
 mod containers;
 mod own_servers;
+mod permission;
 mod responses;
 
 use std::collections::hash_map::Entry;
@@ -23,6 +24,7 @@ use tokio::time::timeout;
 pub use self::containers::Translations;
 #[doc(hidden)]
 pub use self::own_servers::OwnServers;
+use self::permission::Policies;
 use self::responses::Recorder;
 pub use self::responses::Response;
 use super::answer::{Answer, Reply};
@@ -109,6 +111,7 @@ pub struct Resolver {
     cluster_set: ClusterZones,
     stats: Stats,
     recorder: Option<Recorder>,
+    policies: Option<Policies>,
 }
 
 impl Resolver {
@@ -121,6 +124,7 @@ impl Resolver {
         Self {
             stats: Stats::new(named),
             recorder: None,
+            policies: None,
             zones,
             cluster_set: settings.cluster.of_cluster_set(),
             directory: RwLock::default(),
@@ -258,6 +262,10 @@ impl Resolver {
                 self.follow_now(answer, target, request.kind).map(|answer| (answer.into(), part))
             }
             Found::Foreign => {
+                if let Some(denial) = self.denial(client, &request.name) {
+                    return Some((denial.into(), Part::Forward));
+                }
+
                 let key = key(&request.name, request);
                 let hit = lock(&self.cache).get_with_ad(&key, Instant::now());
                 let (Hit::Fresh { answer, renew }, authentic) = hit else { return None };
@@ -301,7 +309,10 @@ impl Resolver {
     async fn reply_slowly(self: &Arc<Self>, request: &Request, client: IpAddr) -> (Reply, Part) {
         let (found, part) = self.look_up(&request.name, request.kind);
         let reply = match found {
-            Found::Foreign => self.forward(&key(&request.name, request), client).await,
+            Found::Foreign => match self.denial(client, &request.name) {
+                Some(denial) => denial.into(),
+                None => self.forward(&key(&request.name, request), client).await,
+            },
             // The local CNAME is unsigned, so the chain is not authentic even if its end is.
             Found::Alias(answer, target) => {
                 self.follow(answer, target, request, client).await.into()
@@ -471,6 +482,13 @@ impl Resolver {
                     target = further;
                 }
                 Found::Foreign => {
+                    // A rule for the queried name covers its aliases.
+                    if !self.may_forward(client, &request.name)
+                        && let Some(denial) = self.denial(client, &target)
+                    {
+                        return joined(answer, denial);
+                    }
+
                     let last = self.forward(&key(&target, request), client).await;
                     return joined(answer, last.answer);
                 }
@@ -516,6 +534,7 @@ impl Resolver {
                 Found::Foreign => keys.push(key(&candidate, request)),
             }
         }
+        keys.retain(|key| self.may_forward(client, &key.name));
         keys.retain(|key| lock(&self.cache).lacks(key, Instant::now()));
         // A single query has nothing to overlap with.
         if keys.len() < 2 {

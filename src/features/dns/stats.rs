@@ -74,6 +74,8 @@ pub struct Stats {
     pub forward_failures: AtomicU64,
     /// Queries and TCP connections dropped or rejected at a limit.
     pub overload: AtomicU64,
+    /// Queries for external names that the client's policies do not allow.
+    pub policy_denied: AtomicU64,
     /// Lookups for which the external names in the pod's search path were prefetched.
     pub autopath: AtomicU64,
     /// Received messages that were not DNS requests.
@@ -150,6 +152,7 @@ impl Stats {
             prefetches: zero(),
             forward_failures: zero(),
             overload: zero(),
+            policy_denied: zero(),
             autopath: zero(),
             ignored: zero(),
             unsent: zero(),
@@ -216,6 +219,7 @@ impl Stats {
                 ("autopath", get(&self.autopath)),
                 ("ignored", get(&self.ignored)),
                 ("unsent", get(&self.unsent)),
+                ("policy_denied", get(&self.policy_denied)),
             ],
         }
     }

@@ -1,15 +1,41 @@
-//! The nftables chain that keeps the pods of other nodes from the host's new addresses.
+//! The nftables chains that keep pods from the host's new addresses.
 //!
-//! Their nodes take such an address for an external one, skip the policies for `nodes`, and send its packets to
-//! the holder of an egress address. That holder may not know yet, or any more, which pods have the address.
+//! This node's policies for `nodes` miss such an address until the daemon has seen it.
+//!
+//! Other nodes take it for an external one, skip those policies, and send its packets to the holder of an
+//! egress address. That holder may not know yet, or any more, which pods have the address.
 
 use plan::outputs::host::TableHost;
 
 use super::firewall_drops::BEFORE_COUNTERS;
 use super::nft::{family, list};
 
-/// Returns the chain, as part of a table's body.
+/// Returns the chains, as part of a table's body.
 pub(super) fn rules(host: &TableHost) -> String {
+    for_local_pods(host) + &for_remote_pods(host)
+}
+
+fn for_local_pods(host: &TableHost) -> String {
+    let Some(own) = &host.neighbors.own else { return String::new() };
+
+    let mut rules =
+        format!("iifname != \"{}\" accept\nct direction reply accept\n", host.interface);
+    for address in own {
+        rules += &format!("{} daddr {address} accept\n", family(&(*address).into()));
+    }
+    for subnet in &host.subnets {
+        let ip = family(subnet);
+        for network in host.neighbors.networks.iter().filter(|network| family(network) == ip) {
+            rules += &format!("{ip} saddr {subnet} {ip} daddr {network} counter drop\n");
+        }
+    }
+
+    format!(
+        "chain unknown_addresses {{\ntype filter hook input priority {BEFORE_COUNTERS}; policy accept;\n{rules}}}\n"
+    )
+}
+
+fn for_remote_pods(host: &TableHost) -> String {
     let Some(announced) = &host.announced else { return String::new() };
 
     let mut rules =

@@ -228,17 +228,21 @@ impl Prober {
         &Probe { test, to, endpoint }: &Probe,
         policies: &PolicyTable,
     ) -> Option<String> {
+        // Every pod may resolve the cluster's names.
+        if test == Test::Dns {
+            return None;
+        }
+
         let from = if test == Test::NodePort {
             source_towards(to).ok()
         } else {
             in_family(&self.addresses, to.ip())
         };
-        let protocol =
-            if matches!(test, Test::FullSize | Test::Dns) { Protocol::Udp } else { Protocol::Tcp };
+        let protocol = if test == Test::FullSize { Protocol::Udp } else { Protocol::Tcp };
         let traffic = Traffic::Port { protocol, port: endpoint.port() };
         let verdict = evaluate(
             policies,
-            &Question { from: from?, to: endpoint.ip(), traffic, is_own_node: test == Test::Dns },
+            &Question { from: from?, to: endpoint.ip(), traffic, is_own_node: false },
         );
         let side = [verdict.egress, verdict.ingress].into_iter().find(|side| !side.passes())?;
         Some(if let Why::Rule(rule) = side.why {

@@ -1,4 +1,4 @@
-//! The link between the DNS server and the policy rules with domain names.
+//! The link between the DNS server and the policies.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -7,7 +7,9 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use arc_swap::ArcSwapOption;
+use dns::recursion::{Permission, QueryName};
 use dns::resolver::Response;
+use plan::{Plan, recursion};
 use tokio::sync::Notify;
 use vswitch::flows::FlowTable;
 use vswitch::pipeline::domains::{self, Client};
@@ -29,6 +31,8 @@ pub(crate) struct LookupRecorder {
     flows: Arc<FlowTable>,
     /// The switch's tables.
     tables: ArcSwapOption<Tables>,
+    /// The latest plan.
+    plan: ArcSwapOption<Plan>,
     lifetime_min_s: u32,
     /// Whether the flow log names external servers by the lookups.
     pub(crate) has_flow_log: bool,
@@ -44,6 +48,7 @@ impl LookupRecorder {
         Self {
             flows,
             tables: ArcSwapOption::empty(),
+            plan: ArcSwapOption::empty(),
             lifetime_min_s,
             has_flow_log,
             is_closed: false.into(),
@@ -73,6 +78,16 @@ impl LookupRecorder {
         });
         client.record(&response.name(), is_local, addresses, Instant::now());
         !(has_rules && self.is_closed.load(Ordering::SeqCst))
+    }
+
+    /// Says whether the policies of `client` let its query for `name` leave the cluster.
+    pub(crate) fn permission(&self, client: IpAddr, name: QueryName<'_>) -> Permission {
+        let plan = self.plan.load();
+        plan.as_ref().map_or(Permission::Unknown, |plan| recursion::permission(plan, client, name))
+    }
+
+    pub(super) fn set_plan(&self, plan: &Arc<Plan>) {
+        self.plan.store(Some(Arc::clone(plan)));
     }
 
     /// Whether a rule with domain names applies to `client`.

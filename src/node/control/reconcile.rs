@@ -63,6 +63,8 @@ impl Control {
         let problem = problem.map(|why| format!("the faults do not apply to new pods: {why:#}"));
         self.cx.diagnostics.set_problem(Subject::Faults, problem);
 
+        self.lookups.set_plan(&self.cx.plan);
+
         let before = self.gather_host();
         self.apply(now);
         self.gather_host() != before

@@ -15,6 +15,7 @@ use anyhow::{Context as _, Result, ensure};
 use dns::PORT;
 use dns::answer::Answer;
 use dns::message::{self, Request};
+use dns::recursion::{Permission, QueryName};
 use dns::resolver::Resolver;
 use dns::stats::{self, Part};
 use hickory_proto::op::{Message, ResponseCode};
@@ -211,8 +212,11 @@ impl Server {
         };
 
         let answer = self.resolver.answer_for_docker(&request, client).await;
-        // Docker would ask from inside the container, where a policy may deny that.
-        let is_restricted = request.name.num_labels() > 1 && self.lookups.has_egress_rules(client);
+        // Docker would ask from inside the container, where a policy may deny that, or from the host,
+        // where none applies.
+        let is_restricted = (request.name.num_labels() > 1
+            && self.lookups.has_egress_rules(client))
+            || self.lookups.permission(client, QueryName(&request.name)) == Permission::Denied;
         if (answer.is_none() && !is_restricted) || self.is_on_bridge(&request).await {
             return Ok(None);
         }

@@ -65,7 +65,12 @@ impl Remembered {
         let current = others().flat_map(|(id, node)| node.all().map(|address| (*id, address)));
         all.follow(current, FORGOTTEN_FOR, draft.now);
 
-        tunnelled.retain(|(id, _)| !is_described(id) && !lacks(id, |peer| peer.encrypts));
+        // Without encryption, only policies lead further addresses through the tunnel.
+        let may_have_any = |id: &NodeId| match draft.has_policies() {
+            true => !lacks(id, |peer| peer.runs_weft),
+            false => !lacks(id, |peer| peer.encrypts),
+        };
+        tunnelled.retain(|(id, _)| !is_described(id) && may_have_any(id));
         let current = others().flat_map(|(id, node)| {
             node.tunnelled.iter().chain([&node.underlay]).map(|address| (*id, *address))
         });

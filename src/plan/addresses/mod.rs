@@ -100,6 +100,8 @@ pub struct Addresses {
     by_name: BTreeMap<Arc<str>, BTreeSet<IpAddr>>,
     /// Those, and the `official` ones.
     all: BTreeSet<IpAddr>,
+    /// The addresses at which only this node's pods reach its host.
+    pub unadvertised: BTreeSet<IpAddr>,
     /// The MAC addresses of the other nodes' hosts. Any address that they answer for is possibly a node's.
     pub(crate) macs: BTreeSet<Mac>,
     /// The pod and Service ranges.
@@ -233,6 +235,7 @@ impl Addresses {
             all,
             underlays,
             forgotten,
+            unadvertised: own::unadvertised(draft),
             macs: memory.remembered.macs(),
             ranges: draft.cluster_ranges().collect(),
             nat,
@@ -344,6 +347,13 @@ impl Addresses {
         self.all.contains(&address)
     }
 
+    /// Returns the pod range, the Service range or the node's address that contains `address`.
+    pub(crate) fn cluster_prefix(&self, address: IpAddr) -> Option<IpNetwork> {
+        let is_of_node = self.is_of_node(address) || self.unadvertised.contains(&address);
+        let range = self.ranges.iter().copied().find(|range| range.contains(address));
+        range.or_else(|| is_of_node.then(|| address.into()))
+    }
+
     /// The addresses that nodes have told each other, including those that mean another machine here.
     fn claimed(&self) -> BTreeSet<IpAddr> {
         let advertised = self.nodes.values().flat_map(|node| node.further.union(&node.set_aside));
@@ -395,9 +405,14 @@ impl NodeAddresses {
             true => draft.underlay_address().filter(|_| draft.has_alias()),
             false => attributes.and_then(|node| Some(node.private_link.as_ref()?.address)),
         };
+        let is_guarded = |address: IpAddr| {
+            attributes.is_some_and(|node| node.guards(address))
+                && !is_external(draft.config, address)
+        };
         // Anyone can answer ARP, so a contested address stays withheld and leads to neither machine.
         let is_tunnelled = |address: &IpAddr| {
-            needs_tunnel(draft.config, tunnels::is_encrypted(draft, member), *address)
+            let is_encrypted = tunnels::is_encrypted(draft, member);
+            (needs_tunnel(draft.config, is_encrypted, *address) || is_guarded(*address))
                 && !sites::is_contested(draft, member, *address)
         };
 

@@ -61,6 +61,7 @@ pub(super) fn advertise(
     draft.own.node_port_addresses = serving.filter(|own| addresses.contains(own)).collect();
     draft.own.host_ports = host_ports.iter().copied().take(PORT_RANGES_MAX).collect();
     draft.own.addresses = addresses;
+    draft.own.guarded_addresses = Some(guarded(draft));
     draft.own.local_ranges = local_ranges::own(draft);
 
     let mut macs = BTreeSet::from_iter(ethernet_subnets(draft).filter_map(|subnet| subnet.mac));
@@ -75,6 +76,38 @@ pub(super) fn advertise(
     (further.len() > ADVERTISED_MAX && are_tunnelled(draft.config)).then(|| {
         format!("this host has more than {ADVERTISED_MAX} addresses; pods reach the rest beside the tunnel")
     })
+}
+
+/// Whether pods must reach this node's NodePorts and host ports through the tunnel, at any address. Beside
+/// it they are masqueraded, and no node would see both the client and the endpoint.
+pub(super) fn guards_ports(draft: &Draft<'_>) -> bool {
+    // An older node would drop the packets that such an address sends through the tunnel.
+    let mut peers = draft.advertising_peers();
+    draft.has_declared_policies() && peers.all(|(_, node)| node.guarded_addresses.is_some())
+}
+
+/// Returns the further addresses that serve such ports. An address stays among them when its last host
+/// port closes, because each change of its path ends the pods' connections to it.
+fn guarded(draft: &Draft<'_>) -> BTreeSet<IpAddr> {
+    if !guards_ports(draft) {
+        return BTreeSet::new();
+    }
+
+    let own = &draft.own;
+    let with_host_ports = BTreeSet::from_iter(own.host_ports.iter().map(|range| range.0));
+    let serves = |address: &IpAddr| {
+        own.node_port_addresses.contains(address)
+            || with_host_ports.contains(address)
+            || own.guards(*address)
+    };
+    own.addresses.iter().copied().filter(serves).collect()
+}
+
+/// Returns the addresses at which only this node's pods reach its host, such as those of its bridges.
+pub(super) fn unadvertised(draft: &Draft<'_>) -> BTreeSet<IpAddr> {
+    let private = draft.host.addresses.intersection(&draft.host.subnets.private);
+    let reachable = private.filter(|address| reachable_address(&address.to_string()).is_ok());
+    reachable.chain(draft.compiled.service_tables.names()).copied().collect()
 }
 
 /// Iterates over the networks on which the host has neighbors.

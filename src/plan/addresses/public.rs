@@ -7,7 +7,8 @@ use conf::cluster::Node;
 use overlay::subnet::Member;
 
 use super::own::Nat;
-use super::{Addresses, are_known, needs_tunnel};
+use super::own::guards_ports;
+use super::{Addresses, are_known, is_external, needs_tunnel};
 use crate::draft::Draft;
 use crate::inputs::SiteOwner;
 use crate::inputs::peer_capabilities::PeerCapabilities;
@@ -25,12 +26,15 @@ pub(super) fn translated(
     }
 
     let private = draft.underlay_address()?;
+    let is_tunnelled = |public: IpAddr| {
+        (draft.encrypts() && needs_tunnel(draft.config, true, public))
+            || (guards_ports(draft) && !is_external(draft.config, public))
+    };
     let is_suitable = |public: &IpAddr| {
         public.is_ipv4() == private.is_ipv4()
             && !draft.host.addresses.contains(public)
             && !draft.is_in_cluster(*public)
-            && draft.encrypts()
-            && needs_tunnel(draft.config, true, *public)
+            && is_tunnelled(*public)
     };
 
     // A router's NAT loopback shows its address on the LAN, which is no node's.
@@ -151,9 +155,20 @@ mod tests {
     }
 
     #[test]
+    fn a_node_with_policies_takes_its_external_ip() {
+        let mut node = Node::new("encryption.mode = 'off'");
+        declare(&mut node, 1);
+        node.apply(crate::testing::DENY_ALL);
+
+        assert!(is_own(&mut node));
+        let attributes = &node.plan().attributes;
+        assert_eq!(attributes.guarded_addresses.as_ref(), Some(&attributes.addresses));
+    }
+
+    #[test]
     fn a_node_that_encrypts_takes_its_external_ip_unless_that_is_shared_or_external() {
         for (settings, expected) in [
-            ("", false),
+            ("encryption.mode = 'off'", false),
             ("encryption.mode = 'prefer'", true),
             (REQUIRE, true),
             ("[encryption]\nmode = 'require'\nexternal = ['203.0.113.0/24']", false),

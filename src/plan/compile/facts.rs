@@ -141,10 +141,6 @@ impl Facts {
         changes: &mut Vec<Change>,
     ) {
         for (namespace, name) in names {
-            // A pod without a namespace is not a Kubernetes pod, and no selector matches it.
-            if namespace.is_empty() {
-                continue;
-            }
             let old = self.facts_of(before, nodes_before, &namespace, &name);
             let new = self.facts_of(after, &self.names, &namespace, &name);
             for gone in old.iter().filter(|(node, _)| !new.contains_key(*node)) {
@@ -167,7 +163,7 @@ impl Facts {
         let mut latest: BTreeMap<Arc<str>, PodFact> = BTreeMap::new();
         for entry in pods.by_name(namespace, name) {
             let Some(node) = nodes.get(&entry.node) else { continue };
-            if *node == self.node {
+            if *node == self.node || awaits_name(&entry.pod) {
                 continue;
             }
             let Some(pod) = pod_parts::whole(pods, entry) else { continue };
@@ -189,15 +185,23 @@ impl Facts {
             Some(after) => BACK_MS.saturating_add(millis(after)),
             None => BACK_MS.saturating_sub(millis(self.epoch.duration_since(since))),
         };
+        // An unnamed pod is in no container network, whatever labels it has.
+        let labels = pod.labels.iter().filter(|_| !pod.namespace.is_empty());
         PodFact {
             id: ObjectName::new(pod.namespace.as_str(), pod.name.as_str()),
             node: Arc::clone(node),
             addresses: pod.addresses.as_slice().into(),
-            labels: pod.labels.iter().map(|(key, value)| (key.as_str(), value.as_str())).collect(),
+            labels: labels.map(|(key, value)| (key.as_str(), value.as_str())).collect(),
             host_network: pod.host_network,
             since_ms,
         }
     }
+}
+
+/// Whether Weft has marked a container for its runtime to identify. That may have happened already, and
+/// the container must not pass for a pod without labels until the news arrives.
+fn awaits_name(pod: &Pod) -> bool {
+    pod.namespace.is_empty() && pod.labels.keys().any(|key| key.starts_with("weft.io/"))
 }
 
 fn addresses(advertised: IpAddr, private: Option<&IpAddr>) -> Box<[IpAddr]> {

@@ -84,7 +84,7 @@ pub struct Pod {
     /// Its addresses.
     pub addresses: Vec<IpAddr>,
     /// Whether its traffic is denied while the policy table has no entry for it. Otherwise policies
-    /// apply only if a declared Pod has one of its addresses.
+    /// apply only if the table has one of its addresses.
     pub is_pod: bool,
 }
 
@@ -94,7 +94,7 @@ pub fn compile(inputs: Inputs) -> (Tables, usize) {
     let masquerade = masquerade(&inputs.node);
     let mut builder = TablesBuilder::new(inputs.generation, inputs.node, &inputs.ranges);
     builder.awaited(inputs.awaited).services(inputs.services).masquerade(masquerade);
-    let policies = with_undeclared_addresses(inputs.policies, &inputs.pods);
+    let policies = inputs.policies;
     if let Some(mtu) = inputs.host_mtu {
         let entry =
             PortEntry { kind: PortKind::Host, mac: Mac::HOST, mtu, addresses: own_addresses };
@@ -116,27 +116,6 @@ pub fn compile(inputs: Inputs) -> (Tables, usize) {
     });
     let left_out = left_out.count();
     (builder.build(), left_out)
-}
-
-/// Extends a declared Pod to all addresses of its unnamed attachment, so that a Pod with only an
-/// IPv4 `status.podIP` cannot be reached over IPv6 instead.
-///
-/// The generation stays the same, because the added entries change only with the Pod or the port.
-fn with_undeclared_addresses(policies: Arc<PolicyTable>, pods: &[Pod]) -> Arc<PolicyTable> {
-    let mut builder = None;
-    for pod in pods.iter().filter(|pod| !pod.is_pod) {
-        let addresses = || pod.addresses.iter().copied();
-        let Some(subject) = addresses().find_map(|address| policies.subject(address)) else {
-            continue;
-        };
-        for address in addresses().filter(|address| policies.subject(*address).is_none()) {
-            builder.get_or_insert_with(|| policies.edit()).subject(address, Arc::clone(subject));
-        }
-    }
-    match builder {
-        Some(builder) => Arc::new(builder.build(policies.generation())),
-        None => policies,
-    }
 }
 
 /// Returns the SNAT addresses: each lease's network address, which precedes the gateway and is

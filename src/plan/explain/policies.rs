@@ -4,17 +4,16 @@ use std::collections::BTreeSet;
 use std::iter;
 use std::net::{IpAddr, SocketAddr};
 
-use conf::cluster::{Change, ClusterState, ObjectName, PodFact};
+use conf::cluster::ObjectName;
 use vswitch::policy::{Named, Question, Traffic};
 use vswitch::service::Protocol;
-use vswitch::tables::Route;
 use vswitch::verdict::Reason;
 
 use super::domains::Names;
 use super::ends::{node_at, node_of};
-use super::world::{Known, pod_at};
+use super::world::Known;
 use super::{Explained, Verdict};
-use crate::compile::policies::{Scope, policy_mode};
+use crate::compile::policies::{Scope, owner, policy_mode};
 use crate::policy::Evaluator;
 use crate::policy::explain::PolicyAnswer;
 
@@ -33,14 +32,14 @@ pub(super) fn add(
     if explained.answer.verdict != Verdict::Forward || endpoints.is_empty() {
         return;
     }
+    let governing =
+        |address| known.own.map_or(address, |(_, tables)| tables.policy_address(address));
     let ends = iter::once(from).chain(endpoints.iter().map(|(address, _)| *address));
-    let state = with_undeclared_addresses(known, ends.clone());
-    let known = &Known { state: &state, ..*known };
-    let pods = ends.filter_map(|address| pod_at(known.state, address));
+    let pods = ends.filter_map(|address| owner(known.state, governing(address)));
     let pods: BTreeSet<ObjectName> = pods.map(|view| view.id.clone()).collect();
     let mode = policy_mode(&known.config.policy);
     let evaluator = Evaluator::with_mode(known.state.clone(), Scope::Pods(pods), mode);
-    let subject = evaluator.tables().table().subject(from);
+    let subject = evaluator.tables().table().subject(governing(from));
     let rules = subject.and_then(|subject| subject.egress.as_ref());
     let has_domains = rules.is_some_and(|rules| rules.has_domains());
     let answer = |(address, port): &(IpAddr, u16)| {
@@ -50,9 +49,14 @@ pub(super) fn add(
         explained.details.notes.extend(note.filter(|_| endpoints.len() == 1));
         let names: Vec<Named<'_>> = found.iter().flat_map(Names::named).collect();
 
-        let is_own_node = is_own_node(known, from, *address);
-        let answer = evaluator
-            .explain_by_name(Question { from, to: *address, traffic, is_own_node }, &names);
+        let is_own_node = is_own_node(known, governing(from), governing(*address));
+        let explain = |from, to| {
+            evaluator.explain_by_name(Question { from, to, traffic, is_own_node }, &names)
+        };
+        let answer = PolicyAnswer {
+            egress: explain(governing(from), *address).egress,
+            ingress: explain(from, governing(*address)).ingress,
+        };
         (SocketAddr::new(*address, *port).to_string(), answer)
     };
     let answers: Vec<(String, PolicyAnswer)> = endpoints.iter().map(answer).collect();
@@ -84,32 +88,6 @@ pub(super) fn add(
     explained.answer.ingress = Some(reported.ingress);
 }
 
-/// Returns the cluster state in which a Pod that declares only some addresses of a local unnamed
-/// attachment has all of them, as in the switch's tables. Only `addresses` are considered.
-fn with_undeclared_addresses(
-    known: &Known<'_>,
-    addresses: impl Iterator<Item = IpAddr>,
-) -> ClusterState {
-    let fact = |address| {
-        let (node, tables) = known.own?;
-        let Route::Port(port) = tables.route(address) else { return None };
-        let all = &tables.port(port)?.addresses;
-        let pod = all.iter().find_map(|address| pod_at(known.state, *address))?;
-        (!pod.attached).then(|| PodFact {
-            id: pod.id.clone(),
-            node: node.into(),
-            addresses: all.as_slice().into(),
-            labels: pod.labels.clone(),
-            host_network: false,
-            since_ms: 0,
-        })
-    };
-    let undeclared = addresses.filter(|address| pod_at(known.state, *address).is_none());
-    let mut state = known.state.clone();
-    state.apply(undeclared.filter_map(fact).map(Change::SetPod));
-    state
-}
-
 /// Returns the drop reason and its explanation. Egress is checked first.
 fn denial(answer: &PolicyAnswer) -> (Reason, &str) {
     if answer.egress.verdict.passes() {
@@ -122,8 +100,8 @@ fn denial(answer: &PolicyAnswer) -> (Reason, &str) {
 /// address or within its subnet.
 fn is_own_node(known: &Known<'_>, from: IpAddr, to: IpAddr) -> bool {
     let is_on = |pod: IpAddr, node: IpAddr| {
-        let on = pod_at(known.state, pod).and_then(|view| node_of(known, view));
-        let at = pod_at(known.state, node).is_none().then(|| node_at(known, node)).flatten();
+        let on = owner(known.state, pod).and_then(|view| node_of(known, view));
+        let at = owner(known.state, node).is_none().then(|| node_at(known, node)).flatten();
         on.zip(at).is_some_and(|(on, at)| on == at)
     };
     is_on(from, to) || is_on(to, from)

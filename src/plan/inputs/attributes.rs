@@ -33,6 +33,9 @@ pub struct Attributes {
     pub addresses: BTreeSet<IpAddr>,
     /// Those of them that serve NodePorts.
     pub node_port_addresses: BTreeSet<IpAddr>,
+    /// Those of them that pods must reach through the tunnel, so that policies see the real client of a
+    /// NodePort or a host port. Release 0.1.3 does not say, and does not follow it.
+    pub guarded_addresses: Option<BTreeSet<IpAddr>>,
     /// The ranges that the host accepts as a whole, if it requires encryption.
     pub local_ranges: BTreeSet<IpNetwork>,
     /// The MAC addresses that answer for the host on its networks.
@@ -81,6 +84,13 @@ pub struct Attributes {
     pub links: BTreeMap<LinkId, LinkState>,
     /// Whether its daemon is being replaced, so that ARP requests go unanswered for a moment.
     pub is_handing_over: bool,
+}
+
+impl Attributes {
+    /// Whether `address` is one of the [`Self::guarded_addresses`].
+    pub(crate) fn guards(&self, address: IpAddr) -> bool {
+        self.guarded_addresses.as_ref().is_some_and(|guarded| guarded.contains(&address))
+    }
 }
 
 /// The attributes of all nodes.

@@ -29,13 +29,15 @@ pub struct NeighborGuard {
     pub known: BTreeSet<IpAddr>,
     /// Those that the operator has declared external.
     pub external: Vec<IpNetwork>,
+    /// The host's own addresses in the `networks`, if a policy names nodes. That policy misses any newer one.
+    pub own: Option<BTreeSet<IpAddr>>,
 }
 
 impl NeighborGuard {
     pub(super) fn plan(draft: &Draft<'_>, addresses: &Addresses, egress: &Egress) -> Self {
-        let treats_nodes_apart = draft.requires_encryption()
-            || !egress.addresses.is_empty()
-            || draft.compiled.policy_tables().names_nodes();
+        let names_nodes = draft.compiled.policy_tables().names_nodes();
+        let treats_nodes_apart =
+            draft.requires_encryption() || !egress.addresses.is_empty() || names_nodes;
         if !treats_nodes_apart {
             return Self::default();
         }
@@ -53,9 +55,18 @@ impl NeighborGuard {
             macs: addresses.macs.clone(),
             known: BTreeSet::new(),
             external: draft.config.encryption.external.clone(),
+            own: None,
         };
         guard.known = of_others.filter(|address| guard.is_on_link(*address)).collect();
+
+        let own = draft.host.addresses.iter().copied().filter(|address| guard.is_on_link(*address));
+        guard.own = names_nodes.then(|| own.collect());
         guard
+    }
+
+    /// Whether a local pod's request is dropped if the host itself has `address`.
+    pub fn drops_own(&self, address: IpAddr) -> bool {
+        self.is_on_link(address) && self.own.as_ref().is_some_and(|own| !own.contains(&address))
     }
 
     fn is_on_link(&self, address: IpAddr) -> bool {
@@ -114,6 +125,10 @@ mod tests {
         assert!(!drops(&mut first, [192, 0, 2, 100], PEER));
         first.apply(policy);
         assert!(drops(&mut first, [192, 0, 2, 100], PEER));
+
+        let guard = first.plan().host.neighbor_guard.clone().unwrap();
+        assert!(guard.drops_own([192, 0, 2, 100].into()), "the host may have just got it");
+        assert!(!guard.drops_own([192, 0, 2, 1].into()));
 
         let mut restarted = Node::new("");
         restarted.host = first.host.clone();

@@ -26,6 +26,7 @@ use self::precautions::News;
 use self::tunnels::Tunnels;
 use crate::addresses::{self, ADVERTISED_MAX, Addresses, GuestPrefix, Nat};
 use crate::draft::Draft;
+use crate::inputs::peer_capabilities::PeerCapabilities;
 use crate::nodes::Nodes;
 
 /// The way to every destination that is not a local port or a Service. Anything else is external.
@@ -104,7 +105,9 @@ impl Paths {
         let is_unmasqueraded = |own| addresses::is_unmasqueraded(draft.config, own);
         let absent_nodes = tunnels.grace.absent(draft);
         let encrypts = tunnels::encrypts_any(draft);
-        let is_tunnelled = |own: &IpAddr| addresses::needs_tunnel(draft.config, encrypts, *own);
+        let is_tunnelled = |own: &IpAddr| {
+            addresses::needs_tunnel(draft.config, encrypts, *own) || draft.own.guards(*own)
+        };
         let (local, local_beside) = draft.own.addresses.iter().copied().partition(is_tunnelled);
         let tunnelled = tunnelled(draft, addresses);
 
@@ -166,15 +169,18 @@ impl Paths {
 }
 
 /// Maps each further address to its node. One that several nodes have, as with anycast, is left to the
-/// network unless encryption is required.
+/// network unless encryption or policies require the tunnel.
 fn tunnelled(draft: &Draft<'_>, addresses: &Addresses) -> BTreeMap<IpAddr, IpAddr> {
     let mut owners = BTreeMap::<IpAddr, Option<IpAddr>>::new();
     for peer in draft.peers() {
         let node = Some(peer.underlay);
-        let choose = |owner: &mut Option<IpAddr>| {
-            *owner = node.min(*owner).filter(|_| draft.requires_encryption());
-        };
+        let attributes = draft.attributes_of(peer.id);
         for address in addresses.tunnelled_to(peer.id) {
+            let needs_owner =
+                draft.requires_encryption() || attributes.is_some_and(|it| it.guards(*address));
+            let choose = |owner: &mut Option<IpAddr>| {
+                *owner = node.min(*owner).filter(|_| needs_owner);
+            };
             owners.entry(*address).and_modify(choose).or_insert(node);
         }
     }
@@ -239,7 +245,9 @@ fn absent(
 
     // Gossip that has restarted may find some peers before the others, and each before its addresses.
     let forgotten = || addresses.forgotten.iter().copied().map(IpNetwork::from);
-    if !addresses::are_known(draft) || forgotten().any(|address| absent.contains(&address)) {
+    let mut peers = draft.peers().filter(|peer| PeerCapabilities::of(peer).runs_weft);
+    let awaits_addresses = peers.any(|peer| draft.attributes_of(peer.id).is_none());
+    if awaits_addresses || forgotten().any(|address| absent.contains(&address)) {
         absent.extend(forgotten());
     }
 
@@ -254,7 +262,8 @@ mod tests {
     use vswitch::tables::Route;
 
     use super::*;
-    use crate::testing::{ENCRYPTING, Node, REQUIRE};
+    use crate::inputs::attributes::HostPortRange;
+    use crate::testing::{DENY_ALL, ENCRYPTING, Node, REQUIRE};
 
     #[test]
     fn shared_addresses_have_an_owner_only_if_they_must() {
@@ -269,6 +278,46 @@ mod tests {
             node.attributes_of(3).addresses = [own, shared].into();
             assert_eq!(node.plan().paths().tunnelled, BTreeMap::from_iter(expected));
         }
+    }
+
+    #[test]
+    fn policies_move_the_addresses_with_node_ports_into_the_tunnel_once_all_peers_can_follow() {
+        let [serving, other] = [1, 129].map(|last| IpAddr::from([198, 51, 100, last]));
+        let mut node =
+            Node::new("encryption.mode = 'off'\nnode_ports.addresses = ['198.51.100.0/25']")
+                .with_peer(2, "weft/9");
+        node.host.addresses.extend([serving, other]);
+        node.attributes_of(2).guarded_addresses = Some(BTreeSet::new());
+        node.apply("");
+        assert_eq!(node.plan().attributes.guarded_addresses, Some(BTreeSet::new()));
+
+        node.apply(DENY_ALL);
+        assert_eq!(node.plan().attributes.guarded_addresses, Some([serving].into()));
+        assert_eq!(node.plan().tables().route(serving), Route::Host);
+        assert_eq!(node.plan().tables().route(other), Route::Outside);
+
+        node.attributes_of(2).guarded_addresses = None;
+        assert_eq!(node.plan().attributes.guarded_addresses, Some(BTreeSet::new()));
+        assert_eq!(node.plan().tables().route(serving), Route::Outside);
+    }
+
+    #[test]
+    fn a_guarded_address_leads_through_the_tunnel_or_has_its_ports_closed() {
+        let second = IpAddr::from([198, 51, 100, 2]);
+        let mut node = Node::new("").with_peer(2, "weft/9").with_peer(3, "weft/9");
+        node.apply(DENY_ALL);
+        for peer in [2, 3] {
+            let attributes = node.attributes_of(peer);
+            attributes.addresses = [second].into();
+            attributes.host_ports = vec![HostPortRange(second, 6, 80, 80)];
+            attributes.guarded_addresses = Some([second].into());
+        }
+        assert!(matches!(node.plan().tables().route(second), Route::Node(_)));
+
+        // Gossip has restarted, and has yet to repeat the attributes.
+        node.attributes.others.clear();
+        assert_eq!(node.plan().paths().precautions.absent[&second].len(), 1);
+        assert!(node.plan().paths().absent.contains(&second.into()));
     }
 
     #[test]

@@ -175,7 +175,7 @@ impl SideAnswer {
             }
             Why::NoRules => format!("no policy applies to {target} in this direction"),
             Why::Itself => "a pod always reaches itself".to_owned(),
-            Why::OwnNode => "a pod and its own node always reach each other".to_owned(),
+            Why::OwnNode => "a node always reaches its own pods".to_owned(),
             Why::Rule(rule) => {
                 let what = if ruling.is_denied { "denies" } else { "allows" };
                 format!("{} {what} it", describe(rule))

@@ -1,4 +1,5 @@
-# Follows hosts.sh: like any pod, a Docker container under an egress policy resolves external names.
+# Follows hosts.sh: like any pod, a Docker container under an egress policy resolves external names
+# only if its rules admit an external address.
 # shellcheck shell=bash
 
 # Docker asks a name server on another machine from inside the container.
@@ -21,4 +22,12 @@ metadata: {name: closed}
 spec: {podSelector: {matchLabels: {app: client}}, policyTypes: [Egress]}
 END
 eventually not gets n1 client server
+eventually not resolves n1 client remote.example 192.0.2.8
+
+on n1 weft apply --wait -f - <<END
+apiVersion: networking.k8s.io/v1
+kind: NetworkPolicy
+metadata: {name: remote}
+spec: {podSelector: {}, policyTypes: [Egress], egress: [{to: [{ipBlock: {cidr: 192.0.2.8/32}}]}]}
+END
 eventually resolves n1 client remote.example 192.0.2.8

@@ -1,6 +1,8 @@
 //! The evaluation of NetworkPolicy and ClusterNetworkPolicy.
 
-use crate::objects::{Action, Direction, Namespace, Peer, Pod, Policy, PolicyName, Protocol};
+use crate::objects::{
+    Action, Direction, Namespace, Peer, Pod, PodId, Policy, PolicyName, Protocol,
+};
 use crate::route::Host;
 use crate::world::World;
 
@@ -13,9 +15,9 @@ impl World {
         peer: Host,
         protocol: Protocol,
     ) -> bool {
-        // Only pods are isolated, and never from themselves or their node.
+        // Only pods are isolated, and never from themselves or the connections of their node.
         let Host::Pod(id) = subject else { return true };
-        if peer == subject || peer == Host::Node(id.node) {
+        if peer == subject || (direction == Direction::Ingress && peer == Host::Node(id.node)) {
             return true;
         }
         let Some(pod) = self.pod(id) else { return false };
@@ -42,6 +44,27 @@ impl World {
         }
 
         action_of(PolicyName::Baseline) != Some(Action::Deny)
+    }
+
+    /// Whether a pod's lookup of the external host's name succeeds. `None` if the releases differ in that.
+    pub fn resolves_external_name(&self, id: PodId) -> Option<bool> {
+        let pod = self.pod(id)?;
+        let selecting = |name: PolicyName| {
+            let policy = self.policies.get(&name)?;
+            (policy.direction == Direction::Egress && selects(name, policy, pod)).then_some(policy)
+        };
+
+        // A cluster-wide rule cannot deny all external addresses.
+        let namespaced = [PolicyName::First, PolicyName::Second];
+        let isolating = Vec::from_iter(namespaced.into_iter().filter_map(selecting));
+        let is_open = isolating.is_empty() || isolating.iter().any(|it| it.peer == Peer::Any);
+
+        let reaches_host = [Protocol::Tcp, Protocol::Udp].into_iter().any(|protocol| {
+            self.policies_allow(Host::Pod(id), Direction::Egress, Host::External, protocol)
+        });
+
+        let resolves = is_open || reaches_host;
+        (resolves || !self.has_release).then_some(resolves)
     }
 
     /// Selectors do not match the pods of a linked cluster.

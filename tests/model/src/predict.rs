@@ -87,7 +87,10 @@ impl World {
     pub(crate) fn must_allow(&self, route: Route, server: Host) -> bool {
         let forwarder = route.target.entry_node().filter(|_| route.client.kind() == HostKind::Node);
         let forwarded = Route { client: forwarder.map_or(route.client, Host::Node), ..route };
-        self.allows(route, server) && self.allows_ingress(forwarded, server)
+        let protocol = route.transport.protocol();
+        self.allows(route, server)
+            && self.policies_allow(route.client, Direction::Egress, server, protocol)
+            && self.allows_ingress(forwarded, server)
     }
 
     pub(crate) fn allows(&self, route: Route, server: Host) -> bool {
@@ -101,12 +104,24 @@ impl World {
         let is_translated_early =
             self.service_at(route.target).is_some_and(|service| !service.is_local);
         let via = route.target.entry_node().filter(|_| !is_translated_early);
+        let via = via.filter(|node| Some(*node) != route.client.node());
         allows(server) && via.is_none_or(|node| allows(Host::Node(node)))
     }
 
     /// Whether the client's policies let it send to `peer`, which may be only the next node on the way.
     pub(crate) fn allows_egress_to(&self, route: Route, peer: Host) -> bool {
-        self.policies_allow(route.client, Direction::Egress, peer, route.transport.protocol())
+        self.may_be_exempt(route.client, peer)
+            || self.policies_allow(
+                route.client,
+                Direction::Egress,
+                peer,
+                route.transport.protocol(),
+            )
+    }
+
+    /// The last release lets every pod reach its own node.
+    pub(crate) fn may_be_exempt(&self, client: Host, peer: Host) -> bool {
+        self.has_release && client.node().map(Host::Node) == Some(peer)
     }
 
     pub(crate) fn allows_ingress(&self, route: Route, server: Host) -> bool {

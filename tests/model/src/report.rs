@@ -141,9 +141,17 @@ impl World {
             self.has_release
                 && route.target.entry_node().is_some_and(|node| Some(node) != route.client.node())
         };
+        let depends_on_release = |route: &Route| {
+            let mut servers = self.endpoints(*route).into_iter();
+            servers.any(|server| {
+                self.may_be_exempt(route.client, server) && !self.must_allow(*route, server)
+            })
+        };
         routes
             .into_iter()
-            .filter(|route| !is_former(route.target) && !is_cut_short(route))
+            .filter(|route| {
+                !is_former(route.target) && !is_cut_short(route) && !depends_on_release(route)
+            })
             .collect()
     }
 

@@ -73,11 +73,9 @@ impl World {
         if from == to || (sender.is_some() && same(sender, receiver)) {
             return true;
         }
-        // "traffic to and from the node where a Pod is running is always allowed, regardless of the IP address of the
-        // Pod or the node"
-        if sender.is_some_and(|pod| self.is_node_of(pod, to))
-            || receiver.is_some_and(|pod| self.is_node_of(pod, from))
-        {
+        // "When a pod is isolated for ingress, the only allowed connections into the pod are those from the pod's node
+        // and those allowed by the ingress list of some NetworkPolicy". Egress has no such exception.
+        if receiver.is_some_and(|pod| self.is_node_of(pod, from)) {
             return true;
         }
         // "For a connection from a source pod to a destination pod to be allowed, both the egress policy on the source

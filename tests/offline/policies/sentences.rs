@@ -377,12 +377,12 @@ fn a_pod_always_reaches_itself() {
 }
 
 #[test]
-fn the_pods_own_node_is_always_allowed_and_other_nodes_are_not() {
+fn only_ingress_from_the_pods_own_node_is_always_allowed() {
     let deny = policy("deny", "podSelector: {}, policyTypes: [Ingress, Egress]");
     expect(
         &deny,
         "192.0.2.1 a/web TCP80 yes
-         a/web 192.0.2.1 TCP80 yes
+         a/web 192.0.2.1 TCP80 no
          192.0.2.2 a/web TCP80 no
          a/web 192.0.2.2 TCP80 no
          192.0.2.2 a/db TCP80 yes",
@@ -577,7 +577,7 @@ fn cluster_rules_apply_in_order_for_every_peer_type() {
          a/web 203.0.113.9 ICMP no
          a/web/6 a/db/6 TCP80 yes
          a/db a/web TCP80 yes
-         a/web 192.0.2.1 TCP80 yes",
+         a/web 192.0.2.1 TCP80 no",
     );
     expect(
         &egress("{action: Deny, to: [{nodes: {matchLabels: {zone: west}}}]}"),

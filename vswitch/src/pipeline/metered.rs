@@ -43,7 +43,7 @@ impl Metered {
         !matches!(tables.route(self.endpoint.0), Route::Node(_))
     }
 
-    /// Whether it is between this node and one of its pods, which policies always allow.
+    /// Whether it is between this node and one of its pods.
     pub fn is_with_own_node(&self, tables: &Tables) -> bool {
         let is_own =
             |node, pod| tables.is_own(node) && !matches!(tables.route(pod), Route::Node(_));

@@ -27,6 +27,8 @@
 //! | an ICMP error | Follows the flow of the quoted packet. Without one, it is evaluated as a packet without ports. |
 //! | later fragments | Follow the first fragment, and are dropped without it. The switch repeats those that were early. |
 //! | a rule with domain names | Matches the addresses that the pod has looked up ([`domains`]). A flow that it has allowed outlives the lookup. |
+//! | the pod's own node | Always reaches the pod. The pod's egress rules apply to all of its ports, except that of the DNS server. |
+//! | a prefix behind a local guest | Is subject to the guest's rules. As a peer, it matches no selector. |
 //! | an unknown pod | Matches no selector. If that could bypass a label-based deny rule, its packets are dropped ([`Reason::PolicyPending`]). |
 //! | a pod with a reused address | The same happens between it and the nodes that may take it for its predecessor. |
 
@@ -44,8 +46,8 @@ use crate::pipeline::service::{Translated, fragment_key};
 use crate::pipeline::{domains, metering, nat};
 use crate::policy::denial::Denial;
 use crate::policy::{
-    Direction, DirectionVerdict, Enforcement, Established, PolicyTable, PolicyVerdict, Question,
-    Traffic, Why, evaluate_ingress, judge_side,
+    DNS_PORT, Direction, DirectionVerdict, Enforcement, Established, PolicyTable, PolicyVerdict,
+    Question, Traffic, Why, evaluate_ingress, judge_side,
 };
 use crate::tables::{Route, Tables};
 use crate::verdict::Reason;
@@ -480,6 +482,7 @@ impl<'t> Stage<'t> {
 
     /// A client of this site must not pass as a machine of the pod's own site.
     fn ingress(&self, question: &Question, to_elsewhere: bool) -> DirectionVerdict<'t> {
+        let question = &Question { to: self.tables.policy_address(question.to), ..*question };
         let verdict = evaluate_ingress(self.policies(), question);
         if to_elsewhere
             && !verdict.is_denied
@@ -496,6 +499,11 @@ impl<'t> Stage<'t> {
         frontend: Option<SocketAddr>,
         lookups: Lookups,
     ) -> DirectionVerdict<'t> {
+        if question.is_own_node && self.is_dns_query(question) {
+            return DirectionVerdict::accepted(Why::OwnNode);
+        }
+
+        let question = &Question { from: self.tables.policy_address(question.from), ..*question };
         judge_side(self.policies(), Direction::Egress, question, |rules, selectors| {
             if rules.has_domains()
                 && lookups != Lookups::Ignored
@@ -513,9 +521,16 @@ impl<'t> Stage<'t> {
         })
     }
 
+    /// Whether the traffic is for this node's DNS server, which applies the policies to each name.
+    fn is_dns_query(&self, question: &Question) -> bool {
+        matches!(question.traffic, Traffic::Port { port: DNS_PORT, .. })
+            && self.tables.services().answered().contains(&question.to)
+    }
+
     /// Whether the rules of `own` need the labels of `peer`, which are not known yet.
     fn waits_for(&self, direction: Direction, own: IpAddr, peer: IpAddr) -> bool {
-        let rules = self.policies().subject(own).and_then(|subject| subject.rules(direction));
+        let subject = self.policies().subject(self.tables.policy_address(own));
+        let rules = subject.and_then(|subject| subject.rules(direction));
         rules.is_some_and(|rules| {
             rules.needs_labels()
                 && (self.tables.is_cluster_pod_elsewhere(peer) || self.tables.is_linked(peer))
@@ -553,7 +568,7 @@ impl<'t> Stage<'t> {
             Direction::Ingress => (ends.to, ends.from),
         };
         // A denial implies that the pod is in the table.
-        let Some(subject) = of(own) else { return };
+        let Some(subject) = of(self.tables.policy_address(own)) else { return };
         self.flows.denials().push(Denial {
             direction,
             from: ends.from,

@@ -85,7 +85,7 @@ pub enum Why<'t> {
     NoRules,
     /// A pod may always reach itself.
     Itself,
-    /// A pod and its own node may always reach each other.
+    /// A node may always reach its own pods, and they may reach its DNS server.
     OwnNode,
     /// This rule matches.
     Rule(&'t Arc<RuleName>),
@@ -101,7 +101,7 @@ impl DirectionVerdict<'_> {
         !self.is_denied || self.is_audited
     }
 
-    const fn accepted(why: Why<'_>) -> DirectionVerdict<'_> {
+    pub(crate) const fn accepted(why: Why<'_>) -> DirectionVerdict<'_> {
         DirectionVerdict { is_denied: false, is_audited: false, isolating: &[], passed: None, why }
     }
 
@@ -191,9 +191,11 @@ pub(crate) fn judge_side<'t>(
     if own == peer || other.is_some_and(|other| Arc::ptr_eq(subject, other)) {
         return DirectionVerdict { isolating, ..DirectionVerdict::accepted(Why::Itself) };
     }
-    if question.is_own_node {
+    if question.is_own_node && direction == Direction::Ingress {
         return DirectionVerdict { isolating, ..DirectionVerdict::accepted(Why::OwnNode) };
     }
+
+    let rules = if question.is_own_node { rules.for_own_node() } else { rules };
     let nothing = BitSet::default();
     let selectors = other.map_or(&nothing, |other| &*other.selectors);
     let found = find(rules, selectors);

@@ -21,7 +21,7 @@
 //! | namespace (`networking.k8s.io/v1`) | if a policy isolates the pod: any rule that matches accepts | if none matches: denied. A pod that is not isolated: the next tier |
 //! | baseline | in order; the first that matches accepts or denies | if none matches: accepted |
 //!
-//! Traffic from a pod to itself, and between a pod and its own node, is always allowed.
+//! Traffic from a pod to itself, and from a node to its own pods, is always allowed.
 
 mod bits;
 pub mod denial;
@@ -29,6 +29,7 @@ mod domains;
 mod index;
 mod judge;
 mod name;
+mod openings;
 mod rules;
 mod table;
 
@@ -44,6 +45,7 @@ pub use judge::{
     evaluate_egress_by_name, evaluate_egress_named, evaluate_ingress,
 };
 pub use name::{Counts, Direction, Policy, PolicyName, RuleName, Tier};
+pub use openings::{AddressRange, DNS_PORT};
 pub use rules::{Found, Match, RuleSet};
 pub use table::{Enforcement, Established, PolicyTable, PolicyTableBuilder, Subject};
 

@@ -1,13 +1,15 @@
 //! The compiled rules for one pod in one direction.
 
 use std::net::IpAddr;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use ipnetwork::IpNetwork;
 
 use super::domains::Domains;
 use super::index::Index;
-use super::{Action, BitSet, Peers, PolicyName, Rule, RuleSetSpec, SelectorIx, Traffic};
+use super::{
+    Action, AddressRange, BitSet, Peers, PolicyName, Rule, RuleSetSpec, SelectorIx, Traffic,
+};
 
 /// All rules for one pod in one direction. Pods to which the same policies apply share one.
 #[derive(Debug)]
@@ -19,6 +21,10 @@ pub struct RuleSet {
     domains: Domains,
     /// The rules that also apply in audit mode.
     unaudited: Option<Box<Self>>,
+    /// The rules for traffic to the pod's own node, if they differ.
+    own_node: Option<Box<Self>>,
+    /// See [`Self::open_ranges`].
+    pub(super) open_ranges: OnceLock<Box<[AddressRange]>>,
 }
 
 /// The result of a rule lookup.
@@ -56,7 +62,16 @@ impl RuleSet {
         };
         let [admin, namespace, baseline] =
             [spec.admin, namespace, spec.baseline].map(|rules| Rules::new(rules, Index::new));
-        Self { admin, isolating, namespace, baseline, domains: Domains::default(), unaudited: None }
+        Self {
+            admin,
+            isolating,
+            namespace,
+            baseline,
+            domains: Domains::default(),
+            unaudited: None,
+            own_node: None,
+            open_ranges: OnceLock::new(),
+        }
     }
 
     /// Lets selectors match the addresses that the pod has looked up under these patterns. Each is a
@@ -75,6 +90,16 @@ impl RuleSet {
     #[must_use]
     pub fn with_unaudited(self, rules: Self) -> Self {
         Self { unaudited: Some(Box::new(rules)), ..self }
+    }
+
+    /// Sets other rules for the traffic to the pod's own node.
+    #[must_use]
+    pub fn with_own_node(self, rules: Self) -> Self {
+        Self { own_node: Some(Box::new(rules)), ..self }
+    }
+
+    pub(super) fn for_own_node(&self) -> &Self {
+        self.own_node.as_deref().unwrap_or(self)
     }
 
     /// Returns the rule that denies traffic in audit mode too.
@@ -99,6 +124,22 @@ impl RuleSet {
     /// Whether a domain name of any rule matches `name`.
     pub fn mentions(&self, name: &str) -> bool {
         self.domains.matching(name).next().is_some()
+    }
+
+    /// Like [`Self::mentions`], without the baseline rules that a NetworkPolicy overrides.
+    pub fn accepts_name(&self, name: &str) -> bool {
+        self.domains.matching(name).any(|patterns| {
+            self.effective().any(|rule| match &rule.peers {
+                Peers::Everybody => false,
+                Peers::Some { selectors, .. } => selectors.iter().any(|ix| patterns.contains(*ix)),
+            })
+        })
+    }
+
+    /// Iterates over the rules of the tiers that evaluation can reach.
+    pub(super) fn effective(&self) -> impl Iterator<Item = &Rule> {
+        let last = if self.isolating.is_some() { &self.namespace } else { &self.baseline };
+        self.admin.rules.iter().chain(&last.rules)
     }
 
     /// The domain names of the rules that have no wildcard.

@@ -72,6 +72,7 @@ pub struct PolicyTable {
     enforcement: Enforcement,
     subjects: HashTrieMapSync<IpAddr, Arc<Subject>, RandomState>,
     policies: HashTrieMapSync<(Tier, Arc<str>), Arc<Policy>, RandomState>,
+    dns_selectors: Arc<BitSet>,
 }
 
 impl PolicyTable {
@@ -98,6 +99,11 @@ impl PolicyTable {
     /// All pod addresses and their pods, in arbitrary order.
     pub fn subjects(&self) -> impl Iterator<Item = (IpAddr, &Arc<Subject>)> {
         self.subjects.iter().map(|(address, subject)| (*address, subject))
+    }
+
+    /// The selectors that a pod of CoreDNS would match. The nodes' DNS servers take its place.
+    pub fn dns_selectors(&self) -> &BitSet {
+        &self.dns_selectors
     }
 
     /// Number of pod addresses.
@@ -134,7 +140,16 @@ impl PolicyTableBuilder {
     pub fn new(enforcement: Enforcement) -> Self {
         let subjects = HashTrieMapSync::new_with_hasher_and_ptr_kind(RandomState::default());
         let policies = HashTrieMapSync::new_with_hasher_and_ptr_kind(RandomState::default());
-        Self { table: PolicyTable { generation: 0, enforcement, subjects, policies } }
+        let dns_selectors = Arc::default();
+        Self {
+            table: PolicyTable { generation: 0, enforcement, subjects, policies, dns_selectors },
+        }
+    }
+
+    /// Sets [`PolicyTable::dns_selectors`].
+    pub fn dns_selectors(&mut self, selectors: BitSet) -> &mut Self {
+        self.table.dns_selectors = Arc::new(selectors);
+        self
     }
 
     /// Sets the enforcement mode.

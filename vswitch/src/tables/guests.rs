@@ -68,6 +68,19 @@ impl Tables {
         self.routed_prefixes.iter().any(|prefix| prefix.contains(address))
     }
 
+    /// Returns the address whose policies govern `address`: that of its local guest, if it is in a routed
+    /// prefix, and otherwise itself.
+    #[inline]
+    pub fn policy_address(&self, address: IpAddr) -> IpAddr {
+        if self.routed_prefixes.is_empty() {
+            return address;
+        }
+
+        let Route::Port(port) = self.route(address) else { return address };
+        let own = self.port(port).map_or(&[][..], |port| &port.addresses);
+        if own.contains(&address) { address } else { own.first().copied().unwrap_or(address) }
+    }
+
     /// Looks up the settings of a port of these tables.
     pub(crate) fn guest(&self, port: &PortEntry) -> Option<&Guest> {
         self.guests.iter().find(|(ix, _)| self.is_port(*ix, port)).map(|(_, guest)| guest)

@@ -44,6 +44,8 @@ const OTHER_GATEWAY: &str = "10.244.2.1";
 const GATEWAY: &str = "10.244.1.1";
 const NODE: &str = "192.0.2.1";
 const EXTERNAL: &str = "203.0.113.9";
+/// An address behind A, in the tests that route a prefix to it.
+const ROUTED: &str = "172.20.0.1";
 const VIP: &str = "10.96.0.7";
 const DNS: &str = "10.96.0.10";
 
@@ -185,7 +187,7 @@ fn bench(policies: PolicyTable) -> Bench {
 /// Returns the ingress and MAC addresses of frames from this address.
 fn sender(source: &str) -> (Ingress, Mac, Mac) {
     match source {
-        A => (FROM_A, MAC_A, Mac::ROUTER),
+        A | ROUTED => (FROM_A, MAC_A, Mac::ROUTER),
         B => (FROM_B, MAC_B, Mac::ROUTER),
         SMALL => (FROM_SMALL, MAC_SMALL, Mac::ROUTER),
         REMOTE | UNKNOWN | OTHER_SWITCH | OTHER_GATEWAY => (FROM_PEER, PEER_VTEP, VTEP),
@@ -299,7 +301,7 @@ fn egress_isolated_pod_can_only_reply() {
 }
 
 #[test]
-fn a_pod_and_its_own_node_always_reach_each_other() {
+fn a_node_always_reaches_its_pods_and_they_reach_only_its_dns_server() {
     let deny_all = policies(1, |address, subject| {
         if address == B {
             (subject.ingress, subject.egress) = (isolated(vec![]), isolated(vec![]));
@@ -309,11 +311,47 @@ fn a_pod_and_its_own_node_always_reach_each_other() {
     for own in [GATEWAY, NODE] {
         assert_eq!(tcp(&mut bench, (own, 4000), (B, 80), SYN), None, "a probe");
         assert_eq!(tcp(&mut bench, (B, 80), (own, 4000), SYN | ACK), None);
-        assert_eq!(tcp(&mut bench, (B, 4000), (own, 10250), SYN), None);
+        assert_eq!(tcp(&mut bench, (B, 4000), (own, 10250), SYN), EGRESS);
     }
     assert_eq!(datagram(&mut bench, (B, 4000), (DNS, 53)), None, "the node serves DNS");
+    assert_eq!(tcp(&mut bench, (B, 4000), (DNS, 22), SYN), EGRESS, "another port of the host");
     assert_eq!(tcp(&mut bench, (OTHER_GATEWAY, 4000), (B, 80), SYN), INGRESS, "another node");
     assert_eq!(tcp(&mut bench, (B, 4000), ("192.0.2.2", 10250), SYN), EGRESS, "another node");
+}
+
+#[test]
+fn an_admin_rule_applies_to_the_own_node() {
+    let deny = rule(Tier::Admin, Action::Deny, peers(&[], &["192.0.2.1/32"]), &[]);
+    let rules = RuleSet::new(RuleSetSpec { admin: vec![deny], ..RuleSetSpec::default() });
+    let mut bench = bench(policies(1, egress_of(A, Some(Arc::new(rules)))));
+
+    assert_eq!(tcp(&mut bench, (A, 4000), (NODE, 22), SYN), EGRESS);
+    assert_eq!(tcp(&mut bench, (A, 4000), (GATEWAY, 22), SYN), None);
+    assert_eq!(tcp(&mut bench, (NODE, 4000), (A, 80), SYN), None, "a probe");
+    assert_eq!(tcp(&mut bench, (A, 80), (NODE, 4000), SYN | ACK), None);
+}
+
+#[test]
+fn the_rules_of_a_guest_cover_its_prefix_but_its_labels_do_not() {
+    let to_web = || isolated(vec![allow(peers(&[WEB], &[]), &[])]);
+    let table = policies(1, |address, subject| match address {
+        A => {
+            subject.egress = isolated(vec![allow(Peers::Everybody, &[(Protocol::Tcp, 80)])]);
+            subject.ingress = to_web();
+        }
+        SMALL => subject.ingress = to_web(),
+        _ => {}
+    });
+    let prefix = ("172.20.0.0/24".parse().unwrap(), Egress::Port(POD_A));
+    let tables = tables_of(table, Established::Recheck, &[]).with_prefixes([prefix]);
+    let mut bench = Bench::with_tables(tables);
+
+    assert_eq!(tcp(&mut bench, (ROUTED, 4000), (B, 80), SYN), None);
+    assert_eq!(tcp(&mut bench, (B, 80), (ROUTED, 4000), SYN | ACK), None);
+    assert_eq!(tcp(&mut bench, (ROUTED, 4000), (B, 81), SYN), EGRESS);
+    assert_eq!(tcp(&mut bench, (ROUTED, 4000), (SMALL, 80), SYN), INGRESS);
+    assert_eq!(tcp(&mut bench, (B, 4001), (ROUTED, 80), SYN), INGRESS);
+    assert_eq!(tcp(&mut bench, (REMOTE, 4001), (ROUTED, 80), SYN), None);
 }
 
 #[test]
@@ -526,14 +564,14 @@ fn the_workloads_of_a_static_peer_are_not_awaited_as_pods() {
 }
 
 #[test]
-fn all_addresses_of_the_node_are_exempt_from_policies_except_that_of_its_nat_gateway() {
+fn all_addresses_of_the_node_reach_its_pods_except_that_of_its_nat_gateway() {
     let verdict = |with: fn(Tables) -> Tables| {
         let tables =
-            tables_of(policies(1, egress_of(A, isolated(vec![]))), Established::Recheck, &[]);
-        tcp(&mut Bench::with_tables(with(tables)), (A, 5000), (EXTERNAL, 80), SYN)
+            tables_of(policies(1, ingress_of(A, isolated(vec![]))), Established::Recheck, &[]);
+        tcp(&mut Bench::with_tables(with(tables)), (EXTERNAL, 5000), (A, 80), SYN)
     };
-    assert_eq!(verdict(|tables| tables), EGRESS);
+    assert_eq!(verdict(|tables| tables), INGRESS);
     assert_eq!(verdict(|tables| tables.with_node_aliases(&[ip(EXTERNAL)].into(), [].into())), None);
     assert_eq!(verdict(|tables| tables.with_own_addresses([ip(EXTERNAL)].into())), None);
-    assert_eq!(verdict(|tables| tables.with_public_address(Some(ip(EXTERNAL)))), EGRESS);
+    assert_eq!(verdict(|tables| tables.with_public_address(Some(ip(EXTERNAL)))), INGRESS);
 }

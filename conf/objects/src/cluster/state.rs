@@ -6,12 +6,14 @@
 mod holdings;
 mod lookups;
 mod templates;
+mod unnamed;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
 
 pub use self::lookups::KnownNode;
+use self::unnamed::UnnamedPods;
 use super::address_pools::{PoolConfig, Pools};
 use super::address_range::AddressRange;
 use super::egress::EgressAddress;
@@ -39,7 +41,7 @@ pub enum Change {
     Set(Object),
     /// An object was deleted.
     Remove(ObjectKey),
-    /// A node has attached a pod.
+    /// A node has attached a pod. Without a namespace, it is [unnamed](ClusterState::unnamed_pods).
     SetPod(PodFact),
     /// A node has detached a pod.
     RemovePod {
@@ -101,6 +103,7 @@ pub struct ClusterState {
     nodes: BTreeMap<Arc<str>, NodeEntry>,
     service_cidrs: BTreeMap<Arc<str>, Arc<ServiceCidr>>,
     pods: Namespaced<PodEntry>,
+    unnamed: UnnamedPods,
     services: Namespaced<Arc<ServiceView>>,
     slices: Namespaced<Arc<EndpointSlice>>,
     secrets: Namespaced<Arc<Secret>>,
@@ -126,6 +129,8 @@ pub struct ClusterState {
     further_addresses: BTreeMap<Arc<str>, BTreeSet<IpAddr>>,
     /// The same by address.
     nodes_by_address: BTreeMap<IpAddr, Arc<str>>,
+    /// The addresses of a node that only its own pods reach, such as those of its bridges.
+    local_addresses: BTreeMap<Arc<str>, BTreeSet<IpAddr>>,
 }
 
 type ByLabel = BTreeMap<(Arc<str>, Arc<str>), BTreeSet<Arc<str>>>;
@@ -198,6 +203,8 @@ impl ClusterState {
             templates: Vec::new(),
             further_addresses: BTreeMap::new(),
             nodes_by_address: BTreeMap::new(),
+            local_addresses: BTreeMap::new(),
+            unnamed: UnnamedPods::default(),
             cluster_set: linked::ClusterSet::default(),
         }
     }
@@ -286,6 +293,13 @@ impl ClusterState {
         Delta { nodes: changed.cloned().collect(), ..Delta::default() }
     }
 
+    /// Replaces the addresses of `node` that only its own pods reach. They count only for `nodes` peers.
+    pub fn set_local_addresses(&mut self, node: &str, addresses: &BTreeSet<IpAddr>) -> Delta {
+        let before = self.local_addresses.insert(node.into(), addresses.clone());
+        let changed = (before.unwrap_or_default() != *addresses).then(|| node.into());
+        Delta { nodes: changed.into_iter().collect(), ..Delta::default() }
+    }
+
     /// Keeps these addresses of the pools from being assigned to further Services, unless one is requested.
     #[doc(hidden)]
     pub fn set_broadcast_addresses(&mut self, addresses: BTreeSet<IpAddr>) {
@@ -354,6 +368,12 @@ impl ClusterState {
                 }
             }
             Change::Remove(ObjectKey { kind, id }) => self.remove(kind, id, work),
+            Change::SetPod(fact) if fact.id.namespace.is_empty() => {
+                self.unnamed.set(fact, &mut work.delta);
+            }
+            Change::RemovePod { id, node } if id.namespace.is_empty() => {
+                self.unnamed.remove(&id.name, &node, &mut work.delta);
+            }
             Change::SetPod(fact) => {
                 let id = fact.id.clone();
                 let entry = self.pods.entry(&id);

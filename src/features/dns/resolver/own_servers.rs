@@ -66,6 +66,12 @@ impl Resolver {
         request: &Request,
         client: IpAddr,
     ) -> (Answer, Part) {
+        if matches!(self.look_up(&request.name, request.kind).0, Found::Foreign)
+            && let Some(denial) = self.denial(client, &request.name)
+        {
+            return (denial, Part::Forward);
+        }
+
         let (reply, part) = self.reply_from(servers, &Sockets::Host, request, client).await;
         (reply.answer, part)
     }

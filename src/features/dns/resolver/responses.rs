@@ -10,6 +10,7 @@ use super::Resolver;
 use crate::answer::Answer;
 use crate::cluster::Found;
 use crate::message::Request;
+use crate::recursion::QueryName;
 use crate::stats::Part;
 
 /// Maximum number of CNAME records that are followed in one response.
@@ -69,21 +70,9 @@ impl Response<'_> {
         recorder.is_none_or(|Recorder(record)| record(client, self))
     }
 
-    /// Returns the queried name in lower case and without a trailing dot. A character that no policy
-    /// can name becomes `?`, so that a dot inside a label does not pass for a separator.
+    /// Returns the queried name as [policies see it](QueryName::text).
     pub fn name(&self) -> String {
-        let mut text = String::with_capacity(self.request.name.len());
-        for label in &self.request.name {
-            if !text.is_empty() {
-                text.push('.');
-            }
-            text.extend(label.iter().map(|byte| match byte {
-                b'-' | b'_' => char::from(*byte),
-                _ if byte.is_ascii_alphanumeric() => char::from(byte.to_ascii_lowercase()),
-                _ => '?',
-            }));
-        }
-        text
+        QueryName(&self.request.name).text()
     }
 
     /// Returns the addresses at the end of the CNAME chain, each with its TTL. Clients ignore the

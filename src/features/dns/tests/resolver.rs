@@ -13,6 +13,7 @@ use crate::answer::soa;
 use crate::cluster::PodNames;
 use crate::directory::{Pod, Target};
 use crate::message::ClientEdns;
+use crate::recursion::{Permission, QueryName};
 
 #[path = "autopath.rs"]
 mod autopath;
@@ -443,4 +444,34 @@ async fn serves_udp_and_tcp() {
     );
     stop.send_replace(true);
     dns.stopped().await;
+}
+
+#[tokio::test]
+async fn a_denied_name_reaches_neither_an_upstream_nor_the_cache() {
+    let server = Fake::start(example_org).await;
+    let permit = |client, name: QueryName<'_>| {
+        let is_granted = client != CLIENT || name.text() == "chain.default.svc.cluster.local";
+        if is_granted { Permission::Granted } else { Permission::Denied }
+    };
+    let resolver = Arc::new(Arc::into_inner(resolver()).unwrap().with_policies(permit));
+    resolver.set_upstreams(vec![(Name::root(), vec![server.at])], vec![name("corp.example.")]);
+
+    // The last query would start a prefetch of the search path.
+    for (of, expected) in [
+        ("www.example.org.", "NXDOMAIN"),
+        ("docs.default.svc.cluster.local.", "NXDOMAIN docs.example.org."),
+        ("www.example.org.default.svc.cluster.local.", "NXDOMAIN"),
+    ] {
+        assert_eq!(shown(&resolver, of, CLIENT).await, expected);
+    }
+    let of_engine = resolver.answer_from(&[server.at.ip()], &ask("www.example.org."), CLIENT).await;
+    assert_eq!(of_engine.0.rcode, ResponseCode::NXDomain);
+    assert_eq!(resolver.stats().autopath.load(Ordering::Relaxed), 0);
+    assert_eq!(resolver.stats().policy_denied.load(Ordering::Relaxed), 3);
+    assert_eq!(server.asked(), 0);
+
+    assert!(
+        shown(&resolver, "chain.default.svc.cluster.local.", CLIENT).await.ends_with("192.0.2.3")
+    );
+    assert_eq!(shown(&resolver, "docs.example.org.", CLIENT).await, "NXDOMAIN");
 }

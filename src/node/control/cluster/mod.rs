@@ -85,9 +85,13 @@ impl ClusterView {
         let ranges = [&config.lease.ranges[..], &config.services.ranges].concat();
         let resolver = || {
             let resolver = dns::resolver(&config.dns, &ranges, dns_secret);
-            Arc::new(resolver.with_recorder(move |client, response| {
-                lookups.as_ref().is_none_or(|lookups| lookups.record(client, response))
-            }))
+            let Some(lookups) = lookups else { return Arc::new(resolver) };
+
+            let recorder = Arc::clone(&lookups);
+            let resolver = resolver
+                .with_recorder(move |client, response| recorder.record(client, response))
+                .with_policies(move |client, name| lookups.permission(client, name));
+            Arc::new(resolver)
         };
         let view = Self {
             shared,
@@ -142,7 +146,11 @@ impl ClusterView {
         let policies = self.isolation.set_elsewhere(addresses.elsewhere());
         self.apply_derived(cx, policies);
 
-        cx.dirty.objects.merge(self.shared.write().set_further_addresses(addresses.further()));
+        let mut state = self.shared.write();
+        cx.dirty.objects.merge(state.set_further_addresses(addresses.further()));
+        cx.dirty
+            .objects
+            .merge(state.set_local_addresses(&cx.identity.name, &addresses.unadvertised));
         !cx.dirty.objects.is_empty()
     }
 

@@ -99,7 +99,7 @@ impl LocalPods {
     ) {
         let pods = self.local_pods(reachable);
         let own = pods.iter().map(|(_, local)| local);
-        cluster.set_own_pods(cx, own.filter(|own| !own.pod.namespace.is_empty()));
+        cluster.set_own_pods(cx, own);
         let (mut advertised, mut faults) = (Vec::new(), Vec::new());
         for (attachment, local) in pods {
             let parts =

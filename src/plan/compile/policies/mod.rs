@@ -28,8 +28,9 @@ use vswitch::policy::{
     RuleSetSpec, Subject, Tier,
 };
 
+pub(super) use self::pods::is_policy_subject;
+pub(crate) use self::pods::owner;
 use self::pods::{Pod, Pods};
-pub(super) use self::pods::{is_policy_subject, owner};
 pub use self::report::Miss;
 use self::rules::{Compiled, Compiler, Order, Source};
 use self::selectors::{NamedPort, Selector, Selectors, selects_namespace};
@@ -99,6 +100,10 @@ type RuleSetKey = (Direction, Vec<u64>, Vec<NamedPort>);
 /// Minimum number of rule sets before unused ones are removed.
 const SWEEP_MIN: usize = 256;
 
+/// The namespace and the label by which policies select the pods of CoreDNS.
+const DNS_NAMESPACE: &str = "kube-system";
+const DNS_LABEL: (&str, &str) = ("k8s-app", "kube-dns");
+
 impl PolicyTables {
     /// Creates an empty table.
     pub fn new(scope: Scope, mode: Mode) -> Self {
@@ -128,8 +133,9 @@ impl PolicyTables {
 
     /// Applies all pods and policies in `state`.
     pub fn apply_all(&mut self, state: &ClusterState) -> Arc<PolicyTable> {
+        let pods = state.pods_with_linked().chain(state.unnamed_pods());
         let delta = Delta {
-            pods: state.pods_with_linked().map(|view| view.id.clone()).collect(),
+            pods: pods.map(|view| view.id.clone()).collect(),
             policies: Source::keys(state).collect(),
             ..Delta::default()
         };
@@ -185,6 +191,7 @@ impl PolicyTables {
         self.find_selected(state, &mut work);
         let mut is_new = self.make_subjects(state, &mut work);
         is_new |= self.set_addresses(state, &work.addresses, &mut builder);
+        is_new |= self.set_dns_selectors(state, &mut builder);
         is_new |= work.is_new;
         if is_new {
             self.generation += 1;
@@ -199,7 +206,7 @@ impl PolicyTables {
 
     fn apply_pods(&mut self, state: &ClusterState, delta: &Delta, work: &mut Work) {
         for id in &delta.pods {
-            let view = state.pod(&id.namespace, &id.name);
+            let view = state.pod(&id.namespace, &id.name).or_else(|| state.unnamed_pod(id));
             let unknown = self.pods.set_unknown(state, id, view.map(|view| &**view));
             work.pods_moved |= !unknown.is_empty();
             work.addresses.extend(unknown);
@@ -383,6 +390,18 @@ impl PolicyTables {
         is_new
     }
 
+    /// Matches the selectors against a pod of CoreDNS. Returns whether the result has changed.
+    fn set_dns_selectors(&self, state: &ClusterState, builder: &mut PolicyTableBuilder) -> bool {
+        let namespace = Arc::from(DNS_NAMESPACE);
+        let candidates =
+            self.selectors.of_namespace(&namespace, &state.namespace_labels(&namespace));
+        let selectors = candidates.matched(&Labels::from_iter([DNS_LABEL]), &[]);
+
+        let is_new = selectors != *self.table.dns_selectors();
+        builder.dns_selectors(selectors);
+        is_new
+    }
+
     /// Maps `addresses` to their current owners in the table. Returns whether any mapping changed.
     fn set_addresses(
         &self,
@@ -391,7 +410,9 @@ impl PolicyTables {
         builder: &mut PolicyTableBuilder,
     ) -> bool {
         let mut is_new = false;
-        for address in addresses {
+        // A Pod that lists one address of an unnamed pod has all of them.
+        let unnamed = addresses.iter().filter_map(|address| state.unnamed_pod_at(*address));
+        for address in addresses.iter().chain(unnamed.flat_map(|view| &view.addresses)) {
             let id = owner(state, *address).map(|view| &view.id);
             let subject = id.and_then(|id| self.pods.get(id)?.subject_at(*address));
             if is_same(self.table.subject(*address), subject) {
@@ -485,23 +506,34 @@ fn compile_rules(direction: Direction, covering: &[&Compiled], ports: &[NamedPor
             }
         }
     }
-    let rules = match network_isolation(&spec) {
-        Some(isolation) => RuleSet::new(spec).with_unaudited(isolation),
-        None => RuleSet::new(spec),
+
+    let compile = |spec| {
+        let domains = covering.iter().filter(|_| direction == Direction::Egress);
+        let domains = domains.flat_map(|compiled| &compiled.domains);
+        RuleSet::new(spec).with_domains(domains.map(|(name, selector)| (&**name, *selector)))
     };
+    let Some(isolation) = network_isolation(&spec) else { return compile(spec) };
+
+    let rules = compile(spec.clone()).with_unaudited(isolation);
     if direction == Direction::Ingress {
         return rules;
     }
-    let domains = covering.iter().flat_map(|compiled| &compiled.domains);
-    rules.with_domains(domains.map(|(name, selector)| (&**name, *selector)))
+
+    // As on a bridge, the containers of an internal network reach their host.
+    spec.admin.retain(|rule| !isolates_networks(rule));
+    rules.with_own_node(compile(spec))
+}
+
+fn isolates_networks(rule: &Rule) -> bool {
+    rule.name.policy.as_str().starts_with(ISOLATION_PREFIX)
 }
 
 /// Returns the rules that keep container networks apart, with the admin rules that make exceptions.
 fn network_isolation(spec: &RuleSetSpec) -> Option<RuleSet> {
-    let isolates = |rule: &Rule| rule.name.policy.as_str().starts_with(ISOLATION_PREFIX);
-    let admin = spec.admin.iter().filter(|rule| isolates(rule) || rule.action != Action::Deny);
+    let admin =
+        spec.admin.iter().filter(|rule| isolates_networks(rule) || rule.action != Action::Deny);
 
-    let has_any = spec.admin.iter().any(isolates);
+    let has_any = spec.admin.iter().any(isolates_networks);
     has_any.then(|| {
         RuleSet::new(RuleSetSpec { admin: admin.cloned().collect(), ..RuleSetSpec::default() })
     })

@@ -50,16 +50,28 @@ fn has_addresses(view: &PodView) -> bool {
 /// Whether a pod's labels are known. On Kubernetes they come only from the Pod object; until it
 /// arrives, the pod has no identity and its port denies all traffic.
 fn is_known(state: &ClusterState, view: &PodView) -> bool {
-    view.manifest.is_some() || state.config().authority == Authority::Weft
+    view.manifest.is_some()
+        || state.config().authority == Authority::Weft
+        || state.unnamed_pod(&view.id).is_some()
 }
 
 /// Returns the pod that owns an address. In a conflict, an attached pod wins, then the first by
 /// name, so all nodes agree. Returns `None` if the winner's labels are unknown, so that it does not
 /// inherit the previous owner's identity.
-pub(in crate::compile) fn owner(state: &ClusterState, address: IpAddr) -> Option<&Arc<PodView>> {
-    let claim = state.pods_at(address).filter(|view| has_addresses(view));
-    let owner = claim.min_by_key(|view| (!view.attached, &view.id));
-    owner.filter(|view| is_known(state, view))
+///
+/// An unnamed pod owns its addresses unless a Pod object lists one of them.
+pub(crate) fn owner(state: &ClusterState, address: IpAddr) -> Option<&Arc<PodView>> {
+    let claimant = |address: IpAddr| {
+        let claim = state.pods_at(address).filter(|view| has_addresses(view));
+        claim.min_by_key(|view| (!view.attached, &view.id))
+    };
+    let of_unnamed = || {
+        let unnamed = state.unnamed_pod_at(address)?;
+        let mut claimants = unnamed.addresses.iter().copied().filter_map(claimant);
+        claimants.find(|view| !view.attached).or(Some(unnamed))
+    };
+
+    claimant(address).or_else(of_unnamed).filter(|view| is_known(state, view))
 }
 
 impl Pod {

@@ -108,6 +108,65 @@ fn unknown_pod_does_not_inherit_previous_identity() {
     assert!(node.subject("10.0.0.1").ingress.is_some(), "a is the only remaining claimant");
 }
 
+/// A container without a pod name.
+fn unnamed(node: &str, addresses: &[&str]) -> Change {
+    Change::SetPod(PodFact {
+        id: ObjectName::new("", "c1"),
+        node: node.into(),
+        addresses: addresses.iter().map(|address| address.parse().unwrap()).collect(),
+        ..attached("", "10.0.0.1")
+    })
+}
+
+#[test]
+fn an_unnamed_pod_is_an_unlabelled_one_in_default_until_a_pod_lists_an_address() {
+    for authority in [Authority::Weft, Authority::Kubernetes] {
+        let mut node = Node::new();
+        node.state = ClusterState::new(ServiceConfig { authority, ..ServiceConfig::default() });
+        let unlabelled = "podSelector: {matchExpressions: [{key: app, operator: DoesNotExist}]}";
+        node.set("policies", &policy("p", unlabelled));
+
+        let pods = [unnamed("n1", &["10.0.0.1", "fd00::1"]), unnamed("n2", &["10.0.1.1"])];
+        let delta = node.state.apply(pods);
+        node.tables.update(&node.state, &delta);
+        assert_eq!(node.state.pods().count(), 0);
+        assert_eq!(&*node.subject("10.0.1.1").name, "default/c1@n2");
+        assert!(node.subject("fd00::1").ingress.is_some(), "{authority:?}");
+
+        node.set("a", &pod("a", "10.0.0.1", ""));
+        assert_eq!(&*node.subject("fd00::1").name, "default/a");
+        node.remove("a");
+        assert_eq!(&*node.subject("fd00::1").name, "default/c1@n1");
+
+        let id = ObjectName::new("", "c1");
+        let delta = node.state.apply([Change::RemovePod { id, node: "n1".into() }]);
+        assert_eq!(node.tables.update(&node.state, &delta).len(), 1);
+    }
+}
+
+#[test]
+fn a_rule_for_nodes_covers_the_addresses_that_only_local_pods_reach() {
+    let mut node = Node::new();
+    let deny = "{apiVersion: policy.networking.k8s.io/v1alpha1, kind: AdminNetworkPolicy, \
+        metadata: {name: a}, spec: {priority: 1, subject: {namespaces: {}}, \
+        egress: [{action: Deny, to: [{nodes: {}}]}]}}";
+    let host = "{apiVersion: v1, kind: Node, metadata: {name: n1}}";
+    node.set("all", &format!("{}{deny}\n---\n{host}", pod("a", "10.0.0.1", "")));
+
+    let bridge = IpAddr::from([172, 17, 0, 1]);
+    let delta = node.state.set_local_addresses("n1", &[bridge].into());
+    let table = node.tables.update(&node.state, &delta);
+
+    let from = [10, 0, 0, 1].into();
+    let question = vswitch::policy::Question {
+        from,
+        to: bridge,
+        traffic: Traffic::Portless,
+        is_own_node: true,
+    };
+    assert!(!vswitch::policy::evaluate(&table, &question).passes());
+}
+
 #[test]
 fn kubernetes_pod_has_no_subject_without_its_object() {
     for (authority, has_subject) in [(Authority::Weft, true), (Authority::Kubernetes, false)] {

@@ -166,13 +166,15 @@ impl Kernel {
         (!covers(&table.ranges, from)).then_some(packet)
     }
 
-    /// Whether another node's pod sends to an address that may not be announced.
+    /// Whether a pod sends to an address that its node may not know.
     fn is_for_new_address(&self, packet: &Packet) -> bool {
         let Some(table) = &self.table else { return false };
         let from = packet.from.ip();
 
+        if covers(&table.subnets, from) {
+            return table.neighbors.drops_own(packet.to.ip());
+        }
         table.announced.as_ref().is_some_and(|announced| !announced.contains(&packet.to.ip()))
-            && !covers(&table.subnets, from)
             && covers(&table.ranges, from)
     }
 

@@ -32,7 +32,7 @@ pub struct NodeAddress {
     pub client: Client,
     /// The NodePorts that it has.
     pub node_ports: Option<NodePorts>,
-    /// Whether policies always allow it for the local pods.
+    /// Whether policies always allow its connections to the local pods.
     pub is_own: bool,
     /// Whether it is the cluster DNS address.
     pub is_dns: bool,

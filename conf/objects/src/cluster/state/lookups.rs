@@ -208,7 +208,9 @@ impl ClusterState {
         let names = self.nodes.keys().chain(self.further_addresses.keys()).filter(is_selected);
         names
             .flat_map(|name| {
-                self.further_addresses(name).chain(self.node_addresses(name).iter().copied())
+                let local = self.local_addresses.get(name).into_iter().flatten();
+                self.further_addresses(name)
+                    .chain(self.node_addresses(name).iter().chain(local).copied())
             })
             .collect()
     }
