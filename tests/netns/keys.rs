@@ -127,7 +127,7 @@ fn node_without_key_is_excluded() {
     let capture = Capture::start(&lab.namespace(UNDERLAY).unwrap());
     lab.stop("n2").unwrap();
     lab.start("n2").unwrap();
-    lab.start("n3").unwrap();
+    lab.launch("n3").unwrap();
     let eavesdropper = lab.state().node("n3").unwrap().underlay;
     eventually("members report the unauthenticated peer", || {
         let problems = lab.admin("n1").unwrap().status().unwrap().problems;
@@ -140,6 +140,7 @@ fn node_without_key_is_excluded() {
 
     let own = lab.admin("n3").unwrap().status().unwrap();
     assert!(own.insecure && own.keys.is_empty());
+    assert!(!own.ready, "it lacks the cluster's policies");
     assert!(own.problems.iter().any(|problem| problem.text.contains("gossip is in plaintext")));
     assert_eq!(lab.admin("n3").unwrap().nodes().unwrap().len(), 1, "the node sees only itself");
     for node in ["n1", "n2"] {

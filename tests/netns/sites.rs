@@ -726,12 +726,14 @@ fn a_node_behind_a_stateful_firewall_opens_its_paths_from_the_inside() {
 fn a_node_that_may_not_take_an_alias_says_why_it_is_alone() {
     require_labs();
     require_programs(&[NFT]);
+    let extra_of_node = [("n2".to_owned(), "[sites]\nnat = 'never'\n".to_owned())].into();
     let mut lab = cluster(
-        LabConfig { nodes: 1, ..LabConfig::new("never") },
+        LabConfig { nodes: 1, extra_of_node, ..LabConfig::new("never") },
         &[("home", Nat::Masquerade, &["n2"])],
     );
     let node = lab.add_idle_node().unwrap();
-    lab.restart_with(&node, "[sites]\nnat = 'never'\n").unwrap();
+    lab.launch(&node).unwrap();
+    eventually("the daemon serves", || lab.admin(&node).unwrap().status().is_ok());
     wait_for_problem(&lab, "n2", "no seed answers");
     wait_for_problem(&lab, "n2", "same IP family and `vxlan_port`");
     wait_for_problem(&lab, "n1", "translated by NAT: let its packets reach the tunnel's UDP port");
