@@ -24,7 +24,8 @@ const PATIENCE: Duration = Duration::from_secs(30);
 const BALANCED: [&str; 2] = ["198.51.100.1", "2001:db8:100::1"];
 const SERVICES: &str = "[services]\nranges = ['10.96.0.0/12', 'fd00:10:96::/112']\n\
     load_balancer_pool = ['198.51.100.1/32', '2001:db8:100::1/128']\n";
-const SPEAKER: &str = "[bgp]\nasn = 4200000001\nrouters = ['192.168.77.254 as 65001']\n";
+const SPEAKER: &str =
+    "[bgp]\nasn = 4200000001\nannounce_pods = true\nrouters = ['192.168.77.254 as 65001']\n";
 
 /// Waits until the router's next hops for each prefix are exactly the nodes with these numbers.
 #[track_caller]
@@ -330,7 +331,9 @@ fn sessions_start_with_link_local_routers_other_sources_and_ttl_security() {
                    '192.168.77.254 as 65001 for rack=a from 192.168.77.96/28'";
     let lab = cluster(
         "routers",
-        &format!("[bgp]\nasn = 1\nttl_security = true\nrouters = [{routers}]\n"),
+        &format!(
+            "[bgp]\nasn = 1\nannounce_pods = true\nttl_security = true\nrouters = [{routers}]\n"
+        ),
     );
     let on = |place: &str, command: &str| run(&lab.namespace(place).unwrap(), command);
     let route = on(UNDERLAY, "ip -o route get 192.168.77.1");
@@ -409,8 +412,10 @@ fn pods_reach_the_other_addresses_of_a_node_without_masquerading() {
 
 #[test]
 fn a_node_without_a_router_is_reported() {
-    let lab =
-        cluster("unselected", "[bgp]\nasn = 1\nrouters = ['192.168.77.254 as 2 for node n2']\n");
+    let lab = cluster(
+        "unselected",
+        "[bgp]\nasn = 1\nannounce_pods = true\nrouters = ['192.168.77.254 as 2 for node n2']\n",
+    );
     eventually("n1 reports it", || {
         unexpected_problems(&lab, "n1")
             .iter()
@@ -485,7 +490,7 @@ fn an_unnumbered_link_carries_ipv4_and_its_strict_filter_is_reported() {
     Software::Bird.require();
     let lab = cluster(
         "unnumbered",
-        "[bgp]\nasn = 1\nrouters = ['fe80::254%eth1 as 65001 for node n1']\n",
+        "[bgp]\nasn = 1\nannounce_pods = true\nrouters = ['fe80::254%eth1 as 65001 for node n1']\n",
     );
     let [node, underlay] = ["n1", UNDERLAY].map(|name| lab.namespace(name).unwrap());
     let route = run(&underlay, "ip -o route get 192.168.77.1");
@@ -525,6 +530,7 @@ fn with_the_policy_local_a_node_announces_only_the_families_of_its_endpoints() {
     let routes = |node| lab.admin(node).unwrap().bgp().unwrap().routes;
     let announces = |node| BALANCED.map(|address| routes(node).contains(&address.parse().unwrap()));
     eventually("n2 announces both", || announces("n2") == [true; 2]);
+    assert_eq!(routes("n2").len(), 2, "the pod subnets are not announced by default");
     let slice = format!(
         "{{apiVersion: discovery.k8s.io/v1, kind: EndpointSlice, addressType: IPv4, ports: [{{port: 80}}], \
          metadata: {{name: old, namespace: lab, labels: {{kubernetes.io/service-name: web}}}}, \
@@ -539,8 +545,7 @@ fn with_the_policy_local_a_node_announces_only_the_families_of_its_endpoints() {
 
 #[test]
 fn a_local_service_on_a_node_without_a_router_is_reported() {
-    let settings =
-        "[bgp]\nasn = 1\nannounce_pods = false\nrouters = ['192.168.77.254 as 2 for node n2']\n";
+    let settings = "[bgp]\nasn = 1\nrouters = ['192.168.77.254 as 2 for node n2']\n";
     let mut lab = cluster("unrouted", settings);
     add_server(&mut lab, "n1");
     eventually("n1 reports it", || {

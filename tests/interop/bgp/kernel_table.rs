@@ -19,7 +19,8 @@ use crate::common::{
 fn the_hosts_daemon_announces_the_kernel_table(software: Software, language: &str) {
     Software::Bird.require();
     software.require();
-    let mut lab = cluster("export", "[bgp]\nkernel_table = 100\nrestart_time_s = 10\n");
+    let mut lab =
+        cluster("export", "[bgp]\nkernel_table = 100\nannounce_pods = true\nrestart_time_s = 10\n");
     let page = include_str!("../../../docs/bgp.md");
     let config =
         page.split(&format!("```{language}\n")).nth(1).unwrap().split("```").next().unwrap();

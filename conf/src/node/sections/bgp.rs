@@ -52,7 +52,7 @@ impl Default for BgpConfig {
             routers: Vec::new(),
             password_file: None,
             communities: Vec::new(),
-            announce_pods: true,
+            announce_pods: false,
             hold_time_s: 9,
             restart_time_s: 30,
             kernel_table: None,
@@ -268,7 +268,7 @@ as_text!(BgpRouter, Community);
 
 pub(crate) const SCHEMA: Section = Section {
     name: "bgp",
-    doc: "[BGP announcements](bgp.md) of the node's pod subnets and LoadBalancer IPs.",
+    doc: "[BGP announcements](bgp.md) of LoadBalancer IPs, egress addresses and, on request, pod subnets.",
     fields: &[
         Field {
             name: "asn",
@@ -319,7 +319,8 @@ pub(crate) const SCHEMA: Section = Section {
             name: "announce_pods",
             kind: Kind::Switch,
             default: Omitted::Fixed,
-            doc: "Announce the node's pod subnets. With `false`, only LoadBalancer IPs are announced.",
+            doc: "Also announce the node's pod subnets. The routers' networks then reach every port of the pods, \
+                  and of the containers in networks that are not `internal`, unless a policy closes it.",
         },
         Field {
             name: "hold_time_s",

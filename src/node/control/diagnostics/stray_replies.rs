@@ -30,7 +30,7 @@ impl StrayReplies {
         let is_recent = self.last.is_some_and(|last| now < last + EXPIRY);
         (keeps_addresses && is_recent).then(|| {
             "replies for the pods of other nodes arrive at this one and are dropped. Without masquerading, the \
-             router needs a route to each node's subnet: `weft nodes` lists them, and [bgp] can announce them"
+             router needs a route to each node's subnet: `weft nodes` lists them, and `announce_pods` under [bgp] announces them"
                 .to_owned()
         })
     }
