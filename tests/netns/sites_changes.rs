@@ -418,6 +418,7 @@ fn connect_guest(host: &Namespace, guest: &Namespace) {
     run(guest, "ip address add 192.168.122.10/24 dev eth0");
     run(guest, "ip link set eth0 up");
     run(guest, "ip route add default via 192.168.122.1");
+    host.run(|| fs::write("/proc/sys/net/ipv4/ip_forward", "1")).unwrap().unwrap();
     nft(
         host,
         "table ip libvirt { chain c { type nat hook postrouting priority srcnat; \
@@ -442,7 +443,6 @@ fn a_node_is_the_nat_router_of_its_own_guest() {
     lab.kill(&name).unwrap();
 
     // The guest comes first, and takes the host's ports while nothing uses them.
-    host.run(|| fs::write("/proc/sys/net/ipv4/ip_forward", "1")).unwrap().unwrap();
     let running =
         daemon::start(&lab, &name, &[], |text| text.replace("192.168.77.3", "192.168.122.10"));
     daemon::wait_until_ready(&lab, &name);

@@ -9,6 +9,7 @@ use plan::paths::egress::EgressRules;
 use super::egress::{self, Surroundings};
 use super::endpoint_view::{self, EndpointView};
 use super::features::Features;
+use super::forwarding::Transit;
 use super::iptables::AcceptRules;
 use super::nft::{HostRules, Ruleset, family};
 use super::steering::{self, SteeringRules};
@@ -16,7 +17,7 @@ use super::{
     confined, detour, firewall_drops, floating, guest_ports, input_gate, invalid_packets, leaving,
     link_local, local_sockets, nat, neighbor_guard, new_addresses, new_bridges, other_loopbacks,
     plaintext_guard, private_link, refused_clients, segment_size, site_ports, source_validation,
-    subnet_members, tunnel_guard,
+    subnet_members, transit, tunnel_guard,
 };
 
 /// The [planned state](plan::outputs::host::HostState) that has been applied so far, with the parts that
@@ -42,13 +43,14 @@ pub(super) struct Contents<'a> {
     pub(super) steering: &'a SteeringRules,
     pub(super) egress: &'a EgressRules,
     pub(super) endpoints: &'a EndpointView,
+    pub(super) transit: &'a Transit,
 }
 
 /// Returns the script that fills the empty table `name`.
 pub(super) fn script(
     table: &Table,
     name: &str,
-    Contents { steering, egress, endpoints }: Contents<'_>,
+    Contents { steering, egress, endpoints, transit }: Contents<'_>,
     features: Features,
 ) -> String {
     let host = table.host.as_ref().map(|host| HostRules {
@@ -140,7 +142,8 @@ pub(super) fn script(
         .map(|host| subnet_members::script(host, name, has_egress, showing.is_some()));
     let members = members.unwrap_or_default();
 
-    let checks = [leaving, link_local, sources, invalid, bridges, view].concat();
+    let transit = transit::rules(transit, host.interface);
+    let checks = [transit, leaving, link_local, sources, invalid, bridges, view].concat();
     let checks = firewall_drops::rules(&host, &checks);
     let exempt =
         table.host.iter().filter(|host| !host.masqueraded.is_empty()).flat_map(|host| &host.exempt);

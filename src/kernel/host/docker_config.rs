@@ -1,4 +1,4 @@
-//! The settings with which an operator protects Docker's published ports and its host, from its file and its flags.
+//! The settings with which an operator protects Docker's published ports, from its file and its flags.
 
 use std::fs;
 use std::io::ErrorKind;
@@ -22,8 +22,6 @@ pub struct DockerConfig {
     pub spares_iptables: bool,
     /// Whether it has rules for IPv6. From version 27, it does so by default.
     pub has_ip6tables: Option<bool>,
-    /// Whether Docker lets the host route between its other interfaces (`ip-forward-no-drop`).
-    pub lets_host_route: bool,
     /// The name servers for containers that have none of their own.
     pub name_servers: Vec<IpAddr>,
 }
@@ -66,7 +64,6 @@ impl DockerConfig {
             default_binding: specific(config["default-network-opts"]["bridge"][BINDING].as_str())?,
             spares_iptables: config["iptables"] == false,
             has_ip6tables: config["ip6tables"].as_bool(),
-            lets_host_route: config["ip-forward-no-drop"] == true,
         })
     }
 
@@ -77,14 +74,12 @@ impl DockerConfig {
         let address = options.filter_map(|option| option.strip_prefix(&prefix)).last();
 
         let is_false = |value: &str| ["false", "f", "0"].contains(&&*value.to_ascii_lowercase());
-        let has_no_drop = values(arguments, "--ip-forward-no-drop").any(|value| !is_false(value));
         let has_ip6tables = values(arguments, "--ip6tables").last().map(|value| !is_false(value));
 
         let servers = values(arguments, "--dns").flat_map(|list| list.split(','));
 
         Ok(Self {
             name_servers: self.name_servers.into_iter().chain(addresses(servers)).collect(),
-            lets_host_route: self.lets_host_route || has_no_drop,
             default_binding: self.default_binding.or(specific(address)?),
             spares_iptables: self.spares_iptables || values(arguments, "--iptables").any(is_false),
             has_ip6tables: self.has_ip6tables.or(has_ip6tables),
@@ -156,8 +151,6 @@ mod tests {
         let servers = with("dockerd --dns=192.0.2.1 --dns-search x --dns 192.0.2.2").name_servers;
         assert_eq!(servers, [[192, 0, 2, 1], [192, 0, 2, 2]].map(IpAddr::from));
         assert!(with("dockerd --iptables=False").spares_iptables);
-        assert!(with("dockerd --ip-forward-no-drop").lets_host_route);
-        assert!(!with("dockerd --ip-forward-no-drop=false").lets_host_route);
         let without_ipv6 = DockerConfig { has_ip6tables: Some(false), ..DockerConfig::default() };
         assert_eq!(with("dockerd --iptables --ip6tables=false"), without_ipv6);
         assert_eq!(with("dockerd --ip6tables --experimental").has_ip6tables, Some(true));

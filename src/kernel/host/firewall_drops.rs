@@ -38,7 +38,7 @@ struct Path {
 }
 
 /// The first match counts. The families have separate firewalls, so one's traffic must not hide the other's drops.
-const PATHS: [Path; 15] = [
+const PATHS: [Path; 14] = [
     Path {
         name: "egress6",
         hook: "forward",
@@ -77,13 +77,6 @@ const PATHS: [Path; 15] = [
         hook: "forward",
         matches: &["iifname WEFT ct direction reply", "oifname WEFT ct direction reply"],
         description: "replies between pods and external hosts",
-    },
-    Path {
-        name: ROUTED,
-        hook: "forward",
-        matches: &["meta nfproto ipv4 ct state new iifname != \"docker0\" iifname != \"br-*\" \
-             oifname != \"docker0\" oifname != \"br-*\""],
-        description: "the connections that this host routes between its other interfaces",
     },
     Path {
         name: "dns",
@@ -168,9 +161,6 @@ pub(super) const LOCAL_REJECTED: &str = "local_rejected";
 /// The path of the packets that Weft's own rules count and drop, because they would miss the tunnel.
 pub(super) const UNENCRYPTED: &str = "unencrypted";
 
-/// The path that does not concern Weft's interface. It counts only while Weft's own rule drops it.
-const ROUTED: &str = "routed";
-
 /// The path of the connections that leave without masquerading.
 pub(super) const UNTRACKED: &str = "untracked";
 
@@ -235,7 +225,6 @@ impl FirewallDrops {
         &mut self,
         counters: &BTreeMap<String, u64>,
         ruleset_changed: bool,
-        has_own_policy: bool,
         now: Instant,
     ) -> bool {
         let mut changed = false;
@@ -245,9 +234,6 @@ impl FirewallDrops {
             let was_blocked = state.is_blocked();
             let seen = read("seen").saturating_sub(read("rejected"));
             state.update(seen, read("passed"), ruleset_changed, now);
-            if path.name == ROUTED && !has_own_policy {
-                state.dropped = 0;
-            }
             changed |= was_blocked != state.is_blocked();
         }
         changed
@@ -261,17 +247,10 @@ impl FirewallDrops {
     /// Describes the blocked traffic and the chains that may cause it. Runs `nft`.
     pub(super) fn describe(&self, interface: &str) -> Option<String> {
         let blocked = PATHS.iter().zip(&self.0).filter(|(_, state)| state.is_blocked());
-        let (routed, own): (Vec<_>, Vec<_>) = blocked.partition(|(path, _)| path.name == ROUTED);
         let (hooks, traffic): (Vec<_>, Vec<_>) =
-            own.iter().map(|(path, _)| (path.hook, path.description)).unzip();
+            blocked.map(|(path, _)| (path.hook, path.description)).unzip();
         if hooks.is_empty() {
-            return routed.first().map(|(path, _)| {
-                format!(
-                    "Weft drops {}, as Docker does on a host that boots without forwarding. Unless that is \
-                     intended, accept them in the chain DOCKER-USER, or set net.ipv4.ip_forward = 1 at boot",
-                    path.description
-                )
-            });
+            return None;
         }
 
         let listed = nft::list_chains().map_err(|error| error.to_string());
@@ -369,7 +348,7 @@ mod tests {
     fn what_weft_rejects_is_not_blamed_on_a_firewall() {
         let is_blamed = |rejected| {
             let counters = [("local_seen".to_owned(), 5), (LOCAL_REJECTED.to_owned(), rejected)];
-            FirewallDrops::default().update(&counters.into(), false, false, Instant::now())
+            FirewallDrops::default().update(&counters.into(), false, Instant::now())
         };
         assert!(is_blamed(0));
         assert!(!is_blamed(5));

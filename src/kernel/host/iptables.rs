@@ -4,9 +4,8 @@
 //! go into the `filter` table. They stay last, which leaves explicit deny rules effective. Each
 //! rule is identified by a comment that starts with `weft:`.
 //!
-//! Docker before version 28 relies on that policy to close the unpublished ports of its bridges, and
-//! sets it only if it enables forwarding itself. Drop rules keep Weft from opening those ports, and from
-//! making the host a router between its other networks.
+//! Docker before version 28 relies on that policy to close the unpublished ports of its bridges. Drop
+//! rules keep the accept rules from opening those ports to pods.
 
 mod condition;
 mod direct_access;
@@ -18,7 +17,6 @@ mod user_rules;
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::ops::RangeInclusive;
-use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 use std::{fs, io};
@@ -31,7 +29,6 @@ use self::input_rules::Protection;
 pub(super) use self::rule::COMMENT_PREFIX;
 use self::rule::{Comparison, Rule};
 pub use self::user_rules::UserRules;
-use super::docker_config::DockerConfig;
 use super::netlink::{Family, NftMonitor};
 use super::{command, docker_nftables, input_gate};
 
@@ -45,42 +42,21 @@ const JUMP_TO_DOCKER: &str = "-A FORWARD -j DOCKER-USER";
 const JUMP_TO_KUBE_PROXY: &str = "-j KUBE-PROXY-FIREWALL";
 const KUBE_PROXY_TABLE: &str = "kube-proxy";
 
-/// Exists if the frames that only pass a bridge also pass `FORWARD`.
-const BRIDGE_NETFILTER: &str = "/proc/sys/net/bridge";
-
-/// The file in the run directory that exists if IPv4 forwarding was off when Weft started.
-pub const FORWARDING_MARKER: &str = "enabled-forwarding";
-
-/// Returns whether it is Weft that makes the host forward. Call this before enabling that.
-pub fn has_enabled_forwarding(run: &Path) -> bool {
-    let marker = run.join(FORWARDING_MARKER);
-    let is_off =
-        fs::read_to_string("/proc/sys/net/ipv4/ip_forward").is_ok_and(|value| value.trim() == "0");
-    if is_off && let Err(error) = fs::write(&marker, "") {
-        tracing::warn!("cannot write {}: {error}", marker.display());
-    }
-    is_off || marker.exists()
-}
+/// Part of the comment on the rule with which release 0.1.3 stood in for Docker's DROP policy.
+const POLICY_STAND_IN: &str = ",!,o,";
 
 /// The traffic to accept. The default is none, which removes Weft's rules.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct AcceptRules {
     rules: Vec<Rule>,
     interface: Option<String>,
-    /// Whether the host would not forward without Weft.
-    has_enabled_forwarding: bool,
     proxied: Vec<ProxiedPort>,
 }
 
 impl AcceptRules {
     /// Accepts forwarding from and to `interface` in the families of `gateways`, and queries from
     /// it to the `dns` addresses.
-    pub fn new(
-        interface: &str,
-        gateways: &[IpAddr],
-        dns: &[IpAddr],
-        has_enabled_forwarding: bool,
-    ) -> Self {
+    pub fn new(interface: &str, gateways: &[IpAddr], dns: &[IpAddr]) -> Self {
         let mut rules = Vec::new();
         for is_ipv4 in gateways.iter().map(IpAddr::is_ipv4) {
             let rule = |direction| Rule {
@@ -100,7 +76,7 @@ impl AcceptRules {
             }));
         }
         let interface = Some(interface.to_owned());
-        Self { rules, interface, has_enabled_forwarding, proxied: Vec::new() }
+        Self { rules, interface, proxied: Vec::new() }
     }
 
     /// Applies the rules in `INPUT` to the `proxied` ports.
@@ -117,7 +93,6 @@ impl AcceptRules {
     /// Makes the rules of all backends that are in use match. Returns whether any was repaired, and the
     /// rules in `DOCKER-USER`.
     pub(super) fn apply(&self, mut nft: Option<&mut NftMonitor>) -> io::Result<(bool, UserRules)> {
-        let filters_bridges = Path::new(BRIDGE_NETFILTER).exists();
         let mut user_rules = UserRules::default();
         let (mut changed, mut of_docker) = (false, Vec::new());
         if let Some(nft) = &mut nft {
@@ -158,12 +133,8 @@ impl AcceptRules {
                 if direct_access::may_be_filtered(&listing) {
                     of_docker.push(backend);
                 }
-                let wanted = self.within_docker_settings(&listing);
-                user_rules.has_own_policy |=
-                    wanted.missed_policy(backend.is_ipv4, &listing, filters_bridges).is_some();
 
-                let edits =
-                    wanted.edits(backend.is_ipv4, chain, &listing, filters_bridges, &closing);
+                let edits = self.edits(backend.is_ipv4, chain, &listing, &closing);
                 // Docker's bridges and ports come and go, which is no damage.
                 let is_routine =
                     |edit: &String| edit.ends_with("DROP") || edit.ends_with(input_rules::CHAIN);
@@ -190,13 +161,6 @@ impl AcceptRules {
         Ok((changed, user_rules))
     }
 
-    /// Omits the rules that Docker's own settings disable. Settings that cannot be read open nothing.
-    fn within_docker_settings(&self, listing: &str) -> Self {
-        let may_drop = self.has_enabled_forwarding && listing.contains(JUMP_TO_DOCKER);
-        let is_open = may_drop && DockerConfig::read().is_ok_and(|docker| docker.lets_host_route);
-        Self { has_enabled_forwarding: self.has_enabled_forwarding && !is_open, ..self.clone() }
-    }
-
     /// Updates the copy of `INPUT`, if any port needs it.
     fn load_protection(&self, backend: Backend) -> io::Result<Protection> {
         let ports = self.proxied.iter().filter(|port| port.is_ipv4 == backend.is_ipv4);
@@ -213,22 +177,18 @@ impl AcceptRules {
     }
 
     /// Returns the arguments that turn `listing`, the output of `iptables -S`, into the wanted rules.
-    fn edits(
-        &self,
-        is_ipv4: bool,
-        chain: &str,
-        listing: &str,
-        filters_bridges: bool,
-        closing: &[Rule],
-    ) -> Vec<String> {
-        let drops = listing.lines().any(|line| line == format!("-P {chain} DROP"));
+    fn edits(&self, is_ipv4: bool, chain: &str, listing: &str, closing: &[Rule]) -> Vec<String> {
+        let has_stand_in =
+            |line: &str| line.contains(COMMENT_PREFIX) && line.contains(POLICY_STAND_IN);
+        let needs_policy = listing.lines().any(has_stand_in);
+        let drops = needs_policy || listing.lines().any(|line| line == format!("-P {chain} DROP"));
+
         let rules = self
             .rules
             .iter()
             .filter(|rule| drops && rule.is_ipv4 == is_ipv4 && rule.chain == chain);
-        let guards = self.bridge_guards(is_ipv4, drops, listing);
-        let policy = self.missed_policy(is_ipv4, listing, filters_bridges);
-        let last = Vec::from_iter(rules.chain(&policy));
+        let guards = if drops { self.bridge_guards(is_ipv4, listing) } else { Vec::new() };
+        let last = Vec::from_iter(rules);
         let wanted = guards.iter().chain(closing).chain(last.iter().copied());
         let Comparison { deletions, present, missing } = Comparison::new(wanted.collect(), listing);
 
@@ -245,45 +205,24 @@ impl AcceptRules {
         let mut edits = Vec::from_iter(new.chain(&moved).map(|rule| rule.edit("-A")));
         let copied = moved.iter().rev().filter(|rule| present.contains(rule));
         edits.extend(copied.map(|rule| rule.edit("-D")));
+        edits.extend(needs_policy.then(|| format!("-P {chain} DROP")));
         edits.extend(deletions);
         edits
     }
 
-    /// Returns the rule that stands in for the DROP policy that Docker would have set without Weft.
-    fn missed_policy(&self, is_ipv4: bool, listing: &str, filters_bridges: bool) -> Option<Rule> {
-        let interface = self.interface.as_ref()?;
-        let has_docker = is_ipv4 && listing.contains(JUMP_TO_DOCKER);
-        let drops = listing.lines().any(|line| line == "-P FORWARD DROP");
-
-        // This match would load the module.
-        let routed = if filters_bridges { " -m physdev ! --physdev-is-bridged" } else { "" };
-        (has_docker && !drops && self.has_enabled_forwarding).then(|| Rule {
-            is_ipv4: true,
-            chain: "FORWARD",
-            matches: format!("! -i {interface} ! -o {interface}{routed}"),
-            target: "DROP",
-        })
-    }
-
-    /// Returns the rules that drop what Docker has not accepted for the bridges in `listing`.
-    fn bridge_guards(&self, is_ipv4: bool, drops: bool, listing: &str) -> Vec<Rule> {
+    /// Returns the rules that drop what Docker has not accepted from pods for the bridges in `listing`.
+    fn bridge_guards(&self, is_ipv4: bool, listing: &str) -> Vec<Rule> {
+        let Some(interface) = &self.interface else { return Vec::new() };
         let bridges = listing
             .lines()
             .filter_map(|line| line.strip_prefix("-A FORWARD -o ")?.strip_suffix(" -j DOCKER"));
-        let guard = |bridge: &str| {
-            let from = match self.interface.as_ref()? {
-                interface if drops => format!("-i {interface}"),
-                _ if is_ipv4 && self.has_enabled_forwarding => format!("! -i {bridge}"),
-                _ => return None,
-            };
-            Some(Rule {
-                is_ipv4,
-                chain: "FORWARD",
-                matches: format!("{from} -o {bridge}"),
-                target: "DROP",
-            })
+        let guard = |bridge: &str| Rule {
+            is_ipv4,
+            chain: "FORWARD",
+            matches: format!("-i {interface} -o {bridge}"),
+            target: "DROP",
         };
-        bridges.filter(|bridge| !bridge.contains(' ')).filter_map(guard).collect()
+        bridges.filter(|bridge| !bridge.contains(' ')).map(guard).collect()
     }
 }
 
@@ -299,7 +238,7 @@ fn list_for_report(backend: Backend, table: &str) -> String {
 /// Whether another program's rule follows one of Weft's that has to be last in `listing`.
 fn has_later_rule(listing: &str) -> bool {
     let is_own = |line: &str| line.contains(COMMENT_PREFIX);
-    let signs = ["-j ACCEPT", " ! -o ", input_rules::BY_PORT];
+    let signs = ["-j ACCEPT", input_rules::BY_PORT];
     let is_last = |line: &str| is_own(line) && signs.iter().any(|sign| line.contains(sign));
     let mut rest = listing.lines().skip_while(|line| !is_last(line));
     rest.any(|line| !is_own(line))
@@ -414,21 +353,20 @@ mod tests {
 ";
 
     fn rules() -> AcceptRules {
-        AcceptRules::new("weft0", &["10.244.1.1".parse().unwrap()], &[], false)
+        AcceptRules::new("weft0", &["10.244.1.1".parse().unwrap()], &[])
     }
 
     #[test]
     fn only_missing_rules_are_appended_to_a_chain_that_drops() {
-        let edits =
-            rules().edits(true, "FORWARD", &format!("-P FORWARD DROP\n{INSTALLED}"), false, &[]);
+        let edits = rules().edits(true, "FORWARD", &format!("-P FORWARD DROP\n{INSTALLED}"), &[]);
         assert_eq!(edits, ["-A FORWARD -o weft0 -m comment --comment weft:o,weft0 -j ACCEPT"]);
-        assert!(rules().edits(false, "FORWARD", "-P FORWARD DROP\n", false, &[]).is_empty());
+        assert!(rules().edits(false, "FORWARD", "-P FORWARD DROP\n", &[]).is_empty());
     }
 
     #[test]
     fn accept_rules_move_behind_a_later_rule() {
         let listing = format!("-P FORWARD DROP\n{INSTALLED}-A FORWARD -j ufw-before-forward\n");
-        let edits = rules().edits(true, "FORWARD", &listing, false, &[]);
+        let edits = rules().edits(true, "FORWARD", &listing, &[]);
         let starts = Vec::from_iter(edits.iter().map(|edit| edit.split(" -m").next().unwrap()));
         assert_eq!(starts, ["-A FORWARD -i weft0", "-A FORWARD -o weft0", "-D FORWARD -i weft0"]);
     }
@@ -437,26 +375,21 @@ mod tests {
     fn rules_that_are_not_needed_are_deleted() {
         let delete = ["-D FORWARD -i weft0 -m comment --comment weft:i,weft0 -j ACCEPT"];
         assert_eq!(
-            rules().edits(true, "FORWARD", &format!("-P FORWARD ACCEPT\n{INSTALLED}"), false, &[]),
+            rules().edits(true, "FORWARD", &format!("-P FORWARD ACCEPT\n{INSTALLED}"), &[]),
             delete
         );
         let none = AcceptRules::default();
         assert_eq!(
-            none.edits(true, "FORWARD", &format!("-P FORWARD DROP\n{INSTALLED}"), false, &[]),
+            none.edits(true, "FORWARD", &format!("-P FORWARD DROP\n{INSTALLED}"), &[]),
             delete
         );
     }
 
     #[test]
-    fn a_docker_bridge_is_guarded_unless_the_host_forwards_anyway() {
+    fn a_docker_bridge_is_guarded_only_in_a_chain_that_drops() {
         let bridge = "-A FORWARD -o docker0 -j DOCKER\n";
-        let edits = rules().edits(
-            true,
-            "FORWARD",
-            &format!("-P FORWARD DROP\n{bridge}{INSTALLED}"),
-            false,
-            &[],
-        );
+        let edits =
+            rules().edits(true, "FORWARD", &format!("-P FORWARD DROP\n{bridge}{INSTALLED}"), &[]);
         let starts = Vec::from_iter(edits.iter().map(|edit| edit.split(" -m").next().unwrap()));
         assert_eq!(
             starts,
@@ -468,18 +401,20 @@ mod tests {
             ]
         );
         let open = format!("-P FORWARD ACCEPT\n{bridge}");
-        assert!(rules().edits(true, "FORWARD", &open, false, &[]).is_empty());
-        assert_eq!(
-            AcceptRules { has_enabled_forwarding: true, ..rules() }.edits(
-                true,
-                "FORWARD",
-                &open,
-                false,
-                &[]
-            ),
-            [
-                "-A FORWARD ! -i docker0 -o docker0 -m comment --comment weft:!,i,docker0,o,docker0 -j DROP"
-            ]
-        );
+        assert!(rules().edits(true, "FORWARD", &open, &[]).is_empty());
+    }
+
+    #[test]
+    fn dockers_policy_replaces_the_stand_in_of_the_previous_release() {
+        let stand_in =
+            "FORWARD ! -i weft0 ! -o weft0 -m comment --comment weft:!,i,weft0,!,o,weft0 -j DROP";
+        let listing = format!("-P FORWARD ACCEPT\n-A FORWARD -j DOCKER-USER\n-A {stand_in}\n");
+        let replacement = ["-P FORWARD DROP".to_owned(), format!("-D {stand_in}")];
+
+        let upgrade = rules().edits(true, "FORWARD", &listing, &[]);
+        assert!(upgrade[..2].iter().all(|edit| edit.ends_with("-j ACCEPT")), "{upgrade:?}");
+        assert_eq!(upgrade[2..], replacement);
+
+        assert_eq!(AcceptRules::default().edits(true, "FORWARD", &listing, &[]), replacement);
     }
 }

@@ -39,6 +39,7 @@ mod firewall_drops;
 #[doc(hidden)]
 pub mod flannel_rules;
 mod floating;
+mod forwarding;
 mod guest_ports;
 #[doc(hidden)]
 pub mod host_guard;
@@ -82,6 +83,7 @@ mod subnet_members;
 pub mod subnets;
 pub mod sysctl;
 mod table;
+mod transit;
 mod tunnel_guard;
 #[doc(hidden)]
 pub mod tx_drops;
@@ -260,8 +262,8 @@ impl Host {
     }
 }
 
-/// Removes the network's interface, routes and firewall rules from the host. Continues past errors
-/// and returns all of them.
+/// Removes the network's interface, routes, forwarding and firewall rules from the host. Continues
+/// past errors and returns all of them.
 pub fn remove(config: &NodeConfig) -> Vec<String> {
     let link = match config.secondary {
         // An interface with that name belongs to the primary network.
@@ -269,11 +271,7 @@ pub fn remove(config: &NodeConfig) -> Vec<String> {
         false => link::unconfigure_host(None, &config.host.interface),
     };
     let link = link.map_err(|error| error.to_string());
-    let table = match nft::remove(&nft::table_of(config)) {
-        // Without `nft`, the table was never created.
-        Err(nft::Error::Missing) => Ok(()),
-        other => other.map_err(|error| error.to_string()),
-    };
+    let table = remove_table(config);
     // A secondary network has no accept rules, and a kernel without nftables has no monitor.
     let rules = match config.secondary {
         true => Ok(()),
@@ -296,4 +294,17 @@ pub fn remove(config: &NodeConfig) -> Vec<String> {
     };
     let by_link = by_link.map_err(|error| error.to_string());
     [link, table, rules, guard, boot_guard, by_link].into_iter().filter_map(Result::err).collect()
+}
+
+/// The table stays unless forwarding is disabled, because it keeps the host from being a router.
+fn remove_table(config: &NodeConfig) -> Result<(), String> {
+    if !config.secondary {
+        forwarding::disable().map_err(|error| format!("{error}, so the nftables table stays"))?;
+    }
+
+    match nft::remove(&nft::table_of(config)) {
+        // Without `nft`, the table was never created.
+        Err(nft::Error::Missing) => Ok(()),
+        other => other.map_err(|error| error.to_string()),
+    }
 }

@@ -1,4 +1,4 @@
-//! The nftables chain that closes a new Docker bridge until the [iptables rules](super::iptables) cover it.
+//! The nftables chain that closes a new Docker bridge to pods until the [iptables rules](super::iptables) cover it.
 //!
 //! Those follow a few seconds later, and a container with a restart policy starts sooner than that.
 
@@ -57,17 +57,10 @@ pub(super) fn rules(guard: &BridgeGuard, interface: &str) -> String {
     } else {
         format!("oifname {{ {covered} }} return\n")
     };
-    let others = match guard.closes_to_hosts {
-        // Docker isolates its bridges from each other.
-        true => format!(
-            "meta nfproto ipv4 iifname != \"{DEFAULT_BRIDGE}\" iifname != \"{BRIDGE_PREFIX}*\" counter drop\n"
-        ),
-        false => String::new(),
-    };
 
     format!(
         "chain new_bridge {{\n{covered}ct status dnat return\n\
-         iifname \"{interface}\" counter drop\n{others}}}\n\
+         iifname \"{interface}\" counter drop\n}}\n\
          chain to_bridges {{\noifname \"{DEFAULT_BRIDGE}\" goto new_bridge\n\
          oifname \"{BRIDGE_PREFIX}*\" goto new_bridge\n}}\n\
          chain {FORWARD_CHECKS} {{\nct state new jump to_bridges\n}}\n"

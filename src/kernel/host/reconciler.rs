@@ -12,6 +12,7 @@ use vswitch::mac::Mac;
 use super::desired::{Contents, DesiredHost, is_needed};
 use super::dns_device::{self, DnsDevice};
 use super::firewall_drops::FirewallDrops;
+use super::forwarding::Transit;
 use super::host_guard::HostGuard;
 use super::iptables::{self, AcceptRules, UserRules};
 use super::netlink::RouteMonitor;
@@ -110,6 +111,12 @@ pub struct Reconciler {
     dns_device: DnsDevice,
     next_resync: Instant,
     sysctls_failed: bool,
+    /// What the host must not route, as last read from the sysctls.
+    transit: Transit,
+    /// Why the last attempt to read that has failed.
+    transit_error: Option<String>,
+    /// The value of `transit` for which forwarding may be enabled, because the table drops that.
+    guarded_transit: Option<Transit>,
     table: TableState,
     table_pacing: Pacing,
     /// Whether the last attempt to load the table failed.
@@ -139,6 +146,9 @@ impl Reconciler {
             dns_device: DnsDevice::default(),
             next_resync: now,
             sysctls_failed: false,
+            transit: Transit::default(),
+            transit_error: None,
+            guarded_transit: None,
             table: TableState::new(table),
             table_pacing: Pacing::new(now),
             table_failed: false,
@@ -170,6 +180,8 @@ impl Reconciler {
     /// Applies a change of the other parts. Differences do not count as drift.
     pub fn apply(&mut self, desired: &DesiredHost, host: Option<&Host>) -> Outcome {
         let mut outcome = Outcome::default();
+        self.read_transit(desired);
+
         // The table precedes the routes, because it drops foreign packets to the steering addresses.
         self.sync_table(desired, &mut outcome);
         self.sync_links(desired, host, false, &mut outcome);
@@ -218,6 +230,7 @@ impl Reconciler {
         let mut outcome = Outcome::default();
         let now = Instant::now();
         self.shared_subnets = shared_subnets;
+        self.read_transit(desired);
 
         let changes = self.table.poll();
         let had_table = self.table.existed();
@@ -290,6 +303,24 @@ impl Reconciler {
         !self.table.lacks_source_validation()
     }
 
+    fn read_transit(&mut self, desired: &DesiredHost) {
+        let Some(sysctls) = &desired.sysctls else { return };
+        let result = Transit::read(sysctls);
+        self.transit_error = result.as_ref().err().map(ToString::to_string);
+
+        if let Ok(transit) = result
+            && transit != self.transit
+        {
+            self.transit = transit;
+            // Docker sets its DROP policy together with the sysctl, and pods wait for the accept rules.
+            self.accept_pacing.not_before = Instant::now();
+        }
+    }
+
+    fn is_transit_guarded(&self) -> bool {
+        self.guarded_transit.as_ref() == Some(&self.transit)
+    }
+
     fn sync_table(&mut self, desired: &DesiredHost, outcome: &mut Outcome) {
         self.sync_main_table(desired, outcome);
         self.apply_guard(desired);
@@ -308,18 +339,29 @@ impl Reconciler {
     }
 
     fn sync_main_table(&mut self, desired: &DesiredHost, outcome: &mut Outcome) {
-        let Some(table) = desired.table.as_ref().filter(|table| !self.table.matches(table)) else {
+        let Some(table) = &desired.table else { return };
+        if self.table.matches(table) && self.is_transit_guarded() {
             return;
-        };
+        }
         if self.table_pacing.failed && !self.table_pacing.is_due() {
             return;
         }
         let (started, empty) = (Instant::now(), SteeringRules::default());
         let steering = desired.steering.as_ref().unwrap_or(&empty);
-        let contents =
-            Contents { steering, egress: &desired.egress, endpoints: &desired.endpoints };
+        let contents = Contents {
+            steering,
+            egress: &desired.egress,
+            endpoints: &desired.endpoints,
+            transit: &self.transit,
+        };
         let result = self.table.replace(table, desired.neighbor_guard.as_ref(), contents);
         self.table_failed = result.is_err();
+
+        // An operator who runs without `nft` and without masquerading has chosen a router.
+        let is_router = matches!(result, Err(nft::Error::Missing))
+            && table.host.as_ref().is_some_and(|host| host.masqueraded.is_empty());
+        self.guarded_transit = (result.is_ok() || is_router).then(|| self.transit.clone());
+
         // Probing for a missing program is cheap, and Services may start to need it at any time.
         let backs_off = !matches!(result, Ok(()) | Err(nft::Error::Missing));
         self.table_pacing.finish(started, RETRY, backs_off);
@@ -439,11 +481,19 @@ impl Reconciler {
     fn sync_sysctls(&mut self, desired: &DesiredHost, is_drift: bool, outcome: &mut Outcome) {
         let Some(sysctls) = &desired.sysctls else { return };
         let differences = sysctl::differences(sysctls);
-        let errors =
-            if is_drift && differences.is_empty() { Vec::new() } else { sysctl::apply(sysctls) };
-        self.sysctls_failed = !errors.is_empty();
-        let drift = differences.into_iter().next().filter(|_| is_drift);
-        outcome.record(Part::Sysctls, joined(&errors), drift);
+        let may_forward = self.is_transit_guarded() && self.transit_error.is_none();
+
+        let is_current = is_drift && differences.is_empty();
+        let errors = if is_current { Vec::new() } else { sysctl::apply(sysctls, may_forward) };
+        let is_waiting = !may_forward && !differences.is_empty();
+        self.sysctls_failed = is_waiting || !errors.is_empty();
+
+        let drift = differences.into_iter().next().filter(|_| is_drift && !is_waiting);
+        outcome.record(
+            Part::Sysctls,
+            joined(&errors).or_else(|| self.transit_error.clone()),
+            drift,
+        );
     }
 
     fn sync_accept_rules(&mut self, desired: &DesiredHost, outcome: &mut Outcome) {
@@ -495,7 +545,7 @@ impl Reconciler {
 
         outcome.record(Part::RefusedClients, self.refused_clients.update(&counters, now), None);
 
-        if self.firewall.update(&counters, ruleset_changed, self.user_rules.has_own_policy, now) {
+        if self.firewall.update(&counters, ruleset_changed, now) {
             let drops = self.firewall.describe(host.tap().name());
             let problem = drops.map(|drops| match &self.accept_error {
                 Some(error) => format!("{drops}. Weft cannot add its own accept rules: {error}"),

@@ -21,9 +21,11 @@ pub(super) const FOREIGN: &str = "refused_foreign_pods";
 pub(super) const AT_SITE: &str = "refused_at_site";
 /// Pods of other nodes at a port that the host forwards only for its external interface.
 const UNFORWARDED: &str = "refused_unforwarded";
+/// Packets between two other interfaces of a host that is no router.
+pub(super) const TRANSIT: &str = "refused_transit";
 
 /// The problem that each counter stands for.
-const PROBLEMS: [(&str, &str); 4] = [
+const PROBLEMS: [(&str, &str); 5] = [
     (
         COUNTER,
         "clients are refused at a NodePort or a host port, because they use an address of this host that serves none, such as \
@@ -45,6 +47,12 @@ const PROBLEMS: [(&str, &str); 4] = [
         UNFORWARDED,
         "the pods of other nodes miss a port that this host forwards, because they arrive through the tunnel and \
          the DNAT rule names an interface. Match the host's address with `-d` instead of `-i`",
+    ),
+    (
+        TRANSIT,
+        "Weft drops the packets that this host routes between its other interfaces, because only Weft has \
+         enabled forwarding. If the host is a router, set net.ipv4.ip_forward = 1 or \
+         net.ipv6.conf.all.forwarding = 1, now and at boot",
     ),
 ];
 

@@ -5,6 +5,8 @@ use std::fs;
 use cni::link::{LinkError, Sysctl, set_sysctl};
 use plan::outputs::host::Sysctls;
 
+use super::forwarding;
+
 const CLOSE_WAIT: &str = "/proc/sys/net/netfilter/nf_conntrack_tcp_timeout_close_wait";
 
 /// Linux's default, and what kube-proxy sets.
@@ -19,32 +21,6 @@ const IGNORES_LINKDOWN: &str = "ignore_routes_with_linkdown";
 pub struct SettingError {
     cause: LinkError,
     consequence: &'static str,
-}
-
-/// Enables IP forwarding between pods and external networks.
-///
-/// IPv6 forwarding makes the kernel ignore router advertisements on interfaces with `accept_ra` 1
-/// (Documentation/networking/ip-sysctl.rst). Those are set to 2 first, so that the node keeps its
-/// default route.
-///
-/// # Errors
-/// Fails if a setting has the wrong value and cannot be written.
-pub fn enable_forwarding(ipv6: bool) -> Result<(), SettingError> {
-    let consequence = "pods cannot reach external hosts through this node";
-    set(Sysctl::Ipv4Forward, "1", consequence)?;
-    let forwards = fs::read_to_string("/proc/sys/net/ipv6/conf/all/forwarding");
-    if !ipv6 || forwards.is_ok_and(|value| value.trim() != "0") {
-        return Ok(());
-    }
-    for interface in fs::read_dir("/proc/sys/net/ipv6/conf").into_iter().flatten().flatten() {
-        let listens = fs::read_to_string(interface.path().join("accept_ra"));
-        let name = interface.file_name();
-        if let (true, Some(ifname)) = (listens.is_ok_and(|v| v.trim() == "1"), name.to_str()) {
-            let consequence = "the node would lose the default route that it learned from a router";
-            set(Sysctl::Ipv6 { ifname, key: "accept_ra" }, "2", consequence)?;
-        }
-    }
-    set(Sysctl::Ipv6 { ifname: "all", key: "forwarding" }, "1", consequence)
 }
 
 /// Sets loose reverse path filtering (RFC 3704 §2.4) on `interface`. Another node may send to local
@@ -128,11 +104,7 @@ fn without_carrier(ifname: &str) -> [Sysctl<'_>; 3] {
 /// Describes the settings that have another value. Those of missing interfaces are ignored.
 pub(super) fn differences(sysctls: &Sysctls) -> Vec<String> {
     let of = |key| Sysctl::Ipv4 { ifname: &sysctls.interface, key };
-    let ipv6 = sysctls.ipv6.then_some(Sysctl::Ipv6 { ifname: "all", key: "forwarding" });
-    let enabled = [Sysctl::Ipv4Forward, of("accept_local")]
-        .into_iter()
-        .chain(ipv6)
-        .chain(forwarding(sysctls));
+    let enabled = forwarding::required(sysctls).chain([of("accept_local")]);
     let disabled =
         without_carrier(&sysctls.interface).into_iter().filter(|_| sysctls.has_fast_path);
     let wanted = enabled.map(|setting| (setting, "1")).chain([(of("rp_filter"), "2")]);
@@ -145,9 +117,9 @@ pub(super) fn differences(sysctls: &Sysctls) -> Vec<String> {
     wanted.filter_map(difference).collect()
 }
 
-/// Writes all settings and returns the errors.
-pub(super) fn apply(sysctls: &Sysctls) -> Vec<SettingError> {
-    let mut results = vec![enable_forwarding(sysctls.ipv6), keep_half_closed()];
+/// Writes all settings, those for forwarding only if it `may_forward`, and returns the errors.
+pub(super) fn apply(sysctls: &Sysctls, may_forward: bool) -> Vec<SettingError> {
+    let mut results = vec![keep_half_closed()];
     if (Sysctl::Ipv4 { ifname: &sysctls.interface, key: "rp_filter" }).get().is_some() {
         results.push(loosen_reverse_path_filter(&sysctls.interface));
         results.push(accept_own_addresses(&sysctls.interface));
@@ -168,20 +140,16 @@ pub(super) fn apply(sysctls: &Sysctls) -> Vec<SettingError> {
         ));
     }
 
-    let consequence = "traffic between pods and external hosts is not forwarded";
-    results.extend(
-        forwarding(sysctls)
-            .filter(|setting| setting.get().is_some())
-            .map(|setting| set(setting, "1", consequence)),
-    );
+    if may_forward {
+        let consequence = "pods cannot reach external hosts through this node";
+        let enabled = forwarding::enable(sysctls);
+        results.push(enabled.map_err(|cause| SettingError { cause, consequence }));
+    } else if sysctls.has_fast_path {
+        let consequence = "the fast path cannot look up routes";
+        let enabled = forwarding::enable_lookups();
+        results.push(enabled.map_err(|cause| SettingError { cause, consequence }));
+    }
     results.into_iter().filter_map(Result::err).collect()
-}
-
-/// Returns the per-interface IPv4 switches, which network managers reset independently of
-/// `ip_forward`.
-fn forwarding(sysctls: &Sysctls) -> impl Iterator<Item = Sysctl<'_>> {
-    let interfaces = std::iter::once(&sysctls.interface).chain(&sysctls.underlay);
-    interfaces.map(|ifname| Sysctl::Ipv4 { ifname, key: "forwarding" })
 }
 
 fn set(setting: Sysctl<'_>, value: &str, consequence: &'static str) -> Result<(), SettingError> {

@@ -69,8 +69,6 @@ pub(super) struct HostNetwork {
     routed: OnceCell<Option<Vec<IpNetwork>>>,
     /// Whether the nftables table drops spoofed cluster addresses.
     validates_sources: bool,
-    /// Whether the host would not forward without Weft.
-    has_enabled_forwarding: bool,
     kernel_drops: u64,
     /// GSO fallbacks of devices that have been closed.
     past_fallbacks: u64,
@@ -98,7 +96,6 @@ impl HostNetwork {
             subnets: Subnets::default(),
             rule_sources: Vec::new(),
             routed: OnceCell::new(),
-            has_enabled_forwarding: false,
             kernel_drops: 0,
             past_fallbacks: 0,
         };
@@ -157,7 +154,7 @@ impl HostNetwork {
     fn firewall(&self, cx: &Context) -> Firewall {
         Firewall {
             covered_bridges: self.reconciler.covered_bridges().clone(),
-            has_enabled_forwarding: self.has_enabled_forwarding,
+            has_enabled_forwarding: false,
             named_ports: self.reconciler.user_rules.ports_of(&cx.config.host.interface),
             forwarded_ports: self.reconciler.user_rules.forwarded_ports.clone(),
             restrictions: self.reconciler.user_rules.restrictions.clone(),
@@ -175,17 +172,10 @@ impl HostNetwork {
         let Some(interface) = planned.interface.as_ref().filter(|_| is_new) else { return false };
         let before = self.firewall(cx);
 
-        // This has to be read before the sysctls are applied.
-        self.has_enabled_forwarding = iptables::has_enabled_forwarding(&cx.config.paths.run);
         let name = &cx.config.host.interface;
         self.desired.accept_rules = planned.has_accept_rules.map(|has_any| match has_any {
-            true => AcceptRules::new(
-                name,
-                &interface.gateways,
-                &interface.dns,
-                self.has_enabled_forwarding,
-            )
-            .protecting(planned.proxied.clone()),
+            true => AcceptRules::new(name, &interface.gateways, &interface.dns)
+                .protecting(planned.proxied.clone()),
             false => AcceptRules::default(),
         });
 

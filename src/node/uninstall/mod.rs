@@ -9,7 +9,6 @@ use std::path::Path;
 use cni::plugin::PODS_MARKER;
 use conf::{NodeConfig, Settings};
 use ipam::Ipam;
-use kernel::host::iptables::FORWARDING_MARKER;
 use kernel::{fast_path, host};
 
 pub(crate) use self::farewell::{GOSSIP_STATE, NODE_ID};
@@ -88,7 +87,7 @@ fn remove(config: &NodeConfig, files: bool, prepare: impl FnOnce()) -> Vec<Strin
         KERNEL_TABLE_FILE,
         DEPARTED_PODS_FILE,
         faults::FILE,
-        FORWARDING_MARKER,
+        "enabled-forwarding",
         GAVE_UP_MARKER,
     ];
     for name in [PODS_MARKER, "deletions", FORMER_CONFIG, TUNNEL_KEY_FILE].into_iter().chain(saved)
@@ -101,7 +100,6 @@ fn remove(config: &NodeConfig, files: bool, prepare: impl FnOnce()) -> Vec<Strin
     let guard = config.paths.state.join(HOST_GUARD_FILE);
     note(&mut problems, &guard, fs::remove_file(&guard));
 
-    // Sysctls such as forwarding stay, because other software may rely on them by now.
     if files {
         let paths = &config.paths;
         note(&mut problems, &paths.state, remove_all(&paths.state));

@@ -8,7 +8,7 @@ use clap::Args;
 
 /// Remove the devices, routes, tables and pod interfaces that weftd created on this host
 ///
-/// Stop weftd first. Pods lose network connectivity.
+/// Stop weftd first. Pods lose network connectivity. IP forwarding is disabled again if only Weft has enabled it.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:

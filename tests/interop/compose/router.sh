@@ -60,21 +60,21 @@ on n1 ip rule add priority 102 from 10.8.0.2 table 100
 eventually far "${fetch[@]}" --interface 198.18.0.9 10.8.0.2:8030
 eventually is_healthy n1
 
-# The host has booted without forwarding, so it routes nothing else. That is reported.
+# The host has booted without forwarding, and Docker has started after weftd. It has set its policy all the same.
 on n2 ip route add 10.8.0.0/24 via 192.168.77.1
 on n2 busybox httpd -p 8000 -h "$lab/rootfs/www"
 is_routed() { far "${fetch[@]}" 192.168.77.2:8000; }
-is_reported() { not is_routed && answers 'routes between its other interfaces' n1 weft status -o json; }
-eventually is_reported
+answers '^-P FORWARD DROP' n1 iptables -S FORWARD
+not is_routed
 
-# Docker 28 has an option that leaves that traffic alone.
-if [[ $(dockerd --help) == *ip-forward-no-drop* ]]; then
-    on n1 sh -c 'docker rm -f $(docker ps -q)'
-    crash n1 docker
-    start_docker n1 --ip-forward-no-drop
-else
-    on n1 iptables -I DOCKER-USER -d 10.8.0.1 -j ACCEPT
-    on n1 iptables -I DOCKER-USER -s 10.8.0.1 -j ACCEPT
-fi
+# The host's routing stays closed without Weft, and the bridges keep working.
+crash n1 weftd
+on n1 weft uninstall
+not is_routed
+eventually is_published 192.168.77.1:8010
+eventually gets n1 net1-client 192.168.77.2:8000
+
+# Docker's own exceptions open it.
+on n1 iptables -I DOCKER-USER -d 10.8.0.1 -j ACCEPT
+on n1 iptables -I DOCKER-USER -s 10.8.0.1 -j ACCEPT
 eventually is_routed
-eventually is_healthy n1

@@ -85,7 +85,7 @@ fn changes_to_other_tables_do_not_reload_the_table() {
     let before = handles();
     on_node(&lab, "nft add table inet other; nft add table ip weft; nft delete table inet other");
     // The next repair shows that a check has run since.
-    on_node(&lab, "sysctl -w net.ipv4.ip_forward=0");
+    on_node(&lab, "sysctl -w net.ipv4.conf.weft0.accept_local=0");
     eventually("a check has run", || repairs(&lab, "sysctls") == 1);
     assert_eq!((handles(), repairs(&lab, "nftables")), (before, 0));
     lab.finish();

@@ -5,6 +5,7 @@ mod docker_nftables;
 mod drift;
 mod firewall;
 mod firewall_view;
+mod forwarding;
 mod pods;
 mod probes;
 mod sockets;

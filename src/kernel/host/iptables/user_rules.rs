@@ -35,8 +35,6 @@ pub struct UserRules {
     pub with_input_chain: BTreeSet<bool>,
     /// An ipset of banned clients that applies to a published port only on a bridge.
     pub missed_set: Option<String>,
-    /// Whether a rule of Weft stands in for Docker's DROP policy.
-    pub(in crate::host) has_own_policy: bool,
     /// A rule that restricts the traffic of an interface, by its name. Docker's own are left out.
     pub by_interface: BTreeMap<String, String>,
     /// For each family whose `DOCKER-USER` restricts traffic, whether that is IPv4.
