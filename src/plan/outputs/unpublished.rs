@@ -1,17 +1,17 @@
 //! The containers that the host does not forward other machines' connections to.
 //!
-//! Named networks are closed, as Docker's bridges are, except where the operator has chosen to route
+//! Container networks are closed, as Docker's bridges are, except where the operator has chosen to route
 //! to pods. The containers of other nodes count too, because those nodes see only this one's address.
 
 use std::net::IpAddr;
 
-use conf::Settings;
 use conf::cluster::PodView;
+use conf::{ObjectSource, Settings};
 use ipnetwork::IpNetwork;
 
 use crate::draft::Draft;
 use crate::inputs::gateway;
-use crate::inputs::membership::{DEFAULT_NETWORK, ISOLATION_PREFIX, Membership};
+use crate::inputs::membership::{self, Membership};
 
 /// It lists what is open, so that a new container is closed before this node has heard of it.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -33,8 +33,8 @@ impl Unpublished {
     }
 
     fn of_peers(draft: &Draft<'_>) -> Self {
-        let mut policies = draft.state.cluster_policies();
-        if !policies.any(|policy| policy.name.starts_with(ISOLATION_PREFIX)) {
+        // The API server has no containers.
+        if draft.config.objects.source == ObjectSource::Kubernetes {
             return Self::default();
         }
 
@@ -69,7 +69,7 @@ impl Unpublished {
 
 /// Whether other machines may connect to the containers of a network that is not internal.
 pub fn is_routed(config: &Settings, network: &str) -> bool {
-    network == DEFAULT_NETWORK
+    config.routing.routed_networks.iter().any(|name| membership::label_name(name) == network)
         || !config.host.masquerade
         || (config.bgp.is_enabled() && config.bgp.announce_pods)
 }
@@ -77,25 +77,25 @@ pub fn is_routed(config: &Settings, network: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::inputs::membership::DEFAULT_NETWORK;
 
     #[test]
-    fn named_networks_are_routed_only_if_pods_are() {
+    fn networks_are_routed_only_by_a_setting() {
         let routed = |change: fn(&mut Settings)| {
             let mut config = conf::NodeConfig::new("test", Vec::new()).into();
             change(&mut config);
             [DEFAULT_NETWORK, "back"].map(|network| is_routed(&config, network))
         };
-        assert_eq!(routed(|_| {}), [true, false]);
+        assert_eq!(routed(|_| {}), [false, false]);
+        assert_eq!(
+            routed(|config| config.routing.routed_networks = vec!["weft".into()]),
+            [true, false]
+        );
         assert_eq!(routed(|config| config.node.host.masquerade = false), [true, true]);
         assert_eq!(
             routed(|config| (config.bgp.kernel_table, config.bgp.announce_pods) = (Some(100), true)),
             [true, true]
         );
-        assert_eq!(
-            routed(
-                |config| (config.bgp.kernel_table, config.bgp.announce_pods) = (Some(100), false)
-            ),
-            [true, false]
-        );
+        assert_eq!(routed(|config| config.bgp.kernel_table = Some(100)), [false, false]);
     }
 }

@@ -81,13 +81,6 @@ pub(super) fn run(arguments: &ContainersArgs, out: &mut impl Write) -> Result<()
         Runtime::Docker => docker(&admin, name, out)?,
     };
 
-    if name == DEFAULT_NETWORK {
-        writeln!(
-            out,
-            "Any machine with a route to the pod range reaches all ports in the network {name}. \
-             To open only published ports, choose another --name."
-        )?;
-    }
     Ok(writeln!(
         out,
         "The network {name} is ready. Start a container with:\n  {example} --name web --label app=web IMAGE"

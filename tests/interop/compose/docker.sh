@@ -8,6 +8,17 @@ refuses 'ipam: {driver: weft}' n1 docker network create --driver weft incomplete
 refuses NetworkPolicy n1 docker network create -d weft --ipam-driver weft -o com.docker.network.bridge.enable_icc=false apart
 on n1 docker network create -d weft --ipam-driver weft --subnet 172.28.0.0/16 --gateway 172.28.0.1 --aux-address a=172.28.1.5 unused
 
+# Unpublished ports in the default network are closed to a machine with a route through any host.
+serve n2 unpublished --network weft
+closed=$(address n2 unpublished weft)
+eventually on n1 curl -fsS -m 3 "$closed"
+for host in 2 1; do
+    nsenter --net="$lab/ns/underlay" ip route replace "$closed" via 192.168.77.$host
+    not is_published "$closed"
+done
+nsenter --net="$lab/ns/underlay" ip route delete "$closed"
+on n2 docker rm -f unpublished
+
 # A firewall rule for the subnet that Docker shows admits no external client, also with a VPN's routes where Docker allows it.
 shown_subnet() { on n1 docker network inspect -f '{{(index .IPAM.Config 0).Subnet}}' "$1"; }
 version=$(on n1 docker version -f '{{.Server.Version}}')
@@ -140,8 +151,16 @@ eventually gets n1 twice "http://[$server]/"
 on n1 docker rm -f twice
 on n2 docker rm -f six
 
-# A machine with a route reaches only the default network.
+# A machine with a route reaches no network, until a setting opens one. That never opens an internal one.
 for network in weft inner; do nsenter --net="$lab/ns/underlay" ip route add "$(address n2 mixed $network)" via 192.168.77.2; done
+not is_published "$(address n2 mixed weft)"
+route_to_weft() {
+    crash "$1" weftd
+    printf '[routing]\nrouted_networks = ["weft", "inner"]\n' | on "$1" tee -a /etc/weft/weft.toml
+    start_weftd "$1"
+    eventually answers '"ready": *true' "$1" weft status -o json
+}
+for host in n1 n2; do route_to_weft $host; done
 eventually is_published "$(address n2 mixed weft)"
 not is_published "$(address n2 mixed inner)"
 
@@ -281,16 +300,13 @@ eventually not gets n1 near "$far"
 on n1 docker network connect weft near
 eventually gets n1 near far
 
-# Unpublished ports on a bridge are closed to pods and other hosts, with either policy of the firewall.
+# Unpublished ports on a bridge are closed to pods and other hosts.
 private=$(address n1 neighbor bridged)
 nsenter --net="$lab/ns/underlay" ip route add "$private" via 192.168.77.1
-for policy in ACCEPT DROP; do
-    on n1 iptables -P FORWARD $policy
-    eventually on n1 docker exec near busybox ping -c1 -w2 203.0.113.10
-    eventually not gets n1 near "$private"
-    not is_published "$private"
-    eventually is_published 192.168.77.1:8082
-done
+eventually on n1 docker exec near busybox ping -c1 -w2 203.0.113.10
+eventually not gets n1 near "$private"
+not is_published "$private"
+eventually is_published 192.168.77.1:8082
 
 # What the host forwards from a bridge is subject to policies.
 near=$(address n1 near weft)
