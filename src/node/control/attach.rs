@@ -17,7 +17,7 @@ use vswitch::mac::Mac;
 use vswitch::port::PortIx;
 use vswitch::runtime::engine::{EngineError, Port};
 
-use super::containers::{Docker, EndpointHost};
+use super::containers::{self, Docker, EndpointHost};
 use super::context::now_unix_s;
 use super::pods::device::{self, Device, device_attachment};
 use super::pods::{AttachError, LocalPods, ReleaseError, host_ports};
@@ -55,6 +55,7 @@ impl Control {
             created_unix_s: now_unix_s(),
             boot_id: self.cx.identity.boot_id.clone(),
         };
+        containers::check_isolation(&self.cx.config, &record.labels)?;
         self.pods.check_advertisable(&self.node, attachment, &record)?;
         self.pods.check_host_ports(&self.cx, &self.node, &mut self.cluster, attachment, &record)?;
         let known = self.pods.ipam().get(attachment).cloned();

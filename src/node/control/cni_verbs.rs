@@ -331,7 +331,7 @@ fn attach_error(error: &AttachError) -> CniError {
             | ipam::Error::Holds { .. },
         ) => Code::INVALID_CONFIG,
         AttachError::Ipam(_) | AttachError::Addresses(_) => Code::IO_FAILURE,
-        AttachError::Told(_) => Code::INVALID_CONFIG,
+        AttachError::Told(_) | AttachError::OpenNetwork(_) => Code::INVALID_CONFIG,
         AttachError::Engine(_) => Code::INTERNAL,
         AttachError::Device(_)
         | AttachError::MtuTooSmall(_)

@@ -102,6 +102,15 @@ pub(super) fn routable(config: &Settings, ipam: &Ipam) -> Option<Vec<IpAddr>> {
     Some(open.flat_map(Allocation::addresses).collect())
 }
 
+/// Refuses a new container in a network whose isolation does not apply.
+pub(super) fn check_isolation(
+    config: &Settings,
+    labels: &BTreeMap<String, String>,
+) -> Result<(), AttachError> {
+    let networks = labels.keys().filter_map(|key| key.strip_prefix(membership::NETWORK));
+    open_network(config, networks).map_or(Ok(()), |why| Err(AttachError::OpenNetwork(why)))
+}
+
 /// Describes a network whose isolation does not apply, because the API server has all policies.
 fn open_network<'a>(
     config: &Settings,
@@ -378,6 +387,10 @@ impl Containers<'_> {
             return Ok(());
         }
 
+        if held.record.pod.is_none() {
+            check_isolation(&self.cx.config, &record.labels)?;
+        }
+
         self.docker.late.note(&held);
         self.save(Allocation { record, ..held })
     }
@@ -539,6 +552,22 @@ mod tests {
     fn container(name: &str, labels: serde_json::Value) -> Container {
         let json = serde_json::json!({ "id": "c0ffee", "name": name, "labels": labels });
         serde_json::from_value(json).unwrap()
+    }
+
+    #[test]
+    fn a_new_container_in_a_named_network_is_refused_with_kubernetes() {
+        let mut config: Settings = conf::NodeConfig::new("test", Vec::new()).into();
+        let labels = |network| {
+            BTreeMap::from([(format!("{}{network}", membership::NETWORK), String::new())])
+        };
+        assert!(check_isolation(&config, &labels("back")).is_ok());
+
+        config.node.objects.source = ObjectSource::Kubernetes;
+        assert!(check_isolation(&config, &labels(DEFAULT_NETWORK)).is_ok());
+        assert!(matches!(
+            check_isolation(&config, &labels("back")),
+            Err(AttachError::OpenNetwork(_))
+        ));
     }
 
     #[test]

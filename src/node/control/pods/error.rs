@@ -33,6 +33,9 @@ pub enum AttachError {
     /// The pod's policies may be in a manifest that cannot be read.
     #[error("{0}")]
     UnreadableManifest(String),
+    /// The container's network would not be isolated.
+    #[error("{0}")]
+    OpenNetwork(String),
     /// The underlay's MTU is too small for the pods' address families.
     #[error("{0}")]
     MtuTooSmall(String),
