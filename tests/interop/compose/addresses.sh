@@ -40,10 +40,11 @@ eventually is_seen_as n1 db "$back" "$db"
 eventually is_seen_as n1 db "$api_back" "$db"
 answers web.front n2 nsenter --net="$(on n2 docker inspect -f '{{.NetworkSettings.SandboxKey}}' api)" dig +short @127.0.0.11 -x "$web"
 
-# A bridge of another host is outside too, and reaches only the network `weft`.
+# A bridge of another host is outside too, even for the network `weft`.
 serve n1 open --network weft
 serve n2 outsider
-eventually gets n2 outsider "$(address n1 open weft)"
+eventually on n2 curl -fsS -m 3 "$(address n1 open weft)"
+not gets n2 outsider "$(address n1 open weft)"
 not gets n2 outsider "$(address n1 db back)"
 not gets n2 outsider "$(address n1 web front)"
 
