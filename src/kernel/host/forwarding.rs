@@ -16,6 +16,9 @@ const OFF: &str = "0";
 /// Some guides for routers recommend 2, which had a meaning of its own for IPv6 before Linux 3.2.
 const BY_WEFT: &str = "3";
 
+const LOOKUPS_V4: Sysctl<'static> = Sysctl::Ipv4 { ifname: "lo", key: "forwarding" };
+const LOOKUPS_V6: Sysctl<'static> = Sysctl::Ipv6 { ifname: "lo", key: "forwarding" };
+
 /// The interfaces whose packets the host would not forward without Weft.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) enum Closed {
@@ -79,10 +82,17 @@ pub(super) fn enable(sysctls: &Sysctls) -> Result<(), LinkError> {
     off.try_for_each(|setting| set_sysctl(setting, BY_WEFT))
 }
 
-/// Enables only the fast path's IPv4 route lookups, for which packets arrive on the loopback device.
-pub(super) fn enable_lookups() -> Result<(), LinkError> {
-    let setting = Family::Ipv4.of_interface("lo");
-    if is_off(setting) { set_sysctl(setting, BY_WEFT) } else { Ok(()) }
+/// Enables only the fast path's route lookups, for which packets arrive on the loopback device.
+pub(super) fn enable_lookups(sysctls: &Sysctls) -> Result<(), LinkError> {
+    if is_off(LOOKUPS_V4) {
+        set_sysctl(LOOKUPS_V4, BY_WEFT)?;
+    }
+
+    if sysctls.ipv6 && is_off(LOOKUPS_V6) {
+        keep_router_advertisements()?;
+        set_sysctl(LOOKUPS_V6, BY_WEFT)?;
+    }
+    Ok(())
 }
 
 /// Disables the forwarding that no other program has asked for since [`enable`].
@@ -102,6 +112,10 @@ pub(super) fn disable() -> Result<(), LinkError> {
         if is_own(setting) {
             set_sysctl(setting, OFF)?;
         }
+    }
+
+    if is_own(LOOKUPS_V6) {
+        set_sysctl(LOOKUPS_V6, OFF)?;
     }
 
     if refuses_redirects { set_sysctl(redirects, OFF) } else { Ok(()) }

@@ -146,7 +146,7 @@ pub(super) fn apply(sysctls: &Sysctls, may_forward: bool) -> Vec<SettingError> {
         results.push(enabled.map_err(|cause| SettingError { cause, consequence }));
     } else if sysctls.has_fast_path {
         let consequence = "the fast path cannot look up routes";
-        let enabled = forwarding::enable_lookups();
+        let enabled = forwarding::enable_lookups(sysctls);
         results.push(enabled.map_err(|cause| SettingError { cause, consequence }));
     }
     results.into_iter().filter_map(Result::err).collect()
