@@ -32,7 +32,7 @@ fastPath: ""
 directRouting: false
 # "auto" encrypts the tunnels that have a public address. Or "off", "prefer" or "require": docs/encryption.md
 encryption: "auto"
-# Announce pod subnets and LoadBalancer IPs: docs/bgp.md
+# Announce LoadBalancer IPs: docs/bgp.md
 bgp:
   asn: 0
   # For example: ["10.0.1.1 as 65001"]

@@ -187,7 +187,6 @@ spec:
             - --config=/etc/weft/weft.toml
             - --node-name=$(NODE_NAME)
             - --take-over
-            - --default-fast-path=auto
             - --health-file=/run/weft-pod/health
           env:
             - name: NODE_NAME

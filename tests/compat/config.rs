@@ -13,6 +13,7 @@ use crate::support::{assert_covers_json, fixture, json};
 /// Each of these has an upgrade step in the changelog.
 fn as_released(settings: impl Serialize) -> Value {
     let changed = [
+        ("/bgp/announce_pods", json!(true), json!(false)),
         ("/dns/autopath", json!(true), json!(false)),
         ("/encryption/mode", json!("off"), json!("auto")),
         ("/fast_path/mode", json!("off"), json!("auto")),

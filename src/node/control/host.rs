@@ -154,7 +154,6 @@ impl HostNetwork {
     fn firewall(&self, cx: &Context) -> Firewall {
         Firewall {
             covered_bridges: self.reconciler.covered_bridges().clone(),
-            has_enabled_forwarding: false,
             named_ports: self.reconciler.user_rules.ports_of(&cx.config.host.interface),
             forwarded_ports: self.reconciler.user_rules.forwarded_ports.clone(),
             restrictions: self.reconciler.user_rules.restrictions.clone(),

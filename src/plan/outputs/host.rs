@@ -197,8 +197,6 @@ pub struct Floating {
 pub struct BridgeGuard {
     /// The bridges that need none.
     pub covered: BTreeSet<String>,
-    /// Whether other hosts are kept out besides the pods, because IPv4 would not be forwarded without Weft.
-    pub closes_to_hosts: bool,
 }
 
 /// What the host would route to another node unencrypted.
@@ -394,7 +392,6 @@ impl TableHost {
         let firewall = &draft.host.firewall;
         let bridge_guard = config.firewall.accept_rules.then(|| BridgeGuard {
             covered: firewall.covered_bridges.clone(),
-            closes_to_hosts: firewall.has_enabled_forwarding,
         });
 
         Self {

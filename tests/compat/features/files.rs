@@ -19,7 +19,7 @@ const VARIABLE: [&str; 4] =
 
 const FLOW_LOG: &str = "state/flow-log.gz";
 const LOOKUPS: &str = "run/lookups";
-const MARKERS: [&str; 2] = ["state/applied-stored", "run/enabled-forwarding"];
+const MARKER: &str = "state/applied-stored";
 
 /// The places in a record of `lookups` that timers change: the remaining time, and whether it is in use.
 const LOOKUP_TIME: std::ops::Range<usize> = 32..36;
@@ -48,9 +48,7 @@ pub(super) fn stop_and_compare(node: &mut Node, member: Member) {
     assert_covers_fields(FLOW_LOG, &released_log, &written_log);
 
     assert_eq!(lookups(&written(LOOKUPS)), lookups(&released(LOOKUPS)));
-    for marker in MARKERS {
-        assert!(node.path(marker).exists(), "{marker} is missing");
-    }
+    assert!(node.path(MARKER).exists(), "{MARKER} is missing");
 }
 
 /// Parses a file, and the JSON in the values of its table entries.

@@ -80,12 +80,11 @@ fn start() -> Node {
     fs::create_dir_all(node.path("state")).unwrap();
     support::copy("0.1.1/node-id", &node.path("state"));
 
-    // A further address, and a host that forwards only because of Weft.
+    // A further address.
     let host = node.lab.namespace("n1").unwrap();
     let mut netlink = Netlink::open_in(host.path()).unwrap();
     let underlay = netlink.link("eth0").unwrap().index;
     netlink.add_address(underlay, "192.168.77.101/24".parse().unwrap()).unwrap();
-    host.run(|| fs::write("/proc/sys/net/ipv4/ip_forward", "0")).unwrap().unwrap();
     node.lab.start("n1").unwrap();
 
     let objects = frozen::text("objects.yaml");

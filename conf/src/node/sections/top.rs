@@ -129,7 +129,7 @@ pub(crate) const SCHEMA: Section = Section {
                   list itself, so all nodes can share one list. The list may be empty only on the \
                   first node. The port defaults to `gossip_port`, and hostnames are resolved on \
                   every attempt. While no seed responds, the daemon keeps retrying and serves its \
-                  local pods.",
+                  local pods. A new node that does not list itself starts no pod until a seed answers.",
         },
         Field {
             name: "name",
