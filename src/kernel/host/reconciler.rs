@@ -312,8 +312,10 @@ impl Reconciler {
             && transit != self.transit
         {
             self.transit = transit;
-            // Docker sets its DROP policy together with the sysctl, and pods wait for the accept rules.
-            self.accept_pacing.not_before = Instant::now();
+
+            // Docker sets its DROP policy together with the sysctl. That is no drift, and pods wait for the accept rules.
+            self.accept_rules = None;
+            self.accept_pacing = Pacing::new(Instant::now());
         }
     }
 
