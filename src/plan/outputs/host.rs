@@ -390,9 +390,10 @@ impl TableHost {
         let unencrypted = || [subnets.clone(), networks_in(draft, service_ranges)].concat();
 
         let firewall = &draft.host.firewall;
-        let bridge_guard = config.firewall.accept_rules.then(|| BridgeGuard {
-            covered: firewall.covered_bridges.clone(),
-        });
+        let bridge_guard = config
+            .firewall
+            .accept_rules
+            .then(|| BridgeGuard { covered: firewall.covered_bridges.clone() });
 
         Self {
             interface: config.host.interface.clone(),
