@@ -26,6 +26,12 @@ fn declarations(source: &str) -> BTreeSet<String> {
     found
 }
 
+/// Lists the forms that an enum had before each of its values was appended, which changes no layout.
+fn earlier_forms(declaration: &str) -> impl Iterator<Item = String> {
+    let ends = declaration.match_indices(", ").filter(|_| declaration.starts_with("enum "));
+    ends.map(|(end, _)| format!("{}, }};", &declaration[..end]))
+}
+
 #[test]
 fn map_names_and_layouts_remain() {
     let mut found = declarations(include_str!("../../src/kernel/fast_path/bpf/maps.h"));
@@ -34,6 +40,7 @@ fn map_names_and_layouts_remain() {
     let map = meter.find("\nMAP(").unwrap();
     let end = map + meter[map..].find(';').unwrap();
     found.extend(declarations(&meter[..=end]));
+    found.extend(Vec::from_iter(found.iter().flat_map(|it| earlier_forms(it))));
 
     assert_covers_list("0.1.1/ebpf-maps.txt", &found);
     frozen::assert_additions("ebpf-maps.txt", &found);
