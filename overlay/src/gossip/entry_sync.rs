@@ -375,7 +375,9 @@ impl Gossip {
                 } else if is_synced {
                     sync.ask_at = None;
                 }
+                // A request does not show that its sender may begin: see `send_root`.
                 if !is_synced
+                    && !wants_reply
                     && sync.ask_at.is_some()
                     && sync.unsynced.len() < self.config.nodes_max
                     && sync.unsynced.insert(from)
@@ -476,8 +478,15 @@ impl Gossip {
         peers.map(|record| record.address()).collect()
     }
 
+    /// A node that awaits a seed sends only requests, except to its seeds. Other new nodes would
+    /// conclude that the cluster has no objects.
     fn send_root(&mut self, peers: &[SocketAddr], wants_reply: bool) {
+        let is_withheld = !wants_reply && self.awaits_seed();
         for peer in peers {
+            if is_withheld && !self.seeds.contains(*peer) {
+                continue;
+            }
+
             let root = self.entry_sync.as_ref().map(|sync| sync.root(wants_reply));
             self.send_notes(*peer, root.into_iter().collect());
         }

@@ -41,6 +41,10 @@ impl Seeds {
         self.seeds.remove(&address);
     }
 
+    pub(super) fn contains(&self, address: SocketAddr) -> bool {
+        self.seeds.contains_key(&address)
+    }
+
     pub(super) fn is_empty(&self) -> bool {
         self.seeds.is_empty()
     }

@@ -134,11 +134,12 @@ fn new_nodes_count_as_synced_only_with_all_objects() {
 
 #[test]
 fn new_nodes_are_not_synced_while_a_seed_is_silent() {
-    for seed in seeds(5) {
+    // The third node's seeds are both others, or only the one that is waiting itself.
+    for (seed, skipped) in seeds(5).flat_map(|seed| [(seed, 0), (seed, 1)]) {
         let mut network = cluster(seed, 1);
         write(&mut network, 0, [("policy".to_owned(), Some("deny".to_owned()))]);
         let second = add(&mut network, "weft/0.1.1");
-        let seeds = vec![network.address(0), network.address(second)];
+        let seeds = [network.address(0), network.address(second)][skipped..].to_vec();
         let third = add_with_seeds(&mut network, "weft/0.1.1", seeds);
 
         network.isolate(&[second, third]);
