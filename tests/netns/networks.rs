@@ -445,6 +445,7 @@ fn write_file(lab: &Lab, node: &str, change: impl FnOnce(String) -> String) -> P
          underlay.address = \"{}\"\n\
          lease.ranges = [\"10.244.0.0/16\", \"fd00:10:244::/56\"]\n\
          lease.fixed = {fixed:?}\n\
+         fast_path.mode = \"off\"\n\
          objects.dir = {manifests:?}\n\
          paths.state = {:?}\n\
          paths.run = {:?}\n\

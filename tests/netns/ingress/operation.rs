@@ -276,7 +276,8 @@ fn the_status_reports_closed_routes_and_a_proxy_that_is_down() {
         String::from_utf8(output.unwrap().stdout).unwrap()
     };
 
-    site.route("basic", "web", &[("auth-type", "basic"), ("auth-secret", "users")]);
+    let login = [("auth-type", "basic"), ("auth-secret", "users"), ("ssl-redirect", "false")];
+    site.route("basic", "web", &login);
     site.expect("basic.test", "/", 503);
     let text = status(&site);
     assert!(text.contains("rejects all requests") && text.contains("basic.test/"), "{text}");
