@@ -61,9 +61,9 @@ fn is_pod(tables: &Tables, address: IpAddr) -> bool {
 fn allows_external_address(plan: &Plan, pod: IpAddr, rules: &RuleSet) -> bool {
     let port = match plan.tables().route(pod) {
         Route::Port(port) => plan.tables().port(port),
-        _ => None,
+        Route::Node(_) | Route::Host | Route::Router | Route::Nobody | Route::Outside => None,
     };
-    let own = port.map_or(std::slice::from_ref(&pod), |port| &port.addresses);
+    let own = port.map_or_else(|| std::slice::from_ref(&pod), |port| &port.addresses);
 
     let internal_prefix = |address| {
         let mut unroutable =

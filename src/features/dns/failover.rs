@@ -63,7 +63,7 @@ pub(crate) async fn ask(
                 failed(server.address, fault);
             }
             Some(Err(error)) => {
-                tracing::debug!(%error, "DNS upstream query ended without a result")
+                tracing::debug!(%error, "DNS upstream query ended without a result");
             }
             None => break,
         }

@@ -76,7 +76,8 @@ impl Encryption<'_> {
         let (mode, links) = (self.cx.config.encryption.mode, self.node.links());
         let paths = self.node.paths().reports();
         let (map, id) = (self.node.map(), self.cx.identity.id);
-        let address = map.members.get(&id).map(|own| own.underlay).or(self.node.underlay_address());
+        let advertised = map.members.get(&id).map(|own| own.underlay);
+        let address = advertised.or_else(|| self.node.underlay_address());
         let protection = |peer: &Member| Protection::between(mode, address, peer);
 
         let mut plaintext = BTreeMap::<_, Vec<_>>::new();

@@ -116,7 +116,8 @@ impl Protection {
 
 /// Returns the address that the peers send to.
 fn own_address(draft: &Draft<'_>) -> Option<IpAddr> {
-    draft.advertised_address().or(draft.config.advertise.address).or(draft.underlay_address())
+    let advertised = draft.advertised_address().or(draft.config.advertise.address);
+    advertised.or_else(|| draft.underlay_address())
 }
 
 /// Whether the tunnel to `member` is encrypted, or would be if that node were running.

@@ -287,7 +287,8 @@ impl CommonArgs {
         let mut file = ConfigFile::open(&self.config)?;
         let is_new = file.saved().is_none();
 
-        if let Some(network) = self.network.as_deref().or(is_new.then_some(DEFAULT_NETWORK)) {
+        let default = is_new.then_some(DEFAULT_NETWORK);
+        if let Some(network) = self.network.as_deref().or(default) {
             file.set("network", network);
         }
         if is_new && !self.uses_default_path() {

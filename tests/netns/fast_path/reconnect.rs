@@ -351,7 +351,7 @@ impl DataPath {
         for step in steps {
             match *step {
                 Step::Sends(kind) => {
-                    assert_eq!(self.send(case, kind), Reached::Endpoint, "{case:?}")
+                    assert_eq!(self.send(case, kind), Reached::Endpoint, "{case:?}");
                 }
                 Step::Receives(kind) => self.receive(case, kind),
             }
