@@ -77,16 +77,9 @@ impl Testbed {
 
     /// A policy with the external host's name applies to a pod only after this.
     fn look_up_external(&self, pod: PodId) -> Result<()> {
-        let resolves = self.world().resolves_external_name(pod);
         for family in families(&self.world()) {
             let found = self.look_up(pod, EXTERNAL_NAME, family)?;
-
-            let is_found = found == [external(family)];
-            ensure!(is_found || found.is_empty(), "{EXTERNAL_NAME} is at {found:?}");
-            ensure!(
-                resolves.is_none_or(|resolves| resolves == is_found),
-                "{EXTERNAL_NAME} is at {found:?}, against the pod's policies"
-            );
+            ensure!(found == [external(family)], "{EXTERNAL_NAME} is at {found:?}");
         }
         Ok(())
     }

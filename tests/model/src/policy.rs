@@ -1,8 +1,6 @@
 //! The evaluation of NetworkPolicy and ClusterNetworkPolicy.
 
-use crate::objects::{
-    Action, Direction, Namespace, Peer, Pod, PodId, Policy, PolicyName, Protocol,
-};
+use crate::objects::{Action, Direction, Namespace, Peer, Pod, Policy, PolicyName, Protocol};
 use crate::route::Host;
 use crate::world::World;
 
@@ -44,27 +42,6 @@ impl World {
         }
 
         action_of(PolicyName::Baseline) != Some(Action::Deny)
-    }
-
-    /// Whether a pod's lookup of the external host's name succeeds. `None` if the releases differ in that.
-    pub fn resolves_external_name(&self, id: PodId) -> Option<bool> {
-        let pod = self.pod(id)?;
-        let selecting = |name: PolicyName| {
-            let policy = self.policies.get(&name)?;
-            (policy.direction == Direction::Egress && selects(name, policy, pod)).then_some(policy)
-        };
-
-        // A cluster-wide rule cannot deny all external addresses.
-        let namespaced = [PolicyName::First, PolicyName::Second];
-        let isolating = Vec::from_iter(namespaced.into_iter().filter_map(selecting));
-        let is_open = isolating.is_empty() || isolating.iter().any(|it| it.peer == Peer::Any);
-
-        let reaches_host = [Protocol::Tcp, Protocol::Udp].into_iter().any(|protocol| {
-            self.policies_allow(Host::Pod(id), Direction::Egress, Host::External, protocol)
-        });
-
-        let resolves = is_open || reaches_host;
-        (resolves || !self.has_release).then_some(resolves)
     }
 
     /// Selectors do not match the pods of a linked cluster.
