@@ -125,6 +125,8 @@ pub struct Reconciler {
     accept_pacing: Pacing,
     /// Why the last update of the accept rules has failed.
     accept_error: Option<String>,
+    /// The `accept_error` that the firewall's problem was last written with.
+    reported_accept_error: Option<String>,
     pub user_rules: UserRules,
     bridges: Bridges,
     firewall: FirewallDrops,
@@ -154,6 +156,7 @@ impl Reconciler {
             table_failed: false,
             accept_rules: None,
             accept_error: None,
+            reported_accept_error: None,
             user_rules: UserRules::default(),
             bridges: Bridges::default(),
             accept_pacing: Pacing::new(now),
@@ -547,7 +550,9 @@ impl Reconciler {
 
         outcome.record(Part::RefusedClients, self.refused_clients.update(&counters, now), None);
 
-        if self.firewall.update(&counters, ruleset_changed, now) {
+        let has_other_drops = self.firewall.update(&counters, ruleset_changed, now);
+        if has_other_drops || self.reported_accept_error != self.accept_error {
+            self.reported_accept_error.clone_from(&self.accept_error);
             let drops = self.firewall.describe(host.tap().name());
             let problem = drops.map(|drops| match &self.accept_error {
                 Some(error) => format!("{drops}. Weft cannot add its own accept rules: {error}"),
