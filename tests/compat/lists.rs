@@ -2,6 +2,7 @@
 //!
 //! The fixtures `json-names.txt` name each type by its path here. When a type moves, change both.
 
+// The fixtures spell out these paths.
 #![allow(unused_qualifications)]
 
 macro_rules! json_types {
