@@ -18,5 +18,4 @@ pub use {
     plan::{compile, explain, policy},
     sim,
 };
-#[doc(hidden)]
 pub use {announce::bgp, ingress, kernel::fast_path, node::calls, plan::inputs::flannel};

@@ -52,7 +52,6 @@ pub struct Journal {
 
 /// An error writing or reading the journal.
 #[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
 pub enum JournalError {
     /// A system call failed.
     #[error("cannot {action} {}: {cause}", path.display())]

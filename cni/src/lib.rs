@@ -23,5 +23,4 @@ pub mod result;
 pub mod rpc;
 pub mod runtime_config;
 
-#[doc(hidden)]
 pub use self::runtime_config as wish;

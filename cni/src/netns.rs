@@ -28,7 +28,6 @@ const ENTER: &str = "enter";
 
 /// An error using a network namespace. Each variant includes the path.
 #[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
 pub enum NetnsError {
     /// The path does not exist: the container is gone, or the path is in another mount namespace.
     #[error("there is no network namespace at {}: the path does not exist", path.display())]

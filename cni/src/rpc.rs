@@ -69,7 +69,6 @@ impl From<Result<Option<Value>, CniError>> for CniResponse {
 
 /// A failed request to the daemon. Each variant includes the socket path.
 #[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
 pub enum ClientError {
     /// The connection could not be established.
     #[error("cannot connect to weftd at {}: {cause}. {}", socket.display(), advice(cause))]

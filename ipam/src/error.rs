@@ -12,7 +12,6 @@ use crate::{ALLOCATIONS_MAX, document};
 
 /// An IPAM error. The state is unchanged, except as documented for [`Store`](crate::store::Store).
 #[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
 pub enum Error {
     /// The prefix has no free address.
     #[error("no free address in {prefix}: {used} in use")]

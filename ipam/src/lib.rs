@@ -71,10 +71,8 @@ use crate::state::{Lease, State};
 use crate::store::Store;
 pub use crate::store::StoreError;
 
-#[doc(hidden)]
 pub use self::AddressRequest as Wish;
 
-#[doc(hidden)]
 pub use self::Quarantined as Resting;
 
 /// Maximum number of allocations per node, far above the practical number of interfaces. Bounds

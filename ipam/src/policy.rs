@@ -9,7 +9,6 @@ use crate::Error;
 use crate::pool::Pool;
 use crate::record::{Allocation, Attachment, Mac, Pod};
 
-#[doc(hidden)]
 pub use self::{AddressRequest as Wish, Quarantined as Resting};
 
 /// The allocation policy.

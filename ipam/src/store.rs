@@ -42,7 +42,6 @@ const ROOM: usize = 16 << 10;
 
 /// A storage error. Each variant includes the path.
 #[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
 pub enum StoreError {
     /// A system call failed. Nothing was acknowledged.
     #[error("cannot {action} {}: {cause}", path.display())]

@@ -63,7 +63,6 @@ pub struct AgentConfig {
 
 /// Optional settings of the agent.
 #[derive(Debug, Clone, Default)]
-#[non_exhaustive]
 pub struct AgentOptions {
     /// The local address, if NAT makes it differ from the advertised [`LocalNode::underlay`].
     pub address: Option<IpAddr>,

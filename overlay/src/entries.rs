@@ -31,7 +31,6 @@ const TIMESTAMP_MIN: u64 = 1 << 40;
 /// The name of an entry.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-#[non_exhaustive]
 pub enum Key {
     /// A cluster object.
     Object(String),
@@ -131,7 +130,6 @@ impl Entry {
 
 /// The result of [`Entries::merge`].
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Merge {
     /// The entry was stored, in place of this version.
     Stored(Option<Arc<Entry>>),
@@ -258,7 +256,6 @@ pub(crate) fn hash(bytes: &[u8]) -> u64 {
 
 /// What a node contributes to the table.
 #[derive(Debug, Clone, Default)]
-#[non_exhaustive]
 pub struct Contribution {
     /// The objects that it has stored.
     pub objects: Entries,
@@ -272,7 +269,6 @@ pub struct Contribution {
 
 /// A node's view of the table.
 #[derive(Debug, Clone, Default)]
-#[non_exhaustive]
 pub struct Replica {
     /// The objects, and the attributes of all known nodes.
     pub entries: Entries,

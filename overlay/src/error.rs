@@ -10,7 +10,6 @@ use crate::seal::FileError;
 ///
 /// Messages include their cause, so `source` returns `None`.
 #[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
 pub enum Error {
     /// The kernel's random number generator failed.
     #[error("cannot read random numbers from the kernel: {cause}")]

@@ -64,7 +64,6 @@ pub struct TunnelConfig {
 
 /// Why a tunnel could not be opened.
 #[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
 pub enum TunnelError {
     /// The kernel could not be probed on this address.
     #[error("cannot use {underlay} as the underlay address: {source}{}", address_hint(source))]
@@ -111,7 +110,6 @@ fn port_hint(source: &io::Error) -> &'static str {
 
 /// How VXLAN datagrams travel.
 #[derive(Debug)]
-#[non_exhaustive]
 pub enum Transport {
     /// In plaintext, through this process's sockets.
     Plain,
@@ -357,7 +355,6 @@ impl TunnelStatus {
     }
 
     /// The UDP ports that it has bound, and that no peer sends to.
-    #[doc(hidden)]
     pub fn source_ports(&self) -> &BTreeSet<u16> {
         &self.source_ports
     }

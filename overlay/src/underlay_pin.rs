@@ -49,20 +49,17 @@ impl Pin {
     }
 
     /// Lets the underlay follow the route to the seeds to any interface with an address in `range`.
-    #[doc(hidden)]
     #[must_use]
     pub fn roaming_in(self, range: Option<IpNetwork>) -> Self {
         Self { roaming: range, ..self }
     }
 
     /// Whether the underlay may move to any address.
-    #[doc(hidden)]
     pub fn roams_anywhere(&self) -> bool {
         self.roaming.is_some_and(|range| range.prefix() == 0)
     }
 
     /// Returns a pin that roams anywhere, unless this one is in a VPN or no other machine is a public seed.
-    #[doc(hidden)]
     pub fn released(&self, seeds: &[SocketAddr]) -> Option<Self> {
         let is_public = |seed: &SocketAddr| !is_private(seed.ip()) && seed.ip() != self.address;
         let may_leave = self.roaming.is_some() && seeds.iter().any(is_public);
@@ -73,7 +70,6 @@ impl Pin {
 
     /// Returns the seeds whose route the underlay follows. For a node that roams, those are the public
     /// ones while any has a route, because a seed in its LAN says nothing about its way to the others.
-    #[doc(hidden)]
     pub fn followed(
         &self,
         seeds: &[SocketAddr],

@@ -11,7 +11,6 @@ pub const PATH: &str = "/v1/bgp";
 
 /// What a node announces, and to which routers.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, TypedBuilder)]
-#[non_exhaustive]
 pub struct BgpStatus {
     /// The sessions with the routers that apply to this node.
     pub sessions: Vec<BgpSession>,
@@ -23,7 +22,6 @@ pub struct BgpStatus {
 
 /// The session with one router.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, TypedBuilder)]
-#[non_exhaustive]
 pub struct BgpSession {
     /// The router's address.
     pub router: SocketAddr,

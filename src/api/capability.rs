@@ -4,7 +4,6 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-#[doc(hidden)]
 pub use self::CapabilityScope as Place;
 
 /// The state of one kernel feature on the tunnel or a port.

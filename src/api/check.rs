@@ -5,14 +5,12 @@ use std::net::SocketAddr;
 use serde::{Deserialize, Serialize};
 use typed_builder::TypedBuilder;
 
-#[doc(hidden)]
 pub const PATH: &str = "/v1/check";
 
 /// What to test.
 #[derive(Debug, Clone, Default, Serialize, Deserialize, TypedBuilder)]
 #[builder(field_defaults(default))]
 #[serde(default)]
-#[non_exhaustive]
 pub struct CheckRequest {
     /// The nodes. If empty, all of them, or a sample of a large cluster.
     pub nodes: Vec<String>,
@@ -22,7 +20,6 @@ pub struct CheckRequest {
 
 /// One result.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, TypedBuilder)]
-#[non_exhaustive]
 pub struct Finding {
     /// The kind of test.
     pub test: Test,
@@ -41,7 +38,6 @@ pub struct Finding {
 /// The kinds of tests.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-#[non_exhaustive]
 pub enum Test {
     /// The daemon answers, attaches a pod and has no problem.
     Node,
@@ -64,7 +60,6 @@ pub enum Test {
 /// The result of a test.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-#[non_exhaustive]
 pub enum Outcome {
     /// It works.
     Passed,
@@ -81,7 +76,5 @@ pub enum Outcome {
 pub const REJECTED_OBJECTS: &str = "objects are rejected";
 
 /// How two problems begin that an ordinary user's lab cannot avoid. They do not fail it either.
-#[doc(hidden)]
 pub const NO_PRIORITY: &str = "cannot set the workers' time slice and priority";
-#[doc(hidden)]
 pub const NO_REWRITES: &str = "this kernel lets no rule in a user namespace rewrite a header";

@@ -10,7 +10,6 @@ pub const PATH: &str = "/v1/egress";
 
 /// An EgressAddress object, as one node sees it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, TypedBuilder)]
-#[non_exhaustive]
 pub struct EgressStatus {
     /// The object's name.
     pub name: String,
@@ -24,7 +23,6 @@ pub struct EgressStatus {
 
 /// An address and its holder.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, TypedBuilder)]
-#[non_exhaustive]
 pub struct HeldAddress {
     /// The address.
     pub address: IpAddr,

@@ -11,7 +11,6 @@ pub const PATH: &str = "/v1/encryption";
 
 /// A node's links and the datagrams that encryption has dropped.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, TypedBuilder)]
-#[non_exhaustive]
 pub struct EncryptionStatus {
     /// The configured mode.
     pub mode: EncryptionMode,
@@ -43,7 +42,6 @@ pub enum PlaintextCause {
 
 /// The link to one peer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, TypedBuilder)]
-#[non_exhaustive]
 pub struct LinkStatus {
     /// How packets travel.
     pub state: LinkState,
@@ -54,7 +52,6 @@ pub struct LinkStatus {
 /// How packets travel to a peer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-#[non_exhaustive]
 pub enum LinkState {
     /// See [`PlaintextCause`].
     Plaintext,

@@ -10,7 +10,6 @@ pub const PATH: &str = "/v1/fast-path";
 /// Whether and how much the kernel forwards.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, TypedBuilder)]
 #[builder(field_defaults(default))]
-#[non_exhaustive]
 pub struct FastPathStatus {
     /// The configured mode.
     pub mode: FastPathMode,

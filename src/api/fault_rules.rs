@@ -130,7 +130,6 @@ fn parse_filter(text: &str) -> Result<Filter, String> {
 
 impl MapPod {
     /// Returns its name in a cluster's faults: `NAMESPACE/NAME`, or only the name in `default`.
-    #[doc(hidden)]
     pub fn place(&self) -> String {
         match self.namespace.as_deref() {
             None | Some("default") => self.name.clone(),

@@ -5,7 +5,6 @@ use std::net::IpAddr;
 use ipnetwork::IpNetwork;
 use serde::{Deserialize, Serialize};
 
-#[doc(hidden)]
 pub use self::QuarantinedAddress as RestingAddress;
 
 /// A node's address pools and allocations.

@@ -41,22 +41,17 @@
 //! - `/v1/hand-over` puts the daemon into standby. It removes the fast path, unless the query has
 //!   `keep_fast_path=true`.
 
-#[doc(hidden)]
 pub mod applied;
 pub mod bgp;
 pub mod capability;
 pub mod check;
-#[doc(hidden)]
 pub mod containers;
 pub mod egress;
 pub mod encryption;
 pub mod events;
 pub mod fast_path;
-#[doc(hidden)]
 pub mod fault_rules;
-#[doc(hidden)]
 pub mod faults;
-#[doc(hidden)]
 pub mod flow_log;
 pub mod ipam;
 pub mod links;
@@ -80,7 +75,6 @@ use serde::{Deserialize, Serialize};
 use vswitch::counters::PortTotals;
 use vswitch::mac::Mac;
 
-#[doc(hidden)]
 pub use self::RejectedSender as Offender;
 use self::capability::{Capability, CapabilityName, CapabilityScope};
 
@@ -185,7 +179,6 @@ impl LeasePhase {
         !matches!(self, Self::Returning | Self::Suspended)
     }
 
-    #[doc(hidden)]
     pub fn is_at_home(self) -> bool {
         self.may_reach_peers()
     }

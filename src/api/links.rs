@@ -12,14 +12,11 @@ use typed_builder::TypedBuilder;
 
 /// The routes. Releases before 0.1.2 do not have them.
 pub const PATH: &str = "/v1/links";
-#[doc(hidden)]
 pub const SERVICES_PATH: &str = "/v1/links/services";
-#[doc(hidden)]
 pub const OBJECTS_PATH: &str = "/v1/links/objects";
 
 /// A cluster's links, as one node sees them.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, TypedBuilder)]
-#[non_exhaustive]
 pub struct LinksStatus {
     /// This cluster's name, if it has a link or an open invitation.
     pub cluster: Option<String>,
@@ -33,7 +30,6 @@ pub struct LinksStatus {
 
 /// A link, or an open invitation.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, TypedBuilder)]
-#[non_exhaustive]
 pub struct LinkStatus {
     /// Its number, which is the same in both clusters.
     pub id: String,
@@ -54,7 +50,6 @@ pub struct LinkStatus {
 /// The state of a link.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-#[non_exhaustive]
 pub enum LinkPhase {
     /// No cluster has accepted the invitation yet.
     Invited,
@@ -78,7 +73,6 @@ impl LinkPhase {
         (Self::Down, "down"),
     ];
 
-    #[doc(hidden)]
     pub fn name(self) -> &'static str {
         Self::ALL[self as usize].1
     }
@@ -86,7 +80,6 @@ impl LinkPhase {
 
 /// A pod range of a linked cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, TypedBuilder)]
-#[non_exhaustive]
 pub struct LinkedRange {
     /// As that cluster knows it.
     pub remote: IpNetwork,
@@ -96,7 +89,6 @@ pub struct LinkedRange {
 
 /// A node that carries a link.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, TypedBuilder)]
-#[non_exhaustive]
 pub struct GatewayStatus {
     /// Its name.
     pub node: String,
@@ -110,7 +102,6 @@ pub struct GatewayStatus {
 
 /// A Service of the cluster set, or a ServiceExport without effect.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, TypedBuilder)]
-#[non_exhaustive]
 pub struct ImportStatus {
     /// `namespace/name`.
     pub name: String,
@@ -130,7 +121,6 @@ pub struct ImportStatus {
 
 /// The imports as manifests.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
-#[doc(hidden)]
 pub struct ImportObjects {
     pub version: u64,
     /// The derived Service and the EndpointSlices of each import. Empty if the client has this version.
@@ -140,7 +130,6 @@ pub struct ImportObjects {
 /// A change of the links. The response is the invitation's text, or the link's number or name.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-#[doc(hidden)]
 pub enum LinkCommand {
     Invite(LinkRequest),
     Accept(LinkRequest, String),
@@ -151,7 +140,6 @@ pub enum LinkCommand {
 /// This cluster's part of a new link.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(default)]
-#[doc(hidden)]
 pub struct LinkRequest {
     pub name: Option<String>,
     pub gateways: Vec<GatewaySpec>,
@@ -160,7 +148,6 @@ pub struct LinkRequest {
 
 /// `NODE`, `NODE=ADDRESS` or `NODE=ADDRESS:PORT`. A DNS name may stand for the address.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
-#[doc(hidden)]
 pub struct GatewaySpec {
     pub node: String,
     pub address: Option<IpAddr>,

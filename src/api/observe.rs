@@ -17,7 +17,6 @@ pub const SNAP_LEN_MIN: u32 = 14;
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, TypedBuilder)]
 #[builder(field_defaults(default))]
 #[serde(default)]
-#[non_exhaustive]
 pub struct CaptureQuery {
     /// A pod as `NAMESPACE/NAME`, or as a name that is unique.
     pub pod: Option<String>,
@@ -34,7 +33,6 @@ pub struct CaptureQuery {
 /// A line of a capture stream.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(untagged)]
-#[non_exhaustive]
 pub enum CaptureLine {
     /// A frame as it entered the switch.
     Packet {
@@ -56,7 +54,6 @@ pub enum CaptureLine {
 
 /// A packet's way through one switch.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, TypedBuilder)]
-#[non_exhaustive]
 pub struct Hop {
     /// Where it came from: a pod, the host or another node.
     pub from: String,
@@ -74,7 +71,6 @@ pub struct Hop {
 
 /// The result of sending a probe.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, TypedBuilder)]
-#[non_exhaustive]
 pub struct Trace {
     /// The probe's protocol.
     pub protocol: String,

@@ -14,7 +14,6 @@ use super::PodStatus;
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, TypedBuilder)]
 #[builder(field_defaults(default))]
 #[serde(default)]
-#[non_exhaustive]
 pub struct PortSpec {
     /// The host's interface.
     pub device: String,
@@ -39,7 +38,6 @@ pub struct PortSpec {
 /// The result of attaching a device.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(untagged)]
-#[non_exhaustive]
 pub enum AddedPort {
     /// A port of the routed network.
     Routed(Box<PodStatus>),
@@ -49,7 +47,6 @@ pub enum AddedPort {
 
 /// An L2 segment that has members on this node.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, TypedBuilder)]
-#[non_exhaustive]
 pub struct SegmentStatus {
     /// Its name.
     pub name: String,
@@ -69,7 +66,6 @@ pub struct SegmentStatus {
 
 /// An entry of a segment's forwarding table.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, TypedBuilder)]
-#[non_exhaustive]
 pub struct LearnedMac {
     /// The address.
     pub mac: Mac,

@@ -12,7 +12,6 @@ pub const PATH: &str = "/v1/sites";
 
 /// A node's place among the sites of its cluster.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, TypedBuilder)]
-#[non_exhaustive]
 pub struct SitesStatus {
     /// The address that it advertises, if it is behind NAT.
     pub alias: Option<IpAddr>,
@@ -31,7 +30,6 @@ pub struct SitesStatus {
 /// How datagrams get to a peer.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "kind", rename_all = "lowercase")]
-#[non_exhaustive]
 pub enum SitePath {
     /// To its own address, without NAT between the two.
     Local {

@@ -6,7 +6,6 @@
 //! | `fast_path` | the eBPF programs that forward in the kernel, and their maps |
 //! | [`sockets`] | the socket tables of a network namespace |
 
-#[doc(hidden)]
 pub mod fast_path;
 pub mod host;
 pub mod sockets;

@@ -10,21 +10,17 @@
 //! | [`reload`], [`uninstall`] | configuration reload; removal from a node |
 
 pub mod admin;
-#[doc(hidden)]
 pub mod calls;
 mod check;
 pub mod control;
 pub mod daemon;
-#[doc(hidden)]
 pub mod docker;
-#[doc(hidden)]
 pub mod heap;
 pub mod kubernetes;
 pub mod networks;
 mod peers;
 pub mod reload;
 mod renaming;
-#[doc(hidden)]
 pub mod route_expiry;
 mod sites;
 pub mod uninstall;

@@ -20,7 +20,6 @@ pub mod counters;
 pub mod device;
 pub mod flows;
 pub mod frame;
-#[doc(hidden)]
 pub mod ix;
 pub mod mac;
 pub mod observe;
@@ -40,9 +39,6 @@ pub mod verdict;
 pub mod wire;
 
 // Paths of release 0.1.0.
-#[doc(hidden)]
 pub use device::{shape, tap, veth};
-#[doc(hidden)]
 pub use pipeline::{connections, dhcp, explain, fragment, icmp_error, nat, neighbor, switch};
-#[doc(hidden)]
 pub use runtime::{engine, load, queue, slice, spin, worker};

@@ -18,7 +18,6 @@ use crate::wire::{self, Network, Transport};
 
 /// Selects packets. Each condition that is set must hold before or after NAT.
 #[derive(Debug, Clone, Default)]
-#[non_exhaustive]
 pub struct Filter {
     /// The packet has one of these addresses, or was sent by the local port that has one.
     pub pod: Vec<IpAddr>,
@@ -32,7 +31,6 @@ pub struct Filter {
 
 /// Where a packet entered or left the switch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Place {
     /// A local port, and whether policies apply to it.
     Port(PortIx, bool),
@@ -44,7 +42,6 @@ pub enum Place {
 
 /// A packet as it entered the switch, and what became of it.
 #[derive(Debug)]
-#[non_exhaustive]
 pub struct Record {
     /// When the switch received it.
     pub at: Instant,
@@ -201,13 +198,11 @@ impl Observer {
 impl Tables {
     /// Shows the observers a frame that a port or the tunnel has dropped.
     #[cold]
-    #[doc(hidden)]
     pub fn observe_drop(&self, frame: &[u8], ingress: Ingress, reason: Reason) {
         self.observe(frame, ingress, Err(reason));
     }
 
     /// The same for one that a fault has lost on its way to `port`.
-    #[doc(hidden)]
     pub fn observe_fault(&self, frame: &[u8], ingress: Ingress, port: PortIx) {
         self.observe(frame, ingress, Ok(place(self, Egress::Port(port))));
     }

@@ -45,7 +45,6 @@ impl Context<'_> {
 
     /// Counts packets as delivered to local `port`.
     #[inline]
-    #[doc(hidden)]
     pub fn count_delivered(&self, port: PortIx, packets: u64, bytes: u64) {
         self.counters.delivered.add(packets);
         self.counters.delivered_bytes.add(bytes);

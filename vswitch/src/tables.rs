@@ -25,9 +25,7 @@ pub use self::builder::TablesBuilder;
 pub use self::egress::{EgressPath, EgressTable};
 pub use self::guests::Guest;
 pub use self::links::LinkedRange;
-#[doc(hidden)]
 pub use self::next_hops::NextHop;
-#[doc(hidden)]
 pub use self::precautions::{NewFrontends, PortRange, Precautions};
 use crate::ix::{NodeIx, PortIx};
 use crate::mac::Mac;
@@ -104,7 +102,6 @@ pub struct Tables {
 
 /// The IPv4 link-local addresses (169.254.0.0/16) to which pods may open connections.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum LinkLocal {
     /// No address.
     #[default]
@@ -335,7 +332,6 @@ impl Tables {
     }
 
     /// Sets whether a restarted daemon has yet to hear of some nodes, and so of their endpoints.
-    #[doc(hidden)]
     #[must_use]
     pub fn with_rejoining(mut self, is_rejoining: bool) -> Self {
         self.is_rejoining = is_rejoining;
@@ -371,7 +367,6 @@ impl Tables {
 
     /// Sets whether packets may be merged, and whether the tunnel verifies their checksums.
     #[must_use]
-    #[doc(hidden)]
     pub fn with_offloads(mut self, has_offloads: bool) -> Self {
         self.has_offloads = has_offloads;
         self
@@ -379,7 +374,6 @@ impl Tables {
 
     /// See [`Tables::with_offloads`].
     #[inline]
-    #[doc(hidden)]
     pub fn has_offloads(&self) -> bool {
         self.has_offloads
     }
@@ -432,7 +426,6 @@ impl Tables {
 
     /// Sends the host its packets as multicast frames, which Weft's nftables table turns back into unicast
     /// ones. If another program deletes the table, the host then cannot forward them without SNAT.
-    #[doc(hidden)]
     #[must_use]
     pub fn depending_on_host_rules(mut self) -> Self {
         if let Some(Some(host)) = self.ports.get_mut(PortIx::HOST.ix()) {
@@ -442,7 +435,6 @@ impl Tables {
     }
 
     /// The destination address of the frames that are forwarded to the host.
-    #[doc(hidden)]
     pub fn host_destination(&self) -> Mac {
         self.gated_port(PortIx::HOST).map_or(Mac::HOST, |host| host.destination)
     }

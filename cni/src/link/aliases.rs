@@ -11,7 +11,6 @@ use super::rules::{Matched, OWN};
 use super::{ExistingInterface, LinkError, Netlink, Route};
 
 /// Maximum number of the addresses that programs have added to an interface and that are routed.
-#[doc(hidden)]
 pub const ADDED_MAX: usize = 16;
 
 /// Gives an interface `aliases` in place of its former ones in `prefixes`, and makes each the source for
@@ -71,7 +70,6 @@ impl ExistingInterface {
     ///
     /// # Errors
     /// Fails if the kernel rejects a request.
-    #[doc(hidden)]
     pub fn list_aliases_first(
         &mut self,
         pod_address: IpAddr,

@@ -20,7 +20,6 @@ impl ExistingInterface {
     ///
     /// # Errors
     /// Fails if the netlink query fails.
-    #[doc(hidden)]
     pub fn has_default_route(&mut self, gateways: &[IpAddr]) -> Result<bool, LinkError> {
         let routes = self.netlink.routes()?;
         let mut own = routes.iter().filter(|route| route.index == self.link.index);
@@ -32,7 +31,6 @@ impl ExistingInterface {
     ///
     /// # Errors
     /// Fails if the kernel rejects a request.
-    #[doc(hidden)]
     pub fn inherit_default_route(&mut self, gateways: &[IpAddr]) -> Result<(), LinkError> {
         let routes = self.netlink.routes()?;
         for gateway in self.usable(gateways)? {
@@ -49,7 +47,6 @@ impl ExistingInterface {
     ///
     /// # Errors
     /// Fails if the kernel rejects a request.
-    #[doc(hidden)]
     pub fn drop_spare_default_route(&mut self) -> Result<(), LinkError> {
         let mut defaults = self.netlink.routes()?;
         defaults.retain(|route| route.destination.prefix() == 0);
@@ -70,7 +67,6 @@ impl ExistingInterface {
     ///
     /// # Errors
     /// Fails if the kernel rejects a request.
-    #[doc(hidden)]
     pub fn take_default_route(&mut self, gateways: &[IpAddr]) -> Result<bool, LinkError> {
         let index = self.link.index;
         let routes = self.netlink.routes()?;
@@ -115,7 +111,6 @@ impl Netlink {
     ///
     /// # Errors
     /// Fails if the kernel rejects a request.
-    #[doc(hidden)]
     pub fn rank_default_route(
         &mut self,
         index: u32,

@@ -13,7 +13,6 @@ use crate::netns::NetnsError;
 /// A failure to configure or query an interface. Messages include their cause, so `source` returns
 /// `None`.
 #[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
 pub enum LinkError {
     /// The namespace cannot be used.
     #[error(transparent)]

@@ -22,7 +22,6 @@ impl ExistingInterface {
     ///
     /// # Errors
     /// Fails if the kernel rejects a request.
-    #[doc(hidden)]
     pub fn copy_gateway_routes(&mut self) -> Result<(), LinkError> {
         self.netlink.copy_gateway_routes(self.link.index)
     }
@@ -33,7 +32,6 @@ impl Netlink {
     ///
     /// # Errors
     /// Fails if the kernel rejects a request.
-    #[doc(hidden)]
     pub fn copy_gateway_routes(&mut self, index: u32) -> Result<(), LinkError> {
         let table = own_table(index);
         let main = self.routes()?;

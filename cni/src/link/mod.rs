@@ -40,10 +40,8 @@ pub use pod::{
 };
 pub use reattach::ExistingInterface;
 pub use routes::{Route, RouteScope};
-#[doc(hidden)]
 pub use source_rules::LinkTraffic;
 pub use sysctl::{
     Sysctl, effective_sysctl, enable_mtu_probing, is_host_off, keep_host_off, set_ipv6, set_sysctl,
 };
-#[doc(hidden)]
 pub use vpn::bypass_vpn;

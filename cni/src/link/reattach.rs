@@ -50,7 +50,6 @@ impl PodInterface {
     ///
     /// # Errors
     /// Fails if the kernel rejects the request.
-    #[doc(hidden)]
     pub fn mark(&self, netlink: &mut Netlink, index: u32) -> Result<(), LinkError> {
         netlink.set_alias(index, Assignment::of(self).to_string())
     }
@@ -129,7 +128,6 @@ impl ExistingInterface {
     ///
     /// # Errors
     /// Fails if the netlink query fails.
-    #[doc(hidden)]
     pub fn bridged_macs(&mut self) -> Result<Option<Vec<[u8; 6]>>, LinkError> {
         let Link { master, index, .. } = self.link;
         master.map(|bridge| self.netlink.learned_macs(bridge, index)).transpose()
@@ -184,7 +182,6 @@ impl ExistingInterface {
     ///
     /// # Errors
     /// Fails if the netlink query fails.
-    #[doc(hidden)]
     pub fn has_pinned_gateways(&mut self) -> Result<bool, LinkError> {
         self.netlink.has_pinned_neighbor(self.link.index)
     }
@@ -194,7 +191,6 @@ impl ExistingInterface {
     ///
     /// # Errors
     /// Fails if the kernel rejects a request.
-    #[doc(hidden)]
     pub fn restore_after_down(
         &mut self,
         ifname: &str,
@@ -227,7 +223,6 @@ impl ExistingInterface {
     ///
     /// # Errors
     /// Fails if the netlink query fails.
-    #[doc(hidden)]
     pub fn addresses(&mut self) -> Result<Vec<IpAddr>, LinkError> {
         let found = self.netlink.addresses(Some(self.link.index))?;
         Ok(found.iter().map(|held| held.address.ip()).collect())
@@ -237,7 +232,6 @@ impl ExistingInterface {
     ///
     /// # Errors
     /// Fails if a netlink query fails.
-    #[doc(hidden)]
     pub fn next_hops(&mut self) -> Result<BTreeSet<IpAddr>, LinkError> {
         let routes = self.netlink.routes_of_all_tables()?;
         let own = routes.iter().filter(|route| route.index == self.link.index);
@@ -248,7 +242,6 @@ impl ExistingInterface {
     ///
     /// # Errors
     /// Fails if the kernel rejects the request.
-    #[doc(hidden)]
     pub fn pin_next_hop(&mut self, address: IpAddr, mac: [u8; 6]) -> Result<(), LinkError> {
         self.netlink.pin_neighbor(self.link.index, address, mac)
     }
@@ -257,7 +250,6 @@ impl ExistingInterface {
     ///
     /// # Errors
     /// Fails if the kernel rejects a request.
-    #[doc(hidden)]
     pub fn add_fallback_route(&mut self, gateway: IpAddr) -> Result<(), LinkError> {
         let metric = own_table(self.link.index);
         let routes = own_routes(gateway, self.link.index);
@@ -300,7 +292,6 @@ impl ExistingInterface {
     ///
     /// # Errors
     /// Fails if the kernel rejects a request.
-    #[doc(hidden)]
     pub fn route_by_rules(
         &mut self,
         wanted: &PodInterface,

@@ -128,7 +128,6 @@ impl Netlink {
     ///
     /// # Errors
     /// Fails if the netlink query fails.
-    #[doc(hidden)]
     pub fn rejected_destinations(&mut self) -> Result<Vec<IpNetwork>, LinkError> {
         let kinds = [RouteType::BlackHole, RouteType::Unreachable, RouteType::Prohibit];
         let destination = |RouteMessage { header, attributes, .. }| {
@@ -175,7 +174,6 @@ impl Netlink {
     ///
     /// # Errors
     /// Fails if the kernel rejects a request.
-    #[doc(hidden)]
     pub fn flush_ipv6_cache(&mut self) -> Result<(), LinkError> {
         let mut request = RouteMessage::default();
         request.header.address_family = AddressFamily::Inet6;

@@ -224,7 +224,6 @@ impl Netlink {
     ///
     /// # Errors
     /// Fails if the kernel rejects the request.
-    #[doc(hidden)]
     pub fn set_mute(&mut self, is_ipv4: bool, is_mute: bool) -> Result<(), LinkError> {
         let mut rule = RuleMessage::default();
         rule.header.family = family(is_ipv4);

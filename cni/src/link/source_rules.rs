@@ -136,7 +136,6 @@ impl Netlink {
     ///
     /// # Errors
     /// Fails if the kernel rejects a request.
-    #[doc(hidden)]
     pub fn route_by_link(&mut self, traffic: &[LinkTraffic]) -> Result<(), LinkError> {
         for is_ipv4 in [true, false] {
             let own = Vec::from_iter(traffic.iter().filter(|one| one.source.is_ipv4() == is_ipv4));
@@ -149,7 +148,6 @@ impl Netlink {
     ///
     /// # Errors
     /// Fails if the netlink query fails.
-    #[doc(hidden)]
     pub fn rule_sources(&mut self) -> Result<Vec<IpNetwork>, LinkError> {
         let mut rules = self.rules_of_family(true)?;
         rules.extend(self.rules_of_family(false)?);

@@ -66,7 +66,6 @@ impl Jump {
 ///
 /// # Errors
 /// Fails if the namespace does not exist or the kernel rejects a request.
-#[doc(hidden)]
 pub fn bypass_vpn(netns: &Path) -> Result<(), LinkError> {
     let mut netlink = Netlink::open_in(netns)?;
     let what = || "keep the container's networks outside its VPN".to_owned();

@@ -25,10 +25,8 @@ use crate::cluster::{Labels, names};
 /// The prefix of the label that names a container's network.
 pub const NETWORK: &str = "network.weft.io/";
 /// The prefix of the label that marks a network that enables IPv6.
-#[doc(hidden)]
 pub const DUAL_STACK: &str = "ipv6.weft.io/";
 /// The label of a container that does not have its IPv6 addresses.
-#[doc(hidden)]
 pub const IPV6_DISABLED: &str = "weft.io/ipv6-disabled";
 const ALIAS: &str = ".alias.weft.io/";
 const PADDED: &str = ".padded.weft.io/";
@@ -167,13 +165,11 @@ pub fn own_servers(labels: &Labels) -> Vec<IpAddr> {
 }
 
 /// Returns the labels of a container whose network keeps these addresses for other uses.
-#[doc(hidden)]
 pub fn spared_labels(addresses: impl Iterator<Item = IpAddr>) -> Vec<(String, String)> {
     prefix_labels(SPARED, "", addresses)
 }
 
 /// Returns those addresses.
-#[doc(hidden)]
 pub fn spared(labels: &Labels) -> Vec<IpAddr> {
     listed_addresses(labels, SPARED)
 }

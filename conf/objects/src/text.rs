@@ -5,7 +5,6 @@ use std::fmt::Write as _;
 
 /// An invalid byte sequence in a text file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct InvalidText {
     /// The 1-based line number.
     pub line: usize,

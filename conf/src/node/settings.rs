@@ -34,7 +34,6 @@ use crate::cluster::{ClusterState, PoolConfig};
 
 /// Every section of `weft.toml`. Dereferences to the sections in [`NodeConfig`].
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct Settings {
     /// The top-level keys and the core sections.
     #[serde(flatten)]

@@ -13,7 +13,6 @@ const MESSAGES_MAX: usize = 256;
 
 /// Channels that outlast an agent, so that its successor on another address continues with them.
 #[derive(Debug, Clone)]
-#[non_exhaustive]
 pub struct Sharing {
     /// This node's objects and attributes.
     pub own: watch::Sender<Contribution>,

@@ -18,7 +18,6 @@ const _: () = assert!(DATAGRAM_MAX <= GOSSIP_LEN_MAX);
 
 /// When a node advertises an alias instead of its address.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum AliasPolicy {
     /// Once another node has seen its address translated.
     Detect,

@@ -5,7 +5,6 @@ use std::time::Duration;
 
 /// Reason for rejecting a datagram or part of one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-#[non_exhaustive]
 pub enum Refused {
     /// The datagram exceeds the protocol's maximum size.
     Oversize,

@@ -199,7 +199,6 @@ impl LeaseState {
         !matches!(self, Self::Returning { .. } | Self::Suspended { .. })
     }
 
-    #[doc(hidden)]
     pub fn is_at_home(&self) -> bool {
         self.may_reach_peers()
     }

@@ -96,10 +96,8 @@ use crate::node_id::NodeId;
 use crate::seal::{KeyId, KeyRing, Secrets};
 use crate::subnet::{Conflict, SubnetMap};
 
-#[doc(hidden)]
 pub use self::UnauthenticatedPeer as Stranger;
 
-#[doc(hidden)]
 pub use self::PersistedState as Memory;
 use self::departure::Departure;
 use self::persistence::Persistence;

@@ -31,7 +31,6 @@ use std::time::{Duration, Instant};
 
 use crate::gossip::UNDERLAY_MTU_MIN;
 
-#[doc(hidden)]
 pub use self::PathEvent as Finding;
 
 /// Beat interval on a path with traffic.

@@ -61,7 +61,6 @@ enum Line {
 
 /// An error loading, parsing or saving a key file.
 #[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
 pub enum FileError {
     /// There is no such file.
     #[error(

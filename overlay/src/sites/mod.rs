@@ -28,7 +28,6 @@ mod wire;
 pub use self::lans::Neighbor;
 pub use self::memory::FILE;
 pub(crate) use self::memory::Memory;
-#[doc(hidden)]
 pub use self::mesh::hostile::fuzz;
 pub(crate) use self::mesh::{Local, Mesh};
 pub(crate) use self::port::ListeningPort;

@@ -5,7 +5,6 @@ use std::net::{IpAddr, SocketAddr};
 
 /// A node's view of the other sites.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Report {
     /// The address that reachable nodes see as this node's, if NAT translates it.
     pub public: Option<IpAddr>,
@@ -19,7 +18,6 @@ pub struct Report {
 
 /// How datagrams get to a peer.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum PeerPath {
     /// To its advertised address, because neither node has an alias.
     Plain,
@@ -35,7 +33,6 @@ pub enum PeerPath {
 
 /// Why a datagram was dropped.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum DropReason {
     /// There is no path to its destination, or its source is not a known peer.
     NoPath,

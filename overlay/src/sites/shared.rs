@@ -111,7 +111,6 @@ impl Sites {
     }
 
     /// Replaces the peers that do not answer the tunnel's encrypted probes.
-    #[doc(hidden)]
     pub fn set_silent_tunnels(&self, peers: BTreeSet<IpAddr>) {
         *lock(&self.silent_tunnels) = peers;
     }

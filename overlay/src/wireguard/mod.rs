@@ -35,7 +35,6 @@ pub type Key = [u8; 32];
 
 /// Why a datagram was dropped.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Rejection {
     /// There is no session with the peer, or not the one that the message names.
     NoSession,

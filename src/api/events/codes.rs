@@ -76,7 +76,6 @@ macro_rules! codes {
 
 codes! {
     /// Further event codes. [`Code`] is exhaustive, so new codes are added here.
-    #[non_exhaustive]
     enum ExtraCode;
 
     HostRepaired = "host-repaired", Warn:

@@ -2,7 +2,6 @@
 
 mod codes;
 mod gossip;
-#[doc(hidden)]
 pub mod recent;
 
 use std::collections::BTreeMap;

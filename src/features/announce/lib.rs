@@ -7,7 +7,6 @@
 //!      └────── Report ──────┘  └─── Report ────┘
 //! ```
 
-#[doc(hidden)]
 pub mod bgp;
 mod election;
 mod frames;

@@ -13,7 +13,6 @@
 
 pub mod catalog;
 pub mod gateway;
-#[doc(hidden)]
 pub mod gateway_names;
 pub mod imports;
 pub mod kubernetes;
@@ -32,7 +31,6 @@ fn digest(bytes: &[u8]) -> u64 {
 }
 
 /// Gives `input` to every parser of what another cluster or an operator provides.
-#[doc(hidden)]
 pub fn fuzz(input: &[u8]) {
     let text = String::from_utf8_lossy(input);
     let _rejected = text.parse::<link::Invitation>();

@@ -118,7 +118,6 @@ pub struct Peer {
     /// Its gateways, as it has last announced them.
     pub endpoints: Endpoints,
     /// Their DNS names, which take precedence.
-    #[doc(hidden)]
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub names: GatewayNames,
 }
@@ -148,11 +147,9 @@ pub struct Link {
     /// The other cluster, once it has accepted.
     pub peer: Option<Peer>,
     /// The DNS names of this cluster's gateways, by node.
-    #[doc(hidden)]
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub own_names: BTreeMap<String, GatewayName>,
     /// Whether Weft has chosen those gateways. Release 0.1.2 does not record it.
-    #[doc(hidden)]
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_automatic_gateways: bool,
     pub(crate) private_key: Secret,
@@ -212,7 +209,6 @@ impl Removed {
     }
 
     /// Those that a new link to the cluster `name` must not take. It would get those connections.
-    #[doc(hidden)]
     pub fn ranges_closed_to(&self, name: &str, now_unix_s: u64) -> &[IpNetwork] {
         if self.peer_name == name { &[] } else { self.ranges(now_unix_s) }
     }
@@ -220,7 +216,6 @@ impl Removed {
 
 impl Offer {
     /// The name of its cluster.
-    #[doc(hidden)]
     pub fn name(&self) -> &str {
         &self.name
     }
@@ -383,14 +378,12 @@ impl Invitation {
     }
 
     /// Adds the names of the gateways of its `link`.
-    #[doc(hidden)]
     #[must_use]
     pub fn with_names_of(self, link: &Link) -> Self {
         Self { names: link.announced_names(), ..self }
     }
 
     /// The name of the inviting cluster.
-    #[doc(hidden)]
     pub fn name(&self) -> &str {
         &self.offer.name
     }

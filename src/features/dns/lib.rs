@@ -21,13 +21,11 @@ mod containers;
 pub mod directory;
 mod exchange;
 mod failover;
-#[doc(hidden)]
 pub mod lookup;
 pub mod message;
 pub mod names;
 pub mod place;
 pub mod records;
-#[doc(hidden)]
 pub mod recursion;
 pub mod report;
 mod resolv_conf;
@@ -105,7 +103,6 @@ pub fn resolver(config: &DnsConfig, ranges: &[IpNetwork], secret: u64) -> Resolv
 
 /// Returns the search list for a container or virtual machine in `namespace`: the kubelet's, and
 /// the domain of the pods' names.
-#[doc(hidden)]
 pub fn search_domains(config: &NodeConfig, namespace: &str) -> Vec<String> {
     let domain = config.dns.domain.to_string();
     let prefixes = [
@@ -122,7 +119,6 @@ pub fn search_domains(config: &NodeConfig, namespace: &str) -> Vec<String> {
 const CONTAINER_ZONE: &str = "container";
 
 /// Returns the search list for a podman container. As on a bridge, its neighbors come first.
-#[doc(hidden)]
 pub fn container_search_domains(config: &NodeConfig, namespace: &str) -> Vec<String> {
     let domain = config.dns.domain.to_string();
     let own = format!("{CONTAINER_ZONE}.{}", domain.trim_end_matches('.'));
@@ -240,7 +236,6 @@ impl Dns {
     }
 
     /// Supplies sockets for the next call of [`Dns::listen`].
-    #[doc(hidden)]
     pub fn adopt(&mut self, sockets: ReservedSockets) {
         self.reserved = sockets;
     }
@@ -256,7 +251,6 @@ impl Dns {
     }
 
     /// Like [`Dns::listen`], on `second_port` as well.
-    #[doc(hidden)]
     pub fn listen_also(
         &mut self,
         addresses: &[IpAddr],

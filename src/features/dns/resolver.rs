@@ -20,9 +20,7 @@ use share::{Limiter, Limits, Permit};
 use tokio::sync::watch;
 use tokio::time::timeout;
 
-#[doc(hidden)]
 pub use self::containers::Translations;
-#[doc(hidden)]
 pub use self::own_servers::OwnServers;
 use self::permission::Policies;
 use self::responses::Recorder;
@@ -36,7 +34,6 @@ use super::directory::Directory;
 use super::message::Request;
 use super::records::StaticZones;
 use super::recursion::Clients;
-#[doc(hidden)]
 pub use super::sockets::Sockets;
 use super::stats::{CountedZone, Part, QueryLine, Stats, code_name, count};
 use super::upstream::{Fault, ServerStatus, Upstreams};
@@ -151,7 +148,6 @@ impl Resolver {
     }
 
     /// Restricts external names to `clients`. Other clients get only the local zones.
-    #[doc(hidden)]
     pub fn restrict_recursion(&self, clients: Clients) {
         self.recursion.store(Some(Arc::new(clients)));
     }
@@ -175,7 +171,6 @@ impl Resolver {
     }
 
     /// Describes an outage of all default upstream resolvers.
-    #[doc(hidden)]
     pub fn upstream_problem(&self, now: Instant) -> Option<String> {
         let servers = lock(&self.upstreams).all_down(now)?;
         let servers = Vec::from_iter(servers.iter().map(ToString::to_string)).join(", ");

@@ -19,7 +19,6 @@ const RECEIVE_BUFFER: usize = 8 << 20;
 
 /// UDP sockets that hold queries until a server starts. Linux delivers to the socket that was bound
 /// last, so they take over from a running server without a gap.
-#[doc(hidden)]
 #[derive(Debug, Default)]
 pub struct ReservedSockets(BTreeMap<SocketAddr, UdpSocket>);
 

@@ -6,7 +6,6 @@
 //!           names              file
 //! ```
 
-#[doc(hidden)]
 pub mod directory;
 mod file;
 #[cfg(test)]
@@ -31,7 +30,6 @@ pub use self::query::{Coverage, NodeLog, Query, Report};
 pub use self::workload::{pod_of_workload, workloads};
 
 /// Reads `input` as the lines of a saved log, and uses the result in every way.
-#[doc(hidden)]
 pub fn fuzz(input: &[u8]) {
     let now = jiff::Timestamp::UNIX_EPOCH;
     let mut log = Log::new(now, []);

@@ -64,7 +64,6 @@ impl Log {
     }
 
     /// Records the edges of all open TCP connections. `sockets` are the pods' established ones, from client to server.
-    #[doc(hidden)]
     pub fn add_open(&mut self, sockets: &[Tuple], cluster: Cluster<'_>, now: Timestamp) {
         let mut naming = self.names.of(cluster);
         let paths = idle::connections(sockets, cluster)
@@ -76,7 +75,6 @@ impl Log {
     }
 
     /// Uses this log as an archive: adds the answered ones among other nodes' `edges`, without their counts.
-    #[doc(hidden)]
     pub fn archive(&mut self, edges: Vec<EdgeTotal>, now: Timestamp) {
         for total in edges.into_iter().filter(|total| total.answered) {
             let EdgeTotal { edge, last, .. } = self.names.interner.total(total);

@@ -12,7 +12,6 @@ use serde::{Deserialize, Serialize};
 /// The client or the server of an [`Edge`].
 #[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct Party {
     /// What it is.
     pub kind: Kind,
@@ -50,7 +49,6 @@ impl fmt::Display for Party {
     Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
 )]
 #[serde(rename_all = "lowercase")]
-#[non_exhaustive]
 pub enum Kind {
     /// The pods of one Deployment, Job, Compose service or the like.
     Workload,
@@ -79,7 +77,6 @@ pub enum Kind {
     Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
 )]
 #[serde(rename_all = "lowercase")]
-#[non_exhaustive]
 pub enum Verdict {
     /// They let it pass.
     #[default]
@@ -103,7 +100,6 @@ impl Verdict {
 /// The deciding rule of one end.
 #[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct Rule {
     /// Its policy. If no rule matches, these are the policies that isolate the pod.
     pub policies: Vec<String>,
@@ -116,7 +112,6 @@ pub struct Rule {
 /// What the connections between two parties have in common.
 #[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct Edge {
     /// The side that opens them.
     pub client: Arc<Party>,
@@ -171,7 +166,6 @@ impl Edge {
 
 /// An edge between particular pods.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct Path {
     /// The edge.
     #[serde(flatten)]
@@ -186,7 +180,6 @@ pub struct Path {
 
 /// Amounts of traffic, as the client sees them.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct Counts {
     /// The connections that were opened.
     pub connections: u64,
@@ -206,7 +199,6 @@ impl AddAssign for Counts {
 
 /// An edge with its traffic in some period.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct EdgeTotal {
     /// The edge.
     #[serde(flatten)]
@@ -224,7 +216,6 @@ pub struct EdgeTotal {
 
 /// One connection.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct Connection {
     /// The time of its first packet.
     pub first: Timestamp,

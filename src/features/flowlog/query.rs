@@ -17,7 +17,6 @@ use crate::model::{Connection, Edge, EdgeTotal, Kind, Party, Path, Verdict};
 /// Selects records. They must match all of its filters.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct Query {
     /// The length of the period, which ends now.
     pub since_s: u32,
@@ -26,7 +25,6 @@ pub struct Query {
     /// Whether edges have their workloads' labels, which are most of their size.
     pub labels: bool,
     /// Whether to add the archived edges, which include those of removed nodes. They have no counts.
-    #[doc(hidden)]
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub archived: bool,
     /// The maximum number of records, up to [`Query::RECORDS_MAX`].
@@ -40,7 +38,6 @@ pub struct Query {
     /// A Service, with or without its namespace and its port's name.
     pub service: Option<String>,
     /// The workloads behind that Service, if it is headless.
-    #[doc(hidden)]
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub headless: Vec<Backend>,
     /// The server's port.
@@ -152,7 +149,6 @@ pub struct NodeLog {
 
 impl NodeLog {
     /// Adds the edges of an archive's response. What has exceeded its limits may still be in the nodes' own logs.
-    #[doc(hidden)]
     pub fn add_archived(&mut self, archived: Self) {
         let is_whole = |total: &EdgeTotal| {
             ![total.edge.client.kind, total.edge.server.kind].contains(&Kind::Other)
@@ -164,7 +160,6 @@ impl NodeLog {
 /// How completely a node has recorded a period.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct Coverage {
     /// The start of the period, or of the recording if that is later.
     pub since: Timestamp,

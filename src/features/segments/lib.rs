@@ -97,7 +97,6 @@ impl Segments {
     }
 
     /// Lets the members that are configured from now on get their frames through `wire`.
-    #[doc(hidden)]
     pub fn set_wire(&self, wire: Option<Wire>) {
         lock(&self.state).wire = wire;
     }

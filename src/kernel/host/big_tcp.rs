@@ -77,7 +77,6 @@ pub struct Probed {
 
 /// The reason that BIG TCP is unavailable.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
 pub enum NotTaken {
     /// The TAP device rejected the write.
     #[error(

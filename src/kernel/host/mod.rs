@@ -1,59 +1,42 @@
 //! Host network configuration: the `weft0` interface, its addresses and routes, and masquerading.
 
-#[doc(hidden)]
 pub mod activity;
 mod added_tags;
 pub mod big_tcp;
-#[doc(hidden)]
 pub mod bridge_sources;
 pub(crate) mod bypass;
 mod chains;
-#[doc(hidden)]
 pub mod closing_sockets;
-#[doc(hidden)]
 pub mod command;
 mod confined;
 mod conflicts;
-#[doc(hidden)]
 pub mod conntrack;
-#[doc(hidden)]
 pub mod container_dns;
-#[doc(hidden)]
 pub mod container_networks;
 mod container_subnets;
-#[doc(hidden)]
 pub mod desired;
 mod detour;
-#[doc(hidden)]
 pub mod dns_device;
-#[doc(hidden)]
 pub mod docker_config;
-#[doc(hidden)]
 pub mod docker_nftables;
 mod egress;
-#[doc(hidden)]
 pub mod endpoint_view;
 mod features;
 mod filters;
 mod firewall_drops;
-#[doc(hidden)]
 pub mod flannel_rules;
 mod floating;
 mod forwarding;
 mod guest_ports;
-#[doc(hidden)]
 pub mod host_guard;
 mod input_gate;
 mod invalid_packets;
 mod inventory;
 pub(crate) mod ipsec;
-#[doc(hidden)]
 pub mod iptables;
 mod leaving;
-#[doc(hidden)]
 pub mod link_local;
 mod linked;
-#[doc(hidden)]
 pub mod local_sockets;
 mod member_maps;
 mod names;
@@ -66,26 +49,20 @@ pub mod nft;
 mod other_loopbacks;
 mod owner_rules;
 mod plaintext_guard;
-#[doc(hidden)]
 pub mod private_link;
-#[doc(hidden)]
 pub mod recent_count;
-#[doc(hidden)]
 pub mod reconciler;
 mod refused_clients;
 mod segment_size;
-#[doc(hidden)]
 pub mod site_ports;
 pub(crate) mod source_validation;
 pub mod steering;
 mod subnet_members;
-#[doc(hidden)]
 pub mod subnets;
 pub mod sysctl;
 mod table;
 mod transit;
 mod tunnel_guard;
-#[doc(hidden)]
 pub mod tx_drops;
 mod udp_peers;
 mod unpublished;
@@ -106,7 +83,6 @@ use vswitch::tables::{ROUTER_V4, ROUTER_V6};
 
 use self::tx_drops::TxDrops;
 // Paths of release 0.1.0.
-#[doc(hidden)]
 pub use self::{big_tcp as long_frames, steering as ways};
 
 /// Returns the addresses of all interfaces.
@@ -126,7 +102,6 @@ pub struct Host {
 
 /// An error in setting up or removing the host interface.
 #[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
 pub enum HostError {
     /// The interface could not be created.
     #[error(transparent)]

@@ -43,7 +43,6 @@ pub fn table_of(config: &NodeConfig) -> String {
 
 /// An error from running `nft`.
 #[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
 pub enum Error {
     /// `nft` is not installed.
     #[error(

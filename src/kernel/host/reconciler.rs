@@ -291,7 +291,6 @@ impl Reconciler {
     }
 
     /// Returns whether the table is loaded without its rules that rewrite headers.
-    #[doc(hidden)]
     pub fn lacks_rewrites(&self) -> bool {
         self.table.lacks_rewrites()
     }

@@ -121,38 +121,31 @@ impl Admin {
         self.get_or_default(links::SERVICES_PATH)
     }
 
-    #[doc(hidden)]
     pub fn faults(&self) -> Result<Vec<FaultStatus>> {
         self.get_or_default(faults::PATH)
     }
 
-    #[doc(hidden)]
     pub fn set_faults(&self, request: &FaultsRequest) -> Result<Vec<FaultStatus>> {
         self.ask(self.client.post(faults::PATH, request))
     }
 
-    #[doc(hidden)]
     pub fn cluster_faults(&self) -> Result<ClusterFaults> {
         wait(self.for_cluster().get(fault_rules::PATH))
     }
 
-    #[doc(hidden)]
     pub fn change_cluster_faults(&self, change: &FaultChange) -> Result<ChangedFaults> {
         wait(self.for_cluster().post(fault_rules::PATH, change))
     }
 
-    #[doc(hidden)]
     pub fn import_objects(&self) -> Result<links::ImportObjects> {
         self.get_or_default(links::OBJECTS_PATH)
     }
 
-    #[doc(hidden)]
     pub fn change_links(&self, command: &LinkCommand) -> Result<String> {
         self.ask(self.client.post(links::PATH, command))
     }
 
     /// Passes the Engine's socket to the Docker driver, as the creation of a network does.
-    #[doc(hidden)]
     pub fn set_docker_engine(&self, socket: &str) -> Result<()> {
         let request = json!({ "Options": { "com.docker.network.generic": { "engine": socket } } });
         let response: Value =
@@ -169,22 +162,18 @@ impl Admin {
         wait(self.for_cluster().post(path, query))
     }
 
-    #[doc(hidden)]
     pub fn workloads(&self) -> Result<Vec<flowlog::Party>> {
         self.ask(self.client.get(flow_log::WORKLOADS_PATH))
     }
 
-    #[doc(hidden)]
     pub fn workloads_of_pods(&self) -> Result<Vec<flowlog::directory::PodEntry>> {
         self.ask(self.client.get(flow_log::PODS_PATH))
     }
 
-    #[doc(hidden)]
     pub fn workloads_of_services(&self) -> Result<Vec<flowlog::directory::ServiceEntry>> {
         self.ask(self.client.get(flow_log::SERVICES_PATH))
     }
 
-    #[doc(hidden)]
     pub fn node_reports(&self) -> Result<Vec<flow_log::NodeReport>> {
         wait(self.for_cluster().get(flow_log::NODES_PATH))
     }

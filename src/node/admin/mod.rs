@@ -23,7 +23,6 @@ use api::containers::{Container, HealthReport};
 use api::ipam::{ReclaimRequest, ReleaseRequest};
 use api::services::{FlowsQuery, FlowsReport};
 // Paths of release 0.1.0.
-#[doc(hidden)]
 pub use api::{self, capability, ipam, services};
 use axum::extract::{DefaultBodyLimit, Path as UrlPath, Query, State};
 use axum::http::StatusCode;

@@ -91,7 +91,6 @@ use overlay::pods::{LocalPod, PodMap};
 use overlay::subnet::SubnetMap;
 use overlay::underlay::Underlay;
 // Paths of release 0.1.0.
-#[doc(hidden)]
 pub use plan::compile::{self, endpoints, exposure, facts, host_ports, policies, ranges, services};
 use plan::explain::onward::{Arrival, Onward};
 use plan::explain::{Explained, Query, Resolved};
@@ -137,7 +136,6 @@ pub use self::shared::SharedControl;
 use self::startup::Stage;
 pub(crate) use self::stored::had_encrypted_tunnels;
 
-#[doc(hidden)]
 pub mod ipam_report {
     pub use super::ReleaseError;
 }
@@ -291,7 +289,6 @@ impl Control {
         }
     }
 
-    #[doc(hidden)]
     pub fn take_up_finding(&mut self, id: NodeId, event: PathEvent) {
         self.apply_path_event(id, event);
     }
@@ -357,7 +354,6 @@ impl Control {
         self.reconcile();
     }
 
-    #[doc(hidden)]
     pub fn tell_pods(&mut self) {
         self.advertise_pods();
     }
@@ -663,7 +659,6 @@ impl Control {
         self.pods.advertised()
     }
 
-    #[doc(hidden)]
     pub fn told_pods(&self) -> watch::Receiver<Vec<LocalPod>> {
         self.advertised_pods()
     }

@@ -349,7 +349,6 @@ impl Control {
         Ok(())
     }
 
-    #[doc(hidden)]
     pub fn take_stock(&mut self) -> Result<(), AttachError> {
         self.recover_allocations()
     }

@@ -12,7 +12,6 @@ mod gossip;
 mod health_file;
 mod imports;
 mod links;
-#[doc(hidden)]
 pub mod logging;
 mod names;
 mod node_names;
@@ -46,10 +45,8 @@ use conf::text::{escape_line, escape_lines};
 use conf::{FastPathMode, NodeConfig, NodeName, Settings};
 use overlay::seal::KeyFile;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
-#[doc(hidden)]
 pub use {crate::uninstall::FORMER_CONFIG, api::HAND_OVER_PATH};
 
-#[doc(hidden)]
 pub use self::seeds::avoid_shared_guest_address;
 
 use self::source::Source;

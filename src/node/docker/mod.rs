@@ -24,10 +24,8 @@ mod engine;
 mod exchange;
 mod fixed_addresses;
 mod loopback;
-#[doc(hidden)]
 pub mod options;
 mod pools;
-#[doc(hidden)]
 pub mod relay;
 pub(crate) mod restart;
 mod reuse;

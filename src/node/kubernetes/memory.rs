@@ -16,7 +16,6 @@ use overlay::state_file;
 
 use super::journal::Journal;
 
-#[doc(hidden)]
 pub use self::SnapshotWriter as Memory;
 
 /// Name of the file in the state directory.

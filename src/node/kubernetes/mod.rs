@@ -7,5 +7,4 @@ pub mod placement;
 pub mod writes;
 
 // Paths of release 0.1.0.
-#[doc(hidden)]
 pub use crate::daemon::{cluster, writer};

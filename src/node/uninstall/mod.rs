@@ -26,7 +26,6 @@ pub const ALLOCATIONS: &str = "pods.json";
 pub const FORMER_CONFIG: &str = "former.json";
 
 /// Name of the file in the run directory whose time says when podman's plugin has last stopped waiting.
-#[doc(hidden)]
 pub const GAVE_UP_MARKER: &str = "podman-gave-up";
 
 /// Removes the pods' interfaces, `weft0`, its routes and the nftables table. With `files`, also

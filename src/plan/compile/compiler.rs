@@ -24,7 +24,6 @@ use super::services::ServiceTables;
 const SELECTED_MAX: usize = 256;
 
 /// The node that a [`Compiler`] compiles for.
-#[doc(hidden)]
 #[derive(Debug, Clone, Copy)]
 pub struct Target<'a> {
     pub config: &'a Settings,
@@ -36,7 +35,6 @@ pub struct Target<'a> {
 }
 
 /// Follows the cluster's objects, and recompiles only what their changes affect.
-#[doc(hidden)]
 #[derive(Debug)]
 pub struct Compiler {
     pub service_tables: ServiceTables,

@@ -28,7 +28,6 @@ pub struct Exposure {
     entries: BTreeMap<(String, Family), Vec<Exposed>>,
     /// Frontends that may have changed since the last [`Exposure::take_changed`].
     changed: BTreeSet<Exposed>,
-    #[doc(hidden)]
     pub destinations: Destinations,
 }
 

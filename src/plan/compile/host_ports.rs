@@ -28,7 +28,6 @@ pub struct HostPort {
 
 /// The reason a host port was rejected.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
 pub enum HostPortError {
     /// Another pod or a Service uses the port.
     #[error(
@@ -107,7 +106,6 @@ pub type Reserved = (Protocol, u16, &'static str);
 
 /// The owners whose wildcard ports are also served on further addresses.
 #[derive(Debug, Default, PartialEq, Eq)]
-#[doc(hidden)]
 pub struct Everywhere {
     pub owners: BTreeSet<String>,
     pub addresses: Vec<IpAddr>,

@@ -1,33 +1,24 @@
 //! Compilation of the cluster state into the switch's tables. No I/O: the same inputs give the same tables.
 
-#[doc(hidden)]
 pub mod arrivals;
 pub(crate) mod balancer;
 mod compiler;
-#[doc(hidden)]
 pub mod container_view;
-#[doc(hidden)]
 pub mod destinations;
-#[doc(hidden)]
 pub mod egress;
 pub mod endpoints;
 pub mod exposure;
 pub mod facts;
 pub mod host_ports;
-#[doc(hidden)]
 pub mod isolation;
 pub(crate) mod orphans;
-#[doc(hidden)]
 pub mod pod_parts;
 pub mod policies;
 mod protocol;
 pub mod ranges;
-#[doc(hidden)]
 pub mod reserved;
 pub mod services;
-#[doc(hidden)]
 pub mod subnet_addresses;
-#[doc(hidden)]
 pub mod successors;
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
@@ -42,9 +33,7 @@ use vswitch::tables::{
     Awaited, Masquerade, Node, Peer, PortEntry, PortKind, Tables, TablesBuilder,
 };
 
-#[doc(hidden)]
 pub use self::compiler::{Compiler, Target};
-#[doc(hidden)]
 pub use self::isolation::check_container_labels;
 
 /// The inputs to table compilation.

@@ -95,7 +95,6 @@ impl ServiceTables {
         self
     }
 
-    #[doc(hidden)]
     pub fn dependencies(&self) -> &Dependencies {
         &self.dependencies
     }
@@ -317,7 +316,6 @@ impl ServiceTables {
         self.finish(builder)
     }
 
-    #[doc(hidden)]
     pub fn take_up_host_ports(
         &mut self,
         state: &ClusterState,

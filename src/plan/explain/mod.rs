@@ -19,9 +19,7 @@ mod egress;
 mod endpoints;
 mod ends;
 mod evaluate;
-#[doc(hidden)]
 pub mod links;
-#[doc(hidden)]
 pub mod onward;
 mod path;
 mod policies;
@@ -32,7 +30,6 @@ pub use domains::{describe_lookup, domain_name};
 pub use endpoints::why_no_endpoints;
 pub use evaluate::{explain, resolve};
 use serde::{Deserialize, Serialize};
-#[doc(hidden)]
 pub use viewpoint::Shared;
 pub use world::{Known, Names, Resolved};
 

@@ -29,7 +29,6 @@ use crate::{Plan, plan};
 pub(super) const MTU: u16 = 1500;
 
 /// The inputs that all nodes of a cluster have in common.
-#[doc(hidden)]
 #[derive(Debug, Clone)]
 pub struct Shared {
     pub config: Arc<Settings>,

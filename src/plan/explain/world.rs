@@ -17,7 +17,6 @@ use overlay::subnet::{Member, SubnetMap};
 use vswitch::flows::FlowTable;
 use vswitch::tables::Tables;
 
-#[doc(hidden)]
 pub use self::Topology as World;
 use super::viewpoint::{MTU, Shared, Viewpoint};
 use crate::Plan;
@@ -31,10 +30,8 @@ pub struct Topology {
     nodes: BTreeMap<Arc<str>, TopologyNode>,
     /// Pod and endpoint addresses whose node is unknown.
     unplaced: BTreeSet<IpAddr>,
-    #[doc(hidden)]
     pub domains: Names,
     /// What the daemon knows. `None` offline.
-    #[doc(hidden)]
     pub live: Option<Live>,
     /// The addresses that the nodes would plan with, if there is no daemon.
     planned: OnceLock<Arc<Addresses>>,
@@ -64,7 +61,6 @@ impl Known<'_> {
 }
 
 /// The state of the daemon that answers a query.
-#[doc(hidden)]
 #[derive(Debug, Clone)]
 pub struct Live {
     pub shared: Shared,
@@ -74,7 +70,6 @@ pub struct Live {
 
 /// What the cluster's DNS returns for a name.
 #[derive(Debug, Clone, Default)]
-#[doc(hidden)]
 pub struct Resolved {
     pub addresses: Vec<IpAddr>,
     /// Whether no upstream resolver contributed.

@@ -1,15 +1,11 @@
 //! What a node knows.
 
-#[doc(hidden)]
 pub mod applied;
 pub mod attributes;
-#[doc(hidden)]
 pub mod flannel;
 pub mod host;
 mod lease;
-#[doc(hidden)]
 pub mod membership;
-#[doc(hidden)]
 pub mod peer_capabilities;
 pub mod ports;
 pub mod stored;

@@ -13,7 +13,6 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::path::Path;
 use std::sync::Arc;
 
-#[doc(hidden)]
 pub use api::policy as list;
 use conf::cluster::parse::Workload;
 use conf::cluster::{Change, ClusterState, Object, ObjectName, Pod, PodView};

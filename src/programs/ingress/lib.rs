@@ -7,10 +7,8 @@
 //! | [`admin`] | the admin socket and metrics |
 //! | [`process`] | startup, the supervisor and shutdown |
 
-#[doc(hidden)]
 pub mod admin;
 mod gateway;
-#[doc(hidden)]
 pub mod process;
 mod source;
 
@@ -21,7 +19,6 @@ use conf::cluster::ClusterState;
 use conf::source::scan::Found;
 use conf::source::scan_loop::Scan;
 use plan::policy::{Pods, read_manifests};
-#[doc(hidden)]
 pub use proxy::check_parsers;
 use proxy::explain::{self, Explanation, UrlQuery};
 use proxy::report::Report;

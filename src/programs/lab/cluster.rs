@@ -215,7 +215,6 @@ impl Lab {
     }
 
     /// Returns the nodes' settings for tests. The daemons report invalid settings.
-    #[doc(hidden)]
     pub fn testing(&self) -> conf::TestingConfig {
         daemon::check_extra(&self.state.config).map(|all| all.testing).unwrap_or_default()
     }

@@ -19,7 +19,6 @@ const KEYS: &str = "keys";
 
 /// Nodes that form a cluster of their own.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct Cluster {
     /// The nodes.
     pub nodes: Vec<String>,

@@ -241,7 +241,6 @@ fn seeds(
     seeds
 }
 
-#[doc(hidden)]
 pub fn config_file(lab: &Path, node: &str) -> PathBuf {
     dir(lab, node).join("weft.toml")
 }

@@ -125,7 +125,6 @@ impl NodeFaults {
     }
 }
 
-#[doc(hidden)]
 impl Lab {
     /// Returns the faults by their IDs, or `None` if the lab's faults affect links.
     pub fn fault_rules(&self) -> Result<Option<Rules>> {

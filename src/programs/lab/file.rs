@@ -196,11 +196,9 @@ fn require<T>(value: &Spanned<T>, holds: bool, why: &str) -> Result<(), Fault> {
 
 impl LabFile {
     /// The JSON schema of lab files, for editors.
-    #[doc(hidden)]
     pub const SCHEMA: &str = include_str!("../../../conf/lab/lab.schema.json");
 
     /// Sets what faults affect, unless the file does.
-    #[doc(hidden)]
     pub fn default_faults(&mut self, scope: Option<FaultScope>) {
         self.faults = self.faults.or(scope);
     }
@@ -231,7 +229,6 @@ impl LabFile {
     }
 
     /// Describes the objects in the manifests that cannot select any pod of this file.
-    #[doc(hidden)]
     pub fn warnings(&self) -> &[String] {
         &self.warnings
     }

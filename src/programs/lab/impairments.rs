@@ -21,7 +21,6 @@ const IN_FLIGHT_MAX: usize = 50_000;
 
 /// The faults of one direction of a link. Probabilities are from 0 to 1.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct Impairment {
     /// Probability that a frame is lost.
     pub loss: f64,
@@ -43,7 +42,6 @@ pub struct Impairment {
 
 /// An impairment of the frames from some nodes to others. `None` stands for every node.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct LinkRule {
     /// The sending node or pod.
     pub from: Option<String>,
@@ -56,7 +54,6 @@ pub struct LinkRule {
 
 /// All faults of a lab's underlay.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct Impairments {
     /// The last rule that matches a link applies.
     pub rules: Vec<LinkRule>,

@@ -49,7 +49,6 @@ mod netlink;
 mod plugin;
 pub mod probe;
 mod process;
-#[doc(hidden)]
 pub mod program_files;
 mod programs;
 pub mod sandbox;
@@ -66,24 +65,18 @@ pub use config::{Family, LabConfig, NODES_MAX, Plan};
 pub use daemon::{config_file, key_file, socket};
 pub use emulator::{emulate, impairments};
 pub use fake_ids::fake_id_changes;
-#[doc(hidden)]
 pub use faults::fault_status;
 pub use file::LabFile;
-#[doc(hidden)]
 pub use foreground::run_in_foreground;
 pub use hosts::{hosts, resolv_conf, resolv_conf_of};
 pub use impairments::{Impairment, Impairments, LinkRule};
 pub use names::{UNDERLAY, WORLD};
 pub use namespace::{Namespace, die_with_parent};
-#[doc(hidden)]
 pub use node::admin::client::Admin;
 pub use process::ProcessId;
-#[doc(hidden)]
 pub use programs::ProgramAction;
 pub use sites::Nat;
 pub use state::{LabState, Labs, NodeState, PodState};
-#[doc(hidden)]
 pub use tap::{Tap, TappedFrame};
-#[doc(hidden)]
 pub use testing::{FaultScope, Testing};
 pub use wait::{Interrupt, Interrupted, Wait};

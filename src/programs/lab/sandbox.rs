@@ -127,7 +127,6 @@ pub fn hold() -> Result<()> {
 
 /// The same for an ordinary user's lab in `dir`. If that directory is lost, as `$XDG_RUNTIME_DIR` is
 /// at the last logout, nobody could remove the lab any more, so this ends its processes.
-#[doc(hidden)]
 pub fn hold_lab(dir: &Path) -> Result<()> {
     let state = std::path::absolute(dir.join("lab.json"))?;
     let user_namespace = |pid| fs::read_link(format!("/proc/{pid}/ns/user")).ok();
@@ -167,7 +166,6 @@ pub fn join(holder: ProcessId) -> Result<()> {
 }
 
 /// The same without its network namespace, for a process that also has sockets outside the lab.
-#[doc(hidden)]
 pub fn join_from_outside(holder: ProcessId) -> Result<()> {
     join_namespaces(holder, ThreadNameSpaceType::MOUNT)
 }

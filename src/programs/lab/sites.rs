@@ -26,7 +26,6 @@ const FIRST_HOST: usize = 10;
 /// How a site's router translates addresses. All kinds drop what is not a reply, and do no hairpinning.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-#[non_exhaustive]
 pub enum Nat {
     /// It keeps a socket's port for all destinations, like most home routers.
     #[default]

@@ -41,7 +41,6 @@ pub use allocator::{Counting, allocations};
 pub use corpus::replay;
 pub use evidence::evidence_dir;
 pub use harness_macros::test;
-#[doc(hidden)]
 pub use inventory;
 pub use prerequisites::{Missing, require_namespaces, skip};
 pub use programs::{Program, find, installed_path, require_programs};
@@ -49,7 +48,6 @@ pub use runner::{run, run_serially};
 pub use wait::{eventually, within};
 
 /// A test, as `#[test]` registers it.
-#[doc(hidden)]
 #[derive(Debug)]
 pub struct Test {
     pub path: &'static str,

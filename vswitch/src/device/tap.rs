@@ -60,7 +60,6 @@ pub struct Offloads {
 
 /// Why a TAP could not be opened.
 #[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
 pub enum TapError {
     /// The interface name is invalid.
     #[error("invalid interface name `{0}`: use 1 to 15 bytes without `/`, `:`, `%` or spaces")]

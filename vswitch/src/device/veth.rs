@@ -73,7 +73,6 @@ pub const RECEIVE_BUFFER: usize = 4 << 20;
 
 /// Why an interface could not be opened as a port.
 #[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
 pub enum VethError {
     /// There is no such interface.
     #[error("interface `{0}` not found")]

@@ -66,7 +66,6 @@ impl FlowTable {
     }
 
     /// Returns the established TCP connections that no cache has.
-    #[doc(hidden)]
     pub fn uncached_streams(&self, now: Instant) -> Vec<Connection> {
         let now = self.ticks(now);
         let describe = |slot: &Slot| {
@@ -165,7 +164,6 @@ impl FlowTable {
     }
 
     /// Whether the flow has been idle for its timeout, so that the cache has to release it.
-    #[doc(hidden)]
     pub fn has_timed_out(&self, flow: FlowHandle, now: Instant) -> bool {
         self.slots.get(ix_of(flow.ix)).is_some_and(|slot| {
             let (Some(seen), Some(protocol)) = (slot.live(flow.epoch), slot.protocol()) else {

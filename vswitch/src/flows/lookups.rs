@@ -76,7 +76,6 @@ pub(crate) struct Entry {
 
 /// A name that a pod still connects to, and whose response is about to expire.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Expiring {
     /// The queried name.
     pub name: String,

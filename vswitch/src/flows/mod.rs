@@ -76,7 +76,6 @@ pub(crate) use lookups::{Entry as LookupEntry, Lookup};
 pub use lookups::{Expiring, Lookups, SavedLookup};
 pub use meter::{Meter, Sample};
 pub use observer::NatObserver;
-#[doc(hidden)]
 pub use openers::{Openers, SavedOpener};
 pub use resume::SavedFlow;
 pub(crate) use shortcut::Entrance;
@@ -433,7 +432,6 @@ impl FlowTable {
     }
 
     /// Raises the idle timeouts of single UDP exchanges and of streams above their defaults, up to a day.
-    #[doc(hidden)]
     pub fn set_udp_timeouts(&self, single_s: u32, stream_s: u32) {
         self.udp_timeouts.set(single_s, stream_s);
     }

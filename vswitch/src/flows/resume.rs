@@ -102,7 +102,6 @@ impl FlowTable {
         self.go_on(&new, &connection.inverse(), seen, now);
     }
 
-    #[doc(hidden)]
     pub fn take_up(&self, connection: &Tuple, now: Instant) {
         self.adopt(connection, now);
     }

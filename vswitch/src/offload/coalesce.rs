@@ -171,7 +171,6 @@ impl Coalescer {
 
     /// Like [`Coalescer::push`], but keeps the packet apart, and leaves a wrong checksum to its receiver.
     #[cold]
-    #[doc(hidden)]
     pub fn push_apart(
         &mut self,
         packet: &[u8],

@@ -20,7 +20,6 @@ pub use coalesce::{Coalescer, Options, UDP_SEGMENTS_MAX};
 pub use cut::Segmenter;
 pub use vnet::{VnetHeader, decode, encode};
 
-#[doc(hidden)]
 pub use self::Segmenter as Cut;
 
 /// Maximum number of packets in a GSO frame.

@@ -10,7 +10,6 @@ use crate::flows::{FlowProtocol, FlowTable, Tuple};
 use crate::service::{Class, Decision, Protocol, Target, decide};
 use crate::tables::Tables;
 
-#[doc(hidden)]
 pub use self::adopt as take_up;
 
 /// Tracks `connections`, given as client-to-server tuples, so that policies are evaluated in that

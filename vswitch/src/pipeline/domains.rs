@@ -21,7 +21,6 @@ pub struct Client<'t> {
 
 /// A name under which a pod has looked up an address.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct LookedUp {
     /// The queried name.
     pub name: String,
@@ -31,7 +30,6 @@ pub struct LookedUp {
 
 /// Whether a lookup counts for a new connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-#[non_exhaustive]
 pub enum State {
     /// It does.
     Current,

@@ -74,7 +74,6 @@ pub fn explain(tables: &Tables, question: &Question) -> Explanation {
 }
 
 /// Like [`explain`], for a packet that arrives as that of a client of `class`.
-#[doc(hidden)]
 pub fn explain_as(tables: &Tables, class: Class, question: &Question) -> Explanation {
     let target = Target { address: question.to, port: Some((question.protocol, question.port)) };
     match decide(tables, class, question.from, target) {

@@ -51,19 +51,14 @@ pub use table::{Enforcement, Established, PolicyTable, PolicyTableBuilder, Subje
 
 use crate::service::Protocol;
 
-#[doc(hidden)]
 pub use self::PolicyVerdict as Judgement;
 
-#[doc(hidden)]
 pub use self::DirectionVerdict as Ruling;
 
-#[doc(hidden)]
 pub use self::evaluate as judge;
 
-#[doc(hidden)]
 pub use self::evaluate_egress as judge_egress;
 
-#[doc(hidden)]
 pub use self::evaluate_ingress as judge_ingress;
 
 /// All rules for one pod in one direction.

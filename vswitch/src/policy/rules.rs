@@ -86,7 +86,6 @@ impl RuleSet {
     }
 
     /// Sets the rules that decide on the traffic whose denial is only audited.
-    #[doc(hidden)]
     #[must_use]
     pub fn with_unaudited(self, rules: Self) -> Self {
         Self { unaudited: Some(Box::new(rules)), ..self }

@@ -69,7 +69,6 @@ pub struct TunnelPort {
 
 /// An error from starting or configuring the workers.
 #[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
 pub enum EngineError {
     /// A thread, epoll instance or eventfd could not be created.
     #[error("cannot start worker {worker}: {source}")]
@@ -327,7 +326,6 @@ impl Engine {
     }
 
     /// Returns a function that does the same on any thread.
-    #[doc(hidden)]
     pub fn tables_loader(&self) -> impl Fn() -> Arc<Tables> + Send + Sync + use<> {
         self.tables.loader()
     }

@@ -71,7 +71,6 @@ pub struct Service {
 
 /// Why a Service cannot be added to the table.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
 pub enum ServiceError {
     /// Another Service has the same address and port.
     #[error("{name}: {protocol} port {port} on {place} is already used by {holder}")]

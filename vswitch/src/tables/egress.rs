@@ -15,7 +15,6 @@ const UNENFORCED_GENERATION: u64 = u32::MAX as u64 - 1;
 
 /// Where the external traffic of a selected pod goes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum EgressPath {
     /// To the host, which holds the address and applies SNAT.
     Host,

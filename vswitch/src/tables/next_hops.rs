@@ -33,7 +33,6 @@ impl NextHop {
 impl Tables {
     /// Lets each client send to any address through its gateway, which may answer from those addresses.
     #[must_use]
-    #[doc(hidden)]
     pub fn with_next_hops(mut self, next_hops: Vec<NextHop>) -> Self {
         self.next_hops = next_hops;
         self

@@ -113,7 +113,6 @@ impl Tables {
 
     /// Names further addresses of this node that peers do not accept in the tunnel. Only policies treat
     /// them like the underlay address.
-    #[doc(hidden)]
     #[must_use]
     pub fn with_own_addresses(mut self, addresses: BTreeSet<IpAddr>) -> Self {
         self.own_addresses = addresses;

@@ -49,7 +49,6 @@ pub struct NewFrontends {
 
 impl Tables {
     /// Sets the precautions.
-    #[doc(hidden)]
     #[must_use]
     pub fn with_precautions(mut self, precautions: Precautions) -> Self {
         let is_enforcing = self.policies.enforcement() != Enforcement::Off;

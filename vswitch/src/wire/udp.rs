@@ -14,7 +14,6 @@ pub const LENGTH_OFFSET: usize = 4;
 /// Offset of the checksum in the header.
 pub const CHECKSUM_OFFSET: usize = 6;
 /// The port of TFTP requests (RFC 1350).
-#[doc(hidden)]
 pub const TFTP_PORT: u16 = 69;
 
 /// A UDP header.

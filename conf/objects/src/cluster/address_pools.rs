@@ -13,7 +13,6 @@ use super::pool::fnv1a;
 /// A `[pools.NAME]` section of `weft.toml`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
-#[non_exhaustive]
 pub struct PoolConfig {
     /// The pool's ranges, of either family.
     pub addresses: Vec<AddressRange>,
@@ -48,7 +47,6 @@ impl Default for PoolConfig {
 /// The protocols that announce the addresses of a pool.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-#[non_exhaustive]
 pub enum Announce {
     /// ARP and neighbor discovery.
     Layer2,

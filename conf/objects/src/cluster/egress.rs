@@ -10,7 +10,6 @@ use super::labels::LabelSelector;
 
 /// An `EgressAddress` object.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct EgressAddress {
     /// `metadata.name`.
     pub name: Arc<str>,
@@ -37,7 +36,6 @@ impl EgressAddress {
     pub const PLURAL: &str = "egressaddresses";
 
     /// Returns the object that drops the external traffic of all pods.
-    #[doc(hidden)]
     pub fn substitute(name: Arc<str>) -> Self {
         Self {
             name,

@@ -24,7 +24,6 @@ pub const SLICE_MANAGER: (&str, &str) = ("endpointslice.kubernetes.io/managed-by
 
 /// multicluster.x-k8s.io ServiceExport.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct ServiceExport {
     /// Namespace and name, which are those of its Service.
     pub id: ObjectName,

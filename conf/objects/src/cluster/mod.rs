@@ -19,9 +19,7 @@ mod balancer_ips;
 mod egress;
 mod endpoints;
 mod fact;
-#[doc(hidden)]
 pub mod gateway;
-#[doc(hidden)]
 pub mod holding;
 mod labels;
 pub mod linked;

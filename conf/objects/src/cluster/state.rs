@@ -301,7 +301,6 @@ impl ClusterState {
     }
 
     /// Keeps these addresses of the pools from being assigned to further Services, unless one is requested.
-    #[doc(hidden)]
     pub fn set_broadcast_addresses(&mut self, addresses: BTreeSet<IpAddr>) {
         self.allocations.set_broadcasts(addresses);
     }

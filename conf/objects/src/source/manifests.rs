@@ -260,7 +260,6 @@ impl Directory {
     }
 
     /// Returns the pod templates of all workloads.
-    #[doc(hidden)]
     pub fn templates(&self) -> Vec<Arc<Pod>> {
         let ignored = self.files.values().flat_map(|file| &file.manifests.ignored);
         ignored.filter_map(|object| object.pod.clone()).collect()
@@ -294,7 +293,6 @@ impl Directory {
     }
 
     /// Describes a policy of another network plugin, which Weft does not enforce.
-    #[doc(hidden)]
     pub fn foreign_policy(&self) -> Option<String> {
         // The proxy closes the routes that a Gateway's policy protects, and reports that itself.
         self.policy_problems(|ignored| !ignored.is_gateway_policy()).next()

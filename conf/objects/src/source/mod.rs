@@ -2,7 +2,6 @@
 //! the same kind of changes.
 
 mod egress;
-#[doc(hidden)]
 pub mod history;
 #[cfg(feature = "kube")]
 pub mod kubernetes;
@@ -25,7 +24,6 @@ use crate::cluster::{ClusterState, EgressAddress, ServiceConfig};
 use scan::{Found, Scanner};
 
 /// Removes the records of allocations from the files of applied objects, and returns them.
-#[doc(hidden)]
 pub fn take_holdings(files: &mut Vec<Found>) -> Vec<Edit> {
     let edit_of = |found: &Found| {
         let (file, text) = match found {

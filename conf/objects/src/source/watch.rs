@@ -47,7 +47,6 @@ impl Watcher {
 
     /// Like [`Watcher::start`], into the empty `directory`. With a `history`, the last valid version of an
     /// object outlives the process.
-    #[doc(hidden)]
     pub fn start_with(
         root: PathBuf,
         directory: SharedDirectory,
@@ -92,7 +91,6 @@ pub struct SharedDirectory {
 impl SharedDirectory {
     /// Creates a directory in which a file that becomes empty keeps its objects, because a failed
     /// command or a full disk leaves it so.
-    #[doc(hidden)]
     pub fn keeping_emptied_files() -> Self {
         Self { keeps_emptied_files: true, ..Self::default() }
     }
@@ -174,7 +172,6 @@ impl SharedDirectory {
     }
 
     /// Returns the error for a file that has only what a failed command leaves behind, unless it has one.
-    #[doc(hidden)]
     pub fn damage(&self, text: &str, manifests: &Manifests) -> Option<Refused> {
         if !manifests.refused.is_empty() {
             return None;

@@ -9,7 +9,6 @@ use crate::node::field::{Default as Omitted, Field, Kind, Section};
 /// The `[advertise]` section.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
-#[non_exhaustive]
 pub struct AdvertiseConfig {
     /// The public address of a node behind 1:1 NAT. `None` advertises the underlay address.
     pub address: Option<IpAddr>,

@@ -23,7 +23,6 @@ const INTERFACE_LEN_MAX: usize = 15;
 /// The `[bgp]` section.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
-#[non_exhaustive]
 pub struct BgpConfig {
     /// This node's AS number.
     pub asn: Option<u32>,
@@ -71,7 +70,6 @@ impl BgpConfig {
 /// A BGP peer, written as `ADDRESS as ASN`, optionally followed by `for NODES` and `from SOURCE`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
-#[non_exhaustive]
 pub struct BgpRouter {
     /// Its address and port.
     pub address: SocketAddr,

@@ -9,7 +9,6 @@ use crate::node::field::{Default as Omitted, Field, Kind, Section};
 /// The `[dns_recursion]` section.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
-#[non_exhaustive]
 pub struct DnsRecursionConfig {
     /// Client ranges that may resolve external names, in addition to pods and nodes.
     pub clients: Vec<IpNetwork>,

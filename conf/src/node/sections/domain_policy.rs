@@ -7,7 +7,6 @@ use crate::node::field::{Default as Omitted, Field, Kind, Section};
 /// The `[domain_policy]` section.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
-#[non_exhaustive]
 pub struct DomainPolicyConfig {
     /// For how many seconds a DNS response allows new connections, if its TTL is shorter.
     pub lifetime_min_s: u32,

@@ -9,7 +9,6 @@ use crate::node::field::{Default as Omitted, Field, Kind, Section};
 /// The `[encryption]` section.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
-#[non_exhaustive]
 pub struct EncryptionConfig {
     /// Whether the tunnel is encrypted.
     pub mode: EncryptionMode,
@@ -20,7 +19,6 @@ pub struct EncryptionConfig {
 /// Whether the tunnel is encrypted.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-#[non_exhaustive]
 pub enum EncryptionMode {
     /// A tunnel is encrypted if it has a public address at either end, and the peer supports it.
     #[default]

@@ -10,7 +10,6 @@ const ENTRIES_MAX: u32 = 131_072;
 /// The `[fast_path]` section.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
-#[non_exhaustive]
 pub struct FastPathConfig {
     /// Whether eBPF programs forward packets.
     pub mode: FastPathMode,
@@ -29,7 +28,6 @@ impl Default for FastPathConfig {
 /// When the fast path skips the host's firewall and routing rules.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-#[non_exhaustive]
 pub enum Bypass {
     /// While the host has no rule that could apply.
     #[default]
@@ -43,7 +41,6 @@ pub enum Bypass {
 /// Whether the kernel fast path is used.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-#[non_exhaustive]
 pub enum FastPathMode {
     /// The switch forwards every packet.
     Off,

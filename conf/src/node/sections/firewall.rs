@@ -7,7 +7,6 @@ use crate::node::field::{Default as Omitted, Field, Kind, Section};
 /// The `[firewall]` section.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
-#[non_exhaustive]
 pub struct FirewallConfig {
     /// Whether Weft adds accept rules for its traffic to iptables chains that drop by default.
     pub accept_rules: bool,

@@ -7,7 +7,6 @@ use crate::node::field::{Default as Omitted, Field, Kind, Section};
 /// The `[flow_log]` section.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
-#[non_exhaustive]
 pub struct FlowLogConfig {
     /// Whether the node records connections.
     pub enabled: bool,

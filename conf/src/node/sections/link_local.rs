@@ -7,7 +7,6 @@ use crate::node::field::{Default as Omitted, Field, Kind, Section};
 /// The `[link_local]` section.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
-#[non_exhaustive]
 pub struct LinkLocalConfig {
     /// Whether pods may reach addresses in 169.254.0.0/16 beyond their own node.
     pub forward: bool,

@@ -9,7 +9,6 @@ use crate::node::field::{Default as Omitted, Field, Kind, Section};
 /// The `[node_ports]` section.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
-#[non_exhaustive]
 pub struct NodePortsConfig {
     /// The host's addresses in these ranges serve them, besides the primary ones.
     pub addresses: Vec<IpNetwork>,

@@ -15,7 +15,6 @@ use crate::node::field::{Default as Omitted, Field, Kind, Section, as_text};
 /// The `[peers]` section.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
-#[non_exhaustive]
 pub struct PeersConfig {
     /// The VXLAN endpoints that do not run Weft.
     pub vxlan: Vec<StaticPeer>,
@@ -24,7 +23,6 @@ pub struct PeersConfig {
 /// A subnet behind a VXLAN endpoint, written as `SUBNET via ADDRESS mac MAC`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
-#[non_exhaustive]
 pub struct StaticPeer {
     /// The addresses behind the endpoint.
     pub subnet: IpNetwork,

@@ -7,7 +7,6 @@ use crate::node::field::{Default as Omitted, Field, Kind, Section};
 /// The `[reclaim]` section.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
-#[non_exhaustive]
 pub struct ReclaimConfig {
     /// How long a node must have been absent, in seconds, before this node takes its subnet for
     /// lack of a free one.

@@ -9,7 +9,6 @@ use crate::node::field::{Default as Omitted, Field, Kind, Section};
 /// The `[routing]` section.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
-#[non_exhaustive]
 pub struct RoutingConfig {
     /// Whether nodes on one subnet exchange pod traffic without encapsulation.
     pub direct: bool,

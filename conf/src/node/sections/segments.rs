@@ -7,7 +7,6 @@ use crate::node::field::{Default as Omitted, Field, Kind, Section};
 /// The `[segments]` section.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
-#[non_exhaustive]
 pub struct SegmentsConfig {
     /// The UDP port that carries L2 segments.
     pub port: u16,

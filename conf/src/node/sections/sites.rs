@@ -7,7 +7,6 @@ use crate::node::field::{Default as Omitted, Field, Kind, Section};
 /// The `[sites]` section.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
-#[non_exhaustive]
 pub struct SitesConfig {
     /// Whether the node counts as being behind NAT.
     pub nat: NatMode,
@@ -18,7 +17,6 @@ pub struct SitesConfig {
 /// Whether a node counts as being behind NAT.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-#[non_exhaustive]
 pub enum NatMode {
     /// Once another node has seen its address translated.
     Auto,

@@ -17,7 +17,6 @@ const MAPPING_LIFE: Duration = Duration::from_secs(30);
 
 /// How a router chooses ports. Both kinds accept only replies, and do no hairpinning.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum NatKind {
     /// One port for each socket.
     Cone,

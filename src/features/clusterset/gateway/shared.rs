@@ -113,7 +113,6 @@ impl Shared {
     }
 
     /// The names of the other cluster's gateways, while the link is up.
-    #[doc(hidden)]
     pub fn announced_names(&self, link: LinkId) -> Option<GatewayNames> {
         self.routes.load().iter().find(|route| route.link == link)?.names.clone()
     }

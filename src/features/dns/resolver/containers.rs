@@ -36,19 +36,16 @@ fn rename(answer: &mut Answer, full: &Name, asked: &Name) {
 
 impl Resolver {
     /// Replaces the translations. They must be in place, because the containers then use them.
-    #[doc(hidden)]
     pub fn set_translations(&self, translations: Translations) {
         self.translations.store(Arc::new(translations));
     }
 
     /// Replaces the addresses of the pods that are not ready.
-    #[doc(hidden)]
     pub fn set_unready(&self, addresses: BTreeSet<IpAddr>) {
         self.unready.store(Arc::new(addresses));
     }
 
     /// Replaces the containers of the nodes that are out of reach. They count where no other has the name.
-    #[doc(hidden)]
     pub fn set_absent_containers(&self, containers: &[PodView]) {
         let mut names = ContainerNames::default();
         for container in containers {
@@ -170,7 +167,6 @@ impl Resolver {
 
     /// Answers a Docker container, which has no search domains of the cluster. Returns `None` for a
     /// name that is Docker's to resolve.
-    #[doc(hidden)]
     pub async fn answer_for_docker(
         self: &Arc<Self>,
         request: &Request,

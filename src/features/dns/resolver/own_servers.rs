@@ -31,7 +31,6 @@ pub enum OwnServers {
 
 impl Resolver {
     /// Replaces the servers of all such containers, by their addresses.
-    #[doc(hidden)]
     pub fn set_own_servers(&self, clients: BTreeMap<IpAddr, OwnServers>) {
         self.own_servers.send_replace(clients);
     }
@@ -59,7 +58,6 @@ impl Resolver {
     }
 
     /// Like [`Self::answer`], with other `servers` in place of the upstreams.
-    #[doc(hidden)]
     pub async fn answer_from(
         &self,
         servers: &[IpAddr],

@@ -52,7 +52,6 @@ const LITERAL_ADDRESS: &str =
 
 /// What to write policies for.
 #[derive(Debug, Default)]
-#[non_exhaustive]
 pub struct Options {
     /// If empty, all namespaces with traffic whose names do not begin with `kube-` or `weft-`.
     pub namespaces: Vec<String>,
@@ -61,7 +60,6 @@ pub struct Options {
     /// The NetworkPolicies that exist, as their namespaces and names.
     pub existing: Vec<(String, String)>,
     /// The Services, all of whose endpoints their clients must reach.
-    #[doc(hidden)]
     pub services: Vec<ServiceEntry>,
 }
 
@@ -77,7 +75,6 @@ impl Options {
 
 /// The result of [`suggest`].
 #[derive(Debug, Default, Serialize)]
-#[non_exhaustive]
 pub struct Suggestion {
     /// The objects, in an order in which they can be applied.
     pub policies: Vec<Value>,

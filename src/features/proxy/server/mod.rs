@@ -122,7 +122,6 @@ impl Proxy {
     }
 
     /// Completes once every open connection is younger than about `age`.
-    #[doc(hidden)]
     pub async fn outlast_long_connections(&self, age: Duration) {
         let mut older = Vec::new();
         loop {

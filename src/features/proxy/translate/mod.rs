@@ -103,7 +103,6 @@ impl Compiler {
     }
 
     /// Names the annotations and kinds of policy of other proxies that do not close their routes.
-    #[doc(hidden)]
     #[must_use]
     pub fn ignoring(self, names: Vec<String>) -> Self {
         Self { ignored: Ignored(names), ..self }

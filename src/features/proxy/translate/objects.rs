@@ -123,7 +123,6 @@ impl GatewayObjects {
     }
 
     /// Replaces the options of a route's rules, and returns whether that changes them.
-    #[doc(hidden)]
     pub fn set_options(&mut self, key: &Key, options: RouteOptions) -> bool {
         if *self.options(key) == options {
             return false;

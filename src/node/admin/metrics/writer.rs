@@ -36,13 +36,11 @@ impl Collector for Sample {
 }
 
 /// An encoder with one method per metric type.
-#[doc(hidden)]
 #[derive(Debug)]
 pub struct Writer<'a> {
     pub encoder: DescriptorEncoder<'a>,
 }
 
-#[doc(hidden)]
 impl Writer<'_> {
     pub fn counter(&mut self, name: &str, help: &str, value: u64) -> fmt::Result {
         let encoder = self.encoder.encode_descriptor(name, help, None, MetricType::Counter)?;

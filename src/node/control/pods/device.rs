@@ -47,7 +47,6 @@ pub(in crate::control) enum Device {
 
 /// An error from opening or removing a device.
 #[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
 pub enum DeviceError {
     /// The namespace could not be entered.
     #[error(transparent)]

@@ -13,7 +13,6 @@ use super::device::DeviceError;
 
 /// An error from attaching or detaching a pod. A failed attach leaves nothing behind.
 #[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
 pub enum AttachError {
     /// No address is available, or the allocation could not be stored.
     #[error(transparent)]
@@ -86,7 +85,6 @@ pub enum AttachError {
 
 /// An error from releasing an address.
 #[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
 pub enum ReleaseError {
     /// The address is already free.
     #[error("{0} is neither allocated nor in its reuse delay on this node: see `weft ipam`")]

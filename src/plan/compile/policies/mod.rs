@@ -142,7 +142,6 @@ impl PolicyTables {
         self.update(state, &delta)
     }
 
-    #[doc(hidden)]
     pub fn take_up_all(&mut self, state: &ClusterState) -> Arc<PolicyTable> {
         self.apply_all(state)
     }

@@ -149,7 +149,6 @@ impl Lab {
     }
 
     /// Waits until the running, connected nodes of each cluster have working paths to each other.
-    #[doc(hidden)]
     pub fn wait_for_paths(&self, limit: Duration) -> Result<()> {
         let clusters = Clusters::read(&self.dir)?;
         let is_up = |node: &&NodeState| node.daemon.is_some_and(ProcessId::is_alive) && !node.cut;

@@ -193,7 +193,6 @@ impl Lab {
 
     /// Undoes what a test has done to the kernels of the pods and the external host. A pod whose interface is
     /// down, or has lost an address or a default route, is configured again.
-    #[doc(hidden)]
     pub fn restore_workloads(&self) -> Result<()> {
         leftovers::clear(&self.namespace(WORLD)?)?;
 

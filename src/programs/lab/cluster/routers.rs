@@ -85,7 +85,6 @@ impl Lab {
     }
 
     /// The nodes and sites on the underlay's bridge, each with its number.
-    #[doc(hidden)]
     pub fn underlay_ports(&self) -> Result<Vec<(u8, String)>> {
         let sites = Sites::read(&self.dir)?;
         let nodes = self.nodes().iter().filter(|node| sites.of(&node.name).is_none());

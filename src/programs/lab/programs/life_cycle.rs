@@ -36,7 +36,6 @@ pub enum ProgramAction {
 
 impl Lab {
     /// Changes the state of a pod's program.
-    #[doc(hidden)]
     pub fn control_program(&mut self, pod: &str, action: ProgramAction) -> Result<()> {
         self.state().pod(pod)?;
         let state = program_files::state(self.dir(), pod)?;
@@ -57,7 +56,6 @@ impl Lab {
     }
 
     /// Starts or resumes the programs of `pods`. They start together, because each may need the others.
-    #[doc(hidden)]
     pub fn start_programs(&mut self, pods: &[String]) -> Result<()> {
         let mut started = Vec::new();
         for pod in pods {

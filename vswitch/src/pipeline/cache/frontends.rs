@@ -70,7 +70,6 @@ pub enum Answer {
 
 /// One frontend of a Service.
 #[derive(Debug, Clone, Copy)]
-#[non_exhaustive]
 pub struct Answers<'s> {
     /// Its addresses.
     pub place: Place,

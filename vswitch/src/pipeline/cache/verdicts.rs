@@ -47,7 +47,6 @@ impl Checker<'_> {
     }
 
     /// Like [`Checker::would_allow`] for a local pod's connection with an egress address. Returns its path.
-    #[doc(hidden)]
     pub fn would_allow_egress(&self, attempt: &Attempt, basis: &mut Basis) -> Option<EgressPath> {
         let client = attempt.client;
         let path = self.tables.egress_path(client, attempt.endpoint.0)?;
@@ -132,7 +131,6 @@ impl Checker<'_> {
     }
 
     /// Whether the switch allows all connections of the local `pod` in this direction.
-    #[doc(hidden)]
     pub fn is_free(&self, pod: IpAddr, direction: Direction) -> bool {
         let subject = self.tables.policies().subject(pod);
         subject.is_some_and(|subject| subject.rules(direction).is_none())

@@ -24,7 +24,6 @@ const MARTIANS: [(IpAddr, u8); 7] = [
 
 /// What the switch knows of a node's address.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct NodeAddress {
     /// [`Route::Host`], [`Route::Node`] or [`Route::Outside`].
     pub route: Route,

@@ -9,14 +9,12 @@ use std::time::Duration;
 pub type RouteOptions = BTreeMap<usize, RuleOptions>;
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct RuleOptions {
     pub retry: Option<Retry>,
     pub session: Option<Session>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Retry {
     pub codes: Vec<u16>,
     /// The number of further attempts.
@@ -26,7 +24,6 @@ pub struct Retry {
 
 /// `sessionPersistence`.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Session {
     pub name: Option<Arc<str>>,
     /// Whether a header carries it instead of a cookie.

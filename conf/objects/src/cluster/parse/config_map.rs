@@ -19,7 +19,6 @@ const DATA_LEN_MAX: usize = 1 << 20;
 
 /// A ConfigMap.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct ConfigMap {
     /// Namespace and name.
     pub id: ObjectName,

@@ -47,7 +47,6 @@ pub enum HttpObject {
 
 /// An IngressClass.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct IngressClass {
     /// `metadata.name`.
     pub name: Arc<str>,
@@ -59,7 +58,6 @@ pub struct IngressClass {
 
 /// An Ingress.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Ingress {
     /// Namespace and name.
     pub id: ObjectName,
@@ -89,7 +87,6 @@ pub struct Ingress {
 
 /// The paths of one host.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct IngressRule {
     /// A DNS name, a wildcard such as `*.example.com`, empty for all hosts, or [`UNKNOWN_HOST`].
     pub host: Arc<str>,
@@ -101,7 +98,6 @@ pub struct IngressRule {
 
 /// One path of a rule.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct IngressPath {
     /// The path, which starts with a slash.
     pub path: Box<str>,
@@ -135,7 +131,6 @@ pub enum IngressBackend {
 
 /// An entry of `spec.tls`.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct IngressTls {
     /// The hosts. Empty means those of the rules.
     pub hosts: Box<[Arc<str>]>,

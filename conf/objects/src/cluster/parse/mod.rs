@@ -148,7 +148,6 @@ const FOREIGN_POLICY: &str = "not enforced: this policy belongs to another Gatew
 
 impl Ignored {
     /// Whether it is another implementation's policy for a Gateway or a route.
-    #[doc(hidden)]
     pub fn is_gateway_policy(&self) -> bool {
         self.reason == FOREIGN_POLICY
     }
@@ -165,7 +164,6 @@ impl Ignored {
     }
 
     /// Whether the object is valid and used after all, by the Ingress proxy or by a feature of the daemon.
-    #[doc(hidden)]
     pub fn is_used(&self) -> bool {
         [FOR_PROXY, FOR_EGRESS, FOR_LINKS].contains(&self.reason.as_str())
     }
@@ -239,7 +237,6 @@ pub fn parse_with_ingresses(text: &str) -> (Manifests, Vec<HttpObject>) {
 
 /// The objects of a file that only the proxy uses.
 #[derive(Debug)]
-#[non_exhaustive]
 pub struct ProxyObjects {
     /// The Ingresses and IngressClasses.
     pub http: Vec<HttpObject>,
@@ -248,10 +245,8 @@ pub struct ProxyObjects {
     /// The objects of Gateway API.
     pub gateway: Vec<GatewayObject>,
     /// Other implementations' policies and annotations for those.
-    #[doc(hidden)]
     pub protections: Vec<Protection>,
     /// The options of the routes that have any.
-    #[doc(hidden)]
     pub route_options: BTreeMap<GatewayKey, RouteOptions>,
 }
 
@@ -672,13 +667,11 @@ pub fn parse_api(kind: ObjectKind, object: &ApiObject) -> Result<Accepted, Box<R
 }
 
 /// Parses a Gateway API object from an API server. Returns `None` if it has no name or spec.
-#[doc(hidden)]
 pub fn gateway_of_api(kind: GatewayKind, object: &ApiObject) -> Option<GatewayObject> {
     gateway_with_options_of_api(kind, object, &mut RouteOptions::new())
 }
 
 /// The same, and `options` gets those of a route's rules.
-#[doc(hidden)]
 pub fn gateway_with_options_of_api(
     kind: GatewayKind,
     object: &ApiObject,
@@ -688,13 +681,11 @@ pub fn gateway_with_options_of_api(
 }
 
 /// Returns the protections that an object from an API server is, or has as annotations.
-#[doc(hidden)]
 pub fn protections_of_api(kind: &str, object: &ApiObject) -> Vec<Protection> {
     gateway::protections(kind, &object.0)
 }
 
 /// Parses a ServiceExport from an API server. Returns `None` if it is invalid.
-#[doc(hidden)]
 pub fn export_of_api(object: &ApiObject) -> Option<ServiceExport> {
     export::read(&object.0, Origin::Api).ok()
 }

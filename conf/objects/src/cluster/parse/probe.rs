@@ -23,7 +23,6 @@ const FIELDS: [&str; 8] = [
 
 /// A probe, and the pods that it applies to.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct ProbeRule {
     /// The object that declares it.
     pub source: Title,
@@ -41,7 +40,6 @@ enum Pods {
 
 /// A supported `readinessProbe`.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-#[non_exhaustive]
 pub struct Probe {
     /// The TCP port.
     pub port: u16,

@@ -6,7 +6,6 @@ use super::{ClusterState, Delta};
 use crate::cluster::holding::{Edit, Holding};
 use crate::cluster::object::ObjectName;
 
-#[doc(hidden)]
 impl ClusterState {
     /// Replaces records, and returns the Services whose addresses or ports change.
     pub fn edit_holdings(&mut self, edits: impl IntoIterator<Item = Edit>) -> Delta {

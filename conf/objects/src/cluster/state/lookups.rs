@@ -199,7 +199,6 @@ impl ClusterState {
     }
 
     /// Returns all addresses of the selected nodes, including the nodes that are down.
-    #[doc(hidden)]
     pub fn addresses_of_nodes(&self, selector: &LabelSelector) -> BTreeSet<IpAddr> {
         let none = Labels::default();
         let is_selected =
@@ -216,7 +215,6 @@ impl ClusterState {
     }
 
     /// Returns the node that has a [further address](Self::further_addresses).
-    #[doc(hidden)]
     pub fn node_with_further(&self, address: IpAddr) -> Option<&Arc<str>> {
         self.nodes_by_address.get(&address)
     }

@@ -8,7 +8,6 @@ use crate::cluster::Labels;
 
 impl ClusterState {
     /// Replaces the templates. Each applies to the pods in its namespace that have all its labels.
-    #[doc(hidden)]
     pub fn set_templates(&mut self, mut templates: Vec<Arc<Pod>>) -> Delta {
         templates.retain(|template| !template.labels.is_empty());
 
@@ -27,7 +26,6 @@ impl ClusterState {
     }
 
     /// Iterates over the templates that have labels.
-    #[doc(hidden)]
     pub fn templates(&self) -> impl Iterator<Item = &Pod> {
         self.templates.iter().map(AsRef::as_ref)
     }

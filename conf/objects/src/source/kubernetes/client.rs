@@ -355,7 +355,6 @@ impl Api {
     }
 
     /// Replaces all connections, including those of open watches. They go silent when the host's address changes.
-    #[doc(hidden)]
     pub fn reconnect(&self) {
         let api = self.clone();
         tokio::spawn(async move {

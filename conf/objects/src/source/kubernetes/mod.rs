@@ -9,7 +9,6 @@ pub mod client;
 mod connection;
 mod cursor;
 mod egress;
-#[doc(hidden)]
 pub mod journal;
 pub mod mirror;
 pub mod objects;
