@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use objects::cluster::gateway::{Key, Kind, Object, Protection, RouteOptions};
+use objects::cluster::gateway::{Key, Kind, Object, Protection};
 use objects::cluster::parse::ingress::{Ingress, IngressClass};
 use objects::cluster::{ClusterState, ObjectName};
 
@@ -70,7 +70,6 @@ impl Ingresses {
 #[derive(Debug, Default)]
 pub struct GatewayObjects {
     all: BTreeMap<Key, Arc<Object>>,
-    options: BTreeMap<Key, RouteOptions>,
     changed: BTreeSet<Key>,
     /// By the file or the object that has them.
     protections: BTreeMap<String, Vec<Protection>>,
@@ -115,23 +114,6 @@ impl GatewayObjects {
             None => self.all.remove(&key),
         };
         self.changed.insert(key);
-        true
-    }
-
-    pub(super) fn options(&self, key: &Key) -> &RouteOptions {
-        self.options.get(key).unwrap_or(const { &RouteOptions::new() })
-    }
-
-    /// Replaces the options of a route's rules, and returns whether that changes them.
-    pub fn set_options(&mut self, key: &Key, options: RouteOptions) -> bool {
-        if *self.options(key) == options {
-            return false;
-        }
-        match options.is_empty() {
-            true => self.options.remove(key),
-            false => self.options.insert(key.clone(), options),
-        };
-        self.changed.insert(key.clone());
         true
     }
 

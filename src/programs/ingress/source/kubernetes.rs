@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::{io, thread};
 
-use conf::cluster::gateway::{GROUP, Key, Kind as GatewayKind, RouteOptions};
+use conf::cluster::gateway::{GROUP, Key, Kind as GatewayKind};
 use conf::cluster::parse::config_map::{ConfigMap, config_map_of_api};
 use conf::cluster::parse::ingress::{class_of_api, ingress_of_api, load_balancer_addresses};
-use conf::cluster::parse::{gateway_with_options_of_api, parse_api, protections_of_api};
+use conf::cluster::parse::{gateway_of_api, parse_api, protections_of_api};
 use conf::cluster::{Authority, Change, ClusterState, ObjectKey, ObjectKind, ServiceConfig};
 use conf::source::kubernetes::Api;
 use conf::source::kubernetes::mirror::{self, Event};
@@ -298,16 +298,12 @@ impl Mirror {
             }
             Kind::Gateway(kind) => {
                 let key = Key { kind, id };
-                let mut options = RouteOptions::new();
-                let parsed = object
-                    .as_ref()
-                    .and_then(|object| gateway_with_options_of_api(kind, object, &mut options));
+                let parsed = object.as_ref().and_then(|object| gateway_of_api(kind, object));
                 let stored = object.as_ref().zip(parsed.as_ref().map(|parsed| parsed.generation));
                 self.observed.send_modify(|observed| observed.set_object(key.clone(), stored));
 
                 let protections = object.map(|object| protections_of_api(kind.as_str(), &object));
                 return gateways.set_protections(key.to_string(), protections.unwrap_or_default())
-                    | gateways.set_options(&key, options)
                     | gateways.set(key, parsed.map(Arc::new));
             }
             Kind::Foreign(ForeignKind { name, .. }) => {

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use clusterset::imports::{Imports, Sources};
 use conf::NodeConfig;
-use conf::cluster::gateway::{self, Key, Kind, Protection, RouteOptions};
+use conf::cluster::gateway::{self, Key, Kind, Protection};
 use conf::cluster::parse::config_map::ConfigMap;
 use conf::cluster::parse::ingress::{HttpObject, Ingress, IngressClass};
 use conf::cluster::parse::{self, ProxyObjects, parse_for_proxy};
@@ -40,7 +40,7 @@ struct OwnObjects {
     /// The files whose protections may have changed.
     changed: BTreeSet<String>,
     /// For each of [`Kind::ALL`].
-    gateway: [Definitions<GatewayObject>; Kind::ALL.len()],
+    gateway: [Definitions<Arc<gateway::Object>>; Kind::ALL.len()],
     /// `None` stands for an invalid one.
     config_maps: Definitions<Option<Arc<ConfigMap>>>,
 }
@@ -120,11 +120,8 @@ impl Manifests {
         }
         *errors = self.own.ingresses.duplicates("Ingress").collect();
         for (kind, definitions) in Kind::ALL.into_iter().zip(&mut self.own.gateway) {
-            for (id, version) in definitions.take_changes() {
-                let key = Key { kind, id };
-                let (object, options) = version.map(|own| (own.object, own.options)).unzip();
-                gateways.set_options(&key, options.unwrap_or_default());
-                gateways.set(key, object);
+            for (id, object) in definitions.take_changes() {
+                gateways.set(Key { kind, id }, object);
             }
             errors.extend(definitions.duplicates(kind.as_str()));
         }
@@ -152,13 +149,6 @@ impl Manifests {
     }
 }
 
-/// A version of an object of Gateway API.
-#[derive(Debug, Clone, PartialEq)]
-struct GatewayObject {
-    object: Arc<gateway::Object>,
-    options: RouteOptions,
-}
-
 impl OwnObjects {
     fn forget_removed(&mut self, found: &[Found]) {
         for found in found {
@@ -178,10 +168,8 @@ impl OwnObjects {
 
     /// Parses a file of `directory`, and returns the objects that are not the proxy's own.
     fn read(&mut self, directory: &SharedDirectory, file: &str, text: &str) -> parse::Manifests {
-        let (
-            mut manifests,
-            ProxyObjects { http, config_maps, mut gateway, mut protections, route_options, .. },
-        ) = parse_for_proxy(text);
+        let (mut manifests, ProxyObjects { http, config_maps, mut gateway, mut protections }) =
+            parse_for_proxy(text);
         let damage = directory.damage(text, &manifests);
         manifests.refused.extend(damage.filter(|_| self.has_file(file)));
 
@@ -231,19 +219,16 @@ impl OwnObjects {
         let file = (Arc::from(file), keeps_missing);
         for (kind, definitions) in Kind::ALL.into_iter().zip(&mut self.gateway) {
             let own = gateway.extract_if(.., |object| object.key.kind == kind);
-            let own = Vec::from_iter(own.map(|object| {
-                let options = route_options.get(&object.key).cloned().unwrap_or_default();
-                (object.key.id.clone(), GatewayObject { object: Arc::new(object), options })
-            }));
+            let own = Vec::from_iter(own.map(|object| (object.key.id.clone(), Arc::new(object))));
             // An error can leave nothing of an object, whose previous version must then stay too.
-            let invalid = own.iter().filter(|(_, own)| !own.object.errors.is_empty());
+            let invalid = own.iter().filter(|(_, own)| !own.errors.is_empty());
             let invalid = BTreeSet::from_iter(invalid.map(|(id, _)| &*id.name));
             let mut refused = titles().filter(|title| title.kind == kind.as_str());
             let is_any_lost = refused.any(|title| !invalid.contains(title.name.as_str()));
             definitions.set_file(
                 &(Arc::clone(&file.0), keeps_missing || is_any_lost),
                 own,
-                |own| own.object.errors.is_empty(),
+                |own| own.errors.is_empty(),
             );
         }
         self.ingresses.set_file(&file, ingresses, |ingress| ingress.problems.is_empty());

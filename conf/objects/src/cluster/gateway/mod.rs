@@ -1,11 +1,10 @@
 //! The objects of Gateway API 1.6, with their defaults filled in.
 //!
-//! They are not part of the cluster state. Only the proxy uses them, and this interface may change.
+//! They are not part of the cluster state. Only the proxy uses them.
 
 #![allow(missing_docs, reason = "the undocumented items have the specification's names")]
 
 mod listener;
-mod options;
 mod protection;
 mod reference;
 mod route;
@@ -14,12 +13,11 @@ use std::fmt;
 use std::sync::Arc;
 
 pub use self::listener::{Address, ClientValidation, Listener, ListenerProtocol, Namespaces};
-pub use self::options::{Retry, RouteOptions, RuleOptions, Session};
 pub use self::protection::{Protection, Target, is_protective};
 pub use self::reference::{GROUP, Reference};
 pub use self::route::{
     AuthProtocol, BackendRef, Cors, ExternalAuth, Filter, HeaderChanges, Match, Mirror, ParentRef,
-    PathChange, PathMatch, Redirect, Rewrite, Rule, TextMatch, Timeouts,
+    PathChange, PathMatch, Redirect, Retry, Rewrite, Rule, Session, TextMatch, Timeouts,
 };
 use super::labels::Labels;
 use super::object::ObjectName;

@@ -24,6 +24,8 @@ pub struct Rule {
     pub filters: Vec<Filter>,
     pub backends: Vec<BackendRef>,
     pub timeouts: Timeouts,
+    pub retry: Option<Retry>,
+    pub session: Option<Session>,
     /// If not, filters or backends may be missing, so it must not forward anything.
     pub is_valid: bool,
     /// Whether it has ExternalAuth or ExtensionRef, even an invalid one. Its requests must then not
@@ -65,6 +67,25 @@ pub struct BackendRef {
 pub struct Timeouts {
     pub request: Option<Duration>,
     pub backend_request: Option<Duration>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Retry {
+    pub codes: Vec<u16>,
+    /// The number of further attempts.
+    pub attempts: u32,
+    pub backoff: Duration,
+}
+
+/// `sessionPersistence`.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Session {
+    pub name: Option<Arc<str>>,
+    /// Whether a header carries it instead of a cookie.
+    pub is_header: bool,
+    pub absolute_timeout: Option<Duration>,
+    /// Whether the cookie outlasts the browser's session.
+    pub is_permanent: bool,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -39,7 +39,6 @@ mod policy_tests;
 #[cfg(test)]
 mod tests;
 
-use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 
@@ -56,9 +55,7 @@ use self::tree::{Node, Value};
 pub use self::workload::Workload;
 pub(crate) use self::workload::Workloads;
 use super::egress::EgressAddress;
-use super::gateway::{
-    Key as GatewayKey, Kind as GatewayKind, Object as GatewayObject, Protection, RouteOptions,
-};
+use super::gateway::{Kind as GatewayKind, Object as GatewayObject, Protection};
 use super::linked::ServiceExport;
 use super::object::{Object, ObjectKind, Pod};
 
@@ -246,17 +243,15 @@ pub struct ProxyObjects {
     pub gateway: Vec<GatewayObject>,
     /// Other implementations' policies and annotations for those.
     pub protections: Vec<Protection>,
-    /// The options of the routes that have any.
-    pub route_options: BTreeMap<GatewayKey, RouteOptions>,
 }
 
 /// Like [`parse`], and also returns the proxy's objects. Unlike the other functions, it rejects
 /// invalid ConfigMaps.
 pub fn parse_for_proxy(text: &str) -> (Manifests, ProxyObjects) {
     let parser = Parser { reads_config_maps: true, ..Parser::default() };
-    let Parser { manifests, http, config_maps, gateway, protections, route_options, .. } =
+    let Parser { manifests, http, config_maps, gateway, protections, .. } =
         parse_documents(text, parser);
-    (manifests, ProxyObjects { http, config_maps, gateway, protections, route_options })
+    (manifests, ProxyObjects { http, config_maps, gateway, protections })
 }
 
 fn parse_documents(text: &str, mut parser: Parser) -> Parser {
@@ -299,7 +294,6 @@ struct Parser {
     http: Vec<HttpObject>,
     gateway: Vec<GatewayObject>,
     protections: Vec<Protection>,
-    route_options: BTreeMap<GatewayKey, RouteOptions>,
     egress: Vec<egress::Declared>,
     exports: Vec<ServiceExport>,
     reads_config_maps: bool,
@@ -467,11 +461,7 @@ impl Parser {
     }
 
     fn read_gateway(&mut self, kind: GatewayKind, node: &Node, mistake: Option<FieldProblem>) {
-        let mut options = RouteOptions::new();
-        let (found, problems) = gateway::read(kind, node, Origin::File, mistake, &mut options);
-        if let Some(route) = found.as_ref().filter(|_| !options.is_empty()) {
-            self.route_options.insert(route.key.clone(), options);
-        }
+        let (found, problems) = gateway::read(kind, node, Origin::File, mistake);
         self.gateway.extend(found);
         self.protections.extend(gateway::protections(kind.as_str(), node));
         self.record_for_proxy(title_of(node, kind.as_str()), node.line, problems);
@@ -668,16 +658,7 @@ pub fn parse_api(kind: ObjectKind, object: &ApiObject) -> Result<Accepted, Box<R
 
 /// Parses a Gateway API object from an API server. Returns `None` if it has no name or spec.
 pub fn gateway_of_api(kind: GatewayKind, object: &ApiObject) -> Option<GatewayObject> {
-    gateway_with_options_of_api(kind, object, &mut RouteOptions::new())
-}
-
-/// The same, and `options` gets those of a route's rules.
-pub fn gateway_with_options_of_api(
-    kind: GatewayKind,
-    object: &ApiObject,
-    options: &mut RouteOptions,
-) -> Option<GatewayObject> {
-    gateway::read(kind, &object.0, Origin::Api, None, options).0
+    gateway::read(kind, &object.0, Origin::Api, None).0
 }
 
 /// Returns the protections that an object from an API server is, or has as annotations.

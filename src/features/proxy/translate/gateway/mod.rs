@@ -202,16 +202,11 @@ impl GatewayCompiler {
         });
         let Some(object) = resolver.objects.gateways.get(&key) else { return };
         let Spec::Route(spec) = &object.spec else { return };
-        let options = resolver.objects.gateways.options(&key);
         let parsed = match known {
-            Some(same) if Arc::ptr_eq(&same.object, object) && same.options == *options => same,
-            old => Parsed::new(
-                object,
-                spec,
-                options,
-                class,
-                old.map(|old| old.responses).unwrap_or_default(),
-            ),
+            Some(same) if Arc::ptr_eq(&same.object, object) => same,
+            old => {
+                Parsed::new(object, spec, class, old.map(|old| old.responses).unwrap_or_default())
+            }
         };
         let counters = Some((Arc::clone(&parsed.name), Arc::clone(&parsed.responses)));
         let (attachment, status) =

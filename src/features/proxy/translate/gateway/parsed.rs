@@ -3,9 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use objects::cluster::gateway::{
-    self as api, Filter, Kind, Object, PathChange, PathMatch, RouteOptions,
-};
+use objects::cluster::gateway::{self as api, Filter, Kind, Object, PathChange, PathMatch};
 
 use super::matches;
 use super::status::Problem;
@@ -28,7 +26,6 @@ const UNLIMITED: Duration = Duration::from_secs(365 * 24 * 3600);
 #[derive(Debug)]
 pub(super) struct Parsed {
     pub(super) object: Arc<Object>,
-    pub(super) options: RouteOptions,
     /// The name in logs and metrics.
     pub(super) name: Arc<str>,
     pub(super) responses: Responses,
@@ -50,7 +47,6 @@ impl Parsed {
     pub(super) fn new(
         object: &Arc<Object>,
         spec: &api::Route,
-        options: &RouteOptions,
         class: &Arc<Class>,
         responses: Responses,
     ) -> Self {
@@ -84,17 +80,17 @@ impl Parsed {
             };
 
             let rule_name = rule.name.clone().unwrap_or_else(|| ix.to_string().into());
-            if let Some(retry) = options.get(&ix).and_then(|own| own.retry.as_ref()) {
+            if let Some(retry) = &rule.retry {
                 policy.upstream.retries = retries(retry);
             }
-            if let Some(session) = options.get(&ix).and_then(|own| own.session.as_ref()) {
+            if let Some(session) = &rule.session {
                 let affinity = affinity(session, &format!("{name}/{rule_name}"));
                 policy.balance = Balance::Cookie(Box::new(affinity));
             }
             ParsedRule { name: rule_name, selectors, widened, policy: Arc::new(policy), problem }
         };
         let rules = spec.rules.iter().enumerate().map(parse).collect();
-        Self { object: Arc::clone(object), options: options.clone(), name, responses, rules }
+        Self { object: Arc::clone(object), name, responses, rules }
     }
 
     pub(super) fn problems(&self) -> impl Iterator<Item = &Problem> {
@@ -217,8 +213,7 @@ mod tests {
                 errors: Vec::new(),
                 warnings: Vec::new(),
             });
-            let parsed =
-                Parsed::new(&object, &spec, &RouteOptions::new(), &class, Responses::default());
+            let parsed = Parsed::new(&object, &spec, &class, Responses::default());
             let Timeouts { send, read, .. } = parsed.rules[0].policy.upstream.timeouts;
             assert_eq!([send.as_secs(), read.as_secs()], [idle_s; 2], "{kind:?}");
         }

@@ -18,7 +18,7 @@ use super::meta::meta;
 use super::reader::{Fields, Findings, Report};
 use super::tree::Node;
 use super::{FieldProblem, Origin};
-use crate::cluster::gateway::{Class, GROUP, Key, Kind, Object, RouteOptions, Spec};
+use crate::cluster::gateway::{Class, GROUP, Key, Kind, Object, Spec};
 use crate::cluster::names;
 
 pub(super) const API_VERSION: &str = "gateway.networking.k8s.io/v1";
@@ -42,19 +42,17 @@ pub(super) fn is_earlier_version(kind: &str, api_version: &str) -> bool {
 }
 
 /// Returns an object with its errors. `mistake` is an error in its `kind` or `apiVersion`.
-/// `options` gets those of a route's rules.
 pub(super) fn read(
     kind: Kind,
     node: &Node,
     origin: Origin,
     mistake: Option<FieldProblem>,
-    options: &mut RouteOptions,
 ) -> (Option<Object>, Vec<FieldProblem>) {
     let report = Report::new(origin);
     if let Some(FieldProblem { line, field, reason }) = mistake {
         report.refuse(line, field, reason);
     }
-    let mut found = map(&report.root(node), |fields| object(kind, fields, options));
+    let mut found = map(&report.root(node), |fields| object(kind, fields));
     if kind.is_http() && route::mentions_login(node) {
         found = found.or_else(|| repaired(kind, node));
         if report.has_errors() {
@@ -70,7 +68,7 @@ pub(super) fn read(
 /// Reads a route that has no usable name, namespace or `spec`.
 fn repaired(kind: Kind, node: &Node) -> Option<Object> {
     let (copy, report) = (repair::object(node), Report::new(Origin::File));
-    let mut found = object(kind, &mut report.root(&copy).fields()?, &mut RouteOptions::new())?;
+    let mut found = object(kind, &mut report.root(&copy).fields()?)?;
     found.key.id.name = repair::name(node);
     Some(found)
 }
@@ -84,7 +82,7 @@ fn place_login(object: &mut Object) {
     }
 }
 
-fn object(kind: Kind, fields: &mut Fields<'_>, options: &mut RouteOptions) -> Option<Object> {
+fn object(kind: Kind, fields: &mut Fields<'_>) -> Option<Object> {
     fields.pass(&["apiVersion", "kind", "status"]);
     let meta = meta(fields, names::dns1123_subdomain, kind != Kind::GatewayClass)?;
     for (name, item) in &meta.annotations {
@@ -99,11 +97,11 @@ fn object(kind: Kind, fields: &mut Fields<'_>, options: &mut RouteOptions) -> Op
     let generation =
         metadata.get("generation").and_then(|item| item.integer(0, i64::MAX)).unwrap_or(0);
     let key = Key { kind, id: meta.id() };
-    let spec = map(&fields.need("spec")?, |fields| spec(&key, fields, options))?;
+    let spec = map(&fields.need("spec")?, |fields| spec(&key, fields))?;
     Some(Object { key, created, generation, spec, errors: Vec::new(), warnings: Vec::new() })
 }
 
-fn spec(key: &Key, fields: &mut Fields<'_>, options: &mut RouteOptions) -> Option<Spec> {
+fn spec(key: &Key, fields: &mut Fields<'_>) -> Option<Spec> {
     let namespace = &key.id.namespace;
     Some(match key.kind {
         Kind::GatewayClass => {
@@ -116,7 +114,7 @@ fn spec(key: &Key, fields: &mut Fields<'_>, options: &mut RouteOptions) -> Optio
         Kind::ReferenceGrant => Spec::Grant(policy::grant(fields, namespace)),
         Kind::BackendTlsPolicy => Spec::TlsPolicy(policy::backend_tls(fields, namespace)),
         Kind::HttpRoute | Kind::GrpcRoute | Kind::TlsRoute | Kind::TcpRoute | Kind::UdpRoute => {
-            Spec::Route(route::route(fields, key, options))
+            Spec::Route(route::route(fields, key))
         }
     })
 }

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::values::{LONG_LIST, duration, nested, number, optional, token, unsupported};
-use crate::cluster::gateway::{Kind, Retry, RuleOptions, Session};
+use crate::cluster::gateway::{Kind, Retry, Session};
 use crate::cluster::parse::reader::Fields;
 
 /// The defaults are those of Envoy Gateway.
@@ -12,22 +12,23 @@ const BACKOFF: Duration = Duration::from_millis(100);
 
 const ATTEMPTS_MAX: i32 = 20;
 
-pub(super) fn options(rule: &mut Fields<'_>, kind: Kind) -> RuleOptions {
-    let mut options = RuleOptions::default();
-    match kind == Kind::HttpRoute {
-        true => options.retry = nested(rule, "retry", |fields| Some(retry(fields))),
-        false => unsupported(rule, &["retry"]),
+pub(super) fn retry(rule: &mut Fields<'_>, kind: Kind) -> Option<Retry> {
+    if kind != Kind::HttpRoute {
+        unsupported(rule, &["retry"]);
+        return None;
     }
-    match kind.is_http() {
-        true => {
-            options.session = nested(rule, "sessionPersistence", |fields| Some(session(fields)));
-        }
-        false => unsupported(rule, &["sessionPersistence"]),
-    }
-    options
+    nested(rule, "retry", |fields| Some(retry_fields(fields)))
 }
 
-fn retry(fields: &mut Fields<'_>) -> Retry {
+pub(super) fn session(rule: &mut Fields<'_>, kind: Kind) -> Option<Session> {
+    if !kind.is_http() {
+        unsupported(rule, &["sessionPersistence"]);
+        return None;
+    }
+    nested(rule, "sessionPersistence", |fields| Some(session_fields(fields)))
+}
+
+fn retry_fields(fields: &mut Fields<'_>) -> Retry {
     let codes = fields.list("codes", LONG_LIST);
     let codes = codes.iter().filter_map(|item| item.integer(400, 599)?.try_into().ok());
     Retry {
@@ -37,7 +38,7 @@ fn retry(fields: &mut Fields<'_>) -> Retry {
     }
 }
 
-fn session(fields: &mut Fields<'_>) -> Session {
+fn session_fields(fields: &mut Fields<'_>) -> Session {
     unsupported(fields, &["idleTimeout"]);
     let is_header =
         fields.get("type").and_then(|item| item.one_of(&[("Cookie", false), ("Header", true)]));

@@ -3,14 +3,13 @@
 use std::sync::Arc;
 
 use super::filter::{backend, filters};
-use super::options::options;
+use super::options::{retry, session};
 use super::values::{
     LONG_LIST, SHORT_LIST, duration, hostname, line, map, maps, nested, number, optional,
     reference, required_list, token, unsupported,
 };
 use crate::cluster::gateway::{
-    BackendRef, GROUP, Key, Kind, Match, ParentRef, PathMatch, Route, RouteOptions, Rule,
-    RuleOptions, TextMatch, Timeouts,
+    BackendRef, GROUP, Key, Kind, Match, ParentRef, PathMatch, Route, Rule, TextMatch, Timeouts,
 };
 use crate::cluster::parse::ingress::{UNKNOWN_HOST, normalized_path, repair};
 use crate::cluster::parse::reader::{Fields, Item};
@@ -23,7 +22,7 @@ const WEIGHT_MAX: i32 = 1_000_000;
 const METHODS: [&str; 9] =
     ["GET", "HEAD", "POST", "PUT", "DELETE", "CONNECT", "OPTIONS", "TRACE", "PATCH"];
 
-pub(super) fn route(spec: &mut Fields<'_>, key: &Key, all_options: &mut RouteOptions) -> Route {
+pub(super) fn route(spec: &mut Fields<'_>, key: &Key) -> Route {
     unsupported(spec, &["useDefaultGateways"]);
     let (parents, are_parents_valid) = match spec.get("parentRefs") {
         Some(list) => list.validated(|list| parents(list, key)),
@@ -34,21 +33,12 @@ pub(super) fn route(spec: &mut Fields<'_>, key: &Key, all_options: &mut RouteOpt
     } else {
         required_list(spec, "rules", SHORT_LIST)
     };
-    let read = |(ix, item): (usize, &Item<'_>)| {
-        let mut own = RuleOptions::default();
-        let (rule, is_valid) = item.validated(|item| {
-            map(item, |fields| {
-                own = options(fields, key.kind);
-                Some(rule(fields, key))
-            })
-        });
-        if own != RuleOptions::default() {
-            all_options.insert(ix, own);
-        }
+    let read = |item: &Item<'_>| {
+        let (rule, is_valid) = item.validated(|item| map(item, |fields| Some(rule(fields, key))));
         let rule = rule.unwrap_or_else(|| unreadable_rule(key.kind));
         Rule { is_valid, may_protect: mentions_login(item.node()), ..rule }
     };
-    let mut rules: Vec<Rule> = items.iter().enumerate().map(read).collect();
+    let mut rules: Vec<Rule> = items.iter().map(read).collect();
 
     let has_hosts = key.kind.is_http() || key.kind == Kind::TlsRoute;
     let written = has_hosts.then(|| spec.get("hostnames")).flatten();
@@ -128,6 +118,8 @@ fn rule(fields: &mut Fields<'_>, key: &Key) -> Rule {
         name: optional(fields, "name", line),
         filters: filters(fields, key),
         backends,
+        retry: retry(fields, key.kind),
+        session: session(fields, key.kind),
         ..Rule::default()
     };
     if key.kind == Kind::HttpRoute {
