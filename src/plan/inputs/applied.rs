@@ -88,20 +88,15 @@ fn submit(mut object: Value, namespace: Option<&str>) -> Result<Submitted, Strin
         annotations.remove("kubectl.kubernetes.io/last-applied-configuration");
     }
     let text = object.to_string();
-    let (manifests, ProxyObjects { http, config_maps, gateway, .. }) = parse_for_proxy(&text);
+    let (manifests, ProxyObjects { config_maps, .. }) = parse_for_proxy(&text);
     if let Some(problem) = manifests.refused.iter().flat_map(|refusal| &refusal.problems).next() {
         return Err(problem.to_string());
     }
     if let Some(problem) = manifests.ignored.iter().find_map(Ignored::policy_problem) {
         return Err(problem);
     }
-    let is_proxied = !http.is_empty() || !config_maps.is_empty() || !gateway.is_empty();
-    if let Some(unused) = manifests
-        .ignored
-        .iter()
-        .find(|ignored| ignored.pod.is_none() && !is_proxied && !ignored.is_used())
-    {
-        return Ok(Submitted { id, object: None, warnings: vec![unused.reason.clone()] });
+    if let Some(unused) = manifests.ignored.iter().find(|ignored| ignored.pod.is_none()) {
+        return Ok(Submitted { id, object: None, warnings: vec![unused.reason.to_string()] });
     }
     if text.len() > VALUE_LEN_MAX {
         let reason = format!("has {} bytes as JSON; the limit is {VALUE_LEN_MAX}", text.len());

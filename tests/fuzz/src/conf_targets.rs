@@ -57,7 +57,7 @@ pub fn manifests(input: &[u8]) {
     }
     let mut directory = Directory::new();
     let mut state = ClusterState::default();
-    let objects = found.accepted.len() + found.ignored.iter().filter(|one| one.is_used()).count();
+    let objects = found.accepted.len() + found.delegated.len();
     state.apply(directory.set_file("a.yaml", found));
     let listing = directory.listing(&state);
     assert!(listing.accepted.len() <= objects);

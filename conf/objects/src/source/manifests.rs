@@ -61,6 +61,7 @@ impl Directory {
         manifests.accepted.extend(kept);
         manifests.accepted.extend(closed);
         manifests.accepted.shrink_to_fit();
+        manifests.delegated.shrink_to_fit();
         manifests.ignored.shrink_to_fit();
         let new = File { manifests, ..File::default() };
         self.replace(file, Some(new))
@@ -244,10 +245,10 @@ impl Directory {
     fn egress_duplicates(&self) -> Vec<RefusedObject> {
         let (mut first, mut refused) = (BTreeMap::new(), Vec::new());
         let files = self.files.iter().filter(|(name, _)| self.egress.has(name));
-        for (file, ignored) in
-            files.flat_map(|(name, file)| file.manifests.ignored.iter().map(move |one| (name, one)))
+        for (file, ignored) in files
+            .flat_map(|(name, file)| file.manifests.delegated.iter().map(move |one| (name, one)))
         {
-            if ignored.is_used() && ignored.title.kind == EgressAddress::KIND {
+            if ignored.title.kind == EgressAddress::KIND {
                 let (other, at) = *first.entry(&ignored.title).or_insert((file, ignored.line));
                 let problem = duplicate(ignored.line, other, at);
                 refused.extend(
@@ -346,28 +347,24 @@ impl Directory {
                 last.reason.push_str(POLICY_WARNING);
             }
         }
+        for delegated in &file.manifests.delegated {
+            listing.accepted.push(AcceptedObject {
+                file: name.to_owned(),
+                line: delegated.line,
+                kind: delegated.title.kind.clone(),
+                namespace: delegated.title.namespace.clone(),
+                name: delegated.title.name.clone(),
+                notes: vec![delegated.note.to_owned()],
+            });
+        }
         for ignored in &file.manifests.ignored {
-            if ignored.is_used() {
-                let Title { kind, namespace, name: object } = ignored.title.clone();
-                let (file, line, notes) =
-                    (name.to_owned(), ignored.line, vec![ignored.reason.clone()]);
-                listing.accepted.push(AcceptedObject {
-                    file,
-                    line,
-                    kind,
-                    namespace,
-                    name: object,
-                    notes,
-                });
-                continue;
-            }
             listing.ignored.push(IgnoredObject {
                 file: name.to_owned(),
                 line: ignored.line,
                 kind: ignored.title.kind.clone(),
                 namespace: ignored.title.namespace.clone(),
                 name: ignored.title.name.clone(),
-                reason: ignored.reason.clone(),
+                reason: ignored.reason.to_string(),
             });
         }
         for (ix, found) in file.manifests.accepted.iter().enumerate() {
@@ -417,11 +414,10 @@ impl Directory {
     pub fn counts(&self, state: &ClusterState) -> Counts {
         let mut counts = Counts { files: self.own_files(), ..Counts::default() };
         for file in self.files.values() {
-            let Manifests { refused, ignored, accepted } = &file.manifests;
+            let Manifests { accepted, delegated, refused, ignored } = &file.manifests;
             counts.refused += refused.len() + usize::from(file.unreadable.is_some());
-            let used = ignored.iter().filter(|ignored| ignored.is_used()).count();
-            counts.ignored += ignored.len() - used;
-            counts.accepted += accepted.len() + used;
+            counts.ignored += ignored.len();
+            counts.accepted += accepted.len() + delegated.len();
         }
         let refused_later = self.definitions.values().map(|places| places.len() - 1).sum::<usize>()
             + self.egress_duplicates().len()

@@ -184,7 +184,8 @@ impl SharedDirectory {
         }
 
         let is_status = matches!(&manifests.ignored[..], [only] if only.title.kind == "Status");
-        let is_api_error = is_status && manifests.accepted.is_empty();
+        let is_api_error =
+            is_status && manifests.accepted.is_empty() && manifests.delegated.is_empty();
         is_api_error
             .then(|| no_objects("the file has an API server's error instead of its objects"))
     }

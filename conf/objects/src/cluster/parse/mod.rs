@@ -74,8 +74,10 @@ pub enum Origin {
 /// The result of parsing a manifest file.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Manifests {
-    /// Valid objects.
+    /// Valid objects of the cluster state.
     pub accepted: Vec<Accepted>,
+    /// Valid objects that the proxy or the cluster links read for themselves.
+    pub delegated: Vec<Delegated>,
     /// Invalid or unsupported objects.
     pub refused: Vec<Refused>,
     /// Objects of kinds that Weft does not use.
@@ -106,6 +108,17 @@ impl Accepted {
     }
 }
 
+/// A valid object that is not part of the cluster state.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Delegated {
+    /// The object's identity.
+    pub title: Title,
+    /// The object's first line.
+    pub line: usize,
+    /// The command that shows the object's status.
+    pub note: &'static str,
+}
+
 /// A rejected object or document.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Refused {
@@ -125,28 +138,55 @@ pub struct Ignored {
     /// The object's first line.
     pub line: usize,
     /// Why the object is ignored.
-    pub reason: String,
+    pub reason: IgnoreReason,
     /// For a workload, a pod built from its template, without an address. Used for offline queries.
     pub pod: Option<Arc<Pod>>,
     /// Whether it is another product's policy, without which its targets would be open.
     pub restricts_access: bool,
 }
 
-/// The reason with which the daemon ignores a valid object of the proxy.
+/// The note for a valid object of the proxy.
 const FOR_PROXY: &str = "served by `weft ingress serve`; see `weft ingress check`";
 
-/// The reason for a valid EgressAddress, which the daemon uses although it is not an [`Object`].
+/// The note for a valid EgressAddress.
 const FOR_EGRESS: &str = "see `weft status` for the node that holds the address";
 
-/// The same for a ServiceExport.
+/// The note for a valid ServiceExport.
 const FOR_LINKS: &str = "see `weft link services`";
 
-const FOREIGN_POLICY: &str = "not enforced: this policy belongs to another Gateway implementation";
+/// Why an object is ignored.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum IgnoreReason {
+    /// A ConfigMap outside the proxy.
+    ConfigMap,
+    /// A workload, such as a Deployment.
+    Workload,
+    /// The access control of another network plugin or of a service mesh.
+    NetworkPolicy,
+    /// Another implementation's policy for a Gateway or a route.
+    GatewayPolicy,
+    /// Any other kind.
+    Unsupported,
+}
+
+impl fmt::Display for IgnoreReason {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::ConfigMap => "only `weft ingress serve` reads ConfigMaps",
+            Self::Workload => "Weft does not create pods; the container runtime attaches them",
+            Self::NetworkPolicy => "not enforced: this policy belongs to another network plugin",
+            Self::GatewayPolicy => {
+                "not enforced: this policy belongs to another Gateway implementation"
+            }
+            Self::Unsupported => "not a networking kind that Weft supports",
+        })
+    }
+}
 
 impl Ignored {
     /// Whether it is another implementation's policy for a Gateway or a route.
     pub fn is_gateway_policy(&self) -> bool {
-        self.reason == FOREIGN_POLICY
+        self.reason == IgnoreReason::GatewayPolicy
     }
 
     /// Describes a policy that [restricts access](Self::restricts_access), and what to do about it.
@@ -158,11 +198,6 @@ impl Ignored {
         let title = &self.title;
         self.restricts_access
             .then(|| format!("{title} is for another {product}, and is not enforced. {remedy}"))
-    }
-
-    /// Whether the object is valid and used after all, by the Ingress proxy or by a feature of the daemon.
-    pub fn is_used(&self) -> bool {
-        [FOR_PROXY, FOR_EGRESS, FOR_LINKS].contains(&self.reason.as_str())
     }
 }
 
@@ -335,7 +370,7 @@ impl Parser {
         }
         if (group, kind) == (ServiceExport::GROUP, ServiceExport::KIND) {
             let read = export::read(node, Origin::File).map(|export| self.exports.push(export));
-            return self.record_beside_objects(
+            return self.record_delegated(
                 title,
                 node.line,
                 FOR_LINKS,
@@ -352,12 +387,7 @@ impl Parser {
             let restricts_access = is_network_policy(group, kind)
                 || (gateway::is_policy(kind, node) && !protections.is_empty());
             self.protections.extend(protections);
-            let reason = if gateway::is_policy(kind, node) {
-                FOREIGN_POLICY
-            } else {
-                why_ignored(group, kind)
-            }
-            .to_owned();
+            let reason = why_ignored(group, kind, node);
             let ignored = Ignored { title, line: node.line, reason, pod, restricts_access };
             return self.manifests.ignored.push(ignored);
         };
@@ -470,7 +500,7 @@ impl Parser {
     fn read_egress(&mut self, node: &Node, mistake: Option<FieldProblem>) {
         let declared = egress::read(node, Origin::File, mistake);
         let title = Title { namespace: String::new(), ..title_of(node, EgressAddress::KIND) };
-        self.record_beside_objects(title, node.line, FOR_EGRESS, declared.problems.clone());
+        self.record_delegated(title, node.line, FOR_EGRESS, declared.problems.clone());
         self.egress.push(declared);
     }
 
@@ -486,21 +516,19 @@ impl Parser {
     }
 
     fn record_for_proxy(&mut self, title: Title, line: usize, problems: Vec<FieldProblem>) {
-        self.record_beside_objects(title, line, FOR_PROXY, problems);
+        self.record_delegated(title, line, FOR_PROXY, problems);
     }
 
-    /// Records a kind that is not an [`Object`] as rejected if it has errors, and otherwise as ignored.
-    fn record_beside_objects(
+    /// Records a kind that is not an [`Object`], or its rejection if it has errors.
+    fn record_delegated(
         &mut self,
         title: Title,
         line: usize,
-        reason: &str,
+        note: &'static str,
         problems: Vec<FieldProblem>,
     ) {
         if problems.is_empty() {
-            let reason = reason.to_owned();
-            let ignored = Ignored { title, line, reason, pod: None, restricts_access: false };
-            self.manifests.ignored.push(ignored);
+            self.manifests.delegated.push(Delegated { title, line, note });
         } else {
             self.manifests.refused.push(Refused { title, problems, closed: None });
         }
@@ -775,16 +803,12 @@ fn is_network_policy(group: &str, kind: &str) -> bool {
         )
 }
 
-/// Explains why a kind is ignored.
-fn why_ignored(group: &str, kind: &str) -> &'static str {
+fn why_ignored(group: &str, kind: &str, node: &Node) -> IgnoreReason {
     match (group, kind) {
-        ("", config_map::KIND) => "only `weft ingress serve` reads ConfigMaps",
-        _ if is_workload(group, kind) => {
-            "Weft does not create pods; the container runtime attaches them"
-        }
-        _ if is_network_policy(group, kind) => {
-            "not enforced: this policy belongs to another network plugin"
-        }
-        _ => "not a networking kind that Weft supports",
+        _ if gateway::is_policy(kind, node) => IgnoreReason::GatewayPolicy,
+        ("", config_map::KIND) => IgnoreReason::ConfigMap,
+        _ if is_workload(group, kind) => IgnoreReason::Workload,
+        _ if is_network_policy(group, kind) => IgnoreReason::NetworkPolicy,
+        _ => IgnoreReason::Unsupported,
     }
 }

@@ -467,9 +467,12 @@ spec: {}
             "1: Deployment prod/web: Weft does not create pods; the container runtime attaches \
              them",
             "5: Service default/web: not a networking kind that Weft supports",
-            "9: HTTPRoute default/web: served by `weft ingress serve`; see `weft ingress check`",
         ]
     );
+
+    let [route] = &manifests.delegated[..] else { panic!("{manifests:?}") };
+    assert_eq!((route.line, route.title.to_string().as_str()), (9, "HTTPRoute default/web"));
+    assert_eq!(route.note, "served by `weft ingress serve`; see `weft ingress check`");
 }
 
 #[test]
@@ -572,7 +575,8 @@ fn similar_kinds_of_other_groups_are_ignored() {
     ] {
         let text = format!("apiVersion: {version}\nkind: {kind}\nmetadata: {{name: a}}\n");
         let manifests = parse_for_proxy(&text).0;
-        assert_eq!((manifests.refused.len(), manifests.ignored.len()), (0, 1), "{text}");
+        let valid = manifests.ignored.len() + manifests.delegated.len();
+        assert_eq!((manifests.refused.len(), valid), (0, 1), "{text}");
     }
 }
 
