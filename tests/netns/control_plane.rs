@@ -15,7 +15,7 @@ use std::sync::mpsc::{self, RecvTimeoutError, Sender};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-use conf::cluster::{ClusterState, EgressAddress, ServiceConfig, ServiceView};
+use conf::cluster::{ClusterState, ServiceConfig, ServiceView};
 use conf::source::kubernetes::resource::WATCHED;
 use serde_json::{Value, json};
 use tempfile::TempDir;
@@ -240,10 +240,7 @@ impl Work {
         let mut objects = BTreeMap::new();
         let mut add = |object: Value| {
             let kind = object["kind"].as_str()?;
-            let plural = match WATCHED.iter().find(|resource| resource.kind.as_str() == kind) {
-                Some(resource) => resource.plural,
-                None => (kind == EgressAddress::KIND).then_some(EgressAddress::PLURAL)?,
-            };
+            let plural = WATCHED.iter().find(|resource| resource.kind.as_str() == kind)?.plural;
             let text = |field: &str| object["metadata"][field].as_str().unwrap_or_default();
             let key = (plural.to_owned(), text("namespace").into(), text("name").into());
             objects.insert(key, object);
@@ -285,7 +282,7 @@ impl Work {
                 if object.is_null() {
                     continue;
                 }
-                let is_of_cluster = ["Node", "Namespace", EgressAddress::KIND]
+                let is_of_cluster = ["Node", "Namespace", "EgressAddress"]
                     .iter()
                     .any(|kind| object["kind"] == **kind)
                     || object["kind"].as_str()?.ends_with("NetworkPolicy")

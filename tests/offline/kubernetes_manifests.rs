@@ -206,9 +206,8 @@ fn rbac_grants_only_watched_resources() {
         let rules = granted.iter().filter(|rule| rule.verb == verb);
         rules.map(|rule| (rule.group.clone(), rule.resource.clone())).collect()
     };
-    let mut watched: BTreeSet<(String, String)> =
+    let watched: BTreeSet<(String, String)> =
         WATCHED.iter().map(|it| (it.group().to_owned(), it.plural.to_owned())).collect();
-    watched.insert(("weft.io".to_owned(), conf::cluster::EgressAddress::PLURAL.to_owned()));
     assert_eq!(read("list"), watched);
     assert_eq!(read("watch"), watched);
     assert!(granted.iter().all(|rule| rule.resource != "secrets" && rule.verb != "delete"));

@@ -165,6 +165,15 @@ fn written(plural: &str, number: u32, variant: u32) -> Value {
                 }]
             }
         }),
+        "egressaddresses" => json!({
+            "apiVersion": "weft.io/v1alpha1", "kind": "EgressAddress",
+            // The server sets this time.
+            "metadata": {"name": name, "creationTimestamp": "2026-05-04T03:02:01Z"},
+            "spec": {
+                "addresses": [format!("192.0.2.{}", 100 + number)],
+                "namespaceSelector": {"matchLabels": labels}
+            }
+        }),
         // A cluster has one.
         "baselineadminnetworkpolicies" => json!({
             "apiVersion": "policy.networking.k8s.io/v1alpha1", "kind": "BaselineAdminNetworkPolicy",
@@ -452,7 +461,7 @@ fn a_slow_reader_gets_all_kinds_in_one_update() {
         // A kind is watched after its list has been queued.
         let deadline = Instant::now() + SETTLE_MAX;
         while store.requests().iter().filter(|request| request.verb == "watch").count()
-            <= WATCHED.len()
+            < WATCHED.len()
         {
             assert!(Instant::now() < deadline, "{:?}", store.requests());
             tokio::time::sleep(Duration::from_millis(10)).await;
@@ -589,8 +598,8 @@ fn policy_crd_installed_after_startup_is_read() {
         store.set_absent(&[]);
         store.set("clusternetworkpolicies", &written("clusternetworkpolicies", 0, 0));
         reader.until("it is read", |reader| reader.state.cluster_policies().count() == 1).await;
-        // The EgressAddresses are listed once, and the new kind twice.
-        assert_eq!(lists(&store), WATCHED.len() + 2);
+        // The new kind is listed twice.
+        assert_eq!(lists(&store), WATCHED.len() + 1);
     });
 }
 

@@ -198,11 +198,10 @@ mod tests {
             pod("late", 4),
             object.into(),
         ];
-        let file = tempfile::NamedTempFile::new().unwrap();
-        #[expect(clippy::disallowed_methods, reason = "only a file can declare an EgressAddress")]
-        std::fs::write(&file, text.join("\n---\n")).unwrap();
         let config = ServiceConfig { authority: Authority::Kubernetes, ..ServiceConfig::default() };
-        let (_, state) = conf::source::load(file.path(), config).unwrap();
+        let mut state = ClusterState::new(config);
+        let accepted = conf::cluster::parse::parse(&text.join("\n---\n")).accepted;
+        state.apply(accepted.into_iter().map(|found| conf::cluster::Change::Set(found.object)));
 
         let set = |lasts: &[u8]| {
             BTreeSet::from_iter(lasts.iter().map(|last| IpAddr::from([10, 244, 0, *last])))

@@ -7,9 +7,7 @@ use api::applied::{ApplyRequest, ObjectId};
 use conf::cluster::gateway::Kind;
 use conf::cluster::parse::probe::probes;
 use conf::cluster::parse::{Ignored, ProxyObjects, documents, parse, parse_for_proxy};
-use conf::cluster::{
-    Change, ClusterState, EgressAddress, Object, ObjectKind, ServiceExport, ServiceView,
-};
+use conf::cluster::{Change, ClusterState, Object, ObjectKind, ServiceExport, ServiceView};
 use overlay::entries::VALUE_LEN_MAX;
 use serde_json::{Value, json};
 
@@ -31,10 +29,7 @@ pub struct Submitted {
 
 pub fn is_namespaced(kind: &str) -> bool {
     let known = ObjectKind::ALL.into_iter().find(|known| known.as_str() == kind);
-    known.map_or(
-        !matches!(kind, "IngressClass" | "GatewayClass" | EgressAddress::KIND),
-        ObjectKind::is_namespaced,
-    )
+    known.map_or(!matches!(kind, "IngressClass" | "GatewayClass"), ObjectKind::is_namespaced)
 }
 
 /// Returns the identity of an object. `namespace` is the default, which it must not contradict.
@@ -124,7 +119,8 @@ pub fn record_age(object: &mut Value, before: &Value, now: Option<jiff::Timestam
     let metadata = [before, object].map(|version| &version["metadata"]["creationTimestamp"]);
     let known = metadata.into_iter().find(|time| !time.is_null()).cloned();
     if object["kind"].as_str().is_some_and(|kind| {
-        [EgressAddress::KIND, ServiceExport::KIND].contains(&kind) || Kind::named(kind).is_some()
+        [ObjectKind::EgressAddress.as_str(), ServiceExport::KIND].contains(&kind)
+            || Kind::named(kind).is_some()
     }) && let Some(time) = known.or_else(|| Some(format!("{:.3}", now?).into()))
     {
         object["metadata"]["creationTimestamp"] = time;

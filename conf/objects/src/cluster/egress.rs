@@ -28,13 +28,6 @@ pub struct EgressAddress {
 }
 
 impl EgressAddress {
-    /// The manifest's `kind` value.
-    pub const KIND: &str = "EgressAddress";
-    /// The manifest's `apiVersion` value.
-    pub const API_VERSION: &str = "weft.io/v1alpha1";
-    /// The name in API paths and RBAC rules.
-    pub const PLURAL: &str = "egressaddresses";
-
     /// Returns the object that drops the external traffic of all pods.
     pub fn substitute(name: Arc<str>) -> Self {
         Self {
@@ -69,7 +62,7 @@ impl EgressAddress {
     }
 
     /// The order in which overlapping objects apply: the oldest first, and then by name.
-    pub(super) fn precedence(&self) -> impl Ord {
-        (self.created.is_none(), &self.created, &self.name)
+    pub(super) fn precedence(&self) -> (bool, Option<&str>, &str) {
+        (self.created.is_none(), self.created.as_deref(), &self.name)
     }
 }

@@ -10,6 +10,7 @@ use std::sync::Arc;
 use ipnetwork::IpNetwork;
 use serde::{Deserialize, Serialize};
 
+use super::egress::EgressAddress;
 use super::labels::Labels;
 use super::policy::{ClusterPolicy, NetworkPolicy};
 
@@ -38,11 +39,13 @@ pub enum ObjectKind {
     AdminNetworkPolicy,
     /// policy.networking.k8s.io/v1alpha1 BaselineAdminNetworkPolicy.
     BaselineAdminNetworkPolicy,
+    /// weft.io/v1alpha1 EgressAddress.
+    EgressAddress,
 }
 
 impl ObjectKind {
     /// All kinds.
-    pub const ALL: [Self; 11] = [
+    pub const ALL: [Self; 12] = [
         Self::Namespace,
         Self::Node,
         Self::ServiceCidr,
@@ -54,6 +57,7 @@ impl ObjectKind {
         Self::ClusterNetworkPolicy,
         Self::AdminNetworkPolicy,
         Self::BaselineAdminNetworkPolicy,
+        Self::EgressAddress,
     ];
 
     /// Returns the manifest's `kind` value.
@@ -70,6 +74,7 @@ impl ObjectKind {
             Self::ClusterNetworkPolicy => "ClusterNetworkPolicy",
             Self::AdminNetworkPolicy => "AdminNetworkPolicy",
             Self::BaselineAdminNetworkPolicy => "BaselineAdminNetworkPolicy",
+            Self::EgressAddress => "EgressAddress",
         }
     }
 
@@ -83,6 +88,7 @@ impl ObjectKind {
             Self::AdminNetworkPolicy | Self::BaselineAdminNetworkPolicy => {
                 "policy.networking.k8s.io/v1alpha1"
             }
+            Self::EgressAddress => "weft.io/v1alpha1",
         }
     }
 
@@ -97,6 +103,17 @@ impl ObjectKind {
         )
     }
 
+    /// Whether a rejected object of an API server keeps its previous version, or else gets a substitute.
+    pub fn fails_closed(self) -> bool {
+        self.is_policy() || self == Self::EgressAddress
+    }
+
+    /// Whether the snapshot of an API server's objects has this kind. Secrets are never stored, and
+    /// `egress.json` has the EgressAddresses, which do not expire.
+    pub fn is_in_snapshot(self) -> bool {
+        !matches!(self, Self::Secret | Self::EgressAddress)
+    }
+
     /// Whether objects of this kind live in a namespace.
     pub fn is_namespaced(self) -> bool {
         match self {
@@ -105,7 +122,8 @@ impl ObjectKind {
             | Self::ServiceCidr
             | Self::ClusterNetworkPolicy
             | Self::AdminNetworkPolicy
-            | Self::BaselineAdminNetworkPolicy => false,
+            | Self::BaselineAdminNetworkPolicy
+            | Self::EgressAddress => false,
             Self::Pod
             | Self::Service
             | Self::EndpointSlice
@@ -183,6 +201,9 @@ pub enum Object {
     NetworkPolicy(Arc<NetworkPolicy>),
     /// Any of the policy.networking.k8s.io policy kinds.
     ClusterPolicy(Arc<ClusterPolicy>),
+    /// weft.io/v1alpha1 EgressAddress. Not [in the snapshot](ObjectKind::is_in_snapshot).
+    #[serde(skip)]
+    EgressAddress(Arc<EgressAddress>),
 }
 
 impl Object {
@@ -200,6 +221,9 @@ impl Object {
             Self::Secret(o) => (ObjectKind::Secret, o.id.clone()),
             Self::NetworkPolicy(o) => (ObjectKind::NetworkPolicy, o.id.clone()),
             Self::ClusterPolicy(o) => (o.kind, ObjectName::new("", Arc::clone(&o.name))),
+            Self::EgressAddress(o) => {
+                (ObjectKind::EgressAddress, ObjectName::new("", Arc::clone(&o.name)))
+            }
         };
         ObjectKey { kind, id }
     }

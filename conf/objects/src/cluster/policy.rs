@@ -95,15 +95,16 @@ impl ClusterPolicy {
 pub(crate) const UNKNOWN_NAMESPACE: &str = " (unknown namespace)";
 
 impl Object {
-    /// Whether this is a fail-closed substitute for a rejected policy.
+    /// Whether this is a fail-closed substitute for a rejected object.
     pub fn is_closed(&self) -> bool {
         matches!(self, Self::NetworkPolicy(policy) if policy.is_closed)
             || matches!(self, Self::ClusterPolicy(policy) if policy.is_closed)
+            || matches!(self, Self::EgressAddress(egress) if egress.is_substitute())
     }
 
-    /// Describes what a fail-closed substitute denies. Returns `None` for other objects.
+    /// Describes what the substitute for a policy denies. Returns `None` for other objects.
     pub fn shuts(&self) -> Option<String> {
-        if !self.is_closed() {
+        if !self.is_closed() || !self.key().kind.is_policy() {
             return None;
         }
         let what = if let Self::NetworkPolicy(policy) = self {

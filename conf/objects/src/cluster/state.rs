@@ -305,12 +305,6 @@ impl ClusterState {
         self.allocations.set_broadcasts(addresses);
     }
 
-    /// Replaces the EgressAddresses, which no [`Change`] carries. Returns whether they differ.
-    pub fn set_egress_addresses(&mut self, mut all: Vec<EgressAddress>) -> bool {
-        all.sort_by(|one, other| one.precedence().cmp(&other.precedence()));
-        std::mem::replace(&mut self.egress_addresses, all) != self.egress_addresses
-    }
-
     fn apply_change(&mut self, change: Change, work: &mut Work) {
         match change {
             Change::Set(Object::Namespace(namespace)) => {
@@ -366,6 +360,7 @@ impl ClusterState {
                     work.delta.policies.insert(ObjectKey { kind, id });
                 }
             }
+            Change::Set(Object::EgressAddress(egress)) => self.set_egress_address(egress),
             Change::Remove(ObjectKey { kind, id }) => self.remove(kind, id, work),
             Change::SetPod(fact) if fact.id.namespace.is_empty() => {
                 self.unnamed.set(fact, &mut work.delta);
@@ -434,6 +429,7 @@ impl ClusterState {
                     work.delta.policies.insert(ObjectKey { kind, id });
                 }
             }
+            ObjectKind::EgressAddress => self.egress_addresses.retain(|old| old.name != id.name),
             ObjectKind::ClusterNetworkPolicy
             | ObjectKind::AdminNetworkPolicy
             | ObjectKind::BaselineAdminNetworkPolicy => {
@@ -442,6 +438,14 @@ impl ClusterState {
                 }
             }
         }
+    }
+
+    fn set_egress_address(&mut self, egress: Arc<EgressAddress>) {
+        let all = &mut self.egress_addresses;
+        all.retain(|old| old.name != egress.name);
+
+        let ix = all.partition_point(|other| other.precedence() < egress.precedence());
+        all.insert(ix, Arc::unwrap_or_clone(egress));
     }
 
     fn set_service(&mut self, service: &Arc<Service>, work: &mut Work) {

@@ -9,13 +9,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use super::egress::EgressFiles;
 pub use super::listing::{AcceptedObject, Counts, IgnoredObject, Listing, RefusedObject};
-use crate::cluster::parse::egress::Declared;
 use crate::cluster::parse::probe::ProbeRule;
 use crate::cluster::parse::{Accepted, FieldProblem, Ignored, Manifests, Refused, Title, mirror};
-use crate::cluster::{Change, ClusterState, ObjectKey, ObjectKind, ObjectName, Pod, ServiceView};
-use crate::cluster::{EgressAddress, ServiceExport};
+use crate::cluster::{
+    Change, ClusterState, ObjectKey, ObjectKind, ObjectName, Pod, ServiceExport, ServiceView,
+};
 use crate::suggest::nearest;
 
 /// The prefix of the names under which applied objects appear as files. It sorts last, so the
@@ -34,7 +33,6 @@ pub struct Directory {
     is_missing: bool,
     /// By file.
     probes: BTreeMap<String, Vec<ProbeRule>>,
-    egress: EgressFiles,
     exports: BTreeMap<String, Vec<ServiceExport>>,
 }
 
@@ -75,7 +73,6 @@ impl Directory {
     /// Removes a file and its objects.
     pub fn remove_file(&mut self, file: &str) -> Vec<Change> {
         self.probes.remove(file);
-        self.egress.remove(file);
         self.exports.remove(file);
         self.replace(file, None)
     }
@@ -164,9 +161,7 @@ impl Directory {
     /// Whether a file has any object that is in use.
     pub(super) fn has_objects(&self, file: &str) -> bool {
         let has_accepted = |known: &File| !known.manifests.accepted.is_empty();
-        self.files.get(file).is_some_and(has_accepted)
-            || self.egress.has(file)
-            || self.exports.contains_key(file)
+        self.files.get(file).is_some_and(has_accepted) || self.exports.contains_key(file)
     }
 
     fn own_files(&self) -> usize {
@@ -204,14 +199,8 @@ impl Directory {
         }
     }
 
-    /// Records the EgressAddresses of a file. Call this after [`Directory::set_file`].
-    pub(super) fn set_egress_addresses(&mut self, file: &str, declared: Vec<Declared>) {
-        let mut refused = self.files.get(file).into_iter().flat_map(|file| &file.manifests.refused);
-        let has_unidentified = refused.any(is_unknown);
-        self.egress.set(file, declared, has_unidentified);
-    }
-
-    /// Records the ServiceExports of a file, in the same way. A rejected one keeps its previous version.
+    /// Records the ServiceExports of a file. Call this after [`Directory::set_file`]. A rejected one keeps
+    /// its previous version.
     pub(super) fn set_service_exports(&mut self, file: &str, mut exports: Vec<ServiceExport>) {
         let refused = self.files.get(file).map_or(&[][..], |file| &file.manifests.refused);
         let is_rejected = |old: &ServiceExport| {
@@ -234,30 +223,6 @@ impl Directory {
             .rev()
             .map(|export| (export.id.clone(), export.clone()))
             .collect()
-    }
-
-    /// Returns the active EgressAddresses, including the substitutes for rejected ones.
-    pub fn egress_addresses(&self) -> Vec<EgressAddress> {
-        self.egress.active()
-    }
-
-    /// Returns the errors of the EgressAddresses that repeat the name of an earlier one.
-    fn egress_duplicates(&self) -> Vec<RefusedObject> {
-        let (mut first, mut refused) = (BTreeMap::new(), Vec::new());
-        let files = self.files.iter().filter(|(name, _)| self.egress.has(name));
-        for (file, ignored) in files
-            .flat_map(|(name, file)| file.manifests.delegated.iter().map(move |one| (name, one)))
-        {
-            if ignored.title.kind == EgressAddress::KIND {
-                let (other, at) = *first.entry(&ignored.title).or_insert((file, ignored.line));
-                let problem = duplicate(ignored.line, other, at);
-                refused.extend(
-                    ((other, at) != (file, ignored.line))
-                        .then(|| RefusedObject::new(file, &ignored.title, &problem)),
-                );
-            }
-        }
-        refused
     }
 
     /// Returns the pod templates of all workloads.
@@ -321,10 +286,6 @@ impl Directory {
         for (name, file) in &self.files {
             self.list_file(name, file, state, &mut listing);
         }
-        for refused in self.egress_duplicates() {
-            listing.accepted.retain(|one| (&one.file, one.line) != (&refused.file, refused.line));
-            listing.refused.push(refused);
-        }
         listing
     }
 
@@ -380,9 +341,11 @@ impl Directory {
                 listing.refused.push(RefusedObject::new(name, &title, &problem));
                 continue;
             }
-            if let Some(reason) = found.object.shuts() {
-                let problem = FieldProblem { line: found.line, field: String::new(), reason };
-                listing.refused.push(RefusedObject::new(name, &title, &problem));
+            if found.object.is_closed() {
+                if let Some(reason) = found.object.shuts() {
+                    let problem = FieldProblem { line: found.line, field: String::new(), reason };
+                    listing.refused.push(RefusedObject::new(name, &title, &problem));
+                }
                 continue;
             }
             let view = service_view(state, &key);
@@ -399,13 +362,14 @@ impl Directory {
             let notes = found.notes.iter().map(ToString::to_string);
             let problems = view.into_iter().flat_map(|view| &view.problems);
             let problems = problems.map(|found| note(&found.field, &found.reason));
+            let hint = (key.kind == ObjectKind::EgressAddress).then(|| EGRESS_HINT.to_owned());
             listing.accepted.push(AcceptedObject {
                 file: name.to_owned(),
                 line: found.line,
                 kind: title.kind,
                 namespace: title.namespace,
                 name: title.name,
-                notes: notes.chain(problems).collect(),
+                notes: notes.chain(problems).chain(hint).collect(),
             });
         }
     }
@@ -420,7 +384,6 @@ impl Directory {
             counts.accepted += accepted.len() + delegated.len();
         }
         let refused_later = self.definitions.values().map(|places| places.len() - 1).sum::<usize>()
-            + self.egress_duplicates().len()
             + state.services().filter(|view| view.refused.is_some()).count();
         counts.accepted = counts.accepted.saturating_sub(refused_later);
         counts.refused += refused_later;
@@ -439,6 +402,9 @@ impl Directory {
         counts
     }
 }
+
+/// The note for an active EgressAddress.
+const EGRESS_HINT: &str = "see `weft status` for the node that holds the address";
 
 /// Appended to the error for an unidentifiable document that has no earlier version.
 const POLICY_WARNING: &str = "; any policies in it are not enforced";

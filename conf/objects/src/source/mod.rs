@@ -1,7 +1,6 @@
 //! Object sources: a manifest directory or a Kubernetes API server. Both are watched and produce
 //! the same kind of changes.
 
-mod egress;
 pub mod history;
 #[cfg(feature = "kube")]
 pub mod kubernetes;
@@ -18,9 +17,8 @@ pub use watch::{SharedDirectory, Update, Watcher};
 
 use self::manifests::{Counts, RefusedObject};
 use crate::cluster::holding::{Edit, Holding};
-use crate::cluster::parse::egress::declared;
 use crate::cluster::parse::{Workload, Workloads, parse_with_workloads};
-use crate::cluster::{ClusterState, EgressAddress, ServiceConfig};
+use crate::cluster::{ClusterState, ServiceConfig};
 use scan::{Found, Scanner};
 
 /// Removes the records of allocations from the files of applied objects, and returns them.
@@ -79,7 +77,6 @@ pub fn load_into(
             Found::Text { file, text } => {
                 let (manifests, more) = parse_with_workloads(&text);
                 changes.extend(directory.set_file(&file, manifests));
-                directory.set_egress_addresses(&file, declared(&text));
                 workloads.merge(more);
             }
             Found::Unreadable { file, reason } => directory.set_unreadable(&file, reason),
@@ -87,7 +84,6 @@ pub fn load_into(
         }
     }
     state.apply(changes);
-    state.set_egress_addresses(directory.egress_addresses());
     Ok((directory, state, workloads.without_pods()))
 }
 
@@ -116,15 +112,6 @@ impl Objects {
             Self::Manifests(directory) => directory.lock().counts(state),
             #[cfg(feature = "kube")]
             Self::Kubernetes(objects) => objects.counts(state),
-        }
-    }
-
-    /// Returns the active EgressAddresses, or `None` until an API server has listed them.
-    pub fn egress_addresses(&self) -> Option<Vec<EgressAddress>> {
-        match self {
-            Self::Manifests(directory) => Some(directory.lock().egress_addresses()),
-            #[cfg(feature = "kube")]
-            Self::Kubernetes(objects) => objects.egress().active(),
         }
     }
 

@@ -9,7 +9,6 @@ use super::manifests::Directory;
 use super::scan::Found;
 use super::scan_loop::{Scan, ScanLoop, ScanThread};
 use crate::cluster::Change;
-use crate::cluster::parse::egress::declared;
 use crate::cluster::parse::export::exports;
 use crate::cluster::parse::probe::probes;
 use crate::cluster::parse::{FieldProblem, Manifests, Refused, Title, parse};
@@ -152,15 +151,14 @@ impl SharedDirectory {
             match found {
                 Found::Text { file, text } => {
                     // Parse outside the lock, since a large file takes a while.
-                    let (mut manifests, probes, egress, hash) =
-                        (parse(&file, &text), probes(&text), declared(&text), fnv(&text));
+                    let (mut manifests, probes, hash) =
+                        (parse(&file, &text), probes(&text), fnv(&text));
                     let exports = exports(&text);
                     let damage = self.damage(&text, &manifests);
                     let mut directory = self.lock();
                     manifests.refused.extend(damage.filter(|_| directory.has_objects(&file)));
                     update.changes.extend(directory.set_file(&file, manifests));
                     directory.set_text(&file, probes, hash);
-                    directory.set_egress_addresses(&file, egress);
                     directory.set_service_exports(&file, exports);
                     update.files += 1;
                 }

@@ -84,7 +84,7 @@ impl ClusterView {
     pub(in crate::control) fn update_kubernetes(&mut self, cx: &mut Context, update: Update) {
         self.source.needs_scan |= !update.changes.is_empty();
         self.apply(cx, update.changes);
-        self.source.needs_scan |= self.load_egress_addresses(cx, None);
+        self.report_egress_denial(cx);
         let Some(health) = self.api_health() else { return };
         self.compiled.reserve_api_server(&self.shared.read(), &health.server);
         let was_remembered = health.complete && self.source.snapshot_unix_s.take().is_some();
@@ -126,7 +126,8 @@ impl ClusterView {
             | Object::EndpointSlice(_)
             | Object::Secret(_)
             | Object::NetworkPolicy(_)
-            | Object::ClusterPolicy(_) => true,
+            | Object::ClusterPolicy(_)
+            | Object::EgressAddress(_) => true,
         });
         let count = remembered.len();
         let changes = objects.restore(remembered);
@@ -137,22 +138,24 @@ impl ClusterView {
         self.report_api_health(cx, &objects.health());
     }
 
-    /// Applies the source's EgressAddresses or, until it has listed them, the `saved` ones. Returns whether
-    /// they have changed.
-    pub(in crate::control) fn load_egress_addresses(
+    /// Applies the previous run's EgressAddresses, which stay active until the API server lists them.
+    pub(in crate::control) fn restore_egress_addresses(
         &self,
         cx: &mut Context,
-        saved: Option<Vec<EgressAddress>>,
-    ) -> bool {
-        if let Some(source::Objects::Kubernetes(objects)) = &self.source.objects {
-            let problem = objects.egress_denial().map(|why| {
-                format!("changes to EgressAddresses are not seen: {why}. Apply this release's manifests, which permit reading them")
-            });
-            cx.diagnostics.set_problem(Subject::EgressObjects, problem);
-        }
-        let all =
-            self.source.objects.as_ref().and_then(source::Objects::egress_addresses).or(saved);
-        all.is_some_and(|all| self.shared.write().set_egress_addresses(all))
+        saved: &[EgressAddress],
+    ) {
+        let Some(source::Objects::Kubernetes(objects)) = &self.source.objects else { return };
+        let saved = saved.iter().map(|egress| Object::EgressAddress(egress.clone().into()));
+        let changes = objects.restore(saved.collect());
+        cx.dirty.objects.merge(self.shared.write().apply(changes));
+    }
+
+    fn report_egress_denial(&self, cx: &mut Context) {
+        let Some(source::Objects::Kubernetes(objects)) = &self.source.objects else { return };
+        let problem = objects.egress_denial().map(|why| {
+            format!("changes to EgressAddresses are not seen: {why}. Apply this release's manifests, which permit reading them")
+        });
+        cx.diagnostics.set_problem(Subject::EgressObjects, problem);
     }
 
     /// Drops the snapshot's entry for a newly attached pod. It may have different labels than its
@@ -299,7 +302,6 @@ impl ClusterView {
     fn apply_update(&mut self, cx: &mut Context, update: Update) {
         let changes = update.changes.len();
         self.apply(cx, update.changes);
-        self.load_egress_addresses(cx, None);
         cx.dirty.manifests = true;
         if self.source.is_whole && !self.source.awaits_applied && !self.shared.is_synced() {
             self.shared.set_synced();

@@ -56,9 +56,7 @@ impl Egress<'_> {
             Saved::closed()
         });
         self.cx.stored.egress_claims.clone_from(&saved.claims);
-        if self.cx.config.objects.source == ObjectSource::Kubernetes {
-            self.cluster.load_egress_addresses(self.cx, Some(saved.objects.clone()));
-        }
+        self.cluster.restore_egress_addresses(self.cx, &saved.objects);
         self.state.saved = saved;
     }
 

@@ -212,8 +212,6 @@ impl Daemon {
             self.directory.set_files(found, |name, _| published.files[name].parsed.clone());
         self.change(update.changes);
 
-        let egress = self.directory.lock().egress_addresses();
-        self.state.set_egress_addresses(egress);
         let clusters = link::cluster_set(published.links.values().next());
         if *self.state.cluster_set() != clusters {
             self.delta.merge(self.state.set_cluster_set(clusters));

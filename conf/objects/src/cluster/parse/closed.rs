@@ -26,7 +26,7 @@ use super::policy::{EGRESS, INGRESS, policy_type, selector};
 use super::reader::{Fields, Item, Report};
 use super::tree::{Entry, Node, Value};
 use super::{Accepted, Origin};
-use super::{plain, pod};
+use super::{egress, plain, pod};
 use crate::cluster::labels::LabelSelector;
 use crate::cluster::names;
 use crate::cluster::object::{Object, ObjectKind, ObjectName};
@@ -36,10 +36,14 @@ use crate::cluster::policy::{
 };
 use crate::suggest::nearest;
 
-/// Builds the substitute for a rejected object. Returns `None` if policies do not depend on it.
+/// Builds the substitute for a rejected object. Returns `None` if no protection depends on it.
 pub(super) fn closed(kind: ObjectKind, node: &Node, origin: Origin) -> Option<Accepted> {
     if kind == ObjectKind::Pod && origin == Origin::File {
         return pod(node);
+    }
+    if kind == ObjectKind::EgressAddress {
+        let object = Object::EgressAddress(Arc::new(egress::substitute(node, origin)));
+        return Some(substitute(object, node));
     }
     // An API server accepts no invalid label.
     let is_namespace_file = kind == ObjectKind::Namespace && origin == Origin::File;
@@ -62,8 +66,11 @@ pub(super) fn closed(kind: ObjectKind, node: &Node, origin: Origin) -> Option<Ac
     } else {
         Object::ClusterPolicy(Arc::new(cluster_policy(kind, id.name, &mut fields)?))
     };
-    let (notes, places) = (Vec::new(), Box::default());
-    Some(Accepted { object, line: node.line, notes, is_kept: true, places })
+    Some(substitute(object, node))
+}
+
+fn substitute(object: Object, node: &Node) -> Accepted {
+    Accepted { object, line: node.line, notes: Vec::new(), is_kept: true, places: Box::default() }
 }
 
 fn pod(node: &Node) -> Option<Accepted> {
@@ -73,13 +80,7 @@ fn pod(node: &Node) -> Option<Accepted> {
 
     let status = report.root(field_like(node, "status")?);
     let pod = pod::unready(meta, &mut report.root(node).fields()?, &mut status.fields()?)?;
-    Some(Accepted {
-        object: Object::Pod(Arc::new(pod)),
-        line: node.line,
-        notes: Vec::new(),
-        is_kept: true,
-        places: Box::default(),
-    })
+    Some(substitute(Object::Pod(Arc::new(pod)), node))
 }
 
 /// Returns an object with only the name, namespace and labels of `node`, even if their keys or `metadata`

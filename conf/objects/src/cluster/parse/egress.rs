@@ -8,72 +8,63 @@ use std::sync::Arc;
 
 use ipnetwork::IpNetwork;
 
+use super::Origin;
 use super::meta::meta;
 use super::policy::{cidr, selector};
-use super::reader::{Item, Report};
-use super::tree::Node;
-use super::{FieldProblem, Origin, Parser, parse_documents};
-use crate::cluster::{EgressAddress, names};
+use super::reader::{Fields, Item, Report};
+use super::tree::{Node, Value};
+use crate::cluster::{EgressAddress, ObjectKind, names};
 
 /// Maximum number of destinations per object.
 const DESTINATIONS_MAX: usize = 256;
 
-/// An object, or the substitute for a rejected one.
-#[derive(Debug, Clone)]
-pub(crate) struct Declared {
-    pub(crate) object: EgressAddress,
-    /// The errors, which only a substitute has.
-    pub(crate) problems: Vec<FieldProblem>,
-}
+/// Reads the valid parts of the object `node`, which has these `fields`.
+pub(super) fn read(node: &Node, fields: &mut Fields<'_>) -> EgressAddress {
+    let mut object = without_spec(node);
+    fields.pass(&["status"]);
+    meta(fields, names::dns1123_subdomain, false);
 
-/// Returns the EgressAddresses that a manifest file declares.
-pub(crate) fn declared(text: &str) -> Vec<Declared> {
-    // Most files have none, and need not be parsed again.
-    if !["weft.io/v", "gressA", "gressa", "GRESSA"].iter().any(|part| text.contains(part)) {
-        return Vec::new();
+    if let Some(spec) = fields.need("spec") {
+        read_spec(&spec, &mut object);
     }
-    parse_documents(text, Parser::default()).egress
+    object
 }
 
-/// Reads an object. `mistake` is an error in its `kind` or `apiVersion`.
-pub(super) fn read(node: &Node, origin: Origin, mistake: Option<FieldProblem>) -> Declared {
+/// Returns the substitute for a rejected object.
+pub(super) fn substitute(node: &Node, origin: Origin) -> EgressAddress {
+    // The errors were already reported when the object was validated.
     let report = Report::new(origin);
-    let name = node.field("metadata").and_then(|meta| meta.field("name")?.as_text());
-    let mut object =
-        substitute(name.filter(|name| names::dns1123_subdomain(name).is_ok()), node.line);
-    let created = node.field("metadata").and_then(|meta| meta.field("creationTimestamp"));
-    object.created = created.and_then(Node::as_text).map(Box::from);
-    read_fields(&report.root(node), &mut object);
-    let mut problems = report.finish().problems;
-    problems.splice(..0, mistake);
-    if !problems.is_empty() {
-        object.addresses = Box::default();
-    }
-    Declared { object, problems }
+    let valid_parts = match report.root(node).fields() {
+        Some(mut fields) => read(node, &mut fields),
+        None => without_spec(node),
+    };
+    EgressAddress { addresses: Box::default(), ..valid_parts }
 }
 
-/// Returns the substitute for a document that is not valid YAML, if it looks like this kind.
-pub(super) fn in_invalid_text(text: &str, line: usize) -> Option<Declared> {
+/// Returns an empty object for a document that is not valid YAML, if it looks like this kind.
+pub(super) fn in_invalid_text(text: &str, line: usize) -> Option<(ObjectKind, Node)> {
+    let kind = ObjectKind::EgressAddress;
     let lines = text.lines().filter_map(|line| line.split('#').next());
     let mut values = lines.flat_map(|line| line.split("kind").skip(1));
     let is_meant = values.any(|value| {
-        value.trim_start_matches([':', ' ', '\t', '"', '\'']).starts_with(EgressAddress::KIND)
+        value.trim_start_matches([':', ' ', '\t', '"', '\'']).starts_with(kind.as_str())
     });
-    is_meant.then(|| Declared { object: substitute(None, line), problems: Vec::new() })
+    is_meant.then(|| (kind, Node { line, value: Value::Map(Vec::new()) }))
 }
 
-fn substitute(name: Option<&str>, line: usize) -> EgressAddress {
-    EgressAddress::substitute(name.map_or_else(|| format!("(line {line})").into(), Arc::from))
+/// Returns an object that selects everything. Without a valid name, it is named after its line.
+fn without_spec(node: &Node) -> EgressAddress {
+    let text = |field| node.field("metadata")?.field(field)?.as_text();
+    let name = text("name").filter(|name| names::dns1123_subdomain(name).is_ok());
+    let name = name.map_or_else(|| format!("(line {})", node.line).into(), Arc::from);
+
+    let created = text("creationTimestamp").map(Box::from);
+    EgressAddress { created, ..EgressAddress::substitute(name) }
 }
 
 /// Sets the fields of `object` that are valid.
-fn read_fields(root: &Item<'_>, object: &mut EgressAddress) -> Option<()> {
-    let mut fields = root.fields()?;
-    fields.pass(&["apiVersion", "kind", "status"]);
-    meta(&mut fields, names::dns1123_subdomain, false);
-    let spec = fields.need("spec");
-    fields.finish();
-    let mut spec = spec?.fields()?;
+fn read_spec(spec: &Item<'_>, object: &mut EgressAddress) {
+    let Some(mut spec) = spec.fields() else { return };
     object.addresses = valid(spec.need("addresses"), addresses);
     object.namespaces = valid(spec.need("namespaceSelector"), selector);
     object.pods = valid(spec.get("podSelector"), selector);
@@ -87,7 +78,6 @@ fn read_fields(root: &Item<'_>, object: &mut EgressAddress) -> Option<()> {
         spec.refuse("destinations", "Invalid value: none is of the IP family of an address");
     }
     spec.finish();
-    Some(())
 }
 
 /// Reads a field, or returns the default if it is absent or invalid.
@@ -117,8 +107,8 @@ fn destinations(list: &Item<'_>) -> Box<[IpNetwork]> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cluster::LabelSelector;
     use crate::cluster::parse::parse;
+    use crate::cluster::{LabelSelector, Object};
 
     const VALID: &str = "apiVersion: weft.io/v1alpha1\nkind: EgressAddress\nmetadata: {name: billing}\n\
         spec:\n  addresses: [192.0.2.250]\n  namespaceSelector: {matchLabels: {team: billing}}\n  \
@@ -126,7 +116,13 @@ mod tests {
 
     #[test]
     fn an_invalid_object_names_its_field_and_still_selects_its_pods() {
-        let object = |text: &str| declared(text).remove(0).object;
+        let object = |text: &str| {
+            let mut manifests = parse(text);
+            let closed = manifests.refused.pop().and_then(|refused| refused.closed);
+            let found = manifests.accepted.pop().or(closed).map(|found| found.object);
+            let Some(Object::EgressAddress(egress)) = found else { panic!("{text}") };
+            egress
+        };
         let valid = object(VALID);
         assert_eq!(*valid.addresses, [IpAddr::from([192, 0, 2, 250])]);
         let many = format!("[{}]", ["10.0.0.0/8"; DESTINATIONS_MAX + 1].join(","));

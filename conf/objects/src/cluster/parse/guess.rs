@@ -2,7 +2,6 @@
 
 use super::tree::{Entry, Node, Value};
 use super::{config_map, gateway, ingress, mirror};
-use crate::cluster::egress::EgressAddress;
 use crate::cluster::gateway::Kind;
 use crate::cluster::object::ObjectKind;
 use crate::suggest::nearest;
@@ -11,8 +10,7 @@ use crate::suggest::nearest;
 const POLICIES_MAX: usize = 10_000;
 
 /// The supported kinds that are not an [`ObjectKind`], each with its API version.
-const OTHER_KINDS: [(&str, &str); 5] = [
-    (EgressAddress::KIND, EgressAddress::API_VERSION),
+const OTHER_KINDS: [(&str, &str); 4] = [
     (mirror::KIND, "v1"),
     (config_map::KIND, "v1"),
     (ingress::KIND, ingress::API_VERSION),

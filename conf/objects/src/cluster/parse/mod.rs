@@ -13,7 +13,7 @@ mod closed;
 mod cluster_policy;
 pub mod config_map;
 mod document;
-pub(crate) mod egress;
+mod egress;
 pub(crate) mod export;
 mod gateway;
 mod guess;
@@ -54,7 +54,6 @@ use self::reader::{Findings, Item, Report};
 use self::tree::{Node, Value};
 pub use self::workload::Workload;
 pub(crate) use self::workload::Workloads;
-use super::egress::EgressAddress;
 use super::gateway::{Kind as GatewayKind, Object as GatewayObject, Protection};
 use super::linked::ServiceExport;
 use super::object::{Object, ObjectKind, Pod};
@@ -147,9 +146,6 @@ pub struct Ignored {
 
 /// The note for a valid object of the proxy.
 const FOR_PROXY: &str = "served by `weft ingress serve`; see `weft ingress check`";
-
-/// The note for a valid EgressAddress.
-const FOR_EGRESS: &str = "see `weft status` for the node that holds the address";
 
 /// The note for a valid ServiceExport.
 const FOR_LINKS: &str = "see `weft link services`";
@@ -301,8 +297,8 @@ fn parse_documents(text: &str, mut parser: Parser) -> Parser {
             Ok(None) => {}
             Err(error) => {
                 let reason = format!("invalid YAML: {}", shorten(&error.reason));
-                parser.egress.extend(egress::in_invalid_text(document.text, document.line));
-                let protections = guess::protections_in_text(document.text, document.line);
+                let mut protections = guess::protections_in_text(document.text, document.line);
+                protections.extend(egress::in_invalid_text(document.text, document.line));
                 let closed = protections.iter().map(|(kind, node)| (*kind, node));
                 parser.refuse_with(&Title::default(), error.line, "", &reason, closed);
             }
@@ -329,7 +325,6 @@ struct Parser {
     http: Vec<HttpObject>,
     gateway: Vec<GatewayObject>,
     protections: Vec<Protection>,
-    egress: Vec<egress::Declared>,
     exports: Vec<ServiceExport>,
     reads_config_maps: bool,
     config_maps: Vec<ConfigMap>,
@@ -403,7 +398,6 @@ impl Parser {
         }
         match (meant.name, meant.object, mistake) {
             (ingress::KIND, _, mistake) => self.read_ingress(node, api_version, mistake),
-            (EgressAddress::KIND, _, mistake) => self.read_egress(node, mistake),
             (_, object, Some(FieldProblem { line, field, reason })) => {
                 self.refuse_with(&title, line, &field, &reason, object.map(|kind| (kind, node)));
             }
@@ -469,8 +463,10 @@ impl Parser {
             Some(meant) if meant.name == ingress::KIND => {
                 return self.read_ingress(node, api_version, Some(mistake));
             }
-            Some(meant) if meant.name == EgressAddress::KIND => {
-                return self.read_egress(node, Some(mistake));
+            Some(KnownKind { name, object: Some(kind @ ObjectKind::EgressAddress), .. }) => {
+                let FieldProblem { line, field, reason } = mistake;
+                let title = title_of(node, name);
+                return self.refuse_with(&title, line, &field, &reason, [(kind, node)]);
             }
             Some(meant) => match GatewayKind::named(meant.name) {
                 Some(kind) => return self.read_gateway(kind, node, Some(mistake)),
@@ -495,13 +491,6 @@ impl Parser {
         self.gateway.extend(found);
         self.protections.extend(gateway::protections(kind.as_str(), node));
         self.record_for_proxy(title_of(node, kind.as_str()), node.line, problems);
-    }
-
-    fn read_egress(&mut self, node: &Node, mistake: Option<FieldProblem>) {
-        let declared = egress::read(node, Origin::File, mistake);
-        let title = Title { namespace: String::new(), ..title_of(node, EgressAddress::KIND) };
-        self.record_delegated(title, node.line, FOR_EGRESS, declared.problems.clone());
-        self.egress.push(declared);
     }
 
     fn read_class(&mut self, node: &Node, title: Title) {
@@ -699,12 +688,6 @@ pub fn export_of_api(object: &ApiObject) -> Option<ServiceExport> {
     export::read(&object.0, Origin::Api).ok()
 }
 
-/// Parses an EgressAddress from an API server.
-#[cfg(feature = "kube")]
-pub(crate) fn egress_of_api(object: &ApiObject) -> egress::Declared {
-    egress::read(&object.0, Origin::Api, None)
-}
-
 /// Validates an object of a known kind. A rejection has at least one error.
 fn validate(kind: ObjectKind, node: &Node, origin: Origin) -> Result<Accepted, Box<Refused>> {
     match object(kind, node, origin) {
@@ -747,6 +730,9 @@ fn read_kind(kind: ObjectKind, root: &Item<'_>) -> Option<Object> {
         | ObjectKind::AdminNetworkPolicy
         | ObjectKind::BaselineAdminNetworkPolicy => {
             cluster_policy::cluster_policy(&mut fields, kind).map(Object::ClusterPolicy)
+        }
+        ObjectKind::EgressAddress => {
+            Some(Object::EgressAddress(Arc::new(egress::read(root.node(), &mut fields))))
         }
     };
     fields.finish();

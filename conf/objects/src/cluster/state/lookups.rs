@@ -233,6 +233,7 @@ impl ClusterState {
             ObjectKind::Pod => self.pods.iter().filter(|pod| pod.manifest.is_some()).count(),
             ObjectKind::Service => self.services.len(),
             ObjectKind::EndpointSlice => self.slices.len(),
+            ObjectKind::EgressAddress => self.egress_addresses.len(),
             ObjectKind::Secret => self.secrets.len(),
             ObjectKind::NetworkPolicy => self.network_policies.len(),
             ObjectKind::ClusterNetworkPolicy

@@ -22,7 +22,8 @@ enum Edit {
     Remove { kind: ObjectKind, id: ObjectName },
 }
 
-/// Returns the lines for `changes`, without Secrets. Each begins with a line break, which ends a torn one.
+/// Returns the lines for the `changes` of the snapshot's kinds. Each begins with a line break, which ends a
+/// torn one.
 ///
 /// # Errors
 /// Fails if an object cannot be serialized.
@@ -30,10 +31,12 @@ pub fn encode(changes: &[Change], unix_s: u64) -> serde_json::Result<Vec<u8>> {
     let mut bytes = Vec::new();
     for change in changes {
         let edit = if let Change::Set(object) = change
-            && object.key().kind != ObjectKind::Secret
+            && object.key().kind.is_in_snapshot()
         {
             Edit::Set(object.clone())
-        } else if let Change::Remove(key) = change {
+        } else if let Change::Remove(key) = change
+            && key.kind.is_in_snapshot()
+        {
             Edit::Remove { kind: key.kind, id: key.id.clone() }
         } else {
             continue;
@@ -95,6 +98,13 @@ mod tests {
         ];
         assert_eq!(replay(&mut snapshot, &journal.concat()), 1);
         assert_eq!(snapshot.objects, [namespace("a", "old"), namespace("b", "second")]);
+    }
+
+    #[test]
+    fn egress_addresses_are_omitted() {
+        let egress = crate::cluster::EgressAddress::substitute("a".into());
+        let object = Object::EgressAddress(egress.into());
+        assert_eq!(encode(&[Change::Remove(object.key()), Change::Set(object)], 0).unwrap(), b"");
     }
 
     #[test]

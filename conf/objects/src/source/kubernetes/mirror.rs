@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
-use tokio::sync::{mpsc, watch};
+use tokio::sync::mpsc;
 
 use super::client::Api;
 use super::cursor::{Cursor, Failure, Step, Timing};
@@ -36,7 +36,7 @@ pub async fn run<T>(
     events: mpsc::Sender<T>,
     wrap: impl Fn(Vec<Event>) -> T,
 ) {
-    follow((api, None), (vec![path], selector), false, events, wrap).await;
+    follow(api, (vec![path], selector), false, events, wrap).await;
 }
 
 /// Like [`run`], for a custom resource with one path for each acceptable version. While the server
@@ -50,12 +50,11 @@ pub async fn run_optional<T>(
     events: mpsc::Sender<T>,
     wrap: impl Fn(Vec<Event>) -> T,
 ) {
-    follow((api, None), (paths, ""), true, events, wrap).await;
+    follow(api, (paths, ""), true, events, wrap).await;
 }
 
-/// A change of `returns` says that the server is reachable again, and ends the backoff.
-pub(super) async fn follow<T>(
-    (api, mut returns): (Api, Option<watch::Receiver<u64>>),
+async fn follow<T>(
+    api: Api,
     (paths, selector): (Vec<String>, &str),
     is_optional: bool,
     events: mpsc::Sender<T>,
@@ -76,11 +75,7 @@ pub(super) async fn follow<T>(
         }
         let result = match step {
             Step::Wait(until) => {
-                let has_returned = async { returns.as_mut()?.changed().await.ok() };
-                tokio::select! {
-                    () = tokio::time::sleep_until(until.into()) => {}
-                    Some(()) = has_returned => mirror.cursor.heard_of(Instant::now()),
-                }
+                tokio::time::sleep_until(until.into()).await;
                 continue;
             }
             Step::List { from, .. } => mirror.list(&request, from.is_none()).await,

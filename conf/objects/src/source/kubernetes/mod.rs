@@ -8,7 +8,6 @@
 pub mod client;
 mod connection;
 mod cursor;
-mod egress;
 pub mod journal;
 pub mod mirror;
 pub mod objects;
@@ -29,7 +28,6 @@ pub use objects::{Health, SharedObjects};
 pub use reflector::Timing;
 
 use self::client::Lines;
-use self::egress::EgressStore;
 use self::reflector::{Failure, Step};
 use super::watch::Update;
 use crate::cluster::{Change, ObjectKind};
@@ -74,7 +72,6 @@ impl Source {
         for ix in 0..objects.len() {
             tasks.spawn(sync_kind(objects.clone(), ix, send.clone()));
         }
-        tasks.spawn(sync_egress_addresses(objects.clone(), send));
         Self { objects, updates, _tasks: tasks }
     }
 
@@ -136,24 +133,6 @@ async fn sync_kind(objects: SharedObjects, ix: usize, updates: mpsc::Sender<Kind
             (Step::List { .. } | Step::Watch { .. }, None) => return,
         }
     }
-}
-
-/// Mirrors the EgressAddresses until the source is dropped. Each change yields an empty update.
-async fn sync_egress_addresses(objects: SharedObjects, updates: mpsc::Sender<KindUpdate>) {
-    let (send, mut events) = mpsc::channel(1);
-    let server = (objects.api().clone(), Some(objects.returns()));
-    let mirror = mirror::follow(server, (vec![EgressStore::path()], ""), true, send, |batch| batch);
-    let deliver = async {
-        while let Some(batch) = events.recv().await {
-            if objects.egress().apply(batch, Instant::now()) {
-                let (ix, complete) = (objects.len(), objects.egress().is_complete());
-                let update = Update { changes: Vec::new(), files: 0 };
-                // Sending fails only if the source was dropped, which also ends this task.
-                let _ = updates.send(KindUpdate { ix, update, complete }).await;
-            }
-        }
-    };
-    tokio::join!(mirror, deliver);
 }
 
 async fn list(
@@ -279,7 +258,10 @@ async fn send_update(
     changes: Vec<Change>,
     updates: &mpsc::Sender<KindUpdate>,
 ) {
-    let complete = objects.lock(ix).is_complete();
+    let complete = {
+        let reflector = objects.lock(ix);
+        reflector.is_complete() || reflector.denial().is_some()
+    };
     let update = Update { changes, files: 0 };
     // Sending fails only if the source was dropped, which also ends this task.
     let _ = updates.send(KindUpdate { ix, update, complete }).await;

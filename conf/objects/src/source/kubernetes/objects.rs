@@ -7,14 +7,11 @@ use std::time::Instant;
 use tokio::sync::watch;
 
 use super::client::Api;
-use super::egress::EgressStore;
 use super::reflector::{Reflector, Timing, Trouble};
 use super::resource::{Resource, WATCHED};
 use super::store::Fate;
 use crate::cluster::parse::{FieldProblem, Title};
-use crate::cluster::{
-    Change, ClusterState, EgressAddress, Object, ObjectKey, ObjectKind, ObjectName,
-};
+use crate::cluster::{Change, ClusterState, Object, ObjectKey, ObjectKind, ObjectName};
 use crate::source::manifests::{
     AcceptedObject, Counts, Listing, RefusedObject, note, service_view,
 };
@@ -24,9 +21,7 @@ use crate::source::manifests::{
 pub struct SharedObjects {
     api: Api,
     reflectors: Arc<[Mutex<Reflector>]>,
-    egress: Arc<Mutex<EgressStore>>,
-    /// Per kind, whether a complete list has been delivered to the consumer of the updates. The
-    /// EgressAddresses come last.
+    /// Per kind, whether a complete list has been delivered to the consumer of the updates.
     passed_on: Arc<[AtomicBool]>,
     /// Counts how often the server has become reachable again.
     returns: watch::Sender<u64>,
@@ -53,13 +48,12 @@ impl SharedObjects {
             Mutex::new(Reflector::new(*resource, timing, seed.wrapping_add(ix), now))
         };
         let reflectors = (0..).zip(WATCHED).map(reflector).collect();
-        let passed_on = (0..=WATCHED.len()).map(|_| AtomicBool::new(false)).collect();
-        Self { api, reflectors, egress: Arc::default(), passed_on, returns: watch::Sender::new(0) }
+        let passed_on = WATCHED.iter().map(|_| AtomicBool::new(false)).collect();
+        Self { api, reflectors, passed_on, returns: watch::Sender::new(0) }
     }
 
-    /// Restores objects from a snapshot and returns the resulting changes. Must be called before
-    /// the first request. The objects stay active until their kind is listed. Unwatched kinds are
-    /// skipped.
+    /// Restores objects from an earlier run and returns the resulting changes. The objects stay active
+    /// until their kind is listed. Kinds that are unwatched or already listed are skipped.
     pub fn restore(&self, remembered: Vec<Object>) -> Vec<Change> {
         let mut changes = Vec::new();
         for object in remembered {
@@ -67,8 +61,7 @@ impl SharedObjects {
             let Some(ix) = WATCHED.iter().position(|resource| resource.kind == kind) else {
                 continue;
             };
-            self.lock(ix).restore(object.clone());
-            changes.push(Change::Set(object));
+            changes.extend(self.lock(ix).restore(object));
         }
         changes
     }
@@ -104,13 +97,11 @@ impl SharedObjects {
         lock(&self.reflectors[ix])
     }
 
-    pub(in crate::source) fn egress(&self) -> MutexGuard<'_, EgressStore> {
-        self.egress.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Returns the server's error if it does not permit reading the EgressAddresses.
     pub fn egress_denial(&self) -> Option<String> {
-        self.egress().denial().map(ToString::to_string)
+        self.reflectors
+            .iter()
+            .find_map(|reflector| lock(reflector).denial().map(ToString::to_string))
     }
 
     /// Subscribes to notifications that the server is reachable again.
@@ -152,10 +143,10 @@ impl SharedObjects {
     /// Returns the sync status.
     pub fn health(&self) -> Health {
         let complete = self.passed_on.iter().all(|passed_on| passed_on.load(Ordering::Acquire));
-        let mut oldest: Option<(Trouble, &'static str)> =
-            self.egress().trouble().map(|trouble| (trouble.clone(), EgressAddress::PLURAL));
+        let mut oldest: Option<(Trouble, &'static str)> = None;
         for reflector in self.reflectors.iter().map(lock) {
             if let Some(trouble) = reflector.trouble()
+                && reflector.denial().is_none()
                 && oldest.as_ref().is_none_or(|(other, _)| trouble.since < other.since)
             {
                 oldest = Some((trouble.clone(), reflector.resource().plural));
@@ -188,7 +179,6 @@ impl SharedObjects {
                 list(&key, fate, state, &mut listing);
             }
         }
-        self.egress().list(&mut listing);
         listing.refused
     }
 
@@ -202,14 +192,12 @@ impl SharedObjects {
                 list(&key, fate, state, &mut listing);
             }
         }
-        self.egress().list(&mut listing);
         listing
     }
 
     /// Counts objects by status. Cheaper than building a [`Listing`].
     pub fn counts(&self, state: &ClusterState) -> Counts {
-        let (accepted, refused) = self.egress().counts();
-        let mut counts = Counts { accepted, refused, ..Counts::default() };
+        let mut counts = Counts::default();
         for reflector in self.reflectors.iter().map(lock) {
             let (all, refused) = reflector.store().counts();
             counts.accepted += all - refused;

@@ -19,7 +19,9 @@ use super::cursor::Cursor;
 pub use super::cursor::{CHUNK_LEN, Failure, Step, Timing, Trouble};
 use super::resource::Resource;
 use super::store::{Judged, Store, number};
-use crate::cluster::{Change, Object, ObjectName};
+use crate::cluster::{Change, Object, ObjectKind, ObjectName};
+
+const FORBIDDEN: u16 = 403;
 
 /// One page of a list.
 #[derive(Debug)]
@@ -60,10 +62,10 @@ impl Reflector {
         Self { resource, cursor, store, complete: false, served: true }
     }
 
-    /// Restores an object from a snapshot. Must be called before the first request. The object
-    /// stays active until the first list completes.
-    pub fn restore(&mut self, object: Object) {
-        self.store.restore(object);
+    /// Restores an object from an earlier run, unless the server's objects are known. It stays active until
+    /// the first list completes.
+    pub fn restore(&mut self, object: Object) -> Option<Change> {
+        if self.complete { None } else { self.store.restore(object) }
     }
 
     /// Removes an object that is known only from the snapshot, and returns the resulting change.
@@ -161,6 +163,14 @@ impl Reflector {
     pub fn trouble(&self) -> Option<&Trouble> {
         self.cursor.trouble()
     }
+
+    /// Returns the ongoing failure if the node's role forbids reading the EgressAddresses. Unlike other
+    /// failures, that must not keep the node from starting.
+    pub fn denial(&self) -> Option<&Failure> {
+        let failure = &self.trouble()?.failure;
+        let is_forbidden = matches!(failure, Failure::Refused { status: FORBIDDEN, .. });
+        (is_forbidden && self.resource.kind == ObjectKind::EgressAddress).then_some(failure)
+    }
 }
 
 #[cfg(test)]
@@ -168,7 +178,6 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
-    use crate::cluster::ObjectKind;
     use crate::cluster::parse::ApiObject;
 
     const NAMESPACES: Resource =
@@ -225,6 +234,41 @@ mod tests {
         reflector.ended(later);
         let Step::Watch { version, .. } = reflector.step(later) else { panic!("expected a watch") };
         assert_eq!(version, "9", "an out-of-order event must not lower the version");
+    }
+
+    #[test]
+    fn restored_objects_yield_to_a_list_that_has_already_begun() {
+        let object = |name| {
+            let text = format!("{{apiVersion: v1, kind: Namespace, metadata: {{name: {name}}}}}");
+            crate::cluster::parse::parse(&text).accepted.remove(0).object
+        };
+        let now = Instant::now();
+        let mut reflector = reflector(NAMESPACES, now);
+        reflector.step(now);
+        reflector.listed(page(&["listed"], "5", Some("next")));
+
+        assert!(reflector.restore(object("listed")).is_none());
+        assert!(reflector.restore(object("gone")).is_some());
+
+        let changes = reflector.listed(page(&[], "5", None));
+        assert!(matches!(&changes[..], [Change::Remove(key)] if &*key.id.name == "gone"));
+        assert!(reflector.restore(object("late")).is_none());
+    }
+
+    #[test]
+    fn only_forbidden_egress_addresses_are_a_denial() {
+        let now = Instant::now();
+        let is_denied = |kind, status| {
+            let mut reflector = reflector(Resource { kind, ..NAMESPACES }, now);
+            let failure = Failure::Refused { status, message: String::new(), retry_after: None };
+            reflector.step(now);
+            reflector.failed(failure, now);
+            reflector.denial().is_some()
+        };
+
+        assert!(is_denied(ObjectKind::EgressAddress, FORBIDDEN));
+        assert!(!is_denied(ObjectKind::EgressAddress, 500));
+        assert!(!is_denied(ObjectKind::NetworkPolicy, FORBIDDEN));
     }
 
     #[test]

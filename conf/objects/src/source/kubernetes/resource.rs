@@ -40,6 +40,7 @@ pub const WATCHED: &[Resource] = &[
         optional: true,
     },
     Resource { kind: ObjectKind::Pod, plural: "pods", optional: false },
+    Resource { kind: ObjectKind::EgressAddress, plural: "egressaddresses", optional: true },
 ];
 
 impl Resource {

@@ -16,7 +16,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use crate::cluster::{Object, ObjectKind};
+use crate::cluster::Object;
 
 /// The format version. Increment it for any change to the serialized objects other than a new
 /// optional field.
@@ -54,14 +54,14 @@ struct Header {
 }
 
 impl Snapshot {
-    /// Serializes the snapshot, omitting Secrets.
+    /// Serializes the snapshot, omitting the kinds that it does not have.
     ///
     /// # Errors
     /// Returns a message if the objects exceed [`LEN_MAX`] bytes.
     pub fn encode(&self) -> Result<Vec<u8>, String> {
         let mut body = Vec::new();
         for object in &self.objects {
-            if object.key().kind == ObjectKind::Secret {
+            if !object.key().kind.is_in_snapshot() {
                 continue;
             }
             serde_json::to_writer(&mut body, object).map_err(|error| error.to_string())?;
@@ -139,6 +139,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
+    use crate::cluster::ObjectKind;
     use crate::cluster::parse::parse;
 
     /// One fully populated object of each watched kind.
@@ -157,11 +158,21 @@ mod tests {
     #[test]
     fn all_watched_kinds_round_trip() {
         let kinds: Vec<ObjectKind> = objects().iter().map(|object| object.key().kind).collect();
-        for resource in super::super::resource::WATCHED {
+        for resource in super::super::resource::WATCHED.iter().filter(|it| it.kind.is_in_snapshot())
+        {
             assert!(kinds.contains(&resource.kind), "{} is not covered", resource.kind);
         }
         let bytes = snapshot().encode().unwrap();
         assert_eq!(Snapshot::decode(&bytes).unwrap(), snapshot());
+    }
+
+    /// Release 0.1.3 rejects a whole snapshot that has one.
+    #[test]
+    fn egress_addresses_are_omitted() {
+        let mut with_egress = snapshot();
+        let egress = crate::cluster::EgressAddress::substitute("a".into());
+        with_egress.objects.push(Object::EgressAddress(egress.into()));
+        assert_eq!(with_egress.encode(), snapshot().encode());
     }
 
     /// An upgrade must not invalidate a node's snapshot.

@@ -132,10 +132,15 @@ impl Store {
         Self { kind, entries: BTreeMap::new(), deleted: BTreeMap::new(), refused: 0, list: 0 }
     }
 
-    /// Restores an object from a snapshot. The next complete list overrides it. Must be called
-    /// before any other update.
-    pub fn restore(&mut self, object: Object) {
+    /// Restores an object from an earlier run, unless the server has sent it. The next list that completes
+    /// overrides it, even if that list has already begun.
+    pub fn restore(&mut self, object: Object) -> Option<Change> {
         let name = object.key().id;
+        if self.entries.contains_key(&name) {
+            return None;
+        }
+
+        let change = Change::Set(object.clone());
         let fate = if object.is_closed() {
             self.refused += 1;
             let reason = "was rejected before the restart and has not been listed since";
@@ -144,8 +149,10 @@ impl Store {
         } else {
             Fate::InForce { object, notes: Box::default() }
         };
-        let entry = Entry { version: None, uid: None, list: self.list, is_restored: true, fate };
+        let list = self.list.wrapping_sub(1);
+        let entry = Entry { version: None, uid: None, list, is_restored: true, fate };
         self.entries.insert(name, entry);
+        Some(change)
     }
 
     /// Removes an object that is known only from the snapshot, because a new object now has its
@@ -211,7 +218,7 @@ impl Store {
         let before = before.as_ref().and_then(Fate::in_force);
         if let Fate::Refused { kept, .. } = &mut fate
             && let Some(before) = before.filter(|before| !before.is_closed())
-            && self.kind.is_policy()
+            && self.kind.fails_closed()
         {
             *kept = Some(before.clone());
         }

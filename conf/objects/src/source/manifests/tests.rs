@@ -342,3 +342,31 @@ fn exhausted_pool_produces_warning() {
                  node_ports"]
     );
 }
+
+#[test]
+fn an_invalid_egress_address_keeps_its_previous_version_and_a_duplicate_is_rejected() {
+    let set = |cluster: &mut Cluster, file: &str, address: &str| {
+        let text = format!(
+            "{{apiVersion: weft.io/v1alpha1, kind: EgressAddress, metadata: {{name: a}}, \
+             spec: {{addresses: [{address}], namespaceSelector: {{}}}}}}"
+        );
+        cluster.set(file, &text);
+        let all = cluster.state.egress_addresses().iter();
+        Vec::from_iter(all.map(|object| format!("{:?}", object.addresses)))
+    };
+    let mut cluster = Cluster::new();
+
+    assert_eq!(set(&mut cluster, "a.yaml", "wrong"), ["[]"]);
+    assert_eq!(cluster.accepted(), Vec::<String>::new());
+    for edit in ["192.0.2.1", "wrong", "{{"] {
+        assert_eq!(set(&mut cluster, "a.yaml", edit), ["[192.0.2.1]"], "{edit}");
+    }
+
+    assert_eq!(set(&mut cluster, "a.yaml", "192.0.2.2"), ["[192.0.2.2]"]);
+    assert_eq!(set(&mut cluster, "b.yaml", "192.0.2.3"), ["[192.0.2.2]"]);
+    let refused = cluster.directory.refused(&cluster.state);
+    assert!(refused[0].to_string().starts_with("b.yaml:1: metadata.name: Duplicate value"));
+
+    cluster.remove("a.yaml");
+    assert_eq!(set(&mut cluster, "b.yaml", "192.0.2.3"), ["[192.0.2.3]"]);
+}
