@@ -4,13 +4,12 @@ use std::net::SocketAddr;
 
 use ipnetwork::IpNetwork;
 use serde::{Deserialize, Serialize};
-use typed_builder::TypedBuilder;
 
 /// The route of [`BgpStatus`].
 pub const PATH: &str = "/v1/bgp";
 
 /// What a node announces, and to which routers.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, TypedBuilder)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BgpStatus {
     /// The sessions with the routers that apply to this node.
     pub sessions: Vec<BgpSession>,
@@ -21,7 +20,7 @@ pub struct BgpStatus {
 }
 
 /// The session with one router.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, TypedBuilder)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BgpSession {
     /// The router's address.
     pub router: SocketAddr,

@@ -3,13 +3,11 @@
 use std::net::SocketAddr;
 
 use serde::{Deserialize, Serialize};
-use typed_builder::TypedBuilder;
 
 pub const PATH: &str = "/v1/check";
 
 /// What to test.
-#[derive(Debug, Clone, Default, Serialize, Deserialize, TypedBuilder)]
-#[builder(field_defaults(default))]
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct CheckRequest {
     /// The nodes. If empty, all of them, or a sample of a large cluster.
@@ -19,7 +17,7 @@ pub struct CheckRequest {
 }
 
 /// One result.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, TypedBuilder)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Finding {
     /// The kind of test.
     pub test: Test,

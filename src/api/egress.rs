@@ -3,13 +3,12 @@
 use std::net::IpAddr;
 
 use serde::{Deserialize, Serialize};
-use typed_builder::TypedBuilder;
 
 /// The route of the list of [`EgressStatus`].
 pub const PATH: &str = "/v1/egress";
 
 /// An EgressAddress object, as one node sees it.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, TypedBuilder)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EgressStatus {
     /// The object's name.
     pub name: String,
@@ -22,7 +21,7 @@ pub struct EgressStatus {
 }
 
 /// An address and its holder.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, TypedBuilder)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HeldAddress {
     /// The address.
     pub address: IpAddr,

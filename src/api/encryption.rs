@@ -4,13 +4,12 @@ use std::collections::BTreeMap;
 
 use conf::EncryptionMode;
 use serde::{Deserialize, Serialize};
-use typed_builder::TypedBuilder;
 
 /// The route of [`EncryptionStatus`]. Release 0.1.0 does not have it.
 pub const PATH: &str = "/v1/encryption";
 
 /// A node's links and the datagrams that encryption has dropped.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, TypedBuilder)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EncryptionStatus {
     /// The configured mode.
     pub mode: EncryptionMode,
@@ -20,7 +19,6 @@ pub struct EncryptionStatus {
     pub dropped: BTreeMap<String, u64>,
     /// The names of the peers whose links are plaintext, by cause.
     #[serde(default)]
-    #[builder(default)]
     pub plaintext: BTreeMap<PlaintextCause, Vec<String>>,
 }
 
@@ -41,7 +39,7 @@ pub enum PlaintextCause {
 }
 
 /// The link to one peer.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, TypedBuilder)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LinkStatus {
     /// How packets travel.
     pub state: LinkState,

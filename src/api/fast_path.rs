@@ -2,14 +2,12 @@
 
 use conf::FastPathMode;
 use serde::{Deserialize, Serialize};
-use typed_builder::TypedBuilder;
 
 /// The route of [`FastPathStatus`]. Release 0.1.0 does not have it.
 pub const PATH: &str = "/v1/fast-path";
 
 /// Whether and how much the kernel forwards.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, TypedBuilder)]
-#[builder(field_defaults(default))]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FastPathStatus {
     /// The configured mode.
     pub mode: FastPathMode,

@@ -8,7 +8,6 @@ use std::str::FromStr;
 use conf::cluster::names::reachable_address;
 use ipnetwork::IpNetwork;
 use serde::{Deserialize, Serialize};
-use typed_builder::TypedBuilder;
 
 /// The routes. Releases before 0.1.2 do not have them.
 pub const PATH: &str = "/v1/links";
@@ -16,7 +15,7 @@ pub const SERVICES_PATH: &str = "/v1/links/services";
 pub const OBJECTS_PATH: &str = "/v1/links/objects";
 
 /// A cluster's links, as one node sees them.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, TypedBuilder)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LinksStatus {
     /// This cluster's name, if it has a link or an open invitation.
     pub cluster: Option<String>,
@@ -29,7 +28,7 @@ pub struct LinksStatus {
 }
 
 /// A link, or an open invitation.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, TypedBuilder)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LinkStatus {
     /// Its number, which is the same in both clusters.
     pub id: String,
@@ -79,7 +78,7 @@ impl LinkPhase {
 }
 
 /// A pod range of a linked cluster.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, TypedBuilder)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LinkedRange {
     /// As that cluster knows it.
     pub remote: IpNetwork,
@@ -88,7 +87,7 @@ pub struct LinkedRange {
 }
 
 /// A node that carries a link.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, TypedBuilder)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GatewayStatus {
     /// Its name.
     pub node: String,
@@ -101,7 +100,7 @@ pub struct GatewayStatus {
 }
 
 /// A Service of the cluster set, or a ServiceExport without effect.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, TypedBuilder)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ImportStatus {
     /// `namespace/name`.
     pub name: String,

@@ -5,7 +5,6 @@ use std::net::SocketAddr;
 
 use ipnetwork::IpNetwork;
 use serde::{Deserialize, Serialize};
-use typed_builder::TypedBuilder;
 
 /// The largest `snaplen`, which keeps every frame whole.
 pub const SNAP_LEN_MAX: u32 = 131_072;
@@ -14,8 +13,7 @@ pub const SNAP_LEN_MAX: u32 = 131_072;
 pub const SNAP_LEN_MIN: u32 = 14;
 
 /// The packets to capture. Each condition must hold before or after NAT.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, TypedBuilder)]
-#[builder(field_defaults(default))]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct CaptureQuery {
     /// A pod as `NAMESPACE/NAME`, or as a name that is unique.
@@ -53,7 +51,7 @@ pub enum CaptureLine {
 }
 
 /// A packet's way through one switch.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, TypedBuilder)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Hop {
     /// Where it came from: a pod, the host or another node.
     pub from: String,
@@ -70,7 +68,7 @@ pub struct Hop {
 }
 
 /// The result of sending a probe.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, TypedBuilder)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Trace {
     /// The probe's protocol.
     pub protocol: String,

@@ -5,14 +5,12 @@ use std::net::IpAddr;
 
 use ipnetwork::IpNetwork;
 use serde::{Deserialize, Serialize};
-use typed_builder::TypedBuilder;
 use vswitch::mac::Mac;
 
 use super::PodStatus;
 
 /// A request to attach a host device. It extends [`super::PortRequest`].
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, TypedBuilder)]
-#[builder(field_defaults(default))]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct PortSpec {
     /// The host's interface.
@@ -46,7 +44,7 @@ pub enum AddedPort {
 }
 
 /// An L2 segment that has members on this node.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, TypedBuilder)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SegmentStatus {
     /// Its name.
     pub name: String,
@@ -65,7 +63,7 @@ pub struct SegmentStatus {
 }
 
 /// An entry of a segment's forwarding table.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, TypedBuilder)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LearnedMac {
     /// The address.
     pub mac: Mac,

@@ -5,13 +5,12 @@ use std::fmt;
 use std::net::{IpAddr, SocketAddr};
 
 use serde::{Deserialize, Serialize};
-use typed_builder::TypedBuilder;
 
 /// The route of [`SitesStatus`]. Releases before 0.1.2 do not have it.
 pub const PATH: &str = "/v1/sites";
 
 /// A node's place among the sites of its cluster.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, TypedBuilder)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SitesStatus {
     /// The address that it advertises, if it is behind NAT.
     pub alias: Option<IpAddr>,

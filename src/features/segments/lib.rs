@@ -319,30 +319,27 @@ impl Segment {
     }
 
     fn status(&self, vni: u32, now: Instant) -> SegmentStatus {
-        let macs = self.bridge.macs().map(|((vlan, mac), (place, seen))| {
-            LearnedMac::builder()
-                .mac(*mac)
-                .vlan(*vlan)
-                .at(self.members.name_of(*place).unwrap_or_default().to_owned())
-                .idle_s(now.saturating_duration_since(*seen).as_secs())
-                .build()
+        let macs = self.bridge.macs().map(|((vlan, mac), (place, seen))| LearnedMac {
+            mac: *mac,
+            vlan: *vlan,
+            at: self.members.name_of(*place).unwrap_or_default().to_owned(),
+            idle_s: now.saturating_duration_since(*seen).as_secs(),
         });
         let mut macs = Vec::from_iter(macs);
         macs.sort_by_key(|learned| (learned.vlan, learned.mac));
-        SegmentStatus::builder()
-            .name(self.name.clone())
-            .vni(vni)
-            .members(self.members.devices.iter().map(|device| device.name().to_owned()).collect())
-            .nodes(self.members.nodes.values().map(|(_, name)| name.clone()).collect())
-            .macs(macs)
-            .forwarded(self.forwarded)
-            .dropped(
-                self.dropped
-                    .iter()
-                    .map(|(reason, count)| (reason.name().to_owned(), *count))
-                    .collect(),
-            )
-            .build()
+        SegmentStatus {
+            name: self.name.clone(),
+            vni,
+            members: self.members.devices.iter().map(|device| device.name().to_owned()).collect(),
+            nodes: self.members.nodes.values().map(|(_, name)| name.clone()).collect(),
+            macs,
+            forwarded: self.forwarded,
+            dropped: self
+                .dropped
+                .iter()
+                .map(|(reason, count)| (reason.name().to_owned(), *count))
+                .collect(),
+        }
     }
 }
 

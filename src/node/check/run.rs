@@ -185,16 +185,14 @@ impl<'a> Run<'a> {
 
     fn add(&mut self, ix: usize, test: Test, outcome: Outcome, detail: String) -> &mut Finding {
         let node = self.nodes[ix].name.clone();
-        self.findings.push_mut(
-            Finding::builder()
-                .test(test)
-                .node(node)
-                .target(String::new())
-                .outcome(outcome)
-                .detail(detail)
-                .fix(None)
-                .build(),
-        )
+        self.findings.push_mut(Finding {
+            test,
+            node,
+            target: String::new(),
+            outcome,
+            detail,
+            fix: None,
+        })
     }
 }
 

@@ -137,11 +137,11 @@ impl Bgp<'_> {
 
     pub(crate) fn status(&self) -> BgpStatus {
         let routes = self.speaker.routes.borrow();
-        BgpStatus::builder()
-            .sessions(self.speaker.sessions())
-            .routes(routes.iter().flat_map(|routes| &routes.prefixes).copied().collect())
-            .kernel_table(self.cx.config.bgp.kernel_table)
-            .build()
+        BgpStatus {
+            sessions: self.speaker.sessions(),
+            routes: routes.iter().flat_map(|routes| &routes.prefixes).copied().collect(),
+            kernel_table: self.cx.config.bgp.kernel_table,
+        }
     }
 }
 

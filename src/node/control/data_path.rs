@@ -163,10 +163,11 @@ impl DataPath<'_> {
 impl Context {
     /// Returns the state of the kernel fast path.
     pub(super) fn fast_path_status(&self) -> FastPathStatus {
-        let mut status = FastPathStatus::builder()
-            .mode(self.config.fast_path.mode)
-            .reason(self.fallback_reason.clone())
-            .build();
+        let mut status = FastPathStatus {
+            mode: self.config.fast_path.mode,
+            reason: self.fallback_reason.clone(),
+            ..FastPathStatus::default()
+        };
         self.read_fast_path(|fast_path| fast_path.describe(&mut status));
         status
     }

@@ -100,23 +100,17 @@ impl Encryption<'_> {
                     Protection::Plaintext(_) => LinkState::Plaintext,
                 },
             };
-            (
-                peer.id.to_string(),
-                LinkStatus::builder()
-                    .state(state)
-                    .session_age_s(age.map(|age| age.as_secs()))
-                    .build(),
-            )
+            (peer.id.to_string(), LinkStatus { state, session_age_s: age.map(|age| age.as_secs()) })
         };
         let dropped = |reason: Rejection| {
             (reason.name().to_owned(), links.map_or(0, |links| links.dropped(reason)))
         };
-        EncryptionStatus::builder()
-            .mode(mode)
-            .links(map.reachable(id).map(link).collect())
-            .plaintext(plaintext)
-            .dropped(Rejection::ALL.map(dropped).into())
-            .build()
+        EncryptionStatus {
+            mode,
+            links: map.reachable(id).map(link).collect(),
+            plaintext,
+            dropped: Rejection::ALL.map(dropped).into(),
+        }
     }
 }
 

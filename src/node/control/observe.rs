@@ -86,14 +86,14 @@ impl Names {
         let has_policy = |place| matches!(place, Place::Port(_, true));
         let reason = record.to.err().map(|reason| reason.as_str());
         let reason = reason.or_else(|| record.is_lost.then_some(FAULT));
-        Hop::builder()
-            .from(self.title(record.from))
-            .to(record.to.ok().filter(|_| !record.is_lost).map(|place| self.title(place)))
-            .dropped(reason.map(str::to_owned))
-            .before(record.before)
-            .after(record.after.filter(|after| Some(*after) != record.before))
-            .has_policy(has_policy(record.from) || record.to.is_ok_and(has_policy))
-            .build()
+        Hop {
+            from: self.title(record.from),
+            to: record.to.ok().filter(|_| !record.is_lost).map(|place| self.title(place)),
+            dropped: reason.map(str::to_owned),
+            before: record.before,
+            after: record.after.filter(|after| Some(*after) != record.before),
+            has_policy: has_policy(record.from) || record.to.is_ok_and(has_policy),
+        }
     }
 
     fn title(&self, place: Place) -> String {
@@ -283,16 +283,16 @@ impl Observation<'_> {
             .and_then(|(_, hop)| hop.to.as_ref())
             .is_some_and(|to| !to.starts_with("node "));
         let silent = probe.nodes.iter().filter(|(id, _)| !others.contains_key(id));
-        Ok(Trace::builder()
-            .protocol(probe.protocol.to_string())
-            .ends(probe.ends)
-            .reply(remote(1).into_iter().chain(local(1)).collect())
-            .silent_nodes(silent.map(|(_, name)| name.clone()).collect())
-            .success(result.is_ok() && (is_delivered || probe.protocol == Protocol::Tcp))
-            .result(result.unwrap_or_else(|why| why))
-            .policies(probe.policies)
-            .request(request)
-            .build())
+        Ok(Trace {
+            protocol: probe.protocol.to_string(),
+            ends: probe.ends,
+            reply: remote(1).into_iter().chain(local(1)).collect(),
+            silent_nodes: silent.map(|(_, name)| name.clone()).collect(),
+            success: result.is_ok() && (is_delivered || probe.protocol == Protocol::Tcp),
+            result: result.unwrap_or_else(|why| why),
+            policies: probe.policies,
+            request,
+        })
     }
 
     /// Handles another node's direct message. Returns the response, which must wait until the new

@@ -63,13 +63,13 @@ pub(super) fn run(arguments: &CaptureArgs, out: &mut impl Write) -> Result<()> {
     let CaptureArgs { pod, address, port, dropped, snaplen, .. } = arguments;
     // A line of text shows none of the frame's bytes.
     let snaplen = if arguments.write.is_some() { *snaplen } else { SNAP_LEN_MIN };
-    let query = CaptureQuery::builder()
-        .pod(pod.clone())
-        .address(*address)
-        .port(*port)
-        .dropped(*dropped)
-        .snaplen(Some(snaplen))
-        .build();
+    let query = CaptureQuery {
+        pod: pod.clone(),
+        address: *address,
+        port: *port,
+        dropped: *dropped,
+        snaplen: Some(snaplen),
+    };
     let (admin, interrupt) = (arguments.target.admin()?, Interrupt::default());
     let (mut file, mut started) = (None, None);
     let (mut count, mut missed) = (0, 0);

@@ -54,10 +54,8 @@ pub(super) fn run(arguments: &CheckArgs, out: &mut impl Write) -> Result<ExitCod
         server.to_socket_addrs().with_context(|| format!("cannot resolve --egress {server}"))
     });
     let egress = egress.transpose()?.and_then(Iterator::min);
-    let findings = arguments
-        .target
-        .admin()?
-        .check(&CheckRequest::builder().nodes(arguments.on.clone()).egress(egress).build())?;
+    let findings =
+        arguments.target.admin()?.check(&CheckRequest { nodes: arguments.on.clone(), egress })?;
     let has_failed = findings.iter().any(|finding| finding.outcome == Outcome::Failed);
     arguments.output.print(&findings, out, |out| {
         findings

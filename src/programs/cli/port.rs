@@ -90,19 +90,17 @@ pub(super) fn run(arguments: &PortArgs, out: &mut impl Write) -> Result<()> {
     let admin = arguments.target.admin()?;
     match &arguments.command {
         PortCommand::Add(add) => {
-            let added = admin.add_port_with(
-                &PortSpec::builder()
-                    .device(add.device.clone())
-                    .mac(add.mac)
-                    .create_for(add.create.then(|| add.owner.unwrap_or(0)))
-                    .name(add.name.clone())
-                    .namespace(add.namespace.clone())
-                    .labels(add.label.iter().cloned().collect())
-                    .addresses(add.address.clone())
-                    .prefixes(add.prefix.clone())
-                    .segment(add.segment.clone())
-                    .build(),
-            )?;
+            let added = admin.add_port_with(&PortSpec {
+                device: add.device.clone(),
+                mac: add.mac,
+                create_for: add.create.then(|| add.owner.unwrap_or(0)),
+                name: add.name.clone(),
+                namespace: add.namespace.clone(),
+                labels: add.label.iter().cloned().collect(),
+                addresses: add.address.clone(),
+                prefixes: add.prefix.clone(),
+                segment: add.segment.clone(),
+            })?;
             add.output.print(&added, out, |out| show(&add.device, &added, out))
         }
         PortCommand::Remove { device } => {

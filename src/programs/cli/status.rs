@@ -338,8 +338,7 @@ mod tests {
 
     #[test]
     fn plaintext_tunnels_are_named_with_their_cause() {
-        let link =
-            |state| api::encryption::LinkStatus::builder().state(state).session_age_s(None).build();
+        let link = |state| api::encryption::LinkStatus { state, session_age_s: None };
         let mut encryption = EncryptionStatus::default();
         encryption.links.insert("a".to_owned(), link(LinkState::Encrypted));
         encryption.links.insert("b".to_owned(), link(LinkState::Plaintext));
@@ -474,11 +473,12 @@ masquerade  `nft` is not there
 
     #[test]
     fn pods_in_userspace_and_the_qdisc_are_noted() {
-        let plain = FastPathStatus::builder().active(true).pods(2).build();
+        let plain = FastPathStatus { active: true, pods: 2, ..FastPathStatus::default() };
         assert_eq!(data_path_notes(&plain, 2), [""; 0]);
         assert!(data_path_notes(&plain, 5)[0].starts_with("3 in userspace"));
 
-        let filtered = FastPathStatus::builder().active(true).has_underlay_filter(true).build();
+        let filtered =
+            FastPathStatus { active: true, has_underlay_filter: true, ..FastPathStatus::default() };
         assert!(data_path_notes(&filtered, 0)[0].contains("clsact"));
     }
 }

@@ -55,15 +55,15 @@ impl Health {
 
     pub(super) fn status(&self, now: Instant) -> BgpSession {
         let progress = self.state.clone().unwrap_or_default();
-        BgpSession::builder()
-            .router(self.router.address)
-            .asn(self.router.asn)
-            .established(self.state.is_ok())
-            .since_s(now.saturating_duration_since(self.since).as_secs())
-            .announced(progress.announced)
-            .graceful_restart(progress.has_graceful_restart)
-            .error(self.state.clone().err())
-            .build()
+        BgpSession {
+            router: self.router.address,
+            asn: self.router.asn,
+            established: self.state.is_ok(),
+            since_s: now.saturating_duration_since(self.since).as_secs(),
+            announced: progress.announced,
+            graceful_restart: progress.has_graceful_restart,
+            error: self.state.clone().err(),
+        }
     }
 
     fn problem(&self, now: Instant) -> Option<String> {

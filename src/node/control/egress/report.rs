@@ -41,23 +41,18 @@ impl Egress<'_> {
                     .addresses
                     .get(address)
                     .and_then(|state| state.tenure.holder());
-                HeldAddress::builder()
-                    .address(*address)
-                    .holder(holder.map(|id| self.name_of(id)))
-                    .build()
+                HeldAddress { address: *address, holder: holder.map(|id| self.name_of(id)) }
             });
-            EgressStatus::builder()
-                .name(object.name.to_string())
-                .addresses(held.collect())
-                .pods(pods(&cluster, object).count())
-                .notes(
-                    overlap(&cluster, object)
-                        .into_iter()
-                        .chain(shared)
-                        .chain(object.addresses.iter().filter_map(|address| self.doubt(*address)))
-                        .collect(),
-                )
-                .build()
+            EgressStatus {
+                name: object.name.to_string(),
+                addresses: held.collect(),
+                pods: pods(&cluster, object).count(),
+                notes: overlap(&cluster, object)
+                    .into_iter()
+                    .chain(shared)
+                    .chain(object.addresses.iter().filter_map(|address| self.doubt(*address)))
+                    .collect(),
+            }
         };
         cluster.egress_addresses().iter().map(status).collect()
     }

@@ -33,12 +33,12 @@ impl Links<'_> {
         });
         let mut all = Vec::from_iter(links.clone().map(|link| self.link_status(link)));
         all.sort_by(|one, other| one.cluster.cmp(&other.cluster));
-        LinksStatus::builder()
-            .cluster(links.map(|link| link.own.name.clone()).next())
-            .links(all)
-            .imports(self.state.imports.all().len())
-            .dropped(dropped.into())
-            .build()
+        LinksStatus {
+            cluster: links.map(|link| link.own.name.clone()).next(),
+            links: all,
+            imports: self.state.imports.all().len(),
+            dropped: dropped.into(),
+        }
     }
 
     fn link_status(&self, link: &Link) -> LinkStatus {
@@ -49,37 +49,27 @@ impl Links<'_> {
                 .find(|(member, _)| member.name == gateway.node)
                 .and_then(|(_, state)| state);
             let (via, mtu) = state.map_or((None, None), |state| (state.via, state.mtu));
-            GatewayStatus::builder()
-                .node(gateway.node.clone())
-                .endpoint(endpoint)
-                .via(via)
-                .mtu(mtu)
-                .build()
+            GatewayStatus { node: gateway.node.clone(), endpoint, via, mtu }
         };
         let ranges = link.peer.iter().flat_map(|peer| &peer.ranges);
         let (state, problem) = self.diagnose(link);
-        LinkStatus::builder()
-            .id(link.id.to_string())
-            .cluster(link.peer.as_ref().map(|peer| peer.name.clone()))
-            .state(state)
-            .ranges(
-                ranges
-                    .map(|range| {
-                        LinkedRange::builder().remote(range.remote).local(range.local).build()
-                    })
-                    .collect(),
-            )
-            .gateways(
-                link.own
-                    .gateways
-                    .iter()
-                    .zip(self.endpoints(&link.own.gateways))
-                    .map(gateway)
-                    .collect(),
-            )
-            .exports(self.state.table.catalog(link.id).map_or(0, |catalog| catalog.exports()))
-            .problem(problem)
-            .build()
+        LinkStatus {
+            id: link.id.to_string(),
+            cluster: link.peer.as_ref().map(|peer| peer.name.clone()),
+            state,
+            ranges: ranges
+                .map(|range| LinkedRange { remote: range.remote, local: range.local })
+                .collect(),
+            gateways: link
+                .own
+                .gateways
+                .iter()
+                .zip(self.endpoints(&link.own.gateways))
+                .map(gateway)
+                .collect(),
+            exports: self.state.table.catalog(link.id).map_or(0, |catalog| catalog.exports()),
+            problem,
+        }
     }
 
     fn diagnose(&self, link: &Link) -> (LinkPhase, Option<String>) {
@@ -200,15 +190,15 @@ impl Links<'_> {
                 import.is_none().then(|| "this cluster has no link".to_owned()),
             ];
             let ports = import.into_iter().flat_map(|import| &import.service.ports);
-            ImportStatus::builder()
-                .name(id.to_string())
-                .derived(import.map(|import| import.derived_id().to_string()))
-                .headless(import.is_some_and(|import| import.service.is_headless))
-                .addresses(addresses)
-                .ports(ports.map(|port| format!("{}/{}", port.number, port.protocol)).collect())
-                .endpoints(import.map(|import| ready_endpoints(import)).unwrap_or_default())
-                .note(notes.into_iter().flatten().next())
-                .build()
+            ImportStatus {
+                name: id.to_string(),
+                derived: import.map(|import| import.derived_id().to_string()),
+                headless: import.is_some_and(|import| import.service.is_headless),
+                addresses,
+                ports: ports.map(|port| format!("{}/{}", port.number, port.protocol)).collect(),
+                endpoints: import.map(|import| ready_endpoints(import)).unwrap_or_default(),
+                note: notes.into_iter().flatten().next(),
+            }
         };
         BTreeSet::from_iter(imports.keys().chain(self.state.exports.keys()))
             .into_iter()

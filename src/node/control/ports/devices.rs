@@ -46,7 +46,8 @@ impl HostDevices<'_> {
                 "{device} is already a port with other settings: run `weft port remove {device}` first"
             );
             // The repeated request of an older client has only the device and the MAC address.
-            let is_bare = spec == PortSpec::builder().device(device.clone()).mac(spec.mac).build();
+            let is_bare =
+                spec == PortSpec { device: device.clone(), mac: spec.mac, ..PortSpec::default() };
             if is_bare {
                 spec = old.clone();
             } else {

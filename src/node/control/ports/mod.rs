@@ -160,7 +160,7 @@ mod tests {
     fn router(device: &str, prefix: &str) -> PortSpec {
         let (mac, prefixes) =
             (Some("52:54:00:00:00:01".parse().unwrap()), vec![prefix.parse().unwrap()]);
-        PortSpec::builder().device(device.to_owned()).mac(mac).prefixes(prefixes).build()
+        PortSpec { device: device.to_owned(), mac, prefixes, ..PortSpec::default() }
     }
 
     #[test]

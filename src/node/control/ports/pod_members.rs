@@ -40,10 +40,11 @@ impl HostDevices<'_> {
         let addresses = addresses_of(attach, config).map_err(invalid)?;
         let attachment =
             Attachment { container_id: attach.container_id.clone(), ifname: attach.ifname.clone() };
-        let spec = PortSpec::builder()
-            .device(self.host.table().host_end(&attachment))
-            .segment(Some(segment.to_owned()))
-            .build();
+        let spec = PortSpec {
+            device: self.host.table().host_end(&attachment),
+            segment: Some(segment.to_owned()),
+            ..PortSpec::default()
+        };
         self.host
             .table()
             .check_member(&spec, segment)

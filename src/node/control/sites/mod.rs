@@ -80,14 +80,14 @@ impl Sites<'_> {
         };
         let translated =
             report.public.filter(|public| self.node.underlay_address() != Some(*public));
-        SitesStatus::builder()
-            .alias(self.alias())
-            .public(self.alias().and(translated))
-            .is_relay(report.is_relay)
-            .paths(self.peers().filter(|_| !report.paths.is_empty()).map(path).collect())
-            .relayed_bytes(sites.map_or(0, |sites| sites.relayed_bytes()))
-            .dropped(DropReason::ALL.map(dropped).into())
-            .build()
+        SitesStatus {
+            alias: self.alias(),
+            public: self.alias().and(translated),
+            is_relay: report.is_relay,
+            paths: self.peers().filter(|_| !report.paths.is_empty()).map(path).collect(),
+            relayed_bytes: sites.map_or(0, |sites| sites.relayed_bytes()),
+            dropped: DropReason::ALL.map(dropped).into(),
+        }
     }
 
     pub(super) fn read_report(&mut self) {

@@ -111,7 +111,7 @@ impl Recorder {
             recorder: self.clone(),
             node: node.to_owned(),
             admin,
-            query: CaptureQuery::builder().dropped(only_drops).build(),
+            query: CaptureQuery { dropped: only_drops, ..CaptureQuery::default() },
             started: Some(started),
         };
         thread::Builder::new().name("recorder".to_owned()).spawn(move || tap.run())?;
