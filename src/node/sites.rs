@@ -23,7 +23,7 @@ pub(crate) fn options(
     let policy = match config.sites.nat {
         NatMode::Always => AliasPolicy::Always,
         NatMode::Auto if !has_public_address => AliasPolicy::Detect,
-        NatMode::Auto | NatMode::Never | _ => AliasPolicy::Never,
+        NatMode::Auto | NatMode::Never => AliasPolicy::Never,
     };
     SitesOptions::new(Arc::clone(sites), config.paths.state.join(sites::FILE), policy)
 }

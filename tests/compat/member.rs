@@ -62,8 +62,7 @@ impl Member {
         };
         let sharing = Sharing::default();
         let incoming = RefCell::new(sharing.incoming.subscribe());
-        let mut options = AgentOptions::default();
-        options.sharing = Some(sharing.clone());
+        let options = AgentOptions { sharing: Some(sharing.clone()), ..AgentOptions::default() };
 
         // The runtime's thread inherits the namespace.
         let start = || {

@@ -140,10 +140,7 @@ pub(crate) fn check(lab: &Lab) -> Result<()> {
 }
 
 fn edges_to(port: u16) -> Query {
-    let mut query = Query::default();
-    query.edges = true;
-    query.port = Some(port);
-    query
+    Query { edges: true, port: Some(port), ..Query::default() }
 }
 
 /// What a change of daemon must preserve. The daemon must also have read all of its files.

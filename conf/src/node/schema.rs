@@ -46,7 +46,7 @@ pub static SECTIONS: &[Section] = &[
     sections::log::SCHEMA,
 ];
 
-/// A second spelling of a key. It puts a new key into a section whose struct cannot gain a field.
+/// A second spelling of a key.
 #[derive(Debug)]
 pub(crate) struct Alias {
     /// The section and key as they are written.

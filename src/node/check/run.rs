@@ -104,7 +104,7 @@ impl<'a> Run<'a> {
                 let path = match test {
                     Test::FullSize => owner.map(|owner| (ix, owner)),
                     Test::Service | Test::NodePort => Some((entry, self.next(entry).0)),
-                    Test::Node | Test::Pod | Test::Dns | Test::Egress | Test::Policy | _ => None,
+                    Test::Node | Test::Pod | Test::Dns | Test::Egress | Test::Policy => None,
                 };
                 if outcome == Outcome::Failed && path.is_some_and(|path| broken.contains(&path)) {
                     (outcome, detail) = (

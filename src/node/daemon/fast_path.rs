@@ -23,7 +23,7 @@ pub(super) async fn prepare(settings: &Settings) -> Result<Option<Result<Loaded>
         FastPathMode::Auto if settings.testing.is_active() => {
             Ok(Some(Err(anyhow!("the settings under [testing] need every packet in the switch"))))
         }
-        FastPathMode::Auto | _ => Ok(Some(load(settings).await)),
+        FastPathMode::Auto => Ok(Some(load(settings).await)),
     }
 }
 

@@ -70,10 +70,12 @@ async fn keep_archiving(log: &Arc<FlowLog>, control: &SharedControl) -> Result<(
     let mut round = 0;
     loop {
         sleep(Duration::from_secs(ARCHIVE_INTERVAL_S.into())).await;
-        let mut query = Query::default();
-        query.edges = true;
-        query.archived = true;
-        query.since_s = if round == 0 { u32::MAX } else { 3 * ARCHIVE_INTERVAL_S };
+        let query = Query {
+            edges: true,
+            archived: true,
+            since_s: if round == 0 { u32::MAX } else { 3 * ARCHIVE_INTERVAL_S },
+            ..Query::default()
+        };
 
         let Some(report) = crate::admin::records_to_archive(control.clone(), query).await? else {
             round = 0;

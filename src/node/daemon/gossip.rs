@@ -90,14 +90,17 @@ impl Gossip {
             has_seeds: !config.seeds.is_empty(),
             memory: PersistedState::default(),
         };
-        let mut options = AgentOptions::default();
-        options.address = Some(underlay.address);
-        options.device = selected.device();
-        options.sharing = Some(control.with(|control| control.sharing()).await?);
         let has_public_address = selected.advertised != underlay.address;
-        options.sites =
+        let sites =
             control.with(move |control| control.sites().gossip_options(has_public_address)).await?;
-        options.reclaim_after = Duration::from_secs(reclaim.after_s.into());
+        let mut options = AgentOptions {
+            address: Some(underlay.address),
+            device: selected.device(),
+            sharing: Some(control.with(|control| control.sharing()).await?),
+            sites,
+            reclaim_after: Duration::from_secs(reclaim.after_s.into()),
+            ..AgentOptions::default()
+        };
         let agent_config = AgentConfig {
             gossip,
             local,

@@ -95,8 +95,7 @@ async fn announce_removal(settings: &Settings) -> Result<()> {
         state_file: state.join(GOSSIP_STATE),
         key_file: Some(settings.overlay.key_file.clone()),
     };
-    let mut options = AgentOptions::default();
-    options.address = Some(underlay.address);
+    let mut options = AgentOptions { address: Some(underlay.address), ..AgentOptions::default() };
     let Some(sites) = sites::open(settings) else {
         return join_and_leave(config, &options).await;
     };

@@ -124,7 +124,7 @@ pub fn describe_lookup(lookup: &LookedUp) -> String {
     match lookup.state {
         State::Current => format!("looked up as {name}"),
         State::Expired => format!("looked up as {name}, but that response has expired"),
-        State::Untrusted | _ => format!("looked up as {name}, but it is {INTERNAL}"),
+        State::Untrusted => format!("looked up as {name}, but it is {INTERNAL}"),
     }
 }
 

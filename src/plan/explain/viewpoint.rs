@@ -72,8 +72,8 @@ impl Viewpoint<'_> {
             ..Host::default()
         };
 
-        let mut sites = overlay::sites::Report::default();
-        sites.public = own.site;
+        let sites =
+            overlay::sites::Report { public: own.site, ..overlay::sites::Report::default() };
 
         let pods = (1..).zip(self.pods).map(|(ix, addresses)| Pod {
             port: PortIx(ix),

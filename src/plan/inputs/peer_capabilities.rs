@@ -99,7 +99,7 @@ fn mode_suffix(mode: EncryptionMode) -> &'static str {
         EncryptionMode::Off => "",
         EncryptionMode::Auto => AUTOMATIC,
         EncryptionMode::Prefer => ENCRYPTS,
-        EncryptionMode::Require | _ => REQUIRES,
+        EncryptionMode::Require => REQUIRES,
     }
 }
 

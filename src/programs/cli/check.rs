@@ -95,7 +95,7 @@ fn print_test(findings: &[Finding], out: &mut impl Write) -> io::Result<()> {
         let label = match outcome {
             Outcome::Failed => "failed",
             Outcome::Skipped => "skipped",
-            Outcome::Passed | Outcome::Note | _ => "note",
+            Outcome::Passed | Outcome::Note => "note",
         };
         writeln!(out, "    {label:<9}{}: {detail}", places.join(", "))?;
         fix.iter().try_for_each(|fix| writeln!(out, "    fix      {fix}"))?;

@@ -162,9 +162,10 @@ fn connect(admin: &Admin, id: &str) -> Result<LinkStatus> {
             .context("the link was removed")?;
         Ok(match link.state {
             LinkPhase::Up | LinkPhase::Refused => Wait::Done(link),
-            LinkPhase::Invited | LinkPhase::Connecting | LinkPhase::Down | _ => Wait::NotYet(
-                format!("{}. The gateways keep trying", link.problem.unwrap_or_default()),
-            ),
+            LinkPhase::Invited | LinkPhase::Connecting | LinkPhase::Down => Wait::NotYet(format!(
+                "{}. The gateways keep trying",
+                link.problem.unwrap_or_default()
+            )),
         })
     });
     let link = waited?;

@@ -107,8 +107,7 @@ fn is_denied(lab: &Lab, from: &str, to: SocketAddr) -> bool {
 
 /// Asks n2, so that the records of the usual clients cross the network.
 fn report(lab: &Lab, edges: bool) -> Report {
-    let mut query = Query::default();
-    query.edges = edges;
+    let query = Query { edges, ..Query::default() };
     lab.admin("n2").unwrap().flow_log(&query, true).unwrap()
 }
 

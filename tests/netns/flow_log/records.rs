@@ -245,8 +245,7 @@ fn a_port_scan_hides_no_other_edge_and_stops_no_connection() {
     });
     assert_eq!((edges.len(), edges[101].edge.client.name.as_str()), (102, "web"));
     // This response needs many messages.
-    let mut query = Query::default();
-    query.max = 3000;
+    let query = Query { max: 3000, ..Query::default() };
     let report = lab.admin("n2").unwrap().flow_log(&query, true).unwrap();
     assert_eq!((report.connections.len(), report.more), (3000, true));
     lab.finish();

@@ -1,7 +1,7 @@
 //! The annotations with which a Service requests and shares LoadBalancer IPs.
 //!
-//! [`Service`] cannot get new fields without breaking its users, so the values are kept among its
-//! labels, under keys that no real label can have.
+//! The values are kept among the Service's labels, under keys that no real label can have. That is
+//! their place in the snapshot of the API server's objects.
 
 use std::net::IpAddr;
 

@@ -162,8 +162,8 @@ const DOMAIN_NAMES: &str = "domain names";
 impl PolicyPeer {
     /// Creates a `domainNames` peer.
     ///
-    /// This enum is released and stored, so it cannot gain a variant. The peer is a selection of pods
-    /// in the empty namespace instead, which matches nothing for a reader that does not know it.
+    /// The snapshot of the API server's objects stores it as a selection of pods in the empty
+    /// namespace, which matches nothing for a reader that does not know it.
     pub(super) fn of_domain_names(names: Box<[Arc<str>]>) -> Self {
         let requirement = Requirement { key: DOMAIN_NAMES.into(), operator: Operator::In(names) };
         let pods = LabelSelector { labels: Labels::default(), expressions: [requirement].into() };

@@ -267,7 +267,7 @@ fn probe_failure(why: &NotTaken) -> Off {
         NotTaken::Refused { .. } => {
             "before Linux 6.6, upgrade the kernel; otherwise free memory and restart weftd"
         }
-        NotTaken::Untried { .. } | _ => "fix the error and restart weftd",
+        NotTaken::Untried { .. } => "fix the error and restart weftd",
     };
     Off::new(reason, remedy)
 }

@@ -155,15 +155,16 @@ pub(super) fn impair(lab: &mut Lab, arguments: &ImpairArgs) -> Result<()> {
         ),
         [Some(_), None] | [None, Some(_)] => bail!("name either two pods, or nodes only"),
     }
-    let mut impairment = Impairment::default();
-    impairment.loss = arguments.loss.unwrap_or(0.0);
-    impairment.duplicate = arguments.duplicate.unwrap_or(0.0);
-    impairment.reorder = arguments.reorder.unwrap_or(0.0);
-    impairment.delay_us = arguments.delay.unwrap_or(0);
-    impairment.jitter_us = arguments.jitter.unwrap_or(0);
-    impairment.rate_bps = arguments.rate;
-    impairment.cut = arguments.cut;
-    impairment.seed = arguments.seed;
+    let impairment = Impairment {
+        loss: arguments.loss.unwrap_or(0.0),
+        duplicate: arguments.duplicate.unwrap_or(0.0),
+        reorder: arguments.reorder.unwrap_or(0.0),
+        delay_us: arguments.delay.unwrap_or(0),
+        jitter_us: arguments.jitter.unwrap_or(0),
+        rate_bps: arguments.rate,
+        cut: arguments.cut,
+        seed: arguments.seed,
+    };
 
     let pods = BTreeSet::from_iter(lab.state().pods().map(|(_, pod)| pod.name.clone()));
     lab.impair(|all| {

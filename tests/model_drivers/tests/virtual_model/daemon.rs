@@ -371,9 +371,11 @@ impl Daemon {
     }
 
     fn contribute(&mut self, now: Instant) {
-        let mut own = Contribution::default();
-        own.attributes = serde_json::to_string(&self.attributes.own).unwrap();
-        own.was_synced = true;
+        let own = Contribution {
+            attributes: serde_json::to_string(&self.attributes.own).unwrap(),
+            was_synced: true,
+            ..Contribution::default()
+        };
         self.gossip.contribute(&own, now);
     }
 
