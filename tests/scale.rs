@@ -18,16 +18,16 @@ use std::time::Duration;
 use conf::cluster::parse::parse;
 use conf::cluster::{Change, ClusterState, Delta, ObjectName, PodFact};
 use cpu_time::CpuTime;
+use dns::directory::Directory;
+use dns::names;
+use plan::compile::endpoints::NodeContext;
+use plan::compile::services::ServiceTables;
+use plan::compile::{self, Inputs};
 use test_support::cpu_time;
 use vswitch::mac::Mac;
 use vswitch::policy::{Established, PolicyTable};
 use vswitch::service::{Family, ServiceTable};
 use vswitch::tables::{Awaited, Node, Tables};
-use weft::compile::endpoints::NodeContext;
-use weft::compile::services::ServiceTables;
-use weft::compile::{self, Inputs};
-use weft::dns::directory::Directory;
-use weft::dns::names;
 
 const ENDPOINTS: u32 = 5;
 

@@ -58,6 +58,9 @@ pub use objects::{cluster, source, text};
 /// Default path of the configuration file.
 pub const DEFAULT_PATH: &str = "/etc/weft/weft.toml";
 
+/// The UDP and TCP port of DNS.
+pub const DNS_PORT: u16 = 53;
+
 /// Maximum size of the configuration file, in bytes. A file with every field set and commented is
 /// below 20 kB.
 pub const FILE_LEN_MAX: u64 = 1 << 20;

@@ -1,8 +1,8 @@
 //! Gossip scale benchmark: the production code in virtual time, with many nodes in one process.
 //!
 //! ```text
-//! cargo run --release --example gossip_scale                     100, 300 and 1000 nodes
-//! cargo run --release --example gossip_scale -- 1000:5 5000:0   nodes:pods per node
+//! cargo run --release -p overlay -F sim --example gossip_scale                     100, 300 and 1000 nodes
+//! cargo run --release -p overlay -F sim --example gossip_scale -- 1000:5 5000:0   nodes:pods per node
 //! ```
 //!
 //! Clusters of up to 300 nodes start at 50 nodes per second. Larger ones begin already converged.

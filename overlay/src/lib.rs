@@ -39,3 +39,9 @@ pub mod underlay;
 pub mod underlay_pin;
 pub mod vxlan;
 pub mod wireguard;
+
+// The tests share files with the fuzz targets and the other test programs, which use this name.
+#[cfg(test)]
+extern crate self as overlay;
+#[cfg(test)]
+mod tests;

@@ -3,7 +3,7 @@
 //! | method | path | request | response |
 //! | --- | --- | --- | --- |
 //! | GET | `/v1/status` | | [`Status`] |
-//! | GET | `/v1/network` | | `weft::networks::Footprint` |
+//! | GET | `/v1/network` | | `node::networks::Footprint` |
 //! | GET | `/v1/fast-path` | | [`FastPathStatus`](fast_path::FastPathStatus) |
 //! | GET | `/v1/nodes` | | list of [`NodeStatus`] |
 //! | GET | `/v1/leases` | | [`LeasesReport`] |
@@ -16,13 +16,13 @@
 //! | GET | `/v1/dns` | | `dns::report::DnsStatus`, or null if DNS is disabled |
 //! | GET | `/v1/dns/log?client=` | | stream of `dns::stats::LogLine`, one per line |
 //! | GET | `/v1/dns/query?name=&type=&from=` | | `dns::report::DnsAnswer` |
-//! | GET | `/v1/explain?from=&to=&port=&protocol=&node=` | | `weft::explain::Explained` |
+//! | GET | `/v1/explain?from=&to=&port=&protocol=&node=` | | `plan::explain::Explained` |
 //! | GET | `/v1/services` | | list of [`ServiceStatus`](services::ServiceStatus) |
 //! | GET | `/v1/endpoints` | | list of [`EndpointStatus`](services::EndpointStatus) |
 //! | GET | `/v1/flows?max=&service=&client=` | | [`FlowsReport`](services::FlowsReport) |
 //! | GET | `/v1/objects` | | [`conf::source::Listing`] |
 //! | GET | `/v1/policy/list` | | list of [`PolicyStatus`](policy::PolicyStatus) |
-//! | GET | `/v1/policy/matrix?protocol=&port=` | | `weft::policy::matrix::Matrix` |
+//! | GET | `/v1/policy/matrix?protocol=&port=` | | `plan::policy::matrix::Matrix` |
 //! | POST | `/v1/ports` | [`PortRequest`] | [`PodStatus`] |
 //! | DELETE | `/v1/ports/NAME` | | |
 //!

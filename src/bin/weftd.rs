@@ -3,5 +3,5 @@
 use std::process::ExitCode;
 
 fn main() -> ExitCode {
-    weft::daemon::main(std::env::args_os())
+    node::daemon::main(std::env::args_os())
 }

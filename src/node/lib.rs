@@ -4,8 +4,8 @@
 //! | --- | --- |
 //! | [`daemon`] | startup, supervision and shutdown |
 //! | [`control`] | the control plane: attaches pods, gathers the plan's inputs and applies it |
-//! | [`admin`] | the admin socket and metrics servers, and their client |
-//! | [`kubernetes`] | node placement, object snapshots, leader election, API server writes |
+//! | [`admin`] | the admin socket and metrics servers |
+//! | [`kubernetes`] | node placement, object snapshots |
 //! | [`networks`] | conflict checks between several networks on one node |
 //! | [`reload`], [`uninstall`] | configuration reload; removal from a node |
 
@@ -15,7 +15,6 @@ mod check;
 pub mod control;
 pub mod daemon;
 pub mod docker;
-pub mod heap;
 pub mod kubernetes;
 pub mod networks;
 mod peers;

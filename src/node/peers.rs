@@ -66,7 +66,7 @@ async fn respond(control: SharedControl, request: Option<Request>) -> Vec<u8> {
         Some(Request::Flows(query)) => {
             let Some(log) = control.lock().flow_log() else { return refuse(LOG_IS_OFF) };
             let packed = pack(&Ok(log.query(&query)));
-            crate::heap::release_free();
+            plumbing::heap::release_free();
             packed
         }
         Some(Request::Health) => pack(&Ok(health(&mut control.lock()))),

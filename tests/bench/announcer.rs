@@ -19,9 +19,9 @@ use std::process::ExitCode;
 use std::thread;
 use std::time::{Duration, Instant};
 
+use lab::{Lab, LabConfig, Labs, UNDERLAY, sandbox};
 use serde_json::{Value, json};
 use test_support::apiserver::{ApiServer, Store};
-use weft::lab::{Lab, LabConfig, Labs, UNDERLAY, sandbox};
 
 const COUNTS: [usize; 2] = [0, 2000];
 const NODES: [&str; 3] = ["n1", "n2", "n3"];

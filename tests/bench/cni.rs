@@ -16,8 +16,8 @@ use std::path::PathBuf;
 use std::process::{Command, ExitCode, Stdio};
 use std::time::{Duration, Instant};
 
+use lab::{Lab, LabConfig, Labs, Namespace, sandbox, socket};
 use serde_json::{Value, json};
-use weft::lab::{Lab, LabConfig, Labs, Namespace, sandbox, socket};
 
 const NODE: &str = "n1";
 /// Numbers of pods that are already attached.

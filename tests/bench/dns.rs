@@ -16,13 +16,13 @@ use std::time::{Duration, Instant};
 
 use clap::Parser;
 use conf::cluster::Protocol;
+use dns::directory::{Port, Target};
+use dns::{self, Dns};
 use hdrhistogram::Histogram;
 use hickory_proto::op::{Message, MessageType, OpCode, Query, ResponseCode};
 use hickory_proto::rr::{Name, RecordType};
 use rustix::time::{ClockId, clock_gettime};
 use tokio::sync::watch;
-use weft::dns::directory::{Port, Target};
-use weft::dns::{self, Dns};
 
 /// Benchmark the DNS server over loopback.
 #[derive(Debug, Parser)]

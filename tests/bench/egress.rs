@@ -21,11 +21,11 @@ use std::time::{Duration, Instant};
 use clap::Parser;
 use hickory_proto::op::{Message, Query};
 use hickory_proto::rr::{Name, RData, Record, RecordType};
+use lab::probe::{Amount, Transfer};
+use lab::{Lab, LabConfig, Labs, Namespace, WORLD, sandbox};
 use socket2::SockRef;
 use test_support::common::service::{ask_at_length, serve, udp, udp_socket};
 use test_support::common::{eventually, spread};
-use weft::lab::probe::{Amount, Transfer};
-use weft::lab::{Lab, LabConfig, Labs, Namespace, WORLD, sandbox};
 
 const EXTERNAL: IpAddr = IpAddr::V4(Ipv4Addr::new(203, 0, 113, 10));
 const ADDRESS: IpAddr = IpAddr::V4(Ipv4Addr::new(192, 168, 77, 250));

@@ -14,13 +14,13 @@ use std::time::{Duration, Instant};
 
 use bench::{Direction, Outcome, Plan, Server, Test};
 use clap::Parser;
+use lab::{Lab, LabConfig, sandbox};
 use test_support::common::daemon::usage;
 use test_support::common::flow_log::{Detail, restart_with_large_history};
 use test_support::common::place::pod;
 use test_support::common::service::{ask, serve};
 use test_support::common::throughput::alternate;
 use test_support::common::{TestLab, spread};
-use weft::lab::{Lab, LabConfig, sandbox};
 
 const STREAM: Test = Test::TcpThroughput { streams: 1, direction: Direction::Send };
 const CONNECTIONS: Test = Test::ConnectRate { parallel: 4 };

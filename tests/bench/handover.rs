@@ -19,7 +19,7 @@ use std::process::{Child, ExitCode, Stdio};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use weft::lab::{Lab, LabConfig, Labs, sandbox};
+use lab::{Lab, LabConfig, Labs, sandbox};
 
 /// The numbers of pods and Services.
 const SIZES: [(usize, usize); 3] = [(1, 1), (250, 1), (1, 10_000)];

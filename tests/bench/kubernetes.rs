@@ -13,11 +13,11 @@ use conf::cluster::{Authority, ClusterState, ObjectKind, ServiceConfig};
 use conf::source::kubernetes::reflector::{CHUNK_LEN, Reflector, Step, Timing};
 use conf::source::kubernetes::resource::WATCHED;
 use conf::source::kubernetes::wire;
+use dns::directory::Directory;
+use dns::names;
+use plan::compile::endpoints::NodeContext;
+use plan::compile::services::ServiceTables;
 use serde_json::{Value, json};
-use weft::compile::endpoints::NodeContext;
-use weft::compile::services::ServiceTables;
-use weft::dns::directory::Directory;
-use weft::dns::names;
 
 const NODES: usize = 1000;
 const PODS: usize = 30_000;

@@ -15,6 +15,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use clap::Parser;
+use lab::{Cluster, Lab, LabConfig, sandbox};
 use test_support::common::daemon::usage;
 use test_support::common::links::{apply, clusters_lab, exported, link, wait_for_link};
 use test_support::common::place::pod;
@@ -22,7 +23,6 @@ use test_support::common::service::{Connection, serve};
 use test_support::common::sites::sites_lab;
 use test_support::common::throughput::compare;
 use test_support::common::{TestLab, spread, within};
-use weft::lab::{Cluster, Lab, LabConfig, sandbox};
 
 const EAST: [&str; 3] = ["n1", "n2", "n3"];
 const WEST: [&str; 3] = ["n4", "n5", "n6"];

@@ -14,16 +14,16 @@
 use std::thread;
 use std::time::{Duration, Instant};
 
+use api::sites::SitePath;
 use clap::Parser;
+use lab::probe::Ping;
+use lab::{Impairment, LabConfig, Nat, sandbox};
 use test_support::common::nebula::Nebula;
 use test_support::common::place::pod;
 use test_support::common::service::{Connection, serve};
 use test_support::common::sites::{path, renumber, sites_lab, wait_for_path};
 use test_support::common::throughput::compare;
 use test_support::common::{TestLab, eventually, spread};
-use weft::api::sites::SitePath;
-use weft::lab::probe::Ping;
-use weft::lab::{Impairment, LabConfig, Nat, sandbox};
 
 /// n1 and n2 are the relays.
 const SITES: [(&str, Nat, &[&str]); 3] = [

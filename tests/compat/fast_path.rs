@@ -7,8 +7,8 @@ use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
 use etherparse::{NetSlice, SlicedPacket, TransportSlice};
+use lab::{Lab, LabConfig, UNDERLAY};
 use socket2::{Domain, Protocol, Socket, Type};
-use weft::lab::{Lab, LabConfig, UNDERLAY};
 
 use crate::bytes::hex;
 use crate::common::service::udp_socket;

@@ -5,9 +5,9 @@ use std::net::TcpListener;
 use std::path::PathBuf;
 use std::process::{Child, Command};
 
+use lab::{Admin, LabConfig, UNDERLAY};
 use serde_json::{Value, json};
 use test_support::apiserver::{ApiServer, Store};
-use weft::lab::{Admin, LabConfig, UNDERLAY};
 
 use crate::common::{TestLab, eventually, require_labs, within};
 use crate::frozen;

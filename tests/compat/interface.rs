@@ -8,17 +8,17 @@ use std::process::Command;
 use std::sync::Arc;
 use std::time::Duration;
 
+use api::events::{Code, ExtraCode};
 use conf::schema::{Kind, SECTIONS};
+use lab::Admin;
+use node::admin;
+use node::control::SharedControl;
+use node::networks::Footprint;
 use overlay::wireguard::Rejection;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::{from_value, json};
 use vswitch::verdict::Reason;
-use weft::admin;
-use weft::control::SharedControl;
-use weft::events::{Code, ExtraCode};
-use weft::lab::Admin;
-use weft::networks::Footprint;
 
 use crate::support::{self, assert_covers_all_lists, assert_covers_json, assert_covers_list, http};
 
@@ -146,8 +146,8 @@ fn admin_responses_load_completely() {
     check::<Footprint>("/v1/network", |_| unreachable!());
     check::<admin::services::FlowsReport>("/v1/flows", |_| unreachable!());
     check::<dns::report::DnsAnswer>("/v1/dns/query", |_| unreachable!());
-    check::<weft::explain::Explained>("/v1/explain", |_| unreachable!());
-    check::<weft::policy::matrix::Matrix>("/v1/policy/matrix", |_| unreachable!());
+    check::<plan::explain::Explained>("/v1/explain", |_| unreachable!());
+    check::<plan::policy::matrix::Matrix>("/v1/policy/matrix", |_| unreachable!());
 }
 
 /// The metrics of 0.1.0. Later ones need a running daemon: see [`crate::node`] and
@@ -183,7 +183,7 @@ fn routes_remain() {
     let (_running, stop) = tokio::sync::watch::channel(false);
     let socket = dir.path().join("weftd.sock");
     let footprint = Footprint::of(&support::config_in(dir.path())).unwrap();
-    let listener = admin::bind(&socket).unwrap();
+    let listener = plumbing::socket::bind(&socket).unwrap();
     runtime.spawn(admin::serve(listener, control.clone(), footprint, Arc::default(), stop.clone()));
     let listener = runtime.block_on(admin::bind_metrics(([127, 0, 0, 1], 0).into())).unwrap();
     let address = listener.local_addr().unwrap();

@@ -128,3 +128,10 @@ json_types! { weft::bench::Direction, bench::Outcome, weft::bench::Plan, weft::b
     weft::policy::explain::PolicyAnswer, weft::policy::explain::RuleAnswer,
     weft::policy::explain::SideAnswer, weft::policy::explain::Verdict, weft::policy::matrix::Matrix
     }
+
+/// The paths by which the lists know the types.
+#[allow(unused_imports)]
+mod weft {
+    pub(super) use {::weft::sim, api, api::events, ::bench, dns, lab, node::*, plan::*};
+    pub(super) use {kernel::host, node::admin};
+}

@@ -3,6 +3,7 @@
 use std::cell::RefCell;
 use std::time::Duration;
 
+use lab::Lab;
 use overlay::agent::{Agent, AgentConfig, AgentHandle, AgentOptions, Sharing};
 use overlay::config::LeaseConfig;
 use overlay::entries::Key;
@@ -12,7 +13,6 @@ use overlay::pods::{LocalPod, Pod};
 use serde_json::Value;
 use tokio::runtime::Runtime;
 use tokio::sync::broadcast;
-use weft::lab::Lab;
 
 use crate::common::within;
 use crate::support::DEADLINE;

@@ -5,8 +5,8 @@ use std::fs;
 use std::net::TcpStream;
 use std::path::PathBuf;
 
+use lab::LabConfig;
 use serde_json::{Value, json};
-use weft::lab::LabConfig;
 
 use crate::common::{TestLab, eventually, require_fast_path, require_labs, within};
 use crate::member::{self, Member};

@@ -8,9 +8,9 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::path::Path;
 
 use anyhow::{Context as _, Result, ensure};
+use api::links::LinkPhase;
 use flowlog::Query;
-use weft::api::links::LinkPhase;
-use weft::lab::{Cluster, Lab, WORLD};
+use lab::{Cluster, Lab, WORLD};
 
 use crate::traffic::{
     ALLOWED_PORT, NODES, apply, eventually, serve, udp_exchange, udp_socket, weft,

@@ -10,8 +10,8 @@ use std::process::{Child, Command, Stdio};
 use std::thread;
 
 use anyhow::{Result, ensure};
+use lab::{Lab, WORLD};
 use rustix::process::{Pid, Signal, kill_process};
-use weft::lab::{Lab, WORLD};
 
 use crate::traffic::{self, DEADLINE, eventually};
 

@@ -4,11 +4,11 @@ use std::fs;
 use std::path::Path;
 
 use anyhow::{Result, ensure};
+use api::NodeStatus;
+use api::encryption::LinkState;
+use api::sites::SitePath;
 use clap::ValueEnum;
-use weft::api::NodeStatus;
-use weft::api::encryption::LinkState;
-use weft::api::sites::SitePath;
-use weft::lab::Lab;
+use lab::Lab;
 
 use crate::outside;
 use crate::traffic::{NODES, weft};

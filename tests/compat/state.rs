@@ -11,14 +11,14 @@ use ipam::{
     Allocation, Attachment, Bandwidth, Extras, HostPort, Ipam, Kept, Mac, Netns, Pod, PortKind,
     Record, Resting, Wish,
 };
+use lab::{LabFile, Labs};
+use node::kubernetes::placement::Placement;
 use overlay::gossip::{Memory, RememberedLease};
 use overlay::node_id::NodeId;
 use overlay::seal::{ClusterKey, KeyFile};
 use overlay::underlay::Underlay;
 use overlay::underlay_pin::{self, Pin};
 use vswitch::flows::{FlowTable, Last, SavedAffinity, SavedFlow, Tuple};
-use weft::kubernetes::placement::Placement;
-use weft::lab::{LabFile, Labs};
 use zerocopy::FromBytes as _;
 
 use crate::frozen;
@@ -123,7 +123,7 @@ fn snapshot() -> Snapshot {
 
 #[test]
 fn kubernetes_objects_json_loads_completely() {
-    let loaded = weft::kubernetes::memory::load(&fixture(""), "fixture", NOW).unwrap().unwrap();
+    let loaded = node::kubernetes::memory::load(&fixture(""), "fixture", NOW).unwrap().unwrap();
     assert_eq!(loaded, snapshot());
 
     let objects = |text: &str| -> serde_json::Value {

@@ -12,9 +12,9 @@ use std::time::Duration;
 
 use flate2::read::GzDecoder;
 use ipam::Ipam;
+use node::control::{Control, Identity};
 use overlay::node_id::NodeId;
 use serde_json::Value;
-use weft::control::{Control, Identity};
 
 /// The longest that a test waits for a response or a condition.
 pub(crate) const DEADLINE: Duration = Duration::from_secs(60);

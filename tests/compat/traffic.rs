@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, anyhow, bail, ensure};
 use ipnetwork::IpNetwork;
-use weft::lab::{Interrupt, Lab, LabConfig, Labs, Namespace, Nat, WORLD, Wait};
+use lab::{Interrupt, Lab, LabConfig, Labs, Namespace, Nat, WORLD, Wait};
 
 use crate::outside;
 use crate::scenario::{self, Scenario};

@@ -17,9 +17,9 @@ use std::process::{Child, Command};
 
 use anyhow::{Context as _, Result, ensure};
 use clap::Parser;
+use lab::probe::Ping;
+use lab::{Lab, Labs, sandbox};
 use rustix::process::{Pid, Signal, kill_process};
-use weft::lab::probe::Ping;
-use weft::lab::{Lab, Labs, sandbox};
 
 use crate::scenario::Scenario;
 use crate::traffic::{DEADLINE, NODES, Traffic, eventually};

@@ -5,12 +5,12 @@ use std::fmt::Write as _;
 use std::fs;
 use std::sync::Arc;
 
+use api::capability::CapabilityName;
+use api::events::{Code, ExtraCode};
+use node::control::{Control, Identity};
 use overlay::node_id::NodeId;
 use serde_json::{Value, from_value, json};
 use vswitch::verdict::Reason;
-use weft::api::capability::CapabilityName;
-use weft::control::{Control, Identity};
-use weft::events::{Code, ExtraCode};
 
 /// Compares `docs/NAME` with `body`, or writes it.
 #[track_caller]
@@ -69,7 +69,7 @@ fn sample_metrics() -> String {
     report.dns = from_value(responses["/v1/dns"].take()).unwrap();
     report.policies = from_value(responses["/v1/policies"].take()).unwrap();
     report.ipam = from_value(responses["/v1/ipam"].take()).unwrap();
-    weft::admin::metrics::encode(report).unwrap()
+    node::admin::metrics::encode(report).unwrap()
 }
 
 /// Returns the labels of a family that has no series in [`sample_metrics`].

@@ -1,10 +1,10 @@
 //! A sweep of the gossip fault scenarios over many seeds:
 //!
 //! ```sh
-//! cargo run --release --example gossip_sweep    # up to 10,000 seeds per scenario; hours of CPU time
-//! cargo run --release --example gossip_sweep -- --list
-//! cargo run --release --example gossip_sweep -- --case split --seeds 500 --from 7000
-//! cargo run --release --example gossip_sweep -- --replay split 4711 --talk 5    # trace one run
+//! cargo run --release -p overlay -F sim --example gossip_sweep    # up to 10,000 seeds per scenario; hours of CPU time
+//! cargo run --release -p overlay -F sim --example gossip_sweep -- --list
+//! cargo run --release -p overlay -F sim --example gossip_sweep -- --case split --seeds 500 --from 7000
+//! cargo run --release -p overlay -F sim --example gossip_sweep -- --replay split 4711 --talk 5    # trace one run
 //! ```
 //!
 //! It runs the production code in virtual time and checks the invariants of `docs/gossip.md` after
@@ -149,7 +149,7 @@ fn table(results: &[(&Case, (Sum, Duration))]) -> ExitCode {
         for (seed, violation) in sum.failures.iter().take(3) {
             println!("\n{} with seed {seed}: {violation}", case.name);
             println!(
-                "  cargo run --release --example gossip_sweep -- --replay {} {seed}",
+                "  cargo run --release -p overlay -F sim --example gossip_sweep -- --replay {} {seed}",
                 case.name
             );
         }

@@ -9,7 +9,7 @@ use std::io::{Read as _, Write as _};
 use std::net::{IpAddr, SocketAddr, TcpListener};
 use std::time::Duration;
 
-use weft::lab::{Lab, LabConfig, UNDERLAY, WORLD};
+use lab::{Lab, LabConfig, UNDERLAY, WORLD};
 
 use self::router::{Router, Software};
 use crate::common::place::{leases, pod};

@@ -16,8 +16,8 @@ use crate::common::frames::{
 use crate::common::traffic::{End, both_ways};
 use crate::common::{TestLab, require_programs};
 use etherparse::PacketBuilder;
-use weft::lab::probe::Ping;
-use weft::lab::{Family, LabConfig, UNDERLAY};
+use lab::probe::Ping;
+use lab::{Family, LabConfig, UNDERLAY};
 
 /// Bytes of each TCP stream.
 const BULK_LEN: u64 = 3_000_000;

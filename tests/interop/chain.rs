@@ -19,9 +19,9 @@ use crate::common::{
     run,
 };
 use crate::containers::require_plugins;
+use lab::probe::{Amount, Ping, Transfer};
+use lab::{LabConfig, WORLD};
 use serde_json::{Value, json};
-use weft::lab::probe::{Amount, Ping, Transfer};
-use weft::lab::{LabConfig, WORLD};
 
 const PLUGINS: &str = "/usr/lib/cni";
 const NODE: &str = "n1";

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use weft::lab::{LabConfig, sandbox};
+use lab::{LabConfig, sandbox};
 
 use crate::common::manual::{script, shell};
 use crate::common::{IP, IPTABLES, Missing, NFT, TestLab, require_labs, require_programs, skip};

@@ -14,9 +14,9 @@ use std::process::{Child, Command, Output, Stdio};
 use crate::common::{
     Missing, NFT, TestLab, eventually, find, require_labs, require_programs, skip,
 };
+use api::PodStatus;
+use lab::{Lab, LabConfig, Namespace, WORLD, socket};
 use serde_json::{Value, json};
-use weft::api::PodStatus;
-use weft::lab::{Lab, LabConfig, Namespace, WORLD, socket};
 
 const PLUGINS: &str = "/usr/lib/cni";
 

@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 use std::net::UdpSocket;
 use std::time::{Duration, Instant};
 
-use weft::api::sites::SitePath;
-use weft::lab::{LabConfig, Nat};
+use api::sites::SitePath;
+use lab::{LabConfig, Nat};
 
 use crate::common::nebula::{NEBULA, Nebula};
 use crate::common::sites::{path, sites_lab};

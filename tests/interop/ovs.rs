@@ -18,8 +18,8 @@ use crate::common::foreign::{Foreign, address};
 use crate::common::ovs::{self, Ovs};
 use crate::common::traffic::{End, both_ways};
 use crate::common::{TestLab, eventually, require_labs, require_programs, run};
-use weft::lab::probe::Ping;
-use weft::lab::{Family, LabConfig, Namespace, Plan, UNDERLAY};
+use lab::probe::Ping;
+use lab::{Family, LabConfig, Namespace, Plan, UNDERLAY};
 
 /// Bytes of each TCP stream.
 const BULK_LEN: u64 = 24_000_000;

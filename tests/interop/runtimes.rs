@@ -11,9 +11,9 @@ use std::process::Command;
 
 use crate::common::container::Container;
 use crate::common::{TestLab, eventually, require_labs, require_programs};
+use api::PodStatus;
+use lab::{Lab, LabConfig, socket};
 use serde_json::{Value, json};
-use weft::api::PodStatus;
-use weft::lab::{Lab, LabConfig, socket};
 
 use super::containers::{
     CONTAINERD, Containerd, PODMAN, Podman, fetch_from, require_plugins, two_nodes,

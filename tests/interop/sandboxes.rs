@@ -12,9 +12,9 @@ use std::net::IpAddr;
 use std::process::{Command, Stdio};
 
 use crate::common::{NFT, TestLab, eventually, require_labs, require_programs};
+use api::PodStatus;
+use lab::{Lab, WORLD, socket};
 use serde_json::json;
-use weft::api::PodStatus;
-use weft::lab::{Lab, WORLD, socket};
 
 use super::containers::{
     CONTAINERD, Containerd, SANDBOX_IMAGE, SANDBOX_LISTS, fetch_port, require_plugins, two_nodes,

@@ -20,8 +20,8 @@ use crate::common::frames::{
 };
 use crate::common::place::pod;
 use crate::common::traffic::End;
+use lab::{Family, LabConfig, UNDERLAY};
 use socket2::{Domain, Socket, Type};
-use weft::lab::{Family, LabConfig, UNDERLAY};
 
 /// Server port, chosen so that no tshark dissector claims it.
 const PORT: u16 = 9;

@@ -3,7 +3,7 @@
 use std::fs;
 use std::net::UdpSocket;
 
-use weft::lab::LabConfig;
+use lab::LabConfig;
 
 use crate::common::place::{leases, pod};
 use crate::common::service::{serve, tcp};

@@ -11,11 +11,11 @@ use crate::common::foreign::{Foreign, address};
 use crate::common::traffic::{End, both_ways};
 use crate::common::{IP, capture, require_labs, require_programs};
 use crate::common::{TestLab, eventually, run};
+use api::ProblemTopic;
 use ipnetwork::IpNetwork;
+use lab::probe::Ping;
+use lab::{Family, LabConfig, Namespace};
 use overlay::path::probe::PathState;
-use weft::api::ProblemTopic;
-use weft::lab::probe::Ping;
-use weft::lab::{Family, LabConfig, Namespace};
 
 /// Bytes of each TCP stream.
 const BULK_LEN: u64 = 24_000_000;

@@ -4,7 +4,7 @@ use std::fs;
 use std::net::SocketAddr;
 use std::os::unix::fs::PermissionsExt as _;
 
-use weft::lab::{Lab, LabConfig};
+use lab::{Lab, LabConfig};
 
 use crate::common::manual::shell;
 use crate::common::service::{serve, tcp};

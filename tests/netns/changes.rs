@@ -12,13 +12,13 @@ use crate::common::traffic::both_ways;
 use crate::common::{
     NFT, TestLab, daemon, eventually, require_labs, require_programs, unexpected_problems,
 };
+use api::LeasePhase;
 use cni::link::Netlink;
 use ipnetwork::IpNetwork;
+use lab::probe::Ping;
+use lab::{LabConfig, Namespace};
 use overlay::subnet::MemberState;
 use rustix::process::Signal;
-use weft::api::LeasePhase;
-use weft::lab::probe::Ping;
-use weft::lab::{LabConfig, Namespace};
 
 /// Timeout for peer discovery, including after an address change.
 const LIMIT: Duration = Duration::from_secs(20);

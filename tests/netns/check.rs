@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 use std::{fs, thread};
 
-use weft::api::check::{CheckRequest, Finding, Outcome, Test};
-use weft::lab::{Lab, LabConfig, UNDERLAY, WORLD};
+use api::check::{CheckRequest, Finding, Outcome, Test};
+use lab::{Lab, LabConfig, UNDERLAY, WORLD};
 
 use crate::common::manual::shell;
 use crate::common::service::serve;

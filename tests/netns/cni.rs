@@ -10,12 +10,12 @@ use std::time::Duration;
 
 use crate::common::container::{Container, addresses, call, text};
 use crate::common::{IP, TestLab, eventually, require_labs, require_programs, run, within};
+use api::{LeasePhase, ProblemTopic};
 use cni::link::{Netlink, Route};
+use lab::probe::Ping;
+use lab::{Lab, LabConfig, Namespace, socket};
 use serde_json::{Value, json};
 use vswitch::mac::Mac;
-use weft::api::{LeasePhase, ProblemTopic};
-use weft::lab::probe::Ping;
-use weft::lab::{Lab, LabConfig, Namespace, socket};
 
 const NODE: &str = "n1";
 /// A pod on the other node, used to check reachability.

@@ -16,8 +16,8 @@ use std::process::{Child, Command, Stdio};
 
 use crate::common::container::{Container, addresses, call};
 use crate::common::{NFT, TestLab, require_labs, require_programs};
+use lab::LabConfig;
 use serde_json::{Value, json};
-use weft::lab::LabConfig;
 
 const NODE: &str = "n1";
 

@@ -18,10 +18,10 @@ use std::time::{Duration, Instant};
 use crate::common::{TestLab, eventually, require_labs};
 use crate::ports;
 use cni::plugin::{self, Outcome};
+use lab::{LabConfig, Namespace, sandbox, socket};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use serde_json::{Value, json};
-use weft::lab::{LabConfig, Namespace, sandbox, socket};
 
 const NODE: &str = "n1";
 const CONTAINERS: usize = 12;

@@ -15,9 +15,9 @@ use crate::common::service::{
     Answer, Connection, PATIENCE, ask, refused_at_once, serve, serve_in, tcp, udp,
 };
 use crate::common::{IP, NFT, TestLab, eventually, require_labs, require_programs, run};
+use lab::{Family, LabConfig, Namespace, Plan, WORLD, socket};
 use serde_json::{Value, json};
 use socket2::{Domain, Socket, Type};
-use weft::lab::{Family, LabConfig, Namespace, Plan, WORLD, socket};
 
 const NODE: &str = "n1";
 const V4: &str = "192.168.77.1";

@@ -10,11 +10,11 @@ use std::time::Duration;
 use crate::common::place::pod;
 use crate::common::traffic::both_ways;
 use crate::common::{TestLab, daemon, eventually, require_labs};
+use api::{LeasePhase, ProblemTopic};
 use cni::link::Netlink;
 use ipnetwork::IpNetwork;
-use weft::api::{LeasePhase, ProblemTopic};
-use weft::lab::probe::Ping;
-use weft::lab::{LabConfig, Namespace};
+use lab::probe::Ping;
+use lab::{LabConfig, Namespace};
 
 const SEED: &str = "n1";
 const FIRST: &str = "n2";

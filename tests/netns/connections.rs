@@ -7,9 +7,9 @@ use std::net::{IpAddr, SocketAddr, TcpListener};
 use std::time::Duration;
 
 use etherparse::TcpHeader;
+use lab::probe::Ping;
+use lab::{Lab, LabConfig, Namespace, UNDERLAY, WORLD};
 use socket2::{Domain, Protocol, Socket, Type};
-use weft::lab::probe::Ping;
-use weft::lab::{Lab, LabConfig, Namespace, UNDERLAY, WORLD};
 
 use crate::common::place::{add_pod_with_host_port, pod};
 use crate::common::service::{

@@ -15,13 +15,13 @@ use std::sync::mpsc::{self, RecvTimeoutError, Sender};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
+use api::MapPod;
 use conf::cluster::{ClusterState, EgressAddress, ServiceConfig, ServiceView};
 use conf::source::kubernetes::resource::WATCHED;
+use lab::Admin;
+use lab::{LabConfig, UNDERLAY, socket};
 use serde_json::{Value, json};
 use tempfile::TempDir;
-use weft::admin::client::Admin;
-use weft::api::MapPod;
-use weft::lab::{LabConfig, UNDERLAY, socket};
 
 use crate::apiserver::{ApiServer, Store};
 use crate::common::TestLab;

@@ -13,11 +13,11 @@ use std::time::Duration;
 use crate::common::service::{address, slice};
 use crate::common::{NFT, eventually, find, require_labs, require_programs};
 use crate::control_plane::{Source, SourcedLab};
+use dns::stats::LogLine;
 use hickory_proto::op::{Message, MessageType, OpCode, Query, ResponseCode};
 use hickory_proto::rr::rdata::A;
 use hickory_proto::rr::{Name, RData, Record, RecordType};
-use weft::dns::stats::LogLine;
-use weft::lab::{Lab, LabConfig};
+use lab::{Lab, LabConfig};
 
 const PROGRAMS: [(&str, &str); 2] = [("dig", "bind9-dnsutils"), ("getent", "libc-bin")];
 

@@ -9,10 +9,10 @@ use std::time::{Duration, Instant};
 
 use hickory_proto::op::{Message, Query as Question};
 use hickory_proto::rr::{Name, RecordType};
+use lab::{Lab, LabConfig, UNDERLAY};
+use plan::explain::{Explained, Query, Verdict};
 use rustix::process::{Pid, Signal, kill_process};
 use vswitch::verdict::Reason;
-use weft::explain::{Explained, Query, Verdict};
-use weft::lab::{Lab, LabConfig, UNDERLAY};
 
 use crate::common::place::pod;
 use crate::common::service::{Connection, address, ask, serve, udp, udp_socket};

@@ -8,11 +8,11 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::Duration;
 
+use lab::probe::{Amount, Ping, Transfer};
+use lab::{LabConfig, Namespace, UNDERLAY, WORLD};
+use plan::explain::{Explained, Query, Verdict};
 use socket2::{Domain, Socket, Type};
 use vswitch::verdict::Reason;
-use weft::explain::{Explained, Query, Verdict};
-use weft::lab::probe::{Amount, Ping, Transfer};
-use weft::lab::{LabConfig, Namespace, UNDERLAY, WORLD};
 
 use crate::common::container::{Container, call};
 use crate::common::place::{leases, pod, set_mtu};

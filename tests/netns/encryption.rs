@@ -11,12 +11,12 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 use std::{fs, thread};
 
+use api::encryption::LinkState;
+use lab::probe::Ping;
+use lab::{Family, Lab, LabConfig, UNDERLAY};
 use serde_json::json;
 use vswitch::device::veth::{PacketBuffers, Veth};
 use vswitch::verdict::Reason;
-use weft::api::encryption::LinkState;
-use weft::lab::probe::Ping;
-use weft::lab::{Family, Lab, LabConfig, UNDERLAY};
 
 use crate::common::place::{node, pod};
 use crate::common::service::{Connection, expose, serve, tcp, udp_socket};

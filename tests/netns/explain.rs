@@ -8,10 +8,10 @@ use std::fs;
 use std::net::{IpAddr, SocketAddr};
 
 use crate::common::{TestLab, eventually, require_labs};
-use weft::api::services::FlowsQuery;
-use weft::explain::{Answer, Query, Verdict};
-use weft::lab::probe::{EchoServer, tcp_seen_as};
-use weft::lab::{Family, Lab, LabConfig, address_of};
+use api::services::FlowsQuery;
+use lab::probe::{EchoServer, tcp_seen_as};
+use lab::{Family, Lab, LabConfig, address_of};
+use plan::explain::{Answer, Query, Verdict};
 
 #[test]
 fn explain_matches_real_connections() {

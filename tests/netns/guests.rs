@@ -5,9 +5,9 @@ use std::net::{IpAddr, SocketAddr};
 use std::os::unix::fs::PermissionsExt as _;
 use std::process::Command;
 
-use weft::api::ports::{AddedPort, PortSpec};
-use weft::lab::probe::Ping;
-use weft::lab::{Lab, LabConfig, Namespace};
+use api::ports::{AddedPort, PortSpec};
+use lab::probe::Ping;
+use lab::{Lab, LabConfig, Namespace};
 
 use crate::common::manual::{script, shell};
 use crate::common::place::{gateways, pod};

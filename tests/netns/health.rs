@@ -16,11 +16,11 @@ use crate::common::{
     NFT, TestLab, eventually, require_labs, require_programs, run, unexpected_problems,
     wait_until_healthy, within,
 };
+use api::events::{EventRecord, Level};
+use api::{NodeStatus, PathStatus};
+use lab::LabConfig;
+use lab::probe::Ping;
 use overlay::path::probe::PathState;
-use weft::api::{NodeStatus, PathStatus};
-use weft::events::{EventRecord, Level};
-use weft::lab::LabConfig;
-use weft::lab::probe::Ping;
 
 /// The three-second detection target, plus slack for loaded machines.
 const NOTICED_MAX: Duration = Duration::from_secs(3 + 2);

@@ -10,10 +10,10 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 use std::process::{Command, Output};
 
+use api::ProblemTopic;
+use lab::Admin;
+use lab::{LabConfig, Namespace, WORLD};
 use serde_json::Value;
-use weft::admin::client::Admin;
-use weft::api::ProblemTopic;
-use weft::lab::{LabConfig, Namespace, WORLD};
 
 use crate::apiserver::{ApiServer, Store};
 use crate::certificates::Authority;

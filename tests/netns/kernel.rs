@@ -12,16 +12,16 @@ use std::time::{Duration, Instant};
 use crate::common::place::{pod, same_family};
 use crate::common::traffic::End;
 use crate::common::{NFT, TestLab, eventually, require_labs, require_programs};
+use api::capability::{Capability, CapabilityName, CapabilityScope};
+use api::{CountersReport, KernelDropped, Status};
 use cni::link::Netlink;
 use cni::netns::Netns;
+use kernel::host::big_tcp::{self, NotTaken, Probed};
+use lab::LabConfig;
+use lab::probe::Ping;
 use rustix::process::Signal;
 use rustix::thread::{CapabilitySet, CapabilitySets};
 use vswitch::offload::LongFrames;
-use weft::api::capability::{Capability, CapabilityName, CapabilityScope};
-use weft::api::{CountersReport, KernelDropped, Status};
-use weft::host::big_tcp::{self, NotTaken, Probed};
-use weft::lab::LabConfig;
-use weft::lab::probe::Ping;
 
 #[test]
 fn disabled_capabilities_report_a_reason() {

@@ -14,13 +14,13 @@ use std::time::Duration;
 
 use crate::common::stream::SteadyStream;
 use crate::common::{TestLab, eventually, require_labs, unexpected_problems, within};
+use api::ProblemTopic;
+use lab::probe::Ping;
+use lab::{LabConfig, Namespace, UNDERLAY};
 use overlay::node_id::NodeId;
 use rustix::process::{Pid, Signal, kill_process};
 use socket2::{Domain, Protocol, Socket, Type};
 use vswitch::verdict::Reason;
-use weft::api::ProblemTopic;
-use weft::lab::probe::Ping;
-use weft::lab::{LabConfig, Namespace, UNDERLAY};
 
 const LIMIT: Duration = Duration::from_secs(20);
 const GOSSIP_PORT: u16 = 7946;

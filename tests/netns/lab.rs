@@ -6,8 +6,8 @@ use std::net::{SocketAddr, UdpSocket};
 use std::os::unix::net::UnixStream;
 use std::time::Duration;
 
-use weft::lab::probe::{self, Amount, EchoServer, Ping, Transfer};
-use weft::lab::{Family, Interrupt, Lab, LabConfig, Labs, Plan, Wait, socket};
+use lab::probe::{self, Amount, EchoServer, Ping, Transfer};
+use lab::{Family, Interrupt, Lab, LabConfig, Labs, Plan, Wait, socket};
 
 use crate::common::{NFT, TestLab, require_labs, require_programs};
 

@@ -5,7 +5,7 @@ use std::net::UdpSocket;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use weft::lab::{Lab, LabConfig};
+use lab::{Lab, LabConfig};
 
 use crate::common::manual::{follow, script};
 use crate::common::{

@@ -8,9 +8,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::Duration;
 
+use lab::probe::Ping;
+use lab::{Family, Lab, LabConfig, Namespace, Plan, UNDERLAY, WORLD};
 use socket2::{Domain, Protocol, Socket, Type};
-use weft::lab::probe::Ping;
-use weft::lab::{Family, Lab, LabConfig, Namespace, Plan, UNDERLAY, WORLD};
 
 use crate::common::place::pod;
 use crate::common::service::{

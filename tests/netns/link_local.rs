@@ -4,10 +4,10 @@
 use std::net::{SocketAddr, TcpStream};
 use std::time::Duration;
 
+use lab::{Lab, LabConfig, Namespace, UNDERLAY, WORLD};
+use plan::explain::{Query, Verdict};
 use socket2::{Domain, Socket, Type};
 use vswitch::verdict::Reason;
-use weft::explain::{Query, Verdict};
-use weft::lab::{Lab, LabConfig, Namespace, UNDERLAY, WORLD};
 
 use crate::common::place::pod;
 use crate::common::service::{Connection, serve};

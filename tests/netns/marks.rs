@@ -5,12 +5,12 @@ use std::net::{IpAddr, SocketAddr, UdpSocket};
 use std::time::{Duration, Instant};
 
 use etherparse::{LaxNetSlice, LaxSlicedPacket, TransportSlice};
+use lab::{Family, LabConfig, Namespace};
 use overlay::send_offload::SendOffload;
 use overlay::udp::{self, SendSocket};
 use overlay::vxlan;
 use socket2::{Domain, Protocol, SockRef, Socket, Type};
 use vswitch::verdict::Reason;
-use weft::lab::{Family, LabConfig, Namespace};
 
 use crate::common::place::pod;
 use crate::common::{TestLab, eventually, require_labs};

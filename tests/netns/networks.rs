@@ -11,13 +11,13 @@ use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
 use cni::link::{Netlink, Route};
+use lab::Admin;
+use lab::probe::{EchoServer, Ping};
+use lab::{Lab, LabConfig, Namespace, UNDERLAY};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
 use socket2::{Domain, SockAddr, Socket, Type};
 use vswitch::verdict::Reason;
-use weft::admin::client::Admin;
-use weft::lab::probe::{EchoServer, Ping};
-use weft::lab::{Lab, LabConfig, Namespace, UNDERLAY};
 
 use crate::common::capture::{self, Capture};
 use crate::common::container::{Container, addresses, text};

@@ -6,8 +6,8 @@
 use std::fs;
 
 use crate::common::{TestLab, eventually, require_labs};
-use weft::api::ProblemTopic;
-use weft::lab::LabConfig;
+use api::ProblemTopic;
+use lab::LabConfig;
 
 const SERVICE: &str = "\
 apiVersion: v1

@@ -4,9 +4,9 @@ use std::fs;
 use std::net::SocketAddr;
 use std::ops::ControlFlow;
 
-use weft::api::observe::{CaptureLine, CaptureQuery};
-use weft::explain::{Query, Verdict};
-use weft::lab::{Lab, LabConfig};
+use api::observe::{CaptureLine, CaptureQuery};
+use lab::{Lab, LabConfig};
+use plan::explain::{Query, Verdict};
 
 use crate::common::manual::shell;
 use crate::common::place::pod;

@@ -10,8 +10,8 @@ use std::time::{Duration, Instant};
 use crate::common::place::pod;
 use crate::common::traffic::{End, both_ways};
 use crate::common::{TestLab, eventually, require_labs};
-use weft::api::MapPod;
-use weft::lab::LabConfig;
+use api::MapPod;
+use lab::LabConfig;
 
 /// Time limit for a pod's addition or removal to propagate.
 const KNOWN_MAX: Duration = Duration::from_secs(2);

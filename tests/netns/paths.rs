@@ -11,10 +11,10 @@ use crate::common::foreign::address;
 use crate::common::place::{add_route, gateways, leases, pod, same_family, set_mtu};
 use crate::common::traffic::End;
 use crate::common::{NFT, TestLab, require_labs, require_programs};
+use lab::probe::{Amount, Ping, PingReport, Transfer};
+use lab::{Family, LabConfig, Plan, UNDERLAY, WORLD};
 use rustix::net::sockopt::{Ipv4PathMtuDiscovery, set_ip_mtu_discover};
 use vswitch::verdict::Reason;
-use weft::lab::probe::{Amount, Ping, PingReport, Transfer};
-use weft::lab::{Family, LabConfig, Plan, UNDERLAY, WORLD};
 
 /// The pods' MTU over an IPv4 underlay of 1500 bytes.
 const INNER_MTU: u16 = 1450;

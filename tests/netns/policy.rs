@@ -11,11 +11,11 @@ use std::time::{Duration, Instant};
 
 use crate::common::{eventually, require_labs, require_sctp};
 use crate::control_plane::{Source, SourcedLab};
+use api::PolicyEnforcement;
+use lab::probe::{Reach, ReachServer, reach};
+use lab::{LabConfig, Namespace};
 use vswitch::service::Protocol;
 use vswitch::verdict::Reason;
-use weft::api::PolicyEnforcement;
-use weft::lab::probe::{Reach, ReachServer, reach};
-use weft::lab::{LabConfig, Namespace};
 
 /// Timeout for an expected response.
 const WAIT: Duration = Duration::from_millis(400);

@@ -5,18 +5,18 @@ use std::net::{IpAddr, SocketAddr, TcpListener};
 use std::process::Command;
 use std::time::Duration;
 
+use api::PodStatus;
 use cni::link::{Netlink, PodInterface, configure_pod};
 use cni::netns::Netns;
+use lab::probe::{Reach, ReachServer, reach};
+use lab::{Lab, LabConfig, Namespace, UNDERLAY};
+use plan::explain::{Query, Verdict};
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 use serde_json::json;
 use vswitch::mac::Mac;
 use vswitch::service::Protocol;
 use vswitch::verdict::Reason;
-use weft::api::PodStatus;
-use weft::explain::{Query, Verdict};
-use weft::lab::probe::{Reach, ReachServer, reach};
-use weft::lab::{Lab, LabConfig, Namespace, UNDERLAY};
 
 use crate::apiserver::{ApiServer, Store};
 use crate::common::container::{Container, call};

@@ -14,13 +14,13 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use crate::common::{TestLab, eventually, require_labs};
+use api::PolicyEnforcement;
 use etherparse::TcpHeader;
 use ipnetwork::IpNetwork;
 use socket2::{Domain, Protocol, Socket, Type};
 use vswitch::verdict::Reason;
-use weft::api::PolicyEnforcement;
 
-use weft::lab::{Interrupt, LabConfig, Namespace};
+use lab::{Interrupt, LabConfig, Namespace};
 
 /// How many pods are started. `WEFT_POLICY_STARTS=10000` is the full length.
 fn starts() -> u32 {

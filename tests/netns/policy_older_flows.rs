@@ -6,8 +6,8 @@ use std::fs;
 use std::net::{SocketAddr, UdpSocket};
 use std::time::Duration;
 
+use lab::LabConfig;
 use vswitch::verdict::Reason;
-use weft::lab::LabConfig;
 
 use crate::common::place::pod;
 use crate::common::service::udp_socket_from;

@@ -3,7 +3,7 @@
 use std::fs;
 use std::time::Duration;
 
-use weft::lab::{LabConfig, Namespace, UNDERLAY};
+use lab::{LabConfig, Namespace, UNDERLAY};
 
 use crate::common::manual::shell;
 use crate::common::service::{Connection, serve, tcp};

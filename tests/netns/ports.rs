@@ -14,9 +14,9 @@ use cni::link::Netlink;
 use hickory_proto::op::{Message, MessageType, OpCode, Query};
 use hickory_proto::rr::{Name, RecordType};
 use ipnetwork::IpNetwork;
+use lab::probe::Ping;
+use lab::{LabConfig, Namespace};
 use vswitch::verdict::Reason;
-use weft::lab::probe::Ping;
-use weft::lab::{LabConfig, Namespace};
 
 const NODE: &str = "n1";
 const POD: &str = "n1-p1";

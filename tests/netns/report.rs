@@ -5,7 +5,7 @@ use std::fs::{self, File};
 use std::io::read_to_string;
 use std::os::unix::fs::MetadataExt as _;
 
-use weft::lab::{Lab, LabConfig};
+use lab::{Lab, LabConfig};
 
 use crate::common::links::apply;
 use crate::common::manual::shell;

@@ -19,14 +19,14 @@ use crate::common::{
     NFT, TestLab, daemon, eventually, require_labs, require_programs, run, unexpected_problems,
     within,
 };
+use api::PoolStatus;
 use cni::link::{Netlink, Route};
 use ipnetwork::IpNetwork;
+use lab::probe::Ping;
+use lab::{Family, Lab, LabConfig, Namespace, Plan, WORLD};
 use overlay::subnet::MemberState;
 use rustix::process::Signal;
 use vswitch::verdict::Reason;
-use weft::api::PoolStatus;
-use weft::lab::probe::Ping;
-use weft::lab::{Family, Lab, LabConfig, Namespace, Plan, WORLD};
 
 /// Maximum outage after a daemon starts: the one-second target plus a second for loaded machines.
 const OUTAGE_MAX: Duration = Duration::from_secs(2);

@@ -4,7 +4,7 @@ use std::fs;
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
-use weft::lab::{LabConfig, UNDERLAY, WORLD};
+use lab::{LabConfig, UNDERLAY, WORLD};
 
 use crate::common::service::{serve, tcp};
 use crate::common::{

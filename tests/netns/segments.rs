@@ -3,9 +3,9 @@
 use std::fs;
 use std::process::{Child, Stdio};
 
+use lab::probe::Ping;
+use lab::{Lab, LabConfig};
 use vswitch::device::veth::{PacketBuffers, Veth};
-use weft::lab::probe::Ping;
-use weft::lab::{Lab, LabConfig};
 
 use crate::common::container::Container;
 use crate::common::service::{serve, tcp};

@@ -17,10 +17,10 @@ use crate::common::{
     IP, NFT, TestLab, eventually, require_labs, require_programs, require_sctp, run,
 };
 use crate::control_plane::{Source, SourcedLab};
+use lab::probe::{Reach, ReachServer, reach};
+use lab::{Family, LabConfig, Plan, UNDERLAY, WORLD};
 use vswitch::service::Protocol;
 use vswitch::verdict::Reason;
-use weft::lab::probe::{Reach, ReachServer, reach};
-use weft::lab::{Family, LabConfig, Plan, UNDERLAY, WORLD};
 
 const CONFIG: &str = "
 [services]

@@ -6,8 +6,8 @@ use std::os::unix::fs::{PermissionsExt as _, symlink};
 use std::process::Command;
 
 use harness::require_programs;
+use lab::Namespace;
 use rustix::process::{Pid, Signal, kill_process};
-use weft::lab::Namespace;
 
 use crate::common::{NFT, eventually, nft, require_labs, run};
 

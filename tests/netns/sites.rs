@@ -4,10 +4,10 @@ use std::fs;
 use std::net::{IpAddr, SocketAddr};
 use std::time::{Duration, Instant};
 
+use api::sites::SitePath;
+use lab::probe::Ping;
+use lab::{Family, Lab, LabConfig, Nat, UNDERLAY};
 use serde_json::json;
-use weft::api::sites::SitePath;
-use weft::lab::probe::Ping;
-use weft::lab::{Family, Lab, LabConfig, Nat, UNDERLAY};
 
 use crate::common::capture::{Capture, require_capture};
 use crate::common::container::Container;

@@ -4,7 +4,7 @@ use std::fs;
 use std::net::IpAddr;
 use std::time::Duration;
 
-use weft::lab::{Family, Lab, LabConfig, Namespace, Nat};
+use lab::{Family, Lab, LabConfig, Namespace, Nat};
 
 use crate::common::place::pod;
 use crate::common::service::{address, serve, serve_in, tcp};

@@ -3,7 +3,7 @@
 use std::fs;
 use std::time::{Duration, Instant};
 
-use weft::lab::{LabConfig, Nat};
+use lab::{LabConfig, Nat};
 
 use crate::common::place::pod;
 use crate::common::service::{serve_in, tcp};

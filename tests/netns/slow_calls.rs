@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
-use weft::lab::Lab;
+use lab::Lab;
 
 use crate::common::eventually;
 

@@ -3,9 +3,9 @@
 use std::fs;
 use std::net::{SocketAddr, UdpSocket};
 
+use lab::LabConfig;
 use socket2::{Domain, Socket, Type};
 use vswitch::verdict::Reason;
-use weft::lab::LabConfig;
 
 use crate::common::{NFT, TestLab, eventually, require_labs, require_programs};
 

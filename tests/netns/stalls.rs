@@ -8,9 +8,9 @@ use std::time::Duration;
 use std::{fs, thread};
 
 use cni::rpc::ClientError;
+use lab::{Lab, LabConfig, WORLD};
 use overlay::subnet::MemberState;
 use rustix::process::{Pid, Signal, kill_process};
-use weft::lab::{Lab, LabConfig, WORLD};
 
 use crate::common::service::{Connection, serve};
 use crate::common::{

@@ -15,7 +15,10 @@ use std::process::{Command, Output};
 use std::time::{Duration, Instant};
 
 use crate::common::{TestLab, eventually, require_labs};
+use api::PodStatus;
 use cni::link::Netlink;
+use lab::probe::Ping;
+use lab::{Lab, LabConfig, Namespace};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use tun_tap::{Iface, Mode};
 use vswitch::frame::Frame;
@@ -23,9 +26,6 @@ use vswitch::mac::Mac;
 use vswitch::sim::{Host, HostConfig};
 use vswitch::wire::checksum::{self, Verification};
 use vswitch::wire::{self, ETHERNET_LEN, Network};
-use weft::api::PodStatus;
-use weft::lab::probe::Ping;
-use weft::lab::{Lab, LabConfig, Namespace};
 
 /// The host's end.
 const DEVICE: &str = "vm0";

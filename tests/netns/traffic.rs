@@ -11,13 +11,13 @@ use crate::common::traffic::{End, both_ways};
 use crate::common::{
     NFT, TestLab, eventually, find, require_labs, require_programs, unexpected_problems,
 };
+use api::ProblemTopic;
 use cni::link::Netlink;
 use ipnetwork::IpNetwork;
+use lab::probe::{Amount, EchoServer, Ping, SeenAs, Transfer, tcp_seen_as, udp_seen_as};
+use lab::{Family, LabConfig, Plan, WORLD};
 use socket2::{Domain, Socket, Type};
 use vswitch::verdict::Reason;
-use weft::api::ProblemTopic;
-use weft::lab::probe::{Amount, EchoServer, Ping, SeenAs, Transfer, tcp_seen_as, udp_seen_as};
-use weft::lab::{Family, LabConfig, Plan, WORLD};
 
 /// Bytes of the streams between all ends.
 const STREAM_LEN: u64 = 4_000_000;

@@ -13,13 +13,13 @@ use crate::common::container::{Container, text};
 use crate::common::place::{node, pod};
 use crate::common::traffic::{End, both_ways};
 use crate::common::{IP, NFT, TestLab, eventually, require_labs, require_programs, run};
+use api::PodStatus;
 use cni::link::{Netlink, PodInterface, Sysctl, configure_pod, set_sysctl};
 use cni::netns::Netns;
+use lab::probe::Ping;
+use lab::{LabConfig, Namespace};
 use serde_json::{Value, json};
 use vswitch::mac::Mac;
-use weft::api::PodStatus;
-use weft::lab::probe::Ping;
-use weft::lab::{LabConfig, Namespace};
 
 const NODE: &str = "n1";
 /// The node's end.

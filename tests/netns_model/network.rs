@@ -3,10 +3,10 @@
 use std::fs;
 
 use anyhow::{Context as _, Result, ensure};
+use lab::{Impairment, LabConfig, Namespace, Nat, UNDERLAY};
 use model::cluster::{Cluster, Feature, Node, Site};
 use model::operation::Outage;
 use model::route::Family;
-use weft::lab::{Impairment, LabConfig, Namespace, Nat, UNDERLAY};
 
 use crate::addresses::{ALIASES, public_address, second_address};
 use crate::common::TestLab;

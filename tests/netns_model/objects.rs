@@ -6,11 +6,11 @@ use std::net::{Ipv4Addr, SocketAddrV4, TcpListener};
 use std::path::PathBuf;
 
 use anyhow::Result;
+use lab::{Lab, UNDERLAY};
 use model::cluster::{Cluster, Feature, Node};
 use model::objects::PodId;
 use serde_json::Value;
 use test_support::apiserver::{ApiServer, Store};
-use weft::lab::{Lab, UNDERLAY};
 
 use crate::manifests::{self, namespace_name, pod_name};
 use crate::testbed::{Testbed, shell};

@@ -7,6 +7,7 @@ use std::process::Command;
 
 use anyhow::{Context as _, Result};
 use ipnetwork::IpNetwork;
+use lab::Namespace;
 use model::cluster::Node;
 use model::objects::{App, PodId};
 use model::route::Host;
@@ -15,7 +16,6 @@ use rustix::mount::{
 };
 use serde_json::{Value, json};
 use tempfile::TempDir;
-use weft::lab::Namespace;
 
 use crate::addresses::host_port;
 use crate::manifests::{app_name, namespace_name, pod_name};

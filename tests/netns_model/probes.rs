@@ -8,6 +8,7 @@ use std::os::fd::AsFd as _;
 use std::sync::Arc;
 use std::time::Duration;
 
+use lab::Namespace;
 use model::judge::{Outcome, ProbeId};
 use model::route::{Host, Route, Transport};
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
@@ -17,7 +18,6 @@ use tokio::net::{TcpListener, TcpSocket, TcpStream, UdpSocket};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until, timeout};
-use weft::lab::Namespace;
 
 use crate::testbed::Shared;
 

@@ -14,7 +14,7 @@ use model::route::Family;
 use model::tenants::{Assignments, TENANT_NAMES};
 use model::violation::{Symptom, Violation};
 use model_drivers::explain::wrong_explanations;
-use weft::explain::Query;
+use plan::explain::Query;
 
 use crate::addresses::{DNS, cluster_ip, external};
 use crate::common::is_expected;

@@ -9,6 +9,7 @@ use std::thread;
 use std::time::{Duration, Instant, SystemTime};
 
 use anyhow::{Context as _, Result, ensure};
+use lab::{Admin, Namespace, WORLD};
 use model::cluster::{Cluster, Feature, Node};
 use model::judge::Judge;
 use model::objects::PodId;
@@ -20,7 +21,6 @@ use model::violation::Violation;
 use model::world::World;
 use model_drivers::Driver;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
-use weft::lab::{Admin, Namespace, WORLD};
 
 use crate::addresses::Addresses;
 use crate::common::{IP, NFT, SYSCTL, TestLab, require_fast_path, require_programs};

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Result;
+use lab::Namespace;
 use model::objects::PodId;
 use model::route::{Family, Host, Route};
 use model::world::World;
@@ -13,7 +14,6 @@ use rustix::process::setpriority_process;
 use tokio::runtime::{Builder, Runtime};
 use tokio::sync::watch;
 use tokio::task::{AbortHandle, JoinSet};
-use weft::lab::Namespace;
 
 use crate::addresses::{FLOATING, PORT, external, host_port, second_address};
 use crate::probes::{self, Client, Sockets};

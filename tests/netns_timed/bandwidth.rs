@@ -10,8 +10,8 @@ use std::time::{Duration, Instant};
 
 use crate::common::container::{Container, addresses};
 use crate::common::{TestLab, eventually, require_labs, require_programs};
+use lab::{LabConfig, Namespace};
 use serde_json::{Value, json};
-use weft::lab::{LabConfig, Namespace};
 
 const NODE: &str = "n1";
 const FAR_POD: &str = "n2-p1";

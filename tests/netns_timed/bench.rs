@@ -11,9 +11,9 @@ use std::time::Duration;
 
 use crate::common::place::{node, pod};
 use crate::common::{TestLab, eventually, require_labs};
+use bench::{self, Direction, Outcome, Plan, Protocol, Server, Test};
+use lab::{LabConfig, Namespace};
 use serde_json::Value;
-use weft::bench::{self, Direction, Outcome, Plan, Protocol, Server, Test};
-use weft::lab::{LabConfig, Namespace};
 
 const WEFT: &str = env!("CARGO_BIN_EXE_weft");
 

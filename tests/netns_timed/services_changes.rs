@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 
 use crate::common::service::{Answer, Connection, refused_at_once, serve, slice, tcp, udp};
 use crate::common::{IP, NFT, TestLab, eventually, require_labs, require_programs, run};
-use weft::lab::{LabConfig, Namespace, WORLD};
+use lab::{LabConfig, Namespace, WORLD};
 
 /// The pool has a single IPv6 LoadBalancer IP, so the allocation is predictable.
 const CONFIG: &str = "

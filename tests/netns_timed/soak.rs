@@ -19,10 +19,10 @@ use crate::common::place::pod;
 use crate::common::traffic::End;
 use crate::common::wire::{BadWire, Faults};
 use crate::common::{IP, StopOnDrop, TestLab, require_labs, require_programs};
+use lab::{LabConfig, Namespace, UNDERLAY};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use vswitch::verdict::Reason;
-use weft::lab::{LabConfig, Namespace, UNDERLAY};
 
 /// Number of concurrent flows. A fifth of them stay within a node.
 const FLOWS: usize = 200;

@@ -7,7 +7,9 @@ use std::cmp::Reverse;
 use std::net::IpAddr;
 use std::sync::atomic::{AtomicU32, Ordering};
 
-use crate::service::{address_words, stable_hash};
+use stable_hash::stable_hash;
+
+use crate::service::address_words;
 
 /// Number of counters in a [`Usage`].
 const COUNTERS: u64 = 1024;

@@ -412,6 +412,7 @@ impl Claims {
     }
 
     /// Returns whether this node holds and uses `subnet`.
+    #[cfg(any(test, feature = "sim"))]
     pub(super) fn uses(&self, subnet: IpNetwork) -> bool {
         let mut steps = self.families.iter().map(|family| family.step);
         steps.any(|step| matches!(step, Step::Held { prefix, .. } if prefix == subnet))

@@ -154,6 +154,7 @@ impl Envelopes {
 
 /// Extracts a datagram's message for inspection, without freshness or replay checks. The result is
 /// empty for handshake-only datagrams.
+#[cfg(any(test, feature = "sim"))]
 pub(super) fn look_into(network: &str, keys: Option<&KeyRing>, datagram: &[u8]) -> Option<Vec<u8>> {
     match (datagram.first_chunk()?, keys) {
         ([VERSION, FORM_CLEAR], _) => open_clear(hash(network.as_bytes()), datagram).ok(),

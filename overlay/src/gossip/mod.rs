@@ -39,6 +39,7 @@ mod receive;
 mod record;
 mod seeds;
 mod session;
+#[cfg(any(test, feature = "sim"))]
 pub mod sim;
 mod slots;
 mod store;

@@ -350,6 +350,7 @@ impl PodStore {
     }
 
     /// Copies the owners that are missing here from `other`.
+    #[cfg(any(test, feature = "sim"))]
     pub(super) fn copy_missing(&mut self, other: &Self) {
         for (id, theirs) in &other.states {
             if !self.states.contains_key(id) {
@@ -359,6 +360,7 @@ impl PodStore {
     }
 
     /// Compacts the store.
+    #[cfg(any(test, feature = "sim"))]
     pub(super) fn repack(&mut self) {
         self.states = std::mem::take(&mut self.states).into_iter().collect();
     }

@@ -277,6 +277,7 @@ impl Sessions {
     }
 
     /// Decrypts a datagram for inspection, without freshness or replay checks.
+    #[cfg(any(test, feature = "sim"))]
     pub(super) fn look_into(network: &str, keys: &KeyRing, datagram: &[u8]) -> Option<Vec<u8>> {
         let header = Header::read(datagram)?;
         let mut keys = keys.keys().iter().map(|key| NetworkKey::new(key, network));

@@ -112,6 +112,7 @@ impl Store {
     }
 
     /// Compacts the store, replacing each record with an equal one from `exchange`.
+    #[cfg(any(test, feature = "sim"))]
     pub(super) fn repack(&mut self, mut exchange: impl FnMut(&Stored) -> Stored) {
         let records = std::mem::take(&mut self.records).into_iter();
         self.records = records.map(|(id, stored)| (id, exchange(&stored))).collect();

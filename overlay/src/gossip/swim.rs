@@ -277,6 +277,7 @@ impl Swim {
     }
 
     /// Adds many new live members at once.
+    #[cfg(any(test, feature = "sim"))]
     pub(super) fn introduce_all(&mut self, members: impl Iterator<Item = Identity>, now: Instant) {
         let own = self.identity();
         let updates = members.filter(|member| *member != own).map(Member::alive);

@@ -32,9 +32,11 @@ pub use self::mesh::hostile::fuzz;
 pub(crate) use self::mesh::{Local, Mesh};
 pub(crate) use self::port::ListeningPort;
 pub use self::report::{DropReason, PeerPath, Report};
+#[cfg(any(test, feature = "sim"))]
 pub(crate) use self::routes::Arrival;
 pub(crate) use self::shared::GOSSIP_LEN_MAX;
 pub use self::shared::Sites;
+#[cfg(any(test, feature = "sim"))]
 pub(crate) use self::wire::Header;
 
 #[cfg(test)]

@@ -20,7 +20,7 @@
 
 use std::net::IpAddr;
 
-use vswitch::service::stable_hash;
+use stable_hash::stable_hash;
 
 use crate::alias;
 

@@ -17,8 +17,8 @@ use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
 use overlay::node_id::NodeId;
+use plan::announcements::election::{Wanted, rank};
 use vswitch::mac::Mac;
-use vswitch::service::stable_hash;
 
 use super::frames::{self, Message, Speaker};
 use super::incumbency::Incumbency;
@@ -68,31 +68,6 @@ const REPEATS_MAX: usize = 64;
 
 /// Delay before re-announcing an address that another host claims.
 const CONTESTED: Duration = Duration::from_secs(1);
-
-/// The addresses to announce and their candidate nodes.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Wanted {
-    /// The live nodes, including this one, with their underlay addresses.
-    pub nodes: BTreeMap<NodeId, IpAddr>,
-    /// The addresses, each with the nodes that may announce it.
-    pub addresses: BTreeMap<IpAddr, BTreeSet<NodeId>>,
-}
-
-/// Returns the candidates for announcing `address`, in order of preference.
-pub fn rank(address: IpAddr, candidates: &BTreeSet<NodeId>) -> Vec<NodeId> {
-    let words = |bytes: &[u8]| -> Vec<u64> {
-        let word = |chunk: &[u8]| chunk.iter().fold(0, |word, byte| (word << 8) | u64::from(*byte));
-        bytes.chunks(8).map(word).collect()
-    };
-    let seed = match address {
-        IpAddr::V4(v4) => words(&v4.octets()),
-        IpAddr::V6(v6) => words(&v6.octets()),
-    };
-    let seed = stable_hash(0, &seed);
-    let mut ranked: Vec<NodeId> = candidates.iter().copied().collect();
-    ranked.sort_by_cached_key(|id| std::cmp::Reverse((stable_hash(seed, &words(&id.0)), *id)));
-    ranked
-}
 
 /// The election state of one node.
 #[derive(Debug)]

@@ -8,6 +8,7 @@ use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
 use overlay::node_id::NodeId;
+use plan::announcements::election::Incumbents;
 use vswitch::mac::Mac;
 
 use super::probes::{IN_TURN, Turn};
@@ -23,15 +24,6 @@ const HEARD_MAX: Duration = Duration::from_millis(500);
 
 /// After this time without any frame, other nodes are asked to answer.
 const QUIET_MAX: Duration = Duration::from_millis(300);
-
-/// What the control plane knows about these addresses.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Incumbents {
-    /// Each address with its holder, which ranks first for as long as it is a candidate.
-    pub holders: BTreeMap<IpAddr, Option<NodeId>>,
-    /// Whether this node has lost contact with most of the cluster, and so yields to any other holder.
-    pub is_minority: bool,
-}
 
 /// What a node has heard on one link.
 #[derive(Debug, Default)]

@@ -26,17 +26,16 @@ use std::time::{Duration, Instant};
 use cni::link::{LinkError, Netlink, effective_sysctl};
 use overlay::interfaces::interfaces;
 use overlay::node_id::NodeId;
+use plan::announcements::election::{Incumbents, Plan, Wanted};
 use share::tasks::run_blocking;
 use tokio::sync::watch;
 use tokio::time::{MissedTickBehavior, interval, sleep, sleep_until};
 use vswitch::mac::Mac;
 
 use self::election::Core;
-pub use self::election::{Wanted, rank};
 use self::frames::Speaker;
 use self::groups::Groups;
-pub use self::incumbency::Incumbents;
-pub use self::links::{Plans, run_all};
+pub use self::links::run_all;
 use self::socket::PacketSocket;
 
 /// Maximum number of queued frames that are read from a socket before the timers run.
@@ -47,15 +46,6 @@ const RETRY: Duration = Duration::from_secs(2);
 
 /// Interval between checks of the link's index and IP addresses.
 const LINK_CHECK: Duration = Duration::from_secs(2);
-
-/// The addresses to announce and the interface to use.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Plan {
-    /// The interface, once it is known.
-    pub interface: Option<String>,
-    /// The addresses and their candidate nodes.
-    pub wanted: Wanted,
-}
 
 /// The announcer's status.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]

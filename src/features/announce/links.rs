@@ -7,13 +7,11 @@ use std::sync::Arc;
 use std::task::Poll;
 
 use overlay::node_id::NodeId;
+use plan::announcements::election::{Incumbents, Plan, Plans};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
-use super::{Incumbents, Plan, Report, replace, run_with};
-
-/// The plan of each interface that has addresses. An address is in at most one.
-pub type Plans = BTreeMap<String, Arc<Plan>>;
+use super::{Report, replace, run_with};
 
 /// The channels of one interface's announcer, which ends when they are dropped.
 struct Channels {

@@ -47,6 +47,7 @@ use std::str::FromStr;
 use std::sync::Arc;
 use std::time::Duration;
 
+pub use conf::DNS_PORT as PORT;
 use conf::cluster::ClusterState;
 use conf::{DnsConfig, NodeConfig, PodRecords};
 use hickory_proto::rr::{Name, RecordType};
@@ -62,9 +63,6 @@ use self::report::DnsAnswer;
 use self::resolver::{Resolver, Settings};
 pub use self::server::ReservedSockets;
 use self::upstream::ResolvConf;
-
-/// The UDP and TCP port of DNS.
-pub const PORT: u16 = 53;
 
 /// How often `resolv.conf` is checked for changes.
 const RELOAD_INTERVAL: Duration = Duration::from_secs(5);

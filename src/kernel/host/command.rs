@@ -8,9 +8,8 @@ use std::sync::mpsc;
 use std::time::Duration;
 use std::{env, thread};
 
+use plumbing::activity::{Activity, Patience};
 use rustix::process::{Pid, Signal, kill_process};
-
-use super::activity::{Activity, Patience};
 
 /// Interval for checking whether a program is still working.
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);

@@ -1,6 +1,5 @@
 //! Host network configuration: the `weft0` interface, its addresses and routes, and masquerading.
 
-pub mod activity;
 mod added_tags;
 pub mod big_tcp;
 pub mod bridge_sources;

@@ -162,7 +162,7 @@ impl Ruleset<'_> {
         let mut incoming = tunnel("return");
         let mut outgoing = tunnel("accept");
         let mut responses = String::new();
-        let port = dns::PORT;
+        let port = conf::DNS_PORT;
         for address in self.host.iter().flat_map(|host| host.dns) {
             let (ip, icmp) = if address.is_ipv4() { ("ip", "icmp") } else { ("ip6", "icmpv6") };
             // Every node has this address and lists it in its multihomed SCTP associations. A peer's

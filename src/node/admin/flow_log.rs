@@ -91,7 +91,7 @@ fn streamed(report: Report) -> Response {
             tracing::debug!("cannot send the flow log to a client: {error}");
         }
         drop(report);
-        crate::heap::release_free();
+        plumbing::heap::release_free();
     });
     let chunks = stream::poll_fn(move |cx| chunks.poll_recv(cx)).map(io::Result::Ok);
     ([(header::CONTENT_TYPE, "application/json")], Body::from_stream(chunks)).into_response()

@@ -2,7 +2,6 @@
 
 mod applied;
 mod check;
-pub mod client;
 mod explain;
 mod faults;
 mod flow_log;
@@ -13,11 +12,9 @@ mod names;
 mod observe;
 mod probes;
 
+use std::io;
 use std::net::SocketAddr;
-use std::os::unix::fs::{FileTypeExt, PermissionsExt};
-use std::path::Path;
 use std::sync::Arc;
-use std::{fs, io};
 
 use api::containers::{Container, HealthReport};
 use api::ipam::{ReclaimRequest, ReleaseRequest};
@@ -52,37 +49,6 @@ const METRICS_CONNECTIONS: Limits = Limits { all: 128, each: 128 };
 
 /// Limit on a CNI request in bytes. It has room for the largest configuration that the plugin reads.
 const CNI_REQUEST_LEN_MAX: usize = 8 << 20;
-
-/// Binds the admin socket with mode 0600.
-///
-/// Replaces a stale socket file. The lock on the state directory guarantees that no other daemon is
-/// using it.
-///
-/// # Errors
-/// Fails if the socket cannot be bound, or if the path exists and is not a socket.
-pub fn bind(path: &Path) -> io::Result<UnixListener> {
-    match fs::symlink_metadata(path) {
-        Ok(metadata) if metadata.file_type().is_socket() => fs::remove_file(path)?,
-        Ok(_) => {
-            return Err(io::Error::new(
-                io::ErrorKind::AlreadyExists,
-                "the path exists and is not a socket; move it away",
-            ));
-        }
-        Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-        Err(error) => return Err(error),
-    }
-    // Bind under a temporary name and rename, so that no client can connect before the mode is set.
-    let temporary = path.with_extension("sock.new");
-    match fs::remove_file(&temporary) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-        Ok(()) | Err(_) => {}
-    }
-    let listener = UnixListener::bind(&temporary)?;
-    fs::set_permissions(&temporary, fs::Permissions::from_mode(0o600))?;
-    fs::rename(&temporary, path)?;
-    Ok(listener)
-}
 
 /// Serves the admin socket until `stop` is set. `footprint` lists the host resources that this
 /// daemon uses. `hand_over` is notified when another daemon requests a handover.

@@ -38,7 +38,7 @@ struct Snapshot {
     report: Report,
     /// Why allocations cannot be saved, which makes every ADD fail.
     storage: Option<String>,
-    samples: Vec<metrics::Sample>,
+    samples: Vec<plumbing::metrics::Sample>,
     /// The encoded metrics, shared by all requests for this snapshot.
     metrics: OnceLock<Result<Bytes, String>>,
 }

@@ -170,7 +170,7 @@ fn empty_former_table(config: &Settings) -> Result<()> {
 mod tests {
     use std::collections::BTreeMap;
 
-    use announce::bgp::Routes;
+    use plan::announcements::Routes;
 
     use super::*;
     use crate::control::test_parts::Parts;

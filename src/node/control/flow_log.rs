@@ -18,7 +18,6 @@ use vswitch::tables::Tables;
 
 use super::cluster::SharedCluster;
 use super::context::Context;
-use crate::heap;
 
 const FILE: &str = "flow-log.gz";
 const ARCHIVE_FILE: &str = "flow-archive.gz";
@@ -49,7 +48,7 @@ impl FlowLog {
         cluster: SharedCluster,
         servers: impl IntoIterator<Item = (IpAddr, u16)>,
     ) -> Self {
-        heap::release_large_blocks();
+        plumbing::heap::release_large_blocks();
         engine.flows().start_meter(Meter::default);
         Self {
             log: Mutex::new(Log::new(Timestamp::now(), servers)),
@@ -84,7 +83,7 @@ impl FlowLog {
             let path = self.path.with_file_name(ARCHIVE_FILE);
             overlay::state_file::write_with_mode(&path, &snapshot.encode()?, 0o600)?;
         }
-        heap::release_free();
+        plumbing::heap::release_free();
         Ok(())
     }
 
@@ -146,7 +145,7 @@ impl FlowLog {
         }
         let snapshot = lock(&self.log).snapshot(is_last, Timestamp::now());
         overlay::state_file::write_with_mode(&self.path, &snapshot.encode()?, 0o600)?;
-        heap::release_free();
+        plumbing::heap::release_free();
         Ok(())
     }
 

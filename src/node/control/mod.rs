@@ -66,7 +66,6 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use announce::health_check::HealthChecks;
 use api::events::EventLog;
 use api::fast_path::FastPathStatus;
 use api::ipam::IpamReport;
@@ -90,6 +89,8 @@ use overlay::path::probe::PathEvent;
 use overlay::pods::{LocalPod, PodMap};
 use overlay::subnet::SubnetMap;
 use overlay::underlay::Underlay;
+use plan::announcements::election;
+use plan::announcements::health_checks::HealthChecks;
 // Paths of release 0.1.0.
 pub use plan::compile::{self, endpoints, exposure, facts, host_ports, policies, ranges, services};
 use plan::explain::onward::{Arrival, Onward};
@@ -639,13 +640,13 @@ impl Control {
     /// Subscribes to the addresses to announce on each interface.
     pub(crate) fn all_plans(
         &self,
-    ) -> (watch::Receiver<announce::Plans>, watch::Receiver<announce::Incumbents>) {
+    ) -> (watch::Receiver<election::Plans>, watch::Receiver<election::Incumbents>) {
         self.cluster.announcer().plans()
     }
 
     /// Subscribes to the addresses to announce on the underlay or, if it has none, on the first
     /// interface that has.
-    pub fn plans(&self) -> watch::Receiver<Arc<announce::Plan>> {
+    pub fn plans(&self) -> watch::Receiver<Arc<election::Plan>> {
         self.cluster.announcer().main_plan()
     }
 

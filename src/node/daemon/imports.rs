@@ -12,6 +12,7 @@ use conf::cluster::{ObjectName, ServiceExport, linked};
 use conf::source::kubernetes::Api;
 use conf::source::kubernetes::mirror::{self, Event};
 use conf::source::kubernetes::reflector::Failure;
+use conf::source::kubernetes::writes::{MERGE, OBJECT};
 use futures_util::future::join_all;
 use http::Method;
 use serde_json::{Value, json};
@@ -20,7 +21,6 @@ use tokio::task::JoinSet;
 use tokio::time::sleep;
 
 use crate::control::{SharedControl, Subject, WantedImports};
-use crate::kubernetes::writes::{MERGE, OBJECT};
 
 /// The minimum interval between rounds.
 const PAUSE: Duration = Duration::from_millis(250);

@@ -12,7 +12,6 @@ mod gossip;
 mod health_file;
 mod imports;
 mod links;
-pub mod logging;
 mod names;
 mod node_names;
 mod objects;
@@ -44,7 +43,6 @@ use clap::builder::{PossibleValuesParser, TypedValueParser as _};
 use conf::text::{escape_line, escape_lines};
 use conf::{FastPathMode, NodeConfig, NodeName, Settings};
 use overlay::seal::KeyFile;
-use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 pub use {crate::uninstall::FORMER_CONFIG, api::HAND_OVER_PATH};
 
 pub use self::seeds::avoid_shared_guest_address;
@@ -180,7 +178,7 @@ pub fn main(arguments: impl IntoIterator<Item = OsString>) -> ExitCode {
         let warn = |text: String| eprintln!("warning: {}", escape_line(&text));
         return report(&uninstall::uninstall_node(&config, options.files, warn));
     }
-    logging::start(&config);
+    plumbing::logging::start(&config);
     let succession = match (options.take_over, options.stand_by) {
         (true, _) => Handover::TakeOver,
         (false, true) => Handover::StandBy,
@@ -255,7 +253,7 @@ fn serve(
 ) -> Result<()> {
     // After a handover the name would be `exe`, which `pidof weftd` does not find.
     rustix::thread::set_name(c"weftd").context("cannot name the process")?;
-    raise_file_limit()?;
+    plumbing::raise_file_limit().context("cannot raise the limit of open files")?;
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(2)
         .enable_all()
@@ -265,12 +263,4 @@ fn serve(
     // A write that hangs in the kernel must not block the exit.
     runtime.shutdown_timeout(STOP_TIMEOUT);
     served
-}
-
-/// Raises the soft limit of open files. Each port needs a descriptor, and the usual limit of 1024
-/// exists only for select(2).
-pub fn raise_file_limit() -> Result<()> {
-    let limit = getrlimit(Resource::Nofile);
-    let raised = Rlimit { current: limit.maximum, ..limit };
-    setrlimit(Resource::Nofile, raised).context("cannot raise the limit of open files")
 }

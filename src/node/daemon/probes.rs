@@ -1,6 +1,7 @@
 //! The task that runs the readiness probes of local pods.
 
 mod actions;
+mod tls;
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;

@@ -34,7 +34,7 @@ impl Servers {
     pub(super) async fn start(config: &NodeConfig, control: &SharedControl) -> Result<Self> {
         let (stop, stopped) = watch::channel(false);
         let socket = config.paths.socket();
-        let listener = admin::bind(&socket)
+        let listener = plumbing::socket::bind(&socket)
             .with_context(|| format!("cannot open the admin socket {}", socket.display()))?;
         let footprint = Footprint::of(config)?;
         let hand_over = Arc::new(Notify::new());

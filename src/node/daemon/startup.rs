@@ -5,7 +5,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result};
-use kernel::host::activity::{Activity, SLOW_MAX};
+use plumbing::activity::{Activity, SLOW_MAX};
 use sd_notify::NotifyState;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);

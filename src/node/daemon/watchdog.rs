@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use std::{io, process, thread};
 
-use kernel::host::activity::{Activity, Patience};
+use plumbing::activity::{Activity, Patience};
 use rustix::process::{DumpableBehavior, set_dumpable_behavior};
 
 use super::executor::pause;

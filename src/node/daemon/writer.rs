@@ -7,14 +7,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use conf::source::kubernetes::Api;
+use conf::source::kubernetes::election::{Election, RENEW_PAUSE, Turn};
 use conf::source::kubernetes::reflector::Failure;
+use conf::source::kubernetes::writes::{self, LEASE, Notice, Write};
 use http::Method;
 use jiff::Timestamp;
 use serde_json::Value;
 
 use crate::control::{SharedControl, Subject, WriteBack};
-use crate::kubernetes::election::{Election, RENEW_PAUSE, Turn};
-use crate::kubernetes::writes::{self, LEASE, Notice, Write};
 
 /// Interval between heartbeats of the node's network condition.
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(300);

@@ -4,7 +4,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use announce::health_check::{HealthCheck, HealthChecks, NodeHealth};
 use api::LeasePhase;
 use conf::ObjectSource;
 use conf::cluster::{Announce, ObjectName};
@@ -12,6 +11,7 @@ use overlay::gossip::NAME_LEN_MAX;
 use overlay::node_id::NodeId;
 use vswitch::service::Protocol;
 
+use super::health_checks::{HealthCheck, HealthChecks, NodeHealth};
 use super::serving::Serving;
 use super::{Announcement, Announcements, sites};
 use crate::compile::balancer::Balancer;

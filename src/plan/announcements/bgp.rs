@@ -3,11 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
-use announce::bgp::Routes;
 use api::LeasePhase;
 use ipnetwork::IpNetwork;
 
 use super::Announcement;
+use super::Routes;
 use crate::draft::Draft;
 
 /// Returns `None` if the routes from `before`, or those of the previous run, have to stay.

@@ -4,10 +4,10 @@
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
-use announce::rank;
 use overlay::node_id::NodeId;
 
 use super::Announcements;
+use super::election::rank;
 use crate::draft::Draft;
 
 /// Maximum number of such addresses that a node advertises.

@@ -4,9 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use announce::{Plan, Plans, Wanted, rank};
 use overlay::node_id::NodeId;
 
+use super::election::{Plan, Plans, Wanted, rank};
 use super::links::Links;
 use super::{Announcement, sites};
 use crate::draft::Draft;

@@ -3,6 +3,8 @@
 
 mod balancers;
 mod bgp;
+pub mod election;
+pub mod health_checks;
 mod kept;
 mod layer2;
 mod links;
@@ -13,12 +15,12 @@ mod sites;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
-use announce::bgp::Routes;
-use announce::health_check::HealthChecks;
-use announce::{Incumbents, Plans};
+use ipnetwork::IpNetwork;
 use overlay::node_id::NodeId;
 use vswitch::tables::Tables;
 
+use self::election::{Incumbents, Plans};
+use self::health_checks::HealthChecks;
 use self::links::Links;
 use self::serving::Serving;
 use crate::addresses::Addresses;
@@ -43,6 +45,19 @@ pub struct Announcement {
     pub layer2: bool,
     /// Whether every serving node announces it over BGP.
     pub bgp: bool,
+}
+
+/// What this node announces over BGP.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Routes {
+    /// The address of this node in the underlay.
+    pub underlay: IpAddr,
+    /// The announced prefixes.
+    pub prefixes: BTreeSet<IpNetwork>,
+    /// The `MULTI_EXIT_DISC` of those that have one.
+    pub metrics: BTreeMap<IpNetwork, u32>,
+    /// The indexes of the configured routers that this node connects to.
+    pub routers: BTreeSet<usize>,
 }
 
 /// What a node announces.

@@ -3,11 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 
-use announce::health_check::{NODE_HEALTH_PORT, NODE_STATUS_PORT};
 use conf::{MetricsListen, NodeConfig, ObjectSource};
 use vswitch::service::Protocol;
 
 use super::host_ports::Reserved;
+use crate::announcements::health_checks::{NODE_HEALTH_PORT, NODE_STATUS_PORT};
 
 /// Returns the daemon's own ports.
 pub fn own_ports(config: &NodeConfig) -> Vec<Reserved> {

@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
+use admin_client::Admin;
 use anyhow::{Result, anyhow, bail, ensure};
 use api::applied::{ApplyRequest, BYTES_MAX, DeleteRequest, ObjectId, Outcome, Replication};
 use clap::Args;
@@ -13,7 +14,6 @@ use conf::cluster::gateway::Kind;
 use conf::cluster::parse::{documents, parse};
 use conf::source::scan::Found;
 use conf::text::{decode, escape_lines};
-use node::admin::client::Admin;
 use plan::inputs::applied::{identify, prepare, record_age};
 use serde_json::{Value, json};
 use similar::TextDiff;

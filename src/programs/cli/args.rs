@@ -4,11 +4,11 @@ use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 use std::sync::LazyLock;
 
+use admin_client::Admin;
 use anyhow::Result;
 use clap::{Args, ValueEnum};
 use conf::PathsConfig;
 use lab::{self, Labs};
-use node::admin::client::Admin;
 use serde::Serialize;
 
 /// Arguments of a read-only command with no options of its own.

@@ -6,12 +6,12 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
+use admin_client::Admin;
 use anyhow::{Context, Result, bail};
 use api::Status;
 use clap::{Args, Subcommand};
 use cni::args::is_name;
 use cni::config::{CAPABILITIES, DEFAULT_NAME, PLUGIN, PORT_MAPPINGS};
-use node::admin::client::Admin;
 use serde_json::{Value, json};
 
 use super::args::TargetArgs;

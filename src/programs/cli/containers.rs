@@ -7,12 +7,12 @@ use std::path::{self, Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
 
+use admin_client::Admin;
 use anyhow::{Context as _, Result, ensure};
 use api::Status;
 use clap::{Args, Subcommand, ValueEnum};
 use cni::config::CAPABILITIES;
 use ipnetwork::IpNetwork;
-use node::admin::client::Admin;
 use node::docker::relay::{self, Plugin};
 use plan::inputs::membership::DEFAULT_NETWORK;
 use serde_json::{Value, json};

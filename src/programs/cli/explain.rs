@@ -4,10 +4,10 @@ use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
 use ::ingress::RouteArgs;
+use admin_client::Admin;
 use anyhow::{Context, Result, ensure};
 use clap::Args;
 use lab::{self, Labs};
-use node::admin::client::Admin;
 use plan::explain::world::Topology;
 use plan::explain::{self, Answer, Details, Explained, Known, Query, Verdict};
 use plan::policy::{Manifests, Pods, read_with_pools};

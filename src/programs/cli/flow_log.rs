@@ -4,6 +4,7 @@ use std::io::Write;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
+use admin_client::Admin;
 use anyhow::{Result, ensure};
 use api::services::ServiceStatus;
 use clap::Args;
@@ -11,7 +12,6 @@ use flowlog::directory::{Backend, ServiceEntry};
 use flowlog::{Connection, Edge, EdgeTotal, Kind, Party, Query, Report, Verdict};
 use jiff::tz::TimeZone;
 use jiff::{Span, SpanRelativeTo, Timestamp};
-use node::admin::client::Admin;
 
 use super::args::OutputArgs;
 use super::table::Table;

@@ -510,7 +510,6 @@ fn print_listing(listing: &Listing, out: &mut impl Write) -> io::Result<()> {
 
 #[cfg(test)]
 mod tests {
-    use overlay::gossip::sim::Network;
     use vswitch::mac::Mac;
 
     use super::*;
@@ -534,7 +533,7 @@ mod tests {
     }
 
     fn ids() -> (KeyId, KeyId) {
-        (Network::key(0).id(), Network::key(1).id())
+        (ClusterKey::from_bytes([0; 32]).id(), ClusterKey::from_bytes([1; 32]).id())
     }
 
     #[test]
@@ -557,8 +556,8 @@ mod tests {
 
     #[test]
     fn key_is_found_by_id_prefix() {
-        let mut file = KeyFile::new(Network::key(0), "");
-        file.add(Network::key(1), "").unwrap();
+        let mut file = KeyFile::new(ClusterKey::from_bytes([0; 32]), "");
+        file.add(ClusterKey::from_bytes([1; 32]), "").unwrap();
         let (old, new) = ids();
         assert_eq!(find(&file, &old.to_string()[..4]).unwrap(), old);
         assert_eq!(find(&file, &new.to_string().to_uppercase()).unwrap(), new);
@@ -570,8 +569,8 @@ mod tests {
     #[test]
     fn listing_shows_key_distribution() {
         let (old, new) = ids();
-        let mut file = KeyFile::new(Network::key(0), "first");
-        file.add(Network::key(1), "second").unwrap();
+        let mut file = KeyFile::new(ClusterKey::from_bytes([0; 32]), "first");
+        file.add(ClusterKey::from_bytes([1; 32]), "second").unwrap();
         let nodes = vec![
             node("n1", MemberState::Alive, &[old, new]),
             node("n2", MemberState::Alive, &[old]),

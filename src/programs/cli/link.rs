@@ -3,6 +3,7 @@
 use std::io::{self, IsTerminal as _, Read as _, Write};
 use std::time::Duration;
 
+use admin_client::Admin;
 use anyhow::{Context as _, Result, bail};
 use api::links::{
     GatewaySpec, ImportStatus, LinkCommand, LinkPhase, LinkRequest, LinkStatus, LinkedRange,
@@ -11,7 +12,6 @@ use api::links::{
 use clap::{Args, Subcommand};
 use ipnetwork::IpNetwork;
 use lab::{Interrupt, Wait};
-use node::admin::client::Admin;
 
 use super::args::{OutputArgs, TargetArgs};
 use super::table::Table;

@@ -23,6 +23,7 @@ use std::os::unix::process::CommandExt as _;
 use std::path::Path;
 use std::process::{Command, ExitCode, Stdio};
 
+use admin_client::Admin;
 use anyhow::{Context as _, Result, bail, ensure};
 use api::containers::{Container, PODMAN};
 use cni::link::Netlink;
@@ -30,7 +31,6 @@ use cni::plugin::{self, Outcome};
 use dns::upstream::ResolvConf;
 use ipnetwork::IpNetwork;
 use kernel::host::{container_dns, nft};
-use node::admin::client::Admin;
 use plan::inputs::membership::{
     LIKE_BRIDGE, Membership, WITH_IPV6, declared_subnet, gateway_of, subnets_of,
 };

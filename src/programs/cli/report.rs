@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
+use admin_client::Admin;
 use anyhow::{Context as _, Result, anyhow, ensure};
 use clap::Args;
 use flate2::Compression;
@@ -16,7 +17,6 @@ use flate2::write::GzEncoder;
 use jiff::Timestamp;
 use kernel::host::command;
 use lab::{self, Labs, Namespace};
-use node::admin::client::Admin;
 
 use super::args::TargetArgs;
 

@@ -11,7 +11,7 @@ use axum::http::{StatusCode, header};
 use axum::routing::{get, post};
 use axum::{Json, Router};
 use cni::rpc::{Client, ClientError};
-use node::admin::metrics::Writer;
+use plumbing::metrics::Writer;
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::{DescriptorEncoder, NoLabelSet};
 use prometheus_client::metrics::MetricType;

@@ -13,8 +13,8 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command};
 use std::time::Duration;
 
+use admin_client::Admin;
 use anyhow::{Context, Result, bail, ensure};
-use node::admin::client::Admin;
 
 use super::config::{Family, LabConfig, NODES_MAX};
 use super::names::{UNDERLAY, WORLD};

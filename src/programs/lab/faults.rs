@@ -7,12 +7,12 @@ use std::fs;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
+use admin_client::Admin;
 use anyhow::{Context as _, Result, anyhow, ensure};
 use api::fault_rules::{ChangedFaults, FaultChange, Rules, add_up};
 use api::faults::{FAULTS_MAX, FaultStatus, FaultsRequest, Member};
 use faults::{Places, Wire};
 use ipnetwork::IpNetwork;
-use node::admin::client::Admin;
 use serde::{Deserialize, Serialize};
 use vswitch::mac::Mac;
 

@@ -14,8 +14,7 @@
 //! through rtnetlink and measured with [`probe`], so no external programs are needed.
 //!
 //! ```no_run
-//! # mod weft { pub use ::lab; }
-//! use weft::lab::{Lab, LabConfig, Labs, probe::Ping};
+//! use lab::{Lab, LabConfig, Labs, probe::Ping};
 //!
 //! # fn main() -> anyhow::Result<()> {
 //! let mut lab = Lab::up(&Labs::of_user(), LabConfig::new("example"))?;
@@ -59,6 +58,7 @@ mod testing;
 mod traffic;
 mod wait;
 
+pub use admin_client::Admin;
 pub use cluster::{Lab, address_of, namespace_in};
 pub use clusters::Cluster;
 pub use config::{Family, LabConfig, NODES_MAX, Plan};
@@ -72,7 +72,6 @@ pub use hosts::{hosts, resolv_conf, resolv_conf_of};
 pub use impairments::{Impairment, Impairments, LinkRule};
 pub use names::{UNDERLAY, WORLD};
 pub use namespace::{Namespace, die_with_parent};
-pub use node::admin::client::Admin;
 pub use process::ProcessId;
 pub use programs::ProgramAction;
 pub use sites::Nat;

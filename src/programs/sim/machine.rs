@@ -18,10 +18,9 @@ use ipam::Pool;
 use ipnetwork::IpNetwork;
 use overlay::decap::{Decapsulator, OFFENCES_MAX, RejectedDatagram};
 use overlay::encap::{Encapsulator, Transmit};
-use overlay::gossip::sim::Network;
 use overlay::gossip::{Gossip, GossipConfig, Holdings, LeaseState, LocalNode, Protection};
 use overlay::node_id::NodeId;
-use overlay::seal::{KeyRing, Secrets};
+use overlay::seal::{ClusterKey, KeyRing, Secrets};
 use overlay::subnet::inner_mtu;
 use overlay::tunnel::source_of;
 use overlay::udp::Sent;
@@ -169,7 +168,8 @@ impl Machine {
         // Derive secrets from the seed, so that runs are reproducible but each restart differs.
         let mut random = StdRng::seed_from_u64(seed);
         let secrets = Secrets::from_bytes(random.random(), random.random());
-        let protection = Protection::Sealed { keys: KeyRing::new(Network::key(0)), secrets };
+        let protection =
+            Protection::Sealed { keys: KeyRing::new(ClusterKey::from_bytes([0; 32])), secrets };
         let (config, local) = (self.gossip.clone(), self.local.clone());
         let mut gossip = Gossip::new(config, local, protection, seed, now);
         for seed in self.seeds.iter().chain(&self.local.memory.peers) {

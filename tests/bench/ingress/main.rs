@@ -21,9 +21,9 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
+use lab::{ProcessId, sandbox};
 use rustix::process::Signal;
 use serde_json::{Value, json};
-use weft::lab::{ProcessId, sandbox};
 
 /// The address of the proxies and the backend. Endpoints may not be loopback addresses.
 const HOST: &str = "192.0.2.1";

@@ -26,7 +26,7 @@ use std::process::ExitCode;
 
 use anyhow::{Context, Result};
 use clap::Parser;
-use weft::lab::{Interrupt, Labs, sandbox};
+use lab::{Interrupt, Labs, sandbox};
 
 use args::Args;
 use results::Results;

@@ -4,8 +4,8 @@ use std::net::{IpAddr, SocketAddr};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
-use weft::bench::{self, Direction, Outcome, Plan, Protocol, Server, Test};
-use weft::lab::{Family, Interrupt, Wait};
+use bench::{self, Direction, Outcome, Plan, Protocol, Server, Test};
+use lab::{Family, Interrupt, Wait};
 
 use super::cpu::{self, OtherWork, Window};
 use super::lines::Job;
@@ -150,7 +150,7 @@ pub(crate) fn measure(
 
 /// Waits until a stage's pods reach each other, which also warms the neighbor caches.
 pub(crate) fn wait_until_reachable(stage: &Stage, interrupt: &Interrupt) -> Result<()> {
-    use weft::lab::probe::Ping;
+    use lab::probe::Ping;
 
     let source = stage.pods(0).first().context("the first node has no pods")?;
     for target in [stage.pods(0).last(), stage.pods(1).first()].into_iter().flatten() {

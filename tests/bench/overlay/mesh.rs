@@ -10,7 +10,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
-use weft::lab::{Family, Interrupt};
+use lab::{Family, Interrupt};
 
 use super::measure::{Timing, float, pass};
 use super::topology::{Pod, Stage};

@@ -4,7 +4,7 @@ use std::fmt;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
-use weft::lab::Interrupted;
+use lab::Interrupted;
 
 use super::args::Args;
 use super::lines::Job;

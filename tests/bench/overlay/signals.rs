@@ -1,8 +1,8 @@
 //! Signal handling: Ctrl-C stops the benchmark and removes what it built.
 
 use anyhow::{Context, Result};
+use lab::Interrupt;
 use tokio::signal::unix::{Signal, SignalKind, signal};
-use weft::lab::Interrupt;
 
 /// Starts a thread that sets `interrupt` on SIGINT, SIGTERM or SIGHUP. Further signals are ignored
 /// so that cleanup completes.

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::process::{Command, Stdio};
 
 use anyhow::{Context, Result, bail, ensure};
-use weft::lab::Namespace;
+use lab::Namespace;
 
 /// A program and its Debian package.
 pub(crate) type Program = (&'static str, &'static str);

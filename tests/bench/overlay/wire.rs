@@ -11,8 +11,8 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, ensure};
+use lab::{Family, Namespace};
 use socket2::{Domain, SockAddr, SockAddrStorage, Socket, Type};
-use weft::lab::{Family, Namespace};
 
 use super::tools;
 

@@ -21,11 +21,11 @@ use std::hint::black_box;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
+use lab::Namespace;
 use rustix::event::{EventfdFlags, eventfd};
 use rustix::process::Pid;
 use rustix::thread::{CpuSet, sched_getaffinity, sched_setaffinity};
 use vswitch::wire::checksum;
-use weft::lab::Namespace;
 
 /// Payload bytes in a GSO frame: the most that one tunnel send holds at an MTU of 1450.
 pub(crate) const SUPER_FRAME: usize = 44 * 1398;

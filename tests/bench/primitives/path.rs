@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
 use crossbeam::queue::ArrayQueue;
+use lab::Namespace;
 use overlay::decap::Decapsulator;
 use overlay::encap::{Encapsulator, Transmit};
 use overlay::send_offload::SendOffload;
@@ -24,7 +25,6 @@ use vswitch::offload::LongFrames;
 use vswitch::port::{Context, PortIx, Sink, Source};
 use vswitch::tables::{Node, Peer, Tables, TablesBuilder};
 use vswitch::wire;
-use weft::lab::Namespace;
 
 use super::{SUPER_FRAME, median, pin, row};
 

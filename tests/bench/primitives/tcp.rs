@@ -5,7 +5,7 @@ use std::net::{TcpListener, TcpStream};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, anyhow};
-use weft::lab::Namespace;
+use lab::Namespace;
 
 use super::path::UNDERLAY_FAR;
 

@@ -7,8 +7,8 @@ use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
 use aws_lc_rs::aead::{AES_256_GCM_SIV, Aad, LessSafeKey, Nonce, UnboundKey};
+use lab::{Interrupt, Lab};
 use overlay::wireguard::{Key, Links, Scratch, Sealed};
-use weft::lab::{Interrupt, Lab};
 
 use crate::bytes::{endpoint, option, varint};
 use crate::common::within;

@@ -15,8 +15,8 @@ use std::net::UdpSocket;
 use std::{fs, thread};
 
 use cni::link::Netlink;
+use lab::WORLD;
 use serde_json::{Value, json};
-use weft::lab::WORLD;
 
 use crate::common::service::{Connection, ask, serve, udp_socket};
 use crate::common::{NFT, eventually, require_labs, require_programs, within};

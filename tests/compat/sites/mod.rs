@@ -6,8 +6,8 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::net::{Ipv4Addr, SocketAddrV4};
 
+use lab::{Cluster, Lab, LabConfig, Nat, WORLD};
 use serde_json::{Value, json};
-use weft::lab::{Cluster, Lab, LabConfig, Nat, WORLD};
 
 use self::probe::{ANSWER, ASK, CONFIRM, Challenge, HIDDEN, Port, Probe, RELAY};
 use crate::bytes::hex;

@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use aws_lc_rs::aead::{AES_256_GCM_SIV, Aad, LessSafeKey, Nonce, UnboundKey};
 use aws_lc_rs::hkdf::{HKDF_SHA256, Salt};
+use lab::Namespace;
 use overlay::seal::ClusterKey;
 use serde::Serialize;
-use weft::lab::Namespace;
 
 use crate::bytes::{Reader, address, endpoint, option, varint};
 use crate::support::{key, unhex};

@@ -5,6 +5,7 @@
 
 pub mod cni_targets;
 pub mod conf_targets;
+#[cfg(feature = "targets")]
 pub mod overlay_targets;
 pub mod vswitch_targets;
 pub mod weft_targets;

@@ -6,10 +6,10 @@ use conf::NodeConfig;
 use conf::cluster::ClusterState;
 use conf::cluster::parse::parse;
 use conf::source::Directory;
+use plan::compile::policies::{Mode, PolicyTables, Scope};
+use plan::policy::{add_addresses, is_own_node};
 use vswitch::policy::{Question, Traffic, evaluate};
 use vswitch::service::Protocol;
-use weft::compile::policies::{Mode, PolicyTables, Scope};
-use weft::policy::{add_addresses, is_own_node};
 
 /// The addresses to evaluate.
 const ADDRESSES_MAX: usize = 12;
@@ -105,8 +105,8 @@ pub fn bgp(input: &[u8]) {
     config.asn = Some(1);
     let next_hops = vec![[10, 0, 0, 1].into()];
     let local =
-        weft::bgp::Local { config, id: [10, 0, 0, 1].into(), next_hops, has_restarted: false };
-    let mut session = weft::bgp::Session::new(local, 2, now).expect("the OPEN is valid");
+        announce::bgp::Local { config, id: [10, 0, 0, 1].into(), next_hops, has_restarted: false };
+    let mut session = announce::bgp::Session::new(local, 2, now).expect("the OPEN is valid");
     if session.receive(input, now).is_ok() {
         let routes = ["10.244.1.0/24".parse().expect("a prefix")].into();
         session.poll(&routes, now).expect("no time has passed");
@@ -117,14 +117,14 @@ pub fn bgp(input: &[u8]) {
 pub fn flannel(input: &[u8]) {
     let mut settings = conf::Settings::from(NodeConfig::new("fuzz", Vec::new()));
     settings.node.objects.source = conf::ObjectSource::Kubernetes;
-    if weft::flannel::apply_net_conf(&mut settings, input).is_ok() {
+    if plan::inputs::flannel::apply_net_conf(&mut settings, input).is_ok() {
         assert!(settings.overlay.vni < 1 << 24 && settings.overlay.vxlan_port != 0);
     }
 }
 
 /// The labels in which another node describes a container's networks.
 pub fn container_labels(input: &[u8]) {
-    weft::compile::check_container_labels(&String::from_utf8_lossy(input));
+    plan::compile::check_container_labels(&String::from_utf8_lossy(input));
 }
 
 /// An invitation, and the catalog, messages and packets of a linked cluster.
@@ -135,22 +135,22 @@ pub fn links(input: &[u8]) {
 /// A saved flow log, and the messages in which nodes exchange its records.
 pub fn flow_log(input: &[u8]) {
     flowlog::fuzz(input);
-    weft::calls::fuzz(input);
+    node::calls::fuzz(input);
 }
 
 /// Parses the listing of Docker's nftables table.
 pub fn docker_nftables(input: &[u8]) {
-    weft::host::docker_nftables::fuzz(input);
+    kernel::host::docker_nftables::fuzz(input);
 }
 
 /// Parses the listing of the iptables table `filter`.
 pub fn input_rules(input: &[u8]) {
-    weft::host::iptables::input_rules::fuzz(input);
+    kernel::host::iptables::input_rules::fuzz(input);
 }
 
 /// Parses `host-guard.json`. Whatever is accepted must fit a netlink socket's default send buffer.
 pub fn host_guard(input: &[u8]) {
-    let Ok(guard) = serde_json::from_slice::<weft::host::host_guard::HostGuard>(input) else {
+    let Ok(guard) = serde_json::from_slice::<kernel::host::host_guard::HostGuard>(input) else {
         return;
     };
 

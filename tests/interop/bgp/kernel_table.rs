@@ -4,8 +4,8 @@ use std::fs;
 use std::net::SocketAddr;
 use std::process::Command;
 
+use lab::{Lab, UNDERLAY, WORLD};
 use rustix::process::{Pid, Signal, kill_process};
-use weft::lab::{Lab, UNDERLAY, WORLD};
 
 use super::router::Software;
 use super::{BALANCED, PATIENCE, add_server, cluster, wait_for_hops};

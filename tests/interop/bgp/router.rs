@@ -3,8 +3,8 @@
 use std::fs::{self, File};
 use std::os::unix::fs::PermissionsExt as _;
 
+use lab::{Lab, UNDERLAY};
 use tempfile::TempDir;
-use weft::lab::{Lab, UNDERLAY};
 
 use crate::common::{IP, Missing, NFT, eventually, find, require_labs, require_programs, skip};
 use crate::group::Group;

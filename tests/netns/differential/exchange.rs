@@ -1,9 +1,9 @@
 //! The seeded traffic: the clients, targets and actions of exchanges.
 
+use lab::{Family, WORLD};
 use rand::RngExt as _;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;
-use weft::lab::{Family, WORLD};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Host {

@@ -2,7 +2,7 @@
 
 use std::io::ErrorKind;
 
-use weft::lab::Family;
+use lab::Family;
 
 use super::exchange::{Action, Exchange, Frontend, Host, Target};
 use super::sockets::Event;

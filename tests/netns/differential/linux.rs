@@ -6,8 +6,8 @@ use std::process::Command;
 
 use harness::Program;
 use ipnetwork::IpNetwork;
+use lab::{Family, LabConfig};
 use serde_json::json;
-use weft::lab::{Family, LabConfig};
 
 use super::exchange::Host;
 use super::testbed::{POD_RANGES, SERVICE_RANGES, Testbed, nth, set_sysctl};

@@ -16,9 +16,9 @@ mod testbed;
 use std::env;
 use std::time::{Duration, Instant};
 
+use lab::Family;
 use rand::SeedableRng as _;
 use rand::rngs::StdRng;
-use weft::lab::Family;
 
 use self::exchange::{Action, Ending, Exchange, Frontend, Host, SERVICES, Target};
 use self::limits::Comparison;

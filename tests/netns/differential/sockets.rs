@@ -6,6 +6,8 @@ use std::os::fd::{AsFd, BorrowedFd};
 use std::time::{Duration, Instant};
 
 use etherparse::{IpFragOffset, IpNumber, Ipv4Header};
+use lab::Family;
+use lab::probe::Ping;
 use nix::sys::socket::{setsockopt, sockopt};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::net::sockopt::{
@@ -13,8 +15,6 @@ use rustix::net::sockopt::{
     set_ipv6_mtu_discover,
 };
 use socket2::{Domain, Socket, Type};
-use weft::lab::Family;
-use weft::lab::probe::Ping;
 
 use super::exchange::{Action, Ending, Exchange, Host, Protocol, Target};
 use super::testbed::{ECHO, Port, TFTP, Testbed};

@@ -5,8 +5,8 @@ use std::fs;
 use std::net::{IpAddr, SocketAddr};
 
 use ipnetwork::IpNetwork;
+use lab::{Family, LabConfig, Namespace, Plan, UNDERLAY};
 use serde_json::{Value, json};
-use weft::lab::{Family, LabConfig, Namespace, Plan, UNDERLAY};
 
 use super::exchange::{Frontend, Host, SERVICES, Service, Target};
 use crate::common::place::{leases, pod, skip_duplicate_detection};

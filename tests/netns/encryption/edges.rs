@@ -3,9 +3,9 @@
 use std::fs;
 use std::net::{IpAddr, SocketAddr};
 
+use api::encryption::LinkState;
+use lab::{Family, Lab, UNDERLAY};
 use vswitch::verdict::Reason;
-use weft::api::encryption::LinkState;
-use weft::lab::{Family, Lab, UNDERLAY};
 
 use super::{PATIENCE, REQUIRE, cluster, count_bare, reports, wait_for};
 use crate::common::place::pod;

@@ -4,8 +4,8 @@ use std::fs;
 use std::io::{ErrorKind, Write};
 use std::net::{SocketAddr, TcpStream};
 
+use lab::{Family, Lab};
 use rustix::process::Signal;
-use weft::lab::{Family, Lab};
 
 use super::hosts::count_bare_ports;
 use super::{PATIENCE, REQUIRE, SECRET, cluster};

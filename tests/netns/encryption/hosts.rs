@@ -5,10 +5,10 @@ use std::io::ErrorKind;
 use std::net::{SocketAddr, UdpSocket};
 use std::time::Duration;
 
+use lab::{Family, Lab, UNDERLAY};
 use serde_json::json;
 use vswitch::device::veth::PacketBuffers;
 use vswitch::verdict::Reason;
-use weft::lab::{Family, Lab, UNDERLAY};
 
 use super::{NODES, PATIENCE, REQUIRE, SECRET, cluster, reports, tap_wire};
 use crate::common::container::{Container, addresses};

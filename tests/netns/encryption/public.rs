@@ -2,9 +2,9 @@
 
 use std::sync::atomic::Ordering;
 
-use weft::api::encryption::{LinkState, PlaintextCause};
-use weft::lab::probe::Ping;
-use weft::lab::{Family, Lab, LabConfig};
+use api::encryption::{LinkState, PlaintextCause};
+use lab::probe::Ping;
+use lab::{Family, Lab, LabConfig};
 
 use super::{segment_works, states, with_secrets};
 use crate::common::place::pod;

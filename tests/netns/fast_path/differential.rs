@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use etherparse::PacketBuilder;
+use kernel::fast_path::DryRun;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;
 use rand::{RngExt as _, SeedableRng as _};
@@ -26,7 +27,6 @@ use vswitch::service::{
     ServiceTableBuilder, TrafficPolicy,
 };
 use vswitch::tables::{Masquerade, Node, Peer, PortEntry, PortKind, Tables, TablesBuilder};
-use weft::fast_path::DryRun;
 
 use crate::common::require_fast_path;
 

@@ -4,9 +4,9 @@ use std::io::ErrorKind;
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use lab::probe::Ping;
+use lab::{Family, Lab, LabConfig, UNDERLAY};
 use vswitch::verdict::Reason;
-use weft::lab::probe::Ping;
-use weft::lab::{Family, Lab, LabConfig, UNDERLAY};
 
 use super::{
     RANGES, REQUIRED, SERVICE, TC, allow_only, cluster, connect, filter_wire, reaches, server,

@@ -3,11 +3,11 @@
 use std::net::UdpSocket;
 use std::time::Duration;
 
+use api::services::FlowsQuery;
+use lab::probe::Ping;
+use lab::{Family, LabConfig, WORLD};
 use serde_json::json;
 use vswitch::verdict::Reason;
-use weft::api::services::FlowsQuery;
-use weft::lab::probe::Ping;
-use weft::lab::{Family, LabConfig, WORLD};
 
 use super::{
     PATIENCE, PORT, RANGES, REQUIRED, SERVICE, allow_only, cluster, connect, reaches, select,

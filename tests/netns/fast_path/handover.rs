@@ -8,7 +8,7 @@ use std::sync::mpsc;
 use std::time::Duration;
 use std::{fs, thread};
 
-use weft::lab::{Family, LabConfig, Plan, UNDERLAY, WORLD};
+use lab::{Family, LabConfig, Plan, UNDERLAY, WORLD};
 
 use super::{
     PATIENCE, PORT, RANGES, REQUIRED, SERVICE, allow_only, array, cluster, connect, filter_wire,

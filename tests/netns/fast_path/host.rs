@@ -2,8 +2,8 @@
 
 use std::net::UdpSocket;
 
-use weft::lab::probe::Ping;
-use weft::lab::{Family, Lab, LabConfig, UNDERLAY};
+use lab::probe::Ping;
+use lab::{Family, Lab, LabConfig, UNDERLAY};
 
 use super::{
     RANGES, REQUIRED, SERVICE, TC, allow_only, cluster, connect, filter_wire, reaches, server,

@@ -5,8 +5,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use std::{fs, thread};
 
+use lab::{Lab, LabConfig};
 use vswitch::verdict::Reason;
-use weft::lab::{Lab, LabConfig};
 
 use super::{
     PATIENCE, RANGES, SERVICE, allow_only, cluster, connect, is_blocked, reaches, server, start,

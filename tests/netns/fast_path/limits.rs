@@ -6,10 +6,10 @@ use std::time::Duration;
 
 use aya::maps::lpm_trie::Key;
 use aya::maps::{HashMap, LpmTrie, Map};
+use lab::{Family, Lab, LabConfig, Plan, UNDERLAY};
 use nix::sys::socket::setsockopt;
 use nix::sys::socket::sockopt::TcpRepair;
 use socket2::{Domain, Socket, Type};
-use weft::lab::{Family, Lab, LabConfig, Plan, UNDERLAY};
 
 use super::{
     PATIENCE, PORT, RANGES, REQUIRED, SERVICE, allow_only, array, connect, is_blocked, map, select,

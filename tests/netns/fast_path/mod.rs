@@ -16,11 +16,11 @@ use std::fs;
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use api::fast_path::FastPathStatus;
 use aya::maps::{Array, Map, MapData};
 use aya::programs::loaded_programs;
-use weft::api::fast_path::FastPathStatus;
-use weft::lab::probe::Ping;
-use weft::lab::{Lab, LabConfig, UNDERLAY};
+use lab::probe::Ping;
+use lab::{Lab, LabConfig, UNDERLAY};
 
 use crate::common::place::pod;
 use crate::common::service::{Connection, address, serve};

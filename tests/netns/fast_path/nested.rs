@@ -1,6 +1,6 @@
 //! Pods that run a tunnel of their own.
 
-use weft::lab::LabConfig;
+use lab::LabConfig;
 
 use super::{PATIENCE, PORT, RANGES, REQUIRED, server, start, until_cached, write};
 use crate::common::service::{ask, udp_socket};

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use etherparse::PacketBuilder;
+use kernel::fast_path::DryRun;
 use vswitch::config::Config;
 use vswitch::counters::WorkerCounters;
 use vswitch::flows::SavedFlow;
@@ -21,7 +22,6 @@ use vswitch::service::{
     ServiceTableBuilder, TrafficPolicy,
 };
 use vswitch::tables::{Node, Peer, PortEntry, PortKind, Route, Tables, TablesBuilder};
-use weft::fast_path::DryRun;
 
 use super::differential::{VTEP, encapsulated, ends, ip, mac};
 use crate::common::{eventually, require_fast_path};

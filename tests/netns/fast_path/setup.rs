@@ -10,6 +10,7 @@ use std::time::Instant;
 
 use etherparse::PacketBuilder;
 use ipnetwork::IpNetwork;
+use kernel::fast_path::DryRun;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;
 use rand::{RngExt as _, SeedableRng as _};
@@ -29,7 +30,6 @@ use vswitch::service::{
 };
 use vswitch::tables::{Masquerade, Node, Peer, PortEntry, PortKind, Tables, TablesBuilder};
 use vswitch::verdict::Egress;
-use weft::fast_path::DryRun;
 
 use super::differential::{VTEP, encapsulated, ends, ip, mac};
 use crate::common::require_fast_path;

@@ -4,9 +4,9 @@ use std::io::{self, BufRead as _, BufReader, Read as _, Write as _};
 use std::net::TcpStream;
 use std::process::Command;
 
+use lab::Namespace;
 use serde_json::{Value, json};
 use tempfile::TempDir;
-use weft::lab::Namespace;
 
 use super::PATIENCE;
 use crate::common::{find, require_programs, within};

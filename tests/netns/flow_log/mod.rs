@@ -10,7 +10,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use flowlog::{Query, Report};
-use weft::lab::{Lab, LabConfig, WORLD};
+use lab::{Lab, LabConfig, WORLD};
 
 use crate::common::manual::{follow, script};
 use crate::common::place::pod;

@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 use std::fs;
 
 use flowlog::{Kind, Query};
-use weft::lab::WORLD;
-use weft::lab::probe::{Amount, Ping, Transfer};
+use lab::WORLD;
+use lab::probe::{Amount, Ping, Transfer};
 
 use super::{
     DB, JOB, ONLY_WEB, PATIENCE, SERVICE, WEB, at, connect, is_denied, node_port, report,

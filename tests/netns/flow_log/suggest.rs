@@ -3,7 +3,7 @@
 use std::fs;
 use std::net::{SocketAddr, UdpSocket};
 
-use weft::lab::WORLD;
+use lab::WORLD;
 
 use super::{
     DB, JOB, PATIENCE, PORTS, SERVICE, WEB, at, connect, is_denied, node_port, set_policies, shop,

@@ -2,8 +2,8 @@
 
 use std::fs::{self, File};
 
+use lab::{Lab, WORLD};
 use serde_json::json;
-use weft::lab::{Lab, WORLD};
 
 use super::browser::{Browser, ENTER, ESCAPE, LEFT, TAB, http, require_browser};
 use super::{JOB, ONLY_WEB, PATIENCE, SERVICE, WEB, at, connect, is_denied, set_policies, shop};

@@ -1,6 +1,6 @@
 //! What Weft cannot repair appears in the status.
 
-use weft::lab::WORLD;
+use lab::WORLD;
 
 use super::{assert_no_problems, assert_recovers, cluster, http_status, on_node, problems};
 use crate::common::service::tcp;

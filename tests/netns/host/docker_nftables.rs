@@ -4,7 +4,7 @@ use std::net::{IpAddr, TcpListener, TcpStream};
 use std::process::Command;
 use std::time::Duration;
 
-use weft::lab::Namespace;
+use lab::Namespace;
 
 use super::{assert_no_problems, cluster, on_node};
 use crate::common::{TestLab, eventually, nft};

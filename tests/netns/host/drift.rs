@@ -5,11 +5,11 @@
 use std::fs;
 use std::time::Duration;
 
+use api::check::CheckRequest;
+use lab::LabConfig;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;
 use rand::{RngExt as _, SeedableRng as _};
-use weft::api::check::CheckRequest;
-use weft::lab::LabConfig;
 
 use super::{assert_no_problems, assert_recovers, cluster, on_node, problems, repairs};
 use crate::common::damage::DAMAGES;

@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use weft::lab::WORLD;
+use lab::WORLD;
 
 use super::{assert_no_problems, assert_recovers, broken_paths, cluster, on_node, problems};
 use crate::common::service::{serve, tcp};

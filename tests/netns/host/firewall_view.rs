@@ -5,7 +5,7 @@ use std::io::ErrorKind;
 use std::net::{SocketAddr, UdpSocket};
 use std::time::Duration;
 
-use weft::lab::{Namespace, WORLD};
+use lab::{Namespace, WORLD};
 
 use super::{PATIENCE, PORT, assert_recovers, cluster, on_node};
 use crate::common::place::{add_pod_with_host_port, pod};

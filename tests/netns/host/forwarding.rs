@@ -2,7 +2,7 @@
 
 use std::net::{IpAddr, TcpListener, TcpStream};
 
-use weft::lab::Namespace;
+use lab::Namespace;
 
 use super::{PATIENCE, PORT, assert_recovers, cluster, on_node, problems};
 use crate::common::{SYSCTL, TestLab, eventually, require_programs, run};

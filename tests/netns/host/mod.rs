@@ -18,7 +18,7 @@ use std::time::Duration;
 
 use hickory_proto::op::{Message, Query};
 use hickory_proto::rr::{Name, RecordType};
-use weft::lab::{LabConfig, Namespace, WORLD};
+use lab::{LabConfig, Namespace, WORLD};
 
 use crate::common::place::pod;
 use crate::common::service::{Connection, address, serve, udp_socket};

@@ -4,7 +4,7 @@ use std::io::{Read as _, Write as _};
 use std::net::{SocketAddr, TcpListener, TcpStream, UdpSocket};
 use std::time::Duration;
 
-use weft::lab::{Namespace, WORLD};
+use lab::{Namespace, WORLD};
 
 use super::{DNS, PORT, assert_no_problems, cluster, is_answer, query, resolves};
 use crate::common::place::gateways;

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::Duration;
 
-use weft::lab::WORLD;
+use lab::WORLD;
 
 use super::{PORT, SERVICE, assert_recovers, cluster, on_node, repairs};
 use crate::common::service::{ask, udp_socket};

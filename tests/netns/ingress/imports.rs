@@ -3,7 +3,7 @@
 use std::fs;
 
 use conf::cluster::linked::derived_name;
-use weft::lab::{Cluster, LabConfig};
+use lab::{Cluster, LabConfig};
 
 use super::Site;
 use crate::common::links::{apply, clusters_lab, exported, link};

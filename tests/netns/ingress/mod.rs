@@ -12,9 +12,9 @@ use std::process::Child;
 use std::thread;
 use std::time::Duration;
 
+use lab::{LabConfig, ProcessId};
 use rustix::process::Signal;
 use serde_json::{Value, json};
-use weft::lab::{LabConfig, ProcessId};
 
 use crate::common::{TestLab, eventually, require_labs};
 

@@ -7,9 +7,9 @@ use std::os::unix::net::{UnixDatagram, UnixStream};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 
+use lab::{LabConfig, ProcessId};
 use rustix::process::Signal;
 use serde_json::json;
-use weft::lab::{LabConfig, ProcessId};
 
 use super::Site;
 use crate::common::{TestLab, eventually, require_labs};

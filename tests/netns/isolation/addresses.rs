@@ -4,9 +4,9 @@ use std::fs;
 use std::net::{IpAddr, SocketAddr, UdpSocket};
 
 use hickory_proto::op::ResponseCode;
+use lab::{Namespace, UNDERLAY};
 use socket2::{Domain, Socket, Type};
 use vswitch::verdict::Reason;
-use weft::lab::{Namespace, UNDERLAY};
 
 use super::{PORT, QUIET, SERVER, WEB, at, cluster, lookup, start_upstream};
 use crate::common::place::{leases, pod};

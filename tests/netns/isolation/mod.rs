@@ -10,7 +10,7 @@ use std::net::{IpAddr, SocketAddr, TcpListener, UdpSocket};
 
 use hickory_proto::op::{Message, MessageType, Query, ResponseCode};
 use hickory_proto::rr::{Name, RData, Record, RecordType};
-use weft::lab::{LabConfig, Namespace, WORLD};
+use lab::{LabConfig, Namespace, WORLD};
 
 use crate::common::place::pod;
 use crate::common::service::{PATIENCE, address, serve, udp_socket};

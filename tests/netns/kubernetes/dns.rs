@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use hickory_proto::op::{Message, MessageType, OpCode, Query};
 use hickory_proto::rr::{Name, RecordType};
+use lab::Namespace;
 use serde_json::{Value, json};
-use weft::lab::Namespace;
 
 use super::{CLUSTER_IP, Cluster, service};
 use crate::common::place::{self, pod};

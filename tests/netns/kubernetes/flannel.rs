@@ -4,8 +4,8 @@ use std::fs;
 use std::net::{IpAddr, SocketAddr, UdpSocket};
 use std::process::Child;
 
+use lab::Namespace;
 use serde_json::{Value, json};
-use weft::lab::Namespace;
 
 use super::{Cluster, node, service, slice};
 use crate::common::place::pod;

@@ -3,8 +3,8 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use lab::UNDERLAY;
 use serde_json::json;
-use weft::lab::UNDERLAY;
 
 use super::{Cluster, service, slice};
 use crate::common::place::pod;

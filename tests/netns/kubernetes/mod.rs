@@ -22,11 +22,11 @@ use crate::apiserver::{ApiServer, Store};
 use crate::certificates::Authority;
 use crate::common::TestLab;
 use crate::common::traffic::End;
+use api::ApiServerStatus;
+use lab::probe::tcp_seen_as;
+use lab::{LabConfig, UNDERLAY};
 use serde_json::{Value, json};
 use tempfile::TempDir;
-use weft::api::ApiServerStatus;
-use weft::lab::probe::tcp_seen_as;
-use weft::lab::{LabConfig, UNDERLAY};
 
 /// The API server's address, on the router between the nodes.
 const SERVER: &str = "192.168.77.254:6443";

@@ -9,10 +9,10 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
+use api::ProblemTopic;
+use lab::Namespace;
+use lab::probe::{EchoServer, Ping};
 use serde_json::{Value, json};
-use weft::api::ProblemTopic;
-use weft::lab::Namespace;
-use weft::lab::probe::{EchoServer, Ping};
 
 use super::{CLUSTER_IP, Cluster, is_served, service, slice};
 use crate::apiserver::Recorded;

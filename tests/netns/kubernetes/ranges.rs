@@ -2,9 +2,9 @@
 
 use std::net::SocketAddr;
 
+use lab::probe::{EchoServer, tcp_seen_as};
 use serde_json::json;
 use vswitch::verdict::Reason;
-use weft::lab::probe::{EchoServer, tcp_seen_as};
 
 use super::{Cluster, service, slice};
 use crate::common::place::{self, pod};

@@ -2,10 +2,10 @@
 
 use std::net::SocketAddr;
 
+use api::LeasePhase;
 use conf::source::kubernetes::{Access, Api};
+use lab::probe::EchoServer;
 use serde_json::json;
-use weft::api::LeasePhase;
-use weft::lab::probe::EchoServer;
 
 use super::{CLUSTER_IP, Cluster, SERVER, SERVER_SERVICE, is_served, service, slice};
 use crate::common::container::Container;

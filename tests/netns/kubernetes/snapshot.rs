@@ -6,10 +6,10 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::PathBuf;
 use std::time::{Duration, SystemTime};
 
+use api::{PolicyEnforcement, ProblemTopic};
+use lab::probe::EchoServer;
+use node::kubernetes::memory::FILE;
 use serde_json::{Value, json};
-use weft::api::{PolicyEnforcement, ProblemTopic};
-use weft::kubernetes::memory::FILE;
-use weft::lab::probe::EchoServer;
 
 use super::dns::asked;
 use super::{CLUSTER_IP, Cluster, is_served, service, slice};

@@ -1,9 +1,9 @@
 //! A pod that has no object, or the name of a deleted one, as a node with a lagging watch sees it.
 
+use lab::WORLD;
+use plan::explain::{Query, Verdict};
 use serde_json::{Value, json};
 use vswitch::verdict::Reason;
-use weft::explain::{Query, Verdict};
-use weft::lab::WORLD;
 
 use super::Cluster;
 use crate::common::container::{Container, call};

@@ -2,8 +2,8 @@
 
 use std::fs;
 
-use weft::api::links::LinkPhase;
-use weft::lab::{Cluster, Lab, LabConfig};
+use api::links::LinkPhase;
+use lab::{Cluster, Lab, LabConfig};
 
 use super::{PATIENCE, linked, server};
 use crate::common::links::{apply, clusters_lab, exported, link, link_status, wait_for_link};

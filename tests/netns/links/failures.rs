@@ -3,7 +3,7 @@
 use std::fs;
 use std::time::Duration;
 
-use weft::lab::{Cluster, LabConfig};
+use lab::{Cluster, LabConfig};
 
 use super::{DIG, PATIENCE, WEB, linked, resolve, server, wait_for_endpoints};
 use crate::common::links::{apply, clusters_lab, exported, link, link_status, wait_for_link};

@@ -2,8 +2,8 @@
 
 use std::fs;
 
+use lab::{Cluster, LabConfig};
 use serde_json::{Value, json};
-use weft::lab::{Cluster, LabConfig};
 
 use super::{DIG, PATIENCE, WEB, resolve, wait_for_endpoints};
 use crate::apiserver::Store;

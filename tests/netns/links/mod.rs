@@ -10,7 +10,7 @@ mod traffic;
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
-use weft::lab::{Cluster, Lab, LabConfig};
+use lab::{Cluster, Lab, LabConfig};
 
 use crate::common::links::{clusters_lab, link, reached_at, wait_for_link};
 use crate::common::manual::{follow, script};

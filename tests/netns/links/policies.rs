@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use weft::explain::{Query, Verdict};
-use weft::lab::{Lab, LabConfig};
+use lab::{Lab, LabConfig};
+use plan::explain::{Query, Verdict};
 
 use super::{DIG, PATIENCE, WEB, linked, resolve, server};
 use crate::common::links::{apply, exported, link_status};

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
-use weft::lab::LabConfig;
+use lab::LabConfig;
 
 use super::{DIG, PATIENCE, WEB, dig, linked, resolve, wait_for_endpoints};
 use crate::common::links::{apply, exported, reached_at};

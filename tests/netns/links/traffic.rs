@@ -3,9 +3,9 @@
 use std::fs;
 use std::time::Duration;
 
-use weft::api::links::LinkPhase;
-use weft::lab::probe::{Amount, Ping, Transfer};
-use weft::lab::{Cluster, Family, LabConfig, Nat, Plan, UNDERLAY, WORLD};
+use api::links::LinkPhase;
+use lab::probe::{Amount, Ping, Transfer};
+use lab::{Cluster, Family, LabConfig, Nat, Plan, UNDERLAY, WORLD};
 
 use super::{PATIENCE, linked, server};
 use crate::common::capture::{Capture, require_capture};

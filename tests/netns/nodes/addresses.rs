@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use std::process::Child;
 use std::time::Duration;
 
-use weft::lab::{Family, Lab, LabConfig, UNDERLAY};
+use lab::{Family, Lab, LabConfig, UNDERLAY};
 
 use super::{cluster, problems, state_file, wait_for_traffic};
 use crate::common::{

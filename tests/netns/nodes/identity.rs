@@ -3,10 +3,10 @@
 use std::fs;
 use std::net::UdpSocket;
 
+use api::LeasePhase;
 use cni::link::Netlink;
+use lab::Lab;
 use serde_json::{Value, json};
-use weft::api::LeasePhase;
-use weft::lab::Lab;
 
 use super::{cluster, problems, state_file, wait_for_traffic};
 use crate::common::place::leases;

@@ -6,8 +6,8 @@ mod subnets;
 
 use std::path::PathBuf;
 
-use weft::lab::probe::Ping;
-use weft::lab::{Lab, LabConfig};
+use lab::probe::Ping;
+use lab::{Lab, LabConfig};
 
 use crate::common::place::pod;
 use crate::common::{TestLab, eventually, is_expected, require_labs};

@@ -2,8 +2,8 @@
 
 use std::process::{Command, Output};
 
-use weft::api::LeasePhase;
-use weft::lab::{Lab, LabConfig};
+use api::LeasePhase;
+use lab::{Lab, LabConfig};
 
 use super::{problems, wait_for_traffic};
 use crate::common::place::leases;

@@ -5,10 +5,10 @@ use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 use std::{fs, thread};
 
+use api::ProblemTopic;
+use lab::Lab;
+use lab::probe::Ping;
 use vswitch::verdict::Reason;
-use weft::api::ProblemTopic;
-use weft::lab::Lab;
-use weft::lab::probe::Ping;
 
 use super::config;
 use crate::common::place::pod;

@@ -2,8 +2,8 @@
 
 use std::fs;
 
-use weft::api::ProblemTopic;
-use weft::lab::{LabConfig, UNDERLAY};
+use api::ProblemTopic;
+use lab::{LabConfig, UNDERLAY};
 
 use super::{config, on, reports, wait_for_traffic};
 use crate::common::{IP, SYSCTL, TestLab, daemon, eventually, require_labs, require_programs, run};

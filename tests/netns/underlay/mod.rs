@@ -11,9 +11,9 @@ mod vpn;
 
 use std::path::PathBuf;
 
-use weft::api::ProblemTopic;
-use weft::lab::probe::Ping;
-use weft::lab::{Lab, LabConfig};
+use api::ProblemTopic;
+use lab::probe::Ping;
+use lab::{Lab, LabConfig};
 
 use crate::common::place::pod;
 use crate::common::{eventually, run};

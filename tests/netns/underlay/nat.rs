@@ -2,8 +2,8 @@
 
 use std::process::Child;
 
-use weft::api::ProblemTopic;
-use weft::lab::UNDERLAY;
+use api::ProblemTopic;
+use lab::UNDERLAY;
 
 use super::{config, on, reports, state_dir, wait_for_traffic};
 use crate::common::place::pod;

@@ -4,8 +4,8 @@ use std::fs::{self, File};
 use std::io;
 use std::path::Path;
 
+use api::ProblemTopic;
 use rustix::mount::{MountFlags, UnmountFlags, mount, mount_remount, unmount};
-use weft::api::ProblemTopic;
 
 use super::{config, reports, state_dir, wait_for_traffic};
 use crate::common::{TestLab, daemon, eventually, require_labs};

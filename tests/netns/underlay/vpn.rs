@@ -3,11 +3,11 @@
 use std::net::UdpSocket;
 use std::process::Child;
 
+use api::ProblemTopic;
+use lab::{Lab, LabConfig, UNDERLAY};
 use overlay::path::probe::PathState;
 use rustix::process::{Pid, Signal, kill_process};
 use vswitch::verdict::Reason;
-use weft::api::ProblemTopic;
-use weft::lab::{Lab, LabConfig, UNDERLAY};
 
 use super::{config, on, pings, reports, state_dir, wait_for_traffic};
 use crate::common::{

@@ -12,8 +12,8 @@ use std::time::Duration;
 use super::cpu_time::CpuTime;
 use conf::cluster::parse::parse;
 use conf::cluster::{Change, ClusterState, ObjectKey, ObjectKind, ObjectName};
+use plan::compile::policies::{Mode, PolicyTables, Scope};
 use vswitch::policy::Enforcement;
-use weft::compile::policies::{Mode, PolicyTables, Scope};
 
 /// Number of namespaces. Debug builds use fewer to stay fast.
 const NAMESPACES: usize = if cfg!(debug_assertions) { 50 } else { 1000 };

@@ -12,11 +12,11 @@ use super::reference::{Sent, World, addresses, node_addresses};
 use conf::cluster::ClusterState;
 use conf::cluster::parse::parse;
 use conf::source::Directory;
+use plan::compile::policies::{Mode, PolicyTables, Scope};
+use plan::policy::is_own_node;
 use serde_json::Value;
 use vswitch::policy::{Enforcement, Question, Traffic, evaluate};
 use vswitch::service::Protocol;
-use weft::compile::policies::{Mode, PolicyTables, Scope};
-use weft::policy::is_own_node;
 
 /// Number of random clusters, unless `WEFT_POLICY_SEEDS` is set.
 const SEEDS: u64 = 150;

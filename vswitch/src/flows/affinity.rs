@@ -4,8 +4,10 @@ use std::net::{IpAddr, Ipv6Addr};
 use std::sync::PoisonError;
 use std::time::Duration;
 
+use stable_hash::stable_hash;
+
 use crate::flows::{Ticks, scale};
-use crate::service::{address_words, stable_hash};
+use crate::service::address_words;
 use crate::share;
 use crate::sync::{Mutex, MutexGuard};
 

@@ -4,6 +4,8 @@ use std::net::IpAddr;
 use std::ops::RangeInclusive;
 use std::time::Instant;
 
+use stable_hash::stable_hash;
+
 use crate::flows::evict::{Candidate, Sample};
 use crate::flows::slot::{
     NEVER, Position, Slot, WAYS, join, join_names, lower_32, split, upper_32,
@@ -14,7 +16,6 @@ use crate::flows::{
     Direction, FlowProtocol, FlowTable, Hit, NewFlow, PLAIN, Refused, SERVICE_MIN, Shard, Ticks,
     Tuple, equal_bytes, ix_of, lock, scale,
 };
-use crate::service::stable_hash;
 use crate::sync::{AtomicU32, MutexGuard, Ordering};
 
 /// Number of slots scanned for eviction when none is free.

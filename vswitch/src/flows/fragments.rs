@@ -3,8 +3,10 @@
 use std::net::IpAddr;
 use std::sync::PoisonError;
 
+use stable_hash::stable_hash;
+
 use crate::flows::{Ticks, Tuple, scale};
-use crate::service::{address_words, stable_hash};
+use crate::service::address_words;
 use crate::share;
 use crate::sync::{AtomicU32, Mutex, MutexGuard, Ordering};
 

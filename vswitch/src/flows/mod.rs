@@ -64,6 +64,7 @@ use std::sync::{Arc, OnceLock, PoisonError};
 use std::time::{Duration, Instant};
 
 use crossbeam::utils::CachePadded;
+use stable_hash::stable_hash;
 
 pub use affinity::{Affinity, Last, SavedAffinity};
 pub use cached::{Connection, FlowHandle, Progress};
@@ -90,7 +91,6 @@ use zeroed::Zeroed;
 
 use crate::frame::Frame;
 use crate::policy::denial::Denials;
-use crate::service::stable_hash;
 use crate::sync::{AtomicU32, AtomicU64, Mutex, MutexGuard, Ordering};
 use crate::wire::{Fragment, Ip, Transport, sctp, tcp};
 

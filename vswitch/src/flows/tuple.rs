@@ -315,7 +315,7 @@ pub(crate) struct HashKeys([u64; 6]);
 impl HashKeys {
     /// Derives the keys from a seed.
     pub(crate) fn new(seed: u64) -> Self {
-        Self([0, 1, 2, 3, 4, 5].map(|number| crate::service::stable_hash(seed, &[number]) | 1))
+        Self([0, 1, 2, 3, 4, 5].map(|number| stable_hash::stable_hash(seed, &[number]) | 1))
     }
 
     /// Hashes a tuple with folded multiplications, as foldhash does.

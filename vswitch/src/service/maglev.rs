@@ -6,7 +6,7 @@
 //! therefore differ by at most one slot, and adding or removing a member moves few slots other than
 //! its own.
 
-use crate::service::stable_hash;
+use stable_hash::stable_hash;
 
 /// A lookup table from hashes to members.
 #[derive(Debug, Clone, PartialEq, Eq)]

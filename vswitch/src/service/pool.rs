@@ -2,8 +2,10 @@
 
 use std::net::IpAddr;
 
+use stable_hash::stable_hash;
+
 use crate::service::maglev::Maglev;
-use crate::service::{Algorithm, Endpoint, address_words, stable_hash};
+use crate::service::{Algorithm, Endpoint, address_words};
 
 /// A Service's eligible endpoints under one traffic policy.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use foldhash::fast::RandomState;
 use ipnetwork::IpNetwork;
+use stable_hash::stable_hash;
 
 use crate::flows::SERVICE_MIN;
 use crate::service::filter::AddressFilter;
@@ -14,7 +15,7 @@ use crate::service::ranges::Ranges;
 use crate::service::shared::{Names, Slots};
 use crate::service::{
     Algorithm, Endpoint, EndpointState, Family, Frontend, FrontendKind, Protocol, ServicePort,
-    TrafficPolicy, seen_as, stable_hash,
+    TrafficPolicy, seen_as,
 };
 
 /// All Services of a node: immutable, and shared between snapshots of [`crate::tables::Tables`].

@@ -350,7 +350,7 @@ fn every_algorithm_balances_evenly() {
         let service = table.service("shop/web:http", Family::V4).unwrap();
         let mut connections = [0_u32; 6];
         for n in 0..5000_u16 {
-            let chance = stable_hash(3, &[n.into()]);
+            let chance = stable_hash::stable_hash(3, &[n.into()]);
             let of = |endpoint: &Endpoint| -> usize {
                 let IpAddr::V4(v4) = endpoint.address else { panic!("{endpoint:?}") };
                 v4.octets()[3].into()

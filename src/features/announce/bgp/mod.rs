@@ -16,7 +16,7 @@ mod session;
 mod socket;
 mod withdrawal;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr};
@@ -27,7 +27,7 @@ use anyhow::{Context as _, Result, anyhow, ensure};
 use api::bgp::BgpSession;
 use conf::{BgpConfig, BgpRouter};
 use futures_util::FutureExt as _;
-use ipnetwork::IpNetwork;
+use plan::announcements::Routes;
 use share::tasks::run_blocking;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::sync::watch;
@@ -57,17 +57,6 @@ const RETRY_MAX: Duration = Duration::from_secs(4);
 
 /// Number of failures after which the next source address is tried. A starting router rejects all.
 const TRIES_PER_SOURCE: usize = 3;
-
-/// What this node announces.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Routes {
-    pub underlay: IpAddr,
-    pub prefixes: BTreeSet<IpNetwork>,
-    /// The `MULTI_EXIT_DISC` of those that have one.
-    pub metrics: BTreeMap<IpNetwork, u32>,
-    /// The indexes of the configured routers that this node connects to.
-    pub routers: BTreeSet<usize>,
-}
 
 /// The state that the control plane shares with the sessions' tasks.
 #[derive(Debug, Clone, Default)]

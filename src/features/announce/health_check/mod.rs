@@ -16,49 +16,16 @@ use std::time::Duration;
 use axum::Router;
 use axum::http::{HeaderName, StatusCode, Uri, header};
 use axum::response::{IntoResponse, Response};
-use conf::cluster::ObjectName;
 use jiff::Timestamp;
+use plan::announcements::health_checks::{
+    HealthCheck, HealthChecks, NODE_HEALTH_PORT, NODE_STATUS_PORT, NodeHealth,
+};
 use share::{LimitedListener, Limiter, Limits};
 use socket2::{Domain, Protocol, Socket, Type};
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::sleep;
-
-/// The state reported on one Service's health check port.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct HealthCheck {
-    /// The Service.
-    pub service: ObjectName,
-    /// Number of ready endpoints on this node.
-    pub local_endpoints: usize,
-}
-
-/// The node state reported on kube-proxy's health port.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct NodeHealth {
-    /// Whether the node should receive new connections; false if it is about to be deleted.
-    pub is_eligible: bool,
-}
-
-/// The state reported on all health check ports.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct HealthChecks {
-    /// Service health checks by port.
-    pub ports: BTreeMap<u16, HealthCheck>,
-    /// Whether this node is serving Services.
-    pub is_healthy: bool,
-    /// The state for kube-proxy's ports; `None` leaves them closed.
-    pub node: Option<NodeHealth>,
-}
-
-/// kube-proxy's health port (`--healthz-bind-address`), bound on all addresses for cloud load
-/// balancers.
-pub const NODE_HEALTH_PORT: u16 = 10_256;
-
-/// kube-proxy's metrics port (`--metrics-bind-address`), bound on loopback for tools that query the
-/// proxy mode.
-pub const NODE_STATUS_PORT: u16 = 10_249;
 
 /// Retry interval for ports that cannot be bound.
 const RETRY: Duration = Duration::from_secs(5);
@@ -230,6 +197,7 @@ fn answer_status(uri: &Uri) -> Response {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use conf::cluster::ObjectName;
 
     #[tokio::test]
     async fn node_health_matches_kube_proxy() {

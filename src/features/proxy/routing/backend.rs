@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use http::StatusCode;
-use vswitch::service::stable_hash;
+use stable_hash::stable_hash;
 
 use super::reply::Reply;
 

@@ -52,7 +52,6 @@ use self::accept::Job;
 use self::access_log::AccessLog;
 use self::spool::DiskUse;
 use self::stats::Stats;
-pub use self::tls::connect_unverified;
 pub use self::worker::Settings;
 use self::worker::{Shared, Worker};
 use super::live::Live;

@@ -1,13 +1,10 @@
 //! The rustls configurations toward clients and backends.
 
-use std::io;
 use std::sync::{Arc, LazyLock};
 
 use anyhow::{Context as _, Result};
 use objects::cluster::gateway::AlternativeName;
-use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
-use tokio_rustls::client::TlsStream;
 use tokio_rustls::rustls::client::danger::{
     HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier,
 };
@@ -192,13 +189,6 @@ fn server_config(
             (Arc::new(NoServerSessionStorage {}), 0);
     }
     Ok(config)
-}
-
-/// Starts TLS for HTTP/1 without verifying the server's certificate, as a readiness probe does.
-pub async fn connect_unverified(stream: TcpStream) -> io::Result<TlsStream<TcpStream>> {
-    let config = client_config(&BackendTls::default(), false, false).map_err(io::Error::other)?;
-    let name = stream.peer_addr()?.ip().into();
-    TlsConnector::from(Arc::new(config)).connect(name, stream).await
 }
 
 fn client_config(
@@ -393,28 +383,4 @@ impl ServerCertVerifier for BackendCheck {
     }
 
     signature_checks!();
-}
-
-#[cfg(test)]
-mod tests {
-    use tokio::net::TcpListener;
-    use tokio_rustls::TlsAcceptor;
-
-    use super::*;
-
-    #[tokio::test]
-    async fn a_probe_accepts_any_certificate() {
-        let own = rcgen::generate_simple_self_signed(["other.test".to_owned()]).unwrap();
-        let (chain, key) = (own.cert.pem(), own.signing_key.serialize_pem());
-        let identity = Identity::parse(chain.as_bytes(), key.as_bytes()).unwrap();
-        let certificates = Arc::new(SingleCertAndKey::from(identity.key));
-        let tickets = Ticketer::new().unwrap();
-        let config = server_config(&Handshake::default(), None, (certificates, &tickets)).unwrap();
-
-        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let client = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
-        let (server, _) = listener.accept().await.unwrap();
-        let accepting = TlsAcceptor::from(Arc::new(config)).accept(server);
-        tokio::try_join!(connect_unverified(client), accepting).unwrap();
-    }
 }

@@ -1,8 +1,8 @@
 //! The metrics of BGP sessions.
 
 use api::bgp::BgpSession;
+use plumbing::metrics::Sample;
 
-use super::writer::Sample;
 use crate::control::Control;
 
 pub(super) fn sample(control: Option<&mut Control>) -> Sample {

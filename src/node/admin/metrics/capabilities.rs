@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 use api::capability::{CapabilityName, CapabilityScope};
+use plumbing::metrics::Writer;
 
-use super::writer::Writer;
 use crate::control::Report;
 
 /// A port capability is reported as on only if every port has it, which avoids one series per

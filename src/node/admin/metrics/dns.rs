@@ -3,8 +3,8 @@
 use std::fmt;
 
 use dns::stats::LATENCY_BOUNDS_US;
+use plumbing::metrics::Writer;
 
-use super::writer::Writer;
 use crate::control::Report;
 
 /// Labels are bounded: zones are those of the configuration.

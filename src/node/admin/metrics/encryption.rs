@@ -1,8 +1,8 @@
 //! The metrics of tunnel encryption.
 
 use api::encryption::{EncryptionStatus, LinkState};
+use plumbing::metrics::Sample;
 
-use super::writer::Sample;
 use crate::control::Control;
 
 pub(super) fn sample(control: Option<&mut Control>) -> Sample {

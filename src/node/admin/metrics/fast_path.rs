@@ -1,8 +1,8 @@
 //! The metrics of the kernel fast path.
 
 use api::fast_path::FastPathStatus;
+use plumbing::metrics::Sample;
 
-use super::writer::Sample;
 use crate::control::Control;
 
 pub(super) fn sample(control: Option<&mut Control>) -> Sample {

@@ -1,6 +1,7 @@
 //! The metrics of the flow log.
 
-use super::writer::Sample;
+use plumbing::metrics::Sample;
+
 use crate::control::Control;
 
 pub(super) fn sample(control: Option<&mut Control>) -> Sample {

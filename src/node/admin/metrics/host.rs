@@ -1,6 +1,7 @@
 //! The metrics of repairs of the host.
 
-use super::writer::Sample;
+use plumbing::metrics::Sample;
+
 use crate::control::Control;
 
 pub(super) fn sample(control: Option<&mut Control>) -> Sample {

@@ -1,8 +1,8 @@
 //! The metrics of the links to other clusters.
 
 use api::links::LinkPhase;
+use plumbing::metrics::Sample;
 
-use super::writer::Sample;
 use crate::control::Control;
 
 pub(super) fn sample(control: Option<&mut Control>) -> Sample {

@@ -4,8 +4,8 @@ use std::fmt;
 
 use conf::source::manifests::Counts;
 use overlay::subnet::MemberState;
+use plumbing::metrics::Writer;
 
-use super::writer::Writer;
 use crate::control::Report;
 
 pub(super) fn write(report: &Report, out: &mut Writer<'_>) -> fmt::Result {

@@ -22,16 +22,14 @@ mod pods;
 mod policies;
 mod segments;
 mod sites;
-mod writer;
 
 use std::fmt;
 
+use plumbing::metrics::{Sample, Writer};
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::DescriptorEncoder;
 use prometheus_client::registry::Registry;
 
-pub(super) use self::writer::Sample;
-pub use self::writer::Writer;
 use crate::control::Control;
 pub use crate::control::Report;
 

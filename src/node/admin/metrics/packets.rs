@@ -4,9 +4,9 @@ use std::fmt;
 
 use api::KernelDropped;
 use api::capability::CapabilityScope;
+use plumbing::metrics::Writer;
 use vswitch::verdict::Reason;
 
-use super::writer::Writer;
 use crate::control::Report;
 
 pub(super) fn write(report: &Report, out: &mut Writer<'_>) -> fmt::Result {

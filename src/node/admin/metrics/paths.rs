@@ -3,8 +3,8 @@
 use std::fmt;
 
 use api::{PathStatus, ProbesReport};
+use plumbing::metrics::Writer;
 
-use super::writer::Writer;
 use crate::control::{Report, is_up};
 
 /// Writes one series per reachable node.

@@ -5,8 +5,8 @@ use std::fmt;
 use api::PodStatus;
 use api::ipam::IpamPool;
 use overlay::gossip::Ages;
+use plumbing::metrics::Writer;
 
-use super::writer::Writer;
 use crate::control::{PodNumbers, Report};
 
 pub(super) fn write(report: &Report, out: &mut Writer<'_>) -> fmt::Result {

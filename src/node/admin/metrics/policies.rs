@@ -3,8 +3,8 @@
 use std::fmt;
 
 use api::PolicyCounts;
+use plumbing::metrics::Writer;
 
-use super::writer::Writer;
 use crate::control::Report;
 
 /// Maximum number of per-policy series. Those with the most denials are kept.

@@ -2,7 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use super::writer::Sample;
+use plumbing::metrics::Sample;
+
 use crate::control::Control;
 
 pub(super) fn sample(control: Option<&mut Control>) -> Sample {

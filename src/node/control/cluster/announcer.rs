@@ -4,12 +4,13 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use announce::health_check::HealthChecks;
-use announce::{Incumbents, Plan, Plans, Report, replace};
+use announce::{Report, replace};
 use overlay::node_id::NodeId;
 use overlay::subnet::SubnetMap;
 use overlay::underlay::Underlay;
 use plan::announcements::Announcements;
+use plan::announcements::election::{Incumbents, Plan, Plans};
+use plan::announcements::health_checks::HealthChecks;
 use tokio::sync::watch;
 
 use crate::control::context::Context;

@@ -2,14 +2,14 @@
 
 use conf::cluster::{ObjectKind, ObjectName};
 use conf::source;
+use conf::source::kubernetes::election::CANDIDATES;
+use conf::source::kubernetes::writes::{Notice, Write, ingress};
 use overlay::subnet::SubnetMap;
 use plan::inputs::peer_capabilities::PeerCapabilities;
 
 use super::ClusterView;
 use crate::control::context::Context;
 use crate::control::diagnostics::{Subject, Topic};
-use crate::kubernetes::election::CANDIDATES;
-use crate::kubernetes::writes::{Notice, Write, ingress};
 
 /// The desired writes to the API server.
 #[derive(Debug, Clone, Default)]

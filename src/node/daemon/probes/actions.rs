@@ -32,7 +32,7 @@ async fn check_http(address: SocketAddr, mut get: HttpGet) -> Result<()> {
     for _ in 0..=REDIRECTS_MAX {
         let stream = TcpStream::connect(address).await?;
         let response = match get.is_tls {
-            true => send(proxy::server::connect_unverified(stream).await?, address, &get).await?,
+            true => send(super::tls::connect_unverified(stream).await?, address, &get).await?,
             false => send(stream, address, &get).await?,
         };
 

@@ -8,7 +8,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use announce::Incumbents;
 use conf::cluster::Labels;
 use ipnetwork::IpNetwork;
 use overlay::node_id::NodeId;
@@ -19,6 +18,7 @@ use self::claims::{Claim, Evidence};
 pub use self::routes::EgressRoutes;
 pub use self::rules::{EgressRules, Rule};
 use crate::addresses::Addresses;
+use crate::announcements::election::Incumbents;
 use crate::compile::egress::node_labels;
 use crate::draft::Draft;
 use crate::inputs::peer_capabilities::PeerCapabilities;

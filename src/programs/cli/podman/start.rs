@@ -5,10 +5,10 @@ use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 use std::{env, fs, io};
 
+use admin_client::Admin;
 use anyhow::{Result, ensure};
 use cni::error::Code;
 use cni::plugin::Outcome;
-use node::admin::client::Admin;
 
 use super::PLUGIN;
 

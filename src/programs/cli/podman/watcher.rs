@@ -9,13 +9,13 @@ use std::net::IpAddr;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
+use admin_client::Admin;
 use anyhow::Result;
 use api::containers::{Container, Health, HealthReport};
 use cni::link::Netlink;
 use dns::upstream::ResolvConf;
 use kernel::host::container_dns::{self, Names};
 use kernel::host::nft;
-use node::admin::client::Admin;
 use plan::inputs::membership::own_server_labels;
 use serde::Deserialize as _;
 use serde_json::Value;

@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
+use admin_client::Admin;
 use anyhow::{Context as _, Result};
 use api::NodeStatus;
 use api::encryption::{EncryptionStatus, LinkState};
 use conf::NodeConfig;
 use conf::text::escape_line;
 use lab::{Interrupt, Wait};
-use node::admin::client::Admin;
 use overlay::path::probe::PathState;
 
 /// How long each check waits. That outlasts a try in each IP family.

@@ -1,11 +1,11 @@
 //! The assembly of the document.
 
+use admin_client::Admin;
 use anyhow::Result;
 use aws_lc_rs::digest::{SHA256, digest};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use flowlog::Query;
-use node::admin::client::Admin;
 use serde_json::{Value, json};
 
 const STYLE: &str = include_str!("web/style.css");

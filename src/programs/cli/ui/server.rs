@@ -3,6 +3,7 @@
 use std::net::TcpListener;
 use std::sync::Arc;
 
+use admin_client::Admin;
 use anyhow::{Context as _, Result};
 use aws_lc_rs::constant_time::verify_slices_are_equal;
 use axum::extract::{Query, Request, State};
@@ -15,7 +16,6 @@ use axum::{Json, Router};
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use cni::rpc::ClientError;
-use node::admin::client::Admin;
 use serde_json::json;
 use share::tasks::{block_on, run_blocking};
 use share::{LimitedListener, Limiter, Limits};

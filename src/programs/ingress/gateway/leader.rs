@@ -5,11 +5,11 @@ use std::time::Instant;
 
 use anyhow::Result;
 use conf::source::kubernetes::Api;
+use conf::source::kubernetes::election::{Election, RENEW_PAUSE, Turn};
 use conf::source::kubernetes::reflector::Failure;
+use conf::source::kubernetes::writes::OBJECT;
 use http::Method;
 use jiff::Timestamp;
-use node::kubernetes::election::{Election, RENEW_PAUSE, Turn};
-use node::kubernetes::writes::OBJECT;
 
 const LEASE: &str = "weft-gateway";
 

@@ -143,7 +143,7 @@ impl Feed {
                 (true, true) => {
                     publisher.publish(&mut manifests.objects);
                     if !was_loaded {
-                        node::heap::release_free();
+                        plumbing::heap::release_free();
                     }
                 }
                 (true, false) => {}

@@ -99,5 +99,5 @@ fn bind_admin(path: &Path) -> io::Result<OwnedFd> {
         return Err(io::Error::new(ErrorKind::AddrInUse, "another program is listening there"));
     }
     DirBuilder::new().recursive(true).mode(0o700).create(path.parent().unwrap_or(path))?;
-    Ok(node::admin::bind(path)?.into_std()?.into())
+    Ok(plumbing::socket::bind(path)?.into_std()?.into())
 }

@@ -13,7 +13,6 @@ mod server;
 mod supervisor;
 
 use anyhow::{Context as _, Result};
-use node::daemon;
 use tokio::signal::unix::{SignalKind, signal};
 
 pub use self::options::{RouteArgs, ServeArgs};
@@ -21,8 +20,8 @@ pub use self::options::{RouteArgs, ServeArgs};
 /// Runs until the process is asked to stop.
 pub fn run(arguments: &ServeArgs) -> Result<()> {
     let config = arguments.node_config()?;
-    daemon::logging::start(&config);
-    daemon::raise_file_limit()?;
+    plumbing::logging::start(&config);
+    plumbing::raise_file_limit().context("cannot raise the limit of open files")?;
     if arguments.child {
         server::drop_privileges().context("cannot drop privileges")?;
     }

@@ -239,7 +239,7 @@ async fn feed(
         socket.write_all(&feed::line(&message)?).await?;
     }
     history.save(edits, is_valid);
-    node::heap::release_free();
+    plumbing::heap::release_free();
     // Declared first, so that the thread is joined after the channel has closed.
     let _thread;
     let (sender, mut found) = mpsc::channel(4);

@@ -4,10 +4,10 @@ use std::time::Duration;
 
 use conf::cluster::ObjectName;
 use conf::source::kubernetes::Api;
-use node::kubernetes::writes::Notice;
+use conf::source::kubernetes::writes::Notice;
+use stable_hash::stable_hash;
 use tokio::sync::watch;
 use tokio::time::timeout;
-use vswitch::service::stable_hash;
 
 use super::write_back::post_event;
 

@@ -10,14 +10,14 @@ use std::time::Duration;
 use conf::cluster::{ClusterState, ObjectName};
 use conf::source::kubernetes::Api;
 use conf::source::kubernetes::reflector::Failure;
+use conf::source::kubernetes::writes::{self, Notice};
 use http::Method;
 use jiff::Timestamp;
-use node::kubernetes::writes::{self, Notice};
 use proxy::live::Live;
 use proxy::translate::Compiled;
 use serde_json::json;
+use stable_hash::stable_hash;
 use tokio::sync::watch;
-use vswitch::service::stable_hash;
 
 /// Minimum interval between rounds of writes. It limits a conflict with another controller.
 const PAUSE: Duration = Duration::from_secs(1);

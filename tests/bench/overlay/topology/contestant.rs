@@ -2,9 +2,9 @@
 
 use std::fmt;
 
-use ::weft::lab::{Family, Interrupt};
 use anyhow::Result;
 use clap::ValueEnum;
+use lab::{Family, Interrupt};
 
 use super::super::tools;
 use super::super::wire::Wire;

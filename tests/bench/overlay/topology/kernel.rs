@@ -8,8 +8,8 @@ use std::fmt::Write as _;
 use std::fs;
 use std::net::IpAddr;
 
-use ::weft::lab::Namespace;
 use anyhow::{Context, Result};
+use lab::Namespace;
 
 use super::super::tools;
 use super::{Ground, LINK, VXLAN_OVERHEAD};

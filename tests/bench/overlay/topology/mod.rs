@@ -25,10 +25,8 @@ use std::path::PathBuf;
 use std::process::Child;
 use std::time::Duration;
 
-use ::weft::lab::{
-    Family, Interrupt, Lab, LabConfig, Labs, Namespace, Plan, ProcessId, address_of,
-};
 use anyhow::{Context, Result};
+use lab::{Family, Interrupt, Lab, LabConfig, Labs, Namespace, Plan, ProcessId, address_of};
 use rustix::process::Signal;
 
 use super::tools;
@@ -216,7 +214,7 @@ impl Ground {
             self.wire.prepare(&self.node(ix)?, LINK)?;
             if self.layout.nodes > 2 {
                 // The other end is a port of the bridge between the nodes.
-                self.wire.prepare(&self.lab.namespace(::weft::lab::UNDERLAY)?, &node.name)?;
+                self.wire.prepare(&self.lab.namespace(lab::UNDERLAY)?, &node.name)?;
             }
         }
         Ok(())

@@ -6,8 +6,8 @@
 use std::net::IpAddr;
 use std::time::Duration;
 
-use ::weft::lab::{Family, Interrupt, Namespace, Plan, Wait};
 use anyhow::Result;
+use lab::{Family, Interrupt, Namespace, Plan, Wait};
 use test_support::common::ovs::Ovs;
 pub(super) use test_support::common::ovs::PROGRAMS;
 

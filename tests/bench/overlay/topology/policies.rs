@@ -4,9 +4,9 @@
 use std::fs;
 use std::time::Duration;
 
-use ::weft::api::PolicyEnforcement;
-use ::weft::lab::{Interrupt, Wait};
 use anyhow::{Context, Result};
+use api::PolicyEnforcement;
+use lab::{Interrupt, Wait};
 
 use super::Ground;
 

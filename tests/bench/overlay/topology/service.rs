@@ -9,8 +9,8 @@ use std::fs;
 use std::net::{IpAddr, SocketAddr, TcpStream};
 use std::time::Duration;
 
-use ::weft::lab::{Family, Interrupt, Namespace, Wait};
 use anyhow::{Context, Result};
+use lab::{Family, Interrupt, Namespace, Wait};
 
 use super::super::tools;
 use super::{Contestant, Pod, Stage};

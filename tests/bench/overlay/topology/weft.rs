@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use ::weft::lab::{Interrupt, Wait};
 use anyhow::Result;
+use lab::{Interrupt, Wait};
 
 use super::{Ground, Pod};
 

@@ -6,7 +6,7 @@ use std::process::Stdio;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use weft::lab::{Interrupt, Namespace, Wait};
+use lab::{Interrupt, Namespace, Wait};
 
 use super::super::tools::{self, Program};
 use super::{Ground, Process, kernel};

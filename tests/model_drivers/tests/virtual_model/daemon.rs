@@ -17,11 +17,10 @@ use model::objects::PodId;
 use model_drivers::addresses::host_port;
 use model_drivers::manifests::{app_name, namespace_name, pod_name};
 use overlay::entries::{Contribution, Entries, Key};
-use overlay::gossip::sim::Network;
 use overlay::gossip::{Gossip, GossipConfig, Holdings, LeaseState, LocalNode, Protection};
 use overlay::node_id::NodeId;
 use overlay::pods::{LocalPod, Pod, PodMap};
-use overlay::seal::{KeyRing, Secrets};
+use overlay::seal::{ClusterKey, KeyRing, Secrets};
 use overlay::subnet::MemberState;
 use overlay::underlay::Underlay;
 use plan::compile::egress::Attached;
@@ -450,7 +449,8 @@ fn start_gossip(
         memory: machine.gossip.clone(),
     };
     let secrets = Secrets::from_bytes(random.random(), random.random());
-    let protection = Protection::Sealed { keys: KeyRing::new(Network::key(0)), secrets };
+    let protection =
+        Protection::Sealed { keys: KeyRing::new(ClusterKey::from_bytes([0; 32])), secrets };
 
     let settings = GossipConfig::new(&config.network, config.lease.clone());
     let mut gossip = Gossip::new(settings, local, protection, random.random(), now);

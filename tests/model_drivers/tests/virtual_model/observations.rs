@@ -5,7 +5,6 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
-use announce::rank;
 use model::cluster::{Feature, Node};
 use model::operation::Outage;
 use model::route::Family;
@@ -13,6 +12,7 @@ use model_drivers::addresses::{public_address, second_address};
 use overlay::node_id::NodeId;
 use overlay::path::probe::{PathReport, PathState};
 use overlay::sites::{PeerPath, Report};
+use plan::announcements::election::rank;
 use plan::inputs::Probes;
 
 use crate::daemon::Daemon;

@@ -1,6 +1,6 @@
 //! DNS on a node whose daemon is down.
 
-use weft::lab::{Lab, LabConfig};
+use lab::{Lab, LabConfig};
 
 use crate::common::{DNSMASQ, NFT, eventually, find, require_programs, run, wait_for_problem};
 use crate::fast_path::{RANGES, REQUIRED, cluster, start};

@@ -8,10 +8,10 @@ use std::net::{Ipv4Addr, SocketAddr, TcpStream, UdpSocket};
 use std::process::Command;
 use std::time::Duration;
 
+use lab::{Family, Lab, LabConfig, Plan, UNDERLAY, WORLD, socket};
 use nix::sys::socket::setsockopt;
 use nix::sys::socket::sockopt::UdpGsoSegment;
 use socket2::{Domain, Protocol, Socket, Type};
-use weft::lab::{Family, Lab, LabConfig, Plan, UNDERLAY, WORLD, socket};
 
 use super::{
     PATIENCE, PORT, RANGES, REQUIRED, SERVICE, allow_only, array, cluster, connect, filter_wire,

@@ -3,7 +3,7 @@
 use std::fs;
 use std::path::Path;
 
-use weft::lab::{Lab, socket};
+use lab::{Lab, socket};
 
 use super::super::{PATIENCE, SERVICE, cluster, connect, server};
 use crate::common::{eventually, unexpected_problems, within};

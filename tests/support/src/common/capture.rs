@@ -6,8 +6,8 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, ChildStderr, Command, Stdio};
 use std::time::Duration;
 
+use lab::{Lab, Namespace, UNDERLAY};
 use rustix::process::{Pid, Signal, kill_process};
-use weft::lab::{Lab, Namespace, UNDERLAY};
 
 use super::{Missing, eventually, find, require_labs, require_programs, skip};
 

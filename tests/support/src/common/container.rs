@@ -6,8 +6,8 @@ use std::path::PathBuf;
 use std::process::{Command, Stdio};
 
 use cni::link::Netlink;
+use lab::{Lab, Namespace, socket};
 use serde_json::{Value, json};
-use weft::lab::{Lab, Namespace, socket};
 
 use super::traffic::End;
 

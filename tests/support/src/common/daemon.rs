@@ -5,8 +5,8 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Stdio};
 use std::time::Duration;
 
+use lab::Lab;
 use rustix::process::{Pid, Signal, kill_process};
-use weft::lab::Lab;
 
 use super::within;
 

@@ -7,7 +7,7 @@ use std::io::{self, Read, Seek, SeekFrom};
 use std::path::Path;
 use std::process::{Command, Stdio};
 
-use weft::lab::Lab;
+use lab::Lab;
 
 use super::recorder::Recorder;
 

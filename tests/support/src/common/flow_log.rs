@@ -6,8 +6,8 @@ use std::io::Write as _;
 
 use flate2::Compression;
 use flate2::write::GzEncoder;
+use lab::Lab;
 use serde_json::json;
-use weft::lab::Lab;
 
 /// How much each edge holds.
 #[derive(Clone, Copy)]

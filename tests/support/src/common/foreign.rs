@@ -4,15 +4,15 @@ use std::path::PathBuf;
 use std::thread::JoinHandle;
 use std::time::Duration;
 
+use api::NodeStatus;
 use ipnetwork::IpNetwork;
+use lab::{Lab, Namespace};
 use overlay::agent::{Agent, AgentConfig};
 use overlay::config::LeaseConfig;
 use overlay::gossip::{GossipConfig, LeaseState, LocalNode, PersistedState};
 use overlay::node_id::NodeId;
 use tokio::sync::oneshot;
 use vswitch::mac::Mac;
-use weft::api::NodeStatus;
-use weft::lab::{Lab, Namespace};
 
 use super::place::skip_duplicate_detection;
 use super::run;

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
-use weft::lab::{Family, Lab};
+use lab::{Family, Lab};
 
 use super::capture::{self, GOOD};
 use super::run;

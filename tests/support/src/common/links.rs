@@ -3,9 +3,9 @@
 use std::net::IpAddr;
 use std::time::Duration;
 
+use api::links::{LinkPhase, LinkStatus};
 use ipnetwork::IpNetwork;
-use weft::api::links::{LinkPhase, LinkStatus};
-use weft::lab::{Cluster, Lab, LabConfig};
+use lab::{Cluster, Lab, LabConfig};
 
 use super::manual::shell;
 use super::{TestLab, within};

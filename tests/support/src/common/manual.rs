@@ -82,7 +82,7 @@ pub fn follow(script: &str, dir: &Path, labs: &Path) -> String {
 
 /// Runs a script on an existing lab.
 #[track_caller]
-pub fn shell(lab: &weft::lab::Lab, script: &str) -> String {
+pub fn shell(lab: &lab::Lab, script: &str) -> String {
     let script = format!("export WEFT_LAB={}\n{script}", lab.state().config.name);
     follow(&script, tempfile::tempdir().unwrap().path(), lab.dir().parent().unwrap())
 }

@@ -28,16 +28,16 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use api::{Problem, ProblemTopic};
 use aya::programs::ProgramType;
 use aya::sys::is_program_supported;
 use aya::util::KernelVersion;
 use harness::Program;
 pub use harness::{Missing, eventually, find, skip, within};
+use lab::{Interrupt, Lab, LabConfig, Labs, Namespace, UNDERLAY, sandbox};
 use tempfile::TempDir;
 use vswitch::service::Protocol;
 use vswitch::verdict::Reason;
-use weft::api::{Problem, ProblemTopic};
-use weft::lab::{Interrupt, Lab, LabConfig, Labs, Namespace, UNDERLAY, sandbox};
 
 use self::recorder::Recorder;
 
@@ -243,7 +243,7 @@ pub fn require_fast_path() {
 
 /// Skips the test unless the kernel has SCTP sockets.
 pub fn require_sctp() {
-    if !weft::lab::probe::protocols().contains(&Protocol::Sctp) {
+    if !lab::probe::protocols().contains(&Protocol::Sctp) {
         skip(Missing::KernelFeature, "this kernel has no SCTP sockets");
     }
 }

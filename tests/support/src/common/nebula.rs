@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use std::process::{Child, Command};
 
 use harness::Program;
-use weft::lab::Lab;
+use lab::Lab;
 
 pub const NEBULA: Program = ("nebula", "nebula");
 

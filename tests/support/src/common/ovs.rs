@@ -5,7 +5,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
-use weft::lab::{Lab, Namespace};
+use lab::{Lab, Namespace};
 
 use super::{eventually, find};
 

@@ -5,8 +5,8 @@ use std::net::IpAddr;
 
 use cni::link::{Netlink, Route};
 use ipnetwork::IpNetwork;
+use lab::{Lab, Namespace};
 use serde_json::json;
-use weft::lab::{Lab, Namespace};
 
 use super::foreign::address;
 use super::traffic::End;
@@ -92,7 +92,7 @@ pub fn add_labelled_pod_with_host_port(
         .map(|protocol| json!({"hostPort": port, "containerPort": target, "protocol": protocol}));
     let plugin = json!({
         "type": "weft-cni",
-        "socket": weft::lab::socket(lab.dir(), node),
+        "socket": lab::socket(lab.dir(), node),
         "runtimeConfig": {"portMappings": mappings},
     });
     let file = lab.config_file(node).with_file_name("cni/10-weft.conflist");

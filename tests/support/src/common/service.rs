@@ -4,8 +4,8 @@ use std::io::{self, BufRead as _, BufReader, Write as _};
 use std::net::{IpAddr, SocketAddr, TcpListener, TcpStream, UdpSocket};
 use std::time::{Duration, Instant};
 
+use lab::{Lab, Namespace};
 use socket2::{Domain, Socket, Type};
-use weft::lab::{Lab, Namespace};
 
 /// Client timeout.
 pub const PATIENCE: Duration = Duration::from_secs(3);

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use weft::api::sites::SitePath;
-use weft::lab::{Lab, LabConfig, Nat};
+use api::sites::SitePath;
+use lab::{Lab, LabConfig, Nat};
 
 use super::{TestLab, run, within};
 

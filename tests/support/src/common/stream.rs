@@ -6,7 +6,7 @@ use std::sync::mpsc::{self, Receiver, RecvTimeoutError, Sender};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
-use weft::lab::Namespace;
+use lab::Namespace;
 
 /// One block is written per interval, which is about 25 Mbit/s. It leaves as one GSO frame.
 const BLOCK_LEN: usize = 60_000;

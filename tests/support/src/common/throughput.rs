@@ -3,8 +3,8 @@
 use std::net::IpAddr;
 use std::time::Duration;
 
-use weft::lab::Namespace;
-use weft::lab::probe::{Amount, Transfer};
+use lab::Namespace;
+use lab::probe::{Amount, Transfer};
 
 use super::spread;
 

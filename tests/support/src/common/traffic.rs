@@ -2,8 +2,8 @@
 
 use std::net::{IpAddr, SocketAddr};
 
-use weft::lab::Namespace;
-use weft::lab::probe::{Amount, EchoServer, Ping, Transfer, tcp_seen_as, udp_seen_as};
+use lab::Namespace;
+use lab::probe::{Amount, EchoServer, Ping, Transfer, tcp_seen_as, udp_seen_as};
 
 /// A traffic endpoint.
 #[derive(Debug, Clone)]

@@ -19,11 +19,11 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use cni::link::Netlink;
+use lab::{Interrupt, Lab, Namespace, UNDERLAY};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use tun_tap::{Iface, Mode};
-use weft::lab::{Interrupt, Lab, Namespace, UNDERLAY};
 
 use super::run;
 

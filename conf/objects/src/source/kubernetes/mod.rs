@@ -9,6 +9,7 @@ pub mod client;
 mod connection;
 mod cursor;
 mod egress;
+pub mod election;
 pub mod journal;
 pub mod mirror;
 pub mod objects;
@@ -17,6 +18,7 @@ pub mod resource;
 pub mod snapshot;
 pub mod store;
 pub mod wire;
+pub mod writes;
 
 use std::time::Instant;
 

@@ -5,7 +5,7 @@
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::net::{IpAddr, SocketAddr};
 
-use crate::common::{Bench, Flow, Kind, NODES, frame_of};
+use super::common::{Bench, Flow, Kind, NODES, frame_of};
 use overlay::tunnel::source_of;
 use proptest::prelude::*;
 use vswitch::frame::{Frame, Ingress};
@@ -115,7 +115,7 @@ fn sends_are_addressed_to_the_right_node() {
     }
     bench.flush();
     let targets: Vec<SocketAddr> = bench.sent.iter().map(|sent| sent.to).collect();
-    let nodes: Vec<SocketAddr> = (0..NODES).map(crate::common::underlay).collect();
+    let nodes: Vec<SocketAddr> = (0..NODES).map(super::common::underlay).collect();
     assert_eq!(targets, nodes);
 }
 

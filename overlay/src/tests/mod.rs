@@ -1,9 +1,9 @@
 //! Tests of gossip and the tunnel that need no privileges.
 //!
-//! They share one binary because each test binary is compiled and linked separately.
+//! They use only the public interface, but are part of this crate because its other builds have no simulator.
 
 #[allow(clippy::unwrap_used, clippy::cast_possible_truncation, reason = "test code")]
-#[path = "../common/mod.rs"]
+#[path = "../../tests/common/mod.rs"]
 mod common;
 
 mod cases;

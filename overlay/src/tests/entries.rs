@@ -12,7 +12,7 @@ use overlay::gossip::sim::Network;
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 
-use crate::pods::{secs, seeds};
+use super::pods::{secs, seeds};
 
 fn add(network: &mut Network, software: &str) -> usize {
     let is_first = network.running().next().is_none();

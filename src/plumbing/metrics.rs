@@ -13,12 +13,11 @@ type Write = dyn Fn(&mut Writer<'_>) -> fmt::Result + Send + Sync;
 
 /// A feature's values at one time. They are read under the control lock, and written without it.
 #[derive(Clone)]
-pub(in crate::admin) struct Sample(Arc<Write>);
+pub struct Sample(Arc<Write>);
 
 impl Sample {
-    pub(super) fn new(
-        write: impl Fn(&mut Writer<'_>) -> fmt::Result + Send + Sync + 'static,
-    ) -> Self {
+    /// Wraps the function that writes the values.
+    pub fn new(write: impl Fn(&mut Writer<'_>) -> fmt::Result + Send + Sync + 'static) -> Self {
         Self(Arc::new(write))
     }
 }
@@ -38,20 +37,24 @@ impl Collector for Sample {
 /// An encoder with one method per metric type.
 #[derive(Debug)]
 pub struct Writer<'a> {
+    /// The library's encoder.
     pub encoder: DescriptorEncoder<'a>,
 }
 
 impl Writer<'_> {
+    /// Writes a counter without labels.
     pub fn counter(&mut self, name: &str, help: &str, value: u64) -> fmt::Result {
         let encoder = self.encoder.encode_descriptor(name, help, None, MetricType::Counter)?;
         ConstCounter::new(value).encode(encoder)
     }
 
+    /// Writes a gauge without labels.
     pub fn gauge(&mut self, name: &str, help: &str, value: f64) -> fmt::Result {
         let encoder = self.encoder.encode_descriptor(name, help, None, MetricType::Gauge)?;
         ConstGauge::new(value).encode(encoder)
     }
 
+    /// Writes one counter for each set of labels.
     pub fn counters<const N: usize>(
         &mut self,
         name: &str,
@@ -66,7 +69,7 @@ impl Writer<'_> {
     }
 
     /// `counts` has one more bucket than the `bounds`, which are in seconds like the `sum`.
-    pub(super) fn histogram(
+    pub fn histogram(
         &mut self,
         name: &str,
         help: &str,
@@ -80,6 +83,7 @@ impl Writer<'_> {
         encoder.encode_histogram::<NoLabelSet>(sum, counts.iter().sum(), &buckets, None)
     }
 
+    /// Writes one gauge for each set of labels.
     pub fn gauges<const N: usize>(
         &mut self,
         name: &str,

@@ -31,10 +31,10 @@ use conf::source::Listing;
 use dns::report::{DnsAnswer, DnsStatus};
 use dns::stats::LogLine;
 use ipnetwork::IpNetwork;
-use kernel::host::activity::Activity;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use plan::explain::{Explained, Query};
 use plan::policy::matrix::{Matrix, Probe};
+use plumbing::activity::Activity;
 use serde_json::{Value, json};
 
 /// Response timeout for a daemon that is stopped or hangs. Short, because the CLI should not hang too.

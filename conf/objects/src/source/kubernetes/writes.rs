@@ -2,11 +2,11 @@
 
 use std::net::IpAddr;
 
-use conf::cluster::{ClusterState, ObjectKind, ObjectName};
 use jiff::Timestamp;
 use serde_json::{Value, json};
 
 use super::election::micros;
+use crate::cluster::{ClusterState, ObjectKind, ObjectName};
 
 /// Media type of a patch that replaces fields (RFC 7386).
 pub const MERGE: &str = "application/merge-patch+json";
@@ -164,8 +164,8 @@ fn set_ingress(id: &ObjectName, addresses: &[IpAddr]) -> Write {
 
 #[cfg(test)]
 mod tests {
-    use conf::cluster::parse::parse;
-    use conf::cluster::{Authority, Change, ServiceConfig};
+    use crate::cluster::parse::parse;
+    use crate::cluster::{Authority, Change, ServiceConfig};
 
     use super::*;
 

@@ -1,6 +1,6 @@
 //! Every simulated failure scenario, each run with a few seeds.
 //!
-//! `cargo run --release --example gossip_sweep` runs many more seeds and replays failures.
+//! `cargo run --release -p overlay -F sim --example gossip_sweep` runs many more seeds and replays failures.
 
 #![allow(clippy::unwrap_used, reason = "test code")]
 
@@ -47,7 +47,7 @@ fn invariants_hold_in_every_case() {
     }
     assert!(
         broken.is_empty(),
-        "{}\nreplay: cargo run --release --example gossip_sweep -- --replay CASE SEED",
+        "{}\nreplay: cargo run --release -p overlay -F sim --example gossip_sweep -- --replay CASE SEED",
         broken.join("\n")
     );
 }

@@ -13,7 +13,7 @@ pub fn release_free() {
 
 /// Makes each large block return to the kernel when it is freed. By default, glibc raises this
 /// threshold after the first one, and then keeps the peak of every thread despite [`release_free`].
-pub(crate) fn release_large_blocks() {
+pub fn release_large_blocks() {
     #[cfg(target_env = "gnu")]
     #[expect(unsafe_code, reason = "a call into the C library")]
     // SAFETY: `mallopt` takes the allocator's lock, and the threshold applies only to later calls.
