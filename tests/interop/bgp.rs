@@ -215,12 +215,12 @@ fn routes_follow_endpoints_upgrades_and_failures(software: Software) {
     lab.finish();
 }
 
-#[test]
+#[test(costly)]
 fn bird_follows_endpoints_upgrades_and_failures() {
     routes_follow_endpoints_upgrades_and_failures(Software::Bird);
 }
 
-#[test]
+#[test(costly)]
 fn frr_follows_endpoints_upgrades_and_failures() {
     routes_follow_endpoints_upgrades_and_failures(Software::Frr);
 }
@@ -257,7 +257,7 @@ fn a_malformed_message_resets_only_its_session() {
     lab.finish();
 }
 
-#[test]
+#[test(costly)]
 fn pods_behind_a_router_talk_without_encapsulation() {
     Software::Bird.require();
     require_fast_path();
@@ -370,7 +370,7 @@ fn sessions_start_with_link_local_routers_other_sources_and_ttl_security() {
     lab.finish();
 }
 
-#[test]
+#[test(costly)]
 fn next_hops_follow_the_addresses_and_uninstall_withdraws_at_once() {
     Software::Bird.require();
     let mut lab = cluster("hops", &format!("{SPEAKER}restart_time_s = 600\n"));
@@ -424,7 +424,7 @@ fn a_node_without_a_router_is_reported() {
     lab.finish();
 }
 
-#[test]
+#[test(costly)]
 fn a_node_announces_an_address_only_while_it_can_serve_it() {
     Software::Bird.require();
     let mut lab = cluster("serving", SPEAKER);

@@ -22,12 +22,12 @@ use lab::{Family, LabConfig, UNDERLAY};
 /// Bytes of each TCP stream.
 const BULK_LEN: u64 = 3_000_000;
 
-#[test]
+#[test(costly)]
 fn ipv4_underlay_frames_are_well_formed() {
     underlay_frames(Family::V4);
 }
 
-#[test]
+#[test(costly)]
 fn ipv6_underlay_frames_are_well_formed() {
     underlay_frames(Family::V6);
 }

@@ -42,7 +42,7 @@ const NETWORK: [&str; 2] = ["--network", "weft"];
 /// Conservative limits, because podman's defaults exceed what some machines allow.
 const LIMITS: [&str; 4] = ["--ulimit", "nofile=1024:1024", "--ulimit", "nproc=4096:4096"];
 
-#[test]
+#[test(costly)]
 fn containerd_containers_connect_and_survive_restarts() {
     require_labs();
     require_programs(&CONTAINERD);
@@ -160,7 +160,7 @@ fn podman_containers_get_requested_addresses() {
     lab.finish();
 }
 
-#[test]
+#[test(costly)]
 fn podman_published_ports_reach_containers() {
     require_labs();
     require_programs(&PODMAN);

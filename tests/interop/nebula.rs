@@ -14,7 +14,7 @@ use crate::common::{NFT, nft, require_labs, require_programs, within};
 /// How long Nebula may try. It gives a handshake up after 5 s, and then starts another.
 const ATTEMPTS: Duration = Duration::from_secs(12);
 
-#[test]
+#[test(costly)]
 fn pairs_that_nebula_connects_have_direct_paths() {
     require_labs();
     require_programs(&[NEBULA, NFT]);

@@ -33,22 +33,22 @@ fn ovs_over_ipv4_with_offloads_and_without_outer_checksums() {
     userspace_datapath(Family::V4, true, false, Part::Traffic);
 }
 
-#[test]
+#[test(costly)]
 fn ovs_over_ipv4_without_offloads_and_with_outer_checksums() {
     userspace_datapath(Family::V4, false, true, Part::Traffic);
 }
 
-#[test]
+#[test(costly)]
 fn ovs_over_ipv6_with_offloads() {
     userspace_datapath(Family::V6, true, true, Part::Traffic);
 }
 
-#[test]
+#[test(costly)]
 fn ovs_over_ipv6_without_offloads() {
     userspace_datapath(Family::V6, false, true, Part::Traffic);
 }
 
-#[test]
+#[test(costly)]
 fn ovs_leaves_checksums_but_not_segmentation_to_weft() {
     capture::require_capture();
     userspace_datapath(Family::V4, true, false, Part::Offloads);

@@ -27,7 +27,7 @@ const PROGRAMS: [(&str, &str); 3] = [("curl", "curl"), ("tar", "tar"), ("sha256s
 
 const HOST_PORT: u16 = 8080;
 
-#[test]
+#[test(costly)]
 fn sandboxes_connect_and_survive_restarts() {
     require_labs();
     require_programs(&[NFT]);

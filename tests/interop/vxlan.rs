@@ -23,22 +23,22 @@ const BULK_LEN: u64 = 24_000_000;
 /// The device's name, as flannel calls it.
 const DEVICE: &str = "flannel.1";
 
-#[test]
+#[test(costly)]
 fn kernel_vxlan_over_ipv4_with_offloads() {
     kernel_endpoint(Family::V4, true, Part::Traffic);
 }
 
-#[test]
+#[test(costly)]
 fn kernel_vxlan_over_ipv4_without_offloads() {
     kernel_endpoint(Family::V4, false, Part::Traffic);
 }
 
-#[test]
+#[test(costly)]
 fn kernel_vxlan_over_ipv6_with_offloads() {
     kernel_endpoint(Family::V6, true, Part::Traffic);
 }
 
-#[test]
+#[test(costly)]
 fn kernel_vxlan_over_ipv6_without_offloads() {
     kernel_endpoint(Family::V6, false, Part::Traffic);
 }
@@ -116,7 +116,7 @@ fn path_to_a_peer_without_probes_follows_the_kernels_mtu() {
     lab.assert_conserved();
 }
 
-#[test]
+#[test(costly)]
 fn kernel_vxlan_leaves_checksums_and_segmentation_to_weft() {
     capture::require_capture();
     for underlay in Family::ALL {

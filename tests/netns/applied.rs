@@ -27,7 +27,7 @@ fn run(lab: &Lab, script: &str) -> String {
     shell(lab, &format!("{HELPERS}{script}"))
 }
 
-#[test]
+#[test(costly)]
 fn the_commands_follow_kubectl() {
     let lab = cluster("commands", 2);
     run(
@@ -75,7 +75,7 @@ fn the_commands_follow_kubectl() {
     lab.finish();
 }
 
-#[test]
+#[test(costly)]
 fn partitions_merge_and_report_the_losing_write() {
     let mut lab = cluster("merge", 3);
     run(
@@ -112,7 +112,7 @@ fn partitions_merge_and_report_the_losing_write() {
     lab.finish();
 }
 
-#[test]
+#[test(costly)]
 fn a_service_keeps_its_addresses_whatever_is_added_and_after_all_daemons_restart() {
     require_labs();
     let extra =
@@ -332,7 +332,7 @@ fn a_policy_of_another_network_plugin_is_reported() {
     lab.finish();
 }
 
-#[test]
+#[test(costly)]
 fn a_node_with_other_manifest_files_is_reported() {
     let mut lab = cluster("differ", 2);
     fs::write(

@@ -23,7 +23,7 @@ use rustix::process::Signal;
 /// Timeout for peer discovery, including after an address change.
 const LIMIT: Duration = Duration::from_secs(20);
 
-#[test]
+#[test(costly)]
 fn node_survives_underlay_address_change() {
     require_labs();
     require_programs(&[NFT]);

@@ -108,12 +108,12 @@ fn a_rejected_object_is_only_a_note() {
     lab.finish();
 }
 
-#[test]
+#[test(costly)]
 fn a_kubernetes_cluster_passes() {
     passes_and_leaves_nothing(SourcedLab::up(Source::Kubernetes, config("healthy", 3)));
 }
 
-#[test]
+#[test(costly)]
 fn each_fault_fails_its_own_test_and_has_a_fix() {
     let mut lab = TestLab::up(config("faults", 3));
     let filter = |hook: &str, rule: &str| {

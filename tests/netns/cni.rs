@@ -50,7 +50,7 @@ fn cni_verbs_follow_the_specification() {
     lab.finish();
 }
 
-#[test]
+#[test(costly)]
 fn concurrent_adds_succeed() {
     require_labs();
     const PODS: usize = 100;

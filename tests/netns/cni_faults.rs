@@ -44,7 +44,7 @@ const PLUGIN_STEPS: &str =
 /// Upper bound on the steps in one call.
 const STEPS_MAX: u32 = 200;
 
-#[test]
+#[test(costly)]
 fn killed_daemon_leaks_and_loses_nothing() {
     require_labs();
     require_programs(&[("strace", "strace"), NFT]);

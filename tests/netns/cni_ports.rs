@@ -40,7 +40,7 @@ spec:
 ---
 ";
 
-#[test]
+#[test(costly)]
 fn host_ports_are_reachable_from_all_clients() {
     require_labs();
     require_programs(&[IP, NFT]);

@@ -54,7 +54,7 @@ fn duplicate_underlay_address_is_detected() {
     lab.finish();
 }
 
-#[test]
+#[test(costly)]
 fn duplicate_id_isolates_pods_until_resolved() {
     require_labs();
     let config = LabConfig { nodes: 3, pods_per_node: 1, ..LabConfig::new("clones") };

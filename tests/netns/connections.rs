@@ -344,7 +344,7 @@ fn replies_return_through_dnat_rules_of_the_host() {
     lab.finish();
 }
 
-#[test]
+#[test(costly)]
 fn session_affinity_survives_a_restart_and_a_crash() {
     require_programs(&[NFT]);
     let mut lab = cluster("affinity");

@@ -57,7 +57,7 @@ fn pods_resolve_cluster_static_and_external_names() {
     pods_resolve_names(Source::Manifests);
 }
 
-#[test]
+#[test(costly)]
 fn pods_resolve_names_from_api_server() {
     pods_resolve_names(Source::Kubernetes);
 }

@@ -421,7 +421,7 @@ fn a_name_may_lead_to_an_external_address_of_a_service() {
     site.finish();
 }
 
-#[test]
+#[test(costly)]
 fn ten_thousand_lookups_harm_no_connection_and_no_other_pod() {
     let site = Site::up(Source::Manifests, "flood", "[domain_policy]\nlifetime_min_s = 3600\n");
     site.look_up(NEIGHBOR, "www.good.test");

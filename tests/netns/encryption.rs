@@ -158,7 +158,7 @@ fn a_running_cluster_goes_from_off_to_require_and_then_leaks_nothing() {
     lab.finish();
 }
 
-#[test]
+#[test(costly)]
 fn full_size_packets_and_streams_pass_on_both_underlays() {
     require_programs(&[NFT]);
     for underlay in Family::ALL {

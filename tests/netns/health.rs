@@ -29,7 +29,7 @@ const NOTICED_MAX: Duration = Duration::from_secs(3 + 2);
 const NARROW: u16 = 1400;
 const NARROW_INNER: u16 = 1350;
 
-#[test]
+#[test(costly)]
 fn heavy_loss_is_reported() {
     require_labs();
     require_programs(&[NFT]);
@@ -97,7 +97,7 @@ fn blocked_vxlan_is_detected_without_traffic() {
     lab.finish();
 }
 
-#[test]
+#[test(costly)]
 fn mtu_black_hole_is_detected_and_reported_to_pods() {
     require_labs();
     require_programs(&[NFT, ("ethtool", "ethtool")]);

@@ -90,7 +90,7 @@ fn ipv6_metadata_addresses_are_closed_like_link_local_ones() {
     }
 }
 
-#[test]
+#[test(costly)]
 fn such_probes_need_no_daemon_with_the_fast_path() {
     require_fast_path();
     let mut lab = cluster("link-local-down", FAST_PATH);

@@ -188,7 +188,7 @@ fn with_two_networks(name: &str, check: impl FnOnce(&Lab, &[Pod; 2])) {
     lab.finish();
 }
 
-#[test]
+#[test(costly)]
 fn each_network_uses_its_own_port_and_vni() {
     require_programs(&[NFT]);
     capture::require_capture();

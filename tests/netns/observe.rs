@@ -93,7 +93,7 @@ fn a_trace_shows_both_nodes_and_explain_knows_a_dead_tunnel() {
     lab.finish();
 }
 
-#[test]
+#[test(costly)]
 fn the_fast_path_is_captured_and_tshark_reads_the_verdicts() {
     require_fast_path();
     require_programs(&[PING, ("tshark", "tshark")]);

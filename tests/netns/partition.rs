@@ -61,7 +61,7 @@ fn pods_are_known_by_name_on_every_node() {
     lab.finish();
 }
 
-#[test]
+#[test(costly)]
 fn partition_heals_with_all_pods() {
     require_labs();
     let config = LabConfig { nodes: 5, pods_per_node: 1, ..LabConfig::new("parts") };

@@ -79,7 +79,7 @@ addresses = ['192.168.77.240']
 announce = 'bgp'
 ";
 
-#[test]
+#[test(costly)]
 fn pools_follow_their_interfaces_and_protocols() {
     require_labs();
     require_programs(&[IP, NFT]);

@@ -140,7 +140,7 @@ fn dns_queries_are_not_refused_during_handover() {
     lab.finish();
 }
 
-#[test]
+#[test(costly)]
 fn failed_update_rolls_back() {
     require_labs();
     require_programs(&[NFT]);
@@ -232,7 +232,7 @@ fn failed_update_rolls_back() {
     lab.finish();
 }
 
-#[test]
+#[test(costly)]
 fn node_keeps_identity_after_leave_or_crash() {
     require_labs();
     let config = LabConfig { nodes: 3, pods_per_node: 1, ..LabConfig::new("return") };

@@ -122,7 +122,7 @@ fn the_cni_verbs_manage_a_member() {
     lab.finish();
 }
 
-#[test]
+#[test(costly)]
 fn keepalived_elects_one_master_and_fails_over() {
     require_programs(&[("keepalived", "keepalived")]);
     let mut lab = cluster("vrrp", &["n1-p1", "n2-p1", "n3-p1"]);

@@ -147,7 +147,7 @@ fn services_work_for_all_clients() {
     every_service(Source::Manifests);
 }
 
-#[test]
+#[test(costly)]
 fn api_server_services_work_for_all_clients() {
     every_service(Source::Kubernetes);
 }

@@ -81,7 +81,7 @@ fn the_manual_works() {
     );
 }
 
-#[test]
+#[test(costly)]
 fn each_pair_takes_the_best_path_that_its_routers_allow() {
     require_labs();
     require_programs(&[IP, NFT]);
@@ -158,7 +158,7 @@ fn each_pair_takes_the_best_path_that_its_routers_allow() {
     lab.finish();
 }
 
-#[test]
+#[test(costly)]
 fn connections_survive_new_addresses_lost_mappings_restarts_and_a_dead_relay() {
     require_labs();
     require_programs(&[IP, NFT]);
@@ -195,7 +195,7 @@ fn connections_survive_new_addresses_lost_mappings_restarts_and_a_dead_relay() {
     lab.finish();
 }
 
-#[test]
+#[test(costly)]
 fn a_cloud_server_is_enough_as_the_reachable_node_over_ipv6() {
     require_labs();
     require_programs(&[NFT]);
@@ -248,7 +248,7 @@ fn a_cloud_server_is_enough_as_the_reachable_node_over_ipv6() {
     lab.finish();
 }
 
-#[test]
+#[test(costly)]
 fn the_neighbors_of_a_seed_with_a_forwarded_port_share_its_site() {
     require_labs();
     require_programs(&[IP, NFT]);
@@ -324,7 +324,7 @@ fn private_addresses_of_one_site_mean_nothing_at_another() {
     lab.finish();
 }
 
-#[test]
+#[test(costly)]
 fn linux_routers_without_a_firewall_and_hosts_that_admit_only_replies_get_a_direct_path() {
     require_labs();
     require_programs(&[IP, NFT]);
@@ -353,7 +353,7 @@ fn linux_routers_without_a_firewall_and_hosts_that_admit_only_replies_get_a_dire
     lab.finish();
 }
 
-#[test]
+#[test(costly)]
 fn two_nodes_behind_nat_meet_on_a_second_network() {
     require_labs();
     require_programs(&[IP, NFT]);
@@ -433,7 +433,7 @@ fn announcer(lab: &Lab, node: &str) -> Option<String> {
     notes.find_map(|note| Some(note.split_once(" is announced by ")?.1.to_owned()))
 }
 
-#[test]
+#[test(costly)]
 fn nodes_behind_one_router_agree_on_an_announcer_after_restarts() {
     require_labs();
     require_programs(&[NFT]);
@@ -466,7 +466,7 @@ fn nodes_behind_one_router_agree_on_an_announcer_after_restarts() {
     lab.finish();
 }
 
-#[test]
+#[test(costly)]
 fn pods_reach_the_ports_that_the_router_of_a_lone_node_forwards() {
     require_labs();
     require_programs(&[NFT]);
@@ -622,7 +622,7 @@ fn a_node_whose_firewall_stops_the_test_takes_its_public_address() {
     lab.finish();
 }
 
-#[test]
+#[test(costly)]
 fn a_router_that_answers_only_pings_keeps_its_address() {
     require_labs();
     require_programs(&[NFT]);
@@ -651,7 +651,7 @@ fn a_router_that_answers_only_pings_keeps_its_address() {
     lab.finish();
 }
 
-#[test]
+#[test(costly)]
 fn a_node_reports_pods_that_may_mean_another_machine_behind_a_silent_router() {
     require_labs();
     require_programs(&[NFT]);
@@ -684,7 +684,7 @@ fn a_node_reports_pods_that_may_mean_another_machine_behind_a_silent_router() {
     lab.finish();
 }
 
-#[test]
+#[test(costly)]
 fn the_status_explains_a_pair_without_a_path() {
     require_labs();
     require_programs(&[NFT]);
@@ -722,7 +722,7 @@ fn a_node_behind_a_stateful_firewall_opens_its_paths_from_the_inside() {
     lab.finish();
 }
 
-#[test]
+#[test(costly)]
 fn a_node_that_may_not_take_an_alias_says_why_it_is_alone() {
     require_labs();
     require_programs(&[NFT]);
@@ -740,7 +740,7 @@ fn a_node_that_may_not_take_an_alias_says_why_it_is_alone() {
     lab.finish();
 }
 
-#[test]
+#[test(costly)]
 fn a_kubernetes_host_reaches_the_kubelets_whose_addresses_are_unique() {
     require_labs();
     require_programs(&[NFT]);

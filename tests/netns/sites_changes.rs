@@ -41,7 +41,7 @@ fn move_to_wifi(lab: &Lab, node: &str, address: &str, router: &str) {
     });
 }
 
-#[test]
+#[test(costly)]
 fn a_node_follows_its_route_to_another_interface() {
     require_labs();
     require_programs(&[IP, NFT]);
@@ -61,7 +61,7 @@ fn a_node_follows_its_route_to_another_interface() {
     lab.finish();
 }
 
-#[test]
+#[test(costly)]
 fn a_node_stays_on_one_uplink_of_a_multipath_route() {
     require_labs();
     require_programs(&[IP, NFT, PING]);
@@ -106,7 +106,7 @@ fn a_node_without_its_seed_is_not_advised_to_give_up_its_alias() {
     lab.finish();
 }
 
-#[test]
+#[test(costly)]
 fn a_node_that_has_joined_in_its_seeds_lan_can_leave_it() {
     require_labs();
     require_programs(&[IP, NFT]);
@@ -129,7 +129,7 @@ fn a_node_that_has_joined_in_its_seeds_lan_can_leave_it() {
     lab.finish();
 }
 
-#[test]
+#[test(costly)]
 fn a_node_with_a_public_address_leaves_an_interface_that_stays_down() {
     require_labs();
     require_programs(&[IP, NFT]);
@@ -166,7 +166,7 @@ fn a_node_with_a_public_address_leaves_an_interface_that_stays_down() {
     lab.finish();
 }
 
-#[test]
+#[test(costly)]
 fn a_node_leaves_a_vpn_into_which_it_has_roamed() {
     require_labs();
     require_programs(&[IP, NFT]);
@@ -196,7 +196,7 @@ fn a_node_leaves_a_vpn_into_which_it_has_roamed() {
     lab.finish();
 }
 
-#[test]
+#[test(costly)]
 fn pods_reach_a_node_on_a_shared_network_that_no_path_uses() {
     require_labs();
     require_programs(&[IP, NFT]);
@@ -234,7 +234,7 @@ fn a_socket_that_is_bound_to_a_private_address_reaches_the_pods_of_other_sites()
     lab.finish();
 }
 
-#[test]
+#[test(costly)]
 fn a_node_leaves_its_deprecated_ipv6_prefix() {
     require_labs();
     require_programs(&[IP, NFT]);
@@ -256,13 +256,13 @@ fn a_node_leaves_its_deprecated_ipv6_prefix() {
     lab.finish();
 }
 
-#[test]
+#[test(costly)]
 fn a_relay_replaces_a_direct_path_that_drops_the_encrypted_traffic() {
     // These are WireGuard's message types.
     check_replaced_path("filtered", "meta l4proto udp @th,64,8 { 1, 2, 4 }", PATIENCE);
 }
 
-#[test]
+#[test(costly)]
 fn a_relay_replaces_a_direct_path_that_loses_half_of_the_encrypted_traffic() {
     check_replaced_path(
         "lossy-path",
@@ -308,7 +308,7 @@ fn wait_for_neighbor(lab: &Lab, node: &str, neighbor: &str) {
     });
 }
 
-#[test]
+#[test(costly)]
 fn a_node_that_was_offline_finds_its_neighbor_without_their_seed() {
     require_labs();
     require_programs(&[IP, NFT]);
@@ -334,7 +334,7 @@ fn a_node_that_was_offline_finds_its_neighbor_without_their_seed() {
     lab.finish();
 }
 
-#[test]
+#[test(costly)]
 fn neighbors_keep_their_second_network_when_it_becomes_the_underlay() {
     require_labs();
     require_programs(&[IP, NFT]);
@@ -363,7 +363,7 @@ fn neighbors_keep_their_second_network_when_it_becomes_the_underlay() {
     lab.finish();
 }
 
-#[test]
+#[test(costly)]
 fn neighbors_meet_after_a_power_cut_without_their_seed() {
     require_labs();
     require_programs(&[NFT]);
@@ -382,7 +382,7 @@ fn neighbors_meet_after_a_power_cut_without_their_seed() {
     lab.finish();
 }
 
-#[test]
+#[test(costly)]
 fn a_clone_behind_nat_names_the_cause_and_leaves_the_original_connected() {
     require_labs();
     require_programs(&[NFT]);
@@ -426,7 +426,7 @@ fn connect_guest(host: &Namespace, guest: &Namespace) {
     );
 }
 
-#[test]
+#[test(costly)]
 fn a_node_is_the_nat_router_of_its_own_guest() {
     require_labs();
     require_programs(&[IP, NFT]);
@@ -536,7 +536,7 @@ fn a_server_can_be_joined_at_a_floating_address() {
 }
 
 /// Until the node moves, its next address is a floating one, which conntrack leads to the former.
-#[test]
+#[test(costly)]
 fn a_server_moves_to_an_address_that_its_peers_already_use() {
     require_labs();
     require_programs(&[IP, NFT]);

@@ -13,7 +13,7 @@ use crate::common::{
 };
 use crate::sites::{PATIENCE, cluster};
 
-#[test]
+#[test(costly)]
 fn only_one_site_announces_the_addresses_of_a_pool() {
     require_labs();
     require_programs(&[IP, NFT]);

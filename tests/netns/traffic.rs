@@ -144,7 +144,7 @@ fn pods_reach_external_hosts(underlay: Family) {
     lab.finish();
 }
 
-#[test]
+#[test(costly)]
 fn gigabyte_transfers_arrive_intact() {
     require_labs();
     let lab = TestLab::up(LabConfig { nodes: 2, ..LabConfig::new("bulk") });

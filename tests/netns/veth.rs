@@ -29,7 +29,7 @@ const MAC: Mac = Mac([0x52, 0x54, 0, 0xab, 0xcd, 0xef]);
 /// Bytes of each TCP stream.
 const STREAM_LEN: u64 = 20_000_000;
 
-#[test]
+#[test(costly)]
 fn machine_on_veth_works_like_a_pod() {
     require_labs();
     let config = LabConfig { nodes: 2, pods_per_node: 1, ..LabConfig::new("veth") };

@@ -18,7 +18,7 @@ const FAR_POD: &str = "n2-p1";
 /// Allowed deviation from the configured rate.
 const TOLERANCE: f64 = 0.03;
 
-#[test]
+#[test(costly)]
 fn rate_limits_apply_and_update_live() {
     require_labs();
     require_programs(&[("iperf3", "iperf3")]);

@@ -90,7 +90,7 @@ impl<'t> Load<'t> {
     }
 }
 
-#[test]
+#[test(costly)]
 fn endpoint_changes_under_load_fail_no_request() {
     let lab = up("bluegreen");
     let (blue, green) = (["n1-p1", "n2-p1"], ["n1-p2", "n2-p2"]);
@@ -199,12 +199,12 @@ fn services_handle_daemon_kill_and_removal() {
     lab.finish();
 }
 
-#[test]
+#[test(costly)]
 fn address_fails_over_when_node_dies() {
     address_moves("failover", to("192.168.77.240:80"));
 }
 
-#[test]
+#[test(costly)]
 fn ipv6_address_fails_over_when_node_dies() {
     address_moves("failover6", to("[fd00:77::f0]:80"));
 }

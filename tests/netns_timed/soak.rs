@@ -60,7 +60,7 @@ const CHUNK_LEN: usize = 64 * 1024;
 const CONTENT_LEN: usize = 1_000_003;
 
 /// The two phases run sequentially, because they would disturb each other's timing.
-#[test]
+#[test(costly)]
 fn flows_stay_ordered_and_survive_loss() {
     require_labs();
     require_programs(&[IP]);

@@ -25,6 +25,9 @@
 //!
 //! The runner starts two to five tests per CPU, unless you pass `--test-threads`. `WEFT_TEST_TIMES=FILE`
 //! records each test's elapsed and CPU time.
+//!
+//! Declare a test with `#[test(costly)]` if it takes more than about five CPU-seconds, unless it guards against a
+//! leak or against protection that fails open. `WEFT_SKIP_COSTLY_TESTS=1` reports these tests as ignored.
 
 mod admission;
 mod allocator;
@@ -50,8 +53,12 @@ pub use wait::{eventually, within};
 /// A test, as `#[test]` registers it.
 #[derive(Debug)]
 pub struct Test {
+    /// The module path and the name.
     pub path: &'static str,
+    /// The test's function.
     pub run: fn(),
+    /// Whether it was declared with `#[test(costly)]`.
+    pub is_costly: bool,
 }
 
 inventory::collect!(Test);

@@ -4,7 +4,7 @@ use std::env;
 use std::process::ExitCode;
 use std::sync::Arc;
 
-use libtest_mimic::{Arguments, Trial};
+use libtest_mimic::{Arguments, Completion, Trial};
 
 use crate::admission::Admission;
 use crate::{Test, process};
@@ -12,6 +12,9 @@ use crate::{Test, process};
 /// Options whose value may be the next argument.
 const OPTIONS_WITH_VALUE: [&str; 6] =
     ["--test-threads", "--logfile", "--skip", "--color", "--format", "-Z"];
+
+/// Leaves out the tests that are declared with `#[test(costly)]`, if it is `1`.
+const SKIP_COSTLY: &str = "WEFT_SKIP_COSTLY_TESTS";
 
 /// Runs the tests that the command line selects, in parallel.
 pub fn run() -> ExitCode {
@@ -41,9 +44,14 @@ fn run_on(threads: Option<usize>) -> ExitCode {
 
     let capture =
         !arguments.nocapture && env::var_os("RUST_TEST_NOCAPTURE").is_none_or(|value| value == "0");
+    let skips_costly = env::var_os(SKIP_COSTLY).is_some_and(|value| value == "1");
     let trials = tests.into_iter().map(|test| {
         let admission = Arc::clone(&admission);
         Trial::ignorable_test(test.name(), move || {
+            if test.is_costly && skips_costly {
+                return Ok(Completion::ignored_with(format!("costly, and {SKIP_COSTLY}=1")));
+            }
+
             let _admitted = admission.admit();
             process::run_in_child(test, capture)
         })

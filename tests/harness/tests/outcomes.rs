@@ -79,6 +79,27 @@ fn play(scenario: &str) {
     }
 }
 
+#[test(costly)]
+fn a_costly_test_is_left_out_only_on_request() {
+    if env::var_os(SCENARIO).is_some() {
+        return;
+    }
+
+    for (skips, expected) in
+        [("0", "1 passed; 0 failed; 0 ignored"), ("1", "0 passed; 0 failed; 1 ignored")]
+    {
+        let output = Command::new(env::current_exe().unwrap())
+            .args(["a_costly_test", "--color", "never"])
+            .env(SCENARIO, "pass")
+            .env("WEFT_SKIP_COSTLY_TESTS", skips)
+            .env_remove("WEFT_TEST_TIMES")
+            .output()
+            .unwrap();
+        let text = String::from_utf8_lossy(&output.stdout);
+        assert!(text.contains(expected), "{text}");
+    }
+}
+
 #[test]
 fn only_declared_programs_are_found() {
     // Every system has `tac` and `nl`, but they are not base programs.

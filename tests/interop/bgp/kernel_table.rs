@@ -64,17 +64,17 @@ fn the_hosts_daemon_announces_the_kernel_table(software: Software, language: &st
     lab.finish();
 }
 
-#[test]
+#[test(costly)]
 fn bird_on_the_host_announces_the_kernel_table() {
     the_hosts_daemon_announces_the_kernel_table(Software::Bird, "bird");
 }
 
-#[test]
+#[test(costly)]
 fn frr_on_the_host_announces_the_kernel_table() {
     the_hosts_daemon_announces_the_kernel_table(Software::Frr, "frr");
 }
 
-#[test]
+#[test(costly)]
 fn the_kernel_table_stays_through_a_restart_and_while_the_fast_path_forwards() {
     require_fast_path();
     require_programs(&[("pgrep", "procps")]);

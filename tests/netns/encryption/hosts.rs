@@ -130,7 +130,7 @@ pub(super) fn count_bare_ports(lab: &Lab) -> impl Fn() -> u64 + use<> {
     move || counted(&underlay, "netdev bare ports")
 }
 
-#[test]
+#[test(costly)]
 fn hosts_reach_the_node_ports_and_host_ports_of_other_nodes_through_the_tunnel() {
     require_programs(&[IP, NFT]);
     let mut lab = cluster(

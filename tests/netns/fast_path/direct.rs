@@ -29,7 +29,7 @@ fn wait_for_direct(lab: &Lab) {
     }
 }
 
-#[test]
+#[test(costly)]
 fn pod_traffic_is_not_encapsulated() {
     require_programs(&[NFT]);
     for underlay in Family::ALL {
@@ -51,7 +51,7 @@ fn pod_traffic_is_not_encapsulated() {
     }
 }
 
-#[test]
+#[test(costly)]
 fn the_deleted_filter_of_the_underlay_is_restored() {
     require_programs(&[TC]);
     let lab = cluster("refilter", DIRECT);
@@ -64,7 +64,7 @@ fn the_deleted_filter_of_the_underlay_is_restored() {
     lab.finish();
 }
 
-#[test]
+#[test(costly)]
 fn vxlan_is_used_while_the_link_drops_pod_addresses() {
     require_programs(&[NFT]);
     let lab = cluster("filtered", DIRECT);
@@ -100,7 +100,7 @@ fn reports(lab: &Lab, node: &str, text: &str) -> bool {
     unexpected_problems(lab, node).iter().any(|problem| problem.text.contains(text))
 }
 
-#[test]
+#[test(costly)]
 fn vxlan_is_used_and_reported_on_a_link_that_passes_only_udp() {
     require_programs(&[NFT]);
     let lab = cluster("udp-only", DIRECT);
@@ -113,7 +113,7 @@ fn vxlan_is_used_and_reported_on_a_link_that_passes_only_udp() {
 }
 
 /// A bond in the mode `balance-alb` sends from the address of each of its links.
-#[test]
+#[test(costly)]
 fn a_path_that_fails_for_real_packets_returns_to_vxlan() {
     require_programs(&[NFT]);
     let lab = cluster("bond", DIRECT);
@@ -152,7 +152,7 @@ fn a_firewall_applies_to_a_direct_node_without_its_daemon() {
     lab.finish();
 }
 
-#[test]
+#[test(costly)]
 fn turning_the_fast_path_off_works_despite_filters_on_its_devices() {
     require_programs(&[TC]);
     let extra_of_node = ["n1", "n2"].map(|node| (node.to_owned(), REQUIRED.to_owned())).into();
@@ -185,7 +185,7 @@ fn a_forced_bypass_runs_before_the_filters_of_the_underlay() {
     lab.finish();
 }
 
-#[test]
+#[test(costly)]
 fn a_neighbor_on_another_interface_is_reported() {
     let lab = cluster("two-links", DIRECT);
     wait_for_direct(&lab);
@@ -196,7 +196,7 @@ fn a_neighbor_on_another_interface_is_reported() {
     lab.finish();
 }
 
-#[test]
+#[test(costly)]
 fn a_routing_rule_ends_direct_routing_without_an_outage() {
     require_programs(&[NFT]);
     let lab = cluster("ruled", DIRECT);
@@ -223,7 +223,7 @@ fn a_connection_to_a_deleted_pod_fails_at_once() {
     lab.finish();
 }
 
-#[test]
+#[test(costly)]
 fn vxlan_is_used_on_a_network_that_tracks_connections() {
     require_programs(&[NFT]);
     let lab = cluster("stateful", DIRECT);
@@ -235,7 +235,7 @@ fn vxlan_is_used_on_a_network_that_tracks_connections() {
     lab.finish();
 }
 
-#[test]
+#[test(costly)]
 fn a_flushed_neighbor_cache_does_not_suspend_direct_routing() {
     let lab = cluster("flushed", DIRECT);
     wait_for_direct(&lab);

@@ -147,7 +147,7 @@ fn spoofed_sources_and_strangers_are_dropped_and_counted() {
     lab.finish();
 }
 
-#[test]
+#[test(costly)]
 fn tap_veth_and_rate_limited_pods_are_served_by_the_switch() {
     require_programs(&[NFT]);
     let mut lab = cluster("kinds", "");
@@ -181,7 +181,7 @@ fn tap_veth_and_rate_limited_pods_are_served_by_the_switch() {
     lab.finish();
 }
 
-#[test]
+#[test(costly)]
 fn deleted_devices_and_filters_are_restored() {
     let lab = cluster("repair", "");
     let node = lab.namespace("n1").unwrap();

@@ -41,7 +41,7 @@ fn no_datagram_and_no_lookup_is_lost() {
 }
 
 /// The peer answers in time, but the new daemon is busy until after the end of its grace period.
-#[test]
+#[test(costly)]
 fn a_busy_successor_loses_no_datagram() {
     const SILENCE_MAX: Duration = Duration::from_secs(2);
 
@@ -104,7 +104,7 @@ fn lose_nothing(name: &str, take_over: impl FnOnce(&TestLab, &Successor)) {
     );
 }
 
-#[test]
+#[test(costly)]
 fn a_single_node_loses_no_lookup() {
     require_fast_path();
     require_programs(&[NFT]);
@@ -119,7 +119,7 @@ fn a_single_node_loses_no_lookup() {
     hand_over_under_traffic(lab, &[("n1-p1", DNS), ("n1", DNS)], |_, next| next.take_over());
 }
 
-#[test]
+#[test(costly)]
 fn with_encryption_only_the_tunnel_pauses() {
     require_programs(&[NFT]);
     let lab = cluster("local", "[encryption]\nmode = \"prefer\"\n");
@@ -130,7 +130,7 @@ fn with_encryption_only_the_tunnel_pauses() {
     hand_over_under_traffic(lab, &paths, |_, next| next.take_over());
 }
 
-#[test]
+#[test(costly)]
 fn a_connection_to_a_load_balancer_ip_survives() {
     require_programs(&[NFT]);
     let mut lab = cluster("balancer", "load_balancer_pool = [\"192.168.77.240/32\"]\n");
@@ -176,7 +176,7 @@ fn a_rollback_finds_every_connection_marked() {
 }
 
 /// While the switch is away, a new flow whose hash equals that of a mark would be lost.
-#[test]
+#[test(costly)]
 fn a_stopping_daemon_leaves_no_marks_for_the_flows_in_the_kernel() {
     let mut lab = cluster("unmarked", "");
     let (client, to) = (lab.namespace("n1-p1").unwrap(), sticky_service(&lab, &["n2-p1"]));

@@ -43,7 +43,7 @@ fn pings_by_ipv4(lab: &Lab) -> bool {
     ping.run(&lab.namespace("n1-p1").unwrap()).unwrap().received > 0
 }
 
-#[test]
+#[test(costly)]
 fn rules_of_the_host_end_the_bypass_while_they_exist() {
     require_programs(&[NFT, TC, ("iptables-nft", "iptables")]);
     let lab = cluster("rules", "");
@@ -149,7 +149,7 @@ fn a_rule_that_is_taken_for_harmless_applies_once_the_path_is_down() {
     lab.finish();
 }
 
-#[test]
+#[test(costly)]
 fn the_switch_sends_while_only_packets_of_processes_may_leave() {
     require_programs(&[NFT]);
     let lab = cluster("owner", "");
@@ -164,7 +164,7 @@ fn the_switch_sends_while_only_packets_of_processes_may_leave() {
     lab.finish();
 }
 
-#[test]
+#[test(costly)]
 fn a_host_that_marks_by_owner_sends_from_the_daemons_socket() {
     require_programs(&[NFT]);
     let lab = cluster("split", "");
@@ -215,7 +215,7 @@ fn a_rule_also_applies_while_the_daemon_is_down() {
     lab.finish();
 }
 
-#[test]
+#[test(costly)]
 fn a_shaper_and_foreign_filters_work_in_either_order() {
     require_programs(&[TC]);
     let mut lab = cluster("filters", "");
@@ -251,7 +251,7 @@ fn a_shaper_and_foreign_filters_work_in_either_order() {
     lab.finish();
 }
 
-#[test]
+#[test(costly)]
 fn an_underlay_that_takes_no_filter_still_carries_the_tunnel() {
     require_programs(&[TC]);
     let mut lab = cluster("block", "");
@@ -307,7 +307,7 @@ fn the_file_overrides_the_default_flag_but_not_the_other() {
     lab.finish();
 }
 
-#[test]
+#[test(costly)]
 fn packets_get_a_checksum_while_the_network_drops_those_without() {
     require_programs(&[NFT]);
     let lab = cluster("checksum", "");
@@ -355,7 +355,7 @@ fn the_switch_sends_while_an_ipv6_route_has_a_small_mtu() {
     lab.finish();
 }
 
-#[test]
+#[test(costly)]
 fn a_cached_connection_is_audited() {
     let lab = cluster("audit", "[policy]\naudit = true\n");
     allow_only(&lab, "n1-p1");

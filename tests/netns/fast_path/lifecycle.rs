@@ -63,7 +63,7 @@ fn leftovers(lab: &Lab) -> Vec<String> {
     lines.map(str::to_owned).collect()
 }
 
-#[test]
+#[test(costly)]
 fn cached_flows_survive_crashes_and_the_peers_verdict() {
     let mut lab = cluster("crash", "");
     allow_only(&lab, "n1-p1");
@@ -102,7 +102,7 @@ fn restart(lab: &mut Lab, node: &str) {
     connect(lab, "n1-p1", SERVICE[0].parse().unwrap());
 }
 
-#[test]
+#[test(costly)]
 fn plain_connections_open_while_no_daemon_runs() {
     let mut lab = cluster("down", "");
     for node in ["n1", "n2"] {
@@ -117,7 +117,7 @@ fn plain_connections_open_while_no_daemon_runs() {
     lab.finish();
 }
 
-#[test]
+#[test(costly)]
 fn a_handover_and_its_rollback_lose_no_packet() {
     let lab = cluster("handover", "");
     allow_only(&lab, "n1-p1");
@@ -137,7 +137,7 @@ fn a_handover_and_its_rollback_lose_no_packet() {
     lab.finish();
 }
 
-#[test]
+#[test(costly)]
 fn a_userspace_daemon_continues_after_a_failed_upgrade() {
     let mut lab = start(LabConfig { nodes: 2, extra: RANGES.into(), ..LabConfig::new("failed") });
     let admin = lab.admin("n1").unwrap();
@@ -174,7 +174,7 @@ fn renamed(text: String) -> String {
     text.replacen("network = \"lab-", "network = \"new-", 1)
 }
 
-#[test]
+#[test(costly)]
 fn pods_keep_their_network_when_it_is_renamed() {
     let mut lab = cluster("renamed", "");
     let former = leftovers(&lab);
@@ -194,7 +194,7 @@ fn pods_keep_their_network_when_it_is_renamed() {
     lab.finish();
 }
 
-#[test]
+#[test(costly)]
 fn a_damaged_record_of_the_name_is_replaced() {
     let mut lab = cluster("nameless", "");
     let file = lab.config_file("n1").with_file_name("state/network");

@@ -86,7 +86,7 @@ fn services_work_beyond_the_limit_of_endpoints() {
     services_work_beyond_the_limit("pools", 8);
 }
 
-#[test]
+#[test(costly)]
 fn services_work_beyond_the_limit_of_maglev_tables() {
     // Each Maglev table takes 19 entries.
     services_work_beyond_the_limit("maglev", 9);
@@ -123,7 +123,7 @@ fn services_work_beyond_the_limit(name: &str, endpoints: u8) {
     lab.finish();
 }
 
-#[test]
+#[test(costly)]
 fn too_many_frontends_are_reported_and_left_to_the_switch() {
     let mut lab = small_cluster("fronts");
     let many = format!(
@@ -211,7 +211,7 @@ fn clients_beyond_the_limit_of_sessions_connect_without_the_daemon() {
     lab.finish();
 }
 
-#[test]
+#[test(costly)]
 fn a_closed_connection_keeps_its_slot_for_retransmissions() {
     require_programs(&[NFT]);
     let lab = single_node("tail");
@@ -284,7 +284,7 @@ fn stream_lookup(lab: &Lab) -> impl Fn(&TcpStream) -> Option<Place> + use<> {
     }
 }
 
-#[test]
+#[test(costly)]
 fn connections_that_do_not_fit_the_table_outlive_the_daemon() {
     const TABLE_LEN: usize = 32_768;
     const PORTS: std::ops::Range<u16> = 81..85;

@@ -264,7 +264,7 @@ impl Paths {
     }
 }
 
-#[test]
+#[test(costly)]
 fn programs_open_connections_exactly_as_the_switch_does() {
     require_fast_path();
     let [allowed, excepted, other] = EXTERNAL;

@@ -21,12 +21,12 @@ use crate::common::{
 
 const FAST_PATH: &str = "[fast_path]\nmode = 'required'\n";
 
-#[test]
+#[test(costly)]
 fn counts_agree_with_tshark_in_userspace() {
     counts_agree_with_tshark("");
 }
 
-#[test]
+#[test(costly)]
 fn counts_agree_with_tshark_in_the_kernel() {
     require_fast_path();
     counts_agree_with_tshark(FAST_PATH);
@@ -110,12 +110,12 @@ fn a_nodes_address_in_the_other_family_has_its_name() {
     lab.finish();
 }
 
-#[test]
+#[test(costly)]
 fn each_connection_has_its_names_and_its_rule_in_userspace() {
     each_connection_has_its_names_and_its_rule("");
 }
 
-#[test]
+#[test(costly)]
 fn each_connection_has_its_names_and_its_rule_in_the_kernel() {
     require_fast_path();
     each_connection_has_its_names_and_its_rule(FAST_PATH);
@@ -177,7 +177,7 @@ fn each_connection_has_its_names_and_its_rule(extra: &str) {
     lab.finish();
 }
 
-#[test]
+#[test(costly)]
 fn the_history_survives_restarts_and_a_silent_node_is_named() {
     let mut lab = shop("history", "[policy]\naudit = true\n[fast_path]\nmode = 'auto'\n");
     set_policies(&lab, ONLY_WEB);
@@ -219,7 +219,7 @@ fn the_history_survives_restarts_and_a_silent_node_is_named() {
     lab.finish();
 }
 
-#[test]
+#[test(costly)]
 fn a_port_scan_hides_no_other_edge_and_stops_no_connection() {
     let lab = shop("scan", "[fast_path]\nmode = 'auto'\n");
     let scanner = lab

@@ -26,7 +26,7 @@ metadata: {name: legacy, namespace: shop}
 subsets: [{addresses: [{ip: 203.0.113.10}], ports: [{port: 9090}]}]
 ";
 
-#[test]
+#[test(costly)]
 fn the_suggestions_allow_the_recorded_traffic_and_deny_all_other_pairs() {
     require_programs(&[NFT, DNSMASQ, ("dig", "bind9-dnsutils")]);
     let mut lab =
@@ -108,7 +108,7 @@ fn the_suggestions_allow_the_recorded_traffic_and_deny_all_other_pairs() {
     lab.finish();
 }
 
-#[test]
+#[test(costly)]
 fn connections_that_were_idle_since_before_the_log_have_edges() {
     let mut lab = shop("idle", "");
     let _open = [(WEB, SERVICE.parse().unwrap()), (JOB, at(&lab, DB, 9090))]
@@ -149,7 +149,7 @@ fn a_headless_service_stands_for_its_endpoints() {
     lab.finish();
 }
 
-#[test]
+#[test(costly)]
 fn the_suggestions_include_the_traffic_of_a_removed_node() {
     let mut lab = shop("archive", "");
     connect(&lab, JOB, at(&lab, DB, 9090));

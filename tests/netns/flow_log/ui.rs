@@ -61,7 +61,7 @@ fn the_server_needs_the_token_and_a_local_name_and_only_reads() {
     lab.finish();
 }
 
-#[test]
+#[test(costly)]
 fn the_page_shows_an_empty_a_small_and_a_large_cluster() {
     require_browser();
     let mut lab = shop("page", "");

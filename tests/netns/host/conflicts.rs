@@ -6,7 +6,7 @@ use super::{assert_no_problems, assert_recovers, cluster, http_status, on_node, 
 use crate::common::service::tcp;
 use crate::common::{eventually, wait_for_problem};
 
-#[test]
+#[test(costly)]
 fn conflicting_routes_and_rules_are_named() {
     let lab = cluster("overlap", "");
     on_node(&lab, "ip link add storage type bridge; ip link set storage up");

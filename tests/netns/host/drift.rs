@@ -22,7 +22,7 @@ fn damageable(name: &str) -> TestLab {
     lab
 }
 
-#[test]
+#[test(costly)]
 fn every_kind_of_drift_is_repaired_and_counted() {
     let lab = damageable("drift");
     assert_eq!(repairs(&lab, ""), 0, "Weft's own changes are not drift");
@@ -65,7 +65,7 @@ fn random_damage_is_repaired() {
     lab.finish();
 }
 
-#[test]
+#[test(costly)]
 fn repeated_drift_is_logged_once_and_reported() {
     let lab = damageable("fight");
     eventually("the status reports the other program", || {

@@ -56,12 +56,12 @@ fn accept_rules_are_kept_and_removed(backend: &str) {
     lab.finish();
 }
 
-#[test]
+#[test(costly)]
 fn drop_policies_of_iptables_nft_get_accept_rules() {
     accept_rules_are_kept_and_removed("nft");
 }
 
-#[test]
+#[test(costly)]
 fn drop_policies_of_iptables_legacy_get_accept_rules() {
     accept_rules_are_kept_and_removed("legacy");
 }
@@ -168,7 +168,7 @@ fn a_filter_table_that_iptables_cannot_read_is_named_with_its_drops() {
     lab.finish();
 }
 
-#[test]
+#[test(costly)]
 fn other_firewalls_are_named_until_they_are_opened() {
     let lab = cluster("firewalld", "");
     let file = lab.dir().join("firewall.nft");

@@ -91,7 +91,7 @@ fn the_status_names_an_old_nft_that_refuses_rules() {
     lab.finish();
 }
 
-#[test]
+#[test(costly)]
 fn probes_answer_while_nft_hangs_and_nft_is_killed() {
     let mut lab = cluster("nft-hang", "");
     let hang = lab.dir().join("hang");

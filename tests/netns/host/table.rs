@@ -27,7 +27,7 @@ fn listing(lab: &TestLab) -> Vec<String> {
     lines
 }
 
-#[test]
+#[test(costly)]
 fn a_replacement_loses_no_datagram_for_a_node_port() {
     let lab = cluster("reload", "");
     let service = SERVICE.replace("nodePort: 30080", "nodePort: 30080, protocol: UDP");
@@ -72,7 +72,7 @@ fn a_replacement_remembers_the_clients_of_wildcard_udp_servers() {
     lab.finish();
 }
 
-#[test]
+#[test(costly)]
 fn a_replacement_undoes_every_kind_of_edit() {
     let lab = cluster("reload-all", "");
     let before = listing(&lab);

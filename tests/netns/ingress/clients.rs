@@ -27,7 +27,7 @@ fn renew(site: &Site) -> String {
     path.display().to_string()
 }
 
-#[test]
+#[test(costly)]
 fn curl_and_h2load_pass_and_certificates_reload() {
     require_programs(&[("curl", "curl"), ("h2load", "nghttp2-client")]);
     let mut site = Site::start("ing-curl");

@@ -14,7 +14,7 @@ use serde_json::json;
 use super::Site;
 use crate::common::{TestLab, eventually, require_labs};
 
-#[test]
+#[test(costly)]
 fn failing_endpoint_is_ejected_and_policy_applies() {
     let mut site = Site::start("ing-eject");
     let pods = [site.backend("web"), site.backend("web"), site.pod("web")];
@@ -55,7 +55,7 @@ fn failing_endpoint_is_ejected_and_policy_applies() {
     site.expect("a.test", "/", 200);
 }
 
-#[test]
+#[test(costly)]
 fn changes_and_upgrades_lose_no_request() {
     let mut site = Site::start("ing-upgrade");
     site.backend("web");

@@ -49,7 +49,7 @@ fn dns_flood_costs_only_the_flooding_pod() {
     lab.finish();
 }
 
-#[test]
+#[test(costly)]
 fn large_dns_answers_use_bounded_memory_in_the_cache_and_in_connections() {
     let lab = cluster("dns-memory", "cache_entries = 1000\n");
     start_upstream(&lab);

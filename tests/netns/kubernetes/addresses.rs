@@ -7,7 +7,7 @@ use crate::common::{
     IP, daemon, eventually, require_labs, require_programs, run, unexpected_problems,
 };
 
-#[test]
+#[test(costly)]
 fn nodes_follow_corrected_node_addresses() {
     require_labs();
     require_programs(&[IP]);

@@ -103,7 +103,7 @@ fn half_migrated(name: &str, extra: &str) -> (Cluster, Child, End) {
     (cluster, daemon, own)
 }
 
-#[test]
+#[test(costly)]
 fn a_migrated_node_works_with_flannel_nodes() {
     let (cluster, daemon, own) = half_migrated("flannel", "");
     let lab = &cluster.lab;
@@ -232,7 +232,7 @@ fn a_migrated_node_works_with_flannel_nodes() {
     cluster.lab.finish();
 }
 
-#[test]
+#[test(costly)]
 fn what_cannot_work_beside_flannel_nodes_is_reported() {
     let (cluster, daemon, own) =
         half_migrated("flannel-limits", "[services]\nload_balancer_pool = ['192.168.77.240/32']\n");

@@ -78,7 +78,7 @@ fn keep_asking(
     Ok(answers)
 }
 
-#[test]
+#[test(costly)]
 fn cluster_survives_api_server_outage() {
     require_labs();
     let extra = "[services]\nload_balancer_pool = [\"198.51.100.0/28\"]\n";

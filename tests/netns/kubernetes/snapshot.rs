@@ -104,7 +104,7 @@ impl Setting {
     }
 }
 
-#[test]
+#[test(costly)]
 fn node_starts_from_snapshot_without_api_server() {
     require_labs();
     let mut setting = Setting::new();

@@ -13,7 +13,7 @@ use crate::common::{
     wait_until_healthy, within,
 };
 
-#[test]
+#[test(costly)]
 fn connections_survive_the_loss_of_either_gateway_in_either_cluster() {
     require_programs(&[DIG, NFT]);
     let (east, west) = (["n1", "n2", "n3"], ["n4", "n5", "n6"]);
@@ -47,7 +47,7 @@ fn connections_survive_the_loss_of_either_gateway_in_either_cluster() {
     lab.finish();
 }
 
-#[test]
+#[test(costly)]
 fn a_restart_or_an_outage_resets_and_refuses_no_connection() {
     require_programs(&[DIG, NFT]);
     let mut lab = linked(LabConfig::new("outage"), &["n1"], &["n2"]);
@@ -81,7 +81,7 @@ fn a_restart_or_an_outage_resets_and_refuses_no_connection() {
     lab.finish();
 }
 
-#[test]
+#[test(costly)]
 fn damaged_catalogs_are_fetched_again_and_damaged_records_stop_the_daemon() {
     require_programs(&[NFT]);
     let mut lab = linked(LabConfig::new("damaged"), &["n1"], &["n2"]);
@@ -103,7 +103,7 @@ fn damaged_catalogs_are_fetched_again_and_damaged_records_stop_the_daemon() {
     lab.finish();
 }
 
-#[test]
+#[test(costly)]
 fn of_two_gateways_that_have_lost_each_other_the_one_with_the_endpoints_is_used() {
     require_programs(&[DIG, NFT]);
     let lab = linked(LabConfig::new("split"), &["n1", "n2"], &["n3"]);
@@ -120,7 +120,7 @@ fn of_two_gateways_that_have_lost_each_other_the_one_with_the_endpoints_is_used(
     lab.finish();
 }
 
-#[test]
+#[test(costly)]
 fn a_link_outlives_the_removal_of_all_its_first_gateways() {
     require_programs(&[NFT]);
     let mut lab = linked(LabConfig::new("rolling"), &["n1", "n2", "n3"], &["n4"]);
@@ -163,7 +163,7 @@ fn the_status_names_a_gateway_that_has_been_renamed() {
     lab.finish();
 }
 
-#[test]
+#[test(costly)]
 fn a_link_follows_the_name_of_a_gateway() {
     require_labs();
     require_programs(&[IP, NFT, ("unshare", "util-linux"), ("mount", "mount")]);

@@ -37,7 +37,7 @@ fn objects_of(store: &Store, plural: &str, import: &str) -> Vec<Value> {
     store.all(plural).into_iter().filter(is_of).collect()
 }
 
-#[test]
+#[test(costly)]
 fn the_api_server_gets_the_imports_and_the_status_of_exports() {
     require_labs();
     require_programs(&[DIG, NFT]);

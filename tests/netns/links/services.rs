@@ -12,7 +12,7 @@ use crate::common::place::pod;
 use crate::common::service::{address, tcp};
 use crate::common::{NFT, eventually, require_programs, wait_until_healthy, within};
 
-#[test]
+#[test(costly)]
 fn exports_are_merged_and_resolve_under_clusterset_local() {
     require_programs(&[NFT, DIG]);
     let extra = "[services]\nranges = ['10.96.0.0/12', 'fd00:10:96::/112']\n".to_owned();

@@ -80,7 +80,7 @@ fn pods_with_equal_ranges_reach_each_other_encrypted() {
     lab.finish();
 }
 
-#[test]
+#[test(costly)]
 fn distinct_ranges_can_keep_their_addresses_over_a_narrow_ipv6_path() {
     require_labs();
     require_programs(&[IP, NFT]);
@@ -127,7 +127,7 @@ fn distinct_ranges_can_keep_their_addresses_over_a_narrow_ipv6_path() {
     lab.finish();
 }
 
-#[test]
+#[test(costly)]
 fn a_chosen_gateway_behind_nat_need_not_reach_a_cluster_behind_nat() {
     require_labs();
     require_programs(&[IP, NFT]);
@@ -152,7 +152,7 @@ fn a_chosen_gateway_behind_nat_need_not_reach_a_cluster_behind_nat() {
     lab.finish();
 }
 
-#[test]
+#[test(costly)]
 fn a_cluster_behind_nat_accepts_and_links_are_not_transitive() {
     require_labs();
     require_programs(&[IP, NFT, PING]);

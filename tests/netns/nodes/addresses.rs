@@ -96,7 +96,7 @@ fn the_name_of_a_silent_seed_is_resolved_again_at_once() {
     lab.finish();
 }
 
-#[test]
+#[test(costly)]
 fn a_path_problem_ends_when_another_node_takes_the_address() {
     require_programs(&[IP, NFT]);
     let mut lab = cluster("swapped", 3);

@@ -56,12 +56,12 @@ fn a_service_connection_survives_a_stopped_daemon() {
     connection_survives("stopped", Lab::stop);
 }
 
-#[test]
+#[test(costly)]
 fn a_service_connection_survives_a_killed_daemon() {
     connection_survives("killed", Lab::kill);
 }
 
-#[test]
+#[test(costly)]
 fn a_service_connection_survives_if_all_daemons_stop_and_the_servers_is_late() {
     connection_survives("late", |lab, late| {
         ["n1", late, "n3"].iter().try_for_each(|node| lab.stop(node))?;
@@ -73,7 +73,7 @@ fn a_service_connection_survives_if_all_daemons_stop_and_the_servers_is_late() {
     });
 }
 
-#[test]
+#[test(costly)]
 fn a_stopped_daemons_pod_gets_new_connections_only_as_a_last_resort() {
     require_labs();
     let mut lab = TestLab::up(config("last-resort", 3));

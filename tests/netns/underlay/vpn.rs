@@ -106,7 +106,7 @@ fn send_into_outage(lab: &Lab) {
     });
 }
 
-#[test]
+#[test(costly)]
 fn a_node_waits_for_its_vpn_also_across_a_restart() {
     let (lab, [_first, second], [n1, n2]) = cluster("vpn");
     drop(second);
@@ -154,7 +154,7 @@ fn packets_do_not_follow_the_default_route_when_vpn_routes_vanish() {
     daemons.into_iter().for_each(daemon::stop);
 }
 
-#[test]
+#[test(costly)]
 fn a_node_follows_renumbering_and_moves_only_on_request() {
     let (lab, _vpns, [n1, n2]) = cluster("vpn-move");
     let underlay = || lab.admin("n2").unwrap().status().ok().and_then(|status| status.underlay);

@@ -6,7 +6,7 @@ use crate::common::{DNSMASQ, NFT, eventually, find, require_programs, run, wait_
 use crate::fast_path::{RANGES, REQUIRED, cluster, start};
 use crate::group::Group;
 
-#[test]
+#[test(costly)]
 fn lookups_move_on_from_a_silent_node() {
     require_programs(&[NFT, ("dig", "bind9-dnsutils")]);
     let extra = format!("{REQUIRED}{RANGES}");
@@ -44,7 +44,7 @@ fn the_interface_has_the_dns_address_if_its_device_cannot_be_created() {
 }
 
 /// As NodeLocal DNSCache does, the cache binds the cluster DNS address on a device of its own.
-#[test]
+#[test(costly)]
 fn a_cache_on_the_dns_address_takes_over_and_a_wildcard_server_does_not() {
     require_programs(&[NFT, ("dig", "bind9-dnsutils"), DNSMASQ]);
     let mut lab = cluster("cache", "");

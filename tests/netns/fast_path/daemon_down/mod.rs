@@ -47,7 +47,7 @@ fn the_host_reaches_a_pod_if_the_daemon_dies_right_after_its_start() {
     lab.finish();
 }
 
-#[test]
+#[test(costly)]
 fn every_path_works_and_the_next_daemon_adopts_its_connections() {
     require_programs(&[NFT, ("dig", "bind9-dnsutils")]);
     let mut lab = cluster("paths", "[dns]\naddresses = [\"10.96.0.10\", \"fd00:10:96::a\"]\n");
@@ -170,7 +170,7 @@ fn only_known_verdicts_and_the_own_node_pass_a_policy() {
     lab.finish();
 }
 
-#[test]
+#[test(costly)]
 fn a_policy_stops_nothing_in_the_direction_that_it_leaves_open() {
     require_programs(&[NFT]);
     let mut lab = cluster("one-way", "");
@@ -196,7 +196,7 @@ fn a_policy_stops_nothing_in_the_direction_that_it_leaves_open() {
     lab.finish();
 }
 
-#[test]
+#[test(costly)]
 fn a_flood_neither_evicts_nor_blocks_another_pod() {
     let mut lab = cluster("flood", "");
     let services = SERVICE.map(|service| service.parse::<SocketAddr>().unwrap());
@@ -250,7 +250,7 @@ fn with_required_encryption_only_local_traffic_continues() {
     lab.finish();
 }
 
-#[test]
+#[test(costly)]
 fn peers_keep_a_node_and_its_endpoints_while_its_kernel_answers() {
     require_programs(&[NFT]);
     let mut lab = start(LabConfig {
@@ -309,7 +309,7 @@ fn peers_keep_a_node_and_its_endpoints_while_its_kernel_answers() {
     lab.finish();
 }
 
-#[test]
+#[test(costly)]
 fn a_peer_without_routes_to_such_a_node_finds_it() {
     require_programs(&[NFT]);
     let extra = format!("{REQUIRED}{RANGES}");
@@ -336,7 +336,7 @@ fn a_peer_without_routes_to_such_a_node_finds_it() {
     lab.finish();
 }
 
-#[test]
+#[test(costly)]
 fn a_session_with_such_a_node_survives_a_restart_of_the_only_other_daemon() {
     let mut lab = cluster("alone", "");
     let service = sticky_service(&lab, &["n2-p1"]);
@@ -357,7 +357,7 @@ fn a_session_with_such_a_node_survives_a_restart_of_the_only_other_daemon() {
     lab.finish();
 }
 
-#[test]
+#[test(costly)]
 fn large_writes_and_a_smaller_route_mtu_need_no_daemon() {
     const SEGMENT_LEN: usize = 1000;
     require_programs(&[NFT]);
@@ -383,7 +383,7 @@ fn large_writes_and_a_smaller_route_mtu_need_no_daemon() {
     lab.finish();
 }
 
-#[test]
+#[test(costly)]
 fn external_datagrams_above_the_pods_mtu_reach_node_ports() {
     const LENGTHS: [usize; 2] = [1472, 3000];
     require_programs(&[NFT]);
@@ -421,7 +421,7 @@ fn external_datagrams_above_the_pods_mtu_reach_node_ports() {
     lab.finish();
 }
 
-#[test]
+#[test(costly)]
 fn a_pod_with_an_egress_address_reconnects_to_its_servers() {
     const ADDRESS: &str = "192.168.77.250";
     require_programs(&[NFT]);
@@ -454,7 +454,7 @@ fn a_pod_with_an_egress_address_reconnects_to_its_servers() {
     lab.finish();
 }
 
-#[test]
+#[test(costly)]
 fn routed_clients_and_the_other_ports_of_a_foreign_balancer_ip_keep_working() {
     require_programs(&[NFT]);
     let mut lab = cluster("routed", "load_balancer_pool = [\"198.18.0.1/32\"]\n");
@@ -494,7 +494,7 @@ fn routed_clients_and_the_other_ports_of_a_foreign_balancer_ip_keep_working() {
     lab.finish();
 }
 
-#[test]
+#[test(costly)]
 fn the_hosts_own_dnat_and_a_local_node_port_keep_working() {
     require_programs(&[NFT]);
     let mut lab = cluster("forwarded", "");
@@ -552,7 +552,7 @@ fn the_hosts_own_dnat_and_a_local_node_port_keep_working() {
     lab.finish();
 }
 
-#[test]
+#[test(costly)]
 fn sessions_and_idle_connections_of_the_switch_survive() {
     require_programs(&[NFT]);
     let mut lab = cluster("sticky", "");
@@ -586,7 +586,7 @@ fn sessions_and_idle_connections_of_the_switch_survive() {
     lab.finish();
 }
 
-#[test]
+#[test(costly)]
 fn fragments_and_icmp_errors_pass_also_after_a_capture() {
     require_programs(&[NFT]);
     let mut lab = cluster("unusual", "");
@@ -629,7 +629,7 @@ fn fragments_and_icmp_errors_pass_also_after_a_capture() {
     lab.finish();
 }
 
-#[test]
+#[test(costly)]
 fn protocols_without_ports_pass_unless_a_policy_applies() {
     const ESP: i32 = 50;
     const GRE: i32 = 47;

@@ -26,7 +26,7 @@ fn is_saved(path: &Path) -> bool {
     fs::read_to_string(path).is_ok_and(|text| text.contains("n2-p1"))
 }
 
-#[test]
+#[test(costly)]
 fn the_node_and_its_pods_are_kept() {
     let mut lab = cluster("remembered", "");
     let volatile = socket(lab.dir(), "n1").with_file_name("departed-pods.json");
