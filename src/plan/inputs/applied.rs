@@ -7,9 +7,7 @@ use api::applied::{ApplyRequest, ObjectId};
 use conf::cluster::gateway::Kind;
 use conf::cluster::parse::probe::probes;
 use conf::cluster::parse::{Ignored, ProxyObjects, documents, parse, parse_for_proxy};
-use conf::cluster::{
-    Change, ClusterState, EgressAddress, Object, ObjectKind, ServiceExport, ServiceView,
-};
+use conf::cluster::{Change, ClusterState, Object, ObjectKind, ServiceExport, ServiceView};
 use overlay::entries::VALUE_LEN_MAX;
 use serde_json::{Value, json};
 
@@ -31,10 +29,7 @@ pub struct Submitted {
 
 pub fn is_namespaced(kind: &str) -> bool {
     let known = ObjectKind::ALL.into_iter().find(|known| known.as_str() == kind);
-    known.map_or(
-        !matches!(kind, "IngressClass" | "GatewayClass" | EgressAddress::KIND),
-        ObjectKind::is_namespaced,
-    )
+    known.map_or(!matches!(kind, "IngressClass" | "GatewayClass"), ObjectKind::is_namespaced)
 }
 
 /// Returns the identity of an object. `namespace` is the default, which it must not contradict.
@@ -88,20 +83,15 @@ fn submit(mut object: Value, namespace: Option<&str>) -> Result<Submitted, Strin
         annotations.remove("kubectl.kubernetes.io/last-applied-configuration");
     }
     let text = object.to_string();
-    let (manifests, ProxyObjects { http, config_maps, gateway, .. }) = parse_for_proxy(&text);
+    let (manifests, ProxyObjects { config_maps, .. }) = parse_for_proxy(&text);
     if let Some(problem) = manifests.refused.iter().flat_map(|refusal| &refusal.problems).next() {
         return Err(problem.to_string());
     }
     if let Some(problem) = manifests.ignored.iter().find_map(Ignored::policy_problem) {
         return Err(problem);
     }
-    let is_proxied = !http.is_empty() || !config_maps.is_empty() || !gateway.is_empty();
-    if let Some(unused) = manifests
-        .ignored
-        .iter()
-        .find(|ignored| ignored.pod.is_none() && !is_proxied && !ignored.is_used())
-    {
-        return Ok(Submitted { id, object: None, warnings: vec![unused.reason.clone()] });
+    if let Some(unused) = manifests.ignored.iter().find(|ignored| ignored.pod.is_none()) {
+        return Ok(Submitted { id, object: None, warnings: vec![unused.reason.to_string()] });
     }
     if text.len() > VALUE_LEN_MAX {
         let reason = format!("has {} bytes as JSON; the limit is {VALUE_LEN_MAX}", text.len());
@@ -129,7 +119,8 @@ pub fn record_age(object: &mut Value, before: &Value, now: Option<jiff::Timestam
     let metadata = [before, object].map(|version| &version["metadata"]["creationTimestamp"]);
     let known = metadata.into_iter().find(|time| !time.is_null()).cloned();
     if object["kind"].as_str().is_some_and(|kind| {
-        [EgressAddress::KIND, ServiceExport::KIND].contains(&kind) || Kind::named(kind).is_some()
+        [ObjectKind::EgressAddress.as_str(), ServiceExport::KIND].contains(&kind)
+            || Kind::named(kind).is_some()
     }) && let Some(time) = known.or_else(|| Some(format!("{:.3}", now?).into()))
     {
         object["metadata"]["creationTimestamp"] = time;

@@ -9,7 +9,6 @@ use super::manifests::Directory;
 use super::scan::Found;
 use super::scan_loop::{Scan, ScanLoop, ScanThread};
 use crate::cluster::Change;
-use crate::cluster::parse::egress::declared;
 use crate::cluster::parse::export::exports;
 use crate::cluster::parse::probe::probes;
 use crate::cluster::parse::{FieldProblem, Manifests, Refused, Title, parse};
@@ -152,15 +151,14 @@ impl SharedDirectory {
             match found {
                 Found::Text { file, text } => {
                     // Parse outside the lock, since a large file takes a while.
-                    let (mut manifests, probes, egress, hash) =
-                        (parse(&file, &text), probes(&text), declared(&text), fnv(&text));
+                    let (mut manifests, probes, hash) =
+                        (parse(&file, &text), probes(&text), fnv(&text));
                     let exports = exports(&text);
                     let damage = self.damage(&text, &manifests);
                     let mut directory = self.lock();
                     manifests.refused.extend(damage.filter(|_| directory.has_objects(&file)));
                     update.changes.extend(directory.set_file(&file, manifests));
                     directory.set_text(&file, probes, hash);
-                    directory.set_egress_addresses(&file, egress);
                     directory.set_service_exports(&file, exports);
                     update.files += 1;
                 }
@@ -184,7 +182,8 @@ impl SharedDirectory {
         }
 
         let is_status = matches!(&manifests.ignored[..], [only] if only.title.kind == "Status");
-        let is_api_error = is_status && manifests.accepted.is_empty();
+        let is_api_error =
+            is_status && manifests.accepted.is_empty() && manifests.delegated.is_empty();
         is_api_error
             .then(|| no_objects("the file has an API server's error instead of its objects"))
     }
