@@ -16,18 +16,18 @@ use crate::common::frames::{
 use crate::common::traffic::{End, both_ways};
 use crate::common::{TestLab, require_programs};
 use etherparse::PacketBuilder;
-use weft::lab::probe::Ping;
-use weft::lab::{Family, LabConfig, UNDERLAY};
+use lab::probe::Ping;
+use lab::{Family, LabConfig, UNDERLAY};
 
 /// Bytes of each TCP stream.
 const BULK_LEN: u64 = 3_000_000;
 
-#[test]
+#[test(costly)]
 fn ipv4_underlay_frames_are_well_formed() {
     underlay_frames(Family::V4);
 }
 
-#[test]
+#[test(costly)]
 fn ipv6_underlay_frames_are_well_formed() {
     underlay_frames(Family::V6);
 }

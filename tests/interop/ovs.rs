@@ -18,8 +18,8 @@ use crate::common::foreign::{Foreign, address};
 use crate::common::ovs::{self, Ovs};
 use crate::common::traffic::{End, both_ways};
 use crate::common::{TestLab, eventually, require_labs, require_programs, run};
-use weft::lab::probe::Ping;
-use weft::lab::{Family, LabConfig, Namespace, Plan, UNDERLAY};
+use lab::probe::Ping;
+use lab::{Family, LabConfig, Namespace, Plan, UNDERLAY};
 
 /// Bytes of each TCP stream.
 const BULK_LEN: u64 = 24_000_000;
@@ -33,22 +33,22 @@ fn ovs_over_ipv4_with_offloads_and_without_outer_checksums() {
     userspace_datapath(Family::V4, true, false, Part::Traffic);
 }
 
-#[test]
+#[test(costly)]
 fn ovs_over_ipv4_without_offloads_and_with_outer_checksums() {
     userspace_datapath(Family::V4, false, true, Part::Traffic);
 }
 
-#[test]
+#[test(costly)]
 fn ovs_over_ipv6_with_offloads() {
     userspace_datapath(Family::V6, true, true, Part::Traffic);
 }
 
-#[test]
+#[test(costly)]
 fn ovs_over_ipv6_without_offloads() {
     userspace_datapath(Family::V6, false, true, Part::Traffic);
 }
 
-#[test]
+#[test(costly)]
 fn ovs_leaves_checksums_but_not_segmentation_to_weft() {
     capture::require_capture();
     userspace_datapath(Family::V4, true, false, Part::Offloads);

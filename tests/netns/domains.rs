@@ -9,10 +9,10 @@ use std::time::{Duration, Instant};
 
 use hickory_proto::op::{Message, Query as Question};
 use hickory_proto::rr::{Name, RecordType};
+use lab::{Lab, LabConfig, UNDERLAY};
+use plan::explain::{Explained, Query, Verdict};
 use rustix::process::{Pid, Signal, kill_process};
 use vswitch::verdict::Reason;
-use weft::explain::{Explained, Query, Verdict};
-use weft::lab::{Lab, LabConfig, UNDERLAY};
 
 use crate::common::place::pod;
 use crate::common::service::{Connection, address, ask, serve, udp, udp_socket};
@@ -421,7 +421,7 @@ fn a_name_may_lead_to_an_external_address_of_a_service() {
     site.finish();
 }
 
-#[test]
+#[test(costly)]
 fn ten_thousand_lookups_harm_no_connection_and_no_other_pod() {
     let site = Site::up(Source::Manifests, "flood", "[domain_policy]\nlifetime_min_s = 3600\n");
     site.look_up(NEIGHBOR, "www.good.test");

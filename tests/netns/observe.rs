@@ -4,9 +4,9 @@ use std::fs;
 use std::net::SocketAddr;
 use std::ops::ControlFlow;
 
-use weft::api::observe::{CaptureLine, CaptureQuery};
-use weft::explain::{Query, Verdict};
-use weft::lab::{Lab, LabConfig};
+use api::observe::{CaptureLine, CaptureQuery};
+use lab::{Lab, LabConfig};
+use plan::explain::{Query, Verdict};
 
 use crate::common::manual::shell;
 use crate::common::place::pod;
@@ -93,7 +93,7 @@ fn a_trace_shows_both_nodes_and_explain_knows_a_dead_tunnel() {
     lab.finish();
 }
 
-#[test]
+#[test(costly)]
 fn the_fast_path_is_captured_and_tshark_reads_the_verdicts() {
     require_fast_path();
     require_programs(&[PING, ("tshark", "tshark")]);

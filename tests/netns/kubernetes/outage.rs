@@ -9,10 +9,10 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
+use api::ProblemTopic;
+use lab::Namespace;
+use lab::probe::{EchoServer, Ping};
 use serde_json::{Value, json};
-use weft::api::ProblemTopic;
-use weft::lab::Namespace;
-use weft::lab::probe::{EchoServer, Ping};
 
 use super::{CLUSTER_IP, Cluster, is_served, service, slice};
 use crate::apiserver::Recorded;
@@ -78,7 +78,7 @@ fn keep_asking(
     Ok(answers)
 }
 
-#[test]
+#[test(costly)]
 fn cluster_survives_api_server_outage() {
     require_labs();
     let extra = "[services]\nload_balancer_pool = [\"198.51.100.0/28\"]\n";

@@ -8,6 +8,7 @@
 pub mod client;
 mod connection;
 mod cursor;
+pub mod election;
 pub mod journal;
 pub mod mirror;
 pub mod objects;
@@ -16,6 +17,7 @@ pub mod resource;
 pub mod snapshot;
 pub mod store;
 pub mod wire;
+pub mod writes;
 
 use std::time::Instant;
 
