@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 
 use serde::{Deserialize, Serialize};
 
+/// The route of `weft check`.
 pub const PATH: &str = "/v1/check";
 
 /// What to test.
@@ -75,4 +76,5 @@ pub const REJECTED_OBJECTS: &str = "objects are rejected";
 
 /// How two problems begin that an ordinary user's lab cannot avoid. They do not fail it either.
 pub const NO_PRIORITY: &str = "cannot set the workers' time slice and priority";
+/// The start of the other such problem. See [`NO_PRIORITY`].
 pub const NO_REWRITES: &str = "this kernel lets no rule in a user namespace rewrite a header";

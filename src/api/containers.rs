@@ -24,18 +24,24 @@ pub const HEALTH_PATH: &str = "/v1/containers/health";
 /// A container, also as `args.weft` in a CNI request.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct Container {
+    /// The runtime's ID.
     pub id: String,
+    /// The runtime's name.
     pub name: String,
     /// Until these are known, the container has no connectivity.
     pub labels: Option<BTreeMap<String, String>>,
     /// The plugin of release 0.1.1 sends neither its network nor its interface there.
     pub membership: Option<Membership>,
+    /// The interface inside the container.
     pub interface: Option<String>,
 }
 
+/// A runtime's report about a container.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct HealthReport {
+    /// The container's ID.
     pub id: String,
+    /// The result of its health check.
     pub health: Health,
     /// Why the name servers of a podman container cannot be arranged.
     pub dns_failure: Option<String>,
@@ -45,13 +51,18 @@ pub struct HealthReport {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Health {
+    /// The check has not passed yet.
     Starting,
+    /// The check passes.
     Healthy,
+    /// The check fails.
     Unhealthy,
+    /// The container is paused.
     Paused,
 }
 
 impl Health {
+    /// Returns why the container is not ready, unless it is healthy.
     pub fn failure(self) -> Option<&'static str> {
         match self {
             Self::Starting => Some("the container is starting"),

@@ -11,7 +11,9 @@ use serde::{Deserialize, Serialize};
 
 /// The routes. Releases before 0.1.2 do not have them.
 pub const PATH: &str = "/v1/links";
+/// The route that lists the imported Services.
 pub const SERVICES_PATH: &str = "/v1/links/services";
+/// The route that returns the [`ImportObjects`].
 pub const OBJECTS_PATH: &str = "/v1/links/objects";
 
 /// A cluster's links, as one node sees them.
@@ -72,6 +74,7 @@ impl LinkPhase {
         (Self::Down, "down"),
     ];
 
+    /// Returns the name in the output of `weft link`.
     pub fn name(self) -> &'static str {
         Self::ALL[self as usize].1
     }
@@ -121,6 +124,7 @@ pub struct ImportStatus {
 /// The imports as manifests.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub struct ImportObjects {
+    /// A number that changes with the files.
     pub version: u64,
     /// The derived Service and the EndpointSlices of each import. Empty if the client has this version.
     pub files: BTreeMap<String, String>,
@@ -130,9 +134,13 @@ pub struct ImportObjects {
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum LinkCommand {
+    /// Creates an invitation.
     Invite(LinkRequest),
+    /// Accepts the invitation with this text.
     Accept(LinkRequest, String),
+    /// Replaces this cluster's gateways of the named link.
     Gateways(String, Vec<GatewaySpec>),
+    /// Removes the named link.
     Remove(String),
 }
 
@@ -140,17 +148,24 @@ pub enum LinkCommand {
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct LinkRequest {
+    /// This cluster's name.
     pub name: Option<String>,
+    /// The nodes that carry the link.
     pub gateways: Vec<GatewaySpec>,
+    /// The ranges for aliases of pod addresses.
     pub aliases: Vec<IpNetwork>,
 }
 
 /// `NODE`, `NODE=ADDRESS` or `NODE=ADDRESS:PORT`. A DNS name may stand for the address.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub struct GatewaySpec {
+    /// The node's name.
     pub node: String,
+    /// The address at which the other cluster reaches it.
     pub address: Option<IpAddr>,
+    /// The UDP port there.
     pub port: Option<u16>,
+    /// The DNS name that stands for the address.
     pub host: Option<String>,
 }
 

@@ -17,12 +17,16 @@ use tokio::time::{sleep, timeout};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
+/// The routes that expire after the daemon has ended.
 #[derive(Debug)]
 pub struct Expiry {
     /// The admin socket, on which a daemon listens once it has started its own such process.
     pub socket: PathBuf,
+    /// The interface of the routes.
     pub interface: String,
+    /// Their routing table.
     pub table: u32,
+    /// How long they outlast the daemon.
     pub delay: Duration,
 }
 

@@ -8,6 +8,7 @@ const LINE_LEN_MAX: usize = 1000;
 
 static LINES: Mutex<VecDeque<String>> = Mutex::new(VecDeque::new());
 
+/// Appends a line, shortened if necessary, and drops the oldest beyond the limit.
 pub fn push(line: &str) {
     let mut lines = LINES.lock().unwrap_or_else(PoisonError::into_inner);
     if lines.len() == LINES_MAX {
@@ -16,6 +17,7 @@ pub fn push(line: &str) {
     lines.push_back(line[..line.floor_char_boundary(LINE_LEN_MAX)].trim_end().to_owned());
 }
 
+/// Returns the lines, the oldest first.
 pub fn lines() -> VecDeque<String> {
     LINES.lock().unwrap_or_else(PoisonError::into_inner).clone()
 }

@@ -121,26 +121,32 @@ impl Admin {
         self.get_or_default(links::SERVICES_PATH)
     }
 
+    /// Lists the faults that this node injects.
     pub fn faults(&self) -> Result<Vec<FaultStatus>> {
         self.get_or_default(faults::PATH)
     }
 
+    /// Replaces the faults that this node injects.
     pub fn set_faults(&self, request: &FaultsRequest) -> Result<Vec<FaultStatus>> {
         self.ask(self.client.post(faults::PATH, request))
     }
 
+    /// Returns the cluster's fault rules.
     pub fn cluster_faults(&self) -> Result<ClusterFaults> {
         wait(self.for_cluster().get(fault_rules::PATH))
     }
 
+    /// Changes the cluster's fault rules.
     pub fn change_cluster_faults(&self, change: &FaultChange) -> Result<ChangedFaults> {
         wait(self.for_cluster().post(fault_rules::PATH, change))
     }
 
+    /// Returns the imported Services as manifests.
     pub fn import_objects(&self) -> Result<links::ImportObjects> {
         self.get_or_default(links::OBJECTS_PATH)
     }
 
+    /// Changes the links to other clusters.
     pub fn change_links(&self, command: &LinkCommand) -> Result<String> {
         self.ask(self.client.post(links::PATH, command))
     }
@@ -162,18 +168,22 @@ impl Admin {
         wait(self.for_cluster().post(path, query))
     }
 
+    /// Lists the workloads that the flow log can name.
     pub fn workloads(&self) -> Result<Vec<flowlog::Party>> {
         self.ask(self.client.get(flow_log::WORKLOADS_PATH))
     }
 
+    /// Lists the pods with their workloads.
     pub fn workloads_of_pods(&self) -> Result<Vec<flowlog::directory::PodEntry>> {
         self.ask(self.client.get(flow_log::PODS_PATH))
     }
 
+    /// Lists the Services with their workloads.
     pub fn workloads_of_services(&self) -> Result<Vec<flowlog::directory::ServiceEntry>> {
         self.ask(self.client.get(flow_log::SERVICES_PATH))
     }
 
+    /// Asks every node for its health.
     pub fn node_reports(&self) -> Result<Vec<flow_log::NodeReport>> {
         wait(self.for_cluster().get(flow_log::NODES_PATH))
     }

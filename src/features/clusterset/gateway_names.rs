@@ -11,7 +11,9 @@ const HOST_LEN_MAX: usize = 200;
 /// Where a gateway is reachable.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct GatewayName {
+    /// The DNS name.
     pub host: String,
+    /// The UDP port.
     pub port: u16,
 }
 

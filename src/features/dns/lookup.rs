@@ -12,6 +12,7 @@ use super::sockets::Sockets;
 /// The cluster's DNS.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub struct Resolver {
+    /// The servers to ask.
     pub name_servers: Vec<SocketAddr>,
     /// The cluster's domain. A proxy supervisor of release 0.1.1 leaves it out.
     #[serde(default)]

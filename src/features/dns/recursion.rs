@@ -9,7 +9,9 @@ use ipnetwork::IpNetwork;
 /// Whether a client's policies let a query leave the cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Permission {
+    /// The query may leave.
     Granted,
+    /// A policy forbids it.
     Denied,
     /// The client is a pod whose policies are not known yet.
     Unknown,
@@ -41,7 +43,9 @@ impl QueryName<'_> {
 /// An allowlist of client addresses.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Clients {
+    /// The allowed ranges.
     pub ranges: Vec<IpNetwork>,
+    /// The allowed single addresses.
     pub hosts: HashSet<IpAddr>,
 }
 

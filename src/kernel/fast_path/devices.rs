@@ -20,6 +20,7 @@ const QUEUE_LEN: u32 = 4096;
 /// The interface indexes of a pod's host end and TAP.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Wiring {
+    /// The host end of the veth pair.
     pub veth: u32,
     pub(super) tap: u32,
 }

@@ -594,14 +594,17 @@ impl FastPath {
         Ok(lost.saturating_sub(std::mem::replace(&mut self.lost, lost)))
     }
 
+    /// Adds the kernel's counters to those of the switch.
     pub fn add_totals(&self, totals: &mut Totals) -> Result<()> {
         self.maps.add_totals(totals)
     }
 
+    /// Adds the kernel's counters of one port to those of the switch.
     pub fn add_port_totals(&self, port: PortIx, totals: &mut PortTotals) -> Result<()> {
         self.maps.add_port_totals(port, totals)
     }
 
+    /// Fills in the parts of `status` that only an active fast path has.
     pub fn describe(&self, status: &mut FastPathStatus) -> Result<()> {
         status.active = true;
         status.pods =

@@ -14,6 +14,7 @@ use super::nft::family;
 /// An address on a bridge, and what replaces it on one of Weft's interfaces.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct BridgeSource {
+    /// The address on the bridge.
     pub address: IpAddr,
     interface: u32,
     pod_address: IpAddr,

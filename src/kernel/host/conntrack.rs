@@ -50,6 +50,7 @@ pub struct Stale {
     pub udp_ports: BTreeSet<(IpAddr, u16)>,
     /// The addresses of a new pod. Their removal cannot wait, or it would hit that pod's connections.
     pub assigned: BTreeSet<IpAddr>,
+    /// The entries that a change of egress addresses has made stale.
     pub egress: StaleEgress,
     /// The node's sockets. Matches entries that NAT leads to their ports at another address, and those in
     /// which it has given one of them to another machine or replaced it.
@@ -84,6 +85,7 @@ impl StaleEgress {
 pub struct Cleaner(Option<mpsc::SyncSender<Stale>>);
 
 impl Cleaner {
+    /// Queues the removal of the `stale` entries.
     pub fn remove(&mut self, stale: Stale) {
         if stale.is_empty() && (stale.assigned.is_empty() || self.0.is_none()) {
             return;
@@ -146,7 +148,9 @@ fn warn(error: &io::Error) {
 /// An address that NAT no longer leads to a pod.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Moved {
+    /// The address.
     pub address: IpAddr,
+    /// The pod to which it led.
     pub former_pod: IpAddr,
 }
 

@@ -24,10 +24,15 @@ use super::{
 /// depend on the host itself.
 #[derive(Debug, Default)]
 pub struct DesiredHost {
+    /// The host's interface to the switch.
     pub interface: Option<Interface>,
+    /// The kernel settings.
     pub sysctls: Option<Sysctls>,
+    /// Weft's nftables table.
     pub table: Option<Table>,
+    /// The filter for neighbor discovery.
     pub neighbor_guard: Option<NeighborGuard>,
+    /// The rules in other programs' firewalls that accept Weft's traffic.
     pub accept_rules: Option<AcceptRules>,
     /// The Service ports and addresses to steer to the switch. Updated incrementally.
     pub steering: Option<SteeringRules>,

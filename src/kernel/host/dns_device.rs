@@ -13,6 +13,7 @@ use vswitch::port::{PortIx, Source};
 
 use super::HostError;
 
+/// The device's name.
 pub const NAME: &str = "weftD";
 
 /// No packet passes the device, but IPv6 needs this much.

@@ -14,6 +14,7 @@ const PATH: &str = "/etc/docker/daemon.json";
 /// The option of a bridge with the default address of its ports.
 const BINDING: &str = "com.docker.network.bridge.host_binding_ipv4";
 
+/// The settings of the Docker daemon that concern published ports.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct DockerConfig {
     /// The address to which the published ports of new bridges are limited.

@@ -2,6 +2,7 @@
 
 use std::time::{Duration, Instant};
 
+/// A counter's recent increase.
 #[derive(Debug, Default)]
 pub struct RecentCount {
     /// The counter's last reading. It may start again from zero.

@@ -44,8 +44,11 @@ pub enum Part {
     Routes,
     /// Routes and rules of other programs. Reported, never changed.
     Conflicts,
+    /// The kernel settings.
     Sysctls,
+    /// Weft's nftables table.
     Table,
+    /// The rules in other programs' firewalls that accept Weft's traffic.
     AcceptRules,
     /// Rules of other programs that drop Weft's traffic. Reported, never changed.
     Firewall,
@@ -127,6 +130,7 @@ pub struct Reconciler {
     accept_error: Option<String>,
     /// The `accept_error` that the firewall's problem was last written with.
     reported_accept_error: Option<String>,
+    /// What is known about the operator's own firewall rules.
     pub user_rules: UserRules,
     bridges: Bridges,
     firewall: FirewallDrops,

@@ -174,7 +174,6 @@ impl Prober {
                 }
             },
             Test::Policy => return self.probe_policy(to, denial),
-            _ => return (Outcome::Skipped, "this node lacks the test".to_owned()),
         };
         match result {
             Ok(detail) => (Outcome::Passed, detail),

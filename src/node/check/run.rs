@@ -224,6 +224,5 @@ fn fix(test: Test, from: &NodeStatus, to: &NodeStatus) -> String {
         Test::Policy => format!(
             "Policies are not enforced on {other}. Restart weftd there, and report the fault with the archive of `weft report`"
         ),
-        _ => format!("Run `weft status` on {node}"),
     }
 }

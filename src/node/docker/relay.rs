@@ -42,11 +42,14 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 /// The files by which Docker finds a driver.
 #[derive(Debug)]
 pub struct Plugin {
+    /// The file through which Docker discovers the plugin.
     pub spec: PathBuf,
+    /// The socket on which the plugin listens.
     pub socket: PathBuf,
 }
 
 impl Plugin {
+    /// Returns the standard paths for the plugin `name`.
     pub fn named(name: &str) -> Self {
         Self {
             spec: format!("{SPECS}/{name}.spec").into(),

@@ -26,9 +26,13 @@ const SELECTED_MAX: usize = 256;
 /// The node that a [`Compiler`] compiles for.
 #[derive(Debug, Clone, Copy)]
 pub struct Target<'a> {
+    /// The node's configuration.
     pub config: &'a Settings,
+    /// The node's name.
     pub name: &'a str,
+    /// The cluster's objects.
     pub state: &'a ClusterState,
+    /// The node's underlay address, once it is known.
     pub underlay: Option<IpAddr>,
     /// The addresses of the host's interfaces.
     pub addresses: &'a BTreeSet<IpAddr>,
@@ -37,6 +41,7 @@ pub struct Target<'a> {
 /// Follows the cluster's objects, and recompiles only what their changes affect.
 #[derive(Debug)]
 pub struct Compiler {
+    /// The source of the switch's Service table.
     pub service_tables: ServiceTables,
     /// The active Service table.
     pub services: Arc<ServiceTable>,
@@ -238,6 +243,7 @@ impl Compiler {
         ))
     }
 
+    /// Returns the source of the switch's policy table.
     pub fn policy_tables(&self) -> &PolicyTables {
         &self.policy_tables
     }

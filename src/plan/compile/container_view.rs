@@ -28,8 +28,11 @@ use crate::inputs::membership::{self, IPV4_ONLY};
 /// One interface of a container.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct InterfaceView {
+    /// The MAC address by which the interface is found.
     pub mac: [u8; 6],
+    /// Its pod addresses.
     pub addresses: Vec<IpAddr>,
+    /// Its gateways.
     pub gateways: Vec<IpAddr>,
     /// The host's addresses that stand behind the gateway of a declared subnet.
     pub host: Vec<IpAddr>,
@@ -37,6 +40,7 @@ pub struct InterfaceView {
     pub node_ports: Option<NodePorts>,
     /// The members of its network, unless it is the first interface, which reaches all other pods.
     pub peers: BTreeSet<IpAddr>,
+    /// The declared subnets of its network.
     pub subnets: Vec<IpNetwork>,
     /// The real address behind each fixed one in the network, including its own.
     pub fixed: BTreeMap<IpAddr, IpAddr>,
@@ -54,20 +58,27 @@ pub struct InterfaceView {
     pub ipv6_only_within: Option<Vec<IpNetwork>>,
 }
 
+/// The place of a host's NodePorts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct NodePorts {
+    /// The address that serves them.
     pub address: IpAddr,
+    /// Their numbers.
     pub range: PortRange,
 }
 
 /// What a node knows besides its own containers.
 #[derive(Debug)]
 pub struct Surroundings<'a> {
+    /// The cluster's objects and pods.
     pub state: &'a ClusterState,
     /// The members that the state lacks until the containers know them.
     pub arriving: &'a [PodFact],
+    /// The node's gateway addresses.
     pub gateways: &'a [IpAddr],
+    /// The node's underlay address, once it is known.
     pub underlay: Option<IpAddr>,
+    /// The range of NodePorts.
     pub node_ports: PortRange,
     /// The ranges of pods and Services.
     pub ranges: &'a [IpNetwork],
@@ -76,7 +87,9 @@ pub struct Surroundings<'a> {
 /// A member's address in its network's subnet, and the pod address behind it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct MemberAddress {
+    /// The address in the subnet.
     pub fixed: IpAddr,
+    /// The pod address.
     pub real: IpAddr,
 }
 

@@ -15,6 +15,7 @@ const HOSTNAME: &str = "kubernetes.io/hostname";
 /// An interface that this node has attached.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Attached {
+    /// Its addresses.
     pub addresses: Vec<IpAddr>,
     /// The namespace of its pod, if the runtime has named one.
     pub namespace: Option<String>,

@@ -28,6 +28,7 @@ pub struct Exposure {
     entries: BTreeMap<(String, Family), Vec<Exposed>>,
     /// Frontends that may have changed since the last [`Exposure::take_changed`].
     changed: BTreeSet<Exposed>,
+    /// The destinations of the exposed frontends.
     pub destinations: Destinations,
 }
 

@@ -107,7 +107,9 @@ pub type Reserved = (Protocol, u16, &'static str);
 /// The owners whose wildcard ports are also served on further addresses.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Everywhere {
+    /// The owners' IDs.
     pub owners: BTreeSet<String>,
+    /// The further addresses.
     pub addresses: Vec<IpAddr>,
 }
 

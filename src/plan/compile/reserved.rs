@@ -38,6 +38,7 @@ pub fn purpose(own: &[Reserved], protocol: Protocol, port: u16) -> Option<&'stat
 pub struct Dependencies {
     /// The underlay address of every known node, with its VXLAN and gossip ports.
     pub nodes: BTreeMap<IpAddr, [u16; 2]>,
+    /// The Kubernetes API servers.
     pub api_servers: BTreeSet<SocketAddr>,
 }
 

@@ -95,6 +95,7 @@ impl ServiceTables {
         self
     }
 
+    /// Returns the remote endpoints that the daemon depends on.
     pub fn dependencies(&self) -> &Dependencies {
         &self.dependencies
     }

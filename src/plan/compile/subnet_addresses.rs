@@ -50,9 +50,13 @@ impl Share {
 /// The containers of this node and of all others.
 #[derive(Debug, Clone, Copy)]
 pub struct Members<'a> {
+    /// This node's attachments.
     pub ipam: &'a Ipam,
+    /// The pods of all nodes.
     pub state: &'a ClusterState,
+    /// This node's part of each subnet.
     pub share: Share,
+    /// The addresses that have been chosen before.
     pub choices: &'a Choices,
 }
 

@@ -16,6 +16,7 @@ use super::pod_parts;
 /// Whose Pod object has an attached pod's name.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Owner {
+    /// The attached pod's own.
     ThePod,
     /// Its predecessor or its successor.
     Namesake,
@@ -31,11 +32,15 @@ pub type OwnerOf<'a> = dyn Fn(&str, &str, &str) -> Owner + 'a;
 /// A local pod that has a UID.
 #[derive(Debug, Clone)]
 pub struct NamedPod {
+    /// Its namespace and name.
     pub id: ObjectName,
+    /// The UID that the runtime has passed.
     pub uid: String,
     /// Whether the kubelet runs it from a file, with or without an object.
     pub is_static: bool,
+    /// Its addresses.
     pub addresses: Vec<IpAddr>,
+    /// Whose Pod object has its name.
     pub owner: Owner,
 }
 

@@ -9,6 +9,7 @@ use super::{Explained, Verdict};
 /// The link that a packet crosses.
 #[derive(Debug, Clone)]
 pub struct Crossing {
+    /// The name of the linked cluster.
     pub cluster: String,
     /// The node that carries it. `None` while it is down.
     pub gateway: Option<String>,
@@ -19,7 +20,9 @@ pub struct Crossing {
 /// What the other cluster says about the connection.
 #[derive(Debug, Clone)]
 pub struct Answer {
+    /// Whether its policies allow the connection.
     pub is_allowed: bool,
+    /// The explanation of that verdict.
     pub reason: String,
 }
 

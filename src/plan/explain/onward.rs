@@ -25,7 +25,9 @@ pub struct Arrival {
 /// The node to ask, and the question.
 #[derive(Debug, Clone)]
 pub struct Onward {
+    /// The node's name.
     pub node: Arc<str>,
+    /// The packet as it arrives there.
     pub arrival: Arrival,
 }
 

@@ -31,13 +31,19 @@ pub(super) const MTU: u16 = 1500;
 /// The inputs that all nodes of a cluster have in common.
 #[derive(Debug, Clone)]
 pub struct Shared {
+    /// The configuration of the node that asks.
     pub config: Arc<Settings>,
+    /// The members and their subnets.
     pub gossip: Arc<SubnetMap>,
     /// The attributes of all nodes, including the one that asks.
     pub attributes: BTreeMap<NodeId, Attributes>,
+    /// The nodes that run flannel.
     pub flannel: Vec<Endpoint>,
+    /// The links to other clusters.
     pub links: BTreeMap<LinkId, Link>,
+    /// The ranges of the links that have been removed.
     pub removed_links: Vec<IpNetwork>,
+    /// The time of the question.
     pub now: Instant,
 }
 

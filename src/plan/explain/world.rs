@@ -30,6 +30,7 @@ pub struct Topology {
     nodes: BTreeMap<Arc<str>, TopologyNode>,
     /// Pod and endpoint addresses whose node is unknown.
     unplaced: BTreeSet<IpAddr>,
+    /// The lookups on which policies with domain names depend.
     pub domains: Names,
     /// What the daemon knows. `None` offline.
     pub live: Option<Live>,
@@ -63,6 +64,7 @@ impl Known<'_> {
 /// The state of the daemon that answers a query.
 #[derive(Debug, Clone)]
 pub struct Live {
+    /// The inputs for the plans of other nodes.
     pub shared: Shared,
     /// Its own plan.
     pub plan: Arc<Plan>,
@@ -71,6 +73,7 @@ pub struct Live {
 /// What the cluster's DNS returns for a name.
 #[derive(Debug, Clone, Default)]
 pub struct Resolved {
+    /// The addresses in the response.
     pub addresses: Vec<IpAddr>,
     /// Whether no upstream resolver contributed.
     pub is_local: bool,

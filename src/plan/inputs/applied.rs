@@ -21,12 +21,15 @@ const ERRORS_MAX: usize = 20;
 /// A valid object of a request.
 #[derive(Debug)]
 pub struct Submitted {
+    /// The object's identity.
     pub id: ObjectId,
     /// `None` for a kind that Weft does not use.
     pub object: Option<Value>,
+    /// The fields that have no effect, and other consequences.
     pub warnings: Vec<String>,
 }
 
+/// Whether objects of `kind` live in a namespace. Unknown kinds do.
 pub fn is_namespaced(kind: &str) -> bool {
     let known = ObjectKind::ALL.into_iter().find(|known| known.as_str() == kind);
     known.map_or(!matches!(kind, "IngressClass" | "GatewayClass"), ObjectKind::is_namespaced)

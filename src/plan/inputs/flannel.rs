@@ -16,9 +16,13 @@ const PREFIX: &str = "flannel.alpha.coreos.com";
 /// A VXLAN endpoint that does not run Weft.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Endpoint {
+    /// The name of the node or the static peer.
     pub name: String,
+    /// Its VXLAN socket.
     pub address: SocketAddr,
+    /// The MAC address of its VXLAN device.
     pub mac: Mac,
+    /// The subnets behind it.
     pub subnets: Vec<IpNetwork>,
     /// Present if a Weft daemon has written the annotations.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -35,6 +39,7 @@ pub struct Endpoint {
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Mark {
+    /// Whether the node encrypts its tunnel.
     pub encrypts: bool,
     /// Whether `public-ip` is still flannel's choice, and does not follow the Node's address.
     pub keeps_address: bool,

@@ -26,6 +26,7 @@ use overlay::alias::is_private;
 /// The network that `weft containers setup` creates by default.
 pub const DEFAULT_NETWORK: &str = "weft";
 
+/// The label that all containers with the same isolation share.
 pub const ISOLATION: &str = "weft.io/isolation";
 /// How the names of the policies that isolate networks begin. No declared object can have such a name.
 pub(crate) const ISOLATION_PREFIX: &str = "networks:";

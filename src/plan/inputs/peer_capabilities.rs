@@ -14,6 +14,7 @@ const REMOVED: &str = ".removed";
 const FAST: &str = "+ebpf";
 const DIRECT: &str = ".direct";
 
+/// What a peer's `software` says about it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct PeerCapabilities {
     /// Static peers and flannel nodes do not.
@@ -26,8 +27,11 @@ pub struct PeerCapabilities {
     pub encrypts_public: bool,
     /// Releases up to 0.1.3 do not encrypt to a node that has only the latter.
     pub knows_automatic_encryption: bool,
+    /// Whether it refuses plaintext tunnels.
     pub requires_encryption: bool,
+    /// Whether its fast path is active.
     pub has_fast_path: bool,
+    /// Whether it routes pod traffic without encapsulation.
     pub routes_directly: bool,
     /// The programs of 0.1.1 answer only unencapsulated UDP probes.
     pub answers_all_probes: bool,
@@ -52,10 +56,12 @@ pub struct PeerCapabilities {
 }
 
 impl PeerCapabilities {
+    /// Returns the capabilities that `peer` advertises.
     pub fn of(peer: &Member) -> Self {
         Self::parse(&peer.software)
     }
 
+    /// Reads the suffixes of a `software` string.
     pub fn parse(software: &str) -> Self {
         let (release, suffix) = software.split_at(software.find('+').unwrap_or(software.len()));
         let (is_first, is_second) = (release == "weft/0.1.0", release == "weft/0.1.1");

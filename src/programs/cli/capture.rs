@@ -106,7 +106,6 @@ pub(super) fn run(arguments: &CaptureArgs, out: &mut impl Write) -> Result<()> {
                 }
                 count += 1;
             }
-            _ => bail!("the daemon sent an unknown kind of line"),
         }
         let is_late = arguments
             .duration

@@ -113,7 +113,6 @@ fn title(test: Test) -> &'static str {
         Test::NodePort => "NodePort",
         Test::Egress => "egress",
         Test::Policy => "policy",
-        _ => "other",
     }
 }
 

@@ -117,7 +117,6 @@ fn show(device: &str, added: &AddedPort, out: &mut impl Write) -> io::Result<()>
         AddedPort::Member(segment) => {
             return writeln!(out, "attached {device} to the segment {}", segment.name);
         }
-        _ => return writeln!(out, "attached {device}"),
     };
     writeln!(out, "attached {device}. Use DHCP in the guest, or configure:")?;
     writeln!(out, "  mac      {}", port.mac)?;

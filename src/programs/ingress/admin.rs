@@ -22,6 +22,7 @@ use proxy::report::Report;
 use proxy::server::stats::{DURATION_BOUNDS_MS, FAILURES, Stats};
 use share::tasks::run_blocking;
 
+/// The default path of the proxy's admin socket.
 pub const DEFAULT_SOCKET: &str = "/run/weft-ingress/admin.sock";
 
 pub(super) fn admin_router(live: Arc<Live>) -> Router {
@@ -40,6 +41,7 @@ pub fn list(socket: &Path) -> Result<Report> {
     call(socket, async |client| client.get("/v1/ingress").await)
 }
 
+/// Asks the proxy at `socket` how it would handle a request.
 pub fn explain(socket: &Path, query: &UrlQuery) -> Result<Explanation> {
     let answer: Result<_, String> =
         call(socket, async |client| client.post("/v1/ingress/explain", query).await)?;

@@ -241,6 +241,7 @@ fn seeds(
     seeds
 }
 
+/// Returns the path of a node's `weft.toml` in the directory `lab`.
 pub fn config_file(lab: &Path, node: &str) -> PathBuf {
     dir(lab, node).join("weft.toml")
 }

@@ -86,6 +86,7 @@ struct Attempts {
 }
 
 impl Speaker {
+    /// Returns the status of each session, sorted by router.
     pub fn sessions(&self) -> Vec<BgpSession> {
         let all = self.sessions.borrow();
         let mut sessions = Vec::from_iter(all.values().map(|health| health.status(Instant::now())));
@@ -93,6 +94,7 @@ impl Speaker {
         sessions
     }
 
+    /// Describes the problems of the sessions.
     pub fn problems(&self) -> Vec<String> {
         let (sessions, routes) = (self.sessions.borrow(), self.routes.borrow());
         let Some(routes) = &*routes else { return Vec::new() };

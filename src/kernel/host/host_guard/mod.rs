@@ -104,6 +104,7 @@ impl HostGuard {
         }
     }
 
+    /// Whether it guards nothing.
     pub fn is_empty(&self) -> bool {
         *self == Self::default()
     }

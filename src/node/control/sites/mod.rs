@@ -71,7 +71,7 @@ impl Sites<'_> {
                 Some(PeerPath::Local(endpoint)) => SitePath::Local { endpoint: *endpoint },
                 Some(PeerPath::Direct(endpoint)) => SitePath::Direct { endpoint: *endpoint },
                 Some(PeerPath::Relayed(relay)) => SitePath::Relayed { relay: self.name_of(*relay) },
-                Some(PeerPath::Missing(_) | _) | None => SitePath::None,
+                Some(PeerPath::Missing(_)) | None => SitePath::None,
             };
             (peer.id.to_string(), path)
         };

@@ -13,6 +13,7 @@ use crate::inputs::membership::{gateway_of, subnets_of};
 /// A network with a subnet and a container on this host, which is then its gateway.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct HostView {
+    /// The network's subnet.
     pub subnet: IpNetwork,
     /// The address that stands for the host there.
     pub gateway: Option<IpAddr>,

@@ -41,6 +41,7 @@ pub struct RouteArgs {
 }
 
 impl RouteArgs {
+    /// Whether any of these flags is set.
     pub fn is_given(&self) -> bool {
         self.allow_snippets
             || !self.ignore_foreign.is_empty()
