@@ -7,7 +7,7 @@ use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use anyhow::{Context as _, Result, bail, ensure};
+use anyhow::{Context as _, Result, ensure};
 use api::observe::{CaptureLine, CaptureQuery, SNAP_LEN_MAX, SNAP_LEN_MIN};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
