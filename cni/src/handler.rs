@@ -277,14 +277,6 @@ pub fn promised_ranges(check: &Check) -> Vec<IpNetwork> {
     routes.map(|route| route.dst).collect()
 }
 
-/// Returns this interface's MTU in `prevResult`, as set by ADD or a later plugin.
-pub fn promised_mtu(check: &Check) -> Option<u32> {
-    let ours = |interface: &&Interface| {
-        interface.name == check.attach.ifname && !interface.sandbox.is_empty()
-    };
-    check.promised.interfaces.iter().find(ours)?.mtu
-}
-
 fn attach(request: &CniRequest, conf: NetConf) -> Result<Attach, CniError> {
     let environment = &request.environment;
     let arguments = Arguments::read(environment)?;

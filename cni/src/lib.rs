@@ -22,5 +22,3 @@ pub mod plugin;
 pub mod result;
 pub mod rpc;
 pub mod runtime_config;
-
-pub use self::runtime_config as wish;

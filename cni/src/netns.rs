@@ -247,16 +247,6 @@ pub fn is_netns(path: &Path) -> bool {
     Netns::open(path).is_ok()
 }
 
-/// Makes all mounts private, so that later pins do not propagate to other mount namespaces.
-///
-/// # Errors
-/// When mounting is not permitted.
-pub fn make_mounts_private() -> io::Result<()> {
-    use rustix::mount::MountPropagationFlags as Propagation;
-    rustix::mount::mount_change("/", Propagation::PRIVATE | Propagation::REC)?;
-    Ok(())
-}
-
 /// Mounts an empty in-memory directory at `path`, such as a private `/run/netns`.
 ///
 /// # Errors

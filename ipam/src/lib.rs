@@ -71,10 +71,6 @@ use crate::state::{Lease, State};
 use crate::store::Store;
 pub use crate::store::StoreError;
 
-pub use self::AddressRequest as Wish;
-
-pub use self::Quarantined as Resting;
-
 /// Maximum number of allocations per node, far above the practical number of interfaces. Bounds
 /// file size and memory. At the limit, [`Ipam::allocate`] fails with [`Error::TooMany`].
 pub const ALLOCATIONS_MAX: usize = 16_384;

@@ -9,8 +9,6 @@ use crate::Error;
 use crate::pool::Pool;
 use crate::record::{Allocation, Attachment, Mac, Pod};
 
-pub use self::{AddressRequest as Wish, Quarantined as Resting};
-
 /// The allocation policy.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Policy {

@@ -36,8 +36,6 @@ use crate::path::responder::{ReplyQueue, Responder};
 use crate::udp::Sent;
 use crate::vxlan::{self, HEADER_LEN, Vni, marks};
 
-pub use self::RejectedDatagram as Offence;
-
 /// Capacity of the queue of rejected datagrams. Any beyond it are still counted as drops.
 pub const OFFENCES_MAX: usize = 256;
 

@@ -25,7 +25,7 @@ pub const BYTES_MAX: usize = 64 << 20;
 /// Number of writers that an entry remembers.
 const HISTORY_MAX: usize = 16;
 const COUNTER_MAX: u64 = 1 << 48;
-/// A smaller counter is a number of writes, as in release 0.1.1, and tells nothing about the time.
+/// A smaller counter is a number of writes, as release 0.1.1 has stored it, and tells nothing about the time.
 const TIMESTAMP_MIN: u64 = 1 << 40;
 
 /// The name of an entry.

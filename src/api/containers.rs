@@ -28,7 +28,7 @@ pub struct Container {
     pub name: String,
     /// Until these are known, the container has no connectivity.
     pub labels: Option<BTreeMap<String, String>>,
-    /// The plugin of release 0.1.1 sends neither its network nor its interface there.
+    /// Its network, if the sender knows it.
     pub membership: Option<Membership>,
     pub interface: Option<String>,
 }

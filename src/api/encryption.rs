@@ -6,7 +6,7 @@ use conf::EncryptionMode;
 use serde::{Deserialize, Serialize};
 use typed_builder::TypedBuilder;
 
-/// The route of [`EncryptionStatus`]. Release 0.1.0 does not have it.
+/// The route of [`EncryptionStatus`].
 pub const PATH: &str = "/v1/encryption";
 
 /// A node's links and the datagrams that encryption has dropped.

@@ -4,7 +4,7 @@ use conf::FastPathMode;
 use serde::{Deserialize, Serialize};
 use typed_builder::TypedBuilder;
 
-/// The route of [`FastPathStatus`]. Release 0.1.0 does not have it.
+/// The route of [`FastPathStatus`].
 pub const PATH: &str = "/v1/fast-path";
 
 /// Whether and how much the kernel forwards.

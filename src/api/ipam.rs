@@ -5,8 +5,6 @@ use std::net::IpAddr;
 use ipnetwork::IpNetwork;
 use serde::{Deserialize, Serialize};
 
-pub use self::QuarantinedAddress as RestingAddress;
-
 /// A node's address pools and allocations.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct IpamReport {

@@ -38,8 +38,7 @@
 //! - `/v1/containers/identify` takes a `containers::Container`, which supplies a container's labels.
 //! - `/Plugin.Activate`, `/NetworkDriver.*` and `/IpamDriver.*` are Docker's network and IPAM driver
 //!   protocols.
-//! - `/v1/hand-over` puts the daemon into standby. It removes the fast path, unless the query has
-//!   `keep_fast_path=true`.
+//! - `/v1/hand-over` puts the daemon into standby.
 
 pub mod applied;
 pub mod bgp;
@@ -75,7 +74,6 @@ use serde::{Deserialize, Serialize};
 use vswitch::counters::PortTotals;
 use vswitch::mac::Mac;
 
-pub use self::RejectedSender as Offender;
 use self::capability::{Capability, CapabilityName, CapabilityScope};
 
 /// The route that asks a daemon to hand the node over to its successor.
@@ -177,10 +175,6 @@ impl LeasePhase {
     /// unconfirmed or another node has this node's identity.
     pub fn may_reach_peers(self) -> bool {
         !matches!(self, Self::Returning | Self::Suspended)
-    }
-
-    pub fn is_at_home(self) -> bool {
-        self.may_reach_peers()
     }
 
     /// Returns the name used in JSON.
@@ -301,7 +295,7 @@ pub struct NodeStatus {
     pub version: u64,
     /// Seconds in this state, as seen by the queried node.
     pub since_s: u64,
-    /// Name and version of its daemon, such as `weft/0.1.0`; empty if it does not run Weft.
+    /// Name and version of its daemon, such as `weft/0.1.3`; empty if it does not run Weft.
     pub software: String,
     /// IDs of the keys it accepts, active key first; empty if its gossip is plaintext.
     pub keys: Vec<KeyId>,

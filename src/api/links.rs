@@ -10,7 +10,7 @@ use ipnetwork::IpNetwork;
 use serde::{Deserialize, Serialize};
 use typed_builder::TypedBuilder;
 
-/// The routes. Releases before 0.1.2 do not have them.
+/// The routes.
 pub const PATH: &str = "/v1/links";
 pub const SERVICES_PATH: &str = "/v1/links/services";
 pub const OBJECTS_PATH: &str = "/v1/links/objects";

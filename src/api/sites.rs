@@ -7,7 +7,7 @@ use std::net::{IpAddr, SocketAddr};
 use serde::{Deserialize, Serialize};
 use typed_builder::TypedBuilder;
 
-/// The route of [`SitesStatus`]. Releases before 0.1.2 do not have it.
+/// The route of [`SitesStatus`].
 pub const PATH: &str = "/v1/sites";
 
 /// A node's place among the sites of its cluster.

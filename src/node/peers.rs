@@ -188,9 +188,6 @@ impl Peers {
             return Ok(respond(self.control.clone(), Some(request)).await);
         }
         check_present(node)?;
-        if !PeerCapabilities::parse(&node.software).answers_calls {
-            return Err(format!("it runs {}, and needs release 0.1.2 or later", node.software));
-        }
         let id = node.node_id.parse().map_err(|_| "its ID is invalid")?;
 
         // Only gossip can tell a slow node from one that has failed.

@@ -193,7 +193,7 @@ mod tests {
         let settings = "lease.reserved = ['10.244.8.0/23']\n\
                         peers.vxlan = ['10.244.8.0/24 via 192.0.2.2 mac 02:00:00:00:00:08', \
                         '10.244.9.0/24 via 192.0.2.9 mac 02:00:00:00:00:09']";
-        let mut node = Node::new(settings).with_peer(2, "weft/0.1.1");
+        let mut node = Node::new(settings).with_peer(2, "weft/0.1.3");
         let plan = node.plan();
 
         let names = BTreeSet::from_iter(plan.nodes.map.members.values().map(|node| &*node.name));

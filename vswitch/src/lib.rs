@@ -37,8 +37,3 @@ mod sync;
 pub mod tables;
 pub mod verdict;
 pub mod wire;
-
-// Paths of release 0.1.0.
-pub use device::{shape, tap, veth};
-pub use pipeline::{connections, dhcp, explain, fragment, icmp_error, nat, neighbor, switch};
-pub use runtime::{engine, load, queue, slice, spin, worker};

@@ -190,12 +190,7 @@ pub struct SingleRoutes {
 }
 
 impl SingleRoutes {
-    /// Returns whether `routes` sends exactly `addresses` to the interface `index`.
-    pub fn are_installed(&self, addresses: &[IpAddr], index: u32, routes: &[Route]) -> bool {
-        self.are_installed_as(Precedence::First, addresses, index, routes)
-    }
-
-    /// Like [`SingleRoutes::are_installed`], for routes of this precedence.
+    /// Returns whether `routes` sends exactly `addresses` to the interface `index`, with this precedence.
     pub fn are_installed_as(
         &self,
         precedence: Precedence,

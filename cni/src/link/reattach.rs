@@ -154,15 +154,6 @@ impl ExistingInterface {
         self.assignment.as_ref().is_some_and(|old| old.gateways != wanted.gateways)
     }
 
-    /// Clears the neighbour entries of the gateways, which may have failed while no daemon ran.
-    ///
-    /// # Errors
-    /// Fails if the kernel rejects a request.
-    pub fn forget_gateways(&mut self, wanted: &PodInterface) -> Result<(), LinkError> {
-        let index = self.link.index;
-        wanted.gateways.iter().try_for_each(|gateway| self.netlink.forget_neighbor(index, *gateway))
-    }
-
     /// Gives the gateways permanent neighbour entries with `mac`, so that the pod can send while no
     /// daemon answers ARP and neighbor discovery.
     ///
@@ -256,29 +247,6 @@ impl ExistingInterface {
         routes.into_iter().try_for_each(|route| self.netlink.set_route(&Route { metric, ..route }))
     }
 
-    /// Routes `ranges` through the interface, in a namespace whose main table belongs to Docker. Docker
-    /// refuses to add an interface whose address lies in a route of that table, so this uses rules.
-    ///
-    /// If the interface `is_fallback`, it also gets a default route of last resort, and all packets from
-    /// its addresses. Otherwise those follow the container's own routes, such as a VPN's.
-    ///
-    /// # Errors
-    /// Fails if the kernel rejects a request.
-    pub fn route_beside(
-        &mut self,
-        wanted: &PodInterface,
-        ranges: &[IpNetwork],
-        is_fallback: bool,
-    ) -> Result<(), LinkError> {
-        self.route_by_rules(wanted, ranges, is_fallback)?;
-        if is_fallback {
-            for gateway in self.usable(&wanted.gateways)? {
-                self.add_fallback_route(gateway)?;
-            }
-        }
-        Ok(())
-    }
-
     /// Returns the `gateways` of the families that the interface has. A container may have IPv6 disabled.
     pub(super) fn usable(&mut self, gateways: &[IpAddr]) -> Result<Vec<IpAddr>, LinkError> {
         let present = self.addresses()?;
@@ -287,8 +255,11 @@ impl ExistingInterface {
         Ok(gateways.iter().copied().filter(is_usable).collect())
     }
 
-    /// Like [`ExistingInterface::route_beside`], but never adds a default route to the main table. If the
-    /// interface `keeps_replies`, it gets all packets from its addresses.
+    /// Routes `ranges` through the interface, in a namespace whose main table belongs to Docker. Docker
+    /// refuses to add an interface whose address lies in a route of that table, so this uses rules.
+    ///
+    /// If the interface `keeps_replies`, it also gets all packets from its addresses. Otherwise those
+    /// follow the container's own routes, such as a VPN's.
     ///
     /// # Errors
     /// Fails if the kernel rejects a request.
@@ -376,7 +347,7 @@ impl ExistingInterface {
         wanted.into_iter().try_for_each(|matched| netlink.set_rule(&Rule { matched, table }))
     }
 
-    /// Selects the table of [`ExistingInterface::route_beside`] for all packets from `address`.
+    /// Selects the table of [`ExistingInterface::route_by_rules`] for all packets from `address`.
     ///
     /// # Errors
     /// Fails if the kernel rejects a request.

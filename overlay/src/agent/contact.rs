@@ -93,7 +93,7 @@ impl Agent {
         Some(format!(
             "no seed answers ({}), so this node is alone: check that weftd runs there with the \
              same network name and key, that this is its underlay address, and that the UDP port is open. If this node is behind \
-             NAT, both need `mode = \"require\"` under [encryption], release 0.1.2 or later and the \
+             NAT, both need `mode = \"require\"` under [encryption] and the \
              same IP family and `vxlan_port`, which must be open too; with 1:1 NAT, `address` under [advertise] suffices",
             seeds.join(", ")
         ))

@@ -94,7 +94,7 @@ pub(super) enum Message {
         /// Why the changes were sent.
         answers: Answer,
     },
-    /// Everything that is newer than release 0.1.0, which drops this message. Receivers ignore
+    /// Tagged fields that extend the protocol. Receivers ignore
     /// unknown fields.
     Extended { fields: Vec<Field> },
 }

@@ -47,7 +47,7 @@ const RETRY: Duration = Duration::from_millis(200);
 
 /// Whether a node with this software version replicates entries.
 pub fn replicates_entries(software: &str) -> bool {
-    software.starts_with("weft/") && software != "weft/0.1.0"
+    software.starts_with("weft/")
 }
 
 #[derive(Debug, Serialize, Deserialize)]

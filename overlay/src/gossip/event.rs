@@ -199,10 +199,6 @@ impl LeaseState {
         !matches!(self, Self::Returning { .. } | Self::Suspended { .. })
     }
 
-    pub fn is_at_home(&self) -> bool {
-        self.may_reach_peers()
-    }
-
     /// Returns whether this node is suspended because another node has its ID. All local pods are
     /// then disconnected, since the other node's pods may have the same addresses.
     pub fn is_suspended(&self) -> bool {

@@ -96,9 +96,6 @@ use crate::node_id::NodeId;
 use crate::seal::{KeyId, KeyRing, Secrets};
 use crate::subnet::{Conflict, SubnetMap};
 
-pub use self::UnauthenticatedPeer as Stranger;
-
-pub use self::PersistedState as Memory;
 use self::departure::Departure;
 use self::persistence::Persistence;
 
@@ -151,7 +148,7 @@ pub struct LocalNode {
     pub vxlan_port: u16,
     /// MTU of the underlay interface.
     pub underlay_mtu: u16,
-    /// Daemon name and version, such as `weft/0.1.0`; see [`is_software`]. Empty if the node does
+    /// Daemon name and version, such as `weft/0.1.3`; see [`is_software`]. Empty if the node does
     /// not run a Weft daemon, in which case peers do not expect its VTEP to answer path probes.
     pub software: String,
     /// Whether seeds are configured, even if not yet resolved. If so, a node without a lease waits

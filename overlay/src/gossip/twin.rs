@@ -2,8 +2,8 @@
 //!
 //! Each side sends its *seniority*: its uptime when it first heard from the other, or 0 while it is
 //! suspended. Both compare the same two numbers, so exactly one stays active, and a node that was
-//! already running keeps its ID. The lower address wins a tie. It also wins against release 0.1.0,
-//! which sends no seniority.
+//! already running keeps its ID. The lower address wins a tie. It also wins if its seniority
+//! does not arrive.
 
 use std::cmp::Reverse;
 use std::net::SocketAddr;

@@ -31,8 +31,6 @@ use std::time::{Duration, Instant};
 
 use crate::gossip::UNDERLAY_MTU_MIN;
 
-pub use self::PathEvent as Finding;
-
 /// Beat interval on a path with traffic.
 pub const BEAT: Duration = Duration::from_millis(500);
 

@@ -42,7 +42,7 @@ const PEERS_MAX: usize = 2048;
 const TICK: Duration = Duration::from_millis(200);
 const IDLE_TICK: Duration = Duration::from_millis(500);
 
-/// How long gossip alone may try to reach the seeds. Release 0.1.1 would count probes as plaintext.
+/// How long gossip alone may try to reach the seeds.
 const DIAL_DELAY: Duration = Duration::from_secs(1);
 /// Seeds are dialled at every tick at first, and then at these intervals. On Kubernetes, most may be the
 /// private addresses of other sites.

@@ -242,7 +242,7 @@ fn concurrent_workers_use_and_accept_each_counter_once() {
     assert_eq!(accepted.iter().sum::<u32>(), 4 * 500 * 4);
 }
 
-/// Node 2 as an independent implementation, which release 0.1.1 also uses.
+/// Node 2 as an independent implementation.
 struct Gotatun {
     tunnel: Tunn,
     limiter: Arc<RateLimiter>,

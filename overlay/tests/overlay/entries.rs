@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use overlay::entries::{Contribution, Entry, Key, Replica, VALUE_LEN_MAX};
 use overlay::gossip::DATAGRAM_MAX;
+use overlay::gossip::replicates_entries;
 use overlay::gossip::sim::Network;
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
@@ -25,7 +26,7 @@ fn add_with_seeds(network: &mut Network, software: &str, seeds: Vec<SocketAddr>)
     software.clone_into(&mut local.software);
     local.has_seeds = !seeds.is_empty();
     let ix = network.add(local, seeds);
-    if software != "weft/0.1.0" {
+    if replicates_entries(software) {
         network.contribute(ix, &Contribution::default());
     }
     ix
@@ -33,7 +34,7 @@ fn add_with_seeds(network: &mut Network, software: &str, seeds: Vec<SocketAddr>)
 
 fn cluster(seed: u64, nodes: usize) -> Network {
     let mut network = Network::new(seed);
-    (0..nodes).for_each(|_| _ = add(&mut network, "weft/0.1.1"));
+    (0..nodes).for_each(|_| _ = add(&mut network, "weft/9"));
     assert!(
         network
             .run_until(secs(60), |it| it.agrees_on(nodes) && replicas(it).all(|it| it.is_synced)),
@@ -103,7 +104,7 @@ fn writes_on_both_sides_of_a_partition_converge_and_deletions_stay() {
 fn a_new_cluster_is_synced_without_waiting_for_a_retry() {
     for seed in seeds(20) {
         let mut network = Network::new(seed);
-        (0..3).for_each(|_| _ = add(&mut network, "weft/0.1.1"));
+        (0..3).for_each(|_| _ = add(&mut network, "weft/9"));
         assert!(network.run_until(secs(60), |it| it.agrees_on(3)), "seed {seed}");
 
         let is_synced = |network: &Network| replicas(network).all(|replica| replica.is_synced);
@@ -118,7 +119,7 @@ fn new_nodes_count_as_synced_only_with_all_objects() {
         write(&mut network, 0, (0..200).map(|number| (number.to_string(), Some("x".repeat(300)))));
         assert!(network.run_until(secs(5), agree), "seed {seed}");
         network.faults.loss = 0.05;
-        for software in ["weft/0.1.1", "weft/0.1.0", "weft/0.1.1"] {
+        for software in ["weft/9", "other/1", "weft/9"] {
             add(&mut network, software);
         }
         let all_synced = network.run_until(secs(60), |network| {
@@ -138,9 +139,9 @@ fn new_nodes_are_not_synced_while_a_seed_is_silent() {
     for (seed, skipped) in seeds(5).flat_map(|seed| [(seed, 0), (seed, 1)]) {
         let mut network = cluster(seed, 1);
         write(&mut network, 0, [("policy".to_owned(), Some("deny".to_owned()))]);
-        let second = add(&mut network, "weft/0.1.1");
+        let second = add(&mut network, "weft/9");
         let seeds = [network.address(0), network.address(second)][skipped..].to_vec();
-        let third = add_with_seeds(&mut network, "weft/0.1.1", seeds);
+        let third = add_with_seeds(&mut network, "weft/9", seeds);
 
         network.isolate(&[second, third]);
         network.run_for(secs(60));
@@ -158,9 +159,9 @@ fn new_nodes_that_are_each_others_seed_begin_a_cluster() {
     for seed in seeds(5) {
         let mut network = Network::new(seed);
         let second = SocketAddr::from(([198, 18, 0, 2], 7946));
-        let first = add_with_seeds(&mut network, "weft/0.1.1", vec![second]);
+        let first = add_with_seeds(&mut network, "weft/9", vec![second]);
         let seeds = vec![network.address(first)];
-        let ix = add_with_seeds(&mut network, "weft/0.1.1", seeds);
+        let ix = add_with_seeds(&mut network, "weft/9", seeds);
         assert_eq!(network.address(ix), second);
 
         let is_synced = |it: &Network| replicas(it).all(|replica| replica.is_synced);

@@ -7,7 +7,7 @@ use overlay::entries::{self, Entries, Entry, Merge};
 use overlay::node_id::NodeId;
 
 use crate::catalog::{Catalog, Key, SHARDS};
-use crate::link::{Link, LinkId, Removed};
+use crate::link::{LINKS_MAX, Link, LinkId, Removed};
 
 /// No applied object has a key that begins with this.
 const PREFIX: &str = "weft.io/link/";
@@ -136,8 +136,8 @@ impl Table {
         has_room
     }
 
-    /// Deletes the shards of removed links, and all but the latest `removals_kept` removals.
-    pub fn collect_garbage(&mut self, removals_kept: usize, writer: Writer) {
+    /// Deletes the shards of removed links, and all but the latest [`LINKS_MAX`] removals.
+    pub fn collect_garbage(&mut self, writer: Writer) {
         let is_orphan = |entry: &&Arc<Entry>| {
             let Some((id, Some(_shard))) = parse(entry.key()) else { return false };
             let is_deleted =
@@ -145,7 +145,7 @@ impl Table {
             entry.value().is_some() && (is_deleted || self.removed.contains_key(&id))
         };
         let orphans = self.entries.iter().filter(is_orphan).map(|entry| entry.key().clone());
-        let oldest = self.removed().into_iter().skip(removals_kept).map(|(id, _)| key(id, None));
+        let oldest = self.removed().into_iter().skip(LINKS_MAX).map(|(id, _)| key(id, None));
         let deletions =
             Vec::from_iter(orphans.chain(oldest).map(|key| self.next_entry(key, None, writer)));
         self.merge(deletions.iter());
@@ -203,7 +203,6 @@ impl Table {
 mod tests {
     use super::*;
     use crate::fixtures::{WRITER, exported, linked, publish};
-    use crate::link::LINKS_MAX;
 
     #[test]
     fn the_ranges_of_the_last_sixteen_removed_links_stay_for_a_day() {
@@ -212,12 +211,10 @@ mod tests {
             let removed = Removed::of(&link, number.into());
             table.merge([&table.removal_entry(LinkId(number), &removed, WRITER)].into_iter());
         }
-        table.collect_garbage(LINKS_MAX, WRITER);
+        table.collect_garbage(WRITER);
         let (all, ranges) = (table.removed(), Vec::from_iter(link.local_ranges()));
         assert_eq!((all.len(), all[0].0, table.links().len()), (16, LinkId(19), 0));
         assert_eq!([86_418, 86_419].map(|now| all[0].1.ranges(now)), [&ranges[..], &[]]);
-        table.collect_garbage(0, WRITER);
-        assert!(table.records().all(|entry| entry.value().is_none()));
     }
 
     #[test]
@@ -241,7 +238,7 @@ mod tests {
 
         node.merge([&node.link_entry(link.id, None, WRITER)].into_iter());
         node.merge(gateway.entries().iter());
-        node.collect_garbage(LINKS_MAX, WRITER);
+        node.collect_garbage(WRITER);
         assert_eq!(
             (node.take_changes().items, node.links().len(), node.entries().bytes()),
             (items, 0, 0)

@@ -13,8 +13,7 @@ use super::sockets::Sockets;
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub struct Resolver {
     pub name_servers: Vec<SocketAddr>,
-    /// The cluster's domain. A proxy supervisor of release 0.1.1 leaves it out.
-    #[serde(default)]
+    /// The cluster's domain.
     pub domain: Option<String>,
 }
 

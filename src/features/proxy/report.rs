@@ -22,8 +22,7 @@ pub struct Report {
     pub ingresses: Vec<IngressReport>,
     /// By host, in order of precedence.
     pub routes: Vec<RouteReport>,
-    /// The keys of ingress-nginx's ConfigMap. A proxy of release 0.1.1 leaves this out.
-    #[serde(default)]
+    /// The keys of ingress-nginx's ConfigMap.
     pub configmap: Vec<Finding>,
     /// The Gateway API objects, by kind and name.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]

@@ -33,13 +33,6 @@ impl Marks {
         Ok(Self { words: Mapped::new(map, MARK_WORDS)?, sweeps: Mutex::default() })
     }
 
-    /// Adds the marks of a previous daemon.
-    pub(super) fn inherit(&self, previous: &Self) {
-        for (word, old) in self.words.iter().zip(previous.words.iter()) {
-            word.fetch_or(old.load(Ordering::Relaxed), Ordering::Relaxed);
-        }
-    }
-
     /// Marks every connection.
     pub(super) fn set_all(&self) {
         self.words.iter().for_each(|word| word.store(u64::MAX, Ordering::Relaxed));

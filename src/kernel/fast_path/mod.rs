@@ -200,8 +200,9 @@ impl FastPath {
             observer.connections.inherit(flows, Instant::now());
         } else if let Some(id) = predecessor {
             let inherited = Predecessor::open(id).and_then(|previous| {
-                // Routes without marks would forward the replies of Services without NAT.
-                observer.marks.inherit(&previous.marks()?);
+                // Routes without marks would forward the replies of Services without NAT. The previous
+                // marks do not suffice, because the connections in the kernel have none.
+                observer.marks.set_all();
                 routes.inherit(Some(&previous.routes()?), Instant::now())?;
                 inherited_flows = previous.flows()?;
                 Ok(())
@@ -431,9 +432,9 @@ impl FastPath {
     }
 
     fn describe_host(&mut self, tables: &Tables, interface: Option<u32>) -> Result<()> {
-        let KernelRoutes { answering_peers, blocked_peers, .. } = &self.links;
+        let KernelRoutes { fast_peers, blocked_peers, .. } = &self.links;
         let answers = |peer: &&Peer| {
-            answering_peers.contains(&peer.vtep_mac) && !blocked_peers.contains(&peer.vtep_mac)
+            fast_peers.contains(&peer.vtep_mac) && !blocked_peers.contains(&peer.vtep_mac)
         };
         let dns_peers =
             tables.peers().iter().filter(answers).map(|peer| peer.underlay.ip()).collect();
@@ -441,7 +442,7 @@ impl FastPath {
         host.route.port = routes::observation(&self.links, PortIx::HOST);
         host.is_encrypted = self.paths.is_encrypted.into();
         host.requires_encryption = self.requires_encryption.into();
-        if tables.is_incomplete() && answering_peers.is_empty() {
+        if tables.is_incomplete() && fast_peers.is_empty() {
             host.dns_peers = self.maps.host.get(&0, 0)?.dns_peers;
         }
         self.maps.set_host(host)

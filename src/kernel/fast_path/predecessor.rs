@@ -17,7 +17,6 @@ use vswitch::flows::Tuple;
 use super::abi::{Address, FLOWS_MAX, Flow, FlowKey, Route};
 use super::connections::USAGE_WORDS;
 use super::mapped::Mapped;
-use super::marks::Marks;
 
 /// The programs are replaced one device at a time, and both versions open connections meanwhile. They
 /// therefore use the same maps for them.
@@ -96,10 +95,6 @@ impl Predecessor {
 
     pub(super) fn routes(&self) -> Result<LpmTrie<MapData, Address, Route>> {
         Ok(Map::from_map_data(self.map("routes_1")?)?.try_into()?)
-    }
-
-    pub(super) fn marks(&self) -> Result<Marks> {
-        Marks::new(&self.map("marks_1")?)
     }
 
     /// Returns the tuples of both directions of the open flows.

@@ -53,8 +53,8 @@ pub(super) type Findings = BTreeSet<(IpAddr, Finding)>;
 #[derive(Debug, Default)]
 pub(super) struct DirectProber {
     paths: BTreeMap<IpNetwork, Path>,
-    /// The subnets of the last round, each with whether TCP was probed too.
-    probed: Vec<(IpNetwork, bool)>,
+    /// The subnets of the last round.
+    probed: Vec<IpNetwork>,
     next: usize,
     /// For each peer whose packets were rejected, the end and the length of its last suspension.
     distrusted: BTreeMap<Mac, (Instant, Duration)>,
@@ -75,11 +75,11 @@ impl DirectProber {
         findings: &Findings,
         now: Instant,
     ) -> Vec<Vec<u8>> {
-        for (subnet, has_tcp) in self.probed.drain(..) {
+        for subnet in self.probed.drain(..) {
             let found = |finding| findings.contains(&(subnet.network(), finding));
             let path = self.paths.entry(subnet).or_default();
             let passes_tcp = found(Finding::DirectTcp) && found(Finding::DirectStray);
-            if found(Finding::DirectUdp) && (!has_tcp || passes_tcp) {
+            if found(Finding::DirectUdp) && passes_tcp {
                 *path = Path { is_up: true, misses: 0 };
             } else if found(Finding::Unsendable) && !path.is_up {
                 // The peer is behind a router, which is no fault.
@@ -98,18 +98,13 @@ impl DirectProber {
             self.distrust(peer.vtep_mac, now);
         }
         let distrusted = self.distrusted(now);
-        let subnets =
-            peers().filter(|peer| !distrusted.contains(&peer.vtep_mac)).flat_map(|peer| {
-                let has_tcp = links.answering_peers.contains(&peer.vtep_mac);
-                peer.leases.iter().map(move |subnet| (*subnet, has_tcp))
-            });
-        let subnets: BTreeMap<_, _> = subnets.collect();
-        self.paths.retain(|subnet, _| subnets.contains_key(subnet));
+        let trusted = peers().filter(|peer| !distrusted.contains(&peer.vtep_mac));
+        let subnets = BTreeSet::from_iter(trusted.flat_map(|peer| &peer.leases).copied());
+        self.paths.retain(|subnet, _| subnets.contains(subnet));
         self.probed = take_turn(&Vec::from_iter(subnets), &mut self.next);
-        let probes = self.probed.iter().flat_map(|(subnet, has_tcp)| {
+        let probes = self.probed.iter().flat_map(|subnet| {
             let all = [Segment::Udp, Segment::Syn, Segment::Stray].into_iter();
-            all.filter(|kind| *has_tcp || *kind == Segment::Udp)
-                .filter_map(|kind| probe(tables, Mac::BROADCAST, kind, subnet.network()))
+            all.filter_map(|kind| probe(tables, Mac::BROADCAST, kind, subnet.network()))
         });
         probes.collect()
     }
@@ -191,10 +186,10 @@ impl TunnelProber {
                 *misses = misses.saturating_add(1);
             }
         }
-        self.misses.retain(|peer, _| links.answering_peers.contains(peer));
+        self.misses.retain(|peer, _| links.fast_peers.contains(peer));
         let peers = tables.peers().iter().filter(|peer| {
             // The answer leaves through the peer's vxlan device, which knows only its own port.
-            links.answering_peers.contains(&peer.vtep_mac)
+            links.fast_peers.contains(&peer.vtep_mac)
                 && (is_device || peer.underlay.is_ipv4())
                 && peer.underlay.port() == tables.node.vxlan_port
                 && (active.contains(&peer.vtep_mac) || self.misses.contains_key(&peer.vtep_mac))

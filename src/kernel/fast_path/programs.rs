@@ -189,7 +189,6 @@ impl Loaded {
             answered: take("answered_1")?.try_into()?,
         };
         let shared = Arc::new(Shared::new(&array(take("shared_1")?)?)?);
-        Marks::new(&array(take("marks_1")?)?)?.set_all();
         let marks = Marks::new(&array(take("marks_2")?)?)?;
         let mut map = |name, len| Mapped::new(&array(take(name)?)?, len);
         let meter = has_meter.then(|| map(METER, Meter::WORDS)).transpose()?.map(Meter::over);

@@ -18,8 +18,7 @@ use super::{nft, udp_peers};
 
 const TABLE: &str = "weft-networks";
 
-/// After a rollback, release 0.1.2 replaces that table and forgets the addresses that Weft has chosen.
-/// The container still uses its own, so their rules are in this one.
+/// The table with the rules for the addresses that Weft has chosen.
 const OWN_TABLE: &str = "weft-addresses";
 
 /// Its sets have to outlast a change of the other tables.

@@ -82,8 +82,6 @@ use vswitch::runtime::engine::Port;
 use vswitch::tables::{ROUTER_V4, ROUTER_V6};
 
 use self::tx_drops::TxDrops;
-// Paths of release 0.1.0.
-pub use self::{big_tcp as long_frames, steering as ways};
 
 /// Returns the addresses of all interfaces.
 pub fn addresses() -> Result<BTreeSet<IpAddr>, LinkError> {

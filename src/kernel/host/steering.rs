@@ -34,7 +34,6 @@ use ipnetwork::{IpNetwork, Ipv4Network, Ipv6Network};
 use plan::compile::exposure::Exposed;
 use vswitch::service::{Family, LOOPBACKS, Loopback, Protocol};
 
-pub use self::SteeringRules as Ways;
 use super::names::{TABLE, TO_HOST};
 use super::other_loopbacks;
 

@@ -81,36 +81,36 @@ impl Admin {
         self.ask(self.client.get("/v1/status"))
     }
 
-    /// Returns the state of the kernel fast path. A daemon of release 0.1.0 has it off.
+    /// Returns the state of the kernel fast path.
     ///
     /// # Errors
     /// When the daemon does not answer.
     pub fn fast_path(&self) -> Result<FastPathStatus> {
-        self.get_or_default(fast_path::PATH)
+        self.ask(self.client.get(fast_path::PATH))
     }
 
-    /// Lists the EgressAddresses with their holders. A daemon before release 0.1.2 has none.
+    /// Lists the EgressAddresses with their holders.
     ///
     /// # Errors
     /// When the daemon does not answer.
     pub fn egress_addresses(&self) -> Result<Vec<EgressStatus>> {
-        self.get_or_default(api::egress::PATH)
+        self.ask(self.client.get(api::egress::PATH))
     }
 
-    /// Returns the paths to nodes behind NAT. A daemon before release 0.1.2 has none.
+    /// Returns the paths to nodes behind NAT.
     ///
     /// # Errors
     /// When the daemon does not answer.
     pub fn sites(&self) -> Result<api::sites::SitesStatus> {
-        self.get_or_default(api::sites::PATH)
+        self.ask(self.client.get(api::sites::PATH))
     }
 
-    /// Returns the links to other clusters. A daemon before release 0.1.2 has none.
+    /// Returns the links to other clusters.
     ///
     /// # Errors
     /// When the daemon does not answer.
     pub fn links(&self) -> Result<LinksStatus> {
-        self.get_or_default(links::PATH)
+        self.ask(self.client.get(links::PATH))
     }
 
     /// Lists the Services of the cluster set.
@@ -118,11 +118,11 @@ impl Admin {
     /// # Errors
     /// When the daemon does not answer.
     pub fn imports(&self) -> Result<Vec<ImportStatus>> {
-        self.get_or_default(links::SERVICES_PATH)
+        self.ask(self.client.get(links::SERVICES_PATH))
     }
 
     pub fn faults(&self) -> Result<Vec<FaultStatus>> {
-        self.get_or_default(faults::PATH)
+        self.ask(self.client.get(faults::PATH))
     }
 
     pub fn set_faults(&self, request: &FaultsRequest) -> Result<Vec<FaultStatus>> {
@@ -138,7 +138,7 @@ impl Admin {
     }
 
     pub fn import_objects(&self) -> Result<links::ImportObjects> {
-        self.get_or_default(links::OBJECTS_PATH)
+        self.ask(self.client.get(links::OBJECTS_PATH))
     }
 
     pub fn change_links(&self, command: &LinkCommand) -> Result<String> {
@@ -227,16 +227,6 @@ impl Admin {
 
     fn for_cluster(&self) -> Client {
         self.client.clone().with_answer_timeout(CLUSTER_TIMEOUT)
-    }
-
-    /// Requests a route that older daemons lack.
-    fn get_or_default<T: serde::de::DeserializeOwned + Default>(&self, path: &str) -> Result<T> {
-        self.ask(async {
-            match self.client.get(path).await {
-                Err(ClientError::Refused { status: 404, .. }) => Ok(T::default()),
-                answer => answer,
-            }
-        })
     }
 
     /// Lists the cluster members.
@@ -427,12 +417,12 @@ impl Admin {
         self.ask(self.client.post("/v1/ports", spec))
     }
 
-    /// Returns the state of tunnel encryption, which is off in release 0.1.0.
+    /// Returns the state of tunnel encryption.
     ///
     /// # Errors
     /// When the daemon does not answer.
     pub fn encryption(&self) -> Result<EncryptionStatus> {
-        self.get_or_default(api::encryption::PATH)
+        self.ask(self.client.get(api::encryption::PATH))
     }
 
     /// Returns the BGP sessions and routes.

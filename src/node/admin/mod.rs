@@ -22,8 +22,6 @@ use std::{fs, io};
 use api::containers::{Container, HealthReport};
 use api::ipam::{ReclaimRequest, ReleaseRequest};
 use api::services::{FlowsQuery, FlowsReport};
-// Paths of release 0.1.0.
-pub use api::{self, capability, ipam, services};
 use axum::extract::{DefaultBodyLimit, Path as UrlPath, Query, State};
 use axum::http::StatusCode;
 use axum::response::Response;
@@ -107,10 +105,7 @@ pub async fn serve(
         // Bypasses the control plane, which may be busy: a starting daemon waits for this, and clients
         // tell a busy daemon from a hung one by it.
         .route("/v1/network", get(move || async move { Json(footprint) }))
-        .route(
-            api::HAND_OVER_PATH,
-            post(move |State(control), query| request_handover(control, query, hand_over)),
-        )
+        .route(api::HAND_OVER_PATH, post(move || request_handover(hand_over)))
         .with_state(control);
     axum::serve(listener, router).with_graceful_shutdown(stopped(stop)).await
 }
@@ -214,24 +209,9 @@ fn streams(stop: &watch::Receiver<bool>) -> Router<SharedControl> {
         )
 }
 
-/// The parameters of a handover request.
-#[derive(Debug, Deserialize)]
-struct HandoverQuery {
-    /// Whether the successor knows the fast path. Release 0.1.0 needs the tunnel's port to be free.
-    #[serde(default)]
-    keep_fast_path: bool,
-}
-
-async fn request_handover(
-    control: SharedControl,
-    Query(query): Query<HandoverQuery>,
-    hand_over: Arc<Notify>,
-) -> Result<Json<()>> {
-    if !query.keep_fast_path {
-        blocking(control, |control| control.data_path().stop_fast_path()).await?;
-    }
+async fn request_handover(hand_over: Arc<Notify>) -> Json<()> {
     hand_over.notify_one();
-    Ok(Json(()))
+    Json(())
 }
 
 /// Streams new events as JSON lines until the client disconnects or the daemon stops.

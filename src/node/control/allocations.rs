@@ -14,7 +14,6 @@ use conf::cluster::holding::{Edit, Holding};
 use overlay::entries::{Entry, Key};
 use overlay::subnet::{Member, MemberState};
 use plan::inputs::attributes::Attributes;
-use plan::inputs::peer_capabilities::PeerCapabilities;
 
 use super::applied::AppliedObjects;
 use super::diagnostics::Subject;
@@ -57,11 +56,9 @@ impl AppliedObjects<'_> {
 
     /// Records them whichever node's turn it is.
     pub(super) fn record_own_allocations(&mut self) {
-        // Older nodes would not follow the records.
         let may_record = self.applies_objects()
             && self.cluster.is_synced()
             && self.node.phase() == LeasePhase::Held
-            && self.peers().all(|peer| PeerCapabilities::of(peer).keeps_allocations)
             && self.peers_agree(|theirs, own| {
                 theirs.pools == own.pools && theirs.service_ranges == own.service_ranges
             });
@@ -127,7 +124,7 @@ impl AppliedObjects<'_> {
     pub(super) fn maintain_allocations(&mut self) {
         self.applied.recorded.take_if(|_| self.applied.is_record_failing);
 
-        let problem = self.other_ranges().or_else(|| self.ignoring_node());
+        let problem = self.other_ranges();
         self.cx.diagnostics.set_problem(Subject::Allocations, problem);
     }
 
@@ -142,17 +139,6 @@ impl AppliedObjects<'_> {
                     peer.name
                 )
             })
-        })
-    }
-
-    fn ignoring_node(&self) -> Option<String> {
-        let old = self.peers().find(|peer| !PeerCapabilities::of(peer).keeps_allocations)?;
-        self.cluster.shared().read().depends_on_holdings().then(|| {
-            format!(
-                "{} runs {}, which gives some Services other addresses or NodePorts than they have been \
-                 assigned. Upgrade it, or write those of `weft services` into the Services",
-                old.name, old.software
-            )
         })
     }
 

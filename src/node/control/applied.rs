@@ -409,16 +409,13 @@ impl AppliedObjects<'_> {
         // An active node replaces an absent one of the same name.
         members.sort_by_key(|member| member.state.is_active());
         let digest = self.applied.objects.objects_digest();
-        // Release 0.1.1 counts the entries of links as objects. Digests combine by XOR.
-        let with_links = digest ^ attributes.channels.own.borrow().links.objects_digest();
         let states = members.into_iter().map(|member| {
             let theirs = if member.id == own {
                 Some(&attributes.own)
             } else {
                 attributes.others.get(&member.id)
             };
-            let state = if [digest, with_links].contains(&theirs.map_or(0, |theirs| theirs.objects))
-            {
+            let state = if theirs.map_or(0, |theirs| theirs.objects) == digest {
                 Replication::Current
             } else if !member.state.is_active() {
                 Replication::Unreachable

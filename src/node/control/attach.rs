@@ -328,21 +328,6 @@ impl Control {
         }
     }
 
-    /// Attaches a host device as a port and allocates an address for it.
-    ///
-    /// # Errors
-    /// Fails if the device does not exist or is in use, or if no address or port is free.
-    pub fn attach_device(&mut self, device: &str, mac: Mac) -> Result<PodStatus, AttachError> {
-        let allocation = self.allocate_device(
-            device,
-            mac,
-            (None, BTreeMap::new()),
-            &AddressRequest::default(),
-            true,
-        )?;
-        self.plug_device(&allocation)
-    }
-
     /// Allocates the addresses of a host device, or updates its name and labels. Unless it
     /// `must_exist`, the device may appear later.
     fn allocate_device(

@@ -53,7 +53,7 @@ impl DataPath<'_> {
     }
 
     /// Removes the programs and frees the tunnel's port.
-    pub(crate) fn stop_fast_path(&mut self) {
+    fn stop_fast_path(&mut self) {
         self.cx.fast_path = None;
         let pairs = self
             .pods

@@ -134,11 +134,11 @@ mod tests {
         for (mode, peer, expected) in [
             ("auto", "weft/0.1.3", LinkState::Plaintext),
             ("auto", "weft/9+auto", LinkState::Handshake),
-            ("off", "weft/0.1.1+wg", LinkState::Plaintext),
-            ("off", "weft/0.1.1+wg.only", LinkState::Blocked),
-            ("prefer", "weft/0.1.1", LinkState::Plaintext),
-            ("prefer", "weft/0.1.1+wg", LinkState::Handshake),
-            ("require", "weft/0.1.1", LinkState::Blocked),
+            ("off", "weft/0.1.3+wg", LinkState::Plaintext),
+            ("off", "weft/0.1.3+wg.only", LinkState::Blocked),
+            ("prefer", "weft/0.1.3", LinkState::Plaintext),
+            ("prefer", "weft/0.1.3+wg", LinkState::Handshake),
+            ("require", "weft/0.1.3", LinkState::Blocked),
         ] {
             let Parts { cx, node, .. } =
                 &mut Parts::new(&format!("encryption.mode = '{mode}'")).with_peer(peer);

@@ -90,8 +90,6 @@ use overlay::path::probe::PathEvent;
 use overlay::pods::{LocalPod, PodMap};
 use overlay::subnet::SubnetMap;
 use overlay::underlay::Underlay;
-// Paths of release 0.1.0.
-pub use plan::compile::{self, endpoints, exposure, facts, host_ports, policies, ranges, services};
 use plan::explain::onward::{Arrival, Onward};
 use plan::explain::{Explained, Query, Resolved};
 use plan::inputs::Run;
@@ -289,10 +287,6 @@ impl Control {
         }
     }
 
-    pub fn take_up_finding(&mut self, id: NodeId, event: PathEvent) {
-        self.apply_path_event(id, event);
-    }
-
     /// Returns the pod addresses and address grants for gossip to advertise. Call this after the
     /// map or the lease changes, and periodically.
     pub fn holdings(&mut self) -> Holdings {
@@ -352,10 +346,6 @@ impl Control {
     pub fn advertise_pods(&mut self) {
         self.cx.dirty.pods = true;
         self.reconcile();
-    }
-
-    pub fn tell_pods(&mut self) {
-        self.advertise_pods();
     }
 
     /// Records how long new pods took to propagate by gossip.
@@ -657,10 +647,6 @@ impl Control {
     /// Subscribes to the local pods that gossip has to advertise.
     pub fn advertised_pods(&self) -> watch::Receiver<Vec<LocalPod>> {
         self.pods.advertised()
-    }
-
-    pub fn told_pods(&self) -> watch::Receiver<Vec<LocalPod>> {
-        self.advertised_pods()
     }
 
     /// Returns the number of pods that are attached to this node.

@@ -349,10 +349,6 @@ impl Control {
         Ok(())
     }
 
-    pub fn take_stock(&mut self) -> Result<(), AttachError> {
-        self.recover_allocations()
-    }
-
     fn load_applied(&mut self) -> anyhow::Result<()> {
         let has_pods = self.pods.ipam().iter().next().is_some();
         self.applied().load(has_pods)?;

@@ -1,8 +1,6 @@
 //! The decision whether this daemon uses the kernel fast path.
 
-use anyhow::{Context as _, Result, anyhow, ensure};
-use api::fast_path::{FastPathStatus, PATH};
-use cni::rpc::{Client, ClientError};
+use anyhow::{Context as _, Result, anyhow};
 use conf::{FastPathMode, Settings};
 use kernel::fast_path::Loaded;
 use share::tasks::run_blocking;
@@ -28,13 +26,6 @@ pub(super) async fn prepare(settings: &Settings) -> Result<Option<Result<Loaded>
 }
 
 async fn load(settings: &Settings) -> Result<Loaded> {
-    let running = Client::new(settings.paths.socket()).get::<FastPathStatus>(PATH).await;
-    ensure!(
-        !matches!(running, Err(ClientError::Refused { status: 404, .. })),
-        "the previous daemon is of release 0.1.0, which could not resume after this one if the \
-         kernel held the tunnel's port. Restart weftd once that daemon is gone"
-    );
-
     super::startup::step("loading the eBPF programs");
     let settings = settings.clone();
     run_blocking(move || kernel::fast_path::load(&settings)).await?

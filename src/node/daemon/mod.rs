@@ -45,7 +45,6 @@ use conf::text::{escape_line, escape_lines};
 use conf::{FastPathMode, NodeConfig, NodeName, Settings};
 use overlay::seal::KeyFile;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
-pub use {crate::uninstall::FORMER_CONFIG, api::HAND_OVER_PATH};
 
 pub use self::seeds::avoid_shared_guest_address;
 

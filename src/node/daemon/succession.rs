@@ -138,6 +138,7 @@ impl Request {
         }
         let client = Client::new(config.paths.socket());
         // This daemon adopts or removes the eBPF programs itself.
+        // Without the parameter, release 0.1.3 would remove the fast path.
         let path = format!("{HAND_OVER_PATH}?keep_fast_path=true");
         let answer = client.post::<()>(&path, &()).await;
         if self.asked.replace(Instant::now()).is_none() {

@@ -14,7 +14,7 @@ use tokio::time::sleep;
 use crate::control::SharedControl;
 use crate::peers::{Peers, Request};
 
-/// The time that gossip gets to reach a node that does not answer, such as one with release 0.1.2.
+/// The time that gossip gets to reach a node that does not answer.
 const UNCONFIRMED_WAIT: Duration = Duration::from_secs(3);
 
 /// How long a node may keep the previous holder before the start fails.

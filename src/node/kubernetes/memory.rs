@@ -16,8 +16,6 @@ use overlay::state_file;
 
 use super::journal::Journal;
 
-pub use self::SnapshotWriter as Memory;
-
 /// Name of the file in the state directory.
 pub const FILE: &str = "kubernetes-objects.json";
 

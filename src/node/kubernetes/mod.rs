@@ -5,6 +5,3 @@ pub(crate) mod journal;
 pub mod memory;
 pub mod placement;
 pub mod writes;
-
-// Paths of release 0.1.0.
-pub use crate::daemon::{cluster, writer};

@@ -81,7 +81,7 @@ pub(super) fn advertise(
 /// Whether pods must reach this node's NodePorts and host ports through the tunnel, at any address. Beside
 /// it they are masqueraded, and no node would see both the client and the endpoint.
 pub(super) fn guards_ports(draft: &Draft<'_>) -> bool {
-    // An older node would drop the packets that such an address sends through the tunnel.
+    // A node with release 0.1.3 would drop the packets that such an address sends through the tunnel.
     let mut peers = draft.advertising_peers();
     draft.has_declared_policies() && peers.all(|(_, node)| node.guarded_addresses.is_some())
 }

@@ -25,18 +25,18 @@ pub(super) fn first(
     addresses: &Addresses,
     missing: &mut BTreeMap<NodeId, Instant>,
 ) -> Option<String> {
-    (old_nodes(draft).or_else(|| missing_paths(draft, missing)))
+    (lenient_nodes(draft).or_else(|| missing_paths(draft, missing)))
         .or_else(|| split_segment(draft))
         .or_else(|| ambiguous_address(draft, addresses))
 }
 
-fn old_nodes(draft: &Draft<'_>) -> Option<String> {
+fn lenient_nodes(draft: &Draft<'_>) -> Option<String> {
     let is_in_use = draft.has_alias() || draft.peers().any(|peer| is_alias(peer.underlay));
     let members = draft.map.members.values().filter(|member| is_in_use && member.state.is_active());
-    let old = members.filter(|member| !PeerCapabilities::of(member).crosses_nat);
-    let names = list(old.map(|member| member.name.clone()))?;
+    let lenient = members.filter(|member| !PeerCapabilities::of(member).requires_encryption);
+    let names = list(lenient.map(|member| member.name.clone()))?;
     Some(format!(
-        "{names} cannot reach the nodes behind NAT: each needs Weft 0.1.2 or later, and `mode = \"require\"` under [encryption]"
+        "{names} cannot reach the nodes behind NAT: each needs Weft with `mode = \"require\"` under [encryption]"
     ))
 }
 

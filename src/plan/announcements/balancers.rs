@@ -2,13 +2,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
-use std::sync::Arc;
 
 use announce::health_check::{HealthCheck, HealthChecks, NodeHealth};
 use api::LeasePhase;
 use conf::ObjectSource;
 use conf::cluster::{Announce, ObjectName};
-use overlay::gossip::NAME_LEN_MAX;
 use overlay::node_id::NodeId;
 use vswitch::service::Protocol;
 
@@ -166,18 +164,14 @@ impl Announcements {
 struct Nodes<'a> {
     all: BTreeSet<NodeId>,
     by_name: BTreeMap<&'a str, BTreeSet<NodeId>>,
-    has_old_peer: bool,
 }
 
 impl<'a> Nodes<'a> {
     fn new(draft: &Draft<'a>) -> Self {
-        let has_old_peer =
-            draft.peers().any(|member| PeerCapabilities::of(member).lacks_long_names);
         let is_excluded = |name: &str| {
-            is_known_to_all(name, has_old_peer)
-                && draft.state.node(name).is_some_and(|node| node.labels.get(EXCLUDED).is_some())
+            draft.state.node(name).is_some_and(|node| node.labels.get(EXCLUDED).is_some())
         };
-        let mut nodes = Self { all: BTreeSet::new(), by_name: BTreeMap::new(), has_old_peer };
+        let mut nodes = Self { all: BTreeSet::new(), by_name: BTreeMap::new() };
         for LiveNode { id, name, .. } in draft.live_nodes().filter(|node| !is_excluded(node.name)) {
             nodes.all.insert(id);
             nodes.by_name.entry(name).or_default().insert(id);
@@ -186,10 +180,9 @@ impl<'a> Nodes<'a> {
     }
 
     fn eligible(&self, balancer: &Balancer) -> BTreeSet<NodeId> {
-        match &balancer.nodes {
-            None => self.all.clone(),
-            Some(names) => local_candidates(names, &self.by_name, self.has_old_peer),
-        }
+        let Some(names) = &balancer.nodes else { return self.all.clone() };
+
+        names.iter().filter_map(|name| self.by_name.get(name.as_ref())).flatten().copied().collect()
     }
 
     /// Returns the nodes that can serve a Service's traffic to `address`.
@@ -218,27 +211,6 @@ fn in_common<Id: Ord + Copy>(sets: impl Iterator<Item = BTreeSet<Id>>) -> BTreeS
     sets.filter(|set| !set.is_empty()).reduce(|all, set| &all & &set).unwrap_or_default()
 }
 
-/// Whether every node can match this name with a gossip member. All nodes must elect an announcer
-/// from the same candidates.
-fn is_known_to_all(name: &str, has_old_peer: bool) -> bool {
-    !has_old_peer || name.len() <= NAME_LEN_MAX
-}
-
-/// Returns the members named in `names`. Those that old peers cannot match are candidates only if
-/// there are no others, in which case no old peer announces the address.
-fn local_candidates<Id: Ord + Copy>(
-    names: &BTreeSet<Arc<str>>,
-    by_name: &BTreeMap<&str, BTreeSet<Id>>,
-    has_old_peer: bool,
-) -> BTreeSet<Id> {
-    let members = |is_known: bool| -> BTreeSet<Id> {
-        let names = names.iter().filter(|name| is_known_to_all(name, has_old_peer) == is_known);
-        names.filter_map(|name| by_name.get(name.as_ref())).flatten().copied().collect()
-    };
-    let known = members(true);
-    if known.is_empty() { members(false) } else { known }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -261,18 +233,6 @@ mod tests {
 
         assert_eq!(problem_with("Cluster"), None);
         assert!(problem_with("Local").unwrap().contains("all its endpoints are behind NAT"));
-    }
-
-    #[test]
-    fn candidates_agree_with_peers_that_cannot_match_long_names() {
-        let long = "n".repeat(64);
-        let by_name = BTreeMap::from([("n1", [1].into()), (long.as_str(), [2].into())]);
-        let of = |list: &[&str], old| {
-            local_candidates(&list.iter().map(|name| Arc::from(*name)).collect(), &by_name, old)
-        };
-        assert_eq!(of(&["n1", &long], false), [1, 2].into());
-        assert_eq!(of(&["n1", &long], true), [1].into());
-        assert_eq!(of(&[&long], true), [2].into());
     }
 
     #[test]

@@ -10,7 +10,6 @@ use overlay::node_id::NodeId;
 use super::links::Links;
 use super::{Announcement, sites};
 use crate::draft::Draft;
-use crate::inputs::peer_capabilities::PeerCapabilities;
 
 /// Maximum number of interfaces on which a node announces.
 const INTERFACES_MAX: usize = 64;
@@ -30,8 +29,6 @@ pub(super) fn plan(draft: &Draft<'_>, links: &Links<'_>, list: &[Announcement]) 
         return layer2;
     }
 
-    let is_agreed = !draft.peers().any(|member| PeerCapabilities::of(member).elects_any_announcer);
-    let is_by_site = sites::are_considered(draft);
     let underlays = BTreeMap::from_iter(draft.live_nodes().map(|node| (node.id, node.underlay)));
     let mut by_interface = BTreeMap::<&str, Wanted>::new();
     for wanted in list.iter().filter(|wanted| wanted.layer2) {
@@ -50,8 +47,7 @@ pub(super) fn plan(draft: &Draft<'_>, links: &Links<'_>, list: &[Announcement]) 
 
         let is_attached = |id: &NodeId| links.is_attached(*id, underlays.get(id), *address);
         let is_routed = wanted.bgp && draft.config.bgp.is_enabled();
-        if is_agreed
-            && !is_routed
+        if !is_routed
             && interfaces.is_empty()
             && !candidates.is_empty()
             && !candidates.iter().any(is_attached)
@@ -67,7 +63,7 @@ pub(super) fn plan(draft: &Draft<'_>, links: &Links<'_>, list: &[Announcement]) 
         if let Some(problem) = sites::keep_one(draft, *address, &mut candidates, is_attached) {
             layer2.problem.get_or_insert(problem);
         }
-        if is_by_site && interfaces.is_empty() {
+        if interfaces.is_empty() {
             prefer(&mut candidates, |id| {
                 is_attached(id) || !sites::is_hidden(draft, *id, *address)
             });
@@ -79,10 +75,8 @@ pub(super) fn plan(draft: &Draft<'_>, links: &Links<'_>, list: &[Announcement]) 
         {
             layer2.problem.get_or_insert(problem);
         }
-        if is_agreed {
-            prefer(&mut candidates, |id| serving.contains(id));
-            prefer(&mut candidates, is_attached);
-        }
+        prefer(&mut candidates, |id| serving.contains(id));
+        prefer(&mut candidates, is_attached);
 
         let mut subnets = draft.host.subnets.shared.iter();
         if let Some(subnet) = subnets.find(|subnet| subnet.broadcast() == Some(*address)) {

@@ -7,14 +7,10 @@ use conf::cluster::{Authority, ClusterState};
 use super::Announcement;
 use crate::addresses::Addresses;
 use crate::draft::Draft;
-use crate::inputs::peer_capabilities::PeerCapabilities;
 
 /// Describes the nodes whose pools differ from this node's.
 pub(super) fn disagreement(draft: &Draft<'_>) -> Option<String> {
     let mut differing = draft.peers().filter(|member| {
-        if PeerCapabilities::of(member).lacks_named_pools {
-            return !draft.config.pools.is_empty();
-        }
         let attributes = draft.attributes.others.get(&member.id);
         attributes.is_some_and(|attributes| attributes.pools != draft.own.pools)
     });
@@ -116,8 +112,8 @@ mod tests {
 
     #[test]
     fn nodes_with_other_pools_are_reported() {
-        let is_reported = |own: &str, software: &str, theirs: Option<&str>| {
-            let mut node = Node::new(own).with_peer(2, software);
+        let is_reported = |own: &str, theirs: Option<&str>| {
+            let mut node = Node::new(own).with_peer(2, "weft/9");
             if let Some(theirs) = theirs {
                 node.attributes_of(2).pools = Node::new(theirs).attributes.own.pools;
             }
@@ -125,13 +121,10 @@ mod tests {
             problem.is_some_and(|problem| problem.contains("pools of n2 differ"))
         };
         let default = "services.load_balancer_pool = ['198.51.100.1/32']";
-        assert!(!is_reported(POOL, "weft/9", Some(POOL)) && !is_reported(POOL, "weft/9", None));
-        assert!(is_reported(POOL, "weft/9", Some(&format!("{POOL}\nauto_assign = false"))));
-        assert!(is_reported(POOL, "weft/9", Some("")) && is_reported("", "weft/9", Some(POOL)));
-        assert!(
-            is_reported(POOL, "weft/0.1.1", None) && !is_reported(default, "weft/0.1.1", Some(""))
-        );
-        assert!(!is_reported(default, "weft/9", Some(&POOL.replace("pools.a", "pools.default"))));
+        assert!(!is_reported(POOL, Some(POOL)) && !is_reported(POOL, None));
+        assert!(is_reported(POOL, Some(&format!("{POOL}\nauto_assign = false"))));
+        assert!(is_reported(POOL, Some("")) && is_reported("", Some(POOL)));
+        assert!(!is_reported(default, Some(&POOL.replace("pools.a", "pools.default"))));
     }
 
     #[test]

@@ -11,7 +11,6 @@ use overlay::node_id::NodeId;
 
 use crate::draft::Draft;
 use crate::inputs::attributes::Attributes;
-use crate::inputs::peer_capabilities::PeerCapabilities;
 
 const EXCLUSION: &str = "exclude the other sites' nodes with the label \
     node.kubernetes.io/exclude-from-external-load-balancers, or with an EgressAddress's `nodeSelector`";
@@ -22,11 +21,6 @@ pub(super) fn is_hidden(draft: &Draft<'_>, id: NodeId, address: IpAddr) -> bool 
     let has_router = |node: &Attributes| node.site.is_some_and(|ip| !node.addresses.contains(&ip));
 
     address.is_ipv4() && !is_private(address) && draft.attributes_of(id).is_some_and(has_router)
-}
-
-/// Whether all nodes take sites into account.
-pub(super) fn are_considered(draft: &Draft<'_>) -> bool {
-    draft.peers().all(|peer| PeerCapabilities::of(peer).elects_by_site)
 }
 
 /// Describes an `address` outside all nodes' subnets, if its `candidates` are at several sites. Only one of
@@ -60,7 +54,7 @@ pub(super) fn keep_one(
     let sited = Vec::from_iter(attached.copied().filter(|id| site_of(id).is_some()));
 
     let is_split = sited.iter().any(|id| site_of(id) != site_of(&sited[0]));
-    if !is_split || !are_considered(draft) {
+    if !is_split {
         return None;
     }
 

@@ -9,7 +9,6 @@ use conf::cluster::{
 };
 use vswitch::service::{self, Algorithm, EndpointState, Family, Frontend};
 
-pub use self::NodeContext as Place;
 use super::protocol::protocol_of;
 
 /// The node context in which Services are compiled.

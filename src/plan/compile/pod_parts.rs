@@ -32,7 +32,7 @@ pub fn split(local: LocalPod) -> Result<Vec<LocalPod>, PodError> {
     let version = short_digest(&format!("{pod:?}"));
     let mark = |count: usize, number: usize| format!("{version}-{count:02}-{number:02}");
     let mut labels = Vec::from_iter(&pod.labels);
-    // Release 0.1.1 reads only the first record, and has no use for the host.
+    // The first record gets as many labels as possible, and the host comes last.
     labels.sort_by_key(|(key, value)| (*key == HOST, key.len() + value.len()));
     let mut labels = labels.into_iter().peekable();
     let mut addresses = pod.addresses.chunks(ADDRESSES_MAX).peekable();

@@ -316,15 +316,6 @@ impl ServiceTables {
         self.finish(builder)
     }
 
-    pub fn take_up_host_ports(
-        &mut self,
-        state: &ClusterState,
-        owner: &Owner,
-        ports: Vec<HostPort>,
-    ) -> Arc<ServiceTable> {
-        self.restore_host_ports(state, owner, ports)
-    }
-
     /// Returns a pod's host ports that are not served, with the reasons.
     pub fn unserved_host_ports(&self, id: &str) -> Vec<(HostPort, String)> {
         let missing: Vec<_> = self.missing_host_ports(id).collect();

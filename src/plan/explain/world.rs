@@ -17,7 +17,6 @@ use overlay::subnet::{Member, SubnetMap};
 use vswitch::flows::FlowTable;
 use vswitch::tables::Tables;
 
-pub use self::Topology as World;
 use super::viewpoint::{MTU, Shared, Viewpoint};
 use crate::Plan;
 use crate::addresses::Addresses;

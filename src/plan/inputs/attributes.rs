@@ -72,7 +72,7 @@ pub struct Attributes {
     pub pools: u64,
     /// The ranges from which it gives Services their cluster IPs and NodePorts, in words.
     pub service_ranges: String,
-    /// The namespaces whose policies it only audits, or `*` for all. Release 0.1.2 does not say.
+    /// The namespaces whose policies it only audits, or `*` for all.
     pub audited: Option<BTreeSet<String>>,
     /// The egress addresses that it holds, each with the term of its claim.
     pub egress: BTreeMap<IpAddr, u32>,

@@ -311,7 +311,7 @@ impl Interface {
         // The daemon may crash again before it has found its peers.
         let mut plaintext = draft.peers().filter(|peer| !tunnels::is_encrypted(draft, peer));
         let may_have_peer = paths.awaited == Awaited::All
-            || plaintext.any(|peer| PeerCapabilities::of(peer).answers_all_probes);
+            || plaintext.any(|peer| PeerCapabilities::of(peer).has_fast_path);
         let has_kernel_tunnel =
             draft.host.has_fast_path && !draft.config.encryption.mode.ignores_addresses();
         let has_stand_in = has_kernel_tunnel && may_have_peer;
@@ -502,7 +502,7 @@ mod tests {
         node.wait(5);
         assert!(!has_dns_device(&mut node));
 
-        let mut node = node.with_peer(2, "weft/0.1.2+ebpf");
+        let mut node = node.with_peer(2, "weft/0.1.3+ebpf");
         assert!(has_dns_device(&mut node));
         node.run.handover = Some(Handover::Giving);
         assert!(!has_dns_device(&mut node));

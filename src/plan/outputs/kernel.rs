@@ -24,8 +24,6 @@ pub struct KernelRoutes {
     pub fast_peers: BTreeSet<Mac>,
     /// Those of them that have direct routing enabled.
     pub direct_peers: BTreeSet<Mac>,
-    /// Those of them that also answer TCP and tunnel probes.
-    pub answering_peers: BTreeSet<Mac>,
     /// The peers whose path through the host's stack is down. An unknown rule may be the reason.
     pub blocked_peers: BTreeSet<Mac>,
     /// The nodes that may be forwarding without their daemon.
@@ -77,7 +75,6 @@ impl KernelRoutes {
             veths: draft.ports.veths.clone(),
             fast_peers: peers_with(|peer| peer.has_fast_path),
             direct_peers: &peers_with(|peer| peer.routes_directly) - &blocked_peers,
-            answering_peers: peers_with(|peer| peer.answers_all_probes),
             blocked_peers,
             watched_nodes: tunnels.watched().clone(),
             gone_nodes: tunnels.gone(draft),
@@ -105,10 +102,10 @@ mod tests {
     #[test]
     fn peers_are_reached_as_they_advertise() {
         for (software, expected) in [
-            ("weft/0.1.0", [0, 0, 0]),
-            ("weft/0.1.1+ebpf", [1, 0, 0]),
-            ("weft/0.1.1+ebpf.direct", [1, 1, 0]),
-            ("weft/0.1.1+wg.only", [0, 0, 1]),
+            ("weft/0.1.3", [0, 0, 0]),
+            ("weft/0.1.3+ebpf", [1, 0, 0]),
+            ("weft/0.1.3+ebpf.direct", [1, 1, 0]),
+            ("weft/0.1.3+wg.only", [0, 0, 1]),
         ] {
             let mut node = Node::new("").with_peer(2, software);
             node.host.has_fast_path = true;

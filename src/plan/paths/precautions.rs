@@ -201,10 +201,9 @@ pub(crate) fn audited(draft: &Draft<'_>) -> BTreeSet<String> {
 /// Returns the VTEP addresses of the nodes that enforce any of those, or have yet to say.
 pub(super) fn stricter_nodes(draft: &Draft<'_>) -> BTreeSet<Mac> {
     let own = audited(draft);
-    let is_stricter = |id| match draft.attributes_of(id).map(|node| &node.audited) {
-        Some(Some(theirs)) => !theirs.contains(ALL_NAMESPACES) && !own.is_subset(theirs),
-        Some(None) => false,
-        None => true,
+    let is_stricter = |id| {
+        let theirs = draft.attributes_of(id).and_then(|node| node.audited.as_ref());
+        theirs.is_none_or(|theirs| !theirs.contains(ALL_NAMESPACES) && !own.is_subset(theirs))
     };
 
     let peers = draft.peers().filter(|peer| !own.is_empty() && replicates_entries(&peer.software));
@@ -253,7 +252,7 @@ mod tests {
         assert_eq!(node.plan().attributes.audited, Some(["shop".to_owned()].into()));
         assert_eq!(node.plan().paths().precautions.stricter.len(), 1);
 
-        for (theirs, expected) in [(None, 0), (Some("*"), 0), (Some("shop"), 0), (Some("ops"), 1)] {
+        for (theirs, expected) in [(None, 1), (Some("*"), 0), (Some("shop"), 0), (Some("ops"), 1)] {
             node.attributes_of(2).audited = theirs.map(|name| [name.to_owned()].into());
             assert_eq!(node.plan().paths().precautions.stricter.len(), expected, "{theirs:?}");
         }

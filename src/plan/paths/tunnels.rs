@@ -387,11 +387,11 @@ mod tests {
             ("auto", AUTOMATIC, Protection::Encrypted, Some(1418)),
             ("auto", "weft/0.1.3", Protection::Plaintext(PlaintextCause::OlderRelease), Some(1450)),
             ("auto", "weft/9+wg.only", Protection::Mismatch, None),
-            ("off", "weft/0.1.1+wg", Protection::Plaintext(PlaintextCause::Off), Some(1450)),
-            ("off", "weft/0.1.1+wg.only", Protection::Mismatch, None),
-            ("prefer", "weft/0.1.1", Protection::Plaintext(PlaintextCause::PeerOff), Some(1450)),
-            ("prefer", "weft/0.1.1+wg", Protection::Encrypted, Some(1418)),
-            ("require", "weft/0.1.1", Protection::Mismatch, Some(1450)),
+            ("off", "weft/0.1.3+wg", Protection::Plaintext(PlaintextCause::Off), Some(1450)),
+            ("off", "weft/0.1.3+wg.only", Protection::Mismatch, None),
+            ("prefer", "weft/0.1.3", Protection::Plaintext(PlaintextCause::PeerOff), Some(1450)),
+            ("prefer", "weft/0.1.3+wg", Protection::Encrypted, Some(1418)),
+            ("require", "weft/0.1.3", Protection::Mismatch, Some(1450)),
         ] {
             let mut node = Node::new(&format!("encryption.mode = '{mode}'")).with_peer(2, peer);
             let plan = node.plan();

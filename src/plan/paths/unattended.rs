@@ -146,7 +146,7 @@ impl Unattended {
         let silent = map.members.values().chain(unlisted).filter(|member| {
             member.id != own
                 && member.state != MemberState::Alive
-                && PeerCapabilities::of(member).answers_all_probes
+                && PeerCapabilities::of(member).has_fast_path
                 && !self.encrypted.contains(&member.id)
                 && !self.may_be_evicted(member)
         });
@@ -228,7 +228,7 @@ impl Unattended {
 /// Whether this node is among the first by ID that can probe.
 fn is_witness(draft: &Draft<'_>) -> bool {
     let earlier = draft.peers().filter(|peer| peer.id < draft.id() && !is_encrypted(draft, peer));
-    let mut probing = earlier.filter(|peer| PeerCapabilities::of(peer).answers_all_probes);
+    let mut probing = earlier.filter(|peer| PeerCapabilities::of(peer).has_fast_path);
     probing.nth(WITNESSES - 1).is_none()
 }
 
@@ -272,14 +272,14 @@ mod tests {
             contested: false,
         };
         let mut node =
-            Member { state, leases: [lease].into(), ..member(number, "weft/0.1.2+ebpf") };
+            Member { state, leases: [lease].into(), ..member(number, "weft/0.1.3+ebpf") };
         Arc::make_mut(&mut node.profile).keys = keys.to_vec();
         node
     }
 
     /// Returns a node whose peer 3 says that the kernel of the dead peer 2 answers.
     fn informed(has_fast_path: bool) -> Node {
-        let software = "weft/0.1.2+ebpf";
+        let software = "weft/0.1.3+ebpf";
         let mut node = Node::new("").with_peer(2, software).with_peer(3, software);
         node.host.has_fast_path = has_fast_path;
         node.member(2).state = MemberState::Dead;

@@ -13,7 +13,6 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::path::Path;
 use std::sync::Arc;
 
-pub use api::policy as list;
 use conf::cluster::parse::Workload;
 use conf::cluster::{Change, ClusterState, Object, ObjectName, Pod, PodView};
 use conf::source::{self, Listing};

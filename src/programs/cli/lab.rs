@@ -141,9 +141,6 @@ Examples:
     /// Keep the namespaces of an unprivileged lab alive
     #[command(hide = true)]
     Hold,
-    /// Create a lab, and remove it when standard input closes
-    #[command(hide = true)]
-    Guard { file: PathBuf },
     /// Apply the faults of the lab in a directory
     #[command(hide = true)]
     Emulate { dir: PathBuf },
@@ -378,7 +375,6 @@ fn run_command(arguments: LabArgs, out: &mut impl Write) -> Result<ExitCode> {
             output.print(&valid, out, |out| writeln!(out, "{} is valid", file.display()))?;
         }
         LabCommand::Schema => out.write_all(LabFile::SCHEMA.as_bytes())?,
-        LabCommand::Guard { file } => return run::guard(&name, &file),
         LabCommand::Emulate { dir } => emulate(&dir)?,
         LabCommand::Down { all: true } => print_removed(&down_all(&labs)?, output, out)?,
         LabCommand::Down { all: false } => {

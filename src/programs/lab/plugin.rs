@@ -102,11 +102,11 @@ impl<'a> Call<'a> {
         (config["segment"], config["args"]["cni"]["ips"]) = (json!(segment), json!(addresses));
         let result: CniResult = serde_json::from_str(&self.run_for(segment, "ADD", &config)?)?;
 
-        // An older daemon does not name the host's device.
+        let [ResultInterface { mac: Some(mac), .. }, device] = &result.interfaces[..] else {
+            bail!("the daemon has not named the devices of the segment {segment}");
+        };
         let mut all = members(self.lab, self.node, &self.pod.name)?;
-        if let [ResultInterface { mac: Some(mac), .. }, device] = &result.interfaces[..] {
-            all.push(Member { mac: mac.parse()?, device: device.name.clone() });
-        }
+        all.push(Member { mac: mac.parse()?, device: device.name.clone() });
         fs::write(members_path(self.lab, self.node, &self.pod.name), serde_json::to_vec(&all)?)?;
 
         Ok(fs::write(self.segments_path(), format!("{}{segment}\n", self.segments()?))?)

@@ -83,8 +83,6 @@ mod underlay;
 pub use overlay::decap::RejectedDatagram;
 pub use vswitch::sim::{Arrival, Faults, Host, IcmpError, TcpHandle, UdpHandle};
 
-#[doc(hidden)]
-pub use self::RejectedDatagram as Offence;
 pub use self::builder::{ClusterBuilder, NodeOptions};
 pub use self::cluster::Cluster;
 pub use self::machine::PodError;

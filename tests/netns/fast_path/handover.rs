@@ -167,14 +167,6 @@ fn a_connection_to_a_load_balancer_ip_survives() {
     lab.finish();
 }
 
-/// Release 0.1.1 would forward the replies of an unmarked connection without reverse NAT.
-#[test]
-fn a_rollback_finds_every_connection_marked() {
-    let lab = cluster("marked", "");
-    assert!(array::<u64>(&lab, "n1", "marks_1").iter().all(|word| word.unwrap() == u64::MAX));
-    lab.finish();
-}
-
 /// While the switch is away, a new flow whose hash equals that of a mark would be lost.
 #[test]
 fn a_stopping_daemon_leaves_no_marks_for_the_flows_in_the_kernel() {

@@ -20,8 +20,6 @@ pub use coalesce::{Coalescer, Options, UDP_SEGMENTS_MAX};
 pub use cut::Segmenter;
 pub use vnet::{VnetHeader, decode, encode};
 
-pub use self::Segmenter as Cut;
-
 /// Maximum number of packets in a GSO frame.
 ///
 /// The sender chooses the segment size. With one byte per segment, a 64 kB frame would expand to

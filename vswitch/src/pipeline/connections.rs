@@ -10,8 +10,6 @@ use crate::flows::{FlowProtocol, FlowTable, Tuple};
 use crate::service::{Class, Decision, Protocol, Target, decide};
 use crate::tables::Tables;
 
-pub use self::adopt as take_up;
-
 /// Tracks `connections`, given as client-to-server tuples, so that policies are evaluated in that
 /// direction. Skips connections that are already tracked, and connections to Services, which are
 /// load balanced again on the client's next segment.

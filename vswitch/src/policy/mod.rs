@@ -51,16 +51,6 @@ pub use table::{Enforcement, Established, PolicyTable, PolicyTableBuilder, Subje
 
 use crate::service::Protocol;
 
-pub use self::PolicyVerdict as Judgement;
-
-pub use self::DirectionVerdict as Ruling;
-
-pub use self::evaluate as judge;
-
-pub use self::evaluate_egress as judge_egress;
-
-pub use self::evaluate_ingress as judge_ingress;
-
 /// All rules for one pod in one direction.
 #[derive(Debug, Clone, Default)]
 pub struct RuleSetSpec {

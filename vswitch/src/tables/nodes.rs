@@ -146,13 +146,6 @@ impl Tables {
         self.with_node_aliases(&own.into_iter().collect(), BTreeMap::new())
     }
 
-    /// Like [`Tables::with_public_address`], for a node whose peers know only that address.
-    #[must_use]
-    pub fn with_nat(mut self, own: Option<IpAddr>) -> Self {
-        self.is_behind_nat = own.is_some();
-        self.with_public_address(own)
-    }
-
     /// Marks this node as behind NAT, so that its peers may not know the host's addresses.
     #[must_use]
     pub fn behind_shared_nat(mut self) -> Self {

@@ -1,7 +1,7 @@
 //! The addresses and ports that Services have been given without an API server.
 //!
 //! One node records them among the applied objects. A Service then keeps them, whatever other
-//! Services ask for. Older releases ignore the kind of the records.
+//! Services ask for.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;

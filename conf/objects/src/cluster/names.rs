@@ -147,9 +147,6 @@ pub(crate) fn service_object_name(text: &str) -> Result<(), String> {
     dns1123_label(text)
 }
 
-/// The former name of [`port_name`], after the term of RFC 6335.
-pub use self::port_name as service_name;
-
 /// Validates a container port name or a reference to one (`IsValidPortName`, RFC 6335 §5.1).
 ///
 /// # Errors

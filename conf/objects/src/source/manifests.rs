@@ -280,12 +280,6 @@ impl Directory {
         self.winning(key).map(|(.., found)| found)
     }
 
-    /// Returns the kind and a template pod of each workload in the files.
-    pub fn workload_pods(&self) -> impl Iterator<Item = (&str, &Arc<Pod>)> {
-        let ignored = self.files.values().flat_map(|file| &file.manifests.ignored);
-        ignored.filter_map(|ignored| Some((ignored.title.kind.as_str(), ignored.pod.as_ref()?)))
-    }
-
     /// Returns the errors of all rejected objects.
     pub fn refused(&self, state: &ClusterState) -> Vec<RefusedObject> {
         // This runs on every change and most directories have no errors, so skip the listing.

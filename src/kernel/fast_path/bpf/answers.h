@@ -10,7 +10,7 @@ enum { HANDED_ON = 1, FOR_ROUTED_CLIENT = 128 };
 // The Service ID of a connection that the host's own DNAT has led to a pod. It has the state BESIDE_TUNNEL.
 enum { VIA_HOST = 3 };
 
-// The value of a verdict. Release 0.1.2 removes those of the last two, because it would not give them.
+// The value of a verdict.
 enum grant { ORDINARY = 1, WITH_HOLDER, WITH_OWN_HOST };
 
 INLINE const struct frontend *find_frontend(const struct address *address, __be16 port, const struct packet *p,

@@ -61,7 +61,7 @@ INLINE struct connection *connection_of(const struct flow *flow) {
     return c && c->state & LIVE ? c : 0;
 }
 
-// Resets the counters of a slot. Only release 0.1.1 reads `is_open`, after a rollback.
+// Resets the counters of a slot. Only a successor that cannot share the maps reads `is_open`.
 INLINE void reset_usage(__u32 slot, int is_open) {
     for (int is_reply = 0; is_reply < 2; is_reply++) {
         struct usage *usage = element(&usage_1, 2 * slot + is_reply);

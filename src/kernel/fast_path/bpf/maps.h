@@ -38,7 +38,7 @@ enum flag {
     DIRECT = 8,       // The peer answers unencapsulated probes.
     OUTLIVES = 16,    // The peer forwards without its daemon.
 };
-// More flags. Release 0.1.1 ignores them when it copies the routes.
+// More flags.
 enum later_flag {
     VIA_BOUND = 32,   // Like VIA_DEVICE, while the host routes to the peer through the VPN device.
     DISTRUSTED = 64,  // The peer's unencapsulated probes get no answer.
@@ -99,9 +99,6 @@ MAP(flows_1, HASH, struct tuple, struct flow, FLOWS_MAX, BPF_F_NO_PREALLOC);
 MAP(usage_1, ARRAY, __u32, struct usage, FLOWS_MAX, BPF_F_MMAPABLE);
 // A filter of the connections that the switch translates: see ../marks.rs.
 MAP(marks_2, ARRAY, __u32, __u64, MARK_WORDS, BPF_F_MMAPABLE);
-// The marks that release 0.1.1 inherits after a rollback. All are set, because it looks up no flow
-// without a mark, and the connections in the kernel have none.
-MAP(marks_1, ARRAY, __u32, __u64, MARK_WORDS, BPF_F_MMAPABLE);
 // Nonzero for each peer that was sent a packet.
 MAP(activity_1, ARRAY, __u32, __u64, PEERS_MAX, BPF_F_MMAPABLE);
 MAP(misses_1, PERCPU_ARRAY, __u32, struct misses, 1, 0);
@@ -113,8 +110,7 @@ MAP(answered_1, HASH, struct notice, __u8, 1024, 0);
 // Tuples that are worth caching, questions without a verdict, and wake-ups. Their lengths differ.
 struct map requests_1 SECTION("maps") = { BPF_MAP_TYPE_RINGBUF, 0, 0, 1 << 18, 0 };
 
-// Release 0.1.1 has none of what follows. It treats the further kinds of routes like LOCAL.
-
+// More kinds of routes.
 enum later_kind {
     HOST = 5,  // An address of this host that other nodes reach through the tunnel.
     OUTSIDE,   // Any other address that is reached through this host.
@@ -216,7 +212,7 @@ enum form {
     TRANSLATED_FOR_PEER = 8,
     UNGUARDED = 16,  // `subject` is a pod of another node that accepts every client on every port.
 };
-// Release 0.1.2 removes the verdicts that have one of these.
+// More forms.
 enum later_form {
     FREE_CLIENT = 32,  // `subject` is a local pod that may connect to anything.
     FREE_SERVER = 64,  // `subject` is a local pod that anything may connect to.

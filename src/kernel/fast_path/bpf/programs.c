@@ -18,8 +18,7 @@ enum { OVERHEAD = 50, OVERHEAD_IPV6 = 70, VXLAN_FLAGS = 1 << 27, ECN = 3, PROBE_
 // No route has a lower MTU than this (`min_pmtu`).
 enum { PATH_MTU_MIN = 552 };
 enum { HOST_PORT = 0 };
-// The priority that Weft's nftables table gives the packets whose source it has validated. Release
-// 0.1.1 does not remove `weft_host` after a rollback, but its table makes that program pass everything.
+// The priority that Weft's nftables table gives the packets whose source it has validated.
 enum { VALIDATED = 0x7765 << 16 };
 #define ROUTER_MAC { 2, 'W', 'E', 'F', 'T', 1 }
 
@@ -318,8 +317,6 @@ OUTLINE int answer_tunnel_probe(skb_t *skb, const struct config *c, const struct
 
 // Ingress of the vxlan device, which has removed the outer headers.
 PROGRAM(weft_vxlan, drop(skb, UNSENT)) {
-    // A successor finds the maps through this program, which must therefore refer to them.
-    asm volatile("" : : "r"(&marks_1));
     const struct config *c = element(&config_1, 0);
     struct bpf_tunnel_key key = {};
     struct address sender, receiver;

@@ -306,7 +306,7 @@ impl Containers<'_> {
             });
         }
         let marker = match labels {
-            // The plugin of release 0.1.1 names no network, and would not inspect the container.
+            // A sender that names no network does not inspect the container later.
             Some(_) => container.membership.as_ref().map(|_| UNINSPECTED),
             None => Some(UNIDENTIFIED),
         };

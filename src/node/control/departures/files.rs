@@ -8,7 +8,7 @@ use conf::Settings;
 use overlay::pods::saved::{self, SavedPods};
 use overlay::state_file;
 
-/// The file in the run directory. Release 0.1.2 writes only this one, so it takes precedence.
+/// The file in the run directory. It is written first, so it takes precedence.
 pub(crate) const FILE: &str = "departed-pods.json";
 
 /// Its copy in the state directory, which outlasts a boot.

@@ -117,8 +117,8 @@ impl Departures {
 
         // Gossip has not repeated the pods of a dormant node.
         for (id, member) in after.members.iter().filter(|(id, _)| !self.dormant.contains_key(id)) {
-            let may_forward = member.state == MemberState::Dead
-                && PeerCapabilities::of(member).answers_all_probes;
+            let may_forward =
+                member.state == MemberState::Dead && PeerCapabilities::of(member).has_fast_path;
             if (member.state == MemberState::Left || may_forward) && was_active(id) {
                 let pods = Arc::clone(&self.live);
                 self.departed.insert(*id, Departed { pods, until: now + GRACE_PERIOD });

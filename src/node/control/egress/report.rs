@@ -120,13 +120,16 @@ impl Egress<'_> {
                 && obstacle != NO_DEFAULT_ROUTE
                 && state.serving.is_empty()
             {
-                return Some(format!("{holder} holds {address} but {obstacle}, and no other node can take over"));
+                return Some(format!(
+                    "{holder} holds {address} but {obstacle}, and no other node can take over"
+                ));
             }
             let fix = match state.eligible.is_empty() {
-                true => "No live node matches the nodeSelector, runs Weft 0.1.2 or later and has nftables",
+                true => "No live node matches the nodeSelector, runs Weft and has nftables",
                 false => "Check `weft status` on the nodes that the nodeSelector matches",
             };
-            let is_overdue = state.tenure.holder().is_none() && now >= state.tenure.since + ELECTION_MAX;
+            let is_overdue =
+                state.tenure.holder().is_none() && now >= state.tenure.since + ELECTION_MAX;
             is_overdue.then(|| format!("no node holds {address}, {EFFECT}. {fix}"))
         })
     }
@@ -153,14 +156,17 @@ impl Egress<'_> {
     /// Names a selected pod on a node that ignores the object.
     fn leak(&self, cluster: &ClusterState, object: &EgressAddress) -> Option<String> {
         let peers = self.node.map().reachable(self.cx.identity.id);
-        let old = peers.filter(|member| !PeerCapabilities::of(member).has_egress_addresses);
-        let old = BTreeSet::from_iter(old.map(|member| member.name.as_str()));
-        if old.is_empty() {
+        let foreign = peers.filter(|member| !PeerCapabilities::of(member).runs_weft);
+        let foreign = BTreeSet::from_iter(foreign.map(|member| member.name.as_str()));
+        if foreign.is_empty() {
             return None;
         }
         pods(cluster, object).find_map(|view| {
-            let node = view.node.as_deref().filter(|node| old.contains(node))?;
-            Some(format!("pod {} leaves with the address of its node {node}, which needs Weft 0.1.2 or later", view.id))
+            let node = view.node.as_deref().filter(|node| foreign.contains(node))?;
+            Some(format!(
+                "pod {} leaves with the address of its node {node}, which does not run Weft",
+                view.id
+            ))
         })
     }
 

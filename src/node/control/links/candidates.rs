@@ -19,7 +19,7 @@ impl Links<'_> {
     pub(super) fn able_nodes(&self) -> Vec<&Member> {
         let members = self.node.map().members.values();
         members
-            .filter(|member| member.state.is_active() && PeerCapabilities::of(member).has_links)
+            .filter(|member| member.state.is_active() && PeerCapabilities::of(member).runs_weft)
             .collect()
     }
 

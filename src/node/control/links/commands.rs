@@ -208,7 +208,7 @@ impl Links<'_> {
         let gateway = |GatewaySpec { node, address, port, .. }: &GatewaySpec| {
             let member = able.iter().find(|member| member.name == *node);
             let member = member.ok_or_else(|| {
-                anyhow!("{node} is not a live node of release 0.1.2 or later: see `weft nodes`")
+                anyhow!("{node} is not a live node that runs Weft: see `weft nodes`")
             })?;
             ensure!(seen.insert(node.clone()), "the gateway {node} is named twice");
             ensure!(

@@ -16,7 +16,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use clusterset::imports::Imports;
-use clusterset::link::{LINKS_MAX, Link, LinkId, Removed};
+use clusterset::link::{Link, LinkId};
 use clusterset::table::{Table, Writer};
 use conf::cluster::{IpFamily, ObjectName, ServiceExport};
 use ipnetwork::IpNetwork;
@@ -31,7 +31,7 @@ pub(crate) use self::files::save_catalogs;
 pub(crate) use self::imports::Wanted;
 pub(crate) use self::names::resolve_gateway;
 use super::cluster::ClusterView;
-use super::context::{Context, now_unix_s};
+use super::context::Context;
 use super::host::HostNetwork;
 use super::node::NodeState;
 use super::pods::LocalPods;
@@ -39,8 +39,6 @@ use super::pods::LocalPods;
 #[derive(Debug, Default)]
 pub(super) struct LinksState {
     table: Table,
-    /// The removals whose ranges are still blocked. The table drops them early while a node runs 0.1.1.
-    removals: BTreeMap<LinkId, Removed>,
     /// The routes that the imports follow.
     routes: BTreeMap<LinkId, LinkRoute>,
     /// This cluster's name and IP families, as the imports have them.
@@ -73,17 +71,8 @@ impl LinksState {
     }
 
     pub(super) fn removed_ranges(&self, unix_s: u64) -> Vec<IpNetwork> {
-        let mut all = BTreeMap::from_iter(self.table.removed());
-        all.extend(self.removals.iter().map(|(id, removed)| (*id, removed)));
-        all.into_values().flat_map(|removed| removed.ranges(unix_s)).copied().collect()
-    }
-
-    fn keep_removals(&mut self, unix_s: u64) {
-        self.removals.retain(|_, removed| !removed.ranges(unix_s).is_empty());
-
-        let room = LINKS_MAX.saturating_sub(self.removals.len());
-        let latest = self.table.removed().into_iter().take(room);
-        self.removals.extend(latest.map(|(id, removed)| (id, removed.clone())));
+        let removals = self.table.removed().into_iter();
+        removals.flat_map(|(_, removed)| removed.ranges(unix_s)).copied().collect()
     }
 
     pub(super) fn port(&self) -> Option<LinkPort> {
@@ -142,8 +131,6 @@ impl Links<'_> {
 
     /// Passes a changed table to gossip.
     fn share(&mut self) {
-        self.state.keep_removals(now_unix_s());
-
         let entries = self.state.table.entries();
         self.cx.attributes.channels.own.send_if_modified(|own| {
             mem::replace(&mut own.links, entries.clone()).objects_digest()
@@ -211,39 +198,10 @@ impl Links<'_> {
         }
         self.remove_expired();
         self.replace_lost_gateways(now);
-        // Release 0.1.1 would report each removal as an invalid object, even long after a rollback.
-        let removals_kept = if self.old_nodes().next().is_some() { 0 } else { LINKS_MAX };
-        self.state.keep_removals(now_unix_s());
-        self.state.table.collect_garbage(removals_kept, self.writer());
+        self.state.table.collect_garbage(self.writer());
         self.share();
         self.save_received();
         self.state.questions.expire(now);
         self.report(now);
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use overlay::node_id::NodeId;
-    use serde_json::json;
-
-    use super::*;
-
-    #[test]
-    fn a_removed_range_stays_blocked_after_the_table_has_dropped_it() {
-        let range: IpNetwork = "240.0.0.0/16".parse().unwrap();
-        let removed = json!({ "own_name": "east", "removed_unix_s": 0, "ranges": [range] });
-        let removed: Removed = serde_json::from_value(removed).unwrap();
-        let writer = Writer { node: NodeId([1; 16]), now_ms: 0 };
-
-        let id: LinkId = serde_json::from_value(json!(1)).unwrap();
-        let mut state = LinksState::default();
-        let entry = state.table.removal_entry(id, &removed, writer);
-        state.table.merge([entry].iter());
-        state.keep_removals(1);
-        state.table.collect_garbage(0, writer);
-
-        assert_eq!(state.removed_ranges(86_399), [range]);
-        assert_eq!(state.removed_ranges(86_400), []);
     }
 }

@@ -13,7 +13,6 @@ use conf::ObjectSource;
 use conf::cluster::{ClusterState, ObjectName};
 use ipnetwork::IpNetwork;
 use overlay::alias::{is_alias, is_private};
-use plan::inputs::peer_capabilities::PeerCapabilities;
 
 use super::Links;
 use crate::control::diagnostics::Subject;
@@ -258,20 +257,10 @@ impl Links<'_> {
         }
     }
 
-    /// Returns the names of the active nodes whose release has no links.
-    pub(super) fn old_nodes(&self) -> impl Iterator<Item = &str> {
-        let old = self.node.map().members.values().filter(|member| {
-            let capabilities = PeerCapabilities::of(member);
-            member.state.is_active() && capabilities.runs_weft && !capabilities.has_links
-        });
-        old.map(|member| member.name.as_str())
-    }
-
     fn problem(&self) -> Option<String> {
         let (links, gateway) = (self.state.table.links().values(), &self.state.gateway);
         let mut diagnoses = Vec::from_iter(links.clone().map(|link| self.diagnose(link)));
         diagnoses.sort_by_key(|(phase, _)| *phase == LinkPhase::Up);
-        let old = Vec::from_iter(self.old_nodes().filter(|_| links.len() > 0).take(5)).join(", ");
         let mut imports =
             self.state.imports.all().iter().filter(|(_, import)| import.has_address());
         let unserved = imports.find_map(|(id, import)| {
@@ -282,7 +271,6 @@ impl Links<'_> {
         });
         let others = [
             self.unusable_export().filter(|_| links.clone().any(|link| link.peer.is_some())),
-            (!old.is_empty()).then(|| format!("{old} cannot reach the linked clusters: upgrade to Weft 0.1.2 or later")),
             (gateway.omitted() > 0).then(|| {
                 format!("{} exports, endpoints or pods are not sent to the linked clusters, which take {EXPORTS_MAX} exports and 4 MiB", gateway.omitted())
             }),

@@ -286,7 +286,7 @@ pub(in crate::control) fn pair_id(network: &str, attachment: &Attachment) -> [u8
 }
 
 /// Like [`pair_id`], for a pair that was created for the fast path. No chained plugin uses its host
-/// end. Without the fast path, and in release 0.1.0, it works like any other pair.
+/// end. Without the fast path, it works like any other pair.
 pub(in crate::control) fn fast_pair_id(network: &str, attachment: &Attachment) -> [u8; 5] {
     pair_id(&format!("{network}/fast"), attachment)
 }

@@ -142,10 +142,6 @@ impl PolicyTables {
         self.update(state, &delta)
     }
 
-    pub fn take_up_all(&mut self, state: &ClusterState) -> Arc<PolicyTable> {
-        self.apply_all(state)
-    }
-
     /// Returns the most recently built table.
     pub fn table(&self) -> &PolicyTable {
         &self.table

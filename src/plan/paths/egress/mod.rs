@@ -166,7 +166,7 @@ fn can_hold(draft: &Draft<'_>, id: NodeId) -> bool {
         return draft.host.has_rules != Some(false);
     }
     let member = draft.map.members.get(&id);
-    member.is_some_and(|member| PeerCapabilities::of(member).has_egress_addresses)
+    member.is_some_and(|member| PeerCapabilities::of(member).runs_weft)
         && draft.attributes_of(id).is_none_or(|node| !node.lacks_nftables)
 }
 

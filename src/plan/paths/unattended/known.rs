@@ -32,7 +32,7 @@ impl Known {
             let former = nodes.remove(&member.id);
             let capabilities = PeerCapabilities::of(member);
 
-            if capabilities.answers_all_probes && !capabilities.is_removed && is_trusted(member) {
+            if capabilities.has_fast_path && !capabilities.is_removed && is_trusted(member) {
                 let gone_s = former.and_then(|former| former.gone_s).unwrap_or(draft.unix_s);
                 let gone_s = (!member.state.is_active()).then_some(gone_s);
                 nodes.insert(member.id, record(member, &own.keys, gone_s));

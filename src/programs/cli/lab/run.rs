@@ -4,14 +4,14 @@
 //! however this process ends, even by SIGKILL.
 
 use std::ffi::OsString;
-use std::io::{self, BufRead as _, BufReader, Write as _};
+use std::io::{BufRead as _, BufReader, Write as _};
 use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixStream;
 use std::os::unix::process::{CommandExt as _, ExitStatusExt as _};
-use std::path::{Path, PathBuf};
-use std::process::{Command, ExitCode, ExitStatus, Stdio};
+use std::path::PathBuf;
+use std::process::{Command, ExitCode, ExitStatus};
 
-use anyhow::{Context as _, Result, bail, ensure};
+use anyhow::{Context as _, Result, bail};
 use clap::Args;
 use lab::{LabFile, Labs, run_in_foreground};
 use serde_json::{Value, json};
@@ -107,28 +107,6 @@ fn run_command(labs: &Labs, name: &str, words: &[OsString]) -> Result<u8> {
 pub(super) fn code_of(status: ExitStatus) -> u8 {
     let code = status.code().or_else(|| status.signal().map(|number| 128 + number));
     code.and_then(|code| code.try_into().ok()).unwrap_or(LAB_FAILED)
-}
-
-/// Serves the `weft lab run` of release 0.1.2.
-pub(super) fn guard(name: &str, file: &Path) -> Result<ExitCode> {
-    // A failed `up` reports its error and leaves nothing behind.
-    if !weft_lab(name, "up")?
-        .arg("--file")
-        .arg(file)
-        .stdin(Stdio::null())
-        .stdout(Stdio::null())
-        .status()?
-        .success()
-    {
-        return Ok(ExitCode::FAILURE);
-    }
-    // Either step fails only if the parent is gone, and the lab must be removed in any case.
-    _ = writeln!(io::stdout(), "ready").and_then(|()| io::copy(&mut io::stdin(), &mut io::sink()));
-    ensure!(
-        weft_lab(name, "down")?.stdout(Stdio::null()).status()?.success(),
-        "cannot remove the lab {name}"
-    );
-    Ok(ExitCode::SUCCESS)
 }
 
 pub(super) fn weft_lab(name: &str, subcommand: &str) -> Result<Command> {

@@ -17,14 +17,13 @@ use api::{MapPod, Status};
 use cni::args::{Command, Environment};
 use cni::link::{LinkError, Netlink};
 use cni::netns::Netns;
-use cni::rpc::{Client, ClientError, CniRequest, CniResponse};
+use cni::rpc::{Client, CniRequest, CniResponse};
 use conf::NodeConfig;
 use conf::source::manifests::APPLIED;
 use conf::source::scan::Found;
 use dns::lookup::Resolver;
 use dns::report::DnsStatus;
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
-use serde::de::DeserializeOwned;
 use serde_json::json;
 use tokio::sync::watch;
 
@@ -132,8 +131,8 @@ impl Attachment {
             .map(|known| (known.digest.clone(), Arc::clone(&known.applied)))
             .unwrap_or_default();
         let path = format!("{}?secrets=true&allocations=true&unless={known}", applied::PATH);
-        let AppliedList { digest, objects } = self.get_optional(&path).await?;
-        let unready = self.get_optional(UNREADY_PATH).await?;
+        let AppliedList { digest, objects } = self.daemon.get(&path).await?;
+        let unready = self.daemon.get(UNREADY_PATH).await?;
         let is_same = network.borrow().as_ref().is_some_and(|known| known.unready == unready);
         if generations != previous || digest != known || !is_same {
             let files = objects.iter().map(|applied| {
@@ -186,17 +185,9 @@ impl Attachment {
             .map(|known| (Arc::clone(&known.imported), known.imports_version));
         let known = known.unwrap_or_default();
         let ImportObjects { version, files } =
-            self.get_optional(&format!("{}?unless={}", links::OBJECTS_PATH, known.1)).await?;
+            self.daemon.get(&format!("{}?unless={}", links::OBJECTS_PATH, known.1)).await?;
         let files = files.into_iter().map(|(name, text)| (format!("{APPLIED}{name}"), text));
         Ok(if version == known.1 { known } else { (Arc::new(files.collect()), version) })
-    }
-
-    /// Queries a route that an older daemon lacks.
-    async fn get_optional<T: DeserializeOwned + Default>(&self, path: &str) -> Result<T> {
-        match self.daemon.get(path).await {
-            Err(ClientError::Refused { status: 404, .. }) => Ok(T::default()),
-            response => Ok(response?),
-        }
     }
 
     /// Fails while another proxy is attached, whose interface this one would take.

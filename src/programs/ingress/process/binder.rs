@@ -31,16 +31,14 @@ impl Binder for InPod {
     }
 }
 
-/// The child's end. A supervisor of release 0.1.1 provides none.
+/// The child's end.
 #[derive(Debug)]
-pub(super) struct Remote(pub(super) Option<UnixStream>);
+pub(super) struct Remote(pub(super) UnixStream);
 
 impl Remote {
     fn call(&self, is_open: bool, port: Port) -> io::Result<Vec<OwnedFd>> {
-        let too_old =
-            || io::Error::other("the supervisor is of an older release; restart the proxy");
-        let (mut socket, [high, low]) =
-            (self.0.as_ref().ok_or_else(too_old)?, port.number.to_be_bytes());
+        let mut socket = &self.0;
+        let [high, low] = port.number.to_be_bytes();
         socket.write_all(&[is_open.into(), port.is_udp.into(), high, low])?;
         match descriptors::receive(socket)? {
             (0, sockets) => Ok(sockets),

@@ -21,7 +21,6 @@ use conf::source::scan::Found;
 use conf::source::scan_loop::Scan;
 use dns::lookup::Resolver;
 use proxy::live::Publisher;
-use rustix::net::{RecvFlags, recv};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
@@ -30,7 +29,7 @@ use super::descriptors;
 use super::listeners::{Listeners, Role};
 use crate::source::manifests::Manifests;
 
-/// The byte that carries the binder. A child of release 0.1.1 skips it as white space.
+/// The byte that carries the binder.
 const BINDER: u8 = b' ';
 
 /// Interval at which a Gateway's port is tried again if it cannot be opened.
@@ -76,18 +75,15 @@ pub(super) struct Feed(BufReader<UnixStream>);
 impl Feed {
     /// Returns the feed, the listeners, the resolver and the binder.
     pub(super) fn open(socket: UnixStream) -> Result<(Self, Listeners, Resolver, Remote)> {
-        let ((_, descriptors), mut next) = (descriptors::receive(&socket)?, [0]);
-        recv(&socket, &mut next, RecvFlags::PEEK)?;
-        let binder = if next == [BINDER] { descriptors::receive(&socket)?.1.pop() } else { None };
+        let (_, descriptors) = descriptors::receive(&socket)?;
+        let (_, mut binders) = descriptors::receive(&socket)?;
+        let binder =
+            binders.pop().context("the supervisor has sent no binder; restart the proxy")?;
+
         let mut feed = Self(BufReader::new(socket));
         let Hello { roles, resolver } = feed.next()?.context("the supervisor has exited")?;
         ensure!(roles.len() == descriptors.len(), "some listeners are missing");
-        Ok((
-            feed,
-            roles.into_iter().zip(descriptors).collect(),
-            resolver,
-            Remote(binder.map(UnixStream::from)),
-        ))
+        Ok((feed, roles.into_iter().zip(descriptors).collect(), resolver, Remote(binder.into())))
     }
 
     fn next<T: DeserializeOwned>(&mut self) -> Result<Option<T>> {

@@ -57,8 +57,9 @@ impl ClusterState {
         self.allocations.holdings.yielded(edit)
     }
 
-    /// Whether a node that ignores the records gives any Service another address or port.
-    pub fn depends_on_holdings(&self) -> bool {
+    /// Whether any Service would have another address or port without the records.
+    #[cfg(test)]
+    pub(crate) fn depends_on_holdings(&self) -> bool {
         let recorded = self.allocations.holdings.by_service.keys();
         let deletions = Vec::from_iter(recorded.map(|id| Edit { id: id.clone(), holding: None }));
         !deletions.is_empty() && !self.clone().edit_holdings(deletions).is_empty()
