@@ -6,8 +6,7 @@ use conf::Settings;
 use serde::Serialize;
 use serde_json::{Value, json};
 
-use crate::frozen;
-use crate::support::{assert_covers_json, fixture, json};
+use crate::support::{assert_covers_file, assert_covers_json, fixture, json};
 
 /// Returns the settings as JSON, with the releases' values for the defaults that have changed since.
 /// Each of these has an upgrade step in the changelog.
@@ -50,23 +49,18 @@ fn the_keys_of_0_1_1_parse_and_keep_their_defaults() {
 
 #[test]
 fn the_keys_of_0_1_2_parse_and_keep_their_defaults() {
-    frozen::sample("defaults.toml", || {
-        let example = conf::reference::full_example();
-        let keys = example.lines().filter(|line| !line.is_empty() && !line.starts_with('#'));
-        String::from_iter(keys.map(|line| format!("{line}\n")))
-    });
     // The file of 0.1.0 leaves the later keys at their defaults.
-    for path in [frozen::path("defaults.toml"), fixture("defaults.toml")] {
+    for path in [fixture("0.1.2/defaults.toml"), fixture("defaults.toml")] {
         let settings = as_released(conf::load_settings(&path).unwrap());
-        frozen::assert_json("defaults.json", &settings);
+        assert_covers_file("0.1.2/defaults.json", &settings);
     }
 }
 
 /// Covers the pools, the other spellings of keys and values, and the new forms of BGP routers.
 #[test]
 fn the_values_of_0_1_2_keep_their_meaning() {
-    let settings = conf::load_settings(&frozen::path("weft.toml")).unwrap();
-    frozen::assert_json("settings.json", &as_released(settings));
+    let settings = conf::load_settings(&fixture("0.1.2/weft.toml")).unwrap();
+    assert_covers_file("0.1.2/settings.json", &as_released(settings));
 }
 
 #[test]

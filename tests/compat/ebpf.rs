@@ -1,11 +1,10 @@
-//! The eBPF maps of the releases. They outlive the daemon, whose successor opens them by name.
+//! The eBPF maps of the last release. They outlive the daemon, whose successor opens them by name.
 //!
 //! The test compares declarations; `.ci/run bpf` checks that the object was built from them.
 
 use std::collections::BTreeSet;
 
 use crate::frozen;
-use crate::support::assert_covers_list;
 
 /// Lists the macros, types and maps in `source`, each on one line and without comments.
 fn declarations(source: &str) -> BTreeSet<String> {
@@ -42,6 +41,5 @@ fn map_names_and_layouts_remain() {
     found.extend(declarations(&meter[..=end]));
     found.extend(Vec::from_iter(found.iter().flat_map(|it| earlier_forms(it))));
 
-    assert_covers_list("0.1.1/ebpf-maps.txt", &found);
-    frozen::assert_additions("ebpf-maps.txt", &found);
+    frozen::assert_covered("ebpf-maps.txt", &found);
 }

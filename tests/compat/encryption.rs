@@ -1,4 +1,4 @@
-//! The encrypted tunnel of release 0.1.1.
+//! The encrypted tunnel of release 0.1.3.
 //!
 //! Session keys are random, so only the first message of a handshake can be replayed.
 //! `.ci/run upgrade` exchanges data with the release.
@@ -55,7 +55,7 @@ fn session() -> [Vec<u8>; 4] {
 }
 
 fn released() -> Vec<Vec<u8>> {
-    text("0.1.1/wireguard.txt").lines().map(unhex).collect()
+    text("0.1.3/wireguard.txt").lines().map(unhex).collect()
 }
 
 /// The type with its reserved bytes, and the length.

@@ -1,4 +1,4 @@
-//! Two nodes with the fast path, as in release 0.1.2: their probes, and the pods of a stopped daemon.
+//! Two nodes with the fast path, as in release 0.1.3: their probes, and the pods of a stopped daemon.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -13,7 +13,7 @@ use weft::lab::{Lab, LabConfig, UNDERLAY};
 use crate::bytes::hex;
 use crate::common::service::udp_socket;
 use crate::common::{TestLab, require_fast_path, within};
-use crate::support::{DEADLINE, assert_covers_fields};
+use crate::support::{self, DEADLINE, assert_covers_fields};
 use crate::{frozen, member};
 
 /// Two probes in VXLAN and three without it, each with its reply.
@@ -45,8 +45,11 @@ fn compare_departed_pods(lab: &mut Lab) {
         anyhow::ensure!(text.contains("n2-p1"), "the pod is not saved: {text}");
         Ok(text.replace(&id, &member::ID.to_string()))
     });
-    frozen::sample(NAME, || &written);
-    assert_covers_fields(NAME, &frozen::json(NAME), &serde_json::from_str(&written).unwrap());
+    assert_covers_fields(
+        NAME,
+        &support::json(&format!("0.1.2/{NAME}")),
+        &serde_json::from_str(&written).unwrap(),
+    );
 }
 
 fn compare_probes(lab: &Lab) {

@@ -10,7 +10,6 @@ use test_support::apiserver::{ApiServer, Store};
 use weft::lab::{Admin, LabConfig, UNDERLAY};
 
 use crate::common::{TestLab, eventually, require_labs, within};
-use crate::frozen;
 use crate::support::{self, DEADLINE};
 
 /// The API server's address, on the lab's router.
@@ -125,7 +124,7 @@ fn cluster() -> Store {
         });
         store.set("nodes", &node);
     }
-    for (plural, object) in frozen::json("api-objects.json").as_object().unwrap() {
+    for (plural, object) in support::json("0.1.2/api-objects.json").as_object().unwrap() {
         store.set(plural, object);
     }
     store
@@ -155,10 +154,13 @@ fn marks_and_further_objects_are_saved_and_restored_as_in_0_1_2() {
         ("link-catalogs.json", catalogs),
     ];
     for (name, saved) in &files {
-        frozen::assert_json(&format!("kubernetes/{name}"), saved);
+        support::assert_covers_file(&format!("0.1.2/kubernetes/{name}"), saved);
     }
     let mut node = store.get("nodes", "", "n1").unwrap();
-    frozen::assert_json("kubernetes/annotations.json", &node["metadata"]["annotations"].take());
+    support::assert_covers_file(
+        "0.1.2/kubernetes/annotations.json",
+        &node["metadata"]["annotations"].take(),
+    );
 
     let snapshot = daemon.file("kubernetes-objects.json");
     eventually("the Service is saved", || {
@@ -167,7 +169,7 @@ fn marks_and_further_objects_are_saved_and_restored_as_in_0_1_2() {
     daemon.kill();
     drop(server);
     for (name, _) in files {
-        frozen::copy(&format!("kubernetes/{name}"), &daemon.file(""));
+        support::copy(&format!("0.1.2/kubernetes/{name}"), &daemon.file(""));
     }
     daemon.process = daemon.command.spawn().unwrap();
     let restored = within(DEADLINE, || {
@@ -176,5 +178,5 @@ fn marks_and_further_objects_are_saved_and_restored_as_in_0_1_2() {
         anyhow::ensure!(egress.is_some() && export.is_some(), "{egress:?}, {export:?}");
         Ok(json!({"egress": egress, "export": export, "peer": daemon.peer()}))
     });
-    frozen::assert_json("kubernetes/restored.json", &restored);
+    support::assert_covers_file("0.1.2/kubernetes/restored.json", &restored);
 }

@@ -21,9 +21,9 @@ use crate::support::{self, assert_covers_json, json_lines_of_gzip};
 
 #[test]
 fn link_records_and_catalogs_load_completely_and_are_written_compatibly() {
-    let entries = |name| from_value::<Vec<Arc<Entry>>>(frozen::json(name)["entries"].take());
-    let records = entries("state/links.json").unwrap();
-    let catalogs = entries("state/link-catalogs.json").unwrap();
+    let entries = |name| from_value::<Vec<Arc<Entry>>>(support::json(name)["entries"].take());
+    let records = entries("0.1.2/state/links.json").unwrap();
+    let catalogs = entries("0.1.2/state/link-catalogs.json").unwrap();
     let mut table = Table::default();
     table.merge(records.iter().chain(&catalogs));
 
@@ -46,7 +46,7 @@ fn link_records_and_catalogs_load_completely_and_are_written_compatibly() {
 
 #[test]
 fn the_flow_log_loads_completely_and_is_written_compatibly() {
-    let file = fs::read(frozen::path("state/flow-log.gz")).unwrap();
+    let file = fs::read(support::fixture("0.1.2/state/flow-log.gz")).unwrap();
     let released = json_lines_of_gzip(&file);
     let saved_at: Timestamp = from_value(released[1]["period"]["saved"].clone()).unwrap();
     let now = saved_at + Duration::from_secs(60);
@@ -59,12 +59,12 @@ fn the_flow_log_loads_completely_and_is_written_compatibly() {
     edges.as_array_mut().unwrap().sort_by_key(|edge| {
         json!([edge["client"]["name"], edge["server"]["name"], edge["port"]]).to_string()
     });
-    frozen::assert_json("flow-log-edges.json", &edges);
+    support::assert_covers_file("0.1.2/flow-log-edges.json", &edges);
 
     // The second line has gained the downtime.
     let written = json_lines_of_gzip(&log.snapshot(true, now).encode().unwrap());
     assert_eq!(written[0], released[0]);
-    frozen::assert_json("flow-log-period.json", &written[1]);
+    support::assert_covers_file("0.1.2/flow-log-period.json", &written[1]);
 
     // The records have no order. The open flows are those of one daemon, and are not passed on.
     let records = released.as_array().unwrap().iter().skip(2);
@@ -76,16 +76,16 @@ fn the_flow_log_loads_completely_and_is_written_compatibly() {
 
 #[test]
 fn departed_pods_load_completely() {
-    let name = "run/departed-pods.json";
-    let pods = saved::decode(frozen::text(name).as_bytes()).unwrap();
+    let name = "0.1.2/run/departed-pods.json";
+    let pods = saved::decode(support::text(name).as_bytes()).unwrap();
     let written = serde_json::from_slice(&saved::encode(&pods).unwrap()).unwrap();
-    assert_covers_json(name, &frozen::json(name), &written);
+    support::assert_covers_file(name, &written);
 }
 
 #[test]
 fn lookups_are_resumed_completely() {
     let dir = tempfile::tempdir().unwrap();
-    let path = frozen::copy("run/lookups", dir.path());
+    let path = support::copy("0.1.2/run/lookups", dir.path());
     let released = fs::read(&path).unwrap();
     let header = released.split(|byte| *byte == b'\n').next().unwrap();
     let (_format, boot_id) = str::from_utf8(header).unwrap().rsplit_once(' ').unwrap();
@@ -113,8 +113,9 @@ fn network_labels_are_written_and_read_as_in_the_release() {
         fixed: vec!["172.30.0.5".parse().unwrap()],
         subnets: vec!["172.30.0.0/24".parse().unwrap(), "fd00:30::/64".parse().unwrap()],
     };
-    frozen::assert_json("network-labels.json", &json!(membership.labels("web")));
-    let labels: BTreeMap<String, String> = from_value(frozen::json("network-labels.json")).unwrap();
+    support::assert_covers_file("0.1.2/network-labels.json", &json!(membership.labels("web")));
+    let labels: BTreeMap<String, String> =
+        from_value(support::json("0.1.2/network-labels.json")).unwrap();
     let labels = labels.iter().map(|(key, value)| (key.as_str(), value.as_str())).collect();
     assert_eq!(Membership::all(&labels), [membership]);
 }
@@ -129,5 +130,5 @@ fn aliases_are_derived_as_in_the_release() {
             aliases.insert(format!("{id} {alias}"));
         }
     }
-    frozen::assert_lines("aliases.txt", &aliases);
+    frozen::assert_covered("aliases.txt", &aliases);
 }

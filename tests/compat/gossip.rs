@@ -1,4 +1,4 @@
-//! Datagrams sent by release 0.1.0: what node 1 of a four-node cluster received, and a path probe.
+//! Datagrams in the format of release 0.1.3: what node 1 of a four-node cluster received, and a path probe.
 //!
 //! Each line of a recording is `MILLISECONDS SENDER HEX`. The replay uses the recorded node's
 //! secrets and clock, so the session proofs in the recording are valid.
@@ -9,7 +9,9 @@ use std::time::{Duration, Instant};
 
 use aws_lc_rs::{aead, hkdf};
 use overlay::config::LeaseConfig;
-use overlay::gossip::{Gossip, GossipConfig, Holdings, LocalNode, Memory, Protection, Refused};
+use overlay::gossip::{
+    Gossip, GossipConfig, Holdings, LocalNode, PersistedState, Protection, Refused,
+};
 use overlay::node_id::NodeId;
 use overlay::path::message::{self, Kind, Message};
 use overlay::pods::{LocalPod, Pod};
@@ -18,6 +20,9 @@ use overlay::subnet::MemberState;
 use vswitch::mac::Mac;
 
 use crate::support::{key, text, unhex};
+
+/// The version that the recorded nodes advertise.
+const SOFTWARE: &str = "weft/0.1.0";
 
 const COOKIE_LEN: usize = 16;
 
@@ -105,7 +110,7 @@ pub(crate) fn start(node: u8, software: &str, is_sealed: bool, now: Instant) -> 
         underlay_mtu: 1400 + u16::from(node),
         software: software.into(),
         has_seeds: true,
-        memory: Memory::default(),
+        memory: PersistedState::default(),
     };
     let protection = if is_sealed {
         let keys = KeyRing::new(ClusterKey::from_bytes(key(1)));
@@ -169,7 +174,7 @@ fn kind(datagram: &[u8]) -> &'static str {
     match family {
         0 => SWIM[usize::from(skip_identity(rest)[0])],
         1 => MESSAGES[usize::from(rest[0])],
-        _ => panic!("release 0.1.0 drops messages of family {family}"),
+        _ => panic!("the release drops messages of family {family}"),
     }
 }
 
@@ -182,7 +187,7 @@ fn missing_kinds(kinds: &BTreeSet<&str>) -> Vec<&'static str> {
 
 fn replay(name: &str, is_sealed: bool) {
     let started = Instant::now();
-    let mut gossip = start(1, "weft/0.1.0", is_sealed, started);
+    let mut gossip = start(1, SOFTWARE, is_sealed, started);
     let (mut received, mut sent, mut next_tick_ms) = (BTreeSet::new(), BTreeSet::new(), 0);
     let mut run_until = |gossip: &mut Gossip, end_ms: u64| {
         while next_tick_ms < end_ms {
@@ -220,7 +225,7 @@ fn replay(name: &str, is_sealed: bool) {
         assert_eq!(SocketAddr::new(profile.underlay, profile.gossip_port), address(node));
         assert_eq!((profile.vxlan_port, profile.vtep_mac), (4789, id.vtep_mac()));
         assert_eq!(profile.underlay_mtu, 1400 + u16::from(node));
-        assert_eq!(profile.software, "weft/0.1.0");
+        assert_eq!(profile.software, SOFTWARE);
         assert!(profile.origin.is_some());
         assert_eq!(profile.keys, gossip.keys());
         assert_eq!((&profile.asked, &profile.grants), (&vec![exception(node)], &grants(node)));
@@ -235,12 +240,12 @@ fn replay(name: &str, is_sealed: bool) {
 
 #[test]
 fn encrypted_gossip_is_understood_completely() {
-    replay("gossip-sealed.txt", true);
+    replay("0.1.3/gossip-sealed.txt", true);
 }
 
 #[test]
 fn plaintext_gossip_is_understood_completely() {
-    replay("gossip-plaintext.txt", false);
+    replay("0.1.3/gossip-plaintext.txt", false);
 }
 
 /// A path probe and its reply: destination, source and content.
@@ -252,7 +257,7 @@ fn probes() -> [(Mac, Mac, Message); 2] {
 
 #[test]
 fn path_probes_are_read_and_written_unchanged() {
-    let frames: Vec<_> = text("path-probes.txt").lines().map(unhex).collect();
+    let frames: Vec<_> = text("0.1.3/path-probes.txt").lines().map(unhex).collect();
     assert_eq!(frames.len(), 2);
     for (frame, (destination, source, content)) in frames.iter().zip(probes()) {
         assert_eq!(message::read(frame), Ok((destination, source, content)));

@@ -1,4 +1,4 @@
-//! The machine-readable output of the Ingress proxy in release 0.1.1, observed through the binary.
+//! The machine-readable output of the Ingress proxy in release 0.1.3, observed through the binary.
 
 use std::collections::BTreeSet;
 use std::fs::{self, File};
@@ -10,7 +10,8 @@ use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
 
 use crate::common::within;
-use crate::support::{self, DEADLINE, assert_covers_list, fixture, json_fields};
+use crate::frozen;
+use crate::support::{self, DEADLINE, json_fields};
 
 /// The fields whose values scripts compare.
 const KEYWORDS: &[&str] = &["verdict", "status", "match", "method", "protocol"];
@@ -25,7 +26,7 @@ const METRICS: &str = "127.0.0.1:10254";
 /// Runs `weft` on the manifests. Lists the exit code and the fields of the output.
 fn run(name: &str, arguments: &[&str]) -> BTreeSet<String> {
     let mut command = Command::new(env!("CARGO_BIN_EXE_weft"));
-    command.args(arguments).arg(fixture("0.1.1/ingress")).args(["-o", "json"]);
+    command.args(arguments).arg(frozen::path("ingress")).args(["-o", "json"]);
     let output = command.output().unwrap();
     let value: Value = serde_json::from_slice(&output.stdout)
         .unwrap_or_else(|error| panic!("{error}: {output:?}"));
@@ -41,7 +42,7 @@ fn offline_fields() -> BTreeSet<String> {
 
 #[test]
 fn the_fields_of_check_and_explain_remain() {
-    assert_covers_list("0.1.1/ingress-offline.txt", &offline_fields());
+    frozen::assert_lines("ingress-offline.txt", &offline_fields());
 }
 
 /// Stops the proxy when it is dropped.
@@ -65,7 +66,7 @@ fn served_names() -> BTreeSet<String> {
     let (socket, log) = (dir.path().join("admin.sock"), dir.path().join("access.log"));
     let mut command = Command::new(env!("CARGO_BIN_EXE_weft"));
     command.args(["ingress", "serve", "--threads=1", "--https=off", "--http", HTTP]);
-    command.arg("--manifests").arg(fixture("0.1.1/ingress")).arg("--socket").arg(&socket);
+    command.arg("--manifests").arg(frozen::path("ingress")).arg("--socket").arg(&socket);
     let _proxy = Proxy(command.stdout(File::create(&log).unwrap()).spawn().unwrap());
     let get = |address: &str, host: &str, path: &str| {
         support::get(within(DEADLINE, || TcpStream::connect(address)), host, path)
@@ -107,5 +108,5 @@ fn served_names() -> BTreeSet<String> {
 
 #[test]
 fn routes_metrics_and_log_fields_remain() {
-    assert_covers_list("0.1.1/ingress-served.txt", &served_names());
+    frozen::assert_lines("ingress-served.txt", &served_names());
 }

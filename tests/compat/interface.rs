@@ -1,5 +1,4 @@
-//! Names that users and scripts depend on. Each function lists what the code supports; the
-//! fixtures are the output of the same functions in the releases.
+//! Names that users and scripts depend on. The fixtures list those of the last release.
 
 use std::collections::BTreeSet;
 use std::net::TcpStream;
@@ -12,7 +11,7 @@ use conf::schema::{Kind, SECTIONS};
 use overlay::wireguard::Rejection;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use serde_json::{from_value, json};
+use serde_json::from_value;
 use vswitch::verdict::Reason;
 use weft::admin;
 use weft::control::SharedControl;
@@ -20,7 +19,8 @@ use weft::events::{Code, ExtraCode};
 use weft::lab::Admin;
 use weft::networks::Footprint;
 
-use crate::support::{self, assert_covers_all_lists, assert_covers_json, assert_covers_list, http};
+use crate::support::{self, assert_covers_json, http};
+use crate::{frozen, lists};
 
 /// Adds the subcommands, flags and flag values in the help of `weft PATH...`, recursively.
 fn add_flags(path: &[&str], found: &mut BTreeSet<String>) {
@@ -51,9 +51,9 @@ fn add_flags(path: &[&str], found: &mut BTreeSet<String>) {
 fn flags() -> BTreeSet<String> {
     let mut found = BTreeSet::new();
     // All but the first are hidden. `weft daemon` is `weftd`; `weft-cni` takes no arguments.
-    let lab = ["hold", "guard", "emulate"].map(|name| ["lab", name]);
+    let lab = ["hold", "emulate"].map(|name| ["lab", name]);
     let relay = ["containers", "relay"];
-    for path in [&[][..], &["daemon"], &["man"], &lab[0], &lab[1], &lab[2], &relay] {
+    for path in [&[][..], &["daemon"], &["man"], &lab[0], &lab[1], &relay] {
         add_flags(path, &mut found);
     }
     found
@@ -61,7 +61,7 @@ fn flags() -> BTreeSet<String> {
 
 #[test]
 fn subcommands_and_flags_remain() {
-    assert_covers_all_lists("flags.txt", &flags());
+    frozen::assert_lines("flags.txt", &flags());
 }
 
 fn config_keys() -> BTreeSet<String> {
@@ -80,7 +80,7 @@ fn config_keys() -> BTreeSet<String> {
 
 #[test]
 fn configuration_keys_remain() {
-    assert_covers_all_lists("config-keys.txt", &config_keys());
+    frozen::assert_covered("config-keys.txt", &config_keys());
 }
 
 fn event_codes() -> BTreeSet<String> {
@@ -91,12 +91,12 @@ fn event_codes() -> BTreeSet<String> {
 
 #[test]
 fn event_codes_remain() {
-    assert_covers_all_lists("event-codes.txt", &event_codes());
+    frozen::assert_covered("event-codes.txt", &event_codes());
 }
 
 fn drop_reasons() -> BTreeSet<String> {
     let packets = Reason::ALL.iter().map(|reason| format!("packet {}", reason.as_str()));
-    let gossip = crate::lists::GOSSIP_REFUSALS.iter().map(|it| format!("gossip {}", it.name()));
+    let gossip = lists::GOSSIP_REFUSALS.iter().map(|it| format!("gossip {}", it.name()));
     let tunnel = Rejection::ALL.map(|reason| format!("encryption {}", reason.name()));
     let sites = overlay::sites::DropReason::ALL.map(|reason| format!("site {}", reason.name()));
     let links = clusterset::gateway::DropReason::ALL.map(|(_, name)| format!("link {name}"));
@@ -105,24 +105,29 @@ fn drop_reasons() -> BTreeSet<String> {
 
 #[test]
 fn drop_reasons_remain() {
-    assert_covers_all_lists("drop-reasons.txt", &drop_reasons());
+    frozen::assert_covered("drop-reasons.txt", &drop_reasons());
 }
 
-fn json_names() -> BTreeSet<String> {
-    let types = crate::lists::JSON_TYPES.iter();
-    types.flat_map(|(path, names)| names().iter().map(move |it| format!("{path} {it}"))).collect()
-}
-
+/// Each line of the fixture has the fields of one JSON object, or the values of one enumeration.
 #[test]
 fn json_names_remain() {
-    assert_covers_all_lists("json-names.txt", &json_names());
+    let current = lists::json_names();
+    let remains = |line: &&str| {
+        let (topic, released) = line.split_once(": ").unwrap();
+        let mut candidates = current.iter().filter(|(other, _)| *other == topic);
+        candidates.any(|(_, names)| released.split(' ').all(|name| names.contains(&name)))
+    };
+
+    let released = frozen::text("json-names.txt");
+    let changed = Vec::from_iter(released.lines().filter(|line| !remains(line)));
+    assert_eq!(changed, [""; 0]);
 }
 
-/// Covers flattened fields and tagged enums too, which [`json_names`] cannot list.
+/// Covers flattened fields and tagged enums too, which [`lists::json_names`] cannot list.
 #[test]
 fn admin_responses_load_completely() {
     fn check<T: Serialize + DeserializeOwned>(path: &str, _: fn(&Admin) -> anyhow::Result<T>) {
-        let released = &support::json("responses.json")[path];
+        let released = &frozen::json("responses.json")[path];
         assert!(!released.is_null(), "{path} was not recorded");
         let loaded: T = from_value(released.clone()).unwrap();
         // Through text, so that an `f32` is not widened.
@@ -144,34 +149,25 @@ fn admin_responses_load_completely() {
     check("/v1/policy/list", Admin::policy_list);
     // The remaining functions only select the response type.
     check::<Footprint>("/v1/network", |_| unreachable!());
-    check::<admin::services::FlowsReport>("/v1/flows", |_| unreachable!());
+    check::<api::services::FlowsReport>("/v1/flows", |_| unreachable!());
     check::<dns::report::DnsAnswer>("/v1/dns/query", |_| unreachable!());
     check::<weft::explain::Explained>("/v1/explain", |_| unreachable!());
     check::<weft::policy::matrix::Matrix>("/v1/policy/matrix", |_| unreachable!());
 }
 
-/// The metrics of 0.1.0. Later ones need a running daemon: see [`crate::node`] and
-/// [`crate::features`].
+/// Lists the name, type and labels of each metric. The tests of the manual keep its table current.
 fn metrics() -> BTreeSet<String> {
-    let dir = tempfile::tempdir().unwrap();
-    let mut report = support::control(dir.path(), "boot").report();
-    // Data from a running cluster, because a family without samples shows no labels.
-    let mut responses = support::json("responses.json");
-    responses["/v1/status"]["api_server"] = json!({"server": "https://api.test", "synced": true});
-    report.status = from_value(responses["/v1/status"].take()).unwrap();
-    report.nodes = from_value(responses["/v1/nodes"].take()).unwrap();
-    report.pods = from_value(responses["/v1/pods"].take()).unwrap();
-    report.counters = from_value(responses["/v1/counters"].take()).unwrap();
-    report.dns = from_value(responses["/v1/dns"].take()).unwrap();
-    report.policies = from_value(responses["/v1/policies"].take()).unwrap();
-    report.ipam = from_value(responses["/v1/ipam"].take()).unwrap();
-
-    support::metric_names(&admin::metrics::encode(report).unwrap())
+    let rows = include_str!("../../docs/metrics.md").lines().filter(|row| row.starts_with("| `"));
+    let describe = |row: &str| {
+        let cells = row.split('|').map(str::trim).skip(1).take(3);
+        Vec::from_iter(cells).join(" ").trim_end().replace('`', "")
+    };
+    rows.map(describe).collect()
 }
 
 #[test]
 fn metrics_remain() {
-    assert_covers_list("metrics.txt", &metrics());
+    frozen::assert_covered("metrics.txt", &metrics());
 }
 
 #[test]
@@ -215,7 +211,7 @@ fn routes_remain() {
     ] {
         assert!(!is_routed(unknown), "{unknown}");
     }
-    let routes = ["routes.txt", "0.1.1/routes.txt", "0.1.2/routes.txt"].map(support::text).concat();
+    let routes = frozen::text("routes.txt");
     let unrouted = Vec::from_iter(routes.lines().filter(|request| !is_routed(request)));
     assert_eq!(unrouted, [""; 0]);
 }

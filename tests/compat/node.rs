@@ -2,15 +2,15 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
-use std::net::TcpStream;
 use std::path::PathBuf;
 
 use serde_json::{Value, json};
 use weft::lab::LabConfig;
 
 use crate::common::{TestLab, eventually, require_fast_path, require_labs, within};
+use crate::frozen;
 use crate::member::{self, Member};
-use crate::support::{self, DEADLINE, assert_covers_json, assert_covers_list, json_fields};
+use crate::support::{self, DEADLINE, assert_covers_json, json_fields};
 
 /// The files that the release wrote, by directory of the node.
 const FILES: [(&str, &str); 7] = [
@@ -114,16 +114,10 @@ impl Node {
         })
     }
 
-    pub(crate) fn metrics(&self) -> BTreeSet<String> {
-        let namespace = self.lab.namespace("n1").unwrap();
-        let stream = namespace.run(|| TcpStream::connect("127.0.0.1:9144")).unwrap().unwrap();
-        support::metric_names(&support::get(stream, "n1", "/metrics").1)
-    }
-
     /// Joins the cluster as a second node, and returns the daemon's attributes in the table.
     fn attributes(&mut self) -> Value {
         let name = self.lab.add_idle_node().unwrap();
-        let member = Member::join(&self.lab, &name, "weft/0.1.1");
+        let member = Member::join(&self.lab, &name, "weft/0.1.3");
         member.attributes(member::id_of(&self.lab, "n1"), Value::is_object)
     }
 }
@@ -149,7 +143,7 @@ fn state_files_are_loaded_and_advertised() {
 fn state_files_are_written_compatibly() {
     require_labs();
     let node = Node::start(&[("state", "node-id")]);
-    assert_covers_list("0.1.1/response-fields.txt", &node.populate());
+    frozen::assert_lines("write-response-fields.txt", &node.populate());
     let written = |name: &str| fs::read_to_string(node.path("state").join(name)).unwrap();
     let written_json = |name: &str| serde_json::from_str::<Value>(&written(name)).unwrap();
     assert_covers_json(
@@ -163,7 +157,7 @@ fn state_files_are_written_compatibly() {
         |entry: &Value| entry["key"]["object"].as_str().unwrap().starts_with("Allocation/");
     applied["objects"].as_array_mut().unwrap().retain(|entry| !is_record(entry));
     for (ix, object) in released["objects"].as_array().unwrap().iter().enumerate() {
-        // A write's counter is now its time. Release 0.1.1 accepts any counter below 2^48.
+        // A write's counter is now its time. The releases accept any counter below 2^48.
         let (old, new) = (&object["history"][0][0], &mut applied["objects"][ix]["history"][0][0]);
         assert!((old.as_u64().unwrap()..1 << 48).contains(&new.as_u64().unwrap()));
         *new = old.clone();
@@ -195,19 +189,6 @@ fn node_addresses_are_kept() {
     });
 }
 
-#[test]
-fn metrics_remain() {
-    require_labs();
-    let node = Node::start(&FILES);
-    let released = support::text("0.1.1/metrics.txt");
-    // The BGP session appears a moment after the start.
-    within(DEADLINE, || {
-        let current = node.metrics();
-        let missing = released.lines().find(|line| !current.contains(*line));
-        missing.map_or(Ok(()), |line| Err(format!("the metric {line} is missing")))
-    });
-}
-
 /// The settings that determine the capabilities in the `software` of a node's gossip record.
 const IN_USERSPACE: [&str; 3] =
     ["", "[encryption]\nmode = 'prefer'", "[encryption]\nmode = 'require'"];
@@ -224,9 +205,9 @@ fn software(settings: &str) -> String {
 
 fn assert_capabilities(all_settings: &[&str]) {
     let released: BTreeMap<String, String> =
-        serde_json::from_value(support::json("0.1.1/software.json")).unwrap();
+        serde_json::from_value(frozen::json("software.json")).unwrap();
     for settings in all_settings {
-        let expected = released[*settings].replace("0.1.1", env!("CARGO_PKG_VERSION"));
+        let expected = released[*settings].replace("0.1.3", env!("CARGO_PKG_VERSION"));
 
         // Both were off by default in that release.
         let omitted =

@@ -8,10 +8,10 @@ use std::time::{Duration, Instant};
 use cni::journal::{Deletion, Journal};
 use conf::source::kubernetes::snapshot::Snapshot;
 use ipam::{
-    Allocation, Attachment, Bandwidth, Extras, HostPort, Ipam, Kept, Mac, Netns, Pod, PortKind,
-    Record, Resting, Wish,
+    AddressRequest, Allocation, Attachment, Bandwidth, Extras, HostPort, Ipam, Kept, Mac, Netns,
+    Pod, PortKind, Quarantined, Record,
 };
-use overlay::gossip::{Memory, RememberedLease};
+use overlay::gossip::{PersistedState, RememberedLease};
 use overlay::node_id::NodeId;
 use overlay::seal::{ClusterKey, KeyFile};
 use overlay::underlay::Underlay;
@@ -21,7 +21,6 @@ use weft::kubernetes::placement::Placement;
 use weft::lab::{LabFile, Labs};
 use zerocopy::FromBytes as _;
 
-use crate::frozen;
 use crate::support::{self, copy, fixture, text};
 
 const NOW: u64 = 1_800_000_000;
@@ -91,7 +90,7 @@ fn pods_json_loads_completely() {
     assert_eq!(*ipam.lent(), lent());
 
     let deleted = allocation("deleted", 20);
-    let resting = Resting {
+    let resting = Quarantined {
         attachment: deleted.attachment.clone(),
         pod: deleted.record.pod.clone(),
         released_unix_s: NOW,
@@ -110,7 +109,8 @@ fn pods_json_loads_completely() {
 
     // Host number 2 is free, but the stored cursor is past it.
     let next = allocation("next", 3);
-    let allocated = ipam.allocate(&next.attachment, next.record.clone(), &Wish::default());
+    let allocated =
+        ipam.allocate(&next.attachment, next.record.clone(), &AddressRequest::default());
     assert_eq!(allocated.unwrap(), next);
 }
 
@@ -148,9 +148,9 @@ fn kubernetes_json_loads_completely() {
     assert_eq!(Placement::load(&fixture("")).unwrap(), Some(placement()));
 }
 
-fn memory() -> Memory {
+fn memory() -> PersistedState {
     let lease = |prefix: &str, epoch| RememberedLease { prefix: prefix.parse().unwrap(), epoch };
-    Memory {
+    PersistedState {
         counter: 2002,
         clock: 7,
         leases: vec![lease("10.244.1.0/24", 3), lease("fd00:10:244:1::/64", 4)],
@@ -297,6 +297,6 @@ fn lab_toml_loads() {
 
 #[test]
 fn lab_toml_with_programs_sites_and_clusters_loads() {
-    let config = LabFile::load(&frozen::path("lab.toml")).unwrap().config("lab");
+    let config = LabFile::load(&fixture("0.1.2/lab.toml")).unwrap().config("lab");
     assert_eq!(config.nodes, 3);
 }

@@ -1,6 +1,5 @@
-//! The Ingress proxy's child under a supervisor of release 0.1.2, which the test plays.
+//! The Ingress proxy's child under a supervisor of release 0.1.3, which the test plays.
 
-use std::fs;
 use std::io::{IoSlice, Read as _, Write as _};
 use std::mem::MaybeUninit;
 use std::net::{TcpListener, TcpStream, UdpSocket};
@@ -9,9 +8,7 @@ use std::os::unix::net::UnixStream;
 use std::process::{Command, Stdio};
 
 use cni::link::Netlink;
-use conf::source::scan_loop::ScanLoop;
 use rustix::net::{SendAncillaryBuffer, SendAncillaryMessage, SendFlags, sendmsg};
-use serde_json::json;
 
 use crate::frozen;
 use crate::support::{self, DEADLINE};
@@ -21,16 +18,7 @@ const HELLO: &str =
 
 /// The supervisor's messages that add and remove a Gateway with the TCP port 8081 and the UDP port 5353.
 fn scans() -> Vec<String> {
-    let lines = frozen::sample("proxy-scans.txt", || {
-        let dir = tempfile::tempdir().unwrap();
-        let file = frozen::copy("gateway.yaml", dir.path());
-        let mut scans = ScanLoop::new(dir.path());
-        let added = json!({"Scan": scans.scan()});
-        fs::remove_file(file).unwrap();
-        let removed = json!({"Scan": scans.scan()});
-        format!("{added}\n{removed}\n")
-    });
-    String::from_utf8(lines).unwrap().lines().map(str::to_owned).collect()
+    frozen::text("proxy-scans.txt").lines().map(str::to_owned).collect()
 }
 
 fn send(socket: &UnixStream, byte: u8, descriptors: &[BorrowedFd<'_>]) {

@@ -58,20 +58,18 @@ pub(crate) fn assert_covers_list(name: &str, current: &BTreeSet<String>) {
     assert!(missing.is_empty(), "entries of {name} are no longer supported: {missing:#?}");
 }
 
-/// Like [`assert_covers_list`], for a list of 0.1.0 and for the entries that later releases added.
-#[track_caller]
-pub(crate) fn assert_covers_all_lists(name: &str, current: &BTreeSet<String>) {
-    assert_covers_list(name, current);
-    assert_covers_list(&format!("0.1.1/{name}"), current);
-    crate::frozen::assert_additions(name, current);
-}
-
 /// Asserts that `current` has every field of `released`, with the same value. It may have more.
 #[track_caller]
 pub(crate) fn assert_covers_json(path: &str, released: &Value, current: &Value) {
     if let Some(difference) = difference(path, released, current) {
         panic!("{difference}");
     }
+}
+
+/// Like [`assert_covers_json`], for the fixture `name`.
+#[track_caller]
+pub(crate) fn assert_covers_file(name: &str, current: &Value) {
+    assert_covers_json(name, &json(name), current);
 }
 
 /// Describes the first field of `released` that `current` lacks or has with another value.
@@ -147,21 +145,6 @@ pub(crate) fn json_fields(path: &str, value: &Value, keywords: &[&str]) -> BTree
     };
     let below = children.into_iter().flat_map(|(path, child)| json_fields(&path, child, keywords));
     below.chain([format!("{path} {kind}")]).collect()
-}
-
-/// Lists the metric families in `text` with their types, and the series with their label names.
-pub(crate) fn metric_names(text: &str) -> BTreeSet<String> {
-    let mut found = BTreeSet::new();
-    for line in text.lines() {
-        if let Some(family) = line.strip_prefix("# TYPE ") {
-            found.insert(family.to_owned());
-        } else if let Some((name, labels)) = line.split_once('{').filter(|_| !line.starts_with('#'))
-        {
-            let labels = labels.split("\",").filter_map(|label| Some(label.split_once('=')?.0));
-            found.insert(format!("{name}{{{}}}", labels.collect::<Vec<_>>().join(",")));
-        }
-    }
-    found
 }
 
 pub(crate) fn unhex(text: &str) -> Vec<u8> {

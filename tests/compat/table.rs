@@ -1,4 +1,4 @@
-//! The replicated table of release 0.1.1: what node 1 received while it synchronized with node 2.
+//! The replicated table of release 0.1.3: what node 1 received while it synchronized with node 2.
 //!
 //! The recording has the format of those in [`crate::gossip`].
 
@@ -20,6 +20,9 @@ const NOTE_TAG: u16 = 2;
 
 /// The kinds of note, in wire order.
 const NOTES: [&str; 6] = ["Root", "Sums", "List", "Want", "Part", "Direct"];
+
+/// The version that the recorded nodes advertise.
+const SOFTWARE: &str = "weft/0.1.1";
 
 const DIRECT_MESSAGE: &str = "direct message";
 
@@ -43,7 +46,7 @@ fn objects(node: u8) -> Entries {
 }
 
 fn start(node: u8, now: Instant) -> Gossip {
-    let mut gossip = gossip::start(node, "weft/0.1.1", false, now);
+    let mut gossip = gossip::start(node, SOFTWARE, false, now);
     gossip.join(gossip::address(3 - node), now);
     let mut own = Contribution::default();
     own.objects = objects(node);
@@ -88,7 +91,7 @@ fn the_table_is_understood_completely() {
     let started = Instant::now();
     let mut node = start(1, started);
     let (mut received, mut next_tick_ms) = (BTreeSet::new(), 0);
-    for line in text("0.1.1/table.txt").lines() {
+    for line in text("0.1.3/table.txt").lines() {
         let fields: Vec<_> = line.split(' ').collect();
         let ms = fields[0].parse().unwrap();
         while next_tick_ms < ms {
@@ -112,6 +115,6 @@ fn the_table_is_understood_completely() {
     }
     let attributes = entries.get(&Key::Node(NodeId([2; 16]))).unwrap();
     assert_eq!(attributes.value(), Some(r#"{"segment_port":2}"#));
-    assert_eq!(digest(&node), text("0.1.1/table-digest.txt"));
+    assert_eq!(digest(&node), text("0.1.3/table-digest.txt"));
     assert_eq!(node.poll_direct(), Some((NodeId([2; 16]), DIRECT_MESSAGE.to_owned())));
 }

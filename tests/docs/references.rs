@@ -60,7 +60,7 @@ fn sample_metrics() -> String {
     let config = Arc::new(conf::NodeConfig::new("docs", Vec::new()));
     let mut report = Control::new(config, identity, ipam).unwrap().report();
     let mut responses: Value =
-        serde_json::from_str(include_str!("../compat/fixtures/responses.json")).unwrap();
+        serde_json::from_str(include_str!("../compat/fixtures/0.1.3/responses.json")).unwrap();
     responses["/v1/status"]["api_server"] = json!({"server": "https://api.test", "synced": true});
     report.status = from_value(responses["/v1/status"].take()).unwrap();
     report.nodes = from_value(responses["/v1/nodes"].take()).unwrap();

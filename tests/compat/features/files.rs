@@ -1,14 +1,17 @@
-//! The daemon's files. The release ignores further fields, so it can read a file that has all of its own.
+//! The daemon's files, compared with those of release 0.1.2.
+//!
+//! The release ignores further fields, so it can read a file that has all of its own.
 
 use std::fs;
 
 use serde_json::{Value, json};
 
 use crate::common::{eventually, within};
-use crate::frozen;
 use crate::member::Member;
 use crate::node::Node;
-use crate::support::{DEADLINE, assert_covers_fields, assert_covers_json, json_lines_of_gzip};
+use crate::support::{
+    self, DEADLINE, assert_covers_fields, assert_covers_json, json_lines_of_gzip,
+};
 
 /// The files whose content is the same in every run, by directory of the node.
 const CONSTANT: [&str; 2] = ["state/withheld.json", "run/unhealthy.json"];
@@ -25,6 +28,10 @@ const MARKER: &str = "state/applied-stored";
 const LOOKUP_TIME: std::ops::Range<usize> = 32..36;
 const LOOKUP_USE: usize = 38;
 
+fn released(name: &str) -> Vec<u8> {
+    fs::read(support::fixture("0.1.2").join(name)).unwrap()
+}
+
 /// Lets the peer leave, stops the daemon, and compares its files with the release's.
 pub(super) fn stop_and_compare(node: &mut Node, member: Member) {
     member.leave();
@@ -36,7 +43,6 @@ pub(super) fn stop_and_compare(node: &mut Node, member: Member) {
     node.lab.stop("n1").unwrap();
 
     let written = |name: &str| fs::read(node.path(name)).unwrap();
-    let released = |name: &str| frozen::sample(name, || written(name));
     for name in CONSTANT {
         assert_covers_json(name, &parse(&released(name)), &parse(&written(name)));
     }
@@ -78,16 +84,16 @@ fn lookups(file: &[u8]) -> Vec<u8> {
 /// Starts the daemon on the release's files. Its peers are gone, so it cannot learn their content again.
 pub(super) fn start_on_those_of_the_release(node: &mut Node) {
     for name in CONSTANT.into_iter().chain(VARIABLE).chain([FLOW_LOG]) {
-        frozen::copy(name, node.path(name).parent().unwrap());
+        support::copy(&format!("0.1.2/{name}"), node.path(name).parent().unwrap());
     }
     node.lab.start("n1").unwrap();
-    frozen::assert_json("reports.json", &within(DEADLINE, || reports(node)));
+    support::assert_covers_file("0.1.2/reports.json", &within(DEADLINE, || reports(node)));
 
     // A new invitation makes the daemon write the records again.
     node.call("POST /v1/links", Some(json!({"invite": {}})));
     node.lab.stop("n1").unwrap();
     let written = |name: &str| parse(&fs::read(node.path(name)).unwrap());
-    let released = |name: &str| parse(frozen::text(name).as_bytes());
+    let released = |name: &str| parse(&released(name));
     for name in ["state/egress.json", "state/withheld.json"] {
         assert_covers_json(name, &released(name), &written(name));
     }

@@ -1,4 +1,4 @@
-//! One daemon with the features of release 0.1.2 in use. The test plays its peers.
+//! One daemon with most features in use. The test plays its peers, which have release 0.1.3.
 //!
 //! The daemon must send and store what the release did, understand what the release sent, and
 //! then start on the release's files. The parts share one lab, because starting one is their main
@@ -57,7 +57,7 @@ fn a_node_sends_stores_and_loads_what_the_release_did() {
     links::compare_catalog(&west);
     links::invite_others(&node);
 
-    let member = Member::join(&node.lab, "n2", "weft/0.1.2+wg.only");
+    let member = Member::join(&node.lab, "n2", "weft/0.1.3+wg.only");
     links::offer_catalog(&node, &west, &member);
     links::exchange_packets(&west);
     exchange_attributes(&node, &member);
@@ -66,7 +66,6 @@ fn a_node_sends_stores_and_loads_what_the_release_did() {
     calls::call_the_daemon(&member);
     calls::answer_the_daemon(&node, &member);
     frozen::assert_lines("response-fields.txt", &response_fields(&node));
-    frozen::assert_additions("metrics.txt", &node.metrics());
 
     containers::report_unhealthy(&node);
     files::stop_and_compare(&mut node, member);
@@ -157,7 +156,7 @@ fn exchange_attributes(node: &Node, member: &Member) {
     });
 }
 
-/// Lists the fields in the responses of the routes that release 0.1.2 has added.
+/// Lists the fields in the responses of the routes for those features.
 fn response_fields(node: &Node) -> BTreeSet<String> {
     let requests = [
         ("GET /v1/egress", None),

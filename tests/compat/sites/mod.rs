@@ -1,4 +1,4 @@
-//! A relay and a node behind NAT, as in release 0.1.2: their probes, headers and files.
+//! A relay and a node behind NAT, as in release 0.1.3: their probes, headers and files.
 
 mod probe;
 
@@ -54,13 +54,17 @@ fn add_nodes_by_the_files_of_the_release(lab: &mut Lab) {
 
     let written = |lab: &Lab, name: &str| support::read_json(&lab.dir().join(name));
     for name in ["sites.json", "clusters.json"] {
-        frozen::assert_json(&format!("lab/{name}"), &written(lab, name));
-        frozen::copy(&format!("lab/{name}"), lab.dir());
+        support::assert_covers_file(&format!("0.1.2/lab/{name}"), &written(lab, name));
+        support::copy(&format!("0.1.2/lab/{name}"), lab.dir());
     }
 
     // The lab writes back the clusters that it has read.
     lab.add_cluster("north", Cluster::of(&["n8"])).unwrap();
-    assert_covers_json("", &frozen::json("lab/clusters.json"), &written(lab, "clusters.json"));
+    assert_covers_json(
+        "",
+        &support::json("0.1.2/lab/clusters.json"),
+        &written(lab, "clusters.json"),
+    );
     for _ in 0..3 {
         lab.add_idle_node().unwrap();
     }
@@ -132,7 +136,7 @@ fn relay(from: &Port, header: u32, to: &Port) -> u32 {
 
 /// Compares the attributes, the status and `sites.json` of `n2`.
 fn compare_the_node_behind_nat(lab: &Lab) {
-    let member = Member::join(lab, "n3", "weft/0.1.2+wg.only");
+    let member = Member::join(lab, "n3", "weft/0.1.3+wg.only");
     let has_both = |all: &Value| all["site"].is_string() && all["private_link"].is_object();
     let attributes = member.attributes(member::id_of(lab, "n2"), has_both);
     member.leave();
@@ -149,14 +153,14 @@ fn compare_the_node_behind_nat(lab: &Lab) {
         let memory = support::read_json(&lab.dir().join("nodes/n2/state/sites.json"));
         if memory["relays"][0].is_string() { Ok(memory) } else { Err(memory) }
     });
-    frozen::assert_json("state/sites.json", &memory);
+    support::assert_covers_file("0.1.2/state/sites.json", &memory);
 }
 
 /// The node must take its alias and its relay from the release's file, and send its gossip there.
 fn restart_behind_nat_with_the_test_as_relay(lab: &mut Lab) {
     lab.kill("n1").unwrap();
     lab.kill("n2").unwrap();
-    frozen::copy("state/sites.json", &lab.dir().join("nodes/n2/state"));
+    support::copy("0.1.2/state/sites.json", &lab.dir().join("nodes/n2/state"));
     let port = Port::open(&lab.namespace("n1").unwrap(), RELAY_PORT);
     lab.launch("n2").unwrap();
 
