@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::PathBuf;
 
+use lab::LabConfig;
 use serde_json::{Value, json};
-use weft::lab::LabConfig;
 
 use crate::common::{TestLab, eventually, require_fast_path, require_labs, within};
 use crate::frozen;

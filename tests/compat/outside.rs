@@ -8,9 +8,9 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::path::Path;
 
 use anyhow::{Context as _, Result, ensure};
+use api::links::LinkPhase;
 use flowlog::Query;
-use weft::api::links::LinkPhase;
-use weft::lab::{Cluster, Lab, WORLD};
+use lab::{Cluster, Lab, WORLD};
 
 use crate::traffic::{
     ALLOWED_PORT, NODES, apply, eventually, serve, udp_exchange, udp_socket, weft,
@@ -140,10 +140,7 @@ pub(crate) fn check(lab: &Lab) -> Result<()> {
 }
 
 fn edges_to(port: u16) -> Query {
-    let mut query = Query::default();
-    query.edges = true;
-    query.port = Some(port);
-    query
+    Query { edges: true, port: Some(port), ..Query::default() }
 }
 
 /// What a change of daemon must preserve. The daemon must also have read all of its files.

@@ -10,15 +10,15 @@ use std::time::{Duration, Instant};
 
 use crate::common::container::{Container, addresses};
 use crate::common::{TestLab, eventually, require_labs, require_programs};
+use lab::{LabConfig, Namespace};
 use serde_json::{Value, json};
-use weft::lab::{LabConfig, Namespace};
 
 const NODE: &str = "n1";
 const FAR_POD: &str = "n2-p1";
 /// Allowed deviation from the configured rate.
 const TOLERANCE: f64 = 0.03;
 
-#[test]
+#[test(costly)]
 fn rate_limits_apply_and_update_live() {
     require_labs();
     require_programs(&[("iperf3", "iperf3")]);

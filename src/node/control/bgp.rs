@@ -137,11 +137,11 @@ impl Bgp<'_> {
 
     pub(crate) fn status(&self) -> BgpStatus {
         let routes = self.speaker.routes.borrow();
-        BgpStatus::builder()
-            .sessions(self.speaker.sessions())
-            .routes(routes.iter().flat_map(|routes| &routes.prefixes).copied().collect())
-            .kernel_table(self.cx.config.bgp.kernel_table)
-            .build()
+        BgpStatus {
+            sessions: self.speaker.sessions(),
+            routes: routes.iter().flat_map(|routes| &routes.prefixes).copied().collect(),
+            kernel_table: self.cx.config.bgp.kernel_table,
+        }
     }
 }
 
@@ -170,7 +170,7 @@ fn empty_former_table(config: &Settings) -> Result<()> {
 mod tests {
     use std::collections::BTreeMap;
 
-    use announce::bgp::Routes;
+    use plan::announcements::Routes;
 
     use super::*;
     use crate::control::test_parts::Parts;

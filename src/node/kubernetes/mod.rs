@@ -1,7 +1,5 @@
-//! Kubernetes integration beyond reading objects: placement, snapshots, leader election and writes.
+//! Kubernetes integration beyond reading objects: placement and snapshots.
 
-pub mod election;
 pub(crate) mod journal;
 pub mod memory;
 pub mod placement;
-pub mod writes;

@@ -54,10 +54,8 @@ pub(super) fn run(arguments: &CheckArgs, out: &mut impl Write) -> Result<ExitCod
         server.to_socket_addrs().with_context(|| format!("cannot resolve --egress {server}"))
     });
     let egress = egress.transpose()?.and_then(Iterator::min);
-    let findings = arguments
-        .target
-        .admin()?
-        .check(&CheckRequest::builder().nodes(arguments.on.clone()).egress(egress).build())?;
+    let findings =
+        arguments.target.admin()?.check(&CheckRequest { nodes: arguments.on.clone(), egress })?;
     let has_failed = findings.iter().any(|finding| finding.outcome == Outcome::Failed);
     arguments.output.print(&findings, out, |out| {
         findings
@@ -97,7 +95,7 @@ fn print_test(findings: &[Finding], out: &mut impl Write) -> io::Result<()> {
         let label = match outcome {
             Outcome::Failed => "failed",
             Outcome::Skipped => "skipped",
-            Outcome::Passed | Outcome::Note | _ => "note",
+            Outcome::Passed | Outcome::Note => "note",
         };
         writeln!(out, "    {label:<9}{}: {detail}", places.join(", "))?;
         fix.iter().try_for_each(|fix| writeln!(out, "    fix      {fix}"))?;

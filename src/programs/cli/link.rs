@@ -3,6 +3,7 @@
 use std::io::{self, IsTerminal as _, Read as _, Write};
 use std::time::Duration;
 
+use admin_client::Admin;
 use anyhow::{Context as _, Result, bail};
 use api::links::{
     GatewaySpec, ImportStatus, LinkCommand, LinkPhase, LinkRequest, LinkStatus, LinkedRange,
@@ -11,7 +12,6 @@ use api::links::{
 use clap::{Args, Subcommand};
 use ipnetwork::IpNetwork;
 use lab::{Interrupt, Wait};
-use node::admin::client::Admin;
 
 use super::args::{OutputArgs, TargetArgs};
 use super::table::Table;
@@ -162,9 +162,10 @@ fn connect(admin: &Admin, id: &str) -> Result<LinkStatus> {
             .context("the link was removed")?;
         Ok(match link.state {
             LinkPhase::Up | LinkPhase::Refused => Wait::Done(link),
-            LinkPhase::Invited | LinkPhase::Connecting | LinkPhase::Down | _ => Wait::NotYet(
-                format!("{}. The gateways keep trying", link.problem.unwrap_or_default()),
-            ),
+            LinkPhase::Invited | LinkPhase::Connecting | LinkPhase::Down => Wait::NotYet(format!(
+                "{}. The gateways keep trying",
+                link.problem.unwrap_or_default()
+            )),
         })
     });
     let link = waited?;

@@ -10,7 +10,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use flowlog::{Query, Report};
-use weft::lab::{Lab, LabConfig, WORLD};
+use lab::{Lab, LabConfig, WORLD};
 
 use crate::common::manual::{follow, script};
 use crate::common::place::pod;
@@ -107,8 +107,7 @@ fn is_denied(lab: &Lab, from: &str, to: SocketAddr) -> bool {
 
 /// Asks n2, so that the records of the usual clients cross the network.
 fn report(lab: &Lab, edges: bool) -> Report {
-    let mut query = Query::default();
-    query.edges = edges;
+    let query = Query { edges, ..Query::default() };
     lab.admin("n2").unwrap().flow_log(&query, true).unwrap()
 }
 

@@ -2,8 +2,8 @@
 
 use std::fs::{self, File};
 
+use lab::{Lab, WORLD};
 use serde_json::json;
-use weft::lab::{Lab, WORLD};
 
 use super::browser::{Browser, ENTER, ESCAPE, LEFT, TAB, http, require_browser};
 use super::{JOB, ONLY_WEB, PATIENCE, SERVICE, WEB, at, connect, is_denied, set_policies, shop};
@@ -61,7 +61,7 @@ fn the_server_needs_the_token_and_a_local_name_and_only_reads() {
     lab.finish();
 }
 
-#[test]
+#[test(costly)]
 fn the_page_shows_an_empty_a_small_and_a_large_cluster() {
     require_browser();
     let mut lab = shop("page", "");

@@ -13,7 +13,7 @@ mod closed;
 mod cluster_policy;
 pub mod config_map;
 mod document;
-pub(crate) mod egress;
+mod egress;
 pub(crate) mod export;
 mod gateway;
 mod guess;
@@ -39,7 +39,6 @@ mod policy_tests;
 #[cfg(test)]
 mod tests;
 
-use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 
@@ -55,10 +54,7 @@ use self::reader::{Findings, Item, Report};
 use self::tree::{Node, Value};
 pub use self::workload::Workload;
 pub(crate) use self::workload::Workloads;
-use super::egress::EgressAddress;
-use super::gateway::{
-    Key as GatewayKey, Kind as GatewayKind, Object as GatewayObject, Protection, RouteOptions,
-};
+use super::gateway::{Kind as GatewayKind, Object as GatewayObject, Protection};
 use super::linked::ServiceExport;
 use super::object::{Object, ObjectKind, Pod};
 
@@ -77,8 +73,10 @@ pub enum Origin {
 /// The result of parsing a manifest file.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Manifests {
-    /// Valid objects.
+    /// Valid objects of the cluster state.
     pub accepted: Vec<Accepted>,
+    /// Valid objects that the proxy or the cluster links read for themselves.
+    pub delegated: Vec<Delegated>,
     /// Invalid or unsupported objects.
     pub refused: Vec<Refused>,
     /// Objects of kinds that Weft does not use.
@@ -109,6 +107,17 @@ impl Accepted {
     }
 }
 
+/// A valid object that is not part of the cluster state.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Delegated {
+    /// The object's identity.
+    pub title: Title,
+    /// The object's first line.
+    pub line: usize,
+    /// The command that shows the object's status.
+    pub note: &'static str,
+}
+
 /// A rejected object or document.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Refused {
@@ -128,28 +137,52 @@ pub struct Ignored {
     /// The object's first line.
     pub line: usize,
     /// Why the object is ignored.
-    pub reason: String,
+    pub reason: IgnoreReason,
     /// For a workload, a pod built from its template, without an address. Used for offline queries.
     pub pod: Option<Arc<Pod>>,
     /// Whether it is another product's policy, without which its targets would be open.
     pub restricts_access: bool,
 }
 
-/// The reason with which the daemon ignores a valid object of the proxy.
+/// The note for a valid object of the proxy.
 const FOR_PROXY: &str = "served by `weft ingress serve`; see `weft ingress check`";
 
-/// The reason for a valid EgressAddress, which the daemon uses although it is not an [`Object`].
-const FOR_EGRESS: &str = "see `weft status` for the node that holds the address";
-
-/// The same for a ServiceExport.
+/// The note for a valid ServiceExport.
 const FOR_LINKS: &str = "see `weft link services`";
 
-const FOREIGN_POLICY: &str = "not enforced: this policy belongs to another Gateway implementation";
+/// Why an object is ignored.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum IgnoreReason {
+    /// A ConfigMap outside the proxy.
+    ConfigMap,
+    /// A workload, such as a Deployment.
+    Workload,
+    /// The access control of another network plugin or of a service mesh.
+    NetworkPolicy,
+    /// Another implementation's policy for a Gateway or a route.
+    GatewayPolicy,
+    /// Any other kind.
+    Unsupported,
+}
+
+impl fmt::Display for IgnoreReason {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::ConfigMap => "only `weft ingress serve` reads ConfigMaps",
+            Self::Workload => "Weft does not create pods; the container runtime attaches them",
+            Self::NetworkPolicy => "not enforced: this policy belongs to another network plugin",
+            Self::GatewayPolicy => {
+                "not enforced: this policy belongs to another Gateway implementation"
+            }
+            Self::Unsupported => "not a networking kind that Weft supports",
+        })
+    }
+}
 
 impl Ignored {
     /// Whether it is another implementation's policy for a Gateway or a route.
     pub fn is_gateway_policy(&self) -> bool {
-        self.reason == FOREIGN_POLICY
+        self.reason == IgnoreReason::GatewayPolicy
     }
 
     /// Describes a policy that [restricts access](Self::restricts_access), and what to do about it.
@@ -161,11 +194,6 @@ impl Ignored {
         let title = &self.title;
         self.restricts_access
             .then(|| format!("{title} is for another {product}, and is not enforced. {remedy}"))
-    }
-
-    /// Whether the object is valid and used after all, by the Ingress proxy or by a feature of the daemon.
-    pub fn is_used(&self) -> bool {
-        [FOR_PROXY, FOR_EGRESS, FOR_LINKS].contains(&self.reason.as_str())
     }
 }
 
@@ -246,17 +274,15 @@ pub struct ProxyObjects {
     pub gateway: Vec<GatewayObject>,
     /// Other implementations' policies and annotations for those.
     pub protections: Vec<Protection>,
-    /// The options of the routes that have any.
-    pub route_options: BTreeMap<GatewayKey, RouteOptions>,
 }
 
 /// Like [`parse`], and also returns the proxy's objects. Unlike the other functions, it rejects
 /// invalid ConfigMaps.
 pub fn parse_for_proxy(text: &str) -> (Manifests, ProxyObjects) {
     let parser = Parser { reads_config_maps: true, ..Parser::default() };
-    let Parser { manifests, http, config_maps, gateway, protections, route_options, .. } =
+    let Parser { manifests, http, config_maps, gateway, protections, .. } =
         parse_documents(text, parser);
-    (manifests, ProxyObjects { http, config_maps, gateway, protections, route_options })
+    (manifests, ProxyObjects { http, config_maps, gateway, protections })
 }
 
 fn parse_documents(text: &str, mut parser: Parser) -> Parser {
@@ -271,8 +297,8 @@ fn parse_documents(text: &str, mut parser: Parser) -> Parser {
             Ok(None) => {}
             Err(error) => {
                 let reason = format!("invalid YAML: {}", shorten(&error.reason));
-                parser.egress.extend(egress::in_invalid_text(document.text, document.line));
-                let protections = guess::protections_in_text(document.text, document.line);
+                let mut protections = guess::protections_in_text(document.text, document.line);
+                protections.extend(egress::in_invalid_text(document.text, document.line));
                 let closed = protections.iter().map(|(kind, node)| (*kind, node));
                 parser.refuse_with(&Title::default(), error.line, "", &reason, closed);
             }
@@ -299,8 +325,6 @@ struct Parser {
     http: Vec<HttpObject>,
     gateway: Vec<GatewayObject>,
     protections: Vec<Protection>,
-    route_options: BTreeMap<GatewayKey, RouteOptions>,
-    egress: Vec<egress::Declared>,
     exports: Vec<ServiceExport>,
     reads_config_maps: bool,
     config_maps: Vec<ConfigMap>,
@@ -341,7 +365,7 @@ impl Parser {
         }
         if (group, kind) == (ServiceExport::GROUP, ServiceExport::KIND) {
             let read = export::read(node, Origin::File).map(|export| self.exports.push(export));
-            return self.record_beside_objects(
+            return self.record_delegated(
                 title,
                 node.line,
                 FOR_LINKS,
@@ -358,12 +382,7 @@ impl Parser {
             let restricts_access = is_network_policy(group, kind)
                 || (gateway::is_policy(kind, node) && !protections.is_empty());
             self.protections.extend(protections);
-            let reason = if gateway::is_policy(kind, node) {
-                FOREIGN_POLICY
-            } else {
-                why_ignored(group, kind)
-            }
-            .to_owned();
+            let reason = why_ignored(group, kind, node);
             let ignored = Ignored { title, line: node.line, reason, pod, restricts_access };
             return self.manifests.ignored.push(ignored);
         };
@@ -379,7 +398,6 @@ impl Parser {
         }
         match (meant.name, meant.object, mistake) {
             (ingress::KIND, _, mistake) => self.read_ingress(node, api_version, mistake),
-            (EgressAddress::KIND, _, mistake) => self.read_egress(node, mistake),
             (_, object, Some(FieldProblem { line, field, reason })) => {
                 self.refuse_with(&title, line, &field, &reason, object.map(|kind| (kind, node)));
             }
@@ -445,8 +463,10 @@ impl Parser {
             Some(meant) if meant.name == ingress::KIND => {
                 return self.read_ingress(node, api_version, Some(mistake));
             }
-            Some(meant) if meant.name == EgressAddress::KIND => {
-                return self.read_egress(node, Some(mistake));
+            Some(KnownKind { name, object: Some(kind @ ObjectKind::EgressAddress), .. }) => {
+                let FieldProblem { line, field, reason } = mistake;
+                let title = title_of(node, name);
+                return self.refuse_with(&title, line, &field, &reason, [(kind, node)]);
             }
             Some(meant) => match GatewayKind::named(meant.name) {
                 Some(kind) => return self.read_gateway(kind, node, Some(mistake)),
@@ -467,21 +487,10 @@ impl Parser {
     }
 
     fn read_gateway(&mut self, kind: GatewayKind, node: &Node, mistake: Option<FieldProblem>) {
-        let mut options = RouteOptions::new();
-        let (found, problems) = gateway::read(kind, node, Origin::File, mistake, &mut options);
-        if let Some(route) = found.as_ref().filter(|_| !options.is_empty()) {
-            self.route_options.insert(route.key.clone(), options);
-        }
+        let (found, problems) = gateway::read(kind, node, Origin::File, mistake);
         self.gateway.extend(found);
         self.protections.extend(gateway::protections(kind.as_str(), node));
         self.record_for_proxy(title_of(node, kind.as_str()), node.line, problems);
-    }
-
-    fn read_egress(&mut self, node: &Node, mistake: Option<FieldProblem>) {
-        let declared = egress::read(node, Origin::File, mistake);
-        let title = Title { namespace: String::new(), ..title_of(node, EgressAddress::KIND) };
-        self.record_beside_objects(title, node.line, FOR_EGRESS, declared.problems.clone());
-        self.egress.push(declared);
     }
 
     fn read_class(&mut self, node: &Node, title: Title) {
@@ -496,21 +505,19 @@ impl Parser {
     }
 
     fn record_for_proxy(&mut self, title: Title, line: usize, problems: Vec<FieldProblem>) {
-        self.record_beside_objects(title, line, FOR_PROXY, problems);
+        self.record_delegated(title, line, FOR_PROXY, problems);
     }
 
-    /// Records a kind that is not an [`Object`] as rejected if it has errors, and otherwise as ignored.
-    fn record_beside_objects(
+    /// Records a kind that is not an [`Object`], or its rejection if it has errors.
+    fn record_delegated(
         &mut self,
         title: Title,
         line: usize,
-        reason: &str,
+        note: &'static str,
         problems: Vec<FieldProblem>,
     ) {
         if problems.is_empty() {
-            let reason = reason.to_owned();
-            let ignored = Ignored { title, line, reason, pod: None, restricts_access: false };
-            self.manifests.ignored.push(ignored);
+            self.manifests.delegated.push(Delegated { title, line, note });
         } else {
             self.manifests.refused.push(Refused { title, problems, closed: None });
         }
@@ -668,16 +675,7 @@ pub fn parse_api(kind: ObjectKind, object: &ApiObject) -> Result<Accepted, Box<R
 
 /// Parses a Gateway API object from an API server. Returns `None` if it has no name or spec.
 pub fn gateway_of_api(kind: GatewayKind, object: &ApiObject) -> Option<GatewayObject> {
-    gateway_with_options_of_api(kind, object, &mut RouteOptions::new())
-}
-
-/// The same, and `options` gets those of a route's rules.
-pub fn gateway_with_options_of_api(
-    kind: GatewayKind,
-    object: &ApiObject,
-    options: &mut RouteOptions,
-) -> Option<GatewayObject> {
-    gateway::read(kind, &object.0, Origin::Api, None, options).0
+    gateway::read(kind, &object.0, Origin::Api, None).0
 }
 
 /// Returns the protections that an object from an API server is, or has as annotations.
@@ -688,12 +686,6 @@ pub fn protections_of_api(kind: &str, object: &ApiObject) -> Vec<Protection> {
 /// Parses a ServiceExport from an API server. Returns `None` if it is invalid.
 pub fn export_of_api(object: &ApiObject) -> Option<ServiceExport> {
     export::read(&object.0, Origin::Api).ok()
-}
-
-/// Parses an EgressAddress from an API server.
-#[cfg(feature = "kube")]
-pub(crate) fn egress_of_api(object: &ApiObject) -> egress::Declared {
-    egress::read(&object.0, Origin::Api, None)
 }
 
 /// Validates an object of a known kind. A rejection has at least one error.
@@ -738,6 +730,9 @@ fn read_kind(kind: ObjectKind, root: &Item<'_>) -> Option<Object> {
         | ObjectKind::AdminNetworkPolicy
         | ObjectKind::BaselineAdminNetworkPolicy => {
             cluster_policy::cluster_policy(&mut fields, kind).map(Object::ClusterPolicy)
+        }
+        ObjectKind::EgressAddress => {
+            Some(Object::EgressAddress(Arc::new(egress::read(root.node(), &mut fields))))
         }
     };
     fields.finish();
@@ -794,16 +789,12 @@ fn is_network_policy(group: &str, kind: &str) -> bool {
         )
 }
 
-/// Explains why a kind is ignored.
-fn why_ignored(group: &str, kind: &str) -> &'static str {
+fn why_ignored(group: &str, kind: &str, node: &Node) -> IgnoreReason {
     match (group, kind) {
-        ("", config_map::KIND) => "only `weft ingress serve` reads ConfigMaps",
-        _ if is_workload(group, kind) => {
-            "Weft does not create pods; the container runtime attaches them"
-        }
-        _ if is_network_policy(group, kind) => {
-            "not enforced: this policy belongs to another network plugin"
-        }
-        _ => "not a networking kind that Weft supports",
+        _ if gateway::is_policy(kind, node) => IgnoreReason::GatewayPolicy,
+        ("", config_map::KIND) => IgnoreReason::ConfigMap,
+        _ if is_workload(group, kind) => IgnoreReason::Workload,
+        _ if is_network_policy(group, kind) => IgnoreReason::NetworkPolicy,
+        _ => IgnoreReason::Unsupported,
     }
 }
