@@ -147,6 +147,21 @@ pub(crate) fn json_fields(path: &str, value: &Value, keywords: &[&str]) -> BTree
     below.chain([format!("{path} {kind}")]).collect()
 }
 
+/// Lists the metric families in `text` with their types, and the series with their label names.
+pub(crate) fn metric_names(text: &str) -> BTreeSet<String> {
+    let mut found = BTreeSet::new();
+    for line in text.lines() {
+        if let Some(family) = line.strip_prefix("# TYPE ") {
+            found.insert(family.to_owned());
+        } else if let Some((name, labels)) = line.split_once('{').filter(|_| !line.starts_with('#'))
+        {
+            let labels = labels.split("\",").filter_map(|label| Some(label.split_once('=')?.0));
+            found.insert(format!("{name}{{{}}}", labels.collect::<Vec<_>>().join(",")));
+        }
+    }
+    found
+}
+
 pub(crate) fn unhex(text: &str) -> Vec<u8> {
     let starts = (0..text.len()).step_by(2);
     starts.map(|start| u8::from_str_radix(&text[start..start + 2], 16).unwrap()).collect()
