@@ -9,7 +9,7 @@ use conf::cluster::names::reachable_address;
 use ipnetwork::IpNetwork;
 use serde::{Deserialize, Serialize};
 
-/// The routes. Releases before 0.1.2 do not have them.
+/// The routes.
 pub const PATH: &str = "/v1/links";
 /// The route that lists the imported Services.
 pub const SERVICES_PATH: &str = "/v1/links/services";

@@ -14,8 +14,7 @@ use super::sockets::Sockets;
 pub struct Resolver {
     /// The servers to ask.
     pub name_servers: Vec<SocketAddr>,
-    /// The cluster's domain. A proxy supervisor of release 0.1.1 leaves it out.
-    #[serde(default)]
+    /// The cluster's domain.
     pub domain: Option<String>,
 }
 
