@@ -7,7 +7,7 @@ use std::process::Command;
 use std::sync::Arc;
 use std::time::Duration;
 
-use api::events::{Code, ExtraCode};
+use api::events::Code;
 use conf::schema::{Kind, SECTIONS};
 use lab::Admin;
 use node::admin;
@@ -84,9 +84,7 @@ fn configuration_keys_remain() {
 }
 
 fn event_codes() -> BTreeSet<String> {
-    let codes = Code::ALL.iter().map(|code| (code.as_str(), code.level()));
-    let extra = ExtraCode::ALL.iter().map(|code| (code.as_str(), code.level()));
-    codes.chain(extra).map(|(code, level)| format!("{code} {}", level.name())).collect()
+    Code::ALL.iter().map(|code| format!("{code} {}", code.level().name())).collect()
 }
 
 #[test]

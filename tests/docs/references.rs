@@ -6,7 +6,7 @@ use std::fs;
 use std::sync::Arc;
 
 use api::capability::CapabilityName;
-use api::events::{Code, ExtraCode};
+use api::events::Code;
 use node::control::{Control, Identity};
 use overlay::node_id::NodeId;
 use serde_json::{Value, from_value, json};
@@ -31,13 +31,9 @@ fn events_page_is_current() {
         "## Event codes\n\nEvery event is logged with its code and streamed by `weft watch`.\n\n\
                     | code | level | meaning | what to do |\n|---|---|---|---|\n"
             .to_owned();
-    let codes =
-        Code::ALL.iter().map(|code| (code.as_str(), code.level(), code.meaning(), code.remedy()));
-    let extra = ExtraCode::ALL
-        .iter()
-        .map(|code| (code.as_str(), code.level(), code.meaning(), code.remedy()));
-    for (code, level, meaning, remedy) in codes.chain(extra) {
-        writeln!(page, "| `{code}` | {} | {meaning} | {remedy} |", level.name()).unwrap();
+    for code in Code::ALL {
+        let (level, meaning, remedy) = (code.level().name(), code.meaning(), code.remedy());
+        writeln!(page, "| `{code}` | {level} | {meaning} | {remedy} |").unwrap();
     }
     page += "\n## Drop reasons\n\n`weft counters` and `weft_dropped_packets_total` count drops by reason.\n\n\
              | reason | meaning |\n|---|---|\n";

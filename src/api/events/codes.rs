@@ -29,17 +29,14 @@ impl Level {
 }
 
 macro_rules! codes {
-    (
-        $(#[$attribute:meta])* enum $table:ident;
-        $($name:ident = $code:literal, $level:ident: $meaning:literal => $remedy:literal;)+
-    ) => {
-        $(#[$attribute])*
+    ($($name:ident = $code:literal, $level:ident: $meaning:literal => $remedy:literal;)+) => {
+        /// The kind of an event.
         #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-        pub enum $table {
+        pub enum Code {
             $(#[doc = $meaning] $name,)+
         }
 
-        impl $table {
+        impl Code {
             /// All codes.
             pub const ALL: &[Self] = &[$(Self::$name,)+];
 
@@ -75,21 +72,6 @@ macro_rules! codes {
 }
 
 codes! {
-    /// Further event codes. [`Code`] is exhaustive, so new codes are added here.
-    enum ExtraCode;
-
-    HostRepaired = "host-repaired", Warn:
-        "Another program changed a device, route, sysctl or firewall rule that Weft needs, and Weft restored it." =>
-        "If this repeats, exclude Weft's devices and tables from the program that changes them.";
-    ObjectConflict = "object-conflict", Warn:
-        "An object was applied on two nodes concurrently, and this node's version was discarded. Or two Services got the same address during a partition, and the newer one has got another." =>
-        "Compare it with `weft diff`, and apply the intended version again.";
-}
-
-codes! {
-    /// The kind of an event.
-    enum Code;
-
     DaemonStarted = "daemon-started", Info:
         "`weftd` has started." => "";
     DaemonStopping = "daemon-stopping", Info:
@@ -279,6 +261,12 @@ codes! {
 
     EventsLost = "events-lost", Warn:
         "`weft watch` read too slowly and missed events. The log has all of them." => "";
+    HostRepaired = "host-repaired", Warn:
+        "Another program changed a device, route, sysctl or firewall rule that Weft needs, and Weft restored it." =>
+        "If this repeats, exclude Weft's devices and tables from the program that changes them.";
+    ObjectConflict = "object-conflict", Warn:
+        "An object was applied on two nodes concurrently, and this node's version was discarded. Or two Services got the same address during a partition, and the newer one has got another." =>
+        "Compare it with `weft diff`, and apply the intended version again.";
 }
 
 impl fmt::Display for Code {

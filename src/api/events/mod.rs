@@ -12,7 +12,7 @@ use jiff::{Timestamp, Unit};
 use serde::{Deserialize, Serialize};
 use tokio::sync::broadcast;
 
-pub use self::codes::{Code, ExtraCode, Level};
+pub use self::codes::{Code, Level};
 pub use self::gossip::log_gossip;
 
 /// Events buffered per watcher. A slower watcher loses the oldest and receives their count.
@@ -55,15 +55,10 @@ impl EventLog {
 
     /// Emits an event with the structured fields `about`.
     pub fn emit(&self, code: Code, text: impl Into<String>, about: &[(&str, &dyn ToString)]) {
-        self.record(code.as_str(), code.level(), text.into(), about);
-    }
+        let name = code.as_str();
+        let level = code.level();
+        let text = text.into();
 
-    /// Like [`EventLog::emit`], for an [`ExtraCode`].
-    pub fn emit_extra(&self, code: ExtraCode, text: String, about: &[(&str, &dyn ToString)]) {
-        self.record(code.as_str(), code.level(), text, about);
-    }
-
-    fn record(&self, name: &str, level: Level, text: String, about: &[(&str, &dyn ToString)]) {
         let about: BTreeMap<_, _> =
             about.iter().map(|(name, value)| ((*name).to_owned(), value.to_string())).collect();
         let named: String = about.iter().map(|(name, value)| format!(" {name}={value}")).collect();

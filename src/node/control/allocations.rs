@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use anyhow::Result;
 use api::LeasePhase;
 use api::applied::ObjectId;
-use api::events::ExtraCode;
+use api::events::Code;
 use conf::cluster::ObjectName;
 use conf::cluster::holding::{Edit, Holding};
 use overlay::entries::{Entry, Key};
@@ -111,11 +111,7 @@ impl AppliedObjects<'_> {
         self.write_objects(edits.iter().map(write_of).collect(), false)?;
 
         for (key, text) in losses {
-            self.cx.diagnostics.events.emit_extra(
-                ExtraCode::ObjectConflict,
-                text,
-                &[("object", &key)],
-            );
+            self.cx.diagnostics.events.emit(Code::ObjectConflict, text, &[("object", &key)]);
         }
         Ok(())
     }

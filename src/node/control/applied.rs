@@ -13,7 +13,7 @@ use api::applied::{
     Action, AppliedList, AppliedObject, BYTES_MAX, DeleteRequest, ListQuery, ObjectId, Outcome,
     Replication,
 };
-use api::events::ExtraCode;
+use api::events::Code;
 use clusterset::table::is_of_link;
 use conf::ObjectSource;
 use conf::source::manifests::APPLIED;
@@ -205,8 +205,8 @@ impl AppliedObjects<'_> {
                 let what = if new.value().is_some() { "write" } else { "deletion" };
                 let text =
                     format!("the change made on {loser} lost to a concurrent {what} on {winner}");
-                self.cx.diagnostics.events.emit_extra(
-                    ExtraCode::ObjectConflict,
+                self.cx.diagnostics.events.emit(
+                    Code::ObjectConflict,
                     format!("{key}: {text}"),
                     &[("object", key)],
                 );

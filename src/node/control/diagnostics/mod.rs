@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use std::mem;
 use std::time::Instant;
 
-use api::events::{EventLog, ExtraCode};
+use api::events::{Code, EventLog};
 use plan::Plan;
 
 use self::refused::Refused;
@@ -92,11 +92,7 @@ impl Diagnostics {
     /// Counts and logs that a change by another program was reverted.
     pub(super) fn repaired(&mut self, subject: Repaired, drift: &str, now: Instant) {
         if self.repairs.record(subject, drift, now) {
-            self.events.emit_extra(
-                ExtraCode::HostRepaired,
-                format!("host state restored: {drift}"),
-                &[],
-            );
+            self.events.emit(Code::HostRepaired, format!("host state restored: {drift}"), &[]);
         }
     }
 
