@@ -9,7 +9,7 @@ use conf::Settings;
 use conf::cluster::parse::parse;
 use conf::cluster::{Change, ClusterState};
 use overlay::node_id::NodeId;
-use overlay::subnet::{Member, MemberState, Profile, SubnetMap};
+use overlay::subnet::{Claim, Lease, Member, MemberState, Profile, SubnetMap};
 use overlay::underlay::Underlay;
 
 use crate::compile::{Compiler, Target};
@@ -98,6 +98,12 @@ impl Node {
         Arc::make_mut(&mut self.gossip).members.get_mut(&id(number)).unwrap()
     }
 
+    pub(crate) fn lease_to(&mut self, number: u8, subnet: &str) {
+        let prefix = subnet.parse().unwrap();
+        let lease = Lease { prefix, claim: Claim::Held, epoch: 1, fixed: false, contested: false };
+        self.member(number).leases = [lease].into();
+    }
+
     /// Returns a peer's attributes, which it advertises from now on.
     pub(crate) fn attributes_of(&mut self, number: u8) -> &mut Attributes {
         self.attributes.others.entry(id(number)).or_default()
@@ -105,6 +111,10 @@ impl Node {
 
     pub(crate) fn apply(&mut self, manifest: &str) {
         let changes = parse(manifest).accepted.into_iter().map(|found| Change::Set(found.object));
+        self.change(changes);
+    }
+
+    pub(crate) fn change(&mut self, changes: impl IntoIterator<Item = Change>) {
         let delta = self.state.apply(changes);
         let target = Target {
             config: &self.config,

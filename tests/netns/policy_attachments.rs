@@ -154,10 +154,18 @@ fn container_is_blocked_until_the_initial_sync_shows_that_it_is_not_declared() {
 
 #[test]
 fn a_policy_for_default_covers_unnamed_containers_at_every_address_of_their_node() {
+    assert_every_address_is_covered("unnamed", "");
+}
+
+#[test]
+fn a_policy_holds_at_a_node_address_that_is_listed_as_external() {
+    assert_every_address_is_covered("listed", "[encryption]\nexternal = ['fd00:77::/64']\n");
+}
+
+fn assert_every_address_is_covered(name: &str, settings: &str) {
     require_programs(&[NFT]);
-    let extra = "[node_ports]\naddresses = ['fd00:77::/64']\n".to_owned();
-    let lab =
-        TestLab::up(LabConfig { nodes: 2, pods_per_node: 1, extra, ..LabConfig::new("unnamed") });
+    let extra = format!("{settings}[node_ports]\naddresses = ['fd00:77::/64']\n");
+    let lab = TestLab::up(LabConfig { nodes: 2, pods_per_node: 1, extra, ..LabConfig::new(name) });
     let (stranger, neighbor) = (pod(&lab, "n1-p1"), container(&lab, "n1", "neighbor"));
 
     let server = Container::new(&lab, "n2", "server");

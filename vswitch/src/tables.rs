@@ -86,7 +86,7 @@ pub struct Tables {
     /// The address at which a NAT gateway stands for this node.
     pub(crate) public_address: Option<IpAddr>,
     /// Whether peers may not know the host's addresses, behind any kind of NAT.
-    pub(crate) is_behind_nat: bool,
+    is_behind_nat: bool,
     withheld_hosts: BTreeSet<IpAddr>,
     precautions: Precautions,
     guests: Vec<(PortIx, Guest)>,

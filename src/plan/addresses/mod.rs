@@ -405,9 +405,11 @@ impl NodeAddresses {
             true => draft.underlay_address().filter(|_| draft.has_alias()),
             false => attributes.and_then(|node| Some(node.private_link.as_ref()?.address)),
         };
+        // Across NAT, `external` says that the address means another machine here.
+        let is_across_nat = is_elsewhere || is_alias(member.underlay);
         let is_guarded = |address: IpAddr| {
             attributes.is_some_and(|node| node.guards(address))
-                && !is_external(draft.config, address)
+                && !(is_across_nat && is_external(draft.config, address))
         };
         // Anyone can answer ARP, so a contested address stays withheld and leads to neither machine.
         let is_tunnelled = |address: &IpAddr| {

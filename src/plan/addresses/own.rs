@@ -53,15 +53,16 @@ pub(super) fn advertise(
     translated: Option<Nat>,
 ) -> Option<String> {
     let public = translated.filter(|_| translated != nat).map(|nat| nat.public);
-    let further = Vec::from_iter(public.into_iter().chain(further(draft)));
+    let guarded = guarded(draft, public);
+    let further = Vec::from_iter(public.into_iter().chain(further(draft, &guarded)));
     let addresses = BTreeSet::from_iter(further.iter().copied().take(ADVERTISED_MAX));
     let host_ports = host_ports(draft, &addresses, nat, public);
     let serving = draft.compiled.service_tables.node_addresses().iter().copied().chain(public);
 
     draft.own.node_port_addresses = serving.filter(|own| addresses.contains(own)).collect();
     draft.own.host_ports = host_ports.iter().copied().take(PORT_RANGES_MAX).collect();
+    draft.own.guarded_addresses = Some(&guarded & &addresses);
     draft.own.addresses = addresses;
-    draft.own.guarded_addresses = Some(guarded(draft));
     draft.own.local_ranges = local_ranges::own(draft);
 
     let mut macs = BTreeSet::from_iter(ethernet_subnets(draft).filter_map(|subnet| subnet.mac));
@@ -78,29 +79,26 @@ pub(super) fn advertise(
     })
 }
 
-/// Whether pods must reach this node's NodePorts and host ports through the tunnel, at any address. Beside
-/// it they are masqueraded, and no node would see both the client and the endpoint.
-pub(super) fn guards_ports(draft: &Draft<'_>) -> bool {
-    // An older node would drop the packets that such an address sends through the tunnel.
-    let mut peers = draft.advertising_peers();
-    draft.has_declared_policies() && peers.all(|(_, node)| node.guarded_addresses.is_some())
-}
-
-/// Returns the further addresses that serve such ports. An address stays among them when its last host
-/// port closes, because each change of its path ends the pods' connections to it.
-fn guarded(draft: &Draft<'_>) -> BTreeSet<IpAddr> {
-    if !guards_ports(draft) {
+/// Returns the addresses at which pods must reach this node's NodePorts and host ports through the tunnel.
+/// Beside it they are masqueraded, and no node would see both the client and the endpoint.
+///
+/// An address stays among them when its last host port closes, because each change of its path ends the
+/// pods' connections to it.
+fn guarded(draft: &Draft<'_>, public: Option<IpAddr>) -> BTreeSet<IpAddr> {
+    if !draft.has_declared_policies() {
         return BTreeSet::new();
     }
 
-    let own = &draft.own;
-    let with_host_ports = BTreeSet::from_iter(own.host_ports.iter().map(|range| range.0));
-    let serves = |address: &IpAddr| {
-        own.node_port_addresses.contains(address)
-            || with_host_ports.contains(address)
-            || own.guards(*address)
-    };
-    own.addresses.iter().copied().filter(serves).collect()
+    let tables = &draft.compiled.service_tables;
+    let mut guarded = draft.own.guarded_addresses.clone().unwrap_or_default();
+    guarded.extend(tables.node_addresses().iter().copied().chain(public));
+
+    for exposed in tables.all_exposed_host_ports() {
+        if let Exposed::Port(address, ..) = exposed {
+            guarded.insert(address);
+        }
+    }
+    guarded
 }
 
 /// Returns the addresses at which only this node's pods reach its host, such as those of its bridges.
@@ -120,12 +118,14 @@ pub(crate) fn ethernet_subnets<'a>(
 }
 
 /// Returns the host's other addresses that other nodes can reach.
-fn further(draft: &Draft<'_>) -> Vec<IpAddr> {
+fn further(draft: &Draft<'_>, guarded: &BTreeSet<IpAddr>) -> Vec<IpAddr> {
     let known = draft.advertised_address().or_else(|| draft.underlay_address());
+    let needs_tunnel =
+        |address| is_unmasqueraded(draft.config, address) || guarded.contains(&address);
     let is_further = |address: &IpAddr| {
         Some(*address) != known
             && !draft.is_in_cluster(*address)
-            && (!is_external(draft.config, *address) || is_unmasqueraded(draft.config, *address))
+            && (!is_external(draft.config, *address) || needs_tunnel(*address))
             && reachable_address(&address.to_string()).is_ok()
     };
 

@@ -265,8 +265,7 @@ pub fn must_masquerade(tables: &Tables, class: Class, source: IpAddr, endpoint: 
         Class::Node => match route {
             Route::Port(_) => false,
             Route::Node(_) if tables.is_flannel_node(endpoint) => true,
-            // Peers do not know the private address of a node behind NAT.
-            Route::Node(_) if tables.is_behind_nat && tables.is_node(source) => true,
+            Route::Node(_) if tables.is_unknown_to_peers(source) => true,
             // Peers accept this node's own addresses, and Weft's pods reply to them through the
             // tunnel. A host replies to another host beside it.
             Route::Node(_) => {

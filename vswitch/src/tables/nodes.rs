@@ -111,12 +111,18 @@ impl Tables {
         builder.tables
     }
 
-    /// Names further addresses of this node that peers do not accept in the tunnel. Only policies treat
+    /// Names further addresses of this node that not all peers accept in the tunnel. Policies treat
     /// them like the underlay address.
     #[must_use]
     pub fn with_own_addresses(mut self, addresses: BTreeSet<IpAddr>) -> Self {
         self.own_addresses = addresses;
         self
+    }
+
+    /// Whether a peer may refuse this node's `address` as a source in the tunnel. That includes the
+    /// private address of a node behind NAT.
+    pub(crate) fn is_unknown_to_peers(&self, address: IpAddr) -> bool {
+        (self.is_behind_nat && self.is_node(address)) || self.own_addresses.contains(&address)
     }
 
     /// Names the further addresses at which peers serve NodePorts.

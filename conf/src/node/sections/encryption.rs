@@ -63,7 +63,8 @@ pub(crate) const SCHEMA: Section = Section {
             },
             default: Omitted::Fixed,
             doc: "Ranges that this node's pods reach as external hosts, without encryption, even if another \
-              node has a [further address](encryption.md#the-addresses-of-nodes) in them.",
+              node has a [further address](encryption.md#the-addresses-of-nodes) in them. Policies still lead an \
+              address with NodePorts or host ports [through the tunnel](policy.md#further-addresses-of-nodes).",
         },
     ],
 };

@@ -75,7 +75,7 @@ fn describe(tables: &Tables, address: IpAddr) -> Option<NodeAddress> {
         },
         is_own: tables.is_own(address),
         is_dns: services.answered().contains(&address),
-        needs_snat: route != Route::Host || (is_node && tables.is_behind_nat),
+        needs_snat: route != Route::Host || tables.is_unknown_to_peers(address),
     })
 }
 
