@@ -33,8 +33,9 @@ impl Unpublished {
     }
 
     fn of_peers(draft: &Draft<'_>) -> Self {
-        // The API server has no containers.
-        if draft.config.objects.source == ObjectSource::Kubernetes {
+        // Reading all labels is slow in a large cluster, and the API server has no Pod for a container.
+        let is_kubernetes = draft.config.objects.source == ObjectSource::Kubernetes;
+        if is_kubernetes && draft.state.pods().all(|pod| pod.manifest.is_some()) {
             return Self::default();
         }
 
@@ -76,8 +77,39 @@ pub fn is_routed(config: &Settings, network: &str) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use conf::cluster::{Change, ObjectName, PodFact};
+
     use super::*;
-    use crate::inputs::membership::DEFAULT_NETWORK;
+    use crate::inputs::membership::{DEFAULT_NETWORK, NETWORK};
+    use crate::testing::Node;
+
+    #[test]
+    fn the_container_of_another_node_is_closed_on_kubernetes_and_its_pods_are_not() {
+        let mut node = Node::new("objects.source = 'kubernetes'").with_peer(2, "weft/9");
+        node.lease_to(2, "10.244.2.0/24");
+        node.apply(
+            "{apiVersion: v1, kind: Pod, metadata: {name: web}, \
+             spec: {containers: [{name: c}]}, status: {podIP: 10.244.2.2}}",
+        );
+        let planned = |node: &Node| node.with_draft(|draft| Unpublished::plan(draft));
+        assert_eq!(planned(&node), Unpublished::default());
+
+        let labels = [(format!("{NETWORK}{DEFAULT_NETWORK}"), String::new())];
+        node.change([Change::SetPod(PodFact {
+            id: ObjectName::new("default", "container"),
+            node: "n2".into(),
+            addresses: [[10, 244, 2, 3].into()].into(),
+            labels: labels.into_iter().collect(),
+            host_network: false,
+            since_ms: 0,
+        })]);
+
+        let expected = Unpublished {
+            subnets: vec!["10.244.2.0/24".parse().unwrap()],
+            routable: vec![[10, 244, 2, 1].into(), [10, 244, 2, 2].into()],
+        };
+        assert_eq!(planned(&node), expected);
+    }
 
     #[test]
     fn networks_are_routed_only_by_a_setting() {
