@@ -25,6 +25,15 @@ const UNROUTABLE: [(IpAddr, u8); 7] = [
 
 /// Says whether the egress rules of `client` admit DNS, an external address or `name`.
 pub fn permission(plan: &Plan, client: IpAddr, name: QueryName<'_>) -> Permission {
+    permission_for(plan, client, Some(name))
+}
+
+/// Whether the egress rules of `client` are known to let it resolve any name.
+pub fn allows_all_names(plan: &Plan, client: IpAddr) -> bool {
+    permission_for(plan, client, None) == Permission::Granted
+}
+
+fn permission_for(plan: &Plan, client: IpAddr, name: Option<QueryName<'_>>) -> Permission {
     let tables = plan.tables();
     let policies = tables.policies();
     if policies.enforcement() == Enforcement::Off {
@@ -41,7 +50,7 @@ pub fn permission(plan: &Plan, client: IpAddr, name: QueryName<'_>) -> Permissio
     let is_granted = is_audited
         || rules.allows_dns(pod, policies.dns_selectors())
         || allows_external_address(plan, pod, rules)
-        || rules.accepts_name(&name.text());
+        || name.is_some_and(|name| rules.accepts_name(&name.text()));
     if is_granted { Permission::Granted } else { Permission::Denied }
 }
 

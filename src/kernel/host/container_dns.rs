@@ -18,11 +18,24 @@ pub const INTERCEPTION_TIMEOUT: Duration = Duration::from_secs(10);
 
 const TABLE: &str = "weft-dns";
 
+/// Where the queries go when no server has renewed the interception for [`INTERCEPTION_TIMEOUT`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Fallback {
+    /// To the embedded resolver, which applies no policies.
+    Docker,
+    /// Nowhere: the interception does not expire.
+    None,
+}
+
 /// Rewrites the queries for Docker's resolver to these ports of its address, ahead of Docker's DNAT.
 /// Port 53 stays free for a DNS server in the container.
-pub fn intercept(udp: u16, tcp: u16) -> Result<(), Error> {
+pub fn intercept(udp: u16, tcp: u16, fallback: Fallback) -> Result<(), Error> {
     let ports = [("udp", udp), ("tcp", tcp)];
-    let queries = |l4| format!("ip daddr @served ip saddr != {FORWARDER} {l4} dport 53");
+    let served = match fallback {
+        Fallback::Docker => "@served".to_owned(),
+        Fallback::None => EMBEDDED.to_string(),
+    };
+    let queries = |l4| format!("ip daddr {served} ip saddr != {FORWARDER} {l4} dport 53");
 
     let rewriting = ports.map(|(l4, port)| {
         format!(

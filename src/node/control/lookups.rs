@@ -17,6 +17,7 @@ use vswitch::policy::Direction;
 use vswitch::policy::denial::Denial;
 use vswitch::tables::{Route, Tables};
 
+use super::containers::DockerEndpoint;
 use super::own_lookups::{OwnLookup, OwnLookups};
 
 /// Added to each TTL, for the time between a response and the connection that it leads to.
@@ -84,6 +85,11 @@ impl LookupRecorder {
     pub(crate) fn permission(&self, client: IpAddr, name: QueryName<'_>) -> Permission {
         let plan = self.plan.load();
         plan.as_ref().map_or(Permission::Unknown, |plan| recursion::permission(plan, client, name))
+    }
+
+    /// See [`DockerEndpoint::restricts_names`].
+    pub(crate) fn restricts_names(&self, endpoint: &DockerEndpoint) -> bool {
+        self.plan.load().as_ref().is_none_or(|plan| endpoint.restricts_names(plan))
     }
 
     pub(super) fn set_plan(&self, plan: &Arc<Plan>) {

@@ -20,7 +20,7 @@ use dns::resolver::Resolver;
 use dns::stats::{self, Part};
 use hickory_proto::op::{Message, ResponseCode};
 use hickory_proto::rr::Name;
-use kernel::host::container_dns::{self, EMBEDDED, INTERCEPTION_TIMEOUT};
+use kernel::host::container_dns::{self, EMBEDDED, Fallback, INTERCEPTION_TIMEOUT};
 use kernel::host::docker_config::DockerConfig;
 use share::tasks::run_blocking;
 use tokio::net::TcpStream;
@@ -51,6 +51,9 @@ const NAMING_TIMEOUT: Duration = Duration::from_millis(500);
 pub(super) const HEARTBEAT_INTERVAL: Duration =
     INTERCEPTION_TIMEOUT.checked_div(4).expect("the divisor is not 0");
 
+/// How often the fallback is compared with the container's policies.
+const POLICY_INTERVAL: Duration = Duration::from_millis(500);
+
 /// Number of lost heartbeats after which the interception is set up again.
 const MISSES_MAX: u8 = 2;
 
@@ -74,12 +77,9 @@ impl Server {
         sandbox: &Path,
         resolver: Arc<Resolver>,
         endpoints: watch::Receiver<Vec<DockerEndpoint>>,
-    ) -> Result<Arc<Self>> {
+    ) -> Result<(Arc<Self>, Fallback)> {
         let listeners = Listeners::bind(sandbox, DnsPorts::default()).await?;
-        let DnsPorts { udp, tcp } = listeners.ports()?;
-        inside(sandbox, move || Ok(container_dns::intercept(udp, tcp)?)).await?;
-
-        Ok(Arc::new(Self {
+        let server = Arc::new(Self {
             lookups: control.with(|control| control.lookup_recorder()).await?,
             bridge_names: Mutex::default(),
             control,
@@ -90,7 +90,37 @@ impl Server {
             sandbox: sandbox.to_owned(),
             resolver,
             endpoints,
-        }))
+        });
+
+        let fallback = server.fallback();
+        server.intercept(fallback).await?;
+        Ok((server, fallback))
+    }
+
+    /// Replaces the `applied` fallback whenever the container's policies call for another.
+    pub(super) async fn follow_policies(&self, mut applied: Fallback) -> Result<Infallible> {
+        loop {
+            sleep(POLICY_INTERVAL).await;
+
+            let wanted = self.fallback();
+            if wanted != applied {
+                self.intercept(wanted).await?;
+                applied = wanted;
+            }
+        }
+    }
+
+    fn fallback(&self) -> Fallback {
+        let endpoints = self.endpoints.borrow();
+        let mut own = endpoints.iter().filter(|endpoint| endpoint.is_in(&self.sandbox));
+
+        let is_restricted = own.any(|endpoint| self.lookups.restricts_names(endpoint));
+        if is_restricted { Fallback::None } else { Fallback::Docker }
+    }
+
+    async fn intercept(&self, fallback: Fallback) -> Result<()> {
+        let DnsPorts { udp, tcp } = self.listeners.ports()?;
+        inside(&self.sandbox, move || Ok(container_dns::intercept(udp, tcp, fallback)?)).await
     }
 
     pub(super) async fn run(self: Arc<Self>) -> Result<Infallible> {

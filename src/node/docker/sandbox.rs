@@ -161,18 +161,27 @@ impl Sandbox {
             unused = async { endpoints.wait_for(is_unused).await.map(drop) } => unused?,
         }
         self.report(None).await?;
-        if let Err(why) = dns::stop(&self.path).await {
-            // The interception also expires by itself.
-            tracing::debug!("cannot return DNS to Docker in {}: {why:#}", self.path.display());
-        }
+        self.return_dns().await;
         Ok(self.path)
     }
 
+    async fn return_dns(&self) {
+        if let Err(why) = dns::stop(&self.path).await {
+            // The namespace is usually gone.
+            tracing::debug!("cannot return DNS to Docker in {}: {why:#}", self.path.display());
+        }
+    }
+
     async fn serve_dns(&self, resolver: Option<Arc<Resolver>>) -> Result<()> {
-        let Some(resolver) = resolver else { return Ok(()) };
+        let Some(resolver) = resolver else {
+            // The previous daemon may have served DNS.
+            self.return_dns().await;
+            return Ok(());
+        };
+
         loop {
             let Err(why) = async {
-                let server = dns::Server::start(
+                let (server, fallback) = dns::Server::start(
                     self.control.clone(),
                     &self.path,
                     Arc::clone(&resolver),
@@ -180,7 +189,11 @@ impl Sandbox {
                 )
                 .await?;
                 self.report(Some(Ok(()))).await?;
-                tokio::try_join!(Arc::clone(&server).run(), self.offer_to_relay(&server))
+                tokio::try_join!(
+                    Arc::clone(&server).run(),
+                    server.follow_policies(fallback),
+                    self.offer_to_relay(&server)
+                )
             }
             .await;
             self.report(Some(Err(format!("{why:#}")))).await?;

@@ -2,6 +2,7 @@
 //!
 //! The fast path brings its queries to another node. They ask for no recursion, so that node answers
 //! Weft's names and refuses the rest, which are Docker's. If no node responds, the interception expires.
+//! Neither way leads to Docker for a container whose policies restrict its names.
 
 use std::net::Ipv4Addr;
 use std::sync::Arc;
@@ -9,7 +10,7 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use cni::netns;
-use hickory_proto::op::{Message, Query};
+use hickory_proto::op::{Message, Query, ResponseCode};
 use hickory_proto::rr::{Name, RecordType};
 use tokio::net::TcpStream;
 use tokio::task::JoinSet;
@@ -100,8 +101,10 @@ impl StandIn {
 
     async fn respond(&self, via: Transport, query: &[u8]) -> Result<Vec<u8>> {
         let responding = async {
-            match self.ask_cluster(via, Message::from_vec(query)?).await? {
+            let request = Message::from_vec(query)?;
+            match self.ask_cluster(via, request.clone()).await? {
                 Some(response) => Ok(response),
+                None if self.of.is_restricted => failure(request),
                 None => exchange::ask_docker(&self.of.sandbox, via, query).await,
             }
         };
@@ -121,4 +124,11 @@ impl StandIn {
         response.metadata.recursion_desired = recursion_desired;
         Ok(response.metadata.authoritative.then(|| response.to_vec()).transpose()?)
     }
+}
+
+/// Returns SERVFAIL, because the policies may admit the name once the daemon is back.
+fn failure(request: Message) -> Result<Vec<u8>> {
+    let mut response = request.into_response();
+    response.metadata.response_code = ResponseCode::ServFail;
+    Ok(response.to_vec()?)
 }

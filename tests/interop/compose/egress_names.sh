@@ -14,6 +14,7 @@ serve n1 client --network weft --label app=client
 serve n1 server --network weft
 eventually resolves n1 client remote.example 192.0.2.8
 eventually gets n1 client server
+server=$(address n1 server weft)
 
 on n1 weft apply --wait -f - <<END
 apiVersion: networking.k8s.io/v1
@@ -24,6 +25,33 @@ END
 eventually not gets n1 client server
 eventually not resolves n1 client remote.example 192.0.2.8
 
+# Docker asks a name server on the host's loopback address from the host, where no policy applies.
+on n1 sh -c 'echo nameserver 127.0.0.53 >/etc/resolv.conf'
+serve n1 closed --network weft --label app=client
+serve n1 open --network weft
+eventually resolves n1 closed server "$server"
+eventually resolves n1 open outside.example 192.0.2.7
+on n2 weft containers setup docker
+serve n2 far --network weft
+far=$(address n2 far weft)
+eventually resolves n1 closed far "$far"
+
+# Without the daemon, the relay gets the cluster's names from the other node.
+crash n1 weftd
+eventually resolves n1 closed far "$far"
+eventually resolves n1 open outside.example 192.0.2.7
+not resolves n1 closed outside.example 192.0.2.7
+
+# Without any daemon, only the open container returns to Docker's resolver.
+crash n2 weftd
+eventually not resolves n1 open far "$far"
+eventually resolves n1 open outside.example 192.0.2.7
+for _ in 1 2; do not resolves n1 closed outside.example 192.0.2.7; done
+
+on n1 sh -c 'echo nameserver 192.168.77.254 >/etc/resolv.conf'
+for host in n1 n2; do start_weftd $host; done
+eventually answers '"ready": *true' n1 weft status -o json
+
 on n1 weft apply --wait -f - <<END
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
@@ -31,3 +59,8 @@ metadata: {name: remote}
 spec: {podSelector: {}, policyTypes: [Egress], egress: [{to: [{ipBlock: {cidr: 192.0.2.8/32}}]}]}
 END
 eventually resolves n1 client remote.example 192.0.2.8
+
+# A container that has lost its restriction falls back to Docker too.
+eventually on n1 sh -c 'nsenter -n -t "$(docker inspect -f {{.State.Pid}} closed)" nft list table inet weft-dns | grep -q "daddr @served"'
+for host in n1 n2; do crash $host weftd; done
+eventually resolves n1 closed outside.example 192.0.2.7

@@ -5,6 +5,7 @@ use std::net::{IpAddr, Ipv4Addr};
 use std::path::{Path, PathBuf};
 
 use plan::inputs::membership::IPV4_ONLY;
+use plan::{Plan, recursion};
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
@@ -37,6 +38,9 @@ pub(crate) struct Interception {
     /// The number of its Weft networks.
     pub(crate) endpoints: usize,
     pub(crate) cluster_dns: Ipv4Addr,
+    /// Whether its queries must not get to Docker's resolver.
+    #[serde(default)]
+    pub(crate) is_restricted: bool,
 }
 
 /// Docker's file behind a container's `/etc/hosts`.
@@ -47,6 +51,15 @@ pub(crate) struct HostsFile {
     pub(crate) addresses: Vec<IpAddr>,
     /// The others, which it would not have on a bridge.
     pub(crate) spare: Vec<IpAddr>,
+}
+
+impl DockerEndpoint {
+    /// Whether its policies forbid some queries that Docker would send upstream. Docker itself keeps
+    /// those of an internal network on the host.
+    pub(crate) fn restricts_names(&self, plan: &Plan) -> bool {
+        let is_restricted = |client: &IpAddr| !recursion::allows_all_names(plan, *client);
+        !self.is_internal && self.addresses.first().is_some_and(is_restricted)
+    }
 }
 
 impl Preparations {
@@ -128,11 +141,15 @@ impl Docker<'_> {
         };
 
         let endpoints = self.0.docker.endpoints.borrow();
-        let all = self.0.docker.dns_ports.iter().map(|(sandbox, ports)| Interception {
-            sandbox: sandbox.clone(),
-            ports: *ports,
-            endpoints: endpoints.iter().filter(|endpoint| endpoint.is_in(sandbox)).count(),
-            cluster_dns,
+        let all = self.0.docker.dns_ports.iter().map(|(sandbox, ports)| {
+            let own = || endpoints.iter().filter(|endpoint| endpoint.is_in(sandbox));
+            Interception {
+                sandbox: sandbox.clone(),
+                ports: *ports,
+                endpoints: own().count(),
+                cluster_dns,
+                is_restricted: own().any(|endpoint| endpoint.restricts_names(&self.0.cx.plan)),
+            }
         });
         all.collect()
     }
