@@ -7,9 +7,15 @@
 use std::collections::BTreeSet;
 use std::fs;
 use std::io::{self, ErrorKind};
+use std::path::Path;
 
-use cni::link::{LinkError, Sysctl, set_sysctl};
+use cni::link::{LinkError, Netlink, Sysctl, set_sysctl};
 use plan::outputs::host::Sysctls;
+
+use super::subnets::is_runtime_bridge;
+
+/// The file in the run directory with which release 0.1.3 noted that it had replaced a 0 with a 1.
+pub const MARKER: &str = "enabled-forwarding";
 
 const OFF: &str = "0";
 
@@ -80,6 +86,24 @@ pub(super) fn enable(sysctls: &Sysctls) -> Result<(), LinkError> {
 
     let mut off = required(sysctls).filter(|setting| is_off(*setting));
     off.try_for_each(|setting| set_sysctl(setting, BY_WEFT))
+}
+
+/// Marks the forwarding as Weft's if the [`MARKER`] in `run` says so. A runtime with a bridge needs
+/// forwarding too and would have enabled it, so it keeps it.
+pub fn take_over(run: &Path, sysctls: &Sysctls) -> io::Result<()> {
+    let marker = run.join(MARKER);
+    if !marker.try_exists()? {
+        return Ok(());
+    }
+
+    let links = Netlink::open().and_then(|mut netlink| netlink.links());
+    if !links.map_err(io::Error::other)?.iter().any(is_runtime_bridge) {
+        let families = std::iter::once(Family::Ipv4).chain(sysctls.ipv6.then_some(Family::Ipv6));
+        for setting in families.map(Family::global).filter(|setting| !is_off(*setting)) {
+            set_sysctl(setting, BY_WEFT).map_err(io::Error::other)?;
+        }
+    }
+    fs::remove_file(marker)
 }
 
 /// Enables only the fast path's route lookups, for which packets arrive on the loopback device.

@@ -26,7 +26,7 @@ mod filters;
 mod firewall_drops;
 pub mod flannel_rules;
 mod floating;
-mod forwarding;
+pub mod forwarding;
 mod guest_ports;
 pub mod host_guard;
 mod input_gate;

@@ -90,8 +90,13 @@ pub fn read(
 }
 
 fn is_private(link: &Link) -> bool {
+    is_runtime_bridge(link) || (link.kind == "bridge" && !link.has_carrier)
+}
+
+/// Whether a container runtime or a hypervisor has created `link`.
+pub(super) fn is_runtime_bridge(link: &Link) -> bool {
     let is_dockers = super::new_bridges::is_named_by_docker(&link.name);
     let is_of_runtime =
         is_dockers || PRIVATE_BRIDGES.iter().any(|prefix| link.name.starts_with(prefix));
-    link.kind == "bridge" && (is_of_runtime || !link.has_carrier)
+    link.kind == "bridge" && is_of_runtime
 }

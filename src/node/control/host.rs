@@ -17,7 +17,7 @@ use kernel::host::desired::DesiredHost;
 use kernel::host::host_guard::HostGuard;
 use kernel::host::iptables::{self, AcceptRules};
 use kernel::host::reconciler::{Outcome, Part, Reconciler};
-use kernel::host::{self, Host, link_local, nft, subnets};
+use kernel::host::{self, Host, forwarding, link_local, nft, subnets};
 use overlay::config::overlaps;
 use plan::addresses;
 use plan::compile::exposure::Exposed;
@@ -198,6 +198,12 @@ impl HostNetwork {
         if is_new {
             let subnets_before = self.container_subnets();
             self.update_desired(cx);
+            if let Some(sysctls) = &self.desired.sysctls
+                && let Err(error) = forwarding::take_over(&cx.config.paths.run, sysctls)
+            {
+                tracing::warn!("cannot take over the forwarding of release 0.1.3: {error}");
+            }
+
             let outcome = self.reconciler.apply(&self.desired, self.device.as_ref());
             self.report(cx, &outcome);
             self.forget_former_underlay();

@@ -86,7 +86,7 @@ fn remove(config: &NodeConfig, files: bool, prepare: impl FnOnce()) -> Vec<Strin
         KERNEL_TABLE_FILE,
         DEPARTED_PODS_FILE,
         faults::FILE,
-        "enabled-forwarding",
+        host::forwarding::MARKER,
         GAVE_UP_MARKER,
     ];
     for name in [PODS_MARKER, "deletions", FORMER_CONFIG, TUNNEL_KEY_FILE].into_iter().chain(saved)

@@ -1,10 +1,11 @@
 //! The host routes between its other networks only if it would do so without Weft.
 
+use std::fs;
 use std::net::{IpAddr, TcpListener, TcpStream};
 
 use weft::lab::Namespace;
 
-use super::{PATIENCE, PORT, assert_recovers, cluster, on_node, problems};
+use super::{PATIENCE, PORT, assert_recovers, broken_paths, cluster, on_node, problems};
 use crate::common::{SYSCTL, TestLab, eventually, require_programs, run};
 
 const FORWARDING: [&str; 2] = ["net.ipv4.ip_forward", "net.ipv6.conf.all.forwarding"];
@@ -57,6 +58,17 @@ impl Site {
         on_node(&self.lab, &command);
     }
 
+    /// Starts the daemon on a host on which release 0.1.3 has enabled forwarding.
+    fn upgrade(&mut self) {
+        self.lab.stop("n1").unwrap();
+        on_node(&self.lab, "sysctl -w net.ipv4.ip_forward=1 net.ipv6.conf.all.forwarding=1");
+        let marker = self.lab.dir().join("nodes/n1/run/enabled-forwarding");
+        fs::write(&marker, "").unwrap();
+
+        self.lab.start("n1").unwrap();
+        eventually("the marker is used up", || !marker.exists());
+    }
+
     fn sysctl(&self, name: &str) -> String {
         on_node(&self.lab, &format!("sysctl -n {name}")).trim().to_owned()
     }
@@ -104,6 +116,22 @@ fn a_host_does_not_become_a_router() {
     assert_eq!(FORWARDING.map(|name| site.sysctl(name)), ["0"; 2]);
     assert_eq!(site.sysctl("net.ipv4.conf.all.accept_redirects"), "0");
     assert_eq!(site.routes(), [false; 2], "after the removal");
+    site.finish();
+}
+
+#[test]
+fn the_forwarding_of_the_last_release_is_taken_over_unless_a_runtime_needs_it() {
+    let mut site = Site::up("upgraded-router");
+
+    on_node(&site.lab, "ip link add virbr0 type bridge");
+    site.upgrade();
+    eventually("the host routes for libvirt", || site.routes() == [true; 2]);
+
+    on_node(&site.lab, "ip link delete virbr0");
+    site.upgrade();
+    assert_eq!(FORWARDING.map(|name| site.sysctl(name)), ["3"; 2]);
+    eventually("the host stops routing", || site.routes() == [false; 2]);
+    assert_eq!(broken_paths(&site.lab), Vec::<String>::new());
     site.finish();
 }
 
