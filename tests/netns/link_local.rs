@@ -4,10 +4,10 @@
 use std::net::{SocketAddr, TcpStream};
 use std::time::Duration;
 
+use lab::{Lab, LabConfig, Namespace, UNDERLAY, WORLD};
+use plan::explain::{Query, Verdict};
 use socket2::{Domain, Socket, Type};
 use vswitch::verdict::Reason;
-use weft::explain::{Query, Verdict};
-use weft::lab::{Lab, LabConfig, Namespace, UNDERLAY, WORLD};
 
 use crate::common::place::pod;
 use crate::common::service::{Connection, serve};
@@ -90,7 +90,7 @@ fn ipv6_metadata_addresses_are_closed_like_link_local_ones() {
     }
 }
 
-#[test]
+#[test(costly)]
 fn such_probes_need_no_daemon_with_the_fast_path() {
     require_fast_path();
     let mut lab = cluster("link-local-down", FAST_PATH);

@@ -19,14 +19,14 @@ use crate::common::{
     NFT, TestLab, daemon, eventually, require_labs, require_programs, run, unexpected_problems,
     within,
 };
+use api::PoolStatus;
 use cni::link::{Netlink, Route};
 use ipnetwork::IpNetwork;
+use lab::probe::Ping;
+use lab::{Family, Lab, LabConfig, Namespace, Plan, WORLD};
 use overlay::subnet::MemberState;
 use rustix::process::Signal;
 use vswitch::verdict::Reason;
-use weft::api::PoolStatus;
-use weft::lab::probe::Ping;
-use weft::lab::{Family, Lab, LabConfig, Namespace, Plan, WORLD};
 
 /// Maximum outage after a daemon starts: the one-second target plus a second for loaded machines.
 const OUTAGE_MAX: Duration = Duration::from_secs(2);
@@ -140,7 +140,7 @@ fn dns_queries_are_not_refused_during_handover() {
     lab.finish();
 }
 
-#[test]
+#[test(costly)]
 fn failed_update_rolls_back() {
     require_labs();
     require_programs(&[NFT]);
@@ -232,7 +232,7 @@ fn failed_update_rolls_back() {
     lab.finish();
 }
 
-#[test]
+#[test(costly)]
 fn node_keeps_identity_after_leave_or_crash() {
     require_labs();
     let config = LabConfig { nodes: 3, pods_per_node: 1, ..LabConfig::new("return") };

@@ -13,13 +13,13 @@ use crate::common::container::{Container, text};
 use crate::common::place::{node, pod};
 use crate::common::traffic::{End, both_ways};
 use crate::common::{IP, NFT, TestLab, eventually, require_labs, require_programs, run};
+use api::PodStatus;
 use cni::link::{Netlink, PodInterface, Sysctl, configure_pod, set_sysctl};
 use cni::netns::Netns;
+use lab::probe::Ping;
+use lab::{LabConfig, Namespace};
 use serde_json::{Value, json};
 use vswitch::mac::Mac;
-use weft::api::PodStatus;
-use weft::lab::probe::Ping;
-use weft::lab::{LabConfig, Namespace};
 
 const NODE: &str = "n1";
 /// The node's end.
@@ -29,7 +29,7 @@ const MAC: Mac = Mac([0x52, 0x54, 0, 0xab, 0xcd, 0xef]);
 /// Bytes of each TCP stream.
 const STREAM_LEN: u64 = 20_000_000;
 
-#[test]
+#[test(costly)]
 fn machine_on_veth_works_like_a_pod() {
     require_labs();
     let config = LabConfig { nodes: 2, pods_per_node: 1, ..LabConfig::new("veth") };

@@ -104,7 +104,7 @@ impl<'a> Run<'a> {
                 let path = match test {
                     Test::FullSize => owner.map(|owner| (ix, owner)),
                     Test::Service | Test::NodePort => Some((entry, self.next(entry).0)),
-                    Test::Node | Test::Pod | Test::Dns | Test::Egress | Test::Policy | _ => None,
+                    Test::Node | Test::Pod | Test::Dns | Test::Egress | Test::Policy => None,
                 };
                 if outcome == Outcome::Failed && path.is_some_and(|path| broken.contains(&path)) {
                     (outcome, detail) = (
@@ -185,16 +185,14 @@ impl<'a> Run<'a> {
 
     fn add(&mut self, ix: usize, test: Test, outcome: Outcome, detail: String) -> &mut Finding {
         let node = self.nodes[ix].name.clone();
-        self.findings.push_mut(
-            Finding::builder()
-                .test(test)
-                .node(node)
-                .target(String::new())
-                .outcome(outcome)
-                .detail(detail)
-                .fix(None)
-                .build(),
-        )
+        self.findings.push_mut(Finding {
+            test,
+            node,
+            target: String::new(),
+            outcome,
+            detail,
+            fix: None,
+        })
     }
 }
 

@@ -3,7 +3,7 @@
 use std::fs;
 use std::net::{IpAddr, TcpListener, TcpStream};
 
-use weft::lab::Namespace;
+use lab::Namespace;
 
 use super::{PATIENCE, PORT, assert_recovers, broken_paths, cluster, on_node, problems};
 use crate::common::{SYSCTL, TestLab, eventually, require_programs, run};

@@ -95,15 +95,16 @@ impl ClusterPolicy {
 pub(crate) const UNKNOWN_NAMESPACE: &str = " (unknown namespace)";
 
 impl Object {
-    /// Whether this is a fail-closed substitute for a rejected policy.
+    /// Whether this is a fail-closed substitute for a rejected object.
     pub fn is_closed(&self) -> bool {
         matches!(self, Self::NetworkPolicy(policy) if policy.is_closed)
             || matches!(self, Self::ClusterPolicy(policy) if policy.is_closed)
+            || matches!(self, Self::EgressAddress(egress) if egress.is_substitute())
     }
 
-    /// Describes what a fail-closed substitute denies. Returns `None` for other objects.
+    /// Describes what the substitute for a policy denies. Returns `None` for other objects.
     pub fn shuts(&self) -> Option<String> {
-        if !self.is_closed() {
+        if !self.is_closed() || !self.key().kind.is_policy() {
             return None;
         }
         let what = if let Self::NetworkPolicy(policy) = self {
@@ -161,8 +162,8 @@ const DOMAIN_NAMES: &str = "domain names";
 impl PolicyPeer {
     /// Creates a `domainNames` peer.
     ///
-    /// This enum is released and stored, so it cannot gain a variant. The peer is a selection of pods
-    /// in the empty namespace instead, which matches nothing for a reader that does not know it.
+    /// The snapshot of the API server's objects stores it as a selection of pods in the empty
+    /// namespace, which matches nothing for a reader that does not know it.
     pub(super) fn of_domain_names(names: Box<[Arc<str>]>) -> Self {
         let requirement = Requirement { key: DOMAIN_NAMES.into(), operator: Operator::In(names) };
         let pods = LabelSelector { labels: Labels::default(), expressions: [requirement].into() };

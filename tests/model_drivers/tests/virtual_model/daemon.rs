@@ -17,11 +17,10 @@ use model::objects::PodId;
 use model_drivers::addresses::host_port;
 use model_drivers::manifests::{app_name, namespace_name, pod_name};
 use overlay::entries::{Contribution, Entries, Key};
-use overlay::gossip::sim::Network;
 use overlay::gossip::{Gossip, GossipConfig, Holdings, LeaseState, LocalNode, Protection};
 use overlay::node_id::NodeId;
 use overlay::pods::{LocalPod, Pod, PodMap};
-use overlay::seal::{KeyRing, Secrets};
+use overlay::seal::{ClusterKey, KeyRing, Secrets};
 use overlay::subnet::MemberState;
 use overlay::underlay::Underlay;
 use plan::compile::egress::Attached;
@@ -212,8 +211,6 @@ impl Daemon {
             self.directory.set_files(found, |name, _| published.files[name].parsed.clone());
         self.change(update.changes);
 
-        let egress = self.directory.lock().egress_addresses();
-        self.state.set_egress_addresses(egress);
         let clusters = link::cluster_set(published.links.values().next());
         if *self.state.cluster_set() != clusters {
             self.delta.merge(self.state.set_cluster_set(clusters));
@@ -373,9 +370,11 @@ impl Daemon {
     }
 
     fn contribute(&mut self, now: Instant) {
-        let mut own = Contribution::default();
-        own.attributes = serde_json::to_string(&self.attributes.own).unwrap();
-        own.was_synced = true;
+        let own = Contribution {
+            attributes: serde_json::to_string(&self.attributes.own).unwrap(),
+            was_synced: true,
+            ..Contribution::default()
+        };
         self.gossip.contribute(&own, now);
     }
 
@@ -450,7 +449,8 @@ fn start_gossip(
         memory: machine.gossip.clone(),
     };
     let secrets = Secrets::from_bytes(random.random(), random.random());
-    let protection = Protection::Sealed { keys: KeyRing::new(Network::key(0)), secrets };
+    let protection =
+        Protection::Sealed { keys: KeyRing::new(ClusterKey::from_bytes([0; 32])), secrets };
 
     let settings = GossipConfig::new(&config.network, config.lease.clone());
     let mut gossip = Gossip::new(settings, local, protection, random.random(), now);
