@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use conf::EncryptionMode;
 use serde::{Deserialize, Serialize};
 
-/// The route of [`EncryptionStatus`]. Release 0.1.0 does not have it.
+/// The route of [`EncryptionStatus`].
 pub const PATH: &str = "/v1/encryption";
 
 /// A node's links and the datagrams that encryption has dropped.

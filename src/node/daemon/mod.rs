@@ -43,7 +43,6 @@ use clap::builder::{PossibleValuesParser, TypedValueParser as _};
 use conf::text::{escape_line, escape_lines};
 use conf::{FastPathMode, NodeConfig, NodeName, Settings};
 use overlay::seal::KeyFile;
-pub use {crate::uninstall::FORMER_CONFIG, api::HAND_OVER_PATH};
 
 pub use self::seeds::avoid_shared_guest_address;
 

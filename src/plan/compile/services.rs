@@ -95,6 +95,7 @@ impl ServiceTables {
         self
     }
 
+    /// Returns the remote endpoints that the daemon depends on.
     pub fn dependencies(&self) -> &Dependencies {
         &self.dependencies
     }
@@ -314,15 +315,6 @@ impl ServiceTables {
         let waiting = self.problems.keys().cloned().collect();
         self.rebuild(state, waiting, &mut builder);
         self.finish(builder)
-    }
-
-    pub fn take_up_host_ports(
-        &mut self,
-        state: &ClusterState,
-        owner: &Owner,
-        ports: Vec<HostPort>,
-    ) -> Arc<ServiceTable> {
-        self.restore_host_ports(state, owner, ports)
     }
 
     /// Returns a pod's host ports that are not served, with the reasons.
