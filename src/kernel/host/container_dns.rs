@@ -96,7 +96,9 @@ pub fn redirect(index: u32, servers: &[IpAddr], cluster: &[IpAddr]) -> Result<()
 /// The names that only the cluster DNS may declare missing.
 #[derive(Debug, Clone, Copy)]
 pub enum Names<'a> {
+    /// The names in this domain.
     Within(&'a str),
+    /// The names that are not in this domain.
     Outside(&'a str),
 }
 

@@ -228,7 +228,7 @@ mod tests {
             destination: ([10, 244, 1, 3].into(), 80),
             protocol: FlowProtocol::Tcp,
         };
-        last.take_up(&connection, Instant::now());
+        last.adopt(&connection, Instant::now());
         saved(&last, "1").write().unwrap();
         assert_eq!(saved(&next, "1").resume().unwrap(), 1);
         let now = next.ticks(Instant::now());

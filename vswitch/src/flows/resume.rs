@@ -102,10 +102,6 @@ impl FlowTable {
         self.go_on(&new, &connection.inverse(), seen, now);
     }
 
-    pub fn take_up(&self, connection: &Tuple, now: Instant) {
-        self.adopt(connection, now);
-    }
-
     /// Tracks a direct connection to an endpoint whose replies were mistaken for those of a Service
     /// flow. It is already open, so it keeps its port. Returns `None` if the table is full or the
     /// port is taken.
