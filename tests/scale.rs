@@ -22,12 +22,10 @@ use dns::directory::Directory;
 use dns::names;
 use plan::compile::endpoints::NodeContext;
 use plan::compile::services::ServiceTables;
-use plan::compile::{self, Inputs};
 use test_support::cpu_time;
 use vswitch::mac::Mac;
-use vswitch::policy::{Established, PolicyTable};
 use vswitch::service::{Family, ServiceTable};
-use vswitch::tables::{Awaited, Node, Tables};
+use vswitch::tables::{Node, Tables, TablesBuilder};
 
 const ENDPOINTS: u32 = 5;
 
@@ -101,26 +99,17 @@ impl ControlPlane {
 }
 
 fn compile_tables(services: &Arc<ServiceTable>) -> Tables {
-    let inputs = Inputs {
-        generation: 1,
-        node: Node {
-            vtep_mac: Mac::HOST,
-            gateway_v4: Some([11, 0, 0, 1].into()),
-            gateway_v6: None,
-            underlay: Some([192, 0, 2, 1].into()),
-            vxlan_port: 4789,
-            gossip_port: 7946,
-        },
-        ranges: vec!["11.0.0.0/8".parse().unwrap()],
-        awaited: Awaited::Nobody,
-        host_mtu: Some(1450),
-        pods: Vec::new(),
-        peers: Vec::new(),
-        services: Arc::clone(services),
-        policies: Arc::new(PolicyTable::off()),
-        established: Established::default(),
+    let node = Node {
+        vtep_mac: Mac::HOST,
+        gateway_v4: Some([11, 0, 0, 1].into()),
+        gateway_v6: None,
+        underlay: Some([192, 0, 2, 1].into()),
+        vxlan_port: 4789,
+        gossip_port: 7946,
     };
-    compile::compile(inputs).0
+    let mut tables = TablesBuilder::new(1, node, &["11.0.0.0/8".parse().unwrap()]);
+    tables.services(Arc::clone(services));
+    tables.build()
 }
 
 fn resident_mb() -> u64 {

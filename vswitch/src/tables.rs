@@ -314,75 +314,14 @@ impl Tables {
         self.awaited
     }
 
-    /// Marks the pod and underlay addresses of nodes whose daemons are absent but may return.
-    /// Established connections to these addresses are kept instead of being reset.
-    #[must_use]
-    pub fn with_absent(mut self, prefixes: impl IntoIterator<Item = IpNetwork>) -> Self {
-        for prefix in prefixes {
-            match prefix {
-                IpNetwork::V4(v4) => {
-                    self.absent_v4.get_or_insert(v4.ip().to_bits(), v4.mask().to_bits(), ());
-                }
-                IpNetwork::V6(v6) => {
-                    self.absent_v6.get_or_insert(v6.ip().to_bits(), v6.mask().to_bits(), ());
-                }
-            }
-        }
-        self
-    }
-
-    /// Sets whether a restarted daemon has yet to hear of some nodes, and so of their endpoints.
-    #[must_use]
-    pub fn with_rejoining(mut self, is_rejoining: bool) -> Self {
-        self.is_rejoining = is_rejoining;
-        self
-    }
-
     pub(crate) fn is_rejoining(&self) -> bool {
         self.is_rejoining
     }
 
-    /// Sets the link-local addresses that pods reach through the host. Policies treat them like
-    /// external addresses.
-    #[must_use]
-    pub fn with_link_local(mut self, link_local: LinkLocal) -> Self {
-        self.link_local = link_local;
-        self
-    }
-
-    /// Sets the addresses of all of the host's interfaces. Connections from them to a Service's
-    /// external addresses ignore `externalTrafficPolicy`.
-    #[must_use]
-    pub fn with_host_addresses(mut self, addresses: BTreeSet<IpAddr>) -> Self {
-        self.host_addresses = addresses;
-        self
-    }
-
-    /// Sets the running captures, of which the first [`OBSERVERS_MAX`] get packets.
-    #[must_use]
-    pub fn with_observers(mut self, observers: Vec<Arc<Observer>>) -> Self {
-        self.observers = observers;
-        self
-    }
-
-    /// Sets whether packets may be merged, and whether the tunnel verifies their checksums.
-    #[must_use]
-    pub fn with_offloads(mut self, has_offloads: bool) -> Self {
-        self.has_offloads = has_offloads;
-        self
-    }
-
-    /// See [`Tables::with_offloads`].
+    /// See [`TablesBuilder::offloads`].
     #[inline]
     pub fn has_offloads(&self) -> bool {
         self.has_offloads
-    }
-
-    /// Blocks pods from the nodes' port for L2 segments, as from the tunnel's.
-    #[must_use]
-    pub fn with_segment_port(mut self, port: Option<u16>) -> Self {
-        self.segment_port = port.unwrap_or(self.node.vxlan_port);
-        self
     }
 
     /// All prefixes that have a route or are absent, and the host's addresses.
@@ -411,27 +350,9 @@ impl Tables {
         self.host_addresses.contains(&address)
     }
 
-    /// Sets whether the host drops spoofed pod addresses from other links, which is the default. If
-    /// it does not, the switch accepts no pod's source address from the host.
-    #[must_use]
-    pub fn with_source_validation(mut self, by_host: bool) -> Self {
-        self.host_validates_sources = by_host;
-        self
-    }
-
     #[inline]
     pub(crate) fn host_validates_sources(&self) -> bool {
         self.host_validates_sources
-    }
-
-    /// Sends the host its packets as multicast frames, which Weft's nftables table turns back into unicast
-    /// ones. If another program deletes the table, the host then cannot forward them without SNAT.
-    #[must_use]
-    pub fn depending_on_host_rules(mut self) -> Self {
-        if let Some(Some(host)) = self.ports.get_mut(PortIx::HOST.ix()) {
-            host.destination = Mac::HOST_GROUP;
-        }
-        self
     }
 
     /// The destination address of the frames that are forwarded to the host.
@@ -439,7 +360,7 @@ impl Tables {
         self.gated_port(PortIx::HOST).map_or(Mac::HOST, |host| host.destination)
     }
 
-    /// Whether `address` is link-local and allowed by [`Tables::with_link_local`].
+    /// Whether `address` is link-local and allowed by [`TablesBuilder::link_local`].
     pub(crate) fn routes_link_local(&self, address: IpAddr) -> bool {
         let IpAddr::V4(address) = address else { return false };
         address.is_link_local()
@@ -455,7 +376,7 @@ impl Tables {
         matches!(self.link_local, LinkLocal::All)
     }
 
-    /// Whether `address` was marked by [`Tables::with_absent`].
+    /// Whether `address` was marked by [`TablesBuilder::absent`].
     pub(crate) fn is_absent(&self, address: IpAddr) -> bool {
         match address {
             IpAddr::V4(v4) => self.absent_v4.get(v4.to_bits()).is_some(),

@@ -394,7 +394,7 @@ fn chains(interface: &str, tunnel: &[u16]) -> String {
 }
 
 /// Renders the chains for connections from the node to its loopback address. `from_switch` also undoes
-/// [`vswitch::tables::Tables::depending_on_host_rules`].
+/// [`vswitch::tables::TablesBuilder::depends_on_host_rules`].
 fn loopback_chains(interface: &str, gateways: &[IpAddr]) -> String {
     let (mut own, mut ways, mut restored) = (String::new(), String::new(), String::new());
     let mut routed = String::new();

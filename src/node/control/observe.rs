@@ -369,8 +369,9 @@ mod tests {
             vxlan_port: 4789,
             gossip_port: 7946,
         };
-        let tables = TablesBuilder::new(1, own, &[]).build();
-        let tables = tables.with_observers(vec![Arc::clone(&observer)]);
+        let mut tables = TablesBuilder::new(1, own, &[]);
+        tables.observers(vec![Arc::clone(&observer)]);
+        let tables = tables.build();
 
         let frame = vec![7; FRAME_LEN_MAX];
         tables.observe_drop(&frame, Ingress::Switch, Reason::TooBig);

@@ -3,8 +3,8 @@
 //! New tables make the switch and the kernel check their cached flows again, so they are built only
 //! if something that they are built from differs.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::net::IpAddr;
+use std::collections::BTreeSet;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::sync::Arc;
 
 use api::LeasePhase;
@@ -12,14 +12,15 @@ use ipnetwork::IpNetwork;
 use vswitch::mac::Mac;
 use vswitch::observe::Observer;
 use vswitch::policy::{Established, PolicyTable};
+use vswitch::port::PortIx;
 use vswitch::service::ServiceTable;
 use vswitch::tables::{
-    LinkLocal, LinkedRange, NextHop, Node, PortEntry, PortKind, Tables, TablesBuilder,
+    LinkLocal, LinkedRange, Masquerade, NextHop, Node, PortEntry, PortKind, Tables, TablesBuilder,
 };
 use vswitch::verdict::Egress;
 
+use crate::compile::Pod;
 use crate::compile::orphans::Orphans;
-use crate::compile::{self, Pod};
 use crate::draft::{Draft, Subject};
 use crate::inputs::ports::{GuestPort, LinkPort};
 use crate::inputs::{gateway_v4, gateway_v6};
@@ -181,65 +182,97 @@ fn pods(draft: &Draft<'_>, orphans: &Orphans) -> Vec<Pod> {
 /// Returns the tables, and the number of peers that they have no room for.
 fn build(generation: u64, local: &Local, paths: &Paths) -> (Arc<Tables>, usize) {
     let blocked = paths.blocked.iter().map(|blocked| blocked.prefix);
-    let (tables, left_out) = compile::compile(compile::Inputs {
-        generation,
-        node: local.node.clone(),
-        ranges: local.ranges.iter().copied().chain(blocked).collect(),
-        awaited: paths.awaited,
-        host_mtu: local.host_mtu,
-        pods: local.pods.clone(),
-        peers: paths.peers.clone(),
-        services: Arc::clone(&local.services.0),
-        policies: local.policies_of_known_pods(),
-        established: local.established,
-    });
+    let ranges = Vec::from_iter(local.ranges.iter().copied().chain(blocked));
+    let mut tables = TablesBuilder::new(generation, local.node.clone(), &ranges);
 
-    let tables = with_host(tables, local, paths);
-    let tables = with_nodes(tables, local, paths);
-    let tables = with_links(tables, local.link, paths);
-    let tables = with_guests(tables, &local.guests, paths)
-        .with_next_hops(local.next_hops.clone())
-        .with_precautions(paths.precautions.clone())
-        .with_egress(Arc::clone(&paths.egress))
-        .with_segment_port(local.segment_port)
-        .with_offloads(local.has_offloads)
-        .with_observers(
-            local.observers.iter().map(|Same(observer)| Arc::clone(observer)).collect(),
+    tables.awaited(paths.awaited).masquerade(masquerade(&local.node));
+    add_ports(&mut tables, local);
+    let left_out = paths.peers.iter().filter(|peer| tables.peer((*peer).clone()).is_none()).count();
+
+    add_host(&mut tables, local, paths);
+    add_nodes(&mut tables, local, paths);
+    add_links(&mut tables, local.link, paths);
+    add_guests(&mut tables, &local.guests, paths);
+
+    tables
+        .services(Arc::clone(&local.services.0))
+        .next_hops(local.next_hops.clone())
+        .precautions(paths.precautions.clone())
+        .egress(Arc::clone(&paths.egress))
+        .segment_port(local.segment_port)
+        .offloads(local.has_offloads)
+        .observers(local.observers.iter().map(|Same(observer)| Arc::clone(observer)).collect());
+    (Arc::new(tables.build()), left_out)
+}
+
+/// Returns the SNAT addresses: each lease's network address, which precedes the gateway and is
+/// never allocated to a pod.
+fn masquerade(node: &Node) -> Masquerade {
+    let v4 = |gateway: Ipv4Addr| Some(Ipv4Addr::from_bits(gateway.to_bits().checked_sub(1)?));
+    let v6 = |gateway: Ipv6Addr| Some(Ipv6Addr::from_bits(gateway.to_bits().checked_sub(1)?));
+    Masquerade { v4: node.gateway_v4.and_then(v4), v6: node.gateway_v6.and_then(v6) }
+}
+
+/// Returns the node's own addresses, which are reached through `weft0`.
+fn host_addresses(node: &Node) -> Vec<IpAddr> {
+    let gateways = [node.gateway_v4.map(IpAddr::V4), node.gateway_v6.map(IpAddr::V6)];
+    gateways.into_iter().chain([node.underlay]).flatten().collect()
+}
+
+/// Adds the ports of the host and of the pods, with their policies.
+fn add_ports(tables: &mut TablesBuilder, local: &Local) {
+    if let Some(mtu) = local.host_mtu {
+        let addresses = host_addresses(&local.node);
+        tables
+            .port(PortIx::HOST, PortEntry { kind: PortKind::Host, mac: Mac::HOST, mtu, addresses });
+    }
+
+    let policies = local.policies_of_known_pods();
+    for pod in &local.pods {
+        let addresses = pod.addresses.clone();
+        let is_declared = addresses.iter().any(|address| policies.subject(*address).is_some());
+        tables.port(
+            pod.port,
+            PortEntry { kind: PortKind::Pod, mac: pod.mac, mtu: pod.mtu, addresses },
         );
-    (Arc::new(tables), left_out)
+        if !pod.is_pod && !is_declared {
+            tables.exempt(pod.port);
+        }
+    }
+    tables.policies(policies, local.established);
 }
 
-fn with_host(tables: Tables, local: &Local, paths: &Paths) -> Tables {
-    let tables = tables
-        .with_link_local(local.link_local.clone())
-        .with_source_validation(local.validates_sources)
-        .with_host_addresses(local.host_addresses.clone())
-        .with_node_aliases(&paths.local, BTreeMap::new())
-        .with_own_addresses(paths.local_beside.clone())
-        .with_public_address(paths.translated.map(|nat| nat.public));
-    let tables = if local.has_rules { tables.depending_on_host_rules() } else { tables };
-    if paths.is_behind_nat { tables.behind_shared_nat() } else { tables }
+fn add_host(tables: &mut TablesBuilder, local: &Local, paths: &Paths) {
+    tables
+        .link_local(local.link_local.clone())
+        .source_validation(local.validates_sources)
+        .host_addresses(local.host_addresses.clone())
+        .own_aliases(paths.local.iter().copied())
+        .own_addresses(paths.local_beside.clone())
+        .public_address(paths.translated.map(|nat| nat.public))
+        .depends_on_host_rules(local.has_rules)
+        .behind_nat(paths.is_behind_nat);
 }
 
-fn with_nodes(tables: Tables, local: &Local, paths: &Paths) -> Tables {
+fn add_nodes(tables: &mut TablesBuilder, local: &Local, paths: &Paths) {
     let of_nodes = paths.blocked.iter().filter(|blocked| blocked.cause != Cause::Linked);
     let hosts = of_nodes.map(|blocked| blocked.prefix.ip()).filter(|address| {
         !address.is_unspecified() && !local.ranges.iter().any(|range| range.contains(*address))
     });
 
     tables
-        .with_absent(paths.absent.iter().copied())
-        .with_rejoining(paths.is_rejoining)
-        .with_withheld_hosts(hosts.collect())
-        .with_foreign_nodes(paths.foreign.clone())
-        .with_flannel_nodes(paths.flannel.clone())
-        .with_unmasqueraded_underlay(paths.expects_flannel_pods)
-        .with_node_aliases(&BTreeSet::new(), paths.tunnelled.clone())
-        .with_node_port_aliases(paths.node_ports.clone())
-        .with_shared_subnets(&paths.shared_subnets)
+        .absent(paths.absent.iter().copied())
+        .rejoining(paths.is_rejoining)
+        .withheld_hosts(hosts.collect())
+        .foreign_nodes(paths.foreign.clone())
+        .flannel_nodes(paths.flannel.clone())
+        .unmasqueraded_underlay(paths.expects_flannel_pods)
+        .peer_aliases(&paths.tunnelled)
+        .node_port_aliases(paths.node_ports.clone())
+        .shared_subnets(&paths.shared_subnets);
 }
 
-fn with_links(tables: Tables, own: Option<LinkPort>, paths: &Paths) -> Tables {
+fn add_links(tables: &mut TablesBuilder, own: Option<LinkPort>, paths: &Paths) {
     let mut ranges = Vec::new();
     for route in &paths.linked {
         let egress = route.via.and_then(|via| match via {
@@ -256,14 +289,16 @@ fn with_links(tables: Tables, own: Option<LinkPort>, paths: &Paths) -> Tables {
         }));
     }
 
-    let port = own.map(|LinkPort { port, mtu }| {
+    if let Some(LinkPort { port, mtu }) = own {
         let mac = clusterset::gateway::MAC;
-        (port, PortEntry { kind: PortKind::Pod, mac, mtu, addresses: Vec::new() })
-    });
-    tables.with_links(port, ranges)
+        let entry = PortEntry { kind: PortKind::Pod, mac, mtu, addresses: Vec::new() };
+        // No policy applies, because the packets of a connection may pass different gateways.
+        tables.port(port, entry).exempt(port);
+    }
+    tables.links(ranges);
 }
 
-fn with_guests(tables: Tables, own: &[GuestPort], paths: &Paths) -> Tables {
+fn add_guests(tables: &mut TablesBuilder, own: &[GuestPort], paths: &Paths) {
     let local = own
         .iter()
         .flat_map(|guest| guest.prefixes.iter().map(|prefix| (*prefix, Egress::Port(guest.port))));
@@ -273,11 +308,13 @@ fn with_guests(tables: Tables, own: &[GuestPort], paths: &Paths) -> Tables {
     let prefixes = Vec::from_iter(local.chain(remote));
 
     let settings = own.iter().map(|guest| (guest.port, guest.settings.clone()));
-    tables.with_guests(settings.collect()).with_prefixes(prefixes)
+    tables.guests(settings.collect()).prefixes(prefixes);
 }
 
 #[cfg(test)]
 mod tests {
+    use vswitch::tables::{Peer, Route};
+
     use super::*;
     use crate::testing::{ENCRYPTING, Node, REQUIRE};
 
@@ -293,5 +330,66 @@ mod tests {
 
         node.host.validates_sources ^= true;
         assert_eq!(node.plan().tables().generation, first.generation + 1);
+    }
+
+    #[test]
+    fn tables_route_to_host_pods_and_peers() {
+        let local = Local {
+            node: vswitch::tables::Node {
+                vtep_mac: Mac([2, 0, 0, 0, 0, 1]),
+                gateway_v4: Some([10, 244, 1, 1].into()),
+                gateway_v6: Some("fd00:10:244:1::1".parse().unwrap()),
+                underlay: Some([192, 0, 2, 1].into()),
+                vxlan_port: 4789,
+                gossip_port: 7946,
+            },
+            ranges: vec!["10.244.0.0/16".parse().unwrap(), "fd00:10:244::/56".parse().unwrap()],
+            host_mtu: Some(1450),
+            pods: vec![Pod {
+                port: PortIx(1),
+                mac: Mac([2, 0, 0, 0, 1, 1]),
+                mtu: 1450,
+                addresses: vec![[10, 244, 1, 2].into()],
+                is_pod: true,
+            }],
+            host_addresses: BTreeSet::new(),
+            link_local: LinkLocal::None,
+            validates_sources: true,
+            has_rules: false,
+            awaiting_object: BTreeSet::new(),
+            next_hops: Vec::new(),
+            guests: Vec::new(),
+            link: None,
+            segment_port: None,
+            observers: Vec::new(),
+            has_offloads: true,
+            services: Same(Arc::new(ServiceTable::empty())),
+            policies: Same(Arc::new(PolicyTable::off())),
+            established: Established::default(),
+        };
+        let paths = Paths {
+            peers: vec![Peer {
+                name: "b".to_owned(),
+                underlay: "192.0.2.2:4789".parse().unwrap(),
+                vtep_mac: Mac([2, 0, 0, 0, 0, 2]),
+                mtu: 1450,
+                leases: vec!["10.244.2.0/24".parse().unwrap()],
+            }],
+            ..Paths::default()
+        };
+
+        let (tables, left_out) = build(7, &local, &paths);
+        assert_eq!(left_out, 0);
+        assert_eq!(tables.generation, 7);
+        let route = |text: &str| tables.route(text.parse().unwrap());
+        for host in ["10.244.1.1", "fd00:10:244:1::1", "192.0.2.1"] {
+            assert_eq!(route(host), Route::Host, "{host}");
+        }
+        assert_eq!(route("10.244.1.2"), Route::Port(PortIx(1)));
+        for masquerade in ["10.244.1.0", "fd00:10:244:1::"] {
+            assert_eq!(route(masquerade), Route::Router, "{masquerade}");
+        }
+        assert!(matches!(route("10.244.2.77"), Route::Node(_)));
+        assert!(matches!(route("192.0.2.2"), Route::Node(_)));
     }
 }

@@ -475,7 +475,8 @@ fn tables(phase: Phase) -> Tables {
     builder.services(Arc::new(table.build(generation)));
 
     let absent = lost.into_iter().filter(|node| *node != NodeFate::Gone);
-    builder.build().with_absent(absent.map(NodeFate::subnet))
+    builder.absent(absent.map(NodeFate::subnet));
+    builder.build()
 }
 
 fn endpoints(node: NodeFate, fate: EndpointFate) -> Vec<Endpoint> {

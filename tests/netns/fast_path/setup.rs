@@ -184,10 +184,11 @@ fn tables(generation: u64, rng: &mut StdRng) -> Tables {
     builder.policies(Arc::new(policies.build(generation)), Established::Recheck);
     let of_peer = both(OTHER_NODE).into_iter().map(|alias| (alias, peer)).collect();
     builder
-        .build()
-        .with_host_addresses([both(NODE), both(OTHER_ADDRESS)].concat().into_iter().collect())
-        .with_node_aliases(&[ip(NODE, true)].into(), of_peer)
-        .with_node_port_aliases(both(OTHER_NODE).into_iter().collect())
+        .host_addresses([both(NODE), both(OTHER_ADDRESS)].concat().into_iter().collect())
+        .own_aliases([ip(NODE, true)])
+        .peer_aliases(&of_peer)
+        .node_port_aliases(both(OTHER_NODE).into_iter().collect());
+    builder.build()
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]

@@ -13,6 +13,8 @@ use super::{
     ROUTER_V4, ROUTER_V6, Route, Stamp, Tables,
 };
 use crate::ix::{NodeIx, PortIx};
+use crate::mac::Mac;
+use crate::observe::Observer;
 use crate::policy::{Enforcement, Established, PolicyTable};
 use crate::prefix_map::PrefixMap;
 use crate::service::{AddressFilter, ServiceTable, seen_as};
@@ -21,7 +23,8 @@ use crate::service::{AddressFilter, ServiceTable, seen_as};
 #[derive(Debug)]
 pub struct TablesBuilder {
     pub(super) tables: Tables,
-    pub(super) exempt: Vec<PortIx>,
+    exempt: Vec<PortIx>,
+    depends_on_host_rules: bool,
 }
 
 impl TablesBuilder {
@@ -77,7 +80,7 @@ impl TablesBuilder {
             host_validates_sources: true,
             host_addresses: BTreeSet::new(),
         };
-        let mut builder = Self { tables, exempt: Vec::new() };
+        let mut builder = Self { tables, exempt: Vec::new(), depends_on_host_rules: false };
         for range in ranges {
             builder.add_route(*range, Route::Nobody);
         }
@@ -132,6 +135,11 @@ impl TablesBuilder {
         Some(ix)
     }
 
+    /// The peer with this underlay address or alias, among those added so far.
+    pub fn peer_by_underlay(&self, address: IpAddr) -> Option<NodeIx> {
+        self.tables.peer_by_underlay(address)
+    }
+
     /// Sets the Service table. The default is empty.
     pub fn services(&mut self, services: Arc<ServiceTable>) -> &mut Self {
         self.tables.services = services;
@@ -156,9 +164,90 @@ impl TablesBuilder {
         self
     }
 
+    /// Marks the pod and underlay addresses of nodes whose daemons are absent but may return.
+    /// Established connections to these addresses are kept instead of being reset.
+    pub fn absent(&mut self, prefixes: impl IntoIterator<Item = IpNetwork>) -> &mut Self {
+        for prefix in prefixes {
+            match prefix {
+                IpNetwork::V4(v4) => {
+                    self.tables.absent_v4.get_or_insert(v4.ip().to_bits(), v4.mask().to_bits(), ());
+                }
+                IpNetwork::V6(v6) => {
+                    self.tables.absent_v6.get_or_insert(v6.ip().to_bits(), v6.mask().to_bits(), ());
+                }
+            }
+        }
+        self
+    }
+
+    /// Sets whether a restarted daemon has yet to hear of some nodes, and so of their endpoints.
+    pub fn rejoining(&mut self, is_rejoining: bool) -> &mut Self {
+        self.tables.is_rejoining = is_rejoining;
+        self
+    }
+
+    /// Sets the link-local addresses that pods reach through the host. Policies treat them like
+    /// external addresses.
+    pub fn link_local(&mut self, link_local: LinkLocal) -> &mut Self {
+        self.tables.link_local = link_local;
+        self
+    }
+
+    /// Sets the addresses of all of the host's interfaces. Connections from them to a Service's
+    /// external addresses ignore `externalTrafficPolicy`.
+    pub fn host_addresses(&mut self, addresses: BTreeSet<IpAddr>) -> &mut Self {
+        self.tables.host_addresses = addresses;
+        self
+    }
+
+    /// Sets the running captures, of which the first [`OBSERVERS_MAX`](super::OBSERVERS_MAX) get packets.
+    pub fn observers(&mut self, observers: Vec<Arc<Observer>>) -> &mut Self {
+        self.tables.observers = observers;
+        self
+    }
+
+    /// Sets whether packets may be merged, and whether the tunnel verifies their checksums.
+    pub fn offloads(&mut self, has_offloads: bool) -> &mut Self {
+        self.tables.has_offloads = has_offloads;
+        self
+    }
+
+    /// Blocks pods from the nodes' port for L2 segments, as from the tunnel's.
+    pub fn segment_port(&mut self, port: Option<u16>) -> &mut Self {
+        self.tables.segment_port = port.unwrap_or(self.tables.node.vxlan_port);
+        self
+    }
+
+    /// Sets whether the host drops spoofed pod addresses from other links, which is the default. If
+    /// it does not, the switch accepts no pod's source address from the host.
+    pub fn source_validation(&mut self, by_host: bool) -> &mut Self {
+        self.tables.host_validates_sources = by_host;
+        self
+    }
+
+    /// Sets whether the host gets its packets as multicast frames, which Weft's nftables table turns back into
+    /// unicast ones. If another program deletes the table, the host then cannot forward them without SNAT.
+    pub fn depends_on_host_rules(&mut self, is_dependent: bool) -> &mut Self {
+        self.depends_on_host_rules = is_dependent;
+        self
+    }
+
     /// Finishes the snapshot.
     pub fn build(mut self) -> Tables {
         self.set_gates();
+        self.gate_reused_addresses();
+        self.gate_egress_pods();
+        self.set_service_filter();
+
+        if self.depends_on_host_rules
+            && let Some(Some(host)) = self.tables.ports.get_mut(PortIx::HOST.ix())
+        {
+            host.destination = Mac::HOST_GROUP;
+        }
+        self.tables
+    }
+
+    fn set_service_filter(&mut self) {
         let tables = &self.tables;
         let mut filter = tables.services.filter().clone();
         if tables.services.has_node_ports() {
@@ -167,8 +256,11 @@ impl TablesBuilder {
             peers.chain(own).chain(tables.node.underlay).for_each(|node| filter.insert(node));
         }
         self.tables.has_service_addresses = !filter.is_empty() || self.tables.services.has_ranges();
-        self.tables.service_filter = filter;
-        self.tables
+
+        let tables = &mut self.tables;
+        let aliases = tables.node_port_aliases.iter().filter(|_| tables.services.has_node_ports());
+        aliases.chain(&tables.public_address).for_each(|address| filter.insert(*address));
+        tables.service_filter = filter;
     }
 
     /// Sets each pod port's gate. Pods missing from the policy table fail closed.

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use foldhash::fast::RandomState;
 use ipnetwork::IpNetwork;
 
-use super::{Gate, Route, Tables};
+use super::{Gate, Route, Tables, TablesBuilder};
 use crate::policy::{Enforcement, PolicyTableBuilder};
 
 /// A policy generation that no compiled table reaches. Flows need one to skip the policy stage.
@@ -57,27 +57,33 @@ impl EgressTable {
     }
 }
 
-impl Tables {
+impl TablesBuilder {
     /// Sets the egress addresses. The connections of their pods are tracked, because replies to
     /// external clients are exempt.
-    #[must_use]
-    pub fn with_egress(mut self, egress: Arc<EgressTable>) -> Self {
+    pub fn egress(&mut self, egress: Arc<EgressTable>) -> &mut Self {
+        self.tables.egress = egress;
+        self
+    }
+
+    pub(super) fn gate_egress_pods(&mut self) {
+        let Tables { egress, ports, policies, .. } = &mut self.tables;
         if egress.by_pod.is_empty() {
-            return self;
+            return;
         }
-        for port in self.ports.iter_mut().flatten() {
+
+        for port in ports.iter_mut().flatten() {
             if port.entry.addresses.iter().any(|address| egress.by_pod.contains_key(address)) {
                 port.gate = port.gate.and(Gate::STEERED);
             }
         }
-        if self.policies.enforcement() == Enforcement::Off {
+        if policies.enforcement() == Enforcement::Off {
             let off = PolicyTableBuilder::new(Enforcement::Off);
-            self.policies = Arc::new(off.build(UNENFORCED_GENERATION));
+            *policies = Arc::new(off.build(UNENFORCED_GENERATION));
         }
-        self.egress = egress;
-        self
     }
+}
 
+impl Tables {
     /// Whether an egress address applies to any destination of `pod`.
     pub fn has_egress_rules(&self, pod: IpAddr) -> bool {
         self.egress.by_pod.contains_key(&pod)

@@ -39,31 +39,33 @@ impl Guest {
     }
 }
 
-impl Tables {
+impl TablesBuilder {
     /// Marks ports as virtual machines, which get IPv6 autoconfiguration and a search list.
-    #[must_use]
-    pub fn with_guests(mut self, guests: Vec<(PortIx, Guest)>) -> Self {
-        self.guests = guests;
+    pub fn guests(&mut self, guests: Vec<(PortIx, Guest)>) -> &mut Self {
+        self.tables.guests = guests;
         self
     }
 
     /// Routes prefixes outside the cluster's ranges to ports or nodes, which may also send from
     /// them. Of equal prefixes, the first local one wins, or else the last.
-    #[must_use]
-    pub fn with_prefixes(self, prefixes: impl IntoIterator<Item = (IpNetwork, Egress)>) -> Self {
-        let mut builder = TablesBuilder { tables: self, exempt: Vec::new() };
+    pub fn prefixes(
+        &mut self,
+        prefixes: impl IntoIterator<Item = (IpNetwork, Egress)>,
+    ) -> &mut Self {
         for (prefix, egress) in prefixes {
             let route = match egress {
                 Egress::Port(port) => Route::Port(port),
                 Egress::Node(node) => Route::Node(node),
             };
-            builder.add_route(prefix, route);
-            builder.tables.routed_prefixes.push(prefix);
+            self.add_route(prefix, route);
+            self.tables.routed_prefixes.push(prefix);
         }
-        builder.tables
+        self
     }
+}
 
-    /// Whether `address` is in one of the prefixes of [`Tables::with_prefixes`].
+impl Tables {
+    /// Whether `address` is in one of the prefixes of [`TablesBuilder::prefixes`].
     pub fn is_in_routed_prefix(&self, address: IpAddr) -> bool {
         self.routed_prefixes.iter().any(|prefix| prefix.contains(address))
     }

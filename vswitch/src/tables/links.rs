@@ -4,8 +4,8 @@ use std::net::IpAddr;
 
 use ipnetwork::IpNetwork;
 
-use super::{Port, PortEntry, Route, Tables, offset};
-use crate::ix::{NodeIx, PortIx};
+use super::{Route, Tables, TablesBuilder, offset};
+use crate::ix::NodeIx;
 use crate::verdict::Egress;
 
 /// A pod range of a linked cluster.
@@ -21,25 +21,16 @@ pub struct LinkedRange {
     pub gateways: Vec<NodeIx>,
 }
 
-impl Tables {
-    /// Adds the ranges of the linked clusters and, on a gateway, the port that leads to them. No policy applies
-    /// to that port, because the packets of a connection may pass different gateways.
-    #[must_use]
-    pub fn with_links(
-        mut self,
-        port: Option<(PortIx, PortEntry)>,
-        ranges: Vec<LinkedRange>,
-    ) -> Self {
-        if let Some((ix, entry)) = port {
-            self.ports.resize(self.ports.len().max(ix.ix() + 1), None);
-            self.ports[ix.ix()] = Some(Port::new(entry));
-        }
-        self = self
-            .with_prefixes(ranges.iter().filter_map(|linked| Some((linked.range, linked.egress?))));
-        self.linked = ranges;
+impl TablesBuilder {
+    /// Sets the ranges of the linked clusters, and adds their routes.
+    pub fn links(&mut self, ranges: Vec<LinkedRange>) -> &mut Self {
+        self.prefixes(ranges.iter().filter_map(|linked| Some((linked.range, linked.egress?))));
+        self.tables.linked = ranges;
         self
     }
+}
 
+impl Tables {
     /// The ranges of the linked clusters.
     pub fn linked_ranges(&self) -> impl Iterator<Item = IpNetwork> {
         self.linked.iter().map(|linked| linked.range)

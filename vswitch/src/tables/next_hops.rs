@@ -2,7 +2,7 @@
 
 use std::net::IpAddr;
 
-use super::{PortEntry, Tables};
+use super::{PortEntry, Tables, TablesBuilder};
 use crate::ix::PortIx;
 use crate::mac::Mac;
 
@@ -30,14 +30,15 @@ impl NextHop {
     }
 }
 
-impl Tables {
+impl TablesBuilder {
     /// Lets each client send to any address through its gateway, which may answer from those addresses.
-    #[must_use]
-    pub fn with_next_hops(mut self, next_hops: Vec<NextHop>) -> Self {
-        self.next_hops = next_hops;
+    pub fn next_hops(&mut self, next_hops: Vec<NextHop>) -> &mut Self {
+        self.tables.next_hops = next_hops;
         self
     }
+}
 
+impl Tables {
     /// Returns the gateway that `client` means by the MAC address `destination`.
     pub(crate) fn gateway_of(&self, client: &PortEntry, destination: Mac) -> Option<PortIx> {
         let mut own = self.next_hops.iter().filter(|hop| self.is_port(hop.client, client));

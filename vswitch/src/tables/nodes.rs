@@ -5,33 +5,90 @@ use std::net::IpAddr;
 
 use super::{Route, Tables, TablesBuilder};
 
-impl Tables {
+impl TablesBuilder {
     /// Marks the peers that do not run Weft, by their underlay addresses.
-    #[must_use]
-    pub fn with_foreign_nodes(mut self, addresses: BTreeSet<IpAddr>) -> Self {
-        self.foreign_nodes = addresses;
+    pub fn foreign_nodes(&mut self, addresses: BTreeSet<IpAddr>) -> &mut Self {
+        self.tables.foreign_nodes = addresses;
         self
-    }
-
-    /// Whether `address` was marked by [`Tables::with_foreign_nodes`].
-    #[inline]
-    pub fn is_foreign_node(&self, address: IpAddr) -> bool {
-        !self.foreign_nodes.is_empty() && self.foreign_nodes.contains(&address)
     }
 
     /// Marks the foreign nodes that run flannel. As under flannel, pods open connections to these
     /// addresses through the host, and only pod subnets are sources in the tunnel to them.
-    #[must_use]
-    pub fn with_flannel_nodes(mut self, addresses: BTreeSet<IpAddr>) -> Self {
-        self.flannel_nodes = addresses;
+    pub fn flannel_nodes(&mut self, addresses: BTreeSet<IpAddr>) -> &mut Self {
+        self.tables.flannel_nodes = addresses;
         self
     }
 
     /// Sets whether the pods of flannel nodes reach this node's address without SNAT.
-    #[must_use]
-    pub fn with_unmasqueraded_underlay(mut self, is_unmasqueraded: bool) -> Self {
-        self.is_unmasqueraded = is_unmasqueraded;
+    pub fn unmasqueraded_underlay(&mut self, is_unmasqueraded: bool) -> &mut Self {
+        self.tables.is_unmasqueraded = is_unmasqueraded;
         self
+    }
+
+    /// Names the hosts that are among the builder's ranges only so that pods cannot reach them. They
+    /// still get the replies of Services.
+    pub fn withheld_hosts(&mut self, addresses: BTreeSet<IpAddr>) -> &mut Self {
+        self.tables.withheld_hosts = addresses;
+        self
+    }
+
+    /// Names further addresses of this node that not all peers accept in the tunnel. Policies treat
+    /// them like the underlay address.
+    pub fn own_addresses(&mut self, addresses: BTreeSet<IpAddr>) -> &mut Self {
+        self.tables.own_addresses = addresses;
+        self
+    }
+
+    /// Adds further addresses of this node, after the host's port. Pods reach them like the underlay address.
+    pub fn own_aliases(&mut self, addresses: impl IntoIterator<Item = IpAddr>) -> &mut Self {
+        for address in addresses {
+            if self.tables.route(address) != Route::Host {
+                self.add_route(address.into(), Route::Host);
+                self.tables.own_aliases.insert(address);
+            }
+        }
+        self
+    }
+
+    /// Adds further addresses of the peers added so far, each with its peer's underlay address. Pods reach them
+    /// through the tunnel.
+    pub fn peer_aliases(&mut self, aliases: &BTreeMap<IpAddr, IpAddr>) -> &mut Self {
+        for (&address, &underlay) in aliases {
+            if let (Some(ix), Route::Outside | Route::Nobody) =
+                (self.peer_by_underlay(underlay), self.tables.route(address))
+            {
+                self.add_route(address.into(), Route::Node(ix));
+                self.tables.by_underlay.insert(address, ix);
+            }
+        }
+        self
+    }
+
+    /// Names the further addresses at which peers serve NodePorts.
+    pub fn node_port_aliases(&mut self, addresses: BTreeSet<IpAddr>) -> &mut Self {
+        self.tables.node_port_aliases = addresses;
+        self
+    }
+
+    /// Sets the address at which a NAT gateway stands for this node. Packets for it go to the host,
+    /// which must translate them to the underlay address.
+    pub fn public_address(&mut self, own: Option<IpAddr>) -> &mut Self {
+        self.tables.public_address = own;
+        self.own_aliases(own)
+    }
+
+    /// Sets whether this node is behind NAT, so that its peers may not know the host's addresses.
+    pub fn behind_nat(&mut self, is_behind_nat: bool) -> &mut Self {
+        self.tables.is_behind_nat = is_behind_nat;
+        self
+    }
+}
+
+impl Tables {
+    /// Whether `address` was marked by [`TablesBuilder::foreign_nodes`].
+    #[inline]
+    pub fn is_foreign_node(&self, address: IpAddr) -> bool {
+        !self.foreign_nodes.is_empty() && self.foreign_nodes.contains(&address)
     }
 
     #[inline]
@@ -62,14 +119,6 @@ impl Tables {
         Some(self.peer(ix)?.underlay.ip())
     }
 
-    /// Names the hosts that are among the builder's ranges only so that pods cannot reach them. They
-    /// still get the replies of Services.
-    #[must_use]
-    pub fn with_withheld_hosts(mut self, addresses: BTreeSet<IpAddr>) -> Self {
-        self.withheld_hosts = addresses;
-        self
-    }
-
     /// Whether `address` is another node's, and must not be reached beside the tunnel.
     pub(crate) fn is_withheld_host(&self, address: IpAddr) -> bool {
         self.withheld_hosts.contains(&address)
@@ -85,54 +134,10 @@ impl Tables {
         }
     }
 
-    /// Adds further addresses of this node, and of peers given by their underlay address. Pods reach
-    /// them like underlay addresses, through the tunnel.
-    #[must_use]
-    pub fn with_node_aliases(
-        self,
-        own: &BTreeSet<IpAddr>,
-        of_peers: BTreeMap<IpAddr, IpAddr>,
-    ) -> Self {
-        let mut builder = TablesBuilder { tables: self, exempt: Vec::new() };
-        for address in own {
-            if builder.tables.route(*address) != Route::Host {
-                builder.add_route((*address).into(), Route::Host);
-                builder.tables.own_aliases.insert(*address);
-            }
-        }
-        for (address, underlay) in of_peers {
-            if let (Some(ix), Route::Outside | Route::Nobody) =
-                (builder.tables.peer_by_underlay(underlay), builder.tables.route(address))
-            {
-                builder.add_route(address.into(), Route::Node(ix));
-                builder.tables.by_underlay.insert(address, ix);
-            }
-        }
-        builder.tables
-    }
-
-    /// Names further addresses of this node that not all peers accept in the tunnel. Policies treat
-    /// them like the underlay address.
-    #[must_use]
-    pub fn with_own_addresses(mut self, addresses: BTreeSet<IpAddr>) -> Self {
-        self.own_addresses = addresses;
-        self
-    }
-
     /// Whether a peer may refuse this node's `address` as a source in the tunnel. That includes the
     /// private address of a node behind NAT.
     pub(crate) fn is_unknown_to_peers(&self, address: IpAddr) -> bool {
         (self.is_behind_nat && self.is_node(address)) || self.own_addresses.contains(&address)
-    }
-
-    /// Names the further addresses at which peers serve NodePorts.
-    #[must_use]
-    pub fn with_node_port_aliases(mut self, addresses: BTreeSet<IpAddr>) -> Self {
-        if self.services.has_node_ports() {
-            addresses.iter().for_each(|address| self.service_filter.insert(*address));
-        }
-        self.node_port_aliases = addresses;
-        self
     }
 
     /// Whether a live peer serves NodePorts at `address`.
@@ -141,21 +146,5 @@ impl Tables {
         peer.is_some_and(|peer| {
             peer.underlay.ip() == address || self.node_port_aliases.contains(&address)
         })
-    }
-
-    /// Sets the address at which a NAT gateway stands for this node. Packets for it go to the host,
-    /// which must translate them to the underlay address.
-    #[must_use]
-    pub fn with_public_address(mut self, own: Option<IpAddr>) -> Self {
-        self.public_address = own;
-        own.into_iter().for_each(|address| self.service_filter.insert(address));
-        self.with_node_aliases(&own.into_iter().collect(), BTreeMap::new())
-    }
-
-    /// Marks this node as behind NAT, so that its peers may not know the host's addresses.
-    #[must_use]
-    pub fn behind_shared_nat(mut self) -> Self {
-        self.is_behind_nat = true;
-        self
     }
 }

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::ops::RangeInclusive;
 
-use super::{Gate, Route, Tables};
+use super::{Gate, Route, Tables, TablesBuilder};
 use crate::mac::Mac;
 use crate::policy::Enforcement;
 use crate::service::{Family, Target};
@@ -47,21 +47,25 @@ pub struct NewFrontends {
     pub addresses: BTreeSet<IpAddr>,
 }
 
-impl Tables {
+impl TablesBuilder {
     /// Sets the precautions.
-    #[must_use]
-    pub fn with_precautions(mut self, precautions: Precautions) -> Self {
-        let is_enforcing = self.policies.enforcement() != Enforcement::Off;
-        for port in self.ports.iter_mut().flatten().filter(|_| is_enforcing) {
+    pub fn precautions(&mut self, precautions: Precautions) -> &mut Self {
+        self.tables.precautions = precautions;
+        self
+    }
+
+    pub(super) fn gate_reused_addresses(&mut self) {
+        let Tables { ports, policies, precautions, .. } = &mut self.tables;
+        let is_enforcing = policies.enforcement() != Enforcement::Off;
+        for port in ports.iter_mut().flatten().filter(|_| is_enforcing) {
             if port.entry.addresses.iter().any(|address| precautions.reused.contains_key(address)) {
                 port.gate = port.gate.and(Gate::JUDGED);
             }
         }
-
-        self.precautions = precautions;
-        self
     }
+}
 
+impl Tables {
     /// Whether the node of `peer` may take the local `pod` for its predecessor.
     pub(crate) fn is_mistaken(&self, pod: IpAddr, peer: IpAddr) -> bool {
         self.precautions.reused.get(&pod).is_some_and(|nodes| self.is_on_any(peer, nodes))

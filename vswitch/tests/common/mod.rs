@@ -81,8 +81,22 @@ pub fn host_port() -> PortEntry {
 }
 
 pub fn tables() -> Tables {
+    host_builder().build()
+}
+
+/// Returns the builder of [`tables`].
+pub fn host_builder() -> TablesBuilder {
     let mut builder = tables_builder();
     builder.port(PortIx::HOST, host_port());
+    builder
+}
+
+/// Builds the tables after `change`.
+pub fn built(
+    mut builder: TablesBuilder,
+    change: impl FnOnce(&mut TablesBuilder) -> &mut TablesBuilder,
+) -> Tables {
+    change(&mut builder);
     builder.build()
 }
 

@@ -178,7 +178,7 @@ fn ipv6_forwarding_matrix() {
 fn only_a_client_and_its_gateway_exchange_packets_of_other_addresses() {
     let mut bench = Bench::new();
     let hop = NextHop { client: POD_B, address: ip("172.20.0.50"), gateway: POD_A };
-    bench.tables = bench.tables.clone().with_next_hops(vec![hop]);
+    bench.tables = built(host_builder(), |it| it.next_hops(vec![hop]));
 
     let mut send = |port, mac, source| {
         let bytes = udp_to(mac, NextHop::mac_of(hop.address), source, "10.13.13.2", 53, b"payload");
@@ -283,10 +283,9 @@ fn pods_do_not_reach_the_tunnel() {
 fn with_required_encryption_pods_reach_only_their_own_nodes_tunnel() {
     let precautions =
         Precautions { new_frontends: Some(NewFrontends::default()), ..Precautions::default() };
-    let tables = tables()
-        .with_precautions(precautions)
-        .with_public_address(Some(ip("203.0.113.7")))
-        .with_segment_port(Some(4788));
+    let tables = built(host_builder(), |it| {
+        it.precautions(precautions).public_address(Some(ip("203.0.113.7"))).segment_port(Some(4788))
+    });
     let mut bench = Bench::with_tables(tables);
 
     for (destination, port, expected) in [
@@ -357,7 +356,7 @@ fn a_linked_pod_gets_errors_at_its_alias() {
         mtu: None,
         gateways: vec![PEER],
     };
-    let mut bench = Bench::with_tables(tables().with_links(None, vec![linked]));
+    let mut bench = Bench::with_tables(built(host_builder(), |it| it.links(vec![linked])));
 
     let mut bytes = Vec::new();
     let packet = with_ip(PEER_VTEP, VTEP, "241.0.1.2", "10.244.1.2", 1).udp(1, 2);
@@ -663,7 +662,7 @@ fn the_tunnel_carries_external_addresses_only_for_egress_connections() {
     let destinations = ["198.51.100.0/24".parse().unwrap()];
     egress.push(&[ip(local)].into(), &destinations, EgressPath::Node(ip("192.0.2.2")));
     egress.push(&[ip(relayed)].into(), &destinations, EgressPath::Host);
-    let mut bench = Bench::with_tables(tables().with_egress(egress.into()));
+    let mut bench = Bench::with_tables(built(host_builder(), |it| it.egress(egress.into())));
     // The source port of these packets is 53 too, so a reply only swaps the addresses.
     let mut send = |ingress, source, destination| {
         let (from, to) = match ingress {

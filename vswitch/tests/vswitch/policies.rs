@@ -29,7 +29,7 @@ use vswitch::service::{
     Algorithm, Endpoint, EndpointState, Family, Frontend, Protocol, ServicePort,
     ServiceTableBuilder, TrafficPolicy,
 };
-use vswitch::tables::{Masquerade, Precautions, Tables};
+use vswitch::tables::{Masquerade, Precautions, Tables, TablesBuilder};
 use vswitch::verdict::{Egress, Reason};
 use vswitch::wire::checksum;
 
@@ -136,6 +136,14 @@ fn egress_of(pod: &'static str, rules: Option<Arc<RuleSet>>) -> impl Fn(&str, &m
 
 /// Builds the shared test node's tables with these policies and a Service with these endpoints.
 fn tables_of(policies: PolicyTable, established: Established, endpoints: &[&str]) -> Tables {
+    builder_of(policies, established, endpoints).build()
+}
+
+fn builder_of(
+    policies: PolicyTable,
+    established: Established,
+    endpoints: &[&str],
+) -> TablesBuilder {
     let mut services = ServiceTableBuilder::new(vec!["10.96.0.0/16".parse().unwrap()]);
     services.answered(vec![ip(DNS)]);
     let endpoint = |address: &&str| Endpoint {
@@ -177,7 +185,7 @@ fn tables_of(policies: PolicyTable, established: Established, endpoints: &[&str]
         v6: Some("fd00:10:244:1::".parse().unwrap()),
     });
     builder.policies(Arc::new(policies), established);
-    builder.build()
+    builder
 }
 
 fn bench(policies: PolicyTable) -> Bench {
@@ -343,7 +351,7 @@ fn the_rules_of_a_guest_cover_its_prefix_but_its_labels_do_not() {
         _ => {}
     });
     let prefix = ("172.20.0.0/24".parse().unwrap(), Egress::Port(POD_A));
-    let tables = tables_of(table, Established::Recheck, &[]).with_prefixes([prefix]);
+    let tables = built(builder_of(table, Established::Recheck, &[]), |it| it.prefixes([prefix]));
     let mut bench = Bench::with_tables(tables);
 
     assert_eq!(tcp(&mut bench, (ROUTED, 4000), (B, 80), SYN), None);
@@ -545,33 +553,37 @@ const OTHER_NODE: &str = "192.0.2.2";
 
 #[test]
 fn the_snat_address_of_a_flannel_node_is_not_trusted() {
-    let tables =
-        || tables_of(policies(1, ingress_of(B, isolated(vec![]))), Established::Recheck, &[]);
+    let builder =
+        || builder_of(policies(1, ingress_of(B, isolated(vec![]))), Established::Recheck, &[]);
     let verdict = |tables| tcp(&mut Bench::with_tables(tables), (OTHER_SWITCH, 5000), (B, 80), SYN);
-    assert_eq!(verdict(tables()), None);
-    assert_eq!(verdict(tables().with_foreign_nodes([ip(OTHER_NODE)].into())), INGRESS);
+    assert_eq!(verdict(builder().build()), None);
+    assert_eq!(verdict(built(builder(), |it| it.foreign_nodes([ip(OTHER_NODE)].into()))), INGRESS);
 }
 
 #[test]
 fn the_workloads_of_a_static_peer_are_not_awaited_as_pods() {
     let admin = vec![rule(Tier::Admin, Action::Deny, peers(&[ADMIN], &[]), &[])];
     let rules = Some(Arc::new(RuleSet::new(RuleSetSpec { admin, ..RuleSetSpec::default() })));
-    let tables = tables_of(policies(1, ingress_of(B, rules)), Established::Recheck, &[]);
-    let tables = tables.with_foreign_nodes([ip(OTHER_NODE)].into());
+    let builder = || {
+        let table = policies(1, ingress_of(B, rules.clone()));
+        let mut builder = builder_of(table, Established::Recheck, &[]);
+        builder.foreign_nodes([ip(OTHER_NODE)].into());
+        builder
+    };
     let verdict = |tables| tcp(&mut Bench::with_tables(tables), (UNKNOWN, 5000), (B, 80), SYN);
-    assert_eq!(verdict(tables.clone()), None);
-    assert_eq!(verdict(tables.with_flannel_nodes([ip(OTHER_NODE)].into())), PENDING);
+    assert_eq!(verdict(builder().build()), None);
+    assert_eq!(verdict(built(builder(), |it| it.flannel_nodes([ip(OTHER_NODE)].into()))), PENDING);
 }
 
 #[test]
 fn all_addresses_of_the_node_reach_its_pods_except_that_of_its_nat_gateway() {
-    let verdict = |with: fn(Tables) -> Tables| {
-        let tables =
-            tables_of(policies(1, ingress_of(A, isolated(vec![]))), Established::Recheck, &[]);
-        tcp(&mut Bench::with_tables(with(tables)), (EXTERNAL, 5000), (A, 80), SYN)
+    let verdict = |change: fn(&mut TablesBuilder) -> &mut TablesBuilder| {
+        let builder =
+            builder_of(policies(1, ingress_of(A, isolated(vec![]))), Established::Recheck, &[]);
+        tcp(&mut Bench::with_tables(built(builder, change)), (EXTERNAL, 5000), (A, 80), SYN)
     };
     assert_eq!(verdict(|tables| tables), INGRESS);
-    assert_eq!(verdict(|tables| tables.with_node_aliases(&[ip(EXTERNAL)].into(), [].into())), None);
-    assert_eq!(verdict(|tables| tables.with_own_addresses([ip(EXTERNAL)].into())), None);
-    assert_eq!(verdict(|tables| tables.with_public_address(Some(ip(EXTERNAL)))), INGRESS);
+    assert_eq!(verdict(|tables| tables.own_aliases([ip(EXTERNAL)])), None);
+    assert_eq!(verdict(|tables| tables.own_addresses([ip(EXTERNAL)].into())), None);
+    assert_eq!(verdict(|tables| tables.public_address(Some(ip(EXTERNAL)))), INGRESS);
 }

@@ -79,13 +79,9 @@ fn audit_mode_does_not_open_the_pods_of_a_stricter_node() {
         ingress_of(REMOTE, isolated(vec![]))(address, subject);
     };
     let verdict = |precautions| {
-        let tables = tables_of(policies(1, audited), Established::Recheck, &[REMOTE]);
-        tcp(
-            &mut Bench::with_tables(tables.with_precautions(precautions)),
-            (EXTERNAL, 4000),
-            (NODE, 30080),
-            SYN,
-        )
+        let builder = builder_of(policies(1, audited), Established::Recheck, &[REMOTE]);
+        let tables = built(builder, |it| it.precautions(precautions));
+        tcp(&mut Bench::with_tables(tables), (EXTERNAL, 4000), (NODE, 30080), SYN)
     };
 
     assert_eq!(verdict(Precautions::default()), None);

@@ -251,7 +251,8 @@ fn only_established_connections_wait_for_an_absent_node() {
             peer.leases = vec!["10.244.77.0/24".parse().unwrap()];
             builder.peer(peer);
         }
-        builder.build().with_absent(absent.iter().map(|prefix| prefix.parse().unwrap()))
+        builder.absent(absent.iter().map(|prefix| prefix.parse().unwrap()));
+        builder.build()
     };
     let from = |port, flags| tcp(FROM_A, (A, port), (VIP, 80), flags);
     let mut bench = Bench::with_tables(tables(true, &[]));
@@ -271,7 +272,7 @@ fn only_established_connections_wait_for_an_absent_node() {
 #[test]
 fn a_connection_to_a_node_keeps_its_path_while_that_node_comes_and_goes() {
     const OTHER: &str = "192.0.2.77";
-    let tables = |is_present: bool| {
+    let builder = |is_present: bool| {
         let mut table = ServiceTableBuilder::new(vec!["10.96.0.0/16".parse().unwrap()]);
         table.set(service(Protocol::Tcp, ready(&[OTHER]))).unwrap();
         let mut builder = tables_builder();
@@ -283,8 +284,10 @@ fn a_connection_to_a_node_keeps_its_path_while_that_node_comes_and_goes() {
             peer.leases = vec!["10.244.77.0/24".parse().unwrap()];
             builder.peer(peer);
         }
-        builder.build().with_absent((!is_present).then(|| ip(OTHER).into()))
+        builder.absent((!is_present).then(|| ip(OTHER).into()));
+        builder
     };
+    let tables = |is_present| builder(is_present).build();
     let (tunnel, host) = (Egress::Node(vswitch::port::NodeIx(2)), Egress::Port(PortIx::HOST));
     for to in [(VIP, 80), (OTHER, 8080)] {
         let from = |port, flags| tcp(FROM_A, (A, port), to, flags);
@@ -302,7 +305,7 @@ fn a_connection_to_a_node_keeps_its_path_while_that_node_comes_and_goes() {
         assert_eq!(bench.goes(FROM_A, &from(1001, ACK)).0, host);
 
         // Required encryption ends the detour.
-        bench.tables = tables(true).with_withheld_hosts([ip(OTHER)].into());
+        bench.tables = built(builder(true), |it| it.withheld_hosts([ip(OTHER)].into()));
         assert_eq!(bench.goes(FROM_A, &from(1001, ACK)).0, tunnel);
     }
 }
@@ -312,8 +315,8 @@ fn another_host_waits_for_the_tunnel_to_a_new_frontend() {
     let other = tables_builder().build().peer(PEER).unwrap().underlay.ip().to_string();
     let reason = |client: &str, to, new: NewFrontends| {
         let precautions = Precautions { new_frontends: Some(new), ..Precautions::default() };
-        let tables =
-            serving(1, vec![service(Protocol::Tcp, ready(&[B]))]).with_precautions(precautions);
+        let builder = serving_builder(1, vec![service(Protocol::Tcp, ready(&[B]))]);
+        let tables = built(builder, |it| it.precautions(precautions));
         Bench::with_tables(tables).reason_for(FROM_HOST, &tcp(FROM_HOST, (client, 1000), to, SYN)).0
     };
 
@@ -335,8 +338,8 @@ fn another_hosts_connection_does_not_continue_beside_the_tunnel() {
     let other = tables_builder().build().peer(PEER).unwrap().underlay.ip().to_string();
     let precautions =
         Precautions { new_frontends: Some(NewFrontends::default()), ..Precautions::default() };
-    let tables =
-        serving(1, vec![service(Protocol::Tcp, ready(&[B]))]).with_precautions(precautions);
+    let builder = serving_builder(1, vec![service(Protocol::Tcp, ready(&[B]))]);
+    let tables = built(builder, |it| it.precautions(precautions));
 
     let segment = tcp(FROM_HOST, (&other, 1000), (NODE, 30080), ACK);
     assert_eq!(Bench::with_tables(tables).reason_for(FROM_HOST, &segment).0, Some(Reason::Awaited));

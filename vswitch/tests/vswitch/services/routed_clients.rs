@@ -64,7 +64,8 @@ fn a_reply_to_a_remote_pod_is_dropped() {
 fn a_servers_segment_is_no_clients_even_if_the_egress_holder_has_lost_its_flow() {
     let mut egress = EgressTable::new([]);
     egress.push(&[ip(REMOTE)].into(), &["0.0.0.0/0".parse().unwrap()], EgressPath::Host);
-    let mut bench = Bench::with_tables(serving(1, Vec::new()).with_egress(egress.into()));
+    let mut bench =
+        Bench::with_tables(built(serving_builder(1, Vec::new()), |it| it.egress(egress.into())));
 
     let data = tcp(FROM_HOST, (EXTERNAL, 443), (REMOTE, 4000), ACK);
     let unchanged = (Egress::Node(PEER), end(EXTERNAL, 443), end(REMOTE, 4000));
