@@ -10,7 +10,7 @@ use api::ProblemTopic;
 use vswitch::port::PortIx;
 
 use super::startup::Stage;
-use super::{Control, Topic, stored};
+use super::{Control, Subject, stored};
 
 impl Control {
     /// Applies the plan, as far as the stage of the startup allows.
@@ -82,7 +82,7 @@ impl Control {
             self.host.close(&self.cx);
             let problem =
                 format!("cannot attach {} to the switch: {error}", self.cx.config.host.interface);
-            self.raise(Topic::Node(ProblemTopic::Host), problem);
+            self.raise(Subject::Node(ProblemTopic::Host), problem);
         }
     }
 }

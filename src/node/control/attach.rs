@@ -22,7 +22,7 @@ use super::context::now_unix_s;
 use super::pods::device::{self, Device, device_attachment};
 use super::pods::{AttachError, LocalPods, ReleaseError, host_ports};
 use super::ports::{DeviceHost, GuestRequest, PortTable};
-use super::{Control, Topic, check};
+use super::{Control, Subject, check};
 
 /// The addresses of a host device.
 struct DeviceAllocation {
@@ -220,8 +220,8 @@ impl Control {
         let released = self.pods.ipam_mut().release(attachment, now_unix_s())?;
         self.host.forget(&self.cx, released.iter().flat_map(Allocation::addresses));
         host_ports::remove(&mut self.cluster, attachment);
-        self.clear(&Topic::Pod(attachment.clone()));
-        self.clear(&Topic::Told(attachment.clone()));
+        self.clear(Subject::Pod(attachment.clone()));
+        self.clear(Subject::Told(attachment.clone()));
         self.advertise_pods();
         self.pods.report_free_addresses(&mut self.cx);
         Ok(())
@@ -232,7 +232,7 @@ impl Control {
         let journal = Journal::beside(&self.cx.config.paths.socket());
         let (deletions, faults) = match journal.read() {
             Ok(read) => read,
-            Err(error) => return self.raise(Topic::Deletions, error.to_string()),
+            Err(error) => return self.raise(Subject::Deletions, error.to_string()),
         };
         let mut texts: Vec<String> = faults.iter().map(ToString::to_string).collect();
         for deletion in deletions {
@@ -263,9 +263,9 @@ impl Control {
             }
         }
         if texts.is_empty() {
-            self.clear(&Topic::Deletions);
+            self.clear(Subject::Deletions);
         } else {
-            self.raise(Topic::Deletions, texts.join("; "));
+            self.raise(Subject::Deletions, texts.join("; "));
         }
     }
 
@@ -308,7 +308,7 @@ impl Control {
                         "pod {attachment} has no network: {error}. Retrying; if its container \
                          is gone, have the runtime call DEL"
                     );
-                    self.raise(Topic::Pod(attachment.clone()), problem);
+                    self.raise(Subject::Pod(attachment.clone()), problem);
                 }
             }
         }
@@ -324,7 +324,7 @@ impl Control {
             &[("attachment", &attachment)],
         );
         if let Err(error) = self.drop_port(&attachment) {
-            self.raise(Topic::Pod(attachment), error.to_string());
+            self.raise(Subject::Pod(attachment), error.to_string());
         }
     }
 

@@ -12,7 +12,7 @@ use plan::inputs::{Inputs, Probes};
 use plan::{Plan, plan};
 
 use super::context::now_unix_s;
-use super::{Control, Topic, containers};
+use super::{Control, Subject, containers};
 
 impl Control {
     /// Makes the next plan.
@@ -44,7 +44,7 @@ impl Control {
     pub(super) fn gather_host(&self) -> Host {
         Host {
             underlay: self.node.underlay().cloned(),
-            has_lost_underlay: self.cx.diagnostics.is_open(Topic::Node(ProblemTopic::Underlay)),
+            has_lost_underlay: self.cx.diagnostics.is_open(Subject::Node(ProblemTopic::Underlay)),
             tunnel_device: self.node.tunnel_device().map(str::to_owned),
             has_fast_path: self.cx.fast_path.is_some(),
             ..self.host.observed(&self.cx)

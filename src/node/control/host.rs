@@ -31,12 +31,12 @@ use vswitch::tables::{LinkLocal, PortKind};
 
 use super::cluster::ClusterView;
 use super::context::Context;
-use super::diagnostics::{Repaired, Subject, Topic};
+use super::diagnostics::{Repaired, Subject};
 use super::host_guard::Keeper;
 use super::node::NodeState;
 
 /// The problem that `weft0` is unusable. It makes the node not ready.
-const INTERFACE: Topic = Topic::Node(ProblemTopic::Host);
+const INTERFACE: Subject = Subject::Node(ProblemTopic::Host);
 
 /// The host network.
 #[derive(Debug)]
@@ -475,10 +475,10 @@ impl HostNetwork {
                     raise_unusable(cx, error);
                     continue;
                 }
-                (Part::Interface, None) => INTERFACE.into(),
+                (Part::Interface, None) => INTERFACE,
                 (Part::Routes, _) => Subject::BalancerRoutes,
-                (Part::Sysctls, _) => Topic::Sysctl("host").into(),
-                (Part::Table, _) => Topic::Node(ProblemTopic::Masquerade).into(),
+                (Part::Sysctls, _) => Subject::Sysctl("host"),
+                (Part::Table, _) => Subject::Node(ProblemTopic::Masquerade),
                 (
                     Part::DnsDevice
                     | Part::Conflicts

@@ -112,7 +112,6 @@ use self::context::Context;
 pub(crate) use self::context::now_unix_s;
 pub(crate) use self::departures::FILE as DEPARTED_PODS_FILE;
 pub(crate) use self::diagnostics::Subject;
-pub use self::diagnostics::Topic;
 pub(crate) use self::encryption::KEY_FILE as TUNNEL_KEY_FILE;
 pub(crate) use self::flow_log::FlowLog;
 pub(crate) use self::handovers::follow_handovers;
@@ -228,7 +227,7 @@ impl Control {
     /// its peers. In the latter, its pods are also disconnected.
     pub fn set_no_lease(&mut self, phase: LeasePhase, problem: Option<String>) {
         self.node.set_no_lease(&mut self.cx, phase, self.pods.ipam());
-        self.set_problem(Topic::Node(ProblemTopic::Lease), problem);
+        self.set_problem(Subject::Node(ProblemTopic::Lease), problem);
         self.reconcile();
     }
 
@@ -367,23 +366,18 @@ impl Control {
     }
 
     /// Records a problem and logs it once.
-    pub fn raise(&mut self, topic: Topic, problem: String) {
-        self.cx.diagnostics.raise(topic, problem);
+    pub(crate) fn raise(&mut self, subject: Subject, problem: String) {
+        self.cx.diagnostics.raise(subject, problem);
     }
 
-    /// Closes the problem with this topic, if there is one.
-    pub fn clear(&mut self, topic: &Topic) {
-        self.cx.diagnostics.clear(topic.clone());
+    /// Closes the problem with this subject, if there is one.
+    pub(crate) fn clear(&mut self, subject: Subject) {
+        self.cx.diagnostics.clear(subject);
     }
 
-    /// Like [`Control::set_problem`], for any subject.
-    pub(crate) fn report_problem(&mut self, subject: Subject, problem: Option<String>) {
+    /// Raises `problem`, or clears the subject if it is `None`.
+    pub(crate) fn set_problem(&mut self, subject: Subject, problem: Option<String>) {
         self.cx.diagnostics.set_problem(subject, problem);
-    }
-
-    /// Raises `problem`, or clears the topic if it is `None`.
-    pub fn set_problem(&mut self, topic: Topic, problem: Option<String>) {
-        self.cx.diagnostics.set_problem(topic, problem);
     }
 }
 

@@ -16,7 +16,7 @@ use super::diagnostics::refused::REJECTED_LINES_MAX;
 use super::diagnostics::unknown_services::Reading;
 use super::diagnostics::{Repaired, Subject};
 use super::startup::Stage;
-use super::{Control, Topic, stored};
+use super::{Control, stored};
 
 /// Interval between attempts to enlarge socket buffers that the kernel limited.
 const GROWTH_INTERVAL: Duration = Duration::from_secs(60);
@@ -353,7 +353,7 @@ impl Control {
             None => {
                 self.node.forget_tunnel();
                 let problem = format!("the tunnel's socket failed: {why}. Reopening it");
-                self.raise(Topic::Node(ProblemTopic::Tunnel), problem);
+                self.raise(Subject::Node(ProblemTopic::Tunnel), problem);
             }
             Some(PortIx::HOST) => self.recreate_host_interface(),
             Some(port) if self.links().lose_port(port) => {}

@@ -24,7 +24,7 @@ use vswitch::tables::{Node, TablesBuilder};
 
 use super::cluster::ClusterView;
 use super::context::{Context, now_unix_s};
-use super::diagnostics::Topic;
+use super::diagnostics::Subject;
 use super::host::HostNetwork;
 use super::lookups::LookupRecorder;
 use super::node::NodeState;
@@ -193,7 +193,7 @@ impl Control {
                      in any seccomp filter",
                     vswitch::runtime::slice::URGENT_NICE
                 );
-                self.raise(Topic::Priority, problem);
+                self.raise(Subject::Priority, problem);
             }
         }
         Ok(())

@@ -12,7 +12,7 @@ use conf::source::kubernetes::{Access, Api, SharedObjects, Source, Timing};
 use rand::TryRng as _;
 use rand::rngs::SysRng;
 
-use crate::control::{Control, SharedControl, Subject, Topic, now_unix_s};
+use crate::control::{Control, SharedControl, Subject, now_unix_s};
 use crate::kubernetes::journal::Journal;
 use crate::kubernetes::memory::{self, SnapshotWriter};
 use crate::kubernetes::placement::{self, Decision, Placement, decide};
@@ -196,7 +196,7 @@ impl Cluster {
 
         let mut control = control.lock();
         match outcome {
-            Ok(()) => control.clear(&Topic::Snapshot),
+            Ok(()) => control.clear(Subject::Snapshot),
             Err(error) => {
                 let file = self.config.paths.state.join(memory::FILE);
                 let text = format!(
@@ -204,7 +204,7 @@ impl Cluster {
                      current objects. Retrying",
                     file.display()
                 );
-                control.raise(Topic::Snapshot, text);
+                control.raise(Subject::Snapshot, text);
             }
         }
     }
@@ -220,8 +220,8 @@ impl Cluster {
         let cluster = control.cluster();
         let decision = decide(&self.config, &self.name, &cluster.read(), waited);
         let shared = placement::shared_address(&self.config, &self.name, &cluster.read());
-        control.report_problem(Subject::NodeAddress, shared);
-        let topic = Topic::PodCidrs;
+        control.set_problem(Subject::NodeAddress, shared);
+        let topic = Subject::PodCidrs;
         let new = match (decision, &self.placement) {
             (Decision::Placed(new), _) => new,
             (Decision::Waiting(why), None) => {
@@ -232,14 +232,14 @@ impl Cluster {
             (Decision::Waiting(_), Some(_)) => return Place::Same,
         };
         let Some(old) = &self.placement else {
-            control.clear(&topic);
+            control.clear(topic);
             self.save_placement(new);
             return self.config().map_or(Place::Same, Place::New);
         };
         let old = old.clone();
         let next = old.follow(&new, control.pod_count() > 0);
         if next.pod_cidrs == new.pod_cidrs {
-            control.clear(&topic);
+            control.clear(topic);
         } else {
             let (before, now) = (subnets(&old.pod_cidrs), subnets(&new.pod_cidrs));
             control.raise(

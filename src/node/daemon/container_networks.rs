@@ -65,7 +65,7 @@ pub(super) async fn run(control: SharedControl) -> Result<()> {
             if problem != reported {
                 reported.clone_from(&problem);
                 control
-                    .with(|control| control.report_problem(Subject::ContainerNetworks, problem))
+                    .with(|control| control.set_problem(Subject::ContainerNetworks, problem))
                     .await?;
             }
 

@@ -69,7 +69,7 @@ pub(super) async fn take_over(settings: &Settings, control: &SharedControl) -> R
     let matters = !settings.host.masquerade || !settings.routing.no_masquerade.is_empty();
     let error = removed.err().filter(|why| matters || why.kind() != ErrorKind::NotFound);
     let problem = error.map(|why| format!("cannot remove flannel's firewall rules (FLANNEL-POSTRTG): {why}. Remove them, and restart weftd"));
-    control.with(|control| control.report_problem(Subject::FlannelRules, problem)).await?;
+    control.with(|control| control.set_problem(Subject::FlannelRules, problem)).await?;
     let nodes = saved_nodes(settings);
     control.update(|control| control.foreign().set_flannel_nodes(nodes)).await
 }
@@ -193,7 +193,7 @@ impl Nodes {
             failed.into_iter().chain(self.interface_problem()).chain(unusable).take(5),
         );
         let problem = (!problems.is_empty()).then(|| problems.join("; "));
-        self.control.with(|control| control.report_problem(Subject::Flannel, problem)).await
+        self.control.with(|control| control.set_problem(Subject::Flannel, problem)).await
     }
 
     /// flannel and the kubelet may have chosen different interfaces, and Weft follows the kubelet.

@@ -96,7 +96,7 @@ async fn keep_saving(log: &Arc<FlowLog>, control: &SharedControl) -> Result<()> 
         let problem = with(log, |log| log.save(false)).await?.err().map(|error| {
             format!("cannot save the flow log, so a restart would lose its latest records: {error}")
         });
-        control.with(|control| control.report_problem(Subject::FlowLogFile, problem)).await?;
+        control.with(|control| control.set_problem(Subject::FlowLogFile, problem)).await?;
         sleep(SAVE_INTERVAL).await;
     }
 }

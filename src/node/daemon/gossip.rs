@@ -20,7 +20,7 @@ use tokio::time::timeout;
 use super::executor::Executor;
 use super::node_names::{self, FullNames};
 use super::underlay::Selected;
-use crate::control::{Control, HeldLease, SharedControl, Topic};
+use crate::control::{Control, HeldLease, SharedControl, Subject};
 pub(super) use crate::uninstall::GOSSIP_STATE as STATE_FILE;
 
 /// Timeout for sending the leave message.
@@ -259,7 +259,9 @@ impl Gossip {
                 self.advertise_holdings(control).await
             }
             GossipUpdate::Problem(topic, problem) => {
-                control.with(move |control| control.set_problem(Topic::Node(topic), problem)).await
+                control
+                    .with(move |control| control.set_problem(Subject::Node(topic), problem))
+                    .await
             }
             GossipUpdate::Event(event) => {
                 control.with(move |control| log_gossip(control.events(), &event)).await
@@ -293,7 +295,7 @@ impl Gossip {
         let (map, problem) = node_names::distinguish(self.full_names.restore(map), self.id);
         let apply = |control: &mut Control| {
             control.set_map(map);
-            control.set_problem(Topic::Node(ProblemTopic::Conflict), problem);
+            control.set_problem(Subject::Node(ProblemTopic::Conflict), problem);
         };
         control.with(apply).await?;
         self.advertise_holdings(control).await

@@ -109,7 +109,7 @@ async fn follow_exports(api: Api, control: &SharedControl) -> Result<()> {
             let problem = denial
                 .filter(|_| has_links)
                 .map(|why| format!("cannot read the ServiceExports: {why}. {FIX}"));
-            control.report_problem(Subject::ExportObjects, problem);
+            control.set_problem(Subject::ExportObjects, problem);
             valid.into_iter().for_each(|exports| control.links().set_listed_exports(exports));
         });
         apply.await?;
@@ -130,7 +130,7 @@ async fn lead(api: Api, control: &SharedControl) -> Result<()> {
         };
         let report = control.with(|control| {
             let has_links = !control.links().status().links.is_empty();
-            control.report_problem(Subject::ImportWrites, problem.filter(|_| has_links));
+            control.set_problem(Subject::ImportWrites, problem.filter(|_| has_links));
         });
         report.await?;
         sleep(if writer.is_some() { PAUSE.max(began.elapsed()) } else { 4 * PAUSE }).await;

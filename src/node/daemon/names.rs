@@ -19,7 +19,7 @@ use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
 use super::executor::Executor;
-use crate::control::{SharedControl, Topic};
+use crate::control::{SharedControl, Subject};
 
 /// Number of threads for TCP and for the queries that need an upstream.
 const THREADS: usize = 2;
@@ -144,7 +144,7 @@ async fn listen(
     });
     let is_listening = problem.is_none();
     control
-        .with(move |control| control.set_problem(Topic::Node(ProblemTopic::Dns), problem))
+        .with(move |control| control.set_problem(Subject::Node(ProblemTopic::Dns), problem))
         .await?;
     Ok(is_listening)
 }

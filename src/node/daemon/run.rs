@@ -36,7 +36,7 @@ use super::succession::{self, Handover};
 use super::underlay::UnderlayAddress;
 use super::watchdog::Watchdog;
 use super::{STOP_TIMEOUT, fast_path, flannel, recovery, services, sharing};
-use crate::control::{Control, SavedFlows, SharedControl, Topic};
+use crate::control::{Control, SavedFlows, SharedControl, Subject};
 use crate::daemon::cluster::{Cluster, Place};
 use crate::daemon::writer;
 use crate::reload::Reload;
@@ -396,7 +396,7 @@ impl Daemon {
             let all = [(ProblemTopic::Storage, storage.collect()), (ProblemTopic::Gossip, contact)];
             for (topic, texts) in all {
                 let problem = (!texts.is_empty()).then(|| texts.join("; "));
-                control.set_problem(Topic::Node(topic), problem);
+                control.set_problem(Subject::Node(topic), problem);
             }
         };
         self.control.with(report).await

@@ -89,7 +89,7 @@ async fn serve_metrics(
             )
         });
         let report =
-            control.with(move |control| control.report_problem(Subject::MetricsPort, problem));
+            control.with(move |control| control.set_problem(Subject::MetricsPort, problem));
         report.await.map_err(io::Error::other)?;
         if let Ok(listener) = bound {
             return admin::serve_metrics(listener, control, stop).await;

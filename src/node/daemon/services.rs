@@ -58,7 +58,7 @@ pub(super) async fn start(control: &SharedControl, tasks: &mut JoinSet<Result<()
             while problems.changed().await.is_ok() {
                 let (topic, problem) =
                     (Subject::HealthChecks, problems.borrow_and_update().clone());
-                shared.with(move |control| control.report_problem(topic, problem)).await?;
+                shared.with(move |control| control.set_problem(topic, problem)).await?;
             }
             Ok(())
         }
@@ -91,8 +91,7 @@ pub(super) async fn start_bgp(
 
 /// Keeps the process running that empties `kernel_table` after the daemon's end.
 async fn supervise_expiry(expiry: Expiry, control: SharedControl) -> Result<()> {
-    let report =
-        |problem| control.with(|control| control.report_problem(Subject::BgpExpiry, problem));
+    let report = |problem| control.with(|control| control.set_problem(Subject::BgpExpiry, problem));
 
     loop {
         let cause = match expiry.spawn() {

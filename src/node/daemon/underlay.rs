@@ -24,7 +24,7 @@ use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
 use super::seeds::Seeds;
-use crate::control::{Control, SharedControl, Topic};
+use crate::control::{Control, SharedControl, Subject};
 
 /// Consecutive checks that must miss the address before it is replaced: renewing a DHCP lease may
 /// remove it briefly.
@@ -66,7 +66,7 @@ const TUNNEL_KINDS: &[&str] = &[
     "xfrm",
 ];
 
-const UNDERLAY: Topic = Topic::Node(ProblemTopic::Underlay);
+const UNDERLAY: Subject = Subject::Node(ProblemTopic::Underlay);
 
 /// An underlay address and how it is used.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -680,7 +680,7 @@ fn check(
             return Ok(AddressState::Gone);
         }
     };
-    control.clear(&UNDERLAY);
+    control.clear(UNDERLAY);
     // A new prefix length does not concern the tunnel.
     if (Selected { subnet: known.subnet, ..found.clone() }) == *known {
         let source = |seed| source_preferring(*address, || source_towards(seed));

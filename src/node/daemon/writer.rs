@@ -56,7 +56,7 @@ pub async fn run(api: Api, control: SharedControl, node: String) {
         let is_leader = writer.election.acts(Instant::now());
         let report = control.with(move |control| {
             control.links().set_leader(is_leader);
-            control.report_problem(Subject::ApiWrites, problem);
+            control.set_problem(Subject::ApiWrites, problem);
         });
         if report.await.is_err() {
             return;

@@ -109,7 +109,7 @@ pub(crate) async fn supervise(control: SharedControl, admin: PathBuf) -> Result<
         let problem = start_missing(&admin).await;
         if problem != reported {
             reported.clone_from(&problem);
-            control.with(|control| control.report_problem(Subject::DockerRelay, problem)).await?;
+            control.with(|control| control.set_problem(Subject::DockerRelay, problem)).await?;
         }
         sleep(CHECK_INTERVAL).await;
     }

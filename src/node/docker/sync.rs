@@ -40,7 +40,7 @@ pub(crate) async fn run(control: SharedControl) -> Result<()> {
             .map(|why| {
                 format!("the names and health of Docker containers are not updated: {why:#}")
             });
-        control.with(|control| control.report_problem(Subject::DockerEngine, problem)).await?;
+        control.with(|control| control.set_problem(Subject::DockerEngine, problem)).await?;
         // A node without Docker containers does not poll.
         if all.is_empty() {
             endpoints.changed().await?;

@@ -17,7 +17,7 @@ use overlay::subnet::SubnetMap;
 
 use super::{ClusterView, node_name};
 use crate::control::context::{Context, now_unix_s};
-use crate::control::diagnostics::{Subject, Topic};
+use crate::control::diagnostics::Subject;
 
 /// The reason for refusing pods before the initial sync.
 const UNKNOWN_OBJECTS: &str =
@@ -203,7 +203,7 @@ impl ClusterView {
     }
 
     fn report_api_health(&mut self, cx: &mut Context, health: &Health) {
-        let topic = Topic::Node(ProblemTopic::Kubernetes);
+        let topic = Subject::Node(ProblemTopic::Kubernetes);
         let remembered = self.source.snapshot_unix_s.is_some();
         // Stale objects at startup are not a problem until a request has failed.
         let trouble = health.reason.as_ref().map(|_| (health.stale_since, remembered));
@@ -341,7 +341,7 @@ impl ClusterView {
         self.source.logged.truncate(LINES_MAX * 50);
         let fails_open = cx.config.manifests.fail_open;
         self.source.read_error = problem.clone().filter(|_| !fails_open);
-        let topic = Topic::Node(ProblemTopic::Objects);
+        let topic = Subject::Node(ProblemTopic::Objects);
         match (problem, counts.refused) {
             (Some(problem), _) => {
                 let effect = match self.shared.is_synced() {

@@ -9,7 +9,7 @@ use plan::inputs::peer_capabilities::PeerCapabilities;
 
 use super::ClusterView;
 use crate::control::context::Context;
-use crate::control::diagnostics::{Subject, Topic};
+use crate::control::diagnostics::Subject;
 
 /// The desired writes to the API server.
 #[derive(Debug, Clone, Default)]
@@ -49,7 +49,7 @@ impl ClusterView {
             ..WriteBack::default()
         };
         for (topic, text) in &cx.diagnostics.problems {
-            let Subject::Released(Topic::CutOff(address)) = topic else { continue };
+            let Subject::CutOff(address) = topic else { continue };
             for pod in state.pods_at(*address) {
                 let (kind, id) = (ObjectKind::Pod.as_str().to_owned(), &pod.id);
                 let (namespace, name) = (id.namespace.to_string(), id.name.to_string());

@@ -18,7 +18,6 @@ pub(super) use self::repairs::Repaired;
 use self::repairs::Repairs;
 use self::stray_replies::StrayReplies;
 pub(crate) use self::subject::Subject;
-pub use self::subject::Topic;
 use self::unknown_services::UnknownServices;
 
 /// The node's events, open problems and rejected traffic.
@@ -51,8 +50,7 @@ impl Diagnostics {
     }
 
     /// Records a problem and logs it, unless it is already open with the same text.
-    pub(super) fn raise(&mut self, subject: impl Into<Subject>, problem: String) {
-        let subject = subject.into();
+    pub(super) fn raise(&mut self, subject: Subject, problem: String) {
         if self.problems.get(&subject) != Some(&problem) {
             self.events.emit(subject.codes().0, problem.as_str(), &[]);
             self.problems.insert(subject, problem);
@@ -60,8 +58,7 @@ impl Diagnostics {
     }
 
     /// Closes the problem with this subject, if there is one.
-    pub(super) fn clear(&mut self, subject: impl Into<Subject>) {
-        let subject = subject.into();
+    pub(super) fn clear(&mut self, subject: Subject) {
         if let Some(problem) = self.problems.remove(&subject) {
             self.events.emit(subject.codes().1, format!("solved: {problem}"), &[]);
         }
@@ -76,17 +73,17 @@ impl Diagnostics {
                 || matches!(subject, plan::Subject::PathNarrow(node) if !plan.tunnels.probes(node));
             match is_silent {
                 true => drop(self.problems.remove(&subject.into())),
-                false => self.clear(subject),
+                false => self.clear(subject.into()),
             }
         }
 
         for (subject, text) in &plan.problems {
-            self.raise(*subject, text.clone());
+            self.raise(Subject::from(*subject), text.clone());
         }
     }
 
-    pub(super) fn is_open(&self, subject: impl Into<Subject>) -> bool {
-        self.problems.contains_key(&subject.into())
+    pub(super) fn is_open(&self, subject: Subject) -> bool {
+        self.problems.contains_key(&subject)
     }
 
     /// Counts and logs that a change by another program was reverted.
@@ -97,7 +94,7 @@ impl Diagnostics {
     }
 
     /// Raises `problem`, or clears the subject if it is `None`.
-    pub(super) fn set_problem(&mut self, subject: impl Into<Subject>, problem: Option<String>) {
+    pub(super) fn set_problem(&mut self, subject: Subject, problem: Option<String>) {
         match problem {
             Some(problem) => self.raise(subject, problem),
             None => self.clear(subject),

@@ -15,7 +15,7 @@ use overlay::node_id::NodeId;
 
 use super::NodeState;
 use crate::control::context::Context;
-use crate::control::diagnostics::Topic;
+use crate::control::diagnostics::Subject;
 
 /// The state of conflicting and granted addresses.
 #[derive(Debug, Default)]
@@ -69,13 +69,13 @@ impl NodeState {
             return;
         }
         match ipam.lend(&wanted) {
-            Ok(_) => cx.diagnostics.clear(Topic::Lending),
+            Ok(_) => cx.diagnostics.clear(Subject::Lending),
             Err(error) => {
                 let problem = format!(
                     "cannot grant addresses to pods on other nodes, which stay unreachable: \
                      {error}"
                 );
-                cx.diagnostics.raise(Topic::Lending, problem);
+                cx.diagnostics.raise(Subject::Lending, problem);
             }
         }
     }
@@ -91,7 +91,7 @@ impl NodeState {
         let former = std::mem::replace(&mut self.exceptions.cut_off, cut_off);
         let solved: BTreeSet<_> = former.difference(&self.exceptions.cut_off).copied().collect();
         for address in solved {
-            cx.diagnostics.clear(Topic::CutOff(address));
+            cx.diagnostics.clear(Subject::CutOff(address));
         }
         for address in self.exceptions.cut_off.clone() {
             let Some(held) = ipam.holder(address) else { continue };
@@ -112,7 +112,7 @@ impl NodeState {
                      another address"
                 )
             };
-            cx.diagnostics.raise(Topic::CutOff(address), problem);
+            cx.diagnostics.raise(Subject::CutOff(address), problem);
         }
     }
 }

@@ -11,7 +11,7 @@ use plan::inputs::HeldLease;
 
 use super::NodeState;
 use crate::control::context::Context;
-use crate::control::diagnostics::Topic;
+use crate::control::diagnostics::Subject;
 
 /// The node's lease and its phase.
 #[derive(Debug)]
@@ -44,14 +44,14 @@ impl NodeState {
             self.lease.phase = LeasePhase::Claiming;
             self.lease.unsaved = Some(lease);
             let problem = format!("cannot apply the lease: {error}. Retrying");
-            cx.diagnostics.raise(Topic::Node(ProblemTopic::Lease), problem);
+            cx.diagnostics.raise(Subject::Node(ProblemTopic::Lease), problem);
             return false;
         }
         let was_unproven = self.lease.phase == LeasePhase::Returning;
         let changed = self.lease.held != lease;
         self.lease = OwnLease { held: lease, phase: LeasePhase::Held, unsaved: None };
         self.update_cut_off(cx, ipam);
-        cx.diagnostics.clear(Topic::Node(ProblemTopic::Lease));
+        cx.diagnostics.clear(Subject::Node(ProblemTopic::Lease));
         let events = &cx.diagnostics.events;
         if changed {
             let leases: Vec<_> = self.leases().iter().map(ToString::to_string).collect();

@@ -18,7 +18,7 @@ use vswitch::runtime::engine::{Engine, TunnelPort};
 
 use super::NodeState;
 use crate::control::context::Context;
-use crate::control::diagnostics::Topic;
+use crate::control::diagnostics::Subject;
 
 impl NodeState {
     /// Moves the tunnel to `underlay`. If opening fails, [`NodeState::reopen_tunnel`] retries.
@@ -34,7 +34,7 @@ impl NodeState {
         let address = underlay.address;
         self.underlay = Some(underlay);
         self.encrypts_all = encrypts_all(&cx.config, Some(address));
-        cx.diagnostics.clear(Topic::Node(ProblemTopic::Underlay));
+        cx.diagnostics.clear(Subject::Node(ProblemTopic::Underlay));
         self.open_tunnel(cx, engine, address)
     }
 
@@ -78,11 +78,11 @@ impl NodeState {
             Ok(status) => {
                 self.paths.set_port(Some(status.probes().clone()));
                 self.tunnel = Some(status);
-                cx.diagnostics.clear(Topic::Node(ProblemTopic::Tunnel));
+                cx.diagnostics.clear(Subject::Node(ProblemTopic::Tunnel));
                 Ok(())
             }
             Err(error) => {
-                cx.diagnostics.raise(Topic::Node(ProblemTopic::Tunnel), error.to_string());
+                cx.diagnostics.raise(Subject::Node(ProblemTopic::Tunnel), error.to_string());
                 Err(error)
             }
         }

@@ -5,7 +5,7 @@ use api::{LeasePhase, ProblemTopic};
 use super::device;
 use super::error::AttachError;
 use crate::control::context::Context;
-use crate::control::diagnostics::Topic;
+use crate::control::diagnostics::Subject;
 use crate::control::node::NodeState;
 
 impl NodeState {
@@ -17,7 +17,7 @@ impl NodeState {
         if let Some(problem) = self.mtu_problem() {
             return Err(AttachError::MtuTooSmall(problem));
         }
-        let why = || match cx.diagnostics.problems.get(&Topic::Node(ProblemTopic::Lease).into()) {
+        let why = || match cx.diagnostics.problems.get(&Subject::Node(ProblemTopic::Lease)) {
             Some(problem) => problem.clone(),
             None => format!("its lease is {}; try again later", self.phase().name()),
         };

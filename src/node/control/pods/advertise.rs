@@ -18,7 +18,7 @@ use tokio::sync::watch;
 use super::LocalPods;
 use crate::control::cluster::ClusterView;
 use crate::control::context::{Context, now_unix_s};
-use crate::control::diagnostics::Topic;
+use crate::control::diagnostics::Subject;
 use crate::control::node::NodeState;
 
 /// The pod state that is exchanged with gossip.
@@ -109,7 +109,7 @@ impl LocalPods {
                 });
             match parts {
                 Ok(parts) => {
-                    cx.diagnostics.clear(Topic::Told(attachment));
+                    cx.diagnostics.clear(Subject::Told(attachment));
                     advertised.extend(parts);
                 }
                 Err(error) => faults.push((attachment, error)),
@@ -118,7 +118,7 @@ impl LocalPods {
         for (attachment, error) in faults {
             let problem =
                 format!("{error}. Its network works, but other nodes do not know its name");
-            cx.diagnostics.raise(Topic::Told(attachment), problem);
+            cx.diagnostics.raise(Subject::Told(attachment), problem);
         }
         self.known_pods.advertised.send_replace(advertised);
         self.mark_pods(cx);

@@ -14,7 +14,7 @@ use vswitch::mac::Mac;
 use super::{AttachError, LocalPods, device, wiring};
 use crate::control::cluster::ClusterView;
 use crate::control::context::Context;
-use crate::control::diagnostics::{Repaired, Subject, Topic};
+use crate::control::diagnostics::{Repaired, Subject};
 use crate::control::node::NodeState;
 
 /// Bounds of the backoff after configuring an interface fails. An attempt can take a second.
@@ -72,11 +72,11 @@ impl LocalPods {
                     "pod {attachment} may lack addresses or routes, or have an old MTU: \
                      {error}. Retrying"
                 );
-                cx.diagnostics.raise(Topic::Pod(attachment), problem);
+                cx.diagnostics.raise(Subject::Pod(attachment), problem);
             } else {
                 (port.configure_at, port.backoff) = (None, Duration::ZERO);
                 self.check_overlap(cx, &attachment);
-                cx.diagnostics.clear(Topic::Pod(attachment));
+                cx.diagnostics.clear(Subject::Pod(attachment));
             }
         }
     }

@@ -31,7 +31,7 @@ pub(super) use self::interfaces::{cluster_ranges, gateways_of};
 use self::numbers::PortNumbers;
 pub(super) use self::ports::{Attached, PortCounts};
 use super::context::{Context, now_unix_s};
-use super::diagnostics::Topic;
+use super::diagnostics::Subject;
 
 /// The local pods.
 #[derive(Debug)]
@@ -122,7 +122,7 @@ impl LocalPods {
 
     /// Raises a problem when few or no addresses are free.
     pub(super) fn report_free_addresses(&self, cx: &mut Context) {
-        let topic = Topic::Node(ProblemTopic::Addresses);
+        let topic = Subject::Node(ProblemTopic::Addresses);
         let usage = self.ipam.usage(now_unix_s());
         let texts = usage.iter().filter(|usage| usage.is_low()).map(|usage| match usage.free() {
             0 => format!("no address of {} is free: new pods are rejected", usage.prefix),

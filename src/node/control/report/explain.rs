@@ -11,7 +11,7 @@ use plan::explain::{self, Explained, Known, Names, Query, Resolved, Shared, Verd
 
 use super::View;
 use crate::control::context::now_unix_s;
-use crate::control::diagnostics::Topic;
+use crate::control::diagnostics::Subject;
 
 impl View<'_> {
     pub(in crate::control) fn explain(
@@ -62,7 +62,7 @@ impl View<'_> {
         })?;
         let other =
             [(source, target), (target, source)].into_iter().find(|(one, _)| one.id == own)?.1;
-        self.cx.diagnostics.is_open(Topic::Data(other.underlay)).then_some(&other.name)
+        self.cx.diagnostics.is_open(Subject::Data(other.underlay)).then_some(&other.name)
     }
 
     /// Returns the inputs from which the plans of other nodes are made.

@@ -29,7 +29,7 @@ use vswitch::verdict::Reason;
 pub use self::services::ServiceViews;
 use super::cluster::ClusterView;
 use super::context::{Context, now_unix_s};
-use super::diagnostics::Topic;
+use super::diagnostics::Subject;
 use super::host::HostNetwork;
 use super::node::{NodeState, path_status};
 use super::pods::{LocalPods, PodNumbers, gateways_of, host_ports};
@@ -138,7 +138,7 @@ impl View<'_> {
             && self.host.is_ready(self.cx)
             && self.node.mtu_problem().is_none()
             && self.cluster.is_synced()
-            && !self.cx.diagnostics.is_open(Topic::Node(ProblemTopic::Underlay))
+            && !self.cx.diagnostics.is_open(Subject::Node(ProblemTopic::Underlay))
     }
 
     /// Reports that gossip is plaintext, or that other senders use a different key.

@@ -52,7 +52,7 @@ pub(super) async fn run(control: SharedControl) -> Result<()> {
         let problems = peers.iter().filter_map(|peer| known[&peer.address].problem(peer));
         let problems = Vec::from_iter(problems.take(PEERS_NAMED));
         let problem = (!problems.is_empty()).then(|| problems.join("; "));
-        control.with(|control| control.report_problem(Subject::ForeignPaths, problem)).await?;
+        control.with(|control| control.set_problem(Subject::ForeignPaths, problem)).await?;
 
         let dead = known.iter().filter(|(_, health)| health.is_dead());
         let dead = dead.map(|(address, _)| *address).collect();
