@@ -1,6 +1,6 @@
 //! Weft's configuration file, the cluster model, and the sources that populate the model.
 //!
-//! - [`Settings`] is the validated form of `weft.toml`.
+//! - [`NodeConfig`] is the validated form of `weft.toml`.
 //! - [`cluster`] models Kubernetes objects such as Services and network policies.
 //! - [`source`] reads those objects from a manifest directory or an API server.
 //!
@@ -50,7 +50,6 @@ pub use node::sections::sites::{NatMode, SitesConfig};
 pub use node::sections::testing::TestingConfig;
 pub use node::sections::top::{NodeName, Seed};
 pub use node::sections::underlay::UnderlayConfig;
-pub use node::settings::Settings;
 pub use node::{NodeConfig, reference, schema};
 #[doc(inline)]
 pub use objects::{cluster, source, text};
@@ -69,44 +68,28 @@ pub const FILE_LEN_MAX: u64 = 1 << 20;
 ///
 /// # Errors
 /// Returns every error in the file.
-pub fn load_settings(path: &Path) -> Result<Settings, Errors> {
+pub fn load(path: &Path) -> Result<NodeConfig, Errors> {
     let text = read(path).map_err(|problem| Errors::new(path, vec![problem]))?;
-    parse_settings(path, &text)
+    parse(path, &text)
 }
 
 /// Validates the text of a configuration file. `path` is used only in messages.
 ///
 /// # Errors
 /// Returns every error in the text.
-pub fn parse_settings(path: &Path, text: &str) -> Result<Settings, Errors> {
+pub fn parse(path: &Path, text: &str) -> Result<NodeConfig, Errors> {
     node::document::parse(text).map_err(|problems| Errors::new(path, problems))
 }
 
-/// Like [`load_settings`], but derives the defaults that depend on this machine.
+/// Like [`load`], but derives the defaults that depend on this machine.
 ///
 /// # Errors
 /// Returns every error in the file.
-pub fn load_for_this_machine(path: &Path) -> Result<Settings, Errors> {
+pub fn load_for_this_machine(path: &Path) -> Result<NodeConfig, Errors> {
     let text = read(path).map_err(|problem| Errors::new(path, vec![problem]))?;
     // This is the lower of the CPU affinity and the cgroup's CPU quota.
     let cpus = std::thread::available_parallelism().ok();
     node::document::parse_for(&text, cpus).map_err(|problems| Errors::new(path, problems))
-}
-
-/// Like [`load_settings`], but returns only the core sections.
-///
-/// # Errors
-/// Returns every error in the file.
-pub fn load(path: &Path) -> Result<NodeConfig, Errors> {
-    load_settings(path).map(|settings| settings.node)
-}
-
-/// Like [`parse_settings`], but returns only the core sections.
-///
-/// # Errors
-/// Returns every error in the text.
-pub fn parse(path: &Path, text: &str) -> Result<NodeConfig, Errors> {
-    parse_settings(path, text).map(|settings| settings.node)
 }
 
 /// Reads the text of a configuration file, without validating it.

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 
-use conf::{NodeConfig, NodeName, Settings};
+use conf::{NodeConfig, NodeName};
 use serde_json::{Map, Value};
 
 /// The source of the configuration, at startup and on reload.
@@ -21,14 +21,9 @@ impl Origin {
     /// # Errors
     /// Returns all errors in the file.
     pub fn load(&self) -> Result<NodeConfig, conf::Errors> {
-        self.load_settings().map(|settings| settings.node)
-    }
-
-    /// Reads every section of the file.
-    pub(crate) fn load_settings(&self) -> Result<Settings, conf::Errors> {
         let mut settings = conf::load_for_this_machine(&self.file)?;
         if let Some(name) = &self.node_name {
-            settings.node.name = Some(name.clone());
+            settings.name = Some(name.clone());
         }
         Ok(settings)
     }
@@ -47,14 +42,9 @@ pub struct Reload {
 
 impl Reload {
     /// Compares the active configuration with the file.
-    pub fn new(current: &NodeConfig, file: NodeConfig) -> Self {
-        Self::of_settings(&current.clone().into(), &file.into())
-    }
-
-    /// Compares every section of the active configuration with the file.
-    pub(crate) fn of_settings(current: &Settings, file: &Settings) -> Self {
+    pub fn new(current: &NodeConfig, file: &NodeConfig) -> Self {
         let mut next = current.clone();
-        next.node.lease = file.lease.clone();
+        next.lease = file.lease.clone();
         let (before, now) = (parts(&next), parts(file));
         let keys: BTreeSet<&String> = before.keys().chain(now.keys()).collect();
         let waiting = keys.into_iter().filter(|key| before.get(*key) != now.get(*key));
@@ -62,7 +52,7 @@ impl Reload {
             Some(Value::Object(_)) => format!("[{key}]"),
             Some(_) | None => key.clone(),
         });
-        Self { is_new: next.lease != current.lease, waiting: waiting.collect(), config: next.node }
+        Self { is_new: next.lease != current.lease, waiting: waiting.collect(), config: next }
     }
 
     /// Describes the result for the log.
@@ -82,7 +72,7 @@ impl Reload {
 }
 
 /// Returns the top-level keys and sections of a configuration.
-fn parts(config: &Settings) -> Map<String, Value> {
+fn parts(config: &NodeConfig) -> Map<String, Value> {
     match serde_json::to_value(config) {
         Ok(Value::Object(parts)) => parts,
         other => unreachable!("a configuration is a table of tables: {other:?}"),
@@ -103,7 +93,7 @@ mod tests {
         let origin = Origin { file, node_name: Some("node-a".parse().unwrap()) };
         let current = origin.load().unwrap();
         assert_eq!(current.name, origin.node_name);
-        let again = Reload::new(&current, origin.load().unwrap());
+        let again = Reload::new(&current, &origin.load().unwrap());
         assert_eq!(again.waiting, Vec::<String>::new());
     }
 
@@ -111,15 +101,15 @@ mod tests {
     fn lease_is_applied_and_other_changes_are_listed() {
         let current = NodeConfig::new("prod", Vec::new());
         let mut file = current.clone();
-        assert_eq!(Reload::new(&current, file.clone()).config, current);
+        assert_eq!(Reload::new(&current, &file).config, current);
         file.lease.ranges.push("10.245.0.0/16".parse().unwrap());
-        let wider = Reload::new(&current, file.clone());
+        let wider = Reload::new(&current, &file);
         assert!(wider.is_new && wider.waiting.is_empty(), "{wider:?}");
         assert_eq!(wider.config, file);
 
         file.network = "other".to_owned();
         file.overlay.nodes_max = 7;
-        let partly = Reload::new(&current, file.clone());
+        let partly = Reload::new(&current, &file);
         assert_eq!(partly.waiting, ["network", "[overlay]"]);
         assert_eq!(partly.config.network, "prod");
         assert_eq!(partly.config.lease, file.lease);

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use aws_lc_rs::digest::{SHA256, digest};
-use conf::{NodeConfig, Settings};
+use conf::NodeConfig;
 use ipnetwork::IpNetwork;
 use overlay::config::overlaps;
 use overlay::node_id::NodeId;
@@ -64,7 +64,7 @@ impl Nodes {
     }
 }
 
-fn static_peers(config: &Settings) -> impl Iterator<Item = Endpoint> {
+fn static_peers(config: &NodeConfig) -> impl Iterator<Item = Endpoint> {
     let mut peers = BTreeMap::new();
     for peer in &config.peers.vxlan {
         let address = SocketAddr::new(peer.address, peer.port.unwrap_or(config.overlay.vxlan_port));

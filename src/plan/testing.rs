@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use api::LeasePhase;
-use conf::Settings;
+use conf::NodeConfig;
 use conf::cluster::parse::parse;
 use conf::cluster::{Change, ClusterState};
 use overlay::node_id::NodeId;
@@ -34,7 +34,7 @@ pub(crate) fn epoch() -> Instant {
 
 /// The node `n1` at 192.0.2.1, which holds 10.244.1.0/24.
 pub(crate) struct Node {
-    config: Settings,
+    config: NodeConfig,
     identity: Identity,
     state: ClusterState,
     compiled: Compiler,
@@ -55,7 +55,7 @@ impl Node {
     /// `settings` are further lines of `weft.toml`.
     pub(crate) fn new(settings: &str) -> Self {
         let text = format!("network = 'test'\nseeds = []\n{settings}");
-        let config = conf::parse_settings("weft.toml".as_ref(), &text).unwrap();
+        let config = conf::parse("weft.toml".as_ref(), &text).unwrap();
         let state = config.cluster_state();
         let address = [192, 0, 2, 1].into();
         let host = Host {

@@ -2,7 +2,7 @@
 
 use std::process::Command;
 
-use conf::Settings;
+use conf::NodeConfig;
 use serde::Serialize;
 use serde_json::{Value, json};
 
@@ -29,10 +29,10 @@ fn as_released(settings: impl Serialize) -> Value {
 
 #[test]
 fn every_key_parses_and_keeps_its_default() {
-    let settings = conf::load_settings(&fixture("defaults.toml")).unwrap();
+    let settings = conf::load(&fixture("defaults.toml")).unwrap();
     assert_covers_json("", &json("defaults.json"), &serde_json::to_value(settings).unwrap());
 
-    let minimal = conf::NodeConfig::new("fixture", Vec::new());
+    let minimal = NodeConfig::new("fixture", Vec::new());
     let mut released = json("defaults.json");
     released.as_object_mut().unwrap().retain(|key, _| key != "network" && key != "seeds");
     assert_covers_json("", &released, &as_released(minimal));
@@ -42,7 +42,7 @@ fn every_key_parses_and_keeps_its_default() {
 fn the_keys_of_0_1_1_parse_and_keep_their_defaults() {
     // The file of 0.1.0 leaves these keys at their defaults.
     for name in ["defaults.toml", "0.1.1/defaults.toml"] {
-        let settings = as_released(conf::load_settings(&fixture(name)).unwrap());
+        let settings = as_released(conf::load(&fixture(name)).unwrap());
         assert_covers_json(name, &json("0.1.1/defaults.json"), &settings);
     }
 }
@@ -51,7 +51,7 @@ fn the_keys_of_0_1_1_parse_and_keep_their_defaults() {
 fn the_keys_of_0_1_2_parse_and_keep_their_defaults() {
     // The file of 0.1.0 leaves the later keys at their defaults.
     for path in [fixture("0.1.2/defaults.toml"), fixture("defaults.toml")] {
-        let settings = as_released(conf::load_settings(&path).unwrap());
+        let settings = as_released(conf::load(&path).unwrap());
         assert_covers_file("0.1.2/defaults.json", &settings);
     }
 }
@@ -59,16 +59,16 @@ fn the_keys_of_0_1_2_parse_and_keep_their_defaults() {
 /// Covers the pools, the other spellings of keys and values, and the new forms of BGP routers.
 #[test]
 fn the_values_of_0_1_2_keep_their_meaning() {
-    let settings = conf::load_settings(&fixture("0.1.2/weft.toml")).unwrap();
+    let settings = conf::load(&fixture("0.1.2/weft.toml")).unwrap();
     assert_covers_file("0.1.2/settings.json", &as_released(settings));
 }
 
 #[test]
 fn former_json_loads_completely() {
     let released = json("former.json");
-    let settings: Settings = serde_json::from_value(released.clone()).unwrap();
+    let settings: NodeConfig = serde_json::from_value(released.clone()).unwrap();
     assert_covers_json("", &released, &serde_json::to_value(&settings).unwrap());
-    let loaded = conf::load_settings(&fixture("weft.toml")).unwrap();
+    let loaded = conf::load(&fixture("weft.toml")).unwrap();
     assert_eq!(as_released(settings), as_released(loaded));
 }
 

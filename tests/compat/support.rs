@@ -7,7 +7,6 @@ use std::net::TcpStream;
 use std::os::unix::fs::PermissionsExt as _;
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::time::Duration;
 
 use flate2::read::GzDecoder;
@@ -184,7 +183,7 @@ pub(crate) fn config_in(dir: &Path) -> conf::NodeConfig {
 pub(crate) fn control(dir: &Path, boot_id: &str) -> Control {
     let identity = Identity { id: NodeId([1; 16]), name: "n1".into(), boot_id: boot_id.into() };
     let ipam = Ipam::open(&dir.join("pods.json")).unwrap();
-    Control::new(Arc::new(config_in(dir)), identity, ipam).unwrap()
+    Control::new(config_in(dir), identity, ipam).unwrap()
 }
 
 /// Sends `METHOD PATH`. Returns the status, the lower-case headers and a reader for the body.

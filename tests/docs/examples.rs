@@ -36,7 +36,7 @@ fn configuration_examples_are_valid() {
                 text.insert_str(0, &format!("{key} = {value}\n"));
             }
         }
-        conf::parse_settings(&path, &text).unwrap_or_else(|errors| panic!("{errors}\n{text}"));
+        conf::parse(&path, &text).unwrap_or_else(|errors| panic!("{errors}\n{text}"));
     }
 }
 

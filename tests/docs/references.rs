@@ -3,7 +3,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
 use std::fs;
-use std::sync::Arc;
 
 use api::capability::CapabilityName;
 use api::events::Code;
@@ -53,7 +52,7 @@ fn sample_metrics() -> String {
     let dir = tempfile::tempdir().unwrap();
     let identity = Identity { id: NodeId([1; 16]), name: "n1".into(), boot_id: "boot".into() };
     let ipam = ipam::Ipam::open(&dir.path().join("pods.json")).unwrap();
-    let config = Arc::new(conf::NodeConfig::new("docs", Vec::new()));
+    let config = conf::NodeConfig::new("docs", Vec::new());
     let mut report = Control::new(config, identity, ipam).unwrap().report();
     let mut responses: Value =
         serde_json::from_str(include_str!("../compat/fixtures/0.1.3/responses.json")).unwrap();

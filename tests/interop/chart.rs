@@ -27,9 +27,9 @@ fn object<'a>(objects: &'a [Value], kind: &str) -> &'a Value {
     objects.iter().find(|object| object["kind"] == kind).unwrap()
 }
 
-fn config(objects: &[Value]) -> conf::Settings {
+fn config(objects: &[Value]) -> conf::NodeConfig {
     let text = object(objects, "ConfigMap")["data"]["weft.toml"].as_str().unwrap();
-    conf::parse_settings(Path::new("weft.toml"), text).unwrap()
+    conf::parse(Path::new("weft.toml"), text).unwrap()
 }
 
 fn pod_template(objects: &[Value]) -> &Value {
@@ -67,8 +67,7 @@ fn service_status_is_granted_only_with_a_pool() {
     let named = ["extraConfig.pools\\.dmz=addresses = [\"192.0.2.0/28\"]"];
     assert!(is_granted(&named));
     assert!(config(&render(&named)).pools.contains_key("dmz"));
-    let pool =
-        config(&render(&["loadBalancerPool={192.0.2.0/28}"])).node.services.load_balancer_pool;
+    let pool = config(&render(&["loadBalancerPool={192.0.2.0/28}"])).services.load_balancer_pool;
     assert_eq!(pool, ["192.0.2.0/28".parse().unwrap()]);
 }
 

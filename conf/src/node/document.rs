@@ -1,4 +1,4 @@
-//! Parser that turns TOML text into [`Settings`] and collects all errors.
+//! Parser that turns TOML text into [`NodeConfig`] and collects all errors.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::num::NonZero;
@@ -9,12 +9,12 @@ use toml::Spanned;
 use toml::de::{DeArray, DeInteger, DeTable, DeValue};
 
 use crate::error::Problem;
+use crate::node::NodeConfig;
 use crate::node::relations;
 use crate::node::schema::{
     ALIASES, Alias, Check, Default, Field, Kind, SECTIONS, Section, TWO_LINES,
 };
 use crate::node::sections::pools;
-use crate::node::settings::Settings;
 use objects::cluster::names;
 use objects::suggest::nearest;
 
@@ -22,7 +22,7 @@ use objects::suggest::nearest;
 const PROBLEMS_MAX: usize = 100;
 
 /// Validates `text` and builds the configuration.
-pub(crate) fn parse(text: &str) -> Result<Settings, Vec<Problem>> {
+pub(crate) fn parse(text: &str) -> Result<NodeConfig, Vec<Problem>> {
     parse_for(text, None)
 }
 
@@ -42,7 +42,7 @@ fn workers_for(cpus: NonZero<usize>) -> u16 {
 pub(crate) fn parse_for(
     text: &str,
     cpus: Option<NonZero<usize>>,
-) -> Result<Settings, Vec<Problem>> {
+) -> Result<NodeConfig, Vec<Problem>> {
     let lines = Lines::of(text);
     let (mut document, errors) = DeTable::parse_recoverable(text);
     if !errors.is_empty() {
@@ -51,7 +51,7 @@ pub(crate) fn parse_for(
     }
     let mut findings = Findings::new(lines);
     walk(document.get_mut(), &mut findings);
-    let mut config = match Settings::deserialize(toml::Deserializer::from(document)) {
+    let mut config = match NodeConfig::deserialize(toml::Deserializer::from(document)) {
         Ok(config) => config,
         Err(error) => {
             findings.problems.push(syntax(&findings.lines, &error));
@@ -59,10 +59,10 @@ pub(crate) fn parse_for(
         }
     };
     if config.secondary {
-        config.node.apply_secondary_defaults(|path| findings.is_set(path));
+        config.apply_secondary_defaults(|path| findings.is_set(path));
     }
     if let Some(cpus) = cpus.filter(|_| !findings.is_set("switch.workers")) {
-        config.node.switch.workers = workers_for(cpus);
+        config.switch.workers = workers_for(cpus);
     }
     relations::check(&config, &mut findings);
     if findings.problems.is_empty() { Ok(config) } else { Err(findings.into_problems()) }

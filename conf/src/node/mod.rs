@@ -7,28 +7,45 @@ pub mod reference;
 mod relations;
 pub mod schema;
 pub(crate) mod sections;
-pub(crate) mod settings;
 
+use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr};
 
 use serde::{Deserialize, Serialize};
 
+use self::sections::advertise::AdvertiseConfig;
+use self::sections::bgp::BgpConfig;
 use self::sections::dns::DnsConfig;
+use self::sections::dns_recursion::DnsRecursionConfig;
+use self::sections::domain_policy::DomainPolicyConfig;
+use self::sections::encryption::EncryptionConfig;
+use self::sections::fast_path::FastPathConfig;
+use self::sections::firewall::FirewallConfig;
+use self::sections::flow_log::FlowLogConfig;
 use self::sections::host::HostConfig;
 use self::sections::ipam::IpamConfig;
+use self::sections::link_local::LinkLocalConfig;
+use self::sections::links::LinksConfig;
 use self::sections::log::LogConfig;
+use self::sections::manifests::ManifestsConfig;
 use self::sections::metrics::{MetricsConfig, MetricsListen};
+use self::sections::node_ports::NodePortsConfig;
 use self::sections::objects::{ObjectSource, ObjectsConfig};
 use self::sections::paths::PathsConfig;
+use self::sections::peers::PeersConfig;
 use self::sections::policy::PolicyConfig;
+use self::sections::reclaim::ReclaimConfig;
+use self::sections::routing::RoutingConfig;
+use self::sections::segments::SegmentsConfig;
 use self::sections::services::{ServicesConfig, nth_address};
+use self::sections::sites::SitesConfig;
+use self::sections::testing::TestingConfig;
 use self::sections::top::{NodeName, Seed};
 use self::sections::underlay::UnderlayConfig;
-use crate::cluster::{Authority, ServiceConfig};
+use crate::cluster::{Authority, ClusterState, PoolConfig, ServiceConfig};
 
-/// The core sections of `weft.toml`. [`crate::node::schema`] documents each field and its bounds.
+/// The validated `weft.toml`. [`crate::node::schema`] documents each field and its bounds.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
 pub struct NodeConfig {
     /// Name of the network. Gossip from other networks is dropped.
     pub network: String,
@@ -79,6 +96,63 @@ pub struct NodeConfig {
     /// Logging.
     #[serde(default)]
     pub log: LogConfig,
+    /// Faults in the manifest directory.
+    #[serde(default)]
+    pub manifests: ManifestsConfig,
+    /// Interaction with the host's firewall.
+    #[serde(default)]
+    pub firewall: FirewallConfig,
+    /// The address that other nodes use for this node.
+    #[serde(default)]
+    pub advertise: AdvertiseConfig,
+    /// Traffic between pods and IPv4 link-local addresses.
+    #[serde(default)]
+    pub link_local: LinkLocalConfig,
+    /// The clients that may resolve external names.
+    #[serde(default)]
+    pub dns_recursion: DnsRecursionConfig,
+    /// Policy rules with domain names.
+    #[serde(default)]
+    pub domain_policy: DomainPolicyConfig,
+    /// The further addresses that serve NodePorts and host ports.
+    #[serde(default)]
+    pub node_ports: NodePortsConfig,
+    /// Reassignment of the subnets of absent nodes.
+    #[serde(default)]
+    pub reclaim: ReclaimConfig,
+    /// Forwarding in the kernel.
+    #[serde(default)]
+    pub fast_path: FastPathConfig,
+    /// How pod traffic travels between nodes.
+    #[serde(default)]
+    pub routing: RoutingConfig,
+    /// Ethernet broadcast domains across nodes.
+    #[serde(default)]
+    pub segments: SegmentsConfig,
+    /// Links to other clusters.
+    #[serde(default)]
+    pub links: LinksConfig,
+    /// The flow log.
+    #[serde(default)]
+    pub flow_log: FlowLogConfig,
+    /// Packet-level tests.
+    #[serde(default)]
+    pub testing: TestingConfig,
+    /// Encryption of the tunnel.
+    #[serde(default)]
+    pub encryption: EncryptionConfig,
+    /// Nodes behind NAT.
+    #[serde(default)]
+    pub sites: SitesConfig,
+    /// Announcements to routers.
+    #[serde(default)]
+    pub bgp: BgpConfig,
+    /// VXLAN endpoints that do not run Weft.
+    #[serde(default)]
+    pub peers: PeersConfig,
+    /// The named pools of LoadBalancer IPs.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub pools: BTreeMap<String, PoolConfig>,
 }
 
 impl NodeConfig {
@@ -102,6 +176,25 @@ impl NodeConfig {
             paths: PathsConfig::default(),
             metrics: MetricsConfig::default(),
             log: LogConfig::default(),
+            manifests: ManifestsConfig::default(),
+            firewall: FirewallConfig::default(),
+            advertise: AdvertiseConfig::default(),
+            link_local: LinkLocalConfig::default(),
+            dns_recursion: DnsRecursionConfig::default(),
+            domain_policy: DomainPolicyConfig::default(),
+            node_ports: NodePortsConfig::default(),
+            reclaim: ReclaimConfig::default(),
+            fast_path: FastPathConfig::default(),
+            routing: RoutingConfig::default(),
+            segments: SegmentsConfig::default(),
+            links: LinksConfig::default(),
+            flow_log: FlowLogConfig::default(),
+            testing: TestingConfig::default(),
+            encryption: EncryptionConfig::default(),
+            sites: SitesConfig::default(),
+            bgp: BgpConfig::default(),
+            peers: PeersConfig::default(),
+            pools: BTreeMap::new(),
         }
     }
 
@@ -165,6 +258,11 @@ impl NodeConfig {
         }
     }
 
+    /// Returns an empty cluster state that allocates with these settings.
+    pub fn cluster_state(&self) -> ClusterState {
+        ClusterState::with_pools(self.allocation(), &self.pools)
+    }
+
     /// Returns the configured node name, or the hostname if none is set.
     ///
     /// # Errors
@@ -186,8 +284,7 @@ impl NodeConfig {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::ApiServer;
-    use crate::PortRange;
+    use crate::{ApiServer, EncryptionMode, FastPathMode, PortRange};
 
     #[test]
     fn parses_seeds() {
@@ -285,6 +382,19 @@ mod tests {
         assert_eq!(config.node_name().unwrap().as_str(), "node-a");
         for text in ["", "-a", "a-", "a b", "a~b", &"a".repeat(254)] {
             assert!(text.parse::<NodeName>().is_err(), "{text}");
+        }
+    }
+
+    #[test]
+    fn both_modes_take_both_spellings() {
+        for word in ["require", "required"] {
+            let parse = |section: &str| {
+                let text =
+                    format!("network = 'a'\nseeds = ['192.0.2.1']\n{section}.mode = '{word}'");
+                crate::parse("weft.toml".as_ref(), &text).unwrap()
+            };
+            assert_eq!(parse("fast_path").fast_path.mode, FastPathMode::Required);
+            assert_eq!(parse("encryption").encryption.mode, EncryptionMode::Require);
         }
     }
 }

@@ -6,7 +6,6 @@ use crate::cluster::PoolConfig;
 use crate::node::NodeConfig;
 use crate::node::schema::{ALIASES, Default, Field, Kind, SECTIONS, Section, TWO_LINES};
 use crate::node::sections::pools;
-use crate::node::settings::Settings;
 
 /// Renders `docs/configuration.md`.
 pub fn markdown() -> String {
@@ -103,7 +102,7 @@ enum Shown {
 
 /// Serializes the default settings.
 fn defaults() -> toml::Table {
-    let all = toml::Table::try_from(Settings::from(NodeConfig::new("", Vec::new())));
+    let all = toml::Table::try_from(NodeConfig::new("", Vec::new()));
     let all = all.and_then(|mut all| {
         all.insert(pools::SCHEMA.name.into(), toml::Value::try_from(PoolConfig::default())?);
         Ok(all)
@@ -121,7 +120,7 @@ fn default_of(defaults: &toml::Table, section: &Section, field: &Field) -> Shown
                 name => defaults.get(name).and_then(toml::Value::as_table),
             };
             let value = table.and_then(|table| table.get(field.name));
-            Shown::Value(value.expect("every schema field exists in Settings").clone())
+            Shown::Value(value.expect("every schema field exists in NodeConfig").clone())
         }
     }
 }

@@ -13,9 +13,8 @@ use crate::node::schema::Section;
 use crate::node::sections::encryption::EncryptionMode;
 use crate::node::sections::objects::ObjectSource;
 use crate::node::sections::sites::NatMode;
-use crate::node::settings::Settings;
 
-pub(crate) fn check(config: &Settings, findings: &mut Findings) {
+pub(crate) fn check(config: &NodeConfig, findings: &mut Findings) {
     advertise(config, findings);
     encryption(config, findings);
     sites(config, findings);
@@ -44,7 +43,7 @@ pub(crate) fn check(config: &Settings, findings: &mut Findings) {
     }
 }
 
-fn sites(config: &Settings, findings: &mut Findings) {
+fn sites(config: &NodeConfig, findings: &mut Findings) {
     if config.sites.nat != NatMode::Always {
         return;
     }
@@ -61,7 +60,7 @@ fn sites(config: &Settings, findings: &mut Findings) {
     }
 }
 
-fn encryption(config: &Settings, findings: &mut Findings) {
+fn encryption(config: &NodeConfig, findings: &mut Findings) {
     let conflicts = [
         ("overlay.insecure", config.overlay.insecure, "the nodes exchange their keys by gossip"),
         ("routing.direct", config.routing.direct, "the kernel fast path does not encrypt"),
@@ -79,7 +78,7 @@ fn encryption(config: &Settings, findings: &mut Findings) {
     }
 }
 
-fn bgp(config: &Settings, findings: &mut Findings) {
+fn bgp(config: &NodeConfig, findings: &mut Findings) {
     let routers = &config.bgp.routers;
     if config.bgp.asn.is_none() && !routers.is_empty() {
         let (why, fix) = ("a session needs this node's AS number", "add asn = 64512");
@@ -94,7 +93,7 @@ fn bgp(config: &Settings, findings: &mut Findings) {
     }
 }
 
-fn static_peers(config: &Settings, findings: &mut Findings) {
+fn static_peers(config: &NodeConfig, findings: &mut Findings) {
     let peers = &config.peers.vxlan;
     for (ix, peer) in peers.iter().enumerate() {
         let is_in = |ranges: &[IpNetwork]| ranges.iter().any(|range| covers(*range, peer.subnet));
@@ -135,7 +134,7 @@ fn static_peers(config: &Settings, findings: &mut Findings) {
     }
 }
 
-fn advertise(config: &Settings, findings: &mut Findings) {
+fn advertise(config: &NodeConfig, findings: &mut Findings) {
     let Some(address) = config.advertise.address else { return };
     let underlay = match &config.underlay.address {
         UnderlaySelector::Address(underlay) => Some(*underlay),
@@ -279,7 +278,7 @@ fn ranges(config: &NodeConfig, findings: &mut Findings) {
 }
 
 /// Checks that Service ranges do not overlap each other, the pod ranges or the underlay address.
-fn services(config: &Settings, findings: &mut Findings) {
+fn services(config: &NodeConfig, findings: &mut Findings) {
     let ranges = &config.services.ranges;
     if let [first, second] = ranges[..]
         && first.is_ipv4() == second.is_ipv4()
@@ -335,7 +334,7 @@ fn services(config: &Settings, findings: &mut Findings) {
     }
 }
 
-fn pools(config: &Settings, findings: &mut Findings) {
+fn pools(config: &NodeConfig, findings: &mut Findings) {
     if config.pools.contains_key(Pools::DEFAULT) && !config.services.load_balancer_pool.is_empty() {
         findings.contradiction(
             &["services.load_balancer_pool"],
@@ -403,7 +402,7 @@ const IPV6_MTU_MIN: u16 = 1280;
 const OVERHEAD_V4: u16 = 50;
 const OVERHEAD_V6: u16 = 70;
 
-fn mtu(config: &Settings, findings: &mut Findings) {
+fn mtu(config: &NodeConfig, findings: &mut Findings) {
     let over_v6 = match &config.underlay.address {
         UnderlaySelector::Address(address) => address.is_ipv6(),
         UnderlaySelector::Cidr(range) => range.is_ipv6(),

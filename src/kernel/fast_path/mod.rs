@@ -56,7 +56,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Result, ensure};
 use api::fast_path::FastPathStatus;
 use cni::link::{Difference, LinkError, Pair};
-use conf::{Bypass, EncryptionMode, Settings};
+use conf::{Bypass, EncryptionMode, NodeConfig};
 use overlay::decap::RejectedDatagram;
 use overlay::path::activity::Activity;
 use overlay::underlay::Underlay;
@@ -142,7 +142,7 @@ pub struct FastPath {
 }
 
 /// Loads the programs for a network without attaching them.
-pub fn load(settings: &Settings) -> Result<Loaded> {
+pub fn load(settings: &NodeConfig) -> Result<Loaded> {
     Loaded::new(
         settings.switch.ports_max,
         settings.flow_log.enabled,
@@ -156,7 +156,7 @@ impl FastPath {
     /// tunnel and the pods are opened.
     pub fn start(
         loaded: Loaded,
-        settings: &Settings,
+        settings: &NodeConfig,
         vtep: Mac,
         flows: &Arc<FlowTable>,
     ) -> Result<Self> {

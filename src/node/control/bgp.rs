@@ -10,7 +10,7 @@ use announce::bgp::Speaker;
 use anyhow::{Context as _, Result};
 use api::bgp::BgpStatus;
 use cni::link::{Netlink, Route};
-use conf::Settings;
+use conf::NodeConfig;
 use ipnetwork::IpNetwork;
 use overlay::state_file;
 use plan::inputs::encrypts_all;
@@ -146,7 +146,7 @@ impl Bgp<'_> {
 }
 
 /// Removes the routes that an earlier daemon has left in another table, and records the current one.
-fn empty_former_table(config: &Settings) -> Result<()> {
+fn empty_former_table(config: &NodeConfig) -> Result<()> {
     let path = config.paths.run.join(TABLE_FILE);
     let former = match fs::read_to_string(&path) {
         Err(error) if error.kind() == ErrorKind::NotFound => None,

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use conf::Settings;
+use conf::NodeConfig;
 use conf::cluster::{Delta, Pools};
 use faults::Wire;
 use kernel::fast_path::FastPath;
@@ -17,7 +17,7 @@ use super::diagnostics::Diagnostics;
 /// The argument through which a part reads the configuration and records its effects.
 #[derive(Debug)]
 pub(super) struct Context {
-    pub(super) config: Arc<Settings>,
+    pub(super) config: Arc<NodeConfig>,
     pub(super) identity: Identity,
     /// The current plan.
     pub(super) plan: Arc<Plan>,
@@ -33,7 +33,7 @@ pub(super) struct Context {
 }
 
 impl Context {
-    pub(super) fn new(config: Settings, identity: Identity) -> Self {
+    pub(super) fn new(config: NodeConfig, identity: Identity) -> Self {
         let diagnostics = Diagnostics::new(&identity.name);
         let mut attributes = NodeAttributes::default();
         let pools = Pools::new(&config.services.load_balancer_pool, &config.pools);
@@ -87,6 +87,6 @@ impl Context {
     pub(super) fn for_test() -> Self {
         let id = "0123456789abcdef0123456789abcdef".parse().expect("32 hexadecimal digits");
         let identity = Identity { id, name: "n1".to_owned(), boot_id: "boot".to_owned() };
-        Self::new(conf::NodeConfig::new("test", Vec::new()).into(), identity)
+        Self::new(NodeConfig::new("test", Vec::new()), identity)
     }
 }

@@ -5,13 +5,13 @@ use anyhow::{Context as _, Result, anyhow, ensure};
 use api::fault_rules::{ClusterFaults, FaultChange, FaultRule};
 use api::faults::{End, Fault, FaultStatus, FaultsRequest};
 use api::{MapPod, NodeStatus};
-use conf::Settings;
+use conf::NodeConfig;
 use ipnetwork::IpNetwork;
 
 use super::context::Context;
 
 /// Returns the wire with the previous daemon's faults, if the configuration needs one.
-pub(super) fn start(config: &Settings) -> Result<Option<Wire>> {
+pub(super) fn start(config: &NodeConfig) -> Result<Option<Wire>> {
     if !config.testing.is_active() {
         return Ok(None);
     }
@@ -96,7 +96,11 @@ impl Faults<'_> {
 }
 
 /// Returns a cluster's nodes and pods as the ends of faults.
-pub(super) fn places(config: &Settings, members: Vec<NodeStatus>, mut pods: Vec<MapPod>) -> Places {
+pub(super) fn places(
+    config: &NodeConfig,
+    members: Vec<NodeStatus>,
+    mut pods: Vec<MapPod>,
+) -> Places {
     pods.retain(|pod| !pod.host_network);
 
     let mut except = [&config.lease.ranges[..], &config.services.ranges[..]].concat();

@@ -5,7 +5,7 @@ use std::io::ErrorKind;
 use std::path::PathBuf;
 
 use anyhow::{Context as _, Result};
-use conf::{EncryptionMode, Settings};
+use conf::{EncryptionMode, NodeConfig};
 use kernel::host::host_guard::{self, HostGuard};
 use kernel::host::reconciler::Reconciler;
 use overlay::state_file;
@@ -14,7 +14,7 @@ use overlay::state_file;
 pub(crate) const FILE: &str = "host-guard.json";
 
 /// Loads the guard that the last daemon has saved. It lasts until the next daemon replaces it.
-pub(crate) fn guard_host(config: &Settings) -> Result<()> {
+pub(crate) fn guard_host(config: &NodeConfig) -> Result<()> {
     let guard = read(config)?;
     if guard.is_empty() {
         return Ok(());
@@ -22,7 +22,7 @@ pub(crate) fn guard_host(config: &Settings) -> Result<()> {
     guard.load_for_boot().context("cannot load the nftables table weft.guard")
 }
 
-fn read(config: &Settings) -> Result<HostGuard> {
+fn read(config: &NodeConfig) -> Result<HostGuard> {
     if config.secondary || config.encryption.mode != EncryptionMode::Require {
         return Ok(HostGuard::default());
     }
@@ -47,7 +47,7 @@ pub(super) struct Keeper {
 
 impl Keeper {
     /// Loads the saved guard if the host has no rules, because the plan may have to wait for an API server.
-    pub(super) fn start(config: &Settings, reconciler: &Reconciler) -> Self {
+    pub(super) fn start(config: &NodeConfig, reconciler: &Reconciler) -> Self {
         if !reconciler.has_table()
             && let Err(error) = guard_host(config)
         {

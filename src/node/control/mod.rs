@@ -233,7 +233,7 @@ impl Control {
 
     /// Applies a configuration with a changed `[lease]` section.
     pub fn set_lease_config(&mut self, config: Arc<NodeConfig>) {
-        Arc::make_mut(&mut self.cx.config).node = Arc::unwrap_or_clone(config);
+        self.cx.config = config;
         self.cluster.check_ranges();
         self.reconcile();
     }
@@ -405,7 +405,7 @@ impl Control {
     }
 
     /// The active configuration.
-    pub(crate) fn settings(&self) -> Arc<conf::Settings> {
+    pub(crate) fn settings(&self) -> Arc<NodeConfig> {
         Arc::clone(&self.cx.config)
     }
 

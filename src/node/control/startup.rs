@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::Context as _;
 use api::check::NO_PRIORITY;
-use conf::{NodeConfig, Settings};
+use conf::NodeConfig;
 use ipam::{Attachment, Ipam, Policy};
 use kernel::fast_path::Loaded;
 use overlay::node_id::NodeId;
@@ -50,23 +50,11 @@ const HEARTBEAT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Lifecycle.
 impl Control {
-    /// Like [`Control::with_settings`], with defaults for the sections outside [`NodeConfig`].
-    ///
-    /// # Errors
-    /// Fails if the workers cannot be started.
-    pub fn new(config: Arc<NodeConfig>, identity: Identity, ipam: Ipam) -> anyhow::Result<Self> {
-        Self::with_settings(Arc::unwrap_or_clone(config).into(), identity, ipam)
-    }
-
     /// Starts the switch without ports. [`Control::reattach`] restores the previous run's pods.
     ///
     /// # Errors
     /// Fails if the workers cannot be started.
-    pub fn with_settings(
-        config: Settings,
-        identity: Identity,
-        mut ipam: Ipam,
-    ) -> anyhow::Result<Self> {
+    pub fn new(config: NodeConfig, identity: Identity, mut ipam: Ipam) -> anyhow::Result<Self> {
         configure_ipam(&mut ipam, &config);
         let held = lease_of(&ipam);
         let node = Node {
@@ -237,14 +225,14 @@ fn lease_of(ipam: &Ipam) -> HeldLease {
 
 /// Stages.
 impl Control {
-    /// Like [`Control::with_settings`], but leaves the node alone until [`Control::activate`].
+    /// Like [`Control::new`], but leaves the node alone until [`Control::activate`].
     /// `ipam` may be read-only.
     pub(crate) fn loading(
-        config: Settings,
+        config: NodeConfig,
         identity: Identity,
         ipam: Ipam,
     ) -> anyhow::Result<Self> {
-        let mut control = Self::with_settings(config, identity, ipam)?;
+        let mut control = Self::new(config, identity, ipam)?;
         control.stage = Stage::Loading;
         control.load_applied()?;
         // Host ports take precedence over Services, so they come first.

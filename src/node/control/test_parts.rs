@@ -31,9 +31,9 @@ impl Parts {
     pub(super) fn new(settings: &str) -> Self {
         let (state, now) = (tempfile::tempdir().expect("a temporary directory"), Instant::now());
         let text = format!("network = 'test'\nseeds = []\n{settings}");
-        let mut config = conf::parse_settings("weft.toml".as_ref(), &text).expect("valid settings");
-        config.node.paths.run = state.path().to_owned();
-        config.node.paths.state = state.path().to_owned();
+        let mut config = conf::parse("weft.toml".as_ref(), &text).expect("valid settings");
+        config.paths.run = state.path().to_owned();
+        config.paths.state = state.path().to_owned();
         let mut cx = Context { config: Arc::new(config), ..Context::for_test() };
         let paths = PathMonitor::new(
             cx.identity.id.vtep_mac(),

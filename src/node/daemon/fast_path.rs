@@ -1,7 +1,7 @@
 //! The decision whether this daemon uses the kernel fast path.
 
 use anyhow::{Context as _, Result, anyhow};
-use conf::{FastPathMode, Settings};
+use conf::{FastPathMode, NodeConfig};
 use kernel::fast_path::Loaded;
 use share::tasks::run_blocking;
 
@@ -9,7 +9,7 @@ use share::tasks::run_blocking;
 ///
 /// # Errors
 /// Fails if the fast path is required and unavailable, so that a running daemon is left alone.
-pub(super) async fn prepare(settings: &Settings) -> Result<Option<Result<Loaded>>> {
+pub(super) async fn prepare(settings: &NodeConfig) -> Result<Option<Result<Loaded>>> {
     match settings.fast_path.mode {
         FastPathMode::Off => Ok(None),
         FastPathMode::Required => {
@@ -25,7 +25,7 @@ pub(super) async fn prepare(settings: &Settings) -> Result<Option<Result<Loaded>
     }
 }
 
-async fn load(settings: &Settings) -> Result<Loaded> {
+async fn load(settings: &NodeConfig) -> Result<Loaded> {
     super::startup::step("loading the eBPF programs");
     let settings = settings.clone();
     run_blocking(move || kernel::fast_path::load(&settings)).await?

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result};
 use cni::link::{Link, Netlink};
-use conf::Settings;
+use conf::NodeConfig;
 use conf::source::kubernetes::{Api, mirror};
 use http::Method;
 use ipnetwork::IpNetwork;
@@ -36,13 +36,13 @@ struct Saved {
     nodes: Vec<Endpoint>,
 }
 
-fn device(settings: &Settings) -> Result<Option<Link>> {
+fn device(settings: &NodeConfig) -> Result<Option<Link>> {
     Ok(Netlink::open()?.find_link(&format!("flannel.{}", settings.overlay.vni))?)
 }
 
 /// Gives a new node the ID from which the MAC address of flannel's device derives, so that its
 /// peers need no update.
-pub(super) fn adopt_mac(settings: &Settings) -> Result<()> {
+pub(super) fn adopt_mac(settings: &NodeConfig) -> Result<()> {
     let path = settings.paths.state.join(recovery::NODE_ID);
     if let Some(mac) = device(settings)?.and_then(|link| link.mac).filter(|_| !path.exists()) {
         let mut id = NodeId::generate()?;
@@ -53,7 +53,7 @@ pub(super) fn adopt_mac(settings: &Settings) -> Result<()> {
 }
 
 /// Deletes flannel's device, which holds the UDP port.
-pub(super) fn delete_device(settings: &Settings) -> Result<()> {
+pub(super) fn delete_device(settings: &NodeConfig) -> Result<()> {
     if let Some(link) = device(settings)? {
         Netlink::open()?.delete_link(link.index)?;
         tracing::info!("deleted flannel's device {}", link.name);
@@ -62,7 +62,7 @@ pub(super) fn delete_device(settings: &Settings) -> Result<()> {
 }
 
 /// Deletes flannel's firewall rules, and restores the saved peers.
-pub(super) async fn take_over(settings: &Settings, control: &SharedControl) -> Result<()> {
+pub(super) async fn take_over(settings: &NodeConfig, control: &SharedControl) -> Result<()> {
     let ranges = settings.lease.ranges.clone();
     let removed = run_blocking(move || flannel_rules::remove(&ranges)).await?;
     // The rules do what Weft's own do, unless some traffic is exempt.
@@ -75,7 +75,7 @@ pub(super) async fn take_over(settings: &Settings, control: &SharedControl) -> R
 }
 
 /// Returns the flannel nodes of the last run with `--flannel`.
-pub(super) fn saved_nodes(settings: &Settings) -> Vec<Endpoint> {
+pub(super) fn saved_nodes(settings: &NodeConfig) -> Vec<Endpoint> {
     let path = settings.paths.state.join(FILE);
     let saved = match fs::read(&path) {
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(Saved::default()),
@@ -88,7 +88,7 @@ pub(super) fn saved_nodes(settings: &Settings) -> Vec<Endpoint> {
 }
 
 /// Follows the Nodes' annotations, and publishes this node's.
-pub(super) async fn run(settings: Settings, api: Api, control: SharedControl) -> Result<()> {
+pub(super) async fn run(settings: NodeConfig, api: Api, control: SharedControl) -> Result<()> {
     let (sender, mut events) = mpsc::channel(16);
     let watch = mirror::run(api.clone(), ("/api/v1/nodes".to_owned(), ""), sender, |batch| batch);
     let mut nodes = Nodes {
@@ -123,7 +123,7 @@ pub(super) async fn run(settings: Settings, api: Api, control: SharedControl) ->
 }
 
 struct Nodes {
-    settings: Settings,
+    settings: NodeConfig,
     api: Api,
     control: SharedControl,
     /// The annotated Nodes by name, or why they are unusable.

@@ -420,7 +420,7 @@ mod tests {
 
         let identity = Identity { id: NodeId([1; 16]), name: "n1".into(), boot_id: "boot".into() };
         let ipam = Ipam::open(&state.path().join("pods.json")).unwrap();
-        let control = Control::new(Arc::new(config.clone()), identity, ipam).unwrap();
+        let control = Control::new(config.clone(), identity, ipam).unwrap();
         let control = SharedControl::new(control);
 
         let lost = IpAddr::from([203, 0, 113, 77]);

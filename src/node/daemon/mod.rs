@@ -41,7 +41,7 @@ use api;
 use clap::Parser;
 use clap::builder::{PossibleValuesParser, TypedValueParser as _};
 use conf::text::{escape_line, escape_lines};
-use conf::{FastPathMode, NodeConfig, NodeName, Settings};
+use conf::{FastPathMode, NodeConfig, NodeName};
 use overlay::seal::KeyFile;
 
 pub use self::seeds::avoid_shared_guest_address;
@@ -211,7 +211,7 @@ fn check(config: &NodeConfig, file: &Path) -> ExitCode {
     ExitCode::SUCCESS
 }
 
-fn guard(config: &Settings) -> ExitCode {
+fn guard(config: &NodeConfig) -> ExitCode {
     let Err(error) = guard_host(config) else { return ExitCode::SUCCESS };
 
     eprintln!("{}", escape_lines(&format!("{error:#}")));
@@ -245,7 +245,7 @@ fn report(problems: &[String]) -> ExitCode {
 }
 
 fn serve(
-    config: Settings,
+    config: NodeConfig,
     source: Source,
     succession: Handover,
     health_file: Option<PathBuf>,

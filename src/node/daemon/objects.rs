@@ -7,7 +7,7 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, ensure};
 use conf::source::history::History;
 use conf::source::{SharedDirectory, Watcher};
-use conf::{ObjectSource, Settings};
+use conf::{NodeConfig, ObjectSource};
 use dns::ReservedSockets;
 use ipam::Ipam;
 use overlay::node_id::NodeId;
@@ -38,7 +38,7 @@ pub(super) struct Loaded {
 
 impl Loaded {
     /// Loads the manifests, or the snapshot of the API server's objects.
-    pub(super) async fn from_disk(settings: &Settings, ipam: Ipam) -> Result<Self> {
+    pub(super) async fn from_disk(settings: &NodeConfig, ipam: Ipam) -> Result<Self> {
         let mut loaded = Self::open(settings, ipam).await?;
         if let Some(cluster) = &mut loaded.cluster {
             cluster.start(&loaded.control).await?;
@@ -48,7 +48,7 @@ impl Loaded {
 
     /// Loads the current objects while another daemon carries the traffic. The snapshot is no use
     /// here, because that daemon updates it only when it hands over.
-    pub(super) async fn beside_running(settings: &Settings) -> Result<Self> {
+    pub(super) async fn beside_running(settings: &NodeConfig) -> Result<Self> {
         let ipam = Ipam::open_read_only(&settings.paths.state.join(ALLOCATIONS))?;
         let mut loaded = Self::open(settings, ipam).await?;
         if let Some(cluster) = &mut loaded.cluster {
@@ -58,9 +58,9 @@ impl Loaded {
         Ok(loaded)
     }
 
-    async fn open(settings: &Settings, ipam: Ipam) -> Result<Self> {
+    async fn open(settings: &NodeConfig, ipam: Ipam) -> Result<Self> {
         let control = SharedControl::new(build(settings, ipam)?);
-        let config = Arc::new(settings.node.clone());
+        let config = Arc::new(settings.clone());
         let (watcher, cluster) = match config.objects.source {
             ObjectSource::Manifests => (Some(watch_objects(settings, &control).await?), None),
             ObjectSource::Kubernetes => (None, Some(Cluster::open(&config, &control).await?)),
@@ -70,7 +70,7 @@ impl Loaded {
 }
 
 /// Reads the node's identity and starts the switch.
-fn build(config: &Settings, ipam: Ipam) -> Result<Control> {
+fn build(config: &NodeConfig, ipam: Ipam) -> Result<Control> {
     let paths = &config.paths;
     fs::create_dir_all(&paths.run)
         .with_context(|| format!("cannot create the directory {}", paths.run.display()))?;
@@ -84,7 +84,7 @@ fn build(config: &Settings, ipam: Ipam) -> Result<Control> {
 }
 
 /// Loads the manifests and starts to watch them.
-async fn watch_objects(config: &Settings, control: &SharedControl) -> Result<Watcher> {
+async fn watch_objects(config: &NodeConfig, control: &SharedControl) -> Result<Watcher> {
     let (dir, shared) = (config.objects.dir.clone(), control.clone());
     let history = config.paths.state.join(HISTORY);
     let directory = match config.manifests.fail_open {

@@ -11,8 +11,8 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, Result, bail};
 use api::events::{Code, EventLog};
 use api::{self, LeasePhase, ProblemTopic};
+use conf::NodeConfig;
 use conf::source::{Update, Watcher};
-use conf::{NodeConfig, Settings};
 use futures_util::FutureExt as _;
 use overlay::node_id::NodeId;
 use overlay::path::probe::PathEvent;
@@ -56,7 +56,7 @@ const LEASE_WAIT: Duration = Duration::from_millis(300);
 
 /// Runs the daemon until it is stopped. `source` is used for reloading `config`.
 pub(super) async fn run(
-    config: Settings,
+    config: NodeConfig,
     source: Source,
     succession: Handover,
     health_file: Option<PathBuf>,
@@ -137,7 +137,7 @@ fn check_keys(config: &NodeConfig) -> Result<()> {
 struct Daemon {
     source: Arc<Source>,
     /// The active configuration.
-    settings: Settings,
+    settings: NodeConfig,
     control: SharedControl,
     events: EventLog,
     /// The manifest watcher, if objects come from files.
@@ -163,7 +163,7 @@ struct Daemon {
 }
 
 impl Daemon {
-    async fn start(settings: Settings, source: Source, loaded: Loaded) -> Result<Self> {
+    async fn start(settings: NodeConfig, source: Source, loaded: Loaded) -> Result<Self> {
         let Loaded { control, watcher, cluster, dns_sockets } = loaded;
         if source.flannel.is_some() {
             flannel::take_over(&settings, &control).await?;
@@ -171,7 +171,7 @@ impl Daemon {
             let former = flannel::saved_nodes(&settings);
             control.with(|control| control.foreign().set_former_flannel_nodes(former)).await?;
         }
-        let config = Arc::new(settings.node.clone());
+        let config = Arc::new(settings.clone());
         let placed = match &cluster {
             Some(cluster) => cluster.config(),
             None => Some(Arc::clone(&config)),
@@ -349,7 +349,7 @@ impl Daemon {
             None => Some(Arc::clone(&config)),
             Some(cluster) => cluster.set_config(&config),
         };
-        self.settings.node = NodeConfig::clone(&config);
+        self.settings = NodeConfig::clone(&config);
         if let (Some(gossip), Some(placed)) = (&self.gossip, &self.placed) {
             gossip.configure(placed).await;
         }
@@ -563,7 +563,7 @@ async fn next_update(cluster: &mut Option<Cluster>) -> Update {
 }
 
 /// Reloads the file and applies `[lease]`. Returns the new configuration if that section changed.
-fn reload(control: &mut Control, source: &Source, current: &Settings) -> Option<Arc<NodeConfig>> {
+fn reload(control: &mut Control, source: &Source, current: &NodeConfig) -> Option<Arc<NodeConfig>> {
     let read = match source.load() {
         Ok(read) => read,
         Err(errors) => {
@@ -574,7 +574,7 @@ fn reload(control: &mut Control, source: &Source, current: &Settings) -> Option<
             return None;
         }
     };
-    let reload = Reload::of_settings(current, &read);
+    let reload = Reload::new(current, &read);
     control.events().emit(Code::ConfigRead, reload.describe(), &[]);
     reload.is_new.then(|| {
         let config = Arc::new(reload.config);

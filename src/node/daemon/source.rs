@@ -6,7 +6,7 @@ use std::io::Read as _;
 use std::path::PathBuf;
 
 use anyhow::{Context as _, Result};
-use conf::{FastPathMode, Settings};
+use conf::{FastPathMode, NodeConfig};
 
 use crate::reload::Origin;
 
@@ -22,8 +22,8 @@ pub(super) struct Source {
 }
 
 impl Source {
-    pub(super) fn load(&self) -> Result<Settings> {
-        let mut settings = self.origin.load_settings()?;
+    pub(super) fn load(&self) -> Result<NodeConfig> {
+        let mut settings = self.origin.load()?;
         if let Some(mode) = self.default_fast_path
             && !self.names_fast_path_mode()?
         {

@@ -22,7 +22,7 @@ use std::time::Duration;
 use anyhow::{Context as _, Result};
 use api::HAND_OVER_PATH;
 use cni::rpc::Client;
-use conf::{NodeConfig, Settings};
+use conf::NodeConfig;
 use ipam::Ipam;
 use kernel::fast_path;
 use overlay::state_file;
@@ -62,7 +62,7 @@ impl Handover {
     ///
     /// # Errors
     /// Fails if the state is unreadable, or if it is locked and `self` is [`Handover::Refuse`].
-    pub(super) async fn acquire(self, settings: &Settings) -> Result<Acquired> {
+    pub(super) async fn acquire(self, settings: &NodeConfig) -> Result<Acquired> {
         let mut loaded = None;
         if self == Self::TakeOver && recovery::open_allocations(settings)?.is_err() {
             let early = Loaded::beside_running(settings).await.inspect_err(|error| {
@@ -111,7 +111,7 @@ impl Acquired {
     /// Returns the control plane, with its objects loaded and in charge of the node.
     pub(super) async fn activate(
         self,
-        settings: &Settings,
+        settings: &NodeConfig,
         programs: Option<Result<fast_path::Loaded>>,
     ) -> Result<Loaded> {
         let (loaded, locked) = match self.loaded {
@@ -163,7 +163,7 @@ impl Request {
 /// # Errors
 /// Returns only if saving the configuration or the exec fails.
 pub(super) fn stand_by(
-    config: &Settings,
+    config: &NodeConfig,
     source: &Source,
     health_file: Option<&Path>,
 ) -> Result<()> {
@@ -183,7 +183,7 @@ pub(super) fn stand_by(
 ///
 /// # Errors
 /// Fails if the file is unreadable or was not written by [`stand_by`].
-pub(super) fn in_force(file: &Path) -> Result<Settings> {
+pub(super) fn in_force(file: &Path) -> Result<NodeConfig> {
     let text = fs::read(file).with_context(|| format!("cannot read {}", file.display()))?;
     serde_json::from_slice(&text).with_context(|| format!("{} is damaged", file.display()))
 }
@@ -197,7 +197,7 @@ mod tests {
         let place = tempfile::tempdir().unwrap();
         let file = place.path().join(FORMER_CONFIG);
         for sample in ["../../conf/examples/minimal.toml", "../../conf/examples/full.toml"] {
-            let config = conf::load_settings(Path::new(sample)).unwrap();
+            let config = conf::load(Path::new(sample)).unwrap();
             fs::write(&file, serde_json::to_vec(&config).unwrap()).unwrap();
             assert_eq!(in_force(&file).unwrap(), config, "{sample}");
         }

@@ -13,7 +13,7 @@ use anyhow::{Context as _, Result, ensure};
 use api::ProblemTopic;
 use api::events::Code;
 use cni::link::Netlink;
-use conf::{EncryptionMode, NodeConfig, Settings};
+use conf::{EncryptionMode, NodeConfig};
 use ipnetwork::IpNetwork;
 use overlay::alias::is_private;
 use overlay::interfaces::{InterfaceAddress, interfaces};
@@ -194,7 +194,7 @@ pub(super) struct UnderlayAddress {
 }
 
 impl UnderlayAddress {
-    pub(super) fn new(settings: &Settings) -> Self {
+    pub(super) fn new(settings: &NodeConfig) -> Self {
         let path = settings.paths.state.join(underlay_pin::FILE);
         Self {
             public: settings.advertise.address,

@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result};
-use conf::{EncryptionMode, ObjectSource, Settings};
+use conf::{EncryptionMode, NodeConfig, ObjectSource};
 use overlay::agent::{Agent, AgentConfig, AgentOptions};
 use overlay::gossip::{GossipConfig, LocalNode, PersistedState};
 use overlay::interfaces::interfaces;
@@ -32,7 +32,7 @@ const SPREAD_TIME: Duration = Duration::from_secs(1);
 
 /// Withdraws the node's BGP routes, and has other nodes release its addresses. Returns a
 /// description of each failure.
-pub(super) fn send(settings: &Settings) -> Vec<String> {
+pub(super) fn send(settings: &NodeConfig) -> Vec<String> {
     let runtime = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
         Ok(runtime) => runtime,
         Err(error) => return vec![format!("cannot notify routers and other nodes: {error}")],
@@ -53,14 +53,14 @@ pub(super) fn send(settings: &Settings) -> Vec<String> {
 }
 
 /// The kernel would delete the IPv4 routes with the interface, but send no notification.
-fn empty_kernel_table(settings: &Settings) -> Result<()> {
+fn empty_kernel_table(settings: &NodeConfig) -> Result<()> {
     let Some(table) = settings.bgp.kernel_table else { return Ok(()) };
     Ok(empty_table(&settings.host.interface, table)?)
 }
 
 /// Joins the cluster once more, with a record that says that the node is removed, if other nodes
 /// would otherwise withhold its addresses from their pods.
-async fn announce_removal(settings: &Settings) -> Result<()> {
+async fn announce_removal(settings: &NodeConfig) -> Result<()> {
     let is_withheld = settings.encryption.mode == EncryptionMode::Require
         || had_encrypted_tunnels(&settings.paths.state)?;
     if !is_withheld {

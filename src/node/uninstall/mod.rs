@@ -7,7 +7,7 @@ use std::io::{self, ErrorKind};
 use std::path::Path;
 
 use cni::plugin::PODS_MARKER;
-use conf::{NodeConfig, Settings};
+use conf::NodeConfig;
 use ipam::Ipam;
 use kernel::{fast_path, host};
 
@@ -39,7 +39,7 @@ pub fn uninstall(config: &NodeConfig, files: bool) -> Vec<String> {
 
 /// Like [`uninstall`], but first notifies routers and other nodes. Failures to do so go to `warn`,
 /// because the node is removed all the same.
-pub fn uninstall_node(settings: &Settings, files: bool, warn: impl FnMut(String)) -> Vec<String> {
+pub fn uninstall_node(settings: &NodeConfig, files: bool, warn: impl FnMut(String)) -> Vec<String> {
     remove(settings, files, || farewell::send(settings).into_iter().for_each(warn))
 }
 

@@ -24,7 +24,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use conf::{EncryptionMode, Settings};
+use conf::{EncryptionMode, NodeConfig};
 use ipnetwork::IpNetwork;
 use overlay::alias::is_alias;
 use overlay::node_id::NodeId;
@@ -454,17 +454,17 @@ impl NodeAddresses {
 
 /// Whether pods must reach a further address of a node through the tunnel: to encrypt the packets, or
 /// because the node drops pod addresses that arrive beside it.
-pub(crate) fn needs_tunnel(config: &Settings, node_encrypts: bool, address: IpAddr) -> bool {
+pub(crate) fn needs_tunnel(config: &NodeConfig, node_encrypts: bool, address: IpAddr) -> bool {
     let is_encrypted = config.encryption.mode != EncryptionMode::Off && node_encrypts;
     (is_encrypted && !is_external(config, address)) || is_unmasqueraded(config, address)
 }
 
 /// Whether the operator has declared `address` not to be a node's.
-pub fn is_external(config: &Settings, address: IpAddr) -> bool {
+pub fn is_external(config: &NodeConfig, address: IpAddr) -> bool {
     config.encryption.external.iter().any(|range| range.contains(address))
 }
 
-pub(crate) fn is_unmasqueraded(config: &Settings, address: IpAddr) -> bool {
+pub(crate) fn is_unmasqueraded(config: &NodeConfig, address: IpAddr) -> bool {
     !config.host.masquerade
         || config.routing.no_masquerade.iter().any(|range| range.contains(address))
 }

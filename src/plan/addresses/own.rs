@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 use conf::cluster::names::reachable_address;
-use conf::{EncryptionMode, Settings};
+use conf::{EncryptionMode, NodeConfig};
 
 use super::{ADVERTISED_MAX, MACS_MAX, is_external, is_unmasqueraded, local_ranges};
 use crate::compile::exposure::Exposed;
@@ -34,7 +34,7 @@ impl Nat {
 }
 
 /// Whether a node with these settings may reach further addresses through the tunnel.
-pub fn are_tunnelled(config: &Settings) -> bool {
+pub fn are_tunnelled(config: &NodeConfig) -> bool {
     config.encryption.mode != EncryptionMode::Off
         || !config.host.masquerade
         || !config.routing.no_masquerade.is_empty()
@@ -42,7 +42,7 @@ pub fn are_tunnelled(config: &Settings) -> bool {
 
 /// Whether the addresses of a host's `local` routes are its own. They are often a load balancer's, so they
 /// count only if a mistake would leak.
-pub fn include_local_routes(config: &Settings) -> bool {
+pub fn include_local_routes(config: &NodeConfig) -> bool {
     config.encryption.mode == EncryptionMode::Require
 }
 

@@ -109,7 +109,7 @@ mod tests {
 
     #[test]
     fn a_remote_member_waits_for_each_new_address() {
-        let config: conf::Settings = conf::NodeConfig::new("test", Vec::new()).into();
+        let config = conf::NodeConfig::new("test", Vec::new());
         let mut state = config.cluster_state();
         let mut arrivals = Arrivals::default();
         let passed = |arrivals: &mut Arrivals, state: &ClusterState, change| {

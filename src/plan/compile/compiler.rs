@@ -5,7 +5,7 @@ use std::mem;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
-use conf::Settings;
+use conf::NodeConfig;
 use conf::cluster::names::reachable_address;
 use conf::cluster::{ClusterState, Delta, ObjectName};
 use overlay::subnet::SubnetMap;
@@ -27,7 +27,7 @@ const SELECTED_MAX: usize = 256;
 #[derive(Debug, Clone, Copy)]
 pub struct Target<'a> {
     /// The node's configuration.
-    pub config: &'a Settings,
+    pub config: &'a NodeConfig,
     /// The node's name.
     pub name: &'a str,
     /// The cluster's objects.
@@ -58,7 +58,7 @@ pub struct Compiler {
 
 impl Compiler {
     /// Starts without Services, and denies all pod traffic until the policies are loaded.
-    pub fn new(config: &Settings, name: &str, state: &ClusterState) -> Self {
+    pub fn new(config: &NodeConfig, name: &str, state: &ClusterState) -> Self {
         let names = dns::place::addresses(&config.dns, state);
         let place =
             NodeContext { node: name.into(), zone: None, balancing: config.services.balancing };
@@ -171,7 +171,7 @@ impl Compiler {
     }
 
     /// Applies the Service and pod ranges from the ServiceCIDRs and the configuration.
-    fn update_ranges(&mut self, config: &Settings, state: &ClusterState) {
+    fn update_ranges(&mut self, config: &NodeConfig, state: &ClusterState) {
         let Dependencies { nodes, api_servers } = self.service_tables.dependencies();
         // The Service `kubernetes` may itself be the API server's address.
         let in_cluster = state.service("default", "kubernetes").map(|view| &view.cluster_ips);
@@ -235,7 +235,7 @@ impl Compiler {
     }
 
     /// Describes a policy that needs the DNS server, if that is off.
-    pub(crate) fn domain_problem(&self, config: &Settings) -> Option<String> {
+    pub(crate) fn domain_problem(&self, config: &NodeConfig) -> Option<String> {
         let policy = (!config.dns.enabled).then(|| self.policy_tables.with_domain_names())??;
         Some(format!(
             "the domainNames of policy {policy} allow nothing, because they depend on Weft's DNS \

@@ -7,7 +7,7 @@ use std::time::Instant;
 
 use api::LeasePhase;
 use clusterset::link::{Link, LinkId};
-use conf::Settings;
+use conf::NodeConfig;
 use conf::cluster::{ClusterState, Delta, ObjectName};
 use ipnetwork::IpNetwork;
 use overlay::node_id::NodeId;
@@ -32,7 +32,7 @@ pub(super) const MTU: u16 = 1500;
 #[derive(Debug, Clone)]
 pub struct Shared {
     /// The configuration of the node that asks.
-    pub config: Arc<Settings>,
+    pub config: Arc<NodeConfig>,
     /// The members and their subnets.
     pub gossip: Arc<SubnetMap>,
     /// The attributes of all nodes, including the one that asks.

@@ -5,7 +5,7 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use anyhow::{Context as _, Result, bail, ensure};
 use conf::cluster::parse::{ApiObject, parse_api};
 use conf::cluster::{Object, ObjectKind};
-use conf::{EncryptionMode, ObjectSource, PodCidrs, Settings};
+use conf::{EncryptionMode, NodeConfig, ObjectSource, PodCidrs};
 use ipnetwork::{IpNetwork, Ipv4Network};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -49,7 +49,7 @@ pub struct Mark {
 ///
 /// # Errors
 /// Fails if the text is invalid, or names a backend or an option that Weft does not support.
-pub fn apply_net_conf(settings: &mut Settings, net_conf: &[u8]) -> Result<()> {
+pub fn apply_net_conf(settings: &mut NodeConfig, net_conf: &[u8]) -> Result<()> {
     let conf: Value = serde_json::from_slice(net_conf)?;
     // Go matches the keys of JSON objects without regard to case.
     let get = |object: &Value, key: &str| {
@@ -87,16 +87,15 @@ pub fn apply_net_conf(settings: &mut Settings, net_conf: &[u8]) -> Result<()> {
         settings.encryption.mode != EncryptionMode::Require,
         "flannel nodes cannot meet encryption.mode = \"require\""
     );
-    let node = &mut settings.node;
-    node.lease.ranges = vec![IpNetwork::new(network.network().into(), network.prefix())?];
-    node.objects.pod_cidrs = PodCidrs::Node;
-    node.overlay.vni = number("VNI", (1 << 24) - 1)?.unwrap_or(1);
-    node.overlay.vxlan_port = number("Port", 65_535)?.unwrap_or(8472).try_into()?;
+    settings.lease.ranges = vec![IpNetwork::new(network.network().into(), network.prefix())?];
+    settings.objects.pod_cidrs = PodCidrs::Node;
+    settings.overlay.vni = number("VNI", (1 << 24) - 1)?.unwrap_or(1);
+    settings.overlay.vxlan_port = number("Port", 65_535)?.unwrap_or(8472).try_into()?;
     if let Some(mtu) = number("MTU", 65_535)? {
         ensure!(mtu >= 626, "MTU must be at least 626");
-        node.underlay.mtu = Some(mtu.try_into()?);
+        settings.underlay.mtu = Some(mtu.try_into()?);
     }
-    match node.overlay.validate().into_iter().chain(node.lease.validate()).next() {
+    match settings.overlay.validate().into_iter().chain(settings.lease.validate()).next() {
         Some((field, why)) => bail!("{field} cannot be used: {why}"),
         None => Ok(()),
     }
@@ -106,7 +105,7 @@ pub fn apply_net_conf(settings: &mut Settings, net_conf: &[u8]) -> Result<()> {
 ///
 /// # Errors
 /// Fails if they are invalid, or belong to another network.
-pub fn endpoint(node: &ApiObject, settings: &Settings) -> Result<Option<Endpoint>> {
+pub fn endpoint(node: &ApiObject, settings: &NodeConfig) -> Result<Option<Endpoint>> {
     let annotation = |name: &str| node.annotation(&format!("{PREFIX}/{name}"));
     if annotation("kube-subnet-manager") != "true" {
         return Ok(None);
@@ -163,7 +162,7 @@ pub fn annotations(address: IpAddr, mac: Mac, vni: u32, mark: Mark) -> Value {
 }
 
 /// Returns the contents of `subnet.env`.
-pub fn subnet_env(settings: &Settings, subnet: Ipv4Network, mtu: u16) -> Option<String> {
+pub fn subnet_env(settings: &NodeConfig, subnet: Ipv4Network, mtu: u16) -> Option<String> {
     let (network, gateway, len) = (settings.lease.ranges.first()?, subnet.nth(1)?, subnet.prefix());
     Some(format!(
         "FLANNEL_NETWORK={network}\nFLANNEL_SUBNET={gateway}/{len}\nFLANNEL_MTU={mtu}\nFLANNEL_IPMASQ={}\n",
@@ -175,9 +174,9 @@ pub fn subnet_env(settings: &Settings, subnet: Ipv4Network, mtu: u16) -> Option<
 mod tests {
     use super::*;
 
-    fn apply(backend: &str) -> Result<Settings> {
-        let mut settings = Settings::from(conf::NodeConfig::new("test", Vec::new()));
-        settings.node.objects.source = ObjectSource::Kubernetes;
+    fn apply(backend: &str) -> Result<NodeConfig> {
+        let mut settings = NodeConfig::new("test", Vec::new());
+        settings.objects.source = ObjectSource::Kubernetes;
         let text = format!(r#"{{"Network": "10.42.0.0/16", "Backend": {{{backend}}}}}"#);
         apply_net_conf(&mut settings, text.as_bytes()).map(|()| settings)
     }

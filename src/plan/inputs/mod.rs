@@ -18,7 +18,7 @@ use std::time::Instant;
 use api::LeasePhase;
 use clusterset::link::{Link, LinkId};
 use conf::cluster::ClusterState;
-use conf::{EncryptionMode, Settings};
+use conf::{EncryptionMode, NodeConfig};
 use ipnetwork::IpNetwork;
 use overlay::alias::is_public;
 use overlay::node_id::NodeId;
@@ -38,7 +38,7 @@ use crate::compile::Compiler;
 #[derive(Debug, Clone, Copy)]
 pub struct Inputs<'a> {
     /// The configuration.
-    pub config: &'a Settings,
+    pub config: &'a NodeConfig,
     /// This node.
     pub identity: &'a Identity,
     /// This run of its daemon.
@@ -85,7 +85,7 @@ impl Inputs<'_> {
 }
 
 /// Whether a node with this `underlay` address encrypts to every peer that can, wherever that is.
-pub fn encrypts_all(config: &Settings, underlay: Option<IpAddr>) -> bool {
+pub fn encrypts_all(config: &NodeConfig, underlay: Option<IpAddr>) -> bool {
     let mode = config.encryption.mode;
     let has_public_address = config.advertise.address.or(underlay).is_some_and(is_public);
     mode.ignores_addresses() || (mode == EncryptionMode::Auto && has_public_address)

@@ -6,7 +6,7 @@
 use std::net::IpAddr;
 
 use conf::cluster::PodView;
-use conf::{ObjectSource, Settings};
+use conf::{NodeConfig, ObjectSource};
 use ipnetwork::IpNetwork;
 
 use crate::draft::Draft;
@@ -44,7 +44,7 @@ impl Unpublished {
     }
 
     fn of<'a>(
-        config: &Settings,
+        config: &NodeConfig,
         subnets: impl Iterator<Item = IpNetwork>,
         pods: impl Iterator<Item = &'a PodView>,
     ) -> Self {
@@ -69,7 +69,7 @@ impl Unpublished {
 }
 
 /// Whether other machines may connect to the containers of a network that is not internal.
-pub fn is_routed(config: &Settings, network: &str) -> bool {
+pub fn is_routed(config: &NodeConfig, network: &str) -> bool {
     config.routing.routed_networks.iter().any(|name| membership::label_name(name) == network)
         || !config.host.masquerade
         || (config.bgp.is_enabled() && config.bgp.announce_pods)
@@ -113,8 +113,8 @@ mod tests {
 
     #[test]
     fn networks_are_routed_only_by_a_setting() {
-        let routed = |change: fn(&mut Settings)| {
-            let mut config = conf::NodeConfig::new("test", Vec::new()).into();
+        let routed = |change: fn(&mut NodeConfig)| {
+            let mut config = NodeConfig::new("test", Vec::new());
             change(&mut config);
             [DEFAULT_NETWORK, "back"].map(|network| is_routed(&config, network))
         };
@@ -123,7 +123,7 @@ mod tests {
             routed(|config| config.routing.routed_networks = vec!["weft".into()]),
             [true, false]
         );
-        assert_eq!(routed(|config| config.node.host.masquerade = false), [true, true]);
+        assert_eq!(routed(|config| config.host.masquerade = false), [true, true]);
         assert_eq!(
             routed(|config| (config.bgp.kernel_table, config.bgp.announce_pods) = (Some(100), true)),
             [true, true]

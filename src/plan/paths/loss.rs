@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use conf::Settings;
+use conf::NodeConfig;
 use overlay::path::peers::IDLE_PAUSE;
 use overlay::path::probe::{PathReport, PathState};
 
@@ -19,7 +19,7 @@ const AGE_MIN: Duration = Duration::from_secs(30);
 const PROBES_SETTLED: u32 = 36;
 
 /// Whether a path is up, but loses much. The node probes this many `peers` in turn.
-pub fn is_heavy(report: &PathReport, config: &Settings, peers: usize, now: Instant) -> bool {
+pub fn is_heavy(report: &PathReport, config: &NodeConfig, peers: usize, now: Instant) -> bool {
     let peers = u32::try_from(peers).unwrap_or(u32::MAX);
     let pause = IDLE_PAUSE.max(IDLE_PAUSE * peers / config.overlay.idle_probes_per_s.max(1));
 

@@ -13,10 +13,10 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::path::Path;
 use std::sync::Arc;
 
+use conf::NodeConfig;
 use conf::cluster::parse::Workload;
 use conf::cluster::{Change, ClusterState, Object, ObjectName, Pod, PodView};
 use conf::source::{self, Listing};
-use conf::{NodeConfig, Settings};
 use ipnetwork::IpNetwork;
 use vswitch::policy::{PolicyVerdict, Question, Traffic, evaluate};
 
@@ -126,13 +126,13 @@ pub fn read_manifests(path: &Path, config: &NodeConfig, pods: Pods) -> Result<Ma
 }
 
 /// Like [`read_manifests`], and also allocates from the named pools.
-pub fn read_with_pools(path: &Path, config: &Settings, pods: Pods) -> Result<Manifests, String> {
+pub fn read_with_pools(path: &Path, config: &NodeConfig, pods: Pods) -> Result<Manifests, String> {
     read(path, config, pods).map(|(manifests, _)| manifests)
 }
 
 /// Like [`read_manifests`] with workloads, plus the other replicas of each StatefulSet, which have
 /// their own DNS names.
-pub fn read_with_replicas(path: &Path, config: &Settings) -> Result<Manifests, String> {
+pub fn read_with_replicas(path: &Path, config: &NodeConfig) -> Result<Manifests, String> {
     let (mut manifests, workloads) = read(path, config, Pods::OfWorkloads)?;
     let state = &mut manifests.state;
     let replicas = workloads.iter().flat_map(|workload| workload.replicas().skip(1));
@@ -143,7 +143,11 @@ pub fn read_with_replicas(path: &Path, config: &Settings) -> Result<Manifests, S
     Ok(manifests)
 }
 
-fn read(path: &Path, config: &Settings, pods: Pods) -> Result<(Manifests, Vec<Workload>), String> {
+fn read(
+    path: &Path,
+    config: &NodeConfig,
+    pods: Pods,
+) -> Result<(Manifests, Vec<Workload>), String> {
     let (directory, mut state, workloads) = source::load_into(path, config.cluster_state())?;
     if pods == Pods::OfWorkloads {
         add_workloads(&workloads, &mut state);

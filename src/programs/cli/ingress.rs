@@ -83,7 +83,7 @@ pub(super) fn run(arguments: &IngressArgs, out: &mut impl Write) -> Result<ExitC
 }
 
 fn read(path: &Path, config: Option<&Path>, routes: &RouteArgs) -> Result<Offline> {
-    Offline::read(path, &configuration(config)?.node, routes).map_err(anyhow::Error::msg)
+    Offline::read(path, &configuration(config)?, routes).map_err(anyhow::Error::msg)
 }
 
 fn show_findings(

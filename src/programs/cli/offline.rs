@@ -4,8 +4,8 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Result, anyhow};
 use clap::Args;
+use conf::NodeConfig;
 use conf::source::Listing;
-use conf::{NodeConfig, Settings};
 
 /// Arguments for offline evaluation.
 #[derive(Debug, Args)]
@@ -20,10 +20,10 @@ pub(super) struct OfflineArgs {
 }
 
 /// Loads the configuration file, or returns the defaults if there is none.
-pub(super) fn configuration(file: Option<&Path>) -> Result<Settings> {
+pub(super) fn configuration(file: Option<&Path>) -> Result<NodeConfig> {
     match file {
-        Some(file) => conf::load_settings(file).map_err(|errors| anyhow!("{errors}")),
-        None => Ok(NodeConfig::new("", Vec::new()).into()),
+        Some(file) => conf::load(file).map_err(|errors| anyhow!("{errors}")),
+        None => Ok(NodeConfig::new("", Vec::new())),
     }
 }
 

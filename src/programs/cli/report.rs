@@ -164,7 +164,7 @@ fn of_daemon(admin: &Admin) -> Vec<(String, Result<String>)> {
 /// Comments and the lines that an error quotes could contain anything, so only valid settings are included.
 fn settings(file: &Path) -> Result<String> {
     fs::metadata(file).with_context(|| format!("cannot read {}", file.display()))?;
-    let settings = conf::load_settings(file)
+    let settings = conf::load(file)
         .map_err(|_quoting| anyhow!("{} is invalid; see `weftd --check`", file.display()))?;
     Ok(serde_json::to_string_pretty(&settings)?)
 }

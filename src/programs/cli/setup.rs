@@ -11,7 +11,7 @@ use std::process::Command;
 use anyhow::{Context as _, Result, anyhow, ensure};
 use clap::Args;
 use conf::text::escape_line;
-use conf::{EncryptionMode, NodeConfig, Seed, Settings};
+use conf::{EncryptionMode, NodeConfig, Seed};
 use ipnetwork::IpNetwork;
 use overlay::alias::is_private;
 use overlay::seal::{ClusterKey, FileError, KeyFile};
@@ -200,7 +200,7 @@ fn local_address(seed: &Seed) -> Option<Underlay> {
 }
 
 /// Returns the flags that give another host the settings that all hosts share.
-fn shared_flags(config: &Settings) -> Result<String> {
+fn shared_flags(config: &NodeConfig) -> Result<String> {
     let defaults = conf::parse(Path::new("weft.toml"), "network = 'weft'\nseeds = []")?;
     let mut flags = format!(" --network {}", quote(&config.network));
 
@@ -301,7 +301,7 @@ impl CommonArgs {
 
     /// Applies the remaining flags, and returns the settings. Fails if they would change an existing
     /// file without `--force`, or cut the host off.
-    fn configure(&self, file: &mut ConfigFile) -> Result<Settings> {
+    fn configure(&self, file: &mut ConfigFile) -> Result<NodeConfig> {
         if !self.pod_range.is_empty() {
             file.set_list("lease.ranges", &self.pod_range);
         }
@@ -314,7 +314,7 @@ impl CommonArgs {
 
         let config = file.settings()?;
         let saved = file.saved();
-        ranges::check(&config, saved.map(|saved| &saved.node))?;
+        ranges::check(&config, saved)?;
         ensure!(
             self.force || saved.is_none_or(|saved| *saved == config),
             "{} has other values for {}; use --force to change only those",

@@ -25,7 +25,7 @@ pub(super) struct UninstallArgs {
 }
 
 pub(super) fn run(arguments: &UninstallArgs, out: &mut impl Write) -> Result<()> {
-    let config = conf::load_settings(&arguments.config).map_err(|errors| anyhow!("{errors}"))?;
+    let config = conf::load(&arguments.config).map_err(|errors| anyhow!("{errors}"))?;
     let mut warnings = Vec::new();
     let problems = node::uninstall::uninstall_node(&config, arguments.files, |warning| {
         warnings.push(warning);

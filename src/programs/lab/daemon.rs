@@ -107,10 +107,10 @@ fn config_text(
 }
 
 /// Returns the settings that a node of such a lab would have, or the first error in them.
-pub(super) fn check_extra(config: &LabConfig) -> Result<conf::Settings, String> {
+pub(super) fn check_extra(config: &LabConfig) -> Result<conf::NodeConfig, String> {
     let node = ("n1", Plan::node(config.underlay, 1).ip());
     let text = settings_text(Path::new("/lab"), config, node, &[])?;
-    conf::parse_settings(Path::new("weft.toml"), &text)
+    conf::parse(Path::new("weft.toml"), &text)
         .map_err(|errors| errors.to_string().replace('\n', "; "))
 }
 

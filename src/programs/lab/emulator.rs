@@ -122,7 +122,7 @@ impl Lab {
         if settings.process.is_none() && settings.impairments == Impairments::default() {
             return Ok(());
         }
-        let overlay = config()?.node.overlay;
+        let overlay = config()?.overlay;
         settings.ports = Ports { vxlan: overlay.vxlan_port, gossip: overlay.gossip_port };
         let underlay = self.namespace(UNDERLAY)?;
         let mut links = Netlink::open_in(underlay.path())?;

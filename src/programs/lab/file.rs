@@ -623,7 +623,7 @@ mod tests {
         let text = "nodes = 2\nclusters.west = { nodes = ['n1'], ranges = ['10.10.0.0/16'] }";
         let config = LabFile::parse(Path::new("lab.toml"), text).unwrap().config("lab");
 
-        let lease = daemon::check_extra(&config).unwrap().node.lease;
+        let lease = daemon::check_extra(&config).unwrap().lease;
         assert_eq!(lease.fixed, ["10.10.1.0/24".parse().unwrap()]);
     }
 

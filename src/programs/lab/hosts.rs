@@ -34,8 +34,8 @@ pub fn resolv_conf_of(dir: &Path, namespace: &str) -> PathBuf {
 /// Writes pods' `resolv.conf` as a kubelet composes it for `dnsPolicy: ClusterFirst`.
 pub(super) fn write_resolv_conf(dir: &Path, config: &LabConfig, namespace: &str) -> io::Result<()> {
     // The daemons report invalid settings.
-    let dns = daemon::check_extra(config)
-        .map_or_else(|_| DnsConfig::default(), |settings| settings.node.dns);
+    let dns =
+        daemon::check_extra(config).map_or_else(|_| DnsConfig::default(), |settings| settings.dns);
     let (domain, mut text) = (dns.domain, String::new());
     for address in &dns.addresses {
         // Writing to a string cannot fail.

@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use api::LeasePhase;
-use conf::Settings;
+use conf::NodeConfig;
 use crossbeam::queue::ArrayQueue;
 use ipam::Pool;
 use ipnetwork::IpNetwork;
@@ -80,7 +80,7 @@ pub(super) struct Machine {
     pub(super) local: LocalNode,
     seeds: Vec<SocketAddr>,
     gossip: GossipConfig,
-    config: Settings,
+    config: NodeConfig,
     objects: Objects,
     switch: Config,
     offload: bool,

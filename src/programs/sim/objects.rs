@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use conf::cluster::{Change, ClusterState};
-use conf::{EncryptionMode, NodeConfig, Settings};
+use conf::{EncryptionMode, NodeConfig};
 use dns::resolver::Resolver;
 use dns::{message, names};
 use ipnetwork::IpNetwork;
@@ -26,19 +26,18 @@ pub(super) struct Objects {
 }
 
 /// Returns the default configuration for a cluster with these pod ranges.
-pub(super) fn config(ranges: &[IpNetwork]) -> Settings {
+pub(super) fn config(ranges: &[IpNetwork]) -> NodeConfig {
     let mut config = NodeConfig::new("sim", Vec::new());
     config.lease.ranges = ranges.to_vec();
 
     // The simulated tunnels have no cipher, so the pods' MTU needs no room for one.
-    let mut settings = Settings::from(config);
-    settings.encryption.mode = EncryptionMode::Off;
-    settings
+    config.encryption.mode = EncryptionMode::Off;
+    config
 }
 
 impl Objects {
     /// Starts without Services and policies, which stays so until [`Objects::compile`].
-    pub(super) fn new(config: &Settings, node: &str, now: Instant) -> Self {
+    pub(super) fn new(config: &NodeConfig, node: &str, now: Instant) -> Self {
         let state = config.cluster_state();
         let ranges = [&config.lease.ranges[..], &config.services.ranges].concat();
         Self {
@@ -52,7 +51,7 @@ impl Objects {
 
     pub(super) fn compile(
         &mut self,
-        config: &Settings,
+        config: &NodeConfig,
         local: &LocalNode,
         gossip: &Gossip,
         own: &[LocalPod],

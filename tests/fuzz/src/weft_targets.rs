@@ -115,8 +115,8 @@ pub fn bgp(input: &[u8]) {
 
 /// Reads flannel's `net-conf.json`. An accepted file must yield a valid tunnel configuration.
 pub fn flannel(input: &[u8]) {
-    let mut settings = conf::Settings::from(NodeConfig::new("fuzz", Vec::new()));
-    settings.node.objects.source = conf::ObjectSource::Kubernetes;
+    let mut settings = NodeConfig::new("fuzz", Vec::new());
+    settings.objects.source = conf::ObjectSource::Kubernetes;
     if plan::inputs::flannel::apply_net_conf(&mut settings, input).is_ok() {
         assert!(settings.overlay.vni < 1 << 24 && settings.overlay.vxlan_port != 0);
     }

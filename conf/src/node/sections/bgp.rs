@@ -348,9 +348,9 @@ pub(crate) const SCHEMA: Section = Section {
 mod tests {
     use std::path::Path;
 
-    fn parse(rest: &str) -> Result<crate::Settings, String> {
+    fn parse(rest: &str) -> Result<crate::NodeConfig, String> {
         let text = format!("network = 'a'\nseeds = []\n{rest}");
-        crate::parse_settings(Path::new("f"), &text).map_err(|errors| errors.to_string())
+        crate::parse(Path::new("f"), &text).map_err(|errors| errors.to_string())
     }
 
     const RESERVED: &str = "[lease]\nreserved = ['10.244.8.0/22']\n[peers]\nvxlan = ";

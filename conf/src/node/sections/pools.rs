@@ -92,9 +92,9 @@ pub(crate) const SCHEMA: Section = Section {
 mod tests {
     use crate::cluster::Announce;
 
-    fn parse(rest: &str) -> Result<crate::Settings, String> {
+    fn parse(rest: &str) -> Result<crate::NodeConfig, String> {
         let text = format!("network = 'a'\nseeds = []\n{rest}");
-        crate::parse_settings("w".as_ref(), &text).map_err(|errors| errors.to_string())
+        crate::parse("w".as_ref(), &text).map_err(|errors| errors.to_string())
     }
 
     #[test]

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 use api::containers::PODMAN;
-use conf::Settings;
+use conf::NodeConfig;
 use conf::cluster::{ClusterState, PodView};
 use ipam::{Allocation, HostPort, Ipam};
 use kernel::host::docker_config::DockerConfig;
@@ -84,7 +84,7 @@ pub(super) fn problem(
     ipam: &Ipam,
     docker: &DockerState,
     rules: &UserRules,
-    config: &Settings,
+    config: &NodeConfig,
     of_host: &BTreeSet<IpAddr>,
 ) -> Option<String> {
     let port = endpoints(ipam).flat_map(open_ports).next()?.host_port;

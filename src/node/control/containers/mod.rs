@@ -29,7 +29,7 @@ use api::containers::{Container, Health, HealthReport, PODMAN};
 use cni::handler::{Attach, PodIdentity};
 use cni::result::Dns;
 use conf::cluster::{ClusterState, Labels, PodFact, names};
-use conf::{ObjectSource, Settings};
+use conf::{NodeConfig, ObjectSource};
 use dns::container_search_domains;
 use ipam::{AddressRequest, Allocation, Ipam, Record};
 use ipnetwork::IpNetwork;
@@ -89,7 +89,7 @@ pub(super) fn interfaces<'a>(ipam: &'a Ipam, id: &'a str) -> impl Iterator<Item 
 }
 
 /// Returns the addresses that other machines may connect to, unless that is all of them.
-pub(super) fn routable(config: &Settings, ipam: &Ipam) -> Option<Vec<IpAddr>> {
+pub(super) fn routable(config: &NodeConfig, ipam: &Ipam) -> Option<Vec<IpAddr>> {
     let is_closed = |held: &&Allocation| {
         membership::is_internal(held)
             || membership::network_of(held).is_some_and(|name| !is_routed(config, name))
@@ -104,7 +104,7 @@ pub(super) fn routable(config: &Settings, ipam: &Ipam) -> Option<Vec<IpAddr>> {
 
 /// Refuses a new container in a network whose isolation does not apply.
 pub(super) fn check_isolation(
-    config: &Settings,
+    config: &NodeConfig,
     labels: &BTreeMap<String, String>,
 ) -> Result<(), AttachError> {
     let networks = labels.keys().filter_map(|key| key.strip_prefix(membership::NETWORK));
@@ -113,7 +113,7 @@ pub(super) fn check_isolation(
 
 /// Describes a network whose isolation does not apply, because the API server has all policies.
 fn open_network<'a>(
-    config: &Settings,
+    config: &NodeConfig,
     mut networks: impl Iterator<Item = &'a str>,
 ) -> Option<String> {
     if config.objects.source != ObjectSource::Kubernetes {
@@ -539,10 +539,10 @@ mod tests {
 
     #[test]
     fn a_named_network_is_reported_with_kubernetes() {
-        let mut config: Settings = conf::NodeConfig::new("test", Vec::new()).into();
+        let mut config = NodeConfig::new("test", Vec::new());
         assert_eq!(open_network(&config, ["back"].into_iter()), None);
 
-        config.node.objects.source = ObjectSource::Kubernetes;
+        config.objects.source = ObjectSource::Kubernetes;
         assert_eq!(open_network(&config, [DEFAULT_NETWORK].into_iter()), None);
         assert!(
             open_network(&config, ["back"].into_iter()).unwrap().contains("back is not isolated")
@@ -556,13 +556,13 @@ mod tests {
 
     #[test]
     fn a_new_container_in_a_named_network_is_refused_with_kubernetes() {
-        let mut config: Settings = conf::NodeConfig::new("test", Vec::new()).into();
+        let mut config = NodeConfig::new("test", Vec::new());
         let labels = |network| {
             BTreeMap::from([(format!("{}{network}", membership::NETWORK), String::new())])
         };
         assert!(check_isolation(&config, &labels("back")).is_ok());
 
-        config.node.objects.source = ObjectSource::Kubernetes;
+        config.objects.source = ObjectSource::Kubernetes;
         assert!(check_isolation(&config, &labels(DEFAULT_NETWORK)).is_ok());
         assert!(matches!(
             check_isolation(&config, &labels("back")),

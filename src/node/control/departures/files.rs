@@ -4,7 +4,7 @@ use std::fs;
 use std::io::ErrorKind;
 
 use anyhow::{Context as _, Result};
-use conf::Settings;
+use conf::NodeConfig;
 use overlay::pods::saved::{self, SavedPods};
 use overlay::state_file;
 
@@ -23,7 +23,7 @@ pub(super) struct Files {
 }
 
 impl Files {
-    pub(super) fn read(&mut self, config: &Settings) -> Result<SavedPods> {
+    pub(super) fn read(&mut self, config: &NodeConfig) -> Result<SavedPods> {
         self.content = None;
 
         for path in [config.paths.run.join(FILE), config.paths.state.join(LASTING_FILE)] {
@@ -41,7 +41,7 @@ impl Files {
     }
 
     /// Writes the volatile file, unless it has these `pods`.
-    pub(super) fn write(&mut self, config: &Settings, pods: SavedPods) -> Result<()> {
+    pub(super) fn write(&mut self, config: &NodeConfig, pods: SavedPods) -> Result<()> {
         if self.content.as_ref() == Some(&pods) {
             return Ok(());
         }
@@ -55,7 +55,7 @@ impl Files {
     }
 
     /// Brings the lasting file up to date, which waits for the disk. The next call retries a failure.
-    pub(super) fn sync(&mut self, config: &Settings) -> Result<()> {
+    pub(super) fn sync(&mut self, config: &NodeConfig) -> Result<()> {
         let Some(bytes) = &self.unsynced else { return Ok(()) };
         state_file::write(&config.paths.state.join(LASTING_FILE), bytes)?;
 
@@ -76,7 +76,7 @@ mod tests {
             "network = 'a'\nseeds = []\n[paths]\nrun = {:?}\nstate = {state:?}",
             dir.path()
         );
-        let config = conf::parse_settings("weft.toml".as_ref(), &text).unwrap();
+        let config = conf::parse("weft.toml".as_ref(), &text).unwrap();
         let mut files = Files::default();
         files.write(&config, SavedPods::new()).unwrap();
 

@@ -15,7 +15,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::Result;
-use conf::Settings;
+use conf::NodeConfig;
 use conf::cluster::PodView;
 use overlay::node_id::NodeId;
 use overlay::pods::saved::SavedPods;
@@ -56,7 +56,7 @@ struct Departed {
 }
 
 impl Departures {
-    pub(super) fn load(&mut self, config: &Settings, now: Instant) -> Result<()> {
+    pub(super) fn load(&mut self, config: &NodeConfig, now: Instant) -> Result<()> {
         self.dormant = self.files.read(config)?;
 
         for (id, pods) in &self.dormant {
@@ -66,7 +66,7 @@ impl Departures {
     }
 
     /// Saves the pods of the nodes that a later daemon may find without theirs, once after each change.
-    pub(super) fn save(&mut self, config: &Settings, own: NodeId, plan: &Plan) -> Result<()> {
+    pub(super) fn save(&mut self, config: &NodeConfig, own: NodeId, plan: &Plan) -> Result<()> {
         if !mem::take(&mut self.is_unsaved) {
             return Ok(());
         }
@@ -92,7 +92,7 @@ impl Departures {
     }
 
     /// Makes what has been saved outlast a boot.
-    pub(super) fn sync(&mut self, config: &Settings) -> Result<()> {
+    pub(super) fn sync(&mut self, config: &NodeConfig) -> Result<()> {
         self.files.sync(config)
     }
 
@@ -194,7 +194,7 @@ impl Departures {
     /// Returns the containers of the nodes that are out of reach, if those have changed. `nodes` is gossip's map.
     pub(super) fn take_absent(
         &mut self,
-        config: &Settings,
+        config: &NodeConfig,
         nodes: &SubnetMap,
         now: Instant,
     ) -> Option<Vec<PodView>> {

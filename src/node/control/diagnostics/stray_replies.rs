@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use conf::Settings;
+use conf::NodeConfig;
 
 /// How long a dropped packet is reported.
 const EXPIRY: Duration = Duration::from_secs(60);
@@ -17,7 +17,7 @@ impl StrayReplies {
     /// Takes the count of the drops as `foreign_source`, and returns the problem.
     pub(in crate::control) fn follow(
         &mut self,
-        config: &Settings,
+        config: &NodeConfig,
         dropped: u64,
         now: Instant,
     ) -> Option<String> {

@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use conf::Settings;
+use conf::NodeConfig;
 use overlay::node_id::NodeId;
 use overlay::path::monitor::PathMonitor;
 use overlay::path::peers::PathTarget;
@@ -70,7 +70,7 @@ type PathEvents = mpsc::Receiver<(NodeId, PathEvent)>;
 impl NodeState {
     /// Starts with the lease of the previous run, which gossip has yet to confirm.
     pub(super) fn new(
-        config: &Settings,
+        config: &NodeConfig,
         held: HeldLease,
         paths: (PathMonitor, PathEvents),
         links: Option<Arc<Links>>,

@@ -5,7 +5,7 @@ use std::time::Instant;
 
 use api::PathStatus;
 use api::events::Code;
-use conf::Settings;
+use conf::NodeConfig;
 use overlay::node_id::NodeId;
 use overlay::path::peers::PathTarget;
 use overlay::path::probe::{PathEvent, PathReport, PathState};
@@ -81,7 +81,11 @@ impl NodeState {
     }
 
     /// Returns the peers whose path is up, but loses much.
-    pub(in crate::control) fn lossy_peers(&self, config: &Settings, now: Instant) -> Vec<&Member> {
+    pub(in crate::control) fn lossy_peers(
+        &self,
+        config: &NodeConfig,
+        now: Instant,
+    ) -> Vec<&Member> {
         let mut reports = self.paths.reports();
         reports.retain(|_, report| loss::is_heavy(report, config, self.targets.len(), now));
         reports.keys().filter_map(|id| self.map.members.get(id)).collect()

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail, ensure};
 use api::ports::PortSpec;
-use conf::Settings;
+use conf::NodeConfig;
 use ipam::{AddressRequest, PortKind};
 use plan::addresses::PREFIXES_MAX;
 use plan::inputs::ports::GuestPort;
@@ -52,7 +52,11 @@ impl<'a> GuestRequest<'a> {
 
 impl Ports {
     /// Lists the guests that have a port.
-    pub(in crate::control) fn guests(&self, config: &Settings, pods: &LocalPods) -> Vec<GuestPort> {
+    pub(in crate::control) fn guests(
+        &self,
+        config: &NodeConfig,
+        pods: &LocalPods,
+    ) -> Vec<GuestPort> {
         // Docker fails to start a container that already has an advertised default route.
         let guests =
             pods.ipam().iter().filter(|held| !device::is_docker(held)).filter_map(|held| {

@@ -6,7 +6,7 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result};
-use conf::Settings;
+use conf::NodeConfig;
 use overlay::state_file;
 use toml_edit::{Array, DocumentMut, Item, TableLike, Value};
 
@@ -18,7 +18,7 @@ pub(super) struct ConfigFile {
     path: PathBuf,
     document: DocumentMut,
     /// The settings on the disk, if the file exists.
-    saved: Option<Settings>,
+    saved: Option<NodeConfig>,
     /// The dotted names of the keys that have got another value.
     changed: Vec<&'static str>,
 }
@@ -41,13 +41,13 @@ impl ConfigFile {
 
         let invalid = || format!("correct or remove {}", path.display());
         let text = conf::read_text(path).with_context(invalid)?;
-        file.saved = Some(conf::parse_settings(path, &text).with_context(invalid)?);
+        file.saved = Some(conf::parse(path, &text).with_context(invalid)?);
         file.document = text.parse::<DocumentMut>().with_context(invalid)?;
         Ok(file)
     }
 
     /// Returns the settings on the disk, if the file exists.
-    pub(super) fn saved(&self) -> Option<&Settings> {
+    pub(super) fn saved(&self) -> Option<&NodeConfig> {
         self.saved.as_ref()
     }
 
@@ -93,8 +93,8 @@ impl ConfigFile {
     ///
     /// # Errors
     /// Fails if they are invalid.
-    pub(super) fn settings(&self) -> Result<Settings> {
-        conf::parse_settings(&self.path, &self.document.to_string()).context("invalid options")
+    pub(super) fn settings(&self) -> Result<NodeConfig> {
+        conf::parse(&self.path, &self.document.to_string()).context("invalid options")
     }
 
     /// Writes the changes, if there are any. The file keeps its mode, and a link to it stays.

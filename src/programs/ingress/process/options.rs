@@ -233,18 +233,18 @@ impl ServeArgs {
     }
 
     /// Returns the daemon's configuration or the defaults, with the manifest directory to use.
-    pub(super) fn node_config(&self) -> Result<conf::Settings> {
+    pub(super) fn node_config(&self) -> Result<NodeConfig> {
         let file =
             self.config.as_deref().or_else(|| self.attach.then(|| Path::new(conf::DEFAULT_PATH)));
         let mut config = match file {
-            Some(file) => conf::load_settings(file).map_err(|errors| anyhow!("{errors}"))?,
-            None => NodeConfig::new("", Vec::new()).into(),
+            Some(file) => conf::load(file).map_err(|errors| anyhow!("{errors}"))?,
+            None => NodeConfig::new("", Vec::new()),
         };
         ensure!(
             config.objects.source == ObjectSource::Manifests,
             "this node takes its objects from Kubernetes; run the proxy in the cluster, with --kubernetes"
         );
-        config.node.objects.dir = self.manifests.clone().unwrap_or(config.node.objects.dir);
+        config.objects.dir = self.manifests.clone().unwrap_or(config.objects.dir);
         Ok(config)
     }
 }

@@ -72,7 +72,7 @@ pub(super) fn drop_privileges() -> rustix::io::Result<()> {
 }
 
 /// Serves under a supervisor, which sends the listeners and the manifests on standard input.
-pub(super) async fn run_child(arguments: &ServeArgs, config: &conf::Settings) -> Result<()> {
+pub(super) async fn run_child(arguments: &ServeArgs, config: &conf::NodeConfig) -> Result<()> {
     let socket = UnixStream::from(io::stdin().as_fd().try_clone_to_owned()?);
     let (feed, listeners, resolver, binder) =
         Feed::open(socket.try_clone()?).context("--child is for internal use")?;

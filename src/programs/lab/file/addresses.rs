@@ -36,7 +36,7 @@ impl LabFile {
         let mut clusters = self.clusters.values().map(super::OwnCluster::cluster);
         let cluster = clusters.find(|cluster| cluster.nodes.iter().any(|member| member == node));
         let own = cluster.map_or_else(|| config.clone(), |cluster| cluster.config(config));
-        Some(daemon::check_extra(&own).ok()?.node.lease)
+        Some(daemon::check_extra(&own).ok()?.lease)
     }
 
     /// No node has any if the file chooses subnets itself, or if the first range of a family is too small.

@@ -5,7 +5,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Instant;
 
-use conf::Settings;
+use conf::NodeConfig;
 use conf::cluster::parse::Manifests;
 use ipnetwork::IpNetwork;
 use model::cluster::{Cluster, Feature, Node, Site};
@@ -29,7 +29,7 @@ pub(crate) const MTU: u16 = 1500;
 pub(crate) struct Machine {
     pub(crate) node: Node,
     pub(crate) site: Option<Site>,
-    pub(crate) config: Arc<Settings>,
+    pub(crate) config: Arc<NodeConfig>,
     pub(crate) identity: Identity,
     pub(crate) mtu: u16,
     pub(crate) kernel: Kernel,
@@ -76,7 +76,7 @@ impl Machine {
         Self {
             node,
             site: cluster.site_of(node),
-            config: Arc::new(conf::parse_settings("weft.toml".as_ref(), &text).unwrap()),
+            config: Arc::new(conf::parse("weft.toml".as_ref(), &text).unwrap()),
             identity: Identity { id, name: node.to_string(), boot_id: String::new() },
             mtu: MTU,
             kernel: Kernel::with_links(links(cluster, node)),
