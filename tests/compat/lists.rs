@@ -20,7 +20,7 @@ pub(crate) const GOSSIP_REFUSALS: &[This] = &[This::Oversize, This::Version, Thi
     This::BadKeys, This::Protocol];
 
 json_types! {
-    "bench" => bench::Direction, bench::Outcome, bench::Plan, bench::Protocol, bench::Test;
+    "bench" => bench::Direction, bench::Plan, bench::Protocol;
     "bgp" => api::bgp::BgpSession, api::bgp::BgpStatus;
     "capture and trace" => api::observe::CaptureQuery, api::observe::Hop, api::observe::Trace;
     "check" => api::check::CheckRequest, api::check::Finding, api::check::Outcome, api::check::Test;
@@ -71,7 +71,7 @@ json_types! {
         api::policy::RuleStatus, plan::compile::policies::Miss, plan::policy::diff::Difference,
         plan::policy::diff::PairDifference, plan::policy::expect::Check,
         plan::policy::expect::CheckProtocol, plan::policy::expect::Expectations,
-        plan::policy::expect::Failure, plan::policy::expect::Port, plan::policy::expect::Report,
+        plan::policy::expect::Failure, plan::policy::expect::Report,
         plan::policy::explain::PolicyAnswer, plan::policy::explain::RuleAnswer,
         plan::policy::explain::SideAnswer, plan::policy::explain::Verdict,
         vswitch::policy::Established;

@@ -135,10 +135,6 @@ pub use self::shared::SharedControl;
 use self::startup::Stage;
 pub(crate) use self::stored::had_encrypted_tunnels;
 
-pub mod ipam_report {
-    pub use super::ReleaseError;
-}
-
 /// The control plane of one node.
 #[derive(Debug)]
 pub struct Control {
