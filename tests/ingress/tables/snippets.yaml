@@ -162,6 +162,66 @@ rows:
   - {url: /a.PHP, status: 404}
   - {url: /api/a.Bak, status: 404}
   - {url: /api, reached: api}
+- name: no spelling skips a location that rejects
+  annotations:
+    server-snippet: |
+      location /admin { deny all; }
+      location = /report { return 404; }
+      location ~ ^/Files/.*\.key$ { return 410; }
+      location = /docs { return 302 /docs/; }
+  requests:
+  - {url: /admin%2Fusers, status: 403}
+  - {url: //admin, status: 403}
+  - {url: /x/../admin, status: 403}
+  - {url: /ADMIN, status: 400}
+  - {url: /;a/admin, status: 400}
+  - {url: /%5Cadmin, status: 400}
+  - {url: //host/admin, status: 400}
+  - {url: /report/, status: 400}
+  - {url: /report;a, status: 400}
+  - {url: /files/a.KEY, status: 400}
+  - {url: /docs/}
+  - {url: /DOCS;a}
+  - {url: "//a/B%2Fc;d", backend: {target: "//a/B%2Fc;d"}}
+- name: no spelling skips an if that rejects
+  annotations:
+    configuration-snippet: |
+      if ($request_uri ~ "^/admin/") { return 403; }
+      if ($uri = /report) { return 404; }
+      if ($uri !~ ^/(admin|report|Public/|docs)) { return 410; }
+      if ($uri = /docs) { return 302 /docs/; }
+  requests:
+  - {url: /admin/users, status: 403}
+  - {url: /x/../admin/users, status: 403}
+  - {url: /admin%2Fusers, status: 400}
+  - {url: //admin/users, status: 400}
+  - {url: /%61dmin/users, status: 400}
+  - {url: /admin;a/users, status: 400}
+  - {url: "/report/?a", status: 400}
+  - {url: /Public/..%2Fadmin/users, status: 400}
+  - {url: /Public/}
+  - {url: /docs/}
+- name: no spelling skips a redirect to a login
+  annotations:
+    server-snippet: |
+      set $state "";
+      if ($uri ~ ^/admin) { set $state closed; }
+      if ($cookie_session = secret) { set $state ""; }
+      if ($state) { return 302 /login; }
+  requests:
+  - {url: /admin, status: 302}
+  - {url: /Admin, status: 400}
+  - {url: /Admin, headers: {Cookie: session=secret}}
+  - {url: /login}
+- name: no spelling skips the snippet of another route
+  others: [{paths: [Prefix /admin api], annotations: {configuration-snippet: "if ($http_x_token != secret) { return 401; }"}}]
+  requests:
+  - {url: /admin, status: 401}
+  - {url: /ADMIN, status: 400}
+  - {url: /admin;a/users, status: 400}
+  - {url: /admin%2Fusers, status: ~^40(0|1)$}
+  - {url: /admin/a%2Fb, headers: {X-Token: secret}, reached: api}
+  - {url: /Administrator}
 - name: a location in a configuration-snippet
   annotations: {configuration-snippet: "location ~ ^/app/secret { deny all; }"}
   paths: [Prefix /app web]

@@ -4,6 +4,7 @@
 //! 2. The route, the body limit, and the route's snippet, redirects and rewrite. A snippet's
 //!    `rewrite` may repeat this step.
 //! 3. Source ranges.
+//! 4. If a snippet may reject requests, the same again for each [reading](spellings) of the path.
 //!
 //! The caller then applies rate limits and authentication. For a Gateway, see [`gateway`].
 
@@ -53,6 +54,47 @@ pub(crate) fn admit<'t>(
     } else if let Entrance::Gateway(_) = request.peer.entrance {
         return Err(Reply::not_found("no listener has this host name"));
     }
+
+    let admitted = admit_to_ingress(table, request, matched)?;
+    let is_guarded =
+        |site: &Site| matches!(site, Site::Server(server) if server.has_rejecting_snippet());
+    let has_guard = admitted.route.has_rejecting_snippet()
+        || matched.server.is_some_and(Server::has_rejecting_snippet)
+        || table.sites(&request.host).any(is_guarded);
+    if has_guard && !admitted.route.is_acme {
+        let received = request.as_received()?;
+        let key = match_key(&received.path);
+        spellings::check_readings(&received, &key, |path| is_rejected(table, &received, path))?;
+    }
+    Ok(admitted)
+}
+
+/// Whether a snippet would keep the client out if it had asked for `path`.
+fn is_rejected<'t>(table: &'t Table, request: &Request<'t>, path: &str) -> Result<bool, Reply> {
+    let mut reading = request.read_as(path)?;
+    let mut matched = Matched::default();
+    let Err(reply) = admit_to_ingress(table, &mut reading, &mut matched) else { return Ok(false) };
+
+    let of_route = matched.route.and_then(|route| route.policy.snippet.as_deref());
+    let checks_identity = match matched.location {
+        Some(location) => location.checks_identity(),
+        None => matched.server_blocks().chain(of_route).any(Block::checks_identity),
+    };
+    let is_from_snippet = reply.is_from_snippet || matched.location.is_some();
+
+    Ok(match reply.status {
+        // These are an inherited `deny`, and a pattern without a result.
+        StatusCode::FORBIDDEN | StatusCode::INTERNAL_SERVER_ERROR => true,
+        status if status.is_redirection() => is_from_snippet && checks_identity,
+        status => is_from_snippet && snippet::is_error(status),
+    })
+}
+
+fn admit_to_ingress<'t>(
+    table: &'t Table,
+    request: &mut Request<'t>,
+    matched: &mut Matched<'t>,
+) -> Result<Admitted<'t>, Reply> {
     let site = table.sites(&request.host).next();
     matched.server = match site {
         Some(Site::Server(server)) => Some(server),
@@ -125,10 +167,11 @@ fn look_up<'r, 't>(
 
     let usual = if first.class.is_nginx { EscapedSlash::Separator } else { EscapedSlash::Text };
     let key = spellings::routed_key(as_sent.clone(), usual, route_of)?;
-    let Found { server, route } = find(table, (host, first), &key, &|_| false)?;
+    let is_loose = |route: &Route| request.is_reading && route.has_rejecting_snippet();
+    let Found { server, route } = find(table, (host, first), &key, &is_loose)?;
     matched.server = Some(server);
 
-    if let Some(own) = route.filter(|_| table.is_protected(host)) {
+    if let Some(own) = route.filter(|_| !request.is_reading && table.is_protected(host)) {
         spellings::check(request, &as_sent, own, route_of)?;
     }
     Ok((key, route))
@@ -306,7 +349,7 @@ fn is_hidden(request: &Request<'_>, matched: &Matched<'_>) -> bool {
 }
 
 fn internal_only() -> Reply {
-    Reply::new(StatusCode::NOT_FOUND, "the path is internal")
+    Reply::new(StatusCode::NOT_FOUND, "the path is internal").by_snippet()
 }
 
 /// Applies a `location` block, which has no backend. Returns only if it rewrites the path.

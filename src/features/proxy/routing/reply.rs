@@ -16,11 +16,19 @@ pub(crate) struct Reply {
     pub(crate) headers: Vec<(&'static str, Vec<u8>)>,
     /// The body, if it is not the name of the status.
     pub(crate) text: Option<Box<str>>,
+    /// Whether a directive of a snippet has asked for it.
+    pub(crate) is_from_snippet: bool,
 }
 
 impl Reply {
     pub(crate) fn new(status: StatusCode, reason: impl Into<Cow<'static, str>>) -> Self {
-        Self { status, reason: reason.into(), headers: Vec::new(), text: None }
+        Self {
+            status,
+            reason: reason.into(),
+            headers: Vec::new(),
+            text: None,
+            is_from_snippet: false,
+        }
     }
 
     pub(crate) fn bad_request(reason: impl Into<Cow<'static, str>>) -> Self {
@@ -48,6 +56,10 @@ impl Reply {
             return Self::bad_request("the request yields an invalid redirect");
         }
         Self::new(status, reason).with("Location", location.replace(' ', "%20"))
+    }
+
+    pub(super) fn by_snippet(self) -> Self {
+        Self { is_from_snippet: true, ..self }
     }
 
     pub(crate) fn with(mut self, name: &'static str, value: impl Into<Vec<u8>>) -> Self {

@@ -108,6 +108,9 @@ pub(crate) struct Request<'a> {
     pub(crate) is_rewritten: bool,
     /// Whether a backend has asked for it with `X-Accel-Redirect`.
     pub(crate) is_redirected: bool,
+    /// Whether it only stands for a backend's [reading](super::spellings) of another request's path.
+    /// What rejects a path then matches in any letter case, and without the path's final slash.
+    pub(super) is_reading: bool,
     pub(crate) place: Place<'a>,
     pub(crate) certificate: Option<Rc<ClientCertificate>>,
     /// The groups of the latest match, and the variables that snippets have set.
@@ -153,9 +156,28 @@ impl<'a> Request<'a> {
             is_rewritten: false,
             listener_port: None,
             is_redirected: false,
+            is_reading: false,
             place: Place::default(),
             certificate: None,
             groups: Groups::default(),
+        })
+    }
+
+    /// Returns the request as it has arrived.
+    pub(super) fn as_received(&self) -> Result<Self, Reply> {
+        let received = Self::new(self.head, self.peer, self.random_id, self.arrived_at)?;
+        Ok(Self { is_redirected: self.is_redirected, ..received })
+    }
+
+    /// Returns the request as it has arrived, but with a backend's reading of its path.
+    pub(super) fn read_as(&self, path: &str) -> Result<Self, Reply> {
+        let received = self.as_received()?;
+        let target = with_query(path, received.query.as_deref());
+        Ok(Self {
+            target: target.into(),
+            path: path.to_owned().into(),
+            is_reading: true,
+            ..received
         })
     }
 

@@ -35,6 +35,8 @@ pub(crate) struct Server {
     pub(crate) settings: Option<Box<ServerSettings>>,
     /// Whether any of its routes is protected.
     pub(super) is_protected: bool,
+    /// Whether the snippet of any of its routes may reject a request.
+    has_rejecting_route: bool,
 }
 
 /// The authorities for client certificates, or why there are none.
@@ -263,6 +265,10 @@ impl Route {
             && self.policy.access.external.as_deref().is_none_or(is_plain)
     }
 
+    pub(super) fn has_rejecting_snippet(&self) -> bool {
+        self.policy.snippet.as_deref().is_some_and(Block::may_reject)
+    }
+
     /// Whether nginx would redirect `path` to this route's path by appending a slash.
     pub(super) fn wants_slash(&self, path: &str) -> bool {
         self.policy.class.is_nginx
@@ -305,8 +311,18 @@ impl Server {
         routes: Vec<Route>,
         default: Option<Box<Route>>,
     ) -> Self {
-        let is_protected = routes.iter().chain(default.as_deref()).any(Route::is_protected);
-        Self { name, class, routes, default, settings: None, is_protected }
+        let all = || routes.iter().chain(default.as_deref());
+        let is_protected = all().any(Route::is_protected);
+        let has_rejecting_route = all().any(Route::has_rejecting_snippet);
+        Self { name, class, routes, default, settings: None, is_protected, has_rejecting_route }
+    }
+
+    /// Whether a snippet of the host, or of one of its routes, may reject a request.
+    pub(super) fn has_rejecting_snippet(&self) -> bool {
+        let own = self.settings.as_ref().and_then(|settings| settings.snippet.as_deref());
+        self.has_rejecting_route
+            || self.class.block.may_reject()
+            || own.is_some_and(Block::may_reject)
     }
 
     /// Returns the route for a path, or the one that [wants a slash](Route::wants_slash) after it.

@@ -26,6 +26,24 @@ pub(crate) struct Block {
     pub(crate) fault: Option<Arc<str>>,
 }
 
+impl Block {
+    /// Whether it may keep a client from a path.
+    pub(super) fn may_reject(&self) -> bool {
+        self.fault.is_some()
+            || self.edits.is_internal
+            || !self.rules.is_empty()
+            || self.checks_identity()
+            || self.steps.iter().any(Step::may_reject)
+            || self.locations.iter().any(|location| location.block.may_reject())
+    }
+
+    pub(super) fn checks_identity(&self) -> bool {
+        let is_check =
+            |step: &Step| matches!(step, Step::If(Condition { topic: Topic::Identity, .. }, ..));
+        self.steps.iter().any(is_check)
+    }
+}
+
 #[derive(Debug)]
 pub(crate) enum Step {
     Set(String, Template),
@@ -34,6 +52,25 @@ pub(crate) enum Step {
     Return(StatusCode, Option<Template>),
     If(Condition, Vec<Self>, Box<Edits>),
     Break,
+}
+
+impl Step {
+    fn may_reject(&self) -> bool {
+        match self {
+            Self::Return(status, _) => is_error(*status),
+            Self::If(_, steps, _) => steps.iter().any(Self::may_reject),
+            Self::Set(..) | Self::Rewrite(..) | Self::Break => false,
+        }
+    }
+
+    /// Whether it can contribute to a rejection, and cannot preempt one.
+    fn only_restricts(&self) -> bool {
+        matches!(self, Self::Set(..)) || self.may_reject()
+    }
+}
+
+pub(super) fn is_error(status: StatusCode) -> bool {
+    status.is_client_error() || status.is_server_error()
 }
 
 /// What follows a successful `rewrite`.
@@ -51,8 +88,18 @@ pub(crate) enum Flag {
 #[derive(Debug)]
 pub(crate) struct Condition {
     pub(crate) subject: Template,
+    pub(crate) topic: Topic,
     pub(crate) test: Test,
     pub(crate) is_negated: bool,
+}
+
+/// What the subject of a condition describes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Topic {
+    Path,
+    /// The client's address or credentials. A redirect that depends on them may lead to a login.
+    Identity,
+    Other,
 }
 
 #[derive(Debug)]
@@ -148,14 +195,18 @@ pub(crate) fn run<'s>(
         match step {
             Step::Set(name, value) => request.set_variable(name, value.expand(request)),
             Step::Break => return Ok(Flow::Stop { reroutes: false }),
-            Step::Return(status, text) => return Err(reply(*status, text.as_ref(), request)),
+            Step::Return(status, text) => {
+                return Err(reply(*status, text.as_ref(), request).by_snippet());
+            }
             Step::Rewrite(pattern, target, flag) => {
                 if !matches_path(pattern, request)? {
                     continue;
                 }
                 let target = target.expand_target(request);
                 match *flag {
-                    Flag::Redirect(status) => return Err(redirect(status, &target, request)),
+                    Flag::Redirect(status) => {
+                        return Err(redirect(status, &target, request).by_snippet());
+                    }
                     Flag::Continue => reroutes = true,
                     Flag::Last | Flag::Break => {}
                 }
@@ -164,14 +215,18 @@ pub(crate) fn run<'s>(
                     return Ok(Flow::Stop { reroutes: *flag == Flag::Last });
                 }
             }
-            Step::If(condition, steps, edits) if condition.holds(request)? => {
+            Step::If(condition, steps, edits) => {
+                let is_loose = request.is_reading && steps.iter().all(Step::only_restricts);
+                if !(condition.holds(request)? || (is_loose && condition.holds_loosely(request)?)) {
+                    continue;
+                }
+
                 *chosen = Some(edits);
                 match run(steps, request, chosen)? {
                     Flow::Continue { reroutes: inner } => reroutes |= inner,
                     stop @ Flow::Stop { .. } => return Ok(stop),
                 }
             }
-            Step::If(..) => {}
         }
     }
     Ok(Flow::Continue { reroutes })
@@ -189,6 +244,48 @@ impl Condition {
         };
         Ok(is_true != self.is_negated)
     }
+
+    /// Whether it names the request's path in another letter case, or without its final slash.
+    fn holds_loosely(&self, request: &Request<'_>) -> Result<bool, Reply> {
+        if self.topic != Topic::Path || self.is_negated {
+            return Ok(false);
+        }
+
+        let subject = self.subject.expand(request);
+        let (path, query) = split_query(&subject);
+        let bare = with_query(without_final_slash(path), query);
+        match &self.test {
+            Test::IsSet => Ok(false),
+            Test::Equals(expected) => {
+                let expected = expected.expand(request);
+                Ok(subject.eq_ignore_ascii_case(&expected) || bare.eq_ignore_ascii_case(&expected))
+            }
+            Test::Matches(pattern) => Ok(pattern.is_match_ignoring_case(&subject)?
+                || pattern.is_match_ignoring_case(&bare)?),
+        }
+    }
+}
+
+impl Selector {
+    /// Whether it names `path` in any letter case, or without its final slash.
+    fn matches_loosely(&self, path: &str) -> Result<bool, Reply> {
+        let bare = without_final_slash(path);
+        Ok(match self {
+            Self::Exact(exact) => {
+                path.eq_ignore_ascii_case(exact) || bare.eq_ignore_ascii_case(exact)
+            }
+            Self::Prefix(prefix, _) => {
+                path.get(..prefix.len()).is_some_and(|start| start.eq_ignore_ascii_case(prefix))
+            }
+            Self::Pattern(pattern) => {
+                pattern.is_match_ignoring_case(path)? || pattern.is_match_ignoring_case(bare)?
+            }
+        })
+    }
+}
+
+fn without_final_slash(path: &str) -> &str {
+    path.strip_suffix('/').filter(|bare| !bare.is_empty()).unwrap_or(path)
 }
 
 fn reply(status: StatusCode, text: Option<&Template>, request: &Request<'_>) -> Reply {
@@ -275,11 +372,18 @@ pub(super) fn find_location<'b>(
         return Err(Reply::bad_request("invalid path"));
     }
     let (key, mut longest) = (&*path::uri(key), None);
+    let is_reading = request.is_reading;
+    let matches_loosely = |location: &Location| -> Result<bool, Reply> {
+        Ok(is_reading && location.block.may_reject() && location.selector.matches_loosely(key)?)
+    };
+
     for location in locations.clone() {
         match (&location.selector, rival) {
-            (Selector::Exact(path), _) if path == key => return Ok(Some(&location.block)),
+            (Selector::Exact(path), _) if path == key || matches_loosely(location)? => {
+                return Ok(Some(&location.block));
+            }
             (Selector::Prefix(prefix, is_final), Rival::Prefix(rival_len))
-                if key.starts_with(prefix)
+                if (key.starts_with(prefix) || matches_loosely(location)?)
                     && prefix.len() >= longest.map_or(rival_len, |(len, _, _)| len + 1) =>
             {
                 longest = Some((prefix.len(), *is_final, &location.block));
@@ -289,10 +393,11 @@ pub(super) fn find_location<'b>(
     }
     if matches!(rival, Rival::Prefix(_)) && longest.is_none_or(|(_, is_final, _)| !is_final) {
         for location in locations {
-            if let Selector::Pattern(pattern) = &location.selector
-                && let Some(groups) = pattern.groups(key)?
-            {
+            let Selector::Pattern(pattern) = &location.selector else { continue };
+            if let Some(groups) = pattern.groups(key)? {
                 request.capture(groups);
+                return Ok(Some(&location.block));
+            } else if matches_loosely(location)? {
                 return Ok(Some(&location.block));
             }
         }

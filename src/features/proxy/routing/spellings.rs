@@ -73,10 +73,19 @@ pub(super) fn check<'t, T: Guarded + 't>(
         |other: &T| !std::ptr::eq(other, own) && other.is_protected() && !own.covers(other);
     let is_loose = |other: &T| is_evaded(other) && !are_told_apart(own.path(), other.path());
 
+    check_readings(request, key, |reading| Ok(find(reading, &is_loose)?.is_some_and(is_evaded)))
+}
+
+/// Fails if `is_protected` holds for `key`, or for another path that a backend may take it for.
+pub(super) fn check_readings(
+    request: &Request<'_>,
+    key: &str,
+    is_protected: impl Fn(&str) -> Result<bool, Reply>,
+) -> Result<(), Reply> {
     let has_authority = !request.is_rewritten && request.target.starts_with("//");
     let others = other_readings(key, has_authority).ok_or_else(invalid_path)?;
     for reading in others.iter().map(String::as_str).chain([key]) {
-        if find(reading, &is_loose)?.is_some_and(is_evaded) {
+        if is_protected(reading)? {
             return Err(Reply::bad_request("a backend may read the path as a protected one"));
         }
     }

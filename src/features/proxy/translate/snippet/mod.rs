@@ -17,7 +17,9 @@ use crate::routing::accel;
 use crate::routing::access::Rule;
 use crate::routing::pattern::Pattern;
 use crate::routing::policy::{Replaced, Replacement};
-use crate::routing::snippet::{Block, Condition, Edits, Flag, Location, Selector, Step, Test};
+use crate::routing::snippet::{
+    Block, Condition, Edits, Flag, Location, Selector, Step, Test, Topic,
+};
 use crate::routing::template::{self, Template};
 
 /// Maximum number of directives that are named in the finding for one snippet.
@@ -199,6 +201,7 @@ impl Translator<'_> {
                         .map_err(invalid)?;
                 let condition = Condition {
                     subject: self.template("$request_method")?,
+                    topic: Topic::Other,
                     test: Test::Matches(pattern),
                     is_negated: true,
                 };
@@ -367,6 +370,7 @@ impl Translator<'_> {
         };
         Ok(Condition {
             subject: self.template(words[0])?,
+            topic: topic(words[0]),
             test,
             is_negated: operator.starts_with('!'),
         })
@@ -389,6 +393,20 @@ fn own_name(variable: &str) -> Result<String, String> {
         return Err(format!("of {variable:.64} {UNAVAILABLE}"));
     }
     Ok(name)
+}
+
+fn topic(variable: &str) -> Topic {
+    const PATH: &str = "document_uri request request_uri uri";
+    const IDENTITY: &str = "cookie_* http_authorization http_cookie remote_addr ssl_client_*";
+
+    let name = variable.trim_matches(['$', '{', '}']).to_ascii_lowercase();
+    if is_in(PATH, &name) {
+        Topic::Path
+    } else if is_in(IDENTITY, &name) {
+        Topic::Identity
+    } else {
+        Topic::Other
+    }
 }
 
 fn rewrite_flag(target: &str, flag: Option<&str>) -> Result<Flag, String> {
