@@ -130,6 +130,95 @@ fn an_invalid_edit_leaves_the_previous_version_after_a_restart() {
 }
 
 #[test]
+fn an_invalid_update_with_a_login_closes_both_versions_of_a_route() {
+    let route = |path: &str, protection: &str| {
+        format!(
+            "{{apiVersion: gateway.networking.k8s.io/v1, kind: HTTPRoute, metadata: {{name: a, namespace: row-1}}, \
+             spec: {{parentRefs: [{{name: main}}], rules: [{{{protection} matches: [{{path: {{value: {path}}}}}], \
+             backendRefs: [{{name: web, port: 8000}}]}}]}}}}"
+        )
+    };
+    let login = "filters: [{type: ExternalAuth, externalAuth: {protocol: HTTP, backendRef: {name: auth, port: 80}}}],";
+    check_invalid_updates((&SITE, "rules: [{to: web}]"), route, login, "500");
+}
+
+#[test]
+fn an_invalid_update_with_a_login_closes_both_versions_of_an_ingress() {
+    let ingress = |path: &str, protection: &str| {
+        format!(
+            "{{apiVersion: networking.k8s.io/v1, kind: Ingress, metadata: {{name: a, namespace: row-1, annotations: {{{protection}}}}}, \
+             spec: {{ingressClassName: weft, rules: [{{host: row-1.test, http: {{paths: [{{path: {path}, pathType: Prefix, \
+             backend: {{service: {{name: web, port: {{number: 8000}}}}}}}}]}}}}]}}}}"
+        )
+    };
+    let login = "nginx.ingress.kubernetes.io/auth-url: 'http://auth.test:8080/'";
+    check_invalid_updates((&Site { class: "weft", ..SITE }, "{}"), ingress, login, "503");
+}
+
+#[test]
+fn an_invalid_update_with_client_validation_closes_a_gateway() {
+    let valid = objects("rules: [{to: web}]");
+    let mut invalid = valid.clone();
+    let gateway = invalid.iter_mut().find(|object| object["kind"] == "Gateway").unwrap();
+    let validation = json!({"caCertificateRefs": [{"nmae": "ca"}]});
+    gateway["spec"]["tls"] = json!({"frontend": {"default": {"validation": validation}}});
+
+    with_proxy(valid.clone(), async |files, _| {
+        expect_response("200").await;
+        files.apply("row", &invalid);
+        expect_response("error").await;
+        files.apply("row", &valid);
+        expect_response("200").await;
+    });
+}
+
+/// `row` serves all paths. `object` returns the manifest for one path with a login or without.
+fn check_invalid_updates(
+    (site, row): (&Site, &str),
+    object: impl Fn(&str, &str) -> String,
+    login: &str,
+    closed: &str,
+) {
+    let status_of = async |path: &str| {
+        backend::prepare(&site.namespace(), Reply::default(), Reply::default());
+        let request = serde_json::from_value(json!({"url": path})).unwrap();
+        Call::new(site, request).send().await.status()
+    };
+    let with_typo = |text: String| text.replace("spec: {", "spec: {typo: 1, ");
+    let cut_short = |text: String| text.trim_end_matches('}').to_owned();
+
+    with_proxy(site.objects(&serde_saphyr::from_str(row).unwrap()), async |files, _| {
+        let replace = |text: String| {
+            fs::write(files.path("staged"), text).unwrap();
+            fs::rename(files.path("staged"), files.path("manifests/a.yaml")).unwrap();
+        };
+        let write = async |text: String, is_valid: bool| {
+            replace(text);
+            let is_read = async || {
+                let report = files.list().await.unwrap();
+                (report["errors"] == json!([])) == is_valid && report.to_string().contains("/old")
+            };
+            assert!(eventually(is_read).await, "{}", files.list().await.unwrap());
+        };
+        let expect = async |path, status: &str| {
+            let is_met = eventually(async || status_of(path).await == status).await;
+            assert!(is_met, "{path}: {} {}", status_of(path).await, files.list().await.unwrap());
+        };
+
+        for damage in [with_typo, cut_short] {
+            write(object("/old", ""), true).await;
+            expect("/old", "200").await;
+            write(damage(object("/new", "")), false).await;
+            assert_eq!(status_of("/old").await, "200");
+
+            replace(damage(object("/new", login)));
+            expect("/old", closed).await;
+            expect("/new", closed).await;
+        }
+    });
+}
+
+#[test]
 fn an_unreadable_file_closes_the_services_that_it_may_protect() {
     with_proxy(objects("rules: [{to: web}]"), async |files, _| {
         let file = files.path("manifests/policy.yaml");

@@ -58,6 +58,17 @@ impl<T: Clone + PartialEq> Definitions<T> {
         }
     }
 
+    /// Changes the objects of a file in place.
+    pub(super) fn edit_file(&mut self, file: &str, mut edit: impl FnMut(&ObjectName, &mut T)) {
+        for id in self.by_file.get(file).into_iter().flatten() {
+            let all = self.by_id.get_mut(id).into_iter().flatten();
+            for (_, object) in all.filter(|(other, _)| **other == *file) {
+                edit(id, object);
+            }
+            self.changed.insert(id.clone());
+        }
+    }
+
     pub(super) fn has_file(&self, file: &str) -> bool {
         self.by_file.contains_key(file)
     }

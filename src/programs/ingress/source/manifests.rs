@@ -16,6 +16,7 @@ use conf::source::{SharedDirectory, take_holdings};
 use proxy::translate::Objects;
 
 use super::definitions::Definitions;
+use super::rejected::{self, Version};
 use super::unreadable;
 
 /// The other kinds that routes depend on.
@@ -154,8 +155,8 @@ impl Manifests {
 
 /// A version of an object of Gateway API.
 #[derive(Debug, Clone, PartialEq)]
-struct GatewayObject {
-    object: Arc<gateway::Object>,
+pub(super) struct GatewayObject {
+    pub(super) object: Arc<gateway::Object>,
     options: RouteOptions,
 }
 
@@ -195,6 +196,7 @@ impl OwnObjects {
         let titles = || manifests.refused.iter().map(|refused| &refused.title);
         // A document that cannot be identified may be any of the previous objects.
         let keeps_missing = titles().any(|title| title.kind.is_empty() || title.name.is_empty());
+        let closes = !manifests.refused.is_empty() && rejected::has_access_control(text);
 
         // An invalid document may have been one of the previous protections.
         let previous = self.protections.remove(file).filter(|_| !manifests.refused.is_empty());
@@ -217,7 +219,7 @@ impl OwnObjects {
                 }
             }
         }
-        if keeps_missing && !self.ingresses.has_file(file) {
+        if keeps_missing && (closes || !self.ingresses.has_file(file)) {
             let stand_in = unreadable::stand_in(file, text, &ingresses);
             ingresses.extend(stand_in.map(|ingress| (ingress.id.clone(), ingress)));
         }
@@ -225,13 +227,19 @@ impl OwnObjects {
         let invalid = titles().filter(|title| title.kind == "ConfigMap");
         let invalid = invalid
             .map(|title| (ObjectName::new(title.namespace.as_str(), title.name.as_str()), None));
-        if keeps_missing && !self.gateway.iter().any(|definitions| definitions.has_file(file)) {
+        let had_gateway_objects = self.gateway.iter().any(|definitions| definitions.has_file(file));
+        if keeps_missing && (closes || !had_gateway_objects) {
             gateway.extend(unreadable::gateway_stand_in(file, text));
         }
-        let file = (Arc::from(file), keeps_missing);
+        if closes {
+            rejected::close(&mut self.ingresses, file, &mut ingresses);
+            self.config_maps.edit_file(file, |_, previous| *previous = None);
+        }
+
+        let file = (Arc::<str>::from(file), keeps_missing);
         for (kind, definitions) in Kind::ALL.into_iter().zip(&mut self.gateway) {
             let own = gateway.extract_if(.., |object| object.key.kind == kind);
-            let own = Vec::from_iter(own.map(|object| {
+            let mut own = Vec::from_iter(own.map(|object| {
                 let options = route_options.get(&object.key).cloned().unwrap_or_default();
                 (object.key.id.clone(), GatewayObject { object: Arc::new(object), options })
             }));
@@ -240,13 +248,16 @@ impl OwnObjects {
             let invalid = BTreeSet::from_iter(invalid.map(|(id, _)| &*id.name));
             let mut refused = titles().filter(|title| title.kind == kind.as_str());
             let is_any_lost = refused.any(|title| !invalid.contains(title.name.as_str()));
+            if closes && (kind.is_http() || matches!(kind, Kind::Gateway | Kind::ListenerSet)) {
+                rejected::close(definitions, &file.0, &mut own);
+            }
             definitions.set_file(
                 &(Arc::clone(&file.0), keeps_missing || is_any_lost),
                 own,
-                |own| own.object.errors.is_empty(),
+                Version::was_valid,
             );
         }
-        self.ingresses.set_file(&file, ingresses, |ingress| ingress.problems.is_empty());
+        self.ingresses.set_file(&file, ingresses, Version::was_valid);
         self.classes.set_file(&file, classes, |_| true);
         self.config_maps.set_file(&file, valid.chain(invalid).collect(), Option::is_some);
         manifests

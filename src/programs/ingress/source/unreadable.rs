@@ -113,7 +113,7 @@ fn mentioned(text: &str, is_selected: impl Fn(&str) -> bool) -> Vec<ObjectName> 
     found
 }
 
-fn words(text: &str) -> impl Iterator<Item = &str> + Clone {
+pub(super) fn words(text: &str) -> impl Iterator<Item = &str> + Clone {
     let lines = text.lines().filter(|line| !line.trim_start().starts_with('#'));
     let is_separator = |letter: char| letter.is_whitespace() || "\"':,{}".contains(letter);
     lines.flat_map(move |line| line.split(is_separator)).filter(|word| !word.is_empty())
