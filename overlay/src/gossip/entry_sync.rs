@@ -270,7 +270,7 @@ impl Gossip {
     pub(super) fn start_entry_sync(&mut self) {
         if self.entry_sync.is_some() {
             let peers = self.replicating_peers().into_iter().sample(&mut self.rng, 1);
-            self.send_root(&peers, false);
+            self.send_root(&peers, self.awaits_seed());
         }
     }
 
@@ -321,13 +321,22 @@ impl Gossip {
     /// the first one, and so may one whose seeds all answer and are new too.
     fn awaits_seed(&self) -> bool {
         let is_new = self.replica().is_some_and(|replica| !replica.is_synced);
+        if !is_new || self.may_be_first() {
+            return false;
+        }
+
         let has_peer = self
             .store
             .iter()
             .any(|stored| stored.record.id != self.local.id && stored.dead_since.is_none());
-        let has_met_all = has_peer && self.seeds.silent().next().is_none();
+        // A seed that has become a member is no longer dialled.
+        let is_member = |seed| self.replicating_peers().contains(&seed);
 
-        is_new && self.local.has_seeds && !self.is_own_seed && !has_met_all
+        !(has_peer && self.seeds.silent().all(is_member))
+    }
+
+    fn may_be_first(&self) -> bool {
+        !self.local.has_seeds || self.is_own_seed
     }
 
     fn spread_entries(&mut self) {
@@ -363,6 +372,7 @@ impl Gossip {
 
     pub(super) fn receive_note(&mut self, sender: Identity, encoded: &[u8]) -> Result<(), Refused> {
         let (from, now) = (sender.address, self.now);
+        let may_be_first = self.may_be_first();
         let Some(sync) = &mut self.entry_sync else { return Ok(()) };
         match postcard::from_bytes(encoded).map_err(|_| Refused::Malformed)? {
             Note::Root { all, objects, is_synced, wants_reply } => {
@@ -375,9 +385,9 @@ impl Gossip {
                 } else if is_synced {
                     sync.ask_at = None;
                 }
-                // A request does not show that its sender may begin: see `send_root`.
+                // The sender of a request may await a seed, which only a first node can disregard.
                 if !is_synced
-                    && !wants_reply
+                    && (!wants_reply || may_be_first)
                     && sync.ask_at.is_some()
                     && sync.unsynced.len() < self.config.nodes_max
                     && sync.unsynced.insert(from)
@@ -478,15 +488,14 @@ impl Gossip {
         peers.map(|record| record.address()).collect()
     }
 
-    /// A node that awaits a seed sends only requests, except to its seeds. Other new nodes would
-    /// conclude that the cluster has no objects.
+    /// A node that awaits a seed sends only requests. Other new nodes would conclude that the
+    /// cluster has no objects.
     fn send_root(&mut self, peers: &[SocketAddr], wants_reply: bool) {
-        let is_withheld = !wants_reply && self.awaits_seed();
-        for peer in peers {
-            if is_withheld && !self.seeds.contains(*peer) {
-                continue;
-            }
+        if !wants_reply && self.awaits_seed() {
+            return;
+        }
 
+        for peer in peers {
             let root = self.entry_sync.as_ref().map(|sync| sync.root(wants_reply));
             self.send_notes(*peer, root.into_iter().collect());
         }

@@ -41,10 +41,6 @@ impl Seeds {
         self.seeds.remove(&address);
     }
 
-    pub(super) fn contains(&self, address: SocketAddr) -> bool {
-        self.seeds.contains_key(&address)
-    }
-
     pub(super) fn is_empty(&self) -> bool {
         self.seeds.is_empty()
     }

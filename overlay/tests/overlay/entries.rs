@@ -169,6 +169,67 @@ fn new_nodes_that_are_each_others_seed_begin_a_cluster() {
 }
 
 #[test]
+fn a_new_node_waits_with_a_seed_that_lists_it_and_a_silent_one() {
+    for seed in seeds(5) {
+        let mut network = cluster(seed, 1);
+        write(&mut network, 0, [("policy".to_owned(), Some("deny".to_owned()))]);
+        let seeds = vec![network.address(0), SocketAddr::from(([198, 18, 0, 3], 7946))];
+        let second = add_with_seeds(&mut network, "weft/0.1.1", seeds.clone());
+        let only_second = vec![network.address(second)];
+        let third = add_with_seeds(&mut network, "weft/0.1.1", only_second);
+        assert_eq!(network.address(third), seeds[1]);
+
+        network.isolate(&[second, third]);
+        network.run_for(secs(60));
+        assert!(!replica(&network, second).is_synced, "seed {seed}");
+        assert!(!replica(&network, third).is_synced, "seed {seed}");
+
+        network.heal();
+        let is_done = |it: &Network| agree(it) && replicas(it).all(|replica| replica.is_synced);
+        assert!(network.run_until(secs(120), is_done), "seed {seed}");
+    }
+}
+
+#[test]
+fn new_nodes_that_list_each_other_begin_once_the_last_has_started() {
+    for seed in seeds(5) {
+        let mut network = Network::new(seed);
+        let all = [1, 2, 3].map(|last| SocketAddr::from(([198, 18, 0, last], 7946)));
+        for own in all {
+            network.run_for(secs(20));
+            assert!(replicas(&network).all(|replica| !replica.is_synced), "seed {seed}");
+
+            let others = Vec::from_iter(all.into_iter().filter(|other| *other != own));
+            let ix = add_with_seeds(&mut network, "weft/0.1.1", others);
+            assert_eq!(network.address(ix), own);
+        }
+
+        let is_synced = |it: &Network| replicas(it).all(|replica| replica.is_synced);
+        assert!(network.run_until(secs(10), is_synced), "seed {seed}");
+    }
+}
+
+#[test]
+fn a_node_without_seeds_begins_although_its_peer_awaits_another_seed() {
+    for seed in seeds(5) {
+        let mut network = Network::new(seed);
+        let mut local = network.next_local();
+        "weft/0.1.1".clone_into(&mut local.software);
+        local.has_seeds = false;
+        let first = network.add(local, Vec::new());
+        let seeds = vec![network.address(first), SocketAddr::from(([198, 18, 0, 9], 7946))];
+        add_with_seeds(&mut network, "weft/0.1.1", seeds);
+
+        // The first node already has its peer when it starts to replicate.
+        network.run_for(secs(10));
+        network.contribute(first, &Contribution::default());
+
+        let is_synced = |it: &Network| replicas(it).all(|replica| replica.is_synced);
+        assert!(network.run_until(secs(10), is_synced), "seed {seed}");
+    }
+}
+
+#[test]
 fn a_restart_replaces_the_attributes_of_the_earlier_run() {
     for seed in seeds(20) {
         let mut network = cluster(seed, 4);
