@@ -111,7 +111,10 @@ impl<'a> Draft<'a> {
             map,
             awaiting_object,
             now,
-            own: inputs.attributes.own.clone(),
+            own: Attributes {
+                prefix_guests: inputs.ports.prefix_guests(),
+                ..inputs.attributes.own.clone()
+            },
             problems: BTreeMap::new(),
         }
     }

@@ -6,6 +6,7 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::process::Command;
 
 use weft::api::ports::{AddedPort, PortSpec};
+use weft::explain::{Query, Verdict};
 use weft::lab::probe::Ping;
 use weft::lab::{Lab, LabConfig, Namespace};
 
@@ -140,6 +141,26 @@ fn a_router_forwards_only_for_its_prefixes() {
     fs::write(lab.manifests().join("deny.yaml"), deny).unwrap();
     let pings = |name| Ping::new(pod(&lab, name).addresses[0]).run(&guest).unwrap().is_ok();
     eventually("the policy applies to the prefix", || !pings("n2-p1") && pings("n2-p2"));
+
+    let explains = |node, from: &str, to: &str, verdict| {
+        let (from, to, port) = (from.to_owned(), to.to_owned(), "80".to_owned());
+        let query = Query { from, to, port, protocol: None, node: None };
+        lab.admin(node).unwrap().explain(&query).unwrap().answer.verdict == verdict
+    };
+    let all_explain = |verdict| {
+        ["n1", "n2"].into_iter().all(|node| {
+            explains(node, "lab/n2-p2", "172.20.0.1", verdict)
+                && explains(node, "172.20.0.1", "lab/n2-p2", verdict)
+        })
+    };
+    assert!(all_explain(Verdict::Forward));
+    let closed = "{apiVersion: networking.k8s.io/v1, kind: NetworkPolicy, metadata: {name: closed}, spec: {podSelector: {}, policyTypes: [Ingress, Egress]}}";
+    fs::write(lab.manifests().join("closed.yaml"), closed).unwrap();
+    eventually("all nodes explain the guest's policy", || all_explain(Verdict::Drop));
+    assert!(!pings("n2-p2"));
+    fs::remove_file(lab.manifests().join("closed.yaml")).unwrap();
+    eventually("the guest is open again", || pings("n2-p2"));
+
     spec.prefixes.clear();
     add(&lab, &spec);
     assert!(!pings("n2-p2") && lab.dropped("n1", vswitch::verdict::Reason::Spoofed) > 0);

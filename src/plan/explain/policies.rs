@@ -5,8 +5,10 @@ use std::iter;
 use std::net::{IpAddr, SocketAddr};
 
 use conf::cluster::ObjectName;
+use ipnetwork::IpNetwork;
 use vswitch::policy::{Named, Question, Traffic};
 use vswitch::service::Protocol;
+use vswitch::tables::Route;
 use vswitch::verdict::Reason;
 
 use super::domains::Names;
@@ -32,8 +34,7 @@ pub(super) fn add(
     if explained.answer.verdict != Verdict::Forward || endpoints.is_empty() {
         return;
     }
-    let governing =
-        |address| known.own.map_or(address, |(_, tables)| tables.policy_address(address));
+    let governing = |address| policy_address(known, address);
     let ends = iter::once(from).chain(endpoints.iter().map(|(address, _)| *address));
     let pods = ends.filter_map(|address| owner(known.state, governing(address)));
     let pods: BTreeSet<ObjectName> = pods.map(|view| view.id.clone()).collect();
@@ -86,6 +87,26 @@ pub(super) fn add(
     }
     explained.answer.egress = Some(reported.egress);
     explained.answer.ingress = Some(reported.ingress);
+}
+
+/// Returns the address whose policies govern `address`: that of its guest on any node, if it is in a
+/// routed prefix, and otherwise itself.
+fn policy_address(known: &Known<'_>, address: IpAddr) -> IpAddr {
+    let Some(((_, tables), live)) = known.own.zip(known.world.live.as_ref()) else {
+        return address;
+    };
+    if !matches!(tables.route(address), Route::Node(_)) {
+        return tables.policy_address(address);
+    }
+
+    let prefixes = live.plan.addresses.guest_prefixes.iter().map(|guest| guest.prefix);
+    let longest = prefixes.filter(|prefix| prefix.contains(address)).max_by_key(IpNetwork::prefix);
+    let guest = longest.and_then(|prefix| {
+        let members = live.shared.gossip.members.values().filter(|member| member.state.is_active());
+        let mut attributes = members.filter_map(|member| live.shared.attributes.get(&member.id));
+        attributes.find_map(|node| node.prefix_guests.get(&prefix).copied())
+    });
+    guest.unwrap_or(address)
 }
 
 /// Returns the drop reason and its explanation. Egress is checked first.

@@ -21,6 +21,8 @@ pub struct Attributes {
     pub segment_port: u16,
     /// The prefixes that are routed to its ports.
     pub prefixes: Vec<IpNetwork>,
+    /// The address of the guest whose policies apply to each of them. Release 0.1.3 does not say.
+    pub prefix_guests: BTreeMap<IpNetwork, IpAddr>,
     /// The digest of the applied objects that it has stored.
     pub objects: u64,
     /// The digest of its manifest files.

@@ -91,6 +91,19 @@ pub struct Bypass {
     pub source: IpAddr,
 }
 
+impl Ports {
+    /// Returns the first address of the guest behind each routed prefix.
+    pub(crate) fn prefix_guests(&self) -> BTreeMap<IpNetwork, IpAddr> {
+        let mut all = BTreeMap::new();
+        for guest in self.guests.iter().filter(|guest| !guest.prefixes.is_empty()) {
+            let pod = self.pods.iter().find(|pod| pod.port == guest.port);
+            let Some(address) = pod.and_then(|pod| pod.addresses.first()) else { continue };
+            all.extend(guest.prefixes.iter().map(|prefix| (*prefix, *address)));
+        }
+        all
+    }
+}
+
 /// A virtual machine on the routed network.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct GuestPort {
