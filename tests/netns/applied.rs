@@ -278,10 +278,9 @@ fn probes_decide_the_endpoints_and_failures_are_explained() {
 {apiVersion: v1, kind: Service, metadata: {name: named}, spec: {selector: {app: lab}, ports: [{port: 80, targetPort: http}]}}
 ---
 {apiVersion: apps/v1, kind: Deployment, metadata: {name: web}, spec: {template: {metadata: {labels: {app: lab}}, spec: {containers: [
-  {name: a, readinessProbe: {tcpSocket: {port: 80}, periodSeconds: 1}}, {name: b, readinessProbe: {exec: {command: [ls]}}}]}}}}
+  {name: a, readinessProbe: {tcpSocket: {port: 80}, periodSeconds: 1}}]}}}}
 END
-        has 'warning: deployment/web.*exec is not supported' weft apply -f all.yaml -n lab --wait --node n1
-        has 'exec is not supported' weft objects --node n2
+        weft apply -f all.yaml -n lab --wait --node n1
         has 'no pod in the namespace lab has the labels app=lba' weft services --node n2
         has '0/4 .*fails its readiness probe: port 80: Connection refused' weft services --node n2
         has 'fails its readiness probe' weft explain --from lab/n1-p1 --to lab/web --port 80 --lab probes --node n1
@@ -297,6 +296,33 @@ END
     lab.kill("n1").unwrap();
     lab.start("n1").unwrap();
     eventually("the probes resume", works);
+    lab.finish();
+}
+
+#[test]
+fn a_pod_is_not_ready_while_it_has_a_probe_that_cannot_run() {
+    let lab = cluster("exec", 1);
+    serve(&lab, "n1-p1", 80);
+    run(
+        &lab,
+        r#"
+        cat >all.yaml <<END
+{apiVersion: v1, kind: Service, metadata: {name: web}, spec: {clusterIP: 10.96.0.80, selector: {lab/pod: n1-p1}, ports: [{port: 80}]}}
+---
+{apiVersion: apps/v1, kind: Deployment, metadata: {name: web}, spec: {template: {metadata: {labels: {app: lab}}, spec: {containers: [
+  {name: a, readinessProbe: {exec: {command: [ls]}}}]}}}}
+END
+        has 'warning: deployment/web.*not ready: exec is not supported' weft apply -f all.yaml -n lab --wait --node n1
+        has 'exec is not supported' weft objects --node n1
+        has '0/1 .*fails its readiness probe: Weft cannot run it' weft services --node n1
+    "#,
+    );
+    let client = lab.namespace("n1-p2").unwrap();
+    let works = || tcp(&client, SocketAddr::from(([10, 96, 0, 80], 80))).is_ok();
+    eventually("the pod gets no requests", || !works());
+
+    run(&lab, "weft delete deployment web -n lab --node n1");
+    eventually("the pod is ready without the probe", works);
     lab.finish();
 }
 

@@ -26,7 +26,8 @@ const STARTING_S: u64 = 2;
 pub(crate) struct Target {
     pub(crate) address: IpAddr,
     pub(crate) created_unix_s: u64,
-    pub(crate) probe: Probe,
+    /// `None` if Weft cannot run it.
+    pub(crate) probe: Option<Probe>,
 }
 
 impl Target {
@@ -107,7 +108,7 @@ impl Probes<'_> {
             let probes = rules
                 .iter()
                 .filter(|rule| rule.selects(&id, &labels))
-                .filter_map(|rule| rule.probe.clone().ok());
+                .map(|rule| rule.probe.clone().ok());
             targets.extend(probes.map(|probe| Target {
                 address,
                 created_unix_s: held.record.created_unix_s,

@@ -39,7 +39,12 @@ pub(super) async fn run(control: SharedControl) -> Result<()> {
 
 /// Probes one pod and reports each change. The first result counts without a threshold.
 async fn watch(control: SharedControl, target: Target) -> Result<()> {
-    let probe = &target.probe;
+    let Some(probe) = &target.probe else {
+        let failure = Some("Weft cannot run it; see `weft objects`".to_owned());
+        control.update(move |control| control.probes().set_result(target, failure)).await?;
+        return Ok(());
+    };
+
     let address = SocketAddr::new(target.address, probe.port);
     let age = Duration::from_secs(now_unix_s().saturating_sub(target.created_unix_s));
     sleep(probe.initial_delay.saturating_sub(age)).await;

@@ -26,7 +26,7 @@ const FIELDS: [&str; 8] = [
 pub struct ProbeRule {
     /// The object that declares it.
     pub source: Title,
-    /// The probe, or a warning that it is not run.
+    /// The probe, or why it cannot run. Its pods then fail it.
     pub probe: Result<Probe, String>,
     namespace: String,
     pods: Pods,
@@ -155,7 +155,9 @@ fn rules(object: &Node) -> Option<Vec<ProbeRule>> {
     };
     let rule = |probe: Result<Probe, String>| ProbeRule {
         source: Title::new(kind, namespace, name),
-        probe: probe.map_err(|why| format!("the readiness probe is not run: {why}")),
+        probe: probe.map_err(|why| {
+            format!("the readiness probe cannot run, so its pods are not ready: {why}")
+        }),
         namespace: namespace.to_owned(),
         pods: pods.clone(),
     };
