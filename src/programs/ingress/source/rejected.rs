@@ -7,12 +7,11 @@
 use std::sync::Arc;
 
 use conf::cluster::ObjectName;
-use conf::cluster::gateway::is_protective;
+use conf::cluster::gateway::{Object, is_protective};
 use conf::cluster::parse::ingress::Ingress;
 use conf::cluster::parse::{FieldProblem, parse_for_proxy};
 
 use super::definitions::Definitions;
-use super::manifests::GatewayObject;
 use super::unreadable::words;
 
 /// The error of a closed version.
@@ -86,20 +85,20 @@ impl Version for Arc<Ingress> {
     }
 }
 
-impl Version for GatewayObject {
+impl Version for Arc<Object> {
     fn was_valid(&self) -> bool {
-        self.object.errors.iter().all(|error| error == CLOSED)
+        self.errors.iter().all(|error| error == CLOSED)
     }
 
     fn close(&mut self) {
-        if !self.object.errors.iter().any(|error| error == CLOSED) {
-            Arc::make_mut(&mut self.object).errors.push(CLOSED.to_owned());
+        if !self.errors.iter().any(|error| error == CLOSED) {
+            Self::make_mut(self).errors.push(CLOSED.to_owned());
         }
     }
 
     fn copy_as(&self, id: &ObjectName) -> Option<Self> {
-        let mut copy = self.object.key.kind.is_http().then(|| self.clone())?;
-        Arc::make_mut(&mut copy.object).key.id = id.clone();
-        Some(copy)
+        let mut copy = self.key.kind.is_http().then(|| Object::clone(self))?;
+        copy.key.id = id.clone();
+        Some(Self::new(copy))
     }
 }
