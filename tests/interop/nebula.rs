@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 use std::net::UdpSocket;
 use std::time::{Duration, Instant};
 
-use weft::api::sites::SitePath;
-use weft::lab::{LabConfig, Nat};
+use api::sites::SitePath;
+use lab::{LabConfig, Nat};
 
 use crate::common::nebula::{NEBULA, Nebula};
 use crate::common::sites::{path, sites_lab};
@@ -14,7 +14,7 @@ use crate::common::{NFT, nft, require_labs, require_programs, within};
 /// How long Nebula may try. It gives a handshake up after 5 s, and then starts another.
 const ATTEMPTS: Duration = Duration::from_secs(12);
 
-#[test]
+#[test(costly)]
 fn pairs_that_nebula_connects_have_direct_paths() {
     require_labs();
     require_programs(&[NEBULA, NFT]);

@@ -16,8 +16,8 @@ use std::process::{Child, Command, Stdio};
 
 use crate::common::container::{Container, addresses, call};
 use crate::common::{NFT, TestLab, require_labs, require_programs};
+use lab::LabConfig;
 use serde_json::{Value, json};
-use weft::lab::LabConfig;
 
 const NODE: &str = "n1";
 
@@ -44,7 +44,7 @@ const PLUGIN_STEPS: &str =
 /// Upper bound on the steps in one call.
 const STEPS_MAX: u32 = 200;
 
-#[test]
+#[test(costly)]
 fn killed_daemon_leaks_and_loses_nothing() {
     require_labs();
     require_programs(&[("strace", "strace"), NFT]);

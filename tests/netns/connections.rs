@@ -7,9 +7,9 @@ use std::net::{IpAddr, SocketAddr, TcpListener};
 use std::time::Duration;
 
 use etherparse::TcpHeader;
+use lab::probe::Ping;
+use lab::{Lab, LabConfig, Namespace, UNDERLAY, WORLD};
 use socket2::{Domain, Protocol, Socket, Type};
-use weft::lab::probe::Ping;
-use weft::lab::{Lab, LabConfig, Namespace, UNDERLAY, WORLD};
 
 use crate::common::place::{add_pod_with_host_port, pod};
 use crate::common::service::{
@@ -344,7 +344,7 @@ fn replies_return_through_dnat_rules_of_the_host() {
     lab.finish();
 }
 
-#[test]
+#[test(costly)]
 fn session_affinity_survives_a_restart_and_a_crash() {
     require_programs(&[NFT]);
     let mut lab = cluster("affinity");

@@ -3,9 +3,9 @@
 use std::fs;
 use std::process::{Child, Stdio};
 
+use lab::probe::Ping;
+use lab::{Lab, LabConfig};
 use vswitch::device::veth::{PacketBuffers, Veth};
-use weft::lab::probe::Ping;
-use weft::lab::{Lab, LabConfig};
 
 use crate::common::container::Container;
 use crate::common::service::{serve, tcp};
@@ -122,7 +122,7 @@ fn the_cni_verbs_manage_a_member() {
     lab.finish();
 }
 
-#[test]
+#[test(costly)]
 fn keepalived_elects_one_master_and_fails_over() {
     require_programs(&[("keepalived", "keepalived")]);
     let mut lab = cluster("vrrp", &["n1-p1", "n2-p1", "n3-p1"]);

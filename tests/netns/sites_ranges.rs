@@ -3,7 +3,7 @@
 use std::fs;
 use std::time::{Duration, Instant};
 
-use weft::lab::{LabConfig, Nat};
+use lab::{LabConfig, Nat};
 
 use crate::common::place::pod;
 use crate::common::service::{serve_in, tcp};
@@ -13,7 +13,7 @@ use crate::common::{
 };
 use crate::sites::{PATIENCE, cluster};
 
-#[test]
+#[test(costly)]
 fn only_one_site_announces_the_addresses_of_a_pool() {
     require_labs();
     require_programs(&[IP, NFT]);

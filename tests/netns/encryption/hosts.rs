@@ -5,10 +5,10 @@ use std::io::ErrorKind;
 use std::net::{SocketAddr, UdpSocket};
 use std::time::Duration;
 
+use lab::{Family, Lab, UNDERLAY};
 use serde_json::json;
 use vswitch::device::veth::PacketBuffers;
 use vswitch::verdict::Reason;
-use weft::lab::{Family, Lab, UNDERLAY};
 
 use super::{NODES, PATIENCE, REQUIRE, SECRET, cluster, reports, tap_wire};
 use crate::common::container::{Container, addresses};
@@ -130,7 +130,7 @@ pub(super) fn count_bare_ports(lab: &Lab) -> impl Fn() -> u64 + use<> {
     move || counted(&underlay, "netdev bare ports")
 }
 
-#[test]
+#[test(costly)]
 fn hosts_reach_the_node_ports_and_host_ports_of_other_nodes_through_the_tunnel() {
     require_programs(&[IP, NFT]);
     let mut lab = cluster(

@@ -3,11 +3,11 @@
 use std::net::UdpSocket;
 use std::time::Duration;
 
+use api::services::FlowsQuery;
+use lab::probe::Ping;
+use lab::{Family, LabConfig, WORLD};
 use serde_json::json;
 use vswitch::verdict::Reason;
-use weft::api::services::FlowsQuery;
-use weft::lab::probe::Ping;
-use weft::lab::{Family, LabConfig, WORLD};
 
 use super::{
     PATIENCE, PORT, RANGES, REQUIRED, SERVICE, allow_only, cluster, connect, reaches, select,
@@ -147,7 +147,7 @@ fn spoofed_sources_and_strangers_are_dropped_and_counted() {
     lab.finish();
 }
 
-#[test]
+#[test(costly)]
 fn tap_veth_and_rate_limited_pods_are_served_by_the_switch() {
     require_programs(&[NFT]);
     let mut lab = cluster("kinds", "");
@@ -181,7 +181,7 @@ fn tap_veth_and_rate_limited_pods_are_served_by_the_switch() {
     lab.finish();
 }
 
-#[test]
+#[test(costly)]
 fn deleted_devices_and_filters_are_restored() {
     let lab = cluster("repair", "");
     let node = lab.namespace("n1").unwrap();

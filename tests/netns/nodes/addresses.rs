@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use std::process::Child;
 use std::time::Duration;
 
-use weft::lab::{Family, Lab, LabConfig, UNDERLAY};
+use lab::{Family, Lab, LabConfig, UNDERLAY};
 
 use super::{cluster, problems, state_file, wait_for_traffic};
 use crate::common::{
@@ -96,7 +96,7 @@ fn the_name_of_a_silent_seed_is_resolved_again_at_once() {
     lab.finish();
 }
 
-#[test]
+#[test(costly)]
 fn a_path_problem_ends_when_another_node_takes_the_address() {
     require_programs(&[IP, NFT]);
     let mut lab = cluster("swapped", 3);
