@@ -163,11 +163,14 @@ fn an_invalid_update_with_client_validation_closes_a_gateway() {
     let validation = json!({"caCertificateRefs": [{"nmae": "ca"}]});
     gateway["spec"]["tls"] = json!({"frontend": {"default": {"validation": validation}}});
 
+    let is_open = async || TcpStream::connect((ADDRESS, SITE.port(0))).await.is_ok();
     with_proxy(valid.clone(), async |files, _| {
         expect_response("200").await;
         files.apply("row", &invalid);
-        expect_response("error").await;
+        assert!(eventually(async || !is_open().await).await);
+
         files.apply("row", &valid);
+        assert!(eventually(is_open).await);
         expect_response("200").await;
     });
 }

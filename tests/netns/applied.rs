@@ -314,7 +314,7 @@ fn a_pod_is_not_ready_while_it_has_a_probe_that_cannot_run() {
 END
         has 'warning: deployment/web.*not ready: exec is not supported' weft apply -f all.yaml -n lab --wait --node n1
         has 'exec is not supported' weft objects --node n1
-        has '0/1 .*fails its readiness probe: Weft cannot run it' weft services --node n1
+        has '0/2 .*fails its readiness probe: Weft cannot run it' weft services --node n1
     "#,
     );
     let client = lab.namespace("n1-p2").unwrap();
