@@ -317,7 +317,7 @@ END
         has '0/2 .*fails its readiness probe: Weft cannot run it' weft services --node n1
     "#,
     );
-    let client = lab.namespace("n1-p2").unwrap();
+    let client = lab.namespace("n1").unwrap();
     let works = || tcp(&client, SocketAddr::from(([10, 96, 0, 80], 80))).is_ok();
     eventually("the pod gets no requests", || !works());
 
