@@ -3,7 +3,12 @@
 //! Each function changes the calling thread's network namespace.
 
 use std::net::{IpAddr, Ipv4Addr};
+use std::num::NonZeroU32;
+use std::sync::LazyLock;
 use std::time::Duration;
+
+use rand::rngs::{StdRng, SysRng};
+use rand::{RngExt, SeedableRng};
 
 use super::nft::{self, Error, family};
 
@@ -12,6 +17,12 @@ pub const EMBEDDED: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 11);
 
 /// The source address whose queries still reach the embedded resolver.
 pub const FORWARDER: Ipv4Addr = Ipv4Addr::new(127, 119, 0, 1);
+
+/// The mark of this process's queries to the embedded resolver. It is secret, because Docker's default
+/// capabilities let a container set marks.
+pub static OWN_MARK: LazyLock<NonZeroU32> = LazyLock::new(|| {
+    StdRng::try_from_rng(&mut SysRng).expect("getrandom(2) does not fail").random()
+});
 
 /// How long after the daemon's last datagram the queries return to the embedded resolver.
 pub const INTERCEPTION_TIMEOUT: Duration = Duration::from_secs(10);
@@ -23,7 +34,7 @@ const TABLE: &str = "weft-dns";
 pub enum Fallback {
     /// To the embedded resolver, which applies no policies.
     Docker,
-    /// Nowhere: the interception does not expire.
+    /// Nowhere: the interception does not expire, and only this process reaches the embedded resolver.
     None,
 }
 
@@ -35,6 +46,10 @@ pub fn intercept(udp: u16, tcp: u16, fallback: Fallback) -> Result<(), Error> {
         Fallback::Docker => "@served".to_owned(),
         Fallback::None => EMBEDDED.to_string(),
     };
+    let guard = match fallback {
+        Fallback::Docker => String::new(),
+        Fallback::None => guard_chain(udp, tcp),
+    };
     let queries = |l4| format!("ip daddr {served} ip saddr != {FORWARDER} {l4} dport 53");
 
     let rewriting = ports.map(|(l4, port)| {
@@ -44,7 +59,7 @@ pub fn intercept(udp: u16, tcp: u16, fallback: Fallback) -> Result<(), Error> {
             queries(l4)
         )
     });
-    match load_interception(udp, "filter", "raw", &rewriting.concat()) {
+    match load_interception(udp, "filter", "raw", &rewriting.concat(), &guard) {
         Err(Error::Refused { .. }) => {}
         result => return result,
     }
@@ -52,15 +67,34 @@ pub fn intercept(udp: u16, tcp: u16, fallback: Fallback) -> Result<(), Error> {
     // In a user namespace, as with `--userns-remap`, recent kernels let only NAT change a packet. That is
     // the second choice, because its mappings outlast the interception.
     let nat = ports.map(|(l4, port)| format!("{} dnat ip to {EMBEDDED}:{port}\n", queries(l4)));
-    load_interception(udp, "nat", "-101", &nat.concat())
+    load_interception(udp, "nat", "-101", &nat.concat(), &guard)
 }
 
-fn load_interception(udp: u16, kind: &str, priority: &str, rules: &str) -> Result<(), Error> {
+/// Closes the ways around the interception: the embedded resolver's real ports, and [`FORWARDER`].
+fn guard_chain(udp: u16, tcp: u16) -> String {
+    let mark = *OWN_MARK;
+
+    format!(
+        "chain guard {{\ntype filter hook output priority raw - 2; policy accept;\n\
+         ip daddr {EMBEDDED} meta mark {mark} meta mark set 0 accept\n\
+         ip daddr {EMBEDDED} ip saddr {FORWARDER} counter drop\n\
+         ip daddr {EMBEDDED} udp dport != {{ 53, {udp} }} counter drop\n\
+         ip daddr {EMBEDDED} tcp dport != {{ 53, {tcp} }} counter drop\n}}\n"
+    )
+}
+
+fn load_interception(
+    udp: u16,
+    kind: &str,
+    priority: &str,
+    rules: &str,
+    guard: &str,
+) -> Result<(), Error> {
     let body = format!(
         "set served {{ type ipv4_addr; size 16; flags dynamic,timeout; timeout {}s; elements = {{ {EMBEDDED} }}; }}\n\
          chain heartbeat {{\ntype filter hook output priority raw - 1; policy accept;\n\
          ip saddr {EMBEDDED} udp sport {udp} update @served {{ ip saddr }}\n}}\n\
-         chain output {{\ntype {kind} hook output priority {priority}; policy accept;\n{rules}}}\n",
+         chain output {{\ntype {kind} hook output priority {priority}; policy accept;\n{rules}}}\n{guard}",
         INTERCEPTION_TIMEOUT.as_secs(),
     );
     nft::run(

@@ -238,6 +238,7 @@ impl Server {
     /// Returns `None` for a query that is Docker's to answer.
     async fn answer(&self, query: &[u8]) -> Result<Option<(Request, Answer)>> {
         let (Ok(request), Some(client)) = (message::parse(query), self.client().await?) else {
+            ensure!(self.fallback() == Fallback::Docker, "policies cannot judge the query");
             return Ok(None);
         };
 

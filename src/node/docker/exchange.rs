@@ -6,7 +6,7 @@ use std::path::Path;
 use anyhow::Result;
 use cni::netns;
 use dns::PORT;
-use kernel::host::container_dns::{EMBEDDED, FORWARDER};
+use kernel::host::container_dns::{EMBEDDED, FORWARDER, OWN_MARK};
 use share::tasks::run_blocking;
 use socket2::{Domain, Socket, Type};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -66,10 +66,19 @@ pub(super) async fn ask(
 ) -> Result<Vec<u8>> {
     let source = SocketAddrV4::new(source, 0);
     let server = SocketAddr::from((server, PORT));
+    let kind = match via {
+        Transport::Udp => Type::DGRAM,
+        Transport::Tcp => Type::STREAM,
+    };
+
+    let socket = bound(sandbox, kind, source).await?;
+    if server.ip() == EMBEDDED {
+        socket.set_mark(OWN_MARK.get())?;
+    }
 
     match via {
         Transport::Udp => {
-            let socket = UdpSocket::from_std(bound(sandbox, Type::DGRAM, source).await?.into())?;
+            let socket = UdpSocket::from_std(socket.into())?;
             socket.connect(server).await?;
             socket.send(query).await?;
 
@@ -78,7 +87,6 @@ pub(super) async fn ask(
             Ok(response)
         }
         Transport::Tcp => {
-            let socket = bound(sandbox, Type::STREAM, source).await?;
             let mut stream = TcpSocket::from_std_stream(socket.into()).connect(server).await?;
             write_message(&mut stream, query).await?;
             read_message(&mut stream).await

@@ -31,6 +31,17 @@ serve n1 closed --network weft --label app=client
 serve n1 open --network weft
 eventually resolves n1 closed server "$server"
 eventually resolves n1 open outside.example 192.0.2.7
+
+# Docker's resolver cannot be asked directly either: at its real port, or from the address of Weft's own queries.
+in_network_of() { on n1 nsenter -n -t "$(on n1 docker inspect -f '{{.State.Pid}}' "$1")" "${@:2}"; }
+asks_docker() { in_network_of "$1" dig +short +tries=1 +time=1 @127.0.0.11 "${@:2}" outside.example | grep -qx 192.0.2.7; }
+real_port() { in_network_of "$1" ss -Hlnup | sed -n 's/.*127.0.0.11:\([0-9]*\) .*dockerd.*/\1/p'; }
+eventually asks_docker open -b 127.119.0.1
+eventually asks_docker open -p "$(real_port open)"
+eventually not asks_docker closed -b 127.119.0.1
+not asks_docker closed -b 127.119.0.1 +tcp
+not asks_docker closed -p "$(real_port closed)"
+
 on n2 weft containers setup docker
 serve n2 far --network weft
 far=$(address n2 far weft)
