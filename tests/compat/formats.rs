@@ -53,8 +53,7 @@ fn the_flow_log_loads_completely_and_is_written_compatibly() {
     let mut log = Log::new(now, []);
     log.load(&file, now).unwrap();
 
-    let mut query = Query::default();
-    query.edges = true;
+    let query = Query { edges: true, ..Query::default() };
     let mut edges = json!(log.query(&query, now))["edges"].take();
     edges.as_array_mut().unwrap().sort_by_key(|edge| {
         json!([edge["client"]["name"], edge["server"]["name"], edge["port"]]).to_string()

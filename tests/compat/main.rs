@@ -1,4 +1,4 @@
-//! Guards for the interfaces of release 0.1.3, for the stored data of all releases, and for the module layers.
+//! Guards for the interfaces of release 0.1.3 and for the stored data of all releases.
 //!
 //! The tests that start a daemon or the Ingress proxy need root or user namespaces, and two of them
 //! need `nft`. `fixtures/README.md` describes the data.
@@ -27,7 +27,6 @@ mod gossip;
 mod ingress;
 mod interface;
 mod invitation;
-mod layers;
 #[rustfmt::skip]
 mod lists;
 mod member;

@@ -48,10 +48,12 @@ fn objects(node: u8) -> Entries {
 fn start(node: u8, now: Instant) -> Gossip {
     let mut gossip = gossip::start(node, SOFTWARE, false, now);
     gossip.join(gossip::address(3 - node), now);
-    let mut own = Contribution::default();
-    own.objects = objects(node);
-    own.attributes = json!({ "segment_port": node }).to_string();
-    own.was_synced = true;
+    let own = Contribution {
+        objects: objects(node),
+        attributes: json!({ "segment_port": node }).to_string(),
+        was_synced: true,
+        ..Contribution::default()
+    };
     gossip.contribute(&own, now);
     gossip
 }

@@ -1,6 +1,8 @@
 //! The layer rule: a top-level module imports only from lower layers.
 //!
-//! Comments, `#[cfg(test)]` items and `#[doc(hidden)]` aliases of released paths are exempt.
+//! Comments and `#[cfg(test)]` items are exempt.
+
+#![allow(clippy::unwrap_used, reason = "test code")]
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -17,7 +19,7 @@ struct Layers {
 const NODE: Layers = Layers {
     source: "src/node",
     modules: &[
-        "calls check heap kubernetes networks reload route_expiry sites",
+        "calls check kubernetes networks reload route_expiry sites",
         "control",
         "peers",
         "docker renaming",

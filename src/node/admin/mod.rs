@@ -71,7 +71,7 @@ pub async fn serve(
         // Bypasses the control plane, which may be busy: a starting daemon waits for this, and clients
         // tell a busy daemon from a hung one by it.
         .route("/v1/network", get(move || async move { Json(footprint) }))
-        .route(api::HAND_OVER_PATH, post(move || request_handover(hand_over)))
+        .route(api::HAND_OVER_PATH, post(move || async move { request_handover(&hand_over) }))
         .with_state(control);
     axum::serve(listener, router).with_graceful_shutdown(stopped(stop)).await
 }
@@ -175,7 +175,7 @@ fn streams(stop: &watch::Receiver<bool>) -> Router<SharedControl> {
         )
 }
 
-async fn request_handover(hand_over: Arc<Notify>) -> Json<()> {
+fn request_handover(hand_over: &Notify) -> Json<()> {
     hand_over.notify_one();
     Json(())
 }

@@ -270,7 +270,7 @@ impl Topology {
         }
 
         Shared {
-            config: Arc::new(config.clone().into()),
+            config: Arc::new(config.clone()),
             gossip: Arc::new(map),
             attributes: BTreeMap::new(),
             flannel: Vec::new(),

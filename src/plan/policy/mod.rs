@@ -122,11 +122,6 @@ pub enum Pods {
 /// # Errors
 /// If `path` cannot be read.
 pub fn read_manifests(path: &Path, config: &NodeConfig, pods: Pods) -> Result<Manifests, String> {
-    read_with_pools(path, &config.clone().into(), pods)
-}
-
-/// Like [`read_manifests`], and also allocates from the named pools.
-pub fn read_with_pools(path: &Path, config: &NodeConfig, pods: Pods) -> Result<Manifests, String> {
     read(path, config, pods).map(|(manifests, _)| manifests)
 }
 

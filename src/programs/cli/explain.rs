@@ -10,7 +10,7 @@ use clap::Args;
 use lab::{self, Labs};
 use plan::explain::world::Topology;
 use plan::explain::{self, Answer, Details, Explained, Known, Query, Verdict};
-use plan::policy::{Manifests, Pods, read_with_pools};
+use plan::policy::{Manifests, Pods, read_manifests};
 use proxy::explain::UrlQuery;
 
 use super::args::{OutputArgs, admin_of};
@@ -179,7 +179,7 @@ fn query_daemon(arguments: &ExplainArgs, query: &Query) -> Result<Explained> {
 fn explain_offline(manifests: &Path, config: Option<&Path>, query: &Query) -> Result<Explained> {
     let config = configuration(config)?;
     let Manifests { state, listing, .. } =
-        read_with_pools(manifests, &config, Pods::OfWorkloads).map_err(anyhow::Error::msg)?;
+        read_manifests(manifests, &config, Pods::OfWorkloads).map_err(anyhow::Error::msg)?;
     warn_of_refused(&listing, manifests);
     let world = Topology::declared(&state);
     let known = Known { config: &config, state: &state, world: &world, own: None };

@@ -319,7 +319,7 @@ mod tests {
         assert!(has_keys("[overlay] # a comment\nvni = 7"));
         assert!(!has_keys("overlay.insecure = true"));
 
-        let ranges = settings("[lease]\nranges = ['10.42.0.0/16']").lease.ranges.clone();
+        let ranges = settings("[lease]\nranges = ['10.42.0.0/16']").lease.ranges;
         assert_eq!(ranges, ["10.42.0.0/16".parse::<ipnetwork::IpNetwork>().unwrap()]);
         assert!(!settings("testing.offloads = false").testing.offloads);
     }
