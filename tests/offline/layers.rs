@@ -103,11 +103,7 @@ fn checked_code(source: &str) -> String {
     let mut code = String::new();
     while let Some(line) = lines.next() {
         let attribute = line.trim_start();
-        let next = lines.clone().next().unwrap_or_default().trim_start();
-        let is_inline_module = next.starts_with("pub mod ") && next.ends_with('{');
-        let is_alias =
-            attribute == "#[doc(hidden)]" && (next.starts_with("pub use ") || is_inline_module);
-        if is_alias || attribute == "#[cfg(test)]" || attribute.starts_with("#[cfg(all(test") {
+        if attribute == "#[cfg(test)]" || attribute.starts_with("#[cfg(all(test") {
             let indent = line.len() - attribute.len();
             // A block ends at its brace: a multi-line string in it may have any indentation.
             let mut is_block = false;
@@ -181,7 +177,6 @@ fn the_scan_finds_every_form_of_import() {
     let source = "\
         //! [`crate::comment`]\n\
         use crate::{a::{x, y}, b,\n};\n\
-        #[doc(hidden)]\npub use crate::{\n    alias,\n};\n\
         use super::super::c::Z;\n\
         use super::sibling;\n\
         #[cfg(test)]\nmod tests {\n    use crate::test;\n}\n\
