@@ -201,7 +201,7 @@ fn no_packet_leaves_with_another_address() {
     outages_leak_nothing(Source::Manifests, "");
 }
 
-#[test(costly)]
+#[test]
 fn no_packet_leaves_with_another_address_on_kubernetes_with_encryption() {
     outages_leak_nothing(Source::Kubernetes, "[encryption]\nmode = 'require'\n");
 }

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use api::ProblemTopic;
 use api::check::REJECTED_OBJECTS;
 use conf::cluster::parse::parse;
-use conf::cluster::{EgressAddress, Object, ObjectName};
+use conf::cluster::{Change, EgressAddress, Object, ObjectName};
 use conf::source::kubernetes::snapshot::Snapshot;
 use conf::source::kubernetes::{Health, SharedObjects};
 use conf::source::manifests::Counts;
@@ -146,7 +146,12 @@ impl ClusterView {
     ) {
         let Some(source::Objects::Kubernetes(objects)) = &self.source.objects else { return };
         let saved = saved.iter().map(|egress| Object::EgressAddress(egress.clone().into()));
-        let changes = objects.restore(saved.collect());
+        objects.restore(saved.collect());
+
+        // The server's versions may be known already, but their updates arrive only after the startup.
+        let known = objects.in_force().into_iter();
+        let known = known.filter(|object| matches!(object, Object::EgressAddress(_)));
+        let changes = Vec::from_iter(known.map(Change::Set));
         cx.dirty.objects.merge(self.shared.write().apply(changes));
     }
 
