@@ -72,6 +72,6 @@ END
 eventually resolves n1 client remote.example 192.0.2.8
 
 # A container that has lost its restriction falls back to Docker too.
-eventually on n1 sh -c 'nsenter -n -t "$(docker inspect -f {{.State.Pid}} closed)" nft list table inet weft-dns | grep -q "daddr @served"'
+eventually answers 'daddr @served' n1 nsenter -n -t "$(on n1 docker inspect -f '{{.State.Pid}}' closed)" nft list table inet weft-dns
 for host in n1 n2; do crash $host weftd; done
 eventually resolves n1 closed outside.example 192.0.2.7
