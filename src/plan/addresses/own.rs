@@ -79,13 +79,20 @@ pub(super) fn advertise(
     })
 }
 
+/// Whether this node leads addresses through the tunnel for the sake of policies.
+pub(super) fn guards_ports(draft: &Draft<'_>) -> bool {
+    // Release 0.1.3 does not follow, and changing the paths at this end alone breaks open connections.
+    let mut peers = draft.advertising_peers();
+    draft.has_declared_policies() && peers.all(|(_, node)| node.guarded_addresses.is_some())
+}
+
 /// Returns the addresses at which pods must reach this node's NodePorts and host ports through the tunnel.
 /// Beside it they are masqueraded, and no node would see both the client and the endpoint.
 ///
 /// An address stays among them when its last host port closes, because each change of its path ends the
 /// pods' connections to it.
 fn guarded(draft: &Draft<'_>, public: Option<IpAddr>) -> BTreeSet<IpAddr> {
-    if !draft.has_declared_policies() {
+    if !guards_ports(draft) {
         return BTreeSet::new();
     }
 

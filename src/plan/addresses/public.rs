@@ -6,7 +6,7 @@ use std::net::IpAddr;
 use conf::cluster::Node;
 use overlay::subnet::Member;
 
-use super::own::Nat;
+use super::own::{Nat, guards_ports};
 use super::{Addresses, are_known, is_external, needs_tunnel};
 use crate::draft::Draft;
 use crate::inputs::SiteOwner;
@@ -27,7 +27,7 @@ pub(super) fn translated(
     let private = draft.underlay_address()?;
     let is_tunnelled = |public: IpAddr| {
         (draft.encrypts() && needs_tunnel(draft.config, true, public))
-            || (draft.has_declared_policies() && !is_external(draft.config, public))
+            || (guards_ports(draft) && !is_external(draft.config, public))
     };
     let is_suitable = |public: &IpAddr| {
         public.is_ipv4() == private.is_ipv4()

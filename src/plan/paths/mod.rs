@@ -34,7 +34,7 @@ use crate::nodes::Nodes;
 pub struct Paths {
     /// To the host: the further addresses that peers reach through the tunnel.
     pub(crate) local: BTreeSet<IpAddr>,
-    /// To the host: those that some or all peers reach beside it, and do not accept as a source in it.
+    /// To the host: those that they reach beside it.
     pub(crate) local_beside: BTreeSet<IpAddr>,
     /// To the host, which stands in for its NAT gateway.
     pub(crate) translated: Option<Nat>,
@@ -105,13 +105,10 @@ impl Paths {
         let is_unmasqueraded = |own| addresses::is_unmasqueraded(draft.config, own);
         let absent_nodes = tunnels.grace.absent(draft);
         let encrypts = tunnels::encrypts_any(draft);
-        let all_follow_guards =
-            draft.advertising_peers().all(|(_, node)| node.guarded_addresses.is_some());
-        let needs_tunnel = |own: IpAddr| addresses::needs_tunnel(draft.config, encrypts, own);
-        let own = || draft.own.addresses.iter().copied();
-        let local = own().filter(|own| needs_tunnel(*own) || draft.own.guards(*own)).collect();
-        let is_beside = |own| !(needs_tunnel(own) || (all_follow_guards && draft.own.guards(own)));
-        let local_beside = own().filter(|own| is_beside(*own)).collect();
+        let is_tunnelled = |own: &IpAddr| {
+            addresses::needs_tunnel(draft.config, encrypts, *own) || draft.own.guards(*own)
+        };
+        let (local, local_beside) = draft.own.addresses.iter().copied().partition(is_tunnelled);
         let tunnelled = tunnelled(draft, addresses);
 
         let precautions = Precautions {
@@ -262,7 +259,6 @@ fn absent(
 #[cfg(test)]
 mod tests {
     use overlay::subnet::MemberState;
-    use vswitch::service::{Class, must_masquerade};
     use vswitch::tables::Route;
 
     use super::*;
@@ -285,12 +281,11 @@ mod tests {
     }
 
     #[test]
-    fn policies_move_the_addresses_with_node_ports_into_the_tunnel() {
+    fn policies_move_the_addresses_with_node_ports_into_the_tunnel_once_all_peers_can_follow() {
         let [serving, other] = [1, 129].map(|last| IpAddr::from([198, 51, 100, last]));
         let mut node =
             Node::new("encryption.mode = 'off'\nnode_ports.addresses = ['198.51.100.0/25']")
                 .with_peer(2, "weft/9");
-        node.lease_to(2, "10.244.2.0/24");
         node.host.addresses.extend([serving, other]);
         node.attributes_of(2).guarded_addresses = Some(BTreeSet::new());
         node.apply("");
@@ -301,18 +296,9 @@ mod tests {
         assert_eq!(node.plan().tables().route(serving), Route::Host);
         assert_eq!(node.plan().tables().route(other), Route::Outside);
 
-        let remote_pod = IpAddr::from([10, 244, 2, 9]);
-        let needs_snat = |node: &mut Node| {
-            let tables = node.plan().tables();
-            assert!(matches!(tables.route(remote_pod), Route::Node(_)));
-            must_masquerade(tables, Class::Node, serving, remote_pod)
-        };
-        assert!(!needs_snat(&mut node));
-
         node.attributes_of(2).guarded_addresses = None;
-        assert_eq!(node.plan().attributes.guarded_addresses, Some([serving].into()));
-        assert_eq!(node.plan().tables().route(serving), Route::Host);
-        assert!(needs_snat(&mut node), "release 0.1.3 would drop that source");
+        assert_eq!(node.plan().attributes.guarded_addresses, Some(BTreeSet::new()));
+        assert_eq!(node.plan().tables().route(serving), Route::Outside);
     }
 
     #[test]
@@ -322,6 +308,7 @@ mod tests {
             "encryption.external = ['198.51.100.0/24']\nnode_ports.addresses = ['198.51.100.0/25']";
         let mut node = Node::new(settings).with_peer(2, "weft/9");
         node.host.addresses.extend([serving, other]);
+        node.attributes_of(2).guarded_addresses = Some(BTreeSet::new());
         node.apply("");
         assert_eq!(node.plan().attributes.addresses, BTreeSet::new());
 
